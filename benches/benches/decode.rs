@@ -4,7 +4,7 @@ use arrow_array::RecordBatch;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use ef_benches::stage::{Stage, count, deliver};
 use ef_benches::{sensor, sql};
-use ef_proto::connector::{Avro, Csv, DebeziumJson, Format, OnError, Protobuf, protobuf};
+use ef_proto::connector::{AvroOptions, CsvOptions, DebeziumJsonOptions, TableFormat, OnError, ProtobufOptions, protobuf};
 use ef_proto::plan::Source;
 use ef_proto::schema::Schema;
 use ef_worker::format::decode::HEAD_BYTES;
@@ -36,7 +36,7 @@ fn decode(decoder: &mut dyn Decoder, input: &[u8]) -> usize {
     }
 }
 
-fn encode(format: &Format, schema: &Schema, batches: &[RecordBatch], out: &mut Vec<u8>) {
+fn encode(format: &TableFormat, schema: &Schema, batches: &[RecordBatch], out: &mut Vec<u8>) {
     let mut encoder = encoder(format, schema, false).expect("a format with an encoder");
     out.clear();
     encoder.header(out);
@@ -44,7 +44,7 @@ fn encode(format: &Format, schema: &Schema, batches: &[RecordBatch], out: &mut V
 }
 
 /// Encodes each row as a message. Returns the bytes and the end offset of each message.
-fn messages(format: &Format, schema: &Schema, batches: &[RecordBatch]) -> (Vec<u8>, Vec<usize>) {
+fn messages(format: &TableFormat, schema: &Schema, batches: &[RecordBatch]) -> (Vec<u8>, Vec<usize>) {
     let mut encoder = encoder(format, schema, false).expect("a format with an encoder");
     let (mut out, mut ends) = (Vec::new(), Vec::new());
     batches.iter().try_for_each(|batch| encoder.encode_rows(batch, &mut out, &mut ends)).expect("rows of the schema");
@@ -66,7 +66,7 @@ fn decode_messages(decoder: &mut dyn Decoder, (bytes, ends): &(Vec<u8>, Vec<usiz
 }
 
 /// The Protobuf format of a sensor reading.
-fn reading(folder: &std::path::Path) -> Format {
+fn reading(folder: &std::path::Path) -> TableFormat {
     let source = "syntax = \"proto3\"; import \"google/protobuf/timestamp.proto\"; message Reading { string device_id = 1; \
                   google.protobuf.Timestamp ts = 2; double temperature = 3; double vibration = 4; double pressure = 5; }";
     std::fs::write(folder.join("reading.proto"), source).expect("writable");
@@ -76,7 +76,7 @@ fn reading(folder: &std::path::Path) -> Format {
     let descriptor = protobuf::prune(&compiler.encode_file_descriptor_set(), &message)
         .expect("the message is in the descriptor set");
     let (on_error, null_string) = (OnError::Fail, String::new());
-    Format::Protobuf(Protobuf { on_error, message, descriptor, read_defaults: false, null_string })
+    TableFormat::Protobuf(ProtobufOptions { on_error, message, descriptor, read_defaults: false, null_string })
 }
 
 fn benches(c: &mut Criterion) {
@@ -92,7 +92,7 @@ fn benches(c: &mut Criterion) {
     let (auctions, _) = Stage::source(&sql::nexmark(ROWS, "q0").expect("a query of the workload"));
     let events = deliver(&auctions);
     let json = all.format.clone().expect("the sensor file is JSON");
-    let csv = Format::Csv(Csv::default());
+    let csv = TableFormat::Csv(CsvOptions::default());
     let (mut event_lines, mut csv_lines) = (Vec::new(), Vec::new());
     encode(&json, &auctions.physical, &events, &mut event_lines);
     encode(&csv, &all.physical, &readings, &mut csv_lines);
@@ -108,9 +108,9 @@ fn benches(c: &mut Criterion) {
         let mut decoder = decoder(format, schema).expect("a format with a decoder");
         group.bench_function(name, |b| b.iter(|| assert_eq!(decode(decoder.as_mut(), input), ROWS as usize)));
     }
-    let Format::Json(options) = &json else { unreachable!("the sensor file is JSON") };
-    let debezium = Format::DebeziumJson(DebeziumJson { json: options.clone(), schema_include: false });
-    let avro = Format::Avro(Avro { on_error: OnError::Fail, legacy_timestamps: true });
+    let TableFormat::Json(options) = &json else { unreachable!("the sensor file is JSON") };
+    let debezium = TableFormat::DebeziumJson(DebeziumJsonOptions { json: options.clone(), schema_include: false });
+    let avro = TableFormat::Avro(AvroOptions { on_error: OnError::Fail, legacy_timestamps: true });
     for (name, format, schema) in [
         ("messages/json/sensor", &json, all.physical.clone()),
         ("messages/avro/sensor", &avro, all.physical.clone()),

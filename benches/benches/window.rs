@@ -5,7 +5,7 @@ use arrow_array::RecordBatch;
 use criterion::{Criterion, SamplingMode, Throughput, criterion_group, criterion_main};
 use ef_benches::stage::{Count, Stage, count, scope, store, stream};
 use ef_benches::{sensor, sql};
-use ef_proto::plan::{OperatorKind, Time};
+use ef_proto::plan::{OperatorKind, TimeDomain};
 use ef_worker::config::Backend;
 use ef_worker::operator::Operator;
 use ef_worker::state::Store;
@@ -25,7 +25,7 @@ fn windows(c: &mut Criterion) {
         let text = sql::sensor(&path.to_string_lossy(), query).expect("a query of the workload");
         let stage = Stage::new(&text, |kind| matches!(kind, OperatorKind::WindowAggregate(_)));
         let OperatorKind::WindowAggregate(spec) = stage.kind() else { unreachable!("picked above") };
-        let Time::Event { column } = spec.time else { panic!("the workload runs by event time") };
+        let TimeDomain::Event { column } = spec.time else { panic!("the workload runs by event time") };
         let rows = stage.rows();
         group.throughput(Throughput::Elements(count(&rows)));
         group.bench_function(name, |b| {

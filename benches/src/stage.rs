@@ -6,7 +6,7 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::TimestampMillisecondType;
 use ef_client::embedded;
 use ef_proto::ids::{Incarnation, SubtaskId};
-use ef_proto::plan::{self, OperatorKind, Output, Plan};
+use ef_proto::plan::{self, OperatorKind, EdgeOutput, Plan};
 use ef_proto::schema::Schema;
 use ef_worker::config::Backend;
 use ef_worker::connector::{self, Place, Polled};
@@ -24,7 +24,7 @@ use std::path::Path;
 pub struct Rows(pub Vec<RecordBatch>);
 
 impl Emit for Rows {
-    fn emit_to(&mut self, _output: Output, batch: RecordBatch) -> Result<()> {
+    fn emit_to(&mut self, _output: EdgeOutput, batch: RecordBatch) -> Result<()> {
         self.0.push(batch);
         Ok(())
     }
@@ -35,7 +35,7 @@ impl Emit for Rows {
 pub struct Count(pub usize);
 
 impl Emit for Count {
-    fn emit_to(&mut self, _output: Output, batch: RecordBatch) -> Result<()> {
+    fn emit_to(&mut self, _output: EdgeOutput, batch: RecordBatch) -> Result<()> {
         self.0 += batch.num_rows();
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! The coordinators that the user has logged in to. The file contains tokens, so only its owner may read it.
 
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_tls::{Fingerprint, Token};
 use serde::{Deserialize, Serialize};
 use std::fs::{DirBuilder, File};
@@ -59,7 +59,7 @@ impl Contexts {
                 [] => "`efctl login URL` creates one".into(),
                 _ => format!("existing contexts: {}", names.join(", ")),
             };
-            Error::new(Code::NotFound, format!("there is no context `{name}`; {others}"))
+            Error::new(ErrorCode::NotFound, format!("there is no context `{name}`; {others}"))
         })
     }
 
@@ -95,7 +95,7 @@ impl Store {
     /// Reads the contexts; a missing file means none. Rejects a file that other users can read, since its tokens may have leaked.
     pub fn read(&self) -> Result<Contexts, Error> {
         let path = self.0.display();
-        let failed = |e: std::io::Error| Error::new(Code::Unavailable, format!("cannot read {path}: {e}"));
+        let failed = |e: std::io::Error| Error::new(ErrorCode::Unavailable, format!("cannot read {path}: {e}"));
         let file = match File::open(&self.0) {
             Ok(file) => file,
             Err(e) if e.kind() == ErrorKind::NotFound => return Ok(Contexts::default()),
@@ -104,7 +104,7 @@ impl Store {
         let mode = file.metadata().map_err(failed)?.permissions().mode() & 0o777;
         if mode & 0o077 != 0 {
             return Err(Error::new(
-                Code::Conflict,
+                ErrorCode::Conflict,
                 format!("{path} holds tokens, and others may open it (mode {mode:o}): chmod 600 {}", quoted(&self.0)),
             ));
         }
@@ -117,7 +117,7 @@ impl Store {
     pub fn change<T>(&self, change: impl FnOnce(&mut Contexts) -> Result<T, Error>) -> Result<T, Error> {
         let directory = self.0.parent().expect("the file is in a directory");
         let failed =
-            |e: std::io::Error| Error::new(Code::Unavailable, format!("cannot use {}: {e}", directory.display()));
+            |e: std::io::Error| Error::new(ErrorCode::Unavailable, format!("cannot use {}: {e}", directory.display()));
         DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(failed)?;
         let lock = File::open(directory).map_err(failed)?;
         lock.lock().map_err(failed)?;
@@ -163,7 +163,7 @@ mod tests {
         let error = store.change(|contexts| contexts.delete("c")).expect_err("there is none");
         assert_eq!(
             (error.code, error.message.as_str()),
-            (Code::NotFound, "there is no context `c`; existing contexts: a, b")
+            (ErrorCode::NotFound, "there is no context `c`; existing contexts: a, b")
         );
         store.change(|contexts| contexts.delete("a")).expect("there");
         let found = store.read().expect("readable");

@@ -22,9 +22,9 @@ pub use ef_proto::connector::MEMORY_BYTES_MIN;
 use ef_proto::error::Error;
 use ef_proto::features::Feature;
 use ef_proto::ids::{JobId, WorkerId};
-use ef_proto::place::Tier;
+use ef_proto::placement::Tier;
 use ef_proto::plan::Plan;
-use ef_proto::rpc::Hello;
+use ef_proto::rpc::WorkerHello;
 use ef_proto::wire::generated::control::JobRequest;
 use ef_worker::agent::{Connection, Coordinator, Home, Host, Logs, Seen};
 use ef_worker::clock::Clock;
@@ -217,7 +217,7 @@ async fn run_async(
     let time = clock.clone();
     let worker = Host {
         home: Home::passing(directories.work.clone(), directories.durable.clone()),
-        identity: Hello { labels, ..identity(&plan, nonce, memory_bytes) },
+        identity: WorkerHello { labels, ..identity(&plan, nonce, memory_bytes) },
         coordinator: here(handle.clone()),
         clock: clock.clone(),
         task_clock: Arc::new(move || time.now_ms()),
@@ -263,10 +263,10 @@ async fn run_async(
 }
 
 /// The registration message of a worker that runs only this job.
-fn identity(plan: &Plan, boot: u64, memory_bytes: u64) -> Hello {
+fn identity(plan: &Plan, boot: u64, memory_bytes: u64) -> WorkerHello {
     let tasks = plan.tasks();
     let widest = |region| tasks.in_region(region).map(|task| task.parallelism).max().unwrap_or(0);
-    Hello {
+    WorkerHello {
         worker: WorkerId("local".into()),
         boot,
         version: env!("CARGO_PKG_VERSION").into(),

@@ -25,7 +25,7 @@ pub use peer::{Options, SOCKET};
 pub use wait::Waited;
 
 use address::Address;
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::job_state::JobState;
 use ef_proto::wire::generated::access::access_client::AccessClient;
 use ef_proto::wire::generated::control::control_client::ControlClient;
@@ -167,7 +167,7 @@ impl Client {
                         let what = "the connection to the coordinator at";
                         let then = "it may or may not have done what was asked";
                         return Err(Error::new(
-                            Code::Unavailable,
+                            ErrorCode::Unavailable,
                             format!("{what} {} broke: {reason}; {then}", peer.url),
                         ));
                     }

@@ -1,7 +1,7 @@
 //! The summary of a run, for `--summary-json` and the table printed at its end.
 
 use crate::show::counters::{amount, shown};
-use ef_proto::counters::{Counter, Counts, Kind};
+use ef_proto::counters::{Counter, CounterValues, CounterKind};
 use serde::{Serialize, Serializer};
 use std::fmt;
 
@@ -57,7 +57,7 @@ pub struct Summary {
 
 impl Summary {
     /// Sets `counts` and the fields that duplicate its values.
-    pub(crate) fn count(&mut self, counts: Counts) {
+    pub(crate) fn count(&mut self, counts: CounterValues) {
         self.late_rows = counts[Counter::LateRows];
         self.null_time_rows = counts[Counter::NullTimeRows];
         self.dropped_rows = counts[Counter::DroppedRows];
@@ -76,14 +76,14 @@ impl Summary {
 
 /// Counter values, serialized with one field per counter, including those that are 0.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Figures(pub Counts);
+pub struct Figures(pub CounterValues);
 
 /// Older field names of counters, which are still written for compatibility.
 const OLD_NAMES: [(Counter, &str); 2] = [(Counter::BadRows, "failed_rows"), (Counter::LostRows, "lost_messages")];
 
 impl Serialize for Figures {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let named = Counter::ALL.into_iter().filter(|counter| counter.is_told() || counter.kind() == Kind::Time);
+        let named = Counter::ALL.into_iter().filter(|counter| counter.is_told() || counter.kind() == CounterKind::Time);
         let all = named.map(|counter| (counter, counter.name())).chain(OLD_NAMES);
         serializer.collect_map(all.map(|(counter, name)| (name, self.0[counter])))
     }

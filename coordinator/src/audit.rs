@@ -5,7 +5,7 @@
 //! altered, removed or inserted line is detected. Lines are derived only from the replicated log, so lines lost since
 //! the last snapshot are written again.
 
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_tls::fingerprint;
 use serde::{Deserialize, Serialize};
 use std::fs::File;
@@ -90,7 +90,7 @@ pub struct Audit {
 
 impl Audit {
     pub fn open(path: &Path) -> Result<Audit, Error> {
-        let failed = |e| Error::new(Code::Unavailable, format!("cannot write {}: {e}", path.display()));
+        let failed = |e| Error::new(ErrorCode::Unavailable, format!("cannot write {}: {e}", path.display()));
         let mut file = File::options().read(true).append(true).create(true).mode(0o600).open(path).map_err(failed)?;
         let length = file.metadata().map_err(failed)?.len();
         let from = length.saturating_sub(LINE_BYTES_MAX);
@@ -133,7 +133,7 @@ impl Audit {
     }
 
     fn failed(&self, error: &std::io::Error) -> Error {
-        Error::new(Code::Unavailable, format!("cannot write {}: {error}", self.path.display()))
+        Error::new(ErrorCode::Unavailable, format!("cannot write {}: {error}", self.path.display()))
     }
 }
 

@@ -6,7 +6,7 @@ use crate::leader::{Config, Handle, Leader, Options};
 use crate::models::{Models, Settings};
 use crate::uplink::{self, Parent, Relay};
 use ef_proto::connector::BRIDGE_MESSAGE_BYTES_MAX;
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::features::Feature;
 use ef_proto::wire::generated::bridge::bridge_server::BridgeServer;
 use ef_tls::Within;
@@ -56,8 +56,8 @@ impl Device {
     pub async fn ended(&mut self) -> Error {
         match (&mut self.leading).await {
             Ok(Err(error)) => error,
-            Ok(Ok(())) => Error::new(Code::Internal, "the leader has ended unexpectedly"),
-            Err(error) => Error::new(Code::Internal, format!("the leader failed: {error}")),
+            Ok(Ok(())) => Error::new(ErrorCode::Internal, "the leader has ended unexpectedly"),
+            Err(error) => Error::new(ErrorCode::Internal, format!("the leader failed: {error}")),
         }
     }
 }

@@ -6,7 +6,7 @@
 
 use crate::log::{Log, Output};
 use bytes::Bytes;
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
@@ -82,7 +82,7 @@ pub struct FileLog(mpsc::Sender<Order>);
 impl FileLog {
     /// Opens the log and starts its writer thread. The caller must hold the directory's lock.
     pub fn open(path: &Path) -> Result<(FileLog, mpsc::Receiver<Output>), Error> {
-        let failed = |e: io::Error| Error::new(Code::Unavailable, format!("cannot use `{}`: {e}", path.display()));
+        let failed = |e: io::Error| Error::new(ErrorCode::Unavailable, format!("cannot use `{}`: {e}", path.display()));
         let file = File::options().write(true).create(true).truncate(false).open(path).map_err(failed)?;
         ef_store::sync_directory(path.parent().unwrap_or(Path::new(""))).map_err(failed)?;
         let (found, length) = records(&fs::read(path).map_err(failed)?).map_err(|at| {
@@ -104,7 +104,7 @@ impl Log for FileLog {
     fn propose(&self, data: Bytes) -> Result<(), Error> {
         self.0
             .try_send(Order::Propose(data))
-            .map_err(|_| Error::new(Code::Unavailable, "too many decisions are queued"))
+            .map_err(|_| Error::new(ErrorCode::Unavailable, "too many decisions are queued"))
     }
 
     fn compact(&self, index: u64, state: Bytes) {

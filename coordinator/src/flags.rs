@@ -3,8 +3,8 @@
 use crate::security::Lives;
 use crate::uplink::Given;
 use ef_proto::connector::parse_duration_ms;
-use ef_proto::error::{Code, Error};
-use ef_proto::place::{self, Tier};
+use ef_proto::error::{ErrorCode, Error};
+use ef_proto::placement::{self, Tier};
 use ef_tls::Files;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -44,7 +44,7 @@ pub struct Place {
     #[arg(long, value_name = "SITE")]
     pub site: Option<String>,
     /// device, gateway, regional or cloud (default: gateway with --parent, else cloud)
-    #[arg(long, value_name = "TIER", value_parser = place::tier)]
+    #[arg(long, value_name = "TIER", value_parser = placement::tier)]
     pub tier: Option<Tier>,
     #[command(flatten)]
     pub labels: Labels,
@@ -53,7 +53,7 @@ pub struct Place {
 #[derive(clap::Args, Debug)]
 pub struct Labels {
     /// A label for site selectors and for ${site:KEY} in table options; may be given several times
-    #[arg(long, value_name = "KEY=VALUE", value_parser = place::label)]
+    #[arg(long, value_name = "KEY=VALUE", value_parser = placement::label)]
     label: Vec<(String, String)>,
     /// A file with more labels, one per line; EDGEFLOW_LABELS may also list labels, separated by `;`
     #[arg(long, value_name = "FILE")]
@@ -64,7 +64,7 @@ impl Labels {
     /// Reads the labels from the file, the environment and the flags.
     pub fn read(&self) -> Result<BTreeMap<String, String>, Error> {
         let file = self.label_file.as_deref().map(|path| (path, std::fs::read_to_string(path)));
-        place::labels(file, std::env::var(place::LABELS).ok().as_deref(), &self.label).map_err(Error::invalid)
+        placement::labels(file, std::env::var(placement::LABELS).ok().as_deref(), &self.label).map_err(Error::invalid)
     }
 }
 
@@ -106,7 +106,7 @@ pub fn state_place(given: &Path) -> Result<String, Error> {
     if let Some(url) = given.to_str().filter(|given| given.contains("://")) {
         return Ok(url.into());
     }
-    let failed = |e| Error::new(Code::Unavailable, format!("cannot use the state directory {}: {e}", given.display()));
+    let failed = |e| Error::new(ErrorCode::Unavailable, format!("cannot use the state directory {}: {e}", given.display()));
     std::fs::create_dir_all(given).map_err(failed)?;
     let path = std::fs::canonicalize(given).map_err(failed)?;
     path.into_os_string().into_string().map_err(|path| Error::invalid(format!("{} is not UTF-8", path.display())))

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use ef_proto::checkpoint::{Manifest, path};
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::{Epoch, Incarnation, JobId};
 use ef_store::{Created, Lock, Root};
 use std::path::Path;
@@ -66,7 +66,7 @@ impl Manifests {
         &self.root
     }
 
-    /// Writes a checkpoint's manifest durably. Idempotent. Fails with [`Code::Conflict`] if the epoch already has a
+    /// Writes a checkpoint's manifest durably. Idempotent. Fails with [`ErrorCode::Conflict`] if the epoch already has a
     /// different manifest, or if another process has claimed the job and fenced this one off.
     pub async fn put(&self, manifest: &Manifest) -> Result<()> {
         self.check_claim().await?;
@@ -86,7 +86,7 @@ impl Manifests {
             return Ok(());
         }
         let message = format!("another process runs this job now: incarnation {next} of `{}` is taken", self.job);
-        Err(Error::new(Code::Conflict, message))
+        Err(Error::new(ErrorCode::Conflict, message))
     }
 
     /// The epochs of all manifests in ascending order, including unreadable ones.
@@ -221,7 +221,7 @@ impl Manifests {
             Created::Theirs => {
                 let object = self.root.show(name);
                 Err(Error::new(
-                    Code::Conflict,
+                    ErrorCode::Conflict,
                     format!("`{object}` exists already with another content; is another process running this job?"),
                 ))
             }
@@ -255,7 +255,7 @@ fn lock(path: &Path) -> Result<Lock> {
     let lock = Lock::take(path).map_err(|e| unavailable(format!("cannot lock `{}`", path.display()), e))?;
     lock.ok_or_else(|| {
         let message = format!("another process uses this state directory: `{}` is locked", path.display());
-        Error::new(Code::Conflict, message)
+        Error::new(ErrorCode::Conflict, message)
     })
 }
 
@@ -271,5 +271,5 @@ fn decode(bytes: &[u8], epoch: Epoch, shown: &str) -> Result<Manifest> {
 }
 
 fn unavailable(what: String, e: impl std::fmt::Display) -> Error {
-    Error::new(Code::Unavailable, format!("{what}: {e}"))
+    Error::new(ErrorCode::Unavailable, format!("{what}: {e}"))
 }

@@ -10,7 +10,7 @@ use crate::security::{Lives, Security, guards_loopback, had_login, machine_names
 use crate::uplink::{self, Parent, Relay};
 use crate::{api, raft};
 use ef_proto::connector::BRIDGE_MESSAGE_BYTES_MAX;
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::wire::generated::bridge::bridge_server::BridgeServer;
 use ef_tls::member::Clocks;
 use ef_tls::{Files, Way, Within};
@@ -155,8 +155,8 @@ impl Coordinator {
         };
         match ended {
             Ok(Err(error)) => error,
-            Ok(Ok(())) => Error::new(Code::Internal, format!("the {what} ended unexpectedly")),
-            Err(error) => Error::new(Code::Internal, format!("the {what} failed: {error}")),
+            Ok(Ok(())) => Error::new(ErrorCode::Internal, format!("the {what} ended unexpectedly")),
+            Err(error) => Error::new(ErrorCode::Internal, format!("the {what} failed: {error}")),
         }
     }
 

@@ -6,7 +6,7 @@ use crate::process::{Coordinator, Options, state_place};
 use anyhow::{Context, bail};
 use clap::Parser;
 use ef_logs::LogFlags;
-use ef_proto::place::Tier;
+use ef_proto::placement::Tier;
 use std::hash::{BuildHasher, RandomState};
 use std::io::Write;
 use std::net::SocketAddr;

@@ -3,7 +3,7 @@
 
 use crate::leader::Clock;
 use crate::meta::access::Member;
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::wire::generated::access::Enrolled;
 use ef_tls::{Authority, Credentials, Current, Files, Fingerprint, Identity, Key, Role, write_private};
 use std::path::{Path, PathBuf};
@@ -55,7 +55,7 @@ pub fn guards_loopback(directory: &Path, tls: bool, insecure: bool) -> Result<bo
     }
     let is_marked = mark.exists();
     if is_marked && insecure {
-        let failed = |e| Error::new(Code::Unavailable, format!("cannot remove {}: {e}", mark.display()));
+        let failed = |e| Error::new(ErrorCode::Unavailable, format!("cannot remove {}: {e}", mark.display()));
         std::fs::remove_file(&mark).map_err(failed)?;
         tracing::warn!("--insecure: no login is needed from now on, though --tls had asked for one");
     }
@@ -103,7 +103,7 @@ impl Security {
                 store(directory, &made)?;
                 made
             }
-            Err(e) => return Err(Error::new(Code::Unavailable, format!("cannot read {}: {e}", path.display()))),
+            Err(e) => return Err(Error::new(ErrorCode::Unavailable, format!("cannot read {}: {e}", path.display()))),
         };
         let key = Box::new(Key::new()?);
         let current = Current::new(credentials(&authority, &key, &hosts, lives, clock())?)?;
@@ -137,7 +137,7 @@ impl Security {
             Source::Own { authority, .. } => Ok(authority.lock().expect("nothing panics while it is held")),
             Source::Files(_) => {
                 let message = "this coordinator has its certificate from files and signs none; workers bring their own";
-                Err(Error::new(Code::Conflict, message))
+                Err(Error::new(ErrorCode::Conflict, message))
             }
         }
     }
@@ -273,7 +273,7 @@ fn store(directory: &Path, authority: &Authority) -> Result<(), Error> {
     let text = serde_json::to_string_pretty(authority).expect("plain data always serializes");
     write_private(&directory.join(AUTHORITY), &text)?;
     let path = directory.join("roots.pem");
-    let failed = |e| Error::new(Code::Unavailable, format!("cannot write {}: {e}", path.display()));
+    let failed = |e| Error::new(ErrorCode::Unavailable, format!("cannot write {}: {e}", path.display()));
     std::fs::write(&path, authority.trusted()).map_err(failed)
 }
 

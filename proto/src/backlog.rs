@@ -9,7 +9,7 @@ const HOUR_MS: f64 = 3_600_000.0;
 
 /// How accurately a site's current backlog is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Known {
+pub enum BacklogAccuracy {
     /// As reported by the site.
     Said,
     /// Estimated: includes the rows that must have been buffered since the last report.
@@ -19,8 +19,8 @@ pub enum Known {
 }
 
 /// Estimates a site's current backlog. While the site is offline, a job keeps buffering rows until its log is full.
-pub fn by_now(site: &Site, jobs: &[SiteJob], now_ms: u64) -> (Backlog, Known) {
-    let mut known = Known::Said;
+pub fn by_now(site: &Site, jobs: &[SiteJob], now_ms: u64) -> (Backlog, BacklogAccuracy) {
+    let mut known = BacklogAccuracy::Said;
     let hours = now_ms.saturating_sub(site.seen_at_ms) as f64 / HOUR_MS;
     let grown = jobs.iter().map(|job| {
         let Some(mut log) = job.backlog.filter(|_| site.state == "AWAY" && job.state == "RUNNING") else {
@@ -30,7 +30,7 @@ pub fn by_now(site: &Site, jobs: &[SiteJob], now_ms: u64) -> (Backlog, Known) {
             log.since_ms = site.seen_at_ms;
         }
         match (log.rows_per_hour, log.bytes_per_hour) {
-            (0, _) | (_, 0) if log.rows == 0 => known = Known::Nothing,
+            (0, _) | (_, 0) if log.rows == 0 => known = BacklogAccuracy::Nothing,
             (0, _) | (_, 0) => {}
             (rows, bytes) => {
                 let more = bytes as f64 * hours;
@@ -38,8 +38,8 @@ pub fn by_now(site: &Site, jobs: &[SiteJob], now_ms: u64) -> (Backlog, Known) {
                 let part = if more > room { room / more } else { 1.0 };
                 log.rows += (rows as f64 * hours * part).round() as u64;
                 log.bytes += (more * part).round() as u64;
-                if known == Known::Said {
-                    known = Known::About;
+                if known == BacklogAccuracy::Said {
+                    known = BacklogAccuracy::About;
                 }
             }
         }

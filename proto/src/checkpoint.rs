@@ -5,10 +5,10 @@
 
 use crate::error::Error;
 use crate::ids::{Epoch, Incarnation, JobId, OperatorId};
-use crate::model::Assignment;
-use crate::plan::{Heir, Plan};
+use crate::model::ModelAssignment;
+use crate::plan::{StateInheritance, Plan};
 use crate::wire::generated::checkpoint as wire;
-use crate::wire::{Fault, Frame};
+use crate::wire::{WireError, MessageFraming};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
@@ -16,7 +16,7 @@ mod contents;
 #[cfg(test)]
 mod tests;
 
-pub use contents::Contents;
+pub use contents::StateSummary;
 
 /// Everything that one completed checkpoint needs to be restored.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -31,8 +31,8 @@ pub struct Manifest {
     pub max_parallelism: u16,
     pub operators: Vec<OperatorState>,
     /// The model versions that apply to the rows after this checkpoint.
-    #[serde(default, skip_serializing_if = "Assignment::is_empty")]
-    pub models: Assignment,
+    #[serde(default, skip_serializing_if = "ModelAssignment::is_empty")]
+    pub models: ModelAssignment,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -50,7 +50,7 @@ pub struct SubtaskState {
     /// The key groups that the keyed files hold; empty where there is no keyed state.
     pub key_groups: Range<u16>,
     /// The storage format of `keyed`.
-    pub layout: Layout,
+    pub layout: KeyedStateLayout,
     pub keyed: Vec<StateFile>,
     /// Non-keyed state: split offsets, pending sink files, watermarks. Only its operator can interpret it. On rescale,
     /// every new subtask receives the blobs of all old subtasks.
@@ -59,11 +59,11 @@ pub struct SubtaskState {
     pub ended: bool,
     /// `None` if written by an older worker, which did not count the contents.
     #[serde(default)]
-    pub contents: Option<Contents>,
+    pub contents: Option<StateSummary>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Layout {
+pub enum KeyedStateLayout {
     /// One file of key-value entries in `worker/src/state/snapshot.rs`'s format.
     #[default]
     Entries,
@@ -129,7 +129,7 @@ impl Manifest {
     }
 
     /// Reassigns the state of an older revision to the plan's operators that inherit it. Returns the mappings that were applied.
-    pub fn inherit(&mut self, plan: &Plan) -> Vec<Heir> {
+    pub fn inherit(&mut self, plan: &Plan) -> Vec<StateInheritance> {
         let mut heirs = Vec::new();
         for heir in &plan.heirs {
             if self.operators.iter().all(|operator| operator.id != heir.new)
@@ -150,8 +150,8 @@ impl Manifest {
     /// Decodes a manifest. Rejects anything but the complete output of `encode`.
     pub fn decode(bytes: &[u8]) -> Result<Manifest, Error> {
         let manifest: wire::Manifest = FRAME.open(bytes).map_err(Error::corrupt)?;
-        manifest.try_into().map_err(|fault: Fault| Error::corrupt(format!("manifest.{fault}")))
+        manifest.try_into().map_err(|fault: WireError| Error::corrupt(format!("manifest.{fault}")))
     }
 }
 
-const FRAME: Frame = Frame { what: "checkpoint manifest", magic: "EFCK", version: 1 };
+const FRAME: MessageFraming = MessageFraming { what: "checkpoint manifest", magic: "EFCK", version: 1 };

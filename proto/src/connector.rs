@@ -15,51 +15,51 @@ mod datagen;
 mod described;
 mod filesystem;
 mod format;
-mod given;
+mod deferred;
 mod http;
 mod http_sink;
 mod json;
 pub mod kafka;
 pub mod kafka_sink;
 pub mod kafka_source;
-pub mod listed;
+pub mod option_lists;
 pub mod lookup;
 mod mqtt;
 mod nexmark;
 mod option;
 mod options;
 mod parse;
-mod promises;
+mod guarantees;
 pub mod protobuf;
 mod records;
 mod redis;
 mod redis_sink;
-mod spelling;
+mod time_parsing;
 mod units;
-pub use bridge::{BRIDGE_MESSAGE_BYTES_MAX, BridgeGap, BridgeSink, BridgeSource, Uplink};
-pub use charset::Charset;
-pub use common::{Residency, SourceCommon};
+pub use bridge::{BRIDGE_MESSAGE_BYTES_MAX, BridgeGapPolicy, BridgeSinkOptions, BridgeSourceOptions, UplinkOptions};
+pub use charset::TextCharset;
+pub use common::{DataResidency, CommonTableOptions};
 pub use crossing::{crossing, crossing_name, sent_as};
-pub use csv::{Csv, CsvReading, DecimalMark};
-pub use described::{Described, DescribedLookup, DescribedSink, DescribedSource};
-pub use filesystem::{Compression, FilesystemSink, FilesystemSource};
-pub use given::{Given, Values};
-pub use http_sink::{HttpBody, HttpMethod, HttpSink, OnClientError};
-pub use json::{Json, NonFinite, TimestampFormat};
-pub use kafka::KafkaClient;
-pub use kafka_sink::{DeliveryGuarantee, KafkaSink, MarkerLost, SinkPartitioner};
-pub use kafka_source::{KafkaBounded, KafkaKey, KafkaReset, KafkaSource, KafkaStartup, KafkaTopics};
+pub use csv::{CsvOptions, CsvReadOptions, DecimalMark};
+pub use described::{ConnectorSpec, LookupSpec, SinkSpec, SourceSpec};
+pub use filesystem::{FileCompression, FilesystemSinkOptions, FilesystemSourceOptions};
+pub use deferred::{DeferredOptions, ReferenceResolver};
+pub use http_sink::{HttpBody, HttpMethod, HttpSinkOptions, OnClientError};
+pub use json::{JsonOptions, NonFinitePolicy, TimestampFormat};
+pub use kafka::KafkaClientOptions;
+pub use kafka_sink::{DeliveryGuarantee, KafkaSinkOptions, MarkerLostPolicy, SinkPartitioner};
+pub use kafka_source::{KafkaBoundedMode, KafkaKeyOptions, KafkaOffsetReset, KafkaSourceOptions, KafkaStartupMode, KafkaTopics};
 pub use mqtt::KEYS_PART as MQTT_KEYS_PART;
 pub use mqtt::{
-    MqttAck, MqttBroker, MqttConnection, MqttDedup, MqttGap, MqttKey, MqttSink, MqttSource, MqttVersion, TopicPiece,
+    MqttAckMode, MqttBroker, MqttConnectionOptions, MqttDedup, MqttGapPolicy, MqttDedupKey, MqttSinkOptions, MqttSourceOptions, MqttVersion, TopicPiece,
 };
-pub use option::Opt;
-pub use options::{OptionError, Options};
-pub use promises::{Changelog, Guarantee};
-pub use records::{Avro, AvroConfluent, DebeziumJson, Protobuf, Raw, RegistryAuth};
-pub use redis::RedisServer;
-pub use redis_sink::{RedisMode, RedisSink};
-pub use spelling::{DateOrder, EpochUnit, Spelling};
+pub use option::OptionSpec;
+pub use options::{OptionError, TableOptions};
+pub use guarantees::{SinkChangelogMode, SinkGuarantee};
+pub use records::{AvroOptions, AvroConfluentOptions, DebeziumJsonOptions, ProtobufOptions, RawOptions, SchemaRegistryAuth};
+pub use redis::RedisServerOptions;
+pub use redis_sink::{RedisMode, RedisSinkOptions};
+pub use time_parsing::{DateOrder, EpochUnit, TimeParseOptions};
 pub use units::{MEMORY_ACCEPTED, MEMORY_BYTES_MIN, parse_state_memory};
 pub use units::{parse_boolean, parse_duration_ms, parse_duration_us, parse_instant_ms, parse_memory_bytes};
 
@@ -79,19 +79,19 @@ pub fn metadata_refused(connector: &str, key: &str, field: &Field) -> Option<&'s
 /// The connector of a source, with its typed options.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum SourceConnector {
-    Filesystem(FilesystemSource),
-    Datagen(Datagen),
-    Nexmark(Nexmark),
-    Kafka(KafkaSource),
-    Mqtt(MqttSource),
-    Bridge(BridgeSource),
-    Described(DescribedSource),
+    Filesystem(FilesystemSourceOptions),
+    Datagen(DatagenOptions),
+    Nexmark(NexmarkOptions),
+    Kafka(KafkaSourceOptions),
+    Mqtt(MqttSourceOptions),
+    Bridge(BridgeSourceOptions),
+    Described(SourceSpec),
 }
 
 /// The connector of a sink, with its typed options.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum SinkConnector {
-    Filesystem(FilesystemSink),
+    Filesystem(FilesystemSinkOptions),
     /// Flink's `print`: writes rows to standard output, prefixed with the table's name.
     Print {
         prefix: Option<String>,
@@ -99,12 +99,12 @@ pub enum SinkConnector {
     /// The bare final SELECT: a table on a terminal, NDJSON otherwise.
     Stdout,
     Blackhole,
-    Kafka(Box<KafkaSink>),
-    Redis(RedisSink),
-    Http(HttpSink),
-    Mqtt(MqttSink),
-    Bridge(BridgeSink),
-    Described(DescribedSink),
+    Kafka(Box<KafkaSinkOptions>),
+    Redis(RedisSinkOptions),
+    Http(HttpSinkOptions),
+    Mqtt(MqttSinkOptions),
+    Bridge(BridgeSinkOptions),
+    Described(SinkSpec),
 }
 
 impl SourceConnector {
@@ -144,7 +144,7 @@ impl SinkConnector {
 /// Options of `'connector' = 'datagen'`. Row i is the same at any parallelism: its values depend only on the seed, the
 /// column's name and i (except for `Past`, and `EventTime` that starts at `now`).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Datagen {
+pub struct DatagenOptions {
     /// None: as fast as possible.
     pub rows_per_second: Option<u64>,
     /// `None`: unbounded. The shortest sequence column ends the source, so this is at most its length.
@@ -177,7 +177,7 @@ pub enum DatagenField {
 /// Options of `'connector' = 'nexmark'`: the auction model with 1 person, 3 auctions and 46 bids per 50 events, and the
 /// columns of the Nexmark DDL (`event_type`, `person`, `auction`, `bid`).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Nexmark {
+pub struct NexmarkOptions {
     /// `'nexmark.table'`: generate only these events, with their fields as top-level columns. `None`: all events, nested.
     pub table: Option<NexmarkTable>,
     /// `'events.num'`, which includes the events of the other tables. `None`: unbounded.
@@ -201,16 +201,16 @@ pub enum NexmarkTable {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Format {
-    Json(Json),
-    Csv(Csv),
+pub enum TableFormat {
+    Json(JsonOptions),
+    Csv(CsvOptions),
     /// A changelog with one `{"op":"+U","data":{…}}` per line, simpler than Debezium's. Used by `filesystem` sinks of changelogs.
-    ChangelogJson(Json),
-    Raw(Raw),
-    DebeziumJson(DebeziumJson),
-    Protobuf(Protobuf),
-    Avro(Avro),
-    AvroConfluent(AvroConfluent),
+    ChangelogJson(JsonOptions),
+    Raw(RawOptions),
+    DebeziumJson(DebeziumJsonOptions),
+    Protobuf(ProtobufOptions),
+    Avro(AvroOptions),
+    AvroConfluent(AvroConfluentOptions),
 }
 
 /// How a row that cannot be decoded is handled.

@@ -10,7 +10,7 @@ use std::ops::{Index, IndexMut};
 
 /// The category of a counter, which determines where it is shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum CounterKind {
     /// Throughput of an operator.
     Flow,
     /// Data that contributes to no result. Shown for the whole job, including its sites.
@@ -26,7 +26,7 @@ pub enum Kind {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unit {
+pub enum CounterUnit {
     Rows,
     Bytes,
     Milliseconds,
@@ -44,9 +44,9 @@ macro_rules! counters {
         impl Counter {
             pub const ALL: [Counter; [$($name),+].len()] = [$(Counter::$id),+];
 
-            fn row(self) -> (&'static str, Unit, Kind, &'static str) {
+            fn row(self) -> (&'static str, CounterUnit, CounterKind, &'static str) {
                 match self {
-                    $(Counter::$id => ($name, Unit::$unit, Kind::$kind, $help)),+
+                    $(Counter::$id => ($name, CounterUnit::$unit, CounterKind::$kind, $help)),+
                 }
             }
         }
@@ -95,18 +95,18 @@ impl Counter {
     pub fn metric(self) -> String {
         let name = self.name().strip_suffix("_ms").map_or_else(|| self.name().into(), |name| format!("{name}_seconds"));
         match self.kind() {
-            Kind::Flow | Kind::Time => format!("edgeflow_operator_{name}_total"),
-            Kind::Level => format!("edgeflow_operator_{name}"),
-            Kind::Loss | Kind::Notice => format!("edgeflow_job_{name}_total"),
-            Kind::Checkpoint => format!("edgeflow_job_last_checkpoint_{name}"),
+            CounterKind::Flow | CounterKind::Time => format!("edgeflow_operator_{name}_total"),
+            CounterKind::Level => format!("edgeflow_operator_{name}"),
+            CounterKind::Loss | CounterKind::Notice => format!("edgeflow_job_{name}_total"),
+            CounterKind::Checkpoint => format!("edgeflow_job_last_checkpoint_{name}"),
         }
     }
 
-    pub fn unit(self) -> Unit {
+    pub fn unit(self) -> CounterUnit {
         self.row().1
     }
 
-    pub fn kind(self) -> Kind {
+    pub fn kind(self) -> CounterKind {
         self.row().2
     }
 
@@ -117,10 +117,10 @@ impl Counter {
 
     /// Whether increments are reported to users: lost, late, duplicate or rejected data.
     pub fn is_told(self) -> bool {
-        matches!(self.kind(), Kind::Loss | Kind::Notice)
+        matches!(self.kind(), CounterKind::Loss | CounterKind::Notice)
     }
 
-    pub fn of(kind: Kind) -> impl Iterator<Item = Counter> {
+    pub fn of(kind: CounterKind) -> impl Iterator<Item = Counter> {
         Counter::ALL.into_iter().filter(move |counter| counter.kind() == kind)
     }
 
@@ -139,16 +139,16 @@ impl fmt::Display for Counter {
 /// A value for each counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "BTreeMap<String, u64>", into = "BTreeMap<String, u64>")]
-pub struct Counts([u64; Counter::ALL.len()]);
+pub struct CounterValues([u64; Counter::ALL.len()]);
 
 // Arrays implement `Default` only up to 32 elements.
-impl Default for Counts {
-    fn default() -> Counts {
-        Counts([0; Counter::ALL.len()])
+impl Default for CounterValues {
+    fn default() -> CounterValues {
+        CounterValues([0; Counter::ALL.len()])
     }
 }
 
-impl Counts {
+impl CounterValues {
     /// Iterates over the non-zero counters.
     pub fn iter(&self) -> impl Iterator<Item = (Counter, u64)> {
         let counts = *self;
@@ -156,21 +156,21 @@ impl Counts {
     }
 
     /// The same counts, without those for which `keeps` is false.
-    pub fn only(&self, keeps: impl Fn(Counter) -> bool) -> Counts {
+    pub fn only(&self, keeps: impl Fn(Counter) -> bool) -> CounterValues {
         self.iter().filter(|(counter, _)| keeps(*counter)).collect()
     }
 
-    pub fn add(&mut self, more: &Counts) {
+    pub fn add(&mut self, more: &CounterValues) {
         self.0.iter_mut().zip(more.0).for_each(|(sum, value)| *sum += value);
     }
 
     /// Combines each counter's value in `self` and `other` with `f`.
-    pub fn with(&self, other: &Counts, f: impl Fn(u64, u64) -> u64) -> Counts {
+    pub fn with(&self, other: &CounterValues, f: impl Fn(u64, u64) -> u64) -> CounterValues {
         Counter::ALL.into_iter().map(|counter| (counter, f(self[counter], other[counter]))).collect()
     }
 }
 
-impl Index<Counter> for Counts {
+impl Index<Counter> for CounterValues {
     type Output = u64;
 
     fn index(&self, counter: Counter) -> &u64 {
@@ -178,36 +178,36 @@ impl Index<Counter> for Counts {
     }
 }
 
-impl IndexMut<Counter> for Counts {
+impl IndexMut<Counter> for CounterValues {
     fn index_mut(&mut self, counter: Counter) -> &mut u64 {
         &mut self.0[counter as usize]
     }
 }
 
-impl FromIterator<(Counter, u64)> for Counts {
-    fn from_iter<I: IntoIterator<Item = (Counter, u64)>>(values: I) -> Counts {
-        let mut counts = Counts::default();
+impl FromIterator<(Counter, u64)> for CounterValues {
+    fn from_iter<I: IntoIterator<Item = (Counter, u64)>>(values: I) -> CounterValues {
+        let mut counts = CounterValues::default();
         values.into_iter().for_each(|(counter, value)| counts[counter] = value);
         counts
     }
 }
 
 /// Converts to the map in which counters are sent and stored.
-impl From<Counts> for BTreeMap<String, u64> {
-    fn from(counts: Counts) -> BTreeMap<String, u64> {
+impl From<CounterValues> for BTreeMap<String, u64> {
+    fn from(counts: CounterValues) -> BTreeMap<String, u64> {
         counts.iter().map(|(counter, value)| (counter.name().to_string(), value)).collect()
     }
 }
 
-impl From<&BTreeMap<String, u64>> for Counts {
-    fn from(named: &BTreeMap<String, u64>) -> Counts {
+impl From<&BTreeMap<String, u64>> for CounterValues {
+    fn from(named: &BTreeMap<String, u64>) -> CounterValues {
         named.iter().filter_map(|(name, value)| Some((Counter::by_name(name)?, *value))).collect()
     }
 }
 
-impl From<BTreeMap<String, u64>> for Counts {
-    fn from(named: BTreeMap<String, u64>) -> Counts {
-        Counts::from(&named)
+impl From<BTreeMap<String, u64>> for CounterValues {
+    fn from(named: BTreeMap<String, u64>) -> CounterValues {
+        CounterValues::from(&named)
     }
 }
 
@@ -223,7 +223,7 @@ mod tests {
         for counter in Counter::ALL {
             let name = counter.name();
             assert!(name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_'), "{name}");
-            assert_eq!(name.ends_with("_ms"), counter.unit() == Unit::Milliseconds, "{name}");
+            assert_eq!(name.ends_with("_ms"), counter.unit() == CounterUnit::Milliseconds, "{name}");
             assert!(counter.help().ends_with('.'), "{name}");
         }
     }
@@ -238,10 +238,10 @@ mod tests {
 
     #[test]
     fn counts_read_back_by_name_and_leave_out_what_a_newer_version_counts() {
-        let counts: Counts = Counter::ALL.into_iter().zip(1..).collect();
+        let counts: CounterValues = Counter::ALL.into_iter().zip(1..).collect();
         let mut named = BTreeMap::from(counts);
         named.insert("not_yet_invented".into(), 7);
-        assert_eq!(Counts::from(named), counts);
+        assert_eq!(CounterValues::from(named), counts);
         assert_eq!(counts.only(|counter| counter == Counter::Bytes).iter().collect::<Vec<_>>(), [(Counter::Bytes, 3)]);
     }
 }

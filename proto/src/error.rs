@@ -5,7 +5,7 @@ use std::{fmt, io};
 
 /// The category of an error. The names are stable; `efctl` maps them to exit codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Code {
+pub enum ErrorCode {
     /// The request is wrong; sending it again will not help.
     Invalid,
     NotFound,
@@ -22,7 +22,7 @@ pub enum Code {
     Internal,
 }
 
-/// What went wrong, for code that reacts to an error. [`Code`] is what the caller should do about it.
+/// What went wrong, for code that reacts to an error. [`ErrorCode`] is what the caller should do about it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ErrorKind {
@@ -73,7 +73,7 @@ pub enum ErrorSubject {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[error("{message}")]
 pub struct Error {
-    pub code: Code,
+    pub code: ErrorCode,
     pub message: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kind: Option<ErrorKind>,
@@ -83,7 +83,7 @@ pub struct Error {
 }
 
 impl Error {
-    pub fn new(code: Code, message: impl Into<String>) -> Error {
+    pub fn new(code: ErrorCode, message: impl Into<String>) -> Error {
         Error { code, message: message.into(), kind: None, subject: None }
     }
 
@@ -102,7 +102,7 @@ impl Error {
     }
 
     pub fn invalid(message: impl Into<String>) -> Error {
-        Error::new(Code::Invalid, message)
+        Error::new(ErrorCode::Invalid, message)
     }
 
     /// The error for a feature `what` that this binary was compiled without.
@@ -116,21 +116,21 @@ impl Error {
     }
 
     pub fn corrupt(message: impl Into<String>) -> Error {
-        Error::new(Code::Corrupt, message)
+        Error::new(ErrorCode::Corrupt, message)
     }
 }
 
-impl fmt::Display for Code {
+impl fmt::Display for ErrorCode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Code::Invalid => "invalid",
-            Code::NotFound => "not found",
-            Code::Conflict => "conflict",
-            Code::NotLeader => "not leader",
-            Code::Denied => "denied",
-            Code::Unavailable => "unavailable",
-            Code::Corrupt => "corrupt",
-            Code::Internal => "internal",
+            ErrorCode::Invalid => "invalid",
+            ErrorCode::NotFound => "not found",
+            ErrorCode::Conflict => "conflict",
+            ErrorCode::NotLeader => "not leader",
+            ErrorCode::Denied => "denied",
+            ErrorCode::Unavailable => "unavailable",
+            ErrorCode::Corrupt => "corrupt",
+            ErrorCode::Internal => "internal",
         })
     }
 }

@@ -21,7 +21,7 @@ pub struct Expr {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ExprKind {
     Column(usize),
-    Literal(Scalar),
+    Literal(LiteralValue),
     /// `safe`: a value that cannot be cast becomes NULL (TRY_CAST); otherwise it fails the job.
     Cast {
         input: Box<Expr>,
@@ -108,7 +108,7 @@ pub enum BinaryOp {
 
 /// A constant. Timestamps in ticks of the type's unit, dates in days, times in milliseconds.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Scalar {
+pub enum LiteralValue {
     Null,
     Boolean(bool),
     /// Int8 to Int64, Date, Time, Timestamp or TimestampLtz, depending on the expression's type.
@@ -123,7 +123,7 @@ pub enum Scalar {
         nanos: i64,
     },
     /// The fields of a ROW, or the items of an ARRAY, in order.
-    List(Vec<Scalar>),
+    List(Vec<LiteralValue>),
 }
 
 impl Expr {
@@ -131,7 +131,7 @@ impl Expr {
         Expr { kind: ExprKind::Column(index), ty }
     }
 
-    pub fn literal(value: Scalar, ty: DataType) -> Expr {
+    pub fn literal(value: LiteralValue, ty: DataType) -> Expr {
         Expr { kind: ExprKind::Literal(value), ty }
     }
 
@@ -310,7 +310,7 @@ impl fmt::Display for Expr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.kind {
             ExprKind::Column(index) => write!(f, "${index}"),
-            ExprKind::Literal(Scalar::Decimal(value)) => match self.ty {
+            ExprKind::Literal(LiteralValue::Decimal(value)) => match self.ty {
                 DataType::Decimal { scale, .. } => f.write_str(&fraction(*value, scale.max(0) as usize)),
                 _ => write!(f, "{value}"),
             },
@@ -359,21 +359,21 @@ impl fmt::Display for Expr {
     }
 }
 
-impl fmt::Display for Scalar {
+impl fmt::Display for LiteralValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Scalar::Null => f.write_str("NULL"),
-            Scalar::Boolean(v) => write!(f, "{v}"),
-            Scalar::Int(v) => write!(f, "{v}"),
-            Scalar::Float(v) => write!(f, "{v:?}"),
-            Scalar::Decimal(v) => write!(f, "{v}d"),
-            Scalar::String(v) => write!(f, "'{}'", v.replace('\'', "''")),
-            Scalar::Bytes(v) => {
+            LiteralValue::Null => f.write_str("NULL"),
+            LiteralValue::Boolean(v) => write!(f, "{v}"),
+            LiteralValue::Int(v) => write!(f, "{v}"),
+            LiteralValue::Float(v) => write!(f, "{v:?}"),
+            LiteralValue::Decimal(v) => write!(f, "{v}d"),
+            LiteralValue::String(v) => write!(f, "'{}'", v.replace('\'', "''")),
+            LiteralValue::Bytes(v) => {
                 f.write_str("X'")?;
                 v.iter().try_for_each(|b| write!(f, "{b:02X}"))?;
                 f.write_str("'")
             }
-            Scalar::Interval { months, days, nanos } => {
+            LiteralValue::Interval { months, days, nanos } => {
                 let nanos = i128::from(*days) * NANOS_A_DAY + i128::from(*nanos);
                 match (*months, nanos) {
                     (0, nanos) => f.write_str(&day_time(nanos)),
@@ -381,7 +381,7 @@ impl fmt::Display for Scalar {
                     (months, nanos) => write!(f, "({} + {})", year_month(months), day_time(nanos)),
                 }
             }
-            Scalar::List(items) => write!(f, "[{}]", list(items)),
+            LiteralValue::List(items) => write!(f, "[{}]", list(items)),
         }
     }
 }
@@ -423,7 +423,7 @@ mod tests {
 
     #[test]
     fn intervals_read_as_in_sql() {
-        let interval = |months, days, nanos| Scalar::Interval { months, days, nanos }.to_string();
+        let interval = |months, days, nanos| LiteralValue::Interval { months, days, nanos }.to_string();
         let ms = 1_000_000;
         for (found, expected) in [
             (interval(0, 0, 7_200_000 * ms), "INTERVAL '2' HOUR"),
@@ -448,7 +448,7 @@ mod tests {
     #[test]
     fn decimals_read_as_written() {
         let decimal = |value, precision, scale| {
-            Expr::literal(Scalar::Decimal(value), DataType::Decimal { precision, scale }).to_string()
+            Expr::literal(LiteralValue::Decimal(value), DataType::Decimal { precision, scale }).to_string()
         };
         assert_eq!(decimal(908, 3, 3), "0.908");
         assert_eq!(decimal(-5, 4, 2), "-0.05");

@@ -31,7 +31,7 @@ pub mod marks {
 }
 
 /// A row of the function table: names, signature and flags of one function.
-struct Row {
+struct FunctionRow {
     stored: &'static str,
     sql: &'static [&'static str],
     family: Family,
@@ -80,7 +80,7 @@ impl Builtin {
     /// The prefix of all built-in function names. No DataFusion function has it.
     pub const PREFIX: &'static str = "ef_";
 
-    fn row(self) -> &'static Row {
+    fn row(self) -> &'static FunctionRow {
         &table::ROWS[self as usize]
     }
 

@@ -7,11 +7,11 @@
 mod restart;
 #[cfg(test)]
 mod tests;
-pub use restart::{RestartStrategy, Restarts};
+pub use restart::{RestartStrategy, RestartTracker};
 
 use crate::connector::parse_duration_ms;
-use crate::machine::checkpoint::Config;
-use crate::place::Tier;
+use crate::machine::checkpoint::CheckpointConfig;
+use crate::placement::Tier;
 use std::collections::BTreeMap;
 
 pub const INTERVAL: &str = "execution.checkpointing.interval";
@@ -85,7 +85,7 @@ pub struct JobConfig {
 impl JobConfig {
     /// Parses the runtime's options and ignores all others.
     pub fn parse(config: &BTreeMap<String, String>) -> Result<JobConfig, ConfigError> {
-        let options = Texts(config);
+        let options = RawSettings(config);
         Ok(JobConfig {
             checkpoints: CheckpointOptions::read(options)?,
             restart: RestartStrategy::read(options)?,
@@ -112,7 +112,7 @@ pub struct CheckpointOptions {
 }
 
 impl CheckpointOptions {
-    fn read(options: Texts) -> Result<CheckpointOptions, ConfigError> {
+    fn read(options: RawSettings) -> Result<CheckpointOptions, ConfigError> {
         const COUNT: &str = "an integer greater than 0";
         let count = |text: &str| text.parse().ok().filter(|n: &usize| (1..=u32::MAX as usize).contains(n));
         let (now, before) = (options.read(RETAINED, COUNT, count)?, options.read(RETAINED_BEFORE, COUNT, count)?);
@@ -144,9 +144,9 @@ impl CheckpointOptions {
     }
 
     /// Builds the checkpoint machine's configuration. `default_interval_ms` applies if the job sets no interval.
-    pub fn config(&self, default_interval_ms: Option<u64>) -> Config {
-        let default = Config::default();
-        Config {
+    pub fn config(&self, default_interval_ms: Option<u64>) -> CheckpointConfig {
+        let default = CheckpointConfig::default();
+        CheckpointConfig {
             interval_ms: self.interval_ms.or(default_interval_ms).filter(|ms| *ms > 0),
             timeout_ms: self.timeout_ms.unwrap_or(default.timeout_ms),
             min_pause_ms: self.min_pause_ms.unwrap_or(default.min_pause_ms),
@@ -181,9 +181,9 @@ impl ExchangeCompression {
 
 /// The unparsed options. Values are trimmed when they are read.
 #[derive(Clone, Copy)]
-struct Texts<'a>(&'a BTreeMap<String, String>);
+struct RawSettings<'a>(&'a BTreeMap<String, String>);
 
-impl Texts<'_> {
+impl RawSettings<'_> {
     /// Parses an option with `parse`. `accepted` describes the valid values, for the error. An empty value is always invalid.
     fn read<T>(
         self,

@@ -3,7 +3,7 @@
 
 use crate::counters::Counter;
 use crate::ids::OperatorId;
-use crate::plan::{OperatorKind, Phase, Plan};
+use crate::plan::{OperatorKind, AggregationPhase, Plan};
 use crate::rpc::SubtaskLoad;
 use chrono::DateTime;
 use std::collections::BTreeSet;
@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 const SHARE: u64 = 20;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Notice {
+pub struct LossNotice {
     /// Identifies the kind of loss and the table. `message` begins with it.
     pub key: String,
     pub message: String,
@@ -25,7 +25,7 @@ pub fn shown(millis: i64) -> String {
 }
 
 /// Returns the notices for a job with these counters. Sources with fewer than `rows_min` rows produce none yet.
-pub fn notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<Notice> {
+pub fn notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<LossNotice> {
     let mut notices = Vec::new();
     for op in &plan.operators {
         let mine: Vec<&SubtaskLoad> = loads.iter().copied().filter(|load| load.subtask.operator == op.id).collect();
@@ -45,18 +45,18 @@ pub fn notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<Notice
             if count > 0 {
                 let key = format!("{what} of table {}", tables.join(", "));
                 let message = format!("{key}: {count}{why}");
-                notices.push(Notice { key, message });
+                notices.push(LossNotice { key, message });
             }
         }
         // For a source of partial results, the number of underlying rows is unknown.
-        let is_global = matches!(&op.kind, OperatorKind::WindowAggregate(window) if window.phase == Phase::Global);
+        let is_global = matches!(&op.kind, OperatorKind::WindowAggregate(window) if window.phase == AggregationPhase::Global);
         let merges = is_global && plan.inputs_of(op.id).any(|edge| sources.iter().any(|(id, _)| *id == edge.from));
         let mut notice = |what: &str, count: u64, rest: String| {
             let (seen, of) = if merges { (count * SHARE, String::new()) } else { (rows, format!(" of {rows}")) };
             if count > 0 && seen >= rows_min && count.saturating_mul(SHARE) > rows {
                 let key = format!("{what} of table {}", tables.join(", "));
                 let message = format!("{key}: {count}{of}{rest}");
-                notices.push(Notice { key, message });
+                notices.push(LossNotice { key, message });
             }
         };
         let first_bad = mine.iter().find_map(|load| load.first_bad.as_deref());
@@ -114,14 +114,14 @@ fn sources_of(plan: &Plan, id: OperatorId) -> Vec<(OperatorId, &str)> {
 mod tests {
     use super::*;
     use crate::connector::SourceConnector;
-    use crate::plan::{Calc, Over, Time};
-    use crate::rpc::{Backlog, LateRow};
+    use crate::plan::{Calc, Over, TimeDomain};
+    use crate::rpc::{SinkBacklog, LateRow};
     use crate::testing;
 
     /// Two sources feed one window, and one of them also feeds a second window.
     fn plan() -> Plan {
         let source = |table| testing::source(table, SourceConnector::Nexmark(testing::nexmark()), None);
-        let window = || testing::window(Time::Event { column: 0 });
+        let window = || testing::window(TimeDomain::Event { column: 0 });
         let calc = OperatorKind::Calc(Calc { filter: None, project: vec![] });
         let operators = [(1, source("a")), (2, source("b")), (3, calc), (4, window()), (5, window())];
         testing::plan(operators, &[(1, 3), (3, 4), (2, 4), (2, 5)])
@@ -141,7 +141,7 @@ mod tests {
     fn late_rows_of_partial_results_have_no_total() {
         let mut plan = plan();
         let OperatorKind::WindowAggregate(window) = &mut plan.operators[4].kind else { panic!("a window") };
-        window.phase = Phase::Global;
+        window.phase = AggregationPhase::Global;
         let said = |late_rows| -> Vec<String> {
             let loads = [load(2, 10), load(5, 0).with(Counter::LateRows, late_rows)];
             notices(&plan, &loads.iter().collect::<Vec<_>>(), 100).into_iter().map(|notice| notice.message).collect()
@@ -153,7 +153,7 @@ mod tests {
     #[test]
     fn late_rows_of_ordered_operators_are_reported_with_a_remedy() {
         let mut plan = plan();
-        let (time, keys) = (Time::Event { column: 0 }, vec![]);
+        let (time, keys) = (TimeDomain::Event { column: 0 }, vec![]);
         let sort = Over { keys, time, calls: vec![], ttl_ms: None, ties: vec![], sorts: false };
         plan.operators[4].kind = OperatorKind::Over(sort);
         let first_late = Some(LateRow { window_end_ms: 1_000, event_time_ms: 3_500 });
@@ -187,7 +187,7 @@ mod tests {
     fn rows_dropped_at_a_full_site_are_always_reported_at_both_ends() {
         let above = said(&[load(1, 1000).with(Counter::LostRows, 3)], 100);
         assert!(above.len() == 1 && above[0].starts_with("lost rows of table `a`: 3 were gone"), "{above:?}");
-        let backlog = Some(Backlog { dropped_rows: 7, ..Backlog::default() });
+        let backlog = Some(SinkBacklog { dropped_rows: 7, ..SinkBacklog::default() });
         let below = said(&[SubtaskLoad { backlog, ..load(3, 0) }], 100);
         assert!(below.len() == 1 && below[0].starts_with("dropped rows of table `a`: 7 were deleted"), "{below:?}");
     }

@@ -1,6 +1,6 @@
 //! Which versions of the registry's models a job scores with.
 //!
-//! A plan has a [`Reference`] to each model. The leader resolves them to an [`Assignment`], whose number is its generation. Each
+//! A plan has a [`ModelReference`] to each model. The leader resolves them to an [`ModelAssignment`], whose number is its generation. Each
 //! barrier carries the generation of the rows after it, and the manifest of its checkpoint has the whole assignment.
 
 use crate::keys::{combine, hash_u64};
@@ -25,7 +25,7 @@ pub const ABOVE: &str = "above";
 const NAME_BYTES_MAX: usize = 100;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Reference {
+pub struct ModelReference {
     pub model: String,
     /// Empty if `version` is given.
     pub alias: String,
@@ -37,21 +37,21 @@ pub struct Reference {
 
 /// The model versions that all references of a job resolve to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Assignment {
+pub struct ModelAssignment {
     /// Starts at 1. 0: the job has no references.
     pub generation: u32,
     /// In the order of `Plan::references`.
-    pub models: Vec<Served>,
+    pub models: Vec<ServedModel>,
 }
 
 /// The champion and candidate versions that one model reference resolves to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Served {
+pub struct ServedModel {
     /// The reference as text.
     pub reference: String,
     /// None: the model has no version yet.
-    pub champion: Option<Pinned>,
-    pub candidate: Option<Pinned>,
+    pub champion: Option<PinnedVersion>,
+    pub candidate: Option<PinnedVersion>,
     /// Number of buckets whose keys the candidate scores. 0: shadow mode, it scores all rows alongside the champion.
     pub share: u32,
     /// The id of the rollout in progress, even if its candidate is not used here. 0: none.
@@ -60,7 +60,7 @@ pub struct Served {
 
 /// A model version's number and the digest of its file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pinned {
+pub struct PinnedVersion {
     pub number: u32,
     pub sha256: String,
 }
@@ -86,20 +86,20 @@ pub const fn bucket(rollout: u32, hash: u64) -> u32 {
     (hash_u64(combine(hash_u64(rollout as u64), hash)) % BUCKETS as u64) as u32
 }
 
-impl Reference {
+impl ModelReference {
     /// Parses the format that `Display` writes.
-    pub fn parse(text: &str) -> Option<Reference> {
+    pub fn parse(text: &str) -> Option<ModelReference> {
         let (model, alias, version) = match text.split_once('@') {
             Some((model, alias)) => (model, check_name("alias", alias).ok().map(|()| alias)?, 0),
             None => text.split_once('$').and_then(|(model, number)| Some((model, "", number.parse().ok()?)))?,
         };
         check_name("model", model).ok()?;
-        Some(Reference { model: model.into(), alias: alias.into(), version, optional: false })
+        Some(ModelReference { model: model.into(), alias: alias.into(), version, optional: false })
     }
 }
 
 /// Formats as `failure@champion` or `failure$3`.
-impl fmt::Display for Reference {
+impl fmt::Display for ModelReference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.version {
             0 => write!(f, "{}@{}", self.model, self.alias),
@@ -108,14 +108,14 @@ impl fmt::Display for Reference {
     }
 }
 
-impl Assignment {
-    pub fn of(&self, reference: &Reference) -> Option<&Served> {
+impl ModelAssignment {
+    pub fn of(&self, reference: &ModelReference) -> Option<&ServedModel> {
         let reference = reference.to_string();
         self.models.iter().find(|served| served.reference == reference)
     }
 
     /// Whether the assignment has versions for exactly these references.
-    pub fn fits(&self, references: &[Reference]) -> bool {
+    pub fn fits(&self, references: &[ModelReference]) -> bool {
         self.models.len() == references.len() && references.iter().all(|reference| self.of(reference).is_some())
     }
 
@@ -125,7 +125,7 @@ impl Assignment {
 }
 
 /// For events: `failure@champion is version 3`.
-impl fmt::Display for Assignment {
+impl fmt::Display for ModelAssignment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (at, served) in self.models.iter().enumerate() {
             write!(f, "{}{}", if at == 0 { "" } else { "; " }, served.reference)?;
@@ -157,10 +157,10 @@ mod tests {
     #[test]
     fn references_read_back_and_names_stay_inside_the_registry() {
         for text in ["failure@champion", "pump-2$17"] {
-            assert_eq!(Reference::parse(text).map(|reference| reference.to_string()), Some(text.into()));
+            assert_eq!(ModelReference::parse(text).map(|reference| reference.to_string()), Some(text.into()));
         }
         for text in ["failure", "../x@champion", "a@b/c", "a$x", "@champion", "a b$1", "ä@champion"] {
-            assert_eq!(Reference::parse(text), None, "{text}");
+            assert_eq!(ModelReference::parse(text), None, "{text}");
         }
     }
 

@@ -3,10 +3,10 @@
 //! A [`Plan`] that passes [`Plan::validate`] can be deployed: edges match schemas, every column exists with its type,
 //! changelogs reach only operators that accept them, keyed operators get keyed exchanges, and there is no cycle.
 
-use crate::connector::{Given, SinkConnector, SourceConnector};
+use crate::connector::{DeferredOptions, SinkConnector, SourceConnector};
 use crate::expr::Expr;
 use crate::ids::OperatorId;
-use crate::place::Constraint;
+use crate::placement::PlacementConstraint;
 use crate::schema::{DataType, Field, Schema};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -15,9 +15,9 @@ mod aggregate;
 mod calc;
 mod describe;
 mod explain;
-mod figures;
+mod time_series;
 mod group_aggregate;
-mod heir;
+mod inheritance;
 mod identity;
 mod join;
 mod learn;
@@ -40,32 +40,32 @@ mod window;
 mod window_aggregate;
 mod window_assign;
 mod window_join;
-pub use crate::connector::Guarantee;
-pub use aggregate::{Aggregate, AggregateFunction};
+pub use crate::connector::SinkGuarantee;
+pub use aggregate::{AggregateCall, AggregateFunction};
 pub use calc::Calc;
-pub use describe::{Changes, Column, Describe, Facts, Input, Origin, Rows};
+pub use describe::{OutputChangelogMode, OutputColumn, DescribeOperator, OperatorProperties, InputRequirement, ColumnOrigin, InputDistribution};
 pub use explain::{describe, dot, edge_text, text};
-pub use figures::{Figure, Figures, Measure, Part, SILENT_STEPS_MAX};
+pub use time_series::{TimeSeriesCall, Figures, TimeSeriesFunction, TimeSeriesPart, SILENT_STEPS_MAX};
 pub use group_aggregate::GroupAggregate;
-pub use heir::Heir;
+pub use inheritance::StateInheritance;
 pub use join::{Join, JoinInterval, JoinKind};
-pub use learn::{Algorithm, Change, Detector, Learn, Learner, Publish, PublishAction};
-pub use lookup_join::{LookupJoin, LookupKey, LookupValue};
-pub use over::{Frame, FrameUnit, Framed, Lag, Over, OverCall};
-pub use pattern::{Item, Match, Pick, Picked, Skip, Variable};
-pub use predict::{Model, Predict};
+pub use learn::{LearningAlgorithm, Change, ChangeDetectorKind, Learn, LearnerConfig, PublishPolicy, PublishAction};
+pub use lookup_join::{LookupJoin, LookupKey, LookupKeyValue};
+pub use over::{OverFrame, FrameUnit, FramedAggregate, LagCall, Over, OverCall};
+pub use pattern::{PatternItem, Match, PatternItemKind, NavigationColumn, MatchSkipStrategy, PatternVariable};
+pub use predict::{ModelSpec, Predict};
 pub use resample::Resample;
 pub use score::{Bins, Guard, Score};
 pub use set_event_time::SetEventTime;
 pub use sink::Sink;
-pub use source::{Progress, Source, Watermark};
-pub use tasks::{Task, Tasks};
+pub use source::{WatermarkProgress, Source, WatermarkSpec};
+pub use tasks::{PlanTask, TaskGraph};
 pub use temporal_join::TemporalJoin;
-pub use top_n::{Order, TopN};
+pub use top_n::{SortColumn, TopN};
 pub use unnest::Unnest;
 pub use validate::PlanError;
-pub use window::{Grid, Time, Window, bound_types, zone_identity};
-pub use window_aggregate::{Phase, WindowAggregate};
+pub use window::{WindowGrid, TimeDomain, WindowKind, bound_types, zone_identity};
+pub use window_aggregate::{AggregationPhase, WindowAggregate};
 pub use window_assign::WindowAssign;
 pub use window_join::WindowJoin;
 
@@ -78,8 +78,8 @@ pub const ON_TRIAL: &str = "job.on-trial";
 pub struct Plan {
     pub name: String,
     /// In topological order: an edge goes from a lower position to a higher one.
-    pub operators: Vec<Operator>,
-    pub edges: Vec<Edge>,
+    pub operators: Vec<PlanOperator>,
+    pub edges: Vec<PlanEdge>,
     pub max_parallelism: u16,
     /// The job's `SET` options that the runtime reads (`state.backend`, `execution.checkpointing.interval`, …),
     /// as checked text.
@@ -89,10 +89,10 @@ pub struct Plan {
     pub modules: BTreeMap<String, Vec<u8>>,
     /// Sources, sinks and lookups whose options reference labels or secrets that the worker must fill in.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub given: Vec<Given>,
+    pub given: Vec<DeferredOptions>,
     /// Operators that inherit state from the previous revision. Only set until this revision has completed a checkpoint.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub heirs: Vec<Heir>,
+    pub heirs: Vec<StateInheritance>,
     /// The plans that earlier planner editions produce for the same SQL, where they may differ, newest first. Older
     /// state is restored into them. Neither sent nor stored.
     #[serde(skip)]
@@ -100,7 +100,7 @@ pub struct Plan {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Operator {
+pub struct PlanOperator {
     pub id: OperatorId,
     /// The display name: `Source(bid)`, `WindowAggregate(TUMBLE 10 s by auction)`.
     pub name: String,
@@ -109,25 +109,25 @@ pub struct Operator {
     /// Columns of the main output. For a changelog output, `_op` is its last column.
     pub schema: Schema,
     /// Where the operator may run.
-    #[serde(default, skip_serializing_if = "Constraint::is_any")]
-    pub constraint: Constraint,
+    #[serde(default, skip_serializing_if = "PlacementConstraint::is_any")]
+    pub constraint: PlacementConstraint,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Edge {
+pub struct PlanEdge {
     pub from: OperatorId,
-    pub output: Output,
+    pub output: EdgeOutput,
     pub to: OperatorId,
     /// Which input of `to`: 0, or 1 for the right side of a join. Several edges may feed one input (UNION ALL).
     pub input: usize,
-    pub exchange: Exchange,
+    pub exchange: ExchangeStrategy,
     /// Rows carry `_op` as their last column.
     pub changelog: bool,
 }
 
 /// The outputs of an operator. Side outputs carry what would otherwise be lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Output {
+pub enum EdgeOutput {
     Main,
     /// Late rows of a window operator, with the schema of its input.
     Late,
@@ -137,7 +137,7 @@ pub enum Output {
 
 /// How an edge distributes rows among the downstream subtasks.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Exchange {
+pub enum ExchangeStrategy {
     /// Subtask i to subtask i, at equal parallelism. The operators are chained into one task if possible.
     Forward,
     /// By key group of the hash of these columns.
@@ -150,7 +150,7 @@ pub enum Exchange {
     Broadcast,
 }
 
-/// Declares the kinds of operators. Each has its own file, which implements `Describe` for it.
+/// Declares the kinds of operators. Each has its own file, which implements `DescribeOperator` for it.
 macro_rules! operators {
     ($($kind:ident),+ $(,)?) => {
         #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -165,14 +165,14 @@ macro_rules! operators {
                 }
             }
 
-            /// The operator's implementation of `Describe`.
-            pub fn about(&self) -> &dyn Describe {
+            /// The operator's implementation of `DescribeOperator`.
+            pub fn about(&self) -> &dyn DescribeOperator {
                 match self {
                     $(OperatorKind::$kind(operator) => operator),+
                 }
             }
 
-            pub fn about_mut(&mut self) -> &mut dyn Describe {
+            pub fn about_mut(&mut self) -> &mut dyn DescribeOperator {
                 match self {
                     $(OperatorKind::$kind(operator) => operator),+
                 }
@@ -208,12 +208,12 @@ impl OperatorKind {
 
     /// Whether the operator keeps rows or results by key, in a store and in its share of the memory.
     pub fn has_state(&self) -> bool {
-        self.about().facts().inputs.iter().any(|input| input.rows != Rows::Any)
+        self.about().facts().inputs.iter().any(|input| input.rows != InputDistribution::Any)
     }
 
     /// The input that is broadcast to all subtasks, if any.
     pub fn shared_input(&self) -> Option<usize> {
-        self.about().facts().inputs.iter().position(|input| input.rows == Rows::All)
+        self.about().facts().inputs.iter().position(|input| input.rows == InputDistribution::All)
     }
 }
 
@@ -227,7 +227,7 @@ impl Plan {
         // Edges go from lower positions to higher ones.
         let mut before: BTreeMap<OperatorId, u32> = BTreeMap::new();
         for op in &self.operators {
-            let count = |edge: &Edge| {
+            let count = |edge: &PlanEdge| {
                 let from = self.operator(edge.from).is_some_and(|from| from.kind.has_state());
                 before.get(&edge.from).copied().unwrap_or(0) + u32::from(from)
             };
@@ -244,7 +244,7 @@ impl Plan {
     pub fn feeds_state(&self, id: OperatorId) -> bool {
         let mut fed = std::collections::BTreeSet::from([id]);
         for op in &self.operators {
-            if self.inputs_of(op.id).any(|edge| fed.contains(&edge.from) && edge.output == Output::Main) {
+            if self.inputs_of(op.id).any(|edge| fed.contains(&edge.from) && edge.output == EdgeOutput::Main) {
                 if op.kind.has_state() {
                     return true;
                 }
@@ -254,15 +254,15 @@ impl Plan {
         false
     }
 
-    pub fn operator(&self, id: OperatorId) -> Option<&Operator> {
+    pub fn operator(&self, id: OperatorId) -> Option<&PlanOperator> {
         self.operators.iter().find(|op| op.id == id)
     }
 
-    pub fn inputs_of(&self, id: OperatorId) -> impl Iterator<Item = &Edge> {
+    pub fn inputs_of(&self, id: OperatorId) -> impl Iterator<Item = &PlanEdge> {
         self.edges.iter().filter(move |edge| edge.to == id)
     }
 
-    pub fn outputs_of(&self, id: OperatorId) -> impl Iterator<Item = &Edge> {
+    pub fn outputs_of(&self, id: OperatorId) -> impl Iterator<Item = &PlanEdge> {
         self.edges.iter().filter(move |edge| edge.from == id)
     }
 }

@@ -2,28 +2,28 @@
 //! cluster, over the worker's control stream.
 //!
 //! The stream may break at any moment, so any message may be sent twice: commands and events are idempotent, and a
-//! worker lists its deployments in its [`Hello`]. A worker rejects commands of an older term, and those for an older
+//! worker lists its deployments in its [`WorkerHello`]. A worker rejects commands of an older term, and those for an older
 //! incarnation of a region that it runs.
 
 use crate::checkpoint::{Manifest, SubtaskState};
-use crate::counters::{Counter, Counts};
+use crate::counters::{Counter, CounterValues};
 use crate::error::{Error, ErrorKind};
 use crate::ids::{DeploymentId, Epoch, OperatorId, SubtaskId, WorkerId};
-use crate::model::Assignment;
-use crate::place::Tier;
+use crate::model::ModelAssignment;
+use crate::placement::Tier;
 use crate::plan::Plan;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// A message from a worker to the coordinator.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Report {
+pub enum WorkerMessage {
     /// The first message on every stream. It is followed by the events that may have been lost with the previous stream.
-    Hello(Hello),
-    Heartbeat(Load),
+    Hello(WorkerHello),
+    Heartbeat(WorkerLoad),
     Event {
         deployment: DeploymentId,
-        event: Event,
+        event: DeploymentReport,
     },
     Log {
         lines: Vec<LogLine>,
@@ -34,7 +34,7 @@ pub enum Report {
 
 /// A worker's identity, capacity and current deployments.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Hello {
+pub struct WorkerHello {
     pub worker: WorkerId,
     /// Identifies this run of the process. A restarted worker has a new id, and has lost all its tasks.
     pub boot: u64,
@@ -49,18 +49,18 @@ pub struct Hello {
     pub data_address: String,
     /// The highest leader term that the worker has seen.
     pub term: u64,
-    pub deployments: Vec<Held>,
+    pub deployments: Vec<HeldDeployment>,
 }
 
 /// A deployment that exists on a worker, with its phase.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Held {
+pub struct HeldDeployment {
     pub deployment: DeploymentId,
-    pub phase: Phase,
+    pub phase: DeploymentPhase,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Phase {
+pub enum DeploymentPhase {
     /// State is being restored, tasks are being started.
     Starting,
     Running,
@@ -70,7 +70,7 @@ pub enum Phase {
 
 /// A worker's resource usage and subtask metrics, sent with every heartbeat.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Load {
+pub struct WorkerLoad {
     /// Thousandths of one core.
     pub cpu_millis: u32,
     pub resident_bytes: u64,
@@ -82,44 +82,44 @@ pub struct Load {
 pub struct SubtaskLoad {
     pub deployment: DeploymentId,
     pub subtask: SubtaskId,
-    pub counts: Counts,
+    pub counts: CounterValues,
     /// `None` until the first watermark.
     pub watermark_ms: Option<i64>,
     /// Location and error of the first row that a source could not decode or, if there is none, of the first such field.
     pub first_bad: Option<String>,
     pub first_late: Option<LateRow>,
-    pub backlog: Option<Backlog>,
+    pub backlog: Option<SinkBacklog>,
     /// For a source that reads from sites: the sites that have been offline for long.
-    pub absent: Vec<Absence>,
+    pub absent: Vec<SiteAbsence>,
     /// Why the subtask is stalled. `None` if it is not.
     #[serde(default)]
-    pub obstacle: Option<Obstacle>,
+    pub obstacle: Option<SubtaskStall>,
     /// The subtask is idle: it does not hold back event time until its next row.
     #[serde(default)]
     pub idle: bool,
     #[serde(default)]
-    pub waits_for: Option<WaitsFor>,
+    pub waits_for: Option<LaggingSite>,
     /// Time spent in an operator that is chained into another operator's task, including the operators that it calls.
     #[serde(default)]
     pub work_us: u64,
-    /// None: the subtask has no table, or its worker does not know [`Command::Sample`].
+    /// None: the subtask has no table, or its worker does not know [`AgentCommand::Sample`].
     #[serde(default)]
-    pub sample: Option<Sample>,
+    pub sample: Option<RowSample>,
 }
 
 /// A sample of the rows that passed through a table since the last heartbeat.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sample {
+pub struct RowSample {
     /// One JSON object per row.
     pub rows: Vec<String>,
     /// Number of rows that passed through but were not sampled.
     pub skipped: u64,
 }
 
-impl Sample {
+impl RowSample {
     /// Maximum sampled rows per table and heartbeat.
     pub const ROWS: u32 = 100;
-    /// One [`Command::Sample`] stays in effect for this many heartbeats.
+    /// One [`AgentCommand::Sample`] stays in effect for this many heartbeats.
     pub const HEARTBEATS: u32 = 10;
 }
 
@@ -129,7 +129,7 @@ impl SubtaskLoad {
         SubtaskLoad {
             deployment,
             subtask,
-            counts: Counts::default(),
+            counts: CounterValues::default(),
             watermark_ms: None,
             first_bad: None,
             first_late: None,
@@ -152,8 +152,8 @@ impl SubtaskLoad {
 
 /// The reason why a subtask of a running job is stalled.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Obstacle {
-    pub kind: ObstacleKind,
+pub struct SubtaskStall {
+    pub kind: SubtaskStallKind,
     /// Human-readable details: the server or directory, and its error.
     pub what: String,
     pub since_ms: u64,
@@ -164,7 +164,7 @@ pub struct Obstacle {
 
 /// The kind of a subtask's stall reason, most severe first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum ObstacleKind {
+pub enum SubtaskStallKind {
     /// A disk of this machine is full, or cannot be written.
     Disk,
     /// A server is unreachable, or rejects requests.
@@ -175,7 +175,7 @@ pub enum ObstacleKind {
 
 /// The site that is holding back a source's event time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WaitsFor {
+pub struct LaggingSite {
     pub site: String,
     /// When the site went offline. `None` if it is connected.
     pub away_since_ms: Option<u64>,
@@ -186,7 +186,7 @@ pub struct WaitsFor {
 
 /// Reports a site that has been offline for long, has joined a running job, or has sent late rows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Absence {
+pub struct SiteAbsence {
     pub site: String,
     /// When the site went offline. With `joined`: the event time at which it joined; its older rows are late. With
     /// `late_rows`: when all of them had arrived.
@@ -202,7 +202,7 @@ pub struct Absence {
 
 /// Rows that a sink has buffered on this machine for the parent site.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Backlog {
+pub struct SinkBacklog {
     pub rows: u64,
     pub bytes: u64,
     /// When the oldest row was buffered. 0 if the backlog is empty.
@@ -240,15 +240,15 @@ pub struct LogLine {
 
 /// A message from the coordinator to a worker.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Order {
+pub struct CoordinatorMessage {
     /// The leader's term.
     pub term: u64,
-    pub body: OrderBody,
+    pub body: CoordinatorMessageBody,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum OrderBody {
-    /// The response to a `Hello`. Sent again whenever one of its fields changes.
+pub enum CoordinatorMessageBody {
+    /// The response to a `WorkerHello`. Sent again whenever one of its fields changes.
     Welcome {
         heartbeat_interval_ms: u64,
         /// After this long without a heartbeat the worker counts as lost.
@@ -261,18 +261,18 @@ pub enum OrderBody {
         /// network. Always false from older versions.
         site_connected: bool,
     },
-    /// The `Hello` is rejected, and the stream ends.
+    /// The `WorkerHello` is rejected, and the stream ends.
     Refused(Error),
     Command {
         deployment: DeploymentId,
-        command: Command,
+        command: AgentCommand,
     },
 }
 
 /// A command from the leader to the agent of one deployment.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Command {
-    Deploy(Box<Deploy>),
+pub enum AgentCommand {
+    Deploy(Box<DeployRequest>),
     /// Start the checkpoint `epoch` at the sources.
     Trigger {
         epoch: Epoch,
@@ -280,7 +280,7 @@ pub enum Command {
         generation: u32,
     },
     /// Load these model versions alongside those in use, replacing any prepared earlier. The response is `Prepared`.
-    Prepare(Assignment),
+    Prepare(ModelAssignment),
     /// `epoch` is durable and recorded: sinks may publish what they prepared up to it.
     Complete {
         epoch: Epoch,
@@ -306,10 +306,10 @@ pub enum Command {
 
 /// A request to start the subtasks of a region that are placed on this worker.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Deploy {
+pub struct DeployRequest {
     /// The plan as written by `Plan::encode`. The worker validates it, in a single process as well as in a cluster.
     pub plan: Vec<u8>,
-    pub placement: Placement,
+    pub placement: RegionPlacement,
     /// The checkpoint to restore. `None`: start without state.
     pub restore: Option<Manifest>,
     /// Where the cluster keeps checkpoints, a directory or URL; this job's are in `jobs/<job>` of it.
@@ -317,17 +317,17 @@ pub struct Deploy {
     /// How many of the worker's slots the deployment takes, which is its share of `worker.memory`.
     pub slots: u32,
     /// Set if the job has been stopped: sources end at their positions in `restore` and read nothing more, because
-    /// windows may already have fired. If true, open windows fire, as after `Command::Stop`.
+    /// windows may already have fired. If true, open windows fire, as after `AgentCommand::Stop`.
     pub stop: Option<bool>,
     /// The directory or URL of the registry. Empty: the job uses none.
     pub registry: String,
     /// The versions of models to start with.
-    pub models: Assignment,
+    pub models: ModelAssignment,
 }
 
 /// Where the tasks of a region run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Placement {
+pub struct RegionPlacement {
     /// The worker that receives this placement.
     pub here: WorkerId,
     /// `host:port` of the exchange of every worker involved.
@@ -336,13 +336,13 @@ pub struct Placement {
     pub tasks: BTreeMap<SubtaskId, WorkerId>,
 }
 
-impl Placement {
+impl RegionPlacement {
     /// Places all tasks in a single process.
-    pub fn solo(plan: &Plan) -> Placement {
+    pub fn solo(plan: &Plan) -> RegionPlacement {
         let here = WorkerId("local".into());
         let tasks = plan.tasks().tasks;
         let tasks = tasks.iter().flat_map(|task| task.subtasks()).map(|task| (task, here.clone())).collect();
-        Placement { here, peers: BTreeMap::new(), tasks }
+        RegionPlacement { here, peers: BTreeMap::new(), tasks }
     }
 
     pub fn is_here(&self, task: SubtaskId) -> bool {
@@ -352,7 +352,7 @@ impl Placement {
 
 /// An event that the agent of one deployment reports to the leader.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Event {
+pub enum DeploymentReport {
     /// All tasks that are placed here have restored their state and run.
     Running,
     /// A subtask has taken its snapshot for `epoch`, and its files are in the store. Sent for every operator's

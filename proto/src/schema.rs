@@ -11,35 +11,35 @@ use std::sync::Arc;
 
 /// Resolution of a timestamp: `TIMESTAMP(0..=3)` is milliseconds, `(4..=6)` microseconds, `(7..=9)` nanoseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Unit {
+pub enum TimestampUnit {
     Milli,
     Micro,
     Nano,
 }
 
-impl Unit {
+impl TimestampUnit {
     /// Ticks of this unit in one millisecond.
     pub const fn per_milli(self) -> i64 {
         match self {
-            Unit::Milli => 1,
-            Unit::Micro => 1_000,
-            Unit::Nano => 1_000_000,
+            TimestampUnit::Milli => 1,
+            TimestampUnit::Micro => 1_000,
+            TimestampUnit::Nano => 1_000_000,
         }
     }
 
-    pub const fn of_precision(precision: u8) -> Unit {
+    pub const fn of_precision(precision: u8) -> TimestampUnit {
         match precision {
-            0..=3 => Unit::Milli,
-            4..=6 => Unit::Micro,
-            _ => Unit::Nano,
+            0..=3 => TimestampUnit::Milli,
+            4..=6 => TimestampUnit::Micro,
+            _ => TimestampUnit::Nano,
         }
     }
 
     const fn to_arrow(self) -> TimeUnit {
         match self {
-            Unit::Milli => TimeUnit::Millisecond,
-            Unit::Micro => TimeUnit::Microsecond,
-            Unit::Nano => TimeUnit::Nanosecond,
+            TimestampUnit::Milli => TimeUnit::Millisecond,
+            TimestampUnit::Micro => TimeUnit::Microsecond,
+            TimestampUnit::Nano => TimeUnit::Nanosecond,
         }
     }
 }
@@ -75,9 +75,9 @@ pub enum DataType {
     /// TIME(0..=3) (Time32 milliseconds).
     Time,
     /// TIMESTAMP(p): wall-clock time without zone (Timestamp, no zone).
-    Timestamp(Unit),
+    Timestamp(TimestampUnit),
     /// TIMESTAMP_LTZ(p): an instant (Timestamp, zone "UTC").
-    TimestampLtz(Unit),
+    TimestampLtz(TimestampUnit),
     /// INTERVAL literals in expressions (Interval MonthDayNano).
     Interval,
     /// `ROW<...>` (Struct).
@@ -230,9 +230,9 @@ impl DataType {
             Arrow::Time32(_) | Arrow::Time64(_) => DataType::Time,
             Arrow::Timestamp(unit, zone) => {
                 let unit = match unit {
-                    TimeUnit::Second | TimeUnit::Millisecond => Unit::Milli,
-                    TimeUnit::Microsecond => Unit::Micro,
-                    TimeUnit::Nanosecond => Unit::Nano,
+                    TimeUnit::Second | TimeUnit::Millisecond => TimestampUnit::Milli,
+                    TimeUnit::Microsecond => TimestampUnit::Micro,
+                    TimeUnit::Nanosecond => TimestampUnit::Nano,
                 };
                 if zone.is_some() { DataType::TimestampLtz(unit) } else { DataType::Timestamp(unit) }
             }
@@ -359,10 +359,10 @@ impl DataType {
 /// Flink's name of the type, as in `CREATE TABLE`.
 impl fmt::Display for DataType {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let precision = |unit: &Unit| match unit {
-            Unit::Milli => 3,
-            Unit::Micro => 6,
-            Unit::Nano => 9,
+        let precision = |unit: &TimestampUnit| match unit {
+            TimestampUnit::Milli => 3,
+            TimestampUnit::Micro => 6,
+            TimestampUnit::Nano => 9,
         };
         match self {
             DataType::Null => f.write_str("NULL"),

@@ -1,7 +1,7 @@
 //! References in option values: to a worker's secrets, `'${secret:mqtt-password}'`, and to its site's labels, `'${site:broker}'`.
 //!
 //! Plans, logs, `explain` and the API contain only the reference. Only the worker that opens a connection resolves a
-//! secret, and the result ([`Revealed`]) is displayed as `***`.
+//! secret, and the result ([`SecretString`]) is displayed as `***`.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -11,7 +11,7 @@ const SITE: &str = "${site:";
 
 /// A reference to a secret or a site label in an option's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reference<'a> {
+pub enum TemplateReference<'a> {
     /// A secret of the worker.
     Secret(&'a str),
     /// A label of the worker's site.
@@ -19,29 +19,29 @@ pub enum Reference<'a> {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Piece<'a> {
+pub enum TemplatePiece<'a> {
     Plain(&'a str),
-    Reference(Reference<'a>),
+    Reference(TemplateReference<'a>),
 }
 
 /// Splits a string into literal text and references.
-pub fn pieces(text: &str) -> Result<Vec<Piece<'_>>, TemplateError> {
+pub fn pieces(text: &str) -> Result<Vec<TemplatePiece<'_>>, TemplateError> {
     let (mut pieces, mut rest) = (Vec::new(), text);
     loop {
         let opened = [SECRET, SITE].into_iter().filter_map(|open| Some((rest.find(open)?, open)));
         let Some((at, open)) = opened.min() else { break };
         let inside = &rest[at + open.len()..];
         let (name, after) = inside.split_once('}').ok_or_else(|| TemplateError::Open(text.to_owned(), open))?;
-        let reference = if open == SITE { Reference::Site(name) } else { Reference::Secret(name) };
+        let reference = if open == SITE { TemplateReference::Site(name) } else { TemplateReference::Secret(name) };
         match reference {
-            Reference::Site(_) if check_name(name).is_err() => return Err(TemplateError::Label(name.to_owned())),
+            TemplateReference::Site(_) if check_name(name).is_err() => return Err(TemplateError::Label(name.to_owned())),
             _ => check_name(name)?,
         }
-        pieces.extend((at > 0).then(|| Piece::Plain(&rest[..at])));
-        pieces.push(Piece::Reference(reference));
+        pieces.extend((at > 0).then(|| TemplatePiece::Plain(&rest[..at])));
+        pieces.push(TemplatePiece::Reference(reference));
         rest = after;
     }
-    pieces.extend((!rest.is_empty()).then_some(Piece::Plain(rest)));
+    pieces.extend((!rest.is_empty()).then_some(TemplatePiece::Plain(rest)));
     Ok(pieces)
 }
 
@@ -53,7 +53,7 @@ pub fn names_site(text: &str) -> bool {
 /// An option value that may reference secrets. It is displayed as written, with their names but not their values.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Template(String);
+pub struct SecretTemplate(String);
 
 /// A malformed reference in a template.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -68,10 +68,10 @@ pub enum TemplateError {
     Name(String),
 }
 
-impl Template {
+impl SecretTemplate {
     /// Accepts any string in which each `${secret:…}` holds a valid name.
-    pub fn parse(text: &str) -> Result<Template, TemplateError> {
-        pieces(text).map(|_| Template(text.to_owned()))
+    pub fn parse(text: &str) -> Result<SecretTemplate, TemplateError> {
+        pieces(text).map(|_| SecretTemplate(text.to_owned()))
     }
 
     pub fn as_str(&self) -> &str {
@@ -89,24 +89,24 @@ impl Template {
     }
 
     /// Substitutes the secrets' values. Errors of `look_up` are shown to users, so they must not contain a value.
-    pub fn reveal<E>(&self, mut look_up: impl FnMut(&str) -> Result<String, E>) -> Result<Revealed, E>
+    pub fn reveal<E>(&self, mut look_up: impl FnMut(&str) -> Result<String, E>) -> Result<SecretString, E>
     where
         E: From<TemplateError>,
     {
         let mut text = String::with_capacity(self.0.len());
         for piece in pieces(&self.0)? {
             match piece {
-                Piece::Plain(plain) => text.push_str(plain),
-                Piece::Reference(Reference::Secret(name)) => text.push_str(&look_up(name)?),
+                TemplatePiece::Plain(plain) => text.push_str(plain),
+                TemplatePiece::Reference(TemplateReference::Secret(name)) => text.push_str(&look_up(name)?),
                 // Labels were substituted earlier.
-                Piece::Reference(Reference::Site(name)) => text.extend([SITE, name, "}"]),
+                TemplatePiece::Reference(TemplateReference::Site(name)) => text.extend([SITE, name, "}"]),
             }
         }
-        Ok(Revealed(text))
+        Ok(SecretString(text))
     }
 }
 
-impl fmt::Display for Template {
+impl fmt::Display for SecretTemplate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
@@ -123,21 +123,21 @@ pub fn check_name(name: &str) -> Result<(), TemplateError> {
 
 /// A string that contains secret values. Debug and Display both redact it.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Revealed(String);
+pub struct SecretString(String);
 
-impl Revealed {
+impl SecretString {
     pub fn expose(&self) -> &str {
         &self.0
     }
 }
 
-impl fmt::Debug for Revealed {
+impl fmt::Debug for SecretString {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("***")
     }
 }
 
-impl fmt::Display for Revealed {
+impl fmt::Display for SecretString {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("***")
     }
@@ -156,8 +156,8 @@ mod tests {
         }
     }
 
-    fn reveal(text: &str) -> Result<Revealed, Failed> {
-        Template::parse(text)?.reveal(|name| match name {
+    fn reveal(text: &str) -> Result<SecretString, Failed> {
+        SecretTemplate::parse(text)?.reveal(|name| match name {
             "a" => Ok("A}".into()),
             "b.c" => Ok(String::new()),
             other => Err(Failed(format!("no secret '{other}'"))),
@@ -180,22 +180,22 @@ mod tests {
     #[test]
     fn names_that_could_escape_the_directory_are_refused() {
         for name in ["", "../x", "a/b", ".hidden", "a b", "a$", &"x".repeat(129)] {
-            assert_eq!(Template::parse(&format!("${{secret:{name}}}")), Err(TemplateError::Name(name.into())));
+            assert_eq!(SecretTemplate::parse(&format!("${{secret:{name}}}")), Err(TemplateError::Name(name.into())));
         }
-        assert_eq!(Template::parse("x${secret:a"), Err(TemplateError::Open("x${secret:a".into(), SECRET)));
+        assert_eq!(SecretTemplate::parse("x${secret:a"), Err(TemplateError::Open("x${secret:a".into(), SECRET)));
     }
 
     #[test]
     fn text_is_taken_apart_at_secrets_and_labels() {
         let (secret, site) =
-            (|name| Piece::Reference(Reference::Secret(name)), |name| Piece::Reference(Reference::Site(name)));
+            (|name| TemplatePiece::Reference(TemplateReference::Secret(name)), |name| TemplatePiece::Reference(TemplateReference::Site(name)));
         for (text, expected) in [
             ("", vec![]),
-            ("${a} {b}", vec![Piece::Plain("${a} {b}")]),
+            ("${a} {b}", vec![TemplatePiece::Plain("${a} {b}")]),
             ("${site:a}", vec![site("a")]),
             (
                 "x${site:a}${secret:a}/${site:b.c}y",
-                vec![Piece::Plain("x"), site("a"), secret("a"), Piece::Plain("/"), site("b.c"), Piece::Plain("y")],
+                vec![TemplatePiece::Plain("x"), site("a"), secret("a"), TemplatePiece::Plain("/"), site("b.c"), TemplatePiece::Plain("y")],
             ),
         ] {
             assert_eq!(pieces(text), Ok(expected), "{text}");
@@ -208,10 +208,10 @@ mod tests {
     fn values_are_never_shown() {
         let revealed = reveal("user:${secret:a}").expect("known");
         assert_eq!((format!("{revealed}"), format!("{revealed:?}")), ("***".to_string(), "***".to_string()));
-        let template = Template::parse("user:${secret:a}").expect("well-formed");
+        let template = SecretTemplate::parse("user:${secret:a}").expect("well-formed");
         assert_eq!(template.to_string(), "user:${secret:a}");
         assert!(template.is_reference() && !template.is_only_reference());
-        assert!(Template::parse("${secret:a}").expect("well-formed").is_only_reference());
-        assert!(!Template::parse("${secret:a}${secret:a}").expect("well-formed").is_only_reference());
+        assert!(SecretTemplate::parse("${secret:a}").expect("well-formed").is_only_reference());
+        assert!(!SecretTemplate::parse("${secret:a}${secret:a}").expect("well-formed").is_only_reference());
     }
 }

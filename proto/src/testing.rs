@@ -1,16 +1,16 @@
 //! Small plans for unit tests, and the load of a subtask that has done nothing yet.
 
-use crate::connector::{Nexmark, SourceConnector};
+use crate::connector::{NexmarkOptions, SourceConnector};
 use crate::ids::{DeploymentId, Incarnation, JobId, OperatorId, SubtaskId};
 use crate::plan::{
-    Edge, Exchange, Operator, OperatorKind, Output, Phase, Plan, Source, Time, Watermark, Window, WindowAggregate,
+    PlanEdge, ExchangeStrategy, PlanOperator, OperatorKind, EdgeOutput, AggregationPhase, Plan, Source, TimeDomain, WatermarkSpec, WindowKind, WindowAggregate,
 };
 use crate::rpc::SubtaskLoad;
 use std::collections::BTreeMap;
 
 /// An unbounded source.
-pub fn nexmark() -> Nexmark {
-    Nexmark {
+pub fn nexmark() -> NexmarkOptions {
+    NexmarkOptions {
         table: None,
         events: None,
         event_rate: 1,
@@ -21,27 +21,27 @@ pub fn nexmark() -> Nexmark {
     }
 }
 
-pub fn source(table: &str, connector: SourceConnector, watermark: Option<Watermark>) -> OperatorKind {
+pub fn source(table: &str, connector: SourceConnector, watermark: Option<WatermarkSpec>) -> OperatorKind {
     let (format, physical, metadata, project) = (None, Default::default(), vec![], vec![]);
     OperatorKind::Source(Source { table: table.into(), connector, format, physical, metadata, project, watermark })
 }
 
-pub fn window(time: Time) -> OperatorKind {
+pub fn window(time: TimeDomain) -> OperatorKind {
     OperatorKind::WindowAggregate(WindowAggregate {
-        window: Window::Tumble { size_ms: 1, offset_ms: 0 },
+        window: WindowKind::Tumble { size_ms: 1, offset_ms: 0 },
         time,
         ltz: false,
         zone: None,
         keys: vec![],
         aggregates: vec![],
-        phase: Phase::Single,
+        phase: AggregationPhase::Single,
         late_output: false,
     })
 }
 
 /// Builds a plan in which `op 1` is the operator with the id 1. `edges` holds (upstream, downstream) ids.
 pub fn plan(operators: impl IntoIterator<Item = (u64, OperatorKind)>, edges: &[(u64, u64)]) -> Plan {
-    let operator = |(id, kind)| Operator {
+    let operator = |(id, kind)| PlanOperator {
         id: OperatorId(id),
         name: format!("op {id}"),
         kind,
@@ -49,12 +49,12 @@ pub fn plan(operators: impl IntoIterator<Item = (u64, OperatorKind)>, edges: &[(
         schema: Default::default(),
         constraint: Default::default(),
     };
-    let edge = |(from, to): &(u64, u64)| Edge {
+    let edge = |(from, to): &(u64, u64)| PlanEdge {
         from: OperatorId(*from),
-        output: Output::Main,
+        output: EdgeOutput::Main,
         to: OperatorId(*to),
         input: 0,
-        exchange: Exchange::Forward,
+        exchange: ExchangeStrategy::Forward,
         changelog: false,
     };
     Plan {

@@ -16,7 +16,7 @@ mod losses;
 mod message;
 mod models;
 mod mqtt;
-mod newer;
+mod newer_options;
 mod operator;
 mod plan;
 mod readings;
@@ -28,8 +28,8 @@ mod status;
 #[cfg(test)]
 pub(crate) mod tests;
 mod window;
-pub use fault::Fault;
-pub(crate) use frame::Frame;
+pub use fault::WireError;
+pub(crate) use frame::MessageFraming;
 pub use plan::BYTES_MAX;
 pub use status::{CODE_KEY, code_name};
 

@@ -15,23 +15,23 @@ const MINUTE: i64 = 60_000;
 const UTC: [&str; 9] = ["UTC", "GMT", "Z", "UCT", "ETC/UTC", "ETC/GMT", "ETC/UCT", "ETC/ZULU", "GREENWICH"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Zone {
+pub enum ZoneRules {
     /// A fixed offset east of UTC, in milliseconds.
     Fixed(i64),
     Named(Tz),
 }
 
-impl Zone {
+impl ZoneRules {
     /// Parses a zone's name, or an offset such as `GMT+8`, `UTC+05:30` or `-03:00`.
-    pub fn parse(name: &str) -> Result<Zone, String> {
+    pub fn parse(name: &str) -> Result<ZoneRules, String> {
         let name = name.trim();
         if UTC.contains(&name.to_ascii_uppercase().as_str()) {
-            return Ok(Zone::Fixed(0));
+            return Ok(ZoneRules::Fixed(0));
         }
         if Feature::Zones.is_built()
             && let Ok(zone) = name.parse::<Tz>()
         {
-            return Ok(Zone::Named(zone));
+            return Ok(ZoneRules::Named(zone));
         }
         let unknown = || match Feature::Zones.is_built() {
             true => format!("time zone '{name}' is not known; expected a name as Europe/Berlin, or GMT+01:00"),
@@ -53,22 +53,22 @@ impl Zone {
             text.parse::<i64>().ok().filter(|number| digits && *number <= most)
         };
         match (number(hours, 18), number(minutes, 59)) {
-            (Some(hours), Some(minutes)) => Ok(Zone::Fixed(sign * (hours * 60 + minutes) * MINUTE)),
+            (Some(hours), Some(minutes)) => Ok(ZoneRules::Fixed(sign * (hours * 60 + minutes) * MINUTE)),
             _ => Err(unknown()),
         }
     }
 
     pub fn is_utc(self) -> bool {
-        self == Zone::Fixed(0)
+        self == ZoneRules::Fixed(0)
     }
 
     /// The zone's offset from UTC at an instant.
     pub fn offset_ms(self, instant: i64) -> i64 {
         match self {
-            Zone::Fixed(offset) => offset,
-            Zone::Named(_) if !Feature::Zones.is_built() => unreachable!("no name was parsed"),
+            ZoneRules::Fixed(offset) => offset,
+            ZoneRules::Named(_) if !Feature::Zones.is_built() => unreachable!("no name was parsed"),
             // Outside the calendar's range, the offset is 0.
-            Zone::Named(zone) => DateTime::from_timestamp(instant.div_euclid(1_000), 0).map_or(0, |utc| {
+            ZoneRules::Named(zone) => DateTime::from_timestamp(instant.div_euclid(1_000), 0).map_or(0, |utc| {
                 i64::from(zone.offset_from_utc_datetime(&utc.naive_utc()).fix().local_minus_utc()) * 1_000
             }),
         }
@@ -120,7 +120,7 @@ impl Zone {
 /// Converts many nearby instants to wall time, looking up the zone's rules only once per day.
 #[derive(Clone, Debug)]
 pub struct WallClock {
-    pub zone: Zone,
+    pub zone: ZoneRules,
     /// The offset that holds in `from..until`.
     offset: i64,
     from: i64,
@@ -128,7 +128,7 @@ pub struct WallClock {
 }
 
 impl WallClock {
-    pub fn new(zone: Zone) -> WallClock {
+    pub fn new(zone: ZoneRules) -> WallClock {
         WallClock { zone, offset: 0, from: 0, until: 0 }
     }
 

@@ -8,11 +8,11 @@ use super::store::{Answer, Answered, Asker, Entries, Object, Op, Trouble, root};
 use super::task::{Control, Frame, NodeSnapshot, Task, TaskEvent};
 use super::world::World;
 use crate::note;
-use ef_proto::checkpoint::{Layout, StateFile, SubtaskState, path};
-use ef_proto::error::{Code, Error};
+use ef_proto::checkpoint::{KeyedStateLayout, StateFile, SubtaskState, path};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::{DeploymentId, Epoch, OperatorId, SubtaskId};
 use ef_proto::keys::range_of;
-use ef_proto::rpc::{self, Command, Deploy};
+use ef_proto::rpc::{self, AgentCommand, DeployRequest};
 use ef_worker::agent::rules::Event as Step;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -76,9 +76,9 @@ struct Upload {
 pub struct Agent {
     pub id: DeploymentId,
     pub planned: Arc<Planned>,
-    pub deploy: Deploy,
+    pub deploy: DeployRequest,
     pub offered: Offered,
-    preparing: Option<ef_proto::model::Assignment>,
+    preparing: Option<ef_proto::model::ModelAssignment>,
     stage: Stage,
     /// Tasks by position. An entry is None while its task is being stepped.
     pub tasks: Vec<Option<Task>>,
@@ -115,7 +115,7 @@ impl Agent {
 }
 
 impl World {
-    pub fn start_agent(&mut self, worker: usize, id: DeploymentId, deploy: Deploy) {
+    pub fn start_agent(&mut self, worker: usize, id: DeploymentId, deploy: DeployRequest) {
         self.stats.deployments += 1;
         let number = self.number();
         let planned = decode(&deploy.plan);
@@ -196,7 +196,7 @@ impl World {
                 }
                 self.step_session(
                     worker,
-                    Step::Agent { deployment, event: rpc::Event::Prepared { generation, refusal } },
+                    Step::Agent { deployment, event: rpc::DeploymentReport::Prepared { generation, refusal } },
                 );
             }
             ToAgent::Task(task) => self.step_task(worker, number, task),
@@ -227,7 +227,7 @@ impl World {
         let Some(agent) = self.agent(worker, number) else { return };
         let id = agent.id.clone();
         self.drop_wires(worker, number, &id);
-        self.step_session(worker, Step::Agent { deployment: id, event: rpc::Event::Stopped });
+        self.step_session(worker, Step::Agent { deployment: id, event: rpc::DeploymentReport::Stopped });
     }
 
     fn has_read(&mut self, worker: usize, number: u64, file: String, tries: u32, answered: Answered) {
@@ -275,32 +275,32 @@ impl World {
         let tasks = agent.tasks.len();
         let restored = agent.deploy.restore.as_ref().map(|manifest| manifest.epoch);
         let sinks: Vec<SubtaskId> = agent.tasks.iter().flatten().flat_map(|task| task.sinks()).collect();
-        self.step_session(worker, Step::Agent { deployment: id.clone(), event: rpc::Event::Running });
+        self.step_session(worker, Step::Agent { deployment: id.clone(), event: rpc::DeploymentReport::Running });
         // The sinks already published the restored checkpoint's rows when they were opened.
         for (epoch, subtask) in restored.iter().flat_map(|epoch| sinks.iter().map(|subtask| (*epoch, *subtask))) {
-            let event = rpc::Event::Committed { epoch, subtask };
+            let event = rpc::DeploymentReport::Committed { epoch, subtask };
             self.step_session(worker, Step::Agent { deployment: id.clone(), event });
         }
         (0..tasks).for_each(|task| self.wake_task(worker, number, task));
     }
 
-    pub fn command_agent(&mut self, worker: usize, id: &DeploymentId, command: Command) {
+    pub fn command_agent(&mut self, worker: usize, id: &DeploymentId, command: AgentCommand) {
         let Some(number) = self.workers[worker].numbers.get(id).copied() else { return };
         let control = match command {
-            Command::Deploy(_) | Command::Sample { .. } => return,
-            Command::Cancel | Command::End => return self.leave(worker, number),
-            Command::Prepare(assignment) => {
+            AgentCommand::Deploy(_) | AgentCommand::Sample { .. } => return,
+            AgentCommand::Cancel | AgentCommand::End => return self.leave(worker, number),
+            AgentCommand::Prepare(assignment) => {
                 let (loaded, after) = (ToAgent::Loaded(assignment.generation), self.between(1, 150));
                 self.agent(worker, number).into_iter().for_each(|agent| agent.preparing = Some(assignment.clone()));
                 return self.tell_agent(worker, number, after, loaded);
             }
-            Command::Trigger { epoch, generation } => Control::Trigger(epoch, generation),
-            Command::Complete { epoch } => Control::Complete(epoch),
-            Command::Abort { epoch } => {
+            AgentCommand::Trigger { epoch, generation } => Control::Trigger(epoch, generation),
+            AgentCommand::Complete { epoch } => Control::Complete(epoch),
+            AgentCommand::Abort { epoch } => {
                 self.abandon(worker, number, epoch);
                 Control::Abort(epoch)
             }
-            Command::Stop { drain } => Control::Stop { drain },
+            AgentCommand::Stop { drain } => Control::Stop { drain },
         };
         let Some(agent) = self.agent(worker, number).filter(|agent| agent.stage == Stage::Running) else { return };
         let tasks = agent.tasks.len();
@@ -344,7 +344,7 @@ impl World {
         let id = agent.id.clone();
         note!(self, "w{worker}: {id} fails: {why}");
         self.leave(worker, number);
-        let event = rpc::Event::Failed { operator, error: Error::new(Code::Unavailable, why) };
+        let event = rpc::DeploymentReport::Failed { operator, error: Error::new(ErrorCode::Unavailable, why) };
         self.step_session(worker, Step::Agent { deployment: id, event });
     }
 
@@ -355,11 +355,11 @@ impl World {
         if leaving {
             return;
         }
-        let mut say = |event: rpc::Event| self.step_session(worker, Step::Agent { deployment: id.clone(), event });
+        let mut say = |event: rpc::DeploymentReport| self.step_session(worker, Step::Agent { deployment: id.clone(), event });
         match event {
             TaskEvent::Failed(why) => self.fail_agent(worker, number, why),
-            TaskEvent::Committed { epoch, subtask } => say(rpc::Event::Committed { epoch, subtask }),
-            TaskEvent::Ended(subtasks) => subtasks.into_iter().for_each(|subtask| say(rpc::Event::Ended { subtask })),
+            TaskEvent::Committed { epoch, subtask } => say(rpc::DeploymentReport::Committed { epoch, subtask }),
+            TaskEvent::Ended(subtasks) => subtasks.into_iter().for_each(|subtask| say(rpc::DeploymentReport::Ended { subtask })),
             TaskEvent::Snapshot { epoch, nodes } => {
                 for node in nodes {
                     self.acknowledge(worker, number, task, epoch, node);
@@ -375,10 +375,10 @@ impl World {
         let NodeSnapshot { subtask, blob, staged } = node;
         let mut state = SubtaskState { index: subtask.index, blob, ..SubtaskState::default() };
         let Some(Staged { sequence, db_uid, key_groups, files }) = staged else {
-            let event = rpc::Event::Acked { epoch, subtask, state };
+            let event = rpc::DeploymentReport::Acked { epoch, subtask, state };
             return self.step_session(worker, Step::Agent { deployment: id, event });
         };
-        (state.key_groups, state.layout) = (key_groups, Layout::RocksDb);
+        (state.key_groups, state.layout) = (key_groups, KeyedStateLayout::RocksDb);
         let mut puts = VecDeque::new();
         for (name, content) in files {
             state.keyed.push(match content {
@@ -398,7 +398,7 @@ impl World {
             task.controls.push_back(Control::Uploaded { subtask, sequence, files: state.keyed.clone() });
         }
         if ahead {
-            let event = rpc::Event::Acked { epoch, subtask, state: state.clone() };
+            let event = rpc::DeploymentReport::Acked { epoch, subtask, state: state.clone() };
             self.step_session(worker, Step::Agent { deployment: id, event });
         }
         let upload = Upload { task, subtask, epoch, sequence, files: puts, state, tries: 0 };
@@ -417,7 +417,7 @@ impl World {
             task.controls.push_back(Control::Uploaded { subtask, sequence, files: state.keyed.clone() });
         }
         self.wake_task(worker, number, task);
-        self.step_session(worker, Step::Agent { deployment: id, event: rpc::Event::Acked { epoch, subtask, state } });
+        self.step_session(worker, Step::Agent { deployment: id, event: rpc::DeploymentReport::Acked { epoch, subtask, state } });
     }
 
     fn has_put(&mut self, worker: usize, number: u64, mut upload: Upload, answered: Answered) {
@@ -435,7 +435,7 @@ impl World {
             Err(trouble) => {
                 let Some(agent) = self.agent(worker, number) else { return };
                 let (id, Upload { subtask, epoch, .. }) = (agent.id.clone(), upload);
-                let event = rpc::Event::Declined { epoch, subtask, reason: format!("{trouble:?}"), kind: None };
+                let event = rpc::DeploymentReport::Declined { epoch, subtask, reason: format!("{trouble:?}"), kind: None };
                 self.step_session(worker, Step::Agent { deployment: id, event });
             }
         }

@@ -10,7 +10,7 @@ use ef_coordinator::leader::rules::{self, Config, Core, Effect, ProposalId, Requ
 use ef_coordinator::leader::{Request, SessionId};
 use ef_coordinator::meta::{Command, Meta};
 use ef_proto::ids::{Epoch, JobId};
-use ef_proto::rpc::{self, Order, OrderBody, Report};
+use ef_proto::rpc::{self, CoordinatorMessage, CoordinatorMessageBody, WorkerMessage};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -26,7 +26,7 @@ pub enum ToCoordinator {
     Lead,
     Report {
         link: u64,
-        report: Box<Report>,
+        report: Box<WorkerMessage>,
     },
     Down {
         link: u64,
@@ -202,11 +202,11 @@ impl World {
         }
     }
 
-    fn hears_report(&mut self, id: u64, report: Report) {
+    fn hears_report(&mut self, id: u64, report: WorkerMessage) {
         let Some(link) = self.links.get_mut(&id).filter(|link| !link.cut) else { return };
         let (session, worker) = (SessionId(id), link.worker);
         match report {
-            Report::Hello(hello) => {
+            WorkerMessage::Hello(hello) => {
                 (link.open, link.greeted) = (true, true);
                 self.step_core(rules::Event::Connected { session, hello });
             }
@@ -290,8 +290,8 @@ impl World {
     }
 
     /// Checks that each epoch is assigned once, by one leader, in ascending order.
-    fn check_order(&mut self, order: &Order) {
-        let OrderBody::Command { deployment, command: rpc::Command::Trigger { epoch, .. } } = &order.body else {
+    fn check_order(&mut self, order: &CoordinatorMessage) {
+        let CoordinatorMessageBody::Command { deployment, command: rpc::AgentCommand::Trigger { epoch, .. } } = &order.body else {
             return;
         };
         if self.options.outside_only {

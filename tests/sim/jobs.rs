@@ -6,7 +6,7 @@
 use ef_coordinator::planner::{self, ModelInspector, PlanOptions};
 use ef_proto::ids::OperatorId;
 use ef_proto::keys::{hash_u64, key_group};
-use ef_proto::plan::{Model, OperatorKind, Plan, Tasks};
+use ef_proto::plan::{ModelSpec, OperatorKind, Plan, TaskGraph};
 use ef_proto::schema::Schema;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -61,7 +61,7 @@ pub enum Shape {
 #[derive(Debug)]
 pub struct Planned {
     pub plan: Plan,
-    pub tasks: Tasks,
+    pub tasks: TaskGraph,
     pub bytes: Vec<u8>,
 }
 
@@ -204,7 +204,7 @@ pub fn sql(settings: usize, parts: &[&str]) -> String {
 struct NoModels;
 
 impl ModelInspector for NoModels {
-    fn inspect(&self, _: &str, _: &Schema, _: &Schema, _: &BTreeMap<String, String>) -> Result<Model, String> {
+    fn inspect(&self, _: &str, _: &Schema, _: &Schema, _: &BTreeMap<String, String>) -> Result<ModelSpec, String> {
         Err("there is no runtime".into())
     }
 }

@@ -9,7 +9,7 @@ use ef_coordinator::leader::rules::RequestId;
 use ef_coordinator::meta::{Assigned, Command};
 use ef_proto::ids::{Epoch, JobId};
 use ef_proto::keys::hash_u64;
-use ef_proto::model::{Assignment, Pinned, Served, bucket};
+use ef_proto::model::{ModelAssignment, PinnedVersion, ServedModel, bucket};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -18,27 +18,27 @@ const REFERENCE: &str = "m@champion";
 
 #[derive(Default)]
 pub struct Models {
-    desired: Option<Served>,
+    desired: Option<ServedModel>,
     versions: u32,
     /// For each job number: its assignments, each with the checkpoint after which it applies.
-    history: BTreeMap<u64, Vec<(Epoch, Assignment)>>,
+    history: BTreeMap<u64, Vec<(Epoch, ModelAssignment)>>,
 }
 
 /// The model assignment that an agent has loaded most recently.
-pub type Offered = Rc<RefCell<Assignment>>;
+pub type Offered = Rc<RefCell<ModelAssignment>>;
 
 pub struct Score {
     offered: Offered,
-    own: Assignment,
+    own: ModelAssignment,
 }
 
 /// Returns a load error if the assignment contains a damaged version, which is every seventh.
-pub fn refusal(assignment: &Assignment) -> Option<String> {
+pub fn refusal(assignment: &ModelAssignment) -> Option<String> {
     let mut all = assignment.models.iter().flat_map(|served| served.champion.iter().chain(&served.candidate));
     all.find(|pinned| pinned.number % 7 == 0).map(|pinned| format!("version {} of `m` is damaged", pinned.number))
 }
 
-fn version(assignment: &Assignment, key: u32) -> u32 {
+fn version(assignment: &ModelAssignment, key: u32) -> u32 {
     let Some(served) = assignment.models.first() else { return 0 };
     let candidate = served.candidate.as_ref().filter(|_| bucket(served.rollout, hash_u64(key.into())) < served.share);
     candidate.or(served.champion.as_ref()).map_or(0, |pinned| pinned.number)
@@ -71,19 +71,19 @@ impl World {
     pub fn desire_models(&mut self) {
         let next = |models: &mut Models| {
             models.versions += 1;
-            Some(Pinned { number: models.versions, sha256: String::new() })
+            Some(PinnedVersion { number: models.versions, sha256: String::new() })
         };
         let first =
-            |models: &mut Models| Served { reference: REFERENCE.into(), champion: next(models), ..Served::default() };
+            |models: &mut Models| ServedModel { reference: REFERENCE.into(), champion: next(models), ..ServedModel::default() };
         let mut served = self.models.desired.take().unwrap_or_else(|| first(&mut self.models));
-        let is_stuck = refusal(&Assignment { generation: 0, models: vec![served.clone()] }).is_some();
+        let is_stuck = refusal(&ModelAssignment { generation: 0, models: vec![served.clone()] }).is_some();
         match if self.calm_at_ms.is_none() { self.between(0, 9) } else { u64::from(!is_stuck) * 9 } {
             0 => served = first(&mut self.models),
             1 if served.candidate.is_none() => {
                 (served.candidate, served.rollout) = (next(&mut self.models), self.models.versions)
             }
             1 | 2 if served.candidate.is_some() => served.share = 10_000.min(served.share + 4_000),
-            3 => served = Served { candidate: None, share: 0, rollout: 0, ..served },
+            3 => served = ServedModel { candidate: None, share: 0, rollout: 0, ..served },
             _ => {}
         }
         let live = self.coordinator.truth().jobs.values().filter(|job| !job.state.has_ended());

@@ -10,7 +10,7 @@ use super::world::World;
 use crate::note;
 use ef_coordinator::leader::SessionId;
 use ef_proto::ids::{DeploymentId, SubtaskId, WorkerId};
-use ef_proto::rpc::{Order, Report};
+use ef_proto::rpc::{CoordinatorMessage, WorkerMessage};
 use std::collections::VecDeque;
 
 /// The coordinator's node number in the network.
@@ -73,7 +73,7 @@ impl World {
         Some(id)
     }
 
-    pub fn send_report(&mut self, id: u64, report: Report) {
+    pub fn send_report(&mut self, id: u64, report: WorkerMessage) {
         let delay = self.weather.message_ms;
         let at = self.now + self.between(1, delay);
         let Some(link) = self.links.get_mut(&id).filter(|link| !link.cut) else { return };
@@ -82,7 +82,7 @@ impl World {
         self.tell_coordinator(after, ToCoordinator::Report { link: id, report: Box::new(report) });
     }
 
-    pub fn send_order(&mut self, session: SessionId, order: Order) {
+    pub fn send_order(&mut self, session: SessionId, order: CoordinatorMessage) {
         let delay = self.weather.message_ms;
         let at = self.now + self.between(1, delay);
         let Some(link) = self.links.get_mut(&session.0).filter(|link| link.open && !link.cut) else { return };

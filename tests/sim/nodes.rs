@@ -12,7 +12,7 @@ use super::world::World;
 use ef_proto::checkpoint::StateFile;
 use ef_proto::ids::{Epoch, OperatorId, SubtaskId};
 use ef_proto::keys::{owner_of, range_of};
-use ef_proto::plan::{Exchange, OperatorKind, Phase};
+use ef_proto::plan::{ExchangeStrategy, OperatorKind, AggregationPhase};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ pub enum Body {
     Filter(bool),
     Score(super::models::Score),
     Count(Keyed),
-    Window(Phase, Keyed),
+    Window(AggregationPhase, Keyed),
     /// Partial aggregates by (key, window), buffered until the next watermark or barrier.
     Local(BTreeMap<(u32, i64), (u32, u64)>),
     Sink(Sink),
@@ -43,7 +43,7 @@ pub enum Out {
 }
 
 pub struct Route {
-    exchange: Exchange,
+    exchange: ExchangeStrategy,
     max_parallelism: u16,
     targets: Vec<Target>,
     next: usize,
@@ -76,7 +76,7 @@ impl Route {
             return self.targets.iter().map(|target| (*target, frame.clone())).collect();
         };
         match self.exchange {
-            Exchange::Hash(_) if self.targets.len() > 1 => {
+            ExchangeStrategy::Hash(_) if self.targets.len() > 1 => {
                 let mut parts: Vec<Vec<Row>> = vec![Vec::new(); self.targets.len()];
                 for row in rows {
                     let group = group_of(row.key, self.max_parallelism);
@@ -177,7 +177,7 @@ impl Node {
             }
             Body::Window(phase, keyed) => {
                 for row in rows {
-                    let window = if *phase == Phase::Global { row.time } else { row.time / WINDOW_MS };
+                    let window = if *phase == AggregationPhase::Global { row.time } else { row.time / WINDOW_MS };
                     let key = (group_of(row.key, max), row.key, window);
                     let old = keyed.get(&key).unwrap_or_default();
                     let (count, sum) = (old.count + row.count, old.sum + row.sum);
@@ -350,7 +350,7 @@ impl World {
             OperatorKind::Calc(calc) => Body::Filter(calc.filter.is_some()),
             OperatorKind::GroupAggregate(_) => Body::Count(keyed()),
             OperatorKind::WindowAggregate(window) => match window.phase {
-                Phase::Local => Body::Local(BTreeMap::new()),
+                AggregationPhase::Local => Body::Local(BTreeMap::new()),
                 phase => Body::Window(phase, keyed()),
             },
             OperatorKind::Sink(sink) => {
@@ -369,9 +369,9 @@ impl World {
         let edge = &planned.plan.edges[position];
         let parallelism = planned.plan.operator(edge.to).ok_or("not of this plan")?.parallelism;
         let to = match edge.exchange {
-            Exchange::Forward => index..index + 1,
-            Exchange::Gather => 0..1,
-            Exchange::Hash(_) | Exchange::Rebalance | Exchange::Broadcast => 0..parallelism,
+            ExchangeStrategy::Forward => index..index + 1,
+            ExchangeStrategy::Gather => 0..1,
+            ExchangeStrategy::Hash(_) | ExchangeStrategy::Rebalance | ExchangeStrategy::Broadcast => 0..parallelism,
         };
         let mut targets = Vec::new();
         for index_to in to {

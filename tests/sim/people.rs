@@ -10,7 +10,7 @@ use ef_coordinator::leader::rules::RequestId;
 use ef_coordinator::leader::{Request, Response};
 use ef_coordinator::meta::{Job, JobState, SavepointState};
 use ef_proto::checkpoint::path;
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::{JobId, WorkerId};
 use ef_proto::plan::Plan;
 use ef_proto::wire::generated::control::*;
@@ -265,7 +265,7 @@ impl World {
         match &result {
             Err(error) => {
                 note!(self, "request {}: {error}", id.0);
-                if matches!(error.code, Code::Internal | Code::Corrupt) {
+                if matches!(error.code, ErrorCode::Internal | ErrorCode::Corrupt) {
                     self.fail(format!("request {} is answered by {:?}: {error}", id.0, error.code));
                 }
                 for lineage in &mut self.people.lineages {

@@ -9,7 +9,7 @@ use super::world::World;
 use crate::note;
 use ef_proto::checkpoint::StateFile;
 use ef_proto::ids::{Epoch, SubtaskId};
-use ef_proto::plan::{Edge, Exchange, Plan};
+use ef_proto::plan::{PlanEdge, ExchangeStrategy, Plan};
 use ef_worker::barrier::{Alignment, Step};
 use ef_worker::time::{Change, Merge};
 use std::collections::{BTreeMap, VecDeque};
@@ -78,12 +78,12 @@ type Run = Result<(), String>;
 /// The input channels of a task: (position of the edge in the plan, index of the sender).
 pub fn channels(plan: &Plan, to: SubtaskId) -> Vec<(usize, u32)> {
     let into = plan.edges.iter().enumerate().filter(|(_, edge)| edge.to == to.operator);
-    let from = |(position, edge): (usize, &Edge)| {
+    let from = |(position, edge): (usize, &PlanEdge)| {
         let senders = plan.operator(edge.from).map_or(0, |op| op.parallelism);
         let range = match edge.exchange {
-            Exchange::Forward => to.index..to.index + 1,
-            Exchange::Gather if to.index > 0 => 0..0,
-            Exchange::Gather | Exchange::Hash(_) | Exchange::Rebalance | Exchange::Broadcast => 0..senders,
+            ExchangeStrategy::Forward => to.index..to.index + 1,
+            ExchangeStrategy::Gather if to.index > 0 => 0..0,
+            ExchangeStrategy::Gather | ExchangeStrategy::Hash(_) | ExchangeStrategy::Rebalance | ExchangeStrategy::Broadcast => 0..senders,
         };
         range.map(move |sender| (position, sender)).collect::<Vec<_>>()
     };

@@ -11,7 +11,7 @@ use ef_coordinator::leader::rules::{self, Effect, RequestId};
 use ef_coordinator::manifests::{gc, replacement};
 use ef_coordinator::meta::{Change, CheckpointRecord, Submitted, Text};
 use ef_proto::checkpoint::{Manifest, path};
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::{Epoch, JobId, OperatorId};
 use ef_proto::wire::generated::control::{RescaleJobRequest, SubmitRequest, SubmitResponse};
 use std::collections::{BTreeMap, VecDeque};
@@ -68,7 +68,7 @@ impl World {
             Effect::Load { job, epoch } => What::Load { job, epoch },
             Effect::Sweep { job, kept, last_completed } => {
                 if !self.coordinator.sweeping.insert(job.clone()) {
-                    let result = Err(Error::new(Code::Conflict, "another sweep of the job is under way"));
+                    let result = Err(Error::new(ErrorCode::Conflict, "another sweep of the job is under way"));
                     return self.step_core(rules::Event::Swept { job, result });
                 }
                 note!(self, "sweep of {job}: all but {kept:?}, {last_completed:?}");
@@ -137,9 +137,9 @@ impl World {
             return self.go_on(work);
         }
         let error = |trouble: &Trouble| match trouble {
-            Trouble::Unavailable => Error::new(Code::Unavailable, "the store does not answer"),
-            Trouble::Missing(path) => Error::new(Code::NotFound, format!("`{path}` is gone")),
-            Trouble::Conflict(path) => Error::new(Code::Conflict, format!("`{path}` is there with another content")),
+            Trouble::Unavailable => Error::new(ErrorCode::Unavailable, "the store does not answer"),
+            Trouble::Missing(path) => Error::new(ErrorCode::NotFound, format!("`{path}` is gone")),
+            Trouble::Conflict(path) => Error::new(ErrorCode::Conflict, format!("`{path}` is there with another content")),
         };
         match work.what {
             What::Put { job, manifest } => {
@@ -212,7 +212,7 @@ impl World {
                 let epochs = names.iter().filter_map(|name| path::manifest_epoch(&format!("chk/{name}")));
                 copy.epoch = epochs.max();
                 if copy.epoch.is_none() {
-                    let error = Error::new(Code::NotFound, format!("no checkpoint below `{}`", copy.from));
+                    let error = Error::new(ErrorCode::NotFound, format!("no checkpoint below `{}`", copy.from));
                     let trouble = Trouble::Missing(copy.from.clone());
                     return self.copy_failed(copy, error, trouble);
                 }

@@ -7,8 +7,8 @@ use super::task::Frame;
 use super::world::{Event, HEARTBEAT_MS, World};
 use crate::note;
 use ef_proto::ids::{DeploymentId, WorkerId};
-use ef_proto::place::Tier;
-use ef_proto::rpc::{self, Hello, Load, Order, Report};
+use ef_proto::placement::Tier;
+use ef_proto::rpc::{self, WorkerHello, WorkerLoad, CoordinatorMessage, WorkerMessage};
 use ef_worker::agent::rules::{Action, Event as Step, Session};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -16,7 +16,7 @@ pub enum ToWorker {
     Dial,
     Order {
         link: u64,
-        order: Box<Order>,
+        order: Box<CoordinatorMessage>,
     },
     Down {
         link: u64,
@@ -93,14 +93,14 @@ impl Worker {
         let mut session = self.session.clone();
         session.step(Step::Connected, 0);
         match session.pull() {
-            Some(Report::Hello(hello)) => hello.deployments.into_iter().map(|held| held.deployment).collect(),
+            Some(WorkerMessage::Hello(hello)) => hello.deployments.into_iter().map(|held| held.deployment).collect(),
             other => unreachable!("the first report is a Hello, not {other:?}"),
         }
     }
 }
 
-fn hello(id: &WorkerId, number: usize, boot: u64, slots: u32, term: u64) -> Hello {
-    Hello {
+fn hello(id: &WorkerId, number: usize, boot: u64, slots: u32, term: u64) -> WorkerHello {
+    WorkerHello {
         worker: id.clone(),
         boot,
         version: "0".into(),
@@ -177,7 +177,7 @@ impl World {
             ToWorker::Pull { link } => self.pull(worker, link),
             ToWorker::Heartbeat { link } => {
                 if self.workers[worker].link == Some(link) {
-                    self.send_report(link, Report::Heartbeat(Load::default()));
+                    self.send_report(link, WorkerMessage::Heartbeat(WorkerLoad::default()));
                     self.tell_worker(worker, HEARTBEAT_MS, ToWorker::Heartbeat { link });
                 }
             }
@@ -318,12 +318,12 @@ impl World {
     }
 }
 
-fn words(order: &Order) -> String {
+fn words(order: &CoordinatorMessage) -> String {
     match &order.body {
-        rpc::OrderBody::Welcome { .. } => format!("term {}: welcome", order.term),
-        rpc::OrderBody::Refused(error) => format!("term {}: refused: {error}", order.term),
-        rpc::OrderBody::Command { deployment, command } => match command {
-            rpc::Command::Deploy(deploy) => {
+        rpc::CoordinatorMessageBody::Welcome { .. } => format!("term {}: welcome", order.term),
+        rpc::CoordinatorMessageBody::Refused(error) => format!("term {}: refused: {error}", order.term),
+        rpc::CoordinatorMessageBody::Command { deployment, command } => match command {
+            rpc::AgentCommand::Deploy(deploy) => {
                 let from = deploy.restore.as_ref().map(|manifest| manifest.epoch.0);
                 format!("term {}: deploy {deployment} from {from:?}", order.term)
             }
@@ -332,14 +332,14 @@ fn words(order: &Order) -> String {
     }
 }
 
-fn said(report: &Report) -> String {
+fn said(report: &WorkerMessage) -> String {
     match report {
-        Report::Hello(hello) => format!("hello, boot {}, {:?}", hello.boot, hello.deployments),
-        Report::Heartbeat(_) => "heartbeat".into(),
-        Report::Event { deployment, event: rpc::Event::Acked { epoch, subtask, state } } => {
+        WorkerMessage::Hello(hello) => format!("hello, boot {}, {:?}", hello.boot, hello.deployments),
+        WorkerMessage::Heartbeat(_) => "heartbeat".into(),
+        WorkerMessage::Event { deployment, event: rpc::DeploymentReport::Acked { epoch, subtask, state } } => {
             format!("acked {epoch} {subtask}, {} files, of {deployment}", state.keyed.len())
         }
-        Report::Event { deployment, event } => format!("{event:?} of {deployment}"),
-        Report::Log { .. } => "log".into(),
+        WorkerMessage::Event { deployment, event } => format!("{event:?} of {deployment}"),
+        WorkerMessage::Log { .. } => "log".into(),
     }
 }

@@ -5,7 +5,7 @@ use crate::secrets::Secrets;
 pub use ef_connectors::bugs::{Bugs, KafkaBugs, Positions};
 use ef_proto::connector::{MEMORY_ACCEPTED, parse_state_memory};
 use ef_proto::error::Error;
-pub use ef_proto::place::{label, tier};
+pub use ef_proto::placement::{label, tier};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::net::SocketAddr;

@@ -4,14 +4,14 @@
 use crate::agent::identity::Files;
 use crate::agent::{Coordinator, Given, Host, Logs, Ready, check_id, nonce};
 use crate::clock::Clock;
-use crate::error::{Code, Context, Error, Result};
+use crate::error::{ErrorCode, Context, Error, Result};
 use crate::faults::FaultFlags;
 use crate::secrets::Secrets;
 use crate::{config, resources};
 use clap::Parser;
 use ef_logs::LogFlags;
-use ef_proto::place::{self, Tier};
-use ef_proto::rpc::Hello;
+use ef_proto::placement::{self, Tier};
+use ef_proto::rpc::WorkerHello;
 use std::io::Write;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -121,7 +121,7 @@ pub fn main() -> ExitCode {
         Err(error) => {
             log.fatal(&error);
             // Exit with 2 for invalid flags, as clap does.
-            ExitCode::from(if error.code == Code::Invalid { 2 } else { 1 })
+            ExitCode::from(if error.code == ErrorCode::Invalid { 2 } else { 1 })
         }
     }
 }
@@ -130,7 +130,7 @@ fn run(args: Args, clock: Arc<Clock>, logs: Logs) -> Result<usize> {
     let memory_bytes = config::memory_bytes(args.memory.as_deref(), resources::machine_memory_bytes())?;
     let file = args.label_file.as_deref().map(|path| (path, std::fs::read_to_string(path)));
     let labels =
-        place::labels(file, std::env::var(place::LABELS).ok().as_deref(), &args.label).map_err(Error::invalid)?;
+        placement::labels(file, std::env::var(placement::LABELS).ok().as_deref(), &args.label).map_err(Error::invalid)?;
     let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
@@ -158,7 +158,7 @@ fn run(args: Args, clock: Arc<Clock>, logs: Logs) -> Result<usize> {
             ready = given.settle(&clock) => ready?,
             () = &mut shutdown => return Ok(0),
         };
-        let identity = Hello {
+        let identity = WorkerHello {
             worker: worker.clone(),
             boot: nonce(),
             version: args.faults.version(),

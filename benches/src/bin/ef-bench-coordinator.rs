@@ -13,9 +13,9 @@ use ef_client::remote::Client;
 use ef_proto::checkpoint::SubtaskState;
 use ef_proto::counters::Counter;
 use ef_proto::ids::{DeploymentId, SubtaskId, WorkerId};
-use ef_proto::place::Tier;
+use ef_proto::placement::Tier;
 use ef_proto::plan::{OperatorKind, Plan};
-use ef_proto::rpc::{Command, Event, Hello, Load, Order, OrderBody, Report, SubtaskLoad};
+use ef_proto::rpc::{AgentCommand, DeploymentReport, WorkerHello, WorkerLoad, CoordinatorMessage, CoordinatorMessageBody, WorkerMessage, SubtaskLoad};
 use ef_proto::wire::generated::agent::agents_client::AgentsClient;
 use ef_proto::wire::generated::control::sites_client::SitesClient;
 use ef_proto::wire::generated::control::{
@@ -219,7 +219,7 @@ struct Held {
 async fn worker(url: String, number: u32, slots: u32) -> Result<()> {
     let channel: Channel = Channel::from_shared(url)?.connect().await?;
     let (reports, outgoing) = mpsc::channel(256);
-    let hello = Hello {
+    let hello = WorkerHello {
         worker: WorkerId(format!("worker-{number:04}")),
         boot: u64::from(number) + 1,
         version: env!("CARGO_PKG_VERSION").into(),
@@ -232,7 +232,7 @@ async fn worker(url: String, number: u32, slots: u32) -> Result<()> {
         term: 0,
         deployments: Vec::new(),
     };
-    reports.send((&Report::Hello(hello)).into()).await?;
+    reports.send((&WorkerMessage::Hello(hello)).into()).await?;
     let mut client = AgentsClient::new(channel).max_decoding_message_size(64 << 20);
     let mut orders = client.session(ReceiverStream::new(outgoing)).await?.into_inner();
     let mut held: BTreeMap<DeploymentId, Held> = BTreeMap::new();
@@ -241,12 +241,12 @@ async fn worker(url: String, number: u32, slots: u32) -> Result<()> {
     loop {
         let answers = tokio::select! {
             order = orders.message() => match order? {
-                Some(order) => obey(Order::try_from(order).map_err(|e| anyhow::anyhow!("{e}"))?, &mut held)?,
+                Some(order) => obey(CoordinatorMessage::try_from(order).map_err(|e| anyhow::anyhow!("{e}"))?, &mut held)?,
                 None => bail!("the coordinator has closed the stream"),
             },
             _ = heartbeat.tick() => {
                 rows += 10;
-                vec![Report::Heartbeat(load(&held, rows))]
+                vec![WorkerMessage::Heartbeat(load(&held, rows))]
             }
         };
         for report in answers {
@@ -255,7 +255,7 @@ async fn worker(url: String, number: u32, slots: u32) -> Result<()> {
     }
 }
 
-fn load(held: &BTreeMap<DeploymentId, Held>, rows: u64) -> Load {
+fn load(held: &BTreeMap<DeploymentId, Held>, rows: u64) -> WorkerLoad {
     let of = |(deployment, held): (&DeploymentId, &Held)| {
         let subtask = |subtask: &SubtaskId| {
             let load = SubtaskLoad::new(deployment.clone(), *subtask);
@@ -266,14 +266,14 @@ fn load(held: &BTreeMap<DeploymentId, Held>, rows: u64) -> Load {
         };
         held.subtasks.iter().map(subtask).collect::<Vec<_>>()
     };
-    Load { cpu_millis: 100, resident_bytes: 64 << 20, subtasks: held.iter().flat_map(of).collect() }
+    WorkerLoad { cpu_millis: 100, resident_bytes: 64 << 20, subtasks: held.iter().flat_map(of).collect() }
 }
 
-fn obey(order: Order, held: &mut BTreeMap<DeploymentId, Held>) -> Result<Vec<Report>> {
-    let OrderBody::Command { deployment, command } = order.body else { return Ok(Vec::new()) };
-    let say = |event| Report::Event { deployment: deployment.clone(), event };
+fn obey(order: CoordinatorMessage, held: &mut BTreeMap<DeploymentId, Held>) -> Result<Vec<WorkerMessage>> {
+    let CoordinatorMessageBody::Command { deployment, command } = order.body else { return Ok(Vec::new()) };
+    let say = |event| WorkerMessage::Event { deployment: deployment.clone(), event };
     Ok(match command {
-        Command::Deploy(deploy) => {
+        AgentCommand::Deploy(deploy) => {
             let plan = Plan::decode(&deploy.plan).map_err(|e| anyhow::anyhow!("{e}"))?;
             let mut here = Held { subtasks: Vec::new(), sinks: Vec::new() };
             for task in plan.tasks().tasks {
@@ -288,23 +288,23 @@ fn obey(order: Order, held: &mut BTreeMap<DeploymentId, Held>) -> Result<Vec<Rep
                 }
             }
             held.insert(deployment.clone(), here);
-            vec![say(Event::Running)]
+            vec![say(DeploymentReport::Running)]
         }
-        Command::Trigger { epoch, .. } => {
+        AgentCommand::Trigger { epoch, .. } => {
             let ack = |subtask: &SubtaskId| {
                 let state = SubtaskState { index: subtask.index, ..SubtaskState::default() };
-                say(Event::Acked { epoch, subtask: *subtask, state })
+                say(DeploymentReport::Acked { epoch, subtask: *subtask, state })
             };
             held.get(&deployment).map(|held| held.subtasks.iter().map(ack).collect()).unwrap_or_default()
         }
-        Command::Complete { epoch } => {
-            let committed = |subtask: &SubtaskId| say(Event::Committed { epoch, subtask: *subtask });
+        AgentCommand::Complete { epoch } => {
+            let committed = |subtask: &SubtaskId| say(DeploymentReport::Committed { epoch, subtask: *subtask });
             held.get(&deployment).map(|held| held.sinks.iter().map(committed).collect()).unwrap_or_default()
         }
-        Command::Cancel | Command::End => {
+        AgentCommand::Cancel | AgentCommand::End => {
             held.remove(&deployment);
-            vec![say(Event::Stopped)]
+            vec![say(DeploymentReport::Stopped)]
         }
-        Command::Abort { .. } | Command::Prepare(_) | Command::Sample { .. } | Command::Stop { .. } => Vec::new(),
+        AgentCommand::Abort { .. } | AgentCommand::Prepare(_) | AgentCommand::Sample { .. } | AgentCommand::Stop { .. } => Vec::new(),
     })
 }

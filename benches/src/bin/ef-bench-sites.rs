@@ -14,10 +14,10 @@ use ef_benches::stage::{Stage, place};
 use ef_benches::{sensor, sql};
 use ef_client::remote::Client;
 use ef_coordinator::planner::{Cut, ModelInspector, PlanOptions, plan_part};
-use ef_proto::connector::{BridgeSink, SinkConnector};
+use ef_proto::connector::{BridgeSinkOptions, SinkConnector};
 use ef_proto::ids::Epoch;
-use ef_proto::place::Tier;
-use ef_proto::plan::{self, Model, OperatorKind};
+use ef_proto::placement::Tier;
+use ef_proto::plan::{self, ModelSpec, OperatorKind};
 use ef_proto::schema::Schema;
 use ef_proto::wire::generated::control::site_order::Body as Order;
 use ef_proto::wire::generated::control::site_report::Body as Report;
@@ -214,7 +214,7 @@ async fn site(url: String, number: usize, heard: Arc<Heard>) -> Result<()> {
 struct NoModels;
 
 impl ModelInspector for NoModels {
-    fn inspect(&self, _: &str, _: &Schema, _: &Schema, _: &BTreeMap<String, String>) -> Result<Model, String> {
+    fn inspect(&self, _: &str, _: &Schema, _: &Schema, _: &BTreeMap<String, String>) -> Result<ModelSpec, String> {
         Err("the job has no model".into())
     }
 }
@@ -242,7 +242,7 @@ fn send(sites: usize, rate: u64, heard: &Heard, address: &str, directory: &Path)
     };
     let mut sinks = Vec::new();
     for number in 0..sites {
-        let bridge = BridgeSink { site: name(number), address: address.into(), ..bridge.clone() };
+        let bridge = BridgeSinkOptions { site: name(number), address: address.into(), ..bridge.clone() };
         let OperatorKind::Sink(sink) = stage.kind().clone() else { unreachable!("seen above") };
         let sink = plan::Sink { connector: SinkConnector::Bridge(bridge), ..sink };
         let place = Place { durable: Some(directory.join(number.to_string())), ..place() };

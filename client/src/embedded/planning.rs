@@ -3,7 +3,7 @@
 use ef_coordinator::planner::{self, Edition, PlanOptions, Planned};
 use ef_proto::connector::protobuf;
 use ef_proto::function::module::MODULE_BYTES_MAX;
-use ef_proto::plan::{Model, Plan};
+use ef_proto::plan::{ModelSpec, Plan};
 use ef_proto::schema::Schema;
 use ef_proto::wire::generated;
 use ef_worker::connector::sync::{lock, unpoisoned};
@@ -26,7 +26,7 @@ pub struct Files {
     /// Notices about SQL that has no effect, one line each.
     pub notices: Vec<String>,
     /// The inference runtime's description of each declared model, by file path.
-    pub models: Vec<(String, Model)>,
+    pub models: Vec<(String, ModelSpec)>,
     /// Descriptors of protobuf messages, by `planner::descriptor_key`.
     pub descriptors: BTreeMap<String, String>,
     /// WebAssembly modules of user-defined functions, by `planner::module_key`.
@@ -96,7 +96,7 @@ impl planner::ModelInspector for Models {
         inputs: &Schema,
         outputs: &Schema,
         options: &BTreeMap<String, String>,
-    ) -> Result<Model, String> {
+    ) -> Result<ModelSpec, String> {
         let model = Inspector.inspect(path, inputs, outputs, options)?;
         lock(&self.0).models.push((path.to_string(), model.clone()));
         Ok(model)

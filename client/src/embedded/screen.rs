@@ -4,7 +4,7 @@ use super::View;
 use crate::output::tell_meanwhile;
 use crate::summary::{Checkpoints, Late, Summary, Table};
 use ef_coordinator::leader::Progress;
-use ef_proto::counters::{Counter, Counts, Kind};
+use ef_proto::counters::{Counter, CounterValues, CounterKind};
 use ef_proto::ids::{DeploymentId, Incarnation, JobId};
 use ef_proto::losses;
 use ef_proto::plan::Plan;
@@ -98,10 +98,10 @@ impl Screen {
         let metered = self.metered();
         self.tell(&metered, 0);
         let mut summary = Summary { job, ..Summary::default() };
-        let mut all = Counts::default();
+        let mut all = CounterValues::default();
         for m in &metered {
             let counts = m.metrics.counts();
-            all.add(&counts.only(|counter| counter.is_told() || counter.kind() == Kind::Time));
+            all.add(&counts.only(|counter| counter.is_told() || counter.kind() == CounterKind::Time));
             summary.failed_field = summary.failed_field.or_else(|| m.metrics.field_error.get().cloned());
             if summary.ahead_time.is_none() && counts[Counter::AheadRows] > 0 {
                 summary.ahead_time = Some(losses::shown(m.metrics.ahead_ms.load(Ordering::Relaxed)));

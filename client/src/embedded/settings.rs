@@ -5,7 +5,7 @@ use ef_proto::connector::{DeliveryGuarantee, SinkConnector, SourceConnector};
 use ef_proto::error::Error;
 use ef_proto::ids::Epoch;
 use ef_proto::model::REGISTRY;
-use ef_proto::plan::{Guarantee, OperatorKind, Plan};
+use ef_proto::plan::{SinkGuarantee, OperatorKind, Plan};
 use ef_store::Options;
 use ef_worker::clock::Clock;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ pub fn defaults(plan: &mut Plan, durable: bool) {
     }
     // Exactly-once sinks publish their rows only when a checkpoint completes.
     let publishes = plan.operators.iter().any(|op| match &op.kind {
-        OperatorKind::Sink(sink) => sink.connector.guarantee() == Guarantee::ExactlyOnce,
+        OperatorKind::Sink(sink) => sink.connector.guarantee() == SinkGuarantee::ExactlyOnce,
         // Checkpoints switch model versions and carry the counts of guards.
         other => other.uses_registry(),
     });

@@ -3,7 +3,7 @@
 use super::*;
 use crate::remote::Client;
 use crate::show::{counters, describe, top};
-use ef_proto::counters::{Counter, Kind};
+use ef_proto::counters::{Counter, CounterKind};
 use ef_proto::wire::generated::control::{CancelJobRequest, JobDescription, ListJobsRequest};
 use ef_worker::metrics::Role;
 use std::net::{SocketAddr, TcpListener};
@@ -30,7 +30,7 @@ fn raise_all(seen: &Seen) -> bool {
     for of in metered.filter(|of| !matches!(of.role, Role::Sink { .. })) {
         let is_source = matches!(of.role, Role::Source { .. });
         let mine =
-            |counter: &Counter| matches!(counter.kind(), Kind::Flow | Kind::Time | Kind::Checkpoint) == is_source;
+            |counter: &Counter| matches!(counter.kind(), CounterKind::Flow | CounterKind::Time | CounterKind::Checkpoint) == is_source;
         Counter::ALL.into_iter().filter(mine).for_each(|counter| of.metrics.set(counter, raised(counter)));
         known += 1;
     }
@@ -94,7 +94,7 @@ async fn each_counter_is_on_all_four_screens() {
         let least = if counter.metric().contains("_seconds") { value as f64 / 1000.0 } else { value as f64 };
         assert!(counter == Counter::Epoch || figure >= least, "{name}: {figure} in\n{figures}");
         match counter.kind() {
-            Kind::Loss | Kind::Notice => {
+            CounterKind::Loss | CounterKind::Notice => {
                 let words = format!("{counter} {amount}");
                 has(&top, &words);
                 has(&description, &words);
@@ -102,20 +102,20 @@ async fn each_counter_is_on_all_four_screens() {
                 assert_eq!(json[name], value, "{name}");
             }
             // A counter appears as a number in a column, or as text below the table.
-            Kind::Flow | Kind::Level => {
+            CounterKind::Flow | CounterKind::Level => {
                 has(&description, &amount);
                 if counter != Counter::RowsOut {
                     has(&top, &amount);
                 }
             }
-            Kind::Time => {
+            CounterKind::Time => {
                 let column = format!("{}-MS/S", counter.to_string().to_uppercase());
                 has(&top, &column);
                 has(&description, &column);
                 has(&summary, &format!("{counter} "));
                 assert!(json[name].as_u64() >= Some(value), "{name}: {json:#}");
             }
-            Kind::Checkpoint => {
+            CounterKind::Checkpoint => {
                 has(&description, if counter == Counter::Epoch { "in checkpoint" } else { name_of(counter) })
             }
         }

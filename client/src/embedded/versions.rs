@@ -8,7 +8,7 @@ use ef_coordinator::planner::{self, Planned};
 use ef_proto::checkpoint::Manifest;
 use ef_proto::error::Error;
 use ef_proto::keys::hash_bytes;
-use ef_proto::left::{left, summary};
+use ef_proto::state_loss::{left, summary};
 use ef_proto::plan::Plan;
 use ef_store::Root;
 use prost::Message;

@@ -11,7 +11,7 @@ use ef_coordinator::flags::state_place;
 use ef_coordinator::leader::Config;
 use ef_coordinator::uplink::{Given, Program};
 use ef_proto::error::Error;
-use ef_proto::place::Tier;
+use ef_proto::placement::Tier;
 use ef_proto::wire::generated::control::SubmitRequest;
 use ef_tls::{Way, inside};
 use ef_worker::agent::Logs;

@@ -1,13 +1,13 @@
 //! Variables that get their values when a standalone binary starts.
 //!
 //! The planner saw each variable as a reference to a site label, so the plan carries the options of the affected tables
-//! as strings ([`Given`]). The binary parses these options again with the values filled in. A value is never
+//! as strings ([`DeferredOptions`]). The binary parses these options again with the values filled in. A value is never
 //! interpreted as SQL.
 
 use super::file::Job;
-use ef_proto::connector::{Given, OptionError};
+use ef_proto::connector::{DeferredOptions, OptionError};
 use ef_proto::plan::{OperatorKind, Plan};
-use ef_proto::secret::Reference;
+use ef_proto::secret::TemplateReference;
 use ef_worker::connector::{parse_lookup, parse_sink, parse_source};
 use std::collections::BTreeMap;
 
@@ -95,8 +95,8 @@ fn fill(text: &str, values: &Values) -> String {
 }
 
 /// Validates the options and stores the parsed connector in the operator, unless the worker must first fill in labels or secrets.
-fn parse(given: &mut Given, kind: &mut OperatorKind) -> Result<(), OptionError> {
-    let none = |_: Reference<'_>| unreachable!("options without labels and revealed secrets ask for no value");
+fn parse(given: &mut DeferredOptions, kind: &mut OperatorKind) -> Result<(), OptionError> {
+    let none = |_: TemplateReference<'_>| unreachable!("options without labels and revealed secrets ask for no value");
     match kind {
         OperatorKind::Source(source) => {
             given.sample(parse_source)?;

@@ -1,7 +1,7 @@
 //! Classifies a failed call: an error from the coordinator, a connection that was never established, or one that broke
 //! during the call. No I/O.
 
-use ef_proto::error::{Code, Error, ErrorKind, ErrorSubject};
+use ef_proto::error::{ErrorCode, Error, ErrorKind, ErrorSubject};
 use tonic::{ConnectError, Status};
 
 #[derive(Debug, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub(super) fn fault(status: &Status) -> Fault {
     }
     let error = error_of(status);
     match error.code {
-        Code::NotLeader => Fault::NotLeader(error.message),
+        ErrorCode::NotLeader => Fault::NotLeader(error.message),
         _ => Fault::Answer(error),
     }
 }
@@ -65,10 +65,10 @@ pub(super) fn all_failed(faults: &[(&str, Fault)]) -> Error {
     };
     let text = faults.iter().map(each).collect::<Vec<_>>().join("; ");
     if faults.iter().any(|(_, fault)| matches!(fault, Fault::NotLeader(_))) {
-        return Error::new(Code::NotLeader, format!("no coordinator leads: {text}"));
+        return Error::new(ErrorCode::NotLeader, format!("no coordinator leads: {text}"));
     }
     let misdirected = faults.iter().all(|(_, fault)| matches!(fault, Fault::Misdirected(_)));
-    let code = if misdirected { Code::Invalid } else { Code::Unavailable };
+    let code = if misdirected { ErrorCode::Invalid } else { ErrorCode::Unavailable };
     let urls = faults.iter().map(|(url, _)| url.to_string()).collect();
     let error = Error::new(code, format!("cannot reach the coordinator at {text}"));
     error.or_kind(ErrorKind::CoordinatorUnreachable).about(ErrorSubject::Coordinators(urls))
@@ -76,7 +76,7 @@ pub(super) fn all_failed(faults: &[(&str, Fault)]) -> Error {
 
 /// Whether no coordinator answered at all, as opposed to one that returned an "unavailable" error.
 pub fn is_unreachable(error: &Error) -> bool {
-    error.code == Code::Unavailable && error.kind == Some(ErrorKind::CoordinatorUnreachable)
+    error.code == ErrorCode::Unavailable && error.kind == Some(ErrorKind::CoordinatorUnreachable)
 }
 
 #[cfg(test)]
@@ -87,15 +87,15 @@ mod tests {
     #[test]
     fn answers_become_the_errors_they_were_made_of() {
         let cases = [
-            (Grpc::InvalidArgument, Code::Invalid),
-            (Grpc::NotFound, Code::NotFound),
-            (Grpc::FailedPrecondition, Code::Conflict),
-            (Grpc::Unavailable, Code::Unavailable),
-            (Grpc::DataLoss, Code::Corrupt),
-            (Grpc::Internal, Code::Internal),
-            (Grpc::Unknown, Code::Internal),
-            (Grpc::DeadlineExceeded, Code::Unavailable),
-            (Grpc::PermissionDenied, Code::Denied),
+            (Grpc::InvalidArgument, ErrorCode::Invalid),
+            (Grpc::NotFound, ErrorCode::NotFound),
+            (Grpc::FailedPrecondition, ErrorCode::Conflict),
+            (Grpc::Unavailable, ErrorCode::Unavailable),
+            (Grpc::DataLoss, ErrorCode::Corrupt),
+            (Grpc::Internal, ErrorCode::Internal),
+            (Grpc::Unknown, ErrorCode::Internal),
+            (Grpc::DeadlineExceeded, ErrorCode::Unavailable),
+            (Grpc::PermissionDenied, ErrorCode::Denied),
         ];
         for (grpc, code) in cases {
             let found = fault(&Status::new(grpc, "job `a` is busy"));
@@ -127,8 +127,8 @@ mod tests {
         ]);
         assert_eq!(error.message, "cannot reach the coordinator at http://a:1: refused; http://b:1: cut");
         assert!(is_unreachable(&error));
-        assert!(!is_unreachable(&Error::new(Code::Unavailable, "no slots")));
+        assert!(!is_unreachable(&Error::new(ErrorCode::Unavailable, "no slots")));
         let error = all_failed(&[("a", Fault::NotLeader("b leads".into())), ("b", Fault::Unreached("refused".into()))]);
-        assert_eq!(error.code, Code::NotLeader);
+        assert_eq!(error.code, ErrorCode::NotLeader);
     }
 }

@@ -6,7 +6,7 @@ use super::fault::{Fault, fault};
 use super::peer::Connection;
 use super::seen::Seen;
 use super::{Client, Kind, PAUSE_MIN, access, control, longer, wait};
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::wire::generated::access::{AuditLine, AuditRequest};
 use ef_proto::wire::generated::control::{JobEvent, LogLine, LogsRequest, WatchEventsRequest};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -139,7 +139,7 @@ impl<T: Item> Follow<T> {
                 Err(status) => {
                     self.stream = None;
                     match fault(&status) {
-                        Fault::Answer(error) if error.code != Code::Unavailable => return Err(error),
+                        Fault::Answer(error) if error.code != ErrorCode::Unavailable => return Err(error),
                         // Pause, to avoid a busy loop if the coordinator breaks every stream immediately.
                         _ => sleep(PAUSE_MIN).await,
                     }

@@ -3,7 +3,7 @@
 use super::address::Address;
 use super::fault::{Fault, fault};
 use super::{CONNECT_TIMEOUT, KEEP_ALIVE};
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_tls::{Fingerprint, OTHER_ROOT, Pin, Pinned, Token, Way, speaks_tls};
 use std::path::Path;
 use tonic::metadata::{Ascii, MetadataValue};
@@ -124,7 +124,7 @@ impl Peer {
     pub(super) async fn fault(&self, status: &Status) -> Fault {
         let stranger = self.address.is_encrypted() && matches!(self.known, Known::Host { token: false });
         match fault(status) {
-            Fault::Answer(Error { code: Code::Denied, message, .. }) => {
+            Fault::Answer(Error { code: ErrorCode::Denied, message, .. }) => {
                 let command = format!("efctl login {}", self.url);
                 let message = match message.contains(LOGIN) {
                     true => message.replace(LOGIN, &command),
@@ -133,7 +133,7 @@ impl Peer {
                     }
                     false => message,
                 };
-                Fault::Answer(Error::new(Code::Denied, message))
+                Fault::Answer(Error::new(ErrorCode::Denied, message))
             }
             // `UnknownIssuer` is rustls's name for a certificate that does not chain to a trusted root.
             Fault::Unreached(reason) if reason.contains("UnknownIssuer") || reason.contains(OTHER_ROOT) => {

@@ -44,7 +44,7 @@ fn counts(world: &World) -> BTreeMap<&'static str, usize> {
 #[tokio::test]
 async fn plain_http_to_other_machines_requires_insecure() {
     let error = Client::connect("http://10.1.2.3:7070", false).map(|_| ()).expect_err("refused");
-    assert!(error.code == Code::Invalid && error.message.contains("--insecure"), "{error}");
+    assert!(error.code == ErrorCode::Invalid && error.message.contains("--insecure"), "{error}");
     Client::connect("http://10.1.2.3:7070", true).expect("as asked");
     let error = Client::connect(" , ", false).map(|_| ()).expect_err("nothing there");
     assert!(error.message.contains("no URL"), "{error}");
@@ -54,10 +54,10 @@ async fn plain_http_to_other_machines_requires_insecure() {
 async fn errors_of_the_coordinator_arrive_as_they_were_made() {
     let fake = Fake::start(pumps);
     let error = client(&fake).describe_job(request("nobody")).await.expect_err("not there");
-    assert_eq!(error, Error::new(Code::NotFound, "there is no job `nobody`"));
+    assert_eq!(error, Error::new(ErrorCode::NotFound, "there is no job `nobody`"));
     fake.change(|world| world.failures.push_back(Status::failed_precondition("it has ended")));
     let error = client(&fake).submit(submit()).await.expect_err("refused");
-    assert_eq!(error, Error::new(Code::Conflict, "it has ended"));
+    assert_eq!(error, Error::new(ErrorCode::Conflict, "it has ended"));
 }
 
 #[tokio::test]
@@ -118,7 +118,7 @@ async fn waiting_ends_with_a_job_that_has_ended_and_at_the_limit() {
     let found = client.wait_for("pumps", &["RUNNING"], Some(Duration::from_secs(60))).await.expect("no error");
     assert!(matches!(&found, Waited::Done(job) if job.state == "FAILED"), "{found:?}");
     let error = client.wait_for("nobody", &["RUNNING"], None).await.expect_err("not there");
-    assert_eq!(error.code, Code::NotFound);
+    assert_eq!(error.code, ErrorCode::NotFound);
 }
 
 #[tokio::test]
@@ -142,7 +142,7 @@ async fn waiting_survives_temporarily_unreachable_coordinator() {
     // A coordinator that never answered is not waited for.
     fake.change(|world| world.failures.push_back(away));
     let error = client.wait_for("pumps", &["RUNNING"], None).await.expect_err("the first look fails");
-    assert_eq!(error.code, Code::Unavailable);
+    assert_eq!(error.code, ErrorCode::Unavailable);
 }
 
 #[tokio::test]
@@ -215,7 +215,7 @@ async fn events_resume_after_lost_connection() {
 async fn events_of_an_unknown_job_or_an_absent_coordinator_are_an_error_at_once() {
     let fake = Fake::start(pumps);
     let error = client(&fake).watch_events("nobody", true).next().await.expect_err("not there");
-    assert_eq!(error.code, Code::NotFound);
+    assert_eq!(error.code, ErrorCode::NotFound);
     let absent = Client::connect(NOBODY, false).expect("a URL");
     let error = absent.watch_events("pumps", true).next().await.expect_err("nobody listens");
     assert!(is_unreachable(&error), "{error}");

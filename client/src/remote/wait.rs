@@ -2,7 +2,7 @@
 //! changes, and costs two small calls per second.
 
 use super::{Client, PAUSE_MIN, longer};
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::wire::generated::control::{Job, JobRequest, Savepoint, SavepointRequest};
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::time::Duration;
@@ -23,7 +23,7 @@ pub enum Waited<T> {
 
 /// Whether an error is transient.
 pub(super) fn passes(error: &Error) -> bool {
-    matches!(error.code, Code::Unavailable | Code::NotLeader)
+    matches!(error.code, ErrorCode::Unavailable | ErrorCode::NotLeader)
 }
 
 impl Client {

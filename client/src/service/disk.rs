@@ -3,8 +3,8 @@
 
 use crate::show::human::age;
 use crate::summary;
-use ef_proto::connector::{BridgeSink, parse_state_memory};
-use ef_proto::error::{Code, Error};
+use ef_proto::connector::{BridgeSinkOptions, parse_state_memory};
+use ef_proto::error::{ErrorCode, Error};
 use ef_worker::room::{Need, Room};
 use serde::{Deserialize, Serialize};
 use std::fs::File;
@@ -64,7 +64,7 @@ impl Rate {
         if self.hours < RATE_HOURS_MIN {
             let [fast, slow] = [1e6, 1e4].map(|bytes| age(lasts_ms(bytes * 3600.0)));
             let each = "each output keeps 'offline.max-size' of them, 1 gb unless its table sets more";
-            let each = if left > BridgeSink::LOG_BYTES { format!("; {each}") } else { String::new() };
+            let each = if left > BridgeSinkOptions::LOG_BYTES { format!("; {each}") } else { String::new() };
             return (format!("{room}: {fast} at 1 MB a second, {slow} at 10 kB{each}"), false);
         }
         if self.bytes_per_hour < 1.0 {
@@ -95,7 +95,7 @@ impl Disk {
     pub fn open(data_dir: &Path, limit: Option<&str>) -> Result<Disk, Error> {
         let unavailable = |e: io::Error| {
             let what = format!("cannot use the data directory `{}`: {e}", data_dir.display());
-            Error::new(Code::Unavailable, what)
+            Error::new(ErrorCode::Unavailable, what)
         };
         ef_store::create_directory(data_dir).map_err(unavailable)?;
         let space = ef_store::space(data_dir).unwrap_or_default();
@@ -114,7 +114,7 @@ impl Disk {
                      frees the space that its own rows occupy)",
                     data_dir.display()
                 );
-                return Err(Error::new(Code::Unavailable, what));
+                return Err(Error::new(ErrorCode::Unavailable, what));
             }
         }
         let rate = std::fs::read(data_dir.join("rate.json")).ok();

@@ -9,8 +9,8 @@ use crate::embedded::here;
 use disk::Disk;
 use ef_coordinator::leader::{Config, Handle};
 use ef_coordinator::uplink::Parent;
-use ef_proto::error::{Code, Error};
-use ef_proto::rpc::Hello;
+use ef_proto::error::{ErrorCode, Error};
+use ef_proto::rpc::WorkerHello;
 use ef_tls::member::Clocks;
 use ef_worker::agent::{Home, Host, Logs, nonce};
 use ef_worker::clock::Clock;
@@ -52,7 +52,7 @@ pub fn run(runtime: &mut Builder, service: impl Future<Output = Result<(), Error
     let ended = runtime.block_on(service);
     runtime.shutdown_timeout(Duration::from_millis(500));
     ended.map_err(|error| match error.code {
-        Code::Invalid => Exit::Usage(error.message),
+        ErrorCode::Invalid => Exit::Usage(error.message),
         _ => Exit::Failed(error.message),
     })
 }
@@ -81,7 +81,7 @@ impl Service {
     /// Opens and locks the data directory, and installs the signal handlers.
     pub fn open(data_dir: &Path, budget: Budget<'_>, clock: Arc<Clock>, logs: Logs) -> Result<Service, Error> {
         let handler =
-            |kind| signal(kind).map_err(|e| Error::new(Code::Unavailable, format!("cannot handle signals: {e}")));
+            |kind| signal(kind).map_err(|e| Error::new(ErrorCode::Unavailable, format!("cannot handle signals: {e}")));
         let signals = [handler(SignalKind::terminate())?, handler(SignalKind::interrupt())?];
         // With a SIGXFSZ handler, exceeding the file size limit fails the write instead of killing the process.
         drop(handler(SignalKind::from_raw(libc::SIGXFSZ))?);
@@ -120,7 +120,7 @@ impl Service {
     ) -> Result<(), Error> {
         let Service { nonce, clock, logs, home, memory_bytes, slots, signals: [mut terminate, mut interrupt], .. } =
             self;
-        let identity = Hello {
+        let identity = WorkerHello {
             worker: home.id()?,
             boot: nonce,
             version: env!("CARGO_PKG_VERSION").into(),

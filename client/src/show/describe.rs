@@ -4,7 +4,7 @@ use super::counters::shown;
 use super::human::{age, duration, or_nothing, size, timestamp};
 use super::table::{Table, fixed};
 use super::{sites, views};
-use ef_proto::counters::{Counter, Counts, Kind};
+use ef_proto::counters::{Counter, CounterValues, CounterKind};
 use ef_proto::wire::generated::control::{
     Job, JobDescription, JobEvent, Losses, Savepoint, SlowestTask, StateDescription, WorkerDescription,
 };
@@ -101,8 +101,8 @@ pub fn job(description: &JobDescription, now_ms: u64) -> String {
         ("Revision", revision(job)),
         ("Rows in", format!("{} ({}/s)", job.rows_in, job.rows_in_per_second)),
         ("Rows out", format!("{} ({}/s)", job.rows_out, job.rows_out_per_second)),
-        ("Losses", told(job, Kind::Loss)),
-        ("Notices", told(job, Kind::Notice)),
+        ("Losses", told(job, CounterKind::Loss)),
+        ("Notices", told(job, CounterKind::Notice)),
         (
             "Checkpoints",
             format!(
@@ -121,8 +121,8 @@ pub fn job(description: &JobDescription, now_ms: u64) -> String {
     }
     page.table("Operators", &views::operators(operators, now_ms));
     // List the counters that have no column in the table.
-    let others = |counter: Counter| !matches!(counter.kind(), Kind::Time) && !COLUMNS.contains(&counter);
-    let counted = operators.iter().map(|operator| (&operator.name, shown(&Counts::from(&operator.counters), others)));
+    let others = |counter: Counter| !matches!(counter.kind(), CounterKind::Time) && !COLUMNS.contains(&counter);
+    let counted = operators.iter().map(|operator| (&operator.name, shown(&CounterValues::from(&operator.counters), others)));
     let counted = counted.filter(|(_, counted)| !counted.is_empty());
     let counted: Vec<String> = counted.map(|(name, counted)| format!("{name}: {counted}")).collect();
     if !counted.is_empty() {
@@ -139,13 +139,13 @@ pub fn job(description: &JobDescription, now_ms: u64) -> String {
 }
 
 /// Formats the job's counters of this kind, including those of its sites.
-fn told(job: &Job, kind: Kind) -> String {
+fn told(job: &Job, kind: CounterKind) -> String {
     let counts = job.losses.as_ref().map(Losses::counts).unwrap_or_default();
     or_nothing(&shown(&counts, |counter| counter.kind() == kind))
 }
 
 fn slowest_task(task: &SlowestTask) -> String {
-    let parts = shown(&Counts::from(&task.parts), |_| true);
+    let parts = shown(&CounterValues::from(&task.parts), |_| true);
     format!("{} ({}) in checkpoint {}: {parts}", task.name, task.index, task.epoch)
 }
 

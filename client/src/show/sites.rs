@@ -5,8 +5,8 @@ use super::describe::{Page, moment};
 use super::human::{age, count, or_nothing, since, size};
 use super::table::{Cell, Table, fixed, moving};
 use super::views;
-use ef_proto::backlog::{Known, by_now, full_in_ms};
-use ef_proto::checkpoint::Contents;
+use ef_proto::backlog::{BacklogAccuracy, by_now, full_in_ms};
+use ef_proto::checkpoint::StateSummary;
 use ef_proto::counters::Counter;
 use ef_proto::wire::generated::control::{Backlog, Site, SiteJob};
 
@@ -37,9 +37,9 @@ pub fn sites(sites: &[Site], now_ms: u64, wide: bool) -> Table {
 fn backlog(site: &Site, jobs: &[SiteJob], now_ms: u64) -> [Cell; 5] {
     let (waits, known) = by_now(site, jobs, now_ms);
     let shown = |text: String| match known {
-        Known::Said => text,
-        Known::About => format!("~{text}"),
-        Known::Nothing => "?".into(),
+        BacklogAccuracy::Said => text,
+        BacklogAccuracy::About => format!("~{text}"),
+        BacklogAccuracy::Nothing => "?".into(),
     };
     [
         moving("BACKLOG", shown(count(waits.rows))),
@@ -76,7 +76,7 @@ pub fn lost(site: &Site, now_ms: u64) -> String {
     let rows: String = match rows {
         // A restarted coordinator has no report from the site yet.
         _ if site.jobs.iter().all(|job| job.state.is_empty()) => "it is not known what waits there".into(),
-        1.. if known == Known::About => format!(
+        1.. if known == BacklogAccuracy::About => format!(
             "about {} rows ({}) wait there, if they came as before since it was seen last, {seen} ago; they are lost",
             count(rows),
             size(bytes)
@@ -92,10 +92,10 @@ pub fn lost(site: &Site, now_ms: u64) -> String {
 }
 
 /// Windows that have consumed rows but have not emitted results yet.
-fn open_windows(jobs: &[SiteJob]) -> Option<Contents> {
+fn open_windows(jobs: &[SiteJob]) -> Option<StateSummary> {
     let held = jobs.iter().flat_map(|job| &job.holdings).flat_map(|holdings| &holdings.operators);
-    let open = held.filter_map(|held| held.holds).map(|holds| Contents { rows: 0, ..Contents::from(holds) });
-    open.filter(|open| open.windows > 0).reduce(Contents::with)
+    let open = held.filter_map(|held| held.holds).map(|holds| StateSummary { rows: 0, ..StateSummary::from(holds) });
+    open.filter(|open| open.windows > 0).reduce(StateSummary::with)
 }
 
 /// Why a job assigned to the site is not running as it should, or makes no progress.

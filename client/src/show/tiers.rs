@@ -1,6 +1,6 @@
 //! Summarizes the fleet's workers by tier.
 
-use ef_proto::place;
+use ef_proto::placement;
 use ef_proto::wire::generated::control::{Worker, WorkerDescription};
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -43,7 +43,7 @@ pub fn tiers(workers: &[WorkerDescription]) -> Vec<Tier> {
         }
         tier.jobs.extend(description.tasks.iter().map(|task| task.job.clone()));
     }
-    let rank = |tier: &Tier| match place::Tier::parse(&tier.tier) {
+    let rank = |tier: &Tier| match placement::Tier::parse(&tier.tier) {
         Some(known) => known as usize,
         None => usize::MAX,
     };

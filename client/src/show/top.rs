@@ -4,7 +4,7 @@ use super::counters::shown;
 use super::human::{count, or_nothing, since, size};
 use super::table::{Table, fixed};
 use super::views::why;
-use ef_proto::counters::{Counter, Counts, Kind};
+use ef_proto::counters::{Counter, CounterValues, CounterKind};
 use ef_proto::wire::generated::control::{Job, TaskTime};
 
 /// Lists the jobs that have not ended, busiest first. Stall reasons and counters without a column follow the table on
@@ -13,7 +13,7 @@ pub fn jobs(jobs: &[Job], now_ms: u64) -> String {
     let mut jobs: Vec<&Job> = jobs.iter().filter(|job| !crate::remote::ENDED.contains(&job.state.as_str())).collect();
     jobs.sort_by_key(|job| (std::cmp::Reverse(job.rows_in_per_second), job.id.clone()));
     let table = Table::of(jobs.iter().copied(), |job| {
-        let counts = Counts::from(&job.counters);
+        let counts = CounterValues::from(&job.counters);
         let time = |part: fn(TaskTime) -> u32| job.time.map_or_else(|| or_nothing(""), |time| part(time).to_string());
         vec![
             fixed("ID", &job.id),
@@ -42,7 +42,7 @@ pub fn jobs(jobs: &[Job], now_ms: u64) -> String {
 
 /// Formats the counts of lost, late, duplicate and rejected rows, including those at sites, and the unread input.
 fn others(job: &Job) -> String {
-    let mut counts = Counts::from(&job.counters).only(|counter| counter.kind() == Kind::Level);
+    let mut counts = CounterValues::from(&job.counters).only(|counter| counter.kind() == CounterKind::Level);
     counts.add(&job.losses.as_ref().map(|losses| losses.counts()).unwrap_or_default());
     shown(&counts, |counter| counter != Counter::MemoryBytes)
 }

@@ -5,8 +5,8 @@ mod table;
 
 pub use table::needs;
 
-use ef_proto::error::{Code, Error};
-use ef_proto::place::fits;
+use ef_proto::error::{ErrorCode, Error};
+use ef_proto::placement::fits;
 use ef_tls::Role;
 use serde::{Deserialize, Serialize};
 
@@ -124,7 +124,7 @@ impl Caller {
             Right::Member(role) => format!("`{}` is a {}", self.name, role.name()),
             Right::Local => return Ok(()),
         };
-        Err(Error::new(Code::Denied, format!("this needs {needed}: {who}")))
+        Err(Error::new(ErrorCode::Denied, format!("this needs {needed}: {who}")))
     }
 }
 

@@ -8,8 +8,8 @@ use crate::leader::{Handle, Request as Ask, Response as Answer};
 use crate::meta::access::{Grants, Member};
 use crate::security::Security;
 use crate::workers::check_name;
-use ef_proto::error::{Code, Error};
-use ef_proto::place::{Tier, check_site};
+use ef_proto::error::{ErrorCode, Error};
+use ef_proto::placement::{Tier, check_site};
 use ef_proto::wire::generated::access::access_server;
 use ef_proto::wire::generated::access::{self as wire, *};
 use ef_tls::{Role, Secret, Token as Text, check_public_key, fingerprint};
@@ -42,7 +42,7 @@ impl Access {
         self.security.as_ref().ok_or_else(|| {
             let message = "this coordinator works without TLS, so there is no login and no joining; it uses TLS when \
              --listen is an address that other machines reach";
-            Error::new(Code::Conflict, message)
+            Error::new(ErrorCode::Conflict, message)
         })
     }
 
@@ -78,7 +78,7 @@ fn check_member(role: Role, name: &str) -> std::result::Result<(), Error> {
 /// Describes the caller of a request. Fails if the caller is not authenticated.
 pub(super) fn who(handle: &Handle, security: Option<&Security>) -> std::result::Result<Caller, Error> {
     let caller = handle.caller();
-    let role = caller.role().ok_or_else(|| Error::new(Code::Denied, UNKNOWN))?.into();
+    let role = caller.role().ok_or_else(|| Error::new(ErrorCode::Denied, UNKNOWN))?.into();
     let cluster = security.map(Security::cluster).unwrap_or_default();
     Ok(Caller { name: caller.name.clone(), role, jobs: caller.jobs.clone(), cluster })
 }
@@ -223,7 +223,7 @@ impl access_server::Access for Access {
                  they are connected",
                 now.waiting_for.join(", ")
             );
-            return Err(Error::new(Code::Conflict, message).into());
+            return Err(Error::new(ErrorCode::Conflict, message).into());
         }
         if let Some(oldest) = self.security()?.oldest_root()?.filter(|_| !ends && !force) {
             let at_ms = self.security()?.now_ms();
@@ -236,7 +236,7 @@ impl access_server::Access for Access {
                      replacement locks them out: {}; revoke them, or use --force",
                     away.join(", ")
                 );
-                return Err(Error::new(Code::Conflict, message).into());
+                return Err(Error::new(ErrorCode::Conflict, message).into());
             }
         }
         self.security()?.replace_root(ends)?;
@@ -249,7 +249,7 @@ impl access_server::Access for Access {
 
     async fn audit(&self, request: Request<AuditRequest>) -> Result<Self::AuditStream> {
         let (handle, AuditRequest { after }) = self.open(request);
-        let none = || Error::new(Code::NotFound, "this process keeps no audit log");
+        let none = || Error::new(ErrorCode::NotFound, "this process keeps no audit log");
         let path = self.audit.clone().ok_or_else(none)?;
         let head = ask!(handle, Ask::AuditHead, Answer::AuditHead(head) => head)?;
         let (lines, reader) = mpsc::channel(AHEAD);

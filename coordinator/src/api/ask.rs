@@ -1,7 +1,7 @@
 //! Sends a request to the leader and checks that the response is of the matching kind. Used by both services.
 
 use crate::leader::Response;
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 
 /// `ask!(handle, Request::ListJobs, Response::Jobs(jobs) => jobs)` calls the leader and returns a `Result` of the
 /// expression after the arrow.
@@ -20,5 +20,5 @@ pub(super) use ask;
 pub(super) fn mismatch(answer: &Response) -> Error {
     let answer = format!("{answer:?}");
     let kind: String = answer.chars().take_while(|c| c.is_alphanumeric()).collect();
-    Error::new(Code::Internal, format!("the coordinator answered with `{kind}`, which is not what was asked for"))
+    Error::new(ErrorCode::Internal, format!("the coordinator answered with `{kind}`, which is not what was asked for"))
 }

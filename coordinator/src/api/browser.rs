@@ -3,7 +3,7 @@
 //! here. No I/O.
 
 use axum::http::{HeaderMap, HeaderValue, Method, Uri};
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use std::net::Ipv6Addr;
 
 /// Header required on every mutating request. A browser sends a custom header cross-origin only if the target allows it
@@ -12,7 +12,7 @@ pub const OWN_HEADER: &str = "x-edgeflow";
 
 /// Rejects cross-site requests. `hosts` are this coordinator's host names other than `localhost`; None accepts any name.
 pub fn check(method: &Method, uri: &Uri, headers: &HeaderMap, hosts: Option<&[String]>) -> Result<(), Error> {
-    let denied = |message: String| Err(Error::new(Code::Denied, message));
+    let denied = |message: String| Err(Error::new(ErrorCode::Denied, message));
     let text = |name: &str| headers.get(name).map(|value: &HeaderValue| value.to_str().unwrap_or("?"));
     // In HTTP/2 the host is part of the URI. Browsers always send a host; some health probes do not.
     let host = uri.authority().map(|host| host.as_str()).or(text("host")).unwrap_or_default();

@@ -34,7 +34,7 @@ impl Control {
     async fn job_id(handle: &Handle, job: String) -> std::result::Result<String, Error> {
         let request = Ask::DescribeJob(JobRequest { job });
         let id = ask!(handle, request, Answer::Job(description) => description.job.map(|job| job.id))?;
-        id.ok_or_else(|| Error::new(ef_proto::error::Code::Internal, "the coordinator described a job without its id"))
+        id.ok_or_else(|| Error::new(ef_proto::error::ErrorCode::Internal, "the coordinator described a job without its id"))
     }
 }
 

@@ -19,7 +19,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response as Page};
 use axum::routing::{get, patch, post};
 use base64::Engine;
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::keys::hash_bytes;
 use ef_proto::wire::generated::control::{GraphOperator, GraphTask, JobGraph, JobRow};
 use serde_json::{Value, json};
@@ -124,7 +124,7 @@ impl FromRequestParts<Handle> for Named {
         let Path(path) = path.map_err(|error| Error::invalid(error.body_text()))?;
         let id = path.get("job").map(|id| id.to_ascii_lowercase()).unwrap_or_default();
         let row = job_rows(&handle).await?.into_iter().find(|row| job_id(&row.id) == id);
-        let missing = || Error::new(Code::NotFound, "there is no job with this id; /jobs lists the ids");
+        let missing = || Error::new(ErrorCode::NotFound, "there is no job with this id; /jobs lists the ids");
         Ok(Named { handle, row: row.ok_or_else(missing)?, path })
     }
 }

@@ -7,7 +7,7 @@
 use super::ask::ask;
 use crate::leader::{Handle, Request, Response};
 use crate::workers::closed;
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::wire::generated::control::{JobEvent, LogLine};
 use std::future::Future;
 use std::time::Duration;
@@ -71,7 +71,7 @@ where
         let end = tokio::select! {
             end = tell(&listener, follow, ask) => end,
             () = listener.closed() => Ok(()),
-            () = closed(closing) => Err(Error::new(Code::Unavailable, "the coordinator is going down")),
+            () = closed(closing) => Err(Error::new(ErrorCode::Unavailable, "the coordinator is going down")),
         };
         if let Err(error) = end {
             // If the client has disconnected, the error is dropped.

@@ -6,7 +6,7 @@ use crate::access::{Caller, Needs, Right, needs};
 use crate::leader::{Handle, Request, Response};
 use crate::meta::access::member_id;
 use crate::security::Security;
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_tls::{Fingerprint, How, Identity, Peer, Token};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -54,7 +54,7 @@ impl Gate {
                 Err(error) => Err(Refused { error, is_stranger: caller.right == Right::Nobody }),
             },
             Err(error) => {
-                let is_stranger = matches!(error.code, Code::Denied | Code::Invalid);
+                let is_stranger = matches!(error.code, ErrorCode::Denied | ErrorCode::Invalid);
                 if is_stranger {
                     self.calls.refuse(peer, &error.message);
                 }
@@ -66,7 +66,7 @@ impl Gate {
             Err(refused) => {
                 let error = &refused.error;
                 let second = self.security.as_ref().map_or(0, |security| security.now_ms() / 1000);
-                if error.code == Code::Denied && self.told.swap(second, Ordering::Relaxed) != second {
+                if error.code == ErrorCode::Denied && self.told.swap(second, Ordering::Relaxed) != second {
                     let from = peer.and_then(|peer| peer.address).map(|address| address.ip().to_string());
                     tracing::warn!(from, %error, "a call was refused");
                 }
@@ -84,7 +84,7 @@ impl Gate {
         if let Some(token) = headers.get(header::AUTHORIZATION) {
             let token = token.to_str().ok().and_then(|text| text.split_once(' '));
             let token = token.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")).map(|(_, token)| token);
-            let wrong = || Error::new(Code::Denied, "the header `authorization` is not `Bearer TOKEN`");
+            let wrong = || Error::new(ErrorCode::Denied, "the header `authorization` is not `Bearer TOKEN`");
             let Token { id, secret, .. } = Token::parse(token.ok_or_else(wrong)?)?;
             let at_ms = self.security.as_ref().map_or(0, |security| security.now_ms());
             let request = Request::Authenticate { token: id, hash: secret.hash().to_string(), at_ms };
@@ -108,7 +108,7 @@ impl Gate {
         let own = security.current.get().identity.as_ref().map(|own| own.cluster.clone());
         if own.is_some_and(|own| own != member.cluster) {
             let message = format!("`{}` is a member of another cluster, `{}`", member.name, member.cluster);
-            return Err(Error::new(Code::Denied, message));
+            return Err(Error::new(ErrorCode::Denied, message));
         }
         let key = security.root().is_some().then(|| proof.clone());
         let request = Request::Recognise { id: member_id(member.role, &member.name), key };
@@ -157,7 +157,7 @@ where
                 let path = parts.uri.path();
                 // Only browsers send an Origin header, and web pages may not call gRPC methods.
                 if parts.headers.contains_key(header::ORIGIN) {
-                    return Err(Error::new(Code::Denied, "a browser may not call this; there is an HTTP API").into());
+                    return Err(Error::new(ErrorCode::Denied, "a browser may not call this; there is an HTTP API").into());
                 }
                 // This status code lets newer clients detect that the method does not exist yet.
                 let needs = needs(path).ok_or_else(|| Status::unimplemented(format!("there is no method `{path}`")))?;

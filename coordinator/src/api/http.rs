@@ -29,7 +29,7 @@ use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response as Page};
 use axum::routing::{MethodRouter, get};
 use axum::{Extension, Json, Router};
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::wire::generated::control::ClusterResponse;
 use serde_json::json;
 use std::sync::Arc;
@@ -103,7 +103,7 @@ pub fn router(gate: Gate, rim: &Rim) -> Router {
         });
         router.layer(Extension(context.clone())).with_state(gate.handle.clone())
     };
-    let missing = || async { Refusal(Error::new(Code::NotFound, "there is no such page")) };
+    let missing = || async { Refusal(Error::new(ErrorCode::NotFound, "there is no such page")) };
     let streams = Arc::new(stream::Streams::new(gate.clone(), guarded(routes::shared()).fallback(missing)));
     let api = guarded(routes::all()).layer(Extension(streams));
     let flink = guarded(flink::routes()).layer(from_fn(flink::adapt));
@@ -123,7 +123,7 @@ async fn cluster(handle: &Handle) -> Result<ClusterResponse, Error> {
 /// Liveness check. A coordinator that responds that it is not the leader is still healthy.
 async fn health(By(handle): By) -> Answer<serde_json::Value> {
     match cluster(&handle).await {
-        Err(error) if error.code != Code::NotLeader => Err(Refusal(error)),
+        Err(error) if error.code != ErrorCode::NotLeader => Err(Refusal(error)),
         _ => Ok(Json(json!({ "status": "ok" }))),
     }
 }

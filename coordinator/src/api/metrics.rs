@@ -13,8 +13,8 @@ pub use flink::{TaskFigures, render_as_flink};
 pub use health::Health;
 
 use super::process::Process;
-use ef_proto::counters::{Counter, Counts, Kind, Unit};
-use ef_proto::standstill;
+use ef_proto::counters::{Counter, CounterValues, CounterKind, CounterUnit};
+use ef_proto::stall;
 use ef_proto::wire::generated::control::{
     Backlog, Checkpoint, CheckpointCounts, ClusterResponse, Job, OperatorStatus, Site, SlowestTask, Worker,
 };
@@ -183,14 +183,14 @@ fn jobs(page: &mut Page, jobs: &[JobFigures], now_ms: u64) {
 
 /// Writes the duration of each phase of the latest checkpoint, in its slowest task.
 fn checkpoint_parts(page: &mut Page, jobs: &[JobFigures]) {
-    for part in Counter::of(Kind::Checkpoint).filter(|part| *part != Counter::Epoch) {
+    for part in Counter::of(CounterKind::Checkpoint).filter(|part| *part != Counter::Epoch) {
         page.family(
             &part.metric(),
             "gauge",
             &format!("Time of the newest checkpoint in its slowest task. {}", part.help()),
         );
         for JobFigures { job, slowest, .. } in jobs {
-            let parts = slowest.iter().map(|task| Counts::from(&task.parts));
+            let parts = slowest.iter().map(|task| CounterValues::from(&task.parts));
             parts.for_each(|parts| {
                 page.sample(&part.metric(), &[("job", &job.id), ("name", &job.name)], value(part, &parts));
             });
@@ -198,9 +198,9 @@ fn checkpoint_parts(page: &mut Page, jobs: &[JobFigures]) {
     }
 }
 
-fn value(counter: Counter, counts: &Counts) -> String {
+fn value(counter: Counter, counts: &CounterValues) -> String {
     match counter.unit() {
-        Unit::Milliseconds => seconds(counts[counter]).to_string(),
+        CounterUnit::Milliseconds => seconds(counts[counter]).to_string(),
         _ => counts[counter].to_string(),
     }
 }
@@ -217,12 +217,12 @@ fn operators(page: &mut Page, jobs: &[JobFigures], now_ms: u64) {
             }
         }
     };
-    for counter in Counter::of(Kind::Flow).chain(Counter::of(Kind::Level)).chain(Counter::of(Kind::Time)) {
-        let kind = if counter.kind() == Kind::Level { "gauge" } else { "counter" };
+    for counter in Counter::of(CounterKind::Flow).chain(Counter::of(CounterKind::Level)).chain(Counter::of(CounterKind::Time)) {
+        let kind = if counter.kind() == CounterKind::Level { "gauge" } else { "counter" };
         // An operator that is chained into another operator's task has no time metrics of its own.
-        let has = |operator: &OperatorStatus| counter.kind() != Kind::Time || operator.time.is_some();
+        let has = |operator: &OperatorStatus| counter.kind() != CounterKind::Time || operator.time.is_some();
         family(&counter.metric(), kind, counter.help(), &|operator| {
-            has(operator).then(|| value(counter, &Counts::from(&operator.counters)))
+            has(operator).then(|| value(counter, &CounterValues::from(&operator.counters)))
         });
     }
     let help = "Size of the operator's state in the last completed checkpoint.";
@@ -244,7 +244,7 @@ fn standstills(page: &mut Page, jobs: &[JobFigures]) {
     let name = "edgeflow_job_waiting";
     page.family(name, "gauge", "1 while the job makes no progress for this reason, else 0.");
     for JobFigures { job, .. } in jobs.iter().filter(|j| j.job.ended_at_ms == 0) {
-        for kind in standstill::Kind::ALL.map(standstill::Kind::name) {
+        for kind in stall::StallKind::ALL.map(stall::StallKind::name) {
             page.sample(name, &[("job", &job.id), ("name", &job.name), ("for", kind)], u64::from(job.waits == kind));
         }
     }
@@ -342,7 +342,7 @@ fn sites(page: &mut Page, sites: &[Site], now_ms: u64) {
     let name = "edgeflow_site_waiting";
     page.family(name, "gauge", "1 while a job of a connected site makes no progress for this reason, else 0.");
     for site in sites {
-        for kind in standstill::Kind::ALL.map(standstill::Kind::name) {
+        for kind in stall::StallKind::ALL.map(stall::StallKind::name) {
             let waits = site.state != "AWAY" && site.jobs.iter().any(|job| job.waits == kind);
             page.sample(name, &[("site", &site.name), ("tier", &site.tier), ("for", kind)], u64::from(waits));
         }

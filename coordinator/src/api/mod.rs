@@ -30,7 +30,7 @@ use crate::models::Models;
 use crate::security::Security;
 use crate::workers::{Agents, REPORT_BYTES_MAX, closed};
 use access::Access;
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::wire::generated::access::access_server::AccessServer;
 use ef_proto::wire::generated::agent::agents_server::AgentsServer;
 use ef_proto::wire::generated::control::control_server::ControlServer;
@@ -169,7 +169,7 @@ pub async fn bind(grpc: SocketAddr, http: Option<SocketAddr>) -> Result<Listener
         let listener = listen(address).and_then(|listener| Ok((listener.local_addr()?, listener)));
         let hint = format!("{flag} chooses another address, and port 0 a free one");
         listener
-            .map_err(|e| Error::new(Code::Unavailable, format!("cannot listen for {whom} at {address}: {e}; {hint}")))
+            .map_err(|e| Error::new(ErrorCode::Unavailable, format!("cannot listen for {whom} at {address}: {e}; {hint}")))
     };
     let (grpc_at, grpc) = bind(grpc, "workers and efctl", "--listen")?;
     let (http_at, http) = match bind(http.unwrap_or(HTTP_USUAL), "HTTP", "--http") {
@@ -231,7 +231,7 @@ pub async fn serve(
         () = shutdown => Ok(()),
         Some(ended) = servers.join_next() => match ended {
             Ok(Err(e)) => Err(e),
-            Ok(Ok(())) => Err(Error::new(Code::Internal, "a server has ended unexpectedly")),
+            Ok(Ok(())) => Err(Error::new(ErrorCode::Internal, "a server has ended unexpectedly")),
             Err(e) => Err(gone("gRPC or HTTP", &e)),
         },
     };
@@ -272,5 +272,5 @@ fn grpc(gate: Gate, rim: &Rim, closing: watch::Receiver<bool>, keepalive: Keepal
 }
 
 fn gone(server: &str, error: &dyn std::fmt::Display) -> Error {
-    Error::new(Code::Unavailable, format!("the coordinator's {server} server has ended: {error}"))
+    Error::new(ErrorCode::Unavailable, format!("the coordinator's {server} server has ended: {error}"))
 }

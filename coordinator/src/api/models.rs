@@ -6,8 +6,8 @@ use crate::leader::Handle;
 use crate::models::Models;
 use crate::workers::closed;
 use bytes::Bytes;
-use ef_proto::error::{Code, Error};
-use ef_proto::model::{Reference, check_name};
+use ef_proto::error::{ErrorCode, Error};
+use ef_proto::model::{ModelReference, check_name};
 use ef_proto::wire::generated::control::*;
 use ef_registry::{FILE_BYTES_MAX, PART_BYTES, Registry};
 use ef_tls::Role;
@@ -78,7 +78,7 @@ where
     F: Future<Output = std::result::Result<T, Error>>,
 {
     match (read(models.registry()?).await, models.mirror()?) {
-        (Err(error), Some(mirror)) if error.code == Code::NotFound => read(mirror).await.map_err(|_| error),
+        (Err(error), Some(mirror)) if error.code == ErrorCode::NotFound => read(mirror).await.map_err(|_| error),
         (read, _) => read,
     }
 }
@@ -125,12 +125,12 @@ pub(super) async fn change(
     request: ChangeModelRequest,
 ) -> std::result::Result<ModelChange, Error> {
     let changed = models.registry()?.change(&request, &caller.name, models.now_ms()).await;
-    if let (Err(Error { code: Code::NotFound, .. }), Some(mirror)) = (&changed, models.mirror()?)
+    if let (Err(Error { code: ErrorCode::NotFound, .. }), Some(mirror)) = (&changed, models.mirror()?)
         && models.registry()?.latest(&request.model).await?.number == 0
         && mirror.latest(&request.model).await?.number > 0
     {
         let message = format!("model `{}` comes from the parent coordinator; change it there", request.model);
-        return Err(Error::new(Code::Conflict, message));
+        return Err(Error::new(ErrorCode::Conflict, message));
     }
     models.nudge();
     changed
@@ -215,18 +215,18 @@ async fn follow(
     out: &mpsc::Sender<std::result::Result<MirroredModel, Status>>,
 ) -> std::result::Result<(), Status> {
     let (mut offers, mut sent) = (models.offers(), BTreeMap::new());
-    let mut wanted: BTreeMap<String, Vec<Reference>> = BTreeMap::new();
+    let mut wanted: BTreeMap<String, Vec<ModelReference>> = BTreeMap::new();
     loop {
         tokio::select! {
             report = reports.message() => {
                 let Some(mut report) = report? else { return Ok(()) };
                 if site.is_empty() {
                     site.clone_from(if caller.right == Right::Member(Role::Site) { &caller.name } else { &report.site });
-                    ef_proto::place::check_site(site).map_err(Error::invalid)?;
+                    ef_proto::placement::check_site(site).map_err(Error::invalid)?;
                 }
                 report.site.clone_from(site);
                 wanted.clear();
-                for reference in report.references.iter().filter_map(|text| Reference::parse(text)) {
+                for reference in report.references.iter().filter_map(|text| ModelReference::parse(text)) {
                     wanted.entry(reference.model.clone()).or_default().push(reference);
                 }
                 sent.retain(|model, _| wanted.contains_key(model));

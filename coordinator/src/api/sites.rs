@@ -8,7 +8,7 @@ use super::{guard, limits};
 use crate::access::Right;
 use crate::leader::{Handle, Link, Request as Ask, Response as Answer, Told, plan_here};
 use crate::workers::closed;
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::wire::generated::control::site_order::Body as Order;
 use ef_proto::wire::generated::control::site_report::Body as Report;
 use ef_proto::wire::generated::control::sites_server::SitesServer;
@@ -63,7 +63,7 @@ impl sites_server::Sites for Sites {
         let closing = closed(self.closing.clone());
         // Use a separate task, so that the leader learns of the stream's end even if the call is dropped.
         tokio::spawn(async move {
-            let unavailable = |why: &str| Error::new(Code::Unavailable, why);
+            let unavailable = |why: &str| Error::new(ErrorCode::Unavailable, why);
             let mut site = String::new();
             let stop = async {
                 tokio::select! {
@@ -93,7 +93,7 @@ impl sites_server::Sites for Sites {
             let _turn = turn;
             plan_here(request).await
         });
-        let planned = planning.await.map_err(|error| Error::new(Code::Internal, format!("planning: {error}")))??;
+        let planned = planning.await.map_err(|error| Error::new(ErrorCode::Internal, format!("planning: {error}")))??;
         Ok(Response::new(planned.to_wire()))
     }
 }
@@ -133,7 +133,7 @@ impl Session {
         };
         // This fails only when the leader has ended too.
         let _ = self.handle.call(Ask::SiteLost { site: site.clone(), link }).await;
-        end.unwrap_or_else(|| Error::new(Code::Unavailable, "the site ended the stream"))
+        end.unwrap_or_else(|| Error::new(ErrorCode::Unavailable, "the site ended the stream"))
     }
 
     /// Reads the site's Hello. If the site has a certificate, that determines its name.
@@ -145,7 +145,7 @@ impl Session {
         if caller.right == Right::Member(Role::Site) {
             if !hello.site.is_empty() && hello.site != caller.name {
                 let message = format!("its certificate is for site `{}`, not for `{}`", caller.name, hello.site);
-                return Err(Error::new(Code::Denied, message));
+                return Err(Error::new(ErrorCode::Denied, message));
             }
             hello.site.clone_from(&caller.name);
         }
@@ -188,7 +188,7 @@ impl Session {
                 has.retain(|job, _| wanted.jobs.iter().any(|wanted| wanted.job == *job));
                 self.send(Order::Wanted(wanted)).await?;
             }
-            told.changed().await.map_err(|_| Error::new(Code::Unavailable, "the coordinator is going down"))?;
+            told.changed().await.map_err(|_| Error::new(ErrorCode::Unavailable, "the coordinator is going down"))?;
         }
     }
 
@@ -201,7 +201,7 @@ impl Session {
             }
             match super::ask::ask!(self.handle, Ask::SiteText(revision.clone()), Answer::SiteText(text) => text) {
                 Ok(text) => self.send(Order::Text(text)).await?,
-                Err(error) if error.code == Code::NotFound => return Ok(false),
+                Err(error) if error.code == ErrorCode::NotFound => return Ok(false),
                 Err(error) => return Err(error),
             }
             has.insert(revision.job.clone(), revision.revision);
@@ -210,7 +210,7 @@ impl Session {
     }
 
     async fn send(&self, order: Order) -> Result<(), Error> {
-        let gone = |_| Error::new(Code::Unavailable, "the site accepts no more commands");
+        let gone = |_| Error::new(ErrorCode::Unavailable, "the site accepts no more commands");
         self.out.send(Ok(SiteOrder { body: Some(order) })).await.map_err(gone)
     }
 }

@@ -218,7 +218,7 @@ async fn every_method_forwards_to_the_leader_and_returns_its_response() {
 
 #[tokio::test]
 async fn errors_of_every_code_reach_the_client_unchanged() {
-    use Code::*;
+    use ErrorCode::*;
     let codes = [Invalid, NotFound, Conflict, NotLeader, Unavailable, Corrupt, Internal];
     let left = Mutex::new(codes.to_vec());
     let next = move || left.lock().expect("no panics").remove(0);
@@ -235,7 +235,7 @@ async fn requests_over_the_limits_are_refused_without_the_leader() {
     macro_rules! refused {
         ($method:ident($request:expr), $named:expr) => {
             let error = Error::from_status(&rig.client.$method($request).await.map(drop).expect_err($named));
-            assert!(error.code == Code::Invalid && error.message.contains($named), "{error}");
+            assert!(error.code == ErrorCode::Invalid && error.message.contains($named), "{error}");
         };
     }
     let of_sql = |bytes: usize| SubmitRequest { sql: " ".repeat(bytes), ..Default::default() };
@@ -257,7 +257,7 @@ async fn requests_over_the_limits_are_refused_without_the_leader() {
 async fn wrong_response_kind_is_an_internal_error() {
     let mut rig = Rig::new(|_| Ok(Response::Cluster(ClusterResponse::default()))).await;
     let error = Error::from_status(&rig.client.list_jobs(ListJobsRequest {}).await.expect_err("not jobs"));
-    assert!(error.code == Code::Internal && error.message.contains("`Cluster`"), "{error}");
+    assert!(error.code == ErrorCode::Internal && error.message.contains("`Cluster`"), "{error}");
 }
 
 /// Scripted responses: events 1 and 2, then none, then event 3 and the end of the job.
@@ -303,7 +303,7 @@ async fn followed_events_arrive_once_until_the_job_ends() {
 #[tokio::test]
 async fn stream_ends_with_its_error() {
     let mut rig = Rig::new(|request| match request {
-        Request::Logs { after: 1, .. } => Err(Error::new(Code::NotLeader, "ask node 2")),
+        Request::Logs { after: 1, .. } => Err(Error::new(ErrorCode::NotLeader, "ask node 2")),
         request => echo(request),
     })
     .await;
@@ -311,7 +311,7 @@ async fn stream_ends_with_its_error() {
     let mut lines = rig.client.logs(request).await.expect("logs").into_inner();
     assert!(lines.message().await.expect("no status").is_some());
     let status = lines.message().await.expect_err("the leader has changed");
-    assert_eq!(Error::from_status(&status), Error::new(Code::NotLeader, "ask node 2"));
+    assert_eq!(Error::from_status(&status), Error::new(ErrorCode::NotLeader, "ask node 2"));
 }
 
 #[tokio::test]
@@ -346,7 +346,7 @@ async fn shutdown_ends_servers_and_notifies_streams() {
             Err(status) => break status,
         }
     };
-    assert_eq!(Error::from_status(&status).code, Code::Unavailable);
+    assert_eq!(Error::from_status(&status).code, ErrorCode::Unavailable);
     drop(rig.client);
     assert_eq!(rig.served.await.expect("no panics"), Ok(()));
 }
@@ -393,13 +393,13 @@ async fn http_shows_the_control_messages_as_json() {
 #[tokio::test]
 async fn http_status_is_that_of_the_error() {
     for (code, expected) in [
-        (Code::Invalid, 400),
-        (Code::NotFound, 404),
-        (Code::Conflict, 409),
-        (Code::NotLeader, 503),
-        (Code::Unavailable, 503),
-        (Code::Corrupt, 500),
-        (Code::Internal, 500),
+        (ErrorCode::Invalid, 400),
+        (ErrorCode::NotFound, 404),
+        (ErrorCode::Conflict, 409),
+        (ErrorCode::NotLeader, 503),
+        (ErrorCode::Unavailable, 503),
+        (ErrorCode::Corrupt, 500),
+        (ErrorCode::Internal, 500),
     ] {
         let (handle, _) = leader(move |_| Err(Error::new(code, "because")));
         for path in ["/api/v1/jobs", "/metrics", "/ready"] {
@@ -408,7 +408,7 @@ async fn http_status_is_that_of_the_error() {
             assert!(body.contains("because") && body.contains(ef_proto::wire::code_name(code)), "{body}");
         }
         // A follower is healthy but not ready.
-        let healthy = code == Code::NotLeader;
+        let healthy = code == ErrorCode::NotLeader;
         assert_eq!(get(&handle, "/health").await.0.is_success(), healthy, "{code}");
     }
     let (handle, asked) = leader(echo);

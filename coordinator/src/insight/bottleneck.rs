@@ -5,7 +5,7 @@ use super::finding::{Severity, Subject};
 use super::pace::{Fresh, Pace};
 use super::words::{counted, percent, quoted};
 use ef_proto::ids::OperatorId;
-use ef_proto::plan::{Edge, Exchange, Operator, OperatorKind, Plan, Task, Tasks};
+use ef_proto::plan::{PlanEdge, ExchangeStrategy, PlanOperator, OperatorKind, Plan, PlanTask, TaskGraph};
 use ef_proto::wire::generated::control::Finding;
 use std::collections::BTreeSet;
 
@@ -23,7 +23,7 @@ const SKEW_ROWS_MIN: f64 = 5.0;
 /// The load of one task, across all of its subtasks.
 #[derive(Clone, Copy, Debug)]
 pub struct Load<'a> {
-    pub task: &'a Task,
+    pub task: &'a PlanTask,
     /// Index of the most loaded subtask.
     pub index: u32,
     pub pace: Pace,
@@ -35,7 +35,7 @@ pub struct Load<'a> {
 
 impl<'a> Load<'a> {
     /// Returns None if no subtask has been measured.
-    pub fn of(task: &'a Task, paces: Fresh<'_>) -> Option<Load<'a>> {
+    pub fn of(task: &'a PlanTask, paces: Fresh<'_>) -> Option<Load<'a>> {
         let weight = |pace: &Pace| if pace.busy >= BUSY { 2.0 + pace.busy } else { pace.busy + pace.blocked };
         let mut subtasks = paces.of(task.root);
         let (index, pace) = subtasks.next()?;
@@ -66,7 +66,7 @@ impl<'a> Load<'a> {
     /// Splits the busy time of the most loaded subtask among the task's operators.
     pub fn shares(&self, plan: &Plan, paces: Fresh<'_>) -> Vec<(OperatorId, f64)> {
         let Load { task, index, pace, .. } = *self;
-        let is_inside = |edge: &&Edge| edge.to != task.root && task.operators.contains(&edge.to);
+        let is_inside = |edge: &&PlanEdge| edge.to != task.root && task.operators.contains(&edge.to);
         let with_callees = |id: OperatorId| match id == task.root {
             true => pace.busy + pace.blocked,
             false => paces.get(id, index).map_or(0.0, |pace| pace.work),
@@ -94,14 +94,14 @@ impl<'a> Load<'a> {
 /// The load of each measured task of a job.
 pub struct Loads<'a> {
     plan: &'a Plan,
-    tasks: &'a Tasks,
+    tasks: &'a TaskGraph,
     paces: Fresh<'a>,
     /// In the plan's order, upstream first.
     pub loads: Vec<Load<'a>>,
 }
 
 impl<'a> Loads<'a> {
-    pub fn new(plan: &'a Plan, tasks: &'a Tasks, paces: Fresh<'a>) -> Loads<'a> {
+    pub fn new(plan: &'a Plan, tasks: &'a TaskGraph, paces: Fresh<'a>) -> Loads<'a> {
         Loads { plan, tasks, paces, loads: tasks.tasks.iter().filter_map(|task| Load::of(task, paces)).collect() }
     }
 
@@ -202,7 +202,7 @@ impl<'a> Loads<'a> {
     }
 
     /// The head operators of all tasks downstream of this one.
-    fn downstream(&self, task: &Task) -> BTreeSet<OperatorId> {
+    fn downstream(&self, task: &PlanTask) -> BTreeSet<OperatorId> {
         let mut reached: BTreeSet<OperatorId> = task.operators.iter().copied().collect();
         for op in &self.plan.operators {
             if self.plan.inputs_of(op.id).any(|edge| reached.contains(&edge.from)) {
@@ -214,12 +214,12 @@ impl<'a> Loads<'a> {
     }
 
     /// Describes the exchange that partitions a task's input by key, such as `hash(device)`.
-    fn key(&self, task: &Task) -> Option<String> {
-        let edge = self.plan.inputs_of(task.root).find(|edge| matches!(edge.exchange, Exchange::Hash(_)))?;
+    fn key(&self, task: &PlanTask) -> Option<String> {
+        let edge = self.plan.inputs_of(task.root).find(|edge| matches!(edge.exchange, ExchangeStrategy::Hash(_)))?;
         Some(ef_proto::plan::edge_text(self.plan, edge).split(", changelog").next()?.to_string())
     }
 
-    fn skew_mend(&self, task: &Task) -> String {
+    fn skew_mend(&self, task: &PlanTask) -> String {
         match self.key(task) {
             Some(key) => format!(
                 "Rows are partitioned by `{key}`, and all rows of one key go to one subtask, so more \
@@ -236,7 +236,7 @@ fn hot_subtask(load: &Load<'_>) -> String {
     format!("subtask {index} gets {} of the rows of all {all}", percent(rows / load.rows))
 }
 
-fn mend(op: &Operator) -> &'static str {
+fn mend(op: &PlanOperator) -> &'static str {
     match op.kind {
         OperatorKind::Sink(_) => {
             "The table's server or disk accepts rows more slowly than they arrive. Check its load, or write \

@@ -6,7 +6,7 @@ use super::words::counted;
 use ef_proto::counters::Counter;
 use ef_proto::error::ErrorKind;
 use ef_proto::job_state::JobState;
-use ef_proto::standstill::Kind;
+use ef_proto::stall::StallKind;
 use ef_proto::wire::generated::control::Finding;
 
 pub struct Facts<'a> {
@@ -14,7 +14,7 @@ pub struct Facts<'a> {
     pub state: JobState,
     /// This field and the next have the same meaning as `Job.reason` and `Job.waits`.
     pub reason: &'a str,
-    pub waits: Option<Kind>,
+    pub waits: Option<StallKind>,
     /// The kind of error behind `reason`. It selects the remedy.
     pub cause: ErrorKind,
     /// The path of the newest checkpoint.
@@ -32,11 +32,11 @@ pub struct Facts<'a> {
 /// Returns the job's findings, worst first. There is always at least one.
 pub fn findings(mut facts: Facts<'_>) -> Vec<Finding> {
     // A site's own finding is more specific than the job's stall reason, so report only the former.
-    let is_told = facts.waits == Some(Kind::Site) && !facts.sites.is_empty();
+    let is_told = facts.waits == Some(StallKind::Site) && !facts.sites.is_empty();
     let mut found = std::mem::take(&mut facts.sites);
     found.extend(failed(&facts));
     // A task that waits for a server counts as busy, so look for a bottleneck only if rows are flowing.
-    let is_moving = facts.state == JobState::Running && facts.waits.is_none_or(|kind| kind >= Kind::Checkpoint);
+    let is_moving = facts.state == JobState::Running && facts.waits.is_none_or(|kind| kind >= StallKind::Checkpoint);
     found.extend(facts.loads.filter(|_| is_moving).and_then(|loads| loads.finding(facts.job)));
     found.extend(facts.waits.filter(|_| !is_told).map(|kind| waits(&facts, kind)));
     found.extend(facts.losses.iter().map(|(counter, sum, first)| loss(facts.job, *counter, *sum, *first)));
@@ -101,60 +101,60 @@ fn failure_mend(cause: ErrorKind) -> &'static str {
     }
 }
 
-fn waits(facts: &Facts<'_>, kind: Kind) -> Finding {
+fn waits(facts: &Facts<'_>, kind: StallKind) -> Finding {
     let Facts { job, reason, cause, .. } = *facts;
     // A checkpoint that waits for tasks is a symptom of their load, not a store problem.
-    let is_slow = kind == Kind::Checkpoint && cause == ErrorKind::Backpressure;
+    let is_slow = kind == StallKind::Checkpoint && cause == ErrorKind::Backpressure;
     let with_job = |command: &str| command.replace("JOB", job.id);
     let (lead, mend, commands): (&str, &str, &[&str]) = match kind {
-        Kind::Disk => (
+        StallKind::Disk => (
             "waits for free space on a disk",
             super::cluster::DISK_MEND,
             &["efctl savepoint list", "efctl savepoint dispose ID"],
         ),
-        Kind::Server if is_of_store(cause) => ("waits for a server", store_mend(cause), &["efctl logs JOB"]),
-        Kind::Server => (
+        StallKind::Server if is_of_store(cause) => ("waits for a server", store_mend(cause), &["efctl logs JOB"]),
+        StallKind::Server => (
             "waits for a server",
             "Start that server, or fix its address or password in the table; the job then resumes automatically.",
             &["efctl logs JOB", "efctl submit FILE --replace JOB"],
         ),
-        Kind::Room => (
+        StallKind::Room => (
             "waits for free space in a log",
             "Bring back the receiver of these rows, or give the log a greater size in its table.",
             &["efctl submit FILE --replace JOB"],
         ),
-        Kind::Workers => (
+        StallKind::Workers => (
             "waits to start",
             "Start another worker or one with more --slots, end a job that is not needed, or use fewer subtasks.",
             &["efctl get workers", "efctl rescale JOB -p 1"],
         ),
-        Kind::Failure if is_of_store(cause) => {
+        StallKind::Failure if is_of_store(cause) => {
             ("has failed, and starts again", store_mend(cause), &["efctl events JOB"])
         }
-        Kind::Failure => (
+        StallKind::Failure => (
             "has failed, and starts again",
             failure_mend(cause),
             &["efctl logs JOB", "efctl submit FILE --replace JOB"],
         ),
-        Kind::Checkpoint if is_slow => (
+        StallKind::Checkpoint if is_slow => (
             "waits for a checkpoint",
             "A barrier waits behind the rows of a slow operator, or a snapshot is slow. Fix the bottleneck first.",
             &["efctl describe job JOB"],
         ),
-        Kind::Checkpoint => ("completes no checkpoint", store_mend(cause), &["efctl get checkpoints JOB"]),
-        Kind::EventTime => (
+        StallKind::Checkpoint => ("completes no checkpoint", store_mend(cause), &["efctl get checkpoints JOB"]),
+        StallKind::EventTime => (
             "holds results back",
             "Bring back the silent source or site, or give the table a 'scan.watermark.idle-timeout'.",
             &["efctl describe job JOB"],
         ),
-        Kind::Site => (
+        StallKind::Site => (
             "waits for a site",
             "Check that site: its own web UI and `efctl why` there show more.",
             &["efctl get sites -o wide"],
         ),
     };
     let severity =
-        if is_slow || matches!(kind, Kind::EventTime | Kind::Site) { Severity::Warning } else { Severity::Critical };
+        if is_slow || matches!(kind, StallKind::EventTime | StallKind::Site) { Severity::Warning } else { Severity::Critical };
     let commands: Vec<String> = commands.iter().map(|command| with_job(command)).collect();
     job.finds(severity, kind.name(), format!("The job {lead}: {reason}"), mend, &commands)
 }

@@ -1,6 +1,6 @@
 //! The sampled rows of one table, held in the leader's memory.
 
-use ef_proto::rpc::Sample;
+use ef_proto::rpc::RowSample;
 use std::collections::VecDeque;
 
 pub const ROWS_MAX: usize = 300;
@@ -23,10 +23,10 @@ pub struct Rows {
 impl Rows {
     /// Adds a sample. The memory limit is shared among `jobs` jobs. With `keeps_first`, the first rows are retained and
     /// later ones only counted.
-    pub fn add(&mut self, sample: Sample, jobs: usize, keeps_first: bool) {
+    pub fn add(&mut self, sample: RowSample, jobs: usize, keeps_first: bool) {
         self.skipped += sample.skipped;
         for row in sample.rows {
-            if keeps_first && self.rows.len() >= Sample::ROWS as usize {
+            if keeps_first && self.rows.len() >= RowSample::ROWS as usize {
                 self.skipped += 1;
                 continue;
             }

@@ -2,8 +2,8 @@
 
 use super::finding::{Severity, Subject};
 use super::words::{percent, quoted, size, span};
-use ef_proto::backlog::{Known, by_now, full_in_ms};
-use ef_proto::standstill::Kind;
+use ef_proto::backlog::{BacklogAccuracy, by_now, full_in_ms};
+use ef_proto::stall::StallKind;
 use ef_proto::wire::generated::control::{Finding, Site, SiteJob, SiteRow};
 
 /// An offline site gets a disk finding when its space is estimated to run out within this time.
@@ -29,8 +29,8 @@ pub fn row(site: &Site, jobs: &[SiteJob], now_ms: u64) -> SiteRow {
         away_since_ms: if is_away { site.seen_at_ms } else { 0 },
         jobs: wanted().count() as u32,
         jobs_running: wanted().filter(|job| job.state == "RUNNING").count() as u32,
-        backlog: (known != Known::Nothing && jobs.iter().any(|job| job.backlog.is_some())).then_some(backlog),
-        is_estimated: known == Known::About,
+        backlog: (known != BacklogAccuracy::Nothing && jobs.iter().any(|job| job.backlog.is_some())).then_some(backlog),
+        is_estimated: known == BacklogAccuracy::About,
         full_at_ms: full_in_ms(site, jobs, site.seen_at_ms).map(|ms| site.seen_at_ms.saturating_add(ms)),
         free_bytes: (site.free_bytes > 0).then_some(site.free_bytes),
         reason: wanted().find_map(reason).unwrap_or_default(),
@@ -58,7 +58,7 @@ pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
     let describe = || format!("efctl describe site {}", quoted(name));
     let away = || format!("Site `{name}` has been offline for {}", span(now_ms.saturating_sub(site.seen_at_ms)));
     let room = "Free up space on its disk, or give the table a greater 'offline.max-size'.";
-    let full = jobs.iter().find(|job| [Kind::Disk, Kind::Room].iter().any(|kind| job.waits == kind.name()));
+    let full = jobs.iter().find(|job| [StallKind::Disk, StallKind::Room].iter().any(|kind| job.waits == kind.name()));
     if let Some(job) = full.filter(|_| !is_away) {
         let text = format!("Site `{name}` is out of space: {}", job.reason);
         return Some(subject.finds(Severity::Critical, "site_disk", text, room, &[describe()]));

@@ -10,8 +10,8 @@ use super::{sites, words};
 use ef_proto::connector::SinkConnector;
 use ef_proto::counters::Counter;
 use ef_proto::ids::{DeploymentId, Incarnation, JobId, OperatorId, SubtaskId};
-use ef_proto::plan::{Calc, Edge, Exchange, Operator, OperatorKind, Output, Plan, Sink};
-use ef_proto::rpc::{Sample, SubtaskLoad};
+use ef_proto::plan::{Calc, PlanEdge, ExchangeStrategy, PlanOperator, OperatorKind, EdgeOutput, Plan, Sink};
+use ef_proto::rpc::{RowSample, SubtaskLoad};
 use ef_proto::wire::generated::control::{Backlog, Finding, JobEvent, Site, SiteJob};
 
 /// A plan of two tasks with four subtasks each: `read` and `parse`, then, after a keyed exchange, `count`, `score` and `write`.
@@ -29,7 +29,7 @@ fn plan() -> Plan {
         } else {
             OperatorKind::Calc(Calc { filter: None, project: vec![] })
         };
-        Operator {
+        PlanOperator {
             id: OperatorId(id),
             name: name.into(),
             kind,
@@ -38,12 +38,12 @@ fn plan() -> Plan {
             constraint: Default::default(),
         }
     };
-    let edge = |from: u64| Edge {
+    let edge = |from: u64| PlanEdge {
         from: OperatorId(from),
-        output: Output::Main,
+        output: EdgeOutput::Main,
         to: OperatorId(from + 1),
         input: 0,
-        exchange: if from == 1 { Exchange::Hash(vec![0]) } else { Exchange::Forward },
+        exchange: if from == 1 { ExchangeStrategy::Hash(vec![0]) } else { ExchangeStrategy::Forward },
         changelog: false,
     };
     Plan {
@@ -192,7 +192,7 @@ fn history_keeps_an_hour_in_few_points_and_reads_back_what_it_wrote() {
 
 #[test]
 fn rows_of_all_jobs_share_a_budget() {
-    let sample = |length: usize| Sample { rows: vec!["x".repeat(length); 1000], skipped: 0 };
+    let sample = |length: usize| RowSample { rows: vec!["x".repeat(length); 1000], skipped: 0 };
     for (length, jobs, kept) in [(10, 1, ROWS_MAX), (2048, 1, 128), (2048, 1024, 16)] {
         let mut rows = Rows::default();
         rows.add(sample(length), jobs, false);

@@ -1,6 +1,6 @@
 //! Traces of a job's checkpoints and changes: their steps with start and end times.
 
-use ef_proto::counters::{Counter, Counts};
+use ef_proto::counters::{Counter, CounterValues};
 use ef_proto::ids::{Epoch, JobId, OperatorId, SubtaskId};
 use ef_proto::keys::hash_bytes;
 use ef_proto::plan::Plan;
@@ -145,7 +145,7 @@ impl Traces {
     }
 
     /// Reads the phase durations of the latest checkpoint from the counters of a task's head operator.
-    pub fn hear(&mut self, subtask: SubtaskId, counts: &Counts) {
+    pub fn hear(&mut self, subtask: SubtaskId, counts: &CounterValues) {
         let epoch = counts[Counter::Epoch];
         let Some(steps) = (epoch > 0).then(|| self.checkpoint(epoch)).flatten() else { return };
         let parts = PARTS.map(|(part, _)| counts[part].min(u64::from(u32::MAX / 4)) as u32);

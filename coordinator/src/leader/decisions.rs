@@ -3,7 +3,7 @@
 use crate::audit::Author;
 use crate::log::{Log, Output};
 use crate::meta::{Command, Meta};
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use serde::{Deserialize, Serialize};
 use std::task::{Context, Poll};
 use tokio::sync::mpsc;
@@ -41,7 +41,7 @@ pub(super) struct Stored<L> {
 impl<L: Log> Decisions for Stored<L> {
     fn propose(&self, entry: Box<Entry>) -> Result<(), Box<Entry>> {
         match self.log.propose(serde_json::to_vec(&entry).expect("plain data always serializes").into()) {
-            Err(error) if error.code == Code::Unavailable => return Err(entry),
+            Err(error) if error.code == ErrorCode::Unavailable => return Err(entry),
             Err(error) => tracing::error!(%error, "the log refuses a decision"),
             Ok(()) => {}
         }

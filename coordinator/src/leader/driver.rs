@@ -13,10 +13,10 @@ use crate::log::{Log, Output};
 use crate::manifests::savepoint::About;
 use crate::meta::Command;
 use crate::planner::Cut;
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::features::{CLUSTER, Feature};
 use ef_proto::ids::JobId;
-use ef_proto::rpc::Order;
+use ef_proto::rpc::CoordinatorMessage;
 use ef_proto::wire::generated::control::SubmitRequest;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
@@ -65,7 +65,7 @@ pub struct Leader {
     log: Box<dyn Decisions>,
     mailbox: mpsc::Receiver<Message>,
     results: (mpsc::Sender<Event>, mpsc::Receiver<Event>),
-    sessions: HashMap<SessionId, mpsc::Sender<Order>>,
+    sessions: HashMap<SessionId, mpsc::Sender<CoordinatorMessage>>,
     replies: HashMap<RequestId, Waiting>,
     requests: u64,
     unproposed: VecDeque<Box<Entry>>,
@@ -138,7 +138,7 @@ impl Leader {
                 () = &mut stop => break,
                 output = std::future::poll_fn(|context| self.log.poll(context)) => match output {
                     Some(output) => self.output(output?),
-                    None => return Err(Error::new(Code::Internal, "the log's thread has ended")),
+                    None => return Err(Error::new(ErrorCode::Internal, "the log's thread has ended")),
                 },
                 Some(event) = self.results.1.recv() => Some(event),
                 Some(message) = self.mailbox.recv() => Some(self.message(message)),
@@ -161,7 +161,7 @@ impl Leader {
         while let (Ok(place), last @ Some(_)) = (self.place(job), retained.last().copied()) {
             match self.stores.sweep(job, place, &retained, last).await {
                 // An earlier sweep is still running. Wait and retry, because it does not cover the job's last checkpoints.
-                Err(error) if error.code == Code::Conflict => tokio::time::sleep(SWEEP_PAUSE).await,
+                Err(error) if error.code == ErrorCode::Conflict => tokio::time::sleep(SWEEP_PAUSE).await,
                 Err(error) => return tracing::warn!(%error, "old checkpoints are not cleaned up yet"),
                 Ok(_) => return,
             }
@@ -351,7 +351,7 @@ impl Leader {
             Effect::Replan { id, job, request, cut } => match self.core.meta().jobs.get(&job).cloned() {
                 Some(meta) => self.answer_or(id, async move { slow::replan(id, meta, request, cut).await }),
                 None => {
-                    let result = Err(Error::new(Code::NotFound, "the job no longer exists"));
+                    let result = Err(Error::new(ErrorCode::NotFound, "the job no longer exists"));
                     self.execute(Effect::Reply { id, result }, author);
                 }
             },
@@ -359,7 +359,7 @@ impl Leader {
                 let (stores, place, division) = (self.stores.clone(), self.place(&job), self.division(cut));
                 let meta = self.core.meta().jobs.get(&job).cloned();
                 self.answer_or(id, async move {
-                    let meta = meta.ok_or_else(|| Error::new(Code::NotFound, "the job no longer exists"))?;
+                    let meta = meta.ok_or_else(|| Error::new(ErrorCode::NotFound, "the job no longer exists"))?;
                     slow::replace(id, stores, place?, meta, request, manifest, division).await
                 });
             }
@@ -392,7 +392,7 @@ impl Leader {
     /// The location of a job's checkpoints, with the options to open it.
     fn place(&self, job: &JobId) -> Result<Place, Error> {
         let meta = self.core.meta().jobs.get(job);
-        let meta = meta.ok_or_else(|| Error::new(Code::NotFound, format!("there is no job `{job}`")))?;
+        let meta = meta.ok_or_else(|| Error::new(ErrorCode::NotFound, format!("there is no job `{job}`")))?;
         Place::of(self.moved.get(job).unwrap_or(&meta.state_root), &meta.plan)
     }
 
@@ -464,7 +464,7 @@ impl Leader {
                     let _ = results.send(event).await;
                     let _ = match answer.await {
                         Ok(result) => caller.send(result),
-                        Err(_) => caller.send(Err(Error::new(Code::Unavailable, "the coordinator is going down"))),
+                        Err(_) => caller.send(Err(Error::new(ErrorCode::Unavailable, "the coordinator is going down"))),
                     };
                 }
                 Err(error) => drop(caller.send(Err(error))),

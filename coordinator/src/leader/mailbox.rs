@@ -5,10 +5,10 @@ use crate::access::Caller;
 use crate::audit::Head;
 use crate::meta::Scoring;
 use crate::meta::access::{Grants, Member};
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::{JobId, WorkerId};
-use ef_proto::model::{Reference, Served};
-use ef_proto::rpc::{Backlog, Hello, Order, Report};
+use ef_proto::model::{ModelReference, ServedModel};
+use ef_proto::rpc::{SinkBacklog, WorkerHello, CoordinatorMessage, WorkerMessage};
 use ef_proto::wire::generated::access::{self, Token};
 use ef_proto::wire::generated::control::*;
 use ef_tls::Role;
@@ -225,7 +225,7 @@ pub enum Seen {
 }
 
 /// The desired versions of each model reference, or the reason why there are none. A missing reference has not been resolved yet.
-pub type Desired = BTreeMap<String, Result<Served, String>>;
+pub type Desired = BTreeMap<String, Result<ServedModel, String>>;
 
 /// A job that uses models from the registry.
 #[derive(Clone, Debug, PartialEq)]
@@ -234,7 +234,7 @@ pub struct ModelJob {
     pub name: String,
     pub is_from_above: bool,
     /// The models that the job references, each with true if the job runs inference with it.
-    pub references: Vec<(Reference, bool)>,
+    pub references: Vec<(ModelReference, bool)>,
     pub desired: Desired,
     pub scoring: Scoring,
     pub refusals: Vec<Refusal>,
@@ -245,7 +245,7 @@ pub struct ModelJob {
 /// Desired model versions that a worker could not load.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Refusal {
-    pub served: Served,
+    pub served: ServedModel,
     /// The version that cannot be loaded. 0 if the worker has not reported it.
     pub version: u32,
     pub reason: String,
@@ -286,7 +286,7 @@ pub enum Response {
     Sites(ListSitesResponse),
     Site(Box<Site>),
     Source(SourceAt),
-    Backlogs(BTreeMap<JobId, Backlog>),
+    Backlogs(BTreeMap<JobId, SinkBacklog>),
     SiteText(SiteText),
     ModelJobs(Vec<ModelJob>),
     Caller(Caller),
@@ -322,14 +322,14 @@ pub enum Message {
     /// A worker has connected and sent its Hello. Commands for it are sent to `orders`; dropping that ends its stream.
     Connected {
         session: SessionId,
-        hello: Hello,
-        orders: mpsc::Sender<Order>,
+        hello: WorkerHello,
+        orders: mpsc::Sender<CoordinatorMessage>,
     },
     /// Any report from a worker other than its Hello.
     Report {
         worker: WorkerId,
         session: SessionId,
-        report: Report,
+        report: WorkerMessage,
     },
     Disconnected {
         worker: WorkerId,
@@ -359,7 +359,7 @@ impl Handle {
     }
 
     pub async fn call(&self, request: Request) -> Result<Response, Error> {
-        let gone = || Error::new(Code::Unavailable, "the coordinator is going down");
+        let gone = || Error::new(ErrorCode::Unavailable, "the coordinator is going down");
         let (reply, answer) = oneshot::channel();
         self.send(Message::Request { request, caller: self.caller.clone(), reply }).await?;
         answer.await.map_err(|_| gone())?
@@ -367,7 +367,7 @@ impl Handle {
 
     /// Sends a message, waiting while the mailbox is full.
     pub async fn send(&self, message: Message) -> Result<(), Error> {
-        let gone = |_| Error::new(Code::Unavailable, "the coordinator is going down");
+        let gone = |_| Error::new(ErrorCode::Unavailable, "the coordinator is going down");
         self.mailbox.send(message).await.map_err(gone)
     }
 }

@@ -10,12 +10,12 @@ use crate::manifests::{replacement, savepoint};
 use crate::meta::{Change, CheckpointRecord, Job, Part, Submitted, Text, hex};
 use crate::planner::{Bridges, Cut, Edition, PlanOptions, Planned, bridges};
 use ef_proto::checkpoint::Manifest;
-use ef_proto::error::{Code, Error, ErrorKind};
+use ef_proto::error::{ErrorCode, Error, ErrorKind};
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::{Epoch, JobId, OperatorId};
 use ef_proto::job_config::JobConfig;
-use ef_proto::left::{left, summary};
-use ef_proto::plan::{Operator, Plan};
+use ef_proto::state_loss::{left, summary};
+use ef_proto::plan::{PlanOperator, Plan};
 use ef_proto::wire::generated::control::*;
 use ef_store::Options;
 use std::collections::BTreeMap;
@@ -61,7 +61,7 @@ impl Source {
         let Ok(plan) = Plan::decode(&job.plan) else { return Ok(text) };
         let streams = job.part.as_ref().map_or(0, |part| part.bridges);
         let fits = |planned: &Planned| {
-            let has = |op: &Operator| !op.kind.has_state() || planned.plan.operator(op.id).is_some();
+            let has = |op: &PlanOperator| !op.kind.has_state() || planned.plan.operator(op.id).is_some();
             [0, bridges::fingerprint(&planned.bridges)].contains(&streams) && plan.operators.iter().all(has)
         };
         // Ignore errors: if this version rejects the SQL, no edition can plan it.
@@ -141,7 +141,7 @@ pub async fn submit(
     if !caller.sees(&made.plan.name) {
         let (who, jobs) = (&caller.name, caller.jobs.join(", "));
         let message = format!("`{who}` may submit jobs named {jobs}, and this one is `{}`", made.plan.name);
-        return Err(Error::new(Code::Denied, message));
+        return Err(Error::new(ErrorCode::Denied, message));
     }
     let config = JobConfig::parse(&made.plan.config).map_err(|error| Error::invalid(error.to_string()))?;
     let state = config.checkpoints.dir.unwrap_or(state);
@@ -304,7 +304,7 @@ pub async fn replan(id: RequestId, job: Job, request: RescaleJobRequest, cut: Op
     let mut planned = text.plan(options).await?.plan;
     planned.heirs = old.heirs;
     if planned.max_parallelism != old.max_parallelism {
-        return Err(Error::new(Code::Internal, "the number of key groups has changed; it cannot"));
+        return Err(Error::new(ErrorCode::Internal, "the number of key groups has changed; it cannot"));
     }
     let plan = planned.encode();
     let change = Box::new(Change { plan, parallelism, overrides, text: None });
@@ -413,7 +413,7 @@ pub async fn describe(
     let (manifest, path) = match what {
         Described::Savepoint(_, path) => (savepoint::load(&path, &Options::default()).await?.1, path),
         Described::Checkpoint(request, job) => {
-            let place = place.unwrap_or_else(|| Err(Error::new(Code::NotFound, "the job no longer exists")))?;
+            let place = place.unwrap_or_else(|| Err(Error::new(ErrorCode::NotFound, "the job no longer exists")))?;
             let manifests = stores.job(&job, place).await?;
             let epoch = Epoch(request.epoch);
             let path = manifests.root().show(&ef_proto::checkpoint::path::manifest(epoch)).to_string();

@@ -3,7 +3,7 @@
 use crate::manifests::Manifests;
 use crate::manifests::savepoint::{self, About};
 use ef_proto::checkpoint::{Manifest, path};
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::{Epoch, JobId};
 use ef_proto::plan::Plan;
 use ef_store::{Location, Options, Patience, Root};
@@ -60,7 +60,7 @@ impl Place {
         }
         let place = &self.location;
         Err(Error::new(
-            Code::NotFound,
+            ErrorCode::NotFound,
             format!(
                 "`{place}` has no checkpoints of job `{job}`; if they have been moved, start the coordinator with --state DIR, \
                  where they are in DIR/jobs/{job}"
@@ -151,7 +151,7 @@ impl Stores {
         last_completed: Option<Epoch>,
     ) -> Result<usize> {
         if !lock(&self.sweeping).insert(job.clone()) {
-            return Err(Error::new(Code::Conflict, "another sweep of the job is in progress"));
+            return Err(Error::new(ErrorCode::Conflict, "another sweep of the job is in progress"));
         }
         let swept = self.sweep_now(job, place, kept, last_completed).await;
         lock(&self.sweeping).remove(job);

@@ -1,6 +1,6 @@
 //! Describes a manifest for users: operators, sizes, files and key groups.
 
-use ef_proto::checkpoint::{Contents, Manifest, OperatorState, SubtaskState};
+use ef_proto::checkpoint::{StateSummary, Manifest, OperatorState, SubtaskState};
 use ef_proto::wire::generated::control::{OperatorStateDescription, StateDescription};
 
 /// Describes a manifest. The caller must fill in `path` and `job_name`, which the manifest does not contain. It has no
@@ -40,13 +40,13 @@ pub(super) fn bytes(state: &OperatorState) -> u64 {
 }
 
 /// The workers' counts of what an operator's state contains. None if there is nothing that users would miss.
-pub fn contents(state: &OperatorState) -> Option<Contents> {
+pub fn contents(state: &OperatorState) -> Option<StateSummary> {
     let of = |subtask: &SubtaskState| match subtask.contents {
         // An older worker wrote this state without counts.
-        None if !subtask.keyed.is_empty() => Some(Contents { at_least: true, ..Contents::default() }),
+        None if !subtask.keyed.is_empty() => Some(StateSummary { at_least: true, ..StateSummary::default() }),
         counted => counted,
     };
-    state.subtasks.iter().filter_map(of).reduce(Contents::with).filter(|contents| !contents.is_empty())
+    state.subtasks.iter().filter_map(of).reduce(StateSummary::with).filter(|contents| !contents.is_empty())
 }
 
 /// Formats a subtask's key group range, both ends inclusive. Empty if it has no keyed state.

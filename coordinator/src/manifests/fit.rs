@@ -4,7 +4,7 @@ use super::{Result, describe};
 use ef_proto::checkpoint::{Manifest, OperatorState};
 use ef_proto::error::{Error, ErrorKind};
 use ef_proto::ids::OperatorId;
-use ef_proto::plan::{Heir, Operator, OperatorKind, Plan};
+use ef_proto::plan::{StateInheritance, PlanOperator, OperatorKind, Plan};
 use ef_proto::wire::generated::control::StateMapping;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,8 +20,8 @@ pub fn mapping(manifest: &Manifest, plan: &Plan) -> Vec<StateMapping> {
         if !old.map_or(keeps_state(&operator.kind), |old| keeps_state(&operator.kind) || has_state(old)) {
             continue;
         }
-        let went = |heir: &&Heir| heir.new == operator.id && old.is_some_and(|old| old.id == heir.old);
-        let Heir { gone, fresh, refiltered, .. } = plan.heirs.iter().find(went).cloned().unwrap_or_default();
+        let went = |heir: &&StateInheritance| heir.new == operator.id && old.is_some_and(|old| old.id == heir.old);
+        let StateInheritance { gone, fresh, refiltered, .. } = plan.heirs.iter().find(went).cloned().unwrap_or_default();
         mapping.push(StateMapping {
             operator: operator.id.to_string(),
             name: operator.name.clone(),
@@ -91,7 +91,7 @@ fn found(manifest: &Manifest, plan: &Plan) -> BTreeMap<OperatorId, OperatorId> {
 
 /// New aggregating operators whose updating input is restored, each paired with that input. The input's first updates
 /// would retract rows that the new operator never received.
-fn unprepared<'a>(manifest: &Manifest, plan: &'a Plan) -> impl Iterator<Item = (&'a Operator, &'a Operator)> {
+fn unprepared<'a>(manifest: &Manifest, plan: &'a Plan) -> impl Iterator<Item = (&'a PlanOperator, &'a PlanOperator)> {
     let found: BTreeSet<OperatorId> = found(manifest, plan).into_values().collect();
     let pairs = plan.updates().into_iter().filter(move |(from, to)| found.contains(from) && !found.contains(to));
     pairs.filter_map(move |(from, to)| Some((plan.operator(to)?, plan.operator(from)?)))
@@ -110,7 +110,7 @@ pub(super) fn check_updates(manifest: &Manifest, plan: &Plan, anew: &str) -> Res
 
 /// Warnings about sources that resume from their position while the operator that aggregates their rows starts empty.
 pub fn half_read(manifest: &Manifest, plan: &Plan) -> Vec<String> {
-    let of_table = |(new, from): (&Operator, &Operator)| match &from.kind {
+    let of_table = |(new, from): (&PlanOperator, &PlanOperator)| match &from.kind {
         OperatorKind::Source(source) => Some(format!(
             "table `{}` resumes from its position: `{}` lacks the rows before, and updates still retract \
              them; under another name the table is read from its beginning",
@@ -146,12 +146,12 @@ fn keeps_state(kind: &OperatorKind) -> bool {
 mod tests {
     use super::*;
     use crate::manifests::tests::{file, manifest};
-    use ef_proto::checkpoint::{Contents, SubtaskState};
-    use ef_proto::left::left;
+    use ef_proto::checkpoint::{StateSummary, SubtaskState};
+    use ef_proto::state_loss::left;
     use ef_proto::plan::{Calc, GroupAggregate};
 
     fn plan(operators: &[(u64, OperatorKind, u32)]) -> Plan {
-        let operator = |(id, kind, parallelism): &(u64, OperatorKind, u32)| Operator {
+        let operator = |(id, kind, parallelism): &(u64, OperatorKind, u32)| PlanOperator {
             id: OperatorId(*id),
             name: format!("op {id}"),
             kind: kind.clone(),
@@ -213,14 +213,14 @@ mod tests {
     fn mapping_reports_counts_of_dropped_and_partly_transferred_state() {
         let mut held = manifest(5, 1, [file(1, 5, "a")]);
         let with_heir = || {
-            let heir = Heir { old: OperatorId(7), new: OperatorId(8), gone: vec!["MIN(t)".into()], ..Heir::default() };
+            let heir = StateInheritance { old: OperatorId(7), new: OperatorId(8), gone: vec!["MIN(t)".into()], ..StateInheritance::default() };
             Plan { heirs: vec![heir], ..plan(&[(8, aggregate(), 2)]) }
         };
         let lost = |held: &Manifest, plan: &Plan| left(&mapping(held, plan)).lost;
         let older = ["some state of `WindowAggregate(by key)` is lost, which an older version has not counted"];
         assert_eq!(lost(&held, &plan(&[])), older);
         let one = held.operators[0].subtasks[0].clone();
-        let counted = |windows| Some(Contents { windows, keys: 2, ..Contents::default() });
+        let counted = |windows| Some(StateSummary { windows, keys: 2, ..StateSummary::default() });
         held.operators[0].subtasks =
             [10, 6].map(|windows| SubtaskState { contents: counted(windows), ..one.clone() }).into();
         assert_eq!(lost(&held, &plan(&[])), ["16 open windows of 4 keys of `WindowAggregate(by key)` are lost"]);

@@ -4,7 +4,7 @@
 
 use super::{Result, fit};
 use ef_proto::checkpoint::Manifest;
-use ef_proto::connector::{Described, KafkaTopics, SinkConnector, SourceConnector};
+use ef_proto::connector::{ConnectorSpec, KafkaTopics, SinkConnector, SourceConnector};
 use ef_proto::error::{Error, ErrorKind};
 use ef_proto::plan::{OperatorKind, Plan};
 
@@ -111,7 +111,7 @@ fn source(old: &SourceConnector, new: &SourceConnector) -> std::result::Result<V
 }
 
 /// Checks that a connector still refers to the same external resource, to which its stored state belongs.
-fn same_identity(old: &Described, new: &Described) -> std::result::Result<(), String> {
+fn same_identity(old: &ConnectorSpec, new: &ConnectorSpec) -> std::result::Result<(), String> {
     match old.identity.is_empty() || (&old.name, &old.identity) == (&new.name, &new.identity) {
         true => Ok(()),
         false => Err(format!("it was {} and is {}", old.text, new.text)),
@@ -146,7 +146,7 @@ fn sink(old: &SinkConnector, new: &SinkConnector) -> std::result::Result<(), Str
 mod tests {
     use super::*;
     use crate::planner::{self, ModelInspector, PlanOptions};
-    use ef_proto::plan::Model;
+    use ef_proto::plan::ModelSpec;
     use ef_proto::schema::Schema;
     use std::collections::BTreeMap;
 
@@ -159,7 +159,7 @@ mod tests {
             _: &Schema,
             _: &Schema,
             _: &BTreeMap<String, String>,
-        ) -> std::result::Result<Model, String> {
+        ) -> std::result::Result<ModelSpec, String> {
             Err("there is no runtime".into())
         }
     }

@@ -2,7 +2,7 @@
 
 use super::{Manifests, Result, decode};
 use ef_proto::checkpoint::{Manifest, path};
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::Epoch;
 use ef_store::{Location, Options, Patience, Root};
 use std::path::Path;
@@ -18,7 +18,7 @@ impl Manifests {
             ))
         })?;
         let given = Location::parse(given)?;
-        let missing = |shown: &str| Error::new(Code::NotFound, format!("`{shown}` does not exist"));
+        let missing = |shown: &str| Error::new(ErrorCode::NotFound, format!("`{shown}` does not exist"));
         if let Location::Directory(directory) = &given
             && !directory.is_dir()
         {
@@ -27,7 +27,7 @@ impl Manifests {
         let root = Root::open(&given, options, Patience::Full)?;
         let shown = format!("{given}/{}", path::manifest(epoch));
         let bytes = root.read(&path::manifest(epoch)).await.map_err(|e| match e.code {
-            Code::NotFound => missing(&shown),
+            ErrorCode::NotFound => missing(&shown),
             _ => e,
         })?;
         let manifest = decode(&bytes, epoch, &shown)?;

@@ -10,7 +10,7 @@ pub use super::fit::{check, half_read, mapping, places};
 use super::restore::split;
 use super::{Manifests, Result, decode, describe};
 use ef_proto::checkpoint::{Manifest, path};
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::Epoch;
 use ef_store::{Location, Options, Patience, Root};
 use serde_json::json;
@@ -55,7 +55,7 @@ pub async fn load(location: &str, options: &Options) -> Result<(Root, Manifest)>
     };
     let missing = |what: &str| {
         Error::new(
-            Code::NotFound,
+            ErrorCode::NotFound,
             format!("{what} does not exist; a savepoint's directory, or `…/chk/<epoch>` of a job, is expected"),
         )
     };
@@ -70,7 +70,7 @@ pub async fn load(location: &str, options: &Options) -> Result<(Root, Manifest)>
     let name = path::manifest(epoch);
     let shown = format!("{}/{name}", place.trim_end_matches('/'));
     let bytes = root.read(&name).await.map_err(|e| match e.code {
-        Code::NotFound => missing(&format!("`{shown}`")),
+        ErrorCode::NotFound => missing(&format!("`{shown}`")),
         _ => e,
     })?;
     Ok((root, decode(&bytes, epoch, &shown)?))
@@ -223,7 +223,7 @@ mod tests {
             // Create what a killed copy leaves behind.
             std::fs::write(place.join(format!("{}#1", lost.path)), "half").expect("writable");
             let given = place.to_str().expect("utf-8");
-            assert_eq!(load(given, &Options::default()).await.expect_err("incomplete").code, Code::NotFound);
+            assert_eq!(load(given, &Options::default()).await.expect_err("incomplete").code, ErrorCode::NotFound);
             if name == "two" {
                 upload(&manifests, &lost).await;
                 copy(manifests.root(), &manifest, &about(), &to).await.expect("it is there again");
@@ -231,7 +231,7 @@ mod tests {
             }
             dispose(&to).await.expect("disposes");
             assert!(!place.exists(), "nothing is left");
-            assert_eq!(load(given, &Options::default()).await.expect_err("gone").code, Code::NotFound);
+            assert_eq!(load(given, &Options::default()).await.expect_err("gone").code, ErrorCode::NotFound);
             assert!(!place.exists(), "looking makes no directory");
         }
     }
@@ -242,7 +242,7 @@ mod tests {
         let (manifests, manifest) = checkpoint(&directory(&scratch.path().join("state"))).await;
         let before = present(&manifests, &manifest).await;
         let error = dispose(manifests.root()).await.expect_err("it is a job's root");
-        assert!(error.code == Code::Invalid && error.message.contains(MARK), "{error}");
+        assert!(error.code == ErrorCode::Invalid && error.message.contains(MARK), "{error}");
         assert_eq!((before, present(&manifests, &manifest).await), (2, 2));
         assert_eq!(manifests.list().await, Ok(vec![manifest.epoch]));
         let to = memory();
@@ -263,6 +263,6 @@ mod tests {
         to.create(&damaged, "xxx".into()).await.expect("creates");
         let other = Manifests::open_shared(&memory(), JobId("other".into())).expect("opens");
         let error = other.import(&to, &manifest).await.expect_err("damaged");
-        assert!(error.code == Code::Corrupt && error.message.contains(&damaged), "{error}");
+        assert!(error.code == ErrorCode::Corrupt && error.message.contains(&damaged), "{error}");
     }
 }

@@ -49,7 +49,7 @@ impl Manifests {
 mod tests {
     use super::*;
     use crate::manifests::tests::{file, job, manifest, upload};
-    use ef_proto::error::Code;
+    use ef_proto::error::ErrorCode;
     use ef_store::{Location, Options, Patience};
 
     async fn state(location: &Location) -> Root {
@@ -65,7 +65,7 @@ mod tests {
             old.put(&manifest(1, 1, [])).await.expect("puts");
             new.put(&manifest(1, 1, [])).await.expect("the same again");
             let error = new.put(&manifest(1, 2, [])).await.expect_err("another content");
-            assert_eq!(error.code, Code::Conflict);
+            assert_eq!(error.code, ErrorCode::Conflict);
             // A claimed incarnation would fence off an exclusive `put`, but has no effect on a shared root.
             old.next_incarnation(1).await.expect("claims");
             new.next_incarnation(2).await.expect("claims");
@@ -74,7 +74,7 @@ mod tests {
         }
         assert_eq!(
             Manifests::open_shared(&state(&Location::Memory).await, JobId("a/b".into())).err().map(|e| e.code),
-            Some(Code::Invalid)
+            Some(ErrorCode::Invalid)
         );
     }
 

@@ -1,7 +1,7 @@
 //! Tests of manifests in a store: create-only writes, retention, garbage collection, and corruption.
 
 use super::*;
-use ef_proto::checkpoint::{Layout, OperatorState, StateFile, SubtaskState};
+use ef_proto::checkpoint::{KeyedStateLayout, OperatorState, StateFile, SubtaskState};
 use ef_proto::ids::OperatorId;
 use ef_proto::plan::Plan;
 use ef_store::{Location, Options};
@@ -12,7 +12,7 @@ pub(super) fn job() -> JobId {
 }
 
 pub(super) fn manifest(epoch: u64, incarnation: u64, files: impl IntoIterator<Item = StateFile>) -> Manifest {
-    let layout = Layout::RocksDb;
+    let layout = KeyedStateLayout::RocksDb;
     let subtask = SubtaskState { keyed: files.into_iter().collect(), layout, ..SubtaskState::default() };
     Manifest {
         job: job(),
@@ -67,7 +67,7 @@ async fn newest_checkpoint_is_found_again_after_a_restart() {
     assert_eq!(manifests.next_incarnation(1).await, Ok(Incarnation(2)));
     manifests.put(&manifest(11, 1, [])).await.expect("the same again");
     let error = manifests.put(&manifest(11, 2, [])).await.expect_err("another content");
-    assert_eq!(error.code, Code::Conflict);
+    assert_eq!(error.code, ErrorCode::Conflict);
 }
 
 #[tokio::test]
@@ -79,7 +79,7 @@ async fn damaged_newest_manifest_is_an_error_that_names_it() {
     bytes[6] ^= 1;
     manifests.create(&path::manifest(Epoch(2)), bytes).await.expect("writes");
     let error = manifests.latest().await.expect_err("it is damaged");
-    assert_eq!(error.code, Code::Corrupt);
+    assert_eq!(error.code, ErrorCode::Corrupt);
     assert!(error.message.contains(&path::manifest(Epoch(2))), "{error}");
 }
 
@@ -88,7 +88,7 @@ async fn two_processes_do_not_use_one_directory() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let location = scratch.path().to_str().expect("utf-8");
     let first = open(location).await.expect("opens");
-    assert_eq!(open(location).await.expect_err("locked").code, Code::Conflict);
+    assert_eq!(open(location).await.expect_err("locked").code, ErrorCode::Conflict);
     drop(first);
     open(location).await.expect("free again");
 }
@@ -100,7 +100,7 @@ async fn two_claims_never_get_one_incarnation() {
     let (a, b) = tokio::join!(one.next_incarnation(1), two.next_incarnation(2));
     assert_ne!(a.expect("claims"), b.expect("claims"));
     assert_eq!(jobs(&state).await, Ok(vec![job()]));
-    assert_eq!(Manifests::open(&state, JobId("../x".into())).expect_err("leaves").code, Code::Invalid);
+    assert_eq!(Manifests::open(&state, JobId("../x".into())).expect_err("leaves").code, ErrorCode::Invalid);
 }
 
 #[tokio::test]
@@ -115,9 +115,9 @@ async fn process_that_has_lost_its_job_writes_and_deletes_nothing_more() {
     old.put(&manifest(3, 2, [])).await.expect("still its job");
     new.next_incarnation(2).await.expect("claims");
     let error = old.put(&manifest(4, 2, [])).await.expect_err("it was replaced");
-    assert!(error.code == Code::Conflict && error.message.contains("another process"), "{error}");
+    assert!(error.code == ErrorCode::Conflict && error.message.contains("another process"), "{error}");
     let error = old.sweep(&[manifest(3, 2, [])], Some(Epoch(3))).await.expect_err("it was replaced");
-    assert_eq!(error.code, Code::Conflict);
+    assert_eq!(error.code, ErrorCode::Conflict);
     assert_eq!(new.list().await, Ok(vec![Epoch(1), Epoch(2), Epoch(3)]));
     new.sweep(&[manifest(3, 2, [])], Some(Epoch(3))).await.expect("sweeps");
     assert_eq!(new.list().await, Ok(vec![Epoch(3)]));
@@ -141,9 +141,9 @@ async fn checkpoint_of_another_root_is_copied_with_its_files() {
     let third = open(&at("third")).await.expect("opens");
     let error = load(&third, checkpoint.to_str().expect("utf-8"), &at("third")).await.expect_err("damaged");
     assert!(error.message.contains("000001.sst"), "{error}");
-    assert_eq!(load(&new, &at("old"), &at("new")).await.expect_err("not a checkpoint").code, Code::Invalid);
+    assert_eq!(load(&new, &at("old"), &at("new")).await.expect_err("not a checkpoint").code, ErrorCode::Invalid);
     let nowhere = format!("{}/chk/00000000000000000001", at("nowhere"));
-    assert_eq!(load(&new, &nowhere, &at("new")).await.expect_err("no such root").code, Code::NotFound);
+    assert_eq!(load(&new, &nowhere, &at("new")).await.expect_err("no such root").code, ErrorCode::NotFound);
     assert!(!scratch.path().join("nowhere").exists(), "a restore makes no directory");
 }
 

@@ -3,8 +3,8 @@
 //! the commands are applied.
 
 use crate::access::Level;
-use ef_proto::error::{Code, Error};
-use ef_proto::place::{Tier, fits};
+use ef_proto::error::{ErrorCode, Error};
+use ef_proto::placement::{Tier, fits};
 use ef_tls::Role;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -132,7 +132,7 @@ impl Member {
         let wrong = |what: &str, found: &dyn std::fmt::Display, granted: &dyn std::fmt::Display| {
             let message =
                 format!("`{}` joined for the {what} `{granted}` and reports that it is in `{found}`", self.name);
-            Err(Error::new(Code::Denied, message))
+            Err(Error::new(ErrorCode::Denied, message))
         };
         match self.tier {
             Some(granted) if granted != tier => return wrong("tier", &tier, &granted),
@@ -150,7 +150,7 @@ pub fn member_id(role: Role, name: &str) -> String {
 }
 
 fn denied(message: String) -> Error {
-    Error::new(Code::Denied, message)
+    Error::new(ErrorCode::Denied, message)
 }
 
 impl Token {
@@ -221,7 +221,7 @@ impl Access {
         {
             let (role, name) = (member.role.name(), &member.name);
             let message = format!("there is a {role} `{name}` already; `efctl revoke {role} {name}` frees the name");
-            return Err(Error::new(Code::Conflict, message));
+            return Err(Error::new(ErrorCode::Conflict, message));
         }
         let token = self.tokens.get(&member.token).ok_or_else(unknown_token)?;
         if token.is_used_up() {
@@ -229,7 +229,7 @@ impl Access {
         }
         let now = member.issued_at_ms;
         if self.members.values().filter(|known| !known.is_over(now)).count() >= KEPT_MAX {
-            return Err(Error::new(Code::Conflict, format!("there are {KEPT_MAX} members, which is the most")));
+            return Err(Error::new(ErrorCode::Conflict, format!("there are {KEPT_MAX} members, which is the most")));
         }
         Ok(())
     }
@@ -237,7 +237,7 @@ impl Access {
     pub fn check_token(&self, now_ms: u64) -> Result<(), Error> {
         match self.tokens.values().filter(|token| !token.is_over(now_ms)).count() < KEPT_MAX {
             true => Ok(()),
-            false => Err(Error::new(Code::Conflict, format!("there are {KEPT_MAX} tokens, which is the most"))),
+            false => Err(Error::new(ErrorCode::Conflict, format!("there are {KEPT_MAX} tokens, which is the most"))),
         }
     }
 
@@ -382,7 +382,7 @@ mod tests {
         assert_eq!(access.members["worker/w1"].token, "t");
         access.apply(Change::RevokeMember(access.members["worker/w1"].clone()));
         let error = access.check_enrol(&late).expect_err("revoked");
-        assert!(error.code == Code::Denied && error.message.contains("revoked"), "{error}");
+        assert!(error.code == ErrorCode::Denied && error.message.contains("revoked"), "{error}");
         access.apply(Change::Enrol(late));
         assert!(access.members["worker/w1"].revoked);
         // The revoked member's name is free for another machine with a token.

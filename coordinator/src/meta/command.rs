@@ -6,7 +6,7 @@ use super::job::{CheckpointRecord, Deployed, Stopping};
 use super::{Assigned, JobState, Part, Site, hex};
 use ef_proto::failure::{FailureDetail, JobFailure};
 use ef_proto::ids::{Epoch, JobId, OperatorId, WorkerId};
-use ef_proto::place::Tier;
+use ef_proto::placement::Tier;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 

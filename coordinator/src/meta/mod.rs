@@ -24,7 +24,7 @@ pub use sites::{Below, Part, Parts, Site, everywhere};
 
 use ef_proto::error::Error;
 use ef_proto::ids::{Epoch, JobId, WorkerId};
-use ef_proto::place::Tier;
+use ef_proto::placement::Tier;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

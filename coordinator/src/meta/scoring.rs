@@ -2,17 +2,17 @@
 
 use super::Job;
 use ef_proto::ids::Epoch;
-use ef_proto::model::Assignment;
+use ef_proto::model::ModelAssignment;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scoring {
     /// The model versions used for the rows after the latest checkpoint.
-    pub current: Assignment,
+    pub current: ModelAssignment,
     /// The checkpoint after which `current` applies. 0 means since the start of the job's revision.
     pub since: Epoch,
     /// The versions that workers are loading and that a barrier may carry. They become `current` with that barrier's checkpoint.
-    pub next: Option<Assignment>,
+    pub next: Option<ModelAssignment>,
     /// The last generation that was assigned.
     pub generation: u32,
 }
@@ -21,8 +21,8 @@ pub struct Scoring {
 #[serde(rename_all = "snake_case")]
 pub enum Assigned {
     /// Sets the initial versions, before the first deployment of a revision with different model references.
-    Start(Assignment),
-    Next(Assignment),
+    Start(ModelAssignment),
+    Next(ModelAssignment),
     /// Abandons `next`, which no barrier has carried or will carry. The string is the reason.
     Drop(String),
 }

@@ -3,7 +3,7 @@
 use super::access::member_id;
 use super::{Job, Meta, Text};
 use ef_proto::ids::{JobId, OperatorId};
-use ef_proto::place::{Constraint, Tier, is_within};
+use ef_proto::placement::{PlacementConstraint, Tier, is_within};
 use ef_proto::wire::generated::control::{SiteJob, SiteRevision, SiteWanted};
 use ef_tls::Role;
 use serde::{Deserialize, Serialize};
@@ -56,7 +56,7 @@ pub struct Part {
     /// The tiers that run parts of the job, lowest first. The last is the tier of the coordinator that it was submitted to.
     pub tiers: Vec<Tier>,
     /// The placement constraints of the parts that run in lower tiers.
-    pub places: Vec<Constraint>,
+    pub places: Vec<PlacementConstraint>,
     /// See the field of the same name in the planner's `Cut`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub slices: bool,
@@ -73,10 +73,10 @@ pub struct Part {
     pub columns: BTreeMap<OperatorId, Vec<String>>,
     /// Which sites send the rows of each bridge. Empty if unknown, as for jobs stored by an older version.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub origins: BTreeMap<OperatorId, Constraint>,
+    pub origins: BTreeMap<OperatorId, PlacementConstraint>,
     /// The site labels that table options refer to, and the placement of those tables.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub labels: BTreeMap<String, BTreeSet<Constraint>>,
+    pub labels: BTreeMap<String, BTreeSet<PlacementConstraint>>,
 }
 
 /// How a job's parts at sites relate to the job's lifecycle.
@@ -118,12 +118,12 @@ impl Part {
 
     /// Whether tables at a site refer to a label that the site lacks. It then cannot run its part and sends no rows.
     fn lacks_label(&self, name: &str, tier: Tier, labels: &BTreeMap<String, String>) -> bool {
-        let is_there = |place: &Constraint| place.matches(tier, name, labels);
+        let is_there = |place: &PlacementConstraint| place.matches(tier, name, labels);
         self.labels.iter().any(|(label, places)| !labels.contains_key(label) && places.iter().any(is_there))
     }
 
     /// The placement constraints of the sites that may send a bridge's rows.
-    fn origins(&self, bridge: OperatorId) -> &[Constraint] {
+    fn origins(&self, bridge: OperatorId) -> &[PlacementConstraint] {
         self.origins.get(&bridge).map_or(self.places.as_slice(), std::slice::from_ref)
     }
 }
@@ -289,7 +289,7 @@ pub fn everywhere(sites: &BTreeMap<String, Site>) -> impl Iterator<Item = (&Stri
 }
 
 /// Whether a site matches one of the placement constraints, or may have descendants that do.
-fn reach(places: &[Constraint], name: &str, at: Tier, labels: &BTreeMap<String, String>) -> bool {
-    let reaches = |place: &Constraint| place.tier.is_some_and(|tier| tier < at) || place.matches(at, name, labels);
+fn reach(places: &[PlacementConstraint], name: &str, at: Tier, labels: &BTreeMap<String, String>) -> bool {
+    let reaches = |place: &PlacementConstraint| place.tier.is_some_and(|tier| tier < at) || place.matches(at, name, labels);
     places.iter().any(reaches)
 }

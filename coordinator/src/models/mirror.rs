@@ -4,8 +4,8 @@
 
 use super::{Models, Origin, Upward};
 use crate::uplink::Above;
-use ef_proto::error::{Code, Error};
-use ef_proto::model::Reference;
+use ef_proto::error::{ErrorCode, Error};
+use ef_proto::model::ModelReference;
 use ef_proto::wire::generated::control::site_models_client::SiteModelsClient;
 use ef_proto::wire::generated::control::{MirroredModel, ModelReport, ModelState, ModelVersion, PullRequest};
 use ef_registry::FILE_BYTES_MAX;
@@ -87,7 +87,7 @@ async fn report(models: &Models, reports: mpsc::Sender<ModelReport>) {
 impl Mirror {
     async fn follow(&mut self, mut parent: SiteModelsClient<Channel>) -> Result<std::convert::Infallible, Error> {
         let (models, (reports, sent)) = (self.models.clone(), mpsc::channel(1));
-        let ended = || Error::new(Code::Unavailable, "the parent has ended the stream");
+        let ended = || Error::new(ErrorCode::Unavailable, "the parent has ended the stream");
         let take = async {
             let mut changes = parent.follow(ReceiverStream::new(sent)).await.map_err(failed)?.into_inner();
             loop {
@@ -110,7 +110,7 @@ impl Mirror {
         let (change, registry) = (change.unwrap_or_default(), self.models.open(Origin::Mirror)?.clone());
         let state = change.state.clone().unwrap_or_default();
         let texts = self.models.0.upward.borrow().report.references.clone();
-        let references: Vec<Reference> = texts.iter().filter_map(|text| Reference::parse(text)).collect();
+        let references: Vec<ModelReference> = texts.iter().filter_map(|text| ModelReference::parse(text)).collect();
         let of_model = references.iter().filter(|reference| reference.model == model);
         let needed: BTreeSet<u32> = of_model.flat_map(|it| Serving::of(it, &state, None).versions()).collect();
         for version in versions.iter().filter(|version| version.model == model && needed.contains(&version.number)) {

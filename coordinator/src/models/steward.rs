@@ -3,8 +3,8 @@
 
 use super::{Models, Origin, Upward, View, lock, uses};
 use crate::leader::{Desired, Handle, ModelJob, Request, Response};
-use ef_proto::error::{Code, Error};
-use ef_proto::model::{Reference, Served};
+use ef_proto::error::{ErrorCode, Error};
+use ef_proto::model::{ModelReference, ServedModel};
 use ef_proto::wire::generated::control::{MirroredModel, ModelChange, ModelState, ModelUse, ModelVersion, Tally};
 use ef_registry::changes::{Next, champion};
 use ef_registry::rollout::{self, Evidence, Step};
@@ -47,9 +47,9 @@ struct Known {
 struct Users {
     uses: Vec<ModelUse>,
     tallies: Vec<Tally>,
-    references: BTreeSet<Reference>,
+    references: BTreeSet<ModelReference>,
     /// The references from child sites.
-    below: BTreeSet<Reference>,
+    below: BTreeSet<ModelReference>,
 }
 
 struct Steward {
@@ -131,7 +131,7 @@ impl Steward {
         view.tallies = guard::sum(view.tallies.iter().filter(|tally| tally.rows != 0));
         for scoring in jobs.iter().filter(|job| job.is_from_above).map(|job| &job.scoring) {
             for served in scoring.next.iter().chain([&scoring.current]).flat_map(|assignment| &assignment.models) {
-                let model = Reference::parse(&served.reference).map(|reference| reference.model).unwrap_or_default();
+                let model = ModelReference::parse(&served.reference).map(|reference| reference.model).unwrap_or_default();
                 upward
                     .in_use
                     .extend(served.champion.iter().chain(&served.candidate).map(|it| (model.clone(), it.number)));
@@ -175,7 +175,7 @@ impl Steward {
     }
 
     /// Resolves a reference to its versions, or to the reason why it has none. None while the parent's answer is pending.
-    async fn resolve(&mut self, key: &Key, reference: &Reference) -> Option<Result<Served, String>> {
+    async fn resolve(&mut self, key: &Key, reference: &ModelReference) -> Option<Result<ServedModel, String>> {
         let (known, model, is_mirror) = (self.known.get(key)?, &reference.model, key.0 == Origin::Mirror);
         match (known.change.number, &known.trouble) {
             (0, Some(trouble)) => return Some(Err(trouble.clone())),
@@ -188,8 +188,8 @@ impl Steward {
         for (number, pinned) in [serving.champion, serving.candidate].into_iter().zip(&mut pinned) {
             let Some(number) = number else { continue };
             match self.version(key, number).await {
-                Ok(version) => *pinned = Some(ef_proto::model::Pinned { number, sha256: version.sha256 }),
-                Err(error) if is_mirror && error.code == Code::NotFound => {
+                Ok(version) => *pinned = Some(ef_proto::model::PinnedVersion { number, sha256: version.sha256 }),
+                Err(error) if is_mirror && error.code == ErrorCode::NotFound => {
                     return Some(Err(format!("version {number} of model `{model}` has not come from the parent")));
                 }
                 Err(error) => return Some(Err(error.message)),
@@ -207,7 +207,7 @@ impl Steward {
             };
         }
         let Serving { share, rollout, .. } = serving;
-        Some(Ok(Served { reference: reference.to_string(), champion, candidate, share, rollout }))
+        Some(Ok(ServedModel { reference: reference.to_string(), champion, candidate, share, rollout }))
     }
 
     /// Groups the local jobs and the jobs at sites by model. For sites, a model in this coordinator's own registry
@@ -228,7 +228,7 @@ impl Steward {
         let now_ms = self.models.now_ms();
         lock(&self.models.0.below).retain(|_, site| {
             let (report, away_ms) = (&site.report, site.away_since_ms.map(|since| now_ms.saturating_sub(since)));
-            for reference in report.references.iter().filter_map(|text| Reference::parse(text)) {
+            for reference in report.references.iter().filter_map(|text| ModelReference::parse(text)) {
                 below.entry(reference.model.clone()).or_default().below.insert(reference);
             }
             for used in uses::of_site(report, away_ms.is_some()) {
@@ -278,7 +278,7 @@ impl Steward {
 
     /// The model data to send to sites with these references. None if no site has asked, or this site does not have the
     /// model yet.
-    async fn offer(&mut self, key: &Key, references: &BTreeSet<Reference>) -> Option<MirroredModel> {
+    async fn offer(&mut self, key: &Key, references: &BTreeSet<ModelReference>) -> Option<MirroredModel> {
         let Known { change, trouble, .. } = self.known.get(key).filter(|_| !references.is_empty())?;
         if change.number == 0 && (key.0 == Origin::Mirror || trouble.is_some()) {
             return None;
@@ -302,7 +302,7 @@ impl Steward {
                 (used.refused_rollout, used.reason) = (withdrawn, "the site has stopped it by its own counts".into());
             }
         }
-        let references: BTreeSet<String> = users.references.union(&users.below).map(Reference::to_string).collect();
+        let references: BTreeSet<String> = users.references.union(&users.below).map(ModelReference::to_string).collect();
         upward.report.references.extend(references);
         upward.report.uses.extend(users.uses.iter().cloned());
         upward.report.tallies.extend(users.tallies.iter().cloned());

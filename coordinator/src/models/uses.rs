@@ -1,10 +1,10 @@
 //! Describes how jobs use their models, for users and for rollouts. No I/O.
 
 use crate::leader::ModelJob;
-use ef_proto::model::{Pinned, Reference};
+use ef_proto::model::{PinnedVersion, ModelReference};
 use ef_proto::wire::generated::control::{ModelReport, ModelUse};
 
-pub fn of_job(job: &ModelJob, reference: &Reference, scores: bool) -> ModelUse {
+pub fn of_job(job: &ModelJob, reference: &ModelReference, scores: bool) -> ModelUse {
     let (text, current) = (reference.to_string(), job.scoring.current.of(reference));
     let refusal = job.refusals.iter().find(|refusal| refusal.served.reference == text);
     let (state, reason) = match (job.desired.get(&text), refusal) {
@@ -13,7 +13,7 @@ pub fn of_job(job: &ModelJob, reference: &Reference, scores: bool) -> ModelUse {
         (_, Some(refusal)) => (if refusal.is_final { "REFUSED" } else { "WAITING" }, refusal.reason.as_str()),
         _ => ("SWITCHING", ""),
     };
-    let number = |pinned: &Option<Pinned>| pinned.as_ref().map_or(0, |pinned| pinned.number);
+    let number = |pinned: &Option<PinnedVersion>| pinned.as_ref().map_or(0, |pinned| pinned.number);
     let of_candidate = refusal.filter(|refusal| state == "REFUSED" && refusal.served.candidate.is_some());
     ModelUse {
         model: reference.model.clone(),

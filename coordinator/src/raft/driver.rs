@@ -22,7 +22,7 @@ use super::log::{Change, Log};
 use super::logger;
 use super::peers::Peers;
 use bytes::Bytes;
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use raft::StateRole;
 use raft::prelude::{Entry, EntryType, RawNode, Snapshot};
 use std::convert::Infallible;
@@ -264,7 +264,7 @@ impl Driver {
 }
 
 fn internal(what: &str, error: &raft::Error) -> Error {
-    Error::new(Code::Internal, format!("raft cannot {what}: {error}"))
+    Error::new(ErrorCode::Internal, format!("raft cannot {what}: {error}"))
 }
 
 #[cfg(test)]
@@ -308,7 +308,7 @@ mod tests {
         driver.inbox.propose(Bytes::from("waits")).expect("leads");
         hear(&mut driver, Message { term: 5, ..Message::default() }, MessageType::MsgRequestVoteResponse).await;
         assert_eq!(outputs.try_recv(), Ok(Output::Follower { term: 5 }));
-        assert_eq!(driver.inbox.propose(Bytes::from("late")).map_err(|e| e.code), Err(Code::NotLeader));
+        assert_eq!(driver.inbox.propose(Bytes::from("late")).map_err(|e| e.code), Err(ErrorCode::NotLeader));
 
         elect(&mut driver).await;
         assert_eq!(outputs.try_recv(), Ok(Output::Leader { term: 6 }));

@@ -4,7 +4,7 @@
 //! is under the same lock, so a proposal accepted under one leadership is never appended under another.
 
 use bytes::Bytes;
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard};
 use tokio::sync::Notify;
@@ -54,16 +54,16 @@ impl Inbox {
         }
         let mut state = self.lock();
         if state.ended {
-            return Err(Error::new(Code::Unavailable, "the replicated log has stopped"));
+            return Err(Error::new(ErrorCode::Unavailable, "the replicated log has stopped"));
         }
         if !state.leading {
-            return Err(Error::new(Code::NotLeader, "this node does not lead the replicated log"));
+            return Err(Error::new(ErrorCode::NotLeader, "this node does not lead the replicated log"));
         }
         let bytes = state.proposal_bytes + cost(&data);
         if bytes > QUEUE_BYTES_MAX {
             let waiting = state.proposals.len();
             return Err(Error::new(
-                Code::Unavailable,
+                ErrorCode::Unavailable,
                 format!("{waiting} proposals wait for the disk already; try again later"),
             ));
         }
@@ -163,11 +163,11 @@ mod tests {
     #[test]
     fn proposals_do_not_carry_over_to_the_next_leadership() {
         let inbox = Inbox::default();
-        assert_eq!(inbox.propose(Bytes::from("early")).map_err(|e| e.code), Err(Code::NotLeader));
+        assert_eq!(inbox.propose(Bytes::from("early")).map_err(|e| e.code), Err(ErrorCode::NotLeader));
         inbox.lead();
         inbox.propose(Bytes::from("old")).expect("leads");
         assert_eq!(inbox.follow(), 1);
-        assert_eq!(inbox.propose(Bytes::from("between")).map_err(|e| e.code), Err(Code::NotLeader));
+        assert_eq!(inbox.propose(Bytes::from("between")).map_err(|e| e.code), Err(ErrorCode::NotLeader));
         inbox.lead();
         inbox.propose(Bytes::from("new")).expect("leads");
         assert_eq!(inbox.take(usize::MAX).proposals, ["new"]);

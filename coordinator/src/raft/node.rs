@@ -10,7 +10,7 @@ use super::driver::Driver;
 use super::inbox::Inbox;
 use super::log::Log;
 use bytes::Bytes;
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Arc;
@@ -60,7 +60,7 @@ impl Node {
         let inbox = Arc::new(Inbox::default());
         let (sender, outputs) = mpsc::channel(OUTPUTS);
         let driver = Driver::new(log, config.id, inbox.clone(), sender, counters.clone())?;
-        let failed = |e| Error::new(Code::Unavailable, format!("cannot start the raft thread: {e}"));
+        let failed = |e| Error::new(ErrorCode::Unavailable, format!("cannot start the raft thread: {e}"));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().map_err(failed)?;
         let ends = inbox.clone();
         let run = move || {

@@ -3,7 +3,7 @@
 use super::*;
 use crate::log::Log as _;
 use bytes::Bytes;
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::ExitStatusExt;
@@ -211,7 +211,7 @@ async fn only_proposals_of_a_permitted_size_are_accepted() {
     until_leader(&mut outputs).await;
     for bytes in [0, PROPOSAL_BYTES_MAX + 1] {
         let error = node.propose(Bytes::from(vec![7; bytes])).expect_err("not permitted");
-        assert_eq!(error.code, Code::Invalid);
+        assert_eq!(error.code, ErrorCode::Invalid);
         assert_eq!(error.message, format!("a proposal has 1 to 1048576 bytes, not {bytes}"));
     }
     let largest = Bytes::from(vec![7; PROPOSAL_BYTES_MAX]);
@@ -266,7 +266,7 @@ async fn full_queue_rejects_new_proposals_and_keeps_accepted_ones() {
         }
         assert!(taken.len() < 100, "a queue without a bound");
     };
-    assert_eq!(error.code, Code::Unavailable);
+    assert_eq!(error.code, ErrorCode::Unavailable);
     for expected in taken {
         assert!(matches!(next(&mut outputs).await, Output::Applied { data, .. } if data == expected));
     }
@@ -278,7 +278,7 @@ async fn second_opener_of_a_directory_is_refused() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let (node, outputs) = start(scratch.path()).expect("starts");
     let error = start(scratch.path()).expect_err("is in use");
-    assert_eq!(error.code, Code::Conflict);
+    assert_eq!(error.code, ErrorCode::Conflict);
     assert!(error.message.contains(&scratch.path().display().to_string()), "{error}");
     drop((node, outputs));
     start(scratch.path()).expect("is free again");
@@ -296,7 +296,7 @@ async fn damaged_log_is_refused_at_the_start() {
     db.put_cf(db.cf_handle(log::LOG).expect("opened"), at.to_be_bytes(), b"something else").expect("writes");
     drop(db);
     let error = start(scratch.path()).expect_err("is damaged");
-    assert_eq!(error.code, Code::Corrupt);
+    assert_eq!(error.code, ErrorCode::Corrupt);
     assert!(error.message.contains(&format!("entry {at} does not match its checksum")), "{error}");
 }
 
@@ -304,7 +304,7 @@ async fn damaged_log_is_refused_at_the_start() {
 async fn config_that_cannot_work_is_refused() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     for config in [Config { id: 0, ..Config::default() }, Config { tick: Duration::ZERO, ..Config::default() }] {
-        assert_eq!(Node::start(scratch.path(), config).expect_err("refused").code, Code::Invalid);
+        assert_eq!(Node::start(scratch.path(), config).expect_err("refused").code, ErrorCode::Invalid);
     }
 }
 
@@ -328,7 +328,7 @@ async fn node_without_a_consumer_stops() {
     let (node, mut outputs) = start(scratch.path()).expect("starts");
     until_leader(&mut outputs).await;
     drop(outputs);
-    let stopped = Error::new(Code::Unavailable, "the replicated log has stopped");
+    let stopped = Error::new(ErrorCode::Unavailable, "the replicated log has stopped");
     let notices = async {
         // Until the node stops, a proposal is either accepted or rejected because the queue is full.
         while node.propose(Bytes::from("nobody hears this")) != Err(stopped.clone()) {
@@ -348,7 +348,7 @@ async fn no_proposal_is_accepted_before_leadership_is_announced() {
     }
     // More entries than the output queue holds, so the node cannot announce its leadership before we read them.
     let (node, mut outputs) = start(scratch.path()).expect("starts");
-    assert_eq!(node.propose(Bytes::from("early")).expect_err("not yet").code, Code::NotLeader);
+    assert_eq!(node.propose(Bytes::from("early")).expect_err("not yet").code, ErrorCode::NotLeader);
     let (before, _) = until_leader(&mut outputs).await;
     assert_eq!(texts(&before), numbered(0, 40).collect::<Vec<_>>());
     append(&node, &mut outputs, ["late".to_string()]).await;

@@ -12,8 +12,8 @@ mod tests;
 
 use assign::Assignment;
 use ef_proto::ids::{SubtaskId, WorkerId};
-use ef_proto::place::{Constraint, Tier};
-use ef_proto::plan::Task;
+use ef_proto::placement::{PlacementConstraint, Tier};
+use ef_proto::plan::PlanTask;
 use std::collections::BTreeMap;
 
 /// A worker as the scheduler sees it.
@@ -36,7 +36,7 @@ impl WorkerView {
         if self.cordoned { 0 } else { self.slots.saturating_sub(self.taken) }
     }
 
-    fn matches(&self, constraint: &Constraint) -> bool {
+    fn matches(&self, constraint: &PlacementConstraint) -> bool {
         constraint.matches(self.tier, &self.site, &self.labels)
     }
 }
@@ -57,8 +57,8 @@ pub struct Unplaceable(pub String);
 
 /// Tasks with the same constraint, which share slots.
 struct Group<'a> {
-    constraint: &'a Constraint,
-    tasks: Vec<&'a Task>,
+    constraint: &'a PlacementConstraint,
+    tasks: Vec<&'a PlanTask>,
     /// The number of slots: the highest parallelism among the group's tasks.
     slots: u32,
 }
@@ -83,7 +83,7 @@ impl Group<'_> {
 
 /// Assigns the tasks of one region to workers. `previous` is where its subtasks last ran, in the form of [`Placed::tasks`].
 pub fn place(
-    tasks: &[&Task],
+    tasks: &[&PlanTask],
     workers: &[WorkerView],
     previous: &BTreeMap<SubtaskId, WorkerId>,
 ) -> Result<Placed, Unplaceable> {
@@ -113,8 +113,8 @@ pub fn place(
     Ok(placed)
 }
 
-fn groups<'a>(tasks: &[&'a Task]) -> Vec<Group<'a>> {
-    let mut by_constraint: BTreeMap<&Constraint, Group> = BTreeMap::new();
+fn groups<'a>(tasks: &[&'a PlanTask]) -> Vec<Group<'a>> {
+    let mut by_constraint: BTreeMap<&PlacementConstraint, Group> = BTreeMap::new();
     for &task in tasks {
         let constraint = &task.constraint;
         let group = by_constraint.entry(constraint).or_insert(Group { constraint, tasks: Vec::new(), slots: 0 });

@@ -3,7 +3,7 @@
 
 use super::*;
 use ef_proto::ids::OperatorId;
-use ef_proto::place::Selector;
+use ef_proto::placement::SiteSelector;
 use proptest::prelude::*;
 use proptest::test_runner::TestCaseError;
 
@@ -23,25 +23,25 @@ fn at(tier: Tier, plant: &str, worker: WorkerView) -> WorkerView {
     WorkerView { tier, labels: BTreeMap::from([("plant".into(), plant.into())]), ..worker }
 }
 
-fn task(root: u64, parallelism: u32, constraint: &Constraint) -> Task {
+fn task(root: u64, parallelism: u32, constraint: &PlacementConstraint) -> PlanTask {
     let root = OperatorId(root);
-    Task { root, operators: vec![root], parallelism, constraint: constraint.clone(), region: 0 }
+    PlanTask { root, operators: vec![root], parallelism, constraint: constraint.clone(), region: 0 }
 }
 
-fn constraint(tier: Option<Tier>, selector: &str) -> Constraint {
-    Constraint { tier, selector: Selector::parse(selector).expect("well formed") }
+fn constraint(tier: Option<Tier>, selector: &str) -> PlacementConstraint {
+    PlacementConstraint { tier, selector: SiteSelector::parse(selector).expect("well formed") }
 }
 
-fn anywhere() -> Constraint {
-    Constraint::default()
+fn anywhere() -> PlacementConstraint {
+    PlacementConstraint::default()
 }
 
-fn placed(tasks: &[Task], workers: &[WorkerView], previous: &Placed) -> Result<Placed, Unplaceable> {
+fn placed(tasks: &[PlanTask], workers: &[WorkerView], previous: &Placed) -> Result<Placed, Unplaceable> {
     place(&tasks.iter().collect::<Vec<_>>(), workers, &previous.tasks)
 }
 
 #[track_caller]
-fn fresh(tasks: &[Task], workers: &[WorkerView]) -> Placed {
+fn fresh(tasks: &[PlanTask], workers: &[WorkerView]) -> Placed {
     placed(tasks, workers, &Placed::default()).expect("there is room")
 }
 
@@ -147,7 +147,7 @@ fn placement_error_explains_what_does_not_fit() {
     let all = [&four[..], &elsewhere].concat();
     let one_free = [gate("a", 1, 0, false)];
     let crowd = [&one_free[..], &elsewhere[..1]].concat();
-    let table: &[(&[Task], &[WorkerView], &str)] = &[
+    let table: &[(&[PlanTask], &[WorkerView], &str)] = &[
         (
             &[task(1, 4, &gateways)],
             &all,
@@ -197,26 +197,26 @@ fn any_workers() -> impl Strategy<Value = Vec<WorkerView>> {
     prop::collection::vec(any_worker(), 0..7).prop_map(named).prop_shuffle()
 }
 
-fn any_constraint() -> impl Strategy<Value = Constraint> {
+fn any_constraint() -> impl Strategy<Value = PlacementConstraint> {
     let tier = prop::option::of(prop_oneof![Just(Tier::Gateway), Just(Tier::Cloud)]);
     (tier, prop::sample::select(vec!["", "", "plant=a", "plant=b", "plant=*"]))
         .prop_map(|(tier, selector)| constraint(tier, selector))
 }
 
-fn any_tasks() -> impl Strategy<Value = Vec<Task>> {
-    let numbered = |tasks: Vec<(u32, Constraint)>| {
+fn any_tasks() -> impl Strategy<Value = Vec<PlanTask>> {
+    let numbered = |tasks: Vec<(u32, PlacementConstraint)>| {
         tasks
             .iter()
             .zip(1..)
             .map(|((parallelism, constraint), root)| task(root, *parallelism, constraint))
-            .collect::<Vec<Task>>()
+            .collect::<Vec<PlanTask>>()
     };
     prop::collection::vec((1..5u32, any_constraint()), 1..5).prop_map(numbered)
 }
 
 /// The highest parallelism for each constraint.
-fn widths(tasks: &[Task]) -> Vec<(Constraint, u32)> {
-    let mut widths: BTreeMap<Constraint, u32> = BTreeMap::new();
+fn widths(tasks: &[PlanTask]) -> Vec<(PlacementConstraint, u32)> {
+    let mut widths: BTreeMap<PlacementConstraint, u32> = BTreeMap::new();
     for task in tasks {
         let width = widths.entry(task.constraint.clone()).or_default();
         *width = task.parallelism.max(*width);
@@ -225,7 +225,7 @@ fn widths(tasks: &[Task]) -> Vec<(Constraint, u32)> {
 }
 
 /// Hall's condition: an assignment exists if and only if no set of groups needs more slots than its matching workers have.
-fn is_possible(needs: &[(Constraint, u32)], room: &[(&WorkerView, u32)]) -> bool {
+fn is_possible(needs: &[(PlacementConstraint, u32)], room: &[(&WorkerView, u32)]) -> bool {
     (0..1usize << needs.len()).all(|set| {
         let chosen: Vec<_> = (0..needs.len()).filter(|i| set >> i & 1 == 1).map(|i| &needs[i]).collect();
         let fit = |w: &WorkerView| chosen.iter().any(|(constraint, _)| constraint.matches(w.tier, &w.site, &w.labels));
@@ -240,14 +240,14 @@ fn room(workers: &[WorkerView]) -> Vec<(&WorkerView, u32)> {
 }
 
 /// Checks the invariants of every placement.
-fn check(tasks: &[Task], workers: &[WorkerView], placed: &Placed) -> Result<(), TestCaseError> {
+fn check(tasks: &[PlanTask], workers: &[WorkerView], placed: &Placed) -> Result<(), TestCaseError> {
     let subtasks: Vec<SubtaskId> = placed.tasks.keys().copied().collect();
-    let mut expected: Vec<SubtaskId> = tasks.iter().flat_map(Task::subtasks).collect();
+    let mut expected: Vec<SubtaskId> = tasks.iter().flat_map(PlanTask::subtasks).collect();
     expected.sort();
     prop_assert_eq!(subtasks, expected);
     let view = |id: &WorkerId| workers.iter().find(|worker| worker.id == *id).expect("one of ours");
     // All subtasks of slot j of a constraint must be on the same worker.
-    let mut slots: BTreeMap<(Constraint, u32), WorkerId> = BTreeMap::new();
+    let mut slots: BTreeMap<(PlacementConstraint, u32), WorkerId> = BTreeMap::new();
     for task in tasks {
         for subtask in task.subtasks() {
             let at = &placed.tasks[&subtask];
@@ -277,8 +277,8 @@ proptest! {
         tasks in any_tasks(), workers in any_workers(), earlier in any_workers(), shift in 0..3u32,
     ) {
         // Start from an arbitrary previous placement, possibly with a different parallelism.
-        let narrower: Vec<Task> =
-            tasks.iter().map(|t| Task { parallelism: (t.parallelism + 1).saturating_sub(shift).max(1), ..t.clone() }).collect();
+        let narrower: Vec<PlanTask> =
+            tasks.iter().map(|t| PlanTask { parallelism: (t.parallelism + 1).saturating_sub(shift).max(1), ..t.clone() }).collect();
         let previous = placed(&narrower, &earlier, &Placed::default()).unwrap_or_default();
         let found = placed(&tasks, &workers, &previous);
         prop_assert_eq!(found.is_ok(), is_possible(&widths(&tasks), &room(&workers)), "{:?}", found);

@@ -6,7 +6,7 @@ use super::relay::Above;
 use super::steward::{Action, Answer, Event, Standing, Steward, Wanted};
 use crate::access::{Caller, PARENT};
 use crate::leader::{Handle, Request, Response};
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::JobId;
 use ef_proto::wire::generated::control::{CancelJobRequest, Site, SiteBelow, StopJobRequest};
 use ef_tls::member::Clocks;
@@ -98,12 +98,12 @@ fn load(path: &Path) -> Wanted {
 }
 
 async fn ask(action: Action, handle: Handle, path: PathBuf) -> Result<Answer, Error> {
-    let other = || Error::new(Code::Internal, "the leader has sent an unexpected response");
+    let other = || Error::new(ErrorCode::Internal, "the leader has sent an unexpected response");
     match action {
         Action::Keep(wanted) => {
             let text = serde_json::to_string(&wanted).expect("plain data always serializes");
             let written = tokio::task::spawn_blocking(move || write_private(&path, &text)).await;
-            let kept = written.map_err(|e| Error::new(Code::Internal, e.to_string())).flatten();
+            let kept = written.map_err(|e| Error::new(ErrorCode::Internal, e.to_string())).flatten();
             kept.inspect_err(
                 |error| tracing::error!(%error, "cannot store the parent's job list; it is applied once it is on disk"),
             )?;

@@ -7,7 +7,7 @@
 use super::parent::Parent;
 use super::relay::Above;
 use super::steward::Event;
-use ef_proto::error::{Code, Error, causes};
+use ef_proto::error::{ErrorCode, Error, causes};
 use ef_proto::wire::generated::access::WhoAmIRequest;
 use ef_proto::wire::generated::access::access_client::AccessClient;
 use ef_proto::wire::generated::control::site_order::Body as Order;
@@ -67,7 +67,7 @@ impl Link {
             for url in self.parent.urls.clone() {
                 let mut welcomed = false;
                 let mut ended = self.session(&url, member.as_ref(), &mut welcomed).await;
-                if !welcomed && ended.code == Code::Unavailable && is_encrypted(&url).await {
+                if !welcomed && ended.code == ErrorCode::Unavailable && is_encrypted(&url).await {
                     ended.message = "connections to this port are encrypted; its URL begins with https://".into();
                 }
                 if welcomed {
@@ -208,7 +208,7 @@ async fn next(orders: &mut Streaming<SiteOrder>) -> Result<Option<SiteOrder>, Er
 }
 
 fn unavailable(what: &str) -> Error {
-    Error::new(Code::Unavailable, what)
+    Error::new(ErrorCode::Unavailable, what)
 }
 
 fn silent(after: Duration) -> Error {

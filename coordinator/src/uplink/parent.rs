@@ -3,8 +3,8 @@
 
 use super::driver::{change_wanted, has_jobs};
 use super::program::Program;
-use ef_proto::error::{Code, Error};
-use ef_proto::place::{Tier, check_site};
+use ef_proto::error::{ErrorCode, Error};
+use ef_proto::placement::{Tier, check_site};
 use ef_tls::member::{self, Clocks, Keeper, Kept, Member, Newcomer, Reach, passes};
 use ef_tls::{Current, Files, Role, Token, write_private};
 use serde::{Deserialize, Serialize};
@@ -106,7 +106,7 @@ impl Given {
         };
         let (urls, token) = reach.check(&kept)?;
         std::fs::create_dir_all(&directory)
-            .map_err(|e| Error::new(Code::Unavailable, format!("cannot create {}: {e}", directory.display())))?;
+            .map_err(|e| Error::new(ErrorCode::Unavailable, format!("cannot create {}: {e}", directory.display())))?;
         let access = match files {
             _ if urls[0].starts_with("http:") => Access::Plain,
             Some(files) => {
@@ -139,7 +139,7 @@ async fn join(
         match newcomer.join_now(kept).await {
             Ok(()) => {}
             // The existing certificate may still be valid; if not, connecting will fail.
-            Err(error) if kept.is_member() && error.code != Code::Invalid => {
+            Err(error) if kept.is_member() && error.code != ErrorCode::Invalid => {
                 tracing::warn!(
                     "the new token is not used: {error}; the site continues with the certificate that it has"
                 );

@@ -3,7 +3,7 @@
 use super::relay::Above;
 use crate::leader::Planner;
 use crate::planner::Planned;
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::wire::generated::control::PlanRequest;
 use ef_proto::wire::generated::control::sites_client::SitesClient;
 use std::sync::Arc;
@@ -46,7 +46,7 @@ async fn ask(mut up: watch::Receiver<Option<Above>>, request: PlanRequest) -> Re
                     "the parent does not plan for this device ({error}); it needs a version of EdgeFlow that has `efctl build`"
                 )));
             }
-            Code::Invalid => return Err(error),
+            ErrorCode::Invalid => return Err(error),
             _ => tracing::debug!(%error, "the parent has not planned the SQL yet"),
         }
         tokio::time::sleep(AGAIN).await;

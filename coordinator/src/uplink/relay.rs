@@ -10,8 +10,8 @@ use crate::leader::{Handle, Request as Ask, Response as Answer, SourceAt};
 use crate::meta::access::member_id;
 use crate::security::Security;
 use ef_proto::connector::BRIDGE_MESSAGE_BYTES_MAX;
-use ef_proto::error::{Code, Error, causes};
-use ef_proto::place::is_within;
+use ef_proto::error::{ErrorCode, Error, causes};
+use ef_proto::placement::is_within;
 use ef_proto::wire::generated::bridge::bridge_client::BridgeClient;
 use ef_proto::wire::generated::bridge::up::Body;
 use ef_proto::wire::generated::bridge::{Down, Hello, Up, bridge_server};
@@ -136,7 +136,7 @@ impl Relay {
             sleep(LOOK).await;
             let request = Ask::Recognise { id: member_id(Role::Site, name), key: None };
             if let Err(error) = self.handle.call(request).await
-                && error.code == Code::Denied
+                && error.code == ErrorCode::Denied
             {
                 return error.into();
             }
@@ -154,7 +154,7 @@ impl Relay {
                 (way, format!("http://{address}"))
             }
             Answer::Source(SourceAt::Above) => return self.above().await,
-            _ => return Err(Error::new(Code::Internal, "the leader has sent an unexpected response").into()),
+            _ => return Err(Error::new(ErrorCode::Internal, "the leader has sent an unexpected response").into()),
         };
         Ok(Next { channel: dial(&way, &url, Some(KEEPALIVE_EVERY)).await?, _room: None, up: None })
     }

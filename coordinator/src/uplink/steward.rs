@@ -7,7 +7,7 @@
 //! has a new revision. Only a parent that knows a job can end it, and the job stays ended even if the parent later
 //! loses its state.
 
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::JobId;
 use ef_proto::wire::generated::control::{
     Backlog, Job, Losses, Replacement, SiteBelow, SiteJob, SiteRevision, SiteState, SiteText, SiteWanted, SitesBelow,
@@ -90,7 +90,7 @@ pub enum Answer {
 #[derive(Clone, Debug, Default)]
 pub struct Standing {
     /// Each job's backlog of rows for the parent.
-    pub backlogs: BTreeMap<JobId, rpc::Backlog>,
+    pub backlogs: BTreeMap<JobId, rpc::SinkBacklog>,
     /// The tiers of this site's descendants.
     pub tiers: Vec<String>,
     /// The descendant sites that were deleted.
@@ -289,7 +289,7 @@ impl Steward {
             (Asked::Submit { job, revision }, Err(error)) => {
                 // These errors are transient, such as another change of the job or a worker that has not reconnected yet.
                 let passes =
-                    matches!(error.code, Code::Unavailable | Code::NotLeader | Code::Conflict | Code::Internal);
+                    matches!(error.code, ErrorCode::Unavailable | ErrorCode::NotLeader | ErrorCode::Conflict | ErrorCode::Internal);
                 self.trouble(&job, revision, error.message, passes, now_ms);
             }
             // The next job list shows the outcome.

@@ -7,7 +7,7 @@ mod join;
 use super::*;
 use crate::access::{Caller, Right};
 use crate::leader::{Handle, Message, Request as Ask, Response as Answer, SourceAt};
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::wire::generated::bridge::bridge_client::BridgeClient;
 use ef_proto::wire::generated::bridge::bridge_server::{self, BridgeServer};
 use ef_proto::wire::generated::bridge::{self, Down, Up};
@@ -69,7 +69,7 @@ fn leader(top: bool) -> (Handle, watch::Receiver<Vec<String>>) {
                     Some(("above", _)) if top => Ok(Answer::Source(SourceAt::Here)),
                     Some(("above", _)) => Ok(Answer::Source(SourceAt::Above)),
                     Some((address, _)) if address.contains(':') => Ok(Answer::Source(SourceAt::Worker(address.into()))),
-                    _ => Err(Error::new(Code::NotFound, "nothing reads this stream")),
+                    _ => Err(Error::new(ErrorCode::NotFound, "nothing reads this stream")),
                 },
                 other => Err(Error::invalid(format!("{other:?}"))),
             };

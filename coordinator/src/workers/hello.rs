@@ -1,7 +1,7 @@
 //! Validates a worker's Hello. Its values end up in metric names, tables and placements, and are trusted from then on. No I/O.
 
 use ef_proto::error::Error;
-use ef_proto::rpc::Hello;
+use ef_proto::rpc::WorkerHello;
 
 /// Maximum length of a name, the same as for a host name.
 const NAME_CHARS_MAX: usize = 253;
@@ -24,7 +24,7 @@ pub fn check_name(id: &str) -> Result<(), Error> {
     Ok(())
 }
 
-pub fn check(hello: &Hello) -> Result<(), Error> {
+pub fn check(hello: &WorkerHello) -> Result<(), Error> {
     let id = &hello.worker.0;
     check_name(id)?;
     let refused = |what: String| Err(Error::invalid(format!("worker `{id}`: {what}")));
@@ -59,12 +59,12 @@ mod tests {
     fn invalid_hello_is_refused_with_the_accepted_values() {
         assert_eq!(check(&hello("edge-7.site_1")), Ok(()));
         assert_eq!(check(&hello(&"x".repeat(253))), Ok(()));
-        let with = |change: fn(&mut Hello)| {
+        let with = |change: fn(&mut WorkerHello)| {
             let mut hello = hello("w");
             change(&mut hello);
             hello
         };
-        let cases: [(Hello, &str); 12] = [
+        let cases: [(WorkerHello, &str); 12] = [
             (with(|h| h.worker = WorkerId(String::new())), "A-Z"),
             (with(|h| h.worker = WorkerId("x".repeat(254))), "253"),
             (with(|h| h.worker = WorkerId("a b".into())), "\"a b\""),
@@ -80,7 +80,7 @@ mod tests {
         ];
         for (hello, named) in cases {
             let error = check(&hello).expect_err(named);
-            assert!(error.code == ef_proto::error::Code::Invalid && error.message.contains(named), "{named}: {error}");
+            assert!(error.code == ef_proto::error::ErrorCode::Invalid && error.message.contains(named), "{named}: {error}");
         }
     }
 }

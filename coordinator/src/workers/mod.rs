@@ -9,7 +9,7 @@ pub use hello::check_name;
 
 use crate::access::{Caller, Right};
 use crate::leader::{Handle, Message, SessionId};
-use ef_proto::rpc::{Order, Report};
+use ef_proto::rpc::{CoordinatorMessage, WorkerMessage};
 use ef_proto::wire::generated::agent::{self as wire, agents_server};
 use ef_tls::{Fingerprint, Peer, ROOT_KEY};
 use std::sync::Arc;
@@ -81,10 +81,10 @@ impl agents_server::Agents for Agents {
 }
 
 /// Runs a session of this process's own worker, like a control stream but over channels. `number` counts its sessions.
-pub async fn attach(handle: Handle, number: u64, mut reports: mpsc::Receiver<Report>, orders: mpsc::Sender<Order>) {
+pub async fn attach(handle: Handle, number: u64, mut reports: mpsc::Receiver<WorkerMessage>, orders: mpsc::Sender<CoordinatorMessage>) {
     // Count down from the maximum, since the sessions of control streams count up.
     let session = SessionId(u64::MAX - number);
-    let Some(Report::Hello(hello)) = reports.recv().await else { return };
+    let Some(WorkerMessage::Hello(hello)) = reports.recv().await else { return };
     let worker = hello.worker.clone();
     let mut taken = handle.send(Message::Connected { session, hello, orders }).await;
     while let (Ok(()), Some(report)) = (&taken, reports.recv().await) {

@@ -12,9 +12,9 @@
 
 use super::{closed, hello};
 use crate::leader::{Handle, Message, SessionId};
-use ef_proto::error::{Code, Error};
-use ef_proto::rpc::{Hello, Order, OrderBody, Report};
-use ef_proto::wire::Fault;
+use ef_proto::error::{ErrorCode, Error};
+use ef_proto::rpc::{WorkerHello, CoordinatorMessage, CoordinatorMessageBody, WorkerMessage};
+use ef_proto::wire::WireError;
 use ef_proto::wire::generated::agent as wire;
 use ef_tls::{Fingerprint, Heard};
 use std::error::Error as _;
@@ -77,7 +77,7 @@ impl Session {
         let worker = hello.worker.clone();
         let term = AtomicU64::new(hello.term);
         let own = self.name.as_ref().is_none_or(|name| *name == worker.0);
-        let mismatch = || Error::new(Code::Denied, format!("its certificate is for another worker than `{worker}`"));
+        let mismatch = || Error::new(ErrorCode::Denied, format!("its certificate is for another worker than `{worker}`"));
         if let Err(error) = hello::check(&hello).and_then(|()| if own { Ok(()) } else { Err(mismatch()) }) {
             return self.farewell(End::Refused(error), &format!("{:?}", worker.0), hello.term).await;
         }
@@ -113,11 +113,11 @@ impl Session {
                 tracing::info!(worker, session, from, "worker dismissed");
                 return;
             }
-            End::Replaced => Err(Error::new(Code::Unavailable, "the coordinator has a new root; dial again").into()),
-            End::Closing => Err(Error::new(Code::Unavailable, "the coordinator is going down").into()),
+            End::Replaced => Err(Error::new(ErrorCode::Unavailable, "the coordinator has a new root; dial again").into()),
+            End::Closing => Err(Error::new(ErrorCode::Unavailable, "the coordinator is going down").into()),
             End::Refused(error) => {
                 tracing::warn!(worker, session, from, %error, "worker refused");
-                Ok(wire::Order::from(&Order { term, body: OrderBody::Refused(error) }))
+                Ok(wire::Order::from(&CoordinatorMessage { term, body: CoordinatorMessageBody::Refused(error) }))
             }
         };
         // Best effort: a worker that does not read this in time just sees the stream end.
@@ -133,35 +133,35 @@ async fn silent(heard: Option<&Heard>, silence: Duration) {
     }
 }
 
-async fn greeting(reports: &mut Streaming<wire::Report>) -> Result<Hello, End> {
+async fn greeting(reports: &mut Streaming<wire::Report>) -> Result<WorkerHello, End> {
     let refused = |what: &str| End::Refused(Error::invalid(format!("the first report must be a Hello, {what}")));
     let late = |_| refused(&format!("and none came within {} s", GREETING.as_secs()));
     match timeout(GREETING, next(reports)).await.map_err(late)?? {
-        Report::Hello(hello) => Ok(hello),
-        Report::Heartbeat(_) => Err(refused("not a heartbeat")),
-        Report::Event { .. } => Err(refused("not an event")),
-        Report::Log { .. } => Err(refused("not log lines")),
+        WorkerMessage::Hello(hello) => Ok(hello),
+        WorkerMessage::Heartbeat(_) => Err(refused("not a heartbeat")),
+        WorkerMessage::Event { .. } => Err(refused("not an event")),
+        WorkerMessage::Log { .. } => Err(refused("not log lines")),
     }
 }
 
-async fn next(reports: &mut Streaming<wire::Report>) -> Result<Report, End> {
+async fn next(reports: &mut Streaming<wire::Report>) -> Result<WorkerMessage, End> {
     let report = reports.message().await.map_err(|status| match status.source() {
         Some(_) => End::Gone(Error::from_status(&status).message),
         // A status without a source is a decoding error, not a transport error.
         None => End::Refused(Error::invalid(format!("a report does not decode: {}", status.message()))),
     })?;
     let report = report.ok_or_else(|| End::Gone("it ended the stream".into()))?;
-    report.try_into().map_err(|fault: Fault| End::Refused(Error::invalid(format!("report.{fault}"))))
+    report.try_into().map_err(|fault: WireError| End::Refused(Error::invalid(format!("report.{fault}"))))
 }
 
 /// Forwards reports to the leader. While the mailbox is full it waits, which backpressures only this worker's stream.
 async fn inbound<F: Future<Output = Result<(), Error>>>(
     reports: &mut Streaming<wire::Report>,
-    forward: impl Fn(Report) -> F,
+    forward: impl Fn(WorkerMessage) -> F,
 ) -> End {
     loop {
         let report = match next(reports).await {
-            Ok(Report::Hello(_)) => return End::Refused(Error::invalid("a second Hello on one stream")),
+            Ok(WorkerMessage::Hello(_)) => return End::Refused(Error::invalid("a second Hello on one stream")),
             Ok(report) => report,
             Err(end) => return end,
         };
@@ -174,7 +174,7 @@ async fn inbound<F: Future<Output = Result<(), Error>>>(
 /// Forwards commands until the leader has dropped its sender and the queue is drained. Tracks the highest term, because
 /// a worker ignores lower ones.
 async fn outbound(
-    mut queue: mpsc::Receiver<Order>,
+    mut queue: mpsc::Receiver<CoordinatorMessage>,
     out: &mpsc::Sender<Result<wire::Order, Status>>,
     term: &AtomicU64,
 ) -> End {

@@ -2,10 +2,10 @@
 
 use super::*;
 use crate::leader::Message;
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::{DeploymentId, Incarnation, JobId, WorkerId};
-use ef_proto::place::Tier;
-use ef_proto::rpc::{Command, Deploy, Hello, Load, Order, OrderBody, Placement, Report};
+use ef_proto::placement::Tier;
+use ef_proto::rpc::{AgentCommand, DeployRequest, WorkerHello, WorkerLoad, CoordinatorMessage, CoordinatorMessageBody, RegionPlacement, WorkerMessage};
 use ef_proto::wire::generated::agent::agents_client::AgentsClient;
 use ef_proto::wire::generated::agent::agents_server::AgentsServer;
 use std::collections::BTreeMap;
@@ -13,8 +13,8 @@ use tokio::net::TcpListener;
 use tonic::transport::server::TcpIncoming;
 use tonic::transport::{Channel, Server};
 
-pub(crate) fn hello(worker: &str) -> Hello {
-    Hello {
+pub(crate) fn hello(worker: &str) -> WorkerHello {
+    WorkerHello {
         worker: WorkerId(worker.into()),
         boot: 1,
         version: "0.1.0".into(),
@@ -54,9 +54,9 @@ impl Rig {
     }
 
     /// Connects a worker and waits until the leader's mailbox has its Hello.
-    async fn connect(&mut self, name: &str) -> (Worker, mpsc::Sender<Order>, SessionId) {
+    async fn connect(&mut self, name: &str) -> (Worker, mpsc::Sender<CoordinatorMessage>, SessionId) {
         let mut worker = Worker::dial(&self.address).await;
-        worker.say(&Report::Hello(hello(name))).await;
+        worker.say(&WorkerMessage::Hello(hello(name))).await;
         match self.next().await {
             Message::Connected { session, hello: said, orders } => {
                 assert_eq!(said, hello(name));
@@ -74,7 +74,7 @@ impl Rig {
     }
 
     /// Asserts that no message arrives before `name` connects. Any unexpected message would have arrived by then.
-    async fn expect_silence_until(&mut self, name: &str) -> (Worker, mpsc::Sender<Order>, SessionId) {
+    async fn expect_silence_until(&mut self, name: &str) -> (Worker, mpsc::Sender<CoordinatorMessage>, SessionId) {
         self.connect(name).await
     }
 }
@@ -92,11 +92,11 @@ impl Worker {
         Worker { reports, orders }
     }
 
-    async fn say(&mut self, report: &Report) {
+    async fn say(&mut self, report: &WorkerMessage) {
         self.reports.send(report.into()).await.expect("the stream is open");
     }
 
-    async fn order(&mut self) -> Option<Order> {
+    async fn order(&mut self) -> Option<CoordinatorMessage> {
         let order = self.orders.message().await.expect("no status");
         order.map(|order| order.try_into().expect("decodes"))
     }
@@ -106,23 +106,23 @@ impl Worker {
         let order = self.order().await.expect("an order");
         assert_eq!(self.order().await, None, "the stream ends behind it");
         match order.body {
-            OrderBody::Refused(error) => (order.term, error),
+            CoordinatorMessageBody::Refused(error) => (order.term, error),
             other => panic!("{other:?}"),
         }
     }
 }
 
-fn heartbeat(cpu_millis: u32) -> Report {
-    Report::Heartbeat(Load { cpu_millis, ..Load::default() })
+fn heartbeat(cpu_millis: u32) -> WorkerMessage {
+    WorkerMessage::Heartbeat(WorkerLoad { cpu_millis, ..WorkerLoad::default() })
 }
 
-fn trigger(term: u64) -> Order {
-    order(term, Command::Trigger { epoch: ef_proto::ids::Epoch(1), generation: 0 })
+fn trigger(term: u64) -> CoordinatorMessage {
+    order(term, AgentCommand::Trigger { epoch: ef_proto::ids::Epoch(1), generation: 0 })
 }
 
-fn order(term: u64, command: Command) -> Order {
+fn order(term: u64, command: AgentCommand) -> CoordinatorMessage {
     let deployment = DeploymentId { job: JobId("j".into()), region: 0, incarnation: Incarnation(1) };
-    Order { term, body: OrderBody::Command { deployment, command } }
+    CoordinatorMessage { term, body: CoordinatorMessageBody::Command { deployment, command } }
 }
 
 #[tokio::test]
@@ -164,17 +164,17 @@ async fn garbage_ends_the_session_with_a_refusal_that_names_it() {
     let mut worker = worker;
     // The command may or may not have been sent first; if it was, the refusal has its term.
     let (term, error) = match worker.order().await {
-        Some(Order { term: 9, body: OrderBody::Command { .. } }) => {
+        Some(CoordinatorMessage { term: 9, body: CoordinatorMessageBody::Command { .. } }) => {
             let (term, error) = worker.refusal().await;
             assert_eq!(term, 9);
             (term, error)
         }
-        Some(Order { term, body: OrderBody::Refused(error) }) => (term, error),
+        Some(CoordinatorMessage { term, body: CoordinatorMessageBody::Refused(error) }) => (term, error),
         other => panic!("{other:?}"),
     };
-    assert!(term >= 3 && error.code == Code::Invalid && error.message.contains("report.body"), "{error}");
+    assert!(term >= 3 && error.code == ErrorCode::Invalid && error.message.contains("report.body"), "{error}");
     let (mut worker, _orders, id) = rig.expect_silence_until("w").await;
-    worker.say(&Report::Hello(hello("w"))).await;
+    worker.say(&WorkerMessage::Hello(hello("w"))).await;
     rig.expect_disconnected("w", id).await;
     assert!(worker.refusal().await.1.message.contains("second Hello"));
     rig.expect_silence_until("other").await;
@@ -195,9 +195,9 @@ async fn undecodable_bytes_are_refused_too() {
     let mut orders = response.expect("the stream opens at once").into_inner();
     // This message's first field is a string, where a report has a nested message.
     jobs.send(Job { id: "\u{7f}".repeat(3), ..Job::default() }).await.expect("the stream is open");
-    let order: Order = orders.message().await.expect("no status").expect("an order").try_into().expect("decodes");
+    let order: CoordinatorMessage = orders.message().await.expect("no status").expect("an order").try_into().expect("decodes");
     match order.body {
-        OrderBody::Refused(error) => assert!(error.message.contains("does not decode"), "{error}"),
+        CoordinatorMessageBody::Refused(error) => assert!(error.message.contains("does not decode"), "{error}"),
         other => panic!("{other:?}"),
     }
     assert!(orders.message().await.expect("a clean end").is_none());
@@ -210,9 +210,9 @@ async fn only_a_valid_hello_connects() {
     let mut worker = Worker::dial(&rig.address).await;
     worker.say(&heartbeat(1)).await;
     let (_, error) = worker.refusal().await;
-    assert!(error.code == Code::Invalid && error.message.contains("not a heartbeat"), "{error}");
+    assert!(error.code == ErrorCode::Invalid && error.message.contains("not a heartbeat"), "{error}");
     let mut worker = Worker::dial(&rig.address).await;
-    worker.say(&Report::Hello(Hello { slots: 0, ..hello("w") })).await;
+    worker.say(&WorkerMessage::Hello(WorkerHello { slots: 0, ..hello("w") })).await;
     let (term, error) = worker.refusal().await;
     assert_eq!(term, 3, "a lower one would not be listened to");
     assert!(error.message.contains("`w`") && error.message.contains("slots"), "{error}");
@@ -232,8 +232,8 @@ async fn silent_client_is_refused_after_a_timeout() {
 async fn leader_refuses_with_a_command_and_by_dropping_the_sender() {
     let mut rig = Rig::new().await;
     let (worker, orders, id) = rig.connect("w").await;
-    let error = Error::new(Code::Conflict, "another live worker is called `w`");
-    orders.try_send(Order { term: 5, body: OrderBody::Refused(error.clone()) }).expect("room");
+    let error = Error::new(ErrorCode::Conflict, "another live worker is called `w`");
+    orders.try_send(CoordinatorMessage { term: 5, body: CoordinatorMessageBody::Refused(error.clone()) }).expect("room");
     drop(orders);
     assert_eq!(worker.refusal().await, (5, error));
     rig.expect_disconnected("w", id).await;
@@ -244,9 +244,9 @@ async fn leader_refuses_with_a_command_and_by_dropping_the_sender() {
 async fn worker_that_reads_no_commands_blocks_no_other_and_can_be_dismissed() {
     let mut rig = Rig::new().await;
     let (slow, orders, id) = rig.connect("slow").await;
-    let deploy = Deploy {
+    let deploy = DeployRequest {
         plan: vec![7; 16 << 10],
-        placement: Placement::default(),
+        placement: RegionPlacement::default(),
         restore: None,
         state: String::new(),
         slots: 1,
@@ -254,7 +254,7 @@ async fn worker_that_reads_no_commands_blocks_no_other_and_can_be_dismissed() {
         models: Default::default(),
         registry: String::new(),
     };
-    let big = order(3, Command::Deploy(Box::new(deploy)));
+    let big = order(3, AgentCommand::Deploy(Box::new(deploy)));
     // Send until the connection's buffers and the queue are full.
     let mut sent = 0;
     while orders.try_send(big.clone()).is_ok() {
@@ -281,5 +281,5 @@ async fn sessions_end_when_the_coordinator_goes_down() {
     rig.close.send_replace(true);
     rig.expect_disconnected("w", id).await;
     let status = worker.orders.message().await.expect_err("a status");
-    assert_eq!(Error::from_status(&status).code, Code::Unavailable);
+    assert_eq!(Error::from_status(&status).code, ErrorCode::Unavailable);
 }

@@ -1,9 +1,9 @@
 //! Changes to a model's state. Each function builds the next log entry from the previous state.
 
 use crate::{Result, rollout};
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::model::{CHAMPION, check_name};
-use ef_proto::plan::{Publish, PublishAction};
+use ef_proto::plan::{PublishPolicy, PublishAction};
 use ef_proto::wire::generated::control::{ChangeModelRequest, ModelChange, ModelState, Rollout, RolloutPlan};
 
 /// `rollback` goes back through this many champions.
@@ -77,7 +77,7 @@ impl Next {
         }
         let Some(earlier) = self.state.earlier.pop() else {
             let message = format!("model `{}` has no rollout and no earlier champion to go back to", self.model);
-            return Err(Error::new(Code::Conflict, message));
+            return Err(Error::new(ErrorCode::Conflict, message));
         };
         self.state.aliases.insert(CHAMPION.into(), earlier);
         Ok(self.entry("ROLLBACK", format!("version {champion} is rolled back, version {earlier} is champion again")))
@@ -85,7 +85,7 @@ impl Next {
 
     pub fn roll_out(mut self, candidate: u32, plan: RolloutPlan) -> Result<ModelChange> {
         let model = &self.model;
-        let conflict = |message: String| Err(Error::new(Code::Conflict, message));
+        let conflict = |message: String| Err(Error::new(ErrorCode::Conflict, message));
         match (champion(&self.state), &self.state.rollout) {
             (None, _) => return conflict(format!("model `{model}` has no champion to compare with; promote one")),
             (Some(champion), _) if champion == candidate => {
@@ -108,7 +108,7 @@ impl Next {
 
     /// Builds the entry for a version that a job has learned. Returns `None` if the log already has it. A rollout in
     /// progress is never interrupted, and the first version needs no rollout.
-    pub fn learned(mut self, version: u32, publish: &Publish) -> Result<Option<ModelChange>> {
+    pub fn learned(mut self, version: u32, publish: &PublishPolicy) -> Result<Option<ModelChange>> {
         if version <= self.state.learned {
             return Ok(None);
         }
@@ -150,18 +150,18 @@ mod tests {
             entry = after(&entry).promote(CHAMPION, version).unwrap();
         }
         entry = after(&entry).roll_out(4, rollout::plan(&Default::default()).unwrap()).unwrap();
-        assert_eq!(after(&entry).roll_out(5, RolloutPlan::default()).unwrap_err().code, Code::Conflict);
+        assert_eq!(after(&entry).roll_out(5, RolloutPlan::default()).unwrap_err().code, ErrorCode::Conflict);
         for champion in [3, 2, 1] {
             entry = after(&entry).roll_back().unwrap();
             assert_eq!(champion_of(&entry), Some(champion));
         }
-        assert_eq!(after(&entry).roll_back().unwrap_err().code, Code::Conflict);
+        assert_eq!(after(&entry).roll_back().unwrap_err().code, ErrorCode::Conflict);
     }
 
     #[test]
     fn learned_version_is_acted_on_once_and_interrupts_no_rollout() {
         let (action, rollout) = (PublishAction::Rollout, Default::default());
-        let publish = Publish { interval_ms: 1, on_loss: false, on_drift: false, min_rows: 1, action, rollout };
+        let publish = PublishPolicy { interval_ms: 1, on_loss: false, on_drift: false, min_rows: 1, action, rollout };
         let mut entry = ModelChange::default();
         for (version, kind) in [(1, "PROMOTE"), (2, "ROLLOUT"), (3, "REGISTER")] {
             entry = after(&entry).learned(version, &publish).unwrap().unwrap();

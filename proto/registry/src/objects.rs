@@ -6,9 +6,9 @@ mod tests;
 use crate::Result;
 use crate::changes::{Next, champion};
 use bytes::Bytes;
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::model::{CHAMPION, check_name};
-use ef_proto::plan::Publish;
+use ef_proto::plan::PublishPolicy;
 use ef_proto::wire::generated::control::{ChangeModelRequest, ModelChange, ModelDescription, ModelVersion};
 use ef_store::{Created, Location, Options, Patience, Root};
 use serde::Serialize;
@@ -61,7 +61,7 @@ fn blob_path(sha256: &str) -> Result<String> {
 
 async fn hashed(bytes: Bytes) -> Result<String> {
     let hashing = tokio::task::spawn_blocking(move || sha256(&bytes));
-    hashing.await.map_err(|e| Error::new(Code::Internal, format!("hashing a model: {e}")))
+    hashing.await.map_err(|e| Error::new(ErrorCode::Internal, format!("hashing a model: {e}")))
 }
 
 impl Registry {
@@ -116,10 +116,10 @@ impl Registry {
 
     pub async fn version(&self, model: &str, number: u32) -> Result<ModelVersion> {
         match self.read(&numbered(model, VERSIONS, number)?).await {
-            Err(error) if error.code == Code::NotFound => {
+            Err(error) if error.code == ErrorCode::NotFound => {
                 let last = self.check_known(model).await?;
                 Err(Error::new(
-                    Code::NotFound,
+                    ErrorCode::NotFound,
                     format!("model `{model}` has no version {number}; the newest is {last}"),
                 ))
             }
@@ -136,7 +136,7 @@ impl Registry {
         let aliases = self.latest(model).await?.state.unwrap_or_default().aliases;
         let known = aliases.keys().cloned().collect::<Vec<_>>().join(", ");
         let missing = || format!("model `{model}` has no alias `{version}`; accepted: a number, or one of: {known}");
-        self.version(model, *aliases.get(version).ok_or_else(|| Error::new(Code::NotFound, missing()))?).await
+        self.version(model, *aliases.get(version).ok_or_else(|| Error::new(ErrorCode::NotFound, missing()))?).await
     }
 
     /// Returns the number of the model's newest version, or an error if the model does not exist.
@@ -149,7 +149,7 @@ impl Registry {
         let others = if known.is_empty() { String::new() } else { format!(" (it has {})", known.join(", ")) };
         let message =
             format!("the registry has no model `{model}`{others}; `efctl model register {model} FILE` adds it");
-        Err(Error::new(Code::NotFound, message))
+        Err(Error::new(ErrorCode::NotFound, message))
     }
 
     /// Reads the file with this sha256 and verifies its digest.
@@ -207,7 +207,7 @@ impl Registry {
     }
 
     /// Stores a learned version and applies its publish action exactly once, even if the checkpoint's commit is retried.
-    pub async fn publish(&self, version: ModelVersion, bytes: Bytes, publish: &Publish, now_ms: u64) -> Result<u32> {
+    pub async fn publish(&self, version: ModelVersion, bytes: Bytes, publish: &PublishPolicy, now_ms: u64) -> Result<u32> {
         let (model, last) = (version.model.clone(), self.last(&version.model, VERSIONS).await?);
         let mut found = None;
         for number in (last.saturating_sub(REPEATS_WITHIN) + 1..=last).rev() {
@@ -283,7 +283,7 @@ impl Registry {
         for number in last.saturating_sub(most.min(HISTORY_MAX)) + 1..=last {
             match self.read(&numbered(model, LOG, number)?).await {
                 // A mirror keeps only its newest entries.
-                Err(error) if error.code == Code::NotFound => {}
+                Err(error) if error.code == ErrorCode::NotFound => {}
                 read => changes.push(read?),
             }
         }
@@ -301,7 +301,7 @@ impl Registry {
         for model in self.models().await? {
             match self.described(&model, 1).await {
                 // The model's first version is still being stored.
-                Err(error) if error.code == Code::NotFound => {}
+                Err(error) if error.code == ErrorCode::NotFound => {}
                 described => all.push(described?),
             }
         }
@@ -318,7 +318,7 @@ impl Registry {
         for number in numbers {
             match self.version(model, number).await {
                 // A mirror has only the versions that its site needs.
-                Err(error) if error.code == Code::NotFound => {}
+                Err(error) if error.code == ErrorCode::NotFound => {}
                 read => versions.push(read?),
             }
         }

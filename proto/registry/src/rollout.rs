@@ -14,7 +14,7 @@ use crate::changes::{Next, champion};
 use crate::guard::{ROWS_MIN, Rate, is_worse};
 use ef_proto::keys::hash_bytes;
 use ef_proto::model::{BUCKETS, CHAMPION, bucket, shown_share};
-use ef_proto::place::Selector;
+use ef_proto::placement::SiteSelector;
 use ef_proto::plan::Score;
 use ef_proto::wire::generated::control::{ModelChange, ModelUse, Rollout, RolloutPlan, Stage, Tally};
 use std::collections::{BTreeMap, BTreeSet};
@@ -61,7 +61,7 @@ pub fn includes(rollout: &Rollout, site: &str, labels: &BTreeMap<String, String>
         "" => true,
         _ if site.is_empty() => false,
         sites if options::share(sites).is_some() => site_bucket(rollout, site) < rollout.site_buckets,
-        sites => Selector::parse(sites).is_ok_and(|selector| selector.matches(site, labels)),
+        sites => SiteSelector::parse(sites).is_ok_and(|selector| selector.matches(site, labels)),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Resolves a model reference to versions, for a given site and model state.
 
 use crate::rollout;
-use ef_proto::model::{CHAMPION, Reference};
+use ef_proto::model::{CHAMPION, ModelReference};
 use ef_proto::wire::generated::control::ModelState;
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ pub struct Serving {
 
 impl Serving {
     /// Resolves `reference`. If `place` is `None`, resolves it for any site, as a coordinator must for its child sites.
-    pub fn of(reference: &Reference, state: &ModelState, place: Option<&Place>) -> Serving {
+    pub fn of(reference: &ModelReference, state: &ModelState, place: Option<&Place>) -> Serving {
         let champion = match reference.version {
             0 => state.aliases.get(&reference.alias).copied(),
             version => Some(version),

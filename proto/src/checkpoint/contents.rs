@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use std::fmt::{Display, Formatter, Result};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Contents {
+pub struct StateSummary {
     /// Open windows, counted per key. Their results have not been emitted yet.
     pub windows: u64,
     pub keys: u64,
@@ -13,14 +13,14 @@ pub struct Contents {
     pub at_least: bool,
 }
 
-impl Contents {
+impl StateSummary {
     pub fn is_empty(&self) -> bool {
-        *self == Contents::default()
+        *self == StateSummary::default()
     }
 
     /// Adds the counts of another subtask, whose keys are disjoint.
-    pub fn with(self, other: Contents) -> Contents {
-        Contents {
+    pub fn with(self, other: StateSummary) -> StateSummary {
+        StateSummary {
             windows: self.windows.saturating_add(other.windows),
             keys: self.keys.saturating_add(other.keys),
             rows: self.rows.saturating_add(other.rows),
@@ -30,7 +30,7 @@ impl Contents {
 }
 
 /// Formats the summary, for example as `34 open windows of 3 keys`.
-impl Display for Contents {
+impl Display for StateSummary {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         let counted = |number: u64, what: &str| {
             (number > 0).then(|| format!("{number} {what}{}", if number == 1 { "" } else { "s" }))
@@ -65,15 +65,15 @@ mod tests {
             ((2, 0, 1, false), "2 open windows and 1 row"),
         ];
         for ((windows, keys, rows, at_least), expected) in cases {
-            assert_eq!(Contents { windows, keys, rows, at_least }.to_string(), expected);
+            assert_eq!(StateSummary { windows, keys, rows, at_least }.to_string(), expected);
         }
     }
 
     #[test]
     fn counts_of_subtasks_are_added() {
-        let one = Contents { windows: 4, keys: 2, rows: 0, at_least: false };
-        let other = Contents { windows: 1, keys: 1, rows: 3, at_least: true };
-        assert_eq!(one.with(other), Contents { windows: 5, keys: 3, rows: 3, at_least: true });
-        assert!(Contents::default().is_empty() && !other.is_empty());
+        let one = StateSummary { windows: 4, keys: 2, rows: 0, at_least: false };
+        let other = StateSummary { windows: 1, keys: 1, rows: 3, at_least: true };
+        assert_eq!(one.with(other), StateSummary { windows: 5, keys: 3, rows: 3, at_least: true });
+        assert!(StateSummary::default().is_empty() && !other.is_empty());
     }
 }

@@ -9,7 +9,7 @@ fn state_file() -> impl Strategy<Value = StateFile> {
 }
 
 fn subtask() -> impl Strategy<Value = SubtaskState> {
-    let layout = prop_oneof![Just(Layout::Entries), Just(Layout::RocksDb)];
+    let layout = prop_oneof![Just(KeyedStateLayout::Entries), Just(KeyedStateLayout::RocksDb)];
     let blob = prop::collection::vec(any::<u8>(), 0..20);
     (any::<u32>(), any::<u16>(), any::<u16>(), layout, prop::collection::vec(state_file(), 0..4), blob, any::<bool>())
         .prop_map(|(index, from, to, layout, keyed, blob, ended)| SubtaskState {
@@ -19,7 +19,7 @@ fn subtask() -> impl Strategy<Value = SubtaskState> {
             keyed,
             blob,
             ended,
-            contents: ended.then_some(Contents { windows: index.into(), keys: from.into(), rows: 0, at_least: false }),
+            contents: ended.then_some(StateSummary { windows: index.into(), keys: from.into(), rows: 0, at_least: false }),
         })
 }
 

@@ -1,7 +1,7 @@
 //! `'connector' = 'bridge'`: carries rows from a site to its parent.
 
-use super::options::{OptionError, Options};
-use super::{Opt, units};
+use super::options::{OptionError, TableOptions};
+use super::{OptionSpec, units};
 use serde::{Deserialize, Serialize};
 
 /// Keys of METADATA columns.
@@ -13,12 +13,12 @@ const LOG: &str = "a size of at least 4 mb like '64 mb', '10 gb'";
 const LOG_BYTES_MIN: u64 = 4 << 20;
 const RATE_MIN: u64 = 1 << 10;
 
-const STREAM: Opt = Opt::new("stream", NAME, "Name of the stream, the same at both ends.").required();
-const SITE: Opt = Opt::new("site", NAME, "At the site: the name of the site that sends the rows.");
-const SITE_ADDRESS: Opt = Opt::new("address", ADDRESS, "At the site: where the table in the cloud listens.");
-const LOG_SIZE: Opt = Opt::new("log.max-size", LOG, "At the site: disk space for buffered rows.").or("1 gb");
-const LISTEN: Opt = Opt::new("listen", ADDRESS, "In the cloud: address and port for the sites.");
-const ON_GAP: Opt = Opt::new(
+const STREAM: OptionSpec = OptionSpec::new("stream", NAME, "Name of the stream, the same at both ends.").required();
+const SITE: OptionSpec = OptionSpec::new("site", NAME, "At the site: the name of the site that sends the rows.");
+const SITE_ADDRESS: OptionSpec = OptionSpec::new("address", ADDRESS, "At the site: where the table in the cloud listens.");
+const LOG_SIZE: OptionSpec = OptionSpec::new("log.max-size", LOG, "At the site: disk space for buffered rows.").or("1 gb");
+const LISTEN: OptionSpec = OptionSpec::new("listen", ADDRESS, "In the cloud: address and port for the sites.");
+const ON_GAP: OptionSpec = OptionSpec::new(
     "on-gap",
     "'fail' or 'continue'",
     "In the cloud: whether the job fails when a site no longer has rows that were not read, or counts them as lost.",
@@ -26,30 +26,30 @@ const ON_GAP: Opt = Opt::new(
 .or("fail");
 
 /// All options of the connector.
-pub const OPTIONS: &[&Opt] = &[&STREAM, &SITE, &SITE_ADDRESS, &LOG_SIZE, &LISTEN, &ON_GAP];
+pub const OPTIONS: &[&OptionSpec] = &[&STREAM, &SITE, &SITE_ADDRESS, &LOG_SIZE, &LISTEN, &ON_GAP];
 
-pub(super) const OFFLINE_SIZE: Opt =
-    Opt::new("offline.max-size", LOG, "Disk space at a site for rows that are buffered for its parent.").or("1 gb");
-pub(super) const OFFLINE_ON_FULL: Opt = Opt::new(
+pub(super) const OFFLINE_SIZE: OptionSpec =
+    OptionSpec::new("offline.max-size", LOG, "Disk space at a site for rows that are buffered for its parent.").or("1 gb");
+pub(super) const OFFLINE_ON_FULL: OptionSpec = OptionSpec::new(
     "offline.on-full",
     "'wait' or 'drop-oldest'",
     "What a site does when that space is full: the job waits, or the oldest rows are dropped.",
 )
 .or("wait");
-pub(super) const RATE_LIMIT: Opt = Opt::new(
+pub(super) const RATE_LIMIT: OptionSpec = OptionSpec::new(
     "link.rate-limit",
     "bytes a second, at least 1 kb, like '64 kb', '1 mb'",
     "Maximum bytes per second that a site sends.",
 );
-pub(super) const PRIORITY: Opt =
-    Opt::new("link.priority", "'normal' or 'high'", "With high, a site sends these rows before others.").or("normal");
+pub(super) const PRIORITY: OptionSpec =
+    OptionSpec::new("link.priority", "'normal' or 'high'", "With high, a site sends these rows before others.").or("normal");
 
 /// Largest message of the bridge's protocol, for both ends and for the coordinators that relay it.
 pub const BRIDGE_MESSAGE_BYTES_MAX: usize = 128 << 20;
 
 /// Options of the sending end of a bridge. Rows stay on the site's disk until a checkpoint of the parent covers them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BridgeSink {
+pub struct BridgeSinkOptions {
     /// Name of the stream, the same at both ends.
     pub stream: String,
     /// Name of the site. Two jobs that write to one table in the cloud need different names.
@@ -71,7 +71,7 @@ pub struct BridgeSink {
 
 /// A table's options for sending its rows from a site to the parent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Uplink {
+pub struct UplinkOptions {
     /// `'offline.max-size'`
     pub log_bytes: Option<u64>,
     /// `'offline.on-full' = 'drop-oldest'`
@@ -84,11 +84,11 @@ pub struct Uplink {
 
 /// Options of the receiving end of a bridge.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BridgeSource {
+pub struct BridgeSourceOptions {
     pub stream: String,
     /// Listen address and port for the sites. Empty: they connect through the worker's own service.
     pub listen: String,
-    pub on_gap: BridgeGap,
+    pub on_gap: BridgeGapPolicy,
     /// `'offline.max-hold'` of the table at the sites: a site that is offline for longer no longer holds back event
     /// time. `None`: no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -103,15 +103,15 @@ pub struct BridgeSource {
 
 /// `'on-gap'`: what the job does when a site no longer has rows that the job has not read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum BridgeGap {
+pub enum BridgeGapPolicy {
     Fail,
     /// Count the missing rows as lost and continue.
     Continue,
 }
 
-impl Uplink {
-    pub fn parse(options: &mut Options) -> Result<Uplink, OptionError> {
-        Ok(Uplink {
+impl UplinkOptions {
+    pub fn parse(options: &mut TableOptions) -> Result<UplinkOptions, OptionError> {
+        Ok(UplinkOptions {
             log_bytes: OFFLINE_SIZE.given(options, log_bytes)?,
             drops_oldest: OFFLINE_ON_FULL.choice(options, [("wait", false), ("drop-oldest", true)])?,
             rate_limit: RATE_LIMIT
@@ -122,8 +122,8 @@ impl Uplink {
 
     /// Merges the options of two tables that share a bridge: the larger log size applies, and rows are dropped only if
     /// both allow it.
-    pub fn with(self, other: Uplink) -> Uplink {
-        Uplink {
+    pub fn with(self, other: UplinkOptions) -> UplinkOptions {
+        UplinkOptions {
             log_bytes: self.log_bytes.max(other.log_bytes),
             drops_oldest: self.drops_oldest && other.drops_oldest,
             rate_limit: self.rate_limit.into_iter().chain(other.rate_limit).min(),
@@ -136,18 +136,18 @@ fn log_bytes(text: &str) -> Option<u64> {
     units::parse_memory_bytes(text).filter(|bytes| *bytes >= LOG_BYTES_MIN)
 }
 
-impl BridgeSink {
+impl BridgeSinkOptions {
     /// Default size of the log that buffers rows for the parent.
     pub const LOG_BYTES: u64 = 1 << 30;
 
-    pub(super) fn parse(options: &mut Options) -> Result<BridgeSink, OptionError> {
+    pub(super) fn parse(options: &mut TableOptions) -> Result<BridgeSinkOptions, OptionError> {
         let log_bytes = LOG_SIZE.given(options, log_bytes)?;
-        let uplink = Uplink::parse(options)?;
-        Ok(BridgeSink {
+        let uplink = UplinkOptions::parse(options)?;
+        Ok(BridgeSinkOptions {
             stream: STREAM.get(options, name)?,
             site: SITE.get(options, name)?,
             address: SITE_ADDRESS.get(options, loopback)?,
-            log_bytes: log_bytes.or(uplink.log_bytes).unwrap_or(BridgeSink::LOG_BYTES),
+            log_bytes: log_bytes.or(uplink.log_bytes).unwrap_or(BridgeSinkOptions::LOG_BYTES),
             drops_oldest: uplink.drops_oldest,
             rate_limit: uplink.rate_limit,
             urgent: uplink.urgent,
@@ -155,10 +155,10 @@ impl BridgeSink {
     }
 }
 
-impl BridgeSource {
-    pub(super) fn parse(options: &mut Options) -> Result<BridgeSource, OptionError> {
-        let on_gap = ON_GAP.choice(options, [("fail", BridgeGap::Fail), ("continue", BridgeGap::Continue)])?;
-        Ok(BridgeSource {
+impl BridgeSourceOptions {
+    pub(super) fn parse(options: &mut TableOptions) -> Result<BridgeSourceOptions, OptionError> {
+        let on_gap = ON_GAP.choice(options, [("fail", BridgeGapPolicy::Fail), ("continue", BridgeGapPolicy::Continue)])?;
+        Ok(BridgeSourceOptions {
             stream: STREAM.get(options, name)?,
             listen: LISTEN.get(options, loopback)?,
             on_gap,
@@ -186,35 +186,35 @@ fn loopback(text: &str) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn options(pairs: &[(&str, &str)]) -> Options {
-        Options::new("t", pairs.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect())
+    fn options(pairs: &[(&str, &str)]) -> TableOptions {
+        TableOptions::new("t", pairs.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect())
     }
 
     #[test]
     fn both_ends_take_their_options() {
         let mut given = options(&[("stream", "readings"), ("site", "plant-a/line-3"), ("address", "127.0.0.1:7080")]);
-        let sink = BridgeSink::parse(&mut given).expect("accepted");
-        assert_eq!((sink.site.as_str(), sink.log_bytes), ("plant-a/line-3", BridgeSink::LOG_BYTES));
+        let sink = BridgeSinkOptions::parse(&mut given).expect("accepted");
+        assert_eq!((sink.site.as_str(), sink.log_bytes), ("plant-a/line-3", BridgeSinkOptions::LOG_BYTES));
         given.finish().expect("nothing is left");
         for option in [LOG_SIZE, OFFLINE_SIZE] {
-            assert_eq!(option.default.and_then(log_bytes), Some(BridgeSink::LOG_BYTES), "{}", option.name);
+            assert_eq!(option.default.and_then(log_bytes), Some(BridgeSinkOptions::LOG_BYTES), "{}", option.name);
         }
         let mut given = options(&[("stream", "readings"), ("listen", "[::1]:7080"), ("on-gap", "continue")]);
-        let source = BridgeSource::parse(&mut given).expect("accepted");
-        assert_eq!((source.listen.as_str(), source.on_gap), ("[::1]:7080", BridgeGap::Continue));
+        let source = BridgeSourceOptions::parse(&mut given).expect("accepted");
+        assert_eq!((source.listen.as_str(), source.on_gap), ("[::1]:7080", BridgeGapPolicy::Continue));
         given.finish().expect("nothing is left");
     }
 
     #[test]
     fn uplink_options_are_parsed_and_merged_for_a_shared_bridge() {
-        let parse = |pairs: &[(&str, &str)]| Uplink::parse(&mut options(pairs));
+        let parse = |pairs: &[(&str, &str)]| UplinkOptions::parse(&mut options(pairs));
         let dropping = [("offline.max-size", "10 gb"), ("offline.on-full", "drop-oldest"), ("link.rate-limit", "1 mb")];
         let dropping = parse(&dropping).expect("accepted");
         let expected =
-            Uplink { log_bytes: Some(10 << 30), drops_oldest: true, rate_limit: Some(1 << 20), urgent: false };
+            UplinkOptions { log_bytes: Some(10 << 30), drops_oldest: true, rate_limit: Some(1 << 20), urgent: false };
         assert_eq!(dropping, expected);
         let alarms = parse(&[("link.priority", "high"), ("link.rate-limit", "64 kb")]).expect("accepted");
-        let both = Uplink { drops_oldest: false, rate_limit: Some(64 << 10), urgent: true, ..dropping };
+        let both = UplinkOptions { drops_oldest: false, rate_limit: Some(64 << 10), urgent: true, ..dropping };
         assert_eq!((dropping.with(alarms), alarms.with(dropping)), (both, both));
         for (key, value, accepted) in [
             ("offline.max-size", "1 mb", "at least 4 mb"),
@@ -240,7 +240,7 @@ mod tests {
             ("0.0.0.0:7080", false),
             ("cloud.example:7080", false),
         ] {
-            let error = BridgeSource::parse(&mut options(&[("stream", "s"), ("listen", address)])).err();
+            let error = BridgeSourceOptions::parse(&mut options(&[("stream", "s"), ("listen", address)])).err();
             assert_eq!(error.is_none(), accepted, "{address}: {error:?}");
             assert!(error.is_none_or(|error| error.message.contains("not encrypted")), "{address}");
         }
@@ -250,7 +250,7 @@ mod tests {
     fn a_site_has_a_name() {
         for site in ["", " ", "a\nb"] {
             let given = [("stream", "s"), ("site", site), ("address", "127.0.0.1:1")];
-            let error = BridgeSink::parse(&mut options(&given)).expect_err("refused");
+            let error = BridgeSinkOptions::parse(&mut options(&given)).expect_err("refused");
             assert!(error.message.contains("plant-a/line-3"), "{error}");
         }
     }

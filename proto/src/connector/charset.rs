@@ -1,12 +1,12 @@
 //! `'csv.charset'`, `'json.charset'`: the character encoding of text that is read.
 
-use super::Opt;
-use super::options::{OptionError, Options};
+use super::OptionSpec;
+use super::options::{OptionError, TableOptions};
 use serde::{Deserialize, Serialize};
 
 /// A byte order mark in the text overrides the option.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Charset {
+pub enum TextCharset {
     /// UTF-8, unless the bytes clearly indicate another encoding.
     #[default]
     Auto,
@@ -19,7 +19,7 @@ pub enum Charset {
     Windows1252,
 }
 
-pub(super) const CHARSET: Opt = Opt::new(
+pub(super) const CHARSET: OptionSpec = OptionSpec::new(
     "charset",
     "'auto', 'utf-8', 'utf-16', 'utf-16le', 'utf-16be', 'windows-1252' or 'latin-1' \
      (others: convert the file, as in iconv -f windows-1250 -t utf-8)",
@@ -27,22 +27,22 @@ pub(super) const CHARSET: Opt = Opt::new(
 )
 .or("auto");
 
-impl Charset {
-    pub fn parse(name: &str) -> Option<Charset> {
+impl TextCharset {
+    pub fn parse(name: &str) -> Option<TextCharset> {
         let name = name.trim().to_ascii_lowercase().replace('_', "-");
         Some(match name.as_str() {
-            "auto" => Charset::Auto,
-            "utf-8" | "utf8" | "us-ascii" | "ascii" => Charset::Utf8,
-            "utf-16" | "utf16" | "unicode" => Charset::Utf16,
-            "utf-16le" | "utf-16-le" | "utf16le" => Charset::Utf16Le,
-            "utf-16be" | "utf-16-be" | "utf16be" => Charset::Utf16Be,
-            "windows-1252" | "cp1252" | "latin-1" | "latin1" | "iso-8859-1" | "iso8859-1" => Charset::Windows1252,
+            "auto" => TextCharset::Auto,
+            "utf-8" | "utf8" | "us-ascii" | "ascii" => TextCharset::Utf8,
+            "utf-16" | "utf16" | "unicode" => TextCharset::Utf16,
+            "utf-16le" | "utf-16-le" | "utf16le" => TextCharset::Utf16Le,
+            "utf-16be" | "utf-16-be" | "utf16be" => TextCharset::Utf16Be,
+            "windows-1252" | "cp1252" | "latin-1" | "latin1" | "iso-8859-1" | "iso8859-1" => TextCharset::Windows1252,
             _ => return None,
         })
     }
 }
 
 /// Parses the charset option. `format` is the format's name, which prefixes its options.
-pub(super) fn charset(options: &mut Options, format: &str) -> Result<Charset, OptionError> {
-    CHARSET.of_format(format).get(options, Charset::parse)
+pub(super) fn charset(options: &mut TableOptions, format: &str) -> Result<TextCharset, OptionError> {
+    CHARSET.of_format(format).get(options, TextCharset::parse)
 }

@@ -1,70 +1,70 @@
 //! Options that every table has, regardless of its connector: tables for bad and late rows, event time, tiers and sites.
 
 use super::bridge::{OFFLINE_ON_FULL, OFFLINE_SIZE, PRIORITY, RATE_LIMIT};
-use super::options::{OptionError, Options};
-use super::{Opt, Uplink, units};
-use crate::place::{Constraint, Selector, Tier};
+use super::options::{OptionError, TableOptions};
+use super::{OptionSpec, UplinkOptions, units};
+use crate::placement::{PlacementConstraint, SiteSelector, Tier};
 use serde::{Deserialize, Serialize};
 
-const LATE_TABLE: Opt = Opt::new("late.table", "the name of a table", "Table that receives late rows.");
-pub(super) const ERROR_TABLE: Opt = Opt::new(
+const LATE_TABLE: OptionSpec = OptionSpec::new("late.table", "the name of a table", "Table that receives late rows.");
+pub(super) const ERROR_TABLE: OptionSpec = OptionSpec::new(
     "error.table",
     "the name of a table",
     "Table that receives rows that cannot be decoded, in any of the columns table_name, file, line, raw and \
      error.",
 );
-const IDLE_TIMEOUT: Opt = Opt::new(
+const IDLE_TIMEOUT: OptionSpec = OptionSpec::new(
     "scan.watermark.idle-timeout",
-    Opt::DURATION,
+    OptionSpec::DURATION,
     "A source without rows for this long becomes idle and no longer holds back event time; defaults to SET \
      'table.exec.source.idle-timeout'.",
 );
 /// The default is one day, the most that time zones and daylight saving time can differ by.
-const MAX_AHEAD: Opt = Opt::new(
+const MAX_AHEAD: OptionSpec = OptionSpec::new(
     "watermark.max-ahead",
     "a duration like '1 h', or 'off'",
     "A row that is further ahead of the clock than this does not advance event time.",
 )
 .or("1 d");
-const EMIT_STRATEGY: Opt = Opt::new(
+const EMIT_STRATEGY: OptionSpec = OptionSpec::new(
     "scan.watermark.emit.strategy",
     "'on-event' or 'on-periodic'",
     "Accepted as in Flink, but has no effect: the watermark advances with each batch of rows.",
 );
-const EMIT_GAP: Opt = Opt::new(
+const EMIT_GAP: OptionSpec = OptionSpec::new(
     "scan.watermark.emit.on-event.gap",
-    Opt::COUNT,
+    OptionSpec::COUNT,
     "Accepted as in Flink, but has no effect: the watermark advances with each batch of rows.",
 );
-const PARALLELISM: Opt =
-    Opt::new("scan.parallelism", Opt::COUNT, "Subtasks that read the table; without it, as many as the job has.");
-const TIER: Opt =
-    Opt::new("tier", "'device', 'gateway', 'regional' or 'cloud'", "Tier of the machines that have the table.");
-const SELECTOR: Opt = Opt::new(
+const PARALLELISM: OptionSpec =
+    OptionSpec::new("scan.parallelism", OptionSpec::COUNT, "Subtasks that read the table; without it, as many as the job has.");
+const TIER: OptionSpec =
+    OptionSpec::new("tier", "'device', 'gateway', 'regional' or 'cloud'", "Tier of the machines that have the table.");
+const SELECTOR: OptionSpec = OptionSpec::new(
     "site.selector",
     "labels with their values like 'plant=a,line=*'",
     "Labels of the workers and sites that have the table.",
 );
-const SITE_KEY: Opt =
-    Opt::new("site.key", "the name of a column", "A column in which each value belongs to a single site.");
-const RESIDENCY_COLUMNS: Opt = Opt::new(
+const SITE_KEY: OptionSpec =
+    OptionSpec::new("site.key", "the name of a column", "A column in which each value belongs to a single site.");
+const RESIDENCY_COLUMNS: OptionSpec = OptionSpec::new(
     "residency.columns",
     "names of columns like 'name,plate'",
     "Columns whose values do not leave the table's tier.",
 );
-const RESIDENCY_ROWS: Opt = Opt::new(
+const RESIDENCY_ROWS: OptionSpec = OptionSpec::new(
     "residency.min-rows",
     "a number of rows, at least 2",
     "Aggregates of these columns may leave the tier if they cover this many rows; without it, only counts may.",
 );
-const MAX_HOLD: Opt = Opt::new(
+const MAX_HOLD: OptionSpec = OptionSpec::new(
     "offline.max-hold",
     "a duration like '30 min', '1 h'",
     "How long windows in the cloud wait for an offline site; without it, until it reconnects.",
 );
 
 /// Options of every source table. Sink tables use only `tier`, `site.selector` and `link.priority`.
-pub const OPTIONS: &[&Opt] = &[
+pub const OPTIONS: &[&OptionSpec] = &[
     &LATE_TABLE,
     &ERROR_TABLE,
     &IDLE_TIMEOUT,
@@ -86,7 +86,7 @@ pub const OPTIONS: &[&Opt] = &[
 
 /// Table options that do not depend on the connector.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SourceCommon {
+pub struct CommonTableOptions {
     /// `'late.table'`: the table that receives the late rows of window operators over this source.
     pub late_table: Option<String>,
     /// `'error.table'`: the table that receives undecodable rows in full. The format then skips such rows, even if it
@@ -99,27 +99,27 @@ pub struct SourceCommon {
     /// `'scan.parallelism'`: subtasks of the source. None: as many as the job has.
     pub parallelism: Option<u32>,
     /// `'tier'` and `'site.selector'`: the table's placement.
-    pub constraint: Constraint,
+    pub constraint: PlacementConstraint,
     /// `'site.key'`: a column in which each value belongs to a single site.
     pub site_key: Option<String>,
     /// `'offline.max-hold'`: a site that is offline for longer no longer holds back its parent's event time. `None`: no limit.
     pub max_hold_ms: Option<u64>,
     /// How the table's rows are sent from a site to its parent.
-    pub uplink: Uplink,
-    pub residency: Residency,
+    pub uplink: UplinkOptions,
+    pub residency: DataResidency,
 }
 
 /// Data residency rules: the columns of a source table whose values must not leave its tier.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Residency {
+pub struct DataResidency {
     /// `'residency.columns'`.
     pub columns: Vec<String>,
     /// `'residency.min-rows'`: an aggregate over this many rows may leave the tier. `None`: only counts may.
     pub min_rows: Option<u64>,
 }
 
-impl Residency {
-    fn parse(options: &mut Options) -> Result<Residency, OptionError> {
+impl DataResidency {
+    fn parse(options: &mut TableOptions) -> Result<DataResidency, OptionError> {
         let columns = RESIDENCY_COLUMNS.read(options, |text| {
             let names: Vec<String> = text.split(',').map(|name| name.trim().to_owned()).collect();
             Some(names).filter(|names| names.iter().all(|name| !name.is_empty()))
@@ -130,23 +130,23 @@ impl Residency {
             let what = format!("option '{rows}' is about the columns of '{columns}', which is missing");
             return Err(RESIDENCY_ROWS.error(options, what));
         }
-        Ok(Residency { columns: columns.unwrap_or_default(), min_rows })
+        Ok(DataResidency { columns: columns.unwrap_or_default(), min_rows })
     }
 }
 
-impl SourceCommon {
+impl CommonTableOptions {
     /// Also used for sinks, where only the constraint and the uplink priority apply.
-    pub fn parse(options: &mut Options) -> Result<SourceCommon, OptionError> {
+    pub fn parse(options: &mut TableOptions) -> Result<CommonTableOptions, OptionError> {
         let before = options.clone();
-        let parsed = SourceCommon::parse_known(options);
+        let parsed = CommonTableOptions::parse_known(options);
         options.check_known(&before)?;
         parsed
     }
 
-    fn parse_known(options: &mut Options) -> Result<SourceCommon, OptionError> {
+    fn parse_known(options: &mut TableOptions) -> Result<CommonTableOptions, OptionError> {
         let tier = TIER.read(options, Tier::parse)?;
         let selector =
-            SELECTOR.read(options, |text| Selector::parse(text).ok().filter(|selector| !selector.is_empty()))?;
+            SELECTOR.read(options, |text| SiteSelector::parse(text).ok().filter(|selector| !selector.is_empty()))?;
         let late_table = LATE_TABLE.take(options);
         let error_table = ERROR_TABLE.take(options);
         let idle_timeout_ms = IDLE_TIMEOUT.read(options, units::parse_duration_ms)?.filter(|ms| *ms > 0);
@@ -157,12 +157,12 @@ impl SourceCommon {
         let parallelism =
             PARALLELISM.read(options, |text| units::parse_number(text).filter(|subtasks| *subtasks > 0))?;
         watermark_emission(options)?;
-        let constraint = Constraint { tier, selector: selector.unwrap_or_default() };
+        let constraint = PlacementConstraint { tier, selector: selector.unwrap_or_default() };
         let site_key = SITE_KEY.take(options);
-        let residency = Residency::parse(options)?;
+        let residency = DataResidency::parse(options)?;
         let max_hold_ms = MAX_HOLD.read(options, |text| units::parse_duration_ms(text).filter(|ms| *ms > 0))?;
-        let uplink = Uplink::parse(options)?;
-        Ok(SourceCommon {
+        let uplink = UplinkOptions::parse(options)?;
+        Ok(CommonTableOptions {
             late_table,
             error_table,
             idle_timeout_ms,
@@ -179,7 +179,7 @@ impl SourceCommon {
 
 /// Flink's options for when a source emits watermarks. EdgeFlow's sources emit one after each batch, which satisfies both
 /// strategies: a row as new as the newest one is never late.
-fn watermark_emission(options: &mut Options) -> Result<(), OptionError> {
+fn watermark_emission(options: &mut TableOptions) -> Result<(), OptionError> {
     EMIT_STRATEGY.read(options, |text| {
         let known = ["on-event", "on-periodic"];
         known.contains(&text.trim().to_ascii_lowercase().replace('_', "-").as_str()).then_some(())

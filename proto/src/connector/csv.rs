@@ -1,43 +1,43 @@
 //! Options of `'format' = 'csv'`.
 
-use super::charset::{CHARSET, Charset, charset};
+use super::charset::{CHARSET, TextCharset, charset};
 use super::format::{FORMAT, IGNORE_ERRORS, on_error};
-use super::options::{OptionError, Options};
-use super::spelling::{DATE_ORDER, EPOCH_UNIT, Spelling, spelling};
-use super::{OnError, Opt, units};
+use super::options::{OptionError, TableOptions};
+use super::time_parsing::{DATE_ORDER, EPOCH_UNIT, TimeParseOptions, spelling};
+use super::{OnError, OptionSpec, units};
 use crate::schema::{DataType, Schema};
 use serde::{Deserialize, Serialize};
 
 const CHARACTER: &str = "one ASCII character, or '\\t'";
 
-const HEADER: Opt = Opt::new(
+const HEADER: OptionSpec = OptionSpec::new(
     "header",
-    Opt::FLAG,
+    OptionSpec::FLAG,
     "Each file has a line with the column names; without it, this is detected, and a sink writes none.",
 );
-const DELIMITER: Opt = Opt::new(
+const DELIMITER: OptionSpec = OptionSpec::new(
     "field-delimiter",
     CHARACTER,
     "Character between fields; without it, it is detected, and a sink writes a comma.",
 );
-const DECIMAL: Opt = Opt::new(
+const DECIMAL: OptionSpec = OptionSpec::new(
     "decimal-separator",
     "'.' or ','",
     "Character before the fraction of a number; without it, it is detected.",
 );
-const SKIP_LINES: Opt =
-    Opt::new("skip-lines", "a number of lines like '2'", "Number of lines to skip at the beginning of each file.")
+const SKIP_LINES: OptionSpec =
+    OptionSpec::new("skip-lines", "a number of lines like '2'", "Number of lines to skip at the beginning of each file.")
         .or("0");
-const NULL_LITERAL: Opt = Opt::new("null-literal", Opt::TEXT, "Text that stands for NULL.");
-const QUOTE: Opt = Opt::new("quote-character", CHARACTER, "Character around fields.").or("\"");
-const DISABLE_QUOTE: Opt = Opt::new("disable-quote-character", Opt::FLAG, "Disables quoting of fields.").or("false");
-const ESCAPE: Opt = Opt::new("escape-character", CHARACTER, "Character that escapes the next one.");
-const ITEMS: Opt =
-    Opt::new("array-element-delimiter", CHARACTER, "Character between the items of an ARRAY or ROW column.").or(";");
-const COMMENTS: Opt = Opt::new("allow-comments", Opt::FLAG, "Lines that begin with # are skipped.").or("false");
+const NULL_LITERAL: OptionSpec = OptionSpec::new("null-literal", OptionSpec::TEXT, "Text that stands for NULL.");
+const QUOTE: OptionSpec = OptionSpec::new("quote-character", CHARACTER, "Character around fields.").or("\"");
+const DISABLE_QUOTE: OptionSpec = OptionSpec::new("disable-quote-character", OptionSpec::FLAG, "Disables quoting of fields.").or("false");
+const ESCAPE: OptionSpec = OptionSpec::new("escape-character", CHARACTER, "Character that escapes the next one.");
+const ITEMS: OptionSpec =
+    OptionSpec::new("array-element-delimiter", CHARACTER, "Character between the items of an ARRAY or ROW column.").or(";");
+const COMMENTS: OptionSpec = OptionSpec::new("allow-comments", OptionSpec::FLAG, "Lines that begin with # are skipped.").or("false");
 
 /// All options of the format, without the format's prefix.
-pub const OPTIONS: &[&Opt] = &[
+pub const OPTIONS: &[&OptionSpec] = &[
     &HEADER,
     &DELIMITER,
     &DECIMAL,
@@ -55,7 +55,7 @@ pub const OPTIONS: &[&Opt] = &[
 ];
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Csv {
+pub struct CsvOptions {
     pub on_error: OnError,
     pub delimiter: u8,
     pub quote: Option<u8>,
@@ -67,18 +67,18 @@ pub struct Csv {
     /// `'csv.header'`: each file has a header line, by which sources match the columns. Default false.
     pub header: bool,
     #[serde(default)]
-    pub reading: CsvReading,
+    pub reading: CsvReadOptions,
     #[serde(default)]
-    pub spelling: Spelling,
+    pub spelling: TimeParseOptions,
     /// `'csv.array-element-delimiter'`: separates the values of an ARRAY or a ROW. `None` means `;`.
     #[serde(default)]
     pub items: Option<u8>,
 }
 
 /// The settings of a table that sets no options.
-impl Default for Csv {
-    fn default() -> Csv {
-        Csv {
+impl Default for CsvOptions {
+    fn default() -> CsvOptions {
+        CsvOptions {
             on_error: OnError::Fail,
             delimiter: b',',
             quote: Some(b'"'),
@@ -86,8 +86,8 @@ impl Default for Csv {
             null_literal: None,
             comments: false,
             header: false,
-            reading: CsvReading::default(),
-            spelling: Spelling::default(),
+            reading: CsvReadOptions::default(),
+            spelling: TimeParseOptions::default(),
             items: None,
         }
     }
@@ -95,9 +95,9 @@ impl Default for Csv {
 
 /// CSV options that apply only to reading. The default matches the behaviour of plans from older versions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CsvReading {
+pub struct CsvReadOptions {
     /// `'csv.charset'`.
-    pub charset: Charset,
+    pub charset: TextCharset,
     /// `'csv.field-delimiter'` is not set: if a comma does not fit, the delimiter is detected in the file.
     pub find_delimiter: bool,
     /// `'csv.header'` is not set: a first line that contains the table's column names is treated as a header.
@@ -117,13 +117,13 @@ pub enum DecimalMark {
 
 /// Whether the table is read or written with these options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Use {
+pub(super) enum TableUsage {
     Read,
     Written,
 }
 
-pub(super) fn csv(options: &mut Options, schema: &Schema, usage: Use) -> Result<Csv, OptionError> {
-    let own = |option: Opt| option.of_format("csv");
+pub(super) fn csv(options: &mut TableOptions, schema: &Schema, usage: TableUsage) -> Result<CsvOptions, OptionError> {
+    let own = |option: OptionSpec| option.of_format("csv");
     let on_error = on_error(options, "csv")?;
     let given = own(DELIMITER).read(options, byte)?;
     let delimiter = given.unwrap_or(b',');
@@ -146,7 +146,7 @@ pub(super) fn csv(options: &mut Options, schema: &Schema, usage: Use) -> Result<
     let null_literal = own(NULL_LITERAL).take(options);
     let comments = own(COMMENTS).flag(options)?;
     let header = own(HEADER).read(options, units::parse_boolean)?;
-    let found = CsvReading {
+    let found = CsvReadOptions {
         charset: charset(options, "csv")?,
         find_delimiter: given.is_none(),
         find_header: header.is_none(),
@@ -158,11 +158,11 @@ pub(super) fn csv(options: &mut Options, schema: &Schema, usage: Use) -> Result<
         })?,
     };
     let reading = match usage {
-        Use::Read => found,
-        Use::Written => {
+        TableUsage::Read => found,
+        TableUsage::Written => {
             let (text, marks) = (found.charset, found.decimal);
             for (option, refused) in [
-                (own(CHARSET), !matches!(text, Charset::Auto | Charset::Utf8)),
+                (own(CHARSET), !matches!(text, TextCharset::Auto | TextCharset::Utf8)),
                 (own(DECIMAL), marks == Some(DecimalMark::Comma)),
             ] {
                 if refused {
@@ -173,7 +173,7 @@ pub(super) fn csv(options: &mut Options, schema: &Schema, usage: Use) -> Result<
                     return Err(option.error(options, what));
                 }
             }
-            CsvReading::default()
+            CsvReadOptions::default()
         }
     };
     let spelling = spelling(options, "csv")?;
@@ -188,7 +188,7 @@ pub(super) fn csv(options: &mut Options, schema: &Schema, usage: Use) -> Result<
         }
     }
     let header = header.unwrap_or(false);
-    Ok(Csv { on_error, delimiter, quote, escape, null_literal, comments, header, reading, spelling, items })
+    Ok(CsvOptions { on_error, delimiter, quote, escape, null_literal, comments, header, reading, spelling, items })
 }
 
 /// Whether CSV can represent the type: scalars, and arrays and rows of scalars.

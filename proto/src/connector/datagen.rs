@@ -1,49 +1,49 @@
 //! `'connector' = 'datagen'`: Flink's options, plus `seed`, `fields.X.distinct` and `fields.X.event-time.…`.
 
-use super::options::{OptionError, Options};
-use super::{Datagen, DatagenField, Opt, units};
+use super::options::{OptionError, TableOptions};
+use super::{DatagenOptions, DatagenField, OptionSpec, units};
 use crate::schema::{DataType, Field, Schema};
 
-pub(super) const ROWS_PER_SECOND: Opt =
-    Opt::new("rows-per-second", Opt::COUNT, "Rate of the rows; without it, as fast as possible.");
-const NUMBER_OF_ROWS: Opt = Opt::new("number-of-rows", Opt::NUMBER, "The table ends after this many rows.");
-pub(super) const SEED: Opt = Opt::new("seed", Opt::NUMBER, "The same seed generates the same rows.").or("0");
-const KIND: Opt =
-    Opt::new("fields.X.kind", "'random' or 'sequence'", "Whether column X has random values, or consecutive integers.")
+pub(super) const ROWS_PER_SECOND: OptionSpec =
+    OptionSpec::new("rows-per-second", OptionSpec::COUNT, "Rate of the rows; without it, as fast as possible.");
+const NUMBER_OF_ROWS: OptionSpec = OptionSpec::new("number-of-rows", OptionSpec::NUMBER, "The table ends after this many rows.");
+pub(super) const SEED: OptionSpec = OptionSpec::new("seed", OptionSpec::NUMBER, "The same seed generates the same rows.").or("0");
+const KIND: OptionSpec =
+    OptionSpec::new("fields.X.kind", "'random' or 'sequence'", "Whether column X has random values, or consecutive integers.")
         .or("random");
-const START: Opt = Opt::new("fields.X.start", Opt::NUMBER, "First number of a sequence.");
-const END: Opt = Opt::new("fields.X.end", Opt::NUMBER, "Last number of a sequence, after which the table ends.");
-const MIN: Opt = Opt::new("fields.X.min", "a number", "Minimum random number; without it, the minimum of the type.");
-const MAX: Opt = Opt::new("fields.X.max", "a number", "Maximum random number; without it, the maximum of the type.");
-const DISTINCT: Opt =
-    Opt::new("fields.X.distinct", Opt::COUNT, "How many different values there are; without it, any number.");
-const LENGTH: Opt = Opt::new(
+const START: OptionSpec = OptionSpec::new("fields.X.start", OptionSpec::NUMBER, "First number of a sequence.");
+const END: OptionSpec = OptionSpec::new("fields.X.end", OptionSpec::NUMBER, "Last number of a sequence, after which the table ends.");
+const MIN: OptionSpec = OptionSpec::new("fields.X.min", "a number", "Minimum random number; without it, the minimum of the type.");
+const MAX: OptionSpec = OptionSpec::new("fields.X.max", "a number", "Maximum random number; without it, the maximum of the type.");
+const DISTINCT: OptionSpec =
+    OptionSpec::new("fields.X.distinct", OptionSpec::COUNT, "How many different values there are; without it, any number.");
+const LENGTH: OptionSpec = OptionSpec::new(
     "fields.X.length",
     "an integer from 1 to 1048576",
     "Length of strings and bytes, and of collections, for which the default is 3.",
 )
 .or("100");
-const COLLECTION_LENGTH: Opt = LENGTH.or("3");
-const NULL_RATE: Opt = Opt::new("fields.X.null-rate", "a number from 0 to 1", "Share of NULLs.").or("0");
-const MAX_PAST: Opt =
-    Opt::new("fields.X.max-past", Opt::DURATION, "Times are the current time minus at most this duration.").or("0 s");
-const TIME_START: Opt = Opt::new(
+const COLLECTION_LENGTH: OptionSpec = LENGTH.or("3");
+const NULL_RATE: OptionSpec = OptionSpec::new("fields.X.null-rate", "a number from 0 to 1", "Share of NULLs.").or("0");
+const MAX_PAST: OptionSpec =
+    OptionSpec::new("fields.X.max-past", OptionSpec::DURATION, "Times are the current time minus at most this duration.").or("0 s");
+const TIME_START: OptionSpec = OptionSpec::new(
     "fields.X.event-time.start",
     "'now' or a time like '2026-03-14 00:00:00'",
     "Time of the first row, if times increase with each row.",
 )
 .or("now");
-const TIME_STEP: Opt = Opt::new(
+const TIME_STEP: OptionSpec = OptionSpec::new(
     "fields.X.event-time.step",
     "a duration like '10 ms', '250 us', '1 s'",
     "Time between one row and the next.",
 )
 .or("1 ms");
-const TIME_DISORDER: Opt =
-    Opt::new("fields.X.event-time.max-disorder", Opt::DURATION, "Rows are out of order by up to this.").or("0 s");
+const TIME_DISORDER: OptionSpec =
+    OptionSpec::new("fields.X.event-time.max-disorder", OptionSpec::DURATION, "Rows are out of order by up to this.").or("0 s");
 
 /// All options of the connector.
-pub const OPTIONS: &[&Opt] = &[
+pub const OPTIONS: &[&OptionSpec] = &[
     &ROWS_PER_SECOND,
     &NUMBER_OF_ROWS,
     &SEED,
@@ -64,8 +64,8 @@ pub const OPTIONS: &[&Opt] = &[
 /// Maximum length of generated values. A larger one is assumed to be a mistake.
 const LENGTH_MAX: u32 = 1 << 20;
 
-impl Datagen {
-    pub(super) fn parse(options: &mut Options, physical: &Schema) -> Result<Datagen, OptionError> {
+impl DatagenOptions {
+    pub(super) fn parse(options: &mut TableOptions, physical: &Schema) -> Result<DatagenOptions, OptionError> {
         let rows_per_second = ROWS_PER_SECOND.read(options, units::parse_count)?;
         let mut number_of_rows = NUMBER_OF_ROWS.read(options, units::parse_number)?;
         let seed = SEED.number(options)?;
@@ -79,12 +79,12 @@ impl Datagen {
                 number_of_rows = Some(number_of_rows.map_or(rows, |n: u64| n.min(rows)));
             }
         }
-        Ok(Datagen { rows_per_second, number_of_rows, seed, fields })
+        Ok(DatagenOptions { rows_per_second, number_of_rows, seed, fields })
     }
 }
 
-fn parse_field(options: &mut Options, field: &Field) -> Result<DatagenField, OptionError> {
-    let own = |option: Opt| option.of_column(&field.name);
+fn parse_field(options: &mut TableOptions, field: &Field) -> Result<DatagenField, OptionError> {
+    let own = |option: OptionSpec| option.of_column(&field.name);
     if own(KIND).choice(options, [("random", false), ("sequence", true)])? {
         return sequence(options, field);
     }
@@ -157,8 +157,8 @@ fn parse_field(options: &mut Options, field: &Field) -> Result<DatagenField, Opt
     })
 }
 
-fn sequence(options: &mut Options, field: &Field) -> Result<DatagenField, OptionError> {
-    let own = |option: Opt| option.of_column(&field.name);
+fn sequence(options: &mut TableOptions, field: &Field) -> Result<DatagenField, OptionError> {
+    let own = |option: OptionSpec| option.of_column(&field.name);
     let (low, high) = match &field.ty {
         DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::Int64 => integer_range(&field.ty),
         // The range of integers that a float represents exactly.
@@ -176,7 +176,7 @@ fn sequence(options: &mut Options, field: &Field) -> Result<DatagenField, Option
         }
     };
     let expected = format!("an integer from {low} to {high}");
-    let mut bound = |option: &Opt<String>| {
+    let mut bound = |option: &OptionSpec<String>| {
         let text = options.require(option.key(), &expected)?;
         let bound: Option<i64> = units::parse_number(&text);
         bound.filter(|n| (low..=high).contains(n)).ok_or_else(|| options.unaccepted(option.key(), &text, &expected))
@@ -191,7 +191,7 @@ fn length(text: &str) -> Option<u32> {
     units::parse_number(text).filter(|length| (1..=LENGTH_MAX).contains(length))
 }
 
-fn ordered(options: &Options, low: &Opt<String>, high: &Opt<String>, in_order: bool) -> Result<(), OptionError> {
+fn ordered(options: &TableOptions, low: &OptionSpec<String>, high: &OptionSpec<String>, in_order: bool) -> Result<(), OptionError> {
     if in_order {
         return Ok(());
     }

@@ -1,13 +1,13 @@
 //! How a plan represents self-describing connectors. Only the connector knows its options, so they stay strings, and
 //! the worker that opens it parses them with the same code that validated them.
 
-use super::{Changelog, Guarantee};
+use super::{SinkChangelogMode, SinkGuarantee};
 use crate::schema::Schema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Described {
+pub struct ConnectorSpec {
     /// The value of `'connector'`.
     pub name: String,
     /// The table's options that the connector has read.
@@ -24,22 +24,22 @@ pub struct Described {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct DescribedSource {
-    pub connector: Described,
+pub struct SourceSpec {
+    pub connector: ConnectorSpec,
     /// The source ends by itself.
     pub bounded: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct DescribedSink {
-    pub connector: Described,
-    pub changelog: Changelog,
-    pub guarantee: Guarantee,
+pub struct SinkSpec {
+    pub connector: ConnectorSpec,
+    pub changelog: SinkChangelogMode,
+    pub guarantee: SinkGuarantee,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct DescribedLookup {
-    pub connector: Described,
+pub struct LookupSpec {
+    pub connector: ConnectorSpec,
     /// Key columns set in the options. Empty: the PRIMARY KEY, or the join keys.
     pub keys: Vec<String>,
 }

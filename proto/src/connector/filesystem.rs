@@ -1,56 +1,56 @@
 //! `'connector' = 'filesystem'`: options for reading and writing files.
 
 use super::option::word_in_any_case;
-use super::options::{OptionError, Options};
-use super::{Opt, format, units};
+use super::options::{OptionError, TableOptions};
+use super::{OptionSpec, format, units};
 use serde::{Deserialize, Serialize};
 
-const PATH: Opt = Opt::new(
+const PATH: OptionSpec = OptionSpec::new(
     "path",
     "a file, a directory or a glob",
     "File, directory or glob that is read, or directory that is written.",
 )
 .required();
-const FORMAT: Opt = format::FORMAT;
-const COMPRESSION: Opt = Opt::new(
+const FORMAT: OptionSpec = format::FORMAT;
+const COMPRESSION: OptionSpec = OptionSpec::new(
     "compression",
     "'auto', 'none', 'gzip' or 'zstd'",
     "Compression of the files; auto reads by file extension and writes uncompressed.",
 )
 .or("auto");
-const MONITOR_INTERVAL: Opt = Opt::new(
+const MONITOR_INTERVAL: OptionSpec = OptionSpec::new(
     "source.monitor-interval",
     "a duration of at least 1 ms like '500 ms', '5 s'",
     "How often to look for new files and rows; without it, the table ends after the existing files.",
 );
 const SIZE: &str = "a size of at least 1 kb like '64 kb', '128 mb', '1 gb'";
-const SPLIT_SIZE: Opt =
-    Opt::new("source.split-size", SIZE, "Uncompressed files above this size are read in splits by several subtasks.")
+const SPLIT_SIZE: OptionSpec =
+    OptionSpec::new("source.split-size", SIZE, "Uncompressed files above this size are read in splits by several subtasks.")
         .or("16 mb");
-const ON_TRUNCATED: Opt =
-    Opt::new("source.on-truncated-archive", "'fail' or 'keep-rows'", "What to do with a truncated compressed file.");
-const ROLLING_SIZE: Opt =
-    Opt::new("sink.rolling-policy.file-size", SIZE, "A file is closed when it is this large.").or("128 mb");
-const ROLLING_INTERVAL: Opt = Opt::new(
+const ON_TRUNCATED: OptionSpec =
+    OptionSpec::new("source.on-truncated-archive", "'fail' or 'keep-rows'", "What to do with a truncated compressed file.");
+const ROLLING_SIZE: OptionSpec =
+    OptionSpec::new("sink.rolling-policy.file-size", SIZE, "A file is closed when it is this large.").or("128 mb");
+const ROLLING_INTERVAL: OptionSpec = OptionSpec::new(
     "sink.rolling-policy.rollover-interval",
-    Opt::DURATION,
+    OptionSpec::DURATION,
     "A file is closed when it is this old, and at each checkpoint.",
 )
 .or("30 min");
 
 /// All options of the connector.
-pub const OPTIONS: &[&Opt] =
+pub const OPTIONS: &[&OptionSpec] =
     &[&PATH, &FORMAT, &COMPRESSION, &MONITOR_INTERVAL, &SPLIT_SIZE, &ON_TRUNCATED, &ROLLING_SIZE, &ROLLING_INTERVAL];
 pub const METADATA: &[&str] = &["file.path", "file.name", "file.size", "file.modification-time"];
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct FilesystemSource {
+pub struct FilesystemSourceOptions {
     /// One file, a directory (all files below it whose names start with neither `.` nor `_`), or a glob. Relative to
     /// the working directory of the process that reads.
     pub path: String,
     /// How often to look for new files and new lines. `None`: the source is bounded.
     pub monitor_interval_ms: Option<u64>,
-    pub compression: Compression,
+    pub compression: FileCompression,
     /// Uncompressed files larger than this are split for parallel reading. `'source.split-size'`, default 16 MiB.
     pub split_bytes: u64,
     /// `'source.on-truncated-archive'`: whether a truncated compressed file yields the rows before the cut, or fails
@@ -62,7 +62,7 @@ pub struct FilesystemSource {
 
 /// `'compression'`: detected from the file extension (`.gz`, `.zst`) unless set explicitly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Compression {
+pub enum FileCompression {
     Auto,
     None,
     Gzip,
@@ -72,23 +72,23 @@ pub enum Compression {
 /// Writes `<path>/part-<job>-<incarnation>-<subtask>-<counter>.<ext>`; a file becomes visible (is renamed from its
 /// hidden in-progress name) only when the checkpoint that closed it has completed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct FilesystemSink {
+pub struct FilesystemSinkOptions {
     pub path: String,
     /// `'sink.rolling-policy.file-size'`, default 128 MiB.
     pub rolling_bytes: u64,
     /// `'sink.rolling-policy.rollover-interval'`, default 30 min.
     pub rolling_interval_ms: u64,
-    pub compression: Compression,
+    pub compression: FileCompression,
 }
 
 /// Source and sink options of one table, which one statement may read and another may write.
-pub(super) struct Filesystem {
-    pub source: FilesystemSource,
-    pub sink: FilesystemSink,
+pub(super) struct FilesystemOptions {
+    pub source: FilesystemSourceOptions,
+    pub sink: FilesystemSinkOptions,
 }
 
-impl Filesystem {
-    pub fn parse(options: &mut Options) -> Result<Filesystem, OptionError> {
+impl FilesystemOptions {
+    pub fn parse(options: &mut TableOptions) -> Result<FilesystemOptions, OptionError> {
         let path = PATH.text(options)?;
         let local = path.strip_prefix("file://").unwrap_or(&path).to_owned();
         if local.is_empty() || local.contains("://") {
@@ -98,10 +98,10 @@ impl Filesystem {
             MONITOR_INTERVAL.read(options, |text| units::parse_duration_ms(text).filter(|ms| *ms > 0))?;
         let compression = COMPRESSION.get(options, |text| {
             Some(match text.to_ascii_lowercase().as_str() {
-                "auto" => Compression::Auto,
-                "none" => Compression::None,
-                "gzip" => Compression::Gzip,
-                "zstd" => Compression::Zstd,
+                "auto" => FileCompression::Auto,
+                "none" => FileCompression::None,
+                "gzip" => FileCompression::Gzip,
+                "zstd" => FileCompression::Zstd,
                 _ => return None,
             })
         })?;
@@ -110,15 +110,15 @@ impl Filesystem {
         let split_bytes = SPLIT_SIZE.get(options, size)?;
         let rolling_bytes = ROLLING_SIZE.get(options, size)?;
         let rolling_interval_ms = ROLLING_INTERVAL.duration_ms(options)?;
-        Ok(Filesystem {
-            source: FilesystemSource {
+        Ok(FilesystemOptions {
+            source: FilesystemSourceOptions {
                 path: local.clone(),
                 monitor_interval_ms,
                 compression,
                 split_bytes,
                 keep_truncated,
             },
-            sink: FilesystemSink { path: local, rolling_bytes, rolling_interval_ms, compression },
+            sink: FilesystemSinkOptions { path: local, rolling_bytes, rolling_interval_ms, compression },
         })
     }
 }

@@ -1,26 +1,26 @@
 //! Options of `'connector' = 'http'` that sinks and lookups share: the address and the headers.
 
 use super::lookup::RESPONSE_BYTES;
-use super::options::{OptionError, Options};
-use super::{Opt, format, http_sink as sink};
-use crate::secret::Template;
+use super::options::{OptionError, TableOptions};
+use super::{OptionSpec, format, http_sink as sink};
+use crate::secret::SecretTemplate;
 
-pub(super) const URL: Opt =
-    Opt::new("url", "an address like 'https://host/path'", "Address of the service, or a secret that holds one.")
+pub(super) const URL: OptionSpec =
+    OptionSpec::new("url", "an address like 'https://host/path'", "Address of the service, or a secret that holds one.")
         .required();
-pub(super) const HEADERS: Opt = Opt::new("headers.NAME", Opt::TEXT, "A header of each request.");
-pub(super) const FORMAT: Opt = format::FORMAT.accepting("'json'");
-pub(super) const CONNECT: Opt = Opt::new("connect.timeout", Opt::DURATION, "Timeout for connecting.").or("10 s");
-pub(super) const REQUEST: Opt = Opt::new(
+pub(super) const HEADERS: OptionSpec = OptionSpec::new("headers.NAME", OptionSpec::TEXT, "A header of each request.");
+pub(super) const FORMAT: OptionSpec = format::FORMAT.accepting("'json'");
+pub(super) const CONNECT: OptionSpec = OptionSpec::new("connect.timeout", OptionSpec::DURATION, "Timeout for connecting.").or("10 s");
+pub(super) const REQUEST: OptionSpec = OptionSpec::new(
     "request.timeout",
-    Opt::DURATION,
+    OptionSpec::DURATION,
     "Timeout for the response to one attempt; for lookups the default is 10 s.",
 )
 .or("30 s");
-pub(super) const LOOKUP_REQUEST: Opt = REQUEST.or("10 s");
+pub(super) const LOOKUP_REQUEST: OptionSpec = REQUEST.or("10 s");
 
 /// All options of the connector.
-pub const OPTIONS: &[&Opt] = &[
+pub const OPTIONS: &[&OptionSpec] = &[
     &URL,
     &FORMAT,
     &HEADERS,
@@ -45,7 +45,7 @@ const OWN: [&str; 4] = ["content-length", "transfer-encoding", "host", "connecti
 
 /// Parses `'url'`, which must not contain a user. It may contain secrets, or be a single secret, which the worker then
 /// checks. `{…}` encloses a column name, which may be any string.
-pub(super) fn url(options: &mut Options, option: &Opt) -> Result<Template, OptionError> {
+pub(super) fn url(options: &mut TableOptions, option: &OptionSpec) -> Result<SecretTemplate, OptionError> {
     let url = option.template(options)?.ok_or_else(|| option.missing(options))?;
     let text = url.as_str();
     let rest = text.strip_prefix("https://").or(text.strip_prefix("http://"));
@@ -66,7 +66,7 @@ pub(super) fn url(options: &mut Options, option: &Opt) -> Result<Template, Optio
 }
 
 /// Parses `'headers.<name>'` and `'http.header.<name>'`.
-pub(super) fn headers(options: &mut Options) -> Result<Vec<(String, Template)>, OptionError> {
+pub(super) fn headers(options: &mut TableOptions) -> Result<Vec<(String, SecretTemplate)>, OptionError> {
     let mut headers = Vec::new();
     // The second prefix is Flink's.
     for prefix in [HEADERS.name.trim_end_matches("NAME"), "http.header."] {
@@ -98,8 +98,8 @@ mod tests {
 
     const EXPECTED: &str = URL.accepts;
 
-    fn options(pairs: &[(&str, &str)]) -> Options {
-        Options::new("t", pairs.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect())
+    fn options(pairs: &[(&str, &str)]) -> TableOptions {
+        TableOptions::new("t", pairs.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect())
     }
 
     #[test]

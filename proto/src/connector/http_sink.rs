@@ -3,45 +3,45 @@
 //! Delivery is at least once: a request whose response was lost is sent again with the same idempotency key.
 
 use super::option::word_in_any_case;
-use super::options::{OptionError, Options};
-use super::{Format, Opt, format, http, units};
+use super::options::{OptionError, TableOptions};
+use super::{TableFormat, OptionSpec, format, http, units};
 use crate::schema::Schema;
-use crate::secret::Template;
+use crate::secret::SecretTemplate;
 use serde::{Deserialize, Serialize};
 
 const BATCH_BYTES_MAX: u64 = 64 << 20;
 
-pub(super) const METHOD: Opt = Opt::new("method", "'POST' or 'PUT'", "Method of the requests.").or("POST");
-pub(super) const BATCH_FORMAT: Opt = Opt::new(
+pub(super) const METHOD: OptionSpec = OptionSpec::new("method", "'POST' or 'PUT'", "Method of the requests.").or("POST");
+pub(super) const BATCH_FORMAT: OptionSpec = OptionSpec::new(
     "sink.batch.format",
     "'array' or 'lines'",
     "How the rows of a request are written: as a JSON array, or one row per line. With batches of 1, the \
      body is the row itself.",
 )
 .or("array");
-pub(super) const BATCH_ROWS: Opt =
-    Opt::new("sink.batch.max-rows", Opt::COUNT, "A request is sent when this many rows are buffered.").or("500");
-pub(super) const BATCH_BYTES: Opt = Opt::new(
+pub(super) const BATCH_ROWS: OptionSpec =
+    OptionSpec::new("sink.batch.max-rows", OptionSpec::COUNT, "A request is sent when this many rows are buffered.").or("500");
+pub(super) const BATCH_BYTES: OptionSpec = OptionSpec::new(
     "sink.batch.max-bytes",
     "a size from 1 byte to 64 mb like '256 kb', '1 mb'",
     "A request is sent when the buffered rows reach this size.",
 )
 .or("1 mb");
-pub(super) const BATCH_INTERVAL: Opt =
-    Opt::new("sink.batch.interval", Opt::DURATION, "A request is sent after this time; '0 s' disables the timer.")
+pub(super) const BATCH_INTERVAL: OptionSpec =
+    OptionSpec::new("sink.batch.interval", OptionSpec::DURATION, "A request is sent after this time; '0 s' disables the timer.")
         .or("1 s");
-pub(super) const MAX_RETRIES: Opt = Opt::new(
+pub(super) const MAX_RETRIES: OptionSpec = OptionSpec::new(
     "sink.max-retries",
     "an integer, or nothing to retry forever",
     "How often a batch is sent again after a failure; without it there is no limit.",
 );
-pub(super) const ON_CLIENT_ERROR: Opt = Opt::new(
+pub(super) const ON_CLIENT_ERROR: OptionSpec = OptionSpec::new(
     "sink.on-client-error",
     "'fail' or 'drop'",
     "What a 4xx response does: fails the job, or drops the rows, which are counted and logged.",
 )
 .or("fail");
-pub(super) const IDEMPOTENCY_HEADER: Opt = Opt::new(
+pub(super) const IDEMPOTENCY_HEADER: OptionSpec = OptionSpec::new(
     "sink.idempotency-header",
     "the name of a header, or '' for none",
     "Header with a key that stays the same when a request is retried.",
@@ -49,13 +49,13 @@ pub(super) const IDEMPOTENCY_HEADER: Opt = Opt::new(
 .or("Idempotency-Key");
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct HttpSink {
+pub struct HttpSinkOptions {
     /// Contains no user. May reference secrets, because the webhook URLs of chat services are themselves secret.
-    pub url: Template,
+    pub url: SecretTemplate,
     pub method: HttpMethod,
     pub body: HttpBody,
     /// `'headers.<name>'`.
-    pub headers: Vec<(String, Template)>,
+    pub headers: Vec<(String, SecretTemplate)>,
     /// `'sink.batch.max-rows'`.
     pub batch_rows: u64,
     /// `'sink.batch.max-bytes'`. A larger row is sent in its own request.
@@ -106,8 +106,8 @@ impl HttpMethod {
     }
 }
 
-impl HttpSink {
-    pub(super) fn parse(options: &mut Options, schema: &Schema) -> Result<(HttpSink, Format), OptionError> {
+impl HttpSinkOptions {
+    pub(super) fn parse(options: &mut TableOptions, schema: &Schema) -> Result<(HttpSinkOptions, TableFormat), OptionError> {
         let url = http::url(options, &http::URL)?;
         let method = METHOD.get(options, word_in_any_case([("POST", HttpMethod::Post), ("PUT", HttpMethod::Put)]))?;
         let format = json(options, schema)?;
@@ -124,7 +124,7 @@ impl HttpSink {
             "" => Some(None),
             name => http::is_header(name).then(|| Some(name.to_owned())),
         })?;
-        let sink = HttpSink {
+        let sink = HttpSinkOptions {
             url,
             method,
             body,
@@ -144,7 +144,7 @@ impl HttpSink {
     }
 }
 
-fn json(options: &mut Options, schema: &Schema) -> Result<Format, OptionError> {
+fn json(options: &mut TableOptions, schema: &Schema) -> Result<TableFormat, OptionError> {
     match http::FORMAT.peek(options) {
         Some("json") | None => format::sink(options, schema, false),
         Some(other) => Err(http::FORMAT.unaccepted(options, other)),

@@ -1,33 +1,33 @@
 //! Options of `'format' = 'json'`, which `changelog-json` and `debezium-json` share.
 
-use super::charset::{CHARSET, Charset, charset};
+use super::charset::{CHARSET, TextCharset, charset};
 use super::format::{IGNORE_ERRORS, on_error};
-use super::options::{OptionError, Options};
-use super::spelling::{DATE_ORDER, EPOCH_UNIT, Spelling, spelling};
-use super::{OnError, Opt};
+use super::options::{OptionError, TableOptions};
+use super::time_parsing::{DATE_ORDER, EPOCH_UNIT, TimeParseOptions, spelling};
+use super::{OnError, OptionSpec};
 use crate::schema::Schema;
 use serde::{Deserialize, Serialize};
 
-pub(super) const TIMESTAMPS: Opt = Opt::new(
+pub(super) const TIMESTAMPS: OptionSpec = OptionSpec::new(
     "timestamp-format.standard",
     "'SQL' or 'ISO-8601'",
     "How timestamps are written: 2026-03-14 07:00:00, or with a T; both are read.",
 )
 .or("SQL");
-pub(super) const FAIL_ON_MISSING: Opt =
-    Opt::new("fail-on-missing-field", Opt::FLAG, "A record without one of the columns is an error.").or("false");
-const RECORDS: Opt = Opt::new(
+pub(super) const FAIL_ON_MISSING: OptionSpec =
+    OptionSpec::new("fail-on-missing-field", OptionSpec::FLAG, "A record without one of the columns is an error.").or("false");
+const RECORDS: OptionSpec = OptionSpec::new(
     "records",
     "a path like '$.readings[*]'",
     "Where the rows are in a message; without it, the message is a row, or an array of rows.",
 );
-const ITEMS: Opt = Opt::new(
+const ITEMS: OptionSpec = OptionSpec::new(
     "items",
     "names of columns like 'ts, value'",
     "The columns of a row that is an array, in the order of its items; an empty name skips an item.",
 );
-const SENML: Opt = Opt::new("senml", Opt::FLAG, "Reads SenML packs (RFC 8428).").or("false");
-const NAN: Opt = Opt::new(
+const SENML: OptionSpec = OptionSpec::new("senml", OptionSpec::FLAG, "Reads SenML packs (RFC 8428).").or("false");
+const NAN: OptionSpec = OptionSpec::new(
     "nan",
     "'fail', 'null' or 'keep'",
     "What NaN and Infinity without quotes become: an error, NULL, or the number.",
@@ -35,7 +35,7 @@ const NAN: Opt = Opt::new(
 .or("fail");
 
 /// All options of the format, without the format's prefix.
-pub const OPTIONS: &[&Opt] = &[
+pub const OPTIONS: &[&OptionSpec] = &[
     &IGNORE_ERRORS,
     &FAIL_ON_MISSING,
     &RECORDS,
@@ -48,19 +48,19 @@ pub const OPTIONS: &[&Opt] = &[
     &TIMESTAMPS,
 ];
 /// All options of `changelog-json`, without the format's prefix.
-pub const CHANGELOG_OPTIONS: &[&Opt] =
+pub const CHANGELOG_OPTIONS: &[&OptionSpec] =
     &[&IGNORE_ERRORS, &FAIL_ON_MISSING, &CHARSET, &DATE_ORDER, &EPOCH_UNIT, &TIMESTAMPS];
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Json {
+pub struct JsonOptions {
     pub on_error: OnError,
     /// `'json.timestamp-format.standard'`: how timestamps are written. Reading accepts both formats, and others.
     pub timestamps: TimestampFormat,
     #[serde(default)]
-    pub spelling: Spelling,
+    pub spelling: TimeParseOptions,
     /// `'json.charset'`: the encoding of the input.
     #[serde(default)]
-    pub charset: Charset,
+    pub charset: TextCharset,
     /// `'json.records' = '$.readings[*]'`: the path of keys to the rows. Empty: a message is a row, or an array of rows.
     #[serde(default)]
     pub records: Vec<String>,
@@ -72,14 +72,14 @@ pub struct Json {
     pub senml: bool,
     /// `'json.nan'`: how to read unquoted `NaN` and `Infinity`, which are not valid JSON. `None`: as errors.
     #[serde(default)]
-    pub non_finite: Option<NonFinite>,
+    pub non_finite: Option<NonFinitePolicy>,
     /// `'json.fail-on-missing-field'`: a field that is missing is an error, and not NULL.
     #[serde(default)]
     pub needs_all: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum NonFinite {
+pub enum NonFinitePolicy {
     Null,
     /// Read them as the corresponding FLOAT or DOUBLE value.
     Keep,
@@ -95,39 +95,39 @@ pub enum TimestampFormat {
 }
 
 /// Parses the JSON options. `format` is the format's name, which prefixes its options.
-pub(super) fn json(options: &mut Options, format: &str) -> Result<Json, OptionError> {
+pub(super) fn json(options: &mut TableOptions, format: &str) -> Result<JsonOptions, OptionError> {
     let on_error = on_error(options, format)?;
     let timestamps = TIMESTAMPS
         .of_format(format)
         .choice(options, [("SQL", TimestampFormat::Sql), ("ISO-8601", TimestampFormat::Iso8601)])?;
     let needs_all = FAIL_ON_MISSING.of_format(format).flag(options)?;
-    let json = Json {
+    let json = JsonOptions {
         on_error,
         timestamps,
         spelling: spelling(options, format)?,
         charset: charset(options, format)?,
         needs_all,
-        ..Json::default()
+        ..JsonOptions::default()
     };
     // The changelog formats have a fixed message structure.
     if format == "json" { form(options, json) } else { Ok(json) }
 }
 
-impl Json {
+impl JsonOptions {
     /// Returns the name of an option that is set and only affects reading. A sink table rejects such an option.
     pub(super) fn only_read(&self) -> Option<&'static str> {
         match self {
-            Json { charset, .. } if !matches!(charset, Charset::Auto | Charset::Utf8) => Some(CHARSET.name),
-            Json { records, .. } if !records.is_empty() => Some(RECORDS.name),
-            Json { items, .. } if !items.is_empty() => Some(ITEMS.name),
-            Json { senml: true, .. } => Some(SENML.name),
+            JsonOptions { charset, .. } if !matches!(charset, TextCharset::Auto | TextCharset::Utf8) => Some(CHARSET.name),
+            JsonOptions { records, .. } if !records.is_empty() => Some(RECORDS.name),
+            JsonOptions { items, .. } if !items.is_empty() => Some(ITEMS.name),
+            JsonOptions { senml: true, .. } => Some(SENML.name),
             _ => None,
         }
     }
 }
 
 /// Rejects a name in `'json.items'` that is not a column, or occurs twice.
-pub(super) fn check_items(options: &mut Options, json: &Json, schema: &Schema) -> Result<(), OptionError> {
+pub(super) fn check_items(options: &mut TableOptions, json: &JsonOptions, schema: &Schema) -> Result<(), OptionError> {
     for (at, name) in json.items.iter().enumerate().filter(|(_, name)| !name.is_empty()) {
         if schema.index_of(name).is_none() || json.items[..at].contains(name) {
             let what = format!("option 'json.items': found `{name}`, expected columns of the table, each once");
@@ -138,8 +138,8 @@ pub(super) fn check_items(options: &mut Options, json: &Json, schema: &Schema) -
 }
 
 /// Parses the options that describe the structure of a message.
-fn form(options: &mut Options, json: Json) -> Result<Json, OptionError> {
-    let own = |option: Opt| option.of_format("json");
+fn form(options: &mut TableOptions, json: JsonOptions) -> Result<JsonOptions, OptionError> {
+    let own = |option: OptionSpec| option.of_format("json");
     let records = own(RECORDS).read(options, path)?.unwrap_or_default();
     let senml = own(SENML).flag(options)?;
     if senml && !records.is_empty() {
@@ -153,8 +153,8 @@ fn form(options: &mut Options, json: Json) -> Result<Json, OptionError> {
         let what = "option 'json.senml' is 'true' and 'json.items' is set, expected one: a SenML record is an object";
         return Err(own(SENML).error(options, what));
     }
-    let words = [("fail", None), ("null", Some(NonFinite::Null)), ("keep", Some(NonFinite::Keep))];
-    Ok(Json { records, items, senml, non_finite: own(NAN).choice(options, words)?, ..json })
+    let words = [("fail", None), ("null", Some(NonFinitePolicy::Null)), ("keep", Some(NonFinitePolicy::Keep))];
+    Ok(JsonOptions { records, items, senml, non_finite: own(NAN).choice(options, words)?, ..json })
 }
 
 /// The keys of a path like `$.plant['line 1'].readings[*]`. Arrays are entered wherever they are, so `[*]` adds nothing.

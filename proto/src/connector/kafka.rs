@@ -4,57 +4,57 @@
 //! stored under librdkafka's name. No allowed property names a file, loads code or overrides what the engine controls
 //! (offsets, transactions, partition assignment). Passwords and keys are references to secrets.
 
-use super::options::{OptionError, Options, distance};
-use super::{Opt, format, kafka_sink as sink, kafka_source as source, parse_duration_ms};
-use crate::secret::Template;
+use super::options::{OptionError, TableOptions, distance};
+use super::{OptionSpec, format, kafka_sink as sink, kafka_source as source, parse_duration_ms};
+use crate::secret::SecretTemplate;
 use serde::{Deserialize, Serialize};
 
 const PREFIX: &str = "properties.";
 
-pub(super) const TOPIC: Opt = Opt::new(
+pub(super) const TOPIC: OptionSpec = OptionSpec::new(
     "topic",
     "one topic, or several like 'orders;returns'",
     "The topic; a table that is read may have several.",
 )
 .required();
-const BOOTSTRAP: Opt = Opt::new(
+const BOOTSTRAP: OptionSpec = OptionSpec::new(
     "properties.bootstrap.servers",
     "brokers like 'host:9092,other:9092'",
     "Addresses of brokers, with commas between them.",
 )
 .required();
-const CLIENT: Opt = Opt::new(
+const CLIENT: OptionSpec = OptionSpec::new(
     "properties.NAME",
-    Opt::TEXT,
+    OptionSpec::TEXT,
     "A property of the client, such as linger.ms, under its name in the Java client.",
 );
-pub(super) const FORMAT: Opt =
-    Opt { help: "Format of the record's value; value.format is the same.", ..format::FORMAT };
-pub(super) const VALUE_FORMAT: Opt = Opt {
+pub(super) const FORMAT: OptionSpec =
+    OptionSpec { help: "Format of the record's value; value.format is the same.", ..format::FORMAT };
+pub(super) const VALUE_FORMAT: OptionSpec = OptionSpec {
     name: "value.format",
     required: false,
     help: "The same as format; options of the format then begin with value.",
     ..FORMAT
 };
-pub(super) const KEY_FORMAT: Opt = Opt {
+pub(super) const KEY_FORMAT: OptionSpec = OptionSpec {
     name: "key.format",
     help: "Format of the record's key; options of the format then begin with key.",
     ..VALUE_FORMAT
 };
-const UPSERT_KEY_FORMAT: Opt = KEY_FORMAT.required();
-pub(super) const KEY_FIELDS: Opt = Opt::new(
+const UPSERT_KEY_FORMAT: OptionSpec = KEY_FORMAT.required();
+pub(super) const KEY_FIELDS: OptionSpec = OptionSpec::new(
     "key.fields",
     "names of columns like 'device;line'",
     "Columns of the key, in the order of the key's format.",
 );
-pub(super) const KEY_PREFIX: Opt =
-    Opt::new("key.fields-prefix", Opt::TEXT, "Prefix that the key's columns have in the table, but not in the key.");
-pub(super) const VALUE_FIELDS: Opt =
-    Opt::new("value.fields-include", "'ALL' or 'EXCEPT_KEY'", "Whether the value has the key's columns, too.")
+pub(super) const KEY_PREFIX: OptionSpec =
+    OptionSpec::new("key.fields-prefix", OptionSpec::TEXT, "Prefix that the key's columns have in the table, but not in the key.");
+pub(super) const VALUE_FIELDS: OptionSpec =
+    OptionSpec::new("value.fields-include", "'ALL' or 'EXCEPT_KEY'", "Whether the value has the key's columns, too.")
         .or("ALL");
 
 /// All options of `kafka`.
-pub const OPTIONS: &[&Opt] = &[
+pub const OPTIONS: &[&OptionSpec] = &[
     &TOPIC,
     &source::PATTERN,
     &BOOTSTRAP,
@@ -82,7 +82,7 @@ pub const OPTIONS: &[&Opt] = &[
     &sink::ALLOW_REWIND,
 ];
 /// All options of `upsert-kafka`, whose key is the PRIMARY KEY, and which is always read from the beginning.
-pub const UPSERT_OPTIONS: &[&Opt] = &[
+pub const UPSERT_OPTIONS: &[&OptionSpec] = &[
     &TOPIC,
     &source::PATTERN,
     &BOOTSTRAP,
@@ -108,16 +108,16 @@ pub const UPSERT_OPTIONS: &[&Opt] = &[
 
 /// Brokers and client properties for connecting to a Kafka cluster.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct KafkaClient {
+pub struct KafkaClientOptions {
     /// `host:port`, separated by commas.
     pub bootstrap: String,
     /// Properties under librdkafka's names, sorted by name, without duplicates.
-    pub properties: Vec<(String, Template)>,
+    pub properties: Vec<(String, SecretTemplate)>,
 }
 
 /// The kind of Kafka client that a property applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum For {
+pub enum KafkaClientKind {
     Both,
     Consumer,
     Producer,
@@ -125,7 +125,7 @@ pub enum For {
 
 /// The accepted values of a property.
 #[derive(Clone, Copy)]
-enum Value {
+enum PropertyType {
     Text,
     Number,
     Boolean,
@@ -140,94 +140,94 @@ struct Property {
     name: &'static str,
     /// librdkafka's name.
     to: &'static str,
-    of: For,
-    value: Value,
+    of: KafkaClientKind,
+    value: PropertyType,
 }
 
-const fn property(name: &'static str, to: &'static str, of: For, value: Value) -> Property {
+const fn property(name: &'static str, to: &'static str, of: KafkaClientKind, value: PropertyType) -> Property {
     Property { name, to, of, value }
 }
 
-const fn same(name: &'static str, of: For, value: Value) -> Property {
+const fn same(name: &'static str, of: KafkaClientKind, value: PropertyType) -> Property {
     Property { name, to: name, of, value }
 }
 
 /// The allowed properties, grouped by topic.
 const PROPERTIES: &[Property] = &[
-    same("client.id", For::Both, Value::Text),
-    same("client.rack", For::Consumer, Value::Text),
+    same("client.id", KafkaClientKind::Both, PropertyType::Text),
+    same("client.rack", KafkaClientKind::Consumer, PropertyType::Text),
     same(
         "client.dns.lookup",
-        For::Both,
-        Value::OneOf(&["use_all_dns_ips", "resolve_canonical_bootstrap_servers_only"]),
+        KafkaClientKind::Both,
+        PropertyType::OneOf(&["use_all_dns_ips", "resolve_canonical_bootstrap_servers_only"]),
     ),
-    same("broker.address.family", For::Both, Value::OneOf(&["any", "v4", "v6"])),
-    same("security.protocol", For::Both, Value::OneOf(&["plaintext", "ssl", "sasl_plaintext", "sasl_ssl"])),
-    same("sasl.mechanism", For::Both, Value::OneOf(&["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"])),
+    same("broker.address.family", KafkaClientKind::Both, PropertyType::OneOf(&["any", "v4", "v6"])),
+    same("security.protocol", KafkaClientKind::Both, PropertyType::OneOf(&["plaintext", "ssl", "sasl_plaintext", "sasl_ssl"])),
+    same("sasl.mechanism", KafkaClientKind::Both, PropertyType::OneOf(&["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"])),
     property(
         "sasl.mechanisms",
         "sasl.mechanism",
-        For::Both,
-        Value::OneOf(&["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"]),
+        KafkaClientKind::Both,
+        PropertyType::OneOf(&["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"]),
     ),
-    same("sasl.username", For::Both, Value::Text),
-    same("sasl.password", For::Both, Value::Secret),
-    same("sasl.jaas.config", For::Both, Value::Secret),
-    same("ssl.ca.pem", For::Both, Value::Text),
-    property("ssl.truststore.certificates", "ssl.ca.pem", For::Both, Value::Text),
-    same("ssl.certificate.pem", For::Both, Value::Text),
-    property("ssl.keystore.certificate.chain", "ssl.certificate.pem", For::Both, Value::Text),
-    same("ssl.key.pem", For::Both, Value::Secret),
-    property("ssl.keystore.key", "ssl.key.pem", For::Both, Value::Secret),
-    same("ssl.key.password", For::Both, Value::Secret),
-    same("ssl.endpoint.identification.algorithm", For::Both, Value::OneOf(&["https", "none"])),
-    same("ssl.cipher.suites", For::Both, Value::Text),
-    same("enable.ssl.certificate.verification", For::Both, Value::Boolean),
+    same("sasl.username", KafkaClientKind::Both, PropertyType::Text),
+    same("sasl.password", KafkaClientKind::Both, PropertyType::Secret),
+    same("sasl.jaas.config", KafkaClientKind::Both, PropertyType::Secret),
+    same("ssl.ca.pem", KafkaClientKind::Both, PropertyType::Text),
+    property("ssl.truststore.certificates", "ssl.ca.pem", KafkaClientKind::Both, PropertyType::Text),
+    same("ssl.certificate.pem", KafkaClientKind::Both, PropertyType::Text),
+    property("ssl.keystore.certificate.chain", "ssl.certificate.pem", KafkaClientKind::Both, PropertyType::Text),
+    same("ssl.key.pem", KafkaClientKind::Both, PropertyType::Secret),
+    property("ssl.keystore.key", "ssl.key.pem", KafkaClientKind::Both, PropertyType::Secret),
+    same("ssl.key.password", KafkaClientKind::Both, PropertyType::Secret),
+    same("ssl.endpoint.identification.algorithm", KafkaClientKind::Both, PropertyType::OneOf(&["https", "none"])),
+    same("ssl.cipher.suites", KafkaClientKind::Both, PropertyType::Text),
+    same("enable.ssl.certificate.verification", KafkaClientKind::Both, PropertyType::Boolean),
     // Connection timeouts and buffer sizes.
-    same("socket.timeout.ms", For::Both, Value::Number),
-    property("request.timeout.ms", "socket.timeout.ms", For::Both, Value::Number),
-    same(API_TIMEOUT, For::Both, Value::Number),
-    same("socket.connection.setup.timeout.ms", For::Both, Value::Number),
-    same("socket.keepalive.enable", For::Both, Value::Boolean),
-    same("socket.send.buffer.bytes", For::Both, Value::Number),
-    property("send.buffer.bytes", "socket.send.buffer.bytes", For::Both, Value::Number),
-    same("socket.receive.buffer.bytes", For::Both, Value::Number),
-    property("receive.buffer.bytes", "socket.receive.buffer.bytes", For::Both, Value::Number),
-    same("connections.max.idle.ms", For::Both, Value::Number),
-    same("reconnect.backoff.ms", For::Both, Value::Number),
-    same("reconnect.backoff.max.ms", For::Both, Value::Number),
-    same("retry.backoff.ms", For::Both, Value::Number),
-    same("retry.backoff.max.ms", For::Both, Value::Number),
-    same(METADATA_AGE, For::Both, Value::Number),
-    same(METADATA_REFRESH, For::Both, Value::Number),
+    same("socket.timeout.ms", KafkaClientKind::Both, PropertyType::Number),
+    property("request.timeout.ms", "socket.timeout.ms", KafkaClientKind::Both, PropertyType::Number),
+    same(API_TIMEOUT, KafkaClientKind::Both, PropertyType::Number),
+    same("socket.connection.setup.timeout.ms", KafkaClientKind::Both, PropertyType::Number),
+    same("socket.keepalive.enable", KafkaClientKind::Both, PropertyType::Boolean),
+    same("socket.send.buffer.bytes", KafkaClientKind::Both, PropertyType::Number),
+    property("send.buffer.bytes", "socket.send.buffer.bytes", KafkaClientKind::Both, PropertyType::Number),
+    same("socket.receive.buffer.bytes", KafkaClientKind::Both, PropertyType::Number),
+    property("receive.buffer.bytes", "socket.receive.buffer.bytes", KafkaClientKind::Both, PropertyType::Number),
+    same("connections.max.idle.ms", KafkaClientKind::Both, PropertyType::Number),
+    same("reconnect.backoff.ms", KafkaClientKind::Both, PropertyType::Number),
+    same("reconnect.backoff.max.ms", KafkaClientKind::Both, PropertyType::Number),
+    same("retry.backoff.ms", KafkaClientKind::Both, PropertyType::Number),
+    same("retry.backoff.max.ms", KafkaClientKind::Both, PropertyType::Number),
+    same(METADATA_AGE, KafkaClientKind::Both, PropertyType::Number),
+    same(METADATA_REFRESH, KafkaClientKind::Both, PropertyType::Number),
     // Consumer properties.
-    same("isolation.level", For::Consumer, Value::OneOf(&["read_committed", "read_uncommitted"])),
-    same("check.crcs", For::Consumer, Value::Boolean),
-    same("fetch.min.bytes", For::Consumer, Value::Number),
-    same("fetch.max.bytes", For::Consumer, Value::Number),
-    same("fetch.wait.max.ms", For::Consumer, Value::Number),
-    property("fetch.max.wait.ms", "fetch.wait.max.ms", For::Consumer, Value::Number),
-    same("fetch.error.backoff.ms", For::Consumer, Value::Number),
-    same("fetch.queue.backoff.ms", For::Consumer, Value::Number),
-    same("max.partition.fetch.bytes", For::Consumer, Value::Number),
-    property("fetch.message.max.bytes", "max.partition.fetch.bytes", For::Consumer, Value::Number),
-    same("queued.min.messages", For::Consumer, Value::Number),
-    same("queued.max.messages.kbytes", For::Consumer, Value::Number),
+    same("isolation.level", KafkaClientKind::Consumer, PropertyType::OneOf(&["read_committed", "read_uncommitted"])),
+    same("check.crcs", KafkaClientKind::Consumer, PropertyType::Boolean),
+    same("fetch.min.bytes", KafkaClientKind::Consumer, PropertyType::Number),
+    same("fetch.max.bytes", KafkaClientKind::Consumer, PropertyType::Number),
+    same("fetch.wait.max.ms", KafkaClientKind::Consumer, PropertyType::Number),
+    property("fetch.max.wait.ms", "fetch.wait.max.ms", KafkaClientKind::Consumer, PropertyType::Number),
+    same("fetch.error.backoff.ms", KafkaClientKind::Consumer, PropertyType::Number),
+    same("fetch.queue.backoff.ms", KafkaClientKind::Consumer, PropertyType::Number),
+    same("max.partition.fetch.bytes", KafkaClientKind::Consumer, PropertyType::Number),
+    property("fetch.message.max.bytes", "max.partition.fetch.bytes", KafkaClientKind::Consumer, PropertyType::Number),
+    same("queued.min.messages", KafkaClientKind::Consumer, PropertyType::Number),
+    same("queued.max.messages.kbytes", KafkaClientKind::Consumer, PropertyType::Number),
     // Producer properties.
-    same("acks", For::Producer, Value::OneOf(&["all", "-1", "0", "1"])),
-    same("compression.type", For::Producer, Value::OneOf(&["none", "gzip", "snappy", "lz4", "zstd"])),
-    same("compression.level", For::Producer, Value::Number),
-    same("linger.ms", For::Producer, Value::Number),
-    same("batch.size", For::Producer, Value::Number),
-    same("batch.num.messages", For::Producer, Value::Number),
-    same("message.max.bytes", For::Producer, Value::Number),
-    property("max.request.size", "message.max.bytes", For::Producer, Value::Number),
-    same("delivery.timeout.ms", For::Producer, Value::Number),
-    same("transaction.timeout.ms", For::Producer, Value::Number),
-    same("retries", For::Producer, Value::Number),
-    same("max.in.flight.requests.per.connection", For::Producer, Value::Number),
-    same("queue.buffering.max.kbytes", For::Producer, Value::Number),
-    same("queue.buffering.max.messages", For::Producer, Value::Number),
+    same("acks", KafkaClientKind::Producer, PropertyType::OneOf(&["all", "-1", "0", "1"])),
+    same("compression.type", KafkaClientKind::Producer, PropertyType::OneOf(&["none", "gzip", "snappy", "lz4", "zstd"])),
+    same("compression.level", KafkaClientKind::Producer, PropertyType::Number),
+    same("linger.ms", KafkaClientKind::Producer, PropertyType::Number),
+    same("batch.size", KafkaClientKind::Producer, PropertyType::Number),
+    same("batch.num.messages", KafkaClientKind::Producer, PropertyType::Number),
+    same("message.max.bytes", KafkaClientKind::Producer, PropertyType::Number),
+    property("max.request.size", "message.max.bytes", KafkaClientKind::Producer, PropertyType::Number),
+    same("delivery.timeout.ms", KafkaClientKind::Producer, PropertyType::Number),
+    same("transaction.timeout.ms", KafkaClientKind::Producer, PropertyType::Number),
+    same("retries", KafkaClientKind::Producer, PropertyType::Number),
+    same("max.in.flight.requests.per.connection", KafkaClientKind::Producer, PropertyType::Number),
+    same("queue.buffering.max.kbytes", KafkaClientKind::Producer, PropertyType::Number),
+    same("queue.buffering.max.messages", KafkaClientKind::Producer, PropertyType::Number),
 ];
 
 /// The interval at which the Java client refreshes partition leaders. In librdkafka this property only expires them;
@@ -240,7 +240,7 @@ const METADATA_REFRESH_MAX_MS: u64 = 3_600_000;
 pub const API_TIMEOUT: &str = "default.api.timeout.ms";
 
 /// Source-only properties. A sink table may have them too, but they are ignored.
-const OF_SOURCES: [Opt; 2] = [source::GROUP, source::RESET];
+const OF_SOURCES: [OptionSpec; 2] = [source::GROUP, source::RESET];
 
 /// Rejected properties that users commonly try, each with what to do instead.
 const REFUSED: &[(&str, &str)] = &[
@@ -274,12 +274,12 @@ const REFUSED: &[(&str, &str)] = &[
     ("ssl.keystore.type", "use 'properties.ssl.certificate.pem' and 'properties.ssl.key.pem'"),
 ];
 
-impl KafkaClient {
+impl KafkaClientOptions {
     /// Consumes `properties.bootstrap.servers` and every other `properties.*`. A source consumes its own properties
     /// (`properties.group.id`, `properties.auto.offset.reset`) beforehand; other callers ignore them.
-    pub fn parse(options: &mut Options) -> Result<KafkaClient, OptionError> {
+    pub fn parse(options: &mut TableOptions) -> Result<KafkaClientOptions, OptionError> {
         let bootstrap = BOOTSTRAP.get(options, brokers)?;
-        let mut properties: Vec<(String, Template)> = Vec::new();
+        let mut properties: Vec<(String, SecretTemplate)> = Vec::new();
         for (name, text) in options.with_prefix(PREFIX) {
             if OF_SOURCES.iter().any(|option| option.name.strip_prefix(PREFIX) == Some(&name)) {
                 continue;
@@ -297,35 +297,35 @@ impl KafkaClient {
         {
             let refresh = age.as_str().parse().unwrap_or(METADATA_REFRESH_MAX_MS).clamp(1, METADATA_REFRESH_MAX_MS);
             *name = METADATA_REFRESH.to_owned();
-            *age = Template::parse(&refresh.to_string()).expect("it names no secret");
+            *age = SecretTemplate::parse(&refresh.to_string()).expect("it names no secret");
         }
         properties.sort_by(|(a, _), (b, _)| a.cmp(b));
-        let client = KafkaClient { bootstrap, properties };
+        let client = KafkaClientOptions { bootstrap, properties };
         client.check(options)?;
         Ok(client)
     }
 
-    pub fn get(&self, name: &str) -> Option<&Template> {
+    pub fn get(&self, name: &str) -> Option<&SecretTemplate> {
         self.properties.iter().find(|(known, _)| known == name).map(|(_, value)| value)
     }
 
     /// The librdkafka properties for a consumer or a producer.
-    pub fn properties_for(&self, client: For) -> impl Iterator<Item = (&str, &Template)> {
+    pub fn properties_for(&self, client: KafkaClientKind) -> impl Iterator<Item = (&str, &SecretTemplate)> {
         self.properties.iter().filter_map(move |(name, value)| {
-            let of = PROPERTIES.iter().find(|property| property.to == name).map_or(For::Both, |property| property.of);
-            (name != API_TIMEOUT && (of == For::Both || of == client)).then_some((name.as_str(), value))
+            let of = PROPERTIES.iter().find(|property| property.to == name).map_or(KafkaClientKind::Both, |property| property.of);
+            (name != API_TIMEOUT && (of == KafkaClientKind::Both || of == client)).then_some((name.as_str(), value))
         })
     }
 
     /// How long a call may wait for a broker before that is an error.
     pub fn api_timeout_ms(&self) -> Option<u64> {
-        let named = |name| self.get(name).and_then(|value: &Template| value.as_str().parse().ok());
+        let named = |name| self.get(name).and_then(|value: &SecretTemplate| value.as_str().parse().ok());
         named(API_TIMEOUT).or_else(|| named("socket.timeout.ms"))
     }
 
     /// Checks that the security protocol and the SASL and SSL properties are consistent.
-    fn check(&self, options: &Options) -> Result<(), OptionError> {
-        let protocol = self.get("security.protocol").map_or("plaintext", Template::as_str);
+    fn check(&self, options: &TableOptions) -> Result<(), OptionError> {
+        let protocol = self.get("security.protocol").map_or("plaintext", SecretTemplate::as_str);
         let sasl = protocol.starts_with("sasl_");
         let missing = |name: &str, why: &str| {
             let key = format!("{PREFIX}{name}");
@@ -377,21 +377,21 @@ fn brokers(text: &str) -> Option<String> {
 }
 
 /// Translates a property to librdkafka's name. A JAAS login becomes two properties.
-fn translate(options: &Options, name: &str, text: &str) -> Result<Vec<(String, Template)>, OptionError> {
+fn translate(options: &TableOptions, name: &str, text: &str) -> Result<Vec<(String, SecretTemplate)>, OptionError> {
     let key = format!("{PREFIX}{name}");
     let Some(property) = PROPERTIES.iter().find(|property| property.name == name) else {
         return Err(unknown(options, name, &key));
     };
-    let template = Template::parse(text).map_err(|error| options.error(&key, format!("option '{key}': {error}")))?;
-    let one = |text: &str| Ok(vec![(property.to.to_owned(), Template::parse(text).expect("it names no secret"))]);
+    let template = SecretTemplate::parse(text).map_err(|error| options.error(&key, format!("option '{key}': {error}")))?;
+    let one = |text: &str| Ok(vec![(property.to.to_owned(), SecretTemplate::parse(text).expect("it names no secret"))]);
     match property.value {
-        Value::Secret if name == "sasl.jaas.config" => jaas_templates(options, &key, template),
-        Value::Secret if !template.is_reference() => {
+        PropertyType::Secret if name == "sasl.jaas.config" => jaas_templates(options, &key, template),
+        PropertyType::Secret if !template.is_reference() => {
             let what = format!("option '{key}': found a secret in plain text, expected '${{secret:name}}'");
             Err(options.error(&key, what))
         }
-        Value::Secret | Value::Text => Ok(vec![(property.to.to_owned(), template)]),
-        Value::Number => {
+        PropertyType::Secret | PropertyType::Text => Ok(vec![(property.to.to_owned(), template)]),
+        PropertyType::Number => {
             // The Java client takes plain numbers; also accept a duration, which SQL users would write.
             let number = text.trim().parse::<u64>().ok();
             let number = number.or_else(|| name.ends_with(".ms").then(|| parse_duration_ms(text)).flatten());
@@ -400,13 +400,13 @@ fn translate(options: &Options, name: &str, text: &str) -> Result<Vec<(String, T
                 None => Err(options.unaccepted(&key, text, "an integer")),
             }
         }
-        Value::Boolean => match super::parse_boolean(text) {
+        PropertyType::Boolean => match super::parse_boolean(text) {
             Some(value) => one(if value { "true" } else { "false" }),
             None => Err(options.unaccepted(&key, text, "'true' or 'false'")),
         },
         // In the Java client, an empty string disables hostname verification.
-        Value::OneOf(_) if name == "ssl.endpoint.identification.algorithm" && text.is_empty() => one("none"),
-        Value::OneOf(values) => match values.iter().find(|value| value.eq_ignore_ascii_case(text.trim())) {
+        PropertyType::OneOf(_) if name == "ssl.endpoint.identification.algorithm" && text.is_empty() => one("none"),
+        PropertyType::OneOf(values) => match values.iter().find(|value| value.eq_ignore_ascii_case(text.trim())) {
             Some(value) => one(value),
             None => {
                 let values: Vec<String> = values.iter().map(|value| format!("'{value}'")).collect();
@@ -416,7 +416,7 @@ fn translate(options: &Options, name: &str, text: &str) -> Result<Vec<(String, T
     }
 }
 
-fn jaas_templates(options: &Options, key: &str, template: Template) -> Result<Vec<(String, Template)>, OptionError> {
+fn jaas_templates(options: &TableOptions, key: &str, template: SecretTemplate) -> Result<Vec<(String, SecretTemplate)>, OptionError> {
     if template.is_only_reference() {
         // The whole value is a secret, which the worker parses.
         return Ok(vec![("sasl.jaas.config".into(), template)]);
@@ -425,7 +425,7 @@ fn jaas_templates(options: &Options, key: &str, template: Template) -> Result<Ve
     // Do not echo the value in the error: it may contain a password.
     let (username, password) = login.map_err(|what| options.error(key, format!("option '{key}': {what}")))?;
     let part =
-        |text: &str| Template::parse(text).map_err(|error| options.error(key, format!("option '{key}': {error}")));
+        |text: &str| SecretTemplate::parse(text).map_err(|error| options.error(key, format!("option '{key}': {error}")));
     let (username, password) = (part(&username)?, part(&password)?);
     if !password.is_reference() {
         let what = format!("option '{key}': found a password in plain text, expected password=\"${{secret:name}}\"");
@@ -472,7 +472,7 @@ pub fn parse_jaas(text: &str) -> Result<(String, String), String> {
     Ok((username.ok_or(EXPECTED)?, password.ok_or(EXPECTED)?))
 }
 
-fn unknown(options: &Options, name: &str, key: &str) -> OptionError {
+fn unknown(options: &TableOptions, name: &str, key: &str) -> OptionError {
     if let Some((_, instead)) = REFUSED.iter().find(|(refused, _)| *refused == name) {
         return options.error(key, format!("option '{key}' is not accepted: {instead}"));
     }

@@ -5,68 +5,68 @@
 
 use super::kafka::{KEY_FIELDS, KEY_FORMAT, KEY_PREFIX, TOPIC, VALUE_FIELDS, VALUE_FORMAT};
 use super::option::word_in_any_case;
-use super::options::{OptionError, Options};
-use super::{Format, KafkaClient, Opt, format};
+use super::options::{OptionError, TableOptions};
+use super::{TableFormat, KafkaClientOptions, OptionSpec, format};
 use crate::schema::Schema;
 use serde::{Deserialize, Serialize};
 
-pub(super) const GUARANTEE: Opt = Opt::new(
+pub(super) const GUARANTEE: OptionSpec = OptionSpec::new(
     "sink.delivery-guarantee",
     "'exactly-once', 'at-least-once' or 'none'",
     "Delivery guarantee for readers of the topic when the job or a broker fails.",
 )
 .or("exactly-once");
-pub(super) const PARTITIONER: Opt = Opt::new(
+pub(super) const PARTITIONER: OptionSpec = OptionSpec::new(
     "sink.partitioner",
     "'default', 'fixed' or 'round-robin'",
     "How rows are divided among partitions: by key, one partition for each subtask, or in turn.",
 )
 .or("default");
 /// All transactional ids of one installation share this prefix, so that ACLs can match them.
-pub(super) const ID_PREFIX: Opt = Opt::new(
+pub(super) const ID_PREFIX: OptionSpec = OptionSpec::new(
     "sink.transactional-id-prefix",
     "letters, digits, '.', '-' and '_', at most 100",
     "Prefix of transactional ids and groups.",
 )
 .or("edgeflow");
-pub(super) const SPOOL_SIZE: Opt = Opt::new(
+pub(super) const SPOOL_SIZE: OptionSpec = OptionSpec::new(
     "sink.spool.max-size",
-    Opt::SIZE,
+    OptionSpec::SIZE,
     "Size of the rows that a subtask may buffer for Kafka before it backpressures its input.",
 )
 .or("1 gb");
-pub(super) const MARKER_LOST: Opt = Opt::new(
+pub(super) const MARKER_LOST: OptionSpec = OptionSpec::new(
     "sink.marker-lost",
     "'fail', 'assume-committed' or 'assume-lost'",
     "What to do with rows that may already be in Kafka, when Kafka has lost the sink's progress marker.",
 )
 .or("fail");
-pub(super) const ALLOW_REWIND: Opt = Opt::new(
+pub(super) const ALLOW_REWIND: OptionSpec = OptionSpec::new(
     "sink.allow-output-rewind",
-    Opt::FLAG,
+    OptionSpec::FLAG,
     "Whether a start from an old checkpoint may write rows that are already in Kafka again.",
 )
 .or("false");
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct KafkaSink {
+pub struct KafkaSinkOptions {
     pub topic: String,
-    pub client: KafkaClient,
+    pub client: KafkaClientOptions,
     /// Write rows as upserts: the last row of a key wins, and deletions become tombstones.
     pub upsert: bool,
-    pub key_format: Option<Format>,
+    pub key_format: Option<TableFormat>,
     /// The table columns that form the key.
     pub key_fields: Vec<String>,
     /// Prefix that the key's columns have in the table, but not in the key.
     pub key_prefix: String,
-    pub value_format: Format,
+    pub value_format: TableFormat,
     /// The key's columns are in the value, too.
     pub value_has_key: bool,
     pub guarantee: DeliveryGuarantee,
     pub id_prefix: String,
     pub partitioner: SinkPartitioner,
     pub spool_bytes: u64,
-    pub marker_lost: MarkerLost,
+    pub marker_lost: MarkerLostPolicy,
     /// Rows that are in Kafka already may be written again, if the job is started from a checkpoint before them.
     pub allow_rewind: bool,
 }
@@ -90,7 +90,7 @@ pub enum SinkPartitioner {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum MarkerLost {
+pub enum MarkerLostPolicy {
     Fail,
     /// Assume that the rows in doubt are already in Kafka.
     AssumeCommitted,
@@ -98,21 +98,21 @@ pub enum MarkerLost {
     AssumeLost,
 }
 
-impl KafkaSink {
+impl KafkaSinkOptions {
     /// `schema` excludes `_op`. `primary_key` is as declared. `changelog` is true if rows carry `_op`.
     pub(super) fn parse(
-        options: &mut Options,
+        options: &mut TableOptions,
         schema: &Schema,
         primary_key: &[String],
         changelog: bool,
         upsert: bool,
-    ) -> Result<KafkaSink, OptionError> {
+    ) -> Result<KafkaSinkOptions, OptionError> {
         let topic = TOPIC.accepting("the topic's name").text(options)?;
         if topic.is_empty() || topic.contains(';') || topic.len() > 249 {
             let option = TOPIC.accepting("the name of one topic (for a table that is written)");
             return Err(option.unaccepted(options, &topic));
         }
-        let client = KafkaClient::parse(options)?;
+        let client = KafkaClientOptions::parse(options)?;
         let key_prefix = KEY_PREFIX.take(options).unwrap_or_default();
         let listed = KEY_FIELDS.take(options);
         let fields =
@@ -204,12 +204,12 @@ impl KafkaSink {
         let marker_lost = MARKER_LOST.choice(
             options,
             [
-                ("fail", MarkerLost::Fail),
-                ("assume-committed", MarkerLost::AssumeCommitted),
-                ("assume-lost", MarkerLost::AssumeLost),
+                ("fail", MarkerLostPolicy::Fail),
+                ("assume-committed", MarkerLostPolicy::AssumeCommitted),
+                ("assume-lost", MarkerLostPolicy::AssumeLost),
             ],
         )?;
-        Ok(KafkaSink {
+        Ok(KafkaSinkOptions {
             topic,
             client,
             upsert,
@@ -229,9 +229,9 @@ impl KafkaSink {
 }
 
 /// Parses the key or value format, whose options have this prefix.
-fn side(options: &mut Options, prefix: &str, schema: &Schema, changelog: bool) -> Result<Format, OptionError> {
+fn side(options: &mut TableOptions, prefix: &str, schema: &Schema, changelog: bool) -> Result<TableFormat, OptionError> {
     let of_side = options.with_prefix(prefix).into_iter().collect();
-    let mut of_side = Options::new(options.table(), of_side);
+    let mut of_side = TableOptions::new(options.table(), of_side);
     let parsed = format::sink(&mut of_side, schema, changelog);
     options.take_over(prefix, &of_side);
     let parsed = parsed.and_then(|format| of_side.finish().map(|()| format));

@@ -4,23 +4,23 @@
 
 use super::common::ERROR_TABLE;
 use super::kafka::{FORMAT, KEY_FIELDS, KEY_FORMAT, KEY_PREFIX, TOPIC, VALUE_FIELDS, VALUE_FORMAT};
-use super::options::{OptionError, Options};
-use super::{Format, KafkaClient, Opt, format, units};
+use super::options::{OptionError, TableOptions};
+use super::{TableFormat, KafkaClientOptions, OptionSpec, format, units};
 use crate::schema::{DataType, Field, Schema};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-pub(super) const PATTERN: Opt =
-    Opt::new("topic-pattern", "a regular expression", "Reads all topics whose whole names match, instead of topic.");
-pub(super) const GROUP: Opt =
-    Opt::new("properties.group.id", Opt::TEXT, "Group to which the offsets of completed checkpoints are committed.");
-pub(super) const RESET: Opt = Opt::new(
+pub(super) const PATTERN: OptionSpec =
+    OptionSpec::new("topic-pattern", "a regular expression", "Reads all topics whose whole names match, instead of topic.");
+pub(super) const GROUP: OptionSpec =
+    OptionSpec::new("properties.group.id", OptionSpec::TEXT, "Group to which the offsets of completed checkpoints are committed.");
+pub(super) const RESET: OptionSpec = OptionSpec::new(
     "properties.auto.offset.reset",
     "'earliest', 'latest' or 'none'",
     "Where to resume when an offset no longer exists; with none the job fails.",
 )
 .or("none");
-pub(super) const DISCOVERY: Opt = Opt::new(
+pub(super) const DISCOVERY: OptionSpec = OptionSpec::new(
     "scan.topic-partition-discovery.interval",
     "a duration like '5 min', '30 s', or '0' for never",
     "How often new partitions and topics are looked for.",
@@ -28,50 +28,50 @@ pub(super) const DISCOVERY: Opt = Opt::new(
 .or("5 min");
 
 /// The options that define either the start offsets or the end offsets of the partitions.
-pub(super) struct Edge {
-    pub mode: Opt,
-    pub timestamp: Opt,
-    pub offsets: Opt,
+pub(super) struct OffsetOptionGroup {
+    pub mode: OptionSpec,
+    pub timestamp: OptionSpec,
+    pub offsets: OptionSpec,
 }
 
 const TIMESTAMP: &str = "milliseconds since 1970 like '1773471540000'";
 const OFFSETS: &str = "offsets like 'partition:0,offset:42;partition:1,offset:300'";
 
-pub(super) const STARTUP: Edge = Edge {
-    mode: Opt::new(
+pub(super) const STARTUP: OffsetOptionGroup = OffsetOptionGroup {
+    mode: OptionSpec::new(
         "scan.startup.mode",
         "'earliest-offset', 'latest-offset', 'group-offsets', 'timestamp' or 'specific-offsets'",
         "Where the first start begins to read; later starts resume from their checkpoint.",
     )
     .or("group-offsets"),
-    timestamp: Opt::new("scan.startup.timestamp-millis", TIMESTAMP, "The time, for the mode timestamp."),
-    offsets: Opt::new("scan.startup.specific-offsets", OFFSETS, "The offsets, for the mode specific-offsets."),
+    timestamp: OptionSpec::new("scan.startup.timestamp-millis", TIMESTAMP, "The time, for the mode timestamp."),
+    offsets: OptionSpec::new("scan.startup.specific-offsets", OFFSETS, "The offsets, for the mode specific-offsets."),
 };
-pub(super) const BOUNDED: Edge = Edge {
-    mode: Opt::new(
+pub(super) const BOUNDED: OffsetOptionGroup = OffsetOptionGroup {
+    mode: OptionSpec::new(
         "scan.bounded.mode",
         "'unbounded', 'latest-offset', 'group-offsets', 'timestamp' or 'specific-offsets'",
         "Where the table ends.",
     )
     .or("unbounded"),
-    timestamp: Opt::new("scan.bounded.timestamp-millis", TIMESTAMP, "The time, for the mode timestamp."),
-    offsets: Opt::new("scan.bounded.specific-offsets", OFFSETS, "The offsets, for the mode specific-offsets."),
+    timestamp: OptionSpec::new("scan.bounded.timestamp-millis", TIMESTAMP, "The time, for the mode timestamp."),
+    offsets: OptionSpec::new("scan.bounded.specific-offsets", OFFSETS, "The offsets, for the mode specific-offsets."),
 };
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct KafkaSource {
-    pub client: KafkaClient,
+pub struct KafkaSourceOptions {
+    pub client: KafkaClientOptions,
     pub topics: KafkaTopics,
     /// `'properties.group.id'`. Offsets are committed to Kafka only if it is set.
     pub group: Option<String>,
     /// `'properties.auto.offset.reset'`: where to resume when an offset is out of range. `None`: fail.
-    pub reset: Option<KafkaReset>,
-    pub startup: KafkaStartup,
-    pub bounded: KafkaBounded,
+    pub reset: Option<KafkaOffsetReset>,
+    pub startup: KafkaStartupMode,
+    pub bounded: KafkaBoundedMode,
     /// `'scan.topic-partition-discovery.interval'`. `None`: partitions are discovered only once.
     pub discovery_ms: Option<u64>,
     /// Columns that come from the record's key instead of its value.
-    pub key: Option<KafkaKey>,
+    pub key: Option<KafkaKeyOptions>,
     /// The key's columns are also in the value, and are read from there. The key is then decoded only for tombstones,
     /// and only if the METADATA column [`ROW_KIND`] is read.
     #[serde(default)]
@@ -87,14 +87,14 @@ pub enum KafkaTopics {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum KafkaReset {
+pub enum KafkaOffsetReset {
     Earliest,
     Latest,
 }
 
 /// `'scan.startup.mode'`: the start offsets at the first start. Later starts use the checkpoint's offsets.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum KafkaStartup {
+pub enum KafkaStartupMode {
     Earliest,
     Latest,
     /// The group's committed offsets. If there are none, `reset` applies; without that, the source fails.
@@ -107,7 +107,7 @@ pub enum KafkaStartup {
 
 /// `'scan.bounded.mode'`: the offsets at which the source ends.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum KafkaBounded {
+pub enum KafkaBoundedMode {
     Unbounded,
     /// The end offsets at the time when the source starts.
     Latest,
@@ -118,8 +118,8 @@ pub enum KafkaBounded {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct KafkaKey {
-    pub format: Format,
+pub struct KafkaKeyOptions {
+    pub format: TableFormat,
     /// Positions in the source's physical columns.
     pub columns: Vec<usize>,
     /// `'key.fields-prefix'`: a column's name is this prefix plus the field's name in the key.
@@ -160,29 +160,29 @@ pub fn metadata_refused(key: &str, field: &Field) -> Option<&'static str> {
 
 const HEADERS: &str = "MAP<STRING, BYTES>";
 
-impl KafkaSource {
+impl KafkaSourceOptions {
     /// Parses the source and the format of record values. `upsert` is the primary key of an 'upsert-kafka' table.
     pub(super) fn parse(
-        options: &mut Options,
+        options: &mut TableOptions,
         physical: &Schema,
         upsert: Option<&[String]>,
-    ) -> Result<(KafkaSource, Format), OptionError> {
+    ) -> Result<(KafkaSourceOptions, TableFormat), OptionError> {
         let topics = topics(options)?;
         let group = GROUP.take(options).filter(|group| !group.is_empty());
         let reset = RESET.choice(
             options,
-            [("earliest", Some(KafkaReset::Earliest)), ("latest", Some(KafkaReset::Latest)), ("none", None)],
+            [("earliest", Some(KafkaOffsetReset::Earliest)), ("latest", Some(KafkaOffsetReset::Latest)), ("none", None)],
         )?;
-        let client = KafkaClient::parse(options)?;
+        let client = KafkaClientOptions::parse(options)?;
         let startup = match upsert {
             // Read from the beginning: a key's current row may be the oldest record.
-            Some(_) => KafkaStartup::Earliest,
+            Some(_) => KafkaStartupMode::Earliest,
             None => startup(options)?,
         };
         let bounded = bounded(options)?;
         let needs_group = [
-            (STARTUP.mode, matches!(startup, KafkaStartup::Group)),
-            (BOUNDED.mode, matches!(bounded, KafkaBounded::Group)),
+            (STARTUP.mode, matches!(startup, KafkaStartupMode::Group)),
+            (BOUNDED.mode, matches!(bounded, KafkaBoundedMode::Group)),
         ];
         if let Some((mode, _)) = needs_group.iter().find(|(_, needs)| *needs && group.is_none()) {
             let default = if mode.default == Some("group-offsets") { " (the default)" } else { "" };
@@ -194,8 +194,8 @@ impl KafkaSource {
         }
         let several = !matches!(&topics, KafkaTopics::Names(names) if names.len() == 1);
         for (offsets, specific) in [
-            (STARTUP.offsets, matches!(startup, KafkaStartup::Offsets(_))),
-            (BOUNDED.offsets, matches!(bounded, KafkaBounded::Offsets(_))),
+            (STARTUP.offsets, matches!(startup, KafkaStartupMode::Offsets(_))),
+            (BOUNDED.offsets, matches!(bounded, KafkaBoundedMode::Offsets(_))),
         ] {
             if specific && several {
                 let what = format!("option '{}' is for a table of one topic, expected another mode", offsets.name);
@@ -204,16 +204,16 @@ impl KafkaSource {
         }
         let discovery_ms = Some(DISCOVERY.duration_ms(options)?).filter(|ms| *ms > 0);
         // As in Flink, a bounded source does not discover new partitions, or it might never end.
-        let discovery_ms = discovery_ms.filter(|_| bounded == KafkaBounded::Unbounded);
+        let discovery_ms = discovery_ms.filter(|_| bounded == KafkaBoundedMode::Unbounded);
         let (key, value_has_key, value) = formats(options, physical, upsert)?;
         // A table may be read and written. The sink's parser checks these options.
         options.with_prefix("sink.");
-        Ok((KafkaSource { client, topics, group, reset, startup, bounded, discovery_ms, key, value_has_key }, value))
+        Ok((KafkaSourceOptions { client, topics, group, reset, startup, bounded, discovery_ms, key, value_has_key }, value))
     }
 
     /// Whether the key of a tombstone contains the whole primary key, and so identifies the deleted row.
     pub fn deletes_by(&self, primary_key: &[usize]) -> bool {
-        let named = |key: &KafkaKey| primary_key.iter().all(|column| key.columns.contains(column));
+        let named = |key: &KafkaKeyOptions| primary_key.iter().all(|column| key.columns.contains(column));
         !primary_key.is_empty() && self.key.as_ref().is_some_and(named)
     }
 
@@ -235,7 +235,7 @@ impl KafkaSource {
     }
 }
 
-fn topics(options: &mut Options) -> Result<KafkaTopics, OptionError> {
+fn topics(options: &mut TableOptions) -> Result<KafkaTopics, OptionError> {
     let expected = TOPIC.accepts;
     let pattern = PATTERN.take(options);
     let Some(names) = TOPIC.take(options) else {
@@ -260,37 +260,37 @@ fn topics(options: &mut Options) -> Result<KafkaTopics, OptionError> {
     Ok(KafkaTopics::Names(list.into_iter().map(str::to_owned).collect()))
 }
 
-fn startup(options: &mut Options) -> Result<KafkaStartup, OptionError> {
+fn startup(options: &mut TableOptions) -> Result<KafkaStartupMode, OptionError> {
     let mode = STARTUP.mode.text(options)?;
     let timestamp = STARTUP.timestamp(options, &mode)?;
     let offsets = STARTUP.offsets(options, &mode)?;
     Ok(match (mode.as_str(), timestamp, offsets) {
-        ("earliest-offset", ..) => KafkaStartup::Earliest,
-        ("latest-offset", ..) => KafkaStartup::Latest,
-        ("group-offsets", ..) => KafkaStartup::Group,
-        ("timestamp", Some(ms), _) => KafkaStartup::Timestamp(ms),
-        ("specific-offsets", _, Some(offsets)) => KafkaStartup::Offsets(offsets),
+        ("earliest-offset", ..) => KafkaStartupMode::Earliest,
+        ("latest-offset", ..) => KafkaStartupMode::Latest,
+        ("group-offsets", ..) => KafkaStartupMode::Group,
+        ("timestamp", Some(ms), _) => KafkaStartupMode::Timestamp(ms),
+        ("specific-offsets", _, Some(offsets)) => KafkaStartupMode::Offsets(offsets),
         _ => return Err(STARTUP.mode.unaccepted(options, &mode)),
     })
 }
 
-fn bounded(options: &mut Options) -> Result<KafkaBounded, OptionError> {
+fn bounded(options: &mut TableOptions) -> Result<KafkaBoundedMode, OptionError> {
     let mode = BOUNDED.mode.text(options)?;
     let timestamp = BOUNDED.timestamp(options, &mode)?;
     let offsets = BOUNDED.offsets(options, &mode)?;
     Ok(match (mode.as_str(), timestamp, offsets) {
-        ("unbounded", ..) => KafkaBounded::Unbounded,
-        ("latest-offset", ..) => KafkaBounded::Latest,
-        ("group-offsets", ..) => KafkaBounded::Group,
-        ("timestamp", Some(ms), _) => KafkaBounded::Timestamp(ms),
-        ("specific-offsets", _, Some(offsets)) => KafkaBounded::Offsets(offsets),
+        ("unbounded", ..) => KafkaBoundedMode::Unbounded,
+        ("latest-offset", ..) => KafkaBoundedMode::Latest,
+        ("group-offsets", ..) => KafkaBoundedMode::Group,
+        ("timestamp", Some(ms), _) => KafkaBoundedMode::Timestamp(ms),
+        ("specific-offsets", _, Some(offsets)) => KafkaBoundedMode::Offsets(offsets),
         _ => return Err(BOUNDED.mode.unaccepted(options, &mode)),
     })
 }
 
-impl Edge {
+impl OffsetOptionGroup {
     /// Checks that `option` is set exactly when the mode is `of`. Returns whether it is set.
-    fn belongs(&self, options: &mut Options, option: &Opt, mode: &str, of: &str) -> Result<bool, OptionError> {
+    fn belongs(&self, options: &mut TableOptions, option: &OptionSpec, mode: &str, of: &str) -> Result<bool, OptionError> {
         let (key, mode_key) = (option.name, self.mode.name);
         if mode == of {
             let what =
@@ -306,14 +306,14 @@ impl Edge {
         }
     }
 
-    fn timestamp(&self, options: &mut Options, mode: &str) -> Result<Option<i64>, OptionError> {
+    fn timestamp(&self, options: &mut TableOptions, mode: &str) -> Result<Option<i64>, OptionError> {
         if !self.belongs(options, &self.timestamp, mode, "timestamp")? {
             return Ok(None);
         }
         self.timestamp.read(options, |text| units::parse_number(text).filter(|ms: &i64| *ms >= 0))
     }
 
-    fn offsets(&self, options: &mut Options, mode: &str) -> Result<Option<Vec<(i32, i64)>>, OptionError> {
+    fn offsets(&self, options: &mut TableOptions, mode: &str) -> Result<Option<Vec<(i32, i64)>>, OptionError> {
         if !self.belongs(options, &self.offsets, mode, "specific-offsets")? {
             return Ok(None);
         }
@@ -333,7 +333,7 @@ impl Edge {
 }
 
 /// The key of 'upsert-kafka' is the PRIMARY KEY.
-fn upsert_key(options: &mut Options, primary_key: &[String]) -> Result<String, OptionError> {
+fn upsert_key(options: &mut TableOptions, primary_key: &[String]) -> Result<String, OptionError> {
     if primary_key.is_empty() {
         let what = "connector 'upsert-kafka' needs PRIMARY KEY (…) NOT ENFORCED, by which rows are replaced";
         return Err(options.error("connector", what.into()));
@@ -351,10 +351,10 @@ fn upsert_key(options: &mut Options, primary_key: &[String]) -> Result<String, O
 
 /// Returns the key's format and columns, whether the value also has those columns, and the value's format.
 fn formats(
-    options: &mut Options,
+    options: &mut TableOptions,
     physical: &Schema,
     upsert: Option<&[String]>,
-) -> Result<(Option<KafkaKey>, bool, Format), OptionError> {
+) -> Result<(Option<KafkaKeyOptions>, bool, TableFormat), OptionError> {
     let names = match upsert {
         Some(primary_key) => Some(upsert_key(options, primary_key)?),
         None => KEY_FIELDS.take(options),
@@ -430,7 +430,7 @@ fn formats(
          rows like 'json'";
         return Err(VALUE_FORMAT.error(options, what));
     }
-    let mut key = key.map(|format| KafkaKey { format, columns, prefix });
+    let mut key = key.map(|format| KafkaKeyOptions { format, columns, prefix });
     if ERROR_TABLE.peek(options).is_some() {
         format.skip_errors();
         key.iter_mut().for_each(|key| key.format.skip_errors());
@@ -440,10 +440,10 @@ fn formats(
     Ok((key, value_has_key, format))
 }
 
-impl KafkaKey {
+impl KafkaKeyOptions {
     /// Whether columns of the key, and fields of its ROWs, are found by their names. Then unused ones can be left out.
     pub fn is_by_name(&self) -> bool {
-        matches!(self.format, Format::Json(_))
+        matches!(self.format, TableFormat::Json(_))
     }
 }
 

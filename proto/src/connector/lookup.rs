@@ -4,67 +4,67 @@
 //! Only the worker checks whether the server is reachable.
 
 use super::option::word_in_any_case;
-use super::options::{OptionError, Options};
+use super::options::{OptionError, TableOptions};
 use super::{
-    DescribedLookup, Format, Json, OnError, Opt, RedisMode, RedisServer, format, http, http_sink, redis, redis_sink,
+    LookupSpec, TableFormat, JsonOptions, OnError, OptionSpec, RedisMode, RedisServerOptions, format, http, http_sink, redis, redis_sink,
     units,
 };
 use crate::schema::Schema;
-use crate::secret::Template;
+use crate::secret::SecretTemplate;
 use serde::{Deserialize, Serialize};
 
 /// Flink's defaults for `SET 'table.exec.async-lookup.buffer-capacity'` and `.timeout`.
 pub const CAPACITY_DEFAULT: u32 = 100;
 pub const TIMEOUT_MS_DEFAULT: u64 = 3 * 60 * 1_000;
 
-const CACHE: Opt = Opt::new("lookup.cache", "'NONE' or 'PARTIAL'", "With PARTIAL, responses are cached.").or("NONE");
-const CACHE_ROWS: Opt = Opt::new(
+const CACHE: OptionSpec = OptionSpec::new("lookup.cache", "'NONE' or 'PARTIAL'", "With PARTIAL, responses are cached.").or("NONE");
+const CACHE_ROWS: OptionSpec = OptionSpec::new(
     "lookup.partial-cache.max-rows",
-    Opt::COUNT,
+    OptionSpec::COUNT,
     "Maximum rows in the cache; the least recently used are evicted first.",
 );
-const CACHE_BYTES: Opt = Opt::new(
+const CACHE_BYTES: OptionSpec = OptionSpec::new(
     "lookup.partial-cache.max-bytes",
-    Opt::SIZE,
+    OptionSpec::SIZE,
     "Memory of the cache; the least recently used rows are evicted first.",
 )
 .or("16 mb");
-const EXPIRE_AFTER_WRITE: Opt = Opt::new(
+const EXPIRE_AFTER_WRITE: OptionSpec = OptionSpec::new(
     "lookup.partial-cache.expire-after-write",
-    Opt::DURATION,
+    OptionSpec::DURATION,
     "How long a response is cached; without it, until it is evicted.",
 );
-const EXPIRE_AFTER_ACCESS: Opt = Opt::new(
+const EXPIRE_AFTER_ACCESS: OptionSpec = OptionSpec::new(
     "lookup.partial-cache.expire-after-access",
-    Opt::DURATION,
+    OptionSpec::DURATION,
     "How long an unused response is cached; without it, until it is evicted.",
 );
-const CACHE_MISSING: Opt =
-    Opt::new("lookup.partial-cache.cache-missing-key", Opt::FLAG, "Also cache that a key has no row.").or("true");
-const MAX_RETRIES: Opt =
-    Opt::new("lookup.max-retries", "an integer of at least 0", "Attempts after the first one that failed.").or("3");
-const CAPACITY: Opt = Opt::new(
+const CACHE_MISSING: OptionSpec =
+    OptionSpec::new("lookup.partial-cache.cache-missing-key", OptionSpec::FLAG, "Also cache that a key has no row.").or("true");
+const MAX_RETRIES: OptionSpec =
+    OptionSpec::new("lookup.max-retries", "an integer of at least 0", "Attempts after the first one that failed.").or("3");
+const CAPACITY: OptionSpec = OptionSpec::new(
     "lookup.async.buffer-capacity",
     "an integer from 1 to 100000",
     "Concurrent lookups per subtask; defaults to SET 'table.exec.async-lookup.buffer-capacity'.",
 );
-const TIMEOUT: Opt = Opt::new(
+const TIMEOUT: OptionSpec = OptionSpec::new(
     "lookup.async.timeout",
-    Opt::DURATION,
+    OptionSpec::DURATION,
     "Timeout for one key, including all retries; defaults to SET 'table.exec.async-lookup.timeout'.",
 );
-const MISSING_RETRIES: Opt = Opt::new(
+const MISSING_RETRIES: OptionSpec = OptionSpec::new(
     "lookup.missing.max-retries",
     "an integer of at least 0",
     "How often the lookup of a key that has no row yet is retried.",
 )
 .or("0");
-const MISSING_DELAY: Opt =
-    Opt::new("lookup.missing.retry-delay", Opt::DURATION, "Delay before the lookup of a key without a row is retried.")
+const MISSING_DELAY: OptionSpec =
+    OptionSpec::new("lookup.missing.retry-delay", OptionSpec::DURATION, "Delay before the lookup of a key without a row is retried.")
         .or("1 s");
 
 /// Options of every lookup table.
-pub const OPTIONS: &[&Opt] = &[
+pub const OPTIONS: &[&OptionSpec] = &[
     &CACHE,
     &CACHE_BYTES,
     &CACHE_ROWS,
@@ -78,24 +78,24 @@ pub const OPTIONS: &[&Opt] = &[
     &MISSING_DELAY,
 ];
 
-const URL: Opt = http::URL.accepting("an address like 'https://host/path/{column}'");
-pub(super) const RESPONSE_BYTES: Opt =
-    Opt::new("lookup.response.max-bytes", Opt::SIZE, "Maximum size of a response to a lookup.").or("1 mb");
-const FORMAT: Opt = format::FORMAT.accepting("'json' (for a table that is looked up)");
-const MODE: Opt = redis_sink::MODE.accepting("'string' or 'hash' (for a table that is looked up)").or("string");
+const URL: OptionSpec = http::URL.accepting("an address like 'https://host/path/{column}'");
+pub(super) const RESPONSE_BYTES: OptionSpec =
+    OptionSpec::new("lookup.response.max-bytes", OptionSpec::SIZE, "Maximum size of a response to a lookup.").or("1 mb");
+const FORMAT: OptionSpec = format::FORMAT.accepting("'json' (for a table that is looked up)");
+const MODE: OptionSpec = redis_sink::MODE.accepting("'string' or 'hash' (for a table that is looked up)").or("string");
 
 /// The connector of a lookup table, with its typed options.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum LookupConnector {
-    Redis(RedisLookup),
-    Http(HttpLookup),
-    Described(DescribedLookup),
+    Redis(RedisLookupOptions),
+    Http(HttpLookupOptions),
+    Described(LookupSpec),
 }
 
 /// Options of a Redis lookup table. Each row is one value or hash, under a key built from the row's key columns.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct RedisLookup {
-    pub server: RedisServer,
+pub struct RedisLookupOptions {
+    pub server: RedisServerOptions,
     pub mode: RedisLookupMode,
     /// `'key.prefix'`, before the key columns.
     pub key_prefix: String,
@@ -113,11 +113,11 @@ pub enum RedisLookupMode {
 
 /// Options of an HTTP lookup table: a service that answers `GET url` with a JSON object (one row), an array of objects, or 404.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct HttpLookup {
+pub struct HttpLookupOptions {
     /// `{column}` is replaced by a key column's value. Without placeholders, key columns become query parameters.
-    pub url: Template,
+    pub url: SecretTemplate,
     /// `'headers.<name>'` or `'http.header.<name>'`.
-    pub headers: Vec<(String, Template)>,
+    pub headers: Vec<(String, SecretTemplate)>,
     pub connect_timeout_ms: u64,
     /// Timeout of one attempt.
     pub request_timeout_ms: u64,
@@ -128,7 +128,7 @@ pub struct HttpLookup {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LookupOptions {
     /// None: `'lookup.cache' = 'NONE'`.
-    pub cache: Option<LookupCache>,
+    pub cache: Option<LookupCacheOptions>,
     /// Retries after the first failed attempt.
     pub max_retries: u32,
     /// Maximum concurrent lookups per subtask.
@@ -144,7 +144,7 @@ pub struct LookupOptions {
 
 /// `'lookup.cache' = 'PARTIAL'`: responses are cached with LRU eviction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LookupCache {
+pub struct LookupCacheOptions {
     pub rows_max: Option<u64>,
     pub bytes_max: u64,
     pub expire_after_write_ms: Option<u64>,
@@ -155,7 +155,7 @@ pub struct LookupCache {
 
 impl LookupOptions {
     /// `capacity` and `timeout_ms` are the job's defaults, for tables that do not set these options.
-    pub fn parse(options: &mut Options, capacity: u32, timeout_ms: u64) -> Result<LookupOptions, OptionError> {
+    pub fn parse(options: &mut TableOptions, capacity: u32, timeout_ms: u64) -> Result<LookupOptions, OptionError> {
         let partial = CACHE.get(options, word_in_any_case([("NONE", false), ("PARTIAL", true)]))?;
         let of_cache = [CACHE_ROWS, CACHE_BYTES, EXPIRE_AFTER_WRITE, EXPIRE_AFTER_ACCESS, CACHE_MISSING];
         let given = of_cache.iter().find(|option| option.peek(options).is_some());
@@ -169,7 +169,7 @@ impl LookupOptions {
         let expire_after_write_ms = EXPIRE_AFTER_WRITE.read(options, units::parse_duration_ms)?.filter(|ms| *ms > 0);
         let expire_after_access_ms = EXPIRE_AFTER_ACCESS.read(options, units::parse_duration_ms)?.filter(|ms| *ms > 0);
         let missing_keys = CACHE_MISSING.flag(options)?;
-        let cache = LookupCache { rows_max, bytes_max, expire_after_write_ms, expire_after_access_ms, missing_keys };
+        let cache = LookupCacheOptions { rows_max, bytes_max, expire_after_write_ms, expire_after_access_ms, missing_keys };
         let max_retries = MAX_RETRIES.number(options)?;
         let own_capacity =
             CAPACITY.read(options, |text| units::parse_number(text).filter(|n| (1..=100_000).contains(n)))?;
@@ -198,12 +198,12 @@ impl LookupConnector {
     }
 
     /// Parses the connector and format of a lookup table. `physical` holds all its columns.
-    pub fn parse(options: &mut Options, physical: &Schema) -> Result<(LookupConnector, Option<Format>), OptionError> {
+    pub fn parse(options: &mut TableOptions, physical: &Schema) -> Result<(LookupConnector, Option<TableFormat>), OptionError> {
         const EXPECTED: &str = "'redis' or 'http' (for a table that is looked up)";
         let connector = options.require("connector", EXPECTED)?;
         let parsed = match connector.as_str() {
             "redis" => {
-                let redis = RedisLookup::parse(options)?;
+                let redis = RedisLookupOptions::parse(options)?;
                 let format = match (redis.mode, FORMAT.peek(options)) {
                     (RedisLookupMode::String, Some(_)) => Some(json(options, physical)?),
                     (RedisLookupMode::String, None) => None,
@@ -216,7 +216,7 @@ impl LookupConnector {
                 };
                 (LookupConnector::Redis(redis), format)
             }
-            "http" => (LookupConnector::Http(HttpLookup::parse(options, physical)?), Some(json(options, physical)?)),
+            "http" => (LookupConnector::Http(HttpLookupOptions::parse(options, physical)?), Some(json(options, physical)?)),
             other => return Err(options.unaccepted("connector", other, EXPECTED)),
         };
         // Skip the sink options: they are checked when the table is written.
@@ -257,7 +257,7 @@ impl LookupConnector {
     }
 
     /// Checks that a response without a format can be split into columns. `values` holds the non-key columns.
-    pub fn fits(&self, format: Option<&Format>, values: &Schema) -> Result<(), String> {
+    pub fn fits(&self, format: Option<&TableFormat>, values: &Schema) -> Result<(), String> {
         let LookupConnector::Redis(redis) = self else { return Ok(()) };
         if format.is_some() {
             return Ok(());
@@ -282,16 +282,16 @@ impl LookupConnector {
     }
 }
 
-impl RedisLookup {
-    fn parse(options: &mut Options) -> Result<RedisLookup, OptionError> {
-        let server = RedisServer::parse(options)?;
+impl RedisLookupOptions {
+    fn parse(options: &mut TableOptions) -> Result<RedisLookupOptions, OptionError> {
+        let server = RedisServerOptions::parse(options)?;
         let mode = MODE.get(options, |text| match RedisMode::parse(text)? {
             RedisMode::String => Some(RedisLookupMode::String),
             RedisMode::Hash => Some(RedisLookupMode::Hash),
             RedisMode::Stream | RedisMode::Pubsub => None,
         })?;
         let (key_prefix, key_separator) = redis::key(options)?;
-        Ok(RedisLookup { server, mode, key_prefix, key_separator })
+        Ok(RedisLookupOptions { server, mode, key_prefix, key_separator })
     }
 }
 
@@ -304,10 +304,10 @@ pub enum UrlPiece {
     Column(String),
 }
 
-impl HttpLookup {
-    fn parse(options: &mut Options, physical: &Schema) -> Result<HttpLookup, OptionError> {
+impl HttpLookupOptions {
+    fn parse(options: &mut TableOptions, physical: &Schema) -> Result<HttpLookupOptions, OptionError> {
         let url = http::url(options, &URL)?;
-        let fail = |options: &Options, what: String| Err(URL.error(options, format!("option 'url': {what}")));
+        let fail = |options: &TableOptions, what: String| Err(URL.error(options, format!("option 'url': {what}")));
         let pieces = match url_pieces(url.as_str()) {
             Ok(pieces) => pieces,
             Err(what) => return fail(options, what),
@@ -335,7 +335,7 @@ impl HttpLookup {
         }
         let headers = http::headers(options)?;
         let response_bytes_max = RESPONSE_BYTES.limit(options, units::parse_memory_bytes)?;
-        Ok(HttpLookup {
+        Ok(HttpLookupOptions {
             url,
             headers,
             connect_timeout_ms: http::CONNECT.timeout_ms(options)?,
@@ -386,14 +386,14 @@ pub fn url_pieces(url: &str) -> Result<Vec<UrlPiece>, String> {
 }
 
 /// Parses the JSON format. Bad values always fail the lookup, because there is no error table for them.
-fn json(options: &mut Options, physical: &Schema) -> Result<Format, OptionError> {
+fn json(options: &mut TableOptions, physical: &Schema) -> Result<TableFormat, OptionError> {
     match FORMAT.peek(options) {
         Some("json") => {}
         Some(other) => return Err(FORMAT.unaccepted(options, other)),
         None => return Err(FORMAT.missing(options)),
     }
     let format = format::source(options, physical)?;
-    if let Format::Json(Json { on_error: OnError::Null | OnError::Skip, .. }) = format {
+    if let TableFormat::Json(JsonOptions { on_error: OnError::Null | OnError::Skip, .. }) = format {
         let what = "option 'json.ignore-parse-errors': found 'true', expected 'false' (for a table that is looked up)";
         return Err(options.error("json.ignore-parse-errors", what.into()));
     }

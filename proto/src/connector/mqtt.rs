@@ -2,10 +2,10 @@
 //!
 //! A table may be read and written, so source and sink options are both checked, and the requested side is returned.
 
-use super::options::{OptionError, Options};
-use super::{Opt, units};
-use crate::schema::{DataType, Field, Schema, Unit};
-use crate::secret::Template;
+use super::options::{OptionError, TableOptions};
+use super::{OptionSpec, units};
+use crate::schema::{DataType, Field, Schema, TimestampUnit};
+use crate::secret::SecretTemplate;
 use serde::{Deserialize, Serialize};
 
 mod format;
@@ -25,91 +25,91 @@ const DEDUP_BYTES_MIN: u64 = 1 << 20;
 /// The longest string that MQTT can carry.
 const TEXT_BYTES: usize = 65_535;
 
-const URL: Opt = Opt::new(
+const URL: OptionSpec = OptionSpec::new(
     "url",
     "'mqtt://host:1883' or 'mqtts://host:8883', several with ';' between them",
     "Address of the broker; several addresses are tried in turn.",
 )
 .required();
-const TOPIC: Opt = Opt::new(
+const TOPIC: OptionSpec = OptionSpec::new(
     "topic",
     "a topic, or filters like 'plants/+/temperature;alerts/#'",
     "Filters of the topics that are read, or the topic that is written, in which {column} stands for a column's value.",
 )
 .required();
-const QOS: Opt = Opt::new("qos", "'0', '1' or '2'", "Quality of service, for reading and writing.").or("1");
-const VERSION: Opt = Opt::new("protocol.version", "'5' or '3.1.1'", "Version of MQTT.").or("5");
-const CLIENT_ID: Opt = Opt::new(
+const QOS: OptionSpec = OptionSpec::new("qos", "'0', '1' or '2'", "Quality of service, for reading and writing.").or("1");
+const VERSION: OptionSpec = OptionSpec::new("protocol.version", "'5' or '3.1.1'", "Version of MQTT.").or("5");
+const CLIENT_ID: OptionSpec = OptionSpec::new(
     "client.id",
     "1 to 65000 bytes of text",
     "Name of the client at the broker; without it, a name derived from job and operator.",
 );
-const USERNAME: Opt = Opt::new("username", Opt::TEXT, "Name of the user at the broker.");
-const PASSWORD: Opt = Opt::new("password", Opt::SECRET, "The user's password, as a secret.");
-const CA: Opt = Opt::new(
+const USERNAME: OptionSpec = OptionSpec::new("username", OptionSpec::TEXT, "Name of the user at the broker.");
+const PASSWORD: OptionSpec = OptionSpec::new("password", OptionSpec::SECRET, "The user's password, as a secret.");
+const CA: OptionSpec = OptionSpec::new(
     "tls.ca.pem",
     "PEM text",
     "Certificate of the authority that signed the broker's; without it, the system's roots.",
 );
-const CERTIFICATE: Opt = Opt::new("tls.cert.pem", "PEM text", "Certificate of the client.");
-const KEY: Opt = Opt::new("tls.key.pem", Opt::SECRET, "Key of the client's certificate, as a secret.");
-const SESSION_EXPIRY: Opt = Opt::new(
+const CERTIFICATE: OptionSpec = OptionSpec::new("tls.cert.pem", "PEM text", "Certificate of the client.");
+const KEY: OptionSpec = OptionSpec::new("tls.key.pem", OptionSpec::SECRET, "Key of the client's certificate, as a secret.");
+const SESSION_EXPIRY: OptionSpec = OptionSpec::new(
     "session.expiry",
     "a duration of 1 s to 49710 d, like '7 d'",
     "How long the broker keeps the session of a disconnected job.",
 )
 .or("7 d");
-const KEEP_ALIVE: Opt =
-    Opt::new("keep-alive", "a duration of 1 s to 18 h, like '30 s'", "How often an idle connection is checked.")
+const KEEP_ALIVE: OptionSpec =
+    OptionSpec::new("keep-alive", "a duration of 1 s to 18 h, like '30 s'", "How often an idle connection is checked.")
         .or("30 s");
-const INFLIGHT: Opt =
-    Opt::new("max.inflight", "an integer from 1 to 65535", "Maximum number of unacknowledged messages in flight.")
+const INFLIGHT: OptionSpec =
+    OptionSpec::new("max.inflight", "an integer from 1 to 65535", "Maximum number of unacknowledged messages in flight.")
         .or("4096");
-const GROUP: Opt = Opt::new(
+const GROUP: OptionSpec = OptionSpec::new(
     "shared.group",
     "a name without '/', '+' and '#'",
     "The subtasks share the messages, also with other clients of the same group.",
 );
-const ACK: Opt = Opt::new(
+const ACK: OptionSpec = OptionSpec::new(
     "ack",
     "'log' or 'checkpoint'",
     "When a message is acknowledged: when it is on the worker's disk, or when a checkpoint covers it.",
 )
 .or("log");
-const LOG_SIZE: Opt = Opt::new(
+const LOG_SIZE: OptionSpec = OptionSpec::new(
     "ingest.log.max-size",
     "a size of at least 4 mb like '64 mb', '1 gb'",
     "Size of the log in which a subtask keeps received messages.",
 )
 .or("1 gb");
-const LOG_ON_GAP: Opt = Opt::new(
+const LOG_ON_GAP: OptionSpec = OptionSpec::new(
     "ingest.log.on-gap",
     "'fail' or 'continue'",
     "What the job does when a checkpoint needs messages that the log does not have.",
 )
 .or("fail");
-const DEDUP_KEY: Opt = Opt::new(
+const DEDUP_KEY: OptionSpec = OptionSpec::new(
     "mqtt.dedup.key",
     "a column of the payload of type STRING, BYTES or an integer type, or 'property:NAME'",
     "The column or user property by which repeated messages are recognised.",
 );
-const DEDUP_WINDOW: Opt =
-    Opt::new("mqtt.dedup.window", Opt::DURATION, "How long these keys are kept at least.").or("10 min");
-const DEDUP_SIZE: Opt =
-    Opt::new("mqtt.dedup.max-size", "a size of at least 1 mb like '32 mb'", "Memory for these keys.").or("32 mb");
-const RETAIN: Opt =
-    Opt::new("sink.retain", Opt::FLAG, "The broker keeps the last message of each topic for later subscribers.")
+const DEDUP_WINDOW: OptionSpec =
+    OptionSpec::new("mqtt.dedup.window", OptionSpec::DURATION, "How long these keys are kept at least.").or("10 min");
+const DEDUP_SIZE: OptionSpec =
+    OptionSpec::new("mqtt.dedup.max-size", "a size of at least 1 mb like '32 mb'", "Memory for these keys.").or("32 mb");
+const RETAIN: OptionSpec =
+    OptionSpec::new("sink.retain", OptionSpec::FLAG, "The broker keeps the last message of each topic for later subscribers.")
         .or("false");
-const MESSAGE_EXPIRY: Opt = Opt::new(
+const MESSAGE_EXPIRY: OptionSpec = OptionSpec::new(
     "sink.message-expiry",
     "a duration of whole seconds like '60 s'",
     "The broker drops a message after this time.",
 );
-const CONTENT_TYPE: Opt =
-    Opt::new("sink.content-type", "at most 65535 bytes of text", "Content type that is sent with each message.");
-const USER_PROPERTIES: Opt =
-    Opt::new("sink.user-properties", "a list like 'plant:a,line:7'", "Properties that are sent with each message.");
-const FLUSH_TIMEOUT: Opt = Opt::new(
+const CONTENT_TYPE: OptionSpec =
+    OptionSpec::new("sink.content-type", "at most 65535 bytes of text", "Content type that is sent with each message.");
+const USER_PROPERTIES: OptionSpec =
+    OptionSpec::new("sink.user-properties", "a list like 'plant:a,line:7'", "Properties that are sent with each message.");
+const FLUSH_TIMEOUT: OptionSpec = OptionSpec::new(
     "sink.flush-timeout",
     "a duration of at least 1 s like '60 s'",
     "How long the broker may accept nothing before the job fails.",
@@ -117,7 +117,7 @@ const FLUSH_TIMEOUT: Opt = Opt::new(
 .or("60 s");
 
 /// All options of the connector.
-pub const OPTIONS: &[&Opt] = &[
+pub const OPTIONS: &[&OptionSpec] = &[
     &URL,
     &TOPIC,
     &FORMAT,
@@ -170,7 +170,7 @@ pub(super) fn metadata_refused(key: &str, field: &Field) -> Option<&'static str>
         "qos" => (matches!(ty, DataType::Int32 | DataType::Int64), "INT or BIGINT"),
         "retain" | "dup" => (*ty == DataType::Boolean, "BOOLEAN"),
         "received-time" => {
-            let fits = matches!(ty, DataType::Timestamp(Unit::Milli) | DataType::TimestampLtz(Unit::Milli));
+            let fits = matches!(ty, DataType::Timestamp(TimestampUnit::Milli) | DataType::TimestampLtz(TimestampUnit::Milli));
             (fits, "TIMESTAMP_LTZ(3) or TIMESTAMP(3)")
         }
         "content-type" | "response-topic" => (nullable && *ty == DataType::String, "STRING that may be NULL"),
@@ -189,19 +189,19 @@ pub(super) fn metadata_refused(key: &str, field: &Field) -> Option<&'static str>
 
 /// Options for connecting to an MQTT broker.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct MqttConnection {
+pub struct MqttConnectionOptions {
     /// `'url'`: the brokers, which are tried in turn.
     pub brokers: Vec<MqttBroker>,
     /// `'protocol.version'`, default 5.
     pub version: MqttVersion,
     /// `'client.id'`. `None`: derived from job, operator and subtask. It must be stable, so that the broker resumes the session.
     pub client_id: Option<String>,
-    pub username: Option<Template>,
-    pub password: Option<Template>,
+    pub username: Option<SecretTemplate>,
+    pub password: Option<SecretTemplate>,
     /// PEM strings: `'tls.ca.pem'` (`None`: the system's roots), `'tls.cert.pem'` and `'tls.key.pem'` (both or neither).
-    pub ca: Option<Template>,
-    pub certificate: Option<Template>,
-    pub key: Option<Template>,
+    pub ca: Option<SecretTemplate>,
+    pub certificate: Option<SecretTemplate>,
+    pub key: Option<SecretTemplate>,
     /// `'session.expiry'`: how long the broker keeps the session after a disconnect; default 7 d.
     pub session_expiry_ms: u64,
     /// `'keep-alive'`, default 30 s.
@@ -224,23 +224,23 @@ pub enum MqttVersion {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct MqttSource {
-    pub connection: MqttConnection,
+pub struct MqttSourceOptions {
+    pub connection: MqttConnectionOptions,
     /// `'topic'`: the topic filters, without those that another filter covers.
     pub filters: Vec<String>,
     pub qos: u8,
     /// `'shared.group'`: the subtasks share the messages; without it only the first one subscribes.
     pub group: Option<String>,
     pub dedup: Option<MqttDedup>,
-    pub ack: MqttAck,
+    pub ack: MqttAckMode,
     /// `'ingest.log.max-size'` of a subtask. While the log is full, the source acknowledges no messages.
     pub log_bytes: u64,
-    pub on_gap: MqttGap,
+    pub on_gap: MqttGapPolicy,
 }
 
 /// When a message is acknowledged to the broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum MqttAck {
+pub enum MqttAckMode {
     /// Once it is in the ingest log on this worker's disk.
     Log,
     /// Once a completed checkpoint covers it.
@@ -249,7 +249,7 @@ pub enum MqttAck {
 
 /// The policy if the ingest log is missing, or starts after the checkpoint's position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum MqttGap {
+pub enum MqttGapPolicy {
     Fail,
     Continue,
 }
@@ -258,20 +258,20 @@ pub enum MqttGap {
 /// beyond the messages that the broker may redeliver.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MqttDedup {
-    pub key: MqttKey,
+    pub key: MqttDedupKey,
     pub window_ms: u64,
     pub bytes: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum MqttKey {
+pub enum MqttDedupKey {
     Column(String),
     UserProperty(String),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct MqttSink {
-    pub connection: MqttConnection,
+pub struct MqttSinkOptions {
+    pub connection: MqttConnectionOptions,
     /// `{column}` is replaced by the row's value.
     pub topic: String,
     pub qos: u8,
@@ -290,7 +290,7 @@ pub enum TopicPiece<'a> {
     Column(&'a str),
 }
 
-impl MqttSink {
+impl MqttSinkOptions {
     /// Splits a topic into literal text and `{column}` placeholders.
     pub fn pieces(topic: &str) -> Option<Vec<TopicPiece<'_>>> {
         let (mut pieces, mut rest) = (Vec::new(), topic);
@@ -310,14 +310,14 @@ impl MqttSink {
 }
 
 /// Options shared by the MQTT source and sink.
-pub(super) struct Mqtt {
-    connection: MqttConnection,
+pub(super) struct MqttCommonOptions {
+    connection: MqttConnectionOptions,
     topic: String,
     qos: u8,
 }
 
-impl Mqtt {
-    fn parse(options: &mut Options) -> Result<Mqtt, OptionError> {
+impl MqttCommonOptions {
+    fn parse(options: &mut TableOptions) -> Result<MqttCommonOptions, OptionError> {
         let brokers = brokers(options)?;
         let version = VERSION.get(options, |text| match text.trim() {
             "5" | "5.0" => Some(MqttVersion::V5),
@@ -350,7 +350,7 @@ impl Mqtt {
         let inflight = INFLIGHT.get(options, |text| units::parse_number(text).filter(|n: &u16| *n > 0))?;
         let topic = TOPIC.text(options)?;
         let qos = QOS.get(options, |text| units::parse_number(text).filter(|qos| *qos <= 2))?;
-        let connection = MqttConnection {
+        let connection = MqttConnectionOptions {
             brokers,
             version,
             client_id,
@@ -363,11 +363,11 @@ impl Mqtt {
             keep_alive_ms,
             inflight,
         };
-        Ok(Mqtt { connection, topic, qos })
+        Ok(MqttCommonOptions { connection, topic, qos })
     }
 
-    pub fn source(options: &mut Options, physical: &Schema) -> Result<MqttSource, OptionError> {
-        let Mqtt { connection, topic, qos } = Mqtt::parse(options)?;
+    pub fn source(options: &mut TableOptions, physical: &Schema) -> Result<MqttSourceOptions, OptionError> {
+        let MqttCommonOptions { connection, topic, qos } = MqttCommonOptions::parse(options)?;
         let mut filters: Vec<String> = Vec::new();
         for filter in topic.split(';').map(str::trim).filter(|filter| !filter.is_empty()) {
             if let Some(what) = topic::wrong_filter(filter) {
@@ -391,13 +391,13 @@ impl Mqtt {
             return Err(LOG_SIZE.error(options, what));
         }
         writing(options)?;
-        Ok(MqttSource { connection, filters, qos, group, dedup, ack, log_bytes, on_gap })
+        Ok(MqttSourceOptions { connection, filters, qos, group, dedup, ack, log_bytes, on_gap })
     }
 
-    pub fn sink(options: &mut Options, schema: &Schema) -> Result<MqttSink, OptionError> {
-        let Mqtt { connection, topic, qos } = Mqtt::parse(options)?;
+    pub fn sink(options: &mut TableOptions, schema: &Schema) -> Result<MqttSinkOptions, OptionError> {
+        let MqttCommonOptions { connection, topic, qos } = MqttCommonOptions::parse(options)?;
         let option = TOPIC.accepting("the name of a topic without + and #; '{column}' stands for a column's value");
-        let pieces = MqttSink::pieces(&topic).filter(|pieces| !pieces.is_empty());
+        let pieces = MqttSinkOptions::pieces(&topic).filter(|pieces| !pieces.is_empty());
         let Some(pieces) = pieces else { return Err(option.unaccepted(options, &topic)) };
         for piece in pieces {
             match piece {
@@ -437,7 +437,7 @@ impl Mqtt {
         }
         ingest(options, None)?;
         on_error(options)?;
-        Ok(MqttSink {
+        Ok(MqttSinkOptions {
             connection,
             topic,
             qos,
@@ -450,7 +450,7 @@ impl Mqtt {
     }
 }
 
-impl MqttSource {
+impl MqttSourceOptions {
     /// Whether a broker may send one message several times, because several filters match it.
     pub fn has_overlap(&self) -> bool {
         let pairs = self.filters.iter().enumerate();
@@ -463,7 +463,7 @@ impl MqttSource {
     }
 }
 
-impl MqttConnection {
+impl MqttConnectionOptions {
     /// Whether the session expiry equals the default of `'session.expiry'`.
     pub fn has_default_expiry(&self) -> bool {
         SESSION_EXPIRY.default.and_then(units::parse_duration_ms) == Some(self.session_expiry_ms)
@@ -479,23 +479,23 @@ impl MqttConnection {
     }
 }
 
-type Ingest = (Option<String>, Option<MqttDedup>, MqttAck, u64, MqttGap);
+type IngestSettings = (Option<String>, Option<MqttDedup>, MqttAckMode, u64, MqttGapPolicy);
 
 /// Parses the source options. `physical` is set only if the table is read.
-fn ingest(options: &mut Options, physical: Option<&Schema>) -> Result<Ingest, OptionError> {
+fn ingest(options: &mut TableOptions, physical: Option<&Schema>) -> Result<IngestSettings, OptionError> {
     let group = GROUP
         .read(options, |text| (!text.is_empty() && !text.contains(['/', '+', '#', '\0'])).then(|| text.to_owned()))?;
-    let ack = ACK.choice(options, [("log", MqttAck::Log), ("checkpoint", MqttAck::Checkpoint)])?;
+    let ack = ACK.choice(options, [("log", MqttAckMode::Log), ("checkpoint", MqttAckMode::Checkpoint)])?;
     let size = |least: u64| move |text: &str| units::parse_memory_bytes(text).filter(|bytes| *bytes >= least);
     let log_bytes = LOG_SIZE.get(options, size(LOG_BYTES_MIN))?;
-    let on_gap = LOG_ON_GAP.choice(options, [("fail", MqttGap::Fail), ("continue", MqttGap::Continue)])?;
+    let on_gap = LOG_ON_GAP.choice(options, [("fail", MqttGapPolicy::Fail), ("continue", MqttGapPolicy::Continue)])?;
     let window_ms = DEDUP_WINDOW.duration_ms(options)?;
     let bytes = DEDUP_SIZE.get(options, size(DEDUP_BYTES_MIN))?;
     let key = DEDUP_KEY.take(options);
     let dedup = match (key, physical) {
         (Some(key), Some(physical)) => {
             let key = dedup_key(options, &key, physical)?;
-            if ack == MqttAck::Checkpoint {
+            if ack == MqttAckMode::Checkpoint {
                 let what = "option 'mqtt.dedup.key': the keys are kept in the ingest log, expected 'ack' = 'log'";
                 return Err(DEDUP_KEY.error(options, what));
             }
@@ -506,24 +506,24 @@ fn ingest(options: &mut Options, physical: Option<&Schema>) -> Result<Ingest, Op
     Ok((group, dedup, ack, log_bytes, on_gap))
 }
 
-fn dedup_key(options: &Options, key: &str, physical: &Schema) -> Result<MqttKey, OptionError> {
+fn dedup_key(options: &TableOptions, key: &str, physical: &Schema) -> Result<MqttDedupKey, OptionError> {
     if let Some(name) = key.strip_prefix("property:").filter(|name| !name.is_empty()) {
-        return Ok(MqttKey::UserProperty(name.to_owned()));
+        return Ok(MqttDedupKey::UserProperty(name.to_owned()));
     }
     let field = physical.fields.iter().find(|field| field.name == key);
     match field.map(|field| &field.ty) {
         Some(
             DataType::String | DataType::Bytes | DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::Int64,
-        ) => Ok(MqttKey::Column(key.to_owned())),
+        ) => Ok(MqttDedupKey::Column(key.to_owned())),
         Some(ty) => Err(DEDUP_KEY.unaccepted(options, &format!("{key}' of type '{ty}"))),
         None => Err(DEDUP_KEY.unaccepted(options, key)),
     }
 }
 
-type Writing = (bool, Option<u64>, Option<String>, Vec<(String, String)>, u64);
+type PublishSettings = (bool, Option<u64>, Option<String>, Vec<(String, String)>, u64);
 
 /// Parses the sink options.
-fn writing(options: &mut Options) -> Result<Writing, OptionError> {
+fn writing(options: &mut TableOptions) -> Result<PublishSettings, OptionError> {
     let retain = RETAIN.flag(options)?;
     let expiry = MESSAGE_EXPIRY.read(options, |text| {
         units::parse_duration_ms(text).filter(|ms| *ms > 0 && ms.is_multiple_of(1_000) && *ms / 1_000 < 1 << 32)
@@ -543,7 +543,7 @@ fn in_topic(ty: &DataType) -> bool {
     matches!(ty, String | Boolean | Int8 | Int16 | Int32 | Int64)
 }
 
-fn brokers(options: &mut Options) -> Result<Vec<MqttBroker>, OptionError> {
+fn brokers(options: &mut TableOptions) -> Result<Vec<MqttBroker>, OptionError> {
     let text = URL.text(options)?;
     let found = text.split(';').map(str::trim).filter(|url| !url.is_empty());
     let brokers: Option<Vec<MqttBroker>> = found.map(broker).collect();

@@ -1,33 +1,33 @@
 //! `'connector' = 'nexmark'`: its options, and the columns that the auction model has.
 
 use super::datagen::{ROWS_PER_SECOND, SEED};
-use super::options::{OptionError, Options};
-use super::{Nexmark, NexmarkTable, Opt, units};
-use crate::schema::{DataType, Field, Schema, Unit};
+use super::options::{OptionError, TableOptions};
+use super::{NexmarkOptions, NexmarkTable, OptionSpec, units};
+use crate::schema::{DataType, Field, Schema, TimestampUnit};
 
-const TABLE: Opt = Opt::new(
+const TABLE: OptionSpec = OptionSpec::new(
     "nexmark.table",
     "'person', 'auction' or 'bid'",
     "The table has the columns of this event; without it, event_type and a ROW for each kind.",
 );
-const EVENTS: Opt =
-    Opt::new("events.num", Opt::NUMBER, "The table ends after this many events, including those of the other tables.");
-const EVENT_RATE: Opt = Opt::new("first-event.rate", Opt::COUNT, "Events for each second of event time.").or("10000");
-const BASE_TIME: Opt =
-    Opt::new("base-time", "a time like '2026-03-14 06:59:00'", "Event time of the first event, in UTC.")
+const EVENTS: OptionSpec =
+    OptionSpec::new("events.num", OptionSpec::NUMBER, "The table ends after this many events, including those of the other tables.");
+const EVENT_RATE: OptionSpec = OptionSpec::new("first-event.rate", OptionSpec::COUNT, "Events for each second of event time.").or("10000");
+const BASE_TIME: OptionSpec =
+    OptionSpec::new("base-time", "a time like '2026-03-14 06:59:00'", "Event time of the first event, in UTC.")
         .or("2026-01-01 00:00:00");
-const MAX_DISORDER: Opt = Opt::new("max-disorder", Opt::DURATION, "Events are out of order by up to this.").or("0 s");
+const MAX_DISORDER: OptionSpec = OptionSpec::new("max-disorder", OptionSpec::DURATION, "Events are out of order by up to this.").or("0 s");
 
 /// All options of the connector.
-pub const OPTIONS: &[&Opt] = &[&TABLE, &EVENTS, &ROWS_PER_SECOND, &EVENT_RATE, &BASE_TIME, &MAX_DISORDER, &SEED];
+pub const OPTIONS: &[&OptionSpec] = &[&TABLE, &EVENTS, &ROWS_PER_SECOND, &EVENT_RATE, &BASE_TIME, &MAX_DISORDER, &SEED];
 
-impl Nexmark {
-    pub(super) fn parse(options: &mut Options, physical: &Schema) -> Result<Nexmark, OptionError> {
+impl NexmarkOptions {
+    pub(super) fn parse(options: &mut TableOptions, physical: &Schema) -> Result<NexmarkOptions, OptionError> {
         let table = TABLE.one_of(
             options,
             [("person", NexmarkTable::Person), ("auction", NexmarkTable::Auction), ("bid", NexmarkTable::Bid)],
         )?;
-        let nexmark = Nexmark {
+        let nexmark = NexmarkOptions {
             table,
             events: EVENTS.read(options, units::parse_number)?,
             event_rate: EVENT_RATE.get(options, units::parse_count)?,
@@ -36,7 +36,7 @@ impl Nexmark {
             base_time_ms: BASE_TIME.get(options, units::parse_instant_ms)?,
             disorder_ms: MAX_DISORDER.duration_ms(options)?,
         };
-        let model = Nexmark::columns(table);
+        let model = NexmarkOptions::columns(table);
         for field in &physical.fields {
             check(&model, field).map_err(|what| options.error("connector", what))?;
         }
@@ -48,7 +48,7 @@ impl Nexmark {
         let columns = |fields: &[(&str, DataType)]| -> Vec<Field> {
             fields.iter().map(|(name, ty)| Field::new(*name, ty.clone(), true)).collect()
         };
-        let (number, text, time) = (DataType::Int64, DataType::String, DataType::Timestamp(Unit::Milli));
+        let (number, text, time) = (DataType::Int64, DataType::String, DataType::Timestamp(TimestampUnit::Milli));
         match table {
             Some(NexmarkTable::Person) => columns(&[
                 ("id", number),
@@ -83,9 +83,9 @@ impl Nexmark {
             ]),
             None => columns(&[
                 ("event_type", DataType::Int32),
-                ("person", DataType::Row(Nexmark::columns(Some(NexmarkTable::Person)))),
-                ("auction", DataType::Row(Nexmark::columns(Some(NexmarkTable::Auction)))),
-                ("bid", DataType::Row(Nexmark::columns(Some(NexmarkTable::Bid)))),
+                ("person", DataType::Row(NexmarkOptions::columns(Some(NexmarkTable::Person)))),
+                ("auction", DataType::Row(NexmarkOptions::columns(Some(NexmarkTable::Auction)))),
+                ("bid", DataType::Row(NexmarkOptions::columns(Some(NexmarkTable::Bid)))),
             ]),
         }
     }

@@ -2,7 +2,7 @@
 //! reported as unknown, with similar names as suggestions.
 
 use crate::error::Error;
-use crate::secret::{Piece, Template, pieces};
+use crate::secret::{TemplatePiece, SecretTemplate, pieces};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// An invalid, missing or unknown table option.
@@ -22,7 +22,7 @@ impl From<OptionError> for Error {
 
 /// A table's unparsed options, and the keys that parsers have requested.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct TableOptions {
     table: String,
     left: BTreeMap<String, String>,
     asked: BTreeSet<String>,
@@ -30,9 +30,9 @@ pub struct Options {
     templates: BTreeSet<String>,
 }
 
-impl Options {
-    pub fn new(table: &str, map: BTreeMap<String, String>) -> Options {
-        Options { table: table.to_owned(), left: map, asked: BTreeSet::new(), templates: BTreeSet::new() }
+impl TableOptions {
+    pub fn new(table: &str, map: BTreeMap<String, String>) -> TableOptions {
+        TableOptions { table: table.to_owned(), left: map, asked: BTreeSet::new(), templates: BTreeSet::new() }
     }
 
     pub fn table(&self) -> &str {
@@ -79,15 +79,15 @@ impl Options {
     }
 
     /// Consumes an option as a template, which may reference secrets.
-    pub fn template(&mut self, key: &str) -> Result<Option<Template>, OptionError> {
+    pub fn template(&mut self, key: &str) -> Result<Option<SecretTemplate>, OptionError> {
         let Some(text) = self.take(key) else { return Ok(None) };
         self.templates.insert(key.to_owned());
-        let parsed = Template::parse(&text);
+        let parsed = SecretTemplate::parse(&text);
         parsed.map(Some).map_err(|error| self.error(key, format!("option '{key}': {error}")))
     }
 
     /// Consumes a password or similar, which must be a reference to a secret. Errors never echo the value.
-    pub fn secret(&mut self, key: &str) -> Result<Option<Template>, OptionError> {
+    pub fn secret(&mut self, key: &str) -> Result<Option<SecretTemplate>, OptionError> {
         match self.template(key)? {
             Some(template) if !template.is_reference() => {
                 let what = format!("option '{key}': found a secret in plain text, expected '${{secret:name}}'");
@@ -110,10 +110,10 @@ impl Options {
     pub fn scoped<T>(
         &mut self,
         prefix: &str,
-        parse: impl FnOnce(&mut Options) -> Result<T, OptionError>,
+        parse: impl FnOnce(&mut TableOptions) -> Result<T, OptionError>,
     ) -> Result<T, OptionError> {
         let inside = self.left.iter().filter_map(|(key, value)| Some((key.strip_prefix(prefix)?, value.clone())));
-        let mut scope = Options::new(&self.table, inside.map(|(key, value)| (key.to_owned(), value)).collect());
+        let mut scope = TableOptions::new(&self.table, inside.map(|(key, value)| (key.to_owned(), value)).collect());
         let parsed = parse(&mut scope);
         self.asked.extend(scope.asked.iter().map(|key| format!("{prefix}{key}")));
         self.left.retain(|key, _| key.strip_prefix(prefix).is_none_or(|key| scope.left.contains_key(key)));
@@ -127,13 +127,13 @@ impl Options {
     }
 
     /// Copies the template marks of the nested options `inside`, adding `prefix` to their keys.
-    pub(super) fn take_over(&mut self, prefix: &str, inside: &Options) {
+    pub(super) fn take_over(&mut self, prefix: &str, inside: &TableOptions) {
         self.templates.retain(|key| !key.starts_with(prefix));
         self.templates.extend(inside.templates.iter().map(|key| format!("{prefix}{key}")));
     }
 
     /// Returns the options that were consumed since `before`, with their raw values.
-    pub fn taken_since(&self, before: &Options) -> BTreeMap<String, String> {
+    pub fn taken_since(&self, before: &TableOptions) -> BTreeMap<String, String> {
         let taken = before.left.iter().filter(|(key, _)| !self.left.contains_key(*key));
         taken.map(|(key, text)| (key.clone(), text.clone())).collect()
     }
@@ -158,13 +158,13 @@ impl Options {
     }
 
     /// Rejects references in options that were consumed since `before`, because their values must be known at planning time.
-    pub fn check_known(&self, before: &Options) -> Result<(), OptionError> {
+    pub fn check_known(&self, before: &TableOptions) -> Result<(), OptionError> {
         let mut taken = before.left.iter().filter(|(key, _)| !self.left.contains_key(*key));
         taken.try_for_each(|(key, text)| self.is_known(key, text))
     }
 
     pub(super) fn is_known(&self, key: &str, text: &str) -> Result<(), OptionError> {
-        let names = |pieces: Vec<Piece<'_>>| pieces.iter().any(|piece| matches!(piece, Piece::Reference(_)));
+        let names = |pieces: Vec<TemplatePiece<'_>>| pieces.iter().any(|piece| matches!(piece, TemplatePiece::Reference(_)));
         if !pieces(text).is_ok_and(names) {
             return Ok(());
         }

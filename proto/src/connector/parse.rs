@@ -4,41 +4,41 @@
 //! options. Both are checked, and only the requested side is returned.
 
 use super::common::ERROR_TABLE;
-use super::filesystem::Filesystem;
-use super::mqtt::{self, Mqtt};
-use super::options::{OptionError, Options};
+use super::filesystem::FilesystemOptions;
+use super::mqtt::{self, MqttCommonOptions};
+use super::options::{OptionError, TableOptions};
 use super::{
-    BridgeSink, BridgeSource, Changelog, Datagen, HttpSink, KafkaBounded, KafkaSink, KafkaSource, MqttKey, Nexmark,
-    RedisSink,
+    BridgeSinkOptions, BridgeSourceOptions, SinkChangelogMode, DatagenOptions, HttpSinkOptions, KafkaBoundedMode, KafkaSinkOptions, KafkaSourceOptions, MqttDedupKey, NexmarkOptions,
+    RedisSinkOptions,
 };
-use super::{Format, Opt, SinkConnector, SourceConnector, format};
+use super::{TableFormat, OptionSpec, SinkConnector, SourceConnector, format};
 use crate::schema::Schema;
 
-const PREFIX: Opt = Opt::new("print-identifier", Opt::TEXT, "Text before each row.");
+const PREFIX: OptionSpec = OptionSpec::new("print-identifier", OptionSpec::TEXT, "Text before each row.");
 /// The option of `model-guard`.
-const MODEL: Opt = Opt::new("model", Opt::TEXT, "The registry name of the model that the guard evaluates.").required();
+const MODEL: OptionSpec = OptionSpec::new("model", OptionSpec::TEXT, "The registry name of the model that the guard evaluates.").required();
 
-pub const GUARD_OPTIONS: &[&Opt] = &[&MODEL];
-pub const PRINT_OPTIONS: &[&Opt] = &[&PREFIX];
+pub const GUARD_OPTIONS: &[&OptionSpec] = &[&MODEL];
+pub const PRINT_OPTIONS: &[&OptionSpec] = &[&PREFIX];
 
 impl SourceConnector {
     /// Like [`SourceConnector::parse_keyed`], for a table without a PRIMARY KEY.
-    pub fn parse(options: &mut Options, physical: &Schema) -> Result<(SourceConnector, Option<Format>), OptionError> {
+    pub fn parse(options: &mut TableOptions, physical: &Schema) -> Result<(SourceConnector, Option<TableFormat>), OptionError> {
         SourceConnector::parse_keyed(options, physical, &[])
     }
 
     /// The connector and format of a table that is read. `physical`: all columns that the connector delivers; `primary_key`:
     /// names of the columns of the table's PRIMARY KEY.
     pub fn parse_keyed(
-        options: &mut Options,
+        options: &mut TableOptions,
         physical: &Schema,
         primary_key: &[String],
-    ) -> Result<(SourceConnector, Option<Format>), OptionError> {
+    ) -> Result<(SourceConnector, Option<TableFormat>), OptionError> {
         const EXPECTED: &str = "'filesystem', 'kafka', 'upsert-kafka', 'mqtt', 'bridge', 'datagen' or 'nexmark' (for a table that is read)";
         let connector = options.require("connector", EXPECTED)?;
         match connector.as_str() {
             "filesystem" => {
-                let files = Filesystem::parse(options)?;
+                let files = FilesystemOptions::parse(options)?;
                 let mut format = format::source(options, physical)?;
                 format.check_lines(options, physical)?;
                 if ERROR_TABLE.peek(options).is_some() {
@@ -47,15 +47,15 @@ impl SourceConnector {
                 Ok((SourceConnector::Filesystem(files.source), Some(format)))
             }
             "mqtt" => {
-                let source = Mqtt::source(options, physical)?;
+                let source = MqttCommonOptions::source(options, physical)?;
                 Ok((SourceConnector::Mqtt(source), Some(mqtt::source_format(options, physical)?)))
             }
-            "bridge" => Ok((SourceConnector::Bridge(BridgeSource::parse(options)?), None)),
-            "datagen" => Ok((SourceConnector::Datagen(Datagen::parse(options, physical)?), None)),
-            "nexmark" => Ok((SourceConnector::Nexmark(Nexmark::parse(options, physical)?), None)),
+            "bridge" => Ok((SourceConnector::Bridge(BridgeSourceOptions::parse(options)?), None)),
+            "datagen" => Ok((SourceConnector::Datagen(DatagenOptions::parse(options, physical)?), None)),
+            "nexmark" => Ok((SourceConnector::Nexmark(NexmarkOptions::parse(options, physical)?), None)),
             "kafka" | "upsert-kafka" => {
                 let upsert = (connector == "upsert-kafka").then_some(primary_key);
-                let (kafka, format) = KafkaSource::parse(options, physical, upsert)?;
+                let (kafka, format) = KafkaSourceOptions::parse(options, physical, upsert)?;
                 Ok((SourceConnector::Kafka(kafka), Some(format)))
             }
             other => Err(options.unaccepted("connector", other, EXPECTED)),
@@ -84,8 +84,8 @@ impl SourceConnector {
     pub fn own_column(&self) -> Option<&str> {
         match self {
             SourceConnector::Mqtt(mqtt) => match &mqtt.dedup.as_ref()?.key {
-                MqttKey::Column(name) => Some(name),
-                MqttKey::UserProperty(_) => None,
+                MqttDedupKey::Column(name) => Some(name),
+                MqttDedupKey::UserProperty(_) => None,
             },
             _ => None,
         }
@@ -97,7 +97,7 @@ impl SourceConnector {
             SourceConnector::Filesystem(files) => files.monitor_interval_ms.is_none(),
             SourceConnector::Datagen(datagen) => datagen.number_of_rows.is_some(),
             SourceConnector::Nexmark(nexmark) => nexmark.events.is_some(),
-            SourceConnector::Kafka(kafka) => kafka.bounded != KafkaBounded::Unbounded,
+            SourceConnector::Kafka(kafka) => kafka.bounded != KafkaBoundedMode::Unbounded,
             SourceConnector::Mqtt(_) | SourceConnector::Bridge(_) => false,
             SourceConnector::Described(source) => source.bounded,
         }
@@ -121,15 +121,15 @@ impl SourceConnector {
 }
 
 impl SinkConnector {
-    pub const fn takes_changelog(&self) -> Changelog {
+    pub const fn takes_changelog(&self) -> SinkChangelogMode {
         match self {
             // Formats without row kinds are refused where the format is parsed.
-            SinkConnector::Filesystem(_) => Changelog::Raw,
-            SinkConnector::Print { .. } | SinkConnector::Stdout | SinkConnector::Blackhole => Changelog::Raw,
-            SinkConnector::Kafka(kafka) if kafka.upsert => Changelog::Upsert,
-            SinkConnector::Kafka(_) | SinkConnector::Mqtt(_) => Changelog::Raw,
-            SinkConnector::Redis(redis) if redis.mode.upserts() => Changelog::Upsert,
-            SinkConnector::Redis(_) | SinkConnector::Http(_) | SinkConnector::Bridge(_) => Changelog::Refused,
+            SinkConnector::Filesystem(_) => SinkChangelogMode::Raw,
+            SinkConnector::Print { .. } | SinkConnector::Stdout | SinkConnector::Blackhole => SinkChangelogMode::Raw,
+            SinkConnector::Kafka(kafka) if kafka.upsert => SinkChangelogMode::Upsert,
+            SinkConnector::Kafka(_) | SinkConnector::Mqtt(_) => SinkChangelogMode::Raw,
+            SinkConnector::Redis(redis) if redis.mode.upserts() => SinkChangelogMode::Upsert,
+            SinkConnector::Redis(_) | SinkConnector::Http(_) | SinkConnector::Bridge(_) => SinkChangelogMode::Refused,
             SinkConnector::Described(sink) => sink.changelog,
         }
     }
@@ -137,42 +137,42 @@ impl SinkConnector {
     /// The connector and format of a table that is written. `schema` without `_op`; `primary_key`: names of the columns
     /// of the table's PRIMARY KEY; `changelog`: rows carry `_op`.
     pub fn parse(
-        options: &mut Options,
+        options: &mut TableOptions,
         schema: &Schema,
         primary_key: &[String],
         changelog: bool,
-    ) -> Result<(SinkConnector, Option<Format>), OptionError> {
+    ) -> Result<(SinkConnector, Option<TableFormat>), OptionError> {
         const EXPECTED: &str = "'filesystem', 'kafka', 'upsert-kafka', 'mqtt', 'bridge', 'redis', 'http', 'print' or 'blackhole' (for a \
                                 table that is written)";
         let connector = options.require("connector", EXPECTED)?;
         match connector.as_str() {
             "filesystem" => {
-                let files = Filesystem::parse(options)?;
+                let files = FilesystemOptions::parse(options)?;
                 let format = format::sink(options, schema, changelog)?;
                 format.check_lines(options, schema)?;
                 Ok((SinkConnector::Filesystem(files.sink), Some(format)))
             }
             "mqtt" => {
-                let sink = Mqtt::sink(options, schema)?;
+                let sink = MqttCommonOptions::sink(options, schema)?;
                 Ok((SinkConnector::Mqtt(sink), Some(mqtt::sink_format(options, schema, changelog)?)))
             }
-            "bridge" => Ok((SinkConnector::Bridge(BridgeSink::parse(options)?), None)),
+            "bridge" => Ok((SinkConnector::Bridge(BridgeSinkOptions::parse(options)?), None)),
             "print" => Ok((SinkConnector::Print { prefix: PREFIX.take(options) }, None)),
             "blackhole" => Ok((SinkConnector::Blackhole, None)),
             // The planner inserts the guard's counting operator before this sink.
             "model-guard" => MODEL.text(options).map(|_| (SinkConnector::Blackhole, None)),
             "kafka" | "upsert-kafka" => {
                 let upsert = connector == "upsert-kafka";
-                let kafka = KafkaSink::parse(options, schema, primary_key, changelog, upsert)?;
+                let kafka = KafkaSinkOptions::parse(options, schema, primary_key, changelog, upsert)?;
                 let format = kafka.value_format.clone();
                 Ok((SinkConnector::Kafka(Box::new(kafka)), Some(format)))
             }
             "redis" => {
-                let (redis, format) = RedisSink::parse(options, schema, primary_key)?;
+                let (redis, format) = RedisSinkOptions::parse(options, schema, primary_key)?;
                 Ok((SinkConnector::Redis(redis), format))
             }
             "http" => {
-                let (http, format) = HttpSink::parse(options, schema)?;
+                let (http, format) = HttpSinkOptions::parse(options, schema)?;
                 Ok((SinkConnector::Http(http), Some(format)))
             }
             other => Err(options.unaccepted("connector", other, EXPECTED)),

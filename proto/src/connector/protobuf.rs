@@ -4,7 +4,7 @@
 //! the descriptor, reduced to the message and its dependencies ([`prune`]).
 
 use crate::schema::{DataType, Schema};
-use descriptor::{FieldDescriptor, Label, Pool, Syntax, Type};
+use descriptor::{FieldDescriptor, DescriptorLabel, DescriptorIndex, ProtobufSyntax, DescriptorFieldType};
 use std::collections::HashMap;
 
 mod default;
@@ -12,7 +12,7 @@ mod descriptor;
 mod message;
 
 pub use descriptor::{prune, prune_text};
-pub use message::{Message, Target};
+pub use message::{ProtobufMessage, FieldTarget};
 
 /// Maximum size of a pruned descriptor. The coordinator stores plans, which have their own size limit.
 pub const DESCRIPTOR_BYTES_MAX: usize = 128 << 10;
@@ -24,32 +24,32 @@ pub const FILE_BYTES_MAX: usize = 16 << 20;
 pub struct MessageField {
     pub name: String,
     pub number: u32,
-    pub shape: Shape,
+    pub shape: ProtobufFieldShape,
     /// The oneof that the field belongs to. The field of a oneof that was written last wins.
     pub oneof: Option<u32>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum Shape {
+pub enum ProtobufFieldShape {
     /// `presence`: a field set to its default is distinguishable from an unset field.
     Single {
-        kind: Kind,
+        kind: ProtobufType,
         presence: bool,
-        default: Unset,
+        default: ProtobufDefault,
     },
     Repeated {
-        kind: Kind,
+        kind: ProtobufType,
         packed: bool,
     },
     Map {
-        key: Kind,
-        value: Kind,
+        key: ProtobufType,
+        value: ProtobufType,
     },
 }
 
 /// The protobuf type of a value, which determines its wire encoding.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Kind {
+pub enum ProtobufType {
     Double,
     Float,
     Int32,
@@ -65,33 +65,33 @@ pub enum Kind {
     Bool,
     String,
     Bytes,
-    Enum(Enum),
-    Message(Message),
+    Enum(ProtobufEnum),
+    Message(ProtobufMessage),
     /// `google.protobuf.Timestamp` in a TIMESTAMP or TIMESTAMP_LTZ column.
     Timestamp,
 }
 
 /// The numbers of an enum and their names.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Enum {
+pub struct ProtobufEnum {
     pub declared: Vec<(i32, String)>,
     /// The distinct numbers in order, each with its first declared name, which is used for decoding.
     pub by_number: Vec<(i32, String)>,
 }
 
-impl Enum {
-    fn new(declared: Vec<(i32, String)>) -> Enum {
+impl ProtobufEnum {
+    fn new(declared: Vec<(i32, String)>) -> ProtobufEnum {
         let mut by_number = declared.clone();
         // The sort is stable, so the first declared name is kept.
         by_number.sort_by_key(|(number, _)| *number);
         by_number.dedup_by_key(|(number, _)| *number);
-        Enum { declared, by_number }
+        ProtobufEnum { declared, by_number }
     }
 }
 
 /// The default value of an unset field.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Unset {
+pub enum ProtobufDefault {
     /// Zero, false, empty, the first value of an enum.
     Zero,
     Int(i64),
@@ -100,16 +100,16 @@ pub enum Unset {
     Bytes(Vec<u8>),
 }
 
-impl Kind {
+impl ProtobufType {
     /// Whether the type is numeric, so that a repeated field may be packed.
     pub const fn is_numeric(&self) -> bool {
-        !matches!(self, Kind::String | Kind::Bytes | Kind::Message(_) | Kind::Timestamp)
+        !matches!(self, ProtobufType::String | ProtobufType::Bytes | ProtobufType::Message(_) | ProtobufType::Timestamp)
     }
 }
 
 /// Compiles a `descriptor` produced by [`prune_text`] against the schema. The error names the column that does not fit.
-pub fn compile(descriptor: &str, message: &str, schema: &Schema) -> Result<Message, String> {
-    let pool = Pool::parse(&descriptor::from_text(descriptor)?)?;
+pub fn compile(descriptor: &str, message: &str, schema: &Schema) -> Result<ProtobufMessage, String> {
+    let pool = DescriptorIndex::parse(&descriptor::from_text(descriptor)?)?;
     compile_message(&pool, message, schema).map_err(|Mismatch { path, reason }| match path.is_empty() {
         true => reason,
         false => format!("column `{}`: {reason}", path.join(".")),
@@ -129,7 +129,7 @@ impl<T: Into<String>> From<T> for Mismatch {
     }
 }
 
-fn compile_message(pool: &Pool, name: &str, schema: &Schema) -> Result<Message, Mismatch> {
+fn compile_message(pool: &DescriptorIndex, name: &str, schema: &Schema) -> Result<ProtobufMessage, Mismatch> {
     let (message, syntax) = pool.message(name)?;
     let by_name: HashMap<&str, &FieldDescriptor> = message.field.iter().map(|field| (field.name(), field)).collect();
     let mut fields = Vec::with_capacity(schema.len());
@@ -155,71 +155,71 @@ fn compile_message(pool: &Pool, name: &str, schema: &Schema) -> Result<Message, 
         (oneofs.contains(&oneof) && !has_column).then_some((field.number() as u32, oneof))
     });
     let rivals = rivals.collect();
-    Ok(Message::new(fields, rivals))
+    Ok(ProtobufMessage::new(fields, rivals))
 }
 
-fn shape(pool: &Pool, field: &FieldDescriptor, syntax: Syntax, ty: &DataType) -> Result<Shape, Mismatch> {
+fn shape(pool: &DescriptorIndex, field: &FieldDescriptor, syntax: ProtobufSyntax, ty: &DataType) -> Result<ProtobufFieldShape, Mismatch> {
     let number = field.number();
     if !(1..=(1 << 29) - 1).contains(&number) {
         return Err(format!("{number} is not a valid field number").into());
     }
-    if field.label() == Label::Repeated {
+    if field.label() == DescriptorLabel::Repeated {
         if let Some((key, value)) = pool.map_entry(field) {
             let DataType::Map(key_ty, value_ty) = ty else { return Err(mismatch("a map", ty, "MAP")) };
-            return Ok(Shape::Map { key: kind(pool, key, key_ty)?, value: kind(pool, value, value_ty)? });
+            return Ok(ProtobufFieldShape::Map { key: kind(pool, key, key_ty)?, value: kind(pool, value, value_ty)? });
         }
         let DataType::Array(item) = ty else { return Err(mismatch("repeated", ty, "ARRAY")) };
         let kind = kind(pool, field, item)?;
         let packed = kind.is_numeric() && field.packed().unwrap_or(syntax.packs());
-        return Ok(Shape::Repeated { kind, packed });
+        return Ok(ProtobufFieldShape::Repeated { kind, packed });
     }
     let kind = kind(pool, field, ty)?;
-    let message = matches!(kind, Kind::Message(_) | Kind::Timestamp);
+    let message = matches!(kind, ProtobufType::Message(_) | ProtobufType::Timestamp);
     let presence = syntax.tells_presence() || message || field.oneof_index.is_some() || field.proto3_optional();
     let default = match field.default_value.as_deref() {
         Some(text) => default::parse(&kind, text).ok_or_else(|| format!("its default '{text}' cannot be read"))?,
         None => match &kind {
-            Kind::Enum(values) => Unset::Int(values.declared.first().map_or(0, |(number, _)| i64::from(*number))),
-            _ => Unset::Zero,
+            ProtobufType::Enum(values) => ProtobufDefault::Int(values.declared.first().map_or(0, |(number, _)| i64::from(*number))),
+            _ => ProtobufDefault::Zero,
         },
     };
-    Ok(Shape::Single { kind, presence, default })
+    Ok(ProtobufFieldShape::Single { kind, presence, default })
 }
 
 fn mismatch(what: &str, found: &DataType, expected: &str) -> Mismatch {
     format!("the field is {what} and the column is {found}, expected {expected}").into()
 }
 
-fn kind(pool: &Pool, field: &FieldDescriptor, ty: &DataType) -> Result<Kind, Mismatch> {
+fn kind(pool: &DescriptorIndex, field: &FieldDescriptor, ty: &DataType) -> Result<ProtobufType, Mismatch> {
     use DataType as T;
     const INTEGER: &str = "TINYINT, SMALLINT, INT or BIGINT";
     let integer = matches!(ty, T::Int8 | T::Int16 | T::Int32 | T::Int64);
     let float = matches!(ty, T::Float32 | T::Float64);
     let name = field.type_name().trim_start_matches('.');
     let (kind, fits, what, expected) = match field.ty()? {
-        Type::Double => (Kind::Double, *ty == T::Float64, "a double", "DOUBLE"),
-        Type::Float => (Kind::Float, float, "a float", "FLOAT or DOUBLE"),
-        Type::Int32 => (Kind::Int32, integer, "an int32", INTEGER),
-        Type::Int64 => (Kind::Int64, integer, "an int64", INTEGER),
-        Type::Uint32 => (Kind::Uint32, integer, "a uint32", INTEGER),
-        Type::Uint64 => (Kind::Uint64, integer, "a uint64", INTEGER),
-        Type::Sint32 => (Kind::Sint32, integer, "a sint32", INTEGER),
-        Type::Sint64 => (Kind::Sint64, integer, "a sint64", INTEGER),
-        Type::Fixed32 => (Kind::Fixed32, integer, "a fixed32", INTEGER),
-        Type::Fixed64 => (Kind::Fixed64, integer, "a fixed64", INTEGER),
-        Type::Sfixed32 => (Kind::Sfixed32, integer, "an sfixed32", INTEGER),
-        Type::Sfixed64 => (Kind::Sfixed64, integer, "an sfixed64", INTEGER),
-        Type::Bool => (Kind::Bool, *ty == T::Boolean, "a bool", "BOOLEAN"),
-        Type::String => (Kind::String, *ty == T::String, "a string", "STRING"),
-        Type::Bytes => (Kind::Bytes, *ty == T::Bytes, "bytes", "BYTES"),
-        Type::Enum => {
-            (Kind::Enum(Enum::new(pool.enumeration(name)?)), *ty == T::String || integer, "an enum", "STRING or INT")
+        DescriptorFieldType::Double => (ProtobufType::Double, *ty == T::Float64, "a double", "DOUBLE"),
+        DescriptorFieldType::Float => (ProtobufType::Float, float, "a float", "FLOAT or DOUBLE"),
+        DescriptorFieldType::Int32 => (ProtobufType::Int32, integer, "an int32", INTEGER),
+        DescriptorFieldType::Int64 => (ProtobufType::Int64, integer, "an int64", INTEGER),
+        DescriptorFieldType::Uint32 => (ProtobufType::Uint32, integer, "a uint32", INTEGER),
+        DescriptorFieldType::Uint64 => (ProtobufType::Uint64, integer, "a uint64", INTEGER),
+        DescriptorFieldType::Sint32 => (ProtobufType::Sint32, integer, "a sint32", INTEGER),
+        DescriptorFieldType::Sint64 => (ProtobufType::Sint64, integer, "a sint64", INTEGER),
+        DescriptorFieldType::Fixed32 => (ProtobufType::Fixed32, integer, "a fixed32", INTEGER),
+        DescriptorFieldType::Fixed64 => (ProtobufType::Fixed64, integer, "a fixed64", INTEGER),
+        DescriptorFieldType::Sfixed32 => (ProtobufType::Sfixed32, integer, "an sfixed32", INTEGER),
+        DescriptorFieldType::Sfixed64 => (ProtobufType::Sfixed64, integer, "an sfixed64", INTEGER),
+        DescriptorFieldType::Bool => (ProtobufType::Bool, *ty == T::Boolean, "a bool", "BOOLEAN"),
+        DescriptorFieldType::String => (ProtobufType::String, *ty == T::String, "a string", "STRING"),
+        DescriptorFieldType::Bytes => (ProtobufType::Bytes, *ty == T::Bytes, "bytes", "BYTES"),
+        DescriptorFieldType::Enum => {
+            (ProtobufType::Enum(ProtobufEnum::new(pool.enumeration(name)?)), *ty == T::String || integer, "an enum", "STRING or INT")
         }
-        Type::Group => return Err("the field is a group, which is not supported".into()),
-        Type::Message if name == "google.protobuf.Timestamp" && ty.is_timestamp() => (Kind::Timestamp, true, "", ""),
-        Type::Message => match ty {
+        DescriptorFieldType::Group => return Err("the field is a group, which is not supported".into()),
+        DescriptorFieldType::Message if name == "google.protobuf.Timestamp" && ty.is_timestamp() => (ProtobufType::Timestamp, true, "", ""),
+        DescriptorFieldType::Message => match ty {
             T::Row(fields) => {
-                return compile_message(pool, name, &Schema::new(fields.clone())).map(Kind::Message);
+                return compile_message(pool, name, &Schema::new(fields.clone())).map(ProtobufType::Message);
             }
             _ if name == "google.protobuf.Timestamp" => {
                 return Err(mismatch("a google.protobuf.Timestamp", ty, "TIMESTAMP_LTZ, TIMESTAMP or ROW"));

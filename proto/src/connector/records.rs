@@ -7,34 +7,34 @@ use super::charset::CHARSET;
 use super::format::{FORMAT, IGNORE_ERRORS, on_error};
 use super::json::{FAIL_ON_MISSING, TIMESTAMPS, json};
 use super::option::word;
-use super::options::{OptionError, Options};
-use super::spelling::{DATE_ORDER, EPOCH_UNIT};
-use super::{Json, OnError, Opt, protobuf};
-use crate::schema::{DataType, Schema, Unit};
-use crate::secret::Template;
+use super::options::{OptionError, TableOptions};
+use super::time_parsing::{DATE_ORDER, EPOCH_UNIT};
+use super::{JsonOptions, OnError, OptionSpec, protobuf};
+use crate::schema::{DataType, Schema, TimestampUnit};
+use crate::secret::SecretTemplate;
 use serde::{Deserialize, Serialize};
 
-const RAW_CHARSET: Opt = Opt::new("charset", "'UTF-8'", "Encoding of text, which is UTF-8.").or("UTF-8");
-const ENDIANNESS: Opt =
-    Opt::new("endianness", "'big-endian' or 'little-endian'", "Order of the bytes of binary numbers.").or("big-endian");
-const ENCODING: Opt = Opt::new(
+const RAW_CHARSET: OptionSpec = OptionSpec::new("charset", "'UTF-8'", "Encoding of text, which is UTF-8.").or("UTF-8");
+const ENDIANNESS: OptionSpec =
+    OptionSpec::new("endianness", "'big-endian' or 'little-endian'", "Order of the bytes of binary numbers.").or("big-endian");
+const ENCODING: OptionSpec = OptionSpec::new(
     "encoding",
     "'text' or 'binary'",
     "How numbers and BOOLEAN are written; in MQTT tables as text, unless it is set.",
 )
 .or("binary");
 /// All options of `raw`, without the format's prefix.
-pub const RAW_OPTIONS: &[&Opt] = &[&ENCODING, &ENDIANNESS, &RAW_CHARSET];
+pub const RAW_OPTIONS: &[&OptionSpec] = &[&ENCODING, &ENDIANNESS, &RAW_CHARSET];
 
-const SCHEMA_INCLUDE: Opt =
-    Opt::new("schema-include", Opt::FLAG, "Each message has its schema beside the payload.").or("false");
-pub const DEBEZIUM_OPTIONS: &[&Opt] =
+const SCHEMA_INCLUDE: OptionSpec =
+    OptionSpec::new("schema-include", OptionSpec::FLAG, "Each message has its schema beside the payload.").or("false");
+pub const DEBEZIUM_OPTIONS: &[&OptionSpec] =
     &[&SCHEMA_INCLUDE, &IGNORE_ERRORS, &FAIL_ON_MISSING, &CHARSET, &DATE_ORDER, &EPOCH_UNIT, &TIMESTAMPS];
 
-const MESSAGE: Opt =
-    Opt::new("message-class-name", "the full name of a message like 'shop.v1.Order'", "Full name of the message.")
+const MESSAGE: OptionSpec =
+    OptionSpec::new("message-class-name", "the full name of a message like 'shop.v1.Order'", "Full name of the message.")
         .required();
-const DESCRIPTOR_FILE: Opt = Opt::new(
+const DESCRIPTOR_FILE: OptionSpec = OptionSpec::new(
     "descriptor-file",
     "a file made by protoc --include_imports --descriptor_set_out=FILE",
     "File that protoc --include_imports --descriptor_set_out=FILE has written; efctl reads it.",
@@ -42,44 +42,44 @@ const DESCRIPTOR_FILE: Opt = Opt::new(
 .required();
 /// The planner reads the descriptor file and stores its contents in this option.
 const DESCRIPTOR: &str = "protobuf.descriptor";
-const READ_DEFAULTS: Opt = Opt::new(
+const READ_DEFAULTS: OptionSpec = OptionSpec::new(
     "read-default-values",
-    Opt::FLAG,
+    OptionSpec::FLAG,
     "An unset field has its default value; otherwise it is NULL, except for plain fields of proto3.",
 )
 .or("false");
-const NULL_STRING: Opt =
-    Opt::new("write-null-string-literal", Opt::TEXT, "Text for NULL in arrays and maps of strings.").or("");
-pub const PROTOBUF_OPTIONS: &[&Opt] = &[&MESSAGE, &DESCRIPTOR_FILE, &READ_DEFAULTS, &NULL_STRING, &IGNORE_ERRORS];
+const NULL_STRING: OptionSpec =
+    OptionSpec::new("write-null-string-literal", OptionSpec::TEXT, "Text for NULL in arrays and maps of strings.").or("");
+pub const PROTOBUF_OPTIONS: &[&OptionSpec] = &[&MESSAGE, &DESCRIPTOR_FILE, &READ_DEFAULTS, &NULL_STRING, &IGNORE_ERRORS];
 
-const AVRO_ENCODING: Opt = Opt::new("encoding", "'binary'", "Encoding of datums, which is binary.").or("binary");
-const LEGACY_TIMESTAMPS: Opt = Opt::new(
+const AVRO_ENCODING: OptionSpec = OptionSpec::new("encoding", "'binary'", "Encoding of datums, which is binary.").or("binary");
+const LEGACY_TIMESTAMPS: OptionSpec = OptionSpec::new(
     "timestamp_mapping.legacy",
-    Opt::FLAG,
+    OptionSpec::FLAG,
     "A TIMESTAMP is a timestamp-millis or -micros, as in older versions of Flink, instead of a local-timestamp.",
 )
 .or("true");
-pub const AVRO_OPTIONS: &[&Opt] = &[&LEGACY_TIMESTAMPS, &AVRO_ENCODING];
+pub const AVRO_OPTIONS: &[&OptionSpec] = &[&LEGACY_TIMESTAMPS, &AVRO_ENCODING];
 
-const REGISTRY: Opt =
-    Opt::new("url", "the registry's address like 'http://registry:8081'", "Address of the schema registry.").required();
-const SUBJECT: Opt = Opt::new(
+const REGISTRY: OptionSpec =
+    OptionSpec::new("url", "the registry's address like 'http://registry:8081'", "Address of the schema registry.").required();
+const SUBJECT: OptionSpec = OptionSpec::new(
     "subject",
     "the subject to register the schema under, like 'topic-value'",
     "Name under which a sink registers its schema; every table that is written needs it.",
 );
-const BASIC_SOURCE: Opt =
-    Opt::new("basic-auth.credentials-source", "'USER_INFO'", "Where user and password are.").or("USER_INFO");
-const BASIC: Opt = Opt::new("basic-auth.user-info", Opt::SECRET, "A secret of the form user:password.");
-const BEARER_SOURCE: Opt =
-    Opt::new("bearer-auth.credentials-source", "'STATIC_TOKEN'", "Where the token is.").or("STATIC_TOKEN");
-const BEARER: Opt = Opt::new("bearer-auth.token", Opt::SECRET, "A token, as a secret.");
-pub const CONFLUENT_OPTIONS: &[&Opt] =
+const BASIC_SOURCE: OptionSpec =
+    OptionSpec::new("basic-auth.credentials-source", "'USER_INFO'", "Where user and password are.").or("USER_INFO");
+const BASIC: OptionSpec = OptionSpec::new("basic-auth.user-info", OptionSpec::SECRET, "A secret of the form user:password.");
+const BEARER_SOURCE: OptionSpec =
+    OptionSpec::new("bearer-auth.credentials-source", "'STATIC_TOKEN'", "Where the token is.").or("STATIC_TOKEN");
+const BEARER: OptionSpec = OptionSpec::new("bearer-auth.token", OptionSpec::SECRET, "A token, as a secret.");
+pub const CONFLUENT_OPTIONS: &[&OptionSpec] =
     &[&REGISTRY, &SUBJECT, &BASIC, &BEARER, &BASIC_SOURCE, &BEARER_SOURCE, &LEGACY_TIMESTAMPS, &AVRO_ENCODING];
 
 /// Options of the `raw` format, in which one column is the whole message.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Raw {
+pub struct RawOptions {
     pub on_error: OnError,
     /// `'raw.endianness'` of binary numbers, default big.
     pub big_endian: bool,
@@ -89,14 +89,14 @@ pub struct Raw {
 
 /// Options of `debezium-json`, whose change events look like `{"before":…,"after":…,"op":"u"}`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct DebeziumJson {
-    pub json: Json,
+pub struct DebeziumJsonOptions {
+    pub json: JsonOptions,
     /// `'debezium-json.schema-include'`: the change is in the `payload` of an object that has its `schema` beside it.
     pub schema_include: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Protobuf {
+pub struct ProtobufOptions {
     pub on_error: OnError,
     /// `'protobuf.message-class-name'`: full name of the message, `package.Message`.
     pub message: String,
@@ -110,7 +110,7 @@ pub struct Protobuf {
 
 /// Options of `avro`: bare binary datums, whose schema is derived from the table's columns.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Avro {
+pub struct AvroOptions {
     pub on_error: OnError,
     /// `'avro.timestamp_mapping.legacy'`, default true: TIMESTAMP is written as `timestamp-*`, not as
     /// `local-timestamp-*`.
@@ -119,24 +119,24 @@ pub struct Avro {
 
 /// Options of `avro-confluent`: datums prefixed with their schema's id in a schema registry.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct AvroConfluent {
-    pub avro: Avro,
+pub struct AvroConfluentOptions {
+    pub avro: AvroOptions,
     /// The registry's URL, without a trailing `/`.
     pub url: String,
     /// The subject under which a sink registers its schema.
     pub subject: Option<String>,
-    pub auth: RegistryAuth,
+    pub auth: SchemaRegistryAuth,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RegistryAuth {
+pub enum SchemaRegistryAuth {
     None,
     /// `user:password`.
-    Basic(Template),
-    Bearer(Template),
+    Basic(SecretTemplate),
+    Bearer(SecretTemplate),
 }
 
-pub(super) fn raw(options: &mut Options, prefix: &str, schema: &Schema) -> Result<Raw, OptionError> {
+pub(super) fn raw(options: &mut TableOptions, prefix: &str, schema: &Schema) -> Result<RawOptions, OptionError> {
     RAW_CHARSET
         .of_format(prefix)
         .get(options, |text| matches!(text.to_ascii_uppercase().as_str(), "UTF-8" | "UTF8").then_some(()))?;
@@ -164,7 +164,7 @@ pub(super) fn raw(options: &mut Options, prefix: &str, schema: &Schema) -> Resul
         return Err(FORMAT.error(options, what));
     }
     let text = text.or(has_order.then_some(false));
-    Ok(Raw { on_error: OnError::Fail, big_endian, text })
+    Ok(RawOptions { on_error: OnError::Fail, big_endian, text })
 }
 
 const fn raw_holds(ty: &DataType) -> bool {
@@ -182,12 +182,12 @@ const fn raw_holds(ty: &DataType) -> bool {
     )
 }
 
-pub(super) fn debezium(options: &mut Options, prefix: &str) -> Result<DebeziumJson, OptionError> {
+pub(super) fn debezium(options: &mut TableOptions, prefix: &str) -> Result<DebeziumJsonOptions, OptionError> {
     let schema_include = SCHEMA_INCLUDE.of_format(prefix).flag(options)?;
-    Ok(DebeziumJson { json: json(options, prefix)?, schema_include })
+    Ok(DebeziumJsonOptions { json: json(options, prefix)?, schema_include })
 }
 
-pub(super) fn protobuf(options: &mut Options, prefix: &str, schema: &Schema) -> Result<Protobuf, OptionError> {
+pub(super) fn protobuf(options: &mut TableOptions, prefix: &str, schema: &Schema) -> Result<ProtobufOptions, OptionError> {
     let on_error = on_error(options, prefix)?;
     let class = MESSAGE.of_format(prefix);
     let message = class.text(options)?;
@@ -199,10 +199,10 @@ pub(super) fn protobuf(options: &mut Options, prefix: &str, schema: &Schema) -> 
     protobuf::compile(&descriptor, &message, schema).map_err(|what| wrong(format!("message '{message}': {what}")))?;
     let read_defaults = READ_DEFAULTS.of_format(prefix).flag(options)?;
     let null_string = NULL_STRING.of_format(prefix).text(options)?;
-    Ok(Protobuf { on_error, message, descriptor, read_defaults, null_string })
+    Ok(ProtobufOptions { on_error, message, descriptor, read_defaults, null_string })
 }
 
-pub(super) fn avro(options: &mut Options, prefix: &str, schema: &Schema) -> Result<Avro, OptionError> {
+pub(super) fn avro(options: &mut TableOptions, prefix: &str, schema: &Schema) -> Result<AvroOptions, OptionError> {
     AVRO_ENCODING.of_format(prefix).choice(options, [("binary", ())])?;
     let legacy_timestamps = LEGACY_TIMESTAMPS.of_format(prefix).flag(options)?;
     for field in &schema.fields {
@@ -210,7 +210,7 @@ pub(super) fn avro(options: &mut Options, prefix: &str, schema: &Schema) -> Resu
             .and_then(|()| avro_holds(&field.ty))
             .map_err(|what| FORMAT.error(options, format!("option 'format': column `{}`: {what}", field.name)))?;
     }
-    Ok(Avro { on_error: OnError::Fail, legacy_timestamps })
+    Ok(AvroOptions { on_error: OnError::Fail, legacy_timestamps })
 }
 
 fn avro_name(name: &str) -> Result<(), String> {
@@ -224,7 +224,7 @@ fn avro_name(name: &str) -> Result<(), String> {
 fn avro_holds(ty: &DataType) -> Result<(), String> {
     match ty {
         DataType::Interval | DataType::Null => Err(format!("avro cannot hold {ty}")),
-        DataType::Timestamp(Unit::Nano) | DataType::TimestampLtz(Unit::Nano) => {
+        DataType::Timestamp(TimestampUnit::Nano) | DataType::TimestampLtz(TimestampUnit::Nano) => {
             Err(format!("avro cannot hold {ty}, expected at most 6 digits"))
         }
         DataType::Decimal { scale, .. } if *scale < 0 => Err(format!("avro cannot hold {ty}, expected a scale from 0")),
@@ -244,12 +244,12 @@ fn avro_holds(ty: &DataType) -> Result<(), String> {
 }
 
 pub(super) fn confluent(
-    options: &mut Options,
+    options: &mut TableOptions,
     prefix: &str,
     schema: &Schema,
     sink: bool,
-) -> Result<AvroConfluent, OptionError> {
-    let own = |option: Opt| option.of_format(prefix);
+) -> Result<AvroConfluentOptions, OptionError> {
+    let own = |option: OptionSpec| option.of_format(prefix);
     let registry = own(REGISTRY);
     let url = registry.text(options)?;
     let rest = url.strip_prefix("http://").or(url.strip_prefix("https://")).unwrap_or("");
@@ -268,15 +268,15 @@ pub(super) fn confluent(
     own(BEARER_SOURCE).choice(options, [("STATIC_TOKEN", ())])?;
     let (basic, bearer) = (own(BASIC), own(BEARER));
     let auth = match (basic.secret(options)?, bearer.secret(options)?) {
-        (None, None) => RegistryAuth::None,
-        (Some(user), None) => RegistryAuth::Basic(user),
-        (None, Some(token)) => RegistryAuth::Bearer(token),
+        (None, None) => SchemaRegistryAuth::None,
+        (Some(user), None) => SchemaRegistryAuth::Basic(user),
+        (None, Some(token)) => SchemaRegistryAuth::Bearer(token),
         (Some(_), Some(_)) => {
             let what = format!("option '{}' is set and '{}' too, expected one", bearer.name, basic.name);
             return Err(bearer.error(options, what));
         }
     };
-    Ok(AvroConfluent { avro: avro(options, prefix, schema)?, url, subject, auth })
+    Ok(AvroConfluentOptions { avro: avro(options, prefix, schema)?, url, subject, auth })
 }
 
 #[cfg(test)]

@@ -1,34 +1,34 @@
 //! Options of `'connector' = 'redis'` that sinks and lookups share: the server, the login, and how a key is made of values.
 
-use super::options::{OptionError, Options};
+use super::options::{OptionError, TableOptions};
 use super::units::host_and_port;
-use super::{Opt, format, http_sink, parse_duration_ms, redis_sink as sink};
-use crate::secret::Template;
+use super::{OptionSpec, format, http_sink, parse_duration_ms, redis_sink as sink};
+use crate::secret::SecretTemplate;
 use serde::{Deserialize, Serialize};
 
-const URL: Opt = Opt::new(
+const URL: OptionSpec = OptionSpec::new(
     "url",
     "an address like 'redis://host:6379/0' or 'rediss://host:6380'",
     "Address of the server, and the number of a database.",
 )
 .required();
-const USERNAME: Opt = Opt::new("username", Opt::TEXT, "Name of the user at the server.");
-const PASSWORD: Opt = Opt::new("password", Opt::SECRET, "The user's password, as a secret.");
-const CONNECT: Opt = Opt::new("connect.timeout", Opt::DURATION, "Timeout for connecting.").or("10 s");
-const COMMAND: Opt = Opt::new("command.timeout", Opt::DURATION, "Timeout for a response.").or("10 s");
+const USERNAME: OptionSpec = OptionSpec::new("username", OptionSpec::TEXT, "Name of the user at the server.");
+const PASSWORD: OptionSpec = OptionSpec::new("password", OptionSpec::SECRET, "The user's password, as a secret.");
+const CONNECT: OptionSpec = OptionSpec::new("connect.timeout", OptionSpec::DURATION, "Timeout for connecting.").or("10 s");
+const COMMAND: OptionSpec = OptionSpec::new("command.timeout", OptionSpec::DURATION, "Timeout for a response.").or("10 s");
 /// The HTTP connector's name for the timeout is accepted too.
-const REQUEST: Opt = Opt { name: "request.timeout", help: "The same as command.timeout.", ..COMMAND };
-const KEY_PREFIX: Opt = Opt::new("key.prefix", Opt::TEXT, "Text before the values of the PRIMARY KEY in a key.").or("");
-const KEY_SEPARATOR: Opt =
-    Opt::new("key.separator", Opt::TEXT, "Text between the values of the PRIMARY KEY in a key.").or(":");
-const FORMAT: Opt = Opt {
+const REQUEST: OptionSpec = OptionSpec { name: "request.timeout", help: "The same as command.timeout.", ..COMMAND };
+const KEY_PREFIX: OptionSpec = OptionSpec::new("key.prefix", OptionSpec::TEXT, "Text before the values of the PRIMARY KEY in a key.").or("");
+const KEY_SEPARATOR: OptionSpec =
+    OptionSpec::new("key.separator", OptionSpec::TEXT, "Text between the values of the PRIMARY KEY in a key.").or(":");
+const FORMAT: OptionSpec = OptionSpec {
     required: false,
     help: "Format of the whole row; without it, the text of the only column.",
     ..format::FORMAT
 };
 
 /// All options of the connector.
-pub const OPTIONS: &[&Opt] = &[
+pub const OPTIONS: &[&OptionSpec] = &[
     &URL,
     &sink::MODE,
     &FORMAT,
@@ -50,20 +50,20 @@ pub const OPTIONS: &[&Opt] = &[
 
 /// Address, credentials and timeouts of a Redis server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RedisServer {
+pub struct RedisServerOptions {
     pub host: String,
     pub port: u16,
     pub database: u32,
     pub tls: bool,
-    pub username: Option<Template>,
-    pub password: Option<Template>,
+    pub username: Option<SecretTemplate>,
+    pub password: Option<SecretTemplate>,
     pub connect_timeout_ms: u64,
     /// Maximum time without any data while responses are pending.
     pub command_timeout_ms: u64,
 }
 
-impl RedisServer {
-    pub(super) fn parse(options: &mut Options) -> Result<RedisServer, OptionError> {
+impl RedisServerOptions {
+    pub(super) fn parse(options: &mut TableOptions) -> Result<RedisServerOptions, OptionError> {
         let url = URL.text(options)?;
         // The text before an `@` may be a password, so the message does not repeat it.
         if url.contains('@') {
@@ -84,7 +84,7 @@ impl RedisServer {
         let request_timeout_ms = REQUEST.timeout_ms(options)?;
         let command_timeout_ms = COMMAND.given(options, parse_duration_ms)?.filter(|ms| *ms > 0);
         let command_timeout_ms = command_timeout_ms.unwrap_or(request_timeout_ms);
-        Ok(RedisServer { host, port, database, tls, username, password, connect_timeout_ms, command_timeout_ms })
+        Ok(RedisServerOptions { host, port, database, tls, username, password, connect_timeout_ms, command_timeout_ms })
     }
 
     /// The server's URL for display, without the user.
@@ -96,7 +96,7 @@ impl RedisServer {
 }
 
 /// Parses `'key.prefix'` and `'key.separator'`.
-pub(super) fn key(options: &mut Options) -> Result<(String, String), OptionError> {
+pub(super) fn key(options: &mut TableOptions) -> Result<(String, String), OptionError> {
     Ok((KEY_PREFIX.text(options)?, KEY_SEPARATOR.text(options)?))
 }
 
@@ -117,9 +117,9 @@ fn address(url: &str) -> Option<(bool, String, u16, u32)> {
 mod tests {
     use super::*;
 
-    fn parse(pairs: &[(&str, &str)]) -> Result<RedisServer, OptionError> {
+    fn parse(pairs: &[(&str, &str)]) -> Result<RedisServerOptions, OptionError> {
         let map = pairs.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
-        RedisServer::parse(&mut Options::new("t", map))
+        RedisServerOptions::parse(&mut TableOptions::new("t", map))
     }
 
     #[test]

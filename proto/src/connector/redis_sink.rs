@@ -3,33 +3,33 @@
 //! Strings and hashes are upserted by the table's PRIMARY KEY and accept updates and deletions; streams and channels
 //! accept only inserts. Option names are those of Flink's JDBC sink where they mean the same.
 
-use super::options::{OptionError, Options};
-use super::redis::RedisServer;
-use super::{Format, Opt, format, http_sink, redis, units};
+use super::options::{OptionError, TableOptions};
+use super::redis::RedisServerOptions;
+use super::{TableFormat, OptionSpec, format, http_sink, redis, units};
 use crate::schema::Schema;
 use serde::{Deserialize, Serialize};
 
-pub(super) const MODE: Opt = Opt::new(
+pub(super) const MODE: OptionSpec = OptionSpec::new(
     "mode",
     "'string', 'hash', 'stream' or 'pubsub'",
     "How a row is stored; for a table that is only looked up, the default is string.",
 )
 .required();
-pub(super) const KEY: Opt =
-    Opt::new("key", "a name", "The one stream or channel that all rows go to, instead of one for each PRIMARY KEY.");
-pub(super) const TTL: Opt = Opt::new(
+pub(super) const KEY: OptionSpec =
+    OptionSpec::new("key", "a name", "The one stream or channel that all rows go to, instead of one for each PRIMARY KEY.");
+pub(super) const TTL: OptionSpec = OptionSpec::new(
     "ttl",
     "a duration of at least 1 ms like '10 min', '7 d'",
     "A key expires if it is not written again for this long.",
 );
-pub(super) const STREAM_MAXLEN: Opt =
-    Opt::new("stream.maxlen", Opt::COUNT, "About how many entries of a stream are kept.");
-pub(super) const FLUSH_ROWS: Opt =
-    Opt::new("sink.buffer-flush.max-rows", Opt::COUNT, "A batch is sent when this many rows are buffered.").or("1000");
-pub(super) const FLUSH_INTERVAL: Opt =
-    Opt::new("sink.buffer-flush.interval", Opt::DURATION, "A batch is sent after this time; '0 s' disables the timer.")
+pub(super) const STREAM_MAXLEN: OptionSpec =
+    OptionSpec::new("stream.maxlen", OptionSpec::COUNT, "About how many entries of a stream are kept.");
+pub(super) const FLUSH_ROWS: OptionSpec =
+    OptionSpec::new("sink.buffer-flush.max-rows", OptionSpec::COUNT, "A batch is sent when this many rows are buffered.").or("1000");
+pub(super) const FLUSH_INTERVAL: OptionSpec =
+    OptionSpec::new("sink.buffer-flush.interval", OptionSpec::DURATION, "A batch is sent after this time; '0 s' disables the timer.")
         .or("1 s");
-pub(super) const GUARANTEE: Opt = Opt::new(
+pub(super) const GUARANTEE: OptionSpec = OptionSpec::new(
     "sink.delivery-guarantee",
     "'at-least-once' or 'exactly-once'",
     "With exactly-once, strings and hashes appear when their checkpoint has completed.",
@@ -37,8 +37,8 @@ pub(super) const GUARANTEE: Opt = Opt::new(
 .or("at-least-once");
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct RedisSink {
-    pub server: RedisServer,
+pub struct RedisSinkOptions {
+    pub server: RedisServerOptions,
     pub mode: RedisMode,
     /// `'key'`: the one stream or channel that all rows go to. None: the PRIMARY KEY's values make the key.
     pub key: Option<String>,
@@ -94,17 +94,17 @@ impl RedisMode {
     }
 }
 
-impl RedisSink {
+impl RedisSinkOptions {
     /// `schema` without `_op`; `primary_key`: the columns of the table's PRIMARY KEY.
     pub(super) fn parse(
-        options: &mut Options,
+        options: &mut TableOptions,
         schema: &Schema,
         primary_key: &[String],
-    ) -> Result<(RedisSink, Option<Format>), OptionError> {
-        let server = RedisServer::parse(options)?;
+    ) -> Result<(RedisSinkOptions, Option<TableFormat>), OptionError> {
+        let server = RedisServerOptions::parse(options)?;
         let mode = MODE.get(options, RedisMode::parse)?;
         let (key_prefix, key_separator) = redis::key(options)?;
-        let sink = RedisSink {
+        let sink = RedisSinkOptions {
             server,
             mode,
             key: KEY.take(options),
@@ -125,7 +125,7 @@ impl RedisSink {
         Ok((sink, format))
     }
 
-    fn check_key(&self, options: &Options, schema: &Schema, primary_key: &[String]) -> Result<(), OptionError> {
+    fn check_key(&self, options: &TableOptions, schema: &Schema, primary_key: &[String]) -> Result<(), OptionError> {
         let mode = self.mode.name();
         match (&self.key, primary_key) {
             (Some(_), _) if self.mode.upserts() => {
@@ -161,7 +161,7 @@ impl RedisSink {
         }
     }
 
-    fn check_mode(&self, options: &Options) -> Result<(), OptionError> {
+    fn check_mode(&self, options: &TableOptions) -> Result<(), OptionError> {
         let mode = self.mode.name();
         if self.stream_maxlen.is_some() && self.mode != RedisMode::Stream {
             let what = format!("option 'stream.maxlen': found 'mode' = '{mode}', expected it with 'stream' only");
@@ -181,10 +181,10 @@ impl RedisSink {
     /// Parses the format of a whole row. `None`: each column is written as text.
     fn format(
         &self,
-        options: &mut Options,
+        options: &mut TableOptions,
         schema: &Schema,
         primary_key: &[String],
-    ) -> Result<Option<Format>, OptionError> {
+    ) -> Result<Option<TableFormat>, OptionError> {
         let (mode, found) = (self.mode.name(), format::FORMAT.peek(options).map(str::to_owned));
         let Some(found) = found else {
             let values = schema.fields.iter().filter(|field| !primary_key.contains(&field.name));

@@ -8,7 +8,7 @@ const DIGITS_MAX: i32 = 38;
 const SCALE_KEPT: i32 = 6;
 
 /// The precision and scale of a decimal type.
-pub type Digits = (i32, i32);
+pub type PrecisionAndScale = (i32, i32);
 
 /// Precision and scale of an exact numeric type; `None` for other types.
 pub fn digits(ty: &DataType) -> Option<(u8, i8)> {
@@ -27,7 +27,7 @@ pub fn is_integer(ty: &DataType) -> bool {
     !matches!(ty, DataType::Decimal { .. }) && digits(ty).is_some()
 }
 
-fn bounded((precision, scale): Digits) -> DataType {
+fn bounded((precision, scale): PrecisionAndScale) -> DataType {
     let (precision, scale) = if precision <= DIGITS_MAX {
         (precision, scale)
     } else {
@@ -37,21 +37,21 @@ fn bounded((precision, scale): Digits) -> DataType {
 }
 
 /// The result type of an addition or subtraction.
-pub fn sum((p1, s1): Digits, (p2, s2): Digits) -> DataType {
+pub fn sum((p1, s1): PrecisionAndScale, (p2, s2): PrecisionAndScale) -> DataType {
     let scale = s1.max(s2);
     bounded((scale + (p1 - s1).max(p2 - s2) + 1, scale))
 }
 
-pub fn product((p1, s1): Digits, (p2, s2): Digits) -> DataType {
+pub fn product((p1, s1): PrecisionAndScale, (p2, s2): PrecisionAndScale) -> DataType {
     bounded((p1 + p2 + 1, s1 + s2))
 }
 
-pub fn quotient((p1, s1): Digits, (p2, s2): Digits) -> DataType {
+pub fn quotient((p1, s1): PrecisionAndScale, (p2, s2): PrecisionAndScale) -> DataType {
     let scale = SCALE_KEPT.max(s1 + p2 + 1);
     bounded((p1 - s1 + s2 + scale, scale))
 }
 
-pub fn remainder((p1, s1): Digits, (p2, s2): Digits) -> DataType {
+pub fn remainder((p1, s1): PrecisionAndScale, (p2, s2): PrecisionAndScale) -> DataType {
     let scale = s1.max(s2);
     bounded(((p1 - s1).min(p2 - s2) + scale, scale))
 }

@@ -20,7 +20,7 @@ pub const SECTION: &str = "edgeflow";
 const AT: char = '@';
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Form {
+pub enum UdfKind {
     /// One value for each row.
     Scalar,
     /// Any number of rows for each row.
@@ -31,8 +31,8 @@ pub enum Form {
 
 /// A user-defined function as its module declares it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Declared {
-    pub form: Form,
+pub struct UdfDeclaration {
+    pub form: UdfKind,
     /// The function's name, and that of its export; an aggregate exports `name_add` and others.
     pub name: String,
     /// The argument types between the parentheses, as written.
@@ -95,7 +95,7 @@ pub fn is_native(module: &[u8]) -> bool {
 }
 
 /// The functions that a module declares.
-pub fn read(module: &[u8]) -> Result<Vec<Declared>, String> {
+pub fn read(module: &[u8]) -> Result<Vec<UdfDeclaration>, String> {
     if module.len() > MODULE_BYTES_MAX {
         return Err(format!(
             "{} bytes, and a module has at most {MODULE_BYTES_MAX}; build it for size (opt-level = \"s\", lto, strip)",
@@ -132,12 +132,12 @@ pub fn read(module: &[u8]) -> Result<Vec<Declared>, String> {
         let mut function =
             declaration(line).ok_or_else(|| format!("section `{SECTION}` contains `{line}`; {ACCEPTED}"))?;
         let has = |end: &str| exports.iter().any(|export| export.strip_suffix(end) == Some(&function.name));
-        let ends: &[&str] = if function.form == Form::Aggregate { &[ADD, MERGE, RESULT] } else { &[""] };
+        let ends: &[&str] = if function.form == UdfKind::Aggregate { &[ADD, MERGE, RESULT] } else { &[""] };
         if let Some(end) = ends.iter().find(|end| !has(end) && !is_native(module)) {
             return Err(format!("`{0}` is declared, and `{0}{end}` is not exported", function.name));
         }
-        function.retracts = function.form == Form::Aggregate && has(REMOVE);
-        if declared.iter().any(|other: &Declared| other.name.eq_ignore_ascii_case(&function.name)) {
+        function.retracts = function.form == UdfKind::Aggregate && has(REMOVE);
+        if declared.iter().any(|other: &UdfDeclaration| other.name.eq_ignore_ascii_case(&function.name)) {
             return Err(format!("`{}` is declared twice", function.name));
         }
         declared.push(function);
@@ -151,12 +151,12 @@ pub fn read(module: &[u8]) -> Result<Vec<Declared>, String> {
 const ACCEPTED: &str = "accepted: scalar f(DOUBLE) RETURNS DOUBLE, table f(STRING) RETURNS (word STRING), \
                         aggregate f(DOUBLE) RETURNS DOUBLE";
 
-fn declaration(line: &str) -> Option<Declared> {
+fn declaration(line: &str) -> Option<UdfDeclaration> {
     let (form, rest) = line.split_once(' ')?;
     let form = match form {
-        "scalar" => Form::Scalar,
-        "table" => Form::Table,
-        "aggregate" => Form::Aggregate,
+        "scalar" => UdfKind::Scalar,
+        "table" => UdfKind::Table,
+        "aggregate" => UdfKind::Aggregate,
         _ => return None,
     };
     let (head, result) = rest.split_once(" RETURNS ")?;
@@ -164,7 +164,7 @@ fn declaration(line: &str) -> Option<Declared> {
     let name = name.trim();
     let is_name = !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
     let arguments = arguments.trim_end().strip_suffix(')')?;
-    is_name.then(|| Declared {
+    is_name.then(|| UdfDeclaration {
         form,
         name: name.into(),
         arguments: arguments.trim().into(),
@@ -236,9 +236,9 @@ mod tests {
         let found = read(&module(text, &exports)).unwrap();
         let shown: Vec<_> = found.iter().map(|f| (f.form, f.name.as_str(), f.arguments.as_str(), f.retracts)).collect();
         let expected = [
-            (Form::Scalar, "f", "DOUBLE, STRING", false),
-            (Form::Table, "words", "STRING", false),
-            (Form::Aggregate, "mean", "DOUBLE", true),
+            (UdfKind::Scalar, "f", "DOUBLE, STRING", false),
+            (UdfKind::Table, "words", "STRING", false),
+            (UdfKind::Aggregate, "mean", "DOUBLE", true),
         ];
         assert_eq!(shown, expected);
         assert_eq!(found[1].result, "(word STRING, length INT)");

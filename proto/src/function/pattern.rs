@@ -30,7 +30,7 @@ struct Flags {
     comments: bool,
 }
 
-struct Writer<'p> {
+struct RegexTranslator<'p> {
     pattern: &'p str,
     rest: std::iter::Peekable<std::str::Chars<'p>>,
     out: String,
@@ -44,7 +44,7 @@ pub const END: &str = r"(?=(?:\r\n|[\n\r\x{85}\x{2028}\x{2029}])?\z)";
 
 /// Translates a Java pattern. Most syntax errors are left for the regex crates to report.
 pub fn translated(pattern: &str) -> Result<String, String> {
-    let mut writer = Writer {
+    let mut writer = RegexTranslator {
         pattern,
         rest: pattern.chars().peekable(),
         out: String::with_capacity(2 * pattern.len()),
@@ -57,7 +57,7 @@ pub fn translated(pattern: &str) -> Result<String, String> {
     Ok(writer.out)
 }
 
-impl Writer<'_> {
+impl RegexTranslator<'_> {
     fn sign(&mut self, c: char) -> Result<(), String> {
         match c {
             '\\' => self.escape(false)?,

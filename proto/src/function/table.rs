@@ -7,11 +7,11 @@
 //!
 //! The groups are named after the kernel files in `worker/columns/src/expr/functions`. To add a function, add a row and a kernel.
 
-use super::decimal::{Digits, digits, is_integer, product, quotient, remainder, sum};
+use super::decimal::{PrecisionAndScale, digits, is_integer, product, quotient, remainder, sum};
 use super::kinds::*;
 use super::marks::*;
 use crate::schema::DataType::{self, *};
-use crate::schema::{Field, Unit::Milli};
+use crate::schema::{Field, TimestampUnit::Milli};
 
 functions! {
     Text {
@@ -345,7 +345,7 @@ fn moved(args: &[DataType]) -> Option<DataType> {
 }
 
 /// The result of an operator between exact numbers.
-fn exact(args: &[DataType], rule: fn(Digits, Digits) -> DataType) -> Option<DataType> {
+fn exact(args: &[DataType], rule: fn(PrecisionAndScale, PrecisionAndScale) -> DataType) -> Option<DataType> {
     let wide = |ty| digits(ty).map(|(precision, scale)| (precision.into(), scale.into()));
     Some(rule(wide(&args[0])?, wide(&args[1])?))
 }

@@ -1,7 +1,7 @@
 //! Flink's restart strategies, and the state machine that tracks a job's restarts under one of them. The time and
 //! random numbers are passed in as arguments.
 
-use super::{ConfigError, DURATION, Texts};
+use super::{ConfigError, DURATION, RawSettings};
 use crate::connector::parse_duration_ms;
 use serde::{Deserialize, Serialize};
 
@@ -63,36 +63,36 @@ impl Default for RestartStrategy {
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Type {
+enum StrategyKind {
     Exponential,
     Fixed,
     Never,
 }
 
-impl Type {
-    fn parse(text: &str) -> Option<Type> {
+impl StrategyKind {
+    fn parse(text: &str) -> Option<StrategyKind> {
         Some(match text.to_ascii_lowercase().as_str() {
-            "exponential-delay" | "exponentialdelay" => Type::Exponential,
-            "fixed-delay" | "fixeddelay" => Type::Fixed,
-            "none" | "no" | "off" | "disable" => Type::Never,
+            "exponential-delay" | "exponentialdelay" => StrategyKind::Exponential,
+            "fixed-delay" | "fixeddelay" => StrategyKind::Fixed,
+            "none" | "no" | "off" | "disable" => StrategyKind::Never,
             _ => return None,
         })
     }
 
     const fn name(self) -> &'static str {
         match self {
-            Type::Exponential => "exponential-delay",
-            Type::Fixed => "fixed-delay",
-            Type::Never => "none",
+            StrategyKind::Exponential => "exponential-delay",
+            StrategyKind::Fixed => "fixed-delay",
+            StrategyKind::Never => "none",
         }
     }
 }
 
 impl RestartStrategy {
-    pub(super) fn read(options: Texts) -> Result<RestartStrategy, ConfigError> {
-        let kind = options.read(TYPE, "'exponential-delay', 'fixed-delay' or 'none'", Type::parse)?;
-        let kind = kind.unwrap_or(Type::Exponential);
-        for (keys, of) in [(FIXED, Type::Fixed), (EXPONENTIAL, Type::Exponential)] {
+    pub(super) fn read(options: RawSettings) -> Result<RestartStrategy, ConfigError> {
+        let kind = options.read(TYPE, "'exponential-delay', 'fixed-delay' or 'none'", StrategyKind::parse)?;
+        let kind = kind.unwrap_or(StrategyKind::Exponential);
+        for (keys, of) in [(FIXED, StrategyKind::Fixed), (EXPONENTIAL, StrategyKind::Exponential)] {
             if let Some(key) = keys.iter().find(|key| of != kind && options.is_set(key)) {
                 return Err(ConfigError {
                     key: key.to_string(),
@@ -102,18 +102,18 @@ impl RestartStrategy {
             }
         }
         match kind {
-            Type::Exponential => RestartStrategy::read_exponential(options),
-            Type::Fixed => Ok(RestartStrategy::FixedDelay {
+            StrategyKind::Exponential => RestartStrategy::read_exponential(options),
+            StrategyKind::Fixed => Ok(RestartStrategy::FixedDelay {
                 attempts: options
                     .read(FIXED_ATTEMPTS, "an integer", |text| text.parse().ok())?
                     .unwrap_or(FIXED_ATTEMPTS_DEFAULT),
                 delay_ms: options.read(FIXED_DELAY, DURATION, parse_duration_ms)?.unwrap_or(FIXED_DELAY_MS),
             }),
-            Type::Never => Ok(RestartStrategy::None),
+            StrategyKind::Never => Ok(RestartStrategy::None),
         }
     }
 
-    fn read_exponential(options: Texts) -> Result<RestartStrategy, ConfigError> {
+    fn read_exponential(options: RawSettings) -> Result<RestartStrategy, ConfigError> {
         let duration = |key, default: u64| {
             let positive = |text: &str| parse_duration_ms(text).filter(|ms| *ms > 0);
             Ok::<_, ConfigError>(
@@ -154,7 +154,7 @@ impl RestartStrategy {
 
 /// Counts a job's restarts and computes their delays.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Restarts {
+pub struct RestartTracker {
     strategy: RestartStrategy,
     /// Restarts since the job started, or since its delay was reset.
     attempts: u32,
@@ -162,9 +162,9 @@ pub struct Restarts {
     restart_at_ms: Option<u64>,
 }
 
-impl Restarts {
-    pub fn new(strategy: RestartStrategy) -> Restarts {
-        Restarts { strategy, attempts: 0, restart_at_ms: None }
+impl RestartTracker {
+    pub fn new(strategy: RestartStrategy) -> RestartTracker {
+        RestartTracker { strategy, attempts: 0, restart_at_ms: None }
     }
 
     /// Records a failure. Returns the delay before the restart, or `None` if the job must not restart. `chance`, a

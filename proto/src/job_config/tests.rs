@@ -6,14 +6,14 @@ fn parse(options: &[(&str, &str)]) -> Result<JobConfig, ConfigError> {
     JobConfig::parse(&options.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect())
 }
 
-fn restarts(options: &[(&str, &str)]) -> Restarts {
-    Restarts::new(parse(options).expect("known options").restart)
+fn restarts(options: &[(&str, &str)]) -> RestartTracker {
+    RestartTracker::new(parse(options).expect("known options").restart)
 }
 
 #[test]
 fn without_options_flinks_defaults_hold() {
     let config = parse(&[]).expect("nothing to refuse");
-    assert_eq!(config.checkpoints.config(None), Config::default());
+    assert_eq!(config.checkpoints.config(None), CheckpointConfig::default());
     assert_eq!(config.checkpoints.config(Some(10_000)).interval_ms, Some(10_000));
     let exponential = RestartStrategy::ExponentialDelay {
         initial_ms: 1_000,
@@ -43,7 +43,7 @@ fn all_checkpoint_options_reach_the_machine() {
     ])
     .expect("known options");
     let expected =
-        Config { interval_ms: Some(500), timeout_ms: 120_000, min_pause_ms: 1_000, tolerable_failures: 3, retained: 5 };
+        CheckpointConfig { interval_ms: Some(500), timeout_ms: 120_000, min_pause_ms: 1_000, tolerable_failures: 3, retained: 5 };
     assert_eq!(config.checkpoints.config(Some(10_000)), expected);
     assert_eq!(config.checkpoints.dir.as_deref(), Some("s3://b/chk"));
     assert_eq!(config.checkpoints.savepoint_dir.as_deref(), Some("/data/savepoints"));

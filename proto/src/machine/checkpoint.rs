@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 mod tests;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Config {
+pub struct CheckpointConfig {
     /// Time between triggers. `None`: checkpoints are taken only on request, and at the end of a bounded job.
     pub interval_ms: Option<u64>,
     /// Maximum time from the trigger to the last ack.
@@ -33,9 +33,9 @@ pub struct Config {
     pub retained: usize,
 }
 
-impl Default for Config {
-    fn default() -> Config {
-        Config { interval_ms: None, timeout_ms: 600_000, min_pause_ms: 0, tolerable_failures: 0, retained: 1 }
+impl Default for CheckpointConfig {
+    fn default() -> CheckpointConfig {
+        CheckpointConfig { interval_ms: None, timeout_ms: 600_000, min_pause_ms: 0, tolerable_failures: 0, retained: 1 }
     }
 }
 
@@ -84,9 +84,9 @@ pub enum Event {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
     /// To all agents: start the checkpoint.
-    Trigger { epoch: Epoch, cause: Cause },
+    Trigger { epoch: Epoch, cause: CheckpointCause },
     /// Write and record the manifest, then report `ManifestPut` or `ManifestFailed`.
-    PutManifest(Parts),
+    PutManifest(ManifestParts),
     /// To all agents: sinks commit, stores may reuse the files.
     Complete(Epoch),
     /// To all agents: the checkpoint is aborted, and files uploaded for it must not be reused.
@@ -105,7 +105,7 @@ pub enum Action {
 
 /// Why a checkpoint was triggered. If several causes coincide, the last variant wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cause {
+pub enum CheckpointCause {
     Periodic,
     Requested,
     /// All subtasks have ended: the last checkpoint of the job.
@@ -114,7 +114,7 @@ pub enum Cause {
 
 /// The contents of a manifest, to which the leader adds the names of the job and its operators.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Parts {
+pub struct ManifestParts {
     pub epoch: Epoch,
     pub terminal: bool,
     pub triggered_at_ms: u64,
@@ -123,8 +123,8 @@ pub struct Parts {
 }
 
 #[derive(Debug)]
-pub struct Checkpoints {
-    config: Config,
+pub struct CheckpointMachine {
+    config: CheckpointConfig,
     subtasks: BTreeSet<SubtaskId>,
     ended: BTreeSet<SubtaskId>,
     /// The epoch up to which each sink has published.
@@ -152,7 +152,7 @@ enum Phase {
     Idle,
     Collecting {
         epoch: Epoch,
-        cause: Cause,
+        cause: CheckpointCause,
         triggered_at_ms: u64,
         acks: BTreeMap<SubtaskId, SubtaskState>,
     },
@@ -160,7 +160,7 @@ enum Phase {
     /// still being written may yet become valid.
     Publishing {
         epoch: Epoch,
-        cause: Cause,
+        cause: CheckpointCause,
     },
     /// The terminal checkpoint is complete, and its sinks are still committing.
     Terminal(Epoch),
@@ -168,18 +168,18 @@ enum Phase {
     Failed,
 }
 
-impl Checkpoints {
+impl CheckpointMachine {
     /// `sinks` are the subtasks that answer Complete with Committed; `last` is the highest epoch ever seen of this
     /// job, failed ones included.
     pub fn new(
-        config: Config,
+        config: CheckpointConfig,
         subtasks: BTreeSet<SubtaskId>,
         sinks: BTreeSet<SubtaskId>,
         last: Option<Epoch>,
-    ) -> Checkpoints {
+    ) -> CheckpointMachine {
         assert!(sinks.is_subset(&subtasks), "every sink is a subtask");
         assert!(config.retained >= 1, "at least one completed checkpoint is kept");
-        Checkpoints {
+        CheckpointMachine {
             config,
             subtasks,
             ended: BTreeSet::new(),
@@ -198,7 +198,7 @@ impl Checkpoints {
     }
 
     /// Takes over the completed checkpoints that are in the store (ascending), so that retention counts them.
-    pub fn retaining(mut self, completed: impl IntoIterator<Item = Epoch>) -> Checkpoints {
+    pub fn retaining(mut self, completed: impl IntoIterator<Item = Epoch>) -> CheckpointMachine {
         self.completed = completed.into_iter().collect();
         assert!(self.completed.iter().is_sorted(), "completed checkpoints come in ascending order");
         assert!(self.completed.back().is_none_or(|&epoch| epoch <= self.last), "`last` is the highest epoch ever seen");
@@ -206,7 +206,7 @@ impl Checkpoints {
     }
 
     /// Starts paused: nothing is triggered before the first `Running`.
-    pub fn paused(mut self) -> Checkpoints {
+    pub fn paused(mut self) -> CheckpointMachine {
         self.paused = true;
         self
     }
@@ -241,7 +241,7 @@ impl Checkpoints {
     /// Whether the terminal checkpoint is in flight or complete, so that the job ends in its current form.
     pub fn is_ending(&self) -> bool {
         match self.phase {
-            Phase::Collecting { cause, .. } | Phase::Publishing { cause, .. } => cause == Cause::Terminal,
+            Phase::Collecting { cause, .. } | Phase::Publishing { cause, .. } => cause == CheckpointCause::Terminal,
             Phase::Terminal(_) | Phase::Finished => true,
             Phase::Idle | Phase::Failed => false,
         }
@@ -295,7 +295,7 @@ impl Checkpoints {
             (_, Event::Tick) => {}
 
             // The terminal checkpoint already satisfies any request.
-            (Phase::Terminal(_) | Phase::Publishing { cause: Cause::Terminal, .. }, stale @ Event::Request) => {
+            (Phase::Terminal(_) | Phase::Publishing { cause: CheckpointCause::Terminal, .. }, stale @ Event::Request) => {
                 actions.push(Action::Ignore(stale));
             }
             (_, Event::Request) => self.requested = true,
@@ -305,9 +305,9 @@ impl Checkpoints {
             {
                 acks.entry(subtask).or_insert(state); // idempotent: a repeated ack changes nothing
                 if acks.len() == self.subtasks.len() {
-                    let parts = Parts {
+                    let parts = ManifestParts {
                         epoch: of,
-                        terminal: *cause == Cause::Terminal,
+                        terminal: *cause == CheckpointCause::Terminal,
                         triggered_at_ms: *triggered_at_ms,
                         states: std::mem::take(acks).into_iter().collect(),
                     };
@@ -321,7 +321,7 @@ impl Checkpoints {
                 self.abort(of, format!("subtask {subtask} declined: {reason}"), now, &mut actions);
             }
             (Phase::Publishing { epoch, cause }, Event::ManifestPut { epoch: of }) if *epoch == of => {
-                let terminal = *cause == Cause::Terminal;
+                let terminal = *cause == CheckpointCause::Terminal;
                 self.complete(of, terminal, now, &mut actions);
             }
             (Phase::Publishing { epoch, .. }, Event::ManifestFailed { epoch: of, reason }) if *epoch == of => {
@@ -342,7 +342,7 @@ impl Checkpoints {
                 self.ended.retain(|subtask| !subtasks.contains(subtask));
                 self.paused = true;
                 if let Phase::Collecting { epoch, cause, .. } = phase {
-                    self.requested |= *cause == Cause::Requested;
+                    self.requested |= *cause == CheckpointCause::Requested;
                     actions.push(Action::Abort { epoch: *epoch, reason });
                     self.phase = Phase::Idle;
                     self.ended_at_ms = Some(now);
@@ -365,7 +365,7 @@ impl Checkpoints {
     }
 
     /// Whether a checkpoint is to start now, and why.
-    fn due(&self, now: u64) -> Option<Cause> {
+    fn due(&self, now: u64) -> Option<CheckpointCause> {
         // A job without subtasks never ends and has no state to checkpoint.
         if !matches!(self.phase, Phase::Idle) || self.paused || self.subtasks.is_empty() {
             return None;
@@ -373,16 +373,16 @@ impl Checkpoints {
         let since = |then: Option<u64>| then.map_or(u64::MAX, |then| now.saturating_sub(then));
         let paused = since(self.ended_at_ms) >= self.config.min_pause_ms;
         if self.ended.len() == self.subtasks.len() && (self.failures_in_a_row == 0 || paused) {
-            return Some(Cause::Terminal);
+            return Some(CheckpointCause::Terminal);
         }
         if self.requested {
-            return Some(Cause::Requested);
+            return Some(CheckpointCause::Requested);
         }
         let interval = self.config.interval_ms?;
-        (paused && since(self.interval_from_ms) >= interval).then_some(Cause::Periodic)
+        (paused && since(self.interval_from_ms) >= interval).then_some(CheckpointCause::Periodic)
     }
 
-    fn trigger(&mut self, cause: Cause, now: u64, actions: &mut Vec<Action>) {
+    fn trigger(&mut self, cause: CheckpointCause, now: u64, actions: &mut Vec<Action>) {
         let epoch = Epoch(self.last.0 + 1);
         self.last = epoch;
         self.requested = false;

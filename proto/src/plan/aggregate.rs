@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 /// One aggregate function call.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Aggregate {
+pub struct AggregateCall {
     pub function: AggregateFunction,
     /// Name and module of an [`AggregateFunction::Own`] ([`crate::function::module::reference`]).
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -23,9 +23,9 @@ pub struct Aggregate {
     pub ty: DataType,
 }
 
-impl Aggregate {
+impl AggregateCall {
     /// Column types of a partial result, which the local phase emits and the global phase merges. Empty if the function
-    /// cannot merge ([`Aggregate::mergeable`]).
+    /// cannot merge ([`AggregateCall::mergeable`]).
     pub fn state_types(&self) -> Vec<DataType> {
         (self.function.row().state)(self)
     }
@@ -76,11 +76,11 @@ impl Aggregate {
     }
 }
 
-struct Row {
+struct AggregateRow {
     sql: &'static [&'static str],
     takes: &'static str,
     gives: fn(&DataType) -> Option<DataType>,
-    state: fn(&Aggregate) -> Vec<DataType>,
+    state: fn(&AggregateCall) -> Vec<DataType>,
     marks: u32,
 }
 
@@ -92,11 +92,11 @@ macro_rules! aggregates {
         impl AggregateFunction {
             pub const ALL: &'static [AggregateFunction] = &[$(AggregateFunction::$id,)*];
 
-            const fn row(self) -> &'static Row {
+            const fn row(self) -> &'static AggregateRow {
                 match self {
                     $(AggregateFunction::$id => {
-                        const ROW: Row =
-                            Row { sql: &[$($sql),*], takes: $takes, gives: $gives, state: $state, marks: 0 $(| $marks)? };
+                        const ROW: AggregateRow =
+                            AggregateRow { sql: &[$($sql),*], takes: $takes, gives: $gives, state: $state, marks: 0 $(| $marks)? };
                         &ROW
                     })*
                 }
@@ -167,7 +167,7 @@ fn double(arg: &DataType) -> Option<DataType> {
 }
 
 /// Count, mean, sum of squared differences from the mean (Welford).
-fn spread(_: &Aggregate) -> Vec<DataType> {
+fn spread(_: &AggregateCall) -> Vec<DataType> {
     vec![DataType::Int64, DataType::Float64, DataType::Float64]
 }
 

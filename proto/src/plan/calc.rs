@@ -32,21 +32,21 @@ pub(super) fn passes(project: &[Expr], column: usize) -> bool {
     project.last().is_some_and(|last| last.kind == ExprKind::Column(column))
 }
 
-impl Describe for Calc {
-    fn facts(&self) -> Facts {
+impl DescribeOperator for Calc {
+    fn facts(&self) -> OperatorProperties {
         // A Calc may also convert insert-only rows to a changelog, for a union with one, or convert a changelog without
         // retractions to insert-only rows.
-        Facts { changes: Changes::AsInputs, ..Facts::new(vec![Input { rows: Rows::Any, changelog: None }]) }
+        OperatorProperties { changes: OutputChangelogMode::AsInputs, ..OperatorProperties::new(vec![InputRequirement { rows: InputDistribution::Any, changelog: None }]) }
     }
 
-    fn output(&self, inputs: &[Schema]) -> Result<Vec<Column>, String> {
+    fn output(&self, inputs: &[Schema]) -> Result<Vec<OutputColumn>, String> {
         if let Some(filter) = &self.filter {
             condition(filter, &inputs[0], "filter")?;
         }
         self.project.iter().try_for_each(|expr| expression(expr, &inputs[0], "column"))?;
         let column = |expr: &Expr| match expr.kind {
-            ExprKind::Column(at) => Column { ty: expr.ty.clone(), origin: Origin::Input(0, at) },
-            _ => Column::new(expr.ty.clone()),
+            ExprKind::Column(at) => OutputColumn { ty: expr.ty.clone(), origin: ColumnOrigin::Input(0, at) },
+            _ => OutputColumn::new(expr.ty.clone()),
         };
         Ok(self.project.iter().map(column).collect())
     }

@@ -1,17 +1,17 @@
 //! The properties of each kind of operator. Validation, `efctl explain`, operator ids and the planner all use this
 //! interface, so none of them matches on the kinds.
 
-use super::Time;
+use super::TimeDomain;
 use super::validate::column;
 use crate::expr::Expr;
-use crate::model::Reference;
+use crate::model::ModelReference;
 use crate::schema::{DataType, Schema};
 
-pub trait Describe {
-    fn facts(&self) -> Facts;
+pub trait DescribeOperator {
+    fn facts(&self) -> OperatorProperties;
 
     /// Returns the output columns for these inputs, or why the inputs are invalid.
-    fn output(&self, inputs: &[Schema]) -> Result<Vec<Column>, String>;
+    fn output(&self, inputs: &[Schema]) -> Result<Vec<OutputColumn>, String>;
 
     /// The string that the operator's id is hashed from. It describes what the operator does, regardless of its inputs,
     /// and must never change.
@@ -36,39 +36,39 @@ pub trait Describe {
     }
 
     /// The registry model whose versions the operator follows.
-    fn reference(&self) -> Option<&Reference> {
+    fn reference(&self) -> Option<&ModelReference> {
         None
     }
 }
 
-pub struct Facts {
+pub struct OperatorProperties {
     /// The operator's requirements for each input.
-    pub inputs: Vec<Input>,
-    pub changes: Changes,
+    pub inputs: Vec<InputRequirement>,
+    pub changes: OutputChangelogMode,
     /// The time attribute by which the operator delays rows or assigns them to windows.
-    pub time: Option<Time>,
+    pub time: Option<TimeDomain>,
     /// The name of the SQL construct, for messages.
     pub sql: &'static str,
 }
 
-impl Facts {
+impl OperatorProperties {
     /// The properties of an operator with insert-only output and no time attribute.
-    pub fn new(inputs: Vec<Input>) -> Facts {
-        Facts { inputs, changes: Changes::None, time: None, sql: "a query" }
+    pub fn new(inputs: Vec<InputRequirement>) -> OperatorProperties {
+        OperatorProperties { inputs, changes: OutputChangelogMode::None, time: None, sql: "a query" }
     }
 }
 
 /// An operator's requirements for one input.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Input {
-    pub rows: Rows,
+pub struct InputRequirement {
+    pub rows: InputDistribution,
     /// Whether the rows must be a changelog or must not be one. `None`: both are accepted.
     pub changelog: Option<bool>,
 }
 
 /// How an input's rows must be distributed among the subtasks.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Rows {
+pub enum InputDistribution {
     Any,
     /// Rows with equal values in these columns go to the same subtask, which keeps state for them. Without columns, all rows do.
     ByKey(Vec<usize>),
@@ -76,19 +76,19 @@ pub enum Rows {
     All,
 }
 
-impl Input {
-    pub fn any(changelog: bool) -> Input {
-        Input { rows: Rows::Any, changelog: Some(changelog) }
+impl InputRequirement {
+    pub fn any(changelog: bool) -> InputRequirement {
+        InputRequirement { rows: InputDistribution::Any, changelog: Some(changelog) }
     }
 
-    pub fn by_key(keys: impl IntoIterator<Item = usize>, changelog: bool) -> Input {
-        Input { rows: Rows::ByKey(keys.into_iter().collect()), changelog: Some(changelog) }
+    pub fn by_key(keys: impl IntoIterator<Item = usize>, changelog: bool) -> InputRequirement {
+        InputRequirement { rows: InputDistribution::ByKey(keys.into_iter().collect()), changelog: Some(changelog) }
     }
 }
 
 /// Whether an operator's output can retract earlier rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Changes {
+pub enum OutputChangelogMode {
     /// The output is insert-only and has no `_op` column.
     None,
     /// The output is a changelog that contains only inserts.
@@ -101,41 +101,41 @@ pub enum Changes {
 
 /// The type and origin of an operator's output column.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Column {
+pub struct OutputColumn {
     pub ty: DataType,
-    pub origin: Origin,
+    pub origin: ColumnOrigin,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum Origin {
+pub enum ColumnOrigin {
     /// An unchanged input column: the input's index and the column's index.
     Input(usize, usize),
-    /// Like `Input`, but NULL if an outer join finds no matching row in that input.
+    /// Like `InputRequirement`, but NULL if an outer join finds no matching row in that input.
     Outer(usize, usize),
     /// Computed from these columns of the first input. The string is for display, such as `UNNEST({})`, with `{}`
     /// standing for their expression.
     Made(Vec<usize>, String),
 }
 
-impl Column {
+impl OutputColumn {
     /// A column that reveals no input value.
-    pub fn new(ty: DataType) -> Column {
-        Column::made(ty, vec![], "")
+    pub fn new(ty: DataType) -> OutputColumn {
+        OutputColumn::made(ty, vec![], "")
     }
 
-    pub fn made(ty: DataType, from: Vec<usize>, text: impl Into<String>) -> Column {
-        Column { ty, origin: Origin::Made(from, text.into()) }
+    pub fn made(ty: DataType, from: Vec<usize>, text: impl Into<String>) -> OutputColumn {
+        OutputColumn { ty, origin: ColumnOrigin::Made(from, text.into()) }
     }
 
     /// Selects columns of the first input. `what` names them in the error if one does not exist.
-    pub fn picked(input: &Schema, columns: &[usize], what: &str) -> Result<Vec<Column>, String> {
-        let pick = |at: &usize| Ok(Column { ty: column(input, *at, what)?.clone(), origin: Origin::Input(0, *at) });
+    pub fn picked(input: &Schema, columns: &[usize], what: &str) -> Result<Vec<OutputColumn>, String> {
+        let pick = |at: &usize| Ok(OutputColumn { ty: column(input, *at, what)?.clone(), origin: ColumnOrigin::Input(0, *at) });
         columns.iter().map(pick).collect()
     }
 
     /// Passes through the first `count` columns of an input.
-    pub fn passed(input: usize, schema: &Schema, count: usize) -> impl Iterator<Item = Column> {
+    pub fn passed(input: usize, schema: &Schema, count: usize) -> impl Iterator<Item = OutputColumn> {
         let fields = schema.fields.iter().take(count).enumerate();
-        fields.map(move |(at, field)| Column { ty: field.ty.clone(), origin: Origin::Input(input, at) })
+        fields.map(move |(at, field)| OutputColumn { ty: field.ty.clone(), origin: ColumnOrigin::Input(input, at) })
     }
 }

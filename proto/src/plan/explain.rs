@@ -37,7 +37,7 @@ struct Tree<'a> {
 }
 
 impl Tree<'_> {
-    fn operator(&mut self, op: &Operator, above: Option<&Edge>, first: &str, rest: &str) {
+    fn operator(&mut self, op: &PlanOperator, above: Option<&PlanEdge>, first: &str, rest: &str) {
         self.out.push_str(first);
         if let Some(edge) = above {
             let _ = write!(self.out, "[{}] ", edge_text(self.plan, edge));
@@ -54,7 +54,7 @@ impl Tree<'_> {
             None => {}
         }
         let _ = writeln!(self.out, "{} p={}{}", describe(self.plan, op), op.parallelism, place(op, " on "));
-        let mut inputs: Vec<&Edge> = self.plan.inputs_of(op.id).collect();
+        let mut inputs: Vec<&PlanEdge> = self.plan.inputs_of(op.id).collect();
         inputs.sort_by_key(|edge| edge.input);
         for (i, edge) in inputs.iter().enumerate() {
             let last = i + 1 == inputs.len();
@@ -82,7 +82,7 @@ pub fn dot(plan: &Plan) -> String {
 }
 
 /// The operator's placement constraint, prefixed with `before`. Empty if it may run anywhere.
-fn place(op: &Operator, before: &str) -> String {
+fn place(op: &PlanOperator, before: &str) -> String {
     if op.constraint.is_any() { String::new() } else { format!("{before}{}", op.constraint) }
 }
 
@@ -91,20 +91,20 @@ fn quoted(text: &str) -> String {
 }
 
 /// Describes an edge: `hash(device), late rows`.
-pub fn edge_text(plan: &Plan, edge: &Edge) -> String {
+pub fn edge_text(plan: &Plan, edge: &PlanEdge) -> String {
     let schema =
         plan.operator(edge.from).and_then(|from| plan.output_schema(from, edge.output).ok()).unwrap_or_default();
     let mut text = match &edge.exchange {
-        Exchange::Forward => "forward".to_string(),
-        Exchange::Hash(columns) => format!("hash({})", column_names(&schema, columns)),
-        Exchange::Rebalance => "rebalance".to_string(),
-        Exchange::Gather => "gather".to_string(),
-        Exchange::Broadcast => "broadcast".to_string(),
+        ExchangeStrategy::Forward => "forward".to_string(),
+        ExchangeStrategy::Hash(columns) => format!("hash({})", column_names(&schema, columns)),
+        ExchangeStrategy::Rebalance => "rebalance".to_string(),
+        ExchangeStrategy::Gather => "gather".to_string(),
+        ExchangeStrategy::Broadcast => "broadcast".to_string(),
     };
     match edge.output {
-        Output::Main => {}
-        Output::Late => text.push_str(", late rows"),
-        Output::Errors => text.push_str(", undecodable rows"),
+        EdgeOutput::Main => {}
+        EdgeOutput::Late => text.push_str(", late rows"),
+        EdgeOutput::Errors => text.push_str(", undecodable rows"),
     }
     if edge.changelog {
         text.push_str(", changelog +I -U +U -D");
@@ -113,7 +113,7 @@ pub fn edge_text(plan: &Plan, edge: &Edge) -> String {
 }
 
 /// Describes an operator: its kind, and what it does in terms of its inputs' column names.
-pub fn describe(plan: &Plan, op: &Operator) -> String {
+pub fn describe(plan: &Plan, op: &PlanOperator) -> String {
     let input = |index: usize| {
         let edge = plan.inputs_of(op.id).find(|edge| edge.input == index);
         let from = edge.and_then(|edge| Some((plan.operator(edge.from)?, edge.output)));
@@ -121,13 +121,13 @@ pub fn describe(plan: &Plan, op: &Operator) -> String {
     };
     let about = op.kind.about();
     let inputs: Vec<Schema> = (0..about.facts().inputs.len()).map(input).collect();
-    let given = plan.given.iter().find(|given| given.operator == op.id).map(Given::describe);
+    let given = plan.given.iter().find(|given| given.operator == op.id).map(DeferredOptions::describe);
     about.text(&inputs, &op.schema, given)
 }
 
 /// Formats aggregate calls. Their result columns start at index `first` of `output`.
-pub(super) fn calls(calls: &[Aggregate], input: &Schema, output: &Schema, first: usize) -> String {
-    let one = |(i, call): (usize, &Aggregate)| {
+pub(super) fn calls(calls: &[AggregateCall], input: &Schema, output: &Schema, first: usize) -> String {
+    let one = |(i, call): (usize, &AggregateCall)| {
         let arg = call.arg.map_or("*".to_string(), |arg| name(input, arg));
         let distinct = if call.distinct { "DISTINCT " } else { "" };
         let filter = call.filter.map(|filter| format!(" FILTER {}", name(input, filter))).unwrap_or_default();

@@ -9,26 +9,26 @@ use super::*;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct GroupAggregate {
     pub keys: Vec<usize>,
-    pub aggregates: Vec<Aggregate>,
+    pub aggregates: Vec<AggregateCall>,
     /// The input is a changelog: rows with -U and -D are retracted.
     pub retracting: bool,
     /// `SET 'table.exec.state.ttl'`: ms of processing time since a key's last update. `None`: state never expires.
     pub ttl_ms: Option<u64>,
 }
 
-impl Describe for GroupAggregate {
-    fn facts(&self) -> Facts {
+impl DescribeOperator for GroupAggregate {
+    fn facts(&self) -> OperatorProperties {
         // SELECT DISTINCT
-        let changes = if self.aggregates.is_empty() { Changes::AsInputs } else { Changes::Updates };
-        let inputs = vec![Input::by_key(self.keys.clone(), self.retracting)];
-        Facts { changes, sql: "a GROUP BY without a window", ..Facts::new(inputs) }
+        let changes = if self.aggregates.is_empty() { OutputChangelogMode::AsInputs } else { OutputChangelogMode::Updates };
+        let inputs = vec![InputRequirement::by_key(self.keys.clone(), self.retracting)];
+        OperatorProperties { changes, sql: "a GROUP BY without a window", ..OperatorProperties::new(inputs) }
     }
 
-    fn output(&self, inputs: &[Schema]) -> Result<Vec<Column>, String> {
-        let mut out = Column::picked(&inputs[0], &self.keys, "key")?;
+    fn output(&self, inputs: &[Schema]) -> Result<Vec<OutputColumn>, String> {
+        let mut out = OutputColumn::picked(&inputs[0], &self.keys, "key")?;
         self.aggregates.iter().try_for_each(|call| call.check(&inputs[0]))?;
-        out.extend(self.aggregates.iter().map(|call| Column::new(call.ty.clone())));
-        out.push(Column::new(DataType::Int8));
+        out.extend(self.aggregates.iter().map(|call| OutputColumn::new(call.ty.clone())));
+        out.push(OutputColumn::new(DataType::Int8));
         Ok(out)
     }
 

@@ -4,8 +4,8 @@
 //! in the first release, and stay the same when one is renamed or a field is added. Variants without fields are printed
 //! under their current names, which the test `names_in_ids_of_operators_never_change` pins.
 
-use super::{Aggregate, Frame, LookupValue, Order, OverCall};
-use crate::expr::{Expr, ExprKind, Scalar};
+use super::{AggregateCall, OverFrame, LookupKeyValue, SortColumn, OverCall};
+use crate::expr::{Expr, ExprKind, LiteralValue};
 use crate::schema::{DataType, Field};
 
 pub fn list<T>(items: &[T], text: impl Fn(&T) -> String) -> String {
@@ -32,19 +32,19 @@ fn field(Field { name, ty, nullable }: &Field) -> String {
     format!("Field {{ name: {name:?}, ty: {}, nullable: {nullable} }}", data_type(ty))
 }
 
-fn scalar(value: &Scalar) -> String {
+fn scalar(value: &LiteralValue) -> String {
     match value {
-        Scalar::Null => "Null".into(),
-        Scalar::Boolean(value) => format!("Boolean({value})"),
-        Scalar::Int(value) => format!("Int({value})"),
-        Scalar::Float(value) => format!("Float({value:?})"),
-        Scalar::Decimal(value) => format!("Decimal({value})"),
-        Scalar::String(value) => format!("String({value:?})"),
-        Scalar::Bytes(value) => format!("Bytes({value:?})"),
-        Scalar::Interval { months, days, nanos } => {
+        LiteralValue::Null => "Null".into(),
+        LiteralValue::Boolean(value) => format!("Boolean({value})"),
+        LiteralValue::Int(value) => format!("Int({value})"),
+        LiteralValue::Float(value) => format!("Float({value:?})"),
+        LiteralValue::Decimal(value) => format!("Decimal({value})"),
+        LiteralValue::String(value) => format!("String({value:?})"),
+        LiteralValue::Bytes(value) => format!("Bytes({value:?})"),
+        LiteralValue::Interval { months, days, nanos } => {
             format!("Interval {{ months: {months}, days: {days}, nanos: {nanos} }}")
         }
-        Scalar::List(items) => format!("List({})", list(items, scalar)),
+        LiteralValue::List(items) => format!("List({})", list(items, scalar)),
     }
 }
 
@@ -80,8 +80,8 @@ pub fn expression(Expr { kind, ty }: &Expr) -> String {
     format!("Expr {{ kind: {kind}, ty: {} }}", data_type(ty))
 }
 
-pub fn aggregate(call: &Aggregate) -> String {
-    let Aggregate { function, own, arg, arg_ty, filter, distinct, ty } = call;
+pub fn aggregate(call: &AggregateCall) -> String {
+    let AggregateCall { function, own, arg, arg_ty, filter, distinct, ty } = call;
     let (arg_ty, ty) = (data_type(arg_ty), data_type(ty));
     let own = own.as_ref().map_or_else(String::new, |_| format!(" own: {:?},", call.sql()));
     format!(
@@ -91,8 +91,8 @@ pub fn aggregate(call: &Aggregate) -> String {
 }
 
 /// The aggregate calls of groups and windows, under their SQL names.
-pub fn calls(calls: &[Aggregate]) -> String {
-    let one = |call: &Aggregate| {
+pub fn calls(calls: &[AggregateCall]) -> String {
+    let one = |call: &AggregateCall| {
         let distinct = if call.distinct { " distinct" } else { "" };
         format!("{}{distinct} {:?} {:?} {}", call.sql(), call.arg, call.filter, call.ty)
     };
@@ -102,7 +102,7 @@ pub fn calls(calls: &[Aggregate]) -> String {
 pub fn over(calls: &[OverCall]) -> String {
     list(calls, |call| match call {
         OverCall::Framed(call) => {
-            let (call, Frame { unit, preceding }) = (aggregate(&call.aggregate), &call.frame);
+            let (call, OverFrame { unit, preceding }) = (aggregate(&call.aggregate), &call.frame);
             format!(
                 "Framed(Framed {{ aggregate: {call}, frame: Frame {{ unit: {unit:?}, preceding: {preceding:?} }} }})"
             )
@@ -114,15 +114,15 @@ pub fn over(calls: &[OverCall]) -> String {
     })
 }
 
-pub fn order(by: &[Order]) -> String {
-    list(by, |Order { column, descending, nulls_first }| {
+pub fn order(by: &[SortColumn]) -> String {
+    list(by, |SortColumn { column, descending, nulls_first }| {
         format!("Order {{ column: {column}, descending: {descending}, nulls_first: {nulls_first} }}")
     })
 }
 
-pub fn lookup(value: &LookupValue) -> String {
+pub fn lookup(value: &LookupKeyValue) -> String {
     match value {
-        LookupValue::Column(column) => format!("Column({column})"),
-        LookupValue::Constant(value) => format!("Constant({})", scalar(value)),
+        LookupKeyValue::Column(column) => format!("Column({column})"),
+        LookupKeyValue::Constant(value) => format!("Constant({})", scalar(value)),
     }
 }

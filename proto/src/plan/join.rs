@@ -77,10 +77,10 @@ impl OperatorKind {
 }
 
 /// The properties of a join whose inputs are partitioned by its keys. `changelogs` marks the inputs that are changelogs.
-pub(super) fn meet(keys: &[(usize, usize)], changelogs: [bool; 2]) -> Facts {
+pub(super) fn meet(keys: &[(usize, usize)], changelogs: [bool; 2]) -> OperatorProperties {
     let (left, right) = (keys.iter().map(|pair| pair.0), keys.iter().map(|pair| pair.1));
-    let inputs = vec![Input::by_key(left, changelogs[0]), Input::by_key(right, changelogs[1])];
-    Facts { sql: "a join", ..Facts::new(inputs) }
+    let inputs = vec![InputRequirement::by_key(left, changelogs[0]), InputRequirement::by_key(right, changelogs[1])];
+    OperatorProperties { sql: "a join", ..OperatorProperties::new(inputs) }
 }
 
 /// The columns of two inputs without their `_op`.
@@ -104,7 +104,7 @@ pub(super) fn joined(
     filter: Option<&Expr>,
     left: &Schema,
     right: &Schema,
-) -> Result<Vec<Column>, String> {
+) -> Result<Vec<OutputColumn>, String> {
     for (l, r) in keys {
         let (l, r) = (column(left, *l, "left key")?, column(right, *r, "right key")?);
         if l != r {
@@ -115,9 +115,9 @@ pub(super) fn joined(
         expression(filter, &both(left, right), "filter")?;
     }
     let side = |input: usize, schema: &Schema, is_whole: bool| {
-        let origin = if is_whole { Origin::Input } else { Origin::Outer };
+        let origin = if is_whole { ColumnOrigin::Input } else { ColumnOrigin::Outer };
         let fields = schema.fields.iter().enumerate();
-        fields.map(|(at, field)| Column { ty: field.ty.clone(), origin: origin(input, at) }).collect::<Vec<_>>()
+        fields.map(|(at, field)| OutputColumn { ty: field.ty.clone(), origin: origin(input, at) }).collect::<Vec<_>>()
     };
     let mut made = side(0, left, !matches!(kind, JoinKind::Right | JoinKind::Full));
     if !matches!(kind, JoinKind::Semi | JoinKind::Anti) {
@@ -126,27 +126,27 @@ pub(super) fn joined(
     Ok(made)
 }
 
-impl Describe for Join {
-    fn facts(&self) -> Facts {
+impl DescribeOperator for Join {
+    fn facts(&self) -> OperatorProperties {
         let changes = match (self.appends(), self.updates()) {
-            (false, _) => Changes::Updates,
-            (true, true) => Changes::AsInputs,
-            (true, false) => Changes::None,
+            (false, _) => OutputChangelogMode::Updates,
+            (true, true) => OutputChangelogMode::AsInputs,
+            (true, false) => OutputChangelogMode::None,
         };
         // Inner and semi joins emit on a match, so their rows do not wait for event time.
         let interval = self.interval.filter(|_| !matches!(self.kind, JoinKind::Inner | JoinKind::Semi));
-        let time = interval.map(|interval| Time::Event { column: interval.left_time });
-        Facts { changes, time, ..meet(&self.keys, [self.left_retracting, self.right_retracting]) }
+        let time = interval.map(|interval| TimeDomain::Event { column: interval.left_time });
+        OperatorProperties { changes, time, ..meet(&self.keys, [self.left_retracting, self.right_retracting]) }
     }
 
-    fn output(&self, inputs: &[Schema]) -> Result<Vec<Column>, String> {
+    fn output(&self, inputs: &[Schema]) -> Result<Vec<OutputColumn>, String> {
         if self.keys.is_empty() {
             return Err("a join without a key".into());
         }
         let (left, right) = (plain(&inputs[0], self.left_retracting), plain(&inputs[1], self.right_retracting));
         if let Some(interval) = &self.interval {
-            Time::Event { column: interval.left_time }.check(&left)?;
-            Time::Event { column: interval.right_time }.check(&right)?;
+            TimeDomain::Event { column: interval.left_time }.check(&left)?;
+            TimeDomain::Event { column: interval.right_time }.check(&right)?;
             if self.left_retracting || self.right_retracting || self.matches_nulls {
                 return Err("an interval join takes no changelog, and NULL is not equal to NULL".into());
             }
@@ -155,7 +155,7 @@ impl Describe for Join {
             }
         }
         let mut made = joined(self.kind, &self.keys, self.filter.as_ref(), &left, &right)?;
-        made.extend(self.updates().then(|| Column::new(DataType::Int8)));
+        made.extend(self.updates().then(|| OutputColumn::new(DataType::Int8)));
         Ok(made)
     }
 

@@ -7,9 +7,9 @@ use super::*;
 /// `ML_LEARN`: emits the input columns, then the model's prediction from before it learned from the row.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Learn {
-    /// The declared columns without METADATA outputs. Its bindings name the outputs of [`Learner::graph_outputs`].
-    pub model: Model,
-    pub learner: Learner,
+    /// The declared columns without METADATA outputs. Its bindings name the outputs of [`LearnerConfig::graph_outputs`].
+    pub model: ModelSpec,
+    pub learner: LearnerConfig,
     pub args: Vec<usize>,
     /// None for k-means.
     pub label: Option<usize>,
@@ -17,11 +17,11 @@ pub struct Learn {
     pub keys: Vec<usize>,
     pub ttl_ms: Option<u64>,
     /// None: the model stays in the operator's state.
-    pub publish: Option<Publish>,
+    pub publish: Option<PublishPolicy>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Algorithm {
+pub enum LearningAlgorithm {
     Linear,
     Logistic,
     Softmax,
@@ -32,8 +32,8 @@ pub enum Algorithm {
 
 /// A learning algorithm with its hyperparameters.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Learner {
-    pub algorithm: Algorithm,
+pub struct LearnerConfig {
+    pub algorithm: LearningAlgorithm,
     /// Inputs are standardised by their running mean and variance.
     pub scales: bool,
     /// The labels of a classifier, or the numbers of the clusters. Empty for a regression.
@@ -55,7 +55,7 @@ pub struct Learner {
 
 /// When a learner publishes a model version, and what the registry does with it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Publish {
+pub struct PublishPolicy {
     /// 0: no versions are published periodically.
     pub interval_ms: u64,
     pub on_loss: bool,
@@ -77,7 +77,7 @@ pub enum PublishAction {
 /// `ML_CHANGE`: emits the input columns, then whether the detector of the row's key found a change at this row.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Change {
-    pub detector: Detector,
+    pub detector: ChangeDetectorKind,
     /// A column of type DOUBLE.
     pub value: usize,
     pub keys: Vec<usize>,
@@ -89,32 +89,32 @@ pub struct Change {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Detector {
+pub enum ChangeDetectorKind {
     Adwin,
     PageHinkley,
 }
 
-impl Algorithm {
+impl LearningAlgorithm {
     /// All algorithms with their values of `'algorithm'`.
-    pub const ALL: [(&str, Algorithm); 6] = [
-        ("linear-regression", Algorithm::Linear),
-        ("logistic-regression", Algorithm::Logistic),
-        ("softmax-regression", Algorithm::Softmax),
-        ("naive-bayes", Algorithm::NaiveBayes),
-        ("k-means", Algorithm::KMeans),
-        ("boosted-trees", Algorithm::BoostedTrees),
+    pub const ALL: [(&str, LearningAlgorithm); 6] = [
+        ("linear-regression", LearningAlgorithm::Linear),
+        ("logistic-regression", LearningAlgorithm::Logistic),
+        ("softmax-regression", LearningAlgorithm::Softmax),
+        ("naive-bayes", LearningAlgorithm::NaiveBayes),
+        ("k-means", LearningAlgorithm::KMeans),
+        ("boosted-trees", LearningAlgorithm::BoostedTrees),
     ];
 
     pub fn name(self) -> &'static str {
-        Algorithm::ALL.iter().find(|(_, algorithm)| *algorithm == self).map_or("", |(name, _)| name)
+        LearningAlgorithm::ALL.iter().find(|(_, algorithm)| *algorithm == self).map_or("", |(name, _)| name)
     }
 }
 
-impl Learner {
+impl LearnerConfig {
     /// The output names of the ONNX graphs that the learner publishes.
     pub fn graph_outputs(&self) -> &'static [&'static str] {
         match self.algorithm {
-            Algorithm::KMeans => &["label"],
+            LearningAlgorithm::KMeans => &["label"],
             _ if self.classes.is_empty() => &["value"],
             _ => &["label", "probabilities"],
         }
@@ -133,24 +133,24 @@ impl OperatorKind {
     }
 }
 
-impl Describe for Learn {
-    fn facts(&self) -> Facts {
-        Facts { sql: "an ML_LEARN", ..Facts::new(vec![Input::by_key(self.keys.iter().copied(), false)]) }
+impl DescribeOperator for Learn {
+    fn facts(&self) -> OperatorProperties {
+        OperatorProperties { sql: "an ML_LEARN", ..OperatorProperties::new(vec![InputRequirement::by_key(self.keys.iter().copied(), false)]) }
     }
 
-    fn output(&self, inputs: &[Schema]) -> Result<Vec<Column>, String> {
+    fn output(&self, inputs: &[Schema]) -> Result<Vec<OutputColumn>, String> {
         let input = &inputs[0];
-        Column::picked(input, &self.keys, "key")?;
+        OutputColumn::picked(input, &self.keys, "key")?;
         self.label.map(|label| column(input, label, "label")).transpose()?;
-        if self.label.is_none() != (self.learner.algorithm == Algorithm::KMeans) {
+        if self.label.is_none() != (self.learner.algorithm == LearningAlgorithm::KMeans) {
             return Err("k-means has no label, and all other algorithms have one".into());
         }
-        Ok(Column::passed(0, input, input.len()).chain(self.model.columns(input, &self.args)?).collect())
+        Ok(OutputColumn::passed(0, input, input.len()).chain(self.model.columns(input, &self.args)?).collect())
     }
 
     fn identity(&self) -> String {
         // Learning rates may change between revisions; these fields determine what the stored parameters mean.
-        let Learner { algorithm, scales, classes, .. } = &self.learner;
+        let LearnerConfig { algorithm, scales, classes, .. } = &self.learner;
         let Learn { args, label, keys, .. } = self;
         format!("learn {} {} {scales} {classes:?} {args:?} {label:?} {keys:?}", self.model.name, algorithm.name())
     }
@@ -173,19 +173,19 @@ impl Describe for Learn {
     }
 }
 
-impl Describe for Change {
-    fn facts(&self) -> Facts {
-        Facts { sql: "an ML_CHANGE", ..Facts::new(vec![Input::by_key(self.keys.iter().copied(), false)]) }
+impl DescribeOperator for Change {
+    fn facts(&self) -> OperatorProperties {
+        OperatorProperties { sql: "an ML_CHANGE", ..OperatorProperties::new(vec![InputRequirement::by_key(self.keys.iter().copied(), false)]) }
     }
 
-    fn output(&self, inputs: &[Schema]) -> Result<Vec<Column>, String> {
+    fn output(&self, inputs: &[Schema]) -> Result<Vec<OutputColumn>, String> {
         let input = &inputs[0];
-        Column::picked(input, &self.keys, "key")?;
+        OutputColumn::picked(input, &self.keys, "key")?;
         if *column(input, self.value, "value")? != DataType::Float64 {
             return Err(format!("column {} is not DOUBLE", self.value));
         }
-        let changed = Column::made(DataType::Boolean, vec![self.value], "ML_CHANGE({})");
-        Ok(Column::passed(0, input, input.len()).chain([changed]).collect())
+        let changed = OutputColumn::made(DataType::Boolean, vec![self.value], "ML_CHANGE({})");
+        Ok(OutputColumn::passed(0, input, input.len()).chain([changed]).collect())
     }
 
     fn identity(&self) -> String {

@@ -4,9 +4,9 @@ use super::explain::{duration, field_names, filtered, name};
 use super::join::{both, filter_identity};
 use super::validate::{column, condition, expression, nesting};
 use super::*;
-use crate::connector::Format;
+use crate::connector::TableFormat;
 use crate::connector::lookup::{LookupConnector, LookupOptions};
-use crate::expr::Scalar;
+use crate::expr::LiteralValue;
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
@@ -17,7 +17,7 @@ pub struct LookupJoin {
     pub table: String,
     pub connector: LookupConnector,
     /// None: the values are plain text.
-    pub format: Option<Format>,
+    pub format: Option<TableFormat>,
     pub options: LookupOptions,
     /// Inner or Left. With Left, a row without a match is emitted once, with NULLs.
     pub kind: JoinKind,
@@ -33,14 +33,14 @@ pub struct LookupJoin {
 pub struct LookupKey {
     /// The key column of the lookup table. It has the same type as `value`.
     pub field: Field,
-    pub value: LookupValue,
+    pub value: LookupKeyValue,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum LookupValue {
+pub enum LookupKeyValue {
     /// A column of the input.
     Column(usize),
-    Constant(Scalar),
+    Constant(LiteralValue),
 }
 
 impl LookupJoin {
@@ -56,20 +56,20 @@ impl LookupKey {
     fn text(&self, input: &Schema) -> String {
         let LookupKey { field, value } = self;
         match value {
-            LookupValue::Column(index) => format!("{} = {}", name(input, *index), field.name),
-            LookupValue::Constant(value) => {
+            LookupKeyValue::Column(index) => format!("{} = {}", name(input, *index), field.name),
+            LookupKeyValue::Constant(value) => {
                 format!("{} = {}", field.name, Expr::literal(value.clone(), field.ty.clone()))
             }
         }
     }
 }
 
-impl Describe for LookupJoin {
-    fn facts(&self) -> Facts {
-        Facts::new(vec![Input::any(false)])
+impl DescribeOperator for LookupJoin {
+    fn facts(&self) -> OperatorProperties {
+        OperatorProperties::new(vec![InputRequirement::any(false)])
     }
 
-    fn output(&self, inputs: &[Schema]) -> Result<Vec<Column>, String> {
+    fn output(&self, inputs: &[Schema]) -> Result<Vec<OutputColumn>, String> {
         let left = &inputs[0];
         nesting(&self.right)?;
         if !matches!(self.kind, JoinKind::Inner | JoinKind::Left) {
@@ -87,17 +87,17 @@ impl Describe for LookupJoin {
                 return Err(format!("key `{}` is {}, which has no text", field.name, field.ty));
             }
             match value {
-                LookupValue::Column(index) => {
+                LookupKeyValue::Column(index) => {
                     let ty = column(left, *index, "key")?;
                     if *ty != field.ty {
                         return Err(format!("key `{}` is {}, and column {index} is {ty}", field.name, field.ty));
                     }
                     from.push(*index);
                 }
-                LookupValue::Constant(scalar) => {
+                LookupKeyValue::Constant(scalar) => {
                     let literal = Expr::literal(scalar.clone(), field.ty.clone());
                     expression(&literal, left, "key")?;
-                    if *scalar == Scalar::Null {
+                    if *scalar == LiteralValue::Null {
                         return Err(format!("key `{}` is NULL, which no row has", field.name));
                     }
                 }
@@ -112,9 +112,9 @@ impl Describe for LookupJoin {
             condition(filter, &both(left, &self.right), "filter")?;
         }
         let found = |field: &Field| {
-            Column::made(field.ty.clone(), from.clone(), format!("{}.{} of {{}}", self.table, field.name))
+            OutputColumn::made(field.ty.clone(), from.clone(), format!("{}.{} of {{}}", self.table, field.name))
         };
-        Ok(Column::passed(0, left, left.len()).chain(self.right.fields.iter().map(found)).collect())
+        Ok(OutputColumn::passed(0, left, left.len()).chain(self.right.fields.iter().map(found)).collect())
     }
 
     fn identity(&self) -> String {
@@ -161,8 +161,8 @@ impl Describe for LookupJoin {
 
     fn added(&self, input: &Schema) -> String {
         let keys = self.keys.iter().map(|key| match &key.value {
-            LookupValue::Column(column) => format!("{} = {:?}", key.field.name, name(input, *column)),
-            LookupValue::Constant(value) => format!("{} = {value}", key.field.name),
+            LookupKeyValue::Column(column) => format!("{} = {:?}", key.field.name, name(input, *column)),
+            LookupKeyValue::Constant(value) => format!("{} = {value}", key.field.name),
         });
         format!("{} where {:?}", self.table, keys.collect::<BTreeSet<_>>())
     }

@@ -9,13 +9,13 @@ use super::*;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Over {
     pub keys: Vec<usize>,
-    pub time: Time,
+    pub time: TimeDomain,
     pub calls: Vec<OverCall>,
     /// `SET 'table.exec.state.ttl'`: ms of processing time since a key's last change. `None`: state never expires.
     pub ttl_ms: Option<u64>,
     /// The emit order of rows with equal times, if there are no calls. Empty: arrival order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub ties: Vec<Order>,
+    pub ties: Vec<SortColumn>,
     /// The operator implements a query's ORDER BY: a row is late only if a newer one has been emitted.
     #[serde(default, skip_serializing_if = "is_false")]
     pub sorts: bool,
@@ -23,20 +23,20 @@ pub struct Over {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum OverCall {
-    Framed(Framed),
-    Lag(Lag),
+    Framed(FramedAggregate),
+    Lag(LagCall),
 }
 
 /// An aggregate over the rows of an OVER window's frame.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Framed {
-    pub aggregate: Aggregate,
-    pub frame: Frame,
+pub struct FramedAggregate {
+    pub aggregate: AggregateCall,
+    pub frame: OverFrame,
 }
 
 /// The frame of an OVER window, which ends at the current row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Frame {
+pub struct OverFrame {
     pub unit: FrameUnit,
     /// Number of preceding rows or milliseconds. `None`: unbounded.
     pub preceding: Option<u64>,
@@ -51,7 +51,7 @@ pub enum FrameUnit {
 
 /// A call of LAG: the value of `column` in the row `offset` rows earlier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Lag {
+pub struct LagCall {
     pub column: usize,
     pub offset: u64,
     /// A column of the current row that is used if there is no such earlier row. `None`: NULL.
@@ -60,11 +60,11 @@ pub struct Lag {
 
 impl OverCall {
     /// The call's result column, which may reveal any of its input values.
-    pub(super) fn output(&self, input: &Schema) -> Result<Column, String> {
+    pub(super) fn output(&self, input: &Schema) -> Result<OutputColumn, String> {
         Ok(match self {
-            OverCall::Framed(Framed { aggregate, .. }) => {
+            OverCall::Framed(FramedAggregate { aggregate, .. }) => {
                 aggregate.check(input)?;
-                Column::made(aggregate.ty.clone(), aggregate.arg.into_iter().collect(), "{}")
+                OutputColumn::made(aggregate.ty.clone(), aggregate.arg.into_iter().collect(), "{}")
             }
             OverCall::Lag(lag) => {
                 let ty = column(input, lag.column, "value")?;
@@ -73,7 +73,7 @@ impl OverCall {
                 {
                     return Err(format!("LAG of {ty} with a default of another type"));
                 }
-                Column::made(ty.clone(), vec![lag.column], "{}")
+                OutputColumn::made(ty.clone(), vec![lag.column], "{}")
             }
         })
     }
@@ -81,7 +81,7 @@ impl OverCall {
     /// Describes how far back the call looks.
     fn text(&self) -> String {
         match self {
-            OverCall::Framed(Framed { frame, .. }) => match (frame.unit, frame.preceding) {
+            OverCall::Framed(FramedAggregate { frame, .. }) => match (frame.unit, frame.preceding) {
                 (FrameUnit::Rows, None) => "of all rows before".into(),
                 (FrameUnit::Range, None) => "of all up to its time".into(),
                 (FrameUnit::Rows, Some(rows)) => format!("of {rows} rows before"),
@@ -92,20 +92,20 @@ impl OverCall {
     }
 }
 
-impl Describe for Over {
-    fn facts(&self) -> Facts {
-        let inputs = vec![Input::by_key(self.keys.clone(), false)];
-        Facts { time: Some(self.time), sql: "an OVER window", ..Facts::new(inputs) }
+impl DescribeOperator for Over {
+    fn facts(&self) -> OperatorProperties {
+        let inputs = vec![InputRequirement::by_key(self.keys.clone(), false)];
+        OperatorProperties { time: Some(self.time), sql: "an OVER window", ..OperatorProperties::new(inputs) }
     }
 
-    fn output(&self, inputs: &[Schema]) -> Result<Vec<Column>, String> {
+    fn output(&self, inputs: &[Schema]) -> Result<Vec<OutputColumn>, String> {
         let input = &inputs[0];
-        Column::picked(input, &self.keys, "key")?;
+        OutputColumn::picked(input, &self.keys, "key")?;
         if let Some(time) = self.time.column() {
             column(input, time, "time")?;
         }
         let calls = self.calls.iter().map(|call| call.output(input));
-        Column::passed(0, input, input.len()).map(Ok).chain(calls).collect()
+        OutputColumn::passed(0, input, input.len()).map(Ok).chain(calls).collect()
     }
 
     fn identity(&self) -> String {

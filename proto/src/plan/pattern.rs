@@ -10,15 +10,15 @@ use super::*;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Match {
     pub keys: Vec<usize>,
-    pub time: Time,
+    pub time: TimeDomain,
     /// The pattern: variables in sequence, with strict contiguity.
-    pub variables: Vec<Variable>,
+    pub variables: Vec<PatternVariable>,
     /// The values that conditions and measures read.
-    pub items: Vec<Item>,
+    pub items: Vec<PatternItem>,
     /// Expressions over `items`.
     pub measures: Vec<Expr>,
-    pub skip: Skip,
-    /// The variable of [`Skip::ToFirst`] and [`Skip::ToLast`].
+    pub skip: MatchSkipStrategy,
+    /// The variable of [`MatchSkipStrategy::ToFirst`] and [`MatchSkipStrategy::ToLast`].
     pub skip_variable: Option<usize>,
     /// A match must span less than this time from its first row to its last.
     pub within_ms: Option<u64>,
@@ -26,12 +26,12 @@ pub struct Match {
     pub ttl_ms: Option<u64>,
     /// The order of rows that arrive together with equal times. Empty: arrival order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub ties: Vec<Order>,
+    pub ties: Vec<SortColumn>,
 }
 
 /// A variable of a pattern, with its quantifier.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Variable {
+pub struct PatternVariable {
     pub least: u32,
     /// Maximum number of rows. `None`: unbounded.
     pub most: Option<u32>,
@@ -43,41 +43,41 @@ pub struct Variable {
 
 /// A value computed from the rows of a partial match, including the current row.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Item {
+pub struct PatternItem {
     /// The variable whose rows are read. None: all rows of the match.
     pub variable: Option<usize>,
-    pub kind: Pick,
+    pub kind: PatternItemKind,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Pick {
-    First(Picked),
-    Last(Picked),
-    Aggregate(Aggregate),
+pub enum PatternItemKind {
+    First(NavigationColumn),
+    Last(NavigationColumn),
+    Aggregate(AggregateCall),
 }
 
 /// The argument of FIRST or LAST: a column of the row at `offset` from the first or last row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Picked {
+pub struct NavigationColumn {
     pub column: usize,
     pub offset: u64,
 }
 
 /// Where the next match may begin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Skip {
+pub enum MatchSkipStrategy {
     PastLast,
     ToNext,
     ToFirst,
     ToLast,
 }
 
-impl Item {
+impl PatternItem {
     /// The item's type. `None` if the input has no such column.
     pub fn ty(&self, input: &Schema) -> Option<DataType> {
         match &self.kind {
-            Pick::First(picked) | Pick::Last(picked) => Some(input.fields.get(picked.column)?.ty.clone()),
-            Pick::Aggregate(aggregate) => Some(aggregate.ty.clone()),
+            PatternItemKind::First(picked) | PatternItemKind::Last(picked) => Some(input.fields.get(picked.column)?.ty.clone()),
+            PatternItemKind::Aggregate(aggregate) => Some(aggregate.ty.clone()),
         }
     }
 }
@@ -88,16 +88,16 @@ impl Match {
         self.items
             .iter()
             .flat_map(|item| match &item.kind {
-                Pick::First(picked) | Pick::Last(picked) => [Some(picked.column), None],
-                Pick::Aggregate(aggregate) => [aggregate.arg, aggregate.filter],
+                PatternItemKind::First(picked) | PatternItemKind::Last(picked) => [Some(picked.column), None],
+                PatternItemKind::Aggregate(aggregate) => [aggregate.arg, aggregate.filter],
             })
             .flatten()
     }
 }
 
-impl Variable {
+impl PatternVariable {
     fn identity(&self) -> String {
-        let Variable { least, most, greedy, condition } = self;
+        let PatternVariable { least, most, greedy, condition } = self;
         let condition = option(condition.as_ref(), identity::expression);
         format!("Variable {{ least: {least}, most: {most:?}, greedy: {greedy}, condition: {condition} }}")
     }
@@ -112,25 +112,25 @@ impl Variable {
     }
 }
 
-impl Item {
+impl PatternItem {
     fn identity(&self) -> String {
-        let picked = |Picked { column, offset }: &Picked| format!("Picked {{ column: {column}, offset: {offset} }}");
+        let picked = |NavigationColumn { column, offset }: &NavigationColumn| format!("Picked {{ column: {column}, offset: {offset} }}");
         let kind = match &self.kind {
-            Pick::First(first) => format!("First({})", picked(first)),
-            Pick::Last(last) => format!("Last({})", picked(last)),
-            Pick::Aggregate(call) => format!("Aggregate({})", identity::aggregate(call)),
+            PatternItemKind::First(first) => format!("First({})", picked(first)),
+            PatternItemKind::Last(last) => format!("Last({})", picked(last)),
+            PatternItemKind::Aggregate(call) => format!("Aggregate({})", identity::aggregate(call)),
         };
         format!("Item {{ variable: {:?}, kind: {kind} }}", self.variable)
     }
 }
 
-impl Describe for Match {
-    fn facts(&self) -> Facts {
-        let inputs = vec![Input::by_key(self.keys.clone(), false)];
-        Facts { time: Some(self.time), sql: "a MATCH_RECOGNIZE", ..Facts::new(inputs) }
+impl DescribeOperator for Match {
+    fn facts(&self) -> OperatorProperties {
+        let inputs = vec![InputRequirement::by_key(self.keys.clone(), false)];
+        OperatorProperties { time: Some(self.time), sql: "a MATCH_RECOGNIZE", ..OperatorProperties::new(inputs) }
     }
 
-    fn output(&self, inputs: &[Schema]) -> Result<Vec<Column>, String> {
+    fn output(&self, inputs: &[Schema]) -> Result<Vec<OutputColumn>, String> {
         let input = &inputs[0];
         self.time.check(input)?;
         self.ties.iter().try_for_each(|order| column(input, order.column, "order").map(drop))?;
@@ -139,7 +139,7 @@ impl Describe for Match {
             if item.variable.is_some_and(|variable| variable >= self.variables.len()) {
                 return Err("an item of a variable that is not in the pattern".into());
             }
-            if let Pick::Aggregate(aggregate) = &item.kind {
+            if let PatternItemKind::Aggregate(aggregate) = &item.kind {
                 aggregate.check(input)?;
             }
             let ty = item.ty(input).ok_or_else(|| format!("an item of a column that is not among {}", input.len()))?;
@@ -157,22 +157,22 @@ impl Describe for Match {
         if self.variables.iter().all(|variable| variable.least == 0) {
             return Err("a pattern that matches an empty sequence".into());
         }
-        let skips = matches!(self.skip, Skip::ToFirst | Skip::ToLast);
+        let skips = matches!(self.skip, MatchSkipStrategy::ToFirst | MatchSkipStrategy::ToLast);
         if skips != self.skip_variable.is_some_and(|variable| variable < self.variables.len()) {
             return Err("the next match begins at a variable that is not in the pattern".into());
         }
-        let mut made = Column::picked(input, &self.keys, "key")?;
+        let mut made = OutputColumn::picked(input, &self.keys, "key")?;
         // A measure may depend on any of these columns.
         let read: Vec<usize> = self.columns().collect();
         for measure in &self.measures {
             expression(measure, &items, "measure")?;
-            made.push(Column::made(measure.ty.clone(), read.clone(), "{}"));
+            made.push(OutputColumn::made(measure.ty.clone(), read.clone(), "{}"));
         }
         Ok(made)
     }
 
     fn identity(&self) -> String {
-        let (variables, items) = (list(&self.variables, Variable::identity), list(&self.items, Item::identity));
+        let (variables, items) = (list(&self.variables, PatternVariable::identity), list(&self.items, PatternItem::identity));
         let measures = list(&self.measures, identity::expression);
         // Add nothing for arrival order, so that the ids of older plans stay the same.
         let ties = if self.ties.is_empty() { String::new() } else { format!(" order {}", identity::order(&self.ties)) };
@@ -185,7 +185,7 @@ impl Describe for Match {
     }
 
     fn text(&self, inputs: &[Schema], _: &Schema, _: Option<String>) -> String {
-        let variables: Vec<String> = self.variables.iter().map(Variable::text).collect();
+        let variables: Vec<String> = self.variables.iter().map(PatternVariable::text).collect();
         let within = self.within_ms.map(|ms| format!(", within {}", duration(ms as i64))).unwrap_or_default();
         let keys = column_names(&inputs[0], &self.keys);
         format!("Match(by=[{keys}], pattern=[{}]{within})", variables.join(", then "))

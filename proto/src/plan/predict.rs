@@ -8,14 +8,14 @@ use std::collections::HashSet;
 /// `ML_PREDICT`: emits the input columns, then the model's outputs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Predict {
-    pub model: Model,
+    pub model: ModelSpec,
     /// Columns of the input that feed the model's declared inputs, in their order.
     pub args: Vec<usize>,
 }
 
 /// A model as `CREATE MODEL` declared it and the planner checked it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Model {
+pub struct ModelSpec {
     pub name: String,
     /// `onnx`, `registry` or `learn`. The last two have no digest.
     pub provider: String,
@@ -31,9 +31,9 @@ pub struct Model {
     pub batch_rows: u32,
 }
 
-impl Model {
+impl ModelSpec {
     /// The model's output columns for the input columns `args`.
-    pub(super) fn columns(&self, input: &Schema, args: &[usize]) -> Result<Vec<Column>, String> {
+    pub(super) fn columns(&self, input: &Schema, args: &[usize]) -> Result<Vec<OutputColumn>, String> {
         if args.len() != self.inputs.len() {
             return Err(format!("{} columns for the {} inputs of the model", args.len(), self.inputs.len()));
         }
@@ -46,7 +46,7 @@ impl Model {
         if self.bindings.iter().collect::<HashSet<_>>().len() > self.outputs.len() {
             return Err("more bindings than outputs".into());
         }
-        let scored = |field: &Field| Column::made(field.ty.clone(), args.to_vec(), format!("{}({{}})", self.name));
+        let scored = |field: &Field| OutputColumn::made(field.ty.clone(), args.to_vec(), format!("{}({{}})", self.name));
         Ok(self.outputs.fields.iter().map(scored).collect())
     }
 
@@ -69,14 +69,14 @@ impl Model {
     }
 }
 
-impl Describe for Predict {
-    fn facts(&self) -> Facts {
-        Facts::new(vec![Input::any(false)])
+impl DescribeOperator for Predict {
+    fn facts(&self) -> OperatorProperties {
+        OperatorProperties::new(vec![InputRequirement::any(false)])
     }
 
-    fn output(&self, inputs: &[Schema]) -> Result<Vec<Column>, String> {
+    fn output(&self, inputs: &[Schema]) -> Result<Vec<OutputColumn>, String> {
         let input = &inputs[0];
-        Ok(Column::passed(0, input, input.len()).chain(self.model.columns(input, &self.args)?).collect())
+        Ok(OutputColumn::passed(0, input, input.len()).chain(self.model.columns(input, &self.args)?).collect())
     }
 
     fn identity(&self) -> String {
@@ -88,7 +88,7 @@ impl Describe for Predict {
     }
 
     fn text(&self, inputs: &[Schema], _: &Schema, _: Option<String>) -> String {
-        let Model { name, provider, path, outputs, .. } = &self.model;
+        let ModelSpec { name, provider, path, outputs, .. } = &self.model;
         let (args, outputs) = (column_names(&inputs[0], &self.args), field_names(outputs));
         format!("Predict(model={name} ({provider} {path}), inputs=[{args}], outputs=[{outputs}])")
     }

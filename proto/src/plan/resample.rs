@@ -32,16 +32,16 @@ impl Resample {
     }
 }
 
-impl Describe for Resample {
-    fn facts(&self) -> Facts {
-        let time = Some(Time::Event { column: self.time });
-        Facts { time, sql: "a RESAMPLE", ..Facts::new(vec![Input::by_key(self.keys.clone(), false)]) }
+impl DescribeOperator for Resample {
+    fn facts(&self) -> OperatorProperties {
+        let time = Some(TimeDomain::Event { column: self.time });
+        OperatorProperties { time, sql: "a RESAMPLE", ..OperatorProperties::new(vec![InputRequirement::by_key(self.keys.clone(), false)]) }
     }
 
-    fn output(&self, inputs: &[Schema]) -> Result<Vec<Column>, String> {
+    fn output(&self, inputs: &[Schema]) -> Result<Vec<OutputColumn>, String> {
         let input = &inputs[0];
-        Column::picked(input, &self.keys, "key")?;
-        check_zone(self.zone.as_deref(), Time::Event { column: self.time }.check(input)? == Some(true))?;
+        OutputColumn::picked(input, &self.keys, "key")?;
+        check_zone(self.zone.as_deref(), TimeDomain::Event { column: self.time }.check(input)? == Some(true))?;
         if self.step_ms <= 0 || self.delay_ms() < 0 {
             return Err("a length of time is not positive".into());
         }
@@ -50,8 +50,8 @@ impl Describe for Resample {
                 return Err(format!("column {at} is not DOUBLE"));
             }
         }
-        let age = Column::made(DataType::Float64, vec![self.time], "the age of {}");
-        Ok(Column::passed(0, input, input.len()).chain([age]).collect())
+        let age = OutputColumn::made(DataType::Float64, vec![self.time], "the age of {}");
+        Ok(OutputColumn::passed(0, input, input.len()).chain([age]).collect())
     }
 
     fn identity(&self) -> String {

@@ -3,14 +3,14 @@
 use super::explain::{column_names, field_names, name};
 use super::validate::column;
 use super::*;
-use crate::model::Reference;
+use crate::model::ModelReference;
 
 /// `ML_PREDICT` with a registry model: emits the input columns, then the declared outputs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Score {
-    pub reference: Reference,
+    pub reference: ModelReference,
     /// The columns that each version must fit, without the METADATA outputs.
-    pub model: Model,
+    pub model: ModelSpec,
     /// For each declared output: [`Score::VERSION`], [`Score::VARIANT`], or empty for the model's next output.
     pub metadata: Vec<String>,
     pub args: Vec<usize>,
@@ -23,7 +23,7 @@ pub struct Score {
 /// The first step of `ML_DRIFT`: emits each row once per model input, with the columns [`Bins::added`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Bins {
-    pub reference: Reference,
+    pub reference: ModelReference,
     /// The names of the model's inputs.
     pub features: Vec<String>,
     /// Columns of type DOUBLE.
@@ -34,7 +34,7 @@ pub struct Bins {
 /// per guard. It emits no rows.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Guard {
-    pub reference: Reference,
+    pub reference: ModelReference,
     pub guards: Vec<String>,
     /// The input is a changelog.
     pub changelog: bool,
@@ -52,22 +52,22 @@ impl Score {
     pub const GUARDS: [&str; 3] = [Score::ERRORS, Score::LATENCY, Score::ALERTS];
 }
 
-impl Describe for Score {
-    fn facts(&self) -> Facts {
-        Facts::new(vec![Input::any(false)])
+impl DescribeOperator for Score {
+    fn facts(&self) -> OperatorProperties {
+        OperatorProperties::new(vec![InputRequirement::any(false)])
     }
 
-    fn output(&self, inputs: &[Schema]) -> Result<Vec<Column>, String> {
+    fn output(&self, inputs: &[Schema]) -> Result<Vec<OutputColumn>, String> {
         let input = &inputs[0];
         let mut scored = self.model.columns(input, &self.args)?.into_iter();
-        Column::picked(input, &self.split_keys, "split key")?;
+        OutputColumn::picked(input, &self.split_keys, "split key")?;
         let declared = self.metadata.iter().map(|key| match key.as_str() {
             "" => scored.next().ok_or_else(|| "more declared outputs than the model has".to_string()),
-            Score::VERSION => Ok(Column::new(DataType::Int64)),
-            Score::VARIANT => Ok(Column::new(DataType::String)),
+            Score::VERSION => Ok(OutputColumn::new(DataType::Int64)),
+            Score::VARIANT => Ok(OutputColumn::new(DataType::String)),
             other => Err(format!("metadata `{other}` is not known")),
         });
-        Column::passed(0, input, input.len()).map(Ok).chain(declared).collect()
+        OutputColumn::passed(0, input, input.len()).map(Ok).chain(declared).collect()
     }
 
     fn identity(&self) -> String {
@@ -90,7 +90,7 @@ impl Describe for Score {
         format!("{} of {args:?}", self.model.name)
     }
 
-    fn reference(&self) -> Option<&Reference> {
+    fn reference(&self) -> Option<&ModelReference> {
         Some(&self.reference)
     }
 }
@@ -111,22 +111,22 @@ impl Bins {
     }
 }
 
-impl Describe for Bins {
-    fn facts(&self) -> Facts {
-        Facts::new(vec![Input::any(false)])
+impl DescribeOperator for Bins {
+    fn facts(&self) -> OperatorProperties {
+        OperatorProperties::new(vec![InputRequirement::any(false)])
     }
 
-    fn output(&self, inputs: &[Schema]) -> Result<Vec<Column>, String> {
+    fn output(&self, inputs: &[Schema]) -> Result<Vec<OutputColumn>, String> {
         let input = &inputs[0];
         let types = self.args.iter().map(|arg| column(input, *arg, "argument")).collect::<Result<Vec<_>, _>>()?;
         if types.len() != self.features.len() || types.iter().any(|ty| **ty != DataType::Float64) {
             return Err(format!("{} features need as many columns of type DOUBLE", self.features.len()));
         }
         let added = Bins::added().into_iter().enumerate().map(|(at, field)| match at {
-            3 => Column::made(field.ty, self.args.clone(), "ML_DRIFT({})"),
-            _ => Column::new(field.ty),
+            3 => OutputColumn::made(field.ty, self.args.clone(), "ML_DRIFT({})"),
+            _ => OutputColumn::new(field.ty),
         });
-        Ok(Column::passed(0, input, input.len()).chain(added).collect())
+        Ok(OutputColumn::passed(0, input, input.len()).chain(added).collect())
     }
 
     fn identity(&self) -> String {
@@ -141,7 +141,7 @@ impl Describe for Bins {
         format!("Bins(model={}, inputs=[{}])", self.reference, column_names(&inputs[0], &self.args))
     }
 
-    fn reference(&self) -> Option<&Reference> {
+    fn reference(&self) -> Option<&ModelReference> {
         Some(&self.reference)
     }
 }
@@ -153,20 +153,20 @@ impl Guard {
     pub const WRONG: &str = "wrong";
 }
 
-impl Describe for Guard {
-    fn facts(&self) -> Facts {
-        let changes = if self.changelog { Changes::AsInputs } else { Changes::None };
-        Facts { changes, ..Facts::new(vec![Input::any(self.changelog)]) }
+impl DescribeOperator for Guard {
+    fn facts(&self) -> OperatorProperties {
+        let changes = if self.changelog { OutputChangelogMode::AsInputs } else { OutputChangelogMode::None };
+        OperatorProperties { changes, ..OperatorProperties::new(vec![InputRequirement::any(self.changelog)]) }
     }
 
-    fn output(&self, inputs: &[Schema]) -> Result<Vec<Column>, String> {
+    fn output(&self, inputs: &[Schema]) -> Result<Vec<OutputColumn>, String> {
         let (input, counts) = (&inputs[0], 2 + self.guards.len());
         if input.len() != counts + usize::from(self.changelog)
             || input.fields[..counts].iter().any(|field| field.ty != DataType::Int64)
         {
             return Err(format!("{counts} columns of type BIGINT are expected"));
         }
-        Ok(Column::passed(0, input, input.len()).collect())
+        Ok(OutputColumn::passed(0, input, input.len()).collect())
     }
 
     fn identity(&self) -> String {
@@ -181,7 +181,7 @@ impl Describe for Guard {
         format!("Guard(model={}, guards=[{}])", self.reference.model, self.guards.join(", "))
     }
 
-    fn reference(&self) -> Option<&Reference> {
+    fn reference(&self) -> Option<&ModelReference> {
         Some(&self.reference)
     }
 }
@@ -189,8 +189,8 @@ impl Describe for Guard {
 impl Plan {
     /// The distinct model references of all operators, sorted. A reference is optional only if it is optional for all
     /// its operators.
-    pub fn references(&self) -> Vec<Reference> {
-        let mut all: Vec<Reference> =
+    pub fn references(&self) -> Vec<ModelReference> {
+        let mut all: Vec<ModelReference> =
             self.operators.iter().filter_map(|op| op.kind.about().reference()).cloned().collect();
         all.sort();
         all.dedup_by_key(|reference| reference.to_string());

@@ -11,14 +11,14 @@ pub struct SetEventTime {
     pub delay_ms: i64,
 }
 
-impl Describe for SetEventTime {
-    fn facts(&self) -> Facts {
-        Facts::new(vec![Input::any(false)])
+impl DescribeOperator for SetEventTime {
+    fn facts(&self) -> OperatorProperties {
+        OperatorProperties::new(vec![InputRequirement::any(false)])
     }
 
-    fn output(&self, inputs: &[Schema]) -> Result<Vec<Column>, String> {
-        Time::Event { column: self.column }.check(&inputs[0])?;
-        Ok(Column::passed(0, &inputs[0], inputs[0].len()).collect())
+    fn output(&self, inputs: &[Schema]) -> Result<Vec<OutputColumn>, String> {
+        TimeDomain::Event { column: self.column }.check(&inputs[0])?;
+        Ok(OutputColumn::passed(0, &inputs[0], inputs[0].len()).collect())
     }
 
     fn identity(&self) -> String {

@@ -3,14 +3,14 @@
 use super::explain::{column_names, field_names};
 use super::validate::column;
 use super::*;
-use crate::connector::{DeliveryGuarantee, Format, Guarantee, SinkConnector};
+use crate::connector::{DeliveryGuarantee, TableFormat, SinkGuarantee, SinkConnector};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Sink {
     pub table: String,
     pub connector: SinkConnector,
     /// None for print, stdout and blackhole.
-    pub format: Option<Format>,
+    pub format: Option<TableFormat>,
     /// The input carries `_op`.
     pub changelog: bool,
     /// The columns of the PRIMARY KEY, for a sink that upserts by it; else empty.
@@ -18,15 +18,15 @@ pub struct Sink {
     pub keys: Vec<usize>,
 }
 
-impl Describe for Sink {
-    fn facts(&self) -> Facts {
+impl DescribeOperator for Sink {
+    fn facts(&self) -> OperatorProperties {
         // The keys also determine partitioning, but the input may already be partitioned by them, so the planner handles that.
-        Facts::new(vec![Input::any(self.changelog)])
+        OperatorProperties::new(vec![InputRequirement::any(self.changelog)])
     }
 
-    fn output(&self, inputs: &[Schema]) -> Result<Vec<Column>, String> {
+    fn output(&self, inputs: &[Schema]) -> Result<Vec<OutputColumn>, String> {
         self.keys.iter().try_for_each(|key| column(&inputs[0], *key, "key").map(drop))?;
-        Ok(Column::passed(0, &inputs[0], inputs[0].len()).collect())
+        Ok(OutputColumn::passed(0, &inputs[0], inputs[0].len()).collect())
     }
 
     fn identity(&self) -> String {
@@ -68,19 +68,19 @@ impl Describe for Sink {
 }
 
 impl SinkConnector {
-    pub fn guarantee(&self) -> Guarantee {
+    pub fn guarantee(&self) -> SinkGuarantee {
         match self {
-            SinkConnector::Filesystem(_) | SinkConnector::Bridge(_) => Guarantee::ExactlyOnce,
+            SinkConnector::Filesystem(_) | SinkConnector::Bridge(_) => SinkGuarantee::ExactlyOnce,
             SinkConnector::Kafka(kafka) => match kafka.guarantee {
-                DeliveryGuarantee::ExactlyOnce => Guarantee::ExactlyOnce,
-                DeliveryGuarantee::AtLeastOnce => Guarantee::AtLeastOnce,
-                DeliveryGuarantee::None => Guarantee::None,
+                DeliveryGuarantee::ExactlyOnce => SinkGuarantee::ExactlyOnce,
+                DeliveryGuarantee::AtLeastOnce => SinkGuarantee::AtLeastOnce,
+                DeliveryGuarantee::None => SinkGuarantee::None,
             },
-            SinkConnector::Print { .. } | SinkConnector::Stdout | SinkConnector::Blackhole => Guarantee::AtLeastOnce,
-            SinkConnector::Redis(redis) if redis.exactly_once => Guarantee::ExactlyOnce,
-            SinkConnector::Redis(redis) if redis.mode.upserts() => Guarantee::Idempotent,
-            SinkConnector::Redis(_) | SinkConnector::Http(_) => Guarantee::AtLeastOnce,
-            SinkConnector::Mqtt(_) => Guarantee::AtLeastOnce,
+            SinkConnector::Print { .. } | SinkConnector::Stdout | SinkConnector::Blackhole => SinkGuarantee::AtLeastOnce,
+            SinkConnector::Redis(redis) if redis.exactly_once => SinkGuarantee::ExactlyOnce,
+            SinkConnector::Redis(redis) if redis.mode.upserts() => SinkGuarantee::Idempotent,
+            SinkConnector::Redis(_) | SinkConnector::Http(_) => SinkGuarantee::AtLeastOnce,
+            SinkConnector::Mqtt(_) => SinkGuarantee::AtLeastOnce,
             SinkConnector::Described(sink) => sink.guarantee,
         }
     }

@@ -4,7 +4,7 @@ use super::calc::passes;
 use super::explain::{duration, field_names, in_names, projection};
 use super::validate::{carries_op, columns, expression, nesting};
 use super::*;
-use crate::connector::{Format, KafkaBounded, KafkaTopics, SourceConnector};
+use crate::connector::{TableFormat, KafkaBoundedMode, KafkaTopics, SourceConnector};
 use crate::schema::OP_COLUMN;
 use std::fmt::Write;
 
@@ -14,7 +14,7 @@ pub struct Source {
     pub table: String,
     pub connector: SourceConnector,
     /// `None` for connectors that generate rows themselves (datagen, nexmark).
-    pub format: Option<Format>,
+    pub format: Option<TableFormat>,
     /// The columns that the connector and format produce, pruned to those in use. METADATA columns follow the format's,
     /// and `_op` is last if the table is a changelog ([`Source::is_changelog`]).
     pub physical: Schema,
@@ -22,13 +22,13 @@ pub struct Source {
     pub metadata: Vec<(usize, String)>,
     /// The operator's output columns, including computed ones, as expressions over `physical`. `_op` stays last.
     pub project: Vec<Expr>,
-    pub watermark: Option<Watermark>,
+    pub watermark: Option<WatermarkSpec>,
 }
 
 impl Source {
     /// Whether the table is a changelog, whose rows carry a row kind.
     pub fn is_changelog(&self) -> bool {
-        self.format.as_ref().is_some_and(Format::reads_changelog)
+        self.format.as_ref().is_some_and(TableFormat::reads_changelog)
     }
 
     /// Returns the columns that the format decodes, and the METADATA columns in schema order as (position, field, key).
@@ -47,7 +47,7 @@ impl Source {
 /// A source's WATERMARK definition: a Timestamp or TimestampLtz expression over its `physical` columns. A split's
 /// watermark is the maximum over the rows read, ignoring NULLs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Watermark {
+pub struct WatermarkSpec {
     pub expr: Expr,
     /// A split without rows for this long becomes idle and stops holding back the others. `None`: never.
     pub idle_timeout_ms: Option<u64>,
@@ -55,13 +55,13 @@ pub struct Watermark {
     /// `None`: no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_ahead_ms: Option<u64>,
-    #[serde(default, skip_serializing_if = "Progress::is_by_row")]
-    pub progress: Progress,
+    #[serde(default, skip_serializing_if = "WatermarkProgress::is_by_row")]
+    pub progress: WatermarkProgress,
 }
 
 /// How the watermark of a bounded source advances. In an unbounded source it always advances by row.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Progress {
+pub enum WatermarkProgress {
     /// With every row, following the watermark expression. Older rows that arrive afterwards are late.
     #[default]
     ByRow,
@@ -71,19 +71,19 @@ pub enum Progress {
     AtEnd,
 }
 
-impl Progress {
+impl WatermarkProgress {
     fn is_by_row(&self) -> bool {
-        *self == Progress::ByRow
+        *self == WatermarkProgress::ByRow
     }
 }
 
-impl Describe for Source {
-    fn facts(&self) -> Facts {
-        let changes = if self.is_changelog() { Changes::Updates } else { Changes::None };
-        Facts { changes, ..Facts::new(vec![]) }
+impl DescribeOperator for Source {
+    fn facts(&self) -> OperatorProperties {
+        let changes = if self.is_changelog() { OutputChangelogMode::Updates } else { OutputChangelogMode::None };
+        OperatorProperties { changes, ..OperatorProperties::new(vec![]) }
     }
 
-    fn output(&self, _: &[Schema]) -> Result<Vec<Column>, String> {
+    fn output(&self, _: &[Schema]) -> Result<Vec<OutputColumn>, String> {
         nesting(&self.physical)?;
         let changelog = self.is_changelog();
         let behind_rows = self.metadata.len() + usize::from(changelog);
@@ -106,7 +106,7 @@ impl Describe for Source {
                 return Err(format!("the watermark is {}, not a timestamp", watermark.expr.ty));
             }
         }
-        Ok(self.project.iter().map(|expr| Column::new(expr.ty.clone())).collect())
+        Ok(self.project.iter().map(|expr| OutputColumn::new(expr.ty.clone())).collect())
     }
 
     fn identity(&self) -> String {
@@ -130,7 +130,7 @@ impl Describe for Source {
                     KafkaTopics::Names(names) => names.join(";"),
                     KafkaTopics::Pattern(pattern) => format!("/{pattern}/"),
                 };
-                let bounded = if kafka.bounded == KafkaBounded::Unbounded { ", unbounded" } else { "" };
+                let bounded = if kafka.bounded == KafkaBoundedMode::Unbounded { ", unbounded" } else { "" };
                 format!("kafka topic={topics}{bounded}")
             }
             SourceConnector::Mqtt(mqtt) => format!("mqtt '{}'", mqtt.filters.join(";")),

@@ -4,42 +4,42 @@
 //! A task is a tree of operators chained by direct calls, identified by its root; its subtask i runs subtask i of each
 //! operator. A region is a set of tasks that exchange rows, directly or indirectly, and restart together.
 
-use super::{Edge, Exchange, Plan};
+use super::{PlanEdge, ExchangeStrategy, Plan};
 use crate::ids::{OperatorId, SubtaskId};
-use crate::place::Constraint;
+use crate::placement::PlacementConstraint;
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Task {
+pub struct PlanTask {
     pub root: OperatorId,
     /// The root first, then the operators chained to it, in plan order.
     pub operators: Vec<OperatorId>,
     pub parallelism: u32,
-    pub constraint: Constraint,
+    pub constraint: PlacementConstraint,
     /// In `0..Tasks::regions`.
     pub region: u32,
 }
 
-impl Task {
+impl PlanTask {
     pub fn subtasks(&self) -> impl Iterator<Item = SubtaskId> + '_ {
         (0..self.parallelism).map(|index| SubtaskId { operator: self.root, index })
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Tasks {
+pub struct TaskGraph {
     /// Sorted by their roots' positions in the plan.
-    pub tasks: Vec<Task>,
+    pub tasks: Vec<PlanTask>,
     pub regions: u32,
 }
 
-impl Tasks {
-    pub fn in_region(&self, region: u32) -> impl Iterator<Item = &Task> {
+impl TaskGraph {
+    pub fn in_region(&self, region: u32) -> impl Iterator<Item = &PlanTask> {
         self.tasks.iter().filter(move |task| task.region == region)
     }
 
     /// The task that runs an operator.
-    pub fn of(&self, operator: OperatorId) -> Option<&Task> {
+    pub fn of(&self, operator: OperatorId) -> Option<&PlanTask> {
         self.tasks.iter().find(|task| task.operators.contains(&operator))
     }
 }
@@ -47,11 +47,11 @@ impl Tasks {
 impl Plan {
     /// Whether the edge is chained as a direct call: the consumer has no other input, no row changes its subtask, and
     /// both operators have the same placement constraint.
-    pub fn is_fused(&self, edge: &Edge) -> bool {
+    pub fn is_fused(&self, edge: &PlanEdge) -> bool {
         let (Some(from), Some(to)) = (self.operator(edge.from), self.operator(edge.to)) else { return false };
         let same_subtask = match edge.exchange {
-            Exchange::Forward => true,
-            Exchange::Hash(_) | Exchange::Rebalance | Exchange::Gather | Exchange::Broadcast => from.parallelism == 1,
+            ExchangeStrategy::Forward => true,
+            ExchangeStrategy::Hash(_) | ExchangeStrategy::Rebalance | ExchangeStrategy::Gather | ExchangeStrategy::Broadcast => from.parallelism == 1,
         };
         same_subtask
             && from.parallelism == to.parallelism
@@ -59,17 +59,17 @@ impl Plan {
             && self.inputs_of(edge.to).count() == 1
     }
 
-    pub fn tasks(&self) -> Tasks {
+    pub fn tasks(&self) -> TaskGraph {
         // The root of each operator's task. Operators are in topological order, so an upstream operator's root is already known.
         let mut roots: BTreeMap<OperatorId, OperatorId> = BTreeMap::new();
-        let mut tasks: Vec<Task> = Vec::new();
+        let mut tasks: Vec<PlanTask> = Vec::new();
         for op in &self.operators {
             let fused = self.inputs_of(op.id).find(|edge| self.is_fused(edge));
             let root = fused.and_then(|edge| roots.get(&edge.from).copied()).unwrap_or(op.id);
             roots.insert(op.id, root);
             match tasks.iter_mut().find(|task| task.root == root) {
                 Some(task) => task.operators.push(op.id),
-                None => tasks.push(Task {
+                None => tasks.push(PlanTask {
                     root,
                     operators: vec![op.id],
                     parallelism: op.parallelism,
@@ -79,11 +79,11 @@ impl Plan {
             }
         }
         let regions = self.number_regions(&roots, &mut tasks);
-        Tasks { tasks, regions }
+        TaskGraph { tasks, regions }
     }
 
     /// Gives connected tasks the same region number, in the order of their first task.
-    fn number_regions(&self, roots: &BTreeMap<OperatorId, OperatorId>, tasks: &mut [Task]) -> u32 {
+    fn number_regions(&self, roots: &BTreeMap<OperatorId, OperatorId>, tasks: &mut [PlanTask]) -> u32 {
         let position: BTreeMap<OperatorId, usize> =
             tasks.iter().enumerate().map(|(position, task)| (task.root, position)).collect();
         // Union-find: each task points to an earlier task of its region, and the first task to itself.

@@ -26,16 +26,16 @@ pub struct TemporalJoin {
     pub shared: Option<Vec<usize>>,
 }
 
-impl Describe for TemporalJoin {
-    fn facts(&self) -> Facts {
+impl DescribeOperator for TemporalJoin {
+    fn facts(&self) -> OperatorProperties {
         if self.shared.is_some() {
-            let inputs = vec![Input::any(false), Input { rows: Rows::All, changelog: Some(true) }];
-            return Facts { sql: "a join", ..Facts::new(inputs) };
+            let inputs = vec![InputRequirement::any(false), InputRequirement { rows: InputDistribution::All, changelog: Some(true) }];
+            return OperatorProperties { sql: "a join", ..OperatorProperties::new(inputs) };
         }
-        Facts { time: Some(Time::Event { column: self.left_time }), ..meet(&self.keys, [false, true]) }
+        OperatorProperties { time: Some(TimeDomain::Event { column: self.left_time }), ..meet(&self.keys, [false, true]) }
     }
 
-    fn output(&self, inputs: &[Schema]) -> Result<Vec<Column>, String> {
+    fn output(&self, inputs: &[Schema]) -> Result<Vec<OutputColumn>, String> {
         let right = plain(&inputs[1], true);
         match &self.shared {
             Some(key) if key.iter().any(|column| *column >= right.len()) => {
@@ -44,8 +44,8 @@ impl Describe for TemporalJoin {
             Some(_) => {}
             None if self.keys.is_empty() => return Err("a join without a key".into()),
             None => {
-                Time::Event { column: self.left_time }.check(&inputs[0])?;
-                Time::Event { column: self.right_time }.check(&inputs[1])?;
+                TimeDomain::Event { column: self.left_time }.check(&inputs[0])?;
+                TimeDomain::Event { column: self.right_time }.check(&inputs[1])?;
             }
         }
         joined(JoinKind::Left, &self.keys, self.filter.as_ref(), &inputs[0], &right)

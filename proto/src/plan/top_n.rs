@@ -9,7 +9,7 @@ use super::*;
 pub struct TopN {
     pub keys: Vec<usize>,
     /// Rows with equal values stay in the order in which they arrived.
-    pub order: Vec<Order>,
+    pub order: Vec<SortColumn>,
     pub limit: u64,
     pub numbered: bool,
     /// The input is a changelog.
@@ -26,7 +26,7 @@ pub struct TopN {
     /// once no earlier row can arrive. Descending: the last arrival wins among equal times, and always in processing
     /// time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub time: Option<Time>,
+    pub time: Option<TimeDomain>,
     /// Emitted rows are never retracted: the changelog has only inserts.
     #[serde(default, skip_serializing_if = "is_false")]
     pub inserts: bool,
@@ -44,13 +44,13 @@ pub struct TopN {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Order {
+pub struct SortColumn {
     pub column: usize,
     pub descending: bool,
     pub nulls_first: bool,
 }
 
-impl Order {
+impl SortColumn {
     fn text(&self, input: &Schema) -> String {
         let direction = if self.descending { "DESC" } else { "ASC" };
         // By default, NULL sorts as the smallest value.
@@ -63,20 +63,20 @@ impl Order {
     }
 }
 
-impl Describe for TopN {
-    fn facts(&self) -> Facts {
+impl DescribeOperator for TopN {
+    fn facts(&self) -> OperatorProperties {
         let changes = match self.window_end {
-            Some(_) => Changes::None,
-            None if self.inserts => Changes::Inserts,
-            None => Changes::Updates,
+            Some(_) => OutputChangelogMode::None,
+            None if self.inserts => OutputChangelogMode::Inserts,
+            None => OutputChangelogMode::Updates,
         };
-        let inputs = vec![Input::by_key(self.keys.clone(), self.retracting)];
-        Facts { changes, sql: "a ROW_NUMBER", ..Facts::new(inputs) }
+        let inputs = vec![InputRequirement::by_key(self.keys.clone(), self.retracting)];
+        OperatorProperties { changes, sql: "a ROW_NUMBER", ..OperatorProperties::new(inputs) }
     }
 
-    fn output(&self, inputs: &[Schema]) -> Result<Vec<Column>, String> {
+    fn output(&self, inputs: &[Schema]) -> Result<Vec<OutputColumn>, String> {
         let input = &inputs[0];
-        let mut made: Vec<Column> = Column::passed(0, input, input.len() - usize::from(self.retracting)).collect();
+        let mut made: Vec<OutputColumn> = OutputColumn::passed(0, input, input.len() - usize::from(self.retracting)).collect();
         let orders = self.order.iter().map(|order| order.column);
         match self.keys.iter().copied().chain(orders).find(|column| *column >= made.len()) {
             Some(column) => return Err(format!("column {column} of {}", made.len())),
@@ -92,7 +92,7 @@ impl Describe for TopN {
         if self.inserts && self.retracting && self.time.is_some() {
             return Err("deduplication of a changelog is not final".into());
         }
-        made.extend(self.numbered.then(|| Column::new(DataType::Int64)));
+        made.extend(self.numbered.then(|| OutputColumn::new(DataType::Int64)));
         for call in &self.calls {
             if !matches!(call, OverCall::Framed(call) if call.frame.preceding.is_none()) || self.numbered {
                 return Err("an OVER window by a value that does not cover all preceding rows".into());
@@ -102,8 +102,8 @@ impl Describe for TopN {
         match self.window_end {
             Some(_) if self.retracting => return Err("window Top-N of a changelog".into()),
             Some(end) if !self.keys.contains(&end) => return Err("window Top-N whose window is not a key".into()),
-            Some(end) => drop(Time::Event { column: end }.check(input)?),
-            None => made.push(Column::new(DataType::Int8)),
+            Some(end) => drop(TimeDomain::Event { column: end }.check(input)?),
+            None => made.push(OutputColumn::new(DataType::Int8)),
         }
         Ok(made)
     }
@@ -134,8 +134,8 @@ impl Describe for TopN {
         }
         let window = if self.window_end.is_some() { ", when the window is over" } else { "" };
         let kept = match (self.time, self.inserts) {
-            (Some(Time::Event { .. }), true) => ", final when event time has reached it",
-            (Some(Time::Processing), true) => ", final",
+            (Some(TimeDomain::Event { .. }), true) => ", final when event time has reached it",
+            (Some(TimeDomain::Processing), true) => ", final",
             (Some(_), false) => ", of equal ones the last",
             (None, _) => "",
         };

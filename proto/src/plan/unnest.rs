@@ -36,13 +36,13 @@ impl Unnest {
     }
 }
 
-impl Describe for Unnest {
-    fn facts(&self) -> Facts {
-        let changes = if self.changelog { Changes::AsInputs } else { Changes::None };
-        Facts { changes, ..Facts::new(vec![Input::any(self.changelog)]) }
+impl DescribeOperator for Unnest {
+    fn facts(&self) -> OperatorProperties {
+        let changes = if self.changelog { OutputChangelogMode::AsInputs } else { OutputChangelogMode::None };
+        OperatorProperties { changes, ..OperatorProperties::new(vec![InputRequirement::any(self.changelog)]) }
     }
 
-    fn output(&self, inputs: &[Schema]) -> Result<Vec<Column>, String> {
+    fn output(&self, inputs: &[Schema]) -> Result<Vec<OutputColumn>, String> {
         let input = &inputs[0];
         let ty = column(input, self.column, "array")?;
         if self.column + 1 + usize::from(self.changelog) != input.len() {
@@ -50,9 +50,9 @@ impl Describe for Unnest {
         }
         let items = Unnest::items(ty).ok_or_else(|| format!("{ty} has no items"))?;
         let added = items.into_iter().map(|field| field.ty).chain(self.numbered.then_some(DataType::Int32));
-        let mut out: Vec<Column> = Column::passed(0, input, self.column).collect();
-        out.extend(added.map(|ty| Column::made(ty, vec![self.column], "UNNEST({})")));
-        out.extend(self.changelog.then(|| Column::new(DataType::Int8)));
+        let mut out: Vec<OutputColumn> = OutputColumn::passed(0, input, self.column).collect();
+        out.extend(added.map(|ty| OutputColumn::made(ty, vec![self.column], "UNNEST({})")));
+        out.extend(self.changelog.then(|| OutputColumn::new(DataType::Int8)));
         Ok(out)
     }
 

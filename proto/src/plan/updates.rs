@@ -1,7 +1,7 @@
 //! Dependencies caused by retractions. An operator that receives an update must have seen the row that it replaces, so
 //! the updating operator and its consumer are either both restored from a checkpoint or both start from scratch.
 
-use super::{Edge, OperatorKind, Plan, Time};
+use super::{PlanEdge, OperatorKind, Plan, TimeDomain};
 use crate::ids::OperatorId;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ impl Plan {
     /// producer is a stateful operator or a source.
     pub fn updates(&self) -> Vec<(OperatorId, OperatorId)> {
         let inserting = self.inserting();
-        let is_updated = |edge: &&Edge| edge.changelog && !inserting.contains(&edge.from);
+        let is_updated = |edge: &&PlanEdge| edge.changelog && !inserting.contains(&edge.from);
         let (mut pairs, mut behind) = (Vec::new(), BTreeMap::<OperatorId, BTreeSet<OperatorId>>::new());
         for op in &self.operators {
             let takes_back = self.inputs_of(op.id).any(|edge| is_updated(&edge));
@@ -20,7 +20,7 @@ impl Plan {
             let counts = match &op.kind {
                 // Only the latest row of a key matters, regardless of earlier ones.
                 OperatorKind::TemporalJoin(_) => false,
-                OperatorKind::TopN(top) => top.time != Some(Time::Processing),
+                OperatorKind::TopN(top) => top.time != Some(TimeDomain::Processing),
                 kind => kind.has_state(),
             };
             if takes_back && counts {

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, HashSet};
 #[error("{0}")]
 pub struct PlanError(pub String);
 
-pub(super) type Checked = Result<(), String>;
+pub(super) type ValidationResult = Result<(), String>;
 
 /// Maximum number of operators, and of edges. Far more than any job has; it bounds the linear searches in the checks.
 const SIZE_MAX: usize = 10_000;
@@ -24,7 +24,7 @@ impl Plan {
         self.check().map_err(PlanError)
     }
 
-    fn check(&self) -> Checked {
+    fn check(&self) -> ValidationResult {
         if self.max_parallelism == 0 || self.max_parallelism > 1 << 15 {
             return Err(format!("max parallelism {} is not in 1..=32768", self.max_parallelism));
         }
@@ -62,10 +62,10 @@ impl Plan {
         for op in &self.operators {
             let passes = || self.inputs_of(op.id).all(|edge| !edge.changelog || found.contains(&edge.from));
             let inserts = match (op.kind.about().facts().changes, &op.kind) {
-                (Changes::None | Changes::Inserts, _) => true,
+                (OutputChangelogMode::None | OutputChangelogMode::Inserts, _) => true,
                 (_, OperatorKind::Calc(calc)) if self.is_plain(op.id) && calc.reads_kinds(&op.schema) => false,
-                (Changes::AsInputs, _) => passes(),
-                (Changes::Updates, _) => false,
+                (OutputChangelogMode::AsInputs, _) => passes(),
+                (OutputChangelogMode::Updates, _) => false,
             };
             if inserts {
                 found.insert(op.id);
@@ -87,10 +87,10 @@ impl Plan {
 
     fn check_edge(
         &self,
-        edge: &Edge,
+        edge: &PlanEdge,
         positions: &BTreeMap<OperatorId, usize>,
         inserting: &HashSet<OperatorId>,
-    ) -> Checked {
+    ) -> ValidationResult {
         let find = |id: OperatorId| {
             let position =
                 *positions.get(&id).ok_or_else(|| format!("an edge names operator {id}, which is not there"))?;
@@ -114,7 +114,7 @@ impl Plan {
             OperatorKind::Calc(calc) if self.passes_updates(from.id, calc, inserting)? => Some(true),
             // A Calc may convert insert-only rows to a changelog, for a union with one.
             OperatorKind::Calc(_) => None,
-            kind => Some(edge.output == Output::Main && kind.about().facts().changes != Changes::None),
+            kind => Some(edge.output == EdgeOutput::Main && kind.about().facts().changes != OutputChangelogMode::None),
         };
         if made.is_some_and(|made| made != edge.changelog) {
             let is = if edge.changelog {
@@ -125,10 +125,10 @@ impl Plan {
             return Err(format!("{here}: is marked {is}"));
         }
         match &edge.exchange {
-            Exchange::Forward if from.parallelism != to.parallelism => {
+            ExchangeStrategy::Forward if from.parallelism != to.parallelism => {
                 Err(format!("{here}: forward from {} to {} subtasks", from.parallelism, to.parallelism))
             }
-            Exchange::Hash(columns) => {
+            ExchangeStrategy::Hash(columns) => {
                 if columns.is_empty() {
                     return Err(format!("{here}: hash of no columns"));
                 }
@@ -142,14 +142,14 @@ impl Plan {
     }
 
     /// The columns of one of an operator's outputs.
-    pub fn output_schema(&self, from: &Operator, output: Output) -> Result<Schema, String> {
+    pub fn output_schema(&self, from: &PlanOperator, output: EdgeOutput) -> Result<Schema, String> {
         match (output, &from.kind) {
-            (Output::Main, OperatorKind::Sink(_)) => Err("a sink has no output".into()),
-            (Output::Main, _) => Ok(from.schema.clone()),
-            (Output::Late, OperatorKind::WindowAggregate(window)) if window.late_output => {
+            (EdgeOutput::Main, OperatorKind::Sink(_)) => Err("a sink has no output".into()),
+            (EdgeOutput::Main, _) => Ok(from.schema.clone()),
+            (EdgeOutput::Late, OperatorKind::WindowAggregate(window)) if window.late_output => {
                 self.input_schema(from.id, 0).map(|(schema, _)| schema)
             }
-            (Output::Errors, OperatorKind::Source(_)) => Ok(error_schema()),
+            (EdgeOutput::Errors, OperatorKind::Source(_)) => Ok(error_schema()),
             (output, kind) => Err(format!("{} has no output {output:?}", kind.name())),
         }
     }
@@ -175,7 +175,7 @@ impl Plan {
         found.ok_or_else(|| format!("nothing feeds input {input}"))
     }
 
-    fn check_operator(&self, op: &Operator, inserting: &HashSet<OperatorId>) -> Checked {
+    fn check_operator(&self, op: &PlanOperator, inserting: &HashSet<OperatorId>) -> ValidationResult {
         nesting(&op.schema)?;
         let about = op.kind.about();
         let needs = about.facts().inputs;
@@ -192,7 +192,7 @@ impl Plan {
         if !matches!(op.kind, OperatorKind::Sink(_)) && self.outputs_of(op.id).next().is_none() {
             return Err("nothing reads its output".into());
         }
-        for (input, Input { rows, .. }) in needs.iter().enumerate() {
+        for (input, InputRequirement { rows, .. }) in needs.iter().enumerate() {
             self.check_rows(op, input, rows)?;
         }
         let expected: Vec<DataType> = about.output(&inputs)?.into_iter().map(|column| column.ty).collect();
@@ -210,20 +210,20 @@ impl Plan {
 
     /// Checks that all rows of a key reach the same subtask: either there is only one, or the exchange hashes exactly
     /// the keys, because state is laid out by their key group.
-    fn check_rows(&self, op: &Operator, input: usize, rows: &Rows) -> Checked {
+    fn check_rows(&self, op: &PlanOperator, input: usize, rows: &InputDistribution) -> ValidationResult {
         let wanted = match rows {
-            Rows::Any => return Ok(()),
-            Rows::All => Exchange::Broadcast,
-            Rows::ByKey(_) if op.parallelism == 1 => return Ok(()),
-            Rows::ByKey(keys) if keys.is_empty() => {
+            InputDistribution::Any => return Ok(()),
+            InputDistribution::All => ExchangeStrategy::Broadcast,
+            InputDistribution::ByKey(_) if op.parallelism == 1 => return Ok(()),
+            InputDistribution::ByKey(keys) if keys.is_empty() => {
                 return Err(format!("has no keys and {} subtasks", op.parallelism));
             }
-            Rows::ByKey(keys) => Exchange::Hash(keys.clone()),
+            InputDistribution::ByKey(keys) => ExchangeStrategy::Hash(keys.clone()),
         };
         let edges = self.inputs_of(op.id).filter(|edge| edge.input == input);
         match (edges.map(|edge| &edge.exchange).find(|exchange| **exchange != wanted), rows) {
             (None, _) => Ok(()),
-            (Some(other), Rows::ByKey(keys)) => {
+            (Some(other), InputDistribution::ByKey(keys)) => {
                 Err(format!("input {input} is not exchanged by its keys {keys:?} but by {other:?}"))
             }
             _ => Err("the rows that all subtasks share do not go to all".into()),
@@ -253,14 +253,14 @@ pub(super) fn column<'a>(schema: &'a Schema, index: usize, what: &str) -> Result
     field.map(|field| &field.ty).ok_or_else(|| format!("{what}: column {index} of {}", schema.len()))
 }
 
-pub(super) fn expression(expr: &Expr, input: &Schema, what: &str) -> Checked {
+pub(super) fn expression(expr: &Expr, input: &Schema, what: &str) -> ValidationResult {
     if expr.depth() > expr::DEPTH_MAX {
         return Err(format!("{what}: the expression nests {} deep, {} at most", expr.depth(), expr::DEPTH_MAX));
     }
     expr.validate(input).map_err(|error| format!("{what} {expr}: {error}"))
 }
 
-pub(super) fn nesting(schema: &Schema) -> Checked {
+pub(super) fn nesting(schema: &Schema) -> ValidationResult {
     match schema.fields.iter().find(|field| field.ty.depth() > schema::DEPTH_MAX) {
         Some(field) => Err(format!("column `{}`: its type nests deeper than {}", field.name, schema::DEPTH_MAX)),
         None => Ok(()),
@@ -268,7 +268,7 @@ pub(super) fn nesting(schema: &Schema) -> Checked {
 }
 
 /// Checks that the expression is valid and of type BOOLEAN.
-pub(super) fn condition(expr: &Expr, input: &Schema, what: &str) -> Checked {
+pub(super) fn condition(expr: &Expr, input: &Schema, what: &str) -> ValidationResult {
     expression(expr, input, what)?;
     match expr.ty {
         DataType::Boolean => Ok(()),

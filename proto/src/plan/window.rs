@@ -1,16 +1,16 @@
 //! Window definitions and their time attributes.
 
 use super::explain::{duration, name};
-use super::validate::{Checked, column};
-use crate::schema::{DataType, Schema, Unit};
-use crate::zone::Zone;
+use super::validate::{ValidationResult, column};
+use crate::schema::{DataType, Schema, TimestampUnit};
+use crate::zone::ZoneRules;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// How rows are assigned to windows. Durations and bounds are in milliseconds; windows are `[start, end)` and aligned
 /// to the Unix epoch plus `offset_ms`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Window {
+pub enum WindowKind {
     Tumble {
         size_ms: i64,
         offset_ms: i64,
@@ -38,7 +38,7 @@ pub enum Window {
 
 /// Whether an operator uses event time or processing time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Time {
+pub enum TimeDomain {
     /// Event time: this column (Timestamp or TimestampLtz of any unit). Rows with NULL there are counted as
     /// dropped (`null_time_rows`) and go to no window.
     Event { column: usize },
@@ -48,7 +48,7 @@ pub enum Time {
 
 /// Aligned windows, which are the same for all rows: one ends every `step_ms`, and is `size_ms` long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Grid {
+pub struct WindowGrid {
     pub size_ms: i64,
     pub step_ms: i64,
     pub offset_ms: i64,
@@ -56,26 +56,26 @@ pub struct Grid {
     pub cumulates: bool,
 }
 
-impl Window {
+impl WindowKind {
     /// The grid of aligned windows. `None` if the windows differ per row or per key.
-    pub const fn grid(&self) -> Option<Grid> {
+    pub const fn grid(&self) -> Option<WindowGrid> {
         let (size_ms, step_ms, offset_ms, cumulates) = match *self {
-            Window::Tumble { size_ms, offset_ms } => (size_ms, size_ms, offset_ms, false),
-            Window::Hop { size_ms, slide_ms, offset_ms } => (size_ms, slide_ms, offset_ms, false),
-            Window::Cumulate { max_ms, step_ms, offset_ms } => (max_ms, step_ms, offset_ms, true),
-            Window::Session { .. } | Window::Attached { .. } => return None,
+            WindowKind::Tumble { size_ms, offset_ms } => (size_ms, size_ms, offset_ms, false),
+            WindowKind::Hop { size_ms, slide_ms, offset_ms } => (size_ms, slide_ms, offset_ms, false),
+            WindowKind::Cumulate { max_ms, step_ms, offset_ms } => (max_ms, step_ms, offset_ms, true),
+            WindowKind::Session { .. } | WindowKind::Attached { .. } => return None,
         };
-        Some(Grid { size_ms, step_ms, offset_ms, cumulates })
+        Some(WindowGrid { size_ms, step_ms, offset_ms, cumulates })
     }
 
     /// The SQL window function's name, its durations in argument order, and the offset.
     fn to_sql(&self) -> (&'static str, Vec<i64>, i64) {
         match *self {
-            Window::Tumble { size_ms, offset_ms } => ("TUMBLE", vec![size_ms], offset_ms),
-            Window::Hop { size_ms, slide_ms, offset_ms } => ("HOP", vec![slide_ms, size_ms], offset_ms),
-            Window::Cumulate { max_ms, step_ms, offset_ms } => ("CUMULATE", vec![step_ms, max_ms], offset_ms),
-            Window::Session { gap_ms } => ("SESSION", vec![gap_ms], 0),
-            Window::Attached { .. } => ("window", vec![], 0),
+            WindowKind::Tumble { size_ms, offset_ms } => ("TUMBLE", vec![size_ms], offset_ms),
+            WindowKind::Hop { size_ms, slide_ms, offset_ms } => ("HOP", vec![slide_ms, size_ms], offset_ms),
+            WindowKind::Cumulate { max_ms, step_ms, offset_ms } => ("CUMULATE", vec![step_ms, max_ms], offset_ms),
+            WindowKind::Session { gap_ms } => ("SESSION", vec![gap_ms], 0),
+            WindowKind::Attached { .. } => ("window", vec![], 0),
         }
     }
 
@@ -84,8 +84,8 @@ impl Window {
         self.to_sql().0
     }
 
-    pub(super) fn check(&self, input: &Schema) -> Checked {
-        if let Window::Attached { start, end } = self {
+    pub(super) fn check(&self, input: &Schema) -> ValidationResult {
+        if let WindowKind::Attached { start, end } = self {
             return check_bounds(input, (*start, *end));
         }
         let (name, lengths, _) = self.to_sql();
@@ -99,17 +99,17 @@ impl Window {
     /// Formats the window for EXPLAIN. `zone` is the time zone that it is aligned to.
     pub(super) fn text(&self, input: &Schema, zone: Option<&str>) -> String {
         let window = match self {
-            Window::Attached { start, end } => format!("[{}, {}]", name(input, *start), name(input, *end)),
+            WindowKind::Attached { start, end } => format!("[{}, {}]", name(input, *start), name(input, *end)),
             other => other.to_string(),
         };
         format!("window={window}{}", zone.map_or_else(String::new, |zone| format!(" in {zone}")))
     }
 }
 
-impl Time {
+impl TimeDomain {
     /// Checks the time column, and returns whether it is a TIMESTAMP_LTZ. `None` for processing time.
     pub(super) fn check(self, input: &Schema) -> Result<Option<bool>, String> {
-        let Time::Event { column: index } = self else { return Ok(None) };
+        let TimeDomain::Event { column: index } = self else { return Ok(None) };
         match column(input, index, "time")? {
             DataType::Timestamp(_) => Ok(Some(false)),
             DataType::TimestampLtz(_) => Ok(Some(true)),
@@ -119,41 +119,41 @@ impl Time {
 
     pub(super) fn text(self, input: &Schema) -> String {
         match self {
-            Time::Event { column } => format!("time={}", name(input, column)),
-            Time::Processing => "time=PROCTIME()".into(),
+            TimeDomain::Event { column } => format!("time={}", name(input, column)),
+            TimeDomain::Processing => "time=PROCTIME()".into(),
         }
     }
 
     pub(super) fn identity(self) -> String {
         match self {
-            Time::Event { column } => format!("event {column}"),
-            Time::Processing => "processing".into(),
+            TimeDomain::Event { column } => format!("event {column}"),
+            TimeDomain::Processing => "processing".into(),
         }
     }
 
     pub(super) fn column(self) -> Option<usize> {
         match self {
-            Time::Event { column } => Some(column),
-            Time::Processing => None,
+            TimeDomain::Event { column } => Some(column),
+            TimeDomain::Processing => None,
         }
     }
 }
 
 /// Checks the columns that hold the start and the end of a row's window.
-pub(super) fn check_bounds(input: &Schema, (start, end): (usize, usize)) -> Checked {
+pub(super) fn check_bounds(input: &Schema, (start, end): (usize, usize)) -> ValidationResult {
     for (index, what) in [(start, "window start"), (end, "window end")] {
         match column(input, index, what)? {
-            DataType::Timestamp(Unit::Milli) | DataType::TimestampLtz(Unit::Milli) => {}
+            DataType::Timestamp(TimestampUnit::Milli) | DataType::TimestampLtz(TimestampUnit::Milli) => {}
             other => return Err(format!("{what}: column {index} is {other}, not a timestamp of milliseconds")),
         }
     }
     Ok(())
 }
 
-pub(super) fn check_zone(zone: Option<&str>, ltz: bool) -> Checked {
+pub(super) fn check_zone(zone: Option<&str>, ltz: bool) -> ValidationResult {
     match zone {
         Some(zone) if !ltz => Err(format!("its windows are in {zone}, and its times are not instants")),
-        Some(zone) => Zone::parse(zone).map(drop),
+        Some(zone) => ZoneRules::parse(zone).map(drop),
         None => Ok(()),
     }
 }
@@ -166,14 +166,14 @@ pub fn zone_identity(zone: Option<&str>) -> String {
 
 /// The types of window_start, window_end and window_time. `local`: the windows are aligned to a time zone.
 pub fn bound_types(ltz: bool, local: bool) -> [DataType; 3] {
-    let of = |ltz| if ltz { DataType::TimestampLtz(Unit::Milli) } else { DataType::Timestamp(Unit::Milli) };
+    let of = |ltz| if ltz { DataType::TimestampLtz(TimestampUnit::Milli) } else { DataType::Timestamp(TimestampUnit::Milli) };
     [of(ltz && !local), of(ltz && !local), of(ltz)]
 }
 
 /// `TUMBLE(10 s)`, `HOP(2 s, 10 s)` (slide, size, as SQL orders them), `CUMULATE(1 min, 1 h)`, `SESSION(10 s)`.
-impl fmt::Display for Window {
+impl fmt::Display for WindowKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Window::Attached { start, end } = self {
+        if let WindowKind::Attached { start, end } = self {
             return write!(f, "ATTACHED(${start}, ${end})");
         }
         let (name, lengths, offset_ms) = self.to_sql();

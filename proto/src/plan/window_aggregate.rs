@@ -8,11 +8,11 @@ use super::*;
 /// Grouped aggregation per window; fires once, when the watermark passes the window's last millisecond.
 ///
 /// Output: keys, aggregates, then window_start, window_end, window_time (= end - 1 ms) as Timestamp(ms) or
-/// TimestampLtz(ms) (`ltz`). Local phase output: see `Phase`.
+/// TimestampLtz(ms) (`ltz`). Local phase output: see `AggregationPhase`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct WindowAggregate {
-    pub window: Window,
-    pub time: Time,
+    pub window: WindowKind,
+    pub time: TimeDomain,
     pub ltz: bool,
     /// The time zone that windows over instants are aligned to. window_start and window_end are then local times, as
     /// TIMESTAMP(3), and window_time is an instant. `None`: UTC.
@@ -20,8 +20,8 @@ pub struct WindowAggregate {
     pub zone: Option<String>,
     /// Columns of the input.
     pub keys: Vec<usize>,
-    pub aggregates: Vec<Aggregate>,
-    pub phase: Phase,
+    pub aggregates: Vec<AggregateCall>,
+    pub phase: AggregationPhase,
     /// The window operator has a side output for late rows.
     pub late_output: bool,
 }
@@ -29,9 +29,9 @@ pub struct WindowAggregate {
 /// The phase of a two-phase aggregation: Local or Slices pre-aggregates rows, and Global merges the partial results.
 ///
 /// Output of Local and Slices (and Global input): keys, then for each aggregate its state columns
-/// ([`Aggregate::state_types`]), then `slice_end` (Int64, ms) and `rows` (Int64, input rows combined).
+/// ([`AggregateCall::state_types`]), then `slice_end` (Int64, ms) and `rows` (Int64, input rows combined).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Phase {
+pub enum AggregationPhase {
     Single,
     /// Before an exchange: pre-aggregates rows between two barriers, and never treats a row as late.
     Local,
@@ -41,36 +41,36 @@ pub enum Phase {
     Slices,
 }
 
-impl Phase {
+impl AggregationPhase {
     /// Whether the output consists of partial results rather than final windows.
     pub const fn is_partial(self) -> bool {
-        matches!(self, Phase::Local | Phase::Slices)
+        matches!(self, AggregationPhase::Local | AggregationPhase::Slices)
     }
 
     /// The prefix of the operator's name.
     const fn prefix(self) -> &'static str {
         match self {
-            Phase::Single => "",
-            Phase::Local => "Local",
-            Phase::Global => "Global",
-            Phase::Slices => "Slice",
+            AggregationPhase::Single => "",
+            AggregationPhase::Local => "Local",
+            AggregationPhase::Global => "Global",
+            AggregationPhase::Slices => "Slice",
         }
     }
 }
 
-impl Describe for WindowAggregate {
-    fn facts(&self) -> Facts {
+impl DescribeOperator for WindowAggregate {
+    fn facts(&self) -> OperatorProperties {
         let input = match self.phase {
             // The local phase pre-aggregates rows in any partitioning.
-            Phase::Local => Input::any(false),
-            _ => Input::by_key(self.keys.clone(), false),
+            AggregationPhase::Local => InputRequirement::any(false),
+            _ => InputRequirement::by_key(self.keys.clone(), false),
         };
-        Facts { time: Some(self.time), sql: "a GROUP BY", ..Facts::new(vec![input]) }
+        OperatorProperties { time: Some(self.time), sql: "a GROUP BY", ..OperatorProperties::new(vec![input]) }
     }
 
-    fn output(&self, inputs: &[Schema]) -> Result<Vec<Column>, String> {
+    fn output(&self, inputs: &[Schema]) -> Result<Vec<OutputColumn>, String> {
         let input = &inputs[0];
-        if self.phase != Phase::Single {
+        if self.phase != AggregationPhase::Single {
             if self.window.grid().is_none() {
                 return Err("a session or attached window has no local phase".into());
             }
@@ -82,10 +82,10 @@ impl Describe for WindowAggregate {
             }
         }
         check_zone(self.zone.as_deref(), self.ltz)?;
-        let mut out = Column::picked(input, &self.keys, "key")?;
-        let states = self.aggregates.iter().flat_map(Aggregate::state_types);
+        let mut out = OutputColumn::picked(input, &self.keys, "key")?;
+        let states = self.aggregates.iter().flat_map(AggregateCall::state_types);
         let partial = states.chain([DataType::Int64, DataType::Int64]);
-        if self.phase == Phase::Global {
+        if self.phase == AggregationPhase::Global {
             let expected: Vec<DataType> = out.iter().map(|key| key.ty.clone()).chain(partial).collect();
             if self.keys.iter().copied().ne(0..self.keys.len()) || types(input) != expected {
                 return Err(format!("its input is {}, not the local phase's ({})", columns(input), names(&expected)));
@@ -93,24 +93,24 @@ impl Describe for WindowAggregate {
         } else {
             self.window.check(input)?;
             // With a zone, attached window bounds are local times.
-            let ltz = self.ltz && !(self.zone.is_some() && matches!(self.window, Window::Attached { .. }));
+            let ltz = self.ltz && !(self.zone.is_some() && matches!(self.window, WindowKind::Attached { .. }));
             if self.time.check(input)?.is_some_and(|found| found != ltz) {
                 return Err("the window columns and the time column differ in time zone".into());
             }
             self.aggregates.iter().try_for_each(|call| call.check(input))?;
             if self.phase.is_partial() {
-                out.extend(partial.map(Column::new));
+                out.extend(partial.map(OutputColumn::new));
                 return Ok(out);
             }
         }
-        out.extend(self.aggregates.iter().map(|call| Column::new(call.ty.clone())));
+        out.extend(self.aggregates.iter().map(|call| OutputColumn::new(call.ty.clone())));
         let time = match (&self.window, self.phase) {
-            (_, Phase::Global) => None,
-            (Window::Attached { start, .. }, _) => Some(*start),
+            (_, AggregationPhase::Global) => None,
+            (WindowKind::Attached { start, .. }, _) => Some(*start),
             _ => self.time.column(),
         };
         let time: Vec<usize> = time.into_iter().collect();
-        out.extend(bound_types(self.ltz, self.zone.is_some()).map(|ty| Column::made(ty, time.clone(), "{}")));
+        out.extend(bound_types(self.ltz, self.zone.is_some()).map(|ty| OutputColumn::made(ty, time.clone(), "{}")));
         Ok(out)
     }
 
@@ -121,7 +121,7 @@ impl Describe for WindowAggregate {
 
     fn label(&self, output: &Schema) -> String {
         let window = match &self.window {
-            Window::Attached { .. } => "attached".to_string(),
+            WindowKind::Attached { .. } => "attached".to_string(),
             window => window.to_string(),
         };
         let keys: Vec<usize> = (0..self.keys.len()).collect();
@@ -132,15 +132,15 @@ impl Describe for WindowAggregate {
     fn text(&self, inputs: &[Schema], output: &Schema, _: Option<String>) -> String {
         let (phase, input) = (self.phase.prefix(), &inputs[0]);
         let mut window = self.window.text(input, self.zone.as_deref());
-        let calls = if self.phase == Phase::Global {
+        let calls = if self.phase == AggregationPhase::Global {
             // The global phase no longer sees the functions' argument columns.
             let names = output.fields.iter().skip(self.keys.len()).take(self.aggregates.len());
             names.map(|field| format!("merge({})", field.name)).collect::<Vec<_>>().join(", ")
         } else {
-            if !matches!(self.window, Window::Attached { .. }) {
+            if !matches!(self.window, WindowKind::Attached { .. }) {
                 window = format!("{window}, {}", self.time.text(input));
             }
-            let named = if self.phase == Phase::Single { output } else { &Schema::default() };
+            let named = if self.phase == AggregationPhase::Single { output } else { &Schema::default() };
             explain::calls(&self.aggregates, input, named, self.keys.len())
         };
         format!("{phase}WindowAggregate(by=[{}], {window}, select=[{calls}])", column_names(input, &self.keys))

@@ -8,19 +8,19 @@ use super::*;
 /// (Timestamp(ms) or TimestampLtz(ms) as the time column). Not for SESSION, which the planner only takes under an aggregate.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct WindowAssign {
-    pub window: Window,
-    pub time: Time,
+    pub window: WindowKind,
+    pub time: TimeDomain,
     /// See [`super::WindowAggregate::zone`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
 }
 
-impl Describe for WindowAssign {
-    fn facts(&self) -> Facts {
-        Facts { time: Some(self.time), ..Facts::new(vec![Input::any(false)]) }
+impl DescribeOperator for WindowAssign {
+    fn facts(&self) -> OperatorProperties {
+        OperatorProperties { time: Some(self.time), ..OperatorProperties::new(vec![InputRequirement::any(false)]) }
     }
 
-    fn output(&self, inputs: &[Schema]) -> Result<Vec<Column>, String> {
+    fn output(&self, inputs: &[Schema]) -> Result<Vec<OutputColumn>, String> {
         let input = &inputs[0];
         self.window.check(input)?;
         if self.window.grid().is_none() {
@@ -29,8 +29,8 @@ impl Describe for WindowAssign {
         let ltz = self.time.check(input)?.unwrap_or(true);
         check_zone(self.zone.as_deref(), ltz)?;
         let time: Vec<usize> = self.time.column().into_iter().collect();
-        let windows = bound_types(ltz, self.zone.is_some()).map(|ty| Column::made(ty, time.clone(), "{}"));
-        Ok(Column::passed(0, input, input.len()).chain(windows).collect())
+        let windows = bound_types(ltz, self.zone.is_some()).map(|ty| OutputColumn::made(ty, time.clone(), "{}"));
+        Ok(OutputColumn::passed(0, input, input.len()).chain(windows).collect())
     }
 
     fn identity(&self) -> String {

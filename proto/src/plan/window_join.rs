@@ -5,7 +5,7 @@ use super::join::{both, filter_identity, joined, meet};
 use super::validate::column;
 use super::window::{check_bounds, zone_identity};
 use super::*;
-use crate::zone::Zone;
+use crate::zone::ZoneRules;
 
 /// Join of two inputs that carry windows, on equal windows and equal keys. Output of Inner, Left, Right, Full: left
 /// columns then right columns; of Semi and Anti: left columns.
@@ -32,14 +32,14 @@ impl WindowJoin {
     }
 }
 
-impl Describe for WindowJoin {
-    fn facts(&self) -> Facts {
+impl DescribeOperator for WindowJoin {
+    fn facts(&self) -> OperatorProperties {
         let windows = self.windows();
-        let time = Some(Time::Event { column: self.left_window.1 });
-        Facts { time, ..meet(if self.keys.is_empty() { &windows } else { &self.keys }, [false, false]) }
+        let time = Some(TimeDomain::Event { column: self.left_window.1 });
+        OperatorProperties { time, ..meet(if self.keys.is_empty() { &windows } else { &self.keys }, [false, false]) }
     }
 
-    fn output(&self, inputs: &[Schema]) -> Result<Vec<Column>, String> {
+    fn output(&self, inputs: &[Schema]) -> Result<Vec<OutputColumn>, String> {
         let (left, right) = (&inputs[0], &inputs[1]);
         check_bounds(left, self.left_window).map_err(|error| format!("left {error}"))?;
         check_bounds(right, self.right_window).map_err(|error| format!("right {error}"))?;
@@ -47,7 +47,7 @@ impl Describe for WindowJoin {
             return Err("the windows of the two sides differ in time zone".into());
         }
         if let Some(zone) = &self.zone {
-            Zone::parse(zone)?;
+            ZoneRules::parse(zone)?;
         }
         joined(self.kind, &self.keys, self.filter.as_ref(), left, right)
     }

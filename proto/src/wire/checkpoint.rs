@@ -4,11 +4,11 @@ use super::enumeration::{enumeration, known};
 use super::fault::{list, narrow, nested};
 use super::generated::{checkpoint as wire, control};
 use super::message::message;
-use crate::checkpoint::{Contents, Layout, Manifest, OperatorState, StateFile, SubtaskState};
+use crate::checkpoint::{StateSummary, KeyedStateLayout, Manifest, OperatorState, StateFile, SubtaskState};
 use crate::ids::{Epoch, Incarnation, JobId, OperatorId};
 use std::ops::Range;
 
-enumeration!(Layout: Entries, RocksDb);
+enumeration!(KeyedStateLayout as Layout: Entries, RocksDb);
 
 message!(Manifest {
     job: id(JobId),
@@ -26,20 +26,20 @@ message!(SubtaskState {
 } => SubtaskState {
     index, key_groups_from: narrow, key_groups_to: narrow, layout: known, keyed: list, blob, ended, contents: optional(nested),
 });
-message!(Contents { windows, keys, rows, at_least });
+message!(StateSummary as Contents { windows, keys, rows, at_least });
 
 /// Converts to the API's message.
-impl From<&Contents> for control::Contents {
-    fn from(contents: &Contents) -> control::Contents {
-        let Contents { windows, keys, rows, at_least } = *contents;
+impl From<&StateSummary> for control::Contents {
+    fn from(contents: &StateSummary) -> control::Contents {
+        let StateSummary { windows, keys, rows, at_least } = *contents;
         control::Contents { windows, keys, rows, at_least }
     }
 }
 
-impl From<control::Contents> for Contents {
-    fn from(contents: control::Contents) -> Contents {
+impl From<control::Contents> for StateSummary {
+    fn from(contents: control::Contents) -> StateSummary {
         let control::Contents { windows, keys, rows, at_least } = contents;
-        Contents { windows, keys, rows, at_least }
+        StateSummary { windows, keys, rows, at_least }
     }
 }
 message!(StateFile { path, name, bytes, crc32 });

@@ -1,24 +1,24 @@
 //! Options of connectors and formats.
 
 use super::enumeration::{enumeration, known};
-use super::fault::{Fault, chosen, list, nested, required};
+use super::fault::{WireError, chosen, list, nested, required};
 use super::generated::plan as wire;
 use super::generated::plan::{datagen_field, sink_connector};
 use super::message::{frozen, message, oneof};
-use super::newer;
+use super::newer_options;
 use crate::connector::{
-    Changelog, Compression, Datagen, DatagenField, DateOrder, Described, DescribedLookup, DescribedSink,
-    DescribedSource, EpochUnit, FilesystemSink, FilesystemSource, Format, Guarantee, Nexmark, NexmarkTable, NonFinite,
+    SinkChangelogMode, FileCompression, DatagenOptions, DatagenField, DateOrder, ConnectorSpec, LookupSpec, SinkSpec,
+    SourceSpec, EpochUnit, FilesystemSinkOptions, FilesystemSourceOptions, TableFormat, SinkGuarantee, NexmarkOptions, NexmarkTable, NonFinitePolicy,
     OnError, SinkConnector, SourceConnector, TimestampFormat,
 };
 
-enumeration!(Changelog: Refused, Raw, Upsert);
-enumeration!(Compression: Auto, None, Gzip, Zstd);
-enumeration!(Guarantee: ExactlyOnce, AtLeastOnce, None, Idempotent);
+enumeration!(SinkChangelogMode as Changelog: Refused, Raw, Upsert);
+enumeration!(FileCompression as Compression: Auto, None, Gzip, Zstd);
+enumeration!(SinkGuarantee as Guarantee: ExactlyOnce, AtLeastOnce, None, Idempotent);
 enumeration!(NexmarkTable: Person, Auction, Bid);
 enumeration!(OnError: Fail, Skip, Null);
 enumeration!(TimestampFormat: Sql, Iso8601);
-enumeration!(NonFinite: Null, Keep);
+enumeration!(NonFinitePolicy as NonFinite: Null, Keep);
 enumeration!(DateOrder: DayFirst, MonthFirst);
 enumeration!(EpochUnit: Seconds, Millis, Micros, Nanos);
 
@@ -30,23 +30,23 @@ oneof!(SourceConnector in source_connector {
 impl From<&SourceConnector> for wire::SourceConnector {
     fn from(connector: &SourceConnector) -> wire::SourceConnector {
         let kind = Some(connector.into());
-        let newer = newer::beside(connector, SourceConnector::try_from(kind.clone()));
+        let newer = newer_options::beside(connector, SourceConnector::try_from(kind.clone()));
         wire::SourceConnector { kind, newer }
     }
 }
 
 impl TryFrom<wire::SourceConnector> for SourceConnector {
-    type Error = Fault;
+    type Error = WireError;
 
-    fn try_from(connector: wire::SourceConnector) -> Result<SourceConnector, Fault> {
-        newer::with(SourceConnector::try_from(connector.kind)?, &connector.newer)
+    fn try_from(connector: wire::SourceConnector) -> Result<SourceConnector, WireError> {
+        newer_options::with(SourceConnector::try_from(connector.kind)?, &connector.newer)
     }
 }
 
-message!(Described { name, options, columns: required, primary_key, identity, text });
-message!(DescribedSource { connector: required, bounded });
-message!(DescribedSink { connector: required, changelog: known, guarantee: known });
-message!(DescribedLookup { connector: required, keys });
+message!(ConnectorSpec as Described { name, options, columns: required, primary_key, identity, text });
+message!(SourceSpec as DescribedSource { connector: required, bounded });
+message!(SinkSpec as DescribedSink { connector: required, changelog: known, guarantee: known });
+message!(LookupSpec as DescribedLookup { connector: required, keys });
 
 impl From<&SinkConnector> for wire::SinkConnector {
     fn from(connector: &SinkConnector) -> wire::SinkConnector {
@@ -64,23 +64,23 @@ impl From<&SinkConnector> for wire::SinkConnector {
             SinkConnector::Described(described) => Kind::Described(described.into()),
         };
         let kind = Some(kind);
-        let newer = newer::beside(connector, SinkConnector::try_from(kind.clone()));
+        let newer = newer_options::beside(connector, SinkConnector::try_from(kind.clone()));
         wire::SinkConnector { kind, newer }
     }
 }
 
 impl TryFrom<wire::SinkConnector> for SinkConnector {
-    type Error = Fault;
+    type Error = WireError;
 
-    fn try_from(connector: wire::SinkConnector) -> Result<SinkConnector, Fault> {
-        newer::with(SinkConnector::try_from(connector.kind)?, &connector.newer)
+    fn try_from(connector: wire::SinkConnector) -> Result<SinkConnector, WireError> {
+        newer_options::with(SinkConnector::try_from(connector.kind)?, &connector.newer)
     }
 }
 
 impl TryFrom<Option<sink_connector::Kind>> for SinkConnector {
-    type Error = Fault;
+    type Error = WireError;
 
-    fn try_from(kind: Option<sink_connector::Kind>) -> Result<SinkConnector, Fault> {
+    fn try_from(kind: Option<sink_connector::Kind>) -> Result<SinkConnector, WireError> {
         use sink_connector::Kind;
         Ok(
             match chosen(
@@ -103,9 +103,9 @@ impl TryFrom<Option<sink_connector::Kind>> for SinkConnector {
     }
 }
 
-frozen!(FilesystemSource { path, monitor_interval_ms, compression: known, split_bytes, keep_truncated });
-frozen!(FilesystemSink { path, rolling_bytes, rolling_interval_ms, compression: known });
-message!(Datagen { rows_per_second, number_of_rows, seed, fields: list });
+frozen!(FilesystemSourceOptions as FilesystemSource { path, monitor_interval_ms, compression: known, split_bytes, keep_truncated });
+frozen!(FilesystemSinkOptions as FilesystemSink { path, rolling_bytes, rolling_interval_ms, compression: known });
+message!(DatagenOptions as Datagen { rows_per_second, number_of_rows, seed, fields: list });
 
 impl From<&DatagenField> for wire::DatagenField {
     fn from(field: &DatagenField) -> wire::DatagenField {
@@ -132,9 +132,9 @@ impl From<&DatagenField> for wire::DatagenField {
 }
 
 impl TryFrom<wire::DatagenField> for DatagenField {
-    type Error = Fault;
+    type Error = WireError;
 
-    fn try_from(field: wire::DatagenField) -> Result<DatagenField, Fault> {
+    fn try_from(field: wire::DatagenField) -> Result<DatagenField, WireError> {
         use datagen_field::Kind;
         Ok(match chosen(field.kind, "kind", "integer, float, text, past, any, sequence, event_time")? {
             Kind::Integer(wire::IntegerField { min, max, distinct, null_rate }) => {
@@ -156,10 +156,10 @@ impl TryFrom<wire::DatagenField> for DatagenField {
     }
 }
 
-frozen!(Nexmark { table: optional(known), events, event_rate, rows_per_second, seed, base_time_ms, disorder_ms });
+frozen!(NexmarkOptions as Nexmark { table: optional(known), events, event_rate, rows_per_second, seed, base_time_ms, disorder_ms });
 
-oneof!(Format in format {
+oneof!(TableFormat in format {
     json: Json, csv: Csv, changelog_json: ChangelogJson, raw: Raw, debezium_json: DebeziumJson, protobuf: Protobuf,
     avro: Avro, avro_confluent: AvroConfluent,
 });
-message!(kind: Format => Format { kind: oneof });
+message!(kind: TableFormat => Format { kind: oneof });

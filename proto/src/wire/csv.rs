@@ -4,18 +4,18 @@ use super::enumeration::{enumeration, known};
 use super::fault::{narrow, nested};
 use super::generated::plan as wire;
 use super::message::message;
-use crate::connector::{Charset, Csv, CsvReading, DecimalMark, Spelling};
+use crate::connector::{TextCharset, CsvOptions, CsvReadOptions, DecimalMark, TimeParseOptions};
 
-enumeration!(Charset: Auto, Utf8, Utf16, Utf16Le, Utf16Be, Windows1252);
+enumeration!(TextCharset as Charset: Auto, Utf8, Utf16, Utf16Le, Utf16Be, Windows1252);
 enumeration!(DecimalMark: Point, Comma);
 
 // Plans of older versions have no `reading`, and must keep their encoding.
-message!(Csv {
-    on_error, delimiter, quote, escape, null_literal, comments, header, spelling: Spelling { date_order, epoch_unit },
+message!(CsvOptions {
+    on_error, delimiter, quote, escape, null_literal, comments, header, spelling: TimeParseOptions { date_order, epoch_unit },
     reading, items,
 } => Csv {
     on_error: known, delimiter: narrow, quote: optional(narrow), escape: optional(narrow), null_literal, comments,
     header, date_order: optional(known), epoch_unit: optional(known), reading: or_default(nested),
     items: optional(narrow),
 });
-message!(CsvReading { charset: known, find_delimiter, find_header, skip_lines, decimal: optional(known) });
+message!(CsvReadOptions as CsvReading { charset: known, find_delimiter, find_header, skip_lines, decimal: optional(known) });

@@ -1,10 +1,10 @@
 //! Conversion of enums without payload, which have the same variants on both sides, identified by stable numbers. 0
 //! means unset, and is rejected like a number that this version does not know.
 
-use super::fault::Fault;
+use super::fault::WireError;
 use std::fmt;
 
-pub(super) trait Enumeration: Copy + fmt::Debug + 'static {
+pub(super) trait WireEnum: Copy + fmt::Debug + 'static {
     const ALL: &'static [Self];
     fn number(self) -> i32;
     fn of_number(number: i32) -> Option<Self>;
@@ -16,7 +16,7 @@ macro_rules! enumeration {
         enumeration!($name as $name: $($variant),+);
     };
     ($name:ident as $wire:ident: $($variant:ident),+ $(,)?) => {
-        impl $crate::wire::enumeration::Enumeration for $name {
+        impl $crate::wire::enumeration::WireEnum for $name {
             const ALL: &'static [Self] = &[$(Self::$variant),+];
 
             fn number(self) -> i32 {
@@ -36,10 +36,10 @@ macro_rules! enumeration {
 }
 pub(super) use enumeration;
 
-pub(super) fn known<E: Enumeration>(number: i32, field: &str) -> Result<E, Fault> {
+pub(super) fn known<E: WireEnum>(number: i32, field: &str) -> Result<E, WireError> {
     E::of_number(number).ok_or_else(|| {
         let names: Vec<String> = E::ALL.iter().map(|value| format!("{value:?}")).collect();
         let what = if number == 0 { "is missing".to_string() } else { format!("{number} is not known") };
-        Fault::new(field, format!("{what}; this version knows {}", names.join(", ")))
+        WireError::new(field, format!("{what}; this version knows {}", names.join(", ")))
     })
 }

@@ -1,12 +1,12 @@
 //! Converts expression trees to and from postorder lists of nodes. Decoding uses an explicit stack, so that no message
 //! can overflow the thread's stack.
 
-use super::enumeration::{Enumeration, enumeration, known};
-use super::fault::{Fault, chosen, list, narrow, nested, required};
+use super::enumeration::{WireEnum, enumeration, known};
+use super::fault::{WireError, chosen, list, narrow, nested, required};
 use super::generated::plan as wire;
 use super::generated::plan::node::Kind;
 use super::generated::plan::scalar::Value;
-use crate::expr::{BinaryOp, DEPTH_MAX, Expr, ExprKind, Scalar, UnaryOp};
+use crate::expr::{BinaryOp, DEPTH_MAX, Expr, ExprKind, LiteralValue, UnaryOp};
 use crate::function::Builtin;
 
 enumeration!(UnaryOp: Not, Negate, IsNull, IsNotNull, IsTrue, IsNotTrue, IsFalse, IsNotFalse);
@@ -63,9 +63,9 @@ fn count<T>(operands: &[T]) -> u32 {
 }
 
 impl TryFrom<wire::Expr> for Expr {
-    type Error = Fault;
+    type Error = WireError;
 
-    fn try_from(expr: wire::Expr) -> Result<Expr, Fault> {
+    fn try_from(expr: wire::Expr) -> Result<Expr, WireError> {
         let mut made = Vec::new();
         for (i, node) in expr.nodes.into_iter().enumerate() {
             let tree = grow(node, &mut made).map_err(|fault| fault.within(format_args!("nodes[{i}]")))?;
@@ -73,8 +73,8 @@ impl TryFrom<wire::Expr> for Expr {
         }
         match made.pop() {
             Some(root) if made.is_empty() => Ok(root.expr),
-            Some(_) => Err(Fault::new("nodes", format!("the last one leaves {} others unused", made.len()))),
-            None => Err(Fault::new("nodes", "is missing")),
+            Some(_) => Err(WireError::new("nodes", format!("the last one leaves {} others unused", made.len()))),
+            None => Err(WireError::new("nodes", "is missing")),
         }
     }
 }
@@ -85,18 +85,18 @@ struct Tree {
 }
 
 /// Builds the tree of `node`, taking its operands from the end of `made`.
-fn grow(node: wire::Node, made: &mut Vec<Tree>) -> Result<Tree, Fault> {
+fn grow(node: wire::Node, made: &mut Vec<Tree>) -> Result<Tree, WireError> {
     let kinds = "column, literal, cast, unary, binary, case, in_list, like, field, call";
     let kind = chosen(node.kind, "kind", kinds)?;
     let ty = required(node.r#type, "type")?;
     let takes = operands(&kind);
     let Some(first) = (made.len() as u64).checked_sub(takes) else {
-        return Err(Fault::new("", format!("takes {takes} operands, and only {} are left before it", made.len())));
+        return Err(WireError::new("", format!("takes {takes} operands, and only {} are left before it", made.len())));
     };
     let operands = made.split_off(first as usize);
     let depth = 1 + operands.iter().map(|tree| tree.depth).max().unwrap_or(0);
     if depth > DEPTH_MAX {
-        return Err(Fault::new("", format!("the expression nests deeper than {DEPTH_MAX}")));
+        return Err(WireError::new("", format!("the expression nests deeper than {DEPTH_MAX}")));
     }
     let mut operands = operands.into_iter().map(|tree| tree.expr);
     let mut next = || operands.next().expect("as many as the node takes");
@@ -123,7 +123,7 @@ fn grow(node: wire::Node, made: &mut Vec<Tree>) -> Result<Tree, Fault> {
         Kind::Field(index) => ExprKind::Field { input: next().into(), index: narrow(index, "field")? },
         Kind::Call(call) => {
             if call.function.starts_with(Builtin::PREFIX) && Builtin::by_name(&call.function).is_none() {
-                return Err(Fault::new("call.function", format!("`{}` is not known", call.function)));
+                return Err(WireError::new("call.function", format!("`{}` is not known", call.function)));
             }
             ExprKind::Call { function: call.function, args: operands.collect() }
         }
@@ -142,48 +142,48 @@ fn operands(kind: &Kind) -> u64 {
     }
 }
 
-fn character(code: u32) -> Result<char, Fault> {
-    char::from_u32(code).ok_or_else(|| Fault::new("like.escape", format!("{code} is not a character")))
+fn character(code: u32) -> Result<char, WireError> {
+    char::from_u32(code).ok_or_else(|| WireError::new("like.escape", format!("{code} is not a character")))
 }
 
-impl From<&Scalar> for wire::Scalar {
-    fn from(scalar: &Scalar) -> wire::Scalar {
+impl From<&LiteralValue> for wire::Scalar {
+    fn from(scalar: &LiteralValue) -> wire::Scalar {
         let value = match scalar {
-            Scalar::Null => Value::Null(wire::Nothing {}),
-            Scalar::Boolean(value) => Value::Boolean(*value),
-            Scalar::Int(value) => Value::Int(*value),
-            Scalar::Float(value) => Value::Float(*value),
-            Scalar::Decimal(value) => Value::Decimal(value.to_le_bytes().into()),
-            Scalar::String(value) => Value::String(value.clone()),
-            Scalar::Bytes(value) => Value::Bytes(value.clone()),
-            Scalar::Interval { months, days, nanos } => {
+            LiteralValue::Null => Value::Null(wire::Nothing {}),
+            LiteralValue::Boolean(value) => Value::Boolean(*value),
+            LiteralValue::Int(value) => Value::Int(*value),
+            LiteralValue::Float(value) => Value::Float(*value),
+            LiteralValue::Decimal(value) => Value::Decimal(value.to_le_bytes().into()),
+            LiteralValue::String(value) => Value::String(value.clone()),
+            LiteralValue::Bytes(value) => Value::Bytes(value.clone()),
+            LiteralValue::Interval { months, days, nanos } => {
                 Value::Interval(wire::Interval { months: *months, days: *days, nanos: *nanos })
             }
-            Scalar::List(items) => Value::List(wire::List { items: items.iter().map(Into::into).collect() }),
+            LiteralValue::List(items) => Value::List(wire::List { items: items.iter().map(Into::into).collect() }),
         };
         wire::Scalar { value: Some(value) }
     }
 }
 
 /// Recursion is safe here: prost has already rejected messages that nest too deeply.
-impl TryFrom<wire::Scalar> for Scalar {
-    type Error = Fault;
+impl TryFrom<wire::Scalar> for LiteralValue {
+    type Error = WireError;
 
-    fn try_from(scalar: wire::Scalar) -> Result<Scalar, Fault> {
+    fn try_from(scalar: wire::Scalar) -> Result<LiteralValue, WireError> {
         let values = "null, boolean, int, float, decimal, string, bytes, interval, list";
         Ok(match chosen(scalar.value, "value", values)? {
-            Value::Null(_) => Scalar::Null,
-            Value::Boolean(value) => Scalar::Boolean(value),
-            Value::Int(value) => Scalar::Int(value),
-            Value::Float(value) => Scalar::Float(value),
+            Value::Null(_) => LiteralValue::Null,
+            Value::Boolean(value) => LiteralValue::Boolean(value),
+            Value::Int(value) => LiteralValue::Int(value),
+            Value::Float(value) => LiteralValue::Float(value),
             Value::Decimal(bytes) => {
-                let length = |_| Fault::new("decimal", format!("has {} bytes; 16 are expected", bytes.len()));
-                Scalar::Decimal(i128::from_le_bytes(bytes.as_slice().try_into().map_err(length)?))
+                let length = |_| WireError::new("decimal", format!("has {} bytes; 16 are expected", bytes.len()));
+                LiteralValue::Decimal(i128::from_le_bytes(bytes.as_slice().try_into().map_err(length)?))
             }
-            Value::String(value) => Scalar::String(value),
-            Value::Bytes(value) => Scalar::Bytes(value),
-            Value::Interval(wire::Interval { months, days, nanos }) => Scalar::Interval { months, days, nanos },
-            Value::List(items) => Scalar::List(list(items.items, "list.items")?),
+            Value::String(value) => LiteralValue::String(value),
+            Value::Bytes(value) => LiteralValue::Bytes(value),
+            Value::Interval(wire::Interval { months, days, nanos }) => LiteralValue::Interval { months, days, nanos },
+            Value::List(items) => LiteralValue::List(list(items.items, "list.items")?),
         })
     }
 }

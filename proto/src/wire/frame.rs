@@ -4,7 +4,7 @@
 
 use prost::Message;
 
-pub(crate) struct Frame {
+pub(crate) struct MessageFraming {
     /// The name used in error messages, such as "checkpoint manifest".
     pub what: &'static str,
     pub magic: &'static str,
@@ -13,7 +13,7 @@ pub(crate) struct Frame {
 
 const CRC_BYTES: usize = 4;
 
-impl Frame {
+impl MessageFraming {
     pub fn seal(&self, body: &impl Message) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(self.magic.len() + 1 + body.encoded_len() + CRC_BYTES);
         bytes.extend_from_slice(self.magic.as_bytes());
@@ -26,7 +26,7 @@ impl Frame {
 
     /// Verifies and decodes a framed message. Rejects anything but the complete output of `seal`.
     pub fn open<M: Message + Default>(&self, bytes: &[u8]) -> Result<M, String> {
-        let Frame { what, magic, version } = self;
+        let MessageFraming { what, magic, version } = self;
         let (content, crc) = bytes
             .split_last_chunk::<CRC_BYTES>()
             .ok_or_else(|| format!("a {what} of {} bytes is cut short", bytes.len()))?;

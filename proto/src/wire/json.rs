@@ -3,10 +3,10 @@
 use super::enumeration::known;
 use super::generated::plan as wire;
 use super::message::message;
-use crate::connector::{Json, Spelling};
+use crate::connector::{JsonOptions, TimeParseOptions};
 
-message!(Json {
-    on_error, timestamps, spelling: Spelling { date_order, epoch_unit }, charset, records, senml, non_finite,
+message!(JsonOptions {
+    on_error, timestamps, spelling: TimeParseOptions { date_order, epoch_unit }, charset, records, senml, non_finite,
     needs_all, items,
 } => Json {
     on_error: known, timestamps: known, date_order: optional(known), epoch_unit: optional(known),

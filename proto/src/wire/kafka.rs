@@ -1,18 +1,18 @@
 //! Conversions of the Kafka client's and source's options.
 
 use super::enumeration::{enumeration, known};
-use super::fault::{Fault, chosen, columns, list, nested, required, template};
+use super::fault::{WireError, chosen, columns, list, nested, required, template};
 use super::generated::plan as wire;
 use super::generated::plan::{kafka_bounded, kafka_startup, kafka_topics};
 use super::message::{frozen, message};
-use crate::connector::{KafkaBounded, KafkaClient, KafkaKey, KafkaReset, KafkaSource, KafkaStartup, KafkaTopics};
-use crate::secret::Template;
+use crate::connector::{KafkaBoundedMode, KafkaClientOptions, KafkaKeyOptions, KafkaOffsetReset, KafkaSourceOptions, KafkaStartupMode, KafkaTopics};
+use crate::secret::SecretTemplate;
 
-enumeration!(KafkaReset: Earliest, Latest);
+enumeration!(KafkaOffsetReset as KafkaReset: Earliest, Latest);
 
-frozen!(KafkaClient { bootstrap, properties: list });
-message!((name, value): (String, Template) => KafkaProperty { name, value: template });
-frozen!(KafkaSource {
+frozen!(KafkaClientOptions as KafkaClient { bootstrap, properties: list });
+message!((name, value): (String, SecretTemplate) => KafkaProperty { name, value: template });
+frozen!(KafkaSourceOptions as KafkaSource {
     client: required,
     topics: required,
     group,
@@ -23,7 +23,7 @@ frozen!(KafkaSource {
     key: optional(nested),
     value_has_key,
 });
-message!(KafkaKey { format: required, columns: columns, prefix });
+message!(KafkaKeyOptions as KafkaKey { format: required, columns: columns, prefix });
 message!(offsets: Vec<(i32, i64)> => KafkaOffsets { offsets: list });
 message!((partition, offset): (i32, i64) => KafkaOffset { partition, offset });
 
@@ -39,9 +39,9 @@ impl From<&KafkaTopics> for wire::KafkaTopics {
 }
 
 impl TryFrom<wire::KafkaTopics> for KafkaTopics {
-    type Error = Fault;
+    type Error = WireError;
 
-    fn try_from(topics: wire::KafkaTopics) -> Result<KafkaTopics, Fault> {
+    fn try_from(topics: wire::KafkaTopics) -> Result<KafkaTopics, WireError> {
         use kafka_topics::Kind;
         Ok(match chosen(topics.kind, "kind", "names, pattern")? {
             Kind::Names(names) => KafkaTopics::Names(names.names),
@@ -50,60 +50,60 @@ impl TryFrom<wire::KafkaTopics> for KafkaTopics {
     }
 }
 
-impl From<&KafkaStartup> for wire::KafkaStartup {
-    fn from(startup: &KafkaStartup) -> wire::KafkaStartup {
+impl From<&KafkaStartupMode> for wire::KafkaStartup {
+    fn from(startup: &KafkaStartupMode) -> wire::KafkaStartup {
         use kafka_startup::Kind;
         let kind = match startup {
-            KafkaStartup::Earliest => Kind::Earliest(wire::Nothing {}),
-            KafkaStartup::Latest => Kind::Latest(wire::Nothing {}),
-            KafkaStartup::Group => Kind::Group(wire::Nothing {}),
-            KafkaStartup::Timestamp(ms) => Kind::Timestamp(*ms),
-            KafkaStartup::Offsets(offsets) => Kind::Offsets(offsets.into()),
+            KafkaStartupMode::Earliest => Kind::Earliest(wire::Nothing {}),
+            KafkaStartupMode::Latest => Kind::Latest(wire::Nothing {}),
+            KafkaStartupMode::Group => Kind::Group(wire::Nothing {}),
+            KafkaStartupMode::Timestamp(ms) => Kind::Timestamp(*ms),
+            KafkaStartupMode::Offsets(offsets) => Kind::Offsets(offsets.into()),
         };
         wire::KafkaStartup { kind: Some(kind) }
     }
 }
 
-impl TryFrom<wire::KafkaStartup> for KafkaStartup {
-    type Error = Fault;
+impl TryFrom<wire::KafkaStartup> for KafkaStartupMode {
+    type Error = WireError;
 
-    fn try_from(startup: wire::KafkaStartup) -> Result<KafkaStartup, Fault> {
+    fn try_from(startup: wire::KafkaStartup) -> Result<KafkaStartupMode, WireError> {
         use kafka_startup::Kind;
         Ok(match chosen(startup.kind, "kind", "earliest, latest, group, timestamp, offsets")? {
-            Kind::Earliest(_) => KafkaStartup::Earliest,
-            Kind::Latest(_) => KafkaStartup::Latest,
-            Kind::Group(_) => KafkaStartup::Group,
-            Kind::Timestamp(ms) => KafkaStartup::Timestamp(ms),
-            Kind::Offsets(offsets) => KafkaStartup::Offsets(nested(offsets, "offsets")?),
+            Kind::Earliest(_) => KafkaStartupMode::Earliest,
+            Kind::Latest(_) => KafkaStartupMode::Latest,
+            Kind::Group(_) => KafkaStartupMode::Group,
+            Kind::Timestamp(ms) => KafkaStartupMode::Timestamp(ms),
+            Kind::Offsets(offsets) => KafkaStartupMode::Offsets(nested(offsets, "offsets")?),
         })
     }
 }
 
-impl From<&KafkaBounded> for wire::KafkaBounded {
-    fn from(bounded: &KafkaBounded) -> wire::KafkaBounded {
+impl From<&KafkaBoundedMode> for wire::KafkaBounded {
+    fn from(bounded: &KafkaBoundedMode) -> wire::KafkaBounded {
         use kafka_bounded::Kind;
         let kind = match bounded {
-            KafkaBounded::Unbounded => Kind::Unbounded(wire::Nothing {}),
-            KafkaBounded::Latest => Kind::Latest(wire::Nothing {}),
-            KafkaBounded::Group => Kind::Group(wire::Nothing {}),
-            KafkaBounded::Timestamp(ms) => Kind::Timestamp(*ms),
-            KafkaBounded::Offsets(offsets) => Kind::Offsets(offsets.into()),
+            KafkaBoundedMode::Unbounded => Kind::Unbounded(wire::Nothing {}),
+            KafkaBoundedMode::Latest => Kind::Latest(wire::Nothing {}),
+            KafkaBoundedMode::Group => Kind::Group(wire::Nothing {}),
+            KafkaBoundedMode::Timestamp(ms) => Kind::Timestamp(*ms),
+            KafkaBoundedMode::Offsets(offsets) => Kind::Offsets(offsets.into()),
         };
         wire::KafkaBounded { kind: Some(kind) }
     }
 }
 
-impl TryFrom<wire::KafkaBounded> for KafkaBounded {
-    type Error = Fault;
+impl TryFrom<wire::KafkaBounded> for KafkaBoundedMode {
+    type Error = WireError;
 
-    fn try_from(bounded: wire::KafkaBounded) -> Result<KafkaBounded, Fault> {
+    fn try_from(bounded: wire::KafkaBounded) -> Result<KafkaBoundedMode, WireError> {
         use kafka_bounded::Kind;
         Ok(match chosen(bounded.kind, "kind", "unbounded, latest, group, timestamp, offsets")? {
-            Kind::Unbounded(_) => KafkaBounded::Unbounded,
-            Kind::Latest(_) => KafkaBounded::Latest,
-            Kind::Group(_) => KafkaBounded::Group,
-            Kind::Timestamp(ms) => KafkaBounded::Timestamp(ms),
-            Kind::Offsets(offsets) => KafkaBounded::Offsets(nested(offsets, "offsets")?),
+            Kind::Unbounded(_) => KafkaBoundedMode::Unbounded,
+            Kind::Latest(_) => KafkaBoundedMode::Latest,
+            Kind::Group(_) => KafkaBoundedMode::Group,
+            Kind::Timestamp(ms) => KafkaBoundedMode::Timestamp(ms),
+            Kind::Offsets(offsets) => KafkaBoundedMode::Offsets(nested(offsets, "offsets")?),
         })
     }
 }

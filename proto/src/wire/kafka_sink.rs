@@ -4,13 +4,13 @@ use super::enumeration::{enumeration, known};
 use super::fault::{nested, required};
 use super::generated::plan as wire;
 use super::message::{frozen, message};
-use crate::connector::{DeliveryGuarantee, KafkaSink, MarkerLost, SinkPartitioner};
+use crate::connector::{DeliveryGuarantee, KafkaSinkOptions, MarkerLostPolicy, SinkPartitioner};
 
 enumeration!(DeliveryGuarantee: None, AtLeastOnce, ExactlyOnce);
 enumeration!(SinkPartitioner: Default, Fixed, RoundRobin);
-enumeration!(MarkerLost: Fail, AssumeCommitted, AssumeLost);
+enumeration!(MarkerLostPolicy as MarkerLost: Fail, AssumeCommitted, AssumeLost);
 
-frozen!(KafkaSink {
+frozen!(KafkaSinkOptions as KafkaSink {
     topic,
     client: required,
     upsert,

@@ -1,11 +1,11 @@
 //! Conversions of the counts of lost rows, which sites report to their parents and the API to users.
 
 use super::generated::control::{Losses, SiteJob};
-use crate::counters::{Counter, Counts};
+use crate::counters::{Counter, CounterValues};
 
 impl Losses {
     /// Builds the message from all counters that are reported to users.
-    pub fn new(counts: &Counts) -> Losses {
+    pub fn new(counts: &CounterValues) -> Losses {
         let mut others = counts.only(Counter::is_told);
         let mut losses = Losses::default();
         for (counter, field) in losses.fields() {
@@ -15,8 +15,8 @@ impl Losses {
         losses
     }
 
-    pub fn counts(&self) -> Counts {
-        let mut counts = Counts::from(&self.others);
+    pub fn counts(&self) -> CounterValues {
+        let mut counts = CounterValues::from(&self.others);
         for (counter, field) in self.clone().fields() {
             counts[counter] = *field;
         }
@@ -43,7 +43,7 @@ impl Losses {
 
 impl SiteJob {
     /// The site's losses. Older versions report rows deleted to free space only in the backlog.
-    pub fn lost(&self) -> Counts {
+    pub fn lost(&self) -> CounterValues {
         let mut counts = self.losses.as_ref().map(Losses::counts).unwrap_or_default();
         let deleted = self.backlog.map_or(0, |backlog| backlog.dropped_rows);
         counts[Counter::DroppedRows] = counts[Counter::DroppedRows].max(deleted);

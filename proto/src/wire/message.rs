@@ -35,7 +35,7 @@ macro_rules! message {
         }
 
         impl TryFrom<wire::$message> for $type {
-            type Error = $crate::wire::Fault;
+            type Error = $crate::wire::WireError;
 
             fn try_from(message: wire::$message) -> Result<$type, Self::Error> {
                 $(let $field = message!(@read message $field $($form $($of)?)?);)+
@@ -49,7 +49,7 @@ macro_rules! message {
     // `id(JobId)`: the value in a newtype.
     (@write $field:ident id $type:ident) => { $field.0.clone() };
     // `known`: the number of an enum without payload.
-    (@write $field:ident known) => { $crate::wire::enumeration::Enumeration::number(*$field) };
+    (@write $field:ident known) => { $crate::wire::enumeration::WireEnum::number(*$field) };
     // `template`: a string that may reference secrets.
     (@write $field:ident template) => { $field.to_string() };
     // `columns`: positions of columns.
@@ -85,7 +85,7 @@ macro_rules! message {
 }
 pub(super) use message;
 
-/// Like `message!`, for a struct that may gain fields that its message will never have; see `newer.rs`.
+/// Like `message!`, for a struct that may gain fields that its message will never have; see `newer_options.rs`.
 macro_rules! frozen {
     ($type:ident $fields:tt) => {
         frozen!($type as $type $fields);
@@ -99,16 +99,16 @@ macro_rules! frozen {
         }
 
         impl TryFrom<wire::$message> for $type {
-            type Error = $crate::wire::Fault;
+            type Error = $crate::wire::WireError;
 
             fn try_from(message: wire::$message) -> Result<$type, Self::Error> {
-                use $crate::wire::newer;
+                use $crate::wire::newer_options;
                 let mut fields = serde_json::Map::new();
                 $(
-                    let value = newer::typed(|all: &$type| &all.$field, message!(@read message $field $($form $($of)?)?));
-                    newer::put(&mut fields, stringify!($field), &value)?;
+                    let value = newer_options::typed(|all: &$type| &all.$field, message!(@read message $field $($form $($of)?)?));
+                    newer_options::put(&mut fields, stringify!($field), &value)?;
                 )+
-                newer::build(fields)
+                newer_options::build(fields)
             }
         }
     };
@@ -128,7 +128,7 @@ macro_rules! oneof {
         }
 
         impl TryFrom<Option<wire::$module::Kind>> for $type {
-            type Error = $crate::wire::Fault;
+            type Error = $crate::wire::WireError;
 
             fn try_from(kind: Option<wire::$module::Kind>) -> Result<$type, Self::Error> {
                 let names = concat!($(stringify!($field), ", "),+).trim_end_matches(", ");

@@ -3,19 +3,19 @@
 use super::enumeration::{enumeration, known};
 use super::fault::{columns, list, narrow, nested, required};
 use super::message::message;
-use crate::model::{Assignment, Pinned, Reference, Served};
-use crate::plan::{Algorithm, Bins, Change, Detector, Guard, Learn, Learner, Publish, PublishAction, Score};
+use crate::model::{ModelAssignment, PinnedVersion, ModelReference, ServedModel};
+use crate::plan::{LearningAlgorithm, Bins, Change, ChangeDetectorKind, Guard, Learn, LearnerConfig, PublishPolicy, PublishAction, Score};
 
 mod wire {
     pub use crate::wire::generated::checkpoint::{Assignment, Pinned, Served};
     pub use crate::wire::generated::plan::*;
 }
 
-enumeration!(Algorithm: Linear, Logistic, Softmax, NaiveBayes, KMeans, BoostedTrees);
-enumeration!(Detector: Adwin, PageHinkley);
+enumeration!(LearningAlgorithm as Algorithm: Linear, Logistic, Softmax, NaiveBayes, KMeans, BoostedTrees);
+enumeration!(ChangeDetectorKind as Detector: Adwin, PageHinkley);
 enumeration!(PublishAction: Promote, Rollout, Register);
 
-message!(Reference { model, alias, version, optional });
+message!(ModelReference as Reference { model, alias, version, optional });
 message!(Score { reference: required, model: required, metadata, args: columns, split_keys: columns, slow_ms });
 message!(Bins { reference: required, features, args: columns });
 message!(Guard { reference: required, guards, changelog });
@@ -28,7 +28,7 @@ message!(Learn {
     ttl_ms,
     publish: optional(nested),
 });
-message!(Learner {
+message!(LearnerConfig as Learner {
     algorithm: known,
     scales,
     classes,
@@ -41,9 +41,9 @@ message!(Learner {
     budget,
     only_better,
 });
-message!(Publish { interval_ms, on_loss, on_drift, min_rows, action: known, rollout });
+message!(PublishPolicy as Publish { interval_ms, on_loss, on_drift, min_rows, action: known, rollout });
 message!(Change { detector: known, value: narrow, keys: columns, ttl_ms, delta, threshold });
 
-message!(Assignment { generation, models: list });
-message!(Served { reference, champion: optional(nested), candidate: optional(nested), share, rollout });
-message!(Pinned { number, sha256 });
+message!(ModelAssignment as Assignment { generation, models: list });
+message!(ServedModel as Served { reference, champion: optional(nested), candidate: optional(nested), share, rollout });
+message!(PinnedVersion as Pinned { number, sha256 });

@@ -1,19 +1,19 @@
 //! Options of the `mqtt` connector.
 
 use super::enumeration::{enumeration, known};
-use super::fault::{Fault, chosen, list, narrow, nested, required, template};
+use super::fault::{WireError, chosen, list, narrow, nested, required, template};
 use super::generated::plan as wire;
 use super::generated::plan::mqtt_dedup::Key;
 use super::message::{frozen, message};
 use crate::connector::{
-    MqttAck, MqttBroker, MqttConnection, MqttDedup, MqttGap, MqttKey, MqttSink, MqttSource, MqttVersion,
+    MqttAckMode, MqttBroker, MqttConnectionOptions, MqttDedup, MqttGapPolicy, MqttDedupKey, MqttSinkOptions, MqttSourceOptions, MqttVersion,
 };
 
 enumeration!(MqttVersion: V5, V311);
-enumeration!(MqttAck: Log, Checkpoint);
-enumeration!(MqttGap: Fail, Continue);
+enumeration!(MqttAckMode as MqttAck: Log, Checkpoint);
+enumeration!(MqttGapPolicy as MqttGap: Fail, Continue);
 
-frozen!(MqttConnection {
+frozen!(MqttConnectionOptions as MqttConnection {
     brokers: list,
     version: known,
     client_id,
@@ -27,7 +27,7 @@ frozen!(MqttConnection {
     inflight: narrow,
 });
 message!(MqttBroker { host, port: narrow, tls });
-frozen!(MqttSource {
+frozen!(MqttSourceOptions as MqttSource {
     connection: required,
     filters,
     qos: qos,
@@ -37,7 +37,7 @@ frozen!(MqttSource {
     log_bytes,
     on_gap: known,
 });
-frozen!(MqttSink {
+frozen!(MqttSinkOptions as MqttSink {
     connection: required,
     topic,
     qos: qos,
@@ -49,9 +49,9 @@ frozen!(MqttSink {
 });
 message!((name, value): (String, String) => MqttProperty { name, value });
 
-fn qos(value: u32, field: &str) -> Result<u8, Fault> {
+fn qos(value: u32, field: &str) -> Result<u8, WireError> {
     if value > 2 {
-        return Err(Fault::new(field, format!("{value} is not a QoS level; this version knows 0, 1, 2")));
+        return Err(WireError::new(field, format!("{value} is not a QoS level; this version knows 0, 1, 2")));
     }
     narrow(value, field)
 }
@@ -59,20 +59,20 @@ fn qos(value: u32, field: &str) -> Result<u8, Fault> {
 impl From<&MqttDedup> for wire::MqttDedup {
     fn from(MqttDedup { key, window_ms, bytes }: &MqttDedup) -> wire::MqttDedup {
         let key = match key {
-            MqttKey::Column(name) => Key::Column(name.clone()),
-            MqttKey::UserProperty(name) => Key::UserProperty(name.clone()),
+            MqttDedupKey::Column(name) => Key::Column(name.clone()),
+            MqttDedupKey::UserProperty(name) => Key::UserProperty(name.clone()),
         };
         wire::MqttDedup { key: Some(key), window_ms: *window_ms, bytes: *bytes }
     }
 }
 
 impl TryFrom<wire::MqttDedup> for MqttDedup {
-    type Error = Fault;
+    type Error = WireError;
 
-    fn try_from(dedup: wire::MqttDedup) -> Result<MqttDedup, Fault> {
+    fn try_from(dedup: wire::MqttDedup) -> Result<MqttDedup, WireError> {
         let key = match chosen(dedup.key, "key", "column, user_property")? {
-            Key::Column(name) => MqttKey::Column(name),
-            Key::UserProperty(name) => MqttKey::UserProperty(name),
+            Key::Column(name) => MqttDedupKey::Column(name),
+            Key::UserProperty(name) => MqttDedupKey::UserProperty(name),
         };
         Ok(MqttDedup { key, window_ms: dedup.window_ms, bytes: dedup.bytes })
     }

@@ -1,25 +1,25 @@
 //! Conversions of operators, except for windows (`window.rs`) and connectors (`connector.rs`).
 
-use super::enumeration::{Enumeration, enumeration, known};
-use super::fault::{Fault, chosen, columns, list, narrow, nested, required};
+use super::enumeration::{WireEnum, enumeration, known};
+use super::fault::{WireError, chosen, columns, list, narrow, nested, required};
 use super::generated::plan as wire;
 use super::message::{message, oneof};
 use crate::error::Error;
 use crate::ids::OperatorId;
-use crate::place::{Constraint, Selector, Tier};
+use crate::placement::{PlacementConstraint, SiteSelector, Tier};
 use crate::plan::{
-    Calc, Frame, FrameUnit, Framed, Item, Join, JoinInterval, JoinKind, Lag, Match, Model, Operator, OperatorKind,
-    Order, Over, OverCall, Pick, Picked, Predict, Progress, Sink, Skip, Source, TemporalJoin, TopN, Unnest, Variable,
-    Watermark, WindowJoin,
+    Calc, OverFrame, FrameUnit, FramedAggregate, PatternItem, Join, JoinInterval, JoinKind, LagCall, Match, ModelSpec, PlanOperator, OperatorKind,
+    SortColumn, Over, OverCall, PatternItemKind, NavigationColumn, Predict, WatermarkProgress, Sink, MatchSkipStrategy, Source, TemporalJoin, TopN, Unnest, PatternVariable,
+    WatermarkSpec, WindowJoin,
 };
 
 enumeration!(FrameUnit: Rows, Range);
 enumeration!(JoinKind: Inner, Left, Right, Full, Semi, Anti);
-enumeration!(Progress: ByRow, LookAhead, AtEnd);
-enumeration!(Skip: PastLast, ToNext, ToFirst, ToLast);
+enumeration!(WatermarkProgress as Progress: ByRow, LookAhead, AtEnd);
+enumeration!(MatchSkipStrategy as Skip: PastLast, ToNext, ToFirst, ToLast);
 enumeration!(Tier: Device, Gateway, Regional, Cloud);
 
-message!(Operator {
+message!(PlanOperator as Operator {
     id: id(OperatorId),
     name,
     kind: oneof,
@@ -35,18 +35,18 @@ oneof!(OperatorKind in operator {
     figures: Figures, resample: Resample, set_event_time: SetEventTime,
 });
 
-impl From<&Constraint> for wire::Constraint {
-    fn from(Constraint { tier, selector }: &Constraint) -> wire::Constraint {
+impl From<&PlacementConstraint> for wire::Constraint {
+    fn from(PlacementConstraint { tier, selector }: &PlacementConstraint) -> wire::Constraint {
         wire::Constraint { tier: tier.map_or(0, Tier::number), selector: selector.0.iter().map(Into::into).collect() }
     }
 }
 
-impl TryFrom<wire::Constraint> for Constraint {
-    type Error = Fault;
+impl TryFrom<wire::Constraint> for PlacementConstraint {
+    type Error = WireError;
 
-    fn try_from(constraint: wire::Constraint) -> Result<Constraint, Fault> {
+    fn try_from(constraint: wire::Constraint) -> Result<PlacementConstraint, WireError> {
         let tier = if constraint.tier == 0 { None } else { Some(known(constraint.tier, "tier")?) };
-        Ok(Constraint { tier, selector: Selector(list(constraint.selector, "selector")?) })
+        Ok(PlacementConstraint { tier, selector: SiteSelector(list(constraint.selector, "selector")?) })
     }
 }
 
@@ -63,27 +63,27 @@ message!(Source {
 });
 message!((column, key): (usize, String) => Metadata { column: narrow, key });
 
-impl From<&Watermark> for wire::Watermark {
-    fn from(watermark: &Watermark) -> wire::Watermark {
-        let Watermark { expr, idle_timeout_ms, max_ahead_ms, progress } = watermark;
+impl From<&WatermarkSpec> for wire::Watermark {
+    fn from(watermark: &WatermarkSpec) -> wire::Watermark {
+        let WatermarkSpec { expr, idle_timeout_ms, max_ahead_ms, progress } = watermark;
         wire::Watermark {
             expr: Some(expr.into()),
             idle_timeout_ms: *idle_timeout_ms,
             max_ahead_ms: *max_ahead_ms,
-            progress: if *progress == Progress::ByRow { 0 } else { progress.number() },
+            progress: if *progress == WatermarkProgress::ByRow { 0 } else { progress.number() },
         }
     }
 }
 
-impl TryFrom<wire::Watermark> for Watermark {
-    type Error = Fault;
+impl TryFrom<wire::Watermark> for WatermarkSpec {
+    type Error = WireError;
 
-    fn try_from(watermark: wire::Watermark) -> Result<Watermark, Fault> {
-        Ok(Watermark {
+    fn try_from(watermark: wire::Watermark) -> Result<WatermarkSpec, WireError> {
+        Ok(WatermarkSpec {
             expr: required(watermark.expr, "expr")?,
             idle_timeout_ms: watermark.idle_timeout_ms,
             max_ahead_ms: watermark.max_ahead_ms,
-            progress: if watermark.progress == 0 { Progress::ByRow } else { known(watermark.progress, "progress")? },
+            progress: if watermark.progress == 0 { WatermarkProgress::ByRow } else { known(watermark.progress, "progress")? },
         })
     }
 }
@@ -124,7 +124,7 @@ message!(TopN {
     calls: list,
     replaces,
 });
-message!(Order { column: narrow, descending, nulls_first });
+message!(SortColumn as Order { column: narrow, descending, nulls_first });
 message!(Over { keys: columns, time: required, calls: list, ttl_ms, ties: list, sorts });
 message!(Match {
     keys: columns,
@@ -138,10 +138,10 @@ message!(Match {
     ttl_ms,
     ties: list,
 });
-message!(Variable { least, most, greedy, condition: optional(nested) });
-message!(Item { variable: optional(narrow), kind: oneof });
-oneof!(Pick in item { first: First, last: Last, aggregate: Aggregate });
-message!(Picked { column: narrow, offset });
+message!(PatternVariable as Variable { least, most, greedy, condition: optional(nested) });
+message!(PatternItem as Item { variable: optional(narrow), kind: oneof });
+oneof!(PatternItemKind in item { first: First, last: Last, aggregate: Aggregate });
+message!(NavigationColumn as Picked { column: narrow, offset });
 message!(TemporalJoin {
     outer,
     keys: list,
@@ -151,9 +151,9 @@ message!(TemporalJoin {
     ttl_ms,
     shared: optional(nested),
 });
-message!(Framed { aggregate: required, frame: required });
-message!(Frame { unit: known, preceding });
-message!(Lag { column: narrow, offset, default: optional(narrow) });
+message!(FramedAggregate as Framed { aggregate: required, frame: required });
+message!(OverFrame as Frame { unit: known, preceding });
+message!(LagCall as Lag { column: narrow, offset, default: optional(narrow) });
 
 message!(kind: OverCall => OverCall { kind: oneof });
 oneof!(OverCall in over_call { framed: Framed, lag: Lag });
@@ -161,17 +161,17 @@ message!((left, right): (usize, usize) => JoinKey { left: narrow, right: narrow 
 message!(Sink { table, connector: required, format: optional(nested), changelog, keys: columns });
 message!(Unnest { column: narrow, outer, numbered, changelog });
 message!(Predict { model: required, args: columns });
-message!(Model { name, provider, path, digest, inputs: required, outputs: required, bindings, batch_rows });
+message!(ModelSpec as Model { name, provider, path, digest, inputs: required, outputs: required, bindings, batch_rows });
 
-impl Model {
+impl ModelSpec {
     /// Encodes the model's description for a submit request.
     pub fn encode(&self) -> Vec<u8> {
         prost::Message::encode_to_vec(&wire::Model::from(self))
     }
 
-    pub fn decode(bytes: &[u8]) -> Result<Model, Error> {
+    pub fn decode(bytes: &[u8]) -> Result<ModelSpec, Error> {
         let model: wire::Model =
             prost::Message::decode(bytes).map_err(|e| Error::invalid(format!("not a model's description: {e}")))?;
-        model.try_into().map_err(|fault: Fault| Error::invalid(format!("model.{fault}")))
+        model.try_into().map_err(|fault: WireError| Error::invalid(format!("model.{fault}")))
     }
 }

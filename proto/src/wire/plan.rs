@@ -5,17 +5,17 @@
 //! nothing new. The version number is for changes in the meaning of existing fields.
 
 use super::enumeration::{enumeration, known};
-use super::fault::{Fault, chosen, columns, list, narrow, nested, required, widen};
-use super::frame::Frame;
+use super::fault::{WireError, chosen, columns, list, narrow, nested, required, widen};
+use super::frame::MessageFraming;
 use super::generated::plan as wire;
 use super::generated::plan::exchange;
 use super::message::message;
-use crate::connector::Given;
+use crate::connector::DeferredOptions;
 use crate::error::Error;
 use crate::ids::OperatorId;
-use crate::plan::{Edge, Exchange, Heir, Output, Plan};
+use crate::plan::{PlanEdge, ExchangeStrategy, StateInheritance, EdgeOutput, Plan};
 
-pub(super) const FRAME: Frame = Frame { what: "plan", magic: "EFPL", version: 1 };
+pub(super) const FRAME: MessageFraming = MessageFraming { what: "plan", magic: "EFPL", version: 1 };
 
 /// Maximum size of a plan. Most are a few kilobytes; one with thousands of columns per operator is a few megabytes.
 pub const BYTES_MAX: usize = 16 << 20;
@@ -42,7 +42,7 @@ impl Plan {
     }
 }
 
-enumeration!(Output: Main, Late, Errors);
+enumeration!(EdgeOutput as Output: Main, Late, Errors);
 
 impl From<&Plan> for wire::Plan {
     fn from(plan: &Plan) -> wire::Plan {
@@ -60,9 +60,9 @@ impl From<&Plan> for wire::Plan {
 }
 
 impl TryFrom<wire::Plan> for Plan {
-    type Error = Fault;
+    type Error = WireError;
 
-    fn try_from(plan: wire::Plan) -> Result<Plan, Fault> {
+    fn try_from(plan: wire::Plan) -> Result<Plan, WireError> {
         Ok(Plan {
             name: plan.name,
             operators: list(plan.operators, "operators")?,
@@ -77,7 +77,7 @@ impl TryFrom<wire::Plan> for Plan {
     }
 }
 
-message!(Given {
+message!(DeferredOptions as Given {
     operator: id(OperatorId),
     table,
     options,
@@ -87,7 +87,7 @@ message!(Given {
     changelog,
     keep: columns,
 });
-message!(Heir {
+message!(StateInheritance as Heir {
     old: id(OperatorId),
     new: id(OperatorId),
     written: list,
@@ -97,7 +97,7 @@ message!(Heir {
     gone,
     refiltered,
 });
-message!(Edge {
+message!(PlanEdge as Edge {
     from: id(OperatorId),
     output: known,
     to: id(OperatorId),
@@ -107,31 +107,31 @@ message!(Edge {
 });
 message!(columns: Vec<usize> => Columns { columns: columns });
 
-impl From<&Exchange> for wire::Exchange {
-    fn from(exchange: &Exchange) -> wire::Exchange {
+impl From<&ExchangeStrategy> for wire::Exchange {
+    fn from(exchange: &ExchangeStrategy) -> wire::Exchange {
         use exchange::Kind;
         let kind = match exchange {
-            Exchange::Forward => Kind::Forward(wire::Nothing {}),
-            Exchange::Hash(columns) => Kind::Hash(columns.into()),
-            Exchange::Rebalance => Kind::Rebalance(wire::Nothing {}),
-            Exchange::Gather => Kind::Gather(wire::Nothing {}),
-            Exchange::Broadcast => Kind::Broadcast(wire::Nothing {}),
+            ExchangeStrategy::Forward => Kind::Forward(wire::Nothing {}),
+            ExchangeStrategy::Hash(columns) => Kind::Hash(columns.into()),
+            ExchangeStrategy::Rebalance => Kind::Rebalance(wire::Nothing {}),
+            ExchangeStrategy::Gather => Kind::Gather(wire::Nothing {}),
+            ExchangeStrategy::Broadcast => Kind::Broadcast(wire::Nothing {}),
         };
         wire::Exchange { kind: Some(kind) }
     }
 }
 
-impl TryFrom<wire::Exchange> for Exchange {
-    type Error = Fault;
+impl TryFrom<wire::Exchange> for ExchangeStrategy {
+    type Error = WireError;
 
-    fn try_from(exchange: wire::Exchange) -> Result<Exchange, Fault> {
+    fn try_from(exchange: wire::Exchange) -> Result<ExchangeStrategy, WireError> {
         use exchange::Kind;
         Ok(match chosen(exchange.kind, "kind", "forward, hash, rebalance, gather, broadcast")? {
-            Kind::Forward(_) => Exchange::Forward,
-            Kind::Hash(columns) => Exchange::Hash(nested(columns, "hash")?),
-            Kind::Rebalance(_) => Exchange::Rebalance,
-            Kind::Gather(_) => Exchange::Gather,
-            Kind::Broadcast(_) => Exchange::Broadcast,
+            Kind::Forward(_) => ExchangeStrategy::Forward,
+            Kind::Hash(columns) => ExchangeStrategy::Hash(nested(columns, "hash")?),
+            Kind::Rebalance(_) => ExchangeStrategy::Rebalance,
+            Kind::Gather(_) => ExchangeStrategy::Gather,
+            Kind::Broadcast(_) => ExchangeStrategy::Broadcast,
         })
     }
 }

@@ -1,39 +1,39 @@
 //! Conversions of the options of message formats.
 
 use super::enumeration::known;
-use super::fault::{Fault, required, template};
+use super::fault::{WireError, required, template};
 use super::generated::plan as wire;
 use super::message::message;
-use crate::connector::{Avro, AvroConfluent, DebeziumJson, Protobuf, Raw, RegistryAuth};
+use crate::connector::{AvroOptions, AvroConfluentOptions, DebeziumJsonOptions, ProtobufOptions, RawOptions, SchemaRegistryAuth};
 
-message!(Raw { on_error: known, big_endian, text });
-message!(DebeziumJson { json: required, schema_include });
-message!(Protobuf { on_error: known, message, descriptor, read_defaults, null_string });
-message!(Avro { on_error: known, legacy_timestamps });
+message!(RawOptions as Raw { on_error: known, big_endian, text });
+message!(DebeziumJsonOptions as DebeziumJson { json: required, schema_include });
+message!(ProtobufOptions as Protobuf { on_error: known, message, descriptor, read_defaults, null_string });
+message!(AvroOptions as Avro { on_error: known, legacy_timestamps });
 
-impl From<&AvroConfluent> for wire::AvroConfluent {
-    fn from(confluent: &AvroConfluent) -> wire::AvroConfluent {
-        let AvroConfluent { avro, url, subject, auth } = confluent;
+impl From<&AvroConfluentOptions> for wire::AvroConfluent {
+    fn from(confluent: &AvroConfluentOptions) -> wire::AvroConfluent {
+        let AvroConfluentOptions { avro, url, subject, auth } = confluent;
         let (basic, bearer) = match auth {
-            RegistryAuth::None => (None, None),
-            RegistryAuth::Basic(user) => (Some(user.as_str().to_owned()), None),
-            RegistryAuth::Bearer(token) => (None, Some(token.as_str().to_owned())),
+            SchemaRegistryAuth::None => (None, None),
+            SchemaRegistryAuth::Basic(user) => (Some(user.as_str().to_owned()), None),
+            SchemaRegistryAuth::Bearer(token) => (None, Some(token.as_str().to_owned())),
         };
         wire::AvroConfluent { avro: Some(avro.into()), url: url.clone(), subject: subject.clone(), basic, bearer }
     }
 }
 
-impl TryFrom<wire::AvroConfluent> for AvroConfluent {
-    type Error = Fault;
+impl TryFrom<wire::AvroConfluent> for AvroConfluentOptions {
+    type Error = WireError;
 
-    fn try_from(confluent: wire::AvroConfluent) -> Result<AvroConfluent, Fault> {
+    fn try_from(confluent: wire::AvroConfluent) -> Result<AvroConfluentOptions, WireError> {
         let auth = match (confluent.basic, confluent.bearer) {
-            (None, None) => RegistryAuth::None,
-            (Some(user), None) => RegistryAuth::Basic(template(user, "basic")?),
-            (None, Some(token)) => RegistryAuth::Bearer(template(token, "bearer")?),
-            (Some(_), Some(_)) => return Err(Fault::new("bearer", "is set beside basic")),
+            (None, None) => SchemaRegistryAuth::None,
+            (Some(user), None) => SchemaRegistryAuth::Basic(template(user, "basic")?),
+            (None, Some(token)) => SchemaRegistryAuth::Bearer(template(token, "bearer")?),
+            (Some(_), Some(_)) => return Err(WireError::new("bearer", "is set beside basic")),
         };
         let avro = required(confluent.avro, "avro")?;
-        Ok(AvroConfluent { avro, url: confluent.url, subject: confluent.subject, auth })
+        Ok(AvroConfluentOptions { avro, url: confluent.url, subject: confluent.subject, auth })
     }
 }

@@ -1,18 +1,18 @@
 //! Conversions of the control stream's messages between coordinator and worker.
 
 use super::enumeration::{enumeration, known};
-use super::fault::{Fault, chosen, list, nested, required};
+use super::fault::{WireError, chosen, list, nested, required};
 use super::generated::agent as wire;
 use super::generated::agent::{deployment_command, deployment_event, order, report};
 use super::message::message;
-use crate::counters::{Counter, Counts};
-use crate::error::{Code, Error, ErrorKind, ErrorSubject};
+use crate::counters::{Counter, CounterValues};
+use crate::error::{ErrorCode, Error, ErrorKind, ErrorSubject};
 use crate::ids::{DeploymentId, Epoch, Incarnation, JobId, OperatorId, SubtaskId, WorkerId};
 use crate::rpc::*;
 
-enumeration!(Code: Invalid, NotFound, Conflict, NotLeader, Denied, Unavailable, Corrupt, Internal);
-enumeration!(Phase: Starting, Running, Leaving);
-enumeration!(ObstacleKind: Disk, Server, Room);
+enumeration!(ErrorCode as Code: Invalid, NotFound, Conflict, NotLeader, Denied, Unavailable, Corrupt, Internal);
+enumeration!(DeploymentPhase as Phase: Starting, Running, Leaving);
+enumeration!(SubtaskStallKind as ObstacleKind: Disk, Server, Room);
 
 message!(DeploymentId { job, region, incarnation } => Deployment {
     job: id(JobId), region, incarnation: id(Incarnation),
@@ -35,15 +35,15 @@ impl From<&Error> for wire::Fault {
             Some(ErrorSubject::Model { name, version }) => (name.clone(), *version),
             Some(ErrorSubject::Sql { .. } | ErrorSubject::Coordinators(_)) | None => (String::new(), 0),
         };
-        let code = super::enumeration::Enumeration::number(error.code);
+        let code = super::enumeration::WireEnum::number(error.code);
         wire::Fault { code, message: error.message.clone(), kind: kind_name(error.kind), model, model_version }
     }
 }
 
 impl TryFrom<wire::Fault> for Error {
-    type Error = Fault;
+    type Error = WireError;
 
-    fn try_from(fault: wire::Fault) -> Result<Error, Fault> {
+    fn try_from(fault: wire::Fault) -> Result<Error, WireError> {
         let wire::Fault { code, message, kind, model, model_version } = fault;
         let subject =
             (!model.is_empty()).then(|| Box::new(ErrorSubject::Model { name: model, version: model_version }));
@@ -51,16 +51,16 @@ impl TryFrom<wire::Fault> for Error {
     }
 }
 
-impl From<&Report> for wire::Report {
-    fn from(report: &Report) -> wire::Report {
+impl From<&WorkerMessage> for wire::Report {
+    fn from(report: &WorkerMessage) -> wire::Report {
         let body = match report {
-            Report::Hello(hello) => report::Body::Hello(hello.into()),
-            Report::Heartbeat(load) => report::Body::Heartbeat(load.into()),
-            Report::Event { deployment, event } => report::Body::Event(wire::DeploymentEvent {
+            WorkerMessage::Hello(hello) => report::Body::Hello(hello.into()),
+            WorkerMessage::Heartbeat(load) => report::Body::Heartbeat(load.into()),
+            WorkerMessage::Event { deployment, event } => report::Body::Event(wire::DeploymentEvent {
                 deployment: Some(deployment.into()),
                 event: Some(event.into()),
             }),
-            Report::Log { lines, lost } => {
+            WorkerMessage::Log { lines, lost } => {
                 report::Body::Log(wire::Log { lines: lines.iter().map(Into::into).collect(), lost: *lost })
             }
         };
@@ -68,28 +68,28 @@ impl From<&Report> for wire::Report {
     }
 }
 
-impl TryFrom<wire::Report> for Report {
-    type Error = Fault;
+impl TryFrom<wire::Report> for WorkerMessage {
+    type Error = WireError;
 
-    fn try_from(report: wire::Report) -> Result<Report, Fault> {
+    fn try_from(report: wire::Report) -> Result<WorkerMessage, WireError> {
         Ok(match chosen(report.body, "body", "hello, heartbeat, event, log")? {
-            report::Body::Hello(hello) => Report::Hello(nested(hello, "hello")?),
-            report::Body::Heartbeat(load) => Report::Heartbeat(nested(load, "heartbeat")?),
-            report::Body::Event(event) => Report::Event {
+            report::Body::Hello(hello) => WorkerMessage::Hello(nested(hello, "hello")?),
+            report::Body::Heartbeat(load) => WorkerMessage::Heartbeat(nested(load, "heartbeat")?),
+            report::Body::Event(event) => WorkerMessage::Event {
                 deployment: required(event.deployment, "event.deployment")?,
-                event: Event::try_from(chosen(
+                event: DeploymentReport::try_from(chosen(
                     event.event,
                     "event.event",
                     "running, acked, declined, committed, ended, failed, stopped, checkpoint_wanted, prepared",
                 )?)
                 .map_err(|fault| fault.within("event"))?,
             },
-            report::Body::Log(log) => Report::Log { lines: list(log.lines, "log.lines")?, lost: log.lost },
+            report::Body::Log(log) => WorkerMessage::Log { lines: list(log.lines, "log.lines")?, lost: log.lost },
         })
     }
 }
 
-message!(Hello {
+message!(WorkerHello as Hello {
     worker: id(WorkerId),
     boot,
     version,
@@ -102,8 +102,8 @@ message!(Hello {
     term,
     deployments: list,
 });
-message!(Held { deployment: required, phase: known });
-message!(Load { cpu_millis, resident_bytes, subtasks: list });
+message!(HeldDeployment as Held { deployment: required, phase: known });
+message!(WorkerLoad as Load { cpu_millis, resident_bytes, subtasks: list });
 
 /// Counters that have their own message fields. Older versions write and read only these.
 fn fields(load: &mut wire::SubtaskLoad) -> [(Counter, &mut u64); 10] {
@@ -150,10 +150,10 @@ impl From<&SubtaskLoad> for wire::SubtaskLoad {
 }
 
 impl TryFrom<wire::SubtaskLoad> for SubtaskLoad {
-    type Error = Fault;
+    type Error = WireError;
 
-    fn try_from(mut message: wire::SubtaskLoad) -> Result<SubtaskLoad, Fault> {
-        let mut counts = Counts::from(&message.counters);
+    fn try_from(mut message: wire::SubtaskLoad) -> Result<SubtaskLoad, WireError> {
+        let mut counts = CounterValues::from(&message.counters);
         for (counter, field) in fields(&mut message) {
             counts[counter] = *field;
         }
@@ -176,16 +176,16 @@ impl TryFrom<wire::SubtaskLoad> for SubtaskLoad {
     }
 }
 
-message!(Sample { rows, skipped });
-message!(Obstacle { kind: known, what, since_ms, is_state_store });
-message!(WaitsFor { site, away_since_ms, behind_ms });
-message!(Absence { site, since_ms, let_go, joined, late_rows });
-message!(Backlog { rows, bytes, since_ms, limit_bytes, free_bytes, dropped_rows, rows_per_hour, bytes_per_hour });
+message!(RowSample as Sample { rows, skipped });
+message!(SubtaskStall as Obstacle { kind: known, what, since_ms, is_state_store });
+message!(LaggingSite as WaitsFor { site, away_since_ms, behind_ms });
+message!(SiteAbsence as Absence { site, since_ms, let_go, joined, late_rows });
+message!(SinkBacklog as Backlog { rows, bytes, since_ms, limit_bytes, free_bytes, dropped_rows, rows_per_hour, bytes_per_hour });
 
 /// Converts to the API's message.
-impl From<&Backlog> for super::generated::control::Backlog {
-    fn from(backlog: &Backlog) -> super::generated::control::Backlog {
-        let Backlog { rows, bytes, since_ms, limit_bytes, dropped_rows, rows_per_hour, bytes_per_hour, .. } = *backlog;
+impl From<&SinkBacklog> for super::generated::control::Backlog {
+    fn from(backlog: &SinkBacklog) -> super::generated::control::Backlog {
+        let SinkBacklog { rows, bytes, since_ms, limit_bytes, dropped_rows, rows_per_hour, bytes_per_hour, .. } = *backlog;
         super::generated::control::Backlog {
             rows,
             bytes,
@@ -212,73 +212,73 @@ impl From<&LogLine> for wire::LogLine {
 }
 
 impl TryFrom<wire::LogLine> for LogLine {
-    type Error = Fault;
+    type Error = WireError;
 
-    fn try_from(line: wire::LogLine) -> Result<LogLine, Fault> {
+    fn try_from(line: wire::LogLine) -> Result<LogLine, WireError> {
         let job = Some(line.job).filter(|job| !job.is_empty());
         Ok(LogLine { at_ms: line.at_ms, level: line.level, job, message: line.message })
     }
 }
 
-impl From<&Event> for deployment_event::Event {
-    fn from(event: &Event) -> deployment_event::Event {
+impl From<&DeploymentReport> for deployment_event::Event {
+    fn from(event: &DeploymentReport) -> deployment_event::Event {
         use deployment_event::Event as Wire;
         match event {
-            Event::Running => Wire::Running(wire::Nothing {}),
-            Event::Acked { epoch, subtask, state } => {
+            DeploymentReport::Running => Wire::Running(wire::Nothing {}),
+            DeploymentReport::Acked { epoch, subtask, state } => {
                 Wire::Acked(wire::Acked { epoch: epoch.0, subtask: Some(subtask.into()), state: Some(state.into()) })
             }
-            Event::Declined { epoch, subtask, reason, kind } => Wire::Declined(wire::Declined {
+            DeploymentReport::Declined { epoch, subtask, reason, kind } => Wire::Declined(wire::Declined {
                 epoch: epoch.0,
                 subtask: Some(subtask.into()),
                 reason: reason.clone(),
                 kind: kind_name(*kind),
             }),
-            Event::Committed { epoch, subtask } => {
+            DeploymentReport::Committed { epoch, subtask } => {
                 Wire::Committed(wire::EpochOf { epoch: epoch.0, subtask: Some(subtask.into()) })
             }
-            Event::Ended { subtask } => Wire::Ended(subtask.into()),
-            Event::Failed { operator, error } => {
+            DeploymentReport::Ended { subtask } => Wire::Ended(subtask.into()),
+            DeploymentReport::Failed { operator, error } => {
                 Wire::Failed(wire::Failed { operator: operator.0, error: Some(error.into()) })
             }
-            Event::Stopped => Wire::Stopped(wire::Nothing {}),
-            Event::CheckpointWanted => Wire::CheckpointWanted(wire::Nothing {}),
-            Event::Prepared { generation, refusal } => {
+            DeploymentReport::Stopped => Wire::Stopped(wire::Nothing {}),
+            DeploymentReport::CheckpointWanted => Wire::CheckpointWanted(wire::Nothing {}),
+            DeploymentReport::Prepared { generation, refusal } => {
                 Wire::Prepared(wire::Prepared { generation: *generation, refusal: refusal.as_ref().map(Into::into) })
             }
         }
     }
 }
 
-impl TryFrom<deployment_event::Event> for Event {
-    type Error = Fault;
+impl TryFrom<deployment_event::Event> for DeploymentReport {
+    type Error = WireError;
 
-    fn try_from(event: deployment_event::Event) -> Result<Event, Fault> {
+    fn try_from(event: deployment_event::Event) -> Result<DeploymentReport, WireError> {
         use deployment_event::Event as Wire;
         Ok(match event {
-            Wire::Running(_) => Event::Running,
-            Wire::Acked(acked) => Event::Acked {
+            Wire::Running(_) => DeploymentReport::Running,
+            Wire::Acked(acked) => DeploymentReport::Acked {
                 epoch: Epoch(acked.epoch),
                 subtask: required(acked.subtask, "acked.subtask")?,
                 state: required(acked.state, "acked.state")?,
             },
-            Wire::Declined(declined) => Event::Declined {
+            Wire::Declined(declined) => DeploymentReport::Declined {
                 epoch: Epoch(declined.epoch),
                 subtask: required(declined.subtask, "declined.subtask")?,
                 reason: declined.reason,
                 kind: named_kind(declined.kind),
             },
-            Wire::Committed(committed) => Event::Committed {
+            Wire::Committed(committed) => DeploymentReport::Committed {
                 epoch: Epoch(committed.epoch),
                 subtask: required(committed.subtask, "committed.subtask")?,
             },
-            Wire::Ended(subtask) => Event::Ended { subtask: subtask.try_into()? },
+            Wire::Ended(subtask) => DeploymentReport::Ended { subtask: subtask.try_into()? },
             Wire::Failed(failed) => {
-                Event::Failed { operator: OperatorId(failed.operator), error: required(failed.error, "failed.error")? }
+                DeploymentReport::Failed { operator: OperatorId(failed.operator), error: required(failed.error, "failed.error")? }
             }
-            Wire::Stopped(_) => Event::Stopped,
-            Wire::CheckpointWanted(_) => Event::CheckpointWanted,
-            Wire::Prepared(wire::Prepared { generation, refusal }) => Event::Prepared {
+            Wire::Stopped(_) => DeploymentReport::Stopped,
+            Wire::CheckpointWanted(_) => DeploymentReport::CheckpointWanted,
+            Wire::Prepared(wire::Prepared { generation, refusal }) => DeploymentReport::Prepared {
                 generation,
                 refusal: refusal.map(|refusal| nested(refusal, "prepared.refusal")).transpose()?,
             },
@@ -286,10 +286,10 @@ impl TryFrom<deployment_event::Event> for Event {
     }
 }
 
-impl From<&Order> for wire::Order {
-    fn from(order: &Order) -> wire::Order {
+impl From<&CoordinatorMessage> for wire::Order {
+    fn from(order: &CoordinatorMessage) -> wire::Order {
         let body = match &order.body {
-            OrderBody::Welcome {
+            CoordinatorMessageBody::Welcome {
                 heartbeat_interval_ms,
                 heartbeat_timeout_ms,
                 deleted_sites,
@@ -302,8 +302,8 @@ impl From<&Order> for wire::Order {
                 ended_jobs: ended_jobs.clone(),
                 site_connected: *site_connected,
             }),
-            OrderBody::Refused(error) => order::Body::Refused(error.into()),
-            OrderBody::Command { deployment, command } => order::Body::Command(wire::DeploymentCommand {
+            CoordinatorMessageBody::Refused(error) => order::Body::Refused(error.into()),
+            CoordinatorMessageBody::Command { deployment, command } => order::Body::Command(wire::DeploymentCommand {
                 deployment: Some(deployment.into()),
                 command: Some(command.into()),
             }),
@@ -312,22 +312,22 @@ impl From<&Order> for wire::Order {
     }
 }
 
-impl TryFrom<wire::Order> for Order {
-    type Error = Fault;
+impl TryFrom<wire::Order> for CoordinatorMessage {
+    type Error = WireError;
 
-    fn try_from(order: wire::Order) -> Result<Order, Fault> {
+    fn try_from(order: wire::Order) -> Result<CoordinatorMessage, WireError> {
         let body = match chosen(order.body, "body", "welcome, refused, command")? {
-            order::Body::Welcome(welcome) => OrderBody::Welcome {
+            order::Body::Welcome(welcome) => CoordinatorMessageBody::Welcome {
                 heartbeat_interval_ms: welcome.heartbeat_interval_ms,
                 heartbeat_timeout_ms: welcome.heartbeat_timeout_ms,
                 deleted_sites: welcome.deleted_sites,
                 ended_jobs: welcome.ended_jobs,
                 site_connected: welcome.site_connected,
             },
-            order::Body::Refused(fault) => OrderBody::Refused(nested(fault, "refused")?),
-            order::Body::Command(command) => OrderBody::Command {
+            order::Body::Refused(fault) => CoordinatorMessageBody::Refused(nested(fault, "refused")?),
+            order::Body::Command(command) => CoordinatorMessageBody::Command {
                 deployment: required(command.deployment, "command.deployment")?,
-                command: Command::try_from(chosen(
+                command: AgentCommand::try_from(chosen(
                     command.command,
                     "command.command",
                     "deploy, trigger, complete, abort, stop, cancel, trigger_generation, prepare, sample",
@@ -335,55 +335,55 @@ impl TryFrom<wire::Order> for Order {
                 .map_err(|fault| fault.within("command"))?,
             },
         };
-        Ok(Order { term: order.term, body })
+        Ok(CoordinatorMessage { term: order.term, body })
     }
 }
 
-impl From<&Command> for deployment_command::Command {
-    fn from(command: &Command) -> deployment_command::Command {
+impl From<&AgentCommand> for deployment_command::Command {
+    fn from(command: &AgentCommand) -> deployment_command::Command {
         use deployment_command::Command as Wire;
         match command {
-            Command::Deploy(deploy) => Wire::Deploy(deploy.as_ref().into()),
-            Command::Trigger { epoch, generation: 0 } => Wire::Trigger(epoch.0),
-            Command::Trigger { epoch, generation } => {
+            AgentCommand::Deploy(deploy) => Wire::Deploy(deploy.as_ref().into()),
+            AgentCommand::Trigger { epoch, generation: 0 } => Wire::Trigger(epoch.0),
+            AgentCommand::Trigger { epoch, generation } => {
                 Wire::TriggerGeneration(wire::Trigger { epoch: epoch.0, generation: *generation })
             }
-            Command::Prepare(assignment) => Wire::Prepare(assignment.into()),
-            Command::Complete { epoch } => Wire::Complete(epoch.0),
-            Command::Abort { epoch } => Wire::Abort(epoch.0),
-            Command::Sample { operator, rows } => Wire::Sample(wire::SampleRows { operator: operator.0, rows: *rows }),
-            Command::Stop { drain } => Wire::Stop(wire::Stop { drain: *drain }),
-            Command::Cancel => Wire::Cancel(wire::Cancel { end: false }),
-            Command::End => Wire::Cancel(wire::Cancel { end: true }),
+            AgentCommand::Prepare(assignment) => Wire::Prepare(assignment.into()),
+            AgentCommand::Complete { epoch } => Wire::Complete(epoch.0),
+            AgentCommand::Abort { epoch } => Wire::Abort(epoch.0),
+            AgentCommand::Sample { operator, rows } => Wire::Sample(wire::SampleRows { operator: operator.0, rows: *rows }),
+            AgentCommand::Stop { drain } => Wire::Stop(wire::Stop { drain: *drain }),
+            AgentCommand::Cancel => Wire::Cancel(wire::Cancel { end: false }),
+            AgentCommand::End => Wire::Cancel(wire::Cancel { end: true }),
         }
     }
 }
 
-impl TryFrom<deployment_command::Command> for Command {
-    type Error = Fault;
+impl TryFrom<deployment_command::Command> for AgentCommand {
+    type Error = WireError;
 
-    fn try_from(command: deployment_command::Command) -> Result<Command, Fault> {
+    fn try_from(command: deployment_command::Command) -> Result<AgentCommand, WireError> {
         use deployment_command::Command as Wire;
         Ok(match command {
-            Wire::Deploy(deploy) => Command::Deploy(Box::new(nested(deploy, "deploy")?)),
-            Wire::Trigger(epoch) => Command::Trigger { epoch: Epoch(epoch), generation: 0 },
+            Wire::Deploy(deploy) => AgentCommand::Deploy(Box::new(nested(deploy, "deploy")?)),
+            Wire::Trigger(epoch) => AgentCommand::Trigger { epoch: Epoch(epoch), generation: 0 },
             Wire::TriggerGeneration(wire::Trigger { epoch, generation }) => {
-                Command::Trigger { epoch: Epoch(epoch), generation }
+                AgentCommand::Trigger { epoch: Epoch(epoch), generation }
             }
-            Wire::Prepare(assignment) => Command::Prepare(nested(assignment, "prepare")?),
-            Wire::Complete(epoch) => Command::Complete { epoch: Epoch(epoch) },
-            Wire::Abort(epoch) => Command::Abort { epoch: Epoch(epoch) },
+            Wire::Prepare(assignment) => AgentCommand::Prepare(nested(assignment, "prepare")?),
+            Wire::Complete(epoch) => AgentCommand::Complete { epoch: Epoch(epoch) },
+            Wire::Abort(epoch) => AgentCommand::Abort { epoch: Epoch(epoch) },
             Wire::Sample(wire::SampleRows { operator, rows }) => {
-                Command::Sample { operator: OperatorId(operator), rows }
+                AgentCommand::Sample { operator: OperatorId(operator), rows }
             }
-            Wire::Stop(stop) => Command::Stop { drain: stop.drain },
-            Wire::Cancel(wire::Cancel { end: true }) => Command::End,
-            Wire::Cancel(_) => Command::Cancel,
+            Wire::Stop(stop) => AgentCommand::Stop { drain: stop.drain },
+            Wire::Cancel(wire::Cancel { end: true }) => AgentCommand::End,
+            Wire::Cancel(_) => AgentCommand::Cancel,
         })
     }
 }
 
-message!(Deploy {
+message!(DeployRequest as Deploy {
     plan,
     placement: required,
     restore: optional(nested),
@@ -395,8 +395,8 @@ message!(Deploy {
 });
 message!(drain: bool => Stop { drain });
 
-impl From<&Placement> for wire::Placement {
-    fn from(placement: &Placement) -> wire::Placement {
+impl From<&RegionPlacement> for wire::Placement {
+    fn from(placement: &RegionPlacement) -> wire::Placement {
         let tasks = placement.tasks.iter();
         wire::Placement {
             here: placement.here.0.clone(),
@@ -408,13 +408,13 @@ impl From<&Placement> for wire::Placement {
     }
 }
 
-impl TryFrom<wire::Placement> for Placement {
-    type Error = Fault;
+impl TryFrom<wire::Placement> for RegionPlacement {
+    type Error = WireError;
 
-    fn try_from(placement: wire::Placement) -> Result<Placement, Fault> {
+    fn try_from(placement: wire::Placement) -> Result<RegionPlacement, WireError> {
         let placed = |placed: wire::Placed| Ok((required(placed.task, "task")?, WorkerId(placed.worker)));
-        let tasks: Result<_, Fault> = placement.tasks.into_iter().map(placed).collect();
-        Ok(Placement {
+        let tasks: Result<_, WireError> = placement.tasks.into_iter().map(placed).collect();
+        Ok(RegionPlacement {
             here: WorkerId(placement.here),
             peers: placement.peers.into_iter().map(|(worker, address)| (WorkerId(worker), address)).collect(),
             tasks: tasks.map_err(|fault| fault.within("tasks"))?,
@@ -428,13 +428,13 @@ mod tests {
 
     #[test]
     fn end_of_a_job_is_a_cancel_for_a_worker_that_does_not_know_it() {
-        let sent = |command: Command| deployment_command::Command::from(&command);
-        assert_eq!(sent(Command::Cancel), deployment_command::Command::Cancel(wire::Cancel { end: false }));
-        for command in [Command::Cancel, Command::End] {
+        let sent = |command: AgentCommand| deployment_command::Command::from(&command);
+        assert_eq!(sent(AgentCommand::Cancel), deployment_command::Command::Cancel(wire::Cancel { end: false }));
+        for command in [AgentCommand::Cancel, AgentCommand::End] {
             assert!(matches!(sent(command.clone()), deployment_command::Command::Cancel(_)));
-            assert_eq!(Command::try_from(sent(command.clone())), Ok(command));
+            assert_eq!(AgentCommand::try_from(sent(command.clone())), Ok(command));
         }
-        let wanted = deployment_event::Event::from(&Event::CheckpointWanted);
-        assert_eq!(Event::try_from(wanted), Ok(Event::CheckpointWanted));
+        let wanted = deployment_event::Event::from(&DeploymentReport::CheckpointWanted);
+        assert_eq!(DeploymentReport::try_from(wanted), Ok(DeploymentReport::CheckpointWanted));
     }
 }

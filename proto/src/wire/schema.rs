@@ -1,13 +1,13 @@
 //! Types and schemas.
 
-use super::enumeration::{Enumeration, enumeration, known};
-use super::fault::{Fault, chosen, list, narrow, nested, required};
+use super::enumeration::{WireEnum, enumeration, known};
+use super::fault::{WireError, chosen, list, narrow, nested, required};
 use super::generated::plan as wire;
 use super::generated::plan::data_type::Kind;
 use super::message::message;
-use crate::schema::{DataType, Field, Schema, Unit};
+use crate::schema::{DataType, Field, Schema, TimestampUnit};
 
-enumeration!(Unit: Milli, Micro, Nano);
+enumeration!(TimestampUnit as Unit: Milli, Micro, Nano);
 
 message!(Schema { fields: list });
 message!(Field { name, ty: r#type, nullable } => Field { name, r#type: required, nullable });
@@ -52,9 +52,9 @@ impl From<&DataType> for wire::DataType {
 
 /// Recursion is safe here: prost has already rejected messages that nest too deeply.
 impl TryFrom<wire::DataType> for DataType {
-    type Error = Fault;
+    type Error = WireError;
 
-    fn try_from(ty: wire::DataType) -> Result<DataType, Fault> {
+    fn try_from(ty: wire::DataType) -> Result<DataType, WireError> {
         let kinds = "primitive, decimal, timestamp, timestamp_ltz, row, array, map";
         Ok(match chosen(ty.kind, "kind", kinds)? {
             Kind::Primitive(number) => primitive(number)?,
@@ -71,19 +71,19 @@ impl TryFrom<wire::DataType> for DataType {
     }
 }
 
-fn primitive(number: i32) -> Result<DataType, Fault> {
+fn primitive(number: i32) -> Result<DataType, WireError> {
     let found = PRIMITIVES.iter().find(|(_, primitive)| *primitive as i32 == number);
-    let unknown = || Fault::new("primitive", format!("{number} is not known; this version knows 1 to 13"));
+    let unknown = || WireError::new("primitive", format!("{number} is not known; this version knows 1 to 13"));
     found.map(|(ty, _)| ty.clone()).ok_or_else(unknown)
 }
 
-fn decimal_type(decimal: wire::Decimal) -> Result<DataType, Fault> {
+fn decimal_type(decimal: wire::Decimal) -> Result<DataType, WireError> {
     let (precision, scale) = (narrow(decimal.precision, "precision")?, narrow(decimal.scale, "scale")?);
     if !(1..=38).contains(&precision) {
-        return Err(Fault::new("precision", format!("{precision} is not in 1..=38")));
+        return Err(WireError::new("precision", format!("{precision} is not in 1..=38")));
     }
     if !(-38..=38).contains(&scale) {
-        return Err(Fault::new("scale", format!("{scale} is not in -38..=38")));
+        return Err(WireError::new("scale", format!("{scale} is not in -38..=38")));
     }
     Ok(DataType::Decimal { precision, scale })
 }

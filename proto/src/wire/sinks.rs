@@ -5,18 +5,18 @@ use super::fault::{list, narrow, required, template};
 use super::generated::plan as wire;
 use super::message::{frozen, message};
 use crate::connector::{
-    BridgeGap, BridgeSink, BridgeSource, HttpBody, HttpMethod, HttpSink, OnClientError, RedisMode, RedisServer,
-    RedisSink,
+    BridgeGapPolicy, BridgeSinkOptions, BridgeSourceOptions, HttpBody, HttpMethod, HttpSinkOptions, OnClientError, RedisMode, RedisServerOptions,
+    RedisSinkOptions,
 };
-use crate::secret::Template;
+use crate::secret::SecretTemplate;
 
 enumeration!(RedisMode: String, Hash, Stream, Pubsub);
 enumeration!(HttpMethod: Post, Put);
 enumeration!(HttpBody: Array, Lines, Row);
 enumeration!(OnClientError: Fail, Drop);
-enumeration!(BridgeGap: Fail, Continue);
+enumeration!(BridgeGapPolicy as BridgeGap: Fail, Continue);
 
-frozen!(RedisServer {
+frozen!(RedisServerOptions as RedisServer {
     host,
     port: narrow,
     database,
@@ -26,7 +26,7 @@ frozen!(RedisServer {
     connect_timeout_ms,
     command_timeout_ms,
 });
-frozen!(RedisSink {
+frozen!(RedisSinkOptions as RedisSink {
     server: required,
     mode: known,
     key,
@@ -39,7 +39,7 @@ frozen!(RedisSink {
     max_retries,
     exactly_once,
 });
-frozen!(HttpSink {
+frozen!(HttpSinkOptions as HttpSink {
     url: template,
     method: known,
     body: known,
@@ -53,6 +53,6 @@ frozen!(HttpSink {
     connect_timeout_ms,
     request_timeout_ms,
 });
-message!((name, value): (String, Template) => HttpHeader { name, value: template });
-frozen!(BridgeSink { stream, site, address, log_bytes, drops_oldest, rate_limit, urgent });
-frozen!(BridgeSource { stream, listen, on_gap: known, max_hold_ms, sites, excluded });
+message!((name, value): (String, SecretTemplate) => HttpHeader { name, value: template });
+frozen!(BridgeSinkOptions as BridgeSink { stream, site, address, log_bytes, drops_oldest, rate_limit, urgent });
+frozen!(BridgeSourceOptions as BridgeSource { stream, listen, on_gap: known, max_hold_ms, sites, excluded });

@@ -1,8 +1,8 @@
 //! Converts errors to and from gRPC statuses. Our code is sent in the metadata, because two of our codes map to the
 //! same gRPC code. A status created by a library or proxy has only the gRPC code.
 
-use super::enumeration::Enumeration;
-use crate::error::{Code, Error};
+use super::enumeration::WireEnum;
+use crate::error::{ErrorCode, Error};
 use std::error::Error as _;
 use tonic::Status;
 use tonic::metadata::MetadataValue;
@@ -15,21 +15,21 @@ pub const CODE_KEY: &str = "ef-code";
 const MESSAGE_BYTES_MAX: usize = 4096;
 
 /// The code's name in the metadata, and the gRPC code for generic clients.
-fn forms(code: Code) -> (&'static str, tonic::Code) {
+fn forms(code: ErrorCode) -> (&'static str, tonic::Code) {
     match code {
-        Code::Invalid => ("invalid", tonic::Code::InvalidArgument),
-        Code::NotFound => ("not-found", tonic::Code::NotFound),
-        Code::Conflict => ("conflict", tonic::Code::FailedPrecondition),
-        Code::NotLeader => ("not-leader", tonic::Code::Unavailable),
-        Code::Denied => ("denied", tonic::Code::PermissionDenied),
-        Code::Unavailable => ("unavailable", tonic::Code::Unavailable),
-        Code::Corrupt => ("corrupt", tonic::Code::DataLoss),
-        Code::Internal => ("internal", tonic::Code::Internal),
+        ErrorCode::Invalid => ("invalid", tonic::Code::InvalidArgument),
+        ErrorCode::NotFound => ("not-found", tonic::Code::NotFound),
+        ErrorCode::Conflict => ("conflict", tonic::Code::FailedPrecondition),
+        ErrorCode::NotLeader => ("not-leader", tonic::Code::Unavailable),
+        ErrorCode::Denied => ("denied", tonic::Code::PermissionDenied),
+        ErrorCode::Unavailable => ("unavailable", tonic::Code::Unavailable),
+        ErrorCode::Corrupt => ("corrupt", tonic::Code::DataLoss),
+        ErrorCode::Internal => ("internal", tonic::Code::Internal),
     }
 }
 
 /// The code's stable name in metadata and in JSON.
-pub fn code_name(code: Code) -> &'static str {
+pub fn code_name(code: ErrorCode) -> &'static str {
     forms(code).0
 }
 
@@ -52,7 +52,7 @@ impl Error {
     /// Converts the status of a failed call, whether it came from the server or from the transport.
     pub fn from_status(status: &Status) -> Error {
         let named = status.metadata().get(CODE_KEY).and_then(|name| name.to_str().ok());
-        let named = named.and_then(|name| Code::ALL.iter().find(|code| code_name(**code) == name));
+        let named = named.and_then(|name| ErrorCode::ALL.iter().find(|code| code_name(**code) == name));
         // gRPC reads the first byte of a plain HTTP response body as a compression flag.
         if named.is_none() && status.message().contains("invalid compression flag") {
             return Error::invalid(
@@ -75,19 +75,19 @@ impl Error {
 }
 
 /// The code for a status that EdgeFlow did not create.
-fn foreign(status: &Status) -> Code {
+fn foreign(status: &Status) -> ErrorCode {
     use tonic::Code as Grpc;
     match status.code() {
         // OutOfRange means that a message exceeds the size limit; Unimplemented means a version mismatch.
-        Grpc::InvalidArgument | Grpc::OutOfRange | Grpc::Unimplemented => Code::Invalid,
-        Grpc::PermissionDenied | Grpc::Unauthenticated => Code::Denied,
-        Grpc::NotFound => Code::NotFound,
-        Grpc::FailedPrecondition | Grpc::AlreadyExists | Grpc::Aborted => Code::Conflict,
-        Grpc::Unavailable | Grpc::DeadlineExceeded | Grpc::ResourceExhausted | Grpc::Cancelled => Code::Unavailable,
-        Grpc::DataLoss => Code::Corrupt,
+        Grpc::InvalidArgument | Grpc::OutOfRange | Grpc::Unimplemented => ErrorCode::Invalid,
+        Grpc::PermissionDenied | Grpc::Unauthenticated => ErrorCode::Denied,
+        Grpc::NotFound => ErrorCode::NotFound,
+        Grpc::FailedPrecondition | Grpc::AlreadyExists | Grpc::Aborted => ErrorCode::Conflict,
+        Grpc::Unavailable | Grpc::DeadlineExceeded | Grpc::ResourceExhausted | Grpc::Cancelled => ErrorCode::Unavailable,
+        Grpc::DataLoss => ErrorCode::Corrupt,
         // A status with a cause was created locally: the connection broke.
-        Grpc::Unknown | Grpc::Internal if status.source().is_some() => Code::Unavailable,
-        Grpc::Unknown | Grpc::Internal | Grpc::Ok => Code::Internal,
+        Grpc::Unknown | Grpc::Internal if status.source().is_some() => ErrorCode::Unavailable,
+        Grpc::Unknown | Grpc::Internal | Grpc::Ok => ErrorCode::Internal,
     }
 }
 
@@ -106,7 +106,7 @@ mod tests {
 
     #[test]
     fn every_code_and_any_message_survive_the_way_through_a_status() {
-        for code in Code::ALL {
+        for code in ErrorCode::ALL {
             let error = Error::new(*code, "line 1\n`job` → was änderte sich?");
             let status = Status::from(&error);
             assert_eq!(Error::from_status(&status), error);
@@ -122,17 +122,17 @@ mod tests {
     fn code_of_a_newer_version_or_of_a_library_is_guessed_from_grpc_s() {
         let mut status = Status::data_loss("x");
         status.metadata_mut().insert(CODE_KEY, MetadataValue::from_static("quantum"));
-        assert_eq!(Error::from_status(&status).code, Code::Corrupt);
-        assert_eq!(Error::from_status(&Status::cancelled("timed out")).code, Code::Unavailable);
-        assert_eq!(Error::from_status(&Status::out_of_range("too large")).code, Code::Invalid);
-        assert_eq!(Error::from_status(&Status::unknown("?")).code, Code::Internal);
+        assert_eq!(Error::from_status(&status).code, ErrorCode::Corrupt);
+        assert_eq!(Error::from_status(&Status::cancelled("timed out")).code, ErrorCode::Unavailable);
+        assert_eq!(Error::from_status(&Status::out_of_range("too large")).code, ErrorCode::Invalid);
+        assert_eq!(Error::from_status(&Status::unknown("?")).code, ErrorCode::Internal);
     }
 
     #[test]
     fn broken_connection_is_unavailable_with_its_cause() {
         let refused = std::io::Error::new(std::io::ErrorKind::ConnectionRefused, "nobody listens");
         let error = Error::from_status(&Status::from_error(Box::new(refused)));
-        assert_eq!(error.code, Code::Unavailable);
+        assert_eq!(error.code, ErrorCode::Unavailable);
         assert!(error.message.contains("nobody listens"), "{error}");
     }
 

@@ -4,20 +4,20 @@ mod generate;
 mod rpc;
 pub(crate) mod valid;
 
-use super::enumeration::Enumeration;
+use super::enumeration::WireEnum;
 use super::generated::plan as wire;
 use super::*;
 use crate::expr::{self, Expr, ExprKind, UnaryOp};
 use crate::function::Builtin;
 use crate::plan::{AggregateFunction, Calc, OperatorKind, Plan};
 use crate::schema::{self, DataType, Field, Schema};
-use generate::{Generator, NAMES};
+use generate::{RandomPlanGenerator, NAMES};
 use proptest::prelude::*;
 use prost::Message;
 use std::collections::BTreeSet;
 
 /// Encodes and decodes a plan without validating it.
-fn there_and_back(plan: &Plan) -> Result<Plan, Fault> {
+fn there_and_back(plan: &Plan) -> Result<Plan, WireError> {
     let bytes = wire::Plan::from(plan).encode_to_vec();
     wire::Plan::decode(bytes.as_slice()).expect("prost reads what it wrote").try_into()
 }
@@ -25,14 +25,14 @@ fn there_and_back(plan: &Plan) -> Result<Plan, Fault> {
 proptest! {
     #[test]
     fn everything_in_a_plan_reads_back_as_written(seed in any::<u64>()) {
-        let plan = Generator::new(seed).plan();
+        let plan = RandomPlanGenerator::new(seed).plan();
         prop_assert_eq!(there_and_back(&plan), Ok(plan));
     }
 
     /// The CRC is valid, as if the sender had a bug rather than the transport.
     #[test]
     fn a_damaged_plan_is_refused_or_is_another_plan_and_never_panics(seed in any::<u64>()) {
-        let mut chance = Generator::new(seed);
+        let mut chance = RandomPlanGenerator::new(seed);
         let mut bytes = valid::plan().encode();
         damage(&mut bytes, &mut chance);
         bytes.truncate(if chance.below(3) == 0 { chance.below(bytes.len()).max(4) } else { bytes.len() });
@@ -44,7 +44,7 @@ proptest! {
 
     #[test]
     fn damaged_content_never_panics(seed in any::<u64>()) {
-        let mut chance = Generator::new(seed);
+        let mut chance = RandomPlanGenerator::new(seed);
         let mut bytes = chance.plan().encode();
         damage(&mut bytes, &mut chance);
         seal(&mut bytes);
@@ -52,7 +52,7 @@ proptest! {
     }
 }
 
-fn damage(bytes: &mut [u8], chance: &mut Generator) {
+fn damage(bytes: &mut [u8], chance: &mut RandomPlanGenerator) {
     for _ in 0..=chance.below(3) {
         bytes[chance.below(bytes.len())] ^= 1 << chance.below(8);
     }
@@ -69,7 +69,7 @@ fn seal(bytes: &mut [u8]) {
 fn the_generator_makes_every_variant() {
     let mut seen = BTreeSet::new();
     for seed in 0..3000 {
-        let mut generator = Generator::new(seed);
+        let mut generator = RandomPlanGenerator::new(seed);
         generator.plan();
         seen.append(&mut generator.seen);
     }
@@ -134,7 +134,7 @@ fn numbers_of_aggregates_never_change() {
 #[test]
 fn names_in_ids_of_operators_never_change() {
     use crate::expr::BinaryOp;
-    use crate::plan::{FrameUnit, JoinKind, Output, Skip};
+    use crate::plan::{FrameUnit, JoinKind, EdgeOutput, MatchSkipStrategy};
     use DataType as T;
     fn names<T: std::fmt::Debug>(values: &[T]) -> String {
         values.iter().map(|value| format!("{value:?}")).collect::<Vec<_>>().join(" ")
@@ -158,13 +158,13 @@ fn names_in_ids_of_operators_never_change() {
                   BitXor ShiftLeft ShiftRight";
     for (found, first) in [
         (names(&types), "Null Boolean Int8 Int16 Int32 Int64 Float32 Float64 String Bytes Date Time Interval"),
-        (names(schema::Unit::ALL), "Milli Micro Nano"),
+        (names(schema::TimestampUnit::ALL), "Milli Micro Nano"),
         (names(UnaryOp::ALL), "Not Negate IsNull IsNotNull IsTrue IsNotTrue IsFalse IsNotFalse"),
         (names(BinaryOp::ALL), binary),
         (names(JoinKind::ALL), "Inner Left Right Full Semi Anti"),
         (names(FrameUnit::ALL), "Rows Range"),
-        (names(Skip::ALL), "PastLast ToNext ToFirst ToLast"),
-        (names(Output::ALL), "Main Late Errors"),
+        (names(MatchSkipStrategy::ALL), "PastLast ToNext ToFirst ToLast"),
+        (names(EdgeOutput::ALL), "Main Late Errors"),
     ] {
         assert!(found.starts_with(first), "{found}");
     }

@@ -1,15 +1,15 @@
 //! Conversions of windows, time attributes and aggregates.
 
-use super::enumeration::{Enumeration, enumeration, known};
-use super::fault::{Fault, chosen, columns, list, narrow, nested, required};
+use super::enumeration::{WireEnum, enumeration, known};
+use super::fault::{WireError, chosen, columns, list, narrow, nested, required};
 use super::generated::plan as wire;
 use super::generated::plan::{time, window};
 use super::message::message;
-use crate::plan::{Aggregate, AggregateFunction, GroupAggregate, Phase, Time, Window, WindowAggregate, WindowAssign};
+use crate::plan::{AggregateCall, AggregateFunction, GroupAggregate, AggregationPhase, TimeDomain, WindowKind, WindowAggregate, WindowAssign};
 
-enumeration!(Phase: Single, Local, Global, Slices);
+enumeration!(AggregationPhase as Phase: Single, Local, Global, Slices);
 
-impl Enumeration for AggregateFunction {
+impl WireEnum for AggregateFunction {
     const ALL: &'static [Self] = AggregateFunction::ALL;
 
     fn number(self) -> i32 {
@@ -21,37 +21,37 @@ impl Enumeration for AggregateFunction {
     }
 }
 
-impl From<&Window> for wire::Window {
-    fn from(window: &Window) -> wire::Window {
+impl From<&WindowKind> for wire::Window {
+    fn from(window: &WindowKind) -> wire::Window {
         use window::Kind;
         let kind = match *window {
-            Window::Tumble { size_ms, offset_ms } => Kind::Tumble(wire::Tumble { size_ms, offset_ms }),
-            Window::Hop { size_ms, slide_ms, offset_ms } => Kind::Hop(wire::Hop { size_ms, slide_ms, offset_ms }),
-            Window::Cumulate { max_ms, step_ms, offset_ms } => {
+            WindowKind::Tumble { size_ms, offset_ms } => Kind::Tumble(wire::Tumble { size_ms, offset_ms }),
+            WindowKind::Hop { size_ms, slide_ms, offset_ms } => Kind::Hop(wire::Hop { size_ms, slide_ms, offset_ms }),
+            WindowKind::Cumulate { max_ms, step_ms, offset_ms } => {
                 Kind::Cumulate(wire::Cumulate { max_ms, step_ms, offset_ms })
             }
-            Window::Session { gap_ms } => Kind::Session(wire::Session { gap_ms }),
-            Window::Attached { start, end } => Kind::Attached((&(start, end)).into()),
+            WindowKind::Session { gap_ms } => Kind::Session(wire::Session { gap_ms }),
+            WindowKind::Attached { start, end } => Kind::Attached((&(start, end)).into()),
         };
         wire::Window { kind: Some(kind) }
     }
 }
 
-impl TryFrom<wire::Window> for Window {
-    type Error = Fault;
+impl TryFrom<wire::Window> for WindowKind {
+    type Error = WireError;
 
-    fn try_from(window: wire::Window) -> Result<Window, Fault> {
+    fn try_from(window: wire::Window) -> Result<WindowKind, WireError> {
         use window::Kind;
         Ok(match chosen(window.kind, "kind", "tumble, hop, cumulate, session, attached")? {
-            Kind::Tumble(wire::Tumble { size_ms, offset_ms }) => Window::Tumble { size_ms, offset_ms },
-            Kind::Hop(wire::Hop { size_ms, slide_ms, offset_ms }) => Window::Hop { size_ms, slide_ms, offset_ms },
+            Kind::Tumble(wire::Tumble { size_ms, offset_ms }) => WindowKind::Tumble { size_ms, offset_ms },
+            Kind::Hop(wire::Hop { size_ms, slide_ms, offset_ms }) => WindowKind::Hop { size_ms, slide_ms, offset_ms },
             Kind::Cumulate(wire::Cumulate { max_ms, step_ms, offset_ms }) => {
-                Window::Cumulate { max_ms, step_ms, offset_ms }
+                WindowKind::Cumulate { max_ms, step_ms, offset_ms }
             }
-            Kind::Session(wire::Session { gap_ms }) => Window::Session { gap_ms },
+            Kind::Session(wire::Session { gap_ms }) => WindowKind::Session { gap_ms },
             Kind::Attached(columns) => {
                 let (start, end) = nested(columns, "attached")?;
-                Window::Attached { start, end }
+                WindowKind::Attached { start, end }
             }
         })
     }
@@ -59,25 +59,25 @@ impl TryFrom<wire::Window> for Window {
 
 message!((start, end): (usize, usize) => WindowColumns { start: narrow, end: narrow });
 
-impl From<&Time> for wire::Time {
-    fn from(time: &Time) -> wire::Time {
+impl From<&TimeDomain> for wire::Time {
+    fn from(time: &TimeDomain) -> wire::Time {
         use time::Kind;
         let kind = match time {
-            Time::Event { column } => Kind::EventColumn(*column as u64),
-            Time::Processing => Kind::Processing(wire::Nothing {}),
+            TimeDomain::Event { column } => Kind::EventColumn(*column as u64),
+            TimeDomain::Processing => Kind::Processing(wire::Nothing {}),
         };
         wire::Time { kind: Some(kind) }
     }
 }
 
-impl TryFrom<wire::Time> for Time {
-    type Error = Fault;
+impl TryFrom<wire::Time> for TimeDomain {
+    type Error = WireError;
 
-    fn try_from(time: wire::Time) -> Result<Time, Fault> {
+    fn try_from(time: wire::Time) -> Result<TimeDomain, WireError> {
         use time::Kind;
         Ok(match chosen(time.kind, "kind", "event_column, processing")? {
-            Kind::EventColumn(column) => Time::Event { column: narrow(column, "event_column")? },
-            Kind::Processing(_) => Time::Processing,
+            Kind::EventColumn(column) => TimeDomain::Event { column: narrow(column, "event_column")? },
+            Kind::Processing(_) => TimeDomain::Processing,
         })
     }
 }
@@ -94,6 +94,6 @@ message!(WindowAggregate {
     late_output,
 });
 message!(GroupAggregate { keys: columns, aggregates: list, retracting, ttl_ms });
-message!(Aggregate { function, own, arg, arg_ty: arg_type, filter, distinct, ty: r#type } => Aggregate {
+message!(AggregateCall { function, own, arg, arg_ty: arg_type, filter, distinct, ty: r#type } => Aggregate {
     function: known, own, arg: optional(narrow), arg_type: required, filter: optional(narrow), distinct, r#type: required,
 });

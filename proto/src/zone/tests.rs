@@ -25,7 +25,7 @@ const CHANGES: [(&str, &str); 9] = [
 
 #[test]
 fn zones_are_parsed_from_names_or_offsets() {
-    let minutes = |count: i64| Ok(Zone::Fixed(count * MINUTE));
+    let minutes = |count: i64| Ok(ZoneRules::Fixed(count * MINUTE));
     for (name, expected) in [
         ("UTC", minutes(0)),
         ("utc", minutes(0)),
@@ -37,19 +37,19 @@ fn zones_are_parsed_from_names_or_offsets() {
         ("UTC-03:00", minutes(-180)),
         ("-09:30", minutes(-570)),
         ("GMT+0530", minutes(330)),
-        ("Europe/Oslo", Ok(Zone::Named(Tz::Europe__Oslo))),
+        ("Europe/Oslo", Ok(ZoneRules::Named(Tz::Europe__Oslo))),
     ] {
-        assert_eq!(Zone::parse(name), expected, "{name}");
+        assert_eq!(ZoneRules::parse(name), expected, "{name}");
     }
     for name in ["", "Europe/Olso", "GMT+19", "GMT+1:60", "GMT++1", "+-1", "GMT+001", "5"] {
-        assert!(Zone::parse(name).is_err_and(|error| error.contains("Europe/Berlin")), "{name}");
+        assert!(ZoneRules::parse(name).is_err_and(|error| error.contains("Europe/Berlin")), "{name}");
     }
 }
 
 #[test]
 fn wall_times_and_instants_agree_around_every_transition() {
     for (name, change) in CHANGES {
-        let (zone, change) = (Zone::parse(name).expect("a zone"), at(change));
+        let (zone, change) = (ZoneRules::parse(name).expect("a zone"), at(change));
         let mut clock = WallClock::new(zone);
         let minutes: Vec<i64> = (-3 * 1440..3 * 1440).map(|minute| change + minute * MINUTE).collect();
         let walls: Vec<i64> = minutes.iter().map(|instant| zone.wall_ms(*instant)).collect();
@@ -72,7 +72,7 @@ fn wall_times_and_instants_agree_around_every_transition() {
 
 #[test]
 fn skipped_wall_time_is_read_with_the_offset_before() {
-    let oslo = Zone::parse("Europe/Oslo").expect("a zone");
+    let oslo = ZoneRules::parse("Europe/Oslo").expect("a zone");
     assert_eq!(oslo.instant_ms(at("2025-03-30 02:30:00")), at("2025-03-30 01:30:00"));
     assert_eq!(oslo.last_instant_ms(at("2025-03-30 02:30:00")), at("2025-03-30 01:30:00"));
     assert_eq!(oslo.instant_ms(at("2025-10-26 02:30:00")), at("2025-10-26 00:30:00"));
@@ -80,7 +80,7 @@ fn skipped_wall_time_is_read_with_the_offset_before() {
 
 #[test]
 fn ends_of_time_do_not_overflow() {
-    for zone in [Zone::Fixed(-DAY / 2), Zone::Fixed(DAY / 2), Zone::Named(Tz::Pacific__Apia)] {
+    for zone in [ZoneRules::Fixed(-DAY / 2), ZoneRules::Fixed(DAY / 2), ZoneRules::Named(Tz::Pacific__Apia)] {
         for end in [i64::MIN, i64::MAX] {
             assert_eq!(zone.passed_ms(end), end);
             for time in [end, end.saturating_add(1), end.saturating_sub(1)] {

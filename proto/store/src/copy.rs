@@ -7,7 +7,7 @@
 use crate::source::Origin;
 use crate::{Created, Result, Root, transfer};
 use ef_proto::checkpoint::{StateFile, path};
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use tokio::task::JoinSet;
 
 /// Files copied concurrently: enough to keep a link busy with small files.
@@ -40,7 +40,7 @@ fn finished(copied: Option<std::result::Result<Result<()>, tokio::task::JoinErro
     match copied {
         None => Ok(()),
         Some(Ok(result)) => result,
-        Some(Err(e)) => Err(Error::new(Code::Internal, format!("copying a state file went wrong: {e}"))),
+        Some(Err(e)) => Err(Error::new(ErrorCode::Internal, format!("copying a state file went wrong: {e}"))),
     }
 }
 
@@ -67,7 +67,7 @@ async fn copy_one(from: &Root, to: &Root, file: &StateFile) -> Result<()> {
         Created::Ours => Ok(()),
         Created::Theirs => {
             let shown = to.show(&file.path);
-            Err(Error::new(Code::Conflict, format!("`{shown}` exists already with another content")))
+            Err(Error::new(ErrorCode::Conflict, format!("`{shown}` exists already with another content")))
         }
     }
 }
@@ -128,10 +128,10 @@ mod tests {
         for to in [memory(), directory(&scratch, "to")] {
             for bad in [other_crc(&good), other_crc(&large), shorter.clone()] {
                 let error = copy(&from, &to, [&bad]).await.expect_err("damaged");
-                assert!(error.code == Code::Corrupt && error.message.contains(&bad.path), "{error}");
+                assert!(error.code == ErrorCode::Corrupt && error.message.contains(&bad.path), "{error}");
             }
             let absent = StateFile { path: good.path.replace("good", "absent"), ..good.clone() };
-            assert_eq!(copy(&from, &to, [&absent]).await.expect_err("absent").code, Code::NotFound);
+            assert_eq!(copy(&from, &to, [&absent]).await.expect_err("absent").code, ErrorCode::NotFound);
             assert_eq!(to.names("").await, Ok(vec![]));
         }
     }
@@ -144,7 +144,7 @@ mod tests {
         for to in [memory(), directory(&scratch, "to")] {
             to.create(&given.path, "xyz".into()).await.expect("creates");
             let error = copy(&from, &to, [&given]).await.expect_err("something else is there");
-            assert!(error.code == Code::Conflict && error.message.contains(&given.path), "{error}");
+            assert!(error.code == ErrorCode::Conflict && error.message.contains(&given.path), "{error}");
             assert_eq!(to.read(&given.path).await, Ok("xyz".into()));
         }
     }
@@ -170,7 +170,7 @@ mod tests {
         for path in ["shared/../../1-2-x/../1-2-x", "shared/../0/i1/1-2-x", "chk/1", "shared/7/0/i1/1-2-%2e", "/etc/x"]
         {
             let file = StateFile { path: path.into(), name: "x".into(), bytes: 0, crc32: 0 };
-            assert_eq!(copy(&root, &memory(), [&file]).await.expect_err(path).code, Code::Corrupt, "{path}");
+            assert_eq!(copy(&root, &memory(), [&file]).await.expect_err(path).code, ErrorCode::Corrupt, "{path}");
         }
     }
 }

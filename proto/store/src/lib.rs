@@ -34,7 +34,7 @@ pub use transfer::{fetch, send};
 
 use bytes::Bytes;
 use ef_proto::checkpoint::StateFile;
-use ef_proto::error::{Code, Error, ErrorKind};
+use ef_proto::error::{ErrorCode, Error, ErrorKind};
 use futures::TryStreamExt;
 use object_store::local::LocalFileSystem;
 use object_store::memory::InMemory;
@@ -144,7 +144,7 @@ impl Root {
             Location::Directory(directory) => {
                 let failed = |e: &dyn fmt::Display| {
                     let message = format!("cannot use the state directory `{}`: {e}", directory.display());
-                    Error::new(Code::Unavailable, message)
+                    Error::new(ErrorCode::Unavailable, message)
                 };
                 create_directory(directory).map_err(|e| failed(&e))?;
                 let store = LocalFileSystem::new_with_prefix(directory).map_err(|e| failed(&e))?;
@@ -293,11 +293,11 @@ impl Root {
         }
     }
 
-    /// Reads a whole object. Fails with [`Code::NotFound`] if it does not exist.
+    /// Reads a whole object. Fails with [`ErrorCode::NotFound`] if it does not exist.
     pub async fn read(&self, path: &str) -> Result<Bytes> {
         let object = self.object(path);
         let failed = |e| match e {
-            object_store::Error::NotFound { .. } => Error::new(Code::NotFound, format!("`{object}` does not exist")),
+            object_store::Error::NotFound { .. } => Error::new(ErrorCode::NotFound, format!("`{object}` does not exist")),
             e => unavailable(&format!("cannot read `{object}`"), &e),
         };
         self.store.get(&object).await.map_err(failed)?.bytes().await.map_err(failed)
@@ -309,7 +309,7 @@ impl Root {
         if let Some(local) = self.local.as_ref().filter(|_| is_half_written(path)) {
             return match std::fs::remove_file(local.join(path)) {
                 Err(e) if e.kind() != io::ErrorKind::NotFound => {
-                    Err(Error::new(Code::Unavailable, format!("cannot delete `{path}`: {e}")))
+                    Err(Error::new(ErrorCode::Unavailable, format!("cannot delete `{path}`: {e}")))
                 }
                 _ => Ok(()),
             };
@@ -344,8 +344,8 @@ impl Root {
             })
             .map(|()| found)
         });
-        let walked = walked.await.map_err(|e| Error::new(Code::Internal, format!("a listing has ended: {e}")))?;
-        walked.map_err(|e| Error::new(Code::Unavailable, format!("cannot list `{directory}`: {e}")))
+        let walked = walked.await.map_err(|e| Error::new(ErrorCode::Internal, format!("a listing has ended: {e}")))?;
+        walked.map_err(|e| Error::new(ErrorCode::Unavailable, format!("cannot list `{directory}`: {e}")))
     }
 
     /// The sorted names of empty subdirectories of `directory` that the store does not remove itself. They are deleted
@@ -444,7 +444,7 @@ fn is_unreachable(_: &(dyn std::error::Error + 'static)) -> bool {
 /// The error of a write to a local directory.
 fn write_failed(file: impl std::fmt::Display, error: &std::io::Error) -> Error {
     let kind = ErrorKind::of(error).unwrap_or(ErrorKind::StateStore);
-    Error::new(Code::Unavailable, format!("cannot write `{file}`: {error}")).or_kind(kind)
+    Error::new(ErrorCode::Unavailable, format!("cannot write `{file}`: {error}")).or_kind(kind)
 }
 
 fn unavailable(what: &str, error: &object_store::Error) -> Error {
@@ -453,5 +453,5 @@ fn unavailable(what: &str, error: &object_store::Error) -> Error {
         true => ErrorKind::StateStoreUnreachable,
         false => ErrorKind::of(error).unwrap_or(ErrorKind::StateStore),
     };
-    Error::new(Code::Unavailable, format!("{what}: {}", describe(error))).or_kind(kind)
+    Error::new(ErrorCode::Unavailable, format!("{what}: {}", describe(error))).or_kind(kind)
 }

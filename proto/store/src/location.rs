@@ -111,7 +111,7 @@ mod tests {
     fn invalid_location_is_refused_with_the_accepted_forms() {
         for text in ["", "file://relative", "s3:///x", "ftp://x/y", "s3://bucket/a/../b", "s3://bucket//x//y"] {
             let error = Location::parse(text).expect_err(text);
-            assert_eq!(error.code, ef_proto::error::Code::Invalid, "{error}");
+            assert_eq!(error.code, ef_proto::error::ErrorCode::Invalid, "{error}");
         }
         assert!(Location::parse("ftp://x/y").expect_err("unknown").message.contains("`ftp://`"));
     }

@@ -2,7 +2,7 @@
 //! `env:NAME` or `file:PATH`, and are read when a client is created.
 
 use ef_proto::connector::parse_duration_ms;
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -103,7 +103,7 @@ impl Reference {
             Reference::Environment(name) => std::env::var(name)
                 .map_err(|_| Error::invalid(format!("the environment variable `{name}` is not set, or is not text")))?,
             Reference::File(path) => std::fs::read_to_string(path)
-                .map_err(|e| Error::new(Code::Invalid, format!("cannot read `{}`: {e}", path.display())))?,
+                .map_err(|e| Error::new(ErrorCode::Invalid, format!("cannot read `{}`: {e}", path.display())))?,
         };
         match value.trim() {
             "" => Err(Error::invalid(format!("{self:?} is empty; a secret is expected"))),

@@ -4,7 +4,7 @@
 use crate::{PART_BYTES, Result, Root, blocking, unavailable};
 use bytes::{Bytes, BytesMut};
 use ef_proto::checkpoint::StateFile;
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use object_store::path::Path as ObjectPath;
 use object_store::{GetOptions, ObjectStore, ObjectStoreExt};
 use std::fs::File;
@@ -87,7 +87,7 @@ impl Source {
             Origin::File(path) => {
                 let (from, mut piece) = (path.clone(), vec![0; (range.end - range.start) as usize]);
                 let read = blocking(move || File::open(from)?.read_exact_at(&mut piece, range.start).map(|()| piece));
-                let failed = |e| Error::new(Code::Unavailable, format!("cannot read `{}`: {e}", path.display()));
+                let failed = |e| Error::new(ErrorCode::Unavailable, format!("cannot read `{}`: {e}", path.display()));
                 read.await.map(Bytes::from).map_err(failed)
             }
             Origin::Held(bytes) => Ok(bytes.slice(range.start as usize..range.end as usize)),
@@ -135,7 +135,7 @@ impl Source {
         let shown = root.show(&self.file.path);
         match error {
             object_store::Error::NotFound { .. } => {
-                Error::new(Code::NotFound, format!("state file `{shown}` does not exist"))
+                Error::new(ErrorCode::NotFound, format!("state file `{shown}` does not exist"))
             }
             e => unavailable(&format!("cannot read `{shown}`"), e),
         }

@@ -155,7 +155,7 @@ async fn put_whose_answer_or_request_was_lost_is_settled_by_what_is_there() {
     }
     let root = faulty(&[Fault::LoseRequest; ATTEMPTS], false);
     let error = root.create("a", "mine".into()).await.expect_err("never arrives");
-    assert!(error.code == Code::Unavailable && error.message.contains("no answer"), "{error}");
+    assert!(error.code == ErrorCode::Unavailable && error.message.contains("no answer"), "{error}");
 }
 
 #[tokio::test]
@@ -164,7 +164,7 @@ async fn put_waits_for_another_one_of_the_same_object() {
     assert_eq!(root.create("a", "mine".into()).await, Ok(Created::Ours));
     let root = Root { retry_timeout: PAUSE_MIN, ..faulty(&[Fault::Conflict; 2], false) };
     let error = root.create("a", "mine".into()).await.expect_err("its time is up");
-    assert!(error.code == Code::Unavailable && error.message.contains("409"), "{error}");
+    assert!(error.code == ErrorCode::Unavailable && error.message.contains("409"), "{error}");
     let all: Vec<Duration> = pauses(Duration::from_secs(120)).collect();
     assert_eq!(all[..3], [50, 100, 200].map(Duration::from_millis));
     assert!(all.iter().sum::<Duration>() > Duration::from_secs(100), "{all:?}");
@@ -173,7 +173,7 @@ async fn put_waits_for_another_one_of_the_same_object() {
 #[tokio::test]
 async fn store_that_ignores_the_condition_is_refused() {
     let error = faulty(&[], true).probe(7).await.expect_err("it overwrites");
-    assert!(error.code == Code::Invalid && error.message.contains("If-None-Match"), "{error}");
+    assert!(error.code == ErrorCode::Invalid && error.message.contains("If-None-Match"), "{error}");
     let good = faulty(&[Fault::LoseAnswer], false);
     assert_eq!(good.probe(7).await, Ok(()));
     assert_eq!(good.names("").await, Ok(vec![]), "the probe leaves nothing");
@@ -199,7 +199,7 @@ async fn upload_that_was_completed_counts_though_its_answer_was_lost() {
     }
     let root = faulty(&[Fault::LoseRequest; ATTEMPTS], false);
     let error = root.create("a", large).await.expect_err("never completed");
-    assert!(error.code == Code::Unavailable && error.message.contains("NoSuchUpload"), "{error}");
+    assert!(error.code == ErrorCode::Unavailable && error.message.contains("NoSuchUpload"), "{error}");
 }
 
 #[tokio::test]
@@ -223,7 +223,7 @@ async fn directories_that_stay_behind_are_found_where_there_are_any() {
 async fn key_that_may_not_list_is_refused_at_the_start() {
     let store = Arc::new(Faulty { missing_is_forbidden: true, ..Faulty::default() });
     let error = Root::new(store, "prefix".into()).probe(7).await.expect_err("forbidden");
-    assert!(error.code == Code::Invalid && error.message.contains("s3:ListBucket"), "{error}");
+    assert!(error.code == ErrorCode::Invalid && error.message.contains("s3:ListBucket"), "{error}");
 }
 
 #[tokio::test]
@@ -262,6 +262,6 @@ async fn names_are_relative_to_the_root_in_every_store() {
         root.delete("jobs/b/x").await.expect("deletes");
         root.delete("jobs/b/x").await.expect("gone already");
         assert_eq!(root.below("jobs/b").exists("x").await, Ok(false));
-        assert_eq!(root.read("jobs/b/x").await.expect_err("gone").code, Code::NotFound);
+        assert_eq!(root.read("jobs/b/x").await.expect_err("gone").code, ErrorCode::NotFound);
     }
 }

@@ -8,7 +8,7 @@ use crate::publish::{self, Machine, Part};
 use crate::source::{Origin, Source};
 use crate::{ATTEMPTS, Created, PART_BYTES, Result, Root, blocking, flight, unavailable};
 use ef_proto::checkpoint::StateFile;
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use object_store::ObjectStoreExt;
 use std::fs::File;
 use std::io::{ErrorKind, Write};
@@ -39,8 +39,8 @@ pub async fn find(root: &Root, file: &StateFile) -> Result<Option<Created>> {
         match there.next().await {
             Ok(Some(_)) => {}
             Ok(None) => return Ok(Some(Created::Ours)),
-            Err(e) if e.code == Code::Corrupt => return Ok(Some(Created::Theirs)),
-            Err(e) if e.code == Code::NotFound => return Ok(None),
+            Err(e) if e.code == ErrorCode::Corrupt => return Ok(Some(Created::Theirs)),
+            Err(e) if e.code == ErrorCode::NotFound => return Ok(None),
             Err(e) => return Err(e),
         }
     }
@@ -154,7 +154,7 @@ async fn upload(mut source: Source, to: &Root, file: &StateFile) -> std::result:
 }
 
 fn arrived(part: std::result::Result<object_store::Result<()>, JoinError>) -> std::result::Result<(), Failed> {
-    let ended = |e| Failed::Source(Error::new(Code::Internal, format!("a part's upload has ended: {e}")));
+    let ended = |e| Failed::Source(Error::new(ErrorCode::Internal, format!("a part's upload has ended: {e}")));
     part.map_err(ended)?.map_err(Failed::Put)
 }
 
@@ -166,5 +166,5 @@ pub async fn make_durable(root: &Root, path: &str) -> Result<()> {
         publish::Disk::sync(&Machine, &File::open(&target)?, &target)?;
         publish::sync_directories(&Machine, &target, &top)
     });
-    synced.await.map_err(|e| Error::new(Code::Unavailable, format!("cannot sync `{}`: {e}", root.show(path))))
+    synced.await.map_err(|e| Error::new(ErrorCode::Unavailable, format!("cannot sync `{}`: {e}", root.show(path))))
 }

@@ -6,7 +6,7 @@
 //! longer trusted, but its cross-signature remains for members that have been offline.
 
 use crate::{Fingerprint, Identity, Key, fingerprint};
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     PKCS_ECDSA_P256_SHA256, PublicKeyData, SanType, SerialNumber, SignatureAlgorithm,
@@ -135,7 +135,7 @@ impl Authority {
     /// Starts a root rotation: a new root signs from now on.
     pub fn begin_replacement(&mut self, now_ms: u64) -> Result<(), Error> {
         if self.old_root()?.is_some() {
-            return Err(Error::new(Code::Conflict, "the root is being replaced already"));
+            return Err(Error::new(ErrorCode::Conflict, "the root is being replaced already"));
         }
         let old = self.signing();
         let new = Root::new(&self.cluster, old.number + 1, now_ms, Some(old))?;
@@ -160,7 +160,7 @@ impl Authority {
 
 impl Root {
     fn new(cluster: &str, number: u32, now_ms: u64, before: Option<&Root>) -> Result<Root, Error> {
-        let failed = |e: rcgen::Error| Error::new(Code::Internal, format!("cannot make a root: {e}"));
+        let failed = |e: rcgen::Error| Error::new(ErrorCode::Internal, format!("cannot make a root: {e}"));
         let key = Key::new()?.pem();
         let pair = KeyPair::from_pem(&key).map_err(failed)?;
         let mut params = Root::params(cluster, number, now_ms);
@@ -200,7 +200,7 @@ impl Root {
 /// A random serial number. One key may get many certificates, and each needs its own number.
 fn serial() -> Result<SerialNumber, Error> {
     let mut bytes = [0; SERIAL_BYTES];
-    let failed = |_| Error::new(Code::Internal, "the system gives no random numbers");
+    let failed = |_| Error::new(ErrorCode::Internal, "the system gives no random numbers");
     SystemRandom::new().fill(&mut bytes).map_err(failed)?;
     // Make the number positive and of fixed length.
     bytes[0] = bytes[0] & 0x7f | 0x40;

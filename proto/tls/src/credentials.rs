@@ -2,7 +2,7 @@
 //! they are sent and stored.
 
 use crate::Fingerprint;
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use rcgen::PublicKeyData;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -85,7 +85,7 @@ pub struct Key(rcgen::KeyPair);
 
 impl Key {
     pub fn new() -> Result<Key, Error> {
-        let failed = |e| Error::new(Code::Internal, format!("cannot make a key: {e}"));
+        let failed = |e| Error::new(ErrorCode::Internal, format!("cannot make a key: {e}"));
         rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map(Key).map_err(failed)
     }
 
@@ -107,7 +107,7 @@ impl Key {
 
 /// Atomically replaces a file that only its owner may read.
 pub fn write_private(path: &Path, text: &str) -> Result<(), Error> {
-    let failed = |e: std::io::Error| Error::new(Code::Unavailable, format!("cannot write {}: {e}", path.display()));
+    let failed = |e: std::io::Error| Error::new(ErrorCode::Unavailable, format!("cannot write {}: {e}", path.display()));
     let mut name = path.as_os_str().to_owned();
     name.push(".new");
     let new = Path::new(&name);

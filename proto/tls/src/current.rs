@@ -3,7 +3,7 @@
 
 use crate::role::ByRole;
 use crate::{Credentials, Identity, Role, Way};
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::UnixTime;
@@ -141,5 +141,5 @@ impl TimeProvider for NotBefore {
 
 /// An internal error, which indicates a bug.
 pub(crate) fn internal(e: impl std::fmt::Display) -> Error {
-    Error::new(Code::Internal, format!("cannot set up TLS: {e}"))
+    Error::new(ErrorCode::Internal, format!("cannot set up TLS: {e}"))
 }

@@ -14,7 +14,7 @@ pub use reach::Reach;
 pub use renew::{Clocks, Due, Keeper, Signs, due};
 
 use crate::{Credentials, Current, Identity, InForce, Role, Way, write_private};
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::wire::generated::access::Enrolled;
 use serde::{Deserialize, Serialize};
 use std::io::ErrorKind;
@@ -51,7 +51,7 @@ impl Kept {
         let text = match std::fs::read_to_string(&path) {
             Ok(text) => text,
             Err(e) if e.kind() == ErrorKind::NotFound => return Ok(Kept::default()),
-            Err(e) => return Err(Error::new(Code::Unavailable, format!("cannot read `{}`: {e}", path.display()))),
+            Err(e) => return Err(Error::new(ErrorCode::Unavailable, format!("cannot read `{}`: {e}", path.display()))),
         };
         serde_json::from_str(&text).map_err(|e| {
             // Report only the position: serde's message may quote part of a key.
@@ -88,7 +88,7 @@ impl Kept {
         let found = next.identity(role)?.name;
         if found != name {
             let message = format!("the coordinator gave {} `{name}` a certificate for `{found}`", role.name());
-            return Err(Error::new(Code::Internal, message));
+            return Err(Error::new(ErrorCode::Internal, message));
         }
         if next.next_key == key {
             next.next_key.clear();

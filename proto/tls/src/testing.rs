@@ -1,7 +1,7 @@
 //! Test support for this and other crates: an authority, certificates that are valid for a day, and a mock coordinator
 //! that only enrols members, over real connections.
 
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::wire::generated::access::access_server::{Access, AccessServer};
 use ef_proto::wire::generated::access::*;
 use ef_tls::{Credentials, Current, How, Identity, Key, Peer, Protocol, Role, Secret, Token, accept};
@@ -119,7 +119,7 @@ impl Access for Gatekeeper {
             token => Token::parse(token).is_ok_and(|token| token.secret == self.token.secret),
         };
         if !allowed || state.revoked {
-            return Err(Error::new(Code::Denied, "this member may not come in").into());
+            return Err(Error::new(ErrorCode::Denied, "this member may not come in").into());
         }
         let issued_at_ms = now_ms() - state.late.as_millis() as u64;
         let issued = state.authority.issue(&member, &request.public_key, &[], issued_at_ms, LIFE)?;

@@ -45,7 +45,7 @@ pub struct Secret([u8; SECRET_BYTES]);
 impl Secret {
     pub fn new() -> Result<Secret, Error> {
         let mut bytes = [0; SECRET_BYTES];
-        let failed = |_| Error::new(ef_proto::error::Code::Internal, "the system gives no random numbers");
+        let failed = |_| Error::new(ef_proto::error::ErrorCode::Internal, "the system gives no random numbers");
         SystemRandom::new().fill(&mut bytes).map_err(failed)?;
         Ok(Secret(bytes))
     }

@@ -3,7 +3,7 @@
 use super::store;
 use super::*;
 use crate::workload::{Workload, ndjson};
-use ef_proto::checkpoint::{Layout, Manifest, OperatorState, StateFile, SubtaskState, path};
+use ef_proto::checkpoint::{KeyedStateLayout, Manifest, OperatorState, StateFile, SubtaskState, path};
 use ef_proto::ids::{Epoch, Incarnation, JobId, OperatorId};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -292,7 +292,7 @@ impl StoreModel {
             crc32: crc32fast::hash(file.as_bytes()),
         });
         let subtask =
-            SubtaskState { key_groups: 0..128, layout: Layout::RocksDb, keyed: keyed.collect(), ..Default::default() };
+            SubtaskState { key_groups: 0..128, layout: KeyedStateLayout::RocksDb, keyed: keyed.collect(), ..Default::default() };
         let operator =
             OperatorState { id: OperatorId(1), name: "count".into(), parallelism: 1, subtasks: vec![subtask] };
         let manifest = Manifest {

@@ -6,8 +6,8 @@ use super::world::Bug;
 use ef_proto::connector::SourceConnector;
 use ef_proto::counters::Counter;
 use ef_proto::ids::{DeploymentId, Epoch, OperatorId, SubtaskId};
-use ef_proto::plan::{OperatorKind, Phase, Plan};
-use ef_proto::rpc::{self, Deploy, Load, SubtaskLoad};
+use ef_proto::plan::{OperatorKind, AggregationPhase, Plan};
+use ef_proto::rpc::{self, DeployRequest, WorkerLoad, SubtaskLoad};
 use ef_worker::connector::Polled;
 use ef_worker::connector::bridge_rules::above::{Cursor, Event, Kept, Lanes, Link, Receiver, next};
 use ef_worker::connector::bridge_rules::below::Time;
@@ -77,7 +77,7 @@ fn read(blob: &[u8]) -> Option<(Epoch, OperatorId)> {
 
 impl Above {
     pub fn deploy(
-        (deployment, deploy): (DeploymentId, &Deploy),
+        (deployment, deploy): (DeploymentId, &DeployRequest),
         snapshots: &Snapshots,
         now: i64,
         bug: Bug,
@@ -102,7 +102,7 @@ impl Above {
             read(&state.subtasks.first()?.blob)
         };
         let merges =
-            |kind: &OperatorKind| matches!(kind, OperatorKind::WindowAggregate(of) if of.phase != Phase::Local);
+            |kind: &OperatorKind| matches!(kind, OperatorKind::WindowAggregate(of) if of.phase != AggregationPhase::Local);
         let windows = plan.operators.iter().find(|op| merges(&op.kind));
         let windows = windows.map(|op| op.id);
         let mut sources = Vec::new();
@@ -139,12 +139,12 @@ impl Above {
         (above, Started { has_windows, from })
     }
 
-    pub fn committed(&self, epoch: Epoch) -> impl Iterator<Item = rpc::Event> + '_ {
-        self.sinks.iter().map(move |subtask| rpc::Event::Committed { epoch, subtask: *subtask })
+    pub fn committed(&self, epoch: Epoch) -> impl Iterator<Item = rpc::DeploymentReport> + '_ {
+        self.sinks.iter().map(move |subtask| rpc::DeploymentReport::Committed { epoch, subtask: *subtask })
     }
 
     /// Takes a snapshot of all tasks, and returns it with their acks.
-    pub fn snapshot(&mut self, epoch: Epoch, totals: usize, now: i64) -> (Snapshot, Vec<rpc::Event>) {
+    pub fn snapshot(&mut self, epoch: Epoch, totals: usize, now: i64) -> (Snapshot, Vec<rpc::DeploymentReport>) {
         let bug = self.bug;
         let position = |source: &mut Source| {
             source.meet(now);
@@ -167,7 +167,7 @@ impl Above {
                 false => Vec::new(),
             };
             let state = ef_proto::checkpoint::SubtaskState { index: subtask.index, blob, ..Default::default() };
-            rpc::Event::Acked { epoch, subtask: *subtask, state }
+            rpc::DeploymentReport::Acked { epoch, subtask: *subtask, state }
         };
         (Snapshot { sources, totals }, self.subtasks.iter().map(ack).collect())
     }
@@ -262,7 +262,7 @@ impl Above {
     }
 
     /// The load report that the leader receives with each heartbeat.
-    pub fn load(&self, now: i64) -> Load {
+    pub fn load(&self, now: i64) -> WorkerLoad {
         let load = |operator| SubtaskLoad::new(self.deployment.clone(), SubtaskId { operator, index: 0 });
         let mut subtasks: Vec<SubtaskLoad> = Vec::new();
         for source in &self.sources {
@@ -276,7 +276,7 @@ impl Above {
             subtasks.push(said);
         }
         subtasks.extend(self.windows.map(|id| load(id).with(Counter::LateRows, self.late)));
-        Load { subtasks, ..Load::default() }
+        WorkerLoad { subtasks, ..WorkerLoad::default() }
     }
 }
 

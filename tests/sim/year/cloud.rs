@@ -5,10 +5,10 @@ use ef_coordinator::leader::rules::{Config, Core, Effect, Event, RequestId};
 use ef_coordinator::leader::{Request, Response, SessionId};
 use ef_coordinator::meta::{Job, Meta};
 use ef_proto::checkpoint::Manifest;
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::{DeploymentId, Epoch, WorkerId};
-use ef_proto::place::Tier;
-use ef_proto::rpc::{self, Hello, OrderBody, Report};
+use ef_proto::placement::Tier;
+use ef_proto::rpc::{self, WorkerHello, CoordinatorMessageBody, WorkerMessage};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -36,7 +36,7 @@ pub struct Cloud {
     replies: BTreeMap<RequestId, Result<Response, Error>>,
     pub store: BTreeMap<Epoch, Arc<Manifest>>,
     /// Commands that the worker has not executed yet.
-    pub orders: VecDeque<(DeploymentId, rpc::Command)>,
+    pub orders: VecDeque<(DeploymentId, rpc::AgentCommand)>,
     /// The deleted sites, as known to the worker.
     pub deleted: BTreeSet<String>,
     pub site_connected: bool,
@@ -85,7 +85,7 @@ impl Cloud {
         self.boot += 1;
         self.session += 1;
         self.is_open = true;
-        let hello = Hello {
+        let hello = WorkerHello {
             worker: worker(),
             boot: self.boot,
             version: "0".into(),
@@ -127,10 +127,10 @@ impl Cloud {
         self.requests += 1;
         let id = RequestId(self.requests);
         self.step(Event::Request { id, request }, now);
-        self.replies.remove(&id).unwrap_or_else(|| Err(Error::new(Code::Internal, "no answer")))
+        self.replies.remove(&id).unwrap_or_else(|| Err(Error::new(ErrorCode::Internal, "no answer")))
     }
 
-    pub fn report(&mut self, report: Report, now: u64) {
+    pub fn report(&mut self, report: WorkerMessage, now: u64) {
         let session = SessionId(self.session);
         self.step(Event::Report { worker: worker(), session, report }, now);
     }
@@ -148,11 +148,11 @@ impl Cloud {
         match effect {
             Effect::Propose { id, command } => return Some(Event::Applied { id, command }),
             Effect::Send { session, order, .. } if session.0 == self.session => match order.body {
-                OrderBody::Welcome { deleted_sites, site_connected, .. } => {
+                CoordinatorMessageBody::Welcome { deleted_sites, site_connected, .. } => {
                     (self.deleted, self.site_connected) = (deleted_sites.into_iter().collect(), site_connected);
                 }
-                OrderBody::Command { deployment, command } => self.orders.push_back((deployment, command)),
-                OrderBody::Refused(error) => panic!("the worker is refused: {error}"),
+                CoordinatorMessageBody::Command { deployment, command } => self.orders.push_back((deployment, command)),
+                CoordinatorMessageBody::Refused(error) => panic!("the worker is refused: {error}"),
             },
             Effect::Send { .. } | Effect::Close { .. } => {}
             Effect::Tell { link, told } => {
@@ -166,7 +166,7 @@ impl Cloud {
                 return Some(Event::Stored { job, epoch, result: Ok(()) });
             }
             Effect::Load { job, epoch } => {
-                let missing = || Error::new(Code::NotFound, "no such manifest");
+                let missing = || Error::new(ErrorCode::NotFound, "no such manifest");
                 let result = self.store.get(&epoch).cloned().ok_or_else(missing);
                 return Some(Event::Loaded { job, epoch, result });
             }

@@ -5,8 +5,8 @@ use super::texts;
 use super::world::{Checked, SITES, World};
 use ef_coordinator::leader::{Link, Request, Told};
 use ef_proto::ids::SubtaskId;
-use ef_proto::rpc::{Obstacle, ObstacleKind, SubtaskLoad};
-use ef_proto::standstill;
+use ef_proto::rpc::{SubtaskStall, SubtaskStallKind, SubtaskLoad};
+use ef_proto::stall;
 use ef_proto::wire::generated::bridge::down::Answer;
 use ef_proto::wire::generated::control::*;
 use ef_worker::connector::bridge_rules::above::{self, Action, Chunk};
@@ -96,9 +96,9 @@ impl World {
             let operator = above.sources.first()?.operator;
             let subtask = SubtaskId { operator, index: 0 };
             let mut load = SubtaskLoad::new(above.deployment.clone(), subtask);
-            let (kind, what, since_ms) = (ObstacleKind::Disk, what.clone(), *since_ms);
-            load.obstacle = Some(Obstacle { kind, what, since_ms });
-            standstill::obstacle(&above.plan, &[&load], self.now.max(since_ms + 10_000))
+            let (kind, what, since_ms) = (SubtaskStallKind::Disk, what.clone(), *since_ms);
+            load.obstacle = Some(SubtaskStall { kind, what, since_ms });
+            stall::obstacle(&above.plan, &[&load], self.now.max(since_ms + 10_000))
         });
         let said = SiteJob {
             job: job.id.0.clone(),

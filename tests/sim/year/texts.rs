@@ -7,7 +7,7 @@ use ef_coordinator::leader::texts::{self, Division, Place, Stores};
 use ef_coordinator::meta::Meta;
 use ef_coordinator::planner::Cut;
 use ef_proto::checkpoint::Manifest;
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::JobId;
 use ef_proto::wire::generated::control::SubmitRequest;
 use std::collections::BTreeMap;
@@ -105,7 +105,7 @@ pub fn replace(
     manifest: Option<Arc<Manifest>>,
     cut: Option<Cut>,
 ) -> Result<Event, Error> {
-    let job = meta.jobs.get(job).cloned().ok_or_else(|| Error::new(Code::NotFound, "the job has gone"))?;
+    let job = meta.jobs.get(job).cloned().ok_or_else(|| Error::new(ErrorCode::NotFound, "the job has gone"))?;
     let (stores, place) = (Arc::new(Stores::new(1)), Place::of(STATE, &job.plan)?);
     wait(texts::replace(id, stores, place, job, request, manifest, division(meta, cut)))
 }

@@ -10,10 +10,10 @@ use super::machine::{Input, Machine};
 use super::texts::{self, REGIONS, region_of};
 use super::totals::{Fate, Totals};
 use ef_coordinator::leader::{Request, rules};
-use ef_proto::error::Code;
+use ef_proto::error::ErrorCode;
 use ef_proto::ids::{DeploymentId, Epoch};
-use ef_proto::place::Tier;
-use ef_proto::rpc::{Command, Deploy, Event, Report};
+use ef_proto::placement::Tier;
+use ef_proto::rpc::{AgentCommand, DeployRequest, DeploymentReport, WorkerMessage};
 use ef_proto::wire::generated::control::SubmitRequest;
 use ef_worker::connector::bridge_rules::above;
 use ef_worker::connector::bridge_rules::below::Time;
@@ -295,7 +295,7 @@ impl World {
 
     pub fn tick(&mut self) -> Checked {
         let load = self.above.as_ref().map(|above| above.load(self.now as i64)).unwrap_or_default();
-        self.cloud.report(Report::Heartbeat(load), self.now);
+        self.cloud.report(WorkerMessage::Heartbeat(load), self.now);
         self.cloud.step(rules::Event::Tick, self.now);
         self.serve()
     }
@@ -306,27 +306,27 @@ impl World {
         while let Some((deployment, command)) = self.cloud.orders.pop_front() {
             let is_here = self.above.as_ref().is_some_and(|above| above.deployment == deployment);
             let said = match command {
-                Command::Deploy(deploy) => {
+                AgentCommand::Deploy(deploy) => {
                     is_new = true;
                     self.deploy(&deployment, &deploy)?
                 }
-                Command::Trigger { epoch, .. } if is_here => self.snapshot(epoch),
-                Command::Complete { epoch } if is_here => self.complete(epoch)?,
-                Command::Cancel | Command::End => {
+                AgentCommand::Trigger { epoch, .. } if is_here => self.snapshot(epoch),
+                AgentCommand::Complete { epoch } if is_here => self.complete(epoch)?,
+                AgentCommand::Cancel | AgentCommand::End => {
                     if is_here {
                         self.end_calls();
                         self.above = None;
                     }
-                    vec![Event::Stopped]
+                    vec![DeploymentReport::Stopped]
                 }
-                Command::Sample { .. } => return Err("rows are sampled, and nobody has asked for that".into()),
-                Command::Stop { .. } => return Err("the job is stopped, and nobody has asked for that".into()),
-                Command::Trigger { .. } | Command::Complete { .. } | Command::Abort { .. } | Command::Prepare(_) => {
+                AgentCommand::Sample { .. } => return Err("rows are sampled, and nobody has asked for that".into()),
+                AgentCommand::Stop { .. } => return Err("the job is stopped, and nobody has asked for that".into()),
+                AgentCommand::Trigger { .. } | AgentCommand::Complete { .. } | AgentCommand::Abort { .. } | AgentCommand::Prepare(_) => {
                     Vec::new()
                 }
             };
             for event in said {
-                self.cloud.report(Report::Event { deployment: deployment.clone(), event }, self.now);
+                self.cloud.report(WorkerMessage::Event { deployment: deployment.clone(), event }, self.now);
             }
         }
         if std::mem::take(&mut self.cloud.tells) {
@@ -340,7 +340,7 @@ impl World {
         if is_new { self.call_all() } else { Ok(()) }
     }
 
-    fn deploy(&mut self, deployment: &DeploymentId, deploy: &Deploy) -> Result<Vec<Event>, String> {
+    fn deploy(&mut self, deployment: &DeploymentId, deploy: &DeployRequest) -> Result<Vec<DeploymentReport>, String> {
         self.end_calls();
         let (above, started) = Above::deploy((deployment.clone(), deploy), &self.snapshots, self.now as i64, self.bug);
         let length = match started.from {
@@ -355,13 +355,13 @@ impl World {
             self.note(None, format!("the new text has no state of {rows} rows in open windows"));
         }
         let committed = started.from.into_iter().flat_map(|epoch| above.committed(epoch));
-        let said = std::iter::once(Event::Running).chain(committed).collect();
+        let said = std::iter::once(DeploymentReport::Running).chain(committed).collect();
         self.above = Some(above);
         self.find_streams();
         Ok(said)
     }
 
-    fn snapshot(&mut self, epoch: Epoch) -> Vec<Event> {
+    fn snapshot(&mut self, epoch: Epoch) -> Vec<DeploymentReport> {
         // Drop the snapshots that are older than the oldest retained checkpoint.
         let kept = self.cloud.store.keys().next().copied().unwrap_or_default();
         self.snapshots.retain(|epoch, _| *epoch >= kept);
@@ -371,7 +371,7 @@ impl World {
         acks
     }
 
-    fn complete(&mut self, epoch: Epoch) -> Result<Vec<Event>, String> {
+    fn complete(&mut self, epoch: Epoch) -> Result<Vec<DeploymentReport>, String> {
         let Some(above) = &self.above else { return Ok(Vec::new()) };
         let said = above.committed(epoch).collect();
         let completed = |source| Mail::Up { source, event: above::Event::Completed(epoch) };
@@ -412,7 +412,7 @@ impl World {
                 self.stats.texts += 1;
                 self.serve()
             }
-            Err(error) if error.code == Code::Conflict => Ok(()),
+            Err(error) if error.code == ErrorCode::Conflict => Ok(()),
             Err(error) => Err(format!("text {text} is refused: {error}")),
         }
     }

@@ -1,7 +1,7 @@
 //! The worker's error: a code that indicates who has to act, and a human-readable message. Context is added once, where
 //! the affected object's name is known. Tasks do not log errors, but propagate them.
 
-pub use ef_proto::error::{Code, Error, ErrorKind, ErrorSubject, causes};
+pub use ef_proto::error::{ErrorCode, Error, ErrorKind, ErrorSubject, causes};
 use std::any::Any;
 use std::fmt::Display;
 
@@ -9,43 +9,43 @@ pub type Result<T> = std::result::Result<T, Error>;
 
 /// Prefixes an error's message with the operation that failed, and sets its code.
 pub trait Context<T> {
-    /// The input is invalid (a file, a row, an option): [`Code::Invalid`].
+    /// The input is invalid (a file, a row, an option): [`ErrorCode::Invalid`].
     fn invalid(self, what: impl FnOnce() -> String) -> Result<T>;
-    /// Stored data cannot be read back: [`Code::Corrupt`].
+    /// Stored data cannot be read back: [`ErrorCode::Corrupt`].
     fn corrupt(self, what: impl FnOnce() -> String) -> Result<T>;
-    /// A dependency failed and may work again later: [`Code::Unavailable`].
+    /// A dependency failed and may work again later: [`ErrorCode::Unavailable`].
     fn unavailable(self, what: impl FnOnce() -> String) -> Result<T>;
-    /// A bug in EdgeFlow: [`Code::Internal`].
+    /// A bug in EdgeFlow: [`ErrorCode::Internal`].
     fn internal(self, what: impl FnOnce() -> String) -> Result<T>;
 }
 
 /// Keeps the kind that the type of `cause` implies, such as a full disk.
-fn wrap<E: Display + 'static>(code: Code, what: String, cause: E) -> Error {
+fn wrap<E: Display + 'static>(code: ErrorCode, what: String, cause: E) -> Error {
     let any: &dyn Any = &cause;
     let cause = cause.to_string();
     let kind = match (any.downcast_ref::<std::io::Error>(), any.downcast_ref::<Error>()) {
         (Some(error), _) => ErrorKind::of(error),
         (_, Some(error)) => error.kind,
         // RocksDB and Arrow pass the operating system's error on only as a string.
-        _ => (code == Code::Unavailable && cause.contains("No space left on device")).then_some(ErrorKind::DiskFull),
+        _ => (code == ErrorCode::Unavailable && cause.contains("No space left on device")).then_some(ErrorKind::DiskFull),
     };
     Error { kind, ..Error::new(code, format!("{what}: {cause}")) }
 }
 
 impl<T, E: Display + 'static> Context<T> for std::result::Result<T, E> {
     fn invalid(self, what: impl FnOnce() -> String) -> Result<T> {
-        self.map_err(|e| wrap(Code::Invalid, what(), e))
+        self.map_err(|e| wrap(ErrorCode::Invalid, what(), e))
     }
 
     fn corrupt(self, what: impl FnOnce() -> String) -> Result<T> {
-        self.map_err(|e| wrap(Code::Corrupt, what(), e))
+        self.map_err(|e| wrap(ErrorCode::Corrupt, what(), e))
     }
 
     fn unavailable(self, what: impl FnOnce() -> String) -> Result<T> {
-        self.map_err(|e| wrap(Code::Unavailable, what(), e))
+        self.map_err(|e| wrap(ErrorCode::Unavailable, what(), e))
     }
 
     fn internal(self, what: impl FnOnce() -> String) -> Result<T> {
-        self.map_err(|e| wrap(Code::Internal, what(), e))
+        self.map_err(|e| wrap(ErrorCode::Internal, what(), e))
     }
 }

@@ -4,7 +4,7 @@
 
 use arrow_array::{ArrayRef, BooleanArray, Int64Array, RecordBatch, StringArray};
 use ef_columns::expr::{EvalContext, Program};
-use ef_proto::expr::{BinaryOp, DEPTH_MAX, Expr, ExprKind, Scalar, UnaryOp};
+use ef_proto::expr::{BinaryOp, DEPTH_MAX, Expr, ExprKind, LiteralValue, UnaryOp};
 use ef_proto::function::Builtin;
 use ef_proto::schema::{DataType, Field, Schema};
 use std::sync::Arc;
@@ -13,11 +13,11 @@ use std::sync::Arc;
 const STACK_BYTES: usize = 2 << 20;
 
 fn int(value: i64) -> Expr {
-    Expr::literal(Scalar::Int(value), DataType::Int64)
+    Expr::literal(LiteralValue::Int(value), DataType::Int64)
 }
 
 fn text(value: &str) -> Expr {
-    Expr::literal(Scalar::String(value.into()), DataType::String)
+    Expr::literal(LiteralValue::String(value.into()), DataType::String)
 }
 
 fn binary(op: BinaryOp, left: Expr, right: Expr) -> Expr {
@@ -48,7 +48,7 @@ fn otherwise_null(input: Expr) -> Expr {
 }
 
 fn not_in_true(input: Expr) -> Expr {
-    let list = vec![Expr::literal(Scalar::Boolean(true), DataType::Boolean)];
+    let list = vec![Expr::literal(LiteralValue::Boolean(true), DataType::Boolean)];
     Expr { kind: ExprKind::InList { input: input.into(), list, negated: true }, ty: DataType::Boolean }
 }
 

@@ -3,7 +3,7 @@
 //! Encoding copies each batch once, into its body. Decoding copies only unaligned buffers, and trusts nothing: counts,
 //! lengths and sizes are checked before Arrow sees them, since Arrow asserts some of them.
 
-use crate::error::{Code, Context, Error, Result};
+use crate::error::{ErrorCode, Context, Error, Result};
 use arrow_array::RecordBatch;
 use arrow_buffer::Buffer;
 use arrow_ipc::reader::RecordBatchDecoder;
@@ -93,7 +93,7 @@ impl Encoder {
         let (found, wanted) = (schema.fields(), self.schema.fields());
         if found.len() != wanted.len() || !found.iter().zip(wanted).all(|(a, b)| alike(a.data_type(), b.data_type())) {
             let message = format!("a batch of {} on a channel of {}", types(found), types(wanted));
-            return Err(Error::new(Code::Internal, message));
+            return Err(Error::new(ErrorCode::Internal, message));
         }
         Ok(())
     }

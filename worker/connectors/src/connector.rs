@@ -5,7 +5,7 @@
 use crate::error::{self, Error};
 use crate::lookup::Driver;
 use crate::{Clock, Place, Sink, SinkRestore, Source};
-use ef_proto::connector::{Changelog, Described, Format, Guarantee, Opt, OptionError, Options};
+use ef_proto::connector::{SinkChangelogMode, ConnectorSpec, TableFormat, SinkGuarantee, OptionSpec, OptionError, TableOptions};
 use ef_proto::plan;
 use ef_proto::schema::Schema;
 
@@ -17,7 +17,7 @@ pub struct About {
     /// A one-sentence description.
     pub help: &'static str,
     pub uses: &'static [Use],
-    pub options: &'static [&'static Opt],
+    pub options: &'static [&'static OptionSpec],
     /// Keys of its METADATA columns.
     pub metadata: &'static [&'static str],
 }
@@ -51,7 +51,7 @@ pub struct Reads {
     pub identity: String,
     /// The source ends by itself.
     pub bounded: bool,
-    pub format: Option<Format>,
+    pub format: Option<TableFormat>,
 }
 
 /// The properties of a sink table that the planner needs.
@@ -60,9 +60,9 @@ pub struct Writes {
     pub text: String,
     /// Identifies the target of rows that wait in a checkpoint; empty if the sink stores no rows there.
     pub identity: String,
-    pub changelog: Changelog,
-    pub guarantee: Guarantee,
-    pub format: Option<Format>,
+    pub changelog: SinkChangelogMode,
+    pub guarantee: SinkGuarantee,
+    pub format: Option<TableFormat>,
 }
 
 /// The properties of a lookup table that the planner needs.
@@ -72,20 +72,20 @@ pub struct LooksUp {
     /// Key columns that the options name. Empty: the PRIMARY KEY, or else the join keys.
     pub keys: Vec<String>,
     /// None: the server returns each column as a string.
-    pub format: Option<Format>,
+    pub format: Option<TableFormat>,
 }
 
 /// The arguments for opening a connector in a subtask: the table, and its already validated options, which are parsed again.
 pub struct Opening<'a> {
     pub table: Table<'a>,
-    pub options: Options,
+    pub options: TableOptions,
     pub place: &'a Place,
 }
 
 impl<'a> Opening<'a> {
-    pub(crate) fn new(table: &'a str, connector: &'a Described, changelog: bool, place: &'a Place) -> Opening<'a> {
-        let Described { options, columns, primary_key, .. } = connector;
-        let options = Options::new(table, options.clone());
+    pub(crate) fn new(table: &'a str, connector: &'a ConnectorSpec, changelog: bool, place: &'a Place) -> Opening<'a> {
+        let ConnectorSpec { options, columns, primary_key, .. } = connector;
+        let options = TableOptions::new(table, options.clone());
         Opening { table: Table { name: table, columns, primary_key, changelog }, options, place }
     }
 }
@@ -98,15 +98,15 @@ pub trait Connector: Sync {
 
     /// Consumes the options of a source table, and rejects invalid ones. Options for other uses are consumed and
     /// checked too: one table may be read by one statement and written by another.
-    fn reads(&self, table: &Table<'_>, options: &mut Options) -> Result<Reads, OptionError> {
+    fn reads(&self, table: &Table<'_>, options: &mut TableOptions) -> Result<Reads, OptionError> {
         Err(self.refused(table, options))
     }
 
-    fn writes(&self, table: &Table<'_>, options: &mut Options) -> Result<Writes, OptionError> {
+    fn writes(&self, table: &Table<'_>, options: &mut TableOptions) -> Result<Writes, OptionError> {
         Err(self.refused(table, options))
     }
 
-    fn looks_up(&self, table: &Table<'_>, options: &mut Options) -> Result<LooksUp, OptionError> {
+    fn looks_up(&self, table: &Table<'_>, options: &mut TableOptions) -> Result<LooksUp, OptionError> {
         Err(self.refused(table, options))
     }
 
@@ -144,7 +144,7 @@ pub trait Connector: Sync {
     }
 
     /// The error for an unsupported use. The planner rejects such a table before it calls the connector.
-    fn refused(&self, table: &Table<'_>, options: &Options) -> OptionError {
+    fn refused(&self, table: &Table<'_>, options: &TableOptions) -> OptionError {
         let what = format!("table `{}`: connector '{}' cannot be used in this way", table.name, self.about().name);
         options.error("connector", what)
     }

@@ -3,7 +3,7 @@
 
 use super::generate::{Clock, Generator, Rows, below, random, unit};
 use super::{Place, Source};
-use crate::error::{Code, Context, Error, Result};
+use crate::error::{ErrorCode, Context, Error, Result};
 use arrow_array::builder::{BinaryBuilder, BooleanBuilder, StringBuilder};
 use arrow_array::types::*;
 use arrow_array::{
@@ -12,9 +12,9 @@ use arrow_array::{
 };
 use arrow_buffer::{BooleanBuffer, NullBuffer, OffsetBuffer};
 use arrow_schema::{DataType as Arrow, SchemaRef};
-use ef_proto::connector::{Datagen, DatagenField};
+use ef_proto::connector::{DatagenOptions, DatagenField};
 use ef_proto::keys::hash_bytes;
-use ef_proto::schema::{DataType, Field, Schema, Unit};
+use ef_proto::schema::{DataType, Field, Schema, TimestampUnit};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ const MILLIS_PER_DAY: i64 = 86_400_000;
 
 /// Opens one source subtask. `clock` returns the processing time in milliseconds since the epoch.
 pub fn source(
-    spec: &Datagen,
+    spec: &DatagenOptions,
     physical: &Schema,
     place: &Place,
     blobs: &[Vec<u8>],
@@ -32,7 +32,7 @@ pub fn source(
 ) -> Result<Box<dyn Source>> {
     if spec.fields.len() != physical.len() {
         let what = format!("datagen `{}`: {} columns for {} fields", place.table, physical.len(), spec.fields.len());
-        return Err(Error::new(Code::Internal, what));
+        return Err(Error::new(ErrorCode::Internal, what));
     }
     let seed = hash_bytes(&spec.seed.to_le_bytes());
     let columns = physical.fields.iter().zip(&spec.fields);
@@ -196,7 +196,7 @@ impl Column {
 
     fn unfit(&self) -> Error {
         let what = format!("datagen cannot generate column `{}` of type {} as the plan specifies", self.name, self.ty);
-        Error::new(Code::Internal, what)
+        Error::new(ErrorCode::Internal, what)
     }
 }
 
@@ -233,9 +233,9 @@ fn times(ty: &DataType, micros: impl Iterator<Item = i128>, nulls: Option<NullBu
         DataType::Timestamp(unit) | DataType::TimestampLtz(unit) => {
             let zone = matches!(ty, DataType::TimestampLtz(_));
             match unit {
-                Unit::Milli => stamps::<TimestampMillisecondType>(micros.map(millis).collect(), nulls, zone),
-                Unit::Micro => stamps::<TimestampMicrosecondType>(micros.map(|us| us as i64).collect(), nulls, zone),
-                Unit::Nano => {
+                TimestampUnit::Milli => stamps::<TimestampMillisecondType>(micros.map(millis).collect(), nulls, zone),
+                TimestampUnit::Micro => stamps::<TimestampMicrosecondType>(micros.map(|us| us as i64).collect(), nulls, zone),
+                TimestampUnit::Nano => {
                     stamps::<TimestampNanosecondType>(micros.map(|us| (us * 1000) as i64).collect(), nulls, zone)
                 }
             }
@@ -349,7 +349,7 @@ fn any(
             Arc::new(map.internal(|| "datagen map".to_owned())?)
         }
         DataType::Interval => {
-            return Err(Error::new(Code::Internal, "datagen cannot generate a column of type INTERVAL"));
+            return Err(Error::new(ErrorCode::Internal, "datagen cannot generate a column of type INTERVAL"));
         }
     })
 }

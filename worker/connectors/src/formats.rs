@@ -6,7 +6,7 @@ use super::net::guard::Guard;
 use crate::error::Result;
 use crate::format::encode::{self, Encoder};
 use crate::format::{self, Decoder, SchemaRegistry};
-use ef_proto::connector::{AvroConfluent, Format};
+use ef_proto::connector::{AvroConfluentOptions, TableFormat};
 use ef_proto::features::Feature;
 use ef_proto::schema::Schema;
 
@@ -14,17 +14,17 @@ use ef_proto::schema::Schema;
 mod registry;
 
 /// The decoder of a source's subtask. `schema`: the columns to decode, with `_op` last for a changelog.
-pub fn decoder(format: &Format, schema: &Schema, place: &Place) -> Result<Box<dyn Decoder>> {
+pub fn decoder(format: &TableFormat, schema: &Schema, place: &Place) -> Result<Box<dyn Decoder>> {
     match format {
-        Format::AvroConfluent(_) if !Feature::Avro.is_built() => Err(Feature::Avro.missing()),
-        Format::AvroConfluent(options) => format::registered(options, schema, registry(options, place)?),
+        TableFormat::AvroConfluent(_) if !Feature::Avro.is_built() => Err(Feature::Avro.missing()),
+        TableFormat::AvroConfluent(options) => format::registered(options, schema, registry(options, place)?),
         format => format::decoder(format, schema),
     }
 }
 
 /// The encoder of a sink's subtask. For `avro-confluent` it registers the schema first. `schema` is without `_op`.
-pub fn encoder(format: &Format, schema: &Schema, changelog: bool, place: &Place) -> Result<Box<dyn Encoder>> {
-    let Format::AvroConfluent(options) = format else { return encode::encoder(format, schema, changelog) };
+pub fn encoder(format: &TableFormat, schema: &Schema, changelog: bool, place: &Place) -> Result<Box<dyn Encoder>> {
+    let TableFormat::AvroConfluent(options) = format else { return encode::encoder(format, schema, changelog) };
     if !Feature::Avro.is_built() {
         return Err(Feature::Avro.missing());
     }
@@ -38,11 +38,11 @@ pub fn encoder(format: &Format, schema: &Schema, changelog: bool, place: &Place)
 }
 
 #[cfg(feature = "schema-registry")]
-fn registry(options: &AvroConfluent, place: &Place) -> Result<Box<dyn SchemaRegistry>> {
+fn registry(options: &AvroConfluentOptions, place: &Place) -> Result<Box<dyn SchemaRegistry>> {
     Ok(Box::new(registry::Http::open(options, place, Guard::of_process())?))
 }
 
 #[cfg(not(feature = "schema-registry"))]
-fn registry(_: &AvroConfluent, place: &Place) -> Result<Box<dyn SchemaRegistry>> {
+fn registry(_: &AvroConfluentOptions, place: &Place) -> Result<Box<dyn SchemaRegistry>> {
     Err(crate::error::Error::not_built(&format!("table \"{}\": format 'avro-confluent'", place.table)))
 }

@@ -5,7 +5,7 @@
 //! job's directory, where the job finds it at later starts. A locked log belongs to a job that still runs, and is not
 //! moved.
 
-use crate::error::{Code, Context, Error, Result};
+use crate::error::{ErrorCode, Context, Error, Result};
 use crate::journal::id_of;
 use ef_store::{Lock, sync_directory};
 use std::io::ErrorKind;
@@ -42,7 +42,7 @@ pub fn adopt(own: &Path, id: u64) -> Result<Adopted> {
     let Some(Found { directory, job, operator }) = find(own, id)? else { return Ok(Adopted::Missing) };
     let failed = || format!("log `{}`", directory.display());
     let Some(lock) = Lock::take(&directory.join("lock")).unavailable(failed)? else { return Ok(Adopted::InUse(job)) };
-    let parent = own.parent().ok_or_else(|| Error::new(Code::Internal, "a log lies in a directory"))?;
+    let parent = own.parent().ok_or_else(|| Error::new(ErrorCode::Internal, "a log lies in a directory"))?;
     ef_store::create_directory(parent).unavailable(failed)?;
     if own.exists() {
         // Without a log the directory has only a lock file, or a log that was never synced.

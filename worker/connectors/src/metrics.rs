@@ -12,9 +12,9 @@ pub use task::{Running, TaskClock, checkpoint_passed, runs_task, waits};
 pub use work::WorkClock;
 
 use crate::sync::lock;
-use ef_proto::counters::{Counter, Counts};
+use ef_proto::counters::{Counter, CounterValues};
 use ef_proto::ids::{DeploymentId, SubtaskId};
-use ef_proto::rpc::{Absence, Backlog, LateRow, SubtaskLoad, WaitsFor};
+use ef_proto::rpc::{SiteAbsence, SinkBacklog, LateRow, SubtaskLoad, LaggingSite};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
@@ -34,11 +34,11 @@ pub struct OperatorMetrics {
     /// The timestamp of the first row that was too far ahead to advance the watermark.
     pub ahead_ms: AtomicI64,
     /// Rows that a sink has accepted and that wait on this machine.
-    backlog: Mutex<Option<Backlog>>,
+    backlog: Mutex<Option<SinkBacklog>>,
     /// Sites that a source reads and that have been offline for a long time.
-    absent: Mutex<Vec<Absence>>,
+    absent: Mutex<Vec<SiteAbsence>>,
     /// The site whose rows a source's event time waits for.
-    waits_for: Mutex<Option<WaitsFor>>,
+    waits_for: Mutex<Option<LaggingSite>>,
     /// Stall reasons, reported by the operator's connector and by the upload of its state, not by the task.
     pub obstacles: Obstacles,
     /// The current watermark; `i64::MIN` before the first one.
@@ -112,15 +112,15 @@ impl OperatorMetrics {
         lock(&self.notes).clone()
     }
 
-    pub fn set_backlog(&self, backlog: Backlog) {
+    pub fn set_backlog(&self, backlog: SinkBacklog) {
         *lock(&self.backlog) = Some(backlog);
     }
 
-    pub fn set_absent(&self, absent: Vec<Absence>) {
+    pub fn set_absent(&self, absent: Vec<SiteAbsence>) {
         *lock(&self.absent) = absent;
     }
 
-    pub fn set_waits_for(&self, site: Option<WaitsFor>) {
+    pub fn set_waits_for(&self, site: Option<LaggingSite>) {
         *lock(&self.waits_for) = site;
     }
 
@@ -137,7 +137,7 @@ impl OperatorMetrics {
         self.counts.0[counter as usize].load(Ordering::Relaxed)
     }
 
-    pub fn counts(&self) -> Counts {
+    pub fn counts(&self) -> CounterValues {
         let mut counts = self.time.counts();
         counts.add(&Counter::ALL.into_iter().map(|counter| (counter, self.get(counter))).collect());
         counts

@@ -11,8 +11,8 @@ use crate::error::{Context, Error, Result};
 use arrow_array::{ArrayRef, Int32Array, Int64Array, RecordBatch, StringArray, StructArray, TimestampMillisecondArray};
 use arrow_buffer::{BooleanBuffer, Buffer, NullBuffer, OffsetBuffer, ScalarBuffer};
 use arrow_schema::SchemaRef;
-use ef_proto::connector::{Nexmark, NexmarkTable};
-use ef_proto::error::Code;
+use ef_proto::connector::{NexmarkOptions, NexmarkTable};
+use ef_proto::error::ErrorCode;
 use ef_proto::keys::hash_bytes;
 use ef_proto::schema::{DataType, Field, Schema};
 use std::io::Write;
@@ -50,7 +50,7 @@ const PRICES: usize = 1024;
 
 /// Opens one source subtask. `clock` provides the time for the `'rows-per-second'` limit.
 pub fn source(
-    spec: &Nexmark,
+    spec: &NexmarkOptions,
     physical: &Schema,
     place: &Place,
     blobs: &[Vec<u8>],
@@ -101,7 +101,7 @@ struct Events {
 }
 
 impl Events {
-    fn new(spec: &Nexmark, physical: &Schema) -> Events {
+    fn new(spec: &NexmarkOptions, physical: &Schema) -> Events {
         let (fields, arrow) = (physical.fields.clone(), physical.to_arrow());
         Events { table: spec.table, fields, arrow, model: Model::new(spec), events: Vec::new() }
     }
@@ -143,7 +143,7 @@ impl Rows for Events {
 }
 
 fn unknown(field: &Field) -> Error {
-    Error::new(Code::Internal, format!("the nexmark model has no column `{}` of type {}", field.name, field.ty))
+    Error::new(ErrorCode::Internal, format!("the nexmark model has no column `{}` of type {}", field.name, field.ty))
 }
 
 /// Computes the model's values from event numbers. Each random choice has its own seed.
@@ -163,7 +163,7 @@ struct Model {
 type Part<'a> = Option<(NexmarkTable, &'a NullBuffer)>;
 
 impl Model {
-    fn new(spec: &Nexmark) -> Model {
+    fn new(spec: &NexmarkOptions) -> Model {
         let letters = b"abcdefghijklmnopqrstuvwxyz ";
         let seed = hash_bytes(&spec.seed.to_le_bytes());
         let words = (0..WORDS as u64).map(|i| letters[below(random(seed ^ 1, i), 27) as usize]).collect();

@@ -2,7 +2,7 @@
 //! `SET 'table.exec.sink.not-null-enforcer'`. This is the same for all sinks, so it wraps them.
 
 use super::{CommitPermit, Published, Sink};
-use crate::error::{Code, Error, Result};
+use crate::error::{ErrorCode, Error, Result};
 use crate::metrics::OperatorMetrics;
 use crate::staged::Staged;
 use arrow_array::{Array, BooleanArray, RecordBatch};
@@ -10,7 +10,7 @@ use arrow_buffer::NullBuffer;
 use ef_proto::checkpoint::StateFile;
 use ef_proto::counters::Counter;
 use ef_proto::ids::Epoch;
-use ef_proto::rpc::Backlog;
+use ef_proto::rpc::SinkBacklog;
 use ef_proto::schema::Schema;
 
 /// How a row with NULL in a NOT NULL column is handled.
@@ -50,12 +50,12 @@ impl Sink for NotNull {
                  'table.exec.sink.not-null-enforcer' = 'DROP' such rows are left out",
                 self.table
             );
-            return Err(Error::new(Code::Invalid, message));
+            return Err(Error::new(ErrorCode::Invalid, message));
         }
         let whole = missing.fold(None, |all, (_, nulls)| NullBuffer::union(all.as_ref(), Some(&nulls)));
-        let whole = whole.map(NullBuffer::into_inner).ok_or_else(|| Error::new(Code::Internal, "no row is missing"))?;
+        let whole = whole.map(NullBuffer::into_inner).ok_or_else(|| Error::new(ErrorCode::Internal, "no row is missing"))?;
         let kept = arrow_select::filter::filter_record_batch(batch, &BooleanArray::new(whole, None));
-        let kept = kept.map_err(|e| Error::new(Code::Internal, format!("rows without NULL: {e}")))?;
+        let kept = kept.map_err(|e| Error::new(ErrorCode::Internal, format!("rows without NULL: {e}")))?;
         self.dropped += (batch.num_rows() - kept.num_rows()) as u64;
         self.sink.write(&kept)
     }
@@ -129,7 +129,7 @@ impl Sink for NotNull {
         to.set(Counter::DroppedRows, self.rows_dropped());
     }
 
-    fn backlog(&self) -> Option<Backlog> {
+    fn backlog(&self) -> Option<SinkBacklog> {
         self.sink.backlog()
     }
 }
@@ -188,7 +188,7 @@ mod tests {
         sink.write(&batch([Some(1), Some(2), Some(3)], [Some("a"); 3])).unwrap();
         let error = sink.write(&batch([Some(1), Some(2), Some(3)], [Some("a"), None, Some("c")])).unwrap_err();
         assert!(error.message.contains("column `name` of table `o` is NOT NULL"), "{}", error.message);
-        assert_eq!((kept.lock().unwrap().as_slice(), error.code), (&[3][..], Code::Invalid));
+        assert_eq!((kept.lock().unwrap().as_slice(), error.code), (&[3][..], ErrorCode::Invalid));
     }
 
     #[test]

@@ -6,7 +6,7 @@ use crate::error::{self, Error};
 use crate::typed::TYPED;
 use ef_proto::connector::lookup::LookupConnector;
 use ef_proto::connector::{
-    Described, DescribedLookup, DescribedSink, DescribedSource, Format, Given, OptionError, Options, SinkConnector,
+    ConnectorSpec, LookupSpec, SinkSpec, SourceSpec, TableFormat, DeferredOptions, OptionError, TableOptions, SinkConnector,
     SourceConnector,
 };
 
@@ -26,30 +26,30 @@ pub fn names(wanted: Use) -> impl Iterator<Item = &'static str> {
 }
 
 /// The connector and format of a table that is read.
-pub fn parse_source(given: &Given, options: &mut Options) -> Result<(SourceConnector, Option<Format>), OptionError> {
+pub fn parse_source(given: &DeferredOptions, options: &mut TableOptions) -> Result<(SourceConnector, Option<TableFormat>), OptionError> {
     let Some(connector) = find(options, Use::Read)? else { return given.parse_source(options) };
     let before = options.clone();
     let Reads { text, identity, bounded, format } = connector.reads(&table(given), options)?;
     let connector = described(given, connector, options.taken_since(&before), identity, text);
-    Ok((SourceConnector::Described(DescribedSource { connector, bounded }), format))
+    Ok((SourceConnector::Described(SourceSpec { connector, bounded }), format))
 }
 
 /// The connector and format of a table that is written.
-pub fn parse_sink(given: &Given, options: &mut Options) -> Result<(SinkConnector, Option<Format>), OptionError> {
+pub fn parse_sink(given: &DeferredOptions, options: &mut TableOptions) -> Result<(SinkConnector, Option<TableFormat>), OptionError> {
     let Some(connector) = find(options, Use::Written)? else { return given.parse_sink(options) };
     let before = options.clone();
     let Writes { text, identity, changelog, guarantee, format } = connector.writes(&table(given), options)?;
     let connector = described(given, connector, options.taken_since(&before), identity, text);
-    Ok((SinkConnector::Described(DescribedSink { connector, changelog, guarantee }), format))
+    Ok((SinkConnector::Described(SinkSpec { connector, changelog, guarantee }), format))
 }
 
 /// The connector and format of a table that is looked up.
-pub fn parse_lookup(given: &Given, options: &mut Options) -> Result<(LookupConnector, Option<Format>), OptionError> {
+pub fn parse_lookup(given: &DeferredOptions, options: &mut TableOptions) -> Result<(LookupConnector, Option<TableFormat>), OptionError> {
     let Some(connector) = find(options, Use::LookedUp)? else { return given.parse_lookup(options) };
     let before = options.clone();
     let LooksUp { text, keys, format } = connector.looks_up(&table(given), options)?;
     let connector = described(given, connector, options.taken_since(&before), String::new(), text);
-    Ok((LookupConnector::Described(DescribedLookup { connector, keys }), format))
+    Ok((LookupConnector::Described(LookupSpec { connector, keys }), format))
 }
 
 /// The connector of this name in `CONNECTORS`.
@@ -59,7 +59,7 @@ pub(crate) fn connector(name: &str) -> error::Result<&'static dyn Connector> {
 }
 
 /// Finds the table's connector. None: it is one of the connectors whose options have their own type in the plan.
-fn find(options: &mut Options, wanted: Use) -> Result<Option<&'static dyn Connector>, OptionError> {
+fn find(options: &mut TableOptions, wanted: Use) -> Result<Option<&'static dyn Connector>, OptionError> {
     let names: Vec<String> =
         all().filter(|about| about.uses.contains(&wanted)).map(|about| format!("'{}'", about.name)).collect();
     let (last, others) = names.split_last().expect("some connector does");
@@ -82,18 +82,18 @@ fn find(options: &mut Options, wanted: Use) -> Result<Option<&'static dyn Connec
     Ok(connector)
 }
 
-fn table(given: &Given) -> Table<'_> {
-    let Given { table, physical, primary_key, changelog, .. } = given;
+fn table(given: &DeferredOptions) -> Table<'_> {
+    let DeferredOptions { table, physical, primary_key, changelog, .. } = given;
     Table { name: table, columns: physical, primary_key, changelog: *changelog }
 }
 
 fn described(
-    given: &Given,
+    given: &DeferredOptions,
     connector: &dyn Connector,
     options: std::collections::BTreeMap<String, String>,
     identity: String,
     text: String,
-) -> Described {
+) -> ConnectorSpec {
     let (columns, primary_key) = (given.physical.clone(), given.primary_key.clone());
-    Described { name: connector.about().name.into(), options, columns, primary_key, identity, text }
+    ConnectorSpec { name: connector.about().name.into(), options, columns, primary_key, identity, text }
 }

@@ -123,7 +123,7 @@ mod tests {
     use crate::stdout::Stdout;
     use crate::stdout::tests::{Pipe, place};
     use arrow_array::{ArrayRef, Float64Array, Int8Array, StringArray, TimestampMillisecondArray};
-    use ef_proto::schema::{Field, Unit};
+    use ef_proto::schema::{Field, TimestampUnit};
     use std::sync::Arc;
 
     #[test]
@@ -131,7 +131,7 @@ mod tests {
         let schema = Schema::new(vec![
             Field::new("name", DataType::String, true),
             Field::new("mean", DataType::Float64, true),
-            Field::new("ts", DataType::Timestamp(Unit::Milli), true),
+            Field::new("ts", DataType::Timestamp(TimestampUnit::Milli), true),
         ]);
         let columns: Vec<ArrayRef> = vec![
             Arc::new(StringArray::from(vec![Some("p1"), None])),

@@ -6,7 +6,7 @@ use super::{Clock, Place, Source, datagen, nexmark};
 use crate::connector::Opening;
 use crate::error::Result;
 use crate::parse::connector;
-use ef_proto::connector::{DescribedSource, SourceConnector};
+use ef_proto::connector::{SourceSpec, SourceConnector};
 use ef_proto::features::Feature;
 use ef_proto::plan;
 
@@ -25,7 +25,7 @@ pub fn source(source: &plan::Source, place: &Place, restored: &[Vec<u8>], clock:
         SourceConnector::Nexmark(options) => nexmark::source(options, &source.physical, place, restored, clock),
         #[cfg(feature = "kafka")]
         SourceConnector::Kafka(options) => super::kafka::source(source, options, place, restored, clock),
-        SourceConnector::Described(DescribedSource { connector: settings, .. }) => {
+        SourceConnector::Described(SourceSpec { connector: settings, .. }) => {
             let opening = Opening::new(&source.table, settings, false, place);
             connector(&settings.name)?.open_source(opening, source, restored, clock)
         }

@@ -2,8 +2,8 @@
 //! then environment variables (`EDGEFLOW_SECRET_<NAME>`). A secret is read whenever a connection is opened, so that
 //! the next connection uses a changed one, and it is not stored.
 
-use crate::error::{Code, Error, Result};
-use ef_proto::secret::{Revealed, Template, check_name};
+use crate::error::{ErrorCode, Error, Result};
+use ef_proto::secret::{SecretString, SecretTemplate, check_name};
 use std::io::{ErrorKind, Read};
 use std::path::PathBuf;
 
@@ -26,12 +26,12 @@ impl Secrets {
     }
 
     /// Resolves the secrets in a template. Errors name the secret and where it was searched for.
-    pub fn reveal(&self, template: &Template) -> Result<Revealed> {
+    pub fn reveal(&self, template: &SecretTemplate) -> Result<SecretString> {
         template.reveal(|name| self.value(name).map_err(Failed)).map_err(|Failed(error)| error)
     }
 
     /// The values of the secrets in a template, to be hidden in messages.
-    pub fn values(&self, template: &Template) -> Result<Vec<String>> {
+    pub fn values(&self, template: &SecretTemplate) -> Result<Vec<String>> {
         let mut values = Vec::new();
         let revealed = template.reveal(|name| {
             let value = self.value(name).map_err(Failed)?;
@@ -68,7 +68,7 @@ impl Secrets {
                     Some(directory) => format!("there is no file {}", directory.join(name).display()),
                     None => "no --secrets-dir is given".into(),
                 };
-                Err(Error::new(Code::NotFound, format!("secret '{name}': {file}, and {variable} is not set")))
+                Err(Error::new(ErrorCode::NotFound, format!("secret '{name}': {file}, and {variable} is not set")))
             }
         }
     }
@@ -118,11 +118,11 @@ mod tests {
         let directory = tempfile::tempdir().expect("a temporary directory");
         std::fs::write(directory.path().join("token"), "t0p\n").expect("it is ours");
         let secrets = Secrets::new(Some(directory.path().into()));
-        let template = Template::parse("user:${secret:token}").expect("well-formed");
+        let template = SecretTemplate::parse("user:${secret:token}").expect("well-formed");
         assert_eq!(secrets.reveal(&template).expect("there").expose(), "user:t0p");
-        let absent = Template::parse("${secret:no-such}").expect("well-formed");
+        let absent = SecretTemplate::parse("${secret:no-such}").expect("well-formed");
         let error = secrets.reveal(&absent).expect_err("absent");
-        assert_eq!(error.code, Code::NotFound);
+        assert_eq!(error.code, ErrorCode::NotFound);
         let expected = format!(
             "secret 'no-such': there is no file {}, and EDGEFLOW_SECRET_NO_SUCH is not set",
             directory.path().join("no-such").display()
@@ -134,7 +134,7 @@ mod tests {
     fn huge_secret_is_refused() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         std::fs::write(directory.path().join("big"), vec![b'x'; BYTES_MAX as usize + 1]).expect("it is ours");
-        let template = Template::parse("${secret:big}").expect("well-formed");
+        let template = SecretTemplate::parse("${secret:big}").expect("well-formed");
         let error = Secrets::new(Some(directory.path().into())).reveal(&template).expect_err("too big");
         assert!(error.message.contains("65536 bytes"), "{error}");
     }

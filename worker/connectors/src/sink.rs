@@ -7,7 +7,7 @@ use arrow_array::RecordBatch;
 use ef_proto::checkpoint::StateFile;
 use ef_proto::counters::Counter;
 use ef_proto::ids::Epoch;
-use ef_proto::rpc::Backlog;
+use ef_proto::rpc::SinkBacklog;
 use std::time::Duration;
 
 /// The proof that an epoch's manifest is recorded. A sink publishes only with it.
@@ -138,7 +138,7 @@ pub trait Sink: Send {
     }
 
     /// Rows that wait on this machine's disk until the parent site accepts them. None: this sink stores none there.
-    fn backlog(&self) -> Option<Backlog> {
+    fn backlog(&self) -> Option<SinkBacklog> {
         None
     }
 }

@@ -13,9 +13,9 @@ use super::stdout::Stdout;
 use super::{Place, Sink, SinkRestore};
 use crate::bugs::Bugs;
 use crate::connector::Opening;
-use crate::error::{Code, Error, Result};
+use crate::error::{ErrorCode, Error, Result};
 use crate::parse::connector;
-use ef_proto::connector::{DescribedSink, SinkConnector};
+use ef_proto::connector::{SinkSpec, SinkConnector};
 use ef_proto::features::Feature;
 use ef_proto::plan;
 use ef_proto::schema::Schema;
@@ -57,7 +57,7 @@ pub fn sink(
             let format = spec
                 .format
                 .as_ref()
-                .ok_or_else(|| Error::new(Code::Internal, format!("the plan's sink `{}` has no format", spec.table)))?;
+                .ok_or_else(|| Error::new(ErrorCode::Internal, format!("the plan's sink `{}` has no format", spec.table)))?;
             let SinkRestore { blobs, permit, .. } = restore;
             let permit = permit.as_ref();
             Box::new(FileSink::open(options, format, schema, spec.changelog, place, blobs, permit, bugs.commit_early)?)
@@ -84,7 +84,7 @@ pub fn sink(
             let format = spec.format.as_ref().ok_or_else(|| Error::invalid("an mqtt sink needs a 'format'"))?;
             Box::new(super::mqtt::MqttSink::open(options, format, schema, spec.changelog, place)?)
         }
-        SinkConnector::Described(DescribedSink { connector: settings, .. }) => {
+        SinkConnector::Described(SinkSpec { connector: settings, .. }) => {
             let opening = Opening::new(&spec.table, settings, spec.changelog, place);
             connector(&settings.name)?.open_sink(opening, spec, schema, restore)?
         }

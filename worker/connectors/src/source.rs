@@ -4,7 +4,7 @@ use crate::error::{Error, Result};
 use crate::metrics::{Note, OperatorMetrics};
 use arrow_array::RecordBatch;
 use ef_proto::ids::Epoch;
-use ef_proto::rpc::{Absence, WaitsFor};
+use ef_proto::rpc::{SiteAbsence, LaggingSite};
 use std::sync::Arc;
 
 /// An event that a source returns when its task polls it.
@@ -135,12 +135,12 @@ pub trait Source: Send {
     fn count(&self, _to: &OperatorMetrics) {}
 
     /// Sites that have sent nothing for a long time.
-    fn absent(&self) -> Vec<Absence> {
+    fn absent(&self) -> Vec<SiteAbsence> {
         Vec::new()
     }
 
     /// The site that holds back this source's watermark.
-    fn waits_for(&self) -> Option<WaitsFor> {
+    fn waits_for(&self) -> Option<LaggingSite> {
         None
     }
 
@@ -152,7 +152,7 @@ pub trait Source: Send {
 
 /// The counters that a source maintains itself.
 #[cfg(test)]
-pub(crate) fn counted(source: &dyn Source) -> ef_proto::counters::Counts {
+pub(crate) fn counted(source: &dyn Source) -> ef_proto::counters::CounterValues {
     let metrics = OperatorMetrics::new();
     source.count(&metrics);
     metrics.counts()

@@ -1,8 +1,8 @@
 //! Snapshots that are uploaded to or downloaded from the checkpoint store: those of keyed state, and of sinks that
 //! store rows in files.
 
-use ef_columns::error::{Code, Error, Result};
-use ef_proto::checkpoint::Layout;
+use ef_columns::error::{ErrorCode, Error, Result};
+use ef_proto::checkpoint::KeyedStateLayout;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ pub struct Staged {
     pub sequence: u64,
     /// Identifies this open store; part of the paths of uploaded files.
     pub db_uid: String,
-    pub layout: Layout,
+    pub layout: KeyedStateLayout,
     pub key_groups: Range<u16>,
     pub files: Vec<StagedFile>,
     /// The local directory of the files, deleted with its content when the snapshot is dropped.
@@ -50,7 +50,7 @@ impl Synced {
         }
         let message = "its state could not be synced to disk, so that no further checkpoint can be taken of it; it resumes \
          from the last one";
-        Err(Error::new(Code::Unavailable, message))
+        Err(Error::new(ErrorCode::Unavailable, message))
     }
 }
 

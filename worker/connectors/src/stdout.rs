@@ -3,7 +3,7 @@
 
 use super::Sink;
 use super::print::write_value;
-use crate::error::{Code, Error, Result};
+use crate::error::{ErrorCode, Error, Result};
 use crate::format::encode::view::View;
 use crate::format::encode::{Encoder, lines, row_kinds};
 use arrow_array::RecordBatch;
@@ -44,8 +44,8 @@ impl Stdout {
         self.flushed += self.buffer.len() as u64;
         self.buffer.clear();
         written.map_err(|error| match error.kind() {
-            io::ErrorKind::BrokenPipe => Error::new(Code::Unavailable, "standard output is closed"),
-            _ => Error::new(Code::Unavailable, format!("cannot write to standard output: {error}")),
+            io::ErrorKind::BrokenPipe => Error::new(ErrorCode::Unavailable, "standard output is closed"),
+            _ => Error::new(ErrorCode::Unavailable, format!("cannot write to standard output: {error}")),
         })
     }
 }
@@ -270,6 +270,6 @@ pub(super) mod tests {
         let mut sink = Stdout::to(Box::new(pipe), lines(&schema, true));
         sink.write(&batch).expect("buffered");
         let error = sink.on_clock(0).expect_err("closed");
-        assert_eq!((error.code, error.message.as_str()), (Code::Unavailable, "standard output is closed"));
+        assert_eq!((error.code, error.message.as_str()), (ErrorCode::Unavailable, "standard output is closed"));
     }
 }

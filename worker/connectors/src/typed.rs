@@ -2,13 +2,13 @@
 
 use crate::connector::{About, Use};
 use Use::{LookedUp, Read, Written};
-use ef_proto::connector::{Opt, listed};
+use ef_proto::connector::{OptionSpec, option_lists};
 
 const fn about(
     name: &'static str,
     uses: &'static [Use],
     help: &'static str,
-    options: &'static [&'static Opt],
+    options: &'static [&'static OptionSpec],
     metadata: &'static [&'static str],
 ) -> About {
     About { name, help, uses, options, metadata }
@@ -19,48 +19,48 @@ pub const TYPED: &[About] = &[
         "filesystem",
         &[Read, Written],
         "Files in a directory of the worker's machine.",
-        listed::FILESYSTEM,
-        listed::FILESYSTEM_METADATA,
+        option_lists::FILESYSTEM,
+        option_lists::FILESYSTEM_METADATA,
     ),
-    about("kafka", &[Read, Written], "Topics of Apache Kafka.", listed::KAFKA, listed::KAFKA_METADATA),
+    about("kafka", &[Read, Written], "Topics of Apache Kafka.", option_lists::KAFKA, option_lists::KAFKA_METADATA),
     about(
         "upsert-kafka",
         &[Read, Written],
         "Topics of Apache Kafka whose records replace the row of their key.",
-        listed::UPSERT_KAFKA,
-        listed::KAFKA_METADATA,
+        option_lists::UPSERT_KAFKA,
+        option_lists::KAFKA_METADATA,
     ),
-    about("mqtt", &[Read, Written], "Topics of an MQTT broker.", listed::MQTT, listed::MQTT_METADATA),
-    about("bridge", &[Read, Written], "Rows between a site and its parent.", listed::BRIDGE, listed::BRIDGE_METADATA),
-    about("redis", &[Written, LookedUp], "Strings, hashes, streams and channels of Redis.", listed::REDIS, &[]),
-    about("http", &[Written, LookedUp], "A web service.", listed::HTTP, &[]),
-    about("datagen", &[Read], "Random or sequential rows, for testing.", listed::DATAGEN, &[]),
-    about("nexmark", &[Read], "The events of an auction, for benchmarks.", listed::NEXMARK, &[]),
-    about("print", &[Written], "Rows on standard output, with the table's name.", listed::PRINT, &[]),
-    about("model-guard", &[Written], "Counts that evaluate the versions of a model.", listed::GUARD, &[]),
+    about("mqtt", &[Read, Written], "Topics of an MQTT broker.", option_lists::MQTT, option_lists::MQTT_METADATA),
+    about("bridge", &[Read, Written], "Rows between a site and its parent.", option_lists::BRIDGE, option_lists::BRIDGE_METADATA),
+    about("redis", &[Written, LookedUp], "Strings, hashes, streams and channels of Redis.", option_lists::REDIS, &[]),
+    about("http", &[Written, LookedUp], "A web service.", option_lists::HTTP, &[]),
+    about("datagen", &[Read], "Random or sequential rows, for testing.", option_lists::DATAGEN, &[]),
+    about("nexmark", &[Read], "The events of an auction, for benchmarks.", option_lists::NEXMARK, &[]),
+    about("print", &[Written], "Rows on standard output, with the table's name.", option_lists::PRINT, &[]),
+    about("model-guard", &[Written], "Counts that evaluate the versions of a model.", option_lists::GUARD, &[]),
     about("blackhole", &[Written], "Nothing: rows are counted and dropped.", &[], &[]),
 ];
 
 /// The formats, which are the values of `'format'`. Their option names are listed without the format's prefix.
 pub const FORMATS: &[About] = &[
-    about("json", &[Read, Written, LookedUp], "An object for each row.", listed::JSON, &[]),
-    about("csv", &[Read, Written], "Fields with a delimiter between them.", listed::CSV, &[]),
-    about("raw", &[Read, Written], "The only column is the whole line or message.", listed::RAW, &[]),
-    about("changelog-json", &[Written], "Each change of a row with its kind.", listed::CHANGELOG_JSON, &[]),
+    about("json", &[Read, Written, LookedUp], "An object for each row.", option_lists::JSON, &[]),
+    about("csv", &[Read, Written], "Fields with a delimiter between them.", option_lists::CSV, &[]),
+    about("raw", &[Read, Written], "The only column is the whole line or message.", option_lists::RAW, &[]),
+    about("changelog-json", &[Written], "Each change of a row with its kind.", option_lists::CHANGELOG_JSON, &[]),
     about(
         "debezium-json",
         &[Read, Written],
         "Changes of a table in a database, as Debezium writes them.",
-        listed::DEBEZIUM_JSON,
+        option_lists::DEBEZIUM_JSON,
         &[],
     ),
-    about("protobuf", &[Read, Written], "Messages of Protocol Buffers.", listed::PROTOBUF, &[]),
-    about("avro", &[Read, Written], "Datums of Apache Avro, whose schema follows from the columns.", listed::AVRO, &[]),
+    about("protobuf", &[Read, Written], "Messages of Protocol Buffers.", option_lists::PROTOBUF, &[]),
+    about("avro", &[Read, Written], "Datums of Apache Avro, whose schema follows from the columns.", option_lists::AVRO, &[]),
     about(
         "avro-confluent",
         &[Read, Written],
         "Datums of Apache Avro, with the schemas of a registry.",
-        listed::AVRO_CONFLUENT,
+        option_lists::AVRO_CONFLUENT,
         &[],
     ),
 ];

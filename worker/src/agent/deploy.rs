@@ -9,7 +9,7 @@ use super::wiring::{Handle, Wiring, input_schemas, operator};
 use crate::config::{self, WorkerConfig};
 use crate::connector::sync::lock;
 use crate::connector::{self, Bridges, CommitPermit, Place, SinkRestore};
-use crate::error::{Code, Error, ErrorKind, Result};
+use crate::error::{ErrorCode, Error, ErrorKind, Result};
 use crate::exchange::{Channel, Exchange, Outlet, Partitioner, Registration};
 use crate::expr::CalcProgram;
 use crate::metrics::{Metered, Obstacles, OperatorMetrics, Role, runs_task};
@@ -27,8 +27,8 @@ use ef_proto::features::{CLUSTER, Feature};
 use ef_proto::ids::{DeploymentId, OperatorId, SubtaskId};
 use ef_proto::job_config::JobConfig;
 use ef_proto::keys::range_of;
-use ef_proto::plan::{self, Calc, Heir, Operator, OperatorKind, Output, Plan, Source};
-use ef_proto::rpc::Deploy;
+use ef_proto::plan::{self, Calc, StateInheritance, PlanOperator, OperatorKind, EdgeOutput, Plan, Source};
+use ef_proto::rpc::DeployRequest;
 use std::collections::HashMap;
 use std::ops::Range;
 use std::path::PathBuf;
@@ -75,7 +75,7 @@ pub(super) type Failed = (OperatorId, Error);
 /// Starts all tasks of the deployment that are placed on this worker. If one cannot start, none runs.
 pub(super) async fn deploy(
     with: Deployment,
-    mut command: Deploy,
+    mut command: DeployRequest,
 ) -> std::result::Result<(Vec<Started>, Vec<Metered>, Option<Models>), Failed> {
     let nowhere = |e: Error| (OperatorId(0), e);
     let plan = Plan::decode(&command.plan).map_err(nowhere)?;
@@ -86,7 +86,7 @@ pub(super) async fn deploy(
     let (wiring, registration) = Wiring::new(&with, &plan, command.placement.clone()).map_err(nowhere)?;
     let modules = plan.modules.clone();
     let modules = tokio::task::spawn_blocking(move || Modules::load(&modules)).await;
-    let modules = modules.map_err(|e| nowhere(Error::new(Code::Internal, format!("deployment: {e}"))))?;
+    let modules = modules.map_err(|e| nowhere(Error::new(ErrorCode::Internal, format!("deployment: {e}"))))?;
     let scratch = scratch(&with.config.work_dir, &with.id);
     let models = match plan.operators.iter().find(|op| op.kind.uses_registry()) {
         Some(op) if !Feature::Learning.is_built() => return Err((op.id, Feature::Learning.missing())),
@@ -111,7 +111,7 @@ pub(super) async fn deploy(
     // Opening stores and reading model files blocks, so keep it off the async runtime's threads.
     let build = move || Builder::new(&with, &command, &plan, wiring, held, restored, heirs)?.build();
     let built = tokio::task::spawn_blocking(build).await;
-    let (started, metered) = built.map_err(|e| nowhere(Error::new(Code::Internal, format!("deployment: {e}"))))??;
+    let (started, metered) = built.map_err(|e| nowhere(Error::new(ErrorCode::Internal, format!("deployment: {e}"))))??;
     Ok((started, metered, models))
 }
 
@@ -125,7 +125,7 @@ fn download_boxed(
 }
 
 /// Pairs each new subtask on this worker with each old subtask whose key groups it takes over.
-fn to_download(command: &Deploy, plan: &Plan, wiring: &Wiring) -> Vec<(SubtaskId, SubtaskState)> {
+fn to_download(command: &DeployRequest, plan: &Plan, wiring: &Wiring) -> Vec<(SubtaskId, SubtaskState)> {
     let mut wanted = Vec::new();
     for state in command.restore.iter().flat_map(|manifest| &manifest.operators) {
         let Some(op) = plan.operator(state.id) else { continue };
@@ -149,7 +149,7 @@ fn overlaps(a: &Range<u16>, b: &Range<u16>) -> bool {
 }
 
 /// Whether all sources upstream of an operator are bounded.
-fn comes_to_an_end(plan: &Plan, op: &Operator) -> bool {
+fn comes_to_an_end(plan: &Plan, op: &PlanOperator) -> bool {
     match &op.kind {
         OperatorKind::Source(source) => source.connector.is_bounded(),
         _ => plan.inputs_of(op.id).filter_map(|edge| plan.operator(edge.from)).all(|op| comes_to_an_end(plan, op)),
@@ -158,14 +158,14 @@ fn comes_to_an_end(plan: &Plan, op: &Operator) -> bool {
 
 struct Builder<'a> {
     with: &'a Deployment,
-    command: &'a Deploy,
+    command: &'a DeployRequest,
     plan: &'a Plan,
     values: Values<'a>,
     wiring: Wiring,
     held: Arc<Held>,
     restored: HashMap<SubtaskId, Vec<Restored>>,
     /// Operators that inherit state from a previous revision of the job.
-    heirs: Vec<Heir>,
+    heirs: Vec<StateInheritance>,
     stores: Stores,
     memory_share: usize,
     /// The number of completed checkpoints that the job retains.
@@ -185,12 +185,12 @@ enum Task {
 impl<'a> Builder<'a> {
     fn new(
         with: &'a Deployment,
-        command: &'a Deploy,
+        command: &'a DeployRequest,
         plan: &'a Plan,
         wiring: Wiring,
         held: Arc<Held>,
         restored: HashMap<SubtaskId, Vec<Restored>>,
-        heirs: Vec<Heir>,
+        heirs: Vec<StateInheritance>,
     ) -> std::result::Result<Builder<'a>, Failed> {
         let backend = config::backend(&plan.config).map_err(|e| (OperatorId(0), e))?;
         let memory_bytes = share(with.config.memory_bytes, command.slots, with.config.slots);
@@ -260,7 +260,7 @@ impl<'a> Builder<'a> {
             };
             // On error, dropping `started` cancels the tasks that are already running.
             thread.spawn(run).map_err(|e| {
-                (root.operator, Error::new(Code::Unavailable, format!("cannot start a thread for {name}: {e}")))
+                (root.operator, Error::new(ErrorCode::Unavailable, format!("cannot start a thread for {name}: {e}")))
             })?;
             started.push(Started { control, subtasks, metrics });
         }
@@ -306,7 +306,7 @@ impl<'a> Builder<'a> {
         blobs
     }
 
-    fn place(&mut self, table: &str, op: &Operator, index: u32) -> Place {
+    fn place(&mut self, table: &str, op: &PlanOperator, index: u32) -> Place {
         let obstacles = self.no_obstacles();
         self.obstacles.insert(SubtaskId { operator: op.id, index }, obstacles.clone());
         Place {
@@ -325,7 +325,7 @@ impl<'a> Builder<'a> {
                 directory.join(job).join(op.id.to_string())
             }),
             last: self.with.last.clone(),
-            keeps_errors: self.plan.edges.iter().any(|edge| edge.from == op.id && edge.output == Output::Errors),
+            keeps_errors: self.plan.edges.iter().any(|edge| edge.from == op.id && edge.output == EdgeOutput::Errors),
             retained: self.retained,
             bridges: self.with.bridges.clone(),
             obstacles,
@@ -337,7 +337,7 @@ impl<'a> Builder<'a> {
         Obstacles::new(self.with.clock.clone(), self.values.hidden())
     }
 
-    fn meter(&mut self, op: &Operator, subtask: SubtaskId) -> Arc<OperatorMetrics> {
+    fn meter(&mut self, op: &PlanOperator, subtask: SubtaskId) -> Arc<OperatorMetrics> {
         // A subtask without a connector can stall too, when its state is uploaded.
         let obstacles = self.obstacles.remove(&subtask).unwrap_or_else(|| self.no_obstacles());
         let metrics = OperatorMetrics::with(obstacles);
@@ -357,7 +357,7 @@ impl<'a> Builder<'a> {
 
     fn source(
         &mut self,
-        op: &'a Operator,
+        op: &'a PlanOperator,
         source: &Source,
         subtask: SubtaskId,
         subtasks: &mut Vec<SubtaskId>,
@@ -393,7 +393,7 @@ impl<'a> Builder<'a> {
         })
     }
 
-    fn node(&mut self, op: &'a Operator, index: u32, subtasks: &mut Vec<SubtaskId>) -> Result<Node> {
+    fn node(&mut self, op: &'a PlanOperator, index: u32, subtasks: &mut Vec<SubtaskId>) -> Result<Node> {
         let subtask = SubtaskId { operator: op.id, index };
         subtasks.push(subtask);
         let named = |e: Error| e.with_message(format!("in {}: {}", op.name, e.message));
@@ -425,7 +425,7 @@ impl<'a> Builder<'a> {
                     let clock = self.with.clock.clone();
                     let lookup =
                         connector::lookup(spec, &self.place(&spec.table, op, index), Box::new(move || clock()));
-                    let input = inputs.first().ok_or_else(|| Error::new(Code::Internal, "a lookup join without input"));
+                    let input = inputs.first().ok_or_else(|| Error::new(ErrorCode::Internal, "a lookup join without input"));
                     let join = |lookup| LookupJoin::new(spec, input?, &op.schema, lookup);
                     lookup.and_then(join).map(|join| -> Box<dyn operator::Operator> { Box::new(join) })
                 }
@@ -462,7 +462,7 @@ impl<'a> Builder<'a> {
     /// Rewrites state inherited from a previous revision into this operator's format.
     fn inherited(
         &self,
-        op: &Operator,
+        op: &PlanOperator,
         subtask: SubtaskId,
         key_groups: &Range<u16>,
         restored: Vec<Restored>,
@@ -479,7 +479,7 @@ impl<'a> Builder<'a> {
         restored.into_iter().map(rewritten).collect()
     }
 
-    fn outputs(&mut self, op: &'a Operator, subtask: SubtaskId, subtasks: &mut Vec<SubtaskId>) -> Result<Outputs> {
+    fn outputs(&mut self, op: &'a PlanOperator, subtask: SubtaskId, subtasks: &mut Vec<SubtaskId>) -> Result<Outputs> {
         let metrics = self.meter(op, subtask);
         let mut outs = Vec::new();
         for (position, edge) in self.plan.edges.iter().enumerate().filter(|(_, edge)| edge.from == op.id) {
@@ -494,21 +494,21 @@ impl<'a> Builder<'a> {
         Ok(Outputs { operator: op.id, outs, metrics, now_ms: (self.with.clock)() })
     }
 
-    fn exchange(&mut self, position: usize, to: &Operator, subtask: SubtaskId) -> Result<ExchangeOutput> {
+    fn exchange(&mut self, position: usize, to: &PlanOperator, subtask: SubtaskId) -> Result<ExchangeOutput> {
         let mut channels = |targets| -> Result<Vec<Channel<Control>>> {
             self.wiring.senders(self.with, self.plan, position, subtask.index, targets, &mut self.outlets)
         };
         let mut one = |target| Ok(ExchangeOutput::One(channels(target..target + 1)?.remove(0)));
         match &self.plan.edges[position].exchange {
-            plan::Exchange::Forward => one(subtask.index),
-            plan::Exchange::Gather => one(0),
-            plan::Exchange::Hash(_) if to.parallelism == 1 => one(0),
-            plan::Exchange::Hash(keys) => {
+            plan::ExchangeStrategy::Forward => one(subtask.index),
+            plan::ExchangeStrategy::Gather => one(0),
+            plan::ExchangeStrategy::Hash(_) if to.parallelism == 1 => one(0),
+            plan::ExchangeStrategy::Hash(keys) => {
                 let partitioner = Partitioner::new(keys.clone(), to.parallelism, self.plan.max_parallelism);
                 Ok(ExchangeOutput::Hash(partitioner, channels(0..to.parallelism)?))
             }
-            plan::Exchange::Broadcast => Ok(ExchangeOutput::All(channels(0..to.parallelism)?)),
-            plan::Exchange::Rebalance => {
+            plan::ExchangeStrategy::Broadcast => Ok(ExchangeOutput::All(channels(0..to.parallelism)?)),
+            plan::ExchangeStrategy::Rebalance => {
                 let channels = channels(0..to.parallelism)?;
                 Ok(ExchangeOutput::Rebalance { next: subtask.index as usize, channels })
             }

@@ -25,14 +25,14 @@ pub fn told(plan: &Plan) -> Option<String> {
 mod tests {
     use super::*;
     use crate::agent::testing;
-    use ef_proto::connector::BridgeSink;
+    use ef_proto::connector::BridgeSinkOptions;
 
     #[test]
     fn full_buffer_blocks_site_table_unless_oldest_rows_are_dropped() {
         let mut plan = testing::plan(SinkConnector::Blackhole);
         assert_eq!(told(&plan), None, "nothing goes up");
         let bridge = |drops_oldest| {
-            SinkConnector::Bridge(BridgeSink {
+            SinkConnector::Bridge(BridgeSinkOptions {
                 stream: "s".into(),
                 site: "a".into(),
                 address: String::new(),

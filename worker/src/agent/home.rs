@@ -1,7 +1,7 @@
 //! A worker's data directory, locked by one process. It stores the worker's id and the highest term the worker has
 //! seen, and has a work directory for live databases that is wiped at every start.
 
-use crate::error::{Code, Context, Error, Result};
+use crate::error::{ErrorCode, Context, Error, Result};
 use crate::room::Room;
 use ef_proto::ids::WorkerId;
 use ef_store::{Lock, create_directory};
@@ -36,7 +36,7 @@ impl Home {
                 "another worker uses the data directory `{shown}`: `{}` is locked; give each its own --data-dir",
                 path.display()
             );
-            Error::new(Code::Conflict, message)
+            Error::new(ErrorCode::Conflict, message)
         })?;
         let work = directory.join("work");
         match std::fs::remove_dir_all(&work) {
@@ -154,7 +154,7 @@ mod tests {
         let home = Home::open(scratch.path()).expect("opens");
         std::fs::write(home.work.join("live"), "x").expect("writable");
         let error = Home::open(scratch.path()).expect_err("locked");
-        assert_eq!(error.code, Code::Conflict);
+        assert_eq!(error.code, ErrorCode::Conflict);
         assert!(error.message.contains("--data-dir"), "{error}");
         assert!(home.work.join("live").exists(), "nothing of the first one is touched");
     }
@@ -164,7 +164,7 @@ mod tests {
         let scratch = tempfile::tempdir().expect("a directory");
         let home = Home::open(scratch.path()).expect("opens");
         std::fs::write(scratch.path().join("term"), "4x").expect("writable");
-        assert_eq!(home.term().expect_err("damaged").code, Code::Corrupt);
+        assert_eq!(home.term().expect_err("damaged").code, ErrorCode::Corrupt);
     }
 
     #[test]

@@ -17,14 +17,14 @@ use crate::clock::Clock;
 use crate::config::{Bugs, WorkerConfig};
 use crate::connector::Bridges;
 use crate::connector::sync::lock;
-use crate::error::{Code, Error, Result};
+use crate::error::{ErrorCode, Error, Result};
 use crate::exchange::Exchange;
 use crate::metrics::Metered;
 use crate::secrets::Secrets;
 use crate::{resources, task};
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::{DeploymentId, JobId};
-use ef_proto::rpc::{self, Command, Deploy, Hello, Load, Report, SubtaskLoad};
+use ef_proto::rpc::{self, AgentCommand, DeployRequest, WorkerHello, WorkerLoad, WorkerMessage, SubtaskLoad};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -54,8 +54,8 @@ const TROUBLES: usize = 64;
 /// A worker's identity and resources, from which its main loop is started.
 pub struct Host {
     pub home: Home,
-    /// The worker's `Hello` message; term and deployments are filled in later.
-    pub identity: Hello,
+    /// The worker's `WorkerHello` message; term and deployments are filled in later.
+    pub identity: WorkerHello,
     pub coordinator: Coordinator,
     pub clock: Arc<Clock>,
     /// The tasks' view of `clock`.
@@ -135,8 +135,8 @@ async fn at(instant: Option<Instant>) {
     }
 }
 
-type Reports = mpsc::Sender<Report>;
-type Room = OwnedPermit<Report>;
+type Reports = mpsc::Sender<WorkerMessage>;
+type Room = OwnedPermit<WorkerMessage>;
 
 /// Reserves capacity for one report in the stream; None if the stream is closed. Never resolves if `reports` is None.
 async fn reserve_report(reports: Option<Reports>) -> Option<Room> {
@@ -150,12 +150,12 @@ async fn reserve_report(reports: Option<Reports>) -> Option<Room> {
 struct Running {
     /// Distinguishes this agent from an earlier agent of the same deployment.
     number: u64,
-    commands: mpsc::Sender<Command>,
+    commands: mpsc::Sender<AgentCommand>,
     metered: Arc<Mutex<Vec<Metered>>>,
 }
 
 /// An event from the agent with this number. None means that the agent has ended.
-type AgentEvent = (u64, DeploymentId, Option<rpc::Event>);
+type AgentEvent = (u64, DeploymentId, Option<rpc::DeploymentReport>);
 
 struct Run<'a> {
     home: Arc<Home>,
@@ -266,7 +266,7 @@ impl<'a> Run<'a> {
     async fn keep_term(&mut self, term: u64) -> session::Event {
         let home = self.home.clone();
         let kept = tokio::task::spawn_blocking(move || home.keep_term(term)).await;
-        let kept = kept.unwrap_or_else(|e| Err(Error::new(Code::Internal, e.to_string())));
+        let kept = kept.unwrap_or_else(|e| Err(Error::new(ErrorCode::Internal, e.to_string())));
         match kept {
             Ok(()) => session::Event::TermKept,
             Err(error) => {
@@ -374,22 +374,22 @@ impl<'a> Run<'a> {
     }
 
     /// Sends a heartbeat, unless the stream is full: the next one has newer metrics anyway. None is sent before the
-    /// `Welcome`, because the first message on a stream must be the `Hello`.
+    /// `Welcome`, because the first message on a stream must be the `WorkerHello`.
     fn heartbeat(&mut self) {
         if self.heartbeat_at.is_none() {
             return;
         }
         let Some(reports) = self.line.as_ref().map(|line| line.reports.clone()) else { return };
         let Ok(permit) = reports.try_reserve() else { return };
-        permit.send(Report::Heartbeat(self.load()));
+        permit.send(WorkerMessage::Heartbeat(self.load()));
         if let Ok(permit) = reports.try_reserve()
             && let Some((lines, lost)) = self.logs.take()
         {
-            permit.send(Report::Log { lines, lost });
+            permit.send(WorkerMessage::Log { lines, lost });
         }
     }
 
-    fn load(&mut self) -> Load {
+    fn load(&mut self) -> WorkerLoad {
         let now = (resources::usage().cpu_seconds, self.clock.steady_ms());
         let then = std::mem::replace(&mut self.used, now);
         let elapsed_ms = now.1.saturating_sub(then.1).max(1) as f64;
@@ -399,7 +399,7 @@ impl<'a> Run<'a> {
             let sample = |of: &Metered| if CLUSTER { of.metrics.tap.take(sample_bytes) } else { None };
             lock(&agent.metered).iter().map(|of| SubtaskLoad { sample: sample(of), ..of.load(id) }).collect::<Vec<_>>()
         });
-        Load {
+        WorkerLoad {
             // Convert CPU seconds to millicores: multiply by a million and divide by the elapsed milliseconds.
             cpu_millis: ((now.0 - then.0).max(0.0) * 1e6 / elapsed_ms) as u32,
             resident_bytes: resources::resident_bytes(),
@@ -407,7 +407,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    fn start(&mut self, id: DeploymentId, deploy: Box<Deploy>) -> Option<session::Event> {
+    fn start(&mut self, id: DeploymentId, deploy: Box<DeployRequest>) -> Option<session::Event> {
         self.started += 1;
         let number = self.started;
         let (region, incarnation) = (id.region, id.incarnation);
@@ -429,10 +429,10 @@ impl<'a> Run<'a> {
             seen.insert((id.job.clone(), region), metered.clone());
         }
         self.agents.insert(id.clone(), Running { number, commands, metered });
-        self.command(id, Command::Deploy(deploy))
+        self.command(id, AgentCommand::Deploy(deploy))
     }
 
-    fn command(&mut self, id: DeploymentId, command: Command) -> Option<session::Event> {
+    fn command(&mut self, id: DeploymentId, command: AgentCommand) -> Option<session::Event> {
         let agent = self.agents.get(&id)?;
         if agent.commands.try_send(command).is_ok() {
             return None;
@@ -458,7 +458,7 @@ impl<'a> Run<'a> {
             return; // a late event from a dropped agent
         }
         // A process that displays the metrics itself also reports the failures itself.
-        if let Some(rpc::Event::Failed { error, .. }) = &event
+        if let Some(rpc::DeploymentReport::Failed { error, .. }) = &event
             && self.seen.is_none()
         {
             tracing::warn!(job = %deployment.job, "{deployment} has failed: {error}");

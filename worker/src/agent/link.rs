@@ -7,9 +7,9 @@
 //! grows each round, from 50 ms to 2 s, until a coordinator has welcomed the worker.
 
 use crate::error::causes;
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::features::CLUSTER;
-use ef_proto::rpc::{Order, OrderBody, Report};
+use ef_proto::rpc::{CoordinatorMessage, CoordinatorMessageBody, WorkerMessage};
 use ef_proto::wire::generated::agent as wire;
 use ef_proto::wire::generated::agent::agents_client::AgentsClient;
 use ef_tls::member::Member;
@@ -64,14 +64,14 @@ pub enum Coordinator {
 /// The coordinator's end of a session in one process. Dropping `orders` ends it.
 pub struct Connection {
     /// The worker's reports, starting with a `Hello`.
-    pub reports: mpsc::Receiver<Report>,
-    pub orders: mpsc::Sender<Order>,
+    pub reports: mpsc::Receiver<WorkerMessage>,
+    pub orders: mpsc::Sender<CoordinatorMessage>,
 }
 
 pub(super) enum Event {
     /// A stream was opened. The first report on it must be a `Hello`.
     Open(Line),
-    Order(Order),
+    Order(CoordinatorMessage),
     /// The worker closed the stream to reopen it with a new certificate.
     Renewed,
     /// The stream has ended or could not be opened.
@@ -83,7 +83,7 @@ pub(super) enum Event {
 
 /// The sending end of a session stream. Dropping it closes the stream.
 pub(super) struct Line {
-    pub reports: mpsc::Sender<Report>,
+    pub reports: mpsc::Sender<WorkerMessage>,
     /// Set once the coordinator has accepted this worker. The reconnect backoff is then reset.
     pub welcomed: Arc<AtomicBool>,
     pub hangup: oneshot::Sender<()>,
@@ -210,9 +210,9 @@ async fn session(
                 Ok(answer) => answer.into_inner(),
                 Err(status) => {
                     let error = Error::from_status(&status);
-                    if error.code == Code::Denied {
+                    if error.code == ErrorCode::Denied {
                         // Report it like a refusal from the leader.
-                        let refused = Order { term: 0, body: OrderBody::Refused(error.clone()) };
+                        let refused = CoordinatorMessage { term: 0, body: CoordinatorMessageBody::Refused(error.clone()) };
                         events.send(Event::Order(refused)).await.map_err(|_| End::HostGone)?;
                     }
                     return Err(End::from(status));
@@ -220,7 +220,7 @@ async fn session(
             };
             let mut first = timeout(WELCOME, orders.message()).await.map_err(silent)??;
             while let Some(order) = first {
-                let order = Order::try_from(order).map_err(|fault| {
+                let order = CoordinatorMessage::try_from(order).map_err(|fault| {
                     End::Broken(format!("the coordinator sent a message that this worker does not understand: {fault}"))
                 })?;
                 events.send(Event::Order(order)).await.map_err(|_| End::HostGone)?;

@@ -1,14 +1,14 @@
 //! A deployment's use of the model registry: loads the initial generation of models and those that the leader prepares
 //! later, and builds the operators that use them.
 
-use crate::error::{Code, Error, Result};
+use crate::error::{ErrorCode, Error, Result};
 use crate::metrics::Reporter;
 use crate::model::{Generation, Offered};
 use crate::operator::{Operator, bins::Bins, guard::Guard, learn::Learn, learn::Publisher, score::Score};
 use ef_proto::ids::{JobId, OperatorId, SubtaskId};
-use ef_proto::model::Assignment;
+use ef_proto::model::ModelAssignment;
 use ef_proto::plan::{self, OperatorKind, Plan};
-use ef_proto::rpc::Deploy;
+use ef_proto::rpc::DeployRequest;
 use ef_proto::schema::Schema;
 use ef_registry::Registry;
 use ef_store::Options;
@@ -28,9 +28,9 @@ type Loading<T> = Pin<Box<dyn Future<Output = Result<T>> + Send>>;
 
 impl Models {
     /// Opens the registry and loads the initial model versions.
-    pub fn start(command: &Deploy, plan: &Plan, is_here: impl Fn(SubtaskId) -> bool) -> Loading<Models> {
+    pub fn start(command: &DeployRequest, plan: &Plan, is_here: impl Fn(SubtaskId) -> bool) -> Loading<Models> {
         let runs_here =
-            |op: &&plan::Operator| (0..op.parallelism).any(|index| is_here(SubtaskId { operator: op.id, index }));
+            |op: &&plan::PlanOperator| (0..op.parallelism).any(|index| is_here(SubtaskId { operator: op.id, index }));
         let operators = plan.operators.iter().filter(|op| op.kind.about().reference().is_some()).filter(runs_here);
         let operators = operators.map(|op| (op.id, op.kind.clone())).collect();
         // The job's options configure its checkpoint store; they apply only if the registry is in that store.
@@ -47,7 +47,7 @@ impl Models {
         })
     }
 
-    pub fn load(&self, assignment: Assignment) -> Loading<Generation> {
+    pub fn load(&self, assignment: ModelAssignment) -> Loading<Generation> {
         let Models { registry, operators, .. } = self.clone();
         Box::pin(async move { Generation::load(&registry, &operators, &assignment).await })
     }
@@ -60,7 +60,7 @@ impl Models {
     pub fn operator(
         &self,
         (plan, job): (&Plan, &JobId),
-        (op, index): (&plan::Operator, u32),
+        (op, index): (&plan::PlanOperator, u32),
         input: &Schema,
         server: Reporter,
         switches_at_once: bool,
@@ -74,7 +74,7 @@ impl Models {
                 let publisher = Publisher::new(self.registry.clone(), publish, (&plan.name, job, op.id), server);
                 Box::new(Learn::new(spec, Some(publisher), (input, &op.schema), plan.max_parallelism)?)
             }
-            _ => return Err(Error::new(Code::Internal, "the operator does not use the registry")),
+            _ => return Err(Error::new(ErrorCode::Internal, "the operator does not use the registry")),
         })
     }
 }

@@ -12,7 +12,7 @@ use super::models::Models;
 use crate::config::WorkerConfig;
 use crate::connector::Bridges;
 use crate::connector::sync::lock;
-use crate::error::{Code, Error, ErrorKind, Result};
+use crate::error::{ErrorCode, Error, ErrorKind, Result};
 use crate::exchange::Exchange;
 use crate::metrics::{Metered, Reporter};
 use crate::model::Generation;
@@ -22,9 +22,9 @@ use ef_proto::checkpoint::SubtaskState;
 use ef_proto::counters::Counter;
 use ef_proto::features::{CLUSTER, Feature};
 use ef_proto::ids::{DeploymentId, Epoch, OperatorId};
-use ef_proto::model::Assignment;
+use ef_proto::model::ModelAssignment;
 use ef_proto::plan::Plan;
-use ef_proto::rpc::{Command, Deploy, Event, ObstacleKind};
+use ef_proto::rpc::{AgentCommand, DeployRequest, DeploymentReport, SubtaskStallKind};
 use ef_store::{Location, Options, Patience};
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -39,8 +39,8 @@ const MAILBOX: usize = 1024;
 
 /// The coordinator-facing channels of an agent.
 pub struct AgentHandle {
-    pub commands: mpsc::Sender<Command>,
-    pub events: mpsc::Receiver<Event>,
+    pub commands: mpsc::Sender<AgentCommand>,
+    pub events: mpsc::Receiver<DeploymentReport>,
     /// The deployed job's metrics; empty until it is deployed.
     pub metered: Arc<Mutex<Vec<Metered>>>,
 }
@@ -58,7 +58,7 @@ pub struct Means {
 pub struct Agent {
     id: DeploymentId,
     means: Means,
-    events: mpsc::Sender<Event>,
+    events: mpsc::Sender<DeploymentReport>,
     /// The sender for task events. It is moved to the deployment's tasks, so the channel closes when the last task has exited.
     tasks: Option<mpsc::Sender<TaskEvent>>,
     metered: Arc<Mutex<Vec<Metered>>>,
@@ -109,7 +109,7 @@ impl Agent {
         AgentHandle { commands, events: events_rx, metered }
     }
 
-    async fn run(mut self, mut commands: mpsc::Receiver<Command>, mut tasks: mpsc::Receiver<TaskEvent>) {
+    async fn run(mut self, mut commands: mpsc::Receiver<AgentCommand>, mut tasks: mpsc::Receiver<TaskEvent>) {
         let mut stopped = false;
         loop {
             let heard = self.hears_tasks() && !stopped;
@@ -126,7 +126,7 @@ impl Agent {
                     None => {
                         stopped = true;
                         self.stage = Stage::Gone;
-                        vec![Event::Stopped]
+                        vec![DeploymentReport::Stopped]
                     }
                 },
             };
@@ -150,30 +150,30 @@ impl Agent {
         }
     }
 
-    fn command(&mut self, command: Command) -> Vec<Event> {
+    fn command(&mut self, command: AgentCommand) -> Vec<DeploymentReport> {
         match command {
-            Command::Deploy(deploy) => self.deploy(*deploy),
+            AgentCommand::Deploy(deploy) => self.deploy(*deploy),
             // These commands are ignored while the tasks are starting; the coordinator does not send them then.
-            Command::Prepare(assignment) => self.prepare(assignment),
-            Command::Trigger { epoch, generation } => {
+            AgentCommand::Prepare(assignment) => self.prepare(assignment),
+            AgentCommand::Trigger { epoch, generation } => {
                 if let Stage::Deployed { job, .. } = &self.stage {
                     job.started.iter().for_each(|started| started.metrics.time.checkpoint_triggered(epoch.0));
                 }
                 self.control(&Control::Trigger(epoch, generation));
             }
-            Command::Complete { epoch } => self.control(&Control::Complete(epoch)),
-            Command::Abort { epoch } => {
+            AgentCommand::Complete { epoch } => self.control(&Control::Complete(epoch)),
+            AgentCommand::Abort { epoch } => {
                 self.abandon(epoch);
                 self.control(&Control::Abort(epoch));
             }
-            Command::Sample { operator, rows } if CLUSTER => {
+            AgentCommand::Sample { operator, rows } if CLUSTER => {
                 let metered = lock(&self.metered);
                 metered.iter().filter(|of| of.subtask.operator == operator).for_each(|of| of.metrics.tap.open(rows));
             }
-            Command::Sample { .. } => {}
-            Command::Stop { drain } => self.control(&Control::Stop { drain }),
-            Command::Cancel => self.cancel(),
-            Command::End => {
+            AgentCommand::Sample { .. } => {}
+            AgentCommand::Stop { drain } => self.control(&Control::Stop { drain }),
+            AgentCommand::Cancel => self.cancel(),
+            AgentCommand::End => {
                 self.last.store(true, Ordering::Release);
                 self.cancel();
             }
@@ -182,7 +182,7 @@ impl Agent {
     }
 
     /// Starts loading a generation of models, replacing any other load in progress.
-    fn prepare(&mut self, assignment: Assignment) {
+    fn prepare(&mut self, assignment: ModelAssignment) {
         let Stage::Deployed { job: Deployed { models: Some(models), .. }, .. } = &self.stage else { return };
         let is_repeated = self.preparing.as_ref().is_some_and(|(generation, _)| *generation == assignment.generation);
         if Feature::Learning.is_built() && !is_repeated && !self.leaving {
@@ -190,16 +190,16 @@ impl Agent {
         }
     }
 
-    fn prepared(&mut self, generation: u32, loaded: Result<Generation>) -> Vec<Event> {
+    fn prepared(&mut self, generation: u32, loaded: Result<Generation>) -> Vec<DeploymentReport> {
         self.preparing = None;
         let Stage::Deployed { job: Deployed { models: Some(models), .. }, .. } = &self.stage else { return Vec::new() };
-        vec![Event::Prepared { generation, refusal: loaded.map(|loaded| models.offer(loaded)).err() }]
+        vec![DeploymentReport::Prepared { generation, refusal: loaded.map(|loaded| models.offer(loaded)).err() }]
     }
 
     /// Cancels all tasks and uploads.
     fn cancel(&mut self) {
         (self.leaving, self.preparing) = (true, None);
-        // If the `Deploy` has not arrived yet, this prevents the deployment from starting.
+        // If the `DeployRequest` has not arrived yet, this prevents the deployment from starting.
         self.tasks = None;
         match std::mem::replace(&mut self.stage, Stage::Gone) {
             // A download is aborted. A build on a blocking thread completes, but its tasks are cancelled at once
@@ -222,8 +222,8 @@ impl Agent {
         }
     }
 
-    fn deploy(&mut self, command: Deploy) {
-        // A duplicate `Deploy` is ignored.
+    fn deploy(&mut self, command: DeployRequest) {
+        // A duplicate `DeployRequest` is ignored.
         let Some(tasks) = self.tasks.take() else { return };
         let (id, last) = (self.id.clone(), self.last.clone());
         let Means { config, clock, exchange, bridges } = self.means.clone();
@@ -236,22 +236,22 @@ impl Agent {
         }));
     }
 
-    fn deployed(&mut self, deployed: std::result::Result<Deployed, Failed>) -> Vec<Event> {
+    fn deployed(&mut self, deployed: std::result::Result<Deployed, Failed>) -> Vec<DeploymentReport> {
         match deployed {
             Ok(job) => {
                 *lock(&self.metered) = job.metered.clone();
                 self.stage = Stage::Deployed { job, uploads: Vec::new() };
-                vec![Event::Running]
+                vec![DeploymentReport::Running]
             }
             Err((operator, error)) => {
                 self.stage = Stage::Gone;
                 self.leaving = true;
-                vec![Event::Failed { operator, error: error.or_kind(ErrorKind::Other) }]
+                vec![DeploymentReport::Failed { operator, error: error.or_kind(ErrorKind::Other) }]
             }
         }
     }
 
-    fn task_event(&mut self, event: TaskEvent) -> Vec<Event> {
+    fn task_event(&mut self, event: TaskEvent) -> Vec<DeploymentReport> {
         match event {
             TaskEvent::Failed { operator, error } => {
                 let first = !self.leaving;
@@ -259,7 +259,7 @@ impl Agent {
                 // Report which operator caused the failure. A broken channel is not attributed to any.
                 let operator = if error.kind == Some(ErrorKind::BrokenChannel) { OperatorId(0) } else { operator };
                 if first {
-                    vec![Event::Failed { operator, error: error.or_kind(ErrorKind::Other) }]
+                    vec![DeploymentReport::Failed { operator, error: error.or_kind(ErrorKind::Other) }]
                 } else {
                     Vec::new()
                 }
@@ -268,19 +268,19 @@ impl Agent {
             TaskEvent::Snapshot { epoch, nodes } => {
                 nodes.into_iter().filter_map(|node| self.acknowledge(epoch, node)).collect()
             }
-            TaskEvent::Committed { epoch, subtask } => vec![Event::Committed { epoch, subtask }],
-            TaskEvent::CheckpointWanted => vec![Event::CheckpointWanted],
-            TaskEvent::Ended { subtasks } => subtasks.into_iter().map(|subtask| Event::Ended { subtask }).collect(),
+            TaskEvent::Committed { epoch, subtask } => vec![DeploymentReport::Committed { epoch, subtask }],
+            TaskEvent::CheckpointWanted => vec![DeploymentReport::CheckpointWanted],
+            TaskEvent::Ended { subtasks } => subtasks.into_iter().map(|subtask| DeploymentReport::Ended { subtask }).collect(),
         }
     }
 
     /// Stateless and blob-only snapshots are acknowledged at once, others after their files are uploaded.
-    fn acknowledge(&mut self, epoch: Epoch, node: NodeSnapshot) -> Option<Event> {
+    fn acknowledge(&mut self, epoch: Epoch, node: NodeSnapshot) -> Option<DeploymentReport> {
         let Stage::Deployed { job, uploads } = &mut self.stage else { return None };
         let NodeSnapshot { subtask, blob, staged, contents } = node;
         let Some(staged) = staged else {
             let state = SubtaskState { index: subtask.index, blob, contents, ..SubtaskState::default() };
-            return Some(Event::Acked { epoch, subtask, state });
+            return Some(DeploymentReport::Acked { epoch, subtask, state });
         };
         let task = job.started.iter().find(|started| started.subtasks.contains(&subtask));
         let task = task.map(|task| (task.control.clone(), task.metrics.clone()));
@@ -300,9 +300,9 @@ impl Agent {
                         control.control(Control::Uploaded { subtask, sequence, files: state.keyed.clone() });
                     }
                     (state.blob, state.contents) = (blob, contents);
-                    Event::Acked { epoch, subtask, state }
+                    DeploymentReport::Acked { epoch, subtask, state }
                 }
-                Err(error) => Event::Declined { epoch, subtask, reason: error.message, kind: error.kind },
+                Err(error) => DeploymentReport::Declined { epoch, subtask, reason: error.message, kind: error.kind },
             };
             // Send errors are ignored: the receiver of the ack has already stopped.
             let _ = events.send(event).await;
@@ -314,14 +314,14 @@ impl Agent {
 }
 
 /// Opens the job's checkpoint location, as given by the coordinator.
-async fn open(command: &Deploy, id: &DeploymentId) -> Result<Root> {
+async fn open(command: &DeployRequest, id: &DeploymentId) -> Result<Root> {
     let (plan, state, job) = (command.plan.clone(), command.state.clone(), id.job.0.clone());
     // Opening a directory on a network file system can block.
     let opening = tokio::task::spawn_blocking(move || {
         let options = Options::parse(&Plan::decode(&plan)?.config)?;
         Ok(Root::open(&Location::parse(&state)?, &options, Patience::Full)?.below("jobs").below(&job))
     });
-    opening.await.map_err(|e| Error::new(Code::Internal, format!("opening `{}`: {e}", command.state)))?
+    opening.await.map_err(|e| Error::new(ErrorCode::Internal, format!("opening `{}`: {e}", command.state)))?
 }
 
 /// Waits until the tasks have started or failed to start. Never resolves in any other stage.
@@ -329,7 +329,7 @@ async fn starting(stage: &mut Stage) -> std::result::Result<Deployed, Failed> {
     match stage {
         Stage::Starting(starting) => match starting.await {
             Ok(deployed) => deployed,
-            Err(e) => Err((OperatorId(0), Error::new(Code::Internal, format!("deployment: {e}")))),
+            Err(e) => Err((OperatorId(0), Error::new(ErrorCode::Internal, format!("deployment: {e}")))),
         },
         _ => std::future::pending().await,
     }
@@ -361,7 +361,7 @@ async fn telling<T>(work: impl Future<Output = T>, trouble: impl Fn() -> Option<
             Ok(done) => return done,
             Err(_) => match trouble() {
                 Some(why) => {
-                    server.meets(ObstacleKind::Server, format!("the state store does not accept the checkpoint: {why}"))
+                    server.meets(SubtaskStallKind::Server, format!("the state store does not accept the checkpoint: {why}"))
                 }
                 None => server.clear(),
             },
@@ -385,5 +385,5 @@ pub(super) fn panicked(payload: &(dyn std::any::Any + Send)) -> Error {
         .map(String::as_str)
         .or_else(|| payload.downcast_ref::<&str>().copied())
         .unwrap_or("no message");
-    Error::new(Code::Internal, format!("a task panicked: {text}"))
+    Error::new(ErrorCode::Internal, format!("a task panicked: {text}"))
 }

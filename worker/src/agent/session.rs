@@ -17,9 +17,9 @@ mod deployment;
 mod tests;
 
 use deployment::{Deployment, Stage};
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::{DeploymentId, Epoch, Incarnation, JobId, OperatorId, SubtaskId};
-use ef_proto::rpc::{self, Command, Deploy, Held, Hello, Order, OrderBody, Report};
+use ef_proto::rpc::{self, AgentCommand, DeployRequest, HeldDeployment, WorkerHello, CoordinatorMessage, CoordinatorMessageBody, WorkerMessage};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// How long tasks may take to exit after they are cancelled.
@@ -27,15 +27,15 @@ pub const LEAVE_MS: u64 = 1_000;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Event {
-    /// A stream was opened. The next report pulled is the `Hello`.
+    /// A stream was opened. The next report pulled is the `WorkerHello`.
     Connected,
     Disconnected,
-    Order(Order),
+    Order(CoordinatorMessage),
     /// The term passed to `KeepTerm` has been persisted.
     TermKept,
     Agent {
         deployment: DeploymentId,
-        event: rpc::Event,
+        event: rpc::DeploymentReport,
     },
     /// The agent ended without reporting `Stopped`, which is a bug.
     AgentLost(DeploymentId),
@@ -64,11 +64,11 @@ pub enum Action {
     Hangup(String),
     StartAgent {
         deployment: DeploymentId,
-        deploy: Box<Deploy>,
+        deploy: Box<DeployRequest>,
     },
     Command {
         deployment: DeploymentId,
-        command: Command,
+        command: AgentCommand,
     },
     /// Drop the deployment's agent, whose tasks have exited.
     DropAgent(DeploymentId),
@@ -97,22 +97,22 @@ enum Item {
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Stream {
     Down,
-    /// The `Hello` has not been sent yet.
+    /// The `WorkerHello` has not been sent yet.
     Open,
-    /// The `Hello` was sent; nothing else is sent before the `Welcome`.
+    /// The `WorkerHello` was sent; nothing else is sent before the `Welcome`.
     Greeted,
     Welcomed,
 }
 
 #[derive(Clone, Debug)]
 pub struct Session {
-    /// The worker's `Hello` message; term and deployments are filled in when it is sent.
-    identity: Hello,
+    /// The worker's `WorkerHello` message; term and deployments are filled in when it is sent.
+    identity: WorkerHello,
     /// The highest term seen and persisted.
     term: u64,
     stream: Stream,
     /// A command that waits until its new term is persisted.
-    waiting: Option<Order>,
+    waiting: Option<CoordinatorMessage>,
     deployments: BTreeMap<DeploymentId, Deployment>,
     outbox: VecDeque<Item>,
     queued: BTreeSet<Item>,
@@ -123,7 +123,7 @@ pub struct Session {
 
 impl Session {
     /// Creates a session. `identity` must contain the highest persisted term.
-    pub fn new(identity: Hello) -> Session {
+    pub fn new(identity: WorkerHello) -> Session {
         Session {
             term: identity.term,
             identity,
@@ -181,12 +181,12 @@ impl Session {
     }
 
     /// Returns the next report. The caller must have reserved stream capacity for it.
-    pub fn pull(&mut self) -> Option<Report> {
+    pub fn pull(&mut self) -> Option<WorkerMessage> {
         match self.stream {
             Stream::Down | Stream::Greeted => None,
             Stream::Open => {
                 self.stream = Stream::Greeted;
-                Some(Report::Hello(self.hello()))
+                Some(WorkerMessage::Hello(self.hello()))
             }
             Stream::Welcomed => loop {
                 let item = self.outbox.pop_front()?;
@@ -199,22 +199,22 @@ impl Session {
         }
     }
 
-    fn hello(&self) -> Hello {
-        let held = |(id, held): (&DeploymentId, &Deployment)| Held { deployment: id.clone(), phase: held.phase() };
-        Hello { term: self.term, deployments: self.deployments.iter().map(held).collect(), ..self.identity.clone() }
+    fn hello(&self) -> WorkerHello {
+        let held = |(id, held): (&DeploymentId, &Deployment)| HeldDeployment { deployment: id.clone(), phase: held.phase() };
+        WorkerHello { term: self.term, deployments: self.deployments.iter().map(held).collect(), ..self.identity.clone() }
     }
 
-    fn report(&self, item: Item) -> Option<Report> {
+    fn report(&self, item: Item) -> Option<WorkerMessage> {
         let held = |id: &DeploymentId| self.deployments.get(id).map(|held| &held.said);
         let (deployment, event) = match item {
-            Item::Running(id) => held(&id)?.running.then_some((id, rpc::Event::Running))?,
+            Item::Running(id) => held(&id)?.running.then_some((id, rpc::DeploymentReport::Running))?,
             Item::Ended(id, subtask) => {
                 let ended = held(&id)?.ended.contains(&subtask);
-                ended.then_some((id, rpc::Event::Ended { subtask }))?
+                ended.then_some((id, rpc::DeploymentReport::Ended { subtask }))?
             }
             Item::Committed(id, subtask) => {
                 let epoch = *held(&id)?.committed.get(&subtask)?;
-                (id, rpc::Event::Committed { epoch, subtask })
+                (id, rpc::DeploymentReport::Committed { epoch, subtask })
             }
             Item::Answer(id, epoch, subtask) => {
                 let event = held(&id)?.answers.get(&(epoch, subtask))?.clone();
@@ -222,21 +222,21 @@ impl Session {
             }
             Item::Failed(id) => {
                 let (operator, error) = held(&id)?.failed.clone()?;
-                (id, rpc::Event::Failed { operator, error })
+                (id, rpc::DeploymentReport::Failed { operator, error })
             }
             Item::Prepared(id) => {
                 let event = held(&id)?.prepared.clone()?;
                 (id, event)
             }
             // Also sent for untracked deployments, as the response to a `Cancel`.
-            Item::Stopped(id) => (id, rpc::Event::Stopped),
+            Item::Stopped(id) => (id, rpc::DeploymentReport::Stopped),
             // Not resent on a new stream: a reconnected coordinator triggers its checkpoints on schedule.
             Item::CheckpointWanted(id) => {
                 held(&id)?;
-                (id, rpc::Event::CheckpointWanted)
+                (id, rpc::DeploymentReport::CheckpointWanted)
             }
         };
-        Some(Report::Event { deployment, event })
+        Some(WorkerMessage::Event { deployment, event })
     }
 
     fn open(&mut self, stream: Stream) {
@@ -253,17 +253,17 @@ impl Session {
         }
     }
 
-    fn order(&mut self, order: Order, now_ms: u64, out: &mut Vec<Action>) {
+    fn order(&mut self, order: CoordinatorMessage, now_ms: u64, out: &mut Vec<Action>) {
         assert!(self.waiting.is_none(), "the host persists a term before it accepts the next command");
-        if let OrderBody::Refused(error) = order.body {
+        if let CoordinatorMessageBody::Refused(error) = order.body {
             return self.refused(error, now_ms, out);
         }
         if order.term < self.term {
             let message = format!("a command of term {} is refused: term {} was seen", order.term, self.term);
             return out.push(match order.body {
-                OrderBody::Welcome { .. } => Action::Hangup(message),
-                OrderBody::Command { deployment, .. } => Action::Warn { job: Some(deployment.job), message },
-                OrderBody::Refused(_) => unreachable!("handled above"),
+                CoordinatorMessageBody::Welcome { .. } => Action::Hangup(message),
+                CoordinatorMessageBody::Command { deployment, .. } => Action::Warn { job: Some(deployment.job), message },
+                CoordinatorMessageBody::Refused(_) => unreachable!("handled above"),
             });
         }
         if order.term > self.term {
@@ -276,18 +276,18 @@ impl Session {
 
     /// Closes the stream. A worker that is denied access also cancels its tasks, which other workers take over.
     fn refused(&mut self, error: Error, now_ms: u64, out: &mut Vec<Action>) {
-        if error.code == Code::Denied {
+        if error.code == ErrorCode::Denied {
             let held: Vec<DeploymentId> = self.deployments.keys().cloned().collect();
             for deployment in held {
-                self.cancel_by(Command::Cancel, &deployment, now_ms, out);
+                self.cancel_by(AgentCommand::Cancel, &deployment, now_ms, out);
             }
         }
         out.push(Action::Hangup(error.message));
     }
 
-    fn obey(&mut self, body: OrderBody, now_ms: u64, out: &mut Vec<Action>) {
+    fn obey(&mut self, body: CoordinatorMessageBody, now_ms: u64, out: &mut Vec<Action>) {
         match body {
-            OrderBody::Welcome { heartbeat_interval_ms, deleted_sites, mut ended_jobs, site_connected, .. } => {
+            CoordinatorMessageBody::Welcome { heartbeat_interval_ms, deleted_sites, mut ended_jobs, site_connected, .. } => {
                 self.stream = Stream::Welcomed;
                 self.say_everything();
                 out.push(Action::Welcomed { heartbeat_interval_ms });
@@ -302,10 +302,10 @@ impl Session {
                     out.push(Action::DeleteJobs(ended_jobs));
                 }
             }
-            OrderBody::Refused(error) => self.refused(error, now_ms, out),
-            OrderBody::Command { deployment, command } => match command {
-                Command::Deploy(deploy) => self.deploy(deployment, deploy, now_ms, out),
-                Command::Cancel | Command::End => self.cancel_by(command, &deployment, now_ms, out),
+            CoordinatorMessageBody::Refused(error) => self.refused(error, now_ms, out),
+            CoordinatorMessageBody::Command { deployment, command } => match command {
+                AgentCommand::Deploy(deploy) => self.deploy(deployment, deploy, now_ms, out),
+                AgentCommand::Cancel | AgentCommand::End => self.cancel_by(command, &deployment, now_ms, out),
                 command => {
                     let Some(held) = self.deployments.get_mut(&deployment) else { return };
                     if let Some(command) = held.command(command) {
@@ -321,7 +321,7 @@ impl Session {
         items.into_iter().for_each(|item| self.say(item));
     }
 
-    fn deploy(&mut self, id: DeploymentId, deploy: Box<Deploy>, now_ms: u64, out: &mut Vec<Action>) {
+    fn deploy(&mut self, id: DeploymentId, deploy: Box<DeployRequest>, now_ms: u64, out: &mut Vec<Action>) {
         if self.deployments.contains_key(&id) {
             return; // a duplicate command
         }
@@ -331,7 +331,7 @@ impl Session {
             return out.push(Action::Warn { job: Some(id.job), message });
         }
         for old in older {
-            self.cancel_by(Command::Cancel, &old, now_ms, out);
+            self.cancel_by(AgentCommand::Cancel, &old, now_ms, out);
         }
         self.deployments.insert(id.clone(), Deployment::queued(deploy));
         self.start_if_free(&id.job, now_ms, out);
@@ -357,7 +357,7 @@ impl Session {
         }
     }
 
-    fn cancel_by(&mut self, command: Command, id: &DeploymentId, now_ms: u64, out: &mut Vec<Action>) {
+    fn cancel_by(&mut self, command: AgentCommand, id: &DeploymentId, now_ms: u64, out: &mut Vec<Action>) {
         let Some(held) = self.deployments.get_mut(id) else { return self.say(Item::Stopped(id.clone())) };
         let running = matches!(held.stage, Stage::Starting | Stage::Running);
         held.cancel(now_ms);
@@ -374,9 +374,9 @@ impl Session {
         self.start_if_free(&id.job, now_ms, out);
     }
 
-    fn agent(&mut self, id: &DeploymentId, event: rpc::Event, now_ms: u64, out: &mut Vec<Action>) {
+    fn agent(&mut self, id: &DeploymentId, event: rpc::DeploymentReport, now_ms: u64, out: &mut Vec<Action>) {
         let Some(held) = self.deployments.get_mut(id) else { return };
-        if event == rpc::Event::Stopped {
+        if event == rpc::DeploymentReport::Stopped {
             if !held.has_agent() {
                 return;
             }
@@ -388,7 +388,7 @@ impl Session {
             self.say(Item::Stopped(id.clone()));
             return self.start_if_free(&id.job, now_ms, out);
         }
-        let started = held.stage == Stage::Starting && event == rpc::Event::Running;
+        let started = held.stage == Stage::Starting && event == rpc::DeploymentReport::Running;
         if let Some(item) = held.event(id, event, now_ms) {
             self.say(item);
         }
@@ -399,14 +399,14 @@ impl Session {
     }
 
     fn agent_lost(&mut self, id: &DeploymentId, now_ms: u64, out: &mut Vec<Action>) {
-        let error = Error::new(Code::Internal, format!("the agent of {id} has ended unexpectedly"));
+        let error = Error::new(ErrorCode::Internal, format!("the agent of {id} has ended unexpectedly"));
         self.fail(id, error, now_ms);
-        self.agent(id, rpc::Event::Stopped, now_ms, out);
+        self.agent(id, rpc::DeploymentReport::Stopped, now_ms, out);
     }
 
     fn fail(&mut self, id: &DeploymentId, error: Error, now_ms: u64) {
         let Some(held) = self.deployments.get_mut(id) else { return };
-        let failed = rpc::Event::Failed { operator: OperatorId(0), error };
+        let failed = rpc::DeploymentReport::Failed { operator: OperatorId(0), error };
         if let Some(item) = held.event(id, failed, now_ms) {
             self.say(item);
         }
@@ -420,9 +420,9 @@ impl Session {
             let held = &self.deployments[&id];
             let running = matches!(held.stage, Stage::Starting | Stage::Running);
             let error = format!("worker {} is shutting down", self.identity.worker);
-            self.fail(&id, Error::new(Code::Unavailable, error), now_ms);
+            self.fail(&id, Error::new(ErrorCode::Unavailable, error), now_ms);
             if running {
-                out.push(Action::Command { deployment: id, command: Command::Cancel });
+                out.push(Action::Command { deployment: id, command: AgentCommand::Cancel });
             } else if !self.deployments[&id].has_agent() {
                 self.say(Item::Stopped(id));
             }

@@ -7,11 +7,11 @@ mod tests;
 use super::home::{Home, check_id};
 use super::link::Coordinator;
 use crate::clock::Clock;
-use crate::error::{Code, Error, Result};
+use crate::error::{ErrorCode, Error, Result};
 use crate::exchange::{Exchange, Timing};
 use crate::{config, resources};
 use ef_proto::ids::WorkerId;
-use ef_proto::place::{Tier, fits};
+use ef_proto::placement::{Tier, fits};
 use ef_tls::member::{self, Clocks, Files, Keeper, Kept, Member, Newcomer, Reach};
 use ef_tls::{Current, Role, Token};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -146,7 +146,7 @@ impl Given {
         let newcomer = Newcomer { directory, role: Role::Worker, name: &name, urls, token };
         match newcomer.join(kept, clocks).await {
             // The existing certificate may still be valid; if it is not, connecting will report the error.
-            Err(error) if before.is_some() && error.code != Code::Invalid => {
+            Err(error) if before.is_some() && error.code != ErrorCode::Invalid => {
                 tracing::warn!("the new token is not used: {error}; the worker continues with its current certificate");
                 Ok(())
             }

@@ -1,10 +1,10 @@
 //! Helpers shared by the agent and host tests.
 
 use ef_proto::connector::SourceConnector;
-use ef_proto::connector::{Datagen, DatagenField, Format, Json, SinkConnector};
+use ef_proto::connector::{DatagenOptions, DatagenField, TableFormat, JsonOptions, SinkConnector};
 use ef_proto::expr::Expr;
 use ef_proto::ids::OperatorId;
-use ef_proto::plan::{Edge, Exchange, Operator, OperatorKind, Output, Plan, Sink, Source};
+use ef_proto::plan::{PlanEdge, ExchangeStrategy, PlanOperator, OperatorKind, EdgeOutput, Plan, Sink, Source};
 use ef_proto::schema::{DataType, Field, Schema};
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ pub fn plan(sink: SinkConnector) -> Plan {
     let fields = vec![DatagenField::Sequence { start: 0, end: i64::MAX }];
     let source = Source {
         table: "numbers".into(),
-        connector: SourceConnector::Datagen(Datagen {
+        connector: SourceConnector::Datagen(DatagenOptions {
             // Rate-limit the sources if the sink writes to disk; otherwise the gate is always full.
             rows_per_second: matches!(sink, SinkConnector::Filesystem(_)).then_some(10_000),
             number_of_rows: None,
@@ -27,10 +27,10 @@ pub fn plan(sink: SinkConnector) -> Plan {
         project: vec![Expr::column(0, DataType::Int64)],
         watermark: None,
     };
-    let json = Json::default();
-    let format = matches!(sink, SinkConnector::Filesystem(_)).then_some(Format::Json(json));
+    let json = JsonOptions::default();
+    let format = matches!(sink, SinkConnector::Filesystem(_)).then_some(TableFormat::Json(json));
     let sink = Sink { table: "out".into(), connector: sink, format, changelog: false, keys: vec![] };
-    let operator = |number, name: &str, kind, parallelism| Operator {
+    let operator = |number, name: &str, kind, parallelism| PlanOperator {
         id: OperatorId(number),
         name: name.into(),
         kind,
@@ -44,12 +44,12 @@ pub fn plan(sink: SinkConnector) -> Plan {
             operator(1, "Source(numbers)", OperatorKind::Source(source), 2),
             operator(2, "Sink(out)", OperatorKind::Sink(sink), 1),
         ],
-        edges: vec![Edge {
+        edges: vec![PlanEdge {
             from: OperatorId(1),
-            output: Output::Main,
+            output: EdgeOutput::Main,
             to: OperatorId(2),
             input: 0,
-            exchange: Exchange::Gather,
+            exchange: ExchangeStrategy::Gather,
             changelog: false,
         }],
         max_parallelism: 128,

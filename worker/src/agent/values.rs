@@ -1,14 +1,14 @@
 //! Resolves connector options that reference site labels or secrets instead of plain values. Both are substituted when
-//! a task is deployed; see [`Given`].
+//! a task is deployed; see [`DeferredOptions`].
 
 use crate::config::WorkerConfig;
 use crate::connector;
 use crate::error::{Error, Result};
 use crate::secrets::{Hidden, Secrets};
-use ef_proto::connector::{Given, OptionError, SITE};
+use ef_proto::connector::{DeferredOptions, OptionError, SITE};
 use ef_proto::ids::OperatorId;
 use ef_proto::plan::{LookupJoin, Sink, Source};
-use ef_proto::secret::Reference;
+use ef_proto::secret::TemplateReference;
 use std::borrow::Cow;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -17,14 +17,14 @@ pub(super) struct Values<'a> {
     site: &'a str,
     labels: &'a BTreeMap<String, String>,
     secrets: &'a Secrets,
-    given: &'a [Given],
+    given: &'a [DeferredOptions],
     /// The secret values substituted so far. Connectors do not know that they are secrets.
     revealed: RefCell<Vec<String>>,
 }
 
 impl<'a> Values<'a> {
     /// Creates the resolver. `given` lists the plan's options that contain references.
-    pub fn new(config: &'a WorkerConfig, given: &'a [Given]) -> Values<'a> {
+    pub fn new(config: &'a WorkerConfig, given: &'a [DeferredOptions]) -> Values<'a> {
         let WorkerConfig { site, labels, secrets, .. } = config;
         Values { site, labels, secrets, given, revealed: RefCell::default() }
     }
@@ -56,18 +56,18 @@ impl<'a> Values<'a> {
         Hidden::new(self.revealed.borrow().iter().cloned())
     }
 
-    fn of(&self, id: OperatorId) -> Option<&'a Given> {
+    fn of(&self, id: OperatorId) -> Option<&'a DeferredOptions> {
         self.given.iter().find(|given| given.operator == id)
     }
 
-    fn value(&self, named: Reference<'_>) -> std::result::Result<String, String> {
+    fn value(&self, named: TemplateReference<'_>) -> std::result::Result<String, String> {
         match named {
-            Reference::Secret(name) => {
+            TemplateReference::Secret(name) => {
                 let value = self.secrets.value(name).map_err(|error| error.message)?;
                 self.revealed.borrow_mut().push(value.clone());
                 Ok(value)
             }
-            Reference::Site(name) => match self.labels.get(name) {
+            TemplateReference::Site(name) => match self.labels.get(name) {
                 Some(value) => Ok(value.clone()),
                 None if name == SITE && !self.site.is_empty() => Ok(self.site.to_owned()),
                 None => Err(format!("this site has no label `{name}`; start it with --label {name}=VALUE")),
@@ -88,11 +88,11 @@ mod tests {
 
     const ID: OperatorId = OperatorId(7);
 
-    fn planned(options: &[(&str, &str)]) -> (Source, Given) {
+    fn planned(options: &[(&str, &str)]) -> (Source, DeferredOptions) {
         let options = options.iter().map(|(key, text)| (key.to_string(), text.to_string())).collect();
         let physical = Schema::new(vec![Field::new("device", DataType::String, true)]);
-        let mut given = Given::new("readings", &options, &physical, &[]);
-        let ((connector, format), left) = given.sample(Given::parse_source).expect("it can be planned");
+        let mut given = DeferredOptions::new("readings", &options, &physical, &[]);
+        let ((connector, format), left) = given.sample(DeferredOptions::parse_source).expect("it can be planned");
         left.finish().expect("all options are known");
         given.operator = ID;
         let source = Source {

@@ -5,15 +5,15 @@
 
 use super::deploy::Deployment;
 use crate::config::CHANNEL_CREDIT_BYTES;
-use crate::error::{Code, Context, Error, Result};
+use crate::error::{ErrorCode, Context, Error, Result};
 use crate::exchange::{
     self, Channel, Compression, Dial, Encoder, Gate, Inbound, Incoming, Outlet, Registration, Sender, gate,
 };
 use crate::task::Control;
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::{OperatorId, SubtaskId, WorkerId};
-use ef_proto::plan::{self, Edge, Operator, Output, Plan, Tasks};
-use ef_proto::rpc::Placement;
+use ef_proto::plan::{self, PlanEdge, PlanOperator, EdgeOutput, Plan, TaskGraph};
+use ef_proto::rpc::RegionPlacement;
 use ef_proto::schema::Schema;
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
@@ -23,8 +23,8 @@ use std::sync::{Arc, Mutex};
 type TaskGate = (Gate<Control>, Vec<usize>);
 
 pub(super) struct Wiring {
-    pub tasks: Tasks,
-    placement: Placement,
+    pub tasks: TaskGraph,
+    placement: RegionPlacement,
     /// The input gates of this worker's tasks, until each task takes its gate.
     gates: BTreeMap<SubtaskId, TaskGate>,
     /// A sender into each gate, which stays valid after the task has taken the gate.
@@ -53,10 +53,10 @@ impl Handle {
 
 impl Wiring {
     /// Creates the gates, and registers them with the exchange if other workers may send to them.
-    pub fn new(with: &Deployment, plan: &Plan, placement: Placement) -> Result<(Wiring, Option<Registration>)> {
+    pub fn new(with: &Deployment, plan: &Plan, placement: RegionPlacement) -> Result<(Wiring, Option<Registration>)> {
         let mut wiring = Wiring { tasks: plan.tasks(), placement, gates: BTreeMap::new(), senders: HashMap::new() };
         let mut inbound = HashMap::new();
-        let roots: Vec<SubtaskId> = wiring.tasks.tasks.iter().flat_map(plan::Task::subtasks).collect();
+        let roots: Vec<SubtaskId> = wiring.tasks.tasks.iter().flat_map(plan::PlanTask::subtasks).collect();
         for root in roots.into_iter().filter(|root| wiring.placement.is_here(*root)) {
             let (inputs, channels) = wiring.channels(plan, root)?;
             let gate = gate(inputs.len(), CHANNEL_CREDIT_BYTES);
@@ -112,7 +112,7 @@ impl Wiring {
         Ok((inputs, channels))
     }
 
-    fn incoming(&self, plan: &Plan, edge: &Edge, from: &Operator, index: u32) -> Result<Option<Incoming>> {
+    fn incoming(&self, plan: &Plan, edge: &PlanEdge, from: &PlanOperator, index: u32) -> Result<Option<Incoming>> {
         let root = self.tasks.of(from.id).map_or(from.id, |task| task.root);
         let worker = self.worker_of(SubtaskId { operator: root, index })?;
         if *worker == self.placement.here {
@@ -155,7 +155,7 @@ impl Wiring {
             }
             let Some(exchange) = with.exchange.as_ref().filter(|_| CLUSTER) else {
                 return Err(Error::new(
-                    Code::Internal,
+                    ErrorCode::Internal,
                     format!("task {task} is placed on worker {worker}, but this worker has no network exchange"),
                 ));
             };
@@ -191,12 +191,12 @@ impl Wiring {
 }
 
 /// The subtasks of `from` that send to the receiving subtask `index`, in the order of their channels.
-fn senders_of(edge: &Edge, from: &Operator, index: u32) -> Range<u32> {
+fn senders_of(edge: &PlanEdge, from: &PlanOperator, index: u32) -> Range<u32> {
     match edge.exchange {
-        plan::Exchange::Forward => index..index + 1,
+        plan::ExchangeStrategy::Forward => index..index + 1,
         // No channels: the task would wait forever for the end of a channel that has no sender.
-        plan::Exchange::Gather if index > 0 => 0..0,
-        plan::Exchange::Hash(_) | plan::Exchange::Rebalance | plan::Exchange::Gather | plan::Exchange::Broadcast => {
+        plan::ExchangeStrategy::Gather if index > 0 => 0..0,
+        plan::ExchangeStrategy::Hash(_) | plan::ExchangeStrategy::Rebalance | plan::ExchangeStrategy::Gather | plan::ExchangeStrategy::Broadcast => {
             0..from.parallelism
         }
     }
@@ -214,13 +214,13 @@ fn channel(plan: &Plan, position: usize, index: u32, target: u32) -> Result<usiz
     Ok(first + own.unwrap_or_default())
 }
 
-pub(super) fn operator(plan: &Plan, id: OperatorId) -> Result<&Operator> {
-    let missing = || Error::new(Code::Internal, format!("operator {id} is not in the plan"));
+pub(super) fn operator(plan: &Plan, id: OperatorId) -> Result<&PlanOperator> {
+    let missing = || Error::new(ErrorCode::Internal, format!("operator {id} is not in the plan"));
     plan.operator(id).ok_or_else(missing)
 }
 
 /// The schema of each input of `op`, by number.
-pub(super) fn input_schemas(plan: &Plan, op: &Operator) -> Result<Vec<Schema>> {
+pub(super) fn input_schemas(plan: &Plan, op: &PlanOperator) -> Result<Vec<Schema>> {
     let mut schemas = Vec::new();
     for edge in plan.inputs_of(op.id) {
         let from = operator(plan, edge.from)?;
@@ -232,6 +232,6 @@ pub(super) fn input_schemas(plan: &Plan, op: &Operator) -> Result<Vec<Schema>> {
     Ok(schemas)
 }
 
-fn output_schema(plan: &Plan, op: &Operator, output: Output) -> Result<Schema> {
+fn output_schema(plan: &Plan, op: &PlanOperator, output: EdgeOutput) -> Result<Schema> {
     plan.output_schema(op, output).internal(|| format!("in {}", op.name))
 }

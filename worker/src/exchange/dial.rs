@@ -3,7 +3,7 @@
 use super::outlet::Outlet;
 use super::peers::Peer;
 use super::service::TASK_LEFT;
-use crate::error::{Code, Error, ErrorKind, causes};
+use crate::error::{ErrorCode, Error, ErrorKind, causes};
 use ef_proto::wire::generated::exchange::exchange_client::ExchangeClient;
 use ef_proto::wire::generated::exchange::frame::Body;
 use ef_proto::wire::generated::exchange::{Frame, Open};
@@ -91,7 +91,7 @@ impl Guard {
     fn fail(&mut self, reason: &str) {
         if let Some(what) = self.what.take() {
             let message = format!("{what} at {} broke: {reason}", self.peer.address());
-            self.outlet.fail(Error::new(Code::Unavailable, message).or_kind(ErrorKind::BrokenChannel));
+            self.outlet.fail(Error::new(ErrorCode::Unavailable, message).or_kind(ErrorKind::BrokenChannel));
         }
     }
 

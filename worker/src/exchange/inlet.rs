@@ -138,7 +138,7 @@ impl<C: Send> Inlet for Shared<C> {
 mod tests {
     use super::super::local::{Received, gate};
     use super::*;
-    use crate::error::Code;
+    use crate::error::ErrorCode;
     use std::time::Duration;
 
     fn word(inlet: &dyn Inlet) -> Poll<Word> {
@@ -207,8 +207,8 @@ mod tests {
         let gate = gate::<u8>(2, 1000);
         let inlet = gate.inlet();
         inlet.open(0);
-        inlet.fail(1, Error::new(Code::Unavailable, "first"));
-        inlet.fail(0, Error::new(Code::Unavailable, "second"));
+        inlet.fail(1, Error::new(ErrorCode::Unavailable, "first"));
+        inlet.fail(0, Error::new(ErrorCode::Unavailable, "second"));
         gate.sender(0).control(7);
         let next = || gate.receive(&|_| true, Duration::ZERO);
         assert!(matches!(next(), Received::Control(7)));

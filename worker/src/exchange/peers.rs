@@ -2,7 +2,7 @@
 
 use super::service::Timing;
 use crate::connector::sync::lock;
-use crate::error::{Code, Context, Error, Result, causes};
+use crate::error::{ErrorCode, Context, Error, Result, causes};
 use ef_tls::{Current, Role, Way};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -101,6 +101,6 @@ impl Peer {
             }
         }
         let message = format!("cannot connect to {} within {} s: {reason}", self.address, connect.as_secs_f32());
-        Err(Error::new(Code::Unavailable, message))
+        Err(Error::new(ErrorCode::Unavailable, message))
     }
 }

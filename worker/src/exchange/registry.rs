@@ -5,7 +5,7 @@
 
 use super::inlet::Inlet;
 use crate::connector::sync::lock;
-use crate::error::{Code, Error, Result};
+use crate::error::{ErrorCode, Error, Result};
 use arrow_schema::SchemaRef;
 use ef_proto::ids::{DeploymentId, Incarnation, JobId, OperatorId, SubtaskId, WorkerId};
 use ef_proto::wire::generated::exchange::Open;
@@ -73,7 +73,7 @@ impl Registry {
             && newest >= id.incarnation
         {
             let message = format!("deployment {id} is registered too late: this worker has incarnation {newest} of it");
-            return Err(Error::new(Code::Conflict, message));
+            return Err(Error::new(ErrorCode::Conflict, message));
         }
         let gates = gates.into_iter().map(|(task, inbound)| {
             let claimed = vec![false; inbound.channels.len()];

@@ -6,7 +6,7 @@
 use super::inlet::{Inlet, Refused, Word};
 use super::registry::{Claimed, Registry};
 use crate::codec::{Payload, decode};
-use crate::error::{Code, Error, ErrorKind};
+use crate::error::{ErrorCode, Error, ErrorKind};
 use crate::frame::{Barrier, Frame};
 use ef_proto::ids::{Epoch, WorkerId};
 use ef_proto::wire::generated::exchange as wire;
@@ -141,7 +141,7 @@ async fn receive(mut frames: Streaming<wire::Frame>, mut channel: Receiving) {
             Ok(Next::Go) => {}
             Ok(Next::Over) => return,
             Ok(Next::Closed) => break,
-            Err(reason) => return channel.fail(Code::Unavailable, &reason),
+            Err(reason) => return channel.fail(ErrorCode::Unavailable, &reason),
         }
     }
     // Let the sender end the call once it has read that the task was cancelled. If this side ended it first, the sender
@@ -197,7 +197,7 @@ impl Receiving {
         }
     }
 
-    fn fail(&mut self, code: Code, reason: &str) {
+    fn fail(&mut self, code: ErrorCode, reason: &str) {
         self.over = true;
         let message = format!("the channel from {} broke: {reason}", self.claimed.incoming.from);
         self.claimed.inlet.fail(self.claimed.channel, Error::new(code, message).or_kind(ErrorKind::BrokenChannel));
@@ -207,7 +207,7 @@ impl Receiving {
 impl Drop for Receiving {
     fn drop(&mut self) {
         if !self.over {
-            self.fail(Code::Internal, "its reader was aborted");
+            self.fail(ErrorCode::Internal, "its reader was aborted");
         }
     }
 }

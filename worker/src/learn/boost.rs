@@ -3,7 +3,7 @@
 use super::labels;
 use crate::error::{Error, Result};
 use crate::model::{Runner, Tensor, TreeNode, Values, Writer};
-use ef_proto::plan::Learner;
+use ef_proto::plan::LearnerConfig;
 
 /// With `only_better`, the newest `1 / HELD_OUT` of the rows are held out to compare the old and new trees.
 const HELD_OUT: usize = 5;
@@ -57,7 +57,7 @@ pub fn predict(trees: &Runner, values: Vec<f32>, inputs: usize) -> Result<Vec<f6
 
 /// Fits new trees and returns their ONNX file. None if the rows have only one class, or if `only_better` is set and the
 /// `old` trees are as good.
-pub fn fit(learner: &Learner, rows: &[f32], inputs: usize, old: Option<&Runner>) -> Result<Option<Vec<u8>>> {
+pub fn fit(learner: &LearnerConfig, rows: &[f32], inputs: usize, old: Option<&Runner>) -> Result<Option<Vec<u8>>> {
     let old = old.filter(|_| learner.only_better);
     let held_out = if old.is_some() { rows.len() / (inputs + 1) / HELD_OUT } else { 0 };
     let (fitted, newest) = rows.split_at(rows.len() - held_out * (inputs + 1));
@@ -113,7 +113,7 @@ pub fn not_built() -> Error {
 mod library {
     use super::*;
 
-    pub fn grow(_: &Learner, _: &[f64], _: &[f64]) -> Result<(Vec<Vec<TreeNode>>, f64)> {
+    pub fn grow(_: &LearnerConfig, _: &[f64], _: &[f64]) -> Result<(Vec<Vec<TreeNode>>, f64)> {
         Err(not_built())
     }
 }
@@ -130,7 +130,7 @@ pub(super) mod library {
     const TREES_MAX: usize = 500;
 
     /// Fits a booster. `columns` holds the inputs in column-major order.
-    pub fn booster(learner: &Learner, columns: &[f64], targets: &[f64]) -> Result<PerpetualBooster> {
+    pub fn booster(learner: &LearnerConfig, columns: &[f64], targets: &[f64]) -> Result<PerpetualBooster> {
         let mut booster = PerpetualBooster::default();
         let config = &mut booster.cfg;
         config.objective = if learner.classes.is_empty() { Objective::SquaredLoss } else { Objective::LogLoss };
@@ -144,7 +144,7 @@ pub(super) mod library {
     }
 
     /// Fits the trees and returns them with the base score.
-    pub fn grow(learner: &Learner, columns: &[f64], targets: &[f64]) -> Result<(Vec<Vec<TreeNode>>, f64)> {
+    pub fn grow(learner: &LearnerConfig, columns: &[f64], targets: &[f64]) -> Result<(Vec<Vec<TreeNode>>, f64)> {
         let booster = booster(learner, columns, targets)?;
         let from_the_root = |tree: &perpetual::tree::core::Tree| {
             let (mut order, mut nodes) = (vec![0], Vec::new());

@@ -14,11 +14,11 @@ mod tests;
 pub mod watch;
 
 use crate::model::{Values, Writer};
-use ef_proto::plan::{Algorithm, Learner};
+use ef_proto::plan::{LearningAlgorithm, LearnerConfig};
 
 /// An online learning algorithm for a fixed number of inputs. It holds no model state, so one instance serves all keys.
 pub struct Online {
-    learner: Learner,
+    learner: LearnerConfig,
     inputs: usize,
     /// The row after scaling.
     scaled: Vec<f64>,
@@ -27,12 +27,12 @@ pub struct Online {
 }
 
 /// A classifier's class labels, as stored in its ONNX graph.
-pub fn labels(learner: &Learner) -> Values {
+pub fn labels(learner: &LearnerConfig) -> Values {
     learner.numbered_classes().map_or_else(|| Values::Text(learner.classes.clone()), Values::Int64)
 }
 
 /// The number of values that a model outputs per row: one probability per class, or a single number.
-pub fn width(learner: &Learner) -> usize {
+pub fn width(learner: &LearnerConfig) -> usize {
     learner.classes.len().max(1)
 }
 
@@ -42,10 +42,10 @@ pub fn winner(scores: &[f64]) -> usize {
 }
 
 /// The loss of a prediction, with which a learner monitors its own quality. `label` is the class index or the regression target.
-pub fn loss(learner: &Learner, scores: &[f64], label: f64) -> f64 {
+pub fn loss(learner: &LearnerConfig, scores: &[f64], label: f64) -> f64 {
     match learner.algorithm {
         // The distance to the nearest centre.
-        Algorithm::KMeans => (-scores[winner(scores)]).sqrt(),
+        LearningAlgorithm::KMeans => (-scores[winner(scores)]).sqrt(),
         _ if learner.classes.is_empty() => (scores[0] - label).abs(),
         _ => 1.0 - scores[label as usize],
     }
@@ -63,7 +63,7 @@ fn softmax(scores: &mut [f64]) {
 }
 
 /// The weight of a row of this class.
-fn weight(learner: &Learner, label: f64) -> f64 {
+fn weight(learner: &LearnerConfig, label: f64) -> f64 {
     if learner.classes.len() == 2 && label == 1.0 { learner.positive_weight } else { 1.0 }
 }
 
@@ -80,7 +80,7 @@ fn add_moments(means: &mut [f64], variances: &mut [f64], row: &[f64], rows: f64)
 const NEVER: f64 = -1e30;
 
 impl Online {
-    pub fn new(learner: &Learner, inputs: usize) -> Online {
+    pub fn new(learner: &LearnerConfig, inputs: usize) -> Online {
         Online { learner: learner.clone(), inputs, scaled: vec![0.0; inputs], scores: vec![0.0; width(learner)] }
     }
 
@@ -88,11 +88,11 @@ impl Online {
     pub fn parameters(&self) -> usize {
         let (inputs, classes) = (self.inputs, self.scores.len());
         let own = match self.learner.algorithm {
-            Algorithm::Linear | Algorithm::Logistic => 1 + inputs,
-            Algorithm::Softmax => classes * (2 + inputs),
-            Algorithm::NaiveBayes => classes * (1 + 2 * inputs),
-            Algorithm::KMeans => classes * (1 + inputs),
-            Algorithm::BoostedTrees => 0,
+            LearningAlgorithm::Linear | LearningAlgorithm::Logistic => 1 + inputs,
+            LearningAlgorithm::Softmax => classes * (2 + inputs),
+            LearningAlgorithm::NaiveBayes => classes * (1 + 2 * inputs),
+            LearningAlgorithm::KMeans => classes * (1 + inputs),
+            LearningAlgorithm::BoostedTrees => 0,
         };
         self.head() + own
     }
@@ -119,13 +119,13 @@ impl Online {
         self.scale(parameters, row);
         let (own, row) = (&parameters[self.head()..], &self.scaled);
         match self.learner.algorithm {
-            Algorithm::Linear => out[0] = sgd::score(own, row),
-            Algorithm::Logistic => sgd::probabilities(own, row, out),
+            LearningAlgorithm::Linear => out[0] = sgd::score(own, row),
+            LearningAlgorithm::Logistic => sgd::probabilities(own, row, out),
             _ if parameters[0] == 0.0 => return false,
-            Algorithm::Softmax => sgd::class_probabilities(own, row, out),
-            Algorithm::NaiveBayes => bayes::probabilities(own, row, out),
-            Algorithm::KMeans => kmeans::nearness(own, row, out),
-            Algorithm::BoostedTrees => return false,
+            LearningAlgorithm::Softmax => sgd::class_probabilities(own, row, out),
+            LearningAlgorithm::NaiveBayes => bayes::probabilities(own, row, out),
+            LearningAlgorithm::KMeans => kmeans::nearness(own, row, out),
+            LearningAlgorithm::BoostedTrees => return false,
         }
         true
     }
@@ -141,12 +141,12 @@ impl Online {
         self.scale(parameters, row);
         let (own, row, learner) = (&mut parameters[head..], &self.scaled, &self.learner);
         match learner.algorithm {
-            Algorithm::Linear => sgd::learn_number(learner, own, row, label),
-            Algorithm::Logistic => sgd::learn_flag(learner, own, row, label),
-            Algorithm::Softmax => sgd::learn_class(learner, own, row, label, &mut self.scores),
-            Algorithm::NaiveBayes => bayes::learn(own, row, label as usize, weight(learner, label)),
-            Algorithm::KMeans => kmeans::learn(own, row, learner.rate, &mut self.scores),
-            Algorithm::BoostedTrees => {}
+            LearningAlgorithm::Linear => sgd::learn_number(learner, own, row, label),
+            LearningAlgorithm::Logistic => sgd::learn_flag(learner, own, row, label),
+            LearningAlgorithm::Softmax => sgd::learn_class(learner, own, row, label, &mut self.scores),
+            LearningAlgorithm::NaiveBayes => bayes::learn(own, row, label as usize, weight(learner, label)),
+            LearningAlgorithm::KMeans => kmeans::learn(own, row, learner.rate, &mut self.scores),
+            LearningAlgorithm::BoostedTrees => {}
         }
     }
 
@@ -161,17 +161,17 @@ impl Online {
         }
         let own = &parameters[self.head()..];
         match self.learner.algorithm {
-            Algorithm::Linear => {
+            LearningAlgorithm::Linear => {
                 writer.linear(&own[1..], &own[..1]);
                 writer.value()
             }
-            Algorithm::Logistic => {
+            LearningAlgorithm::Logistic => {
                 writer.classes(&[&vec![0.0; inputs], &own[1..]].concat(), &[0.0, own[0]], &labels, true)
             }
-            Algorithm::Softmax => sgd::write_classes(writer, own, inputs, &labels),
-            Algorithm::NaiveBayes => bayes::write(writer, own, inputs, &labels),
-            Algorithm::KMeans => kmeans::write(writer, own, inputs, &labels),
-            Algorithm::BoostedTrees => unreachable!("trees are written when they are fitted"),
+            LearningAlgorithm::Softmax => sgd::write_classes(writer, own, inputs, &labels),
+            LearningAlgorithm::NaiveBayes => bayes::write(writer, own, inputs, &labels),
+            LearningAlgorithm::KMeans => kmeans::write(writer, own, inputs, &labels),
+            LearningAlgorithm::BoostedTrees => unreachable!("trees are written when they are fitted"),
         }
     }
 }

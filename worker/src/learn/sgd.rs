@@ -3,14 +3,14 @@
 
 use super::{NEVER, dot, softmax, weight};
 use crate::model::{Values, Writer};
-use ef_proto::plan::Learner;
+use ef_proto::plan::LearnerConfig;
 
 pub fn score(line: &[f64], row: &[f64]) -> f64 {
     dot(&line[1..], row) + line[0]
 }
 
 /// One step against the gradient of the loss.
-fn descend(learner: &Learner, line: &mut [f64], row: &[f64], gradient: f64) {
+fn descend(learner: &LearnerConfig, line: &mut [f64], row: &[f64], gradient: f64) {
     let gradient = gradient.clamp(-learner.clip, learner.clip);
     line[0] -= learner.intercept_rate * gradient;
     for (weight, value) in line[1..].iter_mut().zip(row) {
@@ -19,7 +19,7 @@ fn descend(learner: &Learner, line: &mut [f64], row: &[f64], gradient: f64) {
 }
 
 /// One linear regression step, with squared error as the loss.
-pub fn learn_number(learner: &Learner, line: &mut [f64], row: &[f64], label: f64) {
+pub fn learn_number(learner: &LearnerConfig, line: &mut [f64], row: &[f64], label: f64) {
     descend(learner, line, row, 2.0 * (score(line, row) - label));
 }
 
@@ -33,7 +33,7 @@ pub fn probabilities(line: &[f64], row: &[f64], out: &mut [f64]) {
 }
 
 /// One logistic regression step, with log loss.
-pub fn learn_flag(learner: &Learner, line: &mut [f64], row: &[f64], label: f64) {
+pub fn learn_flag(learner: &LearnerConfig, line: &mut [f64], row: &[f64], label: f64) {
     descend(learner, line, row, (logistic(score(line, row)) - label) * weight(learner, label));
 }
 
@@ -45,7 +45,7 @@ pub fn class_probabilities(classes: &[f64], row: &[f64], out: &mut [f64]) {
 }
 
 /// One softmax regression step, with cross-entropy loss. A class has probability 0 until its first row.
-pub fn learn_class(learner: &Learner, classes: &mut [f64], row: &[f64], label: f64, scores: &mut [f64]) {
+pub fn learn_class(learner: &LearnerConfig, classes: &mut [f64], row: &[f64], label: f64, scores: &mut [f64]) {
     class_probabilities(classes, row, scores);
     for (at, (class, probability)) in classes.chunks_exact_mut(2 + row.len()).zip(scores).enumerate() {
         let (was_seen, is_label) = (class[0] > 0.0, f64::from(at == label as usize));

@@ -15,10 +15,10 @@ fn sample(at: usize, classes: usize) -> ([f64; 3], f64) {
     ([300.0 + near(1), 1500.0 - 200.0 * near(2), near(3) / 100.0].map(|value| f64::from(value as f32)), class)
 }
 
-fn learner(algorithm: Algorithm, classes: usize) -> Learner {
-    Learner {
+fn learner(algorithm: LearningAlgorithm, classes: usize) -> LearnerConfig {
+    LearnerConfig {
         algorithm,
-        scales: !matches!(algorithm, Algorithm::NaiveBayes | Algorithm::BoostedTrees),
+        scales: !matches!(algorithm, LearningAlgorithm::NaiveBayes | LearningAlgorithm::BoostedTrees),
         classes: (0..classes).map(|class| class.to_string()).collect(),
         rate: 0.01,
         intercept_rate: 0.01,
@@ -39,7 +39,7 @@ fn learned(online: &mut Online, rows: impl Iterator<Item = ([f64; 3], f64)>) -> 
 
 #[test]
 fn published_graph_predicts_like_its_learner() {
-    use Algorithm::*;
+    use LearningAlgorithm::*;
     for (algorithm, classes) in [(Linear, 0), (Logistic, 2), (Softmax, 3), (NaiveBayes, 3), (KMeans, 3)] {
         let (learner, kinds) = (learner(algorithm, classes), classes.max(2));
         let mut online = Online::new(&learner, 3);
@@ -64,7 +64,7 @@ fn published_graph_predicts_like_its_learner() {
 
 #[test]
 fn naive_bayes_is_the_same_for_parts_in_any_order() {
-    let mut online = Online::new(&learner(Algorithm::NaiveBayes, 2), 3);
+    let mut online = Online::new(&learner(LearningAlgorithm::NaiveBayes, 2), 3);
     let part = |part: usize| (part * 500..(part + 1) * 500).map(|at| sample(at, 2));
     let [one, other] = [[0, 1, 2, 3], [2, 0, 3, 1]].map(|order| learned(&mut online, order.into_iter().flat_map(part)));
     assert!(one.iter().zip(&other).all(|(one, other)| (one - other).abs() <= 1e-9 * one.abs()), "{one:?}, {other:?}");
@@ -95,7 +95,7 @@ fn window_has_the_newest_rows_also_after_its_size_has_changed() {
 #[test]
 fn published_trees_predict_like_the_library_for_every_row() {
     for classes in [0, 2] {
-        let learner = learner(Algorithm::BoostedTrees, classes);
+        let learner = learner(LearningAlgorithm::BoostedTrees, classes);
         let noisy = |at: usize| (sample(at, 2).0, f64::from(chance(at + 99_999) < 0.1 + 0.7 * sample(at, 2).1));
         let rows: Vec<([f64; 3], f64)> = (0..1500).map(noisy).collect();
         let flat: Vec<f32> =
@@ -116,9 +116,9 @@ fn published_trees_predict_like_the_library_for_every_row() {
 
 #[test]
 fn version_is_due_after_min_rows_and_an_interval_drift_or_loss_change() {
-    use ef_proto::plan::{Publish, PublishAction};
+    use ef_proto::plan::{PublishPolicy, PublishAction};
     let (action, rollout) = (PublishAction::Promote, Default::default());
-    let publish = Publish { interval_ms: 100, on_loss: true, on_drift: true, min_rows: 1000, action, rollout };
+    let publish = PublishPolicy { interval_ms: 100, on_loss: true, on_drift: true, min_rows: 1000, action, rollout };
     let (mut watch, mut rows) = (watch::Watch::default(), 0..);
     for (offset, loss, now_ms, why) in [
         (0.0, 0.1, 10, Some("its first rows")),

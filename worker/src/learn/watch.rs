@@ -5,7 +5,7 @@
 use super::detect::Adwin;
 use crate::expr::functions::metrics::psi;
 use ef_proto::keys::hash_u64;
-use ef_proto::plan::Publish;
+use ef_proto::plan::PublishPolicy;
 use ef_proto::wire::generated::control::FeatureProfile;
 use ef_registry::profile;
 
@@ -59,7 +59,7 @@ pub struct Made {
 
 impl Watch {
     /// Records a learned row. `loss` is that of the prediction before learning it.
-    pub fn learned(&mut self, publish: &Publish, row: &[f64], loss: Option<f64>) {
+    pub fn learned(&mut self, publish: &PublishPolicy, row: &[f64], loss: Option<f64>) {
         (self.rows, self.fresh) = (self.rows + 1, self.fresh + 1);
         // Reservoir sampling, with a hash instead of a random number so that a replay samples the same rows.
         if self.fresh <= SAMPLE_ROWS {
@@ -104,7 +104,7 @@ impl Watch {
     }
 
     /// Returns the reason to publish a version now, if any.
-    pub fn due(&self, publish: &Publish, now_ms: i64) -> Option<&str> {
+    pub fn due(&self, publish: &PublishPolicy, now_ms: i64) -> Option<&str> {
         let has_passed = publish.interval_ms > 0 && now_ms >= self.made_ms.saturating_add_unsigned(publish.interval_ms);
         match self.change.as_str() {
             _ if self.fresh < publish.min_rows => None,

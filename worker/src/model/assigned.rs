@@ -7,11 +7,11 @@
 use super::runner::Runner;
 use super::{shared, trial};
 use crate::connector::sync::lock;
-use crate::error::{Code, Error, Result};
+use crate::error::{ErrorCode, Error, Result};
 use ef_proto::error::ErrorSubject;
 use ef_proto::ids::OperatorId;
-use ef_proto::model::{Assignment, Pinned, Served};
-use ef_proto::plan::{Model, OperatorKind};
+use ef_proto::model::{ModelAssignment, PinnedVersion, ServedModel};
+use ef_proto::plan::{ModelSpec, OperatorKind};
 use ef_proto::wire::generated::control::FeatureProfile;
 use ef_registry::Registry;
 use std::collections::BTreeMap;
@@ -44,7 +44,7 @@ static FETCHING: Semaphore = Semaphore::const_new(1);
 /// The model versions of one generation that were loaded for one operator.
 #[derive(Default)]
 pub struct Loaded {
-    pub served: Served,
+    pub served: ServedModel,
     /// The loaded models; set only for a scoring operator.
     pub champion: Option<Arc<Runner>>,
     pub candidate: Option<Arc<Runner>>,
@@ -85,12 +85,12 @@ impl Generation {
     pub async fn load(
         registry: &Registry,
         operators: &[(OperatorId, OperatorKind)],
-        assignment: &Assignment,
+        assignment: &ModelAssignment,
     ) -> Result<Generation> {
         let mut generation = Generation { number: assignment.generation, operators: BTreeMap::new() };
         for (id, kind) in operators {
             let Some(reference) = kind.about().reference() else { continue };
-            let missing = || Error::new(Code::Internal, format!("the assignment lacks `{reference}`"));
+            let missing = || Error::new(ErrorCode::Internal, format!("the assignment lacks `{reference}`"));
             let served = assignment.of(reference).ok_or_else(missing)?;
             let mut loaded = Loaded::default();
             loaded.served.clone_from(served);
@@ -102,7 +102,7 @@ impl Generation {
                         loaded.candidate = Some(load(candidate).await?);
                     }
                 }
-                (OperatorKind::Bins(bins), Some(Pinned { number, .. })) => {
+                (OperatorKind::Bins(bins), Some(PinnedVersion { number, .. })) => {
                     loaded.profile = registry.version(&reference.model, *number).await?.profile;
                     let (found, wanted, model) = (loaded.profile.len(), bins.features.len(), &reference.model);
                     if found != 0 && found != wanted {
@@ -120,15 +120,15 @@ impl Generation {
     }
 }
 
-async fn runner(registry: &Registry, name: &str, declared: &Model, version: &Pinned) -> Result<Arc<Runner>> {
-    let model = Model { digest: version.sha256.clone(), ..declared.clone() };
+async fn runner(registry: &Registry, name: &str, declared: &ModelSpec, version: &PinnedVersion) -> Result<Arc<Runner>> {
+    let model = ModelSpec { digest: version.sha256.clone(), ..declared.clone() };
     if let Some(runner) = shared::find(&model) {
         return Ok(runner);
     }
     let load = async {
         let turn = FETCHING.acquire().await.expect("it is never closed");
         let file = registry.file(&version.sha256).await.map_err(|error| match error.code {
-            Code::NotFound => error.with_message(format!("{error}; register the same file again, under any name")),
+            ErrorCode::NotFound => error.with_message(format!("{error}; register the same file again, under any name")),
             _ => error,
         })?;
         let (answer, answered) = oneshot::channel();
@@ -138,7 +138,7 @@ async fn runner(registry: &Registry, name: &str, declared: &Model, version: &Pin
             let _ = answer.send(shared::find_or(&model, load));
             drop((file, turn));
         };
-        let gone = || Error::new(Code::Unavailable, "the thread that loads models does not accept work");
+        let gone = || Error::new(ErrorCode::Unavailable, "the thread that loads models does not accept work");
         LOADER.try_send(Box::new(work)).map_err(|_| gone())?;
         answered.await.map_err(|_| gone())?
     };
@@ -172,7 +172,7 @@ impl Versions {
         if generation != self.generation {
             let offered = lock(&self.offered.0);
             let loaded = offered.operators.get(&self.operator).filter(|_| offered.number == generation);
-            let missing = || Error::new(Code::Internal, format!("generation {generation} of the models is not loaded"));
+            let missing = || Error::new(ErrorCode::Internal, format!("generation {generation} of the models is not loaded"));
             (self.generation, self.loaded) = (generation, loaded.ok_or_else(missing)?.clone());
         }
         Ok(())

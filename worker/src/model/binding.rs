@@ -9,7 +9,7 @@ use arrow_array::types::*;
 use arrow_array::{Array, ArrayRef, ArrowPrimitiveType, BooleanArray, PrimitiveArray, StringArray};
 use arrow_buffer::NullBuffer;
 use arrow_schema::DataType as Arrow;
-use ef_proto::plan::Model;
+use ef_proto::plan::ModelSpec;
 use ef_proto::schema::{DataType, Schema};
 use std::sync::Arc;
 
@@ -194,7 +194,7 @@ pub struct Bound {
 /// columns as it has). `found` are the graph's outputs from a run with one row.
 ///
 /// `by_type` is set when the columns are declared for all versions of a model, whichever tool exported them. A
-/// classifier's outputs are then bound by [`Model::by_type`] in preference to position, and a BOOLEAN is a label or a
+/// classifier's outputs are then bound by [`ModelSpec::by_type`] in preference to position, and a BOOLEAN is a label or a
 /// probability above 0.5.
 pub fn bind(
     outputs: &Schema,
@@ -285,16 +285,16 @@ fn of_classifier(outputs: &Schema, names: &[String], found: &[(Kind, Vec<usize>)
     let width = |shape: &[usize]| shape.iter().skip(1).product::<usize>();
     match found {
         [(label, of_label), (scores, shape)] if !label.is_float() && width(of_label) == 1 && scores.is_float() => {
-            Model::by_type(outputs, &names[0], &names[1], width(shape))
+            ModelSpec::by_type(outputs, &names[0], &names[1], width(shape))
         }
-        [(score, shape)] if score.is_float() && width(shape) == 1 => Model::by_type(outputs, &names[0], &names[0], 1),
+        [(score, shape)] if score.is_float() && width(shape) == 1 => ModelSpec::by_type(outputs, &names[0], &names[0], 1),
         _ => None,
     }
 }
 
 /// Builds a model's declared output columns from tensors, whose `names` the bindings refer to.
 pub fn bound_columns(
-    model: &Model,
+    model: &ModelSpec,
     names: &[&str],
     tensors: &[Tensor],
     valid: Option<NullBuffer>,

@@ -7,7 +7,7 @@
 //! tract miscomputes are refused at plan time (`graph`).
 //! A row with a NULL in any input has NULL in every output.
 
-use ef_proto::plan::Model;
+use ef_proto::plan::ModelSpec;
 use ef_proto::schema::Schema;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -53,7 +53,7 @@ impl Inspector {
         inputs: &Schema,
         outputs: &Schema,
         options: &BTreeMap<String, String>,
-    ) -> std::result::Result<Model, String> {
+    ) -> std::result::Result<ModelSpec, String> {
         inspect(Path::new(path), inputs, outputs, options).map_err(|error| error.message)
     }
 }

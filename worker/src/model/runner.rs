@@ -9,9 +9,9 @@ use super::binding::{self, Bound, Column, Feed};
 use super::carried;
 use super::graph::{Graph, Plan, Port, shown};
 use super::tensor::{Kind, Tensor};
-use crate::error::{Code, Context, Error, Result};
+use crate::error::{ErrorCode, Context, Error, Result};
 use arrow_array::ArrayRef;
-use ef_proto::plan::Model;
+use ef_proto::plan::ModelSpec;
 use ef_proto::schema::{DataType, Field, Schema};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -20,7 +20,7 @@ use std::path::Path;
 const SMALL_FILE_BYTES: usize = 1 << 20;
 
 /// Checks the file against the declared columns by building it and running one row of zeros.
-pub fn inspect(path: &Path, inputs: &Schema, outputs: &Schema, options: &BTreeMap<String, String>) -> Result<Model> {
+pub fn inspect(path: &Path, inputs: &Schema, outputs: &Schema, options: &BTreeMap<String, String>) -> Result<ModelSpec> {
     let graph = Graph::read(path)?;
     let batch_rows = match options.get("onnx.batch-rows") {
         None => BATCH_ROWS_DEFAULT,
@@ -30,7 +30,7 @@ pub fn inspect(path: &Path, inputs: &Schema, outputs: &Schema, options: &BTreeMa
     };
     let checked = Checked::new(graph, inputs, outputs, options.get("onnx.outputs").map(String::as_str), false)
         .map_err(|what| Error::invalid(format!("model file `{}`: {what}", path.display())))?;
-    Ok(Model {
+    Ok(ModelSpec {
         name: String::new(),
         provider: "onnx".into(),
         path: path.display().to_string(),
@@ -150,7 +150,7 @@ pub struct Runner {
 
 impl Runner {
     /// Loads and warms up the model. Fails if the file is not the one checked at plan time.
-    pub fn load(model: &Model) -> Result<Runner> {
+    pub fn load(model: &ModelSpec) -> Result<Runner> {
         let graph = match carried::bytes(&model.digest) {
             Some(bytes) => {
                 let what = || format!("model `{}` inside this standalone binary", model.name);
@@ -169,7 +169,7 @@ impl Runner {
     }
 
     /// Loads a model version from the registry and binds it to the declared columns.
-    pub fn of_version(model: &Model, file: &[u8]) -> Result<Runner> {
+    pub fn of_version(model: &ModelSpec, file: &[u8]) -> Result<Runner> {
         caught(|| {
             let graph = Graph::decode(file).map_err(|what| format!("the file {what}"))?;
             Runner::new(model, graph, true, file.len() > SMALL_FILE_BYTES)
@@ -180,11 +180,11 @@ impl Runner {
     pub fn of_learner(file: &[u8], inputs: usize) -> Result<Runner> {
         let inputs = Schema::new(vec![Field::new("", DataType::Float32, false); inputs]);
         let (name, provider, path, digest, outputs, bindings) = Default::default();
-        let model = Model { name, provider, path, digest, inputs, outputs, bindings, batch_rows: 1 };
+        let model = ModelSpec { name, provider, path, digest, inputs, outputs, bindings, batch_rows: 1 };
         Runner::of_version(&model, file)
     }
 
-    fn new(model: &Model, graph: Graph, by_type: bool, is_large: bool) -> std::result::Result<Runner, String> {
+    fn new(model: &ModelSpec, graph: Graph, by_type: bool, is_large: bool) -> std::result::Result<Runner, String> {
         let names = Some(model.bindings.join(",")).filter(|names| !names.is_empty());
         let checked = Checked::new(graph, &model.inputs, &model.outputs, names.as_deref(), by_type)?;
         let most = if checked.single() { 1 } else { model.batch_rows.max(1) as usize };
@@ -261,7 +261,7 @@ impl Runner {
                 let tensor = &found[bound.output];
                 if tensor.shape.first() != Some(&size) {
                     return Err(Error::new(
-                        Code::Invalid,
+                        ErrorCode::Invalid,
                         format!(
                             "model `{name}`: output `{}` has shape {:?} for {size} rows",
                             names[bound.output], tensor.shape

@@ -7,7 +7,7 @@
 
 use super::runner::{Runner, signature};
 use crate::error::{Context, Error, Result};
-use ef_proto::plan::Model;
+use ef_proto::plan::ModelSpec;
 use std::io::{Read, Write};
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, Command, ExitCode, ExitStatus, Stdio};
@@ -49,7 +49,7 @@ pub fn main() -> Option<ExitCode> {
         let cut = || Error::invalid("the input is cut short");
         let (length, rest) = input.split_first_chunk().ok_or_else(cut)?;
         let (model, file) = rest.split_at_checked(u32::from_le_bytes(*length) as usize).ok_or_else(cut)?;
-        run((!model.is_empty()).then(|| Model::decode(model)).transpose()?.as_ref(), file)
+        run((!model.is_empty()).then(|| ModelSpec::decode(model)).transpose()?.as_ref(), file)
     });
     let (text, code) = answer.map_or_else(|error| (error.message, REFUSED), |text| (text, 0));
     let text: String = text.chars().take(ANSWER_CHARS_MAX).collect();
@@ -58,7 +58,7 @@ pub fn main() -> Option<ExitCode> {
     Some(ExitCode::from(code))
 }
 
-fn run(model: Option<&Model>, file: &[u8]) -> Result<String> {
+fn run(model: Option<&ModelSpec>, file: &[u8]) -> Result<String> {
     match model {
         Some(model) => Runner::of_version(model, file)?.run_full_batch().map(|()| String::new()),
         None => signature(file),
@@ -67,7 +67,7 @@ fn run(model: Option<&Model>, file: &[u8]) -> Result<String> {
 
 /// Loads the file for the declared columns and runs a batch. Without columns, returns a description of the graph's
 /// inputs and outputs.
-pub fn check(model: Option<&Model>, file: &[u8]) -> Result<String> {
+pub fn check(model: Option<&ModelSpec>, file: &[u8]) -> Result<String> {
     if !HAS_MAIN.load(Ordering::Relaxed) {
         return run(model, file);
     }
@@ -79,7 +79,7 @@ pub fn check(model: Option<&Model>, file: &[u8]) -> Result<String> {
     });
     command.env(VARIABLE, "1").stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
     let mut child = command.spawn().unavailable(failed)?;
-    let model = model.map(Model::encode).unwrap_or_default();
+    let model = model.map(ModelSpec::encode).unwrap_or_default();
     if let Some(mut input) = child.stdin.take() {
         // Write errors are ignored: a child that exited early shows that in its status.
         let _ =

@@ -6,20 +6,20 @@ use crate::frame::END_OF_TIME;
 use crate::time::Pause;
 use arrow_array::{ArrayRef, TimestampMicrosecondArray, TimestampMillisecondArray, TimestampNanosecondArray};
 use arrow_schema::{DataType as Arrow, TimeUnit};
-use ef_proto::plan::Window;
-use ef_proto::zone::Zone;
+use ef_proto::plan::WindowKind;
+use ef_proto::zone::ZoneRules;
 use std::sync::Arc;
 
 /// Computes the instants at which window slices end, in a time zone.
 pub struct Borders {
     slicer: Slicer,
-    zone: Zone,
+    zone: ZoneRules,
 }
 
 impl Borders {
     /// Returns None if the window type has no slices.
-    pub fn of(window: &Window, zone: Option<&str>) -> Result<Option<Borders>> {
-        let zone = zone.map_or(Ok(Zone::Fixed(0)), Zone::parse).map_err(Error::invalid)?;
+    pub fn of(window: &WindowKind, zone: Option<&str>) -> Result<Option<Borders>> {
+        let zone = zone.map_or(Ok(ZoneRules::Fixed(0)), ZoneRules::parse).map_err(Error::invalid)?;
         Ok(Slicer::of(window).map(|slicer| Borders { slicer, zone }))
     }
 

@@ -11,7 +11,7 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::Float64Type;
 use arrow_array::{ArrayRef, BooleanArray, RecordBatch};
 use arrow_schema::SchemaRef;
-use ef_proto::plan::{self, Detector};
+use ef_proto::plan::{self, ChangeDetectorKind};
 use ef_proto::schema::Schema;
 use prost::Message;
 use std::sync::Arc;
@@ -70,8 +70,8 @@ impl Operator for Change {
         let update = |(value, slot): (Option<f64>, u32)| {
             let value = value.filter(|value| value.is_finite())?;
             Some(self.detectors.change(slot, |of_key| match detector {
-                Detector::Adwin => of_key.adwin.get_or_insert_default().update(value, delta),
-                Detector::PageHinkley => of_key.page_hinkley.get_or_insert_default().update(value, delta, threshold),
+                ChangeDetectorKind::Adwin => of_key.adwin.get_or_insert_default().update(value, delta),
+                ChangeDetectorKind::PageHinkley => of_key.page_hinkley.get_or_insert_default().update(value, delta, threshold),
             }))
         };
         let changed: BooleanArray =

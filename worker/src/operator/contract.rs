@@ -8,9 +8,9 @@ use crate::state::Store;
 use crate::time::Pause;
 use arrow_array::{ArrayRef, RecordBatch};
 use arrow_schema::SchemaRef;
-use ef_proto::checkpoint::Contents;
+use ef_proto::checkpoint::StateSummary;
 use ef_proto::ids::Epoch;
-use ef_proto::plan::Output;
+use ef_proto::plan::EdgeOutput;
 use ef_proto::rpc::LateRow;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -20,11 +20,11 @@ const VERSION_BLOB: [u8; 1] = [1];
 
 /// Receives an operator's output rows: the next operator in the task, or an exchange.
 pub trait Emit {
-    fn emit_to(&mut self, output: Output, batch: RecordBatch) -> Result<()>;
+    fn emit_to(&mut self, output: EdgeOutput, batch: RecordBatch) -> Result<()>;
 
     /// Sends rows to the main output. Empty batches are dropped by the receiver, so operators need not check for them.
     fn emit(&mut self, batch: RecordBatch) -> Result<()> {
-        self.emit_to(Output::Main, batch)
+        self.emit_to(EdgeOutput::Main, batch)
     }
 }
 
@@ -189,7 +189,7 @@ pub trait Operator: Send {
     }
 
     /// A description of the state for the user, called after [`Operator::snapshot`]. None: the operator has no state.
-    fn contents(&self) -> Option<Contents> {
+    fn contents(&self) -> Option<StateSummary> {
         self.keyed().map(|state| state.contents())
     }
 

@@ -24,7 +24,7 @@ use arrow_array::types::Float64Type;
 use arrow_array::{Array, ArrayRef, BooleanArray, Float64Array, RecordBatch, new_null_array};
 use arrow_schema::{DataType as Arrow, SchemaRef};
 use ef_proto::keys::hash_bytes;
-use ef_proto::plan::{self, SILENT_STEPS_MAX, Window};
+use ef_proto::plan::{self, SILENT_STEPS_MAX, WindowKind};
 use ef_proto::schema::{Field, Schema};
 use series::{Periods, Rules, Series};
 use std::sync::Arc;
@@ -44,11 +44,11 @@ impl Figures {
     pub fn new(plan: &plan::Figures, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<Figures> {
         let mut figures = plan.figures.clone();
         let periods = match &plan.window {
-            Some(Window::Session { gap_ms }) => Periods::Sessions(*gap_ms),
+            Some(WindowKind::Session { gap_ms }) => Periods::Sessions(*gap_ms),
             Some(window) => Borders::of(window, plan.zone.as_deref())?.map_or(Periods::Whole, Periods::Slices),
             None => Periods::Whole,
         };
-        let grid = plan.window.as_ref().and_then(Window::grid);
+        let grid = plan.window.as_ref().and_then(WindowKind::grid);
         for figure in &mut figures {
             figure.max_age_ms = figure.max_age_ms.or(grid.map(|grid| grid.step_ms.saturating_mul(SILENT_STEPS_MAX)));
         }
@@ -143,7 +143,7 @@ impl Operator for Figures {
         let rows = batch.num_rows();
         let mut times = Vec::new();
         times_ms(batch.column(self.plan.time), &mut times)?;
-        let of = |figure: &plan::Figure| numbers(batch.column(figure.value), &self.input.fields[figure.value]);
+        let of = |figure: &plan::TimeSeriesCall| numbers(batch.column(figure.value), &self.input.fields[figure.value]);
         let values = self.rules.figures.iter().map(of).collect::<Result<Vec<_>>>()?;
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
         self.series.tick(scope.now_ms);

@@ -17,7 +17,7 @@ use crate::keys::Selection;
 use crate::state::{Kind, Store};
 use arrow_array::{ArrayRef, Int8Array, Int64Array, RecordBatch, UInt32Array};
 use arrow_schema::SchemaRef;
-use ef_proto::plan::{self, Time};
+use ef_proto::plan::{self, TimeDomain};
 use ef_proto::schema::{RowKind, Schema};
 use foldhash::fast::RandomState;
 use std::collections::HashMap;
@@ -87,7 +87,7 @@ impl Entry for First {
 
 pub struct FirstRow {
     keys: Vec<usize>,
-    time: Time,
+    time: TimeDomain,
     numbered: bool,
     output: SchemaRef,
     first: Keyed<First>,
@@ -99,7 +99,7 @@ pub struct FirstRow {
 impl FirstRow {
     pub fn new(
         plan: &plan::TopN,
-        time: Time,
+        time: TimeDomain,
         input: &Schema,
         output: &Schema,
         max_parallelism: u16,
@@ -184,11 +184,11 @@ impl Operator for FirstRow {
         self.first.on_clock(scope.now_ms, scope.store)?;
         let keys: Vec<ArrayRef> = self.keys.iter().map(|key| batch.column(*key).clone()).collect();
         match self.time {
-            Time::Processing => {
+            TimeDomain::Processing => {
                 let ids = self.first.find(&keys, Selection::All(batch.num_rows()), scope.store)?;
                 self.pass(&batch, ids, scope)?;
             }
-            Time::Event { column } => {
+            TimeDomain::Event { column } => {
                 let mut times = Vec::new();
                 times_ms(batch.column(column), &mut times)?;
                 self.untimely.null_time_rows += times.iter().filter(|time| time.is_none()).count() as u64;

@@ -10,7 +10,7 @@ mod tests;
 use super::accumulate::Accumulators;
 use super::state::{AnyState, KeyedState, Keys, Values};
 use super::{Operator, Scope, key_types};
-use crate::error::{Code, Context, Error, Result};
+use crate::error::{ErrorCode, Context, Error, Result};
 use crate::keys::Selection;
 use crate::state::Store;
 use arrow_array::cast::AsArray;
@@ -20,12 +20,12 @@ use arrow_schema::SchemaRef;
 use arrow_select::take::take;
 use changed::mark_changes;
 use ef_columns::select::concat;
-use ef_proto::plan::{self, Aggregate};
+use ef_proto::plan::{self, AggregateCall};
 use ef_proto::schema::{RowKind, Schema};
 
 /// The accumulators and row counts of all keys.
 struct Groups {
-    aggregates: Vec<Aggregate>,
+    aggregates: Vec<AggregateCall>,
     retracting: bool,
     accumulators: Accumulators,
     /// The row count of each key; maintained only if rows can be retracted.
@@ -166,7 +166,7 @@ impl Operator for GroupAggregate {
 
         let signs = if self.plan.retracting {
             let ops = batch.column(batch.num_columns() - 1).as_primitive_opt::<Int8Type>();
-            let ops = ops.ok_or_else(|| Error::new(Code::Internal, "a changelog without its `_op` column"))?;
+            let ops = ops.ok_or_else(|| Error::new(ErrorCode::Internal, "a changelog without its `_op` column"))?;
             self.signs.clear();
             self.signs.extend(ops.values().iter().map(|op| {
                 let retracts = *op == RowKind::UpdateBefore as i8 || *op == RowKind::Delete as i8;

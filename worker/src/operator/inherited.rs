@@ -4,7 +4,7 @@ use super::accumulate::Rewrite;
 use super::session;
 use super::window_aggregate::ROWS;
 use crate::error::{Error, Result};
-use ef_proto::plan::{Heir, OperatorKind, Phase, Window};
+use ef_proto::plan::{StateInheritance, OperatorKind, AggregationPhase, WindowKind};
 
 pub struct Inherited {
     layout: Layout,
@@ -24,16 +24,16 @@ const GROUP_HEAD: usize = 16;
 
 impl Inherited {
     /// Returns None if the state needs no migration.
-    pub fn new(kind: &OperatorKind, heir: &Heir) -> Result<Option<Inherited>> {
+    pub fn new(kind: &OperatorKind, heir: &StateInheritance) -> Result<Option<Inherited>> {
         let Some(now) = kind.aggregates().filter(|_| heir.rewrites()) else { return Ok(None) };
         let (mut written, mut now, mut from) = (heir.written.clone(), now.to_vec(), heir.from.clone());
         let (layout, retracting) = match kind {
             OperatorKind::GroupAggregate(group) => (Layout::Head(GROUP_HEAD), group.retracting),
-            OperatorKind::WindowAggregate(window) if matches!(window.window, Window::Session { .. }) => {
+            OperatorKind::WindowAggregate(window) if matches!(window.window, WindowKind::Session { .. }) => {
                 (Layout::Sessions, false)
             }
             OperatorKind::WindowAggregate(window) => {
-                if window.phase == Phase::Slices {
+                if window.phase == AggregationPhase::Slices {
                     written.push(ROWS);
                     now.push(ROWS);
                     from.push(written.len());

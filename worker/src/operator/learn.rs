@@ -24,7 +24,7 @@ use crate::state::Store;
 use arrow_array::{ArrayRef, RecordBatch};
 use arrow_schema::SchemaRef;
 use ef_proto::counters::Counter;
-use ef_proto::plan::{self, Algorithm};
+use ef_proto::plan::{self, LearningAlgorithm};
 use ef_proto::schema::Schema;
 use prost::Message;
 use rows::{Label, Rows};
@@ -92,7 +92,7 @@ impl Learn {
         max_parallelism: u16,
     ) -> Result<Learn> {
         let inputs = plan.args.len();
-        let has_trees = plan.learner.algorithm == Algorithm::BoostedTrees;
+        let has_trees = plan.learner.algorithm == LearningAlgorithm::BoostedTrees;
         Ok(Learn {
             plan: plan.clone(),
             online: Online::new(&plan.learner, inputs),

@@ -11,7 +11,7 @@ mod tests;
 
 use super::batches::{null_keys, pick};
 use super::{Operator, Scope};
-use crate::error::{Code, Context, Error, Result};
+use crate::error::{ErrorCode, Context, Error, Result};
 use crate::expr::{EvalContext, Program};
 use crate::frame::BATCH_ROWS;
 use crate::lookup::{Answer, Lookup, REQUESTS_MAX};
@@ -20,7 +20,7 @@ use arrow_row::{RowConverter, SortField};
 use arrow_schema::SchemaRef;
 use cache::{Cache, Rows};
 use ef_proto::expr::Expr;
-use ef_proto::plan::{self, JoinKind, LookupValue};
+use ef_proto::plan::{self, JoinKind, LookupKeyValue};
 use ef_proto::schema::Schema;
 use foldhash::fast::RandomState;
 use pairs::Pairs;
@@ -103,11 +103,11 @@ impl LookupJoin {
         let mut keys = Vec::with_capacity(spec.keys.len());
         for key in &spec.keys {
             keys.push(match &key.value {
-                LookupValue::Column(column) if *column < input.len() => Key::Column(*column),
-                LookupValue::Column(column) => {
+                LookupKeyValue::Column(column) if *column < input.len() => Key::Column(*column),
+                LookupKeyValue::Column(column) => {
                     return Err(Error::invalid(format!("key column {column} of an input with {}", input.len())));
                 }
-                LookupValue::Constant(scalar) => {
+                LookupKeyValue::Constant(scalar) => {
                     let literal = Expr::literal(scalar.clone(), key.field.ty.clone());
                     Key::Constant(Box::new(Program::compile(&literal, input)?))
                 }
@@ -197,7 +197,7 @@ impl LookupJoin {
     /// Waits for at most one response, and returns whether one arrived.
     fn poll(&mut self, wait: Duration, now_ms: i64) -> Result<bool> {
         let Some(Answer { id, rows, counts }) = self.lookup.poll(wait)? else { return Ok(false) };
-        let wrong = |what: String| Error::new(Code::Internal, format!("lookup of table `{}`: {what}", self.table));
+        let wrong = |what: String| Error::new(ErrorCode::Internal, format!("lookup of table `{}`: {what}", self.table));
         let first = self.pending.front().map_or(self.next_id, |pending| pending.id);
         let at = |id: u64| id.checked_sub(first).map(|at| at as usize);
         let open = at(id).and_then(|at| self.pending.get_mut(at)).filter(|pending| !pending.asked.is_empty());
@@ -251,7 +251,7 @@ impl LookupJoin {
         self.release(scope)?;
         while self.pending.len() > most || self.pending_bytes > PENDING_BYTES || self.asked_keys > ASKED_MAX {
             if self.cancelled.load(Ordering::Relaxed) {
-                return Err(Error::new(Code::Unavailable, "the task was cancelled"));
+                return Err(Error::new(ErrorCode::Unavailable, "the task was cancelled"));
             }
             if self.poll(LOOK, scope.now_ms)? {
                 self.release(scope)?;

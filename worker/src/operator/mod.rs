@@ -3,9 +3,9 @@
 //! The task calls an operator with batches, watermarks and the clock, and the operator emits rows through [`Emit`]. The
 //! task forwards watermarks itself, after the operator has emitted the rows that they trigger.
 
-use crate::error::{Code, Error, Result};
+use crate::error::{ErrorCode, Error, Result};
 use ef_proto::features::Feature;
-use ef_proto::plan::{OperatorKind, Window};
+use ef_proto::plan::{OperatorKind, WindowKind};
 use ef_proto::schema::{DataType, Schema};
 use std::ops::Range;
 
@@ -87,7 +87,7 @@ pub fn build(
     max_parallelism: u16,
     key_groups: Range<u16>,
 ) -> Result<Box<dyn Operator>> {
-    let input = |i: usize| inputs.get(i).ok_or_else(|| Error::new(Code::Internal, format!("input {i} is missing")));
+    let input = |i: usize| inputs.get(i).ok_or_else(|| Error::new(ErrorCode::Internal, format!("input {i} is missing")));
     Ok(match kind {
         OperatorKind::Join(_) | OperatorKind::WindowJoin(_) | OperatorKind::TemporalJoin(_)
             if !Feature::Joins.is_built() =>
@@ -110,7 +110,7 @@ pub fn build(
         OperatorKind::SetEventTime(spec) => Box::new(SetEventTime(spec.delay_ms.unsigned_abs())),
         OperatorKind::Calc(spec) => Box::new(Calc::new(spec, input(0)?, output)?),
         OperatorKind::WindowAssign(spec) => Box::new(WindowAssign::new(spec, input(0)?, output)?),
-        OperatorKind::WindowAggregate(spec) if matches!(spec.window, Window::Session { .. }) => {
+        OperatorKind::WindowAggregate(spec) if matches!(spec.window, WindowKind::Session { .. }) => {
             Box::new(SessionAggregate::new(spec, input(0)?, output, max_parallelism, key_groups)?)
         }
         OperatorKind::WindowAggregate(spec) => {
@@ -150,20 +150,20 @@ pub fn build(
         OperatorKind::Learn(spec) => Box::new(Learn::new(spec, None, (input(0)?, output), max_parallelism)?),
         OperatorKind::Change(spec) => Box::new(Change::new(spec, input(0)?, output, max_parallelism)?),
         OperatorKind::Score(_) | OperatorKind::Bins(_) | OperatorKind::Guard(_) => {
-            return Err(Error::new(Code::Internal, "an operator that uses the registry is built with its versions"));
+            return Err(Error::new(ErrorCode::Internal, "an operator that uses the registry is built with its versions"));
         }
         // Created by `LookupJoin::new`, which also gets the lookup.
         OperatorKind::LookupJoin(_) => {
-            return Err(Error::new(Code::Internal, "a lookup join is built with its connector"));
+            return Err(Error::new(ErrorCode::Internal, "a lookup join is built with its connector"));
         }
         OperatorKind::Source(_) | OperatorKind::Sink(_) => {
-            return Err(Error::new(Code::Internal, "sources and sinks are connectors"));
+            return Err(Error::new(ErrorCode::Internal, "sources and sinks are connectors"));
         }
     })
 }
 
 /// The types of an aggregate's key columns.
 fn key_types(keys: &[usize], input: &Schema) -> Result<Vec<DataType>> {
-    let missing = || Error::new(Code::Internal, "a key column of an aggregate is missing");
+    let missing = || Error::new(ErrorCode::Internal, "a key column of an aggregate is missing");
     keys.iter().map(|key| input.fields.get(*key).map(|field| field.ty.clone()).ok_or_else(missing)).collect()
 }

@@ -23,8 +23,8 @@ use crate::keys::Selection;
 use crate::state::Store;
 use arrow_array::{ArrayRef, RecordBatch};
 use arrow_schema::SchemaRef;
-use ef_proto::checkpoint::Contents;
-use ef_proto::plan::{self, Time};
+use ef_proto::checkpoint::StateSummary;
+use ef_proto::plan::{self, TimeDomain};
 use ef_proto::schema::Schema;
 use forget::Forget;
 use std::collections::BTreeSet;
@@ -84,22 +84,22 @@ impl Over {
     /// Whether a row with this time is late regardless of its key.
     fn has_passed(&self, time_ms: i64) -> bool {
         match self.plan.time {
-            Time::Processing => false,
-            Time::Event { .. } if self.plan.sorts => time_ms < self.sorted_ms,
-            Time::Event { .. } => !self.looks_back && time_ms <= self.watermark,
+            TimeDomain::Processing => false,
+            TimeDomain::Event { .. } if self.plan.sorts => time_ms < self.sorted_ms,
+            TimeDomain::Event { .. } => !self.looks_back && time_ms <= self.watermark,
         }
     }
 
     fn tick(&mut self, now_ms: i64) {
         self.state.tick(now_ms);
-        if self.plan.time == Time::Processing {
+        if self.plan.time == TimeDomain::Processing {
             self.state.values.reached_ms = self.state.now_ms().saturating_sub(1);
         }
     }
 
     fn reach(&mut self, watermark: i64) {
         self.watermark = self.watermark.max(watermark);
-        if self.plan.time != Time::Processing {
+        if self.plan.time != TimeDomain::Processing {
             self.state.values.reached_ms = self.watermark;
         }
     }
@@ -113,8 +113,8 @@ impl Operator for Over {
         self.tick(scope.now_ms);
         let mut times = Vec::new();
         match self.plan.time {
-            Time::Event { column } => times_ms(batch.column(column), &mut times)?,
-            Time::Processing => times.resize(batch.num_rows(), Some(self.state.now_ms())),
+            TimeDomain::Event { column } => times_ms(batch.column(column), &mut times)?,
+            TimeDomain::Processing => times.resize(batch.num_rows(), Some(self.state.now_ms())),
         }
         let mut there = Vec::with_capacity(times.len());
         for (row, time) in times.iter().enumerate() {
@@ -131,7 +131,7 @@ impl Operator for Over {
             let Some(time_ms) = times[*row as usize] else { continue };
             let group = &self.state.values.list[slot as usize];
             let last = group.left.checked_sub(1).map(|last| group.rows[last].time_ms);
-            if self.looks_back && self.plan.time != Time::Processing && last.is_some_and(|last| time_ms < last) {
+            if self.looks_back && self.plan.time != TimeDomain::Processing && last.is_some_and(|last| time_ms < last) {
                 self.untimely.count_late(1, time_ms, self.watermark);
                 continue;
             }
@@ -139,7 +139,7 @@ impl Operator for Over {
             self.state.changed(slot);
         }
         self.state.settle();
-        if self.plan.time == Time::Processing {
+        if self.plan.time == TimeDomain::Processing {
             return self.fire(i64::MAX, scope);
         }
         Ok(())
@@ -158,12 +158,12 @@ impl Operator for Over {
 
     fn on_settled(&mut self, time: i64, scope: &mut Scope<'_>) -> Result<()> {
         self.tick(scope.now_ms);
-        if self.plan.time == Time::Processing { Ok(()) } else { self.fire(time, scope) }
+        if self.plan.time == TimeDomain::Processing { Ok(()) } else { self.fire(time, scope) }
     }
 
     fn on_clock(&mut self, scope: &mut Scope<'_>) -> Result<()> {
         self.tick(scope.now_ms);
-        if self.plan.time == Time::Processing {
+        if self.plan.time == TimeDomain::Processing {
             self.forget();
         }
         if self.plan.ttl_ms.is_none() && self.state.values.forget != Forget::Never {
@@ -174,7 +174,7 @@ impl Operator for Over {
 
     fn clocked(&self) -> bool {
         let forgets = self.state.values.forget != Forget::Never;
-        self.state.clocked() || forgets && (self.state.keys().is_cold() || self.plan.time == Time::Processing)
+        self.state.clocked() || forgets && (self.state.keys().is_cold() || self.plan.time == TimeDomain::Processing)
     }
 
     fn snapshot(&mut self, store: &mut dyn Store) -> Result<Vec<u8>> {
@@ -205,7 +205,7 @@ impl Operator for Over {
         self.state.spill_but(waiting, store)
     }
 
-    fn contents(&self) -> Option<Contents> {
+    fn contents(&self) -> Option<StateSummary> {
         Some(self.state.contents())
     }
 

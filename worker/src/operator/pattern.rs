@@ -27,7 +27,7 @@ use crate::state::Store;
 use arrow_array::{Array, ArrayRef, RecordBatch};
 use arrow_schema::SchemaRef;
 use arrow_select::concat::concat;
-use ef_proto::plan::{self, Time};
+use ef_proto::plan::{self, TimeDomain};
 use ef_proto::schema::Schema;
 use items::{Current, Items};
 use rows::{Path, Row};
@@ -141,8 +141,8 @@ impl Operator for Match {
         self.rows.on_clock(scope.now_ms, scope.store)?;
         let mut times = Vec::new();
         match self.plan.time {
-            Time::Event { column } => times_ms(batch.column(column), &mut times)?,
-            Time::Processing => times.resize(batch.num_rows(), Some(scope.now_ms)),
+            TimeDomain::Event { column } => times_ms(batch.column(column), &mut times)?,
+            TimeDomain::Processing => times.resize(batch.num_rows(), Some(scope.now_ms)),
         }
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
         let ids = self.rows.find(&keys, Selection::All(batch.num_rows()), scope.store)?;
@@ -171,19 +171,19 @@ impl Operator for Match {
 
     fn on_watermark(&mut self, watermark: i64, scope: &mut Scope<'_>) -> Result<()> {
         match self.plan.time {
-            Time::Event { .. } => self.expire(watermark.saturating_add(1), scope),
-            Time::Processing if watermark == END_OF_TIME => self.expire(END_OF_TIME, scope),
-            Time::Processing => Ok(()),
+            TimeDomain::Event { .. } => self.expire(watermark.saturating_add(1), scope),
+            TimeDomain::Processing if watermark == END_OF_TIME => self.expire(END_OF_TIME, scope),
+            TimeDomain::Processing => Ok(()),
         }
     }
 
     fn on_clock(&mut self, scope: &mut Scope<'_>) -> Result<()> {
         self.rows.on_clock(scope.now_ms, scope.store)?;
-        if self.plan.time == Time::Processing { self.expire(scope.now_ms, scope) } else { Ok(()) }
+        if self.plan.time == TimeDomain::Processing { self.expire(scope.now_ms, scope) } else { Ok(()) }
     }
 
     fn clocked(&self) -> bool {
-        self.plan.time == Time::Processing && self.plan.within_ms.is_some()
+        self.plan.time == TimeDomain::Processing && self.plan.within_ms.is_some()
     }
 
     fn snapshot(&mut self, store: &mut dyn Store) -> Result<Vec<u8>> {

@@ -10,7 +10,7 @@ use super::row_format::RowFormat;
 use super::state::AnyState;
 use super::window_assign::times_ms;
 use super::{Operator, Scope, Untimely, key_types};
-use crate::error::{Code, Context, Error, Result};
+use crate::error::{ErrorCode, Context, Error, Result};
 use crate::frame::END_OF_TIME;
 use crate::keys::Selection;
 use crate::state::Store;
@@ -19,7 +19,7 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::Float64Type;
 use arrow_array::{ArrayRef, BooleanArray, Float64Array, RecordBatch};
 use arrow_schema::SchemaRef;
-use ef_proto::plan::{self, Window};
+use ef_proto::plan::{self, WindowKind};
 use ef_proto::schema::Schema;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -130,9 +130,9 @@ pub struct Resample {
 
 impl Resample {
     pub fn new(plan: &plan::Resample, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<Resample> {
-        let points = Borders::of(&Window::Tumble { size_ms: plan.step_ms, offset_ms: 0 }, plan.zone.as_deref())?;
+        let points = Borders::of(&WindowKind::Tumble { size_ms: plan.step_ms, offset_ms: 0 }, plan.zone.as_deref())?;
         Ok(Resample {
-            points: points.ok_or_else(|| Error::new(Code::Internal, "TUMBLE has no slices"))?,
+            points: points.ok_or_else(|| Error::new(ErrorCode::Internal, "TUMBLE has no slices"))?,
             format: RowFormat::of(&input.fields).invalid(|| "rows with these columns cannot be resampled".into())?,
             output: output.to_arrow(),
             tracks: Keyed::new(key_types(&plan.keys, input)?, max_parallelism, None)?,

@@ -4,7 +4,7 @@ use crate::error::{Context, Result};
 use arrow_array::ArrayRef;
 use arrow_row::{RowConverter, Rows, SortField};
 use arrow_schema::{ArrowError, SortOptions};
-use ef_proto::plan::Order;
+use ef_proto::plan::SortColumn;
 use ef_proto::schema::{Field, Schema};
 
 /// Encodes and decodes rows of given column types in Arrow's row format.
@@ -18,8 +18,8 @@ impl RowFormat {
     }
 
     /// Creates the format for a sort key: the encoded bytes compare in the given order.
-    pub fn ordered(order: &[Order], input: &Schema) -> std::result::Result<RowFormat, ArrowError> {
-        let field = |by: &Order| {
+    pub fn ordered(order: &[SortColumn], input: &Schema) -> std::result::Result<RowFormat, ArrowError> {
+        let field = |by: &SortColumn| {
             let options = SortOptions { descending: by.descending, nulls_first: by.nulls_first };
             SortField::new_with_options(input.fields[by.column].ty.to_arrow(), options)
         };

@@ -17,7 +17,7 @@ use arrow_array::{Array, ArrayRef, Int64Array, RecordBatch, StringArray, UInt32A
 use arrow_schema::SchemaRef;
 use ef_columns::select::{concat, interleave};
 use ef_proto::counters::Counter;
-use ef_proto::model::{Pinned, bucket};
+use ef_proto::model::{PinnedVersion, bucket};
 use ef_proto::plan;
 use ef_proto::schema::{DataType, Schema};
 use std::collections::BTreeSet;
@@ -156,7 +156,7 @@ impl Operator for Score {
             Some(true) => (served.candidate.as_ref(), "candidate"),
             _ => (served.champion.as_ref(), "champion"),
         });
-        let number = |(version, _): (Option<&Pinned>, _)| version.map(|version| i64::from(version.number));
+        let number = |(version, _): (Option<&PinnedVersion>, _)| version.map(|version| i64::from(version.number));
         let (mut outputs, mut columns) = (outputs.into_iter(), batch.columns().to_vec());
         columns.extend(self.plan.metadata.iter().filter_map(|key| -> Option<ArrayRef> {
             Some(match key.as_str() {

@@ -11,7 +11,7 @@
 use super::state::{AnyState, KeyedState, Pieces};
 use super::window_aggregate::per_milli;
 use super::{Operator, Scope, Untimely, key_types};
-use crate::error::{Code, Context, Error, Result};
+use crate::error::{ErrorCode, Context, Error, Result};
 use crate::frame::{BATCH_ROWS, END_OF_TIME};
 use crate::keys::{NO_GROUP, Selection, as_i64};
 use crate::state::Store;
@@ -19,8 +19,8 @@ use crate::time::{Pause, Wall};
 use arrow_array::{Array, ArrayRef, RecordBatch, TimestampMillisecondArray, UInt32Array};
 use arrow_schema::SchemaRef;
 use cold::Cold;
-use ef_proto::checkpoint::Contents;
-use ef_proto::plan::{self, Output, Phase, Time, Window};
+use ef_proto::checkpoint::StateSummary;
+use ef_proto::plan::{self, EdgeOutput, AggregationPhase, TimeDomain, WindowKind};
 use ef_proto::schema::Schema;
 use open::{Batch, Sessions, parse_times};
 use std::ops::Range;
@@ -55,9 +55,9 @@ impl SessionAggregate {
         max_parallelism: u16,
         key_groups: Range<u16>,
     ) -> Result<SessionAggregate> {
-        let broken = |what: &str| Error::new(Code::Internal, format!("session aggregate: {what}"));
-        let Window::Session { gap_ms } = plan.window else { return Err(broken("not a SESSION window")) };
-        if plan.phase != Phase::Single {
+        let broken = |what: &str| Error::new(ErrorCode::Internal, format!("session aggregate: {what}"));
+        let WindowKind::Session { gap_ms } = plan.window else { return Err(broken("not a SESSION window")) };
+        if plan.phase != AggregationPhase::Single {
             return Err(broken("sessions have no two phases"));
         }
         let sessions = Sessions::new(gap_ms, &plan.aggregates)?;
@@ -77,7 +77,7 @@ impl SessionAggregate {
     }
 
     fn processing(&self) -> bool {
-        self.plan.time == Time::Processing
+        self.plan.time == TimeDomain::Processing
     }
 
     fn fire_until(&mut self, time: i64, scope: &mut Scope<'_>) -> Result<()> {
@@ -184,8 +184,8 @@ impl Operator for SessionAggregate {
         let now = self.now;
         {
             let (times, unit) = match self.plan.time {
-                Time::Processing => (None, 1),
-                Time::Event { column } => (Some(batch.column(column)), per_milli(batch.column(column))?),
+                TimeDomain::Processing => (None, 1),
+                TimeDomain::Event { column } => (Some(batch.column(column)), per_milli(batch.column(column))?),
             };
             let nulls = times.and_then(|times| times.nulls()).filter(|nulls| nulls.null_count() > 0);
             let values = times.map(|times| as_i64(times, &mut wide));
@@ -215,7 +215,7 @@ impl Operator for SessionAggregate {
         if !late.is_empty() && self.plan.late_output {
             let late = arrow_select::take::take_record_batch(&batch, &UInt32Array::from(late))
                 .internal(|| "late rows".into())?;
-            scope.out.emit_to(Output::Late, late)?;
+            scope.out.emit_to(EdgeOutput::Late, late)?;
         }
         (self.groups, self.wide) = (groups, wide);
         Ok(())
@@ -291,10 +291,10 @@ impl Operator for SessionAggregate {
         self.state.spill(store)
     }
 
-    fn contents(&self) -> Option<Contents> {
+    fn contents(&self) -> Option<StateSummary> {
         let Sessions { list, cold, .. } = &self.state.values;
         let windows = list.iter().filter(|session| session.open).count() as u64;
-        Some(Contents { windows, at_least: !cold.is_empty(), ..self.state.contents() })
+        Some(StateSummary { windows, at_least: !cold.is_empty(), ..self.state.contents() })
     }
 
     fn memory_bytes(&self) -> usize {

@@ -15,7 +15,7 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::Int8Type;
 use arrow_array::{Array, ArrayRef, RecordBatch, UInt32Array, new_null_array};
 use arrow_schema::SchemaRef;
-use ef_proto::checkpoint::Contents;
+use ef_proto::checkpoint::StateSummary;
 use ef_proto::plan;
 use ef_proto::schema::{RowKind, Schema};
 use std::collections::{BTreeMap, HashMap};
@@ -294,10 +294,10 @@ impl Operator for SharedJoin {
         self.apply()
     }
 
-    fn contents(&self) -> Option<Contents> {
+    fn contents(&self) -> Option<StateSummary> {
         // Every subtask has the whole table, so only one reports its rows.
         let rows = if self.writes { self.rows.len() as u64 } else { 0 };
-        Some(Contents { rows, ..Contents::default() })
+        Some(StateSummary { rows, ..StateSummary::default() })
     }
 
     fn memory_bytes(&self) -> usize {

@@ -8,8 +8,8 @@ use crate::state::{Kind, Staged, Store, Visit};
 use arrow_array::cast::AsArray;
 use arrow_array::types::*;
 use arrow_array::*;
-use ef_proto::plan::{Aggregate, AggregateFunction as F, Output};
-use ef_proto::schema::{DataType, Field, Schema, Unit};
+use ef_proto::plan::{AggregateCall, AggregateFunction as F, EdgeOutput};
+use ef_proto::schema::{DataType, Field, Schema, TimestampUnit};
 use rand::Rng;
 use rand::rngs::SmallRng;
 use std::collections::{BTreeMap, BTreeSet};
@@ -86,9 +86,9 @@ pub struct Sink {
 }
 
 impl Emit for Sink {
-    fn emit_to(&mut self, output: Output, batch: RecordBatch) -> Result<()> {
+    fn emit_to(&mut self, output: EdgeOutput, batch: RecordBatch) -> Result<()> {
         match output {
-            Output::Late => self.late.push(batch),
+            EdgeOutput::Late => self.late.push(batch),
             _ => self.main.push(batch),
         }
         Ok(())
@@ -195,7 +195,7 @@ pub fn input() -> Schema {
     Schema::new(vec![
         Field::new("k", DataType::Int64, true),
         Field::new("name", DataType::String, true),
-        Field::new("t", DataType::Timestamp(Unit::Milli), true),
+        Field::new("t", DataType::Timestamp(TimestampUnit::Milli), true),
         Field::new("v", DataType::Float64, true),
         Field::new("i", DataType::Int64, true),
         Field::new("f", DataType::Boolean, true),
@@ -254,7 +254,7 @@ pub fn batch_of(rows: &[Vec<Value>]) -> RecordBatch {
 }
 
 /// Returns every aggregate function, over most types.
-pub fn aggregates(mergeable: bool) -> Vec<Aggregate> {
+pub fn aggregates(mergeable: bool) -> Vec<AggregateCall> {
     let schema = input();
     let call = |function, arg: Option<usize>, filter, distinct| {
         let arg_ty = arg.map_or(DataType::Null, |arg| schema.fields[arg].ty.clone());
@@ -267,10 +267,10 @@ pub fn aggregates(mergeable: bool) -> Vec<Aggregate> {
             (F::Sum, DataType::Decimal { .. }) => DataType::Decimal { precision: 38, scale: 2 },
             (_, ty) => ty.clone(),
         };
-        Aggregate { function, own: None, arg, arg_ty, filter, distinct, ty }
+        AggregateCall { function, own: None, arg, arg_ty, filter, distinct, ty }
     };
     // AVG has its argument's type, so the average of integers is truncated.
-    let as_ty = |function, arg: usize, ty| Aggregate { ty, ..call(function, Some(arg), None, false) };
+    let as_ty = |function, arg: usize, ty| AggregateCall { ty, ..call(function, Some(arg), None, false) };
     let mut list = vec![
         call(F::Count, None, None, false),
         call(F::Count, None, Some(5), false),
@@ -313,7 +313,7 @@ pub fn aggregates(mergeable: bool) -> Vec<Aggregate> {
 }
 
 /// Naively computes the aggregate over rows given in arrival order.
-pub fn naive(of: &Aggregate, rows: &[&Vec<Value>]) -> Value {
+pub fn naive(of: &AggregateCall, rows: &[&Vec<Value>]) -> Value {
     let mut values: Vec<&Value> = rows
         .iter()
         .filter(|row| of.filter.is_none_or(|f| row[f] == Value::Int(1)))
@@ -365,7 +365,7 @@ pub fn naive(of: &Aggregate, rows: &[&Vec<Value>]) -> Value {
 }
 
 /// A naive GROUP BY: one row per distinct key, with the key columns followed by the aggregates.
-pub fn naive_groups(keys: &[usize], aggregates: &[Aggregate], rows: &[&Vec<Value>]) -> Vec<Vec<Value>> {
+pub fn naive_groups(keys: &[usize], aggregates: &[AggregateCall], rows: &[&Vec<Value>]) -> Vec<Vec<Value>> {
     let names: BTreeSet<String> = rows.iter().map(|row| key_name(keys, row)).collect();
     names
         .into_iter()
@@ -383,7 +383,7 @@ pub fn key_name(keys: &[usize], row: &[Value]) -> String {
 }
 
 /// The output schema: keys, aggregate results and the columns in `more`.
-pub fn output(keys: &[usize], aggregates: &[Aggregate], more: &[(&str, DataType)]) -> Schema {
+pub fn output(keys: &[usize], aggregates: &[AggregateCall], more: &[(&str, DataType)]) -> Schema {
     let mut fields: Vec<Field> = keys.iter().map(|key| input().fields[*key].clone()).collect();
     fields.extend(aggregates.iter().enumerate().map(|(i, of)| Field::new(format!("a{i}"), of.ty.clone(), true)));
     fields.extend(more.iter().map(|(name, ty)| Field::new(*name, ty.clone(), true)));

@@ -18,7 +18,7 @@ use crate::keys::Selection;
 use arrow_array::{ArrayRef, Int8Array, Int64Array, RecordBatch};
 use arrow_schema::SchemaRef;
 use bytes::Buf;
-use ef_proto::plan::{self, Time};
+use ef_proto::plan::{self, TimeDomain};
 use ef_proto::schema::{RowKind, Schema};
 use foldhash::fast::RandomState;
 use std::collections::HashSet;
@@ -172,9 +172,9 @@ impl TopN {
     fn place(&self, held: &[Arc<Entry>], order: &[u8]) -> usize {
         match self.plan.time {
             None => held.partition_point(|entry| entry.order() <= order),
-            Some(Time::Event { .. }) => held.partition_point(|entry| entry.order() < order),
+            Some(TimeDomain::Event { .. }) => held.partition_point(|entry| entry.order() < order),
             // Always insert first: the rows' processing times may have jumped back.
-            Some(Time::Processing) => 0,
+            Some(TimeDomain::Processing) => 0,
         }
     }
 
@@ -183,7 +183,7 @@ impl TopN {
         if self.plan.replaces {
             return (!held.is_empty()).then_some(0);
         }
-        if self.plan.time == Some(Time::Processing) {
+        if self.plan.time == Some(TimeDomain::Processing) {
             return held.iter().position(|entry| entry.row() == row);
         }
         let from = held.partition_point(|entry| entry.order() < order);

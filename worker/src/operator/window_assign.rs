@@ -12,13 +12,13 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::{TimestampMicrosecondType, TimestampMillisecondType, TimestampNanosecondType};
 use arrow_array::{Array, ArrayRef, RecordBatch, TimestampMillisecondArray, UInt32Array};
 use arrow_schema::{DataType as Arrow, SchemaRef, TimeUnit};
-use ef_proto::plan::{self, Grid, Time};
-use ef_proto::schema::{DataType, Schema, Unit};
+use ef_proto::plan::{self, WindowGrid, TimeDomain};
+use ef_proto::schema::{DataType, Schema, TimestampUnit};
 use std::sync::Arc;
 
 pub struct WindowAssign {
-    windows: Grid,
-    time: Time,
+    windows: WindowGrid,
+    time: TimeDomain,
     /// Converts instants to the local time in which windows are measured.
     wall: Wall,
     /// The time zones of the `window_start`, `window_end` and `window_time` columns: UTC for instants, otherwise none.
@@ -31,15 +31,15 @@ pub struct WindowAssign {
 }
 
 /// How many windows a row has at most.
-fn count_max(grid: Grid) -> i64 {
+fn count_max(grid: WindowGrid) -> i64 {
     grid.size_ms.saturating_add(grid.step_ms - 1) / grid.step_ms
 }
 
 /// The bounds of the k-th window of a row at `ts`, ordered by latest start, or by shortest length for windows with the
 /// same start.
 #[inline]
-fn nth(grid: Grid, ts: i64, k: i64) -> Option<(i64, i64)> {
-    let Grid { size_ms: size, step_ms: step, offset_ms, cumulates } = grid;
+fn nth(grid: WindowGrid, ts: i64, k: i64) -> Option<(i64, i64)> {
+    let WindowGrid { size_ms: size, step_ms: step, offset_ms, cumulates } = grid;
     if !cumulates {
         let start = floor_to(ts, step, offset_ms)?.checked_sub(k * step)?;
         let end = start.checked_add(size)?;
@@ -62,7 +62,7 @@ fn floor_to(ts: i64, length: i64, offset: i64) -> Option<i64> {
 impl WindowAssign {
     /// `output` is the operator's schema: the input's columns, then the three window columns.
     pub fn new(spec: &plan::WindowAssign, input: &Schema, output: &Schema) -> Result<WindowAssign> {
-        if let Time::Event { column } = spec.time
+        if let TimeDomain::Event { column } = spec.time
             && !input.fields.get(column).is_some_and(|field| field.ty.is_timestamp())
         {
             return Err(Error::invalid(format!(
@@ -70,8 +70,8 @@ impl WindowAssign {
             )));
         }
         let zone = |i: usize| match output.fields.get(input.len() + i).map(|field| &field.ty) {
-            Some(DataType::Timestamp(Unit::Milli)) => Ok(None),
-            Some(DataType::TimestampLtz(Unit::Milli)) => Ok(Some("UTC".into())),
+            Some(DataType::Timestamp(TimestampUnit::Milli)) => Ok(None),
+            Some(DataType::TimestampLtz(TimestampUnit::Milli)) => Ok(Some("UTC".into())),
             other => Err(Error::invalid(format!(
                 "the window columns must be TIMESTAMP(3) or TIMESTAMP_LTZ(3), found {other:?}"
             ))),
@@ -105,11 +105,11 @@ impl Operator for WindowAssign {
 
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut Scope<'_>) -> Result<()> {
         match self.time {
-            Time::Event { column } => {
+            TimeDomain::Event { column } => {
                 times_ms(batch.column(column), &mut self.times)?;
                 self.untimely.null_time_rows += batch.column(column).null_count() as u64;
             }
-            Time::Processing => {
+            TimeDomain::Processing => {
                 self.times.clear();
                 self.times.resize(batch.num_rows(), Some(scope.now_ms));
             }
@@ -166,7 +166,7 @@ mod tests {
     use crate::operator::map_store::Map;
     use crate::state::Kind;
     use arrow_array::{Int64Array, TimestampMicrosecondArray};
-    use ef_proto::plan::{Output, Window};
+    use ef_proto::plan::{EdgeOutput, WindowKind};
     use ef_proto::schema::Field;
     use rand::rngs::SmallRng;
     use rand::{Rng, SeedableRng};
@@ -175,7 +175,7 @@ mod tests {
     struct Rows(Vec<(i64, i64, i64, i64)>);
 
     impl Emit for Rows {
-        fn emit_to(&mut self, _output: Output, batch: RecordBatch) -> Result<()> {
+        fn emit_to(&mut self, _output: EdgeOutput, batch: RecordBatch) -> Result<()> {
             let id = batch.column(0).as_primitive::<arrow_array::types::Int64Type>();
             let bound = |i: usize| batch.column(i).as_primitive::<TimestampMillisecondType>();
             for row in 0..batch.num_rows() {
@@ -192,21 +192,21 @@ mod tests {
         rows
     }
 
-    fn schemas(unit: Unit) -> (Schema, Schema) {
+    fn schemas(unit: TimestampUnit) -> (Schema, Schema) {
         let input = Schema::new(vec![
             Field::new("id", DataType::Int64, false),
             Field::new("ts", DataType::Timestamp(unit), true),
         ]);
         let mut output = input.clone();
         for name in ["window_start", "window_end", "window_time"] {
-            output.fields.push(Field::new(name, DataType::Timestamp(Unit::Milli), false));
+            output.fields.push(Field::new(name, DataType::Timestamp(TimestampUnit::Milli), false));
         }
         (input, output)
     }
 
-    fn assign(window: Window, times: Vec<Option<i64>>) -> (Vec<(i64, i64, i64, i64)>, u64) {
-        let (input, output) = schemas(Unit::Micro);
-        let spec = plan::WindowAssign { window, time: Time::Event { column: 1 }, zone: None };
+    fn assign(window: WindowKind, times: Vec<Option<i64>>) -> (Vec<(i64, i64, i64, i64)>, u64) {
+        let (input, output) = schemas(TimestampUnit::Micro);
+        let spec = plan::WindowAssign { window, time: TimeDomain::Event { column: 1 }, zone: None };
         let mut operator = WindowAssign::new(&spec, &input, &output).expect("valid window");
         let ids = Int64Array::from_iter_values(0..times.len() as i64);
         let batch = RecordBatch::try_new(
@@ -219,12 +219,12 @@ mod tests {
     }
 
     /// Finds every window that contains `ts` by brute force.
-    fn naive(window: &Window, ts: i64) -> Vec<(i64, i64)> {
+    fn naive(window: &WindowKind, ts: i64) -> Vec<(i64, i64)> {
         let mut found = vec![];
         match *window {
-            Window::Tumble { size_ms: size, offset_ms: offset }
-            | Window::Hop { size_ms: size, offset_ms: offset, .. } => {
-                let slide = if let Window::Hop { slide_ms, .. } = window { *slide_ms } else { size };
+            WindowKind::Tumble { size_ms: size, offset_ms: offset }
+            | WindowKind::Hop { size_ms: size, offset_ms: offset, .. } => {
+                let slide = if let WindowKind::Hop { slide_ms, .. } = window { *slide_ms } else { size };
                 for n in -400..400 {
                     let start = offset + n * slide;
                     if start <= ts && ts < start + size {
@@ -232,7 +232,7 @@ mod tests {
                     }
                 }
             }
-            Window::Cumulate { max_ms, step_ms, offset_ms } => {
+            WindowKind::Cumulate { max_ms, step_ms, offset_ms } => {
                 for n in -400..400 {
                     let start = offset_ms + n * max_ms;
                     let mut length = 0;
@@ -256,9 +256,9 @@ mod tests {
             let (a, b) = (rng.random_range(1..40), rng.random_range(1..40));
             let offset_ms = rng.random_range(-50..50);
             let window = match rng.random_range(0..3) {
-                0 => Window::Tumble { size_ms: a, offset_ms },
-                1 => Window::Hop { size_ms: a, slide_ms: b, offset_ms },
-                _ => Window::Cumulate { max_ms: a.max(b), step_ms: a.min(b), offset_ms },
+                0 => WindowKind::Tumble { size_ms: a, offset_ms },
+                1 => WindowKind::Hop { size_ms: a, slide_ms: b, offset_ms },
+                _ => WindowKind::Cumulate { max_ms: a.max(b), step_ms: a.min(b), offset_ms },
             };
             let times: Vec<i64> = (0..20).map(|_| rng.random_range(-200_000..200_000)).collect();
             let mut expected = vec![];
@@ -275,17 +275,17 @@ mod tests {
 
     #[test]
     fn rows_without_a_time_are_counted_and_reach_no_window() {
-        let (rows, dropped) = assign(Window::Tumble { size_ms: 10, offset_ms: 0 }, vec![Some(1_000), None, Some(-1)]);
+        let (rows, dropped) = assign(WindowKind::Tumble { size_ms: 10, offset_ms: 0 }, vec![Some(1_000), None, Some(-1)]);
         assert_eq!(rows, vec![(0, 0, 10, 9), (2, -10, 0, -1)]);
         assert_eq!(dropped, 1);
     }
 
     #[test]
     fn times_at_the_ends_of_the_range_do_not_overflow() {
-        let (input, output) = schemas(Unit::Milli);
+        let (input, output) = schemas(TimestampUnit::Milli);
         let spec = plan::WindowAssign {
-            window: Window::Hop { size_ms: 60_000, slide_ms: 5_000, offset_ms: -3 },
-            time: Time::Event { column: 1 },
+            window: WindowKind::Hop { size_ms: 60_000, slide_ms: 5_000, offset_ms: -3 },
+            time: TimeDomain::Event { column: 1 },
             zone: None,
         };
         let mut operator = WindowAssign::new(&spec, &input, &output).expect("valid window");
@@ -300,9 +300,9 @@ mod tests {
 
     #[test]
     fn sessions_are_refused() {
-        let (input, output) = schemas(Unit::Milli);
+        let (input, output) = schemas(TimestampUnit::Milli);
         let spec =
-            plan::WindowAssign { window: Window::Session { gap_ms: 5 }, time: Time::Event { column: 1 }, zone: None };
+            plan::WindowAssign { window: WindowKind::Session { gap_ms: 5 }, time: TimeDomain::Event { column: 1 }, zone: None };
         assert!(WindowAssign::new(&spec, &input, &output).is_err());
     }
 }

@@ -15,7 +15,7 @@ use arrow_array::{Array, RecordBatch, UInt32Array};
 use arrow_schema::{DataType as Arrow, TimeUnit};
 use arrow_select::concat::concat_batches;
 use arrow_select::take::take_record_batch;
-use ef_proto::checkpoint::Contents;
+use ef_proto::checkpoint::StateSummary;
 use ef_proto::plan;
 use ef_proto::schema::Schema;
 use pairs::{Filter, Pairs};
@@ -288,10 +288,10 @@ impl Operator for WindowJoin {
         self.store(store, true)
     }
 
-    fn contents(&self) -> Option<Contents> {
+    fn contents(&self) -> Option<StateSummary> {
         let rows: usize = self.windows.values().flatten().map(Side::rows).sum();
         let at_least = self.windows.values().flatten().any(|side| side.evicted);
-        Some(Contents { rows: rows as u64, at_least, ..Contents::default() })
+        Some(StateSummary { rows: rows as u64, at_least, ..StateSummary::default() })
     }
 
     fn memory_bytes(&self) -> usize {

@@ -6,13 +6,13 @@ use super::row_format::RowFormat;
 use super::state::AnyState;
 use super::window_assign::times_ms;
 use super::{Operator, Scope, Untimely, key_types};
-use crate::error::{Code, Context, Error, Result};
+use crate::error::{ErrorCode, Context, Error, Result};
 use crate::frame::BATCH_ROWS;
 use crate::keys::Selection;
 use crate::time::Wall;
 use arrow_array::{ArrayRef, Int64Array, RecordBatch};
 use arrow_schema::SchemaRef;
-use ef_proto::checkpoint::Contents;
+use ef_proto::checkpoint::StateSummary;
 use ef_proto::plan;
 use ef_proto::schema::Schema;
 use std::sync::Arc;
@@ -75,7 +75,7 @@ pub struct WindowTopN {
 
 impl WindowTopN {
     pub fn new(plan: &plan::TopN, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<WindowTopN> {
-        let end = plan.window_end.ok_or_else(|| Error::new(Code::Internal, "a window Top-N without a window"))?;
+        let end = plan.window_end.ok_or_else(|| Error::new(ErrorCode::Internal, "a window Top-N without a window"))?;
         Ok(WindowTopN {
             output: output.to_arrow(),
             end,
@@ -165,10 +165,10 @@ impl Operator for WindowTopN {
         Some(&mut self.first)
     }
 
-    fn contents(&self) -> Option<Contents> {
+    fn contents(&self) -> Option<StateSummary> {
         // The window is part of the key, so each key counts as one window.
-        let Contents { keys, at_least, .. } = self.first.contents();
-        Some(Contents { windows: keys, at_least, ..Contents::default() })
+        let StateSummary { keys, at_least, .. } = self.first.contents();
+        Some(StateSummary { windows: keys, at_least, ..StateSummary::default() })
     }
 
     fn untimely(&self) -> Untimely {
@@ -182,8 +182,8 @@ mod tests {
     use crate::operator::testing::{Value, World, restart, rows_of, sorted};
     use crate::state::Kind;
     use arrow_array::TimestampMillisecondArray;
-    use ef_proto::plan::Order;
-    use ef_proto::schema::{DataType, Field, Unit};
+    use ef_proto::plan::SortColumn;
+    use ef_proto::schema::{DataType, Field, TimestampUnit};
     use rand::rngs::SmallRng;
     use rand::{Rng, SeedableRng};
 
@@ -191,7 +191,7 @@ mod tests {
     type Row = (i64, i64, i64);
 
     fn input() -> Schema {
-        let (int, time) = (DataType::Int64, DataType::Timestamp(Unit::Milli));
+        let (int, time) = (DataType::Int64, DataType::Timestamp(TimestampUnit::Milli));
         Schema::new(vec![
             Field::new("k", int.clone(), true),
             Field::new("end", time, false),
@@ -217,7 +217,7 @@ mod tests {
     fn plan_of(limit: u64) -> plan::TopN {
         plan::TopN {
             keys: vec![0, 1],
-            order: vec![Order { column: 2, descending: true, nulls_first: false }],
+            order: vec![SortColumn { column: 2, descending: true, nulls_first: false }],
             limit,
             numbered: true,
             retracting: false,

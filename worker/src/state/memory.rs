@@ -5,7 +5,7 @@
 
 use super::{Content, Kind, Restored, Staged, StagedFile, Store, Synced, Visit, restore, snapshot::Writer};
 use crate::error::Result;
-use ef_proto::checkpoint::Layout;
+use ef_proto::checkpoint::KeyedStateLayout;
 use std::ops::Range;
 
 pub struct MemoryStore {
@@ -93,7 +93,7 @@ impl Store for MemoryStore {
         Ok(Staged {
             sequence: self.snapshots,
             db_uid: self.db_uid.clone(),
-            layout: Layout::Entries,
+            layout: KeyedStateLayout::Entries,
             key_groups: self.key_groups.clone(),
             files: files
                 .map(|(i, bytes)| StagedFile { name: format!("{i:06}.entries"), content: Content::Bytes(bytes) })

@@ -2,7 +2,7 @@
 
 use super::{Restored, Visit, snapshot};
 use crate::error::{Context, Result};
-use ef_proto::checkpoint::Layout;
+use ef_proto::checkpoint::KeyedStateLayout;
 use std::fs::File;
 use std::io::BufReader;
 use std::ops::Range;
@@ -13,7 +13,7 @@ pub fn entries(parent: &Restored, key_groups: &Range<u16>, visit: Visit<'_>) -> 
         return Ok(());
     }
     match parent.state.layout {
-        Layout::Entries => {
+        KeyedStateLayout::Entries => {
             for file in &parent.state.keyed {
                 let path = parent.directory.path().join(&file.name);
                 let opened = File::open(&path).unavailable(|| format!("cannot open `{}`", path.display()))?;
@@ -27,9 +27,9 @@ pub fn entries(parent: &Restored, key_groups: &Range<u16>, visit: Visit<'_>) -> 
             Ok(())
         }
         #[cfg(feature = "rocksdb")]
-        Layout::RocksDb => super::rocks::read_downloaded(parent, key_groups, visit),
+        KeyedStateLayout::RocksDb => super::rocks::read_downloaded(parent, key_groups, visit),
         #[cfg(not(feature = "rocksdb"))]
-        Layout::RocksDb => Err(crate::error::Error::not_built("the checkpoint holds state of RocksDB, which")),
+        KeyedStateLayout::RocksDb => Err(crate::error::Error::not_built("the checkpoint holds state of RocksDB, which")),
     }
 }
 

@@ -3,7 +3,7 @@
 use super::snapshot::Writer;
 use super::{Restored, restore, tempdir};
 use crate::error::{Context, Result};
-use ef_proto::checkpoint::{Layout, StateFile, SubtaskState};
+use ef_proto::checkpoint::{KeyedStateLayout, StateFile, SubtaskState};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
@@ -42,6 +42,6 @@ pub fn rewrite(old: Restored, key_groups: &Range<u16>, directory: PathBuf, chang
         Ok(true)
     })?;
     end(writer)?;
-    let state = SubtaskState { layout: Layout::Entries, keyed: files, ..old.state.clone() };
+    let state = SubtaskState { layout: KeyedStateLayout::Entries, keyed: files, ..old.state.clone() };
     Ok(Restored { state, directory })
 }

@@ -6,7 +6,7 @@
 
 use super::{Content, Kind, Restored, Staged, StagedFile, Store, Synced, Visit, restore, tempdir};
 use crate::error::{Context, Error, Result};
-use ef_proto::checkpoint::{Layout, StateFile};
+use ef_proto::checkpoint::{KeyedStateLayout, StateFile};
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
     BlockBasedOptions, Cache, DB, DBCompressionType, LogLevel, Options, ReadOptions, SstFileWriter, WriteBatch,
@@ -106,7 +106,7 @@ impl RocksStore {
     ) -> Result<RocksStore> {
         let mut parents: Vec<&Restored> = parents.iter().filter(|parent| !parent.state.keyed.is_empty()).collect();
         if let [parent] = parents[..]
-            && parent.state.layout == Layout::RocksDb
+            && parent.state.layout == KeyedStateLayout::RocksDb
             && parent.state.key_groups == key_groups
         {
             let db = directory.join("db");
@@ -118,7 +118,7 @@ impl RocksStore {
         let mut store = RocksStore::open(directory, db_uid, key_groups.clone(), shared)?;
         // Parents hold disjoint key groups, so sorting the parents yields sorted entries.
         parents.sort_by_key(|parent| parent.state.key_groups.start);
-        if parents.iter().all(|parent| parent.state.layout == Layout::RocksDb) {
+        if parents.iter().all(|parent| parent.state.layout == KeyedStateLayout::RocksDb) {
             store.ingest(&parents, &key_groups)?;
         } else {
             for parent in parents {
@@ -197,7 +197,7 @@ impl Store for RocksStore {
         self.flush_batch()?;
         let failed = || "cannot read state from RocksDB".to_string();
         let cf = self.db.cf_handle(rocksdb::DEFAULT_COLUMN_FAMILY_NAME);
-        let cf = cf.ok_or_else(|| Error::new(crate::error::Code::Internal, "RocksDB without its column family"))?;
+        let cf = cf.ok_or_else(|| Error::new(crate::error::ErrorCode::Internal, "RocksDB without its column family"))?;
         let options = ReadOptions::default();
         for (chunk, keys) in keys.chunks(LOOKUPS).enumerate() {
             let found = self.db.batched_multi_get_cf_opt(&cf, keys.iter().copied(), keys.is_sorted(), &options);
@@ -242,7 +242,7 @@ impl Store for RocksStore {
         Ok(Staged {
             sequence,
             db_uid: self.db_uid.clone(),
-            layout: Layout::RocksDb,
+            layout: KeyedStateLayout::RocksDb,
             key_groups: self.key_groups.clone(),
             files,
             directory: Some(directory),

@@ -131,7 +131,7 @@ pub fn read(mut file: impl Read, name: &str, visit: Visit<'_>) -> Result<bool> {
     let fill = |file: &mut dyn Read, buffer: &mut [u8]| {
         file.read_exact(buffer).map_err(|e| match e.kind() {
             ErrorKind::UnexpectedEof => damaged("it is cut short".into()),
-            _ => Error::new(crate::error::Code::Unavailable, format!("cannot read state file `{name}`: {e}")),
+            _ => Error::new(crate::error::ErrorCode::Unavailable, format!("cannot read state file `{name}`: {e}")),
         })
     };
     let mut magic = [0; MAGIC.len()];

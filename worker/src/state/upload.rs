@@ -5,7 +5,7 @@
 //! and their memory for the whole worker.
 
 use super::{Content, Restored, Staged, StagedFile, durable, tempdir};
-use crate::error::{Code, Context, Error, Result};
+use crate::error::{ErrorCode, Context, Error, Result};
 use ef_proto::checkpoint::{StateFile, SubtaskState, path};
 use ef_proto::ids::{Epoch, Incarnation, OperatorId};
 use ef_store::{Created, Root};
@@ -86,7 +86,7 @@ async fn upload_one(root: &Root, file: StagedFile, db_uid: &str, origin: Origin)
         Created::Ours => Ok((file, false)),
         Created::Theirs => {
             let object = root.object(&file.path);
-            Err(Error::new(Code::Conflict, format!("object `{object}` exists already with another content")))
+            Err(Error::new(ErrorCode::Conflict, format!("object `{object}` exists already with another content")))
         }
     }
 }
@@ -105,7 +105,7 @@ fn link(from: &Path, target: &Path) -> Result<Option<(u64, u32)>> {
             let (ours, theirs) = (checksum(from)?, checksum(target)?);
             if ours != theirs {
                 let message = format!("`{}` exists already with another content", target.display());
-                return Err(Error::new(Code::Conflict, message));
+                return Err(Error::new(ErrorCode::Conflict, message));
             }
         }
         Err(_) => return Ok(None), // no hard links here: fall back to a put, which reports any real error
@@ -157,7 +157,7 @@ pub async fn download(root: &Root, state: SubtaskState, directory: PathBuf) -> R
             }
             ef_store::fetch(&root, &file, &target).await.map_err(|error| match error.code {
                 // The manifest lists the file, so a missing file means a corrupt checkpoint.
-                Code::NotFound => Error::corrupt(error.message),
+                ErrorCode::NotFound => Error::corrupt(error.message),
                 code => Error::new(code, error.message),
             })
         }

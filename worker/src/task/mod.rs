@@ -20,7 +20,7 @@ pub use source::SourceTask;
 
 use crate::error::Error;
 use crate::state::Staged;
-use ef_proto::checkpoint::{Contents, StateFile};
+use ef_proto::checkpoint::{StateSummary, StateFile};
 use ef_proto::ids::{Epoch, OperatorId, SubtaskId};
 use std::sync::Arc;
 
@@ -79,7 +79,7 @@ pub struct NodeSnapshot {
     pub blob: Vec<u8>,
     pub staged: Option<Staged>,
     /// A summary of the state for users. None if the operator has no state worth reporting.
-    pub contents: Option<Contents>,
+    pub contents: Option<StateSummary>,
 }
 
 /// The sender of a task's events to its agent. The channel is bounded, so a task blocks if the agent falls behind, and

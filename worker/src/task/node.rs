@@ -4,14 +4,14 @@
 use super::outputs::{Below, Outputs};
 use super::{Control, Exit, NodeSnapshot, Run};
 use crate::connector::{CommitPermit, Published, Sink};
-use crate::error::{Code, Error, Result};
+use crate::error::{ErrorCode, Error, Result};
 use crate::exchange::Gate;
 use crate::frame::{Barrier, END_OF_TIME};
 use crate::metrics::OperatorMetrics;
 use crate::operator::{Operator, Publishes, Scope, Untimely};
 use crate::state::{Kind, Store};
 use arrow_array::RecordBatch;
-use ef_proto::checkpoint::{Contents, StateFile};
+use ef_proto::checkpoint::{StateSummary, StateFile};
 use ef_proto::counters::Counter;
 use ef_proto::ids::{Epoch, SubtaskId};
 use ef_proto::rpc::LateRow;
@@ -256,12 +256,12 @@ impl Node {
         }
     }
 
-    fn contents(&self) -> Option<Contents> {
+    fn contents(&self) -> Option<StateSummary> {
         match &self.body {
-            Body::Operator(_) if self.over => Some(Contents::default()),
+            Body::Operator(_) if self.over => Some(StateSummary::default()),
             Body::Operator(operator) => operator.contents().filter(|_| self.keyed),
             // A sink's state is its backlog of rows for the parent site.
-            Body::Sink(sink) => sink.backlog().map(|log| Contents { rows: log.rows, ..Contents::default() }),
+            Body::Sink(sink) => sink.backlog().map(|log| StateSummary { rows: log.rows, ..StateSummary::default() }),
         }
     }
 
@@ -394,7 +394,7 @@ impl Node {
         let result = match self.store.kind() {
             Kind::Disk => operator.spill(self.store.as_mut()),
             Kind::Memory => Err(Error::new(
-                Code::Unavailable,
+                ErrorCode::Unavailable,
                 format!(
                     "its state of {} MB is more than its share of worker.memory ({} MB); SET 'state.backend' = \
                      'rocksdb' or give the worker more memory",

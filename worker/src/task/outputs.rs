@@ -3,7 +3,7 @@
 use super::event_time::Step;
 use super::node::Node;
 use super::{Exit, NodeSnapshot, Run};
-use crate::error::{Code, Error, Result};
+use crate::error::{ErrorCode, Error, Result};
 use crate::exchange::{Channel as AnyChannel, Partitioner, SendError};
 use crate::frame::{Barrier, Frame};
 use crate::metrics::OperatorMetrics;
@@ -11,7 +11,7 @@ use crate::operator::Emit;
 use arrow_array::RecordBatch;
 use ef_proto::counters::Counter;
 use ef_proto::ids::OperatorId;
-use ef_proto::plan::Output;
+use ef_proto::plan::EdgeOutput;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -37,7 +37,7 @@ pub enum Target {
 }
 
 pub struct Out {
-    pub output: Output,
+    pub output: EdgeOutput,
     pub target: Target,
 }
 
@@ -88,7 +88,7 @@ impl ExchangeOutput {
 
 /// A placeholder error for code that cannot return an [`Exit`]. The real exit reason is stored separately.
 fn ended() -> Error {
-    Error::new(Code::Unavailable, "the downstream tasks accept no more rows")
+    Error::new(ErrorCode::Unavailable, "the downstream tasks accept no more rows")
 }
 
 /// Collects an operator's output during one call. If rows cannot be sent, the operator sees only a placeholder error,
@@ -99,7 +99,7 @@ pub(super) struct Below<'a> {
 }
 
 impl Emit for Below<'_> {
-    fn emit_to(&mut self, output: Output, batch: RecordBatch) -> Result<()> {
+    fn emit_to(&mut self, output: EdgeOutput, batch: RecordBatch) -> Result<()> {
         self.outputs.send(output, batch).map_err(|exit| {
             self.exit = Some(exit);
             ended()
@@ -123,7 +123,7 @@ impl Outputs {
         for step in steps {
             match step {
                 Step::Announce => self.announce()?,
-                Step::Rows(rows) => self.send(Output::Main, rows)?,
+                Step::Rows(rows) => self.send(EdgeOutput::Main, rows)?,
                 Step::Watermark(watermark) => {
                     self.metrics.watermark_ms.store(watermark, Ordering::Relaxed);
                     self.watermark(watermark)?;
@@ -135,11 +135,11 @@ impl Outputs {
         Ok(())
     }
 
-    pub fn send(&mut self, output: Output, batch: RecordBatch) -> Run {
+    pub fn send(&mut self, output: EdgeOutput, batch: RecordBatch) -> Run {
         if batch.num_rows() == 0 {
             return Ok(());
         }
-        if output == Output::Main {
+        if output == EdgeOutput::Main {
             self.metrics.add(Counter::RowsOut, batch.num_rows() as u64);
             self.metrics.tap.offer(&batch);
         }

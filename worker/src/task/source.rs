@@ -17,7 +17,7 @@ use arrow_array::types::Int64Type;
 use arrow_array::{Array, RecordBatch};
 use ef_proto::counters::Counter;
 use ef_proto::ids::{Epoch, JobId, SubtaskId};
-use ef_proto::plan::Output;
+use ef_proto::plan::EdgeOutput;
 use std::fmt::Write;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -207,7 +207,7 @@ impl SourceTask {
         if let Some(errors) = batch.errors.take() {
             metrics.add(Counter::BadRows, errors.num_rows() as u64);
             metrics.first_error.get_or_init(|| first_error(&errors));
-            let sent = self.outputs.send(Output::Errors, errors);
+            let sent = self.outputs.send(EdgeOutput::Errors, errors);
             sent.map_err(|exit| named(self.subtask, &self.name, exit))?;
         }
         self.project.run(&batch.batch, &EvalContext::at(now_ms)).map_err(|e| self.fail(e))

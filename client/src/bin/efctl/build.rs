@@ -13,7 +13,7 @@ use ef_client::program::file::{self, Job};
 use ef_client::program::runtime::{FEATURES, Runtime};
 use ef_client::summary;
 use ef_coordinator::planner::Planned;
-use ef_proto::place::{self, Tier};
+use ef_proto::placement::{self, Tier};
 use ef_proto::wire::generated::control::SubmitRequest;
 use std::collections::BTreeMap;
 use std::fs::Permissions;
@@ -32,7 +32,7 @@ pub struct Args {
     #[arg(long = "for", value_name = "PROCESSOR", value_parser = processor)]
     processor: Option<String>,
     /// Build for a site in this tier of a fleet: the binary runs only that tier's part of the job
-    #[arg(long, value_name = "TIER", value_parser = place::tier)]
+    #[arg(long, value_name = "TIER", value_parser = placement::tier)]
     tier: Option<Tier>,
     /// Runtime features to require in addition to those the plan needs, such as tls if a URL is a variable
     #[arg(long, value_name = "FEATURE", value_delimiter = ',', value_parser = feature)]

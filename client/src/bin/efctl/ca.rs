@@ -7,7 +7,7 @@ use super::session::Session;
 use super::wait::{self, Wait, dry};
 use clap::Subcommand;
 use ef_client::show::{access, human};
-use ef_proto::error::Code;
+use ef_proto::error::ErrorCode;
 use ef_proto::wire::generated::access::*;
 use std::ops::ControlFlow::{Break, Continue};
 
@@ -98,7 +98,7 @@ async fn replace(before: Authority, force: bool, dry_run: bool, wait: Wait, sess
                 Ok(authority) if authority.old_root.is_empty() => Ok(Break(authority)),
                 Ok(authority) => Ok(Continue(authority)),
                 // A member with an old certificate has reconnected in the meantime.
-                Err(error) if error.code == Code::Conflict => Ok(Continue(authority)),
+                Err(error) if error.code == ErrorCode::Conflict => Ok(Continue(authority)),
                 Err(error) => Err(error),
             }
         });

@@ -5,7 +5,7 @@ use super::get::{Format, document};
 use clap::builder::PossibleValuesParser;
 use ef_client::show::human::or_nothing;
 use ef_client::show::table::Table;
-use ef_proto::connector::{Opt, SITE, listed};
+use ef_proto::connector::{OptionSpec, SITE, option_lists};
 use ef_worker::connector::typed::FORMATS;
 use ef_worker::connector::{About, Use, all};
 use serde_json::{Value, json};
@@ -33,8 +33,8 @@ pub fn run(args: Args) -> Result<(), Exit> {
             let (connectors, formats) = (all().map(value), FORMATS.iter().map(value));
             let (connectors, formats): (Vec<Value>, Vec<Value>) = (connectors.collect(), formats.collect());
             let every =
-                |options: &[&Opt]| options.iter().map(|option| option_value(option.name, option)).collect::<Vec<_>>();
-            let (tables, lookups) = (every(listed::EVERY_TABLE), every(listed::EVERY_LOOKUP));
+                |options: &[&OptionSpec]| options.iter().map(|option| option_value(option.name, option)).collect::<Vec<_>>();
+            let (tables, lookups) = (every(option_lists::EVERY_TABLE), every(option_lists::EVERY_LOOKUP));
             let all = json!({
                 "connectors": connectors,
                 "formats": formats,
@@ -52,7 +52,7 @@ fn is_format(about: &About) -> bool {
 }
 
 /// The option's name as written in SQL and in the manual.
-fn name(about: &About, option: &Opt) -> String {
+fn name(about: &About, option: &OptionSpec) -> String {
     if is_format(about) { option.of_format(about.name).name } else { option.name.to_owned() }
 }
 
@@ -77,19 +77,19 @@ fn list<'a>(title: &'static str, all: impl IntoIterator<Item = &'a About>, wide:
 fn describe(about: &About, wide: bool) -> String {
     let kind = if is_format(about) { "format" } else { "connector" };
     let mut text = format!("{kind} {}: {}\n", about.name, about.help);
-    let mut section = |title: &str, options: &[&Opt], name: &dyn Fn(&Opt) -> String| {
+    let mut section = |title: &str, options: &[&OptionSpec], name: &dyn Fn(&OptionSpec) -> String| {
         if !options.is_empty() {
             text += &format!("\n{title}{}", table(options, name, wide));
         }
     };
     section("", about.options, &|option| name(about, option));
     if !is_format(about) {
-        let plain = |option: &Opt| option.name.to_owned();
+        let plain = |option: &OptionSpec| option.name.to_owned();
         if about.uses.contains(&Use::LookedUp) {
-            section("Options of every table that is looked up:\n", listed::EVERY_LOOKUP, &plain);
+            section("Options of every table that is looked up:\n", option_lists::EVERY_LOOKUP, &plain);
         }
         if about.uses.contains(&Use::Read) {
-            section("Options of every table that is read:\n", listed::EVERY_TABLE, &plain);
+            section("Options of every table that is read:\n", option_lists::EVERY_TABLE, &plain);
             let keys = about.metadata.iter().copied().filter(|key| *key != SITE).chain([SITE]);
             text += &format!("\nMETADATA columns: {}\n", keys.collect::<Vec<_>>().join(", "));
         }
@@ -97,7 +97,7 @@ fn describe(about: &About, wide: bool) -> String {
     text
 }
 
-fn table(options: &[&Opt], name: &dyn Fn(&Opt) -> String, wide: bool) -> Table {
+fn table(options: &[&OptionSpec], name: &dyn Fn(&OptionSpec) -> String, wide: bool) -> Table {
     let mut columns = vec!["OPTION", "DEFAULT", "MEANING"];
     if wide {
         columns.push("ACCEPTS");
@@ -118,14 +118,14 @@ fn table(options: &[&Opt], name: &dyn Fn(&Opt) -> String, wide: bool) -> Table {
     table
 }
 
-fn option_value(name: &str, option: &Opt) -> Value {
-    let Opt { accepts, default, required, help, .. } = option;
+fn option_value(name: &str, option: &OptionSpec) -> Value {
+    let OptionSpec { accepts, default, required, help, .. } = option;
     json!({ "name": name, "accepts": accepts, "default": default, "required": required, "help": help })
 }
 
 fn value(about: &About) -> Value {
     let used = |way| about.uses.contains(&way);
-    let option = |option: &&Opt| option_value(&name(about, option), option);
+    let option = |option: &&OptionSpec| option_value(&name(about, option), option);
     json!({
         "name": about.name,
         "help": about.help,

@@ -6,7 +6,7 @@ use clap::Subcommand;
 use ef_client::contexts::{Context, Contexts, Store};
 use ef_client::show::human::or_nothing;
 use ef_client::show::table::{Column, Table};
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use serde_json::{Value, json};
 
 #[derive(clap::Args)]
@@ -45,7 +45,7 @@ pub fn run(args: Args, connection: &Connection, store: &Store) -> Result<String,
         }
         What::Show { output } => {
             let contexts = store.read()?;
-            let none = || Error::new(Code::NotFound, "no context is in use; `efctl context use NAME` chooses one");
+            let none = || Error::new(ErrorCode::NotFound, "no context is in use; `efctl context use NAME` chooses one");
             let found = match &connection.context {
                 Some(name) => contexts.find(name)?,
                 None => contexts.current().ok_or_else(none)?,

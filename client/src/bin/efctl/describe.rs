@@ -6,7 +6,7 @@ use super::session::Session;
 use super::submit::absolute;
 use clap::{Subcommand, ValueEnum};
 use ef_client::show::{describe, sites};
-use ef_proto::error::Code;
+use ef_proto::error::ErrorCode;
 use ef_proto::wire::generated::control::*;
 use serde::Serialize;
 
@@ -91,7 +91,7 @@ pub async fn savepoint(id: &str, output: Output, session: &mut Session) -> Resul
     let request = SavepointRequest { savepoint: absolute(id) };
     let record = match session.client.get_savepoint(request.clone()).await {
         Ok(record) => Some(record),
-        Err(error) if error.code == Code::NotFound => None,
+        Err(error) if error.code == ErrorCode::NotFound => None,
         Err(error) => return Err(error.into()),
     };
     // An incomplete savepoint has no contents to describe, only a status and perhaps a reason.

@@ -6,7 +6,7 @@ use clap::{Subcommand, ValueEnum};
 use ef_client::remote::Client;
 use ef_client::show::table::{Table, Watched};
 use ef_client::show::{access, sites, tiers, views, yaml};
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::wire::generated::access::{ListMembersRequest, Member};
 use ef_proto::wire::generated::control::*;
 use serde::Serialize;
@@ -162,7 +162,7 @@ async fn follow(what: &What, mut found: Found, format: Format, session: &mut Ses
             tokio::time::sleep(session.refresh).await;
             match what.ask(&session.client).await {
                 Ok(found) => break found,
-                Err(error) if matches!(error.code, Code::Unavailable | Code::NotLeader) => {
+                Err(error) if matches!(error.code, ErrorCode::Unavailable | ErrorCode::NotLeader) => {
                     if !std::mem::replace(&mut away, true) {
                         session.tell(format_args!("{error}; trying again"));
                     }
@@ -224,7 +224,7 @@ impl What {
 /// The site of this name.
 pub async fn site(client: &Client, name: &str) -> Result<Site, Error> {
     let sites = client.list_sites(ListSitesRequest {}).await?.sites;
-    let none = || Error::new(Code::NotFound, format!("there is no site `{name}`"));
+    let none = || Error::new(ErrorCode::NotFound, format!("there is no site `{name}`"));
     sites.into_iter().find(|site| site.name == name).ok_or_else(none)
 }
 
@@ -235,7 +235,7 @@ async fn fleet(client: &Client) -> Result<Vec<tiers::Tier>, Error> {
         match client.describe_worker(WorkerRequest { worker: worker.id.clone() }).await {
             Ok(description) => descriptions.push(description),
             // The worker was removed after it was listed.
-            Err(error) if error.code == Code::NotFound => {}
+            Err(error) if error.code == ErrorCode::NotFound => {}
             Err(error) => return Err(error),
         }
     }

@@ -5,7 +5,7 @@ use super::session::Session;
 use super::wait::dry;
 use clap::ValueEnum;
 use ef_client::show::human;
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::wire::generated::access::*;
 
 #[derive(clap::Args)]
@@ -28,7 +28,7 @@ pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
     let role = role.to_possible_value().expect("no role is hidden").get_name().to_string();
     let member = if dry_run {
         let members = session.client.list_members(ListMembersRequest {}).await?.members;
-        let none = || Error::new(Code::NotFound, format!("there is no {role} `{name}`"));
+        let none = || Error::new(ErrorCode::NotFound, format!("there is no {role} `{name}`"));
         members.into_iter().find(|member| member.role == role && member.name == name).ok_or_else(none)?
     } else {
         session.client.revoke_member(RevokeMemberRequest { role, name }).await?

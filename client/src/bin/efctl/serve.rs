@@ -10,7 +10,7 @@ use ef_coordinator::leader::Config;
 use ef_coordinator::process::{Coordinator, Options};
 use ef_logs::LogFlags;
 use ef_proto::error::Error;
-use ef_proto::place::Tier;
+use ef_proto::placement::Tier;
 use ef_tls::{Way, inside};
 use ef_worker::agent::Logs;
 use ef_worker::clock::Clock;

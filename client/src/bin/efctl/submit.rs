@@ -8,7 +8,7 @@ use super::replace;
 use super::session::Session;
 use super::wait::{self, Wait};
 use ef_client::show::views;
-use ef_proto::left::{Left, left};
+use ef_proto::state_loss::{StateLoss, left};
 use ef_proto::wire::generated::control::{SubmitRequest, SubmitResponse};
 use std::collections::BTreeMap;
 
@@ -71,7 +71,7 @@ pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
     let asks = goes_on && !args.dry_run && !args.yes && session.person.is_some();
     if asks {
         let planned = session.client.submit(SubmitRequest { dry_run: true, ..request.clone() }).await?;
-        let Left { lost, changed } = left_by(&planned);
+        let StateLoss { lost, changed } = left_by(&planned);
         lost.iter().chain(&changed).for_each(|line| session.tell(line));
         if !lost.is_empty() && !session.agrees("Continue?") {
             return Err(Exit::Failed("nothing has changed".into()));
@@ -83,7 +83,7 @@ pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
         return session.print(&shown(&response, args.output, |found| dry_run(found, args.from_savepoint.as_deref())));
     }
     if !asks {
-        let Left { lost, changed } = left_by(&response);
+        let StateLoss { lost, changed } = left_by(&response);
         lost.iter().chain(&changed).for_each(|line| session.tell(line));
     }
     if replaces {
@@ -154,7 +154,7 @@ pub fn absolute_directory(place: &str) -> String {
 }
 
 /// The state that the new revision drops or changes, here and at sites.
-fn left_by(response: &SubmitResponse) -> Left {
+fn left_by(response: &SubmitResponse) -> StateLoss {
     left(&[&response.mapping[..], &response.at_sites].concat())
 }
 
@@ -171,7 +171,7 @@ fn dry_run(response: &SubmitResponse, savepoint: Option<&str>) -> String {
         let empty = count(|operator| operator.starts_empty);
         let restored = response.mapping.len() - left - empty;
         text.push_str(&format!("{restored} restored, {left} left behind, {empty} start empty\n"));
-        let Left { lost, changed } = left_by(response);
+        let StateLoss { lost, changed } = left_by(response);
         lost.iter().chain(&changed).for_each(|line| text.push_str(&format!("{line}\n")));
     }
     let name = &response.name;

@@ -6,8 +6,8 @@ use super::session::Session;
 use super::wait::{self, dry};
 use clap::{Subcommand, ValueEnum};
 use ef_client::show::{access, human};
-use ef_proto::error::{Code, Error};
-use ef_proto::place::Tier;
+use ef_proto::error::{ErrorCode, Error};
+use ef_proto::placement::Tier;
 use ef_proto::wire::generated::access::*;
 use std::time::Duration;
 
@@ -110,7 +110,7 @@ pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
         What::Revoke { id, dry_run } => {
             let token = if dry_run {
                 let tokens = session.client.list_tokens(ListTokensRequest {}).await?.tokens;
-                let none = || Error::new(Code::NotFound, format!("there is no token `{id}`"));
+                let none = || Error::new(ErrorCode::NotFound, format!("there is no token `{id}`"));
                 tokens.into_iter().find(|token| token.id == id).ok_or_else(none)?
             } else {
                 session.client.revoke_token(RevokeTokenRequest { id }).await?

@@ -7,7 +7,7 @@ use ef_client::show::human::{count, cpu, or_nothing, since, size};
 use ef_client::show::table::{Table, fixed};
 use ef_client::show::{tiers, top, views};
 use ef_client::terminal;
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::wire::generated::control::*;
 
 /// Moves the cursor to the top left. Each line is cleared as it is written, then the rest of the screen, because
@@ -47,7 +47,7 @@ pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
         text = match page(args.what, session).await {
             Ok(text) => text,
             // Show the error until the coordinator is reachable again.
-            Err(error) if matches!(error.code, Code::Unavailable | Code::NotLeader) => format!("{error}\n"),
+            Err(error) if matches!(error.code, ErrorCode::Unavailable | ErrorCode::NotLeader) => format!("{error}\n"),
             Err(error) => return Err(error.into()),
         };
     }

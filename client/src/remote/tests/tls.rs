@@ -36,7 +36,7 @@ async fn coordinator_is_known_by_the_root_that_the_token_names() {
     client.list_jobs(ListJobsRequest {}).await.expect("the token comes with each call");
     // A token with a different secret is rejected.
     let error = ask(&fake.url, Some(&token(own.root)), None).await.expect_err("not known");
-    assert_eq!(error.code, Code::Denied);
+    assert_eq!(error.code, ErrorCode::Denied);
     assert!(error.message.ends_with(&format!("log in with efctl login {}", fake.url)), "{error}");
     let foreign = token(Some(super::tls::authority().root().expect("readable")));
     let error = ask(&fake.url, Some(&foreign), None).await.expect_err("another cluster");

@@ -17,7 +17,7 @@ use datafusion_expr::{BinaryExpr, Cast, Expr, ExprSchemable, Operator};
 use datafusion_sql::planner::{PlannerContext, SqlToRel};
 use datafusion_sql::sqlparser::ast;
 use ef_proto::connector::SITE;
-use ef_proto::schema::{DataType, Field, Schema, Unit};
+use ef_proto::schema::{DataType, Field, Schema, TimestampUnit};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
@@ -56,7 +56,7 @@ pub fn create_table(catalog: &Catalog, def: CreateTable, span: Span) -> Result<T
                 Column { field, fit, kind: ColumnKind::Metadata { key, virtual_ } }
             }
             ColumnDefKind::Computed { expr, .. } if is_proctime(&expr) => {
-                let field = Field::new(&name.text, DataType::TimestampLtz(Unit::Milli), false);
+                let field = Field::new(&name.text, DataType::TimestampLtz(TimestampUnit::Milli), false);
                 Column { field, fit, kind: ColumnKind::Proctime }
             }
             ColumnDefKind::Computed { expr, span } => {

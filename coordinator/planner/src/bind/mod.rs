@@ -34,7 +34,7 @@ use datafusion_sql::planner::SqlToRel;
 use datafusion_sql::sqlparser::ast;
 use declare::create_table;
 use ef_proto::schema::{DataType, Field};
-use ef_proto::zone::Zone;
+use ef_proto::zone::ZoneRules;
 use fit::fit;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -70,7 +70,7 @@ fn zone(statements: &[Statement]) -> Option<String> {
             _ => {}
         }
     }
-    zone.filter(|zone| Zone::parse(zone).is_ok_and(|zone| !zone.is_utc())).map(str::to_string)
+    zone.filter(|zone| ZoneRules::parse(zone).is_ok_and(|zone| !zone.is_utc())).map(str::to_string)
 }
 
 struct Binder<'a> {

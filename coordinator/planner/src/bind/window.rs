@@ -8,14 +8,14 @@ use crate::text::diagnose::from_datafusion;
 use crate::text::error::PlannerError;
 use datafusion_common::Result;
 use datafusion_expr::{Extension, LogicalPlan};
-use ef_proto::plan::Window;
+use ef_proto::plan::WindowKind;
 use std::sync::Arc;
 
 /// Plans a call of a window function. `make` builds the window from its intervals, and `zone` is the session's time zone.
 pub fn window(
     call: &TableCall,
     parameters: &[Parameter],
-    make: fn([i64; 3]) -> Window,
+    make: fn([i64; 3]) -> WindowKind,
     input: LogicalPlan,
     zone: Option<String>,
 ) -> Result<LogicalPlan, PlannerError> {

@@ -1,6 +1,6 @@
 //! Access to the files of models, functions and descriptors, which only the submitting machine has.
 
-use ef_proto::plan::Model;
+use ef_proto::plan::ModelSpec;
 use ef_proto::schema::Schema;
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ pub trait ModelInspector: Sync {
         inputs: &Schema,
         outputs: &Schema,
         options: &BTreeMap<String, String>,
-    ) -> Result<Model, String>;
+    ) -> Result<ModelSpec, String>;
 
     /// The WebAssembly module at `path`, at most [`ef_proto::function::module::MODULE_BYTES_MAX`] long.
     fn module(&self, path: &str) -> Result<Vec<u8>, String> {

@@ -3,7 +3,7 @@
 use crate::contract::edition::Edition;
 use crate::replace::meaning::ColumnNames;
 use ef_proto::ids::OperatorId;
-use ef_proto::place::Tier;
+use ef_proto::placement::Tier;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 

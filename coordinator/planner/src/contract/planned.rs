@@ -3,8 +3,8 @@
 use crate::replace::bridges::Bridges;
 use crate::replace::meaning::{self, Meanings};
 use ef_proto::error::Error;
-use ef_proto::place::Tier;
-use ef_proto::plan::{Heir, Plan};
+use ef_proto::placement::Tier;
+use ef_proto::plan::{StateInheritance, Plan};
 use ef_proto::wire::generated::control;
 
 /// The result of planning: the part of a job that one tier and site runs.
@@ -54,6 +54,6 @@ impl Planned {
 
 /// The operators of this part that inherit state from the old revision. Operators that exist in both revisions are not
 /// listed: they keep all their state.
-pub fn heirs(old: &Planned, new: &Planned) -> Vec<Heir> {
+pub fn heirs(old: &Planned, new: &Planned) -> Vec<StateInheritance> {
     meaning::heirs((&old.plan, &old.meanings), (&new.plan, &new.meanings))
 }

@@ -5,9 +5,9 @@ use datafusion_common::{DataFusionError, Result};
 use datafusion_expr::expr::AggregateFunctionParams;
 use datafusion_expr::function::AccumulatorArgs;
 use datafusion_expr::{Accumulator, AggregateUDFImpl, Expr, Signature, Volatility};
-use ef_proto::plan::Figure;
+use ef_proto::plan::TimeSeriesCall;
 
-/// The aggregate's name. Its arguments are the value, the time, and a [`Figure`] as a JSON string. It returns a DOUBLE,
+/// The aggregate's name. Its arguments are the value, the time, and a [`TimeSeriesCall`] as a JSON string. It returns a DOUBLE,
 /// with milliseconds as the unit of time.
 pub const FIGURE: &str = "ef_figure";
 
@@ -39,7 +39,7 @@ impl AggregateUDFImpl for Aggregate {
 }
 
 /// The time-series aggregate that a call represents, and the call's arguments.
-pub fn figure_of(call: &Expr) -> Option<(Figure, &AggregateFunctionParams)> {
+pub fn figure_of(call: &Expr) -> Option<(TimeSeriesCall, &AggregateFunctionParams)> {
     match call {
         Expr::Alias(alias) => figure_of(&alias.expr),
         Expr::AggregateFunction(call) if call.func.name() == FIGURE => {

@@ -3,7 +3,7 @@
 use super::figure::FIGURE;
 use ef_proto::function::Builtin;
 use ef_proto::function::marks::LATER;
-use ef_proto::plan::{AggregateFunction, Measure};
+use ef_proto::plan::{AggregateFunction, TimeSeriesFunction};
 use std::collections::BTreeSet;
 
 /// Flink functions that DataFusion has with the same semantics, and their DataFusion names. A query can call only these
@@ -110,7 +110,7 @@ const COMPOSED: &[&str] = &[
 /// Whether a function of this name aggregates rows.
 pub fn is_aggregate(name: &str) -> bool {
     let name = name.to_uppercase();
-    let is_figure = Measure::by_sql(&name).is_some() || name.eq_ignore_ascii_case(FIGURE);
+    let is_figure = TimeSeriesFunction::by_sql(&name).is_some() || name.eq_ignore_ascii_case(FIGURE);
     AggregateFunction::by_sql(&name).is_some() || COMPOSED.contains(&name.as_str()) || is_figure
 }
 
@@ -119,7 +119,7 @@ pub fn is_aggregate(name: &str) -> bool {
 pub fn yields(name: &str) -> bool {
     Builtin::by_sql(name).is_some_and(|function| function.is(LATER))
         || AggregateFunction::by_sql(name).is_some_and(|function| function.is(LATER))
-        || Measure::by_sql(name).is_some()
+        || TimeSeriesFunction::by_sql(name).is_some()
         || COMPOSED.contains(&name) && name != "LISTAGG"
 }
 
@@ -130,5 +130,5 @@ pub fn known_names() -> BTreeSet<String> {
     let theirs = THEIRS.iter().map(|(name, _)| name);
     let composed = COMPOSED.iter().filter(|name| !name.contains(' '));
     let names = core.chain(aggregates).chain(theirs).chain(REWRITTEN).chain(composed).copied();
-    names.chain(Measure::ALL.map(Measure::sql)).map(str::to_string).collect()
+    names.chain(TimeSeriesFunction::ALL.map(TimeSeriesFunction::sql)).map(str::to_string).collect()
 }

@@ -1,14 +1,14 @@
 //! A declared model, and the table functions that use one as operators.
 
 use super::nodes::TableOperator;
-use ef_proto::plan::{Bins, Change, Learn, Learner, Model, OperatorKind, Predict, Publish, Score};
+use ef_proto::plan::{Bins, Change, Learn, LearnerConfig, ModelSpec, OperatorKind, Predict, PublishPolicy, Score};
 use ef_proto::schema::{DataType, Field};
 
 /// A model declared by `CREATE MODEL`.
 #[derive(Clone, Debug)]
 pub struct Declared {
     /// The model, without its METADATA outputs.
-    pub model: Model,
+    pub model: ModelSpec,
     /// How to score with the model from the registry. None if the model is a file.
     pub scoring: Option<Scoring>,
     /// The learner's settings. None: the provider is not `learn`.
@@ -17,10 +17,10 @@ pub struct Declared {
 
 #[derive(Clone, Debug)]
 pub struct Training {
-    pub learner: Learner,
+    pub learner: LearnerConfig,
     /// The learner's output for each declared one.
     pub bindings: Vec<String>,
-    pub publish: Publish,
+    pub publish: PublishPolicy,
 }
 
 /// `ML_PREDICT` with a model from the registry. Its arguments are the model's inputs, then the split keys. Without
@@ -52,7 +52,7 @@ pub struct Detecting {
 }
 
 /// `ML_PREDICT` with a model file. It has one argument for each declared input.
-impl TableOperator for Model {
+impl TableOperator for ModelSpec {
     fn function(&self) -> &'static str {
         "ML_PREDICT"
     }

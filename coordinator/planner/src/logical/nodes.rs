@@ -8,7 +8,7 @@ use crate::text::error::Span;
 use arrow_schema::Field as ArrowField;
 use datafusion_common::{Column, DFSchema, DFSchemaRef, DataFusionError, Result, TableReference};
 use datafusion_expr::{Expr, InvariantLevel, LogicalPlan, UserDefinedLogicalNodeCore};
-use ef_proto::plan::{OperatorKind, Window, bound_types};
+use ef_proto::plan::{OperatorKind, WindowKind, bound_types};
 use ef_proto::schema::{DataType, Field};
 use std::cmp::Ordering;
 use std::collections::{HashMap, HashSet};
@@ -38,7 +38,7 @@ impl TimeAttribute {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct WindowTvf {
     pub input: Arc<LogicalPlan>,
-    pub window: Window,
+    pub window: WindowKind,
     pub time: TimeAttribute,
     /// `PARTITION BY` of a SESSION; empty for the others.
     pub partition_by: Vec<Column>,
@@ -55,7 +55,7 @@ pub const WINDOW_COLUMNS: [&str; 3] = ["window_start", "window_end", "window_tim
 impl WindowTvf {
     pub fn try_new(
         input: LogicalPlan,
-        window: Window,
+        window: WindowKind,
         time: TimeAttribute,
         partition_by: Vec<Column>,
         span: Span,
@@ -116,7 +116,7 @@ impl UserDefinedLogicalNodeCore for WindowTvf {
     fn prevent_predicate_push_down_columns(&self) -> HashSet<String> {
         // Session windows depend on every row of their key, so only predicates on the partition keys may be pushed down.
         let partition: HashSet<&str> = self.partition_by.iter().map(|c| c.name.as_str()).collect();
-        let session = matches!(self.window, Window::Session { .. });
+        let session = matches!(self.window, WindowKind::Session { .. });
         let first_added = self.window_start_index();
         self.schema
             .fields()

@@ -5,7 +5,7 @@ use super::nodes::{self, TimeAttribute};
 use crate::text::error::Span;
 use datafusion_common::{Column, DFSchemaRef, DataFusionError, Result};
 use datafusion_expr::{AggregateUDF, Expr, LogicalPlan, UserDefinedLogicalNodeCore};
-use ef_proto::plan::Skip;
+use ef_proto::plan::MatchSkipStrategy;
 use std::cmp::Ordering;
 use std::collections::{BTreeSet, HashSet};
 use std::fmt;
@@ -27,7 +27,7 @@ pub struct Pattern {
     pub items: DFSchemaRef,
     /// The MEASURES, as expressions over the items.
     pub measures: Vec<Expr>,
-    pub skip: Skip,
+    pub skip: MatchSkipStrategy,
     pub skip_variable: Option<usize>,
     pub within_ms: Option<u64>,
 }

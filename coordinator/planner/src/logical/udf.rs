@@ -16,7 +16,7 @@ use datafusion_expr::{
 };
 use datafusion_sql::sqlparser::parser::{Parser, ParserError};
 use datafusion_sql::sqlparser::tokenizer::Token;
-use ef_proto::function::module::{self, Form, digest, reference};
+use ef_proto::function::module::{self, UdfKind, digest, reference};
 use ef_proto::schema::{DataType, Field};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ const PREFIX: &str = "__own ";
 pub struct Function {
     /// The declared name.
     pub name: String,
-    pub form: Form,
+    pub form: UdfKind,
     pub arguments: Vec<DataType>,
     /// The result type. For a table function it is an array of rows.
     pub result: DataType,
@@ -73,10 +73,10 @@ pub fn create(files: &dyn ModelInspector, name: &Name, source: &Name) -> Result<
         wrong(format!("'{path}' declares `{}` with the {what} `{text}`: {error}", found.name))
     };
     let arguments = types(&found.arguments, false).map_err(|error| odd("arguments", &found.arguments, error))?;
-    let results = types(&found.result, found.form == Form::Table);
+    let results = types(&found.result, found.form == UdfKind::Table);
     let mut results = results.map_err(|error| odd("result", &found.result, error))?;
     let result = match found.form {
-        Form::Table => DataType::Array(Box::new(DataType::Row(results))),
+        UdfKind::Table => DataType::Array(Box::new(DataType::Row(results))),
         _ if results.len() == 1 => results.remove(0).ty,
         _ => return Err(odd("result", &found.result, "one type is expected".into())),
     };
@@ -132,12 +132,12 @@ fn named<'a>(name: &str, functions: &'a Functions) -> Option<&'a Arc<Function>> 
 }
 
 pub fn scalar(name: &str, functions: &Functions) -> Option<Arc<ScalarUDF>> {
-    let function = named(name, functions).filter(|function| function.form != Form::Aggregate)?;
+    let function = named(name, functions).filter(|function| function.form != UdfKind::Aggregate)?;
     Some(Arc::new(ScalarUDF::from(Own::new(name, function))))
 }
 
 pub fn aggregate(name: &str, functions: &Functions) -> Option<Arc<AggregateUDF>> {
-    let function = named(name, functions).filter(|function| function.form == Form::Aggregate)?;
+    let function = named(name, functions).filter(|function| function.form == UdfKind::Aggregate)?;
     Some(Arc::new(AggregateUDF::from(Own::new(name, function))))
 }
 
@@ -228,11 +228,11 @@ impl AggregateUDFImpl for Own {
 pub fn misplaced(function: &Function, at: Span) -> PlannerError {
     let name = &function.name;
     let (what, accepted) = match function.form {
-        Form::Table => {
+        UdfKind::Table => {
             ("gives rows, not a value", format!("accepted: FROM t, LATERAL TABLE({name}(…)) AS u (column, …)"))
         }
-        Form::Scalar => ("gives a value, not rows", format!("accepted: SELECT {name}(…) FROM t")),
-        Form::Aggregate => ("gives a value for many rows", format!("accepted: SELECT {name}(…) FROM t GROUP BY k")),
+        UdfKind::Scalar => ("gives a value, not rows", format!("accepted: SELECT {name}(…) FROM t")),
+        UdfKind::Aggregate => ("gives a value for many rows", format!("accepted: SELECT {name}(…) FROM t GROUP BY k")),
     };
     PlannerError::new(format!("`{name}` {what}"), at).hint(accepted)
 }

@@ -8,9 +8,9 @@ use ef_proto::connector::lookup::{CAPACITY_DEFAULT, TIMEOUT_MS_DEFAULT};
 use ef_proto::connector::{MEMORY_ACCEPTED, SinkConnector, parse_duration_ms, parse_memory_bytes, parse_state_memory};
 use ef_proto::job_config::{self, ConfigError, JobConfig};
 use ef_proto::keys::MAX_PARALLELISM_DEFAULT;
-use ef_proto::place::Tier;
-use ef_proto::plan::{Guarantee, Operator, OperatorKind, Plan, Progress};
-use ef_proto::zone::Zone;
+use ef_proto::placement::Tier;
+use ef_proto::plan::{SinkGuarantee, PlanOperator, OperatorKind, Plan, WatermarkProgress};
+use ef_proto::zone::ZoneRules;
 use ef_store::options::{self, Reference};
 use std::collections::BTreeMap;
 
@@ -67,7 +67,7 @@ pub struct Settings {
     pub state_ttl_ms: Option<u64>,
     pub idle_timeout_ms: Option<u64>,
     /// `'execution.runtime-mode'`: how event time advances at the end of the input. None: each table's default.
-    pub progress: Option<Progress>,
+    pub progress: Option<WatermarkProgress>,
     /// Changelog events may be duplicated, so only the last row of each PRIMARY KEY counts.
     pub events_duplicate: bool,
     /// The tier for operators whose placement no table determines.
@@ -167,8 +167,8 @@ pub fn without_checkpoints(plan: &Plan) -> Vec<String> {
     if plan.operators.iter().any(|op| op.kind.is_bridge()) {
         return vec![format!("{off} has no effect: rows of sites arrive by checkpoints")];
     }
-    let waits = |op: &Operator| match &op.kind {
-        OperatorKind::Sink(sink) if sink.connector.guarantee() == Guarantee::ExactlyOnce => Some(format!(
+    let waits = |op: &PlanOperator| match &op.kind {
+        OperatorKind::Sink(sink) if sink.connector.guarantee() == SinkGuarantee::ExactlyOnce => Some(format!(
             "table `{}`: its rows appear with checkpoints, and {off} takes none before the job ends",
             sink.table
         )),
@@ -198,10 +198,10 @@ fn is_mode(text: &str) -> bool {
 }
 
 /// The progress of event time in a runtime mode. None: the mode is unknown.
-fn mode(text: &str) -> Option<Option<Progress>> {
+fn mode(text: &str) -> Option<Option<WatermarkProgress>> {
     match text.to_ascii_lowercase().as_str() {
-        "streaming" => Some(Some(Progress::ByRow)),
-        "batch" => Some(Some(Progress::AtEnd)),
+        "streaming" => Some(Some(WatermarkProgress::ByRow)),
+        "batch" => Some(Some(WatermarkProgress::AtEnd)),
         "automatic" => Some(None),
         _ => None,
     }
@@ -236,13 +236,13 @@ fn is_enforcer(text: &str) -> bool {
 }
 
 fn is_zone(text: &str) -> bool {
-    Zone::parse(text).is_ok()
+    ZoneRules::parse(text).is_ok()
 }
 
 /// Applies defaults for jobs with bridges. While the link is down and its log is full, a job that writes to a bridge
 /// blocks, and so do its checkpoints; that must not fail the job. A job's part at a site never stops retrying, because
 /// no user restarts it there, and it stores its checkpoints at the site.
-pub fn for_sites(config: &mut BTreeMap<String, String>, operators: &[Operator], at_site: bool) {
+pub fn for_sites(config: &mut BTreeMap<String, String>, operators: &[PlanOperator], at_site: bool) {
     if at_site {
         config.retain(|key, _| !job_config::is_for_the_top(key));
         if !config.contains_key(job_config::RETAINED) {

@@ -16,9 +16,9 @@ use crate::contract::options::PlanOptions;
 use crate::replace::bridges::Bridges;
 use crate::replace::meaning::Meanings;
 use crate::text::error::{PlannerError, Span, internal};
-use ef_proto::connector::Given;
+use ef_proto::connector::DeferredOptions;
 use ef_proto::function::module;
-use ef_proto::place::Tier;
+use ef_proto::placement::Tier;
 use ef_proto::plan::Plan;
 use graph::{Graph, id, narrow, time_zone};
 use place::cut;
@@ -101,7 +101,7 @@ pub fn lower(bound: Bound, options: &PlanOptions) -> Result<Lowered, PlannerErro
     let (name, max_parallelism) = (settings.name.clone(), settings.max_parallelism);
     let functions = bound.catalog.functions.values();
     let modules = functions.map(|own| (digest_of(&own.reference), own.module.as_ref().clone())).collect();
-    let given = given.into_iter().map(|(node, given)| Given { operator: ids[node.0], ..given });
+    let given = given.into_iter().map(|(node, given)| DeferredOptions { operator: ids[node.0], ..given });
     let given = given.filter(|given| operators.iter().any(|op| op.id == given.operator)).collect();
     let plan = Plan {
         name,

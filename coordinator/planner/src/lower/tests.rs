@@ -17,7 +17,7 @@ use crate::contract::inspector::ModelInspector;
 use crate::contract::options::PlanOptions;
 use crate::plan;
 use crate::tests::{kinds, planned, try_plan};
-use ef_proto::plan::{Exchange, Model, OperatorKind, Output, Phase, Progress, Time, Window, text};
+use ef_proto::plan::{ExchangeStrategy, ModelSpec, OperatorKind, EdgeOutput, AggregationPhase, WatermarkProgress, TimeDomain, WindowKind, text};
 use ef_proto::schema::Schema;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -93,7 +93,7 @@ ON p.id = a.seller AND p.window_start = a.window_start AND p.window_end = a.wind
 struct NoModels;
 
 impl ModelInspector for NoModels {
-    fn inspect(&self, _: &str, _: &Schema, _: &Schema, _: &BTreeMap<String, String>) -> Result<Model, String> {
+    fn inspect(&self, _: &str, _: &Schema, _: &Schema, _: &BTreeMap<String, String>) -> Result<ModelSpec, String> {
         Err("no models in these tests".into())
     }
 }
@@ -209,7 +209,7 @@ fn equal_subqueries_are_computed_once() {
         let plan = planned(&format!("{NEXMARK} {Q5}"), parallelism);
         assert_eq!(kinds(&plan, "Source").len(), 1);
         let hops = kinds(&plan, "WindowAggregate").into_iter().filter(|kind| {
-            matches!(kind, OperatorKind::WindowAggregate(w) if matches!(w.window, Window::Hop { .. }) && w.phase != Phase::Local)
+            matches!(kind, OperatorKind::WindowAggregate(w) if matches!(w.window, WindowKind::Hop { .. }) && w.phase != AggregationPhase::Local)
         });
         assert_eq!(hops.count(), 1);
     }
@@ -241,7 +241,7 @@ fn ids_survive_parallelism_settings_and_other_inserts() {
         let lasting = plan
             .operators
             .iter()
-            .filter(|op| !matches!(&op.kind, OperatorKind::WindowAggregate(w) if w.phase == Phase::Local));
+            .filter(|op| !matches!(&op.kind, OperatorKind::WindowAggregate(w) if w.phase == AggregationPhase::Local));
         lasting.filter(|op| op.kind.name() != "Calc").map(|op| op.id).collect()
     };
     let alone = ids(&format!("{tables} {query}"), 1);
@@ -276,7 +276,7 @@ fn windows_of_the_processing_clock_have_one_phase() {
                SELECT k, COUNT(*) FROM TABLE(TUMBLE(TABLE s, DESCRIPTOR(at), INTERVAL '1' SECOND)) GROUP BY k, window_start, window_end;";
     let plan = planned(sql, 4);
     let [OperatorKind::WindowAggregate(window)] = kinds(&plan, "WindowAggregate")[..] else { panic!("one aggregate") };
-    assert_eq!((window.time, window.phase), (Time::Processing, Phase::Single));
+    assert_eq!((window.time, window.phase), (TimeDomain::Processing, AggregationPhase::Single));
 }
 
 #[test]
@@ -284,7 +284,7 @@ fn rows_to_standard_output_never_interleave() {
     let plan = planned(&format!("{SENSOR} SELECT device_id FROM nab;"), 4);
     let sink = plan.operators.iter().find(|op| op.kind.name() == "Sink").unwrap();
     assert_eq!(sink.parallelism, 1);
-    assert!(plan.inputs_of(sink.id).all(|edge| edge.exchange == Exchange::Gather));
+    assert!(plan.inputs_of(sink.id).all(|edge| edge.exchange == ExchangeStrategy::Gather));
 }
 
 #[test]
@@ -308,10 +308,10 @@ fn late_rows_reach_their_table_with_its_columns() {
                CREATE VIEW w AS SELECT k, ts FROM s WHERE k <> 'x'; \
                SELECT k, COUNT(*) FROM TABLE(TUMBLE(TABLE w, DESCRIPTOR(ts), INTERVAL '10' SECOND)) GROUP BY k, window_start, window_end;";
     let plan = planned(sql, 4);
-    let late: Vec<_> = plan.edges.iter().filter(|edge| edge.output == Output::Late).collect();
+    let late: Vec<_> = plan.edges.iter().filter(|edge| edge.output == EdgeOutput::Late).collect();
     assert_eq!(late.len(), 1);
     let OperatorKind::WindowAggregate(window) = kinds(&plan, "WindowAggregate")[0] else { unreachable!() };
-    assert!(window.late_output && window.phase == Phase::Single);
+    assert!(window.late_output && window.phase == AggregationPhase::Single);
 }
 
 #[test]
@@ -332,13 +332,13 @@ fn bounded_inputs_look_ahead_unless_mode_or_late_table_forbids() {
     let set = |mode: &str| format!("SET 'execution.runtime-mode' = '{mode}';");
     let (late, follows) = (", 'late.table' = 'late'", ", 'source.monitor-interval' = '1 s'");
     let table = [
-        ("", "", Progress::LookAhead),
-        ("automatic", "", Progress::LookAhead),
-        ("", late, Progress::ByRow),
-        ("", follows, Progress::ByRow),
-        ("Streaming", "", Progress::ByRow),
-        ("BATCH", "", Progress::AtEnd),
-        ("batch", late, Progress::AtEnd),
+        ("", "", WatermarkProgress::LookAhead),
+        ("automatic", "", WatermarkProgress::LookAhead),
+        ("", late, WatermarkProgress::ByRow),
+        ("", follows, WatermarkProgress::ByRow),
+        ("Streaming", "", WatermarkProgress::ByRow),
+        ("BATCH", "", WatermarkProgress::AtEnd),
+        ("batch", late, WatermarkProgress::AtEnd),
     ];
     for (mode, more, expected) in table {
         let mode = if mode.is_empty() { String::new() } else { set(mode) };

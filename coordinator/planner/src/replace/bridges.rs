@@ -2,8 +2,8 @@
 
 use ef_proto::ids::OperatorId;
 use ef_proto::keys::hash_bytes;
-use ef_proto::place::Constraint;
-use ef_proto::plan::Heir;
+use ef_proto::placement::PlacementConstraint;
+use ef_proto::plan::StateInheritance;
 use ef_proto::schema::{Field, Schema};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,7 +19,7 @@ pub struct Bridge {
     /// The tables that its rows reach.
     pub tables: BTreeSet<String>,
     /// The sites that send rows over the bridge. A new revision may change them without replacing the bridge.
-    pub place: Constraint,
+    pub place: PlacementConstraint,
 }
 
 /// A hash of the bridges' ids and columns, to check that parent and site agree on what is sent. Never 0.
@@ -41,7 +41,7 @@ pub fn goes_on(old: (&Bridges, &Bridge), new: (&Bridges, &Bridge)) -> bool {
 }
 
 /// The bridges of the old revision, with operator ids replaced by those of the new operators that inherit their state.
-pub fn inherited(mut old: Bridges, heirs: &[Heir]) -> Bridges {
+pub fn inherited(mut old: Bridges, heirs: &[StateInheritance]) -> Bridges {
     for bridge in old.values_mut() {
         let heir =
             |from: &String| heirs.iter().fold(from.clone(), |t, h| t.replace(&h.old.to_string(), &h.new.to_string()));

@@ -8,7 +8,7 @@
 //! fits two operators equally well is not used.
 
 use ef_proto::ids::OperatorId;
-use ef_proto::plan::{Aggregate, Heir, Plan};
+use ef_proto::plan::{AggregateCall, StateInheritance, Plan};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -57,7 +57,7 @@ pub struct Input {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Part {
-    pub call: Aggregate,
+    pub call: AggregateCall,
     /// A label: `AVG(temperature)`.
     pub name: String,
     /// The aggregated columns, by the origin of their rows.
@@ -69,14 +69,14 @@ type Rank = (bool, bool, usize);
 
 /// The operators of this part that inherit state from the old revision. Operators that exist in both revisions are not
 /// listed: they keep all their state.
-pub fn heirs(old: (&Plan, &Meanings), new: (&Plan, &Meanings)) -> Vec<Heir> {
-    let here = |heir: &mut Heir| {
+pub fn heirs(old: (&Plan, &Meanings), new: (&Plan, &Meanings)) -> Vec<StateInheritance> {
+    let here = |heir: &mut StateInheritance| {
         let (Some(was), Some(is)) = (old.0.operator(heir.old), new.0.operator(heir.new)) else { return false };
         // Compare the aggregates as planned for this part, where a ROW has only the fields that are read.
         let (was, is) = (was.kind.aggregates().unwrap_or_default(), is.kind.aggregates().unwrap_or_default());
         heir.written = was.to_vec();
         let same =
-            |(now, from): (&Aggregate, &usize)| *from == 0 || was.get(from - 1).is_some_and(|was| alike(was, now));
+            |(now, from): (&AggregateCall, &usize)| *from == 0 || was.get(from - 1).is_some_and(|was| alike(was, now));
         is.len() == heir.from.len() && is.iter().zip(&heir.from).all(same)
     };
     let mut heirs = pairs(old.1, new.1);
@@ -87,7 +87,7 @@ pub fn heirs(old: (&Plan, &Meanings), new: (&Plan, &Meanings)) -> Vec<Heir> {
 /// The operators of all parts that inherit state, and the names under which their columns cross bridges. Rows of the
 /// old revision may still be buffered at a bridge, so an inherited column keeps its name, and a new one gets a name
 /// that was never used. `names` are the old revision's names.
-pub fn go_on(old: &Meanings, new: &Meanings, names: &ColumnNames) -> (Vec<Heir>, ColumnNames) {
+pub fn go_on(old: &Meanings, new: &Meanings, names: &ColumnNames) -> (Vec<StateInheritance>, ColumnNames) {
     let mut all: ColumnNames = names.clone();
     all.retain(|id, _| new.contains_key(id));
     let heirs = pairs(old, new);
@@ -122,15 +122,15 @@ impl Meaning {
     }
 }
 
-fn pairs(old: &Meanings, new: &Meanings) -> Vec<Heir> {
+fn pairs(old: &Meanings, new: &Meanings) -> Vec<StateInheritance> {
     let before = old.iter().filter(|(id, _)| !new.contains_key(id));
     let after = || new.iter().filter(|(id, _)| !old.contains_key(id));
-    let mut fits: Vec<(Rank, Heir)> =
+    let mut fits: Vec<(Rank, StateInheritance)> =
         before.flat_map(|was| after().filter_map(move |is| fit((*was.0, was.1), (*is.0, is.1)))).collect();
     fits.sort_by_key(|(rank, _)| Reverse(*rank));
-    let mut heirs: Vec<Heir> = Vec::new();
+    let mut heirs: Vec<StateInheritance> = Vec::new();
     while let Some((rank, first)) = fits.first().cloned() {
-        let meets = |other: &Heir| other.old == first.old || other.new == first.new;
+        let meets = |other: &StateInheritance| other.old == first.old || other.new == first.new;
         let equal = fits.iter().filter(|(other, heir)| *other == rank && meets(heir)).map(|(_, heir)| heir);
         let (olds, news): (BTreeSet<_>, BTreeSet<_>) = equal.map(|heir| (heir.old, heir.new)).unzip();
         fits.retain(|(_, heir)| !olds.contains(&heir.old) && !news.contains(&heir.new));
@@ -144,9 +144,9 @@ fn pairs(old: &Meanings, new: &Meanings) -> Vec<Heir> {
 
 /// Removes heirs that would get updates from a different operator than before, because that operator cannot retract
 /// what they have counted. [`ef_proto::plan::Plan::severed`] checks whether the rest fits together.
-fn settled(old: &Meanings, new: &Meanings, mut heirs: Vec<Heir>) -> Vec<Heir> {
+fn settled(old: &Meanings, new: &Meanings, mut heirs: Vec<StateInheritance>) -> Vec<StateInheritance> {
     loop {
-        let stands = |heir: &&Heir| {
+        let stands = |heir: &&StateInheritance| {
             let (was, is) = (&old[&heir.old], &new[&heir.new]);
             let same = |id: &OperatorId| {
                 let before = heirs.iter().find(|heir| heir.new == *id).map_or(*id, |heir| heir.old);
@@ -154,7 +154,7 @@ fn settled(old: &Meanings, new: &Meanings, mut heirs: Vec<Heir>) -> Vec<Heir> {
             };
             !is.is_updated || is.behind.len() == was.behind.len() && is.behind.iter().all(same)
         };
-        let kept: Vec<Heir> = heirs.iter().filter(stands).cloned().collect();
+        let kept: Vec<StateInheritance> = heirs.iter().filter(stands).cloned().collect();
         if kept.len() == heirs.len() {
             return kept;
         }
@@ -162,7 +162,7 @@ fn settled(old: &Meanings, new: &Meanings, mut heirs: Vec<Heir>) -> Vec<Heir> {
     }
 }
 
-fn fit((old, was): (OperatorId, &Meaning), (new, is): (OperatorId, &Meaning)) -> Option<(Rank, Heir)> {
+fn fit((old, was): (OperatorId, &Meaning), (new, is): (OperatorId, &Meaning)) -> Option<(Rank, StateInheritance)> {
     let both = || is.inputs.iter().filter_map(|(from, input)| Some((input, was.inputs.get(from)?)));
     // Each join side must keep one of its origins, or it would inherit the state of another table.
     let stays = |input: &Input| both().any(|(now, _)| now.number == input.number);
@@ -198,7 +198,7 @@ fn fit((old, was): (OperatorId, &Meaning), (new, is): (OperatorId, &Meaning)) ->
     let written = was.parts.iter().map(|part| part.call.clone()).collect();
     let gone = left.iter().map(|at| was.parts[*at].name.clone()).collect();
     let rank = (same_rows, same_ends, kept.len());
-    Some((rank, Heir { old, new, written, from, kept, fresh, gone, refiltered: !same_rows }))
+    Some((rank, StateInheritance { old, new, written, from, kept, fresh, gone, refiltered: !same_rows }))
 }
 
 /// Whether a new aggregate computes the same as an old one.
@@ -208,7 +208,7 @@ fn goes_on(was: &Part, is: &Part) -> bool {
 }
 
 /// Whether two aggregates have the same state layout.
-fn alike(was: &Aggregate, is: &Aggregate) -> bool {
-    let of = |call: &Aggregate| (call.function, call.arg.is_some(), call.distinct);
+fn alike(was: &AggregateCall, is: &AggregateCall) -> bool {
+    let of = |call: &AggregateCall| (call.function, call.arg.is_some(), call.distinct);
     of(was) == of(is) && (&was.own, &was.arg_ty, &was.ty) == (&is.own, &is.arg_ty, &is.ty)
 }

@@ -349,7 +349,7 @@ impl Rewriter {
     fn rows_of(&self, expr: &Expr) -> Result<Option<Expr>, PlannerError> {
         let Expr::Function(function) = expr else { return Ok(None) };
         let Some(found) = self.own.get(&function.name.to_string().to_lowercase()) else { return Ok(None) };
-        if found.form != module::Form::Table {
+        if found.form != module::UdfKind::Table {
             return Err(udf::misplaced(found, span(function.span())));
         }
         let name = Ident::with_quote('`', udf::called(&found.name)).into();

@@ -2,7 +2,7 @@
 
 use crate::logical::pattern::Read;
 use datafusion_sql::sqlparser::ast::{Expr, Ident};
-use ef_proto::plan::Skip;
+use ef_proto::plan::MatchSkipStrategy;
 
 /// The prefix of the columns that represent items (values read from a match). The item's number follows it.
 pub const ITEM: &str = "__ef_item_";
@@ -16,7 +16,7 @@ pub struct Recognize {
     pub variables: Vec<Variable>,
     pub items: Vec<Item>,
     pub measures: Vec<(Expr, Ident)>,
-    pub skip: Skip,
+    pub skip: MatchSkipStrategy,
     pub skip_variable: Option<usize>,
     pub within_ms: Option<u64>,
 }

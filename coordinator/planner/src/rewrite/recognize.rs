@@ -17,7 +17,7 @@ use datafusion_sql::sqlparser::ast::{
     MatchRecognizeSymbol, ObjectNamePart, OrderByExpr, RepetitionQuantifier, RowsPerMatch, Spanned, TableFactor, Value,
     VisitorMut, visit_expressions_mut,
 };
-use ef_proto::plan::Skip;
+use ef_proto::plan::MatchSkipStrategy;
 use std::ops::ControlFlow;
 
 const PATTERNS: &str =
@@ -89,12 +89,12 @@ pub fn recognize(factor: TableFactor, rewriter: &mut Rewriter) -> Result<(TableF
         })
     };
     let (skip, skip_variable) = match &after_match_skip {
-        Some(AfterMatchSkip::PastLastRow) => (Skip::PastLast, None),
-        None | Some(AfterMatchSkip::ToNextRow) => (Skip::ToNext, None),
-        Some(AfterMatchSkip::ToFirst(name)) => (Skip::ToFirst, Some(position(name, &variables)?)),
-        Some(AfterMatchSkip::ToLast(name)) => (Skip::ToLast, Some(position(name, &variables)?)),
+        Some(AfterMatchSkip::PastLastRow) => (MatchSkipStrategy::PastLast, None),
+        None | Some(AfterMatchSkip::ToNextRow) => (MatchSkipStrategy::ToNext, None),
+        Some(AfterMatchSkip::ToFirst(name)) => (MatchSkipStrategy::ToFirst, Some(position(name, &variables)?)),
+        Some(AfterMatchSkip::ToLast(name)) => (MatchSkipStrategy::ToLast, Some(position(name, &variables)?)),
     };
-    if skip_variable == Some(0) && (skip == Skip::ToFirst || variables[0].most == Some(1)) {
+    if skip_variable == Some(0) && (skip == MatchSkipStrategy::ToFirst || variables[0].most == Some(1)) {
         let error =
             PlannerError::new("AFTER MATCH SKIP TO the first row of the match would find it for ever", span(at));
         return Err(error.hint("accepted: AFTER MATCH SKIP PAST LAST ROW, SKIP TO NEXT ROW, or a later variable"));

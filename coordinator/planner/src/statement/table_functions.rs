@@ -4,7 +4,7 @@
 use crate::text::interval;
 use ParameterKind::*;
 use datafusion_sql::sqlparser::ast::Expr;
-use ef_proto::plan::Window;
+use ef_proto::plan::WindowKind;
 
 pub type Parameter = (&'static str, ParameterKind);
 
@@ -32,7 +32,7 @@ pub struct TableFunction {
 pub enum Gives {
     /// The input rows with their windows. The function builds the window from the intervals in parameter order; a
     /// missing offset is 0.
-    Windows(fn([i64; 3]) -> Window),
+    Windows(fn([i64; 3]) -> WindowKind),
     Model(OfModel),
     Changelog,
     Resampled,
@@ -77,25 +77,25 @@ const ALL: &[TableFunction] = &[
         name: "TUMBLE",
         parameters: &[DATA, TIMECOL, ("SIZE", INTERVAL), OFFSET],
         usage: "accepted: TUMBLE(TABLE t, DESCRIPTOR(ts), INTERVAL '10' SECOND [, offset])",
-        gives: Gives::Windows(|[size_ms, offset_ms, _]| Window::Tumble { size_ms, offset_ms }),
+        gives: Gives::Windows(|[size_ms, offset_ms, _]| WindowKind::Tumble { size_ms, offset_ms }),
     },
     TableFunction {
         name: "HOP",
         parameters: &[DATA, TIMECOL, ("SLIDE", INTERVAL), ("SIZE", INTERVAL), OFFSET],
         usage: "accepted: HOP(TABLE t, DESCRIPTOR(ts), INTERVAL '2' SECOND (slide), INTERVAL '10' SECOND (size) [, offset])",
-        gives: Gives::Windows(|[slide_ms, size_ms, offset_ms]| Window::Hop { size_ms, slide_ms, offset_ms }),
+        gives: Gives::Windows(|[slide_ms, size_ms, offset_ms]| WindowKind::Hop { size_ms, slide_ms, offset_ms }),
     },
     TableFunction {
         name: "CUMULATE",
         parameters: &[DATA, TIMECOL, ("STEP", INTERVAL), ("SIZE", INTERVAL), OFFSET],
         usage: "accepted: CUMULATE(TABLE t, DESCRIPTOR(ts), INTERVAL '2' MINUTE (step), INTERVAL '10' MINUTE (size) [, offset])",
-        gives: Gives::Windows(|[step_ms, max_ms, offset_ms]| Window::Cumulate { max_ms, step_ms, offset_ms }),
+        gives: Gives::Windows(|[step_ms, max_ms, offset_ms]| WindowKind::Cumulate { max_ms, step_ms, offset_ms }),
     },
     TableFunction {
         name: "SESSION",
         parameters: &[("DATA", KeyedTable), TIMECOL, ("GAP", INTERVAL)],
         usage: "accepted: SESSION(TABLE t PARTITION BY key, DESCRIPTOR(ts), INTERVAL '5' MINUTE (gap))",
-        gives: Gives::Windows(|[gap_ms, ..]| Window::Session { gap_ms }),
+        gives: Gives::Windows(|[gap_ms, ..]| WindowKind::Session { gap_ms }),
     },
     TableFunction {
         name: "RESAMPLE",

@@ -1,7 +1,7 @@
 //! Tests the result types of operators and calls, and which function names exist.
 
 use super::{TABLES, bound, planned, refused};
-use ef_proto::schema::{DataType, Unit};
+use ef_proto::schema::{DataType, TimestampUnit};
 
 /// The type of an expression over a table with a column of each kind of type.
 #[track_caller]
@@ -61,13 +61,13 @@ fn dates_stay_dates_when_intervals_are_added() {
         ("TIMESTAMPADD(DAY, 1, dt)", DataType::Date),
         ("TIMESTAMPADD(DAY, i, dt)", DataType::Date),
         ("dt + INTERVAL '1' HOUR", DataType::Date),
-        ("TIMESTAMPADD(HOUR, 1, dt)", DataType::Timestamp(Unit::Milli)),
-        ("ts + INTERVAL '1' HOUR", DataType::Timestamp(Unit::Milli)),
-        ("ts + i * INTERVAL '1' SECOND", DataType::Timestamp(Unit::Milli)),
-        ("TIMESTAMPADD(SECOND, l, ts)", DataType::Timestamp(Unit::Milli)),
+        ("TIMESTAMPADD(HOUR, 1, dt)", DataType::Timestamp(TimestampUnit::Milli)),
+        ("ts + INTERVAL '1' HOUR", DataType::Timestamp(TimestampUnit::Milli)),
+        ("ts + i * INTERVAL '1' SECOND", DataType::Timestamp(TimestampUnit::Milli)),
+        ("TIMESTAMPADD(SECOND, l, ts)", DataType::Timestamp(TimestampUnit::Milli)),
         ("tm + INTERVAL '1' HOUR", DataType::Time),
-        ("CASE WHEN i = 1 THEN dt ELSE ts END", DataType::Timestamp(Unit::Milli)),
-        ("COALESCE(ts, dt)", DataType::Timestamp(Unit::Milli)),
+        ("CASE WHEN i = 1 THEN dt ELSE ts END", DataType::Timestamp(TimestampUnit::Milli)),
+        ("COALESCE(ts, dt)", DataType::Timestamp(TimestampUnit::Milli)),
         ("IF(dt < ts, dt, CURRENT_DATE)", DataType::Date),
         ("TO_DATE(s, 'dd/MM/yyyy')", DataType::Date),
         ("LOCALTIME", DataType::Time),

@@ -1,13 +1,13 @@
 //! Tests Kafka tables: what their source reads after pruning, and which errors are reported where.
 
 use super::{planned, refused};
-use ef_proto::connector::{KafkaSource, SourceConnector};
+use ef_proto::connector::{KafkaSourceOptions, SourceConnector};
 use ef_proto::plan::{OperatorKind, Plan, Source};
 
 const WITH: &str = "'connector' = 'kafka', 'topic' = 't', 'properties.bootstrap.servers' = 'b:9092', \
      'scan.startup.mode' = 'earliest-offset'";
 
-fn source(plan: &Plan) -> (&Source, &KafkaSource) {
+fn source(plan: &Plan) -> (&Source, &KafkaSourceOptions) {
     let source = plan.operators.iter().find_map(|op| match &op.kind {
         OperatorKind::Source(source) => Some(source),
         _ => None,
@@ -92,7 +92,7 @@ fn a_record_without_a_value_deletes_a_version_if_its_key_is_known() {
         (keyed.replace("'id'", "'kind;id'"), NEWEST, true),
     ] {
         let plan = ruled(&format!("{WITH}, {with}"), query);
-        let of_rules = |op: &ef_proto::plan::Operator| match &op.kind {
+        let of_rules = |op: &ef_proto::plan::PlanOperator| match &op.kind {
             OperatorKind::Source(source) if source.table == "rules" => Some(source.clone()),
             _ => None,
         };

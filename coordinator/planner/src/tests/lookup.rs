@@ -2,8 +2,8 @@
 
 use super::{kinds, planned, refused, try_plan};
 use ef_proto::connector::lookup::LookupConnector;
-use ef_proto::expr::Scalar;
-use ef_proto::plan::{Exchange, JoinKind, LookupJoin, LookupValue, OperatorKind, Plan};
+use ef_proto::expr::LiteralValue;
+use ef_proto::plan::{ExchangeStrategy, JoinKind, LookupJoin, LookupKeyValue, OperatorKind, Plan};
 
 const TABLES: &str = "CREATE TABLE orders (
   device_id INT, site STRING, amount DOUBLE, ts TIMESTAMP(3), proc_time AS PROCTIME(),
@@ -38,7 +38,7 @@ fn one(query: &str) -> (Plan, LookupJoin) {
     (plan, join)
 }
 
-fn keys(join: &LookupJoin) -> Vec<(&str, &LookupValue)> {
+fn keys(join: &LookupJoin) -> Vec<(&str, &LookupKeyValue)> {
     join.keys.iter().map(|key| (key.field.name.as_str(), &key.value)).collect()
 }
 
@@ -67,11 +67,11 @@ fn a_lookup_asks_by_its_key_for_the_columns_that_are_used_and_the_key() {
         JOIN devices FOR SYSTEM_TIME AS OF o.proc_time AS d ON o.device_id = d.id;");
     assert_eq!((join.kind, right(&join)), (JoinKind::Inner, vec!["id", "room"]));
     assert_eq!(join.filter, None);
-    let [(name, LookupValue::Column(column))] = keys(&join)[..] else { panic!("{join:?}") };
+    let [(name, LookupKeyValue::Column(column))] = keys(&join)[..] else { panic!("{join:?}") };
     let op = plan.operators.iter().find(|op| op.kind.name() == "LookupJoin").expect("there");
     assert_eq!((name, op.schema.fields[*column].name.as_str()), ("id", "device_id"));
     assert_eq!(op.name, "LookupJoin(devices on device_id = id)");
-    assert!(plan.edges.iter().all(|edge| edge.exchange == Exchange::Forward || edge.exchange == Exchange::Gather));
+    assert!(plan.edges.iter().all(|edge| edge.exchange == ExchangeStrategy::Forward || edge.exchange == ExchangeStrategy::Gather));
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn a_lookup_has_as_many_subtasks_as_its_input_and_no_exchange_before_it() {
     let plan = planned(&sql, 4);
     let op = plan.operators.iter().find(|op| op.kind.name() == "LookupJoin").expect("there");
     assert_eq!(op.parallelism, 4);
-    assert!(plan.inputs_of(op.id).all(|edge| edge.exchange == Exchange::Forward));
+    assert!(plan.inputs_of(op.id).all(|edge| edge.exchange == ExchangeStrategy::Forward));
     let one = planned(&sql, 1);
     assert_eq!(op.id, one.operators.iter().find(|op| op.kind.name() == "LookupJoin").expect("there").id);
 }
@@ -115,10 +115,10 @@ fn of_an_inner_join_conditions_on_the_stream_alone_are_checked_before_anything_i
 fn constants_and_expressions_of_the_stream_can_be_keys() {
     let (_, join) = one("SELECT r.area FROM orders AS o JOIN rooms FOR SYSTEM_TIME AS OF o.proc_time AS r
         ON r.site = 'berlin' AND UPPER(o.site) = r.room AND r.id = o.device_id;");
-    let [("site", LookupValue::Constant(constant)), ("room", LookupValue::Column(_))] = keys(&join)[..] else {
+    let [("site", LookupKeyValue::Constant(constant)), ("room", LookupKeyValue::Column(_))] = keys(&join)[..] else {
         panic!("{join:?}")
     };
-    assert_eq!(*constant, Scalar::String("berlin".into()));
+    assert_eq!(*constant, LiteralValue::String("berlin".into()));
     assert_eq!(right(&join), ["room", "id", "area"]);
     assert!(join.filter.is_some());
     assert!(matches!(&join.connector, LookupConnector::Http(_)) && join.options.max_retries == 1);
@@ -147,7 +147,7 @@ fn set_options_are_defaults_for_lookup_tables() {
     assert_eq!((join.options.capacity, join.options.timeout_ms), (7, 2_000));
     assert_eq!(join.format, None);
     let op = plan.operators.iter().find(|op| op.kind.name() == "LookupJoin").expect("there");
-    assert_eq!(op.constraint.tier, ef_proto::place::Tier::parse("gateway"));
+    assert_eq!(op.constraint.tier, ef_proto::placement::Tier::parse("gateway"));
 }
 
 #[test]

@@ -21,7 +21,7 @@ use super::contract::inspector::ModelInspector;
 use super::contract::options::PlanOptions;
 use super::plan;
 use super::text::error::PlannerError;
-use ef_proto::plan::{Model, OperatorKind, Plan};
+use ef_proto::plan::{ModelSpec, OperatorKind, Plan};
 use ef_proto::schema::Schema;
 use std::collections::BTreeMap;
 
@@ -35,8 +35,8 @@ impl ModelInspector for AnyModel {
         inputs: &Schema,
         outputs: &Schema,
         _: &BTreeMap<String, String>,
-    ) -> Result<Model, String> {
-        Ok(Model {
+    ) -> Result<ModelSpec, String> {
+        Ok(ModelSpec {
             name: "m".into(),
             provider: "onnx".into(),
             path: path.into(),

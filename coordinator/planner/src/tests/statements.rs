@@ -7,7 +7,7 @@ use crate::logical::catalog::ColumnKind;
 use crate::{plan, plan_with_notices};
 use ef_proto::connector::{DatagenField, SourceConnector};
 use ef_proto::expr::{Expr, ExprKind};
-use ef_proto::plan::{Edge, OperatorKind, Output, Plan, Source, Window};
+use ef_proto::plan::{PlanEdge, OperatorKind, EdgeOutput, Plan, Source, WindowKind};
 use ef_proto::schema::DataType;
 use std::collections::BTreeMap;
 
@@ -244,26 +244,26 @@ fn windows_match_their_arguments() {
     let hour = 3_600_000;
     let day = 24 * hour;
     for (call, expected) in [
-        ("TUMBLE(TABLE s, DESCRIPTOR(ts), INTERVAL '1' HOUR)", Window::Tumble { size_ms: hour, offset_ms: 0 }),
+        ("TUMBLE(TABLE s, DESCRIPTOR(ts), INTERVAL '1' HOUR)", WindowKind::Tumble { size_ms: hour, offset_ms: 0 }),
         (
             "TUMBLE(DATA => TABLE s, TIMECOL => DESCRIPTOR(ts), SIZE => INTERVAL '1' DAY, `OFFSET` => INTERVAL '-8' HOUR)",
-            Window::Tumble { size_ms: day, offset_ms: -8 * hour },
+            WindowKind::Tumble { size_ms: day, offset_ms: -8 * hour },
         ),
         (
             "HOP(TABLE s, DESCRIPTOR(ts), INTERVAL '30' MINUTE, INTERVAL '1' HOUR)",
-            Window::Hop { slide_ms: hour / 2, size_ms: hour, offset_ms: 0 },
+            WindowKind::Hop { slide_ms: hour / 2, size_ms: hour, offset_ms: 0 },
         ),
         (
             "CUMULATE(TABLE s, DESCRIPTOR(ts), INTERVAL '1' HOUR, INTERVAL '1' DAY)",
-            Window::Cumulate { step_ms: hour, max_ms: day, offset_ms: 0 },
+            WindowKind::Cumulate { step_ms: hour, max_ms: day, offset_ms: 0 },
         ),
         (
             "SESSION(TABLE s PARTITION BY k, DESCRIPTOR(ts), INTERVAL '1:30' MINUTE TO SECOND)",
-            Window::Session { gap_ms: 90_000 },
+            WindowKind::Session { gap_ms: 90_000 },
         ),
         (
             "TUMBLE((SELECT * FROM s WHERE n > 1), DESCRIPTOR(ts), INTERVAL '1' HOUR)",
-            Window::Tumble { size_ms: hour, offset_ms: 0 },
+            WindowKind::Tumble { size_ms: hour, offset_ms: 0 },
         ),
     ] {
         for from in [format!("TABLE({call})"), call.to_string()] {
@@ -324,7 +324,7 @@ fn unaggregated_sessions_get_all_input_rows() {
                 "rows that a condition leaves out hold sessions together\n{}",
                 ef_proto::plan::text(&plan)
             );
-            let from = |edge: &Edge| plan.operators.iter().find(|op| op.id == edge.from);
+            let from = |edge: &PlanEdge| plan.operators.iter().find(|op| op.id == edge.from);
             below.extend(plan.inputs_of(operator.id).filter_map(from));
         }
     }
@@ -362,7 +362,7 @@ fn late_rows_go_to_their_table_and_only_with_a_window_above() {
         ),
         4,
     );
-    assert_eq!(plan.edges.iter().filter(|edge| edge.output == Output::Late).count(), 1);
+    assert_eq!(plan.edges.iter().filter(|edge| edge.output == EdgeOutput::Late).count(), 1);
     let error = refused(&format!("{tables}\nSELECT k FROM s;"));
     assert!(error.message.contains("so no row can be late"), "{error}");
     assert_eq!((error.line, error.column), (1, 99), "{error}");
@@ -411,7 +411,7 @@ fn literals_have_flinks_types() {
             String,
             Boolean,
             Date,
-            Timestamp(ef_proto::schema::Unit::Milli),
+            Timestamp(ef_proto::schema::TimestampUnit::Milli),
             Int32,
             Decimal { precision: 13, scale: 1 }
         ]

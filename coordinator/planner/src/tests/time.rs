@@ -1,8 +1,8 @@
 //! Which columns stay time attributes, and why the others do not.
 
 use super::{TABLES, planned, try_plan};
-use ef_proto::plan::{OperatorKind, Plan, Time, Window};
-use ef_proto::schema::{DataType, Unit};
+use ef_proto::plan::{OperatorKind, Plan, TimeDomain, WindowKind};
+use ef_proto::schema::{DataType, TimestampUnit};
 
 /// More tables, and the views that the cases below take their input from.
 const VIEWS: &str = "
@@ -53,12 +53,12 @@ fn a_time_attribute_stays_one_through_what_does_not_change_it() {
     ] {
         let plan = planned(&tumble(input, column), 1);
         let hourly = plan.operators.iter().find_map(|op| match &op.kind {
-            OperatorKind::WindowAggregate(w) if w.window == (Window::Tumble { size_ms: 3_600_000, offset_ms: 0 }) => {
+            OperatorKind::WindowAggregate(w) if w.window == (WindowKind::Tumble { size_ms: 3_600_000, offset_ms: 0 }) => {
                 Some(w.time)
             }
             _ => None,
         });
-        assert!(matches!(hourly, Some(Time::Event { .. })), "{input}.{column}: {hourly:?}");
+        assert!(matches!(hourly, Some(TimeDomain::Event { .. })), "{input}.{column}: {hourly:?}");
     }
 }
 
@@ -77,7 +77,7 @@ fn a_window_over_proctime_is_of_processing_time() {
             ),
             1,
         );
-        let times: Vec<Time> = plan
+        let times: Vec<TimeDomain> = plan
             .operators
             .iter()
             .filter_map(|op| match &op.kind {
@@ -85,7 +85,7 @@ fn a_window_over_proctime_is_of_processing_time() {
                 _ => None,
             })
             .collect();
-        assert_eq!(times, [Time::Processing], "{input}");
+        assert_eq!(times, [TimeDomain::Processing], "{input}");
     }
 }
 
@@ -139,7 +139,7 @@ fn in_oslo(query: &str) -> Plan {
 
 #[test]
 fn windows_of_instants_follow_the_sessions_time_zone() {
-    let millis = DataType::Timestamp(Unit::Milli);
+    let millis = DataType::Timestamp(TimestampUnit::Milli);
     let types = |query: &str| {
         let plan = in_oslo(query);
         let sink = plan.operators.last().expect("a sink");
@@ -156,7 +156,7 @@ fn windows_of_instants_follow_the_sessions_time_zone() {
         ),
     ] {
         let (types, plan) = types(&query);
-        assert_eq!(types, [millis.clone(), millis.clone(), DataType::TimestampLtz(Unit::Milli)], "{query}");
+        assert_eq!(types, [millis.clone(), millis.clone(), DataType::TimestampLtz(TimestampUnit::Milli)], "{query}");
         let zones = plan.operators.iter().filter_map(|op| match &op.kind {
             OperatorKind::WindowAggregate(w) => Some(w.zone.clone()),
             OperatorKind::WindowAssign(w) => Some(w.zone.clone()),

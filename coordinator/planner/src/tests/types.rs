@@ -2,7 +2,7 @@
 
 use super::{bound, refused};
 use crate::bind::bound::Bound;
-use ef_proto::schema::{DataType, Field, Unit};
+use ef_proto::schema::{DataType, Field, TimestampUnit};
 
 fn row(fields: &[(&str, DataType, bool)]) -> DataType {
     DataType::Row(fields.iter().map(|(name, ty, nullable)| Field::new(*name, ty.clone(), *nullable)).collect())
@@ -54,15 +54,15 @@ fn type_names_mean_what_they_mean_in_flink() {
         ("DATE", Date),
         ("TIME", Time),
         ("TIME(3) WITHOUT TIME ZONE", Time),
-        ("TIMESTAMP", Timestamp(Unit::Micro)),
-        ("TIMESTAMP(0)", Timestamp(Unit::Milli)),
-        ("TIMESTAMP(3)", Timestamp(Unit::Milli)),
-        ("TIMESTAMP(4)", Timestamp(Unit::Micro)),
-        ("TIMESTAMP(6) WITHOUT TIME ZONE", Timestamp(Unit::Micro)),
-        ("TIMESTAMP(9)", Timestamp(Unit::Nano)),
-        ("TIMESTAMP_LTZ", TimestampLtz(Unit::Micro)),
-        ("TIMESTAMP_LTZ(3)", TimestampLtz(Unit::Milli)),
-        ("TIMESTAMP(9) WITH LOCAL TIME ZONE", TimestampLtz(Unit::Nano)),
+        ("TIMESTAMP", Timestamp(TimestampUnit::Micro)),
+        ("TIMESTAMP(0)", Timestamp(TimestampUnit::Milli)),
+        ("TIMESTAMP(3)", Timestamp(TimestampUnit::Milli)),
+        ("TIMESTAMP(4)", Timestamp(TimestampUnit::Micro)),
+        ("TIMESTAMP(6) WITHOUT TIME ZONE", Timestamp(TimestampUnit::Micro)),
+        ("TIMESTAMP(9)", Timestamp(TimestampUnit::Nano)),
+        ("TIMESTAMP_LTZ", TimestampLtz(TimestampUnit::Micro)),
+        ("TIMESTAMP_LTZ(3)", TimestampLtz(TimestampUnit::Milli)),
+        ("TIMESTAMP(9) WITH LOCAL TIME ZONE", TimestampLtz(TimestampUnit::Nano)),
         ("ARRAY<INT>", array(Int32)),
         ("INT ARRAY", array(Int32)),
         ("ARRAY<ARRAY<STRING>>", array(array(String))),
@@ -72,7 +72,7 @@ fn type_names_mean_what_they_mean_in_flink() {
         ("ROW<a INT NOT NULL, `select` DATE 'a comment'>", row(&[("a", Int32, false), ("select", Date, true)])),
         (
             "ROW<a ROW<b MAP<STRING, ROW<c TIMESTAMP(3)>>>>",
-            row(&[("a", row(&[("b", map(String, row(&[("c", Timestamp(Unit::Milli), true)])), true)]), true)]),
+            row(&[("a", row(&[("b", map(String, row(&[("c", Timestamp(TimestampUnit::Milli), true)])), true)]), true)]),
         ),
     ];
     for (sql, expected) in table {

@@ -9,7 +9,7 @@ use datafusion_expr::planner::TypePlanner;
 use datafusion_sql::sqlparser::ast::{DataType as SqlType, Ident};
 use datafusion_sql::sqlparser::parser::{Parser, ParserError};
 use datafusion_sql::sqlparser::tokenizer::Token;
-use ef_proto::schema::{DataType, Field, Unit};
+use ef_proto::schema::{DataType, Field, TimestampUnit};
 use std::sync::Arc;
 
 const CARRIER: &str = "__ef_type";
@@ -279,11 +279,11 @@ fn zone(parser: &mut Parser) -> Result<bool, ParserError> {
     Ok(local)
 }
 
-fn precision(parser: &mut Parser, max: u64, default: u8) -> Result<Unit, ParserError> {
+fn precision(parser: &mut Parser, max: u64, default: u8) -> Result<TimestampUnit, ParserError> {
     let at = parser.peek_nth_token(1);
     match arguments(parser, 1)?.first() {
-        None => Ok(Unit::of_precision(default)),
-        Some(precision) if *precision <= max => Ok(Unit::of_precision(*precision as u8)),
+        None => Ok(TimestampUnit::of_precision(default)),
+        Some(precision) if *precision <= max => Ok(TimestampUnit::of_precision(*precision as u8)),
         Some(_) => parser.expected(&format!("a precision from 0 to {max}"), at),
     }
 }

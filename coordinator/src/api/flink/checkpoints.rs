@@ -9,7 +9,7 @@ use crate::leader::{Look, Request, Response, Seen};
 use axum::Json;
 use axum::body::Bytes;
 use axum::http::StatusCode;
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::job_config::JobConfig;
 use ef_proto::wire::generated::control::*;
 use serde::Deserialize;
@@ -74,7 +74,7 @@ pub async fn list(job: Named) -> Answer {
 pub async fn details(job: Named) -> Answer {
     let found = all(&job).await?.into_iter().find(|checkpoint| checkpoint.epoch.to_string() == job.part("epoch"));
     let checkpoint =
-        found.ok_or_else(|| Error::new(Code::NotFound, "this checkpoint is not among the newest of the job"))?;
+        found.ok_or_else(|| Error::new(ErrorCode::NotFound, "this checkpoint is not among the newest of the job"))?;
     let traces = look!(job.handle, Look::Traces { job: job.row.id.clone() }, Seen::Traces)?.traces;
     let spans = traces.iter().filter(|trace| trace.epoch == checkpoint.epoch).flat_map(|trace| &trace.spans);
     let mut shown = statistics(&checkpoint, job.row.subtasks);
@@ -149,7 +149,7 @@ pub async fn savepoint_status(job: Named) -> Answer {
     let request = Request::ListSavepoints(ListSavepointsRequest { job: job.row.id.clone() });
     let savepoints = ask!(job.handle, request, Response::Savepoints(all) => all.savepoints)?;
     let found = savepoints.into_iter().find(|savepoint| long_id(&savepoint.id) == job.part("trigger"));
-    let savepoint = found.ok_or_else(|| Error::new(Code::NotFound, "the job has no savepoint with this trigger id"))?;
+    let savepoint = found.ok_or_else(|| Error::new(ErrorCode::NotFound, "the job has no savepoint with this trigger id"))?;
     let (status, operation) = match savepoint.state.as_str() {
         "IN_PROGRESS" => ("IN_PROGRESS", Value::Null),
         "COMPLETED" => ("COMPLETED", json!({ "location": savepoint.path })),

@@ -10,7 +10,7 @@ use crate::leader::{Look, Request, Response, Seen};
 use axum::Json;
 use axum::extract::Query;
 use axum::http::StatusCode;
-use ef_proto::counters::{Counter, Counts};
+use ef_proto::counters::{Counter, CounterValues};
 use ef_proto::error::Error;
 use ef_proto::wire::generated::control::*;
 use serde_json::{Value, json};
@@ -108,7 +108,7 @@ pub async fn status(Named { row, .. }: Named) -> Json<Value> {
 pub async fn details(job: Named) -> Answer {
     let (graph, row) = (job.graph().await?, &job.row);
     let vertex = |vertex: &Vertex<'_>| {
-        let (first, last) = (Counts::from(&vertex.first.counters), Counts::from(&vertex.last.counters));
+        let (first, last) = (CounterValues::from(&vertex.first.counters), CounterValues::from(&vertex.last.counters));
         let shown = json!({
             "id": vertex.id, "slotSharingGroupId": long_id(""), "name": vertex.name, "maxParallelism": graph.max_parallelism,
             "parallelism": vertex.task.parallelism, "status": states(row).1,
@@ -129,7 +129,7 @@ pub async fn details(job: Named) -> Answer {
 }
 
 /// A task's I/O metrics, from the counters of its first and last operator. Bytes are counted only at sources and sinks.
-pub(super) fn io(first: &Counts, last: &Counts) -> Value {
+pub(super) fn io(first: &CounterValues, last: &CounterValues) -> Value {
     json!({
         "read-bytes": first[Counter::Bytes], "read-bytes-complete": true,
         "write-bytes": last[Counter::Bytes], "write-bytes-complete": true,

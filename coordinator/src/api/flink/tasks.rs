@@ -8,8 +8,8 @@ use crate::api::now_ms;
 use crate::leader::{Look, Seen};
 use axum::Json;
 use axum::extract::Query;
-use ef_proto::counters::{Counter, Counts};
-use ef_proto::error::{Code, Error};
+use ef_proto::counters::{Counter, CounterValues};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::wire::generated::control::SubtaskRow;
 use serde_json::{Value, json};
 
@@ -24,7 +24,7 @@ struct Task {
 async fn find(job: &Named) -> Result<Task, Error> {
     let graph = job.graph().await?;
     let vertex = vertices(&graph).into_iter().find(|vertex| vertex.id == job.part("vertex"));
-    let vertex = vertex.ok_or_else(|| Error::new(Code::NotFound, "the job has no vertex with this id"))?;
+    let vertex = vertex.ok_or_else(|| Error::new(ErrorCode::NotFound, "the job has no vertex with this id"))?;
     let of = async |operator: &str| {
         look!(job.handle, Look::Subtasks { job: job.row.id.clone(), operator: operator.into() }, Seen::Subtasks)
     };
@@ -36,7 +36,7 @@ async fn find(job: &Named) -> Result<Task, Error> {
 pub async fn details(job: Named) -> Answer {
     let task = find(&job).await?;
     let subtask = |(first, last): &(SubtaskRow, SubtaskRow)| {
-        let counts = Counts::from_iter([(Counter::RowsIn, first.rows_in), (Counter::RowsOut, last.rows_out)]);
+        let counts = CounterValues::from_iter([(Counter::RowsIn, first.rows_in), (Counter::RowsOut, last.rows_out)]);
         let shown = json!({
             "subtask": first.index, "status": states(&job.row).1, "attempt": job.row.restarts, "endpoint": first.worker,
             "host": first.worker, "taskmanager-id": first.worker, "metrics": io(&counts, &counts), "status-duration": {},

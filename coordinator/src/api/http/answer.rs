@@ -7,7 +7,7 @@ use axum::extract::FromRequestParts;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response as Page};
-use ef_proto::error::{Code, Error, ErrorSubject};
+use ef_proto::error::{ErrorCode, Error, ErrorSubject};
 use ef_proto::wire::code_name;
 use serde_json::json;
 use std::convert::Infallible;
@@ -41,14 +41,14 @@ impl From<Error> for Refusal {
     }
 }
 
-pub fn status(code: Code) -> StatusCode {
+pub fn status(code: ErrorCode) -> StatusCode {
     match code {
-        Code::Invalid => StatusCode::BAD_REQUEST,
-        Code::NotFound => StatusCode::NOT_FOUND,
-        Code::Conflict => StatusCode::CONFLICT,
-        Code::Denied => StatusCode::FORBIDDEN,
-        Code::NotLeader | Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
-        Code::Corrupt | Code::Internal => StatusCode::INTERNAL_SERVER_ERROR,
+        ErrorCode::Invalid => StatusCode::BAD_REQUEST,
+        ErrorCode::NotFound => StatusCode::NOT_FOUND,
+        ErrorCode::Conflict => StatusCode::CONFLICT,
+        ErrorCode::Denied => StatusCode::FORBIDDEN,
+        ErrorCode::NotLeader | ErrorCode::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        ErrorCode::Corrupt | ErrorCode::Internal => StatusCode::INTERNAL_SERVER_ERROR,
     }
 }
 
@@ -65,7 +65,7 @@ impl IntoResponse for Refusal {
 pub type Answer<T> = Result<Json<T>, Refusal>;
 
 pub async fn within<T>(limit: Duration, answer: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-    let late = || Error::new(Code::Unavailable, format!("the coordinator did not answer within {} s", limit.as_secs()));
+    let late = || Error::new(ErrorCode::Unavailable, format!("the coordinator did not answer within {} s", limit.as_secs()));
     timeout(limit, answer).await.unwrap_or_else(|_| Err(late()))
 }
 

@@ -7,7 +7,7 @@ use crate::api::{access, limits, models};
 use crate::leader::{Request, Response};
 use axum::extract::{Path, Query};
 use axum::{Extension, Json};
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::wire::generated::access::Caller;
 use ef_proto::wire::generated::control::*;
 use serde::Deserialize;
@@ -152,7 +152,7 @@ pub async fn sites(By(handle): By) -> Answer<ListSitesResponse> {
 pub async fn site(by: By, Path(name): Path<String>) -> Answer<Site> {
     limits::named("site", &name)?;
     let found = sites(by).await?.0.sites.into_iter().find(|site| site.name == name);
-    Ok(Json(found.ok_or_else(|| Error::new(Code::NotFound, format!("there is no site `{name}`")))?))
+    Ok(Json(found.ok_or_else(|| Error::new(ErrorCode::NotFound, format!("there is no site `{name}`")))?))
 }
 
 pub async fn models(By(handle): By, Extension(context): Extension<Arc<Context>>) -> Answer<ListModelsResponse> {

@@ -12,7 +12,7 @@ use axum::Extension;
 use axum::extract::Query;
 use axum::http::header;
 use axum::response::{IntoResponse, Response as Page};
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::JobId;
 use ef_proto::wire::generated::control::{Job, JobDescription, JobRequest};
 use serde::Deserialize;
@@ -50,7 +50,7 @@ async fn gather(handle: &Handle, context: &Context, with_subtasks: bool) -> Resu
         jobs.push(match job.ended_at_ms {
             0 => match running(handle, &job, with_subtasks).await {
                 // The job was removed or replanned since it was listed.
-                Err(error) if error.code == Code::NotFound => JobFigures { job, ..JobFigures::default() },
+                Err(error) if error.code == ErrorCode::NotFound => JobFigures { job, ..JobFigures::default() },
                 found => found?,
             },
             _ => JobFigures { job, ..JobFigures::default() },

@@ -19,7 +19,7 @@ fn guarded(handle: Handle) -> Gate {
 async fn token_scheme_is_case_insensitive() {
     let token = Token { root: None, id: "t-1".into(), secret: Secret::new().expect("chance") }.reveal();
     for (header, taken) in [("Bearer", true), ("bearer", true), ("BEARER ", true), ("Basic", false), ("", false)] {
-        let (handle, asked) = leader(|_| Err(Error::new(Code::Denied, "revoked")));
+        let (handle, asked) = leader(|_| Err(Error::new(ErrorCode::Denied, "revoked")));
         let request = axum::http::Request::get("/api/v1/jobs").header("authorization", format!("{header} {token}"));
         let request = request.body(Body::empty()).expect("a request");
         let response = router(guarded(handle), &Rim::default()).oneshot(request).await;
@@ -47,12 +47,12 @@ async fn unauthenticated_gets_401_and_unauthorized_gets_403() {
             "GET",
             "/metrics",
             Some(&*token),
-            Some(Code::Denied),
+            Some(ErrorCode::Denied),
             401,
             Some("Bearer realm=\"EdgeFlow\", error=\"invalid_token\""),
         ),
         ("POST", "/api/v1/jobs/j/cancel", Some(&*token), None, 403, None),
-        ("GET", "/api/v1/jobs", Some(&*token), Some(Code::Unavailable), 503, None),
+        ("GET", "/api/v1/jobs", Some(&*token), Some(ErrorCode::Unavailable), 503, None),
         ("GET", "/health", None, None, 200, None),
     ] {
         let viewer = viewer.clone();

@@ -27,7 +27,7 @@ impl Rig {
                 *kept.lock().expect("no panics") = Some(link);
                 Ok(Answer::Done)
             }
-            Ask::SiteText(SiteRevision { job, .. }) if job == "gone" => Err(Error::new(Code::NotFound, "it has ended")),
+            Ask::SiteText(SiteRevision { job, .. }) if job == "gone" => Err(Error::new(ErrorCode::NotFound, "it has ended")),
             Ask::SiteText(SiteRevision { job, revision, .. }) => {
                 Ok(Answer::SiteText(SiteText { job, revision, request: None }))
             }
@@ -115,9 +115,9 @@ async fn site_gets_missing_revisions_before_the_job_list() {
     site.hears_all(&["text a#2"]).await;
     rig.tell(wanted(&[("a", 2), ("b", 2)]));
     site.hears_all(&["text b#2", "run a#2 b#2"]).await;
-    rig.tell(Err(Error::new(Code::Conflict, "two machines")));
+    rig.tell(Err(Error::new(ErrorCode::Conflict, "two machines")));
     let end = site.hears().await.expect_err("the stream ends");
-    assert!(end.code == Code::Conflict && end.message.contains("two machines"), "{end}");
+    assert!(end.code == ErrorCode::Conflict && end.message.contains("two machines"), "{end}");
     let is_lost = |request: &Ask| matches!(request, Ask::SiteLost { site, .. } if site == "plant-a");
     assert!(rig.asked.lock().expect("no panics").iter().any(is_lost), "the leader knows");
 }
@@ -140,7 +140,7 @@ async fn site_may_report_thousands_of_child_sites() {
 async fn refused_or_misbehaving_site_gets_the_reason() {
     let rig = Rig::new().await;
     let mut stranger = rig.dial("stranger").await;
-    assert!(stranger.hears().await.is_err_and(|end| end.code == Code::Invalid && end.message.contains("no such tier")));
+    assert!(stranger.hears().await.is_err_and(|end| end.code == ErrorCode::Invalid && end.message.contains("no such tier")));
     let mut twice = rig.dial("plant-a").await;
     twice.say(Report::Hello(SiteHello::default())).await;
     twice.hears_all(&["welcome"]).await;

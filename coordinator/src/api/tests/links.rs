@@ -1,7 +1,7 @@
 //! Tests of connections that break silently, and of the traffic on idle connections.
 
 use super::*;
-use ef_proto::rpc::Report;
+use ef_proto::rpc::WorkerMessage;
 use ef_proto::wire::generated::agent::agents_client::AgentsClient;
 use ef_proto::wire::generated::control::sites_client::SitesClient;
 use std::io::{Read, Write};
@@ -78,7 +78,7 @@ async fn session_over_a_dead_link_ends_by_itself() {
     let mut client = AgentsClient::new(endpoint.connect().await.expect("connects"));
     let (reports, stream) = mpsc::channel(4);
     let _orders = client.session(ReceiverStream::new(stream)).await.expect("the stream opens at once");
-    let hello = Report::Hello(crate::workers::tests::hello("w"));
+    let hello = WorkerMessage::Hello(crate::workers::tests::hello("w"));
     reports.send((&hello).into()).await.expect("the stream is open");
     assert!(matches!(mailbox.recv().await, Some(Message::Connected { .. })));
     behind.frozen.store(true, Ordering::SeqCst);

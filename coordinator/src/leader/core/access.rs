@@ -5,11 +5,11 @@ use crate::access::{Caller, Right};
 use crate::leader::mailbox::Response;
 use crate::meta::Command;
 use crate::meta::access::{self, Change, GRACE_MS, Grants, Member, Token, unknown_token};
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::{DeploymentId, WorkerId};
-use ef_proto::place::fits;
-use ef_proto::rpc::Command::Cancel;
-use ef_proto::rpc::{Hello, OrderBody};
+use ef_proto::placement::fits;
+use ef_proto::rpc::AgentCommand::Cancel;
+use ef_proto::rpc::{WorkerHello, CoordinatorMessageBody};
 use ef_proto::wire::generated::access as wire;
 use ef_tls::Role;
 
@@ -25,7 +25,7 @@ impl Core {
             }
             Grants::Join { role, .. } => {
                 let message = format!("token `{id}` lets a {} join, and is not for calls", role.name());
-                Err(Error::new(Code::Denied, message))
+                Err(Error::new(ErrorCode::Denied, message))
             }
         }
     }
@@ -36,13 +36,13 @@ impl Core {
         let Right::Person(_) = self.caller.right else { return Ok(()) };
         match self.meta.access.tokens.get(&self.caller.proof) {
             Some(token) if !token.revoked => Ok(()),
-            _ => Err(Error::new(Code::Denied, format!("token `{}` has been revoked", self.caller.proof))),
+            _ => Err(Error::new(ErrorCode::Denied, format!("token `{}` has been revoked", self.caller.proof))),
         }
     }
 
     /// Checks the member that a certificate names: it must not be revoked, and the key must be the member's.
     pub(super) fn recognise(&self, id: &str, key: Option<&str>) -> Result<(), Error> {
-        let denied = |what: &str| Err(Error::new(Code::Denied, format!("`{id}` {what}")));
+        let denied = |what: &str| Err(Error::new(ErrorCode::Denied, format!("`{id}` {what}")));
         match (self.meta.access.members.get(id), key) {
             (Some(member), _) if member.revoked => denied("has been revoked"),
             (None, Some(_)) => denied("is not a member; it needs a token to join"),
@@ -88,7 +88,7 @@ impl Core {
 
     pub(super) fn revoke_token(&mut self, id: RequestId, token: &str, now: u64) -> Result<(), Error> {
         let found = self.meta.access.tokens.get(token);
-        let found = found.ok_or_else(|| Error::new(Code::NotFound, format!("there is no token `{token}`")))?;
+        let found = found.ok_or_else(|| Error::new(ErrorCode::NotFound, format!("there is no token `{token}`")))?;
         let shown = show_token(&Token { revoked: true, ..found.clone() }, now);
         let change = Change::RevokeToken { id: token.into() };
         self.propose_and_reply(Command::Access(Box::new(change)), id, Response::Token(shown));
@@ -102,15 +102,15 @@ impl Core {
         if member.token.is_empty() {
             let name = member.id();
             let known = self.meta.access.members.get(&name);
-            let unknown = || Error::new(Code::Denied, format!("there is no member `{name}`; it needs a token to join"));
+            let unknown = || Error::new(ErrorCode::Denied, format!("there is no member `{name}`; it needs a token to join"));
             let known = known.ok_or_else(unknown)?;
             if !proven && !known.has_key(&member.key) {
                 let message = format!("`{name}` is known by another key; it needs a token to join again");
-                return Err(Error::new(Code::Denied, message));
+                return Err(Error::new(ErrorCode::Denied, message));
             }
             if known.expires_at_ms + GRACE_MS <= now {
                 let message = format!("the certificate of `{name}` ended too long ago; it needs a token to join again");
-                return Err(Error::new(Code::Denied, message));
+                return Err(Error::new(ErrorCode::Denied, message));
             }
             (member.tier, member.site) = (known.tier, known.site.clone());
         } else {
@@ -121,14 +121,14 @@ impl Core {
                     if member.role == Role::Site && !site.is_empty() && !fits(site, &member.name) =>
                 {
                     let message = format!("token `{}` is for the site `{site}`, not for `{}`", token.id, member.name);
-                    return Err(Error::new(Code::Denied, message));
+                    return Err(Error::new(ErrorCode::Denied, message));
                 }
                 Grants::Join { role, tier, site } if *role == member.role => {
                     (member.tier, member.site) = (*tier, site.clone());
                 }
                 _ => {
                     let message = format!("token `{}` does not let a {} join", token.id, member.role.name());
-                    return Err(Error::new(Code::Denied, message));
+                    return Err(Error::new(ErrorCode::Denied, message));
                 }
             }
         }
@@ -149,10 +149,10 @@ impl Core {
                 let inherited = submitted.part.as_ref().filter(|part| part.is_inherited(&submitted.job));
                 if inherited.is_some_and(|part| self.meta.held(&part.job).is_none()) {
                     let message = "another job has started from this savepoint meanwhile, or it was disposed of";
-                    return Some(Error::new(Code::Conflict, message));
+                    return Some(Error::new(ErrorCode::Conflict, message));
                 }
                 let there = self.meta.jobs.get(&submitted.job).filter(|job| !job.state.has_ended())?;
-                Some(Error::new(Code::Conflict, format!("job `{}` has been submitted meanwhile", there.id)))
+                Some(Error::new(ErrorCode::Conflict, format!("job `{}` has been submitted meanwhile", there.id)))
             }
             _ => None,
         }
@@ -169,7 +169,7 @@ impl Core {
         for (job, region) in self.regions_on(&worker) {
             let incarnation = self.meta.jobs[&job].regions[&region].incarnation;
             let deployment = DeploymentId { job, region, incarnation };
-            self.send(&worker, OrderBody::Command { deployment, command: Cancel });
+            self.send(&worker, CoordinatorMessageBody::Command { deployment, command: Cancel });
         }
         self.out.push(Effect::Close { session });
     }
@@ -186,7 +186,7 @@ impl Core {
         now: u64,
     ) -> Result<(), Error> {
         let key = access::member_id(role, &name);
-        let missing = || Error::new(Code::NotFound, format!("there is no member `{key}`"));
+        let missing = || Error::new(ErrorCode::NotFound, format!("there is no member `{key}`"));
         let member = match self.meta.access.members.get(&key) {
             Some(known) => Member { revoked: true, ..known.clone() },
             None if unknown => Member::revoked(role, name, now),
@@ -199,11 +199,11 @@ impl Core {
 
     /// Checks that an enrolled worker has the tier and site that its token granted, and is not revoked. A worker
     /// without a member record is local or has an externally issued certificate.
-    pub(super) fn check_member(&self, hello: &Hello) -> Result<(), Error> {
+    pub(super) fn check_member(&self, hello: &WorkerHello) -> Result<(), Error> {
         let id = access::member_id(Role::Worker, &hello.worker.0);
         match self.meta.access.members.get(&id) {
             None => Ok(()),
-            Some(member) if member.revoked => Err(Error::new(Code::Denied, format!("`{id}` has been revoked"))),
+            Some(member) if member.revoked => Err(Error::new(ErrorCode::Denied, format!("`{id}` has been revoked"))),
             Some(member) => member.check_place(hello.tier, &hello.site),
         }
     }

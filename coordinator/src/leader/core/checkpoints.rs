@@ -5,10 +5,10 @@ use super::{Core, Effect};
 use crate::insight::traces::Step as Traced;
 use crate::meta::{CheckpointRecord, Command, JobState};
 use ef_proto::checkpoint::{Manifest, OperatorState, StateFile};
-use ef_proto::error::{Code, Error, ErrorKind};
+use ef_proto::error::{ErrorCode, Error, ErrorKind};
 use ef_proto::failure::JobFailure;
 use ef_proto::ids::{Epoch, JobId, OperatorId};
-use ef_proto::machine::checkpoint::{Action, Cause, Checkpoints, Event as Step, Parts};
+use ef_proto::machine::checkpoint::{Action, CheckpointCause, CheckpointMachine, Event as Step, ManifestParts};
 use ef_proto::rpc;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -29,7 +29,7 @@ impl Core {
             match action {
                 Action::Trigger { epoch, cause } => self.triggered(job, epoch, cause, now),
                 Action::PutManifest(parts) => self.put(job, parts, now),
-                Action::Complete(epoch) => self.broadcast(job, &rpc::Command::Complete { epoch }),
+                Action::Complete(epoch) => self.broadcast(job, &rpc::AgentCommand::Complete { epoch }),
                 Action::Abort { epoch, reason } => self.aborted(job, epoch, self.by_name(job, reason), now),
                 Action::FailJob { reason } => self.checkpoints_failed(job, self.by_name(job, reason), now),
                 Action::Retire(epochs) => drop(self.propose(Command::Retire { job: job.clone(), epochs })),
@@ -58,11 +58,11 @@ impl Core {
         let newest = self.meta.jobs.get(job).and_then(|job| job.newest()).map_or(Epoch(0), |record| record.epoch);
         if run.machine.in_flight() != Some(*epoch) && *epoch > newest {
             let epoch = *epoch;
-            self.broadcast(job, &rpc::Command::Abort { epoch });
+            self.broadcast(job, &rpc::AgentCommand::Abort { epoch });
         }
     }
 
-    fn triggered(&mut self, job: &JobId, epoch: Epoch, cause: Cause, now: u64) {
+    fn triggered(&mut self, job: &JobId, epoch: Epoch, cause: CheckpointCause, now: u64) {
         let Some(run) = self.runs.get_mut(job) else { return };
         if run.suspension != Suspension::None {
             run.machine.pause();
@@ -75,7 +75,7 @@ impl Core {
         run.trace(|traces| traces.trigger(epoch, now));
         let Some(meta) = self.meta.jobs.get(job) else { return };
         // After the terminal checkpoint there is nothing to redeploy.
-        if meta.pending.is_some() && run.change == ChangePhase::None && cause != Cause::Terminal {
+        if meta.pending.is_some() && run.change == ChangePhase::None && cause != CheckpointCause::Terminal {
             run.change = ChangePhase::AwaitsCheckpoint(epoch);
         }
         let reserved = meta.reserved;
@@ -111,9 +111,9 @@ impl Core {
     }
 
     /// Builds the manifest and sends it to the store, once all tasks have acknowledged.
-    fn put(&mut self, job: &JobId, parts: Parts, now: u64) {
+    fn put(&mut self, job: &JobId, parts: ManifestParts, now: u64) {
         let Some(run) = self.runs.get_mut(job) else { return };
-        let Parts { epoch, terminal, triggered_at_ms, states } = parts;
+        let ManifestParts { epoch, terminal, triggered_at_ms, states } = parts;
         run.trace(|traces| traces.checkpoint_passed(epoch, Traced::Tasks, now));
         let mut operators: BTreeMap<OperatorId, OperatorState> = BTreeMap::new();
         for (subtask, state) in states {
@@ -141,7 +141,7 @@ impl Core {
     pub(super) fn stored(&mut self, job: &JobId, epoch: Epoch, result: Result<(), Error>, now: u64) {
         if let Err(error) = result {
             let reason = error.message;
-            if error.code == Code::Conflict {
+            if error.code == ErrorCode::Conflict {
                 let reason = format!("the manifest of checkpoint {epoch}: {reason}");
                 return self.fail(job, JobFailure::new(ErrorKind::StateStore, reason), now);
             }
@@ -208,7 +208,7 @@ impl Core {
     }
 
     fn aborted(&mut self, job: &JobId, epoch: Epoch, reason: String, now: u64) {
-        self.broadcast(job, &rpc::Command::Abort { epoch });
+        self.broadcast(job, &rpc::AgentCommand::Abort { epoch });
         let Some(run) = self.runs.get_mut(job) else { return };
         let switched = self.meta.jobs.get(job).is_some_and(|job| run.switches(job));
         let Some(in_flight) = run.in_flight.take_if(|in_flight| in_flight.epoch == epoch) else { return };
@@ -244,7 +244,7 @@ impl Core {
         let Some(run) = self.runs.get_mut(job) else { return };
         let Some(meta) = self.meta.jobs.get(job) else { return };
         let (all, sinks) = (run.subtasks(None), sinks(&run.plan));
-        let machine = Checkpoints::new(run.config.clone(), all, sinks, Some(run.machine.last()));
+        let machine = CheckpointMachine::new(run.config.clone(), all, sinks, Some(run.machine.last()));
         run.machine = machine.retaining(meta.checkpoints.iter().map(|record| record.epoch)).paused();
         let failure = JobFailure::new(run.checkpoint_error, cause);
         let wanted = !run.savepoints.is_empty() || meta.pending.is_some();
@@ -262,11 +262,11 @@ impl Core {
     }
 }
 
-pub(super) fn cause_name(cause: Cause, savepoint: bool) -> &'static str {
+pub(super) fn cause_name(cause: CheckpointCause, savepoint: bool) -> &'static str {
     match cause {
         _ if savepoint => "savepoint",
-        Cause::Periodic => "periodic",
-        Cause::Requested => "requested",
-        Cause::Terminal => "terminal",
+        CheckpointCause::Periodic => "periodic",
+        CheckpointCause::Requested => "requested",
+        CheckpointCause::Terminal => "terminal",
     }
 }

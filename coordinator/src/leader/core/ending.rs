@@ -45,7 +45,7 @@ impl Core {
         let failed = meta.is_none_or(|meta| meta.state == JobState::Failed);
         let goes_on = self.meta.is_saved(job) || failed || self.config.alone;
         let abandoned = meta.is_some_and(|meta| meta.abandoned) && !self.config.alone;
-        self.broadcast(job, &if goes_on { rpc::Command::Cancel } else { rpc::Command::End });
+        self.broadcast(job, &if goes_on { rpc::AgentCommand::Cancel } else { rpc::AgentCommand::End });
         if let Some(run) = self.runs.get_mut(job) {
             let is_elsewhere = run.regions.iter().any(|region| region.deployment.is_none());
             run.end = End::Decided;
@@ -86,10 +86,10 @@ impl Core {
     }
 
     /// The Stop command for the sources of a stopping job. None while they must still read rows from sites.
-    pub(super) fn stop_order(&self, job: &JobId) -> Option<rpc::Command> {
+    pub(super) fn stop_order(&self, job: &JobId) -> Option<rpc::AgentCommand> {
         let (meta, run) = (self.meta.jobs.get(job)?, self.runs.get(job)?);
         let drain = meta.stopping.as_ref()?.drain;
         let stops = run.end == End::SitesAreDone || !meta.awaits_sites() || meta.offered().is_none();
-        stops.then_some(rpc::Command::Stop { drain })
+        stops.then_some(rpc::AgentCommand::Stop { drain })
     }
 }

@@ -11,7 +11,7 @@ use crate::meta::{Job, JobState};
 use ef_proto::counters::Counter;
 use ef_proto::error::Error;
 use ef_proto::ids::SubtaskId;
-use ef_proto::plan::{self, Exchange, Operator, Plan, Task};
+use ef_proto::plan::{self, ExchangeStrategy, PlanOperator, Plan, PlanTask};
 use ef_proto::wire::generated::control::*;
 use std::collections::BTreeMap;
 
@@ -88,7 +88,7 @@ impl Core {
                 skew: load.and_then(Load::skew).map(rounded),
             });
         }
-        let busy_ms = |op: &Operator| shares.get(&op.id).map(|share| (share.min(1.0) * 1000.0).round() as u32);
+        let busy_ms = |op: &PlanOperator| shares.get(&op.id).map(|share| (share.min(1.0) * 1000.0).round() as u32);
         graph.operators = plan.operators.iter().map(|op| show_operator(&plan, op, run, paces, busy_ms(op))).collect();
         Ok(graph)
     }
@@ -109,7 +109,7 @@ impl Core {
     }
 
     /// For a pending job, the reason why each worker cannot run it.
-    fn refusals(&self, job: &Job, tasks: &[Task]) -> BTreeMap<String, String> {
+    fn refusals(&self, job: &Job, tasks: &[PlanTask]) -> BTreeMap<String, String> {
         if job.state != JobState::Pending || job.is_held() {
             return BTreeMap::new();
         }
@@ -161,7 +161,7 @@ impl Core {
 
 fn show_operator(
     plan: &Plan,
-    op: &Operator,
+    op: &PlanOperator,
     run: Option<&Run>,
     paces: Option<Fresh<'_>>,
     busy_ms: Option<u32>,
@@ -183,13 +183,13 @@ fn show_operator(
     }
 }
 
-fn show_edge(plan: &Plan, edge: &plan::Edge) -> GraphEdge {
+fn show_edge(plan: &Plan, edge: &plan::PlanEdge) -> GraphEdge {
     let exchange = match edge.exchange {
-        Exchange::Forward => "forward",
-        Exchange::Hash(_) => "hash",
-        Exchange::Rebalance => "rebalance",
-        Exchange::Gather => "gather",
-        Exchange::Broadcast => "broadcast",
+        ExchangeStrategy::Forward => "forward",
+        ExchangeStrategy::Hash(_) => "hash",
+        ExchangeStrategy::Rebalance => "rebalance",
+        ExchangeStrategy::Gather => "gather",
+        ExchangeStrategy::Broadcast => "broadcast",
     };
     let (from, to) = (edge.from.to_string(), edge.to.to_string());
     GraphEdge { from, to, exchange: exchange.into(), description: plan::edge_text(plan, edge) }

@@ -5,10 +5,10 @@ use super::{Core, view};
 use crate::insight::{failures, sites};
 use crate::leader::mailbox::{Look, Seen};
 use crate::meta::Job;
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::SubtaskId;
-use ef_proto::plan::{Operator, Plan};
-use ef_proto::rpc::{Command, OrderBody, Sample};
+use ef_proto::plan::{PlanOperator, Plan};
+use ef_proto::rpc::{AgentCommand, CoordinatorMessageBody, RowSample};
 use ef_proto::wire::generated::control::{Failures, Fleet, LogLines, TableColumn, TableRows, Traces};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -70,7 +70,7 @@ impl Core {
         let rows = observed.rows.entry(op.id).or_default();
         (shown.rows, shown.first, shown.skipped) = (rows.rows.iter().cloned().collect(), rows.first, rows.skipped);
         // Renew the sampling command well before it expires on the workers, but not on every request.
-        if now < rows.asked_ms + self.config.heartbeat_interval_ms * u64::from(Sample::HEARTBEATS) / 4 {
+        if now < rows.asked_ms + self.config.heartbeat_interval_ms * u64::from(RowSample::HEARTBEATS) / 4 {
             return Ok(shown);
         }
         let root = plan.tasks().of(op.id).map_or(op.id, |task| task.root);
@@ -81,15 +81,15 @@ impl Core {
         };
         let places: BTreeSet<_> = sampling.filter_map(place).collect();
         rows.asked_ms = if places.is_empty() { 0 } else { now };
-        let command = Command::Sample { operator: op.id, rows: Sample::ROWS.div_ceil(op.parallelism.max(1)) };
+        let command = AgentCommand::Sample { operator: op.id, rows: RowSample::ROWS.div_ceil(op.parallelism.max(1)) };
         for (worker, deployment) in places {
-            self.send(&worker, OrderBody::Command { deployment, command: command.clone() });
+            self.send(&worker, CoordinatorMessageBody::Command { deployment, command: command.clone() });
         }
         Ok(shown)
     }
 }
 
-pub fn operator_of<'a>(plan: &'a Plan, id: &str) -> Result<&'a Operator, Error> {
+pub fn operator_of<'a>(plan: &'a Plan, id: &str) -> Result<&'a PlanOperator, Error> {
     let found = plan.operators.iter().find(|op| op.id.to_string() == id);
-    found.ok_or_else(|| Error::new(Code::NotFound, format!("job `{}` has no operator with the id `{id}`", plan.name)))
+    found.ok_or_else(|| Error::new(ErrorCode::NotFound, format!("job `{}` has no operator with the id `{id}`", plan.name)))
 }

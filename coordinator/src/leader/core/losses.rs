@@ -10,10 +10,10 @@ use super::Core;
 use super::run::Run;
 use crate::manifests::savepoint;
 use crate::meta::{Command, Job};
-use ef_proto::counters::{Counter, Counts};
+use ef_proto::counters::{Counter, CounterValues};
 use ef_proto::ids::{Epoch, JobId, SubtaskId};
-use ef_proto::left::{Left, left, summary};
-use ef_proto::losses::{self, Notice};
+use ef_proto::state_loss::{StateLoss, left, summary};
+use ef_proto::losses::{self, LossNotice};
 use ef_proto::rpc::SubtaskLoad;
 use ef_proto::wire::generated::control::{Losses, SiteJob, StateMapping};
 
@@ -50,7 +50,7 @@ impl Run {
     }
 
     /// The losses counted in this cluster under this leader.
-    pub(super) fn lost(&self) -> Counts {
+    pub(super) fn lost(&self) -> CounterValues {
         let mut sum = self.past;
         self.loads.values().for_each(|load| sum.add(&load.counts.only(Counter::is_told)));
         sum
@@ -62,7 +62,7 @@ impl Run {
     }
 }
 
-fn counts(losses: Option<&Losses>) -> Counts {
+fn counts(losses: Option<&Losses>) -> CounterValues {
     losses.map(Losses::counts).unwrap_or_default()
 }
 
@@ -72,7 +72,7 @@ impl Core {
         let (Some(run), Some(job)) = (self.runs.get_mut(id), self.meta.jobs.get(id)) else { return };
         let loads: Vec<&SubtaskLoad> = run.loads.values().collect();
         let mut commands = Vec::new();
-        for Notice { key, message } in losses::notices(&run.plan, &loads, NOTICE_ROWS) {
+        for LossNotice { key, message } in losses::notices(&run.plan, &loads, NOTICE_ROWS) {
             let known = job.events.iter().any(|event| event.kind == LOSS && event.message.starts_with(&key));
             if run.noted.insert(key) && !known {
                 commands.push(Command::Note { job: id.clone(), at_ms: now, kind: LOSS.into(), message });
@@ -113,7 +113,7 @@ impl Core {
     }
 
     pub(super) fn note_new_text(&mut self, id: &JobId, epoch: Epoch, mapping: &[StateMapping], now: u64) {
-        let Left { lost, changed } = left(mapping);
+        let StateLoss { lost, changed } = left(mapping);
         for (kind, lines) in [(LOSS, lost), ("REPLACE", changed)] {
             let Some(said) = summary(lines) else { continue };
             let message = format!("new revision, from checkpoint {epoch}: {said}");

@@ -5,7 +5,7 @@ use super::run::Rates;
 use crate::meta::Command;
 use ef_proto::ids::JobId;
 use ef_proto::losses;
-use ef_proto::standstill::waits_for_time;
+use ef_proto::stall::waits_for_time;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The kind of job events that concern sites.

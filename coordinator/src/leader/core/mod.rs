@@ -48,12 +48,12 @@ use crate::audit::Author;
 use crate::meta::{Change, Command, Meta, Submitted};
 use crate::planner::Cut;
 use ef_proto::checkpoint::Manifest;
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::failure::JobFailure;
 use ef_proto::features::{CLUSTER, Feature};
 use ef_proto::ids::{Epoch, JobId, WorkerId};
-use ef_proto::place::Tier;
-use ef_proto::rpc::{Hello, Order, Report};
+use ef_proto::placement::Tier;
+use ef_proto::rpc::{WorkerHello, CoordinatorMessage, WorkerMessage};
 use ef_proto::wire::generated::control::{
     CheckpointRequest, ExplainRequest, RescaleJobRequest, SavepointRequest, SubmitRequest, SubmitResponse,
 };
@@ -142,12 +142,12 @@ pub enum Event {
     },
     Connected {
         session: SessionId,
-        hello: Hello,
+        hello: WorkerHello,
     },
     Report {
         worker: WorkerId,
         session: SessionId,
-        report: Report,
+        report: WorkerMessage,
     },
     Disconnected {
         worker: WorkerId,
@@ -210,7 +210,7 @@ pub enum Effect {
     Send {
         worker: WorkerId,
         session: SessionId,
-        order: Order,
+        order: CoordinatorMessage,
     },
     /// Ends a worker's stream.
     Close {
@@ -402,7 +402,7 @@ impl Core {
             Event::Request { id, .. } | Event::Planned { id, .. } | Event::Replanned { id, .. }
                 if self.term.is_none() =>
             {
-                self.reply(id, Err(Error::new(Code::Unavailable, "this coordinator does not lead yet; try again")));
+                self.reply(id, Err(Error::new(ErrorCode::Unavailable, "this coordinator does not lead yet; try again")));
             }
             Event::Tick => self.tick(now),
             Event::Connected { session, hello } => self.connected(session, hello, now),

@@ -9,14 +9,14 @@ use super::{Core, RequestId};
 use crate::leader::mailbox::{Desired, ModelJob, Refusal, Response};
 use crate::meta::{Assigned, Command, Job, JobState};
 use ef_proto::error::ErrorSubject;
-use ef_proto::error::{Code, Error, ErrorKind};
+use ef_proto::error::{ErrorCode, Error, ErrorKind};
 use ef_proto::failure::JobFailure;
 use ef_proto::features::Feature;
 use ef_proto::ids::{DeploymentId, JobId, WorkerId};
-use ef_proto::machine::checkpoint::Cause;
-use ef_proto::model::{ABOVE, Assignment, REGISTRY, Reference, Served, TALLIES};
+use ef_proto::machine::checkpoint::CheckpointCause;
+use ef_proto::model::{ABOVE, ModelAssignment, REGISTRY, ModelReference, ServedModel, TALLIES};
 use ef_proto::plan::OperatorKind;
-use ef_proto::rpc::{self, OrderBody};
+use ef_proto::rpc::{self, CoordinatorMessageBody};
 use ef_proto::wire::generated::control::{Tallies, Tally};
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +30,7 @@ const TORN_MS: u64 = 200;
 /// The progress of one job's switch to new model versions.
 #[derive(Default)]
 pub struct Switch {
-    pub references: Vec<Reference>,
+    pub references: Vec<ModelReference>,
     desired: Desired,
     /// An `Assign` has been proposed.
     is_proposed: bool,
@@ -53,12 +53,12 @@ pub struct Watcher {
 }
 
 impl Switch {
-    pub fn new(references: Vec<Reference>) -> Switch {
+    pub fn new(references: Vec<ModelReference>) -> Switch {
         Switch { references, ..Switch::default() }
     }
 
     /// The desired versions of a reference, unless they are unresolved or were rejected by a worker.
-    fn available(&self, reference: &str, now: u64) -> Option<&Served> {
+    fn available(&self, reference: &str, now: u64) -> Option<&ServedModel> {
         let served = self.desired.get(reference)?.as_ref().ok()?;
         let is_refused = self.refusals.iter().any(|(refusal, until_ms)| refusal.served == *served && now < *until_ms);
         (!is_refused).then_some(served)
@@ -114,17 +114,17 @@ impl Core {
         }
         let restored = run.manifest.as_ref().map(|manifest| manifest.models.clone()).unwrap_or_default();
         let is_used = run.regions_with_models().iter().any(|region| job.regions.contains_key(region));
-        let start = |reference: &Reference| {
-            let is_whole = |served: &&Served| served.champion.is_some() || reference.optional;
+        let start = |reference: &ModelReference| {
+            let is_whole = |served: &&ServedModel| served.champion.is_some() || reference.optional;
             let desired = switch.desired.get(&reference.to_string()).cloned();
             let had = current.of(reference).filter(is_whole).filter(|had| match &desired {
                 Some(Ok(desired)) => is_used || desired.champion == had.champion,
                 _ => true,
             });
-            let champion = desired.map(|found| found.map(|served| Served { candidate: None, share: 0, ..served }));
+            let champion = desired.map(|found| found.map(|served| ServedModel { candidate: None, share: 0, ..served }));
             restored.of(reference).filter(is_whole).or(had).cloned().map(Ok).or(champion)
         };
-        let models: Option<Result<Vec<Served>, String>> = switch.references.iter().map(start).collect();
+        let models: Option<Result<Vec<ServedModel>, String>> = switch.references.iter().map(start).collect();
         match models.filter(|_| !switch.is_proposed) {
             None => {}
             Some(Ok(models)) if models == current.models => return true,
@@ -142,7 +142,7 @@ impl Core {
                     0 if models == restored.models => restored.generation,
                     last => last.max(restored.generation) + 1,
                 };
-                self.assign(id, Assigned::Start(Assignment { generation, models }), now);
+                self.assign(id, Assigned::Start(ModelAssignment { generation, models }), now);
             }
         }
         false
@@ -160,7 +160,7 @@ impl Core {
         run.switch.asked.clear();
         if matches!(assigned, Assigned::Drop(_)) {
             // Let workers free the versions that they loaded for the abandoned generation.
-            self.broadcast(id, &rpc::Command::Prepare(job.scoring.current.clone()));
+            self.broadcast(id, &rpc::AgentCommand::Prepare(job.scoring.current.clone()));
         }
         self.schedule(now);
         self.steer(id, now);
@@ -194,8 +194,8 @@ impl Core {
         {
             return;
         }
-        let wanted = |current: &Served| switch.available(&current.reference, now).unwrap_or(current).clone();
-        let models: Vec<Served> = scoring.current.models.iter().map(wanted).collect();
+        let wanted = |current: &ServedModel| switch.available(&current.reference, now).unwrap_or(current).clone();
+        let models: Vec<ServedModel> = scoring.current.models.iter().map(wanted).collect();
         let next = match &scoring.next {
             None if models == scoring.current.models => return,
             Some(_) if models == scoring.current.models => {
@@ -206,14 +206,14 @@ impl Core {
             }
             Some(next) if next.models == models => next.clone(),
             _ => {
-                return self.assign(id, Assigned::Next(Assignment { generation: scoring.generation + 1, models }), now);
+                return self.assign(id, Assigned::Next(ModelAssignment { generation: scoring.generation + 1, models }), now);
             }
         };
         let new: Vec<_> = run.deployments().filter(|(id, runs)| *runs && !switch.asked.contains_key(id)).collect();
         run.switch.asked.extend(new.iter().map(|(id, _)| (id.clone(), false)));
         let requests = run.is_prepared() && !std::mem::replace(&mut run.switch.is_requested, true);
         for ((deployment, worker), _) in new {
-            self.send(&worker, OrderBody::Command { deployment, command: rpc::Command::Prepare(next.clone()) });
+            self.send(&worker, CoordinatorMessageBody::Command { deployment, command: rpc::AgentCommand::Prepare(next.clone()) });
         }
         if requests {
             self.request_checkpoint(id, now);
@@ -236,7 +236,7 @@ impl Core {
             run.switch.asked.entry(by).and_modify(|is_ready| *is_ready = true);
             return self.steer(&id, now);
         };
-        let is_final = matches!(error.code, Code::Invalid | Code::Corrupt);
+        let is_final = matches!(error.code, ErrorCode::Invalid | ErrorCode::Corrupt);
         let (model, version) = match error.subject.as_deref() {
             Some(ErrorSubject::Model { name, version }) => (Some(name.as_str()), *version),
             _ => (None, 0),
@@ -247,8 +247,8 @@ impl Core {
         };
         // Reject only the models that the error names, so that the job's other models still switch.
         let new = || next.models.iter().filter(|served| !job.scoring.current.models.contains(served));
-        let is_named = |served: &&Served| {
-            Reference::parse(&served.reference).is_some_and(|it| match model {
+        let is_named = |served: &&ServedModel| {
+            ModelReference::parse(&served.reference).is_some_and(|it| match model {
                 Some(model) => it.model == model,
                 // A worker of release 0.1.0 names the model only in its message.
                 None => reason.contains(&format!("of `{}`", it.model)),
@@ -266,12 +266,12 @@ impl Core {
     }
 
     /// The model versions for the rows after the barrier that is about to be sent.
-    pub(super) fn models_of_barrier(&mut self, id: &JobId) -> Assignment {
+    pub(super) fn models_of_barrier(&mut self, id: &JobId) -> ModelAssignment {
         let (Some(job), Some(run)) = (self.meta.jobs.get(id), self.runs.get_mut(id)) else {
-            return Assignment::default();
+            return ModelAssignment::default();
         };
         run.switch.is_requested = false;
-        let is_last = run.in_flight.as_ref().is_none_or(|in_flight| in_flight.cause == Cause::Terminal);
+        let is_last = run.in_flight.as_ref().is_none_or(|in_flight| in_flight.cause == CheckpointCause::Terminal);
         let is_ready = !is_last && job.stopping.is_none() && !run.switch.is_proposed && run.is_prepared();
         job.scoring.next.as_ref().filter(|_| is_ready).unwrap_or(&job.scoring.current).clone()
     }
@@ -297,7 +297,7 @@ impl Core {
     /// the next change.
     pub(super) fn watch_models(&mut self, id: RequestId, at_once: bool) {
         if let Some(earlier) = self.watcher.waiting.replace(id) {
-            self.reply(earlier, Err(Error::new(Code::Conflict, "another call waits for the jobs with models")));
+            self.reply(earlier, Err(Error::new(ErrorCode::Conflict, "another call waits for the jobs with models")));
         }
         if at_once || self.watcher.has_news {
             self.tell_models();
@@ -323,7 +323,7 @@ impl Core {
 
 fn model_job(job: &Job, run: &Run) -> ModelJob {
     let kinds = || run.plan.operators.iter().map(|op| &op.kind);
-    let scores = |reference: &Reference| {
+    let scores = |reference: &ModelReference| {
         kinds().any(
             |kind| matches!(kind, OperatorKind::Score(score) if score.reference.to_string() == reference.to_string()),
         )

@@ -8,7 +8,7 @@ use crate::insight::rows::Rows;
 use crate::insight::traces::{Step, Steps, Traces};
 use crate::leader::mailbox::Request;
 use crate::meta::{Command, JobState};
-use ef_proto::counters::{Counter, Kind};
+use ef_proto::counters::{Counter, CounterKind};
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::{JobId, OperatorId};
 use ef_proto::rpc::SubtaskLoad;
@@ -77,7 +77,7 @@ impl Run {
         if load.counts[Counter::RowsIn] > 0 {
             traces.change_passed(Step::FirstRow, now);
         }
-        for (counter, sum) in load.counts.iter().filter(|(counter, _)| counter.kind() == Kind::Loss) {
+        for (counter, sum) in load.counts.iter().filter(|(counter, _)| counter.kind() == CounterKind::Loss) {
             if self.loads.get(&load.subtask).is_none_or(|known| known.counts[counter] < sum) {
                 lost_at_ms.insert(counter, now);
             }

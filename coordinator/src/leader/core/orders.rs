@@ -2,17 +2,17 @@
 
 use super::{Core, Effect};
 use ef_proto::ids::{DeploymentId, JobId, WorkerId};
-use ef_proto::rpc::{self, Order, OrderBody};
+use ef_proto::rpc::{self, CoordinatorMessage, CoordinatorMessageBody};
 
 impl Core {
     /// Sends a command to a worker, if it is connected.
-    pub(super) fn send(&mut self, worker: &WorkerId, body: OrderBody) {
+    pub(super) fn send(&mut self, worker: &WorkerId, body: CoordinatorMessageBody) {
         let (Some(term), Some(session)) = (self.term(), self.workers.session(worker)) else { return };
-        self.out.push(Effect::Send { worker: worker.clone(), session, order: Order { term, body } });
+        self.out.push(Effect::Send { worker: worker.clone(), session, order: CoordinatorMessage { term, body } });
     }
 
     /// Sends a command to all workers of a job, once for each deployment.
-    pub(super) fn broadcast(&mut self, job: &JobId, command: &rpc::Command) {
+    pub(super) fn broadcast(&mut self, job: &JobId, command: &rpc::AgentCommand) {
         let Some(run) = self.runs.get(job) else { return };
         let to: Vec<(WorkerId, DeploymentId)> = run
             .regions
@@ -24,7 +24,7 @@ impl Core {
             .collect();
         let replaced = if self.config.skip_fence { self.replaced(job) } else { Vec::new() };
         for (worker, deployment) in to.into_iter().chain(replaced) {
-            self.send(&worker, OrderBody::Command { deployment, command: command.clone() });
+            self.send(&worker, CoordinatorMessageBody::Command { deployment, command: command.clone() });
         }
     }
 

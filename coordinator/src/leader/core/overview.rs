@@ -10,7 +10,7 @@ use crate::insight::{cluster, sites};
 use crate::meta::{Job, JobState};
 use ef_proto::backlog::by_now;
 use ef_proto::counters::Counter;
-use ef_proto::standstill::Kind;
+use ef_proto::stall::StallKind;
 use ef_proto::wire::generated::control::{ClusterResponse, Finding, Findings, JobRow, Overview, Site};
 
 /// A failed job is reported as a finding for this long, unless a newer job has the same name.
@@ -96,7 +96,7 @@ impl Core {
             || self.meta.jobs.values().any(|other| other.name == job.name && other.submitted_at_ms > job.since_ms);
         match job.state {
             JobState::Failed => now < job.since_ms + FAILED_MS && !is_replaced(),
-            JobState::Pending if finding.kind == Kind::Workers.name() => now >= job.since_ms + MOMENT_MS,
+            JobState::Pending if finding.kind == StallKind::Workers.name() => now >= job.since_ms + MOMENT_MS,
             _ => needs_attention(finding),
         }
     }

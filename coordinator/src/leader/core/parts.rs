@@ -6,12 +6,12 @@ use crate::leader::mailbox::{Response, SourceAt};
 use crate::meta::{self, Command, Job, JobState};
 use crate::planner::Cut;
 use ef_proto::connector::SourceConnector;
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::{JobId, OperatorId, SubtaskId};
 use ef_proto::keys::hash_bytes;
-use ef_proto::place::Tier;
-use ef_proto::plan::{Operator, OperatorKind, Plan};
-use ef_proto::rpc::Backlog;
+use ef_proto::placement::Tier;
+use ef_proto::plan::{PlanOperator, OperatorKind, Plan};
+use ef_proto::rpc::SinkBacklog;
 use ef_proto::wire::generated::control::{Part, SubmitRequest};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +26,7 @@ impl Core {
     pub(super) fn submit_part(&mut self, id: RequestId, mut request: SubmitRequest) -> Result<()> {
         let Some(part) = &request.part else { return Ok(()) };
         if self.caller.right != Right::Local {
-            return Err(Error::new(Code::Denied, "`part` is set by a site's own coordinator alone"));
+            return Err(Error::new(ErrorCode::Denied, "`part` is set by a site's own coordinator alone"));
         }
         let usable = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
         if part.job.is_empty() || !part.job.chars().all(usable) {
@@ -140,7 +140,7 @@ impl Core {
     /// Pauses (holds) this site's part of a parent's job at its next checkpoint, or resumes it.
     pub(super) fn hold(&mut self, id: RequestId, job: &JobId, hold: bool, now: u64) -> Result<()> {
         let Some(run) = self.runs.get(job).filter(|run| !run.is_over()) else {
-            return Err(Error::new(Code::NotFound, format!("job `{job}` does not run")));
+            return Err(Error::new(ErrorCode::NotFound, format!("job `{job}` does not run")));
         };
         let regions = (0..run.tasks.regions).collect();
         let (job, at_ms) = (job.clone(), now);
@@ -161,7 +161,7 @@ impl Core {
              {what} it there",
             job.name
         );
-        Err(Error::new(Code::Conflict, message))
+        Err(Error::new(ErrorCode::Conflict, message))
     }
 
     /// Rejects checkpoints and savepoints of a job that has no operators in this cluster.
@@ -170,7 +170,7 @@ impl Core {
             true => {
                 let message =
                     format!("cannot {what} job `{}`: it has no operators here; sites run all of it", job.name);
-                Err(Error::new(Code::Conflict, message))
+                Err(Error::new(ErrorCode::Conflict, message))
             }
             false => Ok(()),
         }
@@ -192,7 +192,7 @@ impl Core {
 
     /// Finds the worker that runs the first subtask of the source that reads this stream from sites.
     pub(super) fn source_of(&self, stream: &str) -> Result<SourceAt> {
-        let reads = |op: &&Operator| match &op.kind {
+        let reads = |op: &&PlanOperator| match &op.kind {
             OperatorKind::Source(source) => matches!(&source.connector,
                 SourceConnector::Bridge(bridge) if bridge.stream == stream && bridge.listen.is_empty()),
             _ => false,
@@ -206,13 +206,13 @@ impl Core {
             let worker = region.tasks.get(&SubtaskId { operator: task.root, index: 0 })?;
             Some(&self.workers.known.get(worker)?.hello.data_address)
         };
-        let waits = || Error::new(Code::Unavailable, format!("the source of stream `{stream}` is not deployed yet"));
+        let waits = || Error::new(ErrorCode::Unavailable, format!("the source of stream `{stream}` is not deployed yet"));
         let address = deployed().ok_or_else(waits)?;
         Ok(if address.is_empty() { SourceAt::Here } else { SourceAt::Worker(address.clone()) })
     }
 
     /// Rows that wait here to be sent to the parent, by job.
-    pub(super) fn backlogs(&self) -> BTreeMap<JobId, Backlog> {
+    pub(super) fn backlogs(&self) -> BTreeMap<JobId, SinkBacklog> {
         self.runs.iter().filter_map(|(id, run)| Some((id.clone(), backlog(run)?))).collect()
     }
 }
@@ -230,14 +230,14 @@ fn tiers_here(job: &Job) -> BTreeSet<Tier> {
 }
 
 /// The job's backlog of rows for the parent. None if the job sends no rows or is about to end.
-pub(super) fn backlog(run: &super::Run) -> Option<Backlog> {
+pub(super) fn backlog(run: &super::Run) -> Option<SinkBacklog> {
     let backlogs = run.loads.values().filter_map(|load| load.backlog);
     backlogs.reduce(add).filter(|_| !run.is_over())
 }
 
-fn add(a: Backlog, b: Backlog) -> Backlog {
+fn add(a: SinkBacklog, b: SinkBacklog) -> SinkBacklog {
     let oldest = [a.since_ms, b.since_ms].into_iter().filter(|since_ms| *since_ms > 0).min();
-    Backlog {
+    SinkBacklog {
         rows: a.rows + b.rows,
         bytes: a.bytes + b.bytes,
         since_ms: oldest.unwrap_or(0),

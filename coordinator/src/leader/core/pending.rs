@@ -7,7 +7,7 @@ use crate::meta::Command;
 use ef_proto::ids::{Epoch, JobId, SubtaskId};
 use ef_proto::machine::checkpoint::Event as Step;
 use ef_proto::plan::Plan;
-use ef_proto::rpc::{self, OrderBody};
+use ef_proto::rpc::{self, CoordinatorMessageBody};
 use std::sync::Arc;
 
 impl Core {
@@ -72,7 +72,7 @@ impl Core {
             run.let_go(subtask);
         }
         for (worker, deployment) in orders {
-            self.send(&worker, OrderBody::Command { deployment, command: rpc::Command::Cancel });
+            self.send(&worker, CoordinatorMessageBody::Command { deployment, command: rpc::AgentCommand::Cancel });
         }
         let reason = "redeployed".to_string();
         self.step_machine(id, Step::Restarting { subtasks: gone, reason }, now);

@@ -9,8 +9,8 @@ use ef_proto::checkpoint::Manifest;
 use ef_proto::error::{Error, ErrorKind};
 use ef_proto::failure::JobFailure;
 use ef_proto::ids::{Epoch, Incarnation, JobId, WorkerId};
-use ef_proto::plan::{Plan, Task, Tasks};
-use ef_proto::rpc::{self, OrderBody, Placement};
+use ef_proto::plan::{Plan, PlanTask, TaskGraph};
+use ef_proto::rpc::{self, CoordinatorMessageBody, RegionPlacement};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -151,15 +151,15 @@ impl Core {
             let address = self.workers.known.get(id).map(|known| known.hello.data_address.clone());
             (id.clone(), address.unwrap_or_default())
         };
-        let placement = Placement {
+        let placement = RegionPlacement {
             here: worker.clone(),
             peers: deployed.slots.keys().map(address).collect(),
             tasks: deployed.tasks.clone(),
         };
         let slots = deployed.slots.get(worker).copied().unwrap_or(1);
-        let stop = stop.map(|order| matches!(order, rpc::Command::Stop { drain: true }));
+        let stop = stop.map(|order| matches!(order, rpc::AgentCommand::Stop { drain: true }));
         let (plan, state) = (replace::plan_to_send(meta, &self.meta), meta.state_root.clone());
-        let deploy = rpc::Deploy {
+        let deploy = rpc::DeployRequest {
             plan,
             placement,
             restore,
@@ -173,12 +173,12 @@ impl Core {
         let Some(region) = run.regions.get_mut(number as usize) else { return };
         region.workers.insert(worker.clone(), Assignment { boot, running: false });
         let Some(deployment) = region.deployment.clone() else { return };
-        self.send(worker, OrderBody::Command { deployment, command: rpc::Command::Deploy(Box::new(deploy)) });
+        self.send(worker, CoordinatorMessageBody::Command { deployment, command: rpc::AgentCommand::Deploy(Box::new(deploy)) });
     }
 
     /// Checks whether the regions would fit on the workers once their current deployments are removed. The error gives
     /// the reason.
-    pub(super) fn could_place(&self, job: &JobId, tasks: &Tasks, regions: &[u32]) -> Result<(), String> {
+    pub(super) fn could_place(&self, job: &JobId, tasks: &TaskGraph, regions: &[u32]) -> Result<(), String> {
         let mut views = self.worker_views(Some((job, regions)));
         for region in regions {
             place_region(tasks, *region, &mut views, &BTreeMap::new()).map_err(|Unplaceable(reason)| reason)?;
@@ -211,12 +211,12 @@ impl Core {
 }
 
 fn place_region(
-    tasks: &Tasks,
+    tasks: &TaskGraph,
     region: u32,
     views: &mut [WorkerView],
     previous: &BTreeMap<ef_proto::ids::SubtaskId, WorkerId>,
 ) -> Result<Placed, Unplaceable> {
-    let tasks: Vec<&Task> = tasks.in_region(region).collect();
+    let tasks: Vec<&PlanTask> = tasks.in_region(region).collect();
     let placed = place(&tasks, views, previous)?;
     for view in views {
         view.taken += placed.slots.get(&view.id).copied().unwrap_or(0);
@@ -225,7 +225,7 @@ fn place_region(
 }
 
 /// Returns the manifest reduced to the state of one region's operators.
-fn of_region(manifest: &Manifest, plan: &Plan, tasks: &Tasks, region: u32) -> Manifest {
+fn of_region(manifest: &Manifest, plan: &Plan, tasks: &TaskGraph, region: u32) -> Manifest {
     let places = savepoint::places(manifest, plan);
     let here = |id| places.get(&id).and_then(|new| tasks.of(*new)).is_some_and(|task| task.region == region);
     Manifest {

@@ -3,10 +3,10 @@
 
 use super::{Core, RequestId};
 use crate::meta::JobState;
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::JobId;
 use ef_proto::plan::OperatorKind;
-use ef_proto::rpc::Sample;
+use ef_proto::rpc::RowSample;
 use ef_proto::wire::generated::control::SubmitRequest;
 
 /// Time limit of a preview, long enough for a one-minute window.
@@ -19,7 +19,7 @@ impl Core {
         let running = self.meta.jobs.values().filter(|job| job.id.is_preview() && !job.state.has_ended());
         if running.count() >= PREVIEWS_MAX {
             let message = format!("{PREVIEWS_MAX} previews run already; each ends within {} s", PREVIEW_MS / 1000);
-            return Err(Error::new(Code::Unavailable, message));
+            return Err(Error::new(ErrorCode::Unavailable, message));
         }
         let SubmitRequest { sql, name, vars, models, .. } = request;
         let request = SubmitRequest { sql, name, vars, models, parallelism: Some(1), ..SubmitRequest::default() };
@@ -33,7 +33,7 @@ impl Core {
             return;
         };
         let mut sinks = run.plan.operators.iter().filter(|op| matches!(op.kind, OperatorKind::Sink(_)));
-        let has_rows = |rows: &crate::insight::rows::Rows| rows.skipped > 0 || rows.rows.len() >= Sample::ROWS as usize;
+        let has_rows = |rows: &crate::insight::rows::Rows| rows.skipped > 0 || rows.rows.len() >= RowSample::ROWS as usize;
         let reason = match sinks.all(|op| run.observed.rows.get(&op.id).is_some_and(has_rows)) {
             true => "the preview has its first rows".to_string(),
             false if now >= job.submitted_at_ms + PREVIEW_MS => format!("a preview ends after {} s", PREVIEW_MS / 1000),

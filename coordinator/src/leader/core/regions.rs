@@ -11,11 +11,11 @@ use ef_proto::error::ErrorKind;
 use ef_proto::failure::JobFailure;
 use ef_proto::features::Feature;
 use ef_proto::ids::{DeploymentId, Epoch, JobId, SubtaskId, WorkerId};
-use ef_proto::job_config::{JobConfig, Restarts};
-use ef_proto::machine::checkpoint::{Checkpoints, Event as Step};
+use ef_proto::job_config::{JobConfig, RestartTracker};
+use ef_proto::machine::checkpoint::{CheckpointMachine, Event as Step};
 use ef_proto::plan::Plan;
-use ef_proto::rpc::{self, Held, OrderBody, Phase};
-use ef_proto::standstill::Clocks;
+use ef_proto::rpc::{self, HeldDeployment, CoordinatorMessageBody, DeploymentPhase};
+use ef_proto::stall::SourceWatermarks;
 use rand::Rng;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -44,7 +44,7 @@ impl Core {
             if plan.operators.iter().any(|op| op.kind.is_bridge()) {
                 checkpoints.interval_ms.get_or_insert(CHECKPOINT_INTERVAL_DEFAULT_MS);
             }
-            Ok((plan, checkpoints, Restarts::new(config.restart)))
+            Ok((plan, checkpoints, RestartTracker::new(config.restart)))
         });
         let (plan, config, restarts) = match parsed {
             Ok(parsed) => parsed,
@@ -73,7 +73,7 @@ impl Core {
             // An earlier leader may have used all reserved epochs.
             None => job.reserved.max(newest),
         };
-        let machine = Checkpoints::new(config.clone(), subtasks(&plan, |_| true), sinks(&plan), Some(last));
+        let machine = CheckpointMachine::new(config.clone(), subtasks(&plan, |_| true), sinks(&plan), Some(last));
         let machine = machine.retaining(job.checkpoints.iter().map(|record| record.epoch)).paused();
         let run = Run {
             revision: job.revision,
@@ -106,7 +106,7 @@ impl Core {
             slowest: None,
             noted: BTreeSet::new(),
             absences_noted: BTreeSet::new(),
-            clocks: Clocks::default(),
+            clocks: SourceWatermarks::default(),
             watch: standstill::resumed(job, now),
             // Failures during the time without a leader do not count.
             obstacle_ms: now,
@@ -140,7 +140,7 @@ impl Core {
 
     /// Compares a worker's deployments with those that it should have. A missing deployment is resent if its Deploy was
     /// lost; otherwise its region has failed.
-    pub(super) fn reconcile(&mut self, job: &JobId, worker: &WorkerId, boot: u64, held: &[Held], now: u64) {
+    pub(super) fn reconcile(&mut self, job: &JobId, worker: &WorkerId, boot: u64, held: &[HeldDeployment], now: u64) {
         let Some(run) = self.runs.get(job) else { return };
         let restarted = format!("worker `{worker}` no longer runs its tasks: it was restarted");
         let leaving = format!("tasks on worker `{worker}` are shutting down");
@@ -152,9 +152,9 @@ impl Core {
                 continue;
             };
             match held.iter().find(|held| held.deployment == *deployment).map(|held| held.phase) {
-                Some(Phase::Starting | Phase::Running) => there.push((number, deployment.clone())),
+                Some(DeploymentPhase::Starting | DeploymentPhase::Running) => there.push((number, deployment.clone())),
                 // An earlier leader cancelled the deployment, or it failed while there was no leader.
-                Some(Phase::Leaving) => lost.push((number, &leaving)),
+                Some(DeploymentPhase::Leaving) => lost.push((number, &leaving)),
                 None if assignment.boot == Some(boot) && !assignment.running => again.push(number),
                 None => lost.push((number, &restarted)),
             }
@@ -181,12 +181,12 @@ impl Core {
             Some(epoch) => Epoch(epoch.0 - 1),
             None => run.machine.last(),
         };
-        let complete = newest.map(|epoch| rpc::Command::Complete { epoch });
-        let abort = (given_up > newest.unwrap_or_default()).then_some(rpc::Command::Abort { epoch: given_up });
+        let complete = newest.map(|epoch| rpc::AgentCommand::Complete { epoch });
+        let abort = (given_up > newest.unwrap_or_default()).then_some(rpc::AgentCommand::Abort { epoch: given_up });
         let collects = run.in_flight.as_ref().filter(|in_flight| matches!(in_flight.phase, CheckpointPhase::Collects));
         let trigger = collects.map(|in_flight| in_flight.trigger());
         for command in complete.into_iter().chain(abort).chain(trigger).chain(self.stop_order(job)) {
-            self.send(worker, OrderBody::Command { deployment: deployment.clone(), command });
+            self.send(worker, CoordinatorMessageBody::Command { deployment: deployment.clone(), command });
         }
     }
 
@@ -272,7 +272,7 @@ impl Core {
         }
         if !self.config.skip_fence {
             for (worker, deployment) in leaving {
-                self.send(&worker, OrderBody::Command { deployment, command: rpc::Command::Cancel });
+                self.send(&worker, CoordinatorMessageBody::Command { deployment, command: rpc::AgentCommand::Cancel });
             }
         }
         self.step_machine(job, Step::Restarting { subtasks, reason: cause.message.clone() }, now);

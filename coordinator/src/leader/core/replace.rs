@@ -13,7 +13,7 @@ use crate::manifests::{replacement, savepoint};
 use crate::meta::{Change, Command, Job, JobState, Meta, Parts, Pending, hex};
 use crate::planner::VERSION;
 use ef_proto::connector::SourceConnector;
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::{Epoch, JobId};
 use ef_proto::machine::checkpoint::Event as Step;
 use ef_proto::plan::{self, OperatorKind, Plan};
@@ -37,7 +37,7 @@ impl Core {
         let job = self.in_state(named, &REPLACEABLE, "replace the SQL of")?;
         if self.runs.get(&job.id).is_some_and(|run| run.machine.is_ending()) {
             let message = format!("job `{}` is at its end: it has read all its inputs", job.name);
-            return Err(Error::new(Code::Conflict, message));
+            return Err(Error::new(ErrorCode::Conflict, message));
         }
         Ok(job)
     }
@@ -85,7 +85,7 @@ impl Core {
         let (before, tasks) = (Plan::decode(&meta.plan)?.tasks(), Plan::decode(&change.plan)?.tasks());
         let regions: Vec<u32> = (0..before.regions.max(tasks.regions)).collect();
         self.could_place(job, &tasks, &regions)
-            .map_err(|reason| Error::new(Code::Conflict, format!("it would not fit: {reason}")))?;
+            .map_err(|reason| Error::new(ErrorCode::Conflict, format!("it would not fit: {reason}")))?;
         response.revision = revision;
         response.at_sites.iter_mut().for_each(|lost| lost.away = self.is_away(&lost.site));
         response.notices.extend(self.idle_workers(change.text.as_ref().and_then(|text| text.part.as_ref())));
@@ -102,7 +102,7 @@ impl Core {
 
     /// Cancels all tasks and restarts the job from the latest checkpoint, after a new revision or a rollback.
     pub(super) fn start_anew(&mut self, job: &JobId, now: u64) {
-        self.broadcast(job, &rpc::Command::Cancel);
+        self.broadcast(job, &rpc::AgentCommand::Cancel);
         self.adopt(job, now);
         if self.runs.get(job).is_some_and(|run| !run.savepoints.is_empty()) {
             self.request_checkpoint(job, now);
@@ -146,7 +146,7 @@ impl Core {
             Ok(plan) => {
                 // Sinks that the new revision removes must commit the rows of this checkpoint before their tasks end.
                 let goes =
-                    |op: &plan::Operator| matches!(op.kind, OperatorKind::Sink(_)) && plan.operator(op.id).is_none();
+                    |op: &plan::PlanOperator| matches!(op.kind, OperatorKind::Sink(_)) && plan.operator(op.id).is_none();
                 run.change = phase(run.plan.operators.iter().any(goes));
                 if let Some(manifest) = manifest.filter(|_| plan.operators.is_empty()) {
                     // A job without operators in this cluster takes no checkpoints, so the revision has no trial period.

@@ -5,7 +5,7 @@ use super::{Core, Described, Effect, RequestId};
 use crate::access::PARENT;
 use crate::leader::mailbox::{Request, Response};
 use crate::meta::{Change, Command, Job, JobState, Parts, Pending, Savepoint, Stopping, Submitted};
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::features::{CLUSTER, Feature};
 use ef_proto::ids::{JobId, WorkerId};
 use ef_proto::plan::Plan;
@@ -51,7 +51,7 @@ impl Core {
             Request::Submit(_) | Request::Preview(_) if self.config.alone => {
                 let message =
                     "this is `efctl run`, which runs the job of its file; submit to a coordinator or to `efctl serve`";
-                return Err(Error::new(Code::Conflict, message));
+                return Err(Error::new(ErrorCode::Conflict, message));
             }
             Request::Submit(request) if request.part.is_some() => return self.submit_part(id, request),
             Request::Submit(request) if !request.replace.is_empty() => return self.replace_job(id, request),
@@ -109,7 +109,7 @@ impl Core {
                         job.id,
                         if kept.is_empty() { "none".into() } else { kept.join(", ") }
                     );
-                    return Err(Error::new(Code::NotFound, message));
+                    return Err(Error::new(ErrorCode::NotFound, message));
                 }
                 let place = Described::Checkpoint(request, job.id.clone());
                 self.out.push(Effect::Describe { id, place });
@@ -186,14 +186,14 @@ impl Core {
         }
         let found = self.meta.jobs.values().filter(|job| job.name == named).filter(seen);
         let newest = found.max_by_key(|job| (!job.state.has_ended(), job.submitted_at_ms, job.id.clone()));
-        newest.ok_or_else(|| Error::new(Code::NotFound, format!("there is no job `{named}`")))
+        newest.ok_or_else(|| Error::new(ErrorCode::NotFound, format!("there is no job `{named}`")))
     }
 
     fn live(&self, named: &str) -> Result<&Job> {
         let job = self.job(named)?;
         if job.state.has_ended() {
             let message = format!("job `{}` ({}) is {} already", job.name, job.id, job.state.name());
-            return Err(Error::new(Code::Conflict, message));
+            return Err(Error::new(ErrorCode::Conflict, message));
         }
         Ok(job)
     }
@@ -211,7 +211,7 @@ impl Core {
             job.state.name(),
             accepted.join(" or ")
         );
-        Err(Error::new(Code::Conflict, message))
+        Err(Error::new(ErrorCode::Conflict, message))
     }
 
     pub(super) fn new_id(&mut self) -> String {
@@ -321,7 +321,7 @@ impl Core {
                 [] => {
                     let names: Vec<String> = plan.operators.iter().map(|op| format!("`{}`", op.name)).collect();
                     let message = format!("job `{}` has no operator `{named}`; it has {}", job.name, names.join(", "));
-                    return Err(Error::new(Code::NotFound, message));
+                    return Err(Error::new(ErrorCode::NotFound, message));
                 }
                 _ => {
                     let ids: Vec<String> = found.iter().map(|op| op.id.to_string()).collect();
@@ -341,7 +341,7 @@ impl Core {
     /// its plan with the current one.
     pub(super) fn check_not_changing(&self, job: &Job) -> Result<()> {
         if job.id.is_preview() {
-            return Err(Error::new(Code::Conflict, format!("job `{}` is a preview, which cannot be changed", job.id)));
+            return Err(Error::new(ErrorCode::Conflict, format!("job `{}` is a preview, which cannot be changed", job.id)));
         }
         let waits = job.pending.as_ref().filter(|pending| pending.rescale.is_some());
         let what = match waits {
@@ -349,7 +349,7 @@ impl Core {
             None if self.runs.get(&job.id).is_some_and(|run| run.rescaling) => String::new(),
             None => return Ok(()),
         };
-        Err(Error::new(Code::Conflict, format!("job `{}` is being changed already{what}", job.name)))
+        Err(Error::new(ErrorCode::Conflict, format!("job `{}` is being changed already{what}", job.name)))
     }
 
     pub(super) fn replanned(
@@ -387,7 +387,7 @@ impl Core {
         self.check_not_changing(job)?;
         let (old, new) = (Plan::decode(&job.plan)?, Plan::decode(&change.plan)?);
         let tasks = new.tasks();
-        let changed = |op: &&ef_proto::plan::Operator| {
+        let changed = |op: &&ef_proto::plan::PlanOperator| {
             old.operator(op.id).is_none_or(|before| before.parallelism != op.parallelism)
         };
         let mut regions: Vec<u32> =
@@ -416,13 +416,13 @@ impl Core {
         };
         if regions.is_empty() || dry_run {
             if !regions.is_empty() {
-                self.could_place(job_id, &tasks, &regions).map_err(|reason| Error::new(Code::Conflict, reason))?;
+                self.could_place(job_id, &tasks, &regions).map_err(|reason| Error::new(ErrorCode::Conflict, reason))?;
             }
             self.reply(id, Ok(Response::RescaleJob(response)));
             return Ok(());
         }
         self.could_place(job_id, &tasks, &regions)
-            .map_err(|reason| Error::new(Code::Conflict, format!("it would not fit: {reason}")))?;
+            .map_err(|reason| Error::new(ErrorCode::Conflict, format!("it would not fit: {reason}")))?;
         let widest = |plan: &Plan| plan.operators.iter().map(|op| op.parallelism).max().unwrap_or(0);
         let message = format!("rescaled from parallelism {} to {}", widest(&old), widest(&new));
         let pending = Pending { regions, rescale: Some(change), message };
@@ -437,7 +437,7 @@ impl Core {
         }
         let known: Vec<String> = self.workers.known.keys().map(|id| format!("`{id}`")).collect();
         let known = if known.is_empty() { "none is known".into() } else { format!("there are {}", known.join(", ")) };
-        Err(Error::new(Code::NotFound, format!("there is no worker `{named}`; {known}")))
+        Err(Error::new(ErrorCode::NotFound, format!("there is no worker `{named}`; {known}")))
     }
 
     fn cordon(&mut self, id: RequestId, request: CordonWorkerRequest) -> Result<()> {
@@ -470,7 +470,7 @@ impl Core {
                     crate::scheduler::place(&tasks, &views, &BTreeMap::new())
                 {
                     let message = format!("job `{job}` would not fit on the other workers: {reason}");
-                    return Err(Error::new(Code::Conflict, message));
+                    return Err(Error::new(ErrorCode::Conflict, message));
                 }
             }
         }

@@ -5,14 +5,14 @@ use super::models::Switch;
 use super::observe::Observed;
 use crate::meta::Deployed;
 use ef_proto::checkpoint::Manifest;
-use ef_proto::counters::{Counter, Counts};
+use ef_proto::counters::{Counter, CounterValues};
 use ef_proto::error::ErrorKind;
 use ef_proto::ids::{DeploymentId, Epoch, JobId, OperatorId, SubtaskId, WorkerId};
-use ef_proto::job_config::Restarts;
-use ef_proto::machine::checkpoint::{Cause, Checkpoints, Config};
-use ef_proto::plan::{OperatorKind, Plan, Tasks};
+use ef_proto::job_config::RestartTracker;
+use ef_proto::machine::checkpoint::{CheckpointCause, CheckpointMachine, CheckpointConfig};
+use ef_proto::plan::{OperatorKind, Plan, TaskGraph};
 use ef_proto::rpc::SubtaskLoad;
-use ef_proto::standstill::{Clocks, Watch};
+use ef_proto::stall::{SourceWatermarks, JobStallTracker};
 use ef_proto::wire::generated::control::{SlowestTask, TaskTime};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -24,10 +24,10 @@ pub struct Run {
     /// The job revision that the plan was created from.
     pub revision: u32,
     pub plan: Arc<Plan>,
-    pub tasks: Tasks,
-    pub config: Config,
-    pub machine: Checkpoints,
-    pub restarts: Restarts,
+    pub tasks: TaskGraph,
+    pub config: CheckpointConfig,
+    pub machine: CheckpointMachine,
+    pub restarts: RestartTracker,
     /// The regions, indexed by region number.
     pub regions: Vec<Region>,
     /// The progress of the change that the log stores as [`Job::pending`](crate::meta::Job::pending).
@@ -61,7 +61,7 @@ pub struct Run {
     /// The newest counters of each subtask.
     pub loads: BTreeMap<SubtaskId, SubtaskLoad>,
     /// Losses that subtasks counted before they restarted.
-    pub past: Counts,
+    pub past: CounterValues,
     /// How each task's thread spent its time between its last two heartbeats.
     pub times: BTreeMap<SubtaskId, TaskTime>,
     /// The slowest task in the latest checkpoint that tasks have reported on.
@@ -71,8 +71,8 @@ pub struct Run {
     /// The latest notices about offline sites.
     pub absences_noted: BTreeSet<String>,
     /// The event time of the job's sources, and what holds it back.
-    pub clocks: Clocks,
-    pub watch: Watch,
+    pub clocks: SourceWatermarks,
+    pub watch: JobStallTracker,
     /// When a task last reported being blocked by a server, a disk or a log.
     pub obstacle_ms: u64,
     pub sweep: Sweep,
@@ -150,18 +150,18 @@ pub struct Sweep {
 /// A checkpoint that has been triggered and has not completed yet.
 pub struct InFlight {
     pub epoch: Epoch,
-    pub cause: Cause,
+    pub cause: CheckpointCause,
     pub triggered_at_ms: u64,
     /// The savepoints that will be copied from this checkpoint.
     pub savepoints: Vec<String>,
     pub phase: CheckpointPhase,
     /// The model versions that the checkpoint's barrier carries. Set when the barrier is sent.
-    pub models: ef_proto::model::Assignment,
+    pub models: ef_proto::model::ModelAssignment,
 }
 
 impl InFlight {
-    pub fn trigger(&self) -> ef_proto::rpc::Command {
-        ef_proto::rpc::Command::Trigger { epoch: self.epoch, generation: self.models.generation }
+    pub fn trigger(&self) -> ef_proto::rpc::AgentCommand {
+        ef_proto::rpc::AgentCommand::Trigger { epoch: self.epoch, generation: self.models.generation }
     }
 
     /// The checkpoint's history entry, with sizes of 0 because nothing is stored yet.
@@ -186,7 +186,7 @@ pub enum CheckpointPhase {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckpointView {
     pub epoch: Epoch,
-    pub cause: Cause,
+    pub cause: CheckpointCause,
     pub triggered_at_ms: u64,
     pub duration_ms: u64,
     pub bytes: u64,

@@ -4,7 +4,7 @@
 use super::{Core, Effect, RequestId};
 use crate::leader::mailbox::Response;
 use crate::meta::{Command, Job, JobState, Savepoint, SavepointState};
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::JobId;
 use ef_proto::plan::Plan;
 use ef_proto::wire::generated::control::{CreateSavepointRequest, DisposeSavepointRequest};
@@ -62,7 +62,7 @@ impl Core {
         let by_path = |savepoint: &&Savepoint| savepoint.path.trim_end_matches('/') == named.trim_end_matches('/');
         let found = self.meta.savepoints.get(named).or_else(|| self.meta.savepoints.values().find(by_path));
         let found = found.filter(|savepoint| self.caller.sees(&savepoint.job_name));
-        found.ok_or_else(|| Error::new(Code::NotFound, format!("there is no savepoint `{named}`")))
+        found.ok_or_else(|| Error::new(ErrorCode::NotFound, format!("there is no savepoint `{named}`")))
     }
 
     /// Resolves a known savepoint to its path. An unknown path is returned unchanged.
@@ -71,7 +71,7 @@ impl Core {
             Ok(savepoint) if savepoint.state == SavepointState::Completed => Ok(savepoint.path.clone()),
             Ok(savepoint) => {
                 let state = savepoint.state.name();
-                Err(Error::new(Code::Conflict, format!("savepoint `{named}` is {state}, and not COMPLETED")))
+                Err(Error::new(ErrorCode::Conflict, format!("savepoint `{named}` is {state}, and not COMPLETED")))
             }
             // A savepoint at an unknown path may belong to any job, so the caller needs access to all jobs.
             Err(_) if named.contains('/') && self.caller.jobs.is_empty() => Ok(named.to_string()),
@@ -82,7 +82,7 @@ impl Core {
     pub(super) fn dispose_savepoint(&mut self, id: RequestId, request: DisposeSavepointRequest) -> Result<()> {
         let (name, path, shown) = match self.savepoint(&request.savepoint) {
             Ok(found) if found.state == SavepointState::InProgress => {
-                return Err(Error::new(Code::Conflict, format!("savepoint `{}` is still being taken", found.id)));
+                return Err(Error::new(ErrorCode::Conflict, format!("savepoint `{}` is still being taken", found.id)));
             }
             Ok(found) => (found.id.clone(), found.path.clone(), super::view::savepoint(found)),
             Err(_) if request.savepoint.contains('/') && self.caller.jobs.is_empty() => {
@@ -158,7 +158,7 @@ impl Core {
         match (result, stopped) {
             (Ok(bytes), _) => self.propose(Command::SavepointDone { id, at_ms: now, bytes }),
             (Err(error), None) => self.propose(Command::SavepointFailed { id, at_ms: now, reason: error.message }),
-            (Err(error), Some(_)) if error.code == Code::Unavailable && now < first_ms + COPY_PATIENCE_MS => {
+            (Err(error), Some(_)) if error.code == ErrorCode::Unavailable && now < first_ms + COPY_PATIENCE_MS => {
                 self.failed_copies.insert(id, FailedCopy { first_ms, retry_ms: Some(now + COPY_PAUSE_MS) });
                 return;
             }

@@ -12,7 +12,7 @@ use super::claims::show_below;
 use super::{Core, RequestId};
 use crate::leader::mailbox::{Link, Request, Response};
 use crate::meta::{self, Command, Job};
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::wire::generated::control::*;
 use std::collections::BTreeMap;
 
@@ -86,7 +86,7 @@ impl Core {
                 self.site_lost(site, &link, now);
                 Response::Done
             }
-            other => return Err(Error::new(Code::Internal, format!("{other:?} is not about sites"))),
+            other => return Err(Error::new(ErrorCode::Internal, format!("{other:?} is not about sites"))),
         };
         self.reply(id, Ok(response));
         Ok(())
@@ -148,14 +148,14 @@ impl Core {
                 Some((above, _)) => format!("site `{name}` is a child of site `{above}`: delete it there"),
                 None => format!("there is no site `{name}`"),
             };
-            Error::new(Code::NotFound, message)
+            Error::new(ErrorCode::NotFound, message)
         })?;
         if site.state != "AWAY" {
             let message = format!(
                 "site `{name}` is connected; stop EdgeFlow there first. `efctl revoke site {name}` shuts out one that cannot be \
                  reached and has joined with a token"
             );
-            return Err(Error::new(Code::Conflict, message));
+            return Err(Error::new(ErrorCode::Conflict, message));
         }
         let response = Response::Site(Box::new(site));
         match dry_run {

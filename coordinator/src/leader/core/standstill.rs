@@ -8,7 +8,7 @@ use crate::meta::{Command, Job, JobState};
 use ef_proto::error::ErrorKind;
 use ef_proto::ids::{JobId, OperatorId};
 use ef_proto::rpc::SubtaskLoad;
-use ef_proto::standstill::{Kind, Standstill, Watch, at_sites, event_time, failure, obstacle, since};
+use ef_proto::stall::{StallKind, StallReason, JobStallTracker, at_sites, event_time, failure, obstacle, since};
 use ef_proto::wire::generated::control::SiteJob;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -71,10 +71,10 @@ impl Core {
     }
 
     /// The stall caused by a full disk: no job can complete a checkpoint while the log cannot be written.
-    pub(super) fn full_disk(&self, job: &Job) -> Option<Standstill> {
+    pub(super) fn full_disk(&self, job: &Job) -> Option<StallReason> {
         let since_ms = self.full_ms.filter(|_| !job.is_held() && !job.state.has_ended())?;
         let text = format!("the disk of the data directory is full, since {}", since(since_ms));
-        Some(Standstill::new(Kind::Disk, "log", text))
+        Some(StallReason::new(StallKind::Disk, "log", text))
     }
 
     /// The stall reason of the job's part at each connected site.
@@ -84,14 +84,14 @@ impl Core {
     }
 
     /// The stall of a stopping job that waits for offline sites that still hold its rows.
-    fn sites_hold_rows(&self, job: &Job, now: u64) -> Option<Standstill> {
+    fn sites_hold_rows(&self, job: &Job, now: u64) -> Option<StallReason> {
         let waits = self.runs.get(&job.id).is_some_and(|run| matches!(run.end, End::AwaitsSites { .. }));
         let is_away = waits && self.sending(job, now).iter().any(|(_, is_away)| *is_away);
-        is_away.then(|| Standstill::new(Kind::Site, "unsent", job.reason.clone()))
+        is_away.then(|| StallReason::new(StallKind::Site, "unsent", job.reason.clone()))
     }
 
     /// The stall of a job that reads only from sites while all of them are offline.
-    fn all_sites_are_away(&self, job: &Job, now: u64) -> Option<Standstill> {
+    fn all_sites_are_away(&self, job: &Job, now: u64) -> Option<StallReason> {
         let run = self.runs.get(&job.id).filter(|run| !run.plan.operators.is_empty())?;
         if self.sites_may_dial() || run.plan.operators.iter().any(reads_here) {
             return None;
@@ -107,15 +107,15 @@ impl Core {
             1 => format!("waits for site `{first}`, which is offline since {since}"),
             all => format!("waits for its {all} sites, which are all offline since {since}"),
         };
-        Some(Standstill::new(Kind::Site, "all", text))
+        Some(StallReason::new(StallKind::Site, "all", text))
     }
 }
 
 /// Restores a job's stall state under a new leader: an earlier leader may have recorded the start of a stall but not its end.
-pub(super) fn resumed(job: &Job, now: u64) -> Watch {
+pub(super) fn resumed(job: &Job, now: u64) -> JobStallTracker {
     // Ignore stalls from before the job entered its current state: they may have ended with the previous state.
     let last = job.events.iter().rfind(|event| event.kind == WAIT && event.at_ms >= job.since_ms);
-    Watch::resumed(last.map(|event| (event.message.as_str(), event.at_ms)), now)
+    JobStallTracker::resumed(last.map(|event| (event.message.as_str(), event.at_ms)), now)
 }
 
 /// The stall reason of a job's part at a site.
@@ -128,11 +128,11 @@ fn why(said: &SiteJob) -> Option<String> {
 }
 
 /// The stall caused by checkpoints that fail or take too long.
-fn checkpoints(run: &Run, job: &Job, now: u64) -> Option<Standstill> {
+fn checkpoints(run: &Run, job: &Job, now: u64) -> Option<StallReason> {
     fail(run, job, now).or_else(|| takes_long(run, job, now))
 }
 
-fn fail(run: &Run, job: &Job, now: u64) -> Option<Standstill> {
+fn fail(run: &Run, job: &Job, now: u64) -> Option<StallReason> {
     let interval_ms = run.config.interval_ms.filter(|ms| *ms > 0)?.max(run.config.min_pause_ms);
     let last_ms = job.newest().map_or(0, |record| record.completed_at_ms).max(job.since_ms);
     if now.saturating_sub(last_ms.max(run.obstacle_ms)) < PATIENCE_MS.max(3 * interval_ms) {
@@ -142,10 +142,10 @@ fn fail(run: &Run, job: &Job, now: u64) -> Option<Standstill> {
     let failure = tried.find_map(|view| view.result.as_ref()?.as_ref().err())?;
     let shown: String = failure.chars().take(FAILURE_CHARS_MAX).collect();
     let text = format!("no checkpoint has completed since {}: {shown}", since(last_ms));
-    Some(Standstill::new(Kind::Checkpoint, "", text).caused_by(run.checkpoint_error))
+    Some(StallReason::new(StallKind::Checkpoint, "", text).caused_by(run.checkpoint_error))
 }
 
-fn takes_long(run: &Run, job: &Job, now: u64) -> Option<Standstill> {
+fn takes_long(run: &Run, job: &Job, now: u64) -> Option<StallReason> {
     let InFlight { epoch, triggered_at_ms, phase, .. } = run.in_flight.as_ref()?;
     let completed = run.history.iter().filter(|view| view.result == Some(Ok(()))).map(|view| view.duration_ms);
     // A new leader knows only the duration of the latest checkpoint.
@@ -168,5 +168,5 @@ fn takes_long(run: &Run, job: &Job, now: u64) -> Option<Standstill> {
     let text = format!("checkpoint {epoch} waits for {waits_for} since {}", since(*triggered_at_ms));
     let cause =
         if matches!(phase, CheckpointPhase::Collects) { ErrorKind::Backpressure } else { ErrorKind::StateStore };
-    Some(Standstill::new(Kind::Checkpoint, "", text).caused_by(cause))
+    Some(StallReason::new(StallKind::Checkpoint, "", text).caused_by(cause))
 }

@@ -2,7 +2,7 @@
 
 use super::run::Run;
 use ef_proto::checkpoint::Manifest;
-use ef_proto::counters::{Counter, Counts, Kind};
+use ef_proto::counters::{Counter, CounterValues, CounterKind};
 use ef_proto::ids::{OperatorId, SubtaskId};
 use ef_proto::rpc::SubtaskLoad;
 use ef_proto::wire::generated::control::{SlowestTask, TaskTime};
@@ -21,13 +21,13 @@ impl Run {
     }
 
     /// The sum of the counters of all subtasks, or of those of one operator.
-    pub(super) fn counted(&self, operator: Option<OperatorId>) -> Counts {
-        let mut sum = Counts::default();
+    pub(super) fn counted(&self, operator: Option<OperatorId>) -> CounterValues {
+        let mut sum = CounterValues::default();
         for load in self.loads_of(operator) {
             sum.add(&load.counts);
             sum[Counter::DroppedRows] += load.backlog.map_or(0, |backlog| backlog.dropped_rows);
         }
-        sum.only(|counter| counter.kind() != Kind::Checkpoint)
+        sum.only(|counter| counter.kind() != CounterKind::Checkpoint)
     }
 
     /// The latest metrics of all subtasks, or of one operator's subtasks.
@@ -46,7 +46,7 @@ impl Run {
 
 /// Busy, idle and blocked milliseconds per second between two heartbeats. The three add up to the elapsed time, so no
 /// clock is needed.
-fn time(before: &Counts, now: &Counts) -> Option<TaskTime> {
+fn time(before: &CounterValues, now: &CounterValues) -> Option<TaskTime> {
     let spent = [Counter::Busy, Counter::Idle, Counter::Blocked].map(|part| now[part].saturating_sub(before[part]));
     let all = spent.iter().sum::<u64>();
     let [busy_ms, idle_ms, blocked_ms] = spent.map(|ms| (ms * 1000).checked_div(all).unwrap_or_default() as u32);
@@ -57,9 +57,9 @@ fn time(before: &Counts, now: &Counts) -> Option<TaskTime> {
 /// reports a newer checkpoint.
 fn slower(slowest: Option<&SlowestTask>, load: &SubtaskLoad) -> Option<SlowestTask> {
     let epoch = load.counts[Counter::Epoch];
-    let parts = load.counts.only(|part| part.kind() == Kind::Checkpoint && part != Counter::Epoch);
-    let took = |parts: &Counts| parts.iter().map(|(_, ms)| ms).sum::<u64>();
-    let known = slowest.map_or((0, 0), |known| (known.epoch, took(&Counts::from(&known.parts))));
+    let parts = load.counts.only(|part| part.kind() == CounterKind::Checkpoint && part != Counter::Epoch);
+    let took = |parts: &CounterValues| parts.iter().map(|(_, ms)| ms).sum::<u64>();
+    let known = slowest.map_or((0, 0), |known| (known.epoch, took(&CounterValues::from(&known.parts))));
     let operator = load.subtask.operator.to_string();
     let task = || SlowestTask { epoch, operator, index: load.subtask.index, parts: parts.into(), ..Default::default() };
     ((epoch, took(&parts)) > known).then(task)
@@ -78,7 +78,7 @@ mod tests {
 
     #[test]
     fn time_of_a_task_adds_up_to_a_second() {
-        let counts = |busy, idle, blocked| -> Counts {
+        let counts = |busy, idle, blocked| -> CounterValues {
             [(Counter::Busy, busy), (Counter::Idle, idle), (Counter::Blocked, blocked)].into_iter().collect()
         };
         let half = TaskTime { busy_ms: 500, idle_ms: 250, blocked_ms: 250 };

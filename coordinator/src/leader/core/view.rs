@@ -11,7 +11,7 @@ use ef_proto::counters::Counter;
 use ef_proto::error::{Error, ErrorKind};
 use ef_proto::ids::{Epoch, JobId, SubtaskId, WorkerId};
 use ef_proto::plan::{self, Plan};
-use ef_proto::standstill::{Kind, Standstill, failure};
+use ef_proto::stall::{StallKind, StallReason, failure};
 use ef_proto::wire::generated::control::*;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,10 +36,10 @@ pub struct Progress {
 }
 
 /// The kind of reason why a job makes no progress.
-fn waits(job: &meta::Job, stands: Option<&Standstill>) -> Option<Kind> {
+fn waits(job: &meta::Job, stands: Option<&StallReason>) -> Option<StallKind> {
     match job.state {
         _ if job.is_held() => None,
-        JobState::Pending => Some(Kind::Workers),
+        JobState::Pending => Some(StallKind::Workers),
         JobState::Restarting | JobState::Deploying if !job.cause.is_empty() => {
             Some(failure(&job.cause, job.failure_kind()).kind)
         }
@@ -120,7 +120,7 @@ impl Core {
     }
 
     /// The reason for a job's state, and the kind of stall, if any.
-    pub(super) fn reason(&self, job: &meta::Job, run: Option<&Run>) -> (String, Option<Kind>) {
+    pub(super) fn reason(&self, job: &meta::Job, run: Option<&Run>) -> (String, Option<StallKind>) {
         let (stands, full) = (run.and_then(|run| run.watch.now()), self.full_disk(job));
         let stands = stands.into_iter().chain(&full).min_by_key(|stands| stands.kind);
         let reason = match stands {
@@ -176,7 +176,7 @@ impl Core {
             part: job.part.as_ref().map(show_part),
             sites,
             sites_running,
-            waits: waits.map_or("", Kind::name).into(),
+            waits: waits.map_or("", StallKind::name).into(),
             losses: Some(losses),
             event_time_ms: run.filter(|_| running).and_then(|run| run.clocks.event_time_ms()),
             kept_losses,
@@ -211,7 +211,7 @@ impl Core {
         })
     }
 
-    fn show_operator(&self, job: &meta::Job, plan: &Plan, op: &plan::Operator, run: Option<&Run>) -> OperatorStatus {
+    fn show_operator(&self, job: &meta::Job, plan: &Plan, op: &plan::PlanOperator, run: Option<&Run>) -> OperatorStatus {
         let tasks = run.map_or_else(|| plan.tasks(), |run| run.tasks.clone());
         let root = tasks.of(op.id).map_or(op.id, |task| task.root);
         let region = tasks.of(op.id).and_then(|task| job.regions.get(&task.region));

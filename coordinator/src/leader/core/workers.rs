@@ -4,14 +4,14 @@ use super::{Core, Effect};
 use crate::leader::SessionId;
 use crate::scheduler::WorkerView;
 use ef_proto::counters::Counter;
-use ef_proto::error::{Code, Error, ErrorKind};
+use ef_proto::error::{ErrorCode, Error, ErrorKind};
 use ef_proto::failure::{FailureDetail, JobFailure};
 use ef_proto::features::{CLUSTER, Feature};
 use ef_proto::ids::{DeploymentId, JobId, OperatorId, WorkerId};
 use ef_proto::machine::checkpoint::Event as Step;
 use ef_proto::plan::OperatorKind;
 use ef_proto::plan::OperatorKind;
-use ef_proto::rpc::{Command, Event, Held, Hello, Load, LogLine, OrderBody, Report, SubtaskLoad};
+use ef_proto::rpc::{AgentCommand, DeploymentReport, HeldDeployment, WorkerHello, WorkerLoad, LogLine, CoordinatorMessageBody, WorkerMessage, SubtaskLoad};
 use std::collections::{BTreeMap, VecDeque};
 
 /// Number of log lines retained for `efctl logs`, across all workers.
@@ -34,14 +34,14 @@ pub struct Workers {
 }
 
 pub struct Worker {
-    pub hello: Hello,
+    pub hello: WorkerHello,
     /// The worker's control stream. None if it is not connected.
     pub session: Option<SessionId>,
     /// When the worker last reported.
     pub seen_ms: u64,
     /// The worker's heartbeat has timed out, and its tasks were declared failed.
     pub lost: bool,
-    pub load: Load,
+    pub load: WorkerLoad,
     pub loaded_ms: u64,
     /// Rows per second that the worker's sources read between its last two heartbeats.
     pub rows_in_per_second: u64,
@@ -118,12 +118,12 @@ impl Core {
     }
 
     fn turn_away(&mut self, worker: WorkerId, session: SessionId, term: u64, error: Error) {
-        let order = ef_proto::rpc::Order { term, body: OrderBody::Refused(error) };
+        let order = ef_proto::rpc::CoordinatorMessage { term, body: CoordinatorMessageBody::Refused(error) };
         self.out.push(Effect::Send { worker, session, order });
         self.out.push(Effect::Close { session });
     }
 
-    pub(super) fn connected(&mut self, session: SessionId, hello: Hello, now: u64) {
+    pub(super) fn connected(&mut self, session: SessionId, hello: WorkerHello, now: u64) {
         let id = hello.worker.clone();
         let Some(term) = self.term() else { return };
         if let Err(error) = self.check_member(&hello) {
@@ -144,14 +144,14 @@ impl Core {
                 && now < worker.seen_ms + self.config.heartbeat_timeout_ms
             {
                 let message = format!("another worker with the id `{id}` is connected; each needs an id of its own");
-                return self.turn_away(id, session, term, Error::new(Code::Conflict, message));
+                return self.turn_away(id, session, term, Error::new(ErrorCode::Conflict, message));
             }
             // The same process has a new stream, so the old one is dead.
             self.out.push(Effect::Close { session: old });
         }
         let held = hello.deployments.clone();
         let boot = hello.boot;
-        let (load, rows_in_per_second) = (Load::default(), 0);
+        let (load, rows_in_per_second) = (WorkerLoad::default(), 0);
         let worker = Worker {
             hello,
             session: Some(session),
@@ -174,7 +174,7 @@ impl Core {
     pub(super) fn welcome(&mut self, worker: &WorkerId) {
         let site_connected = self.hears_of_sites();
         let abandoned = self.meta.jobs.values().filter(|job| job.abandoned && !self.config.alone);
-        let welcome = OrderBody::Welcome {
+        let welcome = CoordinatorMessageBody::Welcome {
             heartbeat_interval_ms: self.config.heartbeat_interval_ms,
             heartbeat_timeout_ms: self.config.heartbeat_timeout_ms,
             deleted_sites: self.meta.all_deleted_sites().into_iter().cloned().collect(),
@@ -190,14 +190,14 @@ impl Core {
     }
 
     /// Cancels a worker's tasks of ended jobs and of superseded deployments.
-    fn cancel_unwanted(&mut self, worker: &WorkerId, held: &[Held]) {
-        for Held { deployment, .. } in held {
+    fn cancel_unwanted(&mut self, worker: &WorkerId, held: &[HeldDeployment]) {
+        for HeldDeployment { deployment, .. } in held {
             // This includes deployments that are shutting down: a worker keeps a failed deployment until it is cancelled.
             if !self.is_wanted(deployment, worker) {
                 let job = self.meta.jobs.get(&deployment.job).filter(|job| deployment.incarnation <= job.incarnation);
                 let is_over = job.is_some_and(|job| job.abandoned) && !self.config.alone;
-                let command = if is_over { Command::End } else { Command::Cancel };
-                self.send(worker, OrderBody::Command { deployment: deployment.clone(), command });
+                let command = if is_over { AgentCommand::End } else { AgentCommand::Cancel };
+                self.send(worker, CoordinatorMessageBody::Command { deployment: deployment.clone(), command });
             }
         }
     }
@@ -211,7 +211,7 @@ impl Core {
         })
     }
 
-    pub(super) fn report(&mut self, worker: WorkerId, session: SessionId, report: Report, now: u64) {
+    pub(super) fn report(&mut self, worker: WorkerId, session: SessionId, report: WorkerMessage, now: u64) {
         let Some(known) = self.workers.known.get_mut(&worker) else { return };
         if known.session != Some(session) {
             return; // from a stream that was replaced
@@ -219,20 +219,20 @@ impl Core {
         known.seen_ms = now;
         match report {
             // The Hello was already handled when the stream opened.
-            Report::Hello(_) => {}
-            Report::Heartbeat(load) => self.heartbeat(&worker, load, now),
-            Report::Log { lines, lost } => self.workers.log(&worker, lines, lost),
-            Report::Event { deployment, event } => self.deployment_event(&worker, &deployment, event, now),
+            WorkerMessage::Hello(_) => {}
+            WorkerMessage::Heartbeat(load) => self.heartbeat(&worker, load, now),
+            WorkerMessage::Log { lines, lost } => self.workers.log(&worker, lines, lost),
+            WorkerMessage::Event { deployment, event } => self.deployment_event(&worker, &deployment, event, now),
         }
     }
 
-    fn heartbeat(&mut self, worker: &WorkerId, mut load: Load, now: u64) {
+    fn heartbeat(&mut self, worker: &WorkerId, mut load: WorkerLoad, now: u64) {
         let Some(known) = self.workers.known.get_mut(worker) else { return };
         let is_source = |load: &&SubtaskLoad| {
             let op = self.runs.get(&load.deployment.job).and_then(|run| run.plan.operator(load.subtask.operator));
             op.is_some_and(|op| matches!(op.kind, OperatorKind::Source(_)))
         };
-        let rows = |load: &Load| load.subtasks.iter().filter(is_source).map(|s| s.counts[Counter::RowsIn]).sum::<u64>();
+        let rows = |load: &WorkerLoad| load.subtasks.iter().filter(is_source).map(|s| s.counts[Counter::RowsIn]).sum::<u64>();
         let elapsed = now.saturating_sub(known.loaded_ms).max(1);
         known.rows_in_per_second = rows(&load).saturating_sub(rows(&known.load)) * 1000 / elapsed;
         let jobs = self.runs.len();
@@ -294,17 +294,17 @@ impl Core {
         jobs.flat_map(on).collect()
     }
 
-    fn deployment_event(&mut self, worker: &WorkerId, deployment: &DeploymentId, event: Event, now: u64) {
+    fn deployment_event(&mut self, worker: &WorkerId, deployment: &DeploymentId, event: DeploymentReport, now: u64) {
         let run = self.runs.get(&deployment.job).filter(|run| !run.is_over());
         let region = run.and_then(|run| run.regions.get(deployment.region as usize));
         let current = region.is_some_and(|region| {
             region.deployment.as_ref() == Some(deployment) && region.workers.contains_key(worker)
         });
         // Cancel the tasks of an old deployment, unless they have ended already.
-        let leaving = matches!(event, Event::Stopped | Event::Failed { .. });
+        let leaving = matches!(event, DeploymentReport::Stopped | DeploymentReport::Failed { .. });
         if !current && (leaving || !self.config.skip_fence) {
             if !leaving {
-                self.send(worker, OrderBody::Command { deployment: deployment.clone(), command: Command::Cancel });
+                self.send(worker, CoordinatorMessageBody::Command { deployment: deployment.clone(), command: AgentCommand::Cancel });
             }
             return;
         }
@@ -312,30 +312,30 @@ impl Core {
     }
 
     /// Handles an event of a region's current deployment.
-    pub(super) fn current_event(&mut self, worker: &WorkerId, deployment: &DeploymentId, event: Event, now: u64) {
+    pub(super) fn current_event(&mut self, worker: &WorkerId, deployment: &DeploymentId, event: DeploymentReport, now: u64) {
         let job = &deployment.job;
         let step = match event {
-            Event::Running => return self.worker_runs(job, deployment.region, worker, now),
-            Event::Failed { operator, error } => {
+            DeploymentReport::Running => return self.worker_runs(job, deployment.region, worker, now),
+            DeploymentReport::Failed { operator, error } => {
                 let cause = self.task_failure(job, worker, operator, &error);
                 return self.regions_failed(job, &[deployment.region], cause, operator != OperatorId(0), now);
             }
-            Event::Stopped => {
+            DeploymentReport::Stopped => {
                 let cause = format!("tasks on worker `{worker}` have left");
                 return self.region_failed(job, deployment.region, JobFailure::worker_lost(worker, cause), now);
             }
-            Event::Acked { epoch, subtask, state } => Step::Acked { epoch, subtask, state },
-            Event::Declined { epoch, subtask, reason, kind } => {
+            DeploymentReport::Acked { epoch, subtask, state } => Step::Acked { epoch, subtask, state },
+            DeploymentReport::Declined { epoch, subtask, reason, kind } => {
                 self.note_checkpoint_error(job, kind);
                 Step::Declined { epoch, subtask, reason }
             }
-            Event::Committed { epoch, subtask } => Step::Committed { epoch, subtask },
-            Event::Ended { subtask } => Step::SubtaskEnded { subtask },
-            Event::CheckpointWanted => Step::Request,
-            Event::Prepared { generation, refusal } if Feature::Learning.is_built() => {
+            DeploymentReport::Committed { epoch, subtask } => Step::Committed { epoch, subtask },
+            DeploymentReport::Ended { subtask } => Step::SubtaskEnded { subtask },
+            DeploymentReport::CheckpointWanted => Step::Request,
+            DeploymentReport::Prepared { generation, refusal } if Feature::Learning.is_built() => {
                 return self.prepared((deployment.clone(), worker.clone()), generation, refusal, now);
             }
-            Event::Prepared { .. } => return,
+            DeploymentReport::Prepared { .. } => return,
         };
         self.step_machine(job, step, now);
     }

@@ -1,8 +1,8 @@
 //! Plans SQL in this process, although the files that it refers to are on another machine.
 
 use crate::planner::{self, ModelInspector, Planned};
-use ef_proto::error::{Code, Error};
-use ef_proto::plan::Model;
+use ef_proto::error::{ErrorCode, Error};
+use ef_proto::plan::ModelSpec;
 use ef_proto::schema::Schema;
 use ef_proto::wire::generated::control::PlanRequest;
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 pub async fn plan_here(PlanRequest { sql, vars, models, options }: PlanRequest) -> Result<Planned, Error> {
     let options = serde_json::from_str(&options).map_err(|e| Error::invalid(format!("the planner's options: {e}")))?;
     let work = move || planner::plan_part(&sql, &vars, options, &Models(models)).map_err(Error::from);
-    tokio::task::spawn_blocking(work).await.map_err(|e| Error::new(Code::Internal, format!("planning: {e}")))?
+    tokio::task::spawn_blocking(work).await.map_err(|e| Error::new(ErrorCode::Internal, format!("planning: {e}")))?
 }
 
 /// The model metadata and descriptor contents that the submitter sent along, since this process has no access to the files.
@@ -24,11 +24,11 @@ impl ModelInspector for Models {
         _inputs: &Schema,
         _outputs: &Schema,
         _options: &BTreeMap<String, String>,
-    ) -> Result<Model, String> {
+    ) -> Result<ModelSpec, String> {
         let model = self.0.get(path);
         let model =
             model.ok_or_else(|| format!("nothing is known of `{path}`; submit with `efctl submit`, which reads it"))?;
-        Model::decode(model).map_err(|error| error.message)
+        ModelSpec::decode(model).map_err(|error| error.message)
     }
 
     fn module(&self, path: &str) -> Result<Vec<u8>, String> {

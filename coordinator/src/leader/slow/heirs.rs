@@ -2,12 +2,12 @@
 
 use super::Source;
 use crate::planner::{self, PlanOptions, Planned};
-use ef_proto::plan::{Heir, Plan};
+use ef_proto::plan::{StateInheritance, Plan};
 
 /// Returns the operators of a new revision that take over state from the old one. `before` is the running plan of the
 /// old revision. It may itself have taken over state from an older revision, which is the only state that exists until
 /// its first checkpoint.
-pub async fn heirs(old: &Source, before: Option<&Plan>, options: &PlanOptions, new: &Planned) -> Vec<Heir> {
+pub async fn heirs(old: &Source, before: Option<&Plan>, options: &PlanOptions, new: &Planned) -> Vec<StateInheritance> {
     // This version may no longer accept the old SQL, which must not prevent replacing it.
     let Ok(old) = old.plan(options.clone()).await else { return Vec::new() };
     let mut heirs = planner::heirs(&old, new);
@@ -16,7 +16,7 @@ pub async fn heirs(old: &Source, before: Option<&Plan>, options: &PlanOptions, n
             Some(_) => Some(first.clone()),
             None => heirs.iter().find_map(|next| first.then(next)),
         });
-    let older: Vec<Heir> = older.filter(|heir| new.plan.operator(heir.old).is_none()).collect();
+    let older: Vec<StateInheritance> = older.filter(|heir| new.plan.operator(heir.old).is_none()).collect();
     heirs.extend(older);
     heirs
 }

@@ -5,12 +5,12 @@ use crate::leader::planning::Planner;
 use crate::meta::{Job, Part, Site, everywhere};
 use crate::planner::bridges::{self, Bridge, Bridges};
 use crate::planner::{self, Cut, PlanOptions, Planned, VERSION};
-use ef_proto::checkpoint::Contents;
+use ef_proto::checkpoint::StateSummary;
 use ef_proto::connector::{SITE, SinkConnector, crossing, sent_as};
-use ef_proto::error::{Code, Error, ErrorKind};
+use ef_proto::error::{ErrorCode, Error, ErrorKind};
 use ef_proto::ids::{JobId, OperatorId};
-use ef_proto::place::{Constraint, Tier};
-use ef_proto::plan::{self, Heir, Operator, OperatorKind, Plan};
+use ef_proto::placement::{PlacementConstraint, Tier};
+use ef_proto::plan::{self, StateInheritance, PlanOperator, OperatorKind, Plan};
 use ef_proto::schema::{Field, Schema};
 use ef_proto::wire::generated::control::{self, SiteJob, StateMapping};
 use std::collections::{BTreeMap, BTreeSet};
@@ -61,7 +61,7 @@ pub async fn part(
     let (continued, columns) = (cut.continued.clone(), cut.columns.clone());
     let origins = planned.bridges.iter().map(|(id, bridge)| (*id, bridge.place.clone())).collect();
     let (job, slices) = (JobId(cut.job.clone()), cut.slices);
-    let mut labels: BTreeMap<String, BTreeSet<Constraint>> = BTreeMap::new();
+    let mut labels: BTreeMap<String, BTreeSet<PlacementConstraint>> = BTreeMap::new();
     for Want { place, label, .. } in &wants {
         labels.entry(label.clone()).or_default().insert(place.clone());
     }
@@ -78,7 +78,7 @@ pub async fn part(
 
 /// A site label that a table option refers to.
 struct Want {
-    place: Constraint,
+    place: PlacementConstraint,
     table: String,
     option: String,
     label: String,
@@ -109,7 +109,7 @@ fn few(names: &[&str]) -> String {
 }
 
 /// Returns the locations in lower tiers where parts of the job run, and the labels that their tables refer to.
-async fn places(text: &Source, cut: &Cut, tiers: &[Tier]) -> Result<(Vec<Constraint>, Vec<Want>)> {
+async fn places(text: &Source, cut: &Cut, tiers: &[Tier]) -> Result<(Vec<PlacementConstraint>, Vec<Want>)> {
     let mut places = Vec::new();
     if tiers.first().is_none_or(|lowest| *lowest >= cut.here) {
         return Ok((places, Vec::new()));
@@ -140,11 +140,11 @@ async fn places(text: &Source, cut: &Cut, tiers: &[Tier]) -> Result<(Vec<Constra
 }
 
 /// The plan of a site that matches this placement constraint.
-async fn plan_at(text: &Source, place: &Constraint, cut: &Cut) -> Result<Plan> {
+async fn plan_at(text: &Source, place: &PlacementConstraint, cut: &Cut) -> Result<Plan> {
     Ok(planned_at(text, place, cut).await?.plan)
 }
 
-async fn planned_at(text: &Source, place: &Constraint, cut: &Cut) -> Result<Planned> {
+async fn planned_at(text: &Source, place: &PlacementConstraint, cut: &Cut) -> Result<Planned> {
     let labels = place.selector.0.iter().map(|(label, pattern)| (label.clone(), pattern.replace('*', ""))).collect();
     let here = place.tier.unwrap_or(cut.here);
     let cut = Some(Cut { here, site: "any".into(), labels, ..cut.clone() });
@@ -153,7 +153,7 @@ async fn planned_at(text: &Source, place: &Constraint, cut: &Cut) -> Result<Plan
 
 /// For each placement constraint, the previous revision's site operators that change, each with the operator that takes
 /// over its state, if any. Unchanged operators are omitted.
-pub type Left = Vec<(Constraint, Vec<(Operator, Option<Heir>)>)>;
+pub type Left = Vec<(PlacementConstraint, Vec<(PlanOperator, Option<StateInheritance>)>)>;
 
 /// Finds the site operators that a new revision changes. Compares plans instead of asking the sites, which may be offline.
 pub async fn left(old: &Source, new: &Source, part: &Part, cut: &Cut) -> Result<Left> {
@@ -165,9 +165,9 @@ pub async fn left(old: &Source, new: &Source, part: &Part, cut: &Cut) -> Result<
         let heirs = planner::heirs(&before, &after);
         let ids = before.plan.operators.iter().map(|op| op.id);
         let severed = after.plan.severed(&ids.chain(heirs.iter().map(|heir| heir.new)).collect());
-        let heir = |op: &Operator| heirs.iter().find(|heir| heir.old == op.id && !severed.contains(&heir.new)).cloned();
+        let heir = |op: &PlanOperator| heirs.iter().find(|heir| heir.old == op.id && !severed.contains(&heir.new)).cloned();
         let stays = |id: OperatorId| after.plan.operator(id).is_some() && !severed.contains(&id);
-        let holds = |op: &Operator| matches!(op.kind, OperatorKind::Source(_)) || op.kind.has_state() || sends_up(op);
+        let holds = |op: &PlanOperator| matches!(op.kind, OperatorKind::Source(_)) || op.kind.has_state() || sends_up(op);
         let changed = before.plan.operators.into_iter().filter(|op| holds(op) && !stays(op.id));
         left.push((place.clone(), changed.map(|op| (op.clone(), heir(&op))).collect()));
     }
@@ -175,7 +175,7 @@ pub async fn left(old: &Source, new: &Source, part: &Part, cut: &Cut) -> Result<
 }
 
 /// Whether the operator is a bridge sink, whose rows may be buffered at the site.
-fn sends_up(op: &Operator) -> bool {
+fn sends_up(op: &PlanOperator) -> bool {
     matches!(&op.kind, OperatorKind::Sink(sink) if matches!(sink.connector, SinkConnector::Bridge(_)))
 }
 
@@ -210,7 +210,7 @@ pub fn at_sites(left: &Left, division: &Division) -> Vec<StateMapping> {
                 operator: op.id.to_string(),
                 name: op.name.clone(),
                 old_parallelism: op.parallelism,
-                new_parallelism: if heir == Heir::default() { 0 } else { op.parallelism },
+                new_parallelism: if heir == StateInheritance::default() { 0 } else { op.parallelism },
                 holds: Some((&holds).into()),
                 gone: heir.gone,
                 fresh: heir.fresh,
@@ -225,15 +225,15 @@ pub fn at_sites(left: &Left, division: &Division) -> Vec<StateMapping> {
 }
 
 /// The state that an operator holds at a site. None if there is nothing that users would miss.
-fn held(said: &SiteJob, op: &Operator) -> Option<Contents> {
+fn held(said: &SiteJob, op: &PlanOperator) -> Option<StateSummary> {
     let Some(holdings) = &said.holdings else {
         // A site with an older version reports only its buffered rows.
         let rows = said.backlog.filter(|_| sends_up(op)).map_or(0, |backlog| backlog.rows);
-        let contents = Contents { rows, at_least: op.kind.has_state(), ..Contents::default() };
+        let contents = StateSummary { rows, at_least: op.kind.has_state(), ..StateSummary::default() };
         return Some(contents).filter(|contents| !contents.is_empty());
     };
     let holding = holdings.operators.iter().find(|holding| holding.operator == op.id.to_string())?;
-    holding.holds.map(Contents::from)
+    holding.holds.map(StateSummary::from)
 }
 
 /// Maps a new revision's bridges to those of the old one, so that rows buffered at sites still arrive. Returns the old
@@ -324,7 +324,7 @@ pub async fn show(
     format: &str,
 ) -> Result<String> {
     let (Some(part), Some(Division { cut, sites, .. })) = (part, division) else { return write(here, format) };
-    let mut groups: BTreeMap<(Tier, Vec<&Constraint>), Vec<(&String, &Site)>> = BTreeMap::new();
+    let mut groups: BTreeMap<(Tier, Vec<&PlacementConstraint>), Vec<(&String, &Site)>> = BTreeMap::new();
     for (name, site) in sites {
         let places =
             part.places.iter().filter(|place| place.matches(site.tier, name, &site.labels)).collect::<Vec<_>>();
@@ -371,5 +371,5 @@ fn write(plan: &Plan, format: &str) -> Result<String> {
 
 fn json(plans: &impl serde::Serialize) -> Result<String> {
     serde_json::to_string_pretty(plans)
-        .map_err(|e| Error::new(Code::Internal, format!("cannot write the plan as JSON: {e}")))
+        .map_err(|e| Error::new(ErrorCode::Internal, format!("cannot write the plan as JSON: {e}")))
 }

@@ -3,7 +3,7 @@
 
 use super::Result;
 use crate::planner::Planned;
-use ef_proto::connector::{KafkaBounded, KafkaReset, KafkaStartup, SinkConnector, SourceConnector};
+use ef_proto::connector::{KafkaBoundedMode, KafkaOffsetReset, KafkaStartupMode, SinkConnector, SourceConnector};
 use ef_proto::error::Error;
 use ef_proto::plan::{OperatorKind, Sink};
 use std::collections::BTreeMap;
@@ -47,16 +47,16 @@ fn alone(table: &str, connector: &mut SourceConnector, options: &mut BTreeMap<St
         SourceConnector::Kafka(kafka) => {
             kafka.group = None;
             options.remove("properties.group.id");
-            if kafka.startup == KafkaStartup::Group {
-                let latest = kafka.reset == Some(KafkaReset::Latest);
-                kafka.startup = if latest { KafkaStartup::Latest } else { KafkaStartup::Earliest };
+            if kafka.startup == KafkaStartupMode::Group {
+                let latest = kafka.reset == Some(KafkaOffsetReset::Latest);
+                kafka.startup = if latest { KafkaStartupMode::Latest } else { KafkaStartupMode::Earliest };
                 options.insert(
                     "scan.startup.mode".into(),
                     if latest { "latest-offset" } else { "earliest-offset" }.into(),
                 );
             }
-            if kafka.bounded == KafkaBounded::Group {
-                kafka.bounded = KafkaBounded::Latest;
+            if kafka.bounded == KafkaBoundedMode::Group {
+                kafka.bounded = KafkaBoundedMode::Latest;
                 options.insert("scan.bounded.mode".into(), "latest-offset".into());
             }
         }

@@ -3,9 +3,9 @@
 use super::*;
 use crate::meta::{Below, Command, Meta, Site};
 use crate::planner;
-use ef_proto::checkpoint::{Contents, OperatorState, SubtaskState};
+use ef_proto::checkpoint::{StateSummary, OperatorState, SubtaskState};
 use ef_proto::ids::Incarnation;
-use ef_proto::place::Tier;
+use ef_proto::placement::Tier;
 use ef_proto::plan;
 use ef_proto::wire::generated::control;
 
@@ -45,7 +45,7 @@ async fn job() -> Job {
 /// A checkpoint in which every operator has state.
 fn checkpoint(job: &Job) -> Arc<Manifest> {
     let plan = Plan::decode(&job.plan).expect("it was encoded");
-    let state = |op: &plan::Operator| OperatorState {
+    let state = |op: &plan::PlanOperator| OperatorState {
         id: op.id,
         name: op.name.clone(),
         parallelism: op.parallelism,
@@ -133,7 +133,7 @@ async fn immutable_settings_are_refused_with_their_current_value() {
     ];
     for (sql, expected) in refused {
         let error = replaced(text(sql)).await.expect_err(expected);
-        assert!(error.code == Code::Invalid && error.message.contains(expected), "{error}");
+        assert!(error.code == ErrorCode::Invalid && error.message.contains(expected), "{error}");
     }
     replaced(text(format!("SET 'execution.checkpointing.dir' = '/state'; {SQL}"))).await.expect("where they are");
 }
@@ -261,7 +261,7 @@ async fn site_refuses_sql_that_another_version_splits_differently() {
         assert_eq!((kept.bridges, kept.version.as_str()), (bridges, "9.8.7"), "as it was given");
     }
     let error = replaced_with(given(part.bridges + 1), Some(site)).await.expect_err("other streams");
-    assert!(error.code == Code::Invalid && error.message.contains("9.8.7"), "{error}");
+    assert!(error.code == ErrorCode::Invalid && error.message.contains("9.8.7"), "{error}");
     assert!(error.message.contains(planner::VERSION), "{error}");
 }
 
@@ -378,7 +378,7 @@ async fn state_dropped_at_sites_is_counted_from_their_last_report() {
     let mut changed = left.iter().flat_map(|(_, changed)| changed).map(|(op, _)| op);
     let sink = changed.find(|op| op.name.starts_with("Sink")).expect("it sends rows up");
     let counted = |rows| {
-        let holds = Some((&Contents { rows, ..Contents::default() }).into());
+        let holds = Some((&StateSummary { rows, ..StateSummary::default() }).into());
         let operators = vec![control::Holding { operator: sink.id.to_string(), holds }];
         control::SiteJob { holdings: Some(control::Holdings { operators }), ..control::SiteJob::default() }
     };
@@ -543,7 +543,7 @@ async fn slices_buffered_at_sites_reach_the_windows_of_later_revisions() {
     let mut job = Job { sql: old, plan: change.plan, part, overrides: BTreeMap::new(), ..job().await };
     let arrives = |job: &Job| {
         let plan = Plan::decode(&job.plan).expect("it was encoded");
-        let source = |op: plan::Operator| match op.kind {
+        let source = |op: plan::PlanOperator| match op.kind {
             plan::OperatorKind::Source(source) => Some((op.id, source.physical)),
             _ => None,
         };

@@ -11,7 +11,7 @@
 //! unfinished record at the very end is accepted. (A log that was cut exactly between two records looks the same as one
 //! that ends there.)
 
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_store::Lock;
 use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DBRecoveryMode, ErrorKind,
@@ -51,13 +51,13 @@ impl Disk {
     /// Locks the directory and opens the database. A new database starts with `first` in its meta column family.
     pub fn open(directory: &Path, first: &[(&[u8], Vec<u8>)]) -> Result<Disk, Error> {
         let failed = |e: &dyn std::fmt::Display| {
-            Error::new(Code::Unavailable, format!("cannot use the raft log in `{}`: {e}", directory.display()))
+            Error::new(ErrorCode::Unavailable, format!("cannot use the raft log in `{}`: {e}", directory.display()))
         };
         ef_store::create_directory(directory).map_err(|e| failed(&e))?;
         let lock = Lock::take_at_start(&directory.join("lock")).map_err(|e| failed(&e))?;
         let lock = lock.ok_or_else(|| {
             let message = format!("another process uses the raft log in `{}`: one at a time", directory.display());
-            Error::new(Code::Conflict, message)
+            Error::new(ErrorCode::Conflict, message)
         })?;
         let log = directory.join("log");
         if !log.try_exists().map_err(|e| failed(&e))? {
@@ -108,7 +108,7 @@ impl Disk {
     pub fn write(&self, batch: WriteBatch, sync: bool) -> Result<(), Error> {
         let options = if sync { &self.synced } else { &self.unsynced };
         self.db.write_opt(batch, options).map_err(|e| {
-            Error::new(Code::Unavailable, format!("cannot write the raft log in `{}`: {e}", self.directory.display()))
+            Error::new(ErrorCode::Unavailable, format!("cannot write the raft log in `{}`: {e}", self.directory.display()))
         })?;
         if sync {
             self.note_synced();
@@ -145,7 +145,7 @@ impl Disk {
     /// Adds the log's directory to an error.
     pub fn locate(&self, error: Error) -> Error {
         match error.code {
-            Code::Corrupt => self.damaged(error),
+            ErrorCode::Corrupt => self.damaged(error),
             code => Error::new(code, format!("cannot use the raft log in `{}`: {error}", self.directory.display())),
         }
     }

@@ -27,7 +27,7 @@ pub fn decode(value: &[u8]) -> Result<u64, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ef_proto::error::Code;
+    use ef_proto::error::ErrorCode;
     use proptest::prelude::*;
 
     proptest! {
@@ -40,10 +40,10 @@ mod tests {
     #[test]
     fn other_version_is_distinguished_from_corruption() {
         let other = seal(KEY, [&2u32.to_be_bytes()[..], b"whatever comes"].concat());
-        assert_eq!(decode(&other).map_err(|e| e.code), Err(Code::Invalid));
+        assert_eq!(decode(&other).map_err(|e| e.code), Err(ErrorCode::Invalid));
         let long = seal(KEY, [&VERSION.to_be_bytes()[..], b"123456789"].concat());
         for damaged in [&b""[..], &b"12345"[..], &seal(KEY, vec![0; 3])[..], &long[..]] {
-            assert_eq!(decode(damaged).map_err(|e| e.code), Err(Code::Corrupt));
+            assert_eq!(decode(damaged).map_err(|e| e.code), Err(ErrorCode::Corrupt));
         }
     }
 }

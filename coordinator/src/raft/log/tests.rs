@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::raft::counts::Counters;
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use proptest::prelude::*;
 use raft::prelude::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
 use raft::{GetEntriesContext, Storage, StorageError};
@@ -242,7 +242,7 @@ fn damage_is_refused_and_named() {
         drop(five(scratch.path()));
         tamper(scratch.path(), change);
         let error = open(scratch.path()).err().unwrap_or_else(|| panic!("opened, in spite of: {expected}"));
-        assert_eq!(error.code, Code::Corrupt, "{error}");
+        assert_eq!(error.code, ErrorCode::Corrupt, "{error}");
         let start = format!("the raft log in `{}` is damaged: {expected}; put back a copy", scratch.path().display());
         assert!(error.message.starts_with(&start), "{error}");
     }
@@ -253,7 +253,7 @@ fn log_of_another_node_or_version_is_refused_as_such() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     drop(five(scratch.path()));
     let error = Log::open(scratch.path(), 2, Arc::default()).err().expect("is that of node 1");
-    assert_eq!(error.code, Code::Invalid);
+    assert_eq!(error.code, ErrorCode::Invalid);
     assert!(error.message.ends_with("it is that of node 1, not of node 2"), "{error}");
 
     tamper(scratch.path(), |db, batch| {
@@ -261,7 +261,7 @@ fn log_of_another_node_or_version_is_refused_as_such() {
         batch.put_cf(db.cf_handle(META).expect("opened"), "format", seal(b"format", payload));
     });
     let error = open(scratch.path()).err().expect("is of another version");
-    assert_eq!(error.code, Code::Invalid);
+    assert_eq!(error.code, ErrorCode::Invalid);
     assert!(error.message.ends_with("it has format 7, and this version reads format 1"), "{error}");
 }
 
@@ -289,7 +289,7 @@ fn write_ahead_log_damaged_before_its_end_is_refused() {
     bytes[at] ^= 1;
     std::fs::write(&path, bytes).expect("writes");
     let error = open(scratch.path()).err().expect("is damaged");
-    assert_eq!(error.code, Code::Corrupt, "{error}");
+    assert_eq!(error.code, ErrorCode::Corrupt, "{error}");
     assert!(error.message.contains("is damaged"), "{error}");
 }
 
@@ -323,7 +323,7 @@ fn garbage_in_the_unsynced_tail_is_tolerated() {
         if let Some(damaged) = damaged {
             std::fs::write(&note, damaged).expect("writes");
         }
-        assert_eq!(open(scratch.path()).err().expect("nobody knows what was synced").code, Code::Corrupt);
+        assert_eq!(open(scratch.path()).err().expect("nobody knows what was synced").code, ErrorCode::Corrupt);
         std::fs::write(&note, &synced).expect("writes");
     }
     let mut log = open(scratch.path()).expect("all that was synced is there");
@@ -346,7 +346,7 @@ fn log_with_missing_files_is_refused_and_not_recreated() {
             }
         }
         let error = open(scratch.path()).err().unwrap_or_else(|| panic!("opened without {part}"));
-        assert_eq!(error.code, Code::Corrupt, "{error}");
+        assert_eq!(error.code, ErrorCode::Corrupt, "{error}");
     }
 }
 

@@ -129,7 +129,7 @@ impl World {
     fn carry_out(&mut self) -> Option<Result<Answer, Error>> {
         let question = self.question.take()?;
         if self.random.random_ratio(1, 8) {
-            return Some(Err(Error::new(Code::Unavailable, "not now")));
+            return Some(Err(Error::new(ErrorCode::Unavailable, "not now")));
         }
         Some(match question {
             Action::Keep(wanted) => {
@@ -441,7 +441,7 @@ fn changes_are_reported_at_most_once_per_second() {
     let mut ticks = |seconds: std::ops::Range<u64>, rows: u64, free_bytes: u64| {
         leader.standing.backlogs.clear();
         // The hourly rate falls while no rows arrive.
-        let backlog = rpc::Backlog { rows, free_bytes, rows_per_hour: free_bytes, ..rpc::Backlog::default() };
+        let backlog = rpc::SinkBacklog { rows, free_bytes, rows_per_hour: free_bytes, ..rpc::SinkBacklog::default() };
         leader.standing.backlogs.insert(JobId("a.s".into()), backlog);
         let actions = seconds.flat_map(|second| settle(&mut steward, &mut leader, Event::Tick, second * 1_000));
         reports(&actions.collect::<Vec<_>>()).len()

@@ -3,7 +3,7 @@
 use super::*;
 use crate::process::{Coordinator, Options};
 use crate::security::Lives;
-use ef_proto::place::Tier;
+use ef_proto::placement::Tier;
 use ef_proto::wire::generated::access::CreateTokenRequest;
 use ef_proto::wire::generated::access::access_client::AccessClient;
 use ef_tls::member::Kept;
@@ -64,7 +64,7 @@ async fn site_joins_by_a_token_that_is_for_its_name() {
     };
     let (one, other) = (scratch.path().join("one"), scratch.path().join("other"));
     let refused = given("plant-b").settle(&other, 1).await.err().expect("another plant");
-    assert!(refused.code == Code::Denied && refused.message.contains("for the site `plant-a/*`"), "{refused}");
+    assert!(refused.code == ErrorCode::Denied && refused.message.contains("for the site `plant-a/*`"), "{refused}");
     let site = settled(given("plant-a/line 3"), &one).await;
     assert_eq!((site.tier, site.urls), (Tier::Regional, vec![format!("https://{address}")]));
     let kept = Kept::load(&one.join("parent")).expect("readable");

@@ -37,7 +37,7 @@ async fn writers_that_race_get_different_numbers_and_one_champion() {
 async fn repeated_commit_finds_its_version_and_does_not_undo_a_rollback() {
     let directory = tempfile::tempdir().unwrap();
     let (action, rollout) = (PublishAction::Promote, BTreeMap::new());
-    let publish = Publish { interval_ms: 1, on_loss: false, on_drift: false, min_rows: 1, action, rollout };
+    let publish = PublishPolicy { interval_ms: 1, on_loss: false, on_drift: false, min_rows: 1, action, rollout };
     let commit = async |content: &str| {
         let (version, bytes) = version(content);
         open(&directory).publish(ModelVersion { checkpoint: content.into(), ..version }, bytes, &publish, 1).await
@@ -54,14 +54,14 @@ async fn damaged_file_is_refused_and_registering_it_again_repairs_it() {
     let directory = tempfile::tempdir().unwrap();
     let (registry, (version, bytes)) = (open(&directory), version("weights"));
     let refused = registry.register(version.clone(), "weighty".into(), false).await;
-    assert_eq!(refused.unwrap_err().code, Code::Corrupt);
+    assert_eq!(refused.unwrap_err().code, ErrorCode::Corrupt);
     registry.register(version.clone(), bytes.clone(), false).await.unwrap();
     std::fs::write(directory.path().join(blob_path(&version.sha256).unwrap()), "weighs").unwrap();
-    assert_eq!(registry.file(&version.sha256).await.unwrap_err().code, Code::Corrupt);
+    assert_eq!(registry.file(&version.sha256).await.unwrap_err().code, ErrorCode::Corrupt);
     registry.register(version.clone(), bytes.clone(), false).await.unwrap();
     assert_eq!(registry.file(&version.sha256).await, Ok(bytes));
-    assert_eq!(registry.file("../../jobs").await.unwrap_err().code, Code::Invalid);
-    assert_eq!(registry.version("../m", 1).await.unwrap_err().code, Code::Invalid);
+    assert_eq!(registry.file("../../jobs").await.unwrap_err().code, ErrorCode::Invalid);
+    assert_eq!(registry.version("../m", 1).await.unwrap_err().code, ErrorCode::Invalid);
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 
 use ef_proto::connector::parse_duration_ms;
 use ef_proto::model::{BUCKETS, check_name};
-use ef_proto::place::Selector;
+use ef_proto::placement::SiteSelector;
 use ef_proto::wire::generated::control::{RolloutPlan, Stage};
 use std::collections::BTreeMap;
 
@@ -40,7 +40,7 @@ pub fn plan(options: &BTreeMap<String, String>) -> Result<RolloutPlan, String> {
     let steps = steps.filter(|steps| steps.is_sorted_by(|a, b| a < b) && (holds || steps[..] != [0]));
     let steps = steps.ok_or_else(|| wrong("steps", "growing shares from 0.01% to 100%, as in shadow,10%,100%"))?;
     let mut waves: Vec<&str> = text("sites", "").split(';').map(str::trim).filter(|wave| !wave.is_empty()).collect();
-    if !waves.iter().all(|wave| share(wave).is_some() || !wave.ends_with('%') && Selector::parse(wave).is_ok()) {
+    if !waves.iter().all(|wave| share(wave).is_some() || !wave.ends_with('%') && SiteSelector::parse(wave).is_ok()) {
         return Err(wrong("sites", "waves of sites, each a share or a selector, as in plant=a;50%"));
     }
     // A rollout that ends in a promotion must end with a wave that covers all sites.

@@ -4,17 +4,17 @@ use super::*;
 use crate::connector::SinkConnector;
 use crate::schema::{DataType, Field};
 
-fn parse(pairs: &[(&str, &str)]) -> Result<HttpSink, OptionError> {
+fn parse(pairs: &[(&str, &str)]) -> Result<HttpSinkOptions, OptionError> {
     let basic = [("connector", "http"), ("url", "https://hooks.example/in?x=1"), ("format", "json")];
     let mut map: std::collections::BTreeMap<String, String> =
         basic.iter().chain(pairs).map(|(k, v)| (k.to_string(), v.to_string())).collect();
     map.retain(|_, value| value != "(none)");
-    let mut options = Options::new("t", map);
+    let mut options = TableOptions::new("t", map);
     let schema = Schema::new(vec![Field::new("id", DataType::Int64, true)]);
     let parsed = SinkConnector::parse(&mut options, &schema, &[], false)?;
     options.finish()?;
     match parsed {
-        (SinkConnector::Http(http), Some(Format::Json(_))) => Ok(http),
+        (SinkConnector::Http(http), Some(TableFormat::Json(_))) => Ok(http),
         other => panic!("{other:?}"),
     }
 }

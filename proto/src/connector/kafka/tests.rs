@@ -2,10 +2,10 @@
 
 use super::*;
 
-fn parse(pairs: &[(&str, &str)]) -> Result<KafkaClient, String> {
+fn parse(pairs: &[(&str, &str)]) -> Result<KafkaClientOptions, String> {
     let map = pairs.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
-    let mut options = Options::new("t", map);
-    let client = KafkaClient::parse(&mut options).map_err(|error| error.message)?;
+    let mut options = TableOptions::new("t", map);
+    let client = KafkaClientOptions::parse(&mut options).map_err(|error| error.message)?;
     options.finish().map_err(|error| error.message)?;
     Ok(client)
 }
@@ -127,7 +127,7 @@ fn consumer_and_producer_get_only_their_properties() {
     ];
     let client = parse(&pairs).expect("valid");
     let names = |of| client.properties_for(of).map(|(name, _)| name).collect::<Vec<_>>();
-    assert_eq!(names(For::Consumer), ["client.id", "fetch.min.bytes"]);
-    assert_eq!(names(For::Producer), ["client.id", "linger.ms"]);
+    assert_eq!(names(KafkaClientKind::Consumer), ["client.id", "fetch.min.bytes"]);
+    assert_eq!(names(KafkaClientKind::Producer), ["client.id", "linger.ms"]);
     assert_eq!(client.api_timeout_ms(), Some(7000));
 }

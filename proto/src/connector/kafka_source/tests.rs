@@ -1,8 +1,8 @@
 //! Tests of the Kafka source's options: accepted values and error messages.
 
 use super::*;
-use crate::connector::{SourceCommon, SourceConnector};
-use crate::schema::Unit;
+use crate::connector::{CommonTableOptions, SourceConnector};
+use crate::schema::TimestampUnit;
 
 fn schema() -> Schema {
     Schema::new(vec![
@@ -13,7 +13,7 @@ fn schema() -> Schema {
 }
 
 /// Parses a source table, with defaults for `connector`, `topic`, brokers, mode and format.
-fn parse(pairs: &[(&str, &str)]) -> Result<(KafkaSource, Format), String> {
+fn parse(pairs: &[(&str, &str)]) -> Result<(KafkaSourceOptions, TableFormat), String> {
     let mut map: BTreeMap<String, String> = pairs.iter().map(|(k, v)| (k.to_string(), v.to_string())).collect();
     let mut default = |key: &str, unless: &str, value: &str| {
         if !map.contains_key(unless) {
@@ -26,9 +26,9 @@ fn parse(pairs: &[(&str, &str)]) -> Result<(KafkaSource, Format), String> {
     default("scan.startup.mode", "no mode", "earliest-offset");
     default("format", "value.format", "json");
     map.remove("no mode");
-    let mut options = Options::new("t", map);
+    let mut options = TableOptions::new("t", map);
     let (connector, format) = SourceConnector::parse(&mut options, &schema()).map_err(|error| error.message)?;
-    SourceCommon::parse(&mut options).map_err(|error| error.message)?;
+    CommonTableOptions::parse(&mut options).map_err(|error| error.message)?;
     options.finish().map_err(|error| error.message)?;
     let SourceConnector::Kafka(kafka) = connector else { panic!("a Kafka source") };
     Ok((kafka, format.expect("a source has a format")))
@@ -55,19 +55,19 @@ fn a_kafka_source_takes_flinks_options() {
     ])
     .expect("all options are known");
     assert_eq!(source.topics, KafkaTopics::Names(vec!["a".into(), "b".into()]));
-    assert_eq!((source.group.as_deref(), source.reset), (Some("g"), Some(KafkaReset::Latest)));
-    assert_eq!(source.startup, KafkaStartup::Group);
-    assert_eq!((source.bounded, source.discovery_ms), (KafkaBounded::Unbounded, Some(10_000)));
+    assert_eq!((source.group.as_deref(), source.reset), (Some("g"), Some(KafkaOffsetReset::Latest)));
+    assert_eq!(source.startup, KafkaStartupMode::Group);
+    assert_eq!((source.bounded, source.discovery_ms), (KafkaBoundedMode::Unbounded, Some(10_000)));
     let key = source.key.expect("there is one");
     assert_eq!((key.columns, key.prefix.as_str()), (vec![1, 0], "k_"), "in the order of 'key.fields'");
-    assert!(matches!(key.format, Format::Csv(csv) if csv.delimiter == b'|'));
-    assert!(matches!(format, Format::Json(json) if json.on_error == crate::connector::OnError::Null));
+    assert!(matches!(key.format, TableFormat::Csv(csv) if csv.delimiter == b'|'));
+    assert!(matches!(format, TableFormat::Json(json) if json.on_error == crate::connector::OnError::Null));
 }
 
 #[test]
 fn modes_require_their_own_options() {
     let modes = |pairs: &[(&str, &str)]| parse(pairs).map(|(source, _)| (source.startup, source.bounded));
-    assert_eq!(modes(&[]), Ok((KafkaStartup::Earliest, KafkaBounded::Unbounded)));
+    assert_eq!(modes(&[]), Ok((KafkaStartupMode::Earliest, KafkaBoundedMode::Unbounded)));
     assert_eq!(
         modes(&[
             ("scan.startup.mode", "specific-offsets"),
@@ -75,10 +75,10 @@ fn modes_require_their_own_options() {
             ("scan.bounded.mode", "timestamp"),
             ("scan.bounded.timestamp-millis", "1773471540000"),
         ]),
-        Ok((KafkaStartup::Offsets(vec![(0, 42), (1, 300)]), KafkaBounded::Timestamp(1_773_471_540_000)))
+        Ok((KafkaStartupMode::Offsets(vec![(0, 42), (1, 300)]), KafkaBoundedMode::Timestamp(1_773_471_540_000)))
     );
     let bounded = parse(&[("scan.bounded.mode", "latest-offset")]).expect("valid").0;
-    assert_eq!((bounded.bounded, bounded.discovery_ms), (KafkaBounded::Latest, None));
+    assert_eq!((bounded.bounded, bounded.discovery_ms), (KafkaBoundedMode::Latest, None));
 }
 
 #[test]
@@ -144,17 +144,17 @@ fn the_key_of_upsert_kafka_is_the_primary_key() {
     let parse = |pairs: &[(&str, &str)]| {
         let given = [("connector", "upsert-kafka"), ("topic", "t"), ("properties.bootstrap.servers", "b:9092")];
         let all = given.iter().chain(pairs).map(|(key, value)| (key.to_string(), value.to_string()));
-        let mut options = Options::new("t", all.collect());
+        let mut options = TableOptions::new("t", all.collect());
         let key = ["k_line".to_owned(), "k_device".to_owned()];
         let (connector, _) =
             SourceConnector::parse_keyed(&mut options, &schema(), &key).map_err(|error| error.message)?;
         options.finish().map_err(|error| error.message)?;
         let SourceConnector::Kafka(kafka) = connector else { panic!("a Kafka source") };
-        Ok::<KafkaSource, String>(kafka)
+        Ok::<KafkaSourceOptions, String>(kafka)
     };
     let formats = [("key.format", "json"), ("value.format", "json")];
     let mut source = parse(&formats).expect("all that it needs");
-    assert_eq!((source.startup.clone(), source.value_has_key), (KafkaStartup::Earliest, true));
+    assert_eq!((source.startup.clone(), source.value_has_key), (KafkaStartupMode::Earliest, true));
     assert_eq!(source.key.as_ref().map(|key| key.columns.clone()), Some(vec![1, 0]));
     assert!(source.deletes_by(&[0, 1]) && source.deletes_by(&[1]));
     assert!(!source.deletes_by(&[2]) && !source.deletes_by(&[0, 2]) && !source.deletes_by(&[]));
@@ -185,7 +185,7 @@ fn an_error_table_makes_key_and_value_skip() {
     ])
     .expect("valid");
     let skips =
-        |format: &Format| matches!(format, Format::Json(json) if json.on_error == crate::connector::OnError::Skip);
+        |format: &TableFormat| matches!(format, TableFormat::Json(json) if json.on_error == crate::connector::OnError::Skip);
     assert!(skips(&format) && skips(&source.key.expect("there is one").format));
 }
 
@@ -207,8 +207,8 @@ fn metadata_columns_have_the_types_that_hold_them() {
         ("topic", DataType::String, false),
         ("partition", DataType::Int32, false),
         ("offset", DataType::Int64, false),
-        ("timestamp", DataType::TimestampLtz(Unit::Milli), false),
-        ("timestamp", DataType::Timestamp(Unit::Micro), true),
+        ("timestamp", DataType::TimestampLtz(TimestampUnit::Milli), false),
+        ("timestamp", DataType::Timestamp(TimestampUnit::Micro), true),
         ("timestamp-type", DataType::String, false),
         ("headers", bytes_map(), false),
         ("leader-epoch", DataType::Int32, true),

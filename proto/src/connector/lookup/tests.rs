@@ -12,9 +12,9 @@ fn schema() -> Schema {
     ])
 }
 
-fn parse(pairs: &[(&str, &str)]) -> Result<(LookupConnector, Option<Format>, LookupOptions), OptionError> {
+fn parse(pairs: &[(&str, &str)]) -> Result<(LookupConnector, Option<TableFormat>, LookupOptions), OptionError> {
     let map = pairs.iter().map(|(k, v)| (k.to_string(), v.to_string())).collect();
-    let mut options = Options::new("t", map);
+    let mut options = TableOptions::new("t", map);
     let (connector, format) = LookupConnector::parse(&mut options, &schema())?;
     let common = LookupOptions::parse(&mut options, CAPACITY_DEFAULT, TIMEOUT_MS_DEFAULT)?;
     options.finish()?;
@@ -47,7 +47,7 @@ fn flinks_options_of_caches_retries_and_async_lookups_are_taken() {
         ("key.prefix", "device:"),
     ];
     let (connector, format, options) = parse(&[&REDIS[..], &cache].concat()).expect("accepted");
-    let expected = LookupCache {
+    let expected = LookupCacheOptions {
         rows_max: Some(1000),
         bytes_max: 2 << 20,
         expire_after_write_ms: Some(600_000),

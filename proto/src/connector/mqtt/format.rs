@@ -2,12 +2,12 @@
 
 use crate::connector::common::ERROR_TABLE;
 use crate::connector::option::word;
-use crate::connector::options::{OptionError, Options};
-use crate::connector::{Format, OnError, Opt, format, parse_boolean};
+use crate::connector::options::{OptionError, TableOptions};
+use crate::connector::{TableFormat, OnError, OptionSpec, format, parse_boolean};
 use crate::schema::Schema;
 
-pub(super) const FORMAT: Opt = format::FORMAT;
-pub(super) const ON_ERROR: Opt = Opt::new(
+pub(super) const FORMAT: OptionSpec = format::FORMAT;
+pub(super) const ON_ERROR: OptionSpec = OptionSpec::new(
     "on-error",
     "'skip' or 'fail'",
     "What happens to a message that cannot be decoded: it is skipped and counted, or fails the job.",
@@ -15,14 +15,14 @@ pub(super) const ON_ERROR: Opt = Opt::new(
 .or("skip");
 
 /// Parses `'on-error'`. Returns `None` if it is not set.
-pub(super) fn on_error(options: &mut Options) -> Result<Option<OnError>, OptionError> {
+pub(super) fn on_error(options: &mut TableOptions) -> Result<Option<OnError>, OptionError> {
     ON_ERROR.given(options, word([("skip", OnError::Skip), ("fail", OnError::Fail)]))
 }
 
 /// Parses the format of a source table. Any client may publish to a topic, and the broker keeps redelivering a message,
 /// so an undecodable message is skipped and counted. The table can opt to fail with `'on-error'` or
 /// `'….ignore-parse-errors' = 'false'`.
-pub(in crate::connector) fn source_format(options: &mut Options, physical: &Schema) -> Result<Format, OptionError> {
+pub(in crate::connector) fn source_format(options: &mut TableOptions, physical: &Schema) -> Result<TableFormat, OptionError> {
     let wanted = on_error(options)?;
     let name = FORMAT.peek(options).unwrap_or_default().to_owned();
     let ignores = format::IGNORE_ERRORS.of_format(&name);
@@ -50,17 +50,17 @@ pub(in crate::connector) fn source_format(options: &mut Options, physical: &Sche
 }
 
 pub(in crate::connector) fn sink_format(
-    options: &mut Options,
+    options: &mut TableOptions,
     schema: &Schema,
     changelog: bool,
-) -> Result<Format, OptionError> {
+) -> Result<TableFormat, OptionError> {
     format::sink(options, schema, changelog).map(with_text)
 }
 
 /// In the `raw` format, BOOLEAN and numbers default to text, as devices send them (`ON`, `21.5`), unless the table sets
 /// a binary encoding.
-fn with_text(mut format: Format) -> Format {
-    if let Format::Raw(raw) = &mut format {
+fn with_text(mut format: TableFormat) -> TableFormat {
+    if let TableFormat::Raw(raw) = &mut format {
         raw.text.get_or_insert(true);
     }
     format

@@ -1,6 +1,6 @@
 //! Tests of the MQTT connector's options: accepted values and error messages.
 
-use super::super::{Format, OnError, OptionError, Options, SinkConnector, SourceConnector};
+use super::super::{TableFormat, OnError, OptionError, TableOptions, SinkConnector, SourceConnector};
 use super::*;
 
 fn schema() -> Schema {
@@ -11,26 +11,26 @@ fn schema() -> Schema {
     ])
 }
 
-fn options(pairs: &[(&str, &str)]) -> Options {
+fn options(pairs: &[(&str, &str)]) -> TableOptions {
     let base = [("connector", "mqtt"), ("url", "mqtt://broker"), ("topic", "a/b"), ("format", "json")];
     let pairs = base.iter().chain(pairs).filter(|(_, value)| !value.is_empty());
     let mut map: std::collections::BTreeMap<String, String> = Default::default();
     for (key, value) in pairs {
         map.insert((*key).into(), (*value).into());
     }
-    Options::new("t", map)
+    TableOptions::new("t", map)
 }
 
-fn source(pairs: &[(&str, &str)]) -> Result<MqttSource, OptionError> {
+fn source(pairs: &[(&str, &str)]) -> Result<MqttSourceOptions, OptionError> {
     let mut options = options(pairs);
     let (connector, format) = SourceConnector::parse(&mut options, &schema())?;
     options.finish()?;
-    assert!(matches!(format, Some(Format::Json(_))));
+    assert!(matches!(format, Some(TableFormat::Json(_))));
     let SourceConnector::Mqtt(source) = connector else { panic!("mqtt stays mqtt") };
     Ok(source)
 }
 
-fn sink(pairs: &[(&str, &str)]) -> Result<MqttSink, OptionError> {
+fn sink(pairs: &[(&str, &str)]) -> Result<MqttSinkOptions, OptionError> {
     let mut options = options(pairs);
     let (connector, _) = SinkConnector::parse(&mut options, &schema(), &[], false)?;
     options.finish()?;
@@ -43,7 +43,7 @@ fn defaults_keep_a_session_and_lose_nothing() {
     let source = source(&[]).expect("it is enough");
     let broker = MqttBroker { host: "broker".into(), port: 1883, tls: false };
     assert_eq!(source.connection.brokers, [broker]);
-    assert_eq!((source.qos, source.ack, source.on_gap), (1, MqttAck::Log, MqttGap::Fail));
+    assert_eq!((source.qos, source.ack, source.on_gap), (1, MqttAckMode::Log, MqttGapPolicy::Fail));
     assert_eq!((source.connection.version, source.connection.inflight), (MqttVersion::V5, 4096));
     assert_eq!((source.connection.session_expiry_ms, source.log_bytes), (7 * 86_400_000, 1 << 30));
     assert_eq!((source.group, source.dedup), (None, None));
@@ -79,9 +79,9 @@ fn every_option_is_taken() {
     let hosts: Vec<_> = source.connection.brokers.iter().map(|b| (b.host.as_str(), b.port, b.tls)).collect();
     assert_eq!(hosts, [("a.example", 8884, true), ("::1", 8883, true)]);
     assert_eq!(source.filters, ["plants/+/temperature", "alerts/#"]);
-    let dedup = MqttDedup { key: MqttKey::Column("id".into()), window_ms: 60_000, bytes: 2 << 20 };
+    let dedup = MqttDedup { key: MqttDedupKey::Column("id".into()), window_ms: 60_000, bytes: 2 << 20 };
     assert_eq!((source.dedup, source.group.as_deref()), (Some(dedup), Some("g")));
-    assert_eq!((source.log_bytes, source.on_gap, source.qos), (256 << 20, MqttGap::Continue, 2));
+    assert_eq!((source.log_bytes, source.on_gap, source.qos), (256 << 20, MqttGapPolicy::Continue, 2));
 }
 
 /// Returns how the table's format handles an undecodable message.
@@ -127,7 +127,7 @@ fn raw_numbers_are_text_unless_a_binary_encoding_is_set() {
             false => SourceConnector::parse(&mut options, &one).map(|(_, format)| format),
         };
         match format {
-            Ok(Some(Format::Raw(raw))) => raw.text,
+            Ok(Some(TableFormat::Raw(raw))) => raw.text,
             other => panic!("{other:?}"),
         }
     };
@@ -152,7 +152,7 @@ fn filters_covered_by_others_are_removed() {
 
 #[test]
 fn topic_of_a_sink_may_name_columns() {
-    let pieces = MqttSink::pieces("plants/{id}/{name}").expect("well-formed");
+    let pieces = MqttSinkOptions::pieces("plants/{id}/{name}").expect("well-formed");
     let expected =
         [TopicPiece::Text("plants/"), TopicPiece::Column("id"), TopicPiece::Text("/"), TopicPiece::Column("name")];
     assert_eq!(pieces, expected);
@@ -225,7 +225,7 @@ fn metadata_columns_have_their_types() {
         ("qos", DataType::Int32),
         ("retain", DataType::Boolean),
         ("dup", DataType::Boolean),
-        ("received-time", DataType::TimestampLtz(Unit::Milli)),
+        ("received-time", DataType::TimestampLtz(TimestampUnit::Milli)),
         ("content-type", DataType::String),
         ("response-topic", DataType::String),
         ("correlation-data", DataType::Bytes),

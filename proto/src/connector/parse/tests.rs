@@ -1,36 +1,36 @@
 //! Tests of WITH options: accepted values and error messages.
 
 use super::*;
-use crate::connector::{Compression, FilesystemSource, SourceCommon};
-use crate::connector::{DatagenField, DateOrder, EpochUnit, OnError, Spelling, TimestampFormat};
-use crate::place::{Constraint, Selector, Tier};
-use crate::schema::{DataType, Field, Unit};
+use crate::connector::{FileCompression, FilesystemSourceOptions, CommonTableOptions};
+use crate::connector::{DatagenField, DateOrder, EpochUnit, OnError, TimeParseOptions, TimestampFormat};
+use crate::placement::{PlacementConstraint, SiteSelector, Tier};
+use crate::schema::{DataType, Field, TimestampUnit};
 
-fn options(pairs: &[(&str, &str)]) -> Options {
-    Options::new("t", pairs.iter().map(|(k, v)| (k.to_string(), v.to_string())).collect())
+fn options(pairs: &[(&str, &str)]) -> TableOptions {
+    TableOptions::new("t", pairs.iter().map(|(k, v)| (k.to_string(), v.to_string())).collect())
 }
 
 fn schema() -> Schema {
     Schema::new(vec![
         Field::new("id", DataType::Int64, true),
         Field::new("name", DataType::String, true),
-        Field::new("ts", DataType::Timestamp(Unit::Milli), true),
+        Field::new("ts", DataType::Timestamp(TimestampUnit::Milli), true),
     ])
 }
 
 /// Parses a source table: the connector and the common options, with no options left over.
-fn source(pairs: &[(&str, &str)]) -> Result<(SourceConnector, Option<Format>, SourceCommon), OptionError> {
+fn source(pairs: &[(&str, &str)]) -> Result<(SourceConnector, Option<TableFormat>, CommonTableOptions), OptionError> {
     let mut options = options(pairs);
     let (connector, format) = SourceConnector::parse(&mut options, &schema())?;
-    let common = SourceCommon::parse(&mut options)?;
+    let common = CommonTableOptions::parse(&mut options)?;
     options.finish()?;
     Ok((connector, format, common))
 }
 
-fn sink(pairs: &[(&str, &str)], changelog: bool) -> Result<(SinkConnector, Option<Format>), OptionError> {
+fn sink(pairs: &[(&str, &str)], changelog: bool) -> Result<(SinkConnector, Option<TableFormat>), OptionError> {
     let mut options = options(pairs);
     let parsed = SinkConnector::parse(&mut options, &schema(), &[], changelog)?;
-    SourceCommon::parse(&mut options)?;
+    CommonTableOptions::parse(&mut options)?;
     options.finish()?;
     Ok(parsed)
 }
@@ -56,15 +56,15 @@ fn a_filesystem_source_takes_flinks_options() {
         ("sink.rolling-policy.file-size", "1 mb"),
     ])
     .expect("all options are known");
-    let expected = FilesystemSource {
+    let expected = FilesystemSourceOptions {
         path: "/data/in".into(),
         monitor_interval_ms: Some(5_000),
-        compression: Compression::Gzip,
+        compression: FileCompression::Gzip,
         split_bytes: 4 << 20,
         keep_truncated: Some(true),
     };
     assert_eq!(connector, SourceConnector::Filesystem(expected));
-    let Some(Format::Json(json)) = format else { panic!("json expected") };
+    let Some(TableFormat::Json(json)) = format else { panic!("json expected") };
     assert_eq!(json.timestamps, TimestampFormat::Iso8601);
     assert_eq!(json.on_error, OnError::Skip, "an error table means skipping");
     assert_eq!(common.error_table.as_deref(), Some("dead"));
@@ -98,8 +98,8 @@ fn ignored_parse_errors_null_fields_unless_an_error_table_wants_the_rows() {
         let mut options = vec![("connector", "filesystem"), ("path", "x"), ("format", format), (key, "true")];
         for expected in [OnError::Null, OnError::Skip] {
             let found = match source(&options).expect("known options").1 {
-                Some(Format::Json(json)) => json.on_error,
-                Some(Format::Csv(csv)) => csv.on_error,
+                Some(TableFormat::Json(json)) => json.on_error,
+                Some(TableFormat::Csv(csv)) => csv.on_error,
                 other => panic!("{other:?}"),
             };
             assert_eq!(found, expected, "{options:?}");
@@ -185,7 +185,7 @@ fn a_changelog_reaches_files_only_as_changelog_json() {
     assert!(sink(&json, false).is_ok());
     assert!(sink(&json, true).expect_err("json has no row kinds").message.contains("expected 'changelog-json'"));
     let changelog = [("connector", "filesystem"), ("path", "x"), ("format", "changelog-json")];
-    assert!(matches!(sink(&changelog, true), Ok((_, Some(Format::ChangelogJson(_))))));
+    assert!(matches!(sink(&changelog, true), Ok((_, Some(TableFormat::ChangelogJson(_))))));
     assert!(source(&changelog).is_err());
     assert!(matches!(
         sink(&[("connector", "print"), ("print-identifier", "p")], true),
@@ -229,11 +229,11 @@ fn datagen_fields_follow_their_columns() {
 fn csv_characters_and_quoting_are_checked() {
     let fs = [("connector", "filesystem"), ("path", "x"), ("format", "csv")];
     let parse = |more: &[(&str, &str)]| sink(&[&fs[..], more].concat(), false);
-    let Ok((_, Some(Format::Csv(csv)))) = parse(&[("csv.field-delimiter", "\\t"), ("csv.null-literal", "n/a")]) else {
+    let Ok((_, Some(TableFormat::Csv(csv)))) = parse(&[("csv.field-delimiter", "\\t"), ("csv.null-literal", "n/a")]) else {
         panic!("csv expected")
     };
     assert_eq!((csv.delimiter, csv.quote, csv.null_literal.as_deref()), (b'\t', Some(b'"'), Some("n/a")));
-    let Ok((_, Some(Format::Csv(csv)))) = parse(&[("csv.disable-quote-character", "true")]) else {
+    let Ok((_, Some(TableFormat::Csv(csv)))) = parse(&[("csv.disable-quote-character", "true")]) else {
         panic!("csv expected")
     };
     assert_eq!(csv.quote, None);
@@ -245,7 +245,7 @@ fn csv_characters_and_quoting_are_checked() {
 fn any_table_accepts_placement_options() {
     let place = [("tier", "Gateway"), ("site.selector", "plant=a, line=*")];
     let labels = [("line".to_string(), "*".to_string()), ("plant".to_string(), "a".to_string())];
-    let expected = Constraint { tier: Some(Tier::Gateway), selector: Selector(labels.into()) };
+    let expected = PlacementConstraint { tier: Some(Tier::Gateway), selector: SiteSelector(labels.into()) };
     let files = [("connector", "filesystem"), ("path", "x"), ("format", "json")];
     for connector in [&files[..], &[("connector", "datagen")]] {
         assert_eq!(source(&[connector, &place].concat()).expect("known options").2.constraint, expected);
@@ -264,13 +264,13 @@ fn the_spelling_of_times_is_an_option_of_each_format_of_text() {
         let spelling = |order_value, unit_value| {
             let all = [&options[..], &[(order.as_str(), order_value), (unit.as_str(), unit_value)]].concat();
             source(&all).map(|(_, format, _)| match format {
-                Some(Format::Json(json)) => json.spelling,
-                Some(Format::Csv(csv)) => csv.spelling,
-                Some(Format::DebeziumJson(debezium)) => debezium.json.spelling,
+                Some(TableFormat::Json(json)) => json.spelling,
+                Some(TableFormat::Csv(csv)) => csv.spelling,
+                Some(TableFormat::DebeziumJson(debezium)) => debezium.json.spelling,
                 other => panic!("{other:?}"),
             })
         };
-        let expected = Spelling { date_order: Some(DateOrder::MonthFirst), epoch_unit: Some(EpochUnit::Micros) };
+        let expected = TimeParseOptions { date_order: Some(DateOrder::MonthFirst), epoch_unit: Some(EpochUnit::Micros) };
         assert_eq!(spelling("month-first", "us"), Ok(expected));
         let error = spelling("dmy", "us").expect_err("no order");
         assert!(
@@ -286,7 +286,7 @@ fn the_spelling_of_times_is_an_option_of_each_format_of_text() {
 fn records_path_is_parsed_into_keys() {
     let file = [("connector", "filesystem"), ("path", "x"), ("format", "json")];
     let records = |path| match source(&[&file[..], &[("json.records", path)]].concat())?.1 {
-        Some(Format::Json(json)) => Ok(json.records),
+        Some(TableFormat::Json(json)) => Ok(json.records),
         other => panic!("{other:?}"),
     };
     for (path, keys) in [

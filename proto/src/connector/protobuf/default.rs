@@ -1,24 +1,24 @@
 //! `[default = …]` of proto2, as protoc writes it into a descriptor.
 
-use super::{Kind, Unset};
+use super::{ProtobufType, ProtobufDefault};
 
-pub fn parse(kind: &Kind, text: &str) -> Option<Unset> {
+pub fn parse(kind: &ProtobufType, text: &str) -> Option<ProtobufDefault> {
     Some(match kind {
-        Kind::Double | Kind::Float => Unset::Float(match text {
+        ProtobufType::Double | ProtobufType::Float => ProtobufDefault::Float(match text {
             "inf" => f64::INFINITY,
             "-inf" => f64::NEG_INFINITY,
             "nan" => f64::NAN,
             number => number.parse().ok()?,
         }),
-        Kind::Uint32 | Kind::Uint64 | Kind::Fixed32 | Kind::Fixed64 => Unset::Uint(text.parse().ok()?),
-        Kind::Int32 | Kind::Int64 | Kind::Sint32 | Kind::Sint64 | Kind::Sfixed32 | Kind::Sfixed64 => {
-            Unset::Int(text.parse().ok()?)
+        ProtobufType::Uint32 | ProtobufType::Uint64 | ProtobufType::Fixed32 | ProtobufType::Fixed64 => ProtobufDefault::Uint(text.parse().ok()?),
+        ProtobufType::Int32 | ProtobufType::Int64 | ProtobufType::Sint32 | ProtobufType::Sint64 | ProtobufType::Sfixed32 | ProtobufType::Sfixed64 => {
+            ProtobufDefault::Int(text.parse().ok()?)
         }
-        Kind::Bool => Unset::Int(text.parse::<bool>().ok()?.into()),
-        Kind::String => Unset::Bytes(text.as_bytes().to_vec()),
-        Kind::Bytes => Unset::Bytes(unescape(text.as_bytes())?),
-        Kind::Enum(values) => Unset::Int(values.declared.iter().find(|(_, name)| name == text)?.0.into()),
-        Kind::Message(_) | Kind::Timestamp => return None,
+        ProtobufType::Bool => ProtobufDefault::Int(text.parse::<bool>().ok()?.into()),
+        ProtobufType::String => ProtobufDefault::Bytes(text.as_bytes().to_vec()),
+        ProtobufType::Bytes => ProtobufDefault::Bytes(unescape(text.as_bytes())?),
+        ProtobufType::Enum(values) => ProtobufDefault::Int(values.declared.iter().find(|(_, name)| name == text)?.0.into()),
+        ProtobufType::Message(_) | ProtobufType::Timestamp => return None,
     })
 }
 

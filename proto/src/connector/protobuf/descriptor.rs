@@ -8,13 +8,13 @@ use prost::Message as _;
 use std::collections::{BTreeSet, HashMap};
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct FileSet {
+pub struct DescriptorFileSet {
     #[prost(message, repeated, tag = "1")]
-    pub file: Vec<File>,
+    pub file: Vec<DescriptorFile>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct File {
+pub struct DescriptorFile {
     #[prost(string, optional, tag = "1")]
     pub name: Option<String>,
     #[prost(string, optional, tag = "2")]
@@ -40,7 +40,7 @@ pub struct MessageDescriptor {
     #[prost(message, optional, tag = "7")]
     pub options: Option<MessageOptions>,
     #[prost(message, repeated, tag = "8")]
-    pub oneof_decl: Vec<Oneof>,
+    pub oneof_decl: Vec<OneofDescriptor>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -50,7 +50,7 @@ pub struct MessageOptions {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Oneof {
+pub struct OneofDescriptor {
     #[prost(string, optional, tag = "1")]
     pub name: Option<String>,
 }
@@ -61,7 +61,7 @@ pub struct FieldDescriptor {
     pub name: Option<String>,
     #[prost(int32, optional, tag = "3")]
     pub number: Option<i32>,
-    #[prost(enumeration = "Label", optional, tag = "4")]
+    #[prost(enumeration = "DescriptorLabel", optional, tag = "4")]
     pub label: Option<i32>,
     #[prost(int32, optional, tag = "5")]
     pub r#type: Option<i32>,
@@ -85,7 +85,7 @@ pub struct FieldOptions {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
-pub enum Label {
+pub enum DescriptorLabel {
     Optional = 1,
     Required = 2,
     Repeated = 3,
@@ -110,7 +110,7 @@ pub struct EnumValue {
 /// `FieldDescriptorProto.Type`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
-pub enum Type {
+pub enum DescriptorFieldType {
     Double = 1,
     Float = 2,
     Int64 = 3,
@@ -132,9 +132,9 @@ pub enum Type {
 }
 
 impl FieldDescriptor {
-    pub fn ty(&self) -> Result<Type, String> {
+    pub fn ty(&self) -> Result<DescriptorFieldType, String> {
         let number = self.r#type.unwrap_or(0);
-        Type::try_from(number).map_err(|_| format!("the field is of an unknown type {number}"))
+        DescriptorFieldType::try_from(number).map_err(|_| format!("the field is of an unknown type {number}"))
     }
 
     pub fn packed(&self) -> Option<bool> {
@@ -144,41 +144,41 @@ impl FieldDescriptor {
 
 /// A file's syntax version, which determines field presence and whether numbers are packed by default.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Syntax {
+pub enum ProtobufSyntax {
     Proto2,
     Proto3,
     Editions,
 }
 
-impl Syntax {
+impl ProtobufSyntax {
     /// Whether a plain field set to its default is distinguishable from an unset field.
     pub fn tells_presence(self) -> bool {
-        self != Syntax::Proto3
+        self != ProtobufSyntax::Proto3
     }
 
     pub fn packs(self) -> bool {
-        self != Syntax::Proto2
+        self != ProtobufSyntax::Proto2
     }
 }
 
 /// The messages and enums of a set by their full names.
-pub struct Pool {
-    messages: HashMap<String, (MessageDescriptor, Syntax)>,
+pub struct DescriptorIndex {
+    messages: HashMap<String, (MessageDescriptor, ProtobufSyntax)>,
     enums: HashMap<String, EnumDescriptor>,
 }
 
-impl Pool {
-    pub fn parse(bytes: &[u8]) -> Result<Pool, String> {
-        Ok(Pool::new(&file_set(bytes)?))
+impl DescriptorIndex {
+    pub fn parse(bytes: &[u8]) -> Result<DescriptorIndex, String> {
+        Ok(DescriptorIndex::new(&file_set(bytes)?))
     }
 
-    fn new(set: &FileSet) -> Pool {
-        let mut pool = Pool { messages: HashMap::new(), enums: HashMap::new() };
+    fn new(set: &DescriptorFileSet) -> DescriptorIndex {
+        let mut pool = DescriptorIndex { messages: HashMap::new(), enums: HashMap::new() };
         for file in &set.file {
             let syntax = match file.syntax() {
-                "proto3" => Syntax::Proto3,
-                "editions" => Syntax::Editions,
-                _ => Syntax::Proto2,
+                "proto3" => ProtobufSyntax::Proto3,
+                "editions" => ProtobufSyntax::Editions,
+                _ => ProtobufSyntax::Proto2,
             };
             let package = file.package();
             file.message_type.iter().for_each(|message| pool.add(message, package, syntax));
@@ -187,7 +187,7 @@ impl Pool {
         pool
     }
 
-    fn add(&mut self, message: &MessageDescriptor, scope: &str, syntax: Syntax) {
+    fn add(&mut self, message: &MessageDescriptor, scope: &str, syntax: ProtobufSyntax) {
         let name = join(scope, message.name());
         message.nested_type.iter().for_each(|nested| self.add(nested, &name, syntax));
         message.enum_type.iter().for_each(|enumeration| self.add_enum(enumeration, &name));
@@ -198,7 +198,7 @@ impl Pool {
         self.enums.insert(join(scope, enumeration.name()), enumeration.clone());
     }
 
-    pub fn message(&self, name: &str) -> Result<(&MessageDescriptor, Syntax), String> {
+    pub fn message(&self, name: &str) -> Result<(&MessageDescriptor, ProtobufSyntax), String> {
         match self.messages.get(name) {
             Some((message, syntax)) => Ok((message, *syntax)),
             None => {
@@ -232,11 +232,11 @@ fn join(scope: &str, name: &str) -> String {
     if scope.is_empty() { name.to_owned() } else { format!("{scope}.{name}") }
 }
 
-fn file_set(bytes: &[u8]) -> Result<FileSet, String> {
+fn file_set(bytes: &[u8]) -> Result<DescriptorFileSet, String> {
     if bytes.len() > FILE_BYTES_MAX {
         return Err(format!("the descriptor has {} bytes, expected at most {FILE_BYTES_MAX}", bytes.len()));
     }
-    let set = FileSet::decode(bytes).map_err(|e| {
+    let set = DescriptorFileSet::decode(bytes).map_err(|e| {
         format!("not a descriptor set, expected what protoc --include_imports --descriptor_set_out=FILE writes: {e}")
     })?;
     if set.file.is_empty() {
@@ -248,7 +248,7 @@ fn file_set(bytes: &[u8]) -> Result<FileSet, String> {
 /// Reduces a descriptor set written by protoc to `message` and its dependencies. Returns it in base64.
 pub fn prune(bytes: &[u8], message: &str) -> Result<String, String> {
     let mut set = file_set(bytes)?;
-    let pool = Pool::new(&set);
+    let pool = DescriptorIndex::new(&set);
     let mut needed = BTreeSet::new();
     let mut open = vec![message.to_owned()];
     while let Some(name) = open.pop() {
@@ -258,8 +258,8 @@ pub fn prune(bytes: &[u8], message: &str) -> Result<String, String> {
         for field in &pool.message(&name)?.0.field {
             let of = field.type_name().trim_start_matches('.');
             match field.ty()? {
-                Type::Message | Type::Group => open.push(of.to_owned()),
-                Type::Enum => drop(needed.insert(of.to_owned())),
+                DescriptorFieldType::Message | DescriptorFieldType::Group => open.push(of.to_owned()),
+                DescriptorFieldType::Enum => drop(needed.insert(of.to_owned())),
                 _ => {}
             }
         }

@@ -7,33 +7,33 @@ const TABLE_MAX: u32 = 1024;
 
 /// A protobuf message type, mapped to the columns of a row.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Message {
+pub struct ProtobufMessage {
     /// The field of each column, in the order of the schema.
     pub fields: Vec<MessageField>,
     /// Oneof members without a column, which clear the members that have one: (field number, oneof index).
     pub rivals: Vec<(u32, u32)>,
-    table: Vec<Target>,
+    table: Vec<FieldTarget>,
     /// Fields with numbers above `TABLE_MAX`, sorted by number.
-    sparse: Vec<(u32, Target)>,
+    sparse: Vec<(u32, FieldTarget)>,
 }
 
 /// The column or oneof that a protobuf field number maps to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Target {
+pub enum FieldTarget {
     Field(usize),
     /// The field has no column, but it clears the columns of this oneof.
     Rival(u32),
     Unknown,
 }
 
-impl Message {
-    pub(super) fn new(fields: Vec<MessageField>, rivals: Vec<(u32, u32)>) -> Message {
-        let targets = fields.iter().enumerate().map(|(index, field)| (field.number, Target::Field(index)));
-        let of_rivals = rivals.iter().map(|(number, oneof)| (*number, Target::Rival(*oneof)));
-        let mut sparse: Vec<(u32, Target)> = targets.chain(of_rivals).collect();
+impl ProtobufMessage {
+    pub(super) fn new(fields: Vec<MessageField>, rivals: Vec<(u32, u32)>) -> ProtobufMessage {
+        let targets = fields.iter().enumerate().map(|(index, field)| (field.number, FieldTarget::Field(index)));
+        let of_rivals = rivals.iter().map(|(number, oneof)| (*number, FieldTarget::Rival(*oneof)));
+        let mut sparse: Vec<(u32, FieldTarget)> = targets.chain(of_rivals).collect();
         sparse.sort_by_key(|(number, _)| *number);
         let most = sparse.iter().map(|(number, _)| *number).filter(|number| *number <= TABLE_MAX).max().unwrap_or(0);
-        let mut table = vec![Target::Unknown; most as usize + 1];
+        let mut table = vec![FieldTarget::Unknown; most as usize + 1];
         sparse.retain(|(number, target)| match table.get_mut(*number as usize) {
             Some(place) => {
                 *place = *target;
@@ -41,27 +41,27 @@ impl Message {
             }
             None => true,
         });
-        Message { fields, rivals, table, sparse }
+        ProtobufMessage { fields, rivals, table, sparse }
     }
 
     /// Looks up a field number. `expected` is the index of the field to try first; the caller keeps it between calls.
     #[inline(always)]
-    pub fn find(&self, number: u32, expected: &mut usize) -> Target {
+    pub fn find(&self, number: u32, expected: &mut usize) -> FieldTarget {
         if let Some(field) = self.fields.get(*expected)
             && field.number == number
         {
             let found = *expected;
             *expected += 1;
-            return Target::Field(found);
+            return FieldTarget::Field(found);
         }
         let target = match self.table.get(number as usize) {
             Some(target) => *target,
             None => {
                 let at = self.sparse.binary_search_by_key(&number, |(number, _)| *number);
-                at.map_or(Target::Unknown, |at| self.sparse[at].1)
+                at.map_or(FieldTarget::Unknown, |at| self.sparse[at].1)
             }
         };
-        if let Target::Field(index) = target {
+        if let FieldTarget::Field(index) = target {
             *expected = index + 1;
         }
         target

@@ -1,7 +1,7 @@
 //! Tests with descriptors from protox: pruning keeps a message's dependencies, and errors name the columns that do not fit.
 
-use super::{DESCRIPTOR_BYTES_MAX, Kind, Shape, Unset, compile, prune, prune_text};
-use crate::schema::{DataType, Field, Schema, Unit};
+use super::{DESCRIPTOR_BYTES_MAX, ProtobufType, ProtobufFieldShape, ProtobufDefault, compile, prune, prune_text};
+use crate::schema::{DataType, Field, Schema, TimestampUnit};
 use prost_reflect::DescriptorPool;
 
 const SOURCE: &str = r#"
@@ -52,7 +52,7 @@ fn pruning_keeps_what_the_message_is_made_of_and_nothing_else() {
     let bytes = super::descriptor::from_text(&text).unwrap();
     assert!(bytes.len() * 2 < whole.len(), "{} of {} bytes", bytes.len(), whole.len());
     let (whole, pruned) =
-        (DescriptorPool::decode(&whole[..]).unwrap(), super::descriptor::Pool::parse(&bytes).unwrap());
+        (DescriptorPool::decode(&whole[..]).unwrap(), super::descriptor::DescriptorIndex::parse(&bytes).unwrap());
     for name in ["a.b.Order", "a.b.Outer.Inner", "google.protobuf.Timestamp", "a.b.Order.ItemsEntry"] {
         let fields = &pruned.message(name).expect(name).0.field;
         let expected = whole.get_message_by_name(name).unwrap();
@@ -74,18 +74,18 @@ fn columns_find_their_fields() {
         field("id", DataType::Int32),
         field("deltas", DataType::Array(Box::new(DataType::Int64))),
         field("items", DataType::Map(Box::new(DataType::String), Box::new(inner))),
-        field("at", DataType::TimestampLtz(Unit::Milli)),
+        field("at", DataType::TimestampLtz(TimestampUnit::Milli)),
         field("kind", DataType::String),
         field("note", DataType::String),
     ]);
     let message = compile(&descriptor, "a.b.Order", &schema).expect("all of them fit");
     let numbers: Vec<u32> = message.fields.iter().map(|field| field.number).collect();
     assert_eq!(numbers, [4, 1, 3, 5, 6, 7, 2]);
-    assert_eq!(message.fields[0].shape, Shape::Repeated { kind: Kind::String, packed: false });
-    assert_eq!(message.fields[1].shape, Shape::Single { kind: Kind::Int64, presence: false, default: Unset::Zero });
-    assert_eq!(message.fields[2].shape, Shape::Repeated { kind: Kind::Sint32, packed: true });
-    assert!(matches!(&message.fields[4].shape, Shape::Single { kind: Kind::Timestamp, presence: true, .. }));
-    assert!(matches!(&message.fields[6].shape, Shape::Single { kind: Kind::String, presence: true, .. }));
+    assert_eq!(message.fields[0].shape, ProtobufFieldShape::Repeated { kind: ProtobufType::String, packed: false });
+    assert_eq!(message.fields[1].shape, ProtobufFieldShape::Single { kind: ProtobufType::Int64, presence: false, default: ProtobufDefault::Zero });
+    assert_eq!(message.fields[2].shape, ProtobufFieldShape::Repeated { kind: ProtobufType::Sint32, packed: true });
+    assert!(matches!(&message.fields[4].shape, ProtobufFieldShape::Single { kind: ProtobufType::Timestamp, presence: true, .. }));
+    assert!(matches!(&message.fields[6].shape, ProtobufFieldShape::Single { kind: ProtobufType::String, presence: true, .. }));
     assert_eq!(
         (message.fields[5].oneof, message.fields[6].oneof),
         (Some(0), None),

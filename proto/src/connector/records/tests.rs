@@ -1,16 +1,16 @@
 //! Tests of message formats: accepted options, and errors at planning time.
 
 use crate::connector::format::{sink, source};
-use crate::connector::{Format, OptionError, Options, RegistryAuth};
-use crate::schema::{DataType, Field, Schema, Unit};
+use crate::connector::{TableFormat, OptionError, TableOptions, SchemaRegistryAuth};
+use crate::schema::{DataType, Field, Schema, TimestampUnit};
 
 fn columns(types: &[DataType]) -> Schema {
     let field = |(i, ty): (usize, &DataType)| Field::new(format!("c{i}"), ty.clone(), true);
     Schema::new(types.iter().enumerate().map(field).collect())
 }
 
-fn parse(pairs: &[(&str, &str)], schema: &Schema, written: bool) -> Result<Format, OptionError> {
-    let mut options = Options::new("t", pairs.iter().map(|(k, v)| (k.to_string(), v.to_string())).collect());
+fn parse(pairs: &[(&str, &str)], schema: &Schema, written: bool) -> Result<TableFormat, OptionError> {
+    let mut options = TableOptions::new("t", pairs.iter().map(|(k, v)| (k.to_string(), v.to_string())).collect());
     let format = if written { sink(&mut options, schema, false)? } else { source(&mut options, schema)? };
     options.finish()?;
     Ok(format)
@@ -19,14 +19,14 @@ fn parse(pairs: &[(&str, &str)], schema: &Schema, written: bool) -> Result<Forma
 #[test]
 fn raw_is_one_column() {
     let one = columns(&[DataType::Int32]);
-    let Ok(Format::Raw(raw)) =
+    let Ok(TableFormat::Raw(raw)) =
         parse(&[("format", "raw"), ("raw.endianness", "little-endian"), ("raw.charset", "utf-8")], &one, false)
     else {
         panic!("raw expected")
     };
     assert!(!raw.big_endian && raw.text == Some(false));
     let text = |pairs: &[(&str, &str)]| match parse(&[&[("format", "raw")], pairs].concat(), &one, false) {
-        Ok(Format::Raw(raw)) => Ok(raw.text),
+        Ok(TableFormat::Raw(raw)) => Ok(raw.text),
         Ok(other) => panic!("{other:?}"),
         Err(error) => Err(error.message),
     };
@@ -46,9 +46,9 @@ fn raw_is_one_column() {
 fn avro_accepts_only_representable_types() {
     let pairs = [("format", "avro"), ("avro.timestamp_mapping.legacy", "false")];
     let parse = |ty: DataType| parse(&pairs, &columns(&[ty]), true);
-    assert!(matches!(parse(DataType::Timestamp(Unit::Micro)), Ok(Format::Avro(avro)) if !avro.legacy_timestamps));
+    assert!(matches!(parse(DataType::Timestamp(TimestampUnit::Micro)), Ok(TableFormat::Avro(avro)) if !avro.legacy_timestamps));
     for (ty, says) in [
-        (DataType::Timestamp(Unit::Nano), "at most 6 digits"),
+        (DataType::Timestamp(TimestampUnit::Nano), "at most 6 digits"),
         (DataType::Interval, "avro cannot hold INTERVAL"),
         (DataType::Map(Box::new(DataType::Int32), Box::new(DataType::Int32)), "expected STRING keys"),
         (
@@ -80,11 +80,11 @@ fn a_registry_is_addressed_and_its_credentials_are_secrets() {
     let subject = ("avro-confluent.subject", "t-value");
     let user = ("avro-confluent.basic-auth.user-info", "${secret:registry}");
     let source = ("avro-confluent.basic-auth.credentials-source", "USER_INFO");
-    let Ok(Format::AvroConfluent(confluent)) = with(&[subject, user, source], true) else {
+    let Ok(TableFormat::AvroConfluent(confluent)) = with(&[subject, user, source], true) else {
         panic!("avro-confluent expected")
     };
     assert_eq!((confluent.url.as_str(), confluent.subject.as_deref()), ("http://registry:8081", Some("t-value")));
-    assert!(matches!(confluent.auth, RegistryAuth::Basic(user) if user.as_str() == "${secret:registry}"));
+    assert!(matches!(confluent.auth, SchemaRegistryAuth::Basic(user) if user.as_str() == "${secret:registry}"));
     assert!(with(&[], false).is_ok());
     for (more, written, says) in [
         (&[][..], true, "option 'avro-confluent.subject' is missing"),
@@ -109,8 +109,8 @@ fn a_change_of_rows_is_read_and_written_as_debezium_json() {
     ];
     let Ok(format) = parse(&pairs, &schema, false) else { panic!("debezium-json expected") };
     assert!(format.reads_changelog() && format.writes_changelog() && !format.is_positional());
-    assert!(matches!(&format, Format::DebeziumJson(debezium) if debezium.schema_include));
-    let mut options = Options::new("t", [("format".to_owned(), "debezium-json".to_owned())].into());
+    assert!(matches!(&format, TableFormat::DebeziumJson(debezium) if debezium.schema_include));
+    let mut options = TableOptions::new("t", [("format".to_owned(), "debezium-json".to_owned())].into());
     assert!(sink(&mut options, &schema, true).is_ok());
 }
 

@@ -3,7 +3,7 @@
 use super::*;
 use crate::connector::SinkConnector;
 use crate::schema::{DataType, Field};
-use crate::secret::Template;
+use crate::secret::SecretTemplate;
 
 const SERVER: [(&str, &str); 2] = [("connector", "redis"), ("url", "redis://cache.local:6380/2")];
 
@@ -11,9 +11,9 @@ fn parse(
     key: &[&str],
     columns: &[(&str, DataType)],
     pairs: &[(&str, &str)],
-) -> Result<(RedisSink, Option<Format>), OptionError> {
+) -> Result<(RedisSinkOptions, Option<TableFormat>), OptionError> {
     let map = SERVER.iter().chain(pairs).map(|(k, v)| (k.to_string(), v.to_string())).collect();
-    let mut options = Options::new("t", map);
+    let mut options = TableOptions::new("t", map);
     let fields = columns.iter().map(|(name, ty)| Field::new(*name, ty.clone(), true)).collect();
     let key: Vec<String> = key.iter().map(|name| name.to_string()).collect();
     let parsed = SinkConnector::parse(&mut options, &Schema::new(fields), &key, false)?;
@@ -41,17 +41,17 @@ fn a_hash_is_upserted_by_the_primary_key_with_defaults_for_the_rest() {
         ("lookup.cache", "NONE"),
     ];
     let (redis, format) = parse(&["id"], &two(), &pairs).expect("all options are known");
-    let server = RedisServer {
+    let server = RedisServerOptions {
         host: "cache.local".into(),
         port: 6380,
         database: 2,
         tls: false,
-        username: Some(Template::parse("writer").expect("plain")),
-        password: Some(Template::parse("${secret:redis}").expect("a reference")),
+        username: Some(SecretTemplate::parse("writer").expect("plain")),
+        password: Some(SecretTemplate::parse("${secret:redis}").expect("a reference")),
         connect_timeout_ms: 10_000,
         command_timeout_ms: 10_000,
     };
-    let expected = RedisSink {
+    let expected = RedisSinkOptions {
         server,
         mode: RedisMode::Hash,
         key: None,
@@ -119,6 +119,6 @@ fn one_value_needs_no_format_and_a_stream_takes_either() {
     let stream = [("mode", "stream"), ("key", "s"), ("stream.maxlen", "1000")];
     assert_eq!(parse(&[], &two(), &stream).expect("fields").1, None);
     let (redis, format) = parse(&[], &two(), &[&stream[..], &[("format", "json")]].concat()).expect("a format");
-    assert!(matches!(format, Some(Format::Json(_))));
+    assert!(matches!(format, Some(TableFormat::Json(_))));
     assert_eq!((redis.key.as_deref(), redis.stream_maxlen), (Some("s"), Some(1_000)));
 }

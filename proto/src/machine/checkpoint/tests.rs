@@ -17,16 +17,16 @@ fn sinks() -> BTreeSet<SubtaskId> {
     BTreeSet::from([subtask(3, 0)])
 }
 
-fn config() -> Config {
-    Config { interval_ms: Some(100), timeout_ms: 50, min_pause_ms: 10, tolerable_failures: 1, retained: 2 }
+fn config() -> CheckpointConfig {
+    CheckpointConfig { interval_ms: Some(100), timeout_ms: 50, min_pause_ms: 10, tolerable_failures: 1, retained: 2 }
 }
 
-fn on_request() -> Config {
-    Config { interval_ms: None, ..config() }
+fn on_request() -> CheckpointConfig {
+    CheckpointConfig { interval_ms: None, ..config() }
 }
 
-fn machine(config: Config) -> Checkpoints {
-    Checkpoints::new(config, subtasks(), sinks(), None)
+fn machine(config: CheckpointConfig) -> CheckpointMachine {
+    CheckpointMachine::new(config, subtasks(), sinks(), None)
 }
 
 fn ack(epoch: u64, subtask: SubtaskId) -> Event {
@@ -35,7 +35,7 @@ fn ack(epoch: u64, subtask: SubtaskId) -> Event {
 }
 
 /// Sends all acks of an epoch. Returns the actions of the last one.
-fn ack_all(machine: &mut Checkpoints, epoch: u64, now: u64) -> Vec<Action> {
+fn ack_all(machine: &mut CheckpointMachine, epoch: u64, now: u64) -> Vec<Action> {
     let mut last = Vec::new();
     for subtask in subtasks() {
         assert_eq!(last, [], "only the last ack may cause something");
@@ -45,12 +45,12 @@ fn ack_all(machine: &mut Checkpoints, epoch: u64, now: u64) -> Vec<Action> {
 }
 
 /// Runs a checkpoint from trigger to completion. Returns the actions that follow the manifest's put.
-fn run_through(machine: &mut Checkpoints, epoch: u64, now: u64) -> Vec<Action> {
+fn run_through(machine: &mut CheckpointMachine, epoch: u64, now: u64) -> Vec<Action> {
     assert!(matches!(ack_all(machine, epoch, now)[..], [Action::PutManifest(_)]));
     machine.step(Event::ManifestPut { epoch: Epoch(epoch) }, now)
 }
 
-fn trigger(epoch: u64, cause: Cause) -> Action {
+fn trigger(epoch: u64, cause: CheckpointCause) -> Action {
     Action::Trigger { epoch: Epoch(epoch), cause }
 }
 
@@ -59,7 +59,7 @@ fn periodic_checkpoint_goes_from_trigger_to_commit() {
     let mut machine = machine(config());
     assert_eq!(machine.step(Event::Tick, 1_000), []);
     assert_eq!(machine.step(Event::Tick, 1_099), []);
-    assert_eq!(machine.step(Event::Tick, 1_100), [trigger(1, Cause::Periodic)]);
+    assert_eq!(machine.step(Event::Tick, 1_100), [trigger(1, CheckpointCause::Periodic)]);
     assert_eq!(machine.in_flight(), Some(Epoch(1)));
     let actions = ack_all(&mut machine, 1, 1_101);
     let [Action::PutManifest(parts)] = &actions[..] else { panic!("{actions:?}") };
@@ -77,7 +77,7 @@ fn first_periodic_checkpoint_counts_from_when_all_run() {
     assert_eq!(machine.step(Event::Tick, 0), []);
     assert_eq!(machine.step(Event::Running, 500), []);
     assert_eq!(machine.step(Event::Tick, 599), []);
-    assert_eq!(machine.step(Event::Tick, 600), [trigger(1, Cause::Periodic)]);
+    assert_eq!(machine.step(Event::Tick, 600), [trigger(1, CheckpointCause::Periodic)]);
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn next_periodic_checkpoint_waits_for_interval_and_pause() {
     assert_eq!(machine.step(Event::Tick, 205), []);
     assert_eq!(machine.step(Event::ManifestPut { epoch: Epoch(1) }, 210), [Action::Complete(Epoch(1))]);
     assert_eq!(machine.step(Event::Tick, 219), []);
-    assert_eq!(machine.step(Event::Tick, 220), [trigger(2, Cause::Periodic)]);
+    assert_eq!(machine.step(Event::Tick, 220), [trigger(2, CheckpointCause::Periodic)]);
 }
 
 #[test]
@@ -138,10 +138,10 @@ fn more_failures_in_a_row_than_tolerable_fail_the_job() {
 #[test]
 fn request_during_a_checkpoint_is_followed_by_another() {
     let mut machine = machine(on_request());
-    assert_eq!(machine.step(Event::Request, 0), [trigger(1, Cause::Requested)]);
+    assert_eq!(machine.step(Event::Request, 0), [trigger(1, CheckpointCause::Requested)]);
     assert_eq!(machine.step(Event::Request, 0), []);
     assert_eq!(machine.step(Event::Request, 0), [], "two waiting requests are one");
-    assert_eq!(run_through(&mut machine, 1, 1), [Action::Complete(Epoch(1)), trigger(2, Cause::Requested)]);
+    assert_eq!(run_through(&mut machine, 1, 1), [Action::Complete(Epoch(1)), trigger(2, CheckpointCause::Requested)]);
     assert_eq!(run_through(&mut machine, 2, 2), [Action::Complete(Epoch(2))]);
 }
 
@@ -152,9 +152,9 @@ fn bounded_job_ends_with_a_terminal_checkpoint_and_its_commits() {
     for id in subtasks() {
         assert_eq!(machine.step(Event::SubtaskEnded { subtask: id }, 1), [], "one is still in flight");
     }
-    assert_eq!(run_through(&mut machine, 1, 2), [Action::Complete(Epoch(1)), trigger(2, Cause::Terminal)]);
+    assert_eq!(run_through(&mut machine, 1, 2), [Action::Complete(Epoch(1)), trigger(2, CheckpointCause::Terminal)]);
     let actions = ack_all(&mut machine, 2, 3);
-    assert!(matches!(&actions[..], [Action::PutManifest(Parts { terminal: true, .. })]), "{actions:?}");
+    assert!(matches!(&actions[..], [Action::PutManifest(ManifestParts { terminal: true, .. })]), "{actions:?}");
     assert_eq!(machine.step(Event::ManifestPut { epoch: Epoch(2) }, 4), [Action::Complete(Epoch(2))]);
     assert_eq!(machine.step(Event::Tick, 1_000), [], "nothing comes after the terminal checkpoint");
     assert_eq!(machine.step(Event::Request, 1_000), [Action::Ignore(Event::Request)]);
@@ -164,7 +164,7 @@ fn bounded_job_ends_with_a_terminal_checkpoint_and_its_commits() {
 
 #[test]
 fn job_without_sinks_is_published_at_once() {
-    let mut machine = Checkpoints::new(on_request(), subtasks(), BTreeSet::new(), None);
+    let mut machine = CheckpointMachine::new(on_request(), subtasks(), BTreeSet::new(), None);
     machine.step(Event::Request, 0);
     let done = |epoch| [Action::Complete(Epoch(epoch)), Action::Published(Epoch(epoch))];
     assert_eq!(run_through(&mut machine, 1, 1), done(1));
@@ -176,8 +176,8 @@ fn job_without_sinks_is_published_at_once() {
 #[test]
 fn restored_checkpoints_count_for_retention_and_epochs_continue() {
     let mut machine =
-        Checkpoints::new(on_request(), subtasks(), sinks(), Some(Epoch(9))).retaining([Epoch(5), Epoch(7)]);
-    assert_eq!(machine.step(Event::Request, 0), [trigger(10, Cause::Requested)]);
+        CheckpointMachine::new(on_request(), subtasks(), sinks(), Some(Epoch(9))).retaining([Epoch(5), Epoch(7)]);
+    assert_eq!(machine.step(Event::Request, 0), [trigger(10, CheckpointCause::Requested)]);
     assert_eq!(run_through(&mut machine, 10, 1), [Action::Complete(Epoch(10)), Action::Retire(vec![Epoch(5)])]);
 }
 
@@ -314,7 +314,7 @@ fn any_event() -> impl Strategy<Value = Event> {
 
 /// Simulates a working agent and store, with random events in between. A response for the epoch in flight is the most
 /// likely event.
-fn history(config: Config, script: Vec<(Event, u8, u64)>) -> Vec<Step> {
+fn history(config: CheckpointConfig, script: Vec<(Event, u8, u64)>) -> Vec<Step> {
     let mut machine = machine(config);
     let (mut now, mut steps): (u64, Vec<Step>) = (0, Vec::new());
     let mut newest = Epoch(0);
@@ -345,9 +345,9 @@ fn script() -> impl Strategy<Value = Vec<(Event, u8, u64)>> {
     prop::collection::vec((any_event(), 0..8u8, 0..30u64), 0..300)
 }
 
-fn any_config() -> impl Strategy<Value = Config> {
+fn any_config() -> impl Strategy<Value = CheckpointConfig> {
     (prop::option::of(1..100u64), 1..400u64, 0..50u64, 0..20u32, 1..4usize).prop_map(
-        |(interval_ms, timeout_ms, min_pause_ms, tolerable_failures, retained)| Config {
+        |(interval_ms, timeout_ms, min_pause_ms, tolerable_failures, retained)| CheckpointConfig {
             interval_ms,
             timeout_ms,
             min_pause_ms,
@@ -367,7 +367,7 @@ proptest! {
     /// After any history, once all subtasks respond, ticks alone lead to the next checkpoint and the end of the job.
     #[test]
     fn ticks_and_honest_answers_end_every_job(config in any_config(), script in script()) {
-        let config = Config { tolerable_failures: u32::MAX, ..config };
+        let config = CheckpointConfig { tolerable_failures: u32::MAX, ..config };
         let mut machine = machine(config.clone());
         let mut now = 0;
         for (event, _, gap) in script {
@@ -382,7 +382,7 @@ proptest! {
         if let (Some(epoch), Some(&subtask)) = (machine.newest_completed(), sinks().first()) {
             inbox.push_back(Event::Committed { epoch, subtask });
         }
-        let over = |machine: &Checkpoints| matches!(machine.phase, Phase::Finished);
+        let over = |machine: &CheckpointMachine| matches!(machine.phase, Phase::Finished);
         for _ in 0..1_000 {
             now += 7;
             for action in machine.step(inbox.pop_front().unwrap_or(Event::Tick), now) {

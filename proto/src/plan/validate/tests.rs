@@ -7,12 +7,12 @@ type Change = fn(&mut Plan);
 
 /// The operator with this id of the valid plan: 1 source, 2 calc, 3 window aggregate, 4 window assign, 5 window join,
 /// 6 predict, 7 group aggregate, 8 to 10 and 12 sinks, 11 lookup join.
-fn at(plan: &mut Plan, id: u64) -> &mut Operator {
+fn at(plan: &mut Plan, id: u64) -> &mut PlanOperator {
     plan.operators.iter_mut().find(|op| op.id == OperatorId(id)).expect("an operator of the valid plan")
 }
 
-fn edge(plan: &mut Plan, from: u64, to: u64) -> &mut Edge {
-    let is_it = |edge: &&mut Edge| (edge.from, edge.to) == (OperatorId(from), OperatorId(to));
+fn edge(plan: &mut Plan, from: u64, to: u64) -> &mut PlanEdge {
+    let is_it = |edge: &&mut PlanEdge| (edge.from, edge.to) == (OperatorId(from), OperatorId(to));
     plan.edges.iter_mut().find(is_it).expect("an edge of the valid plan")
 }
 
@@ -39,7 +39,7 @@ fn refused(rules: &[(&str, Change)]) {
 }
 
 fn number(value: i64) -> Expr {
-    Expr::literal(expr::Scalar::Int(value), DataType::Int64)
+    Expr::literal(expr::LiteralValue::Int(value), DataType::Int64)
 }
 
 #[test]
@@ -54,17 +54,17 @@ fn inconsistent_graphs_are_refused() {
         ("not in topological order", |plan| plan.operators.swap(0, 1)),
         ("input 1 of an operator with 1", |plan| edge(plan, 2, 3).input = 1),
         ("forward from 1 to 2 subtasks", |plan| at(plan, 2).parallelism = 2),
-        ("hash of no columns", |plan| edge(plan, 3, 7).exchange = Exchange::Hash(vec![])),
-        ("hash of column 9 of 6", |plan| edge(plan, 3, 7).exchange = Exchange::Hash(vec![9])),
+        ("hash of no columns", |plan| edge(plan, 3, 7).exchange = ExchangeStrategy::Hash(vec![])),
+        ("hash of column 9 of 6", |plan| edge(plan, 3, 7).exchange = ExchangeStrategy::Hash(vec![9])),
         ("is a changelog without", |plan| edge(plan, 1, 2).changelog = true),
         ("append-only, and its rows are updates", |plan| edge(plan, 7, 10).changelog = false),
-        ("has no output Late", |plan| edge(plan, 1, 2).output = Output::Late),
-        ("has no output Errors", |plan| edge(plan, 2, 3).output = Output::Errors),
+        ("has no output Late", |plan| edge(plan, 1, 2).output = EdgeOutput::Late),
+        ("has no output Errors", |plan| edge(plan, 2, 3).output = EdgeOutput::Errors),
         ("a sink has no output", |plan| edge(plan, 11, 12).from = OperatorId(10)),
         ("nothing feeds input 0", |plan| plan.edges.retain(|edge| edge.to != OperatorId(3))),
         ("nothing reads its output", |plan| plan.edges.retain(|edge| edge.from != OperatorId(11))),
         ("the edges of input 0 differ", |plan| {
-            let other = Edge { to: OperatorId(9), ..edge(plan, 2, 3).clone() };
+            let other = PlanEdge { to: OperatorId(9), ..edge(plan, 2, 3).clone() };
             plan.edges.push(other);
         }),
     ]);
@@ -86,7 +86,7 @@ fn keyed_operators_get_the_rows_of_a_key_in_one_subtask() {
     refused(&[
         ("is not exchanged by its keys [0]", |plan| {
             at(plan, 7).parallelism = 2;
-            edge(plan, 3, 7).exchange = Exchange::Rebalance;
+            edge(plan, 3, 7).exchange = ExchangeStrategy::Rebalance;
         }),
         ("has no keys and 2 subtasks", |plan| {
             at(plan, 7).parallelism = 2;
@@ -119,33 +119,33 @@ fn sources_and_calcs_with_wrong_expressions_are_refused() {
 #[test]
 fn invalid_windows_are_refused() {
     refused(&[
-        ("TUMBLE: 0 ms", |plan| kind!(plan, 4, WindowAssign).window = Window::Tumble { size_ms: 0, offset_ms: 0 }),
+        ("TUMBLE: 0 ms", |plan| kind!(plan, 4, WindowAssign).window = WindowKind::Tumble { size_ms: 0, offset_ms: 0 }),
         ("HOP: 10 ms by 3 ms", |plan| {
-            kind!(plan, 4, WindowAssign).window = Window::Hop { size_ms: 10, slide_ms: 3, offset_ms: 0 };
+            kind!(plan, 4, WindowAssign).window = WindowKind::Hop { size_ms: 10, slide_ms: 3, offset_ms: 0 };
         }),
         ("CUMULATE: 10 ms by 4 ms", |plan| {
-            kind!(plan, 4, WindowAssign).window = Window::Cumulate { max_ms: 10, step_ms: 4, offset_ms: 0 };
+            kind!(plan, 4, WindowAssign).window = WindowKind::Cumulate { max_ms: 10, step_ms: 4, offset_ms: 0 };
         }),
-        ("SESSION: -1 ms", |plan| kind!(plan, 3, WindowAggregate).window = Window::Session { gap_ms: -1 }),
+        ("SESSION: -1 ms", |plan| kind!(plan, 3, WindowAggregate).window = WindowKind::Session { gap_ms: -1 }),
         ("windows that only an aggregate can", |plan| {
-            kind!(plan, 4, WindowAssign).window = Window::Session { gap_ms: 10 };
+            kind!(plan, 4, WindowAssign).window = WindowKind::Session { gap_ms: 10 };
         }),
         ("window start: column 0 is STRING", |plan| {
-            kind!(plan, 3, WindowAggregate).window = Window::Attached { start: 0, end: 2 };
+            kind!(plan, 3, WindowAggregate).window = WindowKind::Attached { start: 0, end: 2 };
         }),
-        ("the time column 0 is STRING", |plan| kind!(plan, 4, WindowAssign).time = Time::Event { column: 0 }),
+        ("the time column 0 is STRING", |plan| kind!(plan, 4, WindowAssign).time = TimeDomain::Event { column: 0 }),
         ("differ in time zone", |plan| kind!(plan, 3, WindowAggregate).ltz = true),
         ("its times are not instants", |plan| kind!(plan, 3, WindowAggregate).zone = Some("Europe/Oslo".into())),
         ("time zone 'Mars' is not known", |plan| kind!(plan, 5, WindowJoin).zone = Some("Mars".into())),
-        ("late rows have no output in two phases", |plan| kind!(plan, 3, WindowAggregate).phase = Phase::Local),
+        ("late rows have no output in two phases", |plan| kind!(plan, 3, WindowAggregate).phase = AggregationPhase::Local),
         ("has no local phase", |plan| {
             let window = kind!(plan, 3, WindowAggregate);
-            (window.phase, window.window) = (Phase::Local, Window::Session { gap_ms: 10 });
+            (window.phase, window.window) = (AggregationPhase::Local, WindowKind::Session { gap_ms: 10 });
         }),
         ("not the local phase's", |plan| {
             let window = kind!(plan, 3, WindowAggregate);
-            (window.phase, window.late_output) = (Phase::Global, false);
-            plan.edges.retain(|edge| edge.output != Output::Late);
+            (window.phase, window.late_output) = (AggregationPhase::Global, false);
+            plan.edges.retain(|edge| edge.output != EdgeOutput::Late);
             plan.operators.retain(|op| op.id != OperatorId(8));
         }),
     ]);
@@ -176,10 +176,10 @@ fn joins_lookups_and_models_that_do_not_fit_are_refused() {
         ("a lookup without a key", |plan| kind!(plan, 11, LookupJoin).keys.clear()),
         ("key `id` twice", |plan| kind!(plan, 11, LookupJoin).keys[1].field.name = "id".into()),
         ("key `id` is STRING, and column 1 is BIGINT", |plan| {
-            kind!(plan, 11, LookupJoin).keys[0].value = LookupValue::Column(1);
+            kind!(plan, 11, LookupJoin).keys[0].value = LookupKeyValue::Column(1);
         }),
         ("which no row has", |plan| {
-            kind!(plan, 11, LookupJoin).keys[1].value = LookupValue::Constant(expr::Scalar::Null);
+            kind!(plan, 11, LookupJoin).keys[1].value = LookupKeyValue::Constant(expr::LiteralValue::Null);
         }),
         ("0 columns for the 1 inputs of the model", |plan| kind!(plan, 6, Predict).args.clear()),
         ("and column 0 is STRING", |plan| kind!(plan, 6, Predict).args = vec![0]),

@@ -6,18 +6,18 @@ mod readings;
 
 use crate::connector::lookup::*;
 use crate::connector::*;
-use crate::expr::{Expr, ExprKind, Scalar};
+use crate::expr::{Expr, ExprKind, LiteralValue};
 use crate::function::Builtin;
 use crate::ids::OperatorId;
 use crate::keys::hash_u64;
-use crate::place::{Constraint, Selector};
+use crate::placement::{PlacementConstraint, SiteSelector};
 use crate::plan::*;
 use crate::schema::{DataType, Field, Schema};
-use crate::wire::enumeration::Enumeration;
+use crate::wire::enumeration::WireEnum;
 use std::collections::BTreeSet;
 
 /// A seeded random generator that records which enum variants it has produced.
-pub struct Generator {
+pub struct RandomPlanGenerator {
     seed: u64,
     count: u64,
     pub seen: BTreeSet<&'static str>,
@@ -29,7 +29,7 @@ macro_rules! variants {
     ($($name:ident: $type:ident { $($variant:ident),+ $(,)? })+) => {
         pub const NAMES: &[&str] = &[$($(concat!(stringify!($type), "::", stringify!($variant))),+),+];
 
-        impl Generator {
+        impl RandomPlanGenerator {
             $(fn $name(&mut self, value: $type) -> $type {
                 self.seen.insert(match &value {
                     $($type::$variant { .. } => concat!(stringify!($type), "::", stringify!($variant))),+
@@ -46,31 +46,31 @@ variants! {
         TimestampLtz, Interval, Row, Array, Map,
     }
     saw_expr: ExprKind { Column, Literal, Cast, Unary, Binary, Case, InList, Like, Field, Call }
-    saw_scalar: Scalar { Null, Boolean, Int, Float, Decimal, String, Bytes, Interval, List }
+    saw_scalar: LiteralValue { Null, Boolean, Int, Float, Decimal, String, Bytes, Interval, List }
     saw_operator: OperatorKind {
         Source, Calc, WindowAssign, WindowAggregate, GroupAggregate, WindowJoin, Join, TopN, Over, Match, TemporalJoin, Unnest,
         Predict, Score, Bins, Guard, Learn, Change, LookupJoin, Sink, Figures, Resample, SetEventTime,
     }
     saw_over: OverCall { Framed, Lag }
-    saw_pick: Pick { First, Last, Aggregate }
+    saw_pick: PatternItemKind { First, Last, Aggregate }
     saw_lookup: LookupConnector { Redis, Http, Described }
-    saw_lookup_value: LookupValue { Column, Constant }
-    saw_exchange: Exchange { Forward, Hash, Rebalance, Gather, Broadcast }
-    saw_window: Window { Tumble, Hop, Cumulate, Session, Attached }
-    saw_time: Time { Event, Processing }
+    saw_lookup_value: LookupKeyValue { Column, Constant }
+    saw_exchange: ExchangeStrategy { Forward, Hash, Rebalance, Gather, Broadcast }
+    saw_window: WindowKind { Tumble, Hop, Cumulate, Session, Attached }
+    saw_time: TimeDomain { Event, Processing }
     saw_source: SourceConnector { Filesystem, Datagen, Nexmark, Kafka, Mqtt, Bridge, Described }
     saw_topics: KafkaTopics { Names, Pattern }
-    saw_startup: KafkaStartup { Earliest, Latest, Group, Timestamp, Offsets }
-    saw_bounded: KafkaBounded { Unbounded, Latest, Group, Timestamp, Offsets }
+    saw_startup: KafkaStartupMode { Earliest, Latest, Group, Timestamp, Offsets }
+    saw_bounded: KafkaBoundedMode { Unbounded, Latest, Group, Timestamp, Offsets }
     saw_sink: SinkConnector { Filesystem, Print, Stdout, Blackhole, Kafka, Redis, Http, Mqtt, Bridge, Described }
     saw_column: DatagenField { Integer, Float, Text, Past, Any, Sequence, EventTime }
-    saw_format: Format { Json, Csv, ChangelogJson, Raw, DebeziumJson, Protobuf, Avro, AvroConfluent }
-    saw_key: MqttKey { Column, UserProperty }
+    saw_format: TableFormat { Json, Csv, ChangelogJson, Raw, DebeziumJson, Protobuf, Avro, AvroConfluent }
+    saw_key: MqttDedupKey { Column, UserProperty }
 }
 
-impl Generator {
-    pub fn new(seed: u64) -> Generator {
-        Generator { seed, count: 0, seen: BTreeSet::new() }
+impl RandomPlanGenerator {
+    pub fn new(seed: u64) -> RandomPlanGenerator {
+        RandomPlanGenerator { seed, count: 0, seen: BTreeSet::new() }
     }
 
     pub fn bits(&mut self) -> u64 {
@@ -116,16 +116,16 @@ impl Generator {
         (0..length).map(|_| ['a', 'Z', '0', '_', '\0', 'ä', '→', '😀'][self.below(8)]).collect()
     }
 
-    pub fn option<T>(&mut self, make: impl FnOnce(&mut Generator) -> T) -> Option<T> {
+    pub fn option<T>(&mut self, make: impl FnOnce(&mut RandomPlanGenerator) -> T) -> Option<T> {
         self.flag().then(|| make(self))
     }
 
-    pub fn list<T>(&mut self, limit: usize, mut make: impl FnMut(&mut Generator) -> T) -> Vec<T> {
+    pub fn list<T>(&mut self, limit: usize, mut make: impl FnMut(&mut RandomPlanGenerator) -> T) -> Vec<T> {
         let length = self.below(limit);
         (0..length).map(|_| make(self)).collect()
     }
 
-    pub fn any<E: Enumeration>(&mut self) -> E {
+    pub fn any<E: WireEnum>(&mut self) -> E {
         E::ALL[self.below(E::ALL.len())]
     }
 
@@ -162,17 +162,17 @@ impl Generator {
         Schema::new(self.list(5, |g| g.field(3)))
     }
 
-    pub fn scalar(&mut self, depth: usize) -> Scalar {
+    pub fn scalar(&mut self, depth: usize) -> LiteralValue {
         let scalar = match self.below(if depth == 0 { 8 } else { 9 }) {
-            0 => Scalar::Null,
-            1 => Scalar::Boolean(self.flag()),
-            2 => Scalar::Int(self.signed()),
-            3 => Scalar::Float(self.float()),
-            4 => Scalar::Decimal((self.signed() as i128) << self.below(64)),
-            5 => Scalar::String(self.text()),
-            6 => Scalar::Bytes(self.list(6, |g| g.bits() as u8)),
-            7 => Scalar::Interval { months: self.signed() as i32, days: self.signed() as i32, nanos: self.signed() },
-            _ => Scalar::List(self.list(4, |g| g.scalar(depth - 1))),
+            0 => LiteralValue::Null,
+            1 => LiteralValue::Boolean(self.flag()),
+            2 => LiteralValue::Int(self.signed()),
+            3 => LiteralValue::Float(self.float()),
+            4 => LiteralValue::Decimal((self.signed() as i128) << self.below(64)),
+            5 => LiteralValue::String(self.text()),
+            6 => LiteralValue::Bytes(self.list(6, |g| g.bits() as u8)),
+            7 => LiteralValue::Interval { months: self.signed() as i32, days: self.signed() as i32, nanos: self.signed() },
+            _ => LiteralValue::List(self.list(4, |g| g.scalar(depth - 1))),
         };
         self.saw_scalar(scalar)
     }
@@ -217,30 +217,30 @@ impl Generator {
         }
     }
 
-    pub fn window(&mut self) -> Window {
+    pub fn window(&mut self) -> WindowKind {
         let offset_ms = self.signed();
         let window = match self.below(5) {
-            0 => Window::Tumble { size_ms: self.signed(), offset_ms },
-            1 => Window::Hop { size_ms: self.signed(), slide_ms: self.signed(), offset_ms },
-            2 => Window::Cumulate { max_ms: self.signed(), step_ms: self.signed(), offset_ms },
-            3 => Window::Session { gap_ms: self.signed() },
-            _ => Window::Attached { start: self.index(), end: self.index() },
+            0 => WindowKind::Tumble { size_ms: self.signed(), offset_ms },
+            1 => WindowKind::Hop { size_ms: self.signed(), slide_ms: self.signed(), offset_ms },
+            2 => WindowKind::Cumulate { max_ms: self.signed(), step_ms: self.signed(), offset_ms },
+            3 => WindowKind::Session { gap_ms: self.signed() },
+            _ => WindowKind::Attached { start: self.index(), end: self.index() },
         };
         self.saw_window(window)
     }
 
-    fn time(&mut self) -> Time {
-        let time = if self.flag() { Time::Event { column: self.index() } } else { Time::Processing };
+    fn time(&mut self) -> TimeDomain {
+        let time = if self.flag() { TimeDomain::Event { column: self.index() } } else { TimeDomain::Processing };
         self.saw_time(time)
     }
 
-    fn aggregate(&mut self) -> Aggregate {
-        Aggregate {
+    fn aggregate(&mut self) -> AggregateCall {
+        AggregateCall {
             function: self.any(),
-            own: self.option(Generator::text),
-            arg: self.option(Generator::index),
+            own: self.option(RandomPlanGenerator::text),
+            arg: self.option(RandomPlanGenerator::index),
             arg_ty: self.data_type(2),
-            filter: self.option(Generator::index),
+            filter: self.option(RandomPlanGenerator::index),
             distinct: self.flag(),
             ty: self.data_type(2),
         }
@@ -249,25 +249,25 @@ impl Generator {
     fn over_call(&mut self) -> OverCall {
         let call = match self.flag() {
             true => {
-                let frame = Frame { unit: self.any(), preceding: self.option(Generator::number) };
-                OverCall::Framed(Framed { aggregate: self.aggregate(), frame })
+                let frame = OverFrame { unit: self.any(), preceding: self.option(RandomPlanGenerator::number) };
+                OverCall::Framed(FramedAggregate { aggregate: self.aggregate(), frame })
             }
             false => {
                 let (column, offset) = (self.index(), self.number());
-                OverCall::Lag(Lag { column, offset, default: self.option(Generator::index) })
+                OverCall::Lag(LagCall { column, offset, default: self.option(RandomPlanGenerator::index) })
             }
         };
         self.saw_over(call)
     }
 
-    fn item(&mut self) -> Item {
-        let picked = Picked { column: self.index(), offset: self.number() };
+    fn item(&mut self) -> PatternItem {
+        let picked = NavigationColumn { column: self.index(), offset: self.number() };
         let kind = match self.below(3) {
-            0 => Pick::First(picked),
-            1 => Pick::Last(picked),
-            _ => Pick::Aggregate(self.aggregate()),
+            0 => PatternItemKind::First(picked),
+            1 => PatternItemKind::Last(picked),
+            _ => PatternItemKind::Aggregate(self.aggregate()),
         };
-        Item { variable: self.option(Generator::index), kind: self.saw_pick(kind) }
+        PatternItem { variable: self.option(RandomPlanGenerator::index), kind: self.saw_pick(kind) }
     }
 
     pub fn operator_kind(&mut self) -> OperatorKind {
@@ -277,14 +277,14 @@ impl Generator {
             0 => OperatorKind::Source(Source {
                 table: self.text(),
                 connector: self.source_connector(),
-                format: self.option(Generator::format),
+                format: self.option(RandomPlanGenerator::format),
                 physical: self.schema(),
                 metadata: self.list(3, |g| (g.index(), g.text())),
                 project: self.list(3, |g| g.expr(3)),
-                watermark: self.option(|g| Watermark {
+                watermark: self.option(|g| WatermarkSpec {
                     expr: g.expr(2),
-                    idle_timeout_ms: g.option(Generator::number),
-                    max_ahead_ms: g.option(Generator::number),
+                    idle_timeout_ms: g.option(RandomPlanGenerator::number),
+                    max_ahead_ms: g.option(RandomPlanGenerator::number),
                     progress: g.any(),
                 }),
             }),
@@ -292,23 +292,23 @@ impl Generator {
             2 => OperatorKind::WindowAssign(WindowAssign {
                 window: self.window(),
                 time: self.time(),
-                zone: self.option(Generator::text),
+                zone: self.option(RandomPlanGenerator::text),
             }),
             3 => OperatorKind::WindowAggregate(WindowAggregate {
                 window: self.window(),
                 time: self.time(),
                 ltz: self.flag(),
-                zone: self.option(Generator::text),
-                keys: self.list(3, Generator::index),
-                aggregates: self.list(4, Generator::aggregate),
+                zone: self.option(RandomPlanGenerator::text),
+                keys: self.list(3, RandomPlanGenerator::index),
+                aggregates: self.list(4, RandomPlanGenerator::aggregate),
                 phase: self.any(),
                 late_output: self.flag(),
             }),
             4 => OperatorKind::GroupAggregate(GroupAggregate {
-                keys: self.list(3, Generator::index),
-                aggregates: self.list(4, Generator::aggregate),
+                keys: self.list(3, RandomPlanGenerator::index),
+                aggregates: self.list(4, RandomPlanGenerator::aggregate),
                 retracting: self.flag(),
-                ttl_ms: self.option(Generator::number),
+                ttl_ms: self.option(RandomPlanGenerator::number),
             }),
             5 => OperatorKind::WindowJoin(WindowJoin {
                 kind: self.any(),
@@ -316,26 +316,26 @@ impl Generator {
                 left_window: (self.index(), self.index()),
                 right_window: (self.index(), self.index()),
                 filter: self.option(|g| g.expr(3)),
-                zone: self.option(Generator::text),
+                zone: self.option(RandomPlanGenerator::text),
             }),
-            6 => OperatorKind::Predict(Predict { model: self.model(), args: self.list(3, Generator::index) }),
+            6 => OperatorKind::Predict(Predict { model: self.model(), args: self.list(3, RandomPlanGenerator::index) }),
             7 => OperatorKind::LookupJoin(LookupJoin {
                 table: self.text(),
                 connector: self.lookup_connector(),
-                format: self.option(Generator::format),
+                format: self.option(RandomPlanGenerator::format),
                 options: self.lookup_options(),
                 kind: self.any(),
-                keys: self.list(3, Generator::lookup_key),
+                keys: self.list(3, RandomPlanGenerator::lookup_key),
                 right: self.schema(),
                 filter: self.option(|g| g.expr(3)),
             }),
             10 => OperatorKind::Over(Over {
-                keys: self.list(3, Generator::index),
+                keys: self.list(3, RandomPlanGenerator::index),
                 time: self.time(),
-                calls: self.list(3, Generator::over_call),
-                ttl_ms: self.option(Generator::number),
+                calls: self.list(3, RandomPlanGenerator::over_call),
+                ttl_ms: self.option(RandomPlanGenerator::number),
                 sorts: self.flag(),
-                ties: self.list(2, |g| Order { column: g.index(), descending: g.flag(), nulls_first: g.flag() }),
+                ties: self.list(2, |g| SortColumn { column: g.index(), descending: g.flag(), nulls_first: g.flag() }),
             }),
             11 => OperatorKind::Unnest(Unnest {
                 column: self.index(),
@@ -344,21 +344,21 @@ impl Generator {
                 changelog: self.flag(),
             }),
             12 => OperatorKind::Match(Match {
-                keys: self.list(3, Generator::index),
+                keys: self.list(3, RandomPlanGenerator::index),
                 time: self.time(),
-                variables: self.list(3, |g| Variable {
+                variables: self.list(3, |g| PatternVariable {
                     least: g.bits() as u32,
                     most: g.option(|g| g.bits() as u32),
                     greedy: g.flag(),
                     condition: g.option(|g| g.expr(2)),
                 }),
-                items: self.list(3, Generator::item),
+                items: self.list(3, RandomPlanGenerator::item),
                 measures: self.list(3, |g| g.expr(2)),
                 skip: self.any(),
-                skip_variable: self.option(Generator::index),
-                within_ms: self.option(Generator::number),
-                ttl_ms: self.option(Generator::number),
-                ties: self.list(2, |g| Order { column: g.index(), descending: g.flag(), nulls_first: g.flag() }),
+                skip_variable: self.option(RandomPlanGenerator::index),
+                within_ms: self.option(RandomPlanGenerator::number),
+                ttl_ms: self.option(RandomPlanGenerator::number),
+                ties: self.list(2, |g| SortColumn { column: g.index(), descending: g.flag(), nulls_first: g.flag() }),
             }),
             13 => OperatorKind::TemporalJoin(TemporalJoin {
                 outer: self.flag(),
@@ -366,22 +366,22 @@ impl Generator {
                 left_time: self.index(),
                 right_time: self.index(),
                 filter: self.option(|g| g.expr(3)),
-                ttl_ms: self.option(Generator::number),
-                shared: self.option(|g| g.list(3, Generator::index)),
+                ttl_ms: self.option(RandomPlanGenerator::number),
+                shared: self.option(|g| g.list(3, RandomPlanGenerator::index)),
             }),
             9 => OperatorKind::TopN(TopN {
-                keys: self.list(3, Generator::index),
-                order: self.list(3, |g| Order { column: g.index(), descending: g.flag(), nulls_first: g.flag() }),
+                keys: self.list(3, RandomPlanGenerator::index),
+                order: self.list(3, |g| SortColumn { column: g.index(), descending: g.flag(), nulls_first: g.flag() }),
                 limit: self.number(),
                 numbered: self.flag(),
                 retracting: self.flag(),
-                ttl_ms: self.option(Generator::number),
-                window_end: self.option(Generator::index),
-                zone: self.option(Generator::text),
-                time: self.option(Generator::time),
+                ttl_ms: self.option(RandomPlanGenerator::number),
+                window_end: self.option(RandomPlanGenerator::index),
+                zone: self.option(RandomPlanGenerator::text),
+                time: self.option(RandomPlanGenerator::time),
                 inserts: self.flag(),
                 strict: self.flag(),
-                calls: self.list(2, Generator::over_call),
+                calls: self.list(2, RandomPlanGenerator::over_call),
                 replaces: self.flag(),
             }),
             8 => OperatorKind::Join(Join {
@@ -391,8 +391,8 @@ impl Generator {
                 matches_nulls: self.flag(),
                 left_retracting: self.flag(),
                 right_retracting: self.flag(),
-                ttl_ms: self.option(Generator::number),
-                right_ttl_ms: self.option(Generator::number),
+                ttl_ms: self.option(RandomPlanGenerator::number),
+                right_ttl_ms: self.option(RandomPlanGenerator::number),
                 interval: self.option(|g| JoinInterval {
                     left_time: g.index(),
                     right_time: g.index(),
@@ -403,21 +403,21 @@ impl Generator {
             _ => OperatorKind::Sink(Sink {
                 table: self.text(),
                 connector: self.sink_connector(),
-                format: self.option(Generator::format),
+                format: self.option(RandomPlanGenerator::format),
                 changelog: self.flag(),
-                keys: self.list(3, Generator::index),
+                keys: self.list(3, RandomPlanGenerator::index),
             }),
         };
         self.saw_operator(kind)
     }
 
-    fn exchange(&mut self) -> Exchange {
+    fn exchange(&mut self) -> ExchangeStrategy {
         let exchange = match self.below(5) {
-            0 => Exchange::Forward,
-            1 => Exchange::Hash(self.list(3, Generator::index)),
-            2 => Exchange::Rebalance,
-            3 => Exchange::Gather,
-            _ => Exchange::Broadcast,
+            0 => ExchangeStrategy::Forward,
+            1 => ExchangeStrategy::Hash(self.list(3, RandomPlanGenerator::index)),
+            2 => ExchangeStrategy::Rebalance,
+            3 => ExchangeStrategy::Gather,
+            _ => ExchangeStrategy::Broadcast,
         };
         self.saw_exchange(exchange)
     }
@@ -425,18 +425,18 @@ impl Generator {
     pub fn plan(&mut self) -> Plan {
         Plan {
             name: self.text(),
-            operators: self.list(5, |g| Operator {
+            operators: self.list(5, |g| PlanOperator {
                 id: OperatorId(g.number()),
                 name: g.text(),
                 kind: g.operator_kind(),
                 parallelism: g.bits() as u32,
                 schema: g.schema(),
-                constraint: Constraint {
-                    tier: g.option(Generator::any),
-                    selector: Selector(g.list(3, |g| (g.text(), g.text()))),
+                constraint: PlacementConstraint {
+                    tier: g.option(RandomPlanGenerator::any),
+                    selector: SiteSelector(g.list(3, |g| (g.text(), g.text()))),
                 },
             }),
-            edges: self.list(5, |g| Edge {
+            edges: self.list(5, |g| PlanEdge {
                 from: OperatorId(g.number()),
                 output: g.any(),
                 to: OperatorId(g.number()),
@@ -447,24 +447,24 @@ impl Generator {
             max_parallelism: self.bits() as u16,
             config: self.list(4, |g| (g.text(), g.text())).into_iter().collect(),
             modules: self.list(3, |g| (g.text(), g.list(6, |g| g.bits() as u8))).into_iter().collect(),
-            given: self.list(2, |g| Given {
+            given: self.list(2, |g| DeferredOptions {
                 operator: OperatorId(g.number()),
                 table: g.text(),
                 options: g.list(3, |g| (g.text(), g.text())).into_iter().collect(),
-                revealed: g.list(2, Generator::text),
+                revealed: g.list(2, RandomPlanGenerator::text),
                 physical: g.schema(),
-                primary_key: g.list(2, Generator::text),
+                primary_key: g.list(2, RandomPlanGenerator::text),
                 changelog: g.flag(),
-                keep: g.list(3, Generator::index),
+                keep: g.list(3, RandomPlanGenerator::index),
             }),
-            heirs: self.list(2, |g| Heir {
+            heirs: self.list(2, |g| StateInheritance {
                 old: OperatorId(g.number()),
                 new: OperatorId(g.number()),
-                written: g.list(2, Generator::aggregate),
-                from: g.list(3, Generator::index),
-                kept: g.list(2, Generator::text),
-                fresh: g.list(2, Generator::text),
-                gone: g.list(2, Generator::text),
+                written: g.list(2, RandomPlanGenerator::aggregate),
+                from: g.list(3, RandomPlanGenerator::index),
+                kept: g.list(2, RandomPlanGenerator::text),
+                fresh: g.list(2, RandomPlanGenerator::text),
+                gone: g.list(2, RandomPlanGenerator::text),
                 refiltered: g.flag(),
             }),
             earlier: Vec::new(),

@@ -1,23 +1,23 @@
 //! Tests that random control-stream messages and manifests round-trip.
 
-use super::generate::Generator;
-use crate::checkpoint::{Contents, Manifest, OperatorState, StateFile, SubtaskState};
+use super::generate::RandomPlanGenerator;
+use crate::checkpoint::{StateSummary, Manifest, OperatorState, StateFile, SubtaskState};
 use crate::counters::Counter;
-use crate::error::{Code, Error};
+use crate::error::{ErrorCode, Error};
 use crate::ids::{DeploymentId, Epoch, Incarnation, JobId, OperatorId, SubtaskId, WorkerId};
 use crate::rpc::*;
 use crate::testing;
-use crate::wire::Fault;
+use crate::wire::WireError;
 use crate::wire::generated::control::Losses;
 use crate::wire::generated::{agent, checkpoint};
 use proptest::prelude::*;
 use prost::Message;
 
 /// Round-trips a value through the bytes of the message `W`.
-fn there_and_back<W, T>(value: &T) -> Result<T, Fault>
+fn there_and_back<W, T>(value: &T) -> Result<T, WireError>
 where
     W: Message + Default + for<'a> From<&'a T>,
-    T: TryFrom<W, Error = Fault>,
+    T: TryFrom<W, Error = WireError>,
 {
     let bytes = W::from(value).encode_to_vec();
     W::decode(bytes.as_slice()).expect("prost reads what it wrote").try_into()
@@ -26,7 +26,7 @@ where
 proptest! {
     #[test]
     fn every_report_order_and_manifest_reads_back_as_written(seed in any::<u64>()) {
-        let mut generator = Generator::new(seed);
+        let mut generator = RandomPlanGenerator::new(seed);
         let report = report(&mut generator);
         prop_assert_eq!(there_and_back::<agent::Report, _>(&report), Ok(report));
         let order = order(&mut generator);
@@ -52,8 +52,8 @@ fn versions_before_the_table_of_counters_write_and_read_their_own_fields() {
     assert_eq!(older.counts()[Counter::LateRows], 3);
 }
 
-fn manifest(g: &mut Generator) -> Manifest {
-    let operator = |g: &mut Generator| OperatorState {
+fn manifest(g: &mut RandomPlanGenerator) -> Manifest {
+    let operator = |g: &mut RandomPlanGenerator| OperatorState {
         id: OperatorId(g.number()),
         name: g.text(),
         parallelism: g.bits() as u32,
@@ -67,13 +67,13 @@ fn manifest(g: &mut Generator) -> Manifest {
         terminal: g.flag(),
         max_parallelism: g.bits() as u16,
         operators: g.list(3, operator),
-        models: g.option(Generator::assignment).unwrap_or_default(),
+        models: g.option(RandomPlanGenerator::assignment).unwrap_or_default(),
     }
 }
 
-fn subtask_state(g: &mut Generator) -> SubtaskState {
+fn subtask_state(g: &mut RandomPlanGenerator) -> SubtaskState {
     let file =
-        |g: &mut Generator| StateFile { path: g.text(), name: g.text(), bytes: g.number(), crc32: g.bits() as u32 };
+        |g: &mut RandomPlanGenerator| StateFile { path: g.text(), name: g.text(), bytes: g.number(), crc32: g.bits() as u32 };
     SubtaskState {
         index: g.bits() as u32,
         key_groups: g.bits() as u16..g.bits() as u16,
@@ -81,7 +81,7 @@ fn subtask_state(g: &mut Generator) -> SubtaskState {
         keyed: g.list(3, file),
         blob: g.list(6, |g| g.bits() as u8),
         ended: g.flag(),
-        contents: g.option(|g| Contents {
+        contents: g.option(|g| StateSummary {
             windows: g.number(),
             keys: g.number(),
             rows: g.number(),
@@ -90,22 +90,22 @@ fn subtask_state(g: &mut Generator) -> SubtaskState {
     }
 }
 
-fn deployment(g: &mut Generator) -> DeploymentId {
+fn deployment(g: &mut RandomPlanGenerator) -> DeploymentId {
     DeploymentId { job: JobId(g.text()), region: g.bits() as u32, incarnation: Incarnation(g.number()) }
 }
 
-fn subtask(g: &mut Generator) -> SubtaskId {
+fn subtask(g: &mut RandomPlanGenerator) -> SubtaskId {
     SubtaskId { operator: OperatorId(g.number()), index: g.bits() as u32 }
 }
 
-fn error(g: &mut Generator) -> Error {
-    let code: Code = g.any();
+fn error(g: &mut RandomPlanGenerator) -> Error {
+    let code: ErrorCode = g.any();
     Error::new(code, g.text())
 }
 
-fn report(g: &mut Generator) -> Report {
+fn report(g: &mut RandomPlanGenerator) -> WorkerMessage {
     match g.below(4) {
-        0 => Report::Hello(Hello {
+        0 => WorkerMessage::Hello(WorkerHello {
             worker: WorkerId(g.text()),
             boot: g.number(),
             version: g.text(),
@@ -116,39 +116,39 @@ fn report(g: &mut Generator) -> Report {
             memory_bytes: g.number(),
             data_address: g.text(),
             term: g.number(),
-            deployments: g.list(3, |g| Held { deployment: deployment(g), phase: g.any() }),
+            deployments: g.list(3, |g| HeldDeployment { deployment: deployment(g), phase: g.any() }),
         }),
-        1 => Report::Heartbeat(Load {
+        1 => WorkerMessage::Heartbeat(WorkerLoad {
             cpu_millis: g.bits() as u32,
             resident_bytes: g.number(),
             subtasks: g.list(3, subtask_load),
         }),
-        2 => Report::Event { deployment: deployment(g), event: event(g) },
+        2 => WorkerMessage::Event { deployment: deployment(g), event: event(g) },
         _ => {
             // On the wire, no job and an empty job name are the same.
-            let job = |g: &mut Generator| g.text() + "j";
-            let line = |g: &mut Generator| LogLine {
+            let job = |g: &mut RandomPlanGenerator| g.text() + "j";
+            let line = |g: &mut RandomPlanGenerator| LogLine {
                 at_ms: g.signed(),
                 level: g.text(),
                 job: g.option(job),
                 message: g.text(),
             };
-            Report::Log { lines: g.list(3, line), lost: g.number() }
+            WorkerMessage::Log { lines: g.list(3, line), lost: g.number() }
         }
     }
 }
 
-fn subtask_load(g: &mut Generator) -> SubtaskLoad {
+fn subtask_load(g: &mut RandomPlanGenerator) -> SubtaskLoad {
     SubtaskLoad {
         deployment: deployment(g),
         subtask: subtask(g),
         counts: Counter::ALL.into_iter().map(|counter| (counter, g.number())).collect(),
-        watermark_ms: g.option(Generator::signed),
+        watermark_ms: g.option(RandomPlanGenerator::signed),
         work_us: g.number(),
-        sample: g.option(|g| Sample { rows: g.list(3, Generator::text), skipped: g.number() }),
-        first_bad: g.option(Generator::text),
+        sample: g.option(|g| RowSample { rows: g.list(3, RandomPlanGenerator::text), skipped: g.number() }),
+        first_bad: g.option(RandomPlanGenerator::text),
         first_late: g.option(|g| LateRow { window_end_ms: g.signed(), event_time_ms: g.signed() }),
-        backlog: g.option(|g| Backlog {
+        backlog: g.option(|g| SinkBacklog {
             rows: g.number(),
             bytes: g.number(),
             since_ms: g.number(),
@@ -158,75 +158,75 @@ fn subtask_load(g: &mut Generator) -> SubtaskLoad {
             rows_per_hour: g.number(),
             bytes_per_hour: g.number(),
         }),
-        absent: g.list(3, |g| Absence {
+        absent: g.list(3, |g| SiteAbsence {
             site: g.text(),
             since_ms: g.signed(),
             let_go: g.flag(),
             joined: g.flag(),
             late_rows: g.number(),
         }),
-        obstacle: g.option(|g| Obstacle { kind: g.any(), what: g.text(), since_ms: g.number() }),
+        obstacle: g.option(|g| SubtaskStall { kind: g.any(), what: g.text(), since_ms: g.number() }),
         idle: g.flag(),
-        waits_for: g.option(|g| WaitsFor {
+        waits_for: g.option(|g| LaggingSite {
             site: g.text(),
-            away_since_ms: g.option(Generator::number),
+            away_since_ms: g.option(RandomPlanGenerator::number),
             behind_ms: g.number(),
         }),
     }
 }
 
-fn event(g: &mut Generator) -> Event {
+fn event(g: &mut RandomPlanGenerator) -> DeploymentReport {
     let epoch = Epoch(g.number());
     match g.below(8) {
-        0 => Event::Running,
-        1 => Event::Acked { epoch, subtask: subtask(g), state: subtask_state(g) },
-        2 => Event::Declined {
+        0 => DeploymentReport::Running,
+        1 => DeploymentReport::Acked { epoch, subtask: subtask(g), state: subtask_state(g) },
+        2 => DeploymentReport::Declined {
             epoch,
             subtask: subtask(g),
             reason: g.text(),
             kind: Some(crate::error::ErrorKind::DiskFull),
         },
-        3 => Event::Committed { epoch, subtask: subtask(g) },
-        4 => Event::Ended { subtask: subtask(g) },
-        5 if g.flag() => Event::Prepared {
+        3 => DeploymentReport::Committed { epoch, subtask: subtask(g) },
+        4 => DeploymentReport::Ended { subtask: subtask(g) },
+        5 if g.flag() => DeploymentReport::Prepared {
             generation: g.bits() as u32,
             refusal: g.option(|g| crate::error::Error::invalid(g.text())),
         },
-        5 => Event::CheckpointWanted,
-        6 => Event::Failed { operator: OperatorId(g.number()), error: error(g) },
-        _ => Event::Stopped,
+        5 => DeploymentReport::CheckpointWanted,
+        6 => DeploymentReport::Failed { operator: OperatorId(g.number()), error: error(g) },
+        _ => DeploymentReport::Stopped,
     }
 }
 
-fn order(g: &mut Generator) -> Order {
+fn order(g: &mut RandomPlanGenerator) -> CoordinatorMessage {
     let body = match g.below(4) {
-        0 => OrderBody::Welcome {
+        0 => CoordinatorMessageBody::Welcome {
             heartbeat_interval_ms: g.number(),
             heartbeat_timeout_ms: g.number(),
-            deleted_sites: g.list(3, Generator::text),
-            ended_jobs: g.list(3, Generator::text),
+            deleted_sites: g.list(3, RandomPlanGenerator::text),
+            ended_jobs: g.list(3, RandomPlanGenerator::text),
             site_connected: g.flag(),
         },
-        1 => OrderBody::Refused(error(g)),
-        _ => OrderBody::Command { deployment: deployment(g), command: command(g) },
+        1 => CoordinatorMessageBody::Refused(error(g)),
+        _ => CoordinatorMessageBody::Command { deployment: deployment(g), command: command(g) },
     };
-    Order { term: g.number(), body }
+    CoordinatorMessage { term: g.number(), body }
 }
 
-fn command(g: &mut Generator) -> Command {
+fn command(g: &mut RandomPlanGenerator) -> AgentCommand {
     let epoch = Epoch(g.number());
     match g.below(9) {
-        7 => Command::Sample { operator: subtask(g).operator, rows: g.below(100) as u32 },
-        0 => Command::Trigger { epoch, generation: g.below(3) as u32 },
-        6 => Command::Prepare(g.assignment()),
-        1 => Command::Complete { epoch },
-        2 => Command::Abort { epoch },
-        3 => Command::Stop { drain: g.flag() },
-        4 => Command::Cancel,
-        5 => Command::End,
-        _ => Command::Deploy(Box::new(Deploy {
+        7 => AgentCommand::Sample { operator: subtask(g).operator, rows: g.below(100) as u32 },
+        0 => AgentCommand::Trigger { epoch, generation: g.below(3) as u32 },
+        6 => AgentCommand::Prepare(g.assignment()),
+        1 => AgentCommand::Complete { epoch },
+        2 => AgentCommand::Abort { epoch },
+        3 => AgentCommand::Stop { drain: g.flag() },
+        4 => AgentCommand::Cancel,
+        5 => AgentCommand::End,
+        _ => AgentCommand::Deploy(Box::new(DeployRequest {
             plan: g.list(6, |g| g.bits() as u8),
-            placement: Placement {
+            placement: RegionPlacement {
                 here: WorkerId(g.text()),
                 peers: g.list(3, |g| (WorkerId(g.text()), g.text())).into_iter().collect(),
                 tasks: g.list(3, |g| (subtask(g), WorkerId(g.text()))).into_iter().collect(),
@@ -234,8 +234,8 @@ fn command(g: &mut Generator) -> Command {
             restore: g.option(manifest),
             state: g.text(),
             slots: g.bits() as u32,
-            stop: g.option(Generator::flag),
-            models: g.option(Generator::assignment).unwrap_or_default(),
+            stop: g.option(RandomPlanGenerator::flag),
+            models: g.option(RandomPlanGenerator::assignment).unwrap_or_default(),
             registry: g.text(),
         })),
     }

@@ -2,71 +2,71 @@
 
 use crate::connector::lookup::*;
 use crate::connector::*;
-use crate::expr::{BinaryOp, Expr, ExprKind, Scalar, UnaryOp};
+use crate::expr::{BinaryOp, Expr, ExprKind, LiteralValue, UnaryOp};
 use crate::function::Builtin;
 use crate::ids::OperatorId;
-use crate::place::Constraint;
+use crate::placement::PlacementConstraint;
 use crate::plan::*;
-use crate::schema::{DataType, Field, OP_COLUMN, Schema, Unit};
-use crate::secret::Template;
+use crate::schema::{DataType, Field, OP_COLUMN, Schema, TimestampUnit};
+use crate::secret::SecretTemplate;
 use std::collections::BTreeMap;
 
-const TIME: DataType = DataType::Timestamp(Unit::Milli);
+const TIME: DataType = DataType::Timestamp(TimestampUnit::Milli);
 
 fn schema(types: &[DataType]) -> Schema {
     Schema::new(types.iter().enumerate().map(|(i, ty)| Field::new(format!("c{i}"), ty.clone(), true)).collect())
 }
 
-fn operator(id: u64, kind: OperatorKind, schema: Schema) -> Operator {
+fn operator(id: u64, kind: OperatorKind, schema: Schema) -> PlanOperator {
     let name = format!("{}({id})", kind.name());
-    Operator { id: OperatorId(id), name, kind, parallelism: 1, schema, constraint: Constraint::default() }
+    PlanOperator { id: OperatorId(id), name, kind, parallelism: 1, schema, constraint: PlacementConstraint::default() }
 }
 
-fn edge(from: u64, to: u64, input: usize) -> Edge {
-    Edge {
+fn edge(from: u64, to: u64, input: usize) -> PlanEdge {
+    PlanEdge {
         from: OperatorId(from),
-        output: Output::Main,
+        output: EdgeOutput::Main,
         to: OperatorId(to),
         input,
-        exchange: Exchange::Forward,
+        exchange: ExchangeStrategy::Forward,
         changelog: false,
     }
 }
 
-fn aggregate(function: AggregateFunction, arg: Option<usize>, arg_ty: DataType, ty: DataType) -> Aggregate {
-    Aggregate { function, own: None, arg, arg_ty, filter: None, distinct: false, ty }
+fn aggregate(function: AggregateFunction, arg: Option<usize>, arg_ty: DataType, ty: DataType) -> AggregateCall {
+    AggregateCall { function, own: None, arg, arg_ty, filter: None, distinct: false, ty }
 }
 
-fn sink(connector: SinkConnector, format: Option<Format>, changelog: bool) -> OperatorKind {
+fn sink(connector: SinkConnector, format: Option<TableFormat>, changelog: bool) -> OperatorKind {
     OperatorKind::Sink(Sink { table: "out".into(), connector, format, changelog, keys: vec![] })
 }
 
 /// `device STRING, value DOUBLE, ts TIMESTAMP(3)` from JSON files.
 fn source(physical: &Schema) -> OperatorKind {
-    let second = Scalar::Interval { months: 0, days: 0, nanos: 1_000_000_000 };
+    let second = LiteralValue::Interval { months: 0, days: 0, nanos: 1_000_000_000 };
     let second = Expr::literal(second, DataType::Interval);
     OperatorKind::Source(Source {
         table: "sensor".into(),
-        connector: SourceConnector::Filesystem(FilesystemSource {
+        connector: SourceConnector::Filesystem(FilesystemSourceOptions {
             path: "in/*.ndjson".into(),
             monitor_interval_ms: Some(500),
-            compression: Compression::Gzip,
+            compression: FileCompression::Gzip,
             split_bytes: 1 << 20,
             keep_truncated: None,
         }),
-        format: Some(Format::Json(Json {
+        format: Some(TableFormat::Json(JsonOptions {
             on_error: OnError::Skip,
             timestamps: TimestampFormat::Iso8601,
-            ..Json::default()
+            ..JsonOptions::default()
         })),
         physical: physical.clone(),
         metadata: vec![],
         project: columns(physical),
-        watermark: Some(Watermark {
+        watermark: Some(WatermarkSpec {
             expr: Expr::binary(BinaryOp::Sub, Expr::column(2, TIME), second, TIME),
             idle_timeout_ms: Some(60_000),
             max_ahead_ms: None,
-            progress: Progress::ByRow,
+            progress: WatermarkProgress::ByRow,
         }),
     })
 }
@@ -79,7 +79,7 @@ fn columns(schema: &Schema) -> Vec<Expr> {
 fn calc(input: &Schema) -> OperatorKind {
     let known = ExprKind::Unary { op: UnaryOp::IsNotNull, input: Expr::column(1, DataType::Float64).into() };
     let mut project = columns(input);
-    let args = vec![project[0].clone(), Expr::literal(Scalar::String("-".into()), DataType::String)];
+    let args = vec![project[0].clone(), Expr::literal(LiteralValue::String("-".into()), DataType::String)];
     let call = ExprKind::Call { function: Builtin::Concat.name().into(), args };
     project[0] = Expr { kind: call, ty: DataType::String };
     OperatorKind::Calc(Calc { filter: Some(Expr { kind: known, ty: DataType::Boolean }), project })
@@ -89,14 +89,14 @@ fn calc(input: &Schema) -> OperatorKind {
 fn lookup() -> OperatorKind {
     OperatorKind::LookupJoin(LookupJoin {
         table: "devices".into(),
-        connector: LookupConnector::Redis(RedisLookup {
-            server: RedisServer {
+        connector: LookupConnector::Redis(RedisLookupOptions {
+            server: RedisServerOptions {
                 host: "localhost".into(),
                 port: 6379,
                 database: 0,
                 tls: false,
                 username: None,
-                password: Some(Template::parse("${secret:redis}").expect("well-formed")),
+                password: Some(SecretTemplate::parse("${secret:redis}").expect("well-formed")),
                 connect_timeout_ms: 1_000,
                 command_timeout_ms: 2_000,
             },
@@ -106,7 +106,7 @@ fn lookup() -> OperatorKind {
         }),
         format: None,
         options: LookupOptions {
-            cache: Some(LookupCache {
+            cache: Some(LookupCacheOptions {
                 rows_max: Some(1_000),
                 bytes_max: 1 << 20,
                 expire_after_write_ms: Some(60_000),
@@ -121,10 +121,10 @@ fn lookup() -> OperatorKind {
         },
         kind: JoinKind::Left,
         keys: vec![
-            LookupKey { field: Field::new("id", DataType::String, false), value: LookupValue::Column(0) },
+            LookupKey { field: Field::new("id", DataType::String, false), value: LookupKeyValue::Column(0) },
             LookupKey {
                 field: Field::new("site", DataType::Int64, true),
-                value: LookupValue::Constant(Scalar::Int(7)),
+                value: LookupKeyValue::Constant(LiteralValue::Int(7)),
             },
         ],
         right: Schema::new(vec![Field::new("id", DataType::String, true), Field::new("room", DataType::String, true)]),
@@ -133,8 +133,8 @@ fn lookup() -> OperatorKind {
 }
 
 /// Matches rising readings, followed by one that does not rise.
-fn pattern(time: Time) -> OperatorKind {
-    let value = |offset| Pick::Last(Picked { column: 1, offset });
+fn pattern(time: TimeDomain) -> OperatorKind {
+    let value = |offset| PatternItemKind::Last(NavigationColumn { column: 1, offset });
     let count = aggregate(AggregateFunction::Count, None, DataType::Null, DataType::Int64);
     let item = |at| Expr::column(at, DataType::Float64);
     let rises = Expr::binary(BinaryOp::Gt, item(0), item(1), DataType::Boolean);
@@ -142,20 +142,20 @@ fn pattern(time: Time) -> OperatorKind {
         keys: vec![0],
         time,
         variables: vec![
-            Variable { least: 1, most: None, greedy: true, condition: Some(rises) },
-            Variable { least: 1, most: Some(1), greedy: false, condition: None },
+            PatternVariable { least: 1, most: None, greedy: true, condition: Some(rises) },
+            PatternVariable { least: 1, most: Some(1), greedy: false, condition: None },
         ],
         items: vec![
-            Item { variable: Some(0), kind: value(0) },
-            Item { variable: Some(0), kind: value(1) },
-            Item { variable: None, kind: Pick::Aggregate(count) },
+            PatternItem { variable: Some(0), kind: value(0) },
+            PatternItem { variable: Some(0), kind: value(1) },
+            PatternItem { variable: None, kind: PatternItemKind::Aggregate(count) },
         ],
         measures: vec![item(0), Expr::column(2, DataType::Int64)],
-        skip: Skip::ToLast,
+        skip: MatchSkipStrategy::ToLast,
         skip_variable: Some(1),
         within_ms: Some(60_000),
         ttl_ms: None,
-        ties: vec![Order { column: 1, descending: true, nulls_first: false }],
+        ties: vec![SortColumn { column: 1, descending: true, nulls_first: false }],
     })
 }
 
@@ -171,7 +171,7 @@ pub fn plan() -> Plan {
     assert_eq!(counts.fields[2], Field::new(OP_COLUMN, Int8, false));
     let mut placed = windows.clone();
     placed.fields.extend([Field::new("id", String, true), Field::new("room", String, true)]);
-    let time = Time::Event { column: 2 };
+    let time = TimeDomain::Event { column: 2 };
     let compared = schema(&[String, Float64, TIME, Float64, Float64]);
     let list = DataType::Array(Float64.into());
     let (lists, items) = (schema(std::slice::from_ref(&list)), schema(&[Float64, DataType::Int32]));
@@ -180,7 +180,7 @@ pub fn plan() -> Plan {
     let first = schema(&[String, Int64, Int64]).with_op();
     let met = schema(&[String, Int64, String, Int64]).with_op();
     let versions = readings.clone().with_op();
-    let changed = columns(&readings).into_iter().chain([Expr::literal(Scalar::Int(0), Int8)]).collect();
+    let changed = columns(&readings).into_iter().chain([Expr::literal(LiteralValue::Int(0), Int8)]).collect();
     let priced = schema(&[String, Float64, TIME, String, Float64, TIME]);
     let operators = vec![
         operator(1, source(&readings), readings.clone()),
@@ -188,7 +188,7 @@ pub fn plan() -> Plan {
         operator(
             3,
             OperatorKind::WindowAggregate(WindowAggregate {
-                window: Window::Hop { size_ms: 10_000, slide_ms: 5_000, offset_ms: -1 },
+                window: WindowKind::Hop { size_ms: 10_000, slide_ms: 5_000, offset_ms: -1 },
                 time,
                 ltz: false,
                 zone: None,
@@ -197,7 +197,7 @@ pub fn plan() -> Plan {
                     aggregate(AggregateFunction::Count, None, DataType::Null, Int64),
                     aggregate(AggregateFunction::Avg, Some(1), Float64, Float64),
                 ],
-                phase: Phase::Single,
+                phase: AggregationPhase::Single,
                 late_output: true,
             }),
             windows.clone(),
@@ -205,7 +205,7 @@ pub fn plan() -> Plan {
         operator(
             4,
             OperatorKind::WindowAssign(WindowAssign {
-                window: Window::Tumble { size_ms: 5_000, offset_ms: 0 },
+                window: WindowKind::Tumble { size_ms: 5_000, offset_ms: 0 },
                 time,
                 zone: None,
             }),
@@ -231,7 +231,7 @@ pub fn plan() -> Plan {
         operator(
             6,
             OperatorKind::Predict(Predict {
-                model: Model {
+                model: ModelSpec {
                     name: "anomaly".into(),
                     provider: "onnx".into(),
                     path: "anomaly.onnx".into(),
@@ -285,7 +285,7 @@ pub fn plan() -> Plan {
             15,
             OperatorKind::TopN(TopN {
                 keys: vec![0],
-                order: vec![Order { column: 1, descending: true, nulls_first: false }],
+                order: vec![SortColumn { column: 1, descending: true, nulls_first: false }],
                 limit: 3,
                 numbered: true,
                 retracting: true,
@@ -307,11 +307,11 @@ pub fn plan() -> Plan {
                 keys: vec![0],
                 time,
                 calls: vec![
-                    OverCall::Framed(Framed {
+                    OverCall::Framed(FramedAggregate {
                         aggregate: aggregate(AggregateFunction::Avg, Some(1), Float64, Float64),
-                        frame: Frame { unit: FrameUnit::Range, preceding: Some(3_600_000) },
+                        frame: OverFrame { unit: FrameUnit::Range, preceding: Some(3_600_000) },
                     }),
-                    OverCall::Lag(Lag { column: 1, offset: 1, default: None }),
+                    OverCall::Lag(LagCall { column: 1, offset: 1, default: None }),
                 ],
                 ttl_ms: None,
                 ties: vec![],
@@ -352,27 +352,27 @@ pub fn plan() -> Plan {
         edge(3, 5, 0),
         edge(4, 5, 1),
         edge(5, 6, 0),
-        Edge { exchange: Exchange::Hash(vec![0]), ..edge(3, 7, 0) },
-        Edge { output: Output::Late, ..edge(3, 8, 0) },
-        Edge { exchange: Exchange::Rebalance, ..edge(6, 9, 0) },
-        Edge { changelog: true, exchange: Exchange::Gather, ..edge(7, 10, 0) },
+        PlanEdge { exchange: ExchangeStrategy::Hash(vec![0]), ..edge(3, 7, 0) },
+        PlanEdge { output: EdgeOutput::Late, ..edge(3, 8, 0) },
+        PlanEdge { exchange: ExchangeStrategy::Rebalance, ..edge(6, 9, 0) },
+        PlanEdge { changelog: true, exchange: ExchangeStrategy::Gather, ..edge(7, 10, 0) },
         edge(3, 11, 0),
         edge(11, 12, 0),
-        Edge { changelog: true, exchange: Exchange::Hash(vec![0]), ..edge(7, 13, 0) },
-        Edge { changelog: true, exchange: Exchange::Hash(vec![0]), ..edge(7, 13, 1) },
-        Edge { changelog: true, ..edge(13, 14, 0) },
-        Edge { changelog: true, exchange: Exchange::Hash(vec![0]), ..edge(7, 15, 0) },
-        Edge { changelog: true, ..edge(15, 16, 0) },
-        Edge { exchange: Exchange::Hash(vec![0]), ..edge(2, 17, 0) },
+        PlanEdge { changelog: true, exchange: ExchangeStrategy::Hash(vec![0]), ..edge(7, 13, 0) },
+        PlanEdge { changelog: true, exchange: ExchangeStrategy::Hash(vec![0]), ..edge(7, 13, 1) },
+        PlanEdge { changelog: true, ..edge(13, 14, 0) },
+        PlanEdge { changelog: true, exchange: ExchangeStrategy::Hash(vec![0]), ..edge(7, 15, 0) },
+        PlanEdge { changelog: true, ..edge(15, 16, 0) },
+        PlanEdge { exchange: ExchangeStrategy::Hash(vec![0]), ..edge(2, 17, 0) },
         edge(17, 18, 0),
         edge(2, 19, 0),
         edge(19, 20, 0),
         edge(20, 21, 0),
-        Edge { exchange: Exchange::Hash(vec![0]), ..edge(2, 22, 0) },
+        PlanEdge { exchange: ExchangeStrategy::Hash(vec![0]), ..edge(2, 22, 0) },
         edge(22, 23, 0),
         edge(2, 24, 0),
-        Edge { exchange: Exchange::Hash(vec![0]), ..edge(2, 25, 0) },
-        Edge { changelog: true, exchange: Exchange::Hash(vec![0]), ..edge(24, 25, 1) },
+        PlanEdge { exchange: ExchangeStrategy::Hash(vec![0]), ..edge(2, 25, 0) },
+        PlanEdge { changelog: true, exchange: ExchangeStrategy::Hash(vec![0]), ..edge(24, 25, 1) },
         edge(25, 26, 0),
     ];
     let config = BTreeMap::from([("state.backend".into(), "rocksdb".into())]);
@@ -392,12 +392,12 @@ pub fn plan() -> Plan {
 /// [`plan`], with a chain of model and time-series operators after its second operator.
 pub fn with_models() -> Plan {
     use DataType::{Float64, Int64};
-    let reference = crate::model::Reference::parse("m@champion").expect("a reference");
+    let reference = crate::model::ModelReference::parse("m@champion").expect("a reference");
     let (name, provider, path, digest, bindings) = Default::default();
     let (inputs, outputs) = (schema(&[Float64]), schema(&[Float64]));
-    let model = Model { name, provider, path, digest, inputs, outputs, bindings, batch_rows: 1 };
-    let learner = Learner {
-        algorithm: Algorithm::Linear,
+    let model = ModelSpec { name, provider, path, digest, inputs, outputs, bindings, batch_rows: 1 };
+    let learner = LearnerConfig {
+        algorithm: LearningAlgorithm::Linear,
         scales: true,
         classes: vec![],
         rate: 0.01,
@@ -421,8 +421,8 @@ pub fn with_models() -> Plan {
         slow_ms: 9,
     };
     let learn = Learn { model, learner, args: args(), label: Some(1), keys: keys(), ttl_ms: None, publish: None };
-    let change = Change { detector: Detector::Adwin, value: 1, keys: keys(), ttl_ms: None, delta: 0.1, threshold: 1.0 };
-    let figure = Figure { measure: Measure::Mean, value: 1, rollover: None, max_step: None, max_age_ms: Some(9) };
+    let change = Change { detector: ChangeDetectorKind::Adwin, value: 1, keys: keys(), ttl_ms: None, delta: 0.1, threshold: 1.0 };
+    let figure = TimeSeriesCall { measure: TimeSeriesFunction::Mean, value: 1, rollover: None, max_step: None, max_age_ms: Some(9) };
     let figures =
         Figures { keys: keys(), time: 2, window: None, zone: None, figures: vec![figure], passes: true, ttl_ms: None };
     let resample =
@@ -440,8 +440,8 @@ pub fn with_models() -> Plan {
         sink(SinkConnector::Blackhole, None, false),
     ];
     for (id, kind) in (100..).zip(chain) {
-        let exchange = if kind.has_state() { Exchange::Hash(keys()) } else { Exchange::Forward };
-        plan.edges.push(Edge { exchange, ..edge(if id == 100 { 2 } else { id - 1 }, id, 0) });
+        let exchange = if kind.has_state() { ExchangeStrategy::Hash(keys()) } else { ExchangeStrategy::Forward };
+        plan.edges.push(PlanEdge { exchange, ..edge(if id == 100 { 2 } else { id - 1 }, id, 0) });
         let columns = kind.about().output(&[input]).expect("it fits its input");
         input = schema(&columns.into_iter().map(|column| column.ty).collect::<Vec<_>>());
         plan.operators.push(operator(id, kind, input.clone()));

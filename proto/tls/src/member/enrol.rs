@@ -3,7 +3,7 @@
 use super::renew::Pauses;
 use super::{Clocks, Kept, Result};
 use crate::{Key, Pinned, Role, Token, Way};
-use ef_proto::error::{Code, Error, causes};
+use ef_proto::error::{ErrorCode, Error, causes};
 use ef_proto::wire::generated::access::access_client::AccessClient;
 use ef_proto::wire::generated::access::{EnrolRequest, Enrolled};
 use std::path::Path;
@@ -17,7 +17,7 @@ const ANSWER: Duration = Duration::from_secs(20);
 
 /// Whether the error is transient, so that another coordinator or a later attempt may succeed.
 pub fn passes(error: &Error) -> bool {
-    matches!(error.code, Code::Unavailable | Code::NotLeader | Code::Internal)
+    matches!(error.code, ErrorCode::Unavailable | ErrorCode::NotLeader | ErrorCode::Internal)
 }
 
 /// Requests a certificate for `key` from the first coordinator that responds. `token` is empty for a renewal.
@@ -34,7 +34,7 @@ pub(super) async fn enrol(
         public_key: Key::from_pem(key)?.public(),
         token: token.into(),
     };
-    let mut last = Error::new(Code::Unavailable, "no coordinator is known");
+    let mut last = Error::new(ErrorCode::Unavailable, "no coordinator is known");
     for url in urls {
         match ask(url, way, request.clone()).await {
             Err(error) if passes(&error) => last = error.with_message(format!("{url}: {}", error.message)),
@@ -45,13 +45,13 @@ pub(super) async fn enrol(
 }
 
 async fn ask(url: &str, way: &Way, request: EnrolRequest) -> Result<Enrolled> {
-    let unreached = |e: tonic::transport::Error| Error::new(Code::Unavailable, causes(&e));
+    let unreached = |e: tonic::transport::Error| Error::new(ErrorCode::Unavailable, causes(&e));
     let endpoint = Endpoint::from_shared(url.to_string()).map_err(unreached)?.connect_timeout(CONNECT);
     let answer = async {
         let channel = way.connect(&endpoint).await.map_err(unreached)?;
         AccessClient::new(channel).enrol(request).await.map_err(|status| Error::from_status(&status))
     };
-    let silent = |_| Error::new(Code::Unavailable, format!("no answer within {} s", ANSWER.as_secs()));
+    let silent = |_| Error::new(ErrorCode::Unavailable, format!("no answer within {} s", ANSWER.as_secs()));
     Ok(timeout(ANSWER, answer).await.map_err(silent)??.into_inner())
 }
 

@@ -3,7 +3,7 @@
 use super::{Kept, Result};
 use crate::{Role, Token};
 use ef_proto::error::Error;
-use ef_proto::place::Tier;
+use ef_proto::placement::Tier;
 use std::io::ErrorKind;
 use std::net::IpAddr;
 use tonic::transport::Uri;

@@ -2,7 +2,7 @@
 
 use super::{Kept, Member, Result, enrol::enrol};
 use crate::{Credentials, Key, Pinned, Role, Way};
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -158,7 +158,7 @@ impl Keeper {
     async fn revive(&mut self) -> Result<()> {
         let roots = self.kept.credentials.root_prints()?;
         let keys = [self.kept.credentials.key.clone(), self.kept.next_key.clone()];
-        let mut last = Error::new(Code::Corrupt, "no root is known");
+        let mut last = Error::new(ErrorCode::Corrupt, "no root is known");
         for key in keys.iter().filter(|key| !key.is_empty()) {
             // Try the newest root, which is last, first.
             for root in roots.iter().rev() {

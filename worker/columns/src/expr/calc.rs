@@ -4,7 +4,7 @@
 //! projection reads are filtered.
 
 use super::{EvalContext, Program, all_set};
-use crate::error::{Code, Context, Error, Result};
+use crate::error::{ErrorCode, Context, Error, Result};
 use arrow_array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow_schema::SchemaRef;
 use ef_proto::plan::Calc;
@@ -23,7 +23,7 @@ impl CalcProgram {
     pub fn compile(calc: &Calc, input: &Schema, output: &Schema) -> Result<CalcProgram> {
         if calc.project.len() != output.len() {
             return Err(Error::new(
-                Code::Internal,
+                ErrorCode::Internal,
                 format!("a projection of {} columns for a schema of {}", calc.project.len(), output.len()),
             ));
         }
@@ -31,7 +31,7 @@ impl CalcProgram {
         for (expr, field) in calc.project.iter().zip(&output.fields) {
             if expr.ty != field.ty {
                 return Err(Error::new(
-                    Code::Internal,
+                    ErrorCode::Internal,
                     format!("column `{}` is {}, its expression {expr} is {}", field.name, field.ty, expr.ty),
                 ));
             }

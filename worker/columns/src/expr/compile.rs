@@ -5,7 +5,7 @@ use super::value::{Kernel, Value, constant, masked, nulls};
 use super::{arithmetic, cast, compare, functions, like, logic};
 use crate::error::{Error, Result};
 use arrow_array::{Array, StructArray};
-use ef_proto::expr::{BinaryOp, Expr, ExprKind, Scalar, UnaryOp};
+use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue, UnaryOp};
 use ef_proto::schema::{DataType, Schema};
 use std::collections::BTreeSet;
 
@@ -181,8 +181,8 @@ fn total(expr: &Expr) -> bool {
 }
 
 fn case(expr: &Expr, branches: &[(Expr, Expr)], otherwise: Option<&Expr>) -> Result<Node> {
-    let yes = Expr::literal(Scalar::Boolean(true), DataType::Boolean);
-    let no = Expr::literal(Scalar::Null, expr.ty.clone());
+    let yes = Expr::literal(LiteralValue::Boolean(true), DataType::Boolean);
+    let no = Expr::literal(LiteralValue::Null, expr.ty.clone());
     let branch = |when: &Expr, then: &Expr| -> Result<Branch> {
         Ok(Branch {
             when: operand(when, &DataType::Boolean)?,

@@ -7,7 +7,7 @@ use arrow_array::types::{Int64Type, IntervalMonthDayNanoType};
 use arrow_array::{Array, IntervalMonthDayNanoArray};
 use arrow_buffer::IntervalMonthDayNano;
 use ef_proto::expr::BinaryOp;
-use ef_proto::schema::{DataType, Unit};
+use ef_proto::schema::{DataType, TimestampUnit};
 
 const NANOS_PER_MILLI: i64 = 1_000_000;
 const NANOS_PER_DAY: i64 = MILLIS_PER_DAY * NANOS_PER_MILLI;
@@ -22,7 +22,7 @@ pub(crate) fn length(v: IntervalMonthDayNano) -> i128 {
 }
 
 /// Adds an interval to ticks. Returns `None` only if the final result overflows.
-pub(crate) fn shift(ticks: i64, by: IntervalMonthDayNano, unit: Unit) -> Option<i64> {
+pub(crate) fn shift(ticks: i64, by: IntervalMonthDayNano, unit: TimestampUnit) -> Option<i64> {
     let per_day = civil::ticks_per_day(unit);
     let mut moved = ticks as i128;
     if by.months != 0 {
@@ -34,10 +34,10 @@ pub(crate) fn shift(ticks: i64, by: IntervalMonthDayNano, unit: Unit) -> Option<
     i64::try_from(moved).ok()
 }
 
-fn unit_of(ty: &DataType) -> Unit {
+fn unit_of(ty: &DataType) -> TimestampUnit {
     match ty {
         DataType::Timestamp(unit) | DataType::TimestampLtz(unit) => *unit,
-        _ => Unit::Milli,
+        _ => TimestampUnit::Milli,
     }
 }
 
@@ -135,11 +135,11 @@ fn moved(from: DataType, to: DataType, time_at: usize, minus: bool) -> Kernel {
                 // A date moves by whole days; the remaining hours are ignored.
                 (DataType::Date, DataType::Date) => t
                     .checked_mul(MILLIS_PER_DAY)
-                    .and_then(|t| shift(t, days_of(v), Unit::Milli))
+                    .and_then(|t| shift(t, days_of(v), TimestampUnit::Milli))
                     .map(|t| t.div_euclid(MILLIS_PER_DAY))
                     .filter(|t| i32::try_from(*t).is_ok()),
                 (DataType::Date, _) => t.checked_mul(civil::ticks_per_day(unit)).and_then(|t| shift(t, v, unit)),
-                (DataType::Time, _) => shift(t, v, Unit::Milli).map(|t| t.rem_euclid(MILLIS_PER_DAY)),
+                (DataType::Time, _) => shift(t, v, TimestampUnit::Milli).map(|t| t.rem_euclid(MILLIS_PER_DAY)),
                 _ => shift(t, v, unit),
             };
             moved.map(Some).ok_or_else(|| out_of_range(t, &to))

@@ -6,7 +6,7 @@
 
 use super::logic;
 use super::value::{Kernel, Value};
-use crate::error::{Code, Error, Result};
+use crate::error::{ErrorCode, Error, Result};
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, BooleanArray, TimestampMillisecondArray};
 use arrow_buffer::BooleanBuffer;
@@ -82,7 +82,7 @@ impl Node {
                 let args = args.iter().map(|arg| arg.evaluate(rows)).collect::<Result<Vec<_>>>()?;
                 let constant = *pure && !args.is_empty() && args.iter().all(Value::is_constant);
                 let len = if constant { 1 } else { rows.len };
-                let array = kernel(&args, len).map_err(|e| Error::new(Code::Invalid, format!("{text}: {e}")))?;
+                let array = kernel(&args, len).map_err(|e| Error::new(ErrorCode::Invalid, format!("{text}: {e}")))?;
                 debug_assert_eq!(array.len(), len, "kernel of {text}");
                 Ok(if constant { Value::Constant(array) } else { Value::Array(array) })
             }
@@ -121,7 +121,7 @@ fn subset(node: &Node, columns: &[usize], chosen: &BooleanBuffer, rows: &Rows) -
     let mut narrowed = rows.columns.to_vec();
     for index in columns {
         narrowed[*index] = arrow_select::filter::filter(&narrowed[*index], &filter)
-            .map_err(|e| Error::new(Code::Internal, format!("rows of a branch: {e}")))?;
+            .map_err(|e| Error::new(ErrorCode::Internal, format!("rows of a branch: {e}")))?;
     }
     let rows = Rows { columns: &narrowed, len, now_ms: rows.now_ms, watermark_ms: rows.watermark_ms };
     Ok(node.evaluate(&rows)?.to_array(len))
@@ -193,5 +193,5 @@ fn case(branches: &[Branch], otherwise: &Branch, ty: &DataType, rows: &Rows) -> 
     let parts: Vec<&dyn Array> = parts.iter().map(|part| part.as_ref()).collect();
     crate::select::interleave(&parts, &places)
         .map(Value::Array)
-        .map_err(|e| Error::new(Code::Internal, format!("branches of a CASE of type {ty}: {e}")))
+        .map_err(|e| Error::new(ErrorCode::Internal, format!("branches of a CASE of type {ty}: {e}")))
 }

@@ -6,8 +6,8 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::*;
 use arrow_array::*;
 use arrow_buffer::{BooleanBuffer, IntervalMonthDayNano, NullBuffer, OffsetBuffer};
-use ef_proto::expr::Scalar;
-use ef_proto::schema::{DataType, Unit};
+use ef_proto::expr::LiteralValue;
+use ef_proto::schema::{DataType, TimestampUnit};
 use std::sync::Arc;
 
 /// The computation of one node: takes the arguments and a row count, and returns a column with that many rows. If all
@@ -302,9 +302,9 @@ pub(crate) fn i32s<'a>(array: &'a ArrayRef, ty: &DataType) -> &'a [i32] {
 pub(crate) fn i64s<'a>(array: &'a ArrayRef, ty: &DataType) -> &'a [i64] {
     match ty {
         DataType::Timestamp(unit) | DataType::TimestampLtz(unit) => match unit {
-            Unit::Milli => array.as_primitive::<TimestampMillisecondType>().values(),
-            Unit::Micro => array.as_primitive::<TimestampMicrosecondType>().values(),
-            Unit::Nano => array.as_primitive::<TimestampNanosecondType>().values(),
+            TimestampUnit::Milli => array.as_primitive::<TimestampMillisecondType>().values(),
+            TimestampUnit::Micro => array.as_primitive::<TimestampMicrosecondType>().values(),
+            TimestampUnit::Nano => array.as_primitive::<TimestampNanosecondType>().values(),
         },
         _ => array.as_primitive::<Int64Type>().values(),
     }
@@ -314,13 +314,13 @@ pub(crate) fn i64s<'a>(array: &'a ArrayRef, ty: &DataType) -> &'a [i64] {
 pub(crate) fn ticks(array: &ArrayRef, ty: &DataType) -> Option<Int64Array> {
     let values = match ty {
         DataType::Date | DataType::Time => i32s(array, ty).iter().map(|v| *v as i64).collect::<Vec<_>>().into(),
-        DataType::Timestamp(Unit::Milli) | DataType::TimestampLtz(Unit::Milli) => {
+        DataType::Timestamp(TimestampUnit::Milli) | DataType::TimestampLtz(TimestampUnit::Milli) => {
             array.as_primitive::<TimestampMillisecondType>().values().clone()
         }
-        DataType::Timestamp(Unit::Micro) | DataType::TimestampLtz(Unit::Micro) => {
+        DataType::Timestamp(TimestampUnit::Micro) | DataType::TimestampLtz(TimestampUnit::Micro) => {
             array.as_primitive::<TimestampMicrosecondType>().values().clone()
         }
-        DataType::Timestamp(Unit::Nano) | DataType::TimestampLtz(Unit::Nano) => {
+        DataType::Timestamp(TimestampUnit::Nano) | DataType::TimestampLtz(TimestampUnit::Nano) => {
             array.as_primitive::<TimestampNanosecondType>().values().clone()
         }
         _ => return None,
@@ -334,9 +334,9 @@ pub(crate) fn of_ticks(ticks: Int64Array, ty: &DataType) -> Result<ArrayRef, Str
         DataType::Date => typed(ticks.unary::<_, Date32Type>(|v| v as i32), ty),
         DataType::Time => typed(ticks.unary::<_, Time32MillisecondType>(|v| v as i32), ty),
         DataType::Timestamp(unit) | DataType::TimestampLtz(unit) => match unit {
-            Unit::Milli => typed(ticks.reinterpret_cast::<TimestampMillisecondType>(), ty),
-            Unit::Micro => typed(ticks.reinterpret_cast::<TimestampMicrosecondType>(), ty),
-            Unit::Nano => typed(ticks.reinterpret_cast::<TimestampNanosecondType>(), ty),
+            TimestampUnit::Milli => typed(ticks.reinterpret_cast::<TimestampMillisecondType>(), ty),
+            TimestampUnit::Micro => typed(ticks.reinterpret_cast::<TimestampMicrosecondType>(), ty),
+            TimestampUnit::Nano => typed(ticks.reinterpret_cast::<TimestampNanosecondType>(), ty),
         },
         other => return Err(format!("{other} has no ticks")),
     })
@@ -356,43 +356,43 @@ pub(crate) fn from_longs(
         DataType::Time => build::<Time32MillisecondType>(rows, ty, |row| Ok(value(row)?.map(|v| v as i32))),
         DataType::Int64 => build::<Int64Type>(rows, ty, value),
         DataType::Timestamp(unit) | DataType::TimestampLtz(unit) => match unit {
-            Unit::Milli => build::<TimestampMillisecondType>(rows, ty, value),
-            Unit::Micro => build::<TimestampMicrosecondType>(rows, ty, value),
-            Unit::Nano => build::<TimestampNanosecondType>(rows, ty, value),
+            TimestampUnit::Milli => build::<TimestampMillisecondType>(rows, ty, value),
+            TimestampUnit::Micro => build::<TimestampMicrosecondType>(rows, ty, value),
+            TimestampUnit::Nano => build::<TimestampNanosecondType>(rows, ty, value),
         },
         other => Err(format!("{other} is not carried by an integer")),
     }
 }
 
 /// An array of one row that holds `value`.
-pub(crate) fn constant(value: &Scalar, ty: &DataType) -> Result<ArrayRef, String> {
+pub(crate) fn constant(value: &LiteralValue, ty: &DataType) -> Result<ArrayRef, String> {
     let mismatch = || format!("literal {value} is not of type {ty}");
     Ok(match (value, ty) {
-        (Scalar::Null, _) => nulls(ty, 1),
-        (Scalar::Boolean(v), DataType::Boolean) => Arc::new(BooleanArray::from(vec![*v])),
-        (Scalar::Int(v), DataType::Int8) if i8::try_from(*v).is_err() => return Err(mismatch()),
-        (Scalar::Int(v), DataType::Int16) if i16::try_from(*v).is_err() => return Err(mismatch()),
-        (Scalar::Int(v), DataType::Int32 | DataType::Date | DataType::Time) if i32::try_from(*v).is_err() => {
+        (LiteralValue::Null, _) => nulls(ty, 1),
+        (LiteralValue::Boolean(v), DataType::Boolean) => Arc::new(BooleanArray::from(vec![*v])),
+        (LiteralValue::Int(v), DataType::Int8) if i8::try_from(*v).is_err() => return Err(mismatch()),
+        (LiteralValue::Int(v), DataType::Int16) if i16::try_from(*v).is_err() => return Err(mismatch()),
+        (LiteralValue::Int(v), DataType::Int32 | DataType::Date | DataType::Time) if i32::try_from(*v).is_err() => {
             return Err(mismatch());
         }
-        (Scalar::Int(v), DataType::Float64) => Arc::new(Float64Array::from(vec![*v as f64])),
-        (Scalar::Int(v), DataType::Float32) => Arc::new(Float32Array::from(vec![*v as f32])),
-        (Scalar::Int(v), _) => from_longs(1, ty, |_| Ok(Some(*v))).map_err(|_| mismatch())?,
-        (Scalar::Float(v), DataType::Float64) => Arc::new(Float64Array::from(vec![*v])),
-        (Scalar::Float(v), DataType::Float32) => Arc::new(Float32Array::from(vec![*v as f32])),
-        (Scalar::Decimal(v), DataType::Decimal { .. }) => typed(Decimal128Array::from(vec![*v]), ty),
-        (Scalar::String(v), DataType::String) => Arc::new(StringArray::from(vec![v.as_str()])),
-        (Scalar::Bytes(v), DataType::Bytes) => Arc::new(BinaryArray::from(vec![v.as_slice()])),
-        (Scalar::Interval { months, days, nanos }, DataType::Interval) => {
+        (LiteralValue::Int(v), DataType::Float64) => Arc::new(Float64Array::from(vec![*v as f64])),
+        (LiteralValue::Int(v), DataType::Float32) => Arc::new(Float32Array::from(vec![*v as f32])),
+        (LiteralValue::Int(v), _) => from_longs(1, ty, |_| Ok(Some(*v))).map_err(|_| mismatch())?,
+        (LiteralValue::Float(v), DataType::Float64) => Arc::new(Float64Array::from(vec![*v])),
+        (LiteralValue::Float(v), DataType::Float32) => Arc::new(Float32Array::from(vec![*v as f32])),
+        (LiteralValue::Decimal(v), DataType::Decimal { .. }) => typed(Decimal128Array::from(vec![*v]), ty),
+        (LiteralValue::String(v), DataType::String) => Arc::new(StringArray::from(vec![v.as_str()])),
+        (LiteralValue::Bytes(v), DataType::Bytes) => Arc::new(BinaryArray::from(vec![v.as_slice()])),
+        (LiteralValue::Interval { months, days, nanos }, DataType::Interval) => {
             Arc::new(IntervalMonthDayNanoArray::from(vec![IntervalMonthDayNano::new(*months, *days, *nanos)]))
         }
-        (Scalar::List(items), DataType::Array(item)) => {
+        (LiteralValue::List(items), DataType::Array(item)) => {
             let values = items.iter().map(|v| constant(v, item)).collect::<Result<Vec<_>, _>>()?;
             let arrow_schema::DataType::List(field) = ty.to_arrow() else { return Err(mismatch()) };
             let values = concat(&values, item)?;
             Arc::new(ListArray::new(field, OffsetBuffer::from_lengths([values.len()]), values, None))
         }
-        (Scalar::List(items), DataType::Row(fields)) if items.len() == fields.len() => {
+        (LiteralValue::List(items), DataType::Row(fields)) if items.len() == fields.len() => {
             let columns = items.iter().zip(fields).map(|(v, f)| constant(v, &f.ty)).collect::<Result<Vec<_>, _>>()?;
             row_of(ty, columns, None, 1)?
         }

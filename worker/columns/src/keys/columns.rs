@@ -1,6 +1,6 @@
 //! Converts key columns to and from plain values.
 
-use crate::error::{Code, Error, Result};
+use crate::error::{ErrorCode, Error, Result};
 use arrow_array::cast::AsArray;
 use arrow_array::types::*;
 use arrow_array::{Array, ArrayRef, ArrowPrimitiveType, Float32Array, Float64Array, PrimitiveArray};
@@ -55,7 +55,7 @@ pub fn from_i64(ty: &DataType, values: Vec<i64>, valid: Option<Vec<bool>>) -> Re
         Arrow::Timestamp(TimeUnit::Millisecond, _) => column::<TimestampMillisecondType>(ty, values, nulls),
         Arrow::Timestamp(TimeUnit::Microsecond, _) => column::<TimestampMicrosecondType>(ty, values, nulls),
         Arrow::Timestamp(TimeUnit::Nanosecond, _) => column::<TimestampNanosecondType>(ty, values, nulls),
-        other => return Err(Error::new(Code::Internal, format!("no integers in a column of type {other}"))),
+        other => return Err(Error::new(ErrorCode::Internal, format!("no integers in a column of type {other}"))),
     })
 }
 
@@ -64,7 +64,7 @@ pub fn bytes_of(column: &ArrayRef) -> Result<(&[i32], &[u8])> {
         Arrow::Utf8 => Ok((column.as_string::<i32>().value_offsets(), column.as_string::<i32>().value_data())),
         Arrow::Binary => Ok((column.as_binary::<i32>().value_offsets(), column.as_binary::<i32>().value_data())),
         other => {
-            Err(Error::new(Code::Internal, format!("key column of type {other} where STRING or BYTES was planned")))
+            Err(Error::new(ErrorCode::Internal, format!("key column of type {other} where STRING or BYTES was planned")))
         }
     }
 }

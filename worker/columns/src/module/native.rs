@@ -20,7 +20,7 @@ pub fn add(
 ) -> Result<(), String> {
     let declared = module::read(&module::native(&[declaration]))?;
     let [declared] = declared.as_slice() else { return Err("one function at a time".into()) };
-    if declared.form == module::Form::Aggregate {
+    if declared.form == module::UdfKind::Aggregate {
         return Err(format!("`{}`: aggregates are functions of WebAssembly modules", declared.name));
     }
     let mut functions = FUNCTIONS.lock().unwrap_or_else(PoisonError::into_inner);

@@ -70,7 +70,7 @@ struct Instance {
 
 impl Sandbox {
     pub fn compile(code: &[u8]) -> Result<Sandbox> {
-        let engine = ENGINE.as_ref().map_err(|error| Error::new(crate::error::Code::Internal, error.clone()))?;
+        let engine = ENGINE.as_ref().map_err(|error| Error::new(crate::error::ErrorCode::Internal, error.clone()))?;
         let module = wasmtime::Module::new(engine, code).invalid(|| "a module of functions".into())?;
         let mut linker: Linker<Taken> = Linker::new(engine);
         let fail = |mut caller: Caller<'_, Taken>, at: u32, length: u32| -> wasmtime::Result<()> {

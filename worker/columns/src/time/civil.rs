@@ -3,7 +3,7 @@
 //! Guarantees: no allocation beyond the output buffer, no panic on any bytes, every written text parses back to the
 //! same ticks. Leaves Java patterns (`DATE_FORMAT`) to `expr::pattern` and the choice of a style to the formats.
 
-use ef_proto::schema::Unit;
+use ef_proto::schema::TimestampUnit;
 
 pub const MILLIS_PER_DAY: i64 = 86_400_000;
 pub const SECONDS_PER_DAY: i64 = 86_400;
@@ -19,20 +19,20 @@ pub enum Fraction {
     Digits(u8),
 }
 
-pub const fn ticks_per_second(unit: Unit) -> i64 {
+pub const fn ticks_per_second(unit: TimestampUnit) -> i64 {
     1000 * unit.per_milli()
 }
 
-pub const fn ticks_per_day(unit: Unit) -> i64 {
+pub const fn ticks_per_day(unit: TimestampUnit) -> i64 {
     SECONDS_PER_DAY * ticks_per_second(unit)
 }
 
 /// Digits of a second that the unit holds.
-pub const fn digits(unit: Unit) -> u8 {
+pub const fn digits(unit: TimestampUnit) -> u8 {
     match unit {
-        Unit::Milli => 3,
-        Unit::Micro => 6,
-        Unit::Nano => 9,
+        TimestampUnit::Milli => 3,
+        TimestampUnit::Micro => 6,
+        TimestampUnit::Nano => 9,
     }
 }
 
@@ -215,7 +215,7 @@ pub(super) fn offset_at(text: &[u8], at: &mut usize) -> Option<i64> {
 /// `2026-03-14 06:59:00`, with `T` for the space, a fraction of 1 to 9 digits (cut to the unit), an offset or `Z`
 /// (the answer is then in UTC), or the date alone. None for anything else, and for what the unit cannot hold.
 #[inline]
-pub fn parse_timestamp(text: &[u8], unit: Unit) -> Option<i64> {
+pub fn parse_timestamp(text: &[u8], unit: TimestampUnit) -> Option<i64> {
     let mut at = 0;
     let days = date_at(text, &mut at)?;
     let mut seconds = days * SECONDS_PER_DAY;
@@ -240,7 +240,7 @@ pub fn parse_timestamp(text: &[u8], unit: Unit) -> Option<i64> {
 
 /// Converts seconds since the epoch and nanoseconds to ticks of `unit`, truncating.
 #[inline]
-pub fn ticks(seconds: i64, nanos: u32, unit: Unit) -> Option<i64> {
+pub fn ticks(seconds: i64, nanos: u32, unit: TimestampUnit) -> Option<i64> {
     let fraction = (nanos / (1_000_000 / unit.per_milli() as u32)) as i64;
     let wide = seconds as i128 * ticks_per_second(unit) as i128 + fraction as i128;
     i64::try_from(wide).ok()
@@ -291,7 +291,7 @@ pub fn write_date(out: &mut Vec<u8>, days: i64) {
     out.extend_from_slice(&text[4..]);
 }
 
-fn write_clock(out: &mut Vec<u8>, second_of_day: u32, nanos: u32, unit: Unit, fraction: Fraction) {
+fn write_clock(out: &mut Vec<u8>, second_of_day: u32, nanos: u32, unit: TimestampUnit, fraction: Fraction) {
     let mut text = *b"00:00:00.000000000";
     put_two(&mut text, 0, second_of_day / 3600);
     put_two(&mut text, 3, second_of_day / 60 % 60);
@@ -318,14 +318,14 @@ fn write_clock(out: &mut Vec<u8>, second_of_day: u32, nanos: u32, unit: Unit, fr
 
 /// Seconds since the epoch (rounded down) and the nanoseconds after them.
 #[inline]
-pub const fn split(ticks: i64, unit: Unit) -> (i64, u32) {
+pub const fn split(ticks: i64, unit: TimestampUnit) -> (i64, u32) {
     let per_second = ticks_per_second(unit);
     let nanos = ticks.rem_euclid(per_second) * (1_000_000 / unit.per_milli());
     (ticks.div_euclid(per_second), nanos as u32)
 }
 
 /// `yyyy-MM-dd`, `separator` (a space or `T`), `HH:mm:ss` and the fraction. Writes no zone: add `Z` for an instant.
-pub fn write_timestamp(out: &mut Vec<u8>, ticks: i64, unit: Unit, separator: u8, fraction: Fraction) {
+pub fn write_timestamp(out: &mut Vec<u8>, ticks: i64, unit: TimestampUnit, separator: u8, fraction: Fraction) {
     let (seconds, nanos) = split(ticks, unit);
     write_date(out, seconds.div_euclid(SECONDS_PER_DAY));
     out.push(separator);
@@ -335,7 +335,7 @@ pub fn write_timestamp(out: &mut Vec<u8>, ticks: i64, unit: Unit, separator: u8,
 /// `HH:mm:ss` and the fraction, from milliseconds of the day.
 pub fn write_time(out: &mut Vec<u8>, millis: i32, fraction: Fraction) {
     let millis = (millis as i64).rem_euclid(MILLIS_PER_DAY) as u32;
-    write_clock(out, millis / 1000, millis % 1000 * 1_000_000, Unit::Milli, fraction);
+    write_clock(out, millis / 1000, millis % 1000 * 1_000_000, TimestampUnit::Milli, fraction);
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 //! has no rows.
 
 use crate::error::{Error, Result};
-use ef_proto::zone::{WallClock, Zone};
+use ef_proto::zone::{WallClock, ZoneRules};
 
 #[derive(Clone, Debug, Default)]
 pub struct Wall(Option<WallClock>);
@@ -13,7 +13,7 @@ pub struct Wall(Option<WallClock>);
 impl Wall {
     /// `zone` is the time zone from the plan.
     pub fn of(zone: Option<&str>) -> Result<Wall> {
-        let zone = zone.map(Zone::parse).transpose().map_err(Error::invalid)?;
+        let zone = zone.map(ZoneRules::parse).transpose().map_err(Error::invalid)?;
         Ok(Wall(zone.filter(|zone| !zone.is_utc()).map(WallClock::new)))
     }
 

@@ -2,7 +2,7 @@
 //! the log's history.
 
 use crate::error::{Context, Error, Result};
-use ef_proto::connector::BridgeSink as Options;
+use ef_proto::connector::BridgeSinkOptions as Options;
 use ef_proto::wire::generated::bridge::Start;
 use ef_store::sync_directory;
 use serde::de::DeserializeOwned;

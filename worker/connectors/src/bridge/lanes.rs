@@ -15,7 +15,7 @@ use super::rows::Time;
 use crate::Polled;
 use crate::frame::END_OF_TIME;
 use crate::time::Merge;
-use ef_proto::rpc::{Absence, WaitsFor};
+use ef_proto::rpc::{SiteAbsence, LaggingSite};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -410,24 +410,24 @@ impl Lanes {
     }
 
     /// Sites to report to the user: they are disconnected, have joined with old rows, or have sent rows too late.
-    pub fn absent(&self, now_ms: i64) -> Vec<Absence> {
+    pub fn absent(&self, now_ms: i64) -> Vec<SiteAbsence> {
         let absence = |(site, lane): (&String, &Lane)| {
             let let_go = lane.kept.behind;
             let joined = lane.late.filter(|(at_ms, _)| is_recent(*at_ms, now_ms));
             let away = self.absences.of(site).filter(|away| let_go || away.waited_ms >= LONG_MS as u64);
             let since_ms = joined.map(|(_, reached)| reached).or(away.map(|away| away.since_ms))?;
-            Some(Absence { site: site.clone(), since_ms, let_go, joined: joined.is_some(), late_rows: 0 })
+            Some(SiteAbsence { site: site.clone(), since_ms, let_go, joined: joined.is_some(), late_rows: 0 })
         };
         let came_late = |(site, lane): (&String, &Lane)| {
             let (since_ms, late_rows) = lane.came_late.filter(|(at_ms, _)| is_recent(*at_ms, now_ms))?;
-            Some(Absence { site: site.clone(), since_ms, let_go: false, joined: false, late_rows })
+            Some(SiteAbsence { site: site.clone(), since_ms, let_go: false, joined: false, late_rows })
         };
         let absent = self.lanes.iter().filter_map(absence).take(TOLD_MAX);
         absent.chain(self.lanes.iter().filter_map(came_late).take(TOLD_MAX)).collect()
     }
 
     /// The site that holds back event time: the one that is furthest behind.
-    pub fn waits_for(&self) -> Option<WaitsFor> {
+    pub fn waits_for(&self) -> Option<LaggingSite> {
         let holds = |(_, lane): &(&String, &Lane)| lane.counts() && !(lane.kept.idle && lane.is_read);
         let away = |site: &str| self.absences.of(site).map(|away| away.since_ms.max(0) as u64);
         // On equal watermarks a disconnected site ranks first, because the others can still advance.
@@ -435,7 +435,7 @@ impl Lanes {
         let (site, last) = self.lanes.iter().filter(holds).min_by_key(rank)?;
         let first = self.lanes.values().filter_map(|lane| lane.kept.watermark).max();
         let behind_ms = first.zip(last.kept.watermark).map_or(0, |(first, last)| first.abs_diff(last));
-        Some(WaitsFor { site: site.clone(), away_since_ms: away(site), behind_ms })
+        Some(LaggingSite { site: site.clone(), away_since_ms: away(site), behind_ms })
     }
 }
 

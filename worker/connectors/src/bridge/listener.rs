@@ -3,10 +3,10 @@
 
 use super::receiver::{Action, Chunk, Event, Receiver};
 use super::{KEEPALIVE_ABOVE, KEEPALIVE_TIMEOUT, WINDOW_BYTES};
-use crate::error::{Code, Context as _, Error, Result, causes};
+use crate::error::{ErrorCode, Context as _, Error, Result, causes};
 use crate::journal;
 use crate::sync::lock;
-use ef_proto::connector::{BRIDGE_MESSAGE_BYTES_MAX, BridgeGap, BridgeSource};
+use ef_proto::connector::{BRIDGE_MESSAGE_BYTES_MAX, BridgeGapPolicy, BridgeSourceOptions};
 use ef_proto::wire::generated::bridge::bridge_server::{self, BridgeServer};
 use ef_proto::wire::generated::bridge::down::Answer;
 use ef_proto::wire::generated::bridge::up::Body;
@@ -40,7 +40,7 @@ pub struct Hub {
     pub others_connected: bool,
     /// Sites that do not, or no longer, belong to the job.
     excluded: BTreeSet<String>,
-    on_gap: BridgeGap,
+    on_gap: BridgeGapPolicy,
     stream: String,
     sessions: BTreeMap<u64, Session>,
     last_session: u64,
@@ -58,7 +58,7 @@ struct Session {
 }
 
 impl Hub {
-    pub fn new(receiver: Receiver, options: &BridgeSource) -> Hub {
+    pub fn new(receiver: Receiver, options: &BridgeSourceOptions) -> Hub {
         Hub {
             receiver,
             failed: None,
@@ -92,10 +92,10 @@ impl Hub {
                 Action::Lost { site, from, to, .. } => {
                     let what = format!("site '{site}' no longer has rows {from} to {}, which were not read", to - 1);
                     match self.on_gap {
-                        BridgeGap::Continue => tracing::warn!("stream '{}': {what}", self.stream),
-                        BridgeGap::Fail => {
+                        BridgeGapPolicy::Continue => tracing::warn!("stream '{}': {what}", self.stream),
+                        BridgeGapPolicy::Fail => {
                             let what = format!("{what}; with 'on-gap' = 'continue' the job counts them and continues");
-                            self.failed.get_or_insert(Error::new(Code::Corrupt, what));
+                            self.failed.get_or_insert(Error::new(ErrorCode::Corrupt, what));
                         }
                     }
                 }
@@ -200,7 +200,7 @@ async fn serve(at: SocketAddr, hub: Shared) -> Result<()> {
         }
     };
     let Ok(incoming) = tokio::time::timeout(BIND, incoming).await else {
-        return Err(Error::new(Code::Unavailable, format!("cannot listen on {at}: another process has the port")));
+        return Err(Error::new(ErrorCode::Unavailable, format!("cannot listen on {at}: another process has the port")));
     };
     let service = BridgeServer::new(Service { hub }).max_decoding_message_size(BRIDGE_MESSAGE_BYTES_MAX);
     let server = Server::builder()
@@ -211,7 +211,7 @@ async fn serve(at: SocketAddr, hub: Shared) -> Result<()> {
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
         .add_service(service)
         .serve_with_incoming(incoming.with_nodelay(Some(true)));
-    server.await.map_err(|error| Error::new(Code::Unavailable, format!("listening on {at}: {}", causes(&error))))
+    server.await.map_err(|error| Error::new(ErrorCode::Unavailable, format!("listening on {at}: {}", causes(&error))))
 }
 
 struct Service {

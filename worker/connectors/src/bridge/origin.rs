@@ -1,6 +1,6 @@
 //! Opens the log of a bridge sink: at the position of a checkpoint, or as a new log.
 
-use crate::error::{Code, Context, Error, Result};
+use crate::error::{ErrorCode, Context, Error, Result};
 use crate::journal::{Directory, Journal, Size};
 use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
@@ -21,7 +21,7 @@ pub fn go_back(name: &str, log: &Path, size: Size, known: Option<u64>, end: u64)
     if is_there && (journal.first()..=journal.next()).contains(&end) {
         match journal.rewind(end) {
             // The log was rewritten from another checkpoint since, and has other rows there.
-            Err(error) if error.code == Code::Corrupt => tracing::warn!("{name}: {error}"),
+            Err(error) if error.code == ErrorCode::Corrupt => tracing::warn!("{name}: {error}"),
             rewound => return rewound.map_err(failed).map(|()| journal),
         }
     }

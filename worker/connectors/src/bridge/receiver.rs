@@ -9,7 +9,7 @@
 use super::history::{Read, agreed, follows, is_related, remember};
 use super::{CHUNK_BYTES_MAX, WINDOW_BYTES};
 use bytes::Bytes;
-use ef_proto::connector::BridgeGap;
+use ef_proto::connector::BridgeGapPolicy;
 use ef_proto::ids::Epoch;
 use ef_proto::wire::generated::bridge::down::Answer;
 use ef_proto::wire::generated::bridge::{Acked, Hello, Span, Start};
@@ -145,7 +145,7 @@ struct Session {
 #[derive(Debug)]
 pub struct Receiver {
     sites: BTreeMap<String, Site>,
-    on_gap: BridgeGap,
+    on_gap: BridgeGapPolicy,
     /// This run of the job assigns only generations higher than this number.
     generations: u64,
     /// The positions of this many completed checkpoints are retained: a job may start from any of them.
@@ -155,7 +155,7 @@ pub struct Receiver {
 impl Receiver {
     /// `incarnation` grows with each start of the job. So no generation is assigned twice, even if the job returns to
     /// a checkpoint from before the assignment.
-    pub fn new(cursors: BTreeMap<String, Cursor>, on_gap: BridgeGap, incarnation: u64) -> Receiver {
+    pub fn new(cursors: BTreeMap<String, Cursor>, on_gap: BridgeGapPolicy, incarnation: u64) -> Receiver {
         let sites = cursors.into_iter().map(|(name, cursor)| (name, Site::new(cursor))).collect();
         Receiver { sites, on_gap, generations: incarnation << 16, retained: RETAINED }
     }
@@ -291,7 +291,7 @@ impl Receiver {
                 let within = |span: &Span| span.to.min(to).saturating_sub(span.from.max(from));
                 let rows = (to - from).saturating_sub(hello.silent.iter().map(within).sum());
                 actions.push(Action::Lost { site: hello.site, from, to, rows });
-                if self.on_gap == BridgeGap::Continue {
+                if self.on_gap == BridgeGapPolicy::Continue {
                     (read.next, known.lost) = (first, known.lost + rows);
                 }
             }
@@ -377,7 +377,7 @@ mod tests {
 
     #[test]
     fn acknowledgement_is_sent_once() {
-        let mut receiver = Receiver::new(BTreeMap::new(), BridgeGap::Fail, 1);
+        let mut receiver = Receiver::new(BTreeMap::new(), BridgeGapPolicy::Fail, 1);
         let start = Start { id: 7, from: 0 };
         let mut generation = 0;
         let mut said = Vec::new();
@@ -407,7 +407,7 @@ mod tests {
             let read = Read { starts: vec![start], next: 0 };
             let cursor = Cursor { generation: 1, read, given_up: vec![], lost: 0 };
             let cursors = BTreeMap::from([("plant-a".to_string(), cursor)]);
-            let mut receiver = Receiver::new(cursors, BridgeGap::Fail, 1).retaining(retained);
+            let mut receiver = Receiver::new(cursors, BridgeGapPolicy::Fail, 1).retaining(retained);
             let hello =
                 Hello { site: "plant-a".into(), starts: vec![start], generation: 1, end: 10, ..Hello::default() };
             receiver.step(Event::Hello { session: 1, hello });

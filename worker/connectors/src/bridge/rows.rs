@@ -254,7 +254,7 @@ mod tests {
     use super::*;
     use arrow_array::cast::AsArray;
     use arrow_array::{Array, Float64Array, Int32Array, Int64Array};
-    use ef_proto::connector::{BridgeGap, BridgeSource, crossing_name};
+    use ef_proto::connector::{BridgeGapPolicy, BridgeSourceOptions, crossing_name};
     use ef_proto::schema::DataType;
 
     const FORMS: [Form; 2] = [Form::Message, Form::Columns];
@@ -263,10 +263,10 @@ mod tests {
         let (stream, listen) = ("s".into(), "127.0.0.1:1".into());
         plan::Source {
             table: "t".into(),
-            connector: SourceConnector::Bridge(BridgeSource {
+            connector: SourceConnector::Bridge(BridgeSourceOptions {
                 stream,
                 listen,
-                on_gap: BridgeGap::Fail,
+                on_gap: BridgeGapPolicy::Fail,
                 max_hold_ms: None,
                 sites: Vec::new(),
                 excluded: Vec::new(),

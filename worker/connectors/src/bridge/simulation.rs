@@ -11,7 +11,7 @@ mod site;
 use super::receiver::{self, Action, Chunk, Cursor, Receiver};
 use super::sender;
 use bytes::Bytes;
-use ef_proto::connector::BridgeGap;
+use ef_proto::connector::BridgeGapPolicy;
 use ef_proto::ids::Epoch;
 use ef_proto::wire::generated::bridge::down::Answer;
 use ef_proto::wire::generated::bridge::{Acked, Hello};
@@ -498,8 +498,8 @@ impl World {
     }
 }
 
-fn on_gap(drops: bool) -> BridgeGap {
-    if drops { BridgeGap::Continue } else { BridgeGap::Fail }
+fn on_gap(drops: bool) -> BridgeGapPolicy {
+    if drops { BridgeGapPolicy::Continue } else { BridgeGapPolicy::Fail }
 }
 
 /// The rows of a chunk.

@@ -14,7 +14,7 @@ use super::shortage::{Lack, Remedy, Shortage};
 use super::uplink::{SharedProgress, Uplink};
 use super::waiting::Waiting;
 use super::{CHUNK_BYTES, CHUNK_BYTES_MAX};
-use crate::error::{Code, Context, Error, Result};
+use crate::error::{ErrorCode, Context, Error, Result};
 use crate::frame::END_OF_TIME;
 use crate::heritage::{self, Adopted};
 use crate::journal::{Directory, Journal, Reader, Size, Written, seal};
@@ -23,9 +23,9 @@ use crate::room::{Need, Room};
 use crate::{CommitPermit, Place, Published, Sink, SinkRestore};
 use arrow_array::{Array, RecordBatch};
 use arrow_select::concat::concat_batches;
-use ef_proto::connector::BridgeSink as Options;
+use ef_proto::connector::BridgeSinkOptions as Options;
 use ef_proto::ids::Epoch;
-use ef_proto::rpc::{Backlog, ObstacleKind};
+use ef_proto::rpc::{SinkBacklog, SubtaskStallKind};
 use ef_proto::schema::Schema;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
@@ -152,7 +152,7 @@ impl BridgeSink {
         if let Some(Adopted::InUse(job)) = &adopted {
             let what =
                 format!("{name}: the savepoint continues the log of job `{job}`, which still runs: stop it first");
-            return Err(Error::new(Code::Conflict, what));
+            return Err(Error::new(ErrorCode::Conflict, what));
         }
         let (known, end) = position.as_ref().map_or((None, 0), |position| (Some(position.log), position.end));
         let (released, since_ms) = position.as_ref().map_or((0, 0), |position| (position.released, position.since_ms));
@@ -290,9 +290,9 @@ impl BridgeSink {
     /// Reports a shortage. It is logged once, even if space becomes free in between.
     fn tell_shortage(&mut self, lack: Lack) {
         let (kind, what) = match (lack, self.is_part) {
-            (Lack::Share | Lack::Disk, _) => (ObstacleKind::Disk, self.room.shortage()),
-            (Lack::Log, true) => (ObstacleKind::Room, "its log is full ('offline.max-size')".into()),
-            (Lack::Log, false) => (ObstacleKind::Room, "its log is full ('log.max-size')".into()),
+            (Lack::Share | Lack::Disk, _) => (SubtaskStallKind::Disk, self.room.shortage()),
+            (Lack::Log, true) => (SubtaskStallKind::Room, "its log is full ('offline.max-size')".into()),
+            (Lack::Log, false) => (SubtaskStallKind::Room, "its log is full ('log.max-size')".into()),
         };
         self.shortage.meets(kind, what.as_str());
         let before = self.short_ms.replace(self.now_ms);
@@ -539,11 +539,11 @@ impl Sink for BridgeSink {
         self.bytes
     }
 
-    fn backlog(&self) -> Option<Backlog> {
+    fn backlog(&self) -> Option<SinkBacklog> {
         let (rows, bytes, since_ms) = self.waiting_above.since(self.progress.released(), self.journal.next());
         let dropped_rows = self.dropped.as_ref().map_or(0, |dropped| dropped.rows);
         let (rows_per_hour, bytes_per_hour) = self.rate.per_hour(self.now_ms);
-        Some(Backlog {
+        Some(SinkBacklog {
             rows,
             bytes,
             since_ms,
@@ -561,7 +561,7 @@ impl Drop for BridgeSink {
     fn drop(&mut self) {
         self.progress.stop();
         if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
-            tracing::error!("{}: {}", self.name, Error::new(Code::Internal, "its sender has panicked"));
+            tracing::error!("{}: {}", self.name, Error::new(ErrorCode::Internal, "its sender has panicked"));
         }
         if self.last.load(Ordering::Acquire) {
             self.clear();

@@ -14,11 +14,11 @@ use crate::journal::CHUNK_HEAD;
 use crate::metrics::{Note, OperatorMetrics};
 use crate::sync::lock;
 use crate::{Clock, PartitionTimes, Place, Polled, Source, SourceBatch, check_version};
-use ef_proto::connector::BridgeSource as Options;
+use ef_proto::connector::BridgeSourceOptions as Options;
 use ef_proto::counters::Counter;
 use ef_proto::ids::Epoch;
 use ef_proto::plan;
-use ef_proto::rpc::{Absence, WaitsFor};
+use ef_proto::rpc::{SiteAbsence, LaggingSite};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -266,11 +266,11 @@ impl Source for BridgeSource {
         std::mem::take(&mut self.notes)
     }
 
-    fn absent(&self) -> Vec<Absence> {
+    fn absent(&self) -> Vec<SiteAbsence> {
         self.lanes.absent((self.clock)())
     }
 
-    fn waits_for(&self) -> Option<WaitsFor> {
+    fn waits_for(&self) -> Option<LaggingSite> {
         self.lanes.waits_for()
     }
 

@@ -5,7 +5,7 @@ mod traps;
 
 use super::identity::Identity;
 use super::{BridgeSink, BridgeSource, Bridges};
-use crate::error::{Code, Result};
+use crate::error::{ErrorCode, Result};
 use crate::metrics::Note;
 use crate::room::Room;
 use crate::source::counted;
@@ -15,7 +15,7 @@ use crate::{CommitPermit, PartitionTimes, Place, Polled, Published, Sink, SinkRe
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use arrow_array::{ArrayRef, Int64Array, RecordBatch, StringArray};
-use ef_proto::connector::{self, BridgeGap, SourceConnector};
+use ef_proto::connector::{self, BridgeGapPolicy, SourceConnector};
 use ef_proto::counters::Counter;
 use ef_proto::ids::Epoch;
 use ef_proto::plan;
@@ -81,8 +81,8 @@ fn of_site(
     open(&options(site, &at.address), schema, at, directory, restored)
 }
 
-fn options(site: &str, address: &str) -> connector::BridgeSink {
-    connector::BridgeSink {
+fn options(site: &str, address: &str) -> connector::BridgeSinkOptions {
+    connector::BridgeSinkOptions {
         stream: "s".into(),
         site: site.into(),
         address: address.into(),
@@ -94,7 +94,7 @@ fn options(site: &str, address: &str) -> connector::BridgeSink {
 }
 
 fn open(
-    options: &connector::BridgeSink,
+    options: &connector::BridgeSinkOptions,
     schema: &Schema,
     at: &At,
     directory: &Path,
@@ -134,13 +134,13 @@ struct Above {
 }
 
 impl Above {
-    fn open(at: &At, on_gap: BridgeGap, restored: &[Vec<u8>]) -> Above {
+    fn open(at: &At, on_gap: BridgeGapPolicy, restored: &[Vec<u8>]) -> Above {
         Above::with(at, on_gap, restored, schema())
     }
 
-    fn with(at: &At, on_gap: BridgeGap, restored: &[Vec<u8>], physical: Schema) -> Above {
+    fn with(at: &At, on_gap: BridgeGapPolicy, restored: &[Vec<u8>], physical: Schema) -> Above {
         let max_hold_ms = Some(HOLD_MS as u64);
-        let options = connector::BridgeSource {
+        let options = connector::BridgeSourceOptions {
             stream: "s".into(),
             listen: at.address.clone(),
             on_gap,
@@ -212,7 +212,7 @@ impl Above {
 fn committed_rows_arrive_once_whichever_end_restores() {
     let (at, directory) = (At::port(), tempfile::tempdir().expect("a temporary directory"));
     let mut sink = below(&at, directory.path(), None).expect("it opens");
-    let mut above = Above::open(&at, BridgeGap::Fail, &[]);
+    let mut above = Above::open(&at, BridgeGapPolicy::Fail, &[]);
     let blob = write(&mut sink, 1, 0..5);
     above.read(|above| above.rows.len() == 5).expect("they come");
     let position = above.checkpoint();
@@ -228,7 +228,7 @@ fn committed_rows_arrive_once_whichever_end_restores() {
 
     // The parent's job restores a checkpoint from before the last rows.
     drop(above);
-    let mut above = Above::open(&at, BridgeGap::Fail, &[position]);
+    let mut above = Above::open(&at, BridgeGapPolicy::Fail, &[position]);
     write(&mut sink, 4, 105..107);
     above.read(|above| above.rows.len() == 7).expect("they come");
     assert_eq!(above.rows, (100..107).collect::<Vec<_>>());
@@ -244,7 +244,7 @@ fn job_that_moves_to_another_machine_and_back_loses_nothing_that_was_read() {
     let at = At::port();
     let machines = [(); 2].map(|()| tempfile::tempdir().expect("a temporary directory"));
     let [here, there] = [0, 1].map(|machine| machines[machine].path().join("job/1"));
-    let mut above = Above::open(&at, BridgeGap::Fail, &[]);
+    let mut above = Above::open(&at, BridgeGapPolicy::Fail, &[]);
     let mut restored: Option<(u64, Vec<u8>)> = None;
     for (epoch, directory) in [(2, &here), (4, &there), (6, &here)] {
         let from = restored.as_ref().map(|(epoch, blob)| (*epoch, &blob[..]));
@@ -260,7 +260,7 @@ fn job_that_moves_to_another_machine_and_back_loses_nothing_that_was_read() {
 
 #[test]
 fn rows_on_a_lost_disk_are_reported_missing() {
-    for on_gap in [BridgeGap::Fail, BridgeGap::Continue] {
+    for on_gap in [BridgeGapPolicy::Fail, BridgeGapPolicy::Continue] {
         let (at, directory) = (At::port(), tempfile::tempdir().expect("a temporary directory"));
         let [old, new] = ["old/1", "new/1"].map(|place| directory.path().join(place));
         let mut sink = below(&at, &old, None).expect("it opens");
@@ -277,11 +277,11 @@ fn rows_on_a_lost_disk_are_reported_missing() {
         let mut above = Above::open(&at, on_gap, &[position]);
         let read = above.read(|above| above.rows.len() == 3);
         match on_gap {
-            BridgeGap::Fail => {
+            BridgeGapPolicy::Fail => {
                 let error = read.expect_err("rows are missing");
-                assert!(error.code == Code::Corrupt && error.message.contains("rows 5 to 8"), "{error}");
+                assert!(error.code == ErrorCode::Corrupt && error.message.contains("rows 5 to 8"), "{error}");
             }
-            BridgeGap::Continue => {
+            BridgeGapPolicy::Continue => {
                 assert_eq!((above.rows, counted(&above.source)[Counter::LostRows]), (vec![9, 10, 11], 4))
             }
         }
@@ -293,7 +293,7 @@ fn job_that_starts_from_a_savepoint_sends_what_the_old_one_has_left() {
     let (at, root) = (At::port(), tempfile::tempdir().expect("a temporary directory"));
     let [old, new] = ["old/1", "new/1"].map(|place| root.path().join(place));
     let mut sink = below(&at, &old, None).expect("it opens");
-    let mut above = Above::open(&at, BridgeGap::Fail, &[]);
+    let mut above = Above::open(&at, BridgeGapPolicy::Fail, &[]);
     write(&mut sink, 1, 0..5);
     above.read(|above| above.rows.len() == 5).expect("they come");
     let position = above.checkpoint();
@@ -304,7 +304,7 @@ fn job_that_starts_from_a_savepoint_sends_what_the_old_one_has_left() {
     drop(sink);
     let mut sink = below(&at, &new, Some((2, &savepoint))).expect("it goes on");
     write(&mut sink, 3, 8..10);
-    let mut above = Above::open(&at, BridgeGap::Fail, &[position]);
+    let mut above = Above::open(&at, BridgeGapPolicy::Fail, &[position]);
     above.read(|above| above.rows.len() == 5).expect("they come");
     assert_eq!(above.rows, (5..10).collect::<Vec<_>>());
 }
@@ -321,7 +321,7 @@ fn incompressible(at: i64) -> i64 {
 fn full_log_drops_its_oldest_rows_and_both_ends_count_them() {
     const ROWS: i64 = 20_000;
     let (at, directory) = (At::port(), tempfile::tempdir().expect("a temporary directory"));
-    let options = connector::BridgeSink { drops_oldest: true, ..options("a", &at.address) };
+    let options = connector::BridgeSinkOptions { drops_oldest: true, ..options("a", &at.address) };
     let mut sink = open(&options, &schema(), &at, directory.path(), None).expect("it opens");
     let (mut epoch, mut written) = (0, 0);
     let mut fill = |sink: &mut BridgeSink, pieces: i64| {
@@ -346,7 +346,7 @@ fn full_log_drops_its_oldest_rows_and_both_ends_count_them() {
     drop(sink);
     let mut sink = open(&options, &schema(), &at, directory.path(), Some((epoch, &blob))).expect("it goes on");
     assert_eq!(sink.backlog().expect("it has a log").dropped_rows as i64, dropped);
-    let mut above = Above::open(&at, BridgeGap::Continue, &[]);
+    let mut above = Above::open(&at, BridgeGapPolicy::Continue, &[]);
     above.read(|above| above.rows.len() as i64 == 40 * ROWS - dropped).expect("the newest come");
     assert_eq!(counted(&above.source)[Counter::LostRows] as i64, dropped);
     assert_eq!(above.rows.last(), Some(&incompressible(40 * ROWS - 1)));
@@ -383,7 +383,7 @@ fn ends_without_an_address_meet_through_the_process_and_event_time_crosses() {
     sink.on_watermark(100);
     write(&mut sink, 1, 0..5);
     // Rows that have waited for a source.
-    let mut above = Above::open(&at, BridgeGap::Fail, &[]);
+    let mut above = Above::open(&at, BridgeGapPolicy::Fail, &[]);
     above.read(|above| above.times == [Some(100)]).expect("they come");
     assert_eq!(above.rows, [0, 1, 2, 3, 4]);
     sink.on_watermark(200);
@@ -398,7 +398,7 @@ fn ends_without_an_address_meet_through_the_process_and_event_time_crosses() {
     let position = above.checkpoint();
 
     // The job starts again while its previous deployment still exists.
-    let mut next = Above::open(&at, BridgeGap::Fail, &[position]);
+    let mut next = Above::open(&at, BridgeGapPolicy::Fail, &[position]);
     sink.on_idle();
     write(&mut sink, 4, 5..7);
     let backlog = waits(&mut sink);
@@ -423,7 +423,7 @@ fn rows_that_do_not_fit_wait_at_their_site_and_hold_up_no_other() {
     odd.write(&RecordBatch::try_new(texts.to_arrow(), vec![three]).expect("rows")).expect("there is room");
     complete(&mut odd, 1);
     write(&mut fit, 1, 0..3);
-    let mut above = Above::open(&at, BridgeGap::Fail, &[]);
+    let mut above = Above::open(&at, BridgeGapPolicy::Fail, &[]);
     above.read(|above| above.rows.len() == 3 && !above.notes.is_empty()).expect("the job goes on");
     let note = &above.notes[0];
     assert!(note.place == "site 'odd'" && note.what.contains("rows 0 to 2"), "{note:?}");
@@ -433,7 +433,7 @@ fn rows_that_do_not_fit_wait_at_their_site_and_hold_up_no_other() {
     let position = above.checkpoint();
     drop(above);
     // A table that accepts any rows.
-    let mut above = Above::with(&at, BridgeGap::Fail, &[position], column("other", DataType::Int64, true));
+    let mut above = Above::with(&at, BridgeGapPolicy::Fail, &[position], column("other", DataType::Int64, true));
     above.read(|above| above.rows.len() == 3).expect("none is lost");
 }
 
@@ -481,7 +481,7 @@ fn two_sites(at: &At, root: &Path) -> (BridgeSink, BridgeSink, Above) {
         sink.on_watermark(100);
         write(sink, 1, 0..1);
     }
-    let mut above = Above::open(at, BridgeGap::Continue, &[]);
+    let mut above = Above::open(at, BridgeGapPolicy::Continue, &[]);
     above.read(|above| above.times == [Some(100), Some(100)]).expect("they come");
     (a, b, above)
 }
@@ -503,7 +503,7 @@ fn site_offline_for_too_long_stops_holding_back_event_time() {
     // The waiting time continues from its checkpointed value.
     let position = above.checkpoint();
     drop(above);
-    let mut above = Above::open(&at, BridgeGap::Continue, &[position]);
+    let mut above = Above::open(&at, BridgeGapPolicy::Continue, &[position]);
     above.read(|above| above.times == [Some(100), Some(300)]).expect("as it was");
     // The waiting time counts while the other site is connected.
     write(&mut b, 3, 2..3);
@@ -520,7 +520,7 @@ fn site_offline_for_too_long_stops_holding_back_event_time() {
         a.on_watermark(watermark);
         write(&mut a, epoch, watermark..watermark + 1);
     }
-    let mut above = Above::open(&at, BridgeGap::Continue, &[position]);
+    let mut above = Above::open(&at, BridgeGapPolicy::Continue, &[position]);
     above.read(|above| above.rows == [200, 250] && above.times.last() == Some(&Some(250))).expect("it has caught up");
     assert_eq!(above.times[..2], [None, Some(300)], "it holds back nobody before its rows come");
 }
@@ -544,7 +544,7 @@ fn site_that_was_cut_off_for_too_long_counts_when_its_backlog_is_read() {
         a.on_watermark(quarter * hour / 4);
         write(&mut a, quarter as u64 + 1, quarter..quarter + 1);
     }
-    let mut above = Above::open(&at, BridgeGap::Continue, &[position.to_string().into_bytes()]);
+    let mut above = Above::open(&at, BridgeGapPolicy::Continue, &[position.to_string().into_bytes()]);
     above.read(|above| above.rows == [1, 2, 3, 4] && above.times.len() > 2).expect("they come");
     assert_eq!(above.times, [None, Some(hour), Some(hour)], "the other one waits for none of them");
 }
@@ -564,7 +564,7 @@ fn idle_site_that_was_cut_off_is_waited_for_until_its_new_rows_are_read() {
         a.on_watermark(epoch * 100);
         write(&mut a, epoch as u64, epoch..epoch + 1);
     }
-    let mut above = Above::open(&at, BridgeGap::Continue, &[position]);
+    let mut above = Above::open(&at, BridgeGapPolicy::Continue, &[position]);
     let tick = |above: &Above| above.clock.fetch_add(100, Ordering::Relaxed);
     above.read(|above| tick(above) >= 0 && above.rows.len() == 7).expect("they come");
     assert!(!above.times.contains(&None), "{:?}", above.times);
@@ -575,7 +575,7 @@ fn rows_that_were_gone_are_counted_also_after_the_next_start() {
     let (at, directory) = (At::service(), tempfile::tempdir().expect("a temporary directory"));
     let [old, new] = ["old/1", "new/1"].map(|place| directory.path().join(place));
     let mut sink = below(&at, &old, None).expect("it opens");
-    let mut above = Above::open(&at, BridgeGap::Continue, &[]);
+    let mut above = Above::open(&at, BridgeGapPolicy::Continue, &[]);
     write(&mut sink, 1, 0..5);
     above.read(|above| above.rows.len() == 5).expect("they come");
     let position = above.checkpoint();
@@ -585,11 +585,11 @@ fn rows_that_were_gone_are_counted_also_after_the_next_start() {
     std::fs::remove_dir_all(&old).expect("it was there");
     let mut sink = below(&at, &new, Some((2, &blob))).expect("it goes on");
     write(&mut sink, 3, 9..12);
-    let mut above = Above::open(&at, BridgeGap::Continue, &[position]);
+    let mut above = Above::open(&at, BridgeGapPolicy::Continue, &[position]);
     above.read(|above| above.rows.len() == 3).expect("the others come");
     let position = above.checkpoint();
     drop(above);
-    let above = Above::open(&at, BridgeGap::Continue, &[position]);
+    let above = Above::open(&at, BridgeGapPolicy::Continue, &[position]);
     assert_eq!(counted(&above.source)[Counter::LostRows], 4);
 }
 
@@ -607,7 +607,7 @@ fn deleted_site_is_not_awaited_and_resumes_if_it_returns() {
     above.read(|above| tick(above) > 0 && above.closed).expect("it is over");
     // The same holds after restoring an earlier checkpoint.
     drop(above);
-    let mut above = Above::open(&at, BridgeGap::Continue, &[before]);
+    let mut above = Above::open(&at, BridgeGapPolicy::Continue, &[before]);
     above.read(|above| tick(above) > 0 && above.closed).expect("it is over");
     let mut a = of_site("a", &schema(), &at, &root.path().join("a"), None).expect("it goes on");
     a.on_watermark(400);

@@ -5,11 +5,11 @@ use super::KEEPALIVE_TIMEOUT;
 use super::bridges::{Above, Share};
 use super::identity::Identity;
 use super::sender::{Action, Event, Sender};
-use crate::error::{Code, Context, Error, Result, causes};
+use crate::error::{ErrorCode, Context, Error, Result, causes};
 use crate::journal::{Head, Reader};
 use crate::metrics::Reporter;
 use crate::sync::{lock, unpoisoned};
-use ef_proto::rpc::ObstacleKind;
+use ef_proto::rpc::SubtaskStallKind;
 use ef_proto::wire::generated::bridge::bridge_client::BridgeClient;
 use ef_proto::wire::generated::bridge::up::Body;
 use ef_proto::wire::generated::bridge::{Down, Hello, Span, Up};
@@ -62,7 +62,7 @@ impl State {
     fn go_on(&self) -> Result<()> {
         match &self.failed {
             Some(error) => Err(error.clone()),
-            None if self.left => Err(Error::new(Code::Unavailable, "the task was cancelled")),
+            None if self.left => Err(Error::new(ErrorCode::Unavailable, "the task was cancelled")),
             None => Ok(()),
         }
     }
@@ -167,7 +167,7 @@ enum Ended {
 impl From<Error> for Ended {
     fn from(error: Error) -> Ended {
         // Retrying does not help with damaged files.
-        if error.code == Code::Corrupt {
+        if error.code == ErrorCode::Corrupt {
             return Ended::Forever(error);
         }
         Ended::ForNow(error.message)
@@ -205,7 +205,7 @@ impl Uplink {
             };
             let is_refused = matches!(ended, Ended::Refused(_));
             if is_refused {
-                self.server.meets(ObstacleKind::Server, format!("the parent site refuses its rows: {why}"));
+                self.server.meets(SubtaskStallKind::Server, format!("the parent site refuses its rows: {why}"));
             }
             // Each reason is logged once, until the connection has worked again.
             if (resumed && !is_refused) || told.len() == REASONS {
@@ -306,7 +306,7 @@ impl Uplink {
                              job needs a 'site' of its own; what is still in the log here is not sent",
                             self.name
                         );
-                        return Err(Ended::Forever(Error::new(Code::Conflict, what)));
+                        return Err(Ended::Forever(Error::new(ErrorCode::Conflict, what)));
                     }
                 }
             }

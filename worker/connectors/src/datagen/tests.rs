@@ -4,17 +4,17 @@ use super::*;
 use crate::Polled;
 use crate::generate::tests::place;
 use arrow_array::cast::AsArray;
-use ef_proto::connector::{Options, SourceConnector};
+use ef_proto::connector::{TableOptions, SourceConnector};
 use std::sync::atomic::{AtomicI64, Ordering};
 
 fn field(name: &str, ty: DataType) -> Field {
     Field::new(name, ty, true)
 }
 
-fn parsed(physical: &Schema, pairs: &[(&str, &str)]) -> Datagen {
+fn parsed(physical: &Schema, pairs: &[(&str, &str)]) -> DatagenOptions {
     let mut map: std::collections::BTreeMap<_, _> = pairs.iter().map(|(k, v)| (k.to_string(), v.to_string())).collect();
     map.insert("connector".into(), "datagen".into());
-    let mut options = Options::new("t", map);
+    let mut options = TableOptions::new("t", map);
     match SourceConnector::parse(&mut options, physical).expect("options parse").0 {
         SourceConnector::Datagen(datagen) => datagen,
         other => panic!("{other:?}"),
@@ -22,7 +22,7 @@ fn parsed(physical: &Schema, pairs: &[(&str, &str)]) -> Datagen {
 }
 
 /// All rows of all subtasks as JSON lines, restarting from positions after every few batches.
-fn lines(spec: &Datagen, physical: &Schema, parallelisms: &[u32]) -> Vec<String> {
+fn lines(spec: &DatagenOptions, physical: &Schema, parallelisms: &[u32]) -> Vec<String> {
     let mut lines = Vec::new();
     let mut encoder = crate::format::encode::lines(physical, false);
     let mut blobs: Vec<Vec<u8>> = Vec::new();
@@ -67,7 +67,7 @@ fn rows_of_every_type_are_the_same_at_any_parallelism_and_restore_point() {
         field("raw", DataType::Bytes),
         field("flag", DataType::Boolean),
         field("day", DataType::Date),
-        field("ts", DataType::TimestampLtz(Unit::Micro)),
+        field("ts", DataType::TimestampLtz(TimestampUnit::Micro)),
         field("row", row.clone()),
         field("list", DataType::Array(Box::new(row))),
         field("map", DataType::Map(Box::new(DataType::String), Box::new(DataType::Float32))),

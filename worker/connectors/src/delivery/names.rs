@@ -5,7 +5,7 @@ use crate::expr::pattern::Pattern;
 use crate::format::encode::text::Texts;
 use crate::format::encode::view::{Values, View};
 use crate::time::civil::ticks_per_second;
-use ef_proto::connector::{Opt, OptionError, Options};
+use ef_proto::connector::{OptionSpec, OptionError, TableOptions};
 use ef_proto::schema::DataType;
 
 /// A name with placeholders for column values.
@@ -22,7 +22,7 @@ enum Piece {
 
 impl Name {
     /// Parses a template. `{…}` holds a column, or a TIMESTAMP column followed by `|` and a DATE_FORMAT pattern.
-    pub fn parse(opt: &Opt, text: &str, table: &Table<'_>, options: &Options) -> Result<Name, OptionError> {
+    pub fn parse(opt: &OptionSpec, text: &str, table: &Table<'_>, options: &TableOptions) -> Result<Name, OptionError> {
         let wrong = |what: String| opt.error(options, format!("option '{}': {what}", opt.name));
         let (mut pieces, mut rest) = (Vec::new(), text);
         while let Some((before, inside)) = rest.split_once('{') {

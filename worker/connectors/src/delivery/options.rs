@@ -1,59 +1,59 @@
 //! The table options that sinks for web services share. The planner checks them with the same code that reads them on a worker.
 
-use ef_proto::connector::{OnClientError, Opt, OptionError, Options, parse_duration_ms, parse_memory_bytes};
-use ef_proto::secret::Template;
+use ef_proto::connector::{OnClientError, OptionSpec, OptionError, TableOptions, parse_duration_ms, parse_memory_bytes};
+use ef_proto::secret::SecretTemplate;
 
 const BYTES_MAX: u64 = 64 << 20;
 
-pub const URL: Opt =
-    Opt::new("url", "an address like 'https://host:8086'", "Address of the service, or a secret that holds one.")
+pub const URL: OptionSpec =
+    OptionSpec::new("url", "an address like 'https://host:8086'", "Address of the service, or a secret that holds one.")
         .required();
-pub const USERNAME: Opt = Opt::new("username", Opt::TEXT, "User of Basic authentication.");
-pub const PASSWORD: Opt = Opt::new("password", Opt::SECRET, "Password of this user.");
+pub const USERNAME: OptionSpec = OptionSpec::new("username", OptionSpec::TEXT, "User of Basic authentication.");
+pub const PASSWORD: OptionSpec = OptionSpec::new("password", OptionSpec::SECRET, "Password of this user.");
 
 /// A connector's names for the options in [`Common`].
 pub struct Names {
-    pub rows: Opt,
-    pub bytes: Opt,
-    pub interval: Opt,
-    pub retries: Opt,
-    pub refusal: Opt,
-    pub connect: Opt,
-    pub request: Opt,
+    pub rows: OptionSpec,
+    pub bytes: OptionSpec,
+    pub interval: OptionSpec,
+    pub retries: OptionSpec,
+    pub refusal: OptionSpec,
+    pub connect: OptionSpec,
+    pub request: OptionSpec,
 }
 
 /// The option names of the `http` sink, in the same order.
 pub const NAMES: Names = Names {
-    rows: Opt::new("sink.batch.max-rows", Opt::COUNT, "A request is sent when this many rows are buffered.").or("5000"),
-    bytes: Opt::new(
+    rows: OptionSpec::new("sink.batch.max-rows", OptionSpec::COUNT, "A request is sent when this many rows are buffered.").or("5000"),
+    bytes: OptionSpec::new(
         "sink.batch.max-bytes",
         "a size from 1 byte to 64 mb like '256 kb', '1 mb'",
         "A request is sent when the buffered rows reach this size.",
     )
     .or("1 mb"),
-    interval: Opt::new("sink.batch.interval", Opt::DURATION, "A request is sent after this time; `0 s`: not by time.")
+    interval: OptionSpec::new("sink.batch.interval", OptionSpec::DURATION, "A request is sent after this time; `0 s`: not by time.")
         .or("1 s"),
-    retries: Opt::new(
+    retries: OptionSpec::new(
         "sink.max-retries",
         "an integer, or nothing to retry forever",
         "How often a request is sent again after a failure; without it there is no limit.",
     ),
-    refusal: Opt::new(
+    refusal: OptionSpec::new(
         "sink.on-client-error",
         "'fail' or 'drop'",
         "How a rejected row is handled: it fails the job, or is dropped, counted and logged.",
     )
     .or("fail"),
-    connect: Opt::new("connect.timeout", Opt::DURATION, "Longest wait for a connection.").or("10 s"),
-    request: Opt::new("request.timeout", Opt::DURATION, "Longest wait for the response to one attempt.").or("30 s"),
+    connect: OptionSpec::new("connect.timeout", OptionSpec::DURATION, "Longest wait for a connection.").or("10 s"),
+    request: OptionSpec::new("request.timeout", OptionSpec::DURATION, "Longest wait for the response to one attempt.").or("30 s"),
 };
 
 /// The address, login, batching and retry options that all sinks for web services have.
 #[derive(Clone, Debug)]
 #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "the planner only checks them"))]
 pub struct Common {
-    pub url: Template,
-    pub login: Option<(String, Template)>,
+    pub url: SecretTemplate,
+    pub login: Option<(String, SecretTemplate)>,
     pub rows_max: u64,
     pub bytes_max: usize,
     pub interval_ms: u64,
@@ -66,8 +66,8 @@ pub struct Common {
 impl Common {
     /// `url`: the option that holds the address. `refusal`: the accepted values of the option for rejected rows.
     pub fn read(
-        options: &mut Options,
-        url: &Opt,
+        options: &mut TableOptions,
+        url: &OptionSpec,
         names: &Names,
         refusal: &[(&str, OnClientError)],
     ) -> Result<Common, OptionError> {
@@ -76,7 +76,7 @@ impl Common {
             .get(options, |text| parse_memory_bytes(text).filter(|bytes| (1..=BYTES_MAX).contains(bytes)))?;
         // A timeout of 0 would leave no time for a response.
         let timeout =
-            |options: &mut Options, opt: &Opt| opt.get(options, |text| parse_duration_ms(text).filter(|ms| *ms > 0));
+            |options: &mut TableOptions, opt: &OptionSpec| opt.get(options, |text| parse_duration_ms(text).filter(|ms| *ms > 0));
         Ok(Common {
             url: address(options, url)?,
             login: login(options)?,
@@ -93,7 +93,7 @@ impl Common {
     }
 }
 
-fn login(options: &mut Options) -> Result<Option<(String, Template)>, OptionError> {
+fn login(options: &mut TableOptions) -> Result<Option<(String, SecretTemplate)>, OptionError> {
     let user = USERNAME.take(options);
     match (user, PASSWORD.secret(options)?) {
         (Some(user), Some(password)) => Ok(Some((user, password))),
@@ -105,7 +105,7 @@ fn login(options: &mut Options) -> Result<Option<(String, Template)>, OptionErro
 
 /// Reads the address, and checks that it has no user name, as far as is known here: it may refer to secrets, or be a
 /// secret as a whole. Trailing slashes are removed.
-fn address(options: &mut Options, opt: &Opt) -> Result<Template, OptionError> {
+fn address(options: &mut TableOptions, opt: &OptionSpec) -> Result<SecretTemplate, OptionError> {
     let url = opt.template(options)?.ok_or_else(|| opt.missing(options))?;
     let text = url.as_str();
     let rest = text.strip_prefix("https://").or(text.strip_prefix("http://"));
@@ -120,5 +120,5 @@ fn address(options: &mut Options, opt: &Opt) -> Result<Template, OptionError> {
         return Err(opt.unaccepted(options, text));
     }
     let text = text.trim_end_matches('/');
-    Template::parse(text).map_err(|error| opt.error(options, format!("option '{}': {error}", opt.name)))
+    SecretTemplate::parse(text).map_err(|error| opt.error(options, format!("option '{}': {error}", opt.name)))
 }

@@ -2,11 +2,11 @@
 
 use super::{Carrier, Outcome, Parcel};
 use crate::Place;
-use crate::error::{Code, Context, Error, Result};
+use crate::error::{ErrorCode, Context, Error, Result};
 use crate::metrics::Reporter;
 use crate::net::retry::{Attempts, Policy, chance};
 use crate::sync::{lock, unpoisoned};
-use ef_proto::rpc::ObstacleKind;
+use ef_proto::rpc::SubtaskStallKind;
 use rand::Rng;
 use rand::rngs::SmallRng;
 use std::collections::VecDeque;
@@ -72,7 +72,7 @@ pub(crate) fn start<C: Carrier>(carrier: C, policy: Policy, place: &Place, what:
 }
 
 fn told_to_leave() -> Error {
-    Error::new(Code::Unavailable, "the task was cancelled while it waited for its server")
+    Error::new(ErrorCode::Unavailable, "the task was cancelled while it waited for its server")
 }
 
 impl<P: Parcel> Outbox<P> {
@@ -121,7 +121,7 @@ impl<P: Parcel> Outbox<P> {
         let waits = |state: &mut State<P>| state.trouble.is_some() && state.failed.is_none() && !state.left;
         let waited = self.shared.delivered.wait_timeout_while(lock(&self.shared.state), within, waits);
         let state = unpoisoned(waited).0;
-        let away = state.trouble.iter().map(|why| Error::new(Code::Unavailable, why));
+        let away = state.trouble.iter().map(|why| Error::new(ErrorCode::Unavailable, why));
         state.failed.iter().cloned().chain(away).next().map_or(Ok(()), Err)
     }
 
@@ -223,13 +223,13 @@ impl<C: Carrier> Courier<C> {
                 Outcome::Failed(error) => return Err(error),
                 Outcome::Retry { why, after_ms } => (why, after_ms),
             };
-            self.server.meets(ObstacleKind::Server, why.as_str());
+            self.server.meets(SubtaskStallKind::Server, why.as_str());
             lock(&self.shared.state).trouble = Some(why.clone());
             let wait_ms = attempts.failed(after_ms, self.chance.random());
             let failures = attempts.failures;
             let Some(wait_ms) = wait_ms else {
                 let what = format!("{why}; giving up after {failures} attempts ('sink.max-retries')");
-                return Err(Error::new(Code::Unavailable, what));
+                return Err(Error::new(ErrorCode::Unavailable, what));
             };
             if attempts.is_told() {
                 tracing::warn!("{}: {why}; {failures} attempts have failed, the next is in {wait_ms} ms", self.name);
@@ -253,7 +253,7 @@ impl<C: Carrier> Courier<C> {
 /// Wakes blocked callers with an error, however the thread ends.
 impl<C: Carrier> Drop for Courier<C> {
     fn drop(&mut self) {
-        let gone = || Error::new(Code::Internal, format!("{}: the delivery thread has ended", self.name));
+        let gone = || Error::new(ErrorCode::Internal, format!("{}: the delivery thread has ended", self.name));
         lock(&self.shared.state).failed.get_or_insert_with(gone);
         self.shared.delivered.notify_all();
     }

@@ -3,12 +3,12 @@
 use crate::connector::{Connector, Opening, Table};
 use crate::error::Result;
 use crate::{Place, Sink, SinkRestore};
-use ef_proto::connector::{OptionError, Options, SinkConnector};
+use ef_proto::connector::{OptionError, TableOptions, SinkConnector};
 use ef_proto::plan;
 use ef_proto::schema::{DataType, Field, Schema};
 
-pub fn options(pairs: &[(&str, &str)]) -> Options {
-    Options::new("t", pairs.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect())
+pub fn options(pairs: &[(&str, &str)]) -> TableOptions {
+    TableOptions::new("t", pairs.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect())
 }
 
 pub fn schema(columns: &[(&str, DataType)]) -> Schema {

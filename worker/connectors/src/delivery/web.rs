@@ -4,7 +4,7 @@
 use super::options::Common;
 use super::rows::Encoded;
 use super::{BatchSink, Carrier, Encode, Outcome, Parcel, Rows, start};
-use crate::error::{Code, Context, Error, Result};
+use crate::error::{ErrorCode, Context, Error, Result};
 use crate::net::guard::Guard;
 use crate::net::mask::Masks;
 use crate::net::retry::Policy;
@@ -15,7 +15,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use ef_proto::connector::OnClientError;
-use ef_proto::secret::Template;
+use ef_proto::secret::SecretTemplate;
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue};
 use reqwest::{Client, Method, Response, StatusCode, Url};
 use std::time::Duration;
@@ -25,12 +25,12 @@ use tokio::runtime::Runtime;
 #[derive(Clone, Debug)]
 pub struct Target {
     pub method: Method,
-    pub url: Template,
+    pub url: SecretTemplate,
     /// The content type of the body.
     pub content: &'static str,
-    pub headers: Vec<(String, Template)>,
+    pub headers: Vec<(String, SecretTemplate)>,
     /// User and password of Basic authentication.
-    pub login: Option<(String, Template)>,
+    pub login: Option<(String, SecretTemplate)>,
     pub connect_ms: u64,
     /// The time limit of one attempt.
     pub request_ms: u64,
@@ -152,7 +152,7 @@ pub fn open<E: Encode + 'static>(
     authorization: Option<String>,
     place: &Place,
 ) -> Result<Box<dyn Sink>> {
-    let parse = |text: String| Template::parse(&text).map_err(|error| Error::invalid(error.to_string()));
+    let parse = |text: String| SecretTemplate::parse(&text).map_err(|error| Error::invalid(error.to_string()));
     let header =
         authorization.map(|value| parse(value).map(|value| ("Authorization".to_owned(), value))).transpose()?;
     let target = Target {
@@ -230,7 +230,7 @@ impl<S: Service> Web<S> {
         let again = |why| Outcome::Retry { why, after_ms: None };
         // A secret that is being rotated may be missing for a moment; it existed at the start.
         let (url, mut headers, masks) = self.reveal().map_err(|error| match error.code {
-            Code::NotFound => again(error.message),
+            ErrorCode::NotFound => again(error.message),
             _ => Outcome::Failed(error),
         })?;
         if parcel.rows() == 0 {
@@ -245,7 +245,7 @@ impl<S: Service> Web<S> {
         let response = sent.map_err(|error| {
             let Error { code, message, .. } = http::failed(error);
             let why = format!("{}: {}", self.at(), masks.hide(&message));
-            if code == Code::Invalid { Outcome::Failed(Error::invalid(why)) } else { again(why) }
+            if code == ErrorCode::Invalid { Outcome::Failed(Error::invalid(why)) } else { again(why) }
         })?;
         let (status, after_ms) = (response.status(), request::retry_after_ms(response.headers()));
         let body = read(response, S::ANSWER_BYTES).await;

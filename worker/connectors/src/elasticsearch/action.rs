@@ -9,7 +9,7 @@ use crate::format::encode::text::Texts;
 use crate::format::encode::view::View;
 use crate::format::encode::{Encoder, encoder, row_kinds};
 use arrow_array::RecordBatch;
-use ef_proto::connector::Format;
+use ef_proto::connector::TableFormat;
 use ef_proto::schema::{RowKind, Schema};
 
 pub struct Actions {
@@ -46,7 +46,7 @@ impl Actions {
             keys: table.primary_key.iter().filter_map(|name| schema.index_of(name)).collect(),
             delimiter: parsed.delimiter.clone(),
             texts: Texts::new(schema),
-            documents: encoder(&Format::Json(parsed.json.clone()), schema, false)?,
+            documents: encoder(&TableFormat::Json(parsed.json.clone()), schema, false)?,
             changelog: table.changelog,
             place: Vec::new(),
             plain: Vec::new(),

@@ -10,7 +10,7 @@ mod bulk;
 mod options;
 
 use crate::connector::{About, Connector, Table, Writes};
-use ef_proto::connector::{Changelog, Guarantee, OptionError, Options};
+use ef_proto::connector::{SinkChangelogMode, SinkGuarantee, OptionError, TableOptions};
 
 pub struct Elasticsearch;
 
@@ -19,11 +19,11 @@ impl Connector for Elasticsearch {
         &options::ABOUT
     }
 
-    fn writes(&self, table: &Table<'_>, given: &mut Options) -> Result<Writes, OptionError> {
+    fn writes(&self, table: &Table<'_>, given: &mut TableOptions) -> Result<Writes, OptionError> {
         let parsed = options::parse(table, given)?;
         let (changelog, guarantee) = match table.primary_key {
-            [] => (Changelog::Refused, Guarantee::AtLeastOnce),
-            _ => (Changelog::Upsert, Guarantee::Idempotent),
+            [] => (SinkChangelogMode::Refused, SinkGuarantee::AtLeastOnce),
+            _ => (SinkChangelogMode::Upsert, SinkGuarantee::Idempotent),
         };
         let text = format!("elasticsearch '{}' {}", parsed.common.url, parsed.index_text);
         Ok(Writes { text, identity: String::new(), changelog, guarantee, format: None })

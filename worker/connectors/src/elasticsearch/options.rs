@@ -3,36 +3,36 @@
 use crate::connector::{About, Table, Use};
 use crate::delivery::names::Name;
 use crate::delivery::options::{Common, NAMES, Names, PASSWORD, USERNAME};
-use ef_proto::connector::{Json, OnClientError, Opt, OptionError, Options, TimestampFormat};
-use ef_proto::secret::Template;
+use ef_proto::connector::{JsonOptions, OnClientError, OptionSpec, OptionError, TableOptions, TimestampFormat};
+use ef_proto::secret::SecretTemplate;
 
-const HOSTS: Opt = Opt::new(
+const HOSTS: OptionSpec = OptionSpec::new(
     "hosts",
     "one address like 'https://host:9200', of a node or a load balancer",
     "Address of the service, or a secret that holds one.",
 )
 .required();
-const INDEX: Opt = Opt::new(
+const INDEX: OptionSpec = OptionSpec::new(
     "index",
     "text like 'readings' or 'readings-{ts|yyyy-MM-dd}'",
     "Index of the documents. `{…}` holds a column, or a TIMESTAMP column and its format pattern.",
 )
 .required();
-const DELIMITER: Opt =
-    Opt::new("document-id.key-delimiter", Opt::TEXT, "Separates the values of the PRIMARY KEY in a document's id.")
+const DELIMITER: OptionSpec =
+    OptionSpec::new("document-id.key-delimiter", OptionSpec::TEXT, "Separates the values of the PRIMARY KEY in a document's id.")
         .or("_");
-const API_KEY: Opt = Opt::new("api-key", Opt::SECRET, "API key, instead of a user.");
-const FORMAT: Opt = Opt::new("format", "'json'", "Documents are JSON.").or("json");
-const TIMESTAMPS: Opt =
-    Opt::new("json.timestamp-format.standard", "'SQL' or 'ISO-8601'", "How times are written.").or("ISO-8601");
+const API_KEY: OptionSpec = OptionSpec::new("api-key", OptionSpec::SECRET, "API key, instead of a user.");
+const FORMAT: OptionSpec = OptionSpec::new("format", "'json'", "Documents are JSON.").or("json");
+const TIMESTAMPS: OptionSpec =
+    OptionSpec::new("json.timestamp-format.standard", "'SQL' or 'ISO-8601'", "How times are written.").or("ISO-8601");
 const BULK: Names = Names {
-    rows: Opt { name: "sink.bulk-flush.max-actions", ..NAMES.rows }.or("1000"),
-    bytes: Opt { name: "sink.bulk-flush.max-size", ..NAMES.bytes }.or("2 mb"),
-    interval: Opt { name: "sink.bulk-flush.interval", ..NAMES.interval },
-    retries: Opt { name: "sink.bulk-flush.backoff.max-retries", ..NAMES.retries },
-    refusal: Opt { name: "failure-handler", accepts: "'fail', 'ignore' or 'retry-rejected'", ..NAMES.refusal },
-    connect: Opt { name: "connection.timeout", ..NAMES.connect },
-    request: Opt { name: "socket.timeout", ..NAMES.request },
+    rows: OptionSpec { name: "sink.bulk-flush.max-actions", ..NAMES.rows }.or("1000"),
+    bytes: OptionSpec { name: "sink.bulk-flush.max-size", ..NAMES.bytes }.or("2 mb"),
+    interval: OptionSpec { name: "sink.bulk-flush.interval", ..NAMES.interval },
+    retries: OptionSpec { name: "sink.bulk-flush.backoff.max-retries", ..NAMES.retries },
+    refusal: OptionSpec { name: "failure-handler", accepts: "'fail', 'ignore' or 'retry-rejected'", ..NAMES.refusal },
+    connect: OptionSpec { name: "connection.timeout", ..NAMES.connect },
+    request: OptionSpec { name: "socket.timeout", ..NAMES.request },
 };
 
 /// Values of `'failure-handler'`. Items that are rejected because the service is busy are always retried.
@@ -70,11 +70,11 @@ pub struct Parsed {
     pub index_text: String,
     pub index: Name,
     pub delimiter: String,
-    pub api_key: Option<Template>,
-    pub json: Json,
+    pub api_key: Option<SecretTemplate>,
+    pub json: JsonOptions,
 }
 
-pub fn parse(table: &Table<'_>, options: &mut Options) -> Result<Parsed, OptionError> {
+pub fn parse(table: &Table<'_>, options: &mut TableOptions) -> Result<Parsed, OptionError> {
     let common = Common::read(options, &HOSTS, &BULK, &REFUSAL)?;
     let index_text = INDEX.take(options).filter(|text| !text.is_empty()).ok_or_else(|| INDEX.missing(options))?;
     let index = Name::parse(&INDEX, &index_text, table, options)?;
@@ -90,7 +90,7 @@ pub fn parse(table: &Table<'_>, options: &mut Options) -> Result<Parsed, OptionE
         "ISO-8601" => Some(TimestampFormat::Iso8601),
         _ => None,
     })?;
-    Ok(Parsed { common, index_text, index, delimiter, api_key, json: Json { timestamps, ..Json::default() } })
+    Ok(Parsed { common, index_text, index, delimiter, api_key, json: JsonOptions { timestamps, ..JsonOptions::default() } })
 }
 
 #[cfg(all(test, feature = "http"))]

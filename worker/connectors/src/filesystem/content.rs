@@ -6,7 +6,7 @@
 use super::bytes::Bytes;
 use super::listing::{self, Codec, File};
 use super::reader;
-use ef_proto::connector::Format;
+use ef_proto::connector::TableFormat;
 use ef_proto::schema::Field;
 use serde::{Deserialize, Serialize};
 use std::fs;
@@ -60,8 +60,8 @@ pub(super) struct Top {
 }
 
 impl Top {
-    pub fn new(format: &Format, fields: &[Field]) -> Top {
-        let Format::Csv(csv) = format else { return Top { lines: 0, names: vec![] } };
+    pub fn new(format: &TableFormat, fields: &[Field]) -> Top {
+        let TableFormat::Csv(csv) = format else { return Top { lines: 0, names: vec![] } };
         let names = fields.iter().filter(|_| csv.reading.find_header && !csv.header).map(|field| field.name.clone());
         Top { lines: csv.reading.skip_lines as usize + csv.header as usize, names: names.collect() }
     }

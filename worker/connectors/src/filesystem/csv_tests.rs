@@ -4,17 +4,17 @@ use super::super::{Polled, Source};
 use super::source_tests::{Setup, setup, skipped};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
-use ef_proto::connector::{Csv, Format, OnError};
+use ef_proto::connector::{CsvOptions, TableFormat, OnError};
 use ef_proto::schema::{DataType, Field};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::collections::BTreeMap;
 use tempfile::TempDir;
 
-fn csv(change: impl Fn(&mut Csv)) -> Option<Format> {
-    let mut csv = Csv::default();
+fn csv(change: impl Fn(&mut CsvOptions)) -> Option<TableFormat> {
+    let mut csv = CsvOptions::default();
     change(&mut csv);
-    Some(Format::Csv(csv))
+    Some(TableFormat::Csv(csv))
 }
 
 #[test]

@@ -3,7 +3,7 @@
 
 use super::super::Source;
 use super::source_tests::{numbers, run, setup};
-use ef_proto::connector::{Csv, CsvReading, Format};
+use ef_proto::connector::{CsvOptions, CsvReadOptions, TableFormat};
 use ef_proto::schema::{DataType, Field};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -11,9 +11,9 @@ use std::fmt::Write as _;
 use std::io::Write;
 use tempfile::TempDir;
 
-fn format(quote: Option<u8>) -> Option<Format> {
-    let reading = CsvReading { find_delimiter: true, find_header: true, ..CsvReading::default() };
-    Some(Format::Csv(Csv { quote, header: true, reading, ..Csv::default() }))
+fn format(quote: Option<u8>) -> Option<TableFormat> {
+    let reading = CsvReadOptions { find_delimiter: true, find_header: true, ..CsvReadOptions::default() };
+    Some(TableFormat::Csv(CsvOptions { quote, header: true, reading, ..CsvOptions::default() }))
 }
 
 #[test]

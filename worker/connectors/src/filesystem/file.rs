@@ -1,8 +1,8 @@
 //! Writes one plain, gzip or zstd file, and tracks the length and crc of the bytes on disk.
 
 use crate::error::{Error, Result};
-use ef_proto::connector::Compression;
-use ef_proto::error::Code;
+use ef_proto::connector::FileCompression;
+use ef_proto::error::ErrorCode;
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 pub(super) fn cannot(what: &str, path: &Path, error: &io::Error) -> Error {
     use io::ErrorKind::{IsADirectory, NotADirectory, PermissionDenied, ReadOnlyFilesystem};
     let ours = matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem | NotADirectory | IsADirectory);
-    let code = if ours { Code::Invalid } else { Code::Unavailable };
+    let code = if ours { ErrorCode::Invalid } else { ErrorCode::Unavailable };
     Error::new(code, format!("cannot {what} `{}`: {error}", path.display()))
 }
 
@@ -48,16 +48,16 @@ impl Write for Counted {
 
 impl Writing {
     /// Creates the file; None if a file with this name exists.
-    pub fn create(path: PathBuf, compression: Compression) -> Result<Option<Writing>> {
+    pub fn create(path: PathBuf, compression: FileCompression) -> Result<Option<Writing>> {
         let file = match File::options().write(true).create_new(true).open(&path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(None),
             opened => opened.map_err(|e| cannot("create", &path, &e))?,
         };
         let file = Counted { file, bytes: 0, crc: crc32fast::Hasher::new() };
         let body = match compression {
-            Compression::Auto | Compression::None => Body::Plain(file),
-            Compression::Gzip => Body::Gzip(flate2::write::GzEncoder::new(file, flate2::Compression::new(4))),
-            Compression::Zstd => {
+            FileCompression::Auto | FileCompression::None => Body::Plain(file),
+            FileCompression::Gzip => Body::Gzip(flate2::write::GzEncoder::new(file, flate2::Compression::new(4))),
+            FileCompression::Zstd => {
                 Body::Zstd(zstd::stream::write::Encoder::new(file, 3).map_err(|e| cannot("write", &path, &e))?)
             }
         };

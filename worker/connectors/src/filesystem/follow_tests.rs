@@ -5,7 +5,7 @@ use super::source_tests::{Setup, numbers, run, setup};
 use crate::error::Result;
 use crate::source::counted;
 use crate::{Polled, Source};
-use ef_proto::connector::{Csv, CsvReading, Format, OnError, Spelling};
+use ef_proto::connector::{CsvOptions, CsvReadOptions, TableFormat, OnError, TimeParseOptions};
 use ef_proto::counters::Counter;
 use std::fs;
 use std::io::Write;
@@ -283,7 +283,7 @@ fn a_file_that_is_copied_and_emptied_is_read_on_in_the_copy_and_from_its_start()
 fn a_header_comes_again_with_each_new_content() {
     for find_header in [false, true] {
         let mut followed = follow("");
-        let csv = Csv {
+        let csv = CsvOptions {
             on_error: OnError::Fail,
             delimiter: b',',
             quote: Some(b'"'),
@@ -291,11 +291,11 @@ fn a_header_comes_again_with_each_new_content() {
             null_literal: None,
             comments: false,
             header: !find_header,
-            reading: CsvReading { find_header, ..CsvReading::default() },
-            spelling: Spelling::default(),
+            reading: CsvReadOptions { find_header, ..CsvReadOptions::default() },
+            spelling: TimeParseOptions::default(),
             items: None,
         };
-        followed.setup.format = Some(Format::Csv(csv));
+        followed.setup.format = Some(TableFormat::Csv(csv));
         followed.source = followed.setup.open(0, 1, &[]).unwrap();
         followed.append("a.csv", "n\n1\n2\n");
         assert_eq!(followed.scan(), [1, 2]);

@@ -2,7 +2,7 @@
 
 use crate::error::{Context, Error, Result};
 use crate::journal::read_at;
-use ef_proto::connector::Compression;
+use ef_proto::connector::FileCompression;
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -25,12 +25,12 @@ pub(super) enum Codec {
 }
 
 impl Codec {
-    pub fn of(path: &str, compression: Compression) -> Codec {
+    pub fn of(path: &str, compression: FileCompression) -> Codec {
         match compression {
-            Compression::None => Codec::Plain,
-            Compression::Gzip => Codec::Gzip,
-            Compression::Zstd => Codec::Zstd,
-            Compression::Auto => match Path::new(path).extension().and_then(|ending| ending.to_str()) {
+            FileCompression::None => Codec::Plain,
+            FileCompression::Gzip => Codec::Gzip,
+            FileCompression::Zstd => Codec::Zstd,
+            FileCompression::Auto => match Path::new(path).extension().and_then(|ending| ending.to_str()) {
                 Some("gz" | "gzip") => Codec::Gzip,
                 Some("zst" | "zstd") => Codec::Zstd,
                 _ => Codec::Plain,
@@ -52,11 +52,11 @@ pub(super) struct File {
 }
 
 impl File {
-    pub fn stat(path: &str, compression: Compression) -> Result<File> {
+    pub fn stat(path: &str, compression: FileCompression) -> Result<File> {
         Self::look(path, compression).invalid(|| format!("file \"{path}\""))
     }
 
-    pub fn look(path: &str, compression: Compression) -> io::Result<File> {
+    pub fn look(path: &str, compression: FileCompression) -> io::Result<File> {
         let meta = fs::metadata(path)?;
         let modified = meta.modified().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
         Ok(File {
@@ -106,7 +106,7 @@ pub(super) enum Gone {
 }
 
 /// All files that match `path`, sorted.
-pub(super) fn list(path: &str, compression: Compression, gone: Gone) -> Result<Vec<File>> {
+pub(super) fn list(path: &str, compression: FileCompression, gone: Gone) -> Result<Vec<File>> {
     let is_glob = path.contains(['*', '?', '[']) && !Path::new(path).exists();
     let mut paths = Vec::new();
     if is_glob {

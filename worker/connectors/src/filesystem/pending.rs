@@ -8,7 +8,7 @@
 
 use super::file::cannot;
 use crate::error::{Context, Error, Result};
-use ef_proto::error::Code;
+use ef_proto::error::ErrorCode;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
 use std::io::Read;
@@ -66,7 +66,7 @@ impl Pending {
             (true, false) => fs::rename(&hidden, &visible).map_err(|e| cannot("rename", &hidden, &e)),
             (false, true) => Ok(()),
             (true, true) => Err(Error::new(
-                Code::Conflict,
+                ErrorCode::Conflict,
                 format!("cannot publish `{}`: `{}` exists already", hidden.display(), visible.display()),
             )),
             (false, false) if known.published >= Some(self.epoch) => Ok(()),

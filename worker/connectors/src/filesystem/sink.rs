@@ -16,7 +16,7 @@ use crate::error::{Error, Result};
 use crate::format::encode::{Encoder, encoder};
 use crate::{CommitPermit, Place, Sink};
 use arrow_array::RecordBatch;
-use ef_proto::connector::{Compression, FilesystemSink, Format};
+use ef_proto::connector::{FileCompression, FilesystemSinkOptions, TableFormat};
 use ef_proto::ids::Epoch;
 use ef_proto::keys::hash_bytes;
 use ef_proto::schema::Schema;
@@ -33,7 +33,7 @@ pub struct FileSink {
     directory: PathBuf,
     names: Names,
     encoder: Box<dyn Encoder>,
-    compression: Compression,
+    compression: FileCompression,
     rolling_bytes: u64,
     rolling_interval_ms: u64,
     /// Negative control of the exactly-once tests: publishes at the barrier instead of at the commit.
@@ -85,8 +85,8 @@ impl FileSink {
     /// Opens a sink subtask. `blobs`: the state of all old subtasks in the checkpoint of `permit`, whose pending files
     /// are published here. Both are empty at a fresh start.
     pub fn open(
-        options: &FilesystemSink,
-        format: &Format,
+        options: &FilesystemSinkOptions,
+        format: &TableFormat,
         schema: &Schema,
         changelog: bool,
         place: &Place,
@@ -104,20 +104,20 @@ impl FileSink {
         }
         create(&directory)?;
         let ending = match format {
-            Format::Json(_) | Format::ChangelogJson(_) | Format::DebeziumJson(_) => "json",
-            Format::Csv(_) => "csv",
-            Format::Raw(_) => "txt",
+            TableFormat::Json(_) | TableFormat::ChangelogJson(_) | TableFormat::DebeziumJson(_) => "json",
+            TableFormat::Csv(_) => "csv",
+            TableFormat::Raw(_) => "txt",
             // The planner refuses these formats.
-            Format::Protobuf(_) | Format::Avro(_) | Format::AvroConfluent(_) => {
+            TableFormat::Protobuf(_) | TableFormat::Avro(_) | TableFormat::AvroConfluent(_) => {
                 let what =
                     format!("table `{}`: format '{}' has no lines to write to files", place.table, format.name());
                 return Err(Error::invalid(what));
             }
         };
         let compressed = match options.compression {
-            Compression::Auto | Compression::None => "",
-            Compression::Gzip => ".gz",
-            Compression::Zstd => ".zst",
+            FileCompression::Auto | FileCompression::None => "",
+            FileCompression::Gzip => ".gz",
+            FileCompression::Zstd => ".zst",
         };
         let identity = format!("{}/{}", place.job, place.operator);
         let names = Names {

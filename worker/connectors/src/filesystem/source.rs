@@ -21,7 +21,7 @@ use crate::format::{Decoder, ErrorRows, Head, decoder};
 use crate::metrics::{Note, OperatorMetrics};
 use arrow_array::ArrayRef;
 use arrow_schema::SchemaRef;
-use ef_proto::connector::{FilesystemSource as Options, Format};
+use ef_proto::connector::{FilesystemSourceOptions as Options, TableFormat};
 use ef_proto::counters::Counter;
 use ef_proto::plan;
 use ef_proto::schema::{Field, Schema};
@@ -47,7 +47,7 @@ pub struct FilesystemSource {
     pub(super) place: Place,
     schema: SchemaRef,
     /// The format of the files, and the columns that are decoded.
-    format: (Format, Schema),
+    format: (TableFormat, Schema),
     /// METADATA columns: position in the schema, field, key.
     metadata: Vec<(usize, Field, String)>,
     pub(super) decoder: Box<dyn Decoder>,
@@ -131,7 +131,7 @@ impl FilesystemSource {
     /// Creates a source without any files.
     fn of(
         (table, schema, metadata): (String, SchemaRef, Vec<(usize, Field, String)>),
-        format: (Format, Schema),
+        format: (TableFormat, Schema),
         options: &Options,
         place: &Place,
         clock: Clock,
@@ -175,7 +175,7 @@ impl FilesystemSource {
 
     fn start(&mut self) -> Result<()> {
         let splittable = match &self.format.0 {
-            Format::Csv(csv) => csv.quote.is_none() && csv.escape.is_none(),
+            TableFormat::Csv(csv) => csv.quote.is_none() && csv.escape.is_none(),
             // The changes of one row must stay in order.
             format => !format.reads_changelog(),
         };

@@ -6,9 +6,9 @@ use crate::format::decode::{LINE_BYTES, RAW_BYTES};
 use crate::{Place, Polled, Source};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
-use ef_proto::connector::{self, Compression, Format, Json, OnError, SourceConnector};
+use ef_proto::connector::{self, FileCompression, TableFormat, JsonOptions, OnError, SourceConnector};
 use ef_proto::plan;
-use ef_proto::schema::{DataType, Field, Schema, Unit};
+use ef_proto::schema::{DataType, Field, Schema, TimestampUnit};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::io::Write;
@@ -24,7 +24,7 @@ pub(super) struct Setup {
     pub keep_truncated: Option<bool>,
     pub monitor: Option<u64>,
     pub on_error: OnError,
-    pub format: Option<Format>,
+    pub format: Option<TableFormat>,
     pub fields: Vec<Field>,
     pub metadata: Vec<(usize, String)>,
     pub clock: Arc<AtomicI64>,
@@ -46,14 +46,14 @@ pub(super) fn setup(path: &Path) -> Setup {
 
 impl Setup {
     pub fn open(&self, index: u32, parallelism: u32, restored: &[Vec<u8>]) -> Result<FilesystemSource> {
-        let options = connector::FilesystemSource {
+        let options = connector::FilesystemSourceOptions {
             path: self.path.clone(),
             monitor_interval_ms: self.monitor,
-            compression: Compression::Auto,
+            compression: FileCompression::Auto,
             split_bytes: self.split_bytes,
             keep_truncated: self.keep_truncated,
         };
-        let json = Format::Json(Json { on_error: self.on_error, ..Json::default() });
+        let json = TableFormat::Json(JsonOptions { on_error: self.on_error, ..JsonOptions::default() });
         let source = plan::Source {
             table: "t".into(),
             connector: SourceConnector::Filesystem(options.clone()),
@@ -553,7 +553,7 @@ fn metadata_columns_tell_the_file() {
         Field::new("path", DataType::String, false),
         Field::new("name", DataType::String, false),
         Field::new("size", DataType::Int64, false),
-        Field::new("at", DataType::TimestampLtz(Unit::Milli), false),
+        Field::new("at", DataType::TimestampLtz(TimestampUnit::Milli), false),
     ]);
     let keys = ["file.path", "file.name", "file.size", "file.modification-time"];
     setup.metadata = keys.iter().enumerate().map(|(at, key)| (at + 1, key.to_string())).collect();

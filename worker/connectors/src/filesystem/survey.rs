@@ -5,7 +5,7 @@ use super::content::{self, Top};
 use super::identity::Found;
 use super::listing::{Codec, File, Id};
 use super::names;
-use ef_proto::connector::Compression;
+use ef_proto::connector::FileCompression;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fs;
 use std::path::Path;
@@ -14,7 +14,7 @@ use std::path::Path;
 const SETTLED_MS: i64 = 10_000;
 
 pub(super) struct Survey {
-    compression: Compression,
+    compression: FileCompression,
     top: Top,
     looks: HashMap<String, Look>,
     scans: u64,
@@ -30,7 +30,7 @@ struct Look {
 }
 
 impl Survey {
-    pub fn new(compression: Compression, top: Top) -> Survey {
+    pub fn new(compression: FileCompression, top: Top) -> Survey {
         Survey { compression, top, looks: HashMap::new(), scans: 0 }
     }
 
@@ -52,7 +52,7 @@ impl Survey {
                 look
             }
             None => {
-                if self.compression == Compression::Auto && file.codec == Codec::Plain && file.regular {
+                if self.compression == FileCompression::Auto && file.codec == Codec::Plain && file.regular {
                     file.codec = content::packing(&file);
                 }
                 // A pipe has no first row that could be read again.

@@ -8,7 +8,7 @@
 use super::column::{Column, Values, pay_nulls};
 use super::records::{NulledFields, Parse, Problem, Record, Records, last_of_each, problem};
 use crate::error::{Error, Result};
-use ef_proto::connector::{Avro as Options, AvroConfluent};
+use ef_proto::connector::{AvroOptions as Options, AvroConfluentOptions};
 use ef_proto::schema::{Field, Schema as Columns};
 use resolve::{Node, Step};
 use schema::Schema;
@@ -264,7 +264,7 @@ pub(crate) struct Registered {
 
 pub(crate) fn registered(
     columns: &Columns,
-    options: &AvroConfluent,
+    options: &AvroConfluentOptions,
     registry: Box<dyn SchemaRegistry>,
 ) -> Result<Records<Registered>> {
     let registered =

@@ -6,7 +6,7 @@
 //! text can be mapped back to the file.
 
 use crate::error::{Error, Result};
-use ef_proto::connector::Charset;
+use ef_proto::connector::TextCharset;
 use std::borrow::Cow;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub struct Found {
 
 /// Detects the encoding of a file by its first bytes, or of a complete message. Err: the name of an unsupported
 /// encoding.
-pub fn detect(bytes: &[u8], charset: Charset) -> std::result::Result<Found, &'static str> {
+pub fn detect(bytes: &[u8], charset: TextCharset) -> std::result::Result<Found, &'static str> {
     let marked = |coding, mark| Ok(Found { coding, mark });
     match bytes {
         [0xef, 0xbb, 0xbf, ..] => return marked(Coding::Utf8, 3),
@@ -50,12 +50,12 @@ pub fn detect(bytes: &[u8], charset: Charset) -> std::result::Result<Found, &'st
     }
     marked(
         match charset {
-            Charset::Utf8 => Coding::Utf8,
-            Charset::Windows1252 => Coding::Windows1252,
-            Charset::Utf16Le => Coding::Utf16 { big_endian: false },
-            Charset::Utf16Be => Coding::Utf16 { big_endian: true },
-            Charset::Utf16 => utf16(bytes).unwrap_or(Coding::Utf16 { big_endian: false }),
-            Charset::Auto => utf16(bytes).unwrap_or_default(),
+            TextCharset::Utf8 => Coding::Utf8,
+            TextCharset::Windows1252 => Coding::Windows1252,
+            TextCharset::Utf16Le => Coding::Utf16 { big_endian: false },
+            TextCharset::Utf16Be => Coding::Utf16 { big_endian: true },
+            TextCharset::Utf16 => utf16(bytes).unwrap_or(Coding::Utf16 { big_endian: false }),
+            TextCharset::Auto => utf16(bytes).unwrap_or_default(),
         },
         0,
     )
@@ -64,7 +64,7 @@ pub fn detect(bytes: &[u8], charset: Charset) -> std::result::Result<Found, &'st
 /// A document from a server as UTF-8, without a byte order mark.
 pub(crate) fn document(bytes: &[u8]) -> Result<Cow<'_, [u8]>> {
     let refused = |name| Error::invalid(format!("the text is {name}, which is not read"));
-    let Found { coding, mark } = detect(bytes, Charset::Auto).map_err(refused)?;
+    let Found { coding, mark } = detect(bytes, TextCharset::Auto).map_err(refused)?;
     if coding == Coding::Utf8 {
         return Ok(Cow::Borrowed(&bytes[mark..]));
     }
@@ -292,23 +292,23 @@ mod tests {
         let big = Coding::Utf16 { big_endian: true };
         let text = "Zeit;Druck\r\n1;5,4\r\n";
         for coding in UTF16 {
-            assert_eq!(detect(&encode(text, coding), Charset::Auto), Ok(Found { coding, mark: 0 }));
+            assert_eq!(detect(&encode(text, coding), TextCharset::Auto), Ok(Found { coding, mark: 0 }));
             let marked = encode(&format!("\u{feff}{text}"), coding);
-            assert_eq!(detect(&marked, Charset::Windows1252), Ok(Found { coding, mark: 2 }), "a mark says more");
+            assert_eq!(detect(&marked, TextCharset::Windows1252), Ok(Found { coding, mark: 2 }), "a mark says more");
         }
         for (bytes, charset, coding, mark) in [
-            (&b"\xef\xbb\xbf1"[..], Charset::Auto, Coding::Utf8, 3),
-            (b"a,b", Charset::Auto, Coding::Utf8, 0),
-            (b"", Charset::Auto, Coding::Utf8, 0),
-            (b"5\0", Charset::Auto, Coding::Utf8, 0),
-            (b"padded\0\0", Charset::Auto, Coding::Utf8, 0),
-            (b"abcd", Charset::Utf16, little, 0),
-            (b"\0a\0b", Charset::Utf16, big, 0),
-            (b"abcd", Charset::Windows1252, Coding::Windows1252, 0),
+            (&b"\xef\xbb\xbf1"[..], TextCharset::Auto, Coding::Utf8, 3),
+            (b"a,b", TextCharset::Auto, Coding::Utf8, 0),
+            (b"", TextCharset::Auto, Coding::Utf8, 0),
+            (b"5\0", TextCharset::Auto, Coding::Utf8, 0),
+            (b"padded\0\0", TextCharset::Auto, Coding::Utf8, 0),
+            (b"abcd", TextCharset::Utf16, little, 0),
+            (b"\0a\0b", TextCharset::Utf16, big, 0),
+            (b"abcd", TextCharset::Windows1252, Coding::Windows1252, 0),
         ] {
             assert_eq!(detect(bytes, charset), Ok(Found { coding, mark }), "{bytes:?}");
         }
-        assert_eq!(detect(b"\xff\xfe\0\0a\0\0\0", Charset::Auto), Err("UTF-32"));
+        assert_eq!(detect(b"\xff\xfe\0\0a\0\0\0", TextCharset::Auto), Err("UTF-32"));
     }
 
     #[test]

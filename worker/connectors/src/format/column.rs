@@ -14,7 +14,7 @@ use arrow_array::{
 };
 use arrow_buffer::{BooleanBuffer, Buffer, NullBuffer, OffsetBuffer, ScalarBuffer};
 use arrow_schema::{DataType as Arrow, Field as ArrowField, FieldRef, SchemaRef};
-use ef_proto::schema::{DataType, Field, Unit};
+use ef_proto::schema::{DataType, Field, TimestampUnit};
 use std::sync::Arc;
 
 /// A growable bitmap. A validity bitmap is only allocated at the first NULL: most batches have none.
@@ -128,7 +128,7 @@ pub(crate) enum Values {
     Time(Vec<i32>),
     Timestamp {
         values: Vec<i64>,
-        unit: Unit,
+        unit: TimestampUnit,
     },
     /// `owed`: number of NULL rows that were not yet added to the fields.
     Row {
@@ -340,9 +340,9 @@ impl Column {
             Values::Timestamp { values, unit } => {
                 let ty = self.arrow.data_type().clone();
                 match unit {
-                    Unit::Milli => Arc::new(take::<TimestampMillisecondType>(values, nulls).with_data_type(ty)),
-                    Unit::Micro => Arc::new(take::<TimestampMicrosecondType>(values, nulls).with_data_type(ty)),
-                    Unit::Nano => Arc::new(take::<TimestampNanosecondType>(values, nulls).with_data_type(ty)),
+                    TimestampUnit::Milli => Arc::new(take::<TimestampMillisecondType>(values, nulls).with_data_type(ty)),
+                    TimestampUnit::Micro => Arc::new(take::<TimestampMicrosecondType>(values, nulls).with_data_type(ty)),
+                    TimestampUnit::Nano => Arc::new(take::<TimestampNanosecondType>(values, nulls).with_data_type(ty)),
                 }
             }
             Values::String(v) => {

@@ -28,7 +28,7 @@ use crate::frame::{BATCH_BYTES, BATCH_ROWS};
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
 use cell::{Cell, other_cell, parts};
-use ef_proto::connector::{Csv, DecimalMark, OnError};
+use ef_proto::connector::{CsvOptions, DecimalMark, OnError};
 use ef_proto::schema::{DataType, Field, Schema};
 use layout::{ABSENT, Examination, is_number, is_text};
 use lines::{Behind, Left, Line};
@@ -36,7 +36,7 @@ use record::{Marks, Record, Split};
 use std::sync::Arc;
 
 pub struct CsvDecoder {
-    options: Csv,
+    options: CsvOptions,
     fields: Vec<Field>,
     schema: SchemaRef,
     columns: Vec<Column>,
@@ -74,7 +74,7 @@ pub struct CsvDecoder {
 }
 
 impl CsvDecoder {
-    pub fn new(schema: &Schema, options: &Csv) -> Result<CsvDecoder> {
+    pub fn new(schema: &Schema, options: &CsvOptions) -> Result<CsvDecoder> {
         for field in &schema.fields {
             if matches!(field.ty, DataType::Map(..)) {
                 return Err(Error::invalid(format!(

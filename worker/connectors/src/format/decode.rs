@@ -18,8 +18,8 @@ use super::{avro, protobuf, raw};
 use crate::error::{Context, Error, Result};
 use arrow_array::builder::{Int64Builder, StringBuilder};
 use arrow_array::{ArrayRef, RecordBatch};
-use ef_proto::connector::{AvroConfluent, Charset, DecimalMark, Format, OnError};
-use ef_proto::error::Code;
+use ef_proto::connector::{AvroConfluentOptions, TextCharset, DecimalMark, TableFormat, OnError};
+use ef_proto::error::ErrorCode;
 use ef_proto::features::Feature;
 use ef_proto::plan::error_schema;
 use ef_proto::schema::{DataType, Schema};
@@ -217,39 +217,39 @@ pub trait Decoder: Send {
 }
 
 /// The decoder for a source's format. `schema`: the columns to decode, without METADATA columns.
-pub fn decoder(format: &Format, schema: &Schema) -> Result<Box<dyn Decoder>> {
-    let charset = Charset::Auto;
+pub fn decoder(format: &TableFormat, schema: &Schema) -> Result<Box<dyn Decoder>> {
+    let charset = TextCharset::Auto;
     Ok(match format {
-        Format::Json(options) => {
+        TableFormat::Json(options) => {
             Transcoded::boxed(JsonDecoder::new(schema, options)?, options.charset, Some("json.charset"))
         }
-        Format::Csv(options) => {
+        TableFormat::Csv(options) => {
             Transcoded::boxed(CsvDecoder::new(schema, options)?, options.reading.charset, Some("csv.charset"))
         }
-        Format::ChangelogJson(_) => {
+        TableFormat::ChangelogJson(_) => {
             return Err(Error::invalid("format 'changelog-json' can be written, not read; use 'json'"));
         }
-        Format::Raw(options) => match schema.fields.first().map(|field| &field.ty) {
+        TableFormat::Raw(options) => match schema.fields.first().map(|field| &field.ty) {
             Some(ty) if *ty == DataType::String || (options.text == Some(true) && *ty != DataType::Bytes) => {
                 Transcoded::boxed(raw::decoder(schema, options)?, charset, None)
             }
             _ => Box::new(raw::decoder(schema, options)?),
         },
-        Format::DebeziumJson(options) => {
+        TableFormat::DebeziumJson(options) => {
             let option = Some("debezium-json.charset");
             Transcoded::boxed(debezium::decoder(schema, options)?, options.json.charset, option)
         }
-        Format::Protobuf(_) if !Feature::Protobuf.is_built() => return Err(Feature::Protobuf.missing()),
-        Format::Avro(_) if !Feature::Avro.is_built() => return Err(Feature::Avro.missing()),
-        Format::Protobuf(options) => Box::new(protobuf::decoder(schema, options)?),
-        Format::Avro(options) => Box::new(avro::decoder(schema, options)?),
-        Format::AvroConfluent(_) => return Err(Error::new(Code::Internal, NO_REGISTRY)),
+        TableFormat::Protobuf(_) if !Feature::Protobuf.is_built() => return Err(Feature::Protobuf.missing()),
+        TableFormat::Avro(_) if !Feature::Avro.is_built() => return Err(Feature::Avro.missing()),
+        TableFormat::Protobuf(options) => Box::new(protobuf::decoder(schema, options)?),
+        TableFormat::Avro(options) => Box::new(avro::decoder(schema, options)?),
+        TableFormat::AvroConfluent(_) => return Err(Error::new(ErrorCode::Internal, NO_REGISTRY)),
     })
 }
 
 /// The decoder for `avro-confluent`, with the registry of its schemas.
 pub fn registered(
-    options: &AvroConfluent,
+    options: &AvroConfluentOptions,
     schema: &Schema,
     registry: Box<dyn avro::SchemaRegistry>,
 ) -> Result<Box<dyn Decoder>> {

@@ -9,9 +9,9 @@ use super::column::{Column, Values, pay_nulls};
 use super::records::{NulledFields, Parse, Record, Records, last_of_each, problem};
 use crate::error::{Error, Result};
 use crate::time::civil;
-use ef_proto::connector::protobuf::{self, Enum, Kind, Message, MessageField, Shape, Target, Unset};
-use ef_proto::connector::{OnError, Protobuf as Options};
-use ef_proto::schema::{Schema, Unit};
+use ef_proto::connector::protobuf::{self, ProtobufEnum, ProtobufType, ProtobufMessage, MessageField, ProtobufFieldShape, FieldTarget, ProtobufDefault};
+use ef_proto::connector::{OnError, ProtobufOptions as Options};
+use ef_proto::schema::{Schema, TimestampUnit};
 use wire::Wire;
 
 #[cfg(test)]
@@ -19,7 +19,7 @@ mod tests;
 pub(super) mod wire;
 
 pub(crate) struct Protobuf {
-    layout: Message,
+    layout: ProtobufMessage,
     scratch: Scratch,
 }
 
@@ -32,7 +32,7 @@ pub(crate) fn decoder(schema: &Schema, options: &Options) -> Result<Records<Prot
     Records::new(Protobuf { layout, scratch }, schema, on_error)
 }
 
-pub(super) fn compile(schema: &Schema, options: &Options) -> Result<Message> {
+pub(super) fn compile(schema: &Schema, options: &Options) -> Result<ProtobufMessage> {
     protobuf::compile(&options.descriptor, &options.message, schema)
         .map_err(|what| Error::invalid(format!("protobuf message '{}': {what}", options.message)))
 }
@@ -76,7 +76,7 @@ impl Record for Protobuf {
 }
 
 /// Decodes `input` into row `row` of the columns, which have `row` values each.
-fn message(layout: &Message, columns: &mut [Column], row: usize, input: &[u8], scratch: &mut Scratch) -> Parse<()> {
+fn message(layout: &ProtobufMessage, columns: &mut [Column], row: usize, input: &[u8], scratch: &mut Scratch) -> Parse<()> {
     let base = scratch.slots.len();
     let entries = scratch.entries.len();
     scratch.slots.resize(base + layout.fields.len(), Slot::Nothing);
@@ -85,16 +85,16 @@ fn message(layout: &Message, columns: &mut [Column], row: usize, input: &[u8], s
     while !wire.is_empty() {
         let (number, wire_type) = wire.tag()?;
         match layout.find(number, &mut expected) {
-            Target::Field(index) => {
+            FieldTarget::Field(index) => {
                 let field = &layout.fields[index];
                 let found = read(layout, index, wire_type, &mut wire, &mut columns[index], base, scratch);
                 found.map_err(|problem| problem.within(&field.name))?;
             }
-            Target::Rival(oneof) => {
+            FieldTarget::Rival(oneof) => {
                 clear(layout, oneof, base, scratch);
                 wire.skip(number, wire_type)?;
             }
-            Target::Unknown => wire.skip(number, wire_type)?,
+            FieldTarget::Unknown => wire.skip(number, wire_type)?,
         }
     }
     if scratch.entries.len() > entries {
@@ -104,7 +104,7 @@ fn message(layout: &Message, columns: &mut [Column], row: usize, input: &[u8], s
     let mut next = entries;
     for (index, (field, column)) in layout.fields.iter().zip(columns.iter_mut()).enumerate() {
         let slot = scratch.slots[base + index];
-        debug_assert!(matches!(field.shape, Shape::Repeated { .. }) || column.len == row);
+        debug_assert!(matches!(field.shape, ProtobufFieldShape::Repeated { .. }) || column.len == row);
         let first = next;
         while scratch.entries.get(next).is_some_and(|(of, ..)| *of == index) {
             next += 1;
@@ -117,7 +117,7 @@ fn message(layout: &Message, columns: &mut [Column], row: usize, input: &[u8], s
 }
 
 /// Clears the other fields of the oneof.
-fn clear(layout: &Message, oneof: u32, base: usize, scratch: &mut Scratch) {
+fn clear(layout: &ProtobufMessage, oneof: u32, base: usize, scratch: &mut Scratch) {
     for (index, field) in layout.fields.iter().enumerate() {
         if field.oneof == Some(oneof) {
             scratch.slots[base + index] = Slot::Nothing;
@@ -128,7 +128,7 @@ fn clear(layout: &Message, oneof: u32, base: usize, scratch: &mut Scratch) {
 /// Handles one occurrence of a field.
 #[inline]
 fn read(
-    layout: &Message,
+    layout: &ProtobufMessage,
     index: usize,
     wire_type: u8,
     wire: &mut Wire,
@@ -138,7 +138,7 @@ fn read(
 ) -> Parse<()> {
     let field = &layout.fields[index];
     match &field.shape {
-        Shape::Single { kind, .. } => {
+        ProtobufFieldShape::Single { kind, .. } => {
             let slot = one(kind, wire_type, wire)?;
             let before = scratch.slots[base + index];
             if let Some(oneof) = field.oneof {
@@ -146,7 +146,7 @@ fn read(
             }
             scratch.slots[base + index] = merge(kind, before, slot, wire.input, scratch)?;
         }
-        Shape::Repeated { kind, .. } => {
+        ProtobufFieldShape::Repeated { kind, .. } => {
             let Values::Array { offsets, items } = &mut column.values else { return Err(problem("not an ARRAY")) };
             let from = offsets[offsets.len() - 1] as usize;
             let width = wire::type_of(kind);
@@ -165,7 +165,7 @@ fn read(
             let index = items.len - from;
             write(kind, items, slot, wire.input, scratch).map_err(|problem| problem.at_index(index))?;
         }
-        Shape::Map { .. } => {
+        ProtobufFieldShape::Map { .. } => {
             if wire_type != wire::SPAN {
                 return Err(wire::other_type(wire_type, wire::SPAN));
             }
@@ -178,9 +178,9 @@ fn read(
 
 /// Combines two occurrences of a field: the parts of a message are concatenated, and any other value replaces the earlier one.
 #[inline(always)]
-fn merge(kind: &Kind, before: Slot, slot: Slot, input: &[u8], scratch: &mut Scratch) -> Parse<Slot> {
+fn merge(kind: &ProtobufType, before: Slot, slot: Slot, input: &[u8], scratch: &mut Scratch) -> Parse<Slot> {
     Ok(match (kind, before, slot) {
-        (Kind::Message(_) | Kind::Timestamp, Slot::Span(from, to), Slot::Span(start, end)) => {
+        (ProtobufType::Message(_) | ProtobufType::Timestamp, Slot::Span(from, to), Slot::Span(start, end)) => {
             // Validate each part separately: otherwise the second part could complete a truncated first one.
             Wire::within(input, from, to).whole()?;
             Wire::within(input, start, end).whole()?;
@@ -199,7 +199,7 @@ fn merge(kind: &Kind, before: Slot, slot: Slot, input: &[u8], scratch: &mut Scra
 
 /// Reads the next value of this kind.
 #[inline]
-fn one(kind: &Kind, wire_type: u8, wire: &mut Wire) -> Parse<Slot> {
+fn one(kind: &ProtobufType, wire_type: u8, wire: &mut Wire) -> Parse<Slot> {
     let expected = wire::type_of(kind);
     if wire_type != expected {
         return Err(wire::other_type(wire_type, expected));
@@ -224,12 +224,12 @@ fn write_field(
 ) -> Parse<()> {
     let read_defaults = scratch.read_defaults;
     match &field.shape {
-        Shape::Single { kind, presence, default } => match slot {
+        ProtobufFieldShape::Single { kind, presence, default } => match slot {
             Slot::Nothing if *presence && !read_defaults => missing(column),
             Slot::Nothing => write_default(kind, column, default, scratch),
             slot => write(kind, column, slot, input, scratch),
         },
-        Shape::Repeated { .. } => {
+        ProtobufFieldShape::Repeated { .. } => {
             let Values::Array { offsets, items } = &mut column.values else { return Err(problem("not an ARRAY")) };
             let none = items.len == offsets[offsets.len() - 1] as usize;
             if none && !read_defaults && column.nullable {
@@ -240,7 +240,7 @@ fn write_field(
             column.valid();
             Ok(())
         }
-        Shape::Map { key, value } => {
+        ProtobufFieldShape::Map { key, value } => {
             if entries.is_empty() && !read_defaults && column.nullable {
                 column.nulls(1);
                 return Ok(());
@@ -264,7 +264,7 @@ fn missing(column: &mut Column) -> Parse<()> {
 
 /// Appends the entries of a MAP. The last of several equal keys wins.
 fn map(
-    (key, value): (&Kind, &Kind),
+    (key, value): (&ProtobufType, &ProtobufType),
     keys: &mut Column,
     values: &mut Column,
     input: &[u8],
@@ -297,7 +297,7 @@ fn map(
     };
     for (key_slot, value_slot) in last_of_each(&found, same) {
         match key_slot {
-            Slot::Nothing => write_default(key, keys, &Unset::Zero, scratch),
+            Slot::Nothing => write_default(key, keys, &ProtobufDefault::Zero, scratch),
             slot => write(key, keys, slot, input, scratch),
         }
         .map_err(|problem| problem.within("key"))?;
@@ -312,7 +312,7 @@ fn map(
 
 /// Appends a value that is present.
 #[inline]
-fn write(kind: &Kind, column: &mut Column, slot: Slot, input: &[u8], scratch: &mut Scratch) -> Parse<()> {
+fn write(kind: &ProtobufType, column: &mut Column, slot: Slot, input: &[u8], scratch: &mut Scratch) -> Parse<()> {
     match slot {
         Slot::Nothing => Err(problem("no value")),
         Slot::Number(number) => write_number(kind, column, number),
@@ -327,9 +327,9 @@ fn write(kind: &Kind, column: &mut Column, slot: Slot, input: &[u8], scratch: &m
 }
 
 #[inline]
-fn write_number(kind: &Kind, column: &mut Column, number: u64) -> Parse<()> {
+fn write_number(kind: &ProtobufType, column: &mut Column, number: u64) -> Parse<()> {
     let whole = match kind {
-        Kind::Double => match &mut column.values {
+        ProtobufType::Double => match &mut column.values {
             Values::Float64(values) => {
                 values.push(f64::from_bits(number));
                 column.valid();
@@ -337,7 +337,7 @@ fn write_number(kind: &Kind, column: &mut Column, number: u64) -> Parse<()> {
             }
             _ => return Err(problem("a double")),
         },
-        Kind::Float => {
+        ProtobufType::Float => {
             let float = f32::from_bits(number as u32);
             match &mut column.values {
                 Values::Float32(values) => values.push(float),
@@ -347,13 +347,13 @@ fn write_number(kind: &Kind, column: &mut Column, number: u64) -> Parse<()> {
             column.valid();
             return Ok(());
         }
-        Kind::Bool => {
+        ProtobufType::Bool => {
             let Values::Boolean(bits) = &mut column.values else { return Err(problem("a bool")) };
             bits.push(number != 0);
             column.valid();
             return Ok(());
         }
-        Kind::Enum(Enum { by_number: names, .. }) => match &mut column.values {
+        ProtobufType::Enum(ProtobufEnum { by_number: names, .. }) => match &mut column.values {
             Values::String(text) => {
                 let number = number as i32;
                 match names.binary_search_by_key(&number, |(number, _)| *number) {
@@ -367,15 +367,15 @@ fn write_number(kind: &Kind, column: &mut Column, number: u64) -> Parse<()> {
             }
             _ => i64::from(number as i32),
         },
-        Kind::Uint64 | Kind::Fixed64 => {
+        ProtobufType::Uint64 | ProtobufType::Fixed64 => {
             i64::try_from(number).map_err(|_| problem(format!("{number} does not fit {}", column.ty)))?
         }
-        Kind::Int64 | Kind::Sfixed64 => number as i64,
-        Kind::Int32 | Kind::Sfixed32 => i64::from(number as i32),
-        Kind::Uint32 | Kind::Fixed32 => i64::from(number as u32),
-        Kind::Sint32 => i64::from(wire::unzigzag(u64::from(number as u32)) as i32),
-        Kind::Sint64 => wire::unzigzag(number),
-        Kind::String | Kind::Bytes | Kind::Message(_) | Kind::Timestamp => return Err(problem("a number")),
+        ProtobufType::Int64 | ProtobufType::Sfixed64 => number as i64,
+        ProtobufType::Int32 | ProtobufType::Sfixed32 => i64::from(number as i32),
+        ProtobufType::Uint32 | ProtobufType::Fixed32 => i64::from(number as u32),
+        ProtobufType::Sint32 => i64::from(wire::unzigzag(u64::from(number as u32)) as i32),
+        ProtobufType::Sint64 => wire::unzigzag(number),
+        ProtobufType::String | ProtobufType::Bytes | ProtobufType::Message(_) | ProtobufType::Timestamp => return Err(problem("a number")),
     };
     let fits = match &mut column.values {
         Values::Int64(values) => {
@@ -395,18 +395,18 @@ fn write_number(kind: &Kind, column: &mut Column, number: u64) -> Parse<()> {
 }
 
 #[inline]
-fn write_span(kind: &Kind, column: &mut Column, bytes: &[u8], scratch: &mut Scratch) -> Parse<()> {
+fn write_span(kind: &ProtobufType, column: &mut Column, bytes: &[u8], scratch: &mut Scratch) -> Parse<()> {
     match (kind, &mut column.values) {
-        (Kind::String, Values::String(text)) => {
+        (ProtobufType::String, Values::String(text)) => {
             std::str::from_utf8(bytes).map_err(|e| problem(format!("expected UTF-8: {e}")))?;
             text.push(bytes);
         }
-        (Kind::Bytes, Values::Bytes(var)) => var.push(bytes),
-        (Kind::Message(layout), Values::Row { fields, owed, .. }) => {
+        (ProtobufType::Bytes, Values::Bytes(var)) => var.push(bytes),
+        (ProtobufType::Message(layout), Values::Row { fields, owed, .. }) => {
             pay_nulls(fields, owed);
             message(layout, fields, column.len, bytes, scratch)?;
         }
-        (Kind::Timestamp, Values::Timestamp { values, unit }) => values.push(timestamp(bytes, *unit)?),
+        (ProtobufType::Timestamp, Values::Timestamp { values, unit }) => values.push(timestamp(bytes, *unit)?),
         _ => return Err(problem(format!("cannot be in a column of {}", column.ty))),
     }
     column.valid();
@@ -414,48 +414,48 @@ fn write_span(kind: &Kind, column: &mut Column, bytes: &[u8], scratch: &mut Scra
 }
 
 /// Appends the default of a missing field.
-fn write_default(kind: &Kind, column: &mut Column, default: &Unset, scratch: &mut Scratch) -> Parse<()> {
+fn write_default(kind: &ProtobufType, column: &mut Column, default: &ProtobufDefault, scratch: &mut Scratch) -> Parse<()> {
     match default {
-        Unset::Bytes(bytes) => write_span(kind, column, bytes, scratch),
-        Unset::Zero if wire::type_of(kind) == wire::SPAN => write_span(kind, column, &[], scratch),
-        Unset::Zero => write_number(kind, column, 0),
+        ProtobufDefault::Bytes(bytes) => write_span(kind, column, bytes, scratch),
+        ProtobufDefault::Zero if wire::type_of(kind) == wire::SPAN => write_span(kind, column, &[], scratch),
+        ProtobufDefault::Zero => write_number(kind, column, 0),
         default => write_number(kind, column, bits(kind, default)),
     }
 }
 
 /// Normalizes a map key's wire value, so that equal keys have the same number.
-const fn normal(kind: &Kind, number: u64) -> u64 {
+const fn normal(kind: &ProtobufType, number: u64) -> u64 {
     match kind {
-        Kind::Bool => (number != 0) as u64,
-        Kind::Int32 | Kind::Uint32 | Kind::Sint32 => number as u32 as u64,
+        ProtobufType::Bool => (number != 0) as u64,
+        ProtobufType::Int32 | ProtobufType::Uint32 | ProtobufType::Sint32 => number as u32 as u64,
         _ => number,
     }
 }
 
 /// The value for a missing value of a MAP entry: for an enum its first one.
-fn zero(kind: &Kind) -> Unset {
+fn zero(kind: &ProtobufType) -> ProtobufDefault {
     match kind {
-        Kind::Enum(Enum { by_number: names, .. }) if !names.iter().any(|(number, _)| *number == 0) => {
-            Unset::Int(names.first().map_or(0, |(number, _)| i64::from(*number)))
+        ProtobufType::Enum(ProtobufEnum { by_number: names, .. }) if !names.iter().any(|(number, _)| *number == 0) => {
+            ProtobufDefault::Int(names.first().map_or(0, |(number, _)| i64::from(*number)))
         }
-        _ => Unset::Zero,
+        _ => ProtobufDefault::Zero,
     }
 }
 
 /// A default, encoded as on the wire.
-fn bits(kind: &Kind, default: &Unset) -> u64 {
+fn bits(kind: &ProtobufType, default: &ProtobufDefault) -> u64 {
     match (kind, default) {
-        (Kind::Float, Unset::Float(value)) => u64::from((*value as f32).to_bits()),
-        (_, Unset::Float(value)) => value.to_bits(),
-        (Kind::Sint32 | Kind::Sint64, Unset::Int(value)) => wire::zigzag(*value),
-        (_, Unset::Int(value)) => *value as u64,
-        (_, Unset::Uint(value)) => *value,
-        (_, Unset::Zero | Unset::Bytes(_)) => 0,
+        (ProtobufType::Float, ProtobufDefault::Float(value)) => u64::from((*value as f32).to_bits()),
+        (_, ProtobufDefault::Float(value)) => value.to_bits(),
+        (ProtobufType::Sint32 | ProtobufType::Sint64, ProtobufDefault::Int(value)) => wire::zigzag(*value),
+        (_, ProtobufDefault::Int(value)) => *value as u64,
+        (_, ProtobufDefault::Uint(value)) => *value,
+        (_, ProtobufDefault::Zero | ProtobufDefault::Bytes(_)) => 0,
     }
 }
 
 /// Reads a `google.protobuf.Timestamp`.
-fn timestamp(bytes: &[u8], unit: Unit) -> Parse<i64> {
+fn timestamp(bytes: &[u8], unit: TimestampUnit) -> Parse<i64> {
     let (mut seconds, mut nanos) = (0i64, 0i32);
     let mut wire = Wire::new(bytes);
     while !wire.is_empty() {

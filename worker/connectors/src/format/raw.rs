@@ -23,7 +23,7 @@ pub(crate) struct Raw {
     suspects_text: bool,
 }
 
-pub(crate) fn decoder(schema: &Schema, options: &connector::Raw) -> Result<Records<Raw>> {
+pub(crate) fn decoder(schema: &Schema, options: &connector::RawOptions) -> Result<Records<Raw>> {
     if schema.len() != 1 {
         return Err(Error::invalid(format!("format 'raw' is one column, found {}", schema.len())));
     }

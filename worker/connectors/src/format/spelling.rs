@@ -10,7 +10,7 @@ use super::scalar;
 use crate::time::civil::{self, SECONDS_PER_DAY};
 use crate::time::forms::{self, Moment};
 use ef_proto::connector::{self, DateOrder, EpochUnit};
-use ef_proto::schema::{DataType, Unit};
+use ef_proto::schema::{DataType, TimestampUnit};
 use std::borrow::Cow;
 use std::ops::Range;
 
@@ -85,12 +85,12 @@ pub(crate) struct Spelling {
 
 impl Default for Spelling {
     fn default() -> Spelling {
-        Spelling::new("", connector::Spelling { date_order: None, epoch_unit: Some(EpochUnit::Millis) })
+        Spelling::new("", connector::TimeParseOptions { date_order: None, epoch_unit: Some(EpochUnit::Millis) })
     }
 }
 
 impl Spelling {
-    pub fn new(format: &'static str, options: connector::Spelling) -> Spelling {
+    pub fn new(format: &'static str, options: connector::TimeParseOptions) -> Spelling {
         let (millis_from, millis_count) = match options.epoch_unit {
             None => (YEAR_1980 as i64 * 1_000, (YEAR_2100 - YEAR_1980) as u64 * 1_000),
             Some(EpochUnit::Millis) => (i64::MIN, u64::MAX),
@@ -107,7 +107,7 @@ impl Spelling {
         }
     }
 
-    pub fn debezium(options: connector::Spelling) -> Spelling {
+    pub fn debezium(options: connector::TimeParseOptions) -> Spelling {
         Spelling { debezium: true, ..Spelling::new("debezium-json", options) }
     }
 
@@ -129,7 +129,7 @@ impl Spelling {
             "io.debezium.time.NanoTime" => (Some(EpochUnit::Nanos), Logical::None),
             _ => return self,
         };
-        let options = connector::Spelling { date_order: self.order, epoch_unit: unit };
+        let options = connector::TimeParseOptions { date_order: self.order, epoch_unit: unit };
         let spelling = Spelling { debezium: self.debezium, logical, ..Spelling::new(self.format, options) };
         // Numbers of days are never milliseconds.
         if logical == Logical::Days { Spelling { millis_from: 0, millis_count: 0, ..spelling } } else { spelling }
@@ -150,7 +150,7 @@ impl Spelling {
     /// Ticks since 1970 for a number, or for a text that `civil::parse_timestamp` does not accept.
     #[cold]
     #[inline(never)]
-    pub fn timestamp(&self, text: &[u8], unit: Unit) -> Result<i64, Doubt> {
+    pub fn timestamp(&self, text: &[u8], unit: TimestampUnit) -> Result<i64, Doubt> {
         let (seconds, nanos) = self.instant(text)?;
         civil::ticks(seconds, nanos, unit).ok_or(Doubt::Form)
     }
@@ -244,7 +244,7 @@ impl Spelling {
 
     /// Whether a text that the column refuses would be a time with one of the options.
     pub fn is_open(ty: &DataType, text: &[u8]) -> bool {
-        let doubt = Spelling::new("", connector::Spelling::default()).doubt(ty, text);
+        let doubt = Spelling::new("", connector::TimeParseOptions::default()).doubt(ty, text);
         matches!(doubt, Some(Doubt::Order | Doubt::Unit))
     }
 

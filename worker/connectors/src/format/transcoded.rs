@@ -9,12 +9,12 @@ use super::csv::Layout;
 use super::decode::{DecodeError, Decoded, Decoder, Form, Head, Nulled, Resumed, Stop};
 use crate::error::Result;
 use arrow_array::RecordBatch;
-use ef_proto::connector::{Charset, OnError};
+use ef_proto::connector::{TextCharset, OnError};
 use std::sync::Arc;
 
 pub(super) struct Transcoded<D> {
     decoder: D,
-    charset: Charset,
+    charset: TextCharset,
     /// The name of the option for the encoding, if there is one.
     option: Option<&'static str>,
     /// The encoding of the current file.
@@ -28,7 +28,7 @@ pub(super) struct Transcoded<D> {
 type Parse<T> = std::result::Result<T, Box<DecodeError>>;
 
 impl<D: Decoder + 'static> Transcoded<D> {
-    pub fn boxed(decoder: D, charset: Charset, option: Option<&'static str>) -> Box<dyn Decoder> {
+    pub fn boxed(decoder: D, charset: TextCharset, option: Option<&'static str>) -> Box<dyn Decoder> {
         let (preamble, preamble_lines, text) = (0, 0, Vec::new());
         Box::new(Transcoded { decoder, charset, option, coding: Coding::Utf8, preamble, preamble_lines, text })
     }
@@ -115,7 +115,7 @@ impl<D: Decoder> Decoder for Transcoded<D> {
         }
         let Found { mut coding, mark } = self.detect(head.bytes)?;
         let bytes = &head.bytes[mark..];
-        if coding == Coding::Utf8 && mark == 0 && self.charset == Charset::Auto {
+        if coding == Coding::Utf8 && mark == 0 && self.charset == TextCharset::Auto {
             coding = charset::detect_bytes(bytes);
         }
         let mut text = Vec::new();
@@ -159,7 +159,7 @@ impl<D: Decoder> Decoder for Transcoded<D> {
 
     #[inline]
     fn decode_record(&mut self, payload: &[u8], nulled: &mut Nulled) -> Parse<usize> {
-        let plain = charset::is_plain(payload) && matches!(self.charset, Charset::Auto | Charset::Utf8);
+        let plain = charset::is_plain(payload) && matches!(self.charset, TextCharset::Auto | TextCharset::Utf8);
         let decoded = match plain {
             true => self.decoder.decode_record(payload, nulled),
             false => self.decode_other_record(payload, nulled),

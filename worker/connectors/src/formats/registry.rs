@@ -6,13 +6,13 @@
 //! forever on corrupt messages, so after an unsuccessful wait there is no other for a minute.
 
 use crate::Place;
-use crate::error::{Code, Error, Result};
+use crate::error::{ErrorCode, Error, Result};
 use crate::format::{RegistryError, SchemaRegistry};
 use crate::net::guard::Guard;
 use crate::net::http;
 use crate::net::retry::{Attempts, Policy, chance};
-use ef_proto::connector::{AvroConfluent, RegistryAuth};
-use ef_proto::secret::Revealed;
+use ef_proto::connector::{AvroConfluentOptions, SchemaRegistryAuth};
+use ef_proto::secret::SecretString;
 use rand::Rng;
 use rand::rngs::SmallRng;
 use reqwest::{Client, Method, StatusCode};
@@ -41,7 +41,7 @@ pub struct Http {
     runtime: Runtime,
     chance: SmallRng,
     url: String,
-    auth: Option<(Revealed, bool)>,
+    auth: Option<(SecretString, bool)>,
     refused: HashMap<u32, (Instant, String)>,
     /// When the last wait for an unknown id ended without success.
     waited: Option<Instant>,
@@ -53,24 +53,24 @@ type Answer = Result<(StatusCode, Vec<u8>)>;
 
 impl Http {
     /// Fails if the registry does not respond, or refuses the credentials.
-    pub fn open(options: &AvroConfluent, place: &Place, guard: Guard) -> Result<Http> {
+    pub fn open(options: &AvroConfluentOptions, place: &Place, guard: Guard) -> Result<Http> {
         let Place { table, secrets, .. } = place;
         let in_table =
             |code, what: String| Error::new(code, format!("table `{table}`: schema registry {}: {what}", options.url));
-        http::address(&options.url, guard).map_err(|what| in_table(Code::Invalid, what))?;
+        http::address(&options.url, guard).map_err(|what| in_table(ErrorCode::Invalid, what))?;
         let auth = match &options.auth {
-            RegistryAuth::None => None,
-            RegistryAuth::Basic(user) => Some((secrets.reveal(user)?, false)),
-            RegistryAuth::Bearer(token) => Some((secrets.reveal(token)?, true)),
+            SchemaRegistryAuth::None => None,
+            SchemaRegistryAuth::Basic(user) => Some((secrets.reveal(user)?, false)),
+            SchemaRegistryAuth::Bearer(token) => Some((secrets.reveal(token)?, true)),
         };
         if let Some((user, false)) = &auth
             && !user.expose().contains(':')
         {
             let what = "'avro-confluent.basic-auth.user-info' is not of the form user:password";
-            return Err(in_table(Code::Invalid, what.into()));
+            return Err(in_table(ErrorCode::Invalid, what.into()));
         }
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|e| in_table(Code::Internal, e.to_string()))?;
+        let runtime = runtime.map_err(|e| in_table(ErrorCode::Internal, e.to_string()))?;
         let mut http = Http {
             // The Tokio runtime only runs during a request, so idle connections cannot be kept.
             client: http::client(guard, 0, TIMEOUT, TIMEOUT, table)?,
@@ -85,7 +85,7 @@ impl Http {
         match http.ask(Method::GET, "schemas/types", None) {
             Err(error) => Err(in_table(error.code, error.message)),
             Ok((status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN), _)) => {
-                Err(in_table(Code::Invalid, format!("it refuses the credentials: {status}")))
+                Err(in_table(ErrorCode::Invalid, format!("it refuses the credentials: {status}")))
             }
             // Another error: an older registry does not know the path, but it responds.
             Ok(_) => Ok(http),
@@ -101,9 +101,9 @@ impl Http {
             loop {
                 let trouble = match registry.request(method.clone(), path, body).await {
                     Ok((status, body)) if http::passes(status) => {
-                        Error::new(Code::Unavailable, format!("it answers {status}: {}", message(&body)))
+                        Error::new(ErrorCode::Unavailable, format!("it answers {status}: {}", message(&body)))
                     }
-                    Err(error) if error.code == Code::Unavailable => error,
+                    Err(error) if error.code == ErrorCode::Unavailable => error,
                     answer => return answer,
                 };
                 // The pause that the server asks for is ignored, because the task is blocked meanwhile.
@@ -114,7 +114,7 @@ impl Http {
         // The request runs on a new thread: the caller's thread may belong to a runtime, and must not be blocked by
         // another one.
         let answer = std::thread::scope(|scope| scope.spawn(|| registry.runtime.block_on(work)).join());
-        answer.unwrap_or_else(|_| Err(Error::new(Code::Internal, "the request panicked")))
+        answer.unwrap_or_else(|_| Err(Error::new(ErrorCode::Internal, "the request panicked")))
     }
 
     async fn request(&self, method: Method, path: &str, body: Option<&Value>) -> Answer {

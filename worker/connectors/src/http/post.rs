@@ -11,7 +11,7 @@ use crate::delivery::web::{Answer, Service, Target, Web};
 use crate::error::Result;
 use crate::net::guard::Guard;
 use bytes::Bytes;
-use ef_proto::connector::{HttpBody, HttpMethod, HttpSink, OnClientError};
+use ef_proto::connector::{HttpBody, HttpMethod, HttpSinkOptions, OnClientError};
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 use reqwest::{Method, StatusCode};
 
@@ -26,7 +26,7 @@ pub struct Hook {
 }
 
 /// Creates the client without connecting. Fails if a secret is missing.
-pub fn poster(options: &HttpSink, place: &Place, guard: Guard) -> Result<Web<Hook>> {
+pub fn poster(options: &HttpSinkOptions, place: &Place, guard: Guard) -> Result<Web<Hook>> {
     let name = options.idempotency_header.as_ref();
     let hook = Hook {
         idempotency_header: name.and_then(|name| HeaderName::from_bytes(name.as_bytes()).ok()),

@@ -3,14 +3,14 @@
 use super::body::{Batch, Request};
 use super::post::poster;
 use crate::delivery::{BatchSink, Gather, start};
-use crate::error::{Code, Error, Result};
+use crate::error::{ErrorCode, Error, Result};
 use crate::format::encode::Encoder;
 use crate::formats;
 use crate::net::guard::Guard;
 use crate::net::retry::Policy;
 use crate::{CommitPermit, Place};
 use arrow_array::RecordBatch;
-use ef_proto::connector::HttpSink as Options;
+use ef_proto::connector::HttpSinkOptions as Options;
 use ef_proto::ids::Epoch;
 use ef_proto::plan;
 use ef_proto::schema::Schema;
@@ -34,7 +34,7 @@ impl HttpSink {
     ) -> Result<BatchSink<HttpSink>> {
         let format = sink.format.as_ref();
         let format = format
-            .ok_or_else(|| Error::new(Code::Internal, format!("the plan's sink `{}` has no format", sink.table)))?;
+            .ok_or_else(|| Error::new(ErrorCode::Internal, format!("the plan's sink `{}` has no format", sink.table)))?;
         let poster = poster(options, place, Guard::of_process())?;
         let outbox = start(poster, Policy { retries_max: options.max_retries }, place, "http")?;
         let epoch = restored.map(CommitPermit::epoch);

@@ -3,8 +3,8 @@
 use super::super::Place;
 use super::super::stdout::tests::place;
 use crate::secrets::Secrets;
-use ef_proto::connector::{HttpBody, HttpMethod, HttpSink, OnClientError};
-use ef_proto::secret::Template;
+use ef_proto::connector::{HttpBody, HttpMethod, HttpSinkOptions, OnClientError};
+use ef_proto::secret::SecretTemplate;
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -92,9 +92,9 @@ fn take(socket: &mut BufReader<TcpStream>) -> Option<Got> {
     Some(Got { line: first, headers, body: String::from_utf8(body).ok()? })
 }
 
-pub fn options(url: &str) -> HttpSink {
-    HttpSink {
-        url: Template::parse(url).expect("well-formed"),
+pub fn options(url: &str) -> HttpSinkOptions {
+    HttpSinkOptions {
+        url: SecretTemplate::parse(url).expect("well-formed"),
         method: HttpMethod::Post,
         body: HttpBody::Array,
         headers: vec![],

@@ -12,7 +12,7 @@ mod options;
 mod write;
 
 use crate::connector::{About, Connector, Table, Writes};
-use ef_proto::connector::{Changelog, Guarantee, OptionError, Options};
+use ef_proto::connector::{SinkChangelogMode, SinkGuarantee, OptionError, TableOptions};
 
 pub struct InfluxDb;
 
@@ -21,14 +21,14 @@ impl Connector for InfluxDb {
         &options::ABOUT
     }
 
-    fn writes(&self, table: &Table<'_>, given: &mut Options) -> Result<Writes, OptionError> {
+    fn writes(&self, table: &Table<'_>, given: &mut TableOptions) -> Result<Writes, OptionError> {
         let parsed = options::parse(table, given)?;
         Ok(Writes {
             text: format!("influxdb '{}' {}", parsed.common.url, table.name),
             identity: String::new(),
             // The line protocol cannot delete points.
-            changelog: Changelog::Refused,
-            guarantee: Guarantee::Idempotent,
+            changelog: SinkChangelogMode::Refused,
+            guarantee: SinkGuarantee::Idempotent,
             format: None,
         })
     }

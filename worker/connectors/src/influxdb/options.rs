@@ -3,35 +3,35 @@
 use crate::connector::{About, Table, Use};
 use crate::delivery::names::Name;
 use crate::delivery::options::{Common, NAMES, PASSWORD, URL, USERNAME};
-use ef_proto::connector::{OnClientError, Opt, OptionError, Options};
-use ef_proto::schema::{DataType, Unit};
-use ef_proto::secret::Template;
+use ef_proto::connector::{OnClientError, OptionSpec, OptionError, TableOptions};
+use ef_proto::schema::{DataType, TimestampUnit};
+use ef_proto::secret::SecretTemplate;
 
-const MEASUREMENT: Opt = Opt::new(
+const MEASUREMENT: OptionSpec = OptionSpec::new(
     "measurement",
     "text like 'readings' or 'plant-{site}'",
     "Name of the points; by default the table's name. `{…}` holds a column.",
 );
-const TAGS: Opt = Opt::new(
+const TAGS: OptionSpec = OptionSpec::new(
     "tags",
     "columns like 'device, site'",
     "Columns that identify a series; by default those of the PRIMARY KEY except the time.",
 );
-const TIME: Opt = Opt::new(
+const TIME: OptionSpec = OptionSpec::new(
     "time",
     "a column of type TIMESTAMP",
     "Time of the points; without it the TIMESTAMP column of the PRIMARY KEY, or the only one.",
 );
-const DATABASE: Opt = Opt::new("database", Opt::TEXT, "Database of InfluxDB 1 (`/write?db=`).");
-const BUCKET: Opt = Opt::new("bucket", Opt::TEXT, "Bucket of InfluxDB 2 and later (`/api/v2/write`).");
-const ORG: Opt = Opt::new("org", Opt::TEXT, "Organisation that has the bucket.");
-const TOKEN: Opt = Opt::new("token", Opt::SECRET, "API token.");
-const SERVER: Opt = Opt::new(
+const DATABASE: OptionSpec = OptionSpec::new("database", OptionSpec::TEXT, "Database of InfluxDB 1 (`/write?db=`).");
+const BUCKET: OptionSpec = OptionSpec::new("bucket", OptionSpec::TEXT, "Bucket of InfluxDB 2 and later (`/api/v2/write`).");
+const ORG: OptionSpec = OptionSpec::new("org", OptionSpec::TEXT, "Organisation that has the bucket.");
+const TOKEN: OptionSpec = OptionSpec::new("token", OptionSpec::SECRET, "API token.");
+const SERVER: OptionSpec = OptionSpec::new(
     "server",
     "'influxdb', 'questdb' or 'victoriametrics'",
     "The server whose rules apply to backslashes in tags and to line ends; without it such values are refused.",
 );
-const COMPRESSION: Opt = Opt::new("compression", "'none' or 'gzip'", "Compression of requests.").or("none");
+const COMPRESSION: OptionSpec = OptionSpec::new("compression", "'none' or 'gzip'", "Compression of requests.").or("none");
 
 pub static ABOUT: About = About {
     name: "influxdb",
@@ -72,12 +72,12 @@ pub struct Parsed {
     /// The request path under the server's address.
     pub path: &'static str,
     pub query: Vec<(&'static str, String)>,
-    pub token: Option<Template>,
+    pub token: Option<SecretTemplate>,
     pub server: Option<Server>,
     pub gzip: bool,
 }
 
-pub fn parse(table: &Table<'_>, options: &mut Options) -> Result<Parsed, OptionError> {
+pub fn parse(table: &Table<'_>, options: &mut TableOptions) -> Result<Parsed, OptionError> {
     let common = Common::read(options, &URL, &NAMES, &[("fail", OnClientError::Fail), ("drop", OnClientError::Drop)])?;
     let measurement = MEASUREMENT.take(options).unwrap_or_else(|| table.name.to_owned());
     let measurement = Name::parse(&MEASUREMENT, &measurement, table, options)?;
@@ -107,7 +107,7 @@ pub fn parse(table: &Table<'_>, options: &mut Options) -> Result<Parsed, OptionE
     Ok(Parsed { common, measurement, tags, time, path, query, token, server, gzip })
 }
 
-fn time(table: &Table<'_>, options: &mut Options) -> Result<usize, OptionError> {
+fn time(table: &Table<'_>, options: &mut TableOptions) -> Result<usize, OptionError> {
     let is_time =
         |at: &usize| matches!(table.columns.fields[*at].ty, DataType::Timestamp(_) | DataType::TimestampLtz(_));
     if let Some(time) = TIME.read(options, |name| table.columns.index_of(name).filter(is_time))? {
@@ -123,7 +123,7 @@ fn time(table: &Table<'_>, options: &mut Options) -> Result<usize, OptionError> 
 }
 
 /// The tag columns. Without tags all rows with the same time would be one point.
-fn tags(table: &Table<'_>, time: usize, options: &mut Options) -> Result<Vec<usize>, OptionError> {
+fn tags(table: &Table<'_>, time: usize, options: &mut TableOptions) -> Result<Vec<usize>, OptionError> {
     let given = TAGS.read(options, |text| {
         let names = text.split(',').map(str::trim).filter(|name| !name.is_empty());
         names.map(|name| table.columns.index_of(name).filter(|at| *at != time)).collect::<Option<Vec<_>>>()
@@ -145,7 +145,7 @@ fn tags(table: &Table<'_>, time: usize, options: &mut Options) -> Result<Vec<usi
 }
 
 /// The request path under the server's address, and its query. Each API version has its own name for microseconds.
-fn path(options: &mut Options, precision: Unit) -> Result<(&'static str, Vec<(&'static str, String)>), OptionError> {
+fn path(options: &mut TableOptions, precision: TimestampUnit) -> Result<(&'static str, Vec<(&'static str, String)>), OptionError> {
     let [database, bucket, org] = [DATABASE, BUCKET, ORG].map(|opt| opt.take(options));
     if database.is_some() && bucket.is_some() {
         return Err(BUCKET.error(options, "found 'database' and 'bucket', expected one of them"));
@@ -158,9 +158,9 @@ fn path(options: &mut Options, precision: Unit) -> Result<(&'static str, Vec<(&'
         None => ("/write", ["ms", "u", "n"]),
     };
     let word = match precision {
-        Unit::Milli => words[0],
-        Unit::Micro => words[1],
-        Unit::Nano => words[2],
+        TimestampUnit::Milli => words[0],
+        TimestampUnit::Micro => words[1],
+        TimestampUnit::Nano => words[2],
     };
     let given = [("db", database), ("bucket", bucket), ("org", org), ("precision", Some(word.to_owned()))];
     Ok((path, given.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()))

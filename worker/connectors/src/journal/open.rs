@@ -7,7 +7,7 @@ use super::book::Segment;
 use super::chunk::{self, CHUNK_HEAD, Head};
 use super::disk::Disk;
 use super::segment::{self, SegmentHead, name_of, numbers};
-use crate::error::{Code, Context, Error, Result};
+use crate::error::{ErrorCode, Context, Error, Result};
 
 /// How many chunks one sync covers. This determines which chunk proves that earlier ones were durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,7 +47,7 @@ pub fn open<D: Disk>(
         match segment::head(disk, first) {
             Ok(head) => heads.push(head),
             // The header of the last file was never written, so none of its records was durable.
-            Err(error) if error.code == Code::Corrupt && at + 1 == firsts.len() => {
+            Err(error) if error.code == ErrorCode::Corrupt && at + 1 == firsts.len() => {
                 cut += disk.length(&name_of(first)).unavailable(failed)?;
                 disk.delete(&name_of(first)).unavailable(failed)?;
             }

@@ -4,12 +4,12 @@ use super::client::{self, Context};
 use super::position::Partition;
 use super::queue::Client;
 use super::topic::{self, TopicId};
-use crate::error::{Code, Error, Result};
+use crate::error::{ErrorCode, Error, Result};
 use crate::metrics::Reporter;
 use crate::secrets::Secrets;
-use ef_proto::connector::KafkaSource;
-use ef_proto::connector::kafka::For;
-use ef_proto::rpc::ObstacleKind;
+use ef_proto::connector::KafkaSourceOptions;
+use ef_proto::connector::kafka::KafkaClientKind;
+use ef_proto::rpc::SubtaskStallKind;
 use rdkafka::TopicPartitionList;
 use rdkafka::consumer::Consumer;
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
@@ -41,13 +41,13 @@ pub struct Ask<'a> {
 impl<'a> Ask<'a> {
     /// `name`: the prefix of messages, like `table "t"`. `server` reports whether the brokers respond.
     pub fn new(
-        options: &'a KafkaSource,
+        options: &'a KafkaSourceOptions,
         secrets: &Secrets,
         name: &str,
         now_ms: i64,
         server: &'a Reporter,
     ) -> Result<Ask<'a>> {
-        let mut config = client::config(&options.client, For::Consumer, secrets)?;
+        let mut config = client::config(&options.client, KafkaClientKind::Consumer, secrets)?;
         if let Some(group) = &options.group {
             config.set("group.id", group);
         }
@@ -81,7 +81,7 @@ impl<'a> Ask<'a> {
             let hopeless = last.as_ref().is_some_and(|report| client::is_refusal(report.code));
             let explained = client::explain(&error, what, self.bootstrap, last.as_ref());
             if may_pass(&error) {
-                self.server.meets(ObstacleKind::Server, format!("Kafka: {}", explained.message));
+                self.server.meets(SubtaskStallKind::Server, format!("Kafka: {}", explained.message));
             }
             if Instant::now() >= deadline || hopeless || !may_pass(&error) {
                 return Err(explained);
@@ -139,7 +139,7 @@ impl<'a> Ask<'a> {
             (false, _) => {
                 let of = &late[0];
                 let what = format!("topic {} partition {}: the broker returned no offset", of.topic, of.number);
-                return Err(Error::new(Code::Unavailable, what));
+                return Err(Error::new(ErrorCode::Unavailable, what));
             }
         }
         .into_iter();

@@ -3,11 +3,11 @@
 //! librdkafka's log and error callbacks are logged, at most a few lines a minute. The last error is retained, because
 //! it is the cause of a later "timed out".
 
-use crate::error::{Code, Error, Result};
+use crate::error::{ErrorCode, Error, Result};
 use crate::secrets::Secrets;
 use crate::sync::lock;
-use ef_proto::connector::KafkaClient;
-use ef_proto::connector::kafka::{For, parse_jaas};
+use ef_proto::connector::KafkaClientOptions;
+use ef_proto::connector::kafka::{KafkaClientKind, parse_jaas};
 use rdkafka::client::ClientContext;
 use rdkafka::config::{ClientConfig, RDKafkaLogLevel};
 use rdkafka::consumer::ConsumerContext;
@@ -23,7 +23,7 @@ pub const API_TIMEOUT_MS: u64 = 30_000;
 const LINES_A_MINUTE: u32 = 10;
 
 /// The configuration of a consumer or a producer. Secrets are read now, so that the next client uses a changed one.
-pub fn config(client: &KafkaClient, of: For, secrets: &Secrets) -> Result<ClientConfig> {
+pub fn config(client: &KafkaClientOptions, of: KafkaClientKind, secrets: &Secrets) -> Result<ClientConfig> {
     let mut config = ClientConfig::new();
     config.set_log_level(RDKafkaLogLevel::Warning);
     config.set("bootstrap.servers", &client.bootstrap);
@@ -60,7 +60,7 @@ pub fn not_created(error: &KafkaError) -> Error {
 pub fn explain(error: &KafkaError, what: &str, bootstrap: &str, last: Option<&Report>) -> Error {
     match error.rdkafka_error_code() {
         Some(code) => explain_code(code, what, bootstrap, last),
-        None => Error::new(Code::Unavailable, format!("{what}: {error}")),
+        None => Error::new(ErrorCode::Unavailable, format!("{what}: {error}")),
     }
 }
 
@@ -68,9 +68,9 @@ pub fn explain_code(code: RDKafkaErrorCode, what: &str, bootstrap: &str, last: O
     use RDKafkaErrorCode as E;
     match code {
         E::UnknownTopicOrPartition | E::UnknownTopic => {
-            Error::new(Code::NotFound, format!("{what} does not exist at {bootstrap}"))
+            Error::new(ErrorCode::NotFound, format!("{what} does not exist at {bootstrap}"))
         }
-        E::UnknownPartition => Error::new(Code::NotFound, format!("{what} has no such partition at {bootstrap}")),
+        E::UnknownPartition => Error::new(ErrorCode::NotFound, format!("{what} has no such partition at {bootstrap}")),
         E::InvalidTopic => Error::invalid(format!("{what}: the broker rejects this topic name")),
         E::TopicAuthorizationFailed
         | E::GroupAuthorizationFailed
@@ -86,10 +86,10 @@ pub fn explain_code(code: RDKafkaErrorCode, what: &str, bootstrap: &str, last: O
         code if is_silence(code) => match last {
             Some(report) if is_refusal(report.code) => explain_code(report.code, what, bootstrap, Some(report)),
             last => {
-                Error::new(Code::Unavailable, format!("{what}: no broker of {bootstrap} answered{}", because(last)))
+                Error::new(ErrorCode::Unavailable, format!("{what}: no broker of {bootstrap} answered{}", because(last)))
             }
         },
-        other => Error::new(Code::Unavailable, format!("{what}: {other}")),
+        other => Error::new(ErrorCode::Unavailable, format!("{what}: {other}")),
     }
 }
 
@@ -256,12 +256,12 @@ impl Allowance {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ef_proto::connector::Options;
+    use ef_proto::connector::TableOptions;
 
-    fn client(more: &[(&str, &str)]) -> KafkaClient {
+    fn client(more: &[(&str, &str)]) -> KafkaClientOptions {
         let pairs = [&[("properties.bootstrap.servers", "b:9092")], more].concat();
         let map = pairs.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
-        KafkaClient::parse(&mut Options::new("t", map)).expect("valid options")
+        KafkaClientOptions::parse(&mut TableOptions::new("t", map)).expect("valid options")
     }
 
     #[test]
@@ -272,10 +272,10 @@ mod tests {
         let secrets = Secrets::new(Some(directory.path().into()));
         let sasl = [("properties.security.protocol", "SASL_PLAINTEXT"), ("properties.sasl.mechanism", "PLAIN")];
         let with = |login| client(&[&sasl[..], &[("properties.sasl.jaas.config", login)]].concat());
-        let config = config(&with("${secret:login}"), For::Consumer, &secrets).expect("the secret is there");
+        let config = config(&with("${secret:login}"), KafkaClientKind::Consumer, &secrets).expect("the secret is there");
         assert_eq!((config.get("sasl.username"), config.get("sasl.password")), (Some("u"), Some("p w")));
         assert_eq!(config.get("sasl.jaas.config"), None);
-        let error = super::config(&with("${secret:none}"), For::Consumer, &secrets).expect_err("there is none");
+        let error = super::config(&with("${secret:none}"), KafkaClientKind::Consumer, &secrets).expect_err("there is none");
         assert!(error.message.contains("'properties.sasl.jaas.config': secret 'none'"), "{error}");
     }
 

@@ -7,8 +7,8 @@ use super::queue::Client;
 use super::topic;
 use crate::Place;
 use crate::error::{Context as _, Result};
-use ef_proto::connector::kafka::For;
-use ef_proto::connector::{KafkaReset, KafkaSource};
+use ef_proto::connector::kafka::KafkaClientKind;
+use ef_proto::connector::{KafkaOffsetReset, KafkaSourceOptions};
 use rdkafka::TopicPartitionList;
 use rdkafka::consumer::Consumer;
 use rdkafka::topic_partition_list::Offset;
@@ -25,13 +25,13 @@ const QUEUE_RECORDS_MIN: usize = 128;
 
 /// `partitions`: how many partitions the client reads at first.
 pub fn connect(
-    options: &KafkaSource,
+    options: &KafkaSourceOptions,
     place: &Place,
     name: &str,
     partitions: usize,
     now_ms: i64,
 ) -> Result<Arc<Client>> {
-    let mut config = client::config(&options.client, For::Consumer, &place.secrets)?;
+    let mut config = client::config(&options.client, KafkaClientKind::Consumer, &place.secrets)?;
     // librdkafka requires a group name, even if no offsets are committed.
     let group = options.group.clone();
     config.set("group.id", group.unwrap_or_else(|| format!("edgeflow-{}", place.job)));
@@ -40,8 +40,8 @@ pub fn connect(
     config.set("enable.partition.eof", "true");
     let reset = match options.reset {
         None => "error",
-        Some(KafkaReset::Earliest) => "earliest",
-        Some(KafkaReset::Latest) => "latest",
+        Some(KafkaOffsetReset::Earliest) => "earliest",
+        Some(KafkaOffsetReset::Latest) => "latest",
     };
     config.set("auto.offset.reset", reset);
     let partitions = partitions.max(1);
@@ -67,7 +67,7 @@ pub fn connect(
 }
 
 /// Starts to read partitions.
-pub fn assign(client: &Client, partitions: &[(&Partition, Progress)], reset: Option<KafkaReset>) -> Result<()> {
+pub fn assign(client: &Client, partitions: &[(&Partition, Progress)], reset: Option<KafkaOffsetReset>) -> Result<()> {
     // With the leader epoch, librdkafka detects that records were lost after they had been read. Omit the epoch if the
     // topic may have been replaced and a reset is allowed: librdkafka would then continue at the end of the new topic.
     let is_sure = |of: &Progress| of.topic.is_some() || reset.is_none();

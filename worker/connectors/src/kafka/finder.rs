@@ -15,11 +15,11 @@ use super::assign;
 use super::client;
 use super::position::{Partition, Progress, Restored};
 use super::topic::TopicId;
-use crate::error::{Code, Error, Result};
+use crate::error::{ErrorCode, Error, Result};
 use crate::metrics::Reporter;
 use crate::secrets::Secrets;
-use ef_proto::connector::{KafkaBounded, KafkaReset, KafkaSource, KafkaStartup, KafkaTopics};
-use ef_proto::rpc::ObstacleKind;
+use ef_proto::connector::{KafkaBoundedMode, KafkaOffsetReset, KafkaSourceOptions, KafkaStartupMode, KafkaTopics};
+use ef_proto::rpc::SubtaskStallKind;
 use rdkafka::consumer::Consumer;
 use rdkafka::error::RDKafkaErrorCode;
 use rdkafka::topic_partition_list::Offset;
@@ -46,7 +46,7 @@ pub enum Answer {
 }
 
 pub struct Finder {
-    pub options: KafkaSource,
+    pub options: KafkaSourceOptions,
     pub secrets: Secrets,
     /// The prefix of messages, like `table "t"`.
     pub name: String,
@@ -138,7 +138,7 @@ impl Finder {
                     }
                 }
                 // A topic was replaced and cannot be reset, so the source must stop reading.
-                Err(error) if error.code == Code::Conflict => {
+                Err(error) if error.code == ErrorCode::Conflict => {
                     let _ = answers.send(Answer::Failed(error));
                     return;
                 }
@@ -169,7 +169,7 @@ impl Finder {
         });
         let Some(Partition { topic, number }) = leaderless.find(|of| self.owns(of)) else { return true };
         let what = format!("Kafka: topic \"{topic}\": the broker of partition {number} is unreachable");
-        self.server.meets(ObstacleKind::Server, what);
+        self.server.meets(SubtaskStallKind::Server, what);
         false
     }
 
@@ -191,7 +191,7 @@ impl Finder {
             }
         }
         let listed: BTreeSet<Partition> = self.listed(&ask, &topics, Some(gone))?.into_iter().collect();
-        let unbounded = self.options.bounded == KafkaBounded::Unbounded;
+        let unbounded = self.options.bounded == KafkaBoundedMode::Unbounded;
         let (mut initial, mut new) = (Vec::new(), Vec::new());
         for of in listed.iter().filter(|of| self.owns(of) && !found.contains_key(of)) {
             if !self.restored.is_new(of) {
@@ -259,7 +259,7 @@ impl Finder {
                  topic set 'properties.auto.offset.reset' to 'earliest' or 'latest'",
                 first.topic, first.number
             );
-            return Err(Error::new(Code::Conflict, what));
+            return Err(Error::new(ErrorCode::Conflict, what));
         };
         tracing::warn!("{}: topic {} has been deleted and made again; its offsets are reset", self.name, first.topic);
         // The new topic may have fewer partitions.
@@ -288,7 +288,7 @@ impl Finder {
                 if all.is_empty() && first.is_some() && self.options.discovery_ms.is_none() {
                     let KafkaTopics::Pattern(pattern) = &self.options.topics else { unreachable!("it is one") };
                     let what = format!("no topic at {} matches 'topic-pattern' '{pattern}'", ask.bootstrap);
-                    return Err(Error::new(Code::NotFound, what));
+                    return Err(Error::new(ErrorCode::NotFound, what));
                 }
             }
             Topics::Names(names) => {
@@ -296,7 +296,7 @@ impl Finder {
                     let kept = self.restored.partitions.keys().any(|of| of.topic == *name);
                     match self.partitions(ask, name, first) {
                         Ok(partitions) => all.extend(partitions),
-                        Err(error) if error.code == Code::NotFound && (kept || first.is_none()) => {
+                        Err(error) if error.code == ErrorCode::NotFound && (kept || first.is_none()) => {
                             tracing::warn!("{}: {}; its partitions are waited for", self.name, error.message);
                         }
                         Err(error) => return Err(error),
@@ -325,7 +325,7 @@ impl Finder {
             match first {
                 Some(gone) if waits && tries < TRIES => {
                     if gone.recv_timeout(TRY_AGAIN) != Err(RecvTimeoutError::Timeout) {
-                        return Err(Error::new(Code::Unavailable, "the source is gone"));
+                        return Err(Error::new(ErrorCode::Unavailable, "the source is gone"));
                     }
                 }
                 _ => return Err(client::explain_code(code, &what, ask.bootstrap, None)),
@@ -336,12 +336,12 @@ impl Finder {
     /// The offsets at which these partitions start in a new job.
     fn starts(&self, ask: &Ask, of: &[Partition]) -> Result<Vec<i64>> {
         match &self.options.startup {
-            KafkaStartup::Earliest => ask.offsets(of, Offset::Beginning),
-            KafkaStartup::Latest => ask.offsets(of, Offset::End),
-            KafkaStartup::Timestamp(ms) => ask.offsets(of, Offset::Offset(*ms)),
-            KafkaStartup::Group => self.committed(ask, of, self.options.reset),
-            KafkaStartup::Offsets(named) => {
-                let reset = self.options.reset.unwrap_or(KafkaReset::Earliest);
+            KafkaStartupMode::Earliest => ask.offsets(of, Offset::Beginning),
+            KafkaStartupMode::Latest => ask.offsets(of, Offset::End),
+            KafkaStartupMode::Timestamp(ms) => ask.offsets(of, Offset::Offset(*ms)),
+            KafkaStartupMode::Group => self.committed(ask, of, self.options.reset),
+            KafkaStartupMode::Offsets(named) => {
+                let reset = self.options.reset.unwrap_or(KafkaOffsetReset::Earliest);
                 self.named(of, named, |others| match &self.options.group {
                     Some(_) => self.committed(ask, others, Some(reset)),
                     None => ask.offsets(others, at(reset)),
@@ -353,10 +353,10 @@ impl Finder {
     /// The offsets at which these partitions end in a bounded source.
     fn ends(&self, ask: &Ask, of: &[Partition]) -> Result<Vec<i64>> {
         match &self.options.bounded {
-            KafkaBounded::Unbounded | KafkaBounded::Latest => ask.offsets(of, Offset::End),
-            KafkaBounded::Timestamp(ms) => ask.offsets(of, Offset::Offset(*ms)),
-            KafkaBounded::Group => self.committed(ask, of, None),
-            KafkaBounded::Offsets(named) => self.named(of, named, |others| ask.offsets(others, Offset::End)),
+            KafkaBoundedMode::Unbounded | KafkaBoundedMode::Latest => ask.offsets(of, Offset::End),
+            KafkaBoundedMode::Timestamp(ms) => ask.offsets(of, Offset::Offset(*ms)),
+            KafkaBoundedMode::Group => self.committed(ask, of, None),
+            KafkaBoundedMode::Offsets(named) => self.named(of, named, |others| ask.offsets(others, Offset::End)),
         }
     }
 
@@ -373,7 +373,7 @@ impl Finder {
     }
 
     /// The group's committed offsets. A partition without one starts at its beginning or end, if the table allows a reset.
-    fn committed(&self, ask: &Ask, of: &[Partition], reset: Option<KafkaReset>) -> Result<Vec<i64>> {
+    fn committed(&self, ask: &Ask, of: &[Partition], reset: Option<KafkaOffsetReset>) -> Result<Vec<i64>> {
         if of.is_empty() {
             return Ok(Vec::new());
         }
@@ -415,9 +415,9 @@ fn with_topics(found: &BTreeMap<Partition, Progress>) -> BTreeMap<Partition, Opt
     found.iter().map(|(of, progress)| (of.clone(), progress.topic)).collect()
 }
 
-fn at(reset: KafkaReset) -> Offset {
+fn at(reset: KafkaOffsetReset) -> Offset {
     match reset {
-        KafkaReset::Earliest => Offset::Beginning,
-        KafkaReset::Latest => Offset::End,
+        KafkaOffsetReset::Earliest => Offset::Beginning,
+        KafkaOffsetReset::Latest => Offset::End,
     }
 }

@@ -19,7 +19,7 @@ use arrow_select::interleave::interleave;
 use arrow_select::nullif::nullif;
 use arrow_select::take::take;
 use ef_proto::connector::kafka_source::ROW_KIND;
-use ef_proto::connector::{Format, KafkaKey, KafkaSource, OnError};
+use ef_proto::connector::{TableFormat, KafkaKeyOptions, KafkaSourceOptions, OnError};
 use ef_proto::plan;
 use ef_proto::schema::{Field, Schema};
 
@@ -81,7 +81,7 @@ struct Key {
 }
 
 impl Rows {
-    pub fn new(source: &plan::Source, options: &KafkaSource, place: &Place) -> Result<Rows> {
+    pub fn new(source: &plan::Source, options: &KafkaSourceOptions, place: &Place) -> Result<Rows> {
         let deletes = source.metadata.iter().any(|(_, name)| name == ROW_KIND);
         // A column that the value also has is read from the value.
         let key = options.key.as_ref().filter(|_| !options.value_has_key);
@@ -110,7 +110,7 @@ impl Rows {
                 field.nullable |= !metadata(column) && !gone.columns.contains(&column);
             }
         }
-        let null_is_row = matches!(format, Format::Raw(_)) && value_fields.iter().all(|field| field.nullable);
+        let null_is_row = matches!(format, TableFormat::Raw(_)) && value_fields.iter().all(|field| field.nullable);
         let value = formats::decoder(format, &Schema::new(value_fields), place)?;
         Ok(Rows {
             table: source.table.clone(),
@@ -332,7 +332,7 @@ fn with_nulls(batch: &RecordBatch, rows: &[u32]) -> Result<RecordBatch> {
 const NOT_ONE: &str = "the key is not exactly one row";
 
 /// The key's fields in the order of 'key.fields', which formats without names need. `fields`: those of the batch.
-fn key_fields(key: &KafkaKey, fields: &[Field]) -> Vec<Field> {
+fn key_fields(key: &KafkaKeyOptions, fields: &[Field]) -> Vec<Field> {
     let field = |column: &usize| {
         let field = &fields[*column];
         let name = field.name.strip_prefix(&key.prefix).unwrap_or(&field.name);
@@ -342,7 +342,7 @@ fn key_fields(key: &KafkaKey, fields: &[Field]) -> Vec<Field> {
 }
 
 impl Gone {
-    fn new(key: &KafkaKey, fields: &[Field], place: &Place) -> Result<Gone> {
+    fn new(key: &KafkaKeyOptions, fields: &[Field], place: &Place) -> Result<Gone> {
         let decoder = formats::decoder(&key.format, &Schema::new(key_fields(key, fields)), place)?;
         Ok(Gone { decoder, columns: key.columns.clone(), rows: Vec::new() })
     }
@@ -375,7 +375,7 @@ impl Gone {
 }
 
 impl Key {
-    fn new(format: &Format, fields: Vec<Field>, place: &Place) -> Result<Key> {
+    fn new(format: &TableFormat, fields: Vec<Field>, place: &Place) -> Result<Key> {
         let not_null = fields.iter().find(|field| !field.nullable).map(|field| field.name.clone());
         let decoder = formats::decoder(format, &Schema::new(fields), place)?;
         Ok(Key { decoder, not_null, rows: None })

@@ -14,10 +14,10 @@ use super::pace::{self, Choice, Pace, Standing, WAIT_MS};
 use super::position::{self, Origin, Partition, Progress, Restored};
 use super::queue::{Client, Queue};
 use super::record::Rows;
-use crate::error::{Code, Context as _, Error, Result};
+use crate::error::{ErrorCode, Context as _, Error, Result};
 use crate::metrics::OperatorMetrics;
-use ef_proto::connector::kafka::For;
-use ef_proto::connector::{KafkaBounded, KafkaSource};
+use ef_proto::connector::kafka::KafkaClientKind;
+use ef_proto::connector::{KafkaBoundedMode, KafkaSourceOptions};
 use ef_proto::counters::Counter;
 use ef_proto::ids::Epoch;
 use ef_proto::plan;
@@ -41,7 +41,7 @@ const RANGE: Duration = Duration::from_secs(5);
 
 pub fn source(
     source: &plan::Source,
-    options: &KafkaSource,
+    options: &KafkaSourceOptions,
     place: &Place,
     restored: &[Vec<u8>],
     clock: Clock,
@@ -69,7 +69,7 @@ struct Lane {
 
 struct Reader {
     name: String,
-    options: KafkaSource,
+    options: KafkaSourceOptions,
     place: Place,
     rows: Rows,
     /// Without watermarks a batch may have rows of several partitions.
@@ -101,7 +101,7 @@ struct Reader {
 impl Reader {
     fn new(
         source: &plan::Source,
-        options: &KafkaSource,
+        options: &KafkaSourceOptions,
         place: &Place,
         blobs: &[Vec<u8>],
         clock: Clock,
@@ -118,7 +118,7 @@ impl Reader {
             .collect();
         let origin = restored.origin.clone();
         // Validate the properties now, so that errors are reported before the job runs.
-        client::config(&options.client, For::Consumer, &place.secrets)?;
+        client::config(&options.client, KafkaClientKind::Consumer, &place.secrets)?;
         let now_ms = clock();
         let finder = Finder {
             options: options.clone(),
@@ -179,7 +179,7 @@ impl Reader {
                 queue = Queue::of(client, &of.topic, of.number);
                 if queue.is_none() {
                     return Err(Error::new(
-                        Code::Internal,
+                        ErrorCode::Internal,
                         format!("no queue for topic {} partition {}", of.topic, of.number),
                     ));
                 }
@@ -195,7 +195,7 @@ impl Reader {
         if !begun.is_empty() {
             let client = self.client.as_ref().expect("made for the first of them");
             consumer::assign(client, &begun, self.options.reset)?;
-        } else if is_first && self.options.bounded == KafkaBounded::Unbounded {
+        } else if is_first && self.options.bounded == KafkaBoundedMode::Unbounded {
             // There are more subtasks than partitions, and this one has none: it must not hold back event time.
             self.events.push_back(Polled::Idle);
         }
@@ -239,7 +239,7 @@ impl Reader {
                     use rdkafka::Message;
                     let (topic, partition) = (message.topic(), message.partition());
                     return Err(Error::new(
-                        Code::Internal,
+                        ErrorCode::Internal,
                         format!("topic {topic} partition {partition}: a record in no queue"),
                     ));
                 }
@@ -397,7 +397,7 @@ impl Source for Reader {
     }
 
     fn bounded(&self) -> bool {
-        self.options.bounded != KafkaBounded::Unbounded
+        self.options.bounded != KafkaBoundedMode::Unbounded
     }
 
     fn snapshot(&mut self, epoch: Epoch) -> Result<Vec<u8>> {
@@ -465,7 +465,7 @@ impl Reader {
                 }
                 Ok(Answer::Failed(error)) => return Err(error),
                 Err(TryRecvError::Disconnected) if !self.found => {
-                    return Err(Error::new(Code::Internal, "the partition discovery thread has ended"));
+                    return Err(Error::new(ErrorCode::Internal, "the partition discovery thread has ended"));
                 }
                 Err(TryRecvError::Empty | TryRecvError::Disconnected) => {}
             }

@@ -10,12 +10,12 @@ use crate::{Place, Polled, Source};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Int8Type, Int32Type, Int64Type, TimestampMillisecondType};
 use arrow_array::{Array, RecordBatch};
-use ef_proto::connector::{Options, SourceConnector};
+use ef_proto::connector::{TableOptions, SourceConnector};
 use ef_proto::counters::Counter;
 use ef_proto::expr::{Expr, ExprKind};
 use ef_proto::ids::{Epoch, OperatorId};
 use ef_proto::plan;
-use ef_proto::schema::{DataType, Field, Schema, Unit};
+use ef_proto::schema::{DataType, Field, Schema, TimestampUnit};
 use rdkafka::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::message::{Header, OwnedHeaders};
@@ -106,7 +106,7 @@ struct Table {
 
 impl Table {
     fn open(&self, index: u32, parallelism: u32, blobs: &[Vec<u8>]) -> Result<Box<dyn Source>> {
-        let mut options = Options::new("t", self.options.clone());
+        let mut options = TableOptions::new("t", self.options.clone());
         let physical = Schema::new(self.fields.clone());
         let (connector, format) =
             SourceConnector::parse(&mut options, &physical).map_err(|e| Error::invalid(e.message))?;
@@ -124,11 +124,11 @@ impl Table {
             ),
             metadata: metadata.map(|(at, (key, _))| (self.fields.len() + at, key.to_string())).collect(),
             project: vec![],
-            watermark: self.watermark.then_some(plan::Watermark {
+            watermark: self.watermark.then_some(plan::WatermarkSpec {
                 expr: number,
                 idle_timeout_ms: None,
                 max_ahead_ms: None,
-                progress: plan::Progress::ByRow,
+                progress: plan::WatermarkProgress::ByRow,
             }),
         };
         let place = Place {
@@ -312,7 +312,7 @@ fn with_row_kinds_a_tombstone_deletes_its_key() {
         ]);
         table.fields = vec![Field::new("n", DataType::Int64, false), Field::new("id", DataType::Int32, false)];
         table.metadata = vec![
-            ("timestamp", Field::new("ts", DataType::TimestampLtz(Unit::Milli), false)),
+            ("timestamp", Field::new("ts", DataType::TimestampLtz(TimestampUnit::Milli), false)),
             ("row-kind", Field::new("row-kind", DataType::Int8, false)),
         ];
         let mut source = table.open(0, 1, &[]).expect("opens");
@@ -366,7 +366,7 @@ fn key_value_and_metadata_come_together_and_a_tombstone_is_no_row() {
         ("topic", Field::new("topic", DataType::String, false)),
         ("partition", Field::new("partition", DataType::Int32, false)),
         ("offset", Field::new("offset", DataType::Int64, false)),
-        ("timestamp", Field::new("ts", DataType::TimestampLtz(Unit::Milli), false)),
+        ("timestamp", Field::new("ts", DataType::TimestampLtz(TimestampUnit::Milli), false)),
         ("headers", Field::new("headers", bytes_map, false)),
         ("key", Field::new("key", DataType::Bytes, true)),
     ];

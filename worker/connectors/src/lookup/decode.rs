@@ -5,7 +5,7 @@
 //! It may contain line breaks, which are removed first because the decoder reads lines.
 
 use super::Raw;
-use crate::error::{Code, Context, Error, Result};
+use crate::error::{ErrorCode, Context, Error, Result};
 use crate::format::decode::{Decoded, Stop};
 use crate::format::{Decoder, decoder, expected, of_texts};
 use arrow_array::{ArrayRef, RecordBatch, RecordBatchOptions};
@@ -167,7 +167,7 @@ impl Documents<'_> {
         }
         let rows = concat_batches(schema, &self.batches).internal(|| "rows of a lookup".into())?;
         if rows.num_rows() != self.rows {
-            return Err(Error::new(Code::Internal, "rows of a lookup are lost"));
+            return Err(Error::new(ErrorCode::Internal, "rows of a lookup are lost"));
         }
         Ok(rows)
     }
@@ -210,7 +210,7 @@ mod tests {
     use crate::frame::BATCH_ROWS;
     use arrow_array::cast::AsArray;
     use arrow_array::types::Int64Type;
-    use ef_proto::connector::{Format, Json};
+    use ef_proto::connector::{TableFormat, JsonOptions};
     use ef_proto::schema::{DataType, Field};
 
     fn decode(how: &str) -> Decode {
@@ -218,7 +218,7 @@ mod tests {
             Field::new("n", DataType::Int64, true),
             Field::new("name", DataType::String, how == "strict"),
         ]);
-        let format = Format::Json(Json::default());
+        let format = TableFormat::Json(JsonOptions::default());
         let how = match how {
             "texts" => How::Texts,
             several => {

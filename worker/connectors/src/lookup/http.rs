@@ -7,16 +7,16 @@
 
 use super::{Answered, Asked, Driver, Held, Raw, Shared, given_up};
 use crate::Place;
-use crate::error::{Code, Context, Error, Result};
+use crate::error::{ErrorCode, Context, Error, Result};
 use crate::net::guard::Guard;
 use crate::net::http::{self, Body};
 use crate::net::request;
 use crate::net::retry::{Attempts, Policy, chance};
 use crate::sync::lock;
-use ef_proto::connector::lookup::{HttpLookup, LookupOptions, UrlPiece, url_pieces};
+use ef_proto::connector::lookup::{HttpLookupOptions, LookupOptions, UrlPiece, url_pieces};
 use ef_proto::plan::LookupJoin;
-use ef_proto::rpc::ObstacleKind;
-use ef_proto::secret::{Revealed, Template};
+use ef_proto::rpc::SubtaskStallKind;
+use ef_proto::secret::{SecretString, SecretTemplate};
 use futures::{StreamExt, TryStreamExt};
 use rand::Rng;
 use rand::rngs::SmallRng;
@@ -41,7 +41,7 @@ struct Http {
 
 /// Validates the options, and returns the body of the lookup thread.
 pub(super) fn driver(
-    options: &HttpLookup,
+    options: &HttpLookupOptions,
     spec: &LookupJoin,
     place: &Place,
     mut driver: Driver,
@@ -90,7 +90,7 @@ struct Address {
 }
 
 enum Piece {
-    Text(Revealed),
+    Text(SecretString),
     /// The n-th key column, in the path or after it.
     Key {
         key: usize,
@@ -99,7 +99,7 @@ enum Piece {
 }
 
 impl Address {
-    fn new(options: &HttpLookup, spec: &LookupJoin, place: &Place, guard: Guard) -> Result<Address> {
+    fn new(options: &HttpLookupOptions, spec: &LookupJoin, place: &Place, guard: Guard) -> Result<Address> {
         let wrong = || format!("table `{}`: option 'url'", place.table);
         let key = |name: &str| spec.keys.iter().position(|key| key.field.name == name);
         let mut pieces = Vec::new();
@@ -109,7 +109,7 @@ impl Address {
             pieces.push(match piece {
                 UrlPiece::Text(text) => {
                     in_path &= !text.contains(['?', '#']);
-                    Piece::Text(place.secrets.reveal(&Template::parse(&text).invalid(wrong)?)?)
+                    Piece::Text(place.secrets.reveal(&SecretTemplate::parse(&text).invalid(wrong)?)?)
                 }
                 UrlPiece::Column(name) => {
                     let key = key(&name)
@@ -161,7 +161,7 @@ struct Failure {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
-        Failure { passes: error.code == Code::Unavailable, error, after_ms: None }
+        Failure { passes: error.code == ErrorCode::Unavailable, error, after_ms: None }
     }
 }
 
@@ -209,7 +209,7 @@ impl Http {
                     Err(failure) => failure,
                 };
                 if passes {
-                    self.shared.server.meets(ObstacleKind::Server, error.message.as_str());
+                    self.shared.server.meets(SubtaskStallKind::Server, error.message.as_str());
                 }
                 let wait_ms = attempts.failed(after_ms, lock(&self.chance).random());
                 let Some(wait_ms) = wait_ms.filter(|_| passes) else { return Err(given_up(&attempts, error)) };
@@ -217,7 +217,7 @@ impl Http {
             }
         };
         let waiting = tokio::time::timeout(Duration::from_millis(self.options.timeout_ms), attempts).await;
-        let late = || Error::new(Code::Unavailable, format!("no answer in {} ms", self.options.timeout_ms));
+        let late = || Error::new(ErrorCode::Unavailable, format!("no answer in {} ms", self.options.timeout_ms));
         waiting.unwrap_or_else(|_| Err(late()))
     }
 
@@ -239,7 +239,7 @@ impl Http {
                 };
                 let what = format!("http: the service answers {status}{why}");
                 let passes = body == Body::Later || http::passes(status);
-                let code = if passes { Code::Unavailable } else { Code::Invalid };
+                let code = if passes { ErrorCode::Unavailable } else { ErrorCode::Invalid };
                 let after_ms = request::retry_after_ms(response.headers());
                 return Err(Failure { after_ms, ..Error::new(code, what).into() });
             }
@@ -268,7 +268,7 @@ mod tests {
             .map(|piece| match piece {
                 UrlPiece::Text(text) => {
                     in_path &= !text.contains('?');
-                    let template = Template::parse(&text).expect("well-formed");
+                    let template = SecretTemplate::parse(&text).expect("well-formed");
                     let none = |_: &str| Ok::<_, ef_proto::secret::TemplateError>(String::new());
                     Piece::Text(template.reveal(none).expect("plain"))
                 }

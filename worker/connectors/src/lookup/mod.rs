@@ -22,13 +22,13 @@ pub use table::{Answer, Lookup, REQUESTS_MAX};
 use super::net::retry::Attempts;
 use super::{Clock, Place};
 use crate::connector::Opening;
-use crate::error::{Code, Context, Error, Result};
+use crate::error::{ErrorCode, Context, Error, Result};
 use crate::format::encode::text::Texts;
 use crate::metrics::Reporter;
 use crate::parse::connector;
 use arrow_array::RecordBatch;
 use decode::Decode;
-use ef_proto::connector::DescribedLookup;
+use ef_proto::connector::LookupSpec;
 use ef_proto::connector::lookup::LookupConnector;
 use ef_proto::plan::LookupJoin;
 use ef_proto::schema::Schema;
@@ -79,7 +79,7 @@ impl Held {
             return Ok(());
         }
         let what = format!("the answers for one batch of keys are more than {} MiB", ANSWER_BYTES_MAX >> 20);
-        Err(Error::new(Code::Unavailable, what))
+        Err(Error::new(ErrorCode::Unavailable, what))
     }
 }
 
@@ -135,7 +135,7 @@ pub fn lookup(spec: &LookupJoin, place: &Place, clock: Clock) -> Result<Box<dyn 
     let (answers, from_server) = sync_channel(REQUESTS_MAX);
     let driver = Driver { requests: from_task, answers, shared: shared.clone() };
     let run: Box<dyn FnOnce() + Send> = match &spec.connector {
-        LookupConnector::Described(DescribedLookup { connector: settings, .. }) => {
+        LookupConnector::Described(LookupSpec { connector: settings, .. }) => {
             let opening = Opening::new(&spec.table, settings, false, place);
             connector(&settings.name)?.open_lookup(opening, spec, clock, driver)?
         }
@@ -176,7 +176,7 @@ struct Lookups {
 
 impl Lookups {
     fn gone(&self) -> Error {
-        Error::new(Code::Internal, format!("the thread for lookups of table `{}` has ended", self.shared.table))
+        Error::new(ErrorCode::Internal, format!("the thread for lookups of table `{}` has ended", self.shared.table))
     }
 }
 
@@ -185,7 +185,7 @@ impl Lookup for Lookups {
         let views = self.texts.views(&keys)?;
         let text = |row, column| {
             let text = self.texts.text(&views, column, row);
-            text.ok_or_else(|| Error::new(Code::Internal, "a lookup of NULL"))
+            text.ok_or_else(|| Error::new(ErrorCode::Internal, "a lookup of NULL"))
         };
         let key = |row| (0..views.len()).map(|column| text(row, column)).collect::<Result<Vec<String>>>();
         let keys = (0..keys.num_rows()).map(key).collect::<Result<Vec<_>>>()?;

@@ -8,11 +8,11 @@
 
 use super::rounds::{self, Server};
 use super::{Driver, Raw};
-use crate::error::{Code, Result};
+use crate::error::{ErrorCode, Result};
 use crate::net::redis::Dialler;
 use crate::net::retry::Trouble;
 use crate::{Clock, Place};
-use ef_proto::connector::lookup::{RedisLookup, RedisLookupMode};
+use ef_proto::connector::lookup::{RedisLookupOptions, RedisLookupMode};
 use ef_proto::plan::LookupJoin;
 use redis::{Connection, ErrorKind, RedisResult};
 
@@ -22,7 +22,7 @@ const TYPES_MAX: usize = 100;
 struct Redis {
     dialler: Dialler,
     connection: Option<Connection>,
-    options: RedisLookup,
+    options: RedisLookupOptions,
     /// The hash fields to read.
     fields: Vec<String>,
     /// Number of responses in which keys were missing.
@@ -31,7 +31,7 @@ struct Redis {
 
 /// Validates the options, and returns the body of the lookup thread.
 pub(super) fn driver(
-    options: &RedisLookup,
+    options: &RedisLookupOptions,
     spec: &LookupJoin,
     place: &Place,
     clock: Clock,
@@ -93,7 +93,7 @@ impl Redis {
             Some((name, found)) => {
                 let expected = if found == "hash" { "'mode' = 'hash' or " } else { "" };
                 let what = format!("key '{name}' is a {found}, not a string; expected {expected}another 'key.prefix'");
-                Err(self.dialler.never(Code::Invalid, what))
+                Err(self.dialler.never(ErrorCode::Invalid, what))
             }
         }
     }

@@ -2,12 +2,12 @@
 //! in flight. An unreachable server is retried, and so are keys without a row, as often as the options allow.
 
 use super::{Answered, Asked, Driver, Held, Raw, Shared, given_up};
-use crate::error::{Code, Error, Result};
+use crate::error::{ErrorCode, Error, Result};
 use crate::net::retry::{Attempts, Policy, Trouble, chance};
 use crate::{Clock, Place};
 use ef_proto::connector::lookup::LookupOptions;
 use ef_proto::plan::LookupJoin;
-use ef_proto::rpc::ObstacleKind;
+use ef_proto::rpc::SubtaskStallKind;
 use rand::Rng;
 use rand::rngs::SmallRng;
 use std::sync::Arc;
@@ -121,18 +121,18 @@ impl<S: Server> Rounds<S> {
                 Err(trouble) => trouble,
             };
             if let Trouble::Later(why) = &trouble {
-                self.shared.server.meets(ObstacleKind::Server, why.as_str());
+                self.shared.server.meets(SubtaskStallKind::Server, why.as_str());
             }
             let wait_ms = attempts.failed(None, self.chance.random());
             let (why, wait_ms) = match (trouble, wait_ms) {
                 (Trouble::Later(why), Some(wait_ms)) => (why, wait_ms),
-                (Trouble::Later(why), None) => return Err(given_up(&attempts, Error::new(Code::Unavailable, why))),
+                (Trouble::Later(why), None) => return Err(given_up(&attempts, Error::new(ErrorCode::Unavailable, why))),
                 (Trouble::Never(error), _) => return Err(given_up(&attempts, error)),
             };
             let spent_ms = (self.clock)().saturating_sub(began_ms).max(0) as u64;
             if spent_ms + wait_ms >= self.options.timeout_ms {
                 let what = format!("no answer in {} ms, the last error was: {why}", self.options.timeout_ms);
-                return Err(Error::new(Code::Unavailable, what));
+                return Err(Error::new(ErrorCode::Unavailable, what));
             }
             self.pause(wait_ms)?;
         }
@@ -141,7 +141,7 @@ impl<S: Server> Rounds<S> {
     fn pause(&self, mut ms: u64) -> Result<()> {
         while ms > 0 {
             if self.shared.left.load(Ordering::Relaxed) {
-                return Err(Error::new(Code::Unavailable, "the task has ended"));
+                return Err(Error::new(ErrorCode::Unavailable, "the task has ended"));
             }
             let part = ms.min(LOOK_MS);
             std::thread::sleep(Duration::from_millis(part));

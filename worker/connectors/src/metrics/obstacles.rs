@@ -3,7 +3,7 @@
 
 use crate::secrets::Hidden;
 use crate::sync::lock;
-use ef_proto::rpc::{Obstacle, ObstacleKind};
+use ef_proto::rpc::{SubtaskStall, SubtaskStallKind};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -37,7 +37,7 @@ struct Known {
 }
 
 struct Met {
-    obstacle: Obstacle,
+    obstacle: SubtaskStall,
     /// When the stall ended. None: it still lasts.
     gone_ms: Option<u64>,
 }
@@ -76,7 +76,7 @@ impl Obstacles {
     }
 
     /// The most severe stall reason, and of equally severe ones the oldest.
-    pub fn worst(&self) -> Option<Obstacle> {
+    pub fn worst(&self) -> Option<SubtaskStall> {
         let known = lock(&self.0.known);
         let there = known.met.values().filter(|met| met.gone_ms.is_none()).map(|met| &met.obstacle);
         there.min_by_key(|obstacle| (obstacle.kind, obstacle.since_ms)).cloned()
@@ -86,7 +86,7 @@ impl Obstacles {
 impl Reporter {
     /// Reports a stall reason, and may be called repeatedly while it lasts. `what` must be understandable to a user who
     /// only knows the table. A message that differs only in its numbers does not count as a change.
-    pub fn meets(&self, kind: ObstacleKind, what: impl Into<String>) {
+    pub fn meets(&self, kind: SubtaskStallKind, what: impl Into<String>) {
         let (now_ms, what) = (self.obstacles.now_ms(), tidy(&self.obstacles.0.hidden.hide(&what.into())));
         let mut known = lock(&self.obstacles.0.known);
         self.is_met.store(true, Ordering::Relaxed);
@@ -95,7 +95,7 @@ impl Reporter {
             met.obstacle.kind == kind && lasts
         });
         let Some(met) = same else {
-            let obstacle = Obstacle { kind, what, since_ms: now_ms, is_state_store: self.is_state_store };
+            let obstacle = SubtaskStall { kind, what, since_ms: now_ms, is_state_store: self.is_state_store };
             known.met.insert(self.number, Met { obstacle, gone_ms: None });
             return;
         };
@@ -175,7 +175,7 @@ impl fmt::Debug for Reporter {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ObstacleKind::{Disk, Room, Server};
+    use SubtaskStallKind::{Disk, Room, Server};
     use std::sync::atomic::AtomicI64;
 
     fn obstacles() -> (Obstacles, Arc<AtomicI64>) {
@@ -185,8 +185,8 @@ mod tests {
         (Obstacles::new(Arc::new(move || clock.load(Ordering::Relaxed)), hidden), now_ms)
     }
 
-    fn said(obstacles: &Obstacles) -> Option<(ObstacleKind, String, u64)> {
-        obstacles.worst().map(|Obstacle { kind, what, since_ms, .. }| (kind, what, since_ms))
+    fn said(obstacles: &Obstacles) -> Option<(SubtaskStallKind, String, u64)> {
+        obstacles.worst().map(|SubtaskStall { kind, what, since_ms, .. }| (kind, what, since_ms))
     }
 
     #[test]

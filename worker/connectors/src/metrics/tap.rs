@@ -7,7 +7,7 @@ use crate::format::encode::lines;
 use crate::sync::lock;
 use arrow_array::RecordBatch;
 use ef_proto::features::CLUSTER;
-use ef_proto::rpc::Sample;
+use ef_proto::rpc::RowSample;
 use ef_proto::schema::Schema;
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -42,7 +42,7 @@ impl Tap {
     /// `schema`: the columns of the batches, with `_op` last in a changelog. `always`: the tap is open from the first row on.
     pub fn attach(&self, schema: &Schema, changelog: bool, always: bool) {
         let schema = Schema::new(schema.fields[..schema.len() - usize::from(changelog)].to_vec());
-        let rows_max = Sample::ROWS as usize;
+        let rows_max = RowSample::ROWS as usize;
         *lock(&self.table) = Some(Box::new(Table {
             schema,
             changelog,
@@ -57,10 +57,10 @@ impl Tap {
         self.is_open.store(always, Ordering::Relaxed);
     }
 
-    /// Opens the tap for the next [`Sample::HEARTBEATS`].
+    /// Opens the tap for the next [`RowSample::HEARTBEATS`].
     pub fn open(&self, rows: u32) {
         if let Some(table) = lock(&self.table).as_mut().filter(|table| table.heartbeats.is_some()) {
-            (table.rows_max, table.heartbeats) = (rows.clamp(1, Sample::ROWS) as usize, Some(Sample::HEARTBEATS));
+            (table.rows_max, table.heartbeats) = (rows.clamp(1, RowSample::ROWS) as usize, Some(RowSample::HEARTBEATS));
             self.is_open.store(true, Ordering::Relaxed);
         }
     }
@@ -78,7 +78,7 @@ impl Tap {
     }
 
     /// Takes the rows sampled since the last call, up to `bytes_max` bytes. None: the operator has no table.
-    pub fn take(&self, bytes_max: usize) -> Option<Sample> {
+    pub fn take(&self, bytes_max: usize) -> Option<RowSample> {
         let mut guard = lock(&self.table);
         let table = guard.as_mut()?;
         if let Some(heartbeats) = &mut table.heartbeats {
@@ -87,7 +87,7 @@ impl Tap {
         }
         let passed = std::mem::take(&mut table.passed);
         if passed == 0 {
-            return Some(Sample::default());
+            return Some(RowSample::default());
         }
         let (batches, mut encoder) = (table.drain(), lines(&table.schema, table.changelog));
         // Release the lock, so that the task does not wait for the encoding.
@@ -101,7 +101,7 @@ impl Tap {
             room -= text.len();
             rows.push(String::from_utf8_lossy(&text).into_owned());
         }
-        Some(Sample { skipped: passed - rows.len() as u64, rows })
+        Some(RowSample { skipped: passed - rows.len() as u64, rows })
     }
 }
 
@@ -146,8 +146,8 @@ mod tests {
         tap.offer(&RecordBatch::try_new(schema().to_arrow(), vec![column]).expect("the column fits"));
     }
 
-    fn sample(numbers: impl Iterator<Item = i64>, skipped: u64) -> Option<Sample> {
-        Some(Sample { rows: numbers.map(|n| format!("{{\"n\":{n}}}")).collect(), skipped })
+    fn sample(numbers: impl Iterator<Item = i64>, skipped: u64) -> Option<RowSample> {
+        Some(RowSample { rows: numbers.map(|n| format!("{{\"n\":{n}}}")).collect(), skipped })
     }
 
     #[test]
@@ -170,7 +170,7 @@ mod tests {
         offer(&tap, 0..5);
         assert_eq!(tap.take(100), sample(0..0, 0));
         tap.open(2);
-        for _ in 0..Sample::HEARTBEATS {
+        for _ in 0..RowSample::HEARTBEATS {
             offer(&tap, 0..5);
             assert_eq!(tap.take(100), sample(3..5, 3));
         }

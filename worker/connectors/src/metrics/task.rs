@@ -4,7 +4,7 @@
 
 use super::OperatorMetrics;
 use crate::sync::lock;
-use ef_proto::counters::{Counter, Counts};
+use ef_proto::counters::{Counter, CounterValues};
 use std::cell::RefCell;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
@@ -54,10 +54,10 @@ struct Times {
     /// The thread's current activity, and since when. None: it does not run yet.
     doing: Option<(Counter, Instant)>,
     /// Time per activity, in microseconds, because most waits are shorter than a millisecond.
-    spent_us: Counts,
+    spent_us: CounterValues,
     checkpoint: Option<Checkpoint>,
     /// The phase durations of the newest checkpoint whose snapshot is taken.
-    parts: Counts,
+    parts: CounterValues,
 }
 
 #[derive(Debug)]
@@ -66,7 +66,7 @@ struct Checkpoint {
     /// The last phase that has ended, and when.
     passed: Option<Counter>,
     at: Instant,
-    parts: Counts,
+    parts: CounterValues,
 }
 
 impl TaskClock {
@@ -82,7 +82,7 @@ impl TaskClock {
 
     /// Records that the checkpoint was triggered on this worker.
     pub fn checkpoint_triggered(&self, epoch: u64) {
-        let parts = Counts::from_iter([(Counter::Epoch, epoch)]);
+        let parts = CounterValues::from_iter([(Counter::Epoch, epoch)]);
         lock(&self.0).checkpoint = Some(Checkpoint { epoch, passed: None, at: now(), parts });
     }
 
@@ -91,7 +91,7 @@ impl TaskClock {
     }
 
     /// The times in milliseconds, including the thread's current activity.
-    pub fn counts(&self) -> Counts {
+    pub fn counts(&self) -> CounterValues {
         let mut times = lock(&self.0);
         let doing = times.doing.map(|(what, _)| what);
         times.turn(doing, now());
@@ -154,13 +154,13 @@ mod tests {
     fn checkpoint_is_reported_at_its_snapshot_and_again_after_its_uploads() {
         let (start, mut times) = (now(), Times::default());
         let at = |ms| start + Duration::from_millis(ms);
-        let parts = Counts::from_iter([(Counter::Epoch, 7)]);
+        let parts = CounterValues::from_iter([(Counter::Epoch, 7)]);
         times.checkpoint = Some(Checkpoint { epoch: 7, passed: None, at: start, parts });
         times.passed(6, Counter::StartDelay, at(1));
         times.passed(7, Counter::StartDelay, at(10));
         times.passed(7, Counter::StartDelay, at(20));
         times.passed(7, Counter::Alignment, at(30));
-        assert_eq!(times.parts, Counts::default());
+        assert_eq!(times.parts, CounterValues::default());
         times.passed(7, Counter::Snapshot, at(33));
         times.passed(7, Counter::Upload, at(40));
         times.passed(7, Counter::Upload, at(53));

@@ -17,14 +17,14 @@ use super::packet;
 use super::shared::{Held, Shared};
 use super::writer::{self, Report, Work};
 use crate::Clock;
-use crate::error::{Code, Context, Error, Result};
+use crate::error::{ErrorCode, Context, Error, Result};
 use crate::journal::Directory;
 use crate::metrics::{Obstacles, Reporter};
 use crate::net::backoff;
 use crate::room::Room;
 use crate::sync::lock;
-use ef_proto::connector::MqttSource;
-use ef_proto::rpc::ObstacleKind;
+use ef_proto::connector::MqttSourceOptions;
+use ef_proto::rpc::SubtaskStallKind;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use rest::Rest;
@@ -69,7 +69,7 @@ pub struct Subscription {
     pub new_filters: Vec<String>,
     pub qos: u8,
     /// The table's options, if several of its filters can match the same topic.
-    pub overlapping: Option<Arc<MqttSource>>,
+    pub overlapping: Option<Arc<MqttSourceOptions>>,
 }
 
 /// When a message is acknowledged.
@@ -242,7 +242,7 @@ impl Connection {
                 self.shared.fail(Error::invalid(format!("{}: {words}", self.name)));
                 return;
             }
-            self.server.meets(ObstacleKind::Server, self.dialler.tell(attempt, &trouble));
+            self.server.meets(SubtaskStallKind::Server, self.dialler.tell(attempt, &trouble));
             failures = failures.saturating_add(1);
             let wait_ms = backoff::wait_ms(failures, chance.random());
             let next = u64::from(failures) + 1;
@@ -390,7 +390,7 @@ impl Connection {
                 }
                 // The queue can only be full of trim requests, which finish soon.
                 Err(TrySendError::Full(Work::Chunk(sealed, _))) => self.chunk = Chunk::unseal(sealed),
-                Err(_) => self.shared.fail(Error::new(Code::Internal, "the thread of the ingest log has ended")),
+                Err(_) => self.shared.fail(Error::new(ErrorCode::Internal, "the thread of the ingest log has ended")),
             },
         }
         self.chunk.is_empty()

@@ -3,12 +3,12 @@
 
 use super::packet::{self, ConnAck, Connect, Frame, PACKET_BYTES, Packet};
 use super::reason;
-use crate::error::{Code, Error, Result};
+use crate::error::{ErrorCode, Error, Result};
 use crate::secrets::Secrets;
 use bytes::{Buf, BytesMut};
-use ef_proto::connector::{MqttBroker, MqttConnection, MqttVersion};
+use ef_proto::connector::{MqttBroker, MqttConnectionOptions, MqttVersion};
 use ef_proto::features::Feature;
-use ef_proto::secret::{Revealed, Template};
+use ef_proto::secret::{SecretString, SecretTemplate};
 use futures::future::BoxFuture;
 use std::io;
 use std::sync::Arc;
@@ -154,7 +154,7 @@ async fn write_some(writing: &mut (impl AsyncWriteExt + Unpin), bytes: &[u8]) ->
 /// Opens connections to an MQTT broker. Secrets are resolved for each connection, so that it uses rotated ones.
 #[derive(Clone, Debug)]
 pub struct Dialler {
-    pub connection: MqttConnection,
+    pub connection: MqttConnectionOptions,
     pub client_id: String,
     pub secrets: Secrets,
 }
@@ -181,7 +181,7 @@ impl Dialler {
         if self.connection.brokers.iter().any(|broker| broker.tls) { self.tls().map(drop) } else { Ok(()) }
     }
 
-    fn reveal(&self, template: &Option<Template>) -> Result<Option<Revealed>> {
+    fn reveal(&self, template: &Option<SecretTemplate>) -> Result<Option<SecretString>> {
         let revealed = template.as_ref().map(|template| self.secrets.reveal(template)).transpose()?;
         match revealed {
             Some(text) if text.expose().len() > 65_535 => {
@@ -196,7 +196,7 @@ impl Dialler {
             return Err(Feature::Tls.missing());
         }
         let pem = |key: &str, what: &str| Error::invalid(format!("option '{key}': {what}, expected PEM text"));
-        let certificates = |key: &str, template: &Template| -> Result<Vec<CertificateDer<'static>>> {
+        let certificates = |key: &str, template: &SecretTemplate| -> Result<Vec<CertificateDer<'static>>> {
             let text = self.secrets.reveal(template)?;
             let found: std::result::Result<Vec<_>, _> =
                 CertificateDer::pem_slice_iter(text.expose().as_bytes()).collect();
@@ -214,13 +214,13 @@ impl Dialler {
                 roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
                 if roots.is_empty() {
                     let what = "this machine has no root certificates; name the broker's in 'tls.ca.pem'";
-                    return Err(Error::new(Code::NotFound, what));
+                    return Err(Error::new(ErrorCode::NotFound, what));
                 }
             }
         }
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-        let config = config.map_err(|error| Error::new(Code::Internal, format!("TLS: {error}")))?;
+        let config = config.map_err(|error| Error::new(ErrorCode::Internal, format!("TLS: {error}")))?;
         let config = config.with_root_certificates(roots);
         let (Some(certificate), Some(key)) = (&self.connection.certificate, &self.connection.key) else {
             return Ok(config.with_no_client_auth());
@@ -270,8 +270,8 @@ impl Dialler {
             keep_alive_s: u16::try_from(connection.keep_alive_ms / 1_000).unwrap_or(u16::MAX),
             session_expiry_s: u32::try_from(connection.session_expiry_ms / 1_000).unwrap_or(u32::MAX),
             receive_max: connection.inflight,
-            username: username.as_ref().map(Revealed::expose),
-            password: password.as_ref().map(Revealed::expose),
+            username: username.as_ref().map(SecretString::expose),
+            password: password.as_ref().map(SecretString::expose),
         };
         let greeted = Instant::now();
         stream.write_all(&hello.write()).await.map_err(passing)?;

@@ -8,7 +8,7 @@
 use super::log::record::Outstanding;
 use crate::check_version;
 use crate::error::{Context, Error, Result};
-use ef_proto::connector::MqttAck;
+use ef_proto::connector::MqttAckMode;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -47,7 +47,7 @@ impl SlotPosition {
 #[derive(Debug, Serialize, Deserialize)]
 struct Position {
     version: u32,
-    ack: MqttAck,
+    ack: MqttAckMode,
     filters: Vec<String>,
     slots: Vec<SlotPosition>,
     /// The job that wrote the position.
@@ -63,13 +63,13 @@ pub struct Restored {
     pub job: Option<String>,
 }
 
-pub fn write(job: &str, ack: MqttAck, filters: &[String], slots: Vec<SlotPosition>) -> Result<Vec<u8>> {
+pub fn write(job: &str, ack: MqttAckMode, filters: &[String], slots: Vec<SlotPosition>) -> Result<Vec<u8>> {
     let job = Some(job.to_owned());
     let position = Position { version: VERSION, ack, filters: filters.to_vec(), slots, job };
     serde_json::to_vec(&position).internal(|| "position of an mqtt source".into())
 }
 
-pub fn read(blobs: &[Vec<u8>], ack: MqttAck) -> Result<Restored> {
+pub fn read(blobs: &[Vec<u8>], ack: MqttAckMode) -> Result<Restored> {
     let mut restored = Restored::default();
     for blob in blobs {
         let position: Position = serde_json::from_slice(blob).corrupt(|| "position of an mqtt source".into())?;
@@ -110,9 +110,9 @@ mod tests {
 
     fn restored(count: u32) -> Restored {
         let blobs: Vec<_> = (0..count)
-            .map(|at| write("j", MqttAck::Log, &["a/#".into()], vec![slot(at)]).expect("it is plain"))
+            .map(|at| write("j", MqttAckMode::Log, &["a/#".into()], vec![slot(at)]).expect("it is plain"))
             .collect();
-        read(&blobs, MqttAck::Log).expect("just written")
+        read(&blobs, MqttAckMode::Log).expect("just written")
     }
 
     #[test]
@@ -132,17 +132,17 @@ mod tests {
     #[test]
     fn changed_ack_is_refused_and_filters_are_known() {
         assert_eq!(restored(3).filters, ["a/#"]);
-        let blob = write("j", MqttAck::Log, &[], vec![slot(0)]).expect("it is plain");
-        let error = read(&[blob], MqttAck::Checkpoint).expect_err("another mode");
+        let blob = write("j", MqttAckMode::Log, &[], vec![slot(0)]).expect("it is plain");
+        let error = read(&[blob], MqttAckMode::Checkpoint).expect_err("another mode");
         assert!(error.message.contains("'ack' was changed"), "{error}");
-        assert!(read(&[b"{}".to_vec()], MqttAck::Log).is_err());
+        assert!(read(&[b"{}".to_vec()], MqttAckMode::Log).is_err());
     }
 
     #[test]
     fn position_without_sessions_is_read() {
         let blob = br#"{"version":1,"ack":"Checkpoint","filters":["a"],
                         "slots":[{"slot":0,"log":null,"next":5,"keep":5,"outstanding":[7,8]}]}"#;
-        let restored = read(&[blob.to_vec()], MqttAck::Checkpoint).expect("format 1");
+        let restored = read(&[blob.to_vec()], MqttAckMode::Checkpoint).expect("format 1");
         let slot = &restored.slots[&0];
         assert_eq!((slot.next, slot.outstanding()), (5, Outstanding::from([(7, 0), (8, 0)])));
         assert_eq!((&slot.client, slot.unread, restored.job), (&None, None, None));

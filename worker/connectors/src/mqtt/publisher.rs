@@ -6,12 +6,12 @@ use super::link::{Dialler, Link, Trouble, at};
 use super::outbox::{Action, Event, Message, Outbox};
 use super::packet::{self, Ack, Frame, PACKET_BYTES, Packet};
 use super::reason;
-use crate::error::{Code, Context, Error, Result};
+use crate::error::{ErrorCode, Context, Error, Result};
 use crate::metrics::Reporter;
 use crate::net::backoff;
 use crate::sync::{lock, unpoisoned};
 use bytes::{Buf, BytesMut};
-use ef_proto::rpc::ObstacleKind;
+use ef_proto::rpc::SubtaskStallKind;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::collections::VecDeque;
@@ -94,7 +94,7 @@ impl Outgoing {
     /// Blocks until the broker has accepted the connection.
     pub fn reach(&self, timeout: Duration) -> Result<()> {
         let reached = self.wait(timeout, |state| state.trouble.is_none())?.map(drop);
-        reached.map_err(|_| Error::new(Code::Unavailable, self.trouble().unwrap_or_default()))
+        reached.map_err(|_| Error::new(ErrorCode::Unavailable, self.trouble().unwrap_or_default()))
     }
 
     fn wait(
@@ -109,7 +109,7 @@ impl Outgoing {
             }
             if state.left {
                 return Err(Error::new(
-                    Code::Unavailable,
+                    ErrorCode::Unavailable,
                     "the task was cancelled while messages waited for the broker",
                 ));
             }
@@ -247,7 +247,7 @@ impl Publisher {
                 return;
             }
             lock(&outgoing.state).trouble = Some(trouble.words().to_owned());
-            self.server.meets(ObstacleKind::Server, self.dialler.tell(attempt, &trouble));
+            self.server.meets(SubtaskStallKind::Server, self.dialler.tell(attempt, &trouble));
             failures = failures.saturating_add(1);
             let wait_ms = backoff::wait_ms(failures, chance.random());
             // Logged more and more rarely, because an outage may last for days.
@@ -460,7 +460,7 @@ impl Publisher {
             let wait_ms = backoff::wait_ms(self.refusals, 1.0);
             self.again_at = Some(Instant::now() + Duration::from_millis(wait_ms));
             tracing::warn!("{}: {what}; it is published again in {wait_ms} ms", self.name);
-            self.server.meets(ObstacleKind::Server, format!("MQTT: {what}"));
+            self.server.meets(SubtaskStallKind::Server, format!("MQTT: {what}"));
             lock(&self.outgoing.state).trouble = Some(what);
         }
         Event::Declined { pkid }

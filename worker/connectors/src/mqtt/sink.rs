@@ -6,14 +6,14 @@ use super::link::Dialler;
 use super::outbox::Message;
 use super::packet::{self, Publish};
 use super::publisher::{self, Outgoing};
-use crate::error::{Code, Error, Result};
+use crate::error::{ErrorCode, Error, Result};
 use crate::format::encode::Encoder;
 use crate::{Place, Sink};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Int8Type, Int16Type, Int32Type, Int64Type};
 use arrow_array::{Array, RecordBatch};
 use arrow_schema::DataType as Arrow;
-use ef_proto::connector::{Format, MqttSink as Options, TopicPiece};
+use ef_proto::connector::{TableFormat, MqttSinkOptions as Options, TopicPiece};
 use ef_proto::ids::Epoch;
 use ef_proto::schema::Schema;
 use std::sync::Arc;
@@ -42,7 +42,7 @@ pub struct MqttSink {
 impl MqttSink {
     pub fn open(
         options: &Options,
-        format: &Format,
+        format: &TableFormat,
         schema: &Schema,
         changelog: bool,
         place: &Place,
@@ -135,7 +135,7 @@ impl MqttSink {
         let seconds = self.options.flush_timeout_ms / 1_000;
         let why = self.outgoing.trouble().map(|why| format!(": {why}")).unwrap_or_default();
         Error::new(
-            Code::Unavailable,
+            ErrorCode::Unavailable,
             format!(
                 "{}: the broker has accepted nothing for {seconds} s ('sink.flush-timeout'), {left} messages \
                  wait{why}",

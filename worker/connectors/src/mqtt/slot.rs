@@ -10,10 +10,10 @@ use super::orphan;
 use super::position::{Restored, SlotPosition};
 use super::shared::Taken;
 use crate::Place;
-use crate::error::{Code, Context, Error, Result};
+use crate::error::{ErrorCode, Context, Error, Result};
 use crate::heritage::{self, Adopted};
 use crate::journal::{CHUNK_HEAD, Directory, Head, Reader, Size};
-use ef_proto::connector::{MqttAck, MqttGap, MqttSource as Options, MqttVersion};
+use ef_proto::connector::{MqttAckMode, MqttGapPolicy, MqttSourceOptions as Options, MqttVersion};
 use ef_proto::ids::Epoch;
 use ef_proto::keys::hash_bytes;
 use std::collections::VecDeque;
@@ -54,7 +54,7 @@ pub struct Slot {
     pub(super) spans_bytes: u64,
     /// Upper bound of `spans_bytes`.
     pub(super) spans_most: u64,
-    pub(super) on_gap: MqttGap,
+    pub(super) on_gap: MqttGapPolicy,
     /// QoS 2 packet ids, if there is no log.
     pub(super) outstanding: Outstanding,
     /// The client id, unless the table sets it.
@@ -78,7 +78,7 @@ impl Slot {
     ) -> Result<Slot> {
         let old = restored.slots.get(&number);
         let directory = place.durable.as_ref().map(|durable| durable.join(format!("slot-{number}")));
-        let directory = directory.filter(|_| options.ack == MqttAck::Log);
+        let directory = directory.filter(|_| options.ack == MqttAckMode::Log);
         let named = options.connection.client_id.is_some();
         let orphan = if place.is_last() && !named { orphan(options, place, number) } else { None };
         let client_id = match &orphan {
@@ -92,9 +92,9 @@ impl Slot {
             connection.session_expiry_ms = ORPHAN_MS;
         }
         let acks = match options.ack {
-            MqttAck::Log => Acks::Log,
-            MqttAck::Checkpoint if is_last && !named => Acks::Receipt,
-            MqttAck::Checkpoint => Acks::Checkpoint,
+            MqttAckMode::Log => Acks::Log,
+            MqttAckMode::Checkpoint if is_last && !named => Acks::Receipt,
+            MqttAckMode::Checkpoint => Acks::Checkpoint,
         };
         if lane == 0 && place.index == 0 {
             warn(&name, options, acks);
@@ -194,7 +194,7 @@ impl Slot {
                     Err(error) => error,
                 },
                 (Taken::OnDisk, None) => {
-                    return Err(Error::new(Code::Internal, format!("{}: message {} is gone", self.name, self.next)));
+                    return Err(Error::new(ErrorCode::Internal, format!("{}: message {} is gone", self.name, self.next)));
                 }
             };
             self.leap(failed)?;
@@ -214,14 +214,14 @@ impl Slot {
         let behind = self.reader.as_ref().map(|reader| reader.file_behind(self.next)).transpose()?.flatten();
         let from = self.next;
         let to = behind.unwrap_or(u64::MAX);
-        if error.code == Code::Corrupt && from < self.emit_from {
+        if error.code == ErrorCode::Corrupt && from < self.emit_from {
             self.next = to.min(self.emit_from);
             let to = self.next;
             tracing::warn!("{}: {error}; the keys of messages {from} to {to} are not known any more", self.name);
             return Ok(());
         }
         match (error.code, self.on_gap, behind) {
-            (Code::Corrupt, MqttGap::Continue, Some(to)) => {
+            (ErrorCode::Corrupt, MqttGapPolicy::Continue, Some(to)) => {
                 self.next = to;
                 tracing::error!(
                     "{}: {error}; {} messages are lost, 'ingest.log.on-gap' is 'continue'",
@@ -327,12 +327,12 @@ fn open_log(
     };
     match (gap, options.on_gap) {
         (None, _) => Ok(log),
-        (Some(gap), MqttGap::Continue) => {
+        (Some(gap), MqttGapPolicy::Continue) => {
             tracing::error!("{}: {gap}; 'ingest.log.on-gap' is 'continue'", shown());
             Ok(log)
         }
-        (Some(gap), MqttGap::Fail) => Err(Error::new(
-            Code::Invalid,
+        (Some(gap), MqttGapPolicy::Fail) => Err(Error::new(
+            ErrorCode::Invalid,
             format!(
                 "{}: {gap}. Bring it back, or set 'ingest.log.on-gap' = 'continue' to continue without it",
                 shown()
@@ -392,12 +392,12 @@ fn session(
         (Some(directory), Some(id)) => heritage::adopt(directory, id)?,
         _ => Adopted::Missing,
     };
-    if let (Adopted::InUse(job), MqttGap::Fail) = (&adopted, options.on_gap) {
+    if let (Adopted::InUse(job), MqttGapPolicy::Fail) = (&adopted, options.on_gap) {
         let what = format!(
             "the savepoint reads the ingest log of job `{job}`, which still runs: stop it first, or start without its messages \
              by 'ingest.log.on-gap' = 'continue'"
         );
-        return Err(Error::new(Code::Conflict, what));
+        return Err(Error::new(ErrorCode::Conflict, what));
     }
     match (&options.connection.client_id, slot) {
         (Some(given), 0) => return Ok(given.clone()),

@@ -16,7 +16,7 @@ use super::packet::{PACKET_BYTES, Properties, Value, property};
 use super::position::{self, SlotPosition};
 use super::pressure::Pressure;
 use super::slot::Slot;
-use crate::error::{Code, Context, Error, Result};
+use crate::error::{ErrorCode, Context, Error, Result};
 use crate::format::{DecodeError, Decoder, Nulled};
 use crate::frame::BATCH_BYTES;
 use crate::journal::Head;
@@ -27,7 +27,7 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::{Int8Type, Int16Type, Int32Type, Int64Type};
 use arrow_array::{Array, BooleanArray, RecordBatch, RecordBatchOptions};
 use arrow_schema::{DataType as Arrow, SchemaRef};
-use ef_proto::connector::{MqttAck, MqttKey, MqttSource as Options};
+use ef_proto::connector::{MqttAckMode, MqttDedupKey, MqttSourceOptions as Options};
 use ef_proto::counters::Counter;
 use ef_proto::ids::Epoch;
 use ef_proto::plan;
@@ -60,7 +60,7 @@ pub struct MqttSource {
     job: String,
     /// Set when the job cannot be resumed after this deployment: the broker then deletes the sessions.
     last: Arc<AtomicBool>,
-    ack: MqttAck,
+    ack: MqttAckMode,
     filters: Vec<String>,
     /// Filters of earlier revisions of the job that a session may still have.
     old_filters: Vec<String>,
@@ -112,16 +112,16 @@ impl MqttSource {
         let (decoded, metadata) = source.decoded_and_metadata();
         let key = match options.dedup.as_ref().map(|dedup| &dedup.key) {
             None => Key::None,
-            Some(MqttKey::UserProperty(name)) => Key::Property(name.clone()),
-            Some(MqttKey::Column(name)) => {
+            Some(MqttDedupKey::UserProperty(name)) => Key::Property(name.clone()),
+            Some(MqttDedupKey::Column(name)) => {
                 let at = source.physical.index_of(name);
-                Key::Column(at.ok_or_else(|| Error::new(Code::Internal, format!("column `{name}` was pruned")))?)
+                Key::Column(at.ok_or_else(|| Error::new(ErrorCode::Internal, format!("column `{name}` was pruned")))?)
             }
         };
         let decoder = crate::formats::decoder(format, &decoded, place)?;
         // A process without durable state has no log that outlives a deployment.
         let options = &Options {
-            ack: if place.durable.is_some() { options.ack } else { MqttAck::Checkpoint },
+            ack: if place.durable.is_some() { options.ack } else { MqttAckMode::Checkpoint },
             ..options.clone()
         };
         let restored = position::read(restored, options.ack)?;
@@ -192,7 +192,7 @@ impl MqttSource {
                 if self.rows.len() >= BATCH_ROWS || *bytes >= BATCH_BYTES as u64 || self.odd.rows.len() >= ERRORS_MAX {
                     break;
                 }
-                if self.ack == MqttAck::Checkpoint {
+                if self.ack == MqttAckMode::Checkpoint {
                     record.apply(&mut slot.outstanding);
                 }
                 let (number, emit) = (slot.next, slot.next >= slot.emit_from);

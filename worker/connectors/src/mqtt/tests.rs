@@ -15,11 +15,11 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use arrow_array::{Int64Array, RecordBatch};
 use broker::{Broker, Said};
-use ef_proto::connector::{Options, SinkConnector, SourceConnector};
+use ef_proto::connector::{TableOptions, SinkConnector, SourceConnector};
 use ef_proto::counters::Counter;
 use ef_proto::ids::Epoch;
 use ef_proto::plan;
-use ef_proto::rpc::{Obstacle, ObstacleKind};
+use ef_proto::rpc::{SubtaskStall, SubtaskStallKind};
 use ef_proto::schema::{DataType, Field, Schema};
 use ef_store::Space;
 use std::path::Path;
@@ -36,11 +36,11 @@ fn schema() -> Schema {
     Schema::new(vec![Field::new("id", DataType::Int64, true)])
 }
 
-fn options(broker: &Broker, more: &[(&str, &str)]) -> Options {
+fn options(broker: &Broker, more: &[(&str, &str)]) -> TableOptions {
     let url = broker.url();
     let all = [("connector", "mqtt"), ("url", &url), ("topic", "a"), ("format", "json")];
     let all = all.iter().chain(more).map(|(key, value)| (key.to_string(), value.to_string()));
-    Options::new("t", all.collect())
+    TableOptions::new("t", all.collect())
 }
 
 /// A subtask context of job `job`, with this directory for durable connector data.
@@ -159,7 +159,7 @@ fn fill_the_disk(retained: usize, checkpoints: u64) {
     }
     assert!(!source.wants_checkpoint(), "another one would not help");
     let obstacle = place.obstacles.worst().expect("people are told");
-    assert_eq!((obstacle.kind, obstacle.what.as_str()), (ObstacleKind::Disk, "the disk is full"));
+    assert_eq!((obstacle.kind, obstacle.what.as_str()), (SubtaskStallKind::Disk, "the disk is full"));
     free.store(1 << 30, Ordering::Relaxed);
     assert_eq!(client.next(), Said::Ack(PUBACK, 2), "on the same connection");
     assert_eq!(place.obstacles.worst(), None);
@@ -169,7 +169,7 @@ fn fill_the_disk(retained: usize, checkpoints: u64) {
 }
 
 /// Waits until the broker is reported as unreachable, or as reachable again.
-fn until_told(place: &Place, away: bool) -> Option<Obstacle> {
+fn until_told(place: &Place, away: bool) -> Option<SubtaskStall> {
     let deadline = Instant::now() + PATIENCE;
     loop {
         let told = place.obstacles.worst();
@@ -186,7 +186,7 @@ fn hang_up(broker: &Broker, place: &Place) {
     drop(broker.accept(false));
     let told = until_told(place, true).expect("it is away");
     let expected = broker.url().replace("mqtt://", "MQTT broker ");
-    assert!(told.kind == ObstacleKind::Server && told.what.starts_with(&expected), "{told:?}");
+    assert!(told.kind == SubtaskStallKind::Server && told.what.starts_with(&expected), "{told:?}");
     let _client = broker.accept(false);
     until_told(place, false);
 }

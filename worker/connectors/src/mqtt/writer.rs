@@ -9,7 +9,7 @@ use super::shared::{Held, Shared};
 use crate::journal::{Disk, Head, Journal};
 use crate::metrics::Reporter;
 use crate::room::Room;
-use ef_proto::rpc::ObstacleKind;
+use ef_proto::rpc::SubtaskStallKind;
 use std::io::ErrorKind;
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
@@ -50,7 +50,7 @@ pub fn run<D: Disk>(
             let floor = shared.floor();
             let (kind, lack) =
                 if room.intake(log.journal.bytes(), unread(&log.journal, shared.read())) < chunk.len() as u64 {
-                    (ObstacleKind::Disk, room.shortage())
+                    (SubtaskStallKind::Disk, room.shortage())
                 } else {
                     match log.append(&chunk, &outstanding) {
                         Appended::Durable(end) => {
@@ -68,15 +68,15 @@ pub fn run<D: Disk>(
                             shared.reported();
                             break;
                         }
-                        Appended::Full => (ObstacleKind::Room, "its log is full ('ingest.log.max-size')".into()),
+                        Appended::Full => (SubtaskStallKind::Room, "its log is full ('ingest.log.max-size')".into()),
                         // The failed write has left the log unchanged.
                         Appended::Failed(_, error) if error.kind() == ErrorKind::StorageFull => {
-                            (ObstacleKind::Disk, room.shortage())
+                            (SubtaskStallKind::Disk, room.shortage())
                         }
                         Appended::Failed(next, error) => {
                             tracing::error!("{name}: cannot write the ingest log: {error}; nothing is acknowledged");
                             broken = true;
-                            disk.meets(ObstacleKind::Disk, format!("its ingest log cannot be written: {error}"));
+                            disk.meets(SubtaskStallKind::Disk, format!("its ingest log cannot be written: {error}"));
                             let outstanding = log.outstanding().clone();
                             if reports.blocking_send(Report::Lost { next, outstanding }).is_err() {
                                 return;

@@ -2,7 +2,7 @@
 //! names past the guard), and limits on time and response size.
 
 use super::guard::Guard;
-use crate::error::{Code, Context, Error, Result};
+use crate::error::{ErrorCode, Context, Error, Result};
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::{Client, Response, StatusCode, Url, redirect};
 use std::net::IpAddr;
@@ -90,11 +90,11 @@ pub fn body_of(status: StatusCode) -> Body {
     }
 }
 
-/// The error of a request without a response. It omits the URL, which may hold a secret. [`Code::Invalid`]: the guard
+/// The error of a request without a response. It omits the URL, which may hold a secret. [`ErrorCode::Invalid`]: the guard
 /// denies the service; otherwise a retry may succeed.
 pub fn failed(error: reqwest::Error) -> Error {
     let error = error.without_url();
-    let code = if chain(&error).any(|cause| cause.is::<Denied>()) { Code::Invalid } else { Code::Unavailable };
+    let code = if chain(&error).any(|cause| cause.is::<Denied>()) { ErrorCode::Invalid } else { ErrorCode::Unavailable };
     Error::new(code, chain(&error).map(|cause| cause.to_string()).collect::<Vec<_>>().join(": "))
 }
 

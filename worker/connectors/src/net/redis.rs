@@ -5,10 +5,10 @@ use super::guard::Guard;
 use super::mask::Masks;
 use super::retry::Trouble;
 use crate::Place;
-use crate::error::{Code, Error, Result};
+use crate::error::{ErrorCode, Error, Result};
 use crate::secrets::Secrets;
-use ef_proto::connector::RedisServer;
-use ef_proto::secret::{Revealed, Template};
+use ef_proto::connector::RedisServerOptions;
+use ef_proto::secret::{SecretString, SecretTemplate};
 use redis::io::tcp::TcpSettings;
 use redis::{
     Client, Connection, ConnectionAddr, ErrorKind, IntoConnectionInfo, RedisConnectionInfo, RedisError, RedisResult,
@@ -19,7 +19,7 @@ use std::time::Duration;
 
 /// Opens connections to a Redis server. Secrets are resolved for each connection, so that it uses rotated ones.
 pub struct Dialler {
-    server: RedisServer,
+    server: RedisServerOptions,
     secrets: Secrets,
     guard: Guard,
     /// Masks the secrets of the current connection.
@@ -28,7 +28,7 @@ pub struct Dialler {
 
 impl Dialler {
     /// Creates the dialler without connecting. Fails if a secret is missing.
-    pub fn new(server: &RedisServer, place: &Place) -> Result<Dialler> {
+    pub fn new(server: &RedisServerOptions, place: &Place) -> Result<Dialler> {
         let dialler = Dialler {
             server: server.clone(),
             secrets: place.secrets.clone(),
@@ -39,8 +39,8 @@ impl Dialler {
         Ok(dialler)
     }
 
-    fn identity(&self) -> Result<(Option<Revealed>, Option<Revealed>)> {
-        let reveal = |template: &Option<Template>| template.as_ref().map(|t| self.secrets.reveal(t)).transpose();
+    fn identity(&self) -> Result<(Option<SecretString>, Option<SecretString>)> {
+        let reveal = |template: &Option<SecretTemplate>| template.as_ref().map(|t| self.secrets.reveal(t)).transpose();
         Ok((reveal(&self.server.username)?, reveal(&self.server.password)?))
     }
 
@@ -53,7 +53,7 @@ impl Dialler {
         Trouble::Later(self.tell(what))
     }
 
-    pub fn never(&self, code: Code, what: impl std::fmt::Display) -> Trouble {
+    pub fn never(&self, code: ErrorCode, what: impl std::fmt::Display) -> Trouble {
         Trouble::Never(Error::new(code, self.tell(what)))
     }
 
@@ -61,11 +61,11 @@ impl Dialler {
         // A secret that is being rotated may be missing for a moment.
         let (username, password) = self.identity().map_err(|error| self.later(error))?;
         self.masks = Masks::new(password.iter().map(|password| password.expose().to_owned()));
-        let RedisServer { host, port, database, tls, .. } = &self.server;
+        let RedisServerOptions { host, port, database, tls, .. } = &self.server;
         let found = (host.as_str(), *port).to_socket_addrs().map_err(|error| self.later(error))?;
         let found: Vec<SocketAddr> = found.collect();
         for address in &found {
-            self.guard.admit(host, address.ip()).map_err(|why| self.never(Code::Invalid, why))?;
+            self.guard.admit(host, address.ip()).map_err(|why| self.never(ErrorCode::Invalid, why))?;
         }
         let mut identity = RedisConnectionInfo::default().set_db((*database).into());
         if let Some(username) = &username {
@@ -111,9 +111,9 @@ impl Dialler {
     pub fn sort(&self, error: &RedisError) -> Trouble {
         match error.kind() {
             ErrorKind::AuthenticationFailed => {
-                self.never(Code::Invalid, format!("{error}; expected the server's 'username' and 'password'"))
+                self.never(ErrorCode::Invalid, format!("{error}; expected the server's 'username' and 'password'"))
             }
-            ErrorKind::InvalidClientConfig => self.never(Code::Invalid, error),
+            ErrorKind::InvalidClientConfig => self.never(ErrorCode::Invalid, error),
             ErrorKind::Server(_) | ErrorKind::Extension => {
                 let refusal = Refusal::from(error);
                 if refusal.passes() { self.later(refusal) } else { self.never(refusal.code(), refusal) }
@@ -160,8 +160,8 @@ impl Refusal {
 
     /// The error code. Out of memory is the server's problem, possibly caused by another client; all other errors are
     /// the statement's fault.
-    pub fn code(&self) -> Code {
-        if self.code == "OOM" { Code::Unavailable } else { Code::Invalid }
+    pub fn code(&self) -> ErrorCode {
+        if self.code == "OOM" { ErrorCode::Unavailable } else { ErrorCode::Invalid }
     }
 }
 
@@ -196,8 +196,8 @@ mod tests {
         assert!(busy.passes());
         assert_eq!(busy.to_string(), "BUSY Redis is busy running a script");
         let wrong = of("WRONGTYPE", "Operation against a key");
-        assert!(!wrong.passes() && wrong.code() == Code::Invalid);
+        assert!(!wrong.passes() && wrong.code() == ErrorCode::Invalid);
         assert!(wrong.to_string().starts_with("WRONGTYPE Operation against a key; expected a 'key.prefix'"), "{wrong}");
-        assert_eq!(of("OOM", "").code(), Code::Unavailable);
+        assert_eq!(of("OOM", "").code(), ErrorCode::Unavailable);
     }
 }

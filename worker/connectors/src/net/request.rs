@@ -3,14 +3,14 @@
 use crate::error::{Error, Result};
 use crate::secrets::Secrets;
 use chrono::{DateTime, NaiveDateTime, Utc};
-use ef_proto::secret::Template;
+use ef_proto::secret::SecretTemplate;
 use reqwest::header::{DATE, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER};
 
 /// Adds a table's headers, with their secrets resolved, to a request, and returns the values to mask in messages.
 /// `wrong` builds an error that names the table.
 pub fn add_headers(
     headers: &mut HeaderMap,
-    given: &[(String, Template)],
+    given: &[(String, SecretTemplate)],
     secrets: &Secrets,
     wrong: impl Fn(&str) -> Error,
 ) -> Result<Vec<String>> {

@@ -7,8 +7,8 @@ use arrow_array::Array;
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Int32Type, Int64Type};
 
-fn spec(table: Option<NexmarkTable>, events: u64) -> Nexmark {
-    Nexmark {
+fn spec(table: Option<NexmarkTable>, events: u64) -> NexmarkOptions {
+    NexmarkOptions {
         table,
         events: Some(events),
         event_rate: 1000,
@@ -19,7 +19,7 @@ fn spec(table: Option<NexmarkTable>, events: u64) -> Nexmark {
     }
 }
 
-fn all(spec: &Nexmark, physical: &Schema, parallelism: u32) -> Vec<String> {
+fn all(spec: &NexmarkOptions, physical: &Schema, parallelism: u32) -> Vec<String> {
     let mut lines = Vec::new();
     let mut encoder = crate::format::encode::lines(physical, false);
     for index in 0..parallelism {
@@ -42,7 +42,7 @@ fn all(spec: &Nexmark, physical: &Schema, parallelism: u32) -> Vec<String> {
 
 #[test]
 fn events_are_the_same_at_any_parallelism() {
-    let physical = Schema::new(Nexmark::columns(None));
+    let physical = Schema::new(NexmarkOptions::columns(None));
     let alone = all(&spec(None, 10_000), &physical, 1);
     assert_eq!(alone.len(), 10_000);
     assert_eq!(alone, all(&spec(None, 10_000), &physical, 3));
@@ -50,11 +50,11 @@ fn events_are_the_same_at_any_parallelism() {
 
 #[test]
 fn a_flat_table_has_the_rows_of_the_nested_one() {
-    let nested = all(&spec(None, 5_003), &Schema::new(Nexmark::columns(None)), 1);
+    let nested = all(&spec(None, 5_003), &Schema::new(NexmarkOptions::columns(None)), 1);
     for (table, name) in
         [(NexmarkTable::Person, "person"), (NexmarkTable::Auction, "auction"), (NexmarkTable::Bid, "bid")]
     {
-        let flat = all(&spec(Some(table), 5_003), &Schema::new(Nexmark::columns(Some(table))), 2);
+        let flat = all(&spec(Some(table), 5_003), &Schema::new(NexmarkOptions::columns(Some(table))), 2);
         let mut objects: Vec<String> = Vec::new();
         for line in &nested {
             let event: serde_json::Value = serde_json::from_str(line).expect("json");
@@ -73,7 +73,7 @@ fn a_flat_table_has_the_rows_of_the_nested_one() {
 
 #[test]
 fn shares_of_events_bids_and_prices_follow_the_model() {
-    let mut events = Events::new(&spec(None, 0), &Schema::new(Nexmark::columns(None)));
+    let mut events = Events::new(&spec(None, 0), &Schema::new(NexmarkOptions::columns(None)));
     let batch = events.make(100_000..200_000, 0, 0).expect("makes");
     let kinds = batch.column(0).as_primitive::<Int32Type>();
     let count = |kind| kinds.values().iter().filter(|k| **k == kind).count();

@@ -15,7 +15,7 @@ use crate::{
     error::{Error, Result},
     lookup::Driver,
 };
-use ef_proto::connector::{Changelog, Format, Guarantee, Json, OptionError, Options};
+use ef_proto::connector::{SinkChangelogMode, TableFormat, SinkGuarantee, JsonOptions, OptionError, TableOptions};
 #[cfg(feature = "postgres")]
 use ef_proto::{plan, schema::Schema};
 use options::{ALL, Settings};
@@ -47,7 +47,7 @@ impl Connector for Postgres {
         if self.0.name == JDBC.0.name { &JDBC.0 } else { &POSTGRES.0 }
     }
 
-    fn reads(&self, table: &Table<'_>, options: &mut Options) -> std::result::Result<Reads, OptionError> {
+    fn reads(&self, table: &Table<'_>, options: &mut TableOptions) -> std::result::Result<Reads, OptionError> {
         let settings = Settings::parse(table, options)?;
         options.with_prefix("lookup.");
         let column = settings.scan_column(table, options)?;
@@ -56,7 +56,7 @@ impl Connector for Postgres {
         Ok(Reads { text, identity: format!("{} by {column}", settings.identity()), bounded, format: None })
     }
 
-    fn writes(&self, table: &Table<'_>, options: &mut Options) -> std::result::Result<Writes, OptionError> {
+    fn writes(&self, table: &Table<'_>, options: &mut TableOptions) -> std::result::Result<Writes, OptionError> {
         let settings = Settings::parse(table, options)?;
         options.with_prefix("lookup.");
         let keyed = !table.primary_key.is_empty();
@@ -66,18 +66,18 @@ impl Connector for Postgres {
             identity = settings.identity();
         }
         let guarantee = match (settings.sink.exactly_once, keyed) {
-            (true, _) => Guarantee::ExactlyOnce,
-            (false, true) => Guarantee::Idempotent,
-            (false, false) => Guarantee::AtLeastOnce,
+            (true, _) => SinkGuarantee::ExactlyOnce,
+            (false, true) => SinkGuarantee::Idempotent,
+            (false, false) => SinkGuarantee::AtLeastOnce,
         };
-        let changelog = if keyed { Changelog::Upsert } else { Changelog::Refused };
+        let changelog = if keyed { SinkChangelogMode::Upsert } else { SinkChangelogMode::Refused };
         Ok(Writes { text, identity, changelog, guarantee, format: None })
     }
 
-    fn looks_up(&self, table: &Table<'_>, options: &mut Options) -> std::result::Result<LooksUp, OptionError> {
+    fn looks_up(&self, table: &Table<'_>, options: &mut TableOptions) -> std::result::Result<LooksUp, OptionError> {
         let settings = Settings::parse(table, options)?;
         // The server answers with an array of objects for each key.
-        Ok(LooksUp { text: settings.describe(), keys: vec![], format: Some(Format::Json(Json::default())) })
+        Ok(LooksUp { text: settings.describe(), keys: vec![], format: Some(TableFormat::Json(JsonOptions::default())) })
     }
 
     #[cfg(feature = "postgres")]

@@ -2,76 +2,76 @@
 
 use super::name::TableName;
 use crate::connector::Table;
-use ef_proto::connector::{Opt, OptionError, Options, parse_duration_ms, parse_memory_bytes};
+use ef_proto::connector::{OptionSpec, OptionError, TableOptions, parse_duration_ms, parse_memory_bytes};
 use ef_proto::schema::DataType;
-use ef_proto::secret::Template;
+use ef_proto::secret::SecretTemplate;
 
-const URL: Opt = Opt::new(
+const URL: OptionSpec = OptionSpec::new(
     "url",
     "an address like 'postgresql://host:5432/database'",
     "URL of the server and database. `?sslmode=verify-full` enables TLS.",
 );
-const TABLE: Opt =
-    Opt::new("table-name", "a name like 'readings' or 'plant.readings'", "Name of the table, used exactly as written.");
-const USERNAME: Opt = Opt::new("username", "a name", "The role used for reading and writing.");
-const PASSWORD: Opt = Opt::new("password", "'${secret:name}'", "The role's password.");
-const CA: Opt = Opt::new(
+const TABLE: OptionSpec =
+    OptionSpec::new("table-name", "a name like 'readings' or 'plant.readings'", "Name of the table, used exactly as written.");
+const USERNAME: OptionSpec = OptionSpec::new("username", "a name", "The role used for reading and writing.");
+const PASSWORD: OptionSpec = OptionSpec::new("password", "'${secret:name}'", "The role's password.");
+const CA: OptionSpec = OptionSpec::new(
     "tls.ca.pem",
     "PEM text",
     "CA certificates for verifying the server. Defaults to the system's root certificates.",
 );
-const CONNECT: Opt =
-    Opt::new("connect.timeout", "a duration like '5 s'", "Timeout for establishing a connection.").or("10 s");
-const COMMAND: Opt =
-    Opt::new("command.timeout", "a duration like '30 s'", "Timeout for a response from the server.").or("60 s");
-const DRIVER: Opt = Opt::new("driver", "anything", "Ignored; accepted for Flink compatibility.");
-const FLUSH_ROWS: Opt =
-    Opt::new("sink.buffer-flush.max-rows", "an integer greater than 0", "Maximum number of rows per batch.").or("5000");
-const FLUSH_BYTES: Opt =
-    Opt::new("sink.buffer-flush.max-bytes", "a size like '1 mb'", "Maximum size of a batch.").or("1 mb");
-const FLUSH_MS: Opt = Opt::new(
+const CONNECT: OptionSpec =
+    OptionSpec::new("connect.timeout", "a duration like '5 s'", "Timeout for establishing a connection.").or("10 s");
+const COMMAND: OptionSpec =
+    OptionSpec::new("command.timeout", "a duration like '30 s'", "Timeout for a response from the server.").or("60 s");
+const DRIVER: OptionSpec = OptionSpec::new("driver", "anything", "Ignored; accepted for Flink compatibility.");
+const FLUSH_ROWS: OptionSpec =
+    OptionSpec::new("sink.buffer-flush.max-rows", "an integer greater than 0", "Maximum number of rows per batch.").or("5000");
+const FLUSH_BYTES: OptionSpec =
+    OptionSpec::new("sink.buffer-flush.max-bytes", "a size like '1 mb'", "Maximum size of a batch.").or("1 mb");
+const FLUSH_MS: OptionSpec = OptionSpec::new(
     "sink.buffer-flush.interval",
     "a duration like '1 s'",
     "Maximum time before a batch is flushed. With 0, only the other limits and checkpoints flush it.",
 )
 .or("1 s");
-const GUARANTEE: Opt = Opt::new(
+const GUARANTEE: OptionSpec = OptionSpec::new(
     "sink.delivery-guarantee",
     "'at-least-once' or 'exactly-once'",
     "With `exactly-once`, rows are written after their checkpoint completes, in one transaction with a commit marker.",
 )
 .or("at-least-once");
-const MARKS: Opt = Opt::new(
+const MARKS: OptionSpec = OptionSpec::new(
     "sink.marks-table",
     "the name of a table",
     "Table for the commit markers, in the schema of the target table.",
 )
 .or("edgeflow_marks");
-const RETRIES: Opt = Opt::new(
+const RETRIES: OptionSpec = OptionSpec::new(
     "sink.max-retries",
     "an integer, or nothing to retry forever",
     "Maximum number of retries per batch while the server is unreachable.",
 );
-const SCAN_COLUMN: Opt = Opt::new(
+const SCAN_COLUMN: OptionSpec = OptionSpec::new(
     "scan.column",
     "the name of a column",
     "An increasing column that determines the read order. Defaults to the first PRIMARY KEY column.",
 );
-const SCAN_INTERVAL: Opt = Opt::new(
+const SCAN_INTERVAL: OptionSpec = OptionSpec::new(
     "scan.interval",
     "a duration like '1 s'",
     "Polling interval for new rows. If unset, the table is read once.",
 );
-const SCAN_DELAY: Opt = Opt::new(
+const SCAN_DELAY: OptionSpec = OptionSpec::new(
     "scan.delay",
     "a duration like '10 s'",
     "Delay before new rows are read, to allow for transactions that commit out of order.",
 )
 .or("0 s");
-const FETCH: Opt =
-    Opt::new("scan.fetch-size", "an integer greater than 0", "Number of rows fetched at a time.").or("5000");
+const FETCH: OptionSpec =
+    OptionSpec::new("scan.fetch-size", "an integer greater than 0", "Number of rows fetched at a time.").or("5000");
 
-pub const ALL: &[&Opt] = &[
+pub const ALL: &[&OptionSpec] = &[
     &URL,
     &TABLE,
     &USERNAME,
@@ -107,9 +107,9 @@ pub struct Server {
     pub port: u16,
     pub database: String,
     pub tls: bool,
-    pub ca: Option<Template>,
-    pub username: Option<Template>,
-    pub password: Option<Template>,
+    pub ca: Option<SecretTemplate>,
+    pub username: Option<SecretTemplate>,
+    pub password: Option<SecretTemplate>,
     pub connect_timeout_ms: u64,
     /// Maximum time without data while a response is awaited.
     pub command_timeout_ms: u64,
@@ -138,7 +138,7 @@ pub struct ScanSettings {
 }
 
 impl Settings {
-    pub fn parse(table: &Table<'_>, options: &mut Options) -> Result<Settings, OptionError> {
+    pub fn parse(table: &Table<'_>, options: &mut TableOptions) -> Result<Settings, OptionError> {
         let server = Server::parse(options)?;
         let name = TABLE.get(options, TableName::parse)?;
         DRIVER.read(options, |_| Some(()))?;
@@ -170,7 +170,7 @@ impl Settings {
     }
 
     /// The column in whose order the table is read.
-    pub fn scan_column(&self, table: &Table<'_>, options: &Options) -> Result<String, OptionError> {
+    pub fn scan_column(&self, table: &Table<'_>, options: &TableOptions) -> Result<String, OptionError> {
         let found = self.scan.column.as_ref().or(table.primary_key.first());
         let what = "option 'scan.column' is missing, expected a column that grows with every new row, or a PRIMARY KEY";
         found.cloned().ok_or_else(|| options.error(SCAN_COLUMN.name, what.into()))
@@ -196,7 +196,7 @@ fn has_counterpart(ty: &DataType) -> bool {
 }
 
 impl Server {
-    fn parse(options: &mut Options) -> Result<Server, OptionError> {
+    fn parse(options: &mut TableOptions) -> Result<Server, OptionError> {
         let url = URL.text(options)?;
         // The part before an `@` may be a password, so the error does not quote the URL.
         if url.contains('@') || url.contains("password=") {
@@ -285,7 +285,7 @@ mod tests {
         let map = given.iter().chain(more).map(|(key, text)| (key.to_string(), text.to_string())).collect();
         let columns = Schema::new(vec![Field::new("id", DataType::Int64, false)]);
         let table = Table { name: "t", columns: &columns, primary_key: &[], changelog: false };
-        let mut options = Options::new("t", map);
+        let mut options = TableOptions::new("t", map);
         let settings = Settings::parse(&table, &mut options)?;
         options.finish().map(|()| settings)
     }
@@ -301,7 +301,7 @@ mod tests {
 
     #[test]
     fn manual_has_each_option_with_its_default() {
-        let row = |opt: &&Opt| {
+        let row = |opt: &&OptionSpec| {
             let default = opt.default.map(|text| format!("`{text}`")).unwrap_or_default();
             format!("| `{}` | {default} | {} |\n", opt.name, opt.help)
         };

@@ -9,7 +9,7 @@
 use super::pending::Batch;
 use crate::error::{Context, Error, Result};
 use bytes::Buf;
-use ef_proto::connector::RedisSink;
+use ef_proto::connector::RedisSinkOptions;
 use ef_proto::ids::Epoch;
 use std::io::Read;
 
@@ -102,7 +102,7 @@ pub fn too_much(table: &str, bytes: usize, limit: usize) -> Error {
 }
 
 /// Whether rows are written only after their checkpoint has completed.
-pub fn waits(options: &RedisSink) -> bool {
+pub fn waits(options: &RedisSinkOptions) -> bool {
     options.exactly_once && options.mode.upserts()
 }
 

@@ -2,12 +2,12 @@
 
 use super::command::{begin, word};
 use super::pending::Pending;
-use crate::error::{Code, Error, Result};
+use crate::error::{ErrorCode, Error, Result};
 use crate::format::encode::text::Texts;
 use crate::format::encode::view::View;
 use crate::format::encode::{Encoder, encoder, row_kinds};
 use arrow_array::RecordBatch;
-use ef_proto::connector::{Format, RedisMode, RedisSink};
+use ef_proto::connector::{TableFormat, RedisMode, RedisSinkOptions};
 use ef_proto::schema::{RowKind, Schema};
 
 pub struct Rows {
@@ -62,8 +62,8 @@ impl Prepared<'_> {
 impl Rows {
     /// `schema` excludes `_op`; `keys`: indices of the PRIMARY KEY's columns.
     pub fn new(
-        options: &RedisSink,
-        format: Option<&Format>,
+        options: &RedisSinkOptions,
+        format: Option<&TableFormat>,
         schema: &Schema,
         keys: &[usize],
         changelog: bool,
@@ -210,7 +210,7 @@ impl Rows {
         if present == 0 {
             let what =
                 format!("table `{table}`: a row of NULLs only has no fields for a stream's entry, expected a 'format'");
-            return Err(Error::new(Code::Invalid, what));
+            return Err(Error::new(ErrorCode::Invalid, what));
         }
         into.add(key, |out| {
             begin(out, 3 + 2 * present + if maxlen.is_some() { 3 } else { 0 });

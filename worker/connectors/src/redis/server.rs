@@ -6,10 +6,10 @@ use super::pending::Batch;
 use super::rival::{Name, rivals};
 use crate::Place;
 use crate::delivery::{Carrier, Outcome};
-use crate::error::{Code, Result};
+use crate::error::{ErrorCode, Result};
 use crate::net::redis::{Dialler, Refusal};
 use crate::net::retry::Trouble;
-use ef_proto::connector::RedisServer;
+use ef_proto::connector::RedisServerOptions;
 use ef_proto::keys::hash_bytes;
 use redis::{Connection, ErrorKind, RedisError, Value};
 
@@ -33,7 +33,7 @@ impl From<Trouble> for Outcome {
 impl Server {
     /// Creates the client without connecting, so a server that is unreachable at the start is waited for. Fails if a
     /// secret is missing.
-    pub fn new(options: &RedisServer, place: &Place) -> Result<Server> {
+    pub fn new(options: &RedisServerOptions, place: &Place) -> Result<Server> {
         Ok(Server {
             dialler: Dialler::new(options, place)?,
             name: Name {
@@ -75,7 +75,7 @@ impl Server {
         match self.end_rivals(connection) {
             Ok(None) => Ok(()),
             Ok(Some(newer)) => Err(self.dialler.never(
-                Code::Conflict,
+                ErrorCode::Conflict,
                 format!("deployment {newer} of this job writes there, and this one is {}", self.name.incarnation),
             )),
             Err(error) => {

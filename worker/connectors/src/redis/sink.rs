@@ -11,7 +11,7 @@ use crate::error::Result;
 use crate::net::retry::Policy;
 use crate::{CommitPermit, Place, Sink};
 use arrow_array::RecordBatch;
-use ef_proto::connector::{Format, RedisSink as Options};
+use ef_proto::connector::{TableFormat, RedisSinkOptions as Options};
 use ef_proto::ids::Epoch;
 use ef_proto::plan;
 use ef_proto::schema::{RowKind, Schema};
@@ -43,7 +43,7 @@ impl RedisSink {
         place: &Place,
         restored: &[Vec<u8>],
     ) -> Result<RedisSink> {
-        let format: Option<&Format> = sink.format.as_ref();
+        let format: Option<&TableFormat> = sink.format.as_ref();
         let server = Server::new(&options.server, place)?;
         let outbox = start(server, Policy { retries_max: options.max_retries }, place, "redis")?;
         // The restored batches may not have been written yet. They are written before the next checkpoint, so no newer

@@ -4,8 +4,8 @@ use super::{FORMATS, TYPED};
 use crate::connector::{About, Use};
 use crate::{parse_lookup, parse_sink, parse_source};
 use ef_proto::connector::lookup::LookupOptions;
-use ef_proto::connector::{Given, Opt, OptionError, Options, SourceCommon, listed, protobuf};
-use ef_proto::schema::{DataType, Field, Schema, Unit};
+use ef_proto::connector::{DeferredOptions, OptionSpec, OptionError, TableOptions, CommonTableOptions, option_lists, protobuf};
+use ef_proto::schema::{DataType, Field, Schema, TimestampUnit};
 use std::collections::BTreeSet;
 
 type Pairs<'a> = &'a [(&'a str, &'a str)];
@@ -64,15 +64,15 @@ const FOREIGN: &[(&str, &[&str])] =
     &[("redis", &["method"]), ("http", &["ttl", "stream.maxlen"]), ("upsert-kafka", &["key.fields"])];
 
 /// Parses a table, and returns the result and the options that the parsers read. `columns` are all its columns, and also its key.
-fn parsed(connector: &str, used: Use, pairs: Pairs, columns: Vec<Field>) -> (Result<(), OptionError>, Options) {
+fn parsed(connector: &str, used: Use, pairs: Pairs, columns: Vec<Field>) -> (Result<(), OptionError>, TableOptions) {
     let own = ("connector", connector);
     let map = pairs.iter().chain([&own]).map(|(key, value)| (key.to_string(), value.to_string())).collect();
     let key: Vec<String> = match connector {
         "redis" | "upsert-kafka" => vec!["X".into()],
         _ => vec![],
     };
-    let given = Given::new("t", &map, &Schema::new(columns), &key);
-    let mut options = Options::new("t", map);
+    let given = DeferredOptions::new("t", &map, &Schema::new(columns), &key);
+    let mut options = TableOptions::new("t", map);
     let result = match used {
         Use::Read => parse_source(&given, &mut options).map(|_| ()),
         Use::Written => parse_sink(&given, &mut options).map(|_| ()),
@@ -87,14 +87,14 @@ fn columns(connector: &str) -> Vec<Vec<Field>> {
     match connector {
         // The options of `datagen` depend on the column's type.
         "datagen" => {
-            vec![one("X", DataType::Int32), one("X", DataType::String), one("X", DataType::Timestamp(Unit::Milli))]
+            vec![one("X", DataType::Int32), one("X", DataType::String), one("X", DataType::Timestamp(TimestampUnit::Milli))]
         }
         "nexmark" => vec![one("price", DataType::Int64)],
         _ => vec![[one("X", DataType::String), one("value", DataType::String)].concat()],
     }
 }
 
-fn names(options: &[&Opt]) -> BTreeSet<String> {
+fn names(options: &[&OptionSpec]) -> BTreeSet<String> {
     options.iter().map(|option| option.name.to_owned()).collect()
 }
 
@@ -108,7 +108,7 @@ fn listed_as(about: &About, key: &str) -> String {
 
 #[test]
 fn each_connector_lists_the_options_that_its_parser_asks_for() {
-    let every_table = names(listed::EVERY_TABLE);
+    let every_table = names(option_lists::EVERY_TABLE);
     let of_format = |key: &str| {
         let key = key.strip_prefix("key.").or(key.strip_prefix("value.")).unwrap_or(key);
         FORMATS.iter().any(|format| key.strip_prefix(format.name).is_some_and(|rest| rest.starts_with('.')))
@@ -196,10 +196,10 @@ fn each_format_lists_the_options_that_its_parser_asks_for() {
 
 #[test]
 fn options_of_every_table_are_those_that_the_parser_asks_for() {
-    let mut options = Options::new("t", Default::default());
-    SourceCommon::parse(&mut options).expect("none is required");
-    assert_eq!(names(listed::EVERY_TABLE), options.asked().map(str::to_owned).collect());
-    let mut options = Options::new("t", Default::default());
+    let mut options = TableOptions::new("t", Default::default());
+    CommonTableOptions::parse(&mut options).expect("none is required");
+    assert_eq!(names(option_lists::EVERY_TABLE), options.asked().map(str::to_owned).collect());
+    let mut options = TableOptions::new("t", Default::default());
     LookupOptions::parse(&mut options, 1, 1).expect("none is required");
-    assert_eq!(names(listed::EVERY_LOOKUP), options.asked().map(str::to_owned).collect());
+    assert_eq!(names(option_lists::EVERY_LOOKUP), options.asked().map(str::to_owned).collect());
 }

@@ -2,13 +2,13 @@
 
 use super::super::run::{Agent, AgentHandle, Means};
 use super::*;
-use ef_proto::connector::{Datagen, DatagenField, SinkConnector, SourceConnector};
+use ef_proto::connector::{DatagenOptions, DatagenField, SinkConnector, SourceConnector};
 use ef_proto::counters::Counter;
 use ef_proto::expr::Expr;
 use ef_proto::ids::{Epoch, Incarnation, JobId, WorkerId};
-use ef_proto::place::Constraint;
-use ef_proto::plan::{Edge, Output, Sink};
-use ef_proto::rpc::{Command, Event, Placement};
+use ef_proto::placement::PlacementConstraint;
+use ef_proto::plan::{PlanEdge, EdgeOutput, Sink};
+use ef_proto::rpc::{AgentCommand, DeploymentReport, RegionPlacement};
 use ef_proto::schema::{DataType, Field, Schema};
 use std::collections::BTreeMap;
 use std::sync::PoisonError;
@@ -20,13 +20,13 @@ const EPOCH: Epoch = Epoch(1);
 
 fn plan() -> Plan {
     let schema = Schema::new(vec![Field::new("id", DataType::Int64, true), Field::new("text", DataType::String, true)]);
-    let operator = |id, name: &str, kind| Operator {
+    let operator = |id, name: &str, kind| PlanOperator {
         id,
         name: name.into(),
         kind,
         parallelism: 2,
         schema: schema.clone(),
-        constraint: Constraint::default(),
+        constraint: PlacementConstraint::default(),
     };
     let fields = vec![
         DatagenField::Integer { min: 0, max: 1_000_000, distinct: None, null_rate: 0.0 },
@@ -34,7 +34,7 @@ fn plan() -> Plan {
     ];
     let source = Source {
         table: "in".into(),
-        connector: SourceConnector::Datagen(Datagen { rows_per_second: None, number_of_rows: None, seed: 1, fields }),
+        connector: SourceConnector::Datagen(DatagenOptions { rows_per_second: None, number_of_rows: None, seed: 1, fields }),
         format: None,
         physical: schema.clone(),
         metadata: vec![],
@@ -43,12 +43,12 @@ fn plan() -> Plan {
     };
     let sink =
         Sink { table: "out".into(), connector: SinkConnector::Blackhole, format: None, changelog: false, keys: vec![] };
-    let edge = Edge {
+    let edge = PlanEdge {
         from: SOURCE,
-        output: Output::Main,
+        output: EdgeOutput::Main,
         to: SINK,
         input: 0,
-        exchange: plan::Exchange::Hash(vec![0]),
+        exchange: plan::ExchangeStrategy::Hash(vec![0]),
         changelog: false,
     };
     Plan {
@@ -76,15 +76,15 @@ fn subtask(operator: OperatorId, index: u32) -> SubtaskId {
 }
 
 /// Worker 0 has the first source and the second sink, worker 1 the others.
-fn placement(here: u32, peers: &BTreeMap<WorkerId, String>) -> Placement {
+fn placement(here: u32, peers: &BTreeMap<WorkerId, String>) -> RegionPlacement {
     let tasks = [(SOURCE, 0, 0), (SOURCE, 1, 1), (SINK, 0, 1), (SINK, 1, 0)];
     let tasks = tasks.into_iter().map(|(operator, index, on)| (subtask(operator, index), worker(on))).collect();
-    Placement { here: worker(here), peers: peers.clone(), tasks }
+    RegionPlacement { here: worker(here), peers: peers.clone(), tasks }
 }
 
-fn deploy_to(here: u32, peers: &BTreeMap<WorkerId, String>) -> Command {
+fn deploy_to(here: u32, peers: &BTreeMap<WorkerId, String>) -> AgentCommand {
     let placement = placement(here, peers);
-    Command::Deploy(Box::new(Deploy {
+    AgentCommand::Deploy(Box::new(DeployRequest {
         plan: plan().encode(),
         placement,
         restore: None,
@@ -116,17 +116,17 @@ fn agent(work_dir: &std::path::Path, exchange: Option<Arc<Exchange>>) -> AgentHa
     Agent::start(id(), Means { config, clock: Arc::new(|| 0), exchange, bridges: Default::default() })
 }
 
-async fn next(agent: &mut AgentHandle) -> Event {
+async fn next(agent: &mut AgentHandle) -> DeploymentReport {
     let event = tokio::time::timeout(Duration::from_secs(20), agent.events.recv()).await;
     event.expect("something happens").expect("the agent is there")
 }
 
 /// Returns the next `count` events that `pick` accepts. Panics on a failure event.
-async fn all<T>(agent: &mut AgentHandle, count: usize, pick: impl Fn(&Event) -> Option<T>) -> Vec<T> {
+async fn all<T>(agent: &mut AgentHandle, count: usize, pick: impl Fn(&DeploymentReport) -> Option<T>) -> Vec<T> {
     let mut picked = Vec::new();
     while picked.len() < count {
         let event = next(agent).await;
-        assert!(!matches!(event, Event::Failed { .. } | Event::Declined { .. }), "{event:?}");
+        assert!(!matches!(event, DeploymentReport::Failed { .. } | DeploymentReport::Declined { .. }), "{event:?}");
         picked.extend(pick(&event));
     }
     picked
@@ -147,7 +147,7 @@ async fn running(work_dirs: &[tempfile::TempDir; 2]) -> Vec<AgentHandle> {
         work_dirs.iter().zip(&exchanges).map(|(work, exchange)| agent(work.path(), Some(exchange.clone()))).collect();
     for (here, agent) in (0..).zip(&mut agents) {
         agent.commands.send(deploy_to(here, &peers)).await.expect("the agent is there");
-        all(agent, 1, |event| (*event == Event::Running).then_some(())).await;
+        all(agent, 1, |event| (*event == DeploymentReport::Running).then_some(())).await;
     }
     agents
 }
@@ -156,7 +156,7 @@ fn directories() -> [tempfile::TempDir; 2] {
     [(); 2].map(|()| tempfile::tempdir().expect("a temporary directory"))
 }
 
-async fn tell(agents: &[AgentHandle], command: Command) {
+async fn tell(agents: &[AgentHandle], command: AgentCommand) {
     for agent in agents {
         agent.commands.send(command.clone()).await.expect("the agent is there");
     }
@@ -168,27 +168,27 @@ async fn job_on_two_workers_takes_checkpoints_ends_and_loses_no_row() {
     let mut agents = running(&work_dirs).await;
     let scratch = work_dirs[0].path().join("two-0-3");
     std::fs::create_dir_all(&scratch).expect("it may be written");
-    tell(&agents, Command::Trigger { epoch: EPOCH, generation: 0 }).await;
+    tell(&agents, AgentCommand::Trigger { epoch: EPOCH, generation: 0 }).await;
     for (here, agent) in (0..).zip(&mut agents) {
         let mut acked = all(agent, 2, |event| match event {
-            Event::Acked { epoch: EPOCH, subtask, .. } => Some(*subtask),
+            DeploymentReport::Acked { epoch: EPOCH, subtask, .. } => Some(*subtask),
             _ => None,
         })
         .await;
         acked.sort();
         assert_eq!(acked, [subtask(SOURCE, here), subtask(SINK, 1 - here)]);
     }
-    tell(&agents, Command::Stop { drain: true }).await;
+    tell(&agents, AgentCommand::Stop { drain: true }).await;
     for agent in &mut agents {
-        all(agent, 2, |event| matches!(event, Event::Ended { .. }).then_some(())).await;
+        all(agent, 2, |event| matches!(event, DeploymentReport::Ended { .. }).then_some(())).await;
     }
     let sent = rows(&agents, SOURCE, Counter::RowsOut);
     assert!(sent > 0);
     assert_eq!(rows(&agents, SINK, Counter::RowsIn), sent);
     assert!(scratch.exists());
-    tell(&agents, Command::Cancel).await;
+    tell(&agents, AgentCommand::Cancel).await;
     for agent in &mut agents {
-        all(agent, 1, |event| (*event == Event::Stopped).then_some(())).await;
+        all(agent, 1, |event| (*event == DeploymentReport::Stopped).then_some(())).await;
     }
     assert!(!scratch.exists());
 }
@@ -197,11 +197,11 @@ async fn job_on_two_workers_takes_checkpoints_ends_and_loses_no_row() {
 async fn cancel_on_one_worker_does_not_fail_the_other() {
     let work_dirs = directories();
     let mut agents = running(&work_dirs).await;
-    tell(&agents[..1], Command::Cancel).await;
-    all(&mut agents[0], 1, |event| (*event == Event::Stopped).then_some(())).await;
+    tell(&agents[..1], AgentCommand::Cancel).await;
+    all(&mut agents[0], 1, |event| (*event == DeploymentReport::Stopped).then_some(())).await;
     // The source can no longer send. The sink receives nothing and waits for a command.
-    tell(&agents[1..], Command::Cancel).await;
-    all(&mut agents[1], 1, |event| (*event == Event::Stopped).then_some(())).await;
+    tell(&agents[1..], AgentCommand::Cancel).await;
+    all(&mut agents[1], 1, |event| (*event == DeploymentReport::Stopped).then_some(())).await;
 }
 
 #[tokio::test]
@@ -215,9 +215,9 @@ async fn unreachable_placement_fails_deployment_and_names_the_worker() {
         let mut agent = agent(work.path(), exchange);
         let peers = BTreeMap::from([(worker(0), "127.0.0.1:1".to_string())]);
         tell(std::slice::from_ref(&agent), deploy_to(0, &peers)).await;
-        let Event::Failed { error, .. } = next(&mut agent).await else { panic!("it cannot run") };
+        let DeploymentReport::Failed { error, .. } = next(&mut agent).await else { panic!("it cannot run") };
         assert!(error.message.contains(expected), "{}", error.message);
-        assert_eq!(next(&mut agent).await, Event::Stopped);
+        assert_eq!(next(&mut agent).await, DeploymentReport::Stopped);
     }
 }
 
@@ -237,8 +237,8 @@ fn memory_is_divided_by_slots() {
 fn local_phase_of_a_window_takes_no_share_of_the_memory() {
     let window = |phase| {
         OperatorKind::WindowAggregate(plan::WindowAggregate {
-            window: plan::Window::Tumble { size_ms: 1, offset_ms: 0 },
-            time: plan::Time::Event { column: 0 },
+            window: plan::WindowKind::Tumble { size_ms: 1, offset_ms: 0 },
+            time: plan::TimeDomain::Event { column: 0 },
             ltz: false,
             zone: None,
             keys: vec![0],
@@ -247,18 +247,18 @@ fn local_phase_of_a_window_takes_no_share_of_the_memory() {
             late_output: false,
         })
     };
-    let with = |phases: &[plan::Phase]| {
+    let with = |phases: &[plan::AggregationPhase]| {
         let mut plan = plan();
         let mut operators = (3..).zip(phases).map(|(id, phase)| {
             let (id, kind) = (OperatorId(id), window(*phase));
-            Operator { id, kind, ..plan.operators[0].clone() }
+            PlanOperator { id, kind, ..plan.operators[0].clone() }
         });
-        let operators: Vec<Operator> = operators.by_ref().collect();
+        let operators: Vec<PlanOperator> = operators.by_ref().collect();
         plan.operators.extend(operators);
         plan
     };
     let here = |subtask: SubtaskId| subtask.index == 0;
-    assert_eq!(keyed_here(&with(&[plan::Phase::Single]), here), 1);
-    assert_eq!(keyed_here(&with(&[plan::Phase::Local, plan::Phase::Global]), here), 1);
-    assert_eq!(keyed_here(&with(&[plan::Phase::Local, plan::Phase::Global]), |_| true), 2, "two subtasks");
+    assert_eq!(keyed_here(&with(&[plan::AggregationPhase::Single]), here), 1);
+    assert_eq!(keyed_here(&with(&[plan::AggregationPhase::Local, plan::AggregationPhase::Global]), here), 1);
+    assert_eq!(keyed_here(&with(&[plan::AggregationPhase::Local, plan::AggregationPhase::Global]), |_| true), 2, "two subtasks");
 }

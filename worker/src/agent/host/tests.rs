@@ -6,12 +6,12 @@ use crate::agent::testing::plan;
 use crate::connector::Bridges;
 use crate::connector::sync::unpoisoned;
 use crate::testing::{Nobody, authority, credentials};
-use ef_proto::connector::{Compression, FilesystemSink, SinkConnector};
+use ef_proto::connector::{FileCompression, FilesystemSinkOptions, SinkConnector};
 use ef_proto::counters::Counter;
 use ef_proto::ids::{Epoch, Incarnation, JobId, OperatorId, SubtaskId, WorkerId};
-use ef_proto::place::Tier;
+use ef_proto::placement::Tier;
 use ef_proto::plan::Plan;
-use ef_proto::rpc::{Event, Order, OrderBody, Phase, Placement};
+use ef_proto::rpc::{DeploymentReport, CoordinatorMessage, CoordinatorMessageBody, DeploymentPhase, RegionPlacement};
 use ef_proto::wire::generated::agent as wire;
 use ef_proto::wire::generated::agent::agents_server::{Agents, AgentsServer};
 use ef_tls::{Current, Peer, Protocol, Role, accept};
@@ -69,36 +69,36 @@ fn coordinator_with(own: Option<Current>) -> (String, mpsc::Receiver<Stream>) {
 }
 
 impl Stream {
-    async fn report(&mut self) -> Report {
+    async fn report(&mut self) -> WorkerMessage {
         let report = soon("a report", self.reports.message()).await.expect("the stream holds");
         report.expect("the stream goes on").try_into().expect("well formed")
     }
 
-    async fn hello(&mut self) -> Hello {
+    async fn hello(&mut self) -> WorkerHello {
         match self.report().await {
-            Report::Hello(hello) => hello,
+            WorkerMessage::Hello(hello) => hello,
             other => panic!("the first report is {other:?}"),
         }
     }
 
     /// Returns the next event, skipping heartbeats and logs.
-    async fn event(&mut self) -> (u64, Event) {
+    async fn event(&mut self) -> (u64, DeploymentReport) {
         loop {
-            if let Report::Event { deployment, event } = self.report().await {
+            if let WorkerMessage::Event { deployment, event } = self.report().await {
                 return (deployment.incarnation.0, event);
             }
         }
     }
 
-    async fn send(&self, term: u64, body: OrderBody) {
-        let order = Order { term, body };
+    async fn send(&self, term: u64, body: CoordinatorMessageBody) {
+        let order = CoordinatorMessage { term, body };
         self.orders.send(Ok((&order).into())).await.expect("the worker listens");
     }
 
     async fn welcome(&self, term: u64) {
         self.send(
             term,
-            OrderBody::Welcome {
+            CoordinatorMessageBody::Welcome {
                 heartbeat_interval_ms: 50,
                 heartbeat_timeout_ms: 10_000,
                 deleted_sites: vec![],
@@ -109,8 +109,8 @@ impl Stream {
         .await;
     }
 
-    async fn order(&self, term: u64, incarnation: u64, command: Command) {
-        self.send(term, OrderBody::Command { deployment: id(incarnation), command }).await;
+    async fn order(&self, term: u64, incarnation: u64, command: AgentCommand) {
+        self.send(term, CoordinatorMessageBody::Command { deployment: id(incarnation), command }).await;
     }
 }
 
@@ -122,9 +122,9 @@ fn subtask(operator: u64, index: u32) -> SubtaskId {
     SubtaskId { operator: OperatorId(operator), index }
 }
 
-fn deploy(plan: &Plan, state: &str) -> Command {
-    let placement = Placement::solo(plan);
-    Command::Deploy(Box::new(Deploy {
+fn deploy(plan: &Plan, state: &str) -> AgentCommand {
+    let placement = RegionPlacement::solo(plan);
+    AgentCommand::Deploy(Box::new(DeployRequest {
         plan: plan.encode(),
         placement,
         restore: None,
@@ -153,7 +153,7 @@ impl Worker {
     fn start_with(coordinator: Coordinator, task_clock: task::Clock) -> Worker {
         let scratch = tempfile::tempdir().expect("a directory");
         let home = Home::open(&scratch.path().join("data")).expect("opens");
-        let identity = Hello {
+        let identity = WorkerHello {
             worker: WorkerId("w1".into()),
             boot: 7,
             version: "0".into(),
@@ -209,7 +209,7 @@ async fn running(streams: &mut mpsc::Receiver<Stream>, worker: &Worker, plan: &P
     stream.hello().await;
     stream.welcome(1).await;
     stream.order(1, 1, deploy(plan, &worker.state())).await;
-    assert_eq!(stream.event().await, (1, Event::Running));
+    assert_eq!(stream.event().await, (1, DeploymentReport::Running));
     stream
 }
 
@@ -222,7 +222,7 @@ async fn connector_data_of_cancelled_jobs_is_deleted() {
     let mut stream = soon("a stream", streams.recv()).await.expect("the worker dials");
     stream.hello().await;
     let ended_jobs = vec!["gone".into(), "never-here".into()];
-    let welcome = OrderBody::Welcome {
+    let welcome = CoordinatorMessageBody::Welcome {
         heartbeat_interval_ms: 50,
         heartbeat_timeout_ms: 10_000,
         deleted_sites: vec![],
@@ -231,8 +231,8 @@ async fn connector_data_of_cancelled_jobs_is_deleted() {
     };
     stream.send(1, welcome).await;
     // Commands are executed sequentially.
-    stream.order(1, 1, Command::Cancel).await;
-    assert_eq!(stream.event().await, (1, Event::Stopped));
+    stream.order(1, 1, AgentCommand::Cancel).await;
+    assert_eq!(stream.event().await, (1, DeploymentReport::Stopped));
     assert_eq!((kept("gone").exists(), kept("stays").exists()), (false, true));
     worker.stop().await;
 }
@@ -242,11 +242,11 @@ async fn deployment_runs_checkpoints_and_is_cancelled() {
     let (url, mut streams) = coordinator().await;
     let mut worker = Worker::start(vec![url]);
     let path = worker.scratch.path().join("out").display().to_string();
-    let sink = FilesystemSink {
+    let sink = FilesystemSinkOptions {
         path: path.clone(),
         rolling_bytes: 1 << 20,
         rolling_interval_ms: 60_000,
-        compression: Compression::None,
+        compression: FileCompression::None,
     };
     let mut stream = soon("a stream", streams.recv()).await.expect("the worker dials");
     let hello = stream.hello().await;
@@ -256,10 +256,10 @@ async fn deployment_runs_checkpoints_and_is_cancelled() {
     stream.welcome(3).await;
     soon("ready", &mut worker.ready).await.expect("told");
     stream.order(3, 1, deploy(&plan(SinkConnector::Filesystem(sink)), &worker.state())).await;
-    assert_eq!(stream.event().await, (1, Event::Running));
+    assert_eq!(stream.event().await, (1, DeploymentReport::Running));
     let load = soon("rows at the sink", async {
         loop {
-            if let Report::Heartbeat(load) = stream.report().await
+            if let WorkerMessage::Heartbeat(load) = stream.report().await
                 && load.subtasks.iter().any(|load| load.subtask == subtask(2, 0) && load.counts[Counter::RowsIn] > 0)
             {
                 return load;
@@ -268,23 +268,23 @@ async fn deployment_runs_checkpoints_and_is_cancelled() {
     })
     .await;
     assert!(load.resident_bytes > 0 && load.subtasks.len() == 3, "{load:?}");
-    stream.order(3, 1, Command::Trigger { epoch: Epoch(1), generation: 0 }).await;
+    stream.order(3, 1, AgentCommand::Trigger { epoch: Epoch(1), generation: 0 }).await;
     let mut acks = BTreeSet::new();
     while acks.len() < 3 {
         match stream.event().await {
-            (1, Event::Acked { epoch: Epoch(1), subtask, .. }) => {
+            (1, DeploymentReport::Acked { epoch: Epoch(1), subtask, .. }) => {
                 assert!(acks.insert(subtask), "{subtask} acked twice")
             }
             other => panic!("{other:?}"),
         }
     }
-    stream.order(3, 1, Command::Complete { epoch: Epoch(1) }).await;
-    assert_eq!(stream.event().await, (1, Event::Committed { epoch: Epoch(1), subtask: subtask(2, 0) }));
+    stream.order(3, 1, AgentCommand::Complete { epoch: Epoch(1) }).await;
+    assert_eq!(stream.event().await, (1, DeploymentReport::Committed { epoch: Epoch(1), subtask: subtask(2, 0) }));
     let published = std::fs::read_dir(&path).expect("made").flatten();
     assert!(published.into_iter().any(|file| file.file_name().to_string_lossy().starts_with("part-")));
-    stream.order(3, 1, Command::Cancel).await;
+    stream.order(3, 1, AgentCommand::Cancel).await;
     let stopped = timeout(4 * LEAVE, stream.event()).await.expect("tasks leave soon, also on a busy machine");
-    assert_eq!(stopped, (1, Event::Stopped));
+    assert_eq!(stopped, (1, DeploymentReport::Stopped));
     assert_eq!(worker.stop().await, 0);
 }
 
@@ -295,28 +295,28 @@ async fn broken_stream_reconnects_and_resends_reports_while_tasks_keep_running()
     let nowhere = Nobody::here();
     let worker = Worker::start(vec![format!("http://{}", nowhere.address), url]);
     let mut stream = running(&mut streams, &worker, &plan(SinkConnector::Blackhole)).await;
-    stream.order(1, 1, Command::Trigger { epoch: Epoch(1), generation: 0 }).await;
+    stream.order(1, 1, AgentCommand::Trigger { epoch: Epoch(1), generation: 0 }).await;
     for _ in 0..3 {
-        assert!(matches!(stream.event().await, (1, Event::Acked { .. })));
+        assert!(matches!(stream.event().await, (1, DeploymentReport::Acked { .. })));
     }
     drop(stream);
     let mut stream = soon("a second stream", streams.recv()).await.expect("the worker dials again");
     let hello = stream.hello().await;
     let held: Vec<_> = hello.deployments.iter().map(|held| (held.deployment.clone(), held.phase)).collect();
-    assert_eq!((hello.term, held), (1, vec![(id(1), Phase::Running)]));
+    assert_eq!((hello.term, held), (1, vec![(id(1), DeploymentPhase::Running)]));
     stream.welcome(1).await;
-    assert_eq!(stream.event().await, (1, Event::Running));
+    assert_eq!(stream.event().await, (1, DeploymentReport::Running));
     let mut acks = BTreeSet::new();
     for _ in 0..3 {
         match stream.event().await {
-            (1, Event::Acked { epoch: Epoch(1), subtask, .. }) => acks.insert(subtask),
+            (1, DeploymentReport::Acked { epoch: Epoch(1), subtask, .. }) => acks.insert(subtask),
             other => panic!("{other:?}"),
         };
     }
     assert_eq!(acks.len(), 3, "of all subtasks");
     // The tasks are still the same: a restarted deployment would not know the epoch.
-    stream.order(1, 1, Command::Complete { epoch: Epoch(1) }).await;
-    assert_eq!(stream.event().await, (1, Event::Committed { epoch: Epoch(1), subtask: subtask(2, 0) }));
+    stream.order(1, 1, AgentCommand::Complete { epoch: Epoch(1) }).await;
+    assert_eq!(stream.event().await, (1, DeploymentReport::Committed { epoch: Epoch(1), subtask: subtask(2, 0) }));
     assert_eq!(worker.stop().await, 0);
 }
 
@@ -329,22 +329,22 @@ async fn new_certificate_restarts_session_while_tasks_keep_running() {
     let known = Coordinator::Known(vec![url], Member::new(current.clone()));
     let worker = Worker::start_with(known, Arc::new(|| 0));
     let mut stream = running(&mut streams, &worker, &plan(SinkConnector::Blackhole)).await;
-    stream.order(1, 1, Command::Trigger { epoch: Epoch(1), generation: 0 }).await;
+    stream.order(1, 1, AgentCommand::Trigger { epoch: Epoch(1), generation: 0 }).await;
     for _ in 0..3 {
-        assert!(matches!(stream.event().await, (1, Event::Acked { .. })));
+        assert!(matches!(stream.event().await, (1, DeploymentReport::Acked { .. })));
     }
     current.replace(credentials(&authority, Role::Worker, "w1")).expect("usable");
     let mut second = soon("a second stream", streams.recv()).await.expect("the worker dials again");
     assert!(second.peer.how == stream.peer.how && second.peer.address != stream.peer.address, "a new connection");
     let held = second.hello().await.deployments;
-    assert_eq!(held.iter().map(|held| held.phase).collect::<Vec<_>>(), [Phase::Running]);
+    assert_eq!(held.iter().map(|held| held.phase).collect::<Vec<_>>(), [DeploymentPhase::Running]);
     second.welcome(1).await;
     // A restarted deployment would not know the epoch.
-    second.order(1, 1, Command::Complete { epoch: Epoch(1) }).await;
+    second.order(1, 1, AgentCommand::Complete { epoch: Epoch(1) }).await;
     loop {
         match second.event().await {
-            (1, Event::Committed { epoch: Epoch(1), .. }) => break,
-            (1, Event::Running | Event::Acked { .. }) => {}
+            (1, DeploymentReport::Committed { epoch: Epoch(1), .. }) => break,
+            (1, DeploymentReport::Running | DeploymentReport::Acked { .. }) => {}
             other => panic!("{other:?}"),
         }
     }
@@ -361,8 +361,8 @@ async fn older_term_is_refused_also_after_a_restart() {
     let plan = plan(SinkConnector::Blackhole);
     stream.order(8, 1, deploy(&plan, &worker.state())).await;
     // The following events show that the command had no effect.
-    stream.order(9, 2, Command::Cancel).await;
-    assert_eq!(stream.event().await, (2, Event::Stopped));
+    stream.order(9, 2, AgentCommand::Cancel).await;
+    assert_eq!(stream.event().await, (2, DeploymentReport::Stopped));
     drop(stream);
     let mut stream = soon("a second stream", streams.recv()).await.expect("the worker dials again");
     let hello = stream.hello().await;
@@ -385,12 +385,12 @@ async fn state_that_cannot_be_opened_fails_the_deployment() {
     stream.welcome(1).await;
     stream.order(1, 1, deploy(&plan(SinkConnector::Blackhole), "nothing://known")).await;
     match stream.event().await {
-        (1, Event::Failed { operator: OperatorId(0), error }) => {
+        (1, DeploymentReport::Failed { operator: OperatorId(0), error }) => {
             assert!(error.message.contains("nothing://"), "{error}")
         }
         other => panic!("{other:?}"),
     }
-    assert_eq!(stream.event().await, (1, Event::Stopped));
+    assert_eq!(stream.event().await, (1, DeploymentReport::Stopped));
     assert_eq!(worker.stop().await, 0);
 }
 
@@ -456,15 +456,15 @@ async fn sink_that_hangs_delays_the_next_incarnation_by_a_second_and_no_more() {
     let mut stream = running(&mut streams, &worker, &plan).await;
     hanging.catch().await;
     stream.order(1, 2, deploy(&plan, &worker.state())).await;
-    assert_eq!(stream.event().await, (2, Event::Running), "beside the one that hangs");
+    assert_eq!(stream.event().await, (2, DeploymentReport::Running), "beside the one that hangs");
     drop(stream);
     let mut stream = soon("a second stream", streams.recv()).await.expect("the worker dials again");
-    let phases = |hello: Hello| hello.deployments.into_iter().map(|held| held.phase).collect::<Vec<_>>();
-    assert_eq!(phases(stream.hello().await), [Phase::Leaving, Phase::Running]);
+    let phases = |hello: WorkerHello| hello.deployments.into_iter().map(|held| held.phase).collect::<Vec<_>>();
+    assert_eq!(phases(stream.hello().await), [DeploymentPhase::Leaving, DeploymentPhase::Running]);
     stream.welcome(1).await;
-    assert_eq!(stream.event().await, (2, Event::Running));
+    assert_eq!(stream.event().await, (2, DeploymentReport::Running));
     hanging.release();
-    assert_eq!(stream.event().await, (1, Event::Stopped), "its sources had left long ago");
+    assert_eq!(stream.event().await, (1, DeploymentReport::Stopped), "its sources had left long ago");
     assert_eq!(worker.stop().await, 0);
 }
 
@@ -477,7 +477,7 @@ async fn shutdown_sends_goodbye_without_waiting_for_hanging_tasks() {
     hanging.catch().await;
     let listen = async move {
         match stream.event().await {
-            (1, Event::Failed { error, .. }) => assert!(error.message.contains("shutting down"), "{error}"),
+            (1, DeploymentReport::Failed { error, .. }) => assert!(error.message.contains("shutting down"), "{error}"),
             other => panic!("{other:?}"),
         }
         while soon("the end of the stream", stream.reports.message()).await.expect("closed, not broken").is_some() {}

@@ -6,8 +6,8 @@ use ef_proto::checkpoint::{Manifest, OperatorState, StateFile};
 use ef_proto::connector::SinkConnector;
 use ef_proto::expr::Expr;
 use ef_proto::ids::{Incarnation, JobId};
-use ef_proto::plan::{Calc, Edge, Exchange, Operator, OperatorKind};
-use ef_proto::rpc::Placement;
+use ef_proto::plan::{Calc, PlanEdge, ExchangeStrategy, PlanOperator, OperatorKind};
+use ef_proto::rpc::RegionPlacement;
 use ef_proto::schema::DataType;
 use std::fs::File;
 use std::path::Path;
@@ -34,14 +34,14 @@ fn start(scratch: &Path) -> AgentHandle {
     Agent::start(id, Means { config, clock: Arc::new(|| NOW_MS), exchange: None, bridges: Default::default() })
 }
 
-fn deploy_from(scratch: &Path, restore: Option<Manifest>) -> Command {
+fn deploy_from(scratch: &Path, restore: Option<Manifest>) -> AgentCommand {
     deploy_of(scratch, &plan(SinkConnector::Blackhole), restore)
 }
 
-fn deploy_of(scratch: &Path, plan: &Plan, restore: Option<Manifest>) -> Command {
-    let placement = Placement::solo(plan);
+fn deploy_of(scratch: &Path, plan: &Plan, restore: Option<Manifest>) -> AgentCommand {
+    let placement = RegionPlacement::solo(plan);
     let (plan, state) = (plan.encode(), scratch.join("state").display().to_string());
-    Command::Deploy(Box::new(Deploy {
+    AgentCommand::Deploy(Box::new(DeployRequest {
         plan,
         placement,
         restore,
@@ -83,9 +83,9 @@ fn deployment_waiting_for_its_state_is_cancelled_at_once() {
         let mut agent = start(scratch.path());
         // Opening the FIFO blocks until a writer opens it.
         agent.commands.send(deploy_from(scratch.path(), Some(manifest("pipe")))).await.expect("it listens");
-        agent.commands.send(Command::Cancel).await.expect("it listens");
+        agent.commands.send(AgentCommand::Cancel).await.expect("it listens");
         let event = timeout(Duration::from_secs(4), agent.events.recv()).await.expect("nobody writes to it");
-        assert_eq!(event, Some(Event::Stopped));
+        assert_eq!(event, Some(DeploymentReport::Stopped));
     });
     // Unblock the reading thread: it belongs to the runtime, which waits for it on shutdown.
     let open = File::options().read(true).write(true).open(&pipe).expect("opens");
@@ -114,11 +114,11 @@ async fn stopped_is_the_last_event_whenever_cancel_arrives() {
         if moment == MOMENTS {
             looks_until_running = looks;
         }
-        agent.commands.send(Command::Cancel).await.expect("it listens");
-        while events.last() != Some(&Event::Stopped) {
+        agent.commands.send(AgentCommand::Cancel).await.expect("it listens");
+        while events.last() != Some(&DeploymentReport::Stopped) {
             events.push(timeout(SOON, agent.events.recv()).await.expect("it ends").expect("it says so"));
         }
-        assert!(matches!(events[..], [Event::Stopped] | [Event::Running, Event::Stopped]), "{events:?}");
+        assert!(matches!(events[..], [DeploymentReport::Stopped] | [DeploymentReport::Running, DeploymentReport::Stopped]), "{events:?}");
         let left = || std::fs::read_dir(scratch.path().join("work")).map_or(0, |work| work.count());
         assert_eq!(left(), 0, "nobody is left who could write there");
     }
@@ -152,20 +152,20 @@ async fn stall_reason_of_any_operator_keeps_its_start_time() {
     let mut plan = plan(SinkConnector::Blackhole);
     let (sink, calc) = (plan.operators.pop().expect("its sink"), OperatorId(3));
     let columns = Calc { filter: None, project: vec![Expr::column(0, DataType::Int64)] };
-    plan.operators.extend([Operator { id: calc, kind: OperatorKind::Calc(columns), ..sink.clone() }, sink]);
-    let below = Edge { from: calc, exchange: Exchange::Forward, ..plan.edges[0].clone() };
+    plan.operators.extend([PlanOperator { id: calc, kind: OperatorKind::Calc(columns), ..sink.clone() }, sink]);
+    let below = PlanEdge { from: calc, exchange: ExchangeStrategy::Forward, ..plan.edges[0].clone() };
     plan.edges[0].to = calc;
     plan.edges.push(below);
     let mut agent = start(scratch.path());
     agent.commands.send(deploy_of(scratch.path(), &plan, None)).await.expect("it listens");
-    assert_eq!(timeout(SOON, agent.events.recv()).await.expect("soon"), Some(Event::Running));
+    assert_eq!(timeout(SOON, agent.events.recv()).await.expect("soon"), Some(DeploymentReport::Running));
     let metered = lock(&agent.metered).clone();
     for id in plan.operators.iter().map(|op| op.id) {
         let of = metered.iter().find(|of| of.subtask.operator == id).expect("it runs here");
         let store = of.metrics.obstacles.reporter();
-        store.meets(ObstacleKind::Server, "away");
+        store.meets(SubtaskStallKind::Server, "away");
         assert_eq!(of.metrics.obstacles.worst().expect("it is met").since_ms, NOW_MS as u64, "{id}");
     }
-    agent.commands.send(Command::Cancel).await.expect("it listens");
-    while timeout(SOON, agent.events.recv()).await.expect("soon") != Some(Event::Stopped) {}
+    agent.commands.send(AgentCommand::Cancel).await.expect("it listens");
+    while timeout(SOON, agent.events.recv()).await.expect("soon") != Some(DeploymentReport::Stopped) {}
 }

@@ -4,13 +4,13 @@
 use super::{Item, LEAVE_MS};
 use ef_proto::error::Error;
 use ef_proto::ids::{DeploymentId, Epoch, OperatorId, SubtaskId};
-use ef_proto::rpc::{Command, Deploy, Event, Phase};
+use ef_proto::rpc::{AgentCommand, DeployRequest, DeploymentReport, DeploymentPhase};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Stage {
     /// Waiting for the previous deployment to stop.
-    Queued(Box<Deploy>),
+    Queued(Box<DeployRequest>),
     Starting,
     Running,
     /// Cancelled or failed; the tasks should exit by `until_ms`.
@@ -43,10 +43,10 @@ pub(super) struct Said {
     pub ended: BTreeSet<SubtaskId>,
     pub committed: BTreeMap<SubtaskId, Epoch>,
     /// Acks and declines of the checkpoint in progress.
-    pub answers: BTreeMap<(Epoch, SubtaskId), Event>,
+    pub answers: BTreeMap<(Epoch, SubtaskId), DeploymentReport>,
     pub failed: Option<(OperatorId, Error)>,
     /// The response to the last `Prepare`. It is not resent: the leader asks again on a new stream.
-    pub prepared: Option<Event>,
+    pub prepared: Option<DeploymentReport>,
 }
 
 /// Commands that arrived before the tasks were running.
@@ -58,7 +58,7 @@ struct Later {
 }
 
 impl Deployment {
-    pub fn queued(deploy: Box<Deploy>) -> Deployment {
+    pub fn queued(deploy: Box<DeployRequest>) -> Deployment {
         Deployment {
             stage: Stage::Queued(deploy),
             cancelled: false,
@@ -70,11 +70,11 @@ impl Deployment {
         }
     }
 
-    pub fn phase(&self) -> Phase {
+    pub fn phase(&self) -> DeploymentPhase {
         match self.stage {
-            Stage::Queued(_) | Stage::Starting => Phase::Starting,
-            Stage::Running => Phase::Running,
-            Stage::Leaving { .. } | Stage::Gone => Phase::Leaving,
+            Stage::Queued(_) | Stage::Starting => DeploymentPhase::Starting,
+            Stage::Running => DeploymentPhase::Running,
+            Stage::Leaving { .. } | Stage::Gone => DeploymentPhase::Leaving,
         }
     }
 
@@ -93,8 +93,8 @@ impl Deployment {
         }
     }
 
-    /// Marks a queued deployment as starting and returns its `Deploy` command. None in any other stage.
-    pub fn start(&mut self) -> Option<Box<Deploy>> {
+    /// Marks a queued deployment as starting and returns its `DeployRequest` command. None in any other stage.
+    pub fn start(&mut self) -> Option<Box<DeployRequest>> {
         match std::mem::replace(&mut self.stage, Stage::Starting) {
             Stage::Queued(deploy) => Some(deploy),
             other => {
@@ -121,19 +121,19 @@ impl Deployment {
     }
 
     /// Returns the command to forward to the tasks. None if it is a duplicate, is deferred, or the deployment has ended.
-    pub fn command(&mut self, command: Command) -> Option<Command> {
+    pub fn command(&mut self, command: AgentCommand) -> Option<AgentCommand> {
         match &command {
             // A duplicate trigger, on the same stream or after a reconnect: the barrier is already in flight.
-            Command::Trigger { epoch, .. } if *epoch <= self.triggered => return None,
-            Command::Trigger { epoch, .. } => self.triggered = *epoch,
-            Command::Complete { epoch } | Command::Abort { epoch } => {
+            AgentCommand::Trigger { epoch, .. } if *epoch <= self.triggered => return None,
+            AgentCommand::Trigger { epoch, .. } => self.triggered = *epoch,
+            AgentCommand::Complete { epoch } | AgentCommand::Abort { epoch } => {
                 self.triggered = self.triggered.max(*epoch);
                 self.over = self.over.max(*epoch);
                 let over = self.over;
                 self.said.answers.retain(|(of, _), _| *of > over);
             }
-            Command::Prepare(_) | Command::Sample { .. } | Command::Stop { .. } => {}
-            Command::Deploy(_) | Command::Cancel | Command::End => {}
+            AgentCommand::Prepare(_) | AgentCommand::Sample { .. } | AgentCommand::Stop { .. } => {}
+            AgentCommand::Deploy(_) | AgentCommand::Cancel | AgentCommand::End => {}
         }
         match self.stage {
             Stage::Running => Some(command),
@@ -145,18 +145,18 @@ impl Deployment {
         }
     }
 
-    fn defer(&mut self, command: Command) {
+    fn defer(&mut self, command: AgentCommand) {
         match command {
-            Command::Trigger { epoch, generation } => self.later.trigger = Some((epoch, generation)),
-            Command::Complete { epoch } => self.later.complete = self.later.complete.max(Some(epoch)),
-            Command::Stop { drain } => self.later.stop = Some(drain),
+            AgentCommand::Trigger { epoch, generation } => self.later.trigger = Some((epoch, generation)),
+            AgentCommand::Complete { epoch } => self.later.complete = self.later.complete.max(Some(epoch)),
+            AgentCommand::Stop { drain } => self.later.stop = Some(drain),
             // The tasks have not produced anything for this epoch.
-            Command::Abort { .. } => {}
+            AgentCommand::Abort { .. } => {}
             // The leader prepares only deployments that have reported Running.
-            Command::Prepare(_) => {}
+            AgentCommand::Prepare(_) => {}
             // The leader resends this command periodically.
-            Command::Sample { .. } => {}
-            Command::Deploy(_) | Command::Cancel | Command::End => {}
+            AgentCommand::Sample { .. } => {}
+            AgentCommand::Deploy(_) | AgentCommand::Cancel | AgentCommand::End => {}
         }
         if self.later.trigger.is_some_and(|(epoch, _)| epoch <= self.over) {
             self.later.trigger = None;
@@ -164,54 +164,54 @@ impl Deployment {
     }
 
     /// Returns the deferred commands, once the tasks are running.
-    pub fn take_later(&mut self) -> Vec<Command> {
+    pub fn take_later(&mut self) -> Vec<AgentCommand> {
         let Later { complete, trigger, stop } = std::mem::take(&mut self.later);
-        let complete = complete.map(|epoch| Command::Complete { epoch });
-        let trigger = trigger.map(|(epoch, generation)| Command::Trigger { epoch, generation });
-        let stop = stop.map(|drain| Command::Stop { drain });
+        let complete = complete.map(|epoch| AgentCommand::Complete { epoch });
+        let trigger = trigger.map(|(epoch, generation)| AgentCommand::Trigger { epoch, generation });
+        let stop = stop.map(|drain| AgentCommand::Stop { drain });
         [complete, trigger, stop].into_iter().flatten().collect()
     }
 
     /// Records an agent's event for the coordinator and returns the report to queue.
-    pub fn event(&mut self, id: &DeploymentId, event: Event, now_ms: u64) -> Option<Item> {
+    pub fn event(&mut self, id: &DeploymentId, event: DeploymentReport, now_ms: u64) -> Option<Item> {
         if self.cancelled {
             return None;
         }
         match event {
-            Event::Running if self.stage == Stage::Starting => {
+            DeploymentReport::Running if self.stage == Stage::Starting => {
                 self.stage = Stage::Running;
                 self.said.running = true;
                 Some(Item::Running(id.clone()))
             }
-            Event::Running => None,
-            Event::Acked { epoch, subtask, .. } | Event::Declined { epoch, subtask, .. } => {
+            DeploymentReport::Running => None,
+            DeploymentReport::Acked { epoch, subtask, .. } | DeploymentReport::Declined { epoch, subtask, .. } => {
                 if epoch <= self.over {
                     return None;
                 }
                 self.said.answers.entry((epoch, subtask)).or_insert(event);
                 Some(Item::Answer(id.clone(), epoch, subtask))
             }
-            Event::Committed { epoch, subtask } => {
+            DeploymentReport::Committed { epoch, subtask } => {
                 let upto = self.said.committed.entry(subtask).or_insert(epoch);
                 *upto = epoch.max(*upto);
                 Some(Item::Committed(id.clone(), subtask))
             }
-            Event::Ended { subtask } => {
+            DeploymentReport::Ended { subtask } => {
                 self.said.ended.insert(subtask);
                 Some(Item::Ended(id.clone(), subtask))
             }
-            Event::Failed { operator, error } => {
+            DeploymentReport::Failed { operator, error } => {
                 self.leave(now_ms);
                 // Keep the first error, which is the root cause.
                 self.said.failed.get_or_insert((operator, error));
                 Some(Item::Failed(id.clone()))
             }
-            Event::CheckpointWanted => Some(Item::CheckpointWanted(id.clone())),
-            Event::Prepared { .. } => {
+            DeploymentReport::CheckpointWanted => Some(Item::CheckpointWanted(id.clone())),
+            DeploymentReport::Prepared { .. } => {
                 self.said.prepared = Some(event);
                 Some(Item::Prepared(id.clone()))
             }
-            Event::Stopped => unreachable!("`Stopped` is handled by the session"),
+            DeploymentReport::Stopped => unreachable!("`Stopped` is handled by the session"),
         }
     }
 

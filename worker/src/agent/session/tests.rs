@@ -5,11 +5,11 @@ mod interleavings;
 use super::*;
 use ef_proto::checkpoint::SubtaskState;
 use ef_proto::ids::WorkerId;
-use ef_proto::place::Tier;
-use ef_proto::rpc::{Phase, Placement};
+use ef_proto::placement::Tier;
+use ef_proto::rpc::{DeploymentPhase, RegionPlacement};
 
-fn identity(term: u64) -> Hello {
-    Hello {
+fn identity(term: u64) -> WorkerHello {
+    WorkerHello {
         worker: WorkerId("w".into()),
         boot: 1,
         version: "0".into(),
@@ -32,9 +32,9 @@ fn subtask(index: u32) -> SubtaskId {
     SubtaskId { operator: OperatorId(1), index }
 }
 
-fn deploy() -> Command {
-    let placement = Placement::default();
-    Command::Deploy(Box::new(Deploy {
+fn deploy() -> AgentCommand {
+    let placement = RegionPlacement::default();
+    AgentCommand::Deploy(Box::new(DeployRequest {
         plan: vec![],
         placement,
         restore: None,
@@ -46,9 +46,9 @@ fn deploy() -> Command {
     }))
 }
 
-fn acked(epoch: u64, index: u32) -> rpc::Event {
+fn acked(epoch: u64, index: u32) -> rpc::DeploymentReport {
     let state = SubtaskState { index, ..SubtaskState::default() };
-    rpc::Event::Acked { epoch: Epoch(epoch), subtask: subtask(index), state }
+    rpc::DeploymentReport::Acked { epoch: Epoch(epoch), subtask: subtask(index), state }
 }
 
 /// A session with helper methods for the tests.
@@ -69,55 +69,55 @@ impl Talk {
     }
 
     /// Opens a new stream, completes the handshake and returns the resent events.
-    fn connect(&mut self) -> Vec<rpc::Event> {
+    fn connect(&mut self) -> Vec<rpc::DeploymentReport> {
         self.step(Event::Connected);
         let hello = self.session.pull();
-        assert!(matches!(hello, Some(Report::Hello(_))), "{hello:?}");
+        assert!(matches!(hello, Some(WorkerMessage::Hello(_))), "{hello:?}");
         assert_eq!(self.session.pull(), None, "nothing before the Welcome");
-        let welcome = OrderBody::Welcome {
+        let welcome = CoordinatorMessageBody::Welcome {
             heartbeat_interval_ms: 1000,
             heartbeat_timeout_ms: 10_000,
             deleted_sites: vec![],
             ended_jobs: vec![],
             site_connected: false,
         };
-        let actions = self.step(Event::Order(Order { term: 5, body: welcome }));
+        let actions = self.step(Event::Order(CoordinatorMessage { term: 5, body: welcome }));
         assert_eq!(actions, [Action::Welcomed { heartbeat_interval_ms: 1000 }]);
         self.said()
     }
 
-    fn order(&mut self, incarnation: u64, command: Command) -> Vec<Action> {
-        let body = OrderBody::Command { deployment: id(incarnation), command };
-        self.step(Event::Order(Order { term: 5, body }))
+    fn order(&mut self, incarnation: u64, command: AgentCommand) -> Vec<Action> {
+        let body = CoordinatorMessageBody::Command { deployment: id(incarnation), command };
+        self.step(Event::Order(CoordinatorMessage { term: 5, body }))
     }
 
-    fn event(&mut self, incarnation: u64, event: rpc::Event) -> Vec<Action> {
+    fn event(&mut self, incarnation: u64, event: rpc::DeploymentReport) -> Vec<Action> {
         self.step(Event::Agent { deployment: id(incarnation), event })
     }
 
-    fn said(&mut self) -> Vec<rpc::Event> {
+    fn said(&mut self) -> Vec<rpc::DeploymentReport> {
         let reports = std::iter::from_fn(|| self.session.pull());
         reports
             .map(|report| match report {
-                Report::Event { event, .. } => event,
+                WorkerMessage::Event { event, .. } => event,
                 other => panic!("{other:?}"),
             })
             .collect()
     }
 
-    fn held(&self) -> Vec<(u64, Phase)> {
+    fn held(&self) -> Vec<(u64, DeploymentPhase)> {
         self.session.hello().deployments.iter().map(|held| (held.deployment.incarnation.0, held.phase)).collect()
     }
 
     fn running(&mut self, incarnation: u64) {
         let actions = self.order(incarnation, deploy());
         assert!(matches!(&actions[..], [Action::StartAgent { deployment, .. }] if *deployment == id(incarnation)));
-        assert_eq!(self.event(incarnation, rpc::Event::Running), []);
-        assert_eq!(self.said(), [rpc::Event::Running]);
+        assert_eq!(self.event(incarnation, rpc::DeploymentReport::Running), []);
+        assert_eq!(self.said(), [rpc::DeploymentReport::Running]);
     }
 }
 
-fn command(incarnation: u64, command: Command) -> Action {
+fn command(incarnation: u64, command: AgentCommand) -> Action {
     Action::Command { deployment: id(incarnation), command }
 }
 
@@ -125,16 +125,16 @@ fn command(incarnation: u64, command: Command) -> Action {
 fn possibly_lost_reports_are_resent_on_a_new_stream() {
     let mut talk = Talk::new();
     talk.running(1);
-    let committed = |epoch| rpc::Event::Committed { epoch: Epoch(epoch), subtask: subtask(0) };
-    let declined = rpc::Event::Declined { epoch: Epoch(3), subtask: subtask(1), reason: "full".into(), kind: None };
-    let ended = rpc::Event::Ended { subtask: subtask(1) };
+    let committed = |epoch| rpc::DeploymentReport::Committed { epoch: Epoch(epoch), subtask: subtask(0) };
+    let declined = rpc::DeploymentReport::Declined { epoch: Epoch(3), subtask: subtask(1), reason: "full".into(), kind: None };
+    let ended = rpc::DeploymentReport::Ended { subtask: subtask(1) };
     for event in [committed(1), committed(2), acked(3, 0), declined.clone(), ended.clone()] {
         talk.event(1, event);
     }
-    let repeated = [rpc::Event::Running, ended, committed(2), acked(3, 0), declined];
+    let repeated = [rpc::DeploymentReport::Running, ended, committed(2), acked(3, 0), declined];
     assert_eq!(talk.connect(), repeated);
     assert_eq!(talk.connect(), repeated, "and on the one after that");
-    let complete = Command::Complete { epoch: Epoch(3) };
+    let complete = AgentCommand::Complete { epoch: Epoch(3) };
     assert_eq!(talk.order(1, complete.clone()), [command(1, complete)]);
     assert_eq!(talk.connect(), repeated[..3], "the epoch is over");
     talk.event(1, acked(3, 2));
@@ -147,11 +147,11 @@ fn stuck_stream_loses_nothing_and_reports_the_latest_state() {
     talk.running(1);
     for epoch in 1..=3 {
         talk.event(1, acked(epoch, 0));
-        talk.order(1, Command::Complete { epoch: Epoch(epoch) });
-        talk.event(1, rpc::Event::Committed { epoch: Epoch(epoch), subtask: subtask(0) });
+        talk.order(1, AgentCommand::Complete { epoch: Epoch(epoch) });
+        talk.event(1, rpc::DeploymentReport::Committed { epoch: Epoch(epoch), subtask: subtask(0) });
     }
     talk.event(1, acked(4, 0));
-    let committed = rpc::Event::Committed { epoch: Epoch(3), subtask: subtask(0) };
+    let committed = rpc::DeploymentReport::Committed { epoch: Epoch(3), subtask: subtask(0) };
     assert_eq!(talk.said(), [committed, acked(4, 0)]);
 }
 
@@ -159,15 +159,15 @@ fn stuck_stream_loses_nothing_and_reports_the_latest_state() {
 fn failure_is_repeated_until_it_is_cancelled() {
     let mut talk = Talk::new();
     talk.running(1);
-    let failed = |text: &str| rpc::Event::Failed { operator: OperatorId(7), error: Error::invalid(text) };
+    let failed = |text: &str| rpc::DeploymentReport::Failed { operator: OperatorId(7), error: Error::invalid(text) };
     talk.event(1, failed("the cause"));
     talk.event(1, failed("fallout"));
-    assert_eq!(talk.event(1, rpc::Event::Stopped), [Action::DropAgent(id(1))]);
-    assert_eq!(talk.said(), [failed("the cause"), rpc::Event::Stopped]);
-    assert_eq!(talk.held(), [(1, Phase::Leaving)]);
-    assert_eq!(talk.connect(), [rpc::Event::Running, failed("the cause"), rpc::Event::Stopped]);
-    assert_eq!(talk.order(1, Command::Cancel), []);
-    assert_eq!(talk.said(), [rpc::Event::Stopped]);
+    assert_eq!(talk.event(1, rpc::DeploymentReport::Stopped), [Action::DropAgent(id(1))]);
+    assert_eq!(talk.said(), [failed("the cause"), rpc::DeploymentReport::Stopped]);
+    assert_eq!(talk.held(), [(1, DeploymentPhase::Leaving)]);
+    assert_eq!(talk.connect(), [rpc::DeploymentReport::Running, failed("the cause"), rpc::DeploymentReport::Stopped]);
+    assert_eq!(talk.order(1, AgentCommand::Cancel), []);
+    assert_eq!(talk.said(), [rpc::DeploymentReport::Stopped]);
     assert_eq!(talk.held(), []);
     assert_eq!(talk.connect(), []);
 }
@@ -175,10 +175,10 @@ fn failure_is_repeated_until_it_is_cancelled() {
 #[test]
 fn unknown_deployment_answers_cancel_and_ignores_other_commands() {
     let mut talk = Talk::new();
-    assert_eq!(talk.order(9, Command::Cancel), []);
-    assert_eq!(talk.order(9, Command::Cancel), []);
-    assert_eq!(talk.said(), [rpc::Event::Stopped]);
-    for other in [Command::Trigger { epoch: Epoch(1), generation: 0 }, Command::Complete { epoch: Epoch(1) }] {
+    assert_eq!(talk.order(9, AgentCommand::Cancel), []);
+    assert_eq!(talk.order(9, AgentCommand::Cancel), []);
+    assert_eq!(talk.said(), [rpc::DeploymentReport::Stopped]);
+    for other in [AgentCommand::Trigger { epoch: Epoch(1), generation: 0 }, AgentCommand::Complete { epoch: Epoch(1) }] {
         assert_eq!(talk.order(9, other), []);
     }
     assert_eq!(talk.said(), []);
@@ -188,14 +188,14 @@ fn unknown_deployment_answers_cancel_and_ignores_other_commands() {
 fn higher_incarnation_starts_after_the_older_one_has_stopped() {
     let mut talk = Talk::new();
     talk.running(1);
-    assert_eq!(talk.order(2, deploy()), [command(1, Command::Cancel)]);
+    assert_eq!(talk.order(2, deploy()), [command(1, AgentCommand::Cancel)]);
     assert_eq!(talk.order(2, deploy()), [], "said twice");
-    assert_eq!(talk.held(), [(1, Phase::Leaving), (2, Phase::Starting)]);
-    let actions = talk.event(1, rpc::Event::Stopped);
+    assert_eq!(talk.held(), [(1, DeploymentPhase::Leaving), (2, DeploymentPhase::Starting)]);
+    let actions = talk.event(1, rpc::DeploymentReport::Stopped);
     assert!(matches!(&actions[..], [Action::DropAgent(one), Action::StartAgent { deployment: two, .. }]
         if *one == id(1) && *two == id(2)));
-    assert_eq!(talk.said(), [rpc::Event::Stopped]);
-    assert_eq!(talk.held(), [(2, Phase::Starting)]);
+    assert_eq!(talk.said(), [rpc::DeploymentReport::Stopped]);
+    assert_eq!(talk.held(), [(2, DeploymentPhase::Starting)]);
     let actions = talk.order(1, deploy());
     assert!(matches!(&actions[..], [Action::Warn { .. }]), "the older one does not come back: {actions:?}");
 }
@@ -204,11 +204,11 @@ fn higher_incarnation_starts_after_the_older_one_has_stopped() {
 fn deployment_waits_for_other_stopping_regions_of_the_job() {
     let mut talk = Talk::new();
     talk.running(1);
-    talk.order(1, Command::Cancel);
+    talk.order(1, AgentCommand::Cancel);
     let other = DeploymentId { region: 4, ..id(2) };
-    let body = OrderBody::Command { deployment: other.clone(), command: deploy() };
-    assert_eq!(talk.step(Event::Order(Order { term: 5, body })), [], "its operators may be those that are leaving");
-    let actions = talk.event(1, rpc::Event::Stopped);
+    let body = CoordinatorMessageBody::Command { deployment: other.clone(), command: deploy() };
+    assert_eq!(talk.step(Event::Order(CoordinatorMessage { term: 5, body })), [], "its operators may be those that are leaving");
+    let actions = talk.event(1, rpc::DeploymentReport::Stopped);
     assert!(
         matches!(&actions[..], [Action::DropAgent(_), Action::StartAgent { deployment, .. }] if *deployment == other)
     );
@@ -229,9 +229,9 @@ fn tasks_that_hang_hold_up_their_successor_for_a_second_only() {
         matches!(&actions[..], [Action::Warn { .. }, Action::StartAgent { deployment, .. }] if *deployment == id(2))
     );
     assert_eq!(talk.session.wake_at(), None, "told once");
-    assert_eq!(talk.held(), [(1, Phase::Leaving), (2, Phase::Starting)], "it has not gone");
-    assert_eq!(talk.event(1, rpc::Event::Stopped), [Action::DropAgent(id(1))]);
-    assert_eq!(talk.held(), [(2, Phase::Starting)]);
+    assert_eq!(talk.held(), [(1, DeploymentPhase::Leaving), (2, DeploymentPhase::Starting)], "it has not gone");
+    assert_eq!(talk.event(1, rpc::DeploymentReport::Stopped), [Action::DropAgent(id(1))]);
+    assert_eq!(talk.held(), [(2, DeploymentPhase::Starting)]);
 }
 
 #[test]
@@ -240,35 +240,35 @@ fn deployment_that_waits_can_be_cancelled_and_superseded() {
     talk.running(1);
     talk.order(2, deploy());
     assert_eq!(talk.order(3, deploy()), [], "the first is on its way out already");
-    assert_eq!(talk.said(), [rpc::Event::Stopped], "the second never started");
-    assert_eq!(talk.order(3, Command::Cancel), []);
-    assert_eq!(talk.said(), [rpc::Event::Stopped]);
-    assert_eq!(talk.event(1, rpc::Event::Stopped), [Action::DropAgent(id(1))], "nothing is left to start");
+    assert_eq!(talk.said(), [rpc::DeploymentReport::Stopped], "the second never started");
+    assert_eq!(talk.order(3, AgentCommand::Cancel), []);
+    assert_eq!(talk.said(), [rpc::DeploymentReport::Stopped]);
+    assert_eq!(talk.event(1, rpc::DeploymentReport::Stopped), [Action::DropAgent(id(1))], "nothing is left to start");
     assert_eq!(talk.held(), []);
 }
 
 #[test]
 fn older_term_is_refused_and_a_new_term_is_persisted_first() {
     let mut talk = Talk::new();
-    let body = |command| OrderBody::Command { deployment: id(1), command };
-    let refused = talk.step(Event::Order(Order { term: 4, body: body(deploy()) }));
+    let body = |command| CoordinatorMessageBody::Command { deployment: id(1), command };
+    let refused = talk.step(Event::Order(CoordinatorMessage { term: 4, body: body(deploy()) }));
     assert!(
         matches!(&refused[..], [Action::Warn { message, .. }] if message.contains("term 4") && message.contains("term 5"))
     );
     assert_eq!(talk.held(), []);
-    assert_eq!(talk.step(Event::Order(Order { term: 7, body: body(deploy()) })), [Action::KeepTerm(7)]);
+    assert_eq!(talk.step(Event::Order(CoordinatorMessage { term: 7, body: body(deploy()) })), [Action::KeepTerm(7)]);
     assert_eq!(talk.held(), [], "not before it is on disk");
     assert!(matches!(&talk.step(Event::TermKept)[..], [Action::StartAgent { .. }]));
-    let refused = talk.step(Event::Order(Order { term: 6, body: body(Command::Cancel) }));
+    let refused = talk.step(Event::Order(CoordinatorMessage { term: 6, body: body(AgentCommand::Cancel) }));
     assert!(matches!(&refused[..], [Action::Warn { .. }]));
-    let old = OrderBody::Welcome {
+    let old = CoordinatorMessageBody::Welcome {
         heartbeat_interval_ms: 1,
         heartbeat_timeout_ms: 2,
         deleted_sites: vec![],
         ended_jobs: vec![],
         site_connected: false,
     };
-    assert!(matches!(&talk.step(Event::Order(Order { term: 6, body: old }))[..], [Action::Hangup(_)]));
+    assert!(matches!(&talk.step(Event::Order(CoordinatorMessage { term: 6, body: old }))[..], [Action::Hangup(_)]));
     assert_eq!(talk.session.hello().term, 7);
 }
 
@@ -276,7 +276,7 @@ fn older_term_is_refused_and_a_new_term_is_persisted_first() {
 fn cancelled_job_is_deleted_once_it_has_no_deployments() {
     let mut talk = Talk::new();
     talk.running(1);
-    let welcome = || OrderBody::Welcome {
+    let welcome = || CoordinatorMessageBody::Welcome {
         heartbeat_interval_ms: 1,
         heartbeat_timeout_ms: 2,
         deleted_sites: vec![],
@@ -284,11 +284,11 @@ fn cancelled_job_is_deleted_once_it_has_no_deployments() {
         site_connected: false,
     };
     let welcomed = Action::Welcomed { heartbeat_interval_ms: 1 };
-    let actions = talk.step(Event::Order(Order { term: 5, body: welcome() }));
+    let actions = talk.step(Event::Order(CoordinatorMessage { term: 5, body: welcome() }));
     assert_eq!(actions, [welcomed.clone(), Action::DeleteJobs(vec!["other".into()])]);
-    talk.order(1, Command::End);
-    talk.event(1, rpc::Event::Stopped);
-    let actions = talk.step(Event::Order(Order { term: 5, body: welcome() }));
+    talk.order(1, AgentCommand::End);
+    talk.event(1, rpc::DeploymentReport::Stopped);
+    let actions = talk.step(Event::Order(CoordinatorMessage { term: 5, body: welcome() }));
     assert_eq!(actions, [welcomed, Action::DeleteJobs(vec!["j".into(), "other".into()])]);
 }
 
@@ -296,14 +296,14 @@ fn cancelled_job_is_deleted_once_it_has_no_deployments() {
 fn sites_are_reported_only_on_change() {
     let mut talk = Talk::new();
     let mut hears = |deleted: &[&str], connected| {
-        let welcome = OrderBody::Welcome {
+        let welcome = CoordinatorMessageBody::Welcome {
             heartbeat_interval_ms: 1,
             heartbeat_timeout_ms: 2,
             deleted_sites: deleted.iter().map(|site| site.to_string()).collect(),
             ended_jobs: vec![],
             site_connected: connected,
         };
-        let actions = talk.step(Event::Order(Order { term: 5, body: welcome }));
+        let actions = talk.step(Event::Order(CoordinatorMessage { term: 5, body: welcome }));
         actions.into_iter().find(|action| matches!(action, Action::Sites { .. }))
     };
     let sites = |deleted: &[&str], connected| {
@@ -316,7 +316,7 @@ fn sites_are_reported_only_on_change() {
 #[test]
 fn command_has_no_effect_if_its_term_cannot_be_persisted() {
     let mut talk = Talk::new();
-    let order = Order { term: 7, body: OrderBody::Command { deployment: id(1), command: deploy() } };
+    let order = CoordinatorMessage { term: 7, body: CoordinatorMessageBody::Command { deployment: id(1), command: deploy() } };
     assert_eq!(talk.step(Event::Order(order)), [Action::KeepTerm(7)]);
     talk.step(Event::Disconnected);
     talk.connect();
@@ -327,10 +327,10 @@ fn command_has_no_effect_if_its_term_cannot_be_persisted() {
 fn duplicate_triggers_inject_one_barrier() {
     let mut talk = Talk::new();
     talk.running(1);
-    let trigger = |epoch| Command::Trigger { epoch: Epoch(epoch), generation: 0 };
+    let trigger = |epoch| AgentCommand::Trigger { epoch: Epoch(epoch), generation: 0 };
     assert_eq!(talk.order(1, trigger(1)), [command(1, trigger(1))]);
     assert_eq!(talk.order(1, trigger(1)), []);
-    talk.order(1, Command::Abort { epoch: Epoch(2) });
+    talk.order(1, AgentCommand::Abort { epoch: Epoch(2) });
     assert_eq!(talk.order(1, trigger(2)), [], "it was aborted before it began");
     assert_eq!(talk.order(1, trigger(3)), [command(1, trigger(3))]);
 }
@@ -339,12 +339,12 @@ fn duplicate_triggers_inject_one_barrier() {
 fn early_commands_are_deferred_until_tasks_run() {
     let mut talk = Talk::new();
     talk.order(1, deploy());
-    let (complete, stop) = (Command::Complete { epoch: Epoch(4) }, Command::Stop { drain: true });
-    for early in [complete.clone(), Command::Trigger { epoch: Epoch(5), generation: 0 }, stop.clone()] {
+    let (complete, stop) = (AgentCommand::Complete { epoch: Epoch(4) }, AgentCommand::Stop { drain: true });
+    for early in [complete.clone(), AgentCommand::Trigger { epoch: Epoch(5), generation: 0 }, stop.clone()] {
         assert_eq!(talk.order(1, early), []);
     }
-    assert_eq!(talk.order(1, Command::Abort { epoch: Epoch(5) }), []);
-    assert_eq!(talk.event(1, rpc::Event::Running), [command(1, complete), command(1, stop)]);
+    assert_eq!(talk.order(1, AgentCommand::Abort { epoch: Epoch(5) }), []);
+    assert_eq!(talk.event(1, rpc::DeploymentReport::Running), [command(1, complete), command(1, stop)]);
 }
 
 #[test]
@@ -355,13 +355,13 @@ fn shutdown_fails_running_deployments_and_ignores_commands() {
     assert_eq!(talk.step(Event::Shutdown), [], "the first was told already, the second has not begun");
     let said = talk.said();
     assert!(
-        matches!(&said[..], [rpc::Event::Failed { error, .. }, rpc::Event::Stopped]
+        matches!(&said[..], [rpc::DeploymentReport::Failed { error, .. }, rpc::DeploymentReport::Stopped]
         if error.message.contains("shutting down")),
         "{said:?}"
     );
     assert_eq!(talk.session.agents(), 1);
     assert_eq!(talk.order(3, deploy()), []);
-    talk.event(1, rpc::Event::Stopped);
+    talk.event(1, rpc::DeploymentReport::Stopped);
     assert_eq!(talk.session.agents(), 0);
 }
 
@@ -370,5 +370,5 @@ fn lost_agent_is_a_failure() {
     let mut talk = Talk::new();
     talk.running(1);
     assert_eq!(talk.step(Event::AgentLost(id(1))), [Action::DropAgent(id(1))]);
-    assert!(matches!(&talk.said()[..], [rpc::Event::Failed { .. }, rpc::Event::Stopped]));
+    assert!(matches!(&talk.said()[..], [rpc::DeploymentReport::Failed { .. }, rpc::DeploymentReport::Stopped]));
 }

@@ -1,7 +1,7 @@
 //! Tests the worker's startup flags: joining, restarting and invalid combinations.
 
 use super::*;
-use crate::error::Code;
+use crate::error::ErrorCode;
 use crate::testing::Gatekeeper;
 use std::os::unix::fs::PermissionsExt;
 
@@ -77,7 +77,7 @@ async fn token_comes_from_a_file_and_a_wrong_one_leaves_the_certificate_as_it_is
     assert_eq!(ready.expect("it goes on with what it has").worker.0, name);
     let (data_dir, join) = (Some(scratch.path().join("bare")), Some(stranger.reveal()));
     let error = settled(Given { join, data_dir, ..joining }).await.err().expect("not let in");
-    assert_eq!(error.code, Code::Denied);
+    assert_eq!(error.code, ErrorCode::Denied);
     assert!(!error.message.contains(&stranger.secret.reveal()), "{error}");
     let ready = settled(Given { site: Some("plant-a/line-1".into()), ..given(&directory) }).await;
     assert_eq!(ready.expect("still a member").worker.0, name);

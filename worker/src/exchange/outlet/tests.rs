@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::codec::Compression;
-use crate::error::Code;
+use crate::error::ErrorCode;
 use arrow_array::{Array, ArrayRef, Int64Array, StringArray};
 use ef_proto::ids::Epoch;
 
@@ -136,11 +136,11 @@ fn waiting(outlet: &Arc<Outlet>, remote: Remote) -> std::thread::JoinHandle<Resu
 
 #[test]
 fn blocked_sender_is_woken_by_cancel_receiver_exit_or_broken_channel() {
-    let broken = Error::new(Code::Unavailable, "cut");
+    let broken = Error::new(ErrorCode::Unavailable, "cut");
     let frees: [(&dyn Fn(&Outlet), SendError); 3] = [
         (&|outlet| outlet.cancel(), SendError::Closed),
         (&|outlet| outlet.close(), SendError::Closed),
-        (&|outlet| outlet.fail(Error::new(Code::Unavailable, "cut")), SendError::Failed(broken)),
+        (&|outlet| outlet.fail(Error::new(ErrorCode::Unavailable, "cut")), SendError::Failed(broken)),
     ];
     for (free, expected) in frees {
         let remote = remote();

@@ -8,7 +8,7 @@ mod tls;
 use super::super::{Gate, Incoming, Received, SendError, gate};
 use super::*;
 use crate::codec::{Compression, Encoder, Payload};
-use crate::error::{Code, Error, ErrorKind};
+use crate::error::{ErrorCode, Error, ErrorKind};
 use crate::frame::{Barrier, Frame};
 use crate::testing::Nobody;
 use arrow_array::{ArrayRef, Int64Array, RecordBatch};
@@ -147,7 +147,7 @@ fn send_on(remote: &Remote) -> SendError {
 
 fn reason(error: SendError) -> String {
     match error {
-        SendError::Failed(Error { code: Code::Unavailable, message, kind: Some(ErrorKind::BrokenChannel), .. }) => {
+        SendError::Failed(Error { code: ErrorCode::Unavailable, message, kind: Some(ErrorKind::BrokenChannel), .. }) => {
             message
         }
         other => panic!("{other:?}"),
@@ -156,7 +156,7 @@ fn reason(error: SendError) -> String {
 
 fn failure(gate: &Gate<()>) -> String {
     match next(gate) {
-        Received::Failed(Error { code: Code::Unavailable, message, kind: Some(ErrorKind::BrokenChannel), .. }) => {
+        Received::Failed(Error { code: ErrorCode::Unavailable, message, kind: Some(ErrorKind::BrokenChannel), .. }) => {
             message
         }
         other => panic!("{other:?}"),
@@ -363,7 +363,7 @@ fn older_incarnation_cannot_be_registered_after_a_newer_one() {
     let two = two();
     let newer = two.receiver.register(&deployment(5), HashMap::new()).expect("the first");
     let older = two.receiver.register(&deployment(4), HashMap::new());
-    assert!(older.is_err_and(|e| e.code == Code::Conflict));
+    assert!(older.is_err_and(|e| e.code == ErrorCode::Conflict));
     assert!(two.receiver.register(&deployment(5), HashMap::new()).is_err());
     drop(newer);
     two.receiver.register(&deployment(5), HashMap::new()).expect("it is over");

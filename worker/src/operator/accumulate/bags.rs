@@ -10,7 +10,7 @@ use crate::error::{Context, Error, Result};
 use arrow_array::{ArrayRef, BinaryArray, Int32Array, Int64Array, MapArray, StructArray};
 use arrow_buffer::OffsetBuffer;
 use arrow_schema::DataType as Arrow;
-use ef_proto::plan::{Aggregate, AggregateFunction as F};
+use ef_proto::plan::{AggregateCall, AggregateFunction as F};
 use ef_proto::schema::DataType;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 /// An accumulator that stores each distinct value with its count: for DISTINCT aggregates, and MIN and MAX with retractions.
 pub struct Bags<L> {
-    pub of: Aggregate,
+    pub of: AggregateCall,
     pub value: std::marker::PhantomData<L>,
 }
 
@@ -107,7 +107,7 @@ impl<L: Lane> Kind for Bags<L> {
     }
 
     fn finish(&self, cells: &mut dyn Iterator<Item = &Bag<L>>) -> Result<ArrayRef> {
-        let Aggregate { function, ty, arg_ty, .. } = &self.of;
+        let AggregateCall { function, ty, arg_ty, .. } = &self.of;
         let exact = !matches!(arg_ty, DataType::Float32 | DataType::Float64);
         match function {
             F::Count => Ok(Arc::new(Int64Array::from_iter_values(cells.map(|bag| bag.values().count() as i64)))),

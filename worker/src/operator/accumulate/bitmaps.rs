@@ -188,7 +188,7 @@ mod tests {
     use super::*;
     use crate::keys::Selection;
     use arrow_array::cast::AsArray;
-    use ef_proto::plan::Aggregate;
+    use ef_proto::plan::AggregateCall;
     use ef_proto::schema::DataType;
     use rand::rngs::SmallRng;
     use rand::{Rng, SeedableRng};
@@ -218,7 +218,7 @@ mod tests {
             let mut rng = SmallRng::seed_from_u64(seed);
             let function = [F::BitmapOr, F::BitmapAnd, F::BitmapXor][rng.random_range(0..3)];
             let (arg_ty, ty) = (DataType::Bytes, DataType::Bytes);
-            let of = Aggregate { own: None, function, arg: Some(0), arg_ty, filter: None, distinct: false, ty };
+            let of = AggregateCall { own: None, function, arg: Some(0), arg_ty, filter: None, distinct: false, ty };
             let make = |retracting| {
                 let mut made = Accumulators::new(std::slice::from_ref(&of), retracting).unwrap();
                 made.resize(1);
@@ -262,7 +262,7 @@ mod tests {
     fn invalid_bitmap_is_refused() {
         let (arg_ty, ty) = (DataType::Bytes, DataType::Bytes);
         let function = F::BitmapOr;
-        let of = Aggregate { own: None, function, arg: Some(0), arg_ty, filter: None, distinct: false, ty };
+        let of = AggregateCall { own: None, function, arg: Some(0), arg_ty, filter: None, distinct: false, ty };
         let mut accumulators = Accumulators::new(&[of], false).unwrap();
         accumulators.resize(1);
         let column: ArrayRef = Arc::new(BinaryArray::from_iter_values([b"no bitmap"]));

@@ -2,7 +2,7 @@
 
 use super::lane::Lane;
 use super::numbers::too_large;
-use crate::error::{Code, Error, Result};
+use crate::error::{ErrorCode, Error, Result};
 use crate::keys::{as_i64, from_i64};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Decimal128Type, Float32Type, Float64Type};
@@ -12,11 +12,11 @@ use ef_proto::schema::DataType;
 use std::sync::Arc;
 
 pub fn ints(array: &ArrayRef) -> Result<&Int64Array> {
-    array.as_any().downcast_ref().ok_or_else(|| Error::new(Code::Internal, "a partial count must be BIGINT"))
+    array.as_any().downcast_ref().ok_or_else(|| Error::new(ErrorCode::Internal, "a partial count must be BIGINT"))
 }
 
 pub fn decimals(array: &ArrayRef) -> Result<&arrow_array::PrimitiveArray<Decimal128Type>> {
-    array.as_any().downcast_ref().ok_or_else(|| Error::new(Code::Internal, "a DECIMAL was planned here"))
+    array.as_any().downcast_ref().ok_or_else(|| Error::new(ErrorCode::Internal, "a DECIMAL was planned here"))
 }
 
 pub fn scale_of(ty: &DataType) -> i8 {

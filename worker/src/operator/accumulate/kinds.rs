@@ -5,9 +5,9 @@ use super::Rows;
 use super::columns::ints;
 use super::lane::{Lane, take};
 use super::numbers::{Cell, Count, Extreme, State};
-use crate::error::{Code, Error, Result};
+use crate::error::{ErrorCode, Error, Result};
 use arrow_array::{Array, ArrayRef, Int64Array};
-use ef_proto::plan::{Aggregate, AggregateFunction as F};
+use ef_proto::plan::{AggregateCall, AggregateFunction as F};
 use std::sync::Arc;
 
 /// The implementation of one aggregate function over per-group state cells.
@@ -18,13 +18,13 @@ pub trait Kind: Send + 'static {
     fn update(&self, cells: &mut [Self::Cell], arg: Option<&ArrayRef>, rows: &Rows<'_>) -> Result<isize>;
     fn finish(&self, cells: &mut dyn Iterator<Item = &Self::Cell>) -> Result<ArrayRef>;
 
-    /// Returns the partial results as the planned state columns ([`Aggregate::state_types`]).
+    /// Returns the partial results as the planned state columns ([`AggregateCall::state_types`]).
     fn states(&self, _cells: &mut dyn Iterator<Item = &Self::Cell>) -> Result<Vec<ArrayRef>> {
-        Err(Error::new(Code::Internal, "this aggregate has no partial result: the planner must use a single phase"))
+        Err(Error::new(ErrorCode::Internal, "this aggregate has no partial result: the planner must use a single phase"))
     }
 
     fn cells(&self, _states: &[ArrayRef]) -> Result<Vec<Self::Cell>> {
-        Err(Error::new(Code::Internal, "this aggregate has no partial result: the planner must use a single phase"))
+        Err(Error::new(ErrorCode::Internal, "this aggregate has no partial result: the planner must use a single phase"))
     }
 }
 
@@ -63,7 +63,7 @@ impl Kind for Counts {
 
 /// The accumulator for MIN and MAX of fixed-width values.
 pub struct Extremes<T, const MAX: bool> {
-    pub of: Aggregate,
+    pub of: AggregateCall,
     pub value: std::marker::PhantomData<T>,
 }
 
@@ -104,7 +104,7 @@ where
 
 /// The accumulator for MIN and MAX of strings and bytes.
 pub struct Texts<const MAX: bool> {
-    pub of: Aggregate,
+    pub of: AggregateCall,
 }
 
 #[derive(Clone, Default)]
@@ -191,7 +191,7 @@ impl<const MAX: bool> Kind for Texts<MAX> {
 /// The accumulator for FIRST_VALUE and LAST_VALUE. Values carry a sequence number, so that merging panes and
 /// retractions preserve arrival order. Without retractions only one value is stored.
 pub struct Arrivals<L> {
-    pub of: Aggregate,
+    pub of: AggregateCall,
     pub retracting: bool,
     pub value: std::marker::PhantomData<L>,
 }
@@ -296,5 +296,5 @@ impl<L: Lane> Kind for Arrivals<L> {
 }
 
 pub fn needed(arg: Option<&ArrayRef>) -> Result<&ArrayRef> {
-    arg.ok_or_else(|| Error::new(Code::Internal, "an aggregate without its argument"))
+    arg.ok_or_else(|| Error::new(ErrorCode::Internal, "an aggregate without its argument"))
 }

@@ -1,7 +1,7 @@
 //! The three representations in which accumulators store values, and their state encoding: an `i64` that sorts in SQL
 //! order (integers, dates, timestamps, booleans, floats), an `i128` (decimals), and bytes (strings).
 
-use crate::error::{Code, Error, Result};
+use crate::error::{ErrorCode, Error, Result};
 use crate::keys::{as_i64, from_i64};
 use arrow_array::cast::AsArray;
 use arrow_array::types::*;
@@ -161,7 +161,7 @@ impl Lane for Box<[u8]> {
                 let array = column.as_binary::<i32>();
                 (0..array.len()).for_each(|i| each(i, array.value(i)));
             }
-            other => return Err(Error::new(Code::Internal, format!("no bytes in a column of type {other}"))),
+            other => return Err(Error::new(ErrorCode::Internal, format!("no bytes in a column of type {other}"))),
         }
         Ok(())
     }

@@ -7,13 +7,13 @@ use super::numbers::State;
 use crate::error::{Context, Error, Result};
 use arrow_array::{Array, ArrayRef, ListArray};
 use arrow_buffer::{NullBuffer, OffsetBuffer};
-use ef_proto::plan::Aggregate;
+use ef_proto::plan::AggregateCall;
 use ef_proto::schema::DataType;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 pub struct Lists<L> {
-    pub of: Aggregate,
+    pub of: AggregateCall,
     pub value: std::marker::PhantomData<L>,
 }
 

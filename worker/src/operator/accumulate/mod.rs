@@ -4,14 +4,14 @@
 //! SQL semantics: COUNT of no rows is 0 and every other aggregate is NULL; NULLs are skipped; integers wrap and
 //! decimals fail on overflow. The caller assigns rows to groups.
 
-use crate::error::{Code, Error, Result};
+use crate::error::{ErrorCode, Error, Result};
 use crate::expr::known_as;
 use crate::keys::Selection;
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef};
 use arrow_buffer::BooleanBuffer;
 use ef_proto::features::Feature;
-use ef_proto::plan::{Aggregate, AggregateFunction as F};
+use ef_proto::plan::{AggregateCall, AggregateFunction as F};
 use ef_proto::schema::DataType;
 use std::any::Any;
 use std::marker::PhantomData;
@@ -190,7 +190,7 @@ fn column<K: Kind>(kind: K) -> Box<dyn Accumulator> {
 }
 
 /// Creates the accumulator for one aggregate.
-fn accumulator(of: &Aggregate, retracting: bool) -> Result<Box<dyn Accumulator>> {
+fn accumulator(of: &AggregateCall, retracting: bool) -> Result<Box<dyn Accumulator>> {
     if of.function == F::Own {
         return Ok(Box::new(Own::new(of)?));
     }
@@ -246,24 +246,24 @@ fn accumulator(of: &Aggregate, retracting: bool) -> Result<Box<dyn Accumulator>>
         F::BitmapAnd => column(Bitmaps::<AND>),
         F::BitmapXor => column(Bitmaps::<XOR>),
         F::ArrayAgg | F::Collect | F::Own | F::MlCounts => {
-            return Err(Error::new(Code::Internal, "an aggregate without an accumulator"));
+            return Err(Error::new(ErrorCode::Internal, "an aggregate without an accumulator"));
         }
     })
 }
 
 /// The accumulators of an operator's aggregates, over one set of groups.
 pub struct Accumulators {
-    list: Vec<(Aggregate, Box<dyn Accumulator>)>,
+    list: Vec<(AggregateCall, Box<dyn Accumulator>)>,
 }
 
 impl Accumulators {
-    pub fn new(aggregates: &[Aggregate], retracting: bool) -> Result<Accumulators> {
+    pub fn new(aggregates: &[AggregateCall], retracting: bool) -> Result<Accumulators> {
         let list = aggregates.iter().map(|of| Ok((of.clone(), accumulator(of, retracting)?))).collect::<Result<_>>()?;
         Ok(Accumulators { list })
     }
 
     /// Columns of the input that [`Accumulators::update`] reads.
-    pub fn columns(aggregates: &[Aggregate]) -> Vec<usize> {
+    pub fn columns(aggregates: &[AggregateCall]) -> Vec<usize> {
         let mut columns: Vec<usize> = aggregates.iter().flat_map(|of| of.arg.into_iter().chain(of.filter)).collect();
         columns.sort_unstable();
         columns.dedup();
@@ -314,12 +314,12 @@ impl Accumulators {
             .try_for_each(|((_, mine), (_, theirs))| mine.merge(groups, theirs.as_ref()))
     }
 
-    /// Merges partial results ([`Aggregate::state_types`] for each aggregate, in order) into the groups.
+    /// Merges partial results ([`AggregateCall::state_types`] for each aggregate, in order) into the groups.
     pub fn merge_states(&mut self, groups: &[u32], mut states: &[ArrayRef]) -> Result<()> {
         for (of, accumulator) in &mut self.list {
             let width = of.state_types().len();
             if states.len() < width {
-                return Err(Error::new(Code::Internal, "partial results have too few columns"));
+                return Err(Error::new(ErrorCode::Internal, "partial results have too few columns"));
             }
             accumulator.merge_states(groups, &states[..width])?;
             states = &states[width..];
@@ -378,7 +378,7 @@ mod tests {
 
     #[test]
     fn memory_of_retracted_values_is_freed() {
-        let call = |function, distinct| Aggregate {
+        let call = |function, distinct| AggregateCall {
             own: None,
             function,
             arg: Some(0),
@@ -413,7 +413,7 @@ mod tests {
 
     #[test]
     fn equal_values_from_many_slices_count_once_after_merging() {
-        let of = Aggregate {
+        let of = AggregateCall {
             own: None,
             function: F::Count,
             arg: Some(0),

@@ -6,13 +6,13 @@ use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, BinaryArray, ListArray, new_null_array};
 use arrow_row::{RowConverter, SortField};
 use arrow_schema::DataType as Arrow;
-use ef_proto::plan::{Aggregate, AggregateFunction as F};
+use ef_proto::plan::{AggregateCall, AggregateFunction as F};
 use ef_proto::schema::DataType;
 use std::any::Any;
 use std::sync::Arc;
 
 pub struct Nested {
-    of: Aggregate,
+    of: AggregateCall,
     converter: RowConverter,
     /// NULL in the row format.
     null: Vec<u8>,
@@ -20,7 +20,7 @@ pub struct Nested {
 }
 
 impl Nested {
-    pub fn new(of: &Aggregate, retracting: bool) -> Result<Nested> {
+    pub fn new(of: &AggregateCall, retracting: bool) -> Result<Nested> {
         let ty = match of.function {
             F::Count => Some(DataType::Int64),
             F::FirstValue | F::LastValue => Some(DataType::Bytes),
@@ -35,7 +35,7 @@ impl Nested {
             .internal(|| format!("{} has no row format", of.arg_ty))?;
         let nulls = converter.convert_columns(&[new_null_array(&arrow, 1)]).internal(|| "NULL as a row".into())?;
         let null = nulls.row(0).as_ref().to_vec();
-        let bytes = accumulator(&Aggregate { arg_ty: DataType::Bytes, ty, ..of.clone() }, retracting)?;
+        let bytes = accumulator(&AggregateCall { arg_ty: DataType::Bytes, ty, ..of.clone() }, retracting)?;
         Ok(Nested { of: of.clone(), converter, null, bytes })
     }
 
@@ -122,7 +122,7 @@ mod tests {
     #[test]
     fn arrays_are_kept_with_their_nulls_also_in_state() {
         let array = DataType::Array(Box::new(DataType::Int32));
-        let call = |function, distinct, ty| Aggregate {
+        let call = |function, distinct, ty| AggregateCall {
             own: None,
             function,
             arg: Some(0),

@@ -3,12 +3,12 @@
 
 use super::lane::Lane;
 use super::{Accumulator, Rows};
-use crate::error::{Code, Error, Result};
+use crate::error::{ErrorCode, Error, Result};
 use crate::module::Function;
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, BinaryArray, BooleanArray, UInt32Array};
 use ef_proto::function::module::{ADD, MERGE, REMOVE, RESULT};
-use ef_proto::plan::Aggregate;
+use ef_proto::plan::AggregateCall;
 use ef_proto::schema::DataType;
 use std::any::Any;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ pub struct Own {
 const NOWHERE: u32 = u32::MAX;
 
 impl Own {
-    pub fn new(of: &Aggregate) -> Result<Own> {
+    pub fn new(of: &AggregateCall) -> Result<Own> {
         let function = Function::find(of.own.as_deref().unwrap_or_default())?;
         Ok(Own { function, ty: of.ty.clone(), states: Vec::new(), heap: 0, places: Vec::new() })
     }
@@ -85,7 +85,7 @@ impl Own {
         for field in arg.map(|row| row.as_struct().columns()).unwrap_or_default() {
             let kept =
                 if count == field.len() { Ok(field.clone()) } else { arrow_select::filter::filter(field, chosen) };
-            columns.push(kept.map_err(|error| Error::new(Code::Internal, error.to_string()))?);
+            columns.push(kept.map_err(|error| Error::new(ErrorCode::Internal, error.to_string()))?);
         }
         self.change(end, &groups, &[], Some((&columns, count)))
     }
@@ -133,11 +133,11 @@ impl Accumulator for Own {
     }
 
     fn merge_states(&mut self, _groups: &[u32], _states: &[ArrayRef]) -> Result<()> {
-        Err(Error::new(Code::Internal, "this aggregate has no partial result: the planner must use a single phase"))
+        Err(Error::new(ErrorCode::Internal, "this aggregate has no partial result: the planner must use a single phase"))
     }
 
     fn states(&self, _groups: &[u32]) -> Result<Vec<ArrayRef>> {
-        Err(Error::new(Code::Internal, "this aggregate has no partial result: the planner must use a single phase"))
+        Err(Error::new(ErrorCode::Internal, "this aggregate has no partial result: the planner must use a single phase"))
     }
 
     fn finish(&self, groups: &[u32]) -> Result<ArrayRef> {

@@ -2,8 +2,8 @@
 //! is copied unchanged.
 
 use super::{Accumulator, accumulator};
-use crate::error::{Code, Error, Result};
-use ef_proto::plan::Aggregate;
+use crate::error::{ErrorCode, Error, Result};
+use ef_proto::plan::AggregateCall;
 
 pub struct Rewrite {
     written: Vec<Box<dyn Accumulator>>,
@@ -20,16 +20,16 @@ enum Part {
 }
 
 impl Rewrite {
-    /// Creates the migration. `from` maps the new aggregates to the old ones; see [`ef_proto::plan::Heir`].
-    pub fn new(written: &[Aggregate], now: &[Aggregate], from: &[usize], retracting: bool) -> Result<Rewrite> {
-        let empty = |of: &Aggregate| -> Result<Box<dyn Accumulator>> {
+    /// Creates the migration. `from` maps the new aggregates to the old ones; see [`ef_proto::plan::StateInheritance`].
+    pub fn new(written: &[AggregateCall], now: &[AggregateCall], from: &[usize], retracting: bool) -> Result<Rewrite> {
+        let empty = |of: &AggregateCall| -> Result<Box<dyn Accumulator>> {
             let mut accumulator = accumulator(of, retracting)?;
             accumulator.resize(1);
             Ok(accumulator)
         };
-        let part = |(of, from): (&Aggregate, &usize)| match from.checked_sub(1) {
+        let part = |(of, from): (&AggregateCall, &usize)| match from.checked_sub(1) {
             Some(at) if at < written.len() => Ok(Part::Written(at)),
-            Some(_) => Err(Error::new(Code::Internal, "state of another operator lacks an aggregate")),
+            Some(_) => Err(Error::new(ErrorCode::Internal, "state of another operator lacks an aggregate")),
             None => {
                 let mut state = Vec::new();
                 empty(of)?.put(0, &mut state);

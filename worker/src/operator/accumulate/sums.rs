@@ -9,13 +9,13 @@ use crate::keys::as_i64;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Float64Type;
 use arrow_array::{Array, ArrayRef, Float64Array, Int64Array};
-use ef_proto::plan::{Aggregate, AggregateFunction as F};
+use ef_proto::plan::{AggregateCall, AggregateFunction as F};
 use ef_proto::schema::DataType;
 use std::sync::Arc;
 
 /// The accumulator for SUM and AVG; `S` is the type of the sum.
 pub struct Sums<S> {
-    pub of: Aggregate,
+    pub of: AggregateCall,
     pub sum: std::marker::PhantomData<S>,
 }
 
@@ -24,7 +24,7 @@ pub trait Total: Copy + Default + Send + 'static {
     /// Returns a column's values: borrowed if possible, otherwise converted into the buffer `wide`.
     fn values<'a>(column: &'a ArrayRef, wide: &'a mut Vec<Self>) -> Result<&'a [Self]>;
     fn column(ty: &DataType, sums: impl Iterator<Item = Option<Self>>) -> Result<ArrayRef>;
-    fn means<'a>(of: &Aggregate, cells: impl Iterator<Item = &'a Sum<Self>>) -> Result<ArrayRef>;
+    fn means<'a>(of: &AggregateCall, cells: impl Iterator<Item = &'a Sum<Self>>) -> Result<ArrayRef>;
 }
 
 impl Total for i64 {
@@ -36,7 +36,7 @@ impl Total for i64 {
         wrapped(ty, sums)
     }
 
-    fn means<'a>(of: &Aggregate, cells: impl Iterator<Item = &'a Sum<i64>>) -> Result<ArrayRef> {
+    fn means<'a>(of: &AggregateCall, cells: impl Iterator<Item = &'a Sum<i64>>) -> Result<ArrayRef> {
         match &of.ty {
             DataType::Float32 | DataType::Float64 | DataType::Decimal { .. } => {
                 doubles(&of.ty, cells.map(|cell| (cell.n != 0).then(|| cell.sum as f64 / cell.n as f64)))
@@ -55,7 +55,7 @@ impl Total for f64 {
         doubles(ty, sums)
     }
 
-    fn means<'a>(of: &Aggregate, cells: impl Iterator<Item = &'a Sum<f64>>) -> Result<ArrayRef> {
+    fn means<'a>(of: &AggregateCall, cells: impl Iterator<Item = &'a Sum<f64>>) -> Result<ArrayRef> {
         doubles(&of.ty, cells.map(|cell| (cell.n != 0).then(|| cell.sum / cell.n as f64)))
     }
 }
@@ -69,7 +69,7 @@ impl Total for i128 {
         wide(ty, sums.map(Ok))
     }
 
-    fn means<'a>(of: &Aggregate, cells: impl Iterator<Item = &'a Sum<i128>>) -> Result<ArrayRef> {
+    fn means<'a>(of: &AggregateCall, cells: impl Iterator<Item = &'a Sum<i128>>) -> Result<ArrayRef> {
         if let DataType::Decimal { scale, .. } = of.ty {
             let more = i32::from(scale) - i32::from(scale_of(&of.arg_ty));
             return wide(&of.ty, cells.map(|cell| mean(cell, more)));
@@ -141,7 +141,7 @@ fn mean(cell: &Sum<i128>, more: i32) -> Result<Option<i128>> {
 
 /// The accumulator for STDDEV and VAR.
 pub struct Spread {
-    pub of: Aggregate,
+    pub of: AggregateCall,
 }
 
 /// Computes the variance or standard deviation. NULL without rows, and for the sample forms also with one row.
@@ -188,7 +188,7 @@ impl Kind for Spread {
 
 /// The accumulator for STDDEV and VAR over a changelog.
 pub struct RetractableSpread {
-    pub of: Aggregate,
+    pub of: AggregateCall,
 }
 
 impl Kind for RetractableSpread {

@@ -5,7 +5,7 @@ use super::tally::{Tally, take_f64};
 use crate::error::Result;
 use crate::operator::borders::Borders;
 use crate::operator::keyed::{Entry, take_i64, take_u32};
-use ef_proto::plan::Figure;
+use ef_proto::plan::TimeSeriesCall;
 
 /// When a key's partial time-series aggregates are emitted.
 pub enum Periods {
@@ -60,7 +60,7 @@ impl Default for Series {
 
 /// The time-series settings shared by all keys.
 pub struct Rules {
-    pub figures: Vec<Figure>,
+    pub figures: Vec<TimeSeriesCall>,
     pub periods: Periods,
     /// 1 if a counter's reading at the end of a slice belongs to that slice, else 0.
     pub delay_ms: i64,

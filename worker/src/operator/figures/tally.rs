@@ -2,7 +2,7 @@
 
 use crate::error::Result;
 use crate::operator::keyed::take_i64;
-use ef_proto::plan::{Figure, Measure, Part};
+use ef_proto::plan::{TimeSeriesCall, TimeSeriesFunction, TimeSeriesPart};
 
 /// A counter that drops but stays above this fraction of its value is not considered reset.
 const DIP: f64 = 0.9;
@@ -35,11 +35,11 @@ impl Tally {
     }
 
     /// Whether the last value is still carried forward at this time.
-    pub fn holds_at(&self, figure: &Figure, time_ms: i64) -> bool {
+    pub fn holds_at(&self, figure: &TimeSeriesCall, time_ms: i64) -> bool {
         figure.measure.holds() && self.has_value() && time_ms < self.end_ms(figure)
     }
 
-    fn end_ms(&self, figure: &Figure) -> i64 {
+    fn end_ms(&self, figure: &TimeSeriesCall) -> i64 {
         self.read_ms.saturating_add(figure.max_age_ms.unwrap_or(i64::MAX))
     }
 
@@ -52,7 +52,7 @@ impl Tally {
 
     /// Carries the last value forward to `until_ms`, before which no further reading arrives.
     #[inline]
-    pub fn hold(&mut self, figure: &Figure, until_ms: i64) {
+    pub fn hold(&mut self, figure: &TimeSeriesCall, until_ms: i64) {
         let until_ms = until_ms.min(self.end_ms(figure));
         if figure.measure.holds() && self.has_value() && until_ms > self.counted_ms {
             self.count(self.value * until_ms.saturating_sub(self.counted_ms) as f64, until_ms);
@@ -60,7 +60,7 @@ impl Tally {
     }
 
     #[inline]
-    pub fn read(&mut self, figure: &Figure, time_ms: i64, value: f64) {
+    pub fn read(&mut self, figure: &TimeSeriesCall, time_ms: i64, value: f64) {
         if figure.measure.is_counter() {
             if self.has_value() {
                 let step = self.step(figure, value);
@@ -70,7 +70,7 @@ impl Tally {
             }
         } else {
             self.hold(figure, time_ms);
-            let is_change = figure.measure == Measure::Changes && self.has_value() && value != self.value;
+            let is_change = figure.measure == TimeSeriesFunction::Changes && self.has_value() && value != self.value;
             (self.value, self.counted_ms) = (value, time_ms);
             self.count(f64::from(u8::from(is_change)), time_ms);
         }
@@ -79,7 +79,7 @@ impl Tally {
 
     /// Returns how much the counter has grown with this reading.
     #[inline]
-    fn step(&mut self, figure: &Figure, value: f64) -> f64 {
+    fn step(&mut self, figure: &TimeSeriesCall, value: f64) -> f64 {
         let believed = |step: f64| if figure.max_step.is_some_and(|most| step > most) { 0.0 } else { step };
         let rolled = |from: f64, to: f64| figure.rollover.filter(|at| from - to > at / 2.0).map(|at| at - from + to);
         let (doubted, mut sum) = (std::mem::replace(&mut self.doubted, f64::NAN), 0.0);
@@ -99,11 +99,11 @@ impl Tally {
         sum + believed(step)
     }
 
-    pub fn part(&self, part: Part) -> Option<f64> {
+    pub fn part(&self, part: TimeSeriesPart) -> Option<f64> {
         self.has_parts().then_some(match part {
-            Part::Amount => self.amount,
-            Part::Time => self.time_ms as f64,
-            Part::Value => self.value,
+            TimeSeriesPart::Amount => self.amount,
+            TimeSeriesPart::Time => self.time_ms as f64,
+            TimeSeriesPart::Value => self.value,
         })
     }
 

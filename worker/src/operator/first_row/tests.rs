@@ -5,8 +5,8 @@ use super::*;
 use crate::operator::testing::{Value, World, restart, rows_of, sorted};
 use crate::operator::top_n::TopN;
 use arrow_array::TimestampMillisecondArray;
-use ef_proto::plan::Order;
-use ef_proto::schema::{DataType, Field, Unit};
+use ef_proto::plan::SortColumn;
+use ef_proto::schema::{DataType, Field, TimestampUnit};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::collections::BTreeSet;
@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 type Row = (i64, Option<i64>, i64);
 
 fn input() -> Schema {
-    let time = DataType::Timestamp(Unit::Milli);
+    let time = DataType::Timestamp(TimestampUnit::Milli);
     Schema::new(vec![
         Field::new("k", DataType::Int64, true),
         Field::new("ts", time, true),
@@ -23,10 +23,10 @@ fn input() -> Schema {
     ])
 }
 
-fn plan(time: Option<Time>, ttl_ms: Option<u64>) -> plan::TopN {
+fn plan(time: Option<TimeDomain>, ttl_ms: Option<u64>) -> plan::TopN {
     plan::TopN {
         keys: vec![0],
-        order: vec![Order { column: 1, descending: false, nulls_first: true }],
+        order: vec![SortColumn { column: 1, descending: false, nulls_first: true }],
         limit: 1,
         numbered: false,
         retracting: false,
@@ -41,7 +41,7 @@ fn plan(time: Option<Time>, ttl_ms: Option<u64>) -> plan::TopN {
     }
 }
 
-fn make(time: Time, ttl_ms: Option<u64>) -> FirstRow {
+fn make(time: TimeDomain, ttl_ms: Option<u64>) -> FirstRow {
     FirstRow::new(&plan(Some(time), ttl_ms), time, &input(), &input().with_op(), 128).expect("first rows")
 }
 
@@ -67,14 +67,14 @@ fn left(world: &World) -> Vec<i64> {
 }
 
 /// The reference result. `steps` are batches, each with the watermark that follows it.
-fn naive(steps: &[(Vec<Row>, i64)], time: Time) -> Vec<i64> {
+fn naive(steps: &[(Vec<Row>, i64)], time: TimeDomain) -> Vec<i64> {
     let keys: BTreeSet<i64> = steps.iter().flat_map(|(rows, _)| rows).map(|row| row.0).collect();
     let first = |key: i64| {
         let (mut best, mut watermark): (Option<(i64, i64)>, i64) = (None, i64::MIN);
         for (rows, next) in steps {
             for row in rows.iter().filter(|row| row.0 == key) {
                 match (time, row.1) {
-                    (Time::Processing, _) => return Some(row.2),
+                    (TimeDomain::Processing, _) => return Some(row.2),
                     (_, Some(at)) if at > watermark => best = best.into_iter().chain([(at, row.2)]).min(),
                     _ => {}
                 }
@@ -97,7 +97,7 @@ fn naive(steps: &[(Vec<Row>, i64)], time: Time) -> Vec<i64> {
 fn first_row_of_each_key_is_emitted_once() {
     for (seed, store) in (0..80).flat_map(|seed| [(seed, Kind::Memory), (seed, Kind::Disk)]) {
         let mut rng = SmallRng::seed_from_u64(seed);
-        let time = if rng.random_bool(0.7) { Time::Event { column: 1 } } else { Time::Processing };
+        let time = if rng.random_bool(0.7) { TimeDomain::Event { column: 1 } } else { TimeDomain::Processing };
         let (mut first, mut world) = (make(time, None), World::new(store));
         first.restore(&mut world.store, &[]).expect("a fresh start");
         let (mut steps, mut watermark, mut count): (Vec<(Vec<Row>, i64)>, i64, i64) = (Vec::new(), 0, 0);
@@ -131,7 +131,7 @@ fn first_row_of_each_key_is_emitted_once() {
 fn rows_emitted_by_a_top_n_are_not_emitted_again() {
     for (store, time) in [Kind::Memory, Kind::Disk]
         .into_iter()
-        .flat_map(|kind| [(kind, Time::Event { column: 1 }), (kind, Time::Processing)])
+        .flat_map(|kind| [(kind, TimeDomain::Event { column: 1 }), (kind, TimeDomain::Processing)])
     {
         let mut world = World::new(store);
         let mut old = TopN::new(&plan(None, None), &input(), &input().with_op(), 128).expect("a Top-N");
@@ -155,7 +155,7 @@ fn rows_emitted_by_a_top_n_are_not_emitted_again() {
 
 #[test]
 fn buffered_row_outlives_the_ttl() {
-    let (mut first, mut world) = (make(Time::Event { column: 1 }, Some(10)), World::new(Kind::Memory));
+    let (mut first, mut world) = (make(TimeDomain::Event { column: 1 }, Some(10)), World::new(Kind::Memory));
     first.on_batch(0, batch(&[(1, Some(5), 1)]), &mut world.scope()).expect("taken");
     first.on_clock(&mut world.at(100_000)).expect("on time");
     first.on_watermark(5, &mut world.scope()).expect("left");

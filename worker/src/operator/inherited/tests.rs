@@ -7,8 +7,8 @@ use crate::operator::testing::*;
 use crate::operator::{Operator, build};
 use crate::state::Kind;
 use ef_proto::ids::OperatorId;
-use ef_proto::plan::{Aggregate, GroupAggregate, Time, WindowAggregate};
-use ef_proto::schema::{DataType, Field, Schema, Unit};
+use ef_proto::plan::{AggregateCall, GroupAggregate, TimeDomain, WindowAggregate};
+use ef_proto::schema::{DataType, Field, Schema, TimestampUnit};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::collections::BTreeMap;
@@ -16,37 +16,37 @@ use std::collections::BTreeMap;
 const KEYS: [usize; 2] = [0, 1];
 
 /// The aggregates, each with whether it sees all rows.
-type Calls = Vec<(Aggregate, bool)>;
+type Calls = Vec<(AggregateCall, bool)>;
 
-fn windows(window: Window, phase: Phase, aggregates: &[Aggregate]) -> OperatorKind {
-    let keys = if phase == Phase::Global { (0..KEYS.len()).collect() } else { KEYS.to_vec() };
-    let column = if phase == Phase::Global { partial(aggregates).len() - 2 } else { TIME };
-    let time = Time::Event { column };
+fn windows(window: WindowKind, phase: AggregationPhase, aggregates: &[AggregateCall]) -> OperatorKind {
+    let keys = if phase == AggregationPhase::Global { (0..KEYS.len()).collect() } else { KEYS.to_vec() };
+    let column = if phase == AggregationPhase::Global { partial(aggregates).len() - 2 } else { TIME };
+    let time = TimeDomain::Event { column };
     let aggregates = aggregates.to_vec();
     let (ltz, zone, late_output) = (false, None, false);
     OperatorKind::WindowAggregate(WindowAggregate { window, time, ltz, zone, keys, aggregates, phase, late_output })
 }
 
-fn groups(aggregates: &[Aggregate]) -> OperatorKind {
+fn groups(aggregates: &[AggregateCall]) -> OperatorKind {
     let (keys, aggregates) = (KEYS.to_vec(), aggregates.to_vec());
     OperatorKind::GroupAggregate(GroupAggregate { keys, aggregates, retracting: false, ttl_ms: None })
 }
 
 /// The schema of partial results: keys, partial aggregates and the columns that the global phase needs.
-fn partial(aggregates: &[Aggregate]) -> Schema {
+fn partial(aggregates: &[AggregateCall]) -> Schema {
     let mut schema = output(&KEYS, &[], &[("slice_end", DataType::Int64), ("rows", DataType::Int64)]);
-    let states = aggregates.iter().flat_map(Aggregate::state_types).map(|ty| Field::new("state", ty, true));
+    let states = aggregates.iter().flat_map(AggregateCall::state_types).map(|ty| Field::new("state", ty, true));
     drop(schema.fields.splice(KEYS.len()..KEYS.len(), states));
     schema
 }
 
 fn started(kind: &OperatorKind) -> Box<dyn Operator> {
     let aggregates = kind.aggregates().expect("it has some");
-    let time = DataType::Timestamp(Unit::Milli);
+    let time = DataType::Timestamp(TimestampUnit::Milli);
     let bounds = [("window_start", time.clone()), ("window_end", time.clone()), ("window_time", time)];
     let (input, output) = match kind {
-        OperatorKind::WindowAggregate(window) if window.phase == Phase::Slices => (input(), partial(aggregates)),
-        OperatorKind::WindowAggregate(window) if window.phase == Phase::Global => {
+        OperatorKind::WindowAggregate(window) if window.phase == AggregationPhase::Slices => (input(), partial(aggregates)),
+        OperatorKind::WindowAggregate(window) if window.phase == AggregationPhase::Global => {
             (partial(aggregates), output(&KEYS, aggregates, &bounds))
         }
         OperatorKind::WindowAggregate(_) => (input(), output(&KEYS, aggregates, &bounds)),
@@ -56,9 +56,9 @@ fn started(kind: &OperatorKind) -> Box<dyn Operator> {
 }
 
 /// Assigns a key's rows to windows, and returns each window with its row numbers.
-fn windows_of(window: &Window, times: &[i64]) -> BTreeMap<(i64, i64), Vec<usize>> {
+fn windows_of(window: &WindowKind, times: &[i64]) -> BTreeMap<(i64, i64), Vec<usize>> {
     let mut found: BTreeMap<(i64, i64), Vec<usize>> = BTreeMap::new();
-    if let Window::Session { gap_ms } = window {
+    if let WindowKind::Session { gap_ms } = window {
         let mut sorted: Vec<(i64, usize)> = times.iter().copied().zip(0..).collect();
         sorted.sort_unstable();
         for session in sorted.chunk_by(|a, b| b.0 - a.0 <= *gap_ms) {
@@ -70,15 +70,15 @@ fn windows_of(window: &Window, times: &[i64]) -> BTreeMap<(i64, i64), Vec<usize>
     }
     for (row, time) in times.iter().enumerate() {
         let bounds: Vec<(i64, i64)> = match *window {
-            Window::Tumble { size_ms, .. } => vec![(time - time % size_ms, time - time % size_ms + size_ms)],
-            Window::Hop { size_ms, slide_ms, .. } => {
+            WindowKind::Tumble { size_ms, .. } => vec![(time - time % size_ms, time - time % size_ms + size_ms)],
+            WindowKind::Hop { size_ms, slide_ms, .. } => {
                 let last = time - time % slide_ms;
                 (0..size_ms / slide_ms)
                     .map(|back| last - back * slide_ms)
                     .map(|start| (start, start + size_ms))
                     .collect()
             }
-            Window::Cumulate { max_ms, step_ms, .. } => {
+            WindowKind::Cumulate { max_ms, step_ms, .. } => {
                 let start = time - time % max_ms;
                 (1..=max_ms / step_ms).map(|n| (start, start + n * step_ms)).filter(|(_, end)| end > time).collect()
             }
@@ -90,7 +90,7 @@ fn windows_of(window: &Window, times: &[i64]) -> BTreeMap<(i64, i64), Vec<usize>
 }
 
 fn results(calls: &Calls, rows: &[&(Vec<Value>, bool)]) -> Vec<Value> {
-    let of = |(call, sees_all): &(Aggregate, bool)| {
+    let of = |(call, sees_all): &(AggregateCall, bool)| {
         let seen: Vec<&Vec<Value>> = rows.iter().filter(|(_, later)| *sees_all || *later).map(|(row, _)| row).collect();
         naive(call, &seen)
     };
@@ -98,7 +98,7 @@ fn results(calls: &Calls, rows: &[&(Vec<Value>, bool)]) -> Vec<Value> {
 }
 
 /// The expected results. Each row is paired with whether it arrived after the change, so that new aggregates see it.
-fn expected(window: Option<&Window>, calls: &Calls, rows: &[(Vec<Value>, bool)]) -> Vec<Vec<Value>> {
+fn expected(window: Option<&WindowKind>, calls: &Calls, rows: &[(Vec<Value>, bool)]) -> Vec<Vec<Value>> {
     let mut by_key: BTreeMap<String, Vec<&(Vec<Value>, bool)>> = BTreeMap::new();
     rows.iter().for_each(|row| by_key.entry(key_name(&KEYS, &row.0)).or_default().push(row));
     let mut out = Vec::new();
@@ -121,13 +121,13 @@ fn expected(window: Option<&Window>, calls: &Calls, rows: &[(Vec<Value>, bool)])
     sorted(out)
 }
 
-fn change(rng: &mut SmallRng, mergeable: bool, kind: Kind, window: Option<Window>, phase: Phase) {
+fn change(rng: &mut SmallRng, mergeable: bool, kind: Kind, window: Option<WindowKind>, phase: AggregationPhase) {
     let all = aggregates(mergeable);
     let any = |rng: &mut SmallRng| all[rng.random_range(0..all.len())].clone();
-    let written: Vec<Aggregate> = (0..rng.random_range(1..6)).map(|_| any(rng)).collect();
+    let written: Vec<AggregateCall> = (0..rng.random_range(1..6)).map(|_| any(rng)).collect();
     let mut left: Vec<usize> = (0..written.len()).collect();
     let mut from = Vec::new();
-    let mut now: Vec<Aggregate> = (0..rng.random_range(1..6))
+    let mut now: Vec<AggregateCall> = (0..rng.random_range(1..6))
         .map(|_| match !left.is_empty() && rng.random_bool(0.6) {
             true => {
                 let at = left.remove(rng.random_range(0..left.len()));
@@ -146,12 +146,12 @@ fn change(rng: &mut SmallRng, mergeable: bool, kind: Kind, window: Option<Window
         from.push(0);
     }
     let calls: Calls = now.iter().cloned().zip(from.iter().map(|from| *from > 0)).collect();
-    let of = |aggregates: &[Aggregate]| match &window {
+    let of = |aggregates: &[AggregateCall]| match &window {
         Some(window) => windows(window.clone(), phase, aggregates),
         None => groups(aggregates),
     };
     let (before, after) = (of(&written), of(&now));
-    let heir = Heir { old: OperatorId(1), new: OperatorId(2), written, from, ..Heir::default() };
+    let heir = StateInheritance { old: OperatorId(1), new: OperatorId(2), written, from, ..StateInheritance::default() };
 
     let mut rows: Vec<(Vec<Value>, bool)> = Vec::new();
     let mut world = World::new(kind);
@@ -189,8 +189,8 @@ fn change(rng: &mut SmallRng, mergeable: bool, kind: Kind, window: Option<Window
     new.on_watermark(END_OF_TIME, &mut world.scope()).unwrap();
 
     let mut found = rows_of(&world.sink.main);
-    if phase == Phase::Slices {
-        let mut above = started(&windows(window.clone().expect("slices are of windows"), Phase::Global, &now));
+    if phase == AggregationPhase::Slices {
+        let mut above = started(&windows(window.clone().expect("slices are of windows"), AggregationPhase::Global, &now));
         let mut cloud = World::new(Kind::Memory);
         above.restore(&mut cloud.store, &[]).unwrap();
         for batch in std::mem::take(&mut world.sink.main) {
@@ -215,20 +215,20 @@ fn change(rng: &mut SmallRng, mergeable: bool, kind: Kind, window: Option<Window
 fn shared_aggregates_resume_and_new_ones_start_empty() {
     let offset_ms = 0;
     let windows = [
-        Window::Tumble { size_ms: 100, offset_ms },
-        Window::Hop { size_ms: 150, slide_ms: 50, offset_ms },
-        Window::Cumulate { max_ms: 200, step_ms: 50, offset_ms },
-        Window::Session { gap_ms: 20 },
+        WindowKind::Tumble { size_ms: 100, offset_ms },
+        WindowKind::Hop { size_ms: 150, slide_ms: 50, offset_ms },
+        WindowKind::Cumulate { max_ms: 200, step_ms: 50, offset_ms },
+        WindowKind::Session { gap_ms: 20 },
     ];
     for seed in 0..25 {
         println!("seed {seed}");
         let mut rng = SmallRng::seed_from_u64(seed);
         for kind in [Kind::Memory, Kind::Disk] {
-            change(&mut rng, false, kind, None, Phase::Single);
+            change(&mut rng, false, kind, None, AggregationPhase::Single);
             for window in &windows {
-                change(&mut rng, false, kind, Some(window.clone()), Phase::Single);
-                if !matches!(window, Window::Session { .. }) {
-                    change(&mut rng, true, kind, Some(window.clone()), Phase::Slices);
+                change(&mut rng, false, kind, Some(window.clone()), AggregationPhase::Single);
+                if !matches!(window, WindowKind::Session { .. }) {
+                    change(&mut rng, true, kind, Some(window.clone()), AggregationPhase::Slices);
                 }
             }
         }

@@ -7,7 +7,7 @@ use crate::state::Kind;
 use arrow_array::{Int64Array, TimestampMillisecondArray};
 use ef_proto::expr::{BinaryOp, Expr};
 use ef_proto::rpc::LateRow;
-use ef_proto::schema::{DataType, Field, Unit};
+use ef_proto::schema::{DataType, Field, TimestampUnit};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::sync::Arc;
@@ -23,7 +23,7 @@ struct Row {
 }
 
 fn side() -> Schema {
-    let (int, time) = (DataType::Int64, DataType::Timestamp(Unit::Milli));
+    let (int, time) = (DataType::Int64, DataType::Timestamp(TimestampUnit::Milli));
     Schema::new(vec![Field::new("k", int.clone(), true), Field::new("t", time, true), Field::new("v", int, true)])
 }
 

@@ -20,7 +20,7 @@ use crate::keys::{NO_GROUP, Selection};
 use crate::state::Store;
 use arrow_array::{ArrayRef, RecordBatch};
 use arrow_schema::SchemaRef;
-use ef_proto::checkpoint::Contents;
+use ef_proto::checkpoint::StateSummary;
 use ef_proto::plan::{self, JoinKind};
 use ef_proto::schema::{Field, Schema};
 use side::{Place, Row, Side, is_expired};
@@ -319,10 +319,10 @@ impl Operator for Join {
         self.keys.clear()
     }
 
-    fn contents(&self) -> Option<Contents> {
+    fn contents(&self) -> Option<StateSummary> {
         let rows: usize = self.sides.iter().map(Side::count).sum();
         let keys = self.keys.len() as u64;
-        Some(Contents { windows: 0, keys, rows: rows as u64, at_least: self.keys.is_cold() })
+        Some(StateSummary { windows: 0, keys, rows: rows as u64, at_least: self.keys.is_cold() })
     }
 
     fn memory_bytes(&self) -> usize {

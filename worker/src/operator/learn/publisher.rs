@@ -3,13 +3,13 @@
 //! crash the restored blob is published again, and the registry ignores the duplicate.
 
 use crate::connector::Published;
-use crate::error::{Code, Context, Error, Result};
+use crate::error::{ErrorCode, Context, Error, Result};
 use crate::learn::watch::Made;
 use crate::metrics::Reporter;
 use crate::operator::Publishes;
 use ef_proto::ids::{Epoch, JobId, OperatorId};
-use ef_proto::plan::{self, Publish};
-use ef_proto::rpc::ObstacleKind;
+use ef_proto::plan::{self, PublishPolicy};
+use ef_proto::rpc::SubtaskStallKind;
 use ef_proto::wire::generated::control::ModelVersion;
 use ef_registry::{Registry, sha256};
 use futures::FutureExt;
@@ -44,7 +44,7 @@ struct Blob {
 
 pub struct Publisher {
     registry: Registry,
-    publish: Publish,
+    publish: PublishPolicy,
     /// The origin recorded with each version: the job's name, and the job and operator ids.
     by: (String, String),
     runtime: Handle,
@@ -65,7 +65,7 @@ impl Publisher {
     /// Must be called within the worker's runtime. An unreachable registry is reported to `server`.
     pub fn new(
         registry: Registry,
-        publish: &Publish,
+        publish: &PublishPolicy,
         (name, job, operator): (&str, &JobId, OperatorId),
         server: Reporter,
     ) -> Publisher {
@@ -126,9 +126,9 @@ impl Publisher {
                 #[expect(clippy::disallowed_methods, reason = "a rollout that the version starts is timed from now")]
                 let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
                 match registry.publish(version.clone(), file.clone(), &publish, now.as_millis() as u64).await {
-                    Err(error) if error.code == Code::Unavailable => {
+                    Err(error) if error.code == ErrorCode::Unavailable => {
                         server
-                            .meets(ObstacleKind::Server, format!("the registry does not accept the version: {error}"));
+                            .meets(SubtaskStallKind::Server, format!("the registry does not accept the version: {error}"));
                         tokio::time::sleep(AGAIN).await;
                     }
                     stored => {

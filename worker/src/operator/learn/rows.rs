@@ -6,7 +6,7 @@ use crate::model::{Tensor, Values, bound_columns, complete, numbers};
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, RecordBatch};
 use arrow_buffer::NullBuffer;
-use ef_proto::plan::{self, Learner};
+use ef_proto::plan::{self, LearnerConfig};
 
 #[derive(Clone, Copy)]
 pub enum Label {
@@ -81,7 +81,7 @@ impl Rows {
     }
 }
 
-fn read_labels(learner: &Learner, column: &ArrayRef) -> Result<Vec<Label>> {
+fn read_labels(learner: &LearnerConfig, column: &ArrayRef) -> Result<Vec<Label>> {
     let known = |position: Option<usize>| position.map_or(Label::Unusable, |position| Label::Known(position as f64));
     if let Some(texts) = column.as_string_opt::<i32>() {
         let label = |text: &str| known(learner.classes.iter().position(|class| class == text));

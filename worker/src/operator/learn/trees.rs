@@ -3,10 +3,10 @@
 
 use super::Learned;
 use super::rows::Rows;
-use crate::error::{Code, Context, Error, Result};
+use crate::error::{ErrorCode, Context, Error, Result};
 use crate::learn::boost;
 use crate::model::Runner;
-use ef_proto::plan::Learner;
+use ef_proto::plan::LearnerConfig;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
@@ -14,7 +14,7 @@ use std::thread::JoinHandle;
 type Fitted = Option<Vec<u8>>;
 
 pub struct Trees {
-    learner: Learner,
+    learner: LearnerConfig,
     inputs: usize,
     /// The current trees, loaded lazily from the file in the state.
     runner: Option<Arc<Runner>>,
@@ -22,7 +22,7 @@ pub struct Trees {
 }
 
 impl Trees {
-    pub fn new(learner: &Learner, inputs: usize) -> Result<Trees> {
+    pub fn new(learner: &LearnerConfig, inputs: usize) -> Result<Trees> {
         if !boost::IS_BUILT {
             return Err(boost::not_built());
         }
@@ -59,7 +59,7 @@ impl Trees {
         }
         let Some(ended) = self.fitting.take_if(|fitting| is_last || fitting.is_finished()) else { return Ok(None) };
         let fitted =
-            ended.join().map_err(|_| Error::new(Code::Internal, "the thread that fits trees has panicked"))??;
+            ended.join().map_err(|_| Error::new(ErrorCode::Internal, "the thread that fits trees has panicked"))??;
         match fitted {
             Some(_) => self.runner = None,
             None => tracing::info!("no new trees: the window has one label only, or the old trees are as good"),

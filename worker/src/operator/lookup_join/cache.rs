@@ -3,7 +3,7 @@
 //!
 //! A hit costs one hash and four link updates, and allocates nothing.
 
-use ef_proto::connector::lookup::LookupCache;
+use ef_proto::connector::lookup::LookupCacheOptions;
 use foldhash::fast::RandomState;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ const ROW_BYTES: usize = 32;
 const NONE: u32 = u32::MAX;
 
 pub struct Cache {
-    limits: LookupCache,
+    limits: LookupCacheOptions,
     places: HashMap<Arc<[u8]>, u32, RandomState>,
     slots: Vec<Slot>,
     free: Vec<u32>,
@@ -40,7 +40,7 @@ struct Slot {
 }
 
 impl Cache {
-    pub fn new(limits: &LookupCache) -> Cache {
+    pub fn new(limits: &LookupCacheOptions) -> Cache {
         Cache {
             limits: limits.clone(),
             places: HashMap::default(),
@@ -159,8 +159,8 @@ mod tests {
         sizes.iter().map(|size| vec![*size as u8; *size].into_boxed_slice()).collect()
     }
 
-    fn limits() -> LookupCache {
-        LookupCache {
+    fn limits() -> LookupCacheOptions {
+        LookupCacheOptions {
             rows_max: None,
             bytes_max: 1 << 20,
             expire_after_write_ms: None,
@@ -171,7 +171,7 @@ mod tests {
 
     /// A naive reference cache: a list with the most recently used entry first.
     struct Naive {
-        limits: LookupCache,
+        limits: LookupCacheOptions,
         entries: Vec<(Vec<u8>, Rows, i64, i64)>,
     }
 
@@ -191,7 +191,7 @@ mod tests {
 
         fn put(&mut self, key: &[u8], rows: Rows, now_ms: i64) {
             self.entries.retain(|entry| entry.0 != key);
-            let fits = |entries: &[(Vec<u8>, Rows, i64, i64)], limits: &LookupCache| {
+            let fits = |entries: &[(Vec<u8>, Rows, i64, i64)], limits: &LookupCacheOptions| {
                 let bytes: usize = entries.iter().map(|entry| cost(&entry.0, &entry.1)).sum();
                 let count: u64 = entries.iter().map(|entry| count(&entry.1)).sum();
                 bytes as u64 <= limits.bytes_max && limits.rows_max.is_none_or(|max| count <= max)
@@ -213,7 +213,7 @@ mod tests {
         for seed in 0..300 {
             let rng = &mut SmallRng::seed_from_u64(seed);
             let some = |rng: &mut SmallRng, max: u64| rng.random_bool(0.5).then(|| rng.random_range(1..max));
-            let limits = LookupCache {
+            let limits = LookupCacheOptions {
                 rows_max: some(rng, 12),
                 bytes_max: rng.random_range(200..4_000),
                 expire_after_write_ms: some(rng, 60),
@@ -247,7 +247,7 @@ mod tests {
 
     #[test]
     fn expired_entry_is_a_miss() {
-        let mut cache = Cache::new(&LookupCache { expire_after_write_ms: Some(10), ..limits() });
+        let mut cache = Cache::new(&LookupCacheOptions { expire_after_write_ms: Some(10), ..limits() });
         cache.put(b"k", rows(&[1]), 0);
         assert!(cache.get(b"k", 9).is_some());
         assert!(cache.get(b"k", 10).is_none() && cache.places.is_empty());
@@ -256,7 +256,7 @@ mod tests {
     #[test]
     fn missing_keys_are_cached_only_if_configured() {
         for missing_keys in [false, true] {
-            let mut cache = Cache::new(&LookupCache { missing_keys, ..limits() });
+            let mut cache = Cache::new(&LookupCacheOptions { missing_keys, ..limits() });
             cache.put(b"k", rows(&[]), 0);
             assert_eq!(cache.get(b"k", 1), missing_keys.then(|| rows(&[])));
         }
@@ -264,7 +264,7 @@ mod tests {
 
     #[test]
     fn slots_of_evicted_entries_are_reused() {
-        let mut cache = Cache::new(&LookupCache { rows_max: Some(8), ..limits() });
+        let mut cache = Cache::new(&LookupCacheOptions { rows_max: Some(8), ..limits() });
         for key in 0..10_000u32 {
             cache.put(&key.to_be_bytes(), rows(&[4]), 0);
         }

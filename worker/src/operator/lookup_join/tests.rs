@@ -4,9 +4,9 @@ use super::*;
 use crate::operator::testing::{Value, World, batch_of, input, random_row, rows_of, same_rows, value};
 use crate::state::Kind;
 use arrow_array::{Int64Array, RecordBatchOptions, StringArray};
-use ef_proto::connector::RedisServer;
-use ef_proto::connector::lookup::{LookupCache, LookupConnector, LookupOptions, RedisLookup, RedisLookupMode};
-use ef_proto::expr::{BinaryOp, Scalar};
+use ef_proto::connector::RedisServerOptions;
+use ef_proto::connector::lookup::{LookupCacheOptions, LookupConnector, LookupOptions, RedisLookupOptions, RedisLookupMode};
+use ef_proto::expr::{BinaryOp, LiteralValue};
 use ef_proto::plan::LookupKey;
 use ef_proto::schema::{DataType, Field};
 use rand::rngs::SmallRng;
@@ -96,26 +96,26 @@ impl Lookup for Fake {
         let (id, keys) = self.open.swap_remove(self.rng.random_range(0..self.open.len()));
         self.seen.lock().unwrap().open = self.open.len();
         if self.fails_at.is_some_and(|at| id >= at) {
-            return Err(Error::new(Code::Unavailable, "lookup of table `t`, id = '7': gone"));
+            return Err(Error::new(ErrorCode::Unavailable, "lookup of table `t`, id = '7': gone"));
         }
         Ok(Some(self.answer(id, &keys)))
     }
 }
 
-fn spec(kind: JoinKind, two_keys: bool, filtered: bool, cache: Option<LookupCache>) -> plan::LookupJoin {
+fn spec(kind: JoinKind, two_keys: bool, filtered: bool, cache: Option<LookupCacheOptions>) -> plan::LookupJoin {
     let id = Field::new("id", DataType::Int64, true);
     let name = Field::new("name", DataType::String, true);
-    let mut keys = vec![LookupKey { field: id.clone(), value: LookupValue::Column(0) }];
+    let mut keys = vec![LookupKey { field: id.clone(), value: LookupKeyValue::Column(0) }];
     if two_keys {
-        keys.push(LookupKey { field: name.clone(), value: LookupValue::Column(1) });
+        keys.push(LookupKey { field: name.clone(), value: LookupKeyValue::Column(1) });
     }
     let left = input().len();
     let column = |at| Expr::column(at, DataType::Int64);
     let filter = filtered.then(|| Expr::binary(BinaryOp::Gt, column(4), column(left + 2), DataType::Boolean));
     plan::LookupJoin {
         table: "t".into(),
-        connector: LookupConnector::Redis(RedisLookup {
-            server: RedisServer {
+        connector: LookupConnector::Redis(RedisLookupOptions {
+            server: RedisServerOptions {
                 host: "localhost".into(),
                 port: 6379,
                 database: 0,
@@ -198,8 +198,8 @@ fn naive(spec: &plan::LookupJoin, table: &Table, row: &[Value]) -> Vec<Vec<Value
     pairs
 }
 
-fn cache(rows_max: Option<u64>) -> LookupCache {
-    LookupCache {
+fn cache(rows_max: Option<u64>) -> LookupCacheOptions {
+    LookupCacheOptions {
         rows_max,
         bytes_max: 1 << 20,
         expire_after_write_ms: Some(1_000),
@@ -315,7 +315,7 @@ fn a_lookup_that_fails_fails_the_operator_with_its_reason() {
         .on_batch(0, batch_of(&[row]), &mut world.scope())
         .and_then(|()| operator.before_barrier(&mut world.scope()))
         .unwrap_err();
-    assert_eq!((error.code, error.message.as_str()), (Code::Unavailable, "lookup of table `t`, id = '7': gone"));
+    assert_eq!((error.code, error.message.as_str()), (ErrorCode::Unavailable, "lookup of table `t`, id = '7': gone"));
     assert_eq!(rows_of(&world.sink.main).len(), 1, "what was answered before has left");
 }
 
@@ -337,7 +337,7 @@ fn cancel_ends_the_wait_for_a_response() {
 #[test]
 fn a_constant_is_a_key_like_any_other() {
     let mut spec = spec(JoinKind::Inner, true, false, None);
-    spec.keys[1].value = LookupValue::Constant(Scalar::String("dev-1".into()));
+    spec.keys[1].value = LookupKeyValue::Constant(LiteralValue::String("dev-1".into()));
     let key = [Value::Int(1), Value::Text("dev-1".into())];
     let table = Table::from([(format!("{key:?}"), vec![vec![Value::Text("dev-1".into()), Value::Int(9)]])]);
     let (mut operator, seen) = join(&spec, &table, 3, Some(1));

@@ -81,7 +81,7 @@ impl Over {
 
 impl Groups {
     /// Computes LAG: for each row, the value `lag.offset` rows earlier.
-    fn lag(&self, places: &[Place], lag: &plan::Lag) -> Result<ArrayRef> {
+    fn lag(&self, places: &[Place], lag: &plan::LagCall) -> Result<ArrayRef> {
         let source = |place: &Place| place.1.checked_sub(lag.offset as usize).map(|at| (place.0, at));
         let values = self.decode(places.iter().filter_map(source))?.swap_remove(lag.column);
         let at = spread(places.iter().map(|place| source(place).is_some()));

@@ -8,12 +8,12 @@ use crate::operator::accumulate::Accumulators;
 use arrow_array::ArrayRef;
 use bytes::Buf;
 use ef_proto::function::marks::BLENDED;
-use ef_proto::plan::{Aggregate, Frame, FrameUnit, OverCall};
+use ef_proto::plan::{AggregateCall, OverFrame, FrameUnit, OverCall};
 use ef_proto::schema::DataType;
 use std::ops::Range;
 
 pub struct FrameState {
-    frame: Frame,
+    frame: OverFrame,
     /// The indexes of this frame's calls among the plan's calls.
     pub calls: Vec<usize>,
     /// The input columns that the aggregates read.
@@ -56,7 +56,7 @@ impl FrameState {
     /// Groups the calls by frame. `row_by_row` is set for processing time, where rows have no peers: as in Flink, each
     /// result is computed before the next row is processed.
     pub fn of(calls: &[OverCall], row_by_row: bool) -> Result<Vec<FrameState>> {
-        let mut frames: Vec<(Frame, Vec<usize>, Vec<Aggregate>)> = Vec::new();
+        let mut frames: Vec<(OverFrame, Vec<usize>, Vec<AggregateCall>)> = Vec::new();
         for (number, call) in calls.iter().enumerate() {
             let OverCall::Framed(call) = call else { continue };
             let at = frames.iter().position(|(frame, ..)| *frame == call.frame).unwrap_or_else(|| {
@@ -66,7 +66,7 @@ impl FrameState {
             frames[at].1.push(number);
             frames[at].2.push(call.aggregate.clone());
         }
-        let state = |(mut frame, calls, aggregates): (Frame, Vec<usize>, Vec<Aggregate>)| {
+        let state = |(mut frame, calls, aggregates): (OverFrame, Vec<usize>, Vec<AggregateCall>)| {
             if row_by_row && frame.preceding.is_none_or(|ms| ms == 0) {
                 frame.unit = FrameUnit::Rows;
             }
@@ -223,7 +223,7 @@ impl FrameState {
 }
 
 /// Whether an aggregate keeps a sum of floating-point numbers.
-fn rounds(of: &Aggregate) -> bool {
+fn rounds(of: &AggregateCall) -> bool {
     let is_float = |ty: &DataType| matches!(ty, DataType::Float32 | DataType::Float64);
     of.function.is(BLENDED) && of.state_types().iter().any(is_float)
 }

@@ -14,7 +14,7 @@ use crate::operator::state::{Keys, Lifetime, Values};
 use arrow_array::{ArrayRef, RecordBatch};
 use arrow_row::Rows;
 use bytes::Buf;
-use ef_proto::plan::{self, OverCall, Time};
+use ef_proto::plan::{self, OverCall, TimeDomain};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Flag: the value also holds the accumulators of bounded frames. Without it only those of unbounded frames are stored,
@@ -82,7 +82,7 @@ pub struct Groups {
 
 impl Groups {
     pub fn new(plan: &plan::Over, converter: RowFormat) -> Result<Groups> {
-        let row_by_row = plan.time == Time::Processing;
+        let row_by_row = plan.time == TimeDomain::Processing;
         Ok(Groups {
             list: Vec::new(),
             frames: FrameState::of(&plan.calls, row_by_row)?,

@@ -4,8 +4,8 @@ use super::*;
 use crate::operator::testing::{Value, World, restart, rows_of, sorted};
 use crate::state::Kind;
 use arrow_array::{Float64Array, Int64Array, TimestampMillisecondArray};
-use ef_proto::plan::{Aggregate, AggregateFunction, Frame, FrameUnit, Framed, Lag, OverCall};
-use ef_proto::schema::{DataType, Field, Unit};
+use ef_proto::plan::{AggregateCall, AggregateFunction, OverFrame, FrameUnit, FramedAggregate, LagCall, OverCall};
+use ef_proto::schema::{DataType, Field, TimestampUnit};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::sync::Arc;
@@ -13,12 +13,12 @@ use std::sync::Arc;
 fn input() -> Schema {
     Schema::new(vec![
         Field::new("k", DataType::Int64, true),
-        Field::new("t", DataType::Timestamp(Unit::Milli), true),
+        Field::new("t", DataType::Timestamp(TimestampUnit::Milli), true),
         Field::new("v", DataType::Int64, true),
     ])
 }
 
-fn framed_by(time: Time, calls: Vec<OverCall>) -> plan::Over {
+fn framed_by(time: TimeDomain, calls: Vec<OverCall>) -> plan::Over {
     plan::Over { keys: vec![0], time, calls, ttl_ms: None, ties: vec![], sorts: false }
 }
 
@@ -64,11 +64,11 @@ fn naive(plan: &plan::Over, rows: &[Row]) -> Vec<Vec<Value>> {
         let mut line = vec![Value::Int(row.key), Value::Int(row.time), value(row.value)];
         for call in &plan.calls {
             line.push(match call {
-                OverCall::Lag(Lag { offset, default, .. }) => match place.checked_sub(*offset as usize) {
+                OverCall::Lag(LagCall { offset, default, .. }) => match place.checked_sub(*offset as usize) {
                     Some(before) => value(own[before].1.value),
                     None => default.map_or(Value::Null, |_| Value::Int(row.key)),
                 },
-                OverCall::Framed(Framed { aggregate, frame }) => {
+                OverCall::Framed(FramedAggregate { aggregate, frame }) => {
                     // Peers that arrived after the row was emitted are not part of its result.
                     let within = |(place_of, other): (usize, &(usize, &Row))| match (frame.unit, frame.preceding) {
                         (FrameUnit::Range, _) if other.1.time == row.time => other.1.number < there,
@@ -101,17 +101,17 @@ fn each_row_is_emitted_once_with_aggregates_of_preceding_rows() {
         let mut calls = Vec::new();
         for _ in 0..rng.random_range(1..5) {
             let unit = if rng.random_bool(0.5) { FrameUnit::Rows } else { FrameUnit::Range };
-            let frame = Frame { unit, preceding: Some(rng.random_range(0..6)).filter(|_| rng.random_bool(0.7)) };
+            let frame = OverFrame { unit, preceding: Some(rng.random_range(0..6)).filter(|_| rng.random_bool(0.7)) };
             let function =
                 [AggregateFunction::Count, AggregateFunction::Sum, AggregateFunction::Max][rng.random_range(0..3)];
             let (arg, arg_ty, ty) = (Some(2), DataType::Int64, DataType::Int64);
-            let aggregate = Aggregate { function, own: None, arg, arg_ty, filter: None, distinct: false, ty };
+            let aggregate = AggregateCall { function, own: None, arg, arg_ty, filter: None, distinct: false, ty };
             let lag =
-                Lag { column: 2, offset: rng.random_range(0..4), default: Some(0).filter(|_| rng.random_bool(0.5)) };
+                LagCall { column: 2, offset: rng.random_range(0..4), default: Some(0).filter(|_| rng.random_bool(0.5)) };
             let is_lag = rng.random_bool(0.3);
-            calls.push(if is_lag { OverCall::Lag(lag) } else { OverCall::Framed(Framed { aggregate, frame }) });
+            calls.push(if is_lag { OverCall::Lag(lag) } else { OverCall::Framed(FramedAggregate { aggregate, frame }) });
         }
-        let plan = framed_by(Time::Event { column: 1 }, calls);
+        let plan = framed_by(TimeDomain::Event { column: 1 }, calls);
         let (mut over, mut world) = (make(&plan), World::new(store));
         over.restore(&mut world.store, &[]).expect("a fresh start");
         let (mut all, mut watermark): (Vec<Row>, i64) = (Vec::new(), 0);
@@ -165,7 +165,7 @@ fn each_row_is_emitted_once_with_aggregates_of_preceding_rows() {
 
 #[test]
 fn processing_time_rows_are_emitted_on_arrival() {
-    let aggregate = Aggregate {
+    let aggregate = AggregateCall {
         own: None,
         function: AggregateFunction::Count,
         arg: None,
@@ -175,9 +175,9 @@ fn processing_time_rows_are_emitted_on_arrival() {
         ty: DataType::Int64,
     };
     for unit in [FrameUnit::Rows, FrameUnit::Range] {
-        let frame = Frame { unit, preceding: None };
-        let calls = vec![OverCall::Framed(Framed { aggregate: aggregate.clone(), frame })];
-        let plan = framed_by(Time::Processing, calls);
+        let frame = OverFrame { unit, preceding: None };
+        let calls = vec![OverCall::Framed(FramedAggregate { aggregate: aggregate.clone(), frame })];
+        let plan = framed_by(TimeDomain::Processing, calls);
         let (mut over, mut world) = (make(&plan), World::new(Kind::Disk));
         over.restore(&mut world.store, &[]).expect("a fresh start");
         let row = Row::new(1, 5, None);
@@ -192,8 +192,8 @@ fn processing_time_rows_are_emitted_on_arrival() {
 
 #[test]
 fn buffered_row_outlives_its_keys_ttl() {
-    let lag = Lag { column: 2, offset: 1, default: None };
-    let time = Time::Event { column: 1 };
+    let lag = LagCall { column: 2, offset: 1, default: None };
+    let time = TimeDomain::Event { column: 1 };
     let plan = plan::Over { ttl_ms: Some(1_000), ..framed_by(time, vec![OverCall::Lag(lag)]) };
     for store in [Kind::Memory, Kind::Disk] {
         let (mut over, mut world) = (make(&plan), World::new(store));
@@ -215,15 +215,15 @@ fn buffered_row_outlives_its_keys_ttl() {
 
 fn framed(function: AggregateFunction, ty: DataType, unit: FrameUnit, preceding: u64) -> OverCall {
     let aggregate =
-        Aggregate { function, own: None, arg: Some(2), arg_ty: ty.clone(), filter: None, distinct: false, ty };
-    OverCall::Framed(Framed { aggregate, frame: Frame { unit, preceding: Some(preceding) } })
+        AggregateCall { function, own: None, arg: Some(2), arg_ty: ty.clone(), filter: None, distinct: false, ty };
+    OverCall::Framed(FramedAggregate { aggregate, frame: OverFrame { unit, preceding: Some(preceding) } })
 }
 
 #[test]
 fn key_is_removed_when_no_frame_reaches_back_to_it() {
     let sum = framed(AggregateFunction::Sum, DataType::Int64, FrameUnit::Range, 100);
     for (calls, stays) in [(vec![], 0), (vec![sum], 1_000)] {
-        let plan = framed_by(Time::Event { column: 1 }, calls);
+        let plan = framed_by(TimeDomain::Event { column: 1 }, calls);
         for store in [Kind::Memory, Kind::Disk] {
             let (mut over, mut world) = (make(&plan), World::new(store));
             over.restore(&mut world.store, &[]).expect("a fresh start");
@@ -276,7 +276,7 @@ fn sums_have_the_same_last_digits_with_and_without_restarts() {
     let mut output = input.clone();
     output.fields.extend((0..5).map(|_| float("call")));
     output.fields.push(Field::new("count", DataType::Int64, true));
-    let plan = framed_by(Time::Event { column: 1 }, calls);
+    let plan = framed_by(TimeDomain::Event { column: 1 }, calls);
     let make = || Over::new(&plan, &input, &output, 128).expect("an OVER window");
     for store in [Kind::Memory, Kind::Disk] {
         let run = |restarts: bool| {
@@ -310,8 +310,8 @@ fn sums_have_the_same_last_digits_with_and_without_restarts() {
 
 #[test]
 fn rows_with_equal_time_are_ordered_by_other_columns() {
-    let ties = vec![plan::Order { column: 2, descending: true, nulls_first: false }];
-    let plan = plan::Over { keys: vec![], ties, sorts: true, ..framed_by(Time::Event { column: 1 }, vec![]) };
+    let ties = vec![plan::SortColumn { column: 2, descending: true, nulls_first: false }];
+    let plan = plan::Over { keys: vec![], ties, sorts: true, ..framed_by(TimeDomain::Event { column: 1 }, vec![]) };
     let (mut over, mut world) = (make(&plan), World::new(Kind::Memory));
     let rows = [(5, Some(1)), (3, None), (5, Some(4)), (3, Some(2)), (5, None), (3, Some(7))];
     let rows = rows.map(|(time, value)| Row::new(time, time, value));

@@ -17,13 +17,13 @@ use arrow_select::concat::concat;
 use arrow_select::interleave::interleave;
 use arrow_select::take::take;
 use ef_proto::expr::Expr;
-use ef_proto::plan::{Item, Match, Pick, Picked};
+use ef_proto::plan::{PatternItem, Match, PatternItemKind, NavigationColumn};
 use ef_proto::schema::{Field, Schema};
 use std::collections::BTreeSet;
 use std::ops::Range;
 
 pub struct Items {
-    items: Vec<Item>,
+    items: Vec<PatternItem>,
     /// A one-element NULL array for each item.
     nulls: Vec<ArrayRef>,
     converter: RowFormat,
@@ -76,8 +76,8 @@ impl Items {
         let mut conditions = Vec::new();
         for (number, variable) in pattern.variables.iter().enumerate() {
             let is_current = |item: &usize| {
-                let Item { variable, kind } = &pattern.items[*item];
-                variable.is_none_or(|of| of == number) && matches!(kind, Pick::Last(picked) if picked.offset == 0)
+                let PatternItem { variable, kind } = &pattern.items[*item];
+                variable.is_none_or(|of| of == number) && matches!(kind, PatternItemKind::Last(picked) if picked.offset == 0)
             };
             conditions.push(match &variable.condition {
                 None => Condition::Always,
@@ -86,8 +86,8 @@ impl Items {
             });
         }
         let mut aggregates = Vec::new();
-        for (item, Item { kind, .. }) in pattern.items.iter().enumerate() {
-            if let Pick::Aggregate(aggregate) = kind {
+        for (item, PatternItem { kind, .. }) in pattern.items.iter().enumerate() {
+            if let PatternItemKind::Aggregate(aggregate) = kind {
                 let reads =
                     |condition: &Condition| matches!(condition, Condition::Run(_, read) if read.contains(&item));
                 let accumulators = Accumulators::new(std::slice::from_ref(aggregate), false)?;
@@ -99,8 +99,8 @@ impl Items {
             Condition::Always | Condition::Row(_) => None,
         });
         let column = |item: &usize| match &pattern.items[*item].kind {
-            Pick::First(picked) | Pick::Last(picked) => Some(picked.column),
-            Pick::Aggregate(_) => None,
+            PatternItemKind::First(picked) | PatternItemKind::Last(picked) => Some(picked.column),
+            PatternItemKind::Aggregate(_) => None,
         };
         let looked_at = reads.flatten().filter_map(column).collect();
         let measures = pattern.measures.iter().map(|expr| Program::compile(expr, &schema));
@@ -128,10 +128,10 @@ impl Items {
 
     /// Evaluates, for all rows, the conditions that read only the current row.
     pub fn simple(&mut self, columns: &[ArrayRef], rows: usize, now_ms: i64) -> Result<Simple> {
-        let of_row = |item: &Item| match &item.kind {
-            Pick::First(picked) | Pick::Last(picked) => columns[picked.column].clone(),
+        let of_row = |item: &PatternItem| match &item.kind {
+            PatternItemKind::First(picked) | PatternItemKind::Last(picked) => columns[picked.column].clone(),
             // A placeholder: single-row conditions never read aggregates.
-            Pick::Aggregate(_) => columns[0].clone(),
+            PatternItemKind::Aggregate(_) => columns[0].clone(),
         };
         let columns: Vec<ArrayRef> = self.items.iter().map(of_row).collect();
         let evaluate = |condition: &mut Condition| match condition {
@@ -164,15 +164,15 @@ impl Items {
 
     /// Returns the `wanted` non-aggregate items with one value per path; every other item is a single NULL.
     fn picked(&self, wanted: &BTreeSet<usize>, rows: &mut Rows, paths: &[&Path], next: Next) -> Result<Vec<ArrayRef>> {
-        let row_of = |rows: Range<u64>, kind: &Pick| match kind {
-            Pick::First(Picked { offset, .. }) => rows.start.checked_add(*offset).filter(|row| *row < rows.end),
-            Pick::Last(Picked { offset, .. }) => (*offset < rows.end - rows.start).then(|| rows.end - 1 - offset),
-            Pick::Aggregate(_) => None,
+        let row_of = |rows: Range<u64>, kind: &PatternItemKind| match kind {
+            PatternItemKind::First(NavigationColumn { offset, .. }) => rows.start.checked_add(*offset).filter(|row| *row < rows.end),
+            PatternItemKind::Last(NavigationColumn { offset, .. }) => (*offset < rows.end - rows.start).then(|| rows.end - 1 - offset),
+            PatternItemKind::Aggregate(_) => None,
         };
         let mut picked = Vec::new();
         for item in wanted {
-            let Item { variable, kind } = &self.items[*item];
-            if let Pick::First(Picked { column, .. }) | Pick::Last(Picked { column, .. }) = kind {
+            let PatternItem { variable, kind } = &self.items[*item];
+            if let PatternItemKind::First(NavigationColumn { column, .. }) | PatternItemKind::Last(NavigationColumn { column, .. }) = kind {
                 let from: Vec<Option<u64>> =
                     paths.iter().map(|path| row_of(path.rows(*variable, next), kind)).collect();
                 picked.push((*item, *column, from));
@@ -261,11 +261,11 @@ impl Items {
             run.sums.iter().for_each(|sum| put_bytes(sum, out));
         }
         for item in read {
-            let Item { variable, kind } = &self.items[item];
+            let PatternItem { variable, kind } = &self.items[item];
             let (offset, is_first) = match kind {
-                Pick::First(picked) => (picked.offset, true),
-                Pick::Last(picked) => (picked.offset, false),
-                Pick::Aggregate(_) => continue,
+                PatternItemKind::First(picked) => (picked.offset, true),
+                PatternItemKind::Last(picked) => (picked.offset, false),
+                PatternItemKind::Aggregate(_) => continue,
             };
             let converter = RowConverter::new(vec![SortField::new(values[item].data_type().clone())]);
             let encoded = converter.and_then(|converter| converter.convert_columns(&values[item..=item]));
@@ -313,7 +313,7 @@ impl Items {
         let (mut made, mut state) = (Vec::new(), Vec::new());
         for Aggregate { item, accumulators, .. } in asked {
             // A user-defined aggregate may depend on the order of its rows.
-            let is_own = matches!(&self.items[*item].kind, Pick::Aggregate(aggregate) if aggregate.own.is_some());
+            let is_own = matches!(&self.items[*item].kind, PatternItemKind::Aggregate(aggregate) if aggregate.own.is_some());
             let shares = matches.len() >= MANY && !is_own;
             accumulators.clear();
             accumulators.resize(matches.len());

@@ -155,16 +155,16 @@ impl Path {
 
     /// The first row at which the next match may start, by AFTER MATCH SKIP.
     pub fn next_start(&self, rules: &super::rules::Rules) -> Result<u64> {
-        use ef_proto::plan::Skip;
+        use ef_proto::plan::MatchSkipStrategy;
         let rows = self.rows(rules.skip_variable, None);
         let at = match rules.skip {
-            Skip::PastLast => return Ok(self.end()),
-            Skip::ToNext => return Ok(self.start + 1),
-            Skip::ToFirst | Skip::ToLast if rows.is_empty() => {
+            MatchSkipStrategy::PastLast => return Ok(self.end()),
+            MatchSkipStrategy::ToNext => return Ok(self.start + 1),
+            MatchSkipStrategy::ToFirst | MatchSkipStrategy::ToLast if rows.is_empty() => {
                 return Err(Error::invalid("AFTER MATCH SKIP TO a variable that has no row in the match"));
             }
-            Skip::ToFirst => rows.start,
-            Skip::ToLast => rows.end - 1,
+            MatchSkipStrategy::ToFirst => rows.start,
+            MatchSkipStrategy::ToLast => rows.end - 1,
         };
         if at == self.start {
             let what = "AFTER MATCH SKIP TO the first row of a match: it would be found again and again";

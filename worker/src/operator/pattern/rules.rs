@@ -4,7 +4,7 @@
 //! first row where it can. Flink refuses an optional variable after a greedy one. Here a run waits as long as a greedy
 //! variable may take more rows: `hot+ cool?` matches as soon as a cool row arrives, or a row that is neither.
 
-use ef_proto::plan::{Match, Skip};
+use ef_proto::plan::{Match, MatchSkipStrategy};
 
 /// The position of a partial match in the pattern after its last row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -41,7 +41,7 @@ pub struct Rules {
     /// A bit for each variable that a run's first row may match. 0 if that includes variables beyond the first 64.
     first: u64,
     pub within_ms: Option<u64>,
-    pub skip: Skip,
+    pub skip: MatchSkipStrategy,
     pub skip_variable: Option<usize>,
 }
 

@@ -9,7 +9,7 @@ use super::rows::{Path, Row, Rows};
 use super::rules::Rules;
 use super::together::{Finish, Together};
 use super::ways::Ways;
-use crate::error::{Code, Error, Result};
+use crate::error::{ErrorCode, Error, Result};
 use crate::frame::END_OF_TIME;
 use std::collections::BTreeMap;
 
@@ -197,5 +197,5 @@ fn asleep() -> Error {
 }
 
 fn internal(what: &str) -> Error {
-    Error::new(Code::Internal, what)
+    Error::new(ErrorCode::Internal, what)
 }

@@ -8,28 +8,28 @@ use super::*;
 use crate::operator::testing::{Value, World, restart, rows_of};
 use crate::state::Kind;
 use arrow_array::{Int64Array, TimestampMillisecondArray};
-use ef_proto::expr::{BinaryOp, Expr, Scalar};
-use ef_proto::plan::{Aggregate, AggregateFunction, Item, Pick, Picked, Skip, Variable};
-use ef_proto::schema::{DataType, Field, Unit};
+use ef_proto::expr::{BinaryOp, Expr, LiteralValue};
+use ef_proto::plan::{AggregateCall, AggregateFunction, PatternItem, PatternItemKind, NavigationColumn, MatchSkipStrategy, PatternVariable};
+use ef_proto::schema::{DataType, Field, TimestampUnit};
 use plain::{Condition, Pattern, Read};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::sync::Arc;
 
 const INT: DataType = DataType::Int64;
-const TIME: DataType = DataType::Timestamp(Unit::Milli);
+const TIME: DataType = DataType::Timestamp(TimestampUnit::Milli);
 
 fn input() -> Schema {
     Schema::new(vec![Field::new("k", INT, true), Field::new("t", TIME, true), Field::new("v", INT, true)])
 }
 
-fn last(variable: Option<usize>, column: usize) -> Item {
-    Item { variable, kind: Pick::Last(Picked { column, offset: 0 }) }
+fn last(variable: Option<usize>, column: usize) -> PatternItem {
+    PatternItem { variable, kind: PatternItemKind::Last(NavigationColumn { column, offset: 0 }) }
 }
 
-fn sum(variable: Option<usize>, function: AggregateFunction) -> Item {
-    let kind = Aggregate { own: None, function, arg: Some(2), arg_ty: INT, filter: None, distinct: false, ty: INT };
-    Item { variable, kind: Pick::Aggregate(kind) }
+fn sum(variable: Option<usize>, function: AggregateFunction) -> PatternItem {
+    let kind = AggregateCall { own: None, function, arg: Some(2), arg_ty: INT, filter: None, distinct: false, ty: INT };
+    PatternItem { variable, kind: PatternItemKind::Aggregate(kind) }
 }
 
 fn compare(left: Expr, op: BinaryOp, right: Expr) -> Expr {
@@ -37,11 +37,11 @@ fn compare(left: Expr, op: BinaryOp, right: Expr) -> Expr {
 }
 
 fn at_least(item: usize, least: i64) -> Expr {
-    compare(Expr::column(item, INT), BinaryOp::GtEq, Expr::literal(Scalar::Int(least), INT))
+    compare(Expr::column(item, INT), BinaryOp::GtEq, Expr::literal(LiteralValue::Int(least), INT))
 }
 
 fn at_most(item: usize, most: i64) -> Expr {
-    compare(Expr::column(item, INT), BinaryOp::LtEq, Expr::literal(Scalar::Int(most), INT))
+    compare(Expr::column(item, INT), BinaryOp::LtEq, Expr::literal(LiteralValue::Int(most), INT))
 }
 
 fn make(plan: &plan::Match) -> Match {
@@ -63,20 +63,20 @@ fn batch(rows: &[plain::Row]) -> RecordBatch {
     RecordBatch::try_new(input().to_arrow(), columns).expect("rows")
 }
 
-fn exactly(times: u32, condition: Option<Expr>) -> Variable {
-    Variable { least: times, most: Some(times), greedy: false, condition }
+fn exactly(times: u32, condition: Option<Expr>) -> PatternVariable {
+    PatternVariable { least: times, most: Some(times), greedy: false, condition }
 }
 
 /// A plan with one measure per item and defaults for everything else.
-fn plan(variables: Vec<Variable>, items: Vec<Item>) -> plan::Match {
+fn plan(variables: Vec<PatternVariable>, items: Vec<PatternItem>) -> plan::Match {
     let types = items.iter().map(|item| item.ty(&input()).expect("a column"));
     plan::Match {
         keys: vec![0],
-        time: Time::Event { column: 1 },
+        time: TimeDomain::Event { column: 1 },
         variables,
         measures: types.enumerate().map(|(item, ty)| Expr::column(item, ty)).collect(),
         items,
-        skip: Skip::PastLast,
+        skip: MatchSkipStrategy::PastLast,
         skip_variable: None,
         within_ms: None,
         ttl_ms: None,
@@ -101,7 +101,7 @@ fn numbers(world: &World) -> Vec<Vec<Option<i64>>> {
 /// A random pattern and its plan. The measures are the start and end time, then each variable's row count and sum.
 fn random(rng: &mut SmallRng) -> (Pattern, plan::Match) {
     let count = rng.random_range(1..5);
-    let mut items = vec![Item { variable: None, kind: Pick::First(Picked { column: 1, offset: 0 }) }, last(None, 1)];
+    let mut items = vec![PatternItem { variable: None, kind: PatternItemKind::First(NavigationColumn { column: 1, offset: 0 }) }, last(None, 1)];
     for variable in 0..count {
         items.extend([sum(Some(variable), AggregateFunction::Count), sum(Some(variable), AggregateFunction::Sum)]);
     }
@@ -132,17 +132,17 @@ fn random(rng: &mut SmallRng) -> (Pattern, plan::Match) {
             let and = |a, b| Expr::binary(BinaryOp::And, a, b, DataType::Boolean);
             let within = and(at_least(value, *least), at_most(value, *most));
             let Some((variable, read, is_most)) = *run else { return within };
-            let picked = |offset| Picked { column: 2, offset };
+            let picked = |offset| NavigationColumn { column: 2, offset };
             items.push(match read {
-                Read::First(offset) => Item { variable, kind: Pick::First(picked(offset)) },
-                Read::Last(offset) => Item { variable, kind: Pick::Last(picked(offset)) },
+                Read::First(offset) => PatternItem { variable, kind: PatternItemKind::First(picked(offset)) },
+                Read::Last(offset) => PatternItem { variable, kind: PatternItemKind::Last(picked(offset)) },
                 Read::Sum => sum(variable, AggregateFunction::Sum),
                 Read::Count => sum(variable, AggregateFunction::Count),
             });
             let op = if is_most { BinaryOp::LtEq } else { BinaryOp::GtEq };
             and(within, compare(Expr::column(items.len() - 1, INT), op, Expr::column(value, INT)))
         });
-        variables.push(Variable { least, most, greedy, condition: written });
+        variables.push(PatternVariable { least, most, greedy, condition: written });
         conditions.push(condition);
     }
     let within_ms = Some(rng.random_range(2..9)).filter(|_| rng.random_bool(0.5));
@@ -150,7 +150,7 @@ fn random(rng: &mut SmallRng) -> (Pattern, plan::Match) {
     let is_later =
         |variable: &usize| variables[*variable].least > 0 && variables[..*variable].iter().any(|of| of.least > 0);
     let later = (1..count).find(is_later).filter(|_| rng.random_bool(0.4));
-    let skips = if later.is_some() { [Skip::ToFirst, Skip::ToLast] } else { [Skip::PastLast, Skip::ToNext] };
+    let skips = if later.is_some() { [MatchSkipStrategy::ToFirst, MatchSkipStrategy::ToLast] } else { [MatchSkipStrategy::PastLast, MatchSkipStrategy::ToNext] };
     let skip = skips[rng.random_range(0..2)];
     let mut made = plan(variables.clone(), items);
     made.measures.truncate(measured);
@@ -212,9 +212,9 @@ fn matches_are_those_of_a_plain_recomputation() {
 
 /// Runs `PATTERN (hot+ cool?)`, where hot is at least 90 and cool at most 80. Returns the start time, hot count and
 /// last value of each match.
-fn hot_then_cool(hot: Variable, values: &[i64]) -> Vec<Vec<Option<i64>>> {
-    let cool = Variable { least: 0, most: Some(1), greedy: false, condition: Some(at_most(3, 80)) };
-    let first = Item { variable: None, kind: Pick::First(Picked { column: 1, offset: 0 }) };
+fn hot_then_cool(hot: PatternVariable, values: &[i64]) -> Vec<Vec<Option<i64>>> {
+    let cool = PatternVariable { least: 0, most: Some(1), greedy: false, condition: Some(at_most(3, 80)) };
+    let first = PatternItem { variable: None, kind: PatternItemKind::First(NavigationColumn { column: 1, offset: 0 }) };
     let items = vec![first, sum(Some(0), AggregateFunction::Count), last(Some(1), 2), last(None, 2)];
     let plan = plan(vec![hot, cool], items);
     let (mut operator, mut world) = started(&plan, Kind::Memory);
@@ -227,20 +227,20 @@ fn hot_then_cool(hot: Variable, values: &[i64]) -> Vec<Vec<Option<i64>>> {
 
 #[test]
 fn a_greedy_variable_in_front_of_an_optional_one_takes_all_its_rows() {
-    let hot = |least| Variable { least, most: None, greedy: true, condition: Some(at_least(3, 90)) };
+    let hot = |least| PatternVariable { least, most: None, greedy: true, condition: Some(at_least(3, 90)) };
     assert_eq!(hot_then_cool(hot(1), &[91, 92, 93, 70]), [[Some(0), Some(3), Some(70)]]);
     assert_eq!(hot_then_cool(hot(2), &[91, 92, 93, 70]), [[Some(0), Some(3), Some(70)]]);
     // Without a cool row, the match ends at a row that is neither, or at the end of input.
     assert_eq!(hot_then_cool(hot(1), &[91, 92, 85, 93]), [[Some(0), Some(2), None], [Some(3), Some(1), None]]);
     // A reluctant quantifier completes the match at once.
-    let reluctant = Variable { greedy: false, ..hot(1) };
+    let reluctant = PatternVariable { greedy: false, ..hot(1) };
     assert_eq!(hot_then_cool(reluctant, &[91, 92]), [[Some(0), Some(1), None], [Some(1), Some(1), None]]);
 }
 
 #[test]
 fn many_open_runs_cost_no_more_than_their_rows() {
     // `a b*? c`: each row starts a run and extends all open runs.
-    let any = Variable { least: 0, most: None, greedy: false, condition: None };
+    let any = PatternVariable { least: 0, most: None, greedy: false, condition: None };
     let variables = vec![exactly(1, Some(at_least(0, 0))), any, exactly(1, Some(at_most(0, -1)))];
     let counts = [sum(Some(1), AggregateFunction::Count), sum(None, AggregateFunction::Sum)];
     let plan = plan(variables, [vec![last(None, 2)], counts.to_vec()].concat());
@@ -258,7 +258,7 @@ fn many_open_runs_cost_no_more_than_their_rows() {
 #[test]
 fn many_open_runs_cost_no_more_than_the_different_values_that_conditions_read() {
     // `a b*? c`, where c is at least 100 and at least a: all runs stay open until such a row arrives.
-    let any = || Variable { least: 0, most: None, greedy: false, condition: None };
+    let any = || PatternVariable { least: 0, most: None, greedy: false, condition: None };
     let is_more = compare(Expr::column(0, INT), BinaryOp::LtEq, Expr::column(1, INT));
     let last_one = Expr::binary(BinaryOp::And, is_more, at_least(1, 100), DataType::Boolean);
     let variables = vec![exactly(1, None), any(), exactly(1, Some(last_one))];
@@ -279,11 +279,11 @@ fn many_open_runs_cost_no_more_than_the_different_values_that_conditions_read() 
 
 #[test]
 fn many_matches_that_end_together_have_sums_of_their_own() {
-    let any = Variable { least: 0, most: None, greedy: false, condition: None };
+    let any = PatternVariable { least: 0, most: None, greedy: false, condition: None };
     let variables = vec![exactly(1, Some(at_least(0, 0))), any, exactly(1, Some(at_most(0, -1)))];
     let functions = [AggregateFunction::Sum, AggregateFunction::FirstValue, AggregateFunction::LastValue];
     let items = [vec![last(None, 2)], functions.map(|function| sum(Some(1), function)).to_vec()].concat();
-    let plan = plan::Match { skip: Skip::ToNext, ..plan(variables, items) };
+    let plan = plan::Match { skip: MatchSkipStrategy::ToNext, ..plan(variables, items) };
     let (mut operator, mut world) = started(&plan, Kind::Memory);
     let mut rows: Vec<plain::Row> = (0..10_000).map(|time| row(1, time, time)).collect();
     rows.push(row(1, 10_000, -1));
@@ -325,7 +325,7 @@ fn keys_without_runs_are_forgotten() {
 #[test]
 fn rows_of_equal_time_are_taken_in_their_order() {
     let variables = || vec![exactly(1, Some(at_least(0, 5))), exactly(1, Some(at_most(0, 4)))];
-    let ties = vec![plan::Order { column: 2, descending: true, nulls_first: false }];
+    let ties = vec![plan::SortColumn { column: 2, descending: true, nulls_first: false }];
     let items = || vec![last(None, 2), last(None, 1), last(Some(0), 2)];
     let sorted = plan::Match { ties, ..plan(variables(), items()) };
     let plain = plan(variables(), items());

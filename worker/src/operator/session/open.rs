@@ -7,7 +7,7 @@ use crate::operator::accumulate::Accumulators;
 use crate::operator::state::{Keys, Values};
 use crate::state::Store;
 use arrow_array::{Array, ArrayRef, UInt32Array};
-use ef_proto::plan::Aggregate;
+use ef_proto::plan::AggregateCall;
 use std::collections::BTreeMap;
 
 /// An open session; its number is also its group in the accumulators.
@@ -29,7 +29,7 @@ pub struct Sessions {
     pub heads: Vec<u32>,
     pub list: Vec<Session>,
     free: Vec<u32>,
-    aggregates: Vec<Aggregate>,
+    aggregates: Vec<AggregateCall>,
     pub accumulators: Accumulators,
     /// Due time (rounded up to `grain`) → sessions.
     timers: BTreeMap<i64, Vec<u32>>,
@@ -53,7 +53,7 @@ pub struct Batch<'a> {
 }
 
 impl Sessions {
-    pub fn new(gap: i64, aggregates: &[Aggregate]) -> Result<Sessions> {
+    pub fn new(gap: i64, aggregates: &[AggregateCall]) -> Result<Sessions> {
         Ok(Sessions {
             gap,
             heads: Vec::new(),

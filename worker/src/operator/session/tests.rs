@@ -3,15 +3,15 @@
 use super::*;
 use crate::operator::testing::*;
 use crate::state::Kind;
-use ef_proto::schema::{DataType, Unit};
+use ef_proto::schema::{DataType, TimestampUnit};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::collections::BTreeMap;
 
 const BOUNDS: [(&str, DataType); 3] = [
-    ("window_start", DataType::Timestamp(Unit::Milli)),
-    ("window_end", DataType::Timestamp(Unit::Milli)),
-    ("window_time", DataType::Timestamp(Unit::Milli)),
+    ("window_start", DataType::Timestamp(TimestampUnit::Milli)),
+    ("window_end", DataType::Timestamp(TimestampUnit::Milli)),
+    ("window_time", DataType::Timestamp(TimestampUnit::Milli)),
 ];
 const GAP: i64 = 10;
 
@@ -40,13 +40,13 @@ fn agrees(seed: u64, keys: &[usize], kind: Kind, broken: bool) -> bool {
     let mut rng = SmallRng::seed_from_u64(seed);
     let aggregates = aggregates(false);
     let plan = plan::WindowAggregate {
-        window: Window::Session { gap_ms: GAP },
-        time: Time::Event { column: TIME },
+        window: WindowKind::Session { gap_ms: GAP },
+        time: TimeDomain::Event { column: TIME },
         ltz: false,
         zone: None,
         keys: keys.to_vec(),
         aggregates: aggregates.clone(),
-        phase: Phase::Single,
+        phase: AggregationPhase::Single,
         late_output: true,
     };
     let make = || SessionAggregate::new(&plan, &input(), &output(keys, &aggregates, &BOUNDS), 16, 0..16).unwrap();
@@ -153,13 +153,13 @@ fn keys_in(operator: &SessionAggregate) -> u64 {
 fn counting() -> (SessionAggregate, impl Fn(std::ops::Range<i64>, i64) -> RecordBatch) {
     let count = aggregates(true).drain(..1).collect::<Vec<_>>();
     let plan = plan::WindowAggregate {
-        window: Window::Session { gap_ms: GAP },
-        time: Time::Event { column: TIME },
+        window: WindowKind::Session { gap_ms: GAP },
+        time: TimeDomain::Event { column: TIME },
         ltz: false,
         zone: None,
         keys: vec![0],
         aggregates: count.clone(),
-        phase: Phase::Single,
+        phase: AggregationPhase::Single,
         late_output: false,
     };
     let operator = SessionAggregate::new(&plan, &input(), &output(&[0], &count, &BOUNDS), 16, 0..16).unwrap();

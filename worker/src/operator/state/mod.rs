@@ -19,7 +19,7 @@ use crate::error::{Error, Result};
 use crate::keys::Selection;
 use crate::state::Store;
 use arrow_array::ArrayRef;
-use ef_proto::checkpoint::Contents;
+use ef_proto::checkpoint::StateSummary;
 use ef_proto::schema::DataType;
 
 /// An operator's per-key state values, indexed by key slot.
@@ -112,7 +112,7 @@ pub trait AnyState {
     /// Moves all values to the store.
     fn spill(&mut self, store: &mut dyn Store) -> Result<()>;
 
-    fn contents(&self) -> Contents;
+    fn contents(&self) -> StateSummary;
 
     fn memory_bytes(&self) -> usize;
 
@@ -411,9 +411,9 @@ impl<V: Values> AnyState for KeyedState<V> {
         Ok(())
     }
 
-    fn contents(&self) -> Contents {
+    fn contents(&self) -> StateSummary {
         let (keys, rows) = (self.keys.len() as u64, self.values.rows() as u64);
-        Contents { windows: 0, keys, rows, at_least: self.keys.is_cold() }
+        StateSummary { windows: 0, keys, rows, at_least: self.keys.is_cold() }
     }
 
     fn memory_bytes(&self) -> usize {

@@ -5,13 +5,13 @@ use crate::operator::testing::{Value, World, restart, rows_of, sorted};
 use crate::state::Kind;
 use arrow_array::{Int8Array, Int64Array, TimestampMillisecondArray};
 use ef_proto::expr::{BinaryOp, Expr};
-use ef_proto::schema::{DataType, Field, Unit};
+use ef_proto::schema::{DataType, Field, TimestampUnit};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::sync::Arc;
 
 fn side() -> Schema {
-    let time = DataType::Timestamp(Unit::Milli);
+    let time = DataType::Timestamp(TimestampUnit::Milli);
     let int = DataType::Int64;
     Schema::new(vec![Field::new("k", int.clone(), true), Field::new("t", time, true), Field::new("v", int, true)])
 }

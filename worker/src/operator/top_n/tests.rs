@@ -73,7 +73,7 @@ fn changelog_materializes_to_the_top_n_of_each_key() {
         let descending = rng.random_bool(0.5);
         let plan = plan::TopN {
             keys: vec![0],
-            order: vec![plan::Order { column: 1, descending, nulls_first: !descending }],
+            order: vec![plan::SortColumn { column: 1, descending, nulls_first: !descending }],
             limit: rng.random_range(1..5),
             numbered: rng.random_bool(0.5),
             retracting: rng.random_bool(0.5),
@@ -141,10 +141,10 @@ fn timed_input(retracting: bool) -> Schema {
     if retracting { schema.with_op() } else { schema }
 }
 
-fn newest(time: Time, retracting: bool) -> TopN {
+fn newest(time: TimeDomain, retracting: bool) -> TopN {
     let plan = plan::TopN {
         keys: vec![0],
-        order: vec![plan::Order { column: 1, descending: true, nulls_first: false }],
+        order: vec![plan::SortColumn { column: 1, descending: true, nulls_first: false }],
         limit: 1,
         numbered: false,
         retracting,
@@ -164,7 +164,7 @@ fn newest(time: Time, retracting: bool) -> TopN {
 fn newest_row_is_the_last_arrival_among_equal_times() {
     for (seed, store) in (0..60).flat_map(|seed| [(seed, Kind::Memory), (seed, Kind::Disk)]) {
         let mut rng = SmallRng::seed_from_u64(seed);
-        let time = if rng.random_bool(0.5) { Time::Event { column: 1 } } else { Time::Processing };
+        let time = if rng.random_bool(0.5) { TimeDomain::Event { column: 1 } } else { TimeDomain::Processing };
         let (mut top, mut world) = (newest(time, false), World::new(store));
         top.restore(&mut world.store, &[]).expect("a fresh start");
         let mut all: Vec<(i64, i64, i64)> = Vec::new();
@@ -180,7 +180,7 @@ fn newest_row_is_the_last_arrival_among_equal_times() {
                 restart(&mut top, &mut fresh, &mut world);
                 top = fresh;
             }
-            let place = |row: &&(i64, i64, i64)| if time == Time::Processing { (0, row.2) } else { (row.1, row.2) };
+            let place = |row: &&(i64, i64, i64)| if time == TimeDomain::Processing { (0, row.2) } else { (row.1, row.2) };
             let newest = (0..4).filter_map(|key| all.iter().filter(|row| row.0 == key).max_by_key(place));
             let expected = newest.map(|(key, at, id)| [*key, *at, *id].map(Value::Int).to_vec()).collect();
             assert_eq!(left_over(&world.sink.main), sorted(expected), "seed {seed}, {store:?}, {time:?}");
@@ -190,7 +190,7 @@ fn newest_row_is_the_last_arrival_among_equal_times() {
 
 #[test]
 fn retracting_the_newest_row_restores_the_previous_one() {
-    let (mut top, mut world) = (newest(Time::Processing, true), World::new(Kind::Memory));
+    let (mut top, mut world) = (newest(TimeDomain::Processing, true), World::new(Kind::Memory));
     let mut step = |row: (i64, i64, i64), retracts: bool| {
         top.on_batch(0, timed(&[row], Some(retracts)), &mut world.scope()).expect("ranked");
         left_over(&world.sink.main).into_iter().map(|row| row[2].clone()).collect::<Vec<_>>()
@@ -207,7 +207,7 @@ fn retracting_the_newest_row_restores_the_previous_one() {
 fn events_that_come_twice_count_once() {
     for store in [Kind::Memory, Kind::Disk] {
         let make = || {
-            let mut plan = newest(Time::Processing, true).plan;
+            let mut plan = newest(TimeDomain::Processing, true).plan;
             plan.replaces = true;
             TopN::new(&plan, &timed_input(true), &timed_input(false).with_op(), 128).expect("a Top-N")
         };
@@ -229,7 +229,7 @@ fn events_that_come_twice_count_once() {
 #[test]
 fn a_second_row_of_a_scalar_subquery_is_an_error() {
     for retracting in [false, true] {
-        let mut plan = newest(Time::Processing, retracting).plan;
+        let mut plan = newest(TimeDomain::Processing, retracting).plan;
         (plan.time, plan.strict, plan.keys) = (None, true, vec![]);
         let top = TopN::new(&plan, &timed_input(retracting), &timed_input(false).with_op(), 128);
         let (mut top, mut world) = (top.expect("a Top-N"), World::new(Kind::Memory));

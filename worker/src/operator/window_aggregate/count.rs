@@ -1,17 +1,17 @@
 //! Counts the open windows and their keys at each checkpoint, to show users what state a new revision would drop.
 
 use super::{Span, WindowAggregate};
-use ef_proto::checkpoint::Contents;
+use ef_proto::checkpoint::StateSummary;
 
 /// The maximum number of (key, window) pairs to count exactly, which takes half a millisecond. Beyond that, the largest
 /// slice gives a lower bound on the number of keys.
 const TOLD_APART: usize = 1 << 14;
 
 impl WindowAggregate {
-    pub(super) fn count(&self) -> Contents {
+    pub(super) fn count(&self) -> StateSummary {
         let Some(mut open) = self.open_windows() else {
             let groups = self.panes.values().map(|pane| pane.keys.len() as u64);
-            return Contents {
+            return StateSummary {
                 windows: groups.clone().sum(),
                 keys: groups.max().unwrap_or(0),
                 rows: 0,
@@ -23,7 +23,7 @@ impl WindowAggregate {
         let windows = open.len() as u64;
         open.dedup_by_key(|(key, _)| *key);
         let at_least = self.panes.values().any(|pane| pane.spilled);
-        Contents { windows, keys: open.len() as u64, rows: 0, at_least }
+        StateSummary { windows, keys: open.len() as u64, rows: 0, at_least }
     }
 
     /// The key hash and (end, start) of each window that has not been emitted yet. None if there are too many.

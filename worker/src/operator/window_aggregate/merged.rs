@@ -5,7 +5,7 @@ use super::pane::{Pane, Span};
 use crate::error::Result;
 use crate::keys::{KeyTable, Selection, hash_rows};
 use crate::operator::accumulate::Accumulators;
-use ef_proto::plan::Aggregate;
+use ef_proto::plan::AggregateCall;
 use ef_proto::schema::DataType;
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ pub struct Merged {
 }
 
 impl Merged {
-    pub fn new(types: &[DataType], aggregates: &[Aggregate]) -> Result<Merged> {
+    pub fn new(types: &[DataType], aggregates: &[AggregateCall]) -> Result<Merged> {
         Ok(Merged {
             keys: KeyTable::new(types)?,
             accumulators: Accumulators::new(aggregates, false)?,

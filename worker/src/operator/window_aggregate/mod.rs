@@ -5,18 +5,18 @@
 //! rows are counted and, if a late output is planned, forwarded unchanged. A watermark jump costs work only for windows
 //! that have rows.
 //!
-//! At a site (`Phase::Slices`), windows are not merged: a slice is emitted as partial results when the watermark passes
+//! At a site (`AggregationPhase::Slices`), windows are not merged: a slice is emitted as partial results when the watermark passes
 //! its end. Later rows for it that still belong to an open window are emitted with the next watermark.
 
 use super::{Operator, Scope, Untimely, key_types};
-use crate::error::{Code, Context, Error, Result};
+use crate::error::{ErrorCode, Context, Error, Result};
 use crate::frame::END_OF_TIME;
 use crate::state::{Kind, Store};
 use crate::time::{Pause, Wall};
 use arrow_array::{Array, ArrayRef, RecordBatch, UInt32Array};
 use arrow_schema::{DataType as Arrow, SchemaRef, TimeUnit};
-use ef_proto::checkpoint::Contents;
-use ef_proto::plan::{self, Aggregate, AggregateFunction, Output, Phase, Time, Window};
+use ef_proto::checkpoint::StateSummary;
+use ef_proto::plan::{self, AggregateCall, AggregateFunction, EdgeOutput, AggregationPhase, TimeDomain, WindowKind};
 use ef_proto::schema::{DataType, Schema};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,7 +44,7 @@ const LOCAL_BYTES: usize = 8 << 20;
 const SPARE: usize = 16;
 
 /// The last aggregate of partial results: the number of input rows that they cover.
-pub const ROWS: Aggregate = Aggregate {
+pub const ROWS: AggregateCall = AggregateCall {
     own: None,
     function: AggregateFunction::Count,
     arg: None,
@@ -101,15 +101,15 @@ impl WindowAggregate {
         max_parallelism: u16,
         key_groups: Range<u16>,
     ) -> Result<WindowAggregate> {
-        let broken = |what: &str| Error::new(Code::Internal, format!("window aggregate: {what}"));
+        let broken = |what: &str| Error::new(ErrorCode::Internal, format!("window aggregate: {what}"));
         let slicer = Slicer::of(&plan.window);
-        if matches!(plan.window, Window::Session { .. }) {
+        if matches!(plan.window, WindowKind::Session { .. }) {
             return Err(broken("SESSION has its own operator"));
         }
-        if slicer.is_none() && plan.phase != Phase::Single {
+        if slicer.is_none() && plan.phase != AggregationPhase::Single {
             return Err(broken("attached windows have no two phases"));
         }
-        if plan.time == Time::Processing && plan.phase != Phase::Single {
+        if plan.time == TimeDomain::Processing && plan.phase != AggregationPhase::Single {
             return Err(broken("windows of the processing clock have no two phases"));
         }
         let key_types = key_types(&plan.keys, input)?;
@@ -144,7 +144,7 @@ impl WindowAggregate {
     }
 
     fn processing(&self) -> bool {
-        self.plan.time == Time::Processing
+        self.plan.time == TimeDomain::Processing
     }
 
     /// Advances processing time. Fired windows do not reopen if the clock jumps back.
@@ -164,10 +164,10 @@ impl Operator for WindowAggregate {
         if !late.is_empty() && self.plan.late_output {
             let rows = UInt32Array::from(late);
             let late = arrow_select::take::take_record_batch(&batch, &rows).internal(|| "late rows".into())?;
-            scope.out.emit_to(Output::Late, late)?;
+            scope.out.emit_to(EdgeOutput::Late, late)?;
         }
         self.add(&batch)?;
-        if self.plan.phase == Phase::Local {
+        if self.plan.phase == AggregationPhase::Local {
             let groups: usize = self.panes.values().map(|pane| pane.keys.len()).sum();
             if groups > LOCAL_GROUPS || self.memory_bytes() > LOCAL_BYTES {
                 self.flush(END_OF_TIME, scope)?;
@@ -180,8 +180,8 @@ impl Operator for WindowAggregate {
         self.pause.end();
         self.watermark = self.watermark.max(watermark);
         match (self.plan.phase, self.processing()) {
-            (Phase::Local, _) => self.flush(self.wall.passed(watermark), scope),
-            (Phase::Slices, _) => {
+            (AggregationPhase::Local, _) => self.flush(self.wall.passed(watermark), scope),
+            (AggregationPhase::Slices, _) => {
                 let time = self.wall.passed(watermark);
                 self.progress = self.progress.max(time);
                 self.flush(time, scope)
@@ -222,7 +222,7 @@ impl Operator for WindowAggregate {
     fn before_barrier(&mut self, scope: &mut Scope<'_>) -> Result<()> {
         // Flush the slices when the input becomes idle, because downstream windows no longer wait for it.
         let rests = std::mem::take(&mut self.rests);
-        if self.plan.phase == Phase::Local || self.plan.phase == Phase::Slices && rests {
+        if self.plan.phase == AggregationPhase::Local || self.plan.phase == AggregationPhase::Slices && rests {
             self.flush(END_OF_TIME, scope)?;
         }
         Ok(())
@@ -230,7 +230,7 @@ impl Operator for WindowAggregate {
 
     fn snapshot(&mut self, store: &mut dyn Store) -> Result<Vec<u8>> {
         // A local aggregate has flushed everything and has no state, so a job without a local phase can restore this checkpoint.
-        if self.plan.phase == Phase::Local {
+        if self.plan.phase == AggregationPhase::Local {
             return Ok(Vec::new());
         }
         for (span, pane) in &mut self.panes {
@@ -291,7 +291,7 @@ impl Operator for WindowAggregate {
         Ok(())
     }
 
-    fn contents(&self) -> Option<Contents> {
+    fn contents(&self) -> Option<StateSummary> {
         Some(self.count())
     }
 
@@ -330,7 +330,7 @@ pub(super) fn per_milli(column: &ArrayRef) -> Result<i64> {
         Arrow::Timestamp(TimeUnit::Millisecond, _) => Ok(1),
         Arrow::Timestamp(TimeUnit::Microsecond, _) => Ok(1_000),
         Arrow::Timestamp(TimeUnit::Nanosecond, _) => Ok(1_000_000),
-        other => Err(Error::new(Code::Internal, format!("a time column of type {other}"))),
+        other => Err(Error::new(ErrorCode::Internal, format!("a time column of type {other}"))),
     }
 }
 

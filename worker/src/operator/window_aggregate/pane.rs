@@ -15,7 +15,7 @@ use crate::operator::store_keys::StoreKeys;
 use crate::state::{Kind, Store};
 use arrow_array::ArrayRef;
 use ef_proto::keys::key_group;
-use ef_proto::plan::Aggregate;
+use ef_proto::plan::AggregateCall;
 use ef_proto::schema::DataType;
 
 /// Identifies a slice by (end, start), so that slices sort by end. The start matters only for attached windows, which
@@ -66,7 +66,7 @@ pub fn parse(key: &[u8]) -> Result<(Span, &[u8])> {
 }
 
 impl Pane {
-    pub fn new(types: &[DataType], aggregates: &[Aggregate]) -> Result<Pane> {
+    pub fn new(types: &[DataType], aggregates: &[AggregateCall]) -> Result<Pane> {
         Ok(Pane {
             keys: KeyTable::new(types)?,
             accumulators: Accumulators::new(aggregates, false)?,

@@ -2,11 +2,11 @@
 
 use super::pane::Span;
 use super::{Scratch, WindowAggregate, per_milli};
-use crate::error::{Code, Context, Error, Result};
+use crate::error::{ErrorCode, Context, Error, Result};
 use crate::keys::{Selection, as_i64, hash_rows};
 use crate::operator::accumulate::Accumulators;
 use arrow_array::{Array, ArrayRef, Int64Array, RecordBatch, UInt32Array};
-use ef_proto::plan::{Phase, Time, Window};
+use ef_proto::plan::{AggregationPhase, TimeDomain, WindowKind};
 use ef_proto::rpc::LateRow;
 
 impl WindowAggregate {
@@ -25,7 +25,7 @@ impl WindowAggregate {
         if self.processing() && self.slicer.is_none() {
             return false;
         }
-        self.plan.phase != Phase::Local && self.last_end(span).is_some_and(|end| end - 1 <= self.progress)
+        self.plan.phase != AggregationPhase::Local && self.last_end(span).is_some_and(|end| end - 1 <= self.progress)
     }
 
     fn late_row(&self, span: Span) -> LateRow {
@@ -66,9 +66,9 @@ impl WindowAggregate {
             }
         };
         match (&self.plan.window, self.plan.phase, self.plan.time) {
-            (_, Phase::Global, _) => {
+            (_, AggregationPhase::Global, _) => {
                 let slicer =
-                    self.slicer.ok_or_else(|| Error::new(Code::Internal, "attached windows have no two phases"))?;
+                    self.slicer.ok_or_else(|| Error::new(ErrorCode::Internal, "attached windows have no two phases"))?;
                 let width = batch.num_columns();
                 let ends = long(batch.column(width - 2))?;
                 let counts = long(batch.column(width - 1))?;
@@ -77,7 +77,7 @@ impl WindowAggregate {
                     place(self, row, (end, slicer.slice_start(end)), counts.value(row) as u64);
                 }
             }
-            (Window::Attached { start, end }, ..) => {
+            (WindowKind::Attached { start, end }, ..) => {
                 let (starts, ends) = (batch.column(*start), batch.column(*end));
                 let mut other = Vec::new();
                 let (start_ms, end_ms) = (as_i64(starts, &mut scratch.wide), as_i64(ends, &mut other));
@@ -92,14 +92,14 @@ impl WindowAggregate {
                 }
                 self.untimely.null_time_rows += nulls;
             }
-            (_, _, Time::Processing) => {
+            (_, _, TimeDomain::Processing) => {
                 let slicer = self.slicer.expect("sliced windows");
                 let end = slicer.slice_end(self.now);
                 for row in 0..rows {
                     place(self, row, (end, slicer.slice_start(end)), 1);
                 }
             }
-            (_, _, Time::Event { column }) => {
+            (_, _, TimeDomain::Event { column }) => {
                 let slicer = self.slicer.expect("sliced windows");
                 let times = batch.column(column);
                 let unit = per_milli(times)?;
@@ -189,7 +189,7 @@ impl WindowAggregate {
     /// The non-key columns that `add_slice` reads.
     fn read_columns(&self, batch: &RecordBatch) -> Vec<usize> {
         match self.plan.phase {
-            Phase::Global => (self.plan.keys.len()..batch.num_columns()).collect(),
+            AggregationPhase::Global => (self.plan.keys.len()..batch.num_columns()).collect(),
             _ => Accumulators::columns(&self.plan.aggregates),
         }
     }
@@ -212,7 +212,7 @@ impl WindowAggregate {
         let Scratch { hashes, groups, .. } = &mut self.scratch;
         pane.intern(keys, hashes, rows, groups)?;
         match self.plan.phase {
-            Phase::Global => pane.accumulators.merge_states(groups, &columns[self.plan.keys.len()..])?,
+            AggregationPhase::Global => pane.accumulators.merge_states(groups, &columns[self.plan.keys.len()..])?,
             _ => pane.accumulators.update(groups, columns, None, first, rows)?,
         }
         if self.disk {
@@ -226,5 +226,5 @@ fn long(column: &ArrayRef) -> Result<&Int64Array> {
     column
         .as_any()
         .downcast_ref()
-        .ok_or_else(|| Error::new(Code::Internal, "partial results end in two BIGINT columns"))
+        .ok_or_else(|| Error::new(ErrorCode::Internal, "partial results end in two BIGINT columns"))
 }

@@ -1,7 +1,7 @@
 //! Window arithmetic: time is cut into slices so that every window consists of whole consecutive slices, and each row
 //! belongs to one slice. Times are in milliseconds; windows and slices are `[start, end)`.
 
-use ef_proto::plan::{Grid, Window};
+use ef_proto::plan::{WindowGrid, WindowKind};
 
 /// Maps times to slices and slices to windows, for TUMBLE, HOP and CUMULATE. A slice is identified by its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,8 +18,8 @@ pub struct Slicer {
 
 impl Slicer {
     /// None for windows that are not sliced (SESSION, attached).
-    pub fn of(window: &Window) -> Option<Slicer> {
-        let Grid { size_ms: size, step_ms: step, offset_ms: offset, cumulates: cumulate } = window.grid()?;
+    pub fn of(window: &WindowKind) -> Option<Slicer> {
+        let WindowGrid { size_ms: size, step_ms: step, offset_ms: offset, cumulates: cumulate } = window.grid()?;
         Some(Slicer { slice: gcd(size, step), step, size, offset, cumulate })
     }
 
@@ -69,16 +69,16 @@ mod tests {
     use super::*;
 
     /// Naively computes the windows that contain `time`.
-    fn windows_of(window: &Window, time: i64) -> Vec<(i64, i64)> {
+    fn windows_of(window: &WindowKind, time: i64) -> Vec<(i64, i64)> {
         let mut all = Vec::new();
         match *window {
-            Window::Tumble { size_ms, offset_ms } => {
+            WindowKind::Tumble { size_ms, offset_ms } => {
                 all.extend((-200..200).map(|k| (k * size_ms + offset_ms, (k + 1) * size_ms + offset_ms)));
             }
-            Window::Hop { size_ms, slide_ms, offset_ms } => {
+            WindowKind::Hop { size_ms, slide_ms, offset_ms } => {
                 all.extend((-500..500).map(|k| (k * slide_ms + offset_ms, k * slide_ms + offset_ms + size_ms)));
             }
-            Window::Cumulate { max_ms, step_ms, offset_ms } => {
+            WindowKind::Cumulate { max_ms, step_ms, offset_ms } => {
                 for k in -200..200 {
                     let start = k * max_ms + offset_ms;
                     all.extend((1..=max_ms / step_ms).map(|i| (start, start + i * step_ms)));
@@ -94,11 +94,11 @@ mod tests {
     #[test]
     fn slices_reach_exactly_the_windows_of_their_rows() {
         let windows = [
-            Window::Tumble { size_ms: 10, offset_ms: 3 },
-            Window::Hop { size_ms: 12, slide_ms: 5, offset_ms: 0 },
-            Window::Hop { size_ms: 10, slide_ms: 5, offset_ms: -2 },
-            Window::Hop { size_ms: 4, slide_ms: 10, offset_ms: 1 },
-            Window::Cumulate { max_ms: 20, step_ms: 5, offset_ms: 7 },
+            WindowKind::Tumble { size_ms: 10, offset_ms: 3 },
+            WindowKind::Hop { size_ms: 12, slide_ms: 5, offset_ms: 0 },
+            WindowKind::Hop { size_ms: 10, slide_ms: 5, offset_ms: -2 },
+            WindowKind::Hop { size_ms: 4, slide_ms: 10, offset_ms: 1 },
+            WindowKind::Cumulate { max_ms: 20, step_ms: 5, offset_ms: 7 },
         ];
         for window in windows {
             let slicer = Slicer::of(&window).unwrap();

@@ -7,40 +7,40 @@ mod zones;
 use super::*;
 use crate::operator::testing::*;
 use arrow_array::TimestampMillisecondArray;
-use ef_proto::plan::Aggregate;
-use ef_proto::schema::{Field, Unit};
+use ef_proto::plan::AggregateCall;
+use ef_proto::schema::{Field, TimestampUnit};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::sync::Arc;
 
-fn plan(window: &Window, keys: &[usize], phase: Phase, aggregates: &[Aggregate]) -> plan::WindowAggregate {
+fn plan(window: &WindowKind, keys: &[usize], phase: AggregationPhase, aggregates: &[AggregateCall]) -> plan::WindowAggregate {
     plan::WindowAggregate {
         window: window.clone(),
-        time: Time::Event { column: TIME },
+        time: TimeDomain::Event { column: TIME },
         ltz: false,
         zone: None,
         keys: keys.to_vec(),
         aggregates: aggregates.to_vec(),
         phase,
-        late_output: phase == Phase::Single,
+        late_output: phase == AggregationPhase::Single,
     }
 }
 
 const BOUNDS: [(&str, DataType); 3] = [
-    ("window_start", DataType::Timestamp(Unit::Milli)),
-    ("window_end", DataType::Timestamp(Unit::Milli)),
-    ("window_time", DataType::Timestamp(Unit::Milli)),
+    ("window_start", DataType::Timestamp(TimestampUnit::Milli)),
+    ("window_end", DataType::Timestamp(TimestampUnit::Milli)),
+    ("window_time", DataType::Timestamp(TimestampUnit::Milli)),
 ];
 
 /// Naively computes the windows that contain `time`, sorted by end.
-fn windows_of(window: &Window, time: i64) -> Vec<(i64, i64)> {
+fn windows_of(window: &WindowKind, time: i64) -> Vec<(i64, i64)> {
     let mut all = Vec::new();
     match *window {
-        Window::Tumble { size_ms, offset_ms } => {
+        WindowKind::Tumble { size_ms, offset_ms } => {
             let start = (time - offset_ms).div_euclid(size_ms) * size_ms + offset_ms;
             all.push((start, start + size_ms));
         }
-        Window::Hop { size_ms, slide_ms, offset_ms } => {
+        WindowKind::Hop { size_ms, slide_ms, offset_ms } => {
             let last = (time - offset_ms).div_euclid(slide_ms) * slide_ms + offset_ms;
             let mut start = last;
             while start + size_ms > time {
@@ -48,7 +48,7 @@ fn windows_of(window: &Window, time: i64) -> Vec<(i64, i64)> {
                 start -= slide_ms;
             }
         }
-        Window::Cumulate { max_ms, step_ms, offset_ms } => {
+        WindowKind::Cumulate { max_ms, step_ms, offset_ms } => {
             let start = (time - offset_ms).div_euclid(max_ms) * max_ms + offset_ms;
             all.extend((1..=max_ms / step_ms).map(|i| (start, start + i * step_ms)).filter(|(_, end)| *end > time));
         }
@@ -59,9 +59,9 @@ fn windows_of(window: &Window, time: i64) -> Vec<(i64, i64)> {
 }
 
 struct Oracle {
-    window: Window,
+    window: WindowKind,
     keys: Vec<usize>,
-    aggregates: Vec<Aggregate>,
+    aggregates: Vec<AggregateCall>,
     rows: Vec<(Vec<Value>, i64)>,
     watermark: i64,
     late: u64,
@@ -105,7 +105,7 @@ impl Oracle {
 }
 
 /// The global phase's input schema: keys, partial states, `slice_end` and row count.
-fn partial(keys: &[usize], aggregates: &[Aggregate]) -> Schema {
+fn partial(keys: &[usize], aggregates: &[AggregateCall]) -> Schema {
     let mut partial = output(keys, &[], &[]);
     for of in aggregates {
         partial.fields.extend(of.state_types().into_iter().map(|ty| Field::new("state", ty, true)));
@@ -123,12 +123,12 @@ fn pass_on(between: &mut World, global: &mut WindowAggregate, out: &mut World) {
 }
 
 /// Runs one random history; false where operator and oracle differ. `first`: the phase before the global one.
-fn agrees(seed: u64, window: &Window, keys: &[usize], first: Option<Phase>, kind: Kind, broken: bool) -> bool {
+fn agrees(seed: u64, window: &WindowKind, keys: &[usize], first: Option<AggregationPhase>, kind: Kind, broken: bool) -> bool {
     let mut rng = SmallRng::seed_from_u64(seed);
     let two_phase = first.is_some();
     let aggregates = aggregates(two_phase);
     let result = output(keys, &aggregates, &BOUNDS);
-    let phase = if two_phase { Phase::Global } else { Phase::Single };
+    let phase = if two_phase { AggregationPhase::Global } else { AggregationPhase::Single };
     let partial = partial(keys, &aggregates);
     let global_keys: Vec<usize> = if two_phase { (0..keys.len()).collect() } else { keys.to_vec() };
     let global_input = if two_phase { partial.clone() } else { input() };
@@ -136,11 +136,11 @@ fn agrees(seed: u64, window: &Window, keys: &[usize], first: Option<Phase>, kind
         WindowAggregate::new(&plan(window, &global_keys, phase, &aggregates), &global_input, &result, 16, 0..16)
             .unwrap()
     };
-    let first = first.unwrap_or(Phase::Local);
+    let first = first.unwrap_or(AggregationPhase::Local);
     let make_below =
         || WindowAggregate::new(&plan(window, keys, first, &aggregates), &input(), &partial, 16, 0..16).unwrap();
     let mut below = make_below();
-    let mut between = World::new(if first == Phase::Slices { kind } else { Kind::Memory });
+    let mut between = World::new(if first == AggregationPhase::Slices { kind } else { Kind::Memory });
     below.restore(&mut between.store, &[]).unwrap();
     let mut operator = make();
     let mut out = World::new(kind);
@@ -198,7 +198,7 @@ fn agrees(seed: u64, window: &Window, keys: &[usize], first: Option<Phase>, kind
             }
             3 if kind == Kind::Disk => {
                 operator.spill(&mut out.store).unwrap();
-                if first == Phase::Slices {
+                if first == AggregationPhase::Slices {
                     below.spill(&mut between.store).unwrap();
                 }
             }
@@ -235,13 +235,13 @@ fn agrees(seed: u64, window: &Window, keys: &[usize], first: Option<Phase>, kind
     late == oracle.late && same_rows(&sorted(got), &sorted(oracle.out))
 }
 
-fn windows() -> Vec<Window> {
+fn windows() -> Vec<WindowKind> {
     vec![
-        Window::Tumble { size_ms: 10, offset_ms: 3 },
-        Window::Hop { size_ms: 12, slide_ms: 5, offset_ms: 0 },
-        Window::Hop { size_ms: 20, slide_ms: 5, offset_ms: -2 },
-        Window::Hop { size_ms: 4, slide_ms: 10, offset_ms: 0 },
-        Window::Cumulate { max_ms: 20, step_ms: 5, offset_ms: 0 },
+        WindowKind::Tumble { size_ms: 10, offset_ms: 3 },
+        WindowKind::Hop { size_ms: 12, slide_ms: 5, offset_ms: 0 },
+        WindowKind::Hop { size_ms: 20, slide_ms: 5, offset_ms: -2 },
+        WindowKind::Hop { size_ms: 4, slide_ms: 10, offset_ms: 0 },
+        WindowKind::Cumulate { max_ms: 20, step_ms: 5, offset_ms: 0 },
     ]
 }
 
@@ -250,7 +250,7 @@ fn windows_equal_a_naive_recomputation() {
     for window in windows() {
         for keys in [vec![], vec![0], vec![1], vec![0, 1], vec![3]] {
             for kind in [Kind::Memory, Kind::Disk] {
-                for first in [None, Some(Phase::Local), Some(Phase::Slices)] {
+                for first in [None, Some(AggregationPhase::Local), Some(AggregationPhase::Slices)] {
                     for seed in 0..3 {
                         assert!(
                             agrees(seed, &window, &keys, first, kind, false),
@@ -265,16 +265,16 @@ fn windows_equal_a_naive_recomputation() {
 
 #[test]
 fn an_oracle_with_another_late_rule_is_noticed() {
-    let window = Window::Hop { size_ms: 20, slide_ms: 5, offset_ms: 0 };
+    let window = WindowKind::Hop { size_ms: 20, slide_ms: 5, offset_ms: 0 };
     assert!((0..6).any(|seed| !agrees(seed, &window, &[0], None, Kind::Memory, true)));
 }
 
 #[test]
 fn late_row_within_open_window_is_counted_once() {
-    let window = Window::Hop { size_ms: 10, slide_ms: 5, offset_ms: 0 };
+    let window = WindowKind::Hop { size_ms: 10, slide_ms: 5, offset_ms: 0 };
     let count = aggregates(true).drain(..1).collect::<Vec<_>>();
     let mut operator = WindowAggregate::new(
-        &plan(&window, &[0], Phase::Single, &count),
+        &plan(&window, &[0], AggregationPhase::Single, &count),
         &input(),
         &output(&[0], &count, &BOUNDS),
         16,
@@ -300,9 +300,9 @@ fn late_row_within_open_window_is_counted_once() {
 
 #[test]
 fn keys_that_come_and_go_are_counted_rightly_and_forgotten() {
-    let window = Window::Hop { size_ms: 20, slide_ms: 10, offset_ms: 0 };
+    let window = WindowKind::Hop { size_ms: 20, slide_ms: 10, offset_ms: 0 };
     let count = aggregates(true).drain(..1).collect::<Vec<_>>();
-    let plan = plan(&window, &[0], Phase::Single, &count);
+    let plan = plan(&window, &[0], AggregationPhase::Single, &count);
     let mut operator = WindowAggregate::new(&plan, &input(), &output(&[0], &count, &BOUNDS), 16, 0..16).unwrap();
     let mut out = World::new(Kind::Memory);
     let mut rng = SmallRng::seed_from_u64(1);
@@ -337,7 +337,7 @@ fn keys_that_come_and_go_are_counted_rightly_and_forgotten() {
 /// An operator that counts rows per key in tumbling windows.
 fn counting(size_ms: i64, max_parallelism: u16) -> WindowAggregate {
     let count = aggregates(true).drain(..1).collect::<Vec<_>>();
-    let plan = plan(&Window::Tumble { size_ms, offset_ms: 0 }, &[0], Phase::Single, &count);
+    let plan = plan(&WindowKind::Tumble { size_ms, offset_ms: 0 }, &[0], AggregationPhase::Single, &count);
     let output = output(&[0], &count, &BOUNDS);
     WindowAggregate::new(&plan, &input(), &output, max_parallelism, 0..max_parallelism).unwrap()
 }
@@ -397,8 +397,8 @@ fn spilling_frees_the_memory_of_all_slices() {
 fn attached_windows_fire_at_their_end_and_not_again() {
     let count = aggregates(true).drain(..1).collect::<Vec<_>>();
     let schema = Schema::new(BOUNDS.iter().map(|(name, ty)| Field::new(*name, ty.clone(), true)).collect());
-    let mut attached = plan(&Window::Attached { start: 0, end: 1 }, &[], Phase::Single, &count);
-    attached.time = Time::Event { column: 2 };
+    let mut attached = plan(&WindowKind::Attached { start: 0, end: 1 }, &[], AggregationPhase::Single, &count);
+    attached.time = TimeDomain::Event { column: 2 };
     let make = || WindowAggregate::new(&attached, &schema, &output(&[], &count, &BOUNDS), 16, 0..16).unwrap();
     for kind in [Kind::Memory, Kind::Disk] {
         let mut operator = make();
@@ -423,8 +423,8 @@ fn attached_windows_fire_at_their_end_and_not_again() {
 #[test]
 fn processing_time_windows_follow_the_clock() {
     let count = aggregates(true).drain(..1).collect::<Vec<_>>();
-    let mut plan = plan(&Window::Tumble { size_ms: 10, offset_ms: 0 }, &[], Phase::Single, &count);
-    plan.time = Time::Processing;
+    let mut plan = plan(&WindowKind::Tumble { size_ms: 10, offset_ms: 0 }, &[], AggregationPhase::Single, &count);
+    plan.time = TimeDomain::Processing;
     let mut operator = WindowAggregate::new(&plan, &input(), &output(&[], &count, &BOUNDS), 16, 0..16).unwrap();
     let mut out = World::new(Kind::Memory);
     let mut rng = SmallRng::seed_from_u64(1);

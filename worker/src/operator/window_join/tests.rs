@@ -1,12 +1,12 @@
 //! Compares the window join with a nested loop join, using random batch splits, disorder, snapshots, spills and rescales.
 
 use super::*;
-use crate::error::Code;
+use crate::error::ErrorCode;
 use crate::operator::Emit;
 use crate::operator::map_store::Map;
 use arrow_array::{ArrayRef, BooleanArray, Float64Array, Int64Array, StringArray, TimestampMillisecondArray};
-use ef_proto::plan::{JoinKind, Output};
-use ef_proto::schema::{DataType, Field, Unit};
+use ef_proto::plan::{JoinKind, EdgeOutput};
+use ef_proto::schema::{DataType, Field, TimestampUnit};
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
@@ -21,7 +21,7 @@ const GROUPS: u16 = 16;
 struct Rows(Vec<String>);
 
 impl Emit for Rows {
-    fn emit_to(&mut self, _output: Output, batch: RecordBatch) -> Result<()> {
+    fn emit_to(&mut self, _output: EdgeOutput, batch: RecordBatch) -> Result<()> {
         assert!(batch.num_rows() > 0 && batch.num_rows() <= crate::frame::BATCH_ROWS);
         let columns: Vec<Vec<String>> = batch.columns().iter().map(shown).collect();
         self.0.extend(
@@ -61,8 +61,8 @@ fn side_schema() -> Schema {
         Field::new("id", DataType::Int64, true),
         Field::new("name", DataType::String, true),
         Field::new("score", DataType::Float64, true),
-        Field::new("window_start", DataType::Timestamp(Unit::Milli), false),
-        Field::new("window_end", DataType::Timestamp(Unit::Milli), false),
+        Field::new("window_start", DataType::Timestamp(TimestampUnit::Milli), false),
+        Field::new("window_end", DataType::Timestamp(TimestampUnit::Milli), false),
         Field::new("k", DataType::Int64, true),
     ])
 }
@@ -403,9 +403,9 @@ fn unreadable_state_is_reported_as_corrupt() {
     let mut join = operator(JoinKind::Inner, Keys::Bigint, false, 0..GROUPS);
     let short = BTreeMap::from([(vec![0, 1, 2], vec![])]);
     let error = join.restore(&mut Map::new(Kind::Memory, short), &[]).expect_err("key of 3 bytes");
-    assert_eq!(error.code, Code::Corrupt);
+    assert_eq!(error.code, ErrorCode::Corrupt);
     let key = join.codecs[0].key(3, (10, 0), 1).to_vec();
     let cut = BTreeMap::from([(key, vec![9, 0, 0, 0, 1])]);
     let error = join.restore(&mut Map::new(Kind::Memory, cut), &[]).expect_err("row of 9 bytes, 1 there");
-    assert_eq!(error.code, Code::Corrupt);
+    assert_eq!(error.code, ErrorCode::Corrupt);
 }

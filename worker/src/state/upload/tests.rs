@@ -78,7 +78,7 @@ async fn damaged_missing_and_short_objects_are_named() {
             None => root.store.delete(&object).await.expect("memory only"),
         }
         let error = download(&root, state.clone(), scratch.path().join("in")).await.expect_err(complaint);
-        assert_eq!(error.code, Code::Corrupt);
+        assert_eq!(error.code, ErrorCode::Corrupt);
         assert!(!scratch.path().join("in").exists(), "nor does a failed download leave anything behind");
         assert!(error.message.contains(complaint) && error.message.contains(object.as_ref()), "{error}");
     }
@@ -91,7 +91,7 @@ async fn repeated_upload_is_accepted_and_another_content_is_not() {
         let first = upload(&root, snapshot(10), origin(1)).await.expect("uploads");
         assert_eq!(upload(&root, snapshot(10), origin(1)).await, Ok(first));
         let error = upload(&root, snapshot(11), origin(1)).await.expect_err("another content");
-        assert_eq!(error.code, Code::Conflict, "{error}");
+        assert_eq!(error.code, ErrorCode::Conflict, "{error}");
     }
 }
 
@@ -122,7 +122,7 @@ async fn store_learns_that_its_files_could_not_be_synced() {
     let synced = bad.synced.clone();
     let broken = |_: &Path, files: &[PathBuf]| {
         assert_eq!(files.len(), 1);
-        Err(Error::new(Code::Unavailable, "the disk is broken"))
+        Err(Error::new(ErrorCode::Unavailable, "the disk is broken"))
     };
     let error = upload_with(&root, bad, origin(2), broken).await.expect_err("not on the disk");
     assert!(error.message.contains("the disk is broken"), "{error}");

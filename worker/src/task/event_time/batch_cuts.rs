@@ -9,7 +9,7 @@ use arrow_buffer::NullBuffer;
 use ef_proto::expr::{Expr, ExprKind};
 use ef_proto::function::Builtin;
 use ef_proto::ids::OperatorId;
-use ef_proto::plan::{Calc, Grid, OperatorKind, Plan, Time, Window};
+use ef_proto::plan::{Calc, WindowGrid, OperatorKind, Plan, TimeDomain, WindowKind};
 
 const QUARTER_MS: i64 = 900_000;
 const DAY_MS: i64 = 86_400_000;
@@ -52,7 +52,7 @@ impl Ends {
                         next.push(edge.to);
                     }
                     // Deduplication can also change at any time: an earlier row of a key may appear anywhere in a file.
-                    Some(OperatorKind::TopN(top)) if top.inserts && matches!(top.time, Some(Time::Event { .. })) => {
+                    Some(OperatorKind::TopN(top)) if top.inserts && matches!(top.time, Some(TimeDomain::Event { .. })) => {
                         (ends.anywhere, ends.in_order) = (true, true);
                         next.push(edge.to);
                     }
@@ -65,11 +65,11 @@ impl Ends {
                         let time = match kind {
                             OperatorKind::Over(over) => over.time,
                             OperatorKind::TemporalJoin(join) if join.shared.is_none() => {
-                                Time::Event { column: join.left_time }
+                                TimeDomain::Event { column: join.left_time }
                             }
-                            _ => Time::Processing,
+                            _ => TimeDomain::Processing,
                         };
-                        ends.in_order |= time != Time::Processing;
+                        ends.in_order |= time != TimeDomain::Processing;
                         ends.each |= matches!(kind, OperatorKind::Calc(calc) if asks(calc));
                         next.push(edge.to);
                     }
@@ -81,7 +81,7 @@ impl Ends {
     }
 
     #[cfg(test)]
-    pub fn of(windows: &[(Window, Time)]) -> Ends {
+    pub fn of(windows: &[(WindowKind, TimeDomain)]) -> Ends {
         let mut ends = Ends::default();
         windows.iter().for_each(|(window, time)| ends.add(window, *time, false));
         ends
@@ -108,13 +108,13 @@ impl Ends {
     }
 
     /// `local`: the windows follow the local time of a time zone.
-    fn add(&mut self, window: &Window, time: Time, local: bool) {
-        if time == Time::Processing {
+    fn add(&mut self, window: &WindowKind, time: TimeDomain, local: bool) {
+        if time == TimeDomain::Processing {
             return;
         }
-        let Some(Grid { size_ms: length, step_ms: step, offset_ms, .. }) = window.grid() else {
+        let Some(WindowGrid { size_ms: length, step_ms: step, offset_ms, .. }) = window.grid() else {
             // Attached windows come from an upstream operator, whose window ends were already added.
-            self.anywhere |= !matches!(window, Window::Attached { .. });
+            self.anywhere |= !matches!(window, WindowKind::Attached { .. });
             return;
         };
         let phase = offset_ms.saturating_add(length);
@@ -267,8 +267,8 @@ mod tests {
     use rand::rngs::SmallRng;
     use rand::{Rng, SeedableRng};
 
-    fn ends(windows: &[Window]) -> Ends {
-        let windows: Vec<_> = windows.iter().map(|window| (window.clone(), Time::Event { column: 0 })).collect();
+    fn ends(windows: &[WindowKind]) -> Ends {
+        let windows: Vec<_> = windows.iter().map(|window| (window.clone(), TimeDomain::Event { column: 0 })).collect();
         Ends::of(&windows)
     }
 
@@ -276,7 +276,7 @@ mod tests {
         BatchTimes { ticks, nulls: None, delay_ticks, per_milli: 1, believed_ticks: i64::MAX }
     }
 
-    const TUMBLE: Window = Window::Tumble { size_ms: 100, offset_ms: 7 };
+    const TUMBLE: WindowKind = WindowKind::Tumble { size_ms: 100, offset_ms: 7 };
 
     #[test]
     fn rows_in_order_and_those_out_of_order_by_less_than_the_delay_are_never_cut_apart() {
@@ -314,8 +314,8 @@ mod tests {
         for seed in 0..300 {
             let mut rng = SmallRng::seed_from_u64(seed);
             let (size, slide) = (rng.random_range(1..60), rng.random_range(1..60));
-            let window = Window::Hop { size_ms: size, slide_ms: slide, offset_ms: rng.random_range(-20..20) };
-            let Window::Hop { offset_ms, .. } = window else { unreachable!() };
+            let window = WindowKind::Hop { size_ms: size, slide_ms: slide, offset_ms: rng.random_range(-20..20) };
+            let WindowKind::Hop { offset_ms, .. } = window else { unreachable!() };
             let at_ends = ends(&[window]);
             let (delay, per_milli) = (rng.random_range(0..20), [1, 1000][rng.random_range(0..2)]);
             let rows: Vec<i64> = (0..1500)

@@ -27,7 +27,7 @@ use crate::time::Change;
 use arrow_array::RecordBatch;
 use batch_cuts::Ends;
 use ef_proto::ids::OperatorId;
-use ef_proto::plan::{self, Plan, Progress};
+use ef_proto::plan::{self, Plan, WatermarkProgress};
 use lanes::Lanes;
 use recent_rows::{ROWS, RecentRows, SEEN_ROWS};
 use row_time::{RowTime, Watched};
@@ -94,12 +94,12 @@ impl EventTime {
         let newest_ms = ends.fills().then_some(i64::MIN);
         let watermark = source.watermark.as_ref();
         let is_bounded = reader.bounded();
-        let pace = match watermark.map_or(Progress::ByRow, |watermark| watermark.progress) {
-            Progress::LookAhead if is_bounded && ends.has_windows() => {
+        let pace = match watermark.map_or(WatermarkProgress::ByRow, |watermark| watermark.progress) {
+            WatermarkProgress::LookAhead if is_bounded && ends.has_windows() => {
                 let sees_ahead = reader.partition_times().is_some_and(|times| times.sees_ahead());
                 Pace::LookAhead(RecentRows::new(if sees_ahead { SEEN_ROWS } else { ROWS }))
             }
-            Progress::AtEnd if is_bounded => Pace::AtEnd,
+            WatermarkProgress::AtEnd if is_bounded => Pace::AtEnd,
             _ => Pace::ByRow(ends),
         };
         let times = watermark.map(|watermark| RowTime::compile(watermark, &source.physical)).transpose()?;

@@ -9,14 +9,14 @@ use crate::expr::{EvalContext, Program};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{TimestampMicrosecondType, TimestampMillisecondType, TimestampNanosecondType};
 use arrow_array::{Array, ArrayRef, RecordBatch};
-use ef_proto::expr::{BinaryOp, ExprKind, Scalar};
-use ef_proto::plan::Watermark;
-use ef_proto::schema::{DataType, Schema, Unit};
+use ef_proto::expr::{BinaryOp, ExprKind, LiteralValue};
+use ef_proto::plan::WatermarkSpec;
+use ef_proto::schema::{DataType, Schema, TimestampUnit};
 
 /// Evaluates `WATERMARK FOR … AS …`.
 pub struct RowTime {
     program: Program,
-    unit: Unit,
+    unit: TimestampUnit,
     /// The watermark delay. It is subtracted from the maximum, so `ts - INTERVAL` needs no subtraction per row.
     delay_ticks: i64,
     /// Filters out far-future times. None: all times are accepted.
@@ -24,7 +24,7 @@ pub struct RowTime {
 }
 
 impl RowTime {
-    pub fn compile(watermark: &Watermark, input: &Schema) -> Result<RowTime> {
+    pub fn compile(watermark: &WatermarkSpec, input: &Schema) -> Result<RowTime> {
         let expr = &watermark.expr;
         let (DataType::Timestamp(unit) | DataType::TimestampLtz(unit)) = expr.ty else {
             return Err(Error::invalid(format!(
@@ -34,7 +34,7 @@ impl RowTime {
         };
         let (expr, delay_ticks) = match &expr.kind {
             ExprKind::Binary { op: BinaryOp::Sub, left, right } if left.ty == expr.ty => match right.kind {
-                ExprKind::Literal(Scalar::Interval { months: 0, days, nanos }) => {
+                ExprKind::Literal(LiteralValue::Interval { months: 0, days, nanos }) => {
                     let millis = i64::from(days) * 86_400_000 + nanos / 1_000_000;
                     (left.as_ref(), millis * unit.per_milli())
                 }
@@ -109,9 +109,9 @@ impl RowTime {
 
     fn ticks<'a>(&self, times: &'a ArrayRef) -> &'a [i64] {
         match self.unit {
-            Unit::Milli => times.as_primitive::<TimestampMillisecondType>().values(),
-            Unit::Micro => times.as_primitive::<TimestampMicrosecondType>().values(),
-            Unit::Nano => times.as_primitive::<TimestampNanosecondType>().values(),
+            TimestampUnit::Milli => times.as_primitive::<TimestampMillisecondType>().values(),
+            TimestampUnit::Micro => times.as_primitive::<TimestampMicrosecondType>().values(),
+            TimestampUnit::Nano => times.as_primitive::<TimestampNanosecondType>().values(),
         }
     }
 

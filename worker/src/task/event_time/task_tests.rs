@@ -15,11 +15,11 @@ use crate::state::{MemoryStore, Store};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Int64Type, TimestampMillisecondType};
 use arrow_array::{Array, ArrayRef, Int64Array, RecordBatch, TimestampMillisecondArray};
-use ef_proto::connector::{Compression, FilesystemSource, Format, Json, SourceConnector};
-use ef_proto::expr::{BinaryOp, Expr, ExprKind, Scalar};
+use ef_proto::connector::{FileCompression, FilesystemSourceOptions, TableFormat, JsonOptions, SourceConnector};
+use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue};
 use ef_proto::ids::{Epoch, OperatorId, SubtaskId};
-use ef_proto::plan::{self, Calc, Output, Time, Window};
-use ef_proto::schema::{DataType, Field, Schema, Unit};
+use ef_proto::plan::{self, Calc, EdgeOutput, TimeDomain, WindowKind};
+use ef_proto::schema::{DataType, Field, Schema, TimestampUnit};
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
@@ -29,7 +29,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
-const TIME: DataType = DataType::Timestamp(Unit::Milli);
+const TIME: DataType = DataType::Timestamp(TimestampUnit::Milli);
 const DELAY_MS: i64 = 5_000;
 const MINUTE: i64 = 60_000;
 
@@ -93,28 +93,28 @@ impl Job<'_> {
     fn plan(&self) -> plan::Source {
         let physical = Schema::new(vec![Field::new("n", DataType::Int64, false), Field::new("ts", TIME, true)]);
         let delay =
-            Expr::literal(Scalar::Interval { months: 0, days: 0, nanos: DELAY_MS * 1_000_000 }, DataType::Interval);
+            Expr::literal(LiteralValue::Interval { months: 0, days: 0, nanos: DELAY_MS * 1_000_000 }, DataType::Interval);
         let expr = Expr {
             kind: ExprKind::Binary { op: BinaryOp::Sub, left: Box::new(Expr::column(1, TIME)), right: Box::new(delay) },
             ty: TIME,
         };
         plan::Source {
             table: "t".into(),
-            connector: SourceConnector::Filesystem(FilesystemSource {
+            connector: SourceConnector::Filesystem(FilesystemSourceOptions {
                 path: self.path.to_str().expect("text").into(),
                 monitor_interval_ms: None,
-                compression: Compression::Auto,
+                compression: FileCompression::Auto,
                 split_bytes: self.split_bytes,
                 keep_truncated: None,
             }),
-            format: Some(Format::Json(Json::default())),
+            format: Some(TableFormat::Json(JsonOptions::default())),
             metadata: vec![],
             project: vec![Expr::column(0, DataType::Int64), Expr::column(1, TIME)],
-            watermark: Some(plan::Watermark {
+            watermark: Some(plan::WatermarkSpec {
                 expr,
                 idle_timeout_ms: None,
                 max_ahead_ms: None,
-                progress: plan::Progress::LookAhead,
+                progress: plan::WatermarkProgress::LookAhead,
             }),
             physical,
         }
@@ -194,7 +194,7 @@ fn task(
     let outputs = |operator, outs| Outputs { operator, outs, metrics: OperatorMetrics::new(), now_ms: 0 };
     let store = Box::new(MemoryStore::new(String::new(), 0..0));
     let below = Node::new(lower, "below".into(), below, store, outputs(lower.operator, vec![]), 1 << 20);
-    let out = Out { output: Output::Main, target: Target::Node(Box::new(below)) };
+    let out = Out { output: EdgeOutput::Main, target: Target::Node(Box::new(below)) };
     let calc = Calc { filter: None, project: plan.project.clone() };
     SourceTask {
         subtask,
@@ -494,8 +494,8 @@ fn lateness_is_decided_per_file_however_files_are_read() {
             }
         }
         let pace: &dyn Fn() -> Pace = &|| {
-            let window = Window::Tumble { size_ms: MINUTE, offset_ms: 0 };
-            Pace::ByRow(Ends::of(&[(window, Time::Event { column: 1 })]))
+            let window = WindowKind::Tumble { size_ms: MINUTE, offset_ms: 0 };
+            Pace::ByRow(Ends::of(&[(window, TimeDomain::Event { column: 1 })]))
         };
         let job = Job { path: dir.path(), split_bytes: rng.random_range(1_000..2_000_000), parallelism: 1, pace };
         let (first, position) = job.run(0, &[], Some(rng.random_range(1..40_000)), i64::MIN);

@@ -8,23 +8,23 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::TimestampMillisecondType;
 use arrow_array::{ArrayRef, RecordBatch, TimestampMillisecondArray};
 use ef_proto::expr::Expr;
-use ef_proto::plan::{Progress, Time, Watermark, Window};
-use ef_proto::schema::{DataType, Field, Schema, Unit};
+use ef_proto::plan::{WatermarkProgress, TimeDomain, WatermarkSpec, WindowKind};
+use ef_proto::schema::{DataType, Field, Schema, TimestampUnit};
 use std::sync::Arc;
 
-const TIME: DataType = DataType::Timestamp(Unit::Milli);
+const TIME: DataType = DataType::Timestamp(TimestampUnit::Milli);
 
 /// Event time for `WATERMARK FOR ts AS ts`, with an idle timeout of one second.
 fn event_time(pace: Pace, is_bounded: bool) -> EventTime {
     let watermark =
-        Watermark { expr: Expr::column(0, TIME), idle_timeout_ms: None, max_ahead_ms: None, progress: Progress::ByRow };
+        WatermarkSpec { expr: Expr::column(0, TIME), idle_timeout_ms: None, max_ahead_ms: None, progress: WatermarkProgress::ByRow };
     let schema = Schema::new(vec![Field::new("ts", TIME, false)]);
     let times = RowTime::compile(&watermark, &schema).expect("a time");
     EventTime { idle_timeout_ms: Some(1_000), ..EventTime::with(pace, Some(times), is_bounded) }
 }
 
 fn windows_of_100() -> Pace {
-    Pace::ByRow(Ends::of(&[(Window::Tumble { size_ms: 100, offset_ms: 0 }, Time::Event { column: 0 })]))
+    Pace::ByRow(Ends::of(&[(WindowKind::Tumble { size_ms: 100, offset_ms: 0 }, TimeDomain::Event { column: 0 })]))
 }
 
 fn batch(times: &[i64]) -> RecordBatch {

@@ -9,7 +9,7 @@ use crate::state::{Staged, Visit};
 use arrow_array::RecordBatchOptions;
 use arrow_schema::Schema;
 use ef_proto::ids::OperatorId;
-use ef_proto::plan::Output;
+use ef_proto::plan::EdgeOutput;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ fn buffered_rows_are_emitted_before_idle_mark_and_end() {
         let gate = gate(1, 1 << 20);
         let target = Target::Exchange(ExchangeOutput::One(Channel::Local(gate.sender(0))));
         let metrics = crate::metrics::OperatorMetrics::new();
-        let outs = vec![Out { output: Output::Main, target }];
+        let outs = vec![Out { output: EdgeOutput::Main, target }];
         let outputs = Outputs { operator: OperatorId(1), outs, metrics, now_ms: 0 };
         let subtask = SubtaskId { operator: OperatorId(1), index: 0 };
         let store = Box::new(MemoryStore::new(String::new(), 0..0));
@@ -132,7 +132,7 @@ fn barrier_confirms_previous_checkpoint_before_snapshot() {
 
 fn node(number: u64, operator: impl Operator + 'static, target: Option<Target>) -> Node {
     let metrics = crate::metrics::OperatorMetrics::new();
-    let outs = target.into_iter().map(|target| Out { output: Output::Main, target }).collect();
+    let outs = target.into_iter().map(|target| Out { output: EdgeOutput::Main, target }).collect();
     let operator_id = OperatorId(number);
     let subtask = SubtaskId { operator: operator_id, index: 0 };
     let store = Box::new(MemoryStore::new(String::new(), 0..0));

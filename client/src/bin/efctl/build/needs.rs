@@ -1,11 +1,11 @@
 //! The cargo features that a runtime must have to run a plan.
 
-use ef_proto::connector::{Format, SinkConnector, SourceConnector};
+use ef_proto::connector::{TableFormat, SinkConnector, SourceConnector};
 use ef_proto::features::Feature;
 use ef_proto::function::Builtin;
-use ef_proto::place::Tier;
-use ef_proto::plan::{Algorithm, Model, Operator, OperatorKind, Plan};
-use ef_proto::zone::Zone;
+use ef_proto::placement::Tier;
+use ef_proto::plan::{LearningAlgorithm, ModelSpec, PlanOperator, OperatorKind, Plan};
+use ef_proto::zone::ZoneRules;
 use ef_worker::expr::feature_of;
 use ef_worker::model::needs_tract;
 use serde_json::Value;
@@ -15,18 +15,18 @@ use std::collections::BTreeMap;
 pub type Needs = BTreeMap<String, String>;
 
 /// The operators that the binary may have to run: all of them, or those that can be placed in `tier`.
-pub fn operators(plan: &Plan, tier: Option<Tier>) -> Result<Vec<&Operator>, String> {
+pub fn operators(plan: &Plan, tier: Option<Tier>) -> Result<Vec<&PlanOperator>, String> {
     let Some(tier) = tier else { return Ok(plan.operators.iter().collect()) };
     if !plan.operators.iter().any(|op| op.constraint.tier == Some(tier)) {
         return Err(format!("--tier {tier}: no table of the job has 'tier' = '{tier}'"));
     }
-    let is_table = |op: &Operator| {
+    let is_table = |op: &PlanOperator| {
         matches!(op.kind, OperatorKind::Source(_) | OperatorKind::Sink(_) | OperatorKind::LookupJoin(_))
     };
     Ok(plan.operators.iter().filter(|op| op.constraint.tier.map_or(!is_table(op), |own| own == tier)).collect())
 }
 
-pub fn models<'a>(operators: &[&'a Operator]) -> Vec<&'a Model> {
+pub fn models<'a>(operators: &[&'a PlanOperator]) -> Vec<&'a ModelSpec> {
     operators
         .iter()
         .filter_map(|op| if let OperatorKind::Predict(it) = &op.kind { Some(&it.model) } else { None })
@@ -34,7 +34,7 @@ pub fn models<'a>(operators: &[&'a Operator]) -> Vec<&'a Model> {
 }
 
 /// The features that `operators` need. `models` maps digests to model files.
-pub fn of(plan: &Plan, operators: &[&Operator], models: &BTreeMap<String, Vec<u8>>) -> Needs {
+pub fn of(plan: &Plan, operators: &[&PlanOperator], models: &BTreeMap<String, Vec<u8>>) -> Needs {
     let mut needs = Needs::new();
     let mut need = |feature: &str, reason: &str| {
         needs.entry(feature.into()).or_insert_with(|| reason.into());
@@ -54,7 +54,7 @@ pub fn of(plan: &Plan, operators: &[&Operator], models: &BTreeMap<String, Vec<u8
 }
 
 fn of_kind(kind: &OperatorKind, models: &BTreeMap<String, Vec<u8>>) -> Vec<&'static str> {
-    let table = |connector: &str, format: &Option<Format>, more: Option<Feature>| {
+    let table = |connector: &str, format: &Option<TableFormat>, more: Option<Feature>| {
         [of_connector(connector), of_format(format), more.map(Feature::name)].into_iter().flatten().collect()
     };
     match kind {
@@ -73,7 +73,7 @@ fn of_kind(kind: &OperatorKind, models: &BTreeMap<String, Vec<u8>>) -> Vec<&'sta
             let is_network = models.get(&predict.model.digest).is_some_and(|file| needs_tract(file));
             [Feature::Trees.name()].into_iter().chain(is_network.then_some("onnx")).collect()
         }
-        OperatorKind::Learn(learn) if learn.learner.algorithm == Algorithm::BoostedTrees => vec!["boosting"],
+        OperatorKind::Learn(learn) if learn.learner.algorithm == LearningAlgorithm::BoostedTrees => vec!["boosting"],
         OperatorKind::Score(_)
         | OperatorKind::Bins(_)
         | OperatorKind::Guard(_)
@@ -103,11 +103,11 @@ fn of_connector(name: &str) -> Option<&'static str> {
     }
 }
 
-fn of_format(format: &Option<Format>) -> Option<&'static str> {
+fn of_format(format: &Option<TableFormat>) -> Option<&'static str> {
     match format.as_ref()? {
-        Format::Avro(_) => Some(Feature::Avro.name()),
-        Format::AvroConfluent(_) => Some("schema-registry"),
-        Format::Protobuf(_) => Some(Feature::Protobuf.name()),
+        TableFormat::Avro(_) => Some(Feature::Avro.name()),
+        TableFormat::AvroConfluent(_) => Some("schema-registry"),
+        TableFormat::Protobuf(_) => Some(Feature::Protobuf.name()),
         _ => None,
     }
 }
@@ -120,7 +120,7 @@ fn of_expressions(value: &Value, features: &mut Vec<&'static str>) {
         features.extend((function == Builtin::ConvertTz.name()).then_some(Feature::Zones.name()));
     }
     match value {
-        Value::String(text) if matches!(Zone::parse(text), Ok(Zone::Named(_))) => features.push(Feature::Zones.name()),
+        Value::String(text) if matches!(ZoneRules::parse(text), Ok(ZoneRules::Named(_))) => features.push(Feature::Zones.name()),
         Value::Array(items) => items.iter().for_each(|item| of_expressions(item, features)),
         Value::Object(fields) => fields.values().for_each(|field| of_expressions(field, features)),
         _ => {}

@@ -81,7 +81,7 @@ async fn login_keeps_a_context_that_later_commands_use_and_follows_the_root() {
     assert_eq!(context(&store, &["show"]).as_ref(), Ok(&table));
     let all = [context(&store, &["list", "-o", "json"]), context(&store, &["show", "-o", "wide"])].concat_ok();
     assert!(all.contains("t1") && !all.contains(&token.secret.reveal()), "{all}");
-    assert_eq!(context(&store, &["use", "other"]).expect_err("there is none").code, ef_proto::error::Code::NotFound);
+    assert_eq!(context(&store, &["use", "other"]).expect_err("there is none").code, ef_proto::error::ErrorCode::NotFound);
     assert_eq!(context(&store, &["delete", "hall"]), Ok("context hall deleted\n".into()));
     assert!(context(&store, &["show"]).expect_err("none is left").message.contains("efctl context use"));
     let target = cli(&["get", "jobs"]).connection.target(Environment::default()).expect("as ever");

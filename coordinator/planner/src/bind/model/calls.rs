@@ -12,8 +12,8 @@ use crate::text::types::closed;
 use datafusion_common::Column;
 use datafusion_expr::{Cast, Expr, Extension, LogicalPlan, LogicalPlanBuilder};
 use datafusion_sql::sqlparser::ast::Ident;
-use ef_proto::model::Reference;
-use ef_proto::plan::{Algorithm, Bins, Change, Detector, Learn, Model};
+use ef_proto::model::ModelReference;
+use ef_proto::plan::{LearningAlgorithm, Bins, Change, ChangeDetectorKind, Learn, ModelSpec};
 use ef_proto::schema::{DataType, Field};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -79,7 +79,7 @@ fn declared(models: &BTreeMap<String, Arc<Declared>>, name: &str, at: Span) -> R
         return Err(error.hint("accepted: a number from 1, after the name of a model of the registry"));
     };
     let reference = &mut scoring.score.reference;
-    *reference = Reference { model: reference.model.clone(), alias: String::new(), version, optional: false };
+    *reference = ModelReference { model: reference.model.clone(), alias: String::new(), version, optional: false };
     Ok(Declared { training: None, ..model })
 }
 
@@ -98,7 +98,7 @@ impl Call<'_> {
     }
 
     /// Matches the columns of the last DESCRIPTOR to the model's inputs.
-    fn inputs(&self, model: &Model) -> Result<Vec<Wanted>> {
+    fn inputs(&self, model: &ModelSpec) -> Result<Vec<Wanted>> {
         let (name, wanted) = (&model.name, &model.inputs.fields);
         let (idents, at) = self.descriptors.last().copied().unwrap_or((&[], self.call.span));
         if wanted.len() != idents.len() {
@@ -173,7 +173,7 @@ impl Call<'_> {
         };
         let (mut wanted, keys, learner) = (self.inputs(&declared.model)?, self.keys()?, training.learner);
         let has_label = self.descriptors.len() == 2;
-        if has_label == (learner.algorithm == Algorithm::KMeans) {
+        if has_label == (learner.algorithm == LearningAlgorithm::KMeans) {
             let message = format!(
                 "ML_LEARN of {} {} a label",
                 learner.algorithm.name(),
@@ -181,7 +181,7 @@ impl Call<'_> {
             );
             return wrong(message, "accepted: DESCRIPTOR(label), DESCRIPTOR(column, …); for k-means only the columns");
         }
-        if learner.algorithm == Algorithm::BoostedTrees && !keys.is_empty() {
+        if learner.algorithm == LearningAlgorithm::BoostedTrees && !keys.is_empty() {
             return wrong(
                 "boosted trees with PARTITION BY".into(),
                 "accepted: one model, with the key among its inputs",
@@ -196,7 +196,7 @@ impl Call<'_> {
             }
             wanted.push((column, matches!(ty, DataType::Decimal { .. }).then_some(DataType::Float64)));
         }
-        let (model, label) = (Model { bindings: training.bindings, ..declared.model.clone() }, has_label.then_some(0));
+        let (model, label) = (ModelSpec { bindings: training.bindings, ..declared.model.clone() }, has_label.then_some(0));
         let publish = keys.is_empty().then_some(training.publish);
         let learn = Learn { model, learner, args: vec![], label, keys: vec![], ttl_ms: None, publish };
         self.node(Arc::new(Learning(learn)), [wanted, keys].concat())
@@ -243,8 +243,8 @@ impl Call<'_> {
                 .hint("accepted: a number"));
         }
         let (detector, delta) = match self.text {
-            None | Some(("adwin", _)) => (Detector::Adwin, 0.002),
-            Some(("page-hinkley", _)) => (Detector::PageHinkley, 0.005),
+            None | Some(("adwin", _)) => (ChangeDetectorKind::Adwin, 0.002),
+            Some(("page-hinkley", _)) => (ChangeDetectorKind::PageHinkley, 0.005),
             Some((other, at)) => {
                 return Err(self
                     .error(format!("the detector is '{other}'"), at)

@@ -1,8 +1,8 @@
 //! The options of `'provider' = 'learn'`. Each algorithm reads only its own options, so all others are rejected.
 
 use crate::logical::models::Training;
-use ef_proto::connector::{Opt, OptionError, Options, parse_duration_ms};
-use ef_proto::plan::{Algorithm, Learner, Model, Publish, PublishAction};
+use ef_proto::connector::{OptionSpec, OptionError, TableOptions, parse_duration_ms};
+use ef_proto::plan::{LearningAlgorithm, LearnerConfig, ModelSpec, PublishPolicy, PublishAction};
 use ef_proto::schema::DataType;
 use ef_registry::rollout;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,26 +17,26 @@ const ALGORITHMS: &str =
 const POSITIVE: &str = "a number greater than 0";
 const NOT_NEGATIVE: &str = "a number from 0";
 
-const ALGORITHM: Opt = Opt::new("algorithm", ALGORITHMS, "What is learned.").required();
-const SCALE: Opt = Opt::new("scale", "'standard' or 'none'", "Inputs are standardised.").or("standard");
-const RATE: Opt = Opt::new("learning-rate", POSITIVE, "The step of SGD, and the least step of k-means.").or("0.01");
-const INTERCEPT_RATE: Opt = Opt::new("intercept-rate", NOT_NEGATIVE, "The step of the intercept.").or("0.01");
-const L2: Opt = Opt::new("l2", NOT_NEGATIVE, "Pulls the weights towards 0.").or("0");
-const CLIP: Opt = Opt::new("clip", POSITIVE, "The largest gradient of the loss.").or("1e12");
-const CLASSES: Opt = Opt::new("classes", "2 to 256 different labels with commas between", "The labels.").or("0, 1");
-const WEIGHT: Opt = Opt::new("positive-weight", POSITIVE, "The weight of a row of the second class.").or("1");
-const CLUSTERS: Opt = Opt::new("clusters", "a number from 2 to 256", "The k of k-means.").required();
-const TASK: Opt = Opt::new("task", "'classification' or 'regression'", "What trees predict.").or("classification");
-const WINDOW: Opt = Opt::new("window.rows", Opt::COUNT, "Trees are fitted to the newest rows.").or("50000");
-const BUDGET: Opt = Opt::new("budget", "a number from 0.1 to 2", "A larger budget gives more trees.").or("1");
-const INTERVAL: Opt = Opt::new("publish.interval", Opt::DURATION, "Between two versions; 0: no timer.").or("15 min");
-const ON: Opt = Opt::new("publish.on", "'loss', 'drift' or both", "Changes that make a version.").or("");
-const MIN_ROWS: Opt = Opt::new("publish.min-rows", Opt::COUNT, "Rows between two versions.").or("1000");
-const ACTION: Opt = Opt::new("publish.action", "'promote', 'rollout' or 'register'", "What follows.").or("promote");
-const IF: Opt = Opt::new("publish.if", "'always' or 'better'", "New trees must beat the old ones.").or("always");
+const ALGORITHM: OptionSpec = OptionSpec::new("algorithm", ALGORITHMS, "What is learned.").required();
+const SCALE: OptionSpec = OptionSpec::new("scale", "'standard' or 'none'", "Inputs are standardised.").or("standard");
+const RATE: OptionSpec = OptionSpec::new("learning-rate", POSITIVE, "The step of SGD, and the least step of k-means.").or("0.01");
+const INTERCEPT_RATE: OptionSpec = OptionSpec::new("intercept-rate", NOT_NEGATIVE, "The step of the intercept.").or("0.01");
+const L2: OptionSpec = OptionSpec::new("l2", NOT_NEGATIVE, "Pulls the weights towards 0.").or("0");
+const CLIP: OptionSpec = OptionSpec::new("clip", POSITIVE, "The largest gradient of the loss.").or("1e12");
+const CLASSES: OptionSpec = OptionSpec::new("classes", "2 to 256 different labels with commas between", "The labels.").or("0, 1");
+const WEIGHT: OptionSpec = OptionSpec::new("positive-weight", POSITIVE, "The weight of a row of the second class.").or("1");
+const CLUSTERS: OptionSpec = OptionSpec::new("clusters", "a number from 2 to 256", "The k of k-means.").required();
+const TASK: OptionSpec = OptionSpec::new("task", "'classification' or 'regression'", "What trees predict.").or("classification");
+const WINDOW: OptionSpec = OptionSpec::new("window.rows", OptionSpec::COUNT, "Trees are fitted to the newest rows.").or("50000");
+const BUDGET: OptionSpec = OptionSpec::new("budget", "a number from 0.1 to 2", "A larger budget gives more trees.").or("1");
+const INTERVAL: OptionSpec = OptionSpec::new("publish.interval", OptionSpec::DURATION, "Between two versions; 0: no timer.").or("15 min");
+const ON: OptionSpec = OptionSpec::new("publish.on", "'loss', 'drift' or both", "Changes that make a version.").or("");
+const MIN_ROWS: OptionSpec = OptionSpec::new("publish.min-rows", OptionSpec::COUNT, "Rows between two versions.").or("1000");
+const ACTION: OptionSpec = OptionSpec::new("publish.action", "'promote', 'rollout' or 'register'", "What follows.").or("promote");
+const IF: OptionSpec = OptionSpec::new("publish.if", "'always' or 'better'", "New trees must beat the old ones.").or("always");
 
 #[cfg(test)]
-pub const OPTIONS: &[&Opt] = &[
+pub const OPTIONS: &[&OptionSpec] = &[
     &ALGORITHM,
     &SCALE,
     &RATE,
@@ -56,7 +56,7 @@ pub const OPTIONS: &[&Opt] = &[
     &IF,
 ];
 
-pub fn training(model: &Model, options: &mut Options) -> Result<Training, OptionError> {
+pub fn training(model: &ModelSpec, options: &mut TableOptions) -> Result<Training, OptionError> {
     let is_number = |ty: &DataType| ty.is_numeric() && !matches!(ty, DataType::Decimal { .. });
     if let Some(input) = model.inputs.fields.iter().find(|input| !is_number(&input.ty)) {
         let what = format!("INPUT `{}` is {}, expected DOUBLE, FLOAT or an integer type", input.name, input.ty);
@@ -67,14 +67,14 @@ pub fn training(model: &Model, options: &mut Options) -> Result<Training, Option
     Ok(Training { learner, bindings, publish: publish(options)? })
 }
 
-fn learner(model: &Model, options: &mut Options) -> Result<Learner, OptionError> {
-    use Algorithm::*;
+fn learner(model: &ModelSpec, options: &mut TableOptions) -> Result<LearnerConfig, OptionError> {
+    use LearningAlgorithm::*;
     let number = |accepts: fn(f64) -> bool| {
         move |text: &str| text.trim().parse().ok().filter(|n: &f64| n.is_finite() && accepts(*n))
     };
     let (positive, not_negative) = (number(|n| n > 0.0), number(|n| n >= 0.0));
-    let algorithm = ALGORITHM.choice(options, Algorithm::ALL)?;
-    let mut learner = Learner {
+    let algorithm = ALGORITHM.choice(options, LearningAlgorithm::ALL)?;
+    let mut learner = LearnerConfig {
         algorithm,
         scales: false,
         classes: Vec::new(),
@@ -134,7 +134,7 @@ fn classes(text: &str) -> Option<Vec<String>> {
 }
 
 /// Maps each declared output to the learner's output that fills it.
-fn bindings(model: &Model, learner: &Learner) -> Result<Vec<String>, String> {
+fn bindings(model: &ModelSpec, learner: &LearnerConfig) -> Result<Vec<String>, String> {
     let is_float = |ty: &DataType| matches!(ty, DataType::Float32 | DataType::Float64);
     let fields = &model.outputs.fields;
     let (label, probabilities) = match *learner.graph_outputs() {
@@ -163,13 +163,13 @@ fn bindings(model: &Model, learner: &Learner) -> Result<Vec<String>, String> {
         return Err(format!("OUTPUT `{}` is {}, expected {class} for the class{more}", field.name, field.ty));
     }
     let classes = learner.classes.len();
-    let found = Model::by_type(&model.outputs, label, probabilities.unwrap_or_default(), classes);
+    let found = ModelSpec::by_type(&model.outputs, label, probabilities.unwrap_or_default(), classes);
     found.ok_or_else(|| {
         format!("the model gives {classes} probabilities, expected as many OUTPUTs for them, or an ARRAY")
     })
 }
 
-fn publish(options: &mut Options) -> Result<Publish, OptionError> {
+fn publish(options: &mut TableOptions) -> Result<PublishPolicy, OptionError> {
     use PublishAction::*;
     let causes = |text: &str| {
         let words: BTreeSet<&str> = text.split(',').map(str::trim).filter(|word| !word.is_empty()).collect();
@@ -187,5 +187,5 @@ fn publish(options: &mut Options) -> Result<Publish, OptionError> {
     }
     rollout::plan(&rollout).map_err(|what| ACTION.error(options, what))?;
     let (interval_ms, min_rows) = (INTERVAL.get(options, parse_duration_ms)?, MIN_ROWS.get(options, count)?);
-    Ok(Publish { interval_ms, on_loss, on_drift, min_rows, action, rollout })
+    Ok(PublishPolicy { interval_ms, on_loss, on_drift, min_rows, action, rollout })
 }

@@ -9,7 +9,7 @@ use arrow_schema::DataType as Arrow;
 use datafusion_common::{Column, Result};
 use datafusion_expr::{Expr, ExprSchemable, Extension, LogicalPlan, LogicalPlanBuilder, cast, lit};
 use ef_proto::function::Builtin;
-use ef_proto::plan::{Bins, Window};
+use ef_proto::plan::{Bins, WindowKind};
 use std::sync::Arc;
 
 fn aggregate(name: &str, value: Expr) -> Expr {
@@ -83,7 +83,7 @@ pub fn drift(
         let added = &columns[columns.len() - Bins::added().len()..];
         let kept = added.iter().chain([time.column()]).cloned().map(Expr::Column);
         let kept = LogicalPlanBuilder::from(binned.clone()).project(kept)?.build()?;
-        let (window, zone) = (Window::Tumble { size_ms, offset_ms: 0 }, zone.or(Some("UTC".into())));
+        let (window, zone) = (WindowKind::Tumble { size_ms, offset_ms: 0 }, zone.or(Some("UTC".into())));
         let node = Arc::new(WindowTvf::try_new(kept, window, time, vec![], span, zone)?);
         let windowed = LogicalPlan::Extension(Extension { node });
         let all: Vec<Expr> = windowed.schema().columns().into_iter().map(Expr::Column).collect();

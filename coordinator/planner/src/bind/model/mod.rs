@@ -8,25 +8,25 @@ use crate::contract::inspector::ModelInspector;
 use crate::logical::models::{Declared, Scoring};
 use crate::statement::tree::CreateModel;
 use crate::text::error::PlannerError;
-use ef_proto::connector::{Opt, OptionError, Options};
-use ef_proto::model::{CHAMPION, Reference, check_name};
-use ef_proto::plan::{Model, Score};
+use ef_proto::connector::{OptionSpec, OptionError, TableOptions};
+use ef_proto::model::{CHAMPION, ModelReference, check_name};
+use ef_proto::plan::{ModelSpec, Score};
 use ef_proto::schema::{DataType, Field, Schema};
 
 const PROVIDERS: &str = "accepted: 'provider' = 'onnx' (a file), 'registry' or 'learn'";
 
-const NAME: Opt = Opt::new("name", Opt::TEXT, "The model's name in the registry, if that is another.");
-const ALIAS: Opt = Opt::new("alias", Opt::TEXT, "The alias whose version scores.").or(CHAMPION);
-const VERSION: Opt = Opt::new("version", Opt::COUNT, "This version scores, whatever the aliases are.");
-const OUTPUTS: Opt = Opt::new("onnx.outputs", Opt::TEXT, "The graph's output for each declared one.");
-const BATCH_ROWS: Opt =
-    Opt::new("onnx.batch-rows", "a number from 1 to 65536", "Rows in a call of the model.").or("1024");
-const SLOW: Opt =
-    Opt::new("guard.latency", Opt::DURATION, "A slower call counts for the guard `latency`.").or("100 ms");
+const NAME: OptionSpec = OptionSpec::new("name", OptionSpec::TEXT, "The model's name in the registry, if that is another.");
+const ALIAS: OptionSpec = OptionSpec::new("alias", OptionSpec::TEXT, "The alias whose version scores.").or(CHAMPION);
+const VERSION: OptionSpec = OptionSpec::new("version", OptionSpec::COUNT, "This version scores, whatever the aliases are.");
+const OUTPUTS: OptionSpec = OptionSpec::new("onnx.outputs", OptionSpec::TEXT, "The graph's output for each declared one.");
+const BATCH_ROWS: OptionSpec =
+    OptionSpec::new("onnx.batch-rows", "a number from 1 to 65536", "Rows in a call of the model.").or("1024");
+const SLOW: OptionSpec =
+    OptionSpec::new("guard.latency", OptionSpec::DURATION, "A slower call counts for the guard `latency`.").or("100 ms");
 
 /// The options of the providers `registry` and `learn`.
 #[cfg(test)]
-pub const OPTIONS: &[&Opt] = &[&NAME, &ALIAS, &VERSION, &OUTPUTS, &BATCH_ROWS, &SLOW];
+pub const OPTIONS: &[&OptionSpec] = &[&NAME, &ALIAS, &VERSION, &OUTPUTS, &BATCH_ROWS, &SLOW];
 
 pub fn create(files: &dyn ModelInspector, statement: &CreateModel) -> Result<Declared, PlannerError> {
     let CreateModel { name, inputs, outputs, options, .. } = statement;
@@ -55,7 +55,7 @@ pub fn create(files: &dyn ModelInspector, statement: &CreateModel) -> Result<Dec
     let model = files
         .inspect(path, inputs, &own_outputs(statement), &options.values)
         .map_err(|error| PlannerError::new(format!("model `{}`: {error}", name.text), name.span))?;
-    Ok(Declared { model: Model { name: name.text.clone(), ..model }, scoring: None, training: None })
+    Ok(Declared { model: ModelSpec { name: name.text.clone(), ..model }, scoring: None, training: None })
 }
 
 /// The outputs computed by the model's graph, as opposed to METADATA outputs.
@@ -82,7 +82,7 @@ fn check_metadata(statement: &CreateModel) -> Result<(), PlannerError> {
 }
 
 fn of_registry(statement: &CreateModel, provider: &str) -> Result<Declared, OptionError> {
-    let mut options = Options::new(&statement.name.text, statement.options.values.clone());
+    let mut options = TableOptions::new(&statement.name.text, statement.options.values.clone());
     options.take("provider");
     let path = NAME.take(&mut options).unwrap_or_else(|| statement.name.text.clone());
     check_name("model", &path).map_err(|what| NAME.error(&options, what))?;
@@ -92,7 +92,7 @@ fn of_registry(statement: &CreateModel, provider: &str) -> Result<Declared, Opti
     }
     let alias = ALIAS.text(&mut options)?;
     check_name("alias", &alias).map_err(|what| ALIAS.error(&options, what))?;
-    let reference = Reference {
+    let reference = ModelReference {
         model: path.clone(),
         alias: if version.is_some() { String::new() } else { alias },
         version: version.unwrap_or(0),
@@ -101,7 +101,7 @@ fn of_registry(statement: &CreateModel, provider: &str) -> Result<Declared, Opti
     // Outputs are NULL before the first version.
     let nullable = |field: &Field| Field { nullable: true, ..field.clone() };
     let bindings = OUTPUTS.take(&mut options).map(|names| names.split(',').map(|name| name.trim().into()).collect());
-    let model = Model {
+    let model = ModelSpec {
         name: statement.name.text.clone(),
         provider: provider.into(),
         path,

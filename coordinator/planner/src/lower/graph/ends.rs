@@ -5,7 +5,7 @@ use super::{Graph, Node, Port};
 use crate::text::error::PlannerError;
 use ef_proto::connector::SinkConnector;
 use ef_proto::expr::{Expr, ExprKind};
-use ef_proto::plan::{AggregateFunction, OperatorKind, Origin, Phase};
+use ef_proto::plan::{AggregateFunction, OperatorKind, ColumnOrigin, AggregationPhase};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The tables that the rows of each operator reach.
@@ -82,11 +82,11 @@ fn passed(graph: &Graph, node: &Node, input: usize) -> Result<Vec<Passed>, Plann
     }
     let columns = graph.columns(node)?.into_iter().take(node.schema.len()).enumerate();
     let handed = columns.filter_map(|(to, column)| match column.origin {
-        Origin::Input(at, from) | Origin::Outer(at, from) if at == input => Some(pass(from, to)),
+        ColumnOrigin::Input(at, from) | ColumnOrigin::Outer(at, from) if at == input => Some(pass(from, to)),
         _ => None,
     });
     // The arguments of a global phase are partial results.
-    let is_global = matches!(&node.kind, OperatorKind::WindowAggregate(window) if window.phase == Phase::Global);
+    let is_global = matches!(&node.kind, OperatorKind::WindowAggregate(window) if window.phase == AggregationPhase::Global);
     let (keys, calls) = node.kind.grouped().filter(|_| !is_global).unwrap_or_default();
     let aggregated = (keys.len()..).zip(calls).filter_map(|(to, call)| {
         Some(Passed { from: call.arg?, to, keeps_null: call.function != AggregateFunction::Count })

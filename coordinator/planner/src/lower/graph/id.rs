@@ -10,7 +10,7 @@ use ef_proto::connector::kafka_source::ROW_KIND;
 use ef_proto::expr::{BinaryOp, Expr, ExprKind};
 use ef_proto::ids::OperatorId;
 use ef_proto::keys::hash_bytes;
-use ef_proto::plan::{self, Calc, Describe, OperatorKind, Output};
+use ef_proto::plan::{self, Calc, DescribeOperator, OperatorKind, EdgeOutput};
 use ef_proto::schema::Schema;
 use std::collections::HashMap;
 use std::fmt::Write;
@@ -58,14 +58,14 @@ fn shape(node: &Node, graph: &Graph, hashes: &[u64]) -> String {
 
 fn source_of(port: Port, graph: &Graph) -> Option<&Schema> {
     let node = &graph.nodes[port.node.0];
-    (port.output == Output::Main && matches!(node.kind, OperatorKind::Source(_))).then_some(&node.schema)
+    (port.output == EdgeOutput::Main && matches!(node.kind, OperatorKind::Source(_))).then_some(&node.schema)
 }
 
 /// Whether the last column of a source marks deleted rows.
 fn says_kinds(port: Port, graph: &Graph) -> bool {
     let node = &graph.nodes[port.node.0];
     let reads_kind = |source: &plan::Source| source.metadata.last().is_some_and(|(_, key)| key == ROW_KIND);
-    port.output == Output::Main && matches!(&node.kind, OperatorKind::Source(source) if reads_kind(source))
+    port.output == EdgeOutput::Main && matches!(&node.kind, OperatorKind::Source(source) if reads_kind(source))
 }
 
 /// The hash input for a Calc over a source that marks deleted rows. It gives the same id as without the marks, so that
@@ -121,7 +121,7 @@ fn input(port: Port, graph: &Graph, hashes: &[u64]) -> String {
         hash = hash_bytes(calc_shape(&calc, schema, &inputs_of(port, hashes)).as_bytes());
     }
     match port.output {
-        Output::Main => format!("{hash:016x}"),
+        EdgeOutput::Main => format!("{hash:016x}"),
         output => format!("{hash:016x} {output:?}"),
     }
 }

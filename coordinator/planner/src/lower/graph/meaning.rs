@@ -11,7 +11,7 @@ use ef_proto::expr::Expr;
 use ef_proto::ids::OperatorId;
 use ef_proto::keys::hash_bytes;
 use ef_proto::plan::{
-    Aggregate, JoinKind, OperatorKind, Output, Phase, Time, Window, WindowAggregate, error_schema, zone_identity,
+    AggregateCall, JoinKind, OperatorKind, EdgeOutput, AggregationPhase, TimeDomain, WindowKind, WindowAggregate, error_schema, zone_identity,
 };
 use ef_proto::schema::{Field, Schema};
 use std::collections::{BTreeMap, BTreeSet};
@@ -68,12 +68,12 @@ struct All<'a> {
 impl All<'_> {
     fn arriving(&self, ports: &[Port]) -> Vec<Flow> {
         let of = |port: &Port| match port.output {
-            Output::Main => self.flows[port.node.0].clone(),
-            Output::Late => {
+            EdgeOutput::Main => self.flows[port.node.0].clone(),
+            EdgeOutput::Late => {
                 let late = |flow: Flow| Flow { from: format!("late rows of {}", flow.from), ..flow };
                 self.arriving(&self.graph.nodes[port.node.0].inputs[0]).into_iter().map(late).collect()
             }
-            Output::Errors => {
+            EdgeOutput::Errors => {
                 let columns = error_schema().fields.into_iter().map(|field| field.name).collect();
                 let from = format!("undecodable rows of {}", self.ids[port.node.0]);
                 vec![Flow { from, columns, filters: BTreeSet::new(), since: BTreeSet::new(), behind: None }]
@@ -117,7 +117,7 @@ impl All<'_> {
             }),
             OperatorKind::Sink(_) => Vec::new(),
             // The global phase merges the partial results of sites into the same windows as a single operator.
-            OperatorKind::WindowAggregate(window) if window.phase == Phase::Global => each(&|flow| {
+            OperatorKind::WindowAggregate(window) if window.phase == AggregationPhase::Global => each(&|flow| {
                 flow.columns.truncate(window.keys.len() + window.aggregates.len());
                 add_results(flow, node, &meaning.expect("it has state").what);
             }),
@@ -174,14 +174,14 @@ impl All<'_> {
 
     fn meaning(&self, node: &Node) -> Meaning {
         if let OperatorKind::WindowAggregate(window) = &node.kind
-            && window.phase == Phase::Global
+            && window.phase == AggregationPhase::Global
         {
             return self.of_slices(node);
         }
         let (grouped, time) = (node.kind.grouped(), node.kind.about().facts().time);
         let (keys, calls) = grouped.unwrap_or_default();
         let carried = match &node.kind {
-            OperatorKind::WindowAggregate(WindowAggregate { window: Window::Attached { start, end }, .. }) => {
+            OperatorKind::WindowAggregate(WindowAggregate { window: WindowKind::Attached { start, end }, .. }) => {
                 vec![*start, *end]
             }
             _ => vec![],
@@ -193,8 +193,8 @@ impl All<'_> {
         };
         let what = match &node.kind {
             OperatorKind::WindowAggregate(window) => {
-                let slices = if window.phase == Phase::Slices { "slices " } else { "" };
-                let clock = if window.time == Time::Processing { " by the clock" } else { "" };
+                let slices = if window.phase == AggregationPhase::Slices { "slices " } else { "" };
+                let clock = if window.time == TimeDomain::Processing { " by the clock" } else { "" };
                 let (zone, types) = (zone_identity(window.zone.as_deref()), types(&window.keys));
                 let windows = if carried.is_empty() { window.window.to_string() } else { "their windows".into() };
                 format!("{slices}{windows}{zone}{clock} ltz {} by {types:?}", window.ltz)
@@ -202,7 +202,7 @@ impl All<'_> {
             OperatorKind::GroupAggregate(group) => format!("groups by {:?}", types(&group.keys)),
             kind => kind.about().identity(),
         };
-        let part = |call: &Aggregate| Part { call: call.clone(), name: shown(call, &first), of: BTreeMap::new() };
+        let part = |call: &AggregateCall| Part { call: call.clone(), name: shown(call, &first), of: BTreeMap::new() };
         let mut meaning = Meaning {
             what,
             keys: keys.len(),
@@ -219,8 +219,8 @@ impl All<'_> {
                 let name = |at: &usize| flow.columns.get(*at).cloned().unwrap_or_default();
                 let columns = if grouped.is_some() {
                     let time = time.iter().map(|time| match time {
-                        Time::Event { column } => name(column),
-                        Time::Processing => String::new(),
+                        TimeDomain::Event { column } => name(column),
+                        TimeDomain::Processing => String::new(),
                     });
                     format!("{:?}", keys.iter().chain(&carried).map(name).chain(time).collect::<Vec<_>>())
                 } else {
@@ -269,7 +269,7 @@ impl All<'_> {
 
     fn schema(&self, port: Port) -> Schema {
         match port.output {
-            Output::Main => self.graph.nodes[port.node.0].schema.clone(),
+            EdgeOutput::Main => self.graph.nodes[port.node.0].schema.clone(),
             _ => Schema::default(),
         }
     }
@@ -282,7 +282,7 @@ fn add_results(flow: &mut Flow, node: &Node, what: &str) {
 }
 
 /// Formats an aggregate call, using `name` for its columns.
-fn called(call: &Aggregate, name: &dyn Fn(&usize) -> String) -> String {
+fn called(call: &AggregateCall, name: &dyn Fn(&usize) -> String) -> String {
     let arg = call.arg.as_ref().map_or_else(|| "*".to_owned(), name);
     let distinct = if call.distinct { "DISTINCT " } else { "" };
     let filter = call.filter.as_ref().map(|filter| format!(" where {}", name(filter))).unwrap_or_default();
@@ -290,7 +290,7 @@ fn called(call: &Aggregate, name: &dyn Fn(&usize) -> String) -> String {
 }
 
 /// Formats an aggregate call with the input's column names.
-fn shown(call: &Aggregate, input: &Schema) -> String {
+fn shown(call: &AggregateCall, input: &Schema) -> String {
     called(call, &|at| input.fields.get(*at).map(|field| field.name.clone()).unwrap_or_default())
 }
 

@@ -14,9 +14,9 @@ pub mod upsert;
 
 use crate::text::error::{PlannerError, internal};
 use columns::{identity, insertion};
-use ef_proto::connector::Given;
+use ef_proto::connector::DeferredOptions;
 use ef_proto::expr::Expr;
-use ef_proto::plan::{Calc, Column, OperatorKind, Output, error_schema};
+use ef_proto::plan::{Calc, OutputColumn, OperatorKind, EdgeOutput, error_schema};
 use ef_proto::schema::{DataType, Schema};
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -27,12 +27,12 @@ pub struct NodeId(pub usize);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Port {
     pub node: NodeId,
-    pub output: Output,
+    pub output: EdgeOutput,
 }
 
 impl Port {
     pub const fn main(node: usize) -> Port {
-        Port { node: NodeId(node), output: Output::Main }
+        Port { node: NodeId(node), output: EdgeOutput::Main }
     }
 }
 
@@ -57,8 +57,8 @@ impl Node {
 #[derive(Debug, Default)]
 pub struct Graph {
     pub nodes: Vec<Node>,
-    /// Table options that workers must parse again, see [`Given`].
-    pub given: BTreeMap<NodeId, Given>,
+    /// Table options that workers must parse again, see [`DeferredOptions`].
+    pub given: BTreeMap<NodeId, DeferredOptions>,
     by_content: HashMap<String, NodeId>,
 }
 
@@ -73,11 +73,11 @@ impl Graph {
             self.by_content.insert(content, id);
             id
         });
-        Port { node, output: Output::Main }
+        Port { node, output: EdgeOutput::Main }
     }
 
     /// Records the options from which a node's connector was parsed, if workers must parse them again.
-    pub fn give(&mut self, port: Port, given: Given) {
+    pub fn give(&mut self, port: Port, given: DeferredOptions) {
         if given.is_needed() {
             self.given.insert(port.node, given);
         }
@@ -103,7 +103,7 @@ impl Graph {
             let kind = OperatorKind::Calc(Calc { filter: None, project: identity(&schema) });
             let id = self.push(kind, vec![vec![port]], Schema::default(), changelog);
             self.nodes[id.0].schema = schema;
-            out.push(Port { node: id, output: Output::Main });
+            out.push(Port { node: id, output: EdgeOutput::Main });
         }
         out
     }
@@ -112,14 +112,14 @@ impl Graph {
     pub fn schema(&self, port: Port) -> Schema {
         let node = &self.nodes[port.node.0];
         match port.output {
-            Output::Main => node.schema.clone(),
-            Output::Late => self.schema(node.inputs[0][0]),
-            Output::Errors => error_schema(),
+            EdgeOutput::Main => node.schema.clone(),
+            EdgeOutput::Late => self.schema(node.inputs[0][0]),
+            EdgeOutput::Errors => error_schema(),
         }
     }
 
     /// The origin of each output column of an operator.
-    pub fn columns(&self, node: &Node) -> Result<Vec<Column>, PlannerError> {
+    pub fn columns(&self, node: &Node) -> Result<Vec<OutputColumn>, PlannerError> {
         let inputs: Vec<Schema> = node.inputs.iter().map(|ports| self.schema(ports[0])).collect();
         node.kind.about().output(&inputs).map_err(internal)
     }

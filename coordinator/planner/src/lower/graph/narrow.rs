@@ -2,9 +2,9 @@
 //! decoded nor passed on. Runs on the finished graph, when all readers are known.
 
 use super::{Graph, Port};
-use ef_proto::connector::{Format, SourceConnector};
+use ef_proto::connector::{TableFormat, SourceConnector};
 use ef_proto::expr::{Expr, ExprKind};
-use ef_proto::plan::{OperatorKind, Output, Source};
+use ef_proto::plan::{OperatorKind, EdgeOutput, Source};
 use ef_proto::schema::{DataType, Field};
 use std::collections::BTreeMap;
 
@@ -122,14 +122,14 @@ fn takes_part_of_rows(source: &Source) -> bool {
         SourceConnector::Kafka(kafka) => kafka.key.as_ref().is_none_or(|key| key.is_by_name()),
         _ => true,
     };
-    let named = |format: &Format| {
-        matches!(format, Format::Json(_) | Format::DebeziumJson(_) | Format::Protobuf(_) | Format::AvroConfluent(_))
+    let named = |format: &TableFormat| {
+        matches!(format, TableFormat::Json(_) | TableFormat::DebeziumJson(_) | TableFormat::Protobuf(_) | TableFormat::AvroConfluent(_))
     };
     by_name && source.format.as_ref().is_some_and(named)
 }
 
 fn reads(graph: &Graph, reader: usize) -> impl Iterator<Item = &Port> {
-    graph.nodes[reader].inputs.iter().flatten().filter(|port| port.output == Output::Main)
+    graph.nodes[reader].inputs.iter().flatten().filter(|port| port.output == EdgeOutput::Main)
 }
 
 fn collect(expr: &Expr, used: &mut [Use]) {

@@ -1,21 +1,21 @@
 //! Window aggregates in two phases. The first combines rows before an exchange, or at a site. The second merges its
 //! results into windows, and has the id that the operator has without a first phase.
 
-use ef_proto::plan::{Aggregate, OperatorKind, Phase, Time, WindowAggregate};
+use ef_proto::plan::{AggregateCall, OperatorKind, AggregationPhase, TimeDomain, WindowAggregate};
 use ef_proto::schema::{DataType, Field, Schema};
 
 /// Whether the aggregate can run in two phases. Not on processing time: the second phase would close a window before the
 /// first has sent its part. Nor with an output for late rows, which partial results no longer contain.
 pub fn splits(aggregate: &WindowAggregate) -> bool {
-    aggregate.phase == Phase::Single
+    aggregate.phase == AggregationPhase::Single
         && !aggregate.late_output
-        && aggregate.time != Time::Processing
+        && aggregate.time != TimeDomain::Processing
         && aggregate.window.grid().is_some()
-        && aggregate.aggregates.iter().all(Aggregate::mergeable)
+        && aggregate.aggregates.iter().all(AggregateCall::mergeable)
 }
 
 /// Splits the aggregate into the first phase, that phase's schema, and the global phase. `out` is the final output schema.
-pub fn split(aggregate: &WindowAggregate, out: &Schema, first: Phase) -> (OperatorKind, Schema, OperatorKind) {
+pub fn split(aggregate: &WindowAggregate, out: &Schema, first: AggregationPhase) -> (OperatorKind, Schema, OperatorKind) {
     let count = aggregate.keys.len();
     let mut fields = out.fields[..count].to_vec();
     for (call, out) in aggregate.aggregates.iter().zip(&out.fields[count..]) {
@@ -30,11 +30,11 @@ pub fn split(aggregate: &WindowAggregate, out: &Schema, first: Phase) -> (Operat
     fields.push(Field::new("slice_end", DataType::Int64, false));
     fields.push(Field::new("rows", DataType::Int64, false));
     let global = WindowAggregate {
-        phase: Phase::Global,
+        phase: AggregationPhase::Global,
         keys: (0..count).collect(),
-        time: Time::Event { column: slice_end },
+        time: TimeDomain::Event { column: slice_end },
         // The first phase has already applied the filters.
-        aggregates: aggregate.aggregates.iter().map(|call| Aggregate { filter: None, ..call.clone() }).collect(),
+        aggregates: aggregate.aggregates.iter().map(|call| AggregateCall { filter: None, ..call.clone() }).collect(),
         ..aggregate.clone()
     };
     let first = WindowAggregate { phase: first, ..aggregate.clone() };

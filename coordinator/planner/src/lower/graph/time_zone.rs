@@ -6,9 +6,9 @@
 use super::Graph;
 use super::columns::text;
 use crate::text::error::{PlannerError, Span};
-use ef_proto::expr::{Expr, ExprKind, Scalar};
+use ef_proto::expr::{Expr, ExprKind, LiteralValue};
 use ef_proto::function::Builtin;
-use ef_proto::schema::{DataType, Unit};
+use ef_proto::schema::{DataType, TimestampUnit};
 
 /// Applies the session time zone to all expressions of the job.
 pub fn localize(graph: &mut Graph, zone: &str) -> Result<(), PlannerError> {
@@ -65,8 +65,8 @@ fn in_zone(expr: &mut Expr, zone: &str) -> Result<(), String> {
             }
             (Some(Builtin::FromUnixtime), _) => {
                 let seconds = taken(&mut args[0]);
-                let precision = Expr::literal(Scalar::Int(0), DataType::Int32);
-                let instant = DataType::TimestampLtz(Unit::Milli);
+                let precision = Expr::literal(LiteralValue::Int(0), DataType::Int32);
+                let instant = DataType::TimestampLtz(TimestampUnit::Milli);
                 args[0] = to_wall(Expr::call(Builtin::ToTimestampLtz.name(), vec![seconds, precision], instant));
                 if args.len() == 1 {
                     args.push(text("yyyy-MM-dd HH:mm:ss"));
@@ -93,11 +93,11 @@ fn in_zone(expr: &mut Expr, zone: &str) -> Result<(), String> {
 
 /// Moves the expression out, leaving a NULL literal that the caller replaces.
 fn taken(expr: &mut Expr) -> Expr {
-    std::mem::replace(expr, Expr::literal(Scalar::Null, DataType::Null))
+    std::mem::replace(expr, Expr::literal(LiteralValue::Null, DataType::Null))
 }
 
 fn is_text(expr: &Expr, text: &str) -> bool {
-    matches!(&expr.kind, ExprKind::Literal(Scalar::String(found)) if found.eq_ignore_ascii_case(text))
+    matches!(&expr.kind, ExprKind::Literal(LiteralValue::String(found)) if found.eq_ignore_ascii_case(text))
 }
 
 fn holds_instants(ty: &DataType) -> bool {

@@ -9,7 +9,7 @@
 use super::columns::column_of;
 use super::{Graph, NodeId, Port};
 use ef_proto::expr::{Expr, ExprKind};
-use ef_proto::plan::{Calc, OperatorKind, Order, Output, Source, Time, TopN};
+use ef_proto::plan::{Calc, OperatorKind, SortColumn, EdgeOutput, Source, TimeDomain, TopN};
 use ef_proto::schema::Field;
 use std::collections::BTreeSet;
 
@@ -73,7 +73,7 @@ pub fn updated_by(graph: &Graph, port: Port, primary_key: &dyn Fn(&str) -> Vec<S
 
 fn trace(graph: &Graph, port: Port, read: &dyn Fn(NodeId, &Source) -> Option<Keyed>) -> Option<Vec<Keyed>> {
     let node = &graph.nodes[port.node.0];
-    if port.output != Output::Main {
+    if port.output != EdgeOutput::Main {
         return None;
     }
     match &node.kind {
@@ -105,11 +105,11 @@ pub fn last_of_each(primary_key: &[usize], ttl_ms: Option<u64>) -> TopN {
     TopN {
         keys: primary_key.to_vec(),
         // The sort column is equal for all rows of a key, so arrival order decides.
-        order: vec![Order { column: primary_key[0], descending: false, nulls_first: true }],
+        order: vec![SortColumn { column: primary_key[0], descending: false, nulls_first: true }],
         limit: 1,
         retracting: true,
         ttl_ms,
-        time: Some(Time::Processing),
+        time: Some(TimeDomain::Processing),
         ..TopN::default()
     }
 }

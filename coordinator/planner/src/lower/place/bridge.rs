@@ -13,8 +13,8 @@ use crate::text::error::PlannerError;
 use ef_proto::connector::crossing_name;
 use ef_proto::ids::OperatorId;
 use ef_proto::keys::hash_bytes;
-use ef_proto::place::Tier;
-use ef_proto::plan::{OperatorKind, Output, error_schema};
+use ef_proto::placement::Tier;
+use ef_proto::plan::{OperatorKind, EdgeOutput, error_schema};
 use ef_proto::schema::{Field, Schema};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +30,7 @@ pub fn ids(
     let mut origins: Vec<BTreeSet<String>> = Vec::with_capacity(graph.nodes.len());
     let output = |port: Port| format!("{} {:?}", operators[port.node.0], port.output);
     let origin = |port: Port, origins: &[BTreeSet<String>]| match port.output {
-        Output::Main if passes_rows(&graph.nodes[port.node.0]) => origins[port.node.0].clone(),
+        EdgeOutput::Main if passes_rows(&graph.nodes[port.node.0]) => origins[port.node.0].clone(),
         _ => BTreeSet::from([output(port)]),
     };
     for node in &graph.nodes {
@@ -99,9 +99,9 @@ impl<'a> Columns<'a> {
 
     fn of(&self, port: Port) -> Schema {
         match port.output {
-            Output::Main => self.schemas[port.node.0].clone(),
-            Output::Late => by_position(&self.of(self.graph.nodes[port.node.0].inputs[0][0])),
-            Output::Errors => error_schema(),
+            EdgeOutput::Main => self.schemas[port.node.0].clone(),
+            EdgeOutput::Late => by_position(&self.of(self.graph.nodes[port.node.0].inputs[0][0])),
+            EdgeOutput::Errors => error_schema(),
         }
     }
 

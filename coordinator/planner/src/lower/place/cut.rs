@@ -10,10 +10,10 @@ use crate::lower::graph::{Graph, Node, NodeId, Port, columns, ends, meaning};
 use crate::replace::bridges::{Bridge, Bridges};
 use crate::replace::meaning::Meanings;
 use crate::text::error::PlannerError;
-use ef_proto::connector::{BridgeGap, BridgeSink, BridgeSource, SinkConnector, SourceConnector, Uplink};
+use ef_proto::connector::{BridgeGapPolicy, BridgeSinkOptions, BridgeSourceOptions, SinkConnector, SourceConnector, UplinkOptions};
 use ef_proto::ids::OperatorId;
-use ef_proto::place::{Constraint, Tier};
-use ef_proto::plan::{OperatorKind, Output, Phase, Sink, Source};
+use ef_proto::placement::{PlacementConstraint, Tier};
+use ef_proto::plan::{OperatorKind, EdgeOutput, AggregationPhase, Sink, Source};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub struct Part {
@@ -21,7 +21,7 @@ pub struct Part {
     /// The id of each operator, as in the whole job.
     pub ids: Vec<OperatorId>,
     /// For each operator, the local workers that may run it.
-    pub constraints: Vec<Constraint>,
+    pub constraints: Vec<PlacementConstraint>,
     /// The tiers that run parts of the job, from the lowest. Empty: the job is not divided.
     pub tiers: Vec<Tier>,
     /// All bridges of the job, including those with no end in this part.
@@ -86,19 +86,19 @@ pub fn part(
     let bridge = |(crossing, (_, from)): (&Crossing, &(_, BTreeSet<String>))| {
         let tables = crossings[crossing].iter().map(|table| table.to_string()).collect();
         let Place { level, sites } = &places[crossing.0.node.0];
-        let place = Constraint { tier: Some(cut.tiers[*level]), selector: sites.clone() };
+        let place = PlacementConstraint { tier: Some(cut.tiers[*level]), selector: sites.clone() };
         (bridges[crossing], Bridge { columns: columns.crossing(crossing.0), from: from.clone(), tables, place })
     };
     let bridges = named.iter().map(bridge).collect();
     let constraints = match cut.is_top() {
         true => {
-            let here = |(node, table): (&NodeId, &Constraint)| Some((*moved.get(&placed[node.0])?, table.clone()));
+            let here = |(node, table): (&NodeId, &PlacementConstraint)| Some((*moved.get(&placed[node.0])?, table.clone()));
             let tables = placement.tables.iter().filter_map(here).collect();
             let job = placement.job.filter(|tier| !cut.tiers[..top].contains(tier));
             tiers::constraints(&graph, &tables, job)
         }
         // No constraints are needed, because all workers of a site are at that site.
-        false => vec![Constraint::default(); graph.nodes.len()],
+        false => vec![PlacementConstraint::default(); graph.nodes.len()],
     };
     let tiers = levels.into_iter().filter(|_| is_divided).map(|level| cut.tiers[level]).collect();
     Ok(Part { graph, ids, constraints, tiers, bridges, meanings })
@@ -111,7 +111,7 @@ struct Cutter<'a> {
     cut: &'a Cut,
     bridges: &'a BTreeMap<Crossing, OperatorId>,
     max_holds_ms: BTreeMap<NodeId, u64>,
-    uplinks: BTreeMap<Crossing, Uplink>,
+    uplinks: BTreeMap<Crossing, UplinkOptions>,
     columns: Columns<'a>,
     part: Graph,
     part_ids: Vec<OperatorId>,
@@ -169,11 +169,11 @@ impl Cutter<'_> {
         let physical = self.columns.crossing(port);
         let source = Source {
             table: format!("{} from {}", self.rows(port), self.cut.tiers[self.places[port.node.0].level]),
-            connector: SourceConnector::Bridge(BridgeSource {
+            connector: SourceConnector::Bridge(BridgeSourceOptions {
                 stream: self.stream(id),
                 listen: String::new(),
                 // A site that has lost rows must not stop the others.
-                on_gap: BridgeGap::Continue,
+                on_gap: BridgeGapPolicy::Continue,
                 max_hold_ms: self.max_hold_ms(port),
                 sites: Vec::new(),
                 excluded: Vec::new(),
@@ -187,19 +187,19 @@ impl Cutter<'_> {
         };
         let schema = self.whole.schema(port);
         let node = Node { kind: OperatorKind::Source(source), inputs: vec![], schema, changelog: false };
-        let here = Port { node: self.push(node, id), output: Output::Main };
+        let here = Port { node: self.push(node, id), output: EdgeOutput::Main };
         self.arrived.insert(port, here);
         here
     }
 
     /// Adds the sending end of a bridge. `here` is the operator of this part whose output is sent to the parent.
     fn sink(&mut self, port: Port, to: Tier, id: OperatorId, here: NodeId) {
-        let Uplink { log_bytes, drops_oldest, rate_limit, urgent } = self.uplinks[&(port, to)];
-        let bridge = BridgeSink {
+        let UplinkOptions { log_bytes, drops_oldest, rate_limit, urgent } = self.uplinks[&(port, to)];
+        let bridge = BridgeSinkOptions {
             stream: self.stream(id),
             site: self.cut.site.clone(),
             address: String::new(),
-            log_bytes: log_bytes.unwrap_or(BridgeSink::LOG_BYTES),
+            log_bytes: log_bytes.unwrap_or(BridgeSinkOptions::LOG_BYTES),
             drops_oldest,
             rate_limit,
             urgent,
@@ -234,13 +234,13 @@ impl Cutter<'_> {
         while let Some(port) = from.pop() {
             let node = &self.whole.nodes[port.node.0];
             what = match port.output {
-                Output::Main => what,
-                Output::Late => "late rows of ",
-                Output::Errors => "undecodable rows of ",
+                EdgeOutput::Main => what,
+                EdgeOutput::Late => "late rows of ",
+                EdgeOutput::Errors => "undecodable rows of ",
             };
             match &node.kind {
                 OperatorKind::Source(source) => drop(tables.insert(source.table.as_str())),
-                OperatorKind::WindowAggregate(window) if window.phase == Phase::Slices => what = "slices of ",
+                OperatorKind::WindowAggregate(window) if window.phase == AggregationPhase::Slices => what = "slices of ",
                 _ => {}
             }
             from.extend(node.inputs.iter().flatten());

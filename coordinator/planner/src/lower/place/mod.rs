@@ -15,9 +15,9 @@ use super::graph::{Graph, Node, NodeId, Port};
 use crate::bind::bound::Insert;
 use crate::logical::catalog::Catalog;
 use crate::text::error::{PlannerError, Span};
-use ef_proto::connector::Residency;
-use ef_proto::place::{Constraint, Selector, Tier};
-use ef_proto::plan::{Column, Input, OperatorKind, Origin, Output, Rows, Time};
+use ef_proto::connector::DataResidency;
+use ef_proto::placement::{PlacementConstraint, SiteSelector, Tier};
+use ef_proto::plan::{OutputColumn, InputRequirement, OperatorKind, ColumnOrigin, EdgeOutput, InputDistribution, TimeDomain};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Where an operator runs: a tier, and a selection of its sites.
@@ -26,18 +26,18 @@ pub struct Place {
     /// The tier's index among the job's tiers, starting with the lowest.
     pub level: usize,
     /// The selected sites; empty means all sites of the tier. Always empty for the top tier.
-    pub sites: Selector,
+    pub sites: SiteSelector,
 }
 
 /// Everything in the SQL that restricts where operators run.
 pub struct PlacementInput<'a> {
     pub catalog: &'a Catalog,
     /// The placement of the tables that operators read, write and look up.
-    pub tables: &'a BTreeMap<NodeId, Constraint>,
+    pub tables: &'a BTreeMap<NodeId, PlacementConstraint>,
     /// For each source, the columns whose values each belong to a single site (`'site.key'`).
     pub site_keys: &'a BTreeMap<NodeId, Vec<String>>,
     /// For each source, the columns that must stay in its tier.
-    pub residency: &'a BTreeMap<NodeId, Residency>,
+    pub residency: &'a BTreeMap<NodeId, DataResidency>,
     /// The `'offline.max-hold'` of each source table.
     pub max_holds_ms: &'a BTreeMap<NodeId, u64>,
     /// The job's default tier, from `SET 'tier'`.
@@ -80,7 +80,7 @@ pub fn opens(graph: &Graph, port: Port) -> bool {
 }
 
 fn is_changelog(graph: &Graph, port: Port) -> bool {
-    port.output == Output::Main && graph.nodes[port.node.0].changelog
+    port.output == EdgeOutput::Main && graph.nodes[port.node.0].changelog
 }
 
 struct Rules<'a> {
@@ -106,7 +106,7 @@ impl Rules<'_> {
             }
             (OperatorKind::GroupAggregate(_) | OperatorKind::TopN(_), _) => false,
             (kind, _) => match kind.about().facts().inputs.as_slice() {
-                [Input { rows: Rows::ByKey(keys), .. }] => {
+                [InputRequirement { rows: InputDistribution::ByKey(keys), .. }] => {
                     let columns = self.input_columns(node, 0);
                     keys.iter().any(|key| columns.contains(key))
                 }
@@ -121,11 +121,11 @@ impl Rules<'_> {
     }
 
     fn top(&self) -> Place {
-        Place { level: self.tiers.len() - 1, sites: Selector::default() }
+        Place { level: self.tiers.len() - 1, sites: SiteSelector::default() }
     }
 
     /// The placement that a table or `SET 'tier'` declares. A tier without sites maps to the top tier.
-    fn declared(&self, table: Option<&Constraint>) -> Place {
+    fn declared(&self, table: Option<&PlacementConstraint>) -> Place {
         let tier = table.and_then(|table| table.tier).or(self.placement.job);
         match self.tiers.iter().position(|known| Some(*known) == tier).filter(|level| *level + 1 < self.tiers.len()) {
             Some(level) => Place { level, sites: table.map(|table| table.selector.clone()).unwrap_or_default() },
@@ -212,8 +212,8 @@ impl Rules<'_> {
     /// The columns of an input that determine the site on all of its edges.
     fn input_columns(&self, node: &Node, input: usize) -> BTreeSet<usize> {
         let columns = node.inputs[input].iter().map(|port| match port.output {
-            Output::Main => self.site_columns[port.node.0].clone(),
-            Output::Late | Output::Errors => BTreeSet::new(),
+            EdgeOutput::Main => self.site_columns[port.node.0].clone(),
+            EdgeOutput::Late | EdgeOutput::Errors => BTreeSet::new(),
         });
         columns.reduce(|all, columns| &all & &columns).unwrap_or_default()
     }
@@ -225,8 +225,8 @@ impl Rules<'_> {
         }
         let inputs: Vec<_> = (0..node.inputs.len()).map(|input| self.input_columns(node, input)).collect();
         // The nullable side of an outer join does not determine the site, because NULL can occur at every site.
-        let kept = |(at, column): (usize, Column)| match column.origin {
-            Origin::Input(input, from) if inputs[input].contains(&from) => Some(at),
+        let kept = |(at, column): (usize, OutputColumn)| match column.origin {
+            ColumnOrigin::Input(input, from) if inputs[input].contains(&from) => Some(at),
             _ => None,
         };
         Ok(self.graph.columns(node)?.into_iter().enumerate().filter_map(kept).collect())
@@ -245,7 +245,7 @@ impl Rules<'_> {
                 return Err(self.updates_cross(port, place));
             }
             travelled.push(self.inputs(node).any(|(port, from)| from != place || travelled[port.node.0]));
-            if travelled[index] && node.kind.about().facts().time == Some(Time::Processing) {
+            if travelled[index] && node.kind.about().facts().time == Some(TimeDomain::Processing) {
                 let message = format!(
                     "a window on processing time runs at tier {}, and its rows come from sites: what a site has kept while its \
                      link was down would fall into one window",

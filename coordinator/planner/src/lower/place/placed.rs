@@ -4,7 +4,7 @@ use super::Place;
 use crate::lower::graph::phases::{split, splits};
 use crate::lower::graph::{Graph, Node, NodeId, Port, id};
 use ef_proto::ids::OperatorId;
-use ef_proto::plan::{OperatorKind, Phase};
+use ef_proto::plan::{OperatorKind, AggregationPhase};
 
 /// A job's operators with their ids and placements.
 #[derive(Default)]
@@ -29,7 +29,7 @@ impl Placed {
                 && crosses
                 && splits(aggregate)
             {
-                let (first, columns, global) = split(aggregate, &node.schema, Phase::Slices);
+                let (first, columns, global) = split(aggregate, &node.schema, AggregationPhase::Slices);
                 let mut from: Vec<(Place, Vec<Port>)> = Vec::new();
                 for port in &node.inputs[0] {
                     let place = &placed.places[port.node.0];

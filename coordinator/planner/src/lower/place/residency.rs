@@ -15,12 +15,12 @@ use crate::text::diagnose::span_of;
 use crate::text::error::{PlannerError, Span};
 use datafusion_common::tree_node::TreeNodeRecursion;
 use datafusion_expr::LogicalPlan;
-use ef_proto::connector::Residency;
-use ef_proto::expr::{BinaryOp, Expr, ExprKind, Scalar};
+use ef_proto::connector::DataResidency;
+use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue};
 use ef_proto::function::Builtin;
 use ef_proto::function::marks::BLENDED;
-use ef_proto::place::Tier;
-use ef_proto::plan::{Aggregate, AggregateFunction, Column, OperatorKind, Origin, Output, error_schema};
+use ef_proto::placement::Tier;
+use ef_proto::plan::{AggregateCall, AggregateFunction, OutputColumn, OperatorKind, ColumnOrigin, EdgeOutput, error_schema};
 use ef_proto::schema::Field;
 use std::collections::BTreeSet;
 
@@ -99,7 +99,7 @@ impl Rules<'_> {
         self.placement.tables.get(&NodeId(node)).and_then(|table| table.tier).or(self.placement.job)
     }
 
-    fn residency(&self, source: usize) -> Option<&Residency> {
+    fn residency(&self, source: usize) -> Option<&DataResidency> {
         self.placement.residency.get(&NodeId(source))
     }
 
@@ -113,10 +113,10 @@ impl Rules<'_> {
     fn values_of(&self, port: Port) -> Values {
         let node = &self.graph.nodes[port.node.0];
         match port.output {
-            Output::Main => self.values[port.node.0].clone(),
-            Output::Late => self.values_of(node.inputs[0][0]),
+            EdgeOutput::Main => self.values[port.node.0].clone(),
+            EdgeOutput::Late => self.values_of(node.inputs[0][0]),
             // The error output has the raw row, and a message that may quote it.
-            Output::Errors => {
+            EdgeOutput::Errors => {
                 let source = port.node.0;
                 let column = self.residency(source).and_then(|residency| residency.columns.first());
                 let kept = |expression: &str| {
@@ -194,9 +194,9 @@ impl Rules<'_> {
     fn passed(&self, node: &Node, kind: &OperatorKind) -> Result<Values, PlannerError> {
         let columns = self.graph.columns(node)?;
         let moved = |input: usize, kept: RestrictedValue| {
-            let is_count = |column: &Column| match column.origin {
-                Origin::Input(at, from) | Origin::Outer(at, from) => at == input && kept.counts.contains(&from),
-                Origin::Made(..) => false,
+            let is_count = |column: &OutputColumn| match column.origin {
+                ColumnOrigin::Input(at, from) | ColumnOrigin::Outer(at, from) => at == input && kept.counts.contains(&from),
+                ColumnOrigin::Made(..) => false,
             };
             let counts = (0..columns.len()).filter(|at| is_count(&columns[*at])).collect();
             RestrictedValue { counts, ..kept }
@@ -208,9 +208,9 @@ impl Rules<'_> {
             let both = self.both(inputs[0][*l].clone(), inputs[1][*r].clone());
             (inputs[0][*l], inputs[1][*r]) = (both.clone(), both);
         }
-        let value = |column: &Column| match &column.origin {
-            Origin::Input(input, from) | Origin::Outer(input, from) => inputs[*input][*from].clone(),
-            Origin::Made(from, text) => {
+        let value = |column: &OutputColumn| match &column.origin {
+            ColumnOrigin::Input(input, from) | ColumnOrigin::Outer(input, from) => inputs[*input][*from].clone(),
+            ColumnOrigin::Made(from, text) => {
                 let of = from.iter().map(|from| inputs[0][*from].clone()).reduce(|a, b| self.both(a, b)).flatten()?;
                 Some(RestrictedValue {
                     expression: text.replacen("{}", &of.expression, 1),
@@ -243,10 +243,10 @@ impl Rules<'_> {
     }
 
     /// The restricted values in an aggregate's output: the keys, then the calls.
-    fn aggregated(&self, node: &Node, keys: &[usize], calls: &[Aggregate]) -> Values {
+    fn aggregated(&self, node: &Node, keys: &[usize], calls: &[AggregateCall]) -> Values {
         let input = self.input(node, 0);
         let key = |key: &usize| input[*key].clone().map(|kept| RestrictedValue { counts: BTreeSet::new(), ..kept });
-        let of = |call: &Aggregate| {
+        let of = |call: &AggregateCall| {
             let kept = input[call.arg?].clone().filter(|_| call.function != AggregateFunction::Count)?;
             let is_single = !call.function.is(BLENDED);
             let counts = calls.iter().enumerate().filter(|(_, count)| !is_single && self.counts(node, count, call));
@@ -262,13 +262,13 @@ impl Rules<'_> {
     }
 
     /// Whether `count` is a lower bound for the number of values that `call` aggregates.
-    fn counts(&self, node: &Node, count: &Aggregate, call: &Aggregate) -> bool {
+    fn counts(&self, node: &Node, count: &AggregateCall, call: &AggregateCall) -> bool {
         let (AggregateFunction::Count, Some(counted), Some(arg)) = (count.function, count.arg, call.arg) else {
             return false;
         };
         // Compare without casts: AVG casts its argument, and so reads a different column than COUNT.
         let meaning = |port: &Port, column: usize| match &self.graph.nodes[port.node.0].kind {
-            OperatorKind::Calc(calc) if port.output == Output::Main => bare(&calc.project[column]).clone(),
+            OperatorKind::Calc(calc) if port.output == EdgeOutput::Main => bare(&calc.project[column]).clone(),
             _ => Expr::column(column, count.arg_ty.clone()),
         };
         let same = node.inputs[0].iter().all(|port| meaning(port, counted).kind == meaning(port, arg).kind);
@@ -372,7 +372,7 @@ fn is_at_least(filter: &Expr, column: usize, least: u64) -> bool {
     let ExprKind::Binary { op, left, right } = &filter.kind else { return false };
     let is_column = |expr: &Expr| matches!(bare(expr).kind, ExprKind::Column(found) if found == column);
     let literal = |expr: &Expr| match bare(expr).kind {
-        ExprKind::Literal(Scalar::Int(value)) => u64::try_from(value).ok(),
+        ExprKind::Literal(LiteralValue::Int(value)) => u64::try_from(value).ok(),
         _ => None,
     };
     match op {

@@ -5,17 +5,17 @@
 //! table declares that. Both phases of an aggregate have the same constraint, so this is computed per graph node.
 
 use crate::lower::graph::{Graph, Node, NodeId};
-use ef_proto::place::{Constraint, Selector, Tier};
+use ef_proto::placement::{PlacementConstraint, SiteSelector, Tier};
 use ef_proto::plan::OperatorKind;
 use std::collections::BTreeMap;
 
 /// The constraint of each node, in order. `declared` holds the constraints of source and sink tables, and `job` is `SET 'tier'`.
-pub fn constraints(graph: &Graph, declared: &BTreeMap<NodeId, Constraint>, job: Option<Tier>) -> Vec<Constraint> {
-    let mut found: Vec<Constraint> = Vec::with_capacity(graph.nodes.len());
+pub fn constraints(graph: &Graph, declared: &BTreeMap<NodeId, PlacementConstraint>, job: Option<Tier>) -> Vec<PlacementConstraint> {
+    let mut found: Vec<PlacementConstraint> = Vec::with_capacity(graph.nodes.len());
     for (index, node) in graph.nodes.iter().enumerate() {
         let table = declared.get(&NodeId(index)).filter(|table| !table.is_any());
         let constraint = match (&node.kind, table) {
-            (_, Some(table)) => Constraint { tier: table.tier.or(job), selector: table.selector.clone() },
+            (_, Some(table)) => PlacementConstraint { tier: table.tier.or(job), selector: table.selector.clone() },
             (OperatorKind::Source(_), None) => anywhere(job),
             (OperatorKind::Sink(_), None) => {
                 let fed = meeting(node, &found, job);
@@ -29,7 +29,7 @@ pub fn constraints(graph: &Graph, declared: &BTreeMap<NodeId, Constraint>, job: 
 }
 
 /// The constraint that a node's inputs share, or else any site of their highest tier.
-fn meeting(node: &Node, found: &[Constraint], job: Option<Tier>) -> Constraint {
+fn meeting(node: &Node, found: &[PlacementConstraint], job: Option<Tier>) -> PlacementConstraint {
     let mut inputs = node.inputs.iter().flatten().map(|port| &found[port.node.0]);
     let Some(first) = inputs.next() else { return anywhere(job) };
     let (mut agree, mut highest) = (true, first.tier);
@@ -41,6 +41,6 @@ fn meeting(node: &Node, found: &[Constraint], job: Option<Tier>) -> Constraint {
 }
 
 /// A constraint that allows any site of the tier.
-fn anywhere(tier: Option<Tier>) -> Constraint {
-    Constraint { tier, selector: Selector::default() }
+fn anywhere(tier: Option<Tier>) -> PlacementConstraint {
+    PlacementConstraint { tier, selector: SiteSelector::default() }
 }

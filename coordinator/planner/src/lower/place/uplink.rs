@@ -3,7 +3,7 @@
 use super::bridge::Crossing;
 use crate::logical::catalog::Catalog;
 use crate::lower::graph::{Graph, Port};
-use ef_proto::connector::{Options, Uplink};
+use ef_proto::connector::{TableOptions, UplinkOptions};
 use ef_proto::plan::OperatorKind;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,16 +12,16 @@ pub fn uplinks(
     graph: &Graph,
     catalog: &Catalog,
     crossings: &BTreeMap<Crossing, BTreeSet<&str>>,
-) -> BTreeMap<Crossing, Uplink> {
+) -> BTreeMap<Crossing, UplinkOptions> {
     let declared = |table: &str| {
         let options = catalog.tables.get(table).map(|table| table.options.clone()).unwrap_or_default();
         // The options were already validated when the table's source or sink was lowered.
-        Uplink::parse(&mut Options::new(table, options)).unwrap_or_default()
+        UplinkOptions::parse(&mut TableOptions::new(table, options)).unwrap_or_default()
     };
     let uplink = |((port, tier), into): (&Crossing, &BTreeSet<&str>)| {
-        let from = sources(graph, *port).into_iter().map(declared).reduce(Uplink::with).unwrap_or_default();
+        let from = sources(graph, *port).into_iter().map(declared).reduce(UplinkOptions::with).unwrap_or_default();
         let urgent = from.urgent || into.iter().any(|table| declared(table).urgent);
-        ((*port, *tier), Uplink { urgent, ..from })
+        ((*port, *tier), UplinkOptions { urgent, ..from })
     };
     crossings.iter().map(uplink).collect()
 }

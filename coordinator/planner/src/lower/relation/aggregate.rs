@@ -20,7 +20,7 @@ use ef_proto::function::Builtin;
 use ef_proto::function::marks::ONCE;
 use ef_proto::function::module::{REMOVE, shown};
 use ef_proto::plan::{
-    Aggregate, AggregateFunction, GroupAggregate, OperatorKind, Phase, Time, Window, WindowAggregate, bound_types,
+    AggregateCall, AggregateFunction, GroupAggregate, OperatorKind, AggregationPhase, TimeDomain, WindowKind, WindowAggregate, bound_types,
 };
 use ef_proto::schema::{DataType, Field, Schema};
 use std::collections::BTreeSet;
@@ -28,7 +28,7 @@ use std::collections::BTreeSet;
 /// A call of an aggregate function. Its argument and filter are expressions over the input's base.
 pub struct Call {
     pub function: AggregateFunction,
-    /// See [`Aggregate::own`].
+    /// See [`AggregateCall::own`].
     pub own: Option<String>,
     pub arg: Option<Expr>,
     pub filter: Option<Expr>,
@@ -131,7 +131,7 @@ impl Lowering<'_> {
         let first_window = inputs.len();
         let mut calls = calls;
         if let Some(assign) = &takes_over {
-            if let Time::Event { column: time } = assign.time {
+            if let TimeDomain::Event { column: time } = assign.time {
                 inputs.push(column(&rel, time));
             }
         } else {
@@ -152,15 +152,15 @@ impl Lowering<'_> {
         let (window, time) = match takes_over {
             Some(assign) => {
                 let time = match assign.time {
-                    Time::Event { .. } => Time::Event { column: made.at[first_window] },
-                    Time::Processing => Time::Processing,
+                    TimeDomain::Event { .. } => TimeDomain::Event { column: made.at[first_window] },
+                    TimeDomain::Processing => TimeDomain::Processing,
                 };
                 (assign.window, time)
             }
             None => {
                 let (start, end) = (made.at[first_window], made.at[first_window + 1]);
-                let time = if windowing.processing { Time::Processing } else { Time::Event { column: end } };
-                (Window::Attached { start, end }, time)
+                let time = if windowing.processing { TimeDomain::Processing } else { TimeDomain::Event { column: end } };
+                (WindowKind::Attached { start, end }, time)
             }
         };
         let key_columns: Vec<usize> = made.at[..plain.keys.len()].to_vec();
@@ -177,7 +177,7 @@ impl Lowering<'_> {
             zone,
             keys: key_columns,
             aggregates,
-            phase: Phase::Single,
+            phase: AggregationPhase::Single,
             late_output: carried,
         });
         let port = self.graph.add(kind, vec![made.ports], schema.clone(), false);
@@ -309,9 +309,9 @@ fn push_calls(inputs: &mut Vec<(Expr, Field)>, calls: &[Call]) {
 }
 
 /// Builds the plan's aggregates. `at` holds the positions of arguments and filters in the order of [`push_calls`].
-fn aggregates(calls: &[Call], at: &[usize]) -> Vec<Aggregate> {
+fn aggregates(calls: &[Call], at: &[usize]) -> Vec<AggregateCall> {
     let mut at = at.iter().copied();
-    let one = |call: &Call| Aggregate {
+    let one = |call: &Call| AggregateCall {
         function: call.function,
         own: call.own.clone(),
         arg: call.arg.as_ref().and_then(|_| at.next()),
@@ -326,7 +326,7 @@ fn aggregates(calls: &[Call], at: &[usize]) -> Vec<Aggregate> {
 /// Whether the grouping keys fit the window: session windows must be grouped by exactly their PARTITION BY keys.
 pub fn fits_session(assign: &Assign, keys: &[(Expr, Field)]) -> bool {
     let grouped: Option<BTreeSet<usize>> = keys.iter().map(|(key, _)| column_of(key)).collect();
-    !matches!(assign.window, Window::Session { .. }) || grouped == Some(assign.partition_by.iter().copied().collect())
+    !matches!(assign.window, WindowKind::Session { .. }) || grouped == Some(assign.partition_by.iter().copied().collect())
 }
 
 pub fn call_of(call: &DfExpr, name: &Field, rel: &Rel, schema: &DFSchema) -> Result<Call, PlannerError> {

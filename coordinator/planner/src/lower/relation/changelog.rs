@@ -5,12 +5,12 @@ use super::{Lowering, fields, takes_no_changelog};
 use crate::logical::changelog::{ChangelogNode, Direction};
 use crate::lower::graph::columns::{identity, insertion, text};
 use crate::text::error::PlannerError;
-use ef_proto::expr::{BinaryOp, Expr, ExprKind, Scalar, UnaryOp};
+use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue, UnaryOp};
 use ef_proto::plan::{Calc, OperatorKind};
 use ef_proto::schema::{DataType, Field, RowKind, Schema};
 
 fn code(kind: RowKind) -> Expr {
-    Expr::literal(Scalar::Int(kind as i64), DataType::Int8)
+    Expr::literal(LiteralValue::Int(kind as i64), DataType::Int8)
 }
 
 fn equal(left: &Expr, right: Expr) -> Expr {
@@ -40,7 +40,7 @@ impl Lowering<'_> {
                     (word, any.filter(|_| node.words.len() < RowKind::ALL.len()))
                 } else {
                     let word = node.words.iter().find(|(of, _)| *of == RowKind::Insert).map(|(_, word)| text(word));
-                    let none = Expr::literal(Scalar::Boolean(false), DataType::Boolean);
+                    let none = Expr::literal(LiteralValue::Boolean(false), DataType::Boolean);
                     (word.clone().unwrap_or_else(|| text("")), Some(none).filter(|_| word.is_none()))
                 };
                 let project: Vec<Expr> = std::iter::once(word).chain(identity(&rel.base)).collect();

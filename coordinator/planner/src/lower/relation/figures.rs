@@ -13,13 +13,13 @@ use crate::text::error::{PlannerError, Span};
 use datafusion_common::DFSchema;
 use datafusion_expr::Aggregate as DfAggregate;
 use datafusion_expr::expr::AggregateFunctionParams;
-use ef_proto::expr::{BinaryOp, Expr, Scalar};
-use ef_proto::plan::{AggregateFunction, Figure, Figures, Measure, OperatorKind, Part, Time};
+use ef_proto::expr::{BinaryOp, Expr, LiteralValue};
+use ef_proto::plan::{AggregateFunction, TimeSeriesCall, Figures, TimeSeriesFunction, OperatorKind, TimeSeriesPart, TimeDomain};
 use ef_proto::schema::{DataType, Field, Schema};
 
 /// A time-series aggregate call, with its value and time as expressions over the base.
 struct Wanted {
-    figure: Figure,
+    figure: TimeSeriesCall,
     value: Expr,
     time: Expr,
     span: Span,
@@ -78,7 +78,7 @@ impl Lowering<'_> {
         key_columns.sort_unstable();
         key_columns.dedup();
         let figures = wanted.iter().zip(&made.at[count + 1..]);
-        let figures = figures.map(|(wanted, value)| Figure { value: *value, ..wanted.figure.clone() }).collect();
+        let figures = figures.map(|(wanted, value)| TimeSeriesCall { value: *value, ..wanted.figure.clone() }).collect();
         let window = assign.as_ref().map(|assign| assign.window.clone());
         let has_slices = window.as_ref().is_some_and(|window| window.grid().is_some());
         let passes = !has_slices || !calls.is_empty() || made.carry.is_some();
@@ -102,9 +102,9 @@ impl Lowering<'_> {
             let function = match part {
                 // The value matters only if no time has passed in the window, and then one slice has it. Use MAX, which
                 // unlike LAST_VALUE can run in two phases.
-                Part::Value if has_slices => AggregateFunction::Max,
-                Part::Value => AggregateFunction::LastValue,
-                Part::Amount | Part::Time => AggregateFunction::Sum,
+                TimeSeriesPart::Value if has_slices => AggregateFunction::Max,
+                TimeSeriesPart::Value => AggregateFunction::LastValue,
+                TimeSeriesPart::Amount | TimeSeriesPart::Time => AggregateFunction::Sum,
             };
             let out = Field::new(
                 format!("{}.{}", measure.sql(), format!("{part:?}").to_lowercase()),
@@ -127,7 +127,7 @@ impl Lowering<'_> {
         (parts.carry, parts.ttl_ms) = (made.carry, hinted_ms);
         if let Some(assign) = assign {
             parts.roles[width..].copy_from_slice(&[Role::Start, Role::End, Role::WindowTime]);
-            let time = Time::Event { column: time };
+            let time = TimeDomain::Event { column: time };
             parts.assign = Some(Assign { time, partition_by: key_columns, shared: vec![], ..assign });
             parts.windowing = windowing;
         }
@@ -136,7 +136,7 @@ impl Lowering<'_> {
 }
 
 fn wanted_of(
-    figure: Figure,
+    figure: TimeSeriesCall,
     params: &AggregateFunctionParams,
     rel: &Rel,
     schema: &DFSchema,
@@ -144,8 +144,8 @@ fn wanted_of(
     let (name, span) = (figure.measure.sql(), span_of(&params.args[1]));
     let value = rel.over_base(expr::lower(&params.args[0], schema)?);
     let (fits, accepted) = match figure.measure {
-        Measure::InState => (value.ty == DataType::Boolean, "a condition"),
-        Measure::Changes => {
+        TimeSeriesFunction::InState => (value.ty == DataType::Boolean, "a condition"),
+        TimeSeriesFunction::Changes => {
             (!value.ty.is_nested() && value.ty != DataType::Null, "a number, string, boolean, date or time")
         }
         _ => (value.ty.is_numeric(), "a number"),
@@ -157,8 +157,8 @@ fn wanted_of(
         ));
     }
     let mut value = match figure.measure {
-        Measure::Changes => value,
-        Measure::InState => to_type(value.cast(DataType::Int32), &DataType::Float64),
+        TimeSeriesFunction::Changes => value,
+        TimeSeriesFunction::InState => to_type(value.cast(DataType::Int32), &DataType::Float64),
         _ => to_type(value, &DataType::Float64),
     };
     if let Some(filter) = params.filter.as_deref() {
@@ -190,7 +190,7 @@ fn check(rel: &Rel, keys: &[(Expr, Field)], calls: &[Call], wanted: &[Wanted]) -
         return Err(PlannerError::new(format!("{name} over these windows is not supported"), span).hint(hint));
     }
     let is_time = |time: &Expr| match &rel.assign {
-        Some(assign) => column_of(time).is_some_and(|column| assign.time == Time::Event { column }),
+        Some(assign) => column_of(time).is_some_and(|column| assign.time == TimeDomain::Event { column }),
         None => rel.role_of(time).is_time() && *time == wanted[0].time,
     };
     match wanted.iter().find(|wanted| !is_time(&wanted.time)) {
@@ -203,10 +203,10 @@ fn check(rel: &Rel, keys: &[(Expr, Field)], calls: &[Call], wanted: &[Wanted]) -
     }
 }
 
-/// The value of a call from its sums, in the order of [`Measure::parts`].
+/// The value of a call from its sums, in the order of [`TimeSeriesFunction::parts`].
 fn result(sums: Vec<Expr>) -> Expr {
     let [amount, time, value @ ..] = sums.as_slice() else { return sums[0].clone() };
-    let zero = Expr::literal(Scalar::Float(0.0), DataType::Float64);
+    let zero = Expr::literal(LiteralValue::Float(0.0), DataType::Float64);
     let has_passed = Expr::binary(BinaryOp::Gt, time.clone(), zero, DataType::Boolean);
     let quotient = Expr::binary(BinaryOp::Div, amount.clone(), time.clone(), DataType::Float64);
     Expr::case(vec![(has_passed, quotient)], value.first().cloned(), DataType::Float64)

@@ -34,8 +34,8 @@ use crate::text::diagnose::datafusion;
 use crate::text::error::{PlannerError, Span};
 use datafusion_common::DFSchema;
 use datafusion_expr::{Distinct, Expr as DfExpr, LogicalPlan, Union};
-use ef_proto::expr::{Expr, ExprKind, Scalar};
-use ef_proto::place::Constraint;
+use ef_proto::expr::{Expr, ExprKind, LiteralValue};
+use ef_proto::placement::PlacementConstraint;
 use ef_proto::schema::{DataType, Field};
 use numbering::Numbering;
 use rel::{Columns, Rel};
@@ -51,7 +51,7 @@ pub struct Lowering<'a> {
     pub sources: Sources,
     pub sides: SideOutputs,
     /// The placement of lookup tables, by lookup operator.
-    pub places: BTreeMap<NodeId, Constraint>,
+    pub places: BTreeMap<NodeId, PlacementConstraint>,
     /// Whether the current node is the input of a filter, with only projections in between.
     pub filtered: bool,
     /// The right side of the current join with FOR SYSTEM_TIME.
@@ -103,7 +103,7 @@ impl Lowering<'_> {
                 let above = std::mem::replace(&mut self.filtered, true);
                 let mut rel = self.plan(&filter.input)?;
                 let predicate = expr::lower(&filter.predicate, filter.input.schema())?;
-                if predicate.kind == ExprKind::Literal(Scalar::Boolean(true)) {
+                if predicate.kind == ExprKind::Literal(LiteralValue::Boolean(true)) {
                     return Ok(rel);
                 }
                 rel.restrict(expr::to_type(predicate, &DataType::Boolean), &mut self.graph)?;

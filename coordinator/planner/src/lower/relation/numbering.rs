@@ -3,21 +3,21 @@
 use super::roles::Windowing;
 use crate::lower::graph::columns::column_of;
 use crate::text::error::Span;
-use ef_proto::expr::{BinaryOp, Expr, ExprKind, Scalar};
-use ef_proto::plan::{Order, Time};
+use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue};
+use ef_proto::plan::{SortColumn, TimeDomain};
 
 /// A pending ROW_NUMBER() for which no operator has been created yet.
 #[derive(Clone, Debug)]
 pub struct Numbering {
     pub keys: Vec<usize>,
-    pub order: Vec<Order>,
+    pub order: Vec<SortColumn>,
     pub retracting: bool,
     pub limit: Option<u64>,
     pub ttl_ms: Option<u64>,
     /// Set if the order is by time, ascending: rows can be numbered without a limit, and the first one is final.
-    pub time: Option<Time>,
+    pub time: Option<TimeDomain>,
     /// Set if the order is by time, descending: among equal rows, the last to arrive is the newest.
-    pub newest: Option<Time>,
+    pub newest: Option<TimeDomain>,
     /// Whether there is no order: rows are numbered as they arrive, and none is retracted.
     pub any: bool,
     /// Set if the keys include a window: the column of its end, and the windowing.
@@ -61,7 +61,7 @@ impl Numbering {
 fn bound(predicate: &Expr, at: usize) -> Option<(u64, bool)> {
     let (op, left, right) = match &predicate.kind {
         // The optimizer replaces a bound that is never true by FALSE or NULL.
-        ExprKind::Literal(Scalar::Boolean(false) | Scalar::Null) => return Some((1, false)),
+        ExprKind::Literal(LiteralValue::Boolean(false) | LiteralValue::Null) => return Some((1, false)),
         ExprKind::Binary { op: BinaryOp::Or, left, right } => {
             return Some((bound(left, at)?.0.max(bound(right, at)?.0), false));
         }
@@ -69,7 +69,7 @@ fn bound(predicate: &Expr, at: usize) -> Option<(u64, bool)> {
         _ => return None,
     };
     let number = |expr: &Expr| match expr.kind {
-        ExprKind::Literal(Scalar::Int(value)) => Some(value),
+        ExprKind::Literal(LiteralValue::Int(value)) => Some(value),
         _ => None,
     };
     let (op, value) = match (column_of(left), column_of(right)) {

@@ -10,8 +10,8 @@ use crate::text::error::{PlannerError, Span};
 use datafusion_common::ScalarValue;
 use datafusion_expr::expr::{AggregateFunction, Sort as SortExpr, WindowFunction};
 use datafusion_expr::{Expr as DfExpr, Sort, Window, WindowFrameBound, WindowFrameUnits, WindowFunctionDefinition};
-use ef_proto::expr::{ExprKind, Scalar};
-use ef_proto::plan::{self, Frame, FrameUnit, Framed, Lag, OperatorKind, Order, Over, OverCall, Time, TopN};
+use ef_proto::expr::{ExprKind, LiteralValue};
+use ef_proto::plan::{self, OverFrame, FrameUnit, FramedAggregate, LagCall, OperatorKind, SortColumn, Over, OverCall, TimeDomain, TopN};
 use ef_proto::schema::DataType;
 
 /// The name of a column that is added as an argument of the operator.
@@ -41,7 +41,7 @@ impl Lowering<'_> {
         let order = match value {
             Some(sort) => {
                 let column = columns.place(expr::lower(&sort.expr, schema)?, ARGUMENT);
-                Ok(Order { column, descending: false, nulls_first: sort.nulls_first })
+                Ok(SortColumn { column, descending: false, nulls_first: sort.nulls_first })
             }
             None => Err(time(first, window, &rel, span)?),
         };
@@ -80,7 +80,7 @@ impl Lowering<'_> {
             };
             let found = call_of(&framed, name, &rel, schema).map_err(|error| error.or_at(span))?;
             let aggregate = aggregate(found, &mut columns, span)?;
-            made.push(OverCall::Framed(Framed { aggregate, frame: frame(call, span)? }));
+            made.push(OverCall::Framed(FramedAggregate { aggregate, frame: frame(call, span)? }));
         }
         rel.project(columns.exprs, columns.names, &mut self.graph)?;
         rel.make(&mut self.graph)?;
@@ -143,13 +143,13 @@ impl Lowering<'_> {
         let mut ties = Vec::with_capacity(sort.expr.len() - 1);
         for by in &sort.expr[1..] {
             let column = columns.place(expr::lower(&by.expr, sort.input.schema())?, ARGUMENT);
-            ties.push(Order { column, descending: !by.asc, nulls_first: by.nulls_first });
+            ties.push(SortColumn { column, descending: !by.asc, nulls_first: by.nulls_first });
         }
         if !ties.is_empty() {
             rel.project(columns.exprs, columns.names, &mut self.graph)?;
         }
         rel.make(&mut self.graph)?;
-        let time = Time::Event { column: at };
+        let time = TimeDomain::Event { column: at };
         let over = Over { keys: vec![], time, calls: vec![], ttl_ms: None, ties, sorts: true };
         rel.ports = vec![self.graph.add(OperatorKind::Over(over), vec![rel.ports], rel.base.clone(), false)];
         rel.columns.truncate(visible);
@@ -168,10 +168,10 @@ fn function(expr: &DfExpr) -> Option<&WindowFunction> {
 
 /// ROW_NUMBER: the count of the rows up to the current one.
 pub fn row_number() -> OverCall {
-    let frame = Frame { unit: FrameUnit::Rows, preceding: None };
+    let frame = OverFrame { unit: FrameUnit::Rows, preceding: None };
     let (function, arg_ty, ty) = (plan::AggregateFunction::Count, DataType::Null, DataType::Int64);
-    let aggregate = plan::Aggregate { function, own: None, arg: None, arg_ty, filter: None, distinct: false, ty };
-    OverCall::Framed(Framed { aggregate, frame })
+    let aggregate = plan::AggregateCall { function, own: None, arg: None, arg_ty, filter: None, distinct: false, ty };
+    OverCall::Framed(FramedAggregate { aggregate, frame })
 }
 
 /// The ORDER BY column if it is not a time attribute. As in Flink, it must be a single ascending column.
@@ -185,7 +185,7 @@ fn value<'a>(call: &'a WindowFunction, window: &Window) -> Option<&'a SortExpr> 
 }
 
 /// The time attribute that the rows are ordered by.
-pub fn time(call: &WindowFunction, window: &Window, rel: &Rel, span: Span) -> Result<Time, PlannerError> {
+pub fn time(call: &WindowFunction, window: &Window, rel: &Rel, span: Span) -> Result<TimeDomain, PlannerError> {
     let refuse = |why: String| {
         let hint = "accepted: OVER (PARTITION BY k ORDER BY ts) with the column of a WATERMARK, ascending; for the first rows by \
                     another order ROW_NUMBER with a bound";
@@ -200,15 +200,15 @@ pub fn time(call: &WindowFunction, window: &Window, rel: &Rel, span: Span) -> Re
         return refuse("is ordered from the last row to the first".into());
     }
     match attribute(&window.input, at) {
-        Ok(Attribute::Processing) => Ok(Time::Processing),
-        Ok(Attribute::Event) if rel.role(at).is_time() => Ok(Time::Event { column: at }),
+        Ok(Attribute::Processing) => Ok(TimeDomain::Processing),
+        Ok(Attribute::Event) if rel.role(at).is_time() => Ok(TimeDomain::Event { column: at }),
         Ok(Attribute::Event) => refuse(format!("is ordered by `{}`, which is not a time attribute here", column.name)),
         Err(why) => refuse(format!("is ordered by `{}`, which is not a time attribute: {why}", column.name)),
     }
 }
 
 /// Converts the window frame. The rewrite phase has already encoded RANGE as GROUPS with bounds in milliseconds.
-fn frame(call: &WindowFunction, span: Span) -> Result<Frame, PlannerError> {
+fn frame(call: &WindowFunction, span: Span) -> Result<OverFrame, PlannerError> {
     let frame = &call.params.window_frame;
     let unit = if frame.units == WindowFrameUnits::Rows { FrameUnit::Rows } else { FrameUnit::Range };
     let preceding = match &frame.start_bound {
@@ -216,10 +216,10 @@ fn frame(call: &WindowFunction, span: Span) -> Result<Frame, PlannerError> {
         WindowFrameBound::Preceding(ScalarValue::UInt64(bound)) => *bound,
         _ => return Err(PlannerError::new("this frame of an OVER window is not supported", span)),
     };
-    Ok(Frame { unit, preceding })
+    Ok(OverFrame { unit, preceding })
 }
 
-fn aggregate(call: Call, columns: &mut Columns, span: Span) -> Result<plan::Aggregate, PlannerError> {
+fn aggregate(call: Call, columns: &mut Columns, span: Span) -> Result<plan::AggregateCall, PlannerError> {
     let Call { function, own, arg, filter, distinct, out } = call;
     if function == plan::AggregateFunction::Own {
         let message = format!("{} over an OVER window is not supported", function.sql());
@@ -230,7 +230,7 @@ fn aggregate(call: Call, columns: &mut Columns, span: Span) -> Result<plan::Aggr
     let arg_ty = arg.as_ref().map_or(DataType::Null, |arg| arg.ty.clone());
     let (arg, filter) =
         (arg.map(|arg| columns.place(arg, ARGUMENT)), filter.map(|filter| columns.place(filter, ARGUMENT)));
-    Ok(plan::Aggregate { function, own, arg, arg_ty, filter, distinct, ty: out.ty })
+    Ok(plan::AggregateCall { function, own, arg, arg_ty, filter, distinct, ty: out.ty })
 }
 
 fn lag(
@@ -238,15 +238,15 @@ fn lag(
     schema: &datafusion_common::DFSchema,
     columns: &mut Columns,
     span: Span,
-) -> Result<Lag, PlannerError> {
+) -> Result<LagCall, PlannerError> {
     let usage = || PlannerError::new("wrong arguments of LAG", span).hint("accepted: LAG(value [, 1 [, default]])");
     let mut args = call.params.args.iter().map(|arg| expr::lower(arg, schema));
     let value = args.next().ok_or_else(usage)??;
     let offset = match args.next().transpose()?.map(|offset| offset.kind) {
         None => 1,
-        Some(ExprKind::Literal(Scalar::Int(offset))) if (0..1 << 20).contains(&offset) => offset as u64,
+        Some(ExprKind::Literal(LiteralValue::Int(offset))) if (0..1 << 20).contains(&offset) => offset as u64,
         Some(_) => return Err(usage()),
     };
     let default = args.next().transpose()?.map(|default| columns.place(expr::to_type(default, &value.ty), ARGUMENT));
-    Ok(Lag { column: columns.place(value, ARGUMENT), offset, default })
+    Ok(LagCall { column: columns.place(value, ARGUMENT), offset, default })
 }

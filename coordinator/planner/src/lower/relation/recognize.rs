@@ -10,7 +10,7 @@ use crate::text::diagnose::datafusion;
 use crate::text::error::PlannerError;
 use datafusion_expr::Expr as DfExpr;
 use datafusion_expr::expr::AggregateFunction;
-use ef_proto::plan::{Aggregate, Item, Match, OperatorKind, Order, Over, Pick, Picked, Time, Variable};
+use ef_proto::plan::{AggregateCall, PatternItem, Match, OperatorKind, SortColumn, Over, PatternItemKind, NavigationColumn, TimeDomain, PatternVariable};
 use ef_proto::schema::{DataType, Field, Schema};
 
 impl Lowering<'_> {
@@ -21,10 +21,10 @@ impl Lowering<'_> {
         let input = node.input.schema();
         let index = |column| input.index_of_column(column).map_err(datafusion);
         let time = match &node.time {
-            TimeAttribute::Event(column) => Time::Event { column: index(column)? },
-            TimeAttribute::Processing(_) => Time::Processing,
+            TimeAttribute::Event(column) => TimeDomain::Event { column: index(column)? },
+            TimeAttribute::Processing(_) => TimeDomain::Processing,
         };
-        if let Time::Event { column } = time
+        if let TimeDomain::Event { column } = time
             && !rel.role(column).is_time()
         {
             let what = format!(
@@ -40,11 +40,11 @@ impl Lowering<'_> {
         for (ReadItem { variable, read, column, function }, field) in node.items.iter().zip(&item_types) {
             let picked = |offset: u64| {
                 let column = column.as_ref().ok_or_else(|| PlannerError::new("an item of no column", node.span))?;
-                Ok::<_, PlannerError>(Picked { column: index(column)?, offset })
+                Ok::<_, PlannerError>(NavigationColumn { column: index(column)?, offset })
             };
             let kind = match (read, function) {
-                (Read::First(offset), _) => Pick::First(picked(*offset)?),
-                (Read::Last(offset), _) => Pick::Last(picked(*offset)?),
+                (Read::First(offset), _) => PatternItemKind::First(picked(*offset)?),
+                (Read::Last(offset), _) => PatternItemKind::Last(picked(*offset)?),
                 (Read::Aggregate, Some((function, distinct))) => {
                     let args = column.iter().cloned().map(DfExpr::Column).collect();
                     let call = AggregateFunction::new_udf(function.clone(), args, *distinct, None, vec![], None);
@@ -53,29 +53,29 @@ impl Lowering<'_> {
                         call.map_err(|error| error.or_at(node.span))?;
                     let arg_ty = arg.as_ref().map_or(DataType::Null, |arg| arg.ty.clone());
                     let arg = arg.map(|arg| columns.place(arg, "argument"));
-                    Pick::Aggregate(Aggregate { function, own, arg, arg_ty, filter: None, distinct, ty: out.ty })
+                    PatternItemKind::Aggregate(AggregateCall { function, own, arg, arg_ty, filter: None, distinct, ty: out.ty })
                 }
                 (Read::Aggregate, None) => {
                     return Err(PlannerError::new("an aggregate without its function", node.span));
                 }
             };
-            items.push(Item { variable: *variable, kind });
+            items.push(PatternItem { variable: *variable, kind });
         }
         let mut ties = Vec::with_capacity(node.ties.len());
         for Tie { column, descending, nulls_first } in &node.ties {
-            ties.push(Order { column: index(column)?, descending: *descending, nulls_first: *nulls_first });
+            ties.push(SortColumn { column: index(column)?, descending: *descending, nulls_first: *nulls_first });
         }
         rel.project(columns.exprs, columns.names, &mut self.graph)?;
         rel.make(&mut self.graph)?;
         let mut ports = rel.ports.clone();
-        if time != Time::Processing {
+        if time != TimeDomain::Processing {
             let sort = Over { keys: keys.clone(), time, calls: vec![], ttl_ms: None, ties: vec![], sorts: false };
             ports = vec![self.graph.add(OperatorKind::Over(sort), vec![ports], rel.base.clone(), false)];
         }
         let variable = |variable: &pattern::Variable| {
             let condition = variable.condition.as_ref().map(|condition| expr::lower(condition, &node.pattern.items));
             let condition = condition.transpose().map_err(|error| error.or_at(node.span))?;
-            Ok(Variable {
+            Ok(PatternVariable {
                 least: variable.least,
                 most: variable.most,
                 greedy: variable.greedy,
@@ -109,7 +109,7 @@ impl Lowering<'_> {
         let port = self.graph.add(kind, vec![ports], schema.clone(), false);
         let mut out = Rel::of(vec![port], schema, false);
         for measure in 0..node.pattern.measures.len() {
-            if time != Time::Processing && node.is_time(measure) {
+            if time != TimeDomain::Processing && node.is_time(measure) {
                 out.roles[width + measure] = Role::Rowtime;
             }
         }

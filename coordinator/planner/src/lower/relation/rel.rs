@@ -11,7 +11,7 @@ use crate::lower::graph::columns::{below, column_of, identity};
 use crate::lower::graph::{Graph, Port};
 use crate::text::error::PlannerError;
 use ef_proto::expr::{Expr, ExprKind};
-use ef_proto::plan::{Calc, OperatorKind, Time, Window, WindowAssign};
+use ef_proto::plan::{Calc, OperatorKind, TimeDomain, WindowKind, WindowAssign};
 use ef_proto::schema::{DataType, Field, Schema};
 use std::collections::BTreeSet;
 
@@ -21,8 +21,8 @@ const REPEATED_MAX: usize = 1000;
 /// A pending window TVF. A matching GROUP BY absorbs it, so that it needs no operator of its own.
 #[derive(Clone, Debug)]
 pub struct Assign {
-    pub window: Window,
-    pub time: Time,
+    pub window: WindowKind,
+    pub time: TimeDomain,
     pub zone: Option<String>,
     /// The PARTITION BY columns of a session window, as indices into the base.
     pub partition_by: Vec<usize>,
@@ -243,7 +243,7 @@ impl Rel {
     /// may absorb them.
     pub fn make_costly(&mut self, graph: &mut Graph) -> Result<(), PlannerError> {
         match &self.assign {
-            Some(Assign { window: Window::Session { .. }, .. }) => {
+            Some(Assign { window: WindowKind::Session { .. }, .. }) => {
                 self.share();
                 Ok(())
             }
@@ -328,7 +328,7 @@ impl Rel {
     /// Materializes the pending window assignment as an operator, over only the columns that are needed.
     fn make_assign(&mut self, graph: &mut Graph) -> Result<(), PlannerError> {
         let Some(mut assign) = self.assign.take() else { return Ok(()) };
-        let is_session = matches!(assign.window, Window::Session { .. });
+        let is_session = matches!(assign.window, WindowKind::Session { .. });
         if is_session {
             self.carry = None;
         }
@@ -337,7 +337,7 @@ impl Rel {
         }
         let delivered = self.base.len() - 3;
         let mut needed: BTreeSet<usize> = self.columns.iter().chain(&self.filter).flat_map(Expr::columns).collect();
-        if let Time::Event { column } = assign.time {
+        if let TimeDomain::Event { column } = assign.time {
             needed.insert(column);
         }
         if let Some(carry) = &self.carry {
@@ -360,7 +360,7 @@ impl Rel {
         below.columns = kept.iter().map(|i| self.base.column(*i)).collect();
         below.names = kept.iter().map(|i| self.base.fields[*i].clone()).collect();
         below.make(graph)?;
-        if let Time::Event { column } = &mut assign.time {
+        if let TimeDomain::Event { column } = &mut assign.time {
             *column = to(*column);
         }
         let mut fields = below.base.fields.clone();

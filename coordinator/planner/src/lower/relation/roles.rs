@@ -1,6 +1,6 @@
 //! Tracks which columns are time attributes or window bounds.
 
-use ef_proto::plan::Window;
+use ef_proto::plan::WindowKind;
 
 /// Whether a column is a time attribute, a window bound, or a plain column.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -25,7 +25,7 @@ impl Role {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Windowing {
     /// The definition of the window TVF.
-    pub window: Window,
+    pub window: WindowKind,
     pub processing: bool,
     /// The time zone of the windows. None: UTC, or the time column has no zone.
     pub zone: Option<String>,

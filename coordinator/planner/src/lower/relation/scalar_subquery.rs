@@ -5,7 +5,7 @@ use super::rel::Rel;
 use super::{Lowering, fields};
 use crate::text::error::PlannerError;
 use datafusion_expr::{Aggregate, Expr as DfExpr};
-use ef_proto::plan::{OperatorKind, Order, TopN};
+use ef_proto::plan::{OperatorKind, SortColumn, TopN};
 
 impl Lowering<'_> {
     /// Adds the operator that enforces a single row. `value` is the subquery's selected expression.
@@ -24,7 +24,7 @@ impl Lowering<'_> {
         let kind = OperatorKind::TopN(TopN {
             keys,
             // Any order will do for a single row.
-            order: vec![Order { column: 0, descending: false, nulls_first: true }],
+            order: vec![SortColumn { column: 0, descending: false, nulls_first: true }],
             limit: 1,
             retracting,
             ttl_ms,

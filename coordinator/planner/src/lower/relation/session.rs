@@ -7,7 +7,7 @@ use crate::lower::graph::Graph;
 use crate::text::error::PlannerError;
 use ef_proto::expr::Expr;
 use ef_proto::function::Builtin;
-use ef_proto::plan::{Aggregate, AggregateFunction, Calc, OperatorKind, Phase, Time, Unnest, WindowAggregate};
+use ef_proto::plan::{AggregateCall, AggregateFunction, Calc, OperatorKind, AggregationPhase, TimeDomain, Unnest, WindowAggregate};
 use ef_proto::schema::{DataType, Field, Schema};
 
 /// The number of columns for the bounds and the time of a session. They precede the columns of its rows.
@@ -24,11 +24,11 @@ impl Rel {
         // The aggregate's input has the keys, the time, and the whole row as one value.
         let mut inputs = assign.partition_by.clone();
         let time = match assign.time {
-            Time::Event { column } => {
+            TimeDomain::Event { column } => {
                 inputs.push(column);
-                Time::Event { column: assign.partition_by.len() }
+                TimeDomain::Event { column: assign.partition_by.len() }
             }
-            Time::Processing => Time::Processing,
+            TimeDomain::Processing => TimeDomain::Processing,
         };
         let row = DataType::Row(kept.iter().map(|index| field(*index)).collect());
         let args = kept.iter().map(|index| column(*index)).collect();
@@ -40,7 +40,7 @@ impl Rel {
         below.make(graph)?;
 
         let rows = DataType::Array(Box::new(row.clone()));
-        let collected = Aggregate {
+        let collected = AggregateCall {
             function: AggregateFunction::ArrayAgg,
             own: None,
             arg: Some(inputs.len()),
@@ -62,7 +62,7 @@ impl Rel {
             zone: assign.zone,
             keys,
             aggregates: vec![collected],
-            phase: Phase::Single,
+            phase: AggregationPhase::Single,
             late_output: false,
         });
         let sessions = graph.add(kind, vec![below.ports], Schema::new(fields), false);

@@ -7,8 +7,8 @@ use super::source::Sources;
 use crate::logical::catalog::{Catalog, Table};
 use crate::lower::graph::{Graph, NodeId, Port};
 use crate::text::error::PlannerError;
-use ef_proto::expr::{Expr, Scalar};
-use ef_proto::plan::{Output, error_schema};
+use ef_proto::expr::{Expr, LiteralValue};
+use ef_proto::plan::{EdgeOutput, error_schema};
 use ef_proto::schema::Schema;
 
 /// The late outputs found while lowering.
@@ -28,7 +28,7 @@ struct Late {
 impl SideOutputs {
     /// Registers a window aggregate whose late rows carry the columns of a table.
     pub fn late(&mut self, node: NodeId, carry: Carry, schema: Schema) {
-        let late = Late { port: Port { node, output: Output::Late }, carry, schema };
+        let late = Late { port: Port { node, output: EdgeOutput::Late }, carry, schema };
         if !self.late.iter().any(|found| found.port == late.port) {
             self.late.push(late);
         }
@@ -67,7 +67,7 @@ impl SideOutputs {
                 let schema = error_schema();
                 let columns: Vec<(String, usize)> =
                     schema.fields.iter().enumerate().map(|(at, field)| (field.name.clone(), at)).collect();
-                let port = Port { node: source.port.node, output: Output::Errors };
+                let port = Port { node: source.port.node, output: EdgeOutput::Errors };
                 let rel = Rel::of(vec![port], schema, false);
                 route(rel, &columns, source.table, &catalog.tables[name], "undecodable rows", graph, sinks)?;
             }
@@ -96,7 +96,7 @@ fn route(
                 matched = true;
                 to_type(rel.base.column(*at), &field.ty)
             }
-            None => Expr::literal(Scalar::Null, field.ty.clone()),
+            None => Expr::literal(LiteralValue::Null, field.ty.clone()),
         });
     }
     if !matched {

@@ -6,9 +6,9 @@ use crate::logical::catalog::{Catalog, ColumnKind, Table};
 use crate::lower::graph::columns::identity;
 use crate::lower::graph::{Graph, NodeId, Port, upsert};
 use crate::text::error::{PlannerError, Span};
-use ef_proto::connector::{Changelog, Format, Given, SinkConnector, SourceCommon};
-use ef_proto::model::{CHAMPION, Reference, check_name};
-use ef_proto::place::Constraint;
+use ef_proto::connector::{SinkChangelogMode, TableFormat, DeferredOptions, SinkConnector, CommonTableOptions};
+use ef_proto::model::{CHAMPION, ModelReference, check_name};
+use ef_proto::placement::PlacementConstraint;
 use ef_proto::plan::{Calc, Guard, OperatorKind, Score, Sink};
 use ef_proto::schema::{DataType, Schema};
 
@@ -39,11 +39,11 @@ struct Resolved {
     schema: Schema,
     /// Whether the sink receives the row kind (`_op`).
     with_op: bool,
-    constraint: Constraint,
+    constraint: PlacementConstraint,
     /// For each input, whether it must be deduplicated to the last row per primary key before the sink.
     kept: Vec<bool>,
     /// The table's options. None for the stdout sink, which has no table.
-    given: Option<Given>,
+    given: Option<DeferredOptions>,
 }
 
 impl Sinks {
@@ -81,7 +81,7 @@ impl Sinks {
         catalog: &Catalog,
         ttl_ms: Option<u64>,
         graph: &mut Graph,
-    ) -> Result<Vec<(NodeId, Constraint)>, PlannerError> {
+    ) -> Result<Vec<(NodeId, PlacementConstraint)>, PlannerError> {
         self.targets.into_iter().map(|written| written.make(catalog, ttl_ms, graph)).collect()
     }
 }
@@ -107,7 +107,7 @@ fn guard(table: &Table, changelog: bool) -> Result<Guard, PlannerError> {
     }
     let model = table.options.get("model").cloned().unwrap_or_default();
     check_name("model", &model).map_err(wrong)?;
-    Ok(Guard { reference: Reference { model, alias: CHAMPION.into(), version: 0, optional: true }, guards, changelog })
+    Ok(Guard { reference: ModelReference { model, alias: CHAMPION.into(), version: 0, optional: true }, guards, changelog })
 }
 
 impl Written {
@@ -116,7 +116,7 @@ impl Written {
         catalog: &Catalog,
         ttl_ms: Option<u64>,
         graph: &mut Graph,
-    ) -> Result<(NodeId, Constraint), PlannerError> {
+    ) -> Result<(NodeId, PlacementConstraint), PlannerError> {
         let changelog = self.inputs.iter().any(|input| input.changelog);
         let updates = self.inputs.iter().any(|input| input.changelog && !input.inserts);
         let resolved = match self.resolve(changelog, catalog, graph) {
@@ -160,7 +160,7 @@ impl Written {
                 let schema = self.inputs.first().map(|input| input.schema.clone()).unwrap_or_default();
                 let connector = SinkConnector::Stdout;
                 let sink = Sink { table: "stdout".into(), connector, format: None, changelog, keys: vec![] };
-                let (constraint, kept) = (Constraint::default(), vec![false; self.inputs.len()]);
+                let (constraint, kept) = (PlacementConstraint::default(), vec![false; self.inputs.len()]);
                 return Ok(Resolved { sink, schema, with_op: changelog, constraint, kept, given: None });
             }
             Target::Table(name) => name,
@@ -177,7 +177,7 @@ impl Written {
             );
         }
         let schema = table.sink_schema();
-        let mut given = Given::new(name, &table.options, &schema, &table.primary_key);
+        let mut given = DeferredOptions::new(name, &table.options, &schema, &table.primary_key);
         given.changelog = changelog;
         // A format that cannot take a changelog is reported at the query, not at the table.
         let ((connector, format), mut options) =
@@ -185,14 +185,14 @@ impl Written {
                 true => PlannerError::new(error.message, self.span),
                 false => table.option_error(error),
             })?;
-        let constraint = SourceCommon::parse(&mut options).map_err(|error| table.option_error(error))?.constraint;
+        let constraint = CommonTableOptions::parse(&mut options).map_err(|error| table.option_error(error))?.constraint;
         options.finish().map_err(|error| table.option_error(error))?;
         // A changelog format always gets the kind of the row.
-        let with_op = changelog || format.as_ref().is_some_and(Format::writes_changelog);
+        let with_op = changelog || format.as_ref().is_some_and(TableFormat::writes_changelog);
         let keys = match connector.takes_changelog() {
-            Changelog::Refused if changelog => return Err(self.refused(name)),
-            Changelog::Refused | Changelog::Raw => Vec::new(),
-            Changelog::Upsert => table.primary_key.iter().filter_map(|key| schema.index_of(key)).collect(),
+            SinkChangelogMode::Refused if changelog => return Err(self.refused(name)),
+            SinkChangelogMode::Refused | SinkChangelogMode::Raw => Vec::new(),
+            SinkChangelogMode::Upsert => table.primary_key.iter().filter_map(|key| schema.index_of(key)).collect(),
         };
         let kept = match changelog {
             true => self.check_updates(name, &keys, &schema, catalog, graph)?,

@@ -21,13 +21,13 @@ use datafusion_expr::{LogicalPlan, TableScan};
 use ef_connectors::connector::Use;
 use ef_proto::connector::kafka_source::ROW_KIND;
 use ef_proto::connector::{
-    Format, Given, KafkaSource, KafkaTopics, OptionError, Options, Residency, SourceCommon, SourceConnector,
+    TableFormat, DeferredOptions, KafkaSourceOptions, KafkaTopics, OptionError, TableOptions, DataResidency, CommonTableOptions, SourceConnector,
 };
 use ef_proto::expr::Expr;
 use ef_proto::function::Builtin;
-use ef_proto::place::Constraint;
-use ef_proto::plan::{OperatorKind, Order, Progress, Source, Time, TopN, Watermark};
-use ef_proto::schema::{DataType, Field, Schema, Unit};
+use ef_proto::placement::PlacementConstraint;
+use ef_proto::plan::{OperatorKind, SortColumn, WatermarkProgress, Source, TimeDomain, TopN, WatermarkSpec};
+use ef_proto::schema::{DataType, Field, Schema, TimestampUnit};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -46,8 +46,8 @@ struct Used {
     table: Arc<Table>,
     /// Indices of the table's columns that are read.
     columns: BTreeSet<usize>,
-    common: SourceCommon,
-    progress: Progress,
+    common: CommonTableOptions,
+    progress: WatermarkProgress,
     port: Option<Port>,
     /// Whether the table is the versioned side of a temporal join.
     versioned: bool,
@@ -100,8 +100,8 @@ impl Sources {
                 let key = used.table.columns.iter().enumerate().filter(|(_, column)| of_key(column));
                 used.columns.extend(key.map(|(at, _)| at));
             }
-            let mut options = Options::new(&used.table.name, used.table.options.clone());
-            used.common = SourceCommon::parse(&mut options).map_err(|error| used.table.option_error(error))?;
+            let mut options = TableOptions::new(&used.table.name, used.table.options.clone());
+            used.common = CommonTableOptions::parse(&mut options).map_err(|error| used.table.option_error(error))?;
             used.common.idle_timeout_ms = used.common.idle_timeout_ms.or(settings.idle_timeout_ms);
             let sides = [("late.table", &used.common.late_table), ("error.table", &used.common.error_table)];
             for (key, side) in sides {
@@ -129,7 +129,7 @@ impl Sources {
                 }
             }
             // With a `late.table`, do not look ahead: a source that looks ahead never has late rows.
-            let usual = if used.common.late_table.is_some() { Progress::ByRow } else { Progress::LookAhead };
+            let usual = if used.common.late_table.is_some() { WatermarkProgress::ByRow } else { WatermarkProgress::LookAhead };
             used.progress = settings.progress.unwrap_or(usual);
             if used.common.late_table.is_some() {
                 // Late rows are written with all their columns.
@@ -155,8 +155,8 @@ impl Sources {
         }
         let used = self.tables.entry(table.name.clone()).or_insert_with(|| Used {
             columns: BTreeSet::new(),
-            common: SourceCommon::default(),
-            progress: Progress::default(),
+            common: CommonTableOptions::default(),
+            progress: WatermarkProgress::default(),
             port: None,
             versioned: false,
             deletes: false,
@@ -226,7 +226,7 @@ impl Sources {
     }
 
     /// The placement constraint of each source created so far.
-    pub fn constraints(&self) -> BTreeMap<NodeId, Constraint> {
+    pub fn constraints(&self) -> BTreeMap<NodeId, PlacementConstraint> {
         self.tables.values().filter_map(|used| Some((used.port?.node, used.common.constraint.clone()))).collect()
     }
 
@@ -244,7 +244,7 @@ impl Sources {
         self.tables.values().filter_map(|used| Some((used.port?.node, used.common.parallelism?)))
     }
 
-    pub fn residency(&self) -> BTreeMap<NodeId, Residency> {
+    pub fn residency(&self) -> BTreeMap<NodeId, DataResidency> {
         self.tables.values().filter_map(|used| Some((used.port?.node, used.common.residency.clone()))).collect()
     }
 
@@ -278,8 +278,8 @@ impl Used {
         let schema = graph.nodes[source.node.0].schema.clone();
         let keys = self.table.primary_key.iter().filter_map(|name| schema.index_of(name)).collect();
         // With processing time the last row to arrive wins, so this order has no effect.
-        let order = vec![Order { column: schema.len() - 1, descending: true, nulls_first: false }];
-        let newest = TopN { keys, order, limit: 1, ttl_ms, time: Some(Time::Processing), ..TopN::default() };
+        let order = vec![SortColumn { column: schema.len() - 1, descending: true, nulls_first: false }];
+        let newest = TopN { keys, order, limit: 1, ttl_ms, time: Some(TimeDomain::Processing), ..TopN::default() };
         graph.add(OperatorKind::TopN(newest), vec![vec![source]], schema, true)
     }
 
@@ -295,16 +295,16 @@ impl Used {
     fn make(&mut self, graph: &mut Graph, site: &str) -> Result<Port, PlannerError> {
         let table = &*self.table;
         let fail = |error: OptionError| table.option_error(error);
-        let mut given = Given::new(&table.name, &table.options, &table.physical(), &table.primary_key);
+        let mut given = DeferredOptions::new(&table.name, &table.options, &table.physical(), &table.primary_key);
         let ((mut connector, format), mut options) = given.sample(ef_connectors::parse_source).map_err(fail)?;
-        SourceCommon::parse(&mut options).map_err(fail)?;
+        CommonTableOptions::parse(&mut options).map_err(fail)?;
         options.finish().map_err(fail)?;
-        if self.progress == Progress::AtEnd && !connector.is_bounded() {
+        if self.progress == WatermarkProgress::AtEnd && !connector.is_bounded() {
             let message = format!("table `{}` has no end, and SET '{RUNTIME_MODE}' = 'batch' waits for it", table.name);
             let hint = "accepted: 'streaming' or 'automatic', or options with which the table ends";
             return Err(PlannerError::new(message, table.span).hint(hint));
         }
-        if let SourceConnector::Kafka(KafkaSource { topics: KafkaTopics::Pattern(pattern), .. }) = &connector {
+        if let SourceConnector::Kafka(KafkaSourceOptions { topics: KafkaTopics::Pattern(pattern), .. }) = &connector {
             regex::Regex::new(pattern).map_err(|error| {
                 let key = "topic-pattern".to_owned();
                 let message = format!(
@@ -317,7 +317,7 @@ impl Used {
 
         // Everything that expressions may read: physical columns, then metadata.
         let physical = table.physical();
-        let changelog = format.as_ref().is_some_and(Format::reads_changelog);
+        let changelog = format.as_ref().is_some_and(TableFormat::reads_changelog);
         let primary_key: Option<Vec<usize>> = table.primary_key.iter().map(|name| physical.index_of(name)).collect();
         let wanted = !changelog && (self.versioned || self.is_upsert());
         self.deletes = connector.deletes(&primary_key.unwrap_or_default(), wanted);
@@ -348,7 +348,7 @@ impl Used {
                     expr::to_type(lowered, &ty)
                 }
                 ColumnKind::Proctime => {
-                    let now = Expr::call(Builtin::CurrentTimestamp.name(), vec![], DataType::TimestampLtz(Unit::Milli));
+                    let now = Expr::call(Builtin::CurrentTimestamp.name(), vec![], DataType::TimestampLtz(TimestampUnit::Milli));
                     expr::to_type(now, &ty)
                 }
             });
@@ -357,20 +357,20 @@ impl Used {
         let mut project: Vec<Expr> = project.into_iter().map(|expr: Expr| expr.substitute(&values)).collect();
         let watermark = match &table.watermark {
             None => None,
-            Some(watermark) => Some(Watermark {
+            Some(watermark) => Some(WatermarkSpec {
                 expr: expr::lower(&watermark.expr, &scope)
                     .map_err(|error| error.or_at(table.span))?
                     .substitute(&values),
                 idle_timeout_ms: self.common.idle_timeout_ms,
                 max_ahead_ms: self.common.max_ahead_ms,
-                progress: if connector.is_bounded() { self.progress } else { Progress::ByRow },
+                progress: if connector.is_bounded() { self.progress } else { WatermarkProgress::ByRow },
             }),
         };
         // Prune unread columns, unless the format identifies columns by position.
         let read = project.iter().chain(watermark.as_ref().map(|watermark| &watermark.expr));
         let mut keep: BTreeSet<usize> = read.flat_map(Expr::columns).collect();
         keep.extend(connector.own_column().and_then(|name| physical.index_of(name)));
-        let positional = format.as_ref().is_some_and(Format::is_positional) || !connector.prunes_keys();
+        let positional = format.as_ref().is_some_and(TableFormat::is_positional) || !connector.prunes_keys();
         if positional || keep.range(..physical.len()).next().is_none() {
             let all = if positional { physical.len() } else { physical.len().min(1) };
             keep.extend(0..all);
@@ -408,7 +408,7 @@ impl Used {
             physical,
             metadata,
             project,
-            watermark: watermark.map(|w| Watermark { expr: w.expr.map_columns(&to), ..w }),
+            watermark: watermark.map(|w| WatermarkSpec { expr: w.expr.map_columns(&to), ..w }),
         };
         let port = graph.add(OperatorKind::Source(source), vec![], Schema::new(fields), changelog);
         graph.give(port, given);

@@ -13,8 +13,8 @@ use crate::text::error::{PlannerError, Span};
 use datafusion_common::DFSchema;
 use datafusion_expr::expr::{Sort, WindowFunction};
 use datafusion_expr::{Expr as DfExpr, Limit, LogicalPlan, Window};
-use ef_proto::expr::{BinaryOp, Expr, Scalar};
-use ef_proto::plan::{OperatorKind, Order, Over, Time, TopN};
+use ef_proto::expr::{BinaryOp, Expr, LiteralValue};
+use ef_proto::plan::{OperatorKind, SortColumn, Over, TimeDomain, TopN};
 use ef_proto::schema::{DataType, Field};
 
 impl Lowering<'_> {
@@ -85,7 +85,7 @@ impl Lowering<'_> {
         }
         if skipped > 0 {
             let number = Expr::column(rel.base.len() - 1, DataType::Int64);
-            let skipped = Scalar::Int(i64::try_from(skipped).unwrap_or(i64::MAX));
+            let skipped = LiteralValue::Int(i64::try_from(skipped).unwrap_or(i64::MAX));
             let skipped = Expr::literal(skipped, DataType::Int64);
             rel.filter = Some(Expr::binary(BinaryOp::Gt, number, skipped, DataType::Boolean));
         }
@@ -107,14 +107,14 @@ impl Lowering<'_> {
         let keys = keys.collect::<Result<Vec<usize>, PlannerError>>()?;
         let by = |sort: &Sort| {
             let column = place(expr::lower(&sort.expr, schema)?);
-            Ok(Order { column, descending: !sort.asc, nulls_first: sort.nulls_first })
+            Ok(SortColumn { column, descending: !sort.asc, nulls_first: sort.nulls_first })
         };
         let mut order = order.iter().map(by).collect::<Result<Vec<_>, PlannerError>>()?;
         let is_any = order.is_empty();
         if is_any {
             // Order by a constant, so that rows keep their arrival order.
-            let column = place(Expr::literal(Scalar::Int(0), DataType::Int32));
-            order.push(Order { column, descending: false, nulls_first: true });
+            let column = place(Expr::literal(LiteralValue::Int(0), DataType::Int32));
+            order.push(SortColumn { column, descending: false, nulls_first: true });
         }
         rel.project(columns.exprs, columns.names, &mut self.graph)?;
         rel.make(&mut self.graph)?;
@@ -158,14 +158,14 @@ impl Lowering<'_> {
 }
 
 /// The time attribute by which rows are ordered, if the order is descending.
-fn newest(call: &WindowFunction, window: &Window, rel: &Rel) -> Option<Time> {
+fn newest(call: &WindowFunction, window: &Window, rel: &Rel) -> Option<TimeDomain> {
     let [sort] = call.params.order_by.as_slice() else { return None };
     let DfExpr::Column(column) = &sort.expr else { return None };
     let at = window.input.schema().maybe_index_of_column(column).filter(|_| !sort.asc)?;
     match attribute(&window.input, at) {
-        Ok(Attribute::Processing) => Some(Time::Processing),
+        Ok(Attribute::Processing) => Some(TimeDomain::Processing),
         // Rows of a window may also be sorted by the time that they had before it.
-        _ if rel.role(at).is_time() => Some(Time::Event { column: at }),
+        _ if rel.role(at).is_time() => Some(TimeDomain::Event { column: at }),
         _ => None,
     }
 }
@@ -188,7 +188,7 @@ impl Rel {
             let over = Over { keys, time, calls: vec![row_number()], ttl_ms, ties: vec![], sorts: false };
             self.ports = vec![graph.add(OperatorKind::Over(over), vec![self.ports.clone()], self.base.clone(), false)];
             self.changelog = false;
-            self.keep_time(|_, column| time == Time::Event { column });
+            self.keep_time(|_, column| time == TimeDomain::Event { column });
             return Ok(());
         }
         // Without a limit, only one ascending sort column is supported, as in Flink.
@@ -227,7 +227,7 @@ impl Rel {
         if window.is_none() {
             let inserts = self.inserts;
             self.keep_time(|_, column| match is_final {
-                Some(Time::Event { column: by }) => column == by,
+                Some(TimeDomain::Event { column: by }) => column == by,
                 // Insert-only rows are emitted on arrival, so their time attributes stay valid.
                 _ => inserts,
             });

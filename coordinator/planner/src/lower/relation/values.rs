@@ -6,8 +6,8 @@ use super::{Lowering, expr, fields};
 use crate::text::error::PlannerError;
 use datafusion_common::DFSchema;
 use datafusion_expr::Values;
-use ef_proto::connector::{Datagen, DatagenField, SourceConnector};
-use ef_proto::expr::{BinaryOp, Expr, Scalar};
+use ef_proto::connector::{DatagenOptions, DatagenField, SourceConnector};
+use ef_proto::expr::{BinaryOp, Expr, LiteralValue};
 use ef_proto::function::Builtin;
 use ef_proto::plan::{OperatorKind, Source};
 use ef_proto::schema::{DataType, Field, Schema};
@@ -23,7 +23,7 @@ impl Lowering<'_> {
         let number = Schema::new(vec![Field::new("number", INT, false)]);
         let source = Source {
             table: TABLE.into(),
-            connector: SourceConnector::Datagen(Datagen {
+            connector: SourceConnector::Datagen(DatagenOptions {
                 rows_per_second: None,
                 number_of_rows: Some(rows),
                 seed: 0,
@@ -53,7 +53,7 @@ impl Lowering<'_> {
                 (1, _) => rows.remove(0),
                 (_, ty) if ty.is_nested() || *ty == DataType::Null => {
                     let is_row = |number: usize| {
-                        let number = Expr::literal(Scalar::Int(number as i64), INT);
+                        let number = Expr::literal(LiteralValue::Int(number as i64), INT);
                         Expr::binary(BinaryOp::Eq, Expr::column(0, INT), number, DataType::Boolean)
                     };
                     let branches = rows.into_iter().enumerate().map(|(row, value)| (is_row(row), value)).collect();
@@ -61,7 +61,7 @@ impl Lowering<'_> {
                 }
                 (_, ty) => {
                     let all = Expr::call(Builtin::MakeArray.name(), rows, DataType::Array(Box::new(ty.clone())));
-                    let one = Expr::literal(Scalar::Int(1), INT);
+                    let one = Expr::literal(LiteralValue::Int(1), INT);
                     let place = Expr::binary(BinaryOp::Add, Expr::column(0, INT), one, INT);
                     Expr::call(Builtin::ElementAt.name(), vec![all, place], ty.clone())
                 }

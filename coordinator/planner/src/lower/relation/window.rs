@@ -8,7 +8,7 @@ use crate::lower::graph::columns::column_of;
 use crate::text::diagnose::datafusion;
 use crate::text::error::PlannerError;
 use ef_proto::expr::Expr;
-use ef_proto::plan::Time;
+use ef_proto::plan::TimeDomain;
 
 impl Lowering<'_> {
     pub fn window(&mut self, tvf: &WindowTvf) -> Result<Rel, PlannerError> {
@@ -32,7 +32,7 @@ impl Lowering<'_> {
             rel.make(&mut self.graph)?;
         }
         let in_base = |column: usize| column_of(&rel.columns[column]).expect("made a column above");
-        let time = if processing { Time::Processing } else { Time::Event { column: in_base(column) } };
+        let time = if processing { TimeDomain::Processing } else { TimeDomain::Event { column: in_base(column) } };
         let partition_by = partition_by.into_iter().map(in_base).collect();
         for role in &mut rel.roles {
             if matches!(role, Role::Start | Role::End | Role::WindowTime) {

@@ -11,8 +11,8 @@ use super::relation::values::TABLE;
 use crate::text::error::{PlannerError, Span};
 use ef_proto::connector::{SinkConnector, SourceConnector};
 use ef_proto::ids::OperatorId;
-use ef_proto::place::Constraint;
-use ef_proto::plan::{Edge, Exchange, Operator, OperatorKind, Output, Phase, Rows, WindowAggregate};
+use ef_proto::placement::PlacementConstraint;
+use ef_proto::plan::{PlanEdge, ExchangeStrategy, PlanOperator, OperatorKind, EdgeOutput, AggregationPhase, InputDistribution, WindowAggregate};
 use std::collections::BTreeMap;
 
 /// Returns the operators in topological order, and the edges between them. `ids` and `constraints` have one entry per
@@ -20,10 +20,10 @@ use std::collections::BTreeMap;
 pub fn spread(
     graph: &Graph,
     ids: &[OperatorId],
-    constraints: &[Constraint],
+    constraints: &[PlacementConstraint],
     settings: &Settings,
     overrides: &BTreeMap<OperatorId, u32>,
-) -> Result<(Vec<Operator>, Vec<Edge>), PlannerError> {
+) -> Result<(Vec<PlanOperator>, Vec<PlanEdge>), PlannerError> {
     let (operators, edges, subtasks, shared) = (vec![], vec![], vec![], shared(graph));
     let mut spread = Spread { graph, ids, constraints, settings, overrides, operators, edges, subtasks, shared };
     spread.check_known()?;
@@ -36,11 +36,11 @@ pub fn spread(
 struct Spread<'a> {
     graph: &'a Graph,
     ids: &'a [OperatorId],
-    constraints: &'a [Constraint],
+    constraints: &'a [PlacementConstraint],
     settings: &'a Settings,
     overrides: &'a BTreeMap<OperatorId, u32>,
-    operators: Vec<Operator>,
-    edges: Vec<Edge>,
+    operators: Vec<PlanOperator>,
+    edges: Vec<PlanEdge>,
     /// The number of subtasks of each node so far.
     subtasks: Vec<u32>,
     /// For each node, whether it only feeds the broadcast side of a join, and so runs as a single subtask.
@@ -79,7 +79,7 @@ impl Spread<'_> {
             return Ok(());
         }
         let constraint = self.constraints[index].clone();
-        self.operators.push(Operator {
+        self.operators.push(PlanOperator {
             id,
             name: node.label(),
             kind: node.kind.clone(),
@@ -90,7 +90,7 @@ impl Spread<'_> {
         for (input, needs) in node.kind.about().facts().inputs.into_iter().enumerate() {
             let rows = match &node.kind {
                 OperatorKind::Sink(sink) if !sink.keys.is_empty() && !self.stays(node, &sink.keys, parallelism) => {
-                    Rows::ByKey(sink.keys.clone())
+                    InputDistribution::ByKey(sink.keys.clone())
                 }
                 _ => needs.rows,
             };
@@ -156,22 +156,22 @@ impl Spread<'_> {
     }
 
     fn is_changelog(&self, port: Port) -> bool {
-        self.graph.nodes[port.node.0].changelog && port.output == Output::Main
+        self.graph.nodes[port.node.0].changelog && port.output == EdgeOutput::Main
     }
 
-    fn connect(&mut self, port: Port, to: OperatorId, input: usize, parallelism: u32, rows: &Rows) {
+    fn connect(&mut self, port: Port, to: OperatorId, input: usize, parallelism: u32, rows: &InputDistribution) {
         let changelog = self.is_changelog(port);
         let exchange = exchange(self.subtasks[port.node.0], parallelism, rows, changelog);
-        self.edges.push(Edge { from: self.ids[port.node.0], output: port.output, to, input, exchange, changelog });
+        self.edges.push(PlanEdge { from: self.ids[port.node.0], output: port.output, to, input, exchange, changelog });
     }
 
     /// Splits a window aggregate into a local phase in the input's subtasks and a global phase partitioned by key.
     fn two_phases(&mut self, index: usize, aggregate: &WindowAggregate, fed: u32, parallelism: u32) {
         let (id, node): (OperatorId, &Node) = (self.ids[index], &self.graph.nodes[index]);
-        let (kind, schema, global) = phases::split(aggregate, &node.schema, Phase::Local);
+        let (kind, schema, global) = phases::split(aggregate, &node.schema, AggregationPhase::Local);
         let local = local_phase(id);
         let constraint = self.constraints[index].clone();
-        self.operators.push(Operator {
+        self.operators.push(PlanOperator {
             id: local,
             name: kind.about().label(&schema),
             kind,
@@ -180,13 +180,13 @@ impl Spread<'_> {
             constraint: constraint.clone(),
         });
         for port in &node.inputs[0] {
-            self.connect(*port, local, 0, fed, &Rows::Any);
+            self.connect(*port, local, 0, fed, &InputDistribution::Any);
         }
         let name = global.about().label(&node.schema);
-        self.operators.push(Operator { id, name, kind: global, parallelism, schema: node.schema.clone(), constraint });
-        let keys = Rows::ByKey((0..aggregate.keys.len()).collect());
+        self.operators.push(PlanOperator { id, name, kind: global, parallelism, schema: node.schema.clone(), constraint });
+        let keys = InputDistribution::ByKey((0..aggregate.keys.len()).collect());
         let exchange = exchange(fed, parallelism, &keys, false);
-        self.edges.push(Edge { from: local, output: Output::Main, to: id, input: 0, exchange, changelog: false });
+        self.edges.push(PlanEdge { from: local, output: EdgeOutput::Main, to: id, input: 0, exchange, changelog: false });
     }
 }
 
@@ -207,7 +207,7 @@ fn lone(kind: &OperatorKind) -> Option<&'static str> {
             Some("one subtask listens for all sites")
         }
         OperatorKind::Source(source) if source.table == TABLE => Some("its rows are literals in the SQL"),
-        kind if kind.about().facts().inputs.iter().any(|input| input.rows == Rows::ByKey(vec![])) => {
+        kind if kind.about().facts().inputs.iter().any(|input| input.rows == InputDistribution::ByKey(vec![])) => {
             Some("without keys all rows meet in one subtask")
         }
         _ => None,
@@ -217,16 +217,16 @@ fn lone(kind: &OperatorKind) -> Option<&'static str> {
 /// Whether the operator inherits the parallelism of its input.
 fn follows(kind: &OperatorKind) -> bool {
     let inputs = kind.about().facts().inputs;
-    !inputs.is_empty() && !inputs.iter().any(|input| matches!(input.rows, Rows::ByKey(_)))
+    !inputs.is_empty() && !inputs.iter().any(|input| matches!(input.rows, InputDistribution::ByKey(_)))
 }
 
-fn exchange(from: u32, to: u32, rows: &Rows, changelog: bool) -> Exchange {
+fn exchange(from: u32, to: u32, rows: &InputDistribution, changelog: bool) -> ExchangeStrategy {
     match rows {
-        Rows::All => Exchange::Broadcast,
-        Rows::ByKey(keys) if to > 1 => Exchange::Hash(keys.clone()),
-        Rows::Any if from == to => Exchange::Forward,
-        _ if from == 1 && to == 1 => Exchange::Forward,
-        _ if to == 1 || changelog => Exchange::Gather,
-        _ => Exchange::Rebalance,
+        InputDistribution::All => ExchangeStrategy::Broadcast,
+        InputDistribution::ByKey(keys) if to > 1 => ExchangeStrategy::Hash(keys.clone()),
+        InputDistribution::Any if from == to => ExchangeStrategy::Forward,
+        _ if from == 1 && to == 1 => ExchangeStrategy::Forward,
+        _ if to == 1 || changelog => ExchangeStrategy::Gather,
+        _ => ExchangeStrategy::Rebalance,
     }
 }

@@ -6,9 +6,9 @@ use crate::replace::bridges::Bridge;
 use crate::tests::AnyModel;
 use crate::text::error::PlannerError;
 use crate::{Planned, plan_part};
-use ef_proto::connector::{BridgeSink, SinkConnector, SourceConnector, Uplink};
-use ef_proto::place::Tier;
-use ef_proto::plan::{Operator, Plan, Sink};
+use ef_proto::connector::{BridgeSinkOptions, SinkConnector, SourceConnector, UplinkOptions};
+use ef_proto::placement::Tier;
+use ef_proto::plan::{PlanOperator, Plan, Sink};
 
 pub const TIERS: [Tier; 3] = [Tier::Gateway, Tier::Regional, Tier::Cloud];
 /// Tier, site name and plant label of each test location; the last is the top tier.
@@ -52,7 +52,7 @@ fn names(plan: &Plan) -> Vec<&str> {
 }
 
 /// For a bridge operator: whether it is the sending end, its stream, and its columns.
-fn bridge(op: &Operator) -> Option<(bool, &str, String)> {
+fn bridge(op: &PlanOperator) -> Option<(bool, &str, String)> {
     let columns = |schema: &Schema| {
         format!("{:?}", schema.fields.iter().map(|field| (&field.name, &field.ty)).collect::<Vec<_>>())
     };
@@ -330,25 +330,25 @@ fn table_options_configure_the_uplink() {
         + &table("h", GATEWAY)
         + &written("o", "")
         + &written("alarms", ", 'link.priority' = 'high'");
-    let uplinks = |query: &str| -> BTreeMap<String, Uplink> {
+    let uplinks = |query: &str| -> BTreeMap<String, UplinkOptions> {
         let [below, _] = halves(&format!("{sql}{query}"));
-        let of = |op: Operator| match op.kind {
+        let of = |op: PlanOperator| match op.kind {
             OperatorKind::Sink(Sink { table, connector: SinkConnector::Bridge(bridge), .. }) => {
-                let BridgeSink { log_bytes, drops_oldest, rate_limit, urgent, .. } = bridge;
-                Some((table, Uplink { log_bytes: Some(log_bytes), drops_oldest, rate_limit, urgent }))
+                let BridgeSinkOptions { log_bytes, drops_oldest, rate_limit, urgent, .. } = bridge;
+                Some((table, UplinkOptions { log_bytes: Some(log_bytes), drops_oldest, rate_limit, urgent }))
             }
             _ => None,
         };
         below.operators.into_iter().filter_map(of).collect()
     };
-    let usual = Uplink { log_bytes: Some(BridgeSink::LOG_BYTES), ..Uplink::default() };
-    let said = Uplink { log_bytes: Some(10 << 30), drops_oldest: true, rate_limit: Some(1 << 20), urgent: false };
+    let usual = UplinkOptions { log_bytes: Some(BridgeSinkOptions::LOG_BYTES), ..UplinkOptions::default() };
+    let said = UplinkOptions { log_bytes: Some(10 << 30), drops_oldest: true, rate_limit: Some(1 << 20), urgent: false };
     let alone = "INSERT INTO o SELECT k, v FROM g; INSERT INTO alarms SELECT k, v FROM h WHERE v > 9;";
-    let expected = [("g to cloud", said), ("h to cloud", Uplink { urgent: true, ..usual })];
+    let expected = [("g to cloud", said), ("h to cloud", UplinkOptions { urgent: true, ..usual })];
     assert_eq!(uplinks(alone), expected.map(|(table, uplink)| (table.to_string(), uplink)).into());
     // One output feeds both tables in the parent tier.
     let both = uplinks("INSERT INTO o SELECT k, v FROM g; INSERT INTO alarms SELECT k, v FROM g;");
-    assert_eq!(both.into_values().collect::<Vec<_>>(), [Uplink { urgent: true, ..said }]);
+    assert_eq!(both.into_values().collect::<Vec<_>>(), [UplinkOptions { urgent: true, ..said }]);
     let misspelt = format!("{}SELECT k FROM g;", sql.replace("offline.on-full", "offline.on-ful"));
     let error = part_of(&misspelt, &TIERS, PLACES[0]).expect_err("refused").to_string();
     assert!(error.contains("did you mean 'offline.on-full'"), "{error}");

@@ -6,7 +6,7 @@ use super::*;
 use crate::replace::bridges;
 use ef_proto::connector::{SinkConnector, SourceConnector, crossing, sent_as};
 use ef_proto::ids::OperatorId;
-use ef_proto::plan::{Operator, Plan};
+use ef_proto::plan::{PlanOperator, Plan};
 
 /// The receiving end of a bridge from a child site.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ fn arrivals(sql: &str) -> BTreeMap<OperatorId, Arrival> {
     found.collect()
 }
 
-fn tables(plan: &Plan, from: &Operator) -> BTreeSet<String> {
+fn tables(plan: &Plan, from: &PlanOperator) -> BTreeSet<String> {
     let mut reached = BTreeSet::from([from.id]);
     for edge in plan.operators.iter().flat_map(|op| plan.edges.iter().filter(|edge| edge.from == op.id)) {
         if reached.contains(&edge.from) {

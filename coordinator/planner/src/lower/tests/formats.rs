@@ -4,8 +4,8 @@ use crate::contract::inspector::ModelInspector;
 use crate::contract::options::PlanOptions;
 use crate::plan;
 use crate::tests::{kinds, planned, refused, try_plan};
-use ef_proto::connector::Format;
-use ef_proto::plan::{Exchange, Model, OperatorKind, Plan, Source};
+use ef_proto::connector::TableFormat;
+use ef_proto::plan::{ExchangeStrategy, ModelSpec, OperatorKind, Plan, Source};
 use ef_proto::schema::Schema;
 use std::collections::BTreeMap;
 
@@ -41,7 +41,7 @@ fn a_source_of_changes_carries_their_kinds_through_projections_to_a_retracting_a
         assert!(group.retracting);
         assert!(plan.edges.iter().all(|edge| edge.changelog), "{:?}", plan.edges);
         // Changes of a row keep their order: they are partitioned by key, or all sent to one subtask.
-        assert!(plan.edges.iter().all(|edge| edge.exchange != Exchange::Rebalance), "{:?}", plan.edges);
+        assert!(plan.edges.iter().all(|edge| edge.exchange != ExchangeStrategy::Rebalance), "{:?}", plan.edges);
     }
 }
 
@@ -134,7 +134,7 @@ fn positional_columns_are_not_pruned() {
     let error = try_plan(&table("avro"), 1).unwrap_err().to_string();
     assert!(error.contains("'avro' is for messages, not for lines of files"), "{error}");
     let raw = "CREATE TABLE s (line STRING, n AS CHAR_LENGTH(line)) WITH ('connector' = 'filesystem', 'path' = 's', 'format' = 'raw'); SELECT n FROM s;";
-    assert!(matches!(source(&planned(raw, 1)).format, Some(Format::Raw(_))));
+    assert!(matches!(source(&planned(raw, 1)).format, Some(TableFormat::Raw(_))));
     let error = refused(&raw.replace("line STRING, n AS CHAR_LENGTH(line)", "n INT")).to_string();
     assert!(error.contains("'raw' in files has one value per line"), "{error}");
 }
@@ -143,7 +143,7 @@ fn positional_columns_are_not_pruned() {
 struct Files;
 
 impl ModelInspector for Files {
-    fn inspect(&self, _: &str, _: &Schema, _: &Schema, _: &BTreeMap<String, String>) -> Result<Model, String> {
+    fn inspect(&self, _: &str, _: &Schema, _: &Schema, _: &BTreeMap<String, String>) -> Result<ModelSpec, String> {
         Err("no models in these tests".into())
     }
 

@@ -3,7 +3,7 @@
 use super::*;
 use crate::{Planned, heirs, plan_part};
 use ef_proto::ids::OperatorId;
-use ef_proto::plan::{Heir, Plan};
+use ef_proto::plan::{StateInheritance, Plan};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
@@ -35,7 +35,7 @@ fn change(old: &str, new: &str) -> Vec<String> {
     }
     new.plan.heirs.clone_from(&heirs);
     assert_eq!(Plan::decode(&new.plan.encode()).as_ref().map(|plan| &plan.heirs), Ok(&heirs), "a worker can read it");
-    let shown = |heir: &Heir| {
+    let shown = |heir: &StateInheritance| {
         let star = if heir.refiltered { " *" } else { "" };
         format!("{} | {} | {}{star}", heir.kept.join(", "), heir.fresh.join(", "), heir.gone.join(", "))
     };

@@ -3,7 +3,7 @@
 use super::*;
 use crate::text::error::PlannerError;
 use ef_proto::ids::OperatorId;
-use ef_proto::plan::{Operator, Plan};
+use ef_proto::plan::{PlanOperator, Plan};
 
 const GROUPED: &str = "SELECT device_id, COUNT(*) AS n FROM nab GROUP BY device_id;";
 const TUMBLED: &str = "SELECT device_id, COUNT(*) AS n FROM TABLE(TUMBLE(TABLE nab, DESCRIPTOR(ts), INTERVAL '1' HOUR)) \
@@ -25,7 +25,7 @@ fn overridden(sql: &str, parallelism: u32, overrides: &[(OperatorId, u32)]) -> R
 }
 
 #[track_caller]
-fn operator<'a>(plan: &'a Plan, name: &str) -> &'a Operator {
+fn operator<'a>(plan: &'a Plan, name: &str) -> &'a PlanOperator {
     let found = plan.operators.iter().find(|op| op.name.starts_with(name));
     found.unwrap_or_else(|| panic!("no {name}:\n{}", text(plan)))
 }
@@ -53,7 +53,7 @@ fn stateful_operators_keep_their_ids_at_any_parallelism() {
         let stateful = |parallelism| -> Vec<(OperatorId, &'static str)> {
             let plan = planned(&sql, parallelism);
             let lasting = plan.operators.iter().filter(|op| match &op.kind {
-                OperatorKind::WindowAggregate(window) => window.phase != Phase::Local,
+                OperatorKind::WindowAggregate(window) => window.phase != AggregationPhase::Local,
                 kind => !matches!(kind.name(), "Calc" | "WindowAssign"),
             });
             lasting.map(|op| (op.id, op.kind.name())).collect()
@@ -73,7 +73,7 @@ fn an_override_is_of_one_operator_and_what_follows_it() {
     let plan = overridden(&sql, 2, &[(group, 7)]).unwrap();
     assert_eq!(widths(&plan), [("Source", 2), ("GroupAggregate", 7), ("Sink", 7)]);
     let edge = plan.inputs_of(group).next().unwrap();
-    assert!(matches!(edge.exchange, Exchange::Hash(_)), "{edge:?}");
+    assert!(matches!(edge.exchange, ExchangeStrategy::Hash(_)), "{edge:?}");
     let plan = overridden(&sql, 2, &[(group, 7), (source, 1)]).unwrap();
     assert_eq!(widths(&plan), [("Source", 1), ("GroupAggregate", 7), ("Sink", 7)]);
     assert_eq!(
@@ -103,7 +103,7 @@ fn insert_only_rows_may_be_rebalanced_to_sink_with_own_parallelism() {
     let sql = written("SELECT device_id, CAST(`value` AS BIGINT) FROM nab;");
     let sink = operator(&overridden(&sql, 2, &[]).unwrap(), "Sink").id;
     let plan = overridden(&sql, 2, &[(sink, 3)]).unwrap();
-    assert_eq!(plan.inputs_of(sink).next().unwrap().exchange, Exchange::Rebalance);
+    assert_eq!(plan.inputs_of(sink).next().unwrap().exchange, ExchangeStrategy::Rebalance);
     assert_eq!(operator(&plan, "Sink").parallelism, 3);
 }
 

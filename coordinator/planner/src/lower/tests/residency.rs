@@ -6,7 +6,7 @@ use crate::contract::options::Cut;
 use crate::plan_part;
 use crate::tests::AnyModel;
 use crate::text::error::PlannerError;
-use ef_proto::place::Tier;
+use ef_proto::placement::Tier;
 
 const MODEL: &str =
     "CREATE MODEL m INPUT (x DOUBLE) OUTPUT (score FLOAT) WITH ('provider' = 'onnx', 'path' = 'm.onnx');\n";

@@ -4,7 +4,7 @@ use super::cut::{GATEWAY, PLACES, TIERS, halves, part_of, table};
 use super::*;
 use crate::contract::options::Cut;
 use crate::tests::AnyModel;
-use ef_proto::place::Tier;
+use ef_proto::placement::Tier;
 use ef_proto::plan::Plan;
 
 fn named(place: &str) -> String {

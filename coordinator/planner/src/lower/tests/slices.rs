@@ -6,8 +6,8 @@ use crate::contract::options::Cut;
 use crate::plan_part;
 use crate::tests::AnyModel;
 use ef_proto::connector::{SinkConnector, SourceConnector};
-use ef_proto::place::Tier;
-use ef_proto::plan::{Operator, Plan};
+use ef_proto::placement::Tier;
+use ef_proto::plan::{PlanOperator, Plan};
 
 /// The parts of a gateway of plant a, and of the cloud.
 #[track_caller]
@@ -33,14 +33,14 @@ fn halves(sql: &str, slices: bool) -> [Plan; 2] {
     })
 }
 
-fn in_phase(plan: &Plan, phase: Phase) -> Vec<&Operator> {
-    let is = |op: &&Operator| matches!(&op.kind, OperatorKind::WindowAggregate(window) if window.phase == phase);
+fn in_phase(plan: &Plan, phase: AggregationPhase) -> Vec<&PlanOperator> {
+    let is = |op: &&PlanOperator| matches!(&op.kind, OperatorKind::WindowAggregate(window) if window.phase == phase);
     plan.operators.iter().filter(is).collect()
 }
 
 /// The bridges of a plan, with their columns.
 fn streams(plan: &Plan) -> BTreeMap<String, Schema> {
-    let bridge = |op: &Operator| match &op.kind {
+    let bridge = |op: &PlanOperator| match &op.kind {
         OperatorKind::Sink(sink) => match &sink.connector {
             SinkConnector::Bridge(bridge) => Some((bridge.stream.clone(), op.schema.clone())),
             _ => None,
@@ -88,7 +88,7 @@ fn sites_send_partial_results_where_these_can_be_merged() {
             plan(&sql, &BTreeMap::new(), PlanOptions { name: "test".into(), ..PlanOptions::default() }, &NoModels)
                 .expect("a plan");
         assert_eq!(
-            (in_phase(&below, Phase::Slices).len(), in_phase(&above, Phase::Global).len()),
+            (in_phase(&below, AggregationPhase::Slices).len(), in_phase(&above, AggregationPhase::Global).len()),
             (merges.into(), merges.into()),
             "{sql}"
         );
@@ -120,7 +120,7 @@ fn places_that_feed_one_window_combine_their_own_rows() {
         written("o", "")
     );
     let [below, above] = halves(&sql, true);
-    let phases = [&below, &above].map(|plan| [Phase::Slices, Phase::Global].map(|phase| in_phase(plan, phase).len()));
+    let phases = [&below, &above].map(|plan| [AggregationPhase::Slices, AggregationPhase::Global].map(|phase| in_phase(plan, phase).len()));
     assert_eq!(phases, [[2, 0], [1, 1]], "{}\n{}", text(&below), text(&above));
     assert_eq!((streams(&below).len(), streams(&below)), (2, streams(&above)));
     let names: Vec<&str> = above.operators.iter().map(|op| op.name.as_str()).collect();

@@ -1,7 +1,7 @@
 //! Tests operator placement: what tables declare, what follows from that, and how it is shown.
 
 use super::*;
-use ef_proto::place::Constraint;
+use ef_proto::placement::PlacementConstraint;
 use ef_proto::plan::{Plan, dot};
 
 /// A source with event time. `place` holds further options, starting with a comma.
@@ -122,7 +122,7 @@ fn operators_of_different_places_share_no_task() {
     let apart = planned(&sql(CLOUD), 2);
     let tasks = apart.tasks();
     assert_eq!((tasks.tasks.len(), tasks.regions), (2, 1));
-    assert!(apart.edges.iter().all(|edge| edge.exchange == Exchange::Forward), "places do not change exchanges");
+    assert!(apart.edges.iter().all(|edge| edge.exchange == ExchangeStrategy::Forward), "places do not change exchanges");
 }
 
 #[test]
@@ -157,7 +157,7 @@ fn explain_shows_places_where_there_are_any() {
     let shown = serde_json::to_value(&plan).unwrap();
     let place = serde_json::json!({ "tier": "gateway", "selector": "line=*,plant=a" });
     assert_eq!(shown["operators"][0]["constraint"], place);
-    let read: Constraint = serde_json::from_value(place).unwrap();
+    let read: PlacementConstraint = serde_json::from_value(place).unwrap();
     assert_eq!(read, plan.operators[0].constraint);
     let plain = planned(&sql("", ""), 2);
     assert!(!text(&plain).contains(" on ") && !dot(&plain).contains("tier"), "{}", text(&plain));

@@ -11,7 +11,7 @@ fn totals() -> String {
 }
 
 /// The exchange in front of the sink, at parallelism 4.
-fn exchanges(sql: &str) -> Vec<Exchange> {
+fn exchanges(sql: &str) -> Vec<ExchangeStrategy> {
     let plan = planned(sql, 4);
     let sink = plan.operators.iter().find(|op| matches!(op.kind, OperatorKind::Sink(_))).expect("a sink");
     plan.inputs_of(sink.id).map(|edge| edge.exchange.clone()).collect()
@@ -38,20 +38,20 @@ fn rows_of_a_key_meet_in_one_subtask_of_the_sink() {
                    GROUP BY device_id, window_start, window_end;";
     for (declared, insert, expected) in [
         // Already partitioned by the key, or by a part of it.
-        (totals(), "totals SELECT device_id, COUNT(*) FROM nab GROUP BY device_id;", vec![Exchange::Forward]),
-        (hourly, &format!("hourly {tumbled}"), vec![Exchange::Forward]),
+        (totals(), "totals SELECT device_id, COUNT(*) FROM nab GROUP BY device_id;", vec![ExchangeStrategy::Forward]),
+        (hourly, &format!("hourly {tumbled}"), vec![ExchangeStrategy::Forward]),
         // Grouped by no key, and by a different key.
-        (totals(), "totals SELECT device_id, CAST(`value` AS BIGINT) FROM nab;", vec![Exchange::Hash(vec![0])]),
+        (totals(), "totals SELECT device_id, CAST(`value` AS BIGINT) FROM nab;", vec![ExchangeStrategy::Hash(vec![0])]),
         (
             totals(),
             "totals SELECT UPPER(device_id), COUNT(*) FROM nab GROUP BY device_id;",
-            vec![Exchange::Hash(vec![0])],
+            vec![ExchangeStrategy::Hash(vec![0])],
         ),
         // Either input alone would need no exchange.
         (
             totals(),
             "totals SELECT device_id, COUNT(*) FROM nab GROUP BY device_id; INSERT INTO totals SELECT device_id, 1 FROM nab;",
-            vec![Exchange::Hash(vec![0]), Exchange::Hash(vec![0])],
+            vec![ExchangeStrategy::Hash(vec![0]), ExchangeStrategy::Hash(vec![0])],
         ),
     ] {
         let sql = format!("{SENSOR} {declared} INSERT INTO {insert}");
@@ -63,7 +63,7 @@ fn rows_of_a_key_meet_in_one_subtask_of_the_sink() {
 fn sinks_without_a_key_are_fed_as_before() {
     let stream = "CREATE TABLE s (d STRING, v DOUBLE) WITH ('connector' = 'redis', 'url' = 'redis://cache', 'mode' = 'stream', 'key' = 's');";
     let sql = format!("{SENSOR} {stream} INSERT INTO s SELECT device_id, `value` FROM nab;");
-    assert_eq!(exchanges(&sql), [Exchange::Forward]);
+    assert_eq!(exchanges(&sql), [ExchangeStrategy::Forward]);
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn an_upserting_sink_may_have_a_parallelism_of_its_own() {
     let overrides = BTreeMap::from([(sink, 3)]);
     let options = PlanOptions { name: "test".into(), parallelism: Some(2), overrides, ..PlanOptions::default() };
     let plan = plan(&sql, &BTreeMap::new(), options, &NoModels).expect("any parallelism is possible");
-    assert_eq!(plan.inputs_of(sink).next().expect("it is fed").exchange, Exchange::Hash(vec![0]));
+    assert_eq!(plan.inputs_of(sink).next().expect("it is fed").exchange, ExchangeStrategy::Hash(vec![0]));
 }
 
 const CDC: &str = "CREATE TABLE cdc (id BIGINT, region STRING, PRIMARY KEY (id) NOT ENFORCED)
@@ -84,7 +84,7 @@ const CDC: &str = "CREATE TABLE cdc (id BIGINT, region STRING, PRIMARY KEY (id) 
 #[test]
 fn changes_that_are_read_by_a_key_can_be_kept_by_it() {
     let sql = format!("{SENSOR} {} {CDC} INSERT INTO totals SELECT CAST(id AS STRING), id + 1 FROM cdc;", totals());
-    assert_eq!(exchanges(&sql), [Exchange::Hash(vec![0])]);
+    assert_eq!(exchanges(&sql), [ExchangeStrategy::Hash(vec![0])]);
 }
 
 #[test]

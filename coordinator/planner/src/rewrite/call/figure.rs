@@ -9,26 +9,26 @@ use datafusion_sql::sqlparser::ast::{
     BinaryOperator, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Value,
 };
 use datafusion_sql::sqlparser::tokenizer::Span as TokenSpan;
-use ef_proto::plan::{Figure, Measure};
+use ef_proto::plan::{TimeSeriesCall, TimeSeriesFunction};
 use ef_proto::schema::DataType;
 
 /// The parameter names and the usage string of a function.
-fn parameters(measure: Measure) -> (&'static [&'static str], &'static str) {
+fn parameters(measure: TimeSeriesFunction) -> (&'static [&'static str], &'static str) {
     match measure {
-        Measure::Increase | Measure::Rate => {
+        TimeSeriesFunction::Increase | TimeSeriesFunction::Rate => {
             (&["value", "ts", "rollover", "max_step"], "(value, ts [, rollover => 65536] [, max_step => 100])")
         }
-        Measure::Mean => (&["value", "ts", "max_age"], "(value, ts [, max_age => INTERVAL '1' HOUR])"),
-        Measure::Integral => {
+        TimeSeriesFunction::Mean => (&["value", "ts", "max_age"], "(value, ts [, max_age => INTERVAL '1' HOUR])"),
+        TimeSeriesFunction::Integral => {
             (&["value", "ts", "unit", "max_age"], "(value, ts, INTERVAL '1' HOUR [, max_age => INTERVAL '1' HOUR])")
         }
-        Measure::InState => (&["condition", "ts", "max_age"], "(condition, ts [, max_age => INTERVAL '1' HOUR])"),
-        Measure::Changes => (&["value", "ts"], "(value, ts)"),
+        TimeSeriesFunction::InState => (&["condition", "ts", "max_age"], "(condition, ts [, max_age => INTERVAL '1' HOUR])"),
+        TimeSeriesFunction::Changes => (&["value", "ts"], "(value, ts)"),
     }
 }
 
 /// Rewrites the call to a call of [`FIGURE`]. Its arguments are already rewritten.
-pub fn rewritten(measure: Measure, function: &Function, at: TokenSpan) -> Result<Expr, PlannerError> {
+pub fn rewritten(measure: TimeSeriesFunction, function: &Function, at: TokenSpan) -> Result<Expr, PlannerError> {
     let (name, (names, usage)) = (measure.sql(), parameters(measure));
     let wrong =
         |what: String| PlannerError::new(format!("{name}: {what}"), span(at)).hint(format!("accepted: {name}{usage}"));
@@ -67,7 +67,7 @@ pub fn rewritten(measure: Measure, function: &Function, at: TokenSpan) -> Result
     let (Some(value), Some(time)) = (given[0], given[1]) else {
         return Err(wrong(format!("{} or ts is missing", names[0])));
     };
-    let figure = Figure {
+    let figure = TimeSeriesCall {
         measure,
         value: 0,
         rollover: amount("rollover")?,
@@ -81,13 +81,13 @@ pub fn rewritten(measure: Measure, function: &Function, at: TokenSpan) -> Result
     }
     let scaled = |op, millis| nested(binary(&made, op, &cast(number(millis), &DataType::Float64)));
     Ok(match measure {
-        Measure::Increase | Measure::Mean => made,
-        Measure::Rate => scaled(BinaryOperator::Multiply, 1000),
-        Measure::InState => scaled(BinaryOperator::Divide, 1000),
-        Measure::Integral => {
+        TimeSeriesFunction::Increase | TimeSeriesFunction::Mean => made,
+        TimeSeriesFunction::Rate => scaled(BinaryOperator::Multiply, 1000),
+        TimeSeriesFunction::InState => scaled(BinaryOperator::Divide, 1000),
+        TimeSeriesFunction::Integral => {
             scaled(BinaryOperator::Divide, length("unit")?.ok_or_else(|| wrong("the unit of time is missing".into()))?)
         }
-        Measure::Changes => cast(made, &DataType::Int64),
+        TimeSeriesFunction::Changes => cast(made, &DataType::Int64),
     })
 }
 

@@ -22,9 +22,9 @@ use datafusion_sql::sqlparser::ast::{
 };
 use datafusion_sql::sqlparser::tokenizer::Span as TokenSpan;
 use ef_proto::function::Builtin;
-use ef_proto::function::module::Form;
-use ef_proto::plan::Measure;
-use ef_proto::schema::{DataType, Unit};
+use ef_proto::function::module::UdfKind;
+use ef_proto::plan::TimeSeriesFunction;
+use ef_proto::schema::{DataType, TimestampUnit};
 
 /// The magnitude of the smallest INT, which as a positive literal does not fit into INT.
 const INT_MIN: i64 = 2_147_483_648;
@@ -58,7 +58,7 @@ pub fn after(expr: &mut Expr, own: &Functions) -> Result<(), PlannerError> {
             let text = typed.value.value.clone().into_string().unwrap_or_default();
             let digits = text.rsplit_once('.').map_or(0, |(_, fraction)| fraction.trim_end().len().min(9));
             let ty = match typed.data_type.to_string().to_uppercase() {
-                name if name.starts_with("TIMESTAMP") => DataType::Timestamp(Unit::of_precision(digits as u8)),
+                name if name.starts_with("TIMESTAMP") => DataType::Timestamp(TimestampUnit::of_precision(digits as u8)),
                 name if name.starts_with("DATE") && !name.starts_with("DATETIME") => DataType::Date,
                 name if name.starts_with("TIME") => DataType::Time,
                 name => {
@@ -306,7 +306,7 @@ fn function_call(function: &mut Function, at: TokenSpan, own: &Functions) -> Res
     let rename = |function: &mut Function, to: &str| function.name = named(to).into();
     let lower = name.to_lowercase();
     if let Some(found) = own.get(&lower) {
-        if found.form == Form::Table {
+        if found.form == UdfKind::Table {
             return Err(udf::misplaced(found, span(at)));
         }
         function.name = Ident::with_quote('`', udf::called(&lower)).into();
@@ -315,7 +315,7 @@ fn function_call(function: &mut Function, at: TokenSpan, own: &Functions) -> Res
     if written.starts_with(&udf::called("")) || written.starts_with(&format!("`{}", udf::called(""))) {
         return Ok(None);
     }
-    if let Some(measure) = Measure::by_sql(&name) {
+    if let Some(measure) = TimeSeriesFunction::by_sql(&name) {
         return figure::rewritten(measure, function, at).map(Some);
     }
     if let Some(args) = &args
@@ -389,10 +389,10 @@ fn function_call(function: &mut Function, at: TokenSpan, own: &Functions) -> Res
         }
         ("STARTSWITH", [] | [_] | [_, _, _, ..]) => return wrong("STARTSWITH(string, start)"),
         ("LOCALTIMESTAMP", []) => {
-            core(Builtin::CurrentTimestamp, vec![]).map(|now| cast(now, &DataType::Timestamp(Unit::Milli)))
+            core(Builtin::CurrentTimestamp, vec![]).map(|now| cast(now, &DataType::Timestamp(TimestampUnit::Milli)))
         }
         ("LOCALTIME" | "CURRENT_TIME", []) => core(Builtin::CurrentTimestamp, vec![])
-            .map(|now| cast(cast(now, &DataType::Timestamp(Unit::Milli)), &DataType::Time)),
+            .map(|now| cast(cast(now, &DataType::Timestamp(TimestampUnit::Milli)), &DataType::Time)),
         ("CURRENT_DATE", []) => core(Builtin::CurrentTimestamp, vec![]).map(|now| cast(now, &DataType::Date)),
         ("UNIX_TIMESTAMP", []) => {
             let now = call(named(Builtin::CurrentTimestamp.name()), vec![]);

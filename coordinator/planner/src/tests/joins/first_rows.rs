@@ -3,7 +3,7 @@
 
 use crate::tests::{TABLES, kinds, planned, refused, try_plan};
 use ef_proto::connector::SinkConnector;
-use ef_proto::plan::{Operator, OperatorKind, Time, TopN};
+use ef_proto::plan::{PlanOperator, OperatorKind, TimeDomain, TopN};
 
 const FIRST: &str = "CREATE VIEW f AS SELECT k, n, v, ts, p FROM (SELECT *, ROW_NUMBER() OVER (PARTITION BY k ORDER BY ts) AS r FROM s) WHERE r = 1;
 CREATE VIEW at_once AS SELECT k, n, v, ts, p FROM (SELECT *, ROW_NUMBER() OVER (PARTITION BY k ORDER BY p) AS r FROM s) WHERE r = 1;
@@ -80,11 +80,11 @@ fn windows_over_and_patterns_follow_first_rows() {
 
 #[test]
 fn the_first_row_is_final_and_the_last_one_is_the_newest() {
-    let event = |top: &TopN| matches!(top.time, Some(Time::Event { .. }));
+    let event = |top: &TopN| matches!(top.time, Some(TimeDomain::Event { .. }));
     let first = top("SELECT k, n FROM f;");
     assert!(first.inserts && event(&first), "{first:?}");
     let first = top("SELECT k, n FROM at_once;");
-    assert_eq!((first.inserts, first.time), (true, Some(Time::Processing)));
+    assert_eq!((first.inserts, first.time), (true, Some(TimeDomain::Processing)));
     let numbered = |order: &str, bound: &str| {
         top(&format!(
             "SELECT k, n FROM (SELECT *, ROW_NUMBER() OVER (PARTITION BY k ORDER BY {order}) AS r FROM s) WHERE {bound};"
@@ -92,7 +92,7 @@ fn the_first_row_is_final_and_the_last_one_is_the_newest() {
     };
     let last = numbered("ts DESC", "r = 1");
     assert!(!last.inserts && event(&last), "{last:?}");
-    assert_eq!(numbered("p DESC", "r <= 1").time, Some(Time::Processing));
+    assert_eq!(numbered("p DESC", "r <= 1").time, Some(TimeDomain::Processing));
     // More rows, or another order.
     for (order, bound) in
         [("ts", "r <= 2"), ("ts DESC", "r <= 2"), ("n", "r = 1"), ("ts, n", "r = 1"), ("v DESC", "r = 1")]
@@ -147,12 +147,12 @@ fn all_rows_may_be_numbered_from_the_least_value_on() {
 #[test]
 fn rows_of_equal_time_may_be_sorted_by_others() {
     let plan = planned(&format!("{TABLES}SELECT k FROM s ORDER BY ts, n DESC, v;"), 2);
-    let sort = |op: &Operator| match &op.kind {
+    let sort = |op: &PlanOperator| match &op.kind {
         OperatorKind::Over(sort) => Some((sort.clone(), op.schema.clone())),
         _ => None,
     };
     let (sort, schema) = plan.operators.iter().find_map(sort).expect("an operator that sorts");
-    let Time::Event { column } = sort.time else { panic!("{sort:?}") };
+    let TimeDomain::Event { column } = sort.time else { panic!("{sort:?}") };
     let name = |column: usize| schema.fields[column].name.as_str();
     assert_eq!(name(column), "ts");
     let ties: Vec<(&str, bool)> = sort.ties.iter().map(|by| (name(by.column), by.descending)).collect();
@@ -184,7 +184,7 @@ fn top_n_can_be_upserted_without_row_number() {
     let [_, OperatorKind::TopN(last)] = found.as_slice() else { panic!("{found:?}") };
     assert_eq!(
         (last.keys.as_slice(), last.limit, last.retracting, last.time),
-        (&[0, 1][..], 1, true, Some(Time::Processing))
+        (&[0, 1][..], 1, true, Some(TimeDomain::Processing))
     );
     // The primary key must distinguish the other columns of the PARTITION BY.
     let by_number = places.replace("PRIMARY KEY (k, n)", "PRIMARY KEY (n)");

@@ -5,10 +5,10 @@ use super::super::run::End;
 use super::Result;
 use crate::meta::{Command, Job, JobState, Stopping};
 use ef_proto::connector::SourceConnector;
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::JobId;
 use ef_proto::job_state::has_ended;
-use ef_proto::plan::{Operator, OperatorKind};
+use ef_proto::plan::{PlanOperator, OperatorKind};
 use ef_proto::wire::generated::control::SiteJob;
 
 /// A connected site is expected to start stopping its part of a job within this time.
@@ -31,7 +31,7 @@ impl Core {
              it when they are back, with --savepoint to resume with them later, or with --force without them",
             job.name
         );
-        Err(Error::new(Code::Conflict, message))
+        Err(Error::new(ErrorCode::Conflict, message))
     }
 
     /// Describes the rows that are known to be lost if sites end their parts of a job now. With `away`, counts only
@@ -143,7 +143,7 @@ impl Core {
 }
 
 /// Whether an operator is a source whose rows do not come from sites.
-pub(in super::super) fn reads_here(op: &Operator) -> bool {
+pub(in super::super) fn reads_here(op: &PlanOperator) -> bool {
     match &op.kind {
         OperatorKind::Source(source) => {
             !matches!(&source.connector, SourceConnector::Bridge(bridge) if bridge.listen.is_empty())

@@ -10,8 +10,8 @@ use super::super::{Core, Effect};
 use super::{Known, Result, Sites};
 use crate::leader::mailbox::Link;
 use crate::meta::{self, Command};
-use ef_proto::error::{Code, Error};
-use ef_proto::place::{Tier, is_within};
+use ef_proto::error::{ErrorCode, Error};
+use ef_proto::placement::{Tier, is_within};
 use ef_proto::wire::generated::control::{SiteHello, SiteJob, SiteState};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -64,12 +64,12 @@ impl Core {
                 "site `{name}` is connected from another machine, and a name must be unique; give this one \
                  another --site, or stop the other if this one replaces it"
             );
-            return Err(Error::new(Code::Conflict, message));
+            return Err(Error::new(ErrorCode::Conflict, message));
         }
         known.refused_ms = None;
         (known.site, known.linked_ms, known.seen_ms, known.sent) = (site.clone(), now, now, None);
         if let Some(old) = known.link.replace(link) {
-            let told = Err(Error::new(Code::Unavailable, "the site has dialled again"));
+            let told = Err(Error::new(ErrorCode::Unavailable, "the site has dialled again"));
             self.out.push(Effect::Tell { link: old, told });
         }
         if self.meta.sites.get(&name) != Some(&site) {
@@ -82,7 +82,7 @@ impl Core {
 
     pub(super) fn site_reports(&mut self, name: &str, link: &Link, mut state: SiteState, now: u64) -> Result<()> {
         let known = self.sites.known.get_mut(name).filter(|known| known.link.as_ref() == Some(link));
-        let known = known.ok_or_else(|| Error::new(Code::Conflict, "the site has dialled again"))?;
+        let known = known.ok_or_else(|| Error::new(ErrorCode::Conflict, "the site has dialled again"))?;
         let below: BTreeSet<Tier> = state.tiers.iter().filter_map(|tier| Tier::parse(tier)).collect();
         let sites = match state.below.take() {
             Some(reported) => sites_below(name, known.site.tier, reported),
@@ -131,7 +131,7 @@ impl Core {
     /// Disconnects a site that was revoked.
     pub(in super::super) fn shut_out(&mut self, name: String, now: u64) {
         let Some(link) = self.sites.known.get(&name).and_then(|known| known.link.clone()) else { return };
-        let told = Err(Error::new(Code::Denied, "this site has been revoked"));
+        let told = Err(Error::new(ErrorCode::Denied, "this site has been revoked"));
         self.out.push(Effect::Tell { link: link.clone(), told });
         self.site_lost(name, &link, now);
     }
@@ -140,7 +140,7 @@ impl Core {
     pub(in super::super) fn forget_links(&mut self) {
         let names: Vec<String> = self.sites.known.keys().cloned().collect();
         for name in names {
-            self.end_link(&name, Error::new(Code::Unavailable, "the coordinator has restarted"));
+            self.end_link(&name, Error::new(ErrorCode::Unavailable, "the coordinator has restarted"));
         }
         self.sites = Sites::default();
     }
@@ -152,7 +152,7 @@ impl Core {
 
     /// Forgets a deleted site. If it has connected since the deletion was proposed, it reconnects as a new site.
     pub(in super::super) fn site_deleted(&mut self, name: &str) {
-        self.end_link(name, Error::new(Code::Unavailable, "this site was deleted"));
+        self.end_link(name, Error::new(ErrorCode::Unavailable, "this site was deleted"));
         self.sites.known.remove(name);
     }
 

@@ -3,9 +3,9 @@
 use super::super::{Core, Effect, RequestId};
 use super::Result;
 use crate::meta::{self, Job, JobState, Text, hex};
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::job_state::has_ended;
-use ef_proto::place::Tier;
+use ef_proto::placement::Tier;
 use ef_proto::plan::Plan;
 use ef_proto::wire::generated::control::{Part, SiteJob, SiteRevision, SiteText, SubmitRequest};
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,7 +56,7 @@ impl Core {
     pub(super) fn site_text(&self, wanted: SiteRevision) -> Result<SiteText> {
         let SiteRevision { job: id, revision, .. } = wanted;
         let of = |job: &&Job| job.offered().is_some_and(|(number, part)| number == revision && part.job.0 == id);
-        let missing = || Error::new(Code::NotFound, format!("job `{id}` no longer has revision {revision}"));
+        let missing = || Error::new(ErrorCode::NotFound, format!("job `{id}` no longer has revision {revision}"));
         let job = self.meta.jobs.values().find(of).ok_or_else(missing)?;
         // The coordinator that received the SQL from its author has already checked state compatibility.
         let request = SubmitRequest { allow_non_restored_state: true, ..request_of(job, job.settled())? };

@@ -3,9 +3,9 @@
 use super::script::{COPIES, COUNTS, Cluster, SQL, plan_of};
 use crate::leader::mailbox::{Request, Response};
 use crate::meta::{JobState, SavepointState};
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::Epoch;
-use ef_proto::rpc::{Event, Phase};
+use ef_proto::rpc::{DeploymentReport, DeploymentPhase};
 use ef_proto::wire::generated::control::{CreateSavepointRequest, StopJobRequest};
 
 const EVERY_SECOND: &str = "SET 'execution.checkpointing.interval' = '1 s';
@@ -73,7 +73,7 @@ fn failed_checkpoint_is_aborted_everywhere_and_its_epoch_not_reused() {
     cluster.worker("w2").acks = false;
     cluster.pass(1_000);
     let subtask = cluster.core.runs.values().next().expect("one job").machine.missing()[0];
-    cluster.says("w2", COUNTS, Event::Declined { epoch: Epoch(1), subtask, reason: "disk full".into(), kind: None });
+    cluster.says("w2", COUNTS, DeploymentReport::Declined { epoch: Epoch(1), subtask, reason: "disk full".into(), kind: None });
     assert_eq!(cluster.lines("abort 1").len(), 4, "{:#?}", cluster.transcript);
     // A checkpoint that one worker does not acknowledge times out.
     cluster.pass(1_000);
@@ -111,7 +111,7 @@ fn manifest_that_cannot_be_written_fails_its_checkpoint_only() {
     let mut cluster = Cluster::running(&settings, 1, &[("w1", 2)]);
     cluster.stop_store();
     cluster.pass(1_000);
-    cluster.start_store(Err(Error::new(Code::Unavailable, "no answer")));
+    cluster.start_store(Err(Error::new(ErrorCode::Unavailable, "no answer")));
     assert_eq!(cluster.lines("abort 1").len(), 2, "{:#?}", cluster.transcript);
     cluster.pass(1_000);
     assert_eq!(cluster.lines("complete 2").len(), 2, "{:#?}", cluster.transcript);
@@ -215,7 +215,7 @@ fn stop_ends_the_sources_takes_the_last_checkpoint_and_keeps_it_as_a_savepoint()
 fn savepoint_of_a_stop_waits_a_minute_for_its_store() {
     for (away_ms, expected) in [(50_000, SavepointState::Completed), (70_000, SavepointState::Failed)] {
         let mut cluster = two_workers();
-        cluster.copy_error = Some(Error::new(Code::Unavailable, "the store is away"));
+        cluster.copy_error = Some(Error::new(ErrorCode::Unavailable, "the store is away"));
         let of_running = savepoint(&mut cluster);
         cluster.pass(100);
         assert_eq!(cluster.core.meta().savepoints[&of_running].state, SavepointState::Failed, "it can be taken again");
@@ -363,11 +363,11 @@ fn checkpoint_does_not_wait_for_acks_of_restarting_tasks() {
     cluster.worker("w1").runs = false;
     cluster.fails("w1", COUNTS, "broken");
     cluster.pass(2_000);
-    assert_eq!(cluster.worker("w1").held.values().filter(|(phase, _)| *phase == Phase::Starting).count(), 1);
+    assert_eq!(cluster.worker("w1").held.values().filter(|(phase, _)| *phase == DeploymentPhase::Starting).count(), 1);
     cluster.forget();
     cluster.pass(5_000);
     assert!(cluster.lines("trigger").is_empty(), "{:#?}", cluster.transcript);
-    cluster.says("w1", COUNTS, Event::Running);
+    cluster.says("w1", COUNTS, DeploymentReport::Running);
     cluster.pass(20);
     assert_eq!(cluster.lines("trigger").len(), 4, "{:#?}", cluster.transcript);
 }

@@ -7,7 +7,7 @@ use crate::access::{Caller, PARENT};
 use crate::leader::mailbox::{Request, Response};
 use crate::meta::{JobState, Stage};
 use ef_proto::ids::JobId;
-use ef_proto::place::Tier;
+use ef_proto::placement::Tier;
 use ef_proto::wire::generated::control::*;
 use std::sync::Arc;
 

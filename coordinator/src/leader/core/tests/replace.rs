@@ -4,8 +4,8 @@ use super::super::RequestId;
 use super::script::{COPIES, COUNTS, Cluster, SQL, plan_of};
 use crate::leader::mailbox::{Request, Response};
 use crate::meta::{JobState, Stage};
-use ef_proto::checkpoint::Contents;
-use ef_proto::error::Code;
+use ef_proto::checkpoint::StateSummary;
+use ef_proto::error::ErrorCode;
 use ef_proto::ids::{Epoch, JobId};
 use ef_proto::plan::{ON_TRIAL, Plan};
 use ef_proto::wire::generated::control::{CancelJobRequest, StopJobRequest, SubmitRequest, SubmitResponse};
@@ -159,7 +159,7 @@ fn regions_that_fail_together_cause_one_rollback() {
     let held = cluster.workers[second].held.keys().next().expect("one").clone();
     cluster.blames(first, 0, "one");
     let error = ef_proto::error::Error::invalid("two");
-    cluster.says_of(second, held, ef_proto::rpc::Event::Failed { operator: ef_proto::ids::OperatorId(7), error });
+    cluster.says_of(second, held, ef_proto::rpc::DeploymentReport::Failed { operator: ef_proto::ids::OperatorId(7), error });
     cluster.pass(1_000);
     cluster.start_log();
     cluster.pass(1_000);
@@ -177,7 +177,7 @@ fn failure_after_the_last_ack_does_not_roll_back_a_checkpointed_revision() {
         cluster.stop_store();
         cluster.pass(1_000);
         cluster.blames("w1", 0, "a bad row");
-        let away = ef_proto::error::Error::new(Code::Unavailable, "the store is away");
+        let away = ef_proto::error::Error::new(ErrorCode::Unavailable, "the store is away");
         cluster.start_store(if complete { Ok(()) } else { Err(away) });
         cluster.pass(500);
         // Once the new revision has completed a checkpoint, the job is not rolled back.
@@ -271,7 +271,7 @@ fn unscheduled_job_is_replaced_immediately() {
     assert_eq!(cluster.job("j").state, JobState::Pending);
     let id = ask(&mut cluster, request(OTHER));
     let error = cluster.replies[&id].as_ref().expect_err("it needs two slots");
-    assert!(error.code == Code::Conflict && error.message.contains("would not fit"), "{error}");
+    assert!(error.code == ErrorCode::Conflict && error.message.contains("would not fit"), "{error}");
     replace(&mut cluster, LESS);
     assert_eq!((cluster.job("j").state, stands(&cluster).0), (JobState::Running, 2), "{:#?}", cluster.transcript);
 }
@@ -311,7 +311,7 @@ fn dropped_state_is_an_event_once_rollback_is_impossible() {
     for fails in [true, false] {
         let mut cluster = running(&[("w1", 4)]);
         cluster.worker("w1").state = vec![1];
-        cluster.worker("w1").contents = Some(Contents { windows: 34, keys: 3, ..Contents::default() });
+        cluster.worker("w1").contents = Some(StateSummary { windows: 34, keys: 3, ..StateSummary::default() });
         ask(&mut cluster, SubmitRequest { allow_non_restored_state: true, ..request(LESS) });
         assert_eq!((stands(&cluster), losses(&cluster).len()), ((2, 2, Stage::Starting), 0));
         if fails {
@@ -376,7 +376,7 @@ fn one_change_at_a_time_but_a_trial_revision_can_be_replaced() {
     assert!(again.unchanged && again.revision == 2, "whoever has lost the answer asks once more: {again:?}");
     let id = ask(&mut cluster, request(LESS));
     let error = cluster.replies[&id].as_ref().expect_err("it waits");
-    assert!(error.code == Code::Conflict && error.message.contains("revision 2 takes the place"), "{error}");
+    assert!(error.code == ErrorCode::Conflict && error.message.contains("revision 2 takes the place"), "{error}");
     cluster.worker("w1").acks = true;
     cluster.fails("w1", COPIES, "so that it starts at once");
     assert_eq!(stands(&cluster), (2, 2, Stage::Starting), "{:#?}", cluster.transcript);
@@ -401,7 +401,7 @@ fn stop_and_cancel_overtake_a_replacement() {
         });
         assert_eq!(given_up(&cluster), if stops { "the job is to stop" } else { "the job is CANCELLED" });
         let id = ask(&mut cluster, request(LESS));
-        assert_eq!(cluster.replies[&id].as_ref().expect_err("too late").code, Code::Conflict);
+        assert_eq!(cluster.replies[&id].as_ref().expect_err("too late").code, ErrorCode::Conflict);
     }
     // During the trial, the previous revision finishes the job if the new one cannot.
     let mut cluster = running(&[("w1", 4)]);
@@ -440,7 +440,7 @@ fn old_deployments_do_not_affect_the_new_revision() {
             cluster.says_of("w1", id.clone(), event);
         }
         let error = ef_proto::error::Error::invalid("of the old one");
-        cluster.says_of("w1", id, ef_proto::rpc::Event::Failed { operator: ef_proto::ids::OperatorId(7), error });
+        cluster.says_of("w1", id, ef_proto::rpc::DeploymentReport::Failed { operator: ef_proto::ids::OperatorId(7), error });
     }
     assert_eq!(*cluster.core.meta(), before);
 }

@@ -3,7 +3,7 @@
 use super::script::{COPIES, COUNTS, Cluster, plan};
 use crate::leader::mailbox::{Request, Response};
 use crate::meta::JobState;
-use ef_proto::error::Code;
+use ef_proto::error::ErrorCode;
 use ef_proto::ids::{Incarnation, WorkerId};
 use ef_proto::wire::generated::control::{
     CancelJobRequest, CordonWorkerRequest, DrainWorkerRequest, RescaleJobRequest, StopJobRequest, SubmitRequest,
@@ -44,7 +44,7 @@ fn single_job_process_accepts_no_other_job_and_no_new_revision() {
         let request = SubmitRequest { replace: replace.into(), ..SubmitRequest::default() };
         let id = cluster.ask(Request::Submit(request));
         let refused = cluster.replies[&id].as_ref().expect_err("it would be gone with the process");
-        assert!(refused.code == Code::Conflict && refused.message.contains("efctl serve"), "{refused}");
+        assert!(refused.code == ErrorCode::Conflict && refused.message.contains("efctl serve"), "{refused}");
     }
 }
 
@@ -73,7 +73,7 @@ fn rescale_that_would_not_fit_is_refused() {
     cluster.replan = Some(plan(EVERY_SECOND, 3, &[]));
     let id = cluster.ask(rescale(3));
     let Some(Err(error)) = cluster.replies.get(&id) else { panic!("{:?}", cluster.replies) };
-    assert_eq!(error.code, Code::Conflict);
+    assert_eq!(error.code, ErrorCode::Conflict);
     assert!(error.message.contains("would not fit"), "{error}");
 }
 
@@ -89,7 +89,7 @@ fn one_rescale_at_a_time() {
     let third = cluster.ask(rescale(2));
     assert!(cluster.replies[&first].is_ok());
     for id in [second, third] {
-        assert_eq!(cluster.replies[&id].as_ref().expect_err("refused").code, Code::Conflict);
+        assert_eq!(cluster.replies[&id].as_ref().expect_err("refused").code, ErrorCode::Conflict);
     }
 }
 
@@ -109,7 +109,7 @@ fn rescale_is_aborted_if_its_checkpoint_fails_but_not_if_interrupted() {
     cluster.ask(rescale(1));
     let subtask = cluster.core.runs.values().next().expect("one job").machine.missing()[0];
     let epoch = cluster.core.runs.values().next().expect("one job").machine.last();
-    let declined = ef_proto::rpc::Event::Declined { epoch, subtask, reason: "disk full".into(), kind: None };
+    let declined = ef_proto::rpc::DeploymentReport::Declined { epoch, subtask, reason: "disk full".into(), kind: None };
     cluster.says("w1", COPIES, declined);
     let job = cluster.job("j");
     assert!(job.pending.is_none(), "{:#?}", job.events);
@@ -198,7 +198,7 @@ fn drained_worker_gives_its_regions_to_others_and_gets_nothing_until_it_is_uncor
     assert!(cluster.worker(drained).held.is_empty());
     assert_eq!(cluster.job("j").restarts, 0, "a move is no failure");
     let refused = cluster.ask(drain(rest));
-    assert_eq!(cluster.replies[&refused].as_ref().expect_err("nowhere to go").code, Code::Conflict);
+    assert_eq!(cluster.replies[&refused].as_ref().expect_err("nowhere to go").code, ErrorCode::Conflict);
     let uncordon = CordonWorkerRequest { worker: drained.into(), cordoned: false, dry_run: false };
     cluster.ask(Request::CordonWorker(uncordon));
     assert!(!cluster.core.meta().cordoned.contains(&WorkerId(drained.into())));
@@ -235,7 +235,7 @@ fn cancelled_job_ends_immediately_and_frees_its_slots() {
     assert_eq!(cluster.job("j").state, JobState::Cancelled);
     assert_eq!(cluster.job("k").state, JobState::Running, "{:#?}", cluster.transcript);
     let again = cluster.ask(Request::CancelJob(CancelJobRequest { job: "j".into(), dry_run: false }));
-    assert_eq!(cluster.replies[&again].as_ref().expect_err("ended").code, Code::Conflict);
+    assert_eq!(cluster.replies[&again].as_ref().expect_err("ended").code, ErrorCode::Conflict);
 }
 
 #[test]

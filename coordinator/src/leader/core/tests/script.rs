@@ -7,12 +7,12 @@ use crate::leader::SessionId;
 use crate::leader::mailbox::{Request, Response};
 use crate::meta::{Change, Command, Job, JobState, Part, Submitted, Text};
 use crate::planner::{self, Cut, ModelInspector, PlanOptions, VERSION};
-use ef_proto::checkpoint::{Contents, Manifest, SubtaskState};
-use ef_proto::error::{Code, Error};
+use ef_proto::checkpoint::{StateSummary, Manifest, SubtaskState};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::{DeploymentId, Epoch, Incarnation, JobId, OperatorId, SubtaskId, WorkerId};
-use ef_proto::place::{Constraint, Tier};
-use ef_proto::plan::{Model, OperatorKind, Plan};
-use ef_proto::rpc::{self, Deploy, Held, Hello, Order, OrderBody, Phase, Report};
+use ef_proto::placement::{PlacementConstraint, Tier};
+use ef_proto::plan::{ModelSpec, OperatorKind, Plan};
+use ef_proto::rpc::{self, DeployRequest, HeldDeployment, WorkerHello, CoordinatorMessage, CoordinatorMessageBody, DeploymentPhase, WorkerMessage};
 use ef_proto::schema::Schema;
 use ef_proto::wire::generated::control::SubmitResponse;
 use rand::SeedableRng;
@@ -36,7 +36,7 @@ pub const COPIES: u32 = 1;
 struct NoModels;
 
 impl ModelInspector for NoModels {
-    fn inspect(&self, _: &str, _: &Schema, _: &Schema, _: &BTreeMap<String, String>) -> Result<Model, String> {
+    fn inspect(&self, _: &str, _: &Schema, _: &Schema, _: &BTreeMap<String, String>) -> Result<ModelSpec, String> {
         Err("there is no runtime".into())
     }
 }
@@ -66,14 +66,14 @@ pub struct Worker {
     pub slots: u32,
     /// The worker's tier. None means cloud.
     pub tier: Option<Tier>,
-    pub held: BTreeMap<DeploymentId, (Phase, Deploy)>,
+    pub held: BTreeMap<DeploymentId, (DeploymentPhase, DeployRequest)>,
     /// Whether the worker answers a Deploy with Running. The next two fields: whether it acks a Trigger and commits on Complete.
     pub runs: bool,
     pub acks: bool,
     pub commits: bool,
     /// The state that every subtask reports in a checkpoint.
     pub state: Vec<u8>,
-    pub contents: Option<Contents>,
+    pub contents: Option<StateSummary>,
 }
 
 const STEP_MS: u64 = 250;
@@ -184,7 +184,7 @@ impl Cluster {
         self.now += ms;
         let alive: Vec<_> = self.workers.iter().filter_map(|(id, worker)| Some((*id, worker.session?))).collect();
         for (id, session) in alive {
-            let report = Report::Heartbeat(rpc::Load::default());
+            let report = WorkerMessage::Heartbeat(rpc::WorkerLoad::default());
             self.step(Event::Report { worker: WorkerId(id.into()), session, report });
         }
         self.step(Event::Tick);
@@ -206,14 +206,14 @@ impl Cluster {
             Effect::Put { job, manifest } => events.push_back(self.put(job, manifest)),
             Effect::Load { job, epoch } => {
                 let found = self.store.get(&(job.clone(), epoch)).cloned();
-                let result = found.ok_or_else(|| Error::new(Code::NotFound, "no such manifest"));
+                let result = found.ok_or_else(|| Error::new(ErrorCode::NotFound, "no such manifest"));
                 events.push_back(Event::Loaded { job, epoch, result });
             }
             Effect::Sweep { job, kept, last_completed } => {
                 let kept: Vec<u64> = kept.iter().map(|epoch| epoch.0).collect();
                 let last = last_completed.map_or("the end".to_string(), |epoch| epoch.to_string());
                 self.transcript.push(format!("sweep all but {kept:?} up to {last}"));
-                let away = || Err(Error::new(Code::Unavailable, "the store is away"));
+                let away = || Err(Error::new(ErrorCode::Unavailable, "the store is away"));
                 let result = self.sweeps.pop_front().unwrap_or(Some(0)).map_or_else(away, Ok);
                 events.push_back(Event::Swept { job, result });
             }
@@ -316,31 +316,31 @@ impl Cluster {
         }
     }
 
-    fn order(&mut self, id: WorkerId, session: SessionId, order: Order, events: &mut VecDeque<Event>) {
+    fn order(&mut self, id: WorkerId, session: SessionId, order: CoordinatorMessage, events: &mut VecDeque<Event>) {
         assert_eq!(order.term, self.term + self.core.meta().terms_above, "orders carry the leader's term");
         let to = id.0.clone();
         let (deployment, command) = match order.body {
-            OrderBody::Welcome { ended_jobs, .. } if ended_jobs.is_empty() => {
+            CoordinatorMessageBody::Welcome { ended_jobs, .. } if ended_jobs.is_empty() => {
                 return self.transcript.push(format!("{to}: welcome"));
             }
-            OrderBody::Welcome { ended_jobs, .. } => {
+            CoordinatorMessageBody::Welcome { ended_jobs, .. } => {
                 return self.transcript.push(format!("{to}: welcome, without {}", ended_jobs.join(", ")));
             }
-            OrderBody::Refused(error) => return self.transcript.push(format!("{to}: refused: {error}")),
-            OrderBody::Command { deployment, command } => (deployment, command),
+            CoordinatorMessageBody::Refused(error) => return self.transcript.push(format!("{to}: refused: {error}")),
+            CoordinatorMessageBody::Command { deployment, command } => (deployment, command),
         };
         let what = match &command {
-            rpc::Command::Deploy(deploy) => match &deploy.restore {
+            rpc::AgentCommand::Deploy(deploy) => match &deploy.restore {
                 Some(manifest) => format!("deploy from {}", manifest.epoch),
                 None => "deploy".into(),
             },
-            rpc::Command::Trigger { epoch, .. } => format!("trigger {epoch}"),
-            rpc::Command::Complete { epoch } => format!("complete {epoch}"),
-            rpc::Command::Prepare(assignment) => format!("prepare {}", assignment.generation),
-            rpc::Command::Sample { rows, .. } => format!("sample {rows} rows"),
-            rpc::Command::Abort { epoch } => format!("abort {epoch}"),
-            rpc::Command::Stop { drain } => format!("stop, drain {drain}"),
-            rpc::Command::Cancel | rpc::Command::End => "cancel".into(),
+            rpc::AgentCommand::Trigger { epoch, .. } => format!("trigger {epoch}"),
+            rpc::AgentCommand::Complete { epoch } => format!("complete {epoch}"),
+            rpc::AgentCommand::Prepare(assignment) => format!("prepare {}", assignment.generation),
+            rpc::AgentCommand::Sample { rows, .. } => format!("sample {rows} rows"),
+            rpc::AgentCommand::Abort { epoch } => format!("abort {epoch}"),
+            rpc::AgentCommand::Stop { drain } => format!("stop, drain {drain}"),
+            rpc::AgentCommand::Cancel | rpc::AgentCommand::End => "cancel".into(),
         };
         self.transcript.push(format!("{to}: {what} {}#{}", deployment.region, deployment.incarnation));
         let (_, worker) = self.workers.iter_mut().find(|(name, _)| **name == to).expect("a worker of the test");
@@ -348,7 +348,7 @@ impl Cluster {
             return; // the command is lost with its stream
         }
         for event in worker.obey(&deployment, command) {
-            let report = Report::Event { deployment: deployment.clone(), event };
+            let report = WorkerMessage::Event { deployment: deployment.clone(), event };
             events.push_back(Event::Report { worker: id.clone(), session, report });
         }
     }
@@ -365,10 +365,10 @@ impl Cluster {
         self.dial(id);
     }
 
-    fn hello(&self, id: &'static str) -> Hello {
+    fn hello(&self, id: &'static str) -> WorkerHello {
         let worker = &self.workers[id];
-        let held = |(id, (phase, _)): (&DeploymentId, &(Phase, Deploy))| Held { deployment: id.clone(), phase: *phase };
-        Hello {
+        let held = |(id, (phase, _)): (&DeploymentId, &(DeploymentPhase, DeployRequest))| HeldDeployment { deployment: id.clone(), phase: *phase };
+        WorkerHello {
             worker: WorkerId(id.into()),
             boot: worker.boot,
             version: "0".into(),
@@ -390,10 +390,10 @@ impl Cluster {
         self.worker(id).session = Some(session);
         let hello = self.hello(id);
         let running: Vec<DeploymentId> =
-            hello.deployments.iter().filter(|h| h.phase == Phase::Running).map(|h| h.deployment.clone()).collect();
+            hello.deployments.iter().filter(|h| h.phase == DeploymentPhase::Running).map(|h| h.deployment.clone()).collect();
         self.step(Event::Connected { session, hello });
         for deployment in running {
-            self.says_of(id, deployment, rpc::Event::Running);
+            self.says_of(id, deployment, rpc::DeploymentReport::Running);
         }
     }
 
@@ -417,27 +417,27 @@ impl Cluster {
     }
 
     /// Reports an event of the worker's deployment of a region.
-    pub fn says(&mut self, id: &'static str, region: u32, event: rpc::Event) {
+    pub fn says(&mut self, id: &'static str, region: u32, event: rpc::DeploymentReport) {
         let held = self.workers[id].held.keys().rfind(|held| held.region == region);
         let deployment = held.expect("it holds one").clone();
         self.says_of(id, deployment, event);
     }
 
-    pub fn says_of(&mut self, id: &'static str, deployment: DeploymentId, event: rpc::Event) {
+    pub fn says_of(&mut self, id: &'static str, deployment: DeploymentId, event: rpc::DeploymentReport) {
         let Some(session) = self.workers[id].session else { return };
-        let report = Report::Event { deployment, event };
+        let report = WorkerMessage::Event { deployment, event };
         self.step(Event::Report { worker: WorkerId(id.into()), session, report });
     }
 
     pub fn fails(&mut self, id: &'static str, region: u32, message: &str) {
-        let error = Error::new(Code::Unavailable, message);
-        self.says(id, region, rpc::Event::Failed { operator: OperatorId(0), error });
+        let error = Error::new(ErrorCode::Unavailable, message);
+        self.says(id, region, rpc::DeploymentReport::Failed { operator: OperatorId(0), error });
     }
 
     /// Like `fails`, but attributes the failure to an operator.
     pub fn blames(&mut self, id: &'static str, region: u32, message: &str) {
-        let error = Error::new(Code::Invalid, message);
-        self.says(id, region, rpc::Event::Failed { operator: OperatorId(7), error });
+        let error = Error::new(ErrorCode::Invalid, message);
+        self.says(id, region, rpc::DeploymentReport::Failed { operator: OperatorId(7), error });
     }
 
     /// Reports that all subtasks of a region have reached the end of their input.
@@ -448,7 +448,7 @@ impl Cluster {
             let Some((deployment, (_, deploy))) = held else { continue };
             let deployment = deployment.clone();
             for subtask in here(deploy, region) {
-                self.says_of(id, deployment.clone(), rpc::Event::Ended { subtask });
+                self.says_of(id, deployment.clone(), rpc::DeploymentReport::Ended { subtask });
             }
         }
     }
@@ -525,32 +525,32 @@ impl Cluster {
 }
 
 impl Worker {
-    fn obey(&mut self, id: &DeploymentId, command: rpc::Command) -> Vec<rpc::Event> {
+    fn obey(&mut self, id: &DeploymentId, command: rpc::AgentCommand) -> Vec<rpc::DeploymentReport> {
         match command {
-            rpc::Command::Deploy(deploy) => {
+            rpc::AgentCommand::Deploy(deploy) => {
                 self.held.retain(|held, _| (&held.job, held.region) != (&id.job, id.region));
-                let phase = if self.runs { Phase::Running } else { Phase::Starting };
+                let phase = if self.runs { DeploymentPhase::Running } else { DeploymentPhase::Starting };
                 // On startup, first commit the pending rows of the restored checkpoint.
                 let restored = deploy.restore.as_ref().map(|manifest| manifest.epoch).filter(|_| self.commits);
                 let published = restored.map_or(Vec::new(), |epoch| commits(&deploy, id.region, epoch));
                 self.held.insert(id.clone(), (phase, *deploy));
-                if self.runs { [vec![rpc::Event::Running], published].concat() } else { Vec::new() }
+                if self.runs { [vec![rpc::DeploymentReport::Running], published].concat() } else { Vec::new() }
             }
-            rpc::Command::Cancel | rpc::Command::End => {
+            rpc::AgentCommand::Cancel | rpc::AgentCommand::End => {
                 self.held.remove(id);
-                vec![rpc::Event::Stopped]
+                vec![rpc::DeploymentReport::Stopped]
             }
-            rpc::Command::Trigger { epoch, .. } if self.acks => {
+            rpc::AgentCommand::Trigger { epoch, .. } if self.acks => {
                 let Some((_, deploy)) = self.held.get(id) else { return Vec::new() };
                 let ack = |subtask: SubtaskId| {
                     let blob = self.state.clone();
                     let state =
                         SubtaskState { index: subtask.index, blob, contents: self.contents, ..SubtaskState::default() };
-                    rpc::Event::Acked { epoch, subtask, state }
+                    rpc::DeploymentReport::Acked { epoch, subtask, state }
                 };
                 here(deploy, id.region).into_iter().map(ack).collect()
             }
-            rpc::Command::Complete { epoch } if self.commits => {
+            rpc::AgentCommand::Complete { epoch } if self.commits => {
                 let Some((_, deploy)) = self.held.get(id) else { return Vec::new() };
                 commits(deploy, id.region, epoch)
             }
@@ -562,7 +562,7 @@ impl Worker {
 /// The tier split of a job that has a table in the lowest available tier.
 fn part(cut: &Cut) -> Part {
     let place =
-        Constraint { tier: cut.tiers.first().copied().filter(|tier| *tier < cut.here), ..Constraint::default() };
+        PlacementConstraint { tier: cut.tiers.first().copied().filter(|tier| *tier < cut.here), ..PlacementConstraint::default() };
     let places = Some(place).filter(|place| !place.is_any()).into_iter().collect();
     let version = if cut.is_top() { VERSION.into() } else { String::new() };
     let (job, continued) = (JobId(cut.job.clone()), cut.continued.clone());
@@ -582,19 +582,19 @@ fn part(cut: &Cut) -> Part {
 }
 
 /// The events that a deployment's sinks report after committing.
-pub fn commits(deploy: &Deploy, region: u32, epoch: Epoch) -> Vec<rpc::Event> {
+pub fn commits(deploy: &DeployRequest, region: u32, epoch: Epoch) -> Vec<rpc::DeploymentReport> {
     let plan = Plan::decode(&deploy.plan).expect("the leader's");
     let is_sink = |op: OperatorId| matches!(plan.operator(op).map(|op| &op.kind), Some(OperatorKind::Sink(_)));
     let sinks = here(deploy, region).into_iter().filter(|subtask| is_sink(subtask.operator));
-    sinks.map(|subtask| rpc::Event::Committed { epoch, subtask }).collect()
+    sinks.map(|subtask| rpc::DeploymentReport::Committed { epoch, subtask }).collect()
 }
 
 /// The subtasks of all operators of a region that are placed on the deployment's worker.
-fn here(deploy: &Deploy, region: u32) -> Vec<SubtaskId> {
+fn here(deploy: &DeployRequest, region: u32) -> Vec<SubtaskId> {
     let plan = Plan::decode(&deploy.plan).expect("the leader's");
     let tasks = plan.tasks();
     let placed =
-        |task: &ef_proto::plan::Task, index| deploy.placement.is_here(SubtaskId { operator: task.root, index });
+        |task: &ef_proto::plan::PlanTask, index| deploy.placement.is_here(SubtaskId { operator: task.root, index });
     let mut subtasks = Vec::new();
     for task in tasks.in_region(region) {
         for index in (0..task.parallelism).filter(|index| placed(task, *index)) {

@@ -8,7 +8,7 @@ use crate::meta::JobState;
 use ef_proto::counters::Counter;
 use ef_proto::ids::{SubtaskId, WorkerId};
 use ef_proto::plan::OperatorKind;
-use ef_proto::rpc::{self, Load, Obstacle, ObstacleKind, Report, SubtaskLoad};
+use ef_proto::rpc::{self, WorkerLoad, SubtaskStall, SubtaskStallKind, WorkerMessage, SubtaskLoad};
 use ef_proto::wire::generated::control::*;
 
 fn job(cluster: &mut Cluster) -> Job {
@@ -43,7 +43,7 @@ fn all_say(cluster: &mut Cluster, change: impl Fn(&str, &mut SubtaskLoad)) {
     };
     let subtasks = run.subtasks(None).into_iter().filter_map(load).collect();
     let session = cluster.worker("w1").session.expect("connected");
-    let report = Report::Heartbeat(Load { subtasks, ..Load::default() });
+    let report = WorkerMessage::Heartbeat(WorkerLoad { subtasks, ..WorkerLoad::default() });
     cluster.step(Event::Report { worker: WorkerId("w1".into()), session, report });
 }
 
@@ -62,8 +62,8 @@ fn unreachable_server_is_the_stall_reason_until_it_returns() {
     cluster.pass(3_000);
     assert_eq!(reason(&mut cluster), (String::new(), String::new()));
     let since_ms = cluster.now;
-    let (kind, what) = (ObstacleKind::Server, "no broker".to_string());
-    let refused = Some(Obstacle { kind, what, since_ms });
+    let (kind, what) = (SubtaskStallKind::Server, "no broker".to_string());
+    let refused = Some(SubtaskStall { kind, what, since_ms });
     reads(&mut cluster, |load| load.obstacle.clone_from(&refused));
     cluster.pass(2_000);
     assert_eq!(reason(&mut cluster).0, "", "it may be back in a moment");
@@ -134,7 +134,7 @@ fn checkpoint_that_waits_for_the_log_blames_neither_tasks_nor_the_store() {
 fn new_leader_reports_the_end_of_a_stall_from_an_earlier_leader() {
     let mut cluster = Cluster::running(EVERY_SECOND, 1, &[("w1", 4)]);
     let since_ms = cluster.now;
-    let refused = Some(Obstacle { kind: ObstacleKind::Server, what: "no broker".into(), since_ms });
+    let refused = Some(SubtaskStall { kind: SubtaskStallKind::Server, what: "no broker".into(), since_ms });
     reads(&mut cluster, |load| load.obstacle.clone_from(&refused));
     cluster.pass(20_000);
     cluster.restart_leader();
@@ -170,7 +170,7 @@ fn job_that_cannot_start_on_a_full_disk_reports_it() {
     cluster.stop_log();
     cluster.step(Event::Full(true));
     for region in [COUNTS, COPIES] {
-        cluster.says("w1", region, rpc::Event::Running);
+        cluster.says("w1", region, rpc::DeploymentReport::Running);
     }
     cluster.pass(10_000);
     assert_eq!(job(&mut cluster).state, "DEPLOYING");

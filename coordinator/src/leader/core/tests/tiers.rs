@@ -5,7 +5,7 @@ use super::script::{Cluster, SQL, plan, plan_of};
 use super::sites::{EVERY_SECOND, Machine, OTHER, answer, submit, text};
 use crate::leader::mailbox::{Request, Response};
 use crate::meta::JobState;
-use ef_proto::place::Tier;
+use ef_proto::placement::Tier;
 use ef_proto::wire::generated::control::*;
 
 #[test]

@@ -1,43 +1,43 @@
 //! Random operators that use or learn models, and assignments of versions.
 
-use super::Generator;
-use crate::model::{Assignment, Pinned, Reference, Served};
+use super::RandomPlanGenerator;
+use crate::model::{ModelAssignment, PinnedVersion, ModelReference, ServedModel};
 use crate::plan::*;
 
-impl Generator {
-    pub(super) fn model(&mut self) -> Model {
-        Model {
+impl RandomPlanGenerator {
+    pub(super) fn model(&mut self) -> ModelSpec {
+        ModelSpec {
             name: self.text(),
             provider: self.text(),
             path: self.text(),
             digest: self.text(),
             inputs: self.schema(),
             outputs: self.schema(),
-            bindings: self.list(3, Generator::text),
+            bindings: self.list(3, RandomPlanGenerator::text),
             batch_rows: self.bits() as u32,
         }
     }
 
-    fn reference(&mut self) -> Reference {
-        Reference { model: self.text(), alias: self.text(), version: self.bits() as u32, optional: self.flag() }
+    fn reference(&mut self) -> ModelReference {
+        ModelReference { model: self.text(), alias: self.text(), version: self.bits() as u32, optional: self.flag() }
     }
 
-    pub fn assignment(&mut self) -> Assignment {
-        let pinned = |g: &mut Generator| Pinned { number: g.bits() as u32, sha256: g.text() };
-        let served = |g: &mut Generator| Served {
+    pub fn assignment(&mut self) -> ModelAssignment {
+        let pinned = |g: &mut RandomPlanGenerator| PinnedVersion { number: g.bits() as u32, sha256: g.text() };
+        let served = |g: &mut RandomPlanGenerator| ServedModel {
             reference: g.text(),
             champion: g.option(pinned),
             candidate: g.option(pinned),
             share: g.bits() as u32,
             rollout: g.bits() as u32,
         };
-        Assignment { generation: self.bits() as u32 | 1, models: self.list(3, served) }
+        ModelAssignment { generation: self.bits() as u32 | 1, models: self.list(3, served) }
     }
 
     pub(super) fn model_operator(&mut self) -> OperatorKind {
-        let (args, keys) = (self.list(3, Generator::index), self.list(3, Generator::index));
+        let (args, keys) = (self.list(3, RandomPlanGenerator::index), self.list(3, RandomPlanGenerator::index));
         let (reference, texts, ttl_ms) =
-            (self.reference(), self.list(3, Generator::text), self.option(Generator::number));
+            (self.reference(), self.list(3, RandomPlanGenerator::text), self.option(RandomPlanGenerator::number));
         match self.below(5) {
             0 => {
                 let (model, slow_ms) = (self.model(), self.number());
@@ -50,15 +50,15 @@ impl Generator {
                 OperatorKind::Change(Change { detector, value, keys, ttl_ms, delta, threshold })
             }
             _ => {
-                let (model, learner, label) = (self.model(), self.learner(texts), self.option(Generator::index));
-                let publish = self.option(Generator::publish);
+                let (model, learner, label) = (self.model(), self.learner(texts), self.option(RandomPlanGenerator::index));
+                let publish = self.option(RandomPlanGenerator::publish);
                 OperatorKind::Learn(Learn { model, learner, args, label, keys, ttl_ms, publish })
             }
         }
     }
 
-    fn learner(&mut self, classes: Vec<String>) -> Learner {
-        Learner {
+    fn learner(&mut self, classes: Vec<String>) -> LearnerConfig {
+        LearnerConfig {
             algorithm: self.any(),
             scales: self.flag(),
             classes,
@@ -73,8 +73,8 @@ impl Generator {
         }
     }
 
-    fn publish(&mut self) -> Publish {
-        Publish {
+    fn publish(&mut self) -> PublishPolicy {
+        PublishPolicy {
             interval_ms: self.number(),
             on_loss: self.flag(),
             on_drift: self.flag(),

@@ -1,28 +1,28 @@
 //! Random time-series operators.
 
-use super::Generator;
+use super::RandomPlanGenerator;
 use crate::plan::*;
 
-impl Generator {
+impl RandomPlanGenerator {
     pub(super) fn readings_operator(&mut self) -> OperatorKind {
-        let (keys, time, zone) = (self.list(3, Generator::index), self.index(), self.option(Generator::text));
-        let length = |g: &mut Generator| g.bits() as i64;
+        let (keys, time, zone) = (self.list(3, RandomPlanGenerator::index), self.index(), self.option(RandomPlanGenerator::text));
+        let length = |g: &mut RandomPlanGenerator| g.bits() as i64;
         match self.below(3) {
             0 => {
-                let figures = self.list(3, |g| Figure {
+                let figures = self.list(3, |g| TimeSeriesCall {
                     measure: g.any(),
                     value: g.index(),
-                    rollover: g.option(Generator::float),
-                    max_step: g.option(Generator::float),
+                    rollover: g.option(RandomPlanGenerator::float),
+                    max_step: g.option(RandomPlanGenerator::float),
                     max_age_ms: g.option(length),
                 });
                 let (window, passes, ttl_ms) =
-                    (self.option(Generator::window), self.flag(), self.option(Generator::number));
+                    (self.option(RandomPlanGenerator::window), self.flag(), self.option(RandomPlanGenerator::number));
                 OperatorKind::Figures(Figures { keys, time, window, zone, figures, passes, ttl_ms })
             }
             1 => {
                 let (step_ms, max_age_ms, forget_ms) = (length(self), self.option(length), length(self));
-                let linear = self.list(3, Generator::index);
+                let linear = self.list(3, RandomPlanGenerator::index);
                 OperatorKind::Resample(Resample { keys, time, step_ms, zone, max_age_ms, forget_ms, linear })
             }
             _ => OperatorKind::SetEventTime(SetEventTime { column: time, delay_ms: length(self) }),

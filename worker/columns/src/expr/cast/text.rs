@@ -11,7 +11,7 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::*;
 use arrow_array::{Array, ArrayRef, ArrowPrimitiveType};
 use arrow_buffer::IntervalMonthDayNano;
-use ef_proto::schema::{DataType, Unit};
+use ef_proto::schema::{DataType, TimestampUnit};
 use std::sync::Arc;
 
 /// A function that appends the string form of a non-NULL value.
@@ -207,7 +207,7 @@ pub(crate) fn parse_date(text: &str) -> Option<i32> {
         Some((date, _)) => date,
         None => match text.split_once(['T', 't']) {
             Some((date, _)) => {
-                civil::parse_timestamp(text.as_bytes(), Unit::Milli)?;
+                civil::parse_timestamp(text.as_bytes(), TimestampUnit::Milli)?;
                 date
             }
             None => text,

@@ -5,9 +5,9 @@ use super::convert;
 use crate::expr::value::{Kernel, of_ticks, ticks};
 use crate::time::civil::{self, MILLIS_PER_DAY};
 use arrow_array::types::Int64Type;
-use ef_proto::schema::{DataType, Unit};
+use ef_proto::schema::{DataType, TimestampUnit};
 
-fn rescale(ticks: i64, from: Unit, to: Unit) -> Option<i64> {
+fn rescale(ticks: i64, from: TimestampUnit, to: TimestampUnit) -> Option<i64> {
     let (a, b) = (from.per_milli(), to.per_milli());
     if b >= a { ticks.checked_mul(b / a) } else { Some(ticks.div_euclid(a / b)) }
 }
@@ -31,7 +31,7 @@ pub(super) fn kernel(from: &DataType, to: &DataType, safe: bool) -> Option<Kerne
         }
         (T::Timestamp(a) | T::TimestampLtz(a), T::Time) => {
             let a = *a;
-            let f = move |v| Some(whole_second(rescale(v, a, Unit::Milli)?.rem_euclid(MILLIS_PER_DAY)));
+            let f = move |v| Some(whole_second(rescale(v, a, TimestampUnit::Milli)?.rem_euclid(MILLIS_PER_DAY)));
             Some(stepwise(from, to, safe, f))
         }
         (T::Date, T::Timestamp(b) | T::TimestampLtz(b)) => {
@@ -41,7 +41,7 @@ pub(super) fn kernel(from: &DataType, to: &DataType, safe: bool) -> Option<Kerne
         // A TIME becomes a timestamp on 1970-01-01.
         (T::Time, T::Timestamp(b) | T::TimestampLtz(b)) => {
             let b = *b;
-            Some(stepwise(from, to, safe, move |v| rescale(v, Unit::Milli, b)))
+            Some(stepwise(from, to, safe, move |v| rescale(v, TimestampUnit::Milli, b)))
         }
         _ => None,
     }

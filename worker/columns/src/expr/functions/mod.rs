@@ -31,7 +31,7 @@ use super::arithmetic;
 use super::node::Node;
 use super::value::Kernel;
 use crate::error::{Error, Result};
-use ef_proto::expr::{BinaryOp, Expr, ExprKind, Scalar};
+use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue};
 use ef_proto::features::Feature;
 use ef_proto::function::marks::{JSON_TEXT, VOLATILE};
 use ef_proto::function::module::of_reference;
@@ -51,14 +51,14 @@ pub(crate) struct Literals<'a>(&'a [Expr]);
 impl Literals<'_> {
     pub fn text(&self, i: usize) -> Option<&str> {
         match &self.0.get(i)?.kind {
-            ExprKind::Literal(Scalar::String(text)) => Some(text),
+            ExprKind::Literal(LiteralValue::String(text)) => Some(text),
             _ => None,
         }
     }
 
     pub fn int(&self, i: usize) -> Option<i64> {
         match &self.0.get(i)?.kind {
-            ExprKind::Literal(Scalar::Int(value)) => Some(*value),
+            ExprKind::Literal(LiteralValue::Int(value)) => Some(*value),
             _ => None,
         }
     }

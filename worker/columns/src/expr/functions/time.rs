@@ -10,8 +10,8 @@ use arrow_array::types::*;
 use arrow_array::{Decimal128Array, Float32Array, Float64Array, IntervalMonthDayNanoArray};
 use arrow_buffer::IntervalMonthDayNano;
 use ef_proto::function::Builtin;
-use ef_proto::schema::{DataType, Unit};
-use ef_proto::zone::{WallClock, Zone};
+use ef_proto::schema::{DataType, TimestampUnit};
+use ef_proto::zone::{WallClock, ZoneRules};
 
 const NANOS_PER_SECOND: i64 = 1_000_000_000;
 /// 0000-01-01 to 9999-12-31: the range that TO_TIMESTAMP_LTZ supports.
@@ -85,7 +85,7 @@ fn moment(value: i64, ty: &DataType) -> (i64, u32) {
     match ty {
         DataType::Date => (value * civil::SECONDS_PER_DAY, 0),
         DataType::Timestamp(unit) | DataType::TimestampLtz(unit) => civil::split(value, *unit),
-        _ => civil::split(value, Unit::Milli),
+        _ => civil::split(value, TimestampUnit::Milli),
     }
 }
 
@@ -128,11 +128,11 @@ pub(super) fn kernel(
                 build::<TimestampMillisecondType>(rows, &ty, |row| {
                     let Some(text) = texts.get(row) else { return Ok(None) };
                     if !given {
-                        return Ok(civil::parse_timestamp(text.trim().as_bytes(), Unit::Milli));
+                        return Ok(civil::parse_timestamp(text.trim().as_bytes(), TimestampUnit::Milli));
                     }
                     let parsed = patterns.with(pattern.as_ref().and_then(|p| p.get(row)), |p| p.parse(text))?;
                     let Some(parsed) = parsed else { return Ok(None) };
-                    let millis = parsed.and_then(|(seconds, nanos)| civil::ticks(seconds, nanos, Unit::Milli));
+                    let millis = parsed.and_then(|(seconds, nanos)| civil::ticks(seconds, nanos, TimestampUnit::Milli));
                     Ok(millis.or_else(|| plain_timestamp(text)))
                 })
             })
@@ -155,7 +155,7 @@ pub(super) fn kernel(
             })
         }
         Builtin::ConvertTz => {
-            let fixed = |i| literals.text(i).map(Zone::parse).transpose();
+            let fixed = |i| literals.text(i).map(ZoneRules::parse).transpose();
             let (from, to) = (fixed(1)?, fixed(2)?);
             Box::new(move |args, rows| {
                 let (texts, froms, tos) = (args[0].texts(), args[1].texts(), args[2].texts());
@@ -164,12 +164,12 @@ pub(super) fn kernel(
                     else {
                         return Ok(false);
                     };
-                    let from = from.map_or_else(|| Zone::parse(from_name), Ok)?;
-                    let to = to.map_or_else(|| Zone::parse(to_name), Ok)?;
-                    let wall = civil::parse_timestamp(text.trim().as_bytes(), Unit::Milli);
+                    let from = from.map_or_else(|| ZoneRules::parse(from_name), Ok)?;
+                    let to = to.map_or_else(|| ZoneRules::parse(to_name), Ok)?;
+                    let wall = civil::parse_timestamp(text.trim().as_bytes(), TimestampUnit::Milli);
                     let there = wall.map(|wall| to.wall_ms(from.instant_ms(wall)));
                     if let Some(there) = there {
-                        civil::write_timestamp(out, there, Unit::Milli, b' ', Fraction::Digits(0));
+                        civil::write_timestamp(out, there, TimestampUnit::Milli, b' ', Fraction::Digits(0));
                     }
                     Ok(there.is_some())
                 })
@@ -185,8 +185,8 @@ pub(super) fn kernel(
                     let moment = match (&of_text, &times) {
                         (Some(texts), _) => texts
                             .get(row)
-                            .and_then(|t| civil::parse_timestamp(t.trim().as_bytes(), Unit::Milli))
-                            .map(|t| civil::split(t, Unit::Milli)),
+                            .and_then(|t| civil::parse_timestamp(t.trim().as_bytes(), TimestampUnit::Milli))
+                            .map(|t| civil::split(t, TimestampUnit::Milli)),
                         (_, Some(times)) => times.get(row).map(|t| moment(t, &types[0])),
                         _ => None,
                     };
@@ -210,7 +210,7 @@ pub(super) fn kernel(
         Builtin::UnixTimestamp => {
             let given = types.len() > 1 && literals.text(1) != Some("");
             let patterns = Patterns::new(literals.text(1).filter(|_| given), given)?;
-            let zone = literals.text(2).map(Zone::parse).transpose()?;
+            let zone = literals.text(2).map(ZoneRules::parse).transpose()?;
             Box::new(move |args, rows| {
                 if types[0] == DataType::String {
                     let texts = args[0].texts();
@@ -219,7 +219,7 @@ pub(super) fn kernel(
                         let Some(text) = texts.get(row) else { return Ok(None) };
                         let instant = |wall: i64| zone.map_or(wall, |zone| zone.last_instant_ms(wall));
                         if !given {
-                            let millis = civil::parse_timestamp(text.trim().as_bytes(), Unit::Milli);
+                            let millis = civil::parse_timestamp(text.trim().as_bytes(), TimestampUnit::Milli);
                             let millis = millis.map(|t| if has_offset(text) { t } else { instant(t) });
                             return Ok(millis.map(|t| t.div_euclid(1000)));
                         }
@@ -249,7 +249,7 @@ pub(super) fn kernel(
             let part = part(literals.text(0).ok_or("the unit must be a literal")?)?;
             let up = function == Builtin::CeilTime;
             floor(Part::Year, 0, 1).and(floor(part, 0, 1)).ok_or("a time cannot be rounded to this unit")?;
-            let zone = literals.text(2).map(Zone::parse).transpose()?;
+            let zone = literals.text(2).map(ZoneRules::parse).transpose()?;
             Box::new(move |args, rows| {
                 let times = longs(&args[1], &types[1])?;
                 // Ticks per second, and the factor back to the input's unit: a date is rounded in milliseconds and
@@ -273,7 +273,7 @@ pub(super) fn kernel(
             })
         }
         Builtin::ToWall | Builtin::ToInstant => {
-            let zone = Zone::parse(literals.text(1).ok_or("the zone must be a literal")?)?;
+            let zone = ZoneRules::parse(literals.text(1).ok_or("the zone must be a literal")?)?;
             let (DataType::Timestamp(unit) | DataType::TimestampLtz(unit)) = types[0] else {
                 return Err("a timestamp is expected".into());
             };
@@ -322,7 +322,7 @@ fn plain_timestamp(text: &str) -> Option<i64> {
         }
         None => text.bytes().all(|b| b.is_ascii_digit() || b == b'-'),
     };
-    if is_plain { civil::parse_timestamp(text.as_bytes(), Unit::Milli) } else { None }
+    if is_plain { civil::parse_timestamp(text.as_bytes(), TimestampUnit::Milli) } else { None }
 }
 
 /// Whether a timestamp string has `Z` or an offset after the time.
@@ -333,7 +333,7 @@ fn has_offset(text: &str) -> bool {
 
 /// Applies `f`, a conversion between local time and instants in milliseconds, to ticks of `unit`. Sub-millisecond
 /// digits are kept.
-fn by_millis(ticks: i64, unit: Unit, f: impl FnOnce(i64) -> i64) -> Option<i64> {
+fn by_millis(ticks: i64, unit: TimestampUnit, f: impl FnOnce(i64) -> i64) -> Option<i64> {
     let per_milli = unit.per_milli();
     let millis = ticks.div_euclid(per_milli);
     ticks.checked_add(f(millis).checked_sub(millis)?.checked_mul(per_milli)?)

@@ -25,8 +25,8 @@ fn the_table_of_casts_and_the_kernels_agree() {
         T::Bytes,
         T::Date,
         T::Time,
-        T::Timestamp(Unit::Nano),
-        T::TimestampLtz(Unit::Milli),
+        T::Timestamp(TimestampUnit::Nano),
+        T::TimestampLtz(TimestampUnit::Milli),
         T::Interval,
     ];
     let nested = plain
@@ -74,7 +74,7 @@ fn values_cast_or_say_why_not() {
         (text("yes"), T::Boolean, Some("TRUE")),
         (text("maybe"), T::Boolean, None),
         (text("2026-03-14 06:59:00.5"), TS, Some("2026-03-14 06:59:00.500")),
-        (text("2026-03-14T06:59:00Z"), T::TimestampLtz(Unit::Micro), Some("2026-03-14 06:59:00.000000")),
+        (text("2026-03-14T06:59:00Z"), T::TimestampLtz(TimestampUnit::Micro), Some("2026-03-14 06:59:00.000000")),
         (text("14.3.2026"), TS, None),
         (text("2026-02-29"), T::Date, None),
         (text("2026-3-1 7:05"), T::Date, Some("2026-03-01")),
@@ -90,10 +90,10 @@ fn values_cast_or_say_why_not() {
         (timestamp("1969-12-31 23:59:59.5"), T::Date, Some("1969-12-31")),
         (text("06:59:07.9"), T::Time, Some("06:59:07")),
         (timestamp("1969-12-31 23:59:59.5"), T::Time, Some("23:59:59")),
-        (timestamp("1969-12-31 23:59:59.5"), T::Timestamp(Unit::Nano), Some("1969-12-31 23:59:59.500000000")),
-        (Expr::literal(Scalar::Int(1), T::Date), TS, Some("1970-01-02 00:00:00.000")),
-        (Expr::literal(Scalar::Boolean(true), T::Boolean), T::Int64, Some("1")),
-        (Expr::literal(Scalar::Boolean(true), T::Boolean), T::String, Some("TRUE")),
+        (timestamp("1969-12-31 23:59:59.5"), T::Timestamp(TimestampUnit::Nano), Some("1969-12-31 23:59:59.500000000")),
+        (Expr::literal(LiteralValue::Int(1), T::Date), TS, Some("1970-01-02 00:00:00.000")),
+        (Expr::literal(LiteralValue::Boolean(true), T::Boolean), T::Int64, Some("1")),
+        (Expr::literal(LiteralValue::Boolean(true), T::Boolean), T::String, Some("TRUE")),
     ] {
         match expected {
             Some(expected) => check(input.clone().cast(ty.clone()), expected),
@@ -130,7 +130,7 @@ fn numeric_overflow_fails_no_job() {
 #[test]
 fn nested_values_cast_item_by_item() {
     use DataType as T;
-    let list = Expr::literal(Scalar::List(vec![Scalar::Int(1), Scalar::Null]), T::Array(Box::new(T::Int64)));
+    let list = Expr::literal(LiteralValue::List(vec![LiteralValue::Int(1), LiteralValue::Null]), T::Array(Box::new(T::Int64)));
     check(list.clone().cast(T::Array(Box::new(T::String))), "[1, NULL]");
     check(list.cast(T::Array(Box::new(T::Float64))), "[1.0, NULL]");
 }
@@ -138,7 +138,7 @@ fn nested_values_cast_item_by_item() {
 #[test]
 fn a_cast_that_does_not_exist_is_refused_at_the_start() {
     check_fails(
-        Expr::literal(Scalar::Int(1), DataType::Date).cast(DataType::Float64),
+        Expr::literal(LiteralValue::Int(1), DataType::Date).cast(DataType::Float64),
         "there is no cast from DATE to DOUBLE",
     );
 }

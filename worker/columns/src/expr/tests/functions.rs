@@ -45,17 +45,17 @@ fn each_function_accepts_its_declared_arguments() {
     let map = |key: Expr, value: Expr| call(MapFromArrays, vec![array(vec![key]), array(vec![value])]);
     let mut pool = vec![null(DataType::Null), int(1), int(-7), float(0.5), decimal(150, 6, 2), boolean(true)];
     pool.extend(["DAY", "UTC", "$", "NULL", "7", "EXPR$0", "yyyy", "UTF-8", "2026-03-14"].map(text));
-    pool.extend([timestamp("2026-03-14"), null(DataType::TimestampLtz(Unit::Milli)), null(DataType::Interval)]);
+    pool.extend([timestamp("2026-03-14"), null(DataType::TimestampLtz(TimestampUnit::Milli)), null(DataType::Interval)]);
     pool.extend([
         array(vec![int(3), int(1)]),
         array(vec![text(r#"{"a":1}"#)]),
         array(vec![float(0.5)]),
-        array(vec![Expr::literal(Scalar::Int(2), DataType::Int32)]),
+        array(vec![Expr::literal(LiteralValue::Int(2), DataType::Int32)]),
         call(MakeRow, vec![int(1)]),
     ]);
-    pool.extend([map(text("a"), int(1)), map(int(1), Expr::literal(Scalar::Int(2), DataType::Int32))]);
-    pool.extend([Expr::literal(Scalar::Bytes(vec![1; 4]), DataType::Bytes), null(DataType::Null)]);
-    let (schema, rows) = batch(vec![(&DataType::Int64, column(&DataType::Int64, &[Scalar::Int(1), Scalar::Int(2)]))]);
+    pool.extend([map(text("a"), int(1)), map(int(1), Expr::literal(LiteralValue::Int(2), DataType::Int32))]);
+    pool.extend([Expr::literal(LiteralValue::Bytes(vec![1; 4]), DataType::Bytes), null(DataType::Null)]);
+    let (schema, rows) = batch(vec![(&DataType::Int64, column(&DataType::Int64, &[LiteralValue::Int(1), LiteralValue::Int(2)]))]);
     let mut rng = SmallRng::seed_from_u64(7);
     for function in Builtin::ALL {
         let mut evaluated = 0;
@@ -81,7 +81,7 @@ fn each_function_accepts_its_declared_arguments() {
 #[test]
 fn a_constant_seed_gives_each_row_another_number() {
     let ty = DataType::Int32;
-    let (schema, rows) = batch(vec![(&ty, column(&ty, &[Scalar::Int(1), Scalar::Int(2)]))]);
+    let (schema, rows) = batch(vec![(&ty, column(&ty, &[LiteralValue::Int(1), LiteralValue::Int(2)]))]);
     let numbers = |seed: Expr| {
         let drawn = evaluate(&call(RandInteger, vec![seed, int(100)]), &schema, &rows).expect("two numbers");
         shown(&drawn, &ty)
@@ -283,7 +283,7 @@ fn times() {
     check(call(Extract, vec![text("DOY"), ts()]), "73");
     check_fails(call(Extract, vec![text("FORTNIGHT"), ts()]), "FORTNIGHT");
     check(call(FloorTime, vec![text("SECOND(2)"), timestamp("2026-03-14 06:59:07.129")]), "2026-03-14 06:59:07.120");
-    let interval = |months, nanos| Expr::literal(Scalar::Interval { months, days: 0, nanos }, DataType::Interval);
+    let interval = |months, nanos| Expr::literal(LiteralValue::Interval { months, days: 0, nanos }, DataType::Interval);
     let hours = |n: i64| n * 3_600_000_000_000;
     for (unit, months, nanos, expected) in [
         ("YEAR", -14, 0, "-1"),

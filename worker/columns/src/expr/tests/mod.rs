@@ -13,40 +13,40 @@ use super::value::{concat, constant};
 use super::{CalcProgram, EvalContext, Program};
 use crate::error::Result;
 use arrow_array::{Array, ArrayRef, RecordBatch, RecordBatchOptions};
-use ef_proto::expr::{BinaryOp, Expr, ExprKind, Scalar, UnaryOp};
+use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue, UnaryOp};
 use ef_proto::function::Builtin;
-use ef_proto::schema::{DataType, Field, Schema, Unit};
+use ef_proto::schema::{DataType, Field, Schema, TimestampUnit};
 
 const NOW: EvalContext = EvalContext::at(1_773_471_540_123);
-const TS: DataType = DataType::Timestamp(Unit::Milli);
+const TS: DataType = DataType::Timestamp(TimestampUnit::Milli);
 
 fn int(value: i64) -> Expr {
-    Expr::literal(Scalar::Int(value), DataType::Int64)
+    Expr::literal(LiteralValue::Int(value), DataType::Int64)
 }
 
 fn boolean(value: bool) -> Expr {
-    Expr::literal(Scalar::Boolean(value), DataType::Boolean)
+    Expr::literal(LiteralValue::Boolean(value), DataType::Boolean)
 }
 
 fn float(value: f64) -> Expr {
-    Expr::literal(Scalar::Float(value), DataType::Float64)
+    Expr::literal(LiteralValue::Float(value), DataType::Float64)
 }
 
 fn text(value: &str) -> Expr {
-    Expr::literal(Scalar::String(value.into()), DataType::String)
+    Expr::literal(LiteralValue::String(value.into()), DataType::String)
 }
 
 fn null(ty: DataType) -> Expr {
-    Expr::literal(Scalar::Null, ty)
+    Expr::literal(LiteralValue::Null, ty)
 }
 
 fn decimal(unscaled: i128, precision: u8, scale: i8) -> Expr {
-    Expr::literal(Scalar::Decimal(unscaled), DataType::Decimal { precision, scale })
+    Expr::literal(LiteralValue::Decimal(unscaled), DataType::Decimal { precision, scale })
 }
 
 fn timestamp(text: &str) -> Expr {
-    let ticks = crate::time::civil::parse_timestamp(text.as_bytes(), Unit::Milli).expect("a timestamp");
-    Expr::literal(Scalar::Int(ticks), TS)
+    let ticks = crate::time::civil::parse_timestamp(text.as_bytes(), TimestampUnit::Milli).expect("a timestamp");
+    Expr::literal(LiteralValue::Int(ticks), TS)
 }
 
 fn binary(op: BinaryOp, left: Expr, right: Expr) -> Expr {
@@ -68,7 +68,7 @@ fn call(function: Builtin, args: Vec<Expr>) -> Expr {
 }
 
 /// A column of literals of one type.
-fn column(ty: &DataType, values: &[Scalar]) -> ArrayRef {
+fn column(ty: &DataType, values: &[LiteralValue]) -> ArrayRef {
     let parts: Vec<ArrayRef> = values.iter().map(|v| constant(v, ty).expect("a literal of the type")).collect();
     concat(&parts, ty).expect("parts of one type")
 }
@@ -104,7 +104,7 @@ fn shown(array: &ArrayRef, ty: &DataType) -> Vec<String> {
 fn unfold(expr: &Expr, columns: &mut Vec<(DataType, ArrayRef)>) -> Expr {
     let mut expr = expr.clone();
     let fixed =
-        |kind: &ExprKind| matches!(kind, ExprKind::Literal(Scalar::Null)) || !matches!(kind, ExprKind::Literal(_));
+        |kind: &ExprKind| matches!(kind, ExprKind::Literal(LiteralValue::Null)) || !matches!(kind, ExprKind::Literal(_));
     match &mut expr.kind {
         ExprKind::Literal(value) => {
             columns.push((expr.ty.clone(), column(&expr.ty, &[value.clone(), value.clone(), value.clone()])));
@@ -172,7 +172,7 @@ fn check_fails(expr: Expr, part: &str) {
 #[test]
 fn calc_filters_then_projects_and_copies_nothing_when_all_pass() {
     let ty = DataType::Int64;
-    let values = column(&ty, &[Scalar::Int(1), Scalar::Null, Scalar::Int(3)]);
+    let values = column(&ty, &[LiteralValue::Int(1), LiteralValue::Null, LiteralValue::Int(3)]);
     let (input, batch) = batch(vec![(&ty, values.clone()), (&ty, values)]);
     let output = Schema::new(vec![Field::new("x", ty.clone(), true)]);
     let run = |filter: Expr| {

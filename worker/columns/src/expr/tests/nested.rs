@@ -61,7 +61,7 @@ fn a_value_of_a_map_is_found_by_its_key() {
             assert_eq!(over(&map_type(), &cut, &expr).unwrap(), &expected[start..], "{expr} from row {start}");
         }
     }
-    let keys = column(&DataType::String, &["a", "2", "1", "1", "1"].map(|key| Scalar::String(key.into())));
+    let keys = column(&DataType::String, &["a", "2", "1", "1", "1"].map(|key| LiteralValue::String(key.into())));
     let (schema, both) = batch(vec![(&map_type(), rows), (&DataType::String, keys)]);
     let found = evaluate(&element(Expr::column(1, DataType::String)), &schema, &both).unwrap();
     assert_eq!(shown(&found, &DataType::String), ["x", "NULL", "NULL", "NULL", "11"]);
@@ -108,7 +108,7 @@ fn hidden_items_cannot_fail_a_cast() {
 
     let row = |ty: DataType| DataType::Row(vec![Field::new("n", ty, true)]);
     let (texts, numbers) = (row(DataType::String), row(DataType::Int8));
-    let text = |text: &str| Scalar::List(vec![Scalar::String(text.into())]);
+    let text = |text: &str| LiteralValue::List(vec![LiteralValue::String(text.into())]);
     let rows = column(&texts, &[text("no number"), text("1")]);
     let (fields, columns, _) = rows.as_struct().clone().into_parts();
     let masked: ArrayRef = Arc::new(StructArray::new(fields, columns, Some(NullBuffer::from(vec![false, true]))));

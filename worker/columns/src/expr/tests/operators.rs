@@ -35,7 +35,7 @@ fn comparisons_are_those_of_sql_not_a_total_order() {
                 let shown = if expected { "TRUE" } else { "FALSE" };
                 check(binary(op, float(a), float(b)), shown);
                 let ty = DataType::Float64;
-                let (schema, rows) = batch(vec![(&ty, column(&ty, &[Scalar::Float(a), Scalar::Float(a)]))]);
+                let (schema, rows) = batch(vec![(&ty, column(&ty, &[LiteralValue::Float(a), LiteralValue::Float(a)]))]);
                 for expr in [binary(op, Expr::column(0, ty.clone()), float(b)), binary(op, float(a), float(b))] {
                     assert_eq!(super::shown(&evaluate(&expr, &schema, &rows).unwrap(), &expr.ty), [shown, shown]);
                 }
@@ -54,7 +54,7 @@ fn logic_has_three_values() {
     let ty = DataType::Boolean;
     let all = [Some(true), Some(false), None];
     let literal = |v: Option<bool>| match v {
-        Some(v) => Expr::literal(Scalar::Boolean(v), DataType::Boolean),
+        Some(v) => Expr::literal(LiteralValue::Boolean(v), DataType::Boolean),
         None => null(DataType::Boolean),
     };
     let show = |v: Option<bool>| match v {
@@ -83,7 +83,7 @@ fn logic_has_three_values() {
 fn rows_that_a_branch_does_not_take_cannot_fail_in_it() {
     let ty = DataType::Int64;
     let (schema, rows) =
-        batch(vec![(&ty, column(&ty, &[Scalar::Int(0), Scalar::Int(5), Scalar::Null, Scalar::Int(2)]))]);
+        batch(vec![(&ty, column(&ty, &[LiteralValue::Int(0), LiteralValue::Int(5), LiteralValue::Null, LiteralValue::Int(2)]))]);
     let x = || Expr::column(0, DataType::Int64);
     let quotient = || binary(Div, int(10), x());
     let not_zero = || binary(NotEq, x(), int(0));
@@ -103,7 +103,7 @@ fn rows_that_a_branch_does_not_take_cannot_fail_in_it() {
 #[test]
 fn failing_expression_fails_only_if_a_row_reaches_it() {
     let ty = DataType::String;
-    let (schema, rows) = batch(vec![(&ty, column(&ty, &["7", "x", ""].map(|t| Scalar::String(t.into()))))]);
+    let (schema, rows) = batch(vec![(&ty, column(&ty, &["7", "x", ""].map(|t| LiteralValue::String(t.into()))))]);
     let number = || Expr::column(0, DataType::String).cast(DataType::Int64);
     let is = |word: &str| binary(Eq, Expr::column(0, DataType::String), text(word));
     let either = binary(Or, is("x"), binary(Or, is(""), binary(Gt, number(), int(5))));
@@ -190,12 +190,12 @@ fn decimals_are_exact_and_null_where_their_type_cannot_hold_them() {
 
 #[test]
 fn intervals_move_times_and_times_differ_by_intervals() {
-    let interval = |months, days, nanos| Expr::literal(Scalar::Interval { months, days, nanos }, DataType::Interval);
+    let interval = |months, days, nanos| Expr::literal(LiteralValue::Interval { months, days, nanos }, DataType::Interval);
     check(binary(Sub, timestamp("2026-03-14 06:59:00"), interval(0, 0, 5_000_000_000)), "2026-03-14 06:58:55.000");
     check(binary(Add, timestamp("2026-01-31 12:00:00"), interval(1, 0, 0)), "2026-02-28 12:00:00.000");
     check(binary(Add, timestamp("2026-12-31 12:00:00"), interval(0, 1, 0)), "2027-01-01 12:00:00.000");
     // Adding eleven months overflows (after 2262), but subtracting 273 days brings the result back into range.
-    let nanos = timestamp("2262-01-01 00:00:00").cast(DataType::Timestamp(Unit::Nano));
+    let nanos = timestamp("2262-01-01 00:00:00").cast(DataType::Timestamp(TimestampUnit::Nano));
     check(binary(Add, nanos, interval(11, -300, 0)), "2262-02-04 00:00:00.000000000");
     let apart = Expr::binary(Sub, timestamp("2026-01-02"), timestamp("2026-01-01"), DataType::Interval);
     check(binary(Eq, apart, interval(0, 1, 0)), "TRUE");
@@ -204,7 +204,7 @@ fn intervals_move_times_and_times_differ_by_intervals() {
 #[test]
 fn a_field_is_null_where_its_row_is() {
     let row = DataType::Row(vec![Field::new("a", DataType::Int64, true)]);
-    let values = column(&row, &[Scalar::List(vec![Scalar::Int(4)]), Scalar::Null, Scalar::List(vec![Scalar::Null])]);
+    let values = column(&row, &[LiteralValue::List(vec![LiteralValue::Int(4)]), LiteralValue::Null, LiteralValue::List(vec![LiteralValue::Null])]);
     let (schema, rows) = batch(vec![(&row, values)]);
     let input = Box::new(Expr::column(0, row));
     let field = Expr { kind: ExprKind::Field { input, index: 0 }, ty: DataType::Int64 };

@@ -39,7 +39,7 @@ fn plain_separators_need_no_regular_expressions() {
 
 #[test]
 fn random_values_differ_by_row_batch_and_compiled_expression() {
-    let (schema, rows) = batch(vec![(&DataType::Int64, column(&DataType::Int64, &vec![Scalar::Null; 1000]))]);
+    let (schema, rows) = batch(vec![(&DataType::Int64, column(&DataType::Int64, &vec![LiteralValue::Null; 1000]))]);
     let mut seen = BTreeSet::new();
     for _ in 0..2 {
         let mut program = Program::compile(&named("uuid", vec![], &DataType::String), &schema).unwrap();
@@ -82,23 +82,23 @@ mod against_the_library {
     const FLOATS: &[f64] =
         &[0.0, -0.0, 1.0, -1.0, 0.5, 1000.0, 1e-310, 1e300, f64::NAN, f64::INFINITY, f64::NEG_INFINITY];
 
-    fn scalar(ty: &DataType, is_ascii: bool, rng: &mut SmallRng) -> Scalar {
+    fn scalar(ty: &DataType, is_ascii: bool, rng: &mut SmallRng) -> LiteralValue {
         match ty {
-            _ if rng.random_ratio(1, 10) => Scalar::Null,
+            _ if rng.random_ratio(1, 10) => LiteralValue::Null,
             T::String => {
                 let length = *[0, 1, 1, 2, 3, 12].choose(rng).unwrap();
                 let piece = |_| *if is_ascii || rng.random() { ASCII } else { OTHERS }.choose(rng).unwrap();
-                Scalar::String((0..length).map(piece).collect())
+                LiteralValue::String((0..length).map(piece).collect())
             }
-            T::Bytes => Scalar::Bytes((0..rng.random_range(0..200)).map(|_| rng.random()).collect()),
-            T::Float32 | T::Float64 if rng.random() => Scalar::Float(*FLOATS.choose(rng).unwrap()),
-            T::Float32 | T::Float64 => Scalar::Float(rng.random_range(-4.0..4.0)),
-            T::Int8 => Scalar::Int(rng.random::<i8>().into()),
-            T::Int64 => Scalar::Int(rng.random::<i64>() >> rng.random_range(0..64)),
-            T::Decimal { .. } => Scalar::Decimal(rng.random_range(-99_999..99_999)),
-            T::Array(item) => Scalar::List((0..rng.random_range(0..3)).map(|_| scalar(item, is_ascii, rng)).collect()),
-            T::Row(fields) => Scalar::List(fields.iter().map(|field| scalar(&field.ty, is_ascii, rng)).collect()),
-            _ => Scalar::Null,
+            T::Bytes => LiteralValue::Bytes((0..rng.random_range(0..200)).map(|_| rng.random()).collect()),
+            T::Float32 | T::Float64 if rng.random() => LiteralValue::Float(*FLOATS.choose(rng).unwrap()),
+            T::Float32 | T::Float64 => LiteralValue::Float(rng.random_range(-4.0..4.0)),
+            T::Int8 => LiteralValue::Int(rng.random::<i8>().into()),
+            T::Int64 => LiteralValue::Int(rng.random::<i64>() >> rng.random_range(0..64)),
+            T::Decimal { .. } => LiteralValue::Decimal(rng.random_range(-99_999..99_999)),
+            T::Array(item) => LiteralValue::List((0..rng.random_range(0..3)).map(|_| scalar(item, is_ascii, rng)).collect()),
+            T::Row(fields) => LiteralValue::List(fields.iter().map(|field| scalar(&field.ty, is_ascii, rng)).collect()),
+            _ => LiteralValue::Null,
         }
     }
 
@@ -128,7 +128,7 @@ mod against_the_library {
             let (is_ascii, rows) = (rng.random(), *[1, 2, 30].choose(rng).unwrap());
             let (mut columns, mut args) = (Vec::new(), Vec::new());
             for (place, ty) in types.iter().enumerate() {
-                let values: Vec<Scalar> = (0..rows + 2).map(|_| scalar(ty, is_ascii, rng)).collect();
+                let values: Vec<LiteralValue> = (0..rows + 2).map(|_| scalar(ty, is_ascii, rng)).collect();
                 columns.push((ty, column(ty, &values).slice(1, rows)));
                 args.push(match rng.random_ratio(1, 3) {
                     true => Expr::literal(values[0].clone(), ty.clone()),

@@ -4,7 +4,7 @@
 use super::*;
 use Builtin::*;
 
-const LTZ: DataType = DataType::TimestampLtz(Unit::Milli);
+const LTZ: DataType = DataType::TimestampLtz(TimestampUnit::Milli);
 
 #[test]
 fn an_offset_in_a_text_moves_the_instant_to_utc() {

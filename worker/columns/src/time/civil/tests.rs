@@ -5,7 +5,7 @@ use chrono::{Datelike, NaiveDate};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
-const MILLI: Unit = Unit::Milli;
+const MILLI: TimestampUnit = TimestampUnit::Milli;
 
 #[test]
 fn days_agree_with_chrono_over_six_thousand_years() {
@@ -47,7 +47,7 @@ fn every_day_of_twenty_thousand_years_is_written_and_read_back() {
 
 #[test]
 fn the_first_and_the_last_ticks_of_every_unit_are_written_and_read_back() {
-    for unit in [MILLI, Unit::Micro, Unit::Nano] {
+    for unit in [MILLI, TimestampUnit::Micro, TimestampUnit::Nano] {
         for ticks in [i64::MIN, i64::MIN + 1, -1, 0, 1, i64::MAX - 1, i64::MAX] {
             let mut text = Vec::new();
             write_timestamp(&mut text, ticks, unit, b' ', Fraction::Full);
@@ -62,7 +62,7 @@ fn every_written_timestamp_parses_back() {
     let mut rng = SmallRng::seed_from_u64(7);
     for _ in 0..20_000 {
         let ticks: i64 = rng.random_range(-62_135_596_800_000..253_402_300_799_999);
-        for (unit, ticks) in [(MILLI, ticks), (Unit::Micro, ticks * 3), (Unit::Nano, ticks * 1_009)] {
+        for (unit, ticks) in [(MILLI, ticks), (TimestampUnit::Micro, ticks * 3), (TimestampUnit::Nano, ticks * 1_009)] {
             for fraction in [Fraction::Full, Fraction::Short] {
                 for separator in [b' ', b'T'] {
                     let mut text = Vec::new();
@@ -115,7 +115,7 @@ fn timestamps_of_every_accepted_form() {
     ] {
         assert_eq!(parse_timestamp(text.as_bytes(), MILLI), expected, "{text}");
     }
-    assert_eq!(parse_timestamp(b"2300-01-01", Unit::Nano), None, "beyond what nanoseconds hold");
+    assert_eq!(parse_timestamp(b"2300-01-01", TimestampUnit::Nano), None, "beyond what nanoseconds hold");
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn no_bytes_make_the_parsers_panic() {
     for _ in 0..200_000 {
         let length = rng.random_range(0..32);
         let text: Vec<u8> = (0..length).map(|_| alphabet[rng.random_range(0..alphabet.len())]).collect();
-        parse_timestamp(&text, Unit::Nano);
+        parse_timestamp(&text, TimestampUnit::Nano);
         parse_date(&text);
         parse_time(&text);
     }

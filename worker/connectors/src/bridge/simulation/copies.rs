@@ -4,7 +4,7 @@ use super::site::Site;
 use crate::bridge::receiver::{self, Action, Chunk, Receiver};
 use crate::bridge::sender;
 use bytes::Bytes;
-use ef_proto::connector::BridgeGap;
+use ef_proto::connector::BridgeGapPolicy;
 use ef_proto::ids::Epoch;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -23,7 +23,7 @@ struct Turns {
 impl Turns {
     /// Copies the disk of a site that was restarted and has written nothing since.
     fn new(chance: &mut SmallRng, copies: usize) -> Turns {
-        let receiver = Receiver::new(BTreeMap::new(), BridgeGap::Fail, 1);
+        let receiver = Receiver::new(BTreeMap::new(), BridgeGapPolicy::Fail, 1);
         let (first, read) = (vec![Site::new(7 << 32)], BTreeMap::new());
         let mut turns = Turns { copies: first, receiver, epoch: 0, session: 0, written: 0, read };
         turns.write(0, 2);

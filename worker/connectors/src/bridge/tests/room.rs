@@ -5,7 +5,7 @@ use super::super::dropped::Dropped;
 use super::*;
 use crate::journal::Reader;
 use crate::room::Need;
-use ef_proto::rpc::ObstacleKind;
+use ef_proto::rpc::SubtaskStallKind;
 use ef_store::Space;
 use std::sync::atomic::AtomicU64;
 use std::sync::mpsc::{Receiver, sync_channel};
@@ -28,7 +28,7 @@ fn small(directory: &Path, others: &Arc<AtomicU64>) -> (Room, Arc<AtomicU64>) {
 }
 
 fn open(site: &str, drops_oldest: bool, at: &At, directory: &Path, room: &Room) -> BridgeSink {
-    let options = connector::BridgeSink { drops_oldest, log_bytes: 1 << 30, ..options(site, &at.address) };
+    let options = connector::BridgeSinkOptions { drops_oldest, log_bytes: 1 << 30, ..options(site, &at.address) };
     let durable = Some(directory.join(site));
     let place = Place { durable, room: room.clone(), bridges: at.bridges.clone(), ..place() };
     BridgeSink::open(&options, &schema(), &place, &SinkRestore::default()).expect("it opens")
@@ -61,7 +61,7 @@ fn log_fills_a_small_disk_and_resumes_when_rows_are_released() {
     for piece in 0..64 {
         assert_eq!(pieces.recv_timeout(PATIENCE), Ok(piece));
     }
-    let mut above = Above::open(&at, BridgeGap::Fail, &[]);
+    let mut above = Above::open(&at, BridgeGapPolicy::Fail, &[]);
     above.read(|above| above.rows.len() as i64 == 100 * ROWS).expect("they come");
     assert!(above.rows.iter().copied().eq((0..100 * ROWS).map(incompressible)), "each once, in order");
     let least = least.load(Ordering::Relaxed);
@@ -145,7 +145,7 @@ fn sink_reports_a_full_disk_until_there_is_space() {
     let others = Arc::default();
     let (room, _) = small(directory.path(), &others);
     let place = Place { durable: Some(directory.path().join("a")), room, bridges: at.bridges.clone(), ..place() };
-    let options = connector::BridgeSink { log_bytes: 1 << 30, ..options("a", &at.address) };
+    let options = connector::BridgeSinkOptions { log_bytes: 1 << 30, ..options("a", &at.address) };
     let mut sink = BridgeSink::open(&options, &schema(), &place, &SinkRestore::default()).expect("it opens");
     write(&mut sink, 1, 0..1);
     assert_eq!(place.obstacles.worst(), None, "a place above that is away is none");
@@ -159,7 +159,7 @@ fn sink_reports_a_full_disk_until_there_is_space() {
         std::thread::park_timeout(Duration::from_millis(2));
     }
     let told = place.obstacles.worst().expect("it is told");
-    assert_eq!((told.kind, told.what.as_str()), (ObstacleKind::Disk, "the disk is full"));
+    assert_eq!((told.kind, told.what.as_str()), (SubtaskStallKind::Disk, "the disk is full"));
     others.store(0, Ordering::Relaxed);
     let _sink = writing.join().expect("it has written");
     assert_eq!(place.obstacles.worst(), None);
@@ -202,8 +202,8 @@ fn sink_without_a_backlog_does_not_wait_for_space() {
     write(&mut sink, 1, 0..1);
     others.store(15 * MB, Ordering::Relaxed);
     assert!(sink.lacks_room().expect("no failure"), "its row will make some");
-    assert_eq!(place.obstacles.worst().expect("it is told").kind, ObstacleKind::Disk);
-    let mut above = Above::open(&at, BridgeGap::Fail, &[]);
+    assert_eq!(place.obstacles.worst().expect("it is told").kind, SubtaskStallKind::Disk);
+    let mut above = Above::open(&at, BridgeGapPolicy::Fail, &[]);
     above.read(|_| !sink.lacks_room().expect("no failure")).expect("it comes");
     assert_eq!(place.obstacles.worst(), None);
 }

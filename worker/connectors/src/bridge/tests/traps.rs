@@ -26,7 +26,7 @@ fn acknowledged(above: &mut Above, sink: &mut BridgeSink) {
 fn epochs_of_the_two_ends_have_nothing_to_do_with_each_other() {
     let (at, directory) = (At::service(), tempfile::tempdir().expect("a temporary directory"));
     let mut sink = below(&at, directory.path(), None).expect("it opens");
-    let mut above = Above::open(&at, BridgeGap::Fail, &[]);
+    let mut above = Above::open(&at, BridgeGapPolicy::Fail, &[]);
     write(&mut sink, 70_000, 0..3);
     above.read(|above| above.rows.len() == 3).expect("they come");
     acknowledged(&mut above, &mut sink);
@@ -38,7 +38,7 @@ fn epochs_of_the_two_ends_have_nothing_to_do_with_each_other() {
     drop((sink, above));
     let mut sink = below(&at, directory.path(), Some((1, &blob))).expect("it goes on");
     write(&mut sink, 2, 5..6);
-    let mut above = Above::open(&at, BridgeGap::Fail, &[position]);
+    let mut above = Above::open(&at, BridgeGapPolicy::Fail, &[position]);
     above.read(|above| above.rows == [3, 4, 5]).expect("they come once");
     acknowledged(&mut above, &mut sink);
 }
@@ -47,7 +47,7 @@ fn epochs_of_the_two_ends_have_nothing_to_do_with_each_other() {
 fn cloud_that_goes_back_to_the_older_checkpoint_finds_its_rows_at_the_site() {
     let (at, directory) = (At::service(), tempfile::tempdir().expect("a temporary directory"));
     let mut sink = below(&at, directory.path(), None).expect("it opens");
-    let mut above = Above::open(&at, BridgeGap::Fail, &[]);
+    let mut above = Above::open(&at, BridgeGapPolicy::Fail, &[]);
     for piece in 0..3 {
         let from = piece * 10;
         write(&mut sink, piece as u64 + 1, from..from + 10);
@@ -58,7 +58,7 @@ fn cloud_that_goes_back_to_the_older_checkpoint_finds_its_rows_at_the_site() {
     write(&mut sink, 4, 30..40);
     above.read(|above| above.rows.len() == 40).expect("they come");
     drop(above);
-    let mut above = Above::open(&at, BridgeGap::Fail, &[older]);
+    let mut above = Above::open(&at, BridgeGapPolicy::Fail, &[older]);
     above.read(|above| above.rows == (30..40).collect::<Vec<_>>()).expect("none is missing");
 }
 
@@ -66,7 +66,7 @@ fn cloud_that_goes_back_to_the_older_checkpoint_finds_its_rows_at_the_site() {
 fn site_that_goes_back_to_an_old_copy_of_its_disk_loses_and_doubles_nothing() {
     let (at, root) = (At::service(), tempfile::tempdir().expect("a temporary directory"));
     let [disk, image] = ["disk", "image"].map(|name| root.path().join(name));
-    let mut above = Above::open(&at, BridgeGap::Fail, &[]);
+    let mut above = Above::open(&at, BridgeGapPolicy::Fail, &[]);
     let mut sink = below(&at, &disk, None).expect("it opens");
     let blob = write(&mut sink, 1, 0..5);
     above.read(|above| above.rows.len() == 5).expect("they come");
@@ -98,7 +98,7 @@ fn site_that_goes_back_to_an_old_copy_of_its_disk_loses_and_doubles_nothing() {
 fn partition_of_an_ended_site_stays_closed_after_a_restore() {
     let (at, directory) = (At::service(), tempfile::tempdir().expect("a temporary directory"));
     let mut sink = below(&at, directory.path(), None).expect("it opens");
-    let mut above = Above::open(&at, BridgeGap::Fail, &[]);
+    let mut above = Above::open(&at, BridgeGapPolicy::Fail, &[]);
     write(&mut sink, 1, 0..3);
     sink.ended().expect("there is room");
     complete(&mut sink, 2);
@@ -106,7 +106,7 @@ fn partition_of_an_ended_site_stays_closed_after_a_restore() {
     assert_eq!(above.rows, [0, 1, 2]);
     let position = above.checkpoint();
     drop(above);
-    let mut above = Above::open(&at, BridgeGap::Fail, &[position]);
+    let mut above = Above::open(&at, BridgeGapPolicy::Fail, &[position]);
     above.read(|above| above.epoch == 3).expect("no failure");
     assert_eq!(above.opened, 0, "it would hold back event time for ever");
 }
@@ -115,7 +115,7 @@ fn partition_of_an_ended_site_stays_closed_after_a_restore() {
 /// watermark may exceed what its site has sent.
 fn hears_while_away(leave: &[&str]) -> Vec<Option<i64>> {
     let (at, root) = (At::service(), tempfile::tempdir().expect("a temporary directory"));
-    let mut above = Above::open(&at, BridgeGap::Fail, &[]);
+    let mut above = Above::open(&at, BridgeGapPolicy::Fail, &[]);
     let mut sinks: Vec<(&str, BridgeSink)> = ["a", "b"]
         .map(|site| (site, of_site(site, &schema(), &at, &root.path().join(site), None).expect("it opens")))
         .into();
@@ -151,11 +151,11 @@ fn restored_partition_starts_at_its_watermark_and_never_regresses() {
     let mut sink = below(&at, directory.path(), None).expect("it opens");
     sink.on_watermark(500);
     let blob = write(&mut sink, 1, 0..3);
-    let mut above = Above::open(&at, BridgeGap::Fail, &[]);
+    let mut above = Above::open(&at, BridgeGapPolicy::Fail, &[]);
     above.read(|above| above.times == [Some(500)]).expect("it comes with the rows");
     let position = above.checkpoint();
     drop((above, sink));
-    let mut above = Above::open(&at, BridgeGap::Fail, &[position]);
+    let mut above = Above::open(&at, BridgeGapPolicy::Fail, &[position]);
     above.read(|above| above.times == [Some(500)]).expect("before the site has said anything");
     // The site's job restores a checkpoint, and its own event time starts from the beginning.
     let mut sink = below(&at, directory.path(), Some((1, &blob))).expect("it goes on");

@@ -6,7 +6,7 @@ use arrow_array::types::{
 use arrow_array::*;
 use arrow_buffer::{NullBuffer, OffsetBuffer, ScalarBuffer};
 use arrow_schema::{DataType, TimeUnit};
-use ef_proto::schema::{self, Field, Unit};
+use ef_proto::schema::{self, Field, TimestampUnit};
 use rand::Rng;
 use rand::rngs::SmallRng;
 use std::sync::Arc;
@@ -34,8 +34,8 @@ fn sql_type(kind: u32, depth: u32, rng: &mut SmallRng) -> schema::DataType {
         10 => T::Bytes,
         11 => T::Date,
         12 => T::Time,
-        13 => T::Timestamp([Unit::Milli, Unit::Micro, Unit::Nano][rng.random_range(0..3)]),
-        14 => T::TimestampLtz([Unit::Milli, Unit::Micro, Unit::Nano][rng.random_range(0..3)]),
+        13 => T::Timestamp([TimestampUnit::Milli, TimestampUnit::Micro, TimestampUnit::Nano][rng.random_range(0..3)]),
+        14 => T::TimestampLtz([TimestampUnit::Milli, TimestampUnit::Micro, TimestampUnit::Nano][rng.random_range(0..3)]),
         15 => T::Interval,
         16 => {
             let fields = (0..rng.random_range(0..3)).map(|i| Field::new(format!("f{i}"), below(rng), rng.random()));

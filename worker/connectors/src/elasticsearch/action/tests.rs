@@ -4,13 +4,13 @@ use super::*;
 use crate::delivery::testing::{options, schema};
 use crate::elasticsearch::options::parse;
 use arrow_array::{ArrayRef, Int8Array, Int64Array, StringArray, TimestampMillisecondArray};
-use ef_proto::schema::{DataType, Unit};
+use ef_proto::schema::{DataType, TimestampUnit};
 use std::sync::Arc;
 
 #[test]
 fn a_row_is_a_document_whose_id_is_its_key() {
     let columns =
-        schema(&[("site", DataType::String), ("id", DataType::Int64), ("ts", DataType::Timestamp(Unit::Milli))]);
+        schema(&[("site", DataType::String), ("id", DataType::Int64), ("ts", DataType::Timestamp(TimestampUnit::Milli))]);
     let primary_key = ["site".to_owned(), "id".to_owned()];
     let table = Table { name: "t", columns: &columns, primary_key: &primary_key, changelog: true };
     let pairs = [("hosts", "http://h"), ("index", "r-{ts|yyyy-MM-dd}")];

@@ -3,11 +3,11 @@
 use super::*;
 use crate::delivery::testing::{refusal, schema};
 use crate::elasticsearch::Elasticsearch;
-use ef_proto::schema::{DataType, Unit};
+use ef_proto::schema::{DataType, TimestampUnit};
 
 #[test]
 fn flink_options_are_accepted_and_invalid_ones_refused() {
-    let columns = schema(&[("id", DataType::Int64), ("ts", DataType::Timestamp(Unit::Milli))]);
+    let columns = schema(&[("id", DataType::Int64), ("ts", DataType::Timestamp(TimestampUnit::Milli))]);
     let table = Table { name: "t", columns: &columns, primary_key: &[], changelog: false };
     let basic = [("hosts", "http://h:9200"), ("index", "t-{ts|yyyy-MM-dd}")];
     let flink = [

@@ -3,7 +3,7 @@
 
 use super::*;
 use arrow_array::Int64Array;
-use ef_proto::connector::Json;
+use ef_proto::connector::JsonOptions;
 use ef_proto::ids::OperatorId;
 use ef_proto::schema::{DataType, Field};
 use rand::rngs::SmallRng;
@@ -41,13 +41,13 @@ fn place(index: u32, parallelism: u32, incarnation: u64) -> Place {
     }
 }
 
-fn options(directory: &Path, compression: Compression) -> FilesystemSink {
+fn options(directory: &Path, compression: FileCompression) -> FilesystemSinkOptions {
     let path = directory.to_str().expect("a test path is text").to_owned();
-    FilesystemSink { path, rolling_bytes: 64, rolling_interval_ms: 1_000, compression }
+    FilesystemSinkOptions { path, rolling_bytes: 64, rolling_interval_ms: 1_000, compression }
 }
 
-fn format() -> Format {
-    Format::Json(Json::default())
+fn format() -> TableFormat {
+    TableFormat::Json(JsonOptions::default())
 }
 
 /// The rows of all visible files, sorted.
@@ -95,7 +95,7 @@ fn take_visible(directory: &Path) -> Vec<i64> {
 
 struct Run {
     directory: tempfile::TempDir,
-    compression: Compression,
+    compression: FileCompression,
     commit_early: bool,
     sinks: Vec<FileSink>,
     incarnation: u64,
@@ -147,7 +147,7 @@ impl Run {
 /// True when after every step the visible rows were exactly those of completed epochs whose commit was due.
 fn sweep(seed: u64, commit_early: bool, consumed: bool) -> bool {
     let mut rng = SmallRng::seed_from_u64(seed);
-    let compression = [Compression::None, Compression::Gzip, Compression::Zstd][rng.random_range(0..3)];
+    let compression = [FileCompression::None, FileCompression::Gzip, FileCompression::Zstd][rng.random_range(0..3)];
     let directory = tempfile::tempdir().expect("a directory");
     let mut run = Run {
         directory,
@@ -235,7 +235,7 @@ fn a_sink_that_commits_before_completion_fails_the_same_sweep() {
 
 fn open(directory: &Path, blobs: &[Vec<u8>], incarnation: u64) -> Result<FileSink> {
     let permit = CommitPermit::for_recorded(Epoch(1));
-    let options = options(directory, Compression::None);
+    let options = options(directory, FileCompression::None);
     FileSink::open(&options, &format(), &schema(), false, &place(0, 1, incarnation), blobs, Some(&permit), false)
 }
 
@@ -254,7 +254,7 @@ fn a_lost_or_damaged_pending_file_stops_the_restore() {
             fs::remove_file(&hidden).expect("deletes");
         }
         let error = open(directory.path(), &[blob], 2).err().expect("does not open");
-        assert_eq!(error.code, crate::error::Code::Corrupt, "{error}");
+        assert_eq!(error.code, crate::error::ErrorCode::Corrupt, "{error}");
         assert!(error.message.contains(if damage { "expects" } else { "lost pending file" }), "{error}");
     }
 }
@@ -276,7 +276,7 @@ fn marker_of_older_run_does_not_cover_files_lost_since() {
     drop(sink);
     let lost = Blob::decode(&blob).expect("decodes").pending.remove(0);
     fs::remove_file(directory.path().join(&lost.hidden)).expect("deletes");
-    let options = options(directory.path(), Compression::None);
+    let options = options(directory.path(), FileCompression::None);
     let opened = FileSink::open(&options, &format(), &schema(), false, &place(0, 1, 3), &[blob], Some(&at(2)), false);
     let message = opened.err().expect("does not open").message;
     assert!(message.contains("removed before they were published"), "{message}");
@@ -329,7 +329,7 @@ fn a_path_that_is_a_file_is_refused_and_a_directory_is_made() {
 #[test]
 fn two_operators_writing_into_one_directory_share_no_name() {
     let directory = tempfile::tempdir().expect("a directory");
-    let options = options(directory.path(), Compression::None);
+    let options = options(directory.path(), FileCompression::None);
     let permit = CommitPermit::for_recorded(Epoch(9));
     for operator in [1, 2] {
         let place = Place { operator: OperatorId(operator), ..place(0, 1, 1) };

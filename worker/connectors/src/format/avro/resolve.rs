@@ -5,7 +5,7 @@
 //! when that branch occurs.
 
 use super::schema::{Logical, Named, Schema, Type};
-use ef_proto::schema::{DataType, Field, Unit};
+use ef_proto::schema::{DataType, Field, TimestampUnit};
 
 /// How a value is read into its column.
 pub enum Node {
@@ -141,7 +141,7 @@ fn node(schema: &Schema, ty: &Type, column: &DataType, nullable: bool) -> Result
     })
 }
 
-fn ticks(from: Unit, to: Unit) -> Node {
+fn ticks(from: TimestampUnit, to: TimestampUnit) -> Node {
     let (from, to) = (from.per_milli(), to.per_milli());
     if to >= from { Node::Ticks(to / from, 1) } else { Node::Ticks(1, from / to) }
 }

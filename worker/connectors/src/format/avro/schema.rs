@@ -1,6 +1,6 @@
 //! Avro schemas: read from a writer's JSON, and derived from a table's columns as Flink derives them.
 
-use ef_proto::schema::{DataType, Field, Schema as Columns, Unit};
+use ef_proto::schema::{DataType, Field, Schema as Columns, TimestampUnit};
 use serde_json::{Map, Value, json};
 use std::collections::HashMap;
 
@@ -47,7 +47,7 @@ pub enum Logical {
     TimeMillis,
     TimeMicros,
     /// A local or global timestamp.
-    Timestamp(Unit),
+    Timestamp(TimestampUnit),
     Decimal {
         precision: u32,
         scale: u32,
@@ -215,9 +215,9 @@ fn logical(object: &Map<String, Value>) -> Logical {
         Some("uuid") => Logical::Uuid,
         Some("time-millis") => Logical::TimeMillis,
         Some("time-micros") => Logical::TimeMicros,
-        Some("timestamp-millis" | "local-timestamp-millis") => Logical::Timestamp(Unit::Milli),
-        Some("timestamp-micros" | "local-timestamp-micros") => Logical::Timestamp(Unit::Micro),
-        Some("timestamp-nanos" | "local-timestamp-nanos") => Logical::Timestamp(Unit::Nano),
+        Some("timestamp-millis" | "local-timestamp-millis") => Logical::Timestamp(TimestampUnit::Milli),
+        Some("timestamp-micros" | "local-timestamp-micros") => Logical::Timestamp(TimestampUnit::Micro),
+        Some("timestamp-nanos" | "local-timestamp-nanos") => Logical::Timestamp(TimestampUnit::Nano),
         Some("decimal") => match (number("precision"), number("scale").unwrap_or(0)) {
             (Some(precision), scale) if precision > 0 && scale <= precision => Logical::Decimal { precision, scale },
             _ => Logical::None,
@@ -273,7 +273,7 @@ fn ty(ty: &DataType, name: &str, legacy: bool) -> Value {
         DataType::Time => json!({"type": "int", "logicalType": "time-millis"}),
         DataType::Timestamp(unit) | DataType::TimestampLtz(unit) => {
             let local = if matches!(ty, DataType::Timestamp(_)) && !legacy { "local-" } else { "" };
-            let unit = if *unit == Unit::Milli { "millis" } else { "micros" };
+            let unit = if *unit == TimestampUnit::Milli { "millis" } else { "micros" };
             json!({"type": "long", "logicalType": format!("{local}timestamp-{unit}")})
         }
         DataType::Row(fields) => record(fields, name, legacy),

@@ -11,8 +11,8 @@ use arrow_avro::reader::ReaderBuilder;
 use arrow_avro::schema::{AvroSchema, Fingerprint, FingerprintAlgorithm, FingerprintStrategy, SchemaStore};
 use arrow_avro::writer::WriterBuilder;
 use arrow_avro::writer::format::AvroSoeFormat;
-use ef_proto::connector::{self, AvroConfluent, EpochUnit, Format, Json, OnError, RegistryAuth};
-use ef_proto::schema::{DataType, Field, Schema, Unit};
+use ef_proto::connector::{self, AvroConfluentOptions, EpochUnit, TableFormat, JsonOptions, OnError, SchemaRegistryAuth};
+use ef_proto::schema::{DataType, Field, Schema, TimestampUnit};
 use proptest::prelude::*;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use std::collections::HashMap;
 
 // TIMESTAMP and TIMESTAMP_LTZ differ, as they do for the oracle.
-const OPTIONS: connector::Avro = connector::Avro { on_error: OnError::Skip, legacy_timestamps: false };
+const OPTIONS: connector::AvroOptions = connector::AvroOptions { on_error: OnError::Skip, legacy_timestamps: false };
 
 fn field(name: &str, ty: DataType) -> Field {
     Field::new(name, ty, true)
@@ -51,8 +51,8 @@ fn columns() -> Schema {
         field("raw", DataType::Bytes),
         field("day", DataType::Date),
         field("time", DataType::Time),
-        field("ts3", DataType::Timestamp(Unit::Milli)),
-        field("ts6", DataType::TimestampLtz(Unit::Micro)),
+        field("ts3", DataType::Timestamp(TimestampUnit::Milli)),
+        field("ts6", DataType::TimestampLtz(TimestampUnit::Micro)),
         field("row", row.clone()),
         field("rows", array(row.clone())),
         field("props", map(DataType::Int64)),
@@ -61,7 +61,7 @@ fn columns() -> Schema {
 }
 
 fn bare(schema: &Schema) -> Box<dyn Decoder> {
-    decoder(&Format::Avro(OPTIONS), schema).expect("avro holds that")
+    decoder(&TableFormat::Avro(OPTIONS), schema).expect("avro holds that")
 }
 
 fn read(decoder: &mut dyn Decoder, payload: &[u8]) -> Result<usize, Box<DecodeError>> {
@@ -70,7 +70,7 @@ fn read(decoder: &mut dyn Decoder, payload: &[u8]) -> Result<usize, Box<DecodeEr
 
 /// Rows as JSON objects.
 fn shown(batch: &RecordBatch, schema: &Schema) -> Vec<Value> {
-    let json = Format::Json(Json::default());
+    let json = TableFormat::Json(JsonOptions::default());
     let mut out = Vec::new();
     encoder(&json, schema, false).unwrap().encode(batch, &mut out).unwrap();
     String::from_utf8(out).unwrap().lines().map(|line| serde_json::from_str(line).unwrap()).collect()
@@ -118,8 +118,8 @@ fn random(rng: &mut SmallRng, ty: &DataType, nullable: bool) -> Value {
 
 fn batch(schema: &Schema, rows: impl Iterator<Item = Value>) -> RecordBatch {
     // The random times include 1969, which is only read as milliseconds if the unit is set.
-    let spelling = connector::Spelling { epoch_unit: Some(EpochUnit::Millis), ..Default::default() };
-    let json = Format::Json(Json { spelling, ..Json::default() });
+    let spelling = connector::TimeParseOptions { epoch_unit: Some(EpochUnit::Millis), ..Default::default() };
+    let json = TableFormat::Json(JsonOptions { spelling, ..JsonOptions::default() });
     let mut decoder = decoder(&json, schema).unwrap();
     for row in rows {
         let decoded = decoder.decode(format!("{row}\n").as_bytes(), true);
@@ -136,7 +136,7 @@ fn random_batch(schema: &Schema, seeds: std::ops::Range<u64>) -> RecordBatch {
 /// Encodes each row as a datum.
 fn datums(schema: &Schema, batch: &RecordBatch) -> Vec<Vec<u8>> {
     let (mut out, mut ends) = (Vec::new(), Vec::new());
-    encoder(&Format::Avro(OPTIONS), schema, false).unwrap().encode_rows(batch, &mut out, &mut ends).unwrap();
+    encoder(&TableFormat::Avro(OPTIONS), schema, false).unwrap().encode_rows(batch, &mut out, &mut ends).unwrap();
     let starts = std::iter::once(0).chain(ends.iter().copied());
     starts.zip(&ends).map(|(start, end)| out[start..*end].to_vec()).collect()
 }
@@ -188,7 +188,7 @@ fn datums_of_the_oracle_are_read() {
 fn the_derived_schema_is_flinks() {
     let schema = Schema::new(vec![
         Field::new("id", DataType::Int64, false),
-        field("ts", DataType::Timestamp(Unit::Milli)),
+        field("ts", DataType::Timestamp(TimestampUnit::Milli)),
         field("r", DataType::Row(vec![field("d", DataType::Decimal { precision: 5, scale: 2 })])),
     ]);
     let found: Value = serde_json::from_str(&schema::derive(&schema, true)).unwrap();
@@ -235,7 +235,7 @@ fn of_registry(
     let asked = std::sync::Arc::new(std::sync::atomic::AtomicU32::new(0));
     let schemas = schemas.iter().map(|(id, schema)| (*id, schema.to_string())).collect();
     let url = "http://registry:8081".to_string();
-    let options = AvroConfluent { avro: OPTIONS, url, subject: None, auth: RegistryAuth::None };
+    let options = AvroConfluentOptions { avro: OPTIONS, url, subject: None, auth: SchemaRegistryAuth::None };
     (registered(&options, schema, Box::new(Memory { schemas, asked: asked.clone() })).unwrap(), asked)
 }
 
@@ -264,7 +264,7 @@ fn a_writers_schema_is_resolved_by_the_names_of_its_fields() {
         field("v", DataType::Float64),
         field("state", DataType::String),
         field("hash", DataType::Bytes),
-        field("at", DataType::TimestampLtz(Unit::Milli)),
+        field("at", DataType::TimestampLtz(TimestampUnit::Milli)),
         field("price", DataType::Decimal { precision: 10, scale: 3 }),
         field("either", DataType::String),
     ]);
@@ -401,7 +401,7 @@ fn an_int_is_a_small_number_where_it_fits() {
 #[test]
 fn what_is_registered_is_written_behind_its_id() {
     let schema = Schema::new(vec![Field::new("id", DataType::Int32, false)]);
-    let mut lines = decoder(&Format::Json(Json::default()), &schema).unwrap();
+    let mut lines = decoder(&TableFormat::Json(JsonOptions::default()), &schema).unwrap();
     lines.decode(b"{\"id\":1}\n{\"id\":-1}\n", true);
     let (mut out, mut ends) = (Vec::new(), Vec::new());
     encode::registered(&schema, 258).encode_rows(&lines.take().unwrap(), &mut out, &mut ends).unwrap();

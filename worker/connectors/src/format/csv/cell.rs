@@ -5,7 +5,7 @@ use super::super::scalar;
 use super::layout::{is_number, is_text};
 use super::number::{self, Respelled};
 use super::units::is_unit;
-use ef_proto::connector::{Csv, DecimalMark};
+use ef_proto::connector::{CsvOptions, DecimalMark};
 
 /// The result for a field that is not in the usual notation.
 pub(super) enum Cell {
@@ -24,7 +24,7 @@ pub(super) fn is_null_word(text: &str) -> bool {
 
 /// Reads a field that is not in the usual notation. If it cannot be read, the column is unchanged.
 #[cold]
-pub(super) fn other_cell(column: &mut Column, text: &[u8], decimal: Option<DecimalMark>, options: &Csv) -> Cell {
+pub(super) fn other_cell(column: &mut Column, text: &[u8], decimal: Option<DecimalMark>, options: &CsvOptions) -> Cell {
     if is_text(&column.ty) {
         return Cell::Bad(None);
     }

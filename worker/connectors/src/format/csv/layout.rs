@@ -14,7 +14,7 @@ use super::record::{Marks, Record, Split, without_line_end};
 use super::units::says_units;
 use crate::error::Result;
 use crate::time::forms;
-use ef_proto::connector::{Csv, DateOrder, DecimalMark};
+use ef_proto::connector::{CsvOptions, DateOrder, DecimalMark};
 use ef_proto::schema::{DataType, Field};
 use serde::{Deserialize, Serialize};
 
@@ -44,7 +44,7 @@ pub struct Layout {
 
 impl Layout {
     /// The layout that the options specify, before anything is detected.
-    pub fn of_options(options: &Csv, columns: usize) -> Layout {
+    pub fn of_options(options: &CsvOptions, columns: usize) -> Layout {
         Layout {
             delimiter: options.delimiter,
             fields: columns,
@@ -102,7 +102,7 @@ const SAMPLE_BYTES: usize = 4096;
 const AGREEING: usize = 10;
 
 pub(super) struct Examination<'a> {
-    pub options: &'a Csv,
+    pub options: &'a CsvOptions,
     pub fields: &'a [Field],
 }
 

@@ -4,7 +4,7 @@ use super::layout::{DELIMITERS, Examination};
 use super::record::Split;
 use super::{CsvDecoder, Problem};
 use crate::format::decode::{DecodeError, Decoder, Head, Nulled, Stop};
-use ef_proto::connector::{Csv, CsvReading};
+use ef_proto::connector::{CsvOptions, CsvReadOptions};
 
 type Row = std::result::Result<Option<(u64, Problem)>, Problem>;
 
@@ -49,8 +49,8 @@ impl CsvDecoder {
         if !(self.options.header || reading.find_header) || first.is_ascii_digit() {
             return None;
         }
-        let reading = CsvReading { find_header: true, skip_lines: 0, ..reading.clone() };
-        let options = Csv { header: false, reading, ..self.options.clone() };
+        let reading = CsvReadOptions { find_header: true, skip_lines: 0, ..reading.clone() };
+        let options = CsvOptions { header: false, reading, ..self.options.clone() };
         let head = Head { bytes: payload, whole: true, last: true };
         let found = Examination { options: &options, fields: &self.fields }.run(head).ok().flatten()?;
         if found.layout.header.is_empty() {

@@ -4,7 +4,7 @@
 //! quotes) and where every record ends. Quoted fields may contain delimiters, line ends and doubled quotes; spaces may
 //! surround the quotes.
 
-use ef_proto::connector::Csv;
+use ef_proto::connector::CsvOptions;
 
 /// The delimiter, quote, escape and NULL literal with which records are split.
 #[derive(Clone, Debug)]
@@ -16,7 +16,7 @@ pub(super) struct Marks {
 }
 
 impl Marks {
-    pub fn new(options: &Csv) -> Marks {
+    pub fn new(options: &CsvOptions) -> Marks {
         Marks {
             delimiter: options.delimiter,
             quote: options.quote,

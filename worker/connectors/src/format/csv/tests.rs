@@ -7,23 +7,23 @@ use super::*;
 use arrow_array::Array;
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Float64Type, Int64Type};
-use ef_proto::connector::{Charset, CsvReading, Format};
-use ef_proto::schema::Unit;
+use ef_proto::connector::{TextCharset, CsvReadOptions, TableFormat};
+use ef_proto::schema::TimestampUnit;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 
-const STRICT: CsvReading =
-    CsvReading { charset: Charset::Auto, find_delimiter: false, find_header: false, skip_lines: 0, decimal: None };
+const STRICT: CsvReadOptions =
+    CsvReadOptions { charset: TextCharset::Auto, find_delimiter: false, find_header: false, skip_lines: 0, decimal: None };
 
 /// The options of a table that sets none, so that everything is detected.
-fn open() -> Csv {
-    Csv { reading: CsvReading { find_delimiter: true, find_header: true, ..STRICT }, ..Csv::default() }
+fn open() -> CsvOptions {
+    CsvOptions { reading: CsvReadOptions { find_delimiter: true, find_header: true, ..STRICT }, ..CsvOptions::default() }
 }
 
-fn with_header() -> Csv {
-    let reading = CsvReading { find_header: false, ..open().reading };
-    Csv { header: true, reading, ..open() }
+fn with_header() -> CsvOptions {
+    let reading = CsvReadOptions { find_header: false, ..open().reading };
+    CsvOptions { header: true, reading, ..open() }
 }
 
 fn table(columns: &[(&str, DataType)]) -> Schema {
@@ -32,12 +32,12 @@ fn table(columns: &[(&str, DataType)]) -> Schema {
 
 /// The schema (ts, name, value).
 fn readings() -> Schema {
-    table(&[("ts", DataType::Timestamp(Unit::Milli)), ("name", DataType::String), ("value", DataType::Float64)])
+    table(&[("ts", DataType::Timestamp(TimestampUnit::Milli)), ("name", DataType::String), ("value", DataType::Float64)])
 }
 
 /// Decodes a file into rows as strings, and the decoder's notes; or returns the first error with its line.
-fn read(options: &Csv, schema: &Schema, file: &[u8]) -> std::result::Result<(Vec<String>, Vec<String>), String> {
-    let mut decoder = decoder(&Format::Csv(options.clone()), schema).expect("columns of text");
+fn read(options: &CsvOptions, schema: &Schema, file: &[u8]) -> std::result::Result<(Vec<String>, Vec<String>), String> {
+    let mut decoder = decoder(&TableFormat::Csv(options.clone()), schema).expect("columns of text");
     let whole = file.len() <= HEAD_BYTES;
     let head = Head { bytes: &file[..file.len().min(HEAD_BYTES)], whole, last: true };
     let form = decoder.examine(head).map_err(|error| format!("line {}: {error}", error.line + 1))?;
@@ -73,12 +73,12 @@ fn texts(batch: &RecordBatch) -> Vec<String> {
     (0..batch.num_rows()).map(row).collect()
 }
 
-fn rows(options: &Csv, schema: &Schema, file: impl AsRef<[u8]>) -> Vec<String> {
+fn rows(options: &CsvOptions, schema: &Schema, file: impl AsRef<[u8]>) -> Vec<String> {
     let file = file.as_ref();
     read(options, schema, file).unwrap_or_else(|error| panic!("{error}: {:?}", String::from_utf8_lossy(file))).0
 }
 
-fn refusal(options: &Csv, schema: &Schema, file: &str) -> String {
+fn refusal(options: &CsvOptions, schema: &Schema, file: &str) -> String {
     read(options, schema, file.as_bytes()).expect_err(file)
 }
 
@@ -146,7 +146,7 @@ fn common_dialects_are_detected() {
 
 #[test]
 fn detected_dialect_is_noted_but_plain_file_is_not() {
-    let notes = |options: &Csv, text: &str| read(options, &readings(), text.as_bytes()).expect(text).1;
+    let notes = |options: &CsvOptions, text: &str| read(options, &readings(), text.as_bytes()).expect(text).1;
     assert_eq!(notes(&open(), "2026-03-14 06:59:00,Inlet,21.5\n"), Vec::<String>::new());
     assert_eq!(notes(&with_header(), "name,ts,value\nInlet,2026-03-14 06:59:00,21.5\n"), Vec::<String>::new());
     let found = notes(&with_header(), "Zeit;Ort;Wert\n2026-03-14 06:59:00;Inlet;21,5\n\nEnde;;\n").join("\n");
@@ -173,7 +173,7 @@ fn what_is_ambiguous_or_missing_is_refused_with_its_cause() {
             "column \"value\" could be \"Value (C)\" or \"Value (F)\"",
         ),
         (
-            Csv { delimiter: b';', reading: STRICT, ..with_header() },
+            CsvOptions { delimiter: b';', reading: STRICT, ..with_header() },
             format!("ts,name,value\n{row},Inlet,21.5\n"),
             "its fields are separated by ',', and 'csv.field-delimiter' is ';'",
         ),
@@ -210,7 +210,7 @@ fn what_is_ambiguous_or_missing_is_refused_with_its_cause() {
 fn one_unambiguous_date_sets_the_order_of_all() {
     let read_dates = |dates: [&str; 2]| {
         let text: String = dates.iter().map(|date| format!("{date} 06:59:00;1,5\n")).collect();
-        let schema = table(&[("ts", DataType::Timestamp(Unit::Milli)), ("value", DataType::Float64)]);
+        let schema = table(&[("ts", DataType::Timestamp(TimestampUnit::Milli)), ("value", DataType::Float64)]);
         read(&open(), &schema, text.as_bytes())
     };
     let (rows, notes) = read_dates(["02/01/2026", "31/01/2026"]).expect("the day is first");
@@ -230,7 +230,7 @@ fn letters_of_an_unknown_code_page_are_refused_and_its_signs_are_read() {
     let error = read(&with_header(), &readings(), &letters).expect_err("letters");
     assert!(error.contains("expected UTF-8") && error.contains("'csv.charset'"), "{error}");
     let mut known = with_header();
-    known.reading.charset = Charset::Windows1252;
+    known.reading.charset = TextCharset::Windows1252;
     assert_eq!(rows(&known, &readings(), letters), ["2026-03-14T06:59:00|Müller|21.5"]);
 }
 
@@ -250,7 +250,7 @@ fn lines_may_be_skipped_and_the_decimal_separator_be_set() {
 #[test]
 fn nulls_are_read_in_quotes_where_no_text_can_be() {
     let schema = table(&[("s", DataType::String), ("n", DataType::Int64)]);
-    let options = Csv { null_literal: Some("NULL".into()), ..open() };
+    let options = CsvOptions { null_literal: Some("NULL".into()), ..open() };
     assert_eq!(
         rows(&options, &schema, "\"NULL\",\"NULL\"\nNULL,NULL\na, \n\"\",\"\"\n"),
         ["NULL|NULL", "NULL|NULL", "a|NULL", "|NULL"]
@@ -264,14 +264,14 @@ fn all_string_table_has_a_header_only_in_its_first_line() {
     let schema = table(&[("name", DataType::String), ("city", DataType::String)]);
     assert_eq!(rows(&open(), &schema, "Name,City\na,b\n"), ["a|b"]);
     assert_eq!(rows(&open(), &schema, "a,b\nname,city\n"), ["a|b", "name|city"]);
-    let never = Csv { reading: CsvReading { find_header: false, ..open().reading }, ..open() };
+    let never = CsvOptions { reading: CsvReadOptions { find_header: false, ..open().reading }, ..open() };
     assert_eq!(rows(&never, &schema, "name,city\na,b\n"), ["name|city", "a|b"]);
 }
 
 #[test]
 fn growing_file_is_detected_by_its_first_complete_lines() {
-    let decoder = |options: Csv| decoder(&Format::Csv(options), &readings()).expect("columns of text");
-    let examine = |options: &Csv, text: &str| {
+    let decoder = |options: CsvOptions| decoder(&TableFormat::Csv(options), &readings()).expect("columns of text");
+    let examine = |options: &CsvOptions, text: &str| {
         decoder(options.clone()).examine(Head { bytes: text.as_bytes(), whole: false, last: false })
     };
     for text in ["", "\u{feff}", "ts,na", "Report of March\n", "Zeit;Ort;Wert\n"] {
@@ -286,7 +286,7 @@ fn growing_file_is_detected_by_its_first_complete_lines() {
 #[test]
 fn number_after_the_head_sets_the_separator_of_later_ones() {
     let schema = table(&[("n", DataType::Int64), ("v", DataType::Float64)]);
-    let mut decoder = decoder(&Format::Csv(with_header()), &schema).expect("numbers");
+    let mut decoder = decoder(&TableFormat::Csv(with_header()), &schema).expect("numbers");
     let form = decoder.examine(Head { bytes: b"n;v\n1;20\n", whole: false, last: false });
     let form = Arc::new(form.expect("a header").expect("whole"));
     let mut values = Vec::new();
@@ -301,7 +301,7 @@ fn number_after_the_head_sets_the_separator_of_later_ones() {
 #[test]
 fn a_message_is_exactly_one_record_without_a_header() {
     let schema = table(&[("n", DataType::Int64), ("s", DataType::String)]);
-    let mut decoder = CsvDecoder::new(&schema, &Csv { reading: STRICT, header: true, ..open() }).expect("valid");
+    let mut decoder = CsvDecoder::new(&schema, &CsvOptions { reading: STRICT, header: true, ..open() }).expect("valid");
     decoder.options.on_error = OnError::Skip;
     let mut decode = |text: &str| {
         let rows = decoder.rows();
@@ -328,7 +328,7 @@ fn a_message_is_exactly_one_record_without_a_header() {
 fn delimiter_and_encoding_of_messages_are_detected() {
     let schema = table(&[("n", DataType::Int64), ("v", DataType::Float64)]);
     for on_error in [OnError::Fail, OnError::Null] {
-        let mut decoder = decoder(&Format::Csv(Csv { on_error, ..open() }), &schema).expect("numbers");
+        let mut decoder = decoder(&TableFormat::Csv(CsvOptions { on_error, ..open() }), &schema).expect("numbers");
         let utf16: Vec<u8> = "\u{feff}5;5,5".encode_utf16().flat_map(u16::to_be_bytes).collect();
         for payload in [&b"1,1.5"[..], b"2;2,5", b"3\t3.5", b"\xef\xbb\xbf4,4.5", &utf16] {
             let mut nulled = Nulled::default();
@@ -416,7 +416,7 @@ impl Dialect {
 fn a_table_reads_the_same_in_every_dialect_and_from_every_position() {
     let schema = table(&[
         ("id", DataType::Int64),
-        ("ts", DataType::Timestamp(Unit::Milli)),
+        ("ts", DataType::Timestamp(TimestampUnit::Milli)),
         ("name", DataType::String),
         ("value", DataType::Float64),
     ]);
@@ -449,8 +449,8 @@ fn a_table_reads_the_same_in_every_dialect_and_from_every_position() {
         let shown = || format!("seed {seed}: {text}");
 
         // Feed the file in pieces of random length, and sometimes continue with a new decoder, as after a restore.
-        let options = Csv { header: rng.random_bool(0.5), ..open() };
-        let new = || decoder(&Format::Csv(options.clone()), &schema).expect("columns of text");
+        let options = CsvOptions { header: rng.random_bool(0.5), ..open() };
+        let new = || decoder(&TableFormat::Csv(options.clone()), &schema).expect("columns of text");
         let mut reader = new();
         let form = reader
             .examine(Head { bytes: &file, whole: true, last: true })

@@ -6,7 +6,7 @@ use crate::error::{Error, Result};
 use crate::format::avro::MAGIC;
 use crate::format::avro::wire::{write_bytes, write_long};
 use arrow_array::RecordBatch;
-use ef_proto::error::Code;
+use ef_proto::error::ErrorCode;
 use ef_proto::schema::{DataType, Field, Schema};
 
 pub(super) struct Encoder {
@@ -97,7 +97,7 @@ fn write_value(ty: &DataType, view: &View, row: usize, out: &mut Vec<u8>) -> Res
             }
             out.push(0);
         }
-        _ => return Err(Error::new(Code::Internal, format!("format 'avro' cannot hold {ty}"))),
+        _ => return Err(Error::new(ErrorCode::Internal, format!("format 'avro' cannot hold {ty}"))),
     }
     Ok(())
 }

@@ -6,7 +6,7 @@
 use super::json::{Object, kind, kinds};
 use crate::error::Result;
 use arrow_array::RecordBatch;
-use ef_proto::connector::Json;
+use ef_proto::connector::JsonOptions;
 use ef_proto::schema::{RowKind, Schema};
 
 pub(super) struct Encoder {
@@ -36,7 +36,7 @@ pub(super) fn debezium_json(kind: RowKind) -> (&'static str, &'static str) {
 }
 
 impl Encoder {
-    pub fn new(options: &Json, schema: &Schema, changelog: bool, envelope: Envelope) -> Encoder {
+    pub fn new(options: &JsonOptions, schema: &Schema, changelog: bool, envelope: Envelope) -> Encoder {
         Encoder { object: Object::new(options.timestamps, schema), changelog, envelope }
     }
 }

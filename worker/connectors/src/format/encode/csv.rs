@@ -6,23 +6,23 @@ use super::view::{self, Values, View};
 use crate::error::{Error, Result};
 use crate::time::civil::{Fraction, write_date, write_time, write_timestamp};
 use arrow_array::RecordBatch;
-use ef_proto::connector::Csv;
-use ef_proto::error::Code;
+use ef_proto::connector::CsvOptions;
+use ef_proto::error::ErrorCode;
 use ef_proto::schema::Schema;
 
 pub(super) struct Encoder {
-    options: Csv,
+    options: CsvOptions,
     schema: Schema,
 }
 
 impl Encoder {
-    pub fn new(options: &Csv, schema: &Schema) -> Encoder {
+    pub fn new(options: &CsvOptions, schema: &Schema) -> Encoder {
         Encoder { options: options.clone(), schema: schema.clone() }
     }
 
     /// Writes a string, quoted if needed. None: it needs quotes, but quoting is disabled.
     fn write_text(&self, text: &[u8], out: &mut Vec<u8>) -> Option<()> {
-        let Csv { delimiter, quote, escape, .. } = self.options;
+        let CsvOptions { delimiter, quote, escape, .. } = self.options;
         let special = |b: &u8| *b == delimiter || *b == b'\n' || *b == b'\r' || Some(*b) == quote || Some(*b) == escape;
         let edge = |b: Option<&u8>| b.is_none_or(|b| *b == b' ' || *b == b'#');
         let null = self.options.null_literal.as_deref().is_some_and(|null| null.as_bytes() == text);
@@ -71,7 +71,7 @@ impl Encoder {
                      'csv.disable-quote-character' to be 'false'",
                     self.schema.fields[0].name
                 );
-                return Err(Error::new(Code::Invalid, what));
+                return Err(Error::new(ErrorCode::Invalid, what));
             }
         }
         Ok(())
@@ -89,7 +89,7 @@ impl Encoder {
                     let what = format!(
                         "csv: a value of column `{name}` needs quotes, expected 'csv.disable-quote-character' to be 'false'"
                     );
-                    return Err(Error::new(Code::Invalid, what));
+                    return Err(Error::new(ErrorCode::Invalid, what));
                 }
             }
             end(out);

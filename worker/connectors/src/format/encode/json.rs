@@ -9,8 +9,8 @@ use crate::time::civil::{Fraction, write_date, write_time, write_timestamp};
 use arrow_array::RecordBatch;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int8Type;
-use ef_proto::connector::{Json, TimestampFormat};
-use ef_proto::error::Code;
+use ef_proto::connector::{JsonOptions, TimestampFormat};
+use ef_proto::error::ErrorCode;
 use ef_proto::schema::{DataType, Field, RowKind, Schema};
 
 pub(super) struct Encoder {
@@ -20,7 +20,7 @@ pub(super) struct Encoder {
 }
 
 impl Encoder {
-    pub fn new(options: &Json, schema: &Schema) -> Encoder {
+    pub fn new(options: &JsonOptions, schema: &Schema) -> Encoder {
         Encoder { object: Object::new(options.timestamps, schema), with_op: false }
     }
 
@@ -51,12 +51,12 @@ impl super::Encoder for Encoder {
 /// The `_op` column of a changelog batch.
 pub(crate) fn kinds(batch: &RecordBatch) -> Result<&[i8]> {
     let last = batch.columns().last().and_then(|column| column.as_primitive_opt::<Int8Type>());
-    let last = last.ok_or_else(|| Error::new(Code::Internal, "a changelog batch has no `_op` column"))?;
+    let last = last.ok_or_else(|| Error::new(ErrorCode::Internal, "a changelog batch has no `_op` column"))?;
     Ok(last.values())
 }
 
 pub(crate) fn kind(op: i8) -> Result<RowKind> {
-    RowKind::from_i8(op).ok_or_else(|| Error::new(Code::Internal, format!("{op} is not a row kind")))
+    RowKind::from_i8(op).ok_or_else(|| Error::new(ErrorCode::Internal, format!("{op} is not a row kind")))
 }
 
 /// Writes rows as objects. Keys are escaped once.

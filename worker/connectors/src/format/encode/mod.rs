@@ -7,8 +7,8 @@ use super::avro::schema::derive;
 use super::decode::NO_REGISTRY;
 use crate::error::{Error, Result};
 use arrow_array::RecordBatch;
-use ef_proto::connector::{Avro, Format};
-use ef_proto::error::Code;
+use ef_proto::connector::{AvroOptions, TableFormat};
+use ef_proto::error::ErrorCode;
 use ef_proto::features::Feature;
 use ef_proto::schema::{RowKind, Schema};
 
@@ -43,22 +43,22 @@ pub trait Encoder: Send {
 }
 
 /// Creates the encoder for a format. `schema` is without `_op`; `changelog`: batches have `_op` as their last column.
-pub fn encoder(format: &Format, schema: &Schema, changelog: bool) -> Result<Box<dyn Encoder>> {
+pub fn encoder(format: &TableFormat, schema: &Schema, changelog: bool) -> Result<Box<dyn Encoder>> {
     Ok(match format {
-        Format::Json(options) => Box::new(json::Encoder::new(options, schema)),
-        Format::ChangelogJson(options) => {
+        TableFormat::Json(options) => Box::new(json::Encoder::new(options, schema)),
+        TableFormat::ChangelogJson(options) => {
             Box::new(changelog::Encoder::new(options, schema, changelog, changelog::changelog_json))
         }
-        Format::Csv(options) => Box::new(csv::Encoder::new(options, schema)),
-        Format::Raw(options) => Box::new(raw::Encoder::new(options, schema)),
-        Format::DebeziumJson(options) => {
+        TableFormat::Csv(options) => Box::new(csv::Encoder::new(options, schema)),
+        TableFormat::Raw(options) => Box::new(raw::Encoder::new(options, schema)),
+        TableFormat::DebeziumJson(options) => {
             Box::new(changelog::Encoder::new(&options.json, schema, changelog, changelog::debezium_json))
         }
-        Format::Protobuf(_) if !Feature::Protobuf.is_built() => return Err(Feature::Protobuf.missing()),
-        Format::Avro(_) if !Feature::Avro.is_built() => return Err(Feature::Avro.missing()),
-        Format::Protobuf(options) => Box::new(protobuf::Encoder::new(options, schema)?),
-        Format::Avro(_) => Box::new(avro::Encoder::new(schema)),
-        Format::AvroConfluent(_) => return Err(Error::new(Code::Internal, NO_REGISTRY)),
+        TableFormat::Protobuf(_) if !Feature::Protobuf.is_built() => return Err(Feature::Protobuf.missing()),
+        TableFormat::Avro(_) if !Feature::Avro.is_built() => return Err(Feature::Avro.missing()),
+        TableFormat::Protobuf(options) => Box::new(protobuf::Encoder::new(options, schema)?),
+        TableFormat::Avro(_) => Box::new(avro::Encoder::new(schema)),
+        TableFormat::AvroConfluent(_) => return Err(Error::new(ErrorCode::Internal, NO_REGISTRY)),
     })
 }
 
@@ -68,7 +68,7 @@ pub fn registered(schema: &Schema, id: u32) -> Box<dyn Encoder> {
 }
 
 /// The schema to be registered for rows of these columns, as JSON.
-pub fn avro_schema(schema: &Schema, options: &Avro) -> String {
+pub fn avro_schema(schema: &Schema, options: &AvroOptions) -> String {
     derive(schema, options.legacy_timestamps)
 }
 

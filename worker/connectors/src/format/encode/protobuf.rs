@@ -7,18 +7,18 @@ use crate::format::protobuf::{compile, wire};
 use crate::format::records::{Problem, problem};
 use crate::time::civil;
 use arrow_array::RecordBatch;
-use ef_proto::connector::Protobuf;
-use ef_proto::connector::protobuf::{Kind, Message, MessageField, Shape};
-use ef_proto::schema::{Schema, Unit};
+use ef_proto::connector::ProtobufOptions;
+use ef_proto::connector::protobuf::{ProtobufType, ProtobufMessage, MessageField, ProtobufFieldShape};
+use ef_proto::schema::{Schema, TimestampUnit};
 
 pub(super) struct Encoder {
-    message: Message,
+    message: ProtobufMessage,
     schema: Schema,
     null_string: String,
 }
 
 impl Encoder {
-    pub fn new(options: &Protobuf, schema: &Schema) -> Result<Encoder> {
+    pub fn new(options: &ProtobufOptions, schema: &Schema) -> Result<Encoder> {
         let message = compile(schema, options)?;
         Ok(Encoder { message, schema: schema.clone(), null_string: options.null_string.clone() })
     }
@@ -49,7 +49,7 @@ struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    fn message(&self, message: &Message, views: &[View], row: usize, out: &mut Vec<u8>) -> Written {
+    fn message(&self, message: &ProtobufMessage, views: &[View], row: usize, out: &mut Vec<u8>) -> Written {
         for (field, view) in message.fields.iter().zip(views) {
             if view.is_null(row) {
                 continue;
@@ -61,7 +61,7 @@ impl Writer<'_> {
 
     fn field(&self, field: &MessageField, view: &View, row: usize, out: &mut Vec<u8>) -> Written {
         match &field.shape {
-            Shape::Single { kind, presence, .. } => {
+            ProtobufFieldShape::Single { kind, presence, .. } => {
                 let start = out.len();
                 tag(field.number, kind, out);
                 let value = out.len();
@@ -71,7 +71,7 @@ impl Writer<'_> {
                     out.truncate(start);
                 }
             }
-            Shape::Repeated { kind, packed } => {
+            ProtobufFieldShape::Repeated { kind, packed } => {
                 let Values::Array(offsets, items) = &view.values else { return Err(mismatch()) };
                 let range = offsets[row] as usize..offsets[row + 1] as usize;
                 if *packed {
@@ -88,7 +88,7 @@ impl Writer<'_> {
                     self.item(kind, items, item, out)?;
                 }
             }
-            Shape::Map { key, value } => {
+            ProtobufFieldShape::Map { key, value } => {
                 let Values::Map(offsets, keys, values) = &view.values else { return Err(mismatch()) };
                 for entry in offsets[row] as usize..offsets[row + 1] as usize {
                     write_tag(field.number, wire::SPAN, out);
@@ -105,15 +105,15 @@ impl Writer<'_> {
     }
 
     /// Writes an item of an array or map, with a default value in place of NULL.
-    fn item(&self, kind: &Kind, view: &View, row: usize, out: &mut Vec<u8>) -> Written {
+    fn item(&self, kind: &ProtobufType, view: &View, row: usize, out: &mut Vec<u8>) -> Written {
         if !view.is_null(row) {
             return self.value(kind, view, row, out);
         }
         match kind {
-            Kind::Double | Kind::Fixed64 | Kind::Sfixed64 => out.extend_from_slice(&[0; 8]),
-            Kind::Float | Kind::Fixed32 | Kind::Sfixed32 => out.extend_from_slice(&[0; 4]),
-            Kind::String => write_span(out, self.null_string.as_bytes()),
-            Kind::Enum(values) => {
+            ProtobufType::Double | ProtobufType::Fixed64 | ProtobufType::Sfixed64 => out.extend_from_slice(&[0; 8]),
+            ProtobufType::Float | ProtobufType::Fixed32 | ProtobufType::Sfixed32 => out.extend_from_slice(&[0; 4]),
+            ProtobufType::String => write_span(out, self.null_string.as_bytes()),
+            ProtobufType::Enum(values) => {
                 let first = values.declared.first().map_or(0, |(number, _)| *number);
                 wire::write_varint(out, i64::from(first) as u64);
             }
@@ -122,21 +122,21 @@ impl Writer<'_> {
         Ok(())
     }
 
-    fn value(&self, kind: &Kind, view: &View, row: usize, out: &mut Vec<u8>) -> Written {
+    fn value(&self, kind: &ProtobufType, view: &View, row: usize, out: &mut Vec<u8>) -> Written {
         match (kind, &view.values) {
-            (Kind::Bool, Values::Boolean(v)) => out.push(v.value(row) as u8),
-            (Kind::Double, Values::Float64(v)) => out.extend_from_slice(&v[row].to_le_bytes()),
-            (Kind::Float, Values::Float32(v)) => out.extend_from_slice(&v[row].to_le_bytes()),
-            (Kind::Float, Values::Float64(v)) => out.extend_from_slice(&(v[row] as f32).to_le_bytes()),
-            (Kind::String, Values::String(v)) => write_span(out, v.value(row).as_bytes()),
-            (Kind::Bytes, Values::Bytes(v)) => write_span(out, v.value(row)),
-            (Kind::Enum(values), Values::String(v)) => {
+            (ProtobufType::Bool, Values::Boolean(v)) => out.push(v.value(row) as u8),
+            (ProtobufType::Double, Values::Float64(v)) => out.extend_from_slice(&v[row].to_le_bytes()),
+            (ProtobufType::Float, Values::Float32(v)) => out.extend_from_slice(&v[row].to_le_bytes()),
+            (ProtobufType::Float, Values::Float64(v)) => out.extend_from_slice(&(v[row] as f32).to_le_bytes()),
+            (ProtobufType::String, Values::String(v)) => write_span(out, v.value(row).as_bytes()),
+            (ProtobufType::Bytes, Values::Bytes(v)) => write_span(out, v.value(row)),
+            (ProtobufType::Enum(values), Values::String(v)) => {
                 wire::write_varint(out, i64::from(number_of(&values.declared, v.value(row))?) as u64);
             }
-            (Kind::Message(message), Values::Row(views)) => {
+            (ProtobufType::Message(message), Values::Row(views)) => {
                 return spanned(out, |out| self.message(message, views, row, out));
             }
-            (Kind::Timestamp, Values::Timestamp(v, unit, _)) => {
+            (ProtobufType::Timestamp, Values::Timestamp(v, unit, _)) => {
                 return spanned(out, |out| {
                     timestamp(v[row], *unit, out);
                     Ok(())
@@ -162,23 +162,23 @@ fn whole(values: &Values, row: usize) -> Option<i64> {
     })
 }
 
-fn integer(kind: &Kind, value: i64, out: &mut Vec<u8>) -> Written {
+fn integer(kind: &ProtobufType, value: i64, out: &mut Vec<u8>) -> Written {
     let refused = |name: &str| problem(format!("{value} does not fit {name}"));
     let small = |name| i32::try_from(value).map_err(|_| refused(name));
     let unsigned = |name| u32::try_from(value).map_err(|_| refused(name));
     let positive = |name| u64::try_from(value).map_err(|_| refused(name));
     match kind {
-        Kind::Int32 => wire::write_varint(out, i64::from(small("int32")?) as u64),
-        Kind::Int64 => wire::write_varint(out, value as u64),
-        Kind::Uint32 => wire::write_varint(out, unsigned("uint32")?.into()),
-        Kind::Uint64 => wire::write_varint(out, positive("uint64")?),
-        Kind::Sint32 => wire::write_varint(out, wire::zigzag(small("sint32")?.into())),
-        Kind::Sint64 => wire::write_varint(out, wire::zigzag(value)),
-        Kind::Fixed32 => out.extend_from_slice(&unsigned("fixed32")?.to_le_bytes()),
-        Kind::Fixed64 => out.extend_from_slice(&positive("fixed64")?.to_le_bytes()),
-        Kind::Sfixed32 => out.extend_from_slice(&small("sfixed32")?.to_le_bytes()),
-        Kind::Sfixed64 => out.extend_from_slice(&value.to_le_bytes()),
-        Kind::Enum(_) => wire::write_varint(out, i64::from(small("an enum")?) as u64),
+        ProtobufType::Int32 => wire::write_varint(out, i64::from(small("int32")?) as u64),
+        ProtobufType::Int64 => wire::write_varint(out, value as u64),
+        ProtobufType::Uint32 => wire::write_varint(out, unsigned("uint32")?.into()),
+        ProtobufType::Uint64 => wire::write_varint(out, positive("uint64")?),
+        ProtobufType::Sint32 => wire::write_varint(out, wire::zigzag(small("sint32")?.into())),
+        ProtobufType::Sint64 => wire::write_varint(out, wire::zigzag(value)),
+        ProtobufType::Fixed32 => out.extend_from_slice(&unsigned("fixed32")?.to_le_bytes()),
+        ProtobufType::Fixed64 => out.extend_from_slice(&positive("fixed64")?.to_le_bytes()),
+        ProtobufType::Sfixed32 => out.extend_from_slice(&small("sfixed32")?.to_le_bytes()),
+        ProtobufType::Sfixed64 => out.extend_from_slice(&value.to_le_bytes()),
+        ProtobufType::Enum(_) => wire::write_varint(out, i64::from(small("an enum")?) as u64),
         _ => return Err(mismatch()),
     }
     Ok(())
@@ -194,7 +194,7 @@ fn number_of(values: &[(i32, String)], text: &str) -> std::result::Result<i32, B
     })
 }
 
-fn timestamp(ticks: i64, unit: Unit, out: &mut Vec<u8>) {
+fn timestamp(ticks: i64, unit: TimestampUnit, out: &mut Vec<u8>) {
     let (seconds, nanos) = civil::split(ticks, unit);
     for (number, value) in [(1, seconds as u64), (2, u64::from(nanos))] {
         if value != 0 {
@@ -204,7 +204,7 @@ fn timestamp(ticks: i64, unit: Unit, out: &mut Vec<u8>) {
     }
 }
 
-fn tag(number: u32, kind: &Kind, out: &mut Vec<u8>) {
+fn tag(number: u32, kind: &ProtobufType, out: &mut Vec<u8>) {
     write_tag(number, wire::type_of(kind), out);
 }
 

@@ -3,8 +3,8 @@
 use super::view::{self, Values, View};
 use crate::error::{Error, Result};
 use arrow_array::RecordBatch;
-use ef_proto::connector::Raw;
-use ef_proto::error::Code;
+use ef_proto::connector::RawOptions;
+use ef_proto::error::ErrorCode;
 use ef_proto::schema::{Field, Schema};
 
 pub(super) struct Encoder {
@@ -14,7 +14,7 @@ pub(super) struct Encoder {
 }
 
 impl Encoder {
-    pub fn new(options: &Raw, schema: &Schema) -> Encoder {
+    pub fn new(options: &RawOptions, schema: &Schema) -> Encoder {
         Encoder { big_endian: options.big_endian, text: options.text == Some(true), fields: schema.fields.clone() }
     }
 }
@@ -54,7 +54,7 @@ impl super::Encoder for Encoder {
                     Values::Float64(v) => number!(out, v[row]),
                     _ => {
                         let what = format!("column `{}`: format 'raw' cannot hold {}", field.name, field.ty);
-                        return Err(Error::new(Code::Internal, what));
+                        return Err(Error::new(ErrorCode::Internal, what));
                     }
                 }
             }
@@ -76,7 +76,7 @@ impl super::Encoder for Encoder {
                 "raw: a value of column `{}` has a line end, and cannot be written as one line",
                 self.fields[0].name
             );
-            return Err(Error::new(Code::Invalid, what));
+            return Err(Error::new(ErrorCode::Invalid, what));
         }
         Ok(())
     }

@@ -4,12 +4,12 @@ use super::*;
 use arrow_array::types::Int32Type;
 use arrow_array::*;
 use arrow_buffer::NullBuffer;
-use ef_proto::connector::{Csv, Json, TimestampFormat};
-use ef_proto::schema::{DataType, Field, Unit};
+use ef_proto::connector::{CsvOptions, JsonOptions, TimestampFormat};
+use ef_proto::schema::{DataType, Field, TimestampUnit};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-fn text(format: &Format, fields: Vec<Field>, columns: Vec<ArrayRef>, changelog: bool) -> String {
+fn text(format: &TableFormat, fields: Vec<Field>, columns: Vec<ArrayRef>, changelog: bool) -> String {
     let schema = Schema::new(fields);
     let arrow = if changelog { schema.with_op() } else { schema.clone() }.to_arrow();
     let batch = RecordBatch::try_new(arrow, columns).expect("columns match the schema");
@@ -20,12 +20,12 @@ fn text(format: &Format, fields: Vec<Field>, columns: Vec<ArrayRef>, changelog: 
     String::from_utf8(out).expect("text")
 }
 
-fn json(timestamps: TimestampFormat) -> Format {
-    Format::Json(Json { timestamps, ..Json::default() })
+fn json(timestamps: TimestampFormat) -> TableFormat {
+    TableFormat::Json(JsonOptions { timestamps, ..JsonOptions::default() })
 }
 
-fn csv() -> Csv {
-    Csv::default()
+fn csv() -> CsvOptions {
+    CsvOptions::default()
 }
 
 fn field(name: &str, ty: DataType) -> Field {
@@ -60,9 +60,9 @@ fn every_type_reads_back_from_json() {
         field("b", DataType::Bytes),
         field("d", DataType::Date),
         field("t", DataType::Time),
-        field("ts3", DataType::Timestamp(Unit::Milli)),
-        field("ts6", DataType::Timestamp(Unit::Micro)),
-        field("ltz", DataType::TimestampLtz(Unit::Milli)),
+        field("ts3", DataType::Timestamp(TimestampUnit::Milli)),
+        field("ts6", DataType::Timestamp(TimestampUnit::Micro)),
+        field("ltz", DataType::TimestampLtz(TimestampUnit::Milli)),
         field("row", DataType::Row(row_type)),
         field("list", list_type),
     ];
@@ -135,7 +135,7 @@ fn maps_have_string_keys() {
 
 #[test]
 fn changelog_rows_carry_their_kind() {
-    let format = Format::ChangelogJson(Json::default());
+    let format = TableFormat::ChangelogJson(JsonOptions::default());
     let ids: ArrayRef = Arc::new(Int64Array::from(vec![1, 1, 2]));
     let ops: ArrayRef = Arc::new(Int8Array::from(vec![1, 2, 3]));
     let out = text(&format, vec![field("id", DataType::Int64)], vec![ids.clone(), ops], true);
@@ -161,18 +161,18 @@ fn csv_quotes_what_would_not_read_back() {
     let numbers: ArrayRef =
         Arc::new(Int32Array::from(vec![Some(1), None, Some(3), Some(4), Some(5), Some(6), Some(7), Some(8)]));
     let fields = vec![field("s", DataType::String), field("n", DataType::Int32)];
-    let options = Csv { null_literal: Some("n/a".into()), header: true, ..csv() };
-    let out = text(&Format::Csv(options), fields.clone(), vec![strings.clone(), numbers.clone()], false);
+    let options = CsvOptions { null_literal: Some("n/a".into()), header: true, ..csv() };
+    let out = text(&TableFormat::Csv(options), fields.clone(), vec![strings.clone(), numbers.clone()], false);
     assert_eq!(
         out,
         "s,n\nplain,1\n\"a,b\",n/a\n\"say \"\"hi\"\"\",3\n\"\",4\nn/a,5\n\"n/a\",6\n\"two\nlines\",7\n\" x\",8\n"
     );
-    let escaped = Csv { escape: Some(b'\\'), delimiter: b';', ..csv() };
-    let out = text(&Format::Csv(escaped), fields.clone(), vec![strings.clone(), numbers.clone()], false);
+    let escaped = CsvOptions { escape: Some(b'\\'), delimiter: b';', ..csv() };
+    let out = text(&TableFormat::Csv(escaped), fields.clone(), vec![strings.clone(), numbers.clone()], false);
     assert!(out.contains("\"say \\\"hi\\\"\";3\n") && out.contains("a,b;\n"), "{out}");
     let schema = Schema::new(fields);
     let batch = RecordBatch::try_new(schema.to_arrow(), vec![strings, numbers]).expect("columns match");
-    let bare = Format::Csv(Csv { quote: None, ..csv() });
+    let bare = TableFormat::Csv(CsvOptions { quote: None, ..csv() });
     let mut bare = encoder(&bare, &schema, false).expect("a format with an encoder");
     let error = bare.encode(&batch, &mut Vec::new()).expect_err("a delimiter in a value");
     assert!(error.message.contains("column `s` needs quotes"), "{error}");
@@ -185,10 +185,10 @@ fn message_rows_have_correct_end_offsets_and_no_line_end() {
     let texts: ArrayRef = Arc::new(StringArray::from(vec![Some("a\nb"), None, Some("")]));
     let schema = Schema::new(fields);
     let batch = RecordBatch::try_new(schema.to_arrow(), vec![ids, texts]).expect("columns match");
-    let changelog = Format::ChangelogJson(Json::default());
-    let expected: [(Format, [&str; 3]); 3] = [
+    let changelog = TableFormat::ChangelogJson(JsonOptions::default());
+    let expected: [(TableFormat, [&str; 3]); 3] = [
         (json(TimestampFormat::Sql), [r#"{"id":1,"s":"a\nb"}"#, r#"{"id":2,"s":null}"#, r#"{"id":3,"s":""}"#]),
-        (Format::Csv(csv()), ["1,\"a\nb\"", "2,", "3,\"\""]),
+        (TableFormat::Csv(csv()), ["1,\"a\nb\"", "2,", "3,\"\""]),
         (
             changelog,
             [

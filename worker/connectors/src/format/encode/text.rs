@@ -59,7 +59,7 @@ mod tests {
         ArrayRef, BinaryArray, BooleanArray, Date32Array, Float64Array, Int64Array, ListArray, StringArray,
         TimestampMillisecondArray, types::Int32Type,
     };
-    use ef_proto::schema::{DataType, Field, Unit};
+    use ef_proto::schema::{DataType, Field, TimestampUnit};
     use std::sync::Arc;
 
     #[test]
@@ -75,7 +75,7 @@ mod tests {
             (DataType::Bytes, Arc::new(BinaryArray::from(vec![&b"hello"[..]])), "aGVsbG8="),
             (DataType::Date, Arc::new(Date32Array::from(vec![0])), "1970-01-01"),
             (
-                DataType::Timestamp(Unit::Milli),
+                DataType::Timestamp(TimestampUnit::Milli),
                 Arc::new(TimestampMillisecondArray::from(vec![1_773_471_540_273])),
                 "2026-03-14 06:59:00.273",
             ),

@@ -8,8 +8,8 @@ use arrow_array::{Array, ArrayRef, BinaryArray, BooleanArray, PrimitiveArray, St
 use arrow_buffer::NullBuffer;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use ef_proto::error::Code;
-use ef_proto::schema::{DataType, Field, Unit};
+use ef_proto::error::ErrorCode;
+use ef_proto::schema::{DataType, Field, TimestampUnit};
 
 /// A column's NULLs and values.
 pub(crate) struct View<'a> {
@@ -32,7 +32,7 @@ pub(crate) enum Values<'a> {
     Date(&'a [i32]),
     Time(&'a [i32]),
     /// The values, their unit, and whether they are instants (TIMESTAMP_LTZ).
-    Timestamp(&'a [i64], Unit, bool),
+    Timestamp(&'a [i64], TimestampUnit, bool),
     Row(Vec<View<'a>>),
     Array(&'a [i32], Box<View<'a>>),
     Map(&'a [i32], Box<View<'a>>, Box<View<'a>>),
@@ -42,7 +42,7 @@ impl<'a> View<'a> {
     pub fn new(array: &'a dyn Array, ty: &DataType) -> Result<View<'a>> {
         let mismatch = || {
             let message = format!("a column of type {ty} arrived at an encoder as {}", array.data_type());
-            Error::new(Code::Internal, message)
+            Error::new(ErrorCode::Internal, message)
         };
         fn ticks<T: ArrowPrimitiveType>(array: &dyn Array) -> Option<&[T::Native]> {
             array.as_primitive_opt::<T>().map(|a: &PrimitiveArray<T>| &a.values()[..])
@@ -62,9 +62,9 @@ impl<'a> View<'a> {
             DataType::Date => ticks::<Date32Type>(array).map(Values::Date),
             DataType::Time => ticks::<Time32MillisecondType>(array).map(Values::Time),
             DataType::Timestamp(unit) | DataType::TimestampLtz(unit) => match unit {
-                Unit::Milli => ticks::<TimestampMillisecondType>(array),
-                Unit::Micro => ticks::<TimestampMicrosecondType>(array),
-                Unit::Nano => ticks::<TimestampNanosecondType>(array),
+                TimestampUnit::Milli => ticks::<TimestampMillisecondType>(array),
+                TimestampUnit::Micro => ticks::<TimestampMicrosecondType>(array),
+                TimestampUnit::Nano => ticks::<TimestampNanosecondType>(array),
             }
             .map(|v| Values::Timestamp(v, *unit, matches!(ty, DataType::TimestampLtz(_)))),
             DataType::Row(fields) => match array.as_struct_opt() {

@@ -2,7 +2,7 @@
 //! space, so that a broken row ends with its line; in messages it is.
 
 use crate::format::records::{Parse, Problem, problem};
-use ef_proto::connector::NonFinite;
+use ef_proto::connector::NonFinitePolicy;
 use std::fmt::Write;
 
 /// Largest depth of arrays and objects.
@@ -38,7 +38,7 @@ pub(crate) struct Cursor<'a> {
     /// The name of the input in errors about its premature end: "line", "file" or "message".
     pub whole: &'static str,
     /// How `NaN` and `Infinity` are read, which are not valid JSON.
-    pub non_finite: Option<NonFinite>,
+    pub non_finite: Option<NonFinitePolicy>,
     /// Number of values that became NULL, and the first of them.
     pub nulled: u64,
     pub first_nulled: Option<Box<Problem>>,

@@ -11,7 +11,7 @@ use super::super::spelling::Spelling;
 use super::cursor::Cursor;
 use super::{Keys, connect, value};
 use crate::error::{Error, Result};
-use ef_proto::connector::{DebeziumJson, OnError};
+use ef_proto::connector::{DebeziumJsonOptions, OnError};
 use ef_proto::schema::{OP_COLUMN, RowKind, Schema};
 use serde_json::Value;
 use std::ops::Range;
@@ -29,7 +29,7 @@ pub(crate) struct Debezium {
 }
 
 /// Creates the decoder. `schema` must have `_op` as its last column.
-pub(crate) fn decoder(schema: &Schema, options: &DebeziumJson) -> Result<Records<Debezium>> {
+pub(crate) fn decoder(schema: &Schema, options: &DebeziumJsonOptions) -> Result<Records<Debezium>> {
     let Some((op, columns)) = schema.fields.split_last().filter(|(op, _)| op.name == OP_COLUMN) else {
         return Err(Error::invalid(format!(
             "format 'debezium-json' delivers `{OP_COLUMN}`, and the plan has no column for it"

@@ -34,7 +34,7 @@ use crate::frame::{BATCH_BYTES, BATCH_ROWS};
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
 use cursor::Cursor;
-use ef_proto::connector::{Json, NonFinite, OnError};
+use ef_proto::connector::{JsonOptions, NonFinitePolicy, OnError};
 use ef_proto::schema::Schema;
 use records::Place;
 use rows::{Rows, Table};
@@ -47,7 +47,7 @@ pub struct JsonDecoder {
     /// Number of input bytes in the open batch.
     bytes: usize,
     on_error: OnError,
-    non_finite: Option<NonFinite>,
+    non_finite: Option<NonFinitePolicy>,
     /// How the rows of the current file are arranged.
     form: Form,
     /// Whether `rows` was detected from the head of the file rather than set by the options.
@@ -55,7 +55,7 @@ pub struct JsonDecoder {
 }
 
 impl JsonDecoder {
-    pub fn new(schema: &Schema, options: &Json) -> Result<JsonDecoder> {
+    pub fn new(schema: &Schema, options: &JsonOptions) -> Result<JsonDecoder> {
         let mut columns = Column::spelled(&schema.fields, Spelling::new("json", options.spelling))?;
         if options.needs_all {
             columns.iter_mut().for_each(Column::need);

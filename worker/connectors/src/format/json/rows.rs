@@ -6,7 +6,7 @@ use super::cursor::Cursor;
 use super::senml::Pack;
 use super::{Keys, value};
 use crate::format::records::{Parse, problem};
-use ef_proto::connector::Json;
+use ef_proto::connector::JsonOptions;
 
 /// The columns of a JSON decoder, with the state needed to fill them.
 pub(super) struct Table {
@@ -46,7 +46,7 @@ pub(super) enum Rows {
 type Outer = Vec<(usize, usize)>;
 
 impl Rows {
-    pub fn new(options: &Json) -> Rows {
+    pub fn new(options: &JsonOptions) -> Rows {
         match (options.senml, options.records.is_empty()) {
             (true, _) => Rows::Senml,
             (false, true) => Rows::Root,

@@ -7,8 +7,8 @@ use crate::format::decode::{Decoder, Head, Nulled, Resumed, Stop};
 use arrow_array::cast::AsArray;
 use arrow_array::types::*;
 use arrow_array::{Array, ArrayRef, RecordBatch};
-use ef_proto::connector::{Json, NonFinite, OnError};
-use ef_proto::schema::{DataType, Field, Schema, Unit};
+use ef_proto::connector::{JsonOptions, NonFinitePolicy, OnError};
+use ef_proto::schema::{DataType, Field, Schema, TimestampUnit};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 fn decoder(fields: &[(&str, DataType, bool)]) -> JsonDecoder {
     let fields = fields.iter().map(|(name, ty, nullable)| Field::new(*name, ty.clone(), *nullable)).collect();
-    JsonDecoder::new(&Schema::new(fields), &Json { on_error: OnError::Skip, ..Json::default() }).unwrap()
+    JsonDecoder::new(&Schema::new(fields), &JsonOptions { on_error: OnError::Skip, ..JsonOptions::default() }).unwrap()
 }
 
 /// All rows, and the errors as text, with their lines.
@@ -111,13 +111,13 @@ fn timestamps_are_sql_iso_or_epoch_millis() {
         "1773471540273",
         "\"1773471540273\"",
     ] {
-        let millis = one(DataType::Timestamp(Unit::Milli), text).unwrap();
+        let millis = one(DataType::Timestamp(TimestampUnit::Milli), text).unwrap();
         assert_eq!(millis.as_primitive::<TimestampMillisecondType>().value(0), at, "{text}");
-        let micros = one(DataType::TimestampLtz(Unit::Micro), text).unwrap();
+        let micros = one(DataType::TimestampLtz(TimestampUnit::Micro), text).unwrap();
         assert_eq!(micros.as_primitive::<TimestampMicrosecondType>().value(0), at * 1000, "{text}");
     }
     assert_eq!(
-        one(DataType::Timestamp(Unit::Milli), "true").unwrap_err(),
+        one(DataType::Timestamp(TimestampUnit::Milli), "true").unwrap_err(),
         "1: column \"c\": expected a timestamp, found true"
     );
 }
@@ -165,7 +165,7 @@ fn on_error_null_nulls_bad_values_and_rejects_only_invalid_records() {
         Field::new("bid", bid, true),
         Field::new("id", DataType::Int64, false),
     ];
-    let options = Json { on_error: OnError::Null, ..Json::default() };
+    let options = JsonOptions { on_error: OnError::Null, ..JsonOptions::default() };
     let mut decoder = JsonDecoder::new(&Schema::new(fields), &options).unwrap();
     let bid = |value: Value| json!([null, "s", value]);
     let cases = [
@@ -315,7 +315,7 @@ fn messages_and_lines_make_the_same_rows() {
 }
 
 /// The column `n` of every row, and the errors.
-fn numbers(options: Json, input: &str) -> (Vec<i64>, Vec<String>) {
+fn numbers(options: JsonOptions, input: &str) -> (Vec<i64>, Vec<String>) {
     let fields = [Field::new("n", DataType::Int64, false), Field::new("s", DataType::String, true)];
     let mut decoder = JsonDecoder::new(&Schema::new(fields.to_vec()), &options).unwrap();
     let (batch, errors) = decode_all(&mut decoder, input.as_bytes());
@@ -325,9 +325,9 @@ fn numbers(options: Json, input: &str) -> (Vec<i64>, Vec<String>) {
 #[test]
 fn a_line_may_hold_several_objects_or_an_array_of_them() {
     let input = "{\"n\":1}{\"n\":2} {\"n\":3}\n[[{\"n\":4}],[],[{\"n\":5}]]\n[]\n{\"n\":6},\n[{\"n\":7}] {\"n\":8}";
-    assert_eq!(numbers(Json::default(), input), ((1..=8).collect(), vec![]));
+    assert_eq!(numbers(JsonOptions::default(), input), ((1..=8).collect(), vec![]));
     // A line is accepted or rejected as a whole.
-    let skip = Json { on_error: OnError::Skip, ..Json::default() };
+    let skip = JsonOptions { on_error: OnError::Skip, ..JsonOptions::default() };
     let (found, errors) = numbers(skip, "{\"n\":1}\n[{\"n\":2},{\"n\":\"x\"}]\n{\"n\":3}{\"n\":4\n{\"n\":5}\n");
     assert_eq!(found, [1, 5]);
     assert!(errors[0].starts_with("2: column \"[1].n\": expected an integer"), "{errors:?}");
@@ -338,7 +338,7 @@ fn a_line_may_hold_several_objects_or_an_array_of_them() {
 fn the_rows_of_a_file_that_is_one_object_lie_in_its_array() {
     let text = json!({"channel": {"name": "roof"}, "feeds": [{"n": 1, "s": "a"}, {"n": 2}]});
     let fields = [Field::new("n", DataType::Int64, true), Field::new("name", DataType::String, true)];
-    let mut decoder = JsonDecoder::new(&Schema::new(fields.to_vec()), &Json::default()).unwrap();
+    let mut decoder = JsonDecoder::new(&Schema::new(fields.to_vec()), &JsonOptions::default()).unwrap();
     for (text, rows, notes) in [
         (text.to_string(), 2, 1),
         (format!("{text:#}"), 2, 1),
@@ -369,7 +369,7 @@ fn a_message_may_be_an_array_or_lines_of_objects() {
 fn records_lie_behind_a_path_and_have_the_fields_around_them() {
     let fields = ["site", "t", "id", "v"].map(|name| Field::new(name, DataType::String, true));
     let read = |path: &[&str], text: &str| {
-        let options = Json { records: path.iter().map(|key| key.to_string()).collect(), ..Json::default() };
+        let options = JsonOptions { records: path.iter().map(|key| key.to_string()).collect(), ..JsonOptions::default() };
         let mut decoder = JsonDecoder::new(&Schema::new(fields.to_vec()), &options).unwrap();
         decoder.decode_record(text.as_bytes(), &mut Nulled::default()).map_err(|error| error.to_string())?;
         let batch = decoder.take().unwrap();
@@ -399,7 +399,7 @@ fn senml_packs_are_resolved_as_in_rfc_8428() {
     let fields = types.map(|(name, ty)| Field::new(name, ty, true)).to_vec();
     let fields =
         [fields, vec![Field::new("bn", DataType::String, true), Field::new("vs", DataType::String, true)]].concat();
-    let options = Json { senml: true, ..Json::default() };
+    let options = JsonOptions { senml: true, ..JsonOptions::default() };
     let mut decoder = JsonDecoder::new(&Schema::new(fields), &options).unwrap();
     // A base value is added, times below 2^28 are relative to now, and a record without a value gives no row.
     let pack = r#"[{"bn":"urn:dev:","bt":1276020076.001,"bu":"A","bv":0.1,"n":"voltage","u":"V","v":120.1},
@@ -423,10 +423,10 @@ fn senml_packs_are_resolved_as_in_rfc_8428() {
 #[test]
 fn nan_and_infinity_follow_the_option() {
     let line = r#"{"i":1,"f":nan,"other":[-Infinity],"s":"x"}"#;
-    let read = |on_error: OnError, non_finite: Option<NonFinite>| {
+    let read = |on_error: OnError, non_finite: Option<NonFinitePolicy>| {
         let types = [("i", DataType::Int32), ("f", DataType::Float64), ("s", DataType::String)];
         let fields = types.map(|(name, ty)| Field::new(name, ty, true)).to_vec();
-        let options = Json { on_error, non_finite, ..Json::default() };
+        let options = JsonOptions { on_error, non_finite, ..JsonOptions::default() };
         let mut decoder = JsonDecoder::new(&Schema::new(fields), &options).unwrap();
         let decoded = decoder.decode(line.as_bytes(), true);
         let batch = decoder.take().unwrap();
@@ -439,13 +439,13 @@ fn nan_and_infinity_follow_the_option() {
             }
         }
     };
-    assert_eq!(read(OnError::Fail, Some(NonFinite::Keep)), Ok((Some(true), 0)));
-    assert_eq!(read(OnError::Fail, Some(NonFinite::Null)), Ok((None, 0)));
+    assert_eq!(read(OnError::Fail, Some(NonFinitePolicy::Keep)), Ok((Some(true), 0)));
+    assert_eq!(read(OnError::Fail, Some(NonFinitePolicy::Null)), Ok((None, 0)));
     assert_eq!(read(OnError::Null, None), Ok((None, 1)));
     let error = read(OnError::Fail, None).unwrap_err();
     assert_eq!(error, "column \"f\": expected a number, found nan, which 'json.nan' = 'null' or 'keep' accepts");
     for (text, bits) in [("-inf", f64::NEG_INFINITY), ("Infinity", f64::INFINITY), ("+INF", f64::INFINITY)] {
-        let options = Json { non_finite: Some(NonFinite::Keep), ..Json::default() };
+        let options = JsonOptions { non_finite: Some(NonFinitePolicy::Keep), ..JsonOptions::default() };
         let fields = vec![Field::new("f", DataType::Float64, true)];
         let mut decoder = JsonDecoder::new(&Schema::new(fields), &options).unwrap();
         let (batch, errors) = decode_all(&mut decoder, format!("{{\"f\":{text}}}").as_bytes());

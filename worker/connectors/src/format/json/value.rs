@@ -8,7 +8,7 @@ use super::cursor::{Cursor, POW10};
 use super::keys::Keys;
 use crate::format::records::{Parse, Problem, problem};
 use crate::time::civil;
-use ef_proto::connector::NonFinite;
+use ef_proto::connector::NonFinitePolicy;
 use std::collections::HashMap;
 
 /// Floats are exact for integers up to this one, and for powers of ten up to 10^22 (10^10). Their quotient is then the
@@ -273,9 +273,9 @@ fn non_finite(column: &mut Column, cursor: &mut Cursor) -> Parse<bool> {
         return Ok(false);
     };
     match wanted {
-        NonFinite::Null if column.nullable => column.nulls(1),
-        NonFinite::Null => return Err(problem("null, and the column is NOT NULL")),
-        NonFinite::Keep => return Ok(scalar::append(column, name.as_bytes())),
+        NonFinitePolicy::Null if column.nullable => column.nulls(1),
+        NonFinitePolicy::Null => return Err(problem("null, and the column is NOT NULL")),
+        NonFinitePolicy::Keep => return Ok(scalar::append(column, name.as_bytes())),
     }
     Ok(true)
 }

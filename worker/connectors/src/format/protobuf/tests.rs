@@ -5,8 +5,8 @@ use crate::format::decode::{DecodeError, Decoder, Nulled};
 use crate::format::decoder;
 use crate::format::encode::{encoder, view};
 use arrow_array::RecordBatch;
-use ef_proto::connector::{Format, Json, OnError, Protobuf, protobuf};
-use ef_proto::schema::{DataType, Field, Schema, Unit};
+use ef_proto::connector::{TableFormat, JsonOptions, OnError, ProtobufOptions, protobuf};
+use ef_proto::schema::{DataType, Field, Schema, TimestampUnit};
 use proptest::prelude::*;
 use prost::Message as _;
 use prost_reflect::{
@@ -91,8 +91,8 @@ fn descriptor_set(source: &str) -> Vec<u8> {
     compiler.encode_file_descriptor_set()
 }
 
-fn options(source: &str, message: &str) -> Protobuf {
-    Protobuf {
+fn options(source: &str, message: &str) -> ProtobufOptions {
+    ProtobufOptions {
         on_error: OnError::Skip,
         message: message.into(),
         descriptor: protobuf::prune(&descriptor_set(source), message).expect("the message is there"),
@@ -169,8 +169,8 @@ fn old() -> Schema {
     ])
 }
 
-fn reader(options: &Protobuf, schema: &Schema) -> Box<dyn Decoder> {
-    decoder(&Format::Protobuf(options.clone()), schema).expect("the columns fit")
+fn reader(options: &ProtobufOptions, schema: &Schema) -> Box<dyn Decoder> {
+    decoder(&TableFormat::Protobuf(options.clone()), schema).expect("the columns fit")
 }
 
 fn read(decoder: &mut dyn Decoder, payload: &[u8]) -> Result<usize, Box<DecodeError>> {
@@ -179,7 +179,7 @@ fn read(decoder: &mut dyn Decoder, payload: &[u8]) -> Result<usize, Box<DecodeEr
 
 /// Rows as JSON objects.
 fn shown(batch: &RecordBatch, schema: &Schema) -> Vec<Value> {
-    let json = Format::Json(Json::default());
+    let json = TableFormat::Json(JsonOptions::default());
     let mut out = Vec::new();
     encoder(&json, schema, false).unwrap().encode(batch, &mut out).unwrap();
     String::from_utf8(out).unwrap().lines().map(|line| serde_json::from_str(line).unwrap()).collect()
@@ -344,7 +344,7 @@ fn what_is_written_reads_back_here_and_in_the_oracle() {
     }
     let batch = decoder.take().unwrap();
     let (mut out, mut ends) = (Vec::new(), Vec::new());
-    encoder(&Format::Protobuf(options), &schema, false).unwrap().encode_rows(&batch, &mut out, &mut ends).unwrap();
+    encoder(&TableFormat::Protobuf(options), &schema, false).unwrap().encode_rows(&batch, &mut out, &mut ends).unwrap();
     let mut start = 0;
     for (row, (end, expected)) in ends.iter().zip(shown(&batch, &schema)).enumerate() {
         assert_eq!(read(decoder.as_mut(), &out[start..*end]), Ok(1), "row {row}");
@@ -363,7 +363,7 @@ fn a_field_that_was_not_set_is_null_or_its_default() {
     assert_eq!(read(decoder.as_mut(), &[]), Ok(1));
     let nulls = shown(&decoder.take().unwrap(), &schema);
     assert!(nulls[0].as_object().unwrap().values().all(Value::is_null), "{nulls:?}");
-    let mut decoder = reader(&Protobuf { read_defaults: true, ..plain.clone() }, &schema);
+    let mut decoder = reader(&ProtobufOptions { read_defaults: true, ..plain.clone() }, &schema);
     assert_eq!(read(decoder.as_mut(), &[]), Ok(1));
     let expected = json!({"id": 0, "name": "no\"name", "raw": "YQH/eg==", "kind": "BIG", "ratio": -1.5, "u": 4000000000u64,
         "on": true, "list": [], "inner": {"n": -3}});
@@ -380,7 +380,7 @@ fn a_field_that_was_not_set_is_null_or_its_default() {
 
 #[test]
 fn timestamps_become_timestamps() {
-    let schema = Schema::new(vec![field("at", DataType::TimestampLtz(Unit::Micro))]);
+    let schema = Schema::new(vec![field("at", DataType::TimestampLtz(TimestampUnit::Micro))]);
     let options = options(PROTO3, "shop.v1.Order");
     let mut decoder = reader(&options, &schema);
     let descriptor = descriptor(PROTO3, "shop.v1.Order");
@@ -400,7 +400,7 @@ fn timestamps_become_timestamps() {
     let found: Vec<String> = shown(&batch, &schema).iter().map(|row| row["at"].as_str().unwrap().to_owned()).collect();
     assert_eq!(found, ["2026-03-14 06:59:00.273000Z", "1970-01-01 00:00:00.000000Z", "1969-12-31 23:59:59.999999Z"]);
     let (mut out, mut ends) = (Vec::new(), Vec::new());
-    encoder(&Format::Protobuf(options), &schema, false).unwrap().encode_rows(&batch, &mut out, &mut ends).unwrap();
+    encoder(&TableFormat::Protobuf(options), &schema, false).unwrap().encode_rows(&batch, &mut out, &mut ends).unwrap();
     assert_eq!(&out[..ends[0]], message(1_773_471_540, 273_000_000).as_slice());
     let error = read(decoder.as_mut(), &message(0, -1)).unwrap_err();
     assert!(error.to_string().starts_with("column \"at\": 0 s and -1 ns"), "{error}");
@@ -480,13 +480,13 @@ fn null_in_a_list_of_strings_is_the_literal() {
         field("tags", array(DataType::String)),
         field("stock", map(DataType::String, DataType::Int32)),
     ]);
-    let json = Format::Json(Json::default());
+    let json = TableFormat::Json(JsonOptions::default());
     let mut lines = decoder(&json, &schema).unwrap();
     lines.decode(br#"{"tags":["a",null],"stock":{"x":null}}"#, true);
     let options = options(PROTO3, "shop.v1.Order");
     let mut out = Vec::new();
     let batch = lines.take().unwrap();
-    encoder(&Format::Protobuf(options.clone()), &schema, false)
+    encoder(&TableFormat::Protobuf(options.clone()), &schema, false)
         .unwrap()
         .encode_rows(&batch, &mut out, &mut vec![])
         .unwrap();

@@ -3,7 +3,7 @@
 use crate::format::records::{Parse, Problem, problem};
 use crate::format::varint;
 pub(crate) use crate::format::varint::{unzigzag, write as write_varint, zigzag};
-use ef_proto::connector::protobuf::Kind;
+use ef_proto::connector::protobuf::ProtobufType;
 
 pub const VARINT: u8 = 0;
 pub const FIXED64: u8 = 1;
@@ -14,11 +14,11 @@ pub const FIXED32: u8 = 5;
 
 /// The wire type of one value of this kind.
 #[inline(always)]
-pub const fn type_of(kind: &Kind) -> u8 {
+pub const fn type_of(kind: &ProtobufType) -> u8 {
     match kind {
-        Kind::Double | Kind::Fixed64 | Kind::Sfixed64 => FIXED64,
-        Kind::Float | Kind::Fixed32 | Kind::Sfixed32 => FIXED32,
-        Kind::String | Kind::Bytes | Kind::Message(_) | Kind::Timestamp => SPAN,
+        ProtobufType::Double | ProtobufType::Fixed64 | ProtobufType::Sfixed64 => FIXED64,
+        ProtobufType::Float | ProtobufType::Fixed32 | ProtobufType::Sfixed32 => FIXED32,
+        ProtobufType::String | ProtobufType::Bytes | ProtobufType::Message(_) | ProtobufType::Timestamp => SPAN,
         _ => VARINT,
     }
 }

@@ -5,16 +5,16 @@ use crate::format::decode::{Nulled, Stop};
 use crate::format::decoder;
 use crate::format::encode::encoder;
 use arrow_array::*;
-use ef_proto::connector::{self, Format, OnError};
+use ef_proto::connector::{self, TableFormat, OnError};
 use ef_proto::schema::{DataType, Field, Schema};
 use std::sync::Arc;
 
-fn raw(big_endian: bool) -> Format {
-    Format::Raw(connector::Raw { on_error: OnError::Skip, big_endian, text: Some(false) })
+fn raw(big_endian: bool) -> TableFormat {
+    TableFormat::Raw(connector::RawOptions { on_error: OnError::Skip, big_endian, text: Some(false) })
 }
 
-fn written_out() -> Format {
-    Format::Raw(connector::Raw { on_error: OnError::Skip, big_endian: true, text: Some(true) })
+fn written_out() -> TableFormat {
+    TableFormat::Raw(connector::RawOptions { on_error: OnError::Skip, big_endian: true, text: Some(true) })
 }
 
 fn table(ty: DataType, nullable: bool) -> Schema {

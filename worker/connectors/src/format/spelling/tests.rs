@@ -2,10 +2,10 @@
 
 use super::*;
 
-const MILLI: Unit = Unit::Milli;
+const MILLI: TimestampUnit = TimestampUnit::Milli;
 
 fn by(order: Option<DateOrder>, unit: Option<EpochUnit>) -> Spelling {
-    Spelling::new("json", connector::Spelling { date_order: order, epoch_unit: unit })
+    Spelling::new("json", connector::TimeParseOptions { date_order: order, epoch_unit: unit })
 }
 
 /// The timestamp as `efctl` shows it.

@@ -65,14 +65,14 @@ fn request(stream: &TcpStream) -> Option<String> {
     Some(format!("{first}{auth} {}", String::from_utf8_lossy(&body)).trim().to_owned())
 }
 
-fn options(url: &str, auth: RegistryAuth) -> AvroConfluent {
-    let avro = ef_proto::connector::Avro { on_error: ef_proto::connector::OnError::Fail, legacy_timestamps: true };
-    AvroConfluent { avro, url: url.into(), subject: Some("a/b-value".into()), auth }
+fn options(url: &str, auth: SchemaRegistryAuth) -> AvroConfluentOptions {
+    let avro = ef_proto::connector::AvroOptions { on_error: ef_proto::connector::OnError::Fail, legacy_timestamps: true };
+    AvroConfluentOptions { avro, url: url.into(), subject: Some("a/b-value".into()), auth }
 }
 
 /// Opens a client that does not pause between retries for an unknown id.
 fn open(url: &str) -> Result<Http> {
-    Http::open(&options(url, RegistryAuth::None), &place(), OPEN).map(|http| Http { pause: |_| {}, ..http })
+    Http::open(&options(url, SchemaRegistryAuth::None), &place(), OPEN).map(|http| Http { pause: |_| {}, ..http })
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn schema_not_yet_replicated_is_waited_for() {
 fn unreachable_registry_is_named_at_job_start() {
     let gone = Nobody::here();
     let error = open(&format!("http://{}", gone.address)).err().expect("nobody is there");
-    assert_eq!(error.code, Code::Unavailable);
+    assert_eq!(error.code, ErrorCode::Unavailable);
     let expected = format!("table `t`: schema registry http://{}: ", gone.address);
     assert!(error.message.starts_with(&expected) && error.message.contains("refused"), "{}", error.message);
 }
@@ -129,9 +129,9 @@ fn denied_registry_address_is_not_contacted() {
     let closed = Guard { denies_private: true };
     let by_name = server.url.replace("127.0.0.1", "localhost");
     for url in [server.url.as_str(), by_name.as_str()] {
-        let error = Http::open(&options(url, RegistryAuth::None), &place(), closed).err().expect("it is denied");
+        let error = Http::open(&options(url, SchemaRegistryAuth::None), &place(), closed).err().expect("it is denied");
         let expected = "which this worker does not speak to";
-        assert!(error.code == Code::Invalid && error.message.contains(expected), "{}", error.message);
+        assert!(error.code == ErrorCode::Invalid && error.message.contains(expected), "{}", error.message);
     }
     assert!(server.heard.lock().unwrap().is_empty());
 }
@@ -159,13 +159,13 @@ fn credentials_come_from_secrets_and_rejection_is_reported() {
         false => (401, "{}".into()),
     });
     let error = open(&server.url).err().expect("without credentials");
-    assert!(error.code == Code::Invalid && error.message.contains("401"), "{}", error.message);
+    assert!(error.code == ErrorCode::Invalid && error.message.contains("401"), "{}", error.message);
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("registry"), "u:p\n").unwrap();
     let place = Place { secrets: Secrets::new(Some(folder.path().to_path_buf())), ..place() };
-    let user = ef_proto::secret::Template::parse("${secret:registry}").unwrap();
-    assert!(Http::open(&options(&server.url, RegistryAuth::Basic(user.clone())), &place, OPEN).is_ok());
+    let user = ef_proto::secret::SecretTemplate::parse("${secret:registry}").unwrap();
+    assert!(Http::open(&options(&server.url, SchemaRegistryAuth::Basic(user.clone())), &place, OPEN).is_ok());
     std::fs::write(folder.path().join("registry"), "u").unwrap();
-    let error = Http::open(&options(&server.url, RegistryAuth::Basic(user)), &place, OPEN).err().unwrap();
+    let error = Http::open(&options(&server.url, SchemaRegistryAuth::Basic(user)), &place, OPEN).err().unwrap();
     assert!(error.message.contains("user:password"), "{}", error.message);
 }

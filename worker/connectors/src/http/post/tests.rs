@@ -7,7 +7,7 @@ use crate::delivery::Carrier;
 use crate::delivery::web::Verdict;
 use crate::stdout::tests::place;
 use crate::testing::Nobody;
-use ef_proto::secret::Template;
+use ef_proto::secret::SecretTemplate;
 
 const OPEN: Guard = Guard { denies_private: false };
 
@@ -16,7 +16,7 @@ fn request(body: &str) -> Request {
     batch.push(body.as_bytes()).into_iter().flatten().next().expect("a row is a request")
 }
 
-fn outcome(options: &HttpSink) -> Outcome {
+fn outcome(options: &HttpSinkOptions) -> Outcome {
     poster(options, &place(), OPEN).expect("it opens").carry(&mut request("{}"))
 }
 
@@ -46,9 +46,9 @@ fn statuses_decide() {
 fn request_has_the_rows_the_headers_and_a_key() {
     let (url, said) = service(|_, _| ok());
     let (place, _directory) = place_with("hunter2");
-    let header = |name: &str, value: &str| (name.to_owned(), Template::parse(value).expect("well-formed"));
+    let header = |name: &str, value: &str| (name.to_owned(), SecretTemplate::parse(value).expect("well-formed"));
     let headers = vec![header("Authorization", "Bearer ${secret:token}"), header("X-Plant", "a")];
-    let options = HttpSink { headers, ..options(&format!("{url}?x=1")) };
+    let options = HttpSinkOptions { headers, ..options(&format!("{url}?x=1")) };
     let mut request = request("{\"a\":1}");
     let mut hook = poster(&options, &place, OPEN).expect("it opens");
     assert!(matches!(hook.carry(&mut request), Outcome::Delivered));
@@ -79,7 +79,7 @@ fn temporary_errors_are_retried_and_permanent_ones_reported() {
         let (url, said) = service(move |_, _| does.clone());
         let defaults = options(&url);
         let request_timeout_ms = if waits { 1_000 } else { defaults.request_timeout_ms };
-        let options = HttpSink { request_timeout_ms, ..defaults };
+        let options = HttpSinkOptions { request_timeout_ms, ..defaults };
         match (outcome(&options), again) {
             (Outcome::Retry { why, after_ms }, Some(expected_ms)) => {
                 assert!(why.contains(expected) && after_ms == expected_ms, "{expected}: {why} {after_ms:?}");
@@ -121,7 +121,7 @@ fn conflict_after_an_unanswered_attempt_is_retried() {
 #[test]
 fn conflict_is_a_refusal_where_no_key_is_sent() {
     let (url, _said) = service(|count, _| if count == 0 { Does::HangsUp } else { Does::Says(409, "", String::new()) });
-    let options = HttpSink { idempotency_header: None, ..options(&url) };
+    let options = HttpSinkOptions { idempotency_header: None, ..options(&url) };
     let mut hook = poster(&options, &place(), OPEN).expect("it opens");
     assert!(matches!(hook.carry(&mut request("{}")), Outcome::Retry { .. }));
     assert!(matches!(hook.carry(&mut request("{}")), Outcome::Failed(_)));
@@ -130,7 +130,7 @@ fn conflict_is_a_refusal_where_no_key_is_sent() {
 #[test]
 fn refused_rows_are_dropped_only_if_configured() {
     let (url, _said) = service(|_, _| Does::Says(422, "", "bad".into()));
-    let options = HttpSink { on_client_error: OnClientError::Drop, ..options(&url) };
+    let options = HttpSinkOptions { on_client_error: OnClientError::Drop, ..options(&url) };
     match outcome(&options) {
         Outcome::Refused { rows: 1, why } => assert!(why.contains("422 Unprocessable Entity: bad"), "{why}"),
         other => panic!("{other:?}"),
@@ -147,8 +147,8 @@ fn unreachable_service_is_retried() {
 fn secrets_are_masked_even_if_the_service_echoes_them() {
     let (url, _said) = service(|_, got| Does::Says(403, "", format!("{} {:?}", got.line, got.headers)));
     let (place, _directory) = place_with("hunter2");
-    let header = ("Authorization".to_owned(), Template::parse("Bearer ${secret:token}").expect("well-formed"));
-    let options = HttpSink { headers: vec![header], ..options(&format!("{url}/${{secret:token}}")) };
+    let header = ("Authorization".to_owned(), SecretTemplate::parse("Bearer ${secret:token}").expect("well-formed"));
+    let options = HttpSinkOptions { headers: vec![header], ..options(&format!("{url}/${{secret:token}}")) };
     let mut hook = poster(&options, &place, OPEN).expect("it opens");
     let Outcome::Failed(error) = hook.carry(&mut request("{}")) else { panic!("403 is final") };
     assert!(error.message.contains("403") && error.message.contains("${secret:token}"), "{error}");

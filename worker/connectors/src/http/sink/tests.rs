@@ -5,7 +5,7 @@ use super::*;
 use crate::Sink;
 use crate::stdout::tests::place;
 use arrow_array::{ArrayRef, Int64Array};
-use ef_proto::connector::{Format, HttpBody, Json, OnClientError, SinkConnector};
+use ef_proto::connector::{TableFormat, HttpBody, JsonOptions, OnClientError, SinkConnector};
 use ef_proto::schema::{DataType, Field};
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,16 +14,16 @@ fn schema() -> Schema {
     Schema::new(vec![Field::new("n", DataType::Int64, true)])
 }
 
-fn open(options: Options) -> BatchSink<HttpSink> {
-    let json = Json::default();
+fn open(options: Options) -> BatchSink<HttpSinkOptions> {
+    let json = JsonOptions::default();
     let sink = plan::Sink {
         table: "t".into(),
         connector: SinkConnector::Http(options.clone()),
-        format: Some(Format::Json(json)),
+        format: Some(TableFormat::Json(json)),
         changelog: false,
         keys: vec![],
     };
-    HttpSink::open(&options, &sink, &schema(), &place(), None).expect("it opens")
+    HttpSinkOptions::open(&options, &sink, &schema(), &place(), None).expect("it opens")
 }
 
 fn rows(numbers: std::ops::Range<i64>) -> RecordBatch {

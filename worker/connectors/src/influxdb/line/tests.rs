@@ -5,7 +5,7 @@ use crate::connector::Table;
 use crate::delivery::testing::{options, schema};
 use crate::influxdb::options::parse;
 use arrow_array::{ArrayRef, BooleanArray, Float64Array, Int64Array, StringArray, TimestampMicrosecondArray};
-use ef_proto::schema::{DataType, Unit};
+use ef_proto::schema::{DataType, TimestampUnit};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -127,7 +127,7 @@ struct Row {
 
 /// An encoder with the tags `tag` and `a ,=b`; the other columns are fields.
 fn lines(server: Option<&str>) -> (Lines, Schema) {
-    let (text, ts) = (DataType::String, DataType::Timestamp(Unit::Micro));
+    let (text, ts) = (DataType::String, DataType::Timestamp(TimestampUnit::Micro));
     let columns = [
         ("tag", text.clone()),
         ("a ,=b", text.clone()),

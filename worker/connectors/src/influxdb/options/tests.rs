@@ -6,7 +6,7 @@ use crate::influxdb::InfluxDb;
 use ef_proto::schema::Schema;
 
 fn columns() -> Schema {
-    let ts = DataType::Timestamp(Unit::Milli);
+    let ts = DataType::Timestamp(TimestampUnit::Milli);
     schema(&[("site", DataType::String), ("id", DataType::Int64), ("ts", ts), ("v", DataType::Float64)])
 }
 
@@ -60,7 +60,7 @@ fn what_does_not_fit_is_refused_with_key_found_and_expected() {
         assert!(message.contains(expected) && !message.contains("hunter2"), "{expected}: {message}");
     }
     let columns =
-        schema(&[("ts", DataType::Timestamp(Unit::Nano)), ("n", DataType::Decimal { precision: 16, scale: 2 })]);
+        schema(&[("ts", DataType::Timestamp(TimestampUnit::Nano)), ("n", DataType::Decimal { precision: 16, scale: 2 })]);
     let table = Table { columns: &columns, ..without };
     let message = refusal(&InfluxDb, &table, &[("url", "http://h"), ("tags", "")]).expect("it would be rounded");
     assert!(message.contains("column `n`: a field holds 15 digits"), "{message}");

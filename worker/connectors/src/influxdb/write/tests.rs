@@ -7,7 +7,7 @@ use crate::http::testing::{Does, Got, ok, place_with, service};
 use crate::influxdb::InfluxDb;
 use arrow_array::{ArrayRef, Int64Array, RecordBatch, TimestampMillisecondArray};
 use ef_proto::ids::Epoch;
-use ef_proto::schema::{DataType, Unit};
+use ef_proto::schema::{DataType, TimestampUnit};
 use std::sync::Arc;
 
 /// Writes points 1 to 5 and waits. Returns the received requests, the number of dropped rows, and the error.
@@ -16,7 +16,7 @@ fn write(
     more: &[(&str, &str)],
 ) -> (Vec<Got>, u64, Option<String>) {
     let (url, said) = service(does);
-    let columns = schema(&[("n", DataType::Int64), ("ts", DataType::Timestamp(Unit::Milli))]);
+    let columns = schema(&[("n", DataType::Int64), ("ts", DataType::Timestamp(TimestampUnit::Milli))]);
     let table = Table { name: "t", columns: &columns, primary_key: &["ts".to_owned()], changelog: false };
     let (place, _directory) = place_with("hunter2");
     let pairs = [&[("url", url.as_str())][..], more].concat();

@@ -9,7 +9,7 @@ use super::slot::{Action, Event, Outcome, Slot};
 use super::spool::Segment;
 use super::transaction::Transactions;
 use crate::Published;
-use crate::error::{Code, Error, Result};
+use crate::error::{ErrorCode, Error, Result};
 use crate::sync::{lock, unpoisoned};
 use ef_proto::ids::Epoch;
 use std::collections::VecDeque;
@@ -107,7 +107,7 @@ impl Committer {
             of_thread.run(&mut targets);
         };
         // The thread ends soon after the stop flag is set. The task does not join it, because it may be waiting for a broker.
-        thread.spawn(run).map_err(|e| Error::new(Code::Unavailable, format!("cannot start a thread: {e}")))?;
+        thread.spawn(run).map_err(|e| Error::new(ErrorCode::Unavailable, format!("cannot start a thread: {e}")))?;
         Ok(Committer { shared })
     }
 
@@ -131,7 +131,7 @@ impl Committer {
                 return Ok(());
             }
             if left.load(Ordering::Relaxed) {
-                return Err(Error::new(Code::Unavailable, "the task was cancelled while it waited for Kafka"));
+                return Err(Error::new(ErrorCode::Unavailable, "the task was cancelled while it waited for Kafka"));
             }
             state = unpoisoned(self.shared.changed.wait_timeout(state, Duration::from_millis(20))).0;
         }
@@ -210,7 +210,7 @@ impl Shared {
                         slot.topic,
                         marker_group(&slot.id),
                     );
-                    return self.fail(state, Error::new(Code::Conflict, message));
+                    return self.fail(state, Error::new(ErrorCode::Conflict, message));
                 }
                 Outcome::Rewound { restored, found } => {
                     let message = format!(
@@ -219,7 +219,7 @@ impl Shared {
                          'sink.allow-output-rewind' to 'true'",
                         slot.id, slot.topic
                     );
-                    return self.fail(state, Error::new(Code::Conflict, message));
+                    return self.fail(state, Error::new(ErrorCode::Conflict, message));
                 }
             }
             if slot.is_done_with(permitted) {

@@ -6,7 +6,7 @@ use super::refusal::Refusal;
 use crate::error::Error;
 use crate::metrics::Reporter;
 use crate::sync::lock;
-use ef_proto::rpc::ObstacleKind;
+use ef_proto::rpc::SubtaskStallKind;
 use rdkafka::client::ClientContext;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::message::{DeliveryResult, Message};
@@ -75,7 +75,7 @@ impl Whose {
     /// Reports to the user why rows wait.
     pub fn tell(&self, why: &str) {
         self.server
-            .meets(ObstacleKind::Server, format!("Kafka: {}", why.trim_start_matches(&format!("{}: ", self.name))));
+            .meets(SubtaskStallKind::Server, format!("Kafka: {}", why.trim_start_matches(&format!("{}: ", self.name))));
     }
 
     /// The error of a call that timed out, with the client's last report.

@@ -45,11 +45,11 @@ use budget::Budget;
 use committer::{Committer, Owned, State};
 use deliveries::{Deliveries, Whose};
 use direct::Direct;
-use ef_proto::checkpoint::{Layout, StateFile};
-use ef_proto::connector::kafka::For;
-use ef_proto::connector::{DeliveryGuarantee, KafkaSink};
+use ef_proto::checkpoint::{KeyedStateLayout, StateFile};
+use ef_proto::connector::kafka::KafkaClientKind;
+use ef_proto::connector::{DeliveryGuarantee, KafkaSinkOptions};
 use ef_proto::ids::Epoch;
-use ef_proto::rpc::ObstacleKind;
+use ef_proto::rpc::SubtaskStallKind;
 use ef_proto::schema::Schema;
 use mark::Mark;
 use producer::{Partitions, batch_bytes, number};
@@ -82,7 +82,7 @@ const INLINE_BYTES_MAX: usize = 1 << 20;
 /// Opens a subtask. `schema` excludes `_op`; `changelog`: batches have that column. `patience`: how long a restored job
 /// waits for a broker at its start; None: it starts without one. `bugs`: planted bugs for tests.
 pub fn sink(
-    options: &KafkaSink,
+    options: &KafkaSinkOptions,
     schema: &Schema,
     changelog: bool,
     place: &Place,
@@ -91,7 +91,7 @@ pub fn sink(
     &bugs::Bugs { commit_early, kafka: bugs, .. }: &bugs::Bugs,
 ) -> Result<Box<dyn Sink>> {
     let patience = if restore.permit.is_none() { Some(START) } else { patience };
-    let config = client::config(&options.client, For::Producer, &place.secrets)?;
+    let config = client::config(&options.client, KafkaClientKind::Producer, &place.secrets)?;
     let (mut producer, bytes_max) = producer::complete(config);
     let rows = Rows::new(options, schema, changelog, bytes_max, place)?;
     let whose = Whose {
@@ -113,7 +113,7 @@ pub fn sink(
     // Within a transaction, sends are retried until the transaction ends.
     producer.set("acks", "all");
     let fresh = Fresh { budget: Budget::new(transaction_ms), tolerance: Tolerance::new(batch_bytes(&producer)), bugs };
-    let consumer = client::config(&options.client, For::Consumer, &place.secrets)?;
+    let consumer = client::config(&options.client, KafkaClientKind::Consumer, &place.secrets)?;
     let held = Held::default();
     let directory = place.scratch.join("spool");
     let (mut slots, permitted) = owned(options, &restore, &directory, &held, place, fresh)?;
@@ -245,8 +245,8 @@ impl ExactlyOnce {
             return Ok(());
         }
         match disk_is_full() {
-            true => self.shortage.meets(ObstacleKind::Disk, self.room.shortage()),
-            false => self.shortage.meets(ObstacleKind::Room, "too many rows wait for Kafka ('sink.spool.max-size')"),
+            true => self.shortage.meets(SubtaskStallKind::Disk, self.room.shortage()),
+            false => self.shortage.meets(SubtaskStallKind::Room, "too many rows wait for Kafka ('sink.spool.max-size')"),
         }
         let waited = self.committer.wait(&self.left, |state| !is_full() || !state.is_sending());
         self.shortage.clear();
@@ -256,7 +256,7 @@ impl ExactlyOnce {
 
 /// The checkpoint's slots that this subtask takes over, and the checkpoint's epoch.
 fn owned(
-    options: &KafkaSink,
+    options: &KafkaSinkOptions,
     restore: &SinkRestore<'_>,
     directory: &Path,
     held: &Held,
@@ -330,7 +330,7 @@ impl Sink for ExactlyOnce {
         }
         // Only the subtask's own slot gets new rows; slots that were taken over do not.
         let own = state.slots.iter_mut().find(|slot| !slot.inherited);
-        let own = own.ok_or_else(|| Error::new(crate::error::Code::Internal, "a kafka sink without a slot"))?;
+        let own = own.ok_or_else(|| Error::new(crate::error::ErrorCode::Internal, "a kafka sink without a slot"))?;
         if let Some(segment) = segment {
             own.add(segment);
         }
@@ -377,7 +377,7 @@ impl Sink for ExactlyOnce {
         let staged = Staged {
             sequence: self.sequence,
             db_uid: self.uid.clone(),
-            layout: Layout::Entries,
+            layout: KeyedStateLayout::Entries,
             key_groups: 0..0,
             files,
             directory: None,

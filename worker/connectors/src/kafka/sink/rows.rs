@@ -6,7 +6,7 @@ use crate::format::encode::{Encoder, row_kinds};
 use crate::{Place, formats};
 use arrow_array::{Array, RecordBatch};
 use arrow_buffer::NullBuffer;
-use ef_proto::connector::{Format, KafkaSink};
+use ef_proto::connector::{TableFormat, KafkaSinkOptions};
 use ef_proto::schema::{Field, RowKind, Schema};
 
 pub struct Rows {
@@ -35,7 +35,7 @@ struct Part {
 
 impl Part {
     fn new(
-        format: &Format,
+        format: &TableFormat,
         schema: Schema,
         columns: Option<Vec<usize>>,
         changelog: bool,
@@ -43,7 +43,7 @@ impl Part {
     ) -> Result<Part> {
         let encoder = formats::encoder(format, &schema, changelog, place)?;
         let only = columns.as_ref().map_or(Some(0), |columns| columns.first().copied());
-        let raw = only.filter(|_| matches!(format, Format::Raw(_)));
+        let raw = only.filter(|_| matches!(format, TableFormat::Raw(_)));
         Ok(Part { columns, encoder, buffer: Vec::new(), ends: Vec::new(), raw, nulls: None })
     }
 
@@ -69,7 +69,7 @@ impl Part {
 
 impl Rows {
     /// `schema` excludes `_op`; `changelog`: batches have that column.
-    pub fn new(options: &KafkaSink, schema: &Schema, changelog: bool, bytes_max: usize, place: &Place) -> Result<Rows> {
+    pub fn new(options: &KafkaSinkOptions, schema: &Schema, changelog: bool, bytes_max: usize, place: &Place) -> Result<Rows> {
         let table = &place.table;
         let at = |name: &String| {
             let found = schema.index_of(name);

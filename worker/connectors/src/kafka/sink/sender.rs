@@ -8,7 +8,7 @@ use super::producer::{Partitions, batch_bytes, partition_count, send};
 use super::record::Record;
 use super::refusal::Tolerance;
 use super::{START, client};
-use crate::error::{Code, Error, Result};
+use crate::error::{ErrorCode, Error, Result};
 use ef_proto::connector::SinkPartitioner;
 use rdkafka::config::ClientConfig;
 use rdkafka::error::KafkaError;
@@ -154,7 +154,7 @@ impl Sender {
 
     fn stay(&self) -> Result<()> {
         match self.left.load(Ordering::Relaxed) {
-            true => Err(Error::new(Code::Unavailable, "the task was cancelled while it waited for Kafka")),
+            true => Err(Error::new(ErrorCode::Unavailable, "the task was cancelled while it waited for Kafka")),
             false => Ok(()),
         }
     }

@@ -18,7 +18,7 @@
 use super::budget::Budget;
 use super::mark::{Mark, Part};
 use crate::bugs::KafkaBugs as Bugs;
-use ef_proto::connector::MarkerLost;
+use ef_proto::connector::MarkerLostPolicy;
 use std::collections::VecDeque;
 use std::fmt;
 
@@ -113,7 +113,7 @@ pub struct Slot {
     settled: bool,
     /// The epoch of the restored checkpoint, until the marker in Kafka has been compared with it.
     unchecked: Option<u64>,
-    on_lost: MarkerLost,
+    on_lost: MarkerLostPolicy,
     /// Rows up to this epoch may be in Kafka already, sent by another producer.
     sent: Option<u64>,
     /// Size of the next transaction.
@@ -126,7 +126,7 @@ pub struct Slot {
 
 impl Slot {
     /// `committed`: the marker as the checkpoint has it.
-    pub fn new(committed: Option<Mark>, on_lost: MarkerLost, budget: Budget, bugs: Bugs) -> Slot {
+    pub fn new(committed: Option<Mark>, on_lost: MarkerLostPolicy, budget: Budget, bugs: Bugs) -> Slot {
         Slot {
             phase: Phase::Cold,
             pending: VecDeque::new(),
@@ -295,17 +295,17 @@ impl Slot {
                 // No other producer can have sent rows newer than `sent`.
                 let doubtful = self.sent.filter(|sent| self.may_send(*sent));
                 match (doubtful, self.on_lost) {
-                    (Some(_), MarkerLost::Fail) => {
+                    (Some(_), MarkerLostPolicy::Fail) => {
                         (self.phase, self.settled) = (Phase::Cold, false);
                         return Outcome::MarkerLost { known, found };
                     }
-                    (Some(sent), MarkerLost::AssumeCommitted) => {
+                    (Some(sent), MarkerLostPolicy::AssumeCommitted) => {
                         let stored = self.stored(Mark::whole(sent));
                         // From here on the marker in Kafka is authoritative.
                         self.committed = found;
                         return stored;
                     }
-                    (Some(_), MarkerLost::AssumeLost) | (None, _) => self.committed = found,
+                    (Some(_), MarkerLostPolicy::AssumeLost) | (None, _) => self.committed = found,
                 }
                 Outcome::Nothing
             }

@@ -7,7 +7,7 @@ use super::deliveries::{Deliveries, Failed, Whose, marker_group};
 use super::mark::{Mark, Part};
 use super::producer::{Partitions, number, partition_count, send};
 use super::spool::Segment;
-use crate::error::{Code, Error};
+use crate::error::{ErrorCode, Error};
 use ef_proto::connector::SinkPartitioner;
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerGroupMetadata};
@@ -155,7 +155,7 @@ impl Transactions {
                         "group \"{group}\": offset {offset} has the metadata `{metadata}`, which this version \
                                         of EdgeFlow does not know: the rows were written by a newer one"
                     );
-                    Err(Failed::Forever(Error::new(Code::Conflict, format!("{}: {what}", self.whose.name))))
+                    Err(Failed::Forever(Error::new(ErrorCode::Conflict, format!("{}: {what}", self.whose.name))))
                 }
             },
             Offset::Invalid => Ok(None),
@@ -231,7 +231,7 @@ impl Transactions {
             let sent = segment.part(from, upto.end_in(segment.epoch), |record| {
                 rows += 1;
                 send(producer, topic, partitions.pick(), record, 0, stop).map_err(|error| {
-                    let told = Error::new(Code::Unavailable, error.to_string());
+                    let told = Error::new(ErrorCode::Unavailable, error.to_string());
                     refused = Some(error);
                     told
                 })

@@ -3,7 +3,7 @@
 use super::session::{Failure, Session};
 use crate::error::Error;
 use crate::postgres::name::{TableName, quoted};
-use ef_proto::schema::{DataType, Field, Unit};
+use ef_proto::schema::{DataType, Field, TimestampUnit};
 
 /// A column of the table in the database.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,10 +82,10 @@ fn fits(declared: &DataType, real: &str, way: Way) -> bool {
     };
     // `digits`: fractional digits of a second.
     let precise = |digits: i32| !written || numbers.first().is_none_or(|real| digits <= *real);
-    let timestamp = |unit: &Unit| match unit {
-        Unit::Milli => precise(3),
-        Unit::Micro => precise(6),
-        Unit::Nano => !written,
+    let timestamp = |unit: &TimestampUnit| match unit {
+        TimestampUnit::Milli => precise(3),
+        TimestampUnit::Micro => precise(6),
+        TimestampUnit::Nano => !written,
     };
     match declared {
         DataType::Boolean => name == "boolean",
@@ -159,7 +159,7 @@ fn counterpart(ty: &DataType) -> String {
         DataType::Bytes => "bytea",
         DataType::Date => "date",
         DataType::Time => "time",
-        DataType::Timestamp(Unit::Nano) | DataType::TimestampLtz(Unit::Nano) => {
+        DataType::Timestamp(TimestampUnit::Nano) | DataType::TimestampLtz(TimestampUnit::Nano) => {
             return format!(
                 "{} of at most 6 digits",
                 if matches!(ty, DataType::Timestamp(_)) { "TIMESTAMP" } else { "TIMESTAMP_LTZ" }
@@ -239,10 +239,10 @@ mod tests {
             (DataType::String, "integer", false, false),
             (DataType::Bytes, "bytea", true, true),
             (DataType::Time, "time(0) without time zone", false, true),
-            (DataType::Timestamp(Unit::Micro), "timestamp without time zone", true, true),
-            (DataType::Timestamp(Unit::Micro), "timestamp(3) without time zone", false, true),
-            (DataType::Timestamp(Unit::Milli), "timestamp with time zone", false, false),
-            (DataType::TimestampLtz(Unit::Nano), "timestamp with time zone", false, true),
+            (DataType::Timestamp(TimestampUnit::Micro), "timestamp without time zone", true, true),
+            (DataType::Timestamp(TimestampUnit::Micro), "timestamp(3) without time zone", false, true),
+            (DataType::Timestamp(TimestampUnit::Milli), "timestamp with time zone", false, false),
+            (DataType::TimestampLtz(TimestampUnit::Nano), "timestamp with time zone", false, true),
             (list(DataType::Int32), "integer[]", true, true),
             (list(list(DataType::Int32)), "integer[]", true, true),
             (list(DataType::Int32), "text[]", false, false),

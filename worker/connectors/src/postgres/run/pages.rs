@@ -11,7 +11,7 @@ use crate::error::{Error, Result};
 use crate::metrics::Reporter;
 use crate::net::retry::{Attempts, Policy, Trouble};
 use crate::postgres::name::{TableName, quoted};
-use ef_proto::rpc::ObstacleKind;
+use ef_proto::rpc::SubtaskStallKind;
 use ef_proto::schema::Field;
 use rand::Rng;
 use rand::rngs::SmallRng;
@@ -100,7 +100,7 @@ impl Reader {
             let wait_ms = match self.look(&mut connection, &mut bound) {
                 Ok(looked) => {
                     match bound.as_ref().is_some_and(Waiting::is_long) {
-                        true => self.server.meets(ObstacleKind::Server, self.dialler.tell(HELD_UP)),
+                        true => self.server.meets(SubtaskStallKind::Server, self.dialler.tell(HELD_UP)),
                         false => self.server.clear(),
                     }
                     attempts.failures = 0;
@@ -126,7 +126,7 @@ impl Reader {
                 }
                 Err(Trouble::Later(why)) => {
                     connection = None;
-                    self.server.meets(ObstacleKind::Server, why.as_str());
+                    self.server.meets(SubtaskStallKind::Server, why.as_str());
                     let wait_ms = attempts.failed(None, self.chance.random()).unwrap_or(LOOK_MS);
                     if attempts.is_told() {
                         tracing::warn!("{why}; {} attempts have failed", attempts.failures);

@@ -3,14 +3,14 @@
 
 use super::refusal::Refusal;
 use crate::Place;
-use crate::error::{Code, Context, Error, Result};
+use crate::error::{ErrorCode, Context, Error, Result};
 use crate::net::guard::Guard;
 use crate::net::mask::Masks;
 use crate::net::retry::Trouble;
 use crate::postgres::options::Server;
 use crate::secrets::Secrets;
 use bytes::Bytes;
-use ef_proto::secret::{Revealed, Template};
+use ef_proto::secret::{SecretString, SecretTemplate};
 use futures::SinkExt;
 use std::future::Future;
 use std::io;
@@ -109,7 +109,7 @@ impl Dialler {
         Ok(dialler)
     }
 
-    fn reveal(&self, template: &Option<Template>) -> Result<Option<Revealed>> {
+    fn reveal(&self, template: &Option<SecretTemplate>) -> Result<Option<SecretString>> {
         template.as_ref().map(|template| self.secrets.reveal(template)).transpose()
     }
 
@@ -122,7 +122,7 @@ impl Dialler {
         Trouble::Later(self.tell(what))
     }
 
-    pub fn never(&self, code: Code, what: impl std::fmt::Display) -> Trouble {
+    pub fn never(&self, code: ErrorCode, what: impl std::fmt::Display) -> Trouble {
         Trouble::Never(Error::new(code, self.tell(what)))
     }
 
@@ -135,17 +135,17 @@ impl Dialler {
         match failure {
             Failure::Silent(limit) => self.later(format!("no answer in {} ms", limit.as_millis())),
             Failure::Io(what) => self.later(what),
-            Failure::Guarded(why) => self.never(Code::Invalid, why),
+            Failure::Guarded(why) => self.never(ErrorCode::Invalid, why),
             Failure::Invalid(error) => self.never(error.code, error.message),
             Failure::Postgres(error) => match error.as_db_error().map(Refusal::of) {
                 Some(refusal) if refusal.passes => self.later(refusal.text),
-                Some(refusal) => self.never(Code::Invalid, refusal.text),
+                Some(refusal) => self.never(ErrorCode::Invalid, refusal.text),
                 None => {
                     let cause = std::error::Error::source(&error).map(|cause| format!(": {cause}"));
                     let what = format!("{error}{}", cause.unwrap_or_default());
                     // These errors are permanent, for example a password that is required but not given.
                     let lasts = what.starts_with("invalid configuration") || what.starts_with("authentication error");
-                    if lasts { self.never(Code::Invalid, what) } else { self.later(what) }
+                    if lasts { self.never(ErrorCode::Invalid, what) } else { self.later(what) }
                 }
             },
         }
@@ -219,7 +219,7 @@ impl Dialler {
         }
         if roots.is_empty() {
             let what = "there are no root certificates; name the server's in 'tls.ca.pem'";
-            return Err(Error::new(Code::NotFound, what));
+            return Err(Error::new(ErrorCode::NotFound, what));
         }
         let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
         let config = config.with_safe_default_protocol_versions().internal(|| "TLS".into())?;

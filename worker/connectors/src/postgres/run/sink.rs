@@ -13,7 +13,7 @@ use crate::postgres::options::Settings;
 use crate::staged::{Content, Staged, StagedFile, Synced};
 use crate::{CommitPermit, Place, Published, Sink, SinkRestore};
 use arrow_array::RecordBatch;
-use ef_proto::checkpoint::Layout;
+use ef_proto::checkpoint::KeyedStateLayout;
 use ef_proto::ids::Epoch;
 use ef_proto::plan;
 use ef_proto::schema::Schema;
@@ -166,7 +166,7 @@ impl Sink for PostgresSink {
         let staged = Staged {
             sequence: self.sequence,
             db_uid: format!("postgres-{}", self.uid),
-            layout: Layout::Entries,
+            layout: KeyedStateLayout::Entries,
             key_groups: 0..0,
             files: vec![StagedFile { name, content: Content::Bytes(rows) }],
             directory: None,

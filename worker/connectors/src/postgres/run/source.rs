@@ -4,7 +4,7 @@
 use super::pages::{Page, Position, Reader};
 use super::session::Dialler;
 use crate::connector::Opening;
-use crate::error::{Code, Context, Error, Result};
+use crate::error::{ErrorCode, Context, Error, Result};
 use crate::format::decode::{Decoded, Stop};
 use crate::format::{Decoder, decoder};
 use crate::net::retry::chance;
@@ -12,7 +12,7 @@ use crate::postgres::options::Settings;
 use crate::{Polled, Source, SourceBatch, check_version};
 use arrow_array::RecordBatch;
 use arrow_select::concat::concat_batches;
-use ef_proto::connector::{Format, Json};
+use ef_proto::connector::{TableFormat, JsonOptions};
 use ef_proto::plan;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
@@ -86,7 +86,7 @@ impl PostgresSource {
             spawned.unavailable(|| format!("cannot start a thread for table `{}`", source.table))?;
             Phase::Unopened(Reading { pages, _left: left })
         };
-        let decoder = decoder(&Format::Json(Json::default()), &source.physical)?;
+        let decoder = decoder(&TableFormat::Json(JsonOptions::default()), &source.physical)?;
         Ok(PostgresSource { table: source.table.clone(), bounded, decoder, position, phase })
     }
 
@@ -139,7 +139,7 @@ impl Source for PostgresSource {
                     }
                     Err(RecvTimeoutError::Disconnected) => {
                         let what = format!("the thread that reads table `{}` has ended", self.table);
-                        return Err(Error::new(Code::Internal, what));
+                        return Err(Error::new(ErrorCode::Internal, what));
                     }
                 };
                 let batch = self.batch(&page)?;

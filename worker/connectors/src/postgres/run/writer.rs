@@ -12,7 +12,7 @@ use super::columns::{Way, check, columns};
 use super::session::{Dialler, Failure, Session};
 use crate::Place;
 use crate::delivery::{Carrier, Outcome};
-use crate::error::{Code, Error, Result};
+use crate::error::{ErrorCode, Error, Result};
 use crate::net::retry::Trouble;
 use crate::postgres::name::{TableName, quoted};
 use crate::postgres::options::Settings;
@@ -188,7 +188,7 @@ impl Writer {
             let (ended, newer): (i64, Option<i64>) = (found[0].get(0), found[0].get(1));
             if let Some(newer) = newer {
                 let what = format!("deployment {newer} of this job writes there, and this one is {}", self.incarnation);
-                return Err(Error::new(Code::Conflict, what).into());
+                return Err(Error::new(ErrorCode::Conflict, what).into());
             }
             if ended == 0 {
                 return Ok(());
@@ -226,7 +226,7 @@ impl Writer {
     /// Inserts the commit mark. False: the rows were already written.
     async fn mark(&self, session: &Session, Mark { writer, epoch }: &Mark) -> std::result::Result<bool, Failure> {
         let marks = self.marks.as_ref();
-        let marks = marks.ok_or_else(|| Error::new(Code::Internal, "rows have a mark and there is no table for it"))?;
+        let marks = marks.ok_or_else(|| Error::new(ErrorCode::Internal, "rows have a mark and there is no table for it"))?;
         let sql = format!(
             "INSERT INTO {marks} AS m (writer, epoch) VALUES ($1, $2) ON CONFLICT (writer) DO UPDATE \
              SET epoch = EXCLUDED.epoch, written_at = now() WHERE m.epoch < EXCLUDED.epoch RETURNING true"

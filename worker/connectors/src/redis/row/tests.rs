@@ -2,12 +2,12 @@
 
 use super::*;
 use arrow_array::{ArrayRef, Float64Array, Int8Array, Int64Array, StringArray};
-use ef_proto::connector::{Json, RedisServer};
+use ef_proto::connector::{JsonOptions, RedisServerOptions};
 use ef_proto::schema::{DataType, Field};
 use std::sync::Arc;
 
-pub(in crate::redis) fn options(mode: RedisMode) -> RedisSink {
-    let server = RedisServer {
+pub(in crate::redis) fn options(mode: RedisMode) -> RedisSinkOptions {
+    let server = RedisServerOptions {
         host: "127.0.0.1".into(),
         port: 1,
         database: 0,
@@ -17,7 +17,7 @@ pub(in crate::redis) fn options(mode: RedisMode) -> RedisSink {
         connect_timeout_ms: 1_000,
         command_timeout_ms: 1_000,
     };
-    RedisSink {
+    RedisSinkOptions {
         server,
         mode,
         key: None,
@@ -54,12 +54,12 @@ pub(in crate::redis) fn batch(rows: &[(i64, Option<f64>, Option<&str>, i8)]) -> 
     RecordBatch::try_new(schema().with_op().to_arrow(), columns).expect("columns match")
 }
 
-fn json() -> Format {
-    Format::Json(Json::default())
+fn json() -> TableFormat {
+    TableFormat::Json(JsonOptions::default())
 }
 
 /// The commands for a batch, each as one line of words.
-fn sent(options: &RedisSink, format: Option<&Format>, keys: &[usize], batch: &RecordBatch) -> Result<Vec<String>> {
+fn sent(options: &RedisSinkOptions, format: Option<&TableFormat>, keys: &[usize], batch: &RecordBatch) -> Result<Vec<String>> {
     let mut rows = Rows::new(options, format, &schema(), keys, true, "t")?;
     let mut pending = Pending::new(options.mode.upserts());
     let prepared = rows.prepare(batch)?;
@@ -84,7 +84,7 @@ fn a_hash_has_a_field_for_each_value_and_loses_those_that_are_null() {
         batch(&[(1, Some(1.5), Some("x"), 0), (2, Some(2.0), None, 0), (3, None, None, 0), (4, None, Some("y"), 3)]);
     let expected = ["HSET p:a/1 v 1.5 note x", "HDEL p:a/2 note", "HSET p:a/2 v 2.0", "DEL p:a/3", "DEL p:a/4"];
     assert_eq!(sent(&options(RedisMode::Hash), None, &[0, 1], &rows).expect("writes"), expected);
-    let options = RedisSink { ttl_ms: Some(5_000), ..options(RedisMode::Hash) };
+    let options = RedisSinkOptions { ttl_ms: Some(5_000), ..options(RedisMode::Hash) };
     let found = sent(&options, None, &[0, 1], &batch(&[(1, Some(1.0), Some("x"), 0)])).expect("writes");
     assert_eq!(found, ["HSET p:a/1 v 1.0 note x", "PEXPIRE p:a/1 5000"]);
 }
@@ -108,14 +108,14 @@ fn a_string_is_the_row_in_its_format_or_the_one_value() {
     let rows = batch(&[(1, Some(1.5), Some("x"), 0), (2, None, None, 2), (1, None, None, 3)]);
     let expected = ["DEL p:a/1", "SET p:a/2 {\"plant\":\"a\",\"id\":2,\"v\":null,\"note\":null}"];
     assert_eq!(sent(&options(RedisMode::String), Some(&json()), &[0, 1], &rows).expect("writes"), expected);
-    let options = RedisSink { ttl_ms: Some(9), ..options(RedisMode::String) };
+    let options = RedisSinkOptions { ttl_ms: Some(9), ..options(RedisMode::String) };
     let found = sent(&options, None, &[0, 1, 3], &batch(&[(1, Some(1.5), Some("x"), 0), (2, None, Some("y"), 0)]));
     assert_eq!(found.expect("writes"), ["SET p:a/1/x 1.5 PX 9", "DEL p:a/2/y"]);
 }
 
 #[test]
 fn a_stream_gets_every_row_whole() {
-    let mut options = RedisSink { key: Some("s".into()), stream_maxlen: Some(10), ..options(RedisMode::Stream) };
+    let mut options = RedisSinkOptions { key: Some("s".into()), stream_maxlen: Some(10), ..options(RedisMode::Stream) };
     let rows = batch(&[(1, Some(1.5), None, 0), (1, Some(1.5), None, 0)]);
     let entry = "XADD p:s MAXLEN ~ 10 * plant a id 1 v 1.5";
     assert_eq!(sent(&options, None, &[], &rows).expect("writes"), [entry, entry]);
@@ -128,7 +128,7 @@ fn a_stream_gets_every_row_whole() {
 
 #[test]
 fn a_channel_gets_messages() {
-    let options = RedisSink { key: Some("c".into()), ..options(RedisMode::Pubsub) };
+    let options = RedisSinkOptions { key: Some("c".into()), ..options(RedisMode::Pubsub) };
     let found = sent(&options, Some(&json()), &[], &batch(&[(1, None, None, 0)])).expect("writes");
     assert_eq!(found, ["PUBLISH p:c {\"plant\":\"a\",\"id\":1,\"v\":null,\"note\":null}"]);
 }
@@ -138,7 +138,7 @@ fn an_entry_without_fields_is_an_error_that_names_the_table() {
     let schema = Schema::new(vec![Field::new("x", DataType::String, true)]);
     let column: ArrayRef = Arc::new(StringArray::from(vec![None::<&str>]));
     let batch = RecordBatch::try_new(schema.to_arrow(), vec![column]).expect("columns match");
-    let options = RedisSink { key: Some("s".into()), ..options(RedisMode::Stream) };
+    let options = RedisSinkOptions { key: Some("s".into()), ..options(RedisMode::Stream) };
     let mut rows = Rows::new(&options, None, &schema, &[], false, "t").expect("no format");
     let prepared = rows.prepare(&batch).expect("types match");
     let error = rows.put(&prepared, 0, &mut Pending::new(false)).expect_err("nothing to write");

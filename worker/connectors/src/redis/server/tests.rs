@@ -6,7 +6,7 @@ use crate::delivery::Parcel;
 use crate::secrets::Secrets;
 use crate::stdout::tests::place;
 use ef_proto::connector::RedisMode;
-use ef_proto::secret::Template;
+use ef_proto::secret::SecretTemplate;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::mpsc::{Receiver, sync_channel};
@@ -61,7 +61,7 @@ fn polite(words: &[String]) -> Option<String> {
 
 fn server(port: u16) -> Server {
     let options = options(RedisMode::Hash).server;
-    Server::new(&RedisServer { port, ..options }, &place()).expect("no secrets are needed")
+    Server::new(&RedisServerOptions { port, ..options }, &place()).expect("no secrets are needed")
 }
 
 fn batch(commands: &[&[&str]]) -> Batch {
@@ -135,7 +135,7 @@ fn silent_server_times_out() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let options = options(RedisMode::Hash).server;
     let port = listener.local_addr().expect("bound").port();
-    let options = RedisServer { port, connect_timeout_ms: 50, command_timeout_ms: 50, ..options };
+    let options = RedisServerOptions { port, connect_timeout_ms: 50, command_timeout_ms: 50, ..options };
     let mut server = Server::new(&options, &place()).expect("no secrets are needed");
     assert!(matches!(server.carry(&mut batch(&[&["SET", "k", "1"]])), Outcome::Retry { .. }));
 }
@@ -158,7 +158,7 @@ fn earlier_deployments_are_killed_and_a_newer_one_wins() {
         match outcome {
             Outcome::Delivered => assert!(killed && !gives_way),
             Outcome::Failed(error) => {
-                assert!(gives_way && !killed && error.code == Code::Conflict, "{error}");
+                assert!(gives_way && !killed && error.code == ErrorCode::Conflict, "{error}");
             }
             other => panic!("{other:?}"),
         }
@@ -173,15 +173,15 @@ fn wrong_password_is_an_error_that_does_not_show_it() {
         "AUTH" => Some(format!("-WRONGPASS invalid password {}\r\n", words[1])),
         _ => polite(words),
     });
-    let password = Some(Template::parse("${secret:pw}").expect("well-formed"));
-    let options = RedisServer { port, password, ..options(RedisMode::Hash).server };
+    let password = Some(SecretTemplate::parse("${secret:pw}").expect("well-formed"));
+    let options = RedisServerOptions { port, password, ..options(RedisMode::Hash).server };
     let place = Place { secrets: Secrets::new(Some(directory.path().into())), ..place() };
     let outcome = Server::new(&options, &place).expect("the secret is there").carry(&mut batch(&[&["SET", "k", "1"]]));
     let Outcome::Failed(error) = outcome else { panic!("{outcome:?}") };
     assert!(error.message.contains("authentication failed") && !error.message.contains("hunter2"), "{error}");
 
-    let missing = Some(Template::parse("${secret:none}").expect("well-formed"));
-    let error = Server::new(&RedisServer { password: missing, ..options }, &place).err().expect("told at the start");
+    let missing = Some(SecretTemplate::parse("${secret:none}").expect("well-formed"));
+    let error = Server::new(&RedisServerOptions { password: missing, ..options }, &place).err().expect("told at the start");
     assert!(error.message.contains("secret 'none'"), "{error}");
 }
 
@@ -190,7 +190,7 @@ fn forbidden_address_is_refused() {
     // The unspecified address is always denied. Without the guard it would reach only this listener.
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let port = listener.local_addr().expect("it is bound").port();
-    let options = RedisServer { host: "0.0.0.0".into(), port, ..options(RedisMode::Hash).server };
+    let options = RedisServerOptions { host: "0.0.0.0".into(), port, ..options(RedisMode::Hash).server };
     let mut server = Server::new(&options, &place()).expect("no secrets are needed");
     let outcome = server.carry(&mut batch(&[&["SET", "k", "1"]]));
     let Outcome::Failed(error) = outcome else { panic!("{outcome:?}") };

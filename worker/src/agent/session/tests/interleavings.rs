@@ -16,13 +16,13 @@ enum Op {
         term: u64,
         region: u32,
         incarnation: u64,
-        command: Command,
+        command: AgentCommand,
         kept: bool,
     },
     /// An event from one of the existing agents.
     Agent {
         which: usize,
-        event: rpc::Event,
+        event: rpc::DeploymentReport,
     },
     Pass {
         ms: u64,
@@ -36,12 +36,12 @@ fn op() -> impl Strategy<Value = Op> {
     let epoch = || (1..6u64).prop_map(Epoch);
     let command = prop_oneof![
         6 => Just(deploy()),
-        2 => Just(Command::Cancel),
-        1 => Just(Command::End),
-        3 => epoch().prop_map(|epoch| Command::Trigger { epoch, generation: 0 }),
-        2 => epoch().prop_map(|epoch| Command::Complete { epoch }),
-        1 => epoch().prop_map(|epoch| Command::Abort { epoch }),
-        1 => any::<bool>().prop_map(|drain| Command::Stop { drain }),
+        2 => Just(AgentCommand::Cancel),
+        1 => Just(AgentCommand::End),
+        3 => epoch().prop_map(|epoch| AgentCommand::Trigger { epoch, generation: 0 }),
+        2 => epoch().prop_map(|epoch| AgentCommand::Complete { epoch }),
+        1 => epoch().prop_map(|epoch| AgentCommand::Abort { epoch }),
+        1 => any::<bool>().prop_map(|drain| AgentCommand::Stop { drain }),
     ];
     let order = (0..4u64, 0..2u32, 1..6u64, command, prop::bool::weighted(0.9));
     let order = order.prop_map(|(term, region, incarnation, command, kept)| {
@@ -49,12 +49,12 @@ fn op() -> impl Strategy<Value = Op> {
         Op::Order { term: 5 + term / 2, region, incarnation, command, kept }
     });
     let event = prop_oneof![
-        3 => Just(rpc::Event::Running),
+        3 => Just(rpc::DeploymentReport::Running),
         4 => (1..6u64, 0..3u32).prop_map(|(epoch, index)| acked(epoch, index)),
-        2 => (epoch(), 0..3u32).prop_map(|(epoch, index)| rpc::Event::Committed { epoch, subtask: subtask(index) }),
-        1 => (0..3u32).prop_map(|index| rpc::Event::Ended { subtask: subtask(index) }),
-        1 => Just(rpc::Event::Failed { operator: OperatorId(1), error: Error::invalid("broken") }),
-        2 => Just(rpc::Event::Stopped),
+        2 => (epoch(), 0..3u32).prop_map(|(epoch, index)| rpc::DeploymentReport::Committed { epoch, subtask: subtask(index) }),
+        1 => (0..3u32).prop_map(|index| rpc::DeploymentReport::Ended { subtask: subtask(index) }),
+        1 => Just(rpc::DeploymentReport::Failed { operator: OperatorId(1), error: Error::invalid("broken") }),
+        2 => Just(rpc::DeploymentReport::Stopped),
     ];
     prop_oneof![
         2 => Just(Op::Connect),
@@ -97,7 +97,7 @@ impl World {
                     }
                     self.agents.insert(deployment.clone(), None);
                 }
-                Action::Command { deployment, command: Command::Cancel | Command::End } => {
+                Action::Command { deployment, command: AgentCommand::Cancel | AgentCommand::End } => {
                     let since = self.agents.get_mut(deployment).expect("commands go to agents");
                     since.get_or_insert(self.now);
                 }
@@ -114,35 +114,35 @@ impl World {
     }
 
     /// Updates the model for a command that takes effect.
-    fn obeyed(&mut self, id: &DeploymentId, command: &Command) {
+    fn obeyed(&mut self, id: &DeploymentId, command: &AgentCommand) {
         let region = |other: &DeploymentId| other.job == id.job && other.region == id.region;
         match command {
-            Command::Deploy(_) => {
+            AgentCommand::Deploy(_) => {
                 let replaced = |of: &DeploymentId| region(of) && of.incarnation < id.incarnation;
                 self.wanted.retain(|(of, ..)| !replaced(of));
                 self.cancelled.extend(self.agents.keys().filter(|of| replaced(of)).cloned());
             }
-            Command::Cancel | Command::End => {
+            AgentCommand::Cancel | AgentCommand::End => {
                 self.wanted.retain(|(of, ..)| of != id);
                 self.cancelled.insert(id.clone());
             }
-            Command::Complete { epoch } | Command::Abort { epoch } => {
+            AgentCommand::Complete { epoch } | AgentCommand::Abort { epoch } => {
                 let over = self.over.entry(id.clone()).or_insert(*epoch);
                 *over = (*over).max(*epoch);
                 self.wanted.retain(|(of, epoch, _)| of != id || *epoch > self.over[id]);
             }
-            Command::Trigger { .. } | Command::Prepare(_) | Command::Sample { .. } | Command::Stop { .. } => {}
+            AgentCommand::Trigger { .. } | AgentCommand::Prepare(_) | AgentCommand::Sample { .. } | AgentCommand::Stop { .. } => {}
         }
     }
 
     fn pull(&mut self, session: &mut Session) -> bool {
         match session.pull() {
             None => return false,
-            Some(Report::Hello(hello)) => {
+            Some(WorkerMessage::Hello(hello)) => {
                 let held: BTreeSet<&DeploymentId> = hello.deployments.iter().map(|held| &held.deployment).collect();
                 assert!(self.agents.keys().all(|agent| held.contains(agent)), "the Hello names all agents");
             }
-            Some(Report::Event { deployment, event: rpc::Event::Acked { epoch, subtask, .. } }) => {
+            Some(WorkerMessage::Event { deployment, event: rpc::DeploymentReport::Acked { epoch, subtask, .. } }) => {
                 assert!(self.welcomed, "nothing but the Hello is said before the Welcome");
                 self.heard.insert((deployment, epoch, subtask));
             }
@@ -169,10 +169,10 @@ proptest! {
                     prop_assert_eq!(actions, []);
                 }
                 Op::Welcome { term } => {
-                    // The coordinator sends a `Welcome` only after it has received the `Hello`.
+                    // The coordinator sends a `Welcome` only after it has received the `WorkerHello`.
                     while world.pull(&mut session) {}
-                    let body = OrderBody::Welcome { heartbeat_interval_ms: 1, heartbeat_timeout_ms: 1, deleted_sites: vec![], ended_jobs: vec![], site_connected: false };
-                    let mut actions = session.step(Event::Order(Order { term, body }), world.now);
+                    let body = CoordinatorMessageBody::Welcome { heartbeat_interval_ms: 1, heartbeat_timeout_ms: 1, deleted_sites: vec![], ended_jobs: vec![], site_connected: false };
+                    let mut actions = session.step(Event::Order(CoordinatorMessage { term, body }), world.now);
                     if actions == [Action::KeepTerm(term)] {
                         world.term = term;
                         actions = session.step(Event::TermKept, world.now);
@@ -183,8 +183,8 @@ proptest! {
                 Op::Order { term, region, incarnation, command, kept } => {
                     let id = DeploymentId { region, ..id(incarnation) };
                     let (before, newest) = (session.hello(), session.region(&id).pop());
-                    let body = OrderBody::Command { deployment: id.clone(), command: command.clone() };
-                    let mut actions = session.step(Event::Order(Order { term, body }), world.now);
+                    let body = CoordinatorMessageBody::Command { deployment: id.clone(), command: command.clone() };
+                    let mut actions = session.step(Event::Order(CoordinatorMessage { term, body }), world.now);
                     if world.up && term > world.term {
                         prop_assert_eq!(actions, [Action::KeepTerm(term)]);
                         prop_assert_eq!(&session.hello(), &before);
@@ -201,7 +201,7 @@ proptest! {
                         prop_assert_eq!(&session.hello(), &before);
                         continue;
                     }
-                    let older = matches!(command, Command::Deploy(_)) && newest.is_some_and(|newest| newest > id);
+                    let older = matches!(command, AgentCommand::Deploy(_)) && newest.is_some_and(|newest| newest > id);
                     if older {
                         prop_assert!(matches!(actions[..], [] | [Action::Warn { .. }]), "{:?}", actions);
                         prop_assert_eq!(&session.hello().deployments, &before.deployments);
@@ -213,13 +213,13 @@ proptest! {
                 Op::Agent { which, event } => {
                     let Some(id) = world.agents.keys().nth(which % world.agents.len().max(1)).cloned() else { continue };
                     match &event {
-                        rpc::Event::Acked { epoch, subtask, .. } => {
+                        rpc::DeploymentReport::Acked { epoch, subtask, .. } => {
                             let over = world.over.get(&id).is_some_and(|over| epoch <= over);
                             if !over && !world.cancelled.contains(&id) {
                                 world.wanted.insert((id.clone(), *epoch, *subtask));
                             }
                         }
-                        rpc::Event::Failed { .. } => {
+                        rpc::DeploymentReport::Failed { .. } => {
                             world.agents.get_mut(&id).expect("listed").get_or_insert(world.now);
                         }
                         _ => {}
@@ -244,7 +244,7 @@ proptest! {
                 }
             }
             // Every region's newest deployment has an agent, or waits for a deployment of the job that still has time to stop.
-            for held in session.hello().deployments.iter().filter(|held| held.phase == Phase::Starting) {
+            for held in session.hello().deployments.iter().filter(|held| held.phase == DeploymentPhase::Starting) {
                 let id = &held.deployment;
                 let waits = world.agents.values().flatten().any(|since| since + LEAVE_MS > world.now);
                 let late = session.wake_at().is_some_and(|at| at <= world.now);
@@ -255,7 +255,7 @@ proptest! {
                 let mut ahead = session.clone();
                 let mut heard = world.heard.clone();
                 while let Some(report) = ahead.pull() {
-                    if let Report::Event { deployment, event: rpc::Event::Acked { epoch, subtask, .. } } = report {
+                    if let WorkerMessage::Event { deployment, event: rpc::DeploymentReport::Acked { epoch, subtask, .. } } = report {
                         heard.insert((deployment, epoch, subtask));
                     }
                 }

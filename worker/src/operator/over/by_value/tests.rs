@@ -5,7 +5,7 @@ use super::*;
 use crate::operator::testing::{Value, World, restart, rows_of, sorted};
 use crate::state::Kind;
 use arrow_array::Int64Array;
-use ef_proto::plan::{Aggregate, AggregateFunction, Frame, Framed, Order, OverCall};
+use ef_proto::plan::{AggregateCall, AggregateFunction, OverFrame, FramedAggregate, SortColumn, OverCall};
 use ef_proto::schema::{DataType, Field};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -63,15 +63,15 @@ fn folded(changes: Vec<Vec<Value>>) -> Vec<Vec<Value>> {
 fn each_row_aggregates_the_rows_up_to_its_sort_position() {
     let call = |function, arg: Option<usize>, unit| {
         let ty = DataType::Int64;
-        let aggregate = Aggregate { function, own: None, arg, arg_ty: ty.clone(), filter: None, distinct: false, ty };
-        OverCall::Framed(Framed { aggregate, frame: Frame { unit, preceding: None } })
+        let aggregate = AggregateCall { function, own: None, arg, arg_ty: ty.clone(), filter: None, distinct: false, ty };
+        OverCall::Framed(FramedAggregate { aggregate, frame: OverFrame { unit, preceding: None } })
     };
     for (seed, store) in (0..40).flat_map(|seed| [(seed, Kind::Memory), (seed, Kind::Disk)]) {
         let mut rng = SmallRng::seed_from_u64(seed);
         let retracting = rng.random_bool(0.6);
         let plan = plan::TopN {
             keys: vec![0],
-            order: vec![Order { column: 1, descending: false, nulls_first: true }],
+            order: vec![SortColumn { column: 1, descending: false, nulls_first: true }],
             limit: u64::MAX,
             numbered: false,
             retracting,

@@ -23,7 +23,7 @@ fn state(plan: &plan::Match, rows: &[plain::Row], runs: &[(usize, &[u8])]) -> Ve
         out.extend_from_slice(&(5 + *start as u64).to_le_bytes());
         put_bytes(variables, &mut out);
         let sums = plan.items.iter().filter_map(|item| match &item.kind {
-            Pick::Aggregate(aggregate) => Some((item.variable, aggregate)),
+            PatternItemKind::Aggregate(aggregate) => Some((item.variable, aggregate)),
             _ => None,
         });
         out.extend_from_slice(&(sums.clone().count() as u32).to_le_bytes());
@@ -76,7 +76,7 @@ fn go_on(
 fn version_1_state_can_be_restored() {
     let rows = [row(1, 1, 4), row(1, 2, 5), row(1, 3, 6)];
     let runs: [(usize, &[u8]); 3] = [(0, &[0, 1, 1]), (1, &[0, 1]), (2, &[0])];
-    let any = || Variable { least: 0, most: None, greedy: false, condition: None };
+    let any = || PatternVariable { least: 0, most: None, greedy: false, condition: None };
     // These conditions read only the current row.
     let items = vec![last(Some(0), 2), sum(None, AggregateFunction::Sum), last(None, 2)];
     let simple = plan(vec![exactly(1, Some(at_least(2, 0))), any(), exactly(1, Some(at_most(2, -1)))], items.clone());

@@ -1,6 +1,6 @@
 //! A naive reference matcher: each run is a list of its rows' variables, and nothing is shared.
 
-use ef_proto::plan::{Skip, Variable};
+use ef_proto::plan::{MatchSkipStrategy, PatternVariable};
 
 #[derive(Clone, Copy, Debug)]
 pub struct Row {
@@ -29,9 +29,9 @@ pub struct Condition {
 
 #[derive(Debug)]
 pub struct Pattern {
-    pub variables: Vec<Variable>,
+    pub variables: Vec<PatternVariable>,
     pub conditions: Vec<Option<Condition>>,
-    pub skip: Skip,
+    pub skip: MatchSkipStrategy,
     pub skip_variable: Option<usize>,
     pub within: Option<i64>,
 }
@@ -70,7 +70,7 @@ impl Pattern {
     }
 
     fn is_greedy(&self, variable: usize) -> bool {
-        let Variable { least, most, greedy, .. } = &self.variables[variable];
+        let PatternVariable { least, most, greedy, .. } = &self.variables[variable];
         *greedy && *most != Some(*least)
     }
 
@@ -147,10 +147,10 @@ impl Pattern {
         {
             let is_it = |of: &usize| Some(*of) == self.skip_variable;
             let next = match self.skip {
-                Skip::PastLast => first.0 + first.1.len(),
-                Skip::ToNext => first.0 + 1,
-                Skip::ToFirst => first.0 + first.1.iter().position(is_it).expect("it has a row"),
-                Skip::ToLast => first.0 + first.1.iter().rposition(is_it).expect("it has a row"),
+                MatchSkipStrategy::PastLast => first.0 + first.1.len(),
+                MatchSkipStrategy::ToNext => first.0 + 1,
+                MatchSkipStrategy::ToFirst => first.0 + first.1.iter().position(is_it).expect("it has a row"),
+                MatchSkipStrategy::ToLast => first.0 + first.1.iter().rposition(is_it).expect("it has a row"),
             };
             found.push(first);
             runs.retain(|run| run.0 >= next);

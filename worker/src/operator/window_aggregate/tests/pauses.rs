@@ -3,7 +3,7 @@
 use super::*;
 
 /// A counting operator over 10 ms windows, idle since processing time 0, with event time at 12.
-fn paused(window: Window, feeds: bool, kind: Kind) -> (WindowAggregate, World) {
+fn paused(window: WindowKind, feeds: bool, kind: Kind) -> (WindowAggregate, World) {
     let mut out = World::new(kind);
     let mut operator = made(&window, feeds);
     operator.restore(&mut out.store, &[]).unwrap();
@@ -13,9 +13,9 @@ fn paused(window: Window, feeds: bool, kind: Kind) -> (WindowAggregate, World) {
     (operator, out)
 }
 
-fn made(window: &Window, feeds: bool) -> WindowAggregate {
+fn made(window: &WindowKind, feeds: bool) -> WindowAggregate {
     let count = aggregates(true).drain(..1).collect::<Vec<_>>();
-    let plan = plan(window, &[0], Phase::Single, &count);
+    let plan = plan(window, &[0], AggregationPhase::Single, &count);
     let mut operator = WindowAggregate::new(&plan, &input(), &output(&[0], &count, &BOUNDS), 16, 0..16).unwrap();
     operator.set_position(Pause::new(0, feeds));
     operator
@@ -28,7 +28,7 @@ fn shown(out: &mut World) -> Vec<(i64, i64)> {
     rows.iter().map(|row| (int(&row[1]), int(&row[2]))).collect()
 }
 
-const TUMBLE: Window = Window::Tumble { size_ms: 10, offset_ms: 0 };
+const TUMBLE: WindowKind = WindowKind::Tumble { size_ms: 10, offset_ms: 0 };
 
 #[test]
 fn window_that_ends_during_a_pause_is_emitted_once() {
@@ -73,7 +73,7 @@ fn rows_after_a_pause_are_not_late_and_their_window_is_emitted_again() {
 
 #[test]
 fn windows_that_share_slices_are_emitted_once_each() {
-    let hop = Window::Hop { size_ms: 20, slide_ms: 10, offset_ms: 0 };
+    let hop = WindowKind::Hop { size_ms: 20, slide_ms: 10, offset_ms: 0 };
     let (mut operator, mut out) = paused(hop.clone(), false, Kind::Memory);
     assert_eq!(shown(&mut out), [(1, -10)]);
     operator.on_clock(&mut out.at(9_000)).unwrap();

@@ -5,13 +5,13 @@ use crate::keys::hash_rows;
 use arrow_select::take::take_record_batch;
 use ef_proto::keys::key_group;
 
-const HOP: Window = Window::Hop { size_ms: 20, slide_ms: 10, offset_ms: 0 };
+const HOP: WindowKind = WindowKind::Hop { size_ms: 20, slide_ms: 10, offset_ms: 0 };
 
-/// An operator that counts and sums by key: the site's phase (`Phase::Slices`), or the global phase over these key groups.
-fn made(window: &Window, phase: Phase, key_groups: Range<u16>) -> WindowAggregate {
+/// An operator that counts and sums by key: the site's phase (`AggregationPhase::Slices`), or the global phase over these key groups.
+fn made(window: &WindowKind, phase: AggregationPhase, key_groups: Range<u16>) -> WindowAggregate {
     let calls = [aggregates(true)[0].clone(), aggregates(true)[3].clone()];
     let (input, output) = match phase {
-        Phase::Slices => (input(), partial(&[0], &calls)),
+        AggregationPhase::Slices => (input(), partial(&[0], &calls)),
         _ => (partial(&[0], &calls), output(&[0], &calls, &BOUNDS)),
     };
     WindowAggregate::new(&plan(window, &[0], phase, &calls), &input, &output, 16, key_groups).unwrap()
@@ -37,13 +37,13 @@ fn left(world: &mut World) -> Vec<(i64, i64, i64)> {
 #[test]
 fn slice_is_emitted_once_at_its_end_and_never_at_a_barrier() {
     for kind in [Kind::Memory, Kind::Disk] {
-        let (mut below, mut out) = (made(&HOP, Phase::Slices, 0..16), World::new(kind));
+        let (mut below, mut out) = (made(&HOP, AggregationPhase::Slices, 0..16), World::new(kind));
         below.restore(&mut out.store, &[]).unwrap();
         below.on_batch(0, rows(1, &[1, 2, 11]), &mut out.scope()).unwrap();
         below.on_watermark(8, &mut out.scope()).unwrap();
         for _ in 0..3 {
             below.before_barrier(&mut out.scope()).unwrap();
-            let mut fresh = made(&HOP, Phase::Slices, 0..16);
+            let mut fresh = made(&HOP, AggregationPhase::Slices, 0..16);
             restart(&mut below, &mut fresh, &mut out);
             below = fresh;
         }
@@ -54,7 +54,7 @@ fn slice_is_emitted_once_at_its_end_and_never_at_a_barrier() {
         below.on_watermark(10, &mut out.scope()).unwrap();
         assert_eq!(left(&mut out), []);
         // Also after a restart: this row is too late for its slice, but in time for the window [0, 20).
-        let mut fresh = made(&HOP, Phase::Slices, 0..16);
+        let mut fresh = made(&HOP, AggregationPhase::Slices, 0..16);
         restart(&mut below, &mut fresh, &mut out);
         fresh.on_batch(0, rows(1, &[4, -1]), &mut out.scope()).unwrap();
         assert_eq!((left(&mut out), fresh.untimely().late_rows), (vec![], 1));
@@ -68,7 +68,7 @@ fn slice_is_emitted_once_at_its_end_and_never_at_a_barrier() {
 
 #[test]
 fn idle_input_flushes_its_slices_before_downstream_advances() {
-    let (mut below, mut out) = (made(&HOP, Phase::Slices, 0..16), World::new(Kind::Memory));
+    let (mut below, mut out) = (made(&HOP, AggregationPhase::Slices, 0..16), World::new(Kind::Memory));
     below.on_batch(0, rows(1, &[1, 11]), &mut out.scope()).unwrap();
     below.on_pause(Some(0));
     assert!(!below.clocked());
@@ -98,12 +98,12 @@ fn slices_of_two_sites_give_complete_windows_for_any_cloud_rescale() {
             let (groups, mut out) = (groups(index, of), World::new(Kind::Memory));
             let mine = |key: &[u8]| groups.contains(&u16::from_be_bytes([key[0], key[1]]));
             out.store.map = store.iter().filter(|(key, _)| mine(key)).map(|(k, v)| (k.clone(), v.clone())).collect();
-            let mut above = made(&HOP, Phase::Global, groups.clone());
+            let mut above = made(&HOP, AggregationPhase::Global, groups.clone());
             above.restore(&mut out.store, blobs).unwrap();
             (above, out, groups)
         };
         let mut cloud: Vec<_> = (0..before).map(|index| start(index, before, &BTreeMap::new(), &[])).collect();
-        let mut sites = [(); 2].map(|()| (made(&HOP, Phase::Slices, 0..16), World::new(Kind::Disk)));
+        let mut sites = [(); 2].map(|()| (made(&HOP, AggregationPhase::Slices, 0..16), World::new(Kind::Disk)));
         let mut found = Vec::new();
         for slice in 0..=slices {
             if slice == slices / 2 {

@@ -1,7 +1,7 @@
 //! Tests local-time windows around daylight saving changes.
 
 use super::*;
-use ef_proto::zone::Zone;
+use ef_proto::zone::ZoneRules;
 
 const HOUR: i64 = 3_600_000;
 const DAY: i64 = 24 * HOUR;
@@ -9,7 +9,7 @@ const DAY: i64 = 24 * HOUR;
 /// The window columns of local windows.
 fn local() -> [(&'static str, DataType); 3] {
     let [start, end, _] = BOUNDS;
-    [start, end, ("window_time", DataType::TimestampLtz(Unit::Milli))]
+    [start, end, ("window_time", DataType::TimestampLtz(TimestampUnit::Milli))]
 }
 
 /// Time zones, each with the UTC time of an offset change.
@@ -26,18 +26,18 @@ const CHANGES: [(&str, &str); 6] = [
 #[test]
 fn local_windows_follow_local_time_and_no_row_is_late() {
     let windows = [
-        Window::Tumble { size_ms: DAY, offset_ms: 0 },
-        Window::Tumble { size_ms: HOUR, offset_ms: 0 },
-        Window::Tumble { size_ms: HOUR / 4, offset_ms: 0 },
-        Window::Hop { size_ms: DAY, slide_ms: 6 * HOUR, offset_ms: HOUR },
-        Window::Cumulate { max_ms: DAY, step_ms: 3 * HOUR, offset_ms: 0 },
+        WindowKind::Tumble { size_ms: DAY, offset_ms: 0 },
+        WindowKind::Tumble { size_ms: HOUR, offset_ms: 0 },
+        WindowKind::Tumble { size_ms: HOUR / 4, offset_ms: 0 },
+        WindowKind::Hop { size_ms: DAY, slide_ms: 6 * HOUR, offset_ms: HOUR },
+        WindowKind::Cumulate { max_ms: DAY, step_ms: 3 * HOUR, offset_ms: 0 },
     ];
     let count = aggregates(true).drain(..1).collect::<Vec<_>>();
     for (name, change) in CHANGES {
-        let zone = Zone::parse(name).expect("a zone");
+        let zone = ZoneRules::parse(name).expect("a zone");
         let change = ef_proto::connector::parse_instant_ms(change).expect("a time");
         for window in &windows {
-            let mut plan = plan(window, &[0], Phase::Single, &count);
+            let mut plan = plan(window, &[0], AggregationPhase::Single, &count);
             (plan.ltz, plan.zone) = (true, Some(name.into()));
             let output = output(&[0], &count, &local());
             let mut operator = WindowAggregate::new(&plan, &input(), &output, 16, 0..16).unwrap();
@@ -70,8 +70,8 @@ fn local_windows_follow_local_time_and_no_row_is_late() {
 #[test]
 fn windows_of_the_processing_clock_follow_the_zone_too() {
     let count = aggregates(true).drain(..1).collect::<Vec<_>>();
-    let mut plan = plan(&Window::Tumble { size_ms: HOUR, offset_ms: 0 }, &[], Phase::Single, &count);
-    (plan.time, plan.ltz, plan.zone) = (Time::Processing, true, Some("Europe/Oslo".into()));
+    let mut plan = plan(&WindowKind::Tumble { size_ms: HOUR, offset_ms: 0 }, &[], AggregationPhase::Single, &count);
+    (plan.time, plan.ltz, plan.zone) = (TimeDomain::Processing, true, Some("Europe/Oslo".into()));
     let mut operator = WindowAggregate::new(&plan, &input(), &output(&[], &count, &local()), 16, 0..16).unwrap();
     let mut out = World::new(Kind::Memory);
     let change = ef_proto::connector::parse_instant_ms("2025-10-26 01:00:00").expect("a time");

@@ -1,7 +1,7 @@
 //! Checks constant arguments that must have a certain form: units of time, regular expressions, date patterns. A worker
 //! would reject an invalid one only when the job starts; here the error has a position in the SQL.
 
-use ef_proto::expr::{Expr, ExprKind, Scalar};
+use ef_proto::expr::{Expr, ExprKind, LiteralValue};
 use ef_proto::function::pattern::{END, translated};
 use ef_proto::function::{Builtin, kinds};
 use ef_proto::schema::DataType;
@@ -37,7 +37,7 @@ const LETTERS: &[(&str, usize)] =
 /// Checks the constant arguments of a call. The error is a message and a hint on what is accepted.
 pub fn check(builtin: Builtin, args: &[Expr]) -> Result<(), (String, String)> {
     let text = |at: usize| match args.get(at).map(|arg| &arg.kind) {
-        Some(ExprKind::Literal(Scalar::String(text))) => Some(text.as_str()),
+        Some(ExprKind::Literal(LiteralValue::String(text))) => Some(text.as_str()),
         _ => None,
     };
     let unit = |known: &[&[&str]]| {
@@ -63,7 +63,7 @@ pub fn check(builtin: Builtin, args: &[Expr]) -> Result<(), (String, String)> {
         Builtin::Extract if args[1].ty == DataType::Interval => unit(&[OF_INTERVALS]),
         Builtin::Extract => unit(&[LENGTHS, ROUNDED, FIELDS]),
         Builtin::Percentile => match args.get(1).map(|arg| &arg.kind) {
-            Some(ExprKind::Literal(Scalar::Float(share))) if (0.0..=1.0).contains(share) => Ok(()),
+            Some(ExprKind::Literal(LiteralValue::Float(share))) if (0.0..=1.0).contains(share) => Ok(()),
             Some(ExprKind::Literal(share)) => Err((
                 format!("PERCENTILE with the share {share}"),
                 "accepted: a number from 0 to 1, such as 0.9".into(),

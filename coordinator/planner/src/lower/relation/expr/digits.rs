@@ -8,14 +8,14 @@ use crate::logical::opaque::{self, Form, Opaque};
 use crate::lower::graph::columns::text;
 use crate::text::error::Span;
 use datafusion_expr::{Expr as DfExpr, ExprSchemable, Operator};
-use ef_proto::expr::{BinaryOp, Expr, ExprKind, Scalar};
+use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue};
 use ef_proto::function::Builtin;
-use ef_proto::schema::{DataType, Unit};
+use ef_proto::schema::{DataType, TimestampUnit};
 
 /// Truncates a formatted timestamp to `digits` fractional digits. With 0, `2026-03-14 06:59:00.000` becomes `2026-03-14
 /// 06:59:00`.
 pub fn shown(text: Expr, digits: u8) -> Expr {
-    let number = |n: i64| Expr::literal(Scalar::Int(n), DataType::Int32);
+    let number = |n: i64| Expr::literal(LiteralValue::Int(n), DataType::Int32);
     let length = if digits == 0 { 19 } else { 20 + i64::from(digits) };
     Expr::call(Builtin::Substring.name(), vec![text, number(1), number(length)], DataType::String)
 }
@@ -78,7 +78,7 @@ impl Lowering<'_> {
         let mut moment = self.expr(input)?;
         if moment.ty == DataType::String {
             moment = Expr::binary(BinaryOp::Concat, text("1970-01-01 "), moment, DataType::String);
-            let ty = DataType::Timestamp(Unit::Milli);
+            let ty = DataType::Timestamp(TimestampUnit::Milli);
             moment = Expr { kind: ExprKind::Cast { input: Box::new(moment), safe }, ty };
         }
         if !moment.ty.is_timestamp() {

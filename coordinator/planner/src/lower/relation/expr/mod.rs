@@ -20,7 +20,7 @@ use datafusion_common::{Column, DFSchema, ScalarValue};
 use datafusion_expr::expr::{self as df, Alias};
 use datafusion_expr::type_coercion::binary::BinaryTypeCoercer;
 use datafusion_expr::{Expr as DfExpr, ExprSchemable, Operator};
-use ef_proto::expr::{BinaryOp, DEPTH_MAX, Expr, ExprKind, Scalar, UnaryOp};
+use ef_proto::expr::{BinaryOp, DEPTH_MAX, Expr, ExprKind, LiteralValue, UnaryOp};
 use ef_proto::function::Builtin;
 use ef_proto::schema::DataType;
 use scope::{Lowered, Lowering};
@@ -40,7 +40,7 @@ pub fn lower(expr: &DfExpr, schema: &DFSchema) -> Lowered {
 /// Casts an expression. A NULL literal just changes its type.
 pub fn to_type(expr: Expr, ty: &DataType) -> Expr {
     match expr.kind {
-        ExprKind::Literal(Scalar::Null) => Expr::literal(Scalar::Null, ty.clone()),
+        ExprKind::Literal(LiteralValue::Null) => Expr::literal(LiteralValue::Null, ty.clone()),
         _ => expr.cast(ty.clone()),
     }
 }
@@ -131,7 +131,7 @@ impl Lowering<'_> {
 
     fn cast(&self, input: &DfExpr, ty: DataType, safe: bool, at: Span) -> Lowered {
         let input = self.expr(input)?;
-        if input.ty == ty || matches!(input.kind, ExprKind::Literal(Scalar::Null)) {
+        if input.ty == ty || matches!(input.kind, ExprKind::Literal(LiteralValue::Null)) {
             return Ok(to_type(input, &ty));
         }
         if !input.ty.casts_to(&ty) {
@@ -332,8 +332,8 @@ impl Lowering<'_> {
                 let [value, then] = two(args);
                 Ok(Expr::case(vec![(is_not_null(value), to_type(then, &ty))], Some(otherwise), ty))
             }
-            (None, "regexp_replace", 3 | 4) if matches!(args[1].kind, ExprKind::Literal(Scalar::String(_))) => {
-                if let ExprKind::Literal(Scalar::String(pattern)) = &args[1].kind {
+            (None, "regexp_replace", 3 | 4) if matches!(args[1].kind, ExprKind::Literal(LiteralValue::String(_))) => {
+                if let ExprKind::Literal(LiteralValue::String(pattern)) = &args[1].kind {
                     constant::regular(pattern).map_err(|(what, accepted)| fail(what).hint(accepted))?;
                 }
                 Ok(Expr::call(name, args, ty))
@@ -351,7 +351,7 @@ impl Lowering<'_> {
         for step in path {
             let key = self.expr(step)?;
             value = match (&value.ty, &key.kind) {
-                (DataType::Row(fields), ExprKind::Literal(Scalar::String(name))) => {
+                (DataType::Row(fields), ExprKind::Literal(LiteralValue::String(name))) => {
                     let Some(index) = fields.iter().position(|field| field.name == *name) else {
                         let names: Vec<&str> = fields.iter().map(|field| field.name.as_str()).collect();
                         let message = format!("`{value}` has no field `{name}`, it has {}", names.join(", "));
@@ -405,7 +405,7 @@ fn alike(left: Expr, right: Expr, op: &Operator) -> Result<(Expr, Expr), String>
     if left.ty == right.ty {
         return Ok((left, right));
     }
-    let is_null = |expr: &Expr| matches!(expr.kind, ExprKind::Literal(Scalar::Null));
+    let is_null = |expr: &Expr| matches!(expr.kind, ExprKind::Literal(LiteralValue::Null));
     if is_null(&left) {
         return Ok((to_type(left, &right.ty), right));
     }
@@ -432,7 +432,7 @@ fn alike(left: Expr, right: Expr, op: &Operator) -> Result<(Expr, Expr), String>
 fn null_if(value: Expr, other: Expr, ty: DataType) -> Result<Expr, String> {
     let (left, right) = alike(value.clone(), other, &Operator::Eq)?;
     let equal = Expr::binary(BinaryOp::Eq, left, right, DataType::Boolean);
-    let null = Expr::literal(Scalar::Null, ty.clone());
+    let null = Expr::literal(LiteralValue::Null, ty.clone());
     Ok(Expr::case(vec![(equal, null)], Some(to_type(value, &ty)), ty))
 }
 
@@ -472,7 +472,7 @@ fn is_not_null(input: Expr) -> Expr {
 fn coalesce(mut args: Vec<Expr>, ty: &DataType) -> Expr {
     let last = args.pop().map(|last| to_type(last, ty));
     if args.is_empty() {
-        return last.unwrap_or_else(|| Expr::literal(Scalar::Null, ty.clone()));
+        return last.unwrap_or_else(|| Expr::literal(LiteralValue::Null, ty.clone()));
     }
     let branches = args.into_iter().map(|arg| (is_not_null(arg.clone()), to_type(arg, ty))).collect();
     Expr::case(branches, last, ty.clone())

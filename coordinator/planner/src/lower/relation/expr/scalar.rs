@@ -2,7 +2,7 @@
 
 use datafusion_common::ScalarValue;
 use datafusion_common::arrow::array::Array;
-use ef_proto::expr::{Expr, Scalar};
+use ef_proto::expr::{Expr, LiteralValue};
 use ef_proto::schema::DataType;
 
 const MS_A_DAY: i64 = 86_400_000;
@@ -14,54 +14,54 @@ pub fn literal(value: &ScalarValue) -> Result<Expr, String> {
     Ok(Expr::literal(scalar(value)?, ty))
 }
 
-fn scalar(value: &ScalarValue) -> Result<Scalar, String> {
+fn scalar(value: &ScalarValue) -> Result<LiteralValue, String> {
     if value.is_null() {
-        return Ok(Scalar::Null);
+        return Ok(LiteralValue::Null);
     }
     let missing = || format!("a constant of type {} is not supported", value.data_type());
     Ok(match value {
-        ScalarValue::Boolean(Some(v)) => Scalar::Boolean(*v),
-        ScalarValue::Float16(Some(v)) => Scalar::Float(f64::from(*v)),
-        ScalarValue::Float32(Some(v)) => Scalar::Float(f64::from(*v)),
-        ScalarValue::Float64(Some(v)) => Scalar::Float(*v),
-        ScalarValue::Decimal32(Some(v), ..) => Scalar::Decimal(i128::from(*v)),
-        ScalarValue::Decimal64(Some(v), ..) => Scalar::Decimal(i128::from(*v)),
-        ScalarValue::Decimal128(Some(v), ..) => Scalar::Decimal(*v),
-        ScalarValue::Int8(Some(v)) => Scalar::Int(i64::from(*v)),
-        ScalarValue::Int16(Some(v)) => Scalar::Int(i64::from(*v)),
-        ScalarValue::Int32(Some(v)) => Scalar::Int(i64::from(*v)),
-        ScalarValue::Int64(Some(v)) => Scalar::Int(*v),
-        ScalarValue::UInt8(Some(v)) => Scalar::Int(i64::from(*v)),
-        ScalarValue::UInt16(Some(v)) => Scalar::Int(i64::from(*v)),
-        ScalarValue::UInt32(Some(v)) => Scalar::Int(i64::from(*v)),
+        ScalarValue::Boolean(Some(v)) => LiteralValue::Boolean(*v),
+        ScalarValue::Float16(Some(v)) => LiteralValue::Float(f64::from(*v)),
+        ScalarValue::Float32(Some(v)) => LiteralValue::Float(f64::from(*v)),
+        ScalarValue::Float64(Some(v)) => LiteralValue::Float(*v),
+        ScalarValue::Decimal32(Some(v), ..) => LiteralValue::Decimal(i128::from(*v)),
+        ScalarValue::Decimal64(Some(v), ..) => LiteralValue::Decimal(i128::from(*v)),
+        ScalarValue::Decimal128(Some(v), ..) => LiteralValue::Decimal(*v),
+        ScalarValue::Int8(Some(v)) => LiteralValue::Int(i64::from(*v)),
+        ScalarValue::Int16(Some(v)) => LiteralValue::Int(i64::from(*v)),
+        ScalarValue::Int32(Some(v)) => LiteralValue::Int(i64::from(*v)),
+        ScalarValue::Int64(Some(v)) => LiteralValue::Int(*v),
+        ScalarValue::UInt8(Some(v)) => LiteralValue::Int(i64::from(*v)),
+        ScalarValue::UInt16(Some(v)) => LiteralValue::Int(i64::from(*v)),
+        ScalarValue::UInt32(Some(v)) => LiteralValue::Int(i64::from(*v)),
         ScalarValue::UInt64(Some(v)) => {
-            Scalar::Int(i64::try_from(*v).map_err(|_| format!("{v} does not fit into BIGINT"))?)
+            LiteralValue::Int(i64::try_from(*v).map_err(|_| format!("{v} does not fit into BIGINT"))?)
         }
         ScalarValue::Utf8(Some(v)) | ScalarValue::Utf8View(Some(v)) | ScalarValue::LargeUtf8(Some(v)) => {
-            Scalar::String(v.clone())
+            LiteralValue::String(v.clone())
         }
         ScalarValue::Binary(Some(v))
         | ScalarValue::BinaryView(Some(v))
         | ScalarValue::LargeBinary(Some(v))
-        | ScalarValue::FixedSizeBinary(_, Some(v)) => Scalar::Bytes(v.clone()),
-        ScalarValue::Date32(Some(v)) => Scalar::Int(i64::from(*v)),
-        ScalarValue::Date64(Some(v)) => Scalar::Int(v.div_euclid(MS_A_DAY)),
-        ScalarValue::Time32Second(Some(v)) => Scalar::Int(i64::from(*v) * 1_000),
-        ScalarValue::Time32Millisecond(Some(v)) => Scalar::Int(i64::from(*v)),
-        ScalarValue::Time64Microsecond(Some(v)) => Scalar::Int(v / 1_000),
-        ScalarValue::Time64Nanosecond(Some(v)) => Scalar::Int(v / 1_000_000),
+        | ScalarValue::FixedSizeBinary(_, Some(v)) => LiteralValue::Bytes(v.clone()),
+        ScalarValue::Date32(Some(v)) => LiteralValue::Int(i64::from(*v)),
+        ScalarValue::Date64(Some(v)) => LiteralValue::Int(v.div_euclid(MS_A_DAY)),
+        ScalarValue::Time32Second(Some(v)) => LiteralValue::Int(i64::from(*v) * 1_000),
+        ScalarValue::Time32Millisecond(Some(v)) => LiteralValue::Int(i64::from(*v)),
+        ScalarValue::Time64Microsecond(Some(v)) => LiteralValue::Int(v / 1_000),
+        ScalarValue::Time64Nanosecond(Some(v)) => LiteralValue::Int(v / 1_000_000),
         ScalarValue::TimestampSecond(Some(v), _) => {
-            Scalar::Int(v.checked_mul(1_000).ok_or("a timestamp beyond the range of milliseconds")?)
+            LiteralValue::Int(v.checked_mul(1_000).ok_or("a timestamp beyond the range of milliseconds")?)
         }
         ScalarValue::TimestampMillisecond(Some(v), _)
         | ScalarValue::TimestampMicrosecond(Some(v), _)
-        | ScalarValue::TimestampNanosecond(Some(v), _) => Scalar::Int(*v),
-        ScalarValue::IntervalYearMonth(Some(v)) => Scalar::Interval { months: *v, days: 0, nanos: 0 },
+        | ScalarValue::TimestampNanosecond(Some(v), _) => LiteralValue::Int(*v),
+        ScalarValue::IntervalYearMonth(Some(v)) => LiteralValue::Interval { months: *v, days: 0, nanos: 0 },
         ScalarValue::IntervalDayTime(Some(v)) => {
-            Scalar::Interval { months: 0, days: v.days, nanos: i64::from(v.milliseconds) * 1_000_000 }
+            LiteralValue::Interval { months: 0, days: v.days, nanos: i64::from(v.milliseconds) * 1_000_000 }
         }
         ScalarValue::IntervalMonthDayNano(Some(v)) => {
-            Scalar::Interval { months: v.months, days: v.days, nanos: v.nanoseconds }
+            LiteralValue::Interval { months: v.months, days: v.days, nanos: v.nanoseconds }
         }
         ScalarValue::DurationSecond(Some(v)) => duration(*v, 1_000_000_000)?,
         ScalarValue::DurationMillisecond(Some(v)) => duration(*v, 1_000_000)?,
@@ -73,21 +73,21 @@ fn scalar(value: &ScalarValue) -> Result<Scalar, String> {
         ScalarValue::FixedSizeList(list) => items(&list.value(0))?,
         ScalarValue::Struct(row) => {
             let fields = row.columns().iter().map(|column| element(column, 0)).collect::<Result<_, _>>()?;
-            Scalar::List(fields)
+            LiteralValue::List(fields)
         }
         _ => return Err(missing()),
     })
 }
 
-fn duration(ticks: i64, nanos: i64) -> Result<Scalar, String> {
+fn duration(ticks: i64, nanos: i64) -> Result<LiteralValue, String> {
     let nanos = ticks.checked_mul(nanos).ok_or("an interval beyond 292 years")?;
-    Ok(Scalar::Interval { months: 0, days: 0, nanos })
+    Ok(LiteralValue::Interval { months: 0, days: 0, nanos })
 }
 
-fn items(array: &dyn Array) -> Result<Scalar, String> {
-    (0..array.len()).map(|i| element(array, i)).collect::<Result<_, _>>().map(Scalar::List)
+fn items(array: &dyn Array) -> Result<LiteralValue, String> {
+    (0..array.len()).map(|i| element(array, i)).collect::<Result<_, _>>().map(LiteralValue::List)
 }
 
-fn element(array: &dyn Array, index: usize) -> Result<Scalar, String> {
+fn element(array: &dyn Array, index: usize) -> Result<LiteralValue, String> {
     scalar(&ScalarValue::try_from_array(array, index).map_err(|error| error.strip_backtrace())?)
 }

@@ -1,6 +1,6 @@
 //! Derives the time bounds of an interval join from its condition.
 
-use ef_proto::expr::{BinaryOp, Expr, ExprKind, Scalar};
+use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue};
 use ef_proto::plan::JoinInterval;
 use ef_proto::schema::DataType;
 
@@ -90,7 +90,7 @@ fn shifted(expr: &Expr) -> Option<(usize, i128)> {
 
 fn nanos(expr: &Expr) -> Option<i128> {
     match expr.kind {
-        ExprKind::Literal(Scalar::Interval { months: 0, days, nanos }) => {
+        ExprKind::Literal(LiteralValue::Interval { months: 0, days, nanos }) => {
             Some(i128::from(days) * DAY_NANOS + i128::from(nanos))
         }
         _ => None,
@@ -100,12 +100,12 @@ fn nanos(expr: &Expr) -> Option<i128> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ef_proto::schema::Unit;
+    use ef_proto::schema::TimestampUnit;
 
-    const TIME: DataType = DataType::Timestamp(Unit::Milli);
+    const TIME: DataType = DataType::Timestamp(TimestampUnit::Milli);
 
     fn shifted_by(column: usize, seconds: i64) -> Expr {
-        let by = Scalar::Interval { months: 0, days: 0, nanos: seconds * 1_000_000_000 };
+        let by = LiteralValue::Interval { months: 0, days: 0, nanos: seconds * 1_000_000_000 };
         Expr::binary(BinaryOp::Add, Expr::column(column, TIME), Expr::literal(by, DataType::Interval), TIME)
     }
 

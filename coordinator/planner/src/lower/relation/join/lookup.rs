@@ -16,9 +16,9 @@ use crate::text::error::{PlannerError, Span};
 use datafusion_common::{DFSchema, JoinType, NullEquality};
 use datafusion_expr::{Join, LogicalPlan, TableScan};
 use ef_proto::connector::lookup::{LookupConnector, LookupOptions};
-use ef_proto::connector::{Given, OptionError, SourceCommon};
-use ef_proto::expr::{BinaryOp, Expr, ExprKind, Scalar, UnaryOp};
-use ef_proto::plan::{JoinKind, LookupJoin, LookupKey, LookupValue, OperatorKind};
+use ef_proto::connector::{DeferredOptions, OptionError, CommonTableOptions};
+use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue, UnaryOp};
+use ef_proto::plan::{JoinKind, LookupJoin, LookupKey, LookupKeyValue, OperatorKind};
 use ef_proto::schema::{DataType, Field, Schema};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -127,14 +127,14 @@ impl Lowering<'_> {
         let table = right.table.clone();
         let physical = table.physical();
         let fail = |error: OptionError| table.option_error(error);
-        let mut given = Given::new(&table.name, &table.options, &physical, &[]);
+        let mut given = DeferredOptions::new(&table.name, &table.options, &physical, &[]);
         let (capacity, timeout_ms) = (self.settings.lookup_capacity, self.settings.lookup_timeout_ms);
         let parsed = given.sample(|given, options| {
             let (connector, format) = ef_connectors::parse_lookup(given, options)?;
             Ok((connector, format, LookupOptions::parse(options, capacity, timeout_ms)?))
         });
         let ((connector, format, lookup), mut options) = parsed.map_err(fail)?;
-        let common = SourceCommon::parse(&mut options).map_err(fail)?;
+        let common = CommonTableOptions::parse(&mut options).map_err(fail)?;
         options.finish().map_err(fail)?;
 
         let chosen = keys(&connector, &table, &compared, &residual, visible).map_err(|error| error.or_at(span))?;
@@ -154,8 +154,8 @@ impl Lowering<'_> {
             let Compared { column, value } = &compared[*i];
             let field = physical.fields[*column].clone();
             let value = match &value.kind {
-                ExprKind::Literal(scalar) => LookupValue::Constant(scalar.clone()),
-                _ => LookupValue::Column(read.place(value.clone(), "lookup key")),
+                ExprKind::Literal(scalar) => LookupKeyValue::Constant(scalar.clone()),
+                _ => LookupKeyValue::Column(read.place(value.clone(), "lookup key")),
             };
             lookup_keys.push(LookupKey { field, value });
         }
@@ -248,7 +248,7 @@ fn comparisons(join: &Join, right: &Right, visible: usize) -> Result<(Vec<Compar
     for conjunct in conjuncts {
         match constant(&conjunct, visible) {
             Some(constant) => compared.push(constant),
-            None if conjunct.kind == ExprKind::Literal(Scalar::Boolean(true)) => {}
+            None if conjunct.kind == ExprKind::Literal(LiteralValue::Boolean(true)) => {}
             None => residual.push(conjunct),
         }
     }
@@ -271,7 +271,7 @@ fn constant(expr: &Expr, visible: usize) -> Option<Compared> {
     [(left, right), (right, left)].into_iter().find_map(|(column, value)| {
         let at = column_of(column)?.checked_sub(visible)?;
         let ExprKind::Literal(scalar) = &value.kind else { return None };
-        let fits = *scalar != Scalar::Null && value.ty == column.ty;
+        let fits = *scalar != LiteralValue::Null && value.ty == column.ty;
         fits.then(|| Compared { column: at, value: value.as_ref().clone() })
     })
 }

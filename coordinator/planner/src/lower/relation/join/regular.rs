@@ -10,7 +10,7 @@ use crate::lower::relation::roles::Role;
 use crate::text::error::PlannerError;
 use datafusion_common::NullEquality;
 use datafusion_expr::LogicalPlan;
-use ef_proto::expr::{BinaryOp, Expr, Scalar};
+use ef_proto::expr::{BinaryOp, Expr, LiteralValue};
 use ef_proto::plan::{Join, JoinKind, OperatorKind};
 use ef_proto::schema::DataType;
 
@@ -32,7 +32,7 @@ impl Lowering<'_> {
             }
             // Give all rows the same key: with NOT IN, a NULL in the subquery must exclude every row; otherwise one
             // input is bounded.
-            let one = Expr::literal(Scalar::Int(1), DataType::Int32);
+            let one = Expr::literal(LiteralValue::Int(1), DataType::Int32);
             keys.push((one.clone(), one));
         }
         let (left_ttl_ms, right_ttl_ms) = (self.ttl_ms(&inputs.left), self.ttl_ms(&inputs.right));

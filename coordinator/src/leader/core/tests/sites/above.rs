@@ -6,10 +6,10 @@ use crate::access::{Caller, PARENT};
 use crate::leader::core::Event;
 use crate::leader::mailbox::{Request, Response, SourceAt};
 use crate::meta::JobState;
-use ef_proto::error::Code;
+use ef_proto::error::ErrorCode;
 use ef_proto::ids::{Epoch, JobId, WorkerId};
-use ef_proto::place::Tier;
-use ef_proto::rpc::{self, Load, Report, SubtaskLoad};
+use ef_proto::placement::Tier;
+use ef_proto::rpc::{self, WorkerLoad, WorkerMessage, SubtaskLoad};
 use ef_proto::wire::generated::control::*;
 use std::sync::Arc;
 
@@ -34,7 +34,7 @@ fn sql_from_the_parent_is_submitted_once_then_replaced() {
     for request in [Request::Submit(by_hand), Request::RescaleJob(rescale), Request::CancelJob(cancel.clone())] {
         let error = answer(&mut cluster, request).expect_err("decided above");
         assert!(
-            error.code == Code::Conflict && error.message.contains("`pumps-1` of this site's parent coordinator"),
+            error.code == ErrorCode::Conflict && error.message.contains("`pumps-1` of this site's parent coordinator"),
             "{error}"
         );
     }
@@ -58,7 +58,7 @@ fn two_submissions_of_one_part_make_one_job() {
     let ids = [SQL, OTHER].map(|sql| cluster.ask(Request::Submit(from_above(sql))));
     cluster.start_log();
     let answers = ids.map(|id| cluster.replies[&id].as_ref().map_err(|error| error.code).map(drop));
-    assert_eq!(answers, [Ok(()), Err(Code::Conflict)]);
+    assert_eq!(answers, [Ok(()), Err(ErrorCode::Conflict)]);
     assert_eq!(
         (cluster.core.meta().jobs.len(), cluster.core.meta().jobs.values().next().expect("one").sql.as_str()),
         (1, SQL)
@@ -82,7 +82,7 @@ fn bad_parts_are_refused() {
             ..Part::default()
         };
         let error = submit(&mut cluster, SubmitRequest { part: Some(part), ..text(SQL) }).expect_err(expected);
-        assert!(error.code == Code::Invalid && error.message.contains(expected), "{error}");
+        assert!(error.code == ErrorCode::Invalid && error.message.contains(expected), "{error}");
     }
 }
 
@@ -102,7 +102,7 @@ fn source_of_a_stream_is_where_it_is_deployed() {
         }
     }
     cluster.submit("j", &plan);
-    assert_eq!(source(&mut cluster).expect_err("no worker is there").code, Code::Unavailable);
+    assert_eq!(source(&mut cluster).expect_err("no worker is there").code, ErrorCode::Unavailable);
     cluster.start("w1", 4);
     assert_eq!(source(&mut cluster), Ok(Response::Source(SourceAt::Worker("w1:1".into()))));
 }
@@ -114,7 +114,7 @@ fn backlogs_are_summed_by_job() {
         let run = cluster.core.runs.values().next().expect("one job");
         (run.regions[0].deployment.clone().expect("deployed"), run.subtasks(Some(0)))
     };
-    let backlog = |rows, since_ms| rpc::Backlog {
+    let backlog = |rows, since_ms| rpc::SinkBacklog {
         rows,
         bytes: 10,
         since_ms,
@@ -128,9 +128,9 @@ fn backlogs_are_summed_by_job() {
         |(subtask, backlog)| SubtaskLoad { backlog: Some(backlog), ..SubtaskLoad::new(deployment.clone(), subtask) };
     let subtasks = subtasks.into_iter().zip([backlog(1, 0), backlog(2, 7)]).map(load).collect();
     let session = cluster.worker("w1").session.expect("connected");
-    let report = Report::Heartbeat(Load { subtasks, ..Load::default() });
+    let report = WorkerMessage::Heartbeat(WorkerLoad { subtasks, ..WorkerLoad::default() });
     cluster.step(Event::Report { worker: WorkerId("w1".into()), session, report });
-    let expected = rpc::Backlog {
+    let expected = rpc::SinkBacklog {
         rows: 3,
         bytes: 20,
         since_ms: 7,

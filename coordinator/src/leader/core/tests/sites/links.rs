@@ -4,10 +4,10 @@ use super::super::script::{Cluster, plan_of};
 use super::{Machine, answer, divided, sites};
 use crate::leader::core::Event;
 use crate::leader::mailbox::{Request, Response};
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::{OperatorId, WorkerId};
-use ef_proto::place::{Constraint, Selector, Tier};
-use ef_proto::rpc::{self, Load, Report, SubtaskLoad};
+use ef_proto::placement::{PlacementConstraint, SiteSelector, Tier};
+use ef_proto::rpc::{self, WorkerLoad, WorkerMessage, SubtaskLoad};
 use ef_proto::wire::generated::control::*;
 use ef_tls::Role;
 
@@ -23,7 +23,7 @@ fn site_that_cannot_be_a_child_is_refused_with_a_reason() {
         ("plant-a//3", "gateway", "not a site name"),
     ] {
         let error = Machine::new(site, tier, 1, 0).dial(&mut cluster).expect_err(expected);
-        assert!(error.code == Code::Invalid && error.message.contains(expected), "{error}");
+        assert!(error.code == ErrorCode::Invalid && error.message.contains(expected), "{error}");
     }
     assert_eq!(sites(&mut cluster), []);
     Machine::new("plant-a/line-3", "gateway", 1, 0).dial(&mut cluster).expect("welcome");
@@ -38,7 +38,7 @@ fn site_is_remembered_and_a_newer_stream_replaces_the_older() {
     let mut new = Machine::new("plant-a", "gateway", 2, 1);
     new.dial(&mut cluster).expect("it has begun anew");
     assert!(old.told.borrow().as_ref().is_err_and(|error| error.message.contains("dialled again")));
-    assert_eq!(old.says(&mut cluster, SiteState::default()).expect_err("replaced").code, Code::Conflict);
+    assert_eq!(old.says(&mut cluster, SiteState::default()).expect_err("replaced").code, ErrorCode::Conflict);
     old.hang_up(&mut cluster);
     assert_eq!(sites(&mut cluster)[0].state, "CONNECTED");
     new.hang_up(&mut cluster);
@@ -100,8 +100,8 @@ fn delete(cluster: &mut Cluster, site: &str, dry_run: bool) -> Result<Site, Erro
 fn offline_site_can_be_deleted_and_reconnects_as_new() {
     let (mut cluster, mut gateway, job) = divided();
     let refused = delete(&mut cluster, "plant-a", false).expect_err("it is connected");
-    assert!(refused.code == Code::Conflict && refused.message.contains("efctl revoke site plant-a"), "{refused}");
-    assert_eq!(delete(&mut cluster, "plant-b", false).expect_err("unknown").code, Code::NotFound);
+    assert!(refused.code == ErrorCode::Conflict && refused.message.contains("efctl revoke site plant-a"), "{refused}");
+    assert_eq!(delete(&mut cluster, "plant-b", false).expect_err("unknown").code, ErrorCode::NotFound);
     gateway.hang_up(&mut cluster);
     assert_eq!(delete(&mut cluster, "plant-a", true).expect("it is away").name, "plant-a");
     assert_eq!(sites(&mut cluster).len(), 1);
@@ -133,8 +133,8 @@ fn site_that_moves_to_another_table_is_left_out_of_the_first_and_awaited_by_the_
     Machine::new("plant-b", "gateway", 1, 0).dial(&mut cluster).expect("welcome");
     let mut job = cluster.job(&id).clone();
     let place = |site: &str| {
-        let selector = Selector::parse(&format!("site={site}")).expect("a selector");
-        Constraint { tier: Some(Tier::Gateway), selector }
+        let selector = SiteSelector::parse(&format!("site={site}")).expect("a selector");
+        PlacementConstraint { tier: Some(Tier::Gateway), selector }
     };
     let (first, second) = (OperatorId(1), OperatorId(2));
     let part = job.part.as_mut().expect("it is divided");
@@ -172,8 +172,8 @@ fn child_sites_of_a_site_are_awaited_and_excluded_like_others() {
     let sites = vec![below("north/1", "a"), below("north/2", "b"), below("south/1", "a")];
     says(&mut cluster, &["gateway"], Some(sites));
     let mut job = cluster.job(&id).clone();
-    let selector = Selector::parse("plant=a").expect("a selector");
-    job.part.as_mut().expect("it is divided").places = vec![Constraint { tier: Some(Tier::Gateway), selector }];
+    let selector = SiteSelector::parse("plant=a").expect("a selector");
+    job.part.as_mut().expect("it is divided").places = vec![PlacementConstraint { tier: Some(Tier::Gateway), selector }];
     job.revision = 2;
     let bridge = OperatorId(1);
     let named = |cluster: &Cluster| {
@@ -229,13 +229,13 @@ fn long_site_outage_is_one_event_per_outage() {
         (run.regions[0].deployment.clone().expect("deployed"), run.subtasks(Some(0)).pop_first().expect("one"))
     };
     let mut said = |since_ms: Option<i64>, let_go| {
-        let absence = |since_ms| rpc::Absence { site: "plant-a".into(), since_ms, let_go, joined: false, late_rows: 0 };
+        let absence = |since_ms| rpc::SiteAbsence { site: "plant-a".into(), since_ms, let_go, joined: false, late_rows: 0 };
         let load = SubtaskLoad {
             absent: since_ms.into_iter().map(absence).collect(),
             ..SubtaskLoad::new(deployment.clone(), subtask)
         };
         let session = cluster.worker("w1").session.expect("connected");
-        let report = Report::Heartbeat(Load { subtasks: vec![load], ..Load::default() });
+        let report = WorkerMessage::Heartbeat(WorkerLoad { subtasks: vec![load], ..WorkerLoad::default() });
         cluster.step(Event::Report { worker: WorkerId("w1".into()), session, report });
         cluster.pass(2_000);
         cluster.job("j").events.iter().filter(|event| event.message.contains("`plant-a`, offline since")).count()
@@ -246,10 +246,10 @@ fn long_site_outage_is_one_event_per_outage() {
 
     // The site's late rows have arrived in two streams.
     let late =
-        |late_rows| rpc::Absence { site: "plant-a".into(), since_ms: 0, let_go: false, joined: false, late_rows };
+        |late_rows| rpc::SiteAbsence { site: "plant-a".into(), since_ms: 0, let_go: false, joined: false, late_rows };
     let load = SubtaskLoad { absent: vec![late(3), late(7)], ..SubtaskLoad::new(deployment.clone(), subtask) };
     let session = cluster.worker("w1").session.expect("connected");
-    let report = Report::Heartbeat(Load { subtasks: vec![load], ..Load::default() });
+    let report = WorkerMessage::Heartbeat(WorkerLoad { subtasks: vec![load], ..WorkerLoad::default() });
     cluster.step(Event::Report { worker: WorkerId("w1".into()), session, report });
     cluster.pass(2_000);
     let events = cluster.job("j").events.iter().filter(|event| event.message.contains("`plant-a` is back"));

@@ -4,8 +4,8 @@ use super::super::script::{COUNTS, SQL};
 use super::{OTHER, answer, divided, sites, submit, text};
 use crate::leader::mailbox::{Request, Response};
 use crate::meta::JobState;
-use ef_proto::error::Code;
-use ef_proto::place::Tier;
+use ef_proto::error::ErrorCode;
+use ef_proto::placement::Tier;
 use ef_proto::wire::generated::control::*;
 
 #[test]
@@ -38,7 +38,7 @@ fn site_is_notified_of_its_jobs_and_of_their_end() {
     assert!(!told.has_changed().expect("the stream goes on"));
     answer(&mut cluster, Request::CancelJob(CancelJobRequest { job, dry_run: false })).expect("cancelled");
     assert_eq!(gateway.wanted(), []);
-    assert_eq!(answer(&mut cluster, Request::SiteText(wanted)).expect_err("gone").code, Code::NotFound);
+    assert_eq!(answer(&mut cluster, Request::SiteText(wanted)).expect_err("gone").code, ErrorCode::NotFound);
 }
 
 #[test]

@@ -4,19 +4,19 @@ use super::super::column;
 use arrow_array::builder::{Int64Builder, MapBuilder, MapFieldNames, StringBuilder};
 use arrow_array::{Array, ArrayRef, RecordBatch, RecordBatchOptions, UInt32Array};
 use arrow_buffer::NullBuffer;
-use ef_proto::expr::Scalar;
-use ef_proto::schema::{DataType, Field, Schema, Unit};
+use ef_proto::expr::LiteralValue;
+use ef_proto::schema::{DataType, Field, Schema, TimestampUnit};
 use rand::Rng;
 use rand::rngs::SmallRng;
 use std::sync::Arc;
 
 pub const DECIMALS: [DataType; 4] = [dec(5, 2), dec(10, 0), dec(18, 6), dec(38, 10)];
 pub const TIMESTAMPS: [DataType; 5] = [
-    DataType::Timestamp(Unit::Milli),
-    DataType::Timestamp(Unit::Micro),
-    DataType::Timestamp(Unit::Nano),
-    DataType::TimestampLtz(Unit::Milli),
-    DataType::TimestampLtz(Unit::Micro),
+    DataType::Timestamp(TimestampUnit::Milli),
+    DataType::Timestamp(TimestampUnit::Micro),
+    DataType::Timestamp(TimestampUnit::Nano),
+    DataType::TimestampLtz(TimestampUnit::Milli),
+    DataType::TimestampLtz(TimestampUnit::Micro),
 ];
 
 const fn dec(precision: u8, scale: i8) -> DataType {
@@ -84,7 +84,7 @@ fn pool(rng: &mut SmallRng, ty: &DataType) -> ArrayRef {
     if *ty == map() {
         return maps(rng);
     }
-    let values: Vec<Scalar> = (0..60).map(|_| scalar(rng, ty)).collect();
+    let values: Vec<LiteralValue> = (0..60).map(|_| scalar(rng, ty)).collect();
     column(ty, &values)
 }
 
@@ -223,45 +223,45 @@ fn string(rng: &mut SmallRng) -> String {
 }
 
 /// A random value of the type, never NULL at the top.
-pub fn scalar(rng: &mut SmallRng, ty: &DataType) -> Scalar {
+pub fn scalar(rng: &mut SmallRng, ty: &DataType) -> LiteralValue {
     const DAY: i64 = 86_400_000;
     // Years -8999 to 9000, so that results of additions stay in the range that chrono and the patterns support.
     const DAYS: std::ops::Range<i64> = -4_006_000..2_567_000;
     match ty {
-        DataType::Boolean => Scalar::Boolean(rng.random()),
-        DataType::Int8 => Scalar::Int(integer(rng, i8::MIN.into(), i8::MAX.into())),
-        DataType::Int16 => Scalar::Int(integer(rng, i16::MIN.into(), i16::MAX.into())),
-        DataType::Int32 => Scalar::Int(integer(rng, i32::MIN.into(), i32::MAX.into())),
-        DataType::Int64 => Scalar::Int(integer(rng, i64::MIN, i64::MAX)),
-        DataType::Float32 => Scalar::Float(double(rng) as f32 as f64),
-        DataType::Float64 => Scalar::Float(double(rng)),
+        DataType::Boolean => LiteralValue::Boolean(rng.random()),
+        DataType::Int8 => LiteralValue::Int(integer(rng, i8::MIN.into(), i8::MAX.into())),
+        DataType::Int16 => LiteralValue::Int(integer(rng, i16::MIN.into(), i16::MAX.into())),
+        DataType::Int32 => LiteralValue::Int(integer(rng, i32::MIN.into(), i32::MAX.into())),
+        DataType::Int64 => LiteralValue::Int(integer(rng, i64::MIN, i64::MAX)),
+        DataType::Float32 => LiteralValue::Float(double(rng) as f32 as f64),
+        DataType::Float64 => LiteralValue::Float(double(rng)),
         DataType::Decimal { precision, scale } => {
             let max = 10i128.pow(*precision as u32) - 1;
             let one = 10i128.pow(*scale as u32);
-            Scalar::Decimal(match rng.random_range(0..4) {
+            LiteralValue::Decimal(match rng.random_range(0..4) {
                 0 => pick(rng, &[max, -max, 0, 1, -1, one / 2, -one / 2, one + one / 2]),
                 1 => rng.random_range(-max..=max),
                 2 => rng.random_range(-5..=5) * one,
                 _ => rng.random_range(-max.min(10_000)..=max.min(10_000)),
             })
         }
-        DataType::String => Scalar::String(string(rng)),
-        DataType::Bytes => Scalar::Bytes(match rng.random_range(0..3) {
+        DataType::String => LiteralValue::String(string(rng)),
+        DataType::Bytes => LiteralValue::Bytes(match rng.random_range(0..3) {
             0 => vec![0xff, 0x00, 0xc3],
             _ => string(rng).into_bytes(),
         }),
-        DataType::Date => Scalar::Int(match rng.random_range(0..3) {
+        DataType::Date => LiteralValue::Int(match rng.random_range(0..3) {
             0 => pick(rng, &[-1, 0, 1, 59, 789, 11_016, -719_162, -719_528, -719_529]),
             _ => rng.random_range(DAYS),
         }),
-        DataType::Time => Scalar::Int(match rng.random_range(0..3) {
+        DataType::Time => LiteralValue::Int(match rng.random_range(0..3) {
             0 => pick(rng, &[0, 1, 999, 1000, DAY / 2, DAY - 1]),
             _ => rng.random_range(0..DAY),
         }),
-        DataType::Timestamp(unit) | DataType::TimestampLtz(unit) => Scalar::Int(match (rng.random_range(0..4), unit) {
+        DataType::Timestamp(unit) | DataType::TimestampLtz(unit) => LiteralValue::Int(match (rng.random_range(0..4), unit) {
             (0, _) => pick(rng, &[-1, 0, 1, -1000, 999, DAY, -DAY, 86_399_999]),
-            (1, Unit::Nano) => rng.random(),
-            (_, Unit::Nano) => rng.random_range(-80_000..80_000) * DAY * 1_000_000 + rng.random_range(0..DAY),
+            (1, TimestampUnit::Nano) => rng.random(),
+            (_, TimestampUnit::Nano) => rng.random_range(-80_000..80_000) * DAY * 1_000_000 + rng.random_range(0..DAY),
             (_, unit) => {
                 (rng.random_range(DAYS) * DAY + rng.random_range(0..DAY)) * unit.per_milli()
                     + rng.random_range(0..unit.per_milli())
@@ -269,7 +269,7 @@ pub fn scalar(rng: &mut SmallRng, ty: &DataType) -> Scalar {
         }),
         DataType::Interval => {
             let small = rng.random();
-            Scalar::Interval {
+            LiteralValue::Interval {
                 months: if small { 0 } else { rng.random_range(-30..=30) },
                 days: if small { 0 } else { rng.random_range(-400..=400) },
                 nanos: match rng.random_range(0..4) {
@@ -281,13 +281,13 @@ pub fn scalar(rng: &mut SmallRng, ty: &DataType) -> Scalar {
         }
         DataType::Array(item) => {
             let values = (0..rng.random_range(0..5)).map(|_| perhaps_null(rng, item)).collect();
-            Scalar::List(values)
+            LiteralValue::List(values)
         }
-        DataType::Row(fields) => Scalar::List(fields.iter().map(|f| perhaps_null(rng, &f.ty)).collect()),
-        DataType::Map(..) | DataType::Null => Scalar::Null,
+        DataType::Row(fields) => LiteralValue::List(fields.iter().map(|f| perhaps_null(rng, &f.ty)).collect()),
+        DataType::Map(..) | DataType::Null => LiteralValue::Null,
     }
 }
 
-fn perhaps_null(rng: &mut SmallRng, ty: &DataType) -> Scalar {
-    if rng.random_bool(0.2) { Scalar::Null } else { scalar(rng, ty) }
+fn perhaps_null(rng: &mut SmallRng, ty: &DataType) -> LiteralValue {
+    if rng.random_bool(0.2) { LiteralValue::Null } else { scalar(rng, ty) }
 }

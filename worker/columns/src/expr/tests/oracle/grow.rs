@@ -2,9 +2,9 @@
 
 use super::data::{self, DECIMALS, TIMESTAMPS};
 use crate::expr::cast;
-use ef_proto::expr::{BinaryOp, Expr, ExprKind, Scalar, UnaryOp};
+use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue, UnaryOp};
 use ef_proto::function::Builtin;
-use ef_proto::schema::{DataType, Schema, Unit};
+use ef_proto::schema::{DataType, Schema, TimestampUnit};
 use rand::Rng;
 use rand::rngs::SmallRng;
 
@@ -44,7 +44,7 @@ fn unary(op: UnaryOp, input: Expr) -> Expr {
 }
 
 fn text(value: &str) -> Expr {
-    Expr::literal(Scalar::String(value.into()), DataType::String)
+    Expr::literal(LiteralValue::String(value.into()), DataType::String)
 }
 
 impl Grower<'_> {
@@ -70,7 +70,7 @@ impl Grower<'_> {
     fn leaf(&mut self, ty: &DataType) -> Expr {
         let columns: Vec<usize> = (0..self.schema.len()).filter(|i| self.schema.fields[*i].ty == *ty).collect();
         match self.rng.random_range(0..10) {
-            0 => Expr::literal(Scalar::Null, ty.clone()),
+            0 => Expr::literal(LiteralValue::Null, ty.clone()),
             1..=3 if *ty != data::map() => Expr::literal(data::scalar(self.rng, ty), ty.clone()),
             _ => Expr::column(self.pick(&columns), ty.clone()),
         }
@@ -195,7 +195,7 @@ impl Grower<'_> {
         let list = (0..count)
             .map(|_| match fixed {
                 false => self.leaf(ty),
-                true if self.rng.random_bool(0.05) => Expr::literal(Scalar::Null, ty.clone()),
+                true if self.rng.random_bool(0.05) => Expr::literal(LiteralValue::Null, ty.clone()),
                 true => Expr::literal(data::scalar(self.rng, ty), ty.clone()),
             })
             .collect();
@@ -286,7 +286,7 @@ impl Grower<'_> {
             0 => unary(UnaryOp::Negate, self.expr(ty, d)),
             1 => call(Builtin::Abs, vec![self.expr(ty, d)]),
             2 => {
-                let digits = Expr::literal(Scalar::Int(self.rng.random_range(0..8)), DataType::Int32);
+                let digits = Expr::literal(LiteralValue::Int(self.rng.random_range(0..8)), DataType::Int32);
                 call(Builtin::Round, vec![self.expr(ty, d), digits])
             }
             _ => {
@@ -347,7 +347,7 @@ impl Grower<'_> {
             }
             1 if *ty == TIMESTAMPS[0] => call(Builtin::ToTimestamp, vec![self.expr(&DataType::String, d)]),
             1 if *ty == TIMESTAMPS[3] => {
-                let precision = Expr::literal(Scalar::Int(self.pick(&[0, 3])), DataType::Int32);
+                let precision = Expr::literal(LiteralValue::Int(self.pick(&[0, 3])), DataType::Int32);
                 let number = self.pick(&[DataType::Int64, DataType::Int32, DataType::Float64, DECIMALS[2].clone()]);
                 call(Builtin::ToTimestampLtz, vec![self.expr(&number, d), precision])
             }
@@ -356,10 +356,10 @@ impl Grower<'_> {
                 let mut interval = self.expr(&DataType::Interval, d.min(1));
                 if *ty == DataType::Date {
                     // Use whole days: the planner decides how hours apply to a date.
-                    let Scalar::Interval { months, days, .. } = data::scalar(self.rng, &DataType::Interval) else {
+                    let LiteralValue::Interval { months, days, .. } = data::scalar(self.rng, &DataType::Interval) else {
                         unreachable!("the type is INTERVAL")
                     };
-                    interval = Expr::literal(Scalar::Interval { months, days, nanos: 0 }, DataType::Interval);
+                    interval = Expr::literal(LiteralValue::Interval { months, days, nanos: 0 }, DataType::Interval);
                 }
                 Expr::binary(op, self.expr(ty, d), interval, ty.clone())
             }
@@ -371,11 +371,11 @@ impl Grower<'_> {
         match self.rng.random_range(0..5) {
             0 => unary(UnaryOp::Negate, self.expr(&ty, d)),
             1 => {
-                let factor = Expr::literal(Scalar::Int(self.rng.random_range(-3..=3)), DataType::Int64);
+                let factor = Expr::literal(LiteralValue::Int(self.rng.random_range(-3..=3)), DataType::Int64);
                 Expr::binary(BinaryOp::Mul, self.expr(&ty, d), factor, ty)
             }
             2 => {
-                let unit = DataType::Timestamp(Unit::Nano);
+                let unit = DataType::Timestamp(TimestampUnit::Nano);
                 Expr::binary(BinaryOp::Sub, self.expr(&unit, d), self.expr(&unit, d), ty)
             }
             _ => {

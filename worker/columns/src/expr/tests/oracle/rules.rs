@@ -12,8 +12,8 @@ use datafusion_common::config::ConfigOptions;
 use datafusion_common::{DataFusionError, ScalarValue};
 use datafusion_expr::{ColumnarValue, Volatility, create_udf};
 use datafusion_physical_expr::ScalarFunctionExpr;
-use ef_proto::expr::{BinaryOp, Expr, ExprKind, Scalar};
-use ef_proto::schema::{DataType, Unit};
+use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue};
+use ef_proto::schema::{DataType, TimestampUnit};
 use std::cmp::Ordering;
 use std::sync::Arc;
 
@@ -130,12 +130,12 @@ pub fn java_comparison(op: BinaryOp, left: Physical, right: Physical) -> Physica
     })
 }
 
-pub fn floor_ticks(input: Physical, by: i64, unit: Unit) -> Physical {
+pub fn floor_ticks(input: Physical, by: i64, unit: TimestampUnit) -> Physical {
     let to = DataType::Timestamp(unit).to_arrow();
     rows(vec![input], &to, move |row| {
         let ticks = Some(integer(&row[0]).div_euclid(by));
         Ok(Some(match unit {
-            Unit::Milli => ScalarValue::TimestampMillisecond(ticks, None),
+            TimestampUnit::Milli => ScalarValue::TimestampMillisecond(ticks, None),
             _ => ScalarValue::TimestampMicrosecond(ticks, None),
         }))
     })
@@ -144,7 +144,7 @@ pub fn floor_ticks(input: Physical, by: i64, unit: Unit) -> Physical {
 /// The start of the unit by chrono's calendar; weeks begin on Monday.
 pub fn trunc(input: Physical, unit: &str, micros: bool) -> Physical {
     let unit = unit.to_string();
-    let scale = if micros { Unit::Micro } else { Unit::Milli };
+    let scale = if micros { TimestampUnit::Micro } else { TimestampUnit::Milli };
     let to = DataType::Timestamp(scale).to_arrow();
     columns(vec![input], &to, move |args| {
         let per_milli = scale.per_milli();
@@ -252,7 +252,7 @@ pub fn epoch(args: Vec<Physical>) -> Physical {
 
 pub fn unit(expr: &Expr) -> &str {
     match &expr.kind {
-        ExprKind::Literal(Scalar::String(unit)) => unit,
+        ExprKind::Literal(LiteralValue::String(unit)) => unit,
         _ => unreachable!("units are literals"),
     }
 }

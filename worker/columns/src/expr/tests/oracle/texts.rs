@@ -5,8 +5,8 @@ use super::translate::Physical;
 use arrow_schema::DataType as Arrow;
 use chrono::{DateTime, NaiveDate, NaiveTime, Timelike};
 use datafusion_common::ScalarValue;
-use ef_proto::expr::Scalar;
-use ef_proto::schema::{DataType, Unit};
+use ef_proto::expr::LiteralValue;
+use ef_proto::schema::{DataType, TimestampUnit};
 use regex::Regex;
 use std::sync::LazyLock;
 
@@ -98,13 +98,13 @@ pub fn lossy_text(input: Physical) -> Physical {
     })
 }
 
-pub fn formatted(input: Physical, unit: Unit, format: &'static str) -> Physical {
+pub fn formatted(input: Physical, unit: TimestampUnit, format: &'static str) -> Physical {
     rows(vec![input], &Arrow::Utf8, move |row| {
         let ticks = integer(&row[0]);
         let moment = match unit {
-            Unit::Milli => DateTime::from_timestamp_millis(ticks),
-            Unit::Micro => DateTime::from_timestamp_micros(ticks),
-            Unit::Nano => Some(DateTime::from_timestamp_nanos(ticks)),
+            TimestampUnit::Milli => DateTime::from_timestamp_millis(ticks),
+            TimestampUnit::Micro => DateTime::from_timestamp_micros(ticks),
+            TimestampUnit::Nano => Some(DateTime::from_timestamp_nanos(ticks)),
         };
         let moment = moment.ok_or("out of chrono's range")?;
         Ok(Some(ScalarValue::from(moment.format(format).to_string())))
@@ -220,8 +220,8 @@ fn ticks(text: &str, to: &DataType) -> Option<i128> {
 }
 
 /// Translates a Java pattern to chrono's format syntax.
-pub fn chrono_pattern(pattern: &Scalar) -> &'static str {
-    let Scalar::String(pattern) = pattern else { unreachable!("patterns are texts") };
+pub fn chrono_pattern(pattern: &LiteralValue) -> &'static str {
+    let LiteralValue::String(pattern) = pattern else { unreachable!("patterns are texts") };
     match pattern.as_str() {
         "yyyy-MM-dd HH:mm:ss.SSS" => "%Y-%m-%d %H:%M:%S%.3f",
         "dd/MM/yyyy" => "%d/%m/%Y",

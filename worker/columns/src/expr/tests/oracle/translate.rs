@@ -11,7 +11,7 @@ use datafusion_physical_expr::expressions::*;
 use datafusion_physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use ef_proto::expr::{BinaryOp, Expr, ExprKind, UnaryOp};
 use ef_proto::function::Builtin;
-use ef_proto::schema::{DataType, Unit};
+use ef_proto::schema::{DataType, TimestampUnit};
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
 
@@ -299,7 +299,7 @@ impl Translator {
             Builtin::Exp => plain("exp"),
             Builtin::Ln => plain("ln"),
             Builtin::Round => {
-                let (DataType::Decimal { scale, .. }, ExprKind::Literal(ef_proto::expr::Scalar::Int(digits))) =
+                let (DataType::Decimal { scale, .. }, ExprKind::Literal(ef_proto::expr::LiteralValue::Int(digits))) =
                     (ty, &args[1].kind)
                 else {
                     unreachable!("decimals are rounded to a literal")
@@ -354,7 +354,7 @@ impl Translator {
                 cast(op(positive, Operator::Minus, literal(half)), &to)
             }
             Builtin::ToTimestamp => {
-                let ticks = texts::ticks_of_text(arg(0), &DataType::Timestamp(Unit::Milli));
+                let ticks = texts::ticks_of_text(arg(0), &DataType::Timestamp(TimestampUnit::Milli));
                 cast(Arc::new(TryCastExpr::new(ticks, Arrow::Int64)), &MILLIS)
             }
             Builtin::ToTimestampLtz => cast(rules::epoch(physical), &to),
@@ -379,14 +379,14 @@ impl Translator {
     fn floor(&self, unit: &str, time: Physical, ty: &DataType) -> Physical {
         let arrow = ty.to_arrow();
         let time = match ty {
-            DataType::Timestamp(Unit::Nano) => time,
-            DataType::Timestamp(Unit::Micro) | DataType::TimestampLtz(Unit::Micro) => cast(time, &MICROS),
+            DataType::Timestamp(TimestampUnit::Nano) => time,
+            DataType::Timestamp(TimestampUnit::Micro) | DataType::TimestampLtz(TimestampUnit::Micro) => cast(time, &MICROS),
             _ => cast(time, &MILLIS),
         };
         let trunc = |time: Physical| match ty {
-            DataType::Timestamp(Unit::Nano) => self.function("date_trunc", vec![literal(unit.to_lowercase()), time]),
+            DataType::Timestamp(TimestampUnit::Nano) => self.function("date_trunc", vec![literal(unit.to_lowercase()), time]),
             // Rule: any year is supported; DataFusion uses nanoseconds, which cover only 1677 to 2262.
-            DataType::Timestamp(Unit::Micro) | DataType::TimestampLtz(Unit::Micro) => rules::trunc(time, unit, true),
+            DataType::Timestamp(TimestampUnit::Micro) | DataType::TimestampLtz(TimestampUnit::Micro) => rules::trunc(time, unit, true),
             _ => rules::trunc(time, unit, false),
         };
         // Rule: weeks begin on Sunday (Flink's FLOOR), not on Monday.

@@ -2,8 +2,8 @@
 
 use super::*;
 
-fn lenient(options: Csv) -> Csv {
-    Csv { on_error: OnError::Null, ..options }
+fn lenient(options: CsvOptions) -> CsvOptions {
+    CsvOptions { on_error: OnError::Null, ..options }
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn a_header_without_a_column_gives_it_no_other_values() {
     let text = "ts,name,value\n2026-03-14 06:59:00,Inlet,21.5\n\nerror,reference\nnot all was found,897\n";
     let error = refusal(&lenient(with_header()), &readings(), text);
     assert!(error.contains("missing in the header above this row, which is error,reference"), "{error}");
-    let schema = table(&[("value", DataType::Float64), ("ts", DataType::Timestamp(Unit::Milli))]);
+    let schema = table(&[("value", DataType::Float64), ("ts", DataType::Timestamp(TimestampUnit::Milli))]);
     let text = ",x,ts,value\n,,2026-03-14 06:59:00,21.5\n\nerror,reference\nout of memory,897\n";
     assert!(refusal(&open(), &schema, text).contains("which is error,reference"));
     let text = ",x,ts,value\n,,2026-03-14 06:59:00,21.5\n\n#default,mean,,\n,ts,value,x\n,2026-03-14 07:00:00,7,\n";
@@ -105,7 +105,7 @@ fn a_title_that_could_be_a_row_hides_no_header() {
 #[test]
 fn four_header_lines_of_a_logger_are_not_rows() {
     let schema = table(&[
-        ("TIMESTAMP", DataType::Timestamp(Unit::Milli)),
+        ("TIMESTAMP", DataType::Timestamp(TimestampUnit::Milli)),
         ("RECORD", DataType::Int64),
         ("AirTC_Avg", DataType::Float64),
         ("Site", DataType::String),
@@ -115,7 +115,7 @@ fn four_header_lines_of_a_logger_are_not_rows() {
                    \"TS\",\"RN\",\"Volts\",\"Deg C\",\"\"\n\"\",\"\",\"Min\",\"Avg\",\"Smp\"\n";
     let row = |n: i32, value: &str| format!("\"2026-03-14 07:0{n}:00\",{n},12.6,{value},\"A\"\n");
     let text = format!("{heading}{}{}{heading}{}", row(1, "21.5"), row(2, "\"NaN\""), row(3, "NaN"));
-    let options = |null: Option<&str>| Csv { null_literal: null.map(String::from), ..with_header() };
+    let options = |null: Option<&str>| CsvOptions { null_literal: null.map(String::from), ..with_header() };
     let expected = |none: &str| {
         ["1|21.5", &format!("2|{none}"), &format!("3|{none}")]
             .map(|row| format!("2026-03-14T07:0{}:00|{row}|A", &row[..1]))
@@ -123,7 +123,7 @@ fn four_header_lines_of_a_logger_are_not_rows() {
     assert_eq!(rows(&options(None), &schema, &text), expected("NaN"));
     assert_eq!(rows(&options(Some("NaN")), &schema, &text), expected("NULL"));
     // While the file grows, its lines are classified one by one.
-    let mut decoder = decoder(&Format::Csv(options(Some("NaN"))), &schema).expect("columns of text");
+    let mut decoder = decoder(&TableFormat::Csv(options(Some("NaN"))), &schema).expect("columns of text");
     let lines: Vec<&str> = text.split_inclusive('\n').collect();
     let head: String = lines[..2].concat();
     let form = decoder.examine(Head { bytes: head.as_bytes(), whole: false, last: false });
@@ -145,7 +145,7 @@ fn four_header_lines_of_a_logger_are_not_rows() {
 #[test]
 fn a_message_may_be_a_small_file_with_a_header() {
     for on_error in [OnError::Fail, OnError::Null] {
-        let mut decoder = decoder(&Format::Csv(Csv { on_error, ..open() }), &readings()).expect("columns of text");
+        let mut decoder = decoder(&TableFormat::Csv(CsvOptions { on_error, ..open() }), &readings()).expect("columns of text");
         let mut nulled = Nulled::default();
         for (payload, made) in [
             ("2026-03-14 06:59:00,Inlet,21.5", 1),
@@ -193,11 +193,11 @@ impl Layout {
 
 #[test]
 fn tables_in_random_layouts_are_read_back_from_every_position() {
-    let columns = [("value", DataType::Float64), ("name", DataType::String), ("ts", DataType::Timestamp(Unit::Milli))];
+    let columns = [("value", DataType::Float64), ("name", DataType::String), ("ts", DataType::Timestamp(TimestampUnit::Milli))];
     let schema = table(&columns);
     for seed in 0..400 {
         let mut rng = SmallRng::seed_from_u64(seed);
-        let options = Csv { comments: true, header: rng.random_bool(0.5), ..open() };
+        let options = CsvOptions { comments: true, header: rng.random_bool(0.5), ..open() };
         let options = if rng.random_bool(0.5) { lenient(options) } else { options };
         let (mut text, mut expected, mut id) = (String::new(), Vec::new(), 0);
         for number in 0..rng.random_range(1..6) {
@@ -220,7 +220,7 @@ fn tables_in_random_layouts_are_read_back_from_every_position() {
             }
         }
         let file = text.as_bytes();
-        let new = || decoder(&Format::Csv(options.clone()), &schema).expect("columns of text");
+        let new = || decoder(&TableFormat::Csv(options.clone()), &schema).expect("columns of text");
         let mut reader = new();
         let form = reader.examine(Head { bytes: file, whole: true, last: true });
         let form = Arc::new(form.unwrap_or_else(|e| panic!("seed {seed}: {e}: {text}")).expect("the whole file"));

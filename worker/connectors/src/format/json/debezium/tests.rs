@@ -6,13 +6,13 @@ use crate::format::{DecodeError, decoder};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Int8Type, Int64Type};
 use arrow_array::{Array, RecordBatch};
-use ef_proto::connector::{self, DebeziumJson, EpochUnit, Format, Json, OnError};
-use ef_proto::schema::{DataType, Field, RowKind, Schema, Unit};
+use ef_proto::connector::{self, DebeziumJsonOptions, EpochUnit, TableFormat, JsonOptions, OnError};
+use ef_proto::schema::{DataType, Field, RowKind, Schema, TimestampUnit};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
-fn format(on_error: OnError, schema_include: bool) -> Format {
-    Format::DebeziumJson(DebeziumJson { json: Json { on_error, ..Json::default() }, schema_include })
+fn format(on_error: OnError, schema_include: bool) -> TableFormat {
+    TableFormat::DebeziumJson(DebeziumJsonOptions { json: JsonOptions { on_error, ..JsonOptions::default() }, schema_include })
 }
 
 fn columns() -> Schema {
@@ -188,16 +188,16 @@ proptest! {
 }
 
 /// Decodes `after` into columns of times and a decimal, and returns the values as text.
-fn times(options: connector::Spelling, schema: Option<&str>, after: &str) -> Result<String, String> {
+fn times(options: connector::TimeParseOptions, schema: Option<&str>, after: &str) -> Result<String, String> {
     let types = [
-        ("ts", DataType::Timestamp(Unit::Micro)),
+        ("ts", DataType::Timestamp(TimestampUnit::Micro)),
         ("day", DataType::Date),
         ("clock", DataType::Time),
         ("price", DataType::Decimal { precision: 10, scale: 2 }),
     ];
     let columns = Schema::new(types.map(|(name, ty)| Field::new(name, ty, true)).to_vec());
-    let json = Json { spelling: options, ..Json::default() };
-    let format = Format::DebeziumJson(DebeziumJson { json, schema_include: schema.is_some() });
+    let json = JsonOptions { spelling: options, ..JsonOptions::default() };
+    let format = TableFormat::DebeziumJson(DebeziumJsonOptions { json, schema_include: schema.is_some() });
     let mut decoder = decoder(&format, &columns.with_op()).unwrap();
     let payload = format!(r#"{{"before":null,"after":{after},"op":"c"}}"#);
     let message = match schema {
@@ -210,7 +210,7 @@ fn times(options: connector::Spelling, schema: Option<&str>, after: &str) -> Res
     let batch = decoder.take().unwrap();
     let batch = batch.project(&[0, 1, 2, 3]).unwrap();
     let mut out = Vec::new();
-    encoder(&Format::Json(Json::default()), &columns, false).unwrap().encode(&batch, &mut out).unwrap();
+    encoder(&TableFormat::Json(JsonOptions::default()), &columns, false).unwrap().encode(&batch, &mut out).unwrap();
     Ok(String::from_utf8(out).unwrap().trim_end().to_owned())
 }
 
@@ -225,7 +225,7 @@ fn schema_defines_time_units_and_decimal_encoding() {
         {"field":"clock","type":"int32","name":"org.apache.kafka.connect.data.Time"},
         {"field":"price","type":"string"}"#;
     let expected = r#"{"ts":"2018-06-20 15:13:16.945000","day":"2018-06-20","clock":"00:00:16.945","price":-12.35}"#;
-    let unknown = connector::Spelling::default();
+    let unknown = connector::TimeParseOptions::default();
     for (schema, after) in [
         // -12345 is 0xcfc7.
         (PRECISE, r#"{"ts":1529507596945000,"day":17702,"clock":16945104,"price":"z8c="}"#),
@@ -250,7 +250,7 @@ fn one(ty: DataType, schema: &str, value: &str) -> Result<String, String> {
     read(decoder.as_mut(), &message).map_err(|error| error.to_string())?;
     let batch = decoder.take().unwrap().project(&[0]).unwrap();
     let mut out = Vec::new();
-    encoder(&Format::Json(Json::default()), &columns, false).unwrap().encode(&batch, &mut out).unwrap();
+    encoder(&TableFormat::Json(JsonOptions::default()), &columns, false).unwrap().encode(&batch, &mut out).unwrap();
     let row: serde_json::Value = serde_json::from_slice(&out).unwrap();
     Ok(row["c"].to_string())
 }
@@ -267,7 +267,7 @@ fn each_logical_type_is_read_into_each_column_that_can_hold_it() {
     let variable = r#"{"scale":3,"value":"z8c="}"#;
     let list = format!(r#""items":{{{DECIMAL}}}"#);
     let row = format!(r#""fields":[{{"field":"d",{DAY}}},{{"field":"p",{DECIMAL}}}]"#);
-    let of_row = vec![Field::new("d", Timestamp(Unit::Milli), true), Field::new("p", Text, true)];
+    let of_row = vec![Field::new("d", Timestamp(TimestampUnit::Milli), true), Field::new("p", Text, true)];
     for (ty, schema, value, expected) in [
         (Text, DECIMAL, r#""AgA=""#, r#""5.12""#),
         (Float64, DECIMAL, r#""AgA=""#, "5.12"),
@@ -285,11 +285,11 @@ fn each_logical_type_is_read_into_each_column_that_can_hold_it() {
         (Row(of_row), &row, r#"{"d":17702,"p":"AgA="}"#, r#"{"d":"2018-06-20 00:00:00.000","p":"5.12"}"#),
         (Date, DAY, "17702", r#""2018-06-20""#),
         (Date, CONNECT_DAY, "17702", r#""2018-06-20""#),
-        (Timestamp(Unit::Milli), CONNECT_DAY, "17702", r#""2018-06-20 00:00:00.000""#),
+        (Timestamp(TimestampUnit::Milli), CONNECT_DAY, "17702", r#""2018-06-20 00:00:00.000""#),
         (Int64, DAY, "17702", "17702"),
         (Date, MICROS, "1529452800000000", r#""2018-06-20""#),
         (Date, MICROS, "0", r#""1970-01-01""#),
-        (Timestamp(Unit::Milli), ZONED, r#""2018-06-20T13:37:03.5Z""#, r#""2018-06-20 13:37:03.500""#),
+        (Timestamp(TimestampUnit::Milli), ZONED, r#""2018-06-20T13:37:03.5Z""#, r#""2018-06-20 13:37:03.500""#),
         (Time, r#""name":"io.debezium.time.NanoTime""#, "25200000000000", r#""07:00:00""#),
     ] {
         let found = one(ty.clone(), schema, value);
@@ -309,7 +309,7 @@ fn each_logical_type_is_read_into_each_column_that_can_hold_it() {
 
 #[test]
 fn without_a_schema_a_number_of_several_units_needs_the_option() {
-    let unknown = connector::Spelling::default();
+    let unknown = connector::TimeParseOptions::default();
     let after = r#"{"ts":1529507596945104,"day":17702,"clock":54796945104}"#;
     let shown = times(unknown, None, after).unwrap();
     assert_eq!(shown, r#"{"ts":"2018-06-20 15:13:16.945104","day":"2018-06-20","clock":"15:13:16.945","price":null}"#);
@@ -319,7 +319,7 @@ fn without_a_schema_a_number_of_several_units_needs_the_option() {
         let error = times(unknown, None, after).unwrap_err();
         assert!(error.starts_with(&format!("column \"after.{column}\"")), "{error}");
         assert!(error.contains("'time.precision.mode'") && error.contains("'debezium-json.epoch-unit'"), "{error}");
-        let millis = connector::Spelling { epoch_unit: Some(EpochUnit::Millis), ..unknown };
+        let millis = connector::TimeParseOptions { epoch_unit: Some(EpochUnit::Millis), ..unknown };
         assert!(times(millis, None, after).is_ok(), "{after}");
     }
     let error = times(unknown, None, r#"{"price":"z8c="}"#).unwrap_err();

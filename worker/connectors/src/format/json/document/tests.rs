@@ -4,7 +4,7 @@ use super::*;
 use crate::format::Decoder;
 use arrow_array::RecordBatch;
 use arrow_select::concat::concat_batches;
-use ef_proto::connector::{Json, OnError};
+use ef_proto::connector::{JsonOptions, OnError};
 use ef_proto::schema::{DataType, Field, Schema};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -48,7 +48,7 @@ fn decoder(form: Form, on_error: OnError) -> JsonDecoder {
         Field::new("s", DataType::String, true),
         Field::new("items", DataType::Array(Box::new(inner)), true),
     ];
-    let mut decoder = JsonDecoder::new(&Schema::new(fields), &Json { on_error, ..Json::default() }).expect("columns");
+    let mut decoder = JsonDecoder::new(&Schema::new(fields), &JsonOptions { on_error, ..JsonOptions::default() }).expect("columns");
     decoder.form = form;
     decoder
 }

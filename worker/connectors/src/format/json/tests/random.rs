@@ -108,7 +108,7 @@ fn random_objects_are_read_as_serde_json_reads_them_at_any_cut() {
             assert!(serde_json::from_str::<Value>(&line).is_ok());
             rows.push(row);
         }
-        let options = Json::default();
+        let options = JsonOptions::default();
         let mut decoder = JsonDecoder::new(&Schema::new(fields.clone()), &options).unwrap();
         let (mut got, mut at, mut end) = (Vec::new(), 0, 0);
         while at < text.len() {

@@ -2,7 +2,7 @@
 
 use super::*;
 use arrow_array::{ArrayRef, Int8Array, Int64Array, StringArray};
-use ef_proto::connector::{Options, SinkConnector};
+use ef_proto::connector::{TableOptions, SinkConnector};
 use ef_proto::schema::DataType;
 use std::sync::Arc;
 
@@ -11,10 +11,10 @@ fn schema() -> Schema {
     Schema::new(vec![field("k_id", DataType::Int64, false), field("name", DataType::String, true)])
 }
 
-fn options(connector: &str, more: &[(&str, &str)], changelog: bool) -> KafkaSink {
+fn options(connector: &str, more: &[(&str, &str)], changelog: bool) -> KafkaSinkOptions {
     let pairs = [("connector", connector), ("topic", "out"), ("properties.bootstrap.servers", "b:1")];
     let map = pairs.iter().chain(more).map(|(key, value)| (key.to_string(), value.to_string())).collect();
-    let mut options = Options::new("t", map);
+    let mut options = TableOptions::new("t", map);
     let (connector, _) =
         SinkConnector::parse(&mut options, &schema(), &["k_id".to_string()], changelog).expect("valid");
     options.finish().expect("all known");
@@ -36,7 +36,7 @@ fn batch(ops: Option<[RowKind; 4]>) -> RecordBatch {
     }
 }
 
-fn records(options: &KafkaSink, batch: &RecordBatch, bytes_max: usize) -> Result<Vec<(String, String)>> {
+fn records(options: &KafkaSinkOptions, batch: &RecordBatch, bytes_max: usize) -> Result<Vec<(String, String)>> {
     let changelog = batch.num_columns() == 3;
     let mut rows = Rows::new(options, &schema(), changelog, bytes_max, &crate::stdout::tests::place())?;
     let mut found = Vec::new();

@@ -83,7 +83,7 @@ impl Owner {
     fn new(from: &Checkpoint, budget: Budget, faults: Faults) -> Owner {
         let unchecked = Some(from.unchecked.unwrap_or(from.epoch));
         let committed = from.committed.map(|(whole, next_bytes)| Mark::from_stored(whole, next_bytes));
-        let slot = Slot::new(committed, MarkerLost::Fail, budget, faults.bugs);
+        let slot = Slot::new(committed, MarkerLostPolicy::Fail, budget, faults.bugs);
         let mut slot = slot.restored_from(from.epoch, unchecked);
         from.segments.iter().for_each(|(epoch, rows)| slot.add(*epoch, rows.iter().copied().map(bytes).sum()));
         Owner {
@@ -331,14 +331,14 @@ fn lost_marker_stops_the_slot_only_if_rows_depend_on_it() {
         (slot.step(Action::ReadMarker, Event::Marker(None), 0), slot)
     };
     let (known, six) = (Mark::whole(5), Outcome::Stored(Mark::whole(6)));
-    assert_eq!(lost(&[6], MarkerLost::Fail).0, Outcome::MarkerLost { known, found: None });
-    assert_eq!(lost(&[], MarkerLost::Fail).0, Outcome::Nothing);
-    assert_eq!(lost(&[6], MarkerLost::AssumeCommitted).0, six);
-    let (outcome, slot) = lost(&[6, 7], MarkerLost::AssumeLost);
+    assert_eq!(lost(&[6], MarkerLostPolicy::Fail).0, Outcome::MarkerLost { known, found: None });
+    assert_eq!(lost(&[], MarkerLostPolicy::Fail).0, Outcome::Nothing);
+    assert_eq!(lost(&[6], MarkerLostPolicy::AssumeCommitted).0, six);
+    let (outcome, slot) = lost(&[6, 7], MarkerLostPolicy::AssumeLost);
     assert_eq!((outcome, slot.next(6, 0)), (Outcome::Nothing, Some(commit(6))));
     // No other producer can have sent the rows of this deployment.
-    assert_eq!(lost(&[7], MarkerLost::Fail).0, Outcome::Nothing);
-    let (outcome, mut slot) = lost(&[6, 7], MarkerLost::AssumeCommitted);
+    assert_eq!(lost(&[7], MarkerLostPolicy::Fail).0, Outcome::Nothing);
+    let (outcome, mut slot) = lost(&[6, 7], MarkerLostPolicy::AssumeCommitted);
     assert_eq!((outcome, slot.oldest(), slot.committed()), (six, Some(7), None));
     // A failed attempt does not raise the doubt again: the marker read after it is correct.
     slot.step(commit(7), Event::Unknown, 0);
@@ -350,7 +350,7 @@ fn lost_marker_stops_the_slot_only_if_rows_depend_on_it() {
 #[test]
 fn checkpointed_part_is_not_resent_when_the_marker_is_lost() {
     let part = Mark { epoch: 6, part: Part::Bytes(40) };
-    let slot = Slot::new(Some(part), MarkerLost::AssumeLost, budget(), Bugs::default());
+    let slot = Slot::new(Some(part), MarkerLostPolicy::AssumeLost, budget(), Bugs::default());
     let mut slot = slot.restored_from(6, Some(6));
     slot.add(6, 100);
     slot.step(Action::Fence, Event::Fenced, 0);
@@ -360,7 +360,7 @@ fn checkpointed_part_is_not_resent_when_the_marker_is_lost() {
 
 #[test]
 fn marker_for_an_epoch_staged_before_the_first_read_is_ours() {
-    let mut slot = Slot::new(None, MarkerLost::Fail, budget(), Bugs::default()).restored_from(6, Some(5));
+    let mut slot = Slot::new(None, MarkerLostPolicy::Fail, budget(), Bugs::default()).restored_from(6, Some(5));
     slot.add(6, 1);
     slot.step(Action::Fence, Event::Fenced, 0);
     let found = Some(Mark::whole(6));
@@ -398,7 +398,7 @@ fn large_epoch_is_split_into_several_transactions() {
     const MIB: u64 = 1 << 20;
     // The bytes that ten megabits a second carry in five minutes, and a tenth of that.
     for (link_bytes, in_vain) in [(375 * MIB, 0), (36 * MIB, 0), (4 * MIB, 3)] {
-        let mut slot = Slot::new(None, MarkerLost::Fail, budget(), Bugs::default());
+        let mut slot = Slot::new(None, MarkerLostPolicy::Fail, budget(), Bugs::default());
         slot.add(1, 1024 * MIB);
         let sizes = send_all(&mut slot, 1, link_bytes);
         let failed = sizes.iter().filter(|bytes| **bytes > link_bytes).count();
@@ -410,7 +410,7 @@ fn large_epoch_is_split_into_several_transactions() {
 #[test]
 fn small_epochs_go_together_and_attempts_back_off() {
     let most = budget().bytes();
-    let mut slot = Slot::new(None, MarkerLost::Fail, Budget::within(most, most, most, 1000), Bugs::default());
+    let mut slot = Slot::new(None, MarkerLostPolicy::Fail, Budget::within(most, most, most, 1000), Bugs::default());
     for (epoch, bytes) in [(1, most + 1), (2, 1), (3, most), (5, 1)] {
         slot.add(epoch, bytes);
     }
@@ -448,7 +448,7 @@ fn small_epochs_go_together_and_attempts_back_off() {
 
 #[test]
 fn quiet_slot_refreshes_its_marker_soon_after_a_start() {
-    let slot = Slot::new(Some(Mark::whole(5)), MarkerLost::Fail, budget(), Bugs::default());
+    let slot = Slot::new(Some(Mark::whole(5)), MarkerLostPolicy::Fail, budget(), Bugs::default());
     let mut slot = slot.restored_from(5, Some(5));
     slot.step(Action::Fence, Event::Fenced, 0);
     slot.step(Action::ReadMarker, Event::Marker(Some(Mark::whole(5))), 0);
@@ -461,7 +461,7 @@ fn quiet_slot_refreshes_its_marker_soon_after_a_start() {
 #[test]
 fn rewind_before_the_marker_is_refused_until_an_older_marker_was_seen() {
     let start = |found| {
-        let slot = Slot::new(Some(Mark::whole(4)), MarkerLost::Fail, budget(), Bugs::default());
+        let slot = Slot::new(Some(Mark::whole(4)), MarkerLostPolicy::Fail, budget(), Bugs::default());
         let mut slot = slot.restored_from(5, Some(5));
         slot.step(Action::Fence, Event::Fenced, 0);
         assert_eq!(slot.unchecked(), Some(5), "a checkpoint before the look says so");

@@ -2,15 +2,15 @@
 //! (`'mqtt://${site:broker}'`), or secrets where the connector expects plain values.
 //!
 //! The planner parses them with sample values substituted, which determines everything else about the table. The plan
-//! carries the parser's input ([`Given`]), and the worker that runs the operator parses it again with the real values.
+//! carries the parser's input ([`DeferredOptions`]), and the worker that runs the operator parses it again with the real values.
 //! The worker rejects a value that would have led to a different plan.
 
 use super::lookup::{LookupConnector, LookupOptions};
-use super::options::{OptionError, Options};
-use super::{Format, SinkConnector, SourceConnector};
+use super::options::{OptionError, TableOptions};
+use super::{TableFormat, SinkConnector, SourceConnector};
 use crate::ids::OperatorId;
 use crate::schema::Schema;
-use crate::secret::{Piece, Reference, names_site, pieces};
+use crate::secret::{TemplatePiece, TemplateReference, names_site, pieces};
 use serde::{Deserialize, Serialize};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,14 +22,14 @@ const SAMPLES: [&str; 4] = ["1", "x", "x:1", "http://x"];
 const SAMPLES_MAX: usize = 64;
 
 /// Resolves a reference to a secret or site label, or returns why it cannot be resolved.
-pub type Values<'a> = &'a dyn Fn(Reference<'_>) -> Result<String, String>;
+pub type ReferenceResolver<'a> = &'a dyn Fn(TemplateReference<'_>) -> Result<String, String>;
 
 /// A lookup's connector, its format, and the options common to all lookups.
-pub type Lookup = (LookupConnector, Option<Format>, LookupOptions);
+pub type ParsedLookup = (LookupConnector, Option<TableFormat>, LookupOptions);
 
 /// The table definition from which a worker parses an operator's connector again, with its own labels and secrets.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Given {
+pub struct DeferredOptions {
     pub operator: OperatorId,
     pub table: String,
     /// The options as written in the SQL.
@@ -45,9 +45,9 @@ pub struct Given {
     pub keep: Vec<usize>,
 }
 
-impl Given {
-    pub fn new(table: &str, options: &BTreeMap<String, String>, physical: &Schema, primary_key: &[String]) -> Given {
-        Given {
+impl DeferredOptions {
+    pub fn new(table: &str, options: &BTreeMap<String, String>, physical: &Schema, primary_key: &[String]) -> DeferredOptions {
+        DeferredOptions {
             operator: OperatorId(0),
             table: table.to_owned(),
             options: options.clone(),
@@ -69,7 +69,7 @@ impl Given {
         let mut labels = BTreeMap::new();
         for (option, text) in &self.options {
             for piece in pieces(text).unwrap_or_default() {
-                if let Piece::Reference(Reference::Site(name)) = piece {
+                if let TemplatePiece::Reference(TemplateReference::Site(name)) = piece {
                     labels.entry(name).or_insert(option.as_str());
                 }
             }
@@ -85,36 +85,36 @@ impl Given {
         format!("{connector} {}", filled.join(", "))
     }
 
-    pub fn parse_source(&self, options: &mut Options) -> Result<(SourceConnector, Option<Format>), OptionError> {
+    pub fn parse_source(&self, options: &mut TableOptions) -> Result<(SourceConnector, Option<TableFormat>), OptionError> {
         SourceConnector::parse_keyed(options, &self.physical, &self.primary_key)
     }
 
-    pub fn parse_sink(&self, options: &mut Options) -> Result<(SinkConnector, Option<Format>), OptionError> {
+    pub fn parse_sink(&self, options: &mut TableOptions) -> Result<(SinkConnector, Option<TableFormat>), OptionError> {
         SinkConnector::parse(options, &self.physical, &self.primary_key, self.changelog)
     }
 
-    pub fn parse_lookup(&self, options: &mut Options) -> Result<(LookupConnector, Option<Format>), OptionError> {
+    pub fn parse_lookup(&self, options: &mut TableOptions) -> Result<(LookupConnector, Option<TableFormat>), OptionError> {
         LookupConnector::parse(options, &self.physical)
     }
 
     /// Runs `parse` with sample values for all unresolved references. Returns its result and the options that it did not consume.
     pub fn sample<T>(
         &mut self,
-        parse: impl Fn(&Given, &mut Options) -> Result<T, OptionError>,
-    ) -> Result<(T, Options), OptionError> {
-        let mut tried: BTreeMap<String, Tried> = BTreeMap::new();
+        parse: impl Fn(&DeferredOptions, &mut TableOptions) -> Result<T, OptionError>,
+    ) -> Result<(T, TableOptions), OptionError> {
+        let mut tried: BTreeMap<String, SampleSearch> = BTreeMap::new();
         for (key, text) in &self.options {
             let pieces = pieces(text).map_err(|error| self.error(key, &error.to_string()))?;
-            if pieces.iter().any(|piece| matches!(piece, Piece::Reference(_))) {
+            if pieces.iter().any(|piece| matches!(piece, TemplatePiece::Reference(_))) {
                 if key == "connector" || key == "format" || key.ends_with(".format") {
-                    Options::new(&self.table, BTreeMap::new()).is_known(key, text)?;
+                    TableOptions::new(&self.table, BTreeMap::new()).is_known(key, text)?;
                 }
-                tried.insert(key.clone(), Tried::default());
+                tried.insert(key.clone(), SampleSearch::default());
             }
         }
         loop {
-            let sampled = self.texts(&|key, _| Ok(tried.get(key).map_or_else(String::new, Tried::sample)))?;
-            let mut options = Options::new(&self.table, sampled.clone());
+            let sampled = self.texts(&|key, _| Ok(tried.get(key).map_or_else(String::new, SampleSearch::sample)))?;
+            let mut options = TableOptions::new(&self.table, sampled.clone());
             let parsed = parse(self, &mut options);
             let is_plain = |key: &&String| self.hides_secret(key) && options.is_taken_plain(key);
             if let Some(key) = tried.keys().find(is_plain).cloned() {
@@ -146,9 +146,9 @@ impl Given {
     pub fn source(
         &self,
         planned: &SourceConnector,
-        values: Values<'_>,
-        parse: impl Fn(&Given, &mut Options) -> Result<(SourceConnector, Option<Format>), OptionError>,
-    ) -> Result<(SourceConnector, Option<Format>), OptionError> {
+        values: ReferenceResolver<'_>,
+        parse: impl Fn(&DeferredOptions, &mut TableOptions) -> Result<(SourceConnector, Option<TableFormat>), OptionError>,
+    ) -> Result<(SourceConnector, Option<TableFormat>), OptionError> {
         let (mut connector, format) = self.parsed(values, parse)?;
         let key: Option<Vec<usize>> = self.primary_key.iter().map(|name| self.physical.index_of(name)).collect();
         connector.deletes(&key.unwrap_or_default(), self.changelog);
@@ -158,25 +158,25 @@ impl Given {
         Ok((connector, format))
     }
 
-    /// Like [`Given::source`].
+    /// Like [`DeferredOptions::source`].
     pub fn sink(
         &self,
         planned: &SinkConnector,
-        values: Values<'_>,
-        parse: impl Fn(&Given, &mut Options) -> Result<(SinkConnector, Option<Format>), OptionError>,
-    ) -> Result<(SinkConnector, Option<Format>), OptionError> {
+        values: ReferenceResolver<'_>,
+        parse: impl Fn(&DeferredOptions, &mut TableOptions) -> Result<(SinkConnector, Option<TableFormat>), OptionError>,
+    ) -> Result<(SinkConnector, Option<TableFormat>), OptionError> {
         let (connector, format) = self.parsed(values, parse)?;
         self.check_same(planned.takes_changelog() == connector.takes_changelog())?;
         Ok((connector, format))
     }
 
-    /// Like [`Given::source`].
+    /// Like [`DeferredOptions::source`].
     pub fn lookup(
         &self,
         planned: (&LookupConnector, &LookupOptions),
-        values: Values<'_>,
-        parse: impl Fn(&Given, &mut Options) -> Result<(LookupConnector, Option<Format>), OptionError>,
-    ) -> Result<Lookup, OptionError> {
+        values: ReferenceResolver<'_>,
+        parse: impl Fn(&DeferredOptions, &mut TableOptions) -> Result<(LookupConnector, Option<TableFormat>), OptionError>,
+    ) -> Result<ParsedLookup, OptionError> {
         let (connector, options) = planned;
         // Options that the table does not set default to the job's, which are in the plan.
         let lookup = self.parsed(values, |given, text| {
@@ -189,19 +189,19 @@ impl Given {
 
     fn parsed<T>(
         &self,
-        values: Values<'_>,
-        parse: impl Fn(&Given, &mut Options) -> Result<T, OptionError>,
+        values: ReferenceResolver<'_>,
+        parse: impl Fn(&DeferredOptions, &mut TableOptions) -> Result<T, OptionError>,
     ) -> Result<T, OptionError> {
         // Options into which a value was substituted that itself looks like a reference.
         let quoting = RefCell::new(BTreeSet::new());
         let texts = self.texts(&|key, reference| {
             let value = values(reference).map_err(|what| self.error(key, &what))?;
-            if !pieces(&value).is_ok_and(|pieces| pieces.iter().all(|piece| matches!(piece, Piece::Plain(_)))) {
+            if !pieces(&value).is_ok_and(|pieces| pieces.iter().all(|piece| matches!(piece, TemplatePiece::Plain(_)))) {
                 quoting.borrow_mut().insert(key.to_owned());
             }
             Ok(value)
         })?;
-        let mut options = Options::new(&self.table, texts.clone());
+        let mut options = TableOptions::new(&self.table, texts.clone());
         let parsed = parse(self, &mut options);
         // Substituted values are literal, but a connector that resolves secrets itself would interpret them as references.
         if let Some(key) = quoting.take().iter().find(|key| options.is_template(key)) {
@@ -225,17 +225,17 @@ impl Given {
     /// Returns all options, with references replaced by the result of `value`.
     fn texts(
         &self,
-        value: &dyn Fn(&str, Reference<'_>) -> Result<String, OptionError>,
+        value: &dyn Fn(&str, TemplateReference<'_>) -> Result<String, OptionError>,
     ) -> Result<BTreeMap<String, String>, OptionError> {
         let fill = |key: &str, text: &str| -> Result<String, OptionError> {
             let mut filled = String::with_capacity(text.len());
             for piece in pieces(text).map_err(|error| self.error(key, &error.to_string()))? {
                 match piece {
-                    Piece::Plain(plain) => filled.push_str(plain),
-                    Piece::Reference(Reference::Secret(name)) if !self.is_revealed(key) => {
+                    TemplatePiece::Plain(plain) => filled.push_str(plain),
+                    TemplatePiece::Reference(TemplateReference::Secret(name)) if !self.is_revealed(key) => {
                         filled.extend(["${secret:", name, "}"]);
                     }
-                    Piece::Reference(reference) => {
+                    TemplatePiece::Reference(reference) => {
                         filled.push_str(&value(key, reference)?);
                     }
                 }
@@ -247,7 +247,7 @@ impl Given {
 
     /// Whether an option references a secret that would not be substituted.
     fn hides_secret(&self, key: &str) -> bool {
-        let secret = |piece: &Piece<'_>| matches!(piece, Piece::Reference(Reference::Secret(_)));
+        let secret = |piece: &TemplatePiece<'_>| matches!(piece, TemplatePiece::Reference(TemplateReference::Secret(_)));
         let text = self.options.get(key).filter(|_| !self.is_revealed(key));
         text.is_some_and(|text| pieces(text).is_ok_and(|pieces| pieces.iter().any(secret)))
     }
@@ -276,7 +276,7 @@ fn found(text: &str) -> String {
 }
 
 /// The sample values to try for one option.
-struct Tried {
+struct SampleSearch {
     samples: Vec<String>,
     /// Index of the current sample.
     at: usize,
@@ -284,13 +284,13 @@ struct Tried {
     first: Option<OptionError>,
 }
 
-impl Default for Tried {
-    fn default() -> Tried {
-        Tried { samples: SAMPLES.map(str::to_owned).to_vec(), at: 0, first: None }
+impl Default for SampleSearch {
+    fn default() -> SampleSearch {
+        SampleSearch { samples: SAMPLES.map(str::to_owned).to_vec(), at: 0, first: None }
     }
 }
 
-impl Tried {
+impl SampleSearch {
     fn sample(&self) -> String {
         self.samples[self.at].clone()
     }

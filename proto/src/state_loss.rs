@@ -1,7 +1,7 @@
 //! Describes the state that a new revision drops or changes. Users see the same wording before the change and in the
 //! events after it.
 
-use crate::checkpoint::Contents;
+use crate::checkpoint::StateSummary;
 use crate::wire::generated::control::StateMapping;
 
 /// Maximum number of sites named in a line; the rest are only counted.
@@ -12,7 +12,7 @@ const LINES_MAX: usize = 5;
 
 /// One sentence for each operator whose state a new revision drops or changes. Both lists are empty if no state is affected.
 #[derive(Debug, Default, PartialEq)]
-pub struct Left {
+pub struct StateLoss {
     pub lost: Vec<String>,
     /// State that is kept, but differs from what the new revision would have computed from the same rows.
     pub changed: Vec<String>,
@@ -20,9 +20,9 @@ pub struct Left {
 
 /// The operators with the same name, locally and at sites.
 #[derive(Default)]
-struct Group<'a> {
+struct OperatorGroup<'a> {
     name: &'a str,
-    holds: Contents,
+    holds: StateSummary,
     gone: &'a [String],
     fresh: &'a [String],
     refiltered: bool,
@@ -33,21 +33,21 @@ struct Group<'a> {
 }
 
 /// Describes the state loss in `mapping`, which covers local operators and those at sites.
-pub fn left(mapping: &[StateMapping]) -> Left {
-    let mut groups: Vec<Group<'_>> = Vec::new();
+pub fn left(mapping: &[StateMapping]) -> StateLoss {
+    let mut groups: Vec<OperatorGroup<'_>> = Vec::new();
     for one in mapping {
-        let holds = one.holds.map(Contents::from).unwrap_or_default();
+        let holds = one.holds.map(StateSummary::from).unwrap_or_default();
         let is_lost = one.new_parallelism == 0 && !one.starts_empty;
         let changes = !one.gone.is_empty() || !one.fresh.is_empty() || one.refiltered;
         if holds.is_empty() || !is_lost && !changes {
             continue;
         }
-        let same = |group: &Group<'_>| {
+        let same = |group: &OperatorGroup<'_>| {
             let (name, gone, fresh) = (one.name.as_str(), one.gone.as_slice(), one.fresh.as_slice());
             (group.name, group.gone, group.fresh, group.is_lost) == (name, gone, fresh, is_lost)
         };
         let at = groups.iter().position(same).unwrap_or_else(|| {
-            groups.push(Group { name: &one.name, gone: &one.gone, fresh: &one.fresh, is_lost, ..Group::default() });
+            groups.push(OperatorGroup { name: &one.name, gone: &one.gone, fresh: &one.fresh, is_lost, ..OperatorGroup::default() });
             groups.len() - 1
         });
         let group = &mut groups[at];
@@ -59,7 +59,7 @@ pub fn left(mapping: &[StateMapping]) -> Left {
         }
         group.away.extend(Some(one.site.as_str()).filter(|_| one.away));
     }
-    let mut left = Left::default();
+    let mut left = StateLoss::default();
     groups.iter().for_each(|group| group.tell(&mut left));
     left
 }
@@ -72,16 +72,16 @@ pub fn summary(mut lines: Vec<String>) -> Option<String> {
     (!lines.is_empty()).then(|| lines.join("; "))
 }
 
-impl Group<'_> {
-    fn tell(&self, left: &mut Left) {
-        let Group { name, holds, gone, fresh, .. } = self;
+impl OperatorGroup<'_> {
+    fn tell(&self, left: &mut StateLoss) {
+        let OperatorGroup { name, holds, gone, fresh, .. } = self;
         let (of, places) = (format!("{holds} of `{name}`"), self.places());
         let counted = holds.windows.saturating_add(holds.rows);
         // Uncounted state ("some state") takes a singular verb.
         let count = if counted > 0 { counted } else { holds.keys.max(1) };
         if self.is_lost {
             let is = verb("is", "are", count);
-            let unknown = Contents { at_least: true, ..Contents::default() };
+            let unknown = StateSummary { at_least: true, ..StateSummary::default() };
             let why = if *holds == unknown { ", which an older version has not counted" } else { "" };
             return left.lost.push(format!("{of} {is} lost{places}{why}"));
         }
@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     fn held(name: &str, windows: u64, keys: u64) -> StateMapping {
-        let holds = Contents { windows, keys, rows: 0, at_least: false };
+        let holds = StateSummary { windows, keys, rows: 0, at_least: false };
         StateMapping { name: name.into(), old_parallelism: 1, holds: Some((&holds).into()), ..StateMapping::default() }
     }
 
@@ -169,7 +169,7 @@ mod tests {
 
     #[test]
     fn state_not_counted_by_an_older_worker_is_reported_as_such() {
-        let holds = Contents { at_least: true, ..Contents::default() };
+        let holds = StateSummary { at_least: true, ..StateSummary::default() };
         let old = StateMapping { holds: Some((&holds).into()), ..held("W", 0, 0) };
         assert_eq!(left(&[old]).lost, ["some state of `W` is lost, which an older version has not counted"]);
     }
@@ -183,7 +183,7 @@ mod tests {
             refiltered,
             ..held("W", 34, 3)
         };
-        assert_eq!(left(&[goes_on(&[], &[], false)]), Left::default(), "all of it goes on");
+        assert_eq!(left(&[goes_on(&[], &[], false)]), StateLoss::default(), "all of it goes on");
         let changed = [
             "`AVG(t)`, `MIN(t)` know only newer rows in 34 open windows of 3 keys of `W`",
             "34 open windows of 3 keys of `W` go on with rows that the WHERE before has chosen",
@@ -197,7 +197,7 @@ mod tests {
     fn empty_state_and_new_operators_are_no_loss() {
         let new = StateMapping { starts_empty: true, new_parallelism: 4, ..StateMapping::default() };
         let source = StateMapping { holds: None, ..held("Source(a)", 0, 0) };
-        assert_eq!(left(&[new, source]), Left::default());
+        assert_eq!(left(&[new, source]), StateLoss::default());
         assert_eq!(summary(Vec::new()), None);
         let many: Vec<StateMapping> = (0..7).map(|number| held(&format!("W{number}"), 2, 1)).collect();
         let text = summary(left(&many).lost).expect("it is lost");

@@ -1,6 +1,6 @@
 //! Decides which stalls are reported to users, and when they have ended.
 
-use super::Standstill;
+use super::StallReason;
 use std::collections::BTreeMap;
 
 /// Shorter stalls are not reported.
@@ -15,7 +15,7 @@ const AGAIN_WITHIN_MS: u64 = 5_000;
 /// A new leader detects a job's stall reason within this time: sites reconnect, and silent tables become apparent.
 const FOUND_WITHIN_MS: u64 = 90_000;
 
-/// The prefix of the event that reports the end of a stall. `Watch::resumed` looks for it in stored events.
+/// The prefix of the event that reports the end of a stall. `JobStallTracker::resumed` looks for it in stored events.
 const RESUMED: &str = "resumed after ";
 
 /// The same prefix in events stored by release 0.1.0.
@@ -23,8 +23,8 @@ const LEGACY_RESUMED: &str = "goes on after ";
 
 /// Tracks one job's stall, and decides when to report its start and end.
 #[derive(Clone, Debug, Default)]
-pub struct Watch {
-    now: Option<Standstill>,
+pub struct JobStallTracker {
+    now: Option<StallReason>,
     /// When the job stalled.
     stands_ms: u64,
     /// When the current reason began. `None` once it has been reported.
@@ -37,17 +37,17 @@ pub struct Watch {
     matters: BTreeMap<String, u64>,
 }
 
-impl Watch {
+impl JobStallTracker {
     /// Resumes tracking a job after a leader change, from the last stall event and its time.
-    pub fn resumed(said: Option<(&str, u64)>, now_ms: u64) -> Watch {
+    pub fn resumed(said: Option<(&str, u64)>, now_ms: u64) -> JobStallTracker {
         let stands = said.filter(|(text, _)| !text.starts_with(RESUMED) && !text.starts_with(LEGACY_RESUMED));
-        let Some((text, at_ms)) = stands else { return Watch::default() };
+        let Some((text, at_ms)) = stands else { return JobStallTracker::default() };
         let (told, unsure_until_ms) = (Some(text.into()), now_ms + FOUND_WITHIN_MS);
-        Watch { told, stands_ms: at_ms, unsure_until_ms, ..Watch::default() }
+        JobStallTracker { told, stands_ms: at_ms, unsure_until_ms, ..JobStallTracker::default() }
     }
 
     /// Takes the job's current stall reason, and returns the message to report, if any.
-    pub fn step(&mut self, found: Option<Standstill>, now_ms: u64) -> Option<String> {
+    pub fn step(&mut self, found: Option<StallReason>, now_ms: u64) -> Option<String> {
         if found.is_none() && now_ms < self.unsure_until_ms {
             return None;
         }
@@ -77,7 +77,7 @@ impl Watch {
     }
 
     /// Notes that the job will restart; the stall ends only if it then makes progress. `failure` is why it is not running.
-    pub fn away(&mut self, failure: Option<Standstill>, now_ms: u64) {
+    pub fn away(&mut self, failure: Option<StallReason>, now_ms: u64) {
         self.unsure_until_ms = self.unsure_until_ms.max(now_ms + AGAIN_WITHIN_MS);
         if self.now.is_none() && self.told.is_none() {
             self.stands_ms = now_ms;
@@ -90,7 +90,7 @@ impl Watch {
         (self.now, self.told) = (None, None);
     }
 
-    pub fn now(&self) -> Option<&Standstill> {
+    pub fn now(&self) -> Option<&StallReason> {
         self.now.as_ref()
     }
 
@@ -112,19 +112,19 @@ fn lasted(ms: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Kind;
+    use super::super::StallKind;
     use super::*;
 
     /// The messages reported during these seconds while this cause persists.
-    fn told(watch: &mut Watch, seconds: std::ops::Range<u64>, about: Option<&str>) -> Vec<String> {
+    fn told(watch: &mut JobStallTracker, seconds: std::ops::Range<u64>, about: Option<&str>) -> Vec<String> {
         let found =
-            |second| about.map(|about| Standstill::new(Kind::Server, about, format!("{about}, since {second}")));
+            |second| about.map(|about| StallReason::new(StallKind::Server, about, format!("{about}, since {second}")));
         seconds.filter_map(|second| watch.step(found(second), second * 1000)).collect()
     }
 
     #[test]
     fn lasting_stall_is_reported_with_its_end() {
-        let mut watch = Watch::default();
+        let mut watch = JobStallTracker::default();
         assert_eq!(told(&mut watch, 0..5, Some("a")), [""; 0], "a moment");
         assert_eq!(told(&mut watch, 5..9, None), [""; 0]);
         assert_eq!(told(&mut watch, 10..200, Some("a")), ["a, since 15"]);
@@ -137,8 +137,8 @@ mod tests {
 
     #[test]
     fn flapping_stall_is_reported_every_ten_minutes() {
-        let mut watch = Watch::default();
-        let minute = |watch: &mut Watch, minute: u64| {
+        let mut watch = JobStallTracker::default();
+        let minute = |watch: &mut JobStallTracker, minute: u64| {
             let (from, to) = (minute * 60, minute * 60 + 30);
             [told(watch, from..to, Some("a")), told(watch, to..to + 30, None)].concat()
         };
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn outage_soon_after_another_is_reported_if_it_lasts() {
-        let mut watch = Watch::default();
+        let mut watch = JobStallTracker::default();
         assert_eq!(told(&mut watch, 0..30, Some("a")), ["a, since 5"]);
         assert_eq!(told(&mut watch, 30..60, None), ["resumed after 30s"]);
         assert_eq!(told(&mut watch, 60..7_200, Some("a")), ["a, since 605"]);
@@ -158,7 +158,7 @@ mod tests {
 
     #[test]
     fn new_leader_reports_the_end_of_a_stall_once_it_can_know() {
-        let resumed = |text| Watch::resumed(Some((text, 5_000)), 100_000);
+        let resumed = |text| JobStallTracker::resumed(Some((text, 5_000)), 100_000);
         assert_eq!(told(&mut resumed("a, since 0"), 100..190, None), [""; 0]);
         assert_eq!(told(&mut resumed("a, since 0"), 100..300, None), ["resumed after 3m5s"]);
         assert_eq!(told(&mut resumed("resumed after 3s"), 100..300, None), [""; 0]);
@@ -169,14 +169,14 @@ mod tests {
 
     #[test]
     fn end_of_a_stall_stored_by_the_first_release_is_recognized() {
-        let mut watch = Watch::resumed(Some(("goes on after 3s", 5_000)), 100_000);
+        let mut watch = JobStallTracker::resumed(Some(("goes on after 3s", 5_000)), 100_000);
         assert_eq!(watch.told(), None);
         assert_eq!(told(&mut watch, 100..300, None), [""; 0]);
     }
 
     #[test]
     fn restarted_job_resumes_only_without_its_stall() {
-        let mut watch = Watch::default();
+        let mut watch = JobStallTracker::default();
         assert_eq!(told(&mut watch, 0..9, Some("a")).len(), 1);
         for start in [9, 40] {
             watch.away(None, start * 1000);

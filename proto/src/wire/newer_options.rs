@@ -2,37 +2,37 @@
 //! An option without a field is sent as JSON alongside the message. So a new option needs only a struct field with
 //! `#[serde(default)]`, and the line that parses it.
 
-use super::fault::Fault;
+use super::fault::WireError;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 /// Returns, as JSON, the options of `value` that are missing in `known`, its round trip through the frozen message.
 /// Empty if there are none.
-pub(super) fn beside<T: Serialize>(value: &T, known: Result<T, Fault>) -> String {
+pub(super) fn beside<T: Serialize>(value: &T, known: Result<T, WireError>) -> String {
     let Ok(known) = known else { return String::new() };
     let json = |value: &T| serde_json::to_value(value).expect("options are names, strings and numbers");
     difference(&json(&known), &json(value)).map_or_else(String::new, |newer| newer.to_string())
 }
 
 /// Merges the JSON of newer options into the decoded message `known`.
-pub(super) fn with<T: Serialize + DeserializeOwned>(known: T, newer: &str) -> Result<T, Fault> {
+pub(super) fn with<T: Serialize + DeserializeOwned>(known: T, newer: &str) -> Result<T, WireError> {
     if newer.is_empty() {
         return Ok(known);
     }
-    let fault = |error: serde_json::Error| Fault::new("newer", error.to_string());
+    let fault = |error: serde_json::Error| WireError::new("newer", error.to_string());
     let mut all = serde_json::to_value(&known).map_err(fault)?;
     apply(&mut all, serde_json::from_str(newer).map_err(fault)?);
     serde_json::from_value(all).map_err(fault)
 }
 
 /// Builds a struct from the fields of its frozen message. Other fields get their defaults.
-pub(super) fn build<T: DeserializeOwned>(fields: Map<String, Value>) -> Result<T, Fault> {
-    serde_json::from_value(Value::Object(fields)).map_err(|error| Fault::new("", error.to_string()))
+pub(super) fn build<T: DeserializeOwned>(fields: Map<String, Value>) -> Result<T, WireError> {
+    serde_json::from_value(Value::Object(fields)).map_err(|error| WireError::new("", error.to_string()))
 }
 
-pub(super) fn put<T: Serialize>(fields: &mut Map<String, Value>, name: &str, value: &T) -> Result<(), Fault> {
-    let value = serde_json::to_value(value).map_err(|error| Fault::new(name, error.to_string()))?;
+pub(super) fn put<T: Serialize>(fields: &mut Map<String, Value>, name: &str, value: &T) -> Result<(), WireError> {
+    let value = serde_json::to_value(value).map_err(|error| WireError::new(name, error.to_string()))?;
     fields.insert(name.to_owned(), value);
     Ok(())
 }
@@ -88,7 +88,7 @@ mod tests {
     }
 
     /// Keeps only the options that the frozen message has.
-    fn frozen(options: &Options) -> Result<Options, Fault> {
+    fn frozen(options: &Options) -> Result<Options, WireError> {
         let mut fields = Map::new();
         put(&mut fields, "server", &Server { host: options.server.host.clone(), retries: None })?;
         put(&mut fields, "topics", &options.topics)?;

@@ -1,25 +1,25 @@
 //! Determines from the workers' loads why a running job is stalled: a full disk, an unresponsive server, or a table
 //! that holds back event time. No I/O.
 //!
-//! A job has one stall reason at a time, the first in the order of [`Kind`]. A reason's message gives its start time
+//! A job has one stall reason at a time, the first in the order of [`StallKind`]. A reason's message gives its start time
 //! rather than its duration, so it changes only when the cause does, and a site that reports it causes no extra
 //! traffic.
 
-mod clocks;
-mod watch;
+mod watermarks;
+mod reporter;
 
 use crate::connector::{SinkConnector, SourceConnector};
 use crate::error::ErrorKind;
 use crate::ids::OperatorId;
 use crate::losses::shown;
-use crate::place::is_within;
-use crate::plan::{Edge, Operator, OperatorKind, Plan, Time};
-use crate::rpc::{ObstacleKind, SubtaskLoad, WaitsFor};
+use crate::placement::is_within;
+use crate::plan::{PlanEdge, PlanOperator, OperatorKind, Plan, TimeDomain};
+use crate::rpc::{SubtaskStallKind, SubtaskLoad, LaggingSite};
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use clocks::Clocks;
-use clocks::{is_of_sites, of};
-pub use watch::Watch;
+pub use watermarks::SourceWatermarks;
+use watermarks::{is_of_sites, of};
+pub use reporter::JobStallTracker;
 
 /// Shorter interruptions, such as a broker restart or a site reconnect, do not count as a stall.
 const LASTS_MS: u64 = 3_000;
@@ -36,7 +36,7 @@ const SITES_APART_MS: u64 = 10_000;
 
 /// The kind of a job's stall reason, most severe first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum StallKind {
     /// A disk is full.
     Disk,
     /// A server is unreachable, or rejects requests.
@@ -55,42 +55,42 @@ pub enum Kind {
     Site,
 }
 
-impl Kind {
-    pub const ALL: [Kind; 8] = [
-        Kind::Disk,
-        Kind::Server,
-        Kind::Room,
-        Kind::Workers,
-        Kind::Failure,
-        Kind::Checkpoint,
-        Kind::EventTime,
-        Kind::Site,
+impl StallKind {
+    pub const ALL: [StallKind; 8] = [
+        StallKind::Disk,
+        StallKind::Server,
+        StallKind::Room,
+        StallKind::Workers,
+        StallKind::Failure,
+        StallKind::Checkpoint,
+        StallKind::EventTime,
+        StallKind::Site,
     ];
 
     /// The name used in messages and metric labels.
     pub const fn name(self) -> &'static str {
         match self {
-            Kind::Disk => "disk",
-            Kind::Server => "server",
-            Kind::Room => "room",
-            Kind::Workers => "workers",
-            Kind::Failure => "failure",
-            Kind::Checkpoint => "checkpoint",
-            Kind::EventTime => "event_time",
-            Kind::Site => "site",
+            StallKind::Disk => "disk",
+            StallKind::Server => "server",
+            StallKind::Room => "room",
+            StallKind::Workers => "workers",
+            StallKind::Failure => "failure",
+            StallKind::Checkpoint => "checkpoint",
+            StallKind::EventTime => "event_time",
+            StallKind::Site => "site",
         }
     }
 }
 
 /// The stall reason of a failed job that will restart.
-pub fn failure(message: &str, cause: ErrorKind) -> Standstill {
-    let kind = if cause == ErrorKind::DiskFull { Kind::Disk } else { Kind::Failure };
-    Standstill::new(kind, "failure", message.into()).caused_by(cause)
+pub fn failure(message: &str, cause: ErrorKind) -> StallReason {
+    let kind = if cause == ErrorKind::DiskFull { StallKind::Disk } else { StallKind::Failure };
+    StallReason::new(kind, "failure", message.into()).caused_by(cause)
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Standstill {
-    pub kind: Kind,
+pub struct StallReason {
+    pub kind: StallKind,
     /// A key that identifies the cause. It stays the same if the stall recurs, regardless of times and errors in `text`.
     pub matter: String,
     /// The human-readable message.
@@ -99,13 +99,13 @@ pub struct Standstill {
     pub cause: ErrorKind,
 }
 
-impl Standstill {
-    pub fn new(kind: Kind, about: &str, text: String) -> Standstill {
-        Standstill { kind, matter: format!("{} {about}", kind.name()), text, cause: ErrorKind::Other }
+impl StallReason {
+    pub fn new(kind: StallKind, about: &str, text: String) -> StallReason {
+        StallReason { kind, matter: format!("{} {about}", kind.name()), text, cause: ErrorKind::Other }
     }
 
-    pub fn caused_by(self, cause: ErrorKind) -> Standstill {
-        Standstill { cause, ..self }
+    pub fn caused_by(self, cause: ErrorKind) -> StallReason {
+        StallReason { cause, ..self }
     }
 }
 
@@ -121,26 +121,26 @@ fn gist(why: &str) -> String {
 }
 
 /// Returns the most severe stall reason among the subtasks, once it has lasted long enough.
-pub fn obstacle(plan: &Plan, loads: &[&SubtaskLoad], now_ms: u64) -> Option<Standstill> {
+pub fn obstacle(plan: &Plan, loads: &[&SubtaskLoad], now_ms: u64) -> Option<StallReason> {
     let met = loads.iter().filter_map(|load| Some((load.obstacle.as_ref()?, load.subtask)));
     // Use the absolute difference, so that a clock that was set back does not hide the stall.
     let lasting = met.filter(|(obstacle, _)| now_ms.abs_diff(obstacle.since_ms) >= LASTS_MS);
     let (obstacle, subtask) = lasting.min_by_key(|(obstacle, subtask)| (obstacle.kind, obstacle.since_ms, *subtask))?;
     let kind = match obstacle.kind {
-        ObstacleKind::Disk => Kind::Disk,
-        ObstacleKind::Server => Kind::Server,
-        ObstacleKind::Room => Kind::Room,
+        SubtaskStallKind::Disk => StallKind::Disk,
+        SubtaskStallKind::Server => StallKind::Server,
+        SubtaskStallKind::Room => StallKind::Room,
     };
     let op = plan.operator(subtask.operator)?;
     let has_table = matches!(op.kind, OperatorKind::Source(_) | OperatorKind::Sink(_) | OperatorKind::LookupJoin(_));
     let (whose, name) = (if has_table { "table " } else { "" }, table(op));
     let text = format!("{whose}`{name}`: {}, since {}", obstacle.what, since(obstacle.since_ms));
     let cause = if obstacle.is_state_store { ErrorKind::StateStoreUnreachable } else { ErrorKind::Other };
-    Some(Standstill::new(kind, name, text).caused_by(cause))
+    Some(StallReason::new(kind, name, text).caused_by(cause))
 }
 
 /// The user-facing name of an operator's table, or the operator's name if it has none.
-fn table(op: &Operator) -> &str {
+fn table(op: &PlanOperator) -> &str {
     match &op.kind {
         OperatorKind::Source(source) => match &source.connector {
             SourceConnector::Bridge(_) => between_places(&source.table, " from "),
@@ -162,8 +162,8 @@ fn between_places<'a>(name: &'a str, way: &str) -> &'a str {
 }
 
 /// Whether the operator holds rows until the watermark passes them.
-pub fn waits_for_time(op: &Operator) -> bool {
-    op.kind.has_state() && matches!(op.kind.about().facts().time, Some(Time::Event { .. }))
+pub fn waits_for_time(op: &PlanOperator) -> bool {
+    op.kind.has_state() && matches!(op.kind.about().facts().time, Some(TimeDomain::Event { .. }))
 }
 
 /// All upstream operators whose watermarks an operator waits for. `None` if an upstream window uses processing time.
@@ -175,8 +175,8 @@ fn above(plan: &Plan, id: OperatorId) -> Option<BTreeSet<OperatorId>> {
             continue;
         }
         let follows_clock = match &op.kind {
-            OperatorKind::WindowAssign(assign) => assign.time == Time::Processing,
-            OperatorKind::WindowAggregate(window) => window.time == Time::Processing,
+            OperatorKind::WindowAssign(assign) => assign.time == TimeDomain::Processing,
+            OperatorKind::WindowAggregate(window) => window.time == TimeDomain::Processing,
             _ => false,
         };
         if follows_clock {
@@ -184,7 +184,7 @@ fn above(plan: &Plan, id: OperatorId) -> Option<BTreeSet<OperatorId>> {
         }
         // The right input of a processing-time join has no event time.
         let shared = op.kind.shared_input();
-        let counts = |edge: &&Edge| Some(edge.input) != shared;
+        let counts = |edge: &&PlanEdge| Some(edge.input) != shared;
         above.extend(plan.inputs_of(op.id).filter(counts).map(|edge| edge.from));
     }
     Some(above)
@@ -195,11 +195,11 @@ fn above(plan: &Plan, id: OperatorId) -> Option<BTreeSet<OperatorId>> {
 pub fn event_time(
     plan: &Plan,
     loads: &[&SubtaskLoad],
-    clocks: &Clocks,
+    clocks: &SourceWatermarks,
     sites: &BTreeMap<String, String>,
     interval_ms: u64,
     now_ms: u64,
-) -> Option<Standstill> {
+) -> Option<StallReason> {
     let waiting = plan.operators.iter().filter(|op| waits_for_time(op));
     waiting.filter_map(|op| above(plan, op.id)).find_map(|above| {
         let above = &above;
@@ -227,33 +227,33 @@ pub fn event_time(
         // Rows may arrive through an ancestor of their site, which reports for both.
         let said = |site: &str| sites.iter().find(|(name, _)| is_within(site, name));
         let why = match waits_for {
-            Some(WaitsFor { site, away_since_ms: Some(away_ms), .. }) => {
+            Some(LaggingSite { site, away_since_ms: Some(away_ms), .. }) => {
                 let lasts = now_ms.abs_diff(*away_ms) >= LASTS_MS;
                 lasts.then(|| format!("site `{site}` is offline since {}", since(*away_ms)))?
             }
             _ if !is_silent => return None,
-            Some(WaitsFor { site, .. }) if let Some((name, why)) = said(site) => format!("site `{name}`: {why}"),
+            Some(LaggingSite { site, .. }) if let Some((name, why)) = said(site) => format!("site `{name}`: {why}"),
             _ if !is_behind => return None,
-            Some(WaitsFor { site, .. }) => silent(&format!("site `{site}` has sent no newer rows")),
+            Some(LaggingSite { site, .. }) => silent(&format!("site `{site}` has sent no newer rows")),
             None if at == i64::MIN && hand.rows > 0 => silent("a part of it, such as a partition, has had no rows"),
             None => silent("no newer rows"),
         };
         let table = plan.operator(*source).map_or("?", table);
         let about = format!("{table} {} {}", waits_for.map_or("", |site| &site.site), gist(&why));
         let text = format!("waits for event time of table `{table}`: {why}");
-        Some(Standstill::new(Kind::EventTime, &about, text))
+        Some(StallReason::new(StallKind::EventTime, &about, text))
     })
 }
 
 /// Combines the stall reasons that sites report for their parts of the job.
-pub fn at_sites(sites: &BTreeMap<String, String>) -> Option<Standstill> {
+pub fn at_sites(sites: &BTreeMap<String, String>) -> Option<StallReason> {
     let (site, why) = sites.first_key_value()?;
     let more = match sites.len() - 1 {
         0 => String::new(),
         1 => " (and 1 more site)".into(),
         more => format!(" (and {more} more sites)"),
     };
-    Some(Standstill::new(Kind::Site, &format!("{site} {}", gist(why)), format!("site `{site}`: {why}{more}")))
+    Some(StallReason::new(StallKind::Site, &format!("{site} {}", gist(why)), format!("site `{site}`: {why}{more}")))
 }
 
 #[cfg(test)]

@@ -103,14 +103,14 @@ pub fn is_within(name: &str, site: &str) -> bool {
 
 /// Restricts the workers that an operator may run on. The default allows all.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Constraint {
+pub struct PlacementConstraint {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tier: Option<Tier>,
-    #[serde(default, skip_serializing_if = "Selector::is_empty")]
-    pub selector: Selector,
+    #[serde(default, skip_serializing_if = "SiteSelector::is_empty")]
+    pub selector: SiteSelector,
 }
 
-impl Constraint {
+impl PlacementConstraint {
     pub fn matches(&self, tier: Tier, site: &str, labels: &BTreeMap<String, String>) -> bool {
         self.tier.is_none_or(|wanted| wanted == tier) && self.selector.matches(site, labels)
     }
@@ -120,7 +120,7 @@ impl Constraint {
     }
 }
 
-impl fmt::Display for Constraint {
+impl fmt::Display for PlacementConstraint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.tier, self.selector.is_empty()) {
             (None, true) => f.write_str("any tier"),
@@ -135,10 +135,10 @@ impl fmt::Display for Constraint {
 /// worker's site, and `*` matches any sequence of characters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
-pub struct Selector(pub Vec<(String, String)>);
+pub struct SiteSelector(pub Vec<(String, String)>);
 
-impl Selector {
-    pub fn parse(text: &str) -> Result<Selector, String> {
+impl SiteSelector {
+    pub fn parse(text: &str) -> Result<SiteSelector, String> {
         let mut terms = Vec::new();
         for term in text.split(',').map(str::trim).filter(|term| !term.is_empty()) {
             match term.split_once('=').map(|(key, pattern)| (key.trim(), pattern.trim())) {
@@ -149,7 +149,7 @@ impl Selector {
             }
         }
         terms.sort();
-        Ok(Selector(terms))
+        Ok(SiteSelector(terms))
     }
 
     /// Whether the selector has no labels, and so matches every site.
@@ -165,21 +165,21 @@ impl Selector {
     }
 }
 
-impl TryFrom<String> for Selector {
+impl TryFrom<String> for SiteSelector {
     type Error = String;
 
-    fn try_from(text: String) -> Result<Selector, String> {
-        Selector::parse(&text)
+    fn try_from(text: String) -> Result<SiteSelector, String> {
+        SiteSelector::parse(&text)
     }
 }
 
-impl From<Selector> for String {
-    fn from(selector: Selector) -> String {
+impl From<SiteSelector> for String {
+    fn from(selector: SiteSelector) -> String {
         selector.to_string()
     }
 }
 
-impl fmt::Display for Selector {
+impl fmt::Display for SiteSelector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let terms: Vec<String> = self.0.iter().map(|(key, pattern)| format!("{key}={pattern}")).collect();
         f.write_str(&terms.join(","))
@@ -258,9 +258,9 @@ mod tests {
     #[test]
     fn selector_needs_all_its_labels() {
         let labels = BTreeMap::from([("plant".to_string(), "a".to_string()), ("line".to_string(), "3".to_string())]);
-        let matches = |text: &str| Selector::parse(text).expect("well formed").matches("plant-a/line-3", &labels);
+        let matches = |text: &str| SiteSelector::parse(text).expect("well formed").matches("plant-a/line-3", &labels);
         assert!(matches("") && matches("plant=a") && matches("line=*, plant=a") && matches("site=plant-a/*"));
         assert!(!matches("plant=b") && !matches("shop=*") && !matches("site=plant-b/*"));
-        assert!(Selector::parse("plant").is_err() && Selector::parse("=a").is_err() && Selector::parse("a=").is_err());
+        assert!(SiteSelector::parse("plant").is_err() && SiteSelector::parse("=a").is_err() && SiteSelector::parse("a=").is_err());
     }
 }

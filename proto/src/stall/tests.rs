@@ -1,12 +1,12 @@
 //! Tests of the stall reason that is derived from a job's loads.
 
-use super::clocks::END_OF_TIME;
+use super::watermarks::END_OF_TIME;
 use super::*;
-use crate::connector::{BridgeGap, BridgeSource, Nexmark};
+use crate::connector::{BridgeGapPolicy, BridgeSourceOptions, NexmarkOptions};
 use crate::counters::Counter;
 use crate::expr::Expr;
-use crate::plan::{Progress, Sink, Watermark};
-use crate::rpc::Obstacle;
+use crate::plan::{WatermarkProgress, Sink, WatermarkSpec};
+use crate::rpc::SubtaskStall;
 use crate::schema::DataType;
 use crate::testing::{self, load, nexmark, source, window};
 
@@ -20,9 +20,9 @@ const SECOND: u64 = 1_000;
 /// The checkpoint interval.
 const INTERVAL: u64 = 10 * SECOND;
 
-fn table(name: &str, connector: SourceConnector, progress: Option<Progress>) -> OperatorKind {
+fn table(name: &str, connector: SourceConnector, progress: Option<WatermarkProgress>) -> OperatorKind {
     let expr = Expr::column(0, DataType::Int64);
-    let watermark = progress.map(|progress| Watermark { expr, idle_timeout_ms: None, max_ahead_ms: None, progress });
+    let watermark = progress.map(|progress| WatermarkSpec { expr, idle_timeout_ms: None, max_ahead_ms: None, progress });
     source(name, connector, watermark)
 }
 
@@ -31,10 +31,10 @@ fn endless() -> SourceConnector {
 }
 
 fn sites() -> SourceConnector {
-    SourceConnector::Bridge(BridgeSource {
+    SourceConnector::Bridge(BridgeSourceOptions {
         stream: "s".into(),
         listen: String::new(),
-        on_gap: BridgeGap::Continue,
+        on_gap: BridgeGapPolicy::Continue,
         max_hold_ms: None,
         sites: vec![],
         excluded: vec![],
@@ -42,7 +42,7 @@ fn sites() -> SourceConnector {
 }
 
 /// Two source tables feed one window, which writes to a third table.
-fn plan(oslo: OperatorKind, bergen: OperatorKind, time: Time) -> Plan {
+fn plan(oslo: OperatorKind, bergen: OperatorKind, time: TimeDomain) -> Plan {
     let (connector, format, changelog, keys) = (SinkConnector::Blackhole, None, false, vec![]);
     let sink = OperatorKind::Sink(Sink { table: "totals".into(), connector, format, changelog, keys });
     let operators = [(OSLO, oslo), (BERGEN, bergen), (WINDOW, window(time)), (TOTALS, sink)];
@@ -50,20 +50,20 @@ fn plan(oslo: OperatorKind, bergen: OperatorKind, time: Time) -> Plan {
 }
 
 fn union() -> Plan {
-    let table = |name| table(name, endless(), Some(Progress::ByRow));
-    plan(table("oslo"), table("bergen"), Time::Event { column: 0 })
+    let table = |name| table(name, endless(), Some(WatermarkProgress::ByRow));
+    plan(table("oslo"), table("bergen"), TimeDomain::Event { column: 0 })
 }
 
 /// One table for all sites, beside one that the cloud reads.
 fn fleet() -> Plan {
     let readings = table("slices of readings from gateway", sites(), None);
-    plan(readings, table("orders", endless(), Some(Progress::ByRow)), Time::Event { column: 0 })
+    plan(readings, table("orders", endless(), Some(WatermarkProgress::ByRow)), TimeDomain::Event { column: 0 })
 }
 
 /// A table at each of two factories.
 fn factories() -> Plan {
     let [oslo, bergen] = ["oslo from gateway", "bergen from gateway"].map(|name| table(name, sites(), None));
-    plan(oslo, bergen, Time::Event { column: 0 })
+    plan(oslo, bergen, TimeDomain::Event { column: 0 })
 }
 
 /// The load of a source whose watermark is `behind` seconds after `START`.
@@ -77,7 +77,7 @@ fn idle(operator: u64) -> SubtaskLoad {
 }
 
 fn waits(site: &str, away_since_ms: Option<u64>, behind_ms: u64) -> SubtaskLoad {
-    let waits_for = Some(WaitsFor { site: site.into(), away_since_ms, behind_ms });
+    let waits_for = Some(LaggingSite { site: site.into(), away_since_ms, behind_ms });
     SubtaskLoad { waits_for, ..reads(OSLO, 100, Some(5)) }
 }
 
@@ -85,13 +85,13 @@ fn waits(site: &str, away_since_ms: Option<u64>, behind_ms: u64) -> SubtaskLoad 
 fn after(seconds: u64, plan: &Plan, loads: &[SubtaskLoad]) -> Option<String> {
     let sites = BTreeMap::from([("plant-b".to_string(), "table `b`: the disk of `data` is full".to_string())]);
     let loads: Vec<&SubtaskLoad> = loads.iter().collect();
-    let mut clocks = Clocks::default();
+    let mut clocks = SourceWatermarks::default();
     for second in 0..=seconds {
         clocks.look(plan, &loads, START + second * SECOND);
     }
     let now_ms = START + seconds * SECOND;
     event_time(plan, &loads, &clocks, &sites, INTERVAL, now_ms).map(|found| {
-        assert_eq!(found.kind, Kind::EventTime);
+        assert_eq!(found.kind, StallKind::EventTime);
         found.text.strip_prefix("waits for event time of table ").expect("says so").to_string()
     })
 }
@@ -169,7 +169,7 @@ fn table_that_others_wait_for_is_named_with_the_cause() {
 
 #[test]
 fn site_that_is_back_has_time_to_send_its_rows() {
-    let (plan, mut clocks) = (fleet(), Clocks::default());
+    let (plan, mut clocks) = (fleet(), SourceWatermarks::default());
     let mut reason = |second: u64| {
         let away_since_ms = (second < 100).then_some(START);
         let loads = [waits("plant-a", away_since_ms, 600 * SECOND)];
@@ -185,15 +185,15 @@ fn site_that_is_back_has_time_to_send_its_rows() {
 
 #[test]
 fn healthy_job_has_no_stall_reason() {
-    let bounded = SourceConnector::Nexmark(Nexmark { events: Some(9), ..nexmark() });
+    let bounded = SourceConnector::Nexmark(NexmarkOptions { events: Some(9), ..nexmark() });
     let at_end = |name, progress| table(name, bounded.clone(), Some(progress));
     let history = plan(
-        at_end("oslo", Progress::AtEnd),
-        table("bergen", endless(), Some(Progress::ByRow)),
-        Time::Event { column: 0 },
+        at_end("oslo", WatermarkProgress::AtEnd),
+        table("bergen", endless(), Some(WatermarkProgress::ByRow)),
+        TimeDomain::Event { column: 0 },
     );
-    let by_clock = table("oslo", endless(), Some(Progress::ByRow));
-    let by_clock = plan(by_clock.clone(), by_clock, Time::Processing);
+    let by_clock = table("oslo", endless(), Some(WatermarkProgress::ByRow));
+    let by_clock = plan(by_clock.clone(), by_clock, TimeDomain::Processing);
     let ended = SubtaskLoad { watermark_ms: Some(END_OF_TIME), ..reads(BERGEN, 9, None) };
     let cases: [(&str, u64, Plan, Vec<SubtaskLoad>); 11] = [
         ("all are quiet", 3_600, union(), vec![reads(OSLO, 9, Some(0)), reads(BERGEN, 9, Some(59))]),
@@ -215,7 +215,7 @@ fn healthy_job_has_no_stall_reason() {
 
 /// The seconds in which there is a stall reason, given the seconds in which each table has rows.
 fn stands(seconds: u64, oslo: impl Fn(u64) -> bool, bergen: impl Fn(u64) -> bool) -> Vec<u64> {
-    let (plan, mut clocks, mut last) = (union(), Clocks::default(), [0, 0]);
+    let (plan, mut clocks, mut last) = (union(), SourceWatermarks::default(), [0, 0]);
     let mut stands = |second: &u64| {
         last =
             [(oslo(*second), last[0]), (bergen(*second), last[1])].map(|(comes, at)| if comes { *second } else { at });
@@ -248,7 +248,7 @@ fn tables_that_fall_silent_together_are_idle() {
 
 #[test]
 fn table_that_has_caught_up_does_not_wait_for_the_other() {
-    let (plan, mut clocks) = (union(), Clocks::default());
+    let (plan, mut clocks) = (union(), SourceWatermarks::default());
     let read =
         |operator, at_ms: u64| SubtaskLoad { watermark_ms: Some((START + at_ms) as i64), ..reads(operator, 9, None) };
     for second in 0..600 {
@@ -270,7 +270,7 @@ fn regularly_slow_table_is_soon_no_longer_reported() {
 
 #[test]
 fn table_that_catches_up_is_not_waited_for() {
-    let (plan, mut clocks) = (union(), Clocks::default());
+    let (plan, mut clocks) = (union(), SourceWatermarks::default());
     for second in 0..600 {
         let loads = [reads(OSLO, 9, Some(0)), reads(BERGEN, second, Some(36_000 - second))];
         let (loads, now_ms) = (loads.iter().collect::<Vec<_>>(), START + second * SECOND);
@@ -284,12 +284,12 @@ fn table_that_catches_up_is_not_waited_for() {
 fn most_severe_stall_is_reported_once_it_lasts() {
     let plan = fleet();
     let meets = |operator, kind, what: &str, since: u64| {
-        let obstacle = Some(Obstacle { kind, what: what.into(), since_ms: START + since * SECOND });
+        let obstacle = Some(SubtaskStall { kind, what: what.into(), since_ms: START + since * SECOND });
         SubtaskLoad { obstacle, ..load(operator) }
     };
-    let refused = meets(OSLO, ObstacleKind::Server, "connection refused", 1);
-    let full = meets(TOTALS, ObstacleKind::Disk, "the disk of `data` is full", 9);
-    let room = meets(BERGEN, ObstacleKind::Room, "its log is full", 0);
+    let refused = meets(OSLO, SubtaskStallKind::Server, "connection refused", 1);
+    let full = meets(TOTALS, SubtaskStallKind::Disk, "the disk of `data` is full", 9);
+    let room = meets(BERGEN, SubtaskStallKind::Room, "its log is full", 0);
     let at = |seconds: u64| {
         let now_ms = START + seconds * SECOND;
         let is_met = |load: &&SubtaskLoad| load.obstacle.as_ref().is_some_and(|obstacle| obstacle.since_ms <= now_ms);

@@ -1,18 +1,18 @@
 //! State inheritance: an operator of a new revision resumes with the state that an operator of the previous revision wrote.
 
-use super::{Aggregate, OperatorKind, Phase, Plan};
+use super::{AggregateCall, OperatorKind, AggregationPhase, Plan};
 use crate::ids::OperatorId;
 use serde::{Deserialize, Serialize};
 
 /// Maps the state of an operator of the previous revision to the operator that inherits it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Heir {
+pub struct StateInheritance {
     /// The operator whose state the checkpoint holds.
     pub old: OperatorId,
     /// The operator of this plan that inherits the state.
     pub new: OperatorId,
     /// The aggregates whose values the state holds, in stored order.
-    pub written: Vec<Aggregate>,
+    pub written: Vec<AggregateCall>,
     /// For each aggregate of the new operator, its 1-based index in `written`. 0: it is new, and sees only future rows.
     pub from: Vec<usize>,
     /// Descriptions of the aggregates that are kept, that are new, and whose values are dropped.
@@ -23,16 +23,16 @@ pub struct Heir {
     pub refiltered: bool,
 }
 
-impl Heir {
+impl StateInheritance {
     /// Whether the state must be rewritten, because its layout differs from the new operator's.
     pub fn rewrites(&self) -> bool {
         self.from.len() != self.written.len() || self.from.iter().enumerate().any(|(at, from)| *from != at + 1)
     }
 
     /// Composes this mapping with the following mapping `next`. Returns `None` if `next` inherits from a different operator.
-    pub fn then(&self, next: &Heir) -> Option<Heir> {
+    pub fn then(&self, next: &StateInheritance) -> Option<StateInheritance> {
         let through = |from: &usize| from.checked_sub(1).and_then(|at| self.from.get(at)).copied().unwrap_or(0);
-        (self.new == next.old).then(|| Heir {
+        (self.new == next.old).then(|| StateInheritance {
             old: self.old,
             written: self.written.clone(),
             from: next.from.iter().map(through).collect(),
@@ -44,9 +44,9 @@ impl Heir {
 
 impl OperatorKind {
     /// Returns the keys and aggregates of an operator whose state holds aggregate values per key.
-    pub fn grouped(&self) -> Option<(&[usize], &[Aggregate])> {
+    pub fn grouped(&self) -> Option<(&[usize], &[AggregateCall])> {
         match self {
-            OperatorKind::WindowAggregate(window) if window.phase != Phase::Local => {
+            OperatorKind::WindowAggregate(window) if window.phase != AggregationPhase::Local => {
                 Some((&window.keys, &window.aggregates))
             }
             OperatorKind::GroupAggregate(group) => Some((&group.keys, &group.aggregates)),
@@ -54,7 +54,7 @@ impl OperatorKind {
         }
     }
 
-    pub fn aggregates(&self) -> Option<&[Aggregate]> {
+    pub fn aggregates(&self) -> Option<&[AggregateCall]> {
         self.grouped().map(|(_, calls)| calls)
     }
 }
@@ -78,8 +78,8 @@ mod tests {
     #[test]
     fn composed_mappings_keep_what_both_keep() {
         let ids = [1, 2, 3].map(OperatorId);
-        let first = Heir { old: ids[0], new: ids[1], from: vec![2, 0, 1], ..Heir::default() };
-        let second = Heir { old: ids[1], new: ids[2], from: vec![3, 2, 0, 1], refiltered: true, ..Heir::default() };
+        let first = StateInheritance { old: ids[0], new: ids[1], from: vec![2, 0, 1], ..StateInheritance::default() };
+        let second = StateInheritance { old: ids[1], new: ids[2], from: vec![3, 2, 0, 1], refiltered: true, ..StateInheritance::default() };
         let both = first.then(&second).expect("one after the other");
         assert_eq!((both.old, both.new, both.refiltered), (ids[0], ids[2], true));
         assert_eq!(both.from, [1, 0, 0, 2]);

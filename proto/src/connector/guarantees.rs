@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// How a sink handles updated and deleted rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Changelog {
+pub enum SinkChangelogMode {
     /// The sink accepts only inserts.
     Refused,
     /// The sink writes every change with its row kind.
@@ -16,7 +16,7 @@ pub enum Changelog {
 
 /// A sink's delivery guarantee when the job fails and restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Guarantee {
+pub enum SinkGuarantee {
     /// Rows become visible when the checkpoint that covers them has completed.
     ExactlyOnce,
     /// Rows since the last completed checkpoint are written again.
@@ -27,13 +27,13 @@ pub enum Guarantee {
     Idempotent,
 }
 
-impl Guarantee {
+impl SinkGuarantee {
     pub const fn name(self) -> &'static str {
         match self {
-            Guarantee::ExactlyOnce => "exactly-once",
-            Guarantee::AtLeastOnce => "at-least-once",
-            Guarantee::None => "none",
-            Guarantee::Idempotent => "idempotent",
+            SinkGuarantee::ExactlyOnce => "exactly-once",
+            SinkGuarantee::AtLeastOnce => "at-least-once",
+            SinkGuarantee::None => "none",
+            SinkGuarantee::Idempotent => "idempotent",
         }
     }
 }

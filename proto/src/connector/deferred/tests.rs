@@ -1,7 +1,7 @@
 //! Tests of references in options: where they are accepted, how they are resolved, and the error messages.
 
 use super::*;
-use crate::connector::SourceCommon;
+use crate::connector::CommonTableOptions;
 use crate::connector::lookup::LookupOptions;
 use crate::schema::{DataType, Field};
 
@@ -166,33 +166,33 @@ const FAMILIES: &[Family] = &[
     ),
 ];
 
-fn given(options: &BTreeMap<&str, String>) -> Given {
+fn given(options: &BTreeMap<&str, String>) -> DeferredOptions {
     let physical = Schema::new(vec![Field::new("a", DataType::String, false), Field::new("n", DataType::Int64, true)]);
     let keys = if options["connector"] == "redis" { vec!["a".to_owned()] } else { vec![] };
     let options = options.iter().map(|(key, text)| (key.to_string(), text.clone())).collect();
-    Given { keep: vec![0, 1], ..Given::new("t", &options, &physical, &keys) }
+    DeferredOptions { keep: vec![0, 1], ..DeferredOptions::new("t", &options, &physical, &keys) }
 }
 
 /// Parses the options as the planner does, and then as a worker with this value does.
-fn filled(used: Used, given: &mut Given, value: &str) -> Result<String, OptionError> {
-    let values = |_: Reference<'_>| Ok(value.to_owned());
+fn filled(used: Used, given: &mut DeferredOptions, value: &str) -> Result<String, OptionError> {
+    let values = |_: TemplateReference<'_>| Ok(value.to_owned());
     let (text, mut left) = match used {
         Used::Read => {
-            let ((connector, _), left) = given.sample(Given::parse_source)?;
-            (format!("{:?}", given.source(&connector, &values, Given::parse_source)?), left)
+            let ((connector, _), left) = given.sample(DeferredOptions::parse_source)?;
+            (format!("{:?}", given.source(&connector, &values, DeferredOptions::parse_source)?), left)
         }
         Used::Written => {
-            let ((connector, _), left) = given.sample(Given::parse_sink)?;
-            (format!("{:?}", given.sink(&connector, &values, Given::parse_sink)?), left)
+            let ((connector, _), left) = given.sample(DeferredOptions::parse_sink)?;
+            (format!("{:?}", given.sink(&connector, &values, DeferredOptions::parse_sink)?), left)
         }
         Used::LookedUp => {
             let ((connector, options), left) = given.sample(|given, options| {
                 Ok((given.parse_lookup(options)?.0, LookupOptions::parse(options, 100, 1_000)?))
             })?;
-            (format!("{:?}", given.lookup((&connector, &options), &values, Given::parse_lookup)?), left)
+            (format!("{:?}", given.lookup((&connector, &options), &values, DeferredOptions::parse_lookup)?), left)
         }
     };
-    SourceCommon::parse(&mut left)?;
+    CommonTableOptions::parse(&mut left)?;
     left.finish()?;
     Ok(text)
 }
@@ -258,7 +258,7 @@ fn option_invalid_with_any_value_is_reported_as_written() {
         let mut options: BTreeMap<&str, String> = base.iter().map(|(key, text)| (*key, text.to_string())).collect();
         options.insert(key, text.into());
         let mut given = given(&options);
-        given.sample(Given::parse_source).expect_err(text).message
+        given.sample(DeferredOptions::parse_source).expect_err(text).message
     };
     let error = with("qos", "${site:x} or 2");
     assert!(error.contains("found '${site:x} or 2', expected '0', '1' or '2'"), "{error}");

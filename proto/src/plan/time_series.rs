@@ -12,7 +12,7 @@ use super::*;
 pub const SILENT_STEPS_MAX: i64 = 100_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Measure {
+pub enum TimeSeriesFunction {
     Increase,
     Rate,
     Mean,
@@ -23,7 +23,7 @@ pub enum Measure {
 
 /// An additive DOUBLE column that [`Figures`] emits for a time-series aggregate. NULL if the readings add nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Part {
+pub enum TimeSeriesPart {
     /// The sum of a counter's steps, of values times milliseconds, or the number of changes.
     Amount,
     /// The milliseconds over which the amount accumulated.
@@ -32,48 +32,48 @@ pub enum Part {
     Value,
 }
 
-impl Measure {
-    pub const ALL: [Measure; 6] =
-        [Measure::Increase, Measure::Rate, Measure::Mean, Measure::Integral, Measure::InState, Measure::Changes];
+impl TimeSeriesFunction {
+    pub const ALL: [TimeSeriesFunction; 6] =
+        [TimeSeriesFunction::Increase, TimeSeriesFunction::Rate, TimeSeriesFunction::Mean, TimeSeriesFunction::Integral, TimeSeriesFunction::InState, TimeSeriesFunction::Changes];
 
     pub const fn sql(self) -> &'static str {
         match self {
-            Measure::Increase => "COUNTER_INCREASE",
-            Measure::Rate => "COUNTER_RATE",
-            Measure::Mean => "TIME_WEIGHTED_AVG",
-            Measure::Integral => "TIME_INTEGRAL",
-            Measure::InState => "TIME_IN_STATE",
-            Measure::Changes => "COUNT_CHANGES",
+            TimeSeriesFunction::Increase => "COUNTER_INCREASE",
+            TimeSeriesFunction::Rate => "COUNTER_RATE",
+            TimeSeriesFunction::Mean => "TIME_WEIGHTED_AVG",
+            TimeSeriesFunction::Integral => "TIME_INTEGRAL",
+            TimeSeriesFunction::InState => "TIME_IN_STATE",
+            TimeSeriesFunction::Changes => "COUNT_CHANGES",
         }
     }
 
-    pub fn by_sql(name: &str) -> Option<Measure> {
-        Measure::ALL.into_iter().find(|measure| measure.sql() == name)
+    pub fn by_sql(name: &str) -> Option<TimeSeriesFunction> {
+        TimeSeriesFunction::ALL.into_iter().find(|measure| measure.sql() == name)
     }
 
     pub const fn is_counter(self) -> bool {
-        matches!(self, Measure::Increase | Measure::Rate)
+        matches!(self, TimeSeriesFunction::Increase | TimeSeriesFunction::Rate)
     }
 
     /// Whether a value is held until the next reading.
     pub const fn holds(self) -> bool {
-        matches!(self, Measure::Mean | Measure::Integral | Measure::InState)
+        matches!(self, TimeSeriesFunction::Mean | TimeSeriesFunction::Integral | TimeSeriesFunction::InState)
     }
 
-    pub const fn parts(self) -> &'static [Part] {
+    pub const fn parts(self) -> &'static [TimeSeriesPart] {
         match self {
-            Measure::Rate => &[Part::Amount, Part::Time],
-            Measure::Mean => &[Part::Amount, Part::Time, Part::Value],
-            _ => &[Part::Amount],
+            TimeSeriesFunction::Rate => &[TimeSeriesPart::Amount, TimeSeriesPart::Time],
+            TimeSeriesFunction::Mean => &[TimeSeriesPart::Amount, TimeSeriesPart::Time, TimeSeriesPart::Value],
+            _ => &[TimeSeriesPart::Amount],
         }
     }
 }
 
 /// One call of a time-series aggregate.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Figure {
-    pub measure: Measure,
-    /// A DOUBLE column; for [`Measure::Changes`], a column of any type.
+pub struct TimeSeriesCall {
+    pub measure: TimeSeriesFunction,
+    /// A DOUBLE column; for [`TimeSeriesFunction::Changes`], a column of any type.
     pub value: usize,
     /// The counter wraps around to 0 when it reaches this value.
     pub rollover: Option<f64>,
@@ -92,40 +92,40 @@ pub struct Figures {
     /// The column of event time.
     pub time: usize,
     /// The windows of the downstream aggregate. `None`: a GROUP BY without windows.
-    pub window: Option<Window>,
+    pub window: Option<WindowKind>,
     /// See [`WindowAggregate::zone`].
     pub zone: Option<String>,
-    pub figures: Vec<Figure>,
+    pub figures: Vec<TimeSeriesCall>,
     /// Input rows are also passed through, for other aggregates.
     pub passes: bool,
     pub ttl_ms: Option<u64>,
 }
 
-impl Describe for Figures {
-    fn facts(&self) -> Facts {
-        let time = Some(Time::Event { column: self.time });
-        Facts { time, sql: "a GROUP BY", ..Facts::new(vec![Input::by_key(self.keys.clone(), false)]) }
+impl DescribeOperator for Figures {
+    fn facts(&self) -> OperatorProperties {
+        let time = Some(TimeDomain::Event { column: self.time });
+        OperatorProperties { time, sql: "a GROUP BY", ..OperatorProperties::new(vec![InputRequirement::by_key(self.keys.clone(), false)]) }
     }
 
-    fn output(&self, inputs: &[Schema]) -> Result<Vec<Column>, String> {
+    fn output(&self, inputs: &[Schema]) -> Result<Vec<OutputColumn>, String> {
         let input = &inputs[0];
-        Column::picked(input, &self.keys, "key")?;
-        check_zone(self.zone.as_deref(), Time::Event { column: self.time }.check(input)? == Some(true))?;
+        OutputColumn::picked(input, &self.keys, "key")?;
+        check_zone(self.zone.as_deref(), TimeDomain::Event { column: self.time }.check(input)? == Some(true))?;
         self.window.iter().try_for_each(|window| window.check(input))?;
-        let mut out: Vec<Column> = Column::passed(0, input, input.len()).collect();
-        out.push(Column::new(DataType::Boolean));
-        for Figure { measure, value, .. } in &self.figures {
-            if *column(input, *value, "value")? != DataType::Float64 && *measure != Measure::Changes {
+        let mut out: Vec<OutputColumn> = OutputColumn::passed(0, input, input.len()).collect();
+        out.push(OutputColumn::new(DataType::Boolean));
+        for TimeSeriesCall { measure, value, .. } in &self.figures {
+            if *column(input, *value, "value")? != DataType::Float64 && *measure != TimeSeriesFunction::Changes {
                 return Err(format!("column {value} is not DOUBLE"));
             }
             let text = format!("{}({{}})", measure.sql());
-            out.extend(measure.parts().iter().map(|_| Column::made(DataType::Float64, vec![*value], &text)));
+            out.extend(measure.parts().iter().map(|_| OutputColumn::made(DataType::Float64, vec![*value], &text)));
         }
         Ok(out)
     }
 
     fn identity(&self) -> String {
-        let window = self.window.as_ref().map(Window::to_string).unwrap_or_default();
+        let window = self.window.as_ref().map(WindowKind::to_string).unwrap_or_default();
         let figures = self.figures.iter().map(|figure| format!("{}({})", figure.measure.sql(), figure.value));
         let (zone, figures) = (zone_identity(self.zone.as_deref()), figures.collect::<String>());
         format!("figures {window}{zone} {} by {:?} {figures}", self.time, self.keys)
@@ -137,7 +137,7 @@ impl Describe for Figures {
 
     fn text(&self, inputs: &[Schema], _: &Schema, _: Option<String>) -> String {
         let input = &inputs[0];
-        let call = |figure: &Figure| format!("{}({})", figure.measure.sql(), name(input, figure.value));
+        let call = |figure: &TimeSeriesCall| format!("{}({})", figure.measure.sql(), name(input, figure.value));
         let calls = self.figures.iter().map(call).collect::<Vec<_>>().join(", ");
         let (keys, time) = (column_names(input, &self.keys), name(input, self.time));
         format!("Figures(by=[{keys}], time={time}, select=[{calls}]{})", lasting(self.ttl_ms))

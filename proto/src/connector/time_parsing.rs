@@ -1,15 +1,15 @@
 //! Options for times whose text is ambiguous: `'<format>.date-order'`, `'<format>.epoch-unit'`.
 
-use super::Opt;
-use super::options::{OptionError, Options};
+use super::OptionSpec;
+use super::options::{OptionError, TableOptions};
 use serde::{Deserialize, Serialize};
 
-pub(super) const DATE_ORDER: Opt = Opt::new(
+pub(super) const DATE_ORDER: OptionSpec = OptionSpec::new(
     "date-order",
     "'day-first' or 'month-first'",
     "Which comes first in 01/02/2026; without it, the order is detected from unambiguous dates.",
 );
-pub(super) const EPOCH_UNIT: Opt = Opt::new(
+pub(super) const EPOCH_UNIT: OptionSpec = OptionSpec::new(
     "epoch-unit",
     "'s', 'ms', 'us' or 'ns'",
     "Unit of times that are numbers; without it, their size decides.",
@@ -18,7 +18,7 @@ pub(super) const EPOCH_UNIT: Opt = Opt::new(
 /// Options for parsing ambiguous dates and times. A field is `None` if its option is not set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Spelling {
+pub struct TimeParseOptions {
     pub date_order: Option<DateOrder>,
     pub epoch_unit: Option<EpochUnit>,
 }
@@ -40,7 +40,7 @@ pub enum EpochUnit {
 }
 
 /// Parses the time options. `format` is the format's name, which prefixes its options.
-pub(super) fn spelling(options: &mut Options, format: &str) -> Result<Spelling, OptionError> {
+pub(super) fn spelling(options: &mut TableOptions, format: &str) -> Result<TimeParseOptions, OptionError> {
     let date_order = DATE_ORDER
         .of_format(format)
         .one_of(options, [("day-first", DateOrder::DayFirst), ("month-first", DateOrder::MonthFirst)])?;
@@ -48,5 +48,5 @@ pub(super) fn spelling(options: &mut Options, format: &str) -> Result<Spelling, 
         options,
         [("s", EpochUnit::Seconds), ("ms", EpochUnit::Millis), ("us", EpochUnit::Micros), ("ns", EpochUnit::Nanos)],
     )?;
-    Ok(Spelling { date_order, epoch_unit })
+    Ok(TimeParseOptions { date_order, epoch_unit })
 }

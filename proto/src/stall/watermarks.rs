@@ -4,7 +4,7 @@ use super::{LONGER_MS, SILENT_MS};
 use crate::connector::SourceConnector;
 use crate::counters::Counter;
 use crate::ids::OperatorId;
-use crate::plan::{Operator, OperatorKind, Plan, Progress, Source};
+use crate::plan::{PlanOperator, OperatorKind, Plan, WatermarkProgress, Source};
 use crate::rpc::SubtaskLoad;
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ pub(super) const END_OF_TIME: i64 = i64::MAX;
 
 /// A source's current watermark and its recent progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Hand {
+pub(super) struct SourceProgress {
     /// The minimum watermark of the subtasks; `i64::MIN` before the first. `None`: the source does not hold back event time.
     pub at: Option<i64>,
     /// When the watermark last changed.
@@ -31,24 +31,24 @@ pub(super) struct Hand {
     pub rows: u64,
 }
 
-impl Hand {
-    fn next(before: Option<&Hand>, at: Option<i64>, rows: u64, now_ms: u64) -> Hand {
-        let Some(before) = before else { return Hand { at, since_ms: now_ms, usual_ms: USUAL_MS, rows } };
+impl SourceProgress {
+    fn next(before: Option<&SourceProgress>, at: Option<i64>, rows: u64, now_ms: u64) -> SourceProgress {
+        let Some(before) = before else { return SourceProgress { at, since_ms: now_ms, usual_ms: USUAL_MS, rows } };
         // Partitions without rows hold back the others only from the first row on, so that row restarts the timer.
         let stands = before.at == at && (before.rows > 0 || rows == 0);
         let stood_ms = now_ms.saturating_sub(before.since_ms);
         if stands {
-            return Hand { at, since_ms: before.since_ms.min(now_ms), rows, ..*before };
+            return SourceProgress { at, since_ms: before.since_ms.min(now_ms), rows, ..*before };
         }
         let usual_ms = match before.at {
             None | Some(i64::MIN) => before.usual_ms,
             Some(_) => stood_ms.clamp(before.usual_ms * 3 / 4, 2 * before.usual_ms + SILENT_MS),
         };
-        Hand { at, since_ms: now_ms, usual_ms, rows }
+        SourceProgress { at, since_ms: now_ms, usual_ms, rows }
     }
 
     /// Whether this source has rows in windows that wait for `other`, which it has been ahead of for `for_ms`.
-    pub fn has_left(&self, other: &Hand, for_ms: u64) -> bool {
+    pub fn has_left(&self, other: &SourceProgress, for_ms: u64) -> bool {
         let (Some(at), Some(behind)) = (self.at, other.at) else { return false };
         let ahead_ms = at.saturating_sub(behind);
         let went_on = ahead_ms >= LONGER_MS as i64 && self.since_ms >= other.since_ms + for_ms;
@@ -58,21 +58,21 @@ impl Hand {
 
 /// The watermark of each of a job's sources, and when it last advanced.
 #[derive(Clone, Debug, Default)]
-pub struct Clocks(pub(super) BTreeMap<OperatorId, Hand>);
+pub struct SourceWatermarks(pub(super) BTreeMap<OperatorId, SourceProgress>);
 
-impl Clocks {
+impl SourceWatermarks {
     /// Updates the watermarks from the newest loads. Call it before each query.
     pub fn look(&mut self, plan: &Plan, loads: &[&SubtaskLoad], now_ms: u64) {
         let sources = plan.operators.iter().filter(|op| has_event_time(op));
-        let hand = |op: &Operator| {
+        let hand = |op: &PlanOperator| {
             let holds = |load: &&SubtaskLoad| !load.idle && load.watermark_ms != Some(END_OF_TIME);
             let at = of(loads, op.id).filter(holds).map(|load| load.watermark_ms.unwrap_or(i64::MIN)).min();
             let rows = of(loads, op.id).map(|load| load.counts[Counter::RowsIn]).sum();
-            let hand = Hand::next(self.0.get(&op.id), at, rows, now_ms);
+            let hand = SourceProgress::next(self.0.get(&op.id), at, rows, now_ms);
             // Restart the timer while the site is offline, so that it has time to send its backlog after reconnecting.
             let is_away = |load: &SubtaskLoad| load.waits_for.as_ref().is_some_and(|site| site.away_since_ms.is_some());
             let since_ms = if of(loads, op.id).any(is_away) { now_ms } else { hand.since_ms };
-            (op.id, Hand { since_ms, ..hand })
+            (op.id, SourceProgress { since_ms, ..hand })
         };
         self.0 = sources.map(hand).collect();
     }
@@ -92,15 +92,15 @@ pub(super) fn of<'a>(loads: &'a [&'a SubtaskLoad], operator: OperatorId) -> impl
     loads.iter().copied().filter(move |load| load.subtask.operator == operator)
 }
 
-pub(super) fn is_of_sites(op: &Operator) -> bool {
+pub(super) fn is_of_sites(op: &PlanOperator) -> bool {
     matches!(&op.kind, OperatorKind::Source(Source { connector: SourceConnector::Bridge(_), .. }))
 }
 
 /// Whether the operator is a source whose watermark advances with its rows. A bounded source's may advance only at the end.
-fn has_event_time(op: &Operator) -> bool {
+fn has_event_time(op: &PlanOperator) -> bool {
     let OperatorKind::Source(Source { watermark, connector, .. }) = &op.kind else { return false };
     match watermark {
-        Some(watermark) => watermark.progress == Progress::ByRow || !connector.is_bounded(),
+        Some(watermark) => watermark.progress == WatermarkProgress::ByRow || !connector.is_bounded(),
         // Sites send their own watermarks.
         None => matches!(connector, SourceConnector::Bridge(_)),
     }
