@@ -7,7 +7,7 @@ use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::{EnvFilter, Layer, fmt};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
-enum Format {
+enum LogFormat {
     #[default]
     Text,
     /// One JSON object per line
@@ -18,7 +18,7 @@ enum Format {
 pub struct LogFlags {
     /// The format of the log on standard error
     #[arg(long, value_name = "FORMAT", value_enum, default_value_t)]
-    log_format: Format,
+    log_format: LogFormat,
 }
 
 impl LogFlags {
@@ -28,8 +28,8 @@ impl LogFlags {
         // A line that cannot be written is dropped. The library would report that on standard error, and panic if it cannot.
         let layer = fmt::layer().with_writer(std::io::stderr).log_internal_errors(false);
         match self.log_format {
-            Format::Text => layer.with_filter(filter).boxed(),
-            Format::Json => layer.json().flatten_event(true).with_span_list(false).with_filter(filter).boxed(),
+            LogFormat::Text => layer.with_filter(filter).boxed(),
+            LogFormat::Json => layer.json().flatten_event(true).with_span_list(false).with_filter(filter).boxed(),
         }
     }
 
@@ -37,8 +37,8 @@ impl LogFlags {
     pub fn fatal(self, error: impl Display) {
         match self.log_format {
             // Standard error may be closed.
-            Format::Text => drop(writeln!(std::io::stderr(), "error: {error}")),
-            Format::Json => tracing::error!("{error}"),
+            LogFormat::Text => drop(writeln!(std::io::stderr(), "error: {error}")),
+            LogFormat::Json => tracing::error!("{error}"),
         }
     }
 }
