@@ -5,14 +5,14 @@ use crate::remote::peer::Connection;
 use ef_proto::error::Error;
 use ef_proto::wire::generated::control::models_client::ModelsClient;
 use ef_proto::wire::generated::control::*;
-use ef_registry::{PART_BYTES, Registry, sha256};
+use ef_registry::{PART_BYTES, ModelRegistry, sha256};
 use std::sync::Arc;
 
 pub enum Models {
     Cluster(Client),
     /// A registry opened by this process. `by` and `now_ms` are recorded in the history.
     Own {
-        registry: Registry,
+        registry: ModelRegistry,
         by: String,
         now_ms: u64,
     },

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::model::{ModelReference, check_name};
 use ef_proto::wire::generated::control::*;
-use ef_registry::{FILE_BYTES_MAX, PART_BYTES, Registry};
+use ef_registry::{FILE_BYTES_MAX, PART_BYTES, ModelRegistry};
 use ef_tls::Role;
 use prost::Message;
 use std::collections::BTreeMap;
@@ -73,7 +73,7 @@ impl Service {
 }
 
 /// Reads from the local registry. At a site, falls back to the mirror of the parent's registry if the item is not found.
-async fn read<'a, T, F>(models: &'a Models, read: impl Fn(&'a Registry) -> F) -> std::result::Result<T, Error>
+async fn read<'a, T, F>(models: &'a Models, read: impl Fn(&'a ModelRegistry) -> F) -> std::result::Result<T, Error>
 where
     F: Future<Output = std::result::Result<T, Error>>,
 {

@@ -9,8 +9,8 @@ use ef_proto::model::ModelReference;
 use ef_proto::wire::generated::control::site_models_client::SiteModelsClient;
 use ef_proto::wire::generated::control::{MirroredModel, ModelReport, ModelState, ModelVersion, PullRequest};
 use ef_registry::FILE_BYTES_MAX;
-use ef_registry::changes::Next;
-use ef_registry::serving::Serving;
+use ef_registry::changes::ModelChangeBuilder;
+use ef_registry::serving::ServingVersions;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -112,14 +112,14 @@ impl Mirror {
         let texts = self.models.0.upward.borrow().report.references.clone();
         let references: Vec<ModelReference> = texts.iter().filter_map(|text| ModelReference::parse(text)).collect();
         let of_model = references.iter().filter(|reference| reference.model == model);
-        let needed: BTreeSet<u32> = of_model.flat_map(|it| Serving::of(it, &state, None).versions()).collect();
+        let needed: BTreeSet<u32> = of_model.flat_map(|it| ServingVersions::of(it, &state, None).versions()).collect();
         for version in versions.iter().filter(|version| version.model == model && needed.contains(&version.number)) {
             if !registry.has_file(&version.sha256).await? {
                 registry.put_file(version, self.fetch(version, parent).await?.into()).await?;
             }
             registry.mirror_version(version).await?;
         }
-        let entry = |mut next: Next| {
+        let entry = |mut next: ModelChangeBuilder| {
             let state = ModelState { withdrawn: next.state.withdrawn.max(state.withdrawn), ..state.clone() };
             let is_new = std::mem::replace(&mut next.state, state) != next.state || next.number == 1;
             Ok(is_new.then(|| next.entry("MIRROR", change.message.clone())))

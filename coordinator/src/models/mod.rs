@@ -13,8 +13,8 @@ use crate::uplink::{Above, Parent};
 use ef_proto::error::Error;
 use ef_proto::model::ABOVE;
 use ef_proto::wire::generated::control::{MirroredModel, ModelReport, ModelUse, Tally};
-use ef_registry::Registry;
-use ef_registry::serving::Place;
+use ef_registry::ModelRegistry;
+use ef_registry::serving::ServingSite;
 use ef_store::Options;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -35,7 +35,7 @@ pub struct Settings {
     /// The wall clock.
     pub clock: Clock,
     /// This site's identity, and its connection to the parent while that is up. None if there is no parent.
-    pub parent: Option<(Place, watch::Receiver<Option<Above>>)>,
+    pub parent: Option<(ServingSite, watch::Receiver<Option<Above>>)>,
 }
 
 /// The use of models by jobs and sites, as of the model service's last reconciliation.
@@ -73,7 +73,7 @@ pub struct Models(Arc<Shared>);
 struct Shared {
     settings: Settings,
     /// Opened lazily, so that a coordinator without models never accesses the store for them.
-    registries: [OnceLock<Registry>; 2],
+    registries: [OnceLock<ModelRegistry>; 2],
     /// Wakes the reconciler early.
     nudge: Notify,
     below: Mutex<BTreeMap<String, Below>>,
@@ -90,7 +90,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Settings {
     /// The settings for a coordinator. The store's endpoint and credentials come from the environment.
     pub fn of(registry: String, clock: Clock, parent: Option<(&Parent, &watch::Receiver<Option<Above>>)>) -> Settings {
-        let place = |parent: &Parent| Place { site: parent.site.clone(), labels: parent.labels.clone() };
+        let place = |parent: &Parent| ServingSite { site: parent.site.clone(), labels: parent.labels.clone() };
         Settings {
             registry,
             options: Options::default(),
@@ -115,25 +115,25 @@ impl Models {
         (models, tasks)
     }
 
-    fn open(&self, origin: Origin) -> Result<&Registry, Error> {
+    fn open(&self, origin: Origin) -> Result<&ModelRegistry, Error> {
         let (Settings { registry, options, .. }, opened) = (&self.0.settings, &self.0.registries[origin as usize]);
         if let Some(opened) = opened.get() {
             return Ok(opened);
         }
         let registry = match origin {
-            Origin::Own => Registry::open(registry, options)?,
-            Origin::Mirror => Registry::open(&format!("{}/{ABOVE}", registry.trim_end_matches('/')), options)?,
+            Origin::Own => ModelRegistry::open(registry, options)?,
+            Origin::Mirror => ModelRegistry::open(&format!("{}/{ABOVE}", registry.trim_end_matches('/')), options)?,
         };
         Ok(opened.get_or_init(|| registry))
     }
 
     /// This coordinator's own registry.
-    pub fn registry(&self) -> Result<&Registry, Error> {
+    pub fn registry(&self) -> Result<&ModelRegistry, Error> {
         self.open(Origin::Own)
     }
 
     /// The mirror of the parent's registry. None if there is no parent.
-    pub fn mirror(&self) -> Result<Option<&Registry>, Error> {
+    pub fn mirror(&self) -> Result<Option<&ModelRegistry>, Error> {
         self.0.settings.parent.as_ref().map(|_| self.open(Origin::Mirror)).transpose()
     }
 

@@ -6,10 +6,10 @@ use crate::leader::{Desired, Handle, ModelJob, Request, Response};
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::model::{ModelReference, ServedModel};
 use ef_proto::wire::generated::control::{MirroredModel, ModelChange, ModelState, ModelUse, ModelVersion, Tally};
-use ef_registry::changes::{Next, champion};
-use ef_registry::rollout::{self, Evidence, Step};
-use ef_registry::serving::Serving;
-use ef_registry::{Registry, guard};
+use ef_registry::changes::{ModelChangeBuilder, champion};
+use ef_registry::rollout::{self, RolloutEvidence, RolloutStep};
+use ef_registry::serving::ServingVersions;
+use ef_registry::{ModelRegistry, guard};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,7 +62,7 @@ pub(super) async fn run(models: Models, leader: Handle) {
     let watch = |at_once| Box::pin(leader.call(Request::WatchModels { at_once }));
     let (mut jobs, mut watching) = (Vec::new(), watch(true));
     loop {
-        let is_local = || models.registry().is_ok_and(Registry::is_local);
+        let is_local = || models.registry().is_ok_and(ModelRegistry::is_local);
         let pause = (!steward.known.is_empty()).then(|| if is_local() { LOCAL } else { REMOTE });
         tokio::select! {
             biased;
@@ -118,7 +118,7 @@ impl Steward {
         let (mut view, mut offers, mut upward) = (View::default(), BTreeMap::new(), Upward::default());
         for (key, mut users) in users {
             users.tallies = guard::sum(&users.tallies);
-            let evidence = Evidence { tallies: &users.tallies, uses: &users.uses };
+            let evidence = RolloutEvidence { tallies: &users.tallies, uses: &users.uses };
             let waits = self.judge(&key, evidence).await.unwrap_or_else(|error| Some(error.message));
             view.waits.extend(waits.map(|waits| (key.1.clone(), waits)));
             offers.extend(self.offer(&key, &users.below).await.map(|offer| (key.1.clone(), Arc::new(offer))));
@@ -183,7 +183,7 @@ impl Steward {
             _ => {}
         }
         let here = self.models.0.settings.parent.as_ref().filter(|_| is_mirror).map(|(place, _)| place.clone());
-        let serving = Serving::of(reference, &state(&known.change), Some(&here.unwrap_or_default()));
+        let serving = ServingVersions::of(reference, &state(&known.change), Some(&here.unwrap_or_default()));
         let mut pinned = [None, None];
         for (number, pinned) in [serving.champion, serving.candidate].into_iter().zip(&mut pinned) {
             let Some(number) = number else { continue };
@@ -206,7 +206,7 @@ impl Steward {
                 false => missing.await.err().map(|error| Err(error.message)),
             };
         }
-        let Serving { share, rollout, .. } = serving;
+        let ServingVersions { share, rollout, .. } = serving;
         Some(Ok(ServedModel { reference: reference.to_string(), champion, candidate, share, rollout }))
     }
 
@@ -256,19 +256,19 @@ impl Steward {
 
     /// Advances the model's rollout and returns what it is waiting for. A site decides only while its parent is
     /// unreachable, and can only stop the rollout.
-    async fn judge(&self, key: &Key, evidence: Evidence<'_>) -> Result<Option<String>, Error> {
+    async fn judge(&self, key: &Key, evidence: RolloutEvidence<'_>) -> Result<Option<String>, Error> {
         let ((origin, model), change, at_ms) = (key, &self.known[key].change, self.models.now_ms());
-        let step = |next: Next| match origin {
+        let step = |next: ModelChangeBuilder| match origin {
             Origin::Own => rollout::step(next, evidence),
             Origin::Mirror if self.is_connected() => None,
             Origin::Mirror => withdrawal(next, evidence),
         };
-        match step(Next { model: model.clone(), number: change.number + 1, at_ms, state: state(change) }) {
+        match step(ModelChangeBuilder { model: model.clone(), number: change.number + 1, at_ms, state: state(change) }) {
             None => return Ok(None),
-            Some(Step::Wait(waits)) => return Ok(Some(waits)),
-            Some(Step::Append(_)) => {}
+            Some(RolloutStep::Wait(waits)) => return Ok(Some(waits)),
+            Some(RolloutStep::Append(_)) => {}
         }
-        let entry = |next| Ok(if let Some(Step::Append(entry)) = step(next) { Some(*entry) } else { None });
+        let entry = |next| Ok(if let Some(RolloutStep::Append(entry)) = step(next) { Some(*entry) } else { None });
         if let Some(entry) = self.models.open(*origin)?.append(model, GUARDS, at_ms, entry).await? {
             tracing::info!("model `{model}`: {}", entry.message);
         }
@@ -285,7 +285,7 @@ impl Steward {
         }
         let (change, state, mut versions) = (change.clone(), state(change), Vec::new());
         let numbers: BTreeSet<u32> =
-            references.iter().flat_map(|it| Serving::of(it, &state, None).versions()).collect();
+            references.iter().flat_map(|it| ServingVersions::of(it, &state, None).versions()).collect();
         for number in numbers {
             // Skip a missing version: the site waits for it and reports that.
             versions.extend(self.version(key, number).await.ok());
@@ -310,10 +310,10 @@ impl Steward {
 }
 
 /// Rolls back a rollout at this site, based on its own counts.
-fn withdrawal(mut next: Next, evidence: Evidence<'_>) -> Option<Step> {
+fn withdrawal(mut next: ModelChangeBuilder, evidence: RolloutEvidence<'_>) -> Option<RolloutStep> {
     let under_way = next.state.rollout.clone().filter(|rollout| rollout.id != next.state.withdrawn)?;
     let why = rollout::harm(&under_way, champion(&next.state)?, evidence)?;
     next.state.withdrawn = under_way.id;
     let message = format!("version {} is rolled back at this site: {why}", under_way.candidate);
-    Some(Step::Append(Box::new(next.entry("ROLLBACK", message))))
+    Some(RolloutStep::Append(Box::new(next.entry("ROLLBACK", message))))
 }

@@ -12,7 +12,7 @@ const ALIASES_MAX: usize = 64;
 const REASON_CHARS_MAX: usize = 500;
 
 /// Builds the next entry of a model's change log.
-pub struct Next {
+pub struct ModelChangeBuilder {
     pub model: String,
     pub number: u32,
     pub at_ms: u64,
@@ -24,10 +24,10 @@ pub fn champion(state: &ModelState) -> Option<u32> {
     state.aliases.get(CHAMPION).copied()
 }
 
-impl Next {
+impl ModelChangeBuilder {
     /// Builds the entry, without its author.
     pub fn entry(self, kind: &str, message: String) -> ModelChange {
-        let Next { number, at_ms, state, .. } = self;
+        let ModelChangeBuilder { number, at_ms, state, .. } = self;
         ModelChange { number, at_ms, by: String::new(), kind: kind.into(), message, state: Some(state) }
     }
 
@@ -134,9 +134,9 @@ impl Next {
 mod tests {
     use super::*;
 
-    fn after(entry: &ModelChange) -> Next {
+    fn after(entry: &ModelChange) -> ModelChangeBuilder {
         let state = entry.state.clone().unwrap_or_default();
-        Next { model: "m".into(), number: entry.number + 1, at_ms: 5, state }
+        ModelChangeBuilder { model: "m".into(), number: entry.number + 1, at_ms: 5, state }
     }
 
     fn champion_of(entry: &ModelChange) -> Option<u32> {

@@ -13,16 +13,16 @@ const ALPHA: f64 = 0.05;
 pub const ROWS_MIN: u64 = 30;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Rate {
+pub struct BadRowRate {
     pub rows: u64,
     pub bad: u64,
 }
 
-impl Rate {
+impl BadRowRate {
     /// Counts come from users' queries: they may be negative, or have more bad rows than rows.
-    pub fn new(rows: i64, bad: i64) -> Rate {
+    pub fn new(rows: i64, bad: i64) -> BadRowRate {
         let rows = rows.max(0);
-        Rate { rows: rows as u64, bad: bad.clamp(0, rows) as u64 }
+        BadRowRate { rows: rows as u64, bad: bad.clamp(0, rows) as u64 }
     }
 
     pub fn share(self) -> f64 {
@@ -32,7 +32,7 @@ impl Rate {
 
 /// Whether the candidate has a significantly higher rate of bad rows. `harm` is the difference that the test is most
 /// sensitive to. `tests` is the number of guards, which share the error rate.
-pub fn is_worse(candidate: Rate, champion: Rate, harm: f64, tests: usize) -> bool {
+pub fn is_worse(candidate: BadRowRate, champion: BadRowRate, harm: f64, tests: usize) -> bool {
     if candidate.rows.min(champion.rows) < ROWS_MIN || candidate.share() <= champion.share() {
         return false;
     }
@@ -90,7 +90,7 @@ mod tests {
     fn rolled_back(candidate: f64, champion: f64) -> f64 {
         let is_stopped = |seed: &u64| {
             let mut chance = SmallRng::seed_from_u64(*seed);
-            let mut rates = [Rate::default(); 2];
+            let mut rates = [BadRowRate::default(); 2];
             (0..60).any(|_| {
                 for (rate, (rows, share)) in rates.iter_mut().zip([(100, candidate), (900, champion)]) {
                     rate.rows += rows;
@@ -111,10 +111,10 @@ mod tests {
 
     #[test]
     fn extremes_have_a_verdict() {
-        let worse = |candidate, champion| is_worse(Rate::new(100, candidate), Rate::new(100, champion), 0.02, 3);
+        let worse = |candidate, champion| is_worse(BadRowRate::new(100, candidate), BadRowRate::new(100, champion), 0.02, 3);
         assert!(worse(100, 0) && worse(1000, -5), "a candidate that always fails");
         assert!(!worse(0, 0) && !worse(100, 100) && !worse(0, 100) && !worse(1, 0));
-        assert!(!is_worse(Rate::new(3, 3), Rate::new(1000, 0), 0.02, 1), "too few rows");
+        assert!(!is_worse(BadRowRate::new(3, 3), BadRowRate::new(1000, 0), 0.02, 1), "too few rows");
     }
 
     #[test]

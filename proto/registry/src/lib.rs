@@ -16,7 +16,7 @@ pub mod profile;
 pub mod rollout;
 pub mod serving;
 
-pub use objects::{FILE_BYTES_MAX, Registry, sha256};
+pub use objects::{FILE_BYTES_MAX, ModelRegistry, sha256};
 
 /// Model files are transferred in parts of this size.
 pub const PART_BYTES: usize = 256 << 10;

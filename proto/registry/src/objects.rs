@@ -4,7 +4,7 @@
 mod tests;
 
 use crate::Result;
-use crate::changes::{Next, champion};
+use crate::changes::{ModelChangeBuilder, champion};
 use bytes::Bytes;
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::model::{CHAMPION, check_name};
@@ -32,7 +32,7 @@ const VERSIONS: &str = "v";
 const LOG: &str = "log";
 
 #[derive(Clone, Debug)]
-pub struct Registry {
+pub struct ModelRegistry {
     root: Root,
     /// The highest number seen in each series, by its directory.
     seen: Arc<Mutex<BTreeMap<String, u32>>>,
@@ -64,11 +64,11 @@ async fn hashed(bytes: Bytes) -> Result<String> {
     hashing.await.map_err(|e| Error::new(ErrorCode::Internal, format!("hashing a model: {e}")))
 }
 
-impl Registry {
+impl ModelRegistry {
     /// Opens the registry at `location`, a directory or URL.
-    pub fn open(location: &str, options: &Options) -> Result<Registry> {
+    pub fn open(location: &str, options: &Options) -> Result<ModelRegistry> {
         let root = Root::open(&Location::parse(location)?, options, Patience::Full)?;
-        Ok(Registry { root, seen: Arc::default() })
+        Ok(ModelRegistry { root, seen: Arc::default() })
     }
 
     pub fn is_local(&self) -> bool {
@@ -198,7 +198,7 @@ impl Registry {
             return Ok(ModelVersion { number: self.last(&version.model, VERSIONS).await? + 1, ..version });
         }
         let version = self.add(version, bytes).await?;
-        let entry = |next: Next| match champion(&next.state) {
+        let entry = |next: ModelChangeBuilder| match champion(&next.state) {
             None => next.promote(CHAMPION, version.number).map(Some),
             Some(_) => Ok(Some(next.entry("REGISTER", format!("version {} is registered", version.number)))),
         };
@@ -247,7 +247,7 @@ impl Registry {
         model: &str,
         by: &str,
         at_ms: u64,
-        make: impl Fn(Next) -> Result<Option<ModelChange>>,
+        make: impl Fn(ModelChangeBuilder) -> Result<Option<ModelChange>>,
     ) -> Result<Option<ModelChange>> {
         loop {
             let Some(entry) = make(self.next(model, at_ms).await?)? else { return Ok(None) };
@@ -258,9 +258,9 @@ impl Registry {
         }
     }
 
-    async fn next(&self, model: &str, at_ms: u64) -> Result<Next> {
+    async fn next(&self, model: &str, at_ms: u64) -> Result<ModelChangeBuilder> {
         let ModelChange { number, state, .. } = self.latest(model).await?;
-        Ok(Next { model: model.into(), number: number + 1, at_ms, state: state.unwrap_or_default() })
+        Ok(ModelChangeBuilder { model: model.into(), number: number + 1, at_ms, state: state.unwrap_or_default() })
     }
 
     /// Promotes, starts a rollout, or rolls back.

@@ -10,8 +10,8 @@ mod tests;
 
 pub use options::{OPTIONS, plan};
 
-use crate::changes::{Next, champion};
-use crate::guard::{ROWS_MIN, Rate, is_worse};
+use crate::changes::{ModelChangeBuilder, champion};
+use crate::guard::{ROWS_MIN, BadRowRate, is_worse};
 use ef_proto::keys::hash_bytes;
 use ef_proto::model::{BUCKETS, CHAMPION, bucket, shown_share};
 use ef_proto::placement::SiteSelector;
@@ -21,14 +21,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The guard counts and uses that jobs and sites report for one model.
 #[derive(Clone, Copy)]
-pub struct Evidence<'a> {
+pub struct RolloutEvidence<'a> {
     /// The tallies as summed by [`guard::sum`](crate::guard::sum).
     pub tallies: &'a [Tally],
     pub uses: &'a [ModelUse],
 }
 
 #[derive(Debug, PartialEq)]
-pub enum Step {
+pub enum RolloutStep {
     /// Nothing changes; the string describes what the rollout is waiting for.
     Wait(String),
     Append(Box<ModelChange>),
@@ -70,7 +70,7 @@ fn site_bucket(rollout: &Rollout, site: &str) -> u32 {
 }
 
 /// Returns the reason to roll back the candidate, if any. Sites also call this with their local counts.
-pub fn harm(rollout: &Rollout, champion: u32, evidence: Evidence<'_>) -> Option<String> {
+pub fn harm(rollout: &Rollout, champion: u32, evidence: RolloutEvidence<'_>) -> Option<String> {
     if let Some(refused) = evidence.uses.iter().find(|used| used.refused_rollout == rollout.id) {
         let at = if refused.site.is_empty() { String::new() } else { format!(" at site `{}`", refused.site) };
         return Some(format!("job `{}`{at}: {}", refused.job, refused.reason));
@@ -83,19 +83,19 @@ pub fn harm(rollout: &Rollout, champion: u32, evidence: Evidence<'_>) -> Option<
         let (during, ever) = rates(rollout, champion, guard, evidence);
         let has_all = plan.stages.iter().all(|stage| stage.share == BUCKETS);
         let old = if during.rows < ROWS_MIN && has_all { ever } else { during };
-        let shown = |rate: Rate| format!("{:.1}% of {} rows", 100.0 * rate.share(), rate.rows);
+        let shown = |rate: BadRowRate| format!("{:.1}% of {} rows", 100.0 * rate.share(), rate.rows);
         is_worse(new, old, plan.harm, guards.len())
             .then(|| format!("guard `{guard}` counts {}, and {} of version {champion}", shown(new), shown(old)))
     })
 }
 
 /// Evaluates the rollout in `next.state`. Returns `None` if there is no rollout.
-pub fn step(mut next: Next, evidence: Evidence<'_>) -> Option<Step> {
+pub fn step(mut next: ModelChangeBuilder, evidence: RolloutEvidence<'_>) -> Option<RolloutStep> {
     let mut rollout = next.state.rollout.clone()?;
     let RolloutPlan { stages, every_ms, min_rows, holds, .. } = rollout.plan.clone()?;
     let append = |mut entry: ModelChange, why: &str| {
         entry.message = format!("{}: {why}", entry.message);
-        Some(Step::Append(Box::new(entry)))
+        Some(RolloutStep::Append(Box::new(entry)))
     };
     if let Some(why) = harm(&rollout, champion(&next.state)?, evidence) {
         return append(next.roll_back().ok()?, &why);
@@ -108,7 +108,7 @@ pub fn step(mut next: Next, evidence: Evidence<'_>) -> Option<Step> {
     }
     let is_last = rollout.stage as usize + 1 >= stages.len();
     if is_last && holds {
-        return Some(Step::Wait("a user to promote or roll back".into()));
+        return Some(RolloutStep::Wait("a user to promote or roll back".into()));
     }
     let rows = |guard: &String| (guard.clone(), rates(&rollout, rollout.candidate, guard, evidence).0.rows);
     let judged: BTreeMap<String, u64> = guards(&rollout, evidence).iter().map(rows).collect();
@@ -117,12 +117,12 @@ pub fn step(mut next: Next, evidence: Evidence<'_>) -> Option<Step> {
     for (guard, rows) in judged.iter().filter(|(guard, _)| !is_shadow || Score::GUARDS.contains(&guard.as_str())) {
         let new = rows.saturating_sub(rollout.judged.get(guard).copied().unwrap_or(0));
         if new < min_rows {
-            return Some(Step::Wait(format!("rows: guard `{guard}` has {new} of {min_rows} in this stage")));
+            return Some(RolloutStep::Wait(format!("rows: guard `{guard}` has {new} of {min_rows} in this stage")));
         }
     }
     let left_ms = rollout.since_ms.saturating_add(every_ms).saturating_sub(next.at_ms);
     if left_ms > 0 {
-        return Some(Step::Wait(format!("the end of this stage in {} s", left_ms.div_ceil(1000))));
+        return Some(RolloutStep::Wait(format!("the end of this stage in {} s", left_ms.div_ceil(1000))));
     }
     let counts: Vec<String> = judged.iter().map(|(guard, rows)| format!("{rows} rows of `{guard}`")).collect();
     let why = format!("no harm in {}", counts.join(", "));
@@ -138,7 +138,7 @@ pub fn step(mut next: Next, evidence: Evidence<'_>) -> Option<Step> {
 
 /// Returns the guards that decide the rollout. Guards of earlier stages are kept, so that a briefly unavailable job is
 /// not ignored.
-fn guards(rollout: &Rollout, evidence: Evidence<'_>) -> BTreeSet<String> {
+fn guards(rollout: &Rollout, evidence: RolloutEvidence<'_>) -> BTreeSet<String> {
     let named = rollout.plan.iter().flat_map(|plan| &plan.guards);
     let mut guards: BTreeSet<String> = named.chain(rollout.judged.keys()).cloned().collect();
     if rollout.plan.as_ref().is_some_and(|plan| plan.guards.is_empty()) {
@@ -150,19 +150,19 @@ fn guards(rollout: &Rollout, evidence: Evidence<'_>) -> BTreeSet<String> {
 }
 
 /// Returns a version's bad-row rate during the rollout, and its overall rate.
-fn rates(rollout: &Rollout, version: u32, guard: &str, evidence: Evidence<'_>) -> (Rate, Rate) {
+fn rates(rollout: &Rollout, version: u32, guard: &str, evidence: RolloutEvidence<'_>) -> (BadRowRate, BadRowRate) {
     let found = evidence.tallies.iter().find(|tally| tally.version == version && tally.guard == guard);
     let during = found.filter(|tally| tally.rollout == rollout.id);
     (
-        during.map(|tally| Rate::new(tally.rollout_rows, tally.rollout_bad)).unwrap_or_default(),
-        found.map(|tally| Rate::new(tally.rows, tally.bad)).unwrap_or_default(),
+        during.map(|tally| BadRowRate::new(tally.rollout_rows, tally.rollout_bad)).unwrap_or_default(),
+        found.map(|tally| BadRowRate::new(tally.rows, tally.bad)).unwrap_or_default(),
     )
 }
 
 /// Returns the bucket limit that gives the stage its share of the connected sites (at least one), and the number of
 /// those sites. `None`: the stage already has them, or specifies no share. Sites that have taken part are never
 /// removed.
-fn widened(rollout: &Rollout, evidence: Evidence<'_>) -> Option<(u32, usize)> {
+fn widened(rollout: &Rollout, evidence: RolloutEvidence<'_>) -> Option<(u32, usize)> {
     let share = options::share(&stage(rollout)?.sites)?;
     let connected = evidence.uses.iter().filter(|used| used.scores && !used.site.is_empty() && used.state != "AWAY");
     let sites: BTreeSet<(u32, &str)> = connected.map(|used| (site_bucket(rollout, &used.site), &*used.site)).collect();

@@ -7,33 +7,33 @@ use std::collections::BTreeMap;
 
 /// The name and labels of the site that a reference is resolved for. An empty name means the root coordinator.
 #[derive(Clone, Debug, Default)]
-pub struct Place {
+pub struct ServingSite {
     pub site: String,
     pub labels: BTreeMap<String, String>,
 }
 
 /// Like [`Served`](ef_proto::model::Served), but with version numbers instead of files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Serving {
+pub struct ServingVersions {
     pub champion: Option<u32>,
     pub candidate: Option<u32>,
     pub share: u32,
     pub rollout: u32,
 }
 
-impl Serving {
+impl ServingVersions {
     /// Resolves `reference`. If `place` is `None`, resolves it for any site, as a coordinator must for its child sites.
-    pub fn of(reference: &ModelReference, state: &ModelState, place: Option<&Place>) -> Serving {
+    pub fn of(reference: &ModelReference, state: &ModelState, place: Option<&ServingSite>) -> ServingVersions {
         let champion = match reference.version {
             0 => state.aliases.get(&reference.alias).copied(),
             version => Some(version),
         };
         let Some(under_way) = state.rollout.as_ref().filter(|_| reference.alias == CHAMPION) else {
-            return Serving { champion, ..Serving::default() };
+            return ServingVersions { champion, ..ServingVersions::default() };
         };
         let takes_part = state.withdrawn != under_way.id
             && place.is_none_or(|place| rollout::includes(under_way, &place.site, &place.labels));
-        Serving {
+        ServingVersions {
             champion,
             candidate: takes_part.then_some(under_way.candidate),
             share: rollout::stage(under_way).filter(|_| takes_part).map_or(0, |stage| stage.share),

@@ -10,14 +10,14 @@ use ef_proto::model::ModelAssignment;
 use ef_proto::plan::{self, OperatorKind, Plan};
 use ef_proto::rpc::DeployRequest;
 use ef_proto::schema::Schema;
-use ef_registry::Registry;
+use ef_registry::ModelRegistry;
 use ef_store::Options;
 use std::pin::Pin;
 use std::sync::Arc;
 
 #[derive(Clone)]
 pub(super) struct Models {
-    registry: Registry,
+    registry: ModelRegistry,
     /// The operators that reference a registry model and have a subtask on this worker.
     operators: Arc<[(OperatorId, OperatorKind)]>,
     offered: Offered,
@@ -41,7 +41,7 @@ impl Models {
         let (location, assignment) = (command.registry.clone(), command.models.clone());
         Box::pin(async move {
             let models =
-                Models { registry: Registry::open(&location, &options?)?, operators, offered: Offered::default() };
+                Models { registry: ModelRegistry::open(&location, &options?)?, operators, offered: Offered::default() };
             models.offer(models.load(assignment).await?);
             Ok(models)
         })

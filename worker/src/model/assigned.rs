@@ -13,7 +13,7 @@ use ef_proto::ids::OperatorId;
 use ef_proto::model::{ModelAssignment, PinnedVersion, ServedModel};
 use ef_proto::plan::{ModelSpec, OperatorKind};
 use ef_proto::wire::generated::control::FeatureProfile;
-use ef_registry::Registry;
+use ef_registry::ModelRegistry;
 use std::collections::BTreeMap;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, LazyLock, Mutex};
@@ -83,7 +83,7 @@ pub struct Versions {
 impl Generation {
     /// Fetches, checks and loads the assigned model versions that these operators need.
     pub async fn load(
-        registry: &Registry,
+        registry: &ModelRegistry,
         operators: &[(OperatorId, OperatorKind)],
         assignment: &ModelAssignment,
     ) -> Result<Generation> {
@@ -120,7 +120,7 @@ impl Generation {
     }
 }
 
-async fn runner(registry: &Registry, name: &str, declared: &ModelSpec, version: &PinnedVersion) -> Result<Arc<Runner>> {
+async fn runner(registry: &ModelRegistry, name: &str, declared: &ModelSpec, version: &PinnedVersion) -> Result<Arc<Runner>> {
     let model = ModelSpec { digest: version.sha256.clone(), ..declared.clone() };
     if let Some(runner) = shared::find(&model) {
         return Ok(runner);

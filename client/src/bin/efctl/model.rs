@@ -14,7 +14,7 @@ use clap::Subcommand;
 use ef_client::remote::Models;
 use ef_client::show::models;
 use ef_proto::model::CHAMPION;
-use ef_registry::Registry;
+use ef_registry::ModelRegistry;
 use std::path::PathBuf;
 
 #[derive(clap::Args)]
@@ -90,7 +90,7 @@ fn open(args: &Args, session: &Session) -> Result<Models, Exit> {
     if !creates && !location.contains("://") && !std::path::Path::new(location).is_dir() {
         return Err(Exit::NotFound(format!("--registry {location}: there is no such directory")));
     }
-    let (registry, by) = (Registry::open(location, &Default::default())?, std::env::var("USER").unwrap_or_default());
+    let (registry, by) = (ModelRegistry::open(location, &Default::default())?, std::env::var("USER").unwrap_or_default());
     Ok(Models::Own { registry, by, now_ms: session.now_ms() })
 }
 

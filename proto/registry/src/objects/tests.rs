@@ -3,8 +3,8 @@
 use super::*;
 use ef_proto::plan::PublishAction;
 
-fn open(directory: &tempfile::TempDir) -> Registry {
-    Registry::open(directory.path().to_str().unwrap(), &Options::default()).unwrap()
+fn open(directory: &tempfile::TempDir) -> ModelRegistry {
+    ModelRegistry::open(directory.path().to_str().unwrap(), &Options::default()).unwrap()
 }
 
 fn version(content: &str) -> (ModelVersion, Bytes) {

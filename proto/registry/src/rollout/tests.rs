@@ -29,8 +29,8 @@ impl Trial {
         self.entry.state.clone().unwrap_or_default()
     }
 
-    fn next(&self) -> Next {
-        Next { model: "m".into(), number: self.entry.number + 1, at_ms: self.now_ms, state: self.state() }
+    fn next(&self) -> ModelChangeBuilder {
+        ModelChangeBuilder { model: "m".into(), number: self.entry.number + 1, at_ms: self.now_ms, state: self.state() }
     }
 
     fn count(&mut self, version: u32, guard: &str, rollout: u32, rows: i64, bad: i64) {
@@ -42,9 +42,9 @@ impl Trial {
     /// Steps the rollout. Returns the kind of the new entry, or what the rollout is waiting for.
     fn look(&mut self, after_ms: u64) -> String {
         self.now_ms += after_ms;
-        match step(self.next(), Evidence { tallies: &self.tallies, uses: &self.uses }).unwrap() {
-            Step::Wait(what) => what,
-            Step::Append(entry) => {
+        match step(self.next(), RolloutEvidence { tallies: &self.tallies, uses: &self.uses }).unwrap() {
+            RolloutStep::Wait(what) => what,
+            RolloutStep::Append(entry) => {
                 self.entry = *entry;
                 self.entry.kind.clone()
             }

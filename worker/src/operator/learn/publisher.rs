@@ -11,7 +11,7 @@ use ef_proto::ids::{Epoch, JobId, OperatorId};
 use ef_proto::plan::{self, PublishPolicy};
 use ef_proto::rpc::SubtaskStallKind;
 use ef_proto::wire::generated::control::ModelVersion;
-use ef_registry::{Registry, sha256};
+use ef_registry::{ModelRegistry, sha256};
 use futures::FutureExt;
 use prost::Message;
 use std::time::Duration;
@@ -43,7 +43,7 @@ struct Blob {
 }
 
 pub struct Publisher {
-    registry: Registry,
+    registry: ModelRegistry,
     publish: PublishPolicy,
     /// The origin recorded with each version: the job's name, and the job and operator ids.
     by: (String, String),
@@ -64,7 +64,7 @@ impl Publisher {
 
     /// Must be called within the worker's runtime. An unreachable registry is reported to `server`.
     pub fn new(
-        registry: Registry,
+        registry: ModelRegistry,
         publish: &PublishPolicy,
         (name, job, operator): (&str, &JobId, OperatorId),
         server: Reporter,
