@@ -11,7 +11,7 @@ mod tests;
 use crate::remote::Client;
 use crate::show::tiers::is_ready;
 use ef_proto::wire::generated::control::ListWorkersRequest;
-use ef_store::Lock;
+use ef_store::FileLock;
 use process::Process;
 use std::ops::ControlFlow::{Break, Continue};
 use std::path::{Path, PathBuf};
@@ -47,7 +47,7 @@ pub struct Cluster {
     pub http: String,
     pub data_dir: PathBuf,
     _temporary: Option<tempfile::TempDir>,
-    _lock: Lock,
+    _lock: FileLock,
 }
 
 /// A process that has exited unexpectedly.
@@ -189,8 +189,8 @@ fn check_port(port: u16) -> Result<(), String> {
 }
 
 /// Locks the directory: two clusters in it would overwrite each other's state and logs.
-fn lock(data_dir: &Path) -> Result<Lock, String> {
-    let lock = Lock::take(&data_dir.join(".edgeflow-cluster-lock"));
+fn lock(data_dir: &Path) -> Result<FileLock, String> {
+    let lock = FileLock::take(&data_dir.join(".edgeflow-cluster-lock"));
     let lock = lock.map_err(|e| format!("cannot write to {}: {e}", data_dir.display()))?;
     lock.ok_or_else(|| format!("another cluster is running in {}", data_dir.display()))
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use ef_proto::checkpoint::{Manifest, path};
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::{Epoch, Incarnation, JobId};
-use ef_store::{Created, Lock, Root};
+use ef_store::{CreateOutcome, FileLock, StoreRoot};
 use std::path::Path;
 use tokio::sync::Mutex;
 
@@ -34,7 +34,7 @@ const DIRECTORIES_MAX: usize = 1000;
 #[derive(Debug)]
 pub struct Manifests {
     job: JobId,
-    root: Root,
+    root: StoreRoot,
     /// None in a cluster, where the replicated log decides who may write here.
     claim: Option<Claim>,
 }
@@ -43,7 +43,7 @@ pub struct Manifests {
 #[derive(Debug)]
 struct Claim {
     /// The file lock, held for as long as this process uses the directory.
-    lock: Option<Lock>,
+    lock: Option<FileLock>,
     /// The last incarnation that this process has claimed.
     incarnation: Mutex<Incarnation>,
 }
@@ -51,7 +51,7 @@ struct Claim {
 impl Manifests {
     /// Opens `jobs/<job>` of a state directory exclusively. On a file system a lock keeps other processes out; in an
     /// object store the incarnation fences them off, see [`Manifests::put`].
-    pub fn open(state: &Root, job: JobId) -> Result<Manifests> {
+    pub fn open(state: &StoreRoot, job: JobId) -> Result<Manifests> {
         let shared = Manifests::open_shared(state, job)?;
         let lock = shared.root.local.as_ref().map(|local| lock(&local.join("lock"))).transpose()?;
         Ok(Manifests { claim: Some(Claim { lock, incarnation: Mutex::new(Incarnation(0)) }), ..shared })
@@ -62,7 +62,7 @@ impl Manifests {
     }
 
     /// The job's root in the store. Paths of state files are relative to it.
-    pub fn root(&self) -> &Root {
+    pub fn root(&self) -> &StoreRoot {
         &self.root
     }
 
@@ -157,7 +157,7 @@ impl Manifests {
         loop {
             let name = incarnation(next);
             match self.root.create(&name, format!("{nonce:016x}").into()).await? {
-                Created::Ours => {
+                CreateOutcome::Ours => {
                     claimed.iter_mut().for_each(|claimed| **claimed = next);
                     // Delete old claims only with the file lock. Without it, a fenced process may still check for the
                     // claim after its own.
@@ -169,7 +169,7 @@ impl Manifests {
                     }
                     return Ok(next);
                 }
-                Created::Theirs => next.0 += 1, // another process claimed it first
+                CreateOutcome::Theirs => next.0 += 1, // another process claimed it first
             }
         }
     }
@@ -217,8 +217,8 @@ impl Manifests {
     /// A create-only put. Writing the same content twice succeeds.
     async fn create(&self, name: &str, bytes: impl Into<Bytes>) -> Result<()> {
         match self.root.create(name, bytes.into()).await? {
-            Created::Ours => Ok(()),
-            Created::Theirs => {
+            CreateOutcome::Ours => Ok(()),
+            CreateOutcome::Theirs => {
                 let object = self.root.show(name);
                 Err(Error::new(
                     ErrorCode::Conflict,
@@ -229,7 +229,7 @@ impl Manifests {
     }
 }
 
-fn job_root(state: &Root, job: &JobId) -> Result<Root> {
+fn job_root(state: &StoreRoot, job: &JobId) -> Result<StoreRoot> {
     if job.0.is_empty() || job.0.contains(['/', '\\', '#']) || job.0.starts_with('.') {
         return Err(Error::invalid(format!("job id `{job}` is not usable as a directory name")));
     }
@@ -237,7 +237,7 @@ fn job_root(state: &Root, job: &JobId) -> Result<Root> {
 }
 
 /// The jobs that have state in this store, sorted.
-pub async fn jobs(state: &Root) -> Result<Vec<JobId>> {
+pub async fn jobs(state: &StoreRoot) -> Result<Vec<JobId>> {
     let names = state.directories("jobs").await?.into_iter();
     // Job ids do not start with a dot, so such directories belong to another application.
     Ok(names.filter(|name| !name.starts_with('.')).map(JobId).collect())
@@ -251,8 +251,8 @@ fn incarnation(number: Incarnation) -> String {
     format!("incarnations/{:020}", number.0)
 }
 
-fn lock(path: &Path) -> Result<Lock> {
-    let lock = Lock::take(path).map_err(|e| unavailable(format!("cannot lock `{}`", path.display()), e))?;
+fn lock(path: &Path) -> Result<FileLock> {
+    let lock = FileLock::take(path).map_err(|e| unavailable(format!("cannot lock `{}`", path.display()), e))?;
     lock.ok_or_else(|| {
         let message = format!("another process uses this state directory: `{}` is locked", path.display());
         Error::new(ErrorCode::Conflict, message)

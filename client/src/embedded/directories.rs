@@ -2,7 +2,7 @@
 
 use ef_coordinator::manifests;
 use ef_proto::ids::JobId;
-use ef_store::{Location, Lock, Root};
+use ef_store::{StoreLocation, FileLock, StoreRoot};
 use std::hash::{BuildHasher, RandomState};
 use std::path::{Path, PathBuf};
 
@@ -11,7 +11,7 @@ const WORK_PREFIX: &str = ".edgeflow-work-";
 
 /// The directories of one run. Temporary ones are deleted on drop.
 pub struct Directories {
-    pub state: Location,
+    pub state: StoreLocation,
     /// Whether the state is deleted when the process exits.
     pub is_temporary: bool,
     pub work: PathBuf,
@@ -19,15 +19,15 @@ pub struct Directories {
     pub durable: Option<PathBuf>,
     _temporary: tempfile::TempDir,
     /// Held while this process uses the state directory.
-    _lock: Option<Lock>,
+    _lock: Option<FileLock>,
 }
 
 impl Directories {
     pub fn open(state_dir: Option<&str>) -> Result<Directories, String> {
         let temporary = |e: std::io::Error| format!("cannot make a temporary directory: {e}");
-        match state_dir.map(Location::parse).transpose().map_err(|e| e.message)? {
+        match state_dir.map(StoreLocation::parse).transpose().map_err(|e| e.message)? {
             // Working databases are next to the checkpoints, so that snapshots and restores stay on one disk.
-            Some(Location::Directory(state)) => {
+            Some(StoreLocation::Directory(state)) => {
                 let shown = state.display();
                 ef_store::create_directory(&state)
                     .map_err(|e| format!("cannot make the state directory {shown}: {e}"))?;
@@ -40,7 +40,7 @@ impl Directories {
                 let work = holder.path().to_path_buf();
                 let durable = Some(state.join(".edgeflow-durable"));
                 Ok(Directories {
-                    state: Location::Directory(state),
+                    state: StoreLocation::Directory(state),
                     is_temporary: false,
                     work,
                     durable,
@@ -54,7 +54,7 @@ impl Directories {
                 std::fs::create_dir_all(&work).map_err(temporary)?;
                 let (own, is_temporary) = (holder.path().join("state"), elsewhere.is_none());
                 std::fs::create_dir(&own).map_err(temporary)?;
-                let state = elsewhere.unwrap_or(Location::Directory(own));
+                let state = elsewhere.unwrap_or(StoreLocation::Directory(own));
                 Ok(Directories { state, is_temporary, work, durable: None, _temporary: holder, _lock: None })
             }
         }
@@ -62,9 +62,9 @@ impl Directories {
 }
 
 /// Locks the state directory, so that only one process uses it, even before it contains a job.
-fn lock(state: &Path) -> Result<Lock, String> {
+fn lock(state: &Path) -> Result<FileLock, String> {
     let path = state.join(".edgeflow-lock");
-    let lock = Lock::take_at_start(&path)
+    let lock = FileLock::take_at_start(&path)
         .map_err(|e| format!("cannot write to the state directory {}: {e}", state.display()))?;
     lock.ok_or_else(|| {
         format!("another process uses the state directory {}: `{}` is locked", state.display(), path.display())
@@ -78,7 +78,7 @@ pub fn nonce() -> u64 {
 
 /// The id of the job that owns the state directory. It is generated at the first start, and must be unique because it
 /// is part of the file names of sinks, and several jobs may write to one directory.
-pub async fn job_id(state: &Root, location: &Location, name: &str) -> Result<JobId, String> {
+pub async fn job_id(state: &StoreRoot, location: &StoreLocation, name: &str) -> Result<JobId, String> {
     let mut found = manifests::jobs(state).await.map_err(|e| e.message)?;
     match found.len() {
         0 => {

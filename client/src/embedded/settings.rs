@@ -6,7 +6,7 @@ use ef_proto::error::Error;
 use ef_proto::ids::Epoch;
 use ef_proto::model::REGISTRY;
 use ef_proto::plan::{SinkGuarantee, OperatorKind, Plan};
-use ef_store::Options;
+use ef_store::StoreOptions;
 use ef_worker::clock::Clock;
 use std::sync::Arc;
 
@@ -38,7 +38,7 @@ pub fn defaults(plan: &mut Plan, durable: bool) {
 /// Settings of the job's model registry: the location from `--registry`, or the state directory with the job's storage options.
 pub fn registry(plan: &Plan, state: &str, clock: Arc<Clock>) -> Result<Settings, Error> {
     let registry = plan.config.get(REGISTRY).map_or(state, String::as_str);
-    let options = if registry.starts_with(state) { Options::parse(&plan.config)? } else { Options::default() };
+    let options = if registry.starts_with(state) { StoreOptions::parse(&plan.config)? } else { StoreOptions::default() };
     Ok(Settings { registry: registry.into(), options, clock: Arc::new(move || clock.now_ms() as u64), parent: None })
 }
 

@@ -10,7 +10,7 @@ use ef_proto::checkpoint::Manifest;
 use ef_proto::error::Error;
 use ef_proto::ids::{Epoch, Incarnation};
 use ef_proto::plan::Plan;
-use ef_store::{Options, Patience, Root};
+use ef_store::{StoreOptions, RetryBudget, StoreRoot};
 use std::sync::Arc;
 
 pub struct Start {
@@ -33,10 +33,10 @@ impl Start {
         nonce: u64,
         now_ms: i64,
     ) -> Result<Start, Error> {
-        let options = Options::parse(&plan.config)?;
+        let options = StoreOptions::parse(&plan.config)?;
         let mut state = match directories.is_temporary {
-            true => Root::open(&directories.state, &options, Patience::Full)?,
-            false => Root::open_checked(&directories.state, &options, nonce).await?,
+            true => StoreRoot::open(&directories.state, &options, RetryBudget::Full)?,
+            false => StoreRoot::open_checked(&directories.state, &options, nonce).await?,
         };
         state.is_temporary = directories.is_temporary;
         let id = directories::job_id(&state, &directories.state, &plan.name).await.map_err(Error::invalid)?;

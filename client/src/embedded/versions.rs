@@ -10,7 +10,7 @@ use ef_proto::error::Error;
 use ef_proto::keys::hash_bytes;
 use ef_proto::state_loss::{left, summary};
 use ef_proto::plan::Plan;
-use ef_store::Root;
+use ef_store::StoreRoot;
 use prost::Message;
 
 const DIRECTORY: &str = "versions";
@@ -27,7 +27,7 @@ impl Version {
     /// version whose state is needed until the first checkpoint.
     pub(super) async fn take_over(
         &self,
-        state: &Root,
+        state: &StoreRoot,
         plan: &mut Plan,
         restore: Option<&mut Manifest>,
     ) -> Result<(), Error> {
@@ -71,7 +71,7 @@ fn fits(manifest: &Manifest, plan: &Plan) -> bool {
 }
 
 /// Finds the stored version that has operators for all state in the checkpoint.
-async fn writer_of(manifest: &Manifest, state: &Root, names: &[String]) -> Result<Option<(String, Planned)>, Error> {
+async fn writer_of(manifest: &Manifest, state: &StoreRoot, names: &[String]) -> Result<Option<(String, Planned)>, Error> {
     for name in names {
         let wire = Message::decode(state.read(name).await?).map_err(|error| Error::corrupt(error.to_string()));
         match wire.and_then(Planned::from_wire) {

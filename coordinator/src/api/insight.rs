@@ -67,7 +67,7 @@ impl Context {
         Ok(Overview { findings: Some(finding::listed(findings)), ..overview })
     }
 
-    pub fn disk(&self) -> Option<ef_store::Space> {
+    pub fn disk(&self) -> Option<ef_store::DiskSpace> {
         ef_store::space(self.rim.data_dir.as_deref()?)
     }
 }

@@ -17,7 +17,7 @@ use ef_proto::job_config::JobConfig;
 use ef_proto::state_loss::{left, summary};
 use ef_proto::plan::{PlanOperator, Plan};
 use ef_proto::wire::generated::control::*;
-use ef_store::Options;
+use ef_store::StoreOptions;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -411,7 +411,7 @@ pub async fn describe(
     names: BTreeMap<JobId, String>,
 ) -> Result<Response> {
     let (manifest, path) = match what {
-        Described::Savepoint(_, path) => (savepoint::load(&path, &Options::default()).await?.1, path),
+        Described::Savepoint(_, path) => (savepoint::load(&path, &StoreOptions::default()).await?.1, path),
         Described::Checkpoint(request, job) => {
             let place = place.unwrap_or_else(|| Err(Error::new(ErrorCode::NotFound, "the job no longer exists")))?;
             let manifests = stores.job(&job, place).await?;

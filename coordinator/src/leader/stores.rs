@@ -6,7 +6,7 @@ use ef_proto::checkpoint::{Manifest, path};
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::{Epoch, JobId};
 use ef_proto::plan::Plan;
-use ef_store::{Location, Options, Patience, Root};
+use ef_store::{StoreLocation, StoreOptions, RetryBudget, StoreRoot};
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -18,31 +18,31 @@ const OPEN_MAX: usize = 4096;
 /// The location of a job's checkpoints, with the options to open it.
 #[derive(Clone, Debug)]
 pub struct Place {
-    location: Location,
-    options: Options,
+    location: StoreLocation,
+    options: StoreOptions,
 }
 
 impl Place {
     /// `plan` is the encoded plan, whose `SET` options configure access to the store.
     pub fn of(state: &str, plan: &[u8]) -> Result<Place> {
         let plan = Plan::decode(plan)?;
-        Ok(Place { location: Location::parse(state)?, options: Options::parse(&plan.config)? })
+        Ok(Place { location: StoreLocation::parse(state)?, options: StoreOptions::parse(&plan.config)? })
     }
 
     /// Whether the job's objects may be at this location. Only a local directory is checked, because only it can vanish
     /// without causing an error.
     pub fn may_hold(&self, job: &JobId) -> bool {
         match &self.location {
-            Location::Directory(state) => state.join("jobs").join(&job.0).is_dir(),
-            Location::Memory | Location::Remote(_) => true,
+            StoreLocation::Directory(state) => state.join("jobs").join(&job.0).is_dir(),
+            StoreLocation::Memory | StoreLocation::Remote(_) => true,
         }
     }
 
     /// Whether this location is a directory that contains exactly this checkpoint.
     fn has(&self, job: &JobId, epoch: Epoch) -> bool {
         match &self.location {
-            Location::Directory(state) => state.join("jobs").join(&job.0).join(path::manifest(epoch)).is_file(),
-            Location::Memory | Location::Remote(_) => false,
+            StoreLocation::Directory(state) => state.join("jobs").join(&job.0).join(path::manifest(epoch)).is_file(),
+            StoreLocation::Memory | StoreLocation::Remote(_) => false,
         }
     }
 
@@ -68,12 +68,12 @@ impl Place {
         ))
     }
 
-    pub fn options(&self) -> &Options {
+    pub fn options(&self) -> &StoreOptions {
         &self.options
     }
 
-    pub fn state(&self) -> Result<Root> {
-        Root::open(&self.location, &self.options, Patience::Full)
+    pub fn state(&self) -> Result<StoreRoot> {
+        StoreRoot::open(&self.location, &self.options, RetryBudget::Full)
     }
 }
 
@@ -136,7 +136,7 @@ impl Stores {
         if lock(&self.checked).contains(&shown) {
             return Ok(());
         }
-        Root::open_checked(&place.location, &place.options, self.nonce).await?;
+        StoreRoot::open_checked(&place.location, &place.options, self.nonce).await?;
         lock(&self.checked).insert(shown);
         Ok(())
     }
@@ -190,14 +190,14 @@ impl Stores {
         path: &str,
         about: Option<About>,
     ) -> Result<u64> {
-        let to = Root::open(&Location::parse(path)?, &place.options, Patience::Full)?;
+        let to = StoreRoot::open(&StoreLocation::parse(path)?, &place.options, RetryBudget::Full)?;
         let manifests = self.job(job, place).await?;
         let manifest = manifests.get(epoch).await?;
         let about = about.unwrap_or(About { job_name: String::new(), sql: String::new(), created_at_ms: 0 });
         savepoint::copy(manifests.root(), &manifest, &about, &to).await
     }
 
-    pub async fn dispose(&self, path: &str, options: &Options) -> Result<()> {
+    pub async fn dispose(&self, path: &str, options: &StoreOptions) -> Result<()> {
         match savepoint::open(path, options)? {
             Some(root) => savepoint::dispose(&root).await,
             None => Ok(()),
@@ -217,7 +217,7 @@ mod tests {
         let manifest = state.join("jobs").join(&job.0).join(path::manifest(epoch));
         std::fs::create_dir_all(manifest.parent().expect("a folder of its own")).expect("writable");
         std::fs::write(manifest, "").expect("writable");
-        Place { location: Location::Directory(state.into()), options: Options::default() }
+        Place { location: StoreLocation::Directory(state.into()), options: StoreOptions::default() }
     }
 
     #[test]

@@ -4,27 +4,27 @@ use super::{Manifests, Result, decode};
 use ef_proto::checkpoint::{Manifest, path};
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::Epoch;
-use ef_store::{Location, Options, Patience, Root};
+use ef_store::{StoreLocation, StoreOptions, RetryBudget, StoreRoot};
 use std::path::Path;
 
 impl Manifests {
     /// Loads `.../chk/<epoch>` or `.../chk/<epoch>/manifest` from a directory or an object store. Files of another root
     /// are copied into this one, so that later checkpoints can reuse them. `state` is the location that contains this
     /// job's own root.
-    pub async fn load(&self, location: &str, state: &Location, options: &Options) -> Result<Manifest> {
+    pub async fn load(&self, location: &str, state: &StoreLocation, options: &StoreOptions) -> Result<Manifest> {
         let (given, epoch) = split(location).ok_or_else(|| {
             Error::invalid(format!(
                 "`{location}` is not a checkpoint; a path like `.../chk/00000000000000000042` is expected"
             ))
         })?;
-        let given = Location::parse(given)?;
+        let given = StoreLocation::parse(given)?;
         let missing = |shown: &str| Error::new(ErrorCode::NotFound, format!("`{shown}` does not exist"));
-        if let Location::Directory(directory) = &given
+        if let StoreLocation::Directory(directory) = &given
             && !directory.is_dir()
         {
             return Err(missing(location));
         }
-        let root = Root::open(&given, options, Patience::Full)?;
+        let root = StoreRoot::open(&given, options, RetryBudget::Full)?;
         let shown = format!("{given}/{}", path::manifest(epoch));
         let bytes = root.read(&path::manifest(epoch)).await.map_err(|e| match e.code {
             ErrorCode::NotFound => missing(&shown),
@@ -38,11 +38,11 @@ impl Manifests {
     }
 
     /// Whether `place` is this job's root.
-    fn is_at(&self, place: &Location, state: &Location) -> bool {
+    fn is_at(&self, place: &StoreLocation, state: &StoreLocation) -> bool {
         let canonical = |path: &Path| std::fs::canonicalize(path).ok();
         match (place, state) {
-            (Location::Directory(place), _) => self.root.local.as_deref().and_then(canonical) == canonical(place),
-            (Location::Remote(place), Location::Remote(state)) => {
+            (StoreLocation::Directory(place), _) => self.root.local.as_deref().and_then(canonical) == canonical(place),
+            (StoreLocation::Remote(place), StoreLocation::Remote(state)) => {
                 place.bucket == state.bucket && place.prefix == self.root.prefix
             }
             _ => false,

@@ -12,7 +12,7 @@ use super::{Manifests, Result, decode, describe};
 use ef_proto::checkpoint::{Manifest, path};
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::Epoch;
-use ef_store::{Location, Options, Patience, Root};
+use ef_store::{StoreLocation, StoreOptions, RetryBudget, StoreRoot};
 use serde_json::json;
 use std::path::Path;
 
@@ -28,7 +28,7 @@ pub struct About {
 }
 
 /// Copies a checkpoint from its job's root to the unused location `to`. Returns the savepoint's size in bytes.
-pub async fn copy(from: &Root, manifest: &Manifest, about: &About, to: &Root) -> Result<u64> {
+pub async fn copy(from: &StoreRoot, manifest: &Manifest, about: &About, to: &StoreRoot) -> Result<u64> {
     let place = Manifests { job: manifest.job.clone(), root: to.clone(), claim: None };
     place.create(MARK, mark(manifest, about)).await?;
     ef_store::copy(from, to, manifest.files()).await?;
@@ -48,7 +48,7 @@ fn mark(manifest: &Manifest, about: &About) -> Vec<u8> {
 
 /// Opens a savepoint or a checkpoint by its directory. `<path>` means the latest checkpoint in `<path>/chk`;
 /// `<path>/chk/<epoch>` and `<path>/chk/<epoch>/manifest` mean that specific one.
-pub async fn load(location: &str, options: &Options) -> Result<(Root, Manifest)> {
+pub async fn load(location: &str, options: &StoreOptions) -> Result<(StoreRoot, Manifest)> {
     let (place, epoch) = match split(location) {
         Some((place, epoch)) => (place, Some(epoch)),
         None => (location, None),
@@ -77,19 +77,19 @@ pub async fn load(location: &str, options: &Options) -> Result<(Root, Manifest)>
 }
 
 /// Opens an existing location. Returns None for a missing directory, without creating it.
-pub fn open(place: &str, options: &Options) -> Result<Option<Root>> {
-    let location = Location::parse(place)?;
-    if let Location::Directory(directory) = &location
+pub fn open(place: &str, options: &StoreOptions) -> Result<Option<StoreRoot>> {
+    let location = StoreLocation::parse(place)?;
+    if let StoreLocation::Directory(directory) = &location
         && !directory.is_dir()
     {
         return Ok(None);
     }
-    Root::open(&location, options, Patience::Full).map(Some)
+    StoreRoot::open(&location, options, RetryBudget::Full).map(Some)
 }
 
 /// Deletes a savepoint, or the remains of an interrupted copy or disposal. Refuses anything that is not a savepoint, in
 /// particular a running job's root.
-pub async fn dispose(root: &Root) -> Result<()> {
+pub async fn dispose(root: &StoreRoot) -> Result<()> {
     let names = root.names("").await?;
     let manifests: Vec<&String> = names.iter().filter(|name| path::manifest_epoch(name).is_some()).collect();
     let files = names.iter().filter(|name| path::state_file_origin(name).is_some());
@@ -132,8 +132,8 @@ impl Manifests {
     /// Copies the files of another job's savepoint into this job's root, so that the job restores from there and reuses
     /// them in its checkpoints. The job's own epochs must then be higher than the savepoint's, because file names
     /// contain the epoch and must not collide with the copied ones.
-    pub async fn import(&self, root: &Root, manifest: &Manifest) -> Result<()> {
-        let canonical = |root: &Root| root.local.as_deref().and_then(|local| std::fs::canonicalize(local).ok());
+    pub async fn import(&self, root: &StoreRoot, manifest: &Manifest) -> Result<()> {
+        let canonical = |root: &StoreRoot| root.local.as_deref().and_then(|local| std::fs::canonicalize(local).ok());
         let same = canonical(root).is_some_and(|place| canonical(&self.root) == Some(place));
         // In an object store, the copy recognizes existing files by their content.
         if same { Ok(()) } else { ef_store::copy(root, &self.root, manifest.files()).await }
@@ -150,12 +150,12 @@ mod tests {
         About { job_name: "pumps".into(), sql: "SELECT 1;\n".into(), created_at_ms: 7 }
     }
 
-    fn directory(path: &Path) -> Root {
-        Root::open(&Location::Directory(path.into()), &Options::default(), Patience::Full).expect("usable")
+    fn directory(path: &Path) -> StoreRoot {
+        StoreRoot::open(&StoreLocation::Directory(path.into()), &StoreOptions::default(), RetryBudget::Full).expect("usable")
     }
 
-    fn memory() -> Root {
-        Root::open(&Location::Memory, &Options::default(), Patience::Full).expect("memory only").below("some/where")
+    fn memory() -> StoreRoot {
+        StoreRoot::open(&StoreLocation::Memory, &StoreOptions::default(), RetryBudget::Full).expect("memory only").below("some/where")
     }
 
     /// Counts how many of a manifest's files exist in a job's root.
@@ -165,7 +165,7 @@ mod tests {
     }
 
     /// A job with a checkpoint whose files come from two epochs.
-    async fn checkpoint(state: &Root) -> (Manifests, Manifest) {
+    async fn checkpoint(state: &StoreRoot) -> (Manifests, Manifest) {
         let manifests = Manifests::open_shared(state, job()).expect("opens");
         let files = [file(1, 3, "a.sst"), file(1, 4, "b.sst")];
         for file in &files {
@@ -194,7 +194,7 @@ mod tests {
             let epoch = format!("{place}/chk/00000000000000000004");
             for given in [place, &format!("{place}/"), &format!("file://{place}"), &epoch, &format!("{epoch}/manifest")]
             {
-                let (root, loaded) = load(given, &Options::default()).await.expect(given);
+                let (root, loaded) = load(given, &StoreOptions::default()).await.expect(given);
                 assert_eq!(loaded, manifest);
                 let other = Manifests::open_shared(&memory(), JobId("other".into())).expect("opens");
                 assert_eq!(present(&other, &loaded).await, 0);
@@ -223,15 +223,15 @@ mod tests {
             // Create what a killed copy leaves behind.
             std::fs::write(place.join(format!("{}#1", lost.path)), "half").expect("writable");
             let given = place.to_str().expect("utf-8");
-            assert_eq!(load(given, &Options::default()).await.expect_err("incomplete").code, ErrorCode::NotFound);
+            assert_eq!(load(given, &StoreOptions::default()).await.expect_err("incomplete").code, ErrorCode::NotFound);
             if name == "two" {
                 upload(&manifests, &lost).await;
                 copy(manifests.root(), &manifest, &about(), &to).await.expect("it is there again");
-                assert!(load(given, &Options::default()).await.is_ok());
+                assert!(load(given, &StoreOptions::default()).await.is_ok());
             }
             dispose(&to).await.expect("disposes");
             assert!(!place.exists(), "nothing is left");
-            assert_eq!(load(given, &Options::default()).await.expect_err("gone").code, ErrorCode::NotFound);
+            assert_eq!(load(given, &StoreOptions::default()).await.expect_err("gone").code, ErrorCode::NotFound);
             assert!(!place.exists(), "looking makes no directory");
         }
     }

@@ -9,11 +9,11 @@ use super::gc::{self, Garbage};
 use super::{Manifests, Result, job_root, unavailable};
 use ef_proto::checkpoint::{Manifest, path};
 use ef_proto::ids::{Epoch, JobId};
-use ef_store::Root;
+use ef_store::StoreRoot;
 
 impl Manifests {
     /// Opens `jobs/<job>` of a state directory without claiming it exclusively.
-    pub fn open_shared(state: &Root, job: JobId) -> Result<Manifests> {
+    pub fn open_shared(state: &StoreRoot, job: JobId) -> Result<Manifests> {
         let root = job_root(state, &job)?;
         if let Some(local) = &root.local {
             let failed = |e| unavailable(format!("cannot use the state directory `{}`", local.display()), e);
@@ -50,16 +50,16 @@ mod tests {
     use super::*;
     use crate::manifests::tests::{file, job, manifest, upload};
     use ef_proto::error::ErrorCode;
-    use ef_store::{Location, Options, Patience};
+    use ef_store::{StoreLocation, StoreOptions, RetryBudget};
 
-    async fn state(location: &Location) -> Root {
-        Root::open(location, &Options::default(), Patience::Full).expect("usable")
+    async fn state(location: &StoreLocation) -> StoreRoot {
+        StoreRoot::open(location, &StoreOptions::default(), RetryBudget::Full).expect("usable")
     }
 
     #[tokio::test]
     async fn leaders_share_a_root_and_the_first_manifest_of_an_epoch_wins() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
-        for location in [Location::Memory, Location::Directory(scratch.path().into())] {
+        for location in [StoreLocation::Memory, StoreLocation::Directory(scratch.path().into())] {
             let state = state(&location).await;
             let [old, new] = [(); 2].map(|()| Manifests::open_shared(&state, job()).expect("no lock"));
             old.put(&manifest(1, 1, [])).await.expect("puts");
@@ -73,7 +73,7 @@ mod tests {
             assert_eq!(new.get(Epoch(2)).await, Ok(manifest(2, 1, [])));
         }
         assert_eq!(
-            Manifests::open_shared(&state(&Location::Memory).await, JobId("a/b".into())).err().map(|e| e.code),
+            Manifests::open_shared(&state(&StoreLocation::Memory).await, JobId("a/b".into())).err().map(|e| e.code),
             Some(ErrorCode::Invalid)
         );
     }
@@ -81,7 +81,7 @@ mod tests {
     #[tokio::test]
     async fn sweep_deletes_what_the_log_does_not_retain_and_returns_it() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
-        let state = state(&Location::Directory(scratch.path().into())).await;
+        let state = state(&StoreLocation::Directory(scratch.path().into())).await;
         let manifests = Manifests::open_shared(&state, job()).expect("no lock");
         let files = [1, 2, 3, 4].map(|epoch| file(1, epoch, "a.sst"));
         for file in &files {
@@ -102,7 +102,7 @@ mod tests {
     #[tokio::test]
     async fn partial_manifest_is_deleted_once_its_put_cannot_be_in_flight() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
-        let state = state(&Location::Directory(scratch.path().into())).await;
+        let state = state(&StoreLocation::Directory(scratch.path().into())).await;
         let manifests = Manifests::open_shared(&state, job()).expect("no lock");
         let root = scratch.path().join("jobs/main");
         let newest = manifest(3, 1, []);

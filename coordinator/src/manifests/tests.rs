@@ -4,7 +4,7 @@ use super::*;
 use ef_proto::checkpoint::{KeyedStateLayout, OperatorState, StateFile, SubtaskState};
 use ef_proto::ids::OperatorId;
 use ef_proto::plan::Plan;
-use ef_store::{Location, Options};
+use ef_store::{StoreLocation, StoreOptions};
 use std::collections::BTreeMap;
 
 pub(super) fn job() -> JobId {
@@ -39,7 +39,7 @@ pub(super) fn file(incarnation: u64, epoch: u64, name: &str) -> StateFile {
 
 /// Opens the test job's manifests in a state directory or in memory.
 async fn open(location: &str) -> Result<Manifests> {
-    let state = Root::open_checked(&Location::parse(location)?, &Options::default(), 1).await?;
+    let state = StoreRoot::open_checked(&StoreLocation::parse(location)?, &StoreOptions::default(), 1).await?;
     Manifests::open(&state, job())
 }
 
@@ -95,7 +95,7 @@ async fn two_processes_do_not_use_one_directory() {
 
 #[tokio::test]
 async fn two_claims_never_get_one_incarnation() {
-    let state = Root::open(&Location::Memory, &Options::default(), ef_store::Patience::Full).expect("memory only");
+    let state = StoreRoot::open(&StoreLocation::Memory, &StoreOptions::default(), ef_store::RetryBudget::Full).expect("memory only");
     let [one, two] = [(); 2].map(|()| Manifests::open(&state, job()).expect("no lock in memory"));
     let (a, b) = tokio::join!(one.next_incarnation(1), two.next_incarnation(2));
     assert_ne!(a.expect("claims"), b.expect("claims"));
@@ -105,7 +105,7 @@ async fn two_claims_never_get_one_incarnation() {
 
 #[tokio::test]
 async fn process_that_has_lost_its_job_writes_and_deletes_nothing_more() {
-    let state = Root::open(&Location::Memory, &Options::default(), ef_store::Patience::Full).expect("memory only");
+    let state = StoreRoot::open(&StoreLocation::Memory, &StoreOptions::default(), ef_store::RetryBudget::Full).expect("memory only");
     let [old, new] = [(); 2].map(|()| Manifests::open(&state, job()).expect("no lock in memory"));
     old.next_incarnation(1).await.expect("claims");
     for epoch in [1, 2] {
@@ -148,7 +148,7 @@ async fn checkpoint_of_another_root_is_copied_with_its_files() {
 }
 
 async fn load(manifests: &Manifests, given: &str, state: &str) -> Result<Manifest> {
-    manifests.load(given, &Location::parse(state)?, &Options::default()).await
+    manifests.load(given, &StoreLocation::parse(state)?, &StoreOptions::default()).await
 }
 
 #[test]

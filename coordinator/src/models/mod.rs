@@ -15,7 +15,7 @@ use ef_proto::model::ABOVE;
 use ef_proto::wire::generated::control::{MirroredModel, ModelReport, ModelUse, Tally};
 use ef_registry::ModelRegistry;
 use ef_registry::serving::ServingSite;
-use ef_store::Options;
+use ef_store::StoreOptions;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use tokio::sync::{Notify, watch};
@@ -31,7 +31,7 @@ enum Origin {
 pub struct Settings {
     /// The directory or URL of the registry. `options` configures access to it.
     pub registry: String,
-    pub options: Options,
+    pub options: StoreOptions,
     /// The wall clock.
     pub clock: Clock,
     /// This site's identity, and its connection to the parent while that is up. None if there is no parent.
@@ -93,7 +93,7 @@ impl Settings {
         let place = |parent: &Parent| ServingSite { site: parent.site.clone(), labels: parent.labels.clone() };
         Settings {
             registry,
-            options: Options::default(),
+            options: StoreOptions::default(),
             clock,
             parent: parent.map(|(it, up)| (place(it), up.clone())),
         }

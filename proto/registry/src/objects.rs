@@ -10,7 +10,7 @@ use ef_proto::error::{ErrorCode, Error};
 use ef_proto::model::{CHAMPION, check_name};
 use ef_proto::plan::PublishPolicy;
 use ef_proto::wire::generated::control::{ChangeModelRequest, ModelChange, ModelDescription, ModelVersion};
-use ef_store::{Created, Location, Options, Patience, Root};
+use ef_store::{CreateOutcome, StoreLocation, StoreOptions, RetryBudget, StoreRoot};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sha2::{Digest, Sha256};
@@ -33,7 +33,7 @@ const LOG: &str = "log";
 
 #[derive(Clone, Debug)]
 pub struct ModelRegistry {
-    root: Root,
+    root: StoreRoot,
     /// The highest number seen in each series, by its directory.
     seen: Arc<Mutex<BTreeMap<String, u32>>>,
 }
@@ -66,8 +66,8 @@ async fn hashed(bytes: Bytes) -> Result<String> {
 
 impl ModelRegistry {
     /// Opens the registry at `location`, a directory or URL.
-    pub fn open(location: &str, options: &Options) -> Result<ModelRegistry> {
-        let root = Root::open(&Location::parse(location)?, options, Patience::Full)?;
+    pub fn open(location: &str, options: &StoreOptions) -> Result<ModelRegistry> {
+        let root = StoreRoot::open(&StoreLocation::parse(location)?, options, RetryBudget::Full)?;
         Ok(ModelRegistry { root, seen: Arc::default() })
     }
 
@@ -110,7 +110,7 @@ impl ModelRegistry {
             .map_err(|e| Error::corrupt(format!("`{}` is damaged: {e}", self.root.show(path))))
     }
 
-    async fn create(&self, path: &str, value: &impl Serialize) -> Result<Created> {
+    async fn create(&self, path: &str, value: &impl Serialize) -> Result<CreateOutcome> {
         self.root.create(path, serde_json::to_vec(value).expect("plain data").into()).await
     }
 
@@ -172,7 +172,7 @@ impl ModelRegistry {
             return Err(Error::corrupt(format!("the file of model `{}` has arrived damaged", version.model)));
         }
         let path = blob_path(&version.sha256)?;
-        if self.root.create(&path, bytes.clone()).await? == Created::Theirs {
+        if self.root.create(&path, bytes.clone()).await? == CreateOutcome::Theirs {
             // The existing object has different content, so it is corrupt: replace it with the verified file.
             self.root.delete(&path).await?;
             self.root.create(&path, bytes).await?;
@@ -186,7 +186,7 @@ impl ModelRegistry {
         self.put_file(&version, bytes).await?;
         loop {
             version.number = self.last(&version.model, VERSIONS).await? + 1;
-            if self.create(&numbered(&version.model, VERSIONS, version.number)?, &version).await? == Created::Ours {
+            if self.create(&numbered(&version.model, VERSIONS, version.number)?, &version).await? == CreateOutcome::Ours {
                 return Ok(version);
             }
         }
@@ -252,7 +252,7 @@ impl ModelRegistry {
         loop {
             let Some(entry) = make(self.next(model, at_ms).await?)? else { return Ok(None) };
             let entry = ModelChange { by: by.into(), ..entry };
-            if self.create(&numbered(model, LOG, entry.number)?, &entry).await? == Created::Ours {
+            if self.create(&numbered(model, LOG, entry.number)?, &entry).await? == CreateOutcome::Ours {
                 return Ok(Some(entry));
             }
         }
@@ -328,7 +328,7 @@ impl ModelRegistry {
     /// For a mirror: stores a version under its number at the parent, replacing any version with that number.
     pub async fn mirror_version(&self, version: &ModelVersion) -> Result<()> {
         let path = numbered(&version.model, VERSIONS, version.number)?;
-        if self.create(&path, version).await? == Created::Theirs {
+        if self.create(&path, version).await? == CreateOutcome::Theirs {
             self.root.delete(&path).await?;
             self.create(&path, version).await?;
         }

@@ -4,8 +4,8 @@
 //! interrupted copy can be repeated: existing files are verified instead of copied. Memory is bounded by the in-flight
 //! limit (`flight`), regardless of file sizes. Manifests are not copied here.
 
-use crate::source::Origin;
-use crate::{Created, Result, Root, transfer};
+use crate::source::ContentOrigin;
+use crate::{CreateOutcome, Result, StoreRoot, transfer};
 use ef_proto::checkpoint::{StateFile, path};
 use ef_proto::error::{ErrorCode, Error};
 use tokio::task::JoinSet;
@@ -15,7 +15,7 @@ const PARALLEL_FILES: usize = 4;
 
 /// Copies state files to the same paths under `to`. After an error, starts no more copies and waits for those in
 /// flight, so that none outlives the call.
-pub async fn copy<'a>(from: &Root, to: &Root, files: impl IntoIterator<Item = &'a StateFile>) -> Result<()> {
+pub async fn copy<'a>(from: &StoreRoot, to: &StoreRoot, files: impl IntoIterator<Item = &'a StateFile>) -> Result<()> {
     let mut copies: JoinSet<Result<()>> = JoinSet::new();
     let mut failed: Option<Error> = None;
     for file in files {
@@ -57,15 +57,15 @@ fn check_path(file: &str) -> Result<()> {
     Err(Error::corrupt(format!("the manifest names a state file `{file}`, which is not a path below its root")))
 }
 
-async fn copy_one(from: &Root, to: &Root, file: &StateFile) -> Result<()> {
+async fn copy_one(from: &StoreRoot, to: &StoreRoot, file: &StateFile) -> Result<()> {
     let copied = match transfer::find(to, file).await? {
-        None => transfer::put(Origin::Object(from.clone()), to, file).await?,
-        Some(Created::Ours) => transfer::make_durable(to, &file.path).await.map(|()| Created::Ours)?,
-        Some(Created::Theirs) => Created::Theirs,
+        None => transfer::put(ContentOrigin::Object(from.clone()), to, file).await?,
+        Some(CreateOutcome::Ours) => transfer::make_durable(to, &file.path).await.map(|()| CreateOutcome::Ours)?,
+        Some(CreateOutcome::Theirs) => CreateOutcome::Theirs,
     };
     match copied {
-        Created::Ours => Ok(()),
-        Created::Theirs => {
+        CreateOutcome::Ours => Ok(()),
+        CreateOutcome::Theirs => {
             let shown = to.show(&file.path);
             Err(Error::new(ErrorCode::Conflict, format!("`{shown}` exists already with another content")))
         }
@@ -75,23 +75,23 @@ async fn copy_one(from: &Root, to: &Root, file: &StateFile) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Location, Options, PART_BYTES, Patience};
+    use crate::{StoreLocation, StoreOptions, PART_BYTES, RetryBudget};
     use bytes::Bytes;
 
-    fn directory(scratch: &tempfile::TempDir, name: &str) -> Root {
-        let location = Location::Directory(scratch.path().join(name));
-        Root::open(&location, &Options::default(), Patience::Full).expect("a directory")
+    fn directory(scratch: &tempfile::TempDir, name: &str) -> StoreRoot {
+        let location = StoreLocation::Directory(scratch.path().join(name));
+        StoreRoot::open(&location, &StoreOptions::default(), RetryBudget::Full).expect("a directory")
     }
 
-    fn memory() -> Root {
-        Root::open(&Location::Memory, &Options::default(), Patience::Full).expect("memory only").below("jobs/x")
+    fn memory() -> StoreRoot {
+        StoreRoot::open(&StoreLocation::Memory, &StoreOptions::default(), RetryBudget::Full).expect("memory only").below("jobs/x")
     }
 
     fn content(bytes: usize) -> Bytes {
         (0..bytes).map(|i| (i % 251) as u8).collect::<Vec<u8>>().into()
     }
 
-    async fn file(root: &Root, name: &str, content: Bytes) -> StateFile {
+    async fn file(root: &StoreRoot, name: &str, content: Bytes) -> StateFile {
         let path = format!("shared/0000000000000007/0/i1/1-2-{name}");
         root.create(&path, content.clone()).await.expect("creates");
         StateFile { path, name: name.into(), bytes: content.len() as u64, crc32: crc32fast::hash(&content) }

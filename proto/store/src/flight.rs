@@ -20,14 +20,14 @@ const QUICK: Duration = Duration::from_secs(2);
 const SLOW: Duration = Duration::from_secs(10);
 
 /// The congestion window: the current limit and the bytes in flight. It has no clock.
-struct Window {
+struct CongestionWindow {
     bytes_max: usize,
     under_way: usize,
 }
 
-impl Window {
-    const fn new() -> Window {
-        Window { bytes_max: PART_BYTES, under_way: 0 }
+impl CongestionWindow {
+    const fn new() -> CongestionWindow {
+        CongestionWindow { bytes_max: PART_BYTES, under_way: 0 }
     }
 
     /// Admits a chunk if it fits, and counts it as in flight. A chunk is always admitted if no other is in flight.
@@ -49,35 +49,35 @@ impl Window {
     }
 }
 
-static WINDOW: Mutex<Window> = Mutex::new(Window::new());
+static WINDOW: Mutex<CongestionWindow> = Mutex::new(CongestionWindow::new());
 /// Held by the first waiter in the queue.
 static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 static ARRIVED: Notify = Notify::const_new();
 
-fn window() -> MutexGuard<'static, Window> {
+fn window() -> MutexGuard<'static, CongestionWindow> {
     WINDOW.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A permit to transfer one chunk, released on drop. A holder must not wait for a second permit.
-pub struct Room {
+pub struct TransferPermit {
     bytes: usize,
     since: Instant,
 }
 
 /// Waits for a permit to transfer `bytes`.
-pub async fn room(bytes: usize) -> Room {
+pub async fn room(bytes: usize) -> TransferPermit {
     if bytes < SMALL_BYTES {
-        return Room { bytes: 0, since: Instant::now() };
+        return TransferPermit { bytes: 0, since: Instant::now() };
     }
     let _turn = TURN.lock().await;
     while !window().depart(bytes) {
         // `Notify` stores a wake-up since the last check, which suffices because there is only one waiter.
         ARRIVED.notified().await;
     }
-    Room { bytes, since: Instant::now() }
+    TransferPermit { bytes, since: Instant::now() }
 }
 
-impl Drop for Room {
+impl Drop for TransferPermit {
     fn drop(&mut self) {
         if self.bytes > 0 {
             window().arrive(self.bytes, self.since.elapsed());
@@ -92,11 +92,11 @@ mod tests {
 
     #[test]
     fn quick_link_carries_more_and_more_and_a_slow_one_a_piece_at_a_time() {
-        let mut window = Window::new();
+        let mut window = CongestionWindow::new();
         assert!(window.depart(PART_BYTES));
         assert!(!window.depart(PART_BYTES), "nobody knows yet how quick the link is");
         window.arrive(PART_BYTES, Duration::from_millis(100));
-        let fill = |window: &mut Window| (0..).take_while(|_| window.depart(PART_BYTES)).count();
+        let fill = |window: &mut CongestionWindow| (0..).take_while(|_| window.depart(PART_BYTES)).count();
         for expected in [2, 4, 8, 8] {
             assert_eq!(fill(&mut window), expected);
             (0..expected).for_each(|_| window.arrive(PART_BYTES, Duration::from_millis(100)));
@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn piece_larger_than_the_bound_goes_alone() {
-        let mut window = Window::new();
+        let mut window = CongestionWindow::new();
         assert!(window.depart(3 * BYTES_MAX));
         assert!(!window.depart(1));
         window.arrive(3 * BYTES_MAX, SLOW);

@@ -20,15 +20,15 @@ mod sync;
 #[cfg(test)]
 mod tests;
 mod transfer;
-mod trouble;
+mod last_error;
 
 pub use copy::copy;
 pub use describe::describe;
 pub use descriptors::raise_descriptors;
-pub use location::Location;
-pub use lock::Lock;
-pub use options::Options;
-pub use space::{Space, space, taken, writable};
+pub use location::StoreLocation;
+pub use lock::FileLock;
+pub use options::StoreOptions;
+pub use space::{DiskSpace, space, taken, writable};
 pub use sync::{sync, sync_directory};
 pub use transfer::{fetch, send};
 
@@ -39,14 +39,14 @@ use futures::TryStreamExt;
 use object_store::local::LocalFileSystem;
 use object_store::memory::InMemory;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload, path::Path as ObjectPath};
-use publish::Machine;
-use source::Origin;
+use publish::SyncedDisk;
+use source::ContentOrigin;
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
-use trouble::Trouble;
+use last_error::LastStoreError;
 
 type Result<T> = std::result::Result<T, Error>;
 
@@ -68,7 +68,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// A handle to a directory, or to a prefix in an object store.
 #[derive(Clone)]
-pub struct Root {
+pub struct StoreRoot {
     pub store: Arc<dyn ObjectStore>,
     /// The prefix of all paths.
     pub prefix: ObjectPath,
@@ -80,12 +80,12 @@ pub struct Root {
     pub is_temporary: bool,
     /// How long a put waits for a concurrent put of the same object.
     retry_timeout: Duration,
-    trouble: Trouble,
+    trouble: LastStoreError,
 }
 
 /// How long to retry requests to the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Patience {
+pub enum RetryBudget {
     /// A few seconds, because a user is waiting.
     Brief,
     /// The timeouts that the options set.
@@ -93,18 +93,18 @@ pub enum Patience {
 }
 
 #[cfg(feature = "remote-stores")]
-impl Patience {
-    fn retry_timeout(self, options: &Options) -> Duration {
+impl RetryBudget {
+    fn retry_timeout(self, options: &StoreOptions) -> Duration {
         match self {
-            Patience::Brief => options.retry_timeout.min(BRIEF),
-            Patience::Full => options.retry_timeout,
+            RetryBudget::Brief => options.retry_timeout.min(BRIEF),
+            RetryBudget::Full => options.retry_timeout,
         }
     }
 }
 
 /// The outcome of a create-only put.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Created {
+pub enum CreateOutcome {
     /// The object has the content that was put.
     Ours,
     /// The object already existed with different content, which is unchanged.
@@ -112,55 +112,55 @@ pub enum Created {
 }
 
 // Omit the client from Debug: it holds credentials, and we do not control what it prints.
-impl fmt::Debug for Root {
+impl fmt::Debug for StoreRoot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Root").field("prefix", &self.prefix).field("local", &self.local).finish_non_exhaustive()
     }
 }
 
-impl Root {
-    pub fn new(store: Arc<dyn ObjectStore>, prefix: ObjectPath) -> Root {
-        let retry_timeout = Options::default().retry_timeout;
-        Root {
+impl StoreRoot {
+    pub fn new(store: Arc<dyn ObjectStore>, prefix: ObjectPath) -> StoreRoot {
+        let retry_timeout = StoreOptions::default().retry_timeout;
+        StoreRoot {
             store,
             prefix,
             local: None,
             keeps_directories: false,
             is_temporary: false,
             retry_timeout,
-            trouble: Trouble::default(),
+            trouble: LastStoreError::default(),
         }
     }
 
     /// Sets the root's path in the file system.
-    pub fn beside(self, local: PathBuf) -> Root {
-        Root { local: Some(local), ..self }
+    pub fn beside(self, local: PathBuf) -> StoreRoot {
+        StoreRoot { local: Some(local), ..self }
     }
 
     /// Opens a location without checking it. Creates a missing directory.
-    pub fn open(location: &Location, options: &Options, patience: Patience) -> Result<Root> {
+    pub fn open(location: &StoreLocation, options: &StoreOptions, patience: RetryBudget) -> Result<StoreRoot> {
         match location {
-            Location::Memory => Ok(Root::new(Arc::new(InMemory::new()), ObjectPath::default())),
-            Location::Directory(directory) => {
+            StoreLocation::Memory => Ok(StoreRoot::new(Arc::new(InMemory::new()), ObjectPath::default())),
+            StoreLocation::Directory(directory) => {
                 let failed = |e: &dyn fmt::Display| {
                     let message = format!("cannot use the state directory `{}`: {e}", directory.display());
                     Error::new(ErrorCode::Unavailable, message)
                 };
                 create_directory(directory).map_err(|e| failed(&e))?;
                 let store = LocalFileSystem::new_with_prefix(directory).map_err(|e| failed(&e))?;
-                let root = Root::new(Arc::new(store), ObjectPath::default());
+                let root = StoreRoot::new(Arc::new(store), ObjectPath::default());
                 Ok(root.beside(directory.clone()))
             }
             #[cfg(feature = "remote-stores")]
-            Location::Remote(remote) => {
-                let trouble = Trouble::default();
-                let root = Root::new(remote::client(remote, options, patience, &trouble)?, remote.prefix.clone());
+            StoreLocation::Remote(remote) => {
+                let trouble = LastStoreError::default();
+                let root = StoreRoot::new(remote::client(remote, options, patience, &trouble)?, remote.prefix.clone());
                 // Azure has real directories with a hierarchical namespace; without one, listings simply find none.
-                let keeps_directories = remote.cloud == location::Cloud::Azure;
-                Ok(Root { keeps_directories, retry_timeout: patience.retry_timeout(options), trouble, ..root })
+                let keeps_directories = remote.cloud == location::CloudProvider::Azure;
+                Ok(StoreRoot { keeps_directories, retry_timeout: patience.retry_timeout(options), trouble, ..root })
             }
             #[cfg(not(feature = "remote-stores"))]
-            Location::Remote(_) => {
+            StoreLocation::Remote(_) => {
                 let _ = (options, patience);
                 Err(Error::not_built(&format!("`{location}`: the client of object stores")))
             }
@@ -170,12 +170,12 @@ impl Root {
     /// Opens a location and checks that it is safe for checkpoints: objects can be written, read and deleted, missing
     /// objects are reported as missing, and create-only puts are enforced, without which two processes could write the
     /// same checkpoint. `nonce` is unique to this process.
-    pub async fn open_checked(location: &Location, options: &Options, nonce: u64) -> Result<Root> {
-        Root::open(location, options, Patience::Brief)?
+    pub async fn open_checked(location: &StoreLocation, options: &StoreOptions, nonce: u64) -> Result<StoreRoot> {
+        StoreRoot::open(location, options, RetryBudget::Brief)?
             .probe(nonce)
             .await
             .map_err(|e| e.with_message(format!("the state store `{location}` is not usable: {}", e.message)))?;
-        Root::open(location, options, Patience::Full)
+        StoreRoot::open(location, options, RetryBudget::Full)
     }
 
     async fn probe(&self, nonce: u64) -> Result<()> {
@@ -215,9 +215,9 @@ impl Root {
     }
 
     /// Returns the root of a subdirectory.
-    pub fn below(&self, path: &str) -> Root {
+    pub fn below(&self, path: &str) -> StoreRoot {
         let local = self.local.as_ref().map(|local| local.join(path));
-        Root { prefix: self.object(path), local, ..self.clone() }
+        StoreRoot { prefix: self.object(path), local, ..self.clone() }
     }
 
     /// The object path of a path relative to this root; the root itself for an empty path.
@@ -237,13 +237,13 @@ impl Root {
 
     /// Create-only put. Once the object exists it is complete, even after a power loss. Multipart objects must have
     /// unique names, because not every store supports conditional multipart uploads.
-    pub async fn create(&self, path: &str, bytes: Bytes) -> Result<Created> {
+    pub async fn create(&self, path: &str, bytes: Bytes) -> Result<CreateOutcome> {
         if let Some(top) = self.top().map(Path::to_owned) {
             let target = top.join(self.object(path).as_ref());
             let created = match self.is_temporary {
                 true => std::fs::create_dir_all(target.parent().unwrap_or(&top))
-                    .and_then(|()| publish::create(&publish::Temporary, &target, &top, &bytes)),
-                false => blocking(move || publish::create(&Machine, &target, &top, &bytes)).await,
+                    .and_then(|()| publish::create(&publish::UnsyncedDisk, &target, &top, &bytes)),
+                false => blocking(move || publish::create(&SyncedDisk, &target, &top, &bytes)).await,
             };
             let failed = |e| write_failed(self.show(path), &e);
             return created.map_err(failed);
@@ -254,25 +254,25 @@ impl Root {
         }
         let crc32 = crc32fast::hash(&bytes);
         let file = StateFile { path: path.into(), name: String::new(), bytes: bytes.len() as u64, crc32 };
-        transfer::put_in_parts(Origin::Held(bytes), self, &file).await
+        transfer::put_in_parts(ContentOrigin::Held(bytes), self, &file).await
     }
 
     /// Puts an object in a single conditional request. If the response is lost, reads the object back to determine the outcome.
-    async fn put_whole(&self, path: &str, bytes: Bytes) -> Result<Created> {
+    async fn put_whole(&self, path: &str, bytes: Bytes) -> Result<CreateOutcome> {
         let object = self.object(path);
         let failed = |e| unavailable(&format!("cannot write `{object}`"), &e);
         let (mut attempt, mut pauses) = (1, pauses(self.retry_timeout));
         loop {
             let error = match self.store.put_opts(&object, PutPayload::from(bytes.clone()), create_only()).await {
-                Ok(_) => return Ok(Created::Ours),
+                Ok(_) => return Ok(CreateOutcome::Ours),
                 Err(e @ (object_store::Error::AlreadyExists { .. } | object_store::Error::Generic { .. })) => e,
                 Err(e) => return Err(failed(e)),
             };
             let is_conflict = matches!(error, object_store::Error::AlreadyExists { .. });
             let found = async { self.store.get(&object).await?.bytes().await };
             match found.await {
-                Ok(found) if found == bytes => return Ok(Created::Ours),
-                Ok(_) => return Ok(Created::Theirs),
+                Ok(found) if found == bytes => return Ok(CreateOutcome::Ours),
+                Ok(_) => return Ok(CreateOutcome::Theirs),
                 // The store is still processing another put of this object, possibly one that we aborted.
                 Err(object_store::Error::NotFound { .. }) if is_conflict => match pauses.next() {
                     Some(pause) => tokio::time::sleep(pause).await,
@@ -303,7 +303,7 @@ impl Root {
         self.store.get(&object).await.map_err(failed)?.bytes().await.map_err(failed)
     }
 
-    /// Deletes an object, or a file returned by [`Root::half_written`]. Succeeds if it does not exist.
+    /// Deletes an object, or a file returned by [`StoreRoot::half_written`]. Succeeds if it does not exist.
     pub async fn delete(&self, path: &str) -> Result<()> {
         let object = self.object(path);
         if let Some(local) = self.local.as_ref().filter(|_| is_half_written(path)) {
@@ -329,7 +329,7 @@ impl Root {
     }
 
     /// Lists the partial files that killed puts left in `directory`; the paths include `directory`. Only local stores
-    /// have them, and [`Root::names`] does not list them. A put in progress has one too.
+    /// have them, and [`StoreRoot::names`] does not list them. A put in progress has one too.
     pub async fn half_written(&self, directory: &str) -> Result<Vec<String>> {
         let Some(local) = self.local.clone() else { return Ok(Vec::new()) };
         let folder = local.join(directory);

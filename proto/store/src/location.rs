@@ -10,53 +10,53 @@ const ACCEPTED: &str = "a directory, `file:///absolute/path`, `s3://bucket/prefi
      `az://container/prefix` or `abfs://container@account.dfs.core.windows.net/prefix` is accepted";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Location {
+pub enum StoreLocation {
     /// An in-memory store, for tests.
     Memory,
     Directory(PathBuf),
-    Remote(Remote),
+    Remote(RemoteLocation),
 }
 
 /// A prefix in a bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Remote {
-    pub cloud: Cloud,
+pub struct RemoteLocation {
+    pub cloud: CloudProvider,
     /// `scheme://bucket`, without the prefix.
     pub bucket: String,
     pub prefix: ObjectPath,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cloud {
+pub enum CloudProvider {
     /// Amazon S3 and compatible stores.
     S3,
     Google,
     Azure,
 }
 
-impl Location {
-    pub fn parse(text: &str) -> Result<Location, Error> {
+impl StoreLocation {
+    pub fn parse(text: &str) -> Result<StoreLocation, Error> {
         let Some((scheme, rest)) = text.split_once("://") else {
             if text.is_empty() {
                 return Err(Error::invalid(format!("the state directory is empty; {ACCEPTED}")));
             }
-            return Ok(Location::Directory(text.into()));
+            return Ok(StoreLocation::Directory(text.into()));
         };
         let cloud = match scheme {
-            "memory" => return Ok(Location::Memory),
-            "file" if rest.starts_with('/') => return Ok(Location::Directory(rest.into())),
+            "memory" => return Ok(StoreLocation::Memory),
+            "file" if rest.starts_with('/') => return Ok(StoreLocation::Directory(rest.into())),
             "file" => {
                 return Err(Error::invalid(format!("`{text}` is not usable; `file:///absolute/path` is expected")));
             }
-            "s3" | "s3a" => Cloud::S3,
-            "gs" => Cloud::Google,
-            "az" | "azure" | "abfs" | "abfss" => Cloud::Azure,
+            "s3" | "s3a" => CloudProvider::S3,
+            "gs" => CloudProvider::Google,
+            "az" | "azure" | "abfs" | "abfss" => CloudProvider::Azure,
             _ => return Err(Error::invalid(format!("the state store `{scheme}://` is not known; {ACCEPTED}"))),
         };
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         // A query or user may contain a key or signature, so the error does not echo it.
         let user = bucket.split_once('@').map(|(user, _)| user);
-        if rest.contains(['?', '#']) || user.is_some_and(|user| user.contains(':') || cloud != Cloud::Azure) {
+        if rest.contains(['?', '#']) || user.is_some_and(|user| user.contains(':') || cloud != CloudProvider::Azure) {
             return Err(Error::invalid(format!(
                 "the `{scheme}://` URL of the state store carries a query or a user; credentials come from the \
                  environment or from SET 'state.store.secret-key'"
@@ -67,17 +67,17 @@ impl Location {
         }
         let prefix = ObjectPath::parse(prefix.trim_matches('/'))
             .map_err(|e| Error::invalid(format!("`{text}` is not usable as a prefix of objects: {e}")))?;
-        Ok(Location::Remote(Remote { cloud, bucket: format!("{scheme}://{bucket}"), prefix }))
+        Ok(StoreLocation::Remote(RemoteLocation { cloud, bucket: format!("{scheme}://{bucket}"), prefix }))
     }
 }
 
-impl fmt::Display for Location {
+impl fmt::Display for StoreLocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Location::Memory => f.write_str("memory://"),
-            Location::Directory(directory) => write!(f, "{}", directory.display()),
-            Location::Remote(remote) if remote.prefix.as_ref().is_empty() => f.write_str(&remote.bucket),
-            Location::Remote(remote) => write!(f, "{}/{}", remote.bucket, remote.prefix),
+            StoreLocation::Memory => f.write_str("memory://"),
+            StoreLocation::Directory(directory) => write!(f, "{}", directory.display()),
+            StoreLocation::Remote(remote) if remote.prefix.as_ref().is_empty() => f.write_str(&remote.bucket),
+            StoreLocation::Remote(remote) => write!(f, "{}/{}", remote.bucket, remote.prefix),
         }
     }
 }
@@ -98,10 +98,10 @@ mod tests {
             ("az://container/a", "az://container/a"),
             ("abfss://c@account.dfs.core.windows.net/a", "abfss://c@account.dfs.core.windows.net/a"),
         ] {
-            let location = Location::parse(text).expect(text);
+            let location = StoreLocation::parse(text).expect(text);
             assert_eq!(location.to_string(), shown);
             assert_eq!(
-                matches!(location, Location::Remote(_)),
+                matches!(location, StoreLocation::Remote(_)),
                 !matches!(text.as_bytes()[0], b'.' | b'f') && text != "state"
             );
         }
@@ -110,16 +110,16 @@ mod tests {
     #[test]
     fn invalid_location_is_refused_with_the_accepted_forms() {
         for text in ["", "file://relative", "s3:///x", "ftp://x/y", "s3://bucket/a/../b", "s3://bucket//x//y"] {
-            let error = Location::parse(text).expect_err(text);
+            let error = StoreLocation::parse(text).expect_err(text);
             assert_eq!(error.code, ef_proto::error::ErrorCode::Invalid, "{error}");
         }
-        assert!(Location::parse("ftp://x/y").expect_err("unknown").message.contains("`ftp://`"));
+        assert!(StoreLocation::parse("ftp://x/y").expect_err("unknown").message.contains("`ftp://`"));
     }
 
     #[test]
     fn credentials_in_a_url_are_refused_and_not_repeated() {
         for text in ["s3://AKIA:hidden@bucket/x", "s3://hidden@bucket", "az://c/x?sig=hidden", "abfs://c:hidden@a/x"] {
-            let error = Location::parse(text).expect_err(text);
+            let error = StoreLocation::parse(text).expect_err(text);
             assert!(!error.message.contains("hidden"), "{error}");
         }
     }

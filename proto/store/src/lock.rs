@@ -11,33 +11,33 @@ const PAUSE: Duration = Duration::from_millis(20);
 
 /// An exclusive file lock, held until it is dropped or the process exits.
 #[derive(Debug)]
-pub struct Lock(File);
+pub struct FileLock(File);
 
-impl Lock {
+impl FileLock {
     /// Locks the file, which is created if needed and never deleted. Returns `None` if it is already locked.
-    pub fn take(path: &Path) -> io::Result<Option<Lock>> {
+    pub fn take(path: &Path) -> io::Result<Option<FileLock>> {
         let file = File::options().create(true).truncate(false).write(true).open(path)?;
         match file.try_lock() {
-            Ok(()) => Ok(Some(Lock(file))),
+            Ok(()) => Ok(Some(FileLock(file))),
             Err(TryLockError::WouldBlock) => Ok(None),
             Err(TryLockError::Error(e)) => Err(e),
         }
     }
 
-    /// Like [`Lock::take`], but waits up to two seconds. A killed predecessor may have left a child process between
+    /// Like [`FileLock::take`], but waits up to two seconds. A killed predecessor may have left a child process between
     /// fork and exec, which holds the lock until the exec.
-    pub fn take_at_start(path: &Path) -> io::Result<Option<Lock>> {
+    pub fn take_at_start(path: &Path) -> io::Result<Option<FileLock>> {
         for _ in 1..TRIES {
-            if let Some(lock) = Lock::take(path)? {
+            if let Some(lock) = FileLock::take(path)? {
                 return Ok(Some(lock));
             }
             std::thread::sleep(PAUSE);
         }
-        Lock::take(path)
+        FileLock::take(path)
     }
 }
 
-impl Drop for Lock {
+impl Drop for FileLock {
     /// Unlocks explicitly. Closing the file is not enough: a forked child has a copy of the descriptor until it calls exec.
     fn drop(&mut self) {
         let _ = self.0.unlock();
@@ -52,11 +52,11 @@ mod tests {
     fn lock_is_exclusive_and_released_despite_a_cloned_file() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("lock");
-        let first = Lock::take(&path).expect("it may be written").expect("nobody holds it");
-        assert!(Lock::take(&path).expect("it may be written").is_none());
+        let first = FileLock::take(&path).expect("it may be written").expect("nobody holds it");
+        assert!(FileLock::take(&path).expect("it may be written").is_none());
         let copy = first.0.try_clone().expect("a handle");
         drop(first);
-        Lock::take(&path).expect("it may be written").expect("it was let go");
+        FileLock::take(&path).expect("it may be written").expect("it was let go");
         drop(copy);
     }
 
@@ -64,9 +64,9 @@ mod tests {
     fn starting_process_gets_a_lock_that_is_let_go_meanwhile() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("lock");
-        let first = Lock::take(&path).expect("it may be written").expect("nobody holds it");
+        let first = FileLock::take(&path).expect("it may be written").expect("nobody holds it");
         std::thread::scope(|scope| {
-            let starting = scope.spawn(|| Lock::take_at_start(&path));
+            let starting = scope.spawn(|| FileLock::take_at_start(&path));
             std::thread::sleep(PAUSE);
             drop(first);
             assert!(starting.join().expect("it ends").expect("it may be written").is_some());

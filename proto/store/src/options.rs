@@ -17,7 +17,7 @@ pub const REQUEST_TIMEOUT: &str = "state.store.request-timeout";
 pub const RETRY_TIMEOUT: &str = "state.store.retry-timeout";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Options {
+pub struct StoreOptions {
     /// Overrides the cloud's default endpoint.
     pub endpoint: Option<String>,
     pub region: Option<String>,
@@ -26,18 +26,18 @@ pub struct Options {
     /// Azure's storage account, where the URL does not name it.
     pub account: Option<String>,
     /// S3's access key id.
-    pub access_key: Option<Reference>,
+    pub access_key: Option<CredentialSource>,
     /// S3's secret access key, Azure's account key, or Google's service account in JSON.
-    pub secret_key: Option<Reference>,
+    pub secret_key: Option<CredentialSource>,
     /// Timeout of a request, extended in proportion to its size. Also the timeout between two chunks of a response.
     pub request_timeout: Duration,
     /// How long a request is retried.
     pub retry_timeout: Duration,
 }
 
-impl Default for Options {
-    fn default() -> Options {
-        Options {
+impl Default for StoreOptions {
+    fn default() -> StoreOptions {
+        StoreOptions {
             endpoint: None,
             region: None,
             allow_http: false,
@@ -50,10 +50,10 @@ impl Default for Options {
     }
 }
 
-impl Options {
+impl StoreOptions {
     /// Parses the `state.store.*` options of a job, and ignores all others.
-    pub fn parse(config: &BTreeMap<String, String>) -> Result<Options, Error> {
-        let default = Options::default();
+    pub fn parse(config: &BTreeMap<String, String>) -> Result<StoreOptions, Error> {
+        let default = StoreOptions::default();
         let text = |key: &str| config.get(key).map(|value| value.trim().to_string());
         let duration = |key: &str, default: Duration| match text(key) {
             None => Ok(default),
@@ -61,9 +61,9 @@ impl Options {
                 Error::invalid(format!("SET '{key}' = '{text}': a duration such as '10 s' is accepted"))
             }),
         };
-        let reference = |key: &str| text(key).map(|text| Reference::parse(key, &text)).transpose();
+        let reference = |key: &str| text(key).map(|text| CredentialSource::parse(key, &text)).transpose();
         let allow_http = text(ALLOW_HTTP).unwrap_or_else(|| "false".into());
-        Ok(Options {
+        Ok(StoreOptions {
             endpoint: text(ENDPOINT),
             region: text(REGION),
             allow_http: allow_http.parse().map_err(|_| {
@@ -80,17 +80,17 @@ impl Options {
 
 /// The environment variable or file that holds a secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reference {
+pub enum CredentialSource {
     Environment(String),
     File(PathBuf),
 }
 
-impl Reference {
+impl CredentialSource {
     /// Parses a reference. The error does not echo the value, which may be the secret itself.
-    pub fn parse(key: &str, text: &str) -> Result<Reference, Error> {
+    pub fn parse(key: &str, text: &str) -> Result<CredentialSource, Error> {
         match text.split_once(':') {
-            Some(("env", name)) if !name.is_empty() => Ok(Reference::Environment(name.into())),
-            Some(("file", path)) if !path.is_empty() => Ok(Reference::File(path.into())),
+            Some(("env", name)) if !name.is_empty() => Ok(CredentialSource::Environment(name.into())),
+            Some(("file", path)) if !path.is_empty() => Ok(CredentialSource::File(path.into())),
             _ => Err(Error::invalid(format!(
                 "SET '{key}' is neither `env:NAME` nor `file:PATH`; a secret itself does not belong into SQL"
             ))),
@@ -100,9 +100,9 @@ impl Reference {
     /// Reads the secret.
     pub fn read(&self) -> Result<String, Error> {
         let value = match self {
-            Reference::Environment(name) => std::env::var(name)
+            CredentialSource::Environment(name) => std::env::var(name)
                 .map_err(|_| Error::invalid(format!("the environment variable `{name}` is not set, or is not text")))?,
-            Reference::File(path) => std::fs::read_to_string(path)
+            CredentialSource::File(path) => std::fs::read_to_string(path)
                 .map_err(|e| Error::new(ErrorCode::Invalid, format!("cannot read `{}`: {e}", path.display())))?,
         };
         match value.trim() {
@@ -116,8 +116,8 @@ impl Reference {
 mod tests {
     use super::*;
 
-    fn parse(key: &str, value: &str) -> Result<Options, Error> {
-        Options::parse(&BTreeMap::from([(key.into(), value.into())]))
+    fn parse(key: &str, value: &str) -> Result<StoreOptions, Error> {
+        StoreOptions::parse(&BTreeMap::from([(key.into(), value.into())]))
     }
 
     #[test]
@@ -127,17 +127,17 @@ mod tests {
             assert!(error.message.contains("env:NAME") && !error.message.contains("hunter2"), "{error}");
         }
         let read = parse(SECRET_KEY, " env:EF_NAME ").expect("a reference").secret_key;
-        assert_eq!(read, Some(Reference::Environment("EF_NAME".into())));
+        assert_eq!(read, Some(CredentialSource::Environment("EF_NAME".into())));
     }
 
     #[test]
     fn secret_is_read_from_a_file_without_its_newline() {
         let file = tempfile::NamedTempFile::new().expect("a temporary file");
         std::fs::write(file.path(), "hunter2\n").expect("writable");
-        assert_eq!(Reference::File(file.path().into()).read(), Ok("hunter2".into()));
+        assert_eq!(CredentialSource::File(file.path().into()).read(), Ok("hunter2".into()));
         std::fs::write(file.path(), " \n").expect("writable");
-        assert!(Reference::File(file.path().into()).read().expect_err("empty").message.contains("is empty"));
-        let missing = Reference::Environment("EF_NO_SUCH_VARIABLE".into()).read().expect_err("not set");
+        assert!(CredentialSource::File(file.path().into()).read().expect_err("empty").message.contains("is empty"));
+        let missing = CredentialSource::Environment("EF_NO_SUCH_VARIABLE".into()).read().expect_err("not set");
         assert!(missing.message.contains("EF_NO_SUCH_VARIABLE"), "{missing}");
     }
 
@@ -145,6 +145,6 @@ mod tests {
     fn values_of_other_kinds_are_named() {
         assert!(parse(ALLOW_HTTP, "perhaps").expect_err("no boolean").message.contains("perhaps"));
         assert!(parse(RETRY_TIMEOUT, "soon").expect_err("no duration").message.contains("soon"));
-        assert_eq!(parse("parallelism.default", "4"), Ok(Options::default()));
+        assert_eq!(parse("parallelism.default", "4"), Ok(StoreOptions::default()));
     }
 }

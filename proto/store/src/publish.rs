@@ -5,13 +5,13 @@
 //! fsync the directories. A crash may leave a `name#1` behind; [`Root::half_written`](crate::Root::half_written) lists
 //! those.
 
-use crate::{Created, create_directory};
+use crate::{CreateOutcome, create_directory};
 use std::fs::File;
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 /// The file system operations whose order and success determine what survives a power loss.
-pub trait Disk {
+pub trait DurabilityOps {
     /// Syncs a file or a directory. After an error the kernel marks its pages clean, so only a new file with the same
     /// content can still be synced.
     fn sync(&self, file: &File, path: &Path) -> io::Result<()>;
@@ -22,9 +22,9 @@ pub trait Disk {
 }
 
 /// The real file system, with fsync.
-pub struct Machine;
+pub struct SyncedDisk;
 
-impl Disk for Machine {
+impl DurabilityOps for SyncedDisk {
     fn sync(&self, file: &File, _: &Path) -> io::Result<()> {
         crate::sync(file)
     }
@@ -39,32 +39,32 @@ impl Disk for Machine {
 }
 
 /// Skips fsync. For temporary directories, which are never read after a power loss.
-pub struct Temporary;
+pub struct UnsyncedDisk;
 
-impl Disk for Temporary {
+impl DurabilityOps for UnsyncedDisk {
     fn sync(&self, _: &File, _: &Path) -> io::Result<()> {
         Ok(())
     }
 
     fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
-        Machine.link(from, to)
+        SyncedDisk.link(from, to)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        Machine.rename(from, to)
+        SyncedDisk.rename(from, to)
     }
 }
 
 /// Creates `target` with this content, unless it exists with different content. `top` is the highest directory that may be new.
-pub fn create(disk: &impl Disk, target: &Path, top: &Path, content: &[u8]) -> io::Result<Created> {
-    let mut part = Part::create(target)?;
+pub fn create(disk: &impl DurabilityOps, target: &Path, top: &Path, content: &[u8]) -> io::Result<CreateOutcome> {
+    let mut part = PartialFile::create(target)?;
     part.file.write_all(content)?;
     disk.sync(&part.file, &part.path)?;
     match disk.link(&part.path, target) {
         Ok(()) => {}
         Err(e) if e.kind() == ErrorKind::AlreadyExists => {
             if std::fs::read(target)? != content {
-                return Ok(Created::Theirs);
+                return Ok(CreateOutcome::Theirs);
             }
             // Replace the existing file: its writer's fsync may have failed, and a second fsync of it would not report that.
             disk.rename(&part.path, target)?;
@@ -73,24 +73,24 @@ pub fn create(disk: &impl Disk, target: &Path, top: &Path, content: &[u8]) -> io
     }
     drop(part);
     sync_directories(disk, target, top)?;
-    Ok(Created::Ours)
+    Ok(CreateOutcome::Ours)
 }
 
 /// A file under a temporary name, which is removed unless it is published.
-pub struct Part {
+pub struct PartialFile {
     pub file: File,
     path: PathBuf,
 }
 
-impl Part {
-    pub fn create(target: &Path) -> io::Result<Part> {
+impl PartialFile {
+    pub fn create(target: &Path) -> io::Result<PartialFile> {
         create_directory(target.parent().unwrap_or(Path::new(".")))?;
         for number in 1.. {
             let mut path = target.as_os_str().to_owned();
             path.push(format!("#{number}"));
             let path = PathBuf::from(path);
             match File::options().write(true).create_new(true).open(&path) {
-                Ok(file) => return Ok(Part { file, path }),
+                Ok(file) => return Ok(PartialFile { file, path }),
                 // The part file of another writer, alive or dead.
                 Err(e) if e.kind() == ErrorKind::AlreadyExists => {}
                 Err(e) => return Err(e),
@@ -100,7 +100,7 @@ impl Part {
     }
 
     /// Gives the file its final name. Fails with [`ErrorKind::AlreadyExists`] if `target` exists, leaving it unchanged.
-    pub fn publish(self, disk: &impl Disk, target: &Path, top: &Path) -> io::Result<()> {
+    pub fn publish(self, disk: &impl DurabilityOps, target: &Path, top: &Path) -> io::Result<()> {
         disk.sync(&self.file, &self.path)?;
         disk.link(&self.path, target)?;
         drop(self);
@@ -108,7 +108,7 @@ impl Part {
     }
 }
 
-impl Drop for Part {
+impl Drop for PartialFile {
     fn drop(&mut self) {
         // A file that cannot be removed is only garbage.
         let _ = std::fs::remove_file(&self.path);
@@ -117,7 +117,7 @@ impl Drop for Part {
 
 /// Syncs a file's ancestor directories up to `top`, deepest first. Existing ones are included, because their creator
 /// may have been killed before it synced their parents.
-pub fn sync_directories(disk: &impl Disk, file: &Path, top: &Path) -> io::Result<()> {
+pub fn sync_directories(disk: &impl DurabilityOps, file: &Path, top: &Path) -> io::Result<()> {
     let directories = file.ancestors().skip(1).take_while(|directory| directory.starts_with(top));
     directories.into_iter().try_for_each(|directory| disk.sync(&File::open(directory)?, directory))
 }
@@ -129,15 +129,15 @@ mod tests {
     use std::os::unix::fs::MetadataExt;
 
     /// Performs and records each operation, and fails at step `fails_at`.
-    struct Noted<'a> {
+    struct RecordingDisk<'a> {
         top: &'a Path,
         steps: RefCell<Vec<String>>,
         fails_at: Cell<Option<usize>>,
     }
 
-    impl Noted<'_> {
-        fn new(top: &Path) -> Noted<'_> {
-            Noted { top, steps: RefCell::default(), fails_at: Cell::new(None) }
+    impl RecordingDisk<'_> {
+        fn new(top: &Path) -> RecordingDisk<'_> {
+            RecordingDisk { top, steps: RefCell::default(), fails_at: Cell::new(None) }
         }
 
         fn note(&self, step: &str, path: &Path) -> io::Result<()> {
@@ -152,35 +152,35 @@ mod tests {
         }
     }
 
-    impl Disk for Noted<'_> {
+    impl DurabilityOps for RecordingDisk<'_> {
         fn sync(&self, file: &File, path: &Path) -> io::Result<()> {
             self.note("sync", path)?;
-            Machine.sync(file, path)
+            SyncedDisk.sync(file, path)
         }
 
         fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
             self.note("link", to)?;
-            Machine.link(from, to)
+            SyncedDisk.link(from, to)
         }
 
         fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
             self.note("rename", to)?;
-            Machine.rename(from, to)
+            SyncedDisk.rename(from, to)
         }
     }
 
     #[test]
     fn content_is_on_the_disk_before_its_name_is_and_the_directories_are_last() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
-        let disk = Noted::new(scratch.path());
+        let disk = RecordingDisk::new(scratch.path());
         let target = scratch.path().join("chk/7/manifest");
-        assert_eq!(create(&disk, &target, scratch.path(), b"whole").expect("creates"), Created::Ours);
+        assert_eq!(create(&disk, &target, scratch.path(), b"whole").expect("creates"), CreateOutcome::Ours);
         let expected = ["sync chk/7/manifest#1", "link chk/7/manifest", "sync chk/7", "sync chk", "sync "];
         assert_eq!(disk.steps(), expected);
         assert_eq!(std::fs::read(&target).expect("readable"), b"whole");
         assert_eq!(std::fs::read_dir(scratch.path().join("chk/7")).expect("readable").count(), 1, "one name is left");
 
-        assert_eq!(create(&disk, &target, scratch.path(), b"other").expect("tries"), Created::Theirs);
+        assert_eq!(create(&disk, &target, scratch.path(), b"other").expect("tries"), CreateOutcome::Theirs);
         assert_eq!(disk.steps(), expected[..2], "what is there stays");
         assert_eq!(std::fs::read(&target).expect("readable"), b"whole");
         assert_eq!(std::fs::read_dir(scratch.path().join("chk/7")).expect("readable").count(), 1);
@@ -189,7 +189,7 @@ mod tests {
     #[test]
     fn content_that_was_not_synced_gets_no_name() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
-        let disk = Noted::new(scratch.path());
+        let disk = RecordingDisk::new(scratch.path());
         let target = scratch.path().join("manifest");
         disk.fails_at.set(Some(1));
         create(&disk, &target, scratch.path(), b"whole").expect_err("the first sync fails");
@@ -199,7 +199,7 @@ mod tests {
     #[test]
     fn repetition_after_a_failed_sync_writes_another_file() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
-        let disk = Noted::new(scratch.path());
+        let disk = RecordingDisk::new(scratch.path());
         let target = scratch.path().join("manifest");
         disk.fails_at.set(Some(3));
         create(&disk, &target, scratch.path(), b"whole").expect_err("the directory's sync fails");
@@ -209,7 +209,7 @@ mod tests {
         let _open = File::open(&target).expect("readable");
         disk.steps();
         disk.fails_at.set(None);
-        assert_eq!(create(&disk, &target, scratch.path(), b"whole").expect("creates"), Created::Ours);
+        assert_eq!(create(&disk, &target, scratch.path(), b"whole").expect("creates"), CreateOutcome::Ours);
         assert_eq!(disk.steps(), ["sync manifest#1", "link manifest", "rename manifest", "sync "]);
         assert_ne!(inode(), first);
         assert_eq!(std::fs::read(&target).expect("readable"), b"whole");

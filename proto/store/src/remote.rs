@@ -1,21 +1,21 @@
 //! Creates clients for S3, Google Cloud Storage and Azure. They read each cloud's standard environment variables,
 //! overridden by the job's options, and have bounded timeouts and retries.
 
-mod patience;
-mod single;
+mod timeouts;
+mod single_delete;
 
-use crate::location::{Cloud, Remote};
-use crate::options::{self, Options};
-use crate::trouble::Trouble;
-use crate::{BRIEF, Patience, describe};
+use crate::location::{CloudProvider, RemoteLocation};
+use crate::options::{self, StoreOptions};
+use crate::last_error::LastStoreError;
+use crate::{BRIEF, RetryBudget, describe};
 use ef_proto::error::Error;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredential};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::client::HttpConnector;
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::{ClientOptions, ObjectStore, RetryConfig, StaticCredentialProvider};
-use patience::Patient;
-use single::Single;
+use timeouts::IdleTimeoutConnector;
+use single_delete::SingleDeleteS3;
 use std::sync::Arc;
 use std::time::Duration;
 use url::{Host, Url};
@@ -25,18 +25,18 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Creates the client. It records the store's transient errors in `trouble`.
 pub fn client(
-    remote: &Remote,
-    options: &Options,
-    patience: Patience,
-    trouble: &Trouble,
+    remote: &RemoteLocation,
+    options: &StoreOptions,
+    patience: RetryBudget,
+    trouble: &LastStoreError,
 ) -> Result<Arc<dyn ObjectStore>, Error> {
     let failed = |e: object_store::Error| {
         let bucket = &remote.bucket;
         Error::invalid(format!("cannot set up the state store `{bucket}`: {}", describe(&e)))
     };
-    let patient = Patient { silence: request_timeout(options, patience), trouble: trouble.clone() };
+    let patient = IdleTimeoutConnector { silence: request_timeout(options, patience), trouble: trouble.clone() };
     match remote.cloud {
-        Cloud::S3 => {
+        CloudProvider::S3 => {
             let mut builder = AmazonS3Builder::from_env().with_url(&remote.bucket).with_retry(retry(options, patience));
             if let Some(endpoint) = &options.endpoint {
                 builder = builder.with_endpoint(endpoint);
@@ -52,9 +52,9 @@ pub fn client(
             let client = client_options(endpoint.as_deref(), options)?;
             let http = patient.connect(&client).map_err(failed)?;
             let builder = builder.with_client_options(client).with_http_connector(patient);
-            Ok(Arc::new(Single::new(builder.build().map_err(failed)?, http)))
+            Ok(Arc::new(SingleDeleteS3::new(builder.build().map_err(failed)?, http)))
         }
-        Cloud::Google => {
+        CloudProvider::Google => {
             let retry = retry(options, patience);
             let mut builder = GoogleCloudStorageBuilder::from_env().with_url(&remote.bucket).with_retry(retry);
             if let Some(endpoint) = &options.endpoint {
@@ -67,7 +67,7 @@ pub fn client(
             let client = client_options(endpoint.as_deref(), options)?;
             Ok(Arc::new(builder.with_client_options(client).with_http_connector(patient).build().map_err(failed)?))
         }
-        Cloud::Azure => {
+        CloudProvider::Azure => {
             let retry = retry(options, patience);
             let mut builder = MicrosoftAzureBuilder::from_env().with_url(&remote.bucket).with_retry(retry);
             if let Some(endpoint) = &options.endpoint {
@@ -87,7 +87,7 @@ pub fn client(
 }
 
 /// Reads S3's access key and secret key, if they are configured. Setting only one is an error.
-fn key_pair(options: &Options) -> Result<Option<(String, String)>, Error> {
+fn key_pair(options: &StoreOptions) -> Result<Option<(String, String)>, Error> {
     match (&options.access_key, &options.secret_key) {
         (Some(access), Some(secret)) => Ok(Some((access.read()?, secret.read()?))),
         (None, None) => Ok(None),
@@ -100,20 +100,20 @@ fn key_pair(options: &Options) -> Result<Option<(String, String)>, Error> {
     }
 }
 
-fn retry(options: &Options, patience: Patience) -> RetryConfig {
+fn retry(options: &StoreOptions, patience: RetryBudget) -> RetryConfig {
     let retry_timeout = patience.retry_timeout(options);
     // The timeout is the real limit. Backoff doubles from 100 ms to 15 s, so the count is only a safeguard.
     RetryConfig { max_retries: 100, retry_timeout, ..RetryConfig::default() }
 }
 
-fn request_timeout(options: &Options, patience: Patience) -> Duration {
+fn request_timeout(options: &StoreOptions, patience: RetryBudget) -> Duration {
     match patience {
-        Patience::Brief => options.request_timeout.min(BRIEF),
-        Patience::Full => options.request_timeout,
+        RetryBudget::Brief => options.request_timeout.min(BRIEF),
+        RetryBudget::Full => options.request_timeout,
     }
 }
 
-fn client_options(endpoint: Option<&str>, options: &Options) -> Result<ClientOptions, Error> {
+fn client_options(endpoint: Option<&str>, options: &StoreOptions) -> Result<ClientOptions, Error> {
     Ok(ClientOptions::new()
         // The HTTP connector sets each request's timeout by its size instead.
         .with_timeout_disabled()
@@ -122,7 +122,7 @@ fn client_options(endpoint: Option<&str>, options: &Options) -> Result<ClientOpt
 }
 
 /// Whether the endpoint uses plain HTTP. State is user data, so this is allowed only on loopback or if the options permit it.
-fn plain_http(endpoint: Option<&str>, options: &Options) -> Result<bool, Error> {
+fn plain_http(endpoint: Option<&str>, options: &StoreOptions) -> Result<bool, Error> {
     let Some(endpoint) = endpoint else { return Ok(false) };
     let key = options::ENDPOINT;
     let expected = "`https://host:port` is expected";
@@ -152,12 +152,12 @@ fn plain_http(endpoint: Option<&str>, options: &Options) -> Result<bool, Error> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Location, Root};
+    use crate::{StoreLocation, StoreRoot};
 
     #[test]
     fn http_is_for_this_machine_unless_it_is_allowed() {
-        let strict = Options::default();
-        let allowed = Options { allow_http: true, ..Options::default() };
+        let strict = StoreOptions::default();
+        let allowed = StoreOptions { allow_http: true, ..StoreOptions::default() };
         for local in ["http://127.0.0.1:9000", "http://localhost", "http://[::1]:80"] {
             assert_eq!(plain_http(Some(local), &strict), Ok(true), "{local}");
         }
@@ -175,26 +175,26 @@ mod tests {
     fn every_cloud_has_a_client_and_none_shows_its_secret() {
         let file = tempfile::NamedTempFile::new().expect("a temporary file");
         std::fs::write(file.path(), "aGlkZGVuLXNlY3JldA==").expect("writable");
-        let key = options::Reference::File(file.path().into());
-        let options = Options {
+        let key = options::CredentialSource::File(file.path().into());
+        let options = StoreOptions {
             access_key: Some(key.clone()),
             secret_key: Some(key),
             account: Some("account".into()),
-            ..Options::default()
+            ..StoreOptions::default()
         };
         for place in ["s3://bucket/a", "az://container/a", "abfs://container@account.dfs.core.windows.net/a"] {
-            let location = Location::parse(place).expect(place);
-            let root = Root::open(&location, &options, Patience::Full).expect(place);
+            let location = StoreLocation::parse(place).expect(place);
+            let root = StoreRoot::open(&location, &options, RetryBudget::Full).expect(place);
             assert_eq!(root.object("b/c").as_ref(), "a/b/c");
             assert!(!format!("{root:?}").contains("aGlkZGVu"), "{root:?}");
         }
-        let google = Location::parse("gs://bucket/a").expect("a bucket");
-        Root::open(&google, &Options::default(), Patience::Full).expect("the machine's own account");
-        let error = Root::open(&google, &options, Patience::Full).expect_err("no service account");
+        let google = StoreLocation::parse("gs://bucket/a").expect("a bucket");
+        StoreRoot::open(&google, &StoreOptions::default(), RetryBudget::Full).expect("the machine's own account");
+        let error = StoreRoot::open(&google, &options, RetryBudget::Full).expect_err("no service account");
         assert!(error.message.contains("gs://bucket") && !error.message.contains("aGlkZGVu"), "{error}");
-        let one = Options { access_key: None, ..options };
-        let location = Location::parse("s3://bucket").expect("a bucket");
-        let error = Root::open(&location, &one, Patience::Full).expect_err("half a pair");
+        let one = StoreOptions { access_key: None, ..options };
+        let location = StoreLocation::parse("s3://bucket").expect("a bucket");
+        let error = StoreRoot::open(&location, &one, RetryBudget::Full).expect_err("half a pair");
         assert!(error.message.contains("state.store.access-key"), "{error}");
     }
 }

@@ -1,7 +1,7 @@
 //! Reads a state file in chunks and verifies it against its manifest. Corruption is detected before the last chunk is
 //! returned. Each chunk is a separate request with its own retries.
 
-use crate::{PART_BYTES, Result, Root, blocking, unavailable};
+use crate::{PART_BYTES, Result, StoreRoot, blocking, unavailable};
 use bytes::{Bytes, BytesMut};
 use ef_proto::checkpoint::StateFile;
 use ef_proto::error::{ErrorCode, Error};
@@ -14,23 +14,23 @@ use std::path::PathBuf;
 
 /// Where a state file's content is read from.
 #[derive(Clone)]
-pub enum Origin {
+pub enum ContentOrigin {
     /// The object at the file's path in this store.
-    Object(Root),
+    Object(StoreRoot),
     /// A local file.
     File(PathBuf),
     Held(Bytes),
 }
 
-pub struct Source {
-    origin: Origin,
+pub struct StateFileReader {
+    origin: ContentOrigin,
     file: StateFile,
     read: u64,
     crc: crc32fast::Hasher,
 }
 
 /// Returns an object's size and one range of it.
-async fn get(root: &Root, object: &ObjectPath, range: Range<u64>) -> object_store::Result<(u64, Bytes)> {
+async fn get(root: &StoreRoot, object: &ObjectPath, range: Range<u64>) -> object_store::Result<(u64, Bytes)> {
     if range.is_empty() {
         return Ok((root.store.head(object).await?.size, Bytes::new()));
     }
@@ -38,9 +38,9 @@ async fn get(root: &Root, object: &ObjectPath, range: Range<u64>) -> object_stor
     Ok((found.meta.size, found.bytes().await?))
 }
 
-impl Source {
-    pub fn new(origin: Origin, file: &StateFile) -> Source {
-        Source { origin, file: file.clone(), read: 0, crc: crc32fast::Hasher::new() }
+impl StateFileReader {
+    pub fn new(origin: ContentOrigin, file: &StateFile) -> StateFileReader {
+        StateFileReader { origin, file: file.clone(), read: 0, crc: crc32fast::Hasher::new() }
     }
 
     /// The size of the next chunk; 0 after the last one.
@@ -83,18 +83,18 @@ impl Source {
 
     async fn read(&self, range: Range<u64>) -> Result<Bytes> {
         match &self.origin {
-            Origin::Object(root) => self.read_object(root, range).await,
-            Origin::File(path) => {
+            ContentOrigin::Object(root) => self.read_object(root, range).await,
+            ContentOrigin::File(path) => {
                 let (from, mut piece) = (path.clone(), vec![0; (range.end - range.start) as usize]);
                 let read = blocking(move || File::open(from)?.read_exact_at(&mut piece, range.start).map(|()| piece));
                 let failed = |e| Error::new(ErrorCode::Unavailable, format!("cannot read `{}`: {e}", path.display()));
                 read.await.map(Bytes::from).map_err(failed)
             }
-            Origin::Held(bytes) => Ok(bytes.slice(range.start as usize..range.end as usize)),
+            ContentOrigin::Held(bytes) => Ok(bytes.slice(range.start as usize..range.end as usize)),
         }
     }
 
-    async fn read_object(&self, root: &Root, range: Range<u64>) -> Result<Bytes> {
+    async fn read_object(&self, root: &StoreRoot, range: Range<u64>) -> Result<Bytes> {
         let object = root.object(&self.file.path);
         let expected = range.end - range.start;
         let (size, piece) = match get(root, &object, range).await {
@@ -121,9 +121,9 @@ impl Source {
 
     fn shown(&self) -> String {
         match &self.origin {
-            Origin::Object(root) => root.show(&self.file.path),
-            Origin::File(path) => path.display().to_string(),
-            Origin::Held(_) => self.file.path.clone(),
+            ContentOrigin::Object(root) => root.show(&self.file.path),
+            ContentOrigin::File(path) => path.display().to_string(),
+            ContentOrigin::Held(_) => self.file.path.clone(),
         }
     }
 
@@ -131,7 +131,7 @@ impl Source {
         Error::corrupt(format!("state file `{}` is damaged: {how}", self.shown()))
     }
 
-    fn unreadable(&self, root: &Root, error: &object_store::Error) -> Error {
+    fn unreadable(&self, root: &StoreRoot, error: &object_store::Error) -> Error {
         let shown = root.show(&self.file.path);
         match error {
             object_store::Error::NotFound { .. } => {

@@ -9,17 +9,17 @@ use std::path::Path;
 
 /// Total and free bytes of the disk that a directory is on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Space {
+pub struct DiskSpace {
     pub total: u64,
     /// Bytes available to unprivileged users.
     pub free: u64,
 }
 
 /// Returns the size and free space of the directory's disk, or `None` if they cannot be read.
-pub fn space(directory: &Path) -> Option<Space> {
+pub fn space(directory: &Path) -> Option<DiskSpace> {
     let disk = status(directory)?;
     let blocks = |count: u64| count.saturating_mul(block_bytes(&disk));
-    Some(Space { total: blocks(disk.f_blocks), free: blocks(disk.f_bavail) })
+    Some(DiskSpace { total: blocks(disk.f_blocks), free: blocks(disk.f_bavail) })
 }
 
 /// Bytes that this process can write. For root, that includes the file system's reserved blocks.

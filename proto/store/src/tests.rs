@@ -138,19 +138,19 @@ impl MultipartUpload for Forgotten {
     }
 }
 
-fn faulty(faults: &[Fault], ignores_conditions: bool) -> Root {
+fn faulty(faults: &[Fault], ignores_conditions: bool) -> StoreRoot {
     let faults = Mutex::new(faults.iter().rev().copied().collect());
     let store = Arc::new(Faulty { faults, ignores_conditions, ..Faulty::default() });
-    Root::new(store, "prefix".into())
+    StoreRoot::new(store, "prefix".into())
 }
 
 #[tokio::test]
 async fn put_whose_answer_or_request_was_lost_is_settled_by_what_is_there() {
     for faults in [&[Fault::LoseAnswer][..], &[Fault::LoseRequest], &[Fault::LoseRequest, Fault::LoseAnswer]] {
         let root = faulty(faults, false);
-        assert_eq!(root.create("a", "mine".into()).await, Ok(Created::Ours), "{faults:?}");
+        assert_eq!(root.create("a", "mine".into()).await, Ok(CreateOutcome::Ours), "{faults:?}");
         assert_eq!(root.read("a").await, Ok("mine".into()));
-        assert_eq!(root.create("a", "yours".into()).await, Ok(Created::Theirs));
+        assert_eq!(root.create("a", "yours".into()).await, Ok(CreateOutcome::Theirs));
         assert_eq!(root.read("a").await, Ok("mine".into()));
     }
     let root = faulty(&[Fault::LoseRequest; ATTEMPTS], false);
@@ -161,8 +161,8 @@ async fn put_whose_answer_or_request_was_lost_is_settled_by_what_is_there() {
 #[tokio::test]
 async fn put_waits_for_another_one_of_the_same_object() {
     let root = faulty(&[Fault::Conflict; ATTEMPTS], false);
-    assert_eq!(root.create("a", "mine".into()).await, Ok(Created::Ours));
-    let root = Root { retry_timeout: PAUSE_MIN, ..faulty(&[Fault::Conflict; 2], false) };
+    assert_eq!(root.create("a", "mine".into()).await, Ok(CreateOutcome::Ours));
+    let root = StoreRoot { retry_timeout: PAUSE_MIN, ..faulty(&[Fault::Conflict; 2], false) };
     let error = root.create("a", "mine".into()).await.expect_err("its time is up");
     assert!(error.code == ErrorCode::Unavailable && error.message.contains("409"), "{error}");
     let all: Vec<Duration> = pauses(Duration::from_secs(120)).collect();
@@ -183,9 +183,9 @@ async fn store_that_ignores_the_condition_is_refused() {
 async fn large_object_goes_up_in_parts_and_is_not_overwritten() {
     let root = faulty(&[], false);
     let large = |byte: u8| Bytes::from(vec![byte; 2 * PART_BYTES + 1]);
-    assert_eq!(root.create("a", large(1)).await, Ok(Created::Ours));
-    assert_eq!(root.create("a", large(1)).await, Ok(Created::Ours), "the same again");
-    assert_eq!(root.create("a", large(2)).await, Ok(Created::Theirs));
+    assert_eq!(root.create("a", large(1)).await, Ok(CreateOutcome::Ours));
+    assert_eq!(root.create("a", large(1)).await, Ok(CreateOutcome::Ours), "the same again");
+    assert_eq!(root.create("a", large(2)).await, Ok(CreateOutcome::Theirs));
     assert!(root.read("a").await.expect("it is there") == large(1));
 }
 
@@ -194,7 +194,7 @@ async fn upload_that_was_completed_counts_though_its_answer_was_lost() {
     let large = Bytes::from(vec![7; 2 * PART_BYTES + 1]);
     for faults in [&[Fault::LoseAnswer][..], &[Fault::LoseRequest, Fault::LoseRequest]] {
         let root = faulty(faults, false);
-        assert_eq!(root.create("a", large.clone()).await, Ok(Created::Ours), "{faults:?}");
+        assert_eq!(root.create("a", large.clone()).await, Ok(CreateOutcome::Ours), "{faults:?}");
         assert!(root.read("a").await.expect("it is there") == large);
     }
     let root = faulty(&[Fault::LoseRequest; ATTEMPTS], false);
@@ -205,7 +205,7 @@ async fn upload_that_was_completed_counts_though_its_answer_was_lost() {
 #[tokio::test]
 async fn directories_that_stay_behind_are_found_where_there_are_any() {
     let store = Arc::new(Faulty { keeps_directories: true, ..Faulty::default() });
-    let root = Root { keeps_directories: true, ..Root::new(store, "prefix".into()) };
+    let root = StoreRoot { keeps_directories: true, ..StoreRoot::new(store, "prefix".into()) };
     for epoch in ["1", "2", "3"] {
         root.create(&format!("chk/{epoch}/manifest"), "x".into()).await.expect("creates");
     }
@@ -222,14 +222,14 @@ async fn directories_that_stay_behind_are_found_where_there_are_any() {
 #[tokio::test]
 async fn key_that_may_not_list_is_refused_at_the_start() {
     let store = Arc::new(Faulty { missing_is_forbidden: true, ..Faulty::default() });
-    let error = Root::new(store, "prefix".into()).probe(7).await.expect_err("forbidden");
+    let error = StoreRoot::new(store, "prefix".into()).probe(7).await.expect_err("forbidden");
     assert!(error.code == ErrorCode::Invalid && error.message.contains("s3:ListBucket"), "{error}");
 }
 
 #[tokio::test]
 async fn partial_files_of_killed_puts_can_be_listed_and_deleted() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
-    let root = Root::open(&Location::Directory(scratch.path().into()), &Options::default(), Patience::Full);
+    let root = StoreRoot::open(&StoreLocation::Directory(scratch.path().into()), &StoreOptions::default(), RetryBudget::Full);
     let root = root.expect("usable").below("jobs/a");
     root.create("x/y", "1".into()).await.expect("creates");
     for name in ["x/y#1", "x/z#27", "x/no#", "x/none#1a"] {
@@ -250,9 +250,9 @@ async fn partial_files_of_killed_puts_can_be_listed_and_deleted() {
 #[tokio::test]
 async fn names_are_relative_to_the_root_in_every_store() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
-    let local = Location::parse(scratch.path().to_str().expect("utf-8")).expect("a directory");
-    for location in [Location::Memory, local] {
-        let root = Root::open_checked(&location, &Options::default(), 7).await.expect("usable");
+    let local = StoreLocation::parse(scratch.path().to_str().expect("utf-8")).expect("a directory");
+    for location in [StoreLocation::Memory, local] {
+        let root = StoreRoot::open_checked(&location, &StoreOptions::default(), 7).await.expect("usable");
         root.create("jobs/b/x", "1".into()).await.expect("creates");
         root.create("jobs/a/x/y", "2".into()).await.expect("creates");
         assert_eq!(root.directories("jobs").await, Ok(vec!["a".into(), "b".into()]), "{location}");

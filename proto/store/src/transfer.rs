@@ -4,9 +4,9 @@
 //! multipart uploads, so those objects must have unique names. After a failed request the object is read back, because
 //! only the response may have been lost.
 
-use crate::publish::{self, Machine, Part};
-use crate::source::{Origin, Source};
-use crate::{ATTEMPTS, Created, PART_BYTES, Result, Root, blocking, flight, unavailable};
+use crate::publish::{self, SyncedDisk, PartialFile};
+use crate::source::{ContentOrigin, StateFileReader};
+use crate::{ATTEMPTS, CreateOutcome, PART_BYTES, Result, StoreRoot, blocking, flight, unavailable};
 use ef_proto::checkpoint::StateFile;
 use ef_proto::error::{ErrorCode, Error};
 use object_store::ObjectStoreExt;
@@ -16,56 +16,56 @@ use std::path::{Path, PathBuf};
 use tokio::task::{JoinError, JoinSet};
 
 /// Uploads a local file as the object of a state file.
-pub async fn send(from: &Path, to: &Root, file: &StateFile) -> Result<Created> {
-    put(Origin::File(from.into()), to, file).await
+pub async fn send(from: &Path, to: &StoreRoot, file: &StateFile) -> Result<CreateOutcome> {
+    put(ContentOrigin::File(from.into()), to, file).await
 }
 
 /// Writes the content of a state file to `into`, which is created.
-pub async fn fetch(from: &Root, file: &StateFile, into: &Path) -> Result<()> {
+pub async fn fetch(from: &StoreRoot, file: &StateFile, into: &Path) -> Result<()> {
     let failed = |e| crate::write_failed(into.display(), &e);
     let path = into.to_owned();
     let out = blocking(move || File::create(path)).await.map_err(failed)?;
-    write(Source::new(Origin::Object(from.clone()), file), out, failed).await.map(drop)
+    write(StateFileReader::new(ContentOrigin::Object(from.clone()), file), out, failed).await.map(drop)
 }
 
 /// Checks whether a state file's object exists, and whether it has the expected content.
-pub async fn find(root: &Root, file: &StateFile) -> Result<Option<Created>> {
+pub async fn find(root: &StoreRoot, file: &StateFile) -> Result<Option<CreateOutcome>> {
     if !root.exists(&file.path).await? {
         return Ok(None);
     }
-    let mut there = Source::new(Origin::Object(root.clone()), file);
+    let mut there = StateFileReader::new(ContentOrigin::Object(root.clone()), file);
     loop {
         let _room = flight::room(there.next_bytes()).await;
         match there.next().await {
             Ok(Some(_)) => {}
-            Ok(None) => return Ok(Some(Created::Ours)),
-            Err(e) if e.code == ErrorCode::Corrupt => return Ok(Some(Created::Theirs)),
+            Ok(None) => return Ok(Some(CreateOutcome::Ours)),
+            Err(e) if e.code == ErrorCode::Corrupt => return Ok(Some(CreateOutcome::Theirs)),
             Err(e) if e.code == ErrorCode::NotFound => return Ok(None),
             Err(e) => return Err(e),
         }
     }
 }
 
-pub async fn put(origin: Origin, to: &Root, file: &StateFile) -> Result<Created> {
+pub async fn put(origin: ContentOrigin, to: &StoreRoot, file: &StateFile) -> Result<CreateOutcome> {
     if let Some(top) = to.top() {
-        return put_in_directory(Source::new(origin, file), to, file, top.to_owned()).await;
+        return put_in_directory(StateFileReader::new(origin, file), to, file, top.to_owned()).await;
     }
     if file.bytes > 2 * PART_BYTES as u64 {
         return put_in_parts(origin, to, file).await;
     }
     let _room = flight::room(file.bytes as usize).await;
-    let content = Source::new(origin, file).rest().await?;
+    let content = StateFileReader::new(origin, file).rest().await?;
     to.put_whole(&file.path, content).await
 }
 
-async fn put_in_directory(source: Source, to: &Root, file: &StateFile, top: PathBuf) -> Result<Created> {
+async fn put_in_directory(source: StateFileReader, to: &StoreRoot, file: &StateFile, top: PathBuf) -> Result<CreateOutcome> {
     let target = top.join(to.object(&file.path).as_ref());
     let failed = |e| crate::write_failed(to.show(&file.path), &e);
     let path = target.clone();
-    let part = blocking(move || Part::create(&path)).await.map_err(failed)?;
+    let part = blocking(move || PartialFile::create(&path)).await.map_err(failed)?;
     let part = write(source, part, failed).await?;
-    match blocking(move || part.publish(&Machine, &target, &top)).await {
-        Ok(()) => Ok(Created::Ours),
+    match blocking(move || part.publish(&SyncedDisk, &target, &top)).await {
+        Ok(()) => Ok(CreateOutcome::Ours),
         // A concurrent copy finished first.
         Err(e) if e.kind() == ErrorKind::AlreadyExists => {
             let found = find(to, file).await?;
@@ -76,7 +76,7 @@ async fn put_in_directory(source: Source, to: &Root, file: &StateFile, top: Path
 }
 
 async fn write<W: Write + Send + 'static>(
-    mut source: Source,
+    mut source: StateFileReader,
     mut out: W,
     failed: impl Fn(std::io::Error) -> Error,
 ) -> Result<W> {
@@ -87,7 +87,7 @@ async fn write<W: Write + Send + 'static>(
     }
 }
 
-impl Write for Part {
+impl Write for PartialFile {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
         self.file.write(bytes)
     }
@@ -97,14 +97,14 @@ impl Write for Part {
     }
 }
 
-pub async fn put_in_parts(origin: Origin, to: &Root, file: &StateFile) -> Result<Created> {
+pub async fn put_in_parts(origin: ContentOrigin, to: &StoreRoot, file: &StateFile) -> Result<CreateOutcome> {
     if let Some(found) = find(to, file).await? {
         return Ok(found);
     }
     let mut attempt = 1;
     loop {
-        let error = match upload(Source::new(origin.clone(), file), to, file).await {
-            Ok(()) => return Ok(Created::Ours),
+        let error = match upload(StateFileReader::new(origin.clone(), file), to, file).await {
+            Ok(()) => return Ok(CreateOutcome::Ours),
             Err(Failed::Source(error)) => return Err(error),
             Err(Failed::Put(error)) => error,
         };
@@ -123,7 +123,7 @@ enum Failed {
     Put(object_store::Error),
 }
 
-async fn upload(mut source: Source, to: &Root, file: &StateFile) -> std::result::Result<(), Failed> {
+async fn upload(mut source: StateFileReader, to: &StoreRoot, file: &StateFile) -> std::result::Result<(), Failed> {
     let mut upload = to.store.put_multipart(&to.object(&file.path)).await.map_err(Failed::Put)?;
     let mut parts = JoinSet::new();
     let uploaded = async {
@@ -159,12 +159,12 @@ fn arrived(part: std::result::Result<object_store::Result<()>, JoinError>) -> st
 }
 
 /// Syncs an existing file in a local store again, because its writer may have been killed before it synced.
-pub async fn make_durable(root: &Root, path: &str) -> Result<()> {
+pub async fn make_durable(root: &StoreRoot, path: &str) -> Result<()> {
     let Some(top) = root.top().map(Path::to_owned) else { return Ok(()) };
     let target = top.join(root.object(path).as_ref());
     let synced = blocking(move || {
-        publish::Disk::sync(&Machine, &File::open(&target)?, &target)?;
-        publish::sync_directories(&Machine, &target, &top)
+        publish::DurabilityOps::sync(&SyncedDisk, &File::open(&target)?, &target)?;
+        publish::sync_directories(&SyncedDisk, &target, &top)
     });
     synced.await.map_err(|e| Error::new(ErrorCode::Unavailable, format!("cannot sync `{}`: {e}", root.show(path))))
 }

@@ -6,7 +6,7 @@ use ef_proto::wire::generated::bridge::{Span, Start};
 use ef_worker::connector::bridge_rules::below::{Lack, Remedy, Sender, Shortage, begin};
 use ef_worker::journal::rules::{Action, Book, Event};
 use ef_worker::journal::{Size, Syncs};
-use ef_worker::room::{Need, Room, Space};
+use ef_worker::room::{Need, Room, DiskSpace};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -330,5 +330,5 @@ fn nobody() -> Sender {
 fn disk(total: u64) -> (Arc<AtomicU64>, Room) {
     let free = Arc::new(AtomicU64::new(total));
     let asked = free.clone();
-    (free, Room::new(move || Some(Space { total, free: asked.load(Ordering::Relaxed) }), None))
+    (free, Room::new(move || Some(DiskSpace { total, free: asked.load(Ordering::Relaxed) }), None))
 }

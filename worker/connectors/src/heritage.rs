@@ -7,7 +7,7 @@
 
 use crate::error::{ErrorCode, Context, Error, Result};
 use crate::journal::id_of;
-use ef_store::{Lock, sync_directory};
+use ef_store::{FileLock, sync_directory};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
@@ -41,7 +41,7 @@ pub fn adopt(own: &Path, id: u64) -> Result<Adopted> {
     }
     let Some(Found { directory, job, operator }) = find(own, id)? else { return Ok(Adopted::Missing) };
     let failed = || format!("log `{}`", directory.display());
-    let Some(lock) = Lock::take(&directory.join("lock")).unavailable(failed)? else { return Ok(Adopted::InUse(job)) };
+    let Some(lock) = FileLock::take(&directory.join("lock")).unavailable(failed)? else { return Ok(Adopted::InUse(job)) };
     let parent = own.parent().ok_or_else(|| Error::new(ErrorCode::Internal, "a log lies in a directory"))?;
     ef_store::create_directory(parent).unavailable(failed)?;
     if own.exists() {

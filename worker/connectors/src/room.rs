@@ -4,7 +4,7 @@
 //! checkpoint, which lets the logs be truncated. One exception: if a source ingests rows faster than its job reads
 //! them, the source stops before the rows for the parent site do, because those are computed from its rows.
 
-pub use ef_store::Space;
+pub use ef_store::DiskSpace;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -72,7 +72,7 @@ pub struct Room(Option<Arc<Shared>>);
 struct Shared {
     /// A directory on the disk, for messages.
     directory: Option<PathBuf>,
-    disk: Box<dyn Fn() -> Option<Space> + Send + Sync>,
+    disk: Box<dyn Fn() -> Option<DiskSpace> + Send + Sync>,
     /// Largest size of the data directory.
     limit: Option<u64>,
     /// Size of the data directory: the last measurement, corrected by what logs have written and deleted since.
@@ -86,11 +86,11 @@ struct Shared {
 
 impl Room {
     /// `disk` reads the free space at each call. `limit`: largest size of the data directory; None: the whole disk.
-    pub fn new(disk: impl Fn() -> Option<Space> + Send + Sync + 'static, limit: Option<u64>) -> Room {
+    pub fn new(disk: impl Fn() -> Option<DiskSpace> + Send + Sync + 'static, limit: Option<u64>) -> Room {
         Room::of(None, Box::new(disk), limit)
     }
 
-    fn of(directory: Option<PathBuf>, disk: Box<dyn Fn() -> Option<Space> + Send + Sync>, limit: Option<u64>) -> Room {
+    fn of(directory: Option<PathBuf>, disk: Box<dyn Fn() -> Option<DiskSpace> + Send + Sync>, limit: Option<u64>) -> Room {
         let (taken, checkpoints, uplink) = Default::default();
         let log_lasts_ms = AtomicU64::new(u64::MAX);
         Room(Some(Arc::new(Shared { directory, disk, limit, taken, checkpoints, uplink, log_lasts_ms })))
@@ -116,12 +116,12 @@ impl Room {
     }
 
     /// Size and free space of the disk, or of the part that may be used. None if it cannot be read.
-    pub fn space(&self) -> Option<Space> {
+    pub fn space(&self) -> Option<DiskSpace> {
         let shared = self.0.as_ref()?;
         let disk = (shared.disk)()?;
         let Some(limit) = shared.limit else { return Some(disk) };
         let free = limit.saturating_sub(shared.taken.load(Ordering::Relaxed));
-        Some(Space { total: disk.total.min(limit), free: disk.free.min(free) })
+        Some(DiskSpace { total: disk.total.min(limit), free: disk.free.min(free) })
     }
 
     fn pool(&self, total: u64) -> Pool {
@@ -131,13 +131,13 @@ impl Room {
 
     /// Bytes that a log of `held` bytes may write now.
     pub fn left(&self, need: Need, held: u64) -> u64 {
-        let Some(Space { total, free }) = self.space() else { return u64::MAX };
+        let Some(DiskSpace { total, free }) = self.space() else { return u64::MAX };
         free.saturating_sub(self.pool(total).keep(need, held))
     }
 
     /// Bytes that a source may ingest now. Its log has `held` bytes, of which the job has not read `unread`.
     pub fn intake(&self, held: u64, unread: u64) -> u64 {
-        let Some(Space { total, .. }) = self.space() else { return u64::MAX };
+        let Some(DiskSpace { total, .. }) = self.space() else { return u64::MAX };
         let need = if self.pool(total).is_small(unread) { Need::Input } else { Need::Unread };
         self.left(need, held)
     }
@@ -150,7 +150,7 @@ impl Room {
     /// Maximum bytes for the parent site that may be written between two checkpoints. It shrinks as the disk fills up:
     /// these bytes can neither be sent nor deleted, and are written again after a failure.
     pub fn between_checkpoints(&self) -> u64 {
-        let Some(Space { total, free }) = self.space() else { return u64::MAX };
+        let Some(DiskSpace { total, free }) = self.space() else { return u64::MAX };
         let kept = self.pool(total).keep(Need::Uplink, u64::MAX);
         // Even with one more chunk and the sources' input, this leaves space for the checkpoint itself.
         (free.saturating_sub(kept) / 16).max(kept / 8)

@@ -15,7 +15,7 @@ use crate::expr::CalcProgram;
 use crate::metrics::{Metered, Obstacles, OperatorMetrics, Role, runs_task};
 use crate::module::Modules;
 use crate::operator::{self, Inherited, lookup_join::LookupJoin};
-use crate::state::{Restored, Root, Store, Stores, download, rewrite, tempdir};
+use crate::state::{Restored, StoreRoot, Store, Stores, download, rewrite, tempdir};
 use crate::task::{
     Body, Clock, Control, EventTime, Events, ExchangeOutput, Exit, GatedTask, Node, Out, Outputs, Parked, SourceTask,
     Target, TaskEvent,
@@ -42,7 +42,7 @@ pub(super) struct Deployment {
     pub config: WorkerConfig,
     pub clock: Clock,
     /// The location of the job's checkpoints.
-    pub root: Root,
+    pub root: StoreRoot,
     /// The network exchange with other workers. None: all tasks run on this worker.
     pub exchange: Option<Arc<Exchange>>,
     pub bridges: Bridges,
@@ -117,7 +117,7 @@ pub(super) async fn deploy(
 
 /// Boxed because the compiler cannot prove that the future is `Send` through the streams in `download`.
 fn download_boxed(
-    root: Root,
+    root: StoreRoot,
     old: SubtaskState,
     directory: PathBuf,
 ) -> Pin<Box<dyn Future<Output = Result<Restored>> + Send>> {

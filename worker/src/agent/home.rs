@@ -4,7 +4,7 @@
 use crate::error::{ErrorCode, Context, Error, Result};
 use crate::room::Room;
 use ef_proto::ids::WorkerId;
-use ef_store::{Lock, create_directory};
+use ef_store::{FileLock, create_directory};
 use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
 use std::io::{ErrorKind, Write};
@@ -21,7 +21,7 @@ pub struct Home {
     /// The budget of the disk that holds both `work` and `durable`.
     pub room: Room,
     /// The directory lock, held for the lifetime of the process.
-    _lock: Option<Lock>,
+    _lock: Option<FileLock>,
 }
 
 impl Home {
@@ -31,7 +31,7 @@ impl Home {
         let failed = || format!("cannot use the data directory `{shown}`");
         create_directory(directory).unavailable(failed)?;
         let path = directory.join("lock");
-        let lock = Lock::take_at_start(&path).unavailable(failed)?.ok_or_else(|| {
+        let lock = FileLock::take_at_start(&path).unavailable(failed)?.ok_or_else(|| {
             let message = format!(
                 "another worker uses the data directory `{shown}`: `{}` is locked; give each its own --data-dir",
                 path.display()

@@ -11,7 +11,7 @@ use ef_proto::plan::{self, OperatorKind, Plan};
 use ef_proto::rpc::DeployRequest;
 use ef_proto::schema::Schema;
 use ef_registry::ModelRegistry;
-use ef_store::Options;
+use ef_store::StoreOptions;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -35,8 +35,8 @@ impl Models {
         let operators = operators.map(|op| (op.id, op.kind.clone())).collect();
         // The job's options configure its checkpoint store; they apply only if the registry is in that store.
         let options = match command.registry.starts_with(&command.state) {
-            true => Options::parse(&plan.config),
-            false => Ok(Options::default()),
+            true => StoreOptions::parse(&plan.config),
+            false => Ok(StoreOptions::default()),
         };
         let (location, assignment) = (command.registry.clone(), command.models.clone());
         Box::pin(async move {

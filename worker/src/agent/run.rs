@@ -16,7 +16,7 @@ use crate::error::{ErrorCode, Error, ErrorKind, Result};
 use crate::exchange::Exchange;
 use crate::metrics::{Metered, Reporter};
 use crate::model::Generation;
-use crate::state::{Origin, Root, Staged, upload};
+use crate::state::{Origin, StoreRoot, Staged, upload};
 use crate::task::{Clock, Control, NodeSnapshot, TaskEvent};
 use ef_proto::checkpoint::SubtaskState;
 use ef_proto::counters::Counter;
@@ -25,7 +25,7 @@ use ef_proto::ids::{DeploymentId, Epoch, OperatorId};
 use ef_proto::model::ModelAssignment;
 use ef_proto::plan::Plan;
 use ef_proto::rpc::{AgentCommand, DeployRequest, DeploymentReport, SubtaskStallKind};
-use ef_store::{Location, Options, Patience};
+use ef_store::{StoreLocation, StoreOptions, RetryBudget};
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -87,7 +87,7 @@ enum Stage {
 }
 
 struct Deployed {
-    root: Root,
+    root: StoreRoot,
     started: Vec<Started>,
     metered: Vec<Metered>,
     models: Option<Box<Models>>,
@@ -314,12 +314,12 @@ impl Agent {
 }
 
 /// Opens the job's checkpoint location, as given by the coordinator.
-async fn open(command: &DeployRequest, id: &DeploymentId) -> Result<Root> {
+async fn open(command: &DeployRequest, id: &DeploymentId) -> Result<StoreRoot> {
     let (plan, state, job) = (command.plan.clone(), command.state.clone(), id.job.0.clone());
     // Opening a directory on a network file system can block.
     let opening = tokio::task::spawn_blocking(move || {
-        let options = Options::parse(&Plan::decode(&plan)?.config)?;
-        Ok(Root::open(&Location::parse(&state)?, &options, Patience::Full)?.below("jobs").below(&job))
+        let options = StoreOptions::parse(&Plan::decode(&plan)?.config)?;
+        Ok(StoreRoot::open(&StoreLocation::parse(&state)?, &options, RetryBudget::Full)?.below("jobs").below(&job))
     });
     opening.await.map_err(|e| Error::new(ErrorCode::Internal, format!("opening `{}`: {e}", command.state)))?
 }
@@ -371,7 +371,7 @@ async fn telling<T>(work: impl Future<Output = T>, trouble: impl Fn() -> Option<
 
 /// Boxed because the compiler cannot prove that the future is `Send` through the streams in `upload`.
 fn upload_boxed(
-    root: Root,
+    root: StoreRoot,
     staged: Staged,
     origin: Origin,
 ) -> Pin<Box<dyn Future<Output = Result<SubtaskState>> + Send>> {

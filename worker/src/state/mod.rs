@@ -14,7 +14,7 @@ mod stores;
 pub mod upload;
 
 pub use ef_connectors::staged::{Content, Restored, Staged, StagedFile, Synced, tempdir};
-pub use ef_store::Root;
+pub use ef_store::StoreRoot;
 pub use memory::MemoryStore;
 pub use rewrite::rewrite;
 pub use stores::Stores;

@@ -8,7 +8,7 @@ use super::{Content, Restored, Staged, StagedFile, durable, tempdir};
 use crate::error::{ErrorCode, Context, Error, Result};
 use ef_proto::checkpoint::{StateFile, SubtaskState, path};
 use ef_proto::ids::{Epoch, Incarnation, OperatorId};
-use ef_store::{Created, Root};
+use ef_store::{CreateOutcome, StoreRoot};
 use futures::{StreamExt, TryStreamExt};
 use std::fs::File;
 use std::io::{ErrorKind, Read};
@@ -30,12 +30,12 @@ pub struct Origin {
 }
 
 /// Uploads the new files of `staged`. The caller must add the operator's blob to the returned state and notify the store.
-pub async fn upload(root: &Root, staged: Staged, origin: Origin) -> Result<SubtaskState> {
+pub async fn upload(root: &StoreRoot, staged: Staged, origin: Origin) -> Result<SubtaskState> {
     upload_with(root, staged, origin, durable::sync).await
 }
 
 async fn upload_with(
-    root: &Root,
+    root: &StoreRoot,
     staged: Staged,
     origin: Origin,
     sync: impl FnOnce(&Path, &[PathBuf]) -> Result<()> + Send + 'static,
@@ -57,7 +57,7 @@ async fn upload_with(
 }
 
 /// Uploads one file. Returns its object, and whether it is a hard link that still needs syncing.
-async fn upload_one(root: &Root, file: StagedFile, db_uid: &str, origin: Origin) -> Result<(StateFile, bool)> {
+async fn upload_one(root: &StoreRoot, file: StagedFile, db_uid: &str, origin: Origin) -> Result<(StateFile, bool)> {
     let StagedFile { name, content } = file;
     let path = path::state_file(origin.operator, origin.subtask, db_uid, origin.incarnation, origin.epoch, &name);
     let (file, created) = match content {
@@ -83,8 +83,8 @@ async fn upload_one(root: &Root, file: StagedFile, db_uid: &str, origin: Origin)
         }
     };
     match created {
-        Created::Ours => Ok((file, false)),
-        Created::Theirs => {
+        CreateOutcome::Ours => Ok((file, false)),
+        CreateOutcome::Theirs => {
             let object = root.object(&file.path);
             Err(Error::new(ErrorCode::Conflict, format!("object `{object}` exists already with another content")))
         }
@@ -130,7 +130,7 @@ fn checksum(path: &Path) -> Result<(u64, u32)> {
 }
 
 /// Downloads a subtask's keyed files into `directory`, which is created.
-pub async fn download(root: &Root, state: SubtaskState, directory: PathBuf) -> Result<Restored> {
+pub async fn download(root: &StoreRoot, state: SubtaskState, directory: PathBuf) -> Result<Restored> {
     std::fs::create_dir_all(&directory).unavailable(|| format!("cannot create `{}`", directory.display()))?;
     let directory = tempdir::Owned::new(directory);
     for file in &state.keyed {

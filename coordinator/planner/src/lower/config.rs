@@ -11,7 +11,7 @@ use ef_proto::keys::MAX_PARALLELISM_DEFAULT;
 use ef_proto::placement::Tier;
 use ef_proto::plan::{SinkGuarantee, PlanOperator, OperatorKind, Plan, WatermarkProgress};
 use ef_proto::zone::ZoneRules;
-use ef_store::options::{self, Reference};
+use ef_store::options::{self, CredentialSource};
 use std::collections::BTreeMap;
 
 const DURATION: &str = "a duration like '200 ms', '5 s', '10 min', '1 h'";
@@ -224,7 +224,7 @@ fn is_flag(text: &str) -> bool {
 }
 
 fn is_reference(text: &str) -> bool {
-    Reference::parse("", text).is_ok()
+    CredentialSource::parse("", text).is_ok()
 }
 
 fn is_backend(text: &str) -> bool {

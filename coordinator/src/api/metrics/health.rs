@@ -13,7 +13,7 @@ pub struct Health {
     pub members: Vec<Member>,
     pub refused_calls: u64,
     /// Size and free space of the data directory's disk.
-    pub disk: Option<ef_store::Space>,
+    pub disk: Option<ef_store::DiskSpace>,
     /// Number and total duration of the replicated log's synced writes.
     pub log_writes: Option<(u64, Duration)>,
 }

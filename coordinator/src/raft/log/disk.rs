@@ -12,7 +12,7 @@
 //! that ends there.)
 
 use ef_proto::error::{ErrorCode, Error};
-use ef_store::Lock;
+use ef_store::FileLock;
 use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DBRecoveryMode, ErrorKind,
     LogLevel, Options, ReadOptions, WriteBatch, WriteOptions,
@@ -44,7 +44,7 @@ pub struct Disk {
     directory: PathBuf,
     synced: WriteOptions,
     unsynced: WriteOptions,
-    _lock: Lock,
+    _lock: FileLock,
 }
 
 impl Disk {
@@ -54,7 +54,7 @@ impl Disk {
             Error::new(ErrorCode::Unavailable, format!("cannot use the raft log in `{}`: {e}", directory.display()))
         };
         ef_store::create_directory(directory).map_err(|e| failed(&e))?;
-        let lock = Lock::take_at_start(&directory.join("lock")).map_err(|e| failed(&e))?;
+        let lock = FileLock::take_at_start(&directory.join("lock")).map_err(|e| failed(&e))?;
         let lock = lock.ok_or_else(|| {
             let message = format!("another process uses the raft log in `{}`: one at a time", directory.display());
             Error::new(ErrorCode::Conflict, message)

@@ -4,7 +4,7 @@ use super::*;
 use ef_proto::plan::PublishAction;
 
 fn open(directory: &tempfile::TempDir) -> ModelRegistry {
-    ModelRegistry::open(directory.path().to_str().unwrap(), &Options::default()).unwrap()
+    ModelRegistry::open(directory.path().to_str().unwrap(), &StoreOptions::default()).unwrap()
 }
 
 fn version(content: &str) -> (ModelVersion, Bytes) {

@@ -1,6 +1,6 @@
 //! The file system operations that the log uses. Tests use an implementation that loses unsynced data and fails on demand.
 
-use ef_store::{Lock, sync_directory};
+use ef_store::{FileLock, sync_directory};
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::FileExt;
@@ -34,14 +34,14 @@ pub struct Directory {
     open: Option<File>,
     /// The final name of the open file, until it is renamed.
     begun: Option<String>,
-    _lock: Lock,
+    _lock: FileLock,
 }
 
 impl Directory {
     /// Creates the directory if necessary.
     pub fn open(path: &Path) -> io::Result<Directory> {
         ef_store::create_directory(path)?;
-        let lock = Lock::take(&path.join("lock"))?
+        let lock = FileLock::take(&path.join("lock"))?
             .ok_or_else(|| io::Error::new(ErrorKind::WouldBlock, "another process or task holds it"))?;
         // A killed process may have renamed files without syncing.
         sync_directory(path)?;

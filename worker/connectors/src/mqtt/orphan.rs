@@ -5,7 +5,7 @@
 //! temporary directory. When the same query is started again, it finds the file unlocked, takes over the session, and
 //! reads its messages. Several processes with the same query have separate files.
 
-use ef_store::Lock;
+use ef_store::FileLock;
 use std::fs::{DirBuilder, read_to_string};
 use std::hash::{BuildHasher, RandomState};
 use std::io;
@@ -21,7 +21,7 @@ const MODE: u32 = 0o700;
 #[derive(Debug)]
 pub struct Name {
     pub client_id: String,
-    _lock: Lock,
+    _lock: FileLock,
 }
 
 /// The directory for these files, created if necessary.
@@ -45,7 +45,7 @@ pub fn take(directory: &Path, query: &str) -> io::Result<Name> {
     let query = crc32fast::hash(query.as_bytes());
     for number in 0..PROCESSES_MAX {
         let path = directory.join(format!("mqtt-{query:08x}-{number}"));
-        let Some(lock) = Lock::take(&path)? else { continue };
+        let Some(lock) = FileLock::take(&path)? else { continue };
         let kept = read_to_string(&path)?;
         let is_whole = kept.len() == 16 && kept.bytes().all(|byte| byte.is_ascii_hexdigit());
         let id = if is_whole { kept } else { format!("{:016x}", RandomState::new().hash_one(number)) };

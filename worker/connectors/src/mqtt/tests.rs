@@ -21,7 +21,7 @@ use ef_proto::ids::Epoch;
 use ef_proto::plan;
 use ef_proto::rpc::{SubtaskStall, SubtaskStallKind};
 use ef_proto::schema::{DataType, Field, Schema};
-use ef_store::Space;
+use ef_store::DiskSpace;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -142,7 +142,7 @@ fn fill_the_disk(retained: usize, checkpoints: u64) {
     let (broker, directory) = (Broker::start(), tempfile::tempdir().unwrap());
     let free = Arc::new(AtomicU64::new(1 << 30));
     let left = free.clone();
-    let room = Room::new(move || Some(Space { total: 1 << 30, free: left.load(Ordering::Relaxed) }), None);
+    let room = Room::new(move || Some(DiskSpace { total: 1 << 30, free: left.load(Ordering::Relaxed) }), None);
     let place = Place { room, retained, ..at("j", Some(directory.path())) };
     let mut source = source(&broker, &[], &place, &[]).unwrap();
     let mut client = broker.accept(false);

@@ -10,7 +10,7 @@ const MB: u64 = 1 << 20;
 fn disk(total: u64, limit: Option<u64>) -> (Arc<AtomicU64>, Room) {
     let free = Arc::new(AtomicU64::new(total));
     let asked = free.clone();
-    (free, Room::new(move || Some(Space { total, free: asked.load(Ordering::Relaxed) }), limit))
+    (free, Room::new(move || Some(DiskSpace { total, free: asked.load(Ordering::Relaxed) }), limit))
 }
 
 #[test]
@@ -47,7 +47,7 @@ fn unread_input_leaves_space_for_the_rows_computed_from_it() {
 fn part_of_a_disk_is_like_a_disk_of_that_size() {
     let (free, room) = disk(1000 * MB, Some(32 * MB));
     room.measured(12 * MB, 0);
-    assert_eq!(room.space(), Some(Space { total: 32 * MB, free: 20 * MB }));
+    assert_eq!(room.space(), Some(DiskSpace { total: 32 * MB, free: 20 * MB }));
     let mut log = 0;
     room.changed(&mut log, 15 * MB);
     assert_eq!(room.left(Need::Uplink, log), MB);

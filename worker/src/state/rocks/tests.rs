@@ -1,7 +1,7 @@
 //! Compares the RocksDB store with a sorted map, across checkpoints and crashes.
 
 use super::*;
-use crate::state::{Origin, Root, download, upload};
+use crate::state::{Origin, StoreRoot, download, upload};
 use ef_proto::checkpoint::SubtaskState;
 use ef_proto::ids::{Epoch, Incarnation, OperatorId};
 use object_store::local::LocalFileSystem;
@@ -16,7 +16,7 @@ const GROUPS: u16 = 8;
 
 struct World {
     scratch: tempfile::TempDir,
-    root: Root,
+    root: StoreRoot,
     runtime: Runtime,
     shared: Arc<RocksShared>,
     opened: u64,
@@ -29,7 +29,7 @@ impl World {
         std::fs::create_dir_all(&local).expect("it is ours");
         let store = Arc::new(LocalFileSystem::new_with_prefix(&local).expect("it exists"));
         World {
-            root: Root::new(store, Default::default()).beside(local),
+            root: StoreRoot::new(store, Default::default()).beside(local),
             runtime: tokio::runtime::Builder::new_current_thread().build().expect("a runtime"),
             shared: Arc::new(RocksShared::new(8 << 20)),
             opened: 0,

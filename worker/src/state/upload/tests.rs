@@ -12,15 +12,15 @@ fn origin(epoch: u64) -> Origin {
     Origin { operator: OperatorId(7), subtask: 0, incarnation: Incarnation(1), epoch: Epoch(epoch) }
 }
 
-fn in_memory() -> Root {
-    Root::new(Arc::new(InMemory::new()), "jobs/a".into())
+fn in_memory() -> StoreRoot {
+    StoreRoot::new(Arc::new(InMemory::new()), "jobs/a".into())
 }
 
-fn local(directory: &Path) -> Root {
+fn local(directory: &Path) -> StoreRoot {
     let store = LocalFileSystem::new_with_prefix(directory).expect("it exists");
     let local = directory.join("jobs/a");
     std::fs::create_dir_all(&local).expect("it is ours");
-    Root::new(Arc::new(store), "jobs/a".into()).beside(local)
+    StoreRoot::new(Arc::new(store), "jobs/a".into()).beside(local)
 }
 
 fn snapshot(entries: u16) -> Staged {

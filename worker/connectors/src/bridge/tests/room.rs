@@ -6,7 +6,7 @@ use super::*;
 use crate::journal::Reader;
 use crate::room::Need;
 use ef_proto::rpc::SubtaskStallKind;
-use ef_store::Space;
+use ef_store::DiskSpace;
 use std::sync::atomic::AtomicU64;
 use std::sync::mpsc::{Receiver, sync_channel};
 
@@ -22,7 +22,7 @@ fn small(directory: &Path, others: &Arc<AtomicU64>) -> (Room, Arc<AtomicU64>) {
         let taken = ef_store::taken(&directory).ok()? + others.load(Ordering::Relaxed);
         let free = (16 * MB).saturating_sub(taken);
         seen.fetch_min(free, Ordering::Relaxed);
-        Some(Space { total: 16 * MB, free })
+        Some(DiskSpace { total: 16 * MB, free })
     };
     (Room::new(disk, None), least)
 }

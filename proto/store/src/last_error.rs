@@ -4,9 +4,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 /// A store's last transient error, shared by all clones.
 #[derive(Clone, Debug, Default)]
-pub struct Trouble(Arc<Mutex<Option<String>>>);
+pub struct LastStoreError(Arc<Mutex<Option<String>>>);
 
-impl Trouble {
+impl LastStoreError {
     /// Records the outcome of a request. `None`: it succeeded, or failed with a final response.
     #[cfg_attr(not(feature = "remote-stores"), allow(dead_code, reason = "directories answer at once"))]
     pub fn hear(&self, why: Option<String>) {

@@ -3,7 +3,7 @@
 //!
 //! The kernel detects a dead link sooner: sent data must be acknowledged within half a minute.
 
-use crate::trouble::Trouble;
+use crate::last_error::LastStoreError;
 use async_trait::async_trait;
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
@@ -23,23 +23,23 @@ const BYTES_PER_MS: u64 = 64;
 
 /// Creates HTTP clients that wait up to `silence` for the first byte of a response, and for each further one.
 #[derive(Debug)]
-pub struct Patient {
+pub struct IdleTimeoutConnector {
     pub silence: Duration,
-    pub trouble: Trouble,
+    pub trouble: LastStoreError,
 }
 
-impl HttpConnector for Patient {
+impl HttpConnector for IdleTimeoutConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let client = ReqwestConnector::default().connect(options)?;
-        Ok(HttpClient::new(Service { client, silence: self.silence, trouble: self.trouble.clone() }))
+        Ok(HttpClient::new(IdleTimeoutService { client, silence: self.silence, trouble: self.trouble.clone() }))
     }
 }
 
 #[derive(Debug)]
-struct Service {
+struct IdleTimeoutService {
     client: HttpClient,
     silence: Duration,
-    trouble: Trouble,
+    trouble: LastStoreError,
 }
 
 fn limit(silence: Duration, bytes: usize) -> Duration {
@@ -48,20 +48,20 @@ fn limit(silence: Duration, bytes: usize) -> Duration {
 
 #[derive(Debug, thiserror::Error)]
 #[error("no answer within {} s", .0.as_secs_f32())]
-struct Silent(Duration);
+struct IdleTimeoutError(Duration);
 
-impl From<Silent> for HttpError {
-    fn from(silent: Silent) -> HttpError {
+impl From<IdleTimeoutError> for HttpError {
+    fn from(silent: IdleTimeoutError) -> HttpError {
         HttpError::new(HttpErrorKind::Timeout, silent)
     }
 }
 
 #[async_trait]
-impl HttpService for Service {
+impl HttpService for IdleTimeoutService {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let limit = limit(self.silence, request.body().content_length());
         let answer = tokio::time::timeout(limit, self.client.execute(request)).await;
-        let answer = answer.map_err(|_| HttpError::from(Silent(limit))).flatten();
+        let answer = answer.map_err(|_| HttpError::from(IdleTimeoutError(limit))).flatten();
         self.trouble.hear(match &answer {
             Ok(answer) if is_for_now(answer.status().as_u16()) => Some(answer.status().to_string()),
             Ok(_) => None,
@@ -69,7 +69,7 @@ impl HttpService for Service {
         });
         let answer = answer?;
         let until = Box::pin(tokio::time::sleep(self.silence));
-        Ok(answer.map(|body| HttpResponseBody::new(Answer { body, silence: self.silence, until })))
+        Ok(answer.map(|body| HttpResponseBody::new(IdleTimeoutBody { body, silence: self.silence, until })))
     }
 }
 
@@ -89,13 +89,13 @@ fn innermost(error: &(dyn Error + 'static)) -> String {
 }
 
 /// A response body that fails if no data arrives for `silence`.
-struct Answer {
+struct IdleTimeoutBody {
     body: HttpResponseBody,
     silence: Duration,
     until: Pin<Box<Sleep>>,
 }
 
-impl Body for Answer {
+impl Body for IdleTimeoutBody {
     type Data = Bytes;
     type Error = HttpError;
 
@@ -109,7 +109,7 @@ impl Body for Answer {
             return Poll::Ready(frame);
         }
         ready!(self.until.as_mut().poll(context));
-        Poll::Ready(Some(Err(Silent(self.silence).into())))
+        Poll::Ready(Some(Err(IdleTimeoutError(self.silence).into())))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -146,9 +146,9 @@ mod tests {
                 Ok(answer)
             }
         }
-        let trouble = Trouble::default();
+        let trouble = LastStoreError::default();
         let ask = async |says: Option<u16>, silence: Duration| {
-            let service = Service { client: HttpClient::new(Says(says)), silence, trouble: trouble.clone() };
+            let service = IdleTimeoutService { client: HttpClient::new(Says(says)), silence, trouble: trouble.clone() };
             let answer = service.call(HttpRequest::new(object_store::client::HttpRequestBody::empty())).await?;
             answer.into_body().bytes().await
         };

@@ -23,15 +23,15 @@ const VALID: Duration = Duration::from_secs(600);
 const AT_ONCE: usize = 10;
 
 #[derive(Clone, Debug)]
-pub struct Single {
+pub struct SingleDeleteS3 {
     store: Arc<AmazonS3>,
     http: HttpClient,
 }
 
-impl Single {
+impl SingleDeleteS3 {
     /// `store` signs the requests, and `http` sends them.
-    pub fn new(store: AmazonS3, http: HttpClient) -> Single {
-        Single { store: Arc::new(store), http }
+    pub fn new(store: AmazonS3, http: HttpClient) -> SingleDeleteS3 {
+        SingleDeleteS3 { store: Arc::new(store), http }
     }
 
     async fn delete_one(&self, location: &Path) -> Result<()> {
@@ -58,14 +58,14 @@ impl Single {
     }
 }
 
-impl fmt::Display for Single {
+impl fmt::Display for SingleDeleteS3 {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(&self.store, f)
     }
 }
 
 #[async_trait]
-impl ObjectStore for Single {
+impl ObjectStore for SingleDeleteS3 {
     async fn put_opts(&self, location: &Path, payload: PutPayload, options: PutOptions) -> Result<PutResult> {
         self.store.put_opts(location, payload, options).await
     }
@@ -157,7 +157,7 @@ mod tests {
             let builder = AmazonS3Builder::new().with_bucket_name("bucket").with_region("r").with_allow_http(true);
             let builder = builder.with_access_key_id("key").with_secret_access_key("secret").with_retry(retry);
             let builder = builder.with_endpoint("http://127.0.0.1:9").with_http_connector(refuses.clone());
-            let single = Single::new(builder.build().expect("a client"), HttpClient::new(refuses.clone()));
+            let single = SingleDeleteS3::new(builder.build().expect("a client"), HttpClient::new(refuses.clone()));
             assert_eq!(single.delete(&"a/b".into()).await.is_ok(), deletes, "{refused}");
             assert_eq!(*refuses.1.lock().expect("no panics"), expected, "{refused}");
         }
