@@ -1,7 +1,7 @@
 //! The coordinators that the user has logged in to. The file contains tokens, so only its owner may read it.
 
 use ef_proto::error::{ErrorCode, Error};
-use ef_tls::{Fingerprint, Token};
+use ef_tls::{Fingerprint, AccessToken};
 use serde::{Deserialize, Serialize};
 use std::fs::{DirBuilder, File};
 use std::io::ErrorKind;
@@ -25,14 +25,14 @@ pub struct Context {
 }
 
 impl Context {
-    pub fn token(&self) -> Result<Option<Token>, Error> {
-        self.token.as_deref().map(Token::parse).transpose()
+    pub fn token(&self) -> Result<Option<AccessToken>, Error> {
+        self.token.as_deref().map(AccessToken::parse).transpose()
     }
 
     /// Updates the token to pin this root certificate.
     pub fn follow(&mut self, root: Fingerprint) -> Result<(), Error> {
         if let Some(token) = self.token()? {
-            self.token = Some(Token { root: Some(root), ..token }.reveal());
+            self.token = Some(AccessToken { root: Some(root), ..token }.reveal());
         }
         Ok(())
     }

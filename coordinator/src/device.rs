@@ -9,8 +9,8 @@ use ef_proto::connector::BRIDGE_MESSAGE_BYTES_MAX;
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::features::Feature;
 use ef_proto::wire::generated::bridge::bridge_server::BridgeServer;
-use ef_tls::Within;
-use ef_tls::member::Clocks;
+use ef_tls::InProcessListener;
+use ef_tls::member::RenewalClocks;
 use std::path::Path;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
@@ -33,9 +33,9 @@ impl Device {
         data_dir: &Path,
         config: Config,
         parent: Parent,
-        clocks: Clocks,
+        clocks: RenewalClocks,
         nonce: u64,
-        inside: Within,
+        inside: InProcessListener,
     ) -> Result<Device, Error> {
         let (log, outputs) = FileLog::open(&data_dir.join(DECISIONS))?;
         let registry = config.state.clone();

@@ -5,7 +5,7 @@ use crate::uplink::Given;
 use ef_proto::connector::parse_duration_ms;
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::placement::{self, Tier};
-use ef_tls::Files;
+use ef_tls::TlsFiles;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -70,7 +70,7 @@ impl Labels {
 
 impl Place {
     /// Combines the flags with `labels` from [`Labels::read`] and `files`, the coordinator's externally issued certificate.
-    pub fn given(&self, labels: BTreeMap<String, String>, files: Option<Files>, insecure: bool) -> Given {
+    pub fn given(&self, labels: BTreeMap<String, String>, files: Option<TlsFiles>, insecure: bool) -> Given {
         Given {
             parent: self.parent.clone(),
             join: self.join.clone(),
@@ -87,9 +87,9 @@ impl Place {
 const TEST_LIFE: &str = "EDGEFLOW_TEST_CERTIFICATE_LIFE";
 
 impl Tls {
-    pub fn files(&self) -> Option<Files> {
+    pub fn files(&self) -> Option<TlsFiles> {
         let (certificate, key, roots) = (self.tls_cert.clone()?, self.tls_key.clone()?, self.tls_ca.clone()?);
-        Some(Files { certificate, key, roots })
+        Some(TlsFiles { certificate, key, roots })
     }
 
     pub fn lives(&self) -> Lives {

@@ -12,8 +12,8 @@ use crate::{api, raft};
 use ef_proto::connector::BRIDGE_MESSAGE_BYTES_MAX;
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::wire::generated::bridge::bridge_server::BridgeServer;
-use ef_tls::member::Clocks;
-use ef_tls::{Files, Way, Within};
+use ef_tls::member::RenewalClocks;
+use ef_tls::{TlsFiles, ClientTransport, InProcessListener};
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::PermissionsExt;
@@ -38,7 +38,7 @@ pub struct Options {
     /// Require TLS and a login on loopback addresses too.
     pub tls: bool,
     /// Externally issued certificates. If None, non-loopback addresses use certificates from the built-in authority.
-    pub certificates: Option<Files>,
+    pub certificates: Option<TlsFiles>,
     /// Host names of this machine, in addition to those that it detects itself.
     pub names: Vec<String>,
     pub lives: Lives,
@@ -55,8 +55,8 @@ pub struct Options {
     pub parent: Option<Parent>,
     /// With a worker in this process: the in-process connection to its bridge sources. `inside` receives the
     /// connections from its bridge sinks.
-    pub local: Option<Way>,
-    pub inside: Option<Within>,
+    pub local: Option<ClientTransport>,
+    pub inside: Option<InProcessListener>,
 }
 
 pub struct Coordinator {
@@ -75,7 +75,7 @@ impl Coordinator {
     pub async fn start(options: Options) -> Result<Coordinator, Error> {
         let Options { listen, http, insecure, tls, certificates, mut names, lives, data_dir, .. } = options;
         let Options { config, clock, wall, nonce, parent, local, inside, .. } = options;
-        let clocks = Clocks { wall: wall.clone(), steady: clock.clone() };
+        let clocks = RenewalClocks { wall: wall.clone(), steady: clock.clone() };
         names.extend(machine_names());
         if data_dir.join(DECISIONS).exists() {
             let shown = data_dir.display();

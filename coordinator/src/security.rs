@@ -5,7 +5,7 @@ use crate::leader::Clock;
 use crate::meta::access::Member;
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::wire::generated::access::Enrolled;
-use ef_tls::{Authority, Credentials, Current, Files, Fingerprint, Identity, Key, Role, write_private};
+use ef_tls::{CertificateAuthority, TlsCredentials, ReloadableCredentials, TlsFiles, Fingerprint, MemberIdentity, MemberKeyPair, MemberRole, write_private};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -69,7 +69,7 @@ pub fn had_login(directory: &Path) -> bool {
 
 pub struct Security {
     source: Source,
-    pub current: Current,
+    pub current: ReloadableCredentials,
     clock: Clock,
     /// Number of new credentials that could not be used.
     failures: Arc<AtomicU64>,
@@ -79,14 +79,14 @@ pub struct Security {
 
 enum Source {
     Own {
-        authority: Mutex<Authority>,
+        authority: Mutex<CertificateAuthority>,
         directory: PathBuf,
-        key: Box<Key>,
+        key: Box<MemberKeyPair>,
         /// Names and addresses of this coordinator.
         hosts: Vec<String>,
         lives: Lives,
     },
-    Files(Files),
+    Files(TlsFiles),
 }
 
 impl Security {
@@ -97,24 +97,24 @@ impl Security {
             Ok(text) => serde_json::from_str(&text)
                 .map_err(|e| Error::corrupt(format!("{} does not read back: {e}", path.display())))?,
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
-                let id = ef_tls::Secret::new()?.hash().to_string();
+                let id = ef_tls::TokenSecret::new()?.hash().to_string();
                 let id: String = id.chars().filter(char::is_ascii_alphanumeric).take(12).collect();
-                let made = Authority::new(id.to_lowercase(), clock())?;
+                let made = CertificateAuthority::new(id.to_lowercase(), clock())?;
                 store(directory, &made)?;
                 made
             }
             Err(e) => return Err(Error::new(ErrorCode::Unavailable, format!("cannot read {}: {e}", path.display()))),
         };
-        let key = Box::new(Key::new()?);
-        let current = Current::new(credentials(&authority, &key, &hosts, lives, clock())?)?;
+        let key = Box::new(MemberKeyPair::new()?);
+        let current = ReloadableCredentials::new(credentials(&authority, &key, &hosts, lives, clock())?)?;
         let signs = watch::Sender::new(Some(authority.root()?));
         let authority = Mutex::new(authority);
         let source = Source::Own { authority, directory: directory.into(), key, hosts, lives };
         Ok(Security { source, current, clock, failures: Arc::default(), signs })
     }
 
-    pub fn from_files(files: Files, clock: Clock) -> Result<Security, Error> {
-        let current = Current::new(files.read()?)?;
+    pub fn from_files(files: TlsFiles, clock: Clock) -> Result<Security, Error> {
+        let current = ReloadableCredentials::new(files.read()?)?;
         Ok(Security {
             source: Source::Files(files),
             current,
@@ -132,7 +132,7 @@ impl Security {
         self.failures.load(Ordering::Relaxed)
     }
 
-    fn authority(&self) -> Result<MutexGuard<'_, Authority>, Error> {
+    fn authority(&self) -> Result<MutexGuard<'_, CertificateAuthority>, Error> {
         match &self.source {
             Source::Own { authority, .. } => Ok(authority.lock().expect("nothing panics while it is held")),
             Source::Files(_) => {
@@ -169,11 +169,11 @@ impl Security {
         self.authority()?.oldest_root()
     }
 
-    pub fn life(&self, role: Role) -> Duration {
+    pub fn life(&self, role: MemberRole) -> Duration {
         match (&self.source, role) {
-            (Source::Own { lives, .. }, Role::Worker) => lives.worker,
-            (Source::Own { lives, .. }, Role::Site) => lives.site,
-            (Source::Own { lives, .. }, Role::Coordinator) => lives.coordinator,
+            (Source::Own { lives, .. }, MemberRole::Worker) => lives.worker,
+            (Source::Own { lives, .. }, MemberRole::Site) => lives.site,
+            (Source::Own { lives, .. }, MemberRole::Coordinator) => lives.coordinator,
             (Source::Files(_), _) => Duration::ZERO,
         }
     }
@@ -181,7 +181,7 @@ impl Security {
     /// Issues the certificate for an enrolment that the log has committed.
     pub fn issue(&self, member: &Member, public_key: &[u8]) -> Result<Enrolled, Error> {
         let authority = self.authority()?;
-        let identity = Identity { cluster: authority.cluster.clone(), role: member.role, name: member.name.clone() };
+        let identity = MemberIdentity { cluster: authority.cluster.clone(), role: member.role, name: member.name.clone() };
         let life = Duration::from_millis(member.expires_at_ms - member.issued_at_ms);
         let issued = authority.issue(&identity, public_key, &[], member.issued_at_ms, life)?;
         Ok(Enrolled {
@@ -244,21 +244,21 @@ impl Security {
 
 /// Whether renewal is due: half of the certificate's lifetime has passed, or the clock was ahead when it was issued. In
 /// that case this process would keep trusting the wrong time, by which members' certificates have expired.
-fn is_due(credentials: &Credentials, now_ms: u64) -> bool {
+fn is_due(credentials: &TlsCredentials, now_ms: u64) -> bool {
     now_ms >= credentials.renew_at_ms() || now_ms + BACK_MS < credentials.issued_at_ms
 }
 
 fn credentials(
-    authority: &Authority,
-    key: &Key,
+    authority: &CertificateAuthority,
+    key: &MemberKeyPair,
     hosts: &[String],
     lives: Lives,
     now: u64,
-) -> Result<Credentials, Error> {
-    let identity = Identity { cluster: authority.cluster.clone(), role: Role::Coordinator, name: "1".into() };
+) -> Result<TlsCredentials, Error> {
+    let identity = MemberIdentity { cluster: authority.cluster.clone(), role: MemberRole::Coordinator, name: "1".into() };
     let now = authority.time_ms(now);
     let issued = authority.issue(&identity, &key.public(), hosts, now, lives.coordinator)?;
-    Ok(Credentials {
+    Ok(TlsCredentials {
         certificate: issued.certificate,
         key: key.pem(),
         roots: authority.trusted(),
@@ -269,7 +269,7 @@ fn credentials(
 }
 
 /// Stores the authority, and also writes its roots to a separate file for browsers and other tools.
-fn store(directory: &Path, authority: &Authority) -> Result<(), Error> {
+fn store(directory: &Path, authority: &CertificateAuthority) -> Result<(), Error> {
     let text = serde_json::to_string_pretty(authority).expect("plain data always serializes");
     write_private(&directory.join(AUTHORITY), &text)?;
     let path = directory.join("roots.pem");

@@ -1,7 +1,7 @@
 //! The `ef-worker` command, which runs the tasks that a coordinator places on this machine. It validates the flags and
 //! assembles the worker, and prints one line to standard output when the coordinator has accepted it.
 
-use crate::agent::identity::Files;
+use crate::agent::identity::TlsFiles;
 use crate::agent::{Coordinator, Given, Host, Logs, Ready, check_id, nonce};
 use crate::clock::Clock;
 use crate::error::{ErrorCode, Context, Error, Result};
@@ -140,7 +140,7 @@ fn run(args: Args, clock: Arc<Clock>, logs: Logs) -> Result<usize> {
         // Install the handlers first, so that a signal during startup is handled too.
         let mut shutdown = std::pin::pin!(shutdown()?);
         let files = match (args.tls_cert, args.tls_key, args.tls_ca) {
-            (Some(certificate), Some(key), Some(roots)) => Some(Files { certificate, key, roots }),
+            (Some(certificate), Some(key), Some(roots)) => Some(TlsFiles { certificate, key, roots }),
             _ => None,
         };
         let given = Given {

@@ -1,6 +1,6 @@
 //! Test helpers shared by several modules.
 
-pub use members::{Gatekeeper, authority, credentials};
+pub use members::{MockEnrolmentServer, authority, credentials};
 pub use shared::Nobody;
 
 #[path = "../../proto/tls/src/testing.rs"]

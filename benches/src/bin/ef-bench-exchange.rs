@@ -8,7 +8,7 @@ use arrow_array::{ArrayRef, Float64Array, RecordBatch, StringArray, TimestampMil
 use clap::Parser;
 use ef_client::resources::usage;
 use ef_proto::ids::{DeploymentId, Incarnation, JobId, OperatorId, SubtaskId, WorkerId};
-use ef_tls::{Authority, Credentials, Current, Identity, Key, Role};
+use ef_tls::{CertificateAuthority, TlsCredentials, ReloadableCredentials, MemberIdentity, MemberKeyPair, MemberRole};
 use ef_worker::clock::Clock;
 use ef_worker::config::CHANNEL_CREDIT_BYTES;
 use ef_worker::exchange::{
@@ -59,8 +59,8 @@ fn main() -> Result<()> {
     let args = Args::parse();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     let _inside = runtime.enter();
-    let exchange = |own: Option<Credentials>| -> Result<Arc<Exchange>> {
-        let own = own.map(Current::new).transpose()?;
+    let exchange = |own: Option<TlsCredentials>| -> Result<Arc<Exchange>> {
+        let own = own.map(ReloadableCredentials::new).transpose()?;
         Ok(Exchange::start_with(SocketAddr::from(([127, 0, 0, 1], 0)), Timing::default(), own)?)
     };
     if args.receive {
@@ -83,14 +83,14 @@ fn main() -> Result<()> {
 }
 
 /// Credentials of two workers, issued by a new certificate authority.
-fn credentials() -> Result<[Credentials; 2]> {
+fn credentials() -> Result<[TlsCredentials; 2]> {
     let issued_at_ms = Clock::new().now_ms() as u64;
-    let authority = Authority::new("bench".into(), issued_at_ms)?;
-    let member = |name: &str| -> Result<Credentials> {
+    let authority = CertificateAuthority::new("bench".into(), issued_at_ms)?;
+    let member = |name: &str| -> Result<TlsCredentials> {
         let (key, identity) =
-            (Key::new()?, Identity { cluster: "bench".into(), role: Role::Worker, name: name.into() });
+            (MemberKeyPair::new()?, MemberIdentity { cluster: "bench".into(), role: MemberRole::Worker, name: name.into() });
         let issued = authority.issue(&identity, &key.public(), &[], issued_at_ms, Duration::from_secs(24 * 3600))?;
-        Ok(Credentials {
+        Ok(TlsCredentials {
             certificate: issued.certificate,
             key: key.pem(),
             roots: authority.trusted(),
@@ -153,7 +153,7 @@ fn drain(gate: &Gate<()>, mut open: u32) -> Result<u64> {
 }
 
 /// The sending process. `receiver` holds the receiver's credentials if the exchange uses TLS.
-fn send(args: &Args, exchange: &Exchange, receiver: Option<Credentials>) -> Result<()> {
+fn send(args: &Args, exchange: &Exchange, receiver: Option<TlsCredentials>) -> Result<()> {
     let compression = match args.compression.as_str() {
         "none" => Compression::None,
         "lz4" => Compression::Lz4,

@@ -13,7 +13,7 @@ use ef_coordinator::uplink::{Given, Program};
 use ef_proto::error::Error;
 use ef_proto::placement::Tier;
 use ef_proto::wire::generated::control::SubmitRequest;
-use ef_tls::{Way, inside};
+use ef_tls::{ClientTransport, in_process};
 use ef_worker::agent::Logs;
 use ef_worker::clock::Clock;
 use ef_worker::connector::Bridges;
@@ -95,7 +95,7 @@ async fn serve(
     };
     // The worker's bridges and the coordinator exchange rows in process, without a port.
     let (relay, within) = inside();
-    let bridges = Bridges::new(Some((Way::Inside(relay), vec!["http://coordinator".into()])));
+    let bridges = Bridges::new(Some((ClientTransport::Inside(relay), vec!["http://coordinator".into()])));
     let mut device = Device::start(directory, config.clone(), parent, service.clocks(), service.nonce, within)?;
     // Ignore write errors: the parent process may have closed the pipe, and the device must keep running.
     let mut ready = move || drop(print(&line));

@@ -10,7 +10,7 @@ pub mod access;
 use ef_proto::wire::generated::access::access_server::AccessServer;
 use ef_proto::wire::generated::control::control_server::{Control, ControlServer};
 use ef_proto::wire::generated::control::*;
-use ef_tls::{Current, Protocol, Stream};
+use ef_tls::{ReloadableCredentials, AlpnProtocol, AcceptedStream};
 use std::collections::VecDeque;
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::net::UnixListener;
@@ -146,7 +146,7 @@ impl World {
 pub struct Fake {
     pub url: String,
     address: SocketAddr,
-    tls: Option<Current>,
+    tls: Option<ReloadableCredentials>,
     /// A Unix socket on which the fake also listens.
     socket: Option<PathBuf>,
     shared: Arc<Shared>,
@@ -192,7 +192,7 @@ impl Fake {
         Fake::start_with(None, None, set_up)
     }
 
-    pub fn start_with(tls: Option<Current>, socket: Option<PathBuf>, set_up: impl FnOnce(&mut World)) -> Fake {
+    pub fn start_with(tls: Option<ReloadableCredentials>, socket: Option<PathBuf>, set_up: impl FnOnce(&mut World)) -> Fake {
         let mut world = World::default();
         set_up(&mut world);
         let shared = Arc::new(Shared { world: Mutex::new(world), changed: watch::Sender::new(0) });
@@ -221,7 +221,7 @@ impl Fake {
             Some(_) => format!("https://localhost:{}", self.address.port()),
             None => format!("http://{}", self.address),
         };
-        let (tls, socket) = (self.tls.clone().map(|current| (current, Protocol::Grpc)), self.socket.as_ref());
+        let (tls, socket) = (self.tls.clone().map(|current| (current, AlpnProtocol::Grpc)), self.socket.as_ref());
         let socket = socket.map(|path| UnixListener::bind(path).expect("a socket"));
         let (stop, stopped) = oneshot::channel();
         let shared = self.shared.clone();
@@ -234,7 +234,7 @@ impl Fake {
                     Some(listener) => {
                         listener.set_nonblocking(true).expect("a socket");
                         let listener = tokio::net::UnixListener::from_std(listener).expect("within the runtime");
-                        Box::pin(UnixListenerStream::new(listener).map(|accepted| accepted.map(Stream::from)))
+                        Box::pin(UnixListenerStream::new(listener).map(|accepted| accepted.map(AcceptedStream::from)))
                     }
                     None => Box::pin(tokio_stream::pending()),
                 };

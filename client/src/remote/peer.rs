@@ -4,7 +4,7 @@ use super::address::Address;
 use super::fault::{Fault, fault};
 use super::{CONNECT_TIMEOUT, KEEP_ALIVE};
 use ef_proto::error::{ErrorCode, Error};
-use ef_tls::{Fingerprint, OTHER_ROOT, Pin, Pinned, Token, Way, speaks_tls};
+use ef_tls::{Fingerprint, OTHER_ROOT, RootPin, PinnedTransport, AccessToken, ClientTransport, speaks_tls};
 use std::path::Path;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
@@ -24,7 +24,7 @@ pub struct Options {
     /// Connect to other machines without encryption.
     pub insecure: bool,
     /// Sent only over encrypted connections; other connections need no token.
-    pub token: Option<Token>,
+    pub token: Option<AccessToken>,
     /// Root certificates as PEM. If set, the coordinator is verified by host name against these, not by the root that
     /// the token names.
     pub roots: Option<String>,
@@ -56,7 +56,7 @@ pub(super) struct Peer {
 #[derive(Clone)]
 pub(super) enum Known {
     /// Against the root certificate that the token names.
-    Root(Pin),
+    Root(RootPin),
     /// By host name. `token` is whether the client has a token.
     Host { token: bool },
 }
@@ -76,13 +76,13 @@ pub(super) fn peers(urls: &str, options: Options) -> Result<(Vec<Peer>, Known), 
     let addresses = Address::parse_all(urls, insecure, &Path::exists)?;
     let (way, known) = match token.as_ref().and_then(|token| token.root) {
         Some(root) if roots.is_none() => {
-            let Pinned { way, pin } = Pinned::new(root)?;
+            let PinnedTransport { way, pin } = PinnedTransport::new(root)?;
             (way, Known::Root(pin))
         }
         _ if addresses.iter().any(Address::is_encrypted) => {
-            (Way::by_host(roots.as_deref())?, Known::Host { token: token.is_some() })
+            (ClientTransport::by_host(roots.as_deref())?, Known::Host { token: token.is_some() })
         }
-        _ => (Way::Plain, Known::Host { token: false }),
+        _ => (ClientTransport::Plain, Known::Host { token: false }),
     };
     let bearer = match token {
         Some(token) => {
@@ -99,8 +99,8 @@ pub(super) fn peers(urls: &str, options: Options) -> Result<(Vec<Peer>, Known), 
         // The connector adds TLS itself, so the URL is always http. For a Unix socket the URL is ignored.
         let (way, dialled) = match &address {
             Address::Network { tls: true, .. } => (way.clone(), address.with_tls(false)),
-            Address::Network { tls: false, .. } => (Way::Plain, address.with_tls(false)),
-            Address::Path(path) => (Way::Socket(socket(path).into()), "http://localhost".into()),
+            Address::Network { tls: false, .. } => (ClientTransport::Plain, address.with_tls(false)),
+            Address::Path(path) => (ClientTransport::Socket(socket(path).into()), "http://localhost".into()),
         };
         let endpoint = Endpoint::from_shared(dialled)
             .map_err(|e| Error::invalid(format!("`{url}` is not a coordinator URL: {e}")))?

@@ -11,7 +11,7 @@ use ef_coordinator::leader::{Config, Handle};
 use ef_coordinator::uplink::Parent;
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::rpc::WorkerHello;
-use ef_tls::member::Clocks;
+use ef_tls::member::RenewalClocks;
 use ef_worker::agent::{Home, Host, Logs, nonce};
 use ef_worker::clock::Clock;
 use ef_worker::config::{self, Bugs, Positions};
@@ -103,9 +103,9 @@ impl Service {
         tokio::spawn(disk.watch());
     }
 
-    pub fn clocks(&self) -> Clocks {
+    pub fn clocks(&self) -> RenewalClocks {
         let (time, wall) = (self.clock.clone(), self.clock.clone());
-        Clocks { steady: Arc::new(move || time.steady_ms()), wall: Arc::new(move || wall.now_ms().max(0) as u64) }
+        RenewalClocks { steady: Arc::new(move || time.steady_ms()), wall: Arc::new(move || wall.now_ms().max(0) as u64) }
     }
 
     /// Runs the worker in the coordinator's tier and site until a signal arrives or `fails` reports that the

@@ -7,7 +7,7 @@ pub use table::needs;
 
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::placement::fits;
-use ef_tls::Role;
+use ef_tls::MemberRole;
 use serde::{Deserialize, Serialize};
 
 /// A user's role. Each role includes the permissions of those before it.
@@ -41,7 +41,7 @@ pub enum Right {
     /// The caller is not authenticated.
     Nobody,
     Person(Level),
-    Member(Role),
+    Member(MemberRole),
     /// Full access: this process, the owner of its data directory, or any caller if no login is required.
     Local,
 }
@@ -71,7 +71,7 @@ pub enum Needs {
     Level(Level),
     /// The operator role without job patterns, because the call affects all jobs.
     EveryJob,
-    Member(Role),
+    Member(MemberRole),
     /// The certificate of any worker or site of the cluster.
     Machine,
 }
@@ -102,7 +102,7 @@ impl Caller {
             (Right::Person(level), Needs::Level(least)) => level >= least,
             (Right::Person(level), Needs::EveryJob) => level >= Level::Operator && self.jobs.is_empty(),
             (Right::Member(role), Needs::Member(needed)) => role == needed,
-            (Right::Member(role), Needs::Machine) => role != Role::Coordinator,
+            (Right::Member(role), Needs::Machine) => role != MemberRole::Coordinator,
             (Right::Nobody | Right::Member(_), _) | (Right::Person(_), Needs::Member(_) | Needs::Machine) => false,
         };
         if allowed {
@@ -138,8 +138,8 @@ mod tests {
         Needs::Level(Level::Operator),
         Needs::EveryJob,
         Needs::Level(Level::Admin),
-        Needs::Member(Role::Worker),
-        Needs::Member(Role::Site),
+        Needs::Member(MemberRole::Worker),
+        Needs::Member(MemberRole::Site),
         Needs::Machine,
     ];
 
@@ -161,8 +161,8 @@ mod tests {
             (caller(Right::Person(Level::Operator), &[]), "xxxx...."),
             (caller(Right::Person(Level::Operator), &["a/*"]), "xxx....."),
             (caller(Right::Person(Level::Admin), &[]), "xxxxx..."),
-            (caller(Right::Member(Role::Worker), &[]), "x....x.x"),
-            (caller(Right::Member(Role::Site), &[]), "x.....xx"),
+            (caller(Right::Member(MemberRole::Worker), &[]), "x....x.x"),
+            (caller(Right::Member(MemberRole::Site), &[]), "x.....xx"),
             (Caller::local("local"), "xxxxxxxx"),
         ] {
             let found: String = NEEDS.iter().map(|needs| if who.may(*needs).is_ok() { 'x' } else { '.' }).collect();

@@ -2,14 +2,14 @@
 //! permission next to their path, in `api/http/routes.rs`.
 
 use super::{Level, Needs};
-use ef_tls::Role;
+use ef_tls::MemberRole;
 
 pub(super) const CALLS: &[(Needs, &[&str])] = &[
     // These methods check the token, certificate or key themselves.
     (Needs::Nothing, &["/edgeflow.access.v1.Access/Enrol", "/edgeflow.access.v1.Access/WhoAmI"]),
-    (Needs::Member(Role::Worker), &["/edgeflow.agent.v1.Agents/Session"]),
-    (Needs::Member(Role::Site), &["/edgeflow.control.v1.Sites/Link", "/edgeflow.control.v1.Sites/Plan"]),
-    (Needs::Member(Role::Site), &["/edgeflow.control.v1.SiteModels/Follow", "/edgeflow.control.v1.SiteModels/Fetch"]),
+    (Needs::Member(MemberRole::Worker), &["/edgeflow.agent.v1.Agents/Session"]),
+    (Needs::Member(MemberRole::Site), &["/edgeflow.control.v1.Sites/Link", "/edgeflow.control.v1.Sites/Plan"]),
+    (Needs::Member(MemberRole::Site), &["/edgeflow.control.v1.SiteModels/Follow", "/edgeflow.control.v1.SiteModels/Fetch"]),
     // Carries rows from sites and from local workers to the next tier.
     (Needs::Machine, &["/edgeflow.bridge.v1.Bridge/Link"]),
     (

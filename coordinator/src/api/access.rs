@@ -12,7 +12,7 @@ use ef_proto::error::{ErrorCode, Error};
 use ef_proto::placement::{Tier, check_site};
 use ef_proto::wire::generated::access::access_server;
 use ef_proto::wire::generated::access::{self as wire, *};
-use ef_tls::{Role, Secret, Token as Text, check_public_key, fingerprint};
+use ef_tls::{MemberRole, TokenSecret, AccessToken as Text, check_public_key, fingerprint};
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -63,14 +63,14 @@ impl Access {
     }
 }
 
-fn role(text: &str) -> std::result::Result<Role, Error> {
-    let known = Role::parse(text).filter(|role| *role != Role::Coordinator);
+fn role(text: &str) -> std::result::Result<MemberRole, Error> {
+    let known = MemberRole::parse(text).filter(|role| *role != MemberRole::Coordinator);
     known.ok_or_else(|| Error::invalid(format!("`{text}` cannot join; worker and site can")))
 }
 
-fn check_member(role: Role, name: &str) -> std::result::Result<(), Error> {
+fn check_member(role: MemberRole, name: &str) -> std::result::Result<(), Error> {
     match role {
-        Role::Site => check_site(name).map_err(Error::invalid),
+        MemberRole::Site => check_site(name).map_err(Error::invalid),
         _ => check_name(name),
     }
 }
@@ -132,7 +132,7 @@ impl access_server::Access for Access {
         let CreateTokenRequest { role: named, tier, site, uses, lifetime_ms, name, jobs } = request;
         limits::name("name", &name)?;
         limits::name("site", &site)?;
-        let grants = match (Level::parse(&named), Role::parse(&named)) {
+        let grants = match (Level::parse(&named), MemberRole::parse(&named)) {
             (Some(level), _) => {
                 if name.is_empty() {
                     return Err(Error::invalid(
@@ -156,7 +156,7 @@ impl access_server::Access for Access {
                 }
                 Grants::Call { name, level, jobs }
             }
-            (None, Some(role @ (Role::Worker | Role::Site))) => {
+            (None, Some(role @ (MemberRole::Worker | MemberRole::Site))) => {
                 // Fails with externally issued certificates: without the built-in authority, machines cannot join by token.
                 security.old_root()?;
                 let unknown =
@@ -169,7 +169,7 @@ impl access_server::Access for Access {
                 return Err(Error::invalid(message).into());
             }
         };
-        let secret = Secret::new()?;
+        let secret = TokenSecret::new()?;
         let (hash, at_ms) = (secret.hash().to_string(), security.now_ms());
         let create = Ask::CreateToken { grants, hash, uses, lifetime_ms, at_ms };
         let token = ask!(handle, create, Answer::Token(token) => token)?;

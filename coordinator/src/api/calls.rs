@@ -2,7 +2,7 @@
 
 use super::{lock, now_ms};
 use crate::insight::cluster::Refused;
-use ef_tls::Peer;
+use ef_tls::PeerInfo;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -31,7 +31,7 @@ impl Calls {
     }
 
     /// Records a call that was refused for an invalid token or certificate.
-    pub fn refuse(&self, peer: Option<&Peer>, reason: &str) {
+    pub fn refuse(&self, peer: Option<&PeerInfo>, reason: &str) {
         let from = peer.and_then(|peer| peer.address).map(|address| address.ip().to_string()).unwrap_or_default();
         let mut refused = lock(&self.refused);
         let reason = reason.chars().take(REASON_CHARS_MAX).collect();

@@ -7,7 +7,7 @@ use crate::leader::{Handle, Request, Response};
 use crate::meta::access::member_id;
 use crate::security::Security;
 use ef_proto::error::{ErrorCode, Error};
-use ef_tls::{Fingerprint, How, Identity, Peer, Token};
+use ef_tls::{Fingerprint, PeerTransport, MemberIdentity, PeerInfo, AccessToken};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -47,7 +47,7 @@ impl Gate {
     }
 
     /// Identifies the caller and returns it if it has the required permission.
-    pub async fn admit(&self, peer: Option<&Peer>, headers: &HeaderMap, needs: Needs) -> Result<Caller, Refused> {
+    pub async fn admit(&self, peer: Option<&PeerInfo>, headers: &HeaderMap, needs: Needs) -> Result<Caller, Refused> {
         let admitted = match self.identify(peer, headers, needs).await {
             Ok(caller) => match caller.may(needs) {
                 Ok(()) => Ok(caller),
@@ -75,24 +75,24 @@ impl Gate {
         }
     }
 
-    async fn identify(&self, peer: Option<&Peer>, headers: &HeaderMap, needs: Needs) -> Result<Caller, Error> {
+    async fn identify(&self, peer: Option<&PeerInfo>, headers: &HeaderMap, needs: Needs) -> Result<Caller, Error> {
         match peer.map(|peer| &peer.how) {
-            Some(How::Socket) => return Ok(Caller::local("the owner of the data directory")),
-            None | Some(How::Plain) if self.security.is_none() => return Ok(Caller::local("a local user")),
+            Some(PeerTransport::Socket) => return Ok(Caller::local("the owner of the data directory")),
+            None | Some(PeerTransport::Plain) if self.security.is_none() => return Ok(Caller::local("a local user")),
             _ => {}
         }
         if let Some(token) = headers.get(header::AUTHORIZATION) {
             let token = token.to_str().ok().and_then(|text| text.split_once(' '));
             let token = token.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")).map(|(_, token)| token);
             let wrong = || Error::new(ErrorCode::Denied, "the header `authorization` is not `Bearer TOKEN`");
-            let Token { id, secret, .. } = Token::parse(token.ok_or_else(wrong)?)?;
+            let AccessToken { id, secret, .. } = AccessToken::parse(token.ok_or_else(wrong)?)?;
             let at_ms = self.security.as_ref().map_or(0, |security| security.now_ms());
             let request = Request::Authenticate { token: id, hash: secret.hash().to_string(), at_ms };
             return super::ask::ask!(self.handle, request, Response::Caller(caller) => caller);
         }
         let address = peer.and_then(|peer| peer.address).map(|address| address.ip().to_string());
         let unknown = Caller { name: address.unwrap_or_default(), right: Right::Nobody, ..Caller::local("") };
-        let Some(Peer { how: How::Tls(Some(member)), key, .. }) = peer else { return Ok(unknown) };
+        let Some(PeerInfo { how: PeerTransport::Tls(Some(member)), key, .. }) = peer else { return Ok(unknown) };
         match self.recognise(member, *key).await {
             Ok(proof) => Ok(Caller { right: Right::Member(member.role), proof, ..Caller::local(&member.name) }),
             // An invalid certificate must not prevent a machine from joining with a token.
@@ -102,7 +102,7 @@ impl Gate {
     }
 
     /// Asks the leader whether the certificate, which TLS has already verified, is still valid for this member.
-    async fn recognise(&self, member: &Identity, key: Option<Fingerprint>) -> Result<String, Error> {
+    async fn recognise(&self, member: &MemberIdentity, key: Option<Fingerprint>) -> Result<String, Error> {
         let proof = key.map(|key| key.to_string()).unwrap_or_default();
         let Some(security) = &self.security else { return Ok(proof) };
         let own = security.current.get().identity.as_ref().map(|own| own.cluster.clone());
@@ -161,14 +161,14 @@ where
                 }
                 // This status code lets newer clients detect that the method does not exist yet.
                 let needs = needs(path).ok_or_else(|| Status::unimplemented(format!("there is no method `{path}`")))?;
-                gate.admit(parts.extensions.get::<Peer>(), &parts.headers, needs).await.map_err(Status::from)
+                gate.admit(parts.extensions.get::<PeerInfo>(), &parts.headers, needs).await.map_err(Status::from)
             };
             match admitted.await {
                 Ok(caller) => {
                     let id = http::HeaderValue::from_str(&caller.call);
                     // A joining machine sends its token in the message, so a refusal only shows in the response.
                     let joins =
-                        parts.extensions.get::<Peer>().filter(|_| parts.uri.path().ends_with("/Enrol")).cloned();
+                        parts.extensions.get::<PeerInfo>().filter(|_| parts.uri.path().ends_with("/Enrol")).cloned();
                     parts.extensions.insert(Arc::new(caller));
                     let mut answer = inner.call(http::Request::from_parts(parts, body)).await?;
                     let status = joins.as_ref().and_then(|_| Status::from_header_map(answer.headers()));

@@ -37,7 +37,7 @@ use ef_proto::wire::generated::control::control_server::ControlServer;
 use ef_proto::wire::generated::control::insight_server::InsightServer;
 use ef_proto::wire::generated::control::models_server::ModelsServer;
 use ef_proto::wire::generated::control::site_models_server::SiteModelsServer;
-use ef_tls::{Protocol, Stream, accept};
+use ef_tls::{AlpnProtocol, AcceptedStream, accept};
 use guard::Gate;
 use http::router;
 use std::future::{Future, IntoFuture};
@@ -201,19 +201,19 @@ pub async fn serve(
         let gate = Gate::new(handle.clone(), security.cloned(), calls.clone());
         Ok::<_, Error>((address, gate, security.map(|security| (security.current.clone(), protocol))))
     };
-    let (_, gate, tls) = guarded(&listen, Protocol::Grpc)?;
+    let (_, gate, tls) = guarded(&listen, AlpnProtocol::Grpc)?;
     let incoming = TcpIncoming::from(listen).with_nodelay(Some(true));
     let services = grpc(gate.clone(), &rim, closing.clone(), KEEPALIVE);
     let grpc_server = services.serve_with_incoming_shutdown(accept(incoming, tls), closed(closing.clone()));
     let mut servers: JoinSet<Result<(), Error>> = JoinSet::new();
     servers.spawn(async move { grpc_server.await.map_err(|e| gone("gRPC", &e)) });
     if let Some(socket) = socket {
-        let incoming = UnixListenerStream::new(socket).map(|stream| stream.map(Stream::from));
+        let incoming = UnixListenerStream::new(socket).map(|stream| stream.map(AcceptedStream::from));
         let services = grpc(gate, &rim, closing.clone(), KEEPALIVE);
         let server = services.serve_with_incoming_shutdown(incoming, closed(closing.clone()));
         servers.spawn(async move { server.await.map_err(|e| gone("local", &e)) });
     }
-    let (address, gate, tls) = guarded(&http, Protocol::Http)?;
+    let (address, gate, tls) = guarded(&http, AlpnProtocol::Http)?;
     tracing::info!("the web UI is at http{}://{address}/", if tls.is_some() { "s" } else { "" });
     // These background tasks are aborted when the set is dropped.
     let mut beside = JoinSet::new();

@@ -10,7 +10,7 @@ use ef_proto::error::{ErrorCode, Error};
 use ef_proto::model::{ModelReference, check_name};
 use ef_proto::wire::generated::control::*;
 use ef_registry::{FILE_BYTES_MAX, PART_BYTES, ModelRegistry};
-use ef_tls::Role;
+use ef_tls::MemberRole;
 use prost::Message;
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -221,7 +221,7 @@ async fn follow(
             report = reports.message() => {
                 let Some(mut report) = report? else { return Ok(()) };
                 if site.is_empty() {
-                    site.clone_from(if caller.right == Right::Member(Role::Site) { &caller.name } else { &report.site });
+                    site.clone_from(if caller.right == Right::Member(MemberRole::Site) { &caller.name } else { &report.site });
                     ef_proto::placement::check_site(site).map_err(Error::invalid)?;
                 }
                 report.site.clone_from(site);

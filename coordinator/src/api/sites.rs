@@ -13,7 +13,7 @@ use ef_proto::wire::generated::control::site_order::Body as Order;
 use ef_proto::wire::generated::control::site_report::Body as Report;
 use ef_proto::wire::generated::control::sites_server::SitesServer;
 use ef_proto::wire::generated::control::*;
-use ef_tls::{Fingerprint, Peer, ROOT_KEY, Role};
+use ef_tls::{Fingerprint, PeerInfo, ROOT_KEY, MemberRole};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -58,7 +58,7 @@ impl sites_server::Sites for Sites {
         let mut signs = self.signs.clone();
         let root = *signs.borrow_and_update();
         let session = Session { handle: guard::by(&self.handle, request.extensions()), out };
-        let address = request.extensions().get::<Peer>().and_then(|peer| peer.address);
+        let address = request.extensions().get::<PeerInfo>().and_then(|peer| peer.address);
         let from = address.map_or_else(|| "an unknown address".into(), |address| address.to_string());
         let closing = closed(self.closing.clone());
         // Use a separate task, so that the leader learns of the stream's end even if the call is dropped.
@@ -142,7 +142,7 @@ impl Session {
             return Err(Error::invalid("the first report must be a Hello"));
         };
         let caller = self.handle.caller();
-        if caller.right == Right::Member(Role::Site) {
+        if caller.right == Right::Member(MemberRole::Site) {
             if !hello.site.is_empty() && hello.site != caller.name {
                 let message = format!("its certificate is for site `{}`, not for `{}`", caller.name, hello.site);
                 return Err(Error::new(ErrorCode::Denied, message));

@@ -11,7 +11,7 @@ use ef_proto::model::{ModelReference, ServedModel};
 use ef_proto::rpc::{SinkBacklog, WorkerHello, CoordinatorMessage, WorkerMessage};
 use ef_proto::wire::generated::access::{self, Token};
 use ef_proto::wire::generated::control::*;
-use ef_tls::Role;
+use ef_tls::MemberRole;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -149,7 +149,7 @@ pub enum Request {
         at_ms: u64,
     },
     RevokeMember {
-        role: Role,
+        role: MemberRole,
         name: String,
         /// Also revoke a member that never enrolled, because its certificate was issued externally.
         unknown: bool,

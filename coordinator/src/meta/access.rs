@@ -5,7 +5,7 @@
 use crate::access::Level;
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::placement::{Tier, fits};
-use ef_tls::Role;
+use ef_tls::MemberRole;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -45,7 +45,7 @@ pub struct Token {
 #[serde(rename_all = "snake_case")]
 pub enum Grants {
     Join {
-        role: Role,
+        role: MemberRole,
         tier: Option<Tier>,
         /// A pattern of site names. Empty allows any site.
         site: String,
@@ -60,7 +60,7 @@ pub enum Grants {
 /// A machine that has a certificate of the cluster.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Member {
-    pub role: Role,
+    pub role: MemberRole,
     pub name: String,
     pub tier: Option<Tier>,
     pub site: String,
@@ -101,7 +101,7 @@ impl Member {
     }
 
     /// A revoked member with an externally issued certificate, whose expiry is unknown.
-    pub fn revoked(role: Role, name: String, now_ms: u64) -> Member {
+    pub fn revoked(role: MemberRole, name: String, now_ms: u64) -> Member {
         Member {
             role,
             name,
@@ -145,7 +145,7 @@ impl Member {
     }
 }
 
-pub fn member_id(role: Role, name: &str) -> String {
+pub fn member_id(role: MemberRole, name: &str) -> String {
     format!("{}/{name}", role.name())
 }
 
@@ -295,7 +295,7 @@ mod tests {
         Token {
             id: id.into(),
             hash: format!("hash of {id}"),
-            grants: Grants::Join { role: Role::Worker, tier: None, site: String::new() },
+            grants: Grants::Join { role: MemberRole::Worker, tier: None, site: String::new() },
             created_by: "anna".into(),
             created_at_ms: 0,
             expires_at_ms: DAY,
@@ -307,7 +307,7 @@ mod tests {
 
     fn member(name: &str, key: &str, token: &str, now: u64) -> Member {
         Member {
-            role: Role::Worker,
+            role: MemberRole::Worker,
             name: name.into(),
             tier: Some(Tier::Gateway),
             site: "plant-a/*".into(),

@@ -5,7 +5,7 @@ use super::{Job, Meta, Text};
 use ef_proto::ids::{JobId, OperatorId};
 use ef_proto::placement::{PlacementConstraint, Tier, is_within};
 use ef_proto::wire::generated::control::{SiteJob, SiteRevision, SiteWanted};
-use ef_tls::Role;
+use ef_tls::MemberRole;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -195,7 +195,7 @@ impl Meta {
 
     pub(super) fn delete_site(&mut self, name: String, at_ms: u64) {
         let Some(site) = self.sites.remove(&name) else { return };
-        if let Some(member) = self.access.members.get_mut(&member_id(Role::Site, &name)) {
+        if let Some(member) = self.access.members.get_mut(&member_id(MemberRole::Site, &name)) {
             member.revoked = true;
         }
         for job in self.jobs.values_mut() {

@@ -9,7 +9,7 @@ use crate::leader::{Handle, Request, Response};
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::JobId;
 use ef_proto::wire::generated::control::{CancelJobRequest, Site, SiteBelow, StopJobRequest};
-use ef_tls::member::Clocks;
+use ef_tls::member::RenewalClocks;
 use ef_tls::write_private;
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -27,7 +27,7 @@ const EVENTS: usize = 16;
 
 /// Runs the jobs that the parent requests until the returned tasks are dropped. `up` holds the connection to the parent
 /// while that is reachable.
-pub fn start(parent: Parent, handle: &Handle, clocks: Clocks, up: watch::Sender<Option<Above>>) -> JoinSet<()> {
+pub fn start(parent: Parent, handle: &Handle, clocks: RenewalClocks, up: watch::Sender<Option<Above>>) -> JoinSet<()> {
     let path = parent.directory.join(WANTED);
     let steward = Steward::new(&parent.site, load(&path));
     let program = parent.program.clone();

@@ -14,8 +14,8 @@ use ef_proto::wire::generated::control::site_order::Body as Order;
 use ef_proto::wire::generated::control::site_report::Body;
 use ef_proto::wire::generated::control::sites_client::SitesClient;
 use ef_proto::wire::generated::control::{SiteHello, SiteOrder, SiteReport, SiteState};
-use ef_tls::member::{Clocks, Member};
-use ef_tls::{Heard, ROOT_KEY, Way, speaks_tls};
+use ef_tls::member::{RenewalClocks, MemberHandle};
+use ef_tls::{ReceivedBytes, ROOT_KEY, ClientTransport, speaks_tls};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::collections::BTreeMap;
@@ -48,7 +48,7 @@ const ORDER_BYTES_MAX: usize = 32 << 20;
 
 pub(super) struct Link {
     pub parent: Parent,
-    pub clocks: Clocks,
+    pub clocks: RenewalClocks,
     pub events: mpsc::Sender<Event>,
     /// The site's state reports. Only the latest one is sent.
     pub reports: watch::Receiver<Option<SiteState>>,
@@ -94,7 +94,7 @@ impl Link {
     }
 
     /// Runs one connection until it ends, and returns the reason.
-    async fn session(&mut self, url: &str, member: Option<&Member>, welcomed: &mut bool) -> Error {
+    async fn session(&mut self, url: &str, member: Option<&MemberHandle>, welcomed: &mut bool) -> Error {
         // Subscribe before reading the certificate, so that no replacement is missed.
         let mut changes = member.map(|member| member.current().changes());
         let replaced = async {
@@ -111,10 +111,10 @@ impl Link {
         }
     }
 
-    async fn talk(&mut self, url: &str, member: Option<&Member>, welcomed: &mut bool) -> Result<(), Error> {
+    async fn talk(&mut self, url: &str, member: Option<&MemberHandle>, welcomed: &mut bool) -> Result<(), Error> {
         let broken = |e: tonic::transport::Error| unavailable(&causes(&e));
         let endpoint = Endpoint::from_shared(url.to_string()).map_err(broken)?;
-        let (endpoint, way) = (endpoint.connect_timeout(CONNECT), member.map_or(Way::Plain, Member::way));
+        let (endpoint, way) = (endpoint.connect_timeout(CONNECT), member.map_or(ClientTransport::Plain, MemberHandle::way));
         let connected = timeout(CONNECT, way.connect_heard(&endpoint, ARRIVAL)).await;
         let (channel, heard) = connected.map_err(|_| silent(CONNECT))?.map_err(broken)?;
         let (reports, sent) = mpsc::channel(REPORTS);
@@ -182,7 +182,7 @@ impl Link {
 }
 
 /// Waits until the parent is silent and does not answer a probe either.
-async fn lost(heard: &Heard, channel: Channel) {
+async fn lost(heard: &ReceivedBytes, channel: Channel) {
     loop {
         heard.silent_for(SILENCE).await;
         // Any response, even an error, shows that the parent is alive.

@@ -5,8 +5,8 @@ use super::driver::{change_wanted, has_jobs};
 use super::program::Program;
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::placement::{Tier, check_site};
-use ef_tls::member::{self, Clocks, Keeper, Kept, Member, Newcomer, Reach, passes};
-use ef_tls::{Current, Files, Role, Token, write_private};
+use ef_tls::member::{self, RenewalClocks, CertificateRenewer, StoredIdentity, MemberHandle, Enrolment, CoordinatorFlags, passes};
+use ef_tls::{ReloadableCredentials, TlsFiles, MemberRole, AccessToken, write_private};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -24,7 +24,7 @@ pub struct Given {
     pub tier: Option<Tier>,
     pub labels: BTreeMap<String, String>,
     /// The coordinator's externally issued certificate, which may also authenticate it to the parent.
-    pub files: Option<Files>,
+    pub files: Option<TlsFiles>,
     pub insecure: bool,
 }
 
@@ -49,11 +49,11 @@ enum Access {
     /// No TLS: the parent trusts the name that the site reports.
     Plain,
     /// A certificate from the parent's authority, which is renewed automatically.
-    Kept(Box<Kept>),
+    Kept(Box<StoredIdentity>),
     /// An externally issued certificate.
-    Files(Files, Current),
+    Files(TlsFiles, ReloadableCredentials),
     /// The site has a join token, and the parent has not answered yet.
-    Joining(Box<Kept>, Token),
+    Joining(Box<StoredIdentity>, AccessToken),
 }
 
 /// The contents of `site.json`: the site's identity at its last start.
@@ -71,7 +71,7 @@ impl Given {
     /// fail immediately; an unreachable parent is not waited for.
     pub async fn settle(self, data_dir: &Path, boot: u64) -> Result<Option<Parent>, Error> {
         let directory = data_dir.join("parent");
-        let mut kept = Kept::load(&directory)?;
+        let mut kept = StoredIdentity::load(&directory)?;
         if self.parent.is_empty() && kept.coordinator.is_empty() {
             return match self.join {
                 Some(_) => Err(Error::invalid("--join is for a site: name its parent coordinator with --parent URL")),
@@ -95,8 +95,8 @@ impl Given {
         let urls = if self.parent.is_empty() { &kept.coordinator } else { &self.parent };
         let plain = urls.iter().any(|url| url.starts_with("http:"));
         let files = self.files.clone().filter(|_| !plain && self.join.is_none() && !kept.is_member());
-        let reach = Reach {
-            role: Role::Site,
+        let reach = CoordinatorFlags {
+            role: MemberRole::Site,
             flag: "--parent",
             coordinators: &self.parent,
             join: self.join.as_deref(),
@@ -110,13 +110,13 @@ impl Given {
         let access = match files {
             _ if urls[0].starts_with("http:") => Access::Plain,
             Some(files) => {
-                let current = Current::new(files.read()?)?;
-                check_name(&member::identity(&current, Role::Site)?.name, &site)?;
+                let current = ReloadableCredentials::new(files.read()?)?;
+                check_name(&member::identity(&current, MemberRole::Site)?.name, &site)?;
                 Access::Files(files, current)
             }
             None => join(&directory, &mut kept, &urls, &site, token).await?,
         };
-        let tier = kept.tier(Role::Site, self.tier)?.or(known.tier).unwrap_or(Tier::Gateway);
+        let tier = kept.tier(MemberRole::Site, self.tier)?.or(known.tier).unwrap_or(Tier::Gateway);
         let labels = if self.labels.is_empty() { known.labels } else { self.labels };
         Site { site: site.clone(), tier: Some(tier), labels: labels.clone(), boot }.save(&directory)?;
         if kept.coordinator != urls {
@@ -129,13 +129,13 @@ impl Given {
 
 async fn join(
     directory: &Path,
-    kept: &mut Kept,
+    kept: &mut StoredIdentity,
     urls: &[String],
     site: &str,
-    token: Option<Token>,
+    token: Option<AccessToken>,
 ) -> Result<Access, Error> {
     if let Some(token) = token.filter(|token| !kept.is_member() || token.id != kept.token) {
-        let newcomer = Newcomer { directory, role: Role::Site, name: site, urls, token: &token };
+        let newcomer = Enrolment { directory, role: MemberRole::Site, name: site, urls, token: &token };
         match newcomer.join_now(kept).await {
             Ok(()) => {}
             // The existing certificate may still be valid; if not, connecting will fail.
@@ -148,7 +148,7 @@ async fn join(
             Err(error) => return Err(error),
         }
     }
-    check_name(&kept.identity(Role::Site)?.name, site)?;
+    check_name(&kept.identity(MemberRole::Site)?.name, site)?;
     Ok(Access::Kept(Box::new(kept.clone())))
 }
 
@@ -174,25 +174,25 @@ impl Parent {
 
     /// Returns the site's credentials, or None without TLS. Joins first if that is still pending. An error is the
     /// parent's rejection.
-    pub(super) async fn member(&mut self, clocks: &Clocks) -> Result<Option<Member>, Error> {
+    pub(super) async fn member(&mut self, clocks: &RenewalClocks) -> Result<Option<MemberHandle>, Error> {
         let (directory, name) = (self.directory.clone(), self.site.clone());
         let kept = match std::mem::replace(&mut self.access, Access::Plain) {
             Access::Plain => return Ok(None),
             Access::Files(files, current) => {
                 tokio::spawn(files.follow(current.clone(), member::is_same, Arc::default()));
-                return Ok(Some(Member::new(current)));
+                return Ok(Some(MemberHandle::new(current)));
             }
             Access::Joining(mut kept, token) => {
                 let newcomer =
-                    Newcomer { directory: &directory, role: Role::Site, name: &name, urls: &self.urls, token: &token };
+                    Enrolment { directory: &directory, role: MemberRole::Site, name: &name, urls: &self.urls, token: &token };
                 newcomer.join(&mut kept, clocks).await?;
                 kept
             }
             Access::Kept(kept) => kept,
         };
-        let member = Member::new(Current::new(kept.credentials.clone())?);
-        let (role, clocks) = (Role::Site, clocks.clone());
-        tokio::spawn(Keeper { directory, kept: *kept, role, name, member: member.clone(), clocks }.run());
+        let member = MemberHandle::new(ReloadableCredentials::new(kept.credentials.clone())?);
+        let (role, clocks) = (MemberRole::Site, clocks.clone());
+        tokio::spawn(CertificateRenewer { directory, kept: *kept, role, name, member: member.clone(), clocks }.run());
         Ok(Some(member))
     }
 }

@@ -15,7 +15,7 @@ use ef_proto::placement::is_within;
 use ef_proto::wire::generated::bridge::bridge_client::BridgeClient;
 use ef_proto::wire::generated::bridge::up::Body;
 use ef_proto::wire::generated::bridge::{Down, Hello, Up, bridge_server};
-use ef_tls::{Role, Way};
+use ef_tls::{MemberRole, ClientTransport};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
@@ -35,7 +35,7 @@ const KEEPALIVE_EVERY: Duration = Duration::from_secs(10);
 /// The current connection to the parent.
 #[derive(Clone)]
 pub struct Above {
-    pub way: Way,
+    pub way: ClientTransport,
     pub url: String,
     pub channel: Channel,
     /// One permit for each stream that the channel may carry in addition to the control link.
@@ -70,7 +70,7 @@ type Answers = mpsc::Sender<Result<Down, Status>>;
 pub struct Relay {
     handle: Handle,
     /// The connection to the sources of the worker in this process.
-    local: Option<Way>,
+    local: Option<ClientTransport>,
     /// Provides the certificate for connecting to workers. None without TLS.
     security: Option<Arc<Security>>,
     /// The connection to the parent. None while the parent is unreachable.
@@ -80,7 +80,7 @@ pub struct Relay {
 impl Relay {
     pub fn new(
         handle: Handle,
-        local: Option<Way>,
+        local: Option<ClientTransport>,
         security: Option<Arc<Security>>,
         up: watch::Receiver<Option<Above>>,
     ) -> Relay {
@@ -129,12 +129,12 @@ impl Relay {
 
     /// Waits until the calling site's certificate is revoked.
     async fn revoked(&self, caller: Option<&Caller>) -> Status {
-        let Some(Caller { right: Right::Member(Role::Site), name, .. }) = caller else {
+        let Some(Caller { right: Right::Member(MemberRole::Site), name, .. }) = caller else {
             return std::future::pending().await;
         };
         loop {
             sleep(LOOK).await;
-            let request = Ask::Recognise { id: member_id(Role::Site, name), key: None };
+            let request = Ask::Recognise { id: member_id(MemberRole::Site, name), key: None };
             if let Err(error) = self.handle.call(request).await
                 && error.code == ErrorCode::Denied
             {
@@ -150,7 +150,7 @@ impl Relay {
                 (self.local.clone().ok_or_else(none)?, "http://worker".into())
             }
             Answer::Source(SourceAt::Worker(address)) => {
-                let way = self.security.as_ref().map_or(Way::Plain, |security| security.current.way(Role::Worker));
+                let way = self.security.as_ref().map_or(ClientTransport::Plain, |security| security.current.way(MemberRole::Worker));
                 (way, format!("http://{address}"))
             }
             Answer::Source(SourceAt::Above) => return self.above().await,
@@ -172,7 +172,7 @@ impl Relay {
     }
 }
 
-async fn dial(way: &Way, url: &str, keepalive: Option<Duration>) -> Result<Channel, Status> {
+async fn dial(way: &ClientTransport, url: &str, keepalive: Option<Duration>) -> Result<Channel, Status> {
     let failed = |why: String| Status::unavailable(format!("cannot reach {url}: {why}"));
     let endpoint = Endpoint::from_shared(url.to_string()).map_err(|e| failed(causes(&e)))?;
     let mut endpoint = endpoint.connect_timeout(PATIENCE).tcp_nodelay(true);
@@ -189,7 +189,7 @@ fn check(message: &Up, stream: &str, caller: Option<&Caller>) -> Result<(), Stat
     if hello.stream != stream {
         return Err(Status::invalid_argument("another stream needs another call"));
     }
-    let Some(Caller { right: Right::Member(Role::Site), name, .. }) = caller else { return Ok(()) };
+    let Some(Caller { right: Right::Member(MemberRole::Site), name, .. }) = caller else { return Ok(()) };
     match is_within(&hello.site, name) {
         true => Ok(()),
         false => {

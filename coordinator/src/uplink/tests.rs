@@ -15,8 +15,8 @@ use ef_proto::wire::generated::control::site_order::Body as Order;
 use ef_proto::wire::generated::control::site_report::Body as Report;
 use ef_proto::wire::generated::control::sites_server::{Sites, SitesServer};
 use ef_proto::wire::generated::control::*;
-use ef_tls::member::Clocks;
-use ef_tls::{Role, Way, inside};
+use ef_tls::member::RenewalClocks;
+use ef_tls::{MemberRole, ClientTransport, in_process};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -38,8 +38,8 @@ fn now_ms() -> u64 {
     std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("after 1970").as_millis() as u64
 }
 
-fn clocks() -> Clocks {
-    Clocks { wall: Arc::new(now_ms), steady: Arc::new(now_ms) }
+fn clocks() -> RenewalClocks {
+    RenewalClocks { wall: Arc::new(now_ms), steady: Arc::new(now_ms) }
 }
 
 /// A fake leader that accepts every job. A stream's name determines where it is read, at the latest in the top tier.
@@ -229,7 +229,7 @@ impl bridge_server::Bridge for Source {
 }
 
 /// A coordinator's relay, reached within this process.
-async fn relay(local: Option<Way>, up: Option<relay::Above>, caller: Option<Caller>) -> BridgeClient<Channel> {
+async fn relay(local: Option<ClientTransport>, up: Option<relay::Above>, caller: Option<Caller>) -> BridgeClient<Channel> {
     let (way, within) = inside();
     let (_, up) = watch::channel(up);
     let relay = Relay::new(leader(false).0, local, None, up);
@@ -241,7 +241,7 @@ async fn relay(local: Option<Way>, up: Option<relay::Above>, caller: Option<Call
     });
     tokio::spawn(Server::builder().add_service(relay).serve_with_incoming(within));
     let endpoint = Endpoint::from_static("http://relay");
-    BridgeClient::new(Way::Inside(way).connect(&endpoint).await.expect("it is there"))
+    BridgeClient::new(ClientTransport::Inside(way).connect(&endpoint).await.expect("it is there"))
 }
 
 fn hello(stream: &str, site: &str) -> Up {
@@ -253,10 +253,10 @@ fn chunk(text: &'static str) -> Up {
     Up { body: Some(bridge::up::Body::Chunk(text.into())) }
 }
 
-async fn source() -> Way {
+async fn source() -> ClientTransport {
     let (way, within) = inside();
     tokio::spawn(Server::builder().add_service(BridgeServer::new(Source)).serve_with_incoming(within));
-    Way::Inside(way)
+    ClientTransport::Inside(way)
 }
 
 async fn open(client: &mut BridgeClient<Channel>) -> (mpsc::Sender<Up>, Streaming<Down>) {
@@ -276,7 +276,7 @@ async fn next(answers: &mut Streaming<Down>) -> Result<Option<u64>, Status> {
 #[tokio::test]
 async fn rows_pass_from_site_to_site_up_to_the_worker_that_reads_them() {
     // The cloud has a worker in its process; the caller is a region with a certificate.
-    let region = Caller { right: Right::Member(Role::Site), ..Caller::local("plant-a") };
+    let region = Caller { right: Right::Member(MemberRole::Site), ..Caller::local("plant-a") };
     let mut cloud = relay(Some(source().await), None, Some(region)).await;
     let (ups, mut answers) = open(&mut cloud).await;
     ups.send(hello("here/1", "plant-a/line-3")).await.expect("it listens");
@@ -302,7 +302,7 @@ async fn rows_pass_from_site_to_site_up_to_the_worker_that_reads_them() {
 async fn connected(address: SocketAddr, streams: usize) -> relay::Above {
     let url = format!("http://{address}");
     let channel = Endpoint::from_shared(url.clone()).expect("a URL").connect().await.expect("it is there");
-    relay::Above { way: Way::Plain, url, channel, room: Arc::new(Semaphore::new(streams)) }
+    relay::Above { way: ClientTransport::Plain, url, channel, room: Arc::new(Semaphore::new(streams)) }
 }
 
 #[tokio::test]
@@ -354,7 +354,7 @@ async fn streams_share_the_connection_to_the_parent_and_end_with_it() {
     let (way, within) = inside();
     let relay = BridgeServer::new(Relay::new(leader(false).0, None, None, connected_up));
     tokio::spawn(Server::builder().add_service(relay).serve_with_incoming(within));
-    let channel = Way::Inside(way).connect(&Endpoint::from_static("http://relay")).await.expect("it is there");
+    let channel = ClientTransport::Inside(way).connect(&Endpoint::from_static("http://relay")).await.expect("it is there");
     let mut site = BridgeClient::new(channel);
     let mut streams = Vec::new();
     // The third stream exceeds the shared connection's limit.
@@ -390,7 +390,7 @@ async fn message_waits_until_the_source_accepts_it() {
     }
     let (way, within) = inside();
     tokio::spawn(Server::builder().add_service(BridgeServer::new(Still)).serve_with_incoming(within));
-    let mut client = relay(Some(Way::Inside(way)), None, None).await;
+    let mut client = relay(Some(ClientTransport::Inside(way)), None, None).await;
     let (ups, _answers) = open(&mut client).await;
     ups.send(hello("here/1", "s")).await.expect("it listens");
     let taken = Arc::new(AtomicUsize::new(0));

@@ -11,7 +11,7 @@ use crate::access::{Caller, Right};
 use crate::leader::{Handle, Message, SessionId};
 use ef_proto::rpc::{CoordinatorMessage, WorkerMessage};
 use ef_proto::wire::generated::agent::{self as wire, agents_server};
-use ef_tls::{Fingerprint, Peer, ROOT_KEY};
+use ef_tls::{Fingerprint, PeerInfo, ROOT_KEY};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -58,7 +58,7 @@ impl agents_server::Agents for Agents {
         request: Request<Streaming<wire::Report>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
         let id = SessionId(self.sessions.fetch_add(1, Ordering::Relaxed) + 1);
-        let peer = request.extensions().get::<Peer>();
+        let peer = request.extensions().get::<PeerInfo>();
         let (heard, silence) = (peer.map(|peer| peer.heard.clone()), self.silence);
         let address = peer.and_then(|peer| peer.address);
         let from = address.map_or_else(|| "an unknown address".into(), |address| address.to_string());

@@ -16,7 +16,7 @@ use ef_proto::error::{ErrorCode, Error};
 use ef_proto::rpc::{WorkerHello, CoordinatorMessage, CoordinatorMessageBody, WorkerMessage};
 use ef_proto::wire::WireError;
 use ef_proto::wire::generated::agent as wire;
-use ef_tls::{Fingerprint, Heard};
+use ef_tls::{Fingerprint, ReceivedBytes};
 use std::error::Error as _;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -44,7 +44,7 @@ pub(super) struct Session {
     pub closing: watch::Receiver<bool>,
     pub signs: watch::Receiver<Option<Fingerprint>>,
     /// Tracks incoming traffic on the worker's connection. None if it is not tracked.
-    pub heard: Option<Heard>,
+    pub heard: Option<ReceivedBytes>,
     pub silence: Duration,
     /// The outgoing stream to the worker.
     pub out: mpsc::Sender<Result<wire::Order, Status>>,
@@ -126,7 +126,7 @@ impl Session {
 }
 
 /// Waits until a worker has been silent for too long, because it is frozen or its connection is half open.
-async fn silent(heard: Option<&Heard>, silence: Duration) {
+async fn silent(heard: Option<&ReceivedBytes>, silence: Duration) {
     match heard {
         Some(heard) => heard.silent_for(silence).await,
         None => std::future::pending().await,

@@ -1,7 +1,7 @@
 //! Accepts connections for a server. TLS handshakes run concurrently, and the server gets a connection only after a
 //! successful handshake, so a stalled handshake blocks no other.
 
-use crate::{Current, Protocol, Stream};
+use crate::{ReloadableCredentials, AlpnProtocol, AcceptedStream};
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -20,16 +20,16 @@ const HANDSHAKES_MAX: usize = 256;
 /// Maximum established connections that the server has not yet accepted.
 const READY: usize = 16;
 
-pub type Accepted = ReceiverStream<io::Result<Stream>>;
+pub type AcceptedConnections = ReceiverStream<io::Result<AcceptedStream>>;
 
 /// Accepts connections until the returned stream is dropped. Without `tls` they are passed on unchanged.
-pub fn accept(incoming: TcpIncoming, tls: Option<(Current, Protocol)>) -> Accepted {
+pub fn accept(incoming: TcpIncoming, tls: Option<(ReloadableCredentials, AlpnProtocol)>) -> AcceptedConnections {
     let (ready, accepted) = mpsc::channel(READY);
     tokio::spawn(run(incoming, tls, ready));
     ReceiverStream::new(accepted)
 }
 
-async fn run(mut incoming: TcpIncoming, tls: Option<(Current, Protocol)>, ready: mpsc::Sender<io::Result<Stream>>) {
+async fn run(mut incoming: TcpIncoming, tls: Option<(ReloadableCredentials, AlpnProtocol)>, ready: mpsc::Sender<io::Result<AcceptedStream>>) {
     let mut handshakes = JoinSet::new();
     loop {
         let taken = tokio::select! {
@@ -47,7 +47,7 @@ async fn run(mut incoming: TcpIncoming, tls: Option<(Current, Protocol)>, ready:
             None => return,
         };
         match &tls {
-            None => drop(ready.send(Ok(Stream::from(tcp))).await),
+            None => drop(ready.send(Ok(AcceptedStream::from(tcp))).await),
             Some((current, protocol)) => {
                 let acceptor = TlsAcceptor::from(current.get().server(*protocol));
                 handshakes.spawn(shake(acceptor, tcp, ready.clone()));
@@ -56,10 +56,10 @@ async fn run(mut incoming: TcpIncoming, tls: Option<(Current, Protocol)>, ready:
     }
 }
 
-async fn shake(acceptor: TlsAcceptor, tcp: TcpStream, ready: mpsc::Sender<io::Result<Stream>>) {
+async fn shake(acceptor: TlsAcceptor, tcp: TcpStream, ready: mpsc::Sender<io::Result<AcceptedStream>>) {
     let from = tcp.peer_addr().ok();
     let reason = match tokio::time::timeout(HANDSHAKE, acceptor.accept(tcp)).await {
-        Ok(Ok(stream)) => return drop(ready.send(Ok(Stream::from(stream))).await),
+        Ok(Ok(stream)) => return drop(ready.send(Ok(AcceptedStream::from(stream))).await),
         Ok(Err(error)) => error.to_string(),
         Err(_) => format!("no answer within {} s", HANDSHAKE.as_secs()),
     };

@@ -5,7 +5,7 @@
 //! the new one, and learns the new root when it renews its own certificate. Once all have renewed, the old root is no
 //! longer trusted, but its cross-signature remains for members that have been offline.
 
-use crate::{Fingerprint, Identity, Key, fingerprint};
+use crate::{Fingerprint, MemberIdentity, MemberKeyPair, fingerprint};
 use ef_proto::error::{ErrorCode, Error};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
@@ -33,15 +33,15 @@ pub(crate) const PUBLIC_KEY_BYTES: usize = 65;
 
 /// The cluster's certificate authority. It is stored with its keys, in a file that only its owner may read.
 #[derive(Clone, Serialize, Deserialize)]
-pub struct Authority {
+pub struct CertificateAuthority {
     /// The cluster's id.
     pub cluster: String,
     /// The last root signs. Each earlier root has cross-signed its successor.
-    roots: Vec<Root>,
+    roots: Vec<RootCertificate>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-struct Root {
+struct RootCertificate {
     number: u32,
     made_at_ms: u64,
     key: String,
@@ -54,18 +54,18 @@ struct Root {
 }
 
 /// An issued certificate with its chain up to a root, in PEM.
-pub struct Issued {
+pub struct IssuedCertificate {
     pub certificate: String,
     pub expires_at_ms: u64,
 }
 
-impl Authority {
-    pub fn new(cluster: String, now_ms: u64) -> Result<Authority, Error> {
-        let first = Root::new(&cluster, 1, now_ms, None)?;
-        Ok(Authority { cluster, roots: vec![first] })
+impl CertificateAuthority {
+    pub fn new(cluster: String, now_ms: u64) -> Result<CertificateAuthority, Error> {
+        let first = RootCertificate::new(&cluster, 1, now_ms, None)?;
+        Ok(CertificateAuthority { cluster, roots: vec![first] })
     }
 
-    fn signing(&self) -> &Root {
+    fn signing(&self) -> &RootCertificate {
         self.roots.last().expect("an authority has a root")
     }
 
@@ -77,13 +77,13 @@ impl Authority {
     /// The fingerprint of the root that is being replaced, if any.
     pub fn old_root(&self) -> Result<Option<Fingerprint>, Error> {
         let old = self.roots.iter().rev().nth(1).filter(|root| !root.dropped);
-        old.map(Root::print).transpose()
+        old.map(RootCertificate::print).transpose()
     }
 
     /// The root that the next rotation discards. Members that know no newer root will be locked out.
     pub fn oldest_root(&self) -> Result<Option<Fingerprint>, Error> {
         let oldest = self.roots.first().filter(|_| self.roots.len() == ROOTS_MAX);
-        oldest.map(Root::print).transpose()
+        oldest.map(RootCertificate::print).transpose()
     }
 
     /// All roots that members trust, in PEM.
@@ -101,12 +101,12 @@ impl Authority {
     /// `life` after now, or after the root's creation if that is later.
     pub fn issue(
         &self,
-        identity: &Identity,
+        identity: &MemberIdentity,
         public_key: &[u8],
         hosts: &[String],
         now_ms: u64,
         life: Duration,
-    ) -> Result<Issued, Error> {
+    ) -> Result<IssuedCertificate, Error> {
         check_public_key(public_key)?;
         let failed = |e: rcgen::Error| Error::invalid(format!("no certificate can name `{}`: {e}", identity.name));
         let mut names = hosts.to_vec();
@@ -124,12 +124,12 @@ impl Authority {
         // certificate. Use `now` if it is earlier, because the clock may have been ahead when the root was created.
         let begins_at_ms = self.signing().made_at_ms.min(now_ms);
         (params.not_before, params.not_after) = (earlier(begins_at_ms), time(expires_at_ms));
-        let leaf = params.signed_by(&Point(public_key), &self.signing().issuer(&self.cluster)?).map_err(failed)?;
+        let leaf = params.signed_by(&MemberPublicKey(public_key), &self.signing().issuer(&self.cluster)?).map_err(failed)?;
         // The signing root comes last: see `pin`.
         let vouched = self.roots.iter().rev().filter_map(|root| root.vouched.as_ref());
         let rest = vouched.chain(self.roots.iter().map(|root| &root.certificate));
         let certificate = std::iter::once(leaf.pem()).chain(rest.cloned()).collect();
-        Ok(Issued { certificate, expires_at_ms })
+        Ok(IssuedCertificate { certificate, expires_at_ms })
     }
 
     /// Starts a root rotation: a new root signs from now on.
@@ -138,7 +138,7 @@ impl Authority {
             return Err(Error::new(ErrorCode::Conflict, "the root is being replaced already"));
         }
         let old = self.signing();
-        let new = Root::new(&self.cluster, old.number + 1, now_ms, Some(old))?;
+        let new = RootCertificate::new(&self.cluster, old.number + 1, now_ms, Some(old))?;
         if self.roots.len() == ROOTS_MAX {
             self.roots.remove(0);
             self.roots[0].vouched = None;
@@ -158,19 +158,19 @@ impl Authority {
     }
 }
 
-impl Root {
-    fn new(cluster: &str, number: u32, now_ms: u64, before: Option<&Root>) -> Result<Root, Error> {
+impl RootCertificate {
+    fn new(cluster: &str, number: u32, now_ms: u64, before: Option<&RootCertificate>) -> Result<RootCertificate, Error> {
         let failed = |e: rcgen::Error| Error::new(ErrorCode::Internal, format!("cannot make a root: {e}"));
-        let key = Key::new()?.pem();
+        let key = MemberKeyPair::new()?.pem();
         let pair = KeyPair::from_pem(&key).map_err(failed)?;
-        let mut params = Root::params(cluster, number, now_ms);
+        let mut params = RootCertificate::params(cluster, number, now_ms);
         params.serial_number = Some(serial()?);
         let certificate = params.self_signed(&pair).map_err(failed)?.pem();
         let vouched = match before {
             Some(before) => Some(params.signed_by(&pair, &before.issuer(cluster)?).map_err(failed)?.pem()),
             None => None,
         };
-        Ok(Root { number, made_at_ms: now_ms, key, certificate, vouched, dropped: false })
+        Ok(RootCertificate { number, made_at_ms: now_ms, key, certificate, vouched, dropped: false })
     }
 
     /// A root's certificate parameters. They must be deterministic, because the issuer is rebuilt from them and the key.
@@ -188,7 +188,7 @@ impl Root {
     fn issuer(&self, cluster: &str) -> Result<Issuer<'static, KeyPair>, Error> {
         let damaged = |e| Error::corrupt(format!("the key of root {} does not read back: {e}", self.number));
         let key = KeyPair::from_pem(&self.key).map_err(damaged)?;
-        Ok(Issuer::new(Root::params(cluster, self.number, self.made_at_ms), key))
+        Ok(Issuer::new(RootCertificate::params(cluster, self.number, self.made_at_ms), key))
     }
 
     fn print(&self) -> Result<Fingerprint, Error> {
@@ -216,9 +216,9 @@ pub fn check_public_key(key: &[u8]) -> Result<(), Error> {
 }
 
 /// The key of a member, of which only the public half is known here.
-struct Point<'a>(&'a [u8]);
+struct MemberPublicKey<'a>(&'a [u8]);
 
-impl PublicKeyData for Point<'_> {
+impl PublicKeyData for MemberPublicKey<'_> {
     fn der_bytes(&self) -> &[u8] {
         self.0
     }

@@ -14,7 +14,7 @@ use std::path::Path;
 
 /// A certificate, its key and the trusted roots. Debug output omits the key.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Credentials {
+pub struct TlsCredentials {
     /// The certificate, followed by the intermediates up to each root. Empty: the process does not authenticate.
     pub certificate: String,
     pub key: String,
@@ -30,21 +30,21 @@ pub struct Credentials {
     pub by_host: bool,
 }
 
-impl fmt::Debug for Credentials {
+impl fmt::Debug for TlsCredentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Credentials").field("expires_at_ms", &self.expires_at_ms).finish_non_exhaustive()
     }
 }
 
-impl Credentials {
+impl TlsCredentials {
     /// Loads externally managed files, written by cert-manager, Vault or a user.
-    pub fn from_files(certificate: &Path, key: &Path, roots: &Path) -> Result<Credentials, Error> {
+    pub fn from_files(certificate: &Path, key: &Path, roots: &Path) -> Result<TlsCredentials, Error> {
         let read = |path: &Path| {
             let failed = |e| Error::invalid(format!("cannot read {}: {e}", path.display()));
             std::fs::read_to_string(path).map_err(failed)
         };
         let (certificate, key, roots) = (read(certificate)?, read(key)?, read(roots)?);
-        Ok(Credentials { certificate, key, roots, by_host: true, ..Credentials::default() })
+        Ok(TlsCredentials { certificate, key, roots, by_host: true, ..TlsCredentials::default() })
     }
 
     /// When to renew: after half of the certificate's lifetime.
@@ -81,17 +81,17 @@ fn certificates(pem: &str, what: &str) -> Result<Vec<CertificateDer<'static>>, E
 }
 
 /// A key pair whose private key never leaves the machine that generated it.
-pub struct Key(rcgen::KeyPair);
+pub struct MemberKeyPair(rcgen::KeyPair);
 
-impl Key {
-    pub fn new() -> Result<Key, Error> {
+impl MemberKeyPair {
+    pub fn new() -> Result<MemberKeyPair, Error> {
         let failed = |e| Error::new(ErrorCode::Internal, format!("cannot make a key: {e}"));
-        rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map(Key).map_err(failed)
+        rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map(MemberKeyPair).map_err(failed)
     }
 
-    pub fn from_pem(pem: &str) -> Result<Key, Error> {
+    pub fn from_pem(pem: &str) -> Result<MemberKeyPair, Error> {
         rcgen::KeyPair::from_pem(pem)
-            .map(Key)
+            .map(MemberKeyPair)
             .map_err(|e| Error::corrupt(format!("a stored key does not read back: {e}")))
     }
 

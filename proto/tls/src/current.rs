@@ -1,8 +1,8 @@
 //! The active credentials of this process, which can be replaced at run time. Open connections are unaffected; new ones
 //! use the new certificate and roots. Unusable credentials are rejected.
 
-use crate::role::ByRole;
-use crate::{Credentials, Identity, Role, Way};
+use crate::role::RoleVerifier;
+use crate::{TlsCredentials, MemberIdentity, MemberRole, ClientTransport};
 use ef_proto::error::{ErrorCode, Error};
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::CryptoProvider;
@@ -16,57 +16,57 @@ use tokio::sync::watch;
 
 /// The application protocol of a listener (ALPN). A client that asks for another is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Protocol {
+pub enum AlpnProtocol {
     Grpc,
     Http,
 }
 
 #[derive(Debug)]
-pub struct InForce {
-    pub credentials: Credentials,
+pub struct ActiveTlsConfig {
+    pub credentials: TlsCredentials,
     /// `None` if the certificate names no member, as an externally issued one may not.
-    pub identity: Option<Identity>,
+    pub identity: Option<MemberIdentity>,
     grpc: Arc<ServerConfig>,
     http: Arc<ServerConfig>,
     /// Client configurations, indexed by the server's role.
-    clients: [Arc<ClientConfig>; Role::ALL.len()],
+    clients: [Arc<ClientConfig>; MemberRole::ALL.len()],
 }
 
 #[derive(Clone, Debug)]
-pub struct Current(Arc<watch::Sender<Arc<InForce>>>);
+pub struct ReloadableCredentials(Arc<watch::Sender<Arc<ActiveTlsConfig>>>);
 
-impl Current {
-    pub fn new(credentials: Credentials) -> Result<Current, Error> {
-        Ok(Current(Arc::new(watch::Sender::new(Arc::new(InForce::new(credentials)?)))))
+impl ReloadableCredentials {
+    pub fn new(credentials: TlsCredentials) -> Result<ReloadableCredentials, Error> {
+        Ok(ReloadableCredentials(Arc::new(watch::Sender::new(Arc::new(ActiveTlsConfig::new(credentials)?)))))
     }
 
     /// Replaces the credentials. On error, the old ones stay active.
-    pub fn replace(&self, credentials: Credentials) -> Result<(), Error> {
-        self.0.send_replace(Arc::new(InForce::new(credentials)?));
+    pub fn replace(&self, credentials: TlsCredentials) -> Result<(), Error> {
+        self.0.send_replace(Arc::new(ActiveTlsConfig::new(credentials)?));
         Ok(())
     }
 
-    pub fn get(&self) -> Arc<InForce> {
+    pub fn get(&self) -> Arc<ActiveTlsConfig> {
         self.0.borrow().clone()
     }
 
     /// Subscribes to replacements of the credentials.
-    pub fn changes(&self) -> watch::Receiver<Arc<InForce>> {
+    pub fn changes(&self) -> watch::Receiver<Arc<ActiveTlsConfig>> {
         self.0.subscribe()
     }
 
     /// How to connect to a server of this role with the current credentials.
-    pub fn way(&self, role: Role) -> Way {
+    pub fn way(&self, role: MemberRole) -> ClientTransport {
         let now = self.get();
         let name = (!now.credentials.by_host).then(|| role.server_name());
-        Way::Tls { config: now.clients[role as usize].clone(), name }
+        ClientTransport::Tls { config: now.clients[role as usize].clone(), name }
     }
 }
 
-impl InForce {
-    fn new(credentials: Credentials) -> Result<InForce, Error> {
+impl ActiveTlsConfig {
+    fn new(credentials: TlsCredentials) -> Result<ActiveTlsConfig, Error> {
         let (chain, key) = (credentials.chain()?, credentials.private_key()?);
-        let identity = chain.first().and_then(Identity::of);
+        let identity = chain.first().and_then(MemberIdentity::of);
         let provider = provider();
         let mut roots = RootCertStore::empty();
         for root in credentials.trusted()? {
@@ -74,7 +74,7 @@ impl InForce {
         }
         let roots = Arc::new(roots);
         let failed = |e: rustls::Error| Error::invalid(format!("the certificate cannot be used with its key: {e}"));
-        let clock = || -> Arc<dyn TimeProvider> { Arc::new(NotBefore(credentials.issued_at_ms / 1000)) };
+        let clock = || -> Arc<dyn TimeProvider> { Arc::new(ClampedClock(credentials.issued_at_ms / 1000)) };
         // Members present client certificates, but users do not. The server decides what a connection without one may do.
         let members =
             WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).allow_unauthenticated();
@@ -98,10 +98,10 @@ impl InForce {
             .map_err(failed)?;
         client.alpn_protocols = vec![b"h2".to_vec()];
         let by_host = credentials.by_host;
-        let clients = Role::ALL.map(|role| {
+        let clients = MemberRole::ALL.map(|role| {
             let mut client = client.clone();
             if !by_host {
-                let verifier = ByRole { role, inner: servers.clone() };
+                let verifier = RoleVerifier { role, inner: servers.clone() };
                 client.dangerous().set_certificate_verifier(Arc::new(verifier));
                 // Use a separate session cache per role: a resumed session is not verified again, so it must not be
                 // shared with another role on the same host.
@@ -109,13 +109,13 @@ impl InForce {
             }
             Arc::new(client)
         });
-        Ok(InForce { credentials, identity, grpc: grpc.into(), http: http.into(), clients })
+        Ok(ActiveTlsConfig { credentials, identity, grpc: grpc.into(), http: http.into(), clients })
     }
 
-    pub(crate) fn server(&self, protocol: Protocol) -> Arc<ServerConfig> {
+    pub(crate) fn server(&self, protocol: AlpnProtocol) -> Arc<ServerConfig> {
         match protocol {
-            Protocol::Grpc => self.grpc.clone(),
-            Protocol::Http => self.http.clone(),
+            AlpnProtocol::Grpc => self.grpc.clone(),
+            AlpnProtocol::Http => self.http.clone(),
         }
     }
 }
@@ -130,9 +130,9 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
 /// The system clock, but never earlier than this time. Devices without a clock battery start in 1970, when every
 /// certificate would seem not yet valid.
 #[derive(Debug)]
-pub(crate) struct NotBefore(pub u64);
+pub(crate) struct ClampedClock(pub u64);
 
-impl TimeProvider for NotBefore {
+impl TimeProvider for ClampedClock {
     fn current_time(&self) -> Option<UnixTime> {
         let now = UnixTime::now();
         Some(UnixTime::since_unix_epoch(Duration::from_secs(now.as_secs().max(self.0))))

@@ -1,8 +1,8 @@
 //! Connects gRPC clients over plain TCP, TLS, a Unix socket, or in-process pipes.
 
 use super::clock;
-use super::heard::{Counted, Heard};
-use super::inside::Inside;
+use super::activity::{CountingStream, ReceivedBytes};
+use super::in_process::InProcessConnector;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
@@ -23,7 +23,7 @@ const SOCKET_BYTES_MAX: usize = 107;
 
 /// How a gRPC client connects to a server and authenticates it.
 #[derive(Clone, Debug)]
-pub enum Way {
+pub enum ClientTransport {
     Plain,
     Tls {
         /// Also determines which name the server's certificate must have.
@@ -32,27 +32,27 @@ pub enum Way {
         name: Option<ServerName<'static>>,
     },
     Socket(Arc<Path>),
-    Inside(Inside),
+    Inside(InProcessConnector),
 }
 
-impl Way {
+impl ClientTransport {
     /// Connects to the host and port of the endpoint's URL, ignoring its scheme.
     pub async fn connect(&self, endpoint: &Endpoint) -> Result<Channel, Error> {
         match self {
-            Way::Plain => endpoint.connect().await,
-            Way::Tls { config, name } => endpoint.connect_with_connector(tls(config, name, Link::default())).await,
-            Way::Socket(path) => endpoint.connect_with_connector(socket(path)).await,
-            Way::Inside(inside) => endpoint.connect_with_connector(within(inside)).await,
+            ClientTransport::Plain => endpoint.connect().await,
+            ClientTransport::Tls { config, name } => endpoint.connect_with_connector(tls(config, name, TcpDialer::default())).await,
+            ClientTransport::Socket(path) => endpoint.connect_with_connector(socket(path)).await,
+            ClientTransport::Inside(inside) => endpoint.connect_with_connector(within(inside)).await,
         }
     }
 
     /// Connects over TCP, and also returns a counter of received bytes. The connection breaks if sent data stays
     /// unacknowledged for `answer`; this adds no traffic while idle.
-    pub async fn connect_heard(&self, endpoint: &Endpoint, answer: Duration) -> Result<(Channel, Heard), Error> {
-        let link = Link { answer: Some(answer), heard: Heard::default() };
+    pub async fn connect_heard(&self, endpoint: &Endpoint, answer: Duration) -> Result<(Channel, ReceivedBytes), Error> {
+        let link = TcpDialer { answer: Some(answer), heard: ReceivedBytes::default() };
         let heard = link.heard.clone();
         let channel = match self {
-            Way::Tls { config, name } => endpoint.connect_with_connector(tls(config, name, link)).await?,
+            ClientTransport::Tls { config, name } => endpoint.connect_with_connector(tls(config, name, link)).await?,
             _ => endpoint.connect_with_connector(plain(link)).await?,
         };
         Ok((channel, heard))
@@ -61,25 +61,25 @@ impl Way {
     /// Connects when the channel is first used.
     pub fn connect_lazy(&self, endpoint: &Endpoint) -> Channel {
         match self {
-            Way::Plain => endpoint.connect_lazy(),
-            Way::Tls { config, name } => endpoint.connect_with_connector_lazy(tls(config, name, Link::default())),
-            Way::Socket(path) => endpoint.connect_with_connector_lazy(socket(path)),
-            Way::Inside(inside) => endpoint.connect_with_connector_lazy(within(inside)),
+            ClientTransport::Plain => endpoint.connect_lazy(),
+            ClientTransport::Tls { config, name } => endpoint.connect_with_connector_lazy(tls(config, name, TcpDialer::default())),
+            ClientTransport::Socket(path) => endpoint.connect_with_connector_lazy(socket(path)),
+            ClientTransport::Inside(inside) => endpoint.connect_with_connector_lazy(within(inside)),
         }
     }
 }
 
 type Connecting<T> = std::pin::Pin<Box<dyn Future<Output = io::Result<TokioIo<T>>> + Send>>;
-type Secured = tokio_rustls::client::TlsStream<TcpStream>;
+type ClientTlsStream = tokio_rustls::client::TlsStream<TcpStream>;
 
 /// The TCP user timeout and received-bytes counter of a network connection.
 #[derive(Clone, Default)]
-struct Link {
+struct TcpDialer {
     answer: Option<Duration>,
-    heard: Heard,
+    heard: ReceivedBytes,
 }
 
-impl Link {
+impl TcpDialer {
     async fn dial(&self, uri: Uri) -> io::Result<TcpStream> {
         // This connector tries a host's other addresses in parallel if one does not respond.
         let mut dialler = HttpConnector::new();
@@ -89,17 +89,17 @@ impl Link {
         Ok(dialler.call(uri).await.map_err(io::Error::other)?.into_inner())
     }
 
-    fn counted<S>(&self, inner: S) -> TokioIo<Counted<S>> {
-        TokioIo::new(Counted { inner, heard: self.heard.clone() })
+    fn counted<S>(&self, inner: S) -> TokioIo<CountingStream<S>> {
+        TokioIo::new(CountingStream { inner, heard: self.heard.clone() })
     }
 }
 
 fn plain(
-    link: Link,
-) -> impl Service<Uri, Response = TokioIo<Counted<TcpStream>>, Error = io::Error, Future = Connecting<Counted<TcpStream>>>
+    link: TcpDialer,
+) -> impl Service<Uri, Response = TokioIo<CountingStream<TcpStream>>, Error = io::Error, Future = Connecting<CountingStream<TcpStream>>>
 + Send
 + 'static {
-    service_fn(move |uri: Uri| -> Connecting<Counted<TcpStream>> {
+    service_fn(move |uri: Uri| -> Connecting<CountingStream<TcpStream>> {
         let link = link.clone();
         Box::pin(async move { Ok(link.counted(link.dial(uri).await?)) })
     })
@@ -108,12 +108,12 @@ fn plain(
 fn tls(
     config: &Arc<ClientConfig>,
     name: &Option<ServerName<'static>>,
-    link: Link,
-) -> impl Service<Uri, Response = TokioIo<Counted<Secured>>, Error = io::Error, Future = Connecting<Counted<Secured>>>
+    link: TcpDialer,
+) -> impl Service<Uri, Response = TokioIo<CountingStream<ClientTlsStream>>, Error = io::Error, Future = Connecting<CountingStream<ClientTlsStream>>>
 + Send
 + 'static {
     let (connector, name) = (TlsConnector::from(config.clone()), name.clone());
-    service_fn(move |uri: Uri| -> Connecting<Counted<Secured>> {
+    service_fn(move |uri: Uri| -> Connecting<CountingStream<ClientTlsStream>> {
         let (connector, name, link) = (connector.clone(), name.clone(), link.clone());
         Box::pin(async move {
             let invalid = |what: &str| io::Error::new(io::ErrorKind::InvalidInput, format!("{uri}: {what}"));
@@ -142,7 +142,7 @@ fn socket(
 }
 
 fn within(
-    inside: &Inside,
+    inside: &InProcessConnector,
 ) -> impl tower::Service<Uri, Response = TokioIo<DuplexStream>, Error = io::Error, Future = Connecting<DuplexStream>>
 + Send
 + 'static {

@@ -1,6 +1,6 @@
 //! Loads and reloads externally managed certificates, written by cert-manager, Vault or a user.
 
-use crate::{Credentials, Current, InForce};
+use crate::{TlsCredentials, ReloadableCredentials, ActiveTlsConfig};
 use ef_proto::error::Error;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,22 +13,22 @@ const LOOK: Duration = Duration::from_secs(10);
 
 /// The paths of `--tls-cert`, `--tls-key` and `--tls-ca`.
 #[derive(Clone, Debug)]
-pub struct Files {
+pub struct TlsFiles {
     pub certificate: PathBuf,
     pub key: PathBuf,
     pub roots: PathBuf,
 }
 
 /// Checks whether new credentials may replace the old ones.
-pub type Fits = fn(new: &InForce, old: &InForce) -> Result<(), Error>;
+pub type ReplacementCheck = fn(new: &ActiveTlsConfig, old: &ActiveTlsConfig) -> Result<(), Error>;
 
-impl Files {
-    pub fn read(&self) -> Result<Credentials, Error> {
-        Credentials::from_files(&self.certificate, &self.key, &self.roots)
+impl TlsFiles {
+    pub fn read(&self) -> Result<TlsCredentials, Error> {
+        TlsCredentials::from_files(&self.certificate, &self.key, &self.roots)
     }
 
     /// Reloads the files whenever they change, for the life of the process. `failures` counts unusable contents.
-    pub async fn follow(self, current: Current, fits: Fits, failures: Arc<AtomicU64>) {
+    pub async fn follow(self, current: ReloadableCredentials, fits: ReplacementCheck, failures: Arc<AtomicU64>) {
         let mut last = Ok(current.get().credentials.clone());
         loop {
             tokio::time::sleep(LOOK).await;
@@ -47,13 +47,13 @@ impl Files {
 
     /// Reloads the files once, and returns whether the credentials changed. `last` is the previous read, so that
     /// unusable contents are reported only once.
-    pub fn look(&self, current: &Current, fits: Fits, last: &mut Result<Credentials, Error>) -> Result<bool, Error> {
+    pub fn look(&self, current: &ReloadableCredentials, fits: ReplacementCheck, last: &mut Result<TlsCredentials, Error>) -> Result<bool, Error> {
         let read = self.read();
         if read == *last {
             return Ok(false);
         }
         last.clone_from(&read);
-        let new = Current::new(read?)?;
+        let new = ReloadableCredentials::new(read?)?;
         fits(&new.get(), &current.get())?;
         current.replace(new.get().credentials.clone())?;
         Ok(true)

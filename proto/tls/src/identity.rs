@@ -9,48 +9,48 @@ const SCHEME: &str = "edgeflow://";
 /// The role of a cluster member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Role {
+pub enum MemberRole {
     Coordinator,
     Worker,
     Site,
 }
 
-impl Role {
-    pub const ALL: [Role; 3] = [Role::Coordinator, Role::Worker, Role::Site];
+impl MemberRole {
+    pub const ALL: [MemberRole; 3] = [MemberRole::Coordinator, MemberRole::Worker, MemberRole::Site];
 
     pub fn name(self) -> &'static str {
         match self {
-            Role::Coordinator => "coordinator",
-            Role::Worker => "worker",
-            Role::Site => "site",
+            MemberRole::Coordinator => "coordinator",
+            MemberRole::Worker => "worker",
+            MemberRole::Site => "site",
         }
     }
 
-    pub fn parse(text: &str) -> Option<Role> {
-        Role::ALL.into_iter().find(|role| role.name() == text)
+    pub fn parse(text: &str) -> Option<MemberRole> {
+        MemberRole::ALL.into_iter().find(|role| role.name() == text)
     }
 
     /// The host name shared by all servers of this role, so that a machine may change its address. No public server can
     /// be in the domain `internal`.
     pub fn host(self) -> &'static str {
         match self {
-            Role::Coordinator => "coordinator.edgeflow.internal",
-            Role::Worker => "worker.edgeflow.internal",
-            Role::Site => "site.edgeflow.internal",
+            MemberRole::Coordinator => "coordinator.edgeflow.internal",
+            MemberRole::Worker => "worker.edgeflow.internal",
+            MemberRole::Site => "site.edgeflow.internal",
         }
     }
 }
 
 /// The cluster, role and name that a member's certificate contains.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Identity {
+pub struct MemberIdentity {
     /// The cluster's id, so that a machine that has moved to another cluster is not mistaken for a member of this one.
     pub cluster: String,
-    pub role: Role,
+    pub role: MemberRole,
     pub name: String,
 }
 
-impl Identity {
+impl MemberIdentity {
     pub fn uri(&self) -> String {
         let mut uri = format!("{SCHEME}{}/{}/", self.cluster, self.role.name());
         for byte in self.name.bytes() {
@@ -62,17 +62,17 @@ impl Identity {
         uri
     }
 
-    pub fn parse(uri: &str) -> Option<Identity> {
+    pub fn parse(uri: &str) -> Option<MemberIdentity> {
         let mut parts = uri.strip_prefix(SCHEME)?.splitn(3, '/');
-        let (cluster, role, name) = (parts.next()?, Role::parse(parts.next()?)?, parts.next()?);
+        let (cluster, role, name) = (parts.next()?, MemberRole::parse(parts.next()?)?, parts.next()?);
         let (cluster, name) = (cluster.to_string(), decoded(name)?);
-        (!cluster.is_empty() && !name.is_empty()).then_some(Identity { cluster, role, name })
+        (!cluster.is_empty() && !name.is_empty()).then_some(MemberIdentity { cluster, role, name })
     }
 
     /// Returns the member that a certificate names. Validating the certificate is left to TLS.
-    pub fn of(certificate: &rustls::pki_types::CertificateDer<'_>) -> Option<Identity> {
+    pub fn of(certificate: &rustls::pki_types::CertificateDer<'_>) -> Option<MemberIdentity> {
         let certificate = webpki::EndEntityCert::try_from(certificate).ok()?;
-        certificate.valid_uri_names().find_map(Identity::parse)
+        certificate.valid_uri_names().find_map(MemberIdentity::parse)
     }
 }
 

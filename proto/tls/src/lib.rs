@@ -1,5 +1,5 @@
-//! Authentication of both ends of a connection. An [`Authority`] signs the certificates of cluster members, a [`Token`]
-//! lets a new machine join, [`Current`] holds a process's reloadable credentials, and [`accept`] and [`Way`] provide
+//! Authentication of both ends of a connection. An [`CertificateAuthority`] signs the certificates of cluster members, a [`AccessToken`]
+//! lets a new machine join, [`ReloadableCredentials`] holds a process's reloadable credentials, and [`accept`] and [`ClientTransport`] provide
 //! TLS for gRPC and HTTP. [`member`] covers how workers and sites join and renew their certificates.
 //!
 //! Cryptography and certificates are those of rustls, ring and rcgen.
@@ -15,14 +15,14 @@ mod credentials;
 mod current;
 mod dial;
 mod files;
-mod heard;
+mod activity;
 mod host;
 mod identity;
-mod inside;
+mod in_process;
 pub mod member;
 mod pin;
 mod role;
-mod spoken;
+mod probe;
 mod stream;
 #[cfg(test)]
 mod testing;
@@ -30,19 +30,19 @@ mod testing;
 mod tests;
 mod token;
 
-pub use accept::{Accepted, accept};
-pub use authority::{Authority, Issued, check_public_key};
-pub use credentials::{Credentials, Key, write_private};
-pub use current::{Current, InForce, Protocol};
-pub use dial::Way;
-pub use files::{Files, Fits};
-pub use heard::Heard;
-pub use identity::{Identity, Role};
-pub use inside::{Inside, Within, inside};
-pub use pin::{OTHER_ROOT, Pin, Pinned};
-pub use spoken::speaks_tls;
-pub use stream::{How, Peer, Stream};
+pub use accept::{AcceptedConnections, accept};
+pub use authority::{CertificateAuthority, IssuedCertificate, check_public_key};
+pub use credentials::{TlsCredentials, MemberKeyPair, write_private};
+pub use current::{ReloadableCredentials, ActiveTlsConfig, AlpnProtocol};
+pub use dial::ClientTransport;
+pub use files::{TlsFiles, ReplacementCheck};
+pub use activity::ReceivedBytes;
+pub use identity::{MemberIdentity, MemberRole};
+pub use in_process::{InProcessConnector, InProcessListener, inside};
+pub use pin::{OTHER_ROOT, RootPin, PinnedTransport};
+pub use probe::speaks_tls;
+pub use stream::{PeerTransport, PeerInfo, AcceptedStream};
 /// The metadata key under which a coordinator's response to a worker names the signing root.
 pub const ROOT_KEY: &str = "ef-root";
 
-pub use token::{Fingerprint, Secret, Token, fingerprint};
+pub use token::{Fingerprint, TokenSecret, AccessToken, fingerprint};

@@ -1,19 +1,19 @@
 //! Cluster membership of a worker or site: its credentials and their renewal. They are stored in `identity.json`.
-//! [`Newcomer`] requests the first certificate from a coordinator, a [`Keeper`] renews it, and [`Reach`] checks the
+//! [`Enrolment`] requests the first certificate from a coordinator, a [`CertificateRenewer`] renews it, and [`CoordinatorFlags`] checks the
 //! command-line flags for connecting to the coordinator.
 
 mod enrol;
-mod reach;
+mod flags;
 mod renew;
 #[cfg(test)]
 mod tests;
 
-pub use crate::Files;
-pub use enrol::{Newcomer, passes};
-pub use reach::Reach;
-pub use renew::{Clocks, Due, Keeper, Signs, due};
+pub use crate::TlsFiles;
+pub use enrol::{Enrolment, passes};
+pub use flags::CoordinatorFlags;
+pub use renew::{RenewalClocks, RenewalAction, CertificateRenewer, RenewalSignals, due};
 
-use crate::{Credentials, Current, Identity, InForce, Role, Way, write_private};
+use crate::{TlsCredentials, ReloadableCredentials, MemberIdentity, ActiveTlsConfig, MemberRole, ClientTransport, write_private};
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::wire::generated::access::Enrolled;
 use serde::{Deserialize, Serialize};
@@ -29,7 +29,7 @@ const FILE: &str = "identity.json";
 /// The contents of `identity.json`. It contains private keys, so only its owner may read it.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Kept {
+pub struct StoredIdentity {
     /// URLs of the coordinator.
     pub coordinator: Vec<String>,
     /// The id of the token that the member joined with.
@@ -38,19 +38,19 @@ pub struct Kept {
     pub tier: String,
     pub site: String,
     /// Has no certificate until the member has joined.
-    pub credentials: Credentials,
+    pub credentials: TlsCredentials,
     /// A key that was sent to a coordinator for signing, but whose certificate is not stored yet. The response may have
     /// been lost.
     pub next_key: String,
 }
 
-impl Kept {
+impl StoredIdentity {
     /// Loads `identity.json`. Returns an empty identity if the file does not exist.
-    pub fn load(directory: &Path) -> Result<Kept> {
+    pub fn load(directory: &Path) -> Result<StoredIdentity> {
         let path = directory.join(FILE);
         let text = match std::fs::read_to_string(&path) {
             Ok(text) => text,
-            Err(e) if e.kind() == ErrorKind::NotFound => return Ok(Kept::default()),
+            Err(e) if e.kind() == ErrorKind::NotFound => return Ok(StoredIdentity::default()),
             Err(e) => return Err(Error::new(ErrorCode::Unavailable, format!("cannot read `{}`: {e}", path.display()))),
         };
         serde_json::from_str(&text).map_err(|e| {
@@ -70,13 +70,13 @@ impl Kept {
     }
 
     /// The member that the certificate names.
-    pub fn identity(&self, role: Role) -> Result<Identity> {
-        identity(&Current::new(self.credentials.clone())?, role)
+    pub fn identity(&self, role: MemberRole) -> Result<MemberIdentity> {
+        identity(&ReloadableCredentials::new(self.credentials.clone())?, role)
     }
 
     /// Returns this identity with the newly issued certificate for `key`, after checking that it is usable and names this member.
-    fn with(&self, role: Role, name: &str, key: &str, enrolled: &Enrolled) -> Result<Kept> {
-        let credentials = Credentials {
+    fn with(&self, role: MemberRole, name: &str, key: &str, enrolled: &Enrolled) -> Result<StoredIdentity> {
+        let credentials = TlsCredentials {
             certificate: enrolled.certificate.clone(),
             key: key.into(),
             roots: enrolled.roots.clone(),
@@ -84,7 +84,7 @@ impl Kept {
             expires_at_ms: enrolled.expires_at_ms,
             by_host: false,
         };
-        let mut next = Kept { credentials, ..self.clone() };
+        let mut next = StoredIdentity { credentials, ..self.clone() };
         let found = next.identity(role)?.name;
         if found != name {
             let message = format!("the coordinator gave {} `{name}` a certificate for `{found}`", role.name());
@@ -98,7 +98,7 @@ impl Kept {
 }
 
 /// The member that the active certificate names.
-pub fn identity(current: &Current, role: Role) -> Result<Identity> {
+pub fn identity(current: &ReloadableCredentials, role: MemberRole) -> Result<MemberIdentity> {
     current.get().identity.clone().filter(|identity| identity.role == role).ok_or_else(|| {
         let role = role.name();
         Error::invalid(format!(
@@ -108,8 +108,8 @@ pub fn identity(current: &Current, role: Role) -> Result<Identity> {
 }
 
 /// Checks that a reloaded certificate names the same member as the old one.
-pub fn is_same(new: &InForce, old: &InForce) -> Result<()> {
-    let named = |at: &InForce| at.identity.as_ref().map_or_else(|| "no member".into(), Identity::uri);
+pub fn is_same(new: &ActiveTlsConfig, old: &ActiveTlsConfig) -> Result<()> {
+    let named = |at: &ActiveTlsConfig| at.identity.as_ref().map_or_else(|| "no member".into(), MemberIdentity::uri);
     match new.identity == old.identity {
         true => Ok(()),
         false => Err(Error::invalid(format!("the new one is for `{}`, not for `{}`", named(new), named(old)))),
@@ -118,23 +118,23 @@ pub fn is_same(new: &InForce, old: &InForce) -> Result<()> {
 
 /// The credentials that sessions with the coordinator use, and the channel on which they report how the coordinator reacted.
 #[derive(Clone, Debug)]
-pub struct Member {
-    current: Current,
-    signs: Arc<watch::Sender<Signs>>,
+pub struct MemberHandle {
+    current: ReloadableCredentials,
+    signs: Arc<watch::Sender<RenewalSignals>>,
 }
 
-impl Member {
-    pub fn new(current: Current) -> Member {
-        Member { current, signs: Arc::default() }
+impl MemberHandle {
+    pub fn new(current: ReloadableCredentials) -> MemberHandle {
+        MemberHandle { current, signs: Arc::default() }
     }
 
-    pub fn current(&self) -> &Current {
+    pub fn current(&self) -> &ReloadableCredentials {
         &self.current
     }
 
     /// The transport for connecting to a coordinator.
-    pub fn way(&self) -> Way {
-        self.current.way(Role::Coordinator)
+    pub fn way(&self) -> ClientTransport {
+        self.current.way(MemberRole::Coordinator)
     }
 
     /// Records that a coordinator responded, and which root it reported as signing.
@@ -152,7 +152,7 @@ impl Member {
         self.sign(|signs| !std::mem::replace(&mut signs.refused, true));
     }
 
-    fn sign(&self, change: impl FnOnce(&mut Signs) -> bool) {
+    fn sign(&self, change: impl FnOnce(&mut RenewalSignals) -> bool) {
         self.signs.send_if_modified(change);
     }
 }

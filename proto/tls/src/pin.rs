@@ -2,8 +2,8 @@
 //! root. The root itself is sent with the coordinator's certificate, and rustls verifies the chain against that root
 //! alone.
 
-use crate::current::{NotBefore, internal, provider};
-use crate::{Fingerprint, Role, Way, fingerprint};
+use crate::current::{ClampedClock, internal, provider};
+use crate::{Fingerprint, MemberRole, ClientTransport, fingerprint};
 use ef_proto::error::Error;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -19,47 +19,47 @@ pub const OTHER_ROOT: &str =
 /// The pinned root by which a user's tools verify the coordinator. If the coordinator has a new root that the old one
 /// cross-signed, `newest` holds it, so that the pin can be updated before the old root is dropped.
 #[derive(Clone, Debug)]
-pub struct Pin {
+pub struct RootPin {
     pub root: Fingerprint,
     newest: Arc<Mutex<Fingerprint>>,
 }
 
-/// A transport to a coordinator that is verified by a [`Pin`], together with that pin.
-pub struct Pinned {
-    pub way: Way,
-    pub pin: Pin,
+/// A transport to a coordinator that is verified by a [`RootPin`], together with that pin.
+pub struct PinnedTransport {
+    pub way: ClientTransport,
+    pub pin: RootPin,
 }
 
-impl Pin {
+impl RootPin {
     pub fn newest(&self) -> Fingerprint {
         *self.newest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Pinned {
-    pub fn new(root: Fingerprint) -> Result<Pinned, Error> {
-        Pinned::since(root, 0)
+impl PinnedTransport {
+    pub fn new(root: Fingerprint) -> Result<PinnedTransport, Error> {
+        PinnedTransport::since(root, 0)
     }
 
     /// Like `new`, but treats the current time as at least `at_ms`, regardless of the local clock.
-    pub fn since(root: Fingerprint, at_ms: u64) -> Result<Pinned, Error> {
-        let pin = Pin { root, newest: Arc::new(Mutex::new(root)) };
+    pub fn since(root: Fingerprint, at_ms: u64) -> Result<PinnedTransport, Error> {
+        let pin = RootPin { root, newest: Arc::new(Mutex::new(root)) };
         let verifier = Arc::new(Verifier { pin: pin.clone(), provider: provider() });
-        let mut config = ClientConfig::builder_with_details(provider(), Arc::new(NotBefore(at_ms / 1000)))
+        let mut config = ClientConfig::builder_with_details(provider(), Arc::new(ClampedClock(at_ms / 1000)))
             .with_safe_default_protocol_versions()
             .map_err(internal)?
             .dangerous()
             .with_custom_certificate_verifier(verifier)
             .with_no_client_auth();
         config.alpn_protocols = vec![b"h2".to_vec()];
-        let name = Some(Role::Coordinator.server_name());
-        Ok(Pinned { way: Way::Tls { config: Arc::new(config), name }, pin })
+        let name = Some(MemberRole::Coordinator.server_name());
+        Ok(PinnedTransport { way: ClientTransport::Tls { config: Arc::new(config), name }, pin })
     }
 }
 
 #[derive(Debug)]
 struct Verifier {
-    pin: Pin,
+    pin: RootPin,
     provider: Arc<CryptoProvider>,
 }
 
@@ -76,7 +76,7 @@ impl Verifier {
         roots.add(root.clone().into_owned())?;
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), self.provider.clone());
         let verifier = verifier.build().map_err(|e| rustls::Error::General(e.to_string()))?;
-        verifier.verify_server_cert(certificate, between, &Role::Coordinator.server_name(), &[], now)
+        verifier.verify_server_cert(certificate, between, &MemberRole::Coordinator.server_name(), &[], now)
     }
 }
 

@@ -1,14 +1,14 @@
 //! Verifies cluster servers by their role instead of the host name. So a machine may change its address, and the SNI
 //! name remains available for routing by proxies.
 
-use crate::Role;
+use crate::MemberRole;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 use std::sync::Arc;
 
-impl Role {
+impl MemberRole {
     /// The server name in the certificates of this role.
     pub(crate) fn server_name(self) -> ServerName<'static> {
         ServerName::try_from(self.host()).expect("a host name")
@@ -17,12 +17,12 @@ impl Role {
 
 /// A rustls verifier that checks the role's name instead of the host name.
 #[derive(Debug)]
-pub(crate) struct ByRole {
-    pub role: Role,
+pub(crate) struct RoleVerifier {
+    pub role: MemberRole,
     pub inner: Arc<WebPkiServerVerifier>,
 }
 
-impl ServerCertVerifier for ByRole {
+impl ServerCertVerifier for RoleVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,

@@ -1,8 +1,8 @@
 //! A connection that a server has accepted, and the identity of its peer.
 
-use crate::heard::Counted;
+use crate::activity::CountingStream;
 use crate::identity::public_key;
-use crate::{Fingerprint, Heard, Identity};
+use crate::{Fingerprint, ReceivedBytes, MemberIdentity};
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -11,81 +11,81 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tonic::transport::server::Connected;
 
-pub type Stream = Counted<Kind>;
+pub type AcceptedStream = CountingStream<TransportStream>;
 
 #[derive(Debug)]
-pub enum Kind {
+pub enum TransportStream {
     Plain(TcpStream),
     Tls(Box<tokio_rustls::server::TlsStream<TcpStream>>),
     Socket(UnixStream),
 }
 
-impl From<Kind> for Stream {
-    fn from(inner: Kind) -> Stream {
-        Counted { inner, heard: Heard::default() }
+impl From<TransportStream> for AcceptedStream {
+    fn from(inner: TransportStream) -> AcceptedStream {
+        CountingStream { inner, heard: ReceivedBytes::default() }
     }
 }
 
-impl From<TcpStream> for Stream {
-    fn from(stream: TcpStream) -> Stream {
-        Kind::Plain(stream).into()
+impl From<TcpStream> for AcceptedStream {
+    fn from(stream: TcpStream) -> AcceptedStream {
+        TransportStream::Plain(stream).into()
     }
 }
 
-impl From<tokio_rustls::server::TlsStream<TcpStream>> for Stream {
-    fn from(stream: tokio_rustls::server::TlsStream<TcpStream>) -> Stream {
-        Kind::Tls(Box::new(stream)).into()
+impl From<tokio_rustls::server::TlsStream<TcpStream>> for AcceptedStream {
+    fn from(stream: tokio_rustls::server::TlsStream<TcpStream>) -> AcceptedStream {
+        TransportStream::Tls(Box::new(stream)).into()
     }
 }
 
-impl From<UnixStream> for Stream {
-    fn from(stream: UnixStream) -> Stream {
-        Kind::Socket(stream).into()
+impl From<UnixStream> for AcceptedStream {
+    fn from(stream: UnixStream) -> AcceptedStream {
+        TransportStream::Socket(stream).into()
     }
 }
 
 /// The transport over which a peer connected.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum How {
+pub enum PeerTransport {
     /// Without encryption.
     Plain,
     /// Over TLS, with the authenticated member, if any.
-    Tls(Option<Identity>),
+    Tls(Option<MemberIdentity>),
     /// Over a Unix socket that only the owner of the data directory may open.
     Socket,
 }
 
 /// The peer of a connection. It is available in the extensions of each request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Peer {
+pub struct PeerInfo {
     pub address: Option<SocketAddr>,
-    pub how: How,
+    pub how: PeerTransport,
     /// The fingerprint of the public key in the peer's certificate.
     pub key: Option<Fingerprint>,
     /// The bytes received from the peer.
-    pub heard: Heard,
+    pub heard: ReceivedBytes,
 }
 
-impl Stream {
-    pub fn peer(&self) -> Peer {
+impl AcceptedStream {
+    pub fn peer(&self) -> PeerInfo {
         let (address, how, key) = match &self.inner {
-            Kind::Plain(tcp) => (tcp.peer_addr().ok(), How::Plain, None),
-            Kind::Tls(tls) => {
+            TransportStream::Plain(tcp) => (tcp.peer_addr().ok(), PeerTransport::Plain, None),
+            TransportStream::Tls(tls) => {
                 let (tcp, session) = tls.get_ref();
                 let certificate = session.peer_certificates().and_then(|chain| chain.first());
-                let how = How::Tls(certificate.and_then(Identity::of));
+                let how = PeerTransport::Tls(certificate.and_then(MemberIdentity::of));
                 (tcp.peer_addr().ok(), how, certificate.and_then(public_key))
             }
-            Kind::Socket(_) => (None, How::Socket, None),
+            TransportStream::Socket(_) => (None, PeerTransport::Socket, None),
         };
-        Peer { address, how, key, heard: self.heard.clone() }
+        PeerInfo { address, how, key, heard: self.heard.clone() }
     }
 }
 
-impl Connected for Stream {
-    type ConnectInfo = Peer;
+impl Connected for AcceptedStream {
+    type ConnectInfo = PeerInfo;
 
-    fn connect_info(&self) -> Peer {
+    fn connect_info(&self) -> PeerInfo {
         self.peer()
     }
 }
@@ -93,15 +93,15 @@ impl Connected for Stream {
 macro_rules! each {
     ($stream:expr, $inner:ident => $call:expr) => {
         match $stream.get_mut() {
-            Kind::Plain(stream) => {
+            TransportStream::Plain(stream) => {
                 let $inner = Pin::new(stream);
                 $call
             }
-            Kind::Tls(stream) => {
+            TransportStream::Tls(stream) => {
                 let $inner = Pin::new(&mut **stream);
                 $call
             }
-            Kind::Socket(stream) => {
+            TransportStream::Socket(stream) => {
                 let $inner = Pin::new(stream);
                 $call
             }
@@ -109,13 +109,13 @@ macro_rules! each {
     };
 }
 
-impl AsyncRead for Kind {
+impl AsyncRead for TransportStream {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         each!(self, inner => inner.poll_read(context, buffer))
     }
 }
 
-impl AsyncWrite for Kind {
+impl AsyncWrite for TransportStream {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         each!(self, inner => inner.poll_write(context, bytes))
     }
@@ -130,9 +130,9 @@ impl AsyncWrite for Kind {
 
     fn is_write_vectored(&self) -> bool {
         match self {
-            Kind::Plain(stream) => stream.is_write_vectored(),
-            Kind::Tls(stream) => stream.is_write_vectored(),
-            Kind::Socket(stream) => stream.is_write_vectored(),
+            TransportStream::Plain(stream) => stream.is_write_vectored(),
+            TransportStream::Tls(stream) => stream.is_write_vectored(),
+            TransportStream::Socket(stream) => stream.is_write_vectored(),
         }
     }
 

@@ -4,7 +4,7 @@
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::wire::generated::access::access_server::{Access, AccessServer};
 use ef_proto::wire::generated::access::*;
-use ef_tls::{Credentials, Current, How, Identity, Key, Peer, Protocol, Role, Secret, Token, accept};
+use ef_tls::{TlsCredentials, ReloadableCredentials, PeerTransport, MemberIdentity, MemberKeyPair, PeerInfo, AlpnProtocol, MemberRole, TokenSecret, AccessToken, accept};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -21,18 +21,18 @@ pub fn now_ms() -> u64 {
 }
 
 /// A cluster's own authority, which is older than all certificates that tests need.
-pub fn authority() -> ef_tls::Authority {
+pub fn authority() -> ef_tls::CertificateAuthority {
     const MONTH_MS: u64 = 30 * 86_400_000;
-    ef_tls::Authority::new("c1".into(), now_ms() - MONTH_MS).expect("made")
+    ef_tls::CertificateAuthority::new("c1".into(), now_ms() - MONTH_MS).expect("made")
 }
 
 /// Credentials of a member of the authority's cluster, valid for a day.
-pub fn credentials(authority: &ef_tls::Authority, role: Role, name: &str) -> Credentials {
-    let (key, issued_at_ms) = (Key::new().expect("a key"), now_ms());
-    let identity = Identity { cluster: authority.cluster.clone(), role, name: name.into() };
+pub fn credentials(authority: &ef_tls::CertificateAuthority, role: MemberRole, name: &str) -> TlsCredentials {
+    let (key, issued_at_ms) = (MemberKeyPair::new().expect("a key"), now_ms());
+    let identity = MemberIdentity { cluster: authority.cluster.clone(), role, name: name.into() };
     let day = Duration::from_secs(24 * 3600);
     let issued = authority.issue(&identity, &key.public(), &[], issued_at_ms, day).expect("issued");
-    Credentials {
+    TlsCredentials {
         certificate: issued.certificate,
         key: key.pem(),
         roots: authority.trusted(),
@@ -43,17 +43,17 @@ pub fn credentials(authority: &ef_tls::Authority, role: Role, name: &str) -> Cre
 }
 
 #[derive(Clone)]
-pub struct Gatekeeper {
+pub struct MockEnrolmentServer {
     pub url: String,
-    pub token: Token,
-    server: Current,
+    pub token: AccessToken,
+    server: ReloadableCredentials,
     /// The requests so far, each with whether the connection authenticated the requested name.
     pub asked: Arc<watch::Sender<Vec<(EnrolRequest, bool)>>>,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<MockEnrolmentState>>,
 }
 
-pub struct State {
-    pub authority: ef_tls::Authority,
+pub struct MockEnrolmentState {
+    pub authority: ef_tls::CertificateAuthority,
     /// The tier and site that the server's tokens are restricted to.
     pub tier: String,
     pub site: String,
@@ -65,18 +65,18 @@ pub struct State {
 
 const LIFE: Duration = Duration::from_secs(7 * 24 * 3600);
 
-impl Gatekeeper {
+impl MockEnrolmentServer {
     /// Serves on the current runtime.
-    pub fn start() -> Gatekeeper {
+    pub fn start() -> MockEnrolmentServer {
         let authority = authority();
-        let server = Current::new(credentials(&authority, Role::Coordinator, "1")).expect("usable");
+        let server = ReloadableCredentials::new(credentials(&authority, MemberRole::Coordinator, "1")).expect("usable");
         let incoming = TcpIncoming::bind(([127, 0, 0, 1], 0).into()).expect("a free port");
         let url = format!("https://{}", incoming.local_addr().expect("bound"));
         let root = Some(authority.root().expect("readable"));
-        let token = Token { root, id: "t1".into(), secret: Secret::new().expect("random") };
+        let token = AccessToken { root, id: "t1".into(), secret: TokenSecret::new().expect("random") };
         let (tier, site, late) = (String::new(), String::new(), Duration::ZERO);
-        let state = State { authority, tier, site, late, revoked: false, keys: HashMap::new() };
-        let gatekeeper = Gatekeeper {
+        let state = MockEnrolmentState { authority, tier, site, late, revoked: false, keys: HashMap::new() };
+        let gatekeeper = MockEnrolmentServer {
             url,
             token,
             server: server.clone(),
@@ -84,11 +84,11 @@ impl Gatekeeper {
             state: Arc::new(Mutex::new(state)),
         };
         let serving = Server::builder().add_service(AccessServer::new(gatekeeper.clone()));
-        tokio::spawn(serving.serve_with_incoming(accept(incoming, Some((server, Protocol::Grpc)))));
+        tokio::spawn(serving.serve_with_incoming(accept(incoming, Some((server, AlpnProtocol::Grpc)))));
         gatekeeper
     }
 
-    pub fn state(&self) -> MutexGuard<'_, State> {
+    pub fn state(&self) -> MutexGuard<'_, MockEnrolmentState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -96,27 +96,27 @@ impl Gatekeeper {
     pub fn replace_root(&self) -> String {
         let authority = &mut self.state().authority;
         authority.begin_replacement(now_ms()).expect("the first");
-        self.server.replace(credentials(authority, Role::Coordinator, "1")).expect("usable");
+        self.server.replace(credentials(authority, MemberRole::Coordinator, "1")).expect("usable");
         authority.root().expect("readable").to_string()
     }
 }
 
 #[tonic::async_trait]
-impl Access for Gatekeeper {
+impl Access for MockEnrolmentServer {
     type AuditStream = Empty<Result<AuditLine, Status>>;
 
     async fn enrol(&self, request: Request<EnrolRequest>) -> Answer<Enrolled> {
-        let peer = request.extensions().get::<Peer>().expect("accepted by ef-tls").how.clone();
+        let peer = request.extensions().get::<PeerInfo>().expect("accepted by ef-tls").how.clone();
         let request = request.into_inner();
         let mut state = self.state();
-        let role = Role::parse(&request.role).expect("a role");
-        let member = Identity { cluster: "c1".into(), role, name: request.name.clone() };
-        let proven = peer == How::Tls(Some(member.clone()));
+        let role = MemberRole::parse(&request.role).expect("a role");
+        let member = MemberIdentity { cluster: "c1".into(), role, name: request.name.clone() };
+        let proven = peer == PeerTransport::Tls(Some(member.clone()));
         self.asked.send_modify(|asked| asked.push((request.clone(), proven)));
         let known = state.keys.get(&request.name) == Some(&request.public_key);
         let allowed = match request.token.as_str() {
             "" => proven || known,
-            token => Token::parse(token).is_ok_and(|token| token.secret == self.token.secret),
+            token => AccessToken::parse(token).is_ok_and(|token| token.secret == self.token.secret),
         };
         if !allowed || state.revoked {
             return Err(Error::new(ErrorCode::Denied, "this member may not come in").into());

@@ -38,24 +38,24 @@ impl Fingerprint {
     }
 }
 
-/// A token's secret. It is displayed as `***`; [`Secret::reveal`] returns the string that is sent.
+/// A token's secret. It is displayed as `***`; [`TokenSecret::reveal`] returns the string that is sent.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Secret([u8; SECRET_BYTES]);
+pub struct TokenSecret([u8; SECRET_BYTES]);
 
-impl Secret {
-    pub fn new() -> Result<Secret, Error> {
+impl TokenSecret {
+    pub fn new() -> Result<TokenSecret, Error> {
         let mut bytes = [0; SECRET_BYTES];
         let failed = |_| Error::new(ef_proto::error::ErrorCode::Internal, "the system gives no random numbers");
         SystemRandom::new().fill(&mut bytes).map_err(failed)?;
-        Ok(Secret(bytes))
+        Ok(TokenSecret(bytes))
     }
 
     pub fn reveal(&self) -> String {
         URL_SAFE_NO_PAD.encode(self.0)
     }
 
-    pub fn parse(text: &str) -> Option<Secret> {
-        URL_SAFE_NO_PAD.decode(text).ok()?.try_into().ok().map(Secret)
+    pub fn parse(text: &str) -> Option<TokenSecret> {
+        URL_SAFE_NO_PAD.decode(text).ok()?.try_into().ok().map(TokenSecret)
     }
 
     /// The hash that the coordinator stores. Unlike a password, 256 random bits cannot be guessed, so neither a slow
@@ -65,7 +65,7 @@ impl Secret {
     }
 }
 
-impl fmt::Debug for Secret {
+impl fmt::Debug for TokenSecret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("***")
     }
@@ -73,21 +73,21 @@ impl fmt::Debug for Secret {
 
 /// A join or API token. Its Debug output omits the secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Token {
+pub struct AccessToken {
     /// `None`: the coordinator's certificate was issued externally, and is verified by host name.
     pub root: Option<Fingerprint>,
     pub id: String,
-    pub secret: Secret,
+    pub secret: TokenSecret,
 }
 
-impl Token {
+impl AccessToken {
     pub fn reveal(&self) -> String {
         let root = self.root.map_or_else(|| "-".into(), |root| root.to_string());
         format!("{VERSION}.{root}.{}.{}", self.id, self.secret.reveal())
     }
 
     /// Parses a token. The error never echoes the input.
-    pub fn parse(text: &str) -> Result<Token, Error> {
+    pub fn parse(text: &str) -> Result<AccessToken, Error> {
         let wrong = |what: &str| {
             Error::invalid(format!(
                 "this is not a token: {what}; `efctl token create` prints one, such as {VERSION}.….….…, and \
@@ -105,7 +105,7 @@ impl Token {
             "-" => None,
             root => Some(Fingerprint::parse(root).ok_or_else(|| wrong("its second part is damaged"))?),
         };
-        let secret = Secret::parse(secret).ok_or_else(|| wrong("its last part is damaged"))?;
-        Ok(Token { root, id: id.to_string(), secret })
+        let secret = TokenSecret::parse(secret).ok_or_else(|| wrong("its last part is damaged"))?;
+        Ok(AccessToken { root, id: id.to_string(), secret })
     }
 }

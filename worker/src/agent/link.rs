@@ -12,8 +12,8 @@ use ef_proto::features::CLUSTER;
 use ef_proto::rpc::{CoordinatorMessage, CoordinatorMessageBody, WorkerMessage};
 use ef_proto::wire::generated::agent as wire;
 use ef_proto::wire::generated::agent::agents_client::AgentsClient;
-use ef_tls::member::Member;
-use ef_tls::{InForce, ROOT_KEY, Way};
+use ef_tls::member::MemberHandle;
+use ef_tls::{ActiveTlsConfig, ROOT_KEY, ClientTransport};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::sync::Arc;
@@ -56,7 +56,7 @@ pub enum Coordinator {
     /// At these validated URLs, without TLS.
     At(Vec<String>),
     /// At these URLs over TLS, authenticated as this cluster member.
-    Known(Vec<String>, Member),
+    Known(Vec<String>, MemberHandle),
     /// In this process; each new session is sent to this channel.
     Here(mpsc::Sender<Connection>),
 }
@@ -134,7 +134,7 @@ async fn here(connections: mpsc::Sender<Connection>, events: mpsc::Sender<Event>
     }
 }
 
-async fn run(urls: Vec<String>, member: Option<Member>, mut random: SmallRng, events: mpsc::Sender<Event>) {
+async fn run(urls: Vec<String>, member: Option<MemberHandle>, mut random: SmallRng, events: mpsc::Sender<Event>) {
     let mut backoff = Backoff::default();
     for url in urls.iter().cycle() {
         let welcomed = Arc::new(AtomicBool::new(false));
@@ -173,7 +173,7 @@ impl From<Status> for End {
 
 async fn session(
     url: &str,
-    member: Option<&Member>,
+    member: Option<&MemberHandle>,
     events: &mpsc::Sender<Event>,
     welcomed: &Arc<AtomicBool>,
 ) -> Result<(), End> {
@@ -186,7 +186,7 @@ async fn session(
         .http2_keep_alive_interval(KEEPALIVE_EVERY)
         .keep_alive_timeout(KEEPALIVE_ANSWER)
         .keep_alive_while_idle(true);
-    let channel = member.map_or(Way::Plain, Member::way).connect(&endpoint).await.map_err(broken)?;
+    let channel = member.map_or(ClientTransport::Plain, MemberHandle::way).connect(&endpoint).await.map_err(broken)?;
     let mut client = AgentsClient::new(channel).max_decoding_message_size(ORDER_BYTES_MAX);
     let (reports, reports_rx) = mpsc::channel(REPORTS);
     let (hangup, mut hung_up) = oneshot::channel();
@@ -231,7 +231,7 @@ async fn session(
     }
 }
 
-async fn replaced(changes: &mut Option<watch::Receiver<Arc<InForce>>>) {
+async fn replaced(changes: &mut Option<watch::Receiver<Arc<ActiveTlsConfig>>>) {
     let changed = match changes {
         Some(changes) => changes.changed().await.is_ok(),
         None => false,

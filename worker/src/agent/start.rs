@@ -12,8 +12,8 @@ use crate::exchange::{Exchange, Timing};
 use crate::{config, resources};
 use ef_proto::ids::WorkerId;
 use ef_proto::placement::{Tier, fits};
-use ef_tls::member::{self, Clocks, Files, Keeper, Kept, Member, Newcomer, Reach};
-use ef_tls::{Current, Role, Token};
+use ef_tls::member::{self, RenewalClocks, TlsFiles, CertificateRenewer, StoredIdentity, MemberHandle, Enrolment, CoordinatorFlags};
+use ef_tls::{ReloadableCredentials, MemberRole, AccessToken};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -35,7 +35,7 @@ pub struct Given {
     pub site: Option<String>,
     /// A token, or the path of a file that holds it.
     pub join: Option<String>,
-    pub files: Option<Files>,
+    pub files: Option<TlsFiles>,
     pub data_listen: Option<SocketAddr>,
     pub insecure: bool,
 }
@@ -58,9 +58,9 @@ impl Given {
             // SAFETY: `geteuid` has no preconditions and only reads the user id.
             None => config::data_dir(unsafe { libc::geteuid() } == 0, |name| std::env::var_os(name))?,
         };
-        let mut kept = Kept::load(&directory)?;
-        let reach = Reach {
-            role: Role::Worker,
+        let mut kept = StoredIdentity::load(&directory)?;
+        let reach = CoordinatorFlags {
+            role: MemberRole::Worker,
             flag: "--coordinator",
             coordinators: &self.coordinator,
             join: self.join.as_deref(),
@@ -85,18 +85,18 @@ impl Given {
         }
         let home = Home::open(&directory)?;
         let (wall, steady) = (clock.clone(), clock.clone());
-        let clocks = Clocks {
+        let clocks = RenewalClocks {
             wall: Arc::new(move || wall.now_ms().max(0) as u64),
             steady: Arc::new(move || steady.steady_ms()),
         };
         let member = match self.files.clone() {
             Some(files) => {
-                let current = Current::new(files.read()?)?;
-                self.check_name(&member::identity(&current, Role::Worker)?.name)?;
+                let current = ReloadableCredentials::new(files.read()?)?;
+                self.check_name(&member::identity(&current, MemberRole::Worker)?.name)?;
                 tokio::spawn(files.follow(current.clone(), member::is_same, Arc::default()));
                 // Settings from an earlier join token do not apply to certificates from files.
-                kept = Kept::default();
-                Member::new(current)
+                kept = StoredIdentity::default();
+                MemberHandle::new(current)
             }
             None => {
                 match token.filter(|token| !kept.is_member() || token.id != kept.token) {
@@ -107,11 +107,11 @@ impl Given {
                     }
                     None => {}
                 }
-                let member = Member::new(Current::new(kept.credentials.clone())?);
-                let (role, name) = (Role::Worker, member::identity(member.current(), Role::Worker)?.name);
+                let member = MemberHandle::new(ReloadableCredentials::new(kept.credentials.clone())?);
+                let (role, name) = (MemberRole::Worker, member::identity(member.current(), MemberRole::Worker)?.name);
                 self.check_name(&name)?;
                 tokio::spawn(
-                    Keeper { directory, kept: kept.clone(), role, name, member: member.clone(), clocks }.run(),
+                    CertificateRenewer { directory, kept: kept.clone(), role, name, member: member.clone(), clocks }.run(),
                 );
                 member
             }
@@ -122,7 +122,7 @@ impl Given {
             None => SocketAddr::new(own_address(&urls).await, 0),
         };
         let exchange = Exchange::start_with(listen, Timing::default(), Some(member.current().clone()))?;
-        let worker = WorkerId(member::identity(member.current(), Role::Worker)?.name);
+        let worker = WorkerId(member::identity(member.current(), MemberRole::Worker)?.name);
         Ok(Ready { home, worker, tier, site, coordinator: Coordinator::Known(urls.clone(), member), urls, exchange })
     }
 
@@ -130,12 +130,12 @@ impl Given {
         &self,
         home: &Home,
         directory: &Path,
-        kept: &mut Kept,
+        kept: &mut StoredIdentity,
         urls: &[String],
-        token: &Token,
-        clocks: &Clocks,
+        token: &AccessToken,
+        clocks: &RenewalClocks,
     ) -> Result<()> {
-        let before = kept.identity(Role::Worker).ok();
+        let before = kept.identity(MemberRole::Worker).ok();
         let name = match (&self.id, &before) {
             (Some(id), _) => id.clone(),
             (None, Some(before)) => before.name.clone(),
@@ -143,7 +143,7 @@ impl Given {
         };
         // Reset the term: terms are per cluster, and this may be a different cluster.
         home.keep_term(0)?;
-        let newcomer = Newcomer { directory, role: Role::Worker, name: &name, urls, token };
+        let newcomer = Enrolment { directory, role: MemberRole::Worker, name: &name, urls, token };
         match newcomer.join(kept, clocks).await {
             // The existing certificate may still be valid; if it is not, connecting will report the error.
             Err(error) if before.is_some() && error.code != ErrorCode::Invalid => {
@@ -166,8 +166,8 @@ impl Given {
     }
 
     /// Returns the worker's tier and site. Flags decide whatever the join token leaves open.
-    fn place(&self, kept: &Kept) -> Result<(Tier, String)> {
-        let (tier, sites) = (kept.tier(Role::Worker, self.tier)?, kept.site.as_str());
+    fn place(&self, kept: &StoredIdentity) -> Result<(Tier, String)> {
+        let (tier, sites) = (kept.tier(MemberRole::Worker, self.tier)?, kept.site.as_str());
         let exact = if sites.contains('*') { "" } else { sites };
         let site = self.site.clone().unwrap_or_else(|| exact.into());
         if !sites.is_empty() && !fits(sites, &site) {

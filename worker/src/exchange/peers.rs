@@ -3,7 +3,7 @@
 use super::service::Timing;
 use crate::connector::sync::lock;
 use crate::error::{ErrorCode, Context, Error, Result, causes};
-use ef_tls::{Current, Role, Way};
+use ef_tls::{ReloadableCredentials, MemberRole, ClientTransport};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
@@ -18,7 +18,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 pub(super) struct Peers {
     timing: Timing,
     /// This worker's TLS credentials. None: connections are not encrypted.
-    own: Option<Current>,
+    own: Option<ReloadableCredentials>,
     /// A connection is kept as long as a channel uses it.
     known: Mutex<HashMap<String, Weak<Peer>>>,
 }
@@ -26,13 +26,13 @@ pub(super) struct Peers {
 pub(super) struct Peer {
     address: String,
     timing: Timing,
-    own: Option<Current>,
+    own: Option<ReloadableCredentials>,
     connection: OnceCell<Channel>,
     broken: AtomicBool,
 }
 
 impl Peers {
-    pub fn new(timing: Timing, own: Option<Current>) -> Peers {
+    pub fn new(timing: Timing, own: Option<ReloadableCredentials>) -> Peers {
         Peers { timing, own, known: Mutex::new(HashMap::new()) }
     }
 
@@ -87,7 +87,7 @@ impl Peer {
         let mut pause = PAUSE_MIN;
         let mut reason = "no answer".to_string();
         loop {
-            let way = self.own.as_ref().map_or(Way::Plain, |own| own.way(Role::Worker));
+            let way = self.own.as_ref().map_or(ClientTransport::Plain, |own| own.way(MemberRole::Worker));
             tokio::select! {
                 connected = way.connect(&endpoint) => match connected {
                     Ok(connection) => return Ok(connection),

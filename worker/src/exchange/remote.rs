@@ -16,7 +16,7 @@ use crate::error::{Context, Result, causes};
 use ef_proto::ids::{DeploymentId, SubtaskId};
 use ef_proto::wire::generated::exchange::Open;
 use ef_proto::wire::generated::exchange::exchange_server::ExchangeServer;
-use ef_tls::{Current, Protocol, Role, accept};
+use ef_tls::{ReloadableCredentials, AlpnProtocol, MemberRole, accept};
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -65,7 +65,7 @@ impl Exchange {
     }
 
     /// Like `start`, with custom timeouts and optional TLS credentials.
-    pub fn start_with(listen: SocketAddr, timing: Timing, own: Option<Current>) -> Result<Arc<Exchange>> {
+    pub fn start_with(listen: SocketAddr, timing: Timing, own: Option<ReloadableCredentials>) -> Result<Arc<Exchange>> {
         let what = || format!("cannot listen on {listen} for other workers");
         let incoming = TcpIncoming::bind(listen).unavailable(what)?.with_nodelay(Some(true));
         let address = incoming.local_addr().unavailable(what)?;
@@ -74,11 +74,11 @@ impl Exchange {
             .max_decoding_message_size(MESSAGE_BYTES_MAX);
         let (bridges, member) = (Bridges::default(), own.clone());
         let sites = InterceptedService::new(bridges.service(), move |request: Request<()>| {
-            caller(member.as_ref(), Role::Coordinator, request.extensions().get()).map(|_| request)
+            caller(member.as_ref(), MemberRole::Coordinator, request.extensions().get()).map(|_| request)
         });
         let stop = Arc::new(Notify::new());
         let stopped = stop.clone();
-        let incoming = accept(incoming, own.clone().map(|own| (own, Protocol::Grpc)));
+        let incoming = accept(incoming, own.clone().map(|own| (own, AlpnProtocol::Grpc)));
         let serving = Server::builder()
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)

@@ -12,7 +12,7 @@ use ef_proto::ids::{Epoch, WorkerId};
 use ef_proto::wire::generated::exchange as wire;
 use ef_proto::wire::generated::exchange::exchange_server;
 use ef_proto::wire::generated::exchange::frame::Body;
-use ef_tls::{Current, How, Identity, Peer, Role};
+use ef_tls::{ReloadableCredentials, PeerTransport, MemberIdentity, PeerInfo, MemberRole};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -51,15 +51,15 @@ pub(super) struct Service {
     pub registry: Arc<Registry>,
     pub timing: Timing,
     /// This worker's TLS credentials. None: connections are neither encrypted nor authenticated.
-    pub own: Option<Current>,
+    pub own: Option<ReloadableCredentials>,
 }
 
 /// Returns the name of the calling cluster member, which must have this role. None if connections are not authenticated.
-pub(super) fn caller(own: Option<&Current>, role: Role, peer: Option<&Peer>) -> Result<Option<String>, Status> {
+pub(super) fn caller(own: Option<&ReloadableCredentials>, role: MemberRole, peer: Option<&PeerInfo>) -> Result<Option<String>, Status> {
     let Some(own) = own else { return Ok(None) };
     let own = own.get().identity.as_ref().map(|own| own.cluster.clone());
     match peer.map(|peer| &peer.how) {
-        Some(How::Tls(Some(Identity { cluster, role: found, name })))
+        Some(PeerTransport::Tls(Some(MemberIdentity { cluster, role: found, name })))
             if own.as_ref() == Some(cluster) && *found == role =>
         {
             Ok(Some(name.clone()))
@@ -76,7 +76,7 @@ impl exchange_server::Exchange for Service {
     type ChannelStream = Words;
 
     async fn channel(&self, request: Request<Streaming<wire::Frame>>) -> Result<Response<Words>, Status> {
-        let caller = caller(self.own.as_ref(), Role::Worker, request.extensions().get())?.map(WorkerId);
+        let caller = caller(self.own.as_ref(), MemberRole::Worker, request.extensions().get())?.map(WorkerId);
         let mut frames = request.into_inner();
         let first = tokio::time::timeout(self.timing.deploy, frames.message());
         let first = first.await.map_err(|_| Status::deadline_exceeded("a call without an Open"))??;

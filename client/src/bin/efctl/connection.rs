@@ -4,7 +4,7 @@
 use ef_client::contexts::{Context, Contexts, Store};
 use ef_client::remote::{self, Options, URL_DEFAULT};
 use ef_proto::error::Error;
-use ef_tls::Token;
+use ef_tls::AccessToken;
 use std::path::{Path, PathBuf};
 
 #[derive(clap::Args)]
@@ -79,7 +79,7 @@ impl Connection {
         let from_environment = token.filter(|_| self.context.is_none());
         let login = store.filter(|_| from_environment.is_none() && found.token.is_some());
         if let Some(token) = from_environment {
-            Token::parse(&token).map_err(|e| Error::invalid(format!("EFCTL_TOKEN: {e}")))?;
+            AccessToken::parse(&token).map_err(|e| Error::invalid(format!("EFCTL_TOKEN: {e}")))?;
             found.token = Some(token);
         }
         Ok(Target {

@@ -10,7 +10,7 @@ use ef_client::remote::{self, Client};
 use ef_client::show::access;
 use ef_client::terminal;
 use ef_proto::wire::generated::access::WhoAmIRequest;
-use ef_tls::Token;
+use ef_tls::AccessToken;
 use std::path::PathBuf;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
@@ -60,7 +60,7 @@ async fn log_in(args: Args, connection: &Connection) -> Result<(), Exit> {
         (false, Some(_)) => return Err(Exit::Usage(format!("{coordinator} asks for no token"))),
         (false, None) => None,
     };
-    let token = token.map(|text| Token::parse(&text)).transpose()?;
+    let token = token.map(|text| AccessToken::parse(&text)).transpose()?;
     let context = Context {
         name: connection.context.clone().unwrap_or_else(|| name(&coordinator)),
         coordinator,

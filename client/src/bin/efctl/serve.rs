@@ -11,7 +11,7 @@ use ef_coordinator::process::{Coordinator, Options};
 use ef_logs::LogFlags;
 use ef_proto::error::Error;
 use ef_proto::placement::Tier;
-use ef_tls::{Way, inside};
+use ef_tls::{ClientTransport, in_process};
 use ef_worker::agent::Logs;
 use ef_worker::clock::Clock;
 use ef_worker::connector::Bridges;
@@ -92,7 +92,7 @@ async fn serve(args: Args, clock: Arc<Clock>, logs: Logs) -> Result<(), Error> {
     // The worker's bridges and the coordinator exchange rows in process, without a port.
     let (sources, sources_within) = inside();
     let (relay, relay_within) = inside();
-    let bridges = Bridges::new(Some((Way::Inside(relay), vec!["http://coordinator".into()])));
+    let bridges = Bridges::new(Some((ClientTransport::Inside(relay), vec!["http://coordinator".into()])));
     tokio::spawn(Server::builder().add_service(bridges.service()).serve_with_incoming(sources_within));
     let clocks = service.clocks();
     let mut coordinator = Coordinator::start(Options {
@@ -109,7 +109,7 @@ async fn serve(args: Args, clock: Arc<Clock>, logs: Logs) -> Result<(), Error> {
         wall: clocks.wall,
         nonce,
         parent,
-        local: Some(Way::Inside(sources)),
+        local: Some(ClientTransport::Inside(sources)),
         inside: Some(relay_within),
     })
     .await?;

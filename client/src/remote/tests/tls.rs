@@ -3,25 +3,25 @@
 use super::super::fake::access::{coordinator, now_ms};
 use super::*;
 use ef_proto::wire::generated::access::{Caller, WhoAmIRequest};
-use ef_tls::{Authority, Secret, Token};
+use ef_tls::{CertificateAuthority, TokenSecret, AccessToken};
 
-fn authority() -> Authority {
-    Authority::new("c1".into(), now_ms()).expect("made")
+fn authority() -> CertificateAuthority {
+    CertificateAuthority::new("c1".into(), now_ms()).expect("made")
 }
 
-fn token(root: Option<Fingerprint>) -> Token {
-    Token { root, id: "t1".into(), secret: Secret::new().expect("random") }
+fn token(root: Option<Fingerprint>) -> AccessToken {
+    AccessToken { root, id: "t1".into(), secret: TokenSecret::new().expect("random") }
 }
 
 /// Starts a coordinator with a certificate from this authority, which accepts only this token.
-fn cluster(authority: &Authority, token: &Token) -> Fake {
+fn cluster(authority: &CertificateAuthority, token: &AccessToken) -> Fake {
     Fake::start_with(Some(coordinator(authority)), None, |world| {
         world.access.bearer = Some(format!("Bearer {}", token.reveal()));
         world.access.caller = Caller { name: "ada".into(), role: "admin".into(), ..Caller::default() };
     })
 }
 
-async fn ask(url: &str, token: Option<&Token>, roots: Option<String>) -> Result<String, Error> {
+async fn ask(url: &str, token: Option<&AccessToken>, roots: Option<String>) -> Result<String, Error> {
     let client = Client::open(url, Options { insecure: false, token: token.cloned(), roots })?;
     Ok(client.who_am_i(WhoAmIRequest {}).await?.name)
 }

@@ -6,7 +6,7 @@ use crate::access::Level;
 use crate::leader::Message;
 use crate::security::{Lives, Security};
 use ef_proto::wire::METHODS;
-use ef_tls::{Authority, Credentials, Current, Identity, Key, Pinned, Role, Secret, Way};
+use ef_tls::{CertificateAuthority, TlsCredentials, ReloadableCredentials, MemberIdentity, MemberKeyPair, PinnedTransport, MemberRole, TokenSecret, ClientTransport};
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -23,7 +23,7 @@ fn now_ms() -> u64 {
 }
 
 /// A fake leader that authenticates tokens by id. It fails all other requests with an error other than a permission error.
-fn leader(tokens: Vec<(String, Secret, Level)>) -> Handle {
+fn leader(tokens: Vec<(String, TokenSecret, Level)>) -> Handle {
     let (sender, mut mailbox) = mpsc::channel(16);
     tokio::spawn(async move {
         while let Some(message) = mailbox.recv().await {
@@ -50,17 +50,17 @@ fn leader(tokens: Vec<(String, Secret, Level)>) -> Handle {
     Handle::new(sender)
 }
 
-fn certificate(authority: &Authority, role: Role, from_ms: u64) -> Credentials {
-    let key = Key::new().expect("a key");
-    let identity = Identity { cluster: authority.cluster.clone(), role, name: "m1".into() };
+fn certificate(authority: &CertificateAuthority, role: MemberRole, from_ms: u64) -> TlsCredentials {
+    let key = MemberKeyPair::new().expect("a key");
+    let identity = MemberIdentity { cluster: authority.cluster.clone(), role, name: "m1".into() };
     let issued = authority.issue(&identity, &key.public(), &[], from_ms, WEEK).expect("issued");
     let (certificate, expires_at_ms) = (issued.certificate, issued.expires_at_ms);
     let roots = authority.trusted();
-    Credentials { certificate, key: key.pem(), roots, issued_at_ms: from_ms, expires_at_ms, by_host: false }
+    TlsCredentials { certificate, key: key.pem(), roots, issued_at_ms: from_ms, expires_at_ms, by_host: false }
 }
 
 /// Calls a method. Returns `x` if allowed, `.` if denied and `-` if the connection failed.
-async fn attempt(at: SocketAddr, way: &Way, token: Option<&str>, method: &'static str) -> char {
+async fn attempt(at: SocketAddr, way: &ClientTransport, token: Option<&str>, method: &'static str) -> char {
     let endpoint = Endpoint::from_shared(format!("http://{at}")).expect("a URL");
     let Ok(channel) = way.connect(&endpoint).await else { return '-' };
     let mut grpc = tonic::client::Grpc::new(channel);
@@ -90,36 +90,36 @@ async fn each_caller_reaches_only_the_methods_of_its_role() {
     drop(Security::own(directory.path(), Vec::new(), Lives::default(), earlier).expect("made"));
     let security = Security::own(directory.path(), Vec::new(), Lives::default(), Arc::new(now_ms)).expect("made");
     let stored = std::fs::read_to_string(directory.path().join("authority.json")).expect("written");
-    let own: Authority = serde_json::from_str(&stored).expect("as it was written");
-    let foreign = Authority::new("another".into(), now_ms()).expect("made");
+    let own: CertificateAuthority = serde_json::from_str(&stored).expect("as it was written");
+    let foreign = CertificateAuthority::new("another".into(), now_ms()).expect("made");
     let levels = [("v", Level::Viewer), ("o", Level::Operator), ("a", Level::Admin)];
-    let tokens = levels.map(|(id, level)| (id.to_string(), Secret::new().expect("random"), level));
+    let tokens = levels.map(|(id, level)| (id.to_string(), TokenSecret::new().expect("random"), level));
     let root = security.root();
     let text = |number: usize| {
         let (id, secret, _) = &tokens[number];
-        Token { root, id: id.clone(), secret: secret.clone() }.reveal()
+        AccessToken { root, id: id.clone(), secret: secret.clone() }.reveal()
     };
     let (viewer, operator, admin) = (text(0), text(1), text(2));
-    let wrong = Token { root, id: "a".into(), secret: Secret::new().expect("random") }.reveal();
+    let wrong = AccessToken { root, id: "a".into(), secret: TokenSecret::new().expect("random") }.reveal();
     let any = "127.0.0.1:0".parse().expect("an address");
     let listeners: Listeners = bind(any, Some(any)).await.expect("free ports");
     let at = listeners.grpc.local_addr().expect("bound");
     let rim = Rim { security: Some(Arc::new(security)), always: true, ..Rim::default() };
     tokio::spawn(serve(listeners, rim, leader(tokens.to_vec()), std::future::pending()));
 
-    let known = Pinned::new(root.expect("it has an authority")).expect("made").way;
-    let member = |credentials| Current::new(credentials).expect("usable").way(Role::Coordinator);
+    let known = PinnedTransport::new(root.expect("it has an authority")).expect("made").way;
+    let member = |credentials| ReloadableCredentials::new(credentials).expect("usable").way(MemberRole::Coordinator);
     let callers = [
         ("nobody", known.clone(), None),
         ("viewer", known.clone(), Some(&viewer)),
         ("operator", known.clone(), Some(&operator)),
         ("admin", known.clone(), Some(&admin)),
         ("wrong secret", known, Some(&wrong)),
-        ("worker", member(certificate(&own, Role::Worker, now_ms())), None),
-        ("site", member(certificate(&own, Role::Site, now_ms())), None),
-        ("expired", member(certificate(&own, Role::Worker, now_ms() - 2 * WEEK_MS)), None),
-        ("other cluster", member(certificate(&foreign, Role::Worker, now_ms())), None),
-        ("plain", Way::Plain, None),
+        ("worker", member(certificate(&own, MemberRole::Worker, now_ms())), None),
+        ("site", member(certificate(&own, MemberRole::Site, now_ms())), None),
+        ("expired", member(certificate(&own, MemberRole::Worker, now_ms() - 2 * WEEK_MS)), None),
+        ("other cluster", member(certificate(&foreign, MemberRole::Worker, now_ms())), None),
+        ("plain", ClientTransport::Plain, None),
     ];
     for method in METHODS {
         let name = method.rsplit('/').next().expect("a name");

@@ -2,22 +2,22 @@
 
 use axum::extract::connect_info::Connected;
 use axum::serve::IncomingStream;
-use ef_tls::{Accepted, Heard, Peer, Stream};
+use ef_tls::{AcceptedConnections, ReceivedBytes, PeerInfo, AcceptedStream};
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio_stream::StreamExt;
 
 /// The HTTP listener, with or without TLS.
 pub struct Door {
-    pub accepted: Accepted,
+    pub accepted: AcceptedConnections,
     pub address: SocketAddr,
 }
 
 impl axum::serve::Listener for Door {
-    type Io = Stream;
-    type Addr = Peer;
+    type Io = AcceptedStream;
+    type Addr = PeerInfo;
 
-    async fn accept(&mut self) -> (Stream, Peer) {
+    async fn accept(&mut self) -> (AcceptedStream, PeerInfo) {
         loop {
             match self.accepted.next().await {
                 Some(Ok(stream)) => {
@@ -34,14 +34,14 @@ impl axum::serve::Listener for Door {
         }
     }
 
-    fn local_addr(&self) -> std::io::Result<Peer> {
-        Ok(Peer { address: Some(self.address), how: ef_tls::How::Plain, key: None, heard: Heard::default() })
+    fn local_addr(&self) -> std::io::Result<PeerInfo> {
+        Ok(PeerInfo { address: Some(self.address), how: ef_tls::PeerTransport::Plain, key: None, heard: ReceivedBytes::default() })
     }
 }
 
 /// The remote peer of a request's connection.
 #[derive(Clone)]
-pub struct Origin(pub(super) Peer);
+pub struct Origin(pub(super) PeerInfo);
 
 impl Connected<IncomingStream<'_, Door>> for Origin {
     fn connect_info(stream: IncomingStream<'_, Door>) -> Origin {

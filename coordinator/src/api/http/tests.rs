@@ -5,7 +5,7 @@ use crate::access::Caller;
 use crate::api::tests::{echo, last, leader};
 use crate::security::Security;
 use axum::body::Body;
-use ef_tls::{Secret, Token};
+use ef_tls::{TokenSecret, AccessToken};
 use tower::ServiceExt;
 
 /// The guard of a listener that requires a login.
@@ -17,7 +17,7 @@ fn guarded(handle: Handle) -> Gate {
 
 #[tokio::test]
 async fn token_scheme_is_case_insensitive() {
-    let token = Token { root: None, id: "t-1".into(), secret: Secret::new().expect("chance") }.reveal();
+    let token = AccessToken { root: None, id: "t-1".into(), secret: TokenSecret::new().expect("chance") }.reveal();
     for (header, taken) in [("Bearer", true), ("bearer", true), ("BEARER ", true), ("Basic", false), ("", false)] {
         let (handle, asked) = leader(|_| Err(Error::new(ErrorCode::Denied, "revoked")));
         let request = axum::http::Request::get("/api/v1/jobs").header("authorization", format!("{header} {token}"));
@@ -32,7 +32,7 @@ async fn token_scheme_is_case_insensitive() {
 #[tokio::test]
 async fn unauthenticated_gets_401_and_unauthorized_gets_403() {
     let viewer = Caller { right: Right::Person(Level::Viewer), ..Caller::local("anna") };
-    let token = Token { root: None, id: "t-1".into(), secret: Secret::new().expect("chance") }.reveal();
+    let token = AccessToken { root: None, id: "t-1".into(), secret: TokenSecret::new().expect("chance") }.reveal();
     for (method, path, shown, code, expected, asks) in [
         ("GET", "/api/v1/jobs", None, None, 401, Some("Bearer realm=\"EdgeFlow\"")),
         (

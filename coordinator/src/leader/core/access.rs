@@ -11,7 +11,7 @@ use ef_proto::placement::fits;
 use ef_proto::rpc::AgentCommand::Cancel;
 use ef_proto::rpc::{WorkerHello, CoordinatorMessageBody};
 use ef_proto::wire::generated::access as wire;
-use ef_tls::Role;
+use ef_tls::MemberRole;
 
 impl Core {
     /// Verifies a token and returns the caller that it belongs to.
@@ -118,7 +118,7 @@ impl Core {
             token.check(hash, now)?;
             match &token.grants {
                 Grants::Join { site, .. }
-                    if member.role == Role::Site && !site.is_empty() && !fits(site, &member.name) =>
+                    if member.role == MemberRole::Site && !site.is_empty() && !fits(site, &member.name) =>
                 {
                     let message = format!("token `{}` is for the site `{site}`, not for `{}`", token.id, member.name);
                     return Err(Error::new(ErrorCode::Denied, message));
@@ -160,11 +160,11 @@ impl Core {
 
     pub(super) fn follow_access(&mut self, change: Change, now: u64) {
         let Change::RevokeMember(member) = change else { return };
-        if member.role == Role::Site {
+        if member.role == MemberRole::Site {
             return self.shut_out(member.name, now);
         }
         let worker = WorkerId(member.name);
-        let Some(session) = self.workers.session(&worker).filter(|_| member.role == Role::Worker) else { return };
+        let Some(session) = self.workers.session(&worker).filter(|_| member.role == MemberRole::Worker) else { return };
         // Cancel the revoked worker's tasks, because they are reassigned to other workers.
         for (job, region) in self.regions_on(&worker) {
             let incarnation = self.meta.jobs[&job].regions[&region].incarnation;
@@ -181,7 +181,7 @@ impl Core {
     pub(super) fn revoke_member(
         &mut self,
         id: RequestId,
-        (role, name): (Role, String),
+        (role, name): (MemberRole, String),
         unknown: bool,
         now: u64,
     ) -> Result<(), Error> {
@@ -200,7 +200,7 @@ impl Core {
     /// Checks that an enrolled worker has the tier and site that its token granted, and is not revoked. A worker
     /// without a member record is local or has an externally issued certificate.
     pub(super) fn check_member(&self, hello: &WorkerHello) -> Result<(), Error> {
-        let id = access::member_id(Role::Worker, &hello.worker.0);
+        let id = access::member_id(MemberRole::Worker, &hello.worker.0);
         match self.meta.access.members.get(&id) {
             None => Ok(()),
             Some(member) if member.revoked => Err(Error::new(ErrorCode::Denied, format!("`{id}` has been revoked"))),

@@ -6,7 +6,7 @@ use crate::meta::access::member_id;
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::placement::{Tier, check_site, is_within};
 use ef_proto::wire::generated::control::{SiteBelow, SiteHello, SitesBelow};
-use ef_tls::Role;
+use ef_tls::MemberRole;
 use std::collections::BTreeMap;
 
 type Result<T> = std::result::Result<T, Error>;
@@ -45,7 +45,7 @@ impl Core {
             let shown: String = long.chars().take(TEXT_CHARS_MAX).collect();
             return refused(format!("its version or a label is longer than {TEXT_CHARS_MAX} characters: {shown:?}…"));
         }
-        match self.meta.access.members.get(&member_id(Role::Site, name)) {
+        match self.meta.access.members.get(&member_id(MemberRole::Site, name)) {
             Some(member) if member.revoked => Err(Error::new(ErrorCode::Denied, format!("site `{name}` has been revoked"))),
             Some(member) => member.check_place(tier, name).map(|()| tier),
             None => Ok(tier),

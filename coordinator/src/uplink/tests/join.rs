@@ -6,8 +6,8 @@ use crate::security::Lives;
 use ef_proto::placement::Tier;
 use ef_proto::wire::generated::access::CreateTokenRequest;
 use ef_proto::wire::generated::access::access_client::AccessClient;
-use ef_tls::member::Kept;
-use ef_tls::{Authority, Files, Identity, Key};
+use ef_tls::member::StoredIdentity;
+use ef_tls::{CertificateAuthority, TlsFiles, MemberIdentity, MemberKeyPair};
 
 /// A coordinator with TLS and a login, as on an address that other machines reach.
 async fn coordinator(directory: &Path) -> Coordinator {
@@ -36,7 +36,7 @@ async fn coordinator(directory: &Path) -> Coordinator {
 async fn site_joins_by_a_token_that_is_for_its_name() {
     let scratch = tempfile::tempdir().expect("a directory");
     let above = coordinator(scratch.path()).await;
-    let socket = Way::Socket(scratch.path().join("admin.sock").into());
+    let socket = ClientTransport::Socket(scratch.path().join("admin.sock").into());
     let channel = socket.connect(&Endpoint::from_static("http://above")).await.expect("it listens");
     let mut admin = AccessClient::new(channel);
     let grants = CreateTokenRequest {
@@ -67,8 +67,8 @@ async fn site_joins_by_a_token_that_is_for_its_name() {
     assert!(refused.code == ErrorCode::Denied && refused.message.contains("for the site `plant-a/*`"), "{refused}");
     let site = settled(given("plant-a/line 3"), &one).await;
     assert_eq!((site.tier, site.urls), (Tier::Regional, vec![format!("https://{address}")]));
-    let kept = Kept::load(&one.join("parent")).expect("readable");
-    assert_eq!(kept.identity(Role::Site).expect("a site").name, "plant-a/line 3");
+    let kept = StoredIdentity::load(&one.join("parent")).expect("readable");
+    assert_eq!(kept.identity(MemberRole::Site).expect("a site").name, "plant-a/line 3");
     // Start again without flags, and without the parent.
     above.stop().await;
     assert_eq!(settled(Given::default(), &one).await.site, "plant-a/line 3");
@@ -82,16 +82,16 @@ async fn site_joins_by_a_token_that_is_for_its_name() {
 #[tokio::test]
 async fn site_with_a_certificate_from_outside_needs_no_token() {
     let scratch = tempfile::tempdir().expect("a directory");
-    let authority = Authority::new("c1".into(), now_ms()).expect("made");
-    let (key, role, name) = (Key::new().expect("a key"), Role::Site, "plant-a".to_string());
-    let identity = Identity { cluster: "c1".into(), role, name };
+    let authority = CertificateAuthority::new("c1".into(), now_ms()).expect("made");
+    let (key, role, name) = (MemberKeyPair::new().expect("a key"), MemberRole::Site, "plant-a".to_string());
+    let identity = MemberIdentity { cluster: "c1".into(), role, name };
     let day = Duration::from_secs(24 * 3600);
     let certificate = authority.issue(&identity, &key.public(), &[], now_ms(), day).expect("issued").certificate;
     let write = |name: &str, text: &str| {
         std::fs::write(scratch.path().join(name), text).expect("writable");
         scratch.path().join(name)
     };
-    let files = Files {
+    let files = TlsFiles {
         certificate: write("crt", &certificate),
         key: write("key", &key.pem()),
         roots: write("ca", &authority.trusted()),

@@ -1,8 +1,8 @@
 //! Asks coordinators for certificates, by `Access.Enrol`.
 
-use super::renew::Pauses;
-use super::{Clocks, Kept, Result};
-use crate::{Key, Pinned, Role, Token, Way};
+use super::renew::RenewalBackoff;
+use super::{RenewalClocks, StoredIdentity, Result};
+use crate::{MemberKeyPair, PinnedTransport, MemberRole, AccessToken, ClientTransport};
 use ef_proto::error::{ErrorCode, Error, causes};
 use ef_proto::wire::generated::access::access_client::AccessClient;
 use ef_proto::wire::generated::access::{EnrolRequest, Enrolled};
@@ -23,15 +23,15 @@ pub fn passes(error: &Error) -> bool {
 /// Requests a certificate for `key` from the first coordinator that responds. `token` is empty for a renewal.
 pub(super) async fn enrol(
     urls: &[String],
-    way: &Way,
-    (role, name): (Role, &str),
+    way: &ClientTransport,
+    (role, name): (MemberRole, &str),
     key: &str,
     token: &str,
 ) -> Result<Enrolled> {
     let request = EnrolRequest {
         role: role.name().into(),
         name: name.into(),
-        public_key: Key::from_pem(key)?.public(),
+        public_key: MemberKeyPair::from_pem(key)?.public(),
         token: token.into(),
     };
     let mut last = Error::new(ErrorCode::Unavailable, "no coordinator is known");
@@ -44,7 +44,7 @@ pub(super) async fn enrol(
     Err(last)
 }
 
-async fn ask(url: &str, way: &Way, request: EnrolRequest) -> Result<Enrolled> {
+async fn ask(url: &str, way: &ClientTransport, request: EnrolRequest) -> Result<Enrolled> {
     let unreached = |e: tonic::transport::Error| Error::new(ErrorCode::Unavailable, causes(&e));
     let endpoint = Endpoint::from_shared(url.to_string()).map_err(unreached)?.connect_timeout(CONNECT);
     let answer = async {
@@ -56,21 +56,21 @@ async fn ask(url: &str, way: &Way, request: EnrolRequest) -> Result<Enrolled> {
 }
 
 /// A request by a machine with a join token for its first certificate.
-pub struct Newcomer<'a> {
+pub struct Enrolment<'a> {
     /// The directory of its `identity.json`.
     pub directory: &'a Path,
-    pub role: Role,
+    pub role: MemberRole,
     pub name: &'a str,
     /// URLs of the coordinators.
     pub urls: &'a [String],
-    pub token: &'a Token,
+    pub token: &'a AccessToken,
 }
 
-impl Newcomer<'_> {
+impl Enrolment<'_> {
     /// Joins the cluster and updates `kept`. Retries until a coordinator responds; an error is that coordinator's rejection.
-    pub async fn join(&self, kept: &mut Kept, clocks: &Clocks) -> Result<()> {
+    pub async fn join(&self, kept: &mut StoredIdentity, clocks: &RenewalClocks) -> Result<()> {
         let (way, key) = self.prepare(kept)?;
-        let (mut pauses, mut told) = (Pauses::default(), String::new());
+        let (mut pauses, mut told) = (RenewalBackoff::default(), String::new());
         loop {
             pauses.begin((clocks.steady)());
             match self.ask(&way, &key).await {
@@ -86,15 +86,15 @@ impl Newcomer<'_> {
         }
     }
 
-    /// Like [`Newcomer::join`], with one attempt per coordinator.
-    pub async fn join_now(&self, kept: &mut Kept) -> Result<()> {
+    /// Like [`Enrolment::join`], with one attempt per coordinator.
+    pub async fn join_now(&self, kept: &mut StoredIdentity) -> Result<()> {
         let (way, key) = self.prepare(kept)?;
         let enrolled = self.ask(&way, &key).await?;
         self.keep(kept, &key, &enrolled)
     }
 
     /// Returns the transport to a coordinator, and the key to be certified.
-    fn prepare(&self, kept: &mut Kept) -> Result<(Way, String)> {
+    fn prepare(&self, kept: &mut StoredIdentity) -> Result<(ClientTransport, String)> {
         let kind = self.role.name();
         let Some(root) = self.token.root else {
             return Err(Error::invalid(format!(
@@ -102,20 +102,20 @@ impl Newcomer<'_> {
                  by --tls-cert, --tls-key and --tls-ca"
             )));
         };
-        let way = Pinned::new(root)?.way;
+        let way = PinnedTransport::new(root)?.way;
         // A member is identified by its key, regardless of the token. Store a new key before using it: if the response
         // is lost, the retry uses the same key, and the token is used up only once.
         if kept.is_member() {
             return Ok((way, kept.credentials.key.clone()));
         }
         if kept.next_key.is_empty() {
-            kept.next_key = Key::new()?.pem();
+            kept.next_key = MemberKeyPair::new()?.pem();
             kept.save(self.directory)?;
         }
         Ok((way, kept.next_key.clone()))
     }
 
-    async fn ask(&self, way: &Way, key: &str) -> Result<Enrolled> {
+    async fn ask(&self, way: &ClientTransport, key: &str) -> Result<Enrolled> {
         let refused = |error: Error| match passes(&error) {
             true => error,
             false => {
@@ -126,9 +126,9 @@ impl Newcomer<'_> {
         enrol(self.urls, way, (self.role, self.name), key, &self.token.reveal()).await.map_err(refused)
     }
 
-    fn keep(&self, kept: &mut Kept, key: &str, enrolled: &Enrolled) -> Result<()> {
+    fn keep(&self, kept: &mut StoredIdentity, key: &str, enrolled: &Enrolled) -> Result<()> {
         let (tier, site) = (enrolled.tier.clone(), enrolled.site.clone());
-        let member = Kept { coordinator: self.urls.to_vec(), token: self.token.id.clone(), tier, site, ..kept.clone() };
+        let member = StoredIdentity { coordinator: self.urls.to_vec(), token: self.token.id.clone(), tier, site, ..kept.clone() };
         let member = member.with(self.role, self.name, key, enrolled)?;
         member.save(self.directory)?;
         *kept = member;

@@ -1,7 +1,7 @@
-//! Keeps a member's certificate valid. [`due`] decides when to renew; the [`Keeper`] does it and retries forever.
+//! Keeps a member's certificate valid. [`due`] decides when to renew; the [`CertificateRenewer`] does it and retries forever.
 
-use super::{Kept, Member, Result, enrol::enrol};
-use crate::{Credentials, Key, Pinned, Role, Way};
+use super::{StoredIdentity, MemberHandle, Result, enrol::enrol};
+use crate::{TlsCredentials, MemberKeyPair, PinnedTransport, MemberRole, ClientTransport};
 use ef_proto::error::{ErrorCode, Error};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ const LOOK_MS: u64 = 60_000;
 
 /// The process's wall clock and monotonic clock, in milliseconds since the epoch.
 #[derive(Clone)]
-pub struct Clocks {
+pub struct RenewalClocks {
     /// The time of day, which may be set while the process runs.
     pub wall: Arc<dyn Fn() -> u64 + Send + Sync>,
     /// The monotonic clock, for backoff.
@@ -22,7 +22,7 @@ pub struct Clocks {
 
 /// Observations from connections that indicate whether the certificate needs renewal.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Signs {
+pub struct RenewalSignals {
     /// The fingerprint of the current signing root.
     pub root: Option<String>,
     /// A coordinator has refused the certificate. Its clock may be right and the member's wrong.
@@ -32,7 +32,7 @@ pub struct Signs {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Due {
+pub enum RenewalAction {
     /// Nothing to do before this time.
     At(u64),
     /// Request a certificate for a new key, authenticating with the current one.
@@ -42,38 +42,38 @@ pub enum Due {
 }
 
 /// Decides whether and how a certificate must be renewed.
-pub fn due(credentials: &Credentials, now_ms: u64, signs: &Signs) -> Due {
+pub fn due(credentials: &TlsCredentials, now_ms: u64, signs: &RenewalSignals) -> RenewalAction {
     let known = credentials.root_prints().unwrap_or_default();
     let lacks = |root: &String| known.iter().all(|known| known.to_string() != *root);
     if now_ms >= credentials.expires_at_ms || signs.refused {
-        Due::Revive
+        RenewalAction::Revive
     } else if now_ms >= credentials.renew_at_ms() || signs.old_key || signs.root.as_ref().is_some_and(lacks) {
-        Due::Renew
+        RenewalAction::Renew
     } else {
-        Due::At(credentials.renew_at_ms())
+        RenewalAction::At(credentials.renew_at_ms())
     }
 }
 
 /// Exponential backoff between attempts. It is reset after a quiet period.
 #[derive(Default)]
-pub(super) struct Pauses {
+pub(super) struct RenewalBackoff {
     begun_at_ms: Option<u64>,
     pause_ms: u64,
 }
 
-impl Pauses {
+impl RenewalBackoff {
     const MIN_MS: u64 = 1_000;
     const MAX_MS: u64 = 60_000;
 
     pub fn begin(&mut self, now_ms: u64) {
-        let again = self.begun_at_ms.is_some_and(|at_ms| now_ms < at_ms + 2 * Pauses::MAX_MS);
-        self.pause_ms = if again { (2 * self.pause_ms).min(Pauses::MAX_MS) } else { Pauses::MIN_MS };
+        let again = self.begun_at_ms.is_some_and(|at_ms| now_ms < at_ms + 2 * RenewalBackoff::MAX_MS);
+        self.pause_ms = if again { (2 * self.pause_ms).min(RenewalBackoff::MAX_MS) } else { RenewalBackoff::MIN_MS };
         self.begun_at_ms = Some(now_ms);
     }
 
     /// Resets the backoff to its minimum.
     pub fn succeeded(&mut self) {
-        self.pause_ms = Pauses::MIN_MS;
+        self.pause_ms = RenewalBackoff::MIN_MS;
     }
 
     /// Time until the next attempt.
@@ -83,26 +83,26 @@ impl Pauses {
 }
 
 /// Renews a member's certificate, both the stored copy and the active one.
-pub struct Keeper {
+pub struct CertificateRenewer {
     pub directory: PathBuf,
-    pub kept: Kept,
-    pub role: Role,
+    pub kept: StoredIdentity,
+    pub role: MemberRole,
     pub name: String,
-    pub member: Member,
-    pub clocks: Clocks,
+    pub member: MemberHandle,
+    pub clocks: RenewalClocks,
 }
 
-impl Keeper {
+impl CertificateRenewer {
     /// Runs for the life of the process. An error is logged only if it differs from the previous one.
     pub async fn run(mut self) {
         let mut signs = self.member.signs.subscribe();
-        let (mut pauses, mut told) = (Pauses::default(), String::new());
+        let (mut pauses, mut told) = (RenewalBackoff::default(), String::new());
         loop {
             let (now_ms, steady_ms) = ((self.clocks.wall)(), (self.clocks.steady)());
             let due = due(&self.kept.credentials, now_ms, &signs.borrow_and_update());
             let wait_ms = match due {
-                Due::At(at_ms) => at_ms.saturating_sub(now_ms),
-                Due::Renew | Due::Revive => pauses.left_ms(steady_ms),
+                RenewalAction::At(at_ms) => at_ms.saturating_sub(now_ms),
+                RenewalAction::Renew | RenewalAction::Revive => pauses.left_ms(steady_ms),
             };
             if wait_ms > 0 {
                 let _ = timeout(Duration::from_millis(wait_ms.min(LOOK_MS)), signs.changed()).await;
@@ -124,8 +124,8 @@ impl Keeper {
         }
     }
 
-    async fn act(&mut self, due: Due) -> Result<()> {
-        if due == Due::Revive {
+    async fn act(&mut self, due: RenewalAction) -> Result<()> {
+        if due == RenewalAction::Revive {
             self.revive().await?;
             self.member.sign(|signs| {
                 (signs.refused, signs.old_key) = (false, true);
@@ -134,7 +134,7 @@ impl Keeper {
         }
         if self.kept.next_key.is_empty() {
             // Store the new key before sending it to a coordinator.
-            let next = Kept { next_key: Key::new()?.pem(), ..self.kept.clone() };
+            let next = StoredIdentity { next_key: MemberKeyPair::new()?.pem(), ..self.kept.clone() };
             next.save(&self.directory)?;
             self.kept = next;
         }
@@ -143,7 +143,7 @@ impl Keeper {
         Ok(())
     }
 
-    async fn renew(&mut self, way: &Way, key: String) -> Result<()> {
+    async fn renew(&mut self, way: &ClientTransport, key: String) -> Result<()> {
         let enrolled = enrol(&self.kept.coordinator, way, (self.role, &self.name), &key, "").await?;
         self.kept = self.kept.with(self.role, &self.name, &key, &enrolled)?;
         // Use the certificate even if saving it fails (a full disk): the key is already stored, so the next start can
@@ -162,7 +162,7 @@ impl Keeper {
         for key in keys.iter().filter(|key| !key.is_empty()) {
             // Try the newest root, which is last, first.
             for root in roots.iter().rev() {
-                match self.renew(&Pinned::since(*root, self.kept.credentials.issued_at_ms)?.way, key.clone()).await {
+                match self.renew(&PinnedTransport::since(*root, self.kept.credentials.issued_at_ms)?.way, key.clone()).await {
                     Ok(()) => return Ok(()),
                     Err(error) => last = error,
                 }

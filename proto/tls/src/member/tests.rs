@@ -1,8 +1,8 @@
 //! Tests of joining, renewal and reloading files, against a mock coordinator that only enrols members.
 
-use super::renew::Pauses;
+use super::renew::RenewalBackoff;
 use super::*;
-use crate::testing::{Gatekeeper, authority, credentials, now_ms};
+use crate::testing::{MockEnrolmentServer, authority, credentials, now_ms};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -13,21 +13,21 @@ const PATIENCE: Duration = Duration::from_secs(30);
 #[test]
 fn certificate_is_renewed_at_half_life_or_sooner_on_problems() {
     let authority = authority();
-    let own = Credentials { issued_at_ms: 1_000, expires_at_ms: 3_000, ..credentials(&authority, Role::Worker, "w1") };
+    let own = TlsCredentials { issued_at_ms: 1_000, expires_at_ms: 3_000, ..credentials(&authority, MemberRole::Worker, "w1") };
     let known = authority.root().expect("readable").to_string();
-    let sign = |root: Option<&str>, refused, old_key| Signs { root: root.map(String::from), refused, old_key };
+    let sign = |root: Option<&str>, refused, old_key| RenewalSignals { root: root.map(String::from), refused, old_key };
     for (now_ms, signs, expected) in [
-        (1_000, Signs::default(), Due::At(2_000)),
-        (1_999, sign(Some(&known), false, false), Due::At(2_000)),
-        (2_000, Signs::default(), Due::Renew),
-        (2_999, Signs::default(), Due::Renew),
-        (3_000, Signs::default(), Due::Revive),
-        (1_000, sign(Some("another"), false, false), Due::Renew),
-        (3_000, sign(Some("another"), false, false), Due::Revive),
-        (1_000, sign(None, false, true), Due::Renew),
+        (1_000, RenewalSignals::default(), RenewalAction::At(2_000)),
+        (1_999, sign(Some(&known), false, false), RenewalAction::At(2_000)),
+        (2_000, RenewalSignals::default(), RenewalAction::Renew),
+        (2_999, RenewalSignals::default(), RenewalAction::Renew),
+        (3_000, RenewalSignals::default(), RenewalAction::Revive),
+        (1_000, sign(Some("another"), false, false), RenewalAction::Renew),
+        (3_000, sign(Some("another"), false, false), RenewalAction::Revive),
+        (1_000, sign(None, false, true), RenewalAction::Renew),
         // The certificate has expired by the coordinator's clock, or the local clock is still at 1970.
-        (1_000, sign(Some(&known), true, false), Due::Revive),
-        (0, Signs::default(), Due::At(2_000)),
+        (1_000, sign(Some(&known), true, false), RenewalAction::Revive),
+        (0, RenewalSignals::default(), RenewalAction::At(2_000)),
     ] {
         assert_eq!(due(&own, now_ms, &signs), expected, "{now_ms} {signs:?}");
     }
@@ -35,7 +35,7 @@ fn certificate_is_renewed_at_half_life_or_sooner_on_problems() {
 
 #[test]
 fn backoff_grows_and_resets_after_a_quiet_time() {
-    let mut pauses = Pauses::default();
+    let mut pauses = RenewalBackoff::default();
     assert_eq!(pauses.left_ms(5), 0, "the first attempt waits for nothing");
     let mut now_ms = 5;
     let mut found = Vec::new();
@@ -50,29 +50,29 @@ fn backoff_grows_and_resets_after_a_quiet_time() {
 }
 
 struct Joined {
-    gatekeeper: Gatekeeper,
+    gatekeeper: MockEnrolmentServer,
     directory: tempfile::TempDir,
-    member: Member,
+    member: MemberHandle,
     running: JoinHandle<()>,
 }
 
 /// Site `plant-a/line 3`, which has joined and renews its certificate.
-async fn joined(gatekeeper: Gatekeeper) -> Joined {
+async fn joined(gatekeeper: MockEnrolmentServer) -> Joined {
     let directory = tempfile::tempdir().expect("a directory");
-    let clocks = Clocks { wall: Arc::new(now_ms), steady: Arc::new(now_ms) };
-    let (mut kept, role, name) = (Kept::default(), Role::Site, "plant-a/line 3");
+    let clocks = RenewalClocks { wall: Arc::new(now_ms), steady: Arc::new(now_ms) };
+    let (mut kept, role, name) = (StoredIdentity::default(), MemberRole::Site, "plant-a/line 3");
     let (urls, token) = ([gatekeeper.url.clone()], &gatekeeper.token);
-    let newcomer = Newcomer { directory: directory.path(), role, name, urls: &urls, token };
+    let newcomer = Enrolment { directory: directory.path(), role, name, urls: &urls, token };
     newcomer.join(&mut kept, &clocks).await.expect("let in");
-    let member = Member::new(Current::new(kept.credentials.clone()).expect("usable"));
+    let member = MemberHandle::new(ReloadableCredentials::new(kept.credentials.clone()).expect("usable"));
     let (path, name) = (directory.path().to_path_buf(), name.to_string());
     gatekeeper.state().late = Duration::ZERO;
-    let running = tokio::spawn(Keeper { directory: path, kept, role, name, member: member.clone(), clocks }.run());
+    let running = tokio::spawn(CertificateRenewer { directory: path, kept, role, name, member: member.clone(), clocks }.run());
     Joined { gatekeeper, directory, member, running }
 }
 
 impl Joined {
-    async fn until(&self, what: &str, holds: impl Fn(&InForce) -> bool) {
+    async fn until(&self, what: &str, holds: impl Fn(&ActiveTlsConfig) -> bool) {
         let mut changes = self.member.current().changes();
         let found = timeout(PATIENCE, changes.wait_for(|now| holds(now))).await;
         drop(found.unwrap_or_else(|_| panic!("{what}: nothing for {PATIENCE:?}")).expect("it is in force"));
@@ -82,15 +82,15 @@ impl Joined {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn root_that_is_not_known_yet_is_fetched_at_once() {
-    let joined = joined(Gatekeeper::start()).await;
+    let joined = joined(MockEnrolmentServer::start()).await;
     let before = joined.member.current().get().credentials.clone();
     let root = joined.gatekeeper.replace_root();
     joined.member.was_answered(Some(&root));
-    let has = |now: &InForce| now.credentials.root_prints().expect("readable").iter().any(|r| r.to_string() == root);
+    let has = |now: &ActiveTlsConfig| now.credentials.root_prints().expect("readable").iter().any(|r| r.to_string() == root);
     joined.until("the new root", has).await;
     let after = joined.member.current().get().credentials.clone();
     assert_ne!(after.key, before.key);
-    let kept = Kept::load(joined.directory.path()).expect("readable");
+    let kept = StoredIdentity::load(joined.directory.path()).expect("readable");
     assert_eq!((kept.credentials, kept.next_key.as_str()), (after, ""));
     let (request, proven) = joined.gatekeeper.asked.borrow().last().cloned().expect("asked");
     assert!(proven && request.token.is_empty());
@@ -98,10 +98,10 @@ async fn root_that_is_not_known_yet_is_fetched_at_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn expired_certificate_is_renewed_with_its_key_and_then_with_a_new_one() {
-    let gatekeeper = Gatekeeper::start();
+    let gatekeeper = MockEnrolmentServer::start();
     gatekeeper.state().late = Duration::from_secs(8 * 24 * 3600);
     let joined = joined(gatekeeper).await;
-    let kept = Kept::load(joined.directory.path()).expect("readable");
+    let kept = StoredIdentity::load(joined.directory.path()).expect("readable");
     joined.until("a second key", |now| now.credentials.key != kept.credentials.key).await;
     assert!(joined.member.current().get().credentials.expires_at_ms > now_ms());
     let asked = joined.gatekeeper.asked.borrow().clone();
@@ -113,7 +113,7 @@ async fn expired_certificate_is_renewed_with_its_key_and_then_with_a_new_one() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn refused_renewal_is_tried_again() {
-    let joined = joined(Gatekeeper::start()).await;
+    let joined = joined(MockEnrolmentServer::start()).await;
     joined.gatekeeper.state().revoked = true;
     let root = joined.gatekeeper.replace_root();
     joined.member.was_answered(Some(&root));
@@ -128,16 +128,16 @@ async fn refused_renewal_is_tried_again() {
 fn unusable_files_change_nothing_and_are_reported_once() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = |name: &str| directory.path().join(name);
-    let files = Files { certificate: path("cert"), key: path("key"), roots: path("ca") };
-    let write = |credentials: &Credentials| {
+    let files = TlsFiles { certificate: path("cert"), key: path("key"), roots: path("ca") };
+    let write = |credentials: &TlsCredentials| {
         std::fs::write(&files.certificate, &credentials.certificate).expect("writable");
         std::fs::write(&files.key, &credentials.key).expect("writable");
         std::fs::write(&files.roots, &credentials.roots).expect("writable");
     };
     let authority = authority();
-    let [first, second] = [(); 2].map(|()| credentials(&authority, Role::Worker, "w1"));
+    let [first, second] = [(); 2].map(|()| credentials(&authority, MemberRole::Worker, "w1"));
     write(&first);
-    let current = Current::new(files.read().expect("readable")).expect("usable");
+    let current = ReloadableCredentials::new(files.read().expect("readable")).expect("usable");
     let mut last = files.read();
     assert_eq!(files.look(&current, is_same, &mut last), Ok(false), "nothing is new");
     // The certificate is written before its key.
@@ -148,7 +148,7 @@ fn unusable_files_change_nothing_and_are_reported_once() {
     std::fs::remove_file(&files.key).expect("there");
     assert!(files.look(&current, is_same, &mut last).expect_err("gone").message.contains("key"));
     assert_eq!(files.look(&current, is_same, &mut last), Ok(false));
-    write(&credentials(&authority, Role::Worker, "w2"));
+    write(&credentials(&authority, MemberRole::Worker, "w2"));
     assert!(files.look(&current, is_same, &mut last).expect_err("another worker").message.contains("worker/w2"));
     assert_eq!(current.get().credentials.key, first.key);
     write(&second);

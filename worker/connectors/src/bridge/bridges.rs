@@ -9,7 +9,7 @@ use ef_proto::connector::BRIDGE_MESSAGE_BYTES_MAX;
 use ef_proto::wire::generated::bridge::Up;
 use ef_proto::wire::generated::bridge::bridge_server::{self, BridgeServer};
 use ef_proto::wire::generated::bridge::up::Body;
-use ef_tls::{Current, Role, Way};
+use ef_tls::{ReloadableCredentials, MemberRole, ClientTransport};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -82,28 +82,28 @@ pub struct Above {
 
 #[derive(Clone, Debug)]
 enum By {
-    Way(Way),
+    Way(ClientTransport),
     /// Connects with the certificate that is current at connection time.
-    Member(Current),
+    Member(ReloadableCredentials),
 }
 
 impl Above {
     /// The endpoint of a bridge source that listens on this address.
     pub fn at(address: &str) -> Above {
-        Above { by: By::Way(Way::Plain), urls: vec![format!("http://{address}")], keepalive: KEEPALIVE_BELOW }
+        Above { by: By::Way(ClientTransport::Plain), urls: vec![format!("http://{address}")], keepalive: KEEPALIVE_BELOW }
     }
 
-    pub fn way(&self) -> Way {
+    pub fn way(&self) -> ClientTransport {
         match &self.by {
             By::Way(way) => way.clone(),
-            By::Member(current) => current.way(Role::Coordinator),
+            By::Member(current) => current.way(MemberRole::Coordinator),
         }
     }
 }
 
 impl Bridges {
     /// `up`: how to reach the worker's coordinator, and its URLs.
-    pub fn new(up: Option<(Way, Vec<String>)>) -> Bridges {
+    pub fn new(up: Option<(ClientTransport, Vec<String>)>) -> Bridges {
         Bridges {
             up: up.map(|(way, urls)| Above { by: By::Way(way), urls, keepalive: KEEPALIVE }),
             ..Bridges::default()
@@ -111,8 +111,8 @@ impl Bridges {
     }
 
     /// Sends through the worker's coordinator. `member`: the worker's credentials; None: connections are plain.
-    pub fn through(self, member: Option<Current>, urls: Vec<String>) -> Bridges {
-        let by = member.map_or(By::Way(Way::Plain), By::Member);
+    pub fn through(self, member: Option<ReloadableCredentials>, urls: Vec<String>) -> Bridges {
+        let by = member.map_or(By::Way(ClientTransport::Plain), By::Member);
         Bridges { up: Some(Above { by, urls, keepalive: KEEPALIVE }), ..self }
     }
 

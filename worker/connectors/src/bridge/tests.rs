@@ -20,7 +20,7 @@ use ef_proto::counters::Counter;
 use ef_proto::ids::Epoch;
 use ef_proto::plan;
 use ef_proto::schema::{DataType, Field, Schema};
-use ef_tls::Way;
+use ef_tls::ClientTransport;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -58,7 +58,7 @@ impl At {
     /// Both ends are in one process, whose service stands in for a coordinator.
     fn service() -> At {
         let (client, server) = ef_tls::inside();
-        let bridges = Bridges::new(Some((Way::Inside(client), vec!["http://coordinator".into()])));
+        let bridges = Bridges::new(Some((ClientTransport::Inside(client), vec!["http://coordinator".into()])));
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = runtime.expect("a runtime");
         runtime.spawn(Server::builder().add_service(bridges.service()).serve_with_incoming(server));

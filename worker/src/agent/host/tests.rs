@@ -1,7 +1,7 @@
 //! Tests the host against a scripted coordinator: sessions, reconnects, checkpoints and hanging tasks.
 
 use super::*;
-use crate::agent::identity::Member;
+use crate::agent::identity::MemberHandle;
 use crate::agent::testing::plan;
 use crate::connector::Bridges;
 use crate::connector::sync::unpoisoned;
@@ -14,7 +14,7 @@ use ef_proto::plan::Plan;
 use ef_proto::rpc::{DeploymentReport, CoordinatorMessage, CoordinatorMessageBody, DeploymentPhase, RegionPlacement};
 use ef_proto::wire::generated::agent as wire;
 use ef_proto::wire::generated::agent::agents_server::{Agents, AgentsServer};
-use ef_tls::{Current, Peer, Protocol, Role, accept};
+use ef_tls::{ReloadableCredentials, PeerInfo, AlpnProtocol, MemberRole, accept};
 use std::sync::Condvar;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -31,7 +31,7 @@ async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
 
 /// One stream as the coordinator sees it. Dropping it cuts the stream.
 struct Stream {
-    peer: Peer,
+    peer: PeerInfo,
     reports: Streaming<wire::Report>,
     orders: mpsc::Sender<std::result::Result<wire::Order, Status>>,
 }
@@ -47,7 +47,7 @@ impl Agents for Fake {
         request: Request<Streaming<wire::Report>>,
     ) -> std::result::Result<Response<Self::SessionStream>, Status> {
         let (orders, receiver) = mpsc::channel(64);
-        let peer = request.extensions().get::<Peer>().expect("accepted by ef-tls").clone();
+        let peer = request.extensions().get::<PeerInfo>().expect("accepted by ef-tls").clone();
         let stream = Stream { peer, reports: request.into_inner(), orders };
         self.0.send(stream).await.map_err(|_| Status::unavailable("the test is over"))?;
         Ok(Response::new(ReceiverStream::new(receiver)))
@@ -59,12 +59,12 @@ async fn coordinator() -> (String, mpsc::Receiver<Stream>) {
     coordinator_with(None)
 }
 
-fn coordinator_with(own: Option<Current>) -> (String, mpsc::Receiver<Stream>) {
+fn coordinator_with(own: Option<ReloadableCredentials>) -> (String, mpsc::Receiver<Stream>) {
     let incoming = TcpIncoming::bind(([127, 0, 0, 1], 0).into()).expect("a free port");
     let url = format!("http://{}", incoming.local_addr().expect("bound"));
     let (streams, receiver) = mpsc::channel(4);
     let server = tonic::transport::Server::builder().add_service(AgentsServer::new(Fake(streams)));
-    tokio::spawn(server.serve_with_incoming(accept(incoming, own.map(|own| (own, Protocol::Grpc)))));
+    tokio::spawn(server.serve_with_incoming(accept(incoming, own.map(|own| (own, AlpnProtocol::Grpc)))));
     (url, receiver)
 }
 
@@ -323,17 +323,17 @@ async fn broken_stream_reconnects_and_resends_reports_while_tasks_keep_running()
 #[tokio::test(flavor = "multi_thread")]
 async fn new_certificate_restarts_session_while_tasks_keep_running() {
     let authority = authority();
-    let own = Current::new(credentials(&authority, Role::Coordinator, "1")).expect("usable");
+    let own = ReloadableCredentials::new(credentials(&authority, MemberRole::Coordinator, "1")).expect("usable");
     let (url, mut streams) = coordinator_with(Some(own));
-    let current = Current::new(credentials(&authority, Role::Worker, "w1")).expect("usable");
-    let known = Coordinator::Known(vec![url], Member::new(current.clone()));
+    let current = ReloadableCredentials::new(credentials(&authority, MemberRole::Worker, "w1")).expect("usable");
+    let known = Coordinator::Known(vec![url], MemberHandle::new(current.clone()));
     let worker = Worker::start_with(known, Arc::new(|| 0));
     let mut stream = running(&mut streams, &worker, &plan(SinkConnector::Blackhole)).await;
     stream.order(1, 1, AgentCommand::Trigger { epoch: Epoch(1), generation: 0 }).await;
     for _ in 0..3 {
         assert!(matches!(stream.event().await, (1, DeploymentReport::Acked { .. })));
     }
-    current.replace(credentials(&authority, Role::Worker, "w1")).expect("usable");
+    current.replace(credentials(&authority, MemberRole::Worker, "w1")).expect("usable");
     let mut second = soon("a second stream", streams.recv()).await.expect("the worker dials again");
     assert!(second.peer.how == stream.peer.how && second.peer.address != stream.peer.address, "a new connection");
     let held = second.hello().await.deployments;

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::error::ErrorCode;
-use crate::testing::Gatekeeper;
+use crate::testing::MockEnrolmentServer;
 use std::os::unix::fs::PermissionsExt;
 
 fn given(directory: &Path) -> Given {
@@ -22,7 +22,7 @@ async fn refused(given: Given, expected: &str) {
 async fn worker_joins_by_one_command_and_starts_again_without_it() {
     let scratch = tempfile::tempdir().expect("a directory");
     let directory = scratch.path().join("data");
-    let gatekeeper = Gatekeeper::start();
+    let gatekeeper = MockEnrolmentServer::start();
     gatekeeper.state().tier = "gateway".into();
     gatekeeper.state().site = "plant-a".into();
     let address = gatekeeper.url.strip_prefix("https://").expect("an URL").to_string();
@@ -51,7 +51,7 @@ async fn worker_joins_by_one_command_and_starts_again_without_it() {
         refused(wrong, expected).await;
     }
     // With another token, the worker joins again.
-    let token = Token { id: "t2".into(), ..gatekeeper.token.clone() };
+    let token = AccessToken { id: "t2".into(), ..gatekeeper.token.clone() };
     let anew = Given { join: Some(token.reveal()), id: Some("w2".into()), ..first };
     assert_eq!(settled(anew).await.expect("let in").worker.0, "w2");
 }
@@ -60,7 +60,7 @@ async fn worker_joins_by_one_command_and_starts_again_without_it() {
 async fn token_comes_from_a_file_and_a_wrong_one_leaves_the_certificate_as_it_is() {
     let scratch = tempfile::tempdir().expect("a directory");
     let directory = scratch.path().join("data");
-    let gatekeeper = Gatekeeper::start();
+    let gatekeeper = MockEnrolmentServer::start();
     gatekeeper.state().site = "plant-a/*".into();
     let file = scratch.path().join("token");
     std::fs::write(&file, format!("{}\n", gatekeeper.token.reveal())).expect("writable");
@@ -71,7 +71,7 @@ async fn token_comes_from_a_file_and_a_wrong_one_leaves_the_certificate_as_it_is
     let name = ready.worker.0.clone();
     drop(ready);
     let stranger =
-        Token { id: "t2".into(), secret: ef_tls::Secret::new().expect("random"), ..gatekeeper.token.clone() };
+        AccessToken { id: "t2".into(), secret: ef_tls::TokenSecret::new().expect("random"), ..gatekeeper.token.clone() };
     let site = Some("plant-a/line-1".to_string());
     let ready = settled(Given { join: Some(stranger.reveal()), site, ..joining.clone() }).await;
     assert_eq!(ready.expect("it goes on with what it has").worker.0, name);
@@ -87,7 +87,7 @@ async fn token_comes_from_a_file_and_a_wrong_one_leaves_the_certificate_as_it_is
 async fn invalid_flags_are_refused_before_anything_is_created() {
     let scratch = tempfile::tempdir().expect("a directory");
     let directory = scratch.path().join("data");
-    let token = Token { root: None, id: "t1".into(), secret: ef_tls::Secret::new().expect("random") };
+    let token = AccessToken { root: None, id: "t1".into(), secret: ef_tls::TokenSecret::new().expect("random") };
     let base = |coordinator: &[&str], join: Option<&str>| Given {
         coordinator: coordinator.iter().map(|url| url.to_string()).collect(),
         join: join.map(String::from),

@@ -6,7 +6,7 @@ use crate::connection::{Environment, options};
 use crate::{context, login};
 use ef_client::contexts::{Context, Store};
 use ef_proto::wire::generated::access::{Authority, Caller, Member};
-use ef_tls::{Secret, Token};
+use ef_tls::{TokenSecret, AccessToken};
 
 fn cli(args: &[&str]) -> Cli {
     Cli::try_parse_from([&["efctl"], args].concat()).unwrap_or_else(|e| panic!("{args:?}: {e}"))
@@ -38,8 +38,8 @@ fn members(world: &mut World) {
 async fn login_keeps_a_context_that_later_commands_use_and_follows_the_root() {
     let home = tempfile::tempdir().expect("a temporary directory");
     let store = Store(home.path().join("edgeflow/contexts.json"));
-    let mut authority = ef_tls::Authority::new("c1".into(), now_ms()).expect("made");
-    let token = Token { root: authority.root().ok(), id: "t1".into(), secret: Secret::new().expect("random") };
+    let mut authority = ef_tls::CertificateAuthority::new("c1".into(), now_ms()).expect("made");
+    let token = AccessToken { root: authority.root().ok(), id: "t1".into(), secret: TokenSecret::new().expect("random") };
     let caller =
         Caller { name: "ada".into(), role: "operator".into(), jobs: vec!["line-1/*".into()], cluster: "c1".into() };
     authority.begin_replacement(now_ms()).expect("the first");

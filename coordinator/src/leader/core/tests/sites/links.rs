@@ -9,7 +9,7 @@ use ef_proto::ids::{OperatorId, WorkerId};
 use ef_proto::placement::{PlacementConstraint, SiteSelector, Tier};
 use ef_proto::rpc::{self, WorkerLoad, WorkerMessage, SubtaskLoad};
 use ef_proto::wire::generated::control::*;
-use ef_tls::Role;
+use ef_tls::MemberRole;
 
 #[test]
 fn site_that_cannot_be_a_child_is_refused_with_a_reason() {
@@ -206,7 +206,7 @@ fn workers_are_notified_once_when_all_sites_go_offline_and_when_one_returns() {
     assert_eq!(welcomes(&mut cluster, &mut |cluster| a.dial(cluster).expect("welcome")), 1);
     assert_eq!(welcomes(&mut cluster, &mut |cluster| b.dial(cluster).expect("welcome")), 0);
     b.hang_up(&mut cluster);
-    let (role, name) = (Role::Site, "plant-a".to_string());
+    let (role, name) = (MemberRole::Site, "plant-a".to_string());
     let revoke = |cluster: &mut Cluster| {
         let request = Request::RevokeMember { role, name: name.clone(), unknown: true, at_ms: cluster.now };
         answer(cluster, request).expect("nobody is asked");

@@ -15,12 +15,12 @@ const LOOKS: u32 = 10;
 
 /// A shared counter of the bytes received on one connection.
 #[derive(Clone, Debug, Default)]
-pub struct Heard(Arc<AtomicU64>);
+pub struct ReceivedBytes(Arc<AtomicU64>);
 
-impl Heard {
+impl ReceivedBytes {
     /// Returns once nothing has been received for `limit`, or up to 10 % longer.
     pub async fn silent_for(&self, limit: Duration) {
-        let mut silence = Silence::default();
+        let mut silence = SilenceDetector::default();
         while !silence.look(self.0.load(Ordering::Relaxed)) {
             sleep(limit / LOOKS).await;
         }
@@ -29,12 +29,12 @@ impl Heard {
 
 /// Detects silence from periodic samples of the byte count.
 #[derive(Debug, Default)]
-struct Silence {
+struct SilenceDetector {
     before: Option<u64>,
     looks: u32,
 }
 
-impl Silence {
+impl SilenceDetector {
     /// Records a sample. Returns whether the count has been unchanged for `LOOKS` samples.
     fn look(&mut self, bytes: u64) -> bool {
         self.looks = if self.before == Some(bytes) { self.looks + 1 } else { 0 };
@@ -44,22 +44,22 @@ impl Silence {
 }
 
 /// Two handles are equal if they belong to the same connection.
-impl PartialEq for Heard {
-    fn eq(&self, other: &Heard) -> bool {
+impl PartialEq for ReceivedBytes {
+    fn eq(&self, other: &ReceivedBytes) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 }
 
-impl Eq for Heard {}
+impl Eq for ReceivedBytes {}
 
 /// A stream that counts the bytes read from it.
 #[derive(Debug)]
-pub struct Counted<S> {
+pub struct CountingStream<S> {
     pub(crate) inner: S,
-    pub(crate) heard: Heard,
+    pub(crate) heard: ReceivedBytes,
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Counted<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for CountingStream<S> {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let before = buffer.filled().len();
@@ -72,7 +72,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Counted<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Counted<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for CountingStream<S> {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.get_mut().inner).poll_write(context, bytes)
     }
@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn connection_is_silent_when_nothing_came_between_ten_looks() {
-        let mut silence = Silence::default();
+        let mut silence = SilenceDetector::default();
         let bytes = [5; 10].into_iter().chain([6; 10]).chain([7; 11]);
         let found: Vec<usize> = bytes.enumerate().filter(|(_, now)| silence.look(*now)).map(|(at, _)| at).collect();
         assert_eq!(found, [30]);
@@ -114,7 +114,7 @@ mod tests {
     #[tokio::test]
     async fn what_is_read_counts_and_what_is_written_does_not() {
         let (near, mut far) = tokio::io::duplex(64);
-        let mut near = Counted { inner: near, heard: Heard::default() };
+        let mut near = CountingStream { inner: near, heard: ReceivedBytes::default() };
         far.write_all(b"ping").await.expect("there is room");
         near.write_all(b"longer").await.expect("there is room");
         near.read_exact(&mut [0; 3]).await.expect("it has come");

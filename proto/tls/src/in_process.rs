@@ -16,18 +16,18 @@ const WAITING: usize = 16;
 
 /// The client end of an in-process transport.
 #[derive(Clone, Debug)]
-pub struct Inside(mpsc::Sender<DuplexStream>);
+pub struct InProcessConnector(mpsc::Sender<DuplexStream>);
 
 /// The server end of an in-process transport: a stream of connections for `serve_with_incoming`.
-pub struct Within(mpsc::Receiver<DuplexStream>);
+pub struct InProcessListener(mpsc::Receiver<DuplexStream>);
 
 /// Creates both ends. Connecting fails once the server end has been dropped.
-pub fn inside() -> (Inside, Within) {
+pub fn inside() -> (InProcessConnector, InProcessListener) {
     let (client, server) = mpsc::channel(WAITING);
-    (Inside(client), Within(server))
+    (InProcessConnector(client), InProcessListener(server))
 }
 
-impl Inside {
+impl InProcessConnector {
     pub(super) async fn connect(&self) -> io::Result<TokioIo<DuplexStream>> {
         let (near, far) = tokio::io::duplex(PIPE_BYTES);
         let gone = |_| io::Error::new(io::ErrorKind::ConnectionRefused, "the service of this process has ended");
@@ -36,7 +36,7 @@ impl Inside {
     }
 }
 
-impl Stream for Within {
+impl Stream for InProcessListener {
     type Item = io::Result<DuplexStream>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {

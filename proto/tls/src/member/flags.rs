@@ -1,7 +1,7 @@
 //! The command-line flags for connecting to a cluster: its coordinators and a token. They are all checked before connecting.
 
-use super::{Kept, Result};
-use crate::{Role, Token};
+use super::{StoredIdentity, Result};
+use crate::{MemberRole, AccessToken};
 use ef_proto::error::Error;
 use ef_proto::placement::Tier;
 use std::io::ErrorKind;
@@ -12,8 +12,8 @@ const COORDINATOR_PORT: u16 = 7070;
 
 /// The unchecked flags for connecting to the coordinator.
 #[derive(Clone, Copy, Debug)]
-pub struct Reach<'a> {
-    pub role: Role,
+pub struct CoordinatorFlags<'a> {
+    pub role: MemberRole,
     /// The flag that names coordinators: `--coordinator`.
     pub flag: &'a str,
     /// Empty: use the coordinators stored at the last start.
@@ -25,10 +25,10 @@ pub struct Reach<'a> {
     pub insecure: bool,
 }
 
-impl Reach<'_> {
+impl CoordinatorFlags<'_> {
     /// Returns the coordinators' URLs, which must share one scheme, and the token if one is needed. Without flags, the
     /// stored URLs are used.
-    pub fn check(&self, kept: &Kept) -> Result<(Vec<String>, Option<Token>)> {
+    pub fn check(&self, kept: &StoredIdentity) -> Result<(Vec<String>, Option<AccessToken>)> {
         let token = self.token(kept.is_member())?;
         let given = if self.coordinators.is_empty() { &kept.coordinator } else { self.coordinators };
         let brought = token.is_some() || self.files;
@@ -46,13 +46,13 @@ impl Reach<'_> {
     }
 
     /// Reads the join token. `None` if none was given, or it is no longer needed.
-    fn token(&self, is_member: bool) -> Result<Option<Token>> {
+    fn token(&self, is_member: bool) -> Result<Option<AccessToken>> {
         let Some(given) = self.join else { return Ok(None) };
         if given.trim().starts_with("ef1.") {
-            return Token::parse(given).map(Some);
+            return AccessToken::parse(given).map(Some);
         }
         match std::fs::read_to_string(given) {
-            Ok(text) => Token::parse(&text).map(Some).map_err(|e| Error::invalid(format!("--join {given}: {e}"))),
+            Ok(text) => AccessToken::parse(&text).map(Some).map_err(|e| Error::invalid(format!("--join {given}: {e}"))),
             // The token file was only needed for the first start.
             Err(e) if e.kind() == ErrorKind::NotFound && is_member => Ok(None),
             // Do not echo the value: it may be a truncated token.
@@ -108,9 +108,9 @@ fn is_loopback(host: &str) -> bool {
     bare == "localhost" || bare.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
-impl Kept {
+impl StoredIdentity {
     /// The tier of `--tier` or of the token. If both are set, they must agree.
-    pub fn tier(&self, role: Role, given: Option<Tier>) -> Result<Option<Tier>> {
+    pub fn tier(&self, role: MemberRole, given: Option<Tier>) -> Result<Option<Tier>> {
         match (given, Tier::parse(&self.tier)) {
             (Some(given), Some(granted)) if given != granted => Err(Error::invalid(format!(
                 "--tier {given}: the token with which this {} joined is for the tier `{granted}`",
@@ -128,8 +128,8 @@ mod tests {
     #[test]
     fn remote_coordinator_needs_a_certificate_or_insecure() {
         let url = |text: &str, known, insecure| {
-            let (role, flag) = (Role::Worker, "--coordinator");
-            Reach { role, flag, coordinators: &[], join: None, files: false, insecure }.url(text, known)
+            let (role, flag) = (MemberRole::Worker, "--coordinator");
+            CoordinatorFlags { role, flag, coordinators: &[], join: None, files: false, insecure }.url(text, known)
         };
         // Each case: whether it is accepted by default, with --insecure, and with a certificate.
         for (text, full, accepted) in [
