@@ -6,7 +6,7 @@ use ef_benches::stage::{Stage, count, deliver};
 use ef_benches::{sensor, sql};
 use ef_worker::config::CHANNEL_CREDIT_BYTES;
 use ef_worker::exchange::{Gate, Partitioner, Received, gate};
-use ef_worker::frame::Frame;
+use ef_worker::frame::StreamElement;
 use std::time::Duration;
 
 const ROWS: u64 = 300_000;
@@ -17,8 +17,8 @@ fn drain(gate: &Gate<()>, channels: usize) -> usize {
     let (mut open, mut rows) = (channels, 0);
     while open > 0 {
         match gate.receive(&|_| false, Duration::from_secs(1)) {
-            Received::Frame(_, Frame::Data(batch)) => rows += batch.num_rows(),
-            Received::Frame(_, Frame::End) => open -= 1,
+            Received::Frame(_, StreamElement::Data(batch)) => rows += batch.num_rows(),
+            Received::Frame(_, StreamElement::End) => open -= 1,
             _ => {}
         }
     }
@@ -31,7 +31,7 @@ fn travel(batches: &[RecordBatch], channels: usize, mut send: impl FnMut(&Record
     std::thread::scope(|scope| {
         scope.spawn(|| {
             batches.iter().for_each(|batch| send(batch, &gate));
-            (0..channels).for_each(|channel| gate.sender(channel).send(Frame::End).expect("the receiver is there"));
+            (0..channels).for_each(|channel| gate.sender(channel).send(StreamElement::End).expect("the receiver is there"));
         });
         drain(&gate, channels)
     })
@@ -60,13 +60,13 @@ fn benches(c: &mut Criterion) {
         })
     });
     group.bench_function("forward", |b| {
-        b.iter(|| travel(&batches, 1, |batch, gate| gate.sender(0).send(Frame::Data(batch.clone())).expect("open")))
+        b.iter(|| travel(&batches, 1, |batch, gate| gate.sender(0).send(StreamElement::Data(batch.clone())).expect("open")))
     });
     group.bench_function("hash to 4 channels", |b| {
         b.iter(|| {
             travel(&batches, TARGETS, |batch, gate| {
                 let mut each = |target, part| {
-                    gate.sender(target).send(Frame::Data(part)).expect("open");
+                    gate.sender(target).send(StreamElement::Data(part)).expect("open");
                     Ok(())
                 };
                 partitioner.split(batch, &mut each).expect("a key column");

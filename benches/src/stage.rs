@@ -11,9 +11,9 @@ use ef_proto::schema::Schema;
 use ef_worker::config::Backend;
 use ef_worker::connector::{self, Place, Polled};
 use ef_worker::error::Result;
-use ef_worker::expr::{CalcProgram, EvalContext};
+use ef_worker::expr::{CompiledCalc, EvalContext};
 use ef_worker::frame::END_OF_TIME;
-use ef_worker::module::Modules;
+use ef_worker::module::LoadedModules;
 use ef_worker::operator::{self, Emit, Operator, Scope};
 use ef_worker::state::{Store, Stores};
 use std::collections::BTreeMap;
@@ -46,7 +46,7 @@ pub struct Stage {
     plan: Plan,
     at: usize,
     /// Keeps the plan's user-defined functions loaded for its operators.
-    _modules: Modules,
+    _modules: LoadedModules,
 }
 
 impl Stage {
@@ -57,7 +57,7 @@ impl Stage {
 
     pub fn of(plan: Plan, wanted: fn(&OperatorKind) -> bool) -> Stage {
         let at = plan.operators.iter().position(|op| wanted(&op.kind)).expect("the plan has such an operator");
-        let modules = Modules::load(&plan.modules).unwrap_or_else(|e| panic!("{e}"));
+        let modules = LoadedModules::load(&plan.modules).unwrap_or_else(|e| panic!("{e}"));
         Stage { plan, at, _modules: modules }
     }
 
@@ -125,7 +125,7 @@ impl Stage {
 /// Reads all rows of a bounded source and applies its projection.
 pub fn read(source: &plan::Source, output: &Schema) -> Vec<RecordBatch> {
     let calc = plan::Calc { filter: None, project: source.project.clone() };
-    let mut project = CalcProgram::compile(&calc, &source.physical, output).unwrap_or_else(|e| panic!("{e}"));
+    let mut project = CompiledCalc::compile(&calc, &source.physical, output).unwrap_or_else(|e| panic!("{e}"));
     let project = |batch| project.run(&batch, &EvalContext::default()).unwrap_or_else(|e| panic!("{e}"));
     deliver(source).into_iter().filter_map(project).collect()
 }

@@ -1,5 +1,5 @@
 //! A simulated task: a tree of simulated operators fed by input channels. It uses the worker's real `Alignment` for
-//! barriers and `Merge` for watermarks, and mirrors the worker's loop around them.
+//! barriers and `WatermarkMerger` for watermarks, and mirrors the worker's loop around them.
 
 use super::jobs::{END_OF_TIME, Row};
 use super::nodes::{Body, Node, Out, Target};
@@ -11,7 +11,7 @@ use ef_proto::checkpoint::StateFile;
 use ef_proto::ids::{Epoch, SubtaskId};
 use ef_proto::plan::{PlanEdge, ExchangeStrategy, Plan};
 use ef_worker::barrier::{Alignment, Step};
-use ef_worker::time::{Change, Merge};
+use ef_worker::time::{WatermarkChange, WatermarkMerger};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -52,7 +52,7 @@ pub struct Task {
     pub nodes: Vec<Node>,
     channels: Vec<VecDeque<Frame>>,
     alignment: Alignment,
-    merge: Merge,
+    merge: WatermarkMerger,
     pub controls: VecDeque<Control>,
     triggered: Epoch,
     snapshotted: Epoch,
@@ -99,7 +99,7 @@ impl Task {
             nodes: Vec::new(),
             channels: vec![VecDeque::new(); count],
             alignment: Alignment::new(count),
-            merge: Merge::new(count),
+            merge: WatermarkMerger::new(count),
             controls: VecDeque::new(),
             triggered: Epoch(0),
             snapshotted: Epoch(0),
@@ -240,8 +240,8 @@ impl Task {
             }
         };
         match change {
-            Change::Advanced(mark) => self.flow(0, Frame::Mark(mark), place, &mut Vec::new()),
-            Change::None | Change::Idle(_) => Ok(()),
+            WatermarkChange::Advanced(mark) => self.flow(0, Frame::Mark(mark), place, &mut Vec::new()),
+            WatermarkChange::None | WatermarkChange::Idle(_) => Ok(()),
         }
     }
 

@@ -4,7 +4,7 @@
 use crate::agent::identity::TlsFiles;
 use crate::agent::{Coordinator, Given, Host, Logs, Ready, check_id, nonce};
 use crate::clock::Clock;
-use crate::error::{ErrorCode, Context, Error, Result};
+use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::faults::FaultFlags;
 use crate::secrets::Secrets;
 use crate::{config, resources};

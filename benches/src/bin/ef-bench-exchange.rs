@@ -15,7 +15,7 @@ use ef_worker::exchange::{
     Channel, Compression, Dial, Encoder, Exchange, Gate, Inbound, Incoming, Partitioner, Received, SendError, Timing,
     gate,
 };
-use ef_worker::frame::{BATCH_ROWS, Frame};
+use ef_worker::frame::{BATCH_ROWS, StreamElement};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::io::{BufRead, BufReader, Write};
@@ -143,8 +143,8 @@ fn drain(gate: &Gate<()>, mut open: u32) -> Result<u64> {
     let mut rows = 0;
     while open > 0 {
         match gate.receive(&|_| false, Duration::from_secs(1)) {
-            Received::Frame(_, Frame::Data(batch)) => rows += batch.num_rows() as u64,
-            Received::Frame(_, Frame::End) => open -= 1,
+            Received::Frame(_, StreamElement::Data(batch)) => rows += batch.num_rows() as u64,
+            Received::Frame(_, StreamElement::End) => open -= 1,
             Received::Failed(error) => bail!("{error}"),
             _ => {}
         }
@@ -243,7 +243,7 @@ fn feed(channels: &[Channel<()>], batches: &[RecordBatch], rows: u64) -> Result<
         }
         let mut error = None;
         partitioner.split(batch, &mut |target, part| {
-            error = error.take().or(channels[target].send(Frame::Data(part)).err());
+            error = error.take().or(channels[target].send(StreamElement::Data(part)).err());
             Ok(())
         })?;
         if let Some(error) = error {
@@ -251,6 +251,6 @@ fn feed(channels: &[Channel<()>], batches: &[RecordBatch], rows: u64) -> Result<
         }
         sent += batch.num_rows() as u64;
     }
-    channels.iter().try_for_each(|channel| channel.send(Frame::End)).map_err(failed)?;
+    channels.iter().try_for_each(|channel| channel.send(StreamElement::End)).map_err(failed)?;
     Ok(sent)
 }

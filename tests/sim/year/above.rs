@@ -11,7 +11,7 @@ use ef_proto::rpc::{self, DeployRequest, WorkerLoad, SubtaskLoad};
 use ef_worker::connector::Polled;
 use ef_worker::connector::bridge_rules::above::{Cursor, Event, Kept, Lanes, Link, Receiver, next};
 use ef_worker::connector::bridge_rules::below::Time;
-use ef_worker::time::{Change, Merge};
+use ef_worker::time::{WatermarkChange, WatermarkMerger};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The watermark of a source that has nothing more to read.
@@ -42,7 +42,7 @@ pub struct Source {
     excluded: BTreeSet<String>,
     /// The watermark of each partition; `merge` combines them.
     marks: Vec<i64>,
-    merge: Merge,
+    merge: WatermarkMerger,
     pub watermark: i64,
     pub is_idle: bool,
     last: String,
@@ -57,7 +57,7 @@ pub struct Above {
     windows: Option<OperatorId>,
     pub sources: Vec<Source>,
     /// Combines the sources' watermarks upstream of the window.
-    merge: Merge,
+    merge: WatermarkMerger,
     pub late: u64,
     bug: Bug,
 }
@@ -125,7 +125,7 @@ impl Above {
                 lanes,
                 excluded: options.excluded.iter().cloned().collect(),
                 marks: Vec::new(),
-                merge: Merge::default(),
+                merge: WatermarkMerger::default(),
                 watermark: i64::MIN,
                 is_idle: false,
                 last: String::new(),
@@ -134,7 +134,7 @@ impl Above {
         }
         let has_windows = windows.is_some_and(|id| blob(id).is_some());
         let from = restore.as_ref().map(|manifest| manifest.epoch);
-        let merge = Merge::new(sources.len());
+        let merge = WatermarkMerger::new(sources.len());
         let above = Above { deployment, plan, subtasks, sinks, windows, sources, merge, late: 0, bug };
         (above, Started { has_windows, from })
     }
@@ -224,7 +224,7 @@ impl Above {
                     let stood = source.lanes.restored_watermark(lane).unwrap_or(i64::MIN);
                     source.mark(lane, stood);
                     source.merge.open_at(lane, stood);
-                    Change::None
+                    WatermarkChange::None
                 }
                 Polled::Watermark(lane, watermark) => {
                     let mark = source.marks[lane].max(watermark);
@@ -236,25 +236,25 @@ impl Above {
                     source.mark(lane, i64::MIN);
                     source.merge.close(lane)
                 }
-                Polled::Idle if self.bug == Bug::EmptyTableHolds => Change::None,
+                Polled::Idle if self.bug == Bug::EmptyTableHolds => WatermarkChange::None,
                 Polled::Idle | Polled::Apart => source.merge.rest(),
                 other => panic!("lanes do not say {other:?}"),
             };
             let change = match change {
-                Change::None => continue,
-                Change::Advanced(watermark) => {
+                WatermarkChange::None => continue,
+                WatermarkChange::Advanced(watermark) => {
                     (source.watermark, source.is_idle) = (source.watermark.max(watermark), false);
-                    [self.merge.advance(at, watermark), Change::None]
+                    [self.merge.advance(at, watermark), WatermarkChange::None]
                 }
-                Change::Idle(reached) => {
+                WatermarkChange::Idle(reached) => {
                     source.watermark = source.watermark.max(reached.unwrap_or(i64::MIN));
                     source.is_idle = true;
-                    let advanced = reached.map_or(Change::None, |reached| self.merge.advance(at, reached));
+                    let advanced = reached.map_or(WatermarkChange::None, |reached| self.merge.advance(at, reached));
                     [advanced, self.merge.idle(at)]
                 }
             };
             for change in change {
-                if let Change::Advanced(watermark) | Change::Idle(Some(watermark)) = change {
+                if let WatermarkChange::Advanced(watermark) | WatermarkChange::Idle(Some(watermark)) = change {
                     totals.reach(watermark);
                 }
             }

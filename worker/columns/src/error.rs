@@ -8,7 +8,7 @@ use std::fmt::Display;
 pub type Result<T> = std::result::Result<T, Error>;
 
 /// Prefixes an error's message with the operation that failed, and sets its code.
-pub trait Context<T> {
+pub trait ErrorContext<T> {
     /// The input is invalid (a file, a row, an option): [`ErrorCode::Invalid`].
     fn invalid(self, what: impl FnOnce() -> String) -> Result<T>;
     /// Stored data cannot be read back: [`ErrorCode::Corrupt`].
@@ -32,7 +32,7 @@ fn wrap<E: Display + 'static>(code: ErrorCode, what: String, cause: E) -> Error 
     Error { kind, ..Error::new(code, format!("{what}: {cause}")) }
 }
 
-impl<T, E: Display + 'static> Context<T> for std::result::Result<T, E> {
+impl<T, E: Display + 'static> ErrorContext<T> for std::result::Result<T, E> {
     fn invalid(self, what: impl FnOnce() -> String) -> Result<T> {
         self.map_err(|e| wrap(ErrorCode::Invalid, what(), e))
     }

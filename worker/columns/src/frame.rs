@@ -12,7 +12,7 @@ pub const END_OF_TIME: i64 = i64::MAX;
 
 /// An element of the ordered stream on a channel: rows, a watermark, a barrier or a status.
 #[derive(Clone, Debug)]
-pub enum Frame {
+pub enum StreamElement {
     Data(RecordBatch),
     /// No row with an earlier event time (ms since the epoch) follows, except late ones. A row with exactly this time
     /// is not late.
@@ -20,7 +20,7 @@ pub enum Frame {
     /// A watermark after which the sources have nothing more to read for now, so rows with exactly this time need not
     /// wait for others.
     Settled(i64),
-    Barrier(Barrier),
+    Barrier(CheckpointBarrier),
     /// This channel is idle, and holds back no watermark until its next `Data` or `Watermark`. The value is how many
     /// milliseconds it has been silent: when all channels are idle, event time advances with the clock. `None`: it does
     /// not advance.
@@ -31,7 +31,7 @@ pub enum Frame {
 
 /// Separates the rows of one checkpoint from those of the next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Barrier {
+pub struct CheckpointBarrier {
     pub epoch: Epoch,
     /// The last checkpoint that the source knew to be complete when this one began. A barrier from another worker may
     /// overtake that checkpoint's completion notification, and the snapshot needs it to know which files it can reuse.

@@ -5,7 +5,7 @@
 //! Hashing and interning are a few nanoseconds a row: one loop per type, no allocation per row, prefetches when a
 //! table is larger than the cache.
 
-use crate::error::{Context, Error, Result};
+use crate::error::{ErrorContext, Error, Result};
 use arrow_array::{Array, ArrayRef};
 use arrow_row::{RowConverter, Rows, SortField};
 use ef_proto::keys::{HASH_NULL, hash_bytes, hash_u64};
@@ -16,11 +16,11 @@ mod arena;
 mod columns;
 mod hash;
 mod index;
-use arena::{Arena, same_bytes};
+use arena::{KeyArena, same_bytes};
 pub use columns::{as_i64, from_i64, normal_floats};
 use columns::{bytes_array, bytes_of};
 pub use hash::hash_rows;
-use index::Index;
+use index::KeyHashIndex;
 
 /// Sentinel group for a key that is not in the table.
 pub const NO_GROUP: u32 = u32::MAX;
@@ -28,8 +28,8 @@ pub const NO_GROUP: u32 = u32::MAX;
 /// Interns keys: maps each distinct key to a group number, dense from 0. The groups of removed keys are reused.
 pub struct KeyTable {
     types: Vec<DataType>,
-    index: Index,
-    keys: Keys,
+    index: KeyHashIndex,
+    keys: KeyStorage,
     /// Groups of removed keys, available for reuse.
     free: Vec<u32>,
     /// The exclusive upper bound of all groups assigned so far.
@@ -39,15 +39,15 @@ pub struct KeyTable {
 }
 
 /// The keys by group.
-enum Keys {
+enum KeyStorage {
     /// No key columns: one group.
     None,
     /// One column of a type that fits an i64. `null` is the group of NULL.
     Int { values: Vec<i64>, null: u32, wide: Vec<i64> },
     /// One STRING or BYTES column. `null` is the group of NULL.
-    Bytes { arena: Arena, null: u32 },
+    Bytes { arena: KeyArena, null: u32 },
     /// Anything else, in Arrow's row format.
-    Rows { arena: Arena, converter: Arc<RowConverter>, rows: Rows, hashes: Vec<u64> },
+    Rows { arena: KeyArena, converter: Arc<RowConverter>, rows: Rows, hashes: Vec<u64> },
 }
 
 fn fits_i64(ty: &DataType) -> bool {
@@ -68,19 +68,19 @@ impl KeyTable {
     /// A table for keys of these column types.
     pub fn new(types: &[DataType]) -> Result<KeyTable> {
         let keys = match types {
-            [] => Keys::None,
-            [ty] if fits_i64(ty) => Keys::Int { values: Vec::new(), null: NO_GROUP, wide: Vec::new() },
-            [DataType::String | DataType::Bytes] => Keys::Bytes { arena: Arena::default(), null: NO_GROUP },
+            [] => KeyStorage::None,
+            [ty] if fits_i64(ty) => KeyStorage::Int { values: Vec::new(), null: NO_GROUP, wide: Vec::new() },
+            [DataType::String | DataType::Bytes] => KeyStorage::Bytes { arena: KeyArena::default(), null: NO_GROUP },
             _ => {
                 let fields = types.iter().map(|ty| SortField::new(ty.to_arrow())).collect();
                 let converter = RowConverter::new(fields).invalid(|| "these columns cannot be a key".into())?;
                 let rows = converter.empty_rows(0, 0);
-                Keys::Rows { arena: Arena::default(), converter: Arc::new(converter), rows, hashes: Vec::new() }
+                KeyStorage::Rows { arena: KeyArena::default(), converter: Arc::new(converter), rows, hashes: Vec::new() }
             }
         };
         Ok(KeyTable {
             types: types.to_vec(),
-            index: Index::default(),
+            index: KeyHashIndex::default(),
             keys,
             free: Vec::new(),
             bound: 0,
@@ -113,7 +113,7 @@ impl KeyTable {
         &mut self,
         columns: &[ArrayRef],
         hashes: &[u64],
-        rows: Selection<'_>,
+        rows: RowSelection<'_>,
         groups: &mut Vec<u32>,
     ) -> Result<()> {
         groups.clear();
@@ -129,14 +129,14 @@ impl KeyTable {
             group
         };
         match keys {
-            Keys::None => {
+            KeyStorage::None => {
                 // Without key columns there is only group 0.
                 if vacant && !rows.is_empty() {
                     allot(0);
                 }
                 groups.resize(rows.len(), 0);
             }
-            Keys::Int { values, null, wide } => {
+            KeyStorage::Int { values, null, wide } => {
                 let column = &columns[0];
                 let input = as_i64(column, wide);
                 let nulls = column.nulls().filter(|nulls| nulls.null_count() > 0);
@@ -179,7 +179,7 @@ impl KeyTable {
                     Ok(())
                 })?;
             }
-            Keys::Bytes { arena, null } => {
+            KeyStorage::Bytes { arena, null } => {
                 let column = &columns[0];
                 let (offsets, data) = bytes_of(column)?;
                 let nulls = column.nulls().filter(|nulls| nulls.null_count() > 0);
@@ -211,7 +211,7 @@ impl KeyTable {
                     Ok(())
                 })?;
             }
-            Keys::Rows { arena, converter, rows: encoded, hashes: stored } => {
+            KeyStorage::Rows { arena, converter, rows: encoded, hashes: stored } => {
                 encoded.clear();
                 let columns: Vec<ArrayRef> = columns.iter().map(normal_floats).collect();
                 converter.append(encoded, &columns).invalid(|| "these columns cannot be a key".into())?;
@@ -242,11 +242,11 @@ impl KeyTable {
     /// The hash of a group's key.
     pub fn hash_of(&self, group: u32) -> u64 {
         match &self.keys {
-            Keys::None => 0,
-            Keys::Int { null, .. } | Keys::Bytes { null, .. } if *null == group => HASH_NULL,
-            Keys::Int { values, .. } => hash_u64(values[group as usize] as u64),
-            Keys::Bytes { arena, .. } => hash_bytes(arena.get(group)),
-            Keys::Rows { hashes, .. } => hashes[group as usize],
+            KeyStorage::None => 0,
+            KeyStorage::Int { null, .. } | KeyStorage::Bytes { null, .. } if *null == group => HASH_NULL,
+            KeyStorage::Int { values, .. } => hash_u64(values[group as usize] as u64),
+            KeyStorage::Bytes { arena, .. } => hash_bytes(arena.get(group)),
+            KeyStorage::Rows { hashes, .. } => hashes[group as usize],
         }
     }
 
@@ -254,14 +254,14 @@ impl KeyTable {
     pub fn remove(&mut self, group: u32) {
         let hash = self.hash_of(group);
         match &mut self.keys {
-            Keys::None => {}
-            Keys::Int { null, .. } if *null == group => *null = NO_GROUP,
-            Keys::Bytes { null, arena } if *null == group => {
+            KeyStorage::None => {}
+            KeyStorage::Int { null, .. } if *null == group => *null = NO_GROUP,
+            KeyStorage::Bytes { null, arena } if *null == group => {
                 *null = NO_GROUP;
                 arena.remove(group);
             }
-            Keys::Int { .. } => self.index.remove(hash, group),
-            Keys::Bytes { arena, .. } | Keys::Rows { arena, .. } => {
+            KeyStorage::Int { .. } => self.index.remove(hash, group),
+            KeyStorage::Bytes { arena, .. } | KeyStorage::Rows { arena, .. } => {
                 self.index.remove(hash, group);
                 arena.remove(group);
             }
@@ -276,16 +276,16 @@ impl KeyTable {
         self.fresh.clear();
         self.bound = 0;
         match &mut self.keys {
-            Keys::None => {}
-            Keys::Int { values, null, .. } => {
+            KeyStorage::None => {}
+            KeyStorage::Int { values, null, .. } => {
                 values.clear();
                 *null = NO_GROUP;
             }
-            Keys::Bytes { arena, null } => {
+            KeyStorage::Bytes { arena, null } => {
                 arena.clear();
                 *null = NO_GROUP;
             }
-            Keys::Rows { arena, hashes, .. } => {
+            KeyStorage::Rows { arena, hashes, .. } => {
                 arena.clear();
                 hashes.clear();
             }
@@ -295,18 +295,18 @@ impl KeyTable {
     /// Returns the keys of these groups as columns, in the same order.
     pub fn export(&self, groups: &[u32]) -> Result<Vec<ArrayRef>> {
         match &self.keys {
-            Keys::None => Ok(Vec::new()),
-            Keys::Int { values, null, .. } => {
+            KeyStorage::None => Ok(Vec::new()),
+            KeyStorage::Int { values, null, .. } => {
                 let values = groups.iter().map(|group| values[*group as usize]).collect();
                 let nulls =
                     groups.contains(null).then(|| groups.iter().map(|group| group != null).collect::<Vec<bool>>());
                 Ok(vec![from_i64(&self.types[0], values, nulls)?])
             }
-            Keys::Bytes { arena, null } => {
+            KeyStorage::Bytes { arena, null } => {
                 let bytes = |group: &u32| (group != null).then(|| arena.get(*group));
                 Ok(vec![bytes_array(&self.types[0], groups.iter().map(bytes))?])
             }
-            Keys::Rows { arena, converter, .. } => {
+            KeyStorage::Rows { arena, converter, .. } => {
                 let parser = converter.parser();
                 converter
                     .convert_rows(groups.iter().map(|group| parser.parse(arena.get(*group))))
@@ -318,17 +318,17 @@ impl KeyTable {
     /// Appends the key of `group` as bytes for the store: distinct keys have distinct bytes.
     pub fn encode(&self, group: u32, out: &mut Vec<u8>) {
         match &self.keys {
-            Keys::None => {}
-            Keys::Int { null, .. } | Keys::Bytes { null, .. } if *null == group => out.push(0),
-            Keys::Int { values, .. } => {
+            KeyStorage::None => {}
+            KeyStorage::Int { null, .. } | KeyStorage::Bytes { null, .. } if *null == group => out.push(0),
+            KeyStorage::Int { values, .. } => {
                 out.push(1);
                 out.extend_from_slice(&((values[group as usize] as u64) ^ (1 << 63)).to_be_bytes());
             }
-            Keys::Bytes { arena, .. } => {
+            KeyStorage::Bytes { arena, .. } => {
                 out.push(1);
                 out.extend_from_slice(arena.get(group));
             }
-            Keys::Rows { arena, .. } => out.extend_from_slice(arena.get(group)),
+            KeyStorage::Rows { arena, .. } => out.extend_from_slice(arena.get(group)),
         }
     }
 
@@ -337,7 +337,7 @@ impl KeyTable {
         let columns = self.decode(keys)?;
         hash_rows(&columns, hashes)?;
         let mut groups = Vec::new();
-        self.intern(&columns, hashes, Selection::All(keys.len()), &mut groups)?;
+        self.intern(&columns, hashes, RowSelection::All(keys.len()), &mut groups)?;
         Ok(groups)
     }
 
@@ -345,8 +345,8 @@ impl KeyTable {
     pub fn decode(&self, keys: &[&[u8]]) -> Result<Vec<ArrayRef>> {
         let broken = || Error::corrupt("a key in the state does not decode");
         match &self.keys {
-            Keys::None => Ok(Vec::new()),
-            Keys::Int { .. } => {
+            KeyStorage::None => Ok(Vec::new()),
+            KeyStorage::Int { .. } => {
                 let mut values = Vec::with_capacity(keys.len());
                 let mut valid = Vec::with_capacity(keys.len());
                 for key in keys {
@@ -362,7 +362,7 @@ impl KeyTable {
                 }
                 Ok(vec![from_i64(&self.types[0], values, Some(valid))?])
             }
-            Keys::Bytes { .. } => {
+            KeyStorage::Bytes { .. } => {
                 if keys.iter().any(|key| !matches!(key, [0] | [1, ..])) {
                     return Err(broken());
                 }
@@ -371,7 +371,7 @@ impl KeyTable {
                 }
                 Ok(vec![bytes_array(&self.types[0], keys.iter().map(|key| (key[0] == 1).then(|| &key[1..])))?])
             }
-            Keys::Rows { converter, .. } => {
+            KeyStorage::Rows { converter, .. } => {
                 let parser = converter.parser();
                 converter
                     .convert_rows(keys.iter().map(|key| parser.parse(key)))
@@ -382,10 +382,10 @@ impl KeyTable {
 
     pub fn memory_bytes(&self) -> usize {
         let keys = match &self.keys {
-            Keys::None => 0,
-            Keys::Int { values, wide, .. } => (values.capacity() + wide.capacity()) * 8,
-            Keys::Bytes { arena, .. } => arena.memory_bytes(),
-            Keys::Rows { arena, rows, hashes, .. } => arena.memory_bytes() + rows.size() + hashes.capacity() * 8,
+            KeyStorage::None => 0,
+            KeyStorage::Int { values, wide, .. } => (values.capacity() + wide.capacity()) * 8,
+            KeyStorage::Bytes { arena, .. } => arena.memory_bytes(),
+            KeyStorage::Rows { arena, rows, hashes, .. } => arena.memory_bytes() + rows.size() + hashes.capacity() * 8,
         };
         keys + self.index.memory_bytes() + (self.free.capacity() + self.fresh.capacity() * 2) * 4
     }
@@ -393,17 +393,17 @@ impl KeyTable {
 
 /// Rows of a batch: all, or some in a given order.
 #[derive(Clone, Copy)]
-pub enum Selection<'a> {
+pub enum RowSelection<'a> {
     All(usize),
     Some(&'a [u32]),
 }
 
-impl Selection<'_> {
+impl RowSelection<'_> {
     #[inline]
     pub fn len(&self) -> usize {
         match self {
-            Selection::All(n) => *n,
-            Selection::Some(rows) => rows.len(),
+            RowSelection::All(n) => *n,
+            RowSelection::Some(rows) => rows.len(),
         }
     }
 
@@ -414,16 +414,16 @@ impl Selection<'_> {
     #[inline(always)]
     pub fn at(&self, i: usize) -> usize {
         match self {
-            Selection::All(_) => i,
-            Selection::Some(rows) => rows[i] as usize,
+            RowSelection::All(_) => i,
+            RowSelection::Some(rows) => rows[i] as usize,
         }
     }
 
     #[inline(always)]
     fn each(&self, mut visit: impl FnMut(usize, usize) -> Result<()>) -> Result<()> {
         match self {
-            Selection::All(n) => (0..*n).try_for_each(|i| visit(i, i)),
-            Selection::Some(rows) => rows.iter().enumerate().try_for_each(|(i, row)| visit(i, *row as usize)),
+            RowSelection::All(n) => (0..*n).try_for_each(|i| visit(i, i)),
+            RowSelection::Some(rows) => rows.iter().enumerate().try_for_each(|(i, row)| visit(i, *row as usize)),
         }
     }
 }

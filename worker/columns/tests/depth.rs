@@ -3,7 +3,7 @@
 //! This is an integration test so that it runs the optimized library: unoptimized code needs many times the stack.
 
 use arrow_array::{ArrayRef, BooleanArray, Int64Array, RecordBatch, StringArray};
-use ef_columns::expr::{EvalContext, Program};
+use ef_columns::expr::{EvalContext, CompiledExpr};
 use ef_proto::expr::{BinaryOp, DEPTH_MAX, Expr, ExprKind, LiteralValue, UnaryOp};
 use ef_proto::function::Builtin;
 use ef_proto::schema::{DataType, Field, Schema};
@@ -96,7 +96,7 @@ fn the_deepest_expressions_compile_and_evaluate_on_a_tasks_stack() {
                 expr = deeper;
             }
             assert!(expr.depth() > DEPTH_MAX - 2, "{name} is {} deep", expr.depth());
-            Program::compile(&expr, &schema)?.evaluate(&batch, &EvalContext::at(0)).map(|result| result.len())
+            CompiledExpr::compile(&expr, &schema)?.evaluate(&batch, &EvalContext::at(0)).map(|result| result.len())
         };
         let task = std::thread::Builder::new().name(name.into()).stack_size(STACK_BYTES).spawn(task);
         assert_eq!(task.expect("a thread").join().expect("no overflow"), Ok(3), "{name}");

@@ -3,7 +3,7 @@
 //! Encoding copies each batch once, into its body. Decoding copies only unaligned buffers, and trusts nothing: counts,
 //! lengths and sizes are checked before Arrow sees them, since Arrow asserts some of them.
 
-use crate::error::{ErrorCode, Context, Error, Result};
+use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use arrow_array::RecordBatch;
 use arrow_buffer::Buffer;
 use arrow_ipc::reader::RecordBatchDecoder;

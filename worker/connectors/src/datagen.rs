@@ -3,7 +3,7 @@
 
 use super::generate::{Clock, Generator, Rows, below, random, unit};
 use super::{Place, Source};
-use crate::error::{ErrorCode, Context, Error, Result};
+use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use arrow_array::builder::{BinaryBuilder, BooleanBuilder, StringBuilder};
 use arrow_array::types::*;
 use arrow_array::{

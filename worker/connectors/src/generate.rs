@@ -5,7 +5,7 @@
 //! computes the same list of remaining rows from the positions of all old subtasks, and takes its share.
 
 use super::{Place, Polled, Source, SourceBatch};
-use crate::error::{Context, Error, Result};
+use crate::error::{ErrorContext, Error, Result};
 use crate::frame::BATCH_ROWS;
 use arrow_array::RecordBatch;
 use ef_proto::keys::hash_u64;

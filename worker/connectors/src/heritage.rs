@@ -5,7 +5,7 @@
 //! job's directory, where the job finds it at later starts. A locked log belongs to a job that still runs, and is not
 //! moved.
 
-use crate::error::{ErrorCode, Context, Error, Result};
+use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::journal::id_of;
 use ef_store::{FileLock, sync_directory};
 use std::io::ErrorKind;

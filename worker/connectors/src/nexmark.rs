@@ -7,7 +7,7 @@
 
 use super::generate::{Clock, Generator, Rows, below, random, unit};
 use super::{Place, Source};
-use crate::error::{Context, Error, Result};
+use crate::error::{ErrorContext, Error, Result};
 use arrow_array::{ArrayRef, Int32Array, Int64Array, RecordBatch, StringArray, StructArray, TimestampMillisecondArray};
 use arrow_buffer::{BooleanBuffer, Buffer, NullBuffer, OffsetBuffer, ScalarBuffer};
 use arrow_schema::SchemaRef;

@@ -6,7 +6,7 @@ use super::Place;
 use crate::error::Result;
 use crate::format::encode::view::{self, Values, View};
 use crate::format::encode::{Encoder, row_kinds};
-use crate::time::civil::{Fraction, write_date, write_time, write_timestamp};
+use crate::time::civil::{FractionDigits, write_date, write_time, write_timestamp};
 use arrow_array::RecordBatch;
 use ef_proto::schema::{DataType, RowKind, Schema};
 
@@ -80,9 +80,9 @@ pub(super) fn write_value(view: &View<'_>, row: usize, out: &mut Vec<u8>) {
             out.push(b']');
         }
         Values::Date(v) => write_date(out, v[row] as i64),
-        Values::Time(v) => write_time(out, v[row], Fraction::Short),
+        Values::Time(v) => write_time(out, v[row], FractionDigits::Short),
         Values::Timestamp(v, unit, instant) => {
-            write_timestamp(out, v[row], *unit, b'T', Fraction::Full);
+            write_timestamp(out, v[row], *unit, b'T', FractionDigits::Full);
             if *instant {
                 out.push(b'Z');
             }

@@ -11,16 +11,16 @@ use crate::connector::sync::lock;
 use crate::connector::{self, Bridges, CommitPermit, Place, SinkRestore};
 use crate::error::{ErrorCode, Error, ErrorKind, Result};
 use crate::exchange::{Channel, Exchange, Outlet, Partitioner, Registration};
-use crate::expr::CalcProgram;
+use crate::expr::CompiledCalc;
 use crate::metrics::{Metered, Obstacles, OperatorMetrics, Role, runs_task};
-use crate::module::Modules;
+use crate::module::LoadedModules;
 use crate::operator::{self, Inherited, lookup_join::LookupJoin};
 use crate::state::{Restored, StoreRoot, Store, Stores, download, rewrite, tempdir};
 use crate::task::{
     Body, Clock, Control, EventTime, Events, ExchangeOutput, Exit, GatedTask, Node, Out, Outputs, Parked, SourceTask,
     Target, TaskEvent,
 };
-use crate::time::Pause;
+use crate::time::IdleEventTime;
 use ef_proto::checkpoint::{Manifest, OperatorState, SubtaskState};
 use ef_proto::connector::SinkConnector;
 use ef_proto::features::{CLUSTER, Feature};
@@ -56,7 +56,7 @@ pub(super) struct Deployment {
 struct Held {
     scratch: tempdir::Owned,
     _registration: Option<Registration>,
-    _modules: Modules,
+    _modules: LoadedModules,
     /// None if the job does not use the model registry.
     models: Option<Models>,
 }
@@ -85,7 +85,7 @@ pub(super) async fn deploy(
     // Register the channels first: other workers may connect long before the state is downloaded.
     let (wiring, registration) = Wiring::new(&with, &plan, command.placement.clone()).map_err(nowhere)?;
     let modules = plan.modules.clone();
-    let modules = tokio::task::spawn_blocking(move || Modules::load(&modules)).await;
+    let modules = tokio::task::spawn_blocking(move || LoadedModules::load(&modules)).await;
     let modules = modules.map_err(|e| nowhere(Error::new(ErrorCode::Internal, format!("deployment: {e}"))))?;
     let scratch = scratch(&with.config.work_dir, &with.id);
     let models = match plan.operators.iter().find(|op| op.kind.uses_registry()) {
@@ -383,7 +383,7 @@ impl<'a> Builder<'a> {
             name: op.name.clone(),
             source: reader,
             bug: self.with.config.bugs.skip_replay.clone().map(|positions| (positions, self.with.id.job.clone())),
-            project: CalcProgram::compile(&calc, &source.physical, &op.schema)?,
+            project: CompiledCalc::compile(&calc, &source.physical, &op.schema)?,
             event_time,
             outputs: self.outputs(op, subtask, subtasks)?,
             gate,
@@ -442,7 +442,7 @@ impl<'a> Builder<'a> {
                 kind => operator::build(kind, &inputs, &op.schema, self.plan.max_parallelism, key_groups.clone()),
             };
             let mut operator = operator.map_err(named)?;
-            operator.set_position(Pause::new(self.plan.states_before(op.id), self.plan.feeds_state(op.id)));
+            operator.set_position(IdleEventTime::new(self.plan.states_before(op.id), self.plan.feeds_state(op.id)));
             if op.kind.has_state() {
                 let restored = self.restored.remove(&subtask).unwrap_or_default();
                 let restored = self.inherited(op, subtask, &key_groups, restored).map_err(named)?;

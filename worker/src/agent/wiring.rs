@@ -5,7 +5,7 @@
 
 use super::deploy::Deployment;
 use crate::config::CHANNEL_CREDIT_BYTES;
-use crate::error::{ErrorCode, Context, Error, Result};
+use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::exchange::{
     self, Channel, Compression, Dial, Encoder, Gate, Inbound, Incoming, Outlet, Registration, Sender, gate,
 };

@@ -3,7 +3,7 @@
 use super::local::Sender;
 use super::outlet::Remote;
 use crate::error::Error;
-use crate::frame::Frame;
+use crate::frame::StreamElement;
 use ef_proto::features::CLUSTER;
 
 /// Why a frame could not be sent.
@@ -22,7 +22,7 @@ pub enum Channel<C> {
 
 impl<C> Channel<C> {
     /// Blocks until the receiver has credit.
-    pub fn send(&self, frame: Frame) -> Result<(), SendError> {
+    pub fn send(&self, frame: StreamElement) -> Result<(), SendError> {
         match self {
             Channel::Local(sender) => sender.send(frame).map_err(|_| SendError::Closed),
             Channel::Remote(_) if !CLUSTER => unreachable!("a standalone binary has one worker"),

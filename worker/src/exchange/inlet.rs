@@ -3,7 +3,7 @@
 
 use super::local::{Gate, Line, Shared};
 use crate::error::Error;
-use crate::frame::Frame;
+use crate::frame::StreamElement;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
@@ -35,7 +35,7 @@ pub trait Inlet: Send + Sync {
 
     /// Never blocks. A watermark replaces a watermark at the end of the queue, so watermarks cannot fill a queue that
     /// the task does not read.
-    fn push(&self, channel: usize, frame: Frame, bytes: usize) -> Result<(), Refused>;
+    fn push(&self, channel: usize, frame: StreamElement, bytes: usize) -> Result<(), Refused>;
 
     /// The sending task was cancelled. Nothing follows, and this task has not failed.
     fn left(&self, channel: usize);
@@ -69,7 +69,7 @@ impl<C: Send> Inlet for Shared<C> {
         self.tell(channel, |_| ());
     }
 
-    fn push(&self, channel: usize, frame: Frame, bytes: usize) -> Result<(), Refused> {
+    fn push(&self, channel: usize, frame: StreamElement, bytes: usize) -> Result<(), Refused> {
         let mut state = self.lock();
         if state.closed {
             return Err(Refused::Closed);
@@ -79,13 +79,13 @@ impl<C: Send> Inlet for Shared<C> {
         if bytes > 0 && queue.bytes > 0 && queue.bytes.saturating_add(bytes) > 2 * self.credit_bytes {
             return Err(Refused::Overrun);
         }
-        if let (Frame::Watermark(_) | Frame::Settled(_), Some((last @ (Frame::Watermark(_) | Frame::Settled(_)), _))) =
+        if let (StreamElement::Watermark(_) | StreamElement::Settled(_), Some((last @ (StreamElement::Watermark(_) | StreamElement::Settled(_)), _))) =
             (&frame, queue.frames.back_mut())
         {
             *last = frame;
             return Ok(());
         }
-        let ends = matches!(frame, Frame::End);
+        let ends = matches!(frame, StreamElement::End);
         queue.bytes += bytes;
         queue.frames.push_back((frame, bytes));
         self.wake(&mut state);
@@ -149,9 +149,9 @@ mod tests {
         gate.receive(&|_| false, Duration::ZERO)
     }
 
-    fn data() -> Frame {
+    fn data() -> StreamElement {
         let column: arrow_array::ArrayRef = Arc::new(arrow_array::Int64Array::from_iter_values(0..1));
-        Frame::Data(arrow_array::RecordBatch::try_from_iter([("x", column)]).expect("one column"))
+        StreamElement::Data(arrow_array::RecordBatch::try_from_iter([("x", column)]).expect("one column"))
     }
 
     #[test]
@@ -179,7 +179,7 @@ mod tests {
         inlet.open(0);
         assert_eq!(inlet.push(0, data(), 1 << 20), Ok(()));
         assert_eq!(inlet.push(0, data(), 1), Err(Refused::Overrun));
-        assert_eq!(inlet.push(0, Frame::Idle(None), 0), Ok(()), "control costs nothing");
+        assert_eq!(inlet.push(0, StreamElement::Idle(None), 0), Ok(()), "control costs nothing");
         take(&gate);
         assert_eq!(inlet.push(0, data(), 1), Ok(()));
     }
@@ -188,14 +188,14 @@ mod tests {
     fn watermarks_at_the_end_of_the_queue_become_one() {
         let gate = gate::<()>(1, 1000);
         let inlet = gate.inlet();
-        let marks = [Frame::Watermark(3), Frame::Watermark(4), Frame::Settled(4)];
-        for frame in [Frame::Settled(1), Frame::Watermark(2), data()].into_iter().chain(marks) {
+        let marks = [StreamElement::Watermark(3), StreamElement::Watermark(4), StreamElement::Settled(4)];
+        for frame in [StreamElement::Settled(1), StreamElement::Watermark(2), data()].into_iter().chain(marks) {
             inlet.push(0, frame, 0).expect("open");
         }
         let taken: Vec<String> = std::iter::from_fn(|| match take(&gate) {
-            Received::Frame(_, Frame::Watermark(at)) => Some(at.to_string()),
-            Received::Frame(_, Frame::Settled(at)) => Some(format!("{at}, settled")),
-            Received::Frame(_, Frame::Data(_)) => Some("data".into()),
+            Received::Frame(_, StreamElement::Watermark(at)) => Some(at.to_string()),
+            Received::Frame(_, StreamElement::Settled(at)) => Some(format!("{at}, settled")),
+            Received::Frame(_, StreamElement::Data(_)) => Some("data".into()),
             _ => None,
         })
         .collect();
@@ -223,12 +223,12 @@ mod tests {
         let inlet = ended.inlet();
         (0..2).for_each(|channel| inlet.open(channel));
         assert!(word(inlet.as_ref()).is_pending());
-        inlet.push(0, Frame::End, 0).expect("open");
+        inlet.push(0, StreamElement::End, 0).expect("open");
         inlet.left(1);
         let context = &mut Context::from_waker(Waker::noop());
         assert_eq!(inlet.poll_word(0, context), Poll::Ready(Word::Done));
         assert_eq!(inlet.poll_word(1, context), Poll::Ready(Word::Done));
-        assert!(matches!(take(&ended), Received::Frame(0, Frame::End)));
+        assert!(matches!(take(&ended), Received::Frame(0, StreamElement::End)));
         assert!(matches!(take(&ended), Received::Timeout), "a sender that left in order is no failure");
 
         let dropped = gate::<()>(1, 1000);
@@ -236,6 +236,6 @@ mod tests {
         inlet.open(0);
         drop(dropped);
         assert_eq!(word(inlet.as_ref()), Poll::Ready(Word::Closed));
-        assert_eq!(inlet.push(0, Frame::Idle(None), 0), Err(Refused::Closed));
+        assert_eq!(inlet.push(0, StreamElement::Idle(None), 0), Err(Refused::Closed));
     }
 }

@@ -7,7 +7,7 @@
 
 use crate::connector::sync::{lock, unpoisoned};
 use crate::error::Error;
-use crate::frame::Frame;
+use crate::frame::StreamElement;
 use crate::metrics::waits;
 use ef_proto::counters::Counter;
 use std::collections::VecDeque;
@@ -23,7 +23,7 @@ pub struct Closed;
 /// The input that [`Gate::receive`] returns to the task.
 #[derive(Debug)]
 pub enum Received<C> {
-    Frame(usize, Frame),
+    Frame(usize, StreamElement),
     Control(C),
     /// A channel from another worker broke before its end. Returned once.
     Failed(Error),
@@ -32,7 +32,7 @@ pub enum Received<C> {
 }
 
 pub(super) struct Queue {
-    pub frames: VecDeque<(Frame, usize)>,
+    pub frames: VecDeque<(StreamElement, usize)>,
     pub bytes: usize,
     sender_waits: bool,
     /// Set when the sender is on another worker.
@@ -165,9 +165,9 @@ pub fn gate<C>(channels: usize, credit_bytes: usize) -> Gate<C> {
 }
 
 /// Bytes of credit that a frame uses.
-pub(super) fn frame_bytes(frame: &Frame) -> usize {
+pub(super) fn frame_bytes(frame: &StreamElement) -> usize {
     match frame {
-        Frame::Data(batch) => batch.get_array_memory_size(),
+        StreamElement::Data(batch) => batch.get_array_memory_size(),
         _ => 0,
     }
 }
@@ -179,7 +179,7 @@ impl<C> Sender<C> {
     }
 
     /// Blocks until the receiver has credit. Err: the receiving task has ended.
-    pub fn send(&self, frame: Frame) -> Result<(), Closed> {
+    pub fn send(&self, frame: StreamElement) -> Result<(), Closed> {
         let bytes = frame_bytes(&frame);
         let mut state = self.shared.lock();
         loop {
@@ -321,9 +321,9 @@ mod tests {
     use arrow_array::{Int64Array, RecordBatch};
     use std::sync::Arc;
 
-    fn data(rows: i64) -> Frame {
+    fn data(rows: i64) -> StreamElement {
         let array = Arc::new(Int64Array::from_iter_values(0..rows)) as arrow_array::ArrayRef;
-        Frame::Data(RecordBatch::try_from_iter([("x", array)]).expect("one column"))
+        StreamElement::Data(RecordBatch::try_from_iter([("x", array)]).expect("one column"))
     }
 
     const NOW: Duration = Duration::ZERO;
@@ -331,11 +331,11 @@ mod tests {
     #[test]
     fn frames_of_a_channel_keep_their_order_and_blocked_channels_are_left_alone() {
         let gate = gate::<()>(2, 1 << 20);
-        gate.sender(0).send(Frame::Watermark(1)).expect("open");
-        gate.sender(0).send(Frame::Watermark(2)).expect("open");
-        gate.sender(1).send(Frame::Watermark(9)).expect("open");
+        gate.sender(0).send(StreamElement::Watermark(1)).expect("open");
+        gate.sender(0).send(StreamElement::Watermark(2)).expect("open");
+        gate.sender(1).send(StreamElement::Watermark(9)).expect("open");
         let taken = |blocked: &dyn Fn(usize) -> bool| match gate.receive(blocked, NOW) {
-            Received::Frame(channel, Frame::Watermark(w)) => Some((channel, w)),
+            Received::Frame(channel, StreamElement::Watermark(w)) => Some((channel, w)),
             _ => None,
         };
         assert_eq!(taken(&|c| c == 1), Some((0, 1)));

@@ -10,7 +10,7 @@ use super::local::frame_bytes;
 use crate::codec::{Encoder, Payload};
 use crate::connector::sync::{lock, unpoisoned};
 use crate::error::Error;
-use crate::frame::{Barrier, Frame};
+use crate::frame::{CheckpointBarrier, StreamElement};
 use crate::metrics::waits;
 use arrow_array::RecordBatch;
 use ef_proto::counters::Counter;
@@ -84,19 +84,19 @@ impl Remote {
         self.outlet.clone()
     }
 
-    pub fn send(&self, frame: Frame) -> Result<(), SendError> {
+    pub fn send(&self, frame: StreamElement) -> Result<(), SendError> {
         let bytes = frame_bytes(&frame);
         match frame {
-            Frame::Data(batch) => self.data(batch, bytes),
-            Frame::Watermark(at) => self.outlet.put(Body::WatermarkMs(at), 0),
-            Frame::Settled(at) => {
+            StreamElement::Data(batch) => self.data(batch, bytes),
+            StreamElement::Watermark(at) => self.outlet.put(Body::WatermarkMs(at), 0),
+            StreamElement::Settled(at) => {
                 self.outlet.put_frame(wire::Frame { body: Some(Body::WatermarkMs(at)), settled: true }, 0)
             }
-            Frame::Barrier(Barrier { epoch, completed, generation }) => {
+            StreamElement::Barrier(CheckpointBarrier { epoch, completed, generation }) => {
                 self.outlet.put(Body::Barrier(wire::Barrier { epoch: epoch.0, completed: completed.0, generation }), 0)
             }
-            Frame::Idle(silent_ms) => self.outlet.put(Body::Idle(wire::Idle { silent_ms }), 0),
-            Frame::End => self.outlet.put(Body::End(Nothing {}), 0),
+            StreamElement::Idle(silent_ms) => self.outlet.put(Body::Idle(wire::Idle { silent_ms }), 0),
+            StreamElement::End => self.outlet.put(Body::End(Nothing {}), 0),
         }
     }
 

@@ -1,6 +1,6 @@
 //! Splits a batch by the subtask that owns each row's key group. Keeps its index buffers between batches.
 
-use crate::error::{Context, Result};
+use crate::error::{ErrorContext, Result};
 use crate::keys::hash_rows;
 use arrow_array::{RecordBatch, UInt32Array};
 use arrow_buffer::ScalarBuffer;

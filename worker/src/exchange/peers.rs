@@ -2,7 +2,7 @@
 
 use super::service::Timing;
 use crate::connector::sync::lock;
-use crate::error::{ErrorCode, Context, Error, Result, causes};
+use crate::error::{ErrorCode, ErrorContext, Error, Result, causes};
 use ef_tls::{ReloadableCredentials, MemberRole, ClientTransport};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};

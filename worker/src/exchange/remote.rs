@@ -12,7 +12,7 @@ use super::service::{Service, Timing, caller};
 use crate::codec::Encoder;
 use crate::config::CHANNEL_CREDIT_BYTES;
 use crate::connector::Bridges;
-use crate::error::{Context, Result, causes};
+use crate::error::{ErrorContext, Result, causes};
 use ef_proto::ids::{DeploymentId, SubtaskId};
 use ef_proto::wire::generated::exchange::Open;
 use ef_proto::wire::generated::exchange::exchange_server::ExchangeServer;

@@ -7,7 +7,7 @@ use super::inlet::{Inlet, Refused, Word};
 use super::registry::{Claimed, Registry};
 use crate::codec::{Payload, decode};
 use crate::error::{ErrorCode, Error, ErrorKind};
-use crate::frame::{Barrier, Frame};
+use crate::frame::{CheckpointBarrier, StreamElement};
 use ef_proto::ids::{Epoch, WorkerId};
 use ef_proto::wire::generated::exchange as wire;
 use ef_proto::wire::generated::exchange::exchange_server;
@@ -154,15 +154,15 @@ impl Receiving {
     fn take(&mut self, frame: wire::Frame) -> Result<Next, String> {
         let frame = match frame.body {
             Some(Body::Data(data)) => return self.data(data),
-            Some(Body::WatermarkMs(at)) if frame.settled => Frame::Settled(at),
-            Some(Body::WatermarkMs(at)) => Frame::Watermark(at),
+            Some(Body::WatermarkMs(at)) if frame.settled => StreamElement::Settled(at),
+            Some(Body::WatermarkMs(at)) => StreamElement::Watermark(at),
             Some(Body::Barrier(wire::Barrier { epoch, completed, generation })) => {
-                Frame::Barrier(Barrier { epoch: Epoch(epoch), completed: Epoch(completed), generation })
+                StreamElement::Barrier(CheckpointBarrier { epoch: Epoch(epoch), completed: Epoch(completed), generation })
             }
-            Some(Body::Idle(wire::Idle { silent_ms })) => Frame::Idle(silent_ms),
+            Some(Body::Idle(wire::Idle { silent_ms })) => StreamElement::Idle(silent_ms),
             Some(Body::End(_)) => {
                 self.over = true;
-                Frame::End
+                StreamElement::End
             }
             Some(Body::Left(_)) => {
                 self.over = true;
@@ -182,10 +182,10 @@ impl Receiving {
         }
         let bytes = usize::try_from(credit_bytes).map_err(|_| format!("a batch of {credit_bytes} bytes"))?;
         let batch = decode(&self.claimed.incoming.schema, Payload { metadata, body })?;
-        self.push(Frame::Data(batch), bytes)
+        self.push(StreamElement::Data(batch), bytes)
     }
 
-    fn push(&mut self, frame: Frame, bytes: usize) -> Result<Next, String> {
+    fn push(&mut self, frame: StreamElement, bytes: usize) -> Result<Next, String> {
         match self.claimed.inlet.push(self.claimed.channel, frame, bytes) {
             Ok(()) if self.over => Ok(Next::Over),
             Ok(()) => Ok(Next::Go),

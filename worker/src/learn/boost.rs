@@ -121,7 +121,7 @@ mod library {
 #[cfg(feature = "boosting")]
 pub(super) mod library {
     use super::*;
-    use crate::error::Context;
+    use crate::error::ErrorContext;
     use perpetual::objective::Objective;
     use perpetual::{Matrix, PerpetualBooster};
 

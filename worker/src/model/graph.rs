@@ -5,7 +5,7 @@ use super::dense::Network;
 use super::rows::Chain;
 use super::tensor::{Kind, Tensor};
 use super::{FILE_BYTES_MAX, onnx};
-use crate::error::{Context, Error, Result};
+use crate::error::{ErrorContext, Error, Result};
 use prost::Message;
 use std::collections::HashSet;
 use std::path::Path;

@@ -9,7 +9,7 @@ use super::binding::{self, Bound, Column, Feed};
 use super::carried;
 use super::graph::{Graph, Plan, Port, shown};
 use super::tensor::{Kind, Tensor};
-use crate::error::{ErrorCode, Context, Error, Result};
+use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use arrow_array::ArrayRef;
 use ef_proto::plan::ModelSpec;
 use ef_proto::schema::{DataType, Field, Schema};

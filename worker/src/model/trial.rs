@@ -6,7 +6,7 @@
 //! panics.
 
 use super::runner::{Runner, signature};
-use crate::error::{Context, Error, Result};
+use crate::error::{ErrorContext, Error, Result};
 use ef_proto::plan::ModelSpec;
 use std::io::{Read, Write};
 use std::os::unix::process::ExitStatusExt;

@@ -3,7 +3,7 @@
 use super::window_aggregate::slicer::Slicer;
 use crate::error::{Error, Result};
 use crate::frame::END_OF_TIME;
-use crate::time::Pause;
+use crate::time::IdleEventTime;
 use arrow_array::{ArrayRef, TimestampMicrosecondArray, TimestampMillisecondArray, TimestampNanosecondArray};
 use arrow_schema::{DataType as Arrow, TimeUnit};
 use ef_proto::plan::WindowKind;
@@ -73,7 +73,7 @@ pub struct Reached {
     /// as their last watermark, because the row itself may go to another subtask.
     pub newest_ms: i64,
     pub watermark: i64,
-    pub pause: Pause,
+    pub pause: IdleEventTime,
 }
 
 /// Version of the blob.
@@ -81,7 +81,7 @@ const VERSION: u8 = 1;
 
 impl Reached {
     pub fn new() -> Reached {
-        Reached { sent_ms: i64::MIN, newest_ms: i64::MIN, watermark: i64::MIN, pause: Pause::default() }
+        Reached { sent_ms: i64::MIN, newest_ms: i64::MIN, watermark: i64::MIN, pause: IdleEventTime::default() }
     }
 
     pub fn advance(&mut self, watermark: i64) {

@@ -2,19 +2,19 @@
 
 use super::{Operator, Scope};
 use crate::error::Result;
-use crate::expr::{CalcProgram, EvalContext};
+use crate::expr::{CompiledCalc, EvalContext};
 use arrow_array::RecordBatch;
 use ef_proto::plan;
 use ef_proto::schema::Schema;
 
 pub struct Calc {
-    program: CalcProgram,
+    program: CompiledCalc,
     watermark_ms: Option<i64>,
 }
 
 impl Calc {
     pub fn new(plan: &plan::Calc, input: &Schema, output: &Schema) -> Result<Calc> {
-        Ok(Calc { program: CalcProgram::compile(plan, input, output)?, watermark_ms: None })
+        Ok(Calc { program: CompiledCalc::compile(plan, input, output)?, watermark_ms: None })
     }
 }
 

@@ -4,8 +4,8 @@
 use super::keyed::{Entry, Keyed};
 use super::state::AnyState;
 use super::{Operator, Scope, key_types};
-use crate::error::{Context, Result};
-use crate::keys::Selection;
+use crate::error::{ErrorContext, Result};
+use crate::keys::RowSelection;
 use crate::learn::detect::{Adwin, PageHinkley};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Float64Type;
@@ -66,7 +66,7 @@ impl Operator for Change {
         let plan::Change { detector, value, delta, threshold, .. } = self.plan;
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
         self.detectors.tick(scope.now_ms);
-        let slots = self.detectors.find(&keys, Selection::All(batch.num_rows()), scope.store)?;
+        let slots = self.detectors.find(&keys, RowSelection::All(batch.num_rows()), scope.store)?;
         let update = |(value, slot): (Option<f64>, u32)| {
             let value = value.filter(|value| value.is_finite())?;
             Some(self.detectors.change(slot, |of_key| match detector {

@@ -2,10 +2,10 @@
 
 use super::state::AnyState;
 use crate::connector::Published;
-use crate::error::{Context, Result};
+use crate::error::{ErrorContext, Result};
 use crate::metrics::OperatorMetrics;
 use crate::state::Store;
-use crate::time::Pause;
+use crate::time::IdleEventTime;
 use arrow_array::{ArrayRef, RecordBatch};
 use arrow_schema::SchemaRef;
 use ef_proto::checkpoint::StateSummary;
@@ -131,7 +131,7 @@ pub trait Operator: Send {
     fn on_input_end(&mut self, _input: usize, _now_ms: i64) {}
 
     /// Called once at the start: how many stateful operators are upstream, and whether there are more downstream.
-    fn set_position(&mut self, _pause: Pause) {}
+    fn set_position(&mut self, _pause: IdleEventTime) {}
 
     /// All inputs have been idle since this processing time (None if unknown). The pause lasts until the next watermark.
     fn on_pause(&mut self, _since_ms: Option<i64>) {}

@@ -14,11 +14,11 @@ use super::row_format::RowFormat;
 use super::state::AnyState;
 use super::window_assign::times_ms;
 use super::{Operator, Scope, Untimely, key_types};
-use crate::error::{Context, Result};
+use crate::error::{ErrorContext, Result};
 use crate::frame::END_OF_TIME;
-use crate::keys::Selection;
+use crate::keys::RowSelection;
 use crate::state::Store;
-use crate::time::Pause;
+use crate::time::IdleEventTime;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Float64Type;
 use arrow_array::{Array, ArrayRef, BooleanArray, Float64Array, RecordBatch, new_null_array};
@@ -147,7 +147,7 @@ impl Operator for Figures {
         let values = self.rules.figures.iter().map(of).collect::<Result<Vec<_>>>()?;
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
         self.series.tick(scope.now_ms);
-        let slots = self.series.find(&keys, Selection::All(rows), scope.store)?;
+        let slots = self.series.find(&keys, RowSelection::All(rows), scope.store)?;
         let passed = (self.reached.watermark, self.reached.sent_ms);
         for (row, (time_ms, slot)) in times.into_iter().zip(slots).enumerate() {
             let Some(time_ms) = time_ms else {
@@ -192,7 +192,7 @@ impl Operator for Figures {
         self.rules.delay_ms.unsigned_abs()
     }
 
-    fn set_position(&mut self, pause: Pause) {
+    fn set_position(&mut self, pause: IdleEventTime) {
         self.reached.pause = pause;
     }
 

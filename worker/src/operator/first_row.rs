@@ -11,9 +11,9 @@ use super::row_format::RowFormat;
 use super::state::{AnyState, Pieces};
 use super::window_assign::times_ms;
 use super::{Operator, Scope, Untimely, key_types};
-use crate::error::{Context, Error, Result};
+use crate::error::{ErrorContext, Error, Result};
 use crate::frame::BATCH_ROWS;
-use crate::keys::Selection;
+use crate::keys::RowSelection;
 use crate::state::{Kind, Store};
 use arrow_array::{ArrayRef, Int8Array, Int64Array, RecordBatch, UInt32Array};
 use arrow_schema::SchemaRef;
@@ -185,7 +185,7 @@ impl Operator for FirstRow {
         let keys: Vec<ArrayRef> = self.keys.iter().map(|key| batch.column(*key).clone()).collect();
         match self.time {
             TimeDomain::Processing => {
-                let ids = self.first.find(&keys, Selection::All(batch.num_rows()), scope.store)?;
+                let ids = self.first.find(&keys, RowSelection::All(batch.num_rows()), scope.store)?;
                 self.pass(&batch, ids, scope)?;
             }
             TimeDomain::Event { column } => {
@@ -193,7 +193,7 @@ impl Operator for FirstRow {
                 times_ms(batch.column(column), &mut times)?;
                 self.untimely.null_time_rows += times.iter().filter(|time| time.is_none()).count() as u64;
                 let there: Vec<u32> = (0..times.len() as u32).filter(|row| times[*row as usize].is_some()).collect();
-                let ids = self.first.find(&keys, Selection::Some(&there), scope.store)?;
+                let ids = self.first.find(&keys, RowSelection::Some(&there), scope.store)?;
                 self.hold(&batch, &times, &there, ids)?;
             }
         }

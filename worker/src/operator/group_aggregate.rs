@@ -10,8 +10,8 @@ mod tests;
 use super::accumulate::Accumulators;
 use super::state::{AnyState, KeyedState, Keys, Values};
 use super::{Operator, Scope, key_types};
-use crate::error::{ErrorCode, Context, Error, Result};
-use crate::keys::Selection;
+use crate::error::{ErrorCode, ErrorContext, Error, Result};
+use crate::keys::RowSelection;
 use crate::state::Store;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int8Type;
@@ -141,7 +141,7 @@ impl Operator for GroupAggregate {
         self.state.tick(scope.now_ms);
         let columns: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
         let mut groups = std::mem::take(&mut self.groups);
-        self.state.find_into(&columns, Selection::All(rows), &mut groups, scope.store)?;
+        self.state.find_into(&columns, RowSelection::All(rows), &mut groups, scope.store)?;
         if self.touched_in.len() < self.state.keys().slots() {
             self.touched_in.resize(self.state.keys().slots(), 0);
         }
@@ -179,7 +179,7 @@ impl Operator for GroupAggregate {
         } else {
             None
         };
-        values.accumulators.update(&groups, batch.columns(), signs, values.arrived, Selection::All(rows))?;
+        values.accumulators.update(&groups, batch.columns(), signs, values.arrived, RowSelection::All(rows))?;
         values.arrived += rows as u64;
         let new = values.accumulators.finish(&touched)?;
 

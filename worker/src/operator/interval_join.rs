@@ -11,10 +11,10 @@ use super::row_format::RowFormat;
 use super::state::AnyState;
 use super::window_assign::times_ms;
 use super::{Operator, Scope, Untimely, key_types};
-use crate::error::{Context, Result};
-use crate::expr::{EvalContext, Program};
+use crate::error::{ErrorContext, Result};
+use crate::expr::{EvalContext, CompiledExpr};
 use crate::frame::BATCH_ROWS;
-use crate::keys::Selection;
+use crate::keys::RowSelection;
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, RecordBatch, UInt32Array, new_null_array};
 use arrow_schema::SchemaRef;
@@ -115,7 +115,7 @@ pub struct IntervalJoin {
     rows: Keyed<Rows>,
     converters: [RowFormat; 2],
     schemas: [SchemaRef; 2],
-    filter: Option<Program>,
+    filter: Option<CompiledExpr>,
     watermark: i64,
     /// A row counts as late if its matches may have been evicted before it arrived.
     untimely: Untimely,
@@ -144,7 +144,7 @@ impl IntervalJoin {
             output: output.to_arrow(),
             converters: [converter(left)?, converter(right)?],
             schemas: [left.to_arrow(), right.to_arrow()],
-            filter: plan.filter.as_ref().map(|filter| Program::compile(filter, &both)).transpose()?,
+            filter: plan.filter.as_ref().map(|filter| CompiledExpr::compile(filter, &both)).transpose()?,
             watermark: i64::MIN,
             untimely: Untimely::default(),
         })
@@ -261,7 +261,7 @@ impl Operator for IntervalJoin {
         let keys: Vec<ArrayRef> = self.keys[side].iter().map(|key| batch.column(*key).clone()).collect();
         let can_meet = |row: usize| times[row].is_some() && keys.iter().all(|key| key.is_valid(row));
         let there: Vec<u32> = (0..batch.num_rows() as u32).filter(|row| can_meet(*row as usize)).collect();
-        let ids = self.rows.find(&keys, Selection::Some(&there), scope.store)?;
+        let ids = self.rows.find(&keys, RowSelection::Some(&there), scope.store)?;
         let width_ms = self.keep_ms[0].saturating_add(self.keep_ms[1]);
         let mut met = vec![false; batch.num_rows()];
         let mut pairs = Vec::new();

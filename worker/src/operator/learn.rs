@@ -13,9 +13,9 @@ pub use publisher::Publisher;
 use super::keyed::{Entry, Keyed};
 use super::state::AnyState;
 use super::{Operator, Scope, key_types};
-use crate::error::{Context, Error, Result};
+use crate::error::{ErrorContext, Error, Result};
 use crate::frame::END_OF_TIME;
-use crate::keys::Selection;
+use crate::keys::RowSelection;
 use crate::learn::boost::Window;
 use crate::learn::watch::Watch;
 use crate::learn::{Online, loss, width};
@@ -144,7 +144,7 @@ impl Learn {
         let Learn { plan, online, trees, models, publisher: Some(publisher), .. } = self else { return Ok(()) };
         let Some(publish) = plan.publish.as_ref().filter(|_| is_last || publisher.has_room()) else { return Ok(()) };
         models.tick(scope.now_ms);
-        let slot = models.find(&[], Selection::All(1), scope.store)?[0];
+        let slot = models.find(&[], RowSelection::All(1), scope.store)?[0];
         let is_due =
             |watch: &Watch| if is_last { watch.has_news() } else { watch.due(publish, scope.now_ms).is_some() };
         let is_due = models.entry(slot).watch.as_deref().is_some_and(is_due);
@@ -184,12 +184,12 @@ impl Operator for Learn {
         self.unlearned += rows.not_finite;
         self.models.tick(scope.now_ms);
         if self.plan.keys.is_empty() {
-            let slot = self.models.find(&[], Selection::All(1), scope.store)?[0];
+            let slot = self.models.find(&[], RowSelection::All(1), scope.store)?[0];
             self.learn(slot, &mut rows, 0..batch.num_rows())?;
         } else {
             let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
             for (at, slot) in
-                self.models.find(&keys, Selection::All(batch.num_rows()), scope.store)?.into_iter().enumerate()
+                self.models.find(&keys, RowSelection::All(batch.num_rows()), scope.store)?.into_iter().enumerate()
             {
                 self.learn(slot, &mut rows, at..at + 1)?;
             }

@@ -11,8 +11,8 @@ mod tests;
 
 use super::batches::{null_keys, pick};
 use super::{Operator, Scope};
-use crate::error::{ErrorCode, Context, Error, Result};
-use crate::expr::{EvalContext, Program};
+use crate::error::{ErrorCode, ErrorContext, Error, Result};
+use crate::expr::{EvalContext, CompiledExpr};
 use crate::frame::BATCH_ROWS;
 use crate::lookup::{Answer, Lookup, REQUESTS_MAX};
 use arrow_array::{ArrayRef, RecordBatch, UInt32Array};
@@ -63,7 +63,7 @@ pub struct LookupJoin {
 
 enum Key {
     Column(usize),
-    Constant(Box<Program>),
+    Constant(Box<CompiledExpr>),
 }
 
 /// A batch that waits for lookup responses.
@@ -109,7 +109,7 @@ impl LookupJoin {
                 }
                 LookupKeyValue::Constant(scalar) => {
                     let literal = Expr::literal(scalar.clone(), key.field.ty.clone());
-                    Key::Constant(Box::new(Program::compile(&literal, input)?))
+                    Key::Constant(Box::new(CompiledExpr::compile(&literal, input)?))
                 }
             });
         }

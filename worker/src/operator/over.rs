@@ -17,9 +17,9 @@ use super::row_format::RowFormat;
 use super::state::{AnyState, KeyedState};
 use super::window_assign::times_ms;
 use super::{Operator, Scope, Untimely, key_types};
-use crate::error::{Context, Error, Result};
+use crate::error::{ErrorContext, Error, Result};
 use crate::frame::END_OF_TIME;
-use crate::keys::Selection;
+use crate::keys::RowSelection;
 use crate::state::Store;
 use arrow_array::{ArrayRef, RecordBatch};
 use arrow_schema::SchemaRef;
@@ -125,7 +125,7 @@ impl Operator for Over {
             }
         }
         let columns: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
-        let slots = self.state.find(&columns, Selection::Some(&there), scope.store)?;
+        let slots = self.state.find(&columns, RowSelection::Some(&there), scope.store)?;
         let rows = self.state.values.encode(&batch)?;
         for (row, slot) in there.iter().zip(slots) {
             let Some(time_ms) = times[*row as usize] else { continue };

@@ -20,9 +20,9 @@ use super::row_format::RowFormat;
 use super::state::AnyState;
 use super::window_assign::times_ms;
 use super::{Operator, Scope, key_types};
-use crate::error::{Context, Error, Result};
+use crate::error::{ErrorContext, Error, Result};
 use crate::frame::{BATCH_ROWS, END_OF_TIME};
-use crate::keys::Selection;
+use crate::keys::RowSelection;
 use crate::state::Store;
 use arrow_array::{Array, ArrayRef, RecordBatch};
 use arrow_schema::SchemaRef;
@@ -145,7 +145,7 @@ impl Operator for Match {
             TimeDomain::Processing => times.resize(batch.num_rows(), Some(scope.now_ms)),
         }
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
-        let ids = self.rows.find(&keys, Selection::All(batch.num_rows()), scope.store)?;
+        let ids = self.rows.find(&keys, RowSelection::All(batch.num_rows()), scope.store)?;
         let now_ms = scope.now_ms;
         let simple = self.items.simple(batch.columns(), batch.num_rows(), now_ms)?;
         let encoded = self.items.encode(&batch)?;

@@ -10,11 +10,11 @@ use super::row_format::RowFormat;
 use super::state::AnyState;
 use super::window_assign::times_ms;
 use super::{Operator, Scope, Untimely, key_types};
-use crate::error::{ErrorCode, Context, Error, Result};
+use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::frame::END_OF_TIME;
-use crate::keys::Selection;
+use crate::keys::RowSelection;
 use crate::state::Store;
-use crate::time::Pause;
+use crate::time::IdleEventTime;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Float64Type;
 use arrow_array::{ArrayRef, BooleanArray, Float64Array, RecordBatch};
@@ -210,7 +210,7 @@ impl Operator for Resample {
         let mut times = Vec::new();
         times_ms(batch.column(self.plan.time), &mut times)?;
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
-        let slots = self.tracks.find(&keys, Selection::All(batch.num_rows()), scope.store)?;
+        let slots = self.tracks.find(&keys, RowSelection::All(batch.num_rows()), scope.store)?;
         let rows = self.format.encode(batch.columns(), "rows")?;
         let open_ms = self.points.shown_after(self.reached.sent_ms);
         for ((time_ms, slot), row) in times.into_iter().zip(slots).zip(rows.iter()) {
@@ -249,7 +249,7 @@ impl Operator for Resample {
         self.plan.delay_ms().unsigned_abs()
     }
 
-    fn set_position(&mut self, pause: Pause) {
+    fn set_position(&mut self, pause: IdleEventTime) {
         self.reached.pause = pause;
     }
 

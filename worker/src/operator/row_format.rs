@@ -1,6 +1,6 @@
 //! Arrow's row format, in which operators store single rows and compare them by a sort order.
 
-use crate::error::{Context, Result};
+use crate::error::{ErrorContext, Result};
 use arrow_array::ArrayRef;
 use arrow_row::{RowConverter, Rows, SortField};
 use arrow_schema::{ArrowError, SortOptions};

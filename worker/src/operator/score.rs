@@ -7,7 +7,7 @@
 use super::batches::pick;
 use super::tallies::Tallies;
 use super::{Operator, Scope};
-use crate::error::{Context, Result};
+use crate::error::{ErrorContext, Result};
 use crate::keys::hash_rows;
 use crate::metrics::OperatorMetrics;
 use crate::model::{Runner, Versions, complete, numbers};

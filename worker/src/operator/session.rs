@@ -11,11 +11,11 @@
 use super::state::{AnyState, KeyedState, Pieces};
 use super::window_aggregate::per_milli;
 use super::{Operator, Scope, Untimely, key_types};
-use crate::error::{ErrorCode, Context, Error, Result};
+use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::frame::{BATCH_ROWS, END_OF_TIME};
-use crate::keys::{NO_GROUP, Selection, as_i64};
+use crate::keys::{NO_GROUP, RowSelection, as_i64};
 use crate::state::Store;
-use crate::time::{Pause, Wall};
+use crate::time::{IdleEventTime, WindowTimeZone};
 use arrow_array::{Array, ArrayRef, RecordBatch, TimestampMillisecondArray, UInt32Array};
 use arrow_schema::SchemaRef;
 use cold::Cold;
@@ -34,12 +34,12 @@ pub use open::head;
 pub struct SessionAggregate {
     plan: plan::WindowAggregate,
     /// Converts `window_start` and `window_end` to local time. Session lengths do not depend on the time zone.
-    wall: Wall,
+    wall: WindowTimeZone,
     schema: SchemaRef,
     key_groups: Range<u16>,
     state: KeyedState<Sessions>,
     watermark: i64,
-    pause: Pause,
+    pause: IdleEventTime,
     /// The latest processing time that the operator has seen.
     now: i64,
     untimely: Untimely,
@@ -63,12 +63,12 @@ impl SessionAggregate {
         let sessions = Sessions::new(gap_ms, &plan.aggregates)?;
         Ok(SessionAggregate {
             plan: plan.clone(),
-            wall: Wall::of(plan.zone.as_deref())?,
+            wall: WindowTimeZone::of(plan.zone.as_deref())?,
             schema: output.to_arrow(),
             key_groups,
             state: KeyedState::of(sessions, key_types(&plan.keys, input)?, max_parallelism, None)?,
             watermark: i64::MIN,
-            pause: Pause::default(),
+            pause: IdleEventTime::default(),
             now: i64::MIN,
             untimely: Untimely::default(),
             groups: Vec::new(),
@@ -169,7 +169,7 @@ impl Operator for SessionAggregate {
         }
         let columns: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
         let mut groups = std::mem::take(&mut self.groups);
-        self.state.find_into(&columns, Selection::All(rows), &mut groups, scope.store)?;
+        self.state.find_into(&columns, RowSelection::All(rows), &mut groups, scope.store)?;
 
         let mut wide = std::mem::take(&mut self.wide);
         let mut pending = Batch {
@@ -237,7 +237,7 @@ impl Operator for SessionAggregate {
         self.pause.begin(since_ms.filter(|_| !self.processing()));
     }
 
-    fn set_position(&mut self, pause: Pause) {
+    fn set_position(&mut self, pause: IdleEventTime) {
         self.pause = pause;
     }
 

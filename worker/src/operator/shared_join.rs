@@ -8,8 +8,8 @@ use super::batches::pick;
 use super::keyed::{put_bytes, take_bytes, take_u32};
 use super::row_format::RowFormat;
 use super::{Operator, Scope};
-use crate::error::{Context, Error, Result};
-use crate::expr::{EvalContext, Program};
+use crate::error::{ErrorContext, Error, Result};
+use crate::expr::{EvalContext, CompiledExpr};
 use crate::state::Store;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int8Type;
@@ -44,7 +44,7 @@ pub struct SharedJoin {
     output: SchemaRef,
     /// The table's schema, without `_op`.
     right: Schema,
-    filter: Option<Program>,
+    filter: Option<CompiledExpr>,
     /// Rows by primary key, both in Arrow's row format.
     rows: BTreeMap<Box<[u8]>, Box<[u8]>>,
     bytes: usize,
@@ -82,7 +82,7 @@ impl SharedJoin {
         let both = Schema::new(left.fields.iter().chain(&right.fields).cloned().collect());
         Ok(SharedJoin {
             output: output.to_arrow(),
-            filter: plan.filter.as_ref().map(|filter| Program::compile(filter, &both)).transpose()?,
+            filter: plan.filter.as_ref().map(|filter| CompiledExpr::compile(filter, &both)).transpose()?,
             keys: converter(&mut key.iter().copied())?,
             values: converter(&mut (0..right.len()))?,
             equal: converter(&mut plan.keys.iter().map(|(_, right)| *right))?,
@@ -218,7 +218,7 @@ impl SharedJoin {
 /// Emits the pairs of a batch row and a table row that satisfy the filter.
 fn emit(
     output: &SchemaRef,
-    filter: &mut Option<Program>,
+    filter: &mut Option<CompiledExpr>,
     batch: &RecordBatch,
     table: &[ArrayRef],
     (left, right): (Vec<u32>, Vec<u32>),

@@ -8,9 +8,9 @@ use super::row_format::RowFormat;
 use super::state::AnyState;
 use super::window_assign::times_ms;
 use super::{Operator, Scope, Untimely, key_types};
-use crate::error::{Context, Result};
-use crate::expr::{EvalContext, Program};
-use crate::keys::Selection;
+use crate::error::{ErrorContext, Result};
+use crate::expr::{EvalContext, CompiledExpr};
+use crate::keys::RowSelection;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int8Type;
 use arrow_array::{Array, ArrayRef, RecordBatch, UInt32Array};
@@ -104,7 +104,7 @@ pub struct TemporalJoin {
     rows: Keyed<Rows>,
     /// The row formats of the left input and of the right one, without `_op`.
     converters: [RowFormat; 2],
-    filter: Option<Program>,
+    filter: Option<CompiledExpr>,
     watermark: i64,
     /// A left row counts as late if its version may have been dropped before it arrived.
     untimely: Untimely,
@@ -128,7 +128,7 @@ impl TemporalJoin {
             output: output.to_arrow(),
             rows: Keyed::new(key_types(&keys, left)?, max_parallelism, plan.ttl_ms)?,
             converters: [converter(left)?, converter(&right)?],
-            filter: plan.filter.as_ref().map(|filter| Program::compile(filter, &both)).transpose()?,
+            filter: plan.filter.as_ref().map(|filter| CompiledExpr::compile(filter, &both)).transpose()?,
             plan: plan.clone(),
             watermark: i64::MIN,
             untimely: Untimely::default(),
@@ -208,7 +208,7 @@ impl Operator for TemporalJoin {
         let there: Vec<u32> = (0..batch.num_rows() as u32)
             .filter(|row| has_key(*row as usize) && times[*row as usize].is_some())
             .collect();
-        let ids = self.rows.find(&keys, Selection::Some(&there), scope.store)?;
+        let ids = self.rows.find(&keys, RowSelection::Some(&there), scope.store)?;
         let width = batch.num_columns() - input;
         let encoded = self.converters[input].encode(&batch.columns()[..width], "encoding rows")?;
         let kinds = (input == 1).then(|| batch.column(width).as_primitive::<Int8Type>().values());

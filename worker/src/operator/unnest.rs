@@ -2,7 +2,7 @@
 
 use super::batches::pick;
 use super::{Operator, Scope};
-use crate::error::{Context, Error, Result};
+use crate::error::{ErrorContext, Error, Result};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use arrow_array::{Array, ArrayRef, Int32Array, RecordBatch, UInt32Array};

@@ -7,7 +7,7 @@
 use super::batches::pick;
 use super::{Operator, Scope, Untimely};
 use crate::error::{Error, Result};
-use crate::time::Wall;
+use crate::time::WindowTimeZone;
 use arrow_array::cast::AsArray;
 use arrow_array::types::{TimestampMicrosecondType, TimestampMillisecondType, TimestampNanosecondType};
 use arrow_array::{Array, ArrayRef, RecordBatch, TimestampMillisecondArray, UInt32Array};
@@ -20,7 +20,7 @@ pub struct WindowAssign {
     windows: WindowGrid,
     time: TimeDomain,
     /// Converts instants to the local time in which windows are measured.
-    wall: Wall,
+    wall: WindowTimeZone,
     /// The time zones of the `window_start`, `window_end` and `window_time` columns: UTC for instants, otherwise none.
     zones: [Option<Arc<str>>; 3],
     schema: SchemaRef,
@@ -84,7 +84,7 @@ impl WindowAssign {
         Ok(WindowAssign {
             windows,
             time: spec.time,
-            wall: Wall::of(spec.zone.as_deref())?,
+            wall: WindowTimeZone::of(spec.zone.as_deref())?,
             zones: [zone(0)?, zone(1)?, zone(2)?],
             schema: output.to_arrow(),
             untimely: Untimely::default(),

@@ -5,10 +5,10 @@
 //! state is read back one key group at a time, so a window may be larger than memory.
 
 use super::{Operator, Scope, Untimely};
-use crate::error::{Context, Error, Result};
-use crate::expr::{EvalContext, Program};
+use crate::error::{ErrorContext, Error, Result};
+use crate::expr::{EvalContext, CompiledExpr};
 use crate::state::{Kind, Store};
-use crate::time::{Pause, Wall};
+use crate::time::{IdleEventTime, WindowTimeZone};
 use arrow_array::cast::AsArray;
 use arrow_array::types::TimestampMillisecondType;
 use arrow_array::{Array, RecordBatch, UInt32Array};
@@ -37,11 +37,11 @@ pub struct WindowJoin {
     key_groups: Range<u16>,
     kind: Kind,
     /// Converts instants to the local time in which windows and `watermark` are measured.
-    wall: Wall,
+    wall: WindowTimeZone,
     /// Windows that end before or at this have fired.
     watermark: i64,
     event_time: i64,
-    pause: Pause,
+    pause: IdleEventTime,
     untimely: Untimely,
     /// The sequence number of the next chunk written to the store.
     sequence: u64,
@@ -63,7 +63,7 @@ impl WindowJoin {
         let filter = match &spec.filter {
             None => None,
             Some(expr) => {
-                let mut program = Program::compile(expr, &both)?;
+                let mut program = CompiledExpr::compile(expr, &both)?;
                 let filter: Filter = Box::new(move |batch, now_ms| program.passes(batch, &EvalContext::at(now_ms)));
                 Some(filter)
             }
@@ -87,8 +87,8 @@ impl WindowJoin {
             kind: Kind::Memory,
             watermark: i64::MIN,
             event_time: i64::MIN,
-            pause: Pause::default(),
-            wall: Wall::of(spec.zone.as_deref())?,
+            pause: IdleEventTime::default(),
+            wall: WindowTimeZone::of(spec.zone.as_deref())?,
             untimely: Untimely::default(),
             sequence: 0,
             dead: Vec::new(),
@@ -212,7 +212,7 @@ impl Operator for WindowJoin {
         self.pause.begin(since_ms);
     }
 
-    fn set_position(&mut self, pause: Pause) {
+    fn set_position(&mut self, pause: IdleEventTime) {
         self.pause = pause;
     }
 

@@ -6,10 +6,10 @@ use super::row_format::RowFormat;
 use super::state::AnyState;
 use super::window_assign::times_ms;
 use super::{Operator, Scope, Untimely, key_types};
-use crate::error::{ErrorCode, Context, Error, Result};
+use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::frame::BATCH_ROWS;
-use crate::keys::Selection;
-use crate::time::Wall;
+use crate::keys::RowSelection;
+use crate::time::WindowTimeZone;
 use arrow_array::{ArrayRef, Int64Array, RecordBatch};
 use arrow_schema::SchemaRef;
 use ef_proto::checkpoint::StateSummary;
@@ -65,7 +65,7 @@ pub struct WindowTopN {
     output: SchemaRef,
     /// The index of the `window_end` column, and the time zone of its values.
     end: usize,
-    wall: Wall,
+    wall: WindowTimeZone,
     first: Keyed<First>,
     order: RowFormat,
     rows: RowFormat,
@@ -79,7 +79,7 @@ impl WindowTopN {
         Ok(WindowTopN {
             output: output.to_arrow(),
             end,
-            wall: Wall::of(plan.zone.as_deref())?,
+            wall: WindowTimeZone::of(plan.zone.as_deref())?,
             first: Keyed::new(key_types(&plan.keys, input)?, max_parallelism, None)?,
             order: RowFormat::ordered(&plan.order, input)
                 .invalid(|| "rows cannot be sorted by these columns".into())?,
@@ -107,7 +107,7 @@ impl Operator for WindowTopN {
         let column = |column: &usize| batch.column(*column).clone();
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(column).collect();
         let by: Vec<ArrayRef> = self.plan.order.iter().map(|by| column(&by.column)).collect();
-        let ids = self.first.find(&keys, Selection::All(batch.num_rows()), scope.store)?;
+        let ids = self.first.find(&keys, RowSelection::All(batch.num_rows()), scope.store)?;
         let places = self.order.encode(&by, "the order of rows")?;
         let rows = self.rows.encode(batch.columns(), "encoding rows")?;
         let mut ends = Vec::new();

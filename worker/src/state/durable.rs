@@ -2,7 +2,7 @@
 //!
 //! A new file name is durable once the file and every directory on its path are synced.
 
-use crate::error::{Context, Result};
+use crate::error::{ErrorContext, Result};
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,7 @@
 //! Reads downloaded state in either layout, limited to the key groups of the subtask that restores it.
 
 use super::{Restored, Visit, snapshot};
-use crate::error::{Context, Result};
+use crate::error::{ErrorContext, Result};
 use ef_proto::checkpoint::KeyedStateLayout;
 use std::fs::File;
 use std::io::BufReader;

@@ -2,7 +2,7 @@
 
 use super::snapshot::Writer;
 use super::{Restored, restore, tempdir};
-use crate::error::{Context, Result};
+use crate::error::{ErrorContext, Result};
 use ef_proto::checkpoint::{KeyedStateLayout, StateFile, SubtaskState};
 use std::ops::Range;
 use std::path::{Path, PathBuf};

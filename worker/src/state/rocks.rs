@@ -5,7 +5,7 @@
 //! plus hard links. An SST is uploaded once and reused by later checkpoints, but only if its snapshot was confirmed.
 
 use super::{Content, Kind, Restored, Staged, StagedFile, Store, Synced, Visit, restore, tempdir};
-use crate::error::{Context, Error, Result};
+use crate::error::{ErrorContext, Error, Result};
 use ef_proto::checkpoint::{KeyedStateLayout, StateFile};
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{

@@ -6,7 +6,7 @@
 //! numbers are little endian. Entries keep the order in which they were written.
 
 use super::Visit;
-use crate::error::{Context, Error, Result};
+use crate::error::{ErrorContext, Error, Result};
 use bytes::Bytes;
 use std::io::{ErrorKind, Read};
 

@@ -5,7 +5,7 @@
 //! and their memory for the whole worker.
 
 use super::{Content, Restored, Staged, StagedFile, durable, tempdir};
-use crate::error::{ErrorCode, Context, Error, Result};
+use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use ef_proto::checkpoint::{StateFile, SubtaskState, path};
 use ef_proto::ids::{Epoch, Incarnation, OperatorId};
 use ef_store::{CreateOutcome, StoreRoot};

@@ -1,7 +1,7 @@
 //! Makes a task read a broadcast table before the stream that is joined with it, so that the first rows' results do not
 //! depend on which channel is faster.
 
-use crate::frame::{END_OF_TIME, Frame};
+use crate::frame::{END_OF_TIME, StreamElement};
 
 /// An unbounded table counts as loaded when it has sent rows and then none for this long.
 const SILENT_MS: i64 = 500;
@@ -36,16 +36,16 @@ impl First {
         !self.is_over() && !self.reading[channel]
     }
 
-    pub fn hear(&mut self, channel: usize, frame: &Frame, now_ms: i64) {
+    pub fn hear(&mut self, channel: usize, frame: &StreamElement, now_ms: i64) {
         if self.is_over() {
             return;
         }
         match frame {
-            Frame::Data(_) => (self.since_ms, self.has_rows) = (Some(now_ms), true),
-            Frame::Watermark(END_OF_TIME) | Frame::End => self.reading[channel] = false,
+            StreamElement::Data(_) => (self.since_ms, self.has_rows) = (Some(now_ms), true),
+            StreamElement::Watermark(END_OF_TIME) | StreamElement::End => self.reading[channel] = false,
             // The barrier can only be aligned if the other channels are read.
-            Frame::Barrier(_) => self.reading.fill(false),
-            Frame::Watermark(_) | Frame::Settled(_) | Frame::Idle(_) => {}
+            StreamElement::Barrier(_) => self.reading.fill(false),
+            StreamElement::Watermark(_) | StreamElement::Settled(_) | StreamElement::Idle(_) => {}
         }
         if self.is_over() {
             self.reading.fill(false);
@@ -68,14 +68,14 @@ impl First {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::frame::Barrier;
+    use crate::frame::CheckpointBarrier;
     use arrow_array::RecordBatch;
     use arrow_schema::Schema;
     use ef_proto::ids::Epoch;
     use std::sync::Arc;
 
-    fn rows() -> Frame {
-        Frame::Data(RecordBatch::new_empty(Arc::new(Schema::empty())))
+    fn rows() -> StreamElement {
+        StreamElement::Data(RecordBatch::new_empty(Arc::new(Schema::empty())))
     }
 
     #[test]
@@ -84,10 +84,10 @@ mod tests {
         first.on_clock(0);
         assert!(first.holds(0) && !first.holds(1));
         first.hear(1, &rows(), 10);
-        first.hear(1, &Frame::Watermark(END_OF_TIME), 20);
+        first.hear(1, &StreamElement::Watermark(END_OF_TIME), 20);
         first.on_clock(STUCK_MS);
         assert!(first.holds(0), "the other channel has not ended");
-        first.hear(2, &Frame::End, STUCK_MS);
+        first.hear(2, &StreamElement::End, STUCK_MS);
         assert!(!first.holds(0) && !first.holds(1));
         let mut stuck = First::new(vec![false, true], true);
         stuck.on_clock(0);
@@ -115,7 +115,7 @@ mod tests {
     #[test]
     fn a_barrier_is_not_held_up() {
         let mut first = First::new(vec![false, true], true);
-        first.hear(1, &Frame::Barrier(Barrier { epoch: Epoch(1), completed: Epoch(0), generation: 0 }), 0);
+        first.hear(1, &StreamElement::Barrier(CheckpointBarrier { epoch: Epoch(1), completed: Epoch(0), generation: 0 }), 0);
         assert!(!first.holds(0));
     }
 }

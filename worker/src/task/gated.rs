@@ -6,9 +6,9 @@ use super::node::{Node, failed};
 use super::{Clock, Control, Events, Exit, Run, TaskEvent};
 use crate::barrier::{Alignment, Step};
 use crate::exchange::{Gate, Received};
-use crate::frame::{Barrier, END_OF_TIME, Frame};
+use crate::frame::{CheckpointBarrier, END_OF_TIME, StreamElement};
 use crate::metrics::checkpoint_passed;
-use crate::time::{Change, Merge};
+use crate::time::{WatermarkChange, WatermarkMerger};
 use ef_proto::counters::Counter;
 use std::time::Duration;
 
@@ -47,7 +47,7 @@ impl GatedTask {
         })?;
         let channels = self.inputs.len();
         let mut alignment = Alignment::new(channels);
-        let mut merge = Merge::new(channels);
+        let mut merge = WatermarkMerger::new(channels);
         let timeless: Vec<bool> = self.inputs.iter().map(|input| self.timeless == Some(*input)).collect();
         for channel in (0..channels).filter(|channel| timeless[*channel]) {
             merge.idle(channel);
@@ -79,7 +79,7 @@ impl GatedTask {
                     if silent.hear(channel, &frame) {
                         self.root.outputs.announce()?;
                     }
-                    let is_over = matches!(frame, Frame::Watermark(END_OF_TIME));
+                    let is_over = matches!(frame, StreamElement::Watermark(END_OF_TIME));
                     self.frame(channel, frame, now_ms, &mut alignment, (&mut merge, &mut silence), &mut answered)?;
                     // Only the end-of-time watermark ends an input. A stopped task does not send it, because a later
                     // run resumes its rows.
@@ -125,37 +125,37 @@ impl GatedTask {
     fn frame(
         &mut self,
         channel: usize,
-        frame: Frame,
+        frame: StreamElement,
         now_ms: i64,
         alignment: &mut Alignment,
-        (merge, silence): (&mut Merge, &mut Silence),
+        (merge, silence): (&mut WatermarkMerger, &mut Silence),
         answered: &mut Answered,
     ) -> Run {
         let lead = merge.lead();
         let change = match frame {
-            Frame::Data(batch) => {
+            StreamElement::Data(batch) => {
                 merge.stir(channel);
                 return self.root.on_batch(self.inputs[channel], batch, now_ms);
             }
-            Frame::Watermark(watermark) | Frame::Settled(watermark)
+            StreamElement::Watermark(watermark) | StreamElement::Settled(watermark)
                 if watermark != END_OF_TIME && self.timeless == Some(self.inputs[channel]) =>
             {
                 return Ok(());
             }
-            Frame::Watermark(watermark) => merge.advance(channel, watermark),
-            Frame::Settled(watermark) => merge.settle(channel, watermark),
-            Frame::Idle(silent_ms) => {
+            StreamElement::Watermark(watermark) => merge.advance(channel, watermark),
+            StreamElement::Settled(watermark) => merge.settle(channel, watermark),
+            StreamElement::Idle(silent_ms) => {
                 silence.0[channel] = silent_ms.map(|silent| now_ms.saturating_sub_unsigned(silent));
                 merge.idle(channel)
             }
-            Frame::Barrier(barrier) => {
+            StreamElement::Barrier(barrier) => {
                 answered.completed = answered.completed.max(barrier.completed);
                 answered.arrived = answered.arrived.max((barrier.epoch, barrier.generation));
                 checkpoint_passed(barrier.epoch.0, Counter::StartDelay);
                 let step = alignment.on_barrier(channel, barrier.epoch);
                 return self.aligned(step, now_ms, answered);
             }
-            Frame::End => {
+            StreamElement::End => {
                 // `End` does not change the watermark. A finished channel has already sent the end of time. A stopped
                 // channel keeps holding event time, because a later run resumes its rows, which would be late if
                 // windows fired while the other channels are still being read.
@@ -164,15 +164,15 @@ impl GatedTask {
             }
         };
         match change {
-            Change::None => {}
+            WatermarkChange::None => {}
             // This only announces rows: forward it downstream without calling the operators.
-            Change::Advanced(i64::MIN) => return self.root.outputs.announce(),
+            WatermarkChange::Advanced(i64::MIN) => return self.root.outputs.announce(),
             // Before the end of time, send the highest watermark of all inputs, whichever of them ends first.
-            Change::Advanced(END_OF_TIME) => {
+            WatermarkChange::Advanced(END_OF_TIME) => {
                 lead.into_iter().chain([END_OF_TIME]).try_for_each(|time| self.root.on_watermark(time, now_ms))?
             }
-            Change::Advanced(watermark) => self.root.on_watermark(watermark, now_ms)?,
-            Change::Idle(reached) => {
+            WatermarkChange::Advanced(watermark) => self.root.on_watermark(watermark, now_ms)?,
+            WatermarkChange::Idle(reached) => {
                 reached.map_or(Ok(()), |watermark| self.root.on_watermark(watermark, now_ms))?;
                 return self.root.on_idle(silence.ms(now_ms), now_ms);
             }
@@ -185,7 +185,7 @@ impl GatedTask {
         checkpoint_passed(epoch.0, Counter::Alignment);
         let mut nodes = Vec::new();
         // A newer barrier supersedes older ones, so the aligned barrier is the newest that has arrived.
-        let barrier = Barrier { epoch, completed: answered.completed, generation: answered.arrived.1 };
+        let barrier = CheckpointBarrier { epoch, completed: answered.completed, generation: answered.arrived.1 };
         self.root.on_barrier(barrier, now_ms, &mut nodes)?;
         checkpoint_passed(epoch.0, Counter::Snapshot);
         answered.snapshotted = epoch;
@@ -219,11 +219,11 @@ impl Silent {
     }
 
     /// Records a frame. Returns true if all channels have now sent one and rows must be announced downstream.
-    fn hear(&mut self, channel: usize, frame: &Frame) -> bool {
+    fn hear(&mut self, channel: usize, frame: &StreamElement) -> bool {
         if !self.left.get_mut(channel).is_some_and(std::mem::take) {
             return false;
         }
-        self.rows |= !matches!(frame, Frame::Watermark(END_OF_TIME) | Frame::End);
+        self.rows |= !matches!(frame, StreamElement::Watermark(END_OF_TIME) | StreamElement::End);
         if self.left.contains(&true) {
             return false;
         }
@@ -276,7 +276,7 @@ mod tests {
     }
 
     /// Feeds frames to a task with two channels, and returns the watermarks that its operator received.
-    fn heard(waits: bool, frames: &[(usize, Frame)]) -> Vec<i64> {
+    fn heard(waits: bool, frames: &[(usize, StreamElement)]) -> Vec<i64> {
         let gate = gate::<Control>(2, 1 << 20);
         let senders = [gate.sender(0), gate.sender(1)];
         let subtask = SubtaskId { operator: OperatorId(1), index: 0 };
@@ -299,28 +299,28 @@ mod tests {
 
     #[test]
     fn stopped_channel_holds_event_time_and_finished_channel_does_not() {
-        let mark = Frame::Watermark;
-        let stopped = [(0, mark(10)), (1, mark(7)), (0, Frame::End), (1, mark(50)), (1, Frame::End)];
+        let mark = StreamElement::Watermark;
+        let stopped = [(0, mark(10)), (1, mark(7)), (0, StreamElement::End), (1, mark(50)), (1, StreamElement::End)];
         let times = heard(false, &stopped);
         assert!(times.last() == Some(&9) && times.is_sorted(), "{times:?}");
         let ended = [
             (0, mark(10)),
             (1, mark(7)),
             (0, mark(END_OF_TIME)),
-            (0, Frame::End),
+            (0, StreamElement::End),
             (1, mark(50)),
             (1, mark(END_OF_TIME)),
-            (1, Frame::End),
+            (1, StreamElement::End),
         ];
         assert_eq!(heard(false, &ended).last(), Some(&END_OF_TIME));
     }
 
     #[test]
     fn empty_channel_does_not_hold_back_a_task_that_waits_for_first_frames() {
-        let mark = Frame::Watermark;
+        let mark = StreamElement::Watermark;
         let mut frames =
-            vec![(0, mark(i64::MIN)), (0, mark(10)), (0, mark(20)), (1, mark(END_OF_TIME)), (1, Frame::End)];
-        frames.extend([(0, mark(END_OF_TIME)), (0, Frame::End)]);
+            vec![(0, mark(i64::MIN)), (0, mark(10)), (0, mark(20)), (1, mark(END_OF_TIME)), (1, StreamElement::End)];
+        frames.extend([(0, mark(END_OF_TIME)), (0, StreamElement::End)]);
         for _ in 0..50 {
             assert_eq!(heard(true, &frames), [9, 19, END_OF_TIME]);
         }

@@ -6,7 +6,7 @@ use super::{Control, Exit, NodeSnapshot, Run};
 use crate::connector::{CommitPermit, Published, Sink};
 use crate::error::{ErrorCode, Error, Result};
 use crate::exchange::Gate;
-use crate::frame::{Barrier, END_OF_TIME};
+use crate::frame::{CheckpointBarrier, END_OF_TIME};
 use crate::metrics::OperatorMetrics;
 use crate::operator::{Operator, Publishes, Scope, Untimely};
 use crate::state::{Kind, Store};
@@ -172,7 +172,7 @@ impl Node {
         }
     }
 
-    /// Handles the notification that event time has settled; see [`crate::frame::Frame::Settled`].
+    /// Handles the notification that event time has settled; see [`crate::frame::StreamElement::Settled`].
     pub fn on_settled(&mut self, watermark: i64, now_ms: i64) -> Run {
         self.call(now_ms, |operator, scope| operator.on_settled(watermark, scope))?;
         self.outputs.settled(self.below(watermark))
@@ -185,7 +185,7 @@ impl Node {
     }
 
     /// Handles an idle input. Buffered rows are emitted first, because downstream operators will no longer wait for
-    /// this one. For `silent_ms` see [`crate::frame::Frame::Idle`].
+    /// this one. For `silent_ms` see [`crate::frame::StreamElement::Idle`].
     pub fn on_idle(&mut self, silent_ms: Option<u64>, now_ms: i64) -> Run {
         let watermark = self.outputs.metrics.watermark_ms.load(Ordering::Relaxed);
         self.call(now_ms, |operator, scope| {
@@ -217,7 +217,7 @@ impl Node {
         }
     }
 
-    pub fn on_barrier(&mut self, barrier: Barrier, now_ms: i64, into: &mut Vec<NodeSnapshot>) -> Run {
+    pub fn on_barrier(&mut self, barrier: CheckpointBarrier, now_ms: i64, into: &mut Vec<NodeSnapshot>) -> Run {
         self.confirm(barrier.completed);
         self.call(now_ms, |operator, scope| operator.before_barrier(scope))?;
         let snapshot = self.snapshot(barrier.epoch).map_err(|e| self.sink_failed(e))?;

@@ -5,7 +5,7 @@ use super::node::Node;
 use super::{Exit, NodeSnapshot, Run};
 use crate::error::{ErrorCode, Error, Result};
 use crate::exchange::{Channel as AnyChannel, Partitioner, SendError};
-use crate::frame::{Barrier, Frame};
+use crate::frame::{CheckpointBarrier, StreamElement};
 use crate::metrics::OperatorMetrics;
 use crate::operator::Emit;
 use arrow_array::RecordBatch;
@@ -54,11 +54,11 @@ pub struct Outputs {
 impl ExchangeOutput {
     fn send(&mut self, batch: RecordBatch) -> std::result::Result<(), SendError> {
         match self {
-            ExchangeOutput::One(channel) => channel.send(Frame::Data(batch)),
+            ExchangeOutput::One(channel) => channel.send(StreamElement::Data(batch)),
             ExchangeOutput::Hash(partitioner, channels) => {
                 let mut refused = None;
                 let split = partitioner.split(&batch, &mut |subtask, rows| {
-                    let sent = channels[subtask].send(Frame::Data(rows));
+                    let sent = channels[subtask].send(StreamElement::Data(rows));
                     sent.map_err(|error| {
                         refused = Some(error);
                         ended()
@@ -68,15 +68,15 @@ impl ExchangeOutput {
             }
             ExchangeOutput::Rebalance { next, channels } => {
                 *next = (*next + 1) % channels.len();
-                channels[*next].send(Frame::Data(batch))
+                channels[*next].send(StreamElement::Data(batch))
             }
             ExchangeOutput::All(channels) => {
-                channels.iter().try_for_each(|channel| channel.send(Frame::Data(batch.clone())))
+                channels.iter().try_for_each(|channel| channel.send(StreamElement::Data(batch.clone())))
             }
         }
     }
 
-    fn broadcast(&self, frame: &Frame) -> std::result::Result<(), SendError> {
+    fn broadcast(&self, frame: &StreamElement) -> std::result::Result<(), SendError> {
         match self {
             ExchangeOutput::One(channel) => channel.send(frame.clone()),
             ExchangeOutput::Hash(_, channels)
@@ -158,7 +158,7 @@ impl Outputs {
         Ok(())
     }
 
-    fn each(&mut self, frame: &Frame, node: &mut dyn FnMut(&mut Node) -> Run) -> Run {
+    fn each(&mut self, frame: &StreamElement, node: &mut dyn FnMut(&mut Node) -> Run) -> Run {
         let operator = self.operator;
         for out in &mut self.outs {
             match &mut out.target {
@@ -172,36 +172,36 @@ impl Outputs {
     /// Announces to downstream tasks that rows will follow; see [`super::gated::GatedTask::waits`].
     pub fn announce(&mut self) -> Run {
         self.metrics.is_idle.store(false, Ordering::Relaxed);
-        self.each(&Frame::Watermark(i64::MIN), &mut |child| child.outputs.announce())
+        self.each(&StreamElement::Watermark(i64::MIN), &mut |child| child.outputs.announce())
     }
 
     pub fn watermark(&mut self, watermark: i64) -> Run {
         self.metrics.is_idle.store(false, Ordering::Relaxed);
         let now_ms = self.now_ms;
-        self.each(&Frame::Watermark(watermark), &mut |child| child.on_watermark(watermark, now_ms))
+        self.each(&StreamElement::Watermark(watermark), &mut |child| child.on_watermark(watermark, now_ms))
     }
 
-    /// Notifies downstream that event time has settled; see [`Frame::Settled`].
+    /// Notifies downstream that event time has settled; see [`StreamElement::Settled`].
     pub fn settled(&mut self, watermark: i64) -> Run {
         let now_ms = self.now_ms;
-        self.each(&Frame::Settled(watermark), &mut |child| child.on_settled(watermark, now_ms))
+        self.each(&StreamElement::Settled(watermark), &mut |child| child.on_settled(watermark, now_ms))
     }
 
-    /// Notifies downstream that this output is idle. For `silent_ms` see [`Frame::Idle`].
+    /// Notifies downstream that this output is idle. For `silent_ms` see [`StreamElement::Idle`].
     pub fn idle(&mut self, silent_ms: Option<u64>) -> Run {
         self.metrics.is_idle.store(true, Ordering::Relaxed);
         let now_ms = self.now_ms;
-        self.each(&Frame::Idle(silent_ms), &mut |child| child.on_idle(silent_ms, now_ms))
+        self.each(&StreamElement::Idle(silent_ms), &mut |child| child.on_idle(silent_ms, now_ms))
     }
 
-    pub fn barrier(&mut self, barrier: Barrier, into: &mut Vec<NodeSnapshot>) -> Run {
+    pub fn barrier(&mut self, barrier: CheckpointBarrier, into: &mut Vec<NodeSnapshot>) -> Run {
         let now_ms = self.now_ms;
-        self.each(&Frame::Barrier(barrier), &mut |child| child.on_barrier(barrier, now_ms, into))
+        self.each(&StreamElement::Barrier(barrier), &mut |child| child.on_barrier(barrier, now_ms, into))
     }
 
     pub fn end(&mut self) -> Run {
         let now_ms = self.now_ms;
-        self.each(&Frame::End, &mut |child| child.on_end(now_ms))
+        self.each(&StreamElement::End, &mut |child| child.on_end(now_ms))
     }
 
     /// Visits the fused operators, depth first.

@@ -9,8 +9,8 @@ use crate::connector::sync::lock;
 use crate::connector::{Polled, Source, SourceBatch};
 use crate::error::Result;
 use crate::exchange::{Gate, Received};
-use crate::expr::{CalcProgram, EvalContext};
-use crate::frame::Barrier;
+use crate::expr::{CompiledCalc, EvalContext};
+use crate::frame::CheckpointBarrier;
 use crate::metrics::{self, checkpoint_passed};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
@@ -28,7 +28,7 @@ pub struct SourceTask {
     pub source: Box<dyn Source>,
     /// An injected bug for testing the checkers: records the read position, so that a restart skips the replay.
     pub bug: Option<(Positions, JobId)>,
-    pub project: CalcProgram,
+    pub project: CompiledCalc,
     pub event_time: EventTime,
     pub outputs: Outputs,
     pub gate: Gate<Control>,
@@ -220,7 +220,7 @@ impl SourceTask {
             checkpoint_passed(epoch.0, Counter::StartDelay);
             let snapshot = snapshot(self.subtask, self.source.as_mut(), &self.event_time, epoch);
             let mut nodes = vec![snapshot.map_err(|e| self.fail(e))?];
-            self.outputs.barrier(Barrier { epoch, completed: answered.completed, generation }, &mut nodes)?;
+            self.outputs.barrier(CheckpointBarrier { epoch, completed: answered.completed, generation }, &mut nodes)?;
             checkpoint_passed(epoch.0, Counter::Snapshot);
             return send(&self.events, TaskEvent::Snapshot { epoch, nodes });
         }

@@ -3,24 +3,24 @@
 //! If all rows pass, nothing is copied; if none passes, no batch is returned. Otherwise only the columns that the
 //! projection reads are filtered.
 
-use super::{EvalContext, Program, all_set};
-use crate::error::{ErrorCode, Context, Error, Result};
+use super::{EvalContext, CompiledExpr, all_set};
+use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use arrow_array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow_schema::SchemaRef;
 use ef_proto::plan::Calc;
 use ef_proto::schema::{DataType, Schema};
 
-pub struct CalcProgram {
-    filter: Option<Program>,
-    project: Vec<Program>,
+pub struct CompiledCalc {
+    filter: Option<CompiledExpr>,
+    project: Vec<CompiledExpr>,
     schema: SchemaRef,
     /// Columns of the input that `project` reads.
     used: Vec<usize>,
 }
 
-impl CalcProgram {
+impl CompiledCalc {
     /// `output` gives the names and nullability; its types must be those of the projection.
-    pub fn compile(calc: &Calc, input: &Schema, output: &Schema) -> Result<CalcProgram> {
+    pub fn compile(calc: &Calc, input: &Schema, output: &Schema) -> Result<CompiledCalc> {
         if calc.project.len() != output.len() {
             return Err(Error::new(
                 ErrorCode::Internal,
@@ -39,14 +39,14 @@ impl CalcProgram {
         }
         used.sort_unstable();
         used.dedup();
-        let filter = calc.filter.as_ref().map(|filter| Program::compile(filter, input)).transpose()?;
+        let filter = calc.filter.as_ref().map(|filter| CompiledExpr::compile(filter, input)).transpose()?;
         if let Some(filter) = &filter
             && *filter.ty() != DataType::Boolean
         {
             return Err(Error::invalid(format!("a filter must be BOOLEAN, this one is {}", filter.ty())));
         }
-        let project = calc.project.iter().map(|expr| Program::compile(expr, input)).collect::<Result<_>>()?;
-        Ok(CalcProgram { filter, project, schema: output.to_arrow(), used })
+        let project = calc.project.iter().map(|expr| CompiledExpr::compile(expr, input)).collect::<Result<_>>()?;
+        Ok(CompiledCalc { filter, project, schema: output.to_arrow(), used })
     }
 
     /// Filters and projects a batch. Returns `None` if no row passes.

@@ -6,7 +6,7 @@
 
 use super::decimal;
 use super::interval;
-use super::value::{Kernel, Value, i32s, i64s, nulls};
+use super::value::{Kernel, ColumnOrConstant, i32s, i64s, nulls};
 use arrow_array::cast::AsArray;
 use arrow_array::types::*;
 use arrow_array::{Array, ArrayRef, BooleanArray, StructArray};
@@ -136,8 +136,8 @@ fn with_column<T: SqlOrd>(op: BinaryOp, left: &[T], right: &[T]) -> BooleanBuffe
 /// The comparison's bitmap, ignoring NULLs. A constant operand is never NULL here.
 fn primitive<T: SqlOrd + PartialOrd>(
     op: BinaryOp,
-    left: &Value,
-    right: &Value,
+    left: &ColumnOrConstant,
+    right: &ColumnOrConstant,
     values: impl for<'a> Fn(&'a ArrayRef) -> &'a [T],
 ) -> BooleanBuffer {
     let (l, r) = (values(left.array()), values(right.array()));
@@ -148,7 +148,7 @@ fn primitive<T: SqlOrd + PartialOrd>(
     }
 }
 
-fn bits(op: BinaryOp, left: &Value, right: &Value, lt: &DataType, rt: &DataType, rows: usize) -> BooleanBuffer {
+fn bits(op: BinaryOp, left: &ColumnOrConstant, right: &ColumnOrConstant, lt: &DataType, rt: &DataType, rows: usize) -> BooleanBuffer {
     match lt {
         DataType::Boolean => {
             let (l, r) = (left.cells::<BooleanArray>(), right.cells::<BooleanArray>());
@@ -238,7 +238,7 @@ fn comparator(lt: &DataType, rt: &DataType, left: ArrayRef, right: ArrayRef) -> 
         (ty, _) => {
             let ty = ty.clone();
             Box::new(move |l, r| {
-                let (l, r) = (Value::Constant(left.slice(l, 1)), Value::Constant(right.slice(r, 1)));
+                let (l, r) = (ColumnOrConstant::Constant(left.slice(l, 1)), ColumnOrConstant::Constant(right.slice(r, 1)));
                 let is = |op| bits(op, &l, &r, &ty, &ty, 1).value(0);
                 if is(BinaryOp::Lt) {
                     Ordering::Less
@@ -252,7 +252,7 @@ fn comparator(lt: &DataType, rt: &DataType, left: ArrayRef, right: ArrayRef) -> 
     }
 }
 
-fn valid(value: &Value, rows: usize) -> BooleanBuffer {
+fn valid(value: &ColumnOrConstant, rows: usize) -> BooleanBuffer {
     match (value.is_constant(), value.array().nulls()) {
         (_, None) => BooleanBuffer::new_set(rows),
         (true, Some(nulls)) if nulls.is_null(0) => BooleanBuffer::new_unset(rows),
@@ -264,8 +264,8 @@ fn valid(value: &Value, rows: usize) -> BooleanBuffer {
 /// Java's comparisons: with a NaN, only `<>` is true.
 fn plain<T: Copy + PartialOrd>(
     op: BinaryOp,
-    left: &Value,
-    right: &Value,
+    left: &ColumnOrConstant,
+    right: &ColumnOrConstant,
     values: impl for<'a> Fn(&'a ArrayRef) -> &'a [T],
 ) -> BooleanBuffer {
     fn literal<T: Copy + PartialOrd>(op: BinaryOp, values: &[T], literal: T) -> BooleanBuffer {
@@ -310,7 +310,7 @@ pub(crate) fn operator(op: BinaryOp, left: &DataType, right: &DataType) -> Optio
 }
 
 /// Wraps a comparison, so that the result is NULL where either operand is.
-fn nullable(bits: impl Fn(&Value, &Value, usize) -> BooleanBuffer + Send + Sync + 'static) -> Kernel {
+fn nullable(bits: impl Fn(&ColumnOrConstant, &ColumnOrConstant, usize) -> BooleanBuffer + Send + Sync + 'static) -> Kernel {
     Box::new(move |args, rows| {
         let (l, r) = (&args[0], &args[1]);
         if l.is_null_constant() || r.is_null_constant() {
@@ -337,7 +337,7 @@ pub(crate) fn binary(op: BinaryOp, left: &DataType, right: &DataType) -> Option<
             let (l, r) = (valid(&args[0], rows), valid(&args[1], rows));
             let both = &l & &r;
             let neither = !&(&l | &r);
-            let known = if args.iter().any(Value::is_null_constant) {
+            let known = if args.iter().any(ColumnOrConstant::is_null_constant) {
                 BooleanBuffer::new_unset(rows)
             } else {
                 &bits(BinaryOp::Eq, &args[0], &args[1], &lt, &rt, rows) & &both

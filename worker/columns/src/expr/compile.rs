@@ -1,7 +1,7 @@
 //! Compiles a typed expression into a tree of kernels: checks types, folds constants, and picks each node's kernel.
 
-use super::node::{Branch, Node, Rows};
-use super::value::{Kernel, Value, constant, masked, nulls};
+use super::node::{CaseBranch, ExprNode, EvalInput};
+use super::value::{Kernel, ColumnOrConstant, constant, masked, nulls};
 use super::{arithmetic, cast, compare, functions, like, logic};
 use crate::error::{Error, Result};
 use arrow_array::{Array, StructArray};
@@ -10,16 +10,16 @@ use ef_proto::schema::{DataType, Schema};
 use std::collections::BTreeSet;
 
 /// The compiled tree of `expr` over `input`.
-pub(crate) fn program(expr: &Expr, input: &Schema) -> Result<Node> {
+pub(crate) fn program(expr: &Expr, input: &Schema) -> Result<ExprNode> {
     expr.validate(input).map_err(|e| Error::invalid(format!("{expr}: {e}")))?;
     node(expr)
 }
 
-fn node(expr: &Expr) -> Result<Node> {
+fn node(expr: &Expr) -> Result<ExprNode> {
     let wrong = |e: String| Error::invalid(format!("{expr}: {e}"));
     match &expr.kind {
-        ExprKind::Column(index) => Ok(Node::Column(*index)),
-        ExprKind::Literal(value) => Ok(Node::Constant(constant(value, &expr.ty).map_err(wrong)?)),
+        ExprKind::Column(index) => Ok(ExprNode::Column(*index)),
+        ExprKind::Literal(value) => Ok(ExprNode::Constant(constant(value, &expr.ty).map_err(wrong)?)),
         ExprKind::Cast { input, safe } => {
             if input.ty == expr.ty {
                 return node(input);
@@ -39,16 +39,16 @@ fn node(expr: &Expr) -> Result<Node> {
                 .chain(list)
                 .map(|item| operand(item, &input.ty))
                 .collect::<Result<Vec<_>>>()?;
-            let constants: Option<Vec<Value>> =
-                args[1..].iter().map(|arg| arg.constant().cloned().map(Value::Constant)).collect();
+            let constants: Option<Vec<ColumnOrConstant>> =
+                args[1..].iter().map(|arg| arg.constant().cloned().map(ColumnOrConstant::Constant)).collect();
             let kernel = logic::in_list(&input.ty, constants.as_deref(), list.len(), *negated).map_err(wrong)?;
             Ok(apply(expr, kernel, args))
         }
         ExprKind::Like { input, pattern, escape, negated, case_insensitive } => {
             let args = vec![operand(input, &DataType::String)?, operand(pattern, &DataType::String)?];
-            let fixed = args[1].constant().cloned().map(Value::Constant);
-            if fixed.as_ref().is_some_and(Value::is_null_constant) {
-                return Ok(Node::Constant(nulls(&DataType::Boolean, 1)));
+            let fixed = args[1].constant().cloned().map(ColumnOrConstant::Constant);
+            if fixed.as_ref().is_some_and(ColumnOrConstant::is_null_constant) {
+                return Ok(ExprNode::Constant(nulls(&DataType::Boolean, 1)));
             }
             let fixed = fixed.as_ref().and_then(|p| p.texts().get(0));
             let kernel = like::kernel(fixed, *escape, *negated, *case_insensitive).map_err(wrong)?;
@@ -61,10 +61,10 @@ fn node(expr: &Expr) -> Result<Node> {
         }
         ExprKind::Call { function, args } => functions::compile(function, args, &expr.ty, &mut node)
             .map(|found| match found {
-                functions::Compiled::Node(node) => node,
-                functions::Compiled::Kernel { kernel, args, pure: true } => apply(expr, kernel, args),
-                functions::Compiled::Kernel { kernel, args, pure } => {
-                    Node::Apply { kernel, args, text: expr.to_string(), pure }
+                functions::CompiledCall::Node(node) => node,
+                functions::CompiledCall::Kernel { kernel, args, pure: true } => apply(expr, kernel, args),
+                functions::CompiledCall::Kernel { kernel, args, pure } => {
+                    ExprNode::Apply { kernel, args, text: expr.to_string(), pure }
                 }
             })
             .map_err(|e| if e.message.starts_with(function.as_str()) { wrong(e.message) } else { e }),
@@ -76,39 +76,39 @@ fn null_operand(op: UnaryOp, ty: &DataType) -> DataType {
 }
 
 /// Compiles an operand. An untyped NULL gets the type `wanted`.
-pub(crate) fn operand(expr: &Expr, wanted: &DataType) -> Result<Node> {
+pub(crate) fn operand(expr: &Expr, wanted: &DataType) -> Result<ExprNode> {
     if expr.ty == *wanted {
         return node(expr);
     }
     if expr.ty == DataType::Null {
-        return Ok(Node::Constant(nulls(wanted, 1)));
+        return Ok(ExprNode::Constant(nulls(wanted, 1)));
     }
     if let ExprKind::Literal(value) = &expr.kind
         && let Ok(array) = constant(value, wanted)
     {
-        return Ok(Node::Constant(array));
+        return Ok(ExprNode::Constant(array));
     }
     Err(Error::invalid(format!("{expr}: is {}, where {wanted} is expected", expr.ty)))
 }
 
 /// Builds a call node, or folds it if all arguments are constant. If folding fails, the error is deferred until a row
 /// needs the value, because it may be in a branch that no row takes.
-fn apply(expr: &Expr, kernel: Kernel, args: Vec<Node>) -> Node {
+fn apply(expr: &Expr, kernel: Kernel, args: Vec<ExprNode>) -> ExprNode {
     let fixed = !args.is_empty() && args.iter().all(|arg| arg.constant().is_some());
-    let node = Node::Apply { kernel, args, text: expr.to_string(), pure: true };
+    let node = ExprNode::Apply { kernel, args, text: expr.to_string(), pure: true };
     if fixed
-        && let Ok(Value::Constant(array)) = node.evaluate(&Rows { columns: &[], len: 1, now_ms: 0, watermark_ms: None })
+        && let Ok(ColumnOrConstant::Constant(array)) = node.evaluate(&EvalInput { columns: &[], len: 1, now_ms: 0, watermark_ms: None })
     {
-        return Node::Constant(array);
+        return ExprNode::Constant(array);
     }
     node
 }
 
-fn binary(expr: &Expr, op: BinaryOp, left: &Expr, right: &Expr) -> Result<Node> {
+fn binary(expr: &Expr, op: BinaryOp, left: &Expr, right: &Expr) -> Result<ExprNode> {
     let wrong = |e: String| Error::invalid(format!("{expr}: {e}"));
     if matches!(op, BinaryOp::And | BinaryOp::Or) {
         let (left, right_node) = (operand(left, &DataType::Boolean)?, operand(right, &DataType::Boolean)?);
-        return Ok(Node::Logic {
+        return Ok(ExprNode::Logic {
             and: op == BinaryOp::And,
             left: Box::new(left),
             right: Box::new(right_node),
@@ -180,11 +180,11 @@ fn total(expr: &Expr) -> bool {
     able && expr.children().into_iter().all(total)
 }
 
-fn case(expr: &Expr, branches: &[(Expr, Expr)], otherwise: Option<&Expr>) -> Result<Node> {
+fn case(expr: &Expr, branches: &[(Expr, Expr)], otherwise: Option<&Expr>) -> Result<ExprNode> {
     let yes = Expr::literal(LiteralValue::Boolean(true), DataType::Boolean);
     let no = Expr::literal(LiteralValue::Null, expr.ty.clone());
-    let branch = |when: &Expr, then: &Expr| -> Result<Branch> {
-        Ok(Branch {
+    let branch = |when: &Expr, then: &Expr| -> Result<CaseBranch> {
+        Ok(CaseBranch {
             when: operand(when, &DataType::Boolean)?,
             then: operand(then, &expr.ty)?,
             when_columns: columns(when),
@@ -193,7 +193,7 @@ fn case(expr: &Expr, branches: &[(Expr, Expr)], otherwise: Option<&Expr>) -> Res
             then_total: total(then) && then.ty == expr.ty,
         })
     };
-    Ok(Node::Case {
+    Ok(ExprNode::Case {
         branches: branches.iter().map(|(when, then)| branch(when, then)).collect::<Result<_>>()?,
         otherwise: Box::new(branch(&yes, otherwise.unwrap_or(&no))?),
         ty: expr.ty.clone(),

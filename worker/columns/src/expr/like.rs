@@ -6,7 +6,7 @@ use arrow_array::{ArrayRef, BooleanArray};
 use memchr::memmem::Finder;
 use std::sync::Arc;
 
-enum Part {
+enum PatternToken {
     Text(String),
     One,
     Many,
@@ -18,11 +18,11 @@ enum Matcher {
     Prefix(String),
     Suffix(String),
     Contains(Box<Finder<'static>>),
-    General(Vec<Part>),
+    General(Vec<PatternToken>),
 }
 
 fn matcher(pattern: &str, escape: Option<char>) -> Result<Matcher, String> {
-    let mut parts: Vec<Part> = Vec::new();
+    let mut parts: Vec<PatternToken> = Vec::new();
     let mut chars = pattern.chars();
     while let Some(c) = chars.next() {
         let literal = match c {
@@ -35,29 +35,29 @@ fn matcher(pattern: &str, escape: Option<char>) -> Result<Matcher, String> {
                 }
             },
             '%' => {
-                if !matches!(parts.last(), Some(Part::Many)) {
-                    parts.push(Part::Many);
+                if !matches!(parts.last(), Some(PatternToken::Many)) {
+                    parts.push(PatternToken::Many);
                 }
                 continue;
             }
             '_' => {
-                parts.push(Part::One);
+                parts.push(PatternToken::One);
                 continue;
             }
             c => c,
         };
         match parts.last_mut() {
-            Some(Part::Text(text)) => text.push(literal),
-            _ => parts.push(Part::Text(literal.into())),
+            Some(PatternToken::Text(text)) => text.push(literal),
+            _ => parts.push(PatternToken::Text(literal.into())),
         }
     }
     Ok(match parts.as_slice() {
         [] => Matcher::Equal(String::new()),
-        [Part::Many] => Matcher::All,
-        [Part::Text(t)] => Matcher::Equal(t.clone()),
-        [Part::Text(t), Part::Many] => Matcher::Prefix(t.clone()),
-        [Part::Many, Part::Text(t)] => Matcher::Suffix(t.clone()),
-        [Part::Many, Part::Text(t), Part::Many] => Matcher::Contains(Box::new(Finder::new(t).into_owned())),
+        [PatternToken::Many] => Matcher::All,
+        [PatternToken::Text(t)] => Matcher::Equal(t.clone()),
+        [PatternToken::Text(t), PatternToken::Many] => Matcher::Prefix(t.clone()),
+        [PatternToken::Many, PatternToken::Text(t)] => Matcher::Suffix(t.clone()),
+        [PatternToken::Many, PatternToken::Text(t), PatternToken::Many] => Matcher::Contains(Box::new(Finder::new(t).into_owned())),
         _ => Matcher::General(parts),
     })
 }
@@ -76,20 +76,20 @@ impl Matcher {
 }
 
 /// Matches with a single backtracking point, the last `%`. Linear in memory, and at worst text × pattern in time.
-fn general(parts: &[Part], text: &str) -> bool {
+fn general(parts: &[PatternToken], text: &str) -> bool {
     let (mut part, mut rest) = (0, text);
     let mut back: Option<(usize, &str)> = None;
     loop {
         let step = match parts.get(part) {
             None if rest.is_empty() => return true,
             None => None,
-            Some(Part::Many) => {
+            Some(PatternToken::Many) => {
                 part += 1;
                 back = Some((part, rest));
                 continue;
             }
-            Some(Part::One) => rest.chars().next().map(|c| c.len_utf8()),
-            Some(Part::Text(t)) => rest.starts_with(t.as_str()).then_some(t.len()),
+            Some(PatternToken::One) => rest.chars().next().map(|c| c.len_utf8()),
+            Some(PatternToken::Text(t)) => rest.starts_with(t.as_str()).then_some(t.len()),
         };
         match (step, &mut back) {
             (Some(length), _) => {

@@ -1,7 +1,7 @@
 //! Three-valued logic: NOT, the IS tests, AND and OR of two columns, and IN. `node` decides which rows AND, OR and CASE evaluate.
 
 use super::compare;
-use super::value::{Cells, Kernel, Longs, Value, longs};
+use super::value::{CellReader, Kernel, I64Reader, ColumnOrConstant, longs};
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, BooleanArray, StringArray};
 use arrow_buffer::{BooleanBuffer, NullBuffer};
@@ -32,14 +32,14 @@ fn bools(bits: BooleanBuffer) -> ArrayRef {
     Arc::new(BooleanArray::new(bits, None))
 }
 
-fn validity(value: &Value, rows: usize) -> BooleanBuffer {
+fn validity(value: &ColumnOrConstant, rows: usize) -> BooleanBuffer {
     match value.array().logical_nulls() {
         None => BooleanBuffer::new_set(rows),
         Some(nulls) => nulls.into_inner(),
     }
 }
 
-fn is(value: &Value, wanted: bool) -> BooleanBuffer {
+fn is(value: &ColumnOrConstant, wanted: bool) -> BooleanBuffer {
     known_as(value.array().as_boolean(), wanted)
 }
 
@@ -75,7 +75,7 @@ enum Set {
 /// where all are literals; those become a set.
 pub(crate) fn in_list(
     ty: &DataType,
-    constants: Option<&[Value]>,
+    constants: Option<&[ColumnOrConstant]>,
     items: usize,
     negated: bool,
 ) -> Result<Kernel, String> {
@@ -95,7 +95,7 @@ pub(crate) fn in_list(
                     (0..rows).map(|row| input.get(row).and_then(|v| answer(set.contains(&v)))).collect()
                 }
                 Set::Texts(set) => {
-                    let input: Cells<&StringArray> = args[0].texts();
+                    let input: CellReader<&StringArray> = args[0].texts();
                     (0..rows).map(|row| input.get(row).and_then(|v| answer(set.contains(v)))).collect()
                 }
             };
@@ -109,7 +109,7 @@ pub(crate) fn in_list(
         for item in 1..=items {
             let same = if args[0].is_constant() && args[item].is_constant() {
                 let one = equal(&[args[0].clone(), args[item].clone()], 1)?;
-                Value::Constant(one).to_array(rows)
+                ColumnOrConstant::Constant(one).to_array(rows)
             } else {
                 equal(&[args[0].clone(), args[item].clone()], rows)?
             };
@@ -123,14 +123,14 @@ pub(crate) fn in_list(
 }
 
 /// The non-NULL items as a set, and whether there was a NULL. `None` for types that have no set representation.
-fn set_of(ty: &DataType, all: &[Value]) -> Option<(Set, bool)> {
-    let has_null = all.iter().any(Value::is_null_constant);
+fn set_of(ty: &DataType, all: &[ColumnOrConstant]) -> Option<(Set, bool)> {
+    let has_null = all.iter().any(ColumnOrConstant::is_null_constant);
     let items = all.iter().filter(|item| !item.is_null_constant());
     if *ty == DataType::String {
         return Some((Set::Texts(items.filter_map(|v| v.texts().get(0).map(Box::from)).collect()), has_null));
     }
-    Longs::of(all.first()?, ty)?;
-    let values: Vec<i64> = items.map(|v| Longs::of(v, ty)?.get(0)).collect::<Option<_>>()?;
+    I64Reader::of(all.first()?, ty)?;
+    let values: Vec<i64> = items.map(|v| I64Reader::of(v, ty)?.get(0)).collect::<Option<_>>()?;
     let set = if values.len() <= 8 { Set::Few(values) } else { Set::Longs(values.into_iter().collect()) };
     Some((set, has_null))
 }

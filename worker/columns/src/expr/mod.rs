@@ -20,7 +20,7 @@ pub mod pattern;
 mod tests;
 mod value;
 
-pub use calc::CalcProgram;
+pub use calc::CompiledCalc;
 pub use functions::feature_of;
 pub use logic::known_as;
 
@@ -30,7 +30,7 @@ use arrow_array::{ArrayRef, BooleanArray, RecordBatch};
 use arrow_buffer::BooleanBuffer;
 use ef_proto::expr::Expr;
 use ef_proto::schema::{DataType, Schema};
-use node::{Node, Rows};
+use node::{ExprNode, EvalInput};
 
 /// The external inputs of an evaluation: the clock, which the task reads once per batch, and the current watermark.
 #[derive(Clone, Copy, Debug, Default)]
@@ -47,16 +47,16 @@ impl EvalContext {
 }
 
 /// One compiled expression.
-pub struct Program {
-    node: Node,
+pub struct CompiledExpr {
+    node: ExprNode,
     ty: DataType,
 }
 
-impl Program {
+impl CompiledExpr {
     /// Checks the tree against the columns of `input` and picks the kernels. Errors in the expression itself (an
     /// unknown function, a bad pattern) are reported here, not at the first row.
-    pub fn compile(expr: &Expr, input: &Schema) -> Result<Program> {
-        Ok(Program { node: compile::program(expr, input)?, ty: expr.ty.clone() })
+    pub fn compile(expr: &Expr, input: &Schema) -> Result<CompiledExpr> {
+        Ok(CompiledExpr { node: compile::program(expr, input)?, ty: expr.ty.clone() })
     }
 
     pub fn ty(&self) -> &DataType {
@@ -75,7 +75,7 @@ impl Program {
             return Ok(value::nulls(&self.ty, 0));
         }
         let EvalContext { now_ms, watermark_ms } = *ctx;
-        Ok(self.node.evaluate(&Rows { columns, len: rows, now_ms, watermark_ms })?.to_array(rows))
+        Ok(self.node.evaluate(&EvalInput { columns, len: rows, now_ms, watermark_ms })?.to_array(rows))
     }
 
     /// Evaluates a boolean expression, and returns the rows for which it is TRUE (neither FALSE nor NULL).

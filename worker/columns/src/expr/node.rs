@@ -5,7 +5,7 @@
 //! branch for the rows that take it.
 
 use super::logic;
-use super::value::{Kernel, Value};
+use super::value::{Kernel, ColumnOrConstant};
 use crate::error::{ErrorCode, Error, Result};
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, BooleanArray, TimestampMillisecondArray};
@@ -14,14 +14,14 @@ use ef_proto::schema::DataType;
 use std::sync::Arc;
 
 /// The input of one evaluation.
-pub(crate) struct Rows<'a> {
+pub(crate) struct EvalInput<'a> {
     pub columns: &'a [ArrayRef],
     pub len: usize,
     pub now_ms: i64,
     pub watermark_ms: Option<i64>,
 }
 
-pub(crate) enum Node {
+pub(crate) enum ExprNode {
     Column(usize),
     Constant(ArrayRef),
     Now,
@@ -29,28 +29,28 @@ pub(crate) enum Node {
     Watermark(Option<Arc<str>>),
     Apply {
         kernel: Kernel,
-        args: Vec<Node>,
+        args: Vec<ExprNode>,
         text: String,
         /// Equal arguments give equal results: constants need one call for all rows.
         pure: bool,
     },
     Logic {
         and: bool,
-        left: Box<Node>,
-        right: Box<Node>,
+        left: Box<ExprNode>,
+        right: Box<ExprNode>,
         columns: Vec<usize>,
     },
     Case {
-        branches: Vec<Branch>,
-        otherwise: Box<Branch>,
+        branches: Vec<CaseBranch>,
+        otherwise: Box<CaseBranch>,
         ty: DataType,
     },
 }
 
 /// A condition (constant TRUE for ELSE) and its result, with the columns that each reads.
-pub(crate) struct Branch {
-    pub when: Node,
-    pub then: Node,
+pub(crate) struct CaseBranch {
+    pub when: ExprNode,
+    pub then: ExprNode,
     pub when_columns: Vec<usize>,
     pub then_columns: Vec<usize>,
     /// The expression cannot fail on any row, so it is evaluated on all rows, which is cheaper than filtering first.
@@ -58,47 +58,47 @@ pub(crate) struct Branch {
     pub then_total: bool,
 }
 
-impl Node {
+impl ExprNode {
     pub fn constant(&self) -> Option<&ArrayRef> {
         match self {
-            Node::Constant(array) => Some(array),
+            ExprNode::Constant(array) => Some(array),
             _ => None,
         }
     }
 
-    pub fn evaluate(&self, rows: &Rows) -> Result<Value> {
+    pub fn evaluate(&self, rows: &EvalInput) -> Result<ColumnOrConstant> {
         match self {
-            Node::Column(index) => Ok(Value::Array(rows.columns[*index].clone())),
-            Node::Constant(array) => Ok(Value::Constant(array.clone())),
-            Node::Now => {
+            ExprNode::Column(index) => Ok(ColumnOrConstant::Array(rows.columns[*index].clone())),
+            ExprNode::Constant(array) => Ok(ColumnOrConstant::Constant(array.clone())),
+            ExprNode::Now => {
                 let now = TimestampMillisecondArray::from(vec![rows.now_ms]).with_timezone("UTC");
-                Ok(Value::Constant(Arc::new(now)))
+                Ok(ColumnOrConstant::Constant(Arc::new(now)))
             }
-            Node::Watermark(zone) => {
+            ExprNode::Watermark(zone) => {
                 let time = TimestampMillisecondArray::from(vec![rows.watermark_ms]).with_timezone_opt(zone.clone());
-                Ok(Value::Constant(Arc::new(time)))
+                Ok(ColumnOrConstant::Constant(Arc::new(time)))
             }
-            Node::Apply { kernel, args, text, pure } => {
+            ExprNode::Apply { kernel, args, text, pure } => {
                 let args = args.iter().map(|arg| arg.evaluate(rows)).collect::<Result<Vec<_>>>()?;
-                let constant = *pure && !args.is_empty() && args.iter().all(Value::is_constant);
+                let constant = *pure && !args.is_empty() && args.iter().all(ColumnOrConstant::is_constant);
                 let len = if constant { 1 } else { rows.len };
                 let array = kernel(&args, len).map_err(|e| Error::new(ErrorCode::Invalid, format!("{text}: {e}")))?;
                 debug_assert_eq!(array.len(), len, "kernel of {text}");
-                Ok(if constant { Value::Constant(array) } else { Value::Array(array) })
+                Ok(if constant { ColumnOrConstant::Constant(array) } else { ColumnOrConstant::Array(array) })
             }
-            Node::Logic { and, left, right, columns } => logical(*and, left, right, columns, rows),
-            Node::Case { branches, otherwise, ty } => case(branches, otherwise, ty, rows),
+            ExprNode::Logic { and, left, right, columns } => logical(*and, left, right, columns, rows),
+            ExprNode::Case { branches, otherwise, ty } => case(branches, otherwise, ty, rows),
         }
     }
 }
 
-fn logical(and: bool, left: &Node, right: &Node, columns: &[usize], rows: &Rows) -> Result<Value> {
+fn logical(and: bool, left: &ExprNode, right: &ExprNode, columns: &[usize], rows: &EvalInput) -> Result<ColumnOrConstant> {
     let left = left.evaluate(rows)?.to_array(rows.len);
     let left = left.as_boolean();
     let decided = logic::known_as(left, !and);
     let open = rows.len - decided.count_set_bits();
     if open == 0 {
-        return Ok(Value::Array(Arc::new(left.clone())));
+        return Ok(ColumnOrConstant::Array(Arc::new(left.clone())));
     }
     let right = match right.evaluate(rows) {
         Ok(value) => value.to_array(rows.len),
@@ -108,11 +108,11 @@ fn logical(and: bool, left: &Node, right: &Node, columns: &[usize], rows: &Rows)
             scatter(value.as_boolean(), &!&decided)
         }
     };
-    Ok(Value::Array(Arc::new(logic::combine(and, left, right.as_boolean()))))
+    Ok(ColumnOrConstant::Array(Arc::new(logic::combine(and, left, right.as_boolean()))))
 }
 
 /// The value of the node for the chosen rows only.
-fn subset(node: &Node, columns: &[usize], chosen: &BooleanBuffer, rows: &Rows) -> Result<ArrayRef> {
+fn subset(node: &ExprNode, columns: &[usize], chosen: &BooleanBuffer, rows: &EvalInput) -> Result<ArrayRef> {
     let len = chosen.count_set_bits();
     if len == rows.len {
         return Ok(node.evaluate(rows)?.to_array(len));
@@ -123,7 +123,7 @@ fn subset(node: &Node, columns: &[usize], chosen: &BooleanBuffer, rows: &Rows) -
         narrowed[*index] = arrow_select::filter::filter(&narrowed[*index], &filter)
             .map_err(|e| Error::new(ErrorCode::Internal, format!("rows of a branch: {e}")))?;
     }
-    let rows = Rows { columns: &narrowed, len, now_ms: rows.now_ms, watermark_ms: rows.watermark_ms };
+    let rows = EvalInput { columns: &narrowed, len, now_ms: rows.now_ms, watermark_ms: rows.watermark_ms };
     Ok(node.evaluate(&rows)?.to_array(len))
 }
 
@@ -142,7 +142,7 @@ fn scatter(values: &BooleanArray, chosen: &BooleanBuffer) -> ArrayRef {
     Arc::new(spread)
 }
 
-fn case(branches: &[Branch], otherwise: &Branch, ty: &DataType, rows: &Rows) -> Result<Value> {
+fn case(branches: &[CaseBranch], otherwise: &CaseBranch, ty: &DataType, rows: &EvalInput) -> Result<ColumnOrConstant> {
     let mut open = BooleanBuffer::new_set(rows.len);
     // For each result row, the index of its part and its row in that part.
     let mut places = vec![(0usize, 0usize); rows.len];
@@ -179,7 +179,7 @@ fn case(branches: &[Branch], otherwise: &Branch, ty: &DataType, rows: &Rows) -> 
             subset(&branch.then, &branch.then_columns, &taken, rows)?
         };
         if count == rows.len {
-            return Ok(Value::Array(then));
+            return Ok(ColumnOrConstant::Array(then));
         }
         for (next, row) in taken.set_indices().enumerate() {
             places[row] = (parts.len(), if branch.then_total { row } else { next });
@@ -188,10 +188,10 @@ fn case(branches: &[Branch], otherwise: &Branch, ty: &DataType, rows: &Rows) -> 
         open = &open & &!&taken;
     }
     if rows.len == 0 {
-        return Ok(Value::Array(super::value::nulls(ty, 0)));
+        return Ok(ColumnOrConstant::Array(super::value::nulls(ty, 0)));
     }
     let parts: Vec<&dyn Array> = parts.iter().map(|part| part.as_ref()).collect();
     crate::select::interleave(&parts, &places)
-        .map(Value::Array)
+        .map(ColumnOrConstant::Array)
         .map_err(|e| Error::new(ErrorCode::Internal, format!("branches of a CASE of type {ty}: {e}")))
 }

@@ -54,12 +54,12 @@ enum Item {
 
 /// A compiled Java date and time pattern.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Pattern {
+pub struct DateTimePattern {
     items: Vec<Item>,
 }
 
-impl Pattern {
-    pub fn compile(pattern: &str) -> Result<Pattern, String> {
+impl DateTimePattern {
+    pub fn compile(pattern: &str) -> Result<DateTimePattern, String> {
         let mut items: Vec<Item> = Vec::new();
         let mut text = String::new();
         let mut chars = pattern.chars().peekable();
@@ -121,7 +121,7 @@ impl Pattern {
         if !text.is_empty() {
             items.push(Item::Text(text));
         }
-        Ok(Pattern { items })
+        Ok(DateTimePattern { items })
     }
 
     /// Appends the text of a moment given in seconds since the epoch and the nanoseconds after them.

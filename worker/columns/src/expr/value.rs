@@ -12,24 +12,24 @@ use std::sync::Arc;
 
 /// The computation of one node: takes the arguments and a row count, and returns a column with that many rows. If all
 /// arguments are constants, it is called for one row. An error names the offending value.
-pub(crate) type Kernel = Box<dyn Fn(&[Value], usize) -> Result<ArrayRef, String> + Send + Sync>;
+pub(crate) type Kernel = Box<dyn Fn(&[ColumnOrConstant], usize) -> Result<ArrayRef, String> + Send + Sync>;
 
 #[derive(Clone, Debug)]
-pub(crate) enum Value {
+pub(crate) enum ColumnOrConstant {
     Array(ArrayRef),
     /// An array of one row.
     Constant(ArrayRef),
 }
 
-impl Value {
+impl ColumnOrConstant {
     pub fn array(&self) -> &ArrayRef {
         match self {
-            Value::Array(array) | Value::Constant(array) => array,
+            ColumnOrConstant::Array(array) | ColumnOrConstant::Constant(array) => array,
         }
     }
 
     pub fn is_constant(&self) -> bool {
-        matches!(self, Value::Constant(_))
+        matches!(self, ColumnOrConstant::Constant(_))
     }
 
     pub fn is_null_constant(&self) -> bool {
@@ -39,10 +39,10 @@ impl Value {
     /// Returns the value as a column of `rows` rows, expanding a constant.
     pub fn to_array(&self, rows: usize) -> ArrayRef {
         match self {
-            Value::Array(array) => array.clone(),
-            Value::Constant(array) if rows == 1 => array.clone(),
-            Value::Constant(array) if array.is_null(0) => new_null_array(array.data_type(), rows),
-            Value::Constant(array) => arrow_select::take::take(array, &UInt32Array::from(vec![0; rows]), None)
+            ColumnOrConstant::Array(array) => array.clone(),
+            ColumnOrConstant::Constant(array) if rows == 1 => array.clone(),
+            ColumnOrConstant::Constant(array) if array.is_null(0) => new_null_array(array.data_type(), rows),
+            ColumnOrConstant::Constant(array) => arrow_select::take::take(array, &UInt32Array::from(vec![0; rows]), None)
                 .expect("index 0 of an array of one row is in range"),
         }
     }
@@ -51,26 +51,26 @@ impl Value {
         self.array().as_primitive::<T>()
     }
 
-    pub fn cells<'a, A: Array + 'static>(&'a self) -> Cells<&'a A>
+    pub fn cells<'a, A: Array + 'static>(&'a self) -> CellReader<&'a A>
     where
         &'a A: ArrayAccessor,
     {
         let array = self.array().as_any().downcast_ref::<A>().expect("the compiler checked the argument's type");
-        Cells { array, constant: self.is_constant() }
+        CellReader { array, constant: self.is_constant() }
     }
 
-    pub fn texts(&self) -> Cells<&StringArray> {
+    pub fn texts(&self) -> CellReader<&StringArray> {
         self.cells::<StringArray>()
     }
 }
 
 /// Reads rows of a column or of a constant alike.
-pub(crate) struct Cells<A> {
+pub(crate) struct CellReader<A> {
     array: A,
     constant: bool,
 }
 
-impl<A: ArrayAccessor> Cells<A> {
+impl<A: ArrayAccessor> CellReader<A> {
     #[inline]
     pub fn get(&self, row: usize) -> Option<A::Item> {
         let row = if self.constant { 0 } else { row };
@@ -89,8 +89,8 @@ pub(crate) fn typed<T: ArrowPrimitiveType>(array: PrimitiveArray<T>, ty: &DataTy
 
 /// Applies `f` to every pair of values. `f` must tolerate the arbitrary values under NULLs.
 pub(crate) fn zip<T: ArrowPrimitiveType>(
-    left: &Value,
-    right: &Value,
+    left: &ColumnOrConstant,
+    right: &ColumnOrConstant,
     ty: &DataType,
     rows: usize,
     f: impl Fn(T::Native, T::Native) -> T::Native,
@@ -118,8 +118,8 @@ pub(crate) fn zip<T: ArrowPrimitiveType>(
 
 /// Applies `f` to every pair of non-NULL values, stopping at the first error.
 pub(crate) fn try_zip<T: ArrowPrimitiveType>(
-    left: &Value,
-    right: &Value,
+    left: &ColumnOrConstant,
+    right: &ColumnOrConstant,
     ty: &DataType,
     rows: usize,
     f: impl Fn(T::Native, T::Native) -> Result<T::Native, String>,
@@ -205,7 +205,7 @@ pub(crate) fn map_texts(write: impl Fn(&str, &mut Vec<u8>) -> Result<bool, Strin
 /// The kernel of a function from an integer of type `ty` to a text or NULL.
 pub(crate) fn integer_texts(ty: DataType, text: fn(i64) -> Option<String>) -> Kernel {
     Box::new(move |args, rows| {
-        let values = Longs::of(&args[0], &ty).ok_or("an integer is expected")?;
+        let values = I64Reader::of(&args[0], &ty).ok_or("an integer is expected")?;
         build_texts(rows, |row, out| Ok(write_some(values.get(row).and_then(text), out)))
     })
 }
@@ -244,7 +244,7 @@ pub(crate) fn build<T: ArrowPrimitiveType>(
 }
 
 /// Reads signed integers, dates, times and timestamps as i64. Their unit and zone remain in the type.
-pub(crate) struct Longs<'a> {
+pub(crate) struct I64Reader<'a> {
     values: LongValues<'a>,
     nulls: Option<&'a NullBuffer>,
     constant: bool,
@@ -257,9 +257,9 @@ enum LongValues<'a> {
     I64(&'a [i64]),
 }
 
-impl<'a> Longs<'a> {
+impl<'a> I64Reader<'a> {
     /// Returns `None` if the value's type is not represented by an integer.
-    pub fn of(value: &'a Value, ty: &DataType) -> Option<Longs<'a>> {
+    pub fn of(value: &'a ColumnOrConstant, ty: &DataType) -> Option<I64Reader<'a>> {
         let array = value.array();
         let values = match ty {
             DataType::Int8 => LongValues::I8(array.as_primitive::<Int8Type>().values()),
@@ -268,7 +268,7 @@ impl<'a> Longs<'a> {
             DataType::Int64 | DataType::Timestamp(_) | DataType::TimestampLtz(_) => LongValues::I64(i64s(array, ty)),
             _ => return None,
         };
-        Some(Longs { values, nulls: array.nulls(), constant: value.is_constant() })
+        Some(I64Reader { values, nulls: array.nulls(), constant: value.is_constant() })
     }
 
     #[inline]
@@ -286,9 +286,9 @@ impl<'a> Longs<'a> {
     }
 }
 
-/// Like [`Longs::of`], but fails if the type is not represented by an integer.
-pub(crate) fn longs<'a>(value: &'a Value, ty: &DataType) -> Result<Longs<'a>, String> {
-    Longs::of(value, ty).ok_or_else(|| format!("{ty} is not carried by an integer"))
+/// Like [`I64Reader::of`], but fails if the type is not represented by an integer.
+pub(crate) fn longs<'a>(value: &'a ColumnOrConstant, ty: &DataType) -> Result<I64Reader<'a>, String> {
+    I64Reader::of(value, ty).ok_or_else(|| format!("{ty} is not carried by an integer"))
 }
 
 pub(crate) fn i32s<'a>(array: &'a ArrayRef, ty: &DataType) -> &'a [i32] {

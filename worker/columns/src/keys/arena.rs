@@ -4,7 +4,7 @@ use crate::error::{Error, Result};
 
 /// Byte strings by group. Removed ones remain as garbage until that exceeds half of the arena.
 #[derive(Default)]
-pub struct Arena {
+pub struct KeyArena {
     bytes: Vec<u8>,
     spans: Vec<(u32, u32)>,
     garbage: usize,
@@ -27,7 +27,7 @@ pub fn same_bytes(a: &[u8], b: &[u8]) -> bool {
 /// The length that marks a removed span.
 const DEAD: u32 = u32::MAX;
 
-impl Arena {
+impl KeyArena {
     #[inline(always)]
     pub fn get(&self, group: u32) -> &[u8] {
         let (start, len) = self.spans[group as usize];

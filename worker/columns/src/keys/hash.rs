@@ -1,6 +1,6 @@
 //! Hashes of rows: exactly those of `ef_proto::keys`, since state is laid out by them. One loop per type.
 
-use crate::error::{Context, Result};
+use crate::error::{ErrorContext, Result};
 use arrow_array::cast::AsArray;
 use arrow_array::types::*;
 use arrow_array::{Array, ArrayRef, ArrowPrimitiveType};

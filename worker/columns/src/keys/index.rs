@@ -5,13 +5,13 @@
 const BIG: usize = 1 << 15;
 
 #[derive(Default)]
-pub struct Index {
+pub struct KeyHashIndex {
     /// 0 marks an empty slot.
     slots: Vec<u64>,
     len: usize,
 }
 
-impl Index {
+impl KeyHashIndex {
     #[inline(always)]
     fn mask(&self) -> usize {
         self.slots.len().wrapping_sub(1)

@@ -63,7 +63,7 @@ fn equal_keys_share_a_group_and_groups_give_their_keys_back() {
                 let (_, batch) = columns(kind, &mut rng, 200);
                 hash_rows(&batch, &mut hashes).unwrap();
                 let chosen: Vec<u32> = (0..200u32).rev().filter(|row| row % 3 != 0).collect();
-                let selection = if round % 2 == 0 { Selection::All(200) } else { Selection::Some(&chosen) };
+                let selection = if round % 2 == 0 { RowSelection::All(200) } else { RowSelection::Some(&chosen) };
                 table.intern(&batch, &hashes, selection, &mut groups).unwrap();
                 assert_eq!(groups.len(), selection.len());
                 for (i, group) in groups.iter().enumerate() {
@@ -124,7 +124,7 @@ fn many_keys_survive_growth() {
             let batch: Vec<ArrayRef> =
                 vec![Arc::new(Int64Array::from_iter_values((start..start + 8000).map(|i| i * 31)))];
             hash_rows(&batch, &mut hashes).unwrap();
-            table.intern(&batch, &hashes, Selection::All(8000), &mut groups).unwrap();
+            table.intern(&batch, &hashes, RowSelection::All(8000), &mut groups).unwrap();
             assert!(groups.iter().enumerate().all(|(i, group)| i64::from(*group) == start + i as i64));
             assert_eq!(table.fresh().len(), if round == 0 { 8000 } else { 0 });
         }

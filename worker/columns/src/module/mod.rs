@@ -47,10 +47,10 @@ static MODULES: LazyLock<Mutex<HashMap<String, Weak<Module>>>> = LazyLock::new(M
 
 /// Keeps a plan's modules loaded. Its operators can find their functions as long as this value exists.
 #[derive(Clone)]
-pub struct Modules(#[expect(dead_code, reason = "keeps the modules alive for lookups by name")] Vec<Arc<Module>>);
+pub struct LoadedModules(#[expect(dead_code, reason = "keeps the modules alive for lookups by name")] Vec<Arc<Module>>);
 
-impl Modules {
-    pub fn load(plan: &BTreeMap<String, Vec<u8>>) -> Result<Modules> {
+impl LoadedModules {
+    pub fn load(plan: &BTreeMap<String, Vec<u8>>) -> Result<LoadedModules> {
         let mut held = Vec::with_capacity(plan.len());
         for (digest, code) in plan {
             let mut known = MODULES.lock().unwrap_or_else(PoisonError::into_inner);
@@ -63,28 +63,28 @@ impl Modules {
             known.insert(digest.clone(), Arc::downgrade(&module));
             held.push(module);
         }
-        Ok(Modules(held))
+        Ok(LoadedModules(held))
     }
 }
 
 /// An argument column of a user-defined function: one value per row, or per group.
-pub type Column = ArrayRef;
+pub type UdfColumn = ArrayRef;
 
 /// A user-defined function of a loaded module.
 #[derive(Clone)]
-pub struct Function {
+pub struct ModuleFunction {
     name: String,
     module: Arc<Module>,
 }
 
-impl Function {
+impl ModuleFunction {
     /// Finds a function by its reference in the plan.
-    pub fn find(reference: &str) -> Result<Function> {
+    pub fn find(reference: &str) -> Result<ModuleFunction> {
         let known = MODULES.lock().unwrap_or_else(PoisonError::into_inner);
         let found = of_reference(reference).and_then(|(name, digest)| Some((name, known.get(digest)?.upgrade()?)));
         let (name, module) =
             found.ok_or_else(|| Error::invalid(format!("the plan has no module with the function `{reference}`")))?;
-        Ok(Function { name: name.into(), module })
+        Ok(ModuleFunction { name: name.into(), module })
     }
 
     /// Calls the export with the function's name and the suffix `end`. An aggregate needs two lists: states by group,
@@ -92,8 +92,8 @@ impl Function {
     pub fn call(
         &self,
         end: &str,
-        (columns, rows): (&[Column], usize),
-        more: Option<(&[Column], usize)>,
+        (columns, rows): (&[UdfColumn], usize),
+        more: Option<(&[UdfColumn], usize)>,
         ty: &DataType,
     ) -> std::result::Result<ArrayRef, String> {
         match self.module.as_ref() {

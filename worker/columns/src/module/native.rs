@@ -55,7 +55,7 @@ pub(super) fn call(name: &str, columns: &[ArrayRef], rows: usize, ty: &DataType)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::module::{Function, Modules};
+    use crate::module::{ModuleFunction, LoadedModules};
     use arrow_array::Int64Array;
     use arrow_array::cast::AsArray;
     use arrow_array::types::Int64Type;
@@ -70,8 +70,8 @@ mod tests {
         assert!(add("aggregate f(BIGINT) RETURNS BIGINT", twice).is_err() && add("twice(BIGINT)", twice).is_err());
         let code = declarations().expect("there is one");
         let digest = module::digest(&code);
-        let _held = Modules::load(&BTreeMap::from([(digest.clone(), code)])).expect("no sandbox is needed");
-        let function = Function::find(&module::reference("twice", &digest)).expect("it is there");
+        let _held = LoadedModules::load(&BTreeMap::from([(digest.clone(), code)])).expect("no sandbox is needed");
+        let function = ModuleFunction::find(&module::reference("twice", &digest)).expect("it is there");
         let call = |column: ArrayRef, ty: DataType| function.call("", (&[column], 2), None, &ty);
         let doubled = call(Arc::new(Int64Array::from(vec![1, 2])), DataType::Int64).expect("called");
         assert_eq!(doubled.as_primitive::<Int64Type>().values(), &[2, 4]);

@@ -1,7 +1,7 @@
 //! A compiled module and its instances, each with a memory of its own.
 
 use super::columns;
-use crate::error::{Context, Error, Result};
+use crate::error::{ErrorContext, Error, Result};
 use arrow_array::ArrayRef;
 use ef_proto::schema::DataType;
 use std::sync::{LazyLock, Mutex, PoisonError};
@@ -26,17 +26,17 @@ static ENGINE: LazyLock<std::result::Result<Engine, String>> = LazyLock::new(|| 
 
 pub struct Sandbox {
     code: Vec<u8>,
-    ready: InstancePre<Taken>,
+    ready: InstancePre<MemoryLimiter>,
     idle: Mutex<Vec<Instance>>,
 }
 
 /// Tracks how much of [`MEMORY_BYTES_MAX`] an instance uses.
 #[derive(Default)]
-struct Taken {
+struct MemoryLimiter {
     bytes: usize,
 }
 
-impl Taken {
+impl MemoryLimiter {
     fn grow(&mut self, current: usize, desired: usize, maximum: Option<usize>, size: usize) -> bool {
         let bytes = desired.saturating_sub(current).saturating_mul(size).saturating_add(self.bytes);
         // Growth beyond the declared maximum fails anyway, so do not count it.
@@ -48,7 +48,7 @@ impl Taken {
     }
 }
 
-impl ResourceLimiter for Taken {
+impl ResourceLimiter for MemoryLimiter {
     fn memory_growing(&mut self, current: usize, desired: usize, maximum: Option<usize>) -> wasmtime::Result<bool> {
         Ok(self.grow(current, desired, maximum, 1))
     }
@@ -61,7 +61,7 @@ impl ResourceLimiter for Taken {
 
 /// An instantiated module, ready to be called.
 struct Instance {
-    store: Store<Taken>,
+    store: Store<MemoryLimiter>,
     instance: wasmtime::Instance,
     memory: Memory,
     /// `edgeflow_reserve(bytes) -> address`: reserves space for the arguments until the next call.
@@ -72,8 +72,8 @@ impl Sandbox {
     pub fn compile(code: &[u8]) -> Result<Sandbox> {
         let engine = ENGINE.as_ref().map_err(|error| Error::new(crate::error::ErrorCode::Internal, error.clone()))?;
         let module = wasmtime::Module::new(engine, code).invalid(|| "a module of functions".into())?;
-        let mut linker: Linker<Taken> = Linker::new(engine);
-        let fail = |mut caller: Caller<'_, Taken>, at: u32, length: u32| -> wasmtime::Result<()> {
+        let mut linker: Linker<MemoryLimiter> = Linker::new(engine);
+        let fail = |mut caller: Caller<'_, MemoryLimiter>, at: u32, length: u32| -> wasmtime::Result<()> {
             let memory = caller.get_export("memory").and_then(Extern::into_memory);
             let text = memory.and_then(|memory| {
                 let text = memory.data(&caller).get(at as usize..)?.get(..length as usize)?;
@@ -104,7 +104,7 @@ impl Sandbox {
 
     fn instance(&self) -> std::result::Result<Instance, String> {
         let engine = self.ready.module().engine();
-        let mut store = Store::new(engine, Taken::default());
+        let mut store = Store::new(engine, MemoryLimiter::default());
         store.limiter(|taken| taken);
         store.set_fuel(FUEL).map_err(|error| error.to_string())?;
         let instance = self.ready.instantiate(&mut store).map_err(|error| reason(&error))?;

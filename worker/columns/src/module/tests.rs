@@ -17,11 +17,11 @@ fn module(body: &str) -> String {
     )
 }
 
-fn function(text: &str) -> Result<(Modules, Function)> {
+fn function(text: &str) -> Result<(LoadedModules, ModuleFunction)> {
     let code = wat::parse_str(text).expect("a module");
     let digest = ef_proto::function::module::digest(&code);
-    let held = Modules::load(&BTreeMap::from([(digest.clone(), code)]))?;
-    let function = Function::find(&ef_proto::function::module::reference("f", &digest))?;
+    let held = LoadedModules::load(&BTreeMap::from([(digest.clone(), code)]))?;
+    let function = ModuleFunction::find(&ef_proto::function::module::reference("f", &digest))?;
     Ok((held, function))
 }
 
@@ -122,9 +122,9 @@ fn functions_are_available_while_their_module_is_loaded() {
             known.iter().find(|(_, module)| module.upgrade().is_some_and(|m| Arc::ptr_eq(&m, &function.module)));
         ef_proto::function::module::reference("f", digest.expect("known").0)
     };
-    assert!(Function::find(&reference).is_ok());
+    assert!(ModuleFunction::find(&reference).is_ok());
     drop((held, function));
-    assert!(Function::find(&reference).is_err());
+    assert!(ModuleFunction::find(&reference).is_err());
 }
 
 #[test]

@@ -10,7 +10,7 @@ pub const SECONDS_PER_DAY: i64 = 86_400;
 
 /// How many fractional digits of a second to write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fraction {
+pub enum FractionDigits {
     /// All digits of the unit: `.000` for milliseconds.
     Full,
     /// Without trailing zeros, and without the point where nothing is left.
@@ -291,15 +291,15 @@ pub fn write_date(out: &mut Vec<u8>, days: i64) {
     out.extend_from_slice(&text[4..]);
 }
 
-fn write_clock(out: &mut Vec<u8>, second_of_day: u32, nanos: u32, unit: TimestampUnit, fraction: Fraction) {
+fn write_clock(out: &mut Vec<u8>, second_of_day: u32, nanos: u32, unit: TimestampUnit, fraction: FractionDigits) {
     let mut text = *b"00:00:00.000000000";
     put_two(&mut text, 0, second_of_day / 3600);
     put_two(&mut text, 3, second_of_day / 60 % 60);
     put_two(&mut text, 6, second_of_day % 60);
     let wanted = match fraction {
-        Fraction::Digits(n) => n.min(9) as usize,
-        Fraction::Short if nanos == 0 => 0,
-        Fraction::Short | Fraction::Full => digits(unit) as usize,
+        FractionDigits::Digits(n) => n.min(9) as usize,
+        FractionDigits::Short if nanos == 0 => 0,
+        FractionDigits::Short | FractionDigits::Full => digits(unit) as usize,
     };
     if wanted == 0 {
         return out.extend_from_slice(&text[..8]);
@@ -310,7 +310,7 @@ fn write_clock(out: &mut Vec<u8>, second_of_day: u32, nanos: u32, unit: Timestam
         rest /= 10;
     }
     let mut end = 9 + wanted;
-    while fraction == Fraction::Short && text[end - 1] == b'0' {
+    while fraction == FractionDigits::Short && text[end - 1] == b'0' {
         end -= 1;
     }
     out.extend_from_slice(&text[..end]);
@@ -325,7 +325,7 @@ pub const fn split(ticks: i64, unit: TimestampUnit) -> (i64, u32) {
 }
 
 /// `yyyy-MM-dd`, `separator` (a space or `T`), `HH:mm:ss` and the fraction. Writes no zone: add `Z` for an instant.
-pub fn write_timestamp(out: &mut Vec<u8>, ticks: i64, unit: TimestampUnit, separator: u8, fraction: Fraction) {
+pub fn write_timestamp(out: &mut Vec<u8>, ticks: i64, unit: TimestampUnit, separator: u8, fraction: FractionDigits) {
     let (seconds, nanos) = split(ticks, unit);
     write_date(out, seconds.div_euclid(SECONDS_PER_DAY));
     out.push(separator);
@@ -333,7 +333,7 @@ pub fn write_timestamp(out: &mut Vec<u8>, ticks: i64, unit: TimestampUnit, separ
 }
 
 /// `HH:mm:ss` and the fraction, from milliseconds of the day.
-pub fn write_time(out: &mut Vec<u8>, millis: i32, fraction: Fraction) {
+pub fn write_time(out: &mut Vec<u8>, millis: i32, fraction: FractionDigits) {
     let millis = (millis as i64).rem_euclid(MILLIS_PER_DAY) as u32;
     write_clock(out, millis / 1000, millis % 1000 * 1_000_000, TimestampUnit::Milli, fraction);
 }

@@ -25,7 +25,7 @@ struct Channel {
 
 /// The change of the merged watermark or idle status, to be sent downstream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum WatermarkChange {
     None,
     /// The watermark advanced. `i64::MIN`: the task is active again, but has no watermark yet.
     Advanced(i64),
@@ -35,7 +35,7 @@ pub enum Change {
 
 /// Merges the watermarks of a growing set of channels.
 #[derive(Clone, Debug, Default)]
-pub struct Merge {
+pub struct WatermarkMerger {
     channels: Vec<Channel>,
     current: Option<i64>,
     /// The maximum watermark of any channel, excluding `END_OF_TIME`.
@@ -45,9 +45,9 @@ pub struct Merge {
     settled: Option<i64>,
 }
 
-impl Merge {
-    pub fn new(channels: usize) -> Merge {
-        let mut merge = Merge::default();
+impl WatermarkMerger {
+    pub fn new(channels: usize) -> WatermarkMerger {
+        let mut merge = WatermarkMerger::default();
         (0..channels).for_each(|i| merge.open(i));
         merge
     }
@@ -78,7 +78,7 @@ impl Merge {
         self.greatest.filter(|greatest| *greatest > self.current.unwrap_or(i64::MIN))
     }
 
-    pub fn advance(&mut self, channel: usize, watermark: i64) -> Change {
+    pub fn advance(&mut self, channel: usize, watermark: i64) -> WatermarkChange {
         self.greatest = self.greatest.max(Some(watermark).filter(|watermark| *watermark != END_OF_TIME));
         let c = &mut self.channels[channel];
         c.settled &= watermark <= c.watermark;
@@ -87,18 +87,18 @@ impl Merge {
         let was_idle = std::mem::replace(&mut self.idle, false);
         match self.merged() {
             // Notify downstream that the task is active again, even if its watermark is unchanged or does not exist yet.
-            Change::None if was_idle => {
+            WatermarkChange::None if was_idle => {
                 self.settled = None;
-                Change::Advanced(self.current.unwrap_or(i64::MIN))
+                WatermarkChange::Advanced(self.current.unwrap_or(i64::MIN))
             }
             // The channel ended, and the others are still idle.
-            Change::Idle(None) if was_idle => Change::None,
+            WatermarkChange::Idle(None) if was_idle => WatermarkChange::None,
             change => change,
         }
     }
 
     /// Advances the channel, and marks that it has nothing more to read for now.
-    pub fn settle(&mut self, channel: usize, watermark: i64) -> Change {
+    pub fn settle(&mut self, channel: usize, watermark: i64) -> WatermarkChange {
         let change = self.advance(channel, watermark);
         self.channels[channel].settled = true;
         change
@@ -121,52 +121,52 @@ impl Merge {
         self.settled
     }
 
-    pub fn idle(&mut self, channel: usize) -> Change {
+    pub fn idle(&mut self, channel: usize) -> WatermarkChange {
         self.channels[channel].idle = true;
         self.merged()
     }
 
     /// Closes a channel, which then holds nothing back. Closing the last one does not end event time: an unbounded
     /// source may open another.
-    pub fn close(&mut self, channel: usize) -> Change {
+    pub fn close(&mut self, channel: usize) -> WatermarkChange {
         self.channels[channel].closed = true;
         self.merged()
     }
 
     /// Marks the task idle until a channel advances. Used if no channel has been active for long enough, or if
     /// downstream operators should not wait for this task.
-    pub fn rest(&mut self) -> Change {
-        if std::mem::replace(&mut self.idle, true) { Change::None } else { Change::Idle(None) }
+    pub fn rest(&mut self) -> WatermarkChange {
+        if std::mem::replace(&mut self.idle, true) { WatermarkChange::None } else { WatermarkChange::Idle(None) }
     }
 
-    fn merged(&mut self) -> Change {
+    fn merged(&mut self) -> WatermarkChange {
         let open = || self.channels.iter().filter(|c| !c.closed);
         let live = || open().filter(|c| c.watermark != END_OF_TIME);
         if live().next().is_none() {
-            return if open().next().is_some() { self.reach(END_OF_TIME) } else { Change::None };
+            return if open().next().is_some() { self.reach(END_OF_TIME) } else { WatermarkChange::None };
         }
         match live().filter(|c| !c.idle).map(|c| c.watermark).min() {
             Some(least) => match self.reach(least) {
                 // Stay idle: `Advanced` would mark the task active downstream.
-                Change::Advanced(watermark) if self.idle => Change::Idle(Some(watermark)),
+                WatermarkChange::Advanced(watermark) if self.idle => WatermarkChange::Idle(Some(watermark)),
                 change => change,
             },
             None => {
                 let most = live().map(|c| c.watermark).max().unwrap_or(i64::MIN);
                 match (self.reach(most), self.rest()) {
-                    (Change::Advanced(watermark), _) => Change::Idle(Some(watermark)),
+                    (WatermarkChange::Advanced(watermark), _) => WatermarkChange::Idle(Some(watermark)),
                     (_, rest) => rest,
                 }
             }
         }
     }
 
-    fn reach(&mut self, watermark: i64) -> Change {
+    fn reach(&mut self, watermark: i64) -> WatermarkChange {
         if watermark <= self.current.unwrap_or(i64::MIN) {
-            return Change::None;
+            return WatermarkChange::None;
         }
         self.current = Some(watermark);
-        Change::Advanced(watermark)
+        WatermarkChange::Advanced(watermark)
     }
 }
 
@@ -176,148 +176,148 @@ mod tests {
 
     #[test]
     fn watermark_is_the_minimum_of_active_channels_and_never_decreases() {
-        let mut m = Merge::new(2);
-        assert_eq!(m.advance(0, 10), Change::None);
-        assert_eq!(m.advance(1, 5), Change::Advanced(5));
-        assert_eq!(m.idle(1), Change::Advanced(10));
-        assert_eq!(m.advance(1, 7), Change::None);
+        let mut m = WatermarkMerger::new(2);
+        assert_eq!(m.advance(0, 10), WatermarkChange::None);
+        assert_eq!(m.advance(1, 5), WatermarkChange::Advanced(5));
+        assert_eq!(m.idle(1), WatermarkChange::Advanced(10));
+        assert_eq!(m.advance(1, 7), WatermarkChange::None);
         assert_eq!(m.current(), Some(10));
-        assert_eq!(m.advance(1, 20), Change::None);
-        assert_eq!(m.advance(0, 15), Change::Advanced(15));
+        assert_eq!(m.advance(1, 20), WatermarkChange::None);
+        assert_eq!(m.advance(0, 15), WatermarkChange::Advanced(15));
     }
 
     #[test]
     fn watermark_waits_for_channels_that_open_one_after_another() {
-        let mut m = Merge::default();
+        let mut m = WatermarkMerger::default();
         m.open_at(0, 100);
         m.open_at(1, 5);
         assert_eq!(m.current(), None);
-        assert_eq!(m.advance(0, 101), Change::Advanced(5));
+        assert_eq!(m.advance(0, 101), WatermarkChange::Advanced(5));
     }
 
     #[test]
     fn event_time_settles_when_no_channel_at_the_watermark_has_more_to_read() {
-        let mut m = Merge::new(2);
+        let mut m = WatermarkMerger::new(2);
         m.advance(0, 10);
-        assert_eq!((m.advance(1, 5), m.settled()), (Change::Advanced(5), None));
-        assert_eq!((m.settle(0, 10), m.settled()), (Change::None, None), "the other one stands at 5");
-        assert_eq!((m.settle(1, 5), m.settled()), (Change::None, Some(5)));
+        assert_eq!((m.advance(1, 5), m.settled()), (WatermarkChange::Advanced(5), None));
+        assert_eq!((m.settle(0, 10), m.settled()), (WatermarkChange::None, None), "the other one stands at 5");
+        assert_eq!((m.settle(1, 5), m.settled()), (WatermarkChange::None, Some(5)));
         assert_eq!(m.settled(), None, "it is said once");
         m.stir(1);
         assert_eq!(m.settled(), None);
-        assert_eq!((m.settle(1, 5), m.settled()), (Change::None, Some(5)), "there were rows since");
+        assert_eq!((m.settle(1, 5), m.settled()), (WatermarkChange::None, Some(5)), "there were rows since");
         // The first channel has been settled the whole time.
-        assert_eq!((m.advance(1, 20), m.settled()), (Change::Advanced(10), Some(10)));
-        assert_eq!((m.advance(0, 15), m.settled()), (Change::Advanced(15), None));
+        assert_eq!((m.advance(1, 20), m.settled()), (WatermarkChange::Advanced(10), Some(10)));
+        assert_eq!((m.advance(0, 15), m.settled()), (WatermarkChange::Advanced(15), None));
         m.idle(0);
         assert_eq!((m.current(), m.settled()), (Some(20), None));
-        assert_eq!((m.idle(1), m.settled()), (Change::Idle(None), None), "that says as much");
+        assert_eq!((m.idle(1), m.settled()), (WatermarkChange::Idle(None), None), "that says as much");
     }
 
     #[test]
     fn idleness_is_reported_once() {
-        let mut m = Merge::new(2);
-        assert_eq!(m.idle(0), Change::None);
-        assert_eq!(m.idle(1), Change::Idle(None));
-        assert_eq!(m.idle(1), Change::None);
-        assert_eq!(m.advance(0, 3), Change::Advanced(3));
+        let mut m = WatermarkMerger::new(2);
+        assert_eq!(m.idle(0), WatermarkChange::None);
+        assert_eq!(m.idle(1), WatermarkChange::Idle(None));
+        assert_eq!(m.idle(1), WatermarkChange::None);
+        assert_eq!(m.advance(0, 3), WatermarkChange::Advanced(3));
     }
 
     #[test]
     fn watermark_is_reported_again_after_idleness() {
-        let mut m = Merge::new(1);
-        assert_eq!(m.advance(0, 7), Change::Advanced(7));
-        assert_eq!(m.idle(0), Change::Idle(None));
-        assert_eq!(m.advance(0, 5), Change::Advanced(7));
-        assert_eq!(m.advance(0, 6), Change::None);
+        let mut m = WatermarkMerger::new(1);
+        assert_eq!(m.advance(0, 7), WatermarkChange::Advanced(7));
+        assert_eq!(m.idle(0), WatermarkChange::Idle(None));
+        assert_eq!(m.advance(0, 5), WatermarkChange::Advanced(7));
+        assert_eq!(m.advance(0, 6), WatermarkChange::None);
     }
 
     #[test]
     fn watermark_advances_to_the_maximum_when_all_channels_are_idle() {
-        let mut m = Merge::new(2);
+        let mut m = WatermarkMerger::new(2);
         m.advance(0, 100);
-        assert_eq!(m.advance(1, 11), Change::Advanced(11));
-        assert_eq!(m.idle(0), Change::None, "the other one is behind and active");
-        assert_eq!(m.idle(1), Change::Idle(Some(100)));
+        assert_eq!(m.advance(1, 11), WatermarkChange::Advanced(11));
+        assert_eq!(m.idle(0), WatermarkChange::None, "the other one is behind and active");
+        assert_eq!(m.idle(1), WatermarkChange::Idle(Some(100)));
         assert_eq!(m.current(), Some(100));
-        assert_eq!(m.idle(0), Change::None);
-        assert_eq!(m.advance(1, 50), Change::Advanced(100));
+        assert_eq!(m.idle(0), WatermarkChange::None);
+        assert_eq!(m.advance(1, 50), WatermarkChange::Advanced(100));
     }
 
     #[test]
     fn an_ended_channel_does_not_end_the_time_of_an_idle_one() {
-        let mut m = Merge::new(2);
+        let mut m = WatermarkMerger::new(2);
         m.advance(0, 10);
-        assert_eq!(m.advance(1, 12), Change::Advanced(10));
+        assert_eq!(m.advance(1, 12), WatermarkChange::Advanced(10));
         m.idle(1);
-        assert_eq!(m.advance(0, END_OF_TIME), Change::Idle(Some(12)), "only an idle one is left");
-        assert_eq!(m.close(0), Change::None);
-        assert_eq!(m.advance(1, 20), Change::Advanced(20), "its rows are on time");
-        assert_eq!(m.advance(1, END_OF_TIME), Change::Advanced(END_OF_TIME));
+        assert_eq!(m.advance(0, END_OF_TIME), WatermarkChange::Idle(Some(12)), "only an idle one is left");
+        assert_eq!(m.close(0), WatermarkChange::None);
+        assert_eq!(m.advance(1, 20), WatermarkChange::Advanced(20), "its rows are on time");
+        assert_eq!(m.advance(1, END_OF_TIME), WatermarkChange::Advanced(END_OF_TIME));
     }
 
     #[test]
     fn time_ends_when_all_open_channels_have_ended() {
-        let mut m = Merge::new(3);
+        let mut m = WatermarkMerger::new(3);
         m.close(2);
         m.advance(0, END_OF_TIME);
-        assert_eq!(m.advance(1, 5), Change::Advanced(5), "an ended channel counts as closed");
+        assert_eq!(m.advance(1, 5), WatermarkChange::Advanced(5), "an ended channel counts as closed");
         m.idle(1);
-        assert_eq!(m.advance(1, END_OF_TIME), Change::Advanced(END_OF_TIME));
+        assert_eq!(m.advance(1, END_OF_TIME), WatermarkChange::Advanced(END_OF_TIME));
     }
 
     #[test]
     fn channel_that_ends_while_all_are_idle_keeps_the_task_idle() {
-        let mut m = Merge::new(2);
+        let mut m = WatermarkMerger::new(2);
         m.idle(0);
-        assert_eq!(m.idle(1), Change::Idle(None));
-        assert_eq!(m.advance(0, END_OF_TIME), Change::None);
-        assert_eq!(m.advance(1, 3), Change::Advanced(3));
+        assert_eq!(m.idle(1), WatermarkChange::Idle(None));
+        assert_eq!(m.advance(0, END_OF_TIME), WatermarkChange::None);
+        assert_eq!(m.advance(1, 3), WatermarkChange::Advanced(3));
     }
 
     #[test]
     fn task_without_channels_is_idle_until_one_advances() {
-        let mut m = Merge::new(1);
+        let mut m = WatermarkMerger::new(1);
         m.advance(0, 7);
-        assert_eq!(m.close(0), Change::None);
-        assert_eq!(m.rest(), Change::Idle(None));
-        assert_eq!(m.rest(), Change::None);
+        assert_eq!(m.close(0), WatermarkChange::None);
+        assert_eq!(m.rest(), WatermarkChange::Idle(None));
+        assert_eq!(m.rest(), WatermarkChange::None);
         m.open(1);
-        assert_eq!(m.advance(1, 3), Change::Advanced(7));
-        assert_eq!(m.rest(), Change::Idle(None));
+        assert_eq!(m.advance(1, 3), WatermarkChange::Advanced(7));
+        assert_eq!(m.rest(), WatermarkChange::Idle(None));
     }
 
     #[test]
     fn channel_that_wakes_without_a_watermark_holds_back_downstream() {
-        let (mut rests, mut below) = (Merge::default(), Merge::new(2));
-        assert_eq!(rests.rest(), Change::Idle(None));
+        let (mut rests, mut below) = (WatermarkMerger::default(), WatermarkMerger::new(2));
+        assert_eq!(rests.rest(), WatermarkChange::Idle(None));
         below.idle(0);
-        assert_eq!(below.advance(1, 5), Change::Advanced(5));
+        assert_eq!(below.advance(1, 5), WatermarkChange::Advanced(5));
         rests.open(0);
-        assert_eq!(rests.advance(0, i64::MIN), Change::Advanced(i64::MIN), "those below are told");
-        assert_eq!(rests.advance(0, i64::MIN), Change::None, "once");
-        assert_eq!(below.advance(0, i64::MIN), Change::None);
-        assert_eq!(below.advance(1, 9), Change::None, "it may bring older rows");
-        assert_eq!(below.advance(0, 7), Change::Advanced(7));
+        assert_eq!(rests.advance(0, i64::MIN), WatermarkChange::Advanced(i64::MIN), "those below are told");
+        assert_eq!(rests.advance(0, i64::MIN), WatermarkChange::None, "once");
+        assert_eq!(below.advance(0, i64::MIN), WatermarkChange::None);
+        assert_eq!(below.advance(1, 9), WatermarkChange::None, "it may bring older rows");
+        assert_eq!(below.advance(0, 7), WatermarkChange::Advanced(7));
     }
 
     #[test]
     fn idle_task_stays_idle_when_one_of_its_channels_becomes_idle() {
-        let mut m = Merge::new(2);
+        let mut m = WatermarkMerger::new(2);
         m.advance(0, 10);
-        assert_eq!(m.advance(1, 5), Change::Advanced(5));
-        assert_eq!(m.rest(), Change::Idle(None));
-        assert_eq!(m.idle(1), Change::Idle(Some(10)));
-        assert_eq!(m.advance(0, 10), Change::Advanced(10), "now it does");
+        assert_eq!(m.advance(1, 5), WatermarkChange::Advanced(5));
+        assert_eq!(m.rest(), WatermarkChange::Idle(None));
+        assert_eq!(m.idle(1), WatermarkChange::Idle(Some(10)));
+        assert_eq!(m.advance(0, 10), WatermarkChange::Advanced(10), "now it does");
     }
 
     #[test]
     fn closed_channels_hold_nothing_back_and_a_new_one_continues_from_there() {
-        let mut m = Merge::new(2);
+        let mut m = WatermarkMerger::new(2);
         m.advance(0, 1);
-        assert_eq!(m.close(1), Change::Advanced(1));
-        assert_eq!(m.close(0), Change::None);
+        assert_eq!(m.close(1), WatermarkChange::Advanced(1));
+        assert_eq!(m.close(0), WatermarkChange::None);
         m.open(2);
-        assert_eq!(m.advance(2, 5), Change::Advanced(5));
+        assert_eq!(m.advance(2, 5), WatermarkChange::Advanced(5));
     }
 }

@@ -2,11 +2,11 @@
 //! time of windows.
 
 pub mod civil;
-pub mod forms;
+pub mod lenient;
 mod merge;
-mod pause;
+mod idle_time;
 mod wall;
 
-pub use merge::{Change, Merge};
-pub use pause::Pause;
-pub use wall::Wall;
+pub use merge::{WatermarkChange, WatermarkMerger};
+pub use idle_time::IdleEventTime;
+pub use wall::WindowTimeZone;

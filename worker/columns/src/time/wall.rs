@@ -8,13 +8,13 @@ use crate::error::{Error, Result};
 use ef_proto::zone::{WallClock, ZoneRules};
 
 #[derive(Clone, Debug, Default)]
-pub struct Wall(Option<WallClock>);
+pub struct WindowTimeZone(Option<WallClock>);
 
-impl Wall {
+impl WindowTimeZone {
     /// `zone` is the time zone from the plan.
-    pub fn of(zone: Option<&str>) -> Result<Wall> {
+    pub fn of(zone: Option<&str>) -> Result<WindowTimeZone> {
         let zone = zone.map(ZoneRules::parse).transpose().map_err(Error::invalid)?;
-        Ok(Wall(zone.filter(|zone| !zone.is_utc()).map(WallClock::new)))
+        Ok(WindowTimeZone(zone.filter(|zone| !zone.is_utc()).map(WallClock::new)))
     }
 
     /// Whether the rows' times are instants, and windows are aligned to a zone's local time.

@@ -14,7 +14,7 @@ use super::absence::{Absences, Away};
 use super::rows::Time;
 use crate::Polled;
 use crate::frame::END_OF_TIME;
-use crate::time::Merge;
+use crate::time::WatermarkMerger;
 use ef_proto::rpc::{SiteAbsence, LaggingSite};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -143,7 +143,7 @@ pub struct Lanes {
     /// Events that the task has not polled yet.
     said: VecDeque<Polled>,
     /// The merged watermark, as the task computes it.
-    reached: Merge,
+    reached: WatermarkMerger,
     absences: Absences,
     /// Sites that appear after this time join a running job.
     settled_ms: i64,
@@ -170,7 +170,7 @@ impl Lanes {
             lanes: BTreeMap::new(),
             hears,
             said: VecDeque::new(),
-            reached: Merge::default(),
+            reached: WatermarkMerger::default(),
             absences: Absences::new(max_hold_ms, away, now_ms),
             settled_ms,
             rests: false,

@@ -3,7 +3,7 @@
 
 use super::receiver::{Action, Chunk, Event, Receiver};
 use super::{KEEPALIVE_ABOVE, KEEPALIVE_TIMEOUT, WINDOW_BYTES};
-use crate::error::{ErrorCode, Context as _, Error, Result, causes};
+use crate::error::{ErrorCode, ErrorContext as _, Error, Result, causes};
 use crate::journal;
 use crate::sync::lock;
 use ef_proto::connector::{BRIDGE_MESSAGE_BYTES_MAX, BridgeGapPolicy, BridgeSourceOptions};

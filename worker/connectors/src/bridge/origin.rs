@@ -1,6 +1,6 @@
 //! Opens the log of a bridge sink: at the position of a checkpoint, or as a new log.
 
-use crate::error::{ErrorCode, Context, Error, Result};
+use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::journal::{Directory, Journal, Size};
 use std::hash::{BuildHasher, RandomState};
 use std::path::Path;

@@ -4,8 +4,8 @@
 
 use super::columns;
 use crate::codec::{Compression, Encoder, Payload, decode};
-use crate::error::{Context, Error, Result};
-use crate::expr::{EvalContext, Program};
+use crate::error::{ErrorContext, Error, Result};
+use crate::expr::{EvalContext, CompiledExpr};
 use arrow_array::{ArrayRef, RecordBatch, RecordBatchOptions, StringArray, new_null_array};
 use arrow_ipc::root_as_message;
 use arrow_schema::SchemaRef;
@@ -121,7 +121,7 @@ pub fn is_silent(count: u32, body: &[u8]) -> bool {
 enum Origin {
     Column(usize),
     /// A column that was sent with another type, and is cast.
-    Cast(Program),
+    Cast(CompiledExpr),
     Null,
     /// The name of a NOT NULL column that the site has not sent: no row can be read.
     Missing(String),
@@ -233,9 +233,9 @@ fn push_part(part: &[u8], into: &mut Vec<u8>) {
 }
 
 /// Compiles a cast in which a value that does not fit the type becomes NULL.
-fn cast(sent: &Schema, at: usize, to: &Field) -> Result<Program> {
+fn cast(sent: &Schema, at: usize, to: &Field) -> Result<CompiledExpr> {
     let input = Box::new(Expr::column(at, sent.fields[at].ty.clone()));
-    Program::compile(&Expr { kind: ExprKind::Cast { input, safe: true }, ty: to.ty.clone() }, sent)
+    CompiledExpr::compile(&Expr { kind: ExprKind::Cast { input, safe: true }, ty: to.ty.clone() }, sent)
 }
 
 /// Reads a length and that many bytes.

@@ -14,7 +14,7 @@ use super::shortage::{Lack, Remedy, Shortage};
 use super::uplink::{SharedProgress, Uplink};
 use super::waiting::Waiting;
 use super::{CHUNK_BYTES, CHUNK_BYTES_MAX};
-use crate::error::{ErrorCode, Context, Error, Result};
+use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::frame::END_OF_TIME;
 use crate::heritage::{self, Adopted};
 use crate::journal::{Directory, Journal, Reader, Size, Written, seal};

@@ -8,7 +8,7 @@ use super::listener::{Hub, Listener, Shared};
 use super::receiver::{Chunk, Cursor, Event, Receiver};
 use super::rows::Unpacker;
 use super::turns;
-use crate::error::{Context, Error, Result};
+use crate::error::{ErrorContext, Error, Result};
 use crate::frame::END_OF_TIME;
 use crate::journal::CHUNK_HEAD;
 use crate::metrics::{Note, OperatorMetrics};

@@ -5,7 +5,7 @@ use super::KEEPALIVE_TIMEOUT;
 use super::bridges::{Above, Share};
 use super::identity::Identity;
 use super::sender::{Action, Event, Sender};
-use crate::error::{ErrorCode, Context, Error, Result, causes};
+use crate::error::{ErrorCode, ErrorContext, Error, Result, causes};
 use crate::journal::{Head, Reader};
 use crate::metrics::Reporter;
 use crate::sync::{lock, unpoisoned};

@@ -1,7 +1,7 @@
 //! Names that depend on the row: `plant-{site}`, `readings-{ts|yyyy-MM}`.
 
 use crate::connector::Table;
-use crate::expr::pattern::Pattern;
+use crate::expr::pattern::DateTimePattern;
 use crate::format::encode::text::Texts;
 use crate::format::encode::view::{Values, View};
 use crate::time::civil::ticks_per_second;
@@ -17,7 +17,7 @@ enum Piece {
     Text(String),
     Column(usize),
     /// A timestamp column, formatted with the pattern.
-    Time(usize, Pattern),
+    Time(usize, DateTimePattern),
 }
 
 impl Name {
@@ -38,7 +38,7 @@ impl Name {
             pieces.push(match (pattern, &table.columns.fields[at].ty) {
                 (None, _) => Piece::Column(at),
                 (Some(pattern), DataType::Timestamp(_) | DataType::TimestampLtz(_)) => {
-                    Piece::Time(at, Pattern::compile(pattern).map_err(wrong)?)
+                    Piece::Time(at, DateTimePattern::compile(pattern).map_err(wrong)?)
                 }
                 (Some(_), ty) => {
                     return Err(wrong(format!("column `{column}` is {ty}, expected a TIMESTAMP before '|'")));

@@ -2,7 +2,7 @@
 
 use super::{Carrier, Outcome, Parcel};
 use crate::Place;
-use crate::error::{ErrorCode, Context, Error, Result};
+use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::metrics::Reporter;
 use crate::net::retry::{Attempts, Policy, chance};
 use crate::sync::{lock, unpoisoned};

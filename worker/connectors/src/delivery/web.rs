@@ -4,7 +4,7 @@
 use super::options::Common;
 use super::rows::Encoded;
 use super::{BatchSink, Carrier, Encode, Outcome, Parcel, Rows, start};
-use crate::error::{ErrorCode, Context, Error, Result};
+use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::net::guard::Guard;
 use crate::net::mask::Masks;
 use crate::net::retry::Policy;

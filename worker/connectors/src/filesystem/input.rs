@@ -7,7 +7,7 @@ use super::position::FilePosition;
 use super::reader::{Reader, count_lines};
 use super::scout;
 use super::splits::{Chunk, OPEN_END};
-use crate::error::{Context, Error, Result};
+use crate::error::{ErrorContext, Error, Result};
 use crate::format::Form;
 use crate::format::csv::Layout;
 use std::collections::VecDeque;

@@ -1,6 +1,6 @@
 //! Lists the files that a path matches, sorted by name, with the metadata that identifies each.
 
-use crate::error::{Context, Error, Result};
+use crate::error::{ErrorContext, Error, Result};
 use crate::journal::read_at;
 use ef_proto::connector::FileCompression;
 use serde::{Deserialize, Serialize};

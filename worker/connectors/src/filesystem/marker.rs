@@ -7,7 +7,7 @@
 
 use super::file::cannot;
 use super::pending::sync_directory;
-use crate::error::{Context, Result};
+use crate::error::{ErrorContext, Result};
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};

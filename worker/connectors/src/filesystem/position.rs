@@ -7,7 +7,7 @@ use super::content::Piece;
 use super::listing::{Codec, File};
 use super::splits::Chunk;
 use crate::check_version;
-use crate::error::{Context, Error, Result};
+use crate::error::{ErrorContext, Error, Result};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 

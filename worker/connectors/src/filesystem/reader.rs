@@ -5,7 +5,7 @@ use super::bytes::{Bytes, window_log_max};
 use super::content::Piece;
 use super::listing::{Codec, File};
 use super::splits::{Chunk, OPEN_END};
-use crate::error::{Context, Error, Result};
+use crate::error::{ErrorContext, Error, Result};
 use crate::format::Head;
 use crate::format::decode::{HEAD_BYTES, LINE_BYTES, RAW_BYTES};
 use std::fs;

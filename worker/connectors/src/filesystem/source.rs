@@ -15,7 +15,7 @@ use super::reader;
 use super::scout::Scout;
 use super::splits;
 use super::survey::Survey;
-use crate::error::{Context, Error, Result};
+use crate::error::{ErrorContext, Error, Result};
 use crate::format::decode::HEAD_BYTES;
 use crate::format::{Decoder, ErrorRows, Head, decoder};
 use crate::metrics::{Note, OperatorMetrics};

@@ -6,7 +6,7 @@
 
 use super::json::Keys;
 use super::spelling::Spelling;
-use crate::error::{Context, Result};
+use crate::error::{ErrorContext, Result};
 use arrow_array::types::*;
 use arrow_array::{
     ArrayRef, ArrowPrimitiveType, BinaryArray, BooleanArray, ListArray, MapArray, NullArray, PrimitiveArray,

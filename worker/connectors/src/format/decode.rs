@@ -15,7 +15,7 @@ use super::csv::{CsvDecoder, Layout};
 use super::json::{self, JsonDecoder, debezium};
 use super::transcoded::Transcoded;
 use super::{avro, protobuf, raw};
-use crate::error::{Context, Error, Result};
+use crate::error::{ErrorContext, Error, Result};
 use arrow_array::builder::{Int64Builder, StringBuilder};
 use arrow_array::{ArrayRef, RecordBatch};
 use ef_proto::connector::{AvroConfluentOptions, TextCharset, DecimalMark, TableFormat, OnError};

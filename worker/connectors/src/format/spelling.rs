@@ -8,7 +8,7 @@
 
 use super::scalar;
 use crate::time::civil::{self, SECONDS_PER_DAY};
-use crate::time::forms::{self, Moment};
+use crate::time::lenient::{self, ParsedDateTime};
 use ef_proto::connector::{self, DateOrder, EpochUnit};
 use ef_proto::schema::{DataType, TimestampUnit};
 use std::borrow::Cow;
@@ -43,11 +43,11 @@ pub(crate) enum Doubt {
     Unit,
 }
 
-impl From<forms::Doubt> for Doubt {
-    fn from(doubt: forms::Doubt) -> Doubt {
+impl From<lenient::DateParseError> for Doubt {
+    fn from(doubt: lenient::DateParseError) -> Doubt {
         match doubt {
-            forms::Doubt::Form => Doubt::Form,
-            forms::Doubt::Order => Doubt::Order,
+            lenient::DateParseError::Form => Doubt::Form,
+            lenient::DateParseError::Order => Doubt::Order,
         }
     }
 }
@@ -179,8 +179,8 @@ impl Spelling {
         if let Some(number) = scalar::integer(text).filter(|_| self.unit.is_some() || self.debezium) {
             return self.time_of_number(number);
         }
-        match forms::parse(text, self.order)? {
-            Moment { days: None, clock: Some((second, nanos)), offset: None | Some(0) }
+        match lenient::parse(text, self.order)? {
+            ParsedDateTime { days: None, clock: Some((second, nanos)), offset: None | Some(0) }
                 if second < SECONDS_PER_DAY as u32 =>
             {
                 Ok((second * 1000 + nanos / 1_000_000) as i32)
@@ -236,7 +236,7 @@ impl Spelling {
     }
 
     fn moment(&self, text: &[u8]) -> Result<(i64, u32), Doubt> {
-        let Moment { days, clock, offset } = forms::parse(text, self.order)?;
+        let ParsedDateTime { days, clock, offset } = lenient::parse(text, self.order)?;
         let (second, nanos) = clock.unwrap_or_default();
         let days = days.ok_or(Doubt::Form)?;
         Ok((days * SECONDS_PER_DAY + second as i64 - offset.unwrap_or(0), nanos))
@@ -355,7 +355,7 @@ fn digits_of_day(text: &[u8]) -> bool {
 
 /// Whether the digits are a date from 1971 to 2099, perhaps with a time.
 fn is_calendar(text: &[u8]) -> bool {
-    let days = forms::parse(text, None).ok().and_then(|moment| moment.days);
+    let days = lenient::parse(text, None).ok().and_then(|moment| moment.days);
     text.iter().all(u8::is_ascii_digit) && days.is_some_and(|days| (365..47_482).contains(&days))
 }
 

@@ -16,7 +16,7 @@ pub mod sim;
 #[cfg(test)]
 mod tests;
 
-use crate::error::{Context, Error, Result};
+use crate::error::{ErrorContext, Error, Result};
 use book::{Action, Book, Event};
 use segment::{SegmentHead, name_of, numbers};
 use std::io;

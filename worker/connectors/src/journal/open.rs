@@ -7,7 +7,7 @@ use super::book::Segment;
 use super::chunk::{self, CHUNK_HEAD, Head};
 use super::disk::Disk;
 use super::segment::{self, SegmentHead, name_of, numbers};
-use crate::error::{ErrorCode, Context, Error, Result};
+use crate::error::{ErrorCode, ErrorContext, Error, Result};
 
 /// How many chunks one sync covers. This determines which chunk proves that earlier ones were durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use super::chunk::{self, CHUNK_HEAD, Head};
 use super::disk;
 use super::segment::{SEGMENT_FRONT, SegmentHead, first_of, name_of};
-use crate::error::{Context, Error, Result};
+use crate::error::{ErrorContext, Error, Result};
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;

@@ -6,7 +6,7 @@ use super::position::{Partition, Progress};
 use super::queue::Client;
 use super::topic;
 use crate::Place;
-use crate::error::{Context as _, Result};
+use crate::error::{ErrorContext as _, Result};
 use ef_proto::connector::kafka::KafkaClientKind;
 use ef_proto::connector::{KafkaOffsetReset, KafkaSourceOptions};
 use rdkafka::TopicPartitionList;

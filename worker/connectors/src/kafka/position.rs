@@ -8,7 +8,7 @@
 use super::assign;
 use super::topic::TopicId;
 use crate::check_version;
-use crate::error::{Context, Result};
+use crate::error::{ErrorContext, Result};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -9,7 +9,7 @@
 use super::metadata::Metadata;
 use super::queue::Record;
 use crate::SourceBatch;
-use crate::error::{Context, Error, Result};
+use crate::error::{ErrorContext, Error, Result};
 use crate::format::{DecodeError, Decoder, ErrorRows, Nulled};
 use crate::frame::{BATCH_BYTES, BATCH_ROWS};
 use crate::{Place, formats};

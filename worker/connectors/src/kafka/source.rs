@@ -14,7 +14,7 @@ use super::pace::{self, Choice, Pace, Standing, WAIT_MS};
 use super::position::{self, Origin, Partition, Progress, Restored};
 use super::queue::{Client, Queue};
 use super::record::Rows;
-use crate::error::{ErrorCode, Context as _, Error, Result};
+use crate::error::{ErrorCode, ErrorContext as _, Error, Result};
 use crate::metrics::OperatorMetrics;
 use ef_proto::connector::kafka::KafkaClientKind;
 use ef_proto::connector::{KafkaBoundedMode, KafkaSourceOptions};

@@ -5,7 +5,7 @@
 //! It may contain line breaks, which are removed first because the decoder reads lines.
 
 use super::Raw;
-use crate::error::{ErrorCode, Context, Error, Result};
+use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::format::decode::{Decoded, Stop};
 use crate::format::{Decoder, decoder, expected, of_texts};
 use arrow_array::{ArrayRef, RecordBatch, RecordBatchOptions};

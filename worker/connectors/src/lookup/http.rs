@@ -7,7 +7,7 @@
 
 use super::{Answered, Asked, Driver, Held, Raw, Shared, given_up};
 use crate::Place;
-use crate::error::{ErrorCode, Context, Error, Result};
+use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::net::guard::Guard;
 use crate::net::http::{self, Body};
 use crate::net::request;

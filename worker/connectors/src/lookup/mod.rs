@@ -22,7 +22,7 @@ pub use table::{Answer, Lookup, REQUESTS_MAX};
 use super::net::retry::Attempts;
 use super::{Clock, Place};
 use crate::connector::Opening;
-use crate::error::{ErrorCode, Context, Error, Result};
+use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::format::encode::text::Texts;
 use crate::metrics::Reporter;
 use crate::parse::connector;

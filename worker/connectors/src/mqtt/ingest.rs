@@ -17,7 +17,7 @@ use super::packet;
 use super::shared::{Held, Shared};
 use super::writer::{self, Report, Work};
 use crate::Clock;
-use crate::error::{ErrorCode, Context, Error, Result};
+use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::journal::Directory;
 use crate::metrics::{Obstacles, Reporter};
 use crate::net::backoff;

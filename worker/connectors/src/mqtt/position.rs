@@ -7,7 +7,7 @@
 
 use super::log::record::Outstanding;
 use crate::check_version;
-use crate::error::{Context, Error, Result};
+use crate::error::{ErrorContext, Error, Result};
 use ef_proto::connector::MqttAckMode;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

@@ -6,7 +6,7 @@ use super::link::{Dialler, Link, Trouble, at};
 use super::outbox::{Action, Event, Message, Outbox};
 use super::packet::{self, Ack, Frame, PACKET_BYTES, Packet};
 use super::reason;
-use crate::error::{ErrorCode, Context, Error, Result};
+use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::metrics::Reporter;
 use crate::net::backoff;
 use crate::sync::{lock, unpoisoned};

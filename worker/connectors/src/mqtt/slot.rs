@@ -10,7 +10,7 @@ use super::orphan;
 use super::position::{Restored, SlotPosition};
 use super::shared::Taken;
 use crate::Place;
-use crate::error::{ErrorCode, Context, Error, Result};
+use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::heritage::{self, Adopted};
 use crate::journal::{CHUNK_HEAD, Directory, Head, Reader, Size};
 use ef_proto::connector::{MqttAckMode, MqttGapPolicy, MqttSourceOptions as Options, MqttVersion};

@@ -16,7 +16,7 @@ use super::packet::{PACKET_BYTES, Properties, Value, property};
 use super::position::{self, SlotPosition};
 use super::pressure::Pressure;
 use super::slot::Slot;
-use crate::error::{ErrorCode, Context, Error, Result};
+use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::format::{DecodeError, Decoder, Nulled};
 use crate::frame::BATCH_BYTES;
 use crate::journal::Head;

@@ -2,7 +2,7 @@
 //! names past the guard), and limits on time and response size.
 
 use super::guard::Guard;
-use crate::error::{ErrorCode, Context, Error, Result};
+use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::{Client, Response, StatusCode, Url, redirect};
 use std::net::IpAddr;

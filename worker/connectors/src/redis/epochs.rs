@@ -7,7 +7,7 @@
 //! and writing a batch twice has the same effect as writing it once.
 
 use super::pending::Batch;
-use crate::error::{Context, Error, Result};
+use crate::error::{ErrorContext, Error, Result};
 use bytes::Buf;
 use ef_proto::connector::RedisSinkOptions;
 use ef_proto::ids::Epoch;

@@ -37,14 +37,14 @@ fn ready(outlet: &Outlet) -> Vec<String> {
     .collect()
 }
 
-fn barrier(epoch: u64) -> Frame {
-    Frame::Barrier(Barrier { epoch: Epoch(epoch), completed: Epoch(0), generation: 0 })
+fn barrier(epoch: u64) -> StreamElement {
+    StreamElement::Barrier(CheckpointBarrier { epoch: Epoch(epoch), completed: Epoch(0), generation: 0 })
 }
 
 #[test]
 fn nothing_is_sent_before_the_receiver_has_found_its_gate() {
     let remote = remote();
-    remote.send(Frame::Data(batch(10))).expect("within the credit");
+    remote.send(StreamElement::Data(batch(10))).expect("within the credit");
     assert!(next(&remote.outlet).is_pending());
     remote.outlet.accept();
     assert_eq!(ready(&remote.outlet), ["data"]);
@@ -56,11 +56,11 @@ fn sender_over_its_credit_waits_until_the_task_has_taken_enough() {
     let outlet = remote.outlet();
     outlet.accept();
     // An empty channel accepts a batch larger than the whole credit.
-    remote.send(Frame::Data(batch(CREDIT))).expect("nothing is in flight");
+    remote.send(StreamElement::Data(batch(CREDIT))).expect("nothing is in flight");
     let first = outlet.in_flight();
     assert!(first > CREDIT as u64);
     remote.send(barrier(1)).expect("costs nothing");
-    let waiting = std::thread::spawn(move || remote.send(Frame::Data(batch(10))).map(|()| remote));
+    let waiting = std::thread::spawn(move || remote.send(StreamElement::Data(batch(10))).map(|()| remote));
     while !outlet.lock().sender_waits {
         std::thread::yield_now();
     }
@@ -76,20 +76,20 @@ fn sender_over_its_credit_waits_until_the_task_has_taken_enough() {
 #[test]
 fn unsent_watermarks_and_idle_marks_are_replaced_by_newer_ones() {
     let remote = remote();
-    let data = || Frame::Data(batch(1));
+    let data = || StreamElement::Data(batch(1));
     let frames = [
-        Frame::Watermark(1),
-        Frame::Watermark(2),
-        Frame::Idle(None),
-        Frame::Idle(None),
-        Frame::Watermark(3),
+        StreamElement::Watermark(1),
+        StreamElement::Watermark(2),
+        StreamElement::Idle(None),
+        StreamElement::Idle(None),
+        StreamElement::Watermark(3),
         barrier(1),
-        Frame::Watermark(4),
-        Frame::Idle(None),
+        StreamElement::Watermark(4),
+        StreamElement::Idle(None),
         data(),
-        Frame::Watermark(5),
-        Frame::Watermark(6),
-        Frame::End,
+        StreamElement::Watermark(5),
+        StreamElement::Watermark(6),
+        StreamElement::End,
     ];
     frames.into_iter().for_each(|frame| remote.send(frame).expect("open"));
     remote.outlet.accept();
@@ -103,22 +103,22 @@ fn cancel_before_end_sends_left_and_cancel_after_end_drops_nothing() {
     let early = remote();
     let outlet = early.outlet();
     outlet.accept();
-    early.send(Frame::Data(batch(1))).expect("open");
+    early.send(StreamElement::Data(batch(1))).expect("open");
     drop(early);
     assert_eq!(ready(&outlet), ["left"]);
     assert_eq!(next(&outlet), Poll::Ready(None));
 
     let never_accepted = remote();
     let outlet = never_accepted.outlet();
-    never_accepted.send(Frame::Data(batch(1))).expect("open");
+    never_accepted.send(StreamElement::Data(batch(1))).expect("open");
     drop(never_accepted);
     assert_eq!(ready(&outlet), ["left"], "the gate may just have been found");
     assert_eq!(next(&outlet), Poll::Ready(None));
 
     let ended = remote();
     let outlet = ended.outlet();
-    ended.send(Frame::Data(batch(1))).expect("open");
-    ended.send(Frame::End).expect("open");
+    ended.send(StreamElement::Data(batch(1))).expect("open");
+    ended.send(StreamElement::End).expect("open");
     drop(ended);
     outlet.accept();
     assert_eq!(ready(&outlet), ["data", "end"]);
@@ -126,8 +126,8 @@ fn cancel_before_end_sends_left_and_cancel_after_end_drops_nothing() {
 
 /// Spawns a task that blocks in `send` because it has no credit.
 fn waiting(outlet: &Arc<Outlet>, remote: Remote) -> std::thread::JoinHandle<Result<(), SendError>> {
-    remote.send(Frame::Data(batch(CREDIT))).expect("nothing is in flight");
-    let waiting = std::thread::spawn(move || remote.send(Frame::Data(batch(CREDIT))));
+    remote.send(StreamElement::Data(batch(CREDIT))).expect("nothing is in flight");
+    let waiting = std::thread::spawn(move || remote.send(StreamElement::Data(batch(CREDIT))));
     while !outlet.lock().sender_waits {
         std::thread::yield_now();
     }
@@ -158,7 +158,7 @@ fn oversized_batch_is_split_without_losing_rows() {
     outlet.accept();
     // 8 bytes a row: 80 MB, in halves of 40.
     let rows = 10_000_000;
-    let sending = std::thread::spawn(move || remote.send(Frame::Data(batch(rows))));
+    let sending = std::thread::spawn(move || remote.send(StreamElement::Data(batch(rows))));
     let (mut parts, mut bytes) = (0, 0);
     while parts < 2 {
         match next(&outlet) {

@@ -9,7 +9,7 @@ use super::super::{Gate, Incoming, Received, SendError, gate};
 use super::*;
 use crate::codec::{Compression, Encoder, Payload};
 use crate::error::{ErrorCode, Error, ErrorKind};
-use crate::frame::{Barrier, Frame};
+use crate::frame::{CheckpointBarrier, StreamElement};
 use crate::testing::Nobody;
 use arrow_array::{ArrayRef, Int64Array, RecordBatch};
 use arrow_schema::SchemaRef;
@@ -131,7 +131,7 @@ fn next(gate: &Gate<()>) -> Received<()> {
 /// Returns the row count of the next batch. Panics on any other input.
 fn rows(gate: &Gate<()>) -> usize {
     match next(gate) {
-        Received::Frame(_, Frame::Data(batch)) => batch.num_rows(),
+        Received::Frame(_, StreamElement::Data(batch)) => batch.num_rows(),
         other => panic!("{other:?}"),
     }
 }
@@ -139,7 +139,7 @@ fn rows(gate: &Gate<()>) -> usize {
 /// Sends until sending fails, and returns the error.
 fn send_on(remote: &Remote) -> SendError {
     loop {
-        if let Err(error) = remote.send(Frame::Data(numbers(100_000))) {
+        if let Err(error) = remote.send(StreamElement::Data(numbers(100_000))) {
             return error;
         }
     }
@@ -163,8 +163,8 @@ fn failure(gate: &Gate<()>) -> String {
     }
 }
 
-fn barrier(i: usize) -> Barrier {
-    Barrier { epoch: Epoch(i as u64 + 1), completed: Epoch(i as u64), generation: i as u32 }
+fn barrier(i: usize) -> CheckpointBarrier {
+    CheckpointBarrier { epoch: Epoch(i as u64 + 1), completed: Epoch(i as u64), generation: i as u32 }
 }
 
 #[test]
@@ -180,25 +180,25 @@ fn frames_arrive_in_order_with_equal_content() {
         let sent = batches.clone();
         let sending = std::thread::spawn(move || {
             for (i, batch) in sent.into_iter().enumerate() {
-                remote.send(Frame::Data(batch))?;
-                remote.send(Frame::Barrier(barrier(i)))?;
+                remote.send(StreamElement::Data(batch))?;
+                remote.send(StreamElement::Barrier(barrier(i)))?;
             }
-            remote.send(Frame::Watermark(-5))?;
-            remote.send(Frame::Barrier(barrier(99)))?;
-            remote.send(Frame::Settled(-5))?;
-            remote.send(Frame::Idle(Some(7)))?;
-            remote.send(Frame::End)?;
+            remote.send(StreamElement::Watermark(-5))?;
+            remote.send(StreamElement::Barrier(barrier(99)))?;
+            remote.send(StreamElement::Settled(-5))?;
+            remote.send(StreamElement::Idle(Some(7)))?;
+            remote.send(StreamElement::End)?;
             Ok::<_, SendError>(remote)
         });
         for (i, batch) in batches.iter().enumerate() {
-            assert!(matches!(next(&gates[0]), Received::Frame(0, Frame::Data(read)) if read == *batch));
-            assert!(matches!(next(&gates[0]), Received::Frame(0, Frame::Barrier(found)) if found == barrier(i)));
+            assert!(matches!(next(&gates[0]), Received::Frame(0, StreamElement::Data(read)) if read == *batch));
+            assert!(matches!(next(&gates[0]), Received::Frame(0, StreamElement::Barrier(found)) if found == barrier(i)));
         }
-        assert!(matches!(next(&gates[0]), Received::Frame(0, Frame::Watermark(-5))));
-        assert!(matches!(next(&gates[0]), Received::Frame(0, Frame::Barrier(_))));
-        assert!(matches!(next(&gates[0]), Received::Frame(0, Frame::Settled(-5))));
-        assert!(matches!(next(&gates[0]), Received::Frame(0, Frame::Idle(Some(7)))));
-        assert!(matches!(next(&gates[0]), Received::Frame(0, Frame::End)));
+        assert!(matches!(next(&gates[0]), Received::Frame(0, StreamElement::Watermark(-5))));
+        assert!(matches!(next(&gates[0]), Received::Frame(0, StreamElement::Barrier(_))));
+        assert!(matches!(next(&gates[0]), Received::Frame(0, StreamElement::Settled(-5))));
+        assert!(matches!(next(&gates[0]), Received::Frame(0, StreamElement::Idle(Some(7)))));
+        assert!(matches!(next(&gates[0]), Received::Frame(0, StreamElement::End)));
         sending.join().expect("no panic").expect("all sent");
     }
 }
@@ -214,8 +214,8 @@ fn channel_that_is_not_read_stalls_no_other_on_the_same_connection() {
     // More data than all HTTP/2 windows together.
     let batches = (2 * CONNECTION_WINDOW_BYTES as usize / 800_000) + 10;
     let sending = std::thread::spawn(move || {
-        (0..batches).try_for_each(|_| quick.send(Frame::Data(numbers(100_000))))?;
-        quick.send(Frame::End)
+        (0..batches).try_for_each(|_| quick.send(StreamElement::Data(numbers(100_000))))?;
+        quick.send(StreamElement::End)
     });
     for _ in 0..batches {
         assert_eq!(rows(&gates[1]), 100_000);
@@ -235,9 +235,9 @@ fn what_is_in_flight_never_exceeds_the_credit() {
     let sizes = [50_000, 400_000, 100, 200_000, 1_000_000, 7];
     let sending = std::thread::spawn(move || {
         for rows in sizes.iter().cycle().take(60) {
-            remote.send(Frame::Data(numbers(*rows)))?;
+            remote.send(StreamElement::Data(numbers(*rows)))?;
         }
-        remote.send(Frame::End)
+        remote.send(StreamElement::End)
     });
     let mut read = 0;
     loop {
@@ -246,8 +246,8 @@ fn what_is_in_flight_never_exceeds_the_credit() {
         assert!(in_flight <= CHANNEL_CREDIT_BYTES as u64 || in_flight >= 8_000_000);
         assert!(in_flight < 8_000_000 + 1_000);
         match next(&gate) {
-            Received::Frame(_, Frame::Data(batch)) => read += batch.num_rows(),
-            Received::Frame(_, Frame::End) => break,
+            Received::Frame(_, StreamElement::Data(batch)) => read += batch.num_rows(),
+            Received::Frame(_, StreamElement::End) => break,
             other => panic!("{other:?}"),
         }
     }
@@ -272,7 +272,7 @@ fn sender_exit_before_end_does_not_fail_the_receiver() {
     let (gate, _registration) = two.gate();
     let proxy = Proxy::to(two.receiver.local_addr());
     let remote = two.remote_by(proxy.address());
-    remote.send(Frame::Data(numbers(3))).expect("open");
+    remote.send(StreamElement::Data(numbers(3))).expect("open");
     assert_eq!(rows(&gate), 3);
     let outlet = remote.outlet();
     drop(remote);
@@ -326,7 +326,7 @@ fn idle_connection_that_is_dead_but_not_closed_fails_the_receiver() {
     let (gate, _registration) = two.gate();
     let proxy = Proxy::to(two.receiver.local_addr());
     let remote = two.remote_by(proxy.address());
-    remote.send(Frame::Data(numbers(3))).expect("open");
+    remote.send(StreamElement::Data(numbers(3))).expect("open");
     assert_eq!(rows(&gate), 3);
     proxy.freeze();
     assert!(failure(&gate).contains("worker w1"));
@@ -339,13 +339,13 @@ fn channels_after_a_break_have_a_connection_of_their_own() {
     let (gates, _registration) = two.gates(&deployment(1), &[1, 2], 1, numbers(1).schema());
     let proxy = Proxy::to(two.receiver.local_addr());
     let broken = two.remote_by(proxy.address());
-    broken.send(Frame::Data(numbers(3))).expect("open");
+    broken.send(StreamElement::Data(numbers(3))).expect("open");
     assert_eq!(rows(&gates[0]), 3);
     proxy.cut();
     reason(send_on(&broken));
     // The first channel still exists and keeps its connection alive.
     let again = two.dial(&deployment(1), task(2), 0, proxy.address(), encoder());
-    again.send(Frame::Data(numbers(5))).expect("open");
+    again.send(StreamElement::Data(numbers(5))).expect("open");
     assert_eq!(rows(&gates[1]), 5);
 }
 
@@ -374,10 +374,10 @@ fn second_call_for_a_channel_is_refused_and_the_first_continues() {
     let two = two();
     let (gate, _registration) = two.gate();
     let first = two.remote();
-    first.send(Frame::Data(numbers(3))).expect("open");
+    first.send(StreamElement::Data(numbers(3))).expect("open");
     assert_eq!(rows(&gate), 3);
     assert!(reason(send_on(&two.remote())).contains("is open already"));
-    first.send(Frame::Data(numbers(4))).expect("open");
+    first.send(StreamElement::Data(numbers(4))).expect("open");
     assert_eq!(rows(&gate), 4);
 }
 
@@ -388,7 +388,7 @@ fn call_waits_for_its_gate_until_timeout() {
 
     let two = two();
     let early = two.remote();
-    early.send(Frame::Data(numbers(3))).expect("within the credit");
+    early.send(StreamElement::Data(numbers(3))).expect("within the credit");
     // Register another deployment first: the call wakes up and keeps waiting.
     let other = DeploymentId { region: 1, ..deployment(1) };
     let _other = two.receiver.register(&other, HashMap::new()).expect("the first");
@@ -411,7 +411,7 @@ fn peer_that_starts_late_is_reached_and_one_that_never_does_is_named() {
     let mut two = two();
     let late = Nobody::here();
     let remote = two.remote_by(late.address);
-    remote.send(Frame::Data(numbers(3))).expect("within the credit");
+    remote.send(StreamElement::Data(numbers(3))).expect("within the credit");
     two.receiver = exchange(&two.runtime, late.address, timing());
     let (gate, _registration) = two.gate();
     assert_eq!(rows(&gate), 3);
@@ -431,7 +431,7 @@ fn task_is_notified_of_a_channel_that_breaks_after_its_end() {
     let gate = gate::<()>(0, 1);
     let sender = gate.sender(0);
     remote.outlet().on_break(Box::new(move |error| sender.fail(error)));
-    remote.send(Frame::End).expect("open");
+    remote.send(StreamElement::End).expect("open");
     assert!(failure(&gate).contains("cannot connect to 127.0.0.1:"));
 }
 
@@ -440,7 +440,7 @@ fn ended_deployment_closes_its_calls_and_unregisters_its_gates() {
     let two = two_with(Timing { deploy: Duration::from_secs(2), ..timing() });
     let (gate, registration) = two.gate();
     let remote = two.remote();
-    remote.send(Frame::Data(numbers(3))).expect("open");
+    remote.send(StreamElement::Data(numbers(3))).expect("open");
     assert_eq!(rows(&gate), 3);
     drop((gate, registration));
     assert_eq!(send_on(&remote), SendError::Closed);

@@ -6,7 +6,7 @@ use super::kinds::{Kind, needed};
 use super::lane::{Lane, take};
 use super::numbers::{Cell, Moments, State, Sum};
 use super::sums::{Spread, Sums};
-use crate::error::{Context, Error, Result};
+use crate::error::{ErrorContext, Error, Result};
 use arrow_array::{ArrayRef, BinaryArray, Int32Array, Int64Array, MapArray, StructArray};
 use arrow_buffer::OffsetBuffer;
 use arrow_schema::DataType as Arrow;

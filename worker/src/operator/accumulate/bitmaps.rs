@@ -186,7 +186,7 @@ pub fn of_values<'a, L: Lane>(
 mod tests {
     use super::super::Accumulators;
     use super::*;
-    use crate::keys::Selection;
+    use crate::keys::RowSelection;
     use arrow_array::cast::AsArray;
     use ef_proto::plan::AggregateCall;
     use ef_proto::schema::DataType;
@@ -242,7 +242,7 @@ mod tests {
                     }
                     let signs = [if goes { -1 } else { 1 }];
                     let signs = retracting.then_some(&signs[..]);
-                    part.update(&[0], &[column], signs, 0, Selection::All(1)).unwrap();
+                    part.update(&[0], &[column], signs, 0, RowSelection::All(1)).unwrap();
                 }
                 if !retracting && round % 2 == 0 {
                     all.merge_states(&[0], &part.states(&[0]).unwrap()).unwrap();
@@ -266,7 +266,7 @@ mod tests {
         let mut accumulators = Accumulators::new(&[of], false).unwrap();
         accumulators.resize(1);
         let column: ArrayRef = Arc::new(BinaryArray::from_iter_values([b"no bitmap"]));
-        let error = accumulators.update(&[0], &[column], None, 0, Selection::All(1)).unwrap_err();
+        let error = accumulators.update(&[0], &[column], None, 0, RowSelection::All(1)).unwrap_err();
         assert!(error.to_string().contains("are not a bitmap"), "{error}");
     }
 }

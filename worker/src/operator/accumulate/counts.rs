@@ -5,7 +5,7 @@ use super::kinds::{Kind, needed};
 use super::lane::Lane;
 use super::numbers::State;
 use crate::error::{Error, Result};
-use crate::expr::functions::metrics::{Counts, read, write};
+use crate::expr::functions::metrics::{MlCounts, read, write};
 use arrow_array::cast::AsArray;
 use arrow_array::{ArrayRef, BinaryArray};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ const ENTRY_BYTES: usize = 32;
 pub struct NumberCounts;
 
 #[derive(Clone, Default)]
-pub struct Counted(Counts);
+pub struct Counted(MlCounts);
 
 impl Counted {
     fn add(&mut self, number: i64, times: i64) {

@@ -4,7 +4,7 @@ use super::Rows;
 use super::kinds::{Kind, get_option, needed, put_option};
 use super::lane::{Lane, take};
 use super::numbers::State;
-use crate::error::{Context, Error, Result};
+use crate::error::{ErrorContext, Error, Result};
 use arrow_array::{Array, ArrayRef, ListArray};
 use arrow_buffer::{NullBuffer, OffsetBuffer};
 use ef_proto::plan::AggregateCall;

@@ -6,7 +6,7 @@
 
 use crate::error::{ErrorCode, Error, Result};
 use crate::expr::known_as;
-use crate::keys::Selection;
+use crate::keys::RowSelection;
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef};
 use arrow_buffer::BooleanBuffer;
@@ -48,7 +48,7 @@ pub struct Rows<'a> {
     signs: Option<&'a [i8]>,
     /// The arrival sequence number of the batch's first row, and the positions of these rows in the batch.
     first: u64,
-    at: Selection<'a>,
+    at: RowSelection<'a>,
 }
 
 impl Rows<'_> {
@@ -283,7 +283,7 @@ impl Accumulators {
         columns: &[ArrayRef],
         signs: Option<&[i8]>,
         first: u64,
-        at: Selection<'_>,
+        at: RowSelection<'_>,
     ) -> Result<()> {
         for (of, accumulator) in &mut self.list {
             let arg = of.arg.map(|arg| &columns[arg]);
@@ -401,7 +401,7 @@ mod tests {
                     let columns = std::slice::from_ref(&column);
                     let arrivals = matches!(of.function, F::FirstValue | F::LastValue);
                     let sign = if arrivals && round % 2 == 1 { -sign } else { sign };
-                    accumulators.update(&groups, columns, Some(&[sign; 100]), 0, Selection::All(100)).unwrap();
+                    accumulators.update(&groups, columns, Some(&[sign; 100]), 0, RowSelection::All(100)).unwrap();
                     if round == 0 && sign == 1 {
                         assert!(accumulators.memory_bytes() > empty + 100 * 30, "{:?}", of.function);
                     }
@@ -429,7 +429,7 @@ mod tests {
         };
         let column: ArrayRef = Arc::new(StringArray::from_iter_values((0..100).map(|i| format!("value {i}"))));
         let mut slice = make();
-        slice.update(&[0; 100], std::slice::from_ref(&column), None, 0, Selection::All(100)).unwrap();
+        slice.update(&[0; 100], std::slice::from_ref(&column), None, 0, RowSelection::All(100)).unwrap();
         let mut merged = make();
         (0..800).for_each(|_| merged.merge(&[0], &slice).unwrap());
         assert_eq!(merged.memory_bytes(), slice.memory_bytes());

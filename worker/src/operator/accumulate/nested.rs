@@ -1,7 +1,7 @@
 //! Aggregates over arrays, maps and rows: values are encoded in Arrow's row format and passed to a bytes accumulator.
 
 use super::{Accumulator, Rows, accumulator};
-use crate::error::{Context, Error, Result};
+use crate::error::{ErrorContext, Error, Result};
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, BinaryArray, ListArray, new_null_array};
 use arrow_row::{RowConverter, SortField};
@@ -116,7 +116,7 @@ impl Accumulator for Nested {
 mod tests {
     use super::super::Accumulators;
     use super::*;
-    use crate::keys::Selection;
+    use crate::keys::RowSelection;
     use arrow_array::types::{Int32Type, Int64Type};
 
     #[test]
@@ -144,7 +144,7 @@ mod tests {
         let rows = vec![Some(vec![]), None, Some(vec![Some(1), None]), Some(vec![Some(1), None]), None];
         let column: ArrayRef = Arc::new(ListArray::from_iter_primitive::<Int32Type, _, _>(rows));
         let mut first = make();
-        first.update(&[0; 5], std::slice::from_ref(&column), None, 0, Selection::All(5)).expect("arrays");
+        first.update(&[0; 5], std::slice::from_ref(&column), None, 0, RowSelection::All(5)).expect("arrays");
         let mut state = Vec::new();
         first.put(0, &mut state);
         let mut second = make();

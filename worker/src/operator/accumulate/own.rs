@@ -4,7 +4,7 @@
 use super::lane::Lane;
 use super::{Accumulator, Rows};
 use crate::error::{ErrorCode, Error, Result};
-use crate::module::Function;
+use crate::module::ModuleFunction;
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, BinaryArray, BooleanArray, UInt32Array};
 use ef_proto::function::module::{ADD, MERGE, REMOVE, RESULT};
@@ -16,7 +16,7 @@ use std::sync::Arc;
 type State = Option<Box<[u8]>>;
 
 pub struct Own {
-    function: Function,
+    function: ModuleFunction,
     ty: DataType,
     /// The state of each group; None if no row was added.
     states: Vec<State>,
@@ -29,7 +29,7 @@ const NOWHERE: u32 = u32::MAX;
 
 impl Own {
     pub fn new(of: &AggregateCall) -> Result<Own> {
-        let function = Function::find(of.own.as_deref().unwrap_or_default())?;
+        let function = ModuleFunction::find(of.own.as_deref().unwrap_or_default())?;
         Ok(Own { function, ty: of.ty.clone(), states: Vec::new(), heap: 0, places: Vec::new() })
     }
 

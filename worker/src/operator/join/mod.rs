@@ -14,9 +14,9 @@ use super::state::{Keys, Pieces};
 use super::store_keys::StoreKeys;
 use super::{Operator, Scope};
 use crate::error::{Error, Result};
-use crate::expr::Program;
+use crate::expr::CompiledExpr;
 use crate::frame::BATCH_ROWS;
-use crate::keys::{NO_GROUP, Selection};
+use crate::keys::{NO_GROUP, RowSelection};
 use crate::state::Store;
 use arrow_array::{ArrayRef, RecordBatch};
 use arrow_schema::SchemaRef;
@@ -36,7 +36,7 @@ pub struct Join {
     sides: [Side; 2],
     retracting: [bool; 2],
     matches_nulls: bool,
-    filter: Option<Program>,
+    filter: Option<CompiledExpr>,
     /// The schema that the filter reads: the left columns, then the right columns.
     pair: SchemaRef,
     output: SchemaRef,
@@ -90,7 +90,7 @@ impl Join {
             sides: [Side::new(0, &left, retracting[0])?, Side::new(1, &right, retracting[1])?],
             retracting,
             matches_nulls: plan.matches_nulls,
-            filter: plan.filter.as_ref().map(|filter| Program::compile(filter, &pair)).transpose()?,
+            filter: plan.filter.as_ref().map(|filter| CompiledExpr::compile(filter, &pair)).transpose()?,
             pair: pair.to_arrow(),
             output: output.to_arrow(),
             updates: plan.updates(),
@@ -116,11 +116,11 @@ impl Join {
         let nulls = null_keys(&columns).filter(|nulls| nulls.null_count() > 0 && !self.matches_nulls);
         let mut groups = Vec::new();
         match nulls {
-            None => self.keys.find(&columns, Selection::All(rows.num_rows()), &mut groups)?,
+            None => self.keys.find(&columns, RowSelection::All(rows.num_rows()), &mut groups)?,
             Some(nulls) => {
                 let there: Vec<u32> = nulls.valid_indices().map(|row| row as u32).collect();
                 let mut found = Vec::new();
-                self.keys.find(&columns, Selection::Some(&there), &mut found)?;
+                self.keys.find(&columns, RowSelection::Some(&there), &mut found)?;
                 groups.resize(rows.num_rows(), NO_GROUP);
                 there.iter().zip(found).for_each(|(row, group)| groups[*row as usize] = group);
             }

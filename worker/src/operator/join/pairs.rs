@@ -2,7 +2,7 @@
 
 use super::side::Place;
 use super::{Arrived, Join, Pairs};
-use crate::error::{Context, Result};
+use crate::error::{ErrorContext, Result};
 use crate::expr::EvalContext;
 use crate::frame::BATCH_ROWS;
 use crate::operator::Scope;

@@ -5,7 +5,7 @@
 //! (u32, read from the first segment), then for each row its length, arrival second and match count (u32 each), and the
 //! row in Arrow's row format.
 
-use crate::error::{Context, Error, Result};
+use crate::error::{ErrorContext, Error, Result};
 use crate::operator::row_format::RowFormat;
 use crate::operator::state::Keys;
 use crate::operator::store_keys::StoreKeys;

@@ -3,7 +3,7 @@
 //! crash the restored blob is published again, and the registry ignores the duplicate.
 
 use crate::connector::Published;
-use crate::error::{ErrorCode, Context, Error, Result};
+use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::learn::watch::Made;
 use crate::metrics::Reporter;
 use crate::operator::Publishes;

@@ -3,7 +3,7 @@
 
 use super::Learned;
 use super::rows::Rows;
-use crate::error::{ErrorCode, Context, Error, Result};
+use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::learn::boost;
 use crate::model::Runner;
 use ef_proto::plan::LearnerConfig;

@@ -2,8 +2,8 @@
 //! the unmatched rows for a LEFT join.
 
 use super::cache::Rows;
-use crate::error::{Context, Result};
-use crate::expr::{EvalContext, Program};
+use crate::error::{ErrorContext, Result};
+use crate::expr::{EvalContext, CompiledExpr};
 use crate::frame::BATCH_ROWS;
 use crate::operator::Scope;
 use arrow_array::{ArrayRef, RecordBatch, UInt32Array};
@@ -30,7 +30,7 @@ pub struct Pairs {
     right: Vec<Origin>,
     /// Encodes the non-key columns. None if the table has only key columns, so that a response only shows whether a row exists.
     values: Option<RowConverter>,
-    filter: Option<Program>,
+    filter: Option<CompiledExpr>,
     schema: SchemaRef,
     /// The output schema with all columns nullable, for the filter.
     pair: SchemaRef,
@@ -62,7 +62,7 @@ impl Pairs {
             false => Some(RowConverter::new(sorts).internal(|| "columns of a lookup".into())?),
         };
         let both = Schema::new(input.fields.iter().chain(&spec.right.fields).cloned().collect());
-        let filter = spec.filter.as_ref().map(|filter| Program::compile(filter, &both)).transpose()?;
+        let filter = spec.filter.as_ref().map(|filter| CompiledExpr::compile(filter, &both)).transpose()?;
         let schema = output.to_arrow();
         let fields: Vec<_> = schema.fields().iter().map(|field| field.as_ref().clone().with_nullable(true)).collect();
         Ok(Pairs { outer, right, values: converter, filter, schema, pair: Arc::new(ArrowSchema::new(fields)) })

@@ -3,9 +3,9 @@
 //! only the changed results are emitted.
 
 use super::frames::FrameState;
-use crate::error::{Context, Result};
+use crate::error::{ErrorContext, Result};
 use crate::frame::BATCH_ROWS;
-use crate::keys::Selection;
+use crate::keys::RowSelection;
 use crate::operator::batches::take_retractions;
 use crate::operator::keyed::{Entry, Keyed, put_bytes, take_bytes, take_u32};
 use crate::operator::row_format::RowFormat;
@@ -190,7 +190,7 @@ impl Operator for ByValue {
         self.sorted.on_clock(scope.now_ms, scope.store)?;
         let retracts = take_retractions(&mut batch, self.plan.retracting)?;
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
-        let ids = self.sorted.find(&keys, Selection::All(batch.num_rows()), scope.store)?;
+        let ids = self.sorted.find(&keys, RowSelection::All(batch.num_rows()), scope.store)?;
         let by: Vec<ArrayRef> = self.plan.order.iter().map(|order| batch.column(order.column).clone()).collect();
         let orders = self.orders.encode(&by, "encoding an order")?;
         let rows = self.rows.encode(batch.columns(), "encoding rows")?;

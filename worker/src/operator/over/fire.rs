@@ -3,7 +3,7 @@
 use super::Over;
 use super::frames::{FrameState, Step};
 use super::stored::{Groups, Place};
-use crate::error::{Context, Result};
+use crate::error::{ErrorContext, Result};
 use crate::frame::BATCH_ROWS;
 use crate::operator::Scope;
 use crate::operator::batches::spread;

@@ -3,7 +3,7 @@
 
 use super::damaged;
 use crate::error::Result;
-use crate::keys::Selection;
+use crate::keys::RowSelection;
 use crate::operator::accumulate::Accumulators;
 use arrow_array::ArrayRef;
 use bytes::Buf;
@@ -125,7 +125,7 @@ impl FrameState {
         let signs = self.frame.preceding.map(|_| signs);
         let first = self.arrived;
         self.arrived += groups.len() as u64;
-        self.accumulators.update(groups, columns, signs, first, Selection::All(groups.len()))
+        self.accumulators.update(groups, columns, signs, first, RowSelection::All(groups.len()))
     }
 
     /// Returns one result column per call.

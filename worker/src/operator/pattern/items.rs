@@ -2,9 +2,9 @@
 
 use super::apart::{Judge, Run, Sums};
 use super::rows::{Columns, Path, Row, Rows};
-use crate::error::{Context, Result};
-use crate::expr::{EvalContext, Program, known_as};
-use crate::keys::Selection;
+use crate::error::{ErrorContext, Result};
+use crate::expr::{EvalContext, CompiledExpr, known_as};
+use crate::keys::RowSelection;
 use crate::operator::accumulate::Accumulators;
 use crate::operator::batches::pick;
 use crate::operator::keyed::put_bytes;
@@ -32,7 +32,7 @@ pub struct Items {
     conditions: Vec<Condition>,
     /// The input columns that conditions read from earlier rows.
     looked_at: BTreeSet<usize>,
-    measures: Vec<Program>,
+    measures: Vec<CompiledExpr>,
     /// The items that measures read.
     measured: BTreeSet<usize>,
 }
@@ -48,9 +48,9 @@ struct Aggregate {
 enum Condition {
     Always,
     /// A condition that reads only the current row.
-    Row(Program),
+    Row(CompiledExpr),
     /// A condition that depends on the run, with the items that it reads.
-    Run(Program, BTreeSet<usize>),
+    Run(CompiledExpr, BTreeSet<usize>),
 }
 
 /// From this many runs on, values are read from decoded columns instead of from single rows. Lower in tests.
@@ -81,8 +81,8 @@ impl Items {
             };
             conditions.push(match &variable.condition {
                 None => Condition::Always,
-                Some(expr) if read(expr).iter().all(is_current) => Condition::Row(Program::compile(expr, &schema)?),
-                Some(expr) => Condition::Run(Program::compile(expr, &schema)?, read(expr)),
+                Some(expr) if read(expr).iter().all(is_current) => Condition::Row(CompiledExpr::compile(expr, &schema)?),
+                Some(expr) => Condition::Run(CompiledExpr::compile(expr, &schema)?, read(expr)),
             });
         }
         let mut aggregates = Vec::new();
@@ -103,7 +103,7 @@ impl Items {
             PatternItemKind::Aggregate(_) => None,
         };
         let looked_at = reads.flatten().filter_map(column).collect();
-        let measures = pattern.measures.iter().map(|expr| Program::compile(expr, &schema));
+        let measures = pattern.measures.iter().map(|expr| CompiledExpr::compile(expr, &schema));
         Ok(Items {
             items: pattern.items.clone(),
             nulls: schema.fields.iter().map(|field| new_null_array(&field.ty.to_arrow(), 1)).collect(),
@@ -295,7 +295,7 @@ impl Items {
         let made = self.add_up(&mut aggregates, rows, matches);
         self.aggregates = aggregates;
         made?.into_iter().for_each(|(item, sums)| values[item] = sums);
-        let make = |program: &mut Program| program.evaluate_columns(&values, matches.len(), &EvalContext::at(now_ms));
+        let make = |program: &mut CompiledExpr| program.evaluate_columns(&values, matches.len(), &EvalContext::at(now_ms));
         self.measures.iter_mut().map(make).collect()
     }
 
@@ -325,7 +325,7 @@ impl Items {
                 if rows.start < end {
                     let (at, count) = ((rows.start - first) as usize, (end - rows.start) as usize);
                     let columns: Vec<ArrayRef> = columns.iter().map(|column| column.slice(at, count)).collect();
-                    accumulators.update(&vec![*group; count], &columns, None, rows.start, Selection::All(count))?;
+                    accumulators.update(&vec![*group; count], &columns, None, rows.start, RowSelection::All(count))?;
                 }
                 if let Some((_, from)) = rest {
                     state.clear();
@@ -444,7 +444,7 @@ impl Current<'_> {
                 }
                 let at = vec![0; runs.len()];
                 let columns = columns.as_deref().unwrap_or_default();
-                accumulators.update(&groups, columns, None, rows.end() - 1, Selection::Some(&at))?;
+                accumulators.update(&groups, columns, None, rows.end() - 1, RowSelection::Some(&at))?;
             }
         }
         Ok(())

@@ -1,8 +1,8 @@
 //! The open sessions of each key, with their aggregates and timers. [`super::cold`] has their layout in the store.
 
 use super::cold::{self, Cold};
-use crate::error::{Context, Error, Result};
-use crate::keys::{NO_GROUP, Selection};
+use crate::error::{ErrorContext, Error, Result};
+use crate::keys::{NO_GROUP, RowSelection};
 use crate::operator::accumulate::Accumulators;
 use crate::operator::state::{Keys, Values};
 use crate::state::Store;
@@ -183,7 +183,7 @@ impl Sessions {
         }
         let rows = columns.iter().map(|c| c.len()).max().unwrap_or(chosen.len());
         if chosen.len() == rows {
-            self.accumulators.update(sessions, columns, None, *first, Selection::All(rows))?;
+            self.accumulators.update(sessions, columns, None, *first, RowSelection::All(rows))?;
         } else {
             let places = UInt32Array::from(chosen.clone());
             let mut part = columns.to_vec();
@@ -191,7 +191,7 @@ impl Sessions {
                 part[index] =
                     arrow_select::take::take(&part[index], &places, None).internal(|| "rows of sessions".into())?;
             }
-            self.accumulators.update(sessions, &part, None, *first, Selection::Some(chosen))?;
+            self.accumulators.update(sessions, &part, None, *first, RowSelection::Some(chosen))?;
         }
         chosen.clear();
         sessions.clear();

@@ -6,7 +6,7 @@
 use super::sweep::StoreSweep;
 use crate::error::{Error, Result};
 use crate::frame::BATCH_ROWS;
-use crate::keys::{KeyTable, Selection, hash_rows};
+use crate::keys::{KeyTable, RowSelection, hash_rows};
 use crate::state::{Kind, Store};
 use arrow_array::ArrayRef;
 use ef_proto::keys::key_group;
@@ -42,7 +42,7 @@ impl Keys {
     }
 
     /// Returns in `slots` the slot of each row's key, allocating slots for new keys.
-    pub fn find(&mut self, keys: &[ArrayRef], rows: Selection<'_>, slots: &mut Vec<u32>) -> Result<()> {
+    pub fn find(&mut self, keys: &[ArrayRef], rows: RowSelection<'_>, slots: &mut Vec<u32>) -> Result<()> {
         hash_rows(keys, &mut self.hashes)?;
         self.table.intern(keys, &self.hashes, rows, slots)
     }

@@ -16,7 +16,7 @@ pub use keys::{Keys, Pieces};
 
 use super::store_keys::StoreKeys;
 use crate::error::{Error, Result};
-use crate::keys::Selection;
+use crate::keys::RowSelection;
 use crate::state::Store;
 use arrow_array::ArrayRef;
 use ef_proto::checkpoint::StateSummary;
@@ -179,7 +179,7 @@ impl<V: Values> KeyedState<V> {
     }
 
     /// Returns the slot of each row's key. Keys that are not in memory get a new slot and are loaded from the store.
-    pub fn find(&mut self, keys: &[ArrayRef], rows: Selection<'_>, store: &mut dyn Store) -> Result<Vec<u32>> {
+    pub fn find(&mut self, keys: &[ArrayRef], rows: RowSelection<'_>, store: &mut dyn Store) -> Result<Vec<u32>> {
         let mut slots = Vec::new();
         self.find_into(keys, rows, &mut slots, store)?;
         Ok(slots)
@@ -189,7 +189,7 @@ impl<V: Values> KeyedState<V> {
     pub fn find_into(
         &mut self,
         keys: &[ArrayRef],
-        rows: Selection<'_>,
+        rows: RowSelection<'_>,
         slots: &mut Vec<u32>,
         store: &mut dyn Store,
     ) -> Result<()> {

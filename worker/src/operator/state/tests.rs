@@ -50,7 +50,7 @@ fn state(ttl_ms: Option<u64>) -> KeyedState<Numbers> {
 
 fn find(state: &mut KeyedState<Numbers>, keys: &[i64], store: &mut MapStore) -> Vec<u32> {
     let column: ArrayRef = Arc::new(Int64Array::from(keys.to_vec()));
-    state.find(&[column], Selection::All(keys.len()), store).expect("found")
+    state.find(&[column], RowSelection::All(keys.len()), store).expect("found")
 }
 
 #[test]

@@ -3,7 +3,7 @@
 
 use super::pane::{Pane, Span};
 use crate::error::Result;
-use crate::keys::{KeyTable, Selection, hash_rows};
+use crate::keys::{KeyTable, RowSelection, hash_rows};
 use crate::operator::accumulate::Accumulators;
 use ef_proto::plan::AggregateCall;
 use ef_proto::schema::DataType;
@@ -41,7 +41,7 @@ impl Merged {
             if !new.is_empty() {
                 let columns = pane.keys.export(&new)?;
                 hash_rows(&columns, &mut hashes)?;
-                self.keys.intern(&columns, &hashes, Selection::All(new.len()), &mut groups)?;
+                self.keys.intern(&columns, &hashes, RowSelection::All(new.len()), &mut groups)?;
                 pane.merged.extend_from_slice(&groups);
                 self.seen.resize(self.keys.bound(), 0);
             }

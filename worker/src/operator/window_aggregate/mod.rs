@@ -9,10 +9,10 @@
 //! its end. Later rows for it that still belong to an open window are emitted with the next watermark.
 
 use super::{Operator, Scope, Untimely, key_types};
-use crate::error::{ErrorCode, Context, Error, Result};
+use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::frame::END_OF_TIME;
 use crate::state::{Kind, Store};
-use crate::time::{Pause, Wall};
+use crate::time::{IdleEventTime, WindowTimeZone};
 use arrow_array::{Array, ArrayRef, RecordBatch, UInt32Array};
 use arrow_schema::{DataType as Arrow, SchemaRef, TimeUnit};
 use ef_proto::checkpoint::StateSummary;
@@ -61,7 +61,7 @@ pub struct WindowAggregate {
     /// None for attached windows, whose bounds are input columns.
     slicer: Option<Slicer>,
     /// Converts instants to the local time in which slices and `progress` are measured.
-    wall: Wall,
+    wall: WindowTimeZone,
     schema: SchemaRef,
     max_parallelism: u16,
     key_groups: Range<u16>,
@@ -71,7 +71,7 @@ pub struct WindowAggregate {
     /// Windows that end before or at this have fired.
     progress: i64,
     watermark: i64,
-    pause: Pause,
+    pause: IdleEventTime,
     /// Whether the input has just become idle.
     rests: bool,
     shown: Shown,
@@ -118,7 +118,7 @@ impl WindowAggregate {
             plan.aggregates.push(ROWS);
         }
         let merged = Merged::new(&key_types, &plan.aggregates)?;
-        let wall = Wall::of(plan.zone.as_deref())?;
+        let wall = WindowTimeZone::of(plan.zone.as_deref())?;
         Ok(WindowAggregate {
             plan,
             key_types,
@@ -132,7 +132,7 @@ impl WindowAggregate {
             merged,
             progress: i64::MIN,
             watermark: i64::MIN,
-            pause: Pause::default(),
+            pause: IdleEventTime::default(),
             rests: false,
             shown: Shown::default(),
             now: i64::MIN,
@@ -202,7 +202,7 @@ impl Operator for WindowAggregate {
         self.rests = true;
     }
 
-    fn set_position(&mut self, pause: Pause) {
+    fn set_position(&mut self, pause: IdleEventTime) {
         self.pause = pause;
     }
 

@@ -8,7 +8,7 @@
 //! used only for key groups with many keys.
 
 use crate::error::{Error, Result};
-use crate::keys::{KeyTable, Selection};
+use crate::keys::{KeyTable, RowSelection};
 use crate::operator::accumulate::Accumulators;
 use crate::operator::group_set::GroupSet;
 use crate::operator::store_keys::StoreKeys;
@@ -82,7 +82,7 @@ impl Pane {
         &mut self,
         columns: &[ArrayRef],
         hashes: &[u64],
-        rows: Selection<'_>,
+        rows: RowSelection<'_>,
         groups: &mut Vec<u32>,
     ) -> Result<()> {
         self.keys.intern(columns, hashes, rows, groups)?;

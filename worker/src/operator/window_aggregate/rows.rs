@@ -2,8 +2,8 @@
 
 use super::pane::Span;
 use super::{Scratch, WindowAggregate, per_milli};
-use crate::error::{ErrorCode, Context, Error, Result};
-use crate::keys::{Selection, as_i64, hash_rows};
+use crate::error::{ErrorCode, ErrorContext, Error, Result};
+use crate::keys::{RowSelection, as_i64, hash_rows};
 use crate::operator::accumulate::Accumulators;
 use arrow_array::{Array, ArrayRef, Int64Array, RecordBatch, UInt32Array};
 use ef_proto::plan::{AggregationPhase, TimeDomain, WindowKind};
@@ -138,7 +138,7 @@ impl WindowAggregate {
         }
         if whole && scratch.spans.iter().all(|span| *span == scratch.spans[0]) {
             let span = scratch.spans[0];
-            return self.add_slice(span, batch.columns(), &keys, Selection::All(batch.num_rows()), first);
+            return self.add_slice(span, batch.columns(), &keys, RowSelection::All(batch.num_rows()), first);
         }
         // The rows span several slices: stable-sort them by slice, reorder the argument columns once, and give each
         // slice its range.
@@ -180,7 +180,7 @@ impl WindowAggregate {
                 .iter()
                 .map(|column| column.slice(from.min(column.len()), len.min(column.len().saturating_sub(from))))
                 .collect();
-            let selection = Selection::Some(&sorted[from..from + len]);
+            let selection = RowSelection::Some(&sorted[from..from + len]);
             self.add_slice(*span, &part, &keys, selection, first)?;
         }
         Ok(())
@@ -200,7 +200,7 @@ impl WindowAggregate {
         span: Span,
         columns: &[ArrayRef],
         keys: &[ArrayRef],
-        rows: Selection<'_>,
+        rows: RowSelection<'_>,
         first: u64,
     ) -> Result<()> {
         if self.pause.is_on() || !self.shown.windows.is_empty() {

@@ -31,7 +31,7 @@ impl Shown {
 }
 
 impl WindowAggregate {
-    /// Fires windows while the input is idle and event time follows the processing clock; see [`crate::time::Pause`].
+    /// Fires windows while the input is idle and event time follows the processing clock; see [`crate::time::IdleEventTime`].
     pub(super) fn fire_in_pause(&mut self, time: i64, scope: &mut Scope<'_>) -> Result<()> {
         if time < self.shown.due {
             return Ok(());

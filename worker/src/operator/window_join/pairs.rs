@@ -3,7 +3,7 @@
 //! It builds a hash table over the right side and probes it with the left. Rows with a NULL key match nothing; a pair
 //! matches only if the residual filter is TRUE for it.
 
-use crate::error::{Context, Result};
+use crate::error::{ErrorContext, Result};
 use crate::frame::BATCH_ROWS;
 use crate::keys::normal_floats;
 use crate::operator::Emit;

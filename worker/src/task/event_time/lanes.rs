@@ -6,11 +6,11 @@
 //! has caught up.
 
 use crate::frame::END_OF_TIME;
-use crate::time::{Change, Merge};
+use crate::time::{WatermarkChange, WatermarkMerger};
 
 #[derive(Default)]
 pub struct Lanes {
-    merge: Merge,
+    merge: WatermarkMerger,
     /// The watermark of each partition, as passed to the source.
     watermarks: Vec<i64>,
     /// Total time in which the source had nothing to read.
@@ -53,19 +53,19 @@ impl Lanes {
         self.watermarks[lane] = watermark;
     }
 
-    pub fn close(&mut self, lane: usize) -> Change {
+    pub fn close(&mut self, lane: usize) -> WatermarkChange {
         self.watermarks[lane] = END_OF_TIME;
         self.active_at[lane] = None;
         self.merge.close(lane)
     }
 
     /// Marks the source as idle if it has no active partition and expects none soon.
-    pub fn rest(&mut self) -> Change {
-        if self.active_at.iter().any(Option::is_some) { Change::None } else { self.merge.rest() }
+    pub fn rest(&mut self) -> WatermarkChange {
+        if self.active_at.iter().any(Option::is_some) { WatermarkChange::None } else { self.merge.rest() }
     }
 
     /// Marks the source as idle, so that downstream operators ignore it until one of its partitions advances.
-    pub fn stand_apart(&mut self) -> Change {
+    pub fn stand_apart(&mut self) -> WatermarkChange {
         self.merge.rest()
     }
 
@@ -75,19 +75,19 @@ impl Lanes {
         self.active_at[lane] = Some(self.dry_ms);
     }
 
-    pub fn advance(&mut self, lane: usize, watermark: i64) -> Change {
+    pub fn advance(&mut self, lane: usize, watermark: i64) -> WatermarkChange {
         let reached = &mut self.watermarks[lane];
         *reached = watermark.max(*reached);
         self.merge.advance(lane, watermark)
     }
 
     /// Records that the partition had only rows too far in the future. If it never had others, it is marked idle.
-    pub fn doubted(&mut self, lane: usize) -> Change {
-        if self.watermarks[lane] == i64::MIN { self.merge.idle(lane) } else { Change::None }
+    pub fn doubted(&mut self, lane: usize) -> WatermarkChange {
+        if self.watermarks[lane] == i64::MIN { self.merge.idle(lane) } else { WatermarkChange::None }
     }
 
     /// Marks the partition as idle until its next watermark.
-    pub fn quieten(&mut self, lane: usize) -> Change {
+    pub fn quieten(&mut self, lane: usize) -> WatermarkChange {
         self.merge.idle(lane)
     }
 
@@ -102,13 +102,13 @@ impl Lanes {
     }
 
     /// Marks partitions as idle after the timeout without rows, and likewise a source without partitions. Must be
-    /// called until it returns `Change::None`.
-    pub fn quiet(&mut self, timeout_ms: u64) -> Change {
+    /// called until it returns `WatermarkChange::None`.
+    pub fn quiet(&mut self, timeout_ms: u64) -> WatermarkChange {
         for (lane, active_at) in self.active_at.iter_mut().enumerate() {
             if active_at.is_some_and(|at| self.dry_ms - at >= timeout_ms) {
                 *active_at = None;
                 match self.merge.idle(lane) {
-                    Change::None => {}
+                    WatermarkChange::None => {}
                     change => return change,
                 }
             }
@@ -118,7 +118,7 @@ impl Lanes {
         } else if self.dry_ms - *self.quiet_since.get_or_insert(self.dry_ms) >= timeout_ms {
             return self.merge.rest();
         }
-        Change::None
+        WatermarkChange::None
     }
 }
 
@@ -135,13 +135,13 @@ mod tests {
         // Reading partition 0 takes long, by itself or through backpressure; none of that time counts as `dry`.
         for watermark in 0..10_000 {
             lanes.active(0);
-            assert_eq!(lanes.advance(0, watermark), Change::None);
-            assert_eq!(lanes.quiet(TIMEOUT), Change::None);
+            assert_eq!(lanes.advance(0, watermark), WatermarkChange::None);
+            assert_eq!(lanes.quiet(TIMEOUT), WatermarkChange::None);
         }
         lanes.close(0);
         lanes.active(1);
-        assert_eq!(lanes.advance(1, 20), Change::None, "lane 2 still holds it back");
-        assert_eq!(lanes.advance(2, 7), Change::Advanced(7));
+        assert_eq!(lanes.advance(1, 20), WatermarkChange::None, "lane 2 still holds it back");
+        assert_eq!(lanes.advance(2, 7), WatermarkChange::Advanced(7));
     }
 
     #[test]
@@ -151,18 +151,18 @@ mod tests {
         lanes.open(1);
         for second in 0..9 {
             lanes.active(0);
-            assert_eq!(lanes.advance(0, second), Change::None);
+            assert_eq!(lanes.advance(0, second), WatermarkChange::None);
             lanes.dry(100);
-            assert_eq!(lanes.quiet(TIMEOUT), Change::None);
+            assert_eq!(lanes.quiet(TIMEOUT), WatermarkChange::None);
         }
         lanes.active(0);
         lanes.dry(100);
-        assert_eq!(lanes.quiet(TIMEOUT), Change::Advanced(8));
-        assert_eq!(lanes.quiet(TIMEOUT), Change::None);
+        assert_eq!(lanes.quiet(TIMEOUT), WatermarkChange::Advanced(8));
+        assert_eq!(lanes.quiet(TIMEOUT), WatermarkChange::None);
         // Even rows without a timestamp make the partition active again.
         lanes.active(1);
         lanes.dry(TIMEOUT);
-        assert_eq!(lanes.quiet(TIMEOUT), Change::Idle(None), "both, and lane 0 was the furthest");
+        assert_eq!(lanes.quiet(TIMEOUT), WatermarkChange::Idle(None), "both, and lane 0 was the furthest");
     }
 
     #[test]
@@ -170,35 +170,35 @@ mod tests {
         let mut lanes = Lanes::default();
         lanes.open(0);
         lanes.open(1);
-        assert_eq!(lanes.advance(0, 5), Change::None);
-        assert_eq!(lanes.doubted(1), Change::Advanced(5));
-        assert_eq!(lanes.doubted(0), Change::None, "it has had others");
-        assert_eq!(lanes.advance(1, 7), Change::None, "its clock is right now");
-        assert_eq!(lanes.advance(0, 9), Change::Advanced(7));
+        assert_eq!(lanes.advance(0, 5), WatermarkChange::None);
+        assert_eq!(lanes.doubted(1), WatermarkChange::Advanced(5));
+        assert_eq!(lanes.doubted(0), WatermarkChange::None, "it has had others");
+        assert_eq!(lanes.advance(1, 7), WatermarkChange::None, "its clock is right now");
+        assert_eq!(lanes.advance(0, 9), WatermarkChange::Advanced(7));
     }
 
     #[test]
     fn source_that_expects_no_partitions_is_idle_until_it_has_one() {
         let mut lanes = Lanes::default();
-        assert_eq!(lanes.rest(), Change::Idle(None));
-        assert_eq!(lanes.rest(), Change::None, "it has been said");
+        assert_eq!(lanes.rest(), WatermarkChange::Idle(None));
+        assert_eq!(lanes.rest(), WatermarkChange::None, "it has been said");
         lanes.open(0);
-        assert_eq!(lanes.rest(), Change::None, "it has one now");
-        assert_eq!(lanes.advance(0, 5), Change::Advanced(5));
+        assert_eq!(lanes.rest(), WatermarkChange::None, "it has one now");
+        assert_eq!(lanes.advance(0, 5), WatermarkChange::Advanced(5));
     }
 
     #[test]
     fn source_without_partitions_is_idle_after_the_timeout() {
         let mut lanes = Lanes::default();
-        assert_eq!(lanes.quiet(TIMEOUT), Change::None);
+        assert_eq!(lanes.quiet(TIMEOUT), WatermarkChange::None);
         lanes.dry(TIMEOUT - 1);
-        assert_eq!(lanes.quiet(TIMEOUT), Change::None);
+        assert_eq!(lanes.quiet(TIMEOUT), WatermarkChange::None);
         lanes.dry(1);
-        assert_eq!(lanes.quiet(TIMEOUT), Change::Idle(None));
+        assert_eq!(lanes.quiet(TIMEOUT), WatermarkChange::Idle(None));
         lanes.open(0);
-        assert_eq!(lanes.quiet(TIMEOUT), Change::None);
-        assert_eq!(lanes.advance(0, 5), Change::Advanced(5));
+        assert_eq!(lanes.quiet(TIMEOUT), WatermarkChange::None);
+        assert_eq!(lanes.advance(0, 5), WatermarkChange::Advanced(5));
         lanes.dry(TIMEOUT);
-        assert_eq!(lanes.quiet(TIMEOUT), Change::Idle(None));
+        assert_eq!(lanes.quiet(TIMEOUT), WatermarkChange::Idle(None));
     }
 }

@@ -23,7 +23,7 @@ use crate::connector::{PartitionTimes, Polled, Source};
 use crate::error::Result;
 use crate::expr::EvalContext;
 use crate::frame::END_OF_TIME;
-use crate::time::Change;
+use crate::time::WatermarkChange;
 use arrow_array::RecordBatch;
 use batch_cuts::Ends;
 use ef_proto::ids::OperatorId;
@@ -41,9 +41,9 @@ pub enum Step {
     Announce,
     Rows(RecordBatch),
     Watermark(i64),
-    /// Event time has settled at this watermark; see [`crate::frame::Frame::Settled`].
+    /// Event time has settled at this watermark; see [`crate::frame::StreamElement::Settled`].
     Settled(i64),
-    /// The source is idle; see [`crate::frame::Frame::Idle`].
+    /// The source is idle; see [`crate::frame::StreamElement::Idle`].
     Idle(Option<u64>),
 }
 
@@ -183,7 +183,7 @@ impl EventTime {
                 self.settling.stir();
                 match rows {
                     Some(rows) => self.batch(batch.lane, &batch.batch, rows, source, now_ms)?,
-                    None => Change::None,
+                    None => WatermarkChange::None,
                 }
             }
             Polled::Watermark(lane, watermark) => self.lanes.advance(*lane, *watermark),
@@ -212,7 +212,7 @@ impl EventTime {
         if let Some(timeout_ms) = self.idle_timeout_ms {
             loop {
                 match self.lanes.quiet(timeout_ms) {
-                    Change::None => break,
+                    WatermarkChange::None => break,
                     change => self.merged(change),
                 }
             }
@@ -269,10 +269,10 @@ impl EventTime {
         rows: RecordBatch,
         source: Option<&dyn PartitionTimes>,
         now_ms: i64,
-    ) -> Result<Change> {
+    ) -> Result<WatermarkChange> {
         let Some(time) = &mut self.times else {
             self.steps.push(Step::Rows(rows));
-            return Ok(Change::None);
+            return Ok(WatermarkChange::None);
         };
         let times = time.evaluate(decoded, &EvalContext::at(now_ms))?;
         // In a bounded source, lateness is decided separately for each partition.
@@ -320,18 +320,18 @@ impl EventTime {
         Ok(match reached {
             Some(watermark) => self.lanes.advance(lane, watermark),
             None if is_doubted => self.lanes.doubted(lane),
-            None => Change::None,
+            None => WatermarkChange::None,
         })
     }
 
     /// Handles a possible change of the merged partition watermark.
-    fn merged(&mut self, change: Change) {
+    fn merged(&mut self, change: WatermarkChange) {
         let change = match &mut self.pace {
             Pace::ByRow(_) => change,
             Pace::LookAhead(recent) => recent.allow(change),
-            Pace::AtEnd => Change::None,
+            Pace::AtEnd => WatermarkChange::None,
         };
-        if let Change::Advanced(watermark) | Change::Idle(Some(watermark)) = change {
+        if let WatermarkChange::Advanced(watermark) | WatermarkChange::Idle(Some(watermark)) = change {
             self.release(watermark);
         }
         self.send(change);
@@ -347,12 +347,12 @@ impl EventTime {
         }
     }
 
-    fn send(&mut self, change: Change) {
+    fn send(&mut self, change: WatermarkChange) {
         match change {
-            Change::None => {}
-            Change::Advanced(i64::MIN) => self.count_again(),
-            Change::Advanced(watermark) => self.advance(watermark),
-            Change::Idle(reached) => {
+            WatermarkChange::None => {}
+            WatermarkChange::Advanced(i64::MIN) => self.count_again(),
+            WatermarkChange::Advanced(watermark) => self.advance(watermark),
+            WatermarkChange::Idle(reached) => {
                 if let Some(watermark) = reached {
                     self.advance(watermark);
                 }

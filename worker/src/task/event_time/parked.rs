@@ -6,7 +6,7 @@
 //! Only bounded sources park rows, because all their partitions reach an end. A checkpoint stores the parked rows
 //! before the source's position.
 
-use crate::error::{Context, Error, Result};
+use crate::error::{ErrorContext, Error, Result};
 use crate::exchange::{Compression, Encoder, Payload, decode};
 use arrow_array::{RecordBatch, UInt32Array};
 use arrow_schema::SchemaRef;

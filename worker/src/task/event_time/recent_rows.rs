@@ -7,7 +7,7 @@
 //! An input that has nothing to read for a while may be live, with users watching its windows. Its rows then count as
 //! recent only for [`AGE_MS`].
 
-use crate::time::Change;
+use crate::time::WatermarkChange;
 use std::collections::VecDeque;
 
 /// The number of recent rows: about 10 MB of sensor data. Even a small device has memory for their windows.
@@ -58,7 +58,7 @@ impl RecentRows {
     }
 
     /// Handles a poll that found nothing to read, by expiring batches older than `AGE_MS`.
-    pub fn waited(&mut self, now_ms: i64) -> Change {
+    pub fn waited(&mut self, now_ms: i64) -> WatermarkChange {
         while self.stretches.pop_front_if(|stretch| stretch.read_at.saturating_add(AGE_MS) <= now_ms).is_some() {
             self.past = true;
         }
@@ -66,39 +66,39 @@ impl RecentRows {
     }
 
     /// Limits a change of the merged watermark to what may be sent.
-    pub fn allow(&mut self, change: Change) -> Change {
+    pub fn allow(&mut self, change: WatermarkChange) -> WatermarkChange {
         match change {
-            Change::None => self.next(),
-            Change::Advanced(watermark) => {
+            WatermarkChange::None => self.next(),
+            WatermarkChange::Advanced(watermark) => {
                 self.reached = Some(watermark);
                 let woken = std::mem::replace(&mut self.idle, false);
                 match self.next() {
                     // Resend the watermark: downstream operators treat this source as active again only after one.
-                    Change::None if woken => Change::Advanced(self.sent.unwrap_or(i64::MIN)),
+                    WatermarkChange::None if woken => WatermarkChange::Advanced(self.sent.unwrap_or(i64::MIN)),
                     change => change,
                 }
             }
-            Change::Idle(reached) => {
+            WatermarkChange::Idle(reached) => {
                 self.idle = true;
                 self.reached = reached.or(self.reached);
                 self.stretches.clear();
                 self.past = true;
                 match self.next() {
-                    Change::Advanced(watermark) => Change::Idle(Some(watermark)),
-                    _ => Change::Idle(None),
+                    WatermarkChange::Advanced(watermark) => WatermarkChange::Idle(Some(watermark)),
+                    _ => WatermarkChange::Idle(None),
                 }
             }
         }
     }
 
-    fn next(&mut self) -> Change {
-        let Some(reached) = self.reached.filter(|_| self.past) else { return Change::None };
+    fn next(&mut self) -> WatermarkChange {
+        let Some(reached) = self.reached.filter(|_| self.past) else { return WatermarkChange::None };
         let watermark = self.stretches.front().map_or(reached, |stretch| reached.min(stretch.least));
         if self.sent.is_some_and(|sent| watermark <= sent) {
-            return Change::None;
+            return WatermarkChange::None;
         }
         self.sent = Some(watermark);
-        Change::Advanced(watermark)
+        WatermarkChange::Advanced(watermark)
     }
 }
 
@@ -115,12 +115,12 @@ mod tests {
         let mut recent = RecentRows::new(ROWS);
         for batch in 0..ROWS / BATCH - 1 {
             recent.read(BATCH, Some(batch as i64), 0);
-            assert_eq!(recent.allow(Change::Advanced(batch as i64)), Change::None);
+            assert_eq!(recent.allow(WatermarkChange::Advanced(batch as i64)), WatermarkChange::None);
         }
         recent.read(BATCH, Some(15), 0);
-        assert_eq!(recent.allow(Change::Advanced(15)), Change::Advanced(0));
+        assert_eq!(recent.allow(WatermarkChange::Advanced(15)), WatermarkChange::Advanced(0));
         recent.read(BATCH, Some(16), 0);
-        assert_eq!(recent.allow(Change::None), Change::Advanced(1), "the first batch does not count any more");
+        assert_eq!(recent.allow(WatermarkChange::None), WatermarkChange::Advanced(1), "the first batch does not count any more");
     }
 
     #[test]
@@ -130,7 +130,7 @@ mod tests {
         for batch in 0..60 {
             let least = if batch == 20 { 3 } else { batch };
             recent.read(BATCH, Some(least), 0);
-            if let Change::Advanced(watermark) = recent.allow(Change::Advanced(i64::MAX - 1)) {
+            if let WatermarkChange::Advanced(watermark) = recent.allow(WatermarkChange::Advanced(i64::MAX - 1)) {
                 sent.push((batch, watermark));
             }
         }
@@ -144,22 +144,22 @@ mod tests {
     fn rows_of_a_waiting_input_stay_recent_for_a_second() {
         let mut recent = RecentRows::new(ROWS);
         recent.read(2, Some(100), 5_000);
-        assert_eq!(recent.allow(Change::Advanced(90)), Change::None);
-        assert_eq!(recent.waited(5_999), Change::None);
+        assert_eq!(recent.allow(WatermarkChange::Advanced(90)), WatermarkChange::None);
+        assert_eq!(recent.waited(5_999), WatermarkChange::None);
         recent.read(1, Some(200), 5_999);
-        assert_eq!(recent.allow(Change::Advanced(190)), Change::None);
-        assert_eq!(recent.waited(6_000), Change::Advanced(190));
-        assert_eq!(recent.waited(6_999), Change::None);
+        assert_eq!(recent.allow(WatermarkChange::Advanced(190)), WatermarkChange::None);
+        assert_eq!(recent.waited(6_000), WatermarkChange::Advanced(190));
+        assert_eq!(recent.waited(6_999), WatermarkChange::None);
     }
 
     #[test]
     fn idle_input_does_not_hold_back_the_watermark_until_it_has_rows() {
         let mut recent = RecentRows::new(ROWS);
         recent.read(2, Some(100), 0);
-        assert_eq!(recent.allow(Change::Advanced(90)), Change::None);
-        assert_eq!(recent.allow(Change::Idle(None)), Change::Idle(Some(90)));
+        assert_eq!(recent.allow(WatermarkChange::Advanced(90)), WatermarkChange::None);
+        assert_eq!(recent.allow(WatermarkChange::Idle(None)), WatermarkChange::Idle(Some(90)));
         recent.read(2, Some(50), 0);
-        assert_eq!(recent.allow(Change::Advanced(90)), Change::Advanced(90), "it counts again");
+        assert_eq!(recent.allow(WatermarkChange::Advanced(90)), WatermarkChange::Advanced(90), "it counts again");
     }
 
     #[test]
@@ -182,7 +182,7 @@ mod tests {
                 read.push((rows, least));
                 recent.read(rows, Some(least), 0);
                 reached = reached.max(least);
-                if let Change::Advanced(watermark) = recent.allow(Change::Advanced(reached)) {
+                if let WatermarkChange::Advanced(watermark) = recent.allow(WatermarkChange::Advanced(reached)) {
                     assert!(watermark > sent);
                     sent = watermark;
                 }

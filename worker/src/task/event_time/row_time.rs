@@ -5,7 +5,7 @@ use super::ahead::Ahead;
 use super::batch_cuts::BatchTimes;
 use crate::connector::Times;
 use crate::error::{Error, Result};
-use crate::expr::{EvalContext, Program};
+use crate::expr::{EvalContext, CompiledExpr};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{TimestampMicrosecondType, TimestampMillisecondType, TimestampNanosecondType};
 use arrow_array::{Array, ArrayRef, RecordBatch};
@@ -15,7 +15,7 @@ use ef_proto::schema::{DataType, Schema, TimestampUnit};
 
 /// Evaluates `WATERMARK FOR … AS …`.
 pub struct RowTime {
-    program: Program,
+    program: CompiledExpr,
     unit: TimestampUnit,
     /// The watermark delay. It is subtracted from the maximum, so `ts - INTERVAL` needs no subtraction per row.
     delay_ticks: i64,
@@ -43,7 +43,7 @@ impl RowTime {
             _ => (expr, 0),
         };
         let ahead = watermark.max_ahead_ms.map(Ahead::new);
-        Ok(RowTime { program: Program::compile(expr, input)?, unit, delay_ticks, ahead })
+        Ok(RowTime { program: CompiledExpr::compile(expr, input)?, unit, delay_ticks, ahead })
     }
 
     /// The time of every row, in the unit of the expression and without its delay.

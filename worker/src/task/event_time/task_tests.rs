@@ -7,7 +7,7 @@ use super::{EventTime, Pace, Parked, RecentRows, RowTime, Settling};
 use crate::connector::{Place, Polled, Sink, Source, SourceBatch, source};
 use crate::error::Result;
 use crate::exchange::{Gate, Sender, gate};
-use crate::expr::CalcProgram;
+use crate::expr::CompiledCalc;
 use crate::frame::END_OF_TIME;
 use crate::metrics::OperatorMetrics;
 use crate::operator::{Operator, Scope};
@@ -201,7 +201,7 @@ fn task(
         name: "source".into(),
         source,
         bug: None,
-        project: CalcProgram::compile(&calc, &plan.physical, &plan.physical).expect("columns"),
+        project: CompiledCalc::compile(&calc, &plan.physical, &plan.physical).expect("columns"),
         event_time,
         outputs: outputs(subtask.operator, vec![out]),
         gate,

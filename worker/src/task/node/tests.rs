@@ -3,7 +3,7 @@
 use super::super::outputs::{ExchangeOutput, Out, Target};
 use super::*;
 use crate::exchange::{Channel, Received, gate};
-use crate::frame::Frame;
+use crate::frame::StreamElement;
 use crate::state::MemoryStore;
 use crate::state::{Staged, Visit};
 use arrow_array::RecordBatchOptions;
@@ -47,10 +47,10 @@ fn buffered_rows_are_emitted_before_idle_mark_and_end() {
             Received::Frame(_, frame) => frame,
             other => panic!("{other:?}"),
         };
-        assert!(matches!(next(), Frame::Data(batch) if batch.num_rows() == 1));
+        assert!(matches!(next(), StreamElement::Data(batch) if batch.num_rows() == 1));
         match next() {
-            Frame::End => assert!(ends),
-            Frame::Idle(_) => assert!(!ends),
+            StreamElement::End => assert!(ends),
+            StreamElement::Idle(_) => assert!(!ends),
             other => panic!("{other:?}"),
         }
     }
@@ -121,7 +121,7 @@ fn barrier_confirms_previous_checkpoint_before_snapshot() {
     node = node.keyed(true);
     let mut into = Vec::new();
     for (epoch, completed) in [(1, 0), (2, 1), (3, 1)] {
-        let barrier = Barrier { epoch: Epoch(epoch), completed: Epoch(completed), generation: 0 };
+        let barrier = CheckpointBarrier { epoch: Epoch(epoch), completed: Epoch(completed), generation: 0 };
         assert!(node.on_barrier(barrier, 0, &mut into).is_ok());
     }
     assert!(node.complete(Epoch(1)).is_ok(), "late");

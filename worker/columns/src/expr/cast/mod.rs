@@ -6,7 +6,7 @@ mod number;
 pub(crate) mod text;
 mod time;
 
-use super::value::{Kernel, Value, masked, nulls, row_of, try_map};
+use super::value::{Kernel, ColumnOrConstant, masked, nulls, row_of, try_map};
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, ArrowPrimitiveType, ListArray, MapArray, PrimitiveArray, StructArray, UInt32Array};
 use arrow_buffer::NullBuffer;
@@ -90,7 +90,7 @@ pub(crate) fn kernel(from: &DataType, to: &DataType, safe: bool) -> Result<Kerne
                     return Err("a ROW is expected".into());
                 };
                 let columns = fields.iter().zip(row.columns());
-                let columns = columns.map(|(f, c)| f(&[Value::Array(masked(c, row.nulls())?)], rows));
+                let columns = columns.map(|(f, c)| f(&[ColumnOrConstant::Array(masked(c, row.nulls())?)], rows));
                 let columns = columns.collect::<Result<_, _>>()?;
                 row_of(&to, columns, row.nulls().cloned(), rows)
             })
@@ -102,7 +102,7 @@ pub(crate) fn kernel(from: &DataType, to: &DataType, safe: bool) -> Result<Kerne
                 let list = args[0].array().as_list::<i32>();
                 let list = shown(args[0].array(), list.value_offsets(), list.values().len())?;
                 let list = list.as_list::<i32>();
-                let values = item(&[Value::Array(list.values().clone())], list.values().len())?;
+                let values = item(&[ColumnOrConstant::Array(list.values().clone())], list.values().len())?;
                 ListArray::try_new(field.clone(), list.offsets().clone(), values, list.nulls().cloned())
                     .map(|a| Arc::new(a) as _)
                     .map_err(|e| e.to_string())
@@ -113,7 +113,7 @@ pub(crate) fn kernel(from: &DataType, to: &DataType, safe: bool) -> Result<Kerne
             let arrow_schema::DataType::Map(field, _) = to.to_arrow() else { return Err(none()) };
             let arrow_schema::DataType::Struct(entries) = field.data_type().clone() else { return Err(none()) };
             Box::new(move |args, _| {
-                let cast = |kernel: &Kernel, items: &ArrayRef| kernel(&[Value::Array(items.clone())], items.len());
+                let cast = |kernel: &Kernel, items: &ArrayRef| kernel(&[ColumnOrConstant::Array(items.clone())], items.len());
                 let mut map = shown_map(args[0].array().as_map())?;
                 let mut keys = cast(&key, map.keys())?;
                 if keys.null_count() > 0 {

@@ -47,7 +47,7 @@ fn whole_of_decimal(value: i128, scale: i8) -> i128 {
 }
 
 /// An integer target type of a CAST, which wraps or saturates instead of failing.
-trait Cut: ArrowPrimitiveType {
+trait WrappingTarget: ArrowPrimitiveType {
     fn of_bits(value: i64) -> Self::Native;
 
     fn of_float(value: f64) -> Self::Native;
@@ -55,7 +55,7 @@ trait Cut: ArrowPrimitiveType {
 
 macro_rules! cut {
     ($($T:ty, $native:ty, $from_float:ty;)*) => {$(
-        impl Cut for $T {
+        impl WrappingTarget for $T {
             fn of_bits(value: i64) -> $native {
                 value as $native
             }
@@ -190,7 +190,7 @@ pub(super) fn of_boolean(to: &DataType, safe: bool) -> Option<Kernel> {
         let ones: ArrayRef = Arc::new(PrimitiveArray::<Int8Type>::new(ones.into(), bits.nulls().cloned()));
         match &number {
             None => Ok(ones),
-            Some(number) => number(&[crate::expr::value::Value::Array(ones)], rows),
+            Some(number) => number(&[crate::expr::value::ColumnOrConstant::Array(ones)], rows),
         }
     }))
 }

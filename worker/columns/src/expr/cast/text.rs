@@ -5,7 +5,7 @@ use super::misfit;
 use super::time::whole_second;
 use crate::expr::decimal;
 use crate::expr::value::{Kernel, build, build_texts, from_longs, i32s, i64s, write_joined};
-use crate::time::civil::{self, Fraction, MILLIS_PER_DAY};
+use crate::time::civil::{self, FractionDigits, MILLIS_PER_DAY};
 use arrow_array::builder::BinaryBuilder;
 use arrow_array::cast::AsArray;
 use arrow_array::types::*;
@@ -15,7 +15,7 @@ use ef_proto::schema::{DataType, TimestampUnit};
 use std::sync::Arc;
 
 /// A function that appends the string form of a non-NULL value.
-pub(crate) type Write = fn(&ArrayRef, usize, &DataType, &mut Vec<u8>);
+pub(crate) type WriteValueFn = fn(&ArrayRef, usize, &DataType, &mut Vec<u8>);
 
 /// Formats a double as Java does: plain from 0.001 to 10 million, otherwise like `1.0E10`, always with a fraction.
 pub(crate) fn write_float(out: &mut Vec<u8>, value: f64, single: bool) {
@@ -71,7 +71,7 @@ fn put(out: &mut Vec<u8>, value: impl itoa::Integer) {
 }
 
 /// Returns the function that formats values of `ty`.
-pub(crate) fn writer(ty: &DataType) -> Option<Write> {
+pub(crate) fn writer(ty: &DataType) -> Option<WriteValueFn> {
     use DataType as T;
     Some(match ty {
         T::Boolean => |a, row, _, out| {
@@ -93,10 +93,10 @@ pub(crate) fn writer(ty: &DataType) -> Option<Write> {
             out.extend_from_slice(String::from_utf8_lossy(a.as_binary::<i32>().value(row)).as_bytes());
         },
         T::Date => |a, row, ty, out| civil::write_date(out, i32s(a, ty)[row] as i64),
-        T::Time => |a, row, ty, out| civil::write_time(out, i32s(a, ty)[row], Fraction::Short),
+        T::Time => |a, row, ty, out| civil::write_time(out, i32s(a, ty)[row], FractionDigits::Short),
         T::Timestamp(_) | T::TimestampLtz(_) => |a, row, ty, out| {
             if let DataType::Timestamp(unit) | DataType::TimestampLtz(unit) = ty {
-                civil::write_timestamp(out, i64s(a, ty)[row], *unit, b' ', Fraction::Full);
+                civil::write_timestamp(out, i64s(a, ty)[row], *unit, b' ', FractionDigits::Full);
             }
         },
         T::Interval => |a, row, _, out| write_interval(out, a.as_primitive::<IntervalMonthDayNanoType>().value(row)),

@@ -3,7 +3,7 @@
 //! Results consist of existing items, so each function only selects items of its arguments for each row, and these are
 //! copied column by column.
 
-use crate::expr::value::{Kernel, Longs, Value, build, build_texts, write_joined};
+use crate::expr::value::{Kernel, I64Reader, ColumnOrConstant, build, build_texts, write_joined};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int32Type;
 use arrow_array::{Array, ArrayRef, BooleanArray, ListArray, new_null_array};
@@ -20,11 +20,11 @@ use std::sync::Arc;
 type Pick = (usize, usize);
 
 /// Selects the items of a row's result. `None`: the result is NULL.
-type Choose = fn(&Items, usize, &mut Vec<Pick>) -> Option<()>;
+type Choose = fn(&ArrayArguments, usize, &mut Vec<Pick>) -> Option<()>;
 
 pub(super) fn kernel(function: Builtin, types: &[DataType], ty: &DataType) -> Result<Kernel, String> {
     let DataType::Array(item) = &types[0] else { return Err(format!("{} is not an array", types[0])) };
-    let form = Form { function, types: types.to_vec(), item: (**item).clone() };
+    let form = ArrayCall { function, types: types.to_vec(), item: (**item).clone() };
     if form.compares() {
         form.converter()?;
     }
@@ -85,7 +85,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], ty: &DataType) -> Re
         },
         Builtin::ArrayPosition => {
             return Ok(Box::new(move |args, rows| {
-                let items = Items::read(&form, args, rows)?;
+                let items = ArrayArguments::read(&form, args, rows)?;
                 build::<Int32Type>(rows, &DataType::Int32, |row| Ok(position(&items, row)))
             }));
         }
@@ -101,7 +101,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], ty: &DataType) -> Re
         _ => None,
     };
     Ok(Box::new(move |args, rows| {
-        let items = Items::read(&form, args, rows)?;
+        let items = ArrayArguments::read(&form, args, rows)?;
         match &field {
             Some(field) => items.lists(field, rows, choose),
             None => items.singles(rows, choose),
@@ -110,13 +110,13 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], ty: &DataType) -> Re
 }
 
 /// A function and the types of its arguments.
-struct Form {
+struct ArrayCall {
     function: Builtin,
     types: Vec<DataType>,
     item: DataType,
 }
 
-impl Form {
+impl ArrayCall {
     fn compares(&self) -> bool {
         !matches!(
             self.function,
@@ -142,7 +142,7 @@ impl Form {
 }
 
 /// The items of one argument.
-struct Side {
+struct ArgumentItems {
     column: ArrayRef,
     /// The list that assigns the items to rows. `None`: the argument is not an array, but one item per row.
     list: Option<ListArray>,
@@ -151,18 +151,18 @@ struct Side {
 }
 
 /// The arguments of one batch.
-struct Items {
-    sides: Vec<Side>,
+struct ArrayArguments {
+    sides: Vec<ArgumentItems>,
     options: Vec<Vec<Option<i64>>>,
 }
 
 /// A contiguous range of one argument's items.
-struct Part {
+struct ItemRange {
     argument: usize,
     places: Range<usize>,
 }
 
-impl Iterator for Part {
+impl Iterator for ItemRange {
     type Item = Pick;
 
     fn next(&mut self) -> Option<Pick> {
@@ -170,13 +170,13 @@ impl Iterator for Part {
     }
 }
 
-impl Items {
-    fn read(form: &Form, args: &[Value], rows: usize) -> Result<Items, String> {
+impl ArrayArguments {
+    fn read(form: &ArrayCall, args: &[ColumnOrConstant], rows: usize) -> Result<ArrayArguments, String> {
         let converter = if form.compares() { Some(form.converter()?) } else { None };
         let (mut sides, mut options) = (Vec::new(), Vec::new());
         for (argument, (arg, ty)) in args.iter().zip(&form.types).enumerate() {
             if argument > 0 && form.has_options() {
-                options.push(match Longs::of(arg, ty) {
+                options.push(match I64Reader::of(arg, ty) {
                     Some(numbers) => (0..rows).map(|row| numbers.get(row)).collect(),
                     None => {
                         let flags = arg.cells::<BooleanArray>();
@@ -195,13 +195,13 @@ impl Items {
                 }
             };
             let keys = converter.as_ref().map(|converter| converter.convert_columns(std::slice::from_ref(&column)));
-            sides.push(Side { column, list, keys: keys.transpose().map_err(|e| e.to_string())? });
+            sides.push(ArgumentItems { column, list, keys: keys.transpose().map_err(|e| e.to_string())? });
         }
-        Ok(Items { sides, options })
+        Ok(ArrayArguments { sides, options })
     }
 
     /// The items of an argument in this row. None: the array is NULL.
-    fn of(&self, argument: usize, row: usize) -> Option<Part> {
+    fn of(&self, argument: usize, row: usize) -> Option<ItemRange> {
         let places = match &self.sides[argument].list {
             None => row..row + 1,
             Some(list) if list.is_null(row) => return None,
@@ -210,7 +210,7 @@ impl Items {
                 place(row)..place(row + 1)
             }
         };
-        Some(Part { argument, places })
+        Some(ItemRange { argument, places })
     }
 
     fn key(&self, (argument, at): Pick) -> Row<'_> {
@@ -266,7 +266,7 @@ impl Items {
 }
 
 /// ARRAY_SLICE. Positions start at 1; 0 also means 1, and negative ones count from the end.
-fn slice(items: &Items, row: usize, out: &mut Vec<Pick>) -> Option<()> {
+fn slice(items: &ArrayArguments, row: usize, out: &mut Vec<Pick>) -> Option<()> {
     let all = items.of(0, row)?;
     let length = all.places.len() as i64;
     let from_start = |place: i64| if place < 0 { length + place } else { (place - 1).max(0) };
@@ -283,7 +283,7 @@ fn slice(items: &Items, row: usize, out: &mut Vec<Pick>) -> Option<()> {
 }
 
 /// ARRAY_SORT. By default ascending with NULLs first; if descending, NULLs default to last.
-fn sort(items: &Items, row: usize, out: &mut Vec<Pick>) -> Option<()> {
+fn sort(items: &ArrayArguments, row: usize, out: &mut Vec<Pick>) -> Option<()> {
     let option = |at: usize, default: bool| items.options.get(at).map_or(Some(default), |all| Some(all[row]? != 0));
     let ascending = option(0, true)?;
     let nulls_first = option(1, ascending)?;
@@ -299,7 +299,7 @@ fn sort(items: &Items, row: usize, out: &mut Vec<Pick>) -> Option<()> {
 }
 
 /// ARRAY_POSITION. Positions start at 1; 0 if the value is not found.
-fn position(items: &Items, row: usize) -> Option<i32> {
+fn position(items: &ArrayArguments, row: usize) -> Option<i32> {
     if items.is_null((1, row)) {
         return None;
     }
@@ -308,10 +308,10 @@ fn position(items: &Items, row: usize) -> Option<i32> {
 }
 
 /// ARRAY_JOIN. Concatenates the strings, skipping NULLs unless a replacement is given.
-fn join(args: &[Value], rows: usize) -> Result<ArrayRef, String> {
+fn join(args: &[ColumnOrConstant], rows: usize) -> Result<ArrayRef, String> {
     let array = args[0].to_array(rows);
     let (list, delimiters) = (array.as_list::<i32>(), args[1].texts());
-    let (texts, for_null) = (list.values().as_string::<i32>(), args.get(2).map(Value::texts));
+    let (texts, for_null) = (list.values().as_string::<i32>(), args.get(2).map(ColumnOrConstant::texts));
     build_texts(rows, |row, out| {
         let Some(delimiter) = delimiters.get(row).filter(|_| list.is_valid(row)) else { return Ok(false) };
         let for_null = match &for_null {

@@ -2,7 +2,7 @@
 //! portable Roaring format, which Flink and other systems read. Equal sets have equal bytes. Its numbers are INTs
 //! stored as unsigned, so -1 is the greatest.
 
-use crate::expr::value::{Kernel, Longs, Value, build, build_texts};
+use crate::expr::value::{Kernel, I64Reader, ColumnOrConstant, build, build_texts};
 use arrow_array::builder::{Int32Builder, ListBuilder};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
@@ -34,8 +34,8 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
             Box::new(move |args, rows| {
                 let column = args[0].to_array(rows);
                 let lists = column.as_list::<i32>();
-                let items = Value::Array(lists.values().clone());
-                let numbers = Longs::of(&items, &item).ok_or("integers are expected")?;
+                let items = ColumnOrConstant::Array(lists.values().clone());
+                let numbers = I64Reader::of(&items, &item).ok_or("integers are expected")?;
                 let offsets = lists.value_offsets();
                 let built = |row: usize| {
                     let places = offsets[row] as usize..offsets[row + 1] as usize;

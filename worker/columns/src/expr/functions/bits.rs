@@ -1,8 +1,8 @@
 //! Bit functions on integers, and decoding of numbers from binary frames and registers. Malformed device input gives NULL.
 
-use super::Literals;
+use super::LiteralArguments;
 use super::codec::from_base64;
-use crate::expr::value::{Kernel, Value, build, build_texts, longs, write_some};
+use crate::expr::value::{Kernel, ColumnOrConstant, build, build_texts, longs, write_some};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Float64Type, Int32Type, Int64Type};
 use arrow_array::{Array, ArrowPrimitiveType, BinaryArray, ListArray};
@@ -10,7 +10,7 @@ use ef_proto::function::Builtin;
 use ef_proto::schema::DataType;
 use std::sync::Arc;
 
-pub(super) fn kernel(function: Builtin, types: &[DataType], literals: &Literals) -> Result<Kernel, String> {
+pub(super) fn kernel(function: Builtin, types: &[DataType], literals: &LiteralArguments) -> Result<Kernel, String> {
     fn place(bit: i64) -> Option<u32> {
         u32::try_from(bit).ok().filter(|bit| *bit < 64)
     }
@@ -94,7 +94,7 @@ fn converted(digits: &str, from: i64, to: i64) -> Option<Vec<u8>> {
 
 /// The bit and byte order of a number in a frame.
 #[derive(Clone, Copy)]
-enum Order {
+enum BitOrder {
     /// Bit 0 is the highest bit of the first byte, and the number begins with its highest bit.
     Big,
     /// Bit 0 is the lowest bit of the first byte, and the number begins with its lowest bit.
@@ -105,13 +105,13 @@ enum Order {
     Swapped,
 }
 
-impl Order {
-    fn of(name: &str) -> Result<Order, String> {
+impl BitOrder {
+    fn of(name: &str) -> Result<BitOrder, String> {
         Ok(match name.to_ascii_lowercase().as_str() {
-            "big" => Order::Big,
-            "little" | "intel" => Order::Little,
-            "motorola" => Order::Motorola,
-            "swapped" => Order::Swapped,
+            "big" => BitOrder::Big,
+            "little" | "intel" => BitOrder::Little,
+            "motorola" => BitOrder::Motorola,
+            "swapped" => BitOrder::Swapped,
             _ => {
                 return Err(format!(
                     "the order is '{name}', expected 'big', 'little', 'intel', 'motorola' or 'swapped'"
@@ -122,26 +122,26 @@ impl Order {
 
     /// Extracts a bit field. Returns `None` if it is out of bounds.
     fn field(self, bytes: &[u8], offset: usize, bits: usize) -> Option<u64> {
-        let offset = if let Order::Motorola = self { offset ^ 7 } else { offset };
+        let offset = if let BitOrder::Motorola = self { offset ^ 7 } else { offset };
         let inside = bytes.get(offset / 8..offset.checked_add(bits)?.div_ceil(8))?;
         let join = |number: u128, byte: &u8| number << 8 | u128::from(*byte);
         let number = match self {
-            Order::Little => inside.iter().rev().fold(0, join) >> (offset % 8),
+            BitOrder::Little => inside.iter().rev().fold(0, join) >> (offset % 8),
             _ => inside.iter().fold(0, join) >> (inside.len() * 8 - offset % 8 - bits),
         };
         let number = number as u64 & u64::MAX >> (64 - bits);
         Some(match self {
-            Order::Swapped => (0..bits / 16).fold(0, |swapped, word| swapped << 16 | number >> (16 * word) & 0xffff),
+            BitOrder::Swapped => (0..bits / 16).fold(0, |swapped, word| swapped << 16 | number >> (16 * word) & 0xffff),
             _ => number,
         })
     }
 }
 
 /// Checks that a field's width is valid for this type and bit order.
-fn width(bits: i64, order: Order, ty: &DataType) -> Result<usize, String> {
+fn width(bits: i64, order: BitOrder, ty: &DataType) -> Result<usize, String> {
     let (fits, expected) = match (ty, order) {
         (DataType::Float64, _) => (matches!(bits, 16 | 32 | 64), "16, 32 or 64"),
-        (_, Order::Swapped) => (matches!(bits, 16 | 32 | 48 | 64), "16, 32, 48 or 64 with 'swapped'"),
+        (_, BitOrder::Swapped) => (matches!(bits, 16 | 32 | 48 | 64), "16, 32, 48 or 64 with 'swapped'"),
         _ => ((1..=64).contains(&bits), "1 to 64"),
     };
     fits.then_some(bits as usize).ok_or_else(|| format!("the number has {bits} bits, expected {expected}"))
@@ -150,13 +150,13 @@ fn width(bits: i64, order: Order, ty: &DataType) -> Result<usize, String> {
 /// The kernel of a READ function. `number` converts a field's raw bits and width to its value.
 fn read<T: ArrowPrimitiveType>(
     types: Vec<DataType>,
-    literals: &Literals,
+    literals: &LiteralArguments,
     ty: DataType,
     number: fn(u64, usize) -> Option<T::Native>,
 ) -> Result<Kernel, String> {
     let order = match literals.text(3) {
-        Some(name) => Order::of(name)?,
-        None if types.len() == 3 => Order::Big,
+        Some(name) => BitOrder::of(name)?,
+        None if types.len() == 3 => BitOrder::Big,
         None => return Err("the order is computed, expected a string literal in single quotes".into()),
     };
     literals.int(2).map(|bits| width(bits, order, &ty)).transpose()?;
@@ -177,7 +177,7 @@ fn read<T: ArrowPrimitiveType>(
 }
 
 /// Converts registers to two big-endian bytes each. Returns `None` if a register is NULL or exceeds 16 bits.
-fn registers<'a>(arrays: &Value, row: usize, bytes: &'a mut Vec<u8>) -> Option<&'a [u8]> {
+fn registers<'a>(arrays: &ColumnOrConstant, row: usize, bytes: &'a mut Vec<u8>) -> Option<&'a [u8]> {
     let registers = arrays.cells::<ListArray>().get(row).filter(|registers| registers.null_count() == 0)?;
     bytes.clear();
     for register in registers.as_primitive::<Int32Type>().values() {
@@ -217,12 +217,12 @@ mod tests {
             };
             let down = |from| std::iter::successors(Some(from), |at| Some(if at % 8 == 0 { at + 15 } else { at - 1 }));
             let highest = offset / 8 * 8 + 7 - offset % 8;
-            assert_eq!(Order::Little.field(&bytes, offset, bits), number(&mut (offset..offset + bits).rev()));
-            assert_eq!(Order::Motorola.field(&bytes, offset, bits), number(&mut down(offset).take(bits)));
-            assert_eq!(Order::Big.field(&bytes, offset, bits), number(&mut down(highest).take(bits)));
+            assert_eq!(BitOrder::Little.field(&bytes, offset, bits), number(&mut (offset..offset + bits).rev()));
+            assert_eq!(BitOrder::Motorola.field(&bytes, offset, bits), number(&mut down(offset).take(bits)));
+            assert_eq!(BitOrder::Big.field(&bytes, offset, bits), number(&mut down(highest).take(bits)));
         }
-        assert_eq!(Order::Swapped.field(&[0xc, 0xd, 0xa, 0xb], 0, 32), Some(0x0a0b_0c0d));
-        assert_eq!(Order::Big.field(&[1], usize::MAX, 8), None);
+        assert_eq!(BitOrder::Swapped.field(&[0xc, 0xd, 0xa, 0xb], 0, 32), Some(0x0a0b_0c0d));
+        assert_eq!(BitOrder::Big.field(&[1], usize::MAX, 8), None);
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Encodings of strings and bytes: base64, hexadecimal, SHA-1, Java's charsets, IPv4 addresses.
 
-use crate::expr::value::{Kernel, Value, build, build_texts, integer_texts, map_texts};
+use crate::expr::value::{Kernel, ColumnOrConstant, build, build_texts, integer_texts, map_texts};
 use arrow_array::BinaryArray;
 use arrow_array::builder::BinaryBuilder;
 use arrow_array::types::Int64Type;
@@ -57,7 +57,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
             }
             Ok(Arc::new(builder.finish()))
         }),
-        Builtin::Decode => Box::new(|args: &[Value], rows| {
+        Builtin::Decode => Box::new(|args: &[ColumnOrConstant], rows| {
             let (values, charsets) = (args[0].cells::<BinaryArray>(), args[1].texts());
             build_texts(rows, |row, out| {
                 let Some((bytes, charset)) = values.get(row).zip(charsets.get(row)) else { return Ok(false) };

@@ -1,10 +1,10 @@
 //! DataFusion's scalar functions by name. Arguments are cast once per batch to the types of the function's signature,
 //! constants are passed as scalars, and the result is cast to a supported type.
 
-use super::Compiled;
+use super::CompiledCall;
 use crate::error::{Error, Result};
-use crate::expr::node::Node;
-use crate::expr::value::{Kernel, Value};
+use crate::expr::node::ExprNode;
+use crate::expr::value::{Kernel, ColumnOrConstant};
 use datafusion_common::ScalarValue;
 use datafusion_common::arrow::compute::cast;
 use datafusion_common::config::ConfigOptions;
@@ -32,8 +32,8 @@ pub(super) fn compile(
     name: &str,
     args: &[Expr],
     ty: &DataType,
-    node: &mut dyn FnMut(&Expr) -> Result<Node>,
-) -> Result<Compiled> {
+    node: &mut dyn FnMut(&Expr) -> Result<ExprNode>,
+) -> Result<CompiledCall> {
     let wrong = |e: String| Error::invalid(format!("{name}: {e}"));
     let lower = name.to_ascii_lowercase();
     let function = FUNCTIONS
@@ -63,7 +63,7 @@ pub(super) fn compile(
     let pure = function.signature().volatility == datafusion_expr::Volatility::Immutable;
     let config = Arc::new(ConfigOptions::default());
     let to = ty.to_arrow();
-    let kernel: Kernel = Box::new(move |args: &[Value], rows: usize| {
+    let kernel: Kernel = Box::new(move |args: &[ColumnOrConstant], rows: usize| {
         let mut values = Vec::with_capacity(args.len());
         for ((arg, field), constant) in args.iter().zip(&fields).zip(&constants) {
             values.push(match (constant, arg) {
@@ -94,5 +94,5 @@ pub(super) fn compile(
         }
         cast(&result, &to).map_err(|e| e.to_string())
     });
-    Ok(Compiled::Kernel { kernel, args: nodes, pure })
+    Ok(CompiledCall::Kernel { kernel, args: nodes, pure })
 }

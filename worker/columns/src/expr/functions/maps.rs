@@ -2,7 +2,7 @@
 //! and its last value; `MAP[…]` rejects duplicates.
 
 use crate::expr::cast;
-use crate::expr::value::{Kernel, Value, row_of};
+use crate::expr::value::{Kernel, ColumnOrConstant, row_of};
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, ListArray, MapArray, StructArray, new_empty_array};
 use arrow_buffer::{NullBuffer, OffsetBuffer};
@@ -15,7 +15,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 /// The entries of one argument: key and value columns of equal length, and each row's range in them.
-struct Side {
+struct ArgumentEntries {
     keys: ArrayRef,
     values: ArrayRef,
     /// Each row's range of entries. `None`: the argument is NULL in that row.
@@ -44,7 +44,7 @@ pub(super) fn kernel(function: Builtin, ty: &DataType) -> Result<Kernel, String>
 pub(super) fn literal(ty: DataType) -> Kernel {
     Box::new(move |args, rows| {
         let DataType::Map(key, _) = &ty else { return Err(format!("{ty} is not a map")) };
-        let Side { keys, values, places } = of_arrays(&args[0].to_array(rows), &args[1].to_array(rows), rows)?;
+        let ArgumentEntries { keys, values, places } = of_arrays(&args[0].to_array(rows), &args[1].to_array(rows), rows)?;
         if keys.logical_null_count() > 0 {
             return Err("map key cannot be null".into());
         }
@@ -54,7 +54,7 @@ pub(super) fn literal(ty: DataType) -> Kernel {
         for place in places.iter().flatten() {
             seen.clear();
             if let Some(at) = place.clone().find(|at| !seen.insert(comparable.row(*at))) {
-                let shown = cast::kernel(key, &DataType::String, false)?(&[Value::Array(keys.slice(at, 1))], 1)?;
+                let shown = cast::kernel(key, &DataType::String, false)?(&[ColumnOrConstant::Array(keys.slice(at, 1))], 1)?;
                 let shown = shown.as_string::<i32>().value(0);
                 return Err(format!("map key must be unique, duplicate key found: {shown}"));
             }
@@ -81,14 +81,14 @@ pub(super) fn entries(map: &MapArray, ty: &DataType) -> Result<ArrayRef, String>
     row_of(ty, map.entries().columns().to_vec(), None, map.entries().len())
 }
 
-fn of_map(map: &ArrayRef, rows: usize) -> Side {
+fn of_map(map: &ArrayRef, rows: usize) -> ArgumentEntries {
     let map = map.as_map();
     let offsets = map.value_offsets();
     let place = |row: usize| map.is_valid(row).then(|| offsets[row] as usize..offsets[row + 1] as usize);
-    Side { keys: map.keys().clone(), values: map.values().clone(), places: (0..rows).map(place).collect() }
+    ArgumentEntries { keys: map.keys().clone(), values: map.values().clone(), places: (0..rows).map(place).collect() }
 }
 
-fn of_arrays(keys: &ArrayRef, values: &ArrayRef, rows: usize) -> Result<Side, String> {
+fn of_arrays(keys: &ArrayRef, values: &ArrayRef, rows: usize) -> Result<ArgumentEntries, String> {
     let (keys, values) = (keys.as_list::<i32>(), values.as_list::<i32>());
     let place =
         |lists: &ListArray, row: usize| lists.value_offsets()[row] as usize..lists.value_offsets()[row + 1] as usize;
@@ -110,10 +110,10 @@ fn of_arrays(keys: &ArrayRef, values: &ArrayRef, rows: usize) -> Result<Side, St
     let take = |column: &ArrayRef, at: Vec<u32>| {
         arrow_select::take::take(column, &arrow_array::UInt32Array::from(at), None).map_err(|e| e.to_string())
     };
-    Ok(Side { keys: take(keys.values(), key_at)?, values: take(values.values(), value_at)?, places })
+    Ok(ArgumentEntries { keys: take(keys.values(), key_at)?, values: take(values.values(), value_at)?, places })
 }
 
-fn merged(sides: &[Side], keys: &[Rows], rows: usize, ty: &DataType) -> Result<ArrayRef, String> {
+fn merged(sides: &[ArgumentEntries], keys: &[Rows], rows: usize, ty: &DataType) -> Result<ArrayRef, String> {
     // For each output entry, the (argument, position) of its key and of its value.
     let (mut from_key, mut from_value): (Vec<(usize, usize)>, Vec<(usize, usize)>) = (Vec::new(), Vec::new());
     let (mut lengths, mut valid) = (Vec::with_capacity(rows), Vec::with_capacity(rows));
@@ -138,7 +138,7 @@ fn merged(sides: &[Side], keys: &[Rows], rows: usize, ty: &DataType) -> Result<A
         lengths.push(from_key.len() - before);
         valid.push(is_there);
     }
-    let copied = |column: fn(&Side) -> &ArrayRef, from: &[(usize, usize)]| {
+    let copied = |column: fn(&ArgumentEntries) -> &ArrayRef, from: &[(usize, usize)]| {
         let columns: Vec<&dyn Array> = sides.iter().map(|side| column(side).as_ref()).collect();
         match from {
             [] => Ok(new_empty_array(columns[0].data_type())),

@@ -4,7 +4,7 @@
 use crate::expr::arithmetic::map;
 use crate::expr::cast;
 use crate::expr::decimal::{self, POWERS};
-use crate::expr::value::{Kernel, Longs, Value, build, from_longs, integer_texts, zip};
+use crate::expr::value::{Kernel, I64Reader, ColumnOrConstant, build, from_longs, integer_texts, zip};
 use arrow_array::Decimal128Array;
 use arrow_array::types::*;
 use ef_proto::function::Builtin;
@@ -19,11 +19,11 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], ty: &DataType) -> Re
         Builtin::Power => {
             let (base, exponent) = (to_double(&types[0])?, to_double(&types[1])?);
             Ok(Box::new(move |args, rows| {
-                let one = |kernel: &Kernel, value: &Value| -> Result<Value, String> {
+                let one = |kernel: &Kernel, value: &ColumnOrConstant| -> Result<ColumnOrConstant, String> {
                     Ok(if value.is_constant() {
-                        Value::Constant(kernel(std::slice::from_ref(value), 1)?)
+                        ColumnOrConstant::Constant(kernel(std::slice::from_ref(value), 1)?)
                     } else {
-                        Value::Array(kernel(std::slice::from_ref(value), rows)?)
+                        ColumnOrConstant::Array(kernel(std::slice::from_ref(value), rows)?)
                     })
                 };
                 let (base, exponent) = (one(&base, &args[0])?, one(&exponent, &args[1])?);
@@ -76,7 +76,7 @@ fn to_double(from: &DataType) -> Result<Kernel, String> {
 fn floats(from: &DataType, f: fn(f64) -> f64) -> Result<Kernel, String> {
     let double = to_double(from)?;
     Ok(Box::new(move |args, rows| {
-        let doubles = Value::Array(double(args, rows)?);
+        let doubles = ColumnOrConstant::Array(double(args, rows)?);
         Ok(map::<Float64Type>(&doubles, &DataType::Float64, f))
     }))
 }
@@ -152,7 +152,7 @@ fn rounded(types: &[DataType], ty: DataType, truncate: bool) -> Result<Kernel, S
     Ok(Box::new(move |args, rows| {
         let digits = match &digits_ty {
             None => None,
-            Some(t) => Some(Longs::of(&args[1], t).ok_or("the number of digits must be an integer")?),
+            Some(t) => Some(I64Reader::of(&args[1], t).ok_or("the number of digits must be an integer")?),
         };
         let digits = |row| digits.as_ref().map_or(Some(0), |d| d.get(row));
         match &ty {
@@ -185,7 +185,7 @@ fn rounded(types: &[DataType], ty: DataType, truncate: bool) -> Result<Kernel, S
                 })
             }
             ty => {
-                let values = Longs::of(&args[0], ty).ok_or("a number is expected")?;
+                let values = I64Reader::of(&args[0], ty).ok_or("a number is expected")?;
                 from_longs(rows, ty, |row| {
                     let Some((v, d)) = values.get(row).zip(digits(row)) else { return Ok(None) };
                     if d >= 0 {

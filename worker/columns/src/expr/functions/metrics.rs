@@ -3,9 +3,9 @@
 //! A metric is the mean of a loss (`ef_ml_loss`), or a function (`ef_ml_metric`) of the counts per cell (`ef_ml_cell`).
 //! The aggregates in between support merging and retraction, so all metrics run in two phases and over changelogs.
 
-use super::Literals;
+use super::LiteralArguments;
 use crate::expr::cast;
-use crate::expr::value::{Kernel, Value, build};
+use crate::expr::value::{Kernel, ColumnOrConstant, build};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Float64Type, Int64Type};
 use arrow_array::{BinaryArray, Float64Array};
@@ -19,14 +19,14 @@ use std::collections::BTreeMap;
 const SHARE_MIN: f64 = 1e-4;
 
 /// The count of each number: the value of ML_COUNTS.
-pub type Counts = BTreeMap<i64, i64>;
+pub type MlCounts = BTreeMap<i64, i64>;
 
 /// Serializes the counts as ascending (number, count) pairs of little-endian i64.
-pub fn write(counts: &Counts) -> Vec<u8> {
+pub fn write(counts: &MlCounts) -> Vec<u8> {
     counts.iter().flat_map(|(number, count)| [*number, *count]).flat_map(i64::to_le_bytes).collect()
 }
 
-pub fn read(bytes: &[u8]) -> Result<Counts, String> {
+pub fn read(bytes: &[u8]) -> Result<MlCounts, String> {
     if !bytes.len().is_multiple_of(16) {
         return Err(format!("{} bytes are not a value of ML_COUNTS", bytes.len()));
     }
@@ -56,18 +56,18 @@ impl Numbers {
         }))
     }
 
-    fn of(&self, arg: &Value, rows: usize) -> Result<Float64Array, String> {
+    fn of(&self, arg: &ColumnOrConstant, rows: usize) -> Result<Float64Array, String> {
         let column = arg.to_array(rows);
         let Some(cast) = &self.0 else {
             // Never 0 or 1, which are the classes of a binary classifier.
             let class = |text: &str| f64::from(hash_bytes(text.as_bytes()) as i32 | 2);
             return Ok(column.as_string::<i32>().iter().map(|text| text.map(class)).collect());
         };
-        Ok(cast(&[Value::Array(column)], rows)?.as_primitive::<Float64Type>().clone())
+        Ok(cast(&[ColumnOrConstant::Array(column)], rows)?.as_primitive::<Float64Type>().clone())
     }
 }
 
-pub(super) fn kernel(function: Builtin, types: &[DataType], literals: &Literals) -> Result<Kernel, String> {
+pub(super) fn kernel(function: Builtin, types: &[DataType], literals: &LiteralArguments) -> Result<Kernel, String> {
     let name = literals.text(0).ok_or("the name of a metric is expected")?.to_string();
     match function {
         Builtin::MlMetric => return Ok(of_counts(name, literals.text(2) == Some("macro"))),
@@ -148,7 +148,7 @@ fn of_counts(metric: String, is_macro: bool) -> Kernel {
 }
 
 /// The area under the ROC curve. `None` if a class is missing. Scores in the same bin count as ties.
-fn roc_auc(counts: &Counts) -> Option<f64> {
+fn roc_auc(counts: &MlCounts) -> Option<f64> {
     let (mut negatives, mut positives, mut ordered) = (0.0, 0.0, 0.0);
     for (cell, count) in counts {
         if cell & 1 == 0 {
@@ -163,7 +163,7 @@ fn roc_auc(counts: &Counts) -> Option<f64> {
 }
 
 /// Precision, recall or F1: of class 1 if the classes are 0 and 1, else the mean over all classes. A ratio without rows is 0.
-fn of_classes(metric: &str, counts: &Counts, is_macro: bool) -> Option<f64> {
+fn of_classes(metric: &str, counts: &MlCounts, is_macro: bool) -> Option<f64> {
     // By class: rows predicted correctly, rows with that label, rows with that prediction.
     let mut classes: BTreeMap<i32, [f64; 3]> = BTreeMap::new();
     for (cell, count) in counts {
@@ -206,8 +206,8 @@ mod tests {
     use super::*;
     use ef_proto::keys::hash_u64;
 
-    fn counted(metric: &str, pairs: &[(f64, f64)]) -> Counts {
-        let mut counts = Counts::new();
+    fn counted(metric: &str, pairs: &[(f64, f64)]) -> MlCounts {
+        let mut counts = MlCounts::new();
         pairs.iter().for_each(|pair| *counts.entry(cell(metric, *pair).unwrap()).or_default() += 1);
         read(&write(&counts)).unwrap()
     }

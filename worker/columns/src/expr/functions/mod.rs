@@ -14,9 +14,9 @@ mod math;
 pub mod metrics;
 mod nested;
 mod objects;
-mod own;
+mod user_defined;
 mod percentile;
-mod pieces;
+mod substrings;
 mod printf;
 mod random;
 #[cfg(feature = "regex")]
@@ -28,7 +28,7 @@ mod time;
 mod url;
 
 use super::arithmetic;
-use super::node::Node;
+use super::node::ExprNode;
 use super::value::Kernel;
 use crate::error::{Error, Result};
 use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue};
@@ -40,15 +40,15 @@ use ef_proto::schema::DataType;
 #[cfg(feature = "functions")]
 use library::compile as library_call;
 
-pub(crate) enum Compiled {
-    Node(Node),
-    Kernel { kernel: Kernel, args: Vec<Node>, pure: bool },
+pub(crate) enum CompiledCall {
+    Node(ExprNode),
+    Kernel { kernel: Kernel, args: Vec<ExprNode>, pure: bool },
 }
 
 /// Access to a call's literal arguments by position, for functions that precompute with them.
-pub(crate) struct Literals<'a>(&'a [Expr]);
+pub(crate) struct LiteralArguments<'a>(&'a [Expr]);
 
-impl Literals<'_> {
+impl LiteralArguments<'_> {
     pub fn text(&self, i: usize) -> Option<&str> {
         match &self.0.get(i)?.kind {
             ExprKind::Literal(LiteralValue::String(text)) => Some(text),
@@ -76,15 +76,15 @@ impl Literals<'_> {
 
 /// Caches the parsed form of an argument, such as a path. A constant is parsed once, a column value whenever it differs
 /// from the previous row's.
-struct Prepared<'a, T> {
+struct ParsedArgumentCache<'a, T> {
     fixed: Option<&'a T>,
     last: Option<(String, T)>,
     make: fn(&str) -> std::result::Result<T, String>,
 }
 
-impl<'a, T> Prepared<'a, T> {
-    fn new(fixed: Option<&'a T>, make: fn(&str) -> std::result::Result<T, String>) -> Prepared<'a, T> {
-        Prepared { fixed, last: None, make }
+impl<'a, T> ParsedArgumentCache<'a, T> {
+    fn new(fixed: Option<&'a T>, make: fn(&str) -> std::result::Result<T, String>) -> ParsedArgumentCache<'a, T> {
+        ParsedArgumentCache { fixed, last: None, make }
     }
 
     /// Returns the parsed form of the current row's value `text`.
@@ -121,10 +121,10 @@ pub(crate) fn compile(
     name: &str,
     args: &[Expr],
     ty: &DataType,
-    node: &mut dyn FnMut(&Expr) -> Result<Node>,
-) -> Result<Compiled> {
+    node: &mut dyn FnMut(&Expr) -> Result<ExprNode>,
+) -> Result<CompiledCall> {
     if of_reference(name).is_some() {
-        return own::compile(name, args, ty, node);
+        return user_defined::compile(name, args, ty, node);
     }
     let Some(builtin) = Builtin::by_name(name) else {
         return by_library_name(name, args, ty, node);
@@ -133,14 +133,14 @@ pub(crate) fn compile(
     let types: Vec<DataType> = args.iter().map(|a| a.ty.clone()).collect();
     builtin.result(&types).map_err(|e| wrong(format!("expects {e}")))?;
     match builtin {
-        Builtin::CurrentTimestamp => return Ok(Compiled::Node(Node::Now)),
+        Builtin::CurrentTimestamp => return Ok(CompiledCall::Node(ExprNode::Now)),
         Builtin::CurrentWatermark => {
             let zone = matches!(ty, DataType::TimestampLtz(_)).then(|| "UTC".into());
-            return Ok(Compiled::Node(Node::Watermark(zone)));
+            return Ok(CompiledCall::Node(ExprNode::Watermark(zone)));
         }
         // ABS and similar functions of an untyped NULL give an untyped NULL.
         _ if *ty == DataType::Null && types[0] == *ty => {
-            return Ok(Compiled::Node(Node::Constant(super::value::nulls(ty, 1))));
+            return Ok(CompiledCall::Node(ExprNode::Constant(super::value::nulls(ty, 1))));
         }
         _ => {}
     }
@@ -152,12 +152,12 @@ pub(crate) fn compile(
         .iter()
         .zip(&places)
         .map(|(arg, place)| match arg.ty {
-            DataType::Null => Ok(Node::Constant(super::value::nulls(place, 1))),
+            DataType::Null => Ok(ExprNode::Constant(super::value::nulls(place, 1))),
             _ => node(arg),
         })
         .collect::<Result<Vec<_>>>()?;
-    let kernel = kernel(builtin, &places, ty, &Literals(args));
-    Ok(Compiled::Kernel { kernel: kernel.map_err(wrong)?, args: nodes, pure: !builtin.is(VOLATILE) })
+    let kernel = kernel(builtin, &places, ty, &LiteralArguments(args));
+    Ok(CompiledCall::Kernel { kernel: kernel.map_err(wrong)?, args: nodes, pure: !builtin.is(VOLATILE) })
 }
 
 #[inline(never)]
@@ -165,8 +165,8 @@ fn by_library_name(
     name: &str,
     args: &[Expr],
     ty: &DataType,
-    node: &mut dyn FnMut(&Expr) -> Result<Node>,
-) -> Result<Compiled> {
+    node: &mut dyn FnMut(&Expr) -> Result<ExprNode>,
+) -> Result<CompiledCall> {
     match standard::compile(name, args, ty, node)? {
         Some(compiled) => Ok(compiled),
         None => library_call(name, args, ty, node),
@@ -179,11 +179,11 @@ fn kernel(
     builtin: Builtin,
     types: &[DataType],
     ty: &DataType,
-    literals: &Literals,
+    literals: &LiteralArguments,
 ) -> std::result::Result<Kernel, String> {
     match builtin.family() {
         Family::Text => text::kernel(builtin, types),
-        Family::Pieces => pieces::kernel(builtin, types),
+        Family::Pieces => substrings::kernel(builtin, types),
         Family::Codec => codec::kernel(builtin, types),
         Family::Bits if !Feature::Readings.is_built() => Err(Feature::Readings.missing().message),
         Family::Bits => bits::kernel(builtin, types, literals),
@@ -219,7 +219,7 @@ fn operator(builtin: Builtin, types: &[DataType], ty: &DataType) -> std::result:
     kernel.ok_or_else(|| format!("{} {} {} is not defined with result {ty}", types[0], op.symbol(), types[1]))
 }
 
-fn regex_kernel(builtin: Builtin, types: &[DataType], literals: &Literals) -> std::result::Result<Kernel, String> {
+fn regex_kernel(builtin: Builtin, types: &[DataType], literals: &LiteralArguments) -> std::result::Result<Kernel, String> {
     match builtin {
         Builtin::Split => Ok(split::split()),
         Builtin::StrToMap => split::to_map(types.len(), literals),
@@ -236,7 +236,7 @@ fn without_regex() -> String {
 }
 
 #[cfg(not(feature = "functions"))]
-fn library_call(name: &str, _: &[Expr], _: &DataType, _: &mut dyn FnMut(&Expr) -> Result<Node>) -> Result<Compiled> {
+fn library_call(name: &str, _: &[Expr], _: &DataType, _: &mut dyn FnMut(&Expr) -> Result<ExprNode>) -> Result<CompiledCall> {
     Err(Error::not_built(&format!(
         "{name}: DataFusion's library with the function `{name}` (cargo feature `functions`)"
     )))

@@ -1,7 +1,7 @@
 //! Functions that take any type: GREATEST, LEAST and TYPEOF, and the constructors and accessors of ARRAY, MAP and ROW.
 
 use crate::expr::compare;
-use crate::expr::value::{Kernel, Longs, Value, build, row_of};
+use crate::expr::value::{Kernel, I64Reader, ColumnOrConstant, build, row_of};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int32Type;
 use arrow_array::{Array, ArrayRef, BooleanArray, ListArray, StringArray, UInt32Array};
@@ -61,7 +61,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], ty: &DataType) -> Re
                 let wanted = arrow_select::take::take(&args[1].to_array(rows), &row_of_item, None);
                 let wanted = wanted.map_err(|e| e.to_string())?;
                 let items = list.values().slice(first, last - first);
-                let same = same(&[Value::Array(items), Value::Array(wanted)], last - first)?;
+                let same = same(&[ColumnOrConstant::Array(items), ColumnOrConstant::Array(wanted)], last - first)?;
                 let same = same.as_boolean();
                 let found = |row: usize| {
                     let mut items = offsets[row] as usize..offsets[row + 1] as usize;
@@ -72,7 +72,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], ty: &DataType) -> Re
         }
         Builtin::TypeOf => {
             let name: ArrayRef = Arc::new(StringArray::from(vec![types[0].to_string()]));
-            Box::new(move |_, rows| Ok(Value::Constant(name.clone()).to_array(rows)))
+            Box::new(move |_, rows| Ok(ColumnOrConstant::Constant(name.clone()).to_array(rows)))
         }
         Builtin::ElementAt => match &types[0] {
             // Element access on a VARIANT, which is stored as a STRING.
@@ -82,7 +82,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], ty: &DataType) -> Re
                 Box::new(move |args, rows| {
                     let array = args[0].to_array(rows);
                     let list = array.as_list::<i32>();
-                    let index = Longs::of(&args[1], &index_ty).ok_or("a position is expected")?;
+                    let index = I64Reader::of(&args[1], &index_ty).ok_or("a position is expected")?;
                     let places: UInt32Array = (0..rows)
                         .map(|row| {
                             let index = index.get(row).filter(|_| list.is_valid(row))?;
@@ -105,7 +105,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], ty: &DataType) -> Re
                         (0..rows).flat_map(|row| (offsets[row]..offsets[row + 1]).map(move |_| row as u32)).collect();
                     let wanted = arrow_select::take::take(&wanted, &row_of_entry, None).map_err(|e| e.to_string())?;
                     let keys = map.keys().slice(first, last - first);
-                    let same = equal(&[Value::Array(keys), Value::Array(wanted)], last - first)?;
+                    let same = equal(&[ColumnOrConstant::Array(keys), ColumnOrConstant::Array(wanted)], last - first)?;
                     let same = same.as_boolean();
                     let places: UInt32Array = (0..rows)
                         .map(|row| {
@@ -128,8 +128,8 @@ fn between(ty: &DataType) -> Result<Kernel, String> {
     let least =
         compare::binary(BinaryOp::LtEq, ty, ty).ok_or_else(|| format!("values of type {ty} cannot be compared"))?;
     Ok(Box::new(move |args, rows| {
-        let [value, one, other] = [0, 1, 2].map(|at| Value::Array(args[at].to_array(rows)));
-        let is_least = |a: &Value, b: &Value| least(&[a.clone(), b.clone()], rows);
+        let [value, one, other] = [0, 1, 2].map(|at| ColumnOrConstant::Array(args[at].to_array(rows)));
+        let is_least = |a: &ColumnOrConstant, b: &ColumnOrConstant| least(&[a.clone(), b.clone()], rows);
         let pairs = [(&one, &value), (&value, &other), (&other, &value), (&value, &one)];
         let [a, b, c, d] = pairs.map(|(a, b)| is_least(a, b));
         let (a, b, c, d) = (a?, b?, c?, d?);
@@ -154,7 +154,7 @@ fn extreme(ty: DataType, better: BinaryOp) -> Result<Kernel, String> {
         for arg in &args[1..] {
             let arg = arg.to_array(rows);
             miss(&arg);
-            let wins = better(&[Value::Array(arg.clone()), Value::Array(best.clone())], rows)?;
+            let wins = better(&[ColumnOrConstant::Array(arg.clone()), ColumnOrConstant::Array(best.clone())], rows)?;
             best = arrow_select::zip::zip(wins.as_boolean(), &arg, &best).map_err(|e| e.to_string())?;
         }
         if missing.count_set_bits() == 0 {

@@ -1,13 +1,13 @@
 //! OBJECT_OF and OBJECT_UPDATE: rows with named fields. The planner has put the names into the result type.
 
-use super::Literals;
+use super::LiteralArguments;
 use crate::expr::value::{Kernel, row_of};
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef};
 use ef_proto::function::Builtin;
 use ef_proto::schema::DataType;
 
-pub(super) fn kernel(function: Builtin, ty: &DataType, literals: &Literals, args: usize) -> Result<Kernel, String> {
+pub(super) fn kernel(function: Builtin, ty: &DataType, literals: &LiteralArguments, args: usize) -> Result<Kernel, String> {
     let DataType::Row(fields) = ty else { return Err(format!("{ty} is not a row")) };
     // For each field, the argument that sets it. `None`: it keeps its value.
     let mut from = vec![None; fields.len()];

@@ -1,7 +1,7 @@
 //! PERCENTILE, with linear interpolation between values. It reads the map of values and their counts that COLLECT has built.
 
 use crate::expr::cast;
-use crate::expr::value::{Kernel, Longs, Value, build};
+use crate::expr::value::{Kernel, I64Reader, ColumnOrConstant, build};
 use arrow_array::builder::BinaryBuilder;
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Float64Type, Int32Type};
@@ -12,10 +12,10 @@ use ef_proto::schema::DataType;
 use std::sync::Arc;
 
 /// A row's sorted values, each with its cumulative count.
-struct Counted(Vec<(f64, f64)>);
+struct CumulativeCounts(Vec<(f64, f64)>);
 
-impl Counted {
-    fn new(mut values: Vec<(f64, i64)>) -> Option<Counted> {
+impl CumulativeCounts {
+    fn new(mut values: Vec<(f64, i64)>) -> Option<CumulativeCounts> {
         values.sort_by(|(a, _), (b, _)| a.total_cmp(b));
         let mut sum = 0i64;
         let up_to = |(value, times): (f64, i64)| {
@@ -23,7 +23,7 @@ impl Counted {
             (value, sum as f64)
         };
         let values: Vec<(f64, f64)> = values.into_iter().map(up_to).collect();
-        (sum > 0).then_some(Counted(values))
+        (sum > 0).then_some(CumulativeCounts(values))
     }
 
     fn at(&self, share: f64) -> f64 {
@@ -59,7 +59,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
         let times = map.values().as_primitive::<Int32Type>();
         let values: Vec<(f64, i64)> = match &numbers {
             Some(to_double) => {
-                let doubles = to_double(&[Value::Array(map.keys().clone())], map.keys().len())?;
+                let doubles = to_double(&[ColumnOrConstant::Array(map.keys().clone())], map.keys().len())?;
                 let doubles = doubles.as_primitive::<Float64Type>();
                 (0..doubles.len()).map(|at| (doubles.value(at), times.value(at).into())).collect()
             }
@@ -74,7 +74,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
         };
         let counted = |row: usize| {
             let places = map.value_offsets()[row] as usize..map.value_offsets()[row + 1] as usize;
-            map.is_valid(row).then(|| Counted::new(values[places].to_vec())).flatten()
+            map.is_valid(row).then(|| CumulativeCounts::new(values[places].to_vec())).flatten()
         };
         let shares = args[1].to_array(rows);
         if !many {
@@ -115,9 +115,9 @@ fn weighted(types: &[DataType]) -> Result<Kernel, String> {
     let to_double = cast::kernel(&types[0], &DataType::Float64, false)?;
     let times_type = types[1].clone();
     Ok(Box::new(move |args, rows| {
-        let values = Value::Array(to_double(&[Value::Array(args[0].to_array(rows))], rows)?);
+        let values = ColumnOrConstant::Array(to_double(&[ColumnOrConstant::Array(args[0].to_array(rows))], rows)?);
         let values = values.array().as_primitive::<Float64Type>();
-        let times = Longs::of(&args[1], &times_type).ok_or("an integer is expected")?;
+        let times = I64Reader::of(&args[1], &times_type).ok_or("an integer is expected")?;
         let mut out = BinaryBuilder::new();
         for row in 0..rows {
             match times.get(row).filter(|times| *times > 0 && values.is_valid(row)) {
@@ -154,9 +154,9 @@ mod tests {
             let place = share * (all.len() - 1) as f64;
             let (below, above) = (all[place.floor() as usize], all[place.ceil() as usize]);
             let expected = below + (above - below) * place.fract();
-            let found = Counted::new(counts.clone()).expect("there are values").at(share);
+            let found = CumulativeCounts::new(counts.clone()).expect("there are values").at(share);
             assert!((found - expected).abs() < 1e-9, "seed {seed}: {found}, not {expected}, at {share} of {counts:?}");
         }
-        assert!(Counted::new(vec![]).is_none());
+        assert!(CumulativeCounts::new(vec![]).is_none());
     }
 }

@@ -1,8 +1,8 @@
 //! PRINTF, with the formats of Java's Formatter. If Java would reject a format or value, the result is NULL, as in
 //! Flink. Dates, decimals and nested values are formatted as by CAST.
 
-use crate::expr::cast::text::{Write, writer};
-use crate::expr::value::{Kernel, Longs, Value, build_texts, write_some};
+use crate::expr::cast::text::{WriteValueFn, writer};
+use crate::expr::value::{Kernel, I64Reader, ColumnOrConstant, build_texts, write_some};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Float32Type, Float64Type};
 use arrow_array::{Array, ArrayRef};
@@ -35,7 +35,7 @@ struct Spec {
 
 pub(super) fn kernel(types: &[DataType]) -> Result<Kernel, String> {
     let types = types[1..].to_vec();
-    let writers: Vec<Option<Write>> = types.iter().map(writer).collect();
+    let writers: Vec<Option<WriteValueFn>> = types.iter().map(writer).collect();
     Ok(Box::new(move |args, rows| {
         let formats = args[0].texts();
         let columns: Vec<ArrayRef> = args[1..].iter().map(|arg| arg.to_array(rows)).collect();
@@ -48,13 +48,13 @@ pub(super) fn kernel(types: &[DataType]) -> Result<Kernel, String> {
     }))
 }
 
-fn value(column: &ArrayRef, ty: &DataType, write: Option<Write>, row: usize) -> Arg {
+fn value(column: &ArrayRef, ty: &DataType, write: Option<WriteValueFn>, row: usize) -> Arg {
     let Some(write) = write.filter(|_| column.is_valid(row)) else { return Arg::Null };
     let mut text = Vec::new();
     write(column, row, ty, &mut text);
     let text = String::from_utf8_lossy(&text).into_owned();
     let whole =
-        |bits| Longs::of(&Value::Array(column.clone()), ty).and_then(|all| all.get(row)).map(|v| Arg::Whole(v, bits));
+        |bits| I64Reader::of(&ColumnOrConstant::Array(column.clone()), ty).and_then(|all| all.get(row)).map(|v| Arg::Whole(v, bits));
     match ty {
         DataType::Boolean => Arg::Flag(column.as_boolean().value(row)),
         DataType::Int8 => whole(8).unwrap_or(Arg::Null),

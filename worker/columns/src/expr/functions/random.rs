@@ -1,6 +1,6 @@
 //! RAND and RAND_INTEGER with a seed: the numbers of `java.util.Random`, as Flink has them.
 
-use crate::expr::value::{Kernel, Longs, build};
+use crate::expr::value::{Kernel, I64Reader, build};
 use arrow_array::types::{Float64Type, Int32Type};
 use ef_proto::function::Builtin;
 use ef_proto::schema::DataType;
@@ -52,7 +52,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Kernel {
     let types = types.to_vec();
     let constant: Mutex<Option<Generator>> = Mutex::new(None);
     Box::new(move |args, rows| {
-        let longs = |i: usize| Longs::of(&args[i], &types[i]).ok_or("an integer is expected");
+        let longs = |i: usize| I64Reader::of(&args[i], &types[i]).ok_or("an integer is expected");
         let seeds = longs(0)?;
         let mut constant = constant.lock().unwrap_or_else(PoisonError::into_inner);
         let mut generated = |row: usize, draw: &mut dyn FnMut(&mut Generator)| match seeds.get(row) {

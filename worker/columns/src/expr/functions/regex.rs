@@ -1,8 +1,8 @@
 //! REGEXP and related functions, with Java's syntax, on the `fancy_regex` crate. A literal pattern is compiled and
 //! checked once at the start; a pattern from a column is recompiled when it changes.
 
-use super::{Literals, Prepared};
-use crate::expr::value::{Cells, Kernel, Longs, Value, build, build_texts, write_some};
+use super::{LiteralArguments, ParsedArgumentCache};
+use crate::expr::value::{CellReader, Kernel, I64Reader, ColumnOrConstant, build, build_texts, write_some};
 use arrow_array::builder::{ListBuilder, StringBuilder};
 use arrow_array::types::Int32Type;
 use arrow_array::{BooleanArray, StringArray};
@@ -23,14 +23,14 @@ pub(super) fn tried<T>(result: fancy_regex::Result<T>) -> Result<T, String> {
 
 /// The input strings of a batch, and the regular expression for each.
 struct Searches<'a> {
-    texts: Cells<&'a StringArray>,
-    patterns: Cells<&'a StringArray>,
-    regexes: Prepared<'a, Regex>,
+    texts: CellReader<&'a StringArray>,
+    patterns: CellReader<&'a StringArray>,
+    regexes: ParsedArgumentCache<'a, Regex>,
 }
 
 impl<'a> Searches<'a> {
-    fn new(args: &'a [Value], fixed: Option<&'a Regex>) -> Searches<'a> {
-        Searches { texts: args[0].texts(), patterns: args[1].texts(), regexes: Prepared::new(fixed, regex) }
+    fn new(args: &'a [ColumnOrConstant], fixed: Option<&'a Regex>) -> Searches<'a> {
+        Searches { texts: args[0].texts(), patterns: args[1].texts(), regexes: ParsedArgumentCache::new(fixed, regex) }
     }
 
     /// A row's string and regular expression. `None` if either is NULL.
@@ -42,7 +42,7 @@ impl<'a> Searches<'a> {
     }
 }
 
-pub(super) fn kernel(function: Builtin, types: &[DataType], literals: &Literals) -> Result<Kernel, String> {
+pub(super) fn kernel(function: Builtin, types: &[DataType], literals: &LiteralArguments) -> Result<Kernel, String> {
     let fixed = literals.text(1).map(regex).transpose()?;
     let group_type = types.get(2).cloned();
     Ok(match function {
@@ -138,14 +138,14 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], literals: &Literals)
 
 /// Returns a function that gives each row's group number.
 fn group_of<'a>(
-    args: &'a [Value],
+    args: &'a [ColumnOrConstant],
     ty: Option<&DataType>,
     default: i64,
 ) -> Result<Box<dyn Fn(usize) -> Option<i64> + 'a>, String> {
     match args.get(2).zip(ty) {
         None => Ok(Box::new(move |_| Some(default))),
         Some((groups, ty)) => {
-            let groups = Longs::of(groups, ty).ok_or_else(|| format!("{ty} is not a group number"))?;
+            let groups = I64Reader::of(groups, ty).ok_or_else(|| format!("{ty} is not a group number"))?;
             Ok(Box::new(move |row| groups.get(row)))
         }
     }

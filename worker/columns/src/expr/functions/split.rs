@@ -3,7 +3,7 @@
 use super::maps::of_entries;
 #[cfg(feature = "regex")]
 use super::regex::{regex, tried};
-use super::{Literals, Prepared};
+use super::{LiteralArguments, ParsedArgumentCache};
 use crate::expr::value::Kernel;
 use arrow_array::builder::{ListBuilder, StringBuilder};
 use ef_proto::schema::DataType;
@@ -87,7 +87,7 @@ fn cut<'t>(text: &'t str, by: &Separator, most: Option<usize>) -> Result<Vec<&'t
 
 /// STR_TO_MAP, as in `a=1,b=2`. A part without the second separator is a key with a NULL value; for duplicate keys, the
 /// last one wins.
-pub(super) fn to_map(given: usize, literals: &Literals) -> Result<Kernel, String> {
+pub(super) fn to_map(given: usize, literals: &LiteralArguments) -> Result<Kernel, String> {
     let fixed = [(1, ","), (2, "=")].map(|(place, default)| {
         let pattern = if place < given { literals.text(place) } else { Some(default) };
         pattern.map(Separator::new).transpose()
@@ -97,8 +97,8 @@ pub(super) fn to_map(given: usize, literals: &Literals) -> Result<Kernel, String
     Ok(Box::new(move |args, rows| {
         let texts = args[0].texts();
         let patterns = [1, 2].map(|place| args.get(place).map(|arg| arg.texts()));
-        let mut between = Prepared::new(between.as_ref(), Separator::new);
-        let mut inside = Prepared::new(inside.as_ref(), Separator::new);
+        let mut between = ParsedArgumentCache::new(between.as_ref(), Separator::new);
+        let mut inside = ParsedArgumentCache::new(inside.as_ref(), Separator::new);
         let (mut keys, mut values) = (StringBuilder::new(), StringBuilder::new());
         let (mut lengths, mut valid) = (Vec::with_capacity(rows), Vec::with_capacity(rows));
         for row in 0..rows {

@@ -1,6 +1,6 @@
 //! String functions that Flink has, and that DataFusion lacks or defines differently. Positions count characters.
 
-use crate::expr::value::{Kernel, Value, build, build_texts, longs, write_joined, write_some};
+use crate::expr::value::{Kernel, ColumnOrConstant, build, build_texts, longs, write_joined, write_some};
 use arrow_array::BooleanArray;
 use arrow_array::types::Int32Type;
 use ef_proto::function::Builtin;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 /// `a || b || …`: NULL if any operand is NULL.
 pub(crate) fn concat_kernel() -> Kernel {
     Box::new(|args, rows| {
-        let texts: Vec<_> = args.iter().map(Value::texts).collect();
+        let texts: Vec<_> = args.iter().map(ColumnOrConstant::texts).collect();
         build_texts(rows, |row, out| {
             for text in &texts {
                 let Some(text) = text.get(row) else { return Ok(false) };
@@ -26,7 +26,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
     Ok(match function {
         Builtin::Concat => concat_kernel(),
         Builtin::ConcatWs => Box::new(|args, rows| {
-            let texts: Vec<_> = args.iter().map(Value::texts).collect();
+            let texts: Vec<_> = args.iter().map(ColumnOrConstant::texts).collect();
             build_texts(rows, |row, out| {
                 let Some(separator) = texts[0].get(row) else { return Ok(false) };
                 let parts = texts[1..].iter().filter_map(|t| t.get(row));

@@ -1,11 +1,11 @@
 //! Functions of dates, times and timestamps, in UTC. Units are named as in SQL: YEAR to NANOSECOND.
 
-use super::Literals;
+use super::LiteralArguments;
 use crate::expr::cast::text::parse_date;
 use crate::expr::decimal;
-use crate::expr::pattern::Pattern;
-use crate::expr::value::{Kernel, Value, build, build_texts, from_longs, longs};
-use crate::time::civil::{self, Fraction, MILLIS_PER_DAY};
+use crate::expr::pattern::DateTimePattern;
+use crate::expr::value::{Kernel, ColumnOrConstant, build, build_texts, from_longs, longs};
+use crate::time::civil::{self, FractionDigits, MILLIS_PER_DAY};
 use arrow_array::types::*;
 use arrow_array::{Decimal128Array, Float32Array, Float64Array, IntervalMonthDayNanoArray};
 use arrow_buffer::IntervalMonthDayNano;
@@ -19,7 +19,7 @@ const MILLIS_KNOWN: std::ops::RangeInclusive<i64> = -62_167_219_200_000..=253_40
 const DEFAULT_PATTERN: &str = "yyyy-MM-dd HH:mm:ss";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Part {
+enum TimePart {
     Millennium,
     Century,
     Decade,
@@ -43,31 +43,31 @@ enum Part {
     Digits(u8),
 }
 
-fn part(name: &str) -> Result<Part, String> {
+fn part(name: &str) -> Result<TimePart, String> {
     Ok(match name.to_ascii_uppercase().as_str() {
-        "MILLENNIUM" => Part::Millennium,
-        "CENTURY" => Part::Century,
-        "DECADE" => Part::Decade,
-        "YEAR" => Part::Year,
-        "ISOYEAR" => Part::IsoYear,
-        "QUARTER" => Part::Quarter,
-        "MONTH" => Part::Month,
-        "WEEK" => Part::Week,
-        "DAY" => Part::Day,
-        "DOY" => Part::DayOfYear,
-        "DOW" => Part::DayOfWeek,
-        "ISODOW" => Part::IsoDayOfWeek,
-        "HOUR" => Part::Hour,
-        "MINUTE" => Part::Minute,
-        "SECOND" => Part::Second,
-        "MILLISECOND" => Part::Millisecond,
-        "MICROSECOND" => Part::Microsecond,
-        "NANOSECOND" => Part::Nanosecond,
-        "EPOCH" => Part::Epoch,
+        "MILLENNIUM" => TimePart::Millennium,
+        "CENTURY" => TimePart::Century,
+        "DECADE" => TimePart::Decade,
+        "YEAR" => TimePart::Year,
+        "ISOYEAR" => TimePart::IsoYear,
+        "QUARTER" => TimePart::Quarter,
+        "MONTH" => TimePart::Month,
+        "WEEK" => TimePart::Week,
+        "DAY" => TimePart::Day,
+        "DOY" => TimePart::DayOfYear,
+        "DOW" => TimePart::DayOfWeek,
+        "ISODOW" => TimePart::IsoDayOfWeek,
+        "HOUR" => TimePart::Hour,
+        "MINUTE" => TimePart::Minute,
+        "SECOND" => TimePart::Second,
+        "MILLISECOND" => TimePart::Millisecond,
+        "MICROSECOND" => TimePart::Microsecond,
+        "NANOSECOND" => TimePart::Nanosecond,
+        "EPOCH" => TimePart::Epoch,
         // Generated for a cast such as to TIMESTAMP(2).
         other if let Some(digits) = other.strip_prefix("SECOND(").and_then(|rest| rest.strip_suffix(')')) => {
             match digits.parse() {
-                Ok(digits @ 1..=9) => Part::Digits(digits),
+                Ok(digits @ 1..=9) => TimePart::Digits(digits),
                 _ => return Err(format!("time unit '{other}' is not known; expected SECOND(1) to SECOND(9)")),
             }
         }
@@ -91,19 +91,19 @@ fn moment(value: i64, ty: &DataType) -> (i64, u32) {
 
 /// A date pattern argument: compiled once if it is a literal, otherwise for each row.
 struct Patterns {
-    fixed: Option<Pattern>,
+    fixed: Option<DateTimePattern>,
 }
 
 impl Patterns {
     fn new(literal: Option<&str>, given: bool) -> Result<Patterns, String> {
         let literal = literal.or((!given).then_some(DEFAULT_PATTERN));
-        Ok(Patterns { fixed: literal.map(Pattern::compile).transpose()? })
+        Ok(Patterns { fixed: literal.map(DateTimePattern::compile).transpose()? })
     }
 
-    fn with<T>(&self, text: Option<&str>, f: impl FnOnce(&Pattern) -> T) -> Result<Option<T>, String> {
+    fn with<T>(&self, text: Option<&str>, f: impl FnOnce(&DateTimePattern) -> T) -> Result<Option<T>, String> {
         match (&self.fixed, text) {
             (Some(pattern), _) => Ok(Some(f(pattern))),
-            (None, Some(text)) => Ok(Some(f(&Pattern::compile(text)?))),
+            (None, Some(text)) => Ok(Some(f(&DateTimePattern::compile(text)?))),
             (None, None) => Ok(None),
         }
     }
@@ -113,7 +113,7 @@ pub(super) fn kernel(
     function: Builtin,
     types: &[DataType],
     ty: &DataType,
-    literals: &Literals,
+    literals: &LiteralArguments,
 ) -> Result<Kernel, String> {
     let types = types.to_vec();
     let ty = ty.clone();
@@ -124,7 +124,7 @@ pub(super) fn kernel(
             let given = types.len() > 1;
             Box::new(move |args, rows| {
                 let texts = args[0].texts();
-                let pattern = args.get(1).map(Value::texts);
+                let pattern = args.get(1).map(ColumnOrConstant::texts);
                 build::<TimestampMillisecondType>(rows, &ty, |row| {
                     let Some(text) = texts.get(row) else { return Ok(None) };
                     if !given {
@@ -142,7 +142,7 @@ pub(super) fn kernel(
             let given = types.len() > 1;
             Box::new(move |args, rows| {
                 let texts = args[0].texts();
-                let pattern = args.get(1).map(Value::texts);
+                let pattern = args.get(1).map(ColumnOrConstant::texts);
                 build::<Date32Type>(rows, &ty, |row| {
                     let Some(text) = texts.get(row) else { return Ok(None) };
                     if !given {
@@ -169,7 +169,7 @@ pub(super) fn kernel(
                     let wall = civil::parse_timestamp(text.trim().as_bytes(), TimestampUnit::Milli);
                     let there = wall.map(|wall| to.wall_ms(from.instant_ms(wall)));
                     if let Some(there) = there {
-                        civil::write_timestamp(out, there, TimestampUnit::Milli, b' ', Fraction::Digits(0));
+                        civil::write_timestamp(out, there, TimestampUnit::Milli, b' ', FractionDigits::Digits(0));
                     }
                     Ok(there.is_some())
                 })
@@ -199,7 +199,7 @@ pub(super) fn kernel(
             let patterns = Patterns::new(literals.text(1), types.len() > 1)?;
             Box::new(move |args, rows| {
                 let seconds = longs(&args[0], &types[0])?;
-                let pattern = args.get(1).map(Value::texts);
+                let pattern = args.get(1).map(ColumnOrConstant::texts);
                 build_texts(rows, |row, out| {
                     let Some(seconds) = seconds.get(row) else { return Ok(false) };
                     let text = pattern.as_ref().and_then(|p| p.get(row));
@@ -214,7 +214,7 @@ pub(super) fn kernel(
             Box::new(move |args, rows| {
                 if types[0] == DataType::String {
                     let texts = args[0].texts();
-                    let pattern = args.get(1).map(Value::texts);
+                    let pattern = args.get(1).map(ColumnOrConstant::texts);
                     return build::<Int64Type>(rows, &ty, |row| {
                         let Some(text) = texts.get(row) else { return Ok(None) };
                         let instant = |wall: i64| zone.map_or(wall, |zone| zone.last_instant_ms(wall));
@@ -248,7 +248,7 @@ pub(super) fn kernel(
         Builtin::FloorTime | Builtin::CeilTime => {
             let part = part(literals.text(0).ok_or("the unit must be a literal")?)?;
             let up = function == Builtin::CeilTime;
-            floor(Part::Year, 0, 1).and(floor(part, 0, 1)).ok_or("a time cannot be rounded to this unit")?;
+            floor(TimePart::Year, 0, 1).and(floor(part, 0, 1)).ok_or("a time cannot be rounded to this unit")?;
             let zone = literals.text(2).map(ZoneRules::parse).transpose()?;
             Box::new(move |args, rows| {
                 let times = longs(&args[1], &types[1])?;
@@ -280,7 +280,7 @@ pub(super) fn kernel(
             let to_wall = function == Builtin::ToWall;
             Box::new(move |args, rows| {
                 let times = longs(&args[0], &types[0])?;
-                let texts = args.get(2).map(Value::texts);
+                let texts = args.get(2).map(ColumnOrConstant::texts);
                 let mut clock = WallClock::new(zone);
                 let beyond = |t: i64| format!("{t} of {ty} is too near the end of time for another zone");
                 from_longs(rows, &ty, |row| {
@@ -340,7 +340,7 @@ fn by_millis(ticks: i64, unit: TimestampUnit, f: impl FnOnce(i64) -> i64) -> Opt
 }
 
 /// As in Flink, fractions of a millisecond are truncated towards zero, and times outside the years 0000 to 9999 are NULL.
-fn to_timestamp_ltz(types: Vec<DataType>, ty: DataType, literals: &Literals) -> Result<Kernel, String> {
+fn to_timestamp_ltz(types: Vec<DataType>, ty: DataType, literals: &LiteralArguments) -> Result<Kernel, String> {
     let factor = match (types.len(), literals.int(1)) {
         (1, _) | (_, Some(3)) => 1i64,
         (_, Some(0)) => 1000,
@@ -375,7 +375,7 @@ fn to_timestamp_ltz(types: Vec<DataType>, ty: DataType, literals: &Literals) -> 
     }))
 }
 
-fn extract(part: Part, (seconds, nanos): (i64, u32)) -> i64 {
+fn extract(part: TimePart, (seconds, nanos): (i64, u32)) -> i64 {
     let days = seconds.div_euclid(civil::SECONDS_PER_DAY);
     let of_day = seconds.rem_euclid(civil::SECONDS_PER_DAY);
     // Computed lazily, because time-of-day parts do not need the date.
@@ -383,51 +383,51 @@ fn extract(part: Part, (seconds, nanos): (i64, u32)) -> i64 {
     let year = || civil().0;
     match part {
         // The first century began with the year 1 and the hundredth year was its last.
-        Part::Millennium => (year() + 999).div_euclid(1000),
-        Part::Century => (year() + 99).div_euclid(100),
-        Part::Decade => year().div_euclid(10),
-        Part::Year => year(),
-        Part::IsoYear => civil::iso_week(days).0,
-        Part::Quarter => (civil().1 as i64 - 1) / 3 + 1,
-        Part::Month => civil().1 as i64,
-        Part::Week => civil::iso_week(days).1 as i64,
-        Part::Day => civil().2 as i64,
-        Part::DayOfYear => days - civil::days_from_civil(year(), 1, 1) + 1,
+        TimePart::Millennium => (year() + 999).div_euclid(1000),
+        TimePart::Century => (year() + 99).div_euclid(100),
+        TimePart::Decade => year().div_euclid(10),
+        TimePart::Year => year(),
+        TimePart::IsoYear => civil::iso_week(days).0,
+        TimePart::Quarter => (civil().1 as i64 - 1) / 3 + 1,
+        TimePart::Month => civil().1 as i64,
+        TimePart::Week => civil::iso_week(days).1 as i64,
+        TimePart::Day => civil().2 as i64,
+        TimePart::DayOfYear => days - civil::days_from_civil(year(), 1, 1) + 1,
         // Sunday is 1.
-        Part::DayOfWeek => civil::iso_weekday(days) as i64 % 7 + 1,
-        Part::IsoDayOfWeek => civil::iso_weekday(days) as i64,
-        Part::Hour => of_day / 3600,
-        Part::Minute => of_day / 60 % 60,
-        Part::Second => of_day % 60,
+        TimePart::DayOfWeek => civil::iso_weekday(days) as i64 % 7 + 1,
+        TimePart::IsoDayOfWeek => civil::iso_weekday(days) as i64,
+        TimePart::Hour => of_day / 3600,
+        TimePart::Minute => of_day / 60 % 60,
+        TimePart::Second => of_day % 60,
         // The fraction of the second.
-        Part::Millisecond => i64::from(nanos) / 1_000_000,
-        Part::Microsecond => i64::from(nanos) / 1000,
-        Part::Nanosecond => i64::from(nanos),
-        Part::Epoch => seconds,
-        Part::Digits(digits) => i64::from(nanos) / 10i64.pow(9 - u32::from(digits)),
+        TimePart::Millisecond => i64::from(nanos) / 1_000_000,
+        TimePart::Microsecond => i64::from(nanos) / 1000,
+        TimePart::Nanosecond => i64::from(nanos),
+        TimePart::Epoch => seconds,
+        TimePart::Digits(digits) => i64::from(nanos) / 10i64.pow(9 - u32::from(digits)),
     }
 }
 
 /// Extracts a signed part of an interval. Hours exclude whole days.
-fn of_interval(part: Part, interval: IntervalMonthDayNano) -> Option<i64> {
+fn of_interval(part: TimePart, interval: IntervalMonthDayNano) -> Option<i64> {
     let months = i64::from(interval.months);
     let millis = i64::from(interval.days) * MILLIS_PER_DAY + interval.nanoseconds / 1_000_000;
     Some(match part {
-        Part::Year => months / 12,
-        Part::Quarter => months % 12 / 3 + 1,
-        Part::Month => months % 12,
-        Part::Day => millis / MILLIS_PER_DAY,
-        Part::Hour => millis / 3_600_000 % 24,
-        Part::Minute => millis / 60_000 % 60,
-        Part::Second => millis / 1000 % 60,
-        Part::Millisecond => millis % 1000,
+        TimePart::Year => months / 12,
+        TimePart::Quarter => months % 12 / 3 + 1,
+        TimePart::Month => months % 12,
+        TimePart::Day => millis / MILLIS_PER_DAY,
+        TimePart::Hour => millis / 3_600_000 % 24,
+        TimePart::Minute => millis / 60_000 % 60,
+        TimePart::Second => millis / 1000 % 60,
+        TimePart::Millisecond => millis % 1000,
         _ => return None,
     })
 }
 
 /// Rounds `ticks` down to the start of the unit. `None` if the part is not a period of time, or on overflow. Weeks
 /// begin on Sunday.
-fn floor(part: Part, ticks: i64, per_second: i64) -> Option<i64> {
+fn floor(part: TimePart, ticks: i64, per_second: i64) -> Option<i64> {
     let per_day = per_second * civil::SECONDS_PER_DAY;
     let days = ticks.div_euclid(per_day);
     let civil = || civil::civil_from_days(days);
@@ -435,27 +435,27 @@ fn floor(part: Part, ticks: i64, per_second: i64) -> Option<i64> {
     let day = |days: i64| days.checked_mul(per_day);
     let step = |ticks_per_step: i64| ticks.div_euclid(ticks_per_step.max(1)).checked_mul(ticks_per_step.max(1));
     match part {
-        Part::Millennium => day(civil::days_from_civil((year() - 1).div_euclid(1000) * 1000 + 1, 1, 1)),
-        Part::Century => day(civil::days_from_civil((year() - 1).div_euclid(100) * 100 + 1, 1, 1)),
-        Part::Decade => day(civil::days_from_civil(year().div_euclid(10) * 10, 1, 1)),
-        Part::Year => day(civil::days_from_civil(year(), 1, 1)),
-        Part::Quarter => day(civil::days_from_civil(year(), (civil().1 - 1) / 3 * 3 + 1, 1)),
-        Part::Month => day(civil::days_from_civil(year(), civil().1, 1)),
-        Part::Week => day(days - (days + 4).rem_euclid(7)),
-        Part::Day => day(days),
-        Part::Hour => step(3600 * per_second),
-        Part::Minute => step(60 * per_second),
-        Part::Second => step(per_second),
-        Part::Millisecond => step(per_second / 1000),
-        Part::Microsecond => step(per_second / 1_000_000),
-        Part::Nanosecond => Some(ticks),
-        Part::Digits(digits) => step(per_second / 10i64.pow(digits.into())),
-        Part::IsoYear | Part::DayOfYear | Part::DayOfWeek | Part::IsoDayOfWeek | Part::Epoch => None,
+        TimePart::Millennium => day(civil::days_from_civil((year() - 1).div_euclid(1000) * 1000 + 1, 1, 1)),
+        TimePart::Century => day(civil::days_from_civil((year() - 1).div_euclid(100) * 100 + 1, 1, 1)),
+        TimePart::Decade => day(civil::days_from_civil(year().div_euclid(10) * 10, 1, 1)),
+        TimePart::Year => day(civil::days_from_civil(year(), 1, 1)),
+        TimePart::Quarter => day(civil::days_from_civil(year(), (civil().1 - 1) / 3 * 3 + 1, 1)),
+        TimePart::Month => day(civil::days_from_civil(year(), civil().1, 1)),
+        TimePart::Week => day(days - (days + 4).rem_euclid(7)),
+        TimePart::Day => day(days),
+        TimePart::Hour => step(3600 * per_second),
+        TimePart::Minute => step(60 * per_second),
+        TimePart::Second => step(per_second),
+        TimePart::Millisecond => step(per_second / 1000),
+        TimePart::Microsecond => step(per_second / 1_000_000),
+        TimePart::Nanosecond => Some(ticks),
+        TimePart::Digits(digits) => step(per_second / 10i64.pow(digits.into())),
+        TimePart::IsoYear | TimePart::DayOfYear | TimePart::DayOfWeek | TimePart::IsoDayOfWeek | TimePart::Epoch => None,
     }
 }
 
 /// Rounds `ticks` up to the start of a unit.
-fn ceil(part: Part, ticks: i64, per_second: i64) -> Option<i64> {
+fn ceil(part: TimePart, ticks: i64, per_second: i64) -> Option<i64> {
     let start = floor(part, ticks, per_second)?;
     if start == ticks {
         return Some(ticks);
@@ -463,42 +463,42 @@ fn ceil(part: Part, ticks: i64, per_second: i64) -> Option<i64> {
     let per_day = per_second * civil::SECONDS_PER_DAY;
     let months = |n: i64| civil::add_months(start.div_euclid(per_day), n)?.checked_mul(per_day);
     match part {
-        Part::Millennium => months(12_000),
-        Part::Century => months(1200),
-        Part::Decade => months(120),
-        Part::Year => months(12),
-        Part::Quarter => months(3),
-        Part::Month => months(1),
-        Part::Week => start.checked_add(7 * per_day),
-        Part::Day => start.checked_add(per_day),
-        Part::Hour => start.checked_add(3600 * per_second),
-        Part::Minute => start.checked_add(60 * per_second),
-        Part::Second => start.checked_add(per_second),
-        Part::Millisecond => start.checked_add((per_second / 1000).max(1)),
-        Part::Digits(digits) => start.checked_add((per_second / 10i64.pow(digits.into())).max(1)),
+        TimePart::Millennium => months(12_000),
+        TimePart::Century => months(1200),
+        TimePart::Decade => months(120),
+        TimePart::Year => months(12),
+        TimePart::Quarter => months(3),
+        TimePart::Month => months(1),
+        TimePart::Week => start.checked_add(7 * per_day),
+        TimePart::Day => start.checked_add(per_day),
+        TimePart::Hour => start.checked_add(3600 * per_second),
+        TimePart::Minute => start.checked_add(60 * per_second),
+        TimePart::Second => start.checked_add(per_second),
+        TimePart::Millisecond => start.checked_add((per_second / 1000).max(1)),
+        TimePart::Digits(digits) => start.checked_add((per_second / 10i64.pow(digits.into())).max(1)),
         _ => start.checked_add((per_second / 1_000_000).max(1)),
     }
 }
 
 /// Whole units from `a` to `b`, cut towards zero.
-fn difference(part: Part, a: (i64, u32), b: (i64, u32)) -> Option<i128> {
+fn difference(part: TimePart, a: (i64, u32), b: (i64, u32)) -> Option<i128> {
     let nanos = |(seconds, nanos): (i64, u32)| seconds as i128 * NANOS_PER_SECOND as i128 + nanos as i128;
     let between = nanos(b) - nanos(a);
     let second = NANOS_PER_SECOND as i128;
     Some(match part {
-        Part::Nanosecond => between,
-        Part::Microsecond => between / 1000,
-        Part::Millisecond => between / 1_000_000,
-        Part::Second => between / second,
-        Part::Minute => between / (60 * second),
-        Part::Hour => between / (3600 * second),
-        Part::Day => between / (86_400 * second),
-        Part::Week => between / (7 * 86_400 * second),
-        Part::Month => months_between(a, b),
-        Part::Quarter => months_between(a, b) / 3,
-        Part::Year => months_between(a, b) / 12,
-        Part::Decade => months_between(a, b) / 120,
-        Part::Century => months_between(a, b) / 1200,
+        TimePart::Nanosecond => between,
+        TimePart::Microsecond => between / 1000,
+        TimePart::Millisecond => between / 1_000_000,
+        TimePart::Second => between / second,
+        TimePart::Minute => between / (60 * second),
+        TimePart::Hour => between / (3600 * second),
+        TimePart::Day => between / (86_400 * second),
+        TimePart::Week => between / (7 * 86_400 * second),
+        TimePart::Month => months_between(a, b),
+        TimePart::Quarter => months_between(a, b) / 3,
+        TimePart::Year => months_between(a, b) / 12,
+        TimePart::Decade => months_between(a, b) / 120,
+        TimePart::Century => months_between(a, b) / 1200,
         _ => return None,
     })
 }

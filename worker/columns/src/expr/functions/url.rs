@@ -1,7 +1,7 @@
 //! PARSE_URL extracts a part of a URL, as java.net.URL parses it; an invalid URL or a missing part gives NULL.
 //! URL_ENCODE and URL_DECODE use HTML form encoding, as java.net.URLEncoder does.
 
-use crate::expr::value::{Kernel, Value, build_texts, map_texts, write_some};
+use crate::expr::value::{Kernel, ColumnOrConstant, build_texts, map_texts, write_some};
 use ef_proto::function::Builtin;
 
 pub(super) fn kernel(function: Builtin) -> Result<Kernel, String> {
@@ -19,7 +19,7 @@ pub(super) fn kernel(function: Builtin) -> Result<Kernel, String> {
 fn parts() -> Kernel {
     Box::new(|args, rows| {
         let (urls, parts) = (args[0].texts(), args[1].texts());
-        let keys = args.get(2).map(Value::texts);
+        let keys = args.get(2).map(ColumnOrConstant::texts);
         build_texts(rows, |row, out| {
             let Some((url, part)) = urls.get(row).zip(parts.get(row)) else { return Ok(false) };
             let found = match &keys {

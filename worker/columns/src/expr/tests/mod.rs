@@ -10,7 +10,7 @@ mod standard;
 mod zones;
 
 use super::value::{concat, constant};
-use super::{CalcProgram, EvalContext, Program};
+use super::{CompiledCalc, EvalContext, CompiledExpr};
 use crate::error::Result;
 use arrow_array::{Array, ArrayRef, RecordBatch, RecordBatchOptions};
 use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue, UnaryOp};
@@ -84,7 +84,7 @@ fn batch(columns: Vec<(&DataType, ArrayRef)>) -> (Schema, RecordBatch) {
 }
 
 fn evaluate(expr: &Expr, schema: &Schema, batch: &RecordBatch) -> Result<ArrayRef> {
-    let result = Program::compile(expr, schema)?.evaluate(batch, &NOW)?;
+    let result = CompiledExpr::compile(expr, schema)?.evaluate(batch, &NOW)?;
     assert_eq!(result.len(), batch.num_rows(), "{expr}");
     assert_eq!(*result.data_type(), expr.ty.to_arrow(), "{expr}");
     Ok(result)
@@ -95,7 +95,7 @@ fn shown(array: &ArrayRef, ty: &DataType) -> Vec<String> {
     let text = Expr::column(0, ty.clone()).cast(DataType::String);
     let (schema, batch) = batch(vec![(ty, array.clone())]);
     let texts = evaluate(&text, &schema, &batch).expect("every type prints");
-    let texts = super::value::Value::Array(texts);
+    let texts = super::value::ColumnOrConstant::Array(texts);
     let texts = texts.texts();
     (0..array.len()).map(|row| texts.get(row).map_or("NULL".into(), str::to_string)).collect()
 }
@@ -177,7 +177,7 @@ fn calc_filters_then_projects_and_copies_nothing_when_all_pass() {
     let output = Schema::new(vec![Field::new("x", ty.clone(), true)]);
     let run = |filter: Expr| {
         let calc = ef_proto::plan::Calc { filter: Some(filter), project: vec![Expr::column(1, DataType::Int64)] };
-        CalcProgram::compile(&calc, &input, &output).unwrap().run(&batch, &NOW).unwrap()
+        CompiledCalc::compile(&calc, &input, &output).unwrap().run(&batch, &NOW).unwrap()
     };
     let col = || Expr::column(0, DataType::Int64);
     let some = run(binary(BinaryOp::GtEq, col(), int(2))).expect("a row passes");

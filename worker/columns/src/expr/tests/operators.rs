@@ -122,7 +122,7 @@ fn failing_expression_fails_only_if_a_row_reaches_it() {
     }
     let calc = ef_proto::plan::Calc { filter: Some(is("7")), project: vec![number()] };
     let output = Schema::new(vec![Field::new("n", DataType::Int64, true)]);
-    let passed = CalcProgram::compile(&calc, &schema, &output).unwrap().run(&rows, &NOW).unwrap().expect("one row");
+    let passed = CompiledCalc::compile(&calc, &schema, &output).unwrap().run(&rows, &NOW).unwrap().expect("one row");
     assert_eq!(shown(passed.column(0), &DataType::Int64), ["7"]);
 }
 

@@ -42,7 +42,7 @@ fn random_values_differ_by_row_batch_and_compiled_expression() {
     let (schema, rows) = batch(vec![(&DataType::Int64, column(&DataType::Int64, &vec![LiteralValue::Null; 1000]))]);
     let mut seen = BTreeSet::new();
     for _ in 0..2 {
-        let mut program = Program::compile(&named("uuid", vec![], &DataType::String), &schema).unwrap();
+        let mut program = CompiledExpr::compile(&named("uuid", vec![], &DataType::String), &schema).unwrap();
         for _ in 0..2 {
             seen.extend(shown(&program.evaluate(&rows, &NOW).unwrap(), &DataType::String));
         }
@@ -69,7 +69,7 @@ fn a_map_refuses_null_and_repeated_keys() {
 #[cfg(feature = "functions")]
 mod against_the_library {
     use super::*;
-    use crate::expr::node::Node;
+    use crate::expr::node::ExprNode;
     use DataType as T;
     use arrow_cast::display::{ArrayFormatter, FormatOptions};
     use rand::rngs::SmallRng;
@@ -137,7 +137,7 @@ mod against_the_library {
             }
             let ((schema, batch), expr) = (batch(columns), make(args));
             let ExprKind::Call { function, args } = &expr.kind else { panic!("{expr} is no call") };
-            let own = standard::compile(function, args, &expr.ty, &mut |_| Ok(Node::Now)).unwrap();
+            let own = standard::compile(function, args, &expr.ty, &mut |_| Ok(ExprNode::Now)).unwrap();
             assert!(own.is_some(), "{expr} has no kernel for {types:?}");
             let result = |expr: &Expr| evaluate(expr, &schema, &batch).map(|array| printed(&array));
             match (result(&expr), result(&of_library(&expr))) {
@@ -190,7 +190,7 @@ mod against_the_library {
         for from in [T::Float64, T::Float32, T::Int8, T::Int64, T::Decimal { precision: 9, scale: 3 }, T::Null] {
             let ty = if from == T::Float32 { T::Float32 } else { T::Float64 };
             for (name, function) in standard::FUNCTIONS {
-                if matches!(function, standard::Function::Float(..)) {
+                if matches!(function, standard::StandardFunction::Float(..)) {
                     simple(name, std::slice::from_ref(&from), ty.clone());
                 }
             }

@@ -50,7 +50,7 @@ fn the_first_and_the_last_ticks_of_every_unit_are_written_and_read_back() {
     for unit in [MILLI, TimestampUnit::Micro, TimestampUnit::Nano] {
         for ticks in [i64::MIN, i64::MIN + 1, -1, 0, 1, i64::MAX - 1, i64::MAX] {
             let mut text = Vec::new();
-            write_timestamp(&mut text, ticks, unit, b' ', Fraction::Full);
+            write_timestamp(&mut text, ticks, unit, b' ', FractionDigits::Full);
             let shown = String::from_utf8_lossy(&text).into_owned();
             assert_eq!(parse_timestamp(&text, unit), Some(ticks), "{shown}");
         }
@@ -63,7 +63,7 @@ fn every_written_timestamp_parses_back() {
     for _ in 0..20_000 {
         let ticks: i64 = rng.random_range(-62_135_596_800_000..253_402_300_799_999);
         for (unit, ticks) in [(MILLI, ticks), (TimestampUnit::Micro, ticks * 3), (TimestampUnit::Nano, ticks * 1_009)] {
-            for fraction in [Fraction::Full, Fraction::Short] {
+            for fraction in [FractionDigits::Full, FractionDigits::Short] {
                 for separator in [b' ', b'T'] {
                     let mut text = Vec::new();
                     write_timestamp(&mut text, ticks, unit, separator, fraction);
@@ -146,7 +146,7 @@ fn dates_and_times_parse_and_print() {
     assert_eq!(parse_time(b"07:05"), Some(25_500_000));
     assert_eq!(parse_time(b"7"), None);
     for (fraction, expected) in
-        [(Fraction::Full, "07:05:00.120"), (Fraction::Short, "07:05:00.12"), (Fraction::Digits(1), "07:05:00.1")]
+        [(FractionDigits::Full, "07:05:00.120"), (FractionDigits::Short, "07:05:00.12"), (FractionDigits::Digits(1), "07:05:00.1")]
     {
         let mut text = Vec::new();
         write_time(&mut text, 25_500_120, fraction);

@@ -3,7 +3,7 @@
 mod histories;
 
 use super::*;
-use crate::time::Change;
+use crate::time::WatermarkChange;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
@@ -16,9 +16,9 @@ fn hours(ms: i64) -> f64 {
 /// Simulated sites, and the task at the parent site.
 struct World {
     lanes: Lanes,
-    task: Merge,
+    task: WatermarkMerger,
     /// The watermark changes that the task has emitted downstream since they were last read.
-    told: Vec<Change>,
+    told: Vec<WatermarkChange>,
     now_ms: i64,
     max_hold_ms: Option<i64>,
     /// Sites that are not connected.
@@ -42,7 +42,7 @@ impl World {
         let lanes = Lanes::new(true, max_hold_ms.map(|most| most as u64), kept, &awaited, now_ms);
         let mut world = World {
             lanes,
-            task: Merge::default(),
+            task: WatermarkMerger::default(),
             told: vec![],
             now_ms,
             max_hold_ms,
@@ -61,7 +61,7 @@ impl World {
             let change = match polled {
                 Polled::Opened(lane) => {
                     self.task.open_at(lane, self.lanes.restored_watermark(lane).unwrap_or(i64::MIN));
-                    Change::None
+                    WatermarkChange::None
                 }
                 Polled::Watermark(lane, watermark) => self.task.advance(lane, watermark),
                 Polled::Quiet(lane) => self.task.idle(lane),
@@ -244,16 +244,16 @@ fn restarted_job_waits_for_the_same_sites() {
 /// Two inputs of a job, each with sites of its own, and the task that reads both, as for a UNION ALL.
 struct Union {
     inputs: [World; 2],
-    all: Merge,
+    all: WatermarkMerger,
 }
 
 impl Union {
     fn new(sites: [&[&str]; 2], max_hold_ms: Option<i64>) -> Union {
-        Union { inputs: sites.map(|sites| World::with(sites, max_hold_ms, None, 0)), all: Merge::new(2) }
+        Union { inputs: sites.map(|sites| World::with(sites, max_hold_ms, None, 0)), all: WatermarkMerger::new(2) }
     }
 
     fn restart(self) -> Union {
-        Union { inputs: self.inputs.map(World::restart), all: Merge::new(2) }
+        Union { inputs: self.inputs.map(World::restart), all: WatermarkMerger::new(2) }
     }
 
     fn reached(&mut self) -> Option<f64> {
@@ -261,9 +261,9 @@ impl Union {
             input.tell();
             for change in input.told.drain(..) {
                 match change {
-                    Change::None => {}
-                    Change::Advanced(watermark) => drop(self.all.advance(channel, watermark)),
-                    Change::Idle(reached) => {
+                    WatermarkChange::None => {}
+                    WatermarkChange::Advanced(watermark) => drop(self.all.advance(channel, watermark)),
+                    WatermarkChange::Idle(reached) => {
                         if let Some(watermark) = reached {
                             self.all.advance(channel, watermark);
                         }

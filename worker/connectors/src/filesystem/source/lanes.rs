@@ -4,7 +4,7 @@
 
 use super::FilesystemSource;
 use crate::Polled;
-use crate::error::{Context, Error, Result};
+use crate::error::{ErrorContext, Error, Result};
 use crate::filesystem::input::{Input, Lane};
 use crate::filesystem::listing::{self, Codec};
 use crate::filesystem::reader::Reader;

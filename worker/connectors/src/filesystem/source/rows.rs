@@ -1,7 +1,7 @@
 //! Decodes rows of one file at a time into the open batch.
 
 use super::FilesystemSource;
-use crate::error::{Context, Error, Result};
+use crate::error::{ErrorContext, Error, Result};
 use crate::filesystem::reader::{Filled, Reader};
 use crate::format::decode::{DecodeError, LINE_BYTES};
 use crate::format::{Resumed, Stop};

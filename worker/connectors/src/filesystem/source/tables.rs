@@ -6,7 +6,7 @@
 //! then decoded as the reader would decode it.
 
 use super::FilesystemSource;
-use crate::error::{Context, Result};
+use crate::error::{ErrorContext, Result};
 use crate::filesystem::listing;
 use crate::format::csv::Layout;
 use crate::format::{Decoder, Form, Resumed, decoder};

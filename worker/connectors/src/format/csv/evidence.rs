@@ -3,7 +3,7 @@
 use super::layout::{Examination, Layout, is_number};
 use super::number;
 use super::record::{Record, Split};
-use crate::time::forms;
+use crate::time::lenient;
 use ef_proto::connector::{DateOrder, DecimalMark};
 use ef_proto::schema::DataType;
 
@@ -38,7 +38,7 @@ impl Examination<'_> {
         let is_date = |ty: &DataType| matches!(ty, DataType::Date | DataType::Timestamp(_) | DataType::TimestampLtz(_));
         let (mut day, mut month) = (false, false);
         self.values(text, layout, whole, is_date, |text| {
-            let reads = |order| forms::parse(text.trim_ascii(), Some(order)).is_ok();
+            let reads = |order| lenient::parse(text.trim_ascii(), Some(order)).is_ok();
             match (reads(DateOrder::DayFirst), reads(DateOrder::MonthFirst)) {
                 (true, false) => day = true,
                 (false, true) => month = true,

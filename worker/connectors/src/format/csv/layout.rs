@@ -13,7 +13,7 @@ use super::number::{self, Respelled};
 use super::record::{Marks, Record, Split, without_line_end};
 use super::units::says_units;
 use crate::error::Result;
-use crate::time::forms;
+use crate::time::lenient;
 use ef_proto::connector::{CsvOptions, DateOrder, DecimalMark};
 use ef_proto::schema::{DataType, Field};
 use serde::{Deserialize, Serialize};
@@ -513,7 +513,7 @@ pub(super) fn reads(field: &Field, text: &[u8]) -> bool {
 fn is_open_time(ty: &DataType, text: &[u8]) -> bool {
     let text = text.trim_ascii();
     let number = text.iter().all(|b| b.is_ascii_digit() || *b == b'.');
-    let whole = |order| forms::parse(text, Some(order)).is_ok();
+    let whole = |order| lenient::parse(text, Some(order)).is_ok();
     Spelling::is_open(ty, text) && (number || whole(DateOrder::DayFirst) || whole(DateOrder::MonthFirst))
 }
 

@@ -4,7 +4,7 @@
 
 use super::view::{self, Values, View};
 use crate::error::{Error, Result};
-use crate::time::civil::{Fraction, write_date, write_time, write_timestamp};
+use crate::time::civil::{FractionDigits, write_date, write_time, write_timestamp};
 use arrow_array::RecordBatch;
 use ef_proto::connector::CsvOptions;
 use ef_proto::error::ErrorCode;
@@ -129,9 +129,9 @@ impl Encoder {
             Values::Decimal(v, scale) => view::write_decimal(out, v[row], *scale),
             Values::Bytes(v) => view::write_base64(out, v.value(row)),
             Values::Date(v) => write_date(out, v[row] as i64),
-            Values::Time(v) => write_time(out, v[row], Fraction::Short),
+            Values::Time(v) => write_time(out, v[row], FractionDigits::Short),
             Values::Timestamp(v, unit, instant) => {
-                write_timestamp(out, v[row], *unit, b' ', Fraction::Full);
+                write_timestamp(out, v[row], *unit, b' ', FractionDigits::Full);
                 if *instant {
                     out.push(b'Z');
                 }

@@ -5,7 +5,7 @@
 
 use super::view::{self, Values, View};
 use crate::error::{Error, Result};
-use crate::time::civil::{Fraction, write_date, write_time, write_timestamp};
+use crate::time::civil::{FractionDigits, write_date, write_time, write_timestamp};
 use arrow_array::RecordBatch;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int8Type;
@@ -147,10 +147,10 @@ impl Object {
             Values::String(v) => write_string(out, v.value(row)),
             Values::Bytes(v) => quoted(out, true, |out| view::write_base64(out, v.value(row))),
             Values::Date(v) => quoted(out, true, |out| write_date(out, v[row] as i64)),
-            Values::Time(v) => quoted(out, true, |out| write_time(out, v[row], Fraction::Short)),
+            Values::Time(v) => quoted(out, true, |out| write_time(out, v[row], FractionDigits::Short)),
             Values::Timestamp(v, unit, instant) => quoted(out, true, |out| {
                 let separator = if self.timestamps == TimestampFormat::Sql { b' ' } else { b'T' };
-                write_timestamp(out, v[row], *unit, separator, Fraction::Full);
+                write_timestamp(out, v[row], *unit, separator, FractionDigits::Full);
                 if *instant {
                     out.push(b'Z');
                 }

@@ -12,7 +12,7 @@ fn by(order: Option<DateOrder>, unit: Option<EpochUnit>) -> Spelling {
 fn shown(spelling: &Spelling, text: &str) -> Result<String, Doubt> {
     let mut out = Vec::new();
     let ticks = spelling.timestamp(text.as_bytes(), MILLI)?;
-    civil::write_timestamp(&mut out, ticks, MILLI, b' ', civil::Fraction::Short);
+    civil::write_timestamp(&mut out, ticks, MILLI, b' ', civil::FractionDigits::Short);
     Ok(String::from_utf8(out).expect("digits"))
 }
 

@@ -7,7 +7,7 @@
 
 use super::blob::SegmentState;
 use super::record::{Record, torn};
-use crate::error::{Context, Error, Result};
+use crate::error::{ErrorContext, Error, Result};
 use bytes::Bytes;
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom, Write};

@@ -6,7 +6,7 @@
 //! two jobs that start from one savepoint never collide.
 
 use super::batch::{Batch, Chunk, Mark};
-use crate::error::{Context, Error, Result};
+use crate::error::{ErrorContext, Error, Result};
 use bytes::Bytes;
 use ef_proto::ids::Epoch;
 use serde::{Deserialize, Serialize};

@@ -3,7 +3,7 @@
 
 use super::refusal::Refusal;
 use crate::Place;
-use crate::error::{ErrorCode, Context, Error, Result};
+use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::net::guard::Guard;
 use crate::net::mask::Masks;
 use crate::net::retry::Trouble;

@@ -7,7 +7,7 @@ use super::held::{BYTES_MAX, Held, unique};
 use super::row::Rows;
 use super::writer::Writer;
 use crate::delivery::{Outbox, start};
-use crate::error::{Context, Error, Result};
+use crate::error::{ErrorContext, Error, Result};
 use crate::net::retry::Policy;
 use crate::postgres::options::Settings;
 use crate::staged::{Content, Staged, StagedFile, Synced};

@@ -4,7 +4,7 @@
 use super::pages::{Page, Position, Reader};
 use super::session::Dialler;
 use crate::connector::Opening;
-use crate::error::{ErrorCode, Context, Error, Result};
+use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::format::decode::{Decoded, Stop};
 use crate::format::{Decoder, decoder};
 use crate::net::retry::chance;

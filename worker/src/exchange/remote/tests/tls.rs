@@ -30,15 +30,15 @@ fn rows_go_over_tls_also_while_certificates_are_replaced() {
     let (gates, _registration) = two.gates(&deployment(1), &[1, 2], 1, numbers(1).schema());
     let dial = |operator| two.dial(&deployment(1), task(operator), 0, two.receiver.local_addr(), encoder());
     let first = dial(1);
-    first.send(Frame::Data(numbers(100_000))).expect("open");
+    first.send(StreamElement::Data(numbers(100_000))).expect("open");
     assert_eq!(rows(&gates[0]), 100_000);
     own.replace(credentials(&authority, MemberRole::Worker, "w1")).expect("usable");
     let second = dial(2);
     for (remote, gate) in [(first, &gates[0]), (second, &gates[1])] {
-        remote.send(Frame::Data(numbers(7))).expect("open");
-        remote.send(Frame::End).expect("open");
+        remote.send(StreamElement::Data(numbers(7))).expect("open");
+        remote.send(StreamElement::End).expect("open");
         assert_eq!(rows(gate), 7);
-        assert!(matches!(next(gate), Received::Frame(0, Frame::End)));
+        assert!(matches!(next(gate), Received::Frame(0, StreamElement::End)));
     }
 }
 
@@ -54,7 +54,7 @@ fn worker_that_the_placement_does_not_name_is_refused_and_the_channel_stays_free
     two.sender = Exchange::start_with(loopback(), timing(), Some(own)).expect("a free port");
     drop(inside);
     let remote = two.remote();
-    remote.send(Frame::Data(numbers(3))).expect("open");
+    remote.send(StreamElement::Data(numbers(3))).expect("open");
     assert_eq!(rows(&gate), 3);
 }
 

@@ -33,7 +33,7 @@ fn state(plan: &plan::Match, rows: &[plain::Row], runs: &[(usize, &[u8])]) -> Ve
             for (number, variable) in variables.iter().enumerate() {
                 if of.is_none_or(|of| of == usize::from(*variable)) {
                     let row = rows_of.slice(start + number, 1);
-                    sum.update(&[0], row.columns(), None, number as u64, Selection::All(1)).expect("added");
+                    sum.update(&[0], row.columns(), None, number as u64, RowSelection::All(1)).expect("added");
                 }
             }
             let mut bytes = Vec::new();

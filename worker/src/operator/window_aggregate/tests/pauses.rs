@@ -1,4 +1,4 @@
-//! Tests windows while their input is idle ([`Pause`]).
+//! Tests windows while their input is idle ([`IdleEventTime`]).
 
 use super::*;
 
@@ -17,7 +17,7 @@ fn made(window: &WindowKind, feeds: bool) -> WindowAggregate {
     let count = aggregates(true).drain(..1).collect::<Vec<_>>();
     let plan = plan(window, &[0], AggregationPhase::Single, &count);
     let mut operator = WindowAggregate::new(&plan, &input(), &output(&[0], &count, &BOUNDS), 16, 0..16).unwrap();
-    operator.set_position(Pause::new(0, feeds));
+    operator.set_position(IdleEventTime::new(0, feeds));
     operator
 }
 

@@ -6,9 +6,9 @@
 //! order of their names.
 
 use super::document::{self, write_number, write_text};
-use crate::expr::cast::text::{Write, write_float, writer};
-use crate::expr::functions::Literals;
-use crate::expr::value::{Cells, Kernel, Value, build_texts, map_texts, write_joined};
+use crate::expr::cast::text::{WriteValueFn, write_float, writer};
+use crate::expr::functions::LiteralArguments;
+use crate::expr::value::{CellReader, Kernel, ColumnOrConstant, build_texts, map_texts, write_joined};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Float32Type, Float64Type};
 use arrow_array::{Array, ArrayRef, ListArray, StringArray};
@@ -17,12 +17,12 @@ use base64::prelude::BASE64_STANDARD;
 use ef_proto::function::Builtin;
 use ef_proto::schema::DataType;
 
-pub(super) fn kernel(function: Builtin, types: &[DataType], literals: &Literals) -> Result<Kernel, String> {
+pub(super) fn kernel(function: Builtin, types: &[DataType], literals: &LiteralArguments) -> Result<Kernel, String> {
     match function {
         Builtin::JsonObject => object(types, literals),
         Builtin::JsonArray => array(types, literals),
         Builtin::JsonString => {
-            let form = Form::of(&types[0])?;
+            let form = JsonValueWriter::of(&types[0])?;
             Ok(Box::new(move |args, rows| {
                 let (column, mut scratch) = (args[0].to_array(rows), Vec::new());
                 build_texts(rows, |row, out| {
@@ -98,29 +98,29 @@ fn merged<'a>(objects: impl Iterator<Item = &'a str>, out: &mut Vec<u8>) -> Resu
 }
 
 /// A value argument of JSON_OBJECT or JSON_ARRAY.
-enum Part {
+enum JsonArgument {
     /// A JSON string, which is embedded unchanged.
     Json,
-    Value(Form),
+    Value(JsonValueWriter),
 }
 
 /// Returns whether the mode is ABSENT, and how to write the arguments at these positions.
 fn parts(
     types: &[DataType],
-    literals: &Literals,
+    literals: &LiteralArguments,
     places: impl Iterator<Item = usize>,
-) -> Result<(bool, Vec<Part>), String> {
+) -> Result<(bool, Vec<JsonArgument>), String> {
     let mode = literals.text(0).ok_or("expected NULL or ABSENT as the first argument")?;
     let (mode, signs) = mode.split_once(' ').unwrap_or((mode, ""));
     let part = |(n, place): (usize, usize)| {
         let is_json = signs.as_bytes().get(n) == Some(&b'+') || literals.is_json_text(place);
-        if is_json { Ok(Part::Json) } else { Form::of(&types[place]).map(Part::Value) }
+        if is_json { Ok(JsonArgument::Json) } else { JsonValueWriter::of(&types[place]).map(JsonArgument::Value) }
     };
     Ok((mode == "ABSENT", places.enumerate().map(part).collect::<Result<_, String>>()?))
 }
 
 /// Writes a row's value. Returns false if it is NULL and is omitted.
-fn put(part: &Part, column: &ArrayRef, row: usize, absent: bool, scratch: &mut Vec<u8>, out: &mut Vec<u8>) -> bool {
+fn put(part: &JsonArgument, column: &ArrayRef, row: usize, absent: bool, scratch: &mut Vec<u8>, out: &mut Vec<u8>) -> bool {
     match part {
         _ if is_null(column, row) => {
             if !absent {
@@ -128,13 +128,13 @@ fn put(part: &Part, column: &ArrayRef, row: usize, absent: bool, scratch: &mut V
             }
             return !absent;
         }
-        Part::Json => out.extend_from_slice(column.as_string::<i32>().value(row).as_bytes()),
-        Part::Value(form) => form.write(column, row, scratch, out),
+        JsonArgument::Json => out.extend_from_slice(column.as_string::<i32>().value(row).as_bytes()),
+        JsonArgument::Value(form) => form.write(column, row, scratch, out),
     }
     true
 }
 
-fn array(types: &[DataType], literals: &Literals) -> Result<Kernel, String> {
+fn array(types: &[DataType], literals: &LiteralArguments) -> Result<Kernel, String> {
     let (absent, parts) = parts(types, literals, 1..types.len())?;
     Ok(Box::new(move |args, rows| {
         let columns: Vec<ArrayRef> = args[1..].iter().map(|arg| arg.to_array(rows)).collect();
@@ -160,7 +160,7 @@ fn close(out: &mut Vec<u8>, bracket: u8) {
     out.push(bracket);
 }
 
-fn object(types: &[DataType], literals: &Literals) -> Result<Kernel, String> {
+fn object(types: &[DataType], literals: &LiteralArguments) -> Result<Kernel, String> {
     let (absent, parts) = parts(types, literals, (2..types.len()).step_by(2))?;
     // If all keys are distinct literals, sort them once in advance.
     let keys: Option<Vec<&str>> = (0..parts.len()).map(|field| literals.text(2 * field + 1)).collect();
@@ -172,7 +172,7 @@ fn object(types: &[DataType], literals: &Literals) -> Result<Kernel, String> {
     });
     Ok(Box::new(move |args, rows| {
         let columns: Vec<ArrayRef> = args[1..].iter().skip(1).step_by(2).map(|arg| arg.to_array(rows)).collect();
-        let keys: Vec<Cells<&StringArray>> = args[1..].iter().step_by(2).map(Value::texts).collect();
+        let keys: Vec<CellReader<&StringArray>> = args[1..].iter().step_by(2).map(ColumnOrConstant::texts).collect();
         let mut scratch = Vec::new();
         build_texts(rows, |row, out| {
             out.push(b'{');
@@ -215,57 +215,57 @@ fn quoted(key: &str) -> Vec<u8> {
 }
 
 /// How the values of a type are written as JSON.
-enum Form {
+enum JsonValueWriter {
     Null,
     /// TRUE and FALSE.
     Flag,
     /// Integers.
-    Whole(DataType, Write),
+    Whole(DataType, WriteValueFn),
     Float32,
     Float64,
-    Decimal(DataType, Write),
+    Decimal(DataType, WriteValueFn),
     Text,
     Bytes,
     /// Dates and times of day.
-    Day(DataType, Write),
+    Day(DataType, WriteValueFn),
     Timestamp {
         ty: DataType,
-        write: Write,
+        write: WriteValueFn,
         is_instant: bool,
     },
     /// For each field: its quoted key with the colon, its position, and its writer.
-    Row(Vec<(Vec<u8>, usize, Form)>),
-    Array(Box<Form>),
-    Map(Box<Form>),
+    Row(Vec<(Vec<u8>, usize, JsonValueWriter)>),
+    Array(Box<JsonValueWriter>),
+    Map(Box<JsonValueWriter>),
 }
 
-impl Form {
-    fn of(ty: &DataType) -> Result<Form, String> {
+impl JsonValueWriter {
+    fn of(ty: &DataType) -> Result<JsonValueWriter, String> {
         let no_text = || format!("values of type {ty} cannot be written as JSON");
         let printed = || writer(ty).ok_or_else(no_text);
         Ok(match ty {
-            DataType::Null => Form::Null,
-            DataType::Boolean => Form::Flag,
-            DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::Int64 => Form::Whole(ty.clone(), printed()?),
-            DataType::Float32 => Form::Float32,
-            DataType::Float64 => Form::Float64,
-            DataType::Decimal { .. } => Form::Decimal(ty.clone(), printed()?),
-            DataType::String => Form::Text,
-            DataType::Bytes => Form::Bytes,
-            DataType::Date | DataType::Time => Form::Day(ty.clone(), printed()?),
+            DataType::Null => JsonValueWriter::Null,
+            DataType::Boolean => JsonValueWriter::Flag,
+            DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::Int64 => JsonValueWriter::Whole(ty.clone(), printed()?),
+            DataType::Float32 => JsonValueWriter::Float32,
+            DataType::Float64 => JsonValueWriter::Float64,
+            DataType::Decimal { .. } => JsonValueWriter::Decimal(ty.clone(), printed()?),
+            DataType::String => JsonValueWriter::Text,
+            DataType::Bytes => JsonValueWriter::Bytes,
+            DataType::Date | DataType::Time => JsonValueWriter::Day(ty.clone(), printed()?),
             DataType::Timestamp(_) | DataType::TimestampLtz(_) => {
                 let is_instant = matches!(ty, DataType::TimestampLtz(_));
-                Form::Timestamp { ty: ty.clone(), write: printed()?, is_instant }
+                JsonValueWriter::Timestamp { ty: ty.clone(), write: printed()?, is_instant }
             }
             DataType::Interval => return Err(no_text()),
             DataType::Row(fields) => {
                 let mut order: Vec<usize> = (0..fields.len()).collect();
                 order.sort_by(|a, b| document::compare(&fields[*a].name, &fields[*b].name));
-                let field = |at: usize| Ok((quoted(&fields[at].name), at, Form::of(&fields[at].ty)?));
-                Form::Row(order.into_iter().map(field).collect::<Result<_, String>>()?)
+                let field = |at: usize| Ok((quoted(&fields[at].name), at, JsonValueWriter::of(&fields[at].ty)?));
+                JsonValueWriter::Row(order.into_iter().map(field).collect::<Result<_, String>>()?)
             }
-            DataType::Array(item) => Form::Array(Box::new(Form::of(item)?)),
-            DataType::Map(key, value) if **key == DataType::String => Form::Map(Box::new(Form::of(value)?)),
+            DataType::Array(item) => JsonValueWriter::Array(Box::new(JsonValueWriter::of(item)?)),
+            DataType::Map(key, value) if **key == DataType::String => JsonValueWriter::Map(Box::new(JsonValueWriter::of(value)?)),
             DataType::Map(..) => return Err(no_text()),
         })
     }
@@ -277,27 +277,27 @@ impl Form {
         }
         scratch.clear();
         match self {
-            Form::Null => out.extend_from_slice(b"null"),
-            Form::Flag => out.extend_from_slice(if column.as_boolean().value(row) { b"true" } else { b"false" }),
-            Form::Whole(ty, write) => write(column, row, ty, out),
-            Form::Float32 => float(column.as_primitive::<Float32Type>().value(row).into(), scratch, out),
-            Form::Float64 => float(column.as_primitive::<Float64Type>().value(row), scratch, out),
-            Form::Decimal(ty, write) => {
+            JsonValueWriter::Null => out.extend_from_slice(b"null"),
+            JsonValueWriter::Flag => out.extend_from_slice(if column.as_boolean().value(row) { b"true" } else { b"false" }),
+            JsonValueWriter::Whole(ty, write) => write(column, row, ty, out),
+            JsonValueWriter::Float32 => float(column.as_primitive::<Float32Type>().value(row).into(), scratch, out),
+            JsonValueWriter::Float64 => float(column.as_primitive::<Float64Type>().value(row), scratch, out),
+            JsonValueWriter::Decimal(ty, write) => {
                 write(column, row, ty, scratch);
                 write_number(&String::from_utf8_lossy(scratch), out);
             }
-            Form::Text => write_text(column.as_string::<i32>().value(row), out),
-            Form::Bytes => {
+            JsonValueWriter::Text => write_text(column.as_string::<i32>().value(row), out),
+            JsonValueWriter::Bytes => {
                 out.push(b'"');
                 out.extend_from_slice(BASE64_STANDARD.encode(column.as_binary::<i32>().value(row)).as_bytes());
                 out.push(b'"');
             }
-            Form::Day(ty, write) => {
+            JsonValueWriter::Day(ty, write) => {
                 out.push(b'"');
                 write(column, row, ty, out);
                 out.push(b'"');
             }
-            Form::Timestamp { ty, write, is_instant } => {
+            JsonValueWriter::Timestamp { ty, write, is_instant } => {
                 write(column, row, ty, scratch);
                 let text = String::from_utf8_lossy(scratch).replacen(' ', "T", 1);
                 let text = if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { &text };
@@ -305,7 +305,7 @@ impl Form {
                 out.extend_from_slice(text.as_bytes());
                 out.extend_from_slice(if *is_instant { b"Z\"" } else { b"\"" });
             }
-            Form::Row(fields) => {
+            JsonValueWriter::Row(fields) => {
                 out.push(b'{');
                 for (key, at, form) in fields {
                     out.extend_from_slice(key);
@@ -314,7 +314,7 @@ impl Form {
                 }
                 close(out, b'}');
             }
-            Form::Array(item) => {
+            JsonValueWriter::Array(item) => {
                 let items = column.as_list::<i32>().value(row);
                 out.push(b'[');
                 for at in 0..items.len() {
@@ -323,7 +323,7 @@ impl Form {
                 }
                 close(out, b']');
             }
-            Form::Map(value) => {
+            JsonValueWriter::Map(value) => {
                 let entries = column.as_map().value(row);
                 let keys = entries.column(0).as_string::<i32>();
                 let mut order: Vec<usize> = (0..keys.len()).collect();

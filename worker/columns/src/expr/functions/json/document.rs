@@ -35,7 +35,7 @@ fn levels(text: &str) -> usize {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum JsonValueKind {
     Object,
     List,
     Text,
@@ -45,14 +45,14 @@ pub enum Kind {
     Null,
 }
 
-pub fn kind(value: &RawValue) -> Kind {
+pub fn kind(value: &RawValue) -> JsonValueKind {
     match value.get().as_bytes().first() {
-        Some(b'{') => Kind::Object,
-        Some(b'[') => Kind::List,
-        Some(b'"') => Kind::Text,
-        Some(b't' | b'f') => Kind::Flag,
-        Some(b'n') => Kind::Null,
-        _ => Kind::Number,
+        Some(b'{') => JsonValueKind::Object,
+        Some(b'[') => JsonValueKind::List,
+        Some(b'"') => JsonValueKind::Text,
+        Some(b't' | b'f') => JsonValueKind::Flag,
+        Some(b'n') => JsonValueKind::Null,
+        _ => JsonValueKind::Number,
     }
 }
 
@@ -118,7 +118,7 @@ impl<'de> Visitor<'de> for Field<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
         let mut found = None;
-        while let Some(is_it) = map.next_key_seed(Is(self.0))? {
+        while let Some(is_it) = map.next_key_seed(KeyEquals(self.0))? {
             match is_it {
                 true => found = Some(map.next_value()?),
                 false => drop(map.next_value::<IgnoredAny>()?),
@@ -129,9 +129,9 @@ impl<'de> Visitor<'de> for Field<'_> {
 }
 
 /// Compares a key with a name without allocating.
-struct Is<'k>(&'k str);
+struct KeyEquals<'k>(&'k str);
 
-impl<'de> DeserializeSeed<'de> for Is<'_> {
+impl<'de> DeserializeSeed<'de> for KeyEquals<'_> {
     type Value = bool;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<bool, D::Error> {
@@ -139,7 +139,7 @@ impl<'de> DeserializeSeed<'de> for Is<'_> {
     }
 }
 
-impl Visitor<'_> for Is<'_> {
+impl Visitor<'_> for KeyEquals<'_> {
     type Value = bool;
 
     fn expecting(&self, f: &mut fmt::Formatter) -> fmt::Result {
@@ -154,8 +154,8 @@ impl Visitor<'_> for Is<'_> {
 /// Writes a scalar as text: a string without quotes, a number as Java's BigDecimal writes it.
 pub fn write_single(value: &RawValue, out: &mut Vec<u8>) {
     match kind(value) {
-        Kind::Text => out.extend_from_slice(text(value).unwrap_or_default().as_bytes()),
-        Kind::Number => write_number(value.get(), out),
+        JsonValueKind::Text => out.extend_from_slice(text(value).unwrap_or_default().as_bytes()),
+        JsonValueKind::Number => write_number(value.get(), out),
         _ => out.extend_from_slice(value.get().as_bytes()),
     }
 }
@@ -177,12 +177,12 @@ pub fn compare(a: &str, b: &str) -> Ordering {
 
 fn put(value: &RawValue, sorted: bool, out: &mut Vec<u8>) {
     match kind(value) {
-        Kind::List => {
+        JsonValueKind::List => {
             out.push(b'[');
             write_joined(out, ",", items(value), |item, out| put(item, sorted, out));
             out.push(b']');
         }
-        Kind::Object => {
+        JsonValueKind::Object => {
             out.push(b'{');
             let mut fields = fields(value);
             if sorted {
@@ -195,9 +195,9 @@ fn put(value: &RawValue, sorted: bool, out: &mut Vec<u8>) {
             });
             out.push(b'}');
         }
-        Kind::Text => write_text(&text(value).unwrap_or_default(), out),
-        Kind::Number => write_number(value.get(), out),
-        Kind::Flag | Kind::Null => out.extend_from_slice(value.get().as_bytes()),
+        JsonValueKind::Text => write_text(&text(value).unwrap_or_default(), out),
+        JsonValueKind::Number => write_number(value.get(), out),
+        JsonValueKind::Flag | JsonValueKind::Null => out.extend_from_slice(value.get().as_bytes()),
     }
 }
 

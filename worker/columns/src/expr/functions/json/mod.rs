@@ -9,17 +9,17 @@ mod document;
 mod path;
 pub(super) mod variant;
 
-use super::{Literals, Prepared};
-use crate::expr::value::{Kernel, Value, build_texts, map_texts, write_joined, write_some};
+use super::{LiteralArguments, ParsedArgumentCache};
+use crate::expr::value::{Kernel, ColumnOrConstant, build_texts, map_texts, write_joined, write_some};
 use arrow_array::{ArrayRef, BooleanArray};
-use document::Kind;
+use document::JsonValueKind;
 use ef_proto::function::Builtin;
 use ef_proto::schema::DataType;
-use path::{Found, Path};
+use path::{PathMatch, JsonPath};
 use serde_json::value::RawValue;
 use std::sync::Arc;
 
-pub(super) fn kernel(function: Builtin, types: &[DataType], literals: &Literals) -> Result<Kernel, String> {
+pub(super) fn kernel(function: Builtin, types: &[DataType], literals: &LiteralArguments) -> Result<Kernel, String> {
     match function {
         Builtin::JsonValue => value(literals),
         Builtin::JsonQuery => query(literals),
@@ -40,29 +40,29 @@ enum Miss {
 }
 
 /// Looks up the single value at `path`, which must be of a kind that `fits` accepts.
-fn looked_up<'a>(text: &'a str, path: &Path, fits: fn(Kind) -> bool) -> Result<&'a RawValue, Miss> {
+fn looked_up<'a>(text: &'a str, path: &JsonPath, fits: fn(JsonValueKind) -> bool) -> Result<&'a RawValue, Miss> {
     let miss = || if path.is_lax { Miss::Empty } else { Miss::Wrong };
     let document = document::read(text).ok_or_else(miss)?;
     match path.find(document) {
-        Found::One(value) if fits(document::kind(value)) => Ok(value),
+        PathMatch::One(value) if fits(document::kind(value)) => Ok(value),
         _ => Err(miss()),
     }
 }
 
-fn is_single(kind: Kind) -> bool {
-    matches!(kind, Kind::Text | Kind::Number | Kind::Flag)
+fn is_single(kind: JsonValueKind) -> bool {
+    matches!(kind, JsonValueKind::Text | JsonValueKind::Number | JsonValueKind::Flag)
 }
 
 /// The keyword of a clause, which the planner passes as the argument at position `at`.
-fn word<'a>(args: &'a [Value], at: usize, row: usize, default: &'static str) -> &'a str {
+fn word<'a>(args: &'a [ColumnOrConstant], at: usize, row: usize, default: &'static str) -> &'a str {
     args.get(at).and_then(|words| words.texts().get(row)).unwrap_or(default)
 }
 
-fn value(literals: &Literals) -> Result<Kernel, String> {
-    let fixed = literals.text(1).map(Path::parse).transpose()?;
+fn value(literals: &LiteralArguments) -> Result<Kernel, String> {
+    let fixed = literals.text(1).map(JsonPath::parse).transpose()?;
     Ok(Box::new(move |args, rows| {
         let (texts, paths) = (args[0].texts(), args[1].texts());
-        let mut prepared = Prepared::new(fixed.as_ref(), Path::parse);
+        let mut prepared = ParsedArgumentCache::new(fixed.as_ref(), JsonPath::parse);
         build_texts(rows, |row, out| {
             let Some((text, path)) = texts.get(row).zip(paths.get(row)) else { return Ok(false) };
             let (clause, what) = match looked_up(text, prepared.of(path)?, is_single) {
@@ -82,38 +82,38 @@ fn value(literals: &Literals) -> Result<Kernel, String> {
     }))
 }
 
-fn query(literals: &Literals) -> Result<Kernel, String> {
-    let fixed = literals.text(1).map(Path::parse).transpose()?;
+fn query(literals: &LiteralArguments) -> Result<Kernel, String> {
+    let fixed = literals.text(1).map(JsonPath::parse).transpose()?;
     Ok(Box::new(move |args, rows| {
         let (texts, paths) = (args[0].texts(), args[1].texts());
-        let mut prepared = Prepared::new(fixed.as_ref(), Path::parse);
+        let mut prepared = ParsedArgumentCache::new(fixed.as_ref(), JsonPath::parse);
         build_texts(rows, |row, out| {
             let Some((text, path)) = texts.get(row).zip(paths.get(row)) else { return Ok(false) };
             let path_of_row = prepared.of(path)?;
             let document = document::read(text);
-            let found = document.map_or(Found::Nothing, |document| path_of_row.find(document));
+            let found = document.map_or(PathMatch::Nothing, |document| path_of_row.find(document));
             let (is_list, is_nested) = match &found {
-                Found::One(value) => {
+                PathMatch::One(value) => {
                     let kind = document::kind(value);
-                    (kind == Kind::List, matches!(kind, Kind::List | Kind::Object))
+                    (kind == JsonValueKind::List, matches!(kind, JsonValueKind::List | JsonValueKind::Object))
                 }
-                Found::Many(_) => (true, true),
-                Found::Nothing => (false, false),
+                PathMatch::Many(_) => (true, true),
+                PathMatch::Nothing => (false, false),
             };
-            let is_null = matches!(&found, Found::One(value) if document::kind(value) == Kind::Null);
+            let is_null = matches!(&found, PathMatch::One(value) if document::kind(value) == JsonValueKind::Null);
             let wraps = match word(args, 2, row, "WITHOUT") {
                 "UNCONDITIONAL" => true,
                 "CONDITIONAL" => !is_list,
                 _ => false,
             };
-            if !matches!(found, Found::Nothing) && !is_null && (wraps || is_nested) {
+            if !matches!(found, PathMatch::Nothing) && !is_null && (wraps || is_nested) {
                 if wraps {
                     out.push(b'[');
                 }
                 match found {
-                    Found::One(value) => document::write(value, out),
-                    Found::Many(values) => write_list(&values, out),
-                    Found::Nothing => {}
+                    PathMatch::One(value) => document::write(value, out),
+                    PathMatch::Many(values) => write_list(&values, out),
+                    PathMatch::Nothing => {}
                 }
                 if wraps {
                     out.push(b']');
@@ -143,11 +143,11 @@ fn write_list(values: &[&RawValue], out: &mut Vec<u8>) {
     out.push(b']');
 }
 
-fn exists(literals: &Literals) -> Result<Kernel, String> {
-    let fixed = literals.text(1).map(Path::parse).transpose()?;
+fn exists(literals: &LiteralArguments) -> Result<Kernel, String> {
+    let fixed = literals.text(1).map(JsonPath::parse).transpose()?;
     Ok(Box::new(move |args, rows| {
         let (texts, paths) = (args[0].texts(), args[1].texts());
-        let mut prepared = Prepared::new(fixed.as_ref(), Path::parse);
+        let mut prepared = ParsedArgumentCache::new(fixed.as_ref(), JsonPath::parse);
         let mut out = BooleanArray::builder(rows);
         for row in 0..rows {
             let Some((text, path)) = texts.get(row).zip(paths.get(row)) else {
@@ -155,13 +155,13 @@ fn exists(literals: &Literals) -> Result<Kernel, String> {
                 continue;
             };
             let path_of_row = prepared.of(path)?;
-            let found = document::read(text).map_or(Found::Nothing, |document| path_of_row.find(document));
+            let found = document::read(text).map_or(PathMatch::Nothing, |document| path_of_row.find(document));
             match found {
                 // Flink treats a JSON null as not existing.
-                Found::One(value) => out.append_value(document::kind(value) != Kind::Null),
-                Found::Many(_) => out.append_value(true),
-                Found::Nothing if path_of_row.is_lax => out.append_value(false),
-                Found::Nothing => match word(args, 2, row, "FALSE") {
+                PathMatch::One(value) => out.append_value(document::kind(value) != JsonValueKind::Null),
+                PathMatch::Many(_) => out.append_value(true),
+                PathMatch::Nothing if path_of_row.is_lax => out.append_value(false),
+                PathMatch::Nothing => match word(args, 2, row, "FALSE") {
                     "ERROR" => return Err(format!("there is nothing at '{path}' of {}", excerpt(text))),
                     "UNKNOWN" => out.append_null(),
                     word => out.append_value(word == "TRUE"),
@@ -172,14 +172,14 @@ fn exists(literals: &Literals) -> Result<Kernel, String> {
     }))
 }
 
-fn is_json(args: &[Value], rows: usize) -> Result<ArrayRef, String> {
+fn is_json(args: &[ColumnOrConstant], rows: usize) -> Result<ArrayRef, String> {
     let texts = args[0].texts();
     let is_json = |row| {
         let Some(value) = texts.get(row).and_then(document::read) else { return false };
         match (word(args, 1, row, "VALUE"), document::kind(value)) {
-            ("SCALAR", kind) => !matches!(kind, Kind::Object | Kind::List),
-            ("OBJECT", kind) => kind == Kind::Object,
-            ("ARRAY", kind) => kind == Kind::List,
+            ("SCALAR", kind) => !matches!(kind, JsonValueKind::Object | JsonValueKind::List),
+            ("OBJECT", kind) => kind == JsonValueKind::Object,
+            ("ARRAY", kind) => kind == JsonValueKind::List,
             _ => true,
         }
     };

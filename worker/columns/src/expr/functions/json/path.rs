@@ -1,7 +1,7 @@
 //! JSON paths as Flink accepts them: `$.key.other[0]['quoted key'][*]`, `$..key` and `$.list[?(@.n > 1)]`, optionally
 //! preceded by `lax` or `strict`.
 
-use super::document::{self, Kind};
+use super::document::{self, JsonValueKind};
 use serde_json::Value;
 use serde_json::value::RawValue;
 use std::cmp::Ordering;
@@ -10,7 +10,7 @@ use std::cmp::Ordering;
 const LEVELS_MAX: usize = 20;
 
 #[derive(Debug)]
-pub struct Path {
+pub struct JsonPath {
     /// In lax mode a missing value is empty rather than an error.
     pub is_lax: bool,
     steps: Vec<Step>,
@@ -26,14 +26,14 @@ enum Step {
     /// The value itself and all its descendants.
     Below,
     /// The items that pass this filter.
-    Where(Test),
+    Where(PathFilter),
 }
 
 #[derive(Debug)]
-enum Test {
-    All(Vec<Test>),
-    Any(Vec<Test>),
-    Not(Box<Test>),
+enum PathFilter {
+    All(Vec<PathFilter>),
+    Any(Vec<PathFilter>),
+    Not(Box<PathFilter>),
     /// The path matches a value.
     Exists(Vec<Step>),
     Compare(Vec<Step>, Comparison, Value),
@@ -43,15 +43,15 @@ type Comparison = fn(Option<Ordering>) -> bool;
 
 /// The result of evaluating a JSON path.
 #[derive(Debug)]
-pub enum Found<'a> {
+pub enum PathMatch<'a> {
     Nothing,
     One(&'a RawValue),
     /// The matches of a path that can match several values.
     Many(Vec<&'a RawValue>),
 }
 
-impl Path {
-    pub fn parse(path: &str) -> Result<Path, String> {
+impl JsonPath {
+    pub fn parse(path: &str) -> Result<JsonPath, String> {
         let wrong = || {
             format!(
                 "JSON path '{path}': expected `$`, then `.key`, `['key']`, `[index]`, `[*]`, `..key` or `[?(@.key > 1)]`"
@@ -66,28 +66,28 @@ impl Path {
         };
         let rest = text.strip_prefix('$').ok_or_else(wrong)?;
         match steps(rest, &['.', '['], LEVELS_MAX) {
-            Some((steps, "")) => Ok(Path { is_lax, steps }),
+            Some((steps, "")) => Ok(JsonPath { is_lax, steps }),
             _ => Err(wrong()),
         }
     }
 
-    pub fn find<'a>(&self, document: &'a RawValue) -> Found<'a> {
+    pub fn find<'a>(&self, document: &'a RawValue) -> PathMatch<'a> {
         find(&self.steps, document)
     }
 }
 
-fn find<'a>(steps: &[Step], document: &'a RawValue) -> Found<'a> {
+fn find<'a>(steps: &[Step], document: &'a RawValue) -> PathMatch<'a> {
     let is_single = |step: &&Step| matches!(step, Step::Key(_) | Step::Index(_));
     let (first, rest) = steps.split_at(steps.iter().take_while(is_single).count());
-    let Some(at) = first.iter().try_fold(document, |at, step| step.of(at)) else { return Found::Nothing };
+    let Some(at) = first.iter().try_fold(document, |at, step| step.of(at)) else { return PathMatch::Nothing };
     if rest.is_empty() {
-        return Found::One(at);
+        return PathMatch::One(at);
     }
     let mut found = vec![at];
     for step in rest {
         found = found.into_iter().flat_map(|at| step.all(at)).collect();
     }
-    Found::Many(found)
+    PathMatch::Many(found)
 }
 
 impl Step {
@@ -117,7 +117,7 @@ impl Step {
                 found
             }
             Step::Where(test) => match document::kind(at) {
-                Kind::List => document::items(at).into_iter().filter(|item| test.holds(item)).collect(),
+                JsonValueKind::List => document::items(at).into_iter().filter(|item| test.holds(item)).collect(),
                 _ => Some(at).filter(|at| test.holds(at)).into_iter().collect(),
             },
         }
@@ -126,25 +126,25 @@ impl Step {
 
 fn inside(at: &RawValue) -> Vec<&RawValue> {
     match document::kind(at) {
-        Kind::Object => document::fields(at).into_iter().map(|(_, value)| value).collect(),
-        Kind::List => document::items(at),
+        JsonValueKind::Object => document::fields(at).into_iter().map(|(_, value)| value).collect(),
+        JsonValueKind::List => document::items(at),
         _ => Vec::new(),
     }
 }
 
-impl Test {
+impl PathFilter {
     fn holds(&self, at: &RawValue) -> bool {
         match self {
-            Test::All(tests) => tests.iter().all(|test| test.holds(at)),
-            Test::Any(tests) => tests.iter().any(|test| test.holds(at)),
-            Test::Not(test) => !test.holds(at),
-            Test::Exists(steps) => match find(steps, at) {
-                Found::Nothing => false,
-                Found::One(_) => true,
-                Found::Many(found) => !found.is_empty(),
+            PathFilter::All(tests) => tests.iter().all(|test| test.holds(at)),
+            PathFilter::Any(tests) => tests.iter().any(|test| test.holds(at)),
+            PathFilter::Not(test) => !test.holds(at),
+            PathFilter::Exists(steps) => match find(steps, at) {
+                PathMatch::Nothing => false,
+                PathMatch::One(_) => true,
+                PathMatch::Many(found) => !found.is_empty(),
             },
-            Test::Compare(steps, passes, with) => match find(steps, at) {
-                Found::One(value) => {
+            PathFilter::Compare(steps, passes, with) => match find(steps, at) {
+                PathMatch::One(value) => {
                     serde_json::from_str(value.get()).is_ok_and(|value: Value| passes(compare(&value, with)))
                 }
                 _ => false,
@@ -238,16 +238,16 @@ fn quoted(text: &str) -> Option<(String, &str)> {
     None
 }
 
-fn any(text: &str, levels: usize) -> Option<(Test, &str)> {
-    joined(text, "||", Test::Any, |text| joined(text, "&&", Test::All, |text| one(text, levels)))
+fn any(text: &str, levels: usize) -> Option<(PathFilter, &str)> {
+    joined(text, "||", PathFilter::Any, |text| joined(text, "&&", PathFilter::All, |text| one(text, levels)))
 }
 
 fn joined<'t>(
     text: &'t str,
     by: &str,
-    join: fn(Vec<Test>) -> Test,
-    part: impl Fn(&'t str) -> Option<(Test, &'t str)>,
-) -> Option<(Test, &'t str)> {
+    join: fn(Vec<PathFilter>) -> PathFilter,
+    part: impl Fn(&'t str) -> Option<(PathFilter, &'t str)>,
+) -> Option<(PathFilter, &'t str)> {
     let (first, mut rest) = part(text)?;
     let mut tests = vec![first];
     while let Some(after) = rest.trim_start().strip_prefix(by) {
@@ -259,11 +259,11 @@ fn joined<'t>(
     Some((test, rest.trim_start()))
 }
 
-fn one(text: &str, levels: usize) -> Option<(Test, &str)> {
+fn one(text: &str, levels: usize) -> Option<(PathFilter, &str)> {
     let (text, levels) = (text.trim_start(), levels.checked_sub(1)?);
     if let Some(after) = text.strip_prefix('!') {
         let (test, after) = one(after, levels)?;
-        return Some((Test::Not(Box::new(test)), after));
+        return Some((PathFilter::Not(Box::new(test)), after));
     }
     if let Some(after) = text.strip_prefix('(') {
         let (test, after) = any(after, levels)?;
@@ -273,7 +273,7 @@ fn one(text: &str, levels: usize) -> Option<(Test, &str)> {
     let (steps, rest) = steps(text.strip_prefix('@')?, &ends, levels)?;
     let rest = rest.trim_start();
     let comparison = COMPARISONS.iter().find_map(|(sign, passes)| Some((*passes, rest.strip_prefix(sign)?)));
-    let Some((passes, after)) = comparison else { return Some((Test::Exists(steps), rest)) };
+    let Some((passes, after)) = comparison else { return Some((PathFilter::Exists(steps), rest)) };
     let after = after.trim_start();
     let (with, rest) = match quoted(after) {
         Some((text, rest)) => (Value::String(text), rest),
@@ -282,7 +282,7 @@ fn one(text: &str, levels: usize) -> Option<(Test, &str)> {
             (serde_json::from_str(word).ok()?, rest)
         }
     };
-    Some((Test::Compare(steps, passes, with), rest))
+    Some((PathFilter::Compare(steps, passes, with), rest))
 }
 
 #[cfg(test)]
@@ -292,10 +292,10 @@ mod tests {
     fn found(path: &str) -> String {
         let text = r#"{"a":{"b c":[10,20,30],"n":null},"l":[{"n":1,"s":"x"},{"n":2},{"n":3,"s":"y"}]}"#;
         let document = document::read(text).expect("JSON");
-        match Path::parse(path).unwrap_or_else(|e| panic!("{e}")).find(document) {
-            Found::Nothing => "nothing".into(),
-            Found::One(value) => value.get().into(),
-            Found::Many(values) => format!("many {}", values.iter().map(|v| v.get()).collect::<Vec<_>>().join(" ")),
+        match JsonPath::parse(path).unwrap_or_else(|e| panic!("{e}")).find(document) {
+            PathMatch::Nothing => "nothing".into(),
+            PathMatch::One(value) => value.get().into(),
+            PathMatch::Many(values) => format!("many {}", values.iter().map(|v| v.get()).collect::<Vec<_>>().join(" ")),
         }
     }
 
@@ -326,7 +326,7 @@ mod tests {
     fn invalid_paths_are_refused() {
         let deep = format!("$[?({}@.a{})]", "(".repeat(100_000), ")".repeat(100_000));
         for path in ["", "a.b", "$a", "$.", "$[", "$[x]", "$['a]", "$[?(@.a >)]", "$[?(a)]", "$[?(@.a > 1]", &deep] {
-            let error = Path::parse(path).expect_err(path);
+            let error = JsonPath::parse(path).expect_err(path);
             assert!(error.contains("expected `$`, then"), "{error}");
         }
     }

@@ -3,9 +3,9 @@
 //! A VARIANT is stored as canonical JSON, so that equal values are equal strings: fields are sorted by name, decimals
 //! have no trailing zeros, and numbers with an exponent are doubles.
 
-use super::document::{self, Kind};
+use super::document::{self, JsonValueKind};
 use crate::expr::cast::text::write_float;
-use crate::expr::value::{Kernel, Longs, build_texts, write_some};
+use crate::expr::value::{Kernel, I64Reader, build_texts, write_some};
 use arrow_array::BooleanArray;
 use ef_proto::schema::DataType;
 use serde_json::value::RawValue;
@@ -40,7 +40,7 @@ pub(super) fn parse(lenient: bool) -> Kernel {
 
 fn write(value: &RawValue, allows_repeated: bool, out: &mut Vec<u8>) -> Result<(), String> {
     match document::kind(value) {
-        Kind::List => {
+        JsonValueKind::List => {
             out.push(b'[');
             for (at, item) in document::items(value).into_iter().enumerate() {
                 out.extend_from_slice(if at == 0 { b"" } else { b"," });
@@ -48,7 +48,7 @@ fn write(value: &RawValue, allows_repeated: bool, out: &mut Vec<u8>) -> Result<(
             }
             out.push(b']');
         }
-        Kind::Object => {
+        JsonValueKind::Object => {
             let mut fields = document::pairs(value);
             fields.sort_by(|(a, _), (b, _)| document::compare(a, b));
             out.push(b'{');
@@ -69,7 +69,7 @@ fn write(value: &RawValue, allows_repeated: bool, out: &mut Vec<u8>) -> Result<(
             }
             out.push(b'}');
         }
-        Kind::Number => number(value.get(), out),
+        JsonValueKind::Number => number(value.get(), out),
         _ => document::write(value, out),
     }
     Ok(())
@@ -93,16 +93,16 @@ pub(crate) fn element(key: &DataType) -> Kernel {
     Box::new(move |args, rows| {
         let texts = args[0].texts();
         let (names, places) =
-            (if key == DataType::String { Some(args[1].texts()) } else { None }, Longs::of(&args[1], &key));
+            (if key == DataType::String { Some(args[1].texts()) } else { None }, I64Reader::of(&args[1], &key));
         build_texts(rows, |row, out| {
             let Some(text) = texts.get(row) else { return Ok(false) };
             let value = document::read(text).ok_or_else(|| format!("{} is not JSON", super::excerpt(text)))?;
             let kind = document::kind(value);
             let found = match (&names, &places) {
-                (Some(names), _) if kind == Kind::Object => {
+                (Some(names), _) if kind == JsonValueKind::Object => {
                     names.get(row).and_then(|name| document::field(value, name))
                 }
-                (None, Some(places)) if kind == Kind::List => {
+                (None, Some(places)) if kind == JsonValueKind::List => {
                     let place = places.get(row).and_then(|place| usize::try_from(place).ok()?.checked_sub(1));
                     place.and_then(|place| document::items(value).get(place).copied())
                 }

@@ -1,6 +1,6 @@
 //! MD5 and SHA-2 of strings and bytes, and their hexadecimal form.
 
-use crate::expr::value::{Kernel, Value, build_texts};
+use crate::expr::value::{Kernel, ColumnOrConstant, build_texts};
 use arrow_array::builder::BinaryBuilder;
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, BinaryArray};
@@ -9,13 +9,13 @@ use sha2::Digest;
 use std::sync::Arc;
 
 /// A function that appends the digest or encoding of the bytes.
-pub(crate) type Hash = fn(&[u8], &mut Vec<u8>);
+pub(crate) type DigestFn = fn(&[u8], &mut Vec<u8>);
 
 pub(super) fn hash<D: Digest>(bytes: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(&D::digest(bytes));
 }
 
-pub(super) fn kernel(hash: Hash) -> Kernel {
+pub(super) fn kernel(hash: DigestFn) -> Kernel {
     Box::new(move |args, rows| {
         let (mut builder, mut digest) = (BinaryBuilder::new(), Vec::new());
         for bytes in &binary(&args[0], rows) {
@@ -39,7 +39,7 @@ pub(super) fn write_digits(bytes: &[u8], out: &mut Vec<u8>) {
     out.extend(bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]));
 }
 
-fn texts(write: Hash) -> Kernel {
+fn texts(write: DigestFn) -> Kernel {
     Box::new(move |args, rows| {
         let values = binary(&args[0], rows);
         build_texts(rows, |row, out| Ok(values.is_valid(row).then(|| write(values.value(row), out)).is_some()))
@@ -47,7 +47,7 @@ fn texts(write: Hash) -> Kernel {
 }
 
 /// Views a column of strings, bytes or untyped NULLs as bytes, without copying.
-fn binary(value: &Value, rows: usize) -> BinaryArray {
+fn binary(value: &ColumnOrConstant, rows: usize) -> BinaryArray {
     let array = value.array();
     match (array.as_string_opt::<i32>(), array.as_binary_opt::<i32>()) {
         (Some(texts), _) => texts.clone().into(),

@@ -34,12 +34,12 @@ pub(super) fn pi() -> Kernel {
 /// A random bit generator: the keyed hash of a counter. The standard library gets the key from the operating system,
 /// and varies it for each `RandomState`.
 #[derive(Default)]
-struct Chance {
+struct RandomBits {
     key: RandomState,
     drawn: AtomicU64,
 }
 
-impl Chance {
+impl RandomBits {
     fn bits(&self) -> u64 {
         self.key.hash_one(self.drawn.fetch_add(1, Ordering::Relaxed))
     }
@@ -47,7 +47,7 @@ impl Chance {
 
 /// RAND without a seed: a double in `[0, 1)`.
 pub(super) fn random() -> Kernel {
-    let chance = Chance::default();
+    let chance = RandomBits::default();
     Box::new(move |_, rows| {
         build::<Float64Type>(rows, &DataType::Float64, |_| Ok(Some((chance.bits() >> 11) as f64 / (1u64 << 53) as f64)))
     })
@@ -55,7 +55,7 @@ pub(super) fn random() -> Kernel {
 
 /// Version 4 of RFC 9562: all but the six bits of version and variant are random.
 pub(super) fn uuid() -> Kernel {
-    let chance = Chance::default();
+    let chance = RandomBits::default();
     Box::new(move |_, rows| {
         build_texts(rows, |_, out| {
             let mut bytes = (u128::from(chance.bits()) << 64 | u128::from(chance.bits())).to_be_bytes();

@@ -3,7 +3,7 @@
 //! the smallest disagreeing subtree, with the seed.
 
 mod data;
-mod grow;
+mod random_trees;
 mod rules;
 mod texts;
 mod translate;
@@ -23,7 +23,7 @@ use std::sync::Arc;
 type Subject<'a> = &'a dyn Fn(&Expr, &RecordBatch) -> Result<ArrayRef>;
 
 fn edgeflow(expr: &Expr, batch: &RecordBatch) -> Result<ArrayRef> {
-    Program::compile(expr, &data::schema())?.evaluate(batch, &EvalContext::default())
+    CompiledExpr::compile(expr, &data::schema())?.evaluate(batch, &EvalContext::default())
 }
 
 /// DataFusion's result: a column, or per-row results if at least one row fails.
@@ -33,7 +33,7 @@ enum Expected {
 }
 
 fn expected(expr: &Expr, batch: &RecordBatch) -> Expected {
-    let physical = translate::Translator { schema: batch.schema() }.expr(expr);
+    let physical = translate::DataFusionTranslator { schema: batch.schema() }.expr(expr);
     let evaluate = |batch: &RecordBatch| -> std::result::Result<ArrayRef, String> {
         let value = physical.evaluate(batch).map_err(|e| e.strip_backtrace())?;
         let array = value.into_array(batch.num_rows()).map_err(|e| e.strip_backtrace())?;
@@ -166,7 +166,7 @@ fn campaign(
         // Every fourth tree is a condition, because most operators return BOOLEAN.
         let ty = if tree % 4 == 0 { &DataType::Boolean } else { &types[(seed as usize + tree) % types.len()] };
         let depth = rng.random_range(1..=4);
-        let expr = grow::Grower { rng: &mut rng, schema: &schema }.expr(ty, depth);
+        let expr = random_trees::RandomTreeGenerator { rng: &mut rng, schema: &schema }.expr(ty, depth);
         let agreement = compare(subject, &expr, &batch)
             .map_err(|found| format!("seed {seed}, {rows} rows: {}", blame(subject, &expr, &batch, found)))?;
         tally.values += agreement.values;

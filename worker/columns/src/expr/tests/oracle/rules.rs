@@ -1,7 +1,7 @@
 //! Reference implementations of the rules that need their own code: simple, row by row, and independent of the
 //! evaluator's methods. The string rules are in `texts`.
 
-use super::translate::Physical;
+use super::translate::DataFusionExpr;
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Float32Type, Float64Type, TimestampMicrosecondType, TimestampMillisecondType};
 use arrow_array::{Array, ArrayRef, BooleanArray};
@@ -21,10 +21,10 @@ type Row<'a> = &'a [ScalarValue];
 
 /// A function of whole columns.
 fn columns(
-    args: Vec<Physical>,
+    args: Vec<DataFusionExpr>,
     to: &Arrow,
     f: impl Fn(Vec<ArrayRef>) -> Result<ArrayRef, DataFusionError> + Send + Sync + 'static,
-) -> Physical {
+) -> DataFusionExpr {
     let run = move |args: &[ColumnarValue]| {
         let scalar = args.iter().all(|a| matches!(a, ColumnarValue::Scalar(_)));
         let array = f(ColumnarValue::values_to_arrays(args)?)?;
@@ -41,10 +41,10 @@ fn columns(
 
 /// A row-wise function. NULL if any argument is NULL or the function returns `None`.
 pub(super) fn rows(
-    args: Vec<Physical>,
+    args: Vec<DataFusionExpr>,
     to: &Arrow,
     f: impl Fn(Row) -> Result<Option<ScalarValue>, String> + Send + Sync + 'static,
-) -> Physical {
+) -> DataFusionExpr {
     let ty = to.clone();
     columns(args, to, move |arrays| {
         if arrays[0].is_empty() {
@@ -78,7 +78,7 @@ pub(super) fn integer(value: &ScalarValue) -> i64 {
     }
 }
 
-pub fn canonical(input: Physical, ty: &Arrow) -> Physical {
+pub fn canonical(input: DataFusionExpr, ty: &Arrow) -> DataFusionExpr {
     columns(vec![input], ty, |args| {
         Ok(match args[0].data_type() {
             Arrow::Float32 => Arc::new(
@@ -96,14 +96,14 @@ pub fn canonical(input: Physical, ty: &Arrow) -> Physical {
 }
 
 /// True where no argument is NULL; all of them are evaluated.
-pub fn all_known(args: Vec<Physical>) -> Physical {
+pub fn all_known(args: Vec<DataFusionExpr>) -> DataFusionExpr {
     columns(args, &Arrow::Boolean, |args| {
         let known = |row| args.iter().all(|a| a.is_valid(row));
         Ok(Arc::new((0..args[0].len()).map(|row| Some(known(row))).collect::<BooleanArray>()))
     })
 }
 
-pub fn doubles(args: Vec<Physical>, f: impl Fn(&[f64]) -> f64 + Send + Sync + 'static) -> Physical {
+pub fn doubles(args: Vec<DataFusionExpr>, f: impl Fn(&[f64]) -> f64 + Send + Sync + 'static) -> DataFusionExpr {
     rows(args, &Arrow::Float64, move |row| {
         let values: Vec<f64> =
             row.iter().map(|v| if let ScalarValue::Float64(Some(v)) = v { *v } else { f64::NAN }).collect();
@@ -111,7 +111,7 @@ pub fn doubles(args: Vec<Physical>, f: impl Fn(&[f64]) -> f64 + Send + Sync + 's
     })
 }
 
-pub fn java_comparison(op: BinaryOp, left: Physical, right: Physical) -> Physical {
+pub fn java_comparison(op: BinaryOp, left: DataFusionExpr, right: DataFusionExpr) -> DataFusionExpr {
     let double = |value: &ScalarValue| match value {
         ScalarValue::Float32(Some(v)) => f64::from(*v),
         ScalarValue::Float64(Some(v)) => *v,
@@ -130,7 +130,7 @@ pub fn java_comparison(op: BinaryOp, left: Physical, right: Physical) -> Physica
     })
 }
 
-pub fn floor_ticks(input: Physical, by: i64, unit: TimestampUnit) -> Physical {
+pub fn floor_ticks(input: DataFusionExpr, by: i64, unit: TimestampUnit) -> DataFusionExpr {
     let to = DataType::Timestamp(unit).to_arrow();
     rows(vec![input], &to, move |row| {
         let ticks = Some(integer(&row[0]).div_euclid(by));
@@ -142,7 +142,7 @@ pub fn floor_ticks(input: Physical, by: i64, unit: TimestampUnit) -> Physical {
 }
 
 /// The start of the unit by chrono's calendar; weeks begin on Monday.
-pub fn trunc(input: Physical, unit: &str, micros: bool) -> Physical {
+pub fn trunc(input: DataFusionExpr, unit: &str, micros: bool) -> DataFusionExpr {
     let unit = unit.to_string();
     let scale = if micros { TimestampUnit::Micro } else { TimestampUnit::Milli };
     let to = DataType::Timestamp(scale).to_arrow();
@@ -188,7 +188,7 @@ fn interval(value: &ScalarValue) -> IntervalMonthDayNano {
 }
 
 /// Rule: a TIME wraps around at midnight; DataFusion has no such operator.
-pub fn time_of_day(time: Physical, by: Physical, minus: bool) -> Physical {
+pub fn time_of_day(time: DataFusionExpr, by: DataFusionExpr, minus: bool) -> DataFusionExpr {
     rows(vec![time, by], &Arrow::Time32(TimeUnit::Millisecond), move |row| {
         const DAY: i128 = 86_400_000_000_000;
         let by = interval(&row[1]).nanoseconds as i128;
@@ -198,7 +198,7 @@ pub fn time_of_day(time: Physical, by: Physical, minus: bool) -> Physical {
 }
 
 /// Rule: an interval times an integer, which DataFusion lacks.
-pub fn interval_times(interval_: Physical, factor: Physical) -> Physical {
+pub fn interval_times(interval_: DataFusionExpr, factor: DataFusionExpr) -> DataFusionExpr {
     rows(vec![interval_, factor], &DataType::Interval.to_arrow(), |row| {
         let (v, by) = (interval(&row[0]), integer(&row[1]));
         let narrow = |v: i64| i32::try_from(v as i128 * by as i128).map_err(|e| e.to_string());
@@ -209,7 +209,7 @@ pub fn interval_times(interval_: Physical, factor: Physical) -> Physical {
 }
 
 /// Rule: SUBSTRING's start 0 is 1, a negative one counts from the end, a negative length is NULL (Flink).
-pub fn substring(args: Vec<Physical>) -> Physical {
+pub fn substring(args: Vec<DataFusionExpr>) -> DataFusionExpr {
     rows(args, &Arrow::Utf8, |row| {
         let chars: Vec<char> = text(&row[0]).chars().collect();
         let start = match integer(&row[1]) {
@@ -225,7 +225,7 @@ pub fn substring(args: Vec<Physical>) -> Physical {
 }
 
 /// Rule: SPLIT_INDEX counts from 0 and is NULL where there is no such part (Flink).
-pub fn split_index(args: Vec<Physical>) -> Physical {
+pub fn split_index(args: Vec<DataFusionExpr>) -> DataFusionExpr {
     rows(args, &Arrow::Utf8, |row| {
         // Rule: an empty text has no parts (commons-lang).
         let parts = text(&row[0]).split(text(&row[1])).filter(|_| !text(&row[0]).is_empty());
@@ -236,7 +236,7 @@ pub fn split_index(args: Vec<Physical>) -> Physical {
 }
 
 /// Rule: TO_TIMESTAMP_LTZ cuts towards zero (Java's cast) and is NULL outside of the years 0000 to 9999 (Flink).
-pub fn epoch(args: Vec<Physical>) -> Physical {
+pub fn epoch(args: Vec<DataFusionExpr>) -> DataFusionExpr {
     rows(args, &Arrow::Int64, |row| {
         let factor = if integer(&row[1]) == 0 { 1000 } else { 1 };
         let millis: i128 = match &row[0] {

@@ -1,7 +1,7 @@
 //! Reference rules for strings: how values are formatted, which strings can be parsed, and pattern syntax.
 
 use super::rules::{integer, rows, text};
-use super::translate::Physical;
+use super::translate::DataFusionExpr;
 use arrow_schema::DataType as Arrow;
 use chrono::{DateTime, NaiveDate, NaiveTime, Timelike};
 use datafusion_common::ScalarValue;
@@ -10,12 +10,12 @@ use ef_proto::schema::{DataType, TimestampUnit};
 use regex::Regex;
 use std::sync::LazyLock;
 
-fn texts(input: Physical, f: impl Fn(&str) -> String + Send + Sync + 'static) -> Physical {
+fn texts(input: DataFusionExpr, f: impl Fn(&str) -> String + Send + Sync + 'static) -> DataFusionExpr {
     rows(vec![input], &Arrow::Utf8, move |row| Ok(Some(f(text(&row[0])).into())))
 }
 
 /// Rule: LIKE has no escape character but the one that the statement names (Flink); DataFusion's is the backslash.
-pub fn like_pattern(pattern: Physical, escape: Option<char>) -> Physical {
+pub fn like_pattern(pattern: DataFusionExpr, escape: Option<char>) -> DataFusionExpr {
     texts(pattern, move |pattern| {
         let mut out = String::new();
         let mut chars = pattern.chars();
@@ -31,7 +31,7 @@ pub fn like_pattern(pattern: Physical, escape: Option<char>) -> Physical {
 }
 
 /// Java's Double.toString from the digits that Rust prints.
-pub fn java_float(input: Physical, from: &Arrow) -> Physical {
+pub fn java_float(input: DataFusionExpr, from: &Arrow) -> DataFusionExpr {
     let single = *from == Arrow::Float32;
     rows(vec![input], &Arrow::Utf8, move |row| {
         let (value, scientific) = match row[0] {
@@ -58,7 +58,7 @@ pub fn java_float(input: Physical, from: &Arrow) -> Physical {
 }
 
 /// All digits of a float, without an exponent.
-pub fn plain_float(input: Physical) -> Physical {
+pub fn plain_float(input: DataFusionExpr) -> DataFusionExpr {
     rows(vec![input], &Arrow::Utf8, |row| {
         Ok(Some(ScalarValue::from(match row[0] {
             ScalarValue::Float32(Some(v)) => cut(format!("{v}")),
@@ -87,18 +87,18 @@ fn without_exponent(text: &str) -> String {
     cut(format!("{sign}{}.{}", digits[..point as usize].trim_start_matches('0'), &digits[point as usize..]))
 }
 
-pub fn float_of_text(input: Physical) -> Physical {
+pub fn float_of_text(input: DataFusionExpr) -> DataFusionExpr {
     rows(vec![input], &Arrow::Float64, |row| Ok(text(&row[0]).parse::<f64>().ok().map(ScalarValue::from)))
 }
 
-pub fn lossy_text(input: Physical) -> Physical {
+pub fn lossy_text(input: DataFusionExpr) -> DataFusionExpr {
     rows(vec![input], &Arrow::Utf8, |row| {
         let ScalarValue::Binary(Some(bytes)) = &row[0] else { unreachable!("bytes") };
         Ok(Some(ScalarValue::from(String::from_utf8_lossy(bytes).into_owned())))
     })
 }
 
-pub fn formatted(input: Physical, unit: TimestampUnit, format: &'static str) -> Physical {
+pub fn formatted(input: DataFusionExpr, unit: TimestampUnit, format: &'static str) -> DataFusionExpr {
     rows(vec![input], &Arrow::Utf8, move |row| {
         let ticks = integer(&row[0]);
         let moment = match unit {
@@ -111,7 +111,7 @@ pub fn formatted(input: Physical, unit: TimestampUnit, format: &'static str) -> 
     })
 }
 
-pub fn time_text(input: Physical) -> Physical {
+pub fn time_text(input: DataFusionExpr) -> DataFusionExpr {
     rows(vec![input], &Arrow::Utf8, |row| {
         let millis = integer(&row[0]);
         let clock = format!("{:02}:{:02}:{:02}", millis / 3_600_000, millis / 60_000 % 60, millis / 1000 % 60);
@@ -132,7 +132,7 @@ static MOMENT: LazyLock<Regex> = LazyLock::new(|| {
 
 /// Normalizes a string for DataFusion's parser, or makes it unparsable: trims it, truncates an integer's fraction, and
 /// accepts only these spellings of NaN and Infinity.
-pub fn readable(input: Physical, to: &DataType) -> Physical {
+pub fn readable(input: DataFusionExpr, to: &DataType) -> DataFusionExpr {
     let to = to.clone();
     texts(input, move |text| {
         let text = text.trim();
@@ -158,7 +158,7 @@ pub fn readable(input: Physical, to: &DataType) -> Physical {
 
 /// Converts a date, time or timestamp string to its ticks as digits, or to an unparsable string. Leading zeros are
 /// optional, and any year is accepted.
-pub fn ticks_of_text(input: Physical, to: &DataType) -> Physical {
+pub fn ticks_of_text(input: DataFusionExpr, to: &DataType) -> DataFusionExpr {
     let to = to.clone();
     texts(input, move |text| ticks(text.trim(), &to).map_or("unreadable".into(), |ticks| ticks.to_string()))
 }

@@ -15,7 +15,7 @@ use ef_proto::schema::{DataType, TimestampUnit};
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
 
-pub type Physical = Arc<dyn PhysicalExpr>;
+pub type DataFusionExpr = Arc<dyn PhysicalExpr>;
 
 static LIBRARY: LazyLock<HashMap<String, Arc<ScalarUDF>>> = LazyLock::new(|| {
     let nested = datafusion_functions_nested::all_default_nested_functions();
@@ -23,28 +23,28 @@ static LIBRARY: LazyLock<HashMap<String, Arc<ScalarUDF>>> = LazyLock::new(|| {
     all.map(|function| (function.name().to_string(), function)).collect()
 });
 
-pub fn literal(value: impl Into<ScalarValue>) -> Physical {
+pub fn literal(value: impl Into<ScalarValue>) -> DataFusionExpr {
     Arc::new(Literal::new(value.into()))
 }
 
-pub fn cast(input: Physical, ty: &Arrow) -> Physical {
+pub fn cast(input: DataFusionExpr, ty: &Arrow) -> DataFusionExpr {
     Arc::new(CastExpr::new(input, ty.clone(), None))
 }
 
-fn try_cast_to(input: Physical, ty: &Arrow) -> Physical {
+fn try_cast_to(input: DataFusionExpr, ty: &Arrow) -> DataFusionExpr {
     Arc::new(TryCastExpr::new(input, ty.clone()))
 }
 
-fn op(left: Physical, op: Operator, right: Physical) -> Physical {
+fn op(left: DataFusionExpr, op: Operator, right: DataFusionExpr) -> DataFusionExpr {
     Arc::new(BinaryExpr::new(left, op, right))
 }
 
-fn when(condition: Physical, then: Physical, otherwise: Option<Physical>) -> Physical {
+fn when(condition: DataFusionExpr, then: DataFusionExpr, otherwise: Option<DataFusionExpr>) -> DataFusionExpr {
     case(None, vec![(condition, then)], otherwise).expect("branches of one type")
 }
 
 /// Rule: negating the smallest integer wraps (Java); DataFusion wraps in columns and fails in literals.
-fn negative(input: Physical, ty: &DataType) -> Physical {
+fn negative(input: DataFusionExpr, ty: &DataType) -> DataFusionExpr {
     match ty {
         DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::Int64 => {
             op(cast(literal(0i64), &ty.to_arrow()), Operator::Minus, input)
@@ -84,14 +84,14 @@ const MILLIS: Arrow = Arrow::Timestamp(TimeUnit::Millisecond, None);
 const MICROS: Arrow = Arrow::Timestamp(TimeUnit::Microsecond, None);
 
 /// A CAST or a TRY_CAST.
-type Step = fn(Physical, &Arrow) -> Physical;
+type Step = fn(DataFusionExpr, &Arrow) -> DataFusionExpr;
 
-pub struct Translator {
+pub struct DataFusionTranslator {
     pub schema: SchemaRef,
 }
 
-impl Translator {
-    pub fn function(&self, name: &str, args: Vec<Physical>) -> Physical {
+impl DataFusionTranslator {
+    pub fn function(&self, name: &str, args: Vec<DataFusionExpr>) -> DataFusionExpr {
         let function = LIBRARY[name].clone();
         let given: Vec<_> = args.iter().map(|a| a.return_field(&self.schema).expect("a typed argument")).collect();
         let wanted = fields_with_udf(&given, function.as_ref()).expect("arguments that DataFusion can coerce");
@@ -108,7 +108,7 @@ impl Translator {
         Arc::new(ScalarFunctionExpr::try_new(function, args, &self.schema, config).expect("a call of the library"))
     }
 
-    pub fn expr(&self, expr: &Expr) -> Physical {
+    pub fn expr(&self, expr: &Expr) -> DataFusionExpr {
         let to = expr.ty.to_arrow();
         match &expr.kind {
             ExprKind::Column(index) => Arc::new(Column::new(self.schema.field(*index).name(), *index)),
@@ -164,7 +164,7 @@ impl Translator {
 
     /// Rule: for grouping and ordering, `-0.0 = 0.0`, and all NaNs are one value that is greater than all others.
     /// DataFusion uses IEEE's total order, which distinguishes the signs of zeros and NaNs.
-    fn canonical(&self, input: Physical, ty: &DataType) -> Physical {
+    fn canonical(&self, input: DataFusionExpr, ty: &DataType) -> DataFusionExpr {
         if matches!(ty, DataType::Float32 | DataType::Float64) {
             rules::canonical(input, &ty.to_arrow())
         } else {
@@ -174,11 +174,11 @@ impl Translator {
 
     /// Rule: decimals are computed exactly and the result fits its type. DataFusion computes 38 digits without
     /// checking the precision, so it is given 76 digits here.
-    fn widened(&self, input: Physical, scale: i8) -> Physical {
+    fn widened(&self, input: DataFusionExpr, scale: i8) -> DataFusionExpr {
         cast(input, &Arrow::Decimal256(76, scale))
     }
 
-    fn compare(&self, of: BinaryOp, left: Physical, lt: &DataType, right: Physical, rt: &DataType) -> Physical {
+    fn compare(&self, of: BinaryOp, left: DataFusionExpr, lt: &DataType, right: DataFusionExpr, rt: &DataType) -> DataFusionExpr {
         if let (DataType::Decimal { scale: a, .. }, DataType::Decimal { scale: b, .. }) = (lt, rt) {
             let scale = (*a).max(*b);
             return op(self.widened(left, scale), operator(of), self.widened(right, scale));
@@ -186,7 +186,7 @@ impl Translator {
         op(self.canonical(left, lt), operator(of), self.canonical(right, rt))
     }
 
-    fn binary(&self, of: BinaryOp, left: &Expr, right: &Expr, ty: &DataType) -> Physical {
+    fn binary(&self, of: BinaryOp, left: &Expr, right: &Expr, ty: &DataType) -> DataFusionExpr {
         let (l, r) = (self.expr(left), self.expr(right));
         let to = ty.to_arrow();
         match (of, &left.ty, &right.ty) {
@@ -214,7 +214,7 @@ impl Translator {
         }
     }
 
-    fn cast(&self, input: Physical, from: &DataType, to: &DataType, cast: Step) -> Physical {
+    fn cast(&self, input: DataFusionExpr, from: &DataType, to: &DataType, cast: Step) -> DataFusionExpr {
         use DataType as T;
         let arrow = to.to_arrow();
         match (from, to) {
@@ -266,9 +266,9 @@ impl Translator {
         }
     }
 
-    fn builtin(&self, builtin: Builtin, args: &[Expr], ty: &DataType) -> Physical {
+    fn builtin(&self, builtin: Builtin, args: &[Expr], ty: &DataType) -> DataFusionExpr {
         let to = ty.to_arrow();
-        let physical: Vec<Physical> = args.iter().map(|a| self.expr(a)).collect();
+        let physical: Vec<DataFusionExpr> = args.iter().map(|a| self.expr(a)).collect();
         let arg = |i: usize| physical[i].clone();
         let plain = |name: &str| self.function(name, physical.clone());
         match builtin {
@@ -362,7 +362,7 @@ impl Translator {
         }
     }
 
-    fn extract(&self, unit: &str, time: Physical, ty: &DataType) -> Physical {
+    fn extract(&self, unit: &str, time: DataFusionExpr, ty: &DataType) -> DataFusionExpr {
         let part = self.function("date_part", vec![literal(unit.to_lowercase()), time]);
         match unit {
             // Rule: epoch seconds are rounded down to an integer.
@@ -376,14 +376,14 @@ impl Translator {
         }
     }
 
-    fn floor(&self, unit: &str, time: Physical, ty: &DataType) -> Physical {
+    fn floor(&self, unit: &str, time: DataFusionExpr, ty: &DataType) -> DataFusionExpr {
         let arrow = ty.to_arrow();
         let time = match ty {
             DataType::Timestamp(TimestampUnit::Nano) => time,
             DataType::Timestamp(TimestampUnit::Micro) | DataType::TimestampLtz(TimestampUnit::Micro) => cast(time, &MICROS),
             _ => cast(time, &MILLIS),
         };
-        let trunc = |time: Physical| match ty {
+        let trunc = |time: DataFusionExpr| match ty {
             DataType::Timestamp(TimestampUnit::Nano) => self.function("date_trunc", vec![literal(unit.to_lowercase()), time]),
             // Rule: any year is supported; DataFusion uses nanoseconds, which cover only 1677 to 2262.
             DataType::Timestamp(TimestampUnit::Micro) | DataType::TimestampLtz(TimestampUnit::Micro) => rules::trunc(time, unit, true),

@@ -9,8 +9,8 @@ const DAY: Option<DateOrder> = Some(DateOrder::DayFirst);
 const MONTH: Option<DateOrder> = Some(DateOrder::MonthFirst);
 
 /// Parses a string and formats the result in UTC as SQL does; only the date or the time if that is all there is.
-fn read(text: &str, order: Option<DateOrder>) -> Result<String, Doubt> {
-    let Moment { days, clock, offset } = parse(text.as_bytes(), order)?;
+fn read(text: &str, order: Option<DateOrder>) -> Result<String, DateParseError> {
+    let ParsedDateTime { days, clock, offset } = parse(text.as_bytes(), order)?;
     let Some(days) = days else {
         let (second, nanos) = clock.expect("a time, if no day");
         return Ok(format!("{:02}:{:02}:{:02}.{nanos:09}", second / 3600, second / 60 % 60, second % 60));
@@ -39,7 +39,7 @@ fn date_is_parsed_in_every_format_or_rejected_as_ambiguous() {
         ("14-Mar-2026", None, day()),
         ("14 March 2026", None, day()),
         ("14. März 2026", None, day()),
-        ("14th of March 2026", None, Err(Doubt::Form)),
+        ("14th of March 2026", None, Err(DateParseError::Form)),
         ("March 14th, 2026", None, day()),
         ("Mar 14 2026", None, day()),
         ("Sat, 14 Mar 2026", None, day()),
@@ -47,31 +47,31 @@ fn date_is_parsed_in_every_format_or_rejected_as_ambiguous() {
         ("20260314", None, day()),
         ("02/02/2026", None, Ok("2026-02-02".into())),
         // Ambiguous, unless an order is configured.
-        ("01/02/2026", None, Err(Doubt::Order)),
-        ("1-2-2026", None, Err(Doubt::Order)),
+        ("01/02/2026", None, Err(DateParseError::Order)),
+        ("1-2-2026", None, Err(DateParseError::Order)),
         ("01/02/2026", DAY, ambiguous()),
         ("02/01/2026", MONTH, ambiguous()),
         ("01.02.2026", None, ambiguous()),
         ("02.01.2026", MONTH, ambiguous()),
         ("01/02/26", DAY, ambiguous()),
-        ("01/02/26", None, Err(Doubt::Order)),
-        ("26/03/14", None, Err(Doubt::Order)),
+        ("01/02/26", None, Err(DateParseError::Order)),
+        ("26/03/14", None, Err(DateParseError::Order)),
         ("14/03/69", DAY, Ok("1969-03-14".into())),
         // These contradict the configured order, or the order that dots imply.
-        ("14/03/2026", MONTH, Err(Doubt::Order)),
-        ("03.14.2026", None, Err(Doubt::Order)),
+        ("14/03/2026", MONTH, Err(DateParseError::Order)),
+        ("03.14.2026", None, Err(DateParseError::Order)),
         ("03.14.2026", MONTH, day()),
-        ("30/02/2026", None, Err(Doubt::Form)),
-        ("14/13/2026", None, Err(Doubt::Form)),
-        ("14/03.2026", None, Err(Doubt::Form)),
-        ("14/-3/2026", None, Err(Doubt::Form)),
-        ("14//3/2026", None, Err(Doubt::Form)),
-        ("2026-14-03", None, Err(Doubt::Form)),
-        ("Marsh 14 2026", None, Err(Doubt::Form)),
-        ("March 2026", None, Err(Doubt::Form)),
-        ("20261314", None, Err(Doubt::Form)),
-        ("14/03/2026x", None, Err(Doubt::Form)),
-        ("", None, Err(Doubt::Form)),
+        ("30/02/2026", None, Err(DateParseError::Form)),
+        ("14/13/2026", None, Err(DateParseError::Form)),
+        ("14/03.2026", None, Err(DateParseError::Form)),
+        ("14/-3/2026", None, Err(DateParseError::Form)),
+        ("14//3/2026", None, Err(DateParseError::Form)),
+        ("2026-14-03", None, Err(DateParseError::Form)),
+        ("Marsh 14 2026", None, Err(DateParseError::Form)),
+        ("March 2026", None, Err(DateParseError::Form)),
+        ("20261314", None, Err(DateParseError::Form)),
+        ("14/03/2026x", None, Err(DateParseError::Form)),
+        ("", None, Err(DateParseError::Form)),
     ] {
         assert_eq!(read(text, order), expected, "{text} {order:?}");
     }
@@ -127,7 +127,7 @@ fn time_after_a_date_is_parsed_in_every_format() {
         "Mar 14 07:00:00",
         "2026-03-14-07:00",
     ] {
-        assert_eq!(read(text, None), Err(Doubt::Form), "{text}");
+        assert_eq!(read(text, None), Err(DateParseError::Form), "{text}");
     }
 }
 
@@ -159,7 +159,7 @@ fn random_times_from_chrono_are_parsed_correctly_or_rejected() {
             }
             let text = whole.format(form).to_string();
             let found = read(&text, None);
-            assert!(found == Ok(whole.to_string()) || found == Err(Doubt::Order), "{text}: {found:?}");
+            assert!(found == Ok(whole.to_string()) || found == Err(DateParseError::Order), "{text}: {found:?}");
         }
     }
 }

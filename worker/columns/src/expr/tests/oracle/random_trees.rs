@@ -8,7 +8,7 @@ use ef_proto::schema::{DataType, Schema, TimestampUnit};
 use rand::Rng;
 use rand::rngs::SmallRng;
 
-pub struct Grower<'a> {
+pub struct RandomTreeGenerator<'a> {
     pub rng: &'a mut SmallRng,
     pub schema: &'a Schema,
 }
@@ -47,7 +47,7 @@ fn text(value: &str) -> Expr {
     Expr::literal(LiteralValue::String(value.into()), DataType::String)
 }
 
-impl Grower<'_> {
+impl RandomTreeGenerator<'_> {
     fn pick<T: Clone>(&mut self, items: &[T]) -> T {
         items[self.rng.random_range(0..items.len())].clone()
     }

@@ -14,17 +14,17 @@ const SILENCE_MS: i64 = 2_000;
 const LEVEL_MS: i64 = 1_000;
 
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Pause {
+pub struct IdleEventTime {
     levels: u32,
     feeds: bool,
     since_ms: Option<i64>,
 }
 
-impl Pause {
+impl IdleEventTime {
     /// `levels` is the number of stateful operators between the sources and this one. `feeds` is true if there are more
     /// downstream.
-    pub fn new(levels: u32, feeds: bool) -> Pause {
-        Pause { levels, feeds, since_ms: None }
+    pub fn new(levels: u32, feeds: bool) -> IdleEventTime {
+        IdleEventTime { levels, feeds, since_ms: None }
     }
 
     /// Whether stateful operators are downstream, which would count a result twice if it were emitted twice.
@@ -59,7 +59,7 @@ mod tests {
 
     #[test]
     fn event_time_advances_only_while_idle() {
-        let mut pause = Pause::new(0, false);
+        let mut pause = IdleEventTime::new(0, false);
         assert_eq!(pause.reached(100, 9_000), None);
         pause.begin(Some(5_000));
         for (now, expected) in [(4_000, None), (5_000, None), (6_999, None), (7_000, Some(2_100)), (9_000, Some(4_100))]
@@ -70,7 +70,7 @@ mod tests {
         assert_eq!(pause.reached(END_OF_TIME, 9_000), None);
         pause.end();
         assert!(!pause.is_on() && pause.reached(100, 9_000).is_none());
-        let mut second = Pause::new(1, false);
+        let mut second = IdleEventTime::new(1, false);
         second.begin(Some(5_000));
         assert_eq!((second.reached(100, 7_500), second.reached(100, 8_500)), (None, Some(2_600)));
     }

@@ -1,7 +1,7 @@
 //! Functions that cut, pad, repeat and search strings. Positions count characters from 1. Strings that a query can grow
 //! without any input are limited to 16 MiB.
 
-use crate::expr::value::{Kernel, Value, build, build_texts, longs, write_some};
+use crate::expr::value::{Kernel, ColumnOrConstant, build, build_texts, longs, write_some};
 use arrow_array::types::Int32Type;
 use ef_proto::function::Builtin;
 use ef_proto::schema::DataType;
@@ -116,7 +116,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
         }),
         Builtin::Elt => Box::new(move |args, rows| {
             let index = longs(&args[0], &types[0])?;
-            let texts: Vec<_> = args.iter().skip(1).map(Value::texts).collect();
+            let texts: Vec<_> = args.iter().skip(1).map(ColumnOrConstant::texts).collect();
             build_texts(rows, |row, out| {
                 let at = index.get(row).and_then(|i| usize::try_from(i).ok()?.checked_sub(1));
                 Ok(write_some(at.and_then(|at| texts.get(at)?.get(row)), out))

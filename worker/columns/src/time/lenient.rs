@@ -1,14 +1,14 @@
 //! Lenient parsing of dates and times as users, spreadsheets and logs write them: day or month first, month names,
 //! 12-hour clocks, a zone after a space. `civil` parses ISO formats faster; this is the fallback.
 //!
-//! A string that could mean two different days is rejected with a [`Doubt`], never guessed.
+//! A string that could mean two different days is rejected with a [`DateParseError`], never guessed.
 
 use super::civil::{self, checked_date};
 use ef_proto::connector::DateOrder;
 
 /// A parsed date, time of day, or both.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Moment {
+pub struct ParsedDateTime {
     /// Days since 1970-01-01.
     pub days: Option<i64>,
     /// Second of the day (86400 for 24:00) and nanoseconds.
@@ -19,7 +19,7 @@ pub struct Moment {
 
 /// Why a string cannot be parsed as a date or time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Doubt {
+pub enum DateParseError {
     /// The format is unknown, or the date does not exist.
     Form,
     /// The order of day and month is ambiguous, or contradicts the configured order.
@@ -61,37 +61,37 @@ const WEEKDAYS: [&str; 7] = ["monday", "tuesday", "wednesday", "thursday", "frid
 /// Two-digit years below this are in the 2000s, the others in the 1900s.
 const CENTURY_TURNS: i64 = 69;
 
-pub fn parse(text: &[u8], order: Option<DateOrder>) -> Result<Moment, Doubt> {
+pub fn parse(text: &[u8], order: Option<DateOrder>) -> Result<ParsedDateTime, DateParseError> {
     let mut scan = Scan { text, at: 0 };
     if let Some(clock) = scan.clock(false) {
         let offset = scan.zone();
         if scan.at == text.len() {
-            return Ok(Moment { days: None, clock: Some(clock), offset });
+            return Ok(ParsedDateTime { days: None, clock: Some(clock), offset });
         }
     }
     scan.at = 0;
     scan.weekday();
     let (year, month, day) = scan.date(order)?;
     scan.skip(b",");
-    let mut moment = Moment::default();
+    let mut moment = ParsedDateTime::default();
     if scan.at < text.len() {
         // After `20260314`, the time may follow without a separator.
         if !scan.skip(b" Tt:_") && !scan.peek().is_ascii_digit() {
-            return Err(Doubt::Form);
+            return Err(DateParseError::Form);
         }
-        moment.clock = Some(scan.clock(true).ok_or(Doubt::Form)?);
+        moment.clock = Some(scan.clock(true).ok_or(DateParseError::Form)?);
         moment.offset = scan.zone();
     }
     let year = match year {
         Some(year) => year,
         // `Sat Mar 14 07:00:00 2026`, as C and Unix write it.
-        None if scan.skip(b" ") => scan.year().ok_or(Doubt::Form)?,
-        None => return Err(Doubt::Form),
+        None if scan.skip(b" ") => scan.year().ok_or(DateParseError::Form)?,
+        None => return Err(DateParseError::Form),
     };
     if scan.at < text.len() {
-        return Err(Doubt::Form);
+        return Err(DateParseError::Form);
     }
-    moment.days = Some(checked_date(year, month, day).ok_or(Doubt::Form)?);
+    moment.days = Some(checked_date(year, month, day).ok_or(DateParseError::Form)?);
     Ok(moment)
 }
 
@@ -172,24 +172,24 @@ impl Scan<'_> {
     }
 
     /// Parses a date into year, month and day. The year is `None` if it follows the time.
-    fn date(&mut self, order: Option<DateOrder>) -> Result<(Option<i64>, u32, u32), Doubt> {
+    fn date(&mut self, order: Option<DateOrder>) -> Result<(Option<i64>, u32, u32), DateParseError> {
         const BETWEEN: &[u8] = b" .,-/";
         if let Some(month) = self.month() {
             self.skip(BETWEEN);
-            let day = self.short().ok_or(Doubt::Form)?;
+            let day = self.short().ok_or(DateParseError::Form)?;
             self.ordinal();
             let behind = self.at;
             self.skip(BETWEEN);
             let start = self.at;
             let year = self.year();
             if self.peek() != b':' || self.at - start > 2 {
-                return Ok((Some(year.ok_or(Doubt::Form)?), month, day));
+                return Ok((Some(year.ok_or(DateParseError::Form)?), month, day));
             }
             self.at = behind;
             return Ok((None, month, day));
         }
         let start = self.at;
-        let (first, digits) = self.number().ok_or(Doubt::Form)?;
+        let (first, digits) = self.number().ok_or(DateParseError::Form)?;
         if matches!(digits, 8 | 12 | 14) {
             // `20260314`, possibly followed by the time without a separator.
             self.at = start + 8;
@@ -199,7 +199,7 @@ impl Scan<'_> {
         self.ordinal();
         let (separator, between) = (self.peek(), self.at);
         if !self.skip(BETWEEN) {
-            return Err(Doubt::Form);
+            return Err(DateParseError::Form);
         }
         // `14. 3. 2026` has spaces after the dots.
         let plain = self.at == between + 1
@@ -207,24 +207,24 @@ impl Scan<'_> {
         if let Some(month) = self.month() {
             self.skip(BETWEEN);
             if digits == 4 {
-                return Ok((Some(first), month, self.short().ok_or(Doubt::Form)?));
+                return Ok((Some(first), month, self.short().ok_or(DateParseError::Form)?));
             }
-            return Ok((Some(self.year().ok_or(Doubt::Form)?), month, first as u32));
+            return Ok((Some(self.year().ok_or(DateParseError::Form)?), month, first as u32));
         }
-        let second = self.short().ok_or(Doubt::Form)?;
+        let second = self.short().ok_or(DateParseError::Form)?;
         if !plain || self.peek() != separator || !matches!(separator, b'/' | b'.' | b'-') {
-            return Err(Doubt::Form);
+            return Err(DateParseError::Form);
         }
         self.at += 1;
         if separator == b'.' {
             self.skip(b" ");
         }
         if digits == 4 {
-            return Ok((Some(first), second, self.short().ok_or(Doubt::Form)?));
+            return Ok((Some(first), second, self.short().ok_or(DateParseError::Form)?));
         }
-        let (last, last_digits) = self.number().ok_or(Doubt::Form)?;
+        let (last, last_digits) = self.number().ok_or(DateParseError::Form)?;
         if digits > 2 || !matches!(last_digits, 2 | 4) {
-            return Err(Doubt::Form);
+            return Err(DateParseError::Form);
         }
         let year = if last_digits == 2 { short_year(last) } else { last };
         let first = first as u32;
@@ -235,18 +235,18 @@ impl Scan<'_> {
             Some(order) => order == DateOrder::DayFirst,
             // Ambiguous: the first number could also be a two-digit year.
             None if last_digits == 2 && checked_date(short_year(first as i64), second, last as u32).is_some() => {
-                return Err(Doubt::Order);
+                return Err(DateParseError::Order);
             }
             None if days_first.is_some() && months_first.is_some() && days_first != months_first => {
-                return Err(Doubt::Order);
+                return Err(DateParseError::Order);
             }
             None => days_first.is_some(),
         };
         match if day_first { (days_first, months_first) } else { (months_first, days_first) } {
             (Some(_), _) if day_first => Ok((Some(year), second, first)),
             (Some(_), _) => Ok((Some(year), first, second)),
-            (None, Some(_)) => Err(Doubt::Order),
-            (None, None) => Err(Doubt::Form),
+            (None, Some(_)) => Err(DateParseError::Order),
+            (None, None) => Err(DateParseError::Form),
         }
     }
 

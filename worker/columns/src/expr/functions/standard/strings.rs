@@ -1,6 +1,6 @@
 //! String functions. A NULL argument gives NULL; positions count characters; case conversion follows Unicode, without a locale.
 
-use crate::expr::value::{Kernel, Value, build, build_texts};
+use crate::expr::value::{Kernel, ColumnOrConstant, build, build_texts};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int32Type;
 use arrow_array::{Array, BooleanArray, StringArray};
@@ -10,11 +10,11 @@ use memchr::memmem::Finder;
 use std::sync::Arc;
 
 /// A function that appends the result for one row's one to three string arguments.
-pub(crate) type Write = fn(&[&str], &mut Vec<u8>);
+pub(crate) type StringFn = fn(&[&str], &mut Vec<u8>);
 
-pub(super) fn kernel(write: Write) -> Kernel {
+pub(super) fn kernel(write: StringFn) -> Kernel {
     Box::new(move |args, rows| {
-        let columns: Vec<_> = args.iter().map(Value::texts).collect();
+        let columns: Vec<_> = args.iter().map(ColumnOrConstant::texts).collect();
         build_texts(rows, |row, out| {
             let mut texts = [""; 3];
             for (place, column) in texts.iter_mut().zip(&columns) {
@@ -28,7 +28,7 @@ pub(super) fn kernel(write: Write) -> Kernel {
 }
 
 /// UPPER and LOWER. An all-ASCII column is converted in one pass, because its strings keep their lengths.
-pub(super) fn cased(ascii: fn(&mut [u8]), write: Write) -> Kernel {
+pub(super) fn cased(ascii: fn(&mut [u8]), write: StringFn) -> Kernel {
     let by_rows = kernel(write);
     Box::new(move |args, rows| {
         let texts = args[0].array().as_string::<i32>();
