@@ -9,7 +9,7 @@ use ef_proto::plan::Source;
 use ef_proto::schema::Schema;
 use ef_worker::format::decode::HEAD_BYTES;
 use ef_worker::format::encode::encoder;
-use ef_worker::format::{Decoder, Head, Nulled, Resumed, Stop, decoder};
+use ef_worker::format::{RowDecoder, FileHead, NulledFieldErrors, DecodeStartPosition, DecodeStopReason, decoder};
 use ef_worker::frame::BATCH_ROWS;
 use std::hint::black_box;
 use std::sync::Arc;
@@ -18,20 +18,20 @@ use std::time::Duration;
 const ROWS: u64 = 100_000;
 
 /// Decodes all of `input`; panics at a bad row.
-fn decode(decoder: &mut dyn Decoder, input: &[u8]) -> usize {
-    let head = Head { bytes: &input[..input.len().min(HEAD_BYTES)], whole: input.len() <= HEAD_BYTES, last: true };
+fn decode(decoder: &mut dyn RowDecoder, input: &[u8]) -> usize {
+    let head = FileHead { bytes: &input[..input.len().min(HEAD_BYTES)], whole: input.len() <= HEAD_BYTES, last: true };
     let form =
         decoder.examine(head).expect("rows of the schema").expect("the format is detected at the end of the input");
-    decoder.begin(&Arc::new(form), Resumed::default());
+    decoder.begin(&Arc::new(form), DecodeStartPosition::default());
     let (mut at, mut rows) = (0, 0);
     loop {
         let decoded = decoder.decode(&input[at..], true);
         at += decoded.consumed;
         rows += black_box(decoder.take().expect("whole rows")).num_rows();
         match decoded.stop {
-            Stop::Full => {}
-            Stop::Input => return rows,
-            Stop::Bad(error) => panic!("{error}"),
+            DecodeStopReason::Full => {}
+            DecodeStopReason::Input => return rows,
+            DecodeStopReason::Bad(error) => panic!("{error}"),
         }
     }
 }
@@ -52,10 +52,10 @@ fn messages(format: &TableFormat, schema: &Schema, batches: &[RecordBatch]) -> (
 }
 
 /// Decodes messages one by one; panics at a bad one.
-fn decode_messages(decoder: &mut dyn Decoder, (bytes, ends): &(Vec<u8>, Vec<usize>)) -> usize {
+fn decode_messages(decoder: &mut dyn RowDecoder, (bytes, ends): &(Vec<u8>, Vec<usize>)) -> usize {
     let (mut start, mut rows) = (0, 0);
     for end in ends {
-        rows += decoder.decode_record(&bytes[start..*end], &mut Nulled::default()).expect("a whole message");
+        rows += decoder.decode_record(&bytes[start..*end], &mut NulledFieldErrors::default()).expect("a whole message");
         start = *end;
         if decoder.rows() >= BATCH_ROWS {
             black_box(decoder.take().expect("whole rows"));

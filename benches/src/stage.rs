@@ -9,7 +9,7 @@ use ef_proto::ids::{Incarnation, SubtaskId};
 use ef_proto::plan::{self, OperatorKind, EdgeOutput, Plan};
 use ef_proto::schema::Schema;
 use ef_worker::config::Backend;
-use ef_worker::connector::{self, Place, Polled};
+use ef_worker::connector::{self, SubtaskContext, PollResult};
 use ef_worker::error::Result;
 use ef_worker::expr::{CompiledCalc, EvalContext};
 use ef_worker::frame::END_OF_TIME;
@@ -131,8 +131,8 @@ pub fn read(source: &plan::Source, output: &Schema) -> Vec<RecordBatch> {
 }
 
 /// The context for the only subtask of a source or sink that stores nothing on disk.
-pub fn place() -> Place {
-    Place {
+pub fn place() -> SubtaskContext {
+    SubtaskContext {
         table: "t".into(),
         index: 0,
         parallelism: 1,
@@ -158,8 +158,8 @@ pub fn deliver(source: &plan::Source) -> Vec<RecordBatch> {
     let mut batches = Vec::new();
     loop {
         match source.poll(&[i64::MIN]).unwrap_or_else(|e| panic!("{e}")) {
-            Polled::Batch(polled) => batches.push(polled.batch),
-            Polled::End => return batches,
+            PollResult::Batch(polled) => batches.push(polled.batch),
+            PollResult::End => return batches,
             _ => {}
         }
     }

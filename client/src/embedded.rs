@@ -28,11 +28,11 @@ use ef_proto::rpc::WorkerHello;
 use ef_proto::wire::generated::control::JobRequest;
 use ef_worker::agent::{Connection, Coordinator, Home, Host, Logs, Seen};
 use ef_worker::clock::Clock;
-use ef_worker::config::{self, Bugs};
-use ef_worker::connector::Bridges;
+use ef_worker::config::{self, PlantedWorkerBugs};
+use ef_worker::connector::BridgeRegistry;
 pub use ef_worker::module::native;
 use ef_worker::resources;
-use ef_worker::secrets::Secrets;
+use ef_worker::secrets::SecretResolver;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -223,11 +223,11 @@ async fn run_async(
         task_clock: Arc::new(move || time.now_ms()),
         logs: Logs::new(clock.clone()),
         exchange: None,
-        bridges: Bridges::default(),
-        secrets: Secrets::given(secrets_dir),
+        bridges: BridgeRegistry::default(),
+        secrets: SecretResolver::given(secrets_dir),
         resumable: state_dir.is_some(),
         seen: Some(seen.clone()),
-        bugs: Bugs { commit_early, ..Bugs::default() },
+        bugs: PlantedWorkerBugs { commit_early, ..PlantedWorkerBugs::default() },
     };
     let (leave, left) = oneshot::channel::<()>();
     let working = tokio::spawn(async move {

@@ -1,8 +1,8 @@
 //! The worker's configuration, and validation of its command-line flags.
 
-use crate::room::Room;
-use crate::secrets::Secrets;
-pub use ef_connectors::bugs::{Bugs, KafkaBugs, Positions};
+use crate::disk_budget::DiskBudget;
+use crate::secrets::SecretResolver;
+pub use ef_connectors::bugs::{PlantedWorkerBugs, KafkaBugs, ReachedPositions};
 use ef_proto::connector::{MEMORY_ACCEPTED, parse_state_memory};
 use ef_proto::error::Error;
 pub use ef_proto::placement::{label, tier};
@@ -29,15 +29,15 @@ pub struct WorkerConfig {
     /// The site's name and labels, which table options may reference.
     pub site: String,
     pub labels: BTreeMap<String, String>,
-    pub secrets: Secrets,
+    pub secrets: SecretResolver,
     /// Directory for connector data that survives deployments and process restarts. None: nothing is persisted.
     pub durable_dir: Option<PathBuf>,
     /// The budget of the disk that holds the worker's directories.
-    pub room: Room,
+    pub room: DiskBudget,
     /// Whether checkpoints outlive this process, so that another process can resume its jobs.
     pub resumable: bool,
     /// Injected bugs, which the tests must detect.
-    pub bugs: Bugs,
+    pub bugs: PlantedWorkerBugs,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! Hidden flags with which tests plant bugs in a worker, to prove that their checks find them. Only a build with the cargo
 //! feature `failpoints` has these flags.
 
-use crate::config::{Bugs, KafkaBugs, Positions};
+use crate::config::{PlantedWorkerBugs, KafkaBugs, ReachedPositions};
 
 #[derive(Default)]
 #[cfg_attr(feature = "failpoints", derive(clap::Args))]
@@ -37,10 +37,10 @@ impl FaultFlags {
         self.test_version.as_deref().unwrap_or(env!("CARGO_PKG_VERSION")).into()
     }
 
-    pub fn bugs(&self) -> Bugs {
-        Bugs {
+    pub fn bugs(&self) -> PlantedWorkerBugs {
+        PlantedWorkerBugs {
             commit_early: self.test_commit_before_completion,
-            skip_replay: self.test_skip_replay.then(Positions::default),
+            skip_replay: self.test_skip_replay.then(ReachedPositions::default),
             switch_at_once: self.test_switch_at_once,
             kafka: KafkaBugs {
                 no_marker: self.test_kafka_no_marker,

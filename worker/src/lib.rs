@@ -20,4 +20,4 @@ mod testing;
 
 pub use ef_columns::{error, expr, frame, keys, module, time};
 pub use ef_connectors as connector;
-pub use ef_connectors::{codec, format, journal, lookup, metrics, resources, room, secrets};
+pub use ef_connectors::{codec, format, journal, lookup, metrics, resources, disk_budget, secrets};

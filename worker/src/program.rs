@@ -6,7 +6,7 @@ use crate::agent::{Coordinator, Given, Host, Logs, Ready, check_id, nonce};
 use crate::clock::Clock;
 use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::faults::FaultFlags;
-use crate::secrets::Secrets;
+use crate::secrets::SecretResolver;
 use crate::{config, resources};
 use clap::Parser;
 use ef_logs::LogFlags;
@@ -174,7 +174,7 @@ fn run(args: Args, clock: Arc<Clock>, logs: Logs) -> Result<usize> {
         let line = format!("ready worker={worker} data={}", identity.data_address);
         tracing::info!(worker = %worker, slots = identity.slots, memory_bytes, "connecting to {}", urls.join(", "));
         let bugs = args.faults.bugs();
-        let secrets = Secrets::given(args.secrets_dir);
+        let secrets = SecretResolver::given(args.secrets_dir);
         let time = clock.clone();
         let task_clock = Arc::new(move || time.now_ms());
         let bridges = match &coordinator {

@@ -1,7 +1,7 @@
 //! Test helpers shared by several modules.
 
 pub use members::{MockEnrolmentServer, authority, credentials};
-pub use shared::Nobody;
+pub use shared::ReservedPort;
 
 #[path = "../../proto/tls/src/testing.rs"]
 #[expect(dead_code, reason = "a worker's tests replace no root")]

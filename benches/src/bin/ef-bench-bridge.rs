@@ -16,8 +16,8 @@ use ef_proto::ids::Epoch;
 use ef_proto::plan::{OperatorKind, Plan};
 use ef_tests::proxy::{Direction, Line, Proxy};
 use ef_tests::servers::ports;
-use ef_worker::config::Bugs;
-use ef_worker::connector::{self, CommitPermit, Enforcer, Place, Polled, Published, SinkRestore};
+use ef_worker::config::PlantedWorkerBugs;
+use ef_worker::connector::{self, CommitPermit, SinkRequirements, SubtaskContext, PollResult, PublishProgress, SinkRestore};
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Lines};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -134,8 +134,8 @@ fn below(args: &Args, plan: &Path) -> Result<()> {
     let OperatorKind::Sink(spec) = stage.kind() else { bail!("no sink") };
     let pool = stage.rows();
     let durable = args.directory.as_ref().map(|directory| directory.join("site"));
-    let (place, restore) = (Place { durable, ..place() }, SinkRestore { blobs: &[], permit: None, files: Vec::new() });
-    let mut sink = connector::sink(spec, stage.input(), &place, restore, Enforcer::default(), &Bugs::default())?;
+    let (place, restore) = (SubtaskContext { durable, ..place() }, SinkRestore { blobs: &[], permit: None, files: Vec::new() });
+    let mut sink = connector::sink(spec, stage.input(), &place, restore, SinkRequirements::default(), &PlantedWorkerBugs::default())?;
     let (began, before) = (now(), usage());
     let (mut epoch, mut synced) = (Epoch(0), now());
     let mut checkpoint = |sink: &mut dyn connector::Sink| -> Result<()> {
@@ -157,7 +157,7 @@ fn below(args: &Args, plan: &Path) -> Result<()> {
     println!("{}", figures(args.rows, began, before.cpu_seconds, json!({ "bytes_per_row": bytes / args.rows }))?);
     sink.ended()?;
     checkpoint(sink.as_mut())?;
-    while sink.published()? != Published::All {
+    while sink.published()? != PublishProgress::All {
         sink.on_clock(began.elapsed().as_millis() as i64)?;
         std::thread::sleep(Duration::from_millis(20));
     }
@@ -185,7 +185,7 @@ fn above(args: &Args, plan: &Path) -> Result<()> {
     // Run until killed: the sender still has to learn that the last rows are checkpointed.
     loop {
         match source.poll(&[i64::MIN])? {
-            Polled::Batch(polled) => {
+            PollResult::Batch(polled) => {
                 if rows == 0 {
                     (began, before) = (now(), usage());
                 }
@@ -198,8 +198,8 @@ fn above(args: &Args, plan: &Path) -> Result<()> {
                     memory.push(rss_mb(std::process::id())?);
                 }
             }
-            Polled::Wait(ms) => std::thread::sleep(Duration::from_millis(ms)),
-            Polled::Closed(_) => {
+            PollResult::Wait(ms) => std::thread::sleep(Duration::from_millis(ms)),
+            PollResult::Closed(_) => {
                 ensure!(rows == args.rows, "received {rows} of {} rows", args.rows);
                 println!("{}", figures(rows, began, before.cpu_seconds, json!({ "rss_mb": memory }))?);
             }

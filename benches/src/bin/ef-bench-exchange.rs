@@ -12,7 +12,7 @@ use ef_tls::{CertificateAuthority, TlsCredentials, ReloadableCredentials, Member
 use ef_worker::clock::Clock;
 use ef_worker::config::CHANNEL_CREDIT_BYTES;
 use ef_worker::exchange::{
-    Channel, Compression, Dial, Encoder, Exchange, Gate, Inbound, Incoming, Partitioner, Received, SendError, Timing,
+    Channel, BatchCompression, Dial, IpcBatchEncoder, Exchange, Gate, Inbound, Incoming, Partitioner, Received, SendError, Timing,
     gate,
 };
 use ef_worker::frame::{BATCH_ROWS, StreamElement};
@@ -155,9 +155,9 @@ fn drain(gate: &Gate<()>, mut open: u32) -> Result<u64> {
 /// The sending process. `receiver` holds the receiver's credentials if the exchange uses TLS.
 fn send(args: &Args, exchange: &Exchange, receiver: Option<TlsCredentials>) -> Result<()> {
     let compression = match args.compression.as_str() {
-        "none" => Compression::None,
-        "lz4" => Compression::Lz4,
-        "zstd" => Compression::Zstd,
+        "none" => BatchCompression::None,
+        "lz4" => BatchCompression::Lz4,
+        "zstd" => BatchCompression::Zstd,
         other => bail!("unknown compression `{other}`: none, lz4 or zstd"),
     };
     let mut child = Command::new(std::env::current_exe()?)
@@ -186,7 +186,7 @@ fn send(args: &Args, exchange: &Exchange, receiver: Option<TlsCredentials>) -> R
         let sending: Vec<_> = (0..args.senders)
             .zip(&batches)
             .map(|(sender, batches)| {
-                let encoder = Encoder::new(batches[0].schema(), compression).map(|e| Arc::new(Mutex::new(e)));
+                let encoder = IpcBatchEncoder::new(batches[0].schema(), compression).map(|e| Arc::new(Mutex::new(e)));
                 let channels = encoder.map(|encoder| {
                     let dial = |index: u32| Dial {
                         deployment: deployment(),

@@ -12,7 +12,7 @@ use ef_benches::process::pin;
 use ef_benches::stage::{Stage, place};
 use ef_client::resources::usage;
 use ef_proto::ids::Epoch;
-use ef_worker::connector::{self, Place, Polled};
+use ef_worker::connector::{self, SubtaskContext, PollResult};
 use std::net::TcpListener;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -97,7 +97,7 @@ fn ingest(args: &Args, source: &str) -> Result<()> {
     let own = tempfile::tempdir()?;
     let directory = args.directory.clone().unwrap_or_else(|| own.path().join("durable"));
     let source: ef_proto::plan::Source = serde_json::from_str(source)?;
-    let place = Place { scratch: own.path().join("scratch"), durable: Some(directory), ..place() };
+    let place = SubtaskContext { scratch: own.path().join("scratch"), durable: Some(directory), ..place() };
     let since = Instant::now();
     let clock = Box::new(move || since.elapsed().as_millis() as i64);
     let mut reader = connector::source(&source, &place, &[], clock).map_err(|e| anyhow::anyhow!("{e}"))?;
@@ -107,14 +107,14 @@ fn ingest(args: &Args, source: &str) -> Result<()> {
     let mut checkpointed = Instant::now();
     while rows < args.messages {
         match reader.poll(&[]).map_err(|e| anyhow::anyhow!("{e}"))? {
-            Polled::Batch(batch) => {
+            PollResult::Batch(batch) => {
                 if started.is_none() {
                     (started, before) = (Some(Instant::now()), usage());
                 }
                 rows += batch.batch.num_rows() as u64;
             }
-            Polled::Wait(ms) => std::thread::sleep(Duration::from_millis(ms)),
-            Polled::End => bail!("the source has ended"),
+            PollResult::Wait(ms) => std::thread::sleep(Duration::from_millis(ms)),
+            PollResult::End => bail!("the source has ended"),
             _ => {}
         }
         if checkpointed.elapsed() > Duration::from_secs(1) {

@@ -23,8 +23,8 @@ use ef_proto::wire::generated::control::site_order::Body as Order;
 use ef_proto::wire::generated::control::site_report::Body as Report;
 use ef_proto::wire::generated::control::sites_client::SitesClient;
 use ef_proto::wire::generated::control::{ListJobsRequest, SiteHello, SiteJob, SiteReport, SiteState, SubmitRequest};
-use ef_worker::config::Bugs;
-use ef_worker::connector::{self, CommitPermit, Enforcer, Place, SinkRestore};
+use ef_worker::config::PlantedWorkerBugs;
+use ef_worker::connector::{self, CommitPermit, SinkRequirements, SubtaskContext, SinkRestore};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -245,9 +245,9 @@ fn send(sites: usize, rate: u64, heard: &Heard, address: &str, directory: &Path)
         let bridge = BridgeSinkOptions { site: name(number), address: address.into(), ..bridge.clone() };
         let OperatorKind::Sink(sink) = stage.kind().clone() else { unreachable!("seen above") };
         let sink = plan::Sink { connector: SinkConnector::Bridge(bridge), ..sink };
-        let place = Place { durable: Some(directory.join(number.to_string())), ..place() };
+        let place = SubtaskContext { durable: Some(directory.join(number.to_string())), ..place() };
         let restore = SinkRestore { blobs: &[], permit: None, files: Vec::new() };
-        sinks.push(connector::sink(&sink, stage.input(), &place, restore, Enforcer::default(), &Bugs::default())?);
+        sinks.push(connector::sink(&sink, stage.input(), &place, restore, SinkRequirements::default(), &PlantedWorkerBugs::default())?);
     }
     let began = now();
     let (mut sent, mut epoch) = (0, Epoch(0));

@@ -12,7 +12,7 @@ use ef_proto::rpc::SubtaskLoad;
 use ef_worker::agent::Seen;
 use ef_worker::clock::Clock;
 use ef_worker::connector::sync::lock;
-use ef_worker::metrics::{Metered, Role};
+use ef_worker::metrics::{LabelledMetrics, OperatorRole};
 use ef_worker::resources;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ impl Screen {
         Screen { plan, seen, clock, last, told: BTreeSet::new() }
     }
 
-    fn metered(&self) -> Vec<Metered> {
+    fn metered(&self) -> Vec<LabelledMetrics> {
         let regions = lock(&self.seen);
         regions.values().flat_map(|region| lock(region).clone()).collect()
     }
@@ -46,17 +46,17 @@ impl Screen {
     pub fn look(&mut self, progress: &Progress) -> View {
         let metered = self.metered();
         self.tell(&metered, NOTICE_ROWS);
-        let total = |wanted: fn(&Role) -> bool| -> u64 {
+        let total = |wanted: fn(&OperatorRole) -> bool| -> u64 {
             metered.iter().filter(|m| wanted(&m.role)).map(|m| m.metrics.get(Counter::RowsIn)).sum()
         };
-        let rows_in = total(|role| matches!(role, Role::Source { .. }));
-        let rows_out = total(|role| matches!(role, Role::Sink { .. }));
+        let rows_in = total(|role| matches!(role, OperatorRole::Source { .. }));
+        let rows_out = total(|role| matches!(role, OperatorRole::Sink { .. }));
         let (now, wall) = (self.clock.steady_ms(), self.clock.now_ms());
         let (then, in_before, out_before) = std::mem::replace(&mut self.last, (now, rows_in, rows_out));
         let elapsed = (now - then).max(1);
         let watermark = metered
             .iter()
-            .filter(|m| matches!(m.role, Role::Source { .. }))
+            .filter(|m| matches!(m.role, OperatorRole::Source { .. }))
             .map(|m| m.metrics.watermark_ms.load(Ordering::Relaxed))
             .filter(|w| *w != i64::MIN && *w != i64::MAX)
             .min();
@@ -73,10 +73,10 @@ impl Screen {
     }
 
     /// Prints the sources' notes about their input and the notices about dropped rows, each only once.
-    fn tell(&mut self, metered: &[Metered], rows_min: u64) {
+    fn tell(&mut self, metered: &[LabelledMetrics], rows_min: u64) {
         let mut lines: Vec<(String, String)> = Vec::new();
         for m in metered {
-            let Role::Source { table } = &m.role else { continue };
+            let OperatorRole::Source { table } = &m.role else { continue };
             for note in m.metrics.notes() {
                 let line = format!("table `{table}`: {}: {}", note.place, note.what);
                 lines.push((format!("{table}: {}", note.what), line));
@@ -113,9 +113,9 @@ impl Screen {
                 None => {}
             }
             let (tables, table) = match &m.role {
-                Role::Source { table } => (&mut summary.sources, table),
-                Role::Sink { table } => (&mut summary.sinks, table),
-                Role::Operator => continue,
+                OperatorRole::Source { table } => (&mut summary.sources, table),
+                OperatorRole::Sink { table } => (&mut summary.sinks, table),
+                OperatorRole::Operator => continue,
             };
             let (rows, bytes) = (counts[Counter::RowsIn], counts[Counter::Bytes]);
             match tables.iter_mut().find(|t| t.table == *table) {

@@ -5,7 +5,7 @@ use crate::remote::Client;
 use crate::show::{counters, describe, top};
 use ef_proto::counters::{Counter, CounterKind};
 use ef_proto::wire::generated::control::{CancelJobRequest, JobDescription, ListJobsRequest};
-use ef_worker::metrics::Role;
+use ef_worker::metrics::OperatorRole;
 use std::net::{SocketAddr, TcpListener};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -27,8 +27,8 @@ fn raise_all(seen: &Seen) -> bool {
     let regions = seen.lock().expect("no panic");
     let metered = regions.values().flat_map(|region| region.lock().expect("no panic").clone());
     let mut known = 0;
-    for of in metered.filter(|of| !matches!(of.role, Role::Sink { .. })) {
-        let is_source = matches!(of.role, Role::Source { .. });
+    for of in metered.filter(|of| !matches!(of.role, OperatorRole::Sink { .. })) {
+        let is_source = matches!(of.role, OperatorRole::Source { .. });
         let mine =
             |counter: &Counter| matches!(counter.kind(), CounterKind::Flow | CounterKind::Time | CounterKind::Checkpoint) == is_source;
         Counter::ALL.into_iter().filter(mine).for_each(|counter| of.metrics.set(counter, raised(counter)));

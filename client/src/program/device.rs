@@ -16,7 +16,7 @@ use ef_proto::wire::generated::control::SubmitRequest;
 use ef_tls::{ClientTransport, in_process};
 use ef_worker::agent::Logs;
 use ef_worker::clock::Clock;
-use ef_worker::connector::Bridges;
+use ef_worker::connector::BridgeRegistry;
 use std::path::Path;
 use std::sync::Arc;
 use tracing_subscriber::filter::LevelFilter;
@@ -95,7 +95,7 @@ async fn serve(
     };
     // The worker's bridges and the coordinator exchange rows in process, without a port.
     let (relay, within) = inside();
-    let bridges = Bridges::new(Some((ClientTransport::Inside(relay), vec!["http://coordinator".into()])));
+    let bridges = BridgeRegistry::new(Some((ClientTransport::Inside(relay), vec!["http://coordinator".into()])));
     let mut device = Device::start(directory, config.clone(), parent, service.clocks(), service.nonce, within)?;
     // Ignore write errors: the parent process may have closed the pipe, and the device must keep running.
     let mut ready = move || drop(print(&line));

@@ -5,7 +5,7 @@ use crate::show::human::age;
 use crate::summary;
 use ef_proto::connector::{BridgeSinkOptions, parse_state_memory};
 use ef_proto::error::{ErrorCode, Error};
-use ef_worker::room::{Need, Room};
+use ef_worker::disk_budget::{DiskUse, DiskBudget};
 use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::io;
@@ -83,7 +83,7 @@ impl Rate {
 
 pub struct Disk {
     data_dir: PathBuf,
-    pub room: Room,
+    pub room: DiskBudget,
     reserve_bytes: u64,
     rate: Rate,
     /// Bytes already included in the rate.
@@ -122,7 +122,7 @@ impl Disk {
         let total = limit.map_or(space.total, |limit| limit.min(space.total));
         let mut disk = Disk {
             data_dir: data_dir.to_path_buf(),
-            room: Room::on(data_dir, limit),
+            room: DiskBudget::on(data_dir, limit),
             reserve_bytes: (total / RESERVE_PART).clamp(RESERVE_MIN, RESERVE_MAX),
             rate,
             counted: 0,
@@ -133,7 +133,7 @@ impl Disk {
 
     /// Logs how long the free space will last.
     pub fn tell(&self) {
-        match self.rate.says(self.room.left(Need::Uplink, u64::MAX)) {
+        match self.rate.says(self.room.left(DiskUse::Uplink, u64::MAX)) {
             (what, true) => tracing::warn!("{what}"),
             (what, false) => tracing::info!("{what}"),
         }
@@ -183,7 +183,7 @@ impl Disk {
         self.room.measured(all, taken(&self.data_dir.join("state")));
         let reserve = self.data_dir.join(RESERVE);
         let there = reserve.metadata().map_or(0, |file| file.len());
-        if there < self.reserve_bytes && self.room.left(Need::Uplink, u64::MAX) > self.reserve_bytes {
+        if there < self.reserve_bytes && self.room.left(DiskUse::Uplink, u64::MAX) > self.reserve_bytes {
             // Write actual zeros, because a sparse file reserves no space.
             let written = std::fs::write(&reserve, vec![0; self.reserve_bytes as usize]);
             if let Err(error) = written {
@@ -249,7 +249,7 @@ mod tests {
         let disk = Disk::open(data.path(), Some("64 mb")).expect("there is room");
         let reserve = data.path().join(RESERVE).metadata().expect("it is there");
         assert_eq!(reserve.len(), 2 << 20);
-        let left = disk.room.left(Need::Uplink, u64::MAX);
+        let left = disk.room.left(DiskUse::Uplink, u64::MAX);
         assert!((50 << 20..=60 << 20).contains(&left), "{left}");
         for wrong in ["1 mb", "lots", "0 %"] {
             let error = Disk::open(data.path(), Some(wrong)).err().expect("refused");

@@ -14,10 +14,10 @@ use ef_proto::rpc::WorkerHello;
 use ef_tls::member::RenewalClocks;
 use ef_worker::agent::{Home, Host, Logs, nonce};
 use ef_worker::clock::Clock;
-use ef_worker::config::{self, Bugs, Positions};
-use ef_worker::connector::Bridges;
+use ef_worker::config::{self, PlantedWorkerBugs, ReachedPositions};
+use ef_worker::connector::BridgeRegistry;
 use ef_worker::resources;
-use ef_worker::secrets::Secrets;
+use ef_worker::secrets::SecretResolver;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -113,7 +113,7 @@ impl Service {
     pub async fn work(
         self,
         (config, handle): (&Config, Handle),
-        bridges: Bridges,
+        bridges: BridgeRegistry,
         secrets_dir: Option<PathBuf>,
         ready: &mut (dyn FnMut() + Send),
         fails: impl Future<Output = Error> + Send,
@@ -143,13 +143,13 @@ impl Service {
             logs,
             exchange: None,
             bridges,
-            secrets: Secrets::given(secrets_dir),
+            secrets: SecretResolver::given(secrets_dir),
             resumable: true,
             seen: None,
-            bugs: Bugs {
+            bugs: PlantedWorkerBugs {
                 commit_early: is_planted(TEST_COMMIT_EARLY),
-                skip_replay: is_planted(TEST_SKIP_REPLAY).then(Positions::default),
-                ..Bugs::default()
+                skip_replay: is_planted(TEST_SKIP_REPLAY).then(ReachedPositions::default),
+                ..PlantedWorkerBugs::default()
             },
         };
         let mut failure = None;

@@ -8,9 +8,9 @@ use ef_proto::counters::Counter;
 use ef_proto::ids::{DeploymentId, Epoch, OperatorId, SubtaskId};
 use ef_proto::plan::{OperatorKind, AggregationPhase, Plan};
 use ef_proto::rpc::{self, DeployRequest, WorkerLoad, SubtaskLoad};
-use ef_worker::connector::Polled;
-use ef_worker::connector::bridge_rules::above::{Cursor, Event, Kept, Lanes, Link, Receiver, next};
-use ef_worker::connector::bridge_rules::below::Time;
+use ef_worker::connector::PollResult;
+use ef_worker::connector::bridge_rules::above::{SiteCursor, Event, SiteTimeSnapshot, SiteWatermarks, SiteLinkStatus, BridgeReceiver, next};
+use ef_worker::connector::bridge_rules::below::SiteEventTime;
 use ef_worker::time::{WatermarkChange, WatermarkMerger};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,8 +20,8 @@ const END_OF_TIME: i64 = i64::MAX;
 /// The checkpointed state of a source.
 #[derive(Clone)]
 struct Position {
-    cursors: BTreeMap<String, Cursor>,
-    lanes: BTreeMap<String, Kept>,
+    cursors: BTreeMap<String, SiteCursor>,
+    lanes: BTreeMap<String, SiteTimeSnapshot>,
     settles_ms: Option<i64>,
 }
 
@@ -36,8 +36,8 @@ pub type Snapshots = BTreeMap<Epoch, Snapshot>;
 
 pub struct Source {
     pub operator: OperatorId,
-    pub receiver: Receiver,
-    pub lanes: Lanes,
+    pub receiver: BridgeReceiver,
+    pub lanes: SiteWatermarks,
     /// Sites that do not, or no longer, send to this source.
     excluded: BTreeSet<String>,
     /// The watermark of each partition; `merge` combines them.
@@ -114,8 +114,8 @@ impl Above {
                 Some(Position { cursors, lanes, settles_ms }) => (cursors, Some(lanes), settles_ms),
                 None => Default::default(),
             };
-            let receiver = Receiver::new(cursors, options.on_gap, deployment.incarnation.0);
-            let mut lanes = Lanes::new(source.watermark.is_none(), options.max_hold_ms, kept, &options.sites, now);
+            let receiver = BridgeReceiver::new(cursors, options.on_gap, deployment.incarnation.0);
+            let mut lanes = SiteWatermarks::new(source.watermark.is_none(), options.max_hold_ms, kept, &options.sites, now);
             if let Some(settles_ms) = settles_ms {
                 lanes.settle_at(settles_ms, now);
             }
@@ -148,7 +148,7 @@ impl Above {
         let bug = self.bug;
         let position = |source: &mut Source| {
             source.meet(now);
-            let mut cursors: BTreeMap<String, Cursor> =
+            let mut cursors: BTreeMap<String, SiteCursor> =
                 source.receiver.cursors().map(|(site, cursor)| (site.clone(), cursor.clone())).collect();
             if bug == Bug::ForgetsCopies {
                 cursors.values_mut().for_each(|cursor| cursor.given_up.retain(|read| read.next > cursor.read.next));
@@ -182,7 +182,7 @@ impl Above {
     pub fn look(&mut self, now: i64, site_connected: bool, deleted: &BTreeSet<String>, totals: &mut Totals) {
         for at in 0..self.sources.len() {
             let Source { receiver, lanes, excluded, .. } = &mut self.sources[at];
-            lanes.look(now, site_connected, |site| Link {
+            lanes.look(now, site_connected, |site| SiteLinkStatus {
                 is_connected: receiver.is_connected(site),
                 has_backlog: receiver.has_backlog(site),
                 is_gone: !receiver.is_connected(site) && (deleted.contains(site) || excluded.contains(site)),
@@ -205,7 +205,7 @@ impl Above {
     }
 
     /// Records that rows of a site were read, and the event time that the site reported after them.
-    pub fn hear(&mut self, at: usize, site: &str, (rows, time): (u64, Time), now: i64, totals: &mut Totals) {
+    pub fn hear(&mut self, at: usize, site: &str, (rows, time): (u64, SiteEventTime), now: i64, totals: &mut Totals) {
         let others_ms = self.others_ms(at);
         let source = &mut self.sources[at];
         let has_backlog = source.receiver.has_backlog(site);
@@ -220,24 +220,24 @@ impl Above {
         while let Some(said) = self.sources[at].lanes.next_event() {
             let source = &mut self.sources[at];
             let change = match said {
-                Polled::Opened(lane) => {
+                PollResult::Opened(lane) => {
                     let stood = source.lanes.restored_watermark(lane).unwrap_or(i64::MIN);
                     source.mark(lane, stood);
                     source.merge.open_at(lane, stood);
                     WatermarkChange::None
                 }
-                Polled::Watermark(lane, watermark) => {
+                PollResult::Watermark(lane, watermark) => {
                     let mark = source.marks[lane].max(watermark);
                     source.mark(lane, mark);
                     source.merge.advance(lane, watermark)
                 }
-                Polled::Quiet(lane) => source.merge.idle(lane),
-                Polled::Closed(lane) => {
+                PollResult::Quiet(lane) => source.merge.idle(lane),
+                PollResult::Closed(lane) => {
                     source.mark(lane, i64::MIN);
                     source.merge.close(lane)
                 }
-                Polled::Idle if self.bug == Bug::EmptyTableHolds => WatermarkChange::None,
-                Polled::Idle | Polled::Apart => source.merge.rest(),
+                PollResult::Idle if self.bug == Bug::EmptyTableHolds => WatermarkChange::None,
+                PollResult::Idle | PollResult::Apart => source.merge.rest(),
                 other => panic!("lanes do not say {other:?}"),
             };
             let change = match change {

@@ -9,7 +9,7 @@ use ef_proto::rpc::{SubtaskStall, SubtaskStallKind, SubtaskLoad};
 use ef_proto::stall;
 use ef_proto::wire::generated::bridge::down::Answer;
 use ef_proto::wire::generated::control::*;
-use ef_worker::connector::bridge_rules::above::{self, Action, Chunk};
+use ef_worker::connector::bridge_rules::above::{self, Action, ReceivedChunk};
 use ef_worker::connector::bridge_rules::below;
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -180,7 +180,7 @@ impl World {
                         };
                         let bytes = (*record as u64).to_le_bytes().to_vec();
                         events.push_back(below::Event::Sent { end: next + 1, bytes: bytes.len() as u64 });
-                        let chunk = Chunk { first: next, end: next + 1, bytes: bytes.into() };
+                        let chunk = ReceivedChunk { first: next, end: next + 1, bytes: bytes.into() };
                         self.mail.push_back(Mail::Up { source, event: above::Event::Chunk { session, chunk } });
                     }
                     (below::Action::Keep { generation, starts }, _) => {

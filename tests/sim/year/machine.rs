@@ -3,10 +3,10 @@
 
 use super::world::Bug;
 use ef_proto::wire::generated::bridge::{Span, Start};
-use ef_worker::connector::bridge_rules::below::{Lack, Remedy, Sender, Shortage, begin};
-use ef_worker::journal::rules::{Action, Book, Event};
-use ef_worker::journal::{Size, Syncs};
-use ef_worker::room::{Need, Room, DiskSpace};
+use ef_worker::connector::bridge_rules::below::{ExhaustedSpace, ShortageRemedy, BridgeSender, LogShortage, begin};
+use ef_worker::journal::rules::{Action, SegmentIndex, Event};
+use ef_worker::journal::{JournalLimits, JournalSyncMode};
+use ef_worker::disk_budget::{DiskUse, DiskBudget, DiskSpace};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -33,11 +33,11 @@ pub struct Machine {
     pub before: u64,
     pub generation: u64,
     pub starts: Vec<Start>,
-    pub sender: Sender,
+    pub sender: BridgeSender,
     /// The record at each sequence number of the log.
     pub log: Vec<usize>,
     sizes: Vec<u64>,
-    book: Book,
+    book: SegmentIndex,
     /// Sequence numbers below this are covered by a completed checkpoint of the site.
     pub committed: u64,
     released: u64,
@@ -56,7 +56,7 @@ pub struct Machine {
     /// Bytes used by unrelated files.
     pub others: u64,
     free: Arc<AtomicU64>,
-    room: Room,
+    room: DiskBudget,
     /// Whether the table drops the oldest rows when the disk is full. Otherwise the job waits.
     drops: bool,
     bug: Bug,
@@ -66,7 +66,7 @@ impl Machine {
     /// Creates a machine with an empty disk, which has never booted.
     pub fn new(total: u64, drops: bool, bug: Bug) -> Machine {
         let (free, room) = disk(total);
-        let size = Size { limit: LOG_BYTES, file_bytes: room.file_bytes(LOG_BYTES) };
+        let size = JournalLimits { limit: LOG_BYTES, file_bytes: room.file_bytes(LOG_BYTES) };
         Machine {
             boot: 0,
             before: 0,
@@ -75,7 +75,7 @@ impl Machine {
             starts: Vec::new(),
             log: Vec::new(),
             sizes: Vec::new(),
-            book: Book::new(Vec::new(), size, Syncs::Many),
+            book: SegmentIndex::new(Vec::new(), size, JournalSyncMode::Many),
             committed: 0,
             released: 0,
             dropped: 0,
@@ -125,7 +125,7 @@ impl Machine {
     pub fn start(&mut self, stream: &str, site: &str, chance: u64) {
         self.go_back();
         begin(&mut self.starts, chance, self.committed);
-        self.sender = Sender::new(stream, site, self.generation, self.starts.clone(), self.committed);
+        self.sender = BridgeSender::new(stream, site, self.generation, self.starts.clone(), self.committed);
         self.measure();
     }
 
@@ -165,11 +165,11 @@ impl Machine {
         self.free.load(Ordering::Relaxed)
     }
 
-    fn left(&self, need: Need, held: u64) -> u64 {
+    fn left(&self, need: DiskUse, held: u64) -> u64 {
         match (self.bug, need) {
-            (Bug::LogsFillTheDisk, Need::Input) => self.free(),
-            (Bug::LogsFillTheDisk, Need::Uplink) if self.free() < LEFT_BEFORE => 0,
-            (Bug::LogsFillTheDisk, Need::Uplink) => u64::MAX,
+            (Bug::LogsFillTheDisk, DiskUse::Input) => self.free(),
+            (Bug::LogsFillTheDisk, DiskUse::Uplink) if self.free() < LEFT_BEFORE => 0,
+            (Bug::LogsFillTheDisk, DiskUse::Uplink) => u64::MAX,
             _ => self.room.left(need, held),
         }
     }
@@ -233,26 +233,26 @@ impl Machine {
     fn write(&mut self, Input { record, bytes }: Input, at_barrier: bool) -> bool {
         let mut takes_kept = false;
         loop {
-            let lack = if !takes_kept && self.left(Need::Uplink, self.book.bytes()) < bytes {
-                Lack::Share
+            let lack = if !takes_kept && self.left(DiskUse::Uplink, self.book.bytes()) < bytes {
+                ExhaustedSpace::Share
             } else if self.book.step(Event::Chunk { bytes }).contains(&Action::Full) {
-                Lack::Log
+                ExhaustedSpace::Log
             } else if self.free() < bytes {
                 self.book.step(Event::Failed);
-                Lack::Disk
+                ExhaustedSpace::Disk
             } else {
                 break;
             };
-            let shortage = Shortage {
+            let shortage = LogShortage {
                 drops: self.drops,
                 has_old: self.book.old(self.committed).is_some(),
                 sends: self.released < self.committed,
-                is_kept: at_barrier && self.left(Need::Input, 0) >= bytes,
+                is_kept: at_barrier && self.left(DiskUse::Input, 0) >= bytes,
             };
             match shortage.remedy(lack) {
-                Remedy::DropOldest => self.drop_oldest(),
-                Remedy::TakeKept => takes_kept = true,
-                Remedy::Wait | Remedy::Fail => return false,
+                ShortageRemedy::DropOldest => self.drop_oldest(),
+                ShortageRemedy::TakeKept => takes_kept = true,
+                ShortageRemedy::Wait | ShortageRemedy::Fail => return false,
             }
         }
         self.book.step(Event::Written { count: 1, bytes });
@@ -323,12 +323,12 @@ impl Machine {
 }
 
 /// A placeholder sender, used until the job starts.
-fn nobody() -> Sender {
-    Sender::new("", "", 0, vec![Start { id: 0, from: 0 }], 0)
+fn nobody() -> BridgeSender {
+    BridgeSender::new("", "", 0, vec![Start { id: 0, from: 0 }], 0)
 }
 
-fn disk(total: u64) -> (Arc<AtomicU64>, Room) {
+fn disk(total: u64) -> (Arc<AtomicU64>, DiskBudget) {
     let free = Arc::new(AtomicU64::new(total));
     let asked = free.clone();
-    (free, Room::new(move || Some(DiskSpace { total, free: asked.load(Ordering::Relaxed) }), None))
+    (free, DiskBudget::new(move || Some(DiskSpace { total, free: asked.load(Ordering::Relaxed) }), None))
 }

@@ -3,7 +3,7 @@
 use super::machine::{Input, Machine};
 use super::texts::WINDOW_MS;
 use super::world::{Bug, Checked, Record, SITES, World};
-use ef_worker::connector::bridge_rules::below::{self, Time};
+use ef_worker::connector::bridge_rules::below::{self, SiteEventTime};
 use rand::Rng;
 use std::collections::VecDeque;
 
@@ -75,7 +75,7 @@ impl World {
         for machine in 0..place.machines.len() {
             for row in 0..rows as i64 {
                 let time_ms = clock_ms + row * 600_000;
-                let says = Time { watermark: Some(time_ms), idle: false };
+                let says = SiteEventTime { watermark: Some(time_ms), idle: false };
                 self.records.push(Record { is_row: true, time_ms, says, scene: self.scene, may_be_late });
                 let input = Input { record: self.records.len() - 1, bytes: MB };
                 place.broker.push_back((machine, input));
@@ -109,7 +109,7 @@ impl World {
                 let mut is_done = works && waiting.is_empty();
                 if is_done {
                     let watermark = Some(machine.watermark).filter(|watermark| *watermark != i64::MIN);
-                    let says = Time { watermark, idle: true };
+                    let says = SiteEventTime { watermark, idle: true };
                     let (time_ms, scene) = (machine.watermark, self.scene);
                     self.records.push(Record { is_row: false, time_ms, says, scene, may_be_late: false });
                     is_done = machine.write_time(self.records.len() - 1);

@@ -16,7 +16,7 @@ use ef_proto::placement::Tier;
 use ef_proto::rpc::{AgentCommand, DeployRequest, DeploymentReport, WorkerMessage};
 use ef_proto::wire::generated::control::SubmitRequest;
 use ef_worker::connector::bridge_rules::above;
-use ef_worker::connector::bridge_rules::below::Time;
+use ef_worker::connector::bridge_rules::below::SiteEventTime;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::collections::{BTreeMap, VecDeque};
@@ -59,7 +59,7 @@ pub enum Bug {
 pub struct Record {
     pub is_row: bool,
     pub time_ms: i64,
-    pub says: Time,
+    pub says: SiteEventTime,
     /// The scene in which the record was generated.
     pub scene: u64,
     /// Whether the row may be late even if the watermark waits for all sites: it waited for disk space, its site's

@@ -5,9 +5,9 @@ use crate::error::Result;
 use arrow_array::RecordBatch;
 use ef_proto::ids::Epoch;
 
-pub struct Blackhole;
+pub struct BlackholeSink;
 
-impl Sink for Blackhole {
+impl Sink for BlackholeSink {
     fn write(&mut self, _batch: &RecordBatch) -> Result<()> {
         Ok(())
     }

@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 /// The position that each source subtask has reached, by job.
-pub type Positions = Arc<Mutex<BTreeMap<(JobId, SubtaskId), Vec<u8>>>>;
+pub type ReachedPositions = Arc<Mutex<BTreeMap<(JobId, SubtaskId), Vec<u8>>>>;
 
 /// Bugs that the project's own tests switch on, to see that their checkers catch them.
 #[derive(Clone, Debug, Default)]
-pub struct Bugs {
+pub struct PlantedWorkerBugs {
     /// Sinks publish before their checkpoint has completed.
     pub commit_early: bool,
     /// A restarted source continues at the position that it had reached, not at its checkpoint.
-    pub skip_replay: Option<Positions>,
+    pub skip_replay: Option<ReachedPositions>,
     /// A new model version is used as soon as it is loaded, instead of from the next barrier.
     pub switch_at_once: bool,
     pub kafka: KafkaBugs,

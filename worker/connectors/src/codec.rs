@@ -24,7 +24,7 @@ const ALIGNMENT: usize = 16;
 const ZSTD_LEVEL: i32 = 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Compression {
+pub enum BatchCompression {
     None,
     Lz4,
     Zstd,
@@ -32,13 +32,13 @@ pub enum Compression {
 
 /// An encoded batch.
 #[derive(Clone, Debug)]
-pub struct Payload {
+pub struct EncodedBatch {
     pub metadata: Bytes,
     pub body: Bytes,
 }
 
 /// Encodes the batches of one sending subtask on one edge, and reuses its buffers.
-pub struct Encoder {
+pub struct IpcBatchEncoder {
     schema: SchemaRef,
     /// The schema of the last batch that had the plan's types.
     checked: SchemaRef,
@@ -48,24 +48,24 @@ pub struct Encoder {
     context: IpcWriteContext,
 }
 
-impl Encoder {
+impl IpcBatchEncoder {
     /// Creates an encoder. Rejects types that `ef_proto::schema` does not have: views and dictionaries would need other
     /// IPC messages.
-    pub fn new(schema: SchemaRef, compression: Compression) -> Result<Encoder> {
+    pub fn new(schema: SchemaRef, compression: BatchCompression) -> Result<IpcBatchEncoder> {
         check_types(schema.fields())?;
         let codec = match compression {
-            Compression::None => None,
-            Compression::Lz4 => Some(CompressionType::LZ4_FRAME),
-            Compression::Zstd => Some(CompressionType::ZSTD),
+            BatchCompression::None => None,
+            BatchCompression::Lz4 => Some(CompressionType::LZ4_FRAME),
+            BatchCompression::Zstd => Some(CompressionType::ZSTD),
         };
         let options = IpcWriteOptions::try_new(ALIGNMENT, false, MetadataVersion::V5)
             .and_then(|options| options.try_with_compression(codec))
             .and_then(|options| match compression {
-                Compression::Zstd => options.try_with_compression_level(Some(ZSTD_LEVEL)),
-                Compression::None | Compression::Lz4 => Ok(options),
+                BatchCompression::Zstd => options.try_with_compression_level(Some(ZSTD_LEVEL)),
+                BatchCompression::None | BatchCompression::Lz4 => Ok(options),
             })
             .internal(|| "cannot set up the encoding of an exchange".into())?;
-        Ok(Encoder {
+        Ok(IpcBatchEncoder {
             checked: schema.clone(),
             schema,
             options,
@@ -75,7 +75,7 @@ impl Encoder {
         })
     }
 
-    pub fn encode(&mut self, batch: &RecordBatch) -> Result<Payload> {
+    pub fn encode(&mut self, batch: &RecordBatch) -> Result<EncodedBatch> {
         if !Arc::ptr_eq(batch.schema_ref(), &self.checked) {
             self.check(batch)?;
             self.checked = batch.schema();
@@ -84,7 +84,7 @@ impl Encoder {
             .generator
             .encode(batch, &mut self.tracker, &self.options, &mut self.context)
             .internal(|| "cannot encode a batch for another worker".into())?;
-        Ok(Payload { metadata: data.ipc_message.into(), body: data.arrow_data.into() })
+        Ok(EncodedBatch { metadata: data.ipc_message.into(), body: data.arrow_data.into() })
     }
 
     /// Checks that the batch has the plan's types. The receiver decodes with those types, and could misinterpret any others.
@@ -171,16 +171,16 @@ fn travels(ty: &DataType) -> bool {
     }
 }
 
-/// Decodes what [`Encoder::encode`] has written with the same schema. Other input gives an error or wrong values, but
+/// Decodes what [`IpcBatchEncoder::encode`] has written with the same schema. Other input gives an error or wrong values, but
 /// no panic.
-pub fn decode(schema: &SchemaRef, payload: Payload) -> std::result::Result<RecordBatch, String> {
+pub fn decode(schema: &SchemaRef, payload: EncodedBatch) -> std::result::Result<RecordBatch, String> {
     let version = MetadataVersion::V5;
     let message = root_as_message(&payload.metadata).map_err(|e| format!("not an Arrow message: {e}"))?;
     if message.version() != version {
         return Err(format!("an Arrow message of version {:?}; V5 is accepted", message.version()));
     }
     let batch = message.header_as_record_batch().ok_or("an Arrow message that is not a record batch")?;
-    Shape::check(schema.fields(), &batch, &payload.body)?;
+    IpcMessageValidator::check(schema.fields(), &batch, &payload.body)?;
     let body = Buffer::from(payload.body);
     let dictionaries = HashMap::new();
     RecordBatchDecoder::try_new(&body, batch, schema.clone(), &dictionaries, &version)
@@ -190,7 +190,7 @@ pub fn decode(schema: &SchemaRef, payload: Payload) -> std::result::Result<Recor
 }
 
 /// Validates the nodes and buffers of a message, visiting them in schema order as Arrow does.
-struct Shape<'a> {
+struct IpcMessageValidator<'a> {
     nodes: std::vec::IntoIter<(i64, i64)>,
     /// Offset and length of each buffer in the body.
     buffers: std::vec::IntoIter<(i64, i64)>,
@@ -199,7 +199,7 @@ struct Shape<'a> {
     decoded_bytes: u64,
 }
 
-impl Shape<'_> {
+impl IpcMessageValidator<'_> {
     fn check(fields: &Fields, batch: &arrow_ipc::RecordBatch<'_>, body: &[u8]) -> std::result::Result<(), String> {
         let rows = batch.length();
         if !(0..=i64::from(i32::MAX)).contains(&rows) {
@@ -213,7 +213,7 @@ impl Shape<'_> {
         let buffers: Vec<_> = batch.buffers().into_iter().flatten().map(|b| (b.offset(), b.length())).collect();
         let compressed = batch.compression().is_some();
         let mut shape =
-            Shape { nodes: nodes.into_iter(), buffers: buffers.into_iter(), body, compressed, decoded_bytes: 0 };
+            IpcMessageValidator { nodes: nodes.into_iter(), buffers: buffers.into_iter(), body, compressed, decoded_bytes: 0 };
         fields.iter().try_for_each(|field| shape.column(field.data_type()))
     }
 

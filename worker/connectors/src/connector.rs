@@ -3,20 +3,20 @@
 //! the connectors that implement it.
 
 use crate::error::{self, Error};
-use crate::lookup::Driver;
-use crate::{Clock, Place, Sink, SinkRestore, Source};
+use crate::lookup::LookupChannels;
+use crate::{ProcessingClock, SubtaskContext, Sink, SinkRestore, Source};
 use ef_proto::connector::{SinkChangelogMode, ConnectorSpec, TableFormat, SinkGuarantee, OptionSpec, OptionError, TableOptions};
 use ef_proto::plan;
 use ef_proto::schema::Schema;
 
 /// The user-facing description of a connector: name, help and options.
 #[derive(Clone, Copy, Debug)]
-pub struct About {
+pub struct ConnectorInfo {
     /// The value of `'connector'`.
     pub name: &'static str,
     /// A one-sentence description.
     pub help: &'static str,
-    pub uses: &'static [Use],
+    pub uses: &'static [TableUse],
     pub options: &'static [&'static OptionSpec],
     /// Keys of its METADATA columns.
     pub metadata: &'static [&'static str],
@@ -24,7 +24,7 @@ pub struct About {
 
 /// How a query uses a table: as a source, a sink or a lookup table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Use {
+pub enum TableUse {
     Read,
     Written,
     LookedUp,
@@ -32,7 +32,7 @@ pub enum Use {
 
 /// A table as its `CREATE TABLE` declares it.
 #[derive(Clone, Copy, Debug)]
-pub struct Table<'a> {
+pub struct TableDeclaration<'a> {
     pub name: &'a str,
     /// The columns that the connector reads or writes.
     pub columns: &'a Schema,
@@ -44,7 +44,7 @@ pub struct Table<'a> {
 
 /// The properties of a source table that the planner needs.
 #[derive(Clone, Debug, Default)]
-pub struct Reads {
+pub struct SourceProperties {
     /// A description for users, as shown by `efctl explain`.
     pub text: String,
     /// Identifies the data that stored positions refer to. A running job accepts a new revision only if this is unchanged.
@@ -56,7 +56,7 @@ pub struct Reads {
 
 /// The properties of a sink table that the planner needs.
 #[derive(Clone, Debug)]
-pub struct Writes {
+pub struct SinkProperties {
     pub text: String,
     /// Identifies the target of rows that wait in a checkpoint; empty if the sink stores no rows there.
     pub identity: String,
@@ -67,7 +67,7 @@ pub struct Writes {
 
 /// The properties of a lookup table that the planner needs.
 #[derive(Clone, Debug, Default)]
-pub struct LooksUp {
+pub struct LookupProperties {
     pub text: String,
     /// Key columns that the options name. Empty: the PRIMARY KEY, or else the join keys.
     pub keys: Vec<String>,
@@ -76,47 +76,47 @@ pub struct LooksUp {
 }
 
 /// The arguments for opening a connector in a subtask: the table, and its already validated options, which are parsed again.
-pub struct Opening<'a> {
-    pub table: Table<'a>,
+pub struct OpenContext<'a> {
+    pub table: TableDeclaration<'a>,
     pub options: TableOptions,
-    pub place: &'a Place,
+    pub place: &'a SubtaskContext,
 }
 
-impl<'a> Opening<'a> {
-    pub(crate) fn new(table: &'a str, connector: &'a ConnectorSpec, changelog: bool, place: &'a Place) -> Opening<'a> {
+impl<'a> OpenContext<'a> {
+    pub(crate) fn new(table: &'a str, connector: &'a ConnectorSpec, changelog: bool, place: &'a SubtaskContext) -> OpenContext<'a> {
         let ConnectorSpec { options, columns, primary_key, .. } = connector;
         let options = TableOptions::new(table, options.clone());
-        Opening { table: Table { name: table, columns, primary_key, changelog }, options, place }
+        OpenContext { table: TableDeclaration { name: table, columns, primary_key, changelog }, options, place }
     }
 }
 
 /// A source, sink or lookup connector. The planner calls the first four methods, a worker the others. A connector
-/// implements the methods for its [`About::uses`]; in a build without its client library the `open_*` methods keep
+/// implements the methods for its [`ConnectorInfo::uses`]; in a build without its client library the `open_*` methods keep
 /// their defaults.
 pub trait Connector: Sync {
-    fn about(&self) -> &'static About;
+    fn about(&self) -> &'static ConnectorInfo;
 
     /// Consumes the options of a source table, and rejects invalid ones. Options for other uses are consumed and
     /// checked too: one table may be read by one statement and written by another.
-    fn reads(&self, table: &Table<'_>, options: &mut TableOptions) -> Result<Reads, OptionError> {
+    fn reads(&self, table: &TableDeclaration<'_>, options: &mut TableOptions) -> Result<SourceProperties, OptionError> {
         Err(self.refused(table, options))
     }
 
-    fn writes(&self, table: &Table<'_>, options: &mut TableOptions) -> Result<Writes, OptionError> {
+    fn writes(&self, table: &TableDeclaration<'_>, options: &mut TableOptions) -> Result<SinkProperties, OptionError> {
         Err(self.refused(table, options))
     }
 
-    fn looks_up(&self, table: &Table<'_>, options: &mut TableOptions) -> Result<LooksUp, OptionError> {
+    fn looks_up(&self, table: &TableDeclaration<'_>, options: &mut TableOptions) -> Result<LookupProperties, OptionError> {
         Err(self.refused(table, options))
     }
 
     /// Opens the source. `restored`: the positions of all old subtasks; empty at a fresh start.
     fn open_source(
         &self,
-        opening: Opening<'_>,
+        opening: OpenContext<'_>,
         _: &plan::Source,
         _restored: &[Vec<u8>],
-        _: Clock,
+        _: ProcessingClock,
     ) -> error::Result<Box<dyn Source>> {
         Err(self.not_built(&opening))
     }
@@ -124,7 +124,7 @@ pub trait Connector: Sync {
     /// Opens the sink. `schema` excludes `_op`.
     fn open_sink(
         &self,
-        opening: Opening<'_>,
+        opening: OpenContext<'_>,
         _: &plan::Sink,
         _schema: &Schema,
         _: SinkRestore<'_>,
@@ -135,21 +135,21 @@ pub trait Connector: Sync {
     /// Opens the lookup, and returns the body of the thread that queries the server.
     fn open_lookup(
         &self,
-        opening: Opening<'_>,
+        opening: OpenContext<'_>,
         _: &plan::LookupJoin,
-        _: Clock,
-        _: Driver,
+        _: ProcessingClock,
+        _: LookupChannels,
     ) -> error::Result<Box<dyn FnOnce() + Send>> {
         Err(self.not_built(&opening))
     }
 
     /// The error for an unsupported use. The planner rejects such a table before it calls the connector.
-    fn refused(&self, table: &Table<'_>, options: &TableOptions) -> OptionError {
+    fn refused(&self, table: &TableDeclaration<'_>, options: &TableOptions) -> OptionError {
         let what = format!("table `{}`: connector '{}' cannot be used in this way", table.name, self.about().name);
         options.error("connector", what)
     }
 
-    fn not_built(&self, opening: &Opening<'_>) -> Error {
+    fn not_built(&self, opening: &OpenContext<'_>) -> Error {
         Error::not_built(&format!("table \"{}\": connector '{}'", opening.table.name, self.about().name))
     }
 }

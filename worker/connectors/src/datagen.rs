@@ -1,8 +1,8 @@
 //! `'connector' = 'datagen'`: generates rows column by column. A value depends only on the seed, the column's name and the
 //! row number, except for times that are relative to the clock (`DatagenField::Past`).
 
-use super::generate::{Clock, Generator, Rows, below, random, unit};
-use super::{Place, Source};
+use super::generate::{ProcessingClock, GeneratorSource, RowGenerator, below, random, unit};
+use super::{SubtaskContext, Source};
 use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use arrow_array::builder::{BinaryBuilder, BooleanBuilder, StringBuilder};
 use arrow_array::types::*;
@@ -26,9 +26,9 @@ const MILLIS_PER_DAY: i64 = 86_400_000;
 pub fn source(
     spec: &DatagenOptions,
     physical: &Schema,
-    place: &Place,
+    place: &SubtaskContext,
     blobs: &[Vec<u8>],
-    clock: Clock,
+    clock: ProcessingClock,
 ) -> Result<Box<dyn Source>> {
     if spec.fields.len() != physical.len() {
         let what = format!("datagen `{}`: {} columns for {} fields", place.table, physical.len(), spec.fields.len());
@@ -36,29 +36,29 @@ pub fn source(
     }
     let seed = hash_bytes(&spec.seed.to_le_bytes());
     let columns = physical.fields.iter().zip(&spec.fields);
-    let columns = columns.map(|(field, made)| Column {
+    let columns = columns.map(|(field, made)| DatagenColumn {
         name: field.name.clone(),
         ty: field.ty.clone(),
         seed: seed ^ hash_bytes(field.name.as_bytes()),
         made: made.clone(),
     });
-    let rows = Table { columns: columns.collect(), arrow: physical.to_arrow() };
-    Ok(Box::new(Generator::new(rows, spec.number_of_rows, spec.rows_per_second, place, blobs, clock)?))
+    let rows = DatagenTable { columns: columns.collect(), arrow: physical.to_arrow() };
+    Ok(Box::new(GeneratorSource::new(rows, spec.number_of_rows, spec.rows_per_second, place, blobs, clock)?))
 }
 
-struct Table {
-    columns: Vec<Column>,
+struct DatagenTable {
+    columns: Vec<DatagenColumn>,
     arrow: SchemaRef,
 }
 
-struct Column {
+struct DatagenColumn {
     name: String,
     ty: DataType,
     seed: u64,
     made: DatagenField,
 }
 
-impl Rows for Table {
+impl RowGenerator for DatagenTable {
     fn make(&mut self, rows: Range<u64>, started_ms: i64, now_ms: i64) -> Result<RecordBatch> {
         let columns =
             self.columns.iter().map(|column| column.make(&rows, started_ms, now_ms)).collect::<Result<_>>()?;
@@ -67,7 +67,7 @@ impl Rows for Table {
     }
 }
 
-impl Column {
+impl DatagenColumn {
     fn make(&self, rows: &Range<u64>, started_ms: i64, now_ms: i64) -> Result<ArrayRef> {
         let seed = self.seed;
         match &self.made {

@@ -4,7 +4,7 @@
 //! parallelism. A position holds the assigned rows that a subtask has not generated yet. On restore, each new subtask
 //! computes the same list of remaining rows from the positions of all old subtasks, and takes its share.
 
-use super::{Place, Polled, Source, SourceBatch};
+use super::{SubtaskContext, PollResult, Source, SourceBatch};
 use crate::error::{ErrorContext, Error, Result};
 use crate::frame::BATCH_ROWS;
 use arrow_array::RecordBatch;
@@ -18,17 +18,17 @@ const BLOCK: u64 = 1024;
 const SLICE_MILLIS: u64 = 10;
 
 /// The processing-time clock, in ms since the Unix epoch.
-pub type Clock = Box<dyn Fn() -> i64 + Send>;
+pub type ProcessingClock = Box<dyn Fn() -> i64 + Send>;
 
 /// Generates rows from their row numbers.
-pub(super) trait Rows: Send {
+pub(super) trait RowGenerator: Send {
     /// `now_ms`: the current time; `started_ms`: the time when the job first started.
     fn make(&mut self, rows: Range<u64>, started_ms: i64, now_ms: i64) -> Result<RecordBatch>;
 }
 
 /// The row numbers that one subtask has yet to generate: `left`, then every block from `origin` on that is assigned to it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Share {
+struct AssignedRows {
     index: u32,
     parallelism: u32,
     /// The first block that is assigned round-robin.
@@ -39,13 +39,13 @@ struct Share {
     started_ms: i64,
 }
 
-impl Share {
-    fn fresh(place: &Place) -> Share {
-        Share::dealt(place.index, place.parallelism.max(1), 0, Vec::new(), place.now_ms)
+impl AssignedRows {
+    fn fresh(place: &SubtaskContext) -> AssignedRows {
+        AssignedRows::dealt(place.index, place.parallelism.max(1), 0, Vec::new(), place.now_ms)
     }
 
-    fn dealt(index: u32, parallelism: u32, origin: u64, left: Vec<Range<u64>>, started_ms: i64) -> Share {
-        Share { index, parallelism, origin, next: (origin + index as u64) * BLOCK, left, started_ms }
+    fn dealt(index: u32, parallelism: u32, origin: u64, left: Vec<Range<u64>>, started_ms: i64) -> AssignedRows {
+        AssignedRows { index, parallelism, origin, next: (origin + index as u64) * BLOCK, left, started_ms }
     }
 
     /// Takes at most `limit` consecutive row numbers below `total`. None: all rows were generated.
@@ -73,14 +73,14 @@ impl Share {
     }
 
     /// A new subtask's share of the rows that the old ones had left.
-    fn restored(place: &Place, blobs: &[Vec<u8>]) -> Result<Share> {
-        let decode = |blob: &Vec<u8>| -> Result<Share> {
+    fn restored(place: &SubtaskContext, blobs: &[Vec<u8>]) -> Result<AssignedRows> {
+        let decode = |blob: &Vec<u8>| -> Result<AssignedRows> {
             serde_json::from_slice(blob)
                 .corrupt(|| format!("the position of source `{}` cannot be decoded", place.table))
         };
-        let mut old: Vec<Share> = blobs.iter().filter(|blob| !blob.is_empty()).map(decode).collect::<Result<_>>()?;
+        let mut old: Vec<AssignedRows> = blobs.iter().filter(|blob| !blob.is_empty()).map(decode).collect::<Result<_>>()?;
         old.sort_by_key(|share| share.index);
-        let Some(first) = old.first() else { return Ok(Share::fresh(place)) };
+        let Some(first) = old.first() else { return Ok(AssignedRows::fresh(place)) };
         let complete = old.len() == first.parallelism as usize
             && old.iter().enumerate().all(|(i, share)| share.index as usize == i && share.origin == first.origin);
         if !complete {
@@ -89,7 +89,7 @@ impl Share {
         }
         let started_ms = old.iter().map(|share| share.started_ms).min().expect("not empty");
         if old.len() == place.parallelism as usize {
-            return Ok(Share { started_ms, ..old.swap_remove(place.index as usize) });
+            return Ok(AssignedRows { started_ms, ..old.swap_remove(place.index as usize) });
         }
         // Remaining rows before the first untouched block are listed explicitly; from that block on, blocks are reassigned.
         let origin = old.iter().map(|share| share.next.div_ceil(BLOCK)).max().expect("not empty");
@@ -105,21 +105,21 @@ impl Share {
         }
         left.sort_by_key(|range| range.start);
         let mine = left.into_iter().skip(place.index as usize).step_by(place.parallelism.max(1) as usize).collect();
-        Ok(Share::dealt(place.index, place.parallelism.max(1), origin, mine, started_ms))
+        Ok(AssignedRows::dealt(place.index, place.parallelism.max(1), origin, mine, started_ms))
     }
 }
 
-/// A source with one partition that emits the output of a [`Rows`].
-pub(super) struct Generator<R> {
+/// A source with one partition that emits the output of a [`RowGenerator`].
+pub(super) struct GeneratorSource<R> {
     rows: R,
-    share: Share,
+    share: AssignedRows,
     /// Total number of rows. None: unbounded.
     total: Option<u64>,
     /// Rows per millisecond that this subtask generates.
     pace: Option<f64>,
     paced_from: Option<i64>,
     paced: u64,
-    clock: Clock,
+    clock: ProcessingClock,
     phase: Phase,
 }
 
@@ -130,18 +130,18 @@ enum Phase {
     Ended,
 }
 
-impl<R: Rows> Generator<R> {
+impl<R: RowGenerator> GeneratorSource<R> {
     pub fn new(
         rows: R,
         total: Option<u64>,
         rows_per_second: Option<u64>,
-        place: &Place,
+        place: &SubtaskContext,
         blobs: &[Vec<u8>],
-        clock: Clock,
-    ) -> Result<Generator<R>> {
+        clock: ProcessingClock,
+    ) -> Result<GeneratorSource<R>> {
         let pace = rows_per_second.map(|rate| rate as f64 / 1000.0 / place.parallelism.max(1) as f64);
-        let share = Share::restored(place, blobs)?;
-        Ok(Generator { rows, share, total, pace, paced_from: None, paced: 0, clock, phase: Phase::Unopened })
+        let share = AssignedRows::restored(place, blobs)?;
+        Ok(GeneratorSource { rows, share, total, pace, paced_from: None, paced: 0, clock, phase: Phase::Unopened })
     }
 
     /// Ok: the number of rows that are due. Err: milliseconds until one is.
@@ -156,32 +156,32 @@ impl<R: Rows> Generator<R> {
     }
 }
 
-impl<R: Rows> Source for Generator<R> {
-    fn poll(&mut self, _watermarks: &[i64]) -> Result<Polled> {
+impl<R: RowGenerator> Source for GeneratorSource<R> {
+    fn poll(&mut self, _watermarks: &[i64]) -> Result<PollResult> {
         match self.phase {
             Phase::Unopened => {
                 self.phase = Phase::Running;
-                return Ok(Polled::Opened(0));
+                return Ok(PollResult::Opened(0));
             }
             Phase::Running => {}
             Phase::Closed => {
                 self.phase = Phase::Ended;
-                return Ok(Polled::End);
+                return Ok(PollResult::End);
             }
-            Phase::Ended => return Ok(Polled::End),
+            Phase::Ended => return Ok(PollResult::End),
         }
         let now_ms = (self.clock)();
         let limit = match self.due(now_ms) {
             Ok(limit) => limit,
-            Err(wait) => return Ok(Polled::Wait(wait)),
+            Err(wait) => return Ok(PollResult::Wait(wait)),
         };
         let Some(range) = self.share.take(limit, self.total.unwrap_or(u64::MAX)) else {
             self.phase = Phase::Closed;
-            return Ok(Polled::Closed(0));
+            return Ok(PollResult::Closed(0));
         };
         self.paced += range.end - range.start;
         let batch = self.rows.make(range, self.share.started_ms, now_ms)?;
-        Ok(Polled::Batch(SourceBatch { lane: 0, batch, errors: None, field_errors: 0, field_error: None, bytes: 0 }))
+        Ok(PollResult::Batch(SourceBatch { lane: 0, batch, errors: None, field_errors: 0, field_error: None, bytes: 0 }))
     }
 
     fn position(&self) -> Result<Vec<u8>> {
@@ -218,8 +218,8 @@ pub(super) mod tests {
     use rand::rngs::SmallRng;
     use rand::{Rng, SeedableRng};
 
-    pub fn place(index: u32, parallelism: u32) -> Place {
-        Place {
+    pub fn place(index: u32, parallelism: u32) -> SubtaskContext {
+        SubtaskContext {
             table: "t".into(),
             index,
             parallelism,
@@ -250,8 +250,8 @@ pub(super) mod tests {
             for round in 0..6 {
                 let parallelism = rng.random_range(1..6);
                 let shares =
-                    (0..parallelism).map(|i| Share::restored(&place(i, parallelism), &blobs).expect("restores"));
-                let mut shares: Vec<Share> = shares.collect();
+                    (0..parallelism).map(|i| AssignedRows::restored(&place(i, parallelism), &blobs).expect("restores"));
+                let mut shares: Vec<AssignedRows> = shares.collect();
                 for _ in 0..rng.random_range(0..8) {
                     let share = rng.random_range(0..shares.len());
                     made.extend(shares[share].take(rng.random_range(1..3_000), total).into_iter().flatten());

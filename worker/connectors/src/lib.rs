@@ -1,9 +1,9 @@
 //! Sources, sinks and lookups: the traits that a connector implements ([`Source`], [`Sink`]) and the context that it is
-//! given ([`Place`]).
+//! given ([`SubtaskContext`]).
 //!
 //! Each connector has a file or a folder. Newer ones describe themselves ([`Connector`]), and [`CONNECTORS`] lists
 //! those. `parse.rs` turns a table's options into its part of the plan, `open_source.rs` opens a source from its plan,
-//! `open_sink.rs` a sink, and `lookup/` the table of a lookup join; `formats.rs` supplies decoders and encoders.
+//! `open_sink.rs` a sink, and `lookup/` the table of a lookup join; `format_factory.rs` supplies decoders and encoders.
 //! Connectors share `net/` (addresses, connections, retries), `delivery/` (a queue in front of a server that may be
 //! unreachable) and `journal/` (a durable log on the worker's disk).
 //!
@@ -21,9 +21,9 @@ mod delivery;
 mod elasticsearch;
 pub mod filesystem;
 pub mod format;
-pub mod formats;
+pub mod format_factory;
 mod generate;
-mod heritage;
+mod log_takeover;
 #[cfg(feature = "http")]
 mod http;
 mod influxdb;
@@ -39,18 +39,18 @@ mod net;
 pub mod nexmark;
 mod not_null;
 mod parse;
-mod place;
+mod subtask_context;
 mod postgres;
 mod print;
 #[cfg(feature = "redis")]
 mod redis;
-mod registry;
+mod open_source;
 pub mod resources;
-pub mod room;
+pub mod disk_budget;
 pub mod secrets;
-mod sink;
-mod sinks;
-mod source;
+mod sink_trait;
+mod open_sink;
+mod source_trait;
 pub mod staged;
 mod stdout;
 pub mod sync;
@@ -58,20 +58,20 @@ pub mod sync;
 mod testing;
 pub mod typed;
 
-pub use bridge::{Bridges, rules as bridge_rules};
-pub use connector::{About, Connector, Use};
-pub use generate::Clock;
+pub use bridge::{BridgeRegistry, rules as bridge_rules};
+pub use connector::{ConnectorInfo, Connector, TableUse};
+pub use generate::ProcessingClock;
 pub use lookup::lookup;
 pub use parse::{all, metadata_keys, names, parse_lookup, parse_sink, parse_source};
-pub use place::Place;
-pub use registry::source;
-pub use sink::{CommitPermit, Published, Sink, SinkRestore};
-pub use sinks::{Enforcer, sink};
-pub use source::{PartitionTimes, Polled, Source, SourceBatch, Times};
+pub use subtask_context::SubtaskContext;
+pub use open_source::source;
+pub use sink_trait::{CommitPermit, PublishProgress, Sink, SinkRestore};
+pub use open_sink::{SinkRequirements, sink};
+pub use source_trait::{PartitionTimes, PollResult, Source, SourceBatch, EventTimeExtractor};
 
 use ef_columns::{error, expr, frame, time};
-use source::check_version;
+use source_trait::check_version;
 
 /// All connectors that describe themselves. To add one, create its folder and list it here.
 pub static CONNECTORS: &[&dyn Connector] =
-    &[&elasticsearch::Elasticsearch, &influxdb::InfluxDb, &postgres::POSTGRES, &postgres::JDBC];
+    &[&elasticsearch::ElasticsearchConnector, &influxdb::InfluxDbConnector, &postgres::POSTGRES, &postgres::JDBC];

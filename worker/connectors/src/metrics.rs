@@ -1,14 +1,14 @@
 //! Metrics of one operator's subtask, updated by its task once per batch and read by the heartbeat. The counters are
 //! listed in [`ef_proto::counters`].
 
-mod obstacles;
+mod stall_reasons;
 mod tap;
 mod task;
 mod work;
 
-pub use obstacles::{Obstacles, Reporter};
-pub use tap::Tap;
-pub use task::{Running, TaskClock, checkpoint_passed, runs_task, waits};
+pub use stall_reasons::{StallReasons, StallReporter};
+pub use tap::SampleTap;
+pub use task::{TaskThreadGuard, TaskClock, checkpoint_passed, runs_task, waits};
 pub use work::WorkClock;
 
 use crate::sync::lock;
@@ -30,7 +30,7 @@ pub struct OperatorMetrics {
     /// The location and error of the first field that a source could not read.
     pub field_error: OnceLock<String>,
     /// A source's notices about its input, without duplicates.
-    notes: Mutex<Vec<Note>>,
+    notes: Mutex<Vec<SourceNotice>>,
     /// The timestamp of the first row that was too far ahead to advance the watermark.
     pub ahead_ms: AtomicI64,
     /// Rows that a sink has accepted and that wait on this machine.
@@ -40,14 +40,14 @@ pub struct OperatorMetrics {
     /// The site whose rows a source's event time waits for.
     waits_for: Mutex<Option<LaggingSite>>,
     /// Stall reasons, reported by the operator's connector and by the upload of its state, not by the task.
-    pub obstacles: Obstacles,
+    pub obstacles: StallReasons,
     /// The current watermark; `i64::MIN` before the first one.
     pub watermark_ms: AtomicI64,
     /// The operator is idle: downstream operators do not wait for its event time until its next watermark.
     pub is_idle: AtomicBool,
     pub time: TaskClock,
     pub work: WorkClock,
-    pub tap: Tap,
+    pub tap: SampleTap,
 }
 
 #[derive(Debug)]
@@ -61,7 +61,7 @@ impl Default for AtomicCounts {
 
 /// A non-fatal observation of a source about its input, such as an encoding or a header, that the user should know.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Note {
+pub struct SourceNotice {
     /// Where in the input it was first seen.
     pub place: String,
     pub what: String,
@@ -72,15 +72,15 @@ const NOTES_MAX: usize = 32;
 
 /// The metrics of an operator's subtask, with its name and role for display.
 #[derive(Clone, Debug)]
-pub struct Metered {
+pub struct LabelledMetrics {
     pub subtask: SubtaskId,
     pub name: String,
-    pub role: Role,
+    pub role: OperatorRole,
     pub metrics: Arc<OperatorMetrics>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Role {
+pub enum OperatorRole {
     Source { table: String },
     Sink { table: String },
     Operator,
@@ -88,18 +88,18 @@ pub enum Role {
 
 impl OperatorMetrics {
     pub fn new() -> Arc<OperatorMetrics> {
-        OperatorMetrics::with(Obstacles::default())
+        OperatorMetrics::with(StallReasons::default())
     }
 
     /// `obstacles`: the stall reasons that the subtask's connector reports to.
-    pub fn with(obstacles: Obstacles) -> Arc<OperatorMetrics> {
+    pub fn with(obstacles: StallReasons) -> Arc<OperatorMetrics> {
         let metrics = OperatorMetrics { obstacles, ..OperatorMetrics::default() };
         metrics.watermark_ms.store(i64::MIN, Ordering::Relaxed);
         Arc::new(metrics)
     }
 
     /// Stores the notice if it is new. False: it is a duplicate, or the limit is reached.
-    pub fn note(&self, note: &Note) -> bool {
+    pub fn note(&self, note: &SourceNotice) -> bool {
         let mut notes = lock(&self.notes);
         let new = notes.len() < NOTES_MAX && notes.iter().all(|known| known.what != note.what);
         if new {
@@ -108,7 +108,7 @@ impl OperatorMetrics {
         new
     }
 
-    pub fn notes(&self) -> Vec<Note> {
+    pub fn notes(&self) -> Vec<SourceNotice> {
         lock(&self.notes).clone()
     }
 
@@ -144,7 +144,7 @@ impl OperatorMetrics {
     }
 }
 
-impl Metered {
+impl LabelledMetrics {
     /// The counters as they are sent to the coordinator.
     pub fn load(&self, deployment: &DeploymentId) -> SubtaskLoad {
         let watermark_ms = self.metrics.watermark_ms.load(Ordering::Relaxed);

@@ -5,8 +5,8 @@
 //! 100,000,000. Event n follows from the seed and n alone. Measured on a busy machine: 64 ns an event for the nested
 //! columns of q0, 24 ns for those of q5.
 
-use super::generate::{Clock, Generator, Rows, below, random, unit};
-use super::{Place, Source};
+use super::generate::{ProcessingClock, GeneratorSource, RowGenerator, below, random, unit};
+use super::{SubtaskContext, Source};
 use crate::error::{ErrorContext, Error, Result};
 use arrow_array::{ArrayRef, Int32Array, Int64Array, RecordBatch, StringArray, StructArray, TimestampMillisecondArray};
 use arrow_buffer::{BooleanBuffer, Buffer, NullBuffer, OffsetBuffer, ScalarBuffer};
@@ -52,13 +52,13 @@ const PRICES: usize = 1024;
 pub fn source(
     spec: &NexmarkOptions,
     physical: &Schema,
-    place: &Place,
+    place: &SubtaskContext,
     blobs: &[Vec<u8>],
-    clock: Clock,
+    clock: ProcessingClock,
 ) -> Result<Box<dyn Source>> {
     let total = spec.events.map(|events| rows_of(spec.table, events));
     let rows = Events::new(spec, physical);
-    Ok(Box::new(Generator::new(rows, total, spec.rows_per_second, place, blobs, clock)?))
+    Ok(Box::new(GeneratorSource::new(rows, total, spec.rows_per_second, place, blobs, clock)?))
 }
 
 /// Number of rows of a table among the first `events` events.
@@ -96,18 +96,18 @@ struct Events {
     table: Option<NexmarkTable>,
     fields: Vec<Field>,
     arrow: SchemaRef,
-    model: Model,
+    model: NexmarkModel,
     events: Vec<u64>,
 }
 
 impl Events {
     fn new(spec: &NexmarkOptions, physical: &Schema) -> Events {
         let (fields, arrow) = (physical.fields.clone(), physical.to_arrow());
-        Events { table: spec.table, fields, arrow, model: Model::new(spec), events: Vec::new() }
+        Events { table: spec.table, fields, arrow, model: NexmarkModel::new(spec), events: Vec::new() }
     }
 }
 
-impl Rows for Events {
+impl RowGenerator for Events {
     fn make(&mut self, rows: Range<u64>, _started_ms: i64, _now_ms: i64) -> Result<RecordBatch> {
         self.events.clear();
         self.events.extend(rows.map(|row| event_of(self.table, row)));
@@ -147,7 +147,7 @@ fn unknown(field: &Field) -> Error {
 }
 
 /// Computes the model's values from event numbers. Each random choice has its own seed.
-struct Model {
+struct NexmarkModel {
     seed: u64,
     rate: u64,
     base_time_ms: i64,
@@ -160,15 +160,15 @@ struct Model {
 }
 
 /// For a nested column: the table whose events have a value, and the validity bitmap.
-type Part<'a> = Option<(NexmarkTable, &'a NullBuffer)>;
+type NestedValidity<'a> = Option<(NexmarkTable, &'a NullBuffer)>;
 
-impl Model {
-    fn new(spec: &NexmarkOptions) -> Model {
+impl NexmarkModel {
+    fn new(spec: &NexmarkOptions) -> NexmarkModel {
         let letters = b"abcdefghijklmnopqrstuvwxyz ";
         let seed = hash_bytes(&spec.seed.to_le_bytes());
         let words = (0..WORDS as u64).map(|i| letters[below(random(seed ^ 1, i), 27) as usize]).collect();
         let prices = (0..=PRICES).map(|i| 10f64.powf(6.0 * i as f64 / PRICES as f64) * 100.0).collect();
-        Model {
+        NexmarkModel {
             seed,
             rate: spec.event_rate.max(1),
             base_time_ms: spec.base_time_ms,
@@ -179,7 +179,7 @@ impl Model {
         }
     }
 
-    fn column(&mut self, kind: NexmarkTable, field: &Field, events: &[u64], part: Part<'_>) -> Result<ArrayRef> {
+    fn column(&mut self, kind: NexmarkTable, field: &Field, events: &[u64], part: NestedValidity<'_>) -> Result<ArrayRef> {
         use NexmarkTable::{Auction, Bid, Person};
         if (kind, field.name.as_str()) == (Bid, "url") && self.urls.is_empty() {
             self.urls = (0..CHANNELS + HOT_CHANNELS.len() as u64).map(url).collect();
@@ -335,12 +335,12 @@ fn put(out: &mut Vec<u8>, text: std::fmt::Arguments<'_>) {
     out.write_fmt(text).expect("a vector takes all bytes");
 }
 
-fn nulls(part: Part<'_>) -> Option<NullBuffer> {
+fn nulls(part: NestedValidity<'_>) -> Option<NullBuffer> {
     part.map(|(_, nulls)| nulls.clone())
 }
 
 #[inline(always)]
-fn values<T>(events: &[u64], part: Part<'_>, value: impl Fn(u64) -> T) -> ScalarBuffer<T>
+fn values<T>(events: &[u64], part: NestedValidity<'_>, value: impl Fn(u64) -> T) -> ScalarBuffer<T>
 where
     T: arrow_buffer::ArrowNativeType + Default,
 {
@@ -350,18 +350,18 @@ where
 }
 
 #[inline(always)]
-fn numbers(events: &[u64], part: Part<'_>, value: impl Fn(u64) -> u64) -> ArrayRef {
+fn numbers(events: &[u64], part: NestedValidity<'_>, value: impl Fn(u64) -> u64) -> ArrayRef {
     Arc::new(Int64Array::new(values(events, part, |event| value(event) as i64), nulls(part)))
 }
 
 #[inline(always)]
-fn times(events: &[u64], part: Part<'_>, value: impl Fn(u64) -> i64) -> ArrayRef {
+fn times(events: &[u64], part: NestedValidity<'_>, value: impl Fn(u64) -> i64) -> ArrayRef {
     Arc::new(TimestampMillisecondArray::new(values(events, part, value), nulls(part)))
 }
 
 /// Builds a string column. `about`: the expected length of a value in bytes.
 #[inline(always)]
-fn texts(events: &[u64], part: Part<'_>, about: usize, mut append: impl FnMut(u64, &mut Vec<u8>)) -> ArrayRef {
+fn texts(events: &[u64], part: NestedValidity<'_>, about: usize, mut append: impl FnMut(u64, &mut Vec<u8>)) -> ArrayRef {
     let mut bytes: Vec<u8> = Vec::with_capacity(events.len() * (about + 4));
     let mut offsets: Vec<i32> = Vec::with_capacity(events.len() + 1);
     offsets.push(0);

@@ -1,10 +1,10 @@
 //! Enforces NOT NULL on written columns: a row with NULL there fails the job, or is dropped and counted, according to
 //! `SET 'table.exec.sink.not-null-enforcer'`. This is the same for all sinks, so it wraps them.
 
-use super::{CommitPermit, Published, Sink};
+use super::{CommitPermit, PublishProgress, Sink};
 use crate::error::{ErrorCode, Error, Result};
 use crate::metrics::OperatorMetrics;
-use crate::staged::Staged;
+use crate::staged::StagedSnapshot;
 use arrow_array::{Array, BooleanArray, RecordBatch};
 use arrow_buffer::NullBuffer;
 use ef_proto::checkpoint::StateFile;
@@ -15,36 +15,36 @@ use ef_proto::schema::Schema;
 
 /// How a row with NULL in a NOT NULL column is handled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Nulls {
+pub enum NotNullAction {
     #[default]
     Fail,
     Drop,
 }
 
-pub struct NotNull {
+pub struct NotNullSink {
     sink: Box<dyn Sink>,
     table: String,
     columns: Vec<(usize, String)>,
-    nulls: Nulls,
+    nulls: NotNullAction,
     dropped: u64,
 }
 
 /// Wraps `sink` in the check, if `schema` has a NOT NULL column.
-pub fn enforced(sink: Box<dyn Sink>, table: &str, schema: &Schema, nulls: Nulls) -> Box<dyn Sink> {
+pub fn enforced(sink: Box<dyn Sink>, table: &str, schema: &Schema, nulls: NotNullAction) -> Box<dyn Sink> {
     let fields = schema.fields.iter().enumerate();
     let columns: Vec<_> = fields.filter(|(_, f)| !f.nullable).map(|(at, f)| (at, f.name.clone())).collect();
     if columns.is_empty() {
         return sink;
     }
-    Box::new(NotNull { sink, table: table.into(), columns, nulls, dropped: 0 })
+    Box::new(NotNullSink { sink, table: table.into(), columns, nulls, dropped: 0 })
 }
 
-impl Sink for NotNull {
+impl Sink for NotNullSink {
     fn write(&mut self, batch: &RecordBatch) -> Result<()> {
         let nulls = |at: usize| batch.column(at).logical_nulls().filter(|nulls| nulls.null_count() > 0);
         let mut missing = self.columns.iter().filter_map(|(at, name)| Some((name, nulls(*at)?))).peekable();
         let Some((name, _)) = missing.peek() else { return self.sink.write(batch) };
-        if self.nulls == Nulls::Fail {
+        if self.nulls == NotNullAction::Fail {
             let message = format!(
                 "column `{name}` of table `{}` is NOT NULL, and a row has NULL for it; with SET \
                  'table.exec.sink.not-null-enforcer' = 'DROP' such rows are left out",
@@ -72,7 +72,7 @@ impl Sink for NotNull {
         self.sink.prepare(epoch)
     }
 
-    fn stage(&mut self, epoch: Epoch) -> Result<(Vec<u8>, Option<Staged>)> {
+    fn stage(&mut self, epoch: Epoch) -> Result<(Vec<u8>, Option<StagedSnapshot>)> {
         self.sink.stage(epoch)
     }
 
@@ -96,7 +96,7 @@ impl Sink for NotNull {
         self.sink.stopped();
     }
 
-    fn published(&mut self) -> Result<Published> {
+    fn published(&mut self) -> Result<PublishProgress> {
         self.sink.published()
     }
 
@@ -177,14 +177,14 @@ mod tests {
         RecordBatch::try_new(Schema::new(fields).to_arrow(), columns).unwrap()
     }
 
-    fn sink(nulls: Nulls) -> (Box<dyn Sink>, Arc<Mutex<Vec<usize>>>) {
+    fn sink(nulls: NotNullAction) -> (Box<dyn Sink>, Arc<Mutex<Vec<usize>>>) {
         let kept = Arc::new(Mutex::new(vec![]));
         (enforced(Box::new(Kept(kept.clone())), "o", &table(), nulls), kept)
     }
 
     #[test]
     fn null_in_a_not_null_column_fails_with_the_columns_name() {
-        let (mut sink, kept) = sink(Nulls::Fail);
+        let (mut sink, kept) = sink(NotNullAction::Fail);
         sink.write(&batch([Some(1), Some(2), Some(3)], [Some("a"); 3])).unwrap();
         let error = sink.write(&batch([Some(1), Some(2), Some(3)], [Some("a"), None, Some("c")])).unwrap_err();
         assert!(error.message.contains("column `name` of table `o` is NOT NULL"), "{}", error.message);
@@ -193,7 +193,7 @@ mod tests {
 
     #[test]
     fn dropped_rows_are_counted_and_the_others_written() {
-        let (mut sink, kept) = sink(Nulls::Drop);
+        let (mut sink, kept) = sink(NotNullAction::Drop);
         sink.write(&batch([Some(1), None, Some(3)], [Some("a"), None, None])).unwrap();
         sink.write(&batch([Some(1), Some(2), Some(3)], [Some("a"); 3])).unwrap();
         assert_eq!((kept.lock().unwrap().as_slice(), sink.rows_dropped()), (&[1, 3][..], 2));

@@ -1,7 +1,7 @@
 //! Parses a table's options into the connector settings that a plan carries.
 
 use crate::CONNECTORS;
-use crate::connector::{About, Connector, LooksUp, Reads, Table, Use, Writes};
+use crate::connector::{ConnectorInfo, Connector, LookupProperties, SourceProperties, TableDeclaration, TableUse, SinkProperties};
 use crate::error::{self, Error};
 use crate::typed::TYPED;
 use ef_proto::connector::lookup::LookupConnector;
@@ -11,7 +11,7 @@ use ef_proto::connector::{
 };
 
 /// The user-facing descriptions of all connectors.
-pub fn all() -> impl Iterator<Item = &'static About> {
+pub fn all() -> impl Iterator<Item = &'static ConnectorInfo> {
     TYPED.iter().chain(CONNECTORS.iter().map(|connector| connector.about()))
 }
 
@@ -21,33 +21,33 @@ pub fn metadata_keys(name: &str) -> Option<&'static [&'static str]> {
 }
 
 /// Names of the connectors whose tables can be used in this way.
-pub fn names(wanted: Use) -> impl Iterator<Item = &'static str> {
+pub fn names(wanted: TableUse) -> impl Iterator<Item = &'static str> {
     all().filter(move |about| about.uses.contains(&wanted)).map(|about| about.name)
 }
 
 /// The connector and format of a table that is read.
 pub fn parse_source(given: &DeferredOptions, options: &mut TableOptions) -> Result<(SourceConnector, Option<TableFormat>), OptionError> {
-    let Some(connector) = find(options, Use::Read)? else { return given.parse_source(options) };
+    let Some(connector) = find(options, TableUse::Read)? else { return given.parse_source(options) };
     let before = options.clone();
-    let Reads { text, identity, bounded, format } = connector.reads(&table(given), options)?;
+    let SourceProperties { text, identity, bounded, format } = connector.reads(&table(given), options)?;
     let connector = described(given, connector, options.taken_since(&before), identity, text);
     Ok((SourceConnector::Described(SourceSpec { connector, bounded }), format))
 }
 
 /// The connector and format of a table that is written.
 pub fn parse_sink(given: &DeferredOptions, options: &mut TableOptions) -> Result<(SinkConnector, Option<TableFormat>), OptionError> {
-    let Some(connector) = find(options, Use::Written)? else { return given.parse_sink(options) };
+    let Some(connector) = find(options, TableUse::Written)? else { return given.parse_sink(options) };
     let before = options.clone();
-    let Writes { text, identity, changelog, guarantee, format } = connector.writes(&table(given), options)?;
+    let SinkProperties { text, identity, changelog, guarantee, format } = connector.writes(&table(given), options)?;
     let connector = described(given, connector, options.taken_since(&before), identity, text);
     Ok((SinkConnector::Described(SinkSpec { connector, changelog, guarantee }), format))
 }
 
 /// The connector and format of a table that is looked up.
 pub fn parse_lookup(given: &DeferredOptions, options: &mut TableOptions) -> Result<(LookupConnector, Option<TableFormat>), OptionError> {
-    let Some(connector) = find(options, Use::LookedUp)? else { return given.parse_lookup(options) };
+    let Some(connector) = find(options, TableUse::LookedUp)? else { return given.parse_lookup(options) };
     let before = options.clone();
-    let LooksUp { text, keys, format } = connector.looks_up(&table(given), options)?;
+    let LookupProperties { text, keys, format } = connector.looks_up(&table(given), options)?;
     let connector = described(given, connector, options.taken_since(&before), String::new(), text);
     Ok((LookupConnector::Described(LookupSpec { connector, keys }), format))
 }
@@ -59,14 +59,14 @@ pub(crate) fn connector(name: &str) -> error::Result<&'static dyn Connector> {
 }
 
 /// Finds the table's connector. None: it is one of the connectors whose options have their own type in the plan.
-fn find(options: &mut TableOptions, wanted: Use) -> Result<Option<&'static dyn Connector>, OptionError> {
+fn find(options: &mut TableOptions, wanted: TableUse) -> Result<Option<&'static dyn Connector>, OptionError> {
     let names: Vec<String> =
         all().filter(|about| about.uses.contains(&wanted)).map(|about| format!("'{}'", about.name)).collect();
     let (last, others) = names.split_last().expect("some connector does");
     let way = match wanted {
-        Use::Read => "read",
-        Use::Written => "written",
-        Use::LookedUp => "looked up",
+        TableUse::Read => "read",
+        TableUse::Written => "written",
+        TableUse::LookedUp => "looked up",
     };
     let expected = format!("{} or {last} (for a table that is {way})", others.join(", "));
     let Some(found) = options.peek("connector").map(str::to_owned) else {
@@ -82,9 +82,9 @@ fn find(options: &mut TableOptions, wanted: Use) -> Result<Option<&'static dyn C
     Ok(connector)
 }
 
-fn table(given: &DeferredOptions) -> Table<'_> {
+fn table(given: &DeferredOptions) -> TableDeclaration<'_> {
     let DeferredOptions { table, physical, primary_key, changelog, .. } = given;
-    Table { name: table, columns: physical, primary_key, changelog: *changelog }
+    TableDeclaration { name: table, columns: physical, primary_key, changelog: *changelog }
 }
 
 fn described(

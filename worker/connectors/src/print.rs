@@ -2,34 +2,34 @@
 //! the subtask's number (from 1) when there are several. At least once: a restored job prints the rows since the
 //! checkpoint again.
 
-use super::Place;
+use super::SubtaskContext;
 use crate::error::Result;
-use crate::format::encode::view::{self, Values, View};
-use crate::format::encode::{Encoder, row_kinds};
+use crate::format::encode::view::{self, TypedValuesView, TypedColumnView};
+use crate::format::encode::{RowEncoder, row_kinds};
 use crate::time::civil::{FractionDigits, write_date, write_time, write_timestamp};
 use arrow_array::RecordBatch;
 use ef_proto::schema::{DataType, RowKind, Schema};
 
-pub struct Print {
+pub struct PrintEncoder {
     prefix: Vec<u8>,
     types: Vec<DataType>,
     changelog: bool,
 }
 
-impl Print {
-    pub fn new(prefix: Option<&str>, schema: &Schema, changelog: bool, place: &Place) -> Print {
+impl PrintEncoder {
+    pub fn new(prefix: Option<&str>, schema: &Schema, changelog: bool, place: &SubtaskContext) -> PrintEncoder {
         let subtask = (place.parallelism > 1).then(|| (place.index + 1).to_string());
         let parts: Vec<&str> = prefix.filter(|p| !p.is_empty()).into_iter().chain(subtask.as_deref()).collect();
         let prefix = if parts.is_empty() { String::new() } else { format!("{}> ", parts.join(":")) };
         let types = schema.fields.iter().map(|field| field.ty.clone()).collect();
-        Print { prefix: prefix.into_bytes(), types, changelog }
+        PrintEncoder { prefix: prefix.into_bytes(), types, changelog }
     }
 }
 
-impl Encoder for Print {
+impl RowEncoder for PrintEncoder {
     fn write(&mut self, batch: &RecordBatch, out: &mut Vec<u8>, end: &mut dyn FnMut(&mut Vec<u8>)) -> Result<()> {
         let columns = batch.columns().iter().zip(&self.types);
-        let views: Vec<_> = columns.map(|(column, ty)| View::new(column, ty)).collect::<Result<_>>()?;
+        let views: Vec<_> = columns.map(|(column, ty)| TypedColumnView::new(column, ty)).collect::<Result<_>>()?;
         let kinds = if self.changelog { Some(row_kinds(batch)?) } else { None };
         for row in 0..batch.num_rows() {
             let kind = kinds.as_ref().map_or(RowKind::Insert, |kinds| kinds[row]);
@@ -42,7 +42,7 @@ impl Encoder for Print {
     }
 }
 
-fn write_row(views: &[View<'_>], row: usize, out: &mut Vec<u8>) {
+fn write_row(views: &[TypedColumnView<'_>], row: usize, out: &mut Vec<u8>) {
     out.push(b'[');
     for (i, view) in views.iter().enumerate() {
         if i > 0 {
@@ -54,22 +54,22 @@ fn write_row(views: &[View<'_>], row: usize, out: &mut Vec<u8>) {
 }
 
 /// Writes a value as Flink's `Row.toString` does: strings unquoted, and nested rows with their kind.
-pub(super) fn write_value(view: &View<'_>, row: usize, out: &mut Vec<u8>) {
+pub(super) fn write_value(view: &TypedColumnView<'_>, row: usize, out: &mut Vec<u8>) {
     if view.is_null(row) {
         return out.extend_from_slice(b"null");
     }
     match &view.values {
-        Values::Null => out.extend_from_slice(b"null"),
-        Values::Boolean(v) => out.extend_from_slice(if v.value(row) { b"true" } else { b"false" }),
-        Values::Int8(v) => view::write_integer(out, v[row]),
-        Values::Int16(v) => view::write_integer(out, v[row]),
-        Values::Int32(v) => view::write_integer(out, v[row]),
-        Values::Int64(v) => view::write_integer(out, v[row]),
-        Values::Float32(v) => view::write_float(out, v[row]),
-        Values::Float64(v) => view::write_double(out, v[row]),
-        Values::Decimal(v, scale) => view::write_decimal(out, v[row], *scale),
-        Values::String(v) => out.extend_from_slice(v.value(row).as_bytes()),
-        Values::Bytes(v) => {
+        TypedValuesView::Null => out.extend_from_slice(b"null"),
+        TypedValuesView::Boolean(v) => out.extend_from_slice(if v.value(row) { b"true" } else { b"false" }),
+        TypedValuesView::Int8(v) => view::write_integer(out, v[row]),
+        TypedValuesView::Int16(v) => view::write_integer(out, v[row]),
+        TypedValuesView::Int32(v) => view::write_integer(out, v[row]),
+        TypedValuesView::Int64(v) => view::write_integer(out, v[row]),
+        TypedValuesView::Float32(v) => view::write_float(out, v[row]),
+        TypedValuesView::Float64(v) => view::write_double(out, v[row]),
+        TypedValuesView::Decimal(v, scale) => view::write_decimal(out, v[row], *scale),
+        TypedValuesView::String(v) => out.extend_from_slice(v.value(row).as_bytes()),
+        TypedValuesView::Bytes(v) => {
             out.push(b'[');
             for (i, byte) in v.value(row).iter().enumerate() {
                 if i > 0 {
@@ -79,19 +79,19 @@ pub(super) fn write_value(view: &View<'_>, row: usize, out: &mut Vec<u8>) {
             }
             out.push(b']');
         }
-        Values::Date(v) => write_date(out, v[row] as i64),
-        Values::Time(v) => write_time(out, v[row], FractionDigits::Short),
-        Values::Timestamp(v, unit, instant) => {
+        TypedValuesView::Date(v) => write_date(out, v[row] as i64),
+        TypedValuesView::Time(v) => write_time(out, v[row], FractionDigits::Short),
+        TypedValuesView::Timestamp(v, unit, instant) => {
             write_timestamp(out, v[row], *unit, b'T', FractionDigits::Full);
             if *instant {
                 out.push(b'Z');
             }
         }
-        Values::Row(columns) => {
+        TypedValuesView::Row(columns) => {
             out.extend_from_slice(b"+I");
             write_row(columns, row, out);
         }
-        Values::Array(offsets, items) => {
+        TypedValuesView::Array(offsets, items) => {
             out.push(b'[');
             for item in offsets[row]..offsets[row + 1] {
                 if item > offsets[row] {
@@ -101,7 +101,7 @@ pub(super) fn write_value(view: &View<'_>, row: usize, out: &mut Vec<u8>) {
             }
             out.push(b']');
         }
-        Values::Map(offsets, keys, values) => {
+        TypedValuesView::Map(offsets, keys, values) => {
             out.push(b'{');
             for entry in offsets[row]..offsets[row + 1] {
                 if entry > offsets[row] {
@@ -120,8 +120,8 @@ pub(super) fn write_value(view: &View<'_>, row: usize, out: &mut Vec<u8>) {
 mod tests {
     use super::*;
     use crate::Sink;
-    use crate::stdout::Stdout;
-    use crate::stdout::tests::{Pipe, place};
+    use crate::stdout::StdoutSink;
+    use crate::stdout::tests::{TestPipe, place};
     use arrow_array::{ArrayRef, Float64Array, Int8Array, StringArray, TimestampMillisecondArray};
     use ef_proto::schema::{Field, TimestampUnit};
     use std::sync::Arc;
@@ -140,10 +140,10 @@ mod tests {
             Arc::new(Int8Array::from(vec![0, 2])),
         ];
         let batch = RecordBatch::try_new(schema.with_op().to_arrow(), columns).expect("columns match");
-        let pipe = Pipe::default();
-        let place = crate::Place { index: 1, parallelism: 2, ..place() };
-        let lines = Print::new(Some("alerts"), &schema, true, &place);
-        let mut print = Stdout::to(Box::new(pipe.clone()), Box::new(lines));
+        let pipe = TestPipe::default();
+        let place = crate::SubtaskContext { index: 1, parallelism: 2, ..place() };
+        let lines = PrintEncoder::new(Some("alerts"), &schema, true, &place);
+        let mut print = StdoutSink::to(Box::new(pipe.clone()), Box::new(lines));
         print.write(&batch).expect("writes");
         assert_eq!(pipe.text(), "", "buffered until the clock");
         print.on_clock(0).expect("flushes");

@@ -11,18 +11,18 @@ use std::path::PathBuf;
 const BYTES_MAX: u64 = 64 << 10;
 
 #[derive(Clone, Debug, Default)]
-pub struct Secrets {
+pub struct SecretResolver {
     directory: Option<PathBuf>,
 }
 
-impl Secrets {
-    pub fn new(directory: Option<PathBuf>) -> Secrets {
-        Secrets { directory }
+impl SecretResolver {
+    pub fn new(directory: Option<PathBuf>) -> SecretResolver {
+        SecretResolver { directory }
     }
 
     /// Uses `--secrets-dir`, or else the directory that EDGEFLOW_SECRETS_DIR names.
-    pub fn given(directory: Option<PathBuf>) -> Secrets {
-        Secrets::new(directory.or_else(|| std::env::var_os("EDGEFLOW_SECRETS_DIR").map(PathBuf::from)))
+    pub fn given(directory: Option<PathBuf>) -> SecretResolver {
+        SecretResolver::new(directory.or_else(|| std::env::var_os("EDGEFLOW_SECRETS_DIR").map(PathBuf::from)))
     }
 
     /// Resolves the secrets in a template. Errors name the secret and where it was searched for.
@@ -79,11 +79,11 @@ const HIDDEN_MIN: usize = 4;
 
 /// Values that must not appear in messages. Implements neither Debug nor Display, because it holds them.
 #[derive(Clone, Default)]
-pub struct Hidden(Vec<String>);
+pub struct HiddenSecrets(Vec<String>);
 
-impl Hidden {
-    pub fn new(values: impl IntoIterator<Item = String>) -> Hidden {
-        Hidden(values.into_iter().filter(|value| value.len() >= HIDDEN_MIN).collect())
+impl HiddenSecrets {
+    pub fn new(values: impl IntoIterator<Item = String>) -> HiddenSecrets {
+        HiddenSecrets(values.into_iter().filter(|value| value.len() >= HIDDEN_MIN).collect())
     }
 
     /// The text with `***` in place of each hidden value.
@@ -117,7 +117,7 @@ mod tests {
     fn secrets_are_read_from_files_and_missing_ones_name_the_locations() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         std::fs::write(directory.path().join("token"), "t0p\n").expect("it is ours");
-        let secrets = Secrets::new(Some(directory.path().into()));
+        let secrets = SecretResolver::new(Some(directory.path().into()));
         let template = SecretTemplate::parse("user:${secret:token}").expect("well-formed");
         assert_eq!(secrets.reveal(&template).expect("there").expose(), "user:t0p");
         let absent = SecretTemplate::parse("${secret:no-such}").expect("well-formed");
@@ -135,7 +135,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a temporary directory");
         std::fs::write(directory.path().join("big"), vec![b'x'; BYTES_MAX as usize + 1]).expect("it is ours");
         let template = SecretTemplate::parse("${secret:big}").expect("well-formed");
-        let error = Secrets::new(Some(directory.path().into())).reveal(&template).expect_err("too big");
+        let error = SecretResolver::new(Some(directory.path().into())).reveal(&template).expect_err("too big");
         assert!(error.message.contains("65536 bytes"), "{error}");
     }
 }

@@ -11,14 +11,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// The downloaded state of one old subtask. Its keyed files are in `directory`, which is deleted with this value; a
 /// store moves the files that it needs.
 #[derive(Debug)]
-pub struct Restored {
+pub struct DownloadedState {
     pub state: ef_proto::checkpoint::SubtaskState,
-    pub directory: tempdir::Owned,
+    pub directory: tempdir::OwnedTempDir,
 }
 
 /// A snapshot on local disk or in memory, ready for upload. Dropping it removes the local files.
 #[derive(Debug)]
-pub struct Staged {
+pub struct StagedSnapshot {
     /// Sequence number of this snapshot within its store.
     pub sequence: u64,
     /// Identifies this open store; part of the paths of uploaded files.
@@ -27,18 +27,18 @@ pub struct Staged {
     pub key_groups: Range<u16>,
     pub files: Vec<StagedFile>,
     /// The local directory of the files, deleted with its content when the snapshot is dropped.
-    pub directory: Option<tempdir::Owned>,
-    pub synced: Synced,
+    pub directory: Option<tempdir::OwnedTempDir>,
+    pub synced: DiskSyncStatus,
 }
 
 /// Whether all files that a store wrote were synced to disk. After a failed sync the store must not be used: the
 /// kernel marks the pages as clean and reports no error again, so the next checkpoint would seem complete.
 #[derive(Clone, Debug, Default)]
-pub struct Synced {
+pub struct DiskSyncStatus {
     failed: Arc<AtomicBool>,
 }
 
-impl Synced {
+impl DiskSyncStatus {
     pub fn fail(&self) {
         self.failed.store(true, Ordering::Relaxed);
     }
@@ -58,11 +58,11 @@ impl Synced {
 pub struct StagedFile {
     /// The file's name in the store's directory.
     pub name: String,
-    pub content: Content,
+    pub content: StagedContent,
 }
 
 #[derive(Debug)]
-pub enum Content {
+pub enum StagedContent {
     /// New since the last confirmed snapshot: these bytes are uploaded.
     Bytes(bytes::Bytes),
     File(PathBuf),
@@ -75,11 +75,11 @@ pub mod tempdir {
     use std::path::{Path, PathBuf};
 
     #[derive(Debug)]
-    pub struct Owned(PathBuf);
+    pub struct OwnedTempDir(PathBuf);
 
-    impl Owned {
-        pub fn new(path: PathBuf) -> Owned {
-            Owned(path)
+    impl OwnedTempDir {
+        pub fn new(path: PathBuf) -> OwnedTempDir {
+            OwnedTempDir(path)
         }
 
         pub fn path(&self) -> &Path {
@@ -87,7 +87,7 @@ pub mod tempdir {
         }
     }
 
-    impl Drop for Owned {
+    impl Drop for OwnedTempDir {
         fn drop(&mut self) {
             // If this fails, the next start deletes the directory: the whole working directory belongs to this worker.
             let _ = std::fs::remove_dir_all(&self.0);

@@ -4,8 +4,8 @@
 use super::Sink;
 use super::print::write_value;
 use crate::error::{ErrorCode, Error, Result};
-use crate::format::encode::view::View;
-use crate::format::encode::{Encoder, lines, row_kinds};
+use crate::format::encode::view::TypedColumnView;
+use crate::format::encode::{RowEncoder, lines, row_kinds};
 use arrow_array::RecordBatch;
 use ef_proto::ids::Epoch;
 use ef_proto::schema::{DataType, OP_COLUMN, Schema};
@@ -14,32 +14,32 @@ use std::io::{self, IsTerminal, Write};
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// A sink to standard output. It writes whole lines, so that the lines of concurrent subtasks do not mix.
-pub struct Stdout {
+pub struct StdoutSink {
     out: Box<dyn Write + Send>,
-    encoder: Box<dyn Encoder>,
+    encoder: Box<dyn RowEncoder>,
     buffer: Vec<u8>,
     flushed: u64,
 }
 
-impl Stdout {
-    pub fn new(encoder: Box<dyn Encoder>) -> Stdout {
-        Stdout::to(Box::new(io::stdout()), encoder)
+impl StdoutSink {
+    pub fn new(encoder: Box<dyn RowEncoder>) -> StdoutSink {
+        StdoutSink::to(Box::new(io::stdout()), encoder)
     }
 
-    pub fn to(out: Box<dyn Write + Send>, encoder: Box<dyn Encoder>) -> Stdout {
-        Stdout { out, encoder, buffer: Vec::new(), flushed: 0 }
+    pub fn to(out: Box<dyn Write + Send>, encoder: Box<dyn RowEncoder>) -> StdoutSink {
+        StdoutSink { out, encoder, buffer: Vec::new(), flushed: 0 }
     }
 
-    pub fn of_select(schema: &Schema, changelog: bool) -> Stdout {
+    pub fn of_select(schema: &Schema, changelog: bool) -> StdoutSink {
         let is_terminal = io::stdout().is_terminal();
-        Stdout::new(if is_terminal { Box::new(Table::new(schema, changelog)) } else { lines(schema, changelog) })
+        StdoutSink::new(if is_terminal { Box::new(Table::new(schema, changelog)) } else { lines(schema, changelog) })
     }
 
     fn flush(&mut self) -> Result<()> {
         if self.buffer.is_empty() {
             return Ok(());
         }
-        // `Stdout::write_all` holds its lock for the whole buffer.
+        // `StdoutSink::write_all` holds its lock for the whole buffer.
         let written = self.out.write_all(&self.buffer).and_then(|()| self.out.flush());
         self.flushed += self.buffer.len() as u64;
         self.buffer.clear();
@@ -51,13 +51,13 @@ impl Stdout {
 }
 
 /// Prints the buffered rows when the sink is dropped. An error can no longer be reported.
-impl Drop for Stdout {
+impl Drop for StdoutSink {
     fn drop(&mut self) {
         let _ = self.flush();
     }
 }
 
-impl Sink for Stdout {
+impl Sink for StdoutSink {
     fn write(&mut self, batch: &RecordBatch) -> Result<()> {
         self.encoder.encode(batch, &mut self.buffer)?;
         if self.buffer.len() >= BUFFER_BYTES { self.flush() } else { Ok(()) }
@@ -112,12 +112,12 @@ impl Table {
     }
 }
 
-impl Encoder for Table {
+impl RowEncoder for Table {
     fn write(&mut self, batch: &RecordBatch, out: &mut Vec<u8>, end: &mut dyn FnMut(&mut Vec<u8>)) -> Result<()> {
         if !self.headed {
             self.head(out);
         }
-        let views = View::all(batch.columns(), &self.schema.fields)?;
+        let views = TypedColumnView::all(batch.columns(), &self.schema.fields)?;
         let kinds = if self.changelog { Some(row_kinds(batch)?) } else { None };
         for row in 0..batch.num_rows() {
             if let Some(kinds) = &kinds {
@@ -169,7 +169,7 @@ fn pad(out: &mut Vec<u8>, text: &[u8], width: usize, right: bool) {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::Place;
+    use crate::SubtaskContext;
     use arrow_array::{ArrayRef, Int8Array, Int32Array, StringArray};
     use ef_proto::ids::OperatorId;
     use ef_proto::schema::Field;
@@ -177,18 +177,18 @@ pub(super) mod tests {
 
     /// An in-memory pipe that the test reads.
     #[derive(Clone, Default)]
-    pub struct Pipe {
+    pub struct TestPipe {
         bytes: Arc<Mutex<Vec<u8>>>,
         closed: bool,
     }
 
-    impl Pipe {
+    impl TestPipe {
         pub fn text(&self) -> String {
             String::from_utf8(self.bytes.lock().expect("no panic while held").clone()).expect("text")
         }
     }
 
-    impl Write for Pipe {
+    impl Write for TestPipe {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             if self.closed {
                 return Err(io::ErrorKind::BrokenPipe.into());
@@ -202,8 +202,8 @@ pub(super) mod tests {
         }
     }
 
-    pub fn place() -> Place {
-        Place {
+    pub fn place() -> SubtaskContext {
+        SubtaskContext {
             table: "t".into(),
             index: 0,
             parallelism: 1,
@@ -238,8 +238,8 @@ pub(super) mod tests {
     #[test]
     fn a_pipe_gets_json_lines_with_the_row_kind_first() {
         let (schema, batch) = rows();
-        let pipe = Pipe::default();
-        let mut sink = Stdout::to(Box::new(pipe.clone()), lines(&schema, true));
+        let pipe = TestPipe::default();
+        let mut sink = StdoutSink::to(Box::new(pipe.clone()), lines(&schema, true));
         sink.write(&batch).expect("writes");
         drop(sink);
         let expected = "{\"_op\":\"+I\",\"n\":1,\"word\":\"é\\\"\"}\n{\"_op\":\"-D\",\"n\":-20,\"word\":null}\n";
@@ -249,8 +249,8 @@ pub(super) mod tests {
     #[test]
     fn a_terminal_gets_one_header_and_padded_columns() {
         let (schema, batch) = rows();
-        let pipe = Pipe::default();
-        let mut sink = Stdout::to(Box::new(pipe.clone()), Box::new(Table::new(&schema, true)));
+        let pipe = TestPipe::default();
+        let mut sink = StdoutSink::to(Box::new(pipe.clone()), Box::new(Table::new(&schema, true)));
         sink.write(&batch).expect("writes");
         sink.write(&batch).expect("writes");
         sink.on_clock(0).expect("flushes");
@@ -266,8 +266,8 @@ pub(super) mod tests {
     #[test]
     fn closed_pipe_is_reported() {
         let (schema, batch) = rows();
-        let pipe = Pipe { closed: true, ..Pipe::default() };
-        let mut sink = Stdout::to(Box::new(pipe), lines(&schema, true));
+        let pipe = TestPipe { closed: true, ..TestPipe::default() };
+        let mut sink = StdoutSink::to(Box::new(pipe), lines(&schema, true));
         sink.write(&batch).expect("buffered");
         let error = sink.on_clock(0).expect_err("closed");
         assert_eq!((error.code, error.message.as_str()), (ErrorCode::Unavailable, "standard output is closed"));

@@ -5,17 +5,17 @@ use tokio::net::TcpSocket;
 
 /// A reserved loopback address with no listener: every connection is refused, and the port is not given to another
 /// socket while this value lives. A server may still bind it explicitly.
-pub struct Nobody {
+pub struct ReservedPort {
     pub address: SocketAddr,
     _socket: TcpSocket,
 }
 
-impl Nobody {
-    pub fn here() -> Nobody {
+impl ReservedPort {
+    pub fn here() -> ReservedPort {
         let socket = TcpSocket::new_v4().expect("a socket");
         // Allow address reuse, as every listener does: two sockets may share a port as long as only one listens.
         socket.set_reuseaddr(true).expect("a new socket");
         socket.bind(SocketAddr::from(([127, 0, 0, 1], 0))).expect("a free port");
-        Nobody { address: socket.local_addr().expect("bound"), _socket: socket }
+        ReservedPort { address: socket.local_addr().expect("bound"), _socket: socket }
     }
 }

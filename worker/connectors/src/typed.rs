@@ -1,20 +1,20 @@
 //! User-facing descriptions of the formats, and of the connectors whose options are typed in the plan (`ef_proto::connector`).
 
-use crate::connector::{About, Use};
-use Use::{LookedUp, Read, Written};
+use crate::connector::{ConnectorInfo, TableUse};
+use TableUse::{LookedUp, Read, Written};
 use ef_proto::connector::{OptionSpec, option_lists};
 
 const fn about(
     name: &'static str,
-    uses: &'static [Use],
+    uses: &'static [TableUse],
     help: &'static str,
     options: &'static [&'static OptionSpec],
     metadata: &'static [&'static str],
-) -> About {
-    About { name, help, uses, options, metadata }
+) -> ConnectorInfo {
+    ConnectorInfo { name, help, uses, options, metadata }
 }
 
-pub const TYPED: &[About] = &[
+pub const TYPED: &[ConnectorInfo] = &[
     about(
         "filesystem",
         &[Read, Written],
@@ -42,7 +42,7 @@ pub const TYPED: &[About] = &[
 ];
 
 /// The formats, which are the values of `'format'`. Their option names are listed without the format's prefix.
-pub const FORMATS: &[About] = &[
+pub const FORMATS: &[ConnectorInfo] = &[
     about("json", &[Read, Written, LookedUp], "An object for each row.", option_lists::JSON, &[]),
     about("csv", &[Read, Written], "Fields with a delimiter between them.", option_lists::CSV, &[]),
     about("raw", &[Read, Written], "The only column is the whole line or message.", option_lists::RAW, &[]),

@@ -8,14 +8,14 @@ use super::values::Values;
 use super::wiring::{Handle, Wiring, input_schemas, operator};
 use crate::config::{self, WorkerConfig};
 use crate::connector::sync::lock;
-use crate::connector::{self, Bridges, CommitPermit, Place, SinkRestore};
+use crate::connector::{self, BridgeRegistry, CommitPermit, SubtaskContext, SinkRestore};
 use crate::error::{ErrorCode, Error, ErrorKind, Result};
 use crate::exchange::{Channel, Exchange, Outlet, Partitioner, Registration};
 use crate::expr::CompiledCalc;
-use crate::metrics::{Metered, Obstacles, OperatorMetrics, Role, runs_task};
+use crate::metrics::{LabelledMetrics, StallReasons, OperatorMetrics, OperatorRole, runs_task};
 use crate::module::LoadedModules;
 use crate::operator::{self, Inherited, lookup_join::LookupJoin};
-use crate::state::{Restored, StoreRoot, Store, Stores, download, rewrite, tempdir};
+use crate::state::{DownloadedState, StoreRoot, Store, Stores, download, rewrite, tempdir};
 use crate::task::{
     Body, Clock, Control, EventTime, Events, ExchangeOutput, Exit, GatedTask, Node, Out, Outputs, Parked, SourceTask,
     Target, TaskEvent,
@@ -45,16 +45,16 @@ pub(super) struct Deployment {
     pub root: StoreRoot,
     /// The network exchange with other workers. None: all tasks run on this worker.
     pub exchange: Option<Arc<Exchange>>,
-    pub bridges: Bridges,
+    pub bridges: BridgeRegistry,
     pub events: Events,
-    /// Set if the job will not resume after this deployment; see `Place::last`.
+    /// Set if the job will not resume after this deployment; see `SubtaskContext::last`.
     pub last: Arc<AtomicBool>,
 }
 
 /// Resources that a deployment's tasks share. Each task drops its reference before it drops its event sender, so all
 /// resources are released by the time the event channel closes.
 struct Held {
-    scratch: tempdir::Owned,
+    scratch: tempdir::OwnedTempDir,
     _registration: Option<Registration>,
     _modules: LoadedModules,
     /// None if the job does not use the model registry.
@@ -76,7 +76,7 @@ pub(super) type Failed = (OperatorId, Error);
 pub(super) async fn deploy(
     with: Deployment,
     mut command: DeployRequest,
-) -> std::result::Result<(Vec<Started>, Vec<Metered>, Option<Models>), Failed> {
+) -> std::result::Result<(Vec<Started>, Vec<LabelledMetrics>, Option<Models>), Failed> {
     let nowhere = |e: Error| (OperatorId(0), e);
     let plan = Plan::decode(&command.plan).map_err(nowhere)?;
     if let (None, Some(what)) = (&command.restore, full::told(&plan)) {
@@ -99,7 +99,7 @@ pub(super) async fn deploy(
         Held { scratch, _registration: registration, _modules: modules.map_err(nowhere)?, models: models.clone() };
     let held = Arc::new(held);
     let heirs = command.restore.as_mut().map(|manifest| manifest.inherit(&plan)).unwrap_or_default();
-    let mut restored: HashMap<SubtaskId, Vec<Restored>> = HashMap::new();
+    let mut restored: HashMap<SubtaskId, Vec<DownloadedState>> = HashMap::new();
     for (subtask, old) in to_download(&command, &plan, &wiring) {
         let name = format!("restore-{}-{}-{}", subtask.operator, subtask.index, old.index);
         let part = download_boxed(with.root.clone(), old, held.scratch.path().join(name)).await;
@@ -120,7 +120,7 @@ fn download_boxed(
     root: StoreRoot,
     old: SubtaskState,
     directory: PathBuf,
-) -> Pin<Box<dyn Future<Output = Result<Restored>> + Send>> {
+) -> Pin<Box<dyn Future<Output = Result<DownloadedState>> + Send>> {
     Box::pin(async move { download(&root, old, directory).await })
 }
 
@@ -163,16 +163,16 @@ struct Builder<'a> {
     values: Values<'a>,
     wiring: Wiring,
     held: Arc<Held>,
-    restored: HashMap<SubtaskId, Vec<Restored>>,
+    restored: HashMap<SubtaskId, Vec<DownloadedState>>,
     /// Operators that inherit state from a previous revision of the job.
     heirs: Vec<StateInheritance>,
     stores: Stores,
     memory_share: usize,
     /// The number of completed checkpoints that the job retains.
     retained: usize,
-    metered: Vec<Metered>,
+    metered: Vec<LabelledMetrics>,
     /// Stall reasons of subtasks whose connector is open but whose metrics are not created yet.
-    obstacles: HashMap<SubtaskId, Obstacles>,
+    obstacles: HashMap<SubtaskId, StallReasons>,
     /// The remote output channels of the task that is being built.
     outlets: Vec<Arc<Outlet>>,
 }
@@ -189,7 +189,7 @@ impl<'a> Builder<'a> {
         plan: &'a Plan,
         wiring: Wiring,
         held: Arc<Held>,
-        restored: HashMap<SubtaskId, Vec<Restored>>,
+        restored: HashMap<SubtaskId, Vec<DownloadedState>>,
         heirs: Vec<StateInheritance>,
     ) -> std::result::Result<Builder<'a>, Failed> {
         let backend = config::backend(&plan.config).map_err(|e| (OperatorId(0), e))?;
@@ -218,7 +218,7 @@ impl<'a> Builder<'a> {
         })
     }
 
-    fn build(mut self) -> std::result::Result<(Vec<Started>, Vec<Metered>), Failed> {
+    fn build(mut self) -> std::result::Result<(Vec<Started>, Vec<LabelledMetrics>), Failed> {
         let mut tasks = Vec::new();
         for root in self.wiring.roots() {
             let task = self.task(root);
@@ -229,7 +229,7 @@ impl<'a> Builder<'a> {
         for (root, _, task, _) in &mut tasks {
             if let Task::Source(task) = task {
                 let is_other =
-                    |of: &&Metered| of.subtask.operator != root.operator && matches!(of.role, Role::Source { .. });
+                    |of: &&LabelledMetrics| of.subtask.operator != root.operator && matches!(of.role, OperatorRole::Source { .. });
                 task.source.beside(self.metered.iter().filter(is_other).map(|of| of.metrics.clone()).collect());
             }
         }
@@ -306,10 +306,10 @@ impl<'a> Builder<'a> {
         blobs
     }
 
-    fn place(&mut self, table: &str, op: &PlanOperator, index: u32) -> Place {
+    fn place(&mut self, table: &str, op: &PlanOperator, index: u32) -> SubtaskContext {
         let obstacles = self.no_obstacles();
         self.obstacles.insert(SubtaskId { operator: op.id, index }, obstacles.clone());
-        Place {
+        SubtaskContext {
             table: table.to_string(),
             index,
             parallelism: op.parallelism,
@@ -333,8 +333,8 @@ impl<'a> Builder<'a> {
     }
 
     /// Creates an empty set of stall reasons for a subtask.
-    fn no_obstacles(&self) -> Obstacles {
-        Obstacles::new(self.with.clock.clone(), self.values.hidden())
+    fn no_obstacles(&self) -> StallReasons {
+        StallReasons::new(self.with.clock.clone(), self.values.hidden())
     }
 
     fn meter(&mut self, op: &PlanOperator, subtask: SubtaskId) -> Arc<OperatorMetrics> {
@@ -342,16 +342,16 @@ impl<'a> Builder<'a> {
         let obstacles = self.obstacles.remove(&subtask).unwrap_or_else(|| self.no_obstacles());
         let metrics = OperatorMetrics::with(obstacles);
         let role = match &op.kind {
-            OperatorKind::Source(source) => Role::Source { table: source.table.clone() },
-            OperatorKind::Sink(sink) => Role::Sink { table: sink.table.clone() },
-            _ => Role::Operator,
+            OperatorKind::Source(source) => OperatorRole::Source { table: source.table.clone() },
+            OperatorKind::Sink(sink) => OperatorRole::Sink { table: sink.table.clone() },
+            _ => OperatorRole::Operator,
         };
         if CLUSTER && let Some((_, changelog)) = op.kind.table() {
             let is_query = matches!(&op.kind, OperatorKind::Sink(sink) if sink.connector == SinkConnector::Stdout);
-            let is_previewed = self.with.id.job.is_preview() && matches!(role, Role::Sink { .. });
+            let is_previewed = self.with.id.job.is_preview() && matches!(role, OperatorRole::Sink { .. });
             metrics.tap.attach(&op.schema, changelog, is_query || is_previewed);
         }
-        self.metered.push(Metered { subtask, name: op.name.clone(), role, metrics: metrics.clone() });
+        self.metered.push(LabelledMetrics { subtask, name: op.name.clone(), role, metrics: metrics.clone() });
         metrics
     }
 
@@ -364,7 +364,7 @@ impl<'a> Builder<'a> {
     ) -> Result<SourceTask> {
         subtasks.push(subtask);
         let clock = self.with.clock.clone();
-        let clock: connector::Clock = Box::new(move || clock());
+        let clock: connector::ProcessingClock = Box::new(move || clock());
         let mut positions = self.positions(op.id);
         let (mut parked, mut others) = (Parked::default(), Parked::default());
         for blob in &mut positions {
@@ -411,7 +411,7 @@ impl<'a> Builder<'a> {
                 // The last column is `_op`, which a sink receives as the row kind.
                 schema.fields.pop();
             }
-            let enforcer = connector::Enforcer::of(&self.plan.config);
+            let enforcer = connector::SinkRequirements::of(&self.plan.config);
             let files = self.restored.remove(&subtask).unwrap_or_default();
             let restore = SinkRestore { blobs: &blobs, permit, files };
             let sink = connector::sink(&filled, &schema, &place, restore, enforcer, &self.with.config.bugs);
@@ -465,13 +465,13 @@ impl<'a> Builder<'a> {
         op: &PlanOperator,
         subtask: SubtaskId,
         key_groups: &Range<u16>,
-        restored: Vec<Restored>,
-    ) -> Result<Vec<Restored>> {
+        restored: Vec<DownloadedState>,
+    ) -> Result<Vec<DownloadedState>> {
         let heir = self.heirs.iter().find(|heir| heir.new == op.id);
         let Some(mut inherited) = heir.map(|heir| Inherited::new(&op.kind, heir)).transpose()?.flatten() else {
             return Ok(restored);
         };
-        let rewritten = |old: Restored| {
+        let rewritten = |old: DownloadedState| {
             let name = format!("inherit-{}-{}-{}", subtask.operator, subtask.index, old.state.index);
             let directory = self.held.scratch.path().join(name);
             rewrite(old, key_groups, directory, &mut |key, value, out| inherited.value(key, value, out))

@@ -2,7 +2,7 @@
 //! seen, and has a work directory for live databases that is wiped at every start.
 
 use crate::error::{ErrorCode, ErrorContext, Error, Result};
-use crate::room::Room;
+use crate::disk_budget::DiskBudget;
 use ef_proto::ids::WorkerId;
 use ef_store::{FileLock, create_directory};
 use std::fs::File;
@@ -19,7 +19,7 @@ pub struct Home {
     /// Directory for connector data that outlives deployments and this process. Created on first use.
     pub durable: Option<PathBuf>,
     /// The budget of the disk that holds both `work` and `durable`.
-    pub room: Room,
+    pub room: DiskBudget,
     /// The directory lock, held for the lifetime of the process.
     _lock: Option<FileLock>,
 }
@@ -45,13 +45,13 @@ impl Home {
         }
         create_directory(&work).unavailable(failed)?;
         let durable = Some(directory.join("durable"));
-        let room = Room::on(directory, None);
+        let room = DiskBudget::on(directory, None);
         Ok(Home { directory: Some(directory.to_path_buf()), work, durable, room, _lock: Some(lock) })
     }
 
     /// For an embedded worker that lives only as long as its coordinator. No other process may use the directories.
     pub fn passing(work: PathBuf, durable: Option<PathBuf>) -> Home {
-        let room = Room::on(&work, None);
+        let room = DiskBudget::on(&work, None);
         Home { directory: None, work, durable, room, _lock: None }
     }
 

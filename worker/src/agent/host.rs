@@ -14,13 +14,13 @@ use super::run::{Agent, Means};
 use super::scratch::job_name;
 use super::session::{self, Action, Session};
 use crate::clock::Clock;
-use crate::config::{Bugs, WorkerConfig};
-use crate::connector::Bridges;
+use crate::config::{PlantedWorkerBugs, WorkerConfig};
+use crate::connector::BridgeRegistry;
 use crate::connector::sync::lock;
 use crate::error::{ErrorCode, Error, Result};
 use crate::exchange::Exchange;
-use crate::metrics::Metered;
-use crate::secrets::Secrets;
+use crate::metrics::LabelledMetrics;
+use crate::secrets::SecretResolver;
 use crate::{resources, task};
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::{DeploymentId, JobId};
@@ -63,17 +63,17 @@ pub struct Host {
     pub logs: Logs,
     /// Listens at the identity's data address. None: there are no other workers.
     pub exchange: Option<Arc<Exchange>>,
-    pub secrets: Secrets,
-    pub bridges: Bridges,
+    pub secrets: SecretResolver,
+    pub bridges: BridgeRegistry,
     /// Whether checkpoints outlive this process.
     pub resumable: bool,
     /// Receives the tasks' metrics if this process displays them itself.
     pub seen: Option<Seen>,
-    pub bugs: Bugs,
+    pub bugs: PlantedWorkerBugs,
 }
 
 /// Metrics of the running or most recent tasks on this worker, by job and region.
-pub type Seen = Arc<Mutex<BTreeMap<(JobId, u32), Arc<Mutex<Vec<Metered>>>>>>;
+pub type Seen = Arc<Mutex<BTreeMap<(JobId, u32), Arc<Mutex<Vec<LabelledMetrics>>>>>>;
 
 impl Host {
     /// Runs until `shutdown`, calling `ready` after the first `Welcome`. Returns the number of deployments whose tasks
@@ -151,7 +151,7 @@ struct Running {
     /// Distinguishes this agent from an earlier agent of the same deployment.
     number: u64,
     commands: mpsc::Sender<AgentCommand>,
-    metered: Arc<Mutex<Vec<Metered>>>,
+    metered: Arc<Mutex<Vec<LabelledMetrics>>>,
 }
 
 /// An event from the agent with this number. None means that the agent has ended.
@@ -396,7 +396,7 @@ impl<'a> Run<'a> {
         let open = |agent: &Running| lock(&agent.metered).iter().filter(|of| of.metrics.tap.is_open()).count();
         let sample_bytes = SAMPLE_BYTES_MAX / self.agents.values().map(open).sum::<usize>().max(SAMPLES_USUAL);
         let subtasks = self.agents.iter().flat_map(|(id, agent)| {
-            let sample = |of: &Metered| if CLUSTER { of.metrics.tap.take(sample_bytes) } else { None };
+            let sample = |of: &LabelledMetrics| if CLUSTER { of.metrics.tap.take(sample_bytes) } else { None };
             lock(&agent.metered).iter().map(|of| SubtaskLoad { sample: sample(of), ..of.load(id) }).collect::<Vec<_>>()
         });
         WorkerLoad {

@@ -2,7 +2,7 @@
 //! later, and builds the operators that use them.
 
 use crate::error::{ErrorCode, Error, Result};
-use crate::metrics::Reporter;
+use crate::metrics::StallReporter;
 use crate::model::{Generation, Offered};
 use crate::operator::{Operator, bins::Bins, guard::Guard, learn::Learn, learn::Publisher, score::Score};
 use ef_proto::ids::{JobId, OperatorId, SubtaskId};
@@ -62,7 +62,7 @@ impl Models {
         (plan, job): (&Plan, &JobId),
         (op, index): (&plan::PlanOperator, u32),
         input: &Schema,
-        server: Reporter,
+        server: StallReporter,
         switches_at_once: bool,
     ) -> Result<Box<dyn Operator>> {
         let versions = || self.offered.versions(op.id);

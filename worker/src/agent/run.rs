@@ -10,13 +10,13 @@ mod tests;
 use super::deploy::{Deployment, Failed, Started, deploy};
 use super::models::Models;
 use crate::config::WorkerConfig;
-use crate::connector::Bridges;
+use crate::connector::BridgeRegistry;
 use crate::connector::sync::lock;
 use crate::error::{ErrorCode, Error, ErrorKind, Result};
 use crate::exchange::Exchange;
-use crate::metrics::{Metered, Reporter};
+use crate::metrics::{LabelledMetrics, StallReporter};
 use crate::model::Generation;
-use crate::state::{Origin, StoreRoot, Staged, upload};
+use crate::state::{Origin, StoreRoot, StagedSnapshot, upload};
 use crate::task::{Clock, Control, NodeSnapshot, TaskEvent};
 use ef_proto::checkpoint::SubtaskState;
 use ef_proto::counters::Counter;
@@ -42,7 +42,7 @@ pub struct AgentHandle {
     pub commands: mpsc::Sender<AgentCommand>,
     pub events: mpsc::Receiver<DeploymentReport>,
     /// The deployed job's metrics; empty until it is deployed.
-    pub metered: Arc<Mutex<Vec<Metered>>>,
+    pub metered: Arc<Mutex<Vec<LabelledMetrics>>>,
 }
 
 /// The configuration and shared resources that an agent needs.
@@ -52,7 +52,7 @@ pub struct Means {
     pub clock: Clock,
     /// The network exchange with other workers, shared by all deployments. None if there are no other workers.
     pub exchange: Option<Arc<Exchange>>,
-    pub bridges: Bridges,
+    pub bridges: BridgeRegistry,
 }
 
 pub struct Agent {
@@ -61,7 +61,7 @@ pub struct Agent {
     events: mpsc::Sender<DeploymentReport>,
     /// The sender for task events. It is moved to the deployment's tasks, so the channel closes when the last task has exited.
     tasks: Option<mpsc::Sender<TaskEvent>>,
-    metered: Arc<Mutex<Vec<Metered>>>,
+    metered: Arc<Mutex<Vec<LabelledMetrics>>>,
     /// Set if the job will not resume after this deployment; see `Place::last`.
     last: Arc<AtomicBool>,
     stage: Stage,
@@ -89,7 +89,7 @@ enum Stage {
 struct Deployed {
     root: StoreRoot,
     started: Vec<Started>,
-    metered: Vec<Metered>,
+    metered: Vec<LabelledMetrics>,
     models: Option<Box<Models>>,
 }
 
@@ -354,7 +354,7 @@ impl Drop for Started {
 const LOOK: Duration = Duration::from_secs(1);
 
 /// Awaits a store operation, and meanwhile reports the store's errors to `server` as a stall reason.
-async fn telling<T>(work: impl Future<Output = T>, trouble: impl Fn() -> Option<String>, server: &Reporter) -> T {
+async fn telling<T>(work: impl Future<Output = T>, trouble: impl Fn() -> Option<String>, server: &StallReporter) -> T {
     let mut work = pin!(work);
     loop {
         match tokio::time::timeout(LOOK, &mut work).await {
@@ -372,7 +372,7 @@ async fn telling<T>(work: impl Future<Output = T>, trouble: impl Fn() -> Option<
 /// Boxed because the compiler cannot prove that the future is `Send` through the streams in `upload`.
 fn upload_boxed(
     root: StoreRoot,
-    staged: Staged,
+    staged: StagedSnapshot,
     origin: Origin,
 ) -> Pin<Box<dyn Future<Output = Result<SubtaskState>> + Send>> {
     Box::pin(async move { upload(&root, staged, origin).await })

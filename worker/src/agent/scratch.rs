@@ -8,8 +8,8 @@ use std::path::Path;
 const NAME_CHARS_MAX: usize = 80;
 
 /// `<work_dir>/<job>-<region>-<incarnation>`; created on first write, removed when the value is dropped.
-pub(super) fn scratch(work_dir: &Path, id: &DeploymentId) -> tempdir::Owned {
-    tempdir::Owned::new(work_dir.join(name(id)))
+pub(super) fn scratch(work_dir: &Path, id: &DeploymentId) -> tempdir::OwnedTempDir {
+    tempdir::OwnedTempDir::new(work_dir.join(name(id)))
 }
 
 fn name(id: &DeploymentId) -> String {

@@ -4,7 +4,7 @@
 use crate::config::WorkerConfig;
 use crate::connector;
 use crate::error::{Error, Result};
-use crate::secrets::{Hidden, Secrets};
+use crate::secrets::{HiddenSecrets, SecretResolver};
 use ef_proto::connector::{DeferredOptions, OptionError, SITE};
 use ef_proto::ids::OperatorId;
 use ef_proto::plan::{LookupJoin, Sink, Source};
@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 pub(super) struct Values<'a> {
     site: &'a str,
     labels: &'a BTreeMap<String, String>,
-    secrets: &'a Secrets,
+    secrets: &'a SecretResolver,
     given: &'a [DeferredOptions],
     /// The secret values substituted so far. Connectors do not know that they are secrets.
     revealed: RefCell<Vec<String>>,
@@ -52,8 +52,8 @@ impl<'a> Values<'a> {
     }
 
     /// Returns the secrets substituted so far, for redacting error messages.
-    pub fn hidden(&self) -> Hidden {
-        Hidden::new(self.revealed.borrow().iter().cloned())
+    pub fn hidden(&self) -> HiddenSecrets {
+        HiddenSecrets::new(self.revealed.borrow().iter().cloned())
     }
 
     fn of(&self, id: OperatorId) -> Option<&'a DeferredOptions> {
@@ -108,7 +108,7 @@ mod tests {
     }
 
     /// Resolves a source's options on a worker at site `plant-oslo`.
-    fn filled(options: &[(&str, &str)], labels: &[(&str, &str)], secrets: &Secrets) -> (Result<Source>, Hidden) {
+    fn filled(options: &[(&str, &str)], labels: &[(&str, &str)], secrets: &SecretResolver) -> (Result<Source>, HiddenSecrets) {
         let (source, given) = planned(options);
         let labels = labels.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
         let revealed = RefCell::default();
@@ -125,7 +125,7 @@ mod tests {
             ("format", "json"),
         ];
         let labels = [("broker", "10.1.0.5:1884"), ("area", "hall-2")];
-        let source = filled(&options, &labels, &Secrets::default()).0.expect("both labels are there");
+        let source = filled(&options, &labels, &SecretResolver::default()).0.expect("both labels are there");
         let SourceConnector::Mqtt(mqtt) = &source.connector else { panic!("{source:?}") };
         assert_eq!((mqtt.connection.brokers[0].host.as_str(), mqtt.connection.brokers[0].port), ("10.1.0.5", 1884));
         assert_eq!(mqtt.filters, ["hall-2/+/reading", "plant-oslo/#"]);
@@ -135,7 +135,7 @@ mod tests {
     fn errors_name_the_option_and_omit_secrets() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         std::fs::write(directory.path().join("size"), "hunter2").expect("it is ours");
-        let secrets = Secrets::new(Some(directory.path().into()));
+        let secrets = SecretResolver::new(Some(directory.path().into()));
         let base = [("connector", "filesystem"), ("format", "json"), ("path", "in")];
         for (key, text, labels, expected) in [
             (
@@ -171,7 +171,7 @@ mod tests {
     fn substituted_value_is_not_interpreted() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         std::fs::write(directory.path().join("size"), "hunter2").expect("it is ours");
-        let secrets = Secrets::new(Some(directory.path().into()));
+        let secrets = SecretResolver::new(Some(directory.path().into()));
         let files = [("connector", "filesystem"), ("format", "json"), ("path", "/in/${site:dir}/x")];
         for value in
             ["it's \"a\"", "a\nb", "${dir}", "${secret:size}", "${site:dir}", "${secret:", "'); DROP TABLE a; --"]
@@ -201,7 +201,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a temporary directory");
         std::fs::write(directory.path().join("dir"), "hunter2").expect("it is ours");
         let options = [("connector", "filesystem"), ("format", "json"), ("path", "/data/${secret:dir}/in")];
-        let (source, hidden) = filled(&options, &[], &Secrets::new(Some(directory.path().into())));
+        let (source, hidden) = filled(&options, &[], &SecretResolver::new(Some(directory.path().into())));
         let source = source.expect("the secret is there");
         let SourceConnector::Filesystem(files) = &source.connector else { panic!("{source:?}") };
         assert_eq!(files.path, "/data/hunter2/in");

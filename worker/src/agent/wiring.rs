@@ -7,7 +7,7 @@ use super::deploy::Deployment;
 use crate::config::CHANNEL_CREDIT_BYTES;
 use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::exchange::{
-    self, Channel, Compression, Dial, Encoder, Gate, Inbound, Incoming, Outlet, Registration, Sender, gate,
+    self, Channel, BatchCompression, Dial, IpcBatchEncoder, Gate, Inbound, Incoming, Outlet, Registration, Sender, gate,
 };
 use crate::task::Control;
 use ef_proto::features::CLUSTER;
@@ -143,7 +143,7 @@ impl Wiring {
         let edge = &plan.edges[position];
         let (from, to) = (operator(plan, edge.from)?, operator(plan, edge.to)?);
         // All channels of this edge share an encoder, which needs scratch space for only one batch.
-        let mut encoders: HashMap<Compression, Arc<Mutex<Encoder>>> = HashMap::new();
+        let mut encoders: HashMap<BatchCompression, Arc<Mutex<IpcBatchEncoder>>> = HashMap::new();
         let mut channels = Vec::new();
         for target in targets {
             let task = SubtaskId { operator: to.id, index: target };
@@ -165,7 +165,7 @@ impl Wiring {
                 Some(encoder) => encoder.clone(),
                 None => {
                     let schema = output_schema(plan, from, edge.output)?.to_arrow();
-                    let encoder = Arc::new(Mutex::new(Encoder::new(schema, compression)?));
+                    let encoder = Arc::new(Mutex::new(IpcBatchEncoder::new(schema, compression)?));
                     encoders.insert(compression, encoder.clone());
                     encoder
                 }

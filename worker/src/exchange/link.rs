@@ -1,6 +1,6 @@
 //! Chooses a channel's compression, based on the network between its two workers.
 
-use crate::codec::Compression;
+use crate::codec::BatchCompression;
 use crate::error::{Error, Result};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -10,12 +10,12 @@ pub const KEY: &str = "exchange.compression";
 
 /// The compression for a channel from the worker at the data address `own` to the worker at `peer`. `auto` chooses lz4
 /// for all channels between machines: compressing costs less time than sending the bytes that it saves.
-pub fn compression(config: &BTreeMap<String, String>, own: &str, peer: &str) -> Result<Compression> {
+pub fn compression(config: &BTreeMap<String, String>, own: &str, peer: &str) -> Result<BatchCompression> {
     match config.get(KEY).map(String::as_str) {
-        None | Some("auto") if is_same_host(own, peer) => Ok(Compression::None),
-        None | Some("auto" | "lz4") => Ok(Compression::Lz4),
-        Some("none") => Ok(Compression::None),
-        Some("zstd") => Ok(Compression::Zstd),
+        None | Some("auto") if is_same_host(own, peer) => Ok(BatchCompression::None),
+        None | Some("auto" | "lz4") => Ok(BatchCompression::Lz4),
+        Some("none") => Ok(BatchCompression::None),
+        Some("zstd") => Ok(BatchCompression::Zstd),
         Some(other) => {
             Err(Error::invalid(format!("'{KEY}' = '{other}'; 'auto', 'none', 'lz4' and 'zstd' are accepted")))
         }
@@ -40,15 +40,15 @@ mod tests {
     #[test]
     fn rows_are_compressed_between_machines_or_as_configured() {
         let auto = |own, peer| compression(&BTreeMap::new(), own, peer).expect("auto");
-        assert_eq!(auto("10.0.0.1:7080", "10.0.0.2:7080"), Compression::Lz4);
-        assert_eq!(auto("10.0.0.1:7080", "10.0.0.1:7081"), Compression::None);
-        assert_eq!(auto("", "127.0.0.1:7081"), Compression::None);
-        assert_eq!(auto("a.example:1", "localhost:7081"), Compression::None);
-        assert_eq!(auto("[::1]:1", "[::1]:2"), Compression::None);
+        assert_eq!(auto("10.0.0.1:7080", "10.0.0.2:7080"), BatchCompression::Lz4);
+        assert_eq!(auto("10.0.0.1:7080", "10.0.0.1:7081"), BatchCompression::None);
+        assert_eq!(auto("", "127.0.0.1:7081"), BatchCompression::None);
+        assert_eq!(auto("a.example:1", "localhost:7081"), BatchCompression::None);
+        assert_eq!(auto("[::1]:1", "[::1]:2"), BatchCompression::None);
         let set = |value: &str| compression(&BTreeMap::from([(KEY.into(), value.into())]), "a:1", "a:2");
-        assert_eq!(set("zstd"), Ok(Compression::Zstd));
-        assert_eq!(set("lz4"), Ok(Compression::Lz4));
-        assert_eq!(set("none"), Ok(Compression::None));
+        assert_eq!(set("zstd"), Ok(BatchCompression::Zstd));
+        assert_eq!(set("lz4"), Ok(BatchCompression::Lz4));
+        assert_eq!(set("none"), Ok(BatchCompression::None));
         assert!(set("snappy").is_err_and(|e| e.message.contains("'lz4'")));
     }
 }

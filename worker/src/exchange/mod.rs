@@ -16,7 +16,7 @@ mod registry;
 mod remote;
 mod service;
 
-pub use crate::codec::{Compression, Encoder, Payload, decode};
+pub use crate::codec::{BatchCompression, IpcBatchEncoder, EncodedBatch, decode};
 pub use channel::{Channel, SendError};
 pub use inlet::Inlet;
 pub use link::compression;

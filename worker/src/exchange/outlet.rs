@@ -7,7 +7,7 @@
 
 use super::channel::SendError;
 use super::local::frame_bytes;
-use crate::codec::{Encoder, Payload};
+use crate::codec::{IpcBatchEncoder, EncodedBatch};
 use crate::connector::sync::{lock, unpoisoned};
 use crate::error::Error;
 use crate::frame::{CheckpointBarrier, StreamElement};
@@ -32,7 +32,7 @@ const BATCH_BYTES_MAX: usize = 64 << 20;
 /// The sending end of a channel to another worker, owned by a task. Dropping it notifies the receiver that the task has ended.
 pub struct Remote {
     outlet: Arc<Outlet>,
-    encoder: Arc<Mutex<Encoder>>,
+    encoder: Arc<Mutex<IpcBatchEncoder>>,
 }
 
 /// The send queue of a remote channel, shared by the task and the connection.
@@ -76,7 +76,7 @@ enum Phase {
 
 impl Remote {
     /// The channels of one task may share an `encoder`: they never use it at the same time.
-    pub(super) fn new(outlet: Arc<Outlet>, encoder: Arc<Mutex<Encoder>>) -> Remote {
+    pub(super) fn new(outlet: Arc<Outlet>, encoder: Arc<Mutex<IpcBatchEncoder>>) -> Remote {
         Remote { outlet, encoder }
     }
 
@@ -108,7 +108,7 @@ impl Remote {
             return self.data(batch.slice(half, rows - half), bytes / rows * (rows - half));
         }
         let encoded = lock(&self.encoder).encode(&batch);
-        let Payload { metadata, body } = encoded.map_err(SendError::Failed)?;
+        let EncodedBatch { metadata, body } = encoded.map_err(SendError::Failed)?;
         let message_bytes = metadata.len() + body.len();
         // Reserve 64 bytes for the message's own fields.
         if message_bytes + 64 > MESSAGE_BYTES_MAX {

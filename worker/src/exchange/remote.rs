@@ -2,16 +2,16 @@
 //!
 //! There is one per process, shared by all deployments. A worker with credentials uses TLS and talks only to workers of
 //! its cluster; otherwise it uses plain HTTP/2, for trusted networks. The coordinator forwards rows from sites to the
-//! same port, where the worker's [`Bridges`] receive them.
+//! same port, where the worker's [`BridgeRegistry`] receive them.
 
 use super::dial;
 use super::outlet::{MESSAGE_BYTES_MAX, Outlet, Remote};
 use super::peers::Peers;
 use super::registry::{Inbound, Registration, Registry};
 use super::service::{Service, Timing, caller};
-use crate::codec::Encoder;
+use crate::codec::IpcBatchEncoder;
 use crate::config::CHANNEL_CREDIT_BYTES;
-use crate::connector::Bridges;
+use crate::connector::BridgeRegistry;
 use crate::error::{ErrorContext, Result, causes};
 use ef_proto::ids::{DeploymentId, SubtaskId};
 use ef_proto::wire::generated::exchange::Open;
@@ -40,7 +40,7 @@ const STREAMS_MAX: u32 = 4096;
 pub struct Exchange {
     address: SocketAddr,
     registry: Arc<Registry>,
-    bridges: Bridges,
+    bridges: BridgeRegistry,
     peers: Peers,
     runtime: Handle,
     stop: Arc<Notify>,
@@ -72,7 +72,7 @@ impl Exchange {
         let registry = Arc::new(Registry::default());
         let service = ExchangeServer::new(Service { registry: registry.clone(), timing, own: own.clone() })
             .max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let (bridges, member) = (Bridges::default(), own.clone());
+        let (bridges, member) = (BridgeRegistry::default(), own.clone());
         let sites = InterceptedService::new(bridges.service(), move |request: Request<()>| {
             caller(member.as_ref(), MemberRole::Coordinator, request.extensions().get()).map(|_| request)
         });
@@ -106,7 +106,7 @@ impl Exchange {
     }
 
     /// The bridges whose sources the coordinator reaches at this address.
-    pub fn bridges(&self) -> Bridges {
+    pub fn bridges(&self) -> BridgeRegistry {
         self.bridges.clone()
     }
 
@@ -116,7 +116,7 @@ impl Exchange {
     }
 
     /// Opens a channel to a task on another worker, in the background. An error is returned by the first `send`.
-    pub fn dial(&self, dial: Dial, encoder: Arc<Mutex<Encoder>>) -> Remote {
+    pub fn dial(&self, dial: Dial, encoder: Arc<Mutex<IpcBatchEncoder>>) -> Remote {
         let Dial { deployment, to, channel, address, name } = dial;
         let open = Open {
             job: deployment.job.0,

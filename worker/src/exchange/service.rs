@@ -5,7 +5,7 @@
 
 use super::inlet::{Inlet, Refused, Word};
 use super::registry::{Claimed, Registry};
-use crate::codec::{Payload, decode};
+use crate::codec::{EncodedBatch, decode};
 use crate::error::{ErrorCode, Error, ErrorKind};
 use crate::frame::{CheckpointBarrier, StreamElement};
 use ef_proto::ids::{Epoch, WorkerId};
@@ -181,7 +181,7 @@ impl Receiving {
             return Err(format!("a batch of {} bytes that claims to take {credit_bytes}", body.len()));
         }
         let bytes = usize::try_from(credit_bytes).map_err(|_| format!("a batch of {credit_bytes} bytes"))?;
-        let batch = decode(&self.claimed.incoming.schema, Payload { metadata, body })?;
+        let batch = decode(&self.claimed.incoming.schema, EncodedBatch { metadata, body })?;
         self.push(StreamElement::Data(batch), bytes)
     }
 

@@ -1,7 +1,7 @@
 //! The operator interface: how a task calls an operator, and how the operator emits rows.
 
 use super::state::AnyState;
-use crate::connector::Published;
+use crate::connector::PublishProgress;
 use crate::error::{ErrorContext, Result};
 use crate::metrics::OperatorMetrics;
 use crate::state::Store;
@@ -72,7 +72,7 @@ pub trait Publishes {
     /// The checkpoint is recorded: publish everything staged up to it, now or in the background.
     fn commit(&mut self, epoch: Epoch);
 
-    fn published(&mut self) -> Result<Published>;
+    fn published(&mut self) -> Result<PublishProgress>;
 }
 
 /// One operator's subtask.

@@ -14,7 +14,7 @@ use super::{Operator, Scope};
 use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::expr::{EvalContext, CompiledExpr};
 use crate::frame::BATCH_ROWS;
-use crate::lookup::{Answer, Lookup, REQUESTS_MAX};
+use crate::lookup::{LookupResponse, LookupTable, REQUESTS_MAX};
 use arrow_array::{ArrayRef, RecordBatch, UInt32Array};
 use arrow_row::{RowConverter, SortField};
 use arrow_schema::SchemaRef;
@@ -44,7 +44,7 @@ const LOOK: Duration = Duration::from_millis(50);
 
 pub struct LookupJoin {
     table: String,
-    lookup: Box<dyn Lookup>,
+    lookup: Box<dyn LookupTable>,
     keys: Vec<Key>,
     key_schema: SchemaRef,
     /// Encodes lookup keys as bytes.
@@ -98,7 +98,7 @@ impl LookupJoin {
         spec: &plan::LookupJoin,
         input: &Schema,
         output: &Schema,
-        lookup: Box<dyn Lookup>,
+        lookup: Box<dyn LookupTable>,
     ) -> Result<LookupJoin> {
         let mut keys = Vec::with_capacity(spec.keys.len());
         for key in &spec.keys {
@@ -196,7 +196,7 @@ impl LookupJoin {
 
     /// Waits for at most one response, and returns whether one arrived.
     fn poll(&mut self, wait: Duration, now_ms: i64) -> Result<bool> {
-        let Some(Answer { id, rows, counts }) = self.lookup.poll(wait)? else { return Ok(false) };
+        let Some(LookupResponse { id, rows, counts }) = self.lookup.poll(wait)? else { return Ok(false) };
         let wrong = |what: String| Error::new(ErrorCode::Internal, format!("lookup of table `{}`: {what}", self.table));
         let first = self.pending.front().map_or(self.next_id, |pending| pending.id);
         let at = |id: u64| id.checked_sub(first).map(|at| at as usize);

@@ -1,7 +1,7 @@
 //! A state store for operator tests, backed by a sorted map.
 
 use crate::error::Result;
-use crate::state::{Kind, Staged, Store, Visit};
+use crate::state::{Kind, StagedSnapshot, Store, Visit};
 use std::collections::BTreeMap;
 
 /// A test store that behaves like either the memory or the disk backend.
@@ -66,7 +66,7 @@ impl Store for Map {
         self.restored.clear();
     }
 
-    fn snapshot(&mut self) -> Result<Staged> {
+    fn snapshot(&mut self) -> Result<StagedSnapshot> {
         unreachable!("the task's business")
     }
 

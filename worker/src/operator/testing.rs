@@ -4,7 +4,7 @@
 use super::{Emit, Operator, Scope};
 use crate::error::Result;
 use crate::expr::functions::bitmaps;
-use crate::state::{Kind, Staged, Store, Visit};
+use crate::state::{Kind, StagedSnapshot, Store, Visit};
 use arrow_array::cast::AsArray;
 use arrow_array::types::*;
 use arrow_array::*;
@@ -71,7 +71,7 @@ impl Store for MapStore {
         }
     }
 
-    fn snapshot(&mut self) -> Result<Staged> {
+    fn snapshot(&mut self) -> Result<StagedSnapshot> {
         unreachable!("operators do not stage")
     }
 

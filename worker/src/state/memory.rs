@@ -3,7 +3,7 @@
 //!
 //! Every snapshot is full, not incremental. Restored entries are held in sorted order until the operator has loaded them.
 
-use super::{Content, Kind, Restored, Staged, StagedFile, Store, Synced, Visit, restore, snapshot::Writer};
+use super::{StagedContent, Kind, DownloadedState, StagedSnapshot, StagedFile, Store, DiskSyncStatus, Visit, restore, snapshot::Writer};
 use crate::error::Result;
 use ef_proto::checkpoint::KeyedStateLayout;
 use std::ops::Range;
@@ -23,7 +23,7 @@ impl MemoryStore {
     }
 
     /// Creates a store with the entries of `parents` that belong to `key_groups`.
-    pub fn restore(db_uid: String, key_groups: Range<u16>, parents: &[Restored]) -> Result<MemoryStore> {
+    pub fn restore(db_uid: String, key_groups: Range<u16>, parents: &[DownloadedState]) -> Result<MemoryStore> {
         let mut restored: Vec<(Box<[u8]>, Box<[u8]>)> = Vec::new();
         for parent in parents {
             restore::entries(parent, &key_groups, &mut |key, value| {
@@ -86,21 +86,21 @@ impl Store for MemoryStore {
         self.restored = Vec::new();
     }
 
-    fn snapshot(&mut self) -> Result<Staged> {
+    fn snapshot(&mut self) -> Result<StagedSnapshot> {
         let files = self.writer.take().map_or(Ok(Vec::new()), Writer::finish)?;
         self.snapshots += 1;
         let files = files.into_iter().enumerate();
-        Ok(Staged {
+        Ok(StagedSnapshot {
             sequence: self.snapshots,
             db_uid: self.db_uid.clone(),
             layout: KeyedStateLayout::Entries,
             key_groups: self.key_groups.clone(),
             files: files
-                .map(|(i, bytes)| StagedFile { name: format!("{i:06}.entries"), content: Content::Bytes(bytes) })
+                .map(|(i, bytes)| StagedFile { name: format!("{i:06}.entries"), content: StagedContent::Bytes(bytes) })
                 .collect(),
             directory: None,
             // Each snapshot is written from scratch, so no earlier sync matters.
-            synced: Synced::default(),
+            synced: DiskSyncStatus::default(),
         })
     }
 

@@ -13,7 +13,7 @@ pub mod snapshot;
 mod stores;
 pub mod upload;
 
-pub use ef_connectors::staged::{Content, Restored, Staged, StagedFile, Synced, tempdir};
+pub use ef_connectors::staged::{StagedContent, DownloadedState, StagedSnapshot, StagedFile, DiskSyncStatus, tempdir};
 pub use ef_store::StoreRoot;
 pub use memory::MemoryStore;
 pub use rewrite::rewrite;
@@ -56,12 +56,12 @@ pub trait Store: Send {
     fn forget_restored(&mut self) {}
 
     /// The fast, synchronous part of a checkpoint. The result is not affected by later writes.
-    fn snapshot(&mut self) -> Result<Staged>;
+    fn snapshot(&mut self) -> Result<StagedSnapshot>;
 
     /// Records that snapshot `sequence` was uploaded as these files. They are not reused until it is confirmed.
     fn uploaded(&mut self, _sequence: u64, _files: Vec<ef_proto::checkpoint::StateFile>) {}
 
-    /// Records that the checkpoint of snapshot `sequence` (see `Staged`) has completed, so later snapshots may reuse its files.
+    /// Records that the checkpoint of snapshot `sequence` (see `StagedSnapshot`) has completed, so later snapshots may reuse its files.
     fn confirm(&mut self, sequence: u64);
 
     /// Returns a callback that makes a call blocked in the store fail soon. Nothing is written after that.

@@ -1,7 +1,7 @@
 //! Rewrites the values of downloaded state, so that an operator can restore state from a previous revision of the job.
 
 use super::snapshot::Writer;
-use super::{Restored, restore, tempdir};
+use super::{DownloadedState, restore, tempdir};
 use crate::error::{ErrorContext, Result};
 use ef_proto::checkpoint::{KeyedStateLayout, StateFile, SubtaskState};
 use std::ops::Range;
@@ -14,13 +14,13 @@ const BUFFERED_BYTES: usize = 16 << 20;
 type Change<'a> = &'a mut dyn FnMut(&[u8], &[u8], &mut Vec<u8>) -> Result<()>;
 
 /// Rewrites the entries of `old` that belong to `key_groups` with `change`, into files in `directory`.
-pub fn rewrite(old: Restored, key_groups: &Range<u16>, directory: PathBuf, change: Change<'_>) -> Result<Restored> {
+pub fn rewrite(old: DownloadedState, key_groups: &Range<u16>, directory: PathBuf, change: Change<'_>) -> Result<DownloadedState> {
     if old.state.keyed.is_empty() {
         return Ok(old);
     }
     let failed = |directory: &Path| format!("cannot write restored state to `{}`", directory.display());
     std::fs::create_dir_all(&directory).unavailable(|| failed(&directory))?;
-    let directory = tempdir::Owned::new(directory);
+    let directory = tempdir::OwnedTempDir::new(directory);
     let mut files: Vec<StateFile> = Vec::new();
     let mut end = |writer: Writer| -> Result<()> {
         for bytes in writer.finish()? {
@@ -43,5 +43,5 @@ pub fn rewrite(old: Restored, key_groups: &Range<u16>, directory: PathBuf, chang
     })?;
     end(writer)?;
     let state = SubtaskState { layout: KeyedStateLayout::Entries, keyed: files, ..old.state.clone() };
-    Ok(Restored { state, directory })
+    Ok(DownloadedState { state, directory })
 }

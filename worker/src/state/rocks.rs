@@ -4,7 +4,7 @@
 //! after a crash, because background flushes may have persisted data that no checkpoint contains. A snapshot is a flush
 //! plus hard links. An SST is uploaded once and reused by later checkpoints, but only if its snapshot was confirmed.
 
-use super::{Content, Kind, Restored, Staged, StagedFile, Store, Synced, Visit, restore, tempdir};
+use super::{StagedContent, Kind, DownloadedState, StagedSnapshot, StagedFile, Store, DiskSyncStatus, Visit, restore, tempdir};
 use crate::error::{ErrorContext, Error, Result};
 use ef_proto::checkpoint::{KeyedStateLayout, StateFile};
 use rocksdb::checkpoint::Checkpoint;
@@ -46,7 +46,7 @@ impl RocksShared {
 pub struct RocksStore {
     // Declared before `directory`, so that the database is closed before its directory is removed.
     db: Arc<DB>,
-    directory: tempdir::Owned,
+    directory: tempdir::OwnedTempDir,
     db_uid: String,
     key_groups: Range<u16>,
     shared: Arc<RocksShared>,
@@ -57,7 +57,7 @@ pub struct RocksStore {
     confirmed: HashMap<String, StateFile>,
     /// SSTs of uploaded snapshots that are not confirmed yet, by sequence.
     unconfirmed: BTreeMap<u64, Vec<StateFile>>,
-    synced: Synced,
+    synced: DiskSyncStatus,
 }
 
 impl RocksStore {
@@ -70,7 +70,7 @@ impl RocksStore {
     ) -> Result<RocksStore> {
         std::fs::create_dir_all(&directory)
             .unavailable(|| format!("cannot create the state directory `{}`", directory.display()))?;
-        let directory = tempdir::Owned::new(directory);
+        let directory = tempdir::OwnedTempDir::new(directory);
         let failed = || format!("cannot open RocksDB in `{}`", directory.path().display());
         // A store that is dropped is never read again: closing it need not flush.
         let options = options(&shared).get_options_from_string("avoid_flush_during_shutdown=true").internal(failed)?;
@@ -90,7 +90,7 @@ impl RocksStore {
             snapshots: 0,
             confirmed: HashMap::new(),
             unconfirmed: BTreeMap::new(),
-            synced: Synced::default(),
+            synced: DiskSyncStatus::default(),
         })
     }
 
@@ -102,9 +102,9 @@ impl RocksStore {
         db_uid: String,
         key_groups: Range<u16>,
         shared: Arc<RocksShared>,
-        parents: &[Restored],
+        parents: &[DownloadedState],
     ) -> Result<RocksStore> {
-        let mut parents: Vec<&Restored> = parents.iter().filter(|parent| !parent.state.keyed.is_empty()).collect();
+        let mut parents: Vec<&DownloadedState> = parents.iter().filter(|parent| !parent.state.keyed.is_empty()).collect();
         if let [parent] = parents[..]
             && parent.state.layout == KeyedStateLayout::RocksDb
             && parent.state.key_groups == key_groups
@@ -129,7 +129,7 @@ impl RocksStore {
     }
 
     /// Writes sorted entries straight into SSTs: no memtable, no compaction.
-    fn ingest(&mut self, parents: &[&Restored], key_groups: &Range<u16>) -> Result<()> {
+    fn ingest(&mut self, parents: &[&DownloadedState], key_groups: &Range<u16>) -> Result<()> {
         let options = options(&self.shared);
         let failed = || "cannot rewrite restored state".to_string();
         let mut paths: Vec<PathBuf> = Vec::new();
@@ -216,14 +216,14 @@ impl Store for RocksStore {
         scan(&self.db, from, to, visit)
     }
 
-    fn snapshot(&mut self) -> Result<Staged> {
+    fn snapshot(&mut self) -> Result<StagedSnapshot> {
         self.synced.check()?;
         self.flush_batch()?;
         self.snapshots += 1;
         let sequence = self.snapshots;
         let path = self.directory.path().join(format!("chk-{sequence}"));
         let failed = || format!("cannot snapshot RocksDB to `{}`", path.display());
-        let directory = tempdir::Owned::new(path.clone());
+        let directory = tempdir::OwnedTempDir::new(path.clone());
         // Creating a checkpoint always flushes, because there is no write-ahead log.
         Checkpoint::new(&*self.db).and_then(|db| db.create_checkpoint(&path)).unavailable(failed)?;
         let mut files = Vec::new();
@@ -231,15 +231,15 @@ impl Store for RocksStore {
             let entry = entry.unavailable(failed)?;
             let name = entry.file_name().to_string_lossy().into_owned();
             let content = match self.confirmed.get(&name) {
-                Some(file) => Content::Reused(file.clone()),
+                Some(file) => StagedContent::Reused(file.clone()),
                 // Skip the log files: they are empty without a write-ahead log, and RocksDB does not need them.
                 None if name.ends_with(".log") => continue,
-                None => Content::File(entry.path()),
+                None => StagedContent::File(entry.path()),
             };
             files.push(StagedFile { name, content });
         }
         files.sort_by(|a, b| a.name.cmp(&b.name));
-        Ok(Staged {
+        Ok(StagedSnapshot {
             sequence,
             db_uid: self.db_uid.clone(),
             layout: KeyedStateLayout::RocksDb,
@@ -281,7 +281,7 @@ fn by_name(files: Vec<StateFile>) -> HashMap<String, StateFile> {
 }
 
 /// Moves downloaded files into the database directory: SSTs are immutable and hard-linked, other files are copied.
-fn link_files(parent: &Restored, db: &Path) -> Result<()> {
+fn link_files(parent: &DownloadedState, db: &Path) -> Result<()> {
     let failed = || format!("cannot restore RocksDB's files to `{}`", db.display());
     std::fs::create_dir_all(db).unavailable(failed)?;
     for file in &parent.state.keyed {
@@ -294,7 +294,7 @@ fn link_files(parent: &Restored, db: &Path) -> Result<()> {
 }
 
 /// Visits the entries of a downloaded RocksDB that belong to `key_groups`, in key order.
-pub(super) fn read_downloaded(parent: &Restored, key_groups: &Range<u16>, visit: Visit<'_>) -> Result<()> {
+pub(super) fn read_downloaded(parent: &DownloadedState, key_groups: &Range<u16>, visit: Visit<'_>) -> Result<()> {
     let db = DB::open_for_read_only(&Options::default(), parent.directory.path(), false)
         .corrupt(|| format!("cannot open the restored state of subtask {}", parent.state.index))?;
     scan(&db, &key_groups.start.to_be_bytes(), &key_groups.end.to_be_bytes(), visit)

@@ -2,7 +2,7 @@
 
 #[cfg(feature = "rocksdb")]
 use super::rocks::{RocksShared, RocksStore};
-use super::{MemoryStore, Restored, Store};
+use super::{MemoryStore, DownloadedState, Store};
 use crate::config::Backend;
 use crate::error::Result;
 use ef_proto::ids::{Incarnation, SubtaskId};
@@ -55,7 +55,7 @@ impl Stores {
         &self,
         subtask: SubtaskId,
         key_groups: Range<u16>,
-        restored: Vec<Restored>,
+        restored: Vec<DownloadedState>,
     ) -> Result<Box<dyn Store>> {
         match self.backend {
             Backend::Memory => Ok(Box::new(MemoryStore::restore(self.db_uid.clone(), key_groups, &restored)?)),

@@ -4,7 +4,7 @@
 //! checkpoints by name. Once `upload` returns, the objects survive a power loss. `ef_store` limits concurrent transfers
 //! and their memory for the whole worker.
 
-use super::{Content, Restored, Staged, StagedFile, durable, tempdir};
+use super::{StagedContent, DownloadedState, StagedSnapshot, StagedFile, durable, tempdir};
 use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use ef_proto::checkpoint::{StateFile, SubtaskState, path};
 use ef_proto::ids::{Epoch, Incarnation, OperatorId};
@@ -30,17 +30,17 @@ pub struct Origin {
 }
 
 /// Uploads the new files of `staged`. The caller must add the operator's blob to the returned state and notify the store.
-pub async fn upload(root: &StoreRoot, staged: Staged, origin: Origin) -> Result<SubtaskState> {
+pub async fn upload(root: &StoreRoot, staged: StagedSnapshot, origin: Origin) -> Result<SubtaskState> {
     upload_with(root, staged, origin, durable::sync).await
 }
 
 async fn upload_with(
     root: &StoreRoot,
-    staged: Staged,
+    staged: StagedSnapshot,
     origin: Origin,
     sync: impl FnOnce(&Path, &[PathBuf]) -> Result<()> + Send + 'static,
 ) -> Result<SubtaskState> {
-    let Staged { db_uid, layout, key_groups, files, directory, synced, .. } = staged;
+    let StagedSnapshot { db_uid, layout, key_groups, files, directory, synced, .. } = staged;
     let uploads = files.into_iter().map(|file| upload_one(root, file, &db_uid, origin));
     let done: Vec<(StateFile, bool)> = futures::stream::iter(uploads).buffered(PARALLEL).try_collect().await?;
     if let Some(local) = root.local.clone() {
@@ -61,13 +61,13 @@ async fn upload_one(root: &StoreRoot, file: StagedFile, db_uid: &str, origin: Or
     let StagedFile { name, content } = file;
     let path = path::state_file(origin.operator, origin.subtask, db_uid, origin.incarnation, origin.epoch, &name);
     let (file, created) = match content {
-        Content::Reused(file) => return Ok((file, false)),
-        Content::Bytes(bytes) => {
+        StagedContent::Reused(file) => return Ok((file, false)),
+        StagedContent::Bytes(bytes) => {
             let file = StateFile { path, name, bytes: bytes.len() as u64, crc32: crc32fast::hash(&bytes) };
             let created = root.create(&file.path, bytes).await?;
             (file, created)
         }
-        Content::File(source) => {
+        StagedContent::File(source) => {
             if let Some(local) = &root.local {
                 let target = local.join(&path);
                 let from = source.clone();
@@ -130,9 +130,9 @@ fn checksum(path: &Path) -> Result<(u64, u32)> {
 }
 
 /// Downloads a subtask's keyed files into `directory`, which is created.
-pub async fn download(root: &StoreRoot, state: SubtaskState, directory: PathBuf) -> Result<Restored> {
+pub async fn download(root: &StoreRoot, state: SubtaskState, directory: PathBuf) -> Result<DownloadedState> {
     std::fs::create_dir_all(&directory).unavailable(|| format!("cannot create `{}`", directory.display()))?;
-    let directory = tempdir::Owned::new(directory);
+    let directory = tempdir::OwnedTempDir::new(directory);
     for file in &state.keyed {
         let plain = !file.name.is_empty() && !file.name.contains(['/', '\\']) && !file.name.starts_with('.');
         if !plain {
@@ -163,7 +163,7 @@ pub async fn download(root: &StoreRoot, state: SubtaskState, directory: PathBuf)
         }
     });
     futures::stream::iter(downloads).buffer_unordered(PARALLEL).try_collect::<()>().await?;
-    Ok(Restored { state, directory })
+    Ok(DownloadedState { state, directory })
 }
 
 /// Hard-links the object `from` to `to` and verifies its checksum. Returns false if linking is not possible.

@@ -19,7 +19,7 @@ pub use outputs::{ExchangeOutput, Out, Outputs, Target};
 pub use source::SourceTask;
 
 use crate::error::Error;
-use crate::state::Staged;
+use crate::state::StagedSnapshot;
 use ef_proto::checkpoint::{StateSummary, StateFile};
 use ef_proto::ids::{Epoch, OperatorId, SubtaskId};
 use std::sync::Arc;
@@ -77,7 +77,7 @@ pub enum TaskEvent {
 pub struct NodeSnapshot {
     pub subtask: SubtaskId,
     pub blob: Vec<u8>,
-    pub staged: Option<Staged>,
+    pub staged: Option<StagedSnapshot>,
     /// A summary of the state for users. None if the operator has no state worth reporting.
     pub contents: Option<StateSummary>,
 }

@@ -3,7 +3,7 @@
 
 use super::outputs::{Below, Outputs};
 use super::{Control, Exit, NodeSnapshot, Run};
-use crate::connector::{CommitPermit, Published, Sink};
+use crate::connector::{CommitPermit, PublishProgress, Sink};
 use crate::error::{ErrorCode, Error, Result};
 use crate::exchange::Gate;
 use crate::frame::{CheckpointBarrier, END_OF_TIME};
@@ -308,8 +308,8 @@ impl Node {
             },
         };
         match published.map_err(|e| failed(self.subtask, &self.name, e))? {
-            Published::UpTo(epoch) if epoch < wanted => Ok(None),
-            Published::UpTo(_) | Published::All => Ok(self.to_publish.take()),
+            PublishProgress::UpTo(epoch) if epoch < wanted => Ok(None),
+            PublishProgress::UpTo(_) | PublishProgress::All => Ok(self.to_publish.take()),
         }
     }
 

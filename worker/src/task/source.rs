@@ -4,9 +4,9 @@ use super::linger::{self, Answered, Linger, linger, send, snapshot_into, tell_en
 use super::node::{failed, named};
 use super::outputs::Outputs;
 use super::{Clock, Control, EventTime, Events, Exit, NodeSnapshot, Run, TaskEvent};
-use crate::config::Positions;
+use crate::config::ReachedPositions;
 use crate::connector::sync::lock;
-use crate::connector::{Polled, Source, SourceBatch};
+use crate::connector::{PollResult, Source, SourceBatch};
 use crate::error::Result;
 use crate::exchange::{Gate, Received};
 use crate::expr::{CompiledCalc, EvalContext};
@@ -27,7 +27,7 @@ pub struct SourceTask {
     pub name: String,
     pub source: Box<dyn Source>,
     /// An injected bug for testing the checkers: records the read position, so that a restart skips the replay.
-    pub bug: Option<(Positions, JobId)>,
+    pub bug: Option<(ReachedPositions, JobId)>,
     pub project: CompiledCalc,
     pub event_time: EventTime,
     pub outputs: Outputs,
@@ -170,7 +170,7 @@ impl SourceTask {
         }
         let mut polled = polled.map_err(|e| self.fail(e))?;
         let rows = match &mut polled {
-            Polled::Batch(batch) => self.rows(batch, now_ms)?,
+            PollResult::Batch(batch) => self.rows(batch, now_ms)?,
             _ => None,
         };
         let times = self.source.partition_times().map(|times| &*times);
@@ -186,11 +186,11 @@ impl SourceTask {
             lock(positions).insert((job.clone(), self.subtask), position);
         }
         Ok(match polled {
-            Polled::Wait(ms) => {
+            PollResult::Wait(ms) => {
                 self.event_time.dry(since(now_ms, (self.clock)()));
                 Next::Wait(ms)
             }
-            Polled::End => Next::Ended,
+            PollResult::End => Next::Ended,
             _ => Next::Go,
         })
     }

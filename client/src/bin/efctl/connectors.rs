@@ -7,7 +7,7 @@ use ef_client::show::human::or_nothing;
 use ef_client::show::table::Table;
 use ef_proto::connector::{OptionSpec, SITE, option_lists};
 use ef_worker::connector::typed::FORMATS;
-use ef_worker::connector::{About, Use, all};
+use ef_worker::connector::{ConnectorInfo, TableUse, all};
 use serde_json::{Value, json};
 
 #[derive(clap::Args)]
@@ -47,16 +47,16 @@ pub fn run(args: Args) -> Result<(), Exit> {
     exit::print(&text)
 }
 
-fn is_format(about: &About) -> bool {
+fn is_format(about: &ConnectorInfo) -> bool {
     FORMATS.iter().any(|format| format.name == about.name)
 }
 
 /// The option's name as written in SQL and in the manual.
-fn name(about: &About, option: &OptionSpec) -> String {
+fn name(about: &ConnectorInfo, option: &OptionSpec) -> String {
     if is_format(about) { option.of_format(about.name).name } else { option.name.to_owned() }
 }
 
-fn list<'a>(title: &'static str, all: impl IntoIterator<Item = &'a About>, wide: bool) -> Table {
+fn list<'a>(title: &'static str, all: impl IntoIterator<Item = &'a ConnectorInfo>, wide: bool) -> Table {
     let mut names = vec![title, "READ", "WRITTEN", "LOOKED-UP", "WHAT"];
     if wide {
         names.push("METADATA");
@@ -65,7 +65,7 @@ fn list<'a>(title: &'static str, all: impl IntoIterator<Item = &'a About>, wide:
     for about in all {
         let used = |way| or_nothing(if about.uses.contains(&way) { "yes" } else { "" });
         let mut cells =
-            vec![about.name.into(), used(Use::Read), used(Use::Written), used(Use::LookedUp), about.help.into()];
+            vec![about.name.into(), used(TableUse::Read), used(TableUse::Written), used(TableUse::LookedUp), about.help.into()];
         if wide {
             cells.push(or_nothing(&about.metadata.join(", ")));
         }
@@ -74,7 +74,7 @@ fn list<'a>(title: &'static str, all: impl IntoIterator<Item = &'a About>, wide:
     table
 }
 
-fn describe(about: &About, wide: bool) -> String {
+fn describe(about: &ConnectorInfo, wide: bool) -> String {
     let kind = if is_format(about) { "format" } else { "connector" };
     let mut text = format!("{kind} {}: {}\n", about.name, about.help);
     let mut section = |title: &str, options: &[&OptionSpec], name: &dyn Fn(&OptionSpec) -> String| {
@@ -85,10 +85,10 @@ fn describe(about: &About, wide: bool) -> String {
     section("", about.options, &|option| name(about, option));
     if !is_format(about) {
         let plain = |option: &OptionSpec| option.name.to_owned();
-        if about.uses.contains(&Use::LookedUp) {
+        if about.uses.contains(&TableUse::LookedUp) {
             section("Options of every table that is looked up:\n", option_lists::EVERY_LOOKUP, &plain);
         }
-        if about.uses.contains(&Use::Read) {
+        if about.uses.contains(&TableUse::Read) {
             section("Options of every table that is read:\n", option_lists::EVERY_TABLE, &plain);
             let keys = about.metadata.iter().copied().filter(|key| *key != SITE).chain([SITE]);
             text += &format!("\nMETADATA columns: {}\n", keys.collect::<Vec<_>>().join(", "));
@@ -123,15 +123,15 @@ fn option_value(name: &str, option: &OptionSpec) -> Value {
     json!({ "name": name, "accepts": accepts, "default": default, "required": required, "help": help })
 }
 
-fn value(about: &About) -> Value {
+fn value(about: &ConnectorInfo) -> Value {
     let used = |way| about.uses.contains(&way);
     let option = |option: &&OptionSpec| option_value(&name(about, option), option);
     json!({
         "name": about.name,
         "help": about.help,
-        "read": used(Use::Read),
-        "written": used(Use::Written),
-        "looked_up": used(Use::LookedUp),
+        "read": used(TableUse::Read),
+        "written": used(TableUse::Written),
+        "looked_up": used(TableUse::LookedUp),
         "options": about.options.iter().map(option).collect::<Vec<_>>(),
         "metadata": about.metadata,
     })

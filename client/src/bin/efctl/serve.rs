@@ -14,7 +14,7 @@ use ef_proto::placement::Tier;
 use ef_tls::{ClientTransport, in_process};
 use ef_worker::agent::Logs;
 use ef_worker::clock::Clock;
-use ef_worker::connector::Bridges;
+use ef_worker::connector::BridgeRegistry;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -92,7 +92,7 @@ async fn serve(args: Args, clock: Arc<Clock>, logs: Logs) -> Result<(), Error> {
     // The worker's bridges and the coordinator exchange rows in process, without a port.
     let (sources, sources_within) = inside();
     let (relay, relay_within) = inside();
-    let bridges = Bridges::new(Some((ClientTransport::Inside(relay), vec!["http://coordinator".into()])));
+    let bridges = BridgeRegistry::new(Some((ClientTransport::Inside(relay), vec!["http://coordinator".into()])));
     tokio::spawn(Server::builder().add_service(bridges.service()).serve_with_incoming(sources_within));
     let clocks = service.clocks();
     let mut coordinator = Coordinator::start(Options {

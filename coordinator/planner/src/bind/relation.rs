@@ -17,7 +17,7 @@ use datafusion_common::{DFSchema, Result};
 use datafusion_expr::planner::{PlannedRelation, RelationPlanner, RelationPlannerContext, RelationPlanning};
 use datafusion_expr::{LogicalPlan, LogicalPlanBuilder};
 use datafusion_sql::sqlparser::ast::{ObjectName, ObjectNamePart, Spanned, TableFactor};
-use ef_connectors::connector::Use;
+use ef_connectors::connector::TableUse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -102,7 +102,7 @@ impl RelationPlanner for TableCalls {
 }
 
 fn can_be_looked_up(connector: &str) -> bool {
-    ef_connectors::names(Use::LookedUp).any(|name| name == connector)
+    ef_connectors::names(TableUse::LookedUp).any(|name| name == connector)
 }
 
 impl TableCalls {
@@ -125,7 +125,7 @@ impl TableCalls {
         };
         let connector = table.connector();
         if !can_be_looked_up(connector) {
-            let known: Vec<String> = ef_connectors::names(Use::LookedUp).map(|known| format!("'{known}'")).collect();
+            let known: Vec<String> = ef_connectors::names(TableUse::LookedUp).map(|known| format!("'{known}'")).collect();
             let message = format!("table `{text}` with 'connector' = '{connector}' cannot be looked up");
             let hint = format!("accepted: FOR SYSTEM_TIME AS OF with a table on {}", known.join(" or "));
             return Err(PlannerError::new(message, at).hint(hint).into());

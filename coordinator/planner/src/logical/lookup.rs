@@ -21,7 +21,7 @@ use datafusion_expr::{
     Volatility,
 };
 use datafusion_sql::sqlparser::ast::{self, BinaryOperator, Ident};
-use ef_connectors::connector::Use;
+use ef_connectors::connector::TableUse;
 use std::hash::Hash;
 use std::sync::Arc;
 
@@ -132,7 +132,7 @@ fn versioned(join: &Join, time: &Expr) -> std::result::Result<(Option<Column>, V
         Some(table) => format!("table `{}` with 'connector' = '{}'", table.name, table.connector()),
         None => "a view".into(),
     };
-    let known: Vec<String> = ef_connectors::names(Use::LookedUp).map(|known| format!("'{known}'")).collect();
+    let known: Vec<String> = ef_connectors::names(TableUse::LookedUp).map(|known| format!("'{known}'")).collect();
     let hint = format!(
         "accepted: FOR SYSTEM_TIME AS OF o.proc_time, where the left table has `proc_time AS PROCTIME()`, \
          with a table on {}, or with one that has a PRIMARY KEY (the newest row of each key is joined), or \

@@ -14,7 +14,7 @@ const STEP_MS_MAX: i64 = 10_000;
 
 /// Since when a site is offline, and how long the other sites have waited for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Away {
+pub struct OfflineTime {
     /// When the site disconnected, for messages.
     pub since_ms: i64,
     /// How long the other sites have waited for it.
@@ -22,17 +22,17 @@ pub struct Away {
 }
 
 #[derive(Debug)]
-pub struct Absences {
+pub struct OfflineSites {
     /// Maximum time to wait for an offline site. None: no limit.
     max_hold_ms: Option<u64>,
     looked_ms: i64,
-    away: BTreeMap<String, Away>,
+    away: BTreeMap<String, OfflineTime>,
 }
 
-impl Absences {
+impl OfflineSites {
     /// `away`: the waiting times restored from the checkpoint, which continue to grow.
-    pub fn new(max_hold_ms: Option<u64>, away: BTreeMap<String, Away>, now_ms: i64) -> Absences {
-        Absences { max_hold_ms, looked_ms: now_ms, away }
+    pub fn new(max_hold_ms: Option<u64>, away: BTreeMap<String, OfflineTime>, now_ms: i64) -> OfflineSites {
+        OfflineSites { max_hold_ms, looked_ms: now_ms, away }
     }
 
     pub fn is_due(&self, now_ms: i64) -> bool {
@@ -52,14 +52,14 @@ impl Absences {
         let counts = others_connected || sites.clone().any(|(_, is_connected)| is_connected);
         let mut before = std::mem::take(&mut self.away);
         for (site, _) in sites.filter(|(_, is_connected)| !is_connected) {
-            let fresh = || (site.clone(), Away { since_ms: now_ms, waited_ms: 0 });
+            let fresh = || (site.clone(), OfflineTime { since_ms: now_ms, waited_ms: 0 });
             let (site, mut away) = before.remove_entry(site).unwrap_or_else(fresh);
             away.waited_ms += if counts { passed_ms } else { 0 };
             self.away.insert(site, away);
         }
     }
 
-    pub fn of(&self, site: &str) -> Option<Away> {
+    pub fn of(&self, site: &str) -> Option<OfflineTime> {
         self.away.get(site).copied()
     }
 
@@ -88,11 +88,11 @@ mod tests {
     }
 
     /// Runs a check every second for `ms` milliseconds.
-    fn pass(absences: &mut Absences, from_ms: i64, ms: i64, sites: &[(&str, bool)]) {
+    fn pass(absences: &mut OfflineSites, from_ms: i64, ms: i64, sites: &[(&str, bool)]) {
         pass_with(absences, from_ms, ms, sites, false);
     }
 
-    fn pass_with(absences: &mut Absences, from_ms: i64, ms: i64, sites: &[(&str, bool)], others_connected: bool) {
+    fn pass_with(absences: &mut OfflineSites, from_ms: i64, ms: i64, sites: &[(&str, bool)], others_connected: bool) {
         let sites: Vec<(String, bool)> = sites.iter().map(|(site, connected)| (site.to_string(), *connected)).collect();
         for second in 1..=ms / 1000 {
             let sites = sites.iter().map(|(site, connected)| (site, *connected));
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn outage_of_the_parent_times_out_no_site() {
-        let mut absences = Absences::new(Some(HOUR as u64), BTreeMap::new(), 0);
+        let mut absences = OfflineSites::new(Some(HOUR as u64), BTreeMap::new(), 0);
         pass(&mut absences, 0, 24 * HOUR, &[("a", false), ("b", false)]);
         assert!(!absences.is_over("a") && !absences.is_over("b"));
         // From here on, the connected sites wait for an offline one.
@@ -115,7 +115,7 @@ mod tests {
 
     #[test]
     fn lone_site_times_out_while_sites_of_other_tables_are_connected() {
-        let mut absences = Absences::new(Some(HOUR as u64), BTreeMap::new(), 0);
+        let mut absences = OfflineSites::new(Some(HOUR as u64), BTreeMap::new(), 0);
         pass_with(&mut absences, 0, HOUR / 2, &[("a", false)], true);
         // The parent site's network fails.
         pass_with(&mut absences, HOUR / 2, 24 * HOUR, &[("a", false)], false);
@@ -126,7 +126,7 @@ mod tests {
 
     #[test]
     fn clock_jump_times_out_no_site() {
-        let mut absences = Absences::new(Some(HOUR as u64), BTreeMap::new(), 0);
+        let mut absences = OfflineSites::new(Some(HOUR as u64), BTreeMap::new(), 0);
         for now_ms in [1000, 30 * HOUR, 2000, 60 * HOUR] {
             assert!(absences.is_due(now_ms));
             absences.step(now_ms, [(&"a".to_string(), false), (&"b".to_string(), true)].into_iter(), false);
@@ -141,7 +141,7 @@ mod tests {
         let mut given_up = 0;
         for seed in 0..200 {
             let mut rng = SmallRng::seed_from_u64(seed);
-            let mut absences = Absences::new(Some(limit_ms), BTreeMap::new(), 0);
+            let mut absences = OfflineSites::new(Some(limit_ms), BTreeMap::new(), 0);
             let mut connected = [true; 4];
             // How long each site has delayed the others since it disconnected, and how much of that time checkpoints
             // may have missed.
@@ -153,7 +153,7 @@ mod tests {
                     3 => connected = [false; 4],
                     4..14 => kept = (waited, absences.away.clone()),
                     14 => {
-                        absences = Absences::new(Some(limit_ms), kept.1.clone(), now_ms);
+                        absences = OfflineSites::new(Some(limit_ms), kept.1.clone(), now_ms);
                         for site in 0..4 {
                             missed[site] += waited[site] - kept.0[site].min(waited[site]);
                         }

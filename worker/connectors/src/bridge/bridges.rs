@@ -1,8 +1,8 @@
 //! Connects this process's bridges with their other ends: one service receives the rows for all its sources, and its
 //! sinks send through the worker's own coordinator to the parent site.
 
-use super::bucket::Bucket;
-use super::listener::{Answers, Hub, Shared, attend};
+use super::bucket::FairRateLimiter;
+use super::listener::{BridgeAnswerStream, ReceiverHub, SharedReceiverHub, attend};
 use super::{KEEPALIVE, KEEPALIVE_BELOW};
 use crate::sync::lock;
 use ef_proto::connector::BRIDGE_MESSAGE_BYTES_MAX;
@@ -21,34 +21,34 @@ const HELLO: Duration = Duration::from_secs(20);
 
 /// The bridge sources and sinks of this process. Clones share the same state.
 #[derive(Clone, Debug, Default)]
-pub struct Bridges {
+pub struct BridgeRegistry {
     /// The route to the parent site. None: a sink without an address is rejected.
-    up: Option<Above>,
-    sources: Sources,
-    sending: Arc<Sending>,
+    up: Option<ParentEndpoint>,
+    sources: BridgeSourceService,
+    sending: Arc<SharedRateLimit>,
 }
 
 /// Limits what the sinks of this process send to the parent site.
 #[derive(Debug)]
-struct Sending {
+struct SharedRateLimit {
     began: Instant,
-    bucket: Mutex<Bucket>,
+    bucket: Mutex<FairRateLimiter>,
 }
 
-impl Default for Sending {
-    fn default() -> Sending {
-        Sending { began: Instant::now(), bucket: Mutex::default() }
+impl Default for SharedRateLimit {
+    fn default() -> SharedRateLimit {
+        SharedRateLimit { began: Instant::now(), bucket: Mutex::default() }
     }
 }
 
 /// A sink's handle on the process-wide rate limit. Dropping it removes the sink's own limit.
 #[derive(Debug)]
-pub struct Share {
-    sending: Arc<Sending>,
+pub struct RateLimitShare {
+    sending: Arc<SharedRateLimit>,
     id: u64,
 }
 
-impl Share {
+impl RateLimitShare {
     /// Returns when a chunk of this size may be sent. If the call is cancelled, the sink keeps its place in the queue.
     pub async fn turn(&self, bytes: u64) {
         loop {
@@ -64,7 +64,7 @@ impl Share {
     }
 }
 
-impl Drop for Share {
+impl Drop for RateLimitShare {
     fn drop(&mut self) {
         lock(&self.sending.bucket).leave(self.id);
     }
@@ -72,8 +72,8 @@ impl Drop for Share {
 
 /// The endpoint to which a bridge sink sends its rows.
 #[derive(Clone, Debug)]
-pub struct Above {
-    by: By,
+pub struct ParentEndpoint {
+    by: EndpointSecurity,
     /// The addresses to connect to, in turn.
     pub urls: Vec<String>,
     /// After this time without traffic a ping is sent.
@@ -81,54 +81,54 @@ pub struct Above {
 }
 
 #[derive(Clone, Debug)]
-enum By {
+enum EndpointSecurity {
     Way(ClientTransport),
     /// Connects with the certificate that is current at connection time.
     Member(ReloadableCredentials),
 }
 
-impl Above {
+impl ParentEndpoint {
     /// The endpoint of a bridge source that listens on this address.
-    pub fn at(address: &str) -> Above {
-        Above { by: By::Way(ClientTransport::Plain), urls: vec![format!("http://{address}")], keepalive: KEEPALIVE_BELOW }
+    pub fn at(address: &str) -> ParentEndpoint {
+        ParentEndpoint { by: EndpointSecurity::Way(ClientTransport::Plain), urls: vec![format!("http://{address}")], keepalive: KEEPALIVE_BELOW }
     }
 
     pub fn way(&self) -> ClientTransport {
         match &self.by {
-            By::Way(way) => way.clone(),
-            By::Member(current) => current.way(MemberRole::Coordinator),
+            EndpointSecurity::Way(way) => way.clone(),
+            EndpointSecurity::Member(current) => current.way(MemberRole::Coordinator),
         }
     }
 }
 
-impl Bridges {
+impl BridgeRegistry {
     /// `up`: how to reach the worker's coordinator, and its URLs.
-    pub fn new(up: Option<(ClientTransport, Vec<String>)>) -> Bridges {
-        Bridges {
-            up: up.map(|(way, urls)| Above { by: By::Way(way), urls, keepalive: KEEPALIVE }),
-            ..Bridges::default()
+    pub fn new(up: Option<(ClientTransport, Vec<String>)>) -> BridgeRegistry {
+        BridgeRegistry {
+            up: up.map(|(way, urls)| ParentEndpoint { by: EndpointSecurity::Way(way), urls, keepalive: KEEPALIVE }),
+            ..BridgeRegistry::default()
         }
     }
 
     /// Sends through the worker's coordinator. `member`: the worker's credentials; None: connections are plain.
-    pub fn through(self, member: Option<ReloadableCredentials>, urls: Vec<String>) -> Bridges {
-        let by = member.map_or(By::Way(ClientTransport::Plain), By::Member);
-        Bridges { up: Some(Above { by, urls, keepalive: KEEPALIVE }), ..self }
+    pub fn through(self, member: Option<ReloadableCredentials>, urls: Vec<String>) -> BridgeRegistry {
+        let by = member.map_or(EndpointSecurity::Way(ClientTransport::Plain), EndpointSecurity::Member);
+        BridgeRegistry { up: Some(ParentEndpoint { by, urls, keepalive: KEEPALIVE }), ..self }
     }
 
-    pub(super) fn up(&self) -> Option<&Above> {
+    pub(super) fn up(&self) -> Option<&ParentEndpoint> {
         self.up.as_ref()
     }
 
     /// `limit`: bytes per second for all sinks of the process together. Urgent sinks send first.
-    pub(super) fn share(&self, limit: Option<u64>, urgent: bool) -> Share {
+    pub(super) fn share(&self, limit: Option<u64>, urgent: bool) -> RateLimitShare {
         let sending = self.sending.clone();
         let id = lock(&sending.bucket).join(limit, urgent);
-        Share { sending, id }
+        RateLimitShare { sending, id }
     }
 
     /// The service that receives rows for the sources of this process.
-    pub fn service(&self) -> BridgeServer<Sources> {
+    pub fn service(&self) -> BridgeServer<BridgeSourceService> {
         BridgeServer::new(self.sources.clone()).max_decoding_message_size(BRIDGE_MESSAGE_BYTES_MAX)
     }
 
@@ -141,7 +141,7 @@ impl Bridges {
     }
 
     /// Routes the calls of this stream to this hub, replacing any hub that was registered before.
-    pub(super) fn register(&self, stream: &str, hub: Shared) -> Registration {
+    pub(super) fn register(&self, stream: &str, hub: SharedReceiverHub) -> SourceRegistration {
         let mut sources = lock(&self.sources.0);
         sources.tell(&hub);
         let before = sources.hubs.insert(stream.to_owned(), hub.clone());
@@ -149,35 +149,35 @@ impl Bridges {
         if let Some(before) = before {
             lock(&before).end("another start of the job reads the stream now");
         }
-        Registration { stream: stream.to_owned(), hub, sources: self.sources.clone() }
+        SourceRegistration { stream: stream.to_owned(), hub, sources: self.sources.clone() }
     }
 }
 
 /// The bridge sources that have no port of their own and share one gRPC service.
 #[derive(Clone, Debug, Default)]
-pub struct Sources(Arc<Mutex<Registered>>);
+pub struct BridgeSourceService(Arc<Mutex<RegisteredSources>>);
 
 #[derive(Debug, Default)]
-struct Registered {
+struct RegisteredSources {
     /// The hub of each source, by stream name.
-    hubs: BTreeMap<String, Arc<Mutex<Hub>>>,
+    hubs: BTreeMap<String, Arc<Mutex<ReceiverHub>>>,
     deleted: Arc<BTreeSet<String>>,
     /// Some site is connected.
     connected: bool,
 }
 
-impl Registered {
-    fn tell(&self, hub: &Shared) {
+impl RegisteredSources {
+    fn tell(&self, hub: &SharedReceiverHub) {
         let mut hub = lock(hub);
         (hub.deleted, hub.others_connected) = (self.deleted.clone(), self.connected);
     }
 }
 
 #[tonic::async_trait]
-impl bridge_server::Bridge for Sources {
-    type LinkStream = Answers;
+impl bridge_server::Bridge for BridgeSourceService {
+    type LinkStream = BridgeAnswerStream;
 
-    async fn link(&self, request: Request<Streaming<Up>>) -> Result<Response<Answers>, Status> {
+    async fn link(&self, request: Request<Streaming<Up>>) -> Result<Response<BridgeAnswerStream>, Status> {
         let mut messages = request.into_inner();
         let first = tokio::time::timeout(HELLO, messages.message()).await;
         let first = first.map_err(|_| Status::deadline_exceeded("a call without a Hello"))??;
@@ -193,13 +193,13 @@ impl bridge_server::Bridge for Sources {
 
 /// Keeps a source registered. Dropping it ends the calls.
 #[derive(Debug)]
-pub struct Registration {
+pub struct SourceRegistration {
     stream: String,
-    hub: Shared,
-    sources: Sources,
+    hub: SharedReceiverHub,
+    sources: BridgeSourceService,
 }
 
-impl Drop for Registration {
+impl Drop for SourceRegistration {
     fn drop(&mut self) {
         let mut sources = lock(&self.sources.0);
         if sources.hubs.get(&self.stream).is_some_and(|hub| Arc::ptr_eq(hub, &self.hub)) {

@@ -15,11 +15,11 @@ const WAIT_US: u64 = 1_000_000;
 const TURN_US: u64 = 5_000;
 
 #[derive(Debug, Default)]
-pub struct Bucket {
+pub struct FairRateLimiter {
     bridges: BTreeMap<u64, Bridge>,
     last: u64,
-    usual: Class,
-    urgent: Class,
+    usual: PriorityClass,
+    urgent: PriorityClass,
 }
 
 #[derive(Debug, Default)]
@@ -31,14 +31,14 @@ struct Bridge {
 }
 
 #[derive(Debug, Default)]
-struct Class {
+struct PriorityClass {
     /// The earliest time at which the rate allows the next chunk.
     free_us: u64,
     /// Total bytes that the most recent sender had sent before its latest chunk.
     sent_bytes: u64,
 }
 
-impl Bucket {
+impl FairRateLimiter {
     /// Adds a bridge. `limit`: bytes per second. The lowest limit of all bridges applies to the process.
     pub fn join(&mut self, limit: Option<u64>, urgent: bool) -> u64 {
         self.last += 1;
@@ -122,7 +122,7 @@ mod tests {
     /// Simulates three bridges with an endless backlog, a small bridge and an urgent one. `flood`: the urgent bridge
     /// has a backlog as well.
     fn run(seed: u64, flood: bool, bug: Bug) -> Result<(), String> {
-        let (mut rng, mut bucket) = (SmallRng::seed_from_u64(seed), Bucket::default());
+        let (mut rng, mut bucket) = (SmallRng::seed_from_u64(seed), FairRateLimiter::default());
         let mut senders = Vec::new();
         for (limit, urgent) in
             [(None, false), (Some(LIMIT), false), (Some(2 * LIMIT), false), (None, false), (None, true)]
@@ -188,7 +188,7 @@ mod tests {
 
     #[test]
     fn no_bridge_waits_without_a_limit() {
-        let mut bucket = Bucket::default();
+        let mut bucket = FairRateLimiter::default();
         let free = bucket.join(None, false);
         let limited = bucket.join(Some(1000), false);
         assert_eq!(bucket.take(free, 5000, 0), None);

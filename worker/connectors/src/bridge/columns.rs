@@ -5,7 +5,7 @@
 //! The input of the decoder is not trusted: numbers of rows and bytes are checked against a limit before memory is
 //! allocated.
 
-use crate::codec::{Compression, Encoder, Payload, decode};
+use crate::codec::{BatchCompression, IpcBatchEncoder, EncodedBatch, decode};
 use crate::error::{ErrorContext, Error, Result};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Decimal128Type, Float32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type};
@@ -240,9 +240,9 @@ fn read_texts(count: usize, input: &mut Input<'_>) -> Result<ArrayRef> {
 /// Writes nested types.
 fn write_other(column: ArrayRef, into: &mut Vec<u8>) -> Result<()> {
     let schema = alone(column.data_type());
-    let mut encoder = Encoder::new(schema.clone(), Compression::Zstd)?;
+    let mut encoder = IpcBatchEncoder::new(schema.clone(), BatchCompression::Zstd)?;
     let batch = RecordBatch::try_new(schema, vec![column]).internal(|| "a column for a log".into())?;
-    let Payload { metadata, body } = encoder.encode(&batch)?;
+    let EncodedBatch { metadata, body } = encoder.encode(&batch)?;
     write_part(&metadata, into);
     write_part(&body, into);
     Ok(())
@@ -250,7 +250,7 @@ fn write_other(column: ArrayRef, into: &mut Vec<u8>) -> Result<()> {
 
 fn read_other(ty: &DataType, input: &mut Input<'_>) -> Result<ArrayRef> {
     let mut part = || Ok::<_, Error>(Bytes::copy_from_slice(input.part()?));
-    let payload = Payload { metadata: part()?, body: part()? };
+    let payload = EncodedBatch { metadata: part()?, body: part()? };
     let batch = decode(&alone(ty), payload).corrupt(|| "its rows".into())?;
     Ok(batch.column(0).clone())
 }

@@ -5,7 +5,7 @@
 use super::identity::{read_stored, write_durably};
 use super::rows;
 use crate::error::Result;
-use crate::journal::{Reader, body};
+use crate::journal::{JournalReader, body};
 use ef_proto::wire::generated::bridge::Span;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
@@ -16,7 +16,7 @@ const FILE: &str = "dropped.json";
 const SPANS: usize = 4096;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Dropped {
+pub struct DroppedRecords {
     /// Deleted rows since the log was created.
     pub rows: u64,
     /// Spans of records that were not rows: the first record, and the one after the last.
@@ -26,10 +26,10 @@ pub struct Dropped {
     upto: u64,
 }
 
-impl Dropped {
+impl DroppedRecords {
     /// Reads the stored count. `end`: the record from which the log is rewritten.
-    pub fn read(directory: &Path, end: u64) -> Result<Dropped> {
-        let mut dropped: Dropped = read_stored(directory, FILE)?.unwrap_or_default();
+    pub fn read(directory: &Path, end: u64) -> Result<DroppedRecords> {
+        let mut dropped: DroppedRecords = read_stored(directory, FILE)?.unwrap_or_default();
         dropped.silent.retain(|(_, to)| *to <= end);
         dropped.upto = dropped.upto.min(end);
         Ok(dropped)
@@ -42,7 +42,7 @@ impl Dropped {
 
     /// Counts the records from `next` to `end`, which are about to be deleted. The parent site already has the records
     /// before `released`.
-    pub fn add(&mut self, log: &mut Reader, next: u64, end: u64, released: u64) {
+    pub fn add(&mut self, log: &mut JournalReader, next: u64, end: u64, released: u64) {
         self.silent.retain(|(_, to)| *to > released);
         let mut next = next.max(std::mem::replace(&mut self.upto, end));
         while next < end {

@@ -9,14 +9,14 @@ use serde::{Deserialize, Serialize};
 
 /// The read position in a log, with the log's history.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Read {
+pub struct LogReadPosition {
     /// The log's history, including starts that the site no longer stores.
     pub starts: Vec<Start>,
     /// The next record.
     pub next: u64,
 }
 
-impl Read {
+impl LogReadPosition {
     /// The end of the records that the log with history `own` shares with what was read here. None: the histories have
     /// no start in common.
     pub fn common(&self, own: &[Start]) -> Option<u64> {

@@ -14,7 +14,7 @@ use std::path::Path;
 const FILE: &str = "site.json";
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Identity {
+pub struct StreamIdentity {
     pub stream: String,
     pub site: String,
     /// 0: the parent site has not assigned one yet.
@@ -22,12 +22,12 @@ pub struct Identity {
     pub starts: Vec<Start>,
 }
 
-impl Identity {
-    pub fn new(stream: &str, site: &str) -> Identity {
-        Identity { stream: stream.into(), site: site.into(), generation: 0, starts: Vec::new() }
+impl StreamIdentity {
+    pub fn new(stream: &str, site: &str) -> StreamIdentity {
+        StreamIdentity { stream: stream.into(), site: site.into(), generation: 0, starts: Vec::new() }
     }
 
-    pub fn read(directory: &Path) -> Result<Option<Identity>> {
+    pub fn read(directory: &Path) -> Result<Option<StreamIdentity>> {
         read_stored(directory, FILE)
     }
 

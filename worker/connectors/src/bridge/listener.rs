@@ -1,7 +1,7 @@
 //! Drives the receiver state machine: passes the messages of sites to the source's task, and listens for sites if the
 //! table has a port.
 
-use super::receiver::{Action, Chunk, Event, Receiver};
+use super::receiver::{Action, ReceivedChunk, Event, BridgeReceiver};
 use super::{KEEPALIVE_ABOVE, KEEPALIVE_TIMEOUT, WINDOW_BYTES};
 use crate::error::{ErrorCode, ErrorContext as _, Error, Result, causes};
 use crate::journal;
@@ -30,8 +30,8 @@ const BIND_AGAIN: Duration = Duration::from_millis(100);
 
 /// State shared by the source's task and the gRPC calls of sites.
 #[derive(Debug)]
-pub struct Hub {
-    pub receiver: Receiver,
+pub struct ReceiverHub {
+    pub receiver: BridgeReceiver,
     /// A permanent error that fails the job.
     pub failed: Option<Error>,
     /// Deleted sites. Their descendant sites count as deleted as well.
@@ -57,9 +57,9 @@ struct Session {
     waker: Option<Waker>,
 }
 
-impl Hub {
-    pub fn new(receiver: Receiver, options: &BridgeSourceOptions) -> Hub {
-        Hub {
+impl ReceiverHub {
+    pub fn new(receiver: BridgeReceiver, options: &BridgeSourceOptions) -> ReceiverHub {
+        ReceiverHub {
             receiver,
             failed: None,
             deleted: Arc::default(),
@@ -142,7 +142,7 @@ impl Hub {
             Some(Body::Hello(hello)) => Event::Hello { session, hello },
             Some(Body::Chunk(bytes)) => {
                 let (first, count, _) = journal::body(&bytes).ok_or("a chunk that is damaged")?;
-                Event::Chunk { session, chunk: Chunk { first, end: first.saturating_add(count.into()), bytes } }
+                Event::Chunk { session, chunk: ReceivedChunk { first, end: first.saturating_add(count.into()), bytes } }
             }
             None => return Err("a message of an unknown kind".into()),
         };
@@ -151,16 +151,16 @@ impl Hub {
     }
 }
 
-pub type Shared = Arc<Mutex<Hub>>;
+pub type SharedReceiverHub = Arc<Mutex<ReceiverHub>>;
 
 /// A listening thread. Dropping it closes all connections and the port.
-pub struct Listener {
+pub struct BridgeListener {
     stop: Arc<Notify>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Listener {
-    pub fn start(address: &str, hub: Shared) -> Result<Listener> {
+impl BridgeListener {
+    pub fn start(address: &str, hub: SharedReceiverHub) -> Result<BridgeListener> {
         let at: SocketAddr = address.parse().invalid(|| format!("address `{address}`"))?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.unavailable(|| "a runtime for a bridge".into())?;
@@ -177,11 +177,11 @@ impl Listener {
             drop(runtime);
         };
         let thread = std::thread::Builder::new().name("bridge-down".into()).spawn(run);
-        Ok(Listener { stop, thread: Some(thread.internal(|| "thread bridge-down".into())?) })
+        Ok(BridgeListener { stop, thread: Some(thread.internal(|| "thread bridge-down".into())?) })
     }
 }
 
-impl Drop for Listener {
+impl Drop for BridgeListener {
     fn drop(&mut self) {
         self.stop.notify_one();
         if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
@@ -190,7 +190,7 @@ impl Drop for Listener {
     }
 }
 
-async fn serve(at: SocketAddr, hub: Shared) -> Result<()> {
+async fn serve(at: SocketAddr, hub: SharedReceiverHub) -> Result<()> {
     let incoming = async {
         loop {
             match TcpIncoming::bind(at) {
@@ -215,20 +215,20 @@ async fn serve(at: SocketAddr, hub: Shared) -> Result<()> {
 }
 
 struct Service {
-    hub: Shared,
+    hub: SharedReceiverHub,
 }
 
 #[tonic::async_trait]
 impl bridge_server::Bridge for Service {
-    type LinkStream = Answers;
+    type LinkStream = BridgeAnswerStream;
 
-    async fn link(&self, request: Request<Streaming<Up>>) -> std::result::Result<Response<Answers>, Status> {
+    async fn link(&self, request: Request<Streaming<Up>>) -> std::result::Result<Response<BridgeAnswerStream>, Status> {
         Ok(Response::new(attend(self.hub.clone(), None, request.into_inner())))
     }
 }
 
 /// Passes the messages of a call to the source: `first`, which was already read, and all that follow.
-pub fn attend(hub: Shared, first: Option<Up>, mut messages: Streaming<Up>) -> Answers {
+pub fn attend(hub: SharedReceiverHub, first: Option<Up>, mut messages: Streaming<Up>) -> BridgeAnswerStream {
     let session = {
         let mut hub = lock(&hub);
         hub.last_session += 1;
@@ -239,7 +239,7 @@ pub fn attend(hub: Shared, first: Option<Up>, mut messages: Streaming<Up>) -> An
         }
         session
     };
-    let answers = Answers { hub: hub.clone(), session };
+    let answers = BridgeAnswerStream { hub: hub.clone(), session };
     tokio::spawn(async move {
         let mut next = first;
         loop {
@@ -258,12 +258,12 @@ pub fn attend(hub: Shared, first: Option<Up>, mut messages: Streaming<Up>) -> An
 }
 
 /// The stream of messages to a site.
-pub struct Answers {
-    hub: Shared,
+pub struct BridgeAnswerStream {
+    hub: SharedReceiverHub,
     session: u64,
 }
 
-impl Stream for Answers {
+impl Stream for BridgeAnswerStream {
     type Item = std::result::Result<Down, Status>;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
@@ -281,7 +281,7 @@ impl Stream for Answers {
     }
 }
 
-impl Drop for Answers {
+impl Drop for BridgeAnswerStream {
     fn drop(&mut self) {
         let mut hub = lock(&self.hub);
         hub.sessions.remove(&self.session);

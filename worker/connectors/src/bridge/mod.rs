@@ -6,9 +6,9 @@
 //! running.
 //!
 //! [`sender`] and [`receiver`] are the state machines of the two ends, without I/O; [`history`] lets both detect a
-//! rewritten log; [`lanes`] and [`absence`] decide which sites the parent's event time waits for, and how long. `sink`
+//! rewritten log; [`site_watermarks`] and [`absence`] decide which sites the parent's event time waits for, and how long. `sink`
 //! and `uplink` drive the sending end, `source` and `listener` the receiving end; `rows` and `columns` encode rows.
-//! [`Bridges`] connects ends that have no address of their own, and [`bucket`] decides which of its sinks sends next.
+//! [`BridgeRegistry`] connects ends that have no address of their own, and [`bucket`] decides which of its sinks sends next.
 //! [`shortage`] decides what a log does without free space, and [`dropped`] counts the rows that were deleted to free
 //! some.
 
@@ -19,9 +19,9 @@ mod columns;
 mod dropped;
 mod history;
 mod identity;
-mod lanes;
+mod site_watermarks;
 mod listener;
-mod origin;
+mod open_log;
 mod rate;
 mod receiver;
 mod rows;
@@ -33,26 +33,26 @@ mod sink;
 mod source;
 #[cfg(test)]
 mod tests;
-mod turns;
+mod read_order;
 mod uplink;
 mod waiting;
 
 /// The state machines, exported for the fleet simulation, which has its own drivers.
 pub mod rules {
     pub mod above {
-        pub use super::super::lanes::{Kept, Lanes, Link};
-        pub use super::super::receiver::{Action, Chunk, Cursor, Event, Receiver};
-        pub use super::super::turns::next;
+        pub use super::super::site_watermarks::{SiteTimeSnapshot, SiteWatermarks, SiteLinkStatus};
+        pub use super::super::receiver::{Action, ReceivedChunk, SiteCursor, Event, BridgeReceiver};
+        pub use super::super::read_order::next;
     }
     pub mod below {
         pub use super::super::history::begin;
-        pub use super::super::rows::Time;
-        pub use super::super::sender::{Action, Event, Sender};
-        pub use super::super::shortage::{Lack, Remedy, Shortage};
+        pub use super::super::rows::SiteEventTime;
+        pub use super::super::sender::{Action, Event, BridgeSender};
+        pub use super::super::shortage::{ExhaustedSpace, ShortageRemedy, LogShortage};
     }
 }
 
-pub use bridges::Bridges;
+pub use bridges::BridgeRegistry;
 pub use sink::BridgeSink;
 pub use source::BridgeSource;
 

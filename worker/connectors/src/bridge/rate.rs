@@ -10,16 +10,16 @@ const LEAST_MS: u64 = 10_000;
 
 /// Rows and bytes of the last hour in which the sink ran, by minute.
 #[derive(Debug, Default)]
-pub struct Rate {
+pub struct HourlyWriteRate {
     /// When counting began.
     began_ms: u64,
     /// Number of the minute since 1970, with its rows and bytes. Minutes without rows are missing.
     minutes: VecDeque<(u64, u64, u64)>,
 }
 
-impl Rate {
-    pub fn new(now_ms: u64) -> Rate {
-        Rate { began_ms: now_ms, minutes: VecDeque::new() }
+impl HourlyWriteRate {
+    pub fn new(now_ms: u64) -> HourlyWriteRate {
+        HourlyWriteRate { began_ms: now_ms, minutes: VecDeque::new() }
     }
 
     pub fn written(&mut self, rows: u64, bytes: u64, now_ms: u64) {
@@ -56,14 +56,14 @@ mod tests {
     use super::*;
 
     /// A row of 100 bytes each second from `from` to `to`, both in seconds.
-    fn writes(rate: &mut Rate, from: u64, to: u64) {
+    fn writes(rate: &mut HourlyWriteRate, from: u64, to: u64) {
         (from..to).for_each(|second| rate.written(1, 100, second * 1000));
     }
 
     #[test]
     fn rows_of_the_last_hour_are_counted() {
         let start = 1_000_000;
-        let mut rate = Rate::new(start * 1000);
+        let mut rate = HourlyWriteRate::new(start * 1000);
         writes(&mut rate, start, start + 9);
         assert_eq!(rate.per_hour((start + 9) * 1000), (0, 0), "too early");
         writes(&mut rate, start + 9, start + 20);

@@ -1,12 +1,12 @@
 //! The receiving end of a bridge, without I/O: decides which log may send for a site, where it is read from, and what
 //! it may delete.
 //!
-//! For each site a [`Cursor`] records what the job has read. It is part of every checkpoint, so a restored job requests
+//! For each site a [`SiteCursor`] records what the job has read. It is part of every checkpoint, so a restored job requests
 //! the rows again. Rows are acknowledged to a site when all retained checkpoints cover them, never merely because they
 //! were received. Of two logs that both send for a site, the one with the lower generation is fenced. A generation is
 //! sent to a site only when a completed checkpoint holds it, so that no restart loses it.
 
-use super::history::{Read, agreed, follows, is_related, remember};
+use super::history::{LogReadPosition, agreed, follows, is_related, remember};
 use super::{CHUNK_BYTES_MAX, WINDOW_BYTES};
 use bytes::Bytes;
 use ef_proto::connector::BridgeGapPolicy;
@@ -24,20 +24,20 @@ const GIVEN_UP: usize = 16;
 
 /// The job's read position in a site's log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Cursor {
+pub struct SiteCursor {
     pub generation: u64,
     #[serde(flatten)]
-    pub read: Read,
+    pub read: LogReadPosition,
     /// Other rows that were read with the same record numbers. The site has rewritten its log since, but an old copy
     /// of its disk may send them again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub given_up: Vec<Read>,
+    pub given_up: Vec<LogReadPosition>,
     /// Rows that the site had deleted before they were read.
     #[serde(default)]
     pub lost: u64,
 }
 
-impl Cursor {
+impl SiteCursor {
     /// The first unread record of a log with this history.
     pub fn next_of(&self, own: &[Start]) -> u64 {
         let now = agreed(own, &self.read.starts, self.read.next);
@@ -52,7 +52,7 @@ impl Cursor {
         if agreed(&own, &self.read.starts, self.read.next).min(end) < self.read.next {
             self.given_up.push(self.read.clone());
         }
-        let is_there = |read: &Read| read.common(&own).is_some_and(|common| common.min(end) == read.next);
+        let is_there = |read: &LogReadPosition| read.common(&own).is_some_and(|common| common.min(end) == read.next);
         self.given_up.retain(|read| !is_there(read));
         self.given_up.drain(..self.given_up.len().saturating_sub(GIVEN_UP));
         remember(&mut self.read.starts, own);
@@ -61,7 +61,7 @@ impl Cursor {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct Chunk {
+pub struct ReceivedChunk {
     pub first: u64,
     pub end: u64,
     pub bytes: Bytes,
@@ -76,7 +76,7 @@ pub enum Event {
     },
     Chunk {
         session: u64,
-        chunk: Chunk,
+        chunk: ReceivedChunk,
     },
     Lost {
         session: u64,
@@ -109,19 +109,19 @@ pub enum Action {
 
 #[derive(Debug)]
 struct Site {
-    cursor: Cursor,
+    cursor: SiteCursor,
     /// The cursor before the last chunk was taken.
-    before: Option<Cursor>,
+    before: Option<SiteCursor>,
     /// The highest generation in a completed checkpoint.
     durable_generation: u64,
     session: Option<Session>,
-    snapshots: VecDeque<(Epoch, Mark)>,
-    kept: VecDeque<Mark>,
+    snapshots: VecDeque<(Epoch, AckPosition)>,
+    kept: VecDeque<AckPosition>,
 }
 
 /// The position that is sent to the site to acknowledge a cursor.
 #[derive(Clone, Copy, Debug)]
-struct Mark {
+struct AckPosition {
     generation: u64,
     start: u64,
     next: u64,
@@ -134,7 +134,7 @@ struct Session {
     end: u64,
     /// The end of the received records. None: the site has not received its start position yet.
     received: Option<u64>,
-    queue: VecDeque<Chunk>,
+    queue: VecDeque<ReceivedChunk>,
     queued_bytes: u64,
     taken_bytes: u64,
     /// The last acknowledgement that was sent. It is not repeated with each checkpoint: that would cost a quiet site
@@ -143,7 +143,7 @@ struct Session {
 }
 
 #[derive(Debug)]
-pub struct Receiver {
+pub struct BridgeReceiver {
     sites: BTreeMap<String, Site>,
     on_gap: BridgeGapPolicy,
     /// This run of the job assigns only generations higher than this number.
@@ -152,20 +152,20 @@ pub struct Receiver {
     retained: usize,
 }
 
-impl Receiver {
+impl BridgeReceiver {
     /// `incarnation` grows with each start of the job. So no generation is assigned twice, even if the job returns to
     /// a checkpoint from before the assignment.
-    pub fn new(cursors: BTreeMap<String, Cursor>, on_gap: BridgeGapPolicy, incarnation: u64) -> Receiver {
+    pub fn new(cursors: BTreeMap<String, SiteCursor>, on_gap: BridgeGapPolicy, incarnation: u64) -> BridgeReceiver {
         let sites = cursors.into_iter().map(|(name, cursor)| (name, Site::new(cursor))).collect();
-        Receiver { sites, on_gap, generations: incarnation << 16, retained: RETAINED }
+        BridgeReceiver { sites, on_gap, generations: incarnation << 16, retained: RETAINED }
     }
 
     /// Sets the number of checkpoints that the job retains.
-    pub fn retaining(self, checkpoints: usize) -> Receiver {
-        Receiver { retained: checkpoints.max(RETAINED), ..self }
+    pub fn retaining(self, checkpoints: usize) -> BridgeReceiver {
+        BridgeReceiver { retained: checkpoints.max(RETAINED), ..self }
     }
 
-    pub fn cursors(&self) -> impl Iterator<Item = (&String, &Cursor)> {
+    pub fn cursors(&self) -> impl Iterator<Item = (&String, &SiteCursor)> {
         self.sites.iter().map(|(name, site)| (name, &site.cursor))
     }
 
@@ -197,7 +197,7 @@ impl Receiver {
     }
 
     /// Takes the site's next chunk. Records below the returned number were read before.
-    pub fn take(&mut self, site: &str) -> Option<(Chunk, u64, Action)> {
+    pub fn take(&mut self, site: &str) -> Option<(ReceivedChunk, u64, Action)> {
         let Site { cursor, before, session, .. } = self.sites.get_mut(site)?;
         let session = session.as_mut()?;
         let chunk = session.queue.pop_front()?;
@@ -214,7 +214,7 @@ impl Receiver {
         let Site { cursor, before, session, .. } = self.sites.get_mut(site)?;
         // The cursor returns to its state before the last Hello, and the next Hello changes it again.
         if let Some(before) = before.take() {
-            *cursor = Cursor { generation: cursor.generation, ..before };
+            *cursor = SiteCursor { generation: cursor.generation, ..before };
         }
         session.take().map(|session| session.id)
     }
@@ -231,9 +231,9 @@ impl Receiver {
             }
             Event::Snapshot(epoch) => {
                 for site in self.sites.values_mut() {
-                    let Cursor { generation, read, .. } = &site.cursor;
+                    let SiteCursor { generation, read, .. } = &site.cursor;
                     let start = read.starts.last().map_or(0, |start| start.id);
-                    site.snapshots.push_back((epoch, Mark { generation: *generation, start, next: read.next }));
+                    site.snapshots.push_back((epoch, AckPosition { generation: *generation, start, next: read.next }));
                 }
                 Vec::new()
             }
@@ -252,8 +252,8 @@ impl Receiver {
         let site = self.sites.entry(hello.site.clone()).or_insert_with(|| {
             // Nothing is missing from a new site, unless its log has sent rows elsewhere before.
             let next = if hello.generation == 0 { hello.starts[0].from } else { hello.first };
-            let read = Read { starts: vec![last], next };
-            Site::new(Cursor { generation: 0, read, given_up: Vec::new(), lost: 0 })
+            let read = LogReadPosition { starts: vec![last], next };
+            Site::new(SiteCursor { generation: 0, read, given_up: Vec::new(), lost: 0 })
         });
         let say = |answer| Action::Say { session, answer };
         let known = &mut site.cursor;
@@ -311,7 +311,7 @@ impl Receiver {
         actions
     }
 
-    fn chunk(&mut self, session: u64, chunk: Chunk) -> Option<Action> {
+    fn chunk(&mut self, session: u64, chunk: ReceivedChunk) -> Option<Action> {
         let of = self.sites.values_mut().filter_map(|site| site.session.as_mut()).find(|of| of.id == session);
         let close = |why| Some(Action::Close { session, why });
         let Some(Session { received: Some(received), queue, queued_bytes, taken_bytes, .. }) = of else {
@@ -333,7 +333,7 @@ impl Receiver {
 }
 
 impl Site {
-    fn new(cursor: Cursor) -> Site {
+    fn new(cursor: SiteCursor) -> Site {
         let (snapshots, kept) = (VecDeque::new(), VecDeque::new());
         Site { durable_generation: cursor.generation, cursor, before: None, session: None, snapshots, kept }
     }
@@ -360,7 +360,7 @@ impl Site {
             actions.push(Action::Say { session, answer: Answer::Renew(self.cursor.generation) });
         }
         if self.kept.len() == retained
-            && let Some(Mark { start, next, .. }) = self.kept.front().copied()
+            && let Some(AckPosition { start, next, .. }) = self.kept.front().copied()
         {
             let now = Acked { start, next };
             if acked.replace(now) != Some(now) {
@@ -377,11 +377,11 @@ mod tests {
 
     #[test]
     fn acknowledgement_is_sent_once() {
-        let mut receiver = Receiver::new(BTreeMap::new(), BridgeGapPolicy::Fail, 1);
+        let mut receiver = BridgeReceiver::new(BTreeMap::new(), BridgeGapPolicy::Fail, 1);
         let start = Start { id: 7, from: 0 };
         let mut generation = 0;
         let mut said = Vec::new();
-        let checkpoint = |receiver: &mut Receiver, epoch| {
+        let checkpoint = |receiver: &mut BridgeReceiver, epoch| {
             receiver.step(Event::Snapshot(Epoch(epoch)));
             receiver.step(Event::Completed(Epoch(epoch)))
         };
@@ -404,17 +404,17 @@ mod tests {
     fn site_retains_rows_for_the_oldest_checkpoint() {
         for (retained, expected) in [(1, 1), (2, 1), (5, 4)] {
             let start = Start { id: 7, from: 0 };
-            let read = Read { starts: vec![start], next: 0 };
-            let cursor = Cursor { generation: 1, read, given_up: vec![], lost: 0 };
+            let read = LogReadPosition { starts: vec![start], next: 0 };
+            let cursor = SiteCursor { generation: 1, read, given_up: vec![], lost: 0 };
             let cursors = BTreeMap::from([("plant-a".to_string(), cursor)]);
-            let mut receiver = Receiver::new(cursors, BridgeGapPolicy::Fail, 1).retaining(retained);
+            let mut receiver = BridgeReceiver::new(cursors, BridgeGapPolicy::Fail, 1).retaining(retained);
             let hello =
                 Hello { site: "plant-a".into(), starts: vec![start], generation: 1, end: 10, ..Hello::default() };
             receiver.step(Event::Hello { session: 1, hello });
             // Writes one record per checkpoint, and measures how far the acknowledged position trails the last record.
             let mut kept = None;
             for record in 0..10 {
-                let chunk = Chunk { first: record, end: record + 1, bytes: Bytes::from_static(b"row") };
+                let chunk = ReceivedChunk { first: record, end: record + 1, bytes: Bytes::from_static(b"row") };
                 receiver.step(Event::Chunk { session: 1, chunk });
                 receiver.take("plant-a").expect("it has come");
                 receiver.step(Event::Snapshot(Epoch(record + 1)));

@@ -3,7 +3,7 @@
 //! it is known.
 
 use super::columns;
-use crate::codec::{Compression, Encoder, Payload, decode};
+use crate::codec::{BatchCompression, IpcBatchEncoder, EncodedBatch, decode};
 use crate::error::{ErrorContext, Error, Result};
 use crate::expr::{EvalContext, CompiledExpr};
 use arrow_array::{ArrayRef, RecordBatch, RecordBatchOptions, StringArray, new_null_array};
@@ -20,28 +20,28 @@ use std::sync::Arc;
 
 /// A site's event time after the rows of a chunk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Time {
+pub struct SiteEventTime {
     pub watermark: Option<i64>,
     /// The site's input is idle, and does not hold back event time.
     pub idle: bool,
 }
 
-impl Time {
+impl SiteEventTime {
     const BYTES: usize = 9;
 
     fn write(self, into: &mut Vec<u8>) {
-        if self != Time::default() {
+        if self != SiteEventTime::default() {
             into.extend_from_slice(&self.watermark.unwrap_or(i64::MIN).to_le_bytes());
             into.push(self.idle.into());
         }
     }
 
-    fn read(bytes: &[u8]) -> Option<Time> {
+    fn read(bytes: &[u8]) -> Option<SiteEventTime> {
         let Some((watermark, idle)) = bytes.split_first_chunk::<8>() else {
-            return bytes.is_empty().then(Time::default);
+            return bytes.is_empty().then(SiteEventTime::default);
         };
         let watermark = Some(i64::from_le_bytes(*watermark)).filter(|watermark| *watermark > i64::MIN);
-        (bytes.len() == Time::BYTES).then_some(Time { watermark, idle: idle[0] != 0 })
+        (bytes.len() == SiteEventTime::BYTES).then_some(SiteEventTime { watermark, idle: idle[0] != 0 })
     }
 }
 
@@ -50,43 +50,43 @@ const SCHEMA_BYTES_MAX: usize = 1 << 20;
 
 /// The encoding of the rows in a chunk. The reader supports both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Form {
+pub enum ChunkEncoding {
     /// An Arrow IPC message with zstd, which all versions can read.
     Message,
     /// The encoding of [`columns`], after an empty message. A chunk with only event time has no schema either.
     Columns,
 }
 
-pub struct Packer {
+pub struct ChunkEncoder {
     schema: Vec<u8>,
     rows: SchemaRef,
-    /// None: the encoding is [`Form::Columns`].
-    encoder: Option<Encoder>,
+    /// None: the encoding is [`ChunkEncoding::Columns`].
+    encoder: Option<IpcBatchEncoder>,
 }
 
-impl Packer {
-    pub fn new(schema: &Schema, form: Form) -> Result<Packer> {
+impl ChunkEncoder {
+    pub fn new(schema: &Schema, form: ChunkEncoding) -> Result<ChunkEncoder> {
         let rows = schema.to_arrow();
         // This also checks the types.
-        let encoder = Some(Encoder::new(rows.clone(), Compression::Zstd)?).filter(|_| form == Form::Message);
+        let encoder = Some(IpcBatchEncoder::new(rows.clone(), BatchCompression::Zstd)?).filter(|_| form == ChunkEncoding::Message);
         let mut schema = wire::Schema::from(schema).encode_to_vec();
-        if form == Form::Columns {
+        if form == ChunkEncoding::Columns {
             schema = zstd::bulk::compress(&schema, 0).internal(|| "the columns of a log".into())?;
         }
-        Ok(Packer { schema, rows, encoder })
+        Ok(ChunkEncoder { schema, rows, encoder })
     }
 
     /// Encodes a chunk with only event time, for when the watermark has advanced without rows.
-    pub fn pack_time(&mut self, time: Time) -> Result<Vec<u8>> {
+    pub fn pack_time(&mut self, time: SiteEventTime) -> Result<Vec<u8>> {
         self.pack(&RecordBatch::new_empty(self.rows.clone()), time)
     }
 
-    pub fn pack(&mut self, batch: &RecordBatch, time: Time) -> Result<Vec<u8>> {
+    pub fn pack(&mut self, batch: &RecordBatch, time: SiteEventTime) -> Result<Vec<u8>> {
         let mut bytes = Vec::new();
         match &mut self.encoder {
             Some(encoder) => {
                 push_part(&self.schema, &mut bytes);
-                let Payload { metadata, body } = encoder.encode(batch)?;
+                let EncodedBatch { metadata, body } = encoder.encode(batch)?;
                 push_part(&metadata, &mut bytes);
                 bytes.extend_from_slice(&body);
             }
@@ -118,7 +118,7 @@ pub fn is_silent(count: u32, body: &[u8]) -> bool {
 }
 
 /// Where the values of a column come from.
-enum Origin {
+enum ChunkColumnOrigin {
     Column(usize),
     /// A column that was sent with another type, and is cast.
     Cast(CompiledExpr),
@@ -128,26 +128,26 @@ enum Origin {
     Site,
 }
 
-pub struct Unpacker {
+pub struct ChunkDecoder {
     schema: SchemaRef,
     source: plan::Source,
     /// Both ends belong to one job, of which the site may run an older revision.
     is_part: bool,
     /// The columns of the last chunk, their Arrow schema, and the source of each of this table's columns.
-    known: Option<(Bytes, SchemaRef, Vec<Origin>)>,
+    known: Option<(Bytes, SchemaRef, Vec<ChunkColumnOrigin>)>,
 }
 
-impl Unpacker {
-    pub fn new(source: &plan::Source) -> Unpacker {
+impl ChunkDecoder {
+    pub fn new(source: &plan::Source) -> ChunkDecoder {
         let is_part = matches!(&source.connector, SourceConnector::Bridge(bridge) if bridge.listen.is_empty());
         let mut columns = source.physical.clone();
         // Columns are nullable, because expressions may have produced NULLs; the sink tables reject those.
         columns.fields.iter_mut().for_each(|field| field.nullable |= is_part);
-        Unpacker { schema: columns.to_arrow(), source: source.clone(), is_part, known: None }
+        ChunkDecoder { schema: columns.to_arrow(), source: source.clone(), is_part, known: None }
     }
 
     /// The rows in a chunk's body without the first `skip`, and the event time after them.
-    pub fn unpack(&mut self, site: &str, mut bytes: Bytes, skip: usize) -> Result<(RecordBatch, Time)> {
+    pub fn unpack(&mut self, site: &str, mut bytes: Bytes, skip: usize) -> Result<(RecordBatch, SiteEventTime)> {
         let (schema, metadata) = (part(&mut bytes)?, part(&mut bytes)?);
         let body = match metadata.is_empty() {
             true => part(&mut bytes)?,
@@ -157,7 +157,7 @@ impl Unpacker {
                 bytes.split_to(length.ok_or_else(damaged)?)
             }
         };
-        let time = Time::read(&bytes).ok_or_else(damaged)?;
+        let time = SiteEventTime::read(&bytes).ok_or_else(damaged)?;
         if schema.is_empty() && body.is_empty() {
             return Ok((RecordBatch::new_empty(self.schema.clone()), time));
         }
@@ -174,21 +174,21 @@ impl Unpacker {
         let Some((_, theirs, origins)) = &mut self.known else { return Err(damaged()) };
         let batch = match metadata.is_empty() {
             true => columns::read(theirs, &body)?,
-            false => decode(theirs, Payload { metadata, body }).corrupt(|| "its rows".into())?,
+            false => decode(theirs, EncodedBatch { metadata, body }).corrupt(|| "its rows".into())?,
         };
         let batch = batch.slice(skip.min(batch.num_rows()), batch.num_rows().saturating_sub(skip));
         let rows = batch.num_rows();
-        let column = |(field, origin): (&Arc<arrow_schema::Field>, &mut Origin)| -> Result<ArrayRef> {
+        let column = |(field, origin): (&Arc<arrow_schema::Field>, &mut ChunkColumnOrigin)| -> Result<ArrayRef> {
             Ok(match origin {
-                Origin::Column(at) => batch.column(*at).clone(),
-                Origin::Cast(cast) => cast.evaluate(&batch, &EvalContext::default())?,
-                Origin::Missing(name) if rows > 0 => {
+                ChunkColumnOrigin::Column(at) => batch.column(*at).clone(),
+                ChunkColumnOrigin::Cast(cast) => cast.evaluate(&batch, &EvalContext::default())?,
+                ChunkColumnOrigin::Missing(name) if rows > 0 => {
                     return Err(Error::invalid(format!(
                         "column `{name}` is NOT NULL here, and the site has no value for it"
                     )));
                 }
-                Origin::Null | Origin::Missing(_) => new_null_array(field.data_type(), rows),
-                Origin::Site => Arc::new(StringArray::from_iter_values(std::iter::repeat_n(site, rows))),
+                ChunkColumnOrigin::Null | ChunkColumnOrigin::Missing(_) => new_null_array(field.data_type(), rows),
+                ChunkColumnOrigin::Site => Arc::new(StringArray::from_iter_values(std::iter::repeat_n(site, rows))),
             })
         };
         let columns = self.schema.fields().iter().zip(origins).map(column).collect::<Result<_>>()?;
@@ -197,7 +197,7 @@ impl Unpacker {
         Ok((rows.invalid(|| "its rows".into())?, time))
     }
 
-    fn match_columns(&self, schema: &[u8]) -> Result<(SchemaRef, Vec<Origin>)> {
+    fn match_columns(&self, schema: &[u8]) -> Result<(SchemaRef, Vec<ChunkColumnOrigin>)> {
         let theirs = wire::Schema::decode(schema).corrupt(|| "its columns".into())?;
         let theirs = Schema::try_from(theirs).corrupt(|| "its columns".into())?;
         let mut origins = Vec::with_capacity(self.source.physical.fields.len());
@@ -207,19 +207,19 @@ impl Unpacker {
                 false => theirs.fields.iter().position(|their| their.name == field.name),
             };
             origins.push(match found {
-                _ if self.source.metadata.iter().any(|(column, _)| *column == at) => Origin::Site,
-                Some(found) if theirs.fields[found].ty == field.ty => Origin::Column(found),
-                Some(found) if self.is_part => Origin::Cast(cast(&theirs, found, field)?),
+                _ if self.source.metadata.iter().any(|(column, _)| *column == at) => ChunkColumnOrigin::Site,
+                Some(found) if theirs.fields[found].ty == field.ty => ChunkColumnOrigin::Column(found),
+                Some(found) if self.is_part => ChunkColumnOrigin::Cast(cast(&theirs, found, field)?),
                 Some(found) => {
                     let (name, sent, wanted) = (&field.name, &theirs.fields[found].ty, &field.ty);
                     return Err(Error::invalid(format!(
                         "column `{name}` is sent as {sent} and declared here as {wanted}"
                     )));
                 }
-                None if field.nullable => Origin::Null,
+                None if field.nullable => ChunkColumnOrigin::Null,
                 None => {
                     let (made_of, becomes) = crossing(&field.name);
-                    Origin::Missing(if becomes.is_empty() { made_of.to_owned() } else { becomes.join("`, `") })
+                    ChunkColumnOrigin::Missing(if becomes.is_empty() { made_of.to_owned() } else { becomes.join("`, `") })
                 }
             });
         }
@@ -257,7 +257,7 @@ mod tests {
     use ef_proto::connector::{BridgeGapPolicy, BridgeSourceOptions, crossing_name};
     use ef_proto::schema::DataType;
 
-    const FORMS: [Form; 2] = [Form::Message, Form::Columns];
+    const FORMS: [ChunkEncoding; 2] = [ChunkEncoding::Message, ChunkEncoding::Columns];
 
     fn source(fields: Vec<Field>) -> plan::Source {
         let (stream, listen) = ("s".into(), "127.0.0.1:1".into());
@@ -279,7 +279,7 @@ mod tests {
         }
     }
 
-    fn packed(time: Time, form: Form) -> Bytes {
+    fn packed(time: SiteEventTime, form: ChunkEncoding) -> Bytes {
         let schema = Schema::new(vec![
             Field::new("v", DataType::Float64, true),
             Field::new("old", DataType::Int64, true),
@@ -291,7 +291,7 @@ mod tests {
             Arc::new(Int64Array::from(vec![1, 2, 3])),
         ];
         let batch = RecordBatch::try_new(schema.to_arrow(), columns).expect("rows");
-        Packer::new(&schema, form).expect("types that travel").pack(&batch, time).expect("packed").into()
+        ChunkEncoder::new(&schema, form).expect("types that travel").pack(&batch, time).expect("packed").into()
     }
 
     #[test]
@@ -302,10 +302,10 @@ mod tests {
             Field::new("v", DataType::Float64, true),
             Field::new("place", DataType::String, true),
         ];
-        let mut unpacker = Unpacker::new(&source(fields));
+        let mut unpacker = ChunkDecoder::new(&source(fields));
         for form in FORMS {
-            let (rows, time) = unpacker.unpack("plant-a", packed(Time::default(), form), 1).expect("read");
-            assert_eq!(time, Time::default());
+            let (rows, time) = unpacker.unpack("plant-a", packed(SiteEventTime::default(), form), 1).expect("read");
+            assert_eq!(time, SiteEventTime::default());
             assert_eq!(rows.column(0).as_primitive::<arrow_array::types::Int64Type>().values(), &[2, 3]);
             assert_eq!((rows.column(1).null_count(), rows.column(2).null_count()), (2, 1));
             assert_eq!(rows.column(3).as_string::<i32>().value(1), "plant-a");
@@ -316,8 +316,8 @@ mod tests {
     fn other_types_and_missing_columns_are_refused_by_name() {
         let refused = |field: Field| {
             let site = Field::new("site", DataType::String, true);
-            Unpacker::new(&source(vec![field, site]))
-                .unpack("a", packed(Time::default(), Form::Columns), 0)
+            ChunkDecoder::new(&source(vec![field, site]))
+                .unpack("a", packed(SiteEventTime::default(), ChunkEncoding::Columns), 0)
                 .expect_err("refused")
                 .message
         };
@@ -336,7 +336,7 @@ mod tests {
             vec![Arc::new(Int32Array::from(vec![Some(7), None])), Arc::new(Int64Array::from(vec![1, 2]))];
         let batch = RecordBatch::try_new(sent.to_arrow(), columns).expect("rows");
         let body = Bytes::from(
-            Packer::new(&sent, Form::Columns).expect("types").pack(&batch, Time::default()).expect("packed"),
+            ChunkEncoder::new(&sent, ChunkEncoding::Columns).expect("types").pack(&batch, SiteEventTime::default()).expect("packed"),
         );
         let unpack = |fields: Vec<Field>| {
             let mut source = source(fields);
@@ -344,7 +344,7 @@ mod tests {
             if let SourceConnector::Bridge(bridge) = &mut source.connector {
                 bridge.listen.clear();
             }
-            Unpacker::new(&source).unpack("plant-a", body.clone(), 0).map(|(rows, _)| rows)
+            ChunkDecoder::new(&source).unpack("plant-a", body.clone(), 0).map(|(rows, _)| rows)
         };
         let rows = unpack(vec![
             column("2f", "o.f", DataType::Float64, false),
@@ -364,9 +364,9 @@ mod tests {
     #[test]
     fn foreign_bytes_are_an_error_not_a_panic() {
         let site = Field::new("site", DataType::String, true);
-        let mut unpacker = Unpacker::new(&source(vec![Field::new("n", DataType::Int64, false), site]));
+        let mut unpacker = ChunkDecoder::new(&source(vec![Field::new("n", DataType::Int64, false), site]));
         for form in FORMS {
-            let whole = packed(Time::default(), form);
+            let whole = packed(SiteEventTime::default(), form);
             for end in 0..whole.len() {
                 assert!(unpacker.unpack("a", whole.slice(..end), 0).is_err(), "{form:?} cut at {end}");
             }
@@ -376,11 +376,11 @@ mod tests {
     #[test]
     fn event_time_follows_rows_or_is_sent_alone() {
         let fields = vec![Field::new("name", DataType::String, true), Field::new("site", DataType::String, true)];
-        let mut unpacker = Unpacker::new(&source(fields));
+        let mut unpacker = ChunkDecoder::new(&source(fields));
         let schema = Schema::new(vec![Field::new("name", DataType::String, false)]);
         let times = [(Some(-7), false), (Some(i64::MAX - 1), true), (None, true)];
         for (form, (watermark, idle)) in FORMS.into_iter().flat_map(|form| times.map(|time| (form, time))) {
-            let (time, mut packer) = (Time { watermark, idle }, Packer::new(&schema, form).expect("it travels"));
+            let (time, mut packer) = (SiteEventTime { watermark, idle }, ChunkEncoder::new(&schema, form).expect("it travels"));
             let mut read = |bytes: Bytes, skip| {
                 assert_eq!(is_silent(1, &bytes), skip == 0);
                 unpacker.unpack("a", bytes, skip).map(|(rows, time)| (rows.num_rows(), time))

@@ -55,7 +55,7 @@ enum Phase {
 }
 
 #[derive(Debug)]
-pub struct Sender {
+pub struct BridgeSender {
     stream: String,
     site: String,
     generation: u64,
@@ -68,12 +68,12 @@ pub struct Sender {
     phase: Phase,
 }
 
-impl Sender {
+impl BridgeSender {
     /// `starts`: the log's history, including the present start.
-    pub fn new(stream: &str, site: &str, generation: u64, starts: Vec<Start>, end: u64) -> Sender {
+    pub fn new(stream: &str, site: &str, generation: u64, starts: Vec<Start>, end: u64) -> BridgeSender {
         assert!(!starts.is_empty(), "a log begins with a start");
         let (stream, site) = (stream.to_owned(), site.to_owned());
-        Sender { stream, site, generation, starts, first: 0, end, said: end, released: 0, phase: Phase::Away }
+        BridgeSender { stream, site, generation, starts, first: 0, end, said: end, released: 0, phase: Phase::Away }
     }
 
     pub fn step(&mut self, event: Event) -> Vec<Action> {

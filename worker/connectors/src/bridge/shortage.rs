@@ -4,7 +4,7 @@
 
 /// Which space is exhausted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lack {
+pub enum ExhaustedSpace {
     /// The part of the disk that rows for the parent site may use.
     Share,
     /// The whole disk: a write has failed, without losing anything.
@@ -14,7 +14,7 @@ pub enum Lack {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Remedy {
+pub enum ShortageRemedy {
     DropOldest,
     /// Write anyway, into the reserved space.
     TakeKept,
@@ -26,7 +26,7 @@ pub enum Remedy {
 
 /// The state of a bridge sink's log when space runs out.
 #[derive(Clone, Copy, Debug)]
-pub struct Shortage {
+pub struct LogShortage {
     /// Rows may be deleted before they are sent.
     pub drops: bool,
     /// A completed checkpoint has all rows of the oldest file, which is not the last one.
@@ -37,14 +37,14 @@ pub struct Shortage {
     pub is_kept: bool,
 }
 
-impl Shortage {
-    pub fn remedy(self, lack: Lack) -> Remedy {
+impl LogShortage {
+    pub fn remedy(self, lack: ExhaustedSpace) -> ShortageRemedy {
         match lack {
-            _ if self.drops && self.has_old => Remedy::DropOldest,
+            _ if self.drops && self.has_old => ShortageRemedy::DropOldest,
             // After that the next checkpoint has rows to send or to delete.
-            Lack::Share if self.is_kept || self.drops || !self.sends => Remedy::TakeKept,
-            Lack::Log if self.drops || !self.sends => Remedy::Fail,
-            Lack::Share | Lack::Disk | Lack::Log => Remedy::Wait,
+            ExhaustedSpace::Share if self.is_kept || self.drops || !self.sends => ShortageRemedy::TakeKept,
+            ExhaustedSpace::Log if self.drops || !self.sends => ShortageRemedy::Fail,
+            ExhaustedSpace::Share | ExhaustedSpace::Disk | ExhaustedSpace::Log => ShortageRemedy::Wait,
         }
     }
 }
@@ -55,15 +55,15 @@ mod tests {
 
     #[test]
     fn oldest_rows_are_dropped_first_and_a_log_waits_only_if_space_will_be_freed() {
-        let all = [Lack::Share, Lack::Disk, Lack::Log];
-        let remedies = |shortage: Shortage| all.map(|lack| shortage.remedy(lack));
-        let waits = Shortage { drops: false, has_old: true, sends: true, is_kept: false };
-        assert_eq!(remedies(waits), [Remedy::Wait; 3], "what is on its way is not dropped");
-        assert_eq!(remedies(Shortage { drops: true, ..waits }), [Remedy::DropOldest; 3]);
-        let in_no_checkpoint = [Remedy::TakeKept, Remedy::Wait, Remedy::Fail];
-        assert_eq!(remedies(Shortage { sends: false, ..waits }), in_no_checkpoint);
-        assert_eq!(remedies(Shortage { drops: true, has_old: false, ..waits }), in_no_checkpoint);
-        let at_barrier = remedies(Shortage { is_kept: true, ..waits });
-        assert_eq!(at_barrier, [Remedy::TakeKept, Remedy::Wait, Remedy::Wait]);
+        let all = [ExhaustedSpace::Share, ExhaustedSpace::Disk, ExhaustedSpace::Log];
+        let remedies = |shortage: LogShortage| all.map(|lack| shortage.remedy(lack));
+        let waits = LogShortage { drops: false, has_old: true, sends: true, is_kept: false };
+        assert_eq!(remedies(waits), [ShortageRemedy::Wait; 3], "what is on its way is not dropped");
+        assert_eq!(remedies(LogShortage { drops: true, ..waits }), [ShortageRemedy::DropOldest; 3]);
+        let in_no_checkpoint = [ShortageRemedy::TakeKept, ShortageRemedy::Wait, ShortageRemedy::Fail];
+        assert_eq!(remedies(LogShortage { sends: false, ..waits }), in_no_checkpoint);
+        assert_eq!(remedies(LogShortage { drops: true, has_old: false, ..waits }), in_no_checkpoint);
+        let at_barrier = remedies(LogShortage { is_kept: true, ..waits });
+        assert_eq!(at_barrier, [ShortageRemedy::TakeKept, ShortageRemedy::Wait, ShortageRemedy::Wait]);
     }
 }

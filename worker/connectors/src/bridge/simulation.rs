@@ -8,7 +8,7 @@ mod copies;
 mod invariants;
 mod site;
 
-use super::receiver::{self, Action, Chunk, Cursor, Receiver};
+use super::receiver::{self, Action, ReceivedChunk, SiteCursor, BridgeReceiver};
 use super::sender;
 use bytes::Bytes;
 use ef_proto::connector::BridgeGapPolicy;
@@ -17,7 +17,7 @@ use ef_proto::wire::generated::bridge::down::Answer;
 use ef_proto::wire::generated::bridge::{Acked, Hello};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use site::{Link, SILENT, Site};
+use site::{SimulatedBridgeLink, SILENT, SimulatedBridgeSite};
 use std::collections::{BTreeMap, HashSet, VecDeque};
 
 /// Planted bugs that the simulation must detect.
@@ -53,15 +53,15 @@ struct State {
     rows: Vec<u64>,
     /// Records that were declared lost.
     lost: HashSet<u64>,
-    cursors: BTreeMap<String, Cursor>,
+    cursors: BTreeMap<String, SiteCursor>,
 }
 
 struct World {
     rng: SmallRng,
     bug: Bug,
     /// The replaced disk images of the site, and the current one.
-    sites: Vec<Site>,
-    receiver: Receiver,
+    sites: Vec<SimulatedBridgeSite>,
+    receiver: BridgeReceiver,
     state: State,
     snapshots: VecDeque<(Epoch, State)>,
     /// The two newest checkpoints: the job may start from either.
@@ -81,7 +81,7 @@ struct World {
     /// The highest generation that the receiver has had since the parent's job started.
     generation: u64,
     /// An old copy of the newest disk.
-    image: Option<Site>,
+    image: Option<SimulatedBridgeSite>,
     restored_images: u64,
     /// The content of each log record when it was sent, keyed by the job start that wrote it.
     sent: BTreeMap<(u64, u64), u64>,
@@ -102,8 +102,8 @@ impl World {
         World {
             rng: SmallRng::seed_from_u64(seed),
             bug,
-            sites: vec![Site::new(seed << 32)],
-            receiver: Receiver::new(BTreeMap::new(), on_gap(drops), 1),
+            sites: vec![SimulatedBridgeSite::new(seed << 32)],
+            receiver: BridgeReceiver::new(BTreeMap::new(), on_gap(drops), 1),
             state: State::default(),
             snapshots: VecDeque::new(),
             kept: VecDeque::new(),
@@ -244,7 +244,7 @@ impl World {
             return;
         }
         let id = self.rng.random();
-        self.sites.push(Site::new(id));
+        self.sites.push(SimulatedBridgeSite::new(id));
         self.image = None;
     }
 
@@ -261,7 +261,7 @@ impl World {
         }
         self.sessions += 1;
         let (up, down) = (VecDeque::new(), VecDeque::new());
-        self.sites[at].link = Some(Link { session: self.sessions, up, down });
+        self.sites[at].link = Some(SimulatedBridgeLink { session: self.sessions, up, down });
         let first = self.sites[at].first;
         self.tell(at, sender::Event::Connected { first })
     }
@@ -304,7 +304,7 @@ impl World {
                         let bytes: Bytes = rows.iter().flat_map(|row| row.to_le_bytes()).collect();
                         events.push_back(sender::Event::Sent { end, bytes: bytes.len() as u64 });
                         if let Some(link) = &mut site.link {
-                            let chunk = Chunk { first, end, bytes };
+                            let chunk = ReceivedChunk { first, end, bytes };
                             link.up.push_back(receiver::Event::Chunk { session: link.session, chunk });
                         }
                     }
@@ -430,7 +430,7 @@ impl World {
         self.check_rows()
     }
 
-    fn cursors(&self) -> BTreeMap<String, Cursor> {
+    fn cursors(&self) -> BTreeMap<String, SiteCursor> {
         self.receiver.cursors().map(|(name, cursor)| (name.clone(), cursor.clone())).collect()
     }
 
@@ -448,7 +448,7 @@ impl World {
         }
         let Some((epoch, state)) = self.snapshots.pop_front() else { return Ok(()) };
         if let Some(cursor) = state.cursors.get("a") {
-            let of = |site: &Site| cursor.read.starts.iter().any(|start| site.starts.contains(start));
+            let of = |site: &SimulatedBridgeSite| cursor.read.starts.iter().any(|start| site.starts.contains(start));
             self.accepted = self.sites.iter().rposition(of).unwrap_or(0).max(self.accepted);
         }
         self.kept.push_back(state);
@@ -472,7 +472,7 @@ impl World {
         if self.bug == Bug::ForgetsGivenUp {
             self.state.cursors.values_mut().for_each(|cursor| cursor.given_up.clear());
         }
-        self.receiver = Receiver::new(self.state.cursors.clone(), on_gap(self.drops), self.incarnation);
+        self.receiver = BridgeReceiver::new(self.state.cursors.clone(), on_gap(self.drops), self.incarnation);
         self.snapshots.clear();
         self.generation = 0;
         self.sites.iter_mut().for_each(|site| site.link = None);
@@ -503,7 +503,7 @@ fn on_gap(drops: bool) -> BridgeGapPolicy {
 }
 
 /// The rows of a chunk.
-fn rows(chunk: &Chunk) -> impl Iterator<Item = u64> {
+fn rows(chunk: &ReceivedChunk) -> impl Iterator<Item = u64> {
     chunk.bytes.chunks_exact(8).map(|row| u64::from_le_bytes(row.try_into().expect("eight bytes")))
 }
 

@@ -1,26 +1,26 @@
 //! The sending end of a bridge as a transactional sink: rows are written to the log at once, a checkpoint syncs them,
 //! and they may be sent when that checkpoint is complete.
 
-use super::bridges::Above;
+use super::bridges::ParentEndpoint;
 use super::columns::ROWS_MAX;
-use super::dropped::Dropped;
+use super::dropped::DroppedRecords;
 use super::history::begin;
-use super::identity::Identity;
-use super::origin::{chance, go_back};
-use super::rate::Rate;
-use super::rows::{Form, Packer, Time};
-use super::sender::Sender;
-use super::shortage::{Lack, Remedy, Shortage};
-use super::uplink::{SharedProgress, Uplink};
-use super::waiting::Waiting;
+use super::identity::StreamIdentity;
+use super::open_log::{chance, go_back};
+use super::rate::HourlyWriteRate;
+use super::rows::{ChunkEncoding, ChunkEncoder, SiteEventTime};
+use super::sender::BridgeSender;
+use super::shortage::{ExhaustedSpace, ShortageRemedy, LogShortage};
+use super::uplink::{SharedProgress, BridgeUplink};
+use super::waiting::BacklogTracker;
 use super::{CHUNK_BYTES, CHUNK_BYTES_MAX};
 use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::frame::END_OF_TIME;
-use crate::heritage::{self, Adopted};
-use crate::journal::{Directory, Journal, Reader, Size, Written, seal};
-use crate::metrics::Reporter;
-use crate::room::{Need, Room};
-use crate::{CommitPermit, Place, Published, Sink, SinkRestore};
+use crate::log_takeover::{self, LogTakeover};
+use crate::journal::{JournalDirectory, DurableLog, JournalReader, JournalLimits, JournalWriteResult, seal};
+use crate::metrics::StallReporter;
+use crate::disk_budget::{DiskUse, DiskBudget};
+use crate::{CommitPermit, SubtaskContext, PublishProgress, Sink, SinkRestore};
 use arrow_array::{Array, RecordBatch};
 use arrow_select::concat::concat_batches;
 use ef_proto::connector::BridgeSinkOptions as Options;
@@ -49,7 +49,7 @@ struct Position {
     version: u32,
     log: u64,
     end: u64,
-    identity: Identity,
+    identity: StreamIdentity,
     /// The end of the records that the parent site had acknowledged, and since when the oldest other row has waited.
     #[serde(default)]
     released: u64,
@@ -59,7 +59,7 @@ struct Position {
 
 /// How the input has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Ended {
+enum BridgeInputEnd {
     No,
     /// The job will not be started again: rows are published when the parent site has them.
     ForGood,
@@ -76,26 +76,26 @@ pub struct BridgeSink {
     directory: PathBuf,
     /// The sink belongs to the site's part of a job.
     is_part: bool,
-    /// See [`Place::last`].
+    /// See [`SubtaskContext::last`].
     last: Arc<AtomicBool>,
-    journal: Journal<Directory>,
-    packer: Packer,
+    journal: DurableLog<JournalDirectory>,
+    packer: ChunkEncoder,
     /// Rows that are not in the log yet.
     waiting: Vec<RecordBatch>,
     waiting_bytes: usize,
     /// The ends of unfinished checkpoints in the log.
     prepared: VecDeque<(Epoch, u64)>,
-    ended: Ended,
+    ended: BridgeInputEnd,
     /// The current event time, and the last one written to the log.
-    time: Time,
-    sealed: Time,
+    time: SiteEventTime,
+    sealed: SiteEventTime,
     bytes: u64,
-    waiting_above: Waiting,
-    rate: Rate,
+    waiting_above: BacklogTracker,
+    rate: HourlyWriteRate,
     /// Counts dropped rows. None: the job waits when there is no space.
-    dropped: Option<Dropped>,
+    dropped: Option<DroppedRecords>,
     limit_bytes: u64,
-    room: Room,
+    room: DiskBudget,
     /// Size of the log, as last reported to the disk budget.
     held_bytes: u64,
     /// Free space for waiting rows at the last measurement.
@@ -110,7 +110,7 @@ pub struct BridgeSink {
     /// New rows belong to an unfinished checkpoint.
     at_barrier: bool,
     /// Reports that rows wait because the log or the disk is full.
-    shortage: Reporter,
+    shortage: StallReporter,
     now_ms: u64,
     looked_ms: u64,
     progress: Arc<SharedProgress>,
@@ -118,7 +118,7 @@ pub struct BridgeSink {
 }
 
 impl BridgeSink {
-    pub fn open(options: &Options, schema: &Schema, place: &Place, restore: &SinkRestore<'_>) -> Result<BridgeSink> {
+    pub fn open(options: &Options, schema: &Schema, place: &SubtaskContext, restore: &SinkRestore<'_>) -> Result<BridgeSink> {
         let name = format!("table \"{}\": stream '{}' of site '{}'", place.table, options.stream, options.site);
         let Some(directory) = &place.durable else {
             return Err(Error::invalid(format!(
@@ -135,7 +135,7 @@ impl BridgeSink {
         }
         ef_store::create_directory(directory).unavailable(|| name.clone())?;
         let log = directory.join("log");
-        let own = Identity::read(directory)?;
+        let own = StreamIdentity::read(directory)?;
         if let Some(own) = &own {
             own.check(options).map_err(|error| error.with_message(format!("{name}: {error}")))?;
         }
@@ -143,13 +143,13 @@ impl BridgeSink {
         let position = position.filter(|position| own.is_some() || position.identity.check(options).is_ok());
         let above = match options.address.as_str() {
             "" => place.bridges.up().filter(|above| !above.urls.is_empty()).cloned(),
-            address => Some(Above::at(address)),
+            address => Some(ParentEndpoint::at(address)),
         };
         let above = above.ok_or_else(|| {
             Error::invalid(format!("{name}: this process has no coordinator of its own through which to send its rows"))
         })?;
-        let adopted = position.as_ref().map(|position| heritage::adopt(&log, position.log)).transpose()?;
-        if let Some(Adopted::InUse(job)) = &adopted {
+        let adopted = position.as_ref().map(|position| log_takeover::adopt(&log, position.log)).transpose()?;
+        if let Some(LogTakeover::InUse(job)) = &adopted {
             let what =
                 format!("{name}: the savepoint continues the log of job `{job}`, which still runs: stop it first");
             return Err(Error::new(ErrorCode::Conflict, what));
@@ -159,39 +159,39 @@ impl BridgeSink {
         let released = released.min(end);
         // Detects that the job ran on another machine since it last ran here, and continued its log there. Even a start
         // at the same record counts as a different start.
-        let went_on = |own: &Identity, position: &Position| {
+        let went_on = |own: &StreamIdentity, position: &Position| {
             let there = &position.identity;
             there.check(options).is_ok() && there.starts.last().is_some_and(|last| !own.starts.contains(last))
         };
-        let is_elsewhere = matches!(adopted, Some(Adopted::Missing));
+        let is_elsewhere = matches!(adopted, Some(LogTakeover::Missing));
         let own = own.filter(|own| !(is_elsewhere && position.as_ref().is_some_and(|position| went_on(own, position))));
         let mut identity = own
             .or(position.map(|position| position.identity))
-            .unwrap_or_else(|| Identity::new(&options.stream, &options.site));
-        let size = Size { limit: options.log_bytes, file_bytes: place.room.file_bytes(options.log_bytes) };
+            .unwrap_or_else(|| StreamIdentity::new(&options.stream, &options.site));
+        let size = JournalLimits { limit: options.log_bytes, file_bytes: place.room.file_bytes(options.log_bytes) };
         let journal = go_back(&name, &log, size, known, end)?;
         begin(&mut identity.starts, chance(), end);
         // The identity must be durable before record numbers are reused.
         identity.write(directory)?;
-        let sender = Sender::new(&options.stream, &options.site, identity.generation, identity.starts.clone(), end);
-        let dropped = Dropped::read(directory, end)?;
+        let sender = BridgeSender::new(&options.stream, &options.site, identity.generation, identity.starts.clone(), end);
+        let dropped = DroppedRecords::read(directory, end)?;
         let progress = Arc::new(SharedProgress::new(end, released, journal.first(), dropped.silent(), identity));
         // All parts of a job run compatible versions. The other end of a manual bridge may be older.
-        let form = if options.address.is_empty() { Form::Columns } else { Form::Message };
+        let form = if options.address.is_empty() { ChunkEncoding::Columns } else { ChunkEncoding::Message };
         let now_ms = place.now_ms.max(0) as u64;
-        let (first, mut waiting_above) = (released.max(journal.first()), Waiting::default());
+        let (first, mut waiting_above) = (released.max(journal.first()), BacklogTracker::default());
         if first < end {
             let since_ms = if since_ms == 0 { now_ms } else { since_ms };
             waiting_above.written(first, end - first, journal.bytes(), since_ms);
         }
-        let uplink = Uplink {
+        let uplink = BridgeUplink {
             name: name.clone(),
             above,
             share: place.bridges.share(options.rate_limit, options.urgent),
             progress: progress.clone(),
             server: place.obstacles.reporter(),
             sender,
-            reader: Reader::new(log),
+            reader: JournalReader::new(log),
             directory: directory.clone(),
         };
         let held_bytes = journal.bytes();
@@ -201,21 +201,21 @@ impl BridgeSink {
             is_part: options.address.is_empty(),
             last: place.last.clone(),
             journal,
-            packer: Packer::new(schema, form)?,
+            packer: ChunkEncoder::new(schema, form)?,
             waiting: Vec::new(),
             waiting_bytes: 0,
             prepared: VecDeque::new(),
-            ended: Ended::No,
-            time: Time::default(),
-            sealed: Time::default(),
+            ended: BridgeInputEnd::No,
+            time: SiteEventTime::default(),
+            sealed: SiteEventTime::default(),
             bytes: 0,
             waiting_above,
-            rate: Rate::new(now_ms),
+            rate: HourlyWriteRate::new(now_ms),
             dropped: options.drops_oldest.then_some(dropped),
             limit_bytes: options.log_bytes,
             room: place.room.clone(),
             held_bytes,
-            free_bytes: place.room.left(Need::Uplink, held_bytes),
+            free_bytes: place.room.left(DiskUse::Uplink, held_bytes),
             fresh_bytes: 0,
             fresh_bytes_max: place.room.between_checkpoints().min(options.log_bytes / 4),
             asked: false,
@@ -240,7 +240,7 @@ impl BridgeSink {
         for from in (0..rows.num_rows()).step_by(most) {
             let piece = rows.slice(from, most.min(rows.num_rows() - from));
             let is_last = from + piece.num_rows() == rows.num_rows();
-            let body = self.packer.pack(&piece, if is_last { self.time } else { Time::default() })?;
+            let body = self.packer.pack(&piece, if is_last { self.time } else { SiteEventTime::default() })?;
             self.append(piece.num_rows() as u32, piece.num_rows() as u64, &body)?;
         }
         self.sealed = self.time;
@@ -248,13 +248,13 @@ impl BridgeSink {
     }
 
     /// `bytes`: size of the next chunk. `released`: the end of the records that the parent site has.
-    fn remedy(&self, lack: Lack, bytes: u64, released: u64) -> Remedy {
+    fn remedy(&self, lack: ExhaustedSpace, bytes: u64, released: u64) -> ShortageRemedy {
         let committed = self.progress.committed();
-        let shortage = Shortage {
+        let shortage = LogShortage {
             drops: self.dropped.is_some(),
             has_old: self.journal.old(committed).is_some(),
             sends: released < committed,
-            is_kept: self.at_barrier && self.room.left(Need::Input, 0) >= bytes,
+            is_kept: self.at_barrier && self.room.left(DiskUse::Input, 0) >= bytes,
         };
         shortage.remedy(lack)
     }
@@ -267,7 +267,7 @@ impl BridgeSink {
         let end = self.journal.old(self.progress.committed());
         let (dropped, end) = self.dropped.as_mut().zip(end).expect("the remedy of a log that has such a file");
         let before = dropped.rows;
-        dropped.add(&mut Reader::new(self.directory.join("log")), first.max(released), end, released);
+        dropped.add(&mut JournalReader::new(self.directory.join("log")), first.max(released), end, released);
         if let Err(error) = dropped.write(&self.directory) {
             tracing::warn!("{}: the count of its dropped rows is written later: {error}", self.name);
         }
@@ -288,11 +288,11 @@ impl BridgeSink {
     }
 
     /// Reports a shortage. It is logged once, even if space becomes free in between.
-    fn tell_shortage(&mut self, lack: Lack) {
+    fn tell_shortage(&mut self, lack: ExhaustedSpace) {
         let (kind, what) = match (lack, self.is_part) {
-            (Lack::Share | Lack::Disk, _) => (SubtaskStallKind::Disk, self.room.shortage()),
-            (Lack::Log, true) => (SubtaskStallKind::Room, "its log is full ('offline.max-size')".into()),
-            (Lack::Log, false) => (SubtaskStallKind::Room, "its log is full ('log.max-size')".into()),
+            (ExhaustedSpace::Share | ExhaustedSpace::Disk, _) => (SubtaskStallKind::Disk, self.room.shortage()),
+            (ExhaustedSpace::Log, true) => (SubtaskStallKind::Room, "its log is full ('offline.max-size')".into()),
+            (ExhaustedSpace::Log, false) => (SubtaskStallKind::Room, "its log is full ('log.max-size')".into()),
         };
         self.shortage.meets(kind, what.as_str());
         let before = self.short_ms.replace(self.now_ms);
@@ -316,19 +316,19 @@ impl BridgeSink {
         let bytes = chunk.len() as u64;
         let mut takes_kept = false;
         loop {
-            let lack = if !takes_kept && self.room.left(Need::Uplink, self.held_bytes) < bytes {
-                Lack::Share
+            let lack = if !takes_kept && self.room.left(DiskUse::Uplink, self.held_bytes) < bytes {
+                ExhaustedSpace::Share
             } else {
                 match self.journal.write(&chunk) {
-                    Written::Ok => break,
-                    Written::Full => Lack::Log,
+                    JournalWriteResult::Ok => break,
+                    JournalWriteResult::Full => ExhaustedSpace::Log,
                     // The failed write has not damaged any earlier record.
-                    Written::Failed(error)
+                    JournalWriteResult::Failed(error)
                         if error.kind() == ErrorKind::StorageFull && self.journal.next() == first =>
                     {
-                        Lack::Disk
+                        ExhaustedSpace::Disk
                     }
-                    Written::Failed(error) => return Err(error).unavailable(|| format!("{}: its log", self.name)),
+                    JournalWriteResult::Failed(error) => return Err(error).unavailable(|| format!("{}: its log", self.name)),
                 }
             };
             let (released, held_bytes) = (self.progress.released(), self.held_bytes);
@@ -337,17 +337,17 @@ impl BridgeSink {
                 continue;
             }
             match self.remedy(lack, bytes, released) {
-                Remedy::DropOldest => self.drop_oldest()?,
-                Remedy::TakeKept => {
+                ShortageRemedy::DropOldest => self.drop_oldest()?,
+                ShortageRemedy::TakeKept => {
                     // Sync first, so that a failed write loses no earlier record.
                     self.journal.sync().unavailable(|| format!("{}: its log", self.name))?;
                     takes_kept = true;
                 }
-                Remedy::Wait => {
+                ShortageRemedy::Wait => {
                     self.tell_shortage(lack);
                     self.progress.wait(released)?;
                 }
-                Remedy::Fail => {
+                ShortageRemedy::Fail => {
                     let option = if self.is_part { "offline.max-size" } else { "log.max-size" };
                     return Err(Error::invalid(format!(
                         "{}: '{option}' is less than the rows between two checkpoints; make it larger, or the checkpoints more \
@@ -383,7 +383,7 @@ impl BridgeSink {
     /// cancelled, they are deleted.
     fn clear(&self) {
         let (rows, ..) = self.waiting_above.since(self.progress.released(), self.journal.next());
-        if rows > 0 && self.ended != Ended::No {
+        if rows > 0 && self.ended != BridgeInputEnd::No {
             let place = self.directory.display();
             return tracing::warn!(
                 "{}: the job has finished, and {rows} rows were not sent; they are in `{place}`",
@@ -417,7 +417,7 @@ impl Sink for BridgeSink {
     fn on_watermark(&mut self, watermark: i64) {
         // The end-of-input record already signals to the parent site that event time has ended.
         if watermark < END_OF_TIME {
-            self.time = Time { watermark: Some(watermark), idle: false };
+            self.time = SiteEventTime { watermark: Some(watermark), idle: false };
         }
     }
 
@@ -429,7 +429,7 @@ impl Sink for BridgeSink {
         self.progress.check()?;
         self.at_barrier = true;
         self.flush()?;
-        if self.sealed != self.time && self.ended == Ended::No {
+        if self.sealed != self.time && self.ended == BridgeInputEnd::No {
             self.sealed = self.time;
             let body = self.packer.pack_time(self.time)?;
             self.append(1, 0, &body)?;
@@ -453,33 +453,33 @@ impl Sink for BridgeSink {
 
     /// Rows count as published when they may be sent. After its last rows the job is not started again, so then they
     /// must reach the parent site first.
-    fn published(&mut self) -> Result<Published> {
+    fn published(&mut self) -> Result<PublishProgress> {
         self.progress.check()?;
         self.floor(self.progress.released());
-        let delivers = matches!(self.ended, Ended::ForGood | Ended::Delivers);
+        let delivers = matches!(self.ended, BridgeInputEnd::ForGood | BridgeInputEnd::Delivers);
         let waits = delivers && self.progress.released() < self.journal.next();
-        Ok(if waits { Published::UpTo(Epoch(0)) } else { Published::All })
+        Ok(if waits { PublishProgress::UpTo(Epoch(0)) } else { PublishProgress::All })
     }
 
     fn ended(&mut self) -> Result<()> {
         self.flush()?;
-        self.ended = Ended::ForGood;
+        self.ended = BridgeInputEnd::ForGood;
         self.append(1, 0, &[])
     }
 
     fn stopped(&mut self) {
-        self.ended = if self.is_part { Ended::Delivers } else { Ended::Stopped };
+        self.ended = if self.is_part { BridgeInputEnd::Delivers } else { BridgeInputEnd::Stopped };
     }
 
     fn on_clock(&mut self, now_ms: i64) -> Result<()> {
         self.now_ms = now_ms.max(0) as u64;
         if self.now_ms.abs_diff(self.looked_ms) >= LOOK_MS {
             self.looked_ms = self.now_ms;
-            self.free_bytes = self.room.left(Need::Uplink, self.held_bytes);
+            self.free_bytes = self.room.left(DiskUse::Uplink, self.held_bytes);
             // Also free space while no row arrives, because other users of the disk need it.
-            while self.free_bytes == 0 && self.remedy(Lack::Share, 0, self.progress.released()) == Remedy::DropOldest {
+            while self.free_bytes == 0 && self.remedy(ExhaustedSpace::Share, 0, self.progress.released()) == ShortageRemedy::DropOldest {
                 self.drop_oldest()?;
-                self.free_bytes = self.room.left(Need::Uplink, self.held_bytes);
+                self.free_bytes = self.room.left(DiskUse::Uplink, self.held_bytes);
             }
             self.fresh_bytes_max = self.room.between_checkpoints().min(self.limit_bytes / 4);
             let (_, hourly) = self.rate.per_hour(self.now_ms);
@@ -501,27 +501,27 @@ impl Sink for BridgeSink {
     fn lacks_room(&mut self) -> Result<bool> {
         let next_bytes = (self.waiting_bytes + CHUNK_BYTES / 2) as u64;
         loop {
-            let lack = if self.room.left(Need::Uplink, self.held_bytes) < next_bytes {
-                Lack::Share
+            let lack = if self.room.left(DiskUse::Uplink, self.held_bytes) < next_bytes {
+                ExhaustedSpace::Share
             } else if self.held_bytes + next_bytes.min(self.limit_bytes / 4) > self.limit_bytes {
-                Lack::Log
+                ExhaustedSpace::Log
             } else {
                 self.shortage.clear();
                 return Ok(false);
             };
             let released = self.progress.released();
             let waits = match self.remedy(lack, next_bytes, released) {
-                Remedy::DropOldest => {
+                ShortageRemedy::DropOldest => {
                     self.drop_oldest()?;
                     continue;
                 }
-                Remedy::Wait => {
+                ShortageRemedy::Wait => {
                     self.tell_shortage(lack);
                     self.floor(released);
                     return Ok(true);
                 }
                 // Wait only once enough was written to request a checkpoint.
-                Remedy::TakeKept | Remedy::Fail => self.fresh_bytes > self.fresh_bytes_max,
+                ShortageRemedy::TakeKept | ShortageRemedy::Fail => self.fresh_bytes > self.fresh_bytes_max,
             };
             if !waits {
                 self.shortage.clear();

@@ -2,18 +2,18 @@
 //! Its position holds the cursor and the watermark of each site. If the table declares no WATERMARK, the sites'
 //! watermarks are used.
 
-use super::bridges::Registration;
-use super::lanes::{Kept, Lanes, Link};
-use super::listener::{Hub, Listener, Shared};
-use super::receiver::{Chunk, Cursor, Event, Receiver};
-use super::rows::Unpacker;
-use super::turns;
+use super::bridges::SourceRegistration;
+use super::site_watermarks::{SiteTimeSnapshot, SiteWatermarks, SiteLinkStatus};
+use super::listener::{ReceiverHub, BridgeListener, SharedReceiverHub};
+use super::receiver::{ReceivedChunk, SiteCursor, Event, BridgeReceiver};
+use super::rows::ChunkDecoder;
+use super::read_order;
 use crate::error::{ErrorContext, Error, Result};
 use crate::frame::END_OF_TIME;
 use crate::journal::CHUNK_HEAD;
-use crate::metrics::{Note, OperatorMetrics};
+use crate::metrics::{SourceNotice, OperatorMetrics};
 use crate::sync::lock;
-use crate::{Clock, PartitionTimes, Place, Polled, Source, SourceBatch, check_version};
+use crate::{ProcessingClock, PartitionTimes, SubtaskContext, PollResult, Source, SourceBatch, check_version};
 use ef_proto::connector::BridgeSourceOptions as Options;
 use ef_proto::counters::Counter;
 use ef_proto::ids::Epoch;
@@ -35,7 +35,7 @@ struct Position {
     sites: BTreeMap<String, SitePosition>,
     /// Sites that event time waits for, and that have never connected. None: an older version did not save them.
     #[serde(default)]
-    unmet: Option<BTreeMap<String, Kept>>,
+    unmet: Option<BTreeMap<String, SiteTimeSnapshot>>,
     /// Until when event time waits for sites that are still starting, if the job had only just started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     settled_ms: Option<i64>,
@@ -44,36 +44,36 @@ struct Position {
 #[derive(Debug, Serialize, Deserialize)]
 struct SitePosition {
     #[serde(flatten)]
-    cursor: Cursor,
+    cursor: SiteCursor,
     #[serde(flatten)]
-    lane: Kept,
+    lane: SiteTimeSnapshot,
 }
 
 pub struct BridgeSource {
     table: String,
     stream: String,
-    rows: Unpacker,
-    lanes: Lanes,
+    rows: ChunkDecoder,
+    lanes: SiteWatermarks,
     /// The site that was read last. Sites with the same watermark are read round-robin after it.
     last: String,
-    notes: Vec<Note>,
+    notes: Vec<SourceNotice>,
     /// The metrics of the job's other inputs.
     others: Vec<Arc<OperatorMetrics>>,
-    clock: Clock,
+    clock: ProcessingClock,
     /// A checkpoint was requested.
     asked: bool,
-    hub: Shared,
+    hub: SharedReceiverHub,
     /// Either the source's own listener or its registration with the shared service.
-    _entrance: (Option<Listener>, Option<Registration>),
+    _entrance: (Option<BridgeListener>, Option<SourceRegistration>),
 }
 
 impl BridgeSource {
     pub fn new(
         source: &plan::Source,
         options: &Options,
-        place: &Place,
+        place: &SubtaskContext,
         restored: &[Vec<u8>],
-        clock: Clock,
+        clock: ProcessingClock,
     ) -> Result<BridgeSource> {
         let (mut cursors, mut kept, mut settled_ms) = (BTreeMap::new(), None, None);
         for blob in restored.iter().filter(|_| place.index == 0) {
@@ -95,7 +95,7 @@ impl BridgeSource {
                 )));
             }
             settled_ms = position.settled_ms;
-            let unmet = || options.sites.iter().map(|site| (site.clone(), Kept::default())).collect();
+            let unmet = || options.sites.iter().map(|site| (site.clone(), SiteTimeSnapshot::default())).collect();
             let lanes = kept.get_or_insert_with(BTreeMap::new);
             lanes.extend(position.unmet.unwrap_or_else(unmet));
             for (site, SitePosition { cursor, lane }) in position.sites {
@@ -103,22 +103,22 @@ impl BridgeSource {
                 cursors.insert(site, cursor);
             }
         }
-        let receiver = Receiver::new(cursors, options.on_gap, place.incarnation).retaining(place.retained);
-        let hub = Hub::new(receiver, options);
+        let receiver = BridgeReceiver::new(cursors, options.on_gap, place.incarnation).retaining(place.retained);
+        let hub = ReceiverHub::new(receiver, options);
         let hub = Arc::new(Mutex::new(hub));
         let entrance = match options.listen.as_str() {
             "" => (None, Some(place.bridges.register(&options.stream, hub.clone()))),
-            address => (Some(Listener::start(address, hub.clone())?), None),
+            address => (Some(BridgeListener::start(address, hub.clone())?), None),
         };
         let now_ms = clock();
-        let mut lanes = Lanes::new(source.watermark.is_none(), options.max_hold_ms, kept, &options.sites, now_ms);
+        let mut lanes = SiteWatermarks::new(source.watermark.is_none(), options.max_hold_ms, kept, &options.sites, now_ms);
         if let Some(settled_ms) = settled_ms {
             lanes.settle_at(settled_ms, now_ms);
         }
         Ok(BridgeSource {
             table: source.table.clone(),
             stream: options.stream.clone(),
-            rows: Unpacker::new(source),
+            rows: ChunkDecoder::new(source),
             lanes,
             last: String::new(),
             notes: Vec::new(),
@@ -131,7 +131,7 @@ impl BridgeSource {
     }
 
     /// Opens partitions for sites that have connected for the first time.
-    fn meet(&mut self, receiver: &Receiver) {
+    fn meet(&mut self, receiver: &BridgeReceiver) {
         for (site, _) in receiver.cursors() {
             if !self.lanes.knows(site) {
                 self.lanes.meet(site, (self.clock)());
@@ -139,9 +139,9 @@ impl BridgeSource {
         }
     }
 
-    fn position_at(&self, receiver: &Receiver) -> Result<Vec<u8>> {
-        let mut lanes: BTreeMap<String, Kept> = self.lanes.kept().map(|(site, lane)| (site.clone(), lane)).collect();
-        let site = |(site, cursor): (&String, &Cursor)| {
+    fn position_at(&self, receiver: &BridgeReceiver) -> Result<Vec<u8>> {
+        let mut lanes: BTreeMap<String, SiteTimeSnapshot> = self.lanes.kept().map(|(site, lane)| (site.clone(), lane)).collect();
+        let site = |(site, cursor): (&String, &SiteCursor)| {
             (site.clone(), SitePosition { cursor: cursor.clone(), lane: lanes.remove(site).unwrap_or_default() })
         };
         let sites = receiver.cursors().map(site).collect();
@@ -158,11 +158,11 @@ impl BridgeSource {
     }
 
     /// Rows that do not fit this table stay at their site, and do not hold up other sites.
-    fn refuse(&mut self, site: &str, chunk: &Chunk, from: u64, error: &Error) {
+    fn refuse(&mut self, site: &str, chunk: &ReceivedChunk, from: u64, error: &Error) {
         let (table, first, last) = (&self.table, chunk.first.max(from), chunk.end - 1);
         let what = format!("table \"{table}\" cannot take rows {first} to {last}, which wait at the site: {error}");
         lock(&self.hub).refuse(site, &what);
-        self.notes.push(Note { place: format!("site '{site}'"), what });
+        self.notes.push(SourceNotice { place: format!("site '{site}'"), what });
     }
 }
 
@@ -185,7 +185,7 @@ impl Source for BridgeSource {
         self.others = others;
     }
 
-    fn poll(&mut self, watermarks: &[i64]) -> Result<Polled> {
+    fn poll(&mut self, watermarks: &[i64]) -> Result<PollResult> {
         let hub = self.hub.clone();
         let mut hub = lock(&hub);
         if let Some(error) = hub.failed.take() {
@@ -193,7 +193,7 @@ impl Source for BridgeSource {
         }
         self.meet(&hub.receiver);
         let now_ms = (self.clock)();
-        self.lanes.look(now_ms, hub.others_connected, |site| Link {
+        self.lanes.look(now_ms, hub.others_connected, |site| SiteLinkStatus {
             is_connected: hub.receiver.is_connected(site),
             has_backlog: hub.receiver.has_backlog(site),
             is_gone: hub.is_gone(site),
@@ -201,15 +201,15 @@ impl Source for BridgeSource {
         if let Some(said) = self.lanes.next_event() {
             return Ok(said);
         }
-        let site = turns::next(&hub.receiver, &self.lanes, watermarks, &self.last).cloned();
-        let Some(site) = site else { return Ok(Polled::Wait(WAIT_MS)) };
+        let site = read_order::next(&hub.receiver, &self.lanes, watermarks, &self.last).cloned();
+        let Some(site) = site else { return Ok(PollResult::Wait(WAIT_MS)) };
         self.last.clone_from(&site);
         let Some(number) = self.lanes.number(&site) else {
             // The site was deleted, or its input had ended.
             self.lanes.meet(&site, now_ms);
-            return Ok(self.lanes.next_event().unwrap_or(Polled::Wait(WAIT_MS)));
+            return Ok(self.lanes.next_event().unwrap_or(PollResult::Wait(WAIT_MS)));
         };
-        let Some((chunk, from, taken)) = hub.receiver.take(&site) else { return Ok(Polled::Wait(WAIT_MS)) };
+        let Some((chunk, from, taken)) = hub.receiver.take(&site) else { return Ok(PollResult::Wait(WAIT_MS)) };
         hub.carry_out([taken]);
         let has_backlog = hub.receiver.has_backlog(&site);
         drop(hub);
@@ -217,19 +217,19 @@ impl Source for BridgeSource {
         let body = chunk.bytes.slice(CHUNK_HEAD..);
         if body.is_empty() {
             self.lanes.end(&site);
-            return Ok(self.lanes.next_event().unwrap_or(Polled::Wait(WAIT_MS)));
+            return Ok(self.lanes.next_event().unwrap_or(PollResult::Wait(WAIT_MS)));
         }
         let skip = from.saturating_sub(chunk.first) as usize;
         let (batch, time) = match self.rows.unpack(&site, body, skip) {
             Ok(read) => read,
             Err(error) => {
                 self.refuse(&site, &chunk, from, &error);
-                return Ok(Polled::Wait(WAIT_MS));
+                return Ok(PollResult::Wait(WAIT_MS));
             }
         };
         self.lanes.read(&site, batch.num_rows() as u64);
         self.lanes.hear(&site, time, has_backlog, now_ms, self.others_ms());
-        Ok(Polled::Batch(SourceBatch { lane: number, batch, errors: None, field_errors: 0, field_error: None, bytes }))
+        Ok(PollResult::Batch(SourceBatch { lane: number, batch, errors: None, field_errors: 0, field_error: None, bytes }))
     }
 
     fn position(&self) -> Result<Vec<u8>> {
@@ -262,7 +262,7 @@ impl Source for BridgeSource {
         wants && !std::mem::replace(&mut self.asked, true)
     }
 
-    fn notes(&mut self) -> Vec<Note> {
+    fn notes(&mut self) -> Vec<SourceNotice> {
         std::mem::take(&mut self.notes)
     }
 

@@ -1,17 +1,17 @@
 //! Tests with both ends of a bridge in one process, joined by a real connection.
 
-mod room;
-mod traps;
+mod small_disk;
+mod pitfalls;
 
-use super::identity::Identity;
-use super::{BridgeSink, BridgeSource, Bridges};
+use super::identity::StreamIdentity;
+use super::{BridgeSink, BridgeSource, BridgeRegistry};
 use crate::error::{ErrorCode, Result};
-use crate::metrics::Note;
-use crate::room::Room;
-use crate::source::counted;
+use crate::metrics::SourceNotice;
+use crate::disk_budget::DiskBudget;
+use crate::source_trait::counted;
 use crate::stdout::tests::place;
-use crate::testing::Nobody;
-use crate::{CommitPermit, PartitionTimes, Place, Polled, Published, Sink, SinkRestore, Source};
+use crate::testing::ReservedPort;
+use crate::{CommitPermit, PartitionTimes, SubtaskContext, PollResult, PublishProgress, Sink, SinkRestore, Source};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use arrow_array::{ArrayRef, Int64Array, RecordBatch, StringArray};
@@ -41,40 +41,40 @@ fn rows(numbers: impl IntoIterator<Item = i64>) -> RecordBatch {
 const HOLD_MS: i64 = 60_000;
 
 /// How the two ends of the bridge find each other.
-struct At {
+struct Rendezvous {
     address: String,
-    bridges: Bridges,
+    bridges: BridgeRegistry,
     /// Keeps the port reserved, or the service running, until dropped.
-    _kept: (Option<Nobody>, Option<Runtime>),
+    _kept: (Option<ReservedPort>, Option<Runtime>),
 }
 
-impl At {
+impl Rendezvous {
     /// The source listens on an address that the sink knows.
-    fn port() -> At {
-        let port = Nobody::here();
-        At { address: port.address.to_string(), bridges: Bridges::default(), _kept: (Some(port), None) }
+    fn port() -> Rendezvous {
+        let port = ReservedPort::here();
+        Rendezvous { address: port.address.to_string(), bridges: BridgeRegistry::default(), _kept: (Some(port), None) }
     }
 
     /// Both ends are in one process, whose service stands in for a coordinator.
-    fn service() -> At {
+    fn service() -> Rendezvous {
         let (client, server) = ef_tls::inside();
-        let bridges = Bridges::new(Some((ClientTransport::Inside(client), vec!["http://coordinator".into()])));
+        let bridges = BridgeRegistry::new(Some((ClientTransport::Inside(client), vec!["http://coordinator".into()])));
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = runtime.expect("a runtime");
         runtime.spawn(Server::builder().add_service(bridges.service()).serve_with_incoming(server));
-        At { address: String::new(), bridges, _kept: (None, Some(runtime)) }
+        Rendezvous { address: String::new(), bridges, _kept: (None, Some(runtime)) }
     }
 }
 
 /// Opens the sink. `restored`: a checkpoint's epoch and the sink's state in it.
-fn below(at: &At, directory: &Path, restored: Option<(u64, &[u8])>) -> Result<BridgeSink> {
+fn below(at: &Rendezvous, directory: &Path, restored: Option<(u64, &[u8])>) -> Result<BridgeSink> {
     of_site("a", &schema(), at, directory, restored)
 }
 
 fn of_site(
     site: &str,
     schema: &Schema,
-    at: &At,
+    at: &Rendezvous,
     directory: &Path,
     restored: Option<(u64, &[u8])>,
 ) -> Result<BridgeSink> {
@@ -96,14 +96,14 @@ fn options(site: &str, address: &str) -> connector::BridgeSinkOptions {
 fn open(
     options: &connector::BridgeSinkOptions,
     schema: &Schema,
-    at: &At,
+    at: &Rendezvous,
     directory: &Path,
     restored: Option<(u64, &[u8])>,
 ) -> Result<BridgeSink> {
     let blobs: Vec<Vec<u8>> = restored.iter().map(|(_, blob)| blob.to_vec()).collect();
     let permit = restored.map(|(epoch, _)| CommitPermit::for_recorded(Epoch(epoch)));
-    let room = Room::on(directory, None);
-    let place = Place { durable: Some(directory.to_path_buf()), room, bridges: at.bridges.clone(), ..place() };
+    let room = DiskBudget::on(directory, None);
+    let place = SubtaskContext { durable: Some(directory.to_path_buf()), room, bridges: at.bridges.clone(), ..place() };
     BridgeSink::open(options, schema, &place, &SinkRestore { blobs: &blobs, permit, files: vec![] })
 }
 
@@ -125,7 +125,7 @@ struct Above {
     rows: Vec<i64>,
     /// Event time of a site; None: idle.
     times: Vec<Option<i64>>,
-    notes: Vec<Note>,
+    notes: Vec<SourceNotice>,
     opened: usize,
     closed: bool,
     /// The watermark of each partition, as the task would pass it.
@@ -134,11 +134,11 @@ struct Above {
 }
 
 impl Above {
-    fn open(at: &At, on_gap: BridgeGapPolicy, restored: &[Vec<u8>]) -> Above {
+    fn open(at: &Rendezvous, on_gap: BridgeGapPolicy, restored: &[Vec<u8>]) -> Above {
         Above::with(at, on_gap, restored, schema())
     }
 
-    fn with(at: &At, on_gap: BridgeGapPolicy, restored: &[Vec<u8>], physical: Schema) -> Above {
+    fn with(at: &Rendezvous, on_gap: BridgeGapPolicy, restored: &[Vec<u8>], physical: Schema) -> Above {
         let max_hold_ms = Some(HOLD_MS as u64);
         let options = connector::BridgeSourceOptions {
             stream: "s".into(),
@@ -157,7 +157,7 @@ impl Above {
             project: vec![],
             watermark: None,
         };
-        let place = Place { bridges: at.bridges.clone(), ..place() };
+        let place = SubtaskContext { bridges: at.bridges.clone(), ..place() };
         let clock = Arc::new(AtomicI64::new(0));
         let now = clock.clone();
         let now = Box::new(move || now.load(Ordering::Relaxed));
@@ -183,25 +183,25 @@ impl Above {
             let polled = self.source.poll(&self.watermarks)?;
             self.notes.extend(self.source.notes());
             match polled {
-                Polled::Batch(batch) => {
+                PollResult::Batch(batch) => {
                     self.rows.extend(batch.batch.column(0).as_primitive::<Int64Type>().values());
                 }
-                Polled::Watermark(lane, watermark) => {
+                PollResult::Watermark(lane, watermark) => {
                     self.watermarks[lane] = watermark;
                     self.times.push(Some(watermark));
                 }
-                Polled::Quiet(_) => self.times.push(None),
-                Polled::Closed(lane) => (self.closed, self.watermarks[lane]) = (true, i64::MAX),
-                Polled::Wait(_) => {
+                PollResult::Quiet(_) => self.times.push(None),
+                PollResult::Closed(lane) => (self.closed, self.watermarks[lane]) = (true, i64::MAX),
+                PollResult::Wait(_) => {
                     self.checkpoint();
                     std::thread::park_timeout(Duration::from_millis(2));
                 }
-                Polled::Opened(lane) => {
+                PollResult::Opened(lane) => {
                     self.opened += 1;
                     self.watermarks.resize(self.watermarks.len().max(lane + 1), i64::MIN);
                     self.watermarks[lane] = self.source.restored_watermark(lane).unwrap_or(i64::MIN);
                 }
-                Polled::Idle | Polled::Apart | Polled::End => {}
+                PollResult::Idle | PollResult::Apart | PollResult::End => {}
             }
         }
         panic!("nothing came of it: {:?}", self.rows);
@@ -210,7 +210,7 @@ impl Above {
 
 #[test]
 fn committed_rows_arrive_once_whichever_end_restores() {
-    let (at, directory) = (At::port(), tempfile::tempdir().expect("a temporary directory"));
+    let (at, directory) = (Rendezvous::port(), tempfile::tempdir().expect("a temporary directory"));
     let mut sink = below(&at, directory.path(), None).expect("it opens");
     let mut above = Above::open(&at, BridgeGapPolicy::Fail, &[]);
     let blob = write(&mut sink, 1, 0..5);
@@ -235,13 +235,13 @@ fn committed_rows_arrive_once_whichever_end_restores() {
 
     sink.ended().expect("there is room");
     complete(&mut sink, 5);
-    assert_eq!(sink.published().expect("no failure"), Published::UpTo(Epoch(0)), "its end has not arrived");
-    above.read(|above| above.closed && sink.published().expect("no failure") == Published::All).expect("it arrives");
+    assert_eq!(sink.published().expect("no failure"), PublishProgress::UpTo(Epoch(0)), "its end has not arrived");
+    above.read(|above| above.closed && sink.published().expect("no failure") == PublishProgress::All).expect("it arrives");
 }
 
 #[test]
 fn job_that_moves_to_another_machine_and_back_loses_nothing_that_was_read() {
-    let at = At::port();
+    let at = Rendezvous::port();
     let machines = [(); 2].map(|()| tempfile::tempdir().expect("a temporary directory"));
     let [here, there] = [0, 1].map(|machine| machines[machine].path().join("job/1"));
     let mut above = Above::open(&at, BridgeGapPolicy::Fail, &[]);
@@ -261,7 +261,7 @@ fn job_that_moves_to_another_machine_and_back_loses_nothing_that_was_read() {
 #[test]
 fn rows_on_a_lost_disk_are_reported_missing() {
     for on_gap in [BridgeGapPolicy::Fail, BridgeGapPolicy::Continue] {
-        let (at, directory) = (At::port(), tempfile::tempdir().expect("a temporary directory"));
+        let (at, directory) = (Rendezvous::port(), tempfile::tempdir().expect("a temporary directory"));
         let [old, new] = ["old/1", "new/1"].map(|place| directory.path().join(place));
         let mut sink = below(&at, &old, None).expect("it opens");
         let mut above = Above::open(&at, on_gap, &[]);
@@ -290,7 +290,7 @@ fn rows_on_a_lost_disk_are_reported_missing() {
 
 #[test]
 fn job_that_starts_from_a_savepoint_sends_what_the_old_one_has_left() {
-    let (at, root) = (At::port(), tempfile::tempdir().expect("a temporary directory"));
+    let (at, root) = (Rendezvous::port(), tempfile::tempdir().expect("a temporary directory"));
     let [old, new] = ["old/1", "new/1"].map(|place| root.path().join(place));
     let mut sink = below(&at, &old, None).expect("it opens");
     let mut above = Above::open(&at, BridgeGapPolicy::Fail, &[]);
@@ -320,7 +320,7 @@ fn incompressible(at: i64) -> i64 {
 #[test]
 fn full_log_drops_its_oldest_rows_and_both_ends_count_them() {
     const ROWS: i64 = 20_000;
-    let (at, directory) = (At::port(), tempfile::tempdir().expect("a temporary directory"));
+    let (at, directory) = (Rendezvous::port(), tempfile::tempdir().expect("a temporary directory"));
     let options = connector::BridgeSinkOptions { drops_oldest: true, ..options("a", &at.address) };
     let mut sink = open(&options, &schema(), &at, directory.path(), None).expect("it opens");
     let (mut epoch, mut written) = (0, 0);
@@ -361,7 +361,7 @@ fn full_log_drops_its_oldest_rows_and_both_ends_count_them() {
 
 #[test]
 fn log_too_small_for_a_checkpoint_or_without_a_disk_is_refused() {
-    let (at, directory) = (At::port(), tempfile::tempdir().expect("a temporary directory"));
+    let (at, directory) = (Rendezvous::port(), tempfile::tempdir().expect("a temporary directory"));
     let mut sink = below(&at, directory.path(), None).expect("it opens");
     let error = (0..100).find_map(|piece| {
         let numbers = (piece * 20_000..(piece + 1) * 20_000).map(incompressible);
@@ -369,7 +369,7 @@ fn log_too_small_for_a_checkpoint_or_without_a_disk_is_refused() {
     });
     assert!(error.expect("16 MB into 4").message.contains("'log.max-size' is less than"));
 
-    let place = Place { durable: None, ..place() };
+    let place = SubtaskContext { durable: None, ..place() };
     let error = BridgeSink::open(&options("a", "127.0.0.1:1"), &schema(), &place, &SinkRestore::default())
         .err()
         .expect("refused");
@@ -378,7 +378,7 @@ fn log_too_small_for_a_checkpoint_or_without_a_disk_is_refused() {
 
 #[test]
 fn ends_without_an_address_meet_through_the_process_and_event_time_crosses() {
-    let (at, directory) = (At::service(), tempfile::tempdir().expect("a temporary directory"));
+    let (at, directory) = (Rendezvous::service(), tempfile::tempdir().expect("a temporary directory"));
     let mut sink = below(&at, directory.path(), None).expect("it opens");
     sink.on_watermark(100);
     write(&mut sink, 1, 0..5);
@@ -414,7 +414,7 @@ fn ends_without_an_address_meet_through_the_process_and_event_time_crosses() {
 
 #[test]
 fn rows_that_do_not_fit_wait_at_their_site_and_hold_up_no_other() {
-    let (at, root) = (At::service(), tempfile::tempdir().expect("a temporary directory"));
+    let (at, root) = (Rendezvous::service(), tempfile::tempdir().expect("a temporary directory"));
     let column = |name: &str, ty, nullable| Schema::new(vec![Field::new(name, ty, nullable)]);
     let texts = column("n", DataType::String, false);
     let mut odd = of_site("odd", &texts, &at, &root.path().join("odd"), None).expect("it opens");
@@ -439,7 +439,7 @@ fn rows_that_do_not_fit_wait_at_their_site_and_hold_up_no_other() {
 
 #[test]
 fn job_that_fails_again_and_again_does_not_make_its_history_longer() {
-    let (at, directory) = (At::port(), tempfile::tempdir().expect("a temporary directory"));
+    let (at, directory) = (Rendezvous::port(), tempfile::tempdir().expect("a temporary directory"));
     let mut sink = below(&at, directory.path(), None).expect("it opens");
     sink.on_clock(5000).expect("no failure");
     let blob = write(&mut sink, 1, 0..5);
@@ -450,19 +450,19 @@ fn job_that_fails_again_and_again_does_not_make_its_history_longer() {
         assert_eq!((backlog.rows, backlog.since_ms), (5, 5000), "as before the start");
         sink.write(&rows(5..8)).expect("there is room");
     }
-    let identity = Identity::read(directory.path()).expect("readable").expect("there is one");
+    let identity = StreamIdentity::read(directory.path()).expect("readable").expect("there is one");
     assert_eq!(identity.starts.len(), 2, "{identity:?}");
 }
 
 #[test]
 fn log_of_an_ended_job_is_deleted_unless_final_rows_wait() {
-    let (at, root) = (At::port(), tempfile::tempdir().expect("a temporary directory"));
+    let (at, root) = (Rendezvous::port(), tempfile::tempdir().expect("a temporary directory"));
     for (job, is_last, has_ended, remains) in
         [("restarted", false, false, true), ("cancelled", true, false, false), ("finished", true, true, true)]
     {
         let directory = root.path().join(job).join("1");
         let last = Arc::new(AtomicBool::new(is_last));
-        let place = Place { durable: Some(directory.clone()), last, ..place() };
+        let place = SubtaskContext { durable: Some(directory.clone()), last, ..place() };
         let options = options("a", &at.address);
         let mut sink = BridgeSink::open(&options, &schema(), &place, &SinkRestore::default()).expect("it opens");
         write(&mut sink, 1, 0..3);
@@ -475,7 +475,7 @@ fn log_of_an_ended_job_is_deleted_unless_final_rows_wait() {
 }
 
 /// Sets up two sites, and a parent that has read both up to event time 100.
-fn two_sites(at: &At, root: &Path) -> (BridgeSink, BridgeSink, Above) {
+fn two_sites(at: &Rendezvous, root: &Path) -> (BridgeSink, BridgeSink, Above) {
     let [mut a, mut b] = ["a", "b"].map(|site| of_site(site, &schema(), at, &root.join(site), None).expect("it opens"));
     for sink in [&mut a, &mut b] {
         sink.on_watermark(100);
@@ -488,7 +488,7 @@ fn two_sites(at: &At, root: &Path) -> (BridgeSink, BridgeSink, Above) {
 
 #[test]
 fn site_offline_for_too_long_stops_holding_back_event_time() {
-    let (at, root) = (At::service(), tempfile::tempdir().expect("a temporary directory"));
+    let (at, root) = (Rendezvous::service(), tempfile::tempdir().expect("a temporary directory"));
     let (a, mut b, mut above) = two_sites(&at, root.path());
     drop(a);
     b.on_watermark(300);
@@ -527,7 +527,7 @@ fn site_offline_for_too_long_stops_holding_back_event_time() {
 
 #[test]
 fn site_that_was_cut_off_for_too_long_counts_when_its_backlog_is_read() {
-    let (at, root) = (At::service(), tempfile::tempdir().expect("a temporary directory"));
+    let (at, root) = (Rendezvous::service(), tempfile::tempdir().expect("a temporary directory"));
     let (mut a, mut b, mut above) = two_sites(&at, root.path());
     let hour = 60 * HOLD_MS;
     b.on_watermark(hour);
@@ -551,7 +551,7 @@ fn site_that_was_cut_off_for_too_long_counts_when_its_backlog_is_read() {
 
 #[test]
 fn idle_site_that_was_cut_off_is_waited_for_until_its_new_rows_are_read() {
-    let (at, root) = (At::service(), tempfile::tempdir().expect("a temporary directory"));
+    let (at, root) = (Rendezvous::service(), tempfile::tempdir().expect("a temporary directory"));
     let (mut a, mut b, mut above) = two_sites(&at, root.path());
     a.on_idle();
     complete(&mut a, 2);
@@ -572,7 +572,7 @@ fn idle_site_that_was_cut_off_is_waited_for_until_its_new_rows_are_read() {
 
 #[test]
 fn rows_that_were_gone_are_counted_also_after_the_next_start() {
-    let (at, directory) = (At::service(), tempfile::tempdir().expect("a temporary directory"));
+    let (at, directory) = (Rendezvous::service(), tempfile::tempdir().expect("a temporary directory"));
     let [old, new] = ["old/1", "new/1"].map(|place| directory.path().join(place));
     let mut sink = below(&at, &old, None).expect("it opens");
     let mut above = Above::open(&at, BridgeGapPolicy::Continue, &[]);
@@ -595,7 +595,7 @@ fn rows_that_were_gone_are_counted_also_after_the_next_start() {
 
 #[test]
 fn deleted_site_is_not_awaited_and_resumes_if_it_returns() {
-    let (at, root) = (At::service(), tempfile::tempdir().expect("a temporary directory"));
+    let (at, root) = (Rendezvous::service(), tempfile::tempdir().expect("a temporary directory"));
     let (a, _b, mut above) = two_sites(&at, root.path());
     let before = above.checkpoint();
     above.read(|above| above.epoch > 4).expect("they have heard");

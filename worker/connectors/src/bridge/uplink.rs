@@ -2,12 +2,12 @@
 //! records can be deleted.
 
 use super::KEEPALIVE_TIMEOUT;
-use super::bridges::{Above, Share};
-use super::identity::Identity;
-use super::sender::{Action, Event, Sender};
+use super::bridges::{ParentEndpoint, RateLimitShare};
+use super::identity::StreamIdentity;
+use super::sender::{Action, Event, BridgeSender};
 use crate::error::{ErrorCode, ErrorContext, Error, Result, causes};
-use crate::journal::{Head, Reader};
-use crate::metrics::Reporter;
+use crate::journal::{ChunkHeader, JournalReader};
+use crate::metrics::StallReporter;
 use crate::sync::{lock, unpoisoned};
 use ef_proto::rpc::SubtaskStallKind;
 use ef_proto::wire::generated::bridge::bridge_client::BridgeClient;
@@ -51,7 +51,7 @@ struct State {
     /// Deleted records that were not rows, see [`Dropped`](super::dropped::Dropped).
     silent: Vec<Span>,
     /// The identity as it is on the disk.
-    identity: Identity,
+    identity: StreamIdentity,
     /// The task was cancelled: no call waits for space any more.
     left: bool,
     failed: Option<Error>,
@@ -70,7 +70,7 @@ impl State {
 
 impl SharedProgress {
     /// `released`: the end of the records that the parent site had when the job stopped.
-    pub fn new(committed: u64, released: u64, first: u64, silent: Vec<Span>, identity: Identity) -> SharedProgress {
+    pub fn new(committed: u64, released: u64, first: u64, silent: Vec<Span>, identity: StreamIdentity) -> SharedProgress {
         let state = Mutex::new(State { committed, released, first, silent, identity, left: false, failed: None });
         SharedProgress { state, released: Condvar::new(), changed: Notify::new(), stopped: Notify::new() }
     }
@@ -87,7 +87,7 @@ impl SharedProgress {
         unpoisoned(waited).0.go_on()
     }
 
-    pub fn identity(&self) -> Identity {
+    pub fn identity(&self) -> StreamIdentity {
         lock(&self.state).identity.clone()
     }
 
@@ -140,22 +140,22 @@ impl SharedProgress {
     }
 }
 
-pub struct Uplink {
+pub struct BridgeUplink {
     /// The table's name, for messages.
     pub name: String,
-    pub above: Above,
-    pub share: Share,
+    pub above: ParentEndpoint,
+    pub share: RateLimitShare,
     pub progress: Arc<SharedProgress>,
     /// Reports the state of the parent site. A disconnected one does not stop the job: its rows wait on the disk.
-    pub server: Reporter,
-    pub sender: Sender,
-    pub reader: Reader,
+    pub server: StallReporter,
+    pub sender: BridgeSender,
+    pub reader: JournalReader,
     /// The directory of the identity file.
     pub directory: PathBuf,
 }
 
 /// Why a connection has ended.
-enum Ended {
+enum DisconnectReason {
     /// The next attempt may succeed.
     ForNow(String),
     /// Every attempt fails until the parent site's job is changed.
@@ -164,17 +164,17 @@ enum Ended {
     Forever(Error),
 }
 
-impl From<Error> for Ended {
-    fn from(error: Error) -> Ended {
+impl From<Error> for DisconnectReason {
+    fn from(error: Error) -> DisconnectReason {
         // Retrying does not help with damaged files.
         if error.code == ErrorCode::Corrupt {
-            return Ended::Forever(error);
+            return DisconnectReason::Forever(error);
         }
-        Ended::ForNow(error.message)
+        DisconnectReason::ForNow(error.message)
     }
 }
 
-impl Uplink {
+impl BridgeUplink {
     pub fn start(mut self) -> Result<JoinHandle<()>> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.unavailable(|| format!("{}: a runtime", self.name))?;
@@ -200,10 +200,10 @@ impl Uplink {
             self.sender.step(Event::Lost);
             self.share.rest();
             let why = match &ended {
-                Ended::ForNow(why) | Ended::Refused(why) => why,
-                Ended::Forever(error) => return self.progress.fail(error.clone()),
+                DisconnectReason::ForNow(why) | DisconnectReason::Refused(why) => why,
+                DisconnectReason::Forever(error) => return self.progress.fail(error.clone()),
             };
-            let is_refused = matches!(ended, Ended::Refused(_));
+            let is_refused = matches!(ended, DisconnectReason::Refused(_));
             if is_refused {
                 self.server.meets(SubtaskStallKind::Server, format!("the parent site refuses its rows: {why}"));
             }
@@ -231,17 +231,17 @@ impl Uplink {
     }
 
     /// Runs one connection to its end. `resumed`: whether rows could be sent.
-    async fn talk(&mut self, url: &str, resumed: &mut bool) -> std::result::Result<Infallible, Ended> {
+    async fn talk(&mut self, url: &str, resumed: &mut bool) -> std::result::Result<Infallible, DisconnectReason> {
         let endpoint = Endpoint::from_shared(url.to_owned()).invalid(|| format!("address `{url}`"))?;
         let endpoint = endpoint.connect_timeout(CONNECT).tcp_nodelay(true);
         // Detects a broken connection on which nothing is sent.
         let endpoint = endpoint.http2_keep_alive_interval(self.above.keepalive).keep_alive_timeout(KEEPALIVE_TIMEOUT);
         let connected = self.above.way().connect(&endpoint.keep_alive_while_idle(true)).await;
-        let connection = connected.map_err(|error| Ended::ForNow(causes(&error)))?;
+        let connection = connected.map_err(|error| DisconnectReason::ForNow(causes(&error)))?;
         let refused = |status: tonic::Status| match std::error::Error::source(&status) {
-            Some(source) => Ended::ForNow(causes(source)),
-            None if status.code() == tonic::Code::FailedPrecondition => Ended::Refused(status.message().to_owned()),
-            None => Ended::ForNow(status.message().to_owned()),
+            Some(source) => DisconnectReason::ForNow(causes(source)),
+            None if status.code() == tonic::Code::FailedPrecondition => DisconnectReason::Refused(status.message().to_owned()),
+            None => DisconnectReason::ForNow(status.message().to_owned()),
         };
         // The state machine limits what is sent. Two messages are enough to keep the connection busy.
         let (up, messages) = mpsc::channel(2);
@@ -272,20 +272,20 @@ impl Uplink {
                             tracing::info!("{}: connected with {url}, sends from row {next} on", self.name);
                         }
                         match self.reader.chunk(next) {
-                            Ok(chunk) => waits = Some((Head::read(&chunk).map_or(next, |head| head.end()), chunk)),
+                            Ok(chunk) => waits = Some((ChunkHeader::read(&chunk).map_or(next, |head| head.end()), chunk)),
                             // The record was deleted to free space, which the sender learns next.
                             Err(_) if lock(&self.progress.state).first > next => {}
                             Err(error) => return Err(error.into()),
                         }
                     }
                     Action::Keep { generation, starts } => {
-                        let identity = Identity { generation, starts, ..self.progress.identity() };
+                        let identity = StreamIdentity { generation, starts, ..self.progress.identity() };
                         match identity.write(&self.directory) {
                             // Only older starts were removed: on a full disk this can be saved later.
                             Err(error) if self.progress.identity().generation == generation => {
                                 tracing::warn!("{}: its identity is written later: {error}", self.name);
                             }
-                            written => written.map_err(Ended::Forever)?,
+                            written => written.map_err(DisconnectReason::Forever)?,
                         }
                         lock(&self.progress.state).identity = identity;
                     }
@@ -298,7 +298,7 @@ impl Uplink {
                     }
                     Action::Gap(next) => {
                         let what = format!("it requests row {next}, but the log begins after it; see 'on-gap' there");
-                        return Err(Ended::ForNow(what));
+                        return Err(DisconnectReason::ForNow(what));
                     }
                     Action::Fenced(generation) => {
                         let what = format!(
@@ -306,7 +306,7 @@ impl Uplink {
                              job needs a 'site' of its own; what is still in the log here is not sent",
                             self.name
                         );
-                        return Err(Ended::Forever(Error::new(ErrorCode::Conflict, what)));
+                        return Err(DisconnectReason::Forever(Error::new(ErrorCode::Conflict, what)));
                     }
                 }
             }
@@ -326,8 +326,8 @@ impl Uplink {
                 }
                 answer = answers.message() => match answer.map_err(refused)? {
                     Some(Down { answer: Some(answer) }) => actions.extend(self.sender.step(Event::Answered(answer))),
-                    Some(Down { answer: None }) => return Err(Ended::ForNow("it has sent an answer that this version does not know".into())),
-                    None => return Err(Ended::ForNow("it has ended the connection".into())),
+                    Some(Down { answer: None }) => return Err(DisconnectReason::ForNow("it has sent an answer that this version does not know".into())),
+                    None => return Err(DisconnectReason::ForNow("it has ended the connection".into())),
                 },
                 () = self.progress.changed.notified() => {}
             }

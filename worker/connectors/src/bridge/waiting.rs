@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 const MOMENTS: usize = 1024;
 
 #[derive(Clone, Copy, Debug)]
-struct Moment {
+struct BacklogSample {
     at_ms: u64,
     /// The first record that was written at this time, and the rows and bytes before it.
     first: u64,
@@ -17,8 +17,8 @@ struct Moment {
 }
 
 #[derive(Debug, Default)]
-pub struct Waiting {
-    moments: VecDeque<Moment>,
+pub struct BacklogTracker {
+    moments: VecDeque<BacklogSample>,
     /// Each sample covers 2^`doubled` chunks; the last sample has `chunks` so far.
     doubled: u32,
     chunks: u64,
@@ -26,7 +26,7 @@ pub struct Waiting {
     bytes: u64,
 }
 
-impl Waiting {
+impl BacklogTracker {
     /// Records that a chunk was written to the log.
     pub fn written(&mut self, first: u64, rows: u64, bytes: u64, at_ms: u64) {
         if self.chunks == 0 {
@@ -38,7 +38,7 @@ impl Waiting {
                 });
                 self.doubled += 1;
             }
-            self.moments.push_back(Moment { at_ms, first, rows: self.rows, bytes: self.bytes });
+            self.moments.push_back(BacklogSample { at_ms, first, rows: self.rows, bytes: self.bytes });
         }
         self.chunks = (self.chunks + 1) % (1 << self.doubled);
         (self.rows, self.bytes) = (self.rows + rows, self.bytes + bytes);
@@ -75,7 +75,7 @@ mod tests {
 
     #[test]
     fn what_waits_is_counted_from_the_oldest_record_that_is_not_released() {
-        let mut waiting = Waiting::default();
+        let mut waiting = BacklogTracker::default();
         assert_eq!(waiting.since(0, 0), (0, 0, 0));
         for chunk in 0..5 {
             waiting.written(chunk * 10, 10, 100, 1000 + chunk);
@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     fn list_stays_short_and_its_answer_is_never_too_small() {
-        let mut waiting = Waiting::default();
+        let mut waiting = BacklogTracker::default();
         (0..100_000).for_each(|row| waiting.written(row, 1, 1, row));
         assert!(waiting.moments.len() <= MOMENTS);
         waiting.released(60_000);

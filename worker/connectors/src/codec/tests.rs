@@ -9,8 +9,8 @@ use proptest::prelude::*;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use random::random_batch;
-fn any_compression() -> impl Strategy<Value = Compression> {
-    prop_oneof![Just(Compression::None), Just(Compression::Lz4), Just(Compression::Zstd)]
+fn any_compression() -> impl Strategy<Value = BatchCompression> {
+    prop_oneof![Just(BatchCompression::None), Just(BatchCompression::Lz4), Just(BatchCompression::Zstd)]
 }
 
 /// Copies the bytes to an arbitrary alignment, as when they arrive in one network buffer after other data.
@@ -29,11 +29,11 @@ proptest! {
     ) {
         let rng = &mut SmallRng::seed_from_u64(seed);
         let batch = random_batch(rows, rng);
-        let mut encoder = Encoder::new(batch.schema(), compression).expect("SQL types");
+        let mut encoder = IpcBatchEncoder::new(batch.schema(), compression).expect("SQL types");
         // Encode twice, to check that the first batch leaves nothing in the reused buffers.
         for batch in [&batch, &batch.slice(rows / 3, rows / 2)] {
-            let Payload { metadata, body } = encoder.encode(batch).expect("encodes");
-            let sent = Payload { metadata: displaced(&metadata, by), body: displaced(&body, by) };
+            let EncodedBatch { metadata, body } = encoder.encode(batch).expect("encodes");
+            let sent = EncodedBatch { metadata: displaced(&metadata, by), body: displaced(&body, by) };
             let read = decode(&batch.schema(), sent).expect("reads back");
             prop_assert_eq!(&read, batch);
         }
@@ -45,7 +45,7 @@ proptest! {
     ) {
         let rng = &mut SmallRng::seed_from_u64(seed);
         let batch = random_batch(rows, rng);
-        let Payload { metadata, body } = Encoder::new(batch.schema(), compression).expect("SQL types").encode(&batch).expect("encodes");
+        let EncodedBatch { metadata, body } = IpcBatchEncoder::new(batch.schema(), compression).expect("SQL types").encode(&batch).expect("encodes");
         let (mut metadata, mut body) = (metadata.to_vec(), body.to_vec());
         for _ in 0..damage {
             let part = if rng.random_bool(0.7) { &mut metadata } else { &mut body };
@@ -56,25 +56,25 @@ proptest! {
                 (length, _) => part[rng.random_range(0..length)] ^= 1 << rng.random_range(0..8),
             }
         }
-        let _ = decode(&batch.schema(), Payload { metadata: metadata.into(), body: body.into() });
+        let _ = decode(&batch.schema(), EncodedBatch { metadata: metadata.into(), body: body.into() });
     }
 
     #[test]
     fn message_read_by_another_schema_is_an_error_or_other_values_and_never_a_panic(seed: u64, rows in 0usize..50) {
         let rng = &mut SmallRng::seed_from_u64(seed);
         let (batch, other) = (random_batch(rows, rng), random_batch(rows, rng));
-        let payload = Encoder::new(batch.schema(), Compression::None).expect("SQL types").encode(&batch).expect("encodes");
+        let payload = IpcBatchEncoder::new(batch.schema(), BatchCompression::None).expect("SQL types").encode(&batch).expect("encodes");
         let _ = decode(&other.schema(), payload);
         let columns: Vec<usize> = (0..batch.num_columns()).rev().collect();
         let turned = batch.project(&columns).expect("columns of the batch");
-        let payload = Encoder::new(batch.schema(), Compression::Lz4).expect("SQL types").encode(&batch).expect("encodes");
+        let payload = IpcBatchEncoder::new(batch.schema(), BatchCompression::Lz4).expect("SQL types").encode(&batch).expect("encodes");
         let _ = decode(&turned.schema(), payload);
     }
 
     #[test]
     fn noise_is_an_error(metadata: Vec<u8>, body: Vec<u8>) {
         let schema = Arc::new(ArrowSchema::new(vec![ArrowField::new("x", DataType::Utf8, true)]));
-        let payload = Payload { metadata: metadata.into(), body: body.into() };
+        let payload = EncodedBatch { metadata: metadata.into(), body: body.into() };
         prop_assert!(decode(&schema, payload).is_err());
     }
 }
@@ -84,7 +84,7 @@ fn batch_without_columns_keeps_its_rows() {
     let schema = Arc::new(ArrowSchema::empty());
     let options = RecordBatchOptions::new().with_row_count(Some(7));
     let batch = RecordBatch::try_new_with_options(schema.clone(), vec![], &options).expect("seven rows");
-    let payload = Encoder::new(schema.clone(), Compression::Lz4).expect("no types").encode(&batch).expect("encodes");
+    let payload = IpcBatchEncoder::new(schema.clone(), BatchCompression::Lz4).expect("no types").encode(&batch).expect("encodes");
     assert_eq!(decode(&schema, payload).map(|read| read.num_rows()), Ok(7));
 }
 
@@ -92,7 +92,7 @@ fn batch_without_columns_keeps_its_rows() {
 fn offsets_buffer_of_odd_size_is_an_error() {
     let column: ArrayRef = Arc::new(BinaryArray::from_iter_values([[7u8; 13]]));
     let batch = RecordBatch::try_from_iter([("a", column.clone()), ("b", column)]).expect("two columns");
-    let payload = Encoder::new(batch.schema(), Compression::None).expect("SQL types").encode(&batch).expect("encodes");
+    let payload = IpcBatchEncoder::new(batch.schema(), BatchCompression::None).expect("SQL types").encode(&batch).expect("encodes");
     // With this schema, the first column's 13 bytes are read as the string's offsets.
     let row = DataType::Struct(vec![ArrowField::new("t", DataType::Utf8, true)].into());
     let schema = Arc::new(ArrowSchema::new(vec![ArrowField::new("r", row, true)]));
@@ -102,11 +102,11 @@ fn offsets_buffer_of_odd_size_is_an_error() {
 #[test]
 fn types_beyond_sql_are_refused_by_name() {
     let views = Arc::new(ArrowSchema::new(vec![ArrowField::new("v", DataType::Utf8View, true)]));
-    assert!(Encoder::new(views, Compression::None).is_err_and(|e| e.message.contains("`v`")));
+    assert!(IpcBatchEncoder::new(views, BatchCompression::None).is_err_and(|e| e.message.contains("`v`")));
     let coded = DataType::Dictionary(Box::new(DataType::Int32), Box::new(DataType::Utf8));
     let item = Arc::new(ArrowField::new_list_field(coded, true));
     let nested = Arc::new(ArrowSchema::new(vec![ArrowField::new("d", DataType::List(item), true)]));
-    assert!(Encoder::new(nested, Compression::None).is_err_and(|e| e.message.contains("`d`")));
+    assert!(IpcBatchEncoder::new(nested, BatchCompression::None).is_err_and(|e| e.message.contains("`d`")));
 }
 
 #[test]
@@ -114,7 +114,7 @@ fn batch_of_other_types_than_the_plans_is_not_sent() {
     let longs = Arc::new(ArrowSchema::new(vec![ArrowField::new("x", DataType::Int64, true)]));
     let column: ArrayRef = Arc::new(Float64Array::from(vec![1.0]));
     let doubles = RecordBatch::try_from_iter([("x", column)]).expect("one column");
-    let mut encoder = Encoder::new(longs, Compression::None).expect("SQL types");
+    let mut encoder = IpcBatchEncoder::new(longs, BatchCompression::None).expect("SQL types");
     let error = encoder.encode(&doubles).expect_err("it would be read as integers");
     assert!(error.message.contains("Float64") && error.message.contains("Int64"), "{}", error.message);
 }
@@ -123,7 +123,7 @@ fn batch_of_other_types_than_the_plans_is_not_sent() {
 fn aligned_body_is_read_without_a_copy() {
     let column: ArrayRef = Arc::new(Int64Array::from_iter_values(0..1000));
     let batch = RecordBatch::try_from_iter([("x", column)]).expect("one column");
-    let payload = Encoder::new(batch.schema(), Compression::None).expect("SQL types").encode(&batch).expect("encodes");
+    let payload = IpcBatchEncoder::new(batch.schema(), BatchCompression::None).expect("SQL types").encode(&batch).expect("encodes");
     let body = payload.body.clone();
     let read = decode(&batch.schema(), payload).expect("reads back");
     let values = read.column(0).to_data().buffers()[0].as_ptr();

@@ -1,7 +1,7 @@
 //! Tests of generated rows: ranges, distinct keys, sequences, out-of-orderness, and the same rows after a restart.
 
 use super::*;
-use crate::Polled;
+use crate::PollResult;
 use crate::generate::tests::place;
 use arrow_array::cast::AsArray;
 use ef_proto::connector::{TableOptions, SourceConnector};
@@ -34,13 +34,13 @@ fn lines(spec: &DatagenOptions, physical: &Schema, parallelisms: &[u32]) -> Vec<
             let mut batches = 0;
             loop {
                 match source.poll(&[]).expect("polls") {
-                    Polled::Batch(batch) => {
+                    PollResult::Batch(batch) => {
                         let mut out = Vec::new();
                         encoder.encode(&batch.batch, &mut out).expect("encodes");
                         lines.extend(String::from_utf8(out).expect("text").lines().map(str::to_owned));
                         batches += 1;
                     }
-                    Polled::End => break,
+                    PollResult::End => break,
                     _ => {}
                 }
                 if batches == 1 + index && round + 1 < parallelisms.len() {
@@ -149,12 +149,12 @@ fn rows_per_second_follow_the_clock_over_all_subtasks() {
         assert!(!source.bounded());
         while now.load(Ordering::Relaxed) < 2_000 {
             match source.poll(&[]).expect("polls") {
-                Polled::Batch(batch) => made += batch.batch.column(0).as_primitive::<Int64Type>().len(),
-                Polled::Wait(ms) => {
+                PollResult::Batch(batch) => made += batch.batch.column(0).as_primitive::<Int64Type>().len(),
+                PollResult::Wait(ms) => {
                     assert!((1..=10).contains(&ms));
                     now.fetch_add(ms as i64, Ordering::Relaxed);
                 }
-                Polled::Opened(0) => {}
+                PollResult::Opened(0) => {}
                 other => panic!("{other:?}"),
             }
         }

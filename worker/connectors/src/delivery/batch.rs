@@ -1,16 +1,16 @@
 //! A sink that buffers rows and sends them when a payload is full, the oldest row has waited long enough, or a barrier
 //! arrives. A barrier waits until the server has accepted all rows.
 
-use super::{Outbox, Parcel};
+use super::{DeliveryQueue, DeliveryPayload};
 use crate::error::Result;
-use crate::{Place, Sink};
+use crate::{SubtaskContext, Sink};
 use arrow_array::RecordBatch;
 use ef_proto::ids::Epoch;
 use std::time::Duration;
 
 /// Buffers rows and builds payloads from them.
-pub(crate) trait Gather: Send {
-    type Parcel: Parcel;
+pub(crate) trait PayloadBuilder: Send {
+    type Parcel: DeliveryPayload;
 
     /// Adds the rows of a batch. `send` is called with each payload that is full.
     fn write(&mut self, batch: &RecordBatch, send: &mut dyn FnMut(Self::Parcel) -> Result<()>) -> Result<()>;
@@ -30,9 +30,9 @@ pub(crate) trait Gather: Send {
     }
 }
 
-pub(crate) struct BatchSink<G: Gather> {
+pub(crate) struct BatchSink<G: PayloadBuilder> {
     pub gather: G,
-    pub outbox: Outbox<G::Parcel>,
+    pub outbox: DeliveryQueue<G::Parcel>,
     /// Flush interval. 0: rows are not flushed by time.
     interval_ms: u64,
     now_ms: i64,
@@ -41,8 +41,8 @@ pub(crate) struct BatchSink<G: Gather> {
     bytes_written: u64,
 }
 
-impl<G: Gather> BatchSink<G> {
-    pub fn new(gather: G, outbox: Outbox<G::Parcel>, interval_ms: u64, place: &Place) -> BatchSink<G> {
+impl<G: PayloadBuilder> BatchSink<G> {
+    pub fn new(gather: G, outbox: DeliveryQueue<G::Parcel>, interval_ms: u64, place: &SubtaskContext) -> BatchSink<G> {
         BatchSink { gather, outbox, interval_ms, now_ms: place.now_ms, since_ms: None, bytes_written: 0 }
     }
 
@@ -58,7 +58,7 @@ impl<G: Gather> BatchSink<G> {
     }
 }
 
-impl<G: Gather> Sink for BatchSink<G> {
+impl<G: PayloadBuilder> Sink for BatchSink<G> {
     fn write(&mut self, batch: &RecordBatch) -> Result<()> {
         let BatchSink { gather, outbox, since_ms, bytes_written, .. } = self;
         gather.write(batch, &mut |parcel| {

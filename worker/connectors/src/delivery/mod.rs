@@ -6,7 +6,7 @@
 //! cancelled task stops waiting at once.
 //!
 //! A sink is a [`BatchSink`], which decides when rows are sent. A sink for a web service supplies three things: a row
-//! encoder ([`Encode`]), the body of a request, and the interpretation of the response ([`Service`](web::Service)). The
+//! encoder ([`RequestRowEncoder`]), the body of a request, and the interpretation of the response ([`Service`](web::Service)). The
 //! table options that such sinks share are in `options`, which the planner uses too.
 
 #[cfg(any(feature = "redis", feature = "http"))]
@@ -25,18 +25,18 @@ pub(super) mod testing;
 pub(super) mod web;
 
 #[cfg(any(feature = "redis", feature = "http"))]
-pub(super) use batch::{BatchSink, Gather};
+pub(super) use batch::{BatchSink, PayloadBuilder};
 #[cfg(any(feature = "redis", feature = "http"))]
-pub(super) use outbox::{Outbox, start};
+pub(super) use outbox::{DeliveryQueue, start};
 #[cfg(feature = "http")]
-pub(super) use rows::{Encode, Rows};
+pub(super) use rows::{RequestRowEncoder, EncodedRows};
 
 #[cfg(any(feature = "redis", feature = "http"))]
 use crate::error::Error;
 
 /// Rows that are delivered as a unit. The default payload is empty, and only establishes the connection.
 #[cfg(any(feature = "redis", feature = "http"))]
-pub(super) trait Parcel: Default + Send + 'static {
+pub(super) trait DeliveryPayload: Default + Send + 'static {
     /// Memory use in bytes.
     fn bytes(&self) -> usize;
     fn rows(&self) -> u64;
@@ -44,18 +44,18 @@ pub(super) trait Parcel: Default + Send + 'static {
 
 /// The client that sends payloads to the server, owned by the delivery thread.
 #[cfg(any(feature = "redis", feature = "http"))]
-pub(super) trait Carrier: Send + 'static {
-    type Parcel: Parcel;
+pub(super) trait DeliveryClient: Send + 'static {
+    type Parcel: DeliveryPayload;
 
     /// Makes one delivery attempt. Returns in bounded time, whatever the server does. Rows that the server has accepted
     /// or rejected may be removed from the payload, so that a retry sends only the others.
-    fn carry(&mut self, parcel: &mut Self::Parcel) -> Outcome;
+    fn carry(&mut self, parcel: &mut Self::Parcel) -> DeliveryOutcome;
 }
 
 /// The result of a delivery attempt. Its messages contain no secrets.
 #[cfg(any(feature = "redis", feature = "http"))]
 #[derive(Debug)]
-pub(super) enum Outcome {
+pub(super) enum DeliveryOutcome {
     Delivered,
     /// A temporary failure: retry the same payload later. `after_ms`: the minimum delay that the server has requested.
     Retry {

@@ -1,16 +1,16 @@
 //! Names that depend on the row: `plant-{site}`, `readings-{ts|yyyy-MM}`.
 
-use crate::connector::Table;
+use crate::connector::TableDeclaration;
 use crate::expr::pattern::DateTimePattern;
-use crate::format::encode::text::Texts;
-use crate::format::encode::view::{Values, View};
+use crate::format::encode::text::PlainTextFormatter;
+use crate::format::encode::view::{TypedValuesView, TypedColumnView};
 use crate::time::civil::ticks_per_second;
 use ef_proto::connector::{OptionSpec, OptionError, TableOptions};
 use ef_proto::schema::DataType;
 
 /// A name with placeholders for column values.
 #[derive(Clone, Debug)]
-pub struct Name(Vec<Piece>);
+pub struct NameTemplate(Vec<Piece>);
 
 #[derive(Clone, Debug)]
 enum Piece {
@@ -20,9 +20,9 @@ enum Piece {
     Time(usize, DateTimePattern),
 }
 
-impl Name {
+impl NameTemplate {
     /// Parses a template. `{…}` holds a column, or a TIMESTAMP column followed by `|` and a DATE_FORMAT pattern.
-    pub fn parse(opt: &OptionSpec, text: &str, table: &Table<'_>, options: &TableOptions) -> Result<Name, OptionError> {
+    pub fn parse(opt: &OptionSpec, text: &str, table: &TableDeclaration<'_>, options: &TableOptions) -> Result<NameTemplate, OptionError> {
         let wrong = |what: String| opt.error(options, format!("option '{}': {what}", opt.name));
         let (mut pieces, mut rest) = (Vec::new(), text);
         while let Some((before, inside)) = rest.split_once('{') {
@@ -47,18 +47,18 @@ impl Name {
             rest = behind;
         }
         pieces.push(Piece::Text(rest.to_owned()));
-        Ok(Name(pieces))
+        Ok(NameTemplate(pieces))
     }
 
     /// Appends the name for a row. Err: the index of a referenced column that is NULL.
-    pub fn write(&self, texts: &Texts, views: &[View<'_>], row: usize, out: &mut Vec<u8>) -> Result<(), usize> {
+    pub fn write(&self, texts: &PlainTextFormatter, views: &[TypedColumnView<'_>], row: usize, out: &mut Vec<u8>) -> Result<(), usize> {
         for piece in &self.0 {
             match piece {
                 Piece::Text(text) => out.extend_from_slice(text.as_bytes()),
                 Piece::Column(at) | Piece::Time(at, _) if views[*at].is_null(row) => return Err(*at),
                 Piece::Column(at) => texts.write(views, *at, row, out),
                 Piece::Time(at, pattern) => {
-                    let Values::Timestamp(ticks, unit, _) = &views[*at].values else {
+                    let TypedValuesView::Timestamp(ticks, unit, _) = &views[*at].values else {
                         unreachable!("checked by `parse`")
                     };
                     let second = ticks_per_second(*unit);

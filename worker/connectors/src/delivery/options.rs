@@ -11,8 +11,8 @@ pub const URL: OptionSpec =
 pub const USERNAME: OptionSpec = OptionSpec::new("username", OptionSpec::TEXT, "User of Basic authentication.");
 pub const PASSWORD: OptionSpec = OptionSpec::new("password", OptionSpec::SECRET, "Password of this user.");
 
-/// A connector's names for the options in [`Common`].
-pub struct Names {
+/// A connector's names for the options in [`WebSinkOptions`].
+pub struct WebOptionNames {
     pub rows: OptionSpec,
     pub bytes: OptionSpec,
     pub interval: OptionSpec,
@@ -23,7 +23,7 @@ pub struct Names {
 }
 
 /// The option names of the `http` sink, in the same order.
-pub const NAMES: Names = Names {
+pub const NAMES: WebOptionNames = WebOptionNames {
     rows: OptionSpec::new("sink.batch.max-rows", OptionSpec::COUNT, "A request is sent when this many rows are buffered.").or("5000"),
     bytes: OptionSpec::new(
         "sink.batch.max-bytes",
@@ -51,7 +51,7 @@ pub const NAMES: Names = Names {
 /// The address, login, batching and retry options that all sinks for web services have.
 #[derive(Clone, Debug)]
 #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "the planner only checks them"))]
-pub struct Common {
+pub struct WebSinkOptions {
     pub url: SecretTemplate,
     pub login: Option<(String, SecretTemplate)>,
     pub rows_max: u64,
@@ -63,21 +63,21 @@ pub struct Common {
     pub request_ms: u64,
 }
 
-impl Common {
+impl WebSinkOptions {
     /// `url`: the option that holds the address. `refusal`: the accepted values of the option for rejected rows.
     pub fn read(
         options: &mut TableOptions,
         url: &OptionSpec,
-        names: &Names,
+        names: &WebOptionNames,
         refusal: &[(&str, OnClientError)],
-    ) -> Result<Common, OptionError> {
+    ) -> Result<WebSinkOptions, OptionError> {
         let bytes = names
             .bytes
             .get(options, |text| parse_memory_bytes(text).filter(|bytes| (1..=BYTES_MAX).contains(bytes)))?;
         // A timeout of 0 would leave no time for a response.
         let timeout =
             |options: &mut TableOptions, opt: &OptionSpec| opt.get(options, |text| parse_duration_ms(text).filter(|ms| *ms > 0));
-        Ok(Common {
+        Ok(WebSinkOptions {
             url: address(options, url)?,
             login: login(options)?,
             rows_max: names.rows.get(options, |text| text.trim().parse().ok().filter(|rows| *rows > 0))?,

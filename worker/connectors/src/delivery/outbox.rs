@@ -1,10 +1,10 @@
 //! The queue between the task and the delivery thread.
 
-use super::{Carrier, Outcome, Parcel};
-use crate::Place;
+use super::{DeliveryClient, DeliveryOutcome, DeliveryPayload};
+use crate::SubtaskContext;
 use crate::error::{ErrorCode, ErrorContext, Error, Result};
-use crate::metrics::Reporter;
-use crate::net::retry::{Attempts, Policy, chance};
+use crate::metrics::StallReporter;
+use crate::net::retry::{RetryAttempts, RetryPolicy, chance};
 use crate::sync::{lock, unpoisoned};
 use ef_proto::rpc::SubtaskStallKind;
 use rand::Rng;
@@ -50,15 +50,15 @@ impl<P> Shared<P> {
 }
 
 /// The task's end of the delivery queue. Dropping it stops the thread after the payload in flight.
-pub(crate) struct Outbox<P> {
+pub(crate) struct DeliveryQueue<P> {
     shared: Arc<Shared<P>>,
 }
 
 /// Starts the delivery thread.
-pub(crate) fn start<C: Carrier>(carrier: C, policy: Policy, place: &Place, what: &str) -> Result<Outbox<C::Parcel>> {
+pub(crate) fn start<C: DeliveryClient>(carrier: C, policy: RetryPolicy, place: &SubtaskContext, what: &str) -> Result<DeliveryQueue<C::Parcel>> {
     let state = State { trouble: Some("no answer".into()), ..State::default() };
     let shared = Arc::new(Shared { state: Mutex::new(state), delivered: Condvar::new(), filled: Condvar::new() });
-    let courier = Courier {
+    let courier = DeliveryThread {
         shared: shared.clone(),
         carrier,
         policy,
@@ -68,14 +68,14 @@ pub(crate) fn start<C: Carrier>(carrier: C, policy: Policy, place: &Place, what:
     };
     let thread = std::thread::Builder::new().name(format!("{what}/{}", place.index));
     thread.spawn(move || courier.run()).unavailable(|| format!("cannot start a thread for {what}"))?;
-    Ok(Outbox { shared })
+    Ok(DeliveryQueue { shared })
 }
 
 fn told_to_leave() -> Error {
     Error::new(ErrorCode::Unavailable, "the task was cancelled while it waited for its server")
 }
 
-impl<P: Parcel> Outbox<P> {
+impl<P: DeliveryPayload> DeliveryQueue<P> {
     fn wait(&self, until: impl Fn(&State<P>) -> bool) -> Result<MutexGuard<'_, State<P>>> {
         let mut state = lock(&self.shared.state);
         loop {
@@ -109,7 +109,7 @@ impl<P: Parcel> Outbox<P> {
     pub fn preload(&self, parcels: Vec<P>) {
         let mut state = lock(&self.shared.state);
         state.open += parcels.len();
-        state.bytes += parcels.iter().map(Parcel::bytes).sum::<usize>();
+        state.bytes += parcels.iter().map(DeliveryPayload::bytes).sum::<usize>();
         state.waiting.extend(parcels);
         drop(state);
         self.shared.filled.notify_one();
@@ -152,24 +152,24 @@ impl<P: Parcel> Outbox<P> {
     }
 }
 
-impl<P> Drop for Outbox<P> {
+impl<P> Drop for DeliveryQueue<P> {
     fn drop(&mut self) {
         self.shared.leave();
     }
 }
 
 /// The delivery thread's end of the queue.
-struct Courier<C: Carrier> {
+struct DeliveryThread<C: DeliveryClient> {
     shared: Arc<Shared<C::Parcel>>,
     carrier: C,
-    policy: Policy,
+    policy: RetryPolicy,
     chance: SmallRng,
-    server: Reporter,
+    server: StallReporter,
     /// The table and subtask, for log messages.
     name: String,
 }
 
-impl<C: Carrier> Courier<C> {
+impl<C: DeliveryClient> DeliveryThread<C> {
     fn run(mut self) {
         while let Some(mut parcel) = self.next() {
             // Measure the size first: the client removes delivered rows from the payload.
@@ -203,16 +203,16 @@ impl<C: Carrier> Courier<C> {
     }
 
     fn deliver(&mut self, parcel: &mut C::Parcel) -> Result<()> {
-        let mut attempts = Attempts::new(self.policy);
+        let mut attempts = RetryAttempts::new(self.policy);
         loop {
             let (why, after_ms) = match self.carrier.carry(parcel) {
-                Outcome::Delivered => {
+                DeliveryOutcome::Delivered => {
                     if attempts.failures > 0 {
                         tracing::info!("{}: delivered again, after {} failed attempts", self.name, attempts.failures);
                     }
                     return Ok(());
                 }
-                Outcome::Refused { rows, why } => {
+                DeliveryOutcome::Refused { rows, why } => {
                     tracing::warn!("{}: {rows} rows are dropped: {why}", self.name);
                     lock(&self.shared.state).rows_dropped += rows;
                     if parcel.rows() == 0 {
@@ -220,8 +220,8 @@ impl<C: Carrier> Courier<C> {
                     }
                     continue;
                 }
-                Outcome::Failed(error) => return Err(error),
-                Outcome::Retry { why, after_ms } => (why, after_ms),
+                DeliveryOutcome::Failed(error) => return Err(error),
+                DeliveryOutcome::Retry { why, after_ms } => (why, after_ms),
             };
             self.server.meets(SubtaskStallKind::Server, why.as_str());
             lock(&self.shared.state).trouble = Some(why.clone());
@@ -251,7 +251,7 @@ impl<C: Carrier> Courier<C> {
 }
 
 /// Wakes blocked callers with an error, however the thread ends.
-impl<C: Carrier> Drop for Courier<C> {
+impl<C: DeliveryClient> Drop for DeliveryThread<C> {
     fn drop(&mut self) {
         let gone = || Error::new(ErrorCode::Internal, format!("{}: the delivery thread has ended", self.name));
         lock(&self.shared.state).failed.get_or_insert_with(gone);
@@ -271,7 +271,7 @@ mod tests {
     /// A payload without rows, as is left after all its rows were rejected.
     const EMPTY: u32 = 0;
 
-    impl Parcel for Box10 {
+    impl DeliveryPayload for Box10 {
         fn bytes(&self) -> usize {
             WAITING_BYTES_MAX / 2
         }
@@ -282,29 +282,29 @@ mod tests {
     }
 
     /// A test client that reports each payload and returns the outcome that the test supplies.
-    struct Told(SyncSender<u32>, Receiver<Outcome>);
+    struct ScriptedClient(SyncSender<u32>, Receiver<DeliveryOutcome>);
 
-    impl Carrier for Told {
+    impl DeliveryClient for ScriptedClient {
         type Parcel = Box10;
 
-        fn carry(&mut self, parcel: &mut Box10) -> Outcome {
+        fn carry(&mut self, parcel: &mut Box10) -> DeliveryOutcome {
             self.0.send(parcel.0).expect("the test listens");
             let outcome = self.1.recv().expect("the test goes on");
-            if let Outcome::Refused { rows: 10, .. } = outcome {
+            if let DeliveryOutcome::Refused { rows: 10, .. } = outcome {
                 parcel.0 = EMPTY;
             }
             outcome
         }
     }
 
-    fn told(retries_max: Option<u32>) -> (Outbox<Box10>, Receiver<u32>, SyncSender<Outcome>) {
+    fn told(retries_max: Option<u32>) -> (DeliveryQueue<Box10>, Receiver<u32>, SyncSender<DeliveryOutcome>) {
         let ((say, said), (tell, told)) = (sync_channel(16), sync_channel(16));
-        let outbox = start(Told(say, told), Policy { retries_max }, &place(), "test").expect("a thread");
+        let outbox = start(ScriptedClient(say, told), RetryPolicy { retries_max }, &place(), "test").expect("a thread");
         (outbox, said, tell)
     }
 
-    fn retry() -> Outcome {
-        Outcome::Retry { why: "away".into(), after_ms: None }
+    fn retry() -> DeliveryOutcome {
+        DeliveryOutcome::Retry { why: "away".into(), after_ms: None }
     }
 
     #[test]
@@ -313,7 +313,7 @@ mod tests {
         outbox.push(Box10(1)).expect("room");
         outbox.push(Box10(2)).expect("room");
         assert!(!outbox.has_room(1).expect("it works"));
-        for outcome in [retry(), retry(), Outcome::Delivered, Outcome::Delivered] {
+        for outcome in [retry(), retry(), DeliveryOutcome::Delivered, DeliveryOutcome::Delivered] {
             tell.send(outcome).expect("it listens");
         }
         outbox.settle().expect("delivered");
@@ -327,8 +327,8 @@ mod tests {
         let (outbox, said, tell) = told(None);
         outbox.push(Box10(1)).expect("room");
         outbox.push(Box10(2)).expect("room");
-        let refused = |rows| Outcome::Refused { rows, why: "400".into() };
-        for outcome in [refused(10), refused(3), Outcome::Delivered] {
+        let refused = |rows| DeliveryOutcome::Refused { rows, why: "400".into() };
+        for outcome in [refused(10), refused(3), DeliveryOutcome::Delivered] {
             tell.send(outcome).expect("it listens");
         }
         outbox.settle().expect("gone on");
@@ -370,36 +370,36 @@ mod tests {
         assert_eq!([said.recv(), said.recv()], [Ok(0), Ok(0)], "it is tried again");
         let error = outbox.reach(Duration::ZERO).expect_err("it is away");
         assert_eq!(error.message, "away");
-        (0..3).for_each(|_| tell.send(Outcome::Delivered).expect("it listens"));
+        (0..3).for_each(|_| tell.send(DeliveryOutcome::Delivered).expect("it listens"));
         outbox.reach(Duration::MAX).expect("it has answered");
     }
 
     #[test]
     fn unreachable_server_is_reported() {
         let ((say, said), (tell, told), place) = (sync_channel(16), sync_channel(16), place());
-        let outbox = start(Told(say, told), Policy { retries_max: None }, &place, "test").expect("a thread");
+        let outbox = start(ScriptedClient(say, told), RetryPolicy { retries_max: None }, &place, "test").expect("a thread");
         outbox.push(Box10(1)).expect("room");
         tell.send(retry()).expect("it listens");
         assert_eq!([said.recv(), said.recv()], [Ok(1), Ok(1)], "it is tried again");
         assert_eq!(place.obstacles.worst().expect("it is away").what, "away");
-        tell.send(Outcome::Delivered).expect("it listens");
+        tell.send(DeliveryOutcome::Delivered).expect("it listens");
         outbox.settle().expect("delivered");
         assert_eq!(place.obstacles.worst(), None);
     }
 
     struct Panics;
 
-    impl Carrier for Panics {
+    impl DeliveryClient for Panics {
         type Parcel = Box10;
 
-        fn carry(&mut self, _: &mut Box10) -> Outcome {
+        fn carry(&mut self, _: &mut Box10) -> DeliveryOutcome {
             panic!("a bug");
         }
     }
 
     #[test]
     fn panicked_thread_leaves_no_caller_blocked() {
-        let outbox = start(Panics, Policy { retries_max: None }, &place(), "test").expect("a thread");
+        let outbox = start(Panics, RetryPolicy { retries_max: None }, &place(), "test").expect("a thread");
         outbox.push(Box10(1)).expect("room");
         assert!(outbox.settle().expect_err("nobody delivers").message.contains("has ended"));
     }

@@ -1,7 +1,7 @@
 //! Builds requests from concatenated encoded rows, for services that accept or reject each row separately.
 
-use super::options::Common;
-use super::{Gather, Parcel};
+use super::options::WebSinkOptions;
+use super::{PayloadBuilder, DeliveryPayload};
 use crate::error::{Error, Result};
 use arrow_array::RecordBatch;
 use ef_proto::connector::OnClientError;
@@ -9,13 +9,13 @@ use std::collections::HashMap;
 
 /// Encoded rows that are sent together.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Rows {
+pub(crate) struct EncodedRows {
     pub bytes: Vec<u8>,
     /// Where each row ends in `bytes`.
     ends: Vec<usize>,
 }
 
-impl Parcel for Rows {
+impl DeliveryPayload for EncodedRows {
     fn bytes(&self) -> usize {
         self.bytes.len()
     }
@@ -25,7 +25,7 @@ impl Parcel for Rows {
     }
 }
 
-impl Rows {
+impl EncodedRows {
     #[cfg(test)]
     pub fn push(&mut self, row: &[u8]) {
         self.bytes.extend_from_slice(row);
@@ -61,7 +61,7 @@ impl Rows {
 }
 
 /// Encodes one row as part of a request.
-pub(crate) trait Encode: Send {
+pub(crate) trait RequestRowEncoder: Send {
     /// Per-batch state that is prepared before the rows are encoded.
     type Batch<'a>;
 
@@ -82,22 +82,22 @@ pub(crate) trait Encode: Send {
 }
 
 /// Buffers encoded rows for the next request.
-pub(crate) struct Encoded<E> {
+pub(crate) struct EncodedRowBuffer<E> {
     encoder: E,
-    common: Common,
+    common: WebSinkOptions,
     /// The table's name, for messages.
     table: String,
-    rows: Rows,
+    rows: EncodedRows,
     /// The newest row of each key in `rows`, and the rows that it has replaced.
     newest: HashMap<Vec<u8>, usize>,
     replaced: Vec<usize>,
     rows_dropped: u64,
 }
 
-impl<E: Encode> Encoded<E> {
-    pub fn new(encoder: E, common: &Common, table: &str) -> Encoded<E> {
+impl<E: RequestRowEncoder> EncodedRowBuffer<E> {
+    pub fn new(encoder: E, common: &WebSinkOptions, table: &str) -> EncodedRowBuffer<E> {
         let (rows, newest, replaced) = Default::default();
-        Encoded { encoder, common: common.clone(), table: table.to_owned(), rows, newest, replaced, rows_dropped: 0 }
+        EncodedRowBuffer { encoder, common: common.clone(), table: table.to_owned(), rows, newest, replaced, rows_dropped: 0 }
     }
 
     fn push(&mut self, batch: &E::Batch<'_>, row: usize) -> Result<()> {
@@ -131,10 +131,10 @@ impl<E: Encode> Encoded<E> {
     }
 }
 
-impl<E: Encode> Gather for Encoded<E> {
-    type Parcel = Rows;
+impl<E: RequestRowEncoder> PayloadBuilder for EncodedRowBuffer<E> {
+    type Parcel = EncodedRows;
 
-    fn write(&mut self, batch: &RecordBatch, send: &mut dyn FnMut(Rows) -> Result<()>) -> Result<()> {
+    fn write(&mut self, batch: &RecordBatch, send: &mut dyn FnMut(EncodedRows) -> Result<()>) -> Result<()> {
         let prepared = self.encoder.prepare(batch)?;
         for row in 0..batch.num_rows() {
             self.push(&prepared, row)?;
@@ -149,7 +149,7 @@ impl<E: Encode> Gather for Encoded<E> {
         (self.rows.rows() > 0).then(|| self.rows.bytes())
     }
 
-    fn take(&mut self) -> Option<Rows> {
+    fn take(&mut self) -> Option<EncodedRows> {
         self.newest.clear();
         let mut rows = std::mem::take(&mut self.rows);
         if !self.replaced.is_empty() {

@@ -1,8 +1,8 @@
 //! Shared test code for the sinks of web services.
 
-use crate::connector::{Connector, Opening, Table};
+use crate::connector::{Connector, OpenContext, TableDeclaration};
 use crate::error::Result;
-use crate::{Place, Sink, SinkRestore};
+use crate::{SubtaskContext, Sink, SinkRestore};
 use ef_proto::connector::{OptionError, TableOptions, SinkConnector};
 use ef_proto::plan;
 use ef_proto::schema::{DataType, Field, Schema};
@@ -16,7 +16,7 @@ pub fn schema(columns: &[(&str, DataType)]) -> Schema {
 }
 
 /// Parses all options as the planner does, and returns the error message, if any.
-pub fn refusal(connector: &dyn Connector, table: &Table<'_>, pairs: &[(&str, &str)]) -> Option<String> {
+pub fn refusal(connector: &dyn Connector, table: &TableDeclaration<'_>, pairs: &[(&str, &str)]) -> Option<String> {
     let mut options = options(pairs);
     let checked = connector.writes(table, &mut options).and_then(|_| options.finish());
     checked.err().map(|OptionError { message, .. }| message)
@@ -24,9 +24,9 @@ pub fn refusal(connector: &dyn Connector, table: &Table<'_>, pairs: &[(&str, &st
 
 pub fn open(
     connector: &dyn Connector,
-    table: Table<'_>,
+    table: TableDeclaration<'_>,
     pairs: &[(&str, &str)],
-    place: &Place,
+    place: &SubtaskContext,
 ) -> Result<Box<dyn Sink>> {
     let spec = plan::Sink {
         table: "t".into(),
@@ -35,6 +35,6 @@ pub fn open(
         changelog: table.changelog,
         keys: vec![],
     };
-    let opening = Opening { table, options: options(pairs), place };
+    let opening = OpenContext { table, options: options(pairs), place };
     connector.open_sink(opening, &spec, table.columns, SinkRestore::default())
 }

@@ -1,16 +1,16 @@
 //! One attempt to deliver rows to a web service: no redirects, no proxy, bounded in time and in the response bytes
-//! read. The status code decides the outcome ([`Verdict`]), unless the service's response has more detail.
+//! read. The status code decides the outcome ([`StatusClass`]), unless the service's response has more detail.
 
-use super::options::Common;
-use super::rows::Encoded;
-use super::{BatchSink, Carrier, Encode, Outcome, Parcel, Rows, start};
+use super::options::WebSinkOptions;
+use super::rows::EncodedRowBuffer;
+use super::{BatchSink, DeliveryClient, RequestRowEncoder, DeliveryOutcome, DeliveryPayload, EncodedRows, start};
 use crate::error::{ErrorCode, ErrorContext, Error, Result};
-use crate::net::guard::Guard;
-use crate::net::mask::Masks;
-use crate::net::retry::Policy;
+use crate::net::guard::AddressGuard;
+use crate::net::mask::SecretMasks;
+use crate::net::retry::RetryPolicy;
 use crate::net::{http, request};
-use crate::secrets::Secrets;
-use crate::{Place, Sink};
+use crate::secrets::SecretResolver;
+use crate::{SubtaskContext, Sink};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
@@ -23,7 +23,7 @@ use tokio::runtime::Runtime;
 
 /// The URL, method, headers and timeouts of requests, from the table's options.
 #[derive(Clone, Debug)]
-pub struct Target {
+pub struct WebTarget {
     pub method: Method,
     pub url: SecretTemplate,
     /// The content type of the body.
@@ -37,8 +37,8 @@ pub struct Target {
 }
 
 /// The service-specific part of a web sink: builds request bodies and interprets responses.
-pub trait Service: Send + 'static {
-    type Parcel: Parcel;
+pub trait WebService: Send + 'static {
+    type Parcel: DeliveryPayload;
 
     /// Maximum bytes read of a response. It is read to the end so that its connection can be reused.
     const ANSWER_BYTES: usize = 64 << 10;
@@ -46,15 +46,15 @@ pub trait Service: Send + 'static {
     /// The body of a request. `headers` already holds the table's headers.
     fn body(&self, parcel: &Self::Parcel, headers: &mut HeaderMap) -> Bytes;
 
-    /// Interprets the response, with the same contract as [`Carrier::carry`].
-    fn judge(&mut self, parcel: &mut Self::Parcel, answer: &Answer) -> Outcome;
+    /// Interprets the response, with the same contract as [`DeliveryClient::carry`].
+    fn judge(&mut self, parcel: &mut Self::Parcel, answer: &WebResponse) -> DeliveryOutcome;
 }
 
-pub struct Web<S> {
+pub struct WebClient<S> {
     service: S,
-    target: Target,
-    secrets: Secrets,
-    guard: Guard,
+    target: WebTarget,
+    secrets: SecretResolver,
+    guard: AddressGuard,
     client: Client,
     /// Runs the requests on the delivery thread.
     runtime: Runtime,
@@ -63,7 +63,7 @@ pub struct Web<S> {
 }
 
 /// An HTTP response of the service.
-pub struct Answer {
+pub struct WebResponse {
     pub status: StatusCode,
     pub body: Vec<u8>,
     /// The delay before a retry that the service has requested.
@@ -72,11 +72,11 @@ pub struct Answer {
     pub failures: u32,
     /// The request, for messages: `POST 'https://host/path'`.
     at: String,
-    masks: Masks,
+    masks: SecretMasks,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum StatusClass {
     Delivered,
     /// A retryable status: 408, 425, 429 and 5xx.
     Again,
@@ -85,18 +85,18 @@ pub enum Verdict {
     Refused,
 }
 
-impl Verdict {
-    pub fn of(status: StatusCode) -> Verdict {
+impl StatusClass {
+    pub fn of(status: StatusCode) -> StatusClass {
         match status.as_u16() {
-            200..=299 => Verdict::Delivered,
-            300..=399 => Verdict::Elsewhere,
-            _ if http::passes(status) => Verdict::Again,
-            _ => Verdict::Refused,
+            200..=299 => StatusClass::Delivered,
+            300..=399 => StatusClass::Elsewhere,
+            _ if http::passes(status) => StatusClass::Again,
+            _ => StatusClass::Refused,
         }
     }
 }
 
-impl Answer {
+impl WebResponse {
     /// Masks the secrets in a response text, and limits its length.
     pub fn hide(&self, words: &[u8]) -> String {
         self.masks.hide(&String::from_utf8_lossy(words))
@@ -108,32 +108,32 @@ impl Answer {
         format!("{}: {}{colon}{words}", self.at, self.status)
     }
 
-    pub fn again(&self, words: &str) -> Outcome {
-        Outcome::Retry { why: self.tell(words), after_ms: self.after_ms }
+    pub fn again(&self, words: &str) -> DeliveryOutcome {
+        DeliveryOutcome::Retry { why: self.tell(words), after_ms: self.after_ms }
     }
 
     /// The outcome when the service permanently rejects `rows` rows: the table's option decides whether the job
     /// continues without them.
-    pub fn refused(&self, rows: u64, words: &str, rule: OnClientError) -> Outcome {
+    pub fn refused(&self, rows: u64, words: &str, rule: OnClientError) -> DeliveryOutcome {
         match rule {
-            OnClientError::Fail => Outcome::Failed(Error::invalid(self.tell(words))),
-            OnClientError::Drop => Outcome::Refused { rows, why: self.tell(words) },
+            OnClientError::Fail => DeliveryOutcome::Failed(Error::invalid(self.tell(words))),
+            OnClientError::Drop => DeliveryOutcome::Refused { rows, why: self.tell(words) },
         }
     }
 
     /// The outcome for the payload according to the status code alone.
-    pub fn judge<P: Parcel>(&self, parcel: &mut P, rule: OnClientError) -> Outcome {
+    pub fn judge<P: DeliveryPayload>(&self, parcel: &mut P, rule: OnClientError) -> DeliveryOutcome {
         let words = self.hide(&self.body);
-        match Verdict::of(self.status) {
-            Verdict::Delivered => Outcome::Delivered,
-            Verdict::Again => self.again(&words),
-            Verdict::Elsewhere => Outcome::Failed(Error::invalid(format!(
+        match StatusClass::of(self.status) {
+            StatusClass::Delivered => DeliveryOutcome::Delivered,
+            StatusClass::Again => self.again(&words),
+            StatusClass::Elsewhere => DeliveryOutcome::Failed(Error::invalid(format!(
                 "{}; redirects are not followed, expected the final address",
                 self.tell(&words)
             ))),
-            Verdict::Refused => {
+            StatusClass::Refused => {
                 let outcome = self.refused(parcel.rows(), &words, rule);
-                if let Outcome::Refused { .. } = outcome {
+                if let DeliveryOutcome::Refused { .. } = outcome {
                     *parcel = P::default();
                 }
                 outcome
@@ -143,19 +143,19 @@ impl Answer {
 }
 
 /// Opens a sink whose rows are encoded one by one. Requests are sent to `path` under the table's address.
-pub fn open<E: Encode + 'static>(
+pub fn open<E: RequestRowEncoder + 'static>(
     encoder: E,
-    service: impl Service<Parcel = Rows>,
-    common: &Common,
+    service: impl WebService<Parcel = EncodedRows>,
+    common: &WebSinkOptions,
     path: &str,
     content: &'static str,
     authorization: Option<String>,
-    place: &Place,
+    place: &SubtaskContext,
 ) -> Result<Box<dyn Sink>> {
     let parse = |text: String| SecretTemplate::parse(&text).map_err(|error| Error::invalid(error.to_string()));
     let header =
         authorization.map(|value| parse(value).map(|value| ("Authorization".to_owned(), value))).transpose()?;
-    let target = Target {
+    let target = WebTarget {
         method: Method::POST,
         url: parse(format!("{}{path}", common.url))?,
         content,
@@ -164,17 +164,17 @@ pub fn open<E: Encode + 'static>(
         connect_ms: common.connect_ms,
         request_ms: common.request_ms,
     };
-    let web = Web::new(service, target, place, Guard::of_process())?;
-    let outbox = start(web, Policy { retries_max: common.retries_max }, place, "web")?;
-    Ok(Box::new(BatchSink::new(Encoded::new(encoder, common, &place.table), outbox, common.interval_ms, place)))
+    let web = WebClient::new(service, target, place, AddressGuard::of_process())?;
+    let outbox = start(web, RetryPolicy { retries_max: common.retries_max }, place, "web")?;
+    Ok(Box::new(BatchSink::new(EncodedRowBuffer::new(encoder, common, &place.table), outbox, common.interval_ms, place)))
 }
 
-impl<S: Service> Web<S> {
+impl<S: WebService> WebClient<S> {
     /// Creates the client without connecting. Fails if a secret is missing.
-    pub fn new(service: S, target: Target, place: &Place, guard: Guard) -> Result<Web<S>> {
+    pub fn new(service: S, target: WebTarget, place: &SubtaskContext, guard: AddressGuard) -> Result<WebClient<S>> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let [connect, request] = [target.connect_ms, target.request_ms].map(Duration::from_millis);
-        let web = Web {
+        let web = WebClient {
             service,
             target,
             secrets: place.secrets.clone(),
@@ -193,8 +193,8 @@ impl<S: Service> Web<S> {
 
     /// The address and the headers with their secrets resolved, and the values to mask in messages. Secrets are looked
     /// up each time, so the next request uses a rotated token.
-    fn reveal(&self) -> Result<(Url, HeaderMap, Masks)> {
-        let Target { url: given, content, headers: others, login, .. } = &self.target;
+    fn reveal(&self) -> Result<(Url, HeaderMap, SecretMasks)> {
+        let WebTarget { url: given, content, headers: others, login, .. } = &self.target;
         let wrong = |what: &str| Error::invalid(format!("{}: {what}", self.at()));
         let revealed = self.secrets.reveal(given)?;
         let url = http::address(revealed.expose(), self.guard).map_err(|what| wrong(&what))?;
@@ -222,46 +222,46 @@ impl<S: Service> Web<S> {
             secrets.extend([encoded, password.expose().to_owned()]);
         }
         secrets.extend(request::add_headers(&mut headers, others, &self.secrets, wrong)?);
-        Ok((url, headers, Masks::new(secrets)))
+        Ok((url, headers, SecretMasks::new(secrets)))
     }
 
     /// Sends the request. Err: there was no response, or no request was sent.
-    async fn ask(&self, parcel: &S::Parcel) -> std::result::Result<Answer, Outcome> {
-        let again = |why| Outcome::Retry { why, after_ms: None };
+    async fn ask(&self, parcel: &S::Parcel) -> std::result::Result<WebResponse, DeliveryOutcome> {
+        let again = |why| DeliveryOutcome::Retry { why, after_ms: None };
         // A secret that is being rotated may be missing for a moment; it existed at the start.
         let (url, mut headers, masks) = self.reveal().map_err(|error| match error.code {
             ErrorCode::NotFound => again(error.message),
-            _ => Outcome::Failed(error),
+            _ => DeliveryOutcome::Failed(error),
         })?;
         if parcel.rows() == 0 {
             let limit = Duration::from_millis(self.target.connect_ms);
             let reached = tokio::time::timeout(limit, http::reach(&url, self.guard)).await;
             let away = |error: std::io::Error| format!("{}: {}", self.at(), masks.hide(&error.to_string()));
             let reached = reached.unwrap_or_else(|late| Err(late.into()));
-            return Err(reached.map_or_else(|error| again(away(error)), |()| Outcome::Delivered));
+            return Err(reached.map_or_else(|error| again(away(error)), |()| DeliveryOutcome::Delivered));
         }
         let body = self.service.body(parcel, &mut headers);
         let sent = self.client.request(self.target.method.clone(), url).headers(headers).body(body).send().await;
         let response = sent.map_err(|error| {
             let Error { code, message, .. } = http::failed(error);
             let why = format!("{}: {}", self.at(), masks.hide(&message));
-            if code == ErrorCode::Invalid { Outcome::Failed(Error::invalid(why)) } else { again(why) }
+            if code == ErrorCode::Invalid { DeliveryOutcome::Failed(Error::invalid(why)) } else { again(why) }
         })?;
         let (status, after_ms) = (response.status(), request::retry_after_ms(response.headers()));
         let body = read(response, S::ANSWER_BYTES).await;
-        Ok(Answer { status, body, after_ms, failures: self.failures, at: self.at(), masks })
+        Ok(WebResponse { status, body, after_ms, failures: self.failures, at: self.at(), masks })
     }
 }
 
-impl<S: Service> Carrier for Web<S> {
+impl<S: WebService> DeliveryClient for WebClient<S> {
     type Parcel = S::Parcel;
 
-    fn carry(&mut self, parcel: &mut S::Parcel) -> Outcome {
+    fn carry(&mut self, parcel: &mut S::Parcel) -> DeliveryOutcome {
         let outcome = match self.runtime.block_on(self.ask(parcel)) {
             Ok(answer) => self.service.judge(parcel, &answer),
             Err(outcome) => outcome,
         };
-        self.failures = if let Outcome::Retry { .. } = outcome { self.failures + 1 } else { 0 };
+        self.failures = if let DeliveryOutcome::Retry { .. } = outcome { self.failures + 1 } else { 0 };
         outcome
     }
 }

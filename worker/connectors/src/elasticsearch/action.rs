@@ -1,51 +1,51 @@
 //! Encodes a row as an item of a bulk request: the action and the document.
 
-use super::options::Parsed;
-use crate::connector::Table;
-use crate::delivery::Encode;
-use crate::delivery::names::Name;
+use super::options::ElasticsearchOptions;
+use crate::connector::TableDeclaration;
+use crate::delivery::RequestRowEncoder;
+use crate::delivery::names::NameTemplate;
 use crate::error::Result;
-use crate::format::encode::text::Texts;
-use crate::format::encode::view::View;
-use crate::format::encode::{Encoder, encoder, row_kinds};
+use crate::format::encode::text::PlainTextFormatter;
+use crate::format::encode::view::TypedColumnView;
+use crate::format::encode::{RowEncoder, encoder, row_kinds};
 use arrow_array::RecordBatch;
 use ef_proto::connector::TableFormat;
 use ef_proto::schema::{RowKind, Schema};
 
-pub struct Actions {
-    index: Name,
+pub struct BulkActionEncoder {
+    index: NameTemplate,
     /// Positions of the PRIMARY KEY's columns.
     keys: Vec<usize>,
     delimiter: String,
-    texts: Texts,
-    documents: Box<dyn Encoder>,
+    texts: PlainTextFormatter,
+    documents: Box<dyn RowEncoder>,
     changelog: bool,
     /// The action metadata of the last row, like `{"_index":"readings","_id":"a_1"}}`. The buffer is reused.
     place: Vec<u8>,
     plain: Vec<u8>,
 }
 
-pub struct Prepared<'a> {
-    views: Vec<View<'a>>,
+pub struct PreparedDocuments<'a> {
+    views: Vec<TypedColumnView<'a>>,
     kinds: Option<Vec<RowKind>>,
     /// The concatenated documents, and where each ends.
     documents: Vec<u8>,
     ends: Vec<usize>,
 }
 
-impl Prepared<'_> {
+impl PreparedDocuments<'_> {
     fn kind(&self, row: usize) -> RowKind {
         self.kinds.as_ref().map_or(RowKind::Insert, |kinds| kinds[row])
     }
 }
 
-impl Actions {
-    pub fn new(parsed: &Parsed, table: &Table<'_>, schema: &Schema) -> Result<Actions> {
-        Ok(Actions {
+impl BulkActionEncoder {
+    pub fn new(parsed: &ElasticsearchOptions, table: &TableDeclaration<'_>, schema: &Schema) -> Result<BulkActionEncoder> {
+        Ok(BulkActionEncoder {
             index: parsed.index.clone(),
             keys: table.primary_key.iter().filter_map(|name| schema.index_of(name)).collect(),
             delimiter: parsed.delimiter.clone(),
-            texts: Texts::new(schema),
+            texts: PlainTextFormatter::new(schema),
             documents: encoder(&TableFormat::Json(parsed.json.clone()), schema, false)?,
             changelog: table.changelog,
             place: Vec::new(),
@@ -54,8 +54,8 @@ impl Actions {
     }
 
     /// Writes the index and id of a row's document. Without a PRIMARY KEY the service generates an id.
-    fn find(&mut self, batch: &Prepared<'_>, row: usize) -> std::result::Result<(), String> {
-        let Actions { index, keys, delimiter, texts, place, plain, .. } = self;
+    fn find(&mut self, batch: &PreparedDocuments<'_>, row: usize) -> std::result::Result<(), String> {
+        let BulkActionEncoder { index, keys, delimiter, texts, place, plain, .. } = self;
         plain.clear();
         index.write(texts, &batch.views, row, plain).map_err(|_| "'index' names a column that is NULL")?;
         place.clear();
@@ -85,17 +85,17 @@ fn write_string(out: &mut Vec<u8>, text: &str) {
     serde_json::to_writer(out, text).expect("writing to memory cannot fail");
 }
 
-impl Encode for Actions {
-    type Batch<'a> = Prepared<'a>;
+impl RequestRowEncoder for BulkActionEncoder {
+    type Batch<'a> = PreparedDocuments<'a>;
 
-    fn prepare<'a>(&mut self, batch: &'a RecordBatch) -> Result<Prepared<'a>> {
+    fn prepare<'a>(&mut self, batch: &'a RecordBatch) -> Result<PreparedDocuments<'a>> {
         let (mut documents, mut ends) = (Vec::new(), Vec::new());
         self.documents.encode_rows(batch, &mut documents, &mut ends)?;
         let kinds = if self.changelog { Some(row_kinds(batch)?) } else { None };
-        Ok(Prepared { views: self.texts.views(batch)?, kinds, documents, ends })
+        Ok(PreparedDocuments { views: self.texts.views(batch)?, kinds, documents, ends })
     }
 
-    fn row(&mut self, batch: &Prepared<'_>, row: usize, out: &mut Vec<u8>) -> std::result::Result<(), String> {
+    fn row(&mut self, batch: &PreparedDocuments<'_>, row: usize, out: &mut Vec<u8>) -> std::result::Result<(), String> {
         self.find(batch, row)?;
         if batch.kind(row).retracts() {
             out.extend_from_slice(b"{\"delete\":");
@@ -114,7 +114,7 @@ impl Encode for Actions {
         (!self.keys.is_empty()).then_some(&self.place)
     }
 
-    fn is_replaced(&self, batch: &Prepared<'_>, row: usize) -> bool {
+    fn is_replaced(&self, batch: &PreparedDocuments<'_>, row: usize) -> bool {
         batch.kind(row) == RowKind::UpdateBefore
     }
 }

@@ -4,13 +4,13 @@
 //! A request has one item for each document, and the next request waits until all items of this one are done. So a
 //! retried item never overwrites a newer row.
 
-use super::action::Actions;
-use super::options::Parsed;
-use crate::connector::Table;
-use crate::delivery::web::{self, Answer, Service, Verdict};
-use crate::delivery::{Outcome, Parcel, Rows};
+use super::action::BulkActionEncoder;
+use super::options::ElasticsearchOptions;
+use crate::connector::TableDeclaration;
+use crate::delivery::web::{self, WebResponse, WebService, StatusClass};
+use crate::delivery::{DeliveryOutcome, DeliveryPayload, EncodedRows};
 use crate::error::Result;
-use crate::{Place, Sink};
+use crate::{SubtaskContext, Sink};
 use bytes::Bytes;
 use ef_proto::connector::OnClientError;
 use ef_proto::schema::Schema;
@@ -22,9 +22,9 @@ use serde_json::Value;
 const PATH: &str =
     "/_bulk?filter_path=errors,items.*.status,items.*.error.type,items.*.error.reason,items.*.error.caused_by.reason";
 
-pub fn open(parsed: &Parsed, table: &Table<'_>, schema: &Schema, place: &Place) -> Result<Box<dyn Sink>> {
+pub fn open(parsed: &ElasticsearchOptions, table: &TableDeclaration<'_>, schema: &Schema, place: &SubtaskContext) -> Result<Box<dyn Sink>> {
     let service = Bulk { on_refusal: parsed.common.on_refusal };
-    let actions = Actions::new(parsed, table, schema)?;
+    let actions = BulkActionEncoder::new(parsed, table, schema)?;
     let key = parsed.api_key.as_ref().map(|key| format!("ApiKey {key}"));
     web::open(actions, service, &parsed.common, PATH, "application/x-ndjson", key, place)
 }
@@ -33,54 +33,54 @@ struct Bulk {
     on_refusal: OnClientError,
 }
 
-impl Service for Bulk {
-    type Parcel = Rows;
+impl WebService for Bulk {
+    type Parcel = EncodedRows;
 
     /// Large, because each item may have an error reason.
     const ANSWER_BYTES: usize = 16 << 20;
 
-    fn body(&self, rows: &Rows, _: &mut HeaderMap) -> Bytes {
+    fn body(&self, rows: &EncodedRows, _: &mut HeaderMap) -> Bytes {
         rows.bytes.clone().into()
     }
 
-    fn judge(&mut self, rows: &mut Rows, answer: &Answer) -> Outcome {
-        if Verdict::of(answer.status) != Verdict::Delivered {
+    fn judge(&mut self, rows: &mut EncodedRows, answer: &WebResponse) -> DeliveryOutcome {
+        if StatusClass::of(answer.status) != StatusClass::Delivered {
             return answer.judge(rows, self.on_refusal);
         }
         let said: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
         if said["errors"] == Value::Bool(false) {
-            return Outcome::Delivered;
+            return DeliveryOutcome::Delivered;
         }
         let Some(items) = said["items"].as_array().filter(|items| items.len() as u64 == rows.rows()) else {
             return answer.again("the answer is not a bulk response");
         };
-        let verdicts: Vec<Verdict> = items.iter().map(verdict).collect();
+        let verdicts: Vec<StatusClass> = items.iter().map(verdict).collect();
         let count = |wanted| verdicts.iter().filter(|verdict| **verdict == wanted).count() as u64;
         let first = |wanted| {
             let at = verdicts.iter().position(|verdict| *verdict == wanted).unwrap_or_default();
             let action = rows.get(at).and_then(|row| row.split(|byte| *byte == b'\n').next()).unwrap_or_default();
             answer.hide(format!("{}: {}", String::from_utf8_lossy(action), reason(&items[at])).as_bytes())
         };
-        let (again, refused) = (count(Verdict::Again), count(Verdict::Refused));
+        let (again, refused) = (count(StatusClass::Again), count(StatusClass::Refused));
         let outcome = match (again, refused) {
-            (0, 0) => return Outcome::Delivered,
-            (_, 0) => answer.again(&format!("{again} of {} items: {}", items.len(), first(Verdict::Again))),
-            _ => answer.refused(refused, &first(Verdict::Refused), self.on_refusal),
+            (0, 0) => return DeliveryOutcome::Delivered,
+            (_, 0) => answer.again(&format!("{again} of {} items: {}", items.len(), first(StatusClass::Again))),
+            _ => answer.refused(refused, &first(StatusClass::Refused), self.on_refusal),
         };
-        rows.retain(|row| verdicts[row] == Verdict::Again);
+        rows.retain(|row| verdicts[row] == StatusClass::Again);
         outcome
     }
 }
 
 /// Classifies an item like `{"index":{"status":201}}`. Deleting a missing document counts as success.
-fn verdict(item: &Value) -> Verdict {
+fn verdict(item: &Value) -> StatusClass {
     let action = item.as_object().and_then(|item| item.iter().next());
-    let Some((name, said)) = action else { return Verdict::Again };
+    let Some((name, said)) = action else { return StatusClass::Again };
     let status = said["status"].as_u64().and_then(|status| StatusCode::from_u16(status as u16).ok());
     match status {
-        Some(StatusCode::NOT_FOUND) if name == "delete" => Verdict::Delivered,
-        Some(status) => Verdict::of(status),
-        None => Verdict::Again,
+        Some(StatusCode::NOT_FOUND) if name == "delete" => StatusClass::Delivered,
+        Some(status) => StatusClass::of(status),
+        None => StatusClass::Again,
     }
 }
 

@@ -9,30 +9,30 @@ mod action;
 mod bulk;
 mod options;
 
-use crate::connector::{About, Connector, Table, Writes};
+use crate::connector::{ConnectorInfo, Connector, TableDeclaration, SinkProperties};
 use ef_proto::connector::{SinkChangelogMode, SinkGuarantee, OptionError, TableOptions};
 
-pub struct Elasticsearch;
+pub struct ElasticsearchConnector;
 
-impl Connector for Elasticsearch {
-    fn about(&self) -> &'static About {
+impl Connector for ElasticsearchConnector {
+    fn about(&self) -> &'static ConnectorInfo {
         &options::ABOUT
     }
 
-    fn writes(&self, table: &Table<'_>, given: &mut TableOptions) -> Result<Writes, OptionError> {
+    fn writes(&self, table: &TableDeclaration<'_>, given: &mut TableOptions) -> Result<SinkProperties, OptionError> {
         let parsed = options::parse(table, given)?;
         let (changelog, guarantee) = match table.primary_key {
             [] => (SinkChangelogMode::Refused, SinkGuarantee::AtLeastOnce),
             _ => (SinkChangelogMode::Upsert, SinkGuarantee::Idempotent),
         };
         let text = format!("elasticsearch '{}' {}", parsed.common.url, parsed.index_text);
-        Ok(Writes { text, identity: String::new(), changelog, guarantee, format: None })
+        Ok(SinkProperties { text, identity: String::new(), changelog, guarantee, format: None })
     }
 
     #[cfg(feature = "http")]
     fn open_sink(
         &self,
-        mut opening: crate::connector::Opening<'_>,
+        mut opening: crate::connector::OpenContext<'_>,
         _: &ef_proto::plan::Sink,
         schema: &ef_proto::schema::Schema,
         _: crate::SinkRestore<'_>,

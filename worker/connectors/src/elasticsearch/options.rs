@@ -1,8 +1,8 @@
 //! The options of a table, with the names that Flink gives them.
 
-use crate::connector::{About, Table, Use};
-use crate::delivery::names::Name;
-use crate::delivery::options::{Common, NAMES, Names, PASSWORD, USERNAME};
+use crate::connector::{ConnectorInfo, TableDeclaration, TableUse};
+use crate::delivery::names::NameTemplate;
+use crate::delivery::options::{WebSinkOptions, NAMES, WebOptionNames, PASSWORD, USERNAME};
 use ef_proto::connector::{JsonOptions, OnClientError, OptionSpec, OptionError, TableOptions, TimestampFormat};
 use ef_proto::secret::SecretTemplate;
 
@@ -25,7 +25,7 @@ const API_KEY: OptionSpec = OptionSpec::new("api-key", OptionSpec::SECRET, "API 
 const FORMAT: OptionSpec = OptionSpec::new("format", "'json'", "Documents are JSON.").or("json");
 const TIMESTAMPS: OptionSpec =
     OptionSpec::new("json.timestamp-format.standard", "'SQL' or 'ISO-8601'", "How times are written.").or("ISO-8601");
-const BULK: Names = Names {
+const BULK: WebOptionNames = WebOptionNames {
     rows: OptionSpec { name: "sink.bulk-flush.max-actions", ..NAMES.rows }.or("1000"),
     bytes: OptionSpec { name: "sink.bulk-flush.max-size", ..NAMES.bytes }.or("2 mb"),
     interval: OptionSpec { name: "sink.bulk-flush.interval", ..NAMES.interval },
@@ -39,10 +39,10 @@ const BULK: Names = Names {
 const REFUSAL: [(&str, OnClientError); 3] =
     [("fail", OnClientError::Fail), ("ignore", OnClientError::Drop), ("retry-rejected", OnClientError::Fail)];
 
-pub static ABOUT: About = About {
+pub static ABOUT: ConnectorInfo = ConnectorInfo {
     name: "elasticsearch",
     help: "Documents of Elasticsearch or OpenSearch.",
-    uses: &[Use::Written],
+    uses: &[TableUse::Written],
     options: &[
         &HOSTS,
         &INDEX,
@@ -64,20 +64,20 @@ pub static ABOUT: About = About {
 };
 
 #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "the planner only checks them"))]
-pub struct Parsed {
-    pub common: Common,
+pub struct ElasticsearchOptions {
+    pub common: WebSinkOptions,
     /// The `'index'` option as the user wrote it.
     pub index_text: String,
-    pub index: Name,
+    pub index: NameTemplate,
     pub delimiter: String,
     pub api_key: Option<SecretTemplate>,
     pub json: JsonOptions,
 }
 
-pub fn parse(table: &Table<'_>, options: &mut TableOptions) -> Result<Parsed, OptionError> {
-    let common = Common::read(options, &HOSTS, &BULK, &REFUSAL)?;
+pub fn parse(table: &TableDeclaration<'_>, options: &mut TableOptions) -> Result<ElasticsearchOptions, OptionError> {
+    let common = WebSinkOptions::read(options, &HOSTS, &BULK, &REFUSAL)?;
     let index_text = INDEX.take(options).filter(|text| !text.is_empty()).ok_or_else(|| INDEX.missing(options))?;
-    let index = Name::parse(&INDEX, &index_text, table, options)?;
+    let index = NameTemplate::parse(&INDEX, &index_text, table, options)?;
     let delimiter =
         DELIMITER.get(options, |text| (!text.is_empty() && !text.contains('\\')).then(|| text.to_owned()))?;
     let api_key = API_KEY.secret(options)?;
@@ -90,7 +90,7 @@ pub fn parse(table: &Table<'_>, options: &mut TableOptions) -> Result<Parsed, Op
         "ISO-8601" => Some(TimestampFormat::Iso8601),
         _ => None,
     })?;
-    Ok(Parsed { common, index_text, index, delimiter, api_key, json: JsonOptions { timestamps, ..JsonOptions::default() } })
+    Ok(ElasticsearchOptions { common, index_text, index, delimiter, api_key, json: JsonOptions { timestamps, ..JsonOptions::default() } })
 }
 
 #[cfg(all(test, feature = "http"))]

@@ -1,8 +1,8 @@
 //! Reads compressed files. Decompression always starts at the beginning of the file, even to resume in the middle, and
 //! the data may be truncated.
 
-use super::input::Cut;
-use super::reader::Filled;
+use super::input::TruncatedArchive;
+use super::reader::BufferFillResult;
 use super::source::FilesystemSource;
 use crate::error::{Error, Result};
 use crate::format::decode::LINE_BYTES;
@@ -21,15 +21,15 @@ impl FilesystemSource {
         let behind = reader.catch_up();
         *passed_over += reader.offset - from;
         match filled {
-            Filled::Cut(error) => self.cut(index, error).map(|()| false),
+            BufferFillResult::Cut(error) => self.cut(index, error).map(|()| false),
             // This compressed copy of a followed file may have been created before the original was read to its end.
-            Filled::End if following => {
+            BufferFillResult::End if following => {
                 input.chunks[0].end = read_to;
                 (input.seen, input.cut) = (reader.raw_bytes(), None);
                 partition.done = true;
                 Ok(false)
             }
-            Filled::End => Err(reader.too_short()),
+            BufferFillResult::End => Err(reader.too_short()),
             _ if !behind => {
                 if let Some(tail) = input.tail.filter(|tail| following && reader.differs(tail)) {
                     tracing::warn!(
@@ -43,7 +43,7 @@ impl FilesystemSource {
                 Ok(true)
             }
             filled => {
-                partition.rests = *passed_over > LINE_BYTES as u64 || matches!(filled, Filled::Later);
+                partition.rests = *passed_over > LINE_BYTES as u64 || matches!(filled, BufferFillResult::Later);
                 Ok(!partition.rests)
             }
         }
@@ -60,7 +60,7 @@ impl FilesystemSource {
         if self.monitor.is_some() {
             let now = (self.clock)();
             let before = input.cut.take().filter(|_| input.seen == seen);
-            input.cut = before.or(Some(Cut { error, since: now, told: false }));
+            input.cut = before.or(Some(TruncatedArchive { error, since: now, told: false }));
             input.seen = seen;
             partition.quiet_since = Some(now);
             return Ok(());

@@ -1,6 +1,6 @@
 //! Non-blocking byte input of a file reader, with decompression and a count of the bytes read.
 
-use super::listing::Codec;
+use super::listing::FileCodec;
 use crate::resources;
 use flate2::bufread::GzDecoder;
 use std::fs;
@@ -11,14 +11,14 @@ use std::sync::{Arc, OnceLock};
 
 /// Reads a file from offset `at` and counts the bytes. Regular files use positional reads, so that several readers can
 /// share a handle; a pipe or a device returns the bytes that are available.
-pub(super) struct Counted {
+pub(super) struct CountingFileReader {
     file: Arc<fs::File>,
     regular: bool,
     at: u64,
     bytes: u64,
 }
 
-impl Counted {
+impl CountingFileReader {
     /// Whether a read returns at once: with bytes, or because all writers have closed the pipe. A pipe that was not
     /// opened for writing yet is not ready, although a read would report its end.
     fn ready(&self) -> io::Result<bool> {
@@ -31,7 +31,7 @@ impl Counted {
     }
 }
 
-impl Read for Counted {
+impl Read for CountingFileReader {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let count = match self.regular {
             true => self.file.read_at(into, self.at)?,
@@ -45,16 +45,16 @@ impl Read for Counted {
 }
 
 /// Decodes the members of a gzip file. Zeros between and after them are padding, as in GNU gzip.
-pub(super) struct Members(Option<Member>);
+pub(super) struct GzipMembersReader(Option<Member>);
 
 enum Member {
-    Inside(Box<GzDecoder<BufReader<Counted>>>),
-    Between(BufReader<Counted>),
+    Inside(Box<GzDecoder<BufReader<CountingFileReader>>>),
+    Between(BufReader<CountingFileReader>),
 }
 
-impl Members {
-    fn new(packed: BufReader<Counted>) -> Members {
-        Members(Some(Member::Inside(Box::new(GzDecoder::new(packed)))))
+impl GzipMembersReader {
+    fn new(packed: BufReader<CountingFileReader>) -> GzipMembersReader {
+        GzipMembersReader(Some(Member::Inside(Box::new(GzDecoder::new(packed)))))
     }
 
     fn bytes(&self) -> u64 {
@@ -100,24 +100,24 @@ pub(super) fn window_log_max() -> u32 {
     *LOG.get_or_init(|| (resources::machine_memory_bytes() / 4).max(1).ilog2().clamp(27, most))
 }
 
-pub(super) enum Bytes {
-    Plain(Counted),
-    Gzip(Members),
-    Zstd(Box<zstd::stream::read::Decoder<'static, BufReader<Counted>>>),
+pub(super) enum DecompressingReader {
+    Plain(CountingFileReader),
+    Gzip(GzipMembersReader),
+    Zstd(Box<zstd::stream::read::Decoder<'static, BufReader<CountingFileReader>>>),
 }
 
-impl Bytes {
+impl DecompressingReader {
     /// Opens a plain file at offset `at`. Compressed files are read from their beginning.
-    pub fn open(file: Arc<fs::File>, regular: bool, codec: Codec, at: u64) -> io::Result<Bytes> {
-        let counted = |at| Counted { file, regular, at, bytes: 0 };
+    pub fn open(file: Arc<fs::File>, regular: bool, codec: FileCodec, at: u64) -> io::Result<DecompressingReader> {
+        let counted = |at| CountingFileReader { file, regular, at, bytes: 0 };
         let packed = |counted| BufReader::with_capacity(64 << 10, counted);
         Ok(match codec {
-            Codec::Plain => Bytes::Plain(counted(at)),
-            Codec::Gzip => Bytes::Gzip(Members::new(packed(counted(0)))),
-            Codec::Zstd => {
+            FileCodec::Plain => DecompressingReader::Plain(counted(at)),
+            FileCodec::Gzip => DecompressingReader::Gzip(GzipMembersReader::new(packed(counted(0)))),
+            FileCodec::Zstd => {
                 let mut decoder = zstd::stream::read::Decoder::with_buffer(packed(counted(0)))?;
                 decoder.window_log_max(window_log_max())?;
-                Bytes::Zstd(Box::new(decoder))
+                DecompressingReader::Zstd(Box::new(decoder))
             }
         })
     }
@@ -126,9 +126,9 @@ impl Bytes {
     pub fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         loop {
             let count = match self {
-                Bytes::Plain(file) => file.read(into),
-                Bytes::Gzip(members) => members.read(into),
-                Bytes::Zstd(decoder) => decoder.read(into),
+                DecompressingReader::Plain(file) => file.read(into),
+                DecompressingReader::Gzip(members) => members.read(into),
+                DecompressingReader::Zstd(decoder) => decoder.read(into),
             };
             match count {
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
@@ -140,9 +140,9 @@ impl Bytes {
     /// Bytes of the file that have been read, before decompression.
     pub fn count(&self) -> u64 {
         match self {
-            Bytes::Plain(file) => file.bytes,
-            Bytes::Gzip(members) => members.bytes(),
-            Bytes::Zstd(decoder) => decoder.get_ref().get_ref().bytes,
+            DecompressingReader::Plain(file) => file.bytes,
+            DecompressingReader::Gzip(members) => members.bytes(),
+            DecompressingReader::Zstd(decoder) => decoder.get_ref().get_ref().bytes,
         }
     }
 }

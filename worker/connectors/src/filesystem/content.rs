@@ -3,8 +3,8 @@
 //! Three pieces are compared, so that the cost does not depend on the length of the file: the first row, the first
 //! kilobyte, and the bytes just before the read position.
 
-use super::bytes::Bytes;
-use super::listing::{self, Codec, File};
+use super::bytes::DecompressingReader;
+use super::listing::{self, FileCodec, ListedFile};
 use super::reader;
 use ef_proto::connector::TableFormat;
 use ef_proto::schema::Field;
@@ -25,45 +25,45 @@ const UNREADABLE: u32 = 0;
 
 /// The position and checksum of a short byte range of a file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Piece {
+pub(super) struct RangeChecksum {
     pub from: u64,
     pub length: u64,
     pub crc32: u32,
 }
 
-impl Piece {
+impl RangeChecksum {
     /// Computes the checksum of a range; None if the file ends before `from + length`.
-    pub fn read(file: &fs::File, from: u64, length: u64) -> io::Result<Option<Piece>> {
+    pub fn read(file: &fs::File, from: u64, length: u64) -> io::Result<Option<RangeChecksum>> {
         let mut bytes = vec![0; length as usize];
         match file.read_exact_at(&mut bytes, from) {
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => Ok(None),
-            read => read.map(|()| Some(Piece { from, length, crc32: crc32fast::hash(&bytes) })),
+            read => read.map(|()| Some(RangeChecksum { from, length, crc32: crc32fast::hash(&bytes) })),
         }
     }
 
     /// Computes the checksum of the last `TAIL_BYTES` before `end`.
-    pub fn before(file: &fs::File, end: u64) -> io::Result<Option<Piece>> {
+    pub fn before(file: &fs::File, end: u64) -> io::Result<Option<RangeChecksum>> {
         let length = end.min(TAIL_BYTES);
-        Piece::read(file, end - length, length)
+        RangeChecksum::read(file, end - length, length)
     }
 
     pub fn is_in(&self, file: &fs::File) -> bool {
-        Piece::read(file, self.from, self.length).is_ok_and(|piece| piece == Some(*self))
+        RangeChecksum::read(file, self.from, self.length).is_ok_and(|piece| piece == Some(*self))
     }
 }
 
 /// Describes the skipped lines and the header that precede the first row of a file.
-pub(super) struct Top {
+pub(super) struct FilePreamble {
     pub lines: usize,
     /// Column names. The line after the skipped ones is a header if it contains one of them.
     pub names: Vec<String>,
 }
 
-impl Top {
-    pub fn new(format: &TableFormat, fields: &[Field]) -> Top {
-        let TableFormat::Csv(csv) = format else { return Top { lines: 0, names: vec![] } };
+impl FilePreamble {
+    pub fn new(format: &TableFormat, fields: &[Field]) -> FilePreamble {
+        let TableFormat::Csv(csv) = format else { return FilePreamble { lines: 0, names: vec![] } };
         let names = fields.iter().filter(|_| csv.reading.find_header && !csv.header).map(|field| field.name.clone());
-        Top { lines: csv.reading.skip_lines as usize + csv.header as usize, names: names.collect() }
+        FilePreamble { lines: csv.reading.skip_lines as usize + csv.header as usize, names: names.collect() }
     }
 
     fn is_header(&self, line: &[u8]) -> bool {
@@ -84,9 +84,9 @@ impl Top {
 
 /// The crc32 of a regular file up to the end of its first row, after decompression. It is the same for all copies of a
 /// file, and appending does not change it. None if the first row is not complete yet.
-pub(super) fn first_row(file: &File, top: &Top) -> Option<u32> {
+pub(super) fn first_row(file: &ListedFile, top: &FilePreamble) -> Option<u32> {
     let Ok(handle) = listing::open(&file.path) else { return Some(UNREADABLE) };
-    let Ok(mut input) = Bytes::open(Arc::new(handle), true, file.codec, 0) else { return Some(UNREADABLE) };
+    let Ok(mut input) = DecompressingReader::open(Arc::new(handle), true, file.codec, 0) else { return Some(UNREADABLE) };
     let mut text = Vec::new();
     loop {
         let before = text.len();
@@ -101,7 +101,7 @@ pub(super) fn first_row(file: &File, top: &Top) -> Option<u32> {
         }
         match read {
             // A plain file may still grow. Compressed data has a known end, so its last row needs no newline.
-            Ok(0) if file.codec == Codec::Plain => return None,
+            Ok(0) if file.codec == FileCodec::Plain => return None,
             Ok(0) => {
                 let whole = text.len();
                 text.push(b'\n');
@@ -117,25 +117,25 @@ pub(super) fn first_row(file: &File, top: &Top) -> Option<u32> {
 
 /// Whether the decompressed content of a file begins with `length` bytes of this crc32. None: the content is still
 /// shorter.
-pub(super) fn unpacks_to(file: &File, (length, crc32): (u64, u32)) -> Option<bool> {
+pub(super) fn unpacks_to(file: &ListedFile, (length, crc32): (u64, u32)) -> Option<bool> {
     let (bytes, _) = reader::head(file, Arc::new(listing::open(&file.path).ok()?), length as usize);
     (bytes.len() as u64 == length).then(|| crc32fast::hash(&bytes) == crc32)
 }
 
 /// Whether a file's size, gzip trailer or zstd header shows that its content has `length` bytes. Files with several
 /// members do not record the total.
-pub(super) fn says_length(file: &File, length: u64) -> bool {
+pub(super) fn says_length(file: &ListedFile, length: u64) -> bool {
     let said = || -> io::Result<bool> {
         let mut handle = listing::open(&file.path)?;
         match file.codec {
-            Codec::Plain => Ok(file.size == length),
+            FileCodec::Plain => Ok(file.size == length),
             // The last four bytes are the length, modulo 2^32.
-            Codec::Gzip => {
+            FileCodec::Gzip => {
                 let mut said = [0; 4];
                 handle.read_exact_at(&mut said, file.size.saturating_sub(4))?;
                 Ok(u32::from_le_bytes(said) == length as u32)
             }
-            Codec::Zstd => {
+            FileCodec::Zstd => {
                 let mut header = Vec::new();
                 handle.by_ref().take(18).read_to_end(&mut header)?;
                 Ok(zstd::zstd_safe::get_frame_content_size(&header).is_ok_and(|said| said == Some(length)))
@@ -146,12 +146,12 @@ pub(super) fn says_length(file: &File, length: u64) -> bool {
 }
 
 /// Detects the compression from the file's magic bytes, for a compressed file that was renamed.
-pub(super) fn packing(file: &File) -> Codec {
+pub(super) fn packing(file: &ListedFile) -> FileCodec {
     let mut magic = [0; 4];
     let read = listing::open(&file.path).and_then(|handle| handle.read_at(&mut magic, 0));
     match (read, magic) {
-        (Ok(4), [0x1f, 0x8b, 8, _]) => Codec::Gzip,
-        (Ok(4), [0x28, 0xb5, 0x2f, 0xfd]) => Codec::Zstd,
-        _ => Codec::Plain,
+        (Ok(4), [0x1f, 0x8b, 8, _]) => FileCodec::Gzip,
+        (Ok(4), [0x28, 0xb5, 0x2f, 0xfd]) => FileCodec::Zstd,
+        _ => FileCodec::Plain,
     }
 }

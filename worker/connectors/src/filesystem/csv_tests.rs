@@ -1,7 +1,7 @@
 //! Tests of CSV files: quotes, NULLs, comments, headers, and the effects of a bad row.
 
-use super::super::{Polled, Source};
-use super::source_tests::{Setup, setup, skipped};
+use super::super::{PollResult, Source};
+use super::source_tests::{FileSourceFixture, setup, skipped};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use ef_proto::connector::{CsvOptions, TableFormat, OnError};
@@ -33,7 +33,7 @@ fn csv_reads_quotes_nulls_comments_and_headers() {
         .unwrap();
     let mut source = setup.open(0, 1, &[]).unwrap();
     source.poll(&[]).unwrap();
-    let Polled::Batch(batch) = source.poll(&[]).unwrap() else { panic!("a batch") };
+    let PollResult::Batch(batch) = source.poll(&[]).unwrap() else { panic!("a batch") };
     let strings: Vec<_> = batch.batch.column(1).as_string::<i32>().iter().collect();
     assert_eq!(strings, [Some("a \"b\",\nc"), None, Some("NULL"), Some("")]);
     let numbers: Vec<_> = batch.batch.column(2).as_primitive::<arrow_array::types::Float64Type>().iter().collect();
@@ -81,8 +81,8 @@ fn random_csv_comes_back_at_any_parallelism() {
             let mut source = setup.open(index, 3, &[]).unwrap();
             loop {
                 match source.poll(&[]).unwrap() {
-                    Polled::End => break,
-                    Polled::Batch(batch) => {
+                    PollResult::End => break,
+                    PollResult::Batch(batch) => {
                         let (n, s) = (
                             batch.batch.column(0).as_primitive::<Int64Type>(),
                             batch.batch.column(1).as_string::<i32>(),
@@ -109,7 +109,7 @@ fn a_null_literal_that_begins_with_the_escape_is_null_and_escaped_it_is_text() {
     setup.format = csv(|csv| (csv.escape, csv.null_literal) = (Some(b'\\'), Some("\\N".into())));
     let mut source = setup.open(0, 1, &[]).unwrap();
     source.poll(&[]).unwrap();
-    let Polled::Batch(batch) = source.poll(&[]).unwrap() else { panic!("a batch") };
+    let PollResult::Batch(batch) = source.poll(&[]).unwrap() else { panic!("a batch") };
     let numbers: Vec<_> = batch.batch.column(0).as_primitive::<Int64Type>().iter().collect();
     assert_eq!(numbers, [Some(1), Some(2), None, Some(4)]);
     let strings: Vec<_> = batch.batch.column(1).as_string::<i32>().iter().collect();
@@ -126,7 +126,7 @@ fn ignored_csv_errors_null_fields_and_report_first_location() {
     setup.format = csv(|csv| csv.on_error = OnError::Null);
     let mut source = setup.open(0, 1, &[]).unwrap();
     source.poll(&[]).unwrap();
-    let Polled::Batch(batch) = source.poll(&[]).unwrap() else { panic!("a batch") };
+    let PollResult::Batch(batch) = source.poll(&[]).unwrap() else { panic!("a batch") };
     let numbers: Vec<_> = batch.batch.column(0).as_primitive::<Int64Type>().iter().collect();
     assert_eq!(numbers, [Some(1), None, Some(3), Some(4), Some(6)]);
     let strings: Vec<_> = batch.batch.column(1).as_string::<i32>().iter().collect();
@@ -137,7 +137,7 @@ fn ignored_csv_errors_null_fields_and_report_first_location() {
     assert_eq!(batch.field_error, Some(format!("{} {first}", setup.path)));
     // A NOT NULL column cannot be set to NULL, so its row is skipped.
     setup.fields[0] = Field::new("n", DataType::Int64, false);
-    let (errors, rows) = skipped(&Setup { on_error: OnError::Null, ..setup.clone() });
+    let (errors, rows) = skipped(&FileSourceFixture { on_error: OnError::Null, ..setup.clone() });
     assert_eq!((errors.len(), rows), (2, vec![1, 3, 4, 6]));
 }
 

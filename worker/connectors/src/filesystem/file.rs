@@ -15,7 +15,7 @@ pub(super) fn cannot(what: &str, path: &Path, error: &io::Error) -> Error {
     Error::new(code, format!("cannot {what} `{}`: {error}", path.display()))
 }
 
-pub(super) struct Writing {
+pub(super) struct PartFileWriter {
     path: PathBuf,
     body: Body,
 }
@@ -46,9 +46,9 @@ impl Write for Counted {
     }
 }
 
-impl Writing {
+impl PartFileWriter {
     /// Creates the file; None if a file with this name exists.
-    pub fn create(path: PathBuf, compression: FileCompression) -> Result<Option<Writing>> {
+    pub fn create(path: PathBuf, compression: FileCompression) -> Result<Option<PartFileWriter>> {
         let file = match File::options().write(true).create_new(true).open(&path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(None),
             opened => opened.map_err(|e| cannot("create", &path, &e))?,
@@ -61,7 +61,7 @@ impl Writing {
                 Body::Zstd(zstd::stream::write::Encoder::new(file, 3).map_err(|e| cannot("write", &path, &e))?)
             }
         };
-        Ok(Some(Writing { path, body }))
+        Ok(Some(PartFileWriter { path, body }))
     }
 
     pub fn write(&mut self, bytes: &[u8]) -> Result<()> {

@@ -5,13 +5,13 @@
 //! Restoring a checkpoint also starts with a scan, so all these changes may happen while the job is stopped. Each file
 //! is assigned to a subtask by its first row, so a copy goes to the subtask that knows the original.
 
-use super::identity::{self, CHANCE_BYTES, Fate, Found, Kind, Known};
-use super::input::Input;
-use super::listing::{self, Codec, File, Gone, Id};
+use super::identity::{self, CHANCE_BYTES, KnownFileOutcome, ScannedFile, ScannedFileKind, KnownFile};
+use super::input::InputFile;
+use super::listing::{self, FileCodec, ListedFile, MissingFilePolicy, InodeId};
 use super::position::FilePosition;
 use super::source::FilesystemSource;
-use super::splits::{self, Chunk, OPEN_END};
-use super::survey::{self, Survey};
+use super::splits::{self, FileChunk, OPEN_END};
+use super::survey::{self, FileScanCache};
 use crate::error::{Error, Result};
 use std::collections::{HashMap, HashSet};
 use std::os::unix::fs::MetadataExt;
@@ -29,10 +29,10 @@ const GONE_MAX: usize = 256;
 /// Compressed data that ends in the middle counts as truncated when it has not grown for this time.
 const CUT_OFF_MS: i64 = 30_000;
 
-pub(super) struct Monitor {
+pub(super) struct PathMonitor {
     pub interval_ms: i64,
     pub next_scan: i64,
-    pub survey: Survey,
+    pub survey: FileScanCache,
     /// Whether `inputs` still has all files of a restored checkpoint. The first scan keeps only those of this subtask.
     pub restored: bool,
     /// Bytes of files that were deleted before they were read.
@@ -50,13 +50,13 @@ impl FilesystemSource {
         done
     }
 
-    fn scan_with(&mut self, monitor: &mut Monitor, now: i64) -> Result<()> {
+    fn scan_with(&mut self, monitor: &mut PathMonitor, now: i64) -> Result<()> {
         let listed = listing::list(&self.options.path, self.options.compression, self.gone)?;
-        if self.gone == Gone::Below && listed.iter().any(|file| file.path == self.options.path) {
-            self.gone = Gone::Anywhere;
+        if self.gone == MissingFilePolicy::Below && listed.iter().any(|file| file.path == self.options.path) {
+            self.gone = MissingFilePolicy::Anywhere;
         }
         monitor.survey.begin();
-        let mut found: Vec<Found> = listed.into_iter().map(|file| monitor.survey.look(file, true, now)).collect();
+        let mut found: Vec<ScannedFile> = listed.into_iter().map(|file| monitor.survey.look(file, true, now)).collect();
         self.look_after_known(&mut monitor.survey, &mut found, now);
         let mut decisions = self.decide(&found, monitor.restored);
         if self.look_beside(&mut monitor.survey, &mut found, &decisions.fates, now) {
@@ -66,11 +66,11 @@ impl FilesystemSource {
         self.constants = None;
         for (index, fate) in decisions.fates.iter().enumerate() {
             match *fate {
-                Fate::GoesOn(f) => self.inputs[index].goes_on(&found[f], now),
+                KnownFileOutcome::GoesOn(f) => self.inputs[index].goes_on(&found[f], now),
                 // Close the handle: it has no more data than the file at the path.
-                Fate::Waits => self.inputs[index].close(),
-                Fate::Refused(f) => return Err(refused(&self.inputs[index], &found[f].file)),
-                Fate::Replaced(f) => {
+                KnownFileOutcome::Waits => self.inputs[index].close(),
+                KnownFileOutcome::Refused(f) => return Err(refused(&self.inputs[index], &found[f].file)),
+                KnownFileOutcome::Replaced(f) => {
                     let file = &found[f].file;
                     tracing::warn!(
                         "table \"{}\": file \"{}\" was replaced by one of {} bytes that begins with the same row; it is read as a new file",
@@ -80,14 +80,14 @@ impl FilesystemSource {
                     );
                     self.gone(index, &found, monitor, now);
                 }
-                Fate::Gone => self.gone(index, &found, monitor, now),
+                KnownFileOutcome::Gone => self.gone(index, &found, monitor, now),
             }
         }
         self.tell(monitor, &found, &decisions.kinds, now)?;
         let mut fates = decisions.fates;
         if std::mem::take(&mut monitor.restored) {
             let place = &self.place;
-            let is_mine = |input: &Input| {
+            let is_mine = |input: &InputFile| {
                 let row = input.row.unwrap_or_else(|| survey::of_inode(input.file.id.1));
                 splits::owner(row, place.parallelism) == place.index
             };
@@ -99,26 +99,26 @@ impl FilesystemSource {
         }
         for (found, kind) in found.iter().zip(&decisions.kinds) {
             let is_mine = found.row.is_some_and(|row| splits::owner(row, self.place.parallelism) == self.place.index);
-            if *kind == Kind::New && is_mine {
-                let mut input = Input::new(found.file.clone(), (0, 0), vec![Chunk::new(0, OPEN_END)]);
+            if *kind == ScannedFileKind::New && is_mine {
+                let mut input = InputFile::new(found.file.clone(), (0, 0), vec![FileChunk::new(0, OPEN_END)]);
                 (input.row, input.grown_at, input.away) = (found.row, now, !found.followed);
                 self.inputs.push(input);
-                fates.push(Fate::GoesOn(usize::MAX));
+                fates.push(KnownFileOutcome::GoesOn(usize::MAX));
             }
         }
         for (index, fate) in fates.into_iter().enumerate() {
-            self.wake(index, matches!(fate, Fate::GoesOn(_)), monitor, now);
+            self.wake(index, matches!(fate, KnownFileOutcome::GoesOn(_)), monitor, now);
         }
         self.forget(monitor, now);
         Ok(())
     }
 
     /// Adds known files that were moved out of the followed path.
-    fn look_after_known(&mut self, survey: &mut Survey, found: &mut Vec<Found>, now: i64) {
+    fn look_after_known(&mut self, survey: &mut FileScanCache, found: &mut Vec<ScannedFile>, now: i64) {
         let mut paths: HashSet<String> = found.iter().map(|found| found.file.path.clone()).collect();
         for path in self.inputs.iter().map(|input| &input.file.path) {
             if !paths.contains(path)
-                && let Ok(file) = File::look(path, self.options.compression)
+                && let Ok(file) = ListedFile::look(path, self.options.compression)
                 && file.regular
             {
                 paths.insert(path.clone());
@@ -130,22 +130,22 @@ impl FilesystemSource {
 
     /// Fills in the device numbers of known files. A checkpoint has only inodes, because device numbers depend on the
     /// order in which disks are found.
-    fn find_devices(&mut self, found: &[Found]) {
+    fn find_devices(&mut self, found: &[ScannedFile]) {
         if self.inputs.iter().all(|input| input.file.id.0 != 0) {
             return;
         }
-        let by_inode: HashMap<u64, Id> = found.iter().map(|found| (found.file.id.1, found.file.id)).collect();
+        let by_inode: HashMap<u64, InodeId> = found.iter().map(|found| (found.file.id.1, found.file.id)).collect();
         for input in self.inputs.iter_mut().filter(|input| input.file.id.0 == 0) {
             input.file.id = by_inode.get(&input.file.id.1).copied().unwrap_or(input.file.id);
         }
     }
 
     /// Adds the files in the directories of known files that were moved. False: there are none.
-    fn look_beside(&mut self, survey: &mut Survey, found: &mut Vec<Found>, fates: &[Fate], now: i64) -> bool {
+    fn look_beside(&mut self, survey: &mut FileScanCache, found: &mut Vec<ScannedFile>, fates: &[KnownFileOutcome], now: i64) -> bool {
         let mut paths: HashSet<String> = found.iter().map(|found| found.file.path.clone()).collect();
-        let is_astray = |(input, fate): &(&Input, &Fate)| {
+        let is_astray = |(input, fate): &(&InputFile, &KnownFileOutcome)| {
             let is_at_home = |f: usize| found[f].file.id == input.file.id || input.read_to() >= CHANCE_BYTES;
-            let is_placed = matches!(fate, Fate::GoesOn(f) if is_at_home(*f));
+            let is_placed = matches!(fate, KnownFileOutcome::GoesOn(f) if is_at_home(*f));
             !is_placed && input.file.regular && input.missing <= MISSES
         };
         let astray = self.inputs.iter().zip(fates).filter(is_astray).map(|(input, _)| &input.file);
@@ -156,13 +156,13 @@ impl FilesystemSource {
         any
     }
 
-    fn decide(&self, found: &[Found], resumed: bool) -> identity::Decisions {
-        let known: Vec<Known> = self.inputs.iter().map(|input| Known { resumed, ..known(input) }).collect();
+    fn decide(&self, found: &[ScannedFile], resumed: bool) -> identity::ScanDecisions {
+        let known: Vec<KnownFile> = self.inputs.iter().map(|input| KnownFile { resumed, ..known(input) }).collect();
         identity::decide(&known, found, &mut |k, f| self.inputs[k].compare(&found[f]))
     }
 
     /// Handles a known file that the scan did not find. Its content can still be read if it is open and was not truncated.
-    fn gone(&mut self, index: usize, found: &[Found], monitor: &mut Monitor, now: i64) {
+    fn gone(&mut self, index: usize, found: &[ScannedFile], monitor: &mut PathMonitor, now: i64) {
         let input = &mut self.inputs[index];
         input.missing = input.missing.saturating_add(1);
         if found.iter().any(|found| found.file.id == input.file.id) {
@@ -184,12 +184,12 @@ impl FilesystemSource {
     }
 
     /// Reports files whose rows are not read: copies, and truncated archives.
-    fn tell(&mut self, monitor: &mut Monitor, found: &[Found], kinds: &[Kind], now: i64) -> Result<()> {
+    fn tell(&mut self, monitor: &mut PathMonitor, found: &[ScannedFile], kinds: &[ScannedFileKind], now: i64) -> Result<()> {
         let survey = &mut monitor.survey;
         for (found, kind) in found.iter().zip(kinds) {
             let path = &found.file.path;
             match *kind {
-                Kind::Copy(k) => {
+                ScannedFileKind::Copy(k) => {
                     // The original is remembered as long as its copy exists.
                     let original = &mut self.inputs[k];
                     original.missing = original.missing.min(MISSES);
@@ -201,9 +201,9 @@ impl FilesystemSource {
                         );
                     }
                 }
-                Kind::Later
+                ScannedFileKind::Later
                     if found.row.is_none()
-                        && found.file.codec != Codec::Plain
+                        && found.file.codec != FileCodec::Plain
                         && found.file.size > 0
                         && self.place.index == 0
                         && survey.unchanged_ms(path, now) >= CUT_OFF_MS
@@ -227,7 +227,7 @@ impl FilesystemSource {
     }
 
     /// Opens a partition for a file that has new rows, and closes the partition of an idle file.
-    fn wake(&mut self, index: usize, is_there: bool, monitor: &Monitor, now: i64) {
+    fn wake(&mut self, index: usize, is_there: bool, monitor: &PathMonitor, now: i64) {
         let input = &mut self.inputs[index];
         let size = input.file.size;
         let mut more = match input.file.regular {
@@ -240,7 +240,7 @@ impl FilesystemSource {
             more &= size.saturating_sub(input.seen) > input.seen / 8
                 || monitor.survey.unchanged_ms(&input.file.path, now) >= monitor.interval_ms;
         }
-        if more && input.file.codec != Codec::Plain {
+        if more && input.file.codec != FileCodec::Plain {
             input.chunks[0].end = OPEN_END;
         }
         let is_lost = !is_there && input.handle.is_none();
@@ -257,7 +257,7 @@ impl FilesystemSource {
     }
 
     /// Forgets files that were moved out of the followed path, and all but the newest of those that are gone.
-    fn forget(&mut self, monitor: &mut Monitor, now: i64) {
+    fn forget(&mut self, monitor: &mut PathMonitor, now: i64) {
         let table = &self.table;
         let mut gone = Vec::new();
         self.inputs.retain_mut(|input| {
@@ -295,18 +295,18 @@ impl FilesystemSource {
     /// Takes over all files of the checkpoint. The first scan finds them, and keeps those of this subtask.
     pub(super) fn resume_followed(&mut self, files: Vec<FilePosition>) -> Result<()> {
         if files.iter().any(|file| file.path == self.options.path) {
-            self.gone = Gone::Anywhere;
+            self.gone = MissingFilePolicy::Anywhere;
         }
         let now = (self.clock)();
         for old in files {
-            if let Ok(here) = File::look(&old.path, self.options.compression)
+            if let Ok(here) = ListedFile::look(&old.path, self.options.compression)
                 && !here.regular
             {
                 old.check(&here)?;
             }
-            let codec = old.codec.unwrap_or_else(|| Codec::of(&old.path, self.options.compression));
+            let codec = old.codec.unwrap_or_else(|| FileCodec::of(&old.path, self.options.compression));
             // Use the checkpointed size, so that the scan notices what was appended since.
-            let file = File {
+            let file = ListedFile {
                 size: old.size,
                 modified_ms: 0,
                 id: (0, old.inode.unwrap_or(0)),
@@ -314,7 +314,7 @@ impl FilesystemSource {
                 codec,
                 path: old.path,
             };
-            let mut input = Input::new(file, old.head, old.chunks);
+            let mut input = InputFile::new(file, old.head, old.chunks);
             (input.row, input.tail, input.grown_at) = (old.row, old.tail, now);
             self.inputs.push(input);
         }
@@ -325,8 +325,8 @@ impl FilesystemSource {
     }
 }
 
-fn known(input: &Input) -> Known<'_> {
-    Known {
+fn known(input: &InputFile) -> KnownFile<'_> {
+    KnownFile {
         path: &input.file.path,
         id: input.file.id,
         row: input.row,
@@ -338,11 +338,11 @@ fn known(input: &Input) -> Known<'_> {
 }
 
 /// Whether the open file still has a name in some directory.
-fn has_name(input: &Input) -> bool {
+fn has_name(input: &InputFile) -> bool {
     input.handle.as_ref().and_then(|handle| handle.metadata().ok()).is_some_and(|meta| meta.nlink() > 0)
 }
 
-fn refused(input: &Input, file: &File) -> Error {
+fn refused(input: &InputFile, file: &ListedFile) -> Error {
     let read = input.read_to();
     let what = match file.size < read {
         true => format!("was cut back to {} bytes of the {read} that had been read", file.size),

@@ -3,7 +3,7 @@
 //! every line that was ever written must be read exactly once.
 
 use super::FilesystemSource;
-use super::source_tests::{Setup, numbers, run, setup};
+use super::source_tests::{FileSourceFixture, numbers, run, setup};
 use crate::Source;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -28,7 +28,7 @@ enum Rotation {
 struct World {
     rng: SmallRng,
     directory: TempDir,
-    setup: Setup,
+    setup: FileSourceFixture,
     sources: Vec<FilesystemSource>,
     /// All rows read, including those after the last checkpoint.
     rows: Vec<i64>,
@@ -45,7 +45,7 @@ impl World {
     fn new(seed: u64) -> World {
         let mut rng = SmallRng::seed_from_u64(seed);
         let directory = TempDir::new().unwrap();
-        let setup = Setup { monitor: Some(INTERVAL as u64), ..setup(directory.path()) };
+        let setup = FileSourceFixture { monitor: Some(INTERVAL as u64), ..setup(directory.path()) };
         let parallelism = rng.random_range(1..4);
         let sources = (0..parallelism).map(|index| setup.open(index, parallelism, &[]).unwrap()).collect();
         let checkpoint = (vec![], 0);

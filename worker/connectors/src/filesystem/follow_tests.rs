@@ -1,10 +1,10 @@
 //! Guarantees for a followed path while its files grow, or are renamed, replaced and deleted.
 
 use super::FilesystemSource;
-use super::source_tests::{Setup, numbers, run, setup};
+use super::source_tests::{FileSourceFixture, numbers, run, setup};
 use crate::error::Result;
-use crate::source::counted;
-use crate::{Polled, Source};
+use crate::source_trait::counted;
+use crate::{PollResult, Source};
 use ef_proto::connector::{CsvOptions, CsvReadOptions, TableFormat, OnError, TimeParseOptions};
 use ef_proto::counters::Counter;
 use std::fs;
@@ -18,13 +18,13 @@ const NONE: [i64; 0] = [];
 
 struct Followed {
     directory: TempDir,
-    setup: Setup,
+    setup: FileSourceFixture,
     source: FilesystemSource,
 }
 
 fn follow(pattern: &str) -> Followed {
     let directory = TempDir::new().unwrap();
-    let setup = Setup { monitor: Some(INTERVAL as u64), ..setup(&directory.path().join(pattern)) };
+    let setup = FileSourceFixture { monitor: Some(INTERVAL as u64), ..setup(&directory.path().join(pattern)) };
     let source = setup.open(0, 1, &[]).unwrap();
     Followed { directory, setup, source }
 }
@@ -467,7 +467,7 @@ fn files_that_vanish_in_a_followed_directory_are_skipped() {
     followed.append("b", rows([2]));
     followed.setup.clock.fetch_add(INTERVAL, Ordering::Relaxed);
     // The scan has found both files; one is deleted before it is opened.
-    assert!(matches!(followed.source.poll(&[]).unwrap(), Polled::Opened(0)));
+    assert!(matches!(followed.source.poll(&[]).unwrap(), PollResult::Opened(0)));
     fs::remove_file(followed.path("a")).unwrap();
     let (read, end) = run(&mut followed.source, usize::MAX);
     assert_eq!((numbers(read), end), (vec![2], Ok(false)));

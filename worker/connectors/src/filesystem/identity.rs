@@ -19,7 +19,7 @@
 //! Two cases are ambiguous. A file that was truncated to a part of what had been read, or changed within that part, is
 //! refused if at least its first kilobyte is the same. With less in common it is treated as a new file, with a warning.
 
-use super::listing::{Codec, File, Id};
+use super::listing::{FileCodec, ListedFile, InodeId};
 use super::names;
 use std::collections::{HashMap, HashSet};
 
@@ -28,9 +28,9 @@ pub(super) const CHANCE_BYTES: u64 = 64;
 
 /// A file whose content the source knows.
 #[derive(Clone, Debug)]
-pub(super) struct Known<'a> {
+pub(super) struct KnownFile<'a> {
     pub path: &'a str,
-    pub id: Id,
+    pub id: InodeId,
     /// Checksum of its first row (see `content`); None in checkpoints of older builds.
     pub row: Option<u32>,
     /// Bytes of its content that were read.
@@ -45,8 +45,8 @@ pub(super) struct Known<'a> {
 
 /// A file that the scan has found.
 #[derive(Clone, Debug)]
-pub(super) struct Found {
-    pub file: File,
+pub(super) struct ScannedFile {
+    pub file: ListedFile,
     /// False: the file is outside of the followed path. It can only continue a known file.
     pub followed: bool,
     /// Checksum of its first row (see `content`); None while the row is incomplete.
@@ -57,16 +57,16 @@ pub(super) struct Found {
     pub settled: bool,
 }
 
-impl Found {
+impl ScannedFile {
     /// Bytes of content, if they are known without decompression.
     fn length(&self) -> Option<u64> {
-        (self.file.codec == Codec::Plain).then_some(self.file.size)
+        (self.file.codec == FileCodec::Plain).then_some(self.file.size)
     }
 }
 
 /// How the content of a found file relates to what was read of a known one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Content {
+pub(super) enum ContentMatch {
     /// The file begins with everything that was read.
     Continues,
     /// The file is a prefix of what was read. `much`: at least the first kilobyte is the same.
@@ -79,7 +79,7 @@ pub(super) enum Content {
 
 /// The decision about a known file after a scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum KnownFileOutcome {
     /// The known file continues in this found file.
     GoesOn(usize),
     /// The file at its path is shorter than what was read, and is still being written: a new copy may be in progress.
@@ -93,7 +93,7 @@ pub(super) enum Fate {
 
 /// The classification of a file that a scan has found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum ScannedFileKind {
     /// The found file continues a known one.
     Known,
     New,
@@ -106,15 +106,15 @@ pub(super) enum Kind {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Decisions {
-    pub fates: Vec<Fate>,
-    pub kinds: Vec<Kind>,
+pub(super) struct ScanDecisions {
+    pub fates: Vec<KnownFileOutcome>,
+    pub kinds: Vec<ScannedFileKind>,
 }
 
 /// `content(k, f)` compares known file `k` with found file `f`; it is only called for pairs that may belong together.
-pub(super) fn decide(known: &[Known], found: &[Found], content: &mut dyn FnMut(usize, usize) -> Content) -> Decisions {
+pub(super) fn decide(known: &[KnownFile], found: &[ScannedFile], content: &mut dyn FnMut(usize, usize) -> ContentMatch) -> ScanDecisions {
     let by_path: HashMap<&str, usize> = found.iter().enumerate().map(|(f, it)| (it.file.path.as_str(), f)).collect();
-    let mut by_id: HashMap<Id, Vec<usize>> = HashMap::new();
+    let mut by_id: HashMap<InodeId, Vec<usize>> = HashMap::new();
     let mut by_row: HashMap<Option<u32>, Vec<usize>> = HashMap::new();
     for (f, it) in found.iter().enumerate() {
         by_id.entry(it.file.id).or_default().push(f);
@@ -122,7 +122,7 @@ pub(super) fn decide(known: &[Known], found: &[Found], content: &mut dyn FnMut(u
     }
     let mut places: Vec<Option<usize>> = vec![None; known.len()];
     let mut taken: HashSet<usize> = HashSet::new();
-    let mut place = |rule: &mut dyn FnMut(usize, &Known, &HashSet<usize>) -> Option<usize>| {
+    let mut place = |rule: &mut dyn FnMut(usize, &KnownFile, &HashSet<usize>) -> Option<usize>| {
         for (k, it) in known.iter().enumerate() {
             if places[k].is_none() {
                 places[k] = rule(k, it, &taken);
@@ -130,7 +130,7 @@ pub(super) fn decide(known: &[Known], found: &[Found], content: &mut dyn FnMut(u
             }
         }
     };
-    let at_home = |it: &Known| {
+    let at_home = |it: &KnownFile| {
         let home = *by_path.get(it.path)?;
         let file = &found[home].file;
         // The file was deleted and created again with the same rows; it was not just missing for a while.
@@ -142,21 +142,21 @@ pub(super) fn decide(known: &[Known], found: &[Found], content: &mut dyn FnMut(u
     place(&mut |k, it, taken| {
         let home = at_home(it).filter(|f| !taken.contains(f))?;
         let likely = found[home].file.id == it.id || it.read >= CHANCE_BYTES;
-        (likely && content(k, home) == Content::Continues).then_some(home)
+        (likely && content(k, home) == ContentMatch::Continues).then_some(home)
     });
     // The inode of a file that was gone for a while may have been given to another file.
-    let is_weak = |it: &Known| it.left.is_some() && it.read < CHANCE_BYTES;
+    let is_weak = |it: &KnownFile| it.left.is_some() && it.read < CHANCE_BYTES;
     place(&mut |k, it, taken| {
         if is_weak(it) {
             return None;
         }
         let names = by_id.get(&it.id)?.iter().copied();
         let mut others = names.filter(|f| !taken.contains(f) && found[*f].file.path != it.path);
-        others.find(|f| content(k, *f) == Content::Continues)
+        others.find(|f| content(k, *f) == ContentMatch::Continues)
     });
     place(&mut |k, it, taken| {
         let home = at_home(it).filter(|f| !taken.contains(f) && !it.has_name)?;
-        (content(k, home) == Content::Continues).then_some(home)
+        (content(k, home) == ContentMatch::Continues).then_some(home)
     });
     place(&mut |k, it, taken| {
         let emptied = by_id.contains_key(&it.id);
@@ -171,35 +171,35 @@ pub(super) fn decide(known: &[Known], found: &[Found], content: &mut dyn FnMut(u
         let others = alike.into_iter().filter(|f| !taken.contains(f) && found[*f].file.path != it.path);
         let copies = others.filter(|f| names::is_successor(&found[*f].file.path, it.path));
         // Prefer an uncompressed copy, in which reading can resume immediately.
-        copies.filter(|f| content(k, *f) == Content::Continues).min_by_key(|f| (found[*f].length().is_none(), *f))
+        copies.filter(|f| content(k, *f) == ContentMatch::Continues).min_by_key(|f| (found[*f].length().is_none(), *f))
     });
-    let fate = |(k, it): (usize, &Known)| {
+    let fate = |(k, it): (usize, &KnownFile)| {
         if let Some(f) = places[k] {
-            return Fate::GoesOn(f);
+            return KnownFileOutcome::GoesOn(f);
         }
-        let Some(home) = by_path.get(it.path).copied().filter(|f| !taken.contains(f)) else { return Fate::Gone };
+        let Some(home) = by_path.get(it.path).copied().filter(|f| !taken.contains(f)) else { return KnownFileOutcome::Gone };
         match content(k, home) {
-            Content::Shorter { .. } if !found[home].settled => Fate::Waits,
-            _ if it.left.is_some() || it.read == 0 => Fate::Gone,
-            Content::Shorter { much: true } | Content::Changed { much: true } => Fate::Refused(home),
-            Content::Shorter { .. } | Content::Changed { .. } => Fate::Replaced(home),
-            Content::Continues | Content::Other => Fate::Gone,
+            ContentMatch::Shorter { .. } if !found[home].settled => KnownFileOutcome::Waits,
+            _ if it.left.is_some() || it.read == 0 => KnownFileOutcome::Gone,
+            ContentMatch::Shorter { much: true } | ContentMatch::Changed { much: true } => KnownFileOutcome::Refused(home),
+            ContentMatch::Shorter { .. } | ContentMatch::Changed { .. } => KnownFileOutcome::Replaced(home),
+            ContentMatch::Continues | ContentMatch::Other => KnownFileOutcome::Gone,
         }
     };
-    let fates: Vec<Fate> = known.iter().enumerate().map(fate).collect();
-    Decisions { kinds: kinds(known, found, &fates, content), fates }
+    let fates: Vec<KnownFileOutcome> = known.iter().enumerate().map(fate).collect();
+    ScanDecisions { kinds: kinds(known, found, &fates, content), fates }
 }
 
 /// Known files that were replaced through a backup: an editor renamed `x.log` to `x.log~` and wrote a new `x.log`.
 fn replacements(
-    known: &[Known],
-    found: &[Found],
-    content: &mut dyn FnMut(usize, usize) -> Content,
+    known: &[KnownFile],
+    found: &[ScannedFile],
+    content: &mut dyn FnMut(usize, usize) -> ContentMatch,
 ) -> HashMap<usize, usize> {
     let present = || known.iter().filter(|it| it.left.is_none());
-    let known_files: HashSet<Id> = present().map(|it| it.id).collect();
+    let known_files: HashSet<InodeId> = present().map(|it| it.id).collect();
     let known_paths: HashSet<&str> = present().map(|it| it.path).collect();
-    let is_known = |file: &File| known_files.contains(&file.id) || known_paths.contains(file.path.as_str());
+    let is_known = |file: &ListedFile| known_files.contains(&file.id) || known_paths.contains(file.path.as_str());
     let mut replaced = HashMap::new();
     for (f, it) in found.iter().enumerate().filter(|(_, it)| it.followed && !is_known(&it.file)) {
         let is_original = |k: &usize| {
@@ -208,7 +208,7 @@ fn replacements(
             is_backup && it.length().is_some() && names::is_copy(backup.path, &it.file.path)
         };
         let mut backups = (0..known.len()).filter(is_original);
-        if let Some(k) = backups.find(|k| content(*k, f) == Content::Continues) {
+        if let Some(k) = backups.find(|k| content(*k, f) == ContentMatch::Continues) {
             replaced.insert(k, f);
         }
     }
@@ -216,29 +216,29 @@ fn replacements(
 }
 
 fn kinds(
-    known: &[Known],
-    found: &[Found],
-    fates: &[Fate],
-    content: &mut dyn FnMut(usize, usize) -> Content,
-) -> Vec<Kind> {
-    let mut kinds = vec![Kind::Later; found.len()];
+    known: &[KnownFile],
+    found: &[ScannedFile],
+    fates: &[KnownFileOutcome],
+    content: &mut dyn FnMut(usize, usize) -> ContentMatch,
+) -> Vec<ScannedFileKind> {
+    let mut kinds = vec![ScannedFileKind::Later; found.len()];
     let mut ids = HashSet::new();
     let mut waiting = HashSet::new();
     let mut by_row: HashMap<Option<u32>, Vec<usize>> = HashMap::new();
     for (k, fate) in fates.iter().enumerate() {
         by_row.entry(known[k].row).or_default().push(k);
         match fate {
-            Fate::GoesOn(f) => {
-                kinds[*f] = Kind::Known;
+            KnownFileOutcome::GoesOn(f) => {
+                kinds[*f] = ScannedFileKind::Known;
                 ids.insert(found[*f].file.id);
             }
-            Fate::Waits => drop(waiting.insert(known[k].path)),
-            Fate::Refused(_) | Fate::Replaced(_) | Fate::Gone => {}
+            KnownFileOutcome::Waits => drop(waiting.insert(known[k].path)),
+            KnownFileOutcome::Refused(_) | KnownFileOutcome::Replaced(_) | KnownFileOutcome::Gone => {}
         }
     }
     let is_open = |f: &usize| {
         let it = &found[*f];
-        kinds[*f] != Kind::Known && it.followed && it.row.is_some() && !waiting.contains(it.file.path.as_str())
+        kinds[*f] != ScannedFileKind::Known && it.followed && it.row.is_some() && !waiting.contains(it.file.path.as_str())
     };
     let mut open: Vec<usize> = (0..found.len()).filter(is_open).collect();
     // Sort originals before their copies.
@@ -248,13 +248,13 @@ fn kinds(
         let it = &found[f];
         let path = it.file.path.as_str();
         if ids.contains(&it.file.id) {
-            kinds[f] = Kind::Link;
+            kinds[f] = ScannedFileKind::Link;
             continue;
         }
         let mut copy = None;
         for k in [it.row, None].iter().filter_map(|row| by_row.get(row)).flatten().copied() {
             let original = match fates[k] {
-                Fate::GoesOn(g) => Some(&found[g]),
+                KnownFileOutcome::GoesOn(g) => Some(&found[g]),
                 _ => None,
             };
             let is_named = names::is_copy(path, known[k].path)
@@ -263,14 +263,14 @@ fn kinds(
                 continue;
             }
             let more =
-                original.and_then(Found::length).zip(it.length()).is_some_and(|(original, copy)| copy > original);
+                original.and_then(ScannedFile::length).zip(it.length()).is_some_and(|(original, copy)| copy > original);
             copy = match content(k, f) {
                 // The copy was listed a moment after the original, which may have grown since: the next scan compares
                 // them again.
-                Content::Continues if more && it.paused => None,
-                Content::Continues if more || known[k].read == 0 => Some(Kind::Later),
-                Content::Continues | Content::Shorter { .. } => Some(Kind::Copy(k)),
-                Content::Changed { .. } | Content::Other => None,
+                ContentMatch::Continues if more && it.paused => None,
+                ContentMatch::Continues if more || known[k].read == 0 => Some(ScannedFileKind::Later),
+                ContentMatch::Continues | ContentMatch::Shorter { .. } => Some(ScannedFileKind::Copy(k)),
+                ContentMatch::Changed { .. } | ContentMatch::Other => None,
             };
             if copy.is_some() {
                 break;
@@ -280,28 +280,28 @@ fn kinds(
         let may_be_copy = || new.iter().any(|other| names::is_copy(path, &found[*other].file.path));
         kinds[f] = match copy {
             Some(kind) => kind,
-            None if may_be_copy() => Kind::Later,
+            None if may_be_copy() => ScannedFileKind::Later,
             None => {
                 new.push(f);
                 ids.insert(it.file.id);
-                Kind::New
+                ScannedFileKind::New
             }
         };
     }
     for (it, fate) in known.iter().zip(fates).filter(|(it, _)| it.resumed) {
-        let Fate::GoesOn(g) = *fate else { continue };
+        let KnownFileOutcome::GoesOn(g) = *fate else { continue };
         if found[g].followed || found[g].file.path == it.path {
             continue;
         }
         for (f, kind) in kinds.iter_mut().enumerate() {
             let later = &found[f];
-            let is_unread = *kind == Kind::Later && !later.followed && later.row.is_some();
+            let is_unread = *kind == ScannedFileKind::Later && !later.followed && later.row.is_some();
             if is_unread
                 && later.file.modified_ms > found[g].file.modified_ms
                 && names::is_copy(&later.file.path, it.path)
                 && ids.insert(later.file.id)
             {
-                *kind = Kind::New;
+                *kind = ScannedFileKind::New;
             }
         }
     }

@@ -1,25 +1,25 @@
 //! Tests the rules of `identity`. Each case has a known file, the files that a scan found, and the expected decisions.
 
-use super::identity::{Content, Fate, Found, Kind, Known, decide};
-use super::listing::{Codec, File};
-use Content::{Changed, Continues, Other, Shorter};
+use super::identity::{ContentMatch, KnownFileOutcome, ScannedFile, ScannedFileKind, KnownFile, decide};
+use super::listing::{FileCodec, ListedFile};
+use ContentMatch::{Changed, Continues, Other, Shorter};
 
 /// A known file at this path and inode, with 1000 bytes read and first-row checksum 7.
-fn known(path: &'static str, inode: u64) -> Known<'static> {
-    Known { path, id: (1, inode), row: Some(7), read: 1000, has_name: false, left: None, resumed: false }
+fn known(path: &'static str, inode: u64) -> KnownFile<'static> {
+    KnownFile { path, id: (1, inode), row: Some(7), read: 1000, has_name: false, left: None, resumed: false }
 }
 
 /// A scanned file, and how its content compares with the first known file.
-fn found(path: &str, inode: u64, content: Content) -> (Found, Content) {
-    let codec = if path.ends_with(".gz") { Codec::Gzip } else { Codec::Plain };
-    let file = File { path: path.into(), size: 1000, modified_ms: 5, id: (1, inode), regular: true, codec };
+fn found(path: &str, inode: u64, content: ContentMatch) -> (ScannedFile, ContentMatch) {
+    let codec = if path.ends_with(".gz") { FileCodec::Gzip } else { FileCodec::Plain };
+    let file = ListedFile { path: path.into(), size: 1000, modified_ms: 5, id: (1, inode), regular: true, codec };
     let row = if content == Other { Some(8) } else { Some(7) };
-    (Found { file, followed: true, row, paused: false, settled: false }, content)
+    (ScannedFile { file, followed: true, row, paused: false, settled: false }, content)
 }
 
 #[track_caller]
-fn check(known: Known, there: Vec<(Found, Content)>, fate: Fate, kinds: &[Kind]) {
-    let (found, contents): (Vec<Found>, Vec<Content>) = there.into_iter().unzip();
+fn check(known: KnownFile, there: Vec<(ScannedFile, ContentMatch)>, fate: KnownFileOutcome, kinds: &[ScannedFileKind]) {
+    let (found, contents): (Vec<ScannedFile>, Vec<ContentMatch>) = there.into_iter().unzip();
     let decisions = decide(&[known], &found, &mut |_, f| contents[f]);
     assert_eq!((decisions.fates[0], decisions.kinds.as_slice()), (fate, kinds));
 }
@@ -27,25 +27,25 @@ fn check(known: Known, there: Vec<(Found, Content)>, fate: Fate, kinds: &[Kind])
 #[test]
 fn known_file_continues_where_its_content_is() {
     let log = || known("d/x.log", 1);
-    check(log(), vec![found("d/x.log", 1, Continues)], Fate::GoesOn(0), &[Kind::Known]);
+    check(log(), vec![found("d/x.log", 1, Continues)], KnownFileOutcome::GoesOn(0), &[ScannedFileKind::Known]);
     // The file was renamed, and a new file has its name.
     let rotated = || vec![found("d/x.log", 2, Other), found("d/x.log.1", 1, Continues)];
-    check(log(), rotated(), Fate::GoesOn(1), &[Kind::New, Kind::Known]);
+    check(log(), rotated(), KnownFileOutcome::GoesOn(1), &[ScannedFileKind::New, ScannedFileKind::Known]);
     // The file was replaced by a longer copy, with or without a backup of the old one.
-    check(log(), vec![found("d/x.log", 2, Continues)], Fate::GoesOn(0), &[Kind::Known]);
+    check(log(), vec![found("d/x.log", 2, Continues)], KnownFileOutcome::GoesOn(0), &[ScannedFileKind::Known]);
     let saved = vec![found("d/x.log", 2, Continues), found("d/x.log~", 1, Continues)];
-    check(log(), saved, Fate::GoesOn(0), &[Kind::Known, Kind::Copy(0)]);
+    check(log(), saved, KnownFileOutcome::GoesOn(0), &[ScannedFileKind::Known, ScannedFileKind::Copy(0)]);
     // The file was copied and truncated; the copy may be compressed.
     for copy in ["d/x.log.1", "d/x.log.1.gz", "d/x-20261220.log"] {
         let there = vec![found("d/x.log", 1, Other), found(copy, 3, Continues)];
-        check(log(), there, Fate::GoesOn(1), &[Kind::New, Kind::Known]);
-        check(log(), vec![found(copy, 3, Continues)], Fate::GoesOn(0), &[Kind::Known]);
+        check(log(), there, KnownFileOutcome::GoesOn(1), &[ScannedFileKind::New, ScannedFileKind::Known]);
+        check(log(), vec![found(copy, 3, Continues)], KnownFileOutcome::GoesOn(0), &[ScannedFileKind::Known]);
     }
     // A file with an unrelated name is a new file, whatever its content.
-    check(log(), vec![found("d/y.log", 3, Continues)], Fate::Gone, &[Kind::New]);
+    check(log(), vec![found("d/y.log", 3, Continues)], KnownFileOutcome::Gone, &[ScannedFileKind::New]);
     // The file was moved out of the followed path, and its successor begins with the same bytes.
-    let short = Known { read: 10, has_name: true, ..log() };
-    check(short, vec![found("d/x.log", 2, Continues)], Fate::Gone, &[Kind::New]);
+    let short = KnownFile { read: 10, has_name: true, ..log() };
+    check(short, vec![found("d/x.log", 2, Continues)], KnownFileOutcome::Gone, &[ScannedFileKind::New]);
 }
 
 #[test]
@@ -62,9 +62,9 @@ fn what_was_rotated_in_between_while_the_job_was_stopped_is_new() {
             beside("d/x.log.2", 1, Continues, 8),
             beside("d/x.log.3", 2, Other, 7),
         ];
-        let between = if resumed { Kind::New } else { Kind::Later };
-        let log = Known { resumed, ..known("d/x.log", 1) };
-        check(log, there, Fate::GoesOn(2), &[Kind::New, between, Kind::Known, Kind::Later]);
+        let between = if resumed { ScannedFileKind::New } else { ScannedFileKind::Later };
+        let log = KnownFile { resumed, ..known("d/x.log", 1) };
+        check(log, there, KnownFileOutcome::GoesOn(2), &[ScannedFileKind::New, between, ScannedFileKind::Known, ScannedFileKind::Later]);
     }
 }
 
@@ -74,21 +74,21 @@ fn a_copy_of_a_known_file_is_not_read() {
     let home = || found("d/x.log", 1, Continues);
     for (copy, content) in [("d/x.log.1", Continues), ("d/x.log.1", Shorter { much: true }), ("d/x.log.gz", Continues)]
     {
-        check(log(), vec![home(), found(copy, 3, content)], Fate::GoesOn(0), &[Kind::Known, Kind::Copy(0)]);
+        check(log(), vec![home(), found(copy, 3, content)], KnownFileOutcome::GoesOn(0), &[ScannedFileKind::Known, ScannedFileKind::Copy(0)]);
     }
     let differs = vec![home(), found("d/x.log.1", 3, Changed { much: true })];
-    check(log(), differs, Fate::GoesOn(0), &[Kind::Known, Kind::New]);
+    check(log(), differs, KnownFileOutcome::GoesOn(0), &[ScannedFileKind::Known, ScannedFileKind::New]);
     // A longer file is not a copy, unless the original was listed before both grew.
-    for (paused, kind) in [(false, Kind::Later), (true, Kind::New)] {
+    for (paused, kind) in [(false, ScannedFileKind::Later), (true, ScannedFileKind::New)] {
         let (mut longer, content) = found("d/x.log.1", 3, Continues);
         (longer.file.size, longer.paused) = (2000, paused);
-        check(log(), vec![home(), (longer, content)], Fate::GoesOn(0), &[Kind::Known, kind]);
+        check(log(), vec![home(), (longer, content)], KnownFileOutcome::GoesOn(0), &[ScannedFileKind::Known, kind]);
     }
     // A link to the same file.
-    check(log(), vec![home(), found("d/current", 1, Continues)], Fate::GoesOn(0), &[Kind::Known, Kind::Link]);
+    check(log(), vec![home(), found("d/current", 1, Continues)], KnownFileOutcome::GoesOn(0), &[ScannedFileKind::Known, ScannedFileKind::Link]);
     // When two new files begin with the same row, the copy is deferred until the original is known.
     let there = vec![found("d/z.log.1.gz", 4, Other), found("d/z.log.1", 3, Other)];
-    check(log(), there, Fate::Gone, &[Kind::Later, Kind::New]);
+    check(log(), there, KnownFileOutcome::Gone, &[ScannedFileKind::Later, ScannedFileKind::New]);
 }
 
 #[test]
@@ -96,19 +96,19 @@ fn ambiguous_file_waits_and_is_refused_or_reported() {
     let log = || known("d/x.log", 1);
     let settled = |content| {
         let (found, content) = found("d/x.log", 1, content);
-        vec![(Found { settled: true, ..found }, content)]
+        vec![(ScannedFile { settled: true, ..found }, content)]
     };
     for much in [false, true] {
-        check(log(), vec![found("d/x.log", 1, Shorter { much })], Fate::Waits, &[Kind::Later]);
-        let (fate, kind) = if much { (Fate::Refused(0), Kind::New) } else { (Fate::Replaced(0), Kind::New) };
+        check(log(), vec![found("d/x.log", 1, Shorter { much })], KnownFileOutcome::Waits, &[ScannedFileKind::Later]);
+        let (fate, kind) = if much { (KnownFileOutcome::Refused(0), ScannedFileKind::New) } else { (KnownFileOutcome::Replaced(0), ScannedFileKind::New) };
         check(log(), settled(Shorter { much }), fate, &[kind]);
         check(log(), settled(Changed { much }), fate, &[kind]);
     }
     // The file was deleted a while ago, so the file now at its path is a new one.
-    let left = Known { left: Some((1000, 4)), ..log() };
-    check(left.clone(), vec![found("d/x.log", 2, Continues)], Fate::Gone, &[Kind::New]);
-    check(left.clone(), settled(Shorter { much: true }), Fate::Gone, &[Kind::New]);
+    let left = KnownFile { left: Some((1000, 4)), ..log() };
+    check(left.clone(), vec![found("d/x.log", 2, Continues)], KnownFileOutcome::Gone, &[ScannedFileKind::New]);
+    check(left.clone(), settled(Shorter { much: true }), KnownFileOutcome::Gone, &[ScannedFileKind::New]);
     // With the same modification time, the file was only unavailable, for example with its disk.
-    let away = Known { left: Some((1000, 5)), ..log() };
-    check(away, vec![found("d/x.log", 2, Continues)], Fate::GoesOn(0), &[Kind::Known]);
+    let away = KnownFile { left: Some((1000, 5)), ..log() };
+    check(away, vec![found("d/x.log", 2, Continues)], KnownFileOutcome::GoesOn(0), &[ScannedFileKind::Known]);
 }

@@ -1,26 +1,26 @@
 //! One input file of a source subtask: its remaining chunks, and the checksums that identify it.
 
-use super::content::{self, Piece};
-use super::identity::{Content, Found};
-use super::listing::{self, Codec, File, HEAD_BYTES};
+use super::content::{self, RangeChecksum};
+use super::identity::{ContentMatch, ScannedFile};
+use super::listing::{self, FileCodec, ListedFile, HEAD_BYTES};
 use super::position::FilePosition;
-use super::reader::{Reader, count_lines};
-use super::scout;
-use super::splits::{Chunk, OPEN_END};
+use super::reader::{FileChunkReader, count_lines};
+use super::prescan;
+use super::splits::{FileChunk, OPEN_END};
 use crate::error::{ErrorContext, Error, Result};
-use crate::format::Form;
-use crate::format::csv::Layout;
+use crate::format::DetectedFileFormat;
+use crate::format::csv::CsvLayout;
 use std::collections::VecDeque;
 use std::fs;
 use std::sync::Arc;
 
-pub(super) struct Input {
-    pub file: File,
+pub(super) struct InputFile {
+    pub file: ListedFile,
     /// Length and crc32 of the file's first bytes. For a followed file these are the bytes read so far, up to a kilobyte.
     pub head: (u64, u32),
     /// The chunks that are left to read, in order. A followed file has one unbounded chunk.
-    pub chunks: VecDeque<Chunk>,
-    pub partition: Option<Lane>,
+    pub chunks: VecDeque<FileChunk>,
+    pub partition: Option<FilePartition>,
     /// The open file. A followed file stays open while its partition is closed, so that rows appended before a rename
     /// or deletion can still be read.
     pub handle: Option<Arc<fs::File>>,
@@ -33,19 +33,19 @@ pub(super) struct Input {
     /// For a followed file: the checksum of its first row, which is the same for all copies (see `content`).
     pub row: Option<u32>,
     /// For a followed file: the checksum of the last bytes that were read.
-    pub tail: Option<Piece>,
+    pub tail: Option<RangeChecksum>,
     /// For a followed file: whether it was moved out of the followed path. It may still be written to.
     pub away: bool,
     /// For a followed file: when it last grew.
     pub grown_at: i64,
     /// For a followed file: set if its compressed data is truncated.
-    pub cut: Option<Cut>,
-    pub lines: Lines,
+    pub cut: Option<TruncatedArchive>,
+    pub lines: LineCounter,
     /// The encoding and layout of the file, once its head was read.
-    pub form: Option<Arc<Form>>,
+    pub form: Option<Arc<DetectedFileFormat>>,
     /// The offset up to which headers were searched, and the layout of the last header found. `seeks` is set while the
     /// open chunk still needs its layout.
-    pub headers: (u64, Option<Box<Layout>>),
+    pub headers: (u64, Option<Box<CsvLayout>>),
     pub seeks: bool,
     /// For an out-of-order file that is read sequentially: pairs of an offset and the minimum event time of the rows
     /// from there on.
@@ -55,16 +55,16 @@ pub(super) struct Input {
 }
 
 /// Records that a file's compressed data was truncated at the last attempt to read it.
-pub(super) struct Cut {
+pub(super) struct TruncatedArchive {
     pub error: Error,
     pub since: i64,
     pub told: bool,
 }
 
 /// The open source partition of one file, which has its own watermark.
-pub(super) struct Lane {
+pub(super) struct FilePartition {
     pub number: usize,
-    pub reader: Option<Reader>,
+    pub reader: Option<FileChunkReader>,
     /// For a followed file: the time since which it has had nothing to read.
     pub quiet_since: Option<i64>,
     /// Whether the partition is skipped until the others have been read: its pipe is empty, or a very long row is being
@@ -73,15 +73,15 @@ pub(super) struct Lane {
     pub done: bool,
 }
 
-impl Input {
-    pub fn new(file: File, head: (u64, u32), chunks: Vec<Chunk>) -> Input {
+impl InputFile {
+    pub fn new(file: ListedFile, head: (u64, u32), chunks: Vec<FileChunk>) -> InputFile {
         let seen = match file.codec {
-            Codec::Plain => chunks[0].at.unwrap_or(0),
+            FileCodec::Plain => chunks[0].at.unwrap_or(0),
             // The compressed file was already read to its end.
             _ if chunks[0].end != OPEN_END => file.size,
             _ => 0,
         };
-        Input {
+        InputFile {
             file,
             head,
             chunks: chunks.into(),
@@ -95,7 +95,7 @@ impl Input {
             away: false,
             grown_at: 0,
             cut: None,
-            lines: Lines::default(),
+            lines: LineCounter::default(),
             form: None,
             headers: (0, None),
             seeks: false,
@@ -105,11 +105,11 @@ impl Input {
     }
 
     /// Applies the result of this file's pre-scan.
-    pub fn expect(&mut self, found: scout::Found) {
+    pub fn expect(&mut self, found: prescan::PrescanResult) {
         match found {
-            scout::Found::Ordered => {}
-            scout::Found::Parts(parts) => self.chunks = parts.into(),
-            scout::Found::Least(least) => self.least = least,
+            prescan::PrescanResult::Ordered => {}
+            prescan::PrescanResult::Parts(parts) => self.chunks = parts.into(),
+            prescan::PrescanResult::Least(least) => self.least = least,
         }
     }
 
@@ -124,14 +124,14 @@ impl Input {
 
     /// Whether rows can be appended to the file.
     pub fn grows(&self) -> bool {
-        self.file.regular && self.file.codec == Codec::Plain
+        self.file.regular && self.file.codec == FileCodec::Plain
     }
 
     /// Bytes of the file that have been read.
     fn read_bytes(&self) -> u64 {
         match (self.file.codec, self.chunks.front(), &self.partition) {
-            (Codec::Plain, Some(chunk), _) => chunk.at.unwrap_or(0),
-            (_, _, Some(Lane { reader: Some(reader), .. })) => self.seen.max(reader.raw_bytes()),
+            (FileCodec::Plain, Some(chunk), _) => chunk.at.unwrap_or(0),
+            (_, _, Some(FilePartition { reader: Some(reader), .. })) => self.seen.max(reader.raw_bytes()),
             _ => self.seen,
         }
     }
@@ -139,7 +139,7 @@ impl Input {
     /// Saves what identifies a followed file: the first and the last bytes that were read.
     pub fn remember(&mut self) -> Result<()> {
         let at = self.read_to();
-        if let Some(Lane { reader: Some(reader), .. }) = &self.partition
+        if let Some(FilePartition { reader: Some(reader), .. }) = &self.partition
             && reader.offset == at
             && self.tail.is_none_or(|tail| tail.from + tail.length != at)
         {
@@ -151,7 +151,7 @@ impl Input {
             && let Some(handle) = &self.handle
         {
             // If the file was truncated meanwhile, its content does not identify what was read.
-            let head = Piece::read(handle, 0, length).invalid(|| format!("file \"{}\"", self.file.path))?;
+            let head = RangeChecksum::read(handle, 0, length).invalid(|| format!("file \"{}\"", self.file.path))?;
             self.head = head.map_or(self.head, |head| (head.length, head.crc32));
         }
         Ok(())
@@ -165,7 +165,7 @@ impl Input {
     /// Bytes of the file that were not read yet, by its last known size.
     pub fn unread(&self) -> u64 {
         match (self.file.codec, self.chunks.front()) {
-            (Codec::Plain, Some(chunk)) => self.file.size.saturating_sub(chunk.at.unwrap_or(0)),
+            (FileCodec::Plain, Some(chunk)) => self.file.size.saturating_sub(chunk.at.unwrap_or(0)),
             (_, Some(chunk)) if chunk.end == OPEN_END => self.file.size.saturating_sub(self.seen),
             _ => 0,
         }
@@ -173,62 +173,62 @@ impl Input {
 
     /// Bytes that this subtask has left to read.
     pub fn left(&self) -> u64 {
-        let left = |chunk: &Chunk| chunk.end.min(self.file.size).saturating_sub(chunk.at.unwrap_or(chunk.start));
-        if self.file.codec == Codec::Plain { self.chunks.iter().map(left).sum() } else { self.unread() }
+        let left = |chunk: &FileChunk| chunk.end.min(self.file.size).saturating_sub(chunk.at.unwrap_or(chunk.start));
+        if self.file.codec == FileCodec::Plain { self.chunks.iter().map(left).sum() } else { self.unread() }
     }
 
     /// Compares the content of `found` with what was read of this file.
-    pub fn compare(&self, found: &Found) -> Content {
+    pub fn compare(&self, found: &ScannedFile) -> ContentMatch {
         let file = &found.file;
         let is_same = file.id == self.file.id;
         if !file.regular || !self.file.regular {
-            return if is_same { Content::Continues } else { Content::Other };
+            return if is_same { ContentMatch::Continues } else { ContentMatch::Other };
         }
         if is_same && (file.size, file.modified_ms) == (self.file.size, self.file.modified_ms) {
-            return Content::Continues;
+            return ContentMatch::Continues;
         }
         match (self.row, found.row) {
-            (Some(mine), row) if row != Some(mine) => return Content::Other,
+            (Some(mine), row) if row != Some(mine) => return ContentMatch::Other,
             _ => {}
         }
-        let Ok(handle) = listing::open(&file.path) else { return Content::Other };
+        let Ok(handle) = listing::open(&file.path) else { return ContentMatch::Other };
         let ends = || self.tail.is_none_or(|tail| tail.is_in(&handle));
         match (self.file.codec, file.codec) {
-            (Codec::Plain, Codec::Plain) if file.size < self.head.0 => Content::Shorter { much: false },
-            (Codec::Plain, Codec::Plain) => {
+            (FileCodec::Plain, FileCodec::Plain) if file.size < self.head.0 => ContentMatch::Shorter { much: false },
+            (FileCodec::Plain, FileCodec::Plain) => {
                 let begins = listing::head(&handle, self.head.0).is_ok_and(|head| head == self.head);
                 let much = begins && self.head.0 >= HEAD_BYTES;
                 match file.size >= self.read_to() {
-                    true if begins && ends() => Content::Continues,
+                    true if begins && ends() => ContentMatch::Continues,
                     false if begins && (is_same || self.has_in_its_place(&handle, file.size)) => {
-                        Content::Shorter { much }
+                        ContentMatch::Shorter { much }
                     }
-                    _ => Content::Changed { much },
+                    _ => ContentMatch::Changed { much },
                 }
             }
-            (Codec::Plain, _) => match content::unpacks_to(file, self.head) {
-                Some(true) => Content::Continues,
-                Some(false) => Content::Changed { much: false },
-                None => Content::Shorter { much: false },
+            (FileCodec::Plain, _) => match content::unpacks_to(file, self.head) {
+                Some(true) => ContentMatch::Continues,
+                Some(false) => ContentMatch::Changed { much: false },
+                None => ContentMatch::Shorter { much: false },
             },
             // The file was decompressed since.
-            (_, Codec::Plain) if file.size < self.read_to() => Content::Shorter { much: false },
-            (_, Codec::Plain) if self.row.is_some() && ends() => Content::Continues,
-            (_, Codec::Plain) => Content::Changed { much: false },
+            (_, FileCodec::Plain) if file.size < self.read_to() => ContentMatch::Shorter { much: false },
+            (_, FileCodec::Plain) if self.row.is_some() && ends() => ContentMatch::Continues,
+            (_, FileCodec::Plain) => ContentMatch::Changed { much: false },
             // The file was compressed again and has the same first row: the reader compares the rest.
-            _ if self.is_appended(file) || (self.row.is_some() && self.tail.is_some()) => Content::Continues,
-            _ => Content::Other,
+            _ if self.is_appended(file) || (self.row.is_some() && self.tail.is_some()) => ContentMatch::Continues,
+            _ => ContentMatch::Other,
         }
     }
 
     /// Whether `file` begins with the bytes that were read, without decompression.
-    fn is_appended(&self, file: &File) -> bool {
+    fn is_appended(&self, file: &ListedFile) -> bool {
         file.size >= self.read_bytes() && file.head(Some(self.head.0)).is_ok_and(|head| head == self.head)
     }
 
     /// Whether this file has the same bytes as `copy` just before offset `length`.
     fn has_in_its_place(&self, copy: &fs::File, length: u64) -> bool {
-        let Ok(Some(last)) = Piece::before(copy, length) else { return false };
+        let Ok(Some(last)) = RangeChecksum::before(copy, length) else { return false };
         let Ok(original) = listing::open(&self.file.path) else { return true };
         match original.metadata() {
             Ok(meta) if listing::id(&meta) == self.file.id && meta.len() >= length => last.is_in(&original),
@@ -237,7 +237,7 @@ impl Input {
     }
 
     /// The file continues in `found`: it has grown, was renamed, or was copied.
-    pub fn goes_on(&mut self, found: &Found, now: i64) {
+    pub fn goes_on(&mut self, found: &ScannedFile, now: i64) {
         let file = &found.file;
         if (file.id, file.size) != (self.file.id, self.file.size) {
             self.grown_at = now;
@@ -246,18 +246,18 @@ impl Input {
         (self.missing, self.away) = (0, !found.followed);
         // A compressed copy may have been given the inode of the original.
         let is_same = (file.id, file.codec) == (self.file.id, self.file.codec);
-        if !file.regular || (is_same && (file.codec == Codec::Plain || self.is_appended(file))) {
+        if !file.regular || (is_same && (file.codec == FileCodec::Plain || self.is_appended(file))) {
             self.file = file.clone();
             return;
         }
         let at = self.read_to();
-        let length = if file.codec == Codec::Plain { at } else { file.size };
+        let length = if file.codec == FileCodec::Plain { at } else { file.size };
         // If the file was deleted meanwhile, the next scan looks for it again.
         let Ok(head) = file.head(Some(length.min(HEAD_BYTES))) else { return };
         self.close();
-        let is_whole = file.codec != Codec::Plain && content::says_length(file, at);
+        let is_whole = file.codec != FileCodec::Plain && content::says_length(file, at);
         (self.seen, self.chunks[0].end) = match file.codec {
-            Codec::Plain => (at, OPEN_END),
+            FileCodec::Plain => (at, OPEN_END),
             _ if is_whole => (file.size, at),
             _ => (0, OPEN_END),
         };
@@ -268,7 +268,7 @@ impl Input {
     pub fn begin_anew(&mut self) {
         self.close();
         (self.seen, self.head, self.tail) = (0, (0, 0), None);
-        self.chunks = [Chunk::new(0, OPEN_END)].into();
+        self.chunks = [FileChunk::new(0, OPEN_END)].into();
     }
 
     /// Closes the file; its partition stays open.
@@ -296,16 +296,16 @@ impl Input {
 
 /// Counts the line ends of a file, for line numbers in messages.
 #[derive(Default)]
-pub(super) struct Lines {
+pub(super) struct LineCounter {
     upto: u64,
     count: u64,
 }
 
-impl Lines {
+impl LineCounter {
     /// The number of the line that begins at `offset`.
     pub fn at(&mut self, offset: u64, path: &str) -> Result<u64> {
         if self.upto > offset {
-            *self = Lines::default();
+            *self = LineCounter::default();
         }
         self.count += count_lines(path, self.upto, offset)?;
         self.upto = offset;

@@ -14,58 +14,58 @@ use std::time::UNIX_EPOCH;
 pub(super) const HEAD_BYTES: u64 = 1024;
 
 /// Device and inode.
-pub(super) type Id = (u64, u64);
+pub(super) type InodeId = (u64, u64);
 
 /// The compression of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Codec {
+pub(super) enum FileCodec {
     Plain,
     Gzip,
     Zstd,
 }
 
-impl Codec {
-    pub fn of(path: &str, compression: FileCompression) -> Codec {
+impl FileCodec {
+    pub fn of(path: &str, compression: FileCompression) -> FileCodec {
         match compression {
-            FileCompression::None => Codec::Plain,
-            FileCompression::Gzip => Codec::Gzip,
-            FileCompression::Zstd => Codec::Zstd,
+            FileCompression::None => FileCodec::Plain,
+            FileCompression::Gzip => FileCodec::Gzip,
+            FileCompression::Zstd => FileCodec::Zstd,
             FileCompression::Auto => match Path::new(path).extension().and_then(|ending| ending.to_str()) {
-                Some("gz" | "gzip") => Codec::Gzip,
-                Some("zst" | "zstd") => Codec::Zstd,
-                _ => Codec::Plain,
+                Some("gz" | "gzip") => FileCodec::Gzip,
+                Some("zst" | "zstd") => FileCodec::Zstd,
+                _ => FileCodec::Plain,
             },
         }
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct File {
+pub(super) struct ListedFile {
     pub path: String,
     pub size: u64,
     pub modified_ms: i64,
     /// Device and inode. Links to the file have the same id, and it may be reused after the file is deleted.
-    pub id: Id,
+    pub id: InodeId,
     /// False for pipes and devices, which have no size and cannot be read twice.
     pub regular: bool,
-    pub codec: Codec,
+    pub codec: FileCodec,
 }
 
-impl File {
-    pub fn stat(path: &str, compression: FileCompression) -> Result<File> {
+impl ListedFile {
+    pub fn stat(path: &str, compression: FileCompression) -> Result<ListedFile> {
         Self::look(path, compression).invalid(|| format!("file \"{path}\""))
     }
 
-    pub fn look(path: &str, compression: FileCompression) -> io::Result<File> {
+    pub fn look(path: &str, compression: FileCompression) -> io::Result<ListedFile> {
         let meta = fs::metadata(path)?;
         let modified = meta.modified().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-        Ok(File {
+        Ok(ListedFile {
             path: path.to_string(),
             size: meta.len(),
             modified_ms: modified.map_or(0, |age| age.as_millis() as i64),
             id: id(&meta),
             regular: meta.is_file(),
-            codec: Codec::of(path, compression),
+            codec: FileCodec::of(path, compression),
         })
     }
 
@@ -80,7 +80,7 @@ impl File {
     }
 }
 
-pub(super) fn id(meta: &fs::Metadata) -> Id {
+pub(super) fn id(meta: &fs::Metadata) -> InodeId {
     (meta.dev(), meta.ino())
 }
 
@@ -96,7 +96,7 @@ pub(super) fn head(file: &fs::File, length: u64) -> io::Result<(u64, u32)> {
 
 /// How a listing treats missing files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Gone {
+pub(super) enum MissingFilePolicy {
     /// A bounded source: a missing file is an error, and so is an empty listing.
     Refused,
     /// A following source: files may be missing, but the followed directory must exist.
@@ -106,7 +106,7 @@ pub(super) enum Gone {
 }
 
 /// All files that match `path`, sorted.
-pub(super) fn list(path: &str, compression: FileCompression, gone: Gone) -> Result<Vec<File>> {
+pub(super) fn list(path: &str, compression: FileCompression, gone: MissingFilePolicy) -> Result<Vec<ListedFile>> {
     let is_glob = path.contains(['*', '?', '[']) && !Path::new(path).exists();
     let mut paths = Vec::new();
     if is_glob {
@@ -114,14 +114,14 @@ pub(super) fn list(path: &str, compression: FileCompression, gone: Gone) -> Resu
         let matches = glob::glob_with(path, options).invalid(|| format!("path \"{path}\" is not a valid glob"))?;
         for found in matches {
             match found {
-                Err(error) if gone != Gone::Refused && error.error().kind() == ErrorKind::NotFound => {}
-                found => walk(&found.invalid(|| format!("path \"{path}\""))?, gone, gone != Gone::Refused, &mut paths)?,
+                Err(error) if gone != MissingFilePolicy::Refused && error.error().kind() == ErrorKind::NotFound => {}
+                found => walk(&found.invalid(|| format!("path \"{path}\""))?, gone, gone != MissingFilePolicy::Refused, &mut paths)?,
             }
         }
     } else {
-        walk(Path::new(path), gone, gone == Gone::Anywhere, &mut paths)?;
+        walk(Path::new(path), gone, gone == MissingFilePolicy::Anywhere, &mut paths)?;
     }
-    if paths.is_empty() && gone == Gone::Refused {
+    if paths.is_empty() && gone == MissingFilePolicy::Refused {
         let what = if is_glob { "no file matches" } else { "the directory holds no files" };
         return Err(Error::invalid(format!("path \"{path}\": {what}")));
     }
@@ -129,8 +129,8 @@ pub(super) fn list(path: &str, compression: FileCompression, gone: Gone) -> Resu
     paths.dedup();
     let mut files = Vec::with_capacity(paths.len());
     for path in paths {
-        match File::look(&path, compression) {
-            Err(error) if gone != Gone::Refused && error.kind() == ErrorKind::NotFound => {}
+        match ListedFile::look(&path, compression) {
+            Err(error) if gone != MissingFilePolicy::Refused && error.kind() == ErrorKind::NotFound => {}
             found => files.push(found.invalid(|| format!("file \"{path}\""))?),
         }
     }
@@ -139,7 +139,7 @@ pub(super) fn list(path: &str, compression: FileCompression, gone: Gone) -> Resu
 
 /// Collects the file itself, or recursively the files in a directory whose names begin with neither `.` nor `_`.
 /// `may_go`: a missing file or a broken link is ignored.
-fn walk(path: &Path, gone: Gone, may_go: bool, into: &mut Vec<String>) -> Result<()> {
+fn walk(path: &Path, gone: MissingFilePolicy, may_go: bool, into: &mut Vec<String>) -> Result<()> {
     let shown = || format!("path \"{}\"", path.display());
     let missing = |error: &io::Error| may_go && error.kind() == ErrorKind::NotFound;
     let meta = match fs::metadata(path) {
@@ -160,7 +160,7 @@ fn walk(path: &Path, gone: Gone, may_go: bool, into: &mut Vec<String>) -> Result
         let name = entry.file_name();
         let name = name.as_encoded_bytes();
         if !name.starts_with(b".") && !name.starts_with(b"_") {
-            walk(&entry.path(), gone, gone != Gone::Refused, into)?;
+            walk(&entry.path(), gone, gone != MissingFilePolicy::Refused, into)?;
         }
     }
     Ok(())

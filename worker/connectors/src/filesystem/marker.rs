@@ -13,12 +13,12 @@ use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 /// The markers of one job and operator; `job` is the digest in file names.
-pub(super) struct Markers<'a> {
+pub(super) struct PublishMarkers<'a> {
     pub directory: &'a Path,
     pub job: &'a str,
 }
 
-impl Markers<'_> {
+impl PublishMarkers<'_> {
     fn path(&self, subtask: u32) -> PathBuf {
         self.directory.join(format!(".published-{}-{subtask}", self.job))
     }

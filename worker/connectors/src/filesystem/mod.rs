@@ -24,7 +24,7 @@ mod names;
 mod pending;
 mod position;
 mod reader;
-mod scout;
+mod prescan;
 pub mod sink;
 mod source;
 #[cfg(test)]

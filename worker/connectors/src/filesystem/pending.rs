@@ -16,7 +16,7 @@ use std::path::Path;
 
 /// One closed file under its hidden name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Pending {
+pub(super) struct PendingFile {
     /// The epoch whose rows it holds.
     pub epoch: u64,
     pub hidden: String,
@@ -27,39 +27,39 @@ pub(super) struct Pending {
 
 /// A sink subtask's part of a checkpoint.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Blob {
+pub(super) struct FileSinkState {
     /// The sink's path as written in the SQL. None in checkpoints of older builds.
     #[serde(default)]
     pub path: Option<String>,
-    pub pending: Vec<Pending>,
+    pub pending: Vec<PendingFile>,
 }
 
 /// Information from the subtask's marker and the checkpoint that explains why a pending file may be missing.
-pub(super) struct Known<'a> {
+pub(super) struct PublishHistory<'a> {
     /// The newest epoch that the file's subtask has published.
     pub published: Option<u64>,
     /// The sink's path in the checkpoint, if it has changed since.
     pub moved_from: Option<&'a str>,
 }
 
-impl Blob {
+impl FileSinkState {
     pub fn encode(&self) -> Result<Vec<u8>> {
         serde_json::to_vec(self).internal(|| "a sink's pending files do not encode".to_owned())
     }
 
-    pub fn decode(bytes: &[u8]) -> Result<Blob> {
+    pub fn decode(bytes: &[u8]) -> Result<FileSinkState> {
         serde_json::from_slice(bytes).corrupt(|| "the checkpoint's pending sink files do not read back".to_owned())
     }
 }
 
-impl Pending {
+impl PendingFile {
     /// The subtask that wrote the file.
     pub fn subtask(&self) -> Option<u32> {
         self.name.strip_prefix("part-")?.split('-').nth(2)?.parse().ok()
     }
 
     /// Renames the file to its final name. Idempotent.
-    pub fn publish(&self, directory: &Path, known: &Known) -> Result<()> {
+    pub fn publish(&self, directory: &Path, known: &PublishHistory) -> Result<()> {
         let (hidden, visible) = (directory.join(&self.hidden), directory.join(&self.name));
         let there = |path: &Path| path.try_exists().map_err(|e| cannot("look for", path, &e));
         match (there(&hidden)?, there(&visible)?) {

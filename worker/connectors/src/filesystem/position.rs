@@ -3,9 +3,9 @@
 //! A bounded source drops finished chunks, so the union over all subtasks is exactly the remaining work, at any
 //! parallelism. A monitoring source retains every file, which it would otherwise mistake for a new one.
 
-use super::content::Piece;
-use super::listing::{Codec, File};
-use super::splits::Chunk;
+use super::content::RangeChecksum;
+use super::listing::{FileCodec, ListedFile};
+use super::splits::FileChunk;
 use crate::check_version;
 use crate::error::{ErrorContext, Error, Result};
 use serde::{Deserialize, Serialize};
@@ -25,20 +25,20 @@ pub(super) struct FilePosition {
     /// The watermark of the rows that were read, if late rows are counted by partition.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reached: Option<i64>,
-    pub chunks: Vec<Chunk>,
+    pub chunks: Vec<FileChunk>,
     /// Checksums of a followed file's first row and of the last bytes read. None in checkpoints of older builds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub row: Option<u32>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub tail: Option<Piece>,
+    pub tail: Option<RangeChecksum>,
     /// The compression of a followed file, which its present name may not show.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub codec: Option<Codec>,
+    pub codec: Option<FileCodec>,
 }
 
 impl FilePosition {
     /// Checks that the file at the path is the same, and has not become shorter.
-    pub fn check(&self, file: &File) -> Result<()> {
+    pub fn check(&self, file: &ListedFile) -> Result<()> {
         if !file.regular {
             let what = format!("file \"{}\" is not a regular file and cannot be read again", self.path);
             return Err(Error::invalid(what));
@@ -56,14 +56,14 @@ impl FilePosition {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Position {
+pub(super) struct FilesystemSourceState {
     version: u32,
     monitoring: bool,
     files: Vec<FilePosition>,
 }
 
 pub(super) fn write(monitoring: bool, files: Vec<FilePosition>) -> Result<Vec<u8>> {
-    serde_json::to_vec(&Position { version: VERSION, monitoring, files }).internal(|| "source position".into())
+    serde_json::to_vec(&FilesystemSourceState { version: VERSION, monitoring, files }).internal(|| "source position".into())
 }
 
 /// Merges the positions of all old subtasks, by path and with the chunks in order. A followed path may have several
@@ -72,7 +72,7 @@ pub(super) fn union(blobs: &[Vec<u8>], monitoring: bool) -> Result<Vec<FilePosit
     let mut files: BTreeMap<String, FilePosition> = BTreeMap::new();
     let mut followed = Vec::new();
     for blob in blobs {
-        let position: Position = serde_json::from_slice(blob).corrupt(|| "position of a filesystem source".into())?;
+        let position: FilesystemSourceState = serde_json::from_slice(blob).corrupt(|| "position of a filesystem source".into())?;
         check_version("a filesystem source", position.version, VERSION)?;
         if position.monitoring != monitoring {
             return Err(Error::invalid(

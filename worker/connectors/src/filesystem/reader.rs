@@ -1,12 +1,12 @@
 //! Reads one chunk with large sequential reads through one buffer: seeks or decompresses up to a position, finds the
 //! chunk's first line, and exposes the lines that belong to it.
 
-use super::bytes::{Bytes, window_log_max};
-use super::content::Piece;
-use super::listing::{Codec, File};
-use super::splits::{Chunk, OPEN_END};
+use super::bytes::{DecompressingReader, window_log_max};
+use super::content::RangeChecksum;
+use super::listing::{FileCodec, ListedFile};
+use super::splits::{FileChunk, OPEN_END};
 use crate::error::{ErrorContext, Error, Result};
-use crate::format::Head;
+use crate::format::FileHead;
 use crate::format::decode::{HEAD_BYTES, LINE_BYTES, RAW_BYTES};
 use std::fs;
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
@@ -16,7 +16,7 @@ use std::sync::Arc;
 const LAST_BYTES: usize = 256;
 
 /// The result of filling the read buffer.
-pub(super) enum Filled {
+pub(super) enum BufferFillResult {
     More,
     /// The end of the file for now.
     End,
@@ -28,11 +28,11 @@ pub(super) enum Filled {
     TooLong,
 }
 
-pub(super) struct Reader {
+pub(super) struct FileChunkReader {
     path: String,
-    codec: Codec,
+    codec: FileCodec,
     size: u64,
-    input: Bytes,
+    input: DecompressingReader,
     /// An error of the input. It is returned when the bytes before it have been consumed.
     failed: Option<io::Error>,
     buffer: Vec<u8>,
@@ -51,12 +51,12 @@ pub(super) struct Reader {
     from: u64,
 }
 
-impl Reader {
+impl FileChunkReader {
     /// Opens the file at the chunk's next row. If `chunk.at` is None, it is set to the first line that the chunk owns.
-    pub fn open(file: &File, handle: Arc<fs::File>, chunk: &mut Chunk, buffer_bytes: usize) -> Result<Reader> {
+    pub fn open(file: &ListedFile, handle: Arc<fs::File>, chunk: &mut FileChunk, buffer_bytes: usize) -> Result<FileChunkReader> {
         let from = chunk.at.unwrap_or(chunk.start.saturating_sub(1));
-        let input = Bytes::open(handle, file.regular, file.codec, from);
-        let mut reader = Reader {
+        let input = DecompressingReader::open(handle, file.regular, file.codec, from);
+        let mut reader = FileChunkReader {
             path: file.path.clone(),
             codec: file.codec,
             size: file.size,
@@ -65,7 +65,7 @@ impl Reader {
             buffer: vec![0; buffer_bytes],
             head: 0,
             tail: 0,
-            offset: if file.codec == Codec::Plain { from } else { 0 },
+            offset: if file.codec == FileCodec::Plain { from } else { 0 },
             end: chunk.end,
             ended: false,
             told: 0,
@@ -97,14 +97,14 @@ impl Reader {
     }
 
     /// The last consumed bytes. None: none were consumed since the file was opened.
-    pub fn last_read(&self) -> Option<Piece> {
+    pub fn last_read(&self) -> Option<RangeChecksum> {
         let bytes = &self.buffer[self.head.saturating_sub(LAST_BYTES)..self.head];
         let length = bytes.len() as u64;
-        (length > 0).then(|| Piece { from: self.offset - length, length, crc32: crc32fast::hash(bytes) })
+        (length > 0).then(|| RangeChecksum { from: self.offset - length, length, crc32: crc32fast::hash(bytes) })
     }
 
     /// Whether the bytes before the read position differ from these.
-    pub fn differs(&self, piece: &Piece) -> bool {
+    pub fn differs(&self, piece: &RangeChecksum) -> bool {
         let from = self.head.saturating_sub(piece.length as usize);
         self.offset == piece.from + piece.length && crc32fast::hash(&self.buffer[from..self.head]) != piece.crc32
     }
@@ -118,7 +118,7 @@ impl Reader {
                 return Ok(());
             }
             self.consume(have.len());
-            if !matches!(self.fill()?, Filled::More) {
+            if !matches!(self.fill()?, BufferFillResult::More) {
                 return Ok(());
             }
         }
@@ -146,17 +146,17 @@ impl Reader {
 
     /// Calls `look` with the head of the file. For a file that cannot be read twice, that is the buffered bytes.
     /// `grows`: more may be appended.
-    pub fn with_head<T>(&self, file: &File, handle: &Arc<fs::File>, grows: bool, look: impl FnOnce(Head) -> T) -> T {
+    pub fn with_head<T>(&self, file: &ListedFile, handle: &Arc<fs::File>, grows: bool, look: impl FnOnce(FileHead) -> T) -> T {
         let ended = self.ended && !grows;
         if !file.regular {
             let bytes = &self.buffer[self.head..self.tail];
             let bytes = &bytes[..bytes.len().min(HEAD_BYTES)];
-            return look(Head { bytes, whole: ended, last: ended || bytes.len() == HEAD_BYTES });
+            return look(FileHead { bytes, whole: ended, last: ended || bytes.len() == HEAD_BYTES });
         }
         let (bytes, whole) = head(file, handle.clone(), HEAD_BYTES);
         let whole = whole && !grows;
         // Read errors are ignored here; the reader reports them later.
-        look(Head { bytes: &bytes, whole, last: whole || ended || bytes.len() == HEAD_BYTES })
+        look(FileHead { bytes: &bytes, whole, last: whole || ended || bytes.len() == HEAD_BYTES })
     }
 
     /// Whether the last consumed byte was a line end.
@@ -178,7 +178,7 @@ impl Reader {
     /// Checks that a plain file still has all the bytes that it had when it was listed: else rows would be missing.
     fn check_end(&self) -> Result<()> {
         let found = self.offset + (self.tail - self.head) as u64;
-        if self.codec != Codec::Plain || self.end == OPEN_END || !self.ended || found >= self.end {
+        if self.codec != FileCodec::Plain || self.end == OPEN_END || !self.ended || found >= self.end {
             return Ok(());
         }
         Err(Error::invalid(format!(
@@ -188,7 +188,7 @@ impl Reader {
     }
 
     /// Reads more bytes. To be called when the rows read so far are consumed.
-    pub fn fill(&mut self) -> Result<Filled> {
+    pub fn fill(&mut self) -> Result<BufferFillResult> {
         let consumed = self.head.saturating_sub(LAST_BYTES);
         if consumed > 0 {
             self.buffer.copy_within(consumed..self.tail, 0);
@@ -196,7 +196,7 @@ impl Reader {
         }
         if self.tail == self.buffer.len() {
             if self.tail - self.head > LINE_BYTES {
-                return Ok(Filled::TooLong);
+                return Ok(BufferFillResult::TooLong);
             }
             self.buffer.resize((self.tail * 2).min(self.head + LINE_BYTES + 1), 0);
         }
@@ -225,24 +225,24 @@ impl Reader {
             }
         }
         Ok(match self.tail > before {
-            true => Filled::More,
-            false if self.ended => Filled::End,
-            false => Filled::Later,
+            true => BufferFillResult::More,
+            false if self.ended => BufferFillResult::End,
+            false => BufferFillResult::Later,
         })
     }
 
     #[cold]
-    fn broken(&self, error: &io::Error) -> Result<Filled> {
+    fn broken(&self, error: &io::Error) -> Result<BufferFillResult> {
         let behind = self.offset + self.tail as u64;
         let name = match self.codec {
-            Codec::Plain => {
+            FileCodec::Plain => {
                 let what = format!("file \"{}\" cannot be read at byte {behind}: {error}", self.path);
                 return Err(Error::invalid(what));
             }
-            Codec::Gzip => "gzip",
-            Codec::Zstd => "zstd",
+            FileCodec::Gzip => "gzip",
+            FileCodec::Zstd => "zstd",
         };
-        if self.codec == Codec::Zstd && error.to_string().contains("too much memory") {
+        if self.codec == FileCodec::Zstd && error.to_string().contains("too much memory") {
             return Err(Error::invalid(format!(
                 "file \"{}\" was made by zstd --long with a window of more than {} MiB, a quarter of the memory here; compress it again without --long",
                 self.path,
@@ -256,7 +256,7 @@ impl Reader {
             self.path,
             self.input.count()
         ));
-        if cut { Ok(Filled::Cut(error)) } else { Err(error) }
+        if cut { Ok(BufferFillResult::Cut(error)) } else { Err(error) }
     }
 
     /// Starts to skip a row that is too long. If an unclosed quote has joined many lines, only the first of them is
@@ -295,10 +295,10 @@ impl Reader {
 }
 
 /// At most the first `length` bytes of a regular file after decompression, and whether the file has no more for now.
-pub(super) fn head(file: &File, handle: Arc<fs::File>, length: usize) -> (Vec<u8>, bool) {
+pub(super) fn head(file: &ListedFile, handle: Arc<fs::File>, length: usize) -> (Vec<u8>, bool) {
     let mut bytes = vec![0; length];
     let mut have = 0;
-    let Ok(mut input) = Bytes::open(handle, true, file.codec, 0) else { return (vec![], false) };
+    let Ok(mut input) = DecompressingReader::open(handle, true, file.codec, 0) else { return (vec![], false) };
     let mut whole = false;
     while have < bytes.len() && !whole {
         match input.read(&mut bytes[have..]) {

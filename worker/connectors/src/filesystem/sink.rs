@@ -9,12 +9,12 @@
 //! files that were published since then stay, and their rows are written once more under new names. A sink that is
 //! restored with another path publishes its pending files in the old directory.
 
-use super::file::{Writing, cannot};
-use super::marker::Markers;
-use super::pending::{Blob, Known, Pending, sync_directory};
+use super::file::{PartFileWriter, cannot};
+use super::marker::PublishMarkers;
+use super::pending::{FileSinkState, PublishHistory, PendingFile, sync_directory};
 use crate::error::{Error, Result};
-use crate::format::encode::{Encoder, encoder};
-use crate::{CommitPermit, Place, Sink};
+use crate::format::encode::{RowEncoder, encoder};
+use crate::{CommitPermit, SubtaskContext, Sink};
 use arrow_array::RecordBatch;
 use ef_proto::connector::{FileCompression, FilesystemSinkOptions, TableFormat};
 use ef_proto::ids::Epoch;
@@ -31,34 +31,34 @@ pub struct FileSink {
     /// The path as written in the SQL.
     path: String,
     directory: PathBuf,
-    names: Names,
-    encoder: Box<dyn Encoder>,
+    names: PartFileNames,
+    encoder: Box<dyn RowEncoder>,
     compression: FileCompression,
     rolling_bytes: u64,
     rolling_interval_ms: u64,
     /// Negative control of the exactly-once tests: publishes at the barrier instead of at the commit.
     commit_early: bool,
     buffer: Vec<u8>,
-    current: Option<Current>,
+    current: Option<InProgressFile>,
     /// Files that were closed since the last barrier.
-    closed: Vec<Pending>,
+    closed: Vec<PendingFile>,
     /// Files of prepared epochs that are not committed, by epoch.
-    pending: Vec<Pending>,
+    pending: Vec<PendingFile>,
     /// The path in the restored checkpoint, if it differs from the current one.
     moved_from: Option<String>,
     now_ms: i64,
     bytes_written: u64,
 }
 
-struct Current {
-    file: Writing,
+struct InProgressFile {
+    file: PartFileWriter,
     hidden: String,
     name: String,
     opened_ms: i64,
 }
 
 /// Generates the names of a subtask's files.
-struct Names {
+struct PartFileNames {
     job: String,
     incarnation: u64,
     subtask: u32,
@@ -66,7 +66,7 @@ struct Names {
     extension: String,
 }
 
-impl Names {
+impl PartFileNames {
     fn next(&mut self) -> (String, String) {
         let stem = format!("part-{}-{}-{}-{}", self.job, self.incarnation, self.subtask, self.counter);
         self.counter += 1;
@@ -89,7 +89,7 @@ impl FileSink {
         format: &TableFormat,
         schema: &Schema,
         changelog: bool,
-        place: &Place,
+        place: &SubtaskContext,
         blobs: &[Vec<u8>],
         permit: Option<&CommitPermit>,
         commit_early: bool,
@@ -120,7 +120,7 @@ impl FileSink {
             FileCompression::Zstd => ".zst",
         };
         let identity = format!("{}/{}", place.job, place.operator);
-        let names = Names {
+        let names = PartFileNames {
             job: format!("{:012x}", hash_bytes(identity.as_bytes()) >> 16),
             incarnation: place.incarnation,
             subtask: place.index,
@@ -129,7 +129,7 @@ impl FileSink {
         };
         let (mut restored, mut moved_from) = (Vec::new(), None);
         for blob in blobs.iter().filter(|blob| !blob.is_empty()) {
-            let blob = Blob::decode(blob)?;
+            let blob = FileSinkState::decode(blob)?;
             moved_from = moved_from.or(blob.path.filter(|path| *path != options.path));
             restored.extend(blob.pending);
         }
@@ -163,25 +163,25 @@ impl FileSink {
         Ok(sink)
     }
 
-    fn current(&mut self) -> Result<&mut Current> {
+    fn current(&mut self) -> Result<&mut InProgressFile> {
         if self.current.is_none() {
             self.current = Some(self.create()?);
         }
         Ok(self.current.as_mut().expect("just put there"))
     }
 
-    fn create(&mut self) -> Result<Current> {
+    fn create(&mut self) -> Result<InProgressFile> {
         loop {
             let (hidden, name) = self.names.next();
             // If an incarnation number was used twice, files of the first use must not be overwritten.
             if self.directory.join(&name).exists() {
                 continue;
             }
-            if let Some(mut file) = Writing::create(self.directory.join(&hidden), self.compression)? {
+            if let Some(mut file) = PartFileWriter::create(self.directory.join(&hidden), self.compression)? {
                 let mut header = Vec::new();
                 self.encoder.header(&mut header);
                 file.write(&header)?;
-                return Ok(Current { file, hidden, name, opened_ms: self.now_ms });
+                return Ok(InProgressFile { file, hidden, name, opened_ms: self.now_ms });
             }
         }
     }
@@ -201,20 +201,20 @@ impl FileSink {
     /// Closes the open file. If it cannot be synced, the file is in no list and is never committed.
     fn roll(&mut self) -> Result<()> {
         self.flush()?;
-        if let Some(Current { file, hidden, name, .. }) = self.current.take() {
+        if let Some(InProgressFile { file, hidden, name, .. }) = self.current.take() {
             let (bytes, crc32) = file.close()?;
-            self.closed.push(Pending { epoch: 0, hidden, name, bytes, crc32 });
+            self.closed.push(PendingFile { epoch: 0, hidden, name, bytes, crc32 });
         }
         Ok(())
     }
 
-    fn markers<'a>(&'a self, directory: &'a Path) -> Markers<'a> {
-        Markers { directory, job: &self.names.job }
+    fn markers<'a>(&'a self, directory: &'a Path) -> PublishMarkers<'a> {
+        PublishMarkers { directory, job: &self.names.job }
     }
 
     /// The directory of a pending file. After a change of the path this is the old directory, unless the files were
     /// moved to the new one.
-    fn directory_of(&self, file: &Pending) -> &Path {
+    fn directory_of(&self, file: &PendingFile) -> &Path {
         let here = [&file.hidden, &file.name].iter().any(|name| self.directory.join(name).exists());
         let old = self.moved_from.as_deref().map(Path::new).filter(|old| !here && old.is_dir());
         old.unwrap_or(&self.directory)
@@ -230,7 +230,7 @@ impl FileSink {
                 None => *writers.entry(writer).or_insert(self.markers(writer.0).read(writer.1)?),
             };
             let moved_from = self.moved_from.as_deref().filter(|_| writer.0 == self.directory);
-            file.publish(writer.0, &Known { published, moved_from })?;
+            file.publish(writer.0, &PublishHistory { published, moved_from })?;
         }
         let directories: BTreeSet<&Path> = writers.keys().map(|(directory, _)| *directory).collect();
         directories.into_iter().try_for_each(sync_directory)?;
@@ -264,9 +264,9 @@ impl Sink for FileSink {
         self.roll()?;
         if !self.closed.is_empty() {
             sync_directory(&self.directory)?;
-            self.pending.extend(self.closed.drain(..).map(|file| Pending { epoch: epoch.0, ..file }));
+            self.pending.extend(self.closed.drain(..).map(|file| PendingFile { epoch: epoch.0, ..file }));
         }
-        let blob = Blob { path: Some(self.path.clone()), pending: self.pending.clone() }.encode()?;
+        let blob = FileSinkState { path: Some(self.path.clone()), pending: self.pending.clone() }.encode()?;
         if self.commit_early {
             self.publish(epoch)?;
         }
@@ -307,7 +307,7 @@ fn to_grow(directory: &Path) -> Vec<PathBuf> {
 
 /// Deletes unfinished files of earlier incarnations of this sink. Files of this incarnation may still be written by
 /// other subtasks. Each file is deleted by one subtask.
-fn clean(directory: &Path, names: &Names, restored: &[Pending], mine: impl Fn(u32) -> bool) -> Result<()> {
+fn clean(directory: &Path, names: &PartFileNames, restored: &[PendingFile], mine: impl Fn(u32) -> bool) -> Result<()> {
     let kept: HashSet<&str> = restored.iter().map(|file| file.hidden.as_str()).collect();
     for entry in fs::read_dir(directory).map_err(|e| cannot("list", directory, &e))? {
         let entry = entry.map_err(|e| cannot("list", directory, &e))?;

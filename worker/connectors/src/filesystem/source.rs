@@ -5,20 +5,20 @@
 //! `follow`). A file that has been idle for an interval closes its partition, so that it does not hold back the
 //! watermark, and gets a new one when it grows.
 
-use super::super::{PartitionTimes, Place, Polled, Source, SourceBatch, Times};
-use super::content::Top;
-use super::follow::Monitor;
-use super::input::Input;
-use super::listing::{self, File, Gone};
+use super::super::{PartitionTimes, SubtaskContext, PollResult, Source, SourceBatch, EventTimeExtractor};
+use super::content::FilePreamble;
+use super::follow::PathMonitor;
+use super::input::InputFile;
+use super::listing::{self, ListedFile, MissingFilePolicy};
 use super::position::{self, FilePosition};
 use super::reader;
-use super::scout::Scout;
+use super::prescan::FilePrescanner;
 use super::splits;
-use super::survey::Survey;
+use super::survey::FileScanCache;
 use crate::error::{ErrorContext, Error, Result};
 use crate::format::decode::HEAD_BYTES;
-use crate::format::{Decoder, ErrorRows, Head, decoder};
-use crate::metrics::{Note, OperatorMetrics};
+use crate::format::{RowDecoder, ErrorRows, FileHead, decoder};
+use crate::metrics::{SourceNotice, OperatorMetrics};
 use arrow_array::ArrayRef;
 use arrow_schema::SchemaRef;
 use ef_proto::connector::{FilesystemSourceOptions as Options, TableFormat};
@@ -28,7 +28,7 @@ use ef_proto::schema::{Field, Schema};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-mod lanes;
+mod open_files;
 mod rows;
 mod tables;
 
@@ -39,40 +39,40 @@ const WAIT_MS: i64 = 10;
 const REST_POLLS: u64 = 16;
 
 /// Returns the elapsed milliseconds since an arbitrary origin.
-pub type Clock = Box<dyn FnMut() -> i64 + Send>;
+pub type FileSourceClock = Box<dyn FnMut() -> i64 + Send>;
 
 pub struct FilesystemSource {
     pub(super) table: String,
     pub(super) options: Options,
-    pub(super) place: Place,
+    pub(super) place: SubtaskContext,
     schema: SchemaRef,
     /// The format of the files, and the columns that are decoded.
     format: (TableFormat, Schema),
     /// METADATA columns: position in the schema, field, key.
     metadata: Vec<(usize, Field, String)>,
-    pub(super) decoder: Box<dyn Decoder>,
-    pub(super) inputs: Vec<Input>,
+    pub(super) decoder: Box<dyn RowDecoder>,
+    pub(super) inputs: Vec<InputFile>,
     /// Number of partition numbers allocated so far. `closed_lanes` has those that are free for reuse.
     lanes: usize,
     closed_lanes: BTreeSet<usize>,
     pub(super) polls: u64,
-    pub(super) events: VecDeque<Polled>,
+    pub(super) events: VecDeque<PollResult>,
     errors: ErrorRows,
     /// Fields of the open batch that could not be read and are NULL.
     field_errors: u64,
     /// The first field error; `field_error_told` is set once one has been returned.
     field_error: Option<String>,
     field_error_told: bool,
-    notes: Vec<Note>,
+    notes: Vec<SourceNotice>,
     /// An error that the next poll returns, after the rows before it.
     failed: Option<Error>,
     /// Cached METADATA columns of one file, with the length of a full batch.
     pub(super) constants: Option<(usize, Vec<ArrayRef>)>,
-    pub(super) monitor: Option<Monitor>,
-    pub(super) gone: Gone,
-    pub(super) clock: Clock,
+    pub(super) monitor: Option<PathMonitor>,
+    pub(super) gone: MissingFilePolicy,
+    pub(super) clock: FileSourceClock,
     /// Pre-scans the files before the first row is read.
-    scout: Option<Box<Scout>>,
+    scout: Option<Box<FilePrescanner>>,
     /// The read size, set only in the pre-scan's own source. That source ignores undecodable rows.
     pub(super) scouting: Option<usize>,
 }
@@ -81,9 +81,9 @@ impl FilesystemSource {
     pub fn new(
         source: &plan::Source,
         options: &Options,
-        place: &Place,
+        place: &SubtaskContext,
         restored: &[Vec<u8>],
-        clock: Clock,
+        clock: FileSourceClock,
     ) -> Result<FilesystemSource> {
         let in_table = |error: Error| error.with_message(format!("table \"{}\": {}", source.table, error.message));
         Self::open(source, options, place, restored, clock).map_err(in_table)
@@ -92,9 +92,9 @@ impl FilesystemSource {
     fn open(
         source: &plan::Source,
         options: &Options,
-        place: &Place,
+        place: &SubtaskContext,
         restored: &[Vec<u8>],
-        mut clock: Clock,
+        mut clock: FileSourceClock,
     ) -> Result<FilesystemSource> {
         let format = source.format.as_ref().ok_or_else(|| Error::invalid("a filesystem source needs a 'format'"))?;
         let (decoded, metadata) = source.decoded_and_metadata();
@@ -106,13 +106,13 @@ impl FilesystemSource {
         }
         let monitor = options.monitor_interval_ms.map(|interval| {
             let interval_ms = interval.clamp(1, i64::MAX as u64) as i64;
-            let survey = Survey::new(options.compression, Top::new(format, &source.physical.fields));
-            Monitor { interval_ms, next_scan: clock(), survey, restored: false, lost_bytes: 0 }
+            let survey = FileScanCache::new(options.compression, FilePreamble::new(format, &source.physical.fields));
+            PathMonitor { interval_ms, next_scan: clock(), survey, restored: false, lost_bytes: 0 }
         });
         let table = (source.table.clone(), source.physical.to_arrow(), metadata);
         let format = (format.clone(), decoded);
         let mut this = FilesystemSource::of(table, format, options, place, clock)?;
-        this.gone = if monitor.is_some() { Gone::Below } else { Gone::Refused };
+        this.gone = if monitor.is_some() { MissingFilePolicy::Below } else { MissingFilePolicy::Refused };
         this.monitor = monitor;
         let monitoring = this.monitor.is_some();
         if !restored.is_empty() {
@@ -133,8 +133,8 @@ impl FilesystemSource {
         (table, schema, metadata): (String, SchemaRef, Vec<(usize, Field, String)>),
         format: (TableFormat, Schema),
         options: &Options,
-        place: &Place,
-        clock: Clock,
+        place: &SubtaskContext,
+        clock: FileSourceClock,
     ) -> Result<FilesystemSource> {
         Ok(FilesystemSource {
             table,
@@ -156,7 +156,7 @@ impl FilesystemSource {
             notes: Vec::new(),
             failed: None,
             constants: None,
-            gone: Gone::Refused,
+            gone: MissingFilePolicy::Refused,
             monitor: None,
             clock,
             scout: None,
@@ -168,7 +168,7 @@ impl FilesystemSource {
     pub(super) fn again(&self) -> Result<FilesystemSource> {
         let table = (self.table.clone(), self.schema.clone(), self.metadata.clone());
         let mut again = Self::of(table, self.format.clone(), &self.options, &self.place, Box::new(|| 0))?;
-        let copy = |input: &Input| Input::new(input.file.clone(), input.head, input.chunks.iter().cloned().collect());
+        let copy = |input: &InputFile| InputFile::new(input.file.clone(), input.head, input.chunks.iter().cloned().collect());
         again.inputs = self.inputs.iter().map(copy).collect();
         Ok(again)
     }
@@ -190,7 +190,7 @@ impl FilesystemSource {
         for (file, chunks) in files.into_iter().zip(mine) {
             if !chunks.is_empty() {
                 let head = file.head(None)?;
-                self.inputs.push(Input::new(file, head, chunks));
+                self.inputs.push(InputFile::new(file, head, chunks));
             }
         }
         Ok(())
@@ -198,10 +198,10 @@ impl FilesystemSource {
 
     /// Whether the encoding of a file allows reading it in parts. Other errors of its head are reported when it is
     /// read.
-    fn splits(&self, file: &File) -> bool {
+    fn splits(&self, file: &ListedFile) -> bool {
         let Ok(handle) = listing::open(&file.path) else { return true };
         let (bytes, whole) = reader::head(file, Arc::new(handle), HEAD_BYTES);
-        let form = self.decoder.examine(Head { bytes: &bytes, whole, last: true });
+        let form = self.decoder.examine(FileHead { bytes: &bytes, whole, last: true });
         form.ok().flatten().is_none_or(|form| form.splits())
     }
 
@@ -210,14 +210,14 @@ impl FilesystemSource {
         if self.monitor.is_some() {
             return self.resume_followed(files);
         }
-        let Place { index, parallelism, .. } = self.place;
+        let SubtaskContext { index, parallelism, .. } = self.place;
         let dealt = splits::deal(files.iter().map(|file| file.chunks.clone()).collect(), index, parallelism);
         for (old, chunks) in files.into_iter().zip(dealt) {
             if !chunks.is_empty() {
-                let file = File::stat(&old.path, self.options.compression);
+                let file = ListedFile::stat(&old.path, self.options.compression);
                 let file = file.invalid(|| "a file of the checkpoint is gone".into())?;
                 old.check(&file)?;
-                self.inputs.push(Input { reached: old.reached, ..Input::new(file, old.head, chunks) });
+                self.inputs.push(InputFile { reached: old.reached, ..InputFile::new(file, old.head, chunks) });
             }
         }
         // The checkpoint has the minimum event time of each part, but not their order.
@@ -228,10 +228,10 @@ impl FilesystemSource {
 }
 
 impl PartitionTimes for FilesystemSource {
-    fn look_ahead(&mut self, times: &mut dyn Times) -> Result<bool> {
+    fn look_ahead(&mut self, times: &mut dyn EventTimeExtractor) -> Result<bool> {
         let scout = match self.scout.take() {
             Some(scout) => Some(scout),
-            None => Scout::new(self)?.map(Box::new),
+            None => FilePrescanner::new(self)?.map(Box::new),
         };
         let Some(mut scout) = scout else { return Ok(true) };
         if let Some((file, found)) = scout.step(times)? {
@@ -247,7 +247,7 @@ impl PartitionTimes for FilesystemSource {
     }
 
     fn least_ahead(&self, partition: usize) -> Option<i64> {
-        self.of_lane(partition).and_then(Input::least_ahead)
+        self.of_lane(partition).and_then(InputFile::least_ahead)
     }
 
     fn save_watermarks(&mut self, watermarks: &[i64]) {
@@ -272,7 +272,7 @@ impl Source for FilesystemSource {
         Some(self)
     }
 
-    fn poll(&mut self, watermarks: &[i64]) -> Result<Polled> {
+    fn poll(&mut self, watermarks: &[i64]) -> Result<PollResult> {
         loop {
             if let Some(event) = self.events.pop_front() {
                 return Ok(event);
@@ -295,12 +295,12 @@ impl Source for FilesystemSource {
             }
             let Some(index) = self.furthest_behind(watermarks) else {
                 if self.end_rests() {
-                    return Ok(Polled::Wait(WAIT_MS as u64));
+                    return Ok(PollResult::Wait(WAIT_MS as u64));
                 }
-                let Some(monitor) = &self.monitor else { return Ok(Polled::End) };
+                let Some(monitor) = &self.monitor else { return Ok(PollResult::End) };
                 let next_scan = monitor.next_scan;
                 let wait = (next_scan - (self.clock)()).clamp(1, WAIT_MS);
-                return Ok(Polled::Wait(wait as u64));
+                return Ok(PollResult::Wait(wait as u64));
             };
             let mut bytes = 0;
             let result = self.read(index, &mut bytes);
@@ -314,7 +314,7 @@ impl Source for FilesystemSource {
                 continue;
             }
             let batch = self.take_batch(index)?;
-            return Ok(Polled::Batch(SourceBatch {
+            return Ok(PollResult::Batch(SourceBatch {
                 lane: number,
                 batch,
                 errors: self.errors.take()?,
@@ -339,12 +339,12 @@ impl Source for FilesystemSource {
         self.monitor.is_none()
     }
 
-    fn notes(&mut self) -> Vec<Note> {
+    fn notes(&mut self) -> Vec<SourceNotice> {
         std::mem::take(&mut self.notes)
     }
 
     fn count(&self, to: &OperatorMetrics) {
         to.set(Counter::LostBytes, self.monitor.as_ref().map_or(0, |monitor| monitor.lost_bytes));
-        to.set(Counter::WaitingBytes, self.inputs.iter().map(Input::left).sum());
+        to.set(Counter::WaitingBytes, self.inputs.iter().map(InputFile::left).sum());
     }
 }

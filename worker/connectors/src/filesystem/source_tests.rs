@@ -3,7 +3,7 @@
 use super::FilesystemSource;
 use crate::error::Result;
 use crate::format::decode::{LINE_BYTES, RAW_BYTES};
-use crate::{Place, Polled, Source};
+use crate::{SubtaskContext, PollResult, Source};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use ef_proto::connector::{self, FileCompression, TableFormat, JsonOptions, OnError, SourceConnector};
@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use tempfile::TempDir;
 
 #[derive(Clone)]
-pub(super) struct Setup {
+pub(super) struct FileSourceFixture {
     pub path: String,
     pub split_bytes: u64,
     pub keep_truncated: Option<bool>,
@@ -30,8 +30,8 @@ pub(super) struct Setup {
     pub clock: Arc<AtomicI64>,
 }
 
-pub(super) fn setup(path: &Path) -> Setup {
-    Setup {
+pub(super) fn setup(path: &Path) -> FileSourceFixture {
+    FileSourceFixture {
         path: path.to_str().unwrap().to_string(),
         split_bytes: 16 << 20,
         keep_truncated: None,
@@ -44,7 +44,7 @@ pub(super) fn setup(path: &Path) -> Setup {
     }
 }
 
-impl Setup {
+impl FileSourceFixture {
     pub fn open(&self, index: u32, parallelism: u32, restored: &[Vec<u8>]) -> Result<FilesystemSource> {
         let options = connector::FilesystemSourceOptions {
             path: self.path.clone(),
@@ -63,7 +63,7 @@ impl Setup {
             project: vec![],
             watermark: None,
         };
-        let place = Place {
+        let place = SubtaskContext {
             table: "t".into(),
             index,
             parallelism,
@@ -100,20 +100,20 @@ pub(super) fn run(source: &mut FilesystemSource, batches: usize) -> (Vec<(usize,
     while count < batches {
         match source.poll(&watermarks) {
             Err(error) => return (rows, Err(error)),
-            Ok(Polled::End) => return (rows, Ok(true)),
-            Ok(Polled::Idle | Polled::Apart | Polled::Watermark(..) | Polled::Quiet(_)) => {
+            Ok(PollResult::End) => return (rows, Ok(true)),
+            Ok(PollResult::Idle | PollResult::Apart | PollResult::Watermark(..) | PollResult::Quiet(_)) => {
                 panic!("files are not waited for")
             }
-            Ok(Polled::Wait(_)) => return (rows, Ok(false)),
-            Ok(Polled::Opened(partition)) => {
+            Ok(PollResult::Wait(_)) => return (rows, Ok(false)),
+            Ok(PollResult::Opened(partition)) => {
                 watermarks.resize(watermarks.len().max(partition + 1), i64::MIN);
                 watermarks[partition] = i64::MIN;
             }
-            Ok(Polled::Closed(partition)) => {
+            Ok(PollResult::Closed(partition)) => {
                 watermarks.resize(watermarks.len().max(partition + 1), i64::MIN);
                 watermarks[partition] = i64::MAX;
             }
-            Ok(Polled::Batch(batch)) => {
+            Ok(PollResult::Batch(batch)) => {
                 count += 1;
                 watermarks.resize(watermarks.len().max(batch.lane + 1), i64::MIN);
                 for n in batch.batch.column(0).as_primitive::<Int64Type>().values() {
@@ -200,7 +200,7 @@ fn the_line_behind_a_byte_order_mark_has_an_owner_however_small_the_chunks() {
     let dir = TempDir::new().unwrap();
     std::fs::write(dir.path().join("a"), "\u{feff}{\"n\":1}\n{\"n\":2}\n").unwrap();
     for split_bytes in 1..6 {
-        let setup = Setup { split_bytes, ..setup(dir.path()) };
+        let setup = FileSourceFixture { split_bytes, ..setup(dir.path()) };
         let mut rows: Vec<_> =
             (0..2).flat_map(|i| numbers(run(&mut setup.open(i, 2, &[]).unwrap(), usize::MAX).0)).collect();
         rows.sort_unstable();
@@ -343,18 +343,18 @@ fn a_bad_row_fails_with_file_and_line_also_in_a_split_file() {
     let at = text[..text.find("true").unwrap()].matches('\n').count() + 1;
     for split_bytes in [100, 5000, 1 << 20] {
         for parallelism in [1, 3] {
-            let setup = Setup { split_bytes, ..setup(&file) };
+            let setup = FileSourceFixture { split_bytes, ..setup(&file) };
             let ends = (0..parallelism).map(|i| run(&mut setup.open(i, parallelism, &[]).unwrap(), usize::MAX).1);
             let messages: Vec<_> = ends.filter_map(Result::err).map(|error| error.message).collect();
             let expected = "column \"n\": expected an integer of at most 64 bits, found true";
             assert_eq!(messages, [format!("{} line {at}: {expected}", setup.path)]);
         }
     }
-    let setup = Setup { on_error: OnError::Skip, ..setup(&file) };
+    let setup = FileSourceFixture { on_error: OnError::Skip, ..setup(&file) };
     let mut source = setup.open(0, 1, &[]).unwrap();
     let errors = std::iter::from_fn(|| match source.poll(&[]).unwrap() {
-        Polled::End => None,
-        Polled::Batch(batch) => Some(batch.errors),
+        PollResult::End => None,
+        PollResult::Batch(batch) => Some(batch.errors),
         _ => Some(None),
     });
     let errors: Vec<_> = errors.flatten().collect();
@@ -381,7 +381,7 @@ fn a_file_that_is_cut_at_a_line_end_while_it_is_read_is_an_error() {
         let file = dir.path().join("a");
         let text: String = (0..200_000).map(|n| format!("{{\"n\":{n}}}\n")).collect();
         std::fs::write(&file, &text).unwrap();
-        let mut source = Setup { split_bytes, ..setup(&file) }.open(0, 1, &[]).unwrap();
+        let mut source = FileSourceFixture { split_bytes, ..setup(&file) }.open(0, 1, &[]).unwrap();
         run(&mut source, 1).1.unwrap();
         let cut = text[..text.len() - 50_000].rfind('\n').unwrap() + 1;
         std::fs::OpenOptions::new().write(true).open(&file).unwrap().set_len(cut as u64).unwrap();
@@ -391,13 +391,13 @@ fn a_file_that_is_cut_at_a_line_end_while_it_is_read_is_an_error() {
 }
 
 /// The errors of a whole run, as (line, length of raw, reason), and its rows.
-pub(super) fn skipped(setup: &Setup) -> (Vec<(i64, usize, String)>, Vec<i64>) {
-    let mut source = Setup { on_error: OnError::Skip, ..setup.clone() }.open(0, 1, &[]).unwrap();
+pub(super) fn skipped(setup: &FileSourceFixture) -> (Vec<(i64, usize, String)>, Vec<i64>) {
+    let mut source = FileSourceFixture { on_error: OnError::Skip, ..setup.clone() }.open(0, 1, &[]).unwrap();
     let (mut errors, mut rows) = (Vec::new(), Vec::new());
     loop {
         match source.poll(&[]).unwrap() {
-            Polled::End => return (errors, rows),
-            Polled::Batch(batch) => {
+            PollResult::End => return (errors, rows),
+            PollResult::Batch(batch) => {
                 rows.extend(batch.batch.column(0).as_primitive::<Int64Type>().values());
                 let Some(bad) = batch.errors else { continue };
                 for row in 0..bad.num_rows() {
@@ -424,7 +424,7 @@ fn a_row_over_the_limit_is_one_bad_row_and_one_at_the_limit_is_none() {
     for (over, split_bytes) in [(0, 64 << 20), (1, 64 << 20), (1, 1 << 20), (20 << 20, 64 << 20)] {
         let text = format!("{{\"n\":1}}\n{}\n{{\"n\":3}}\n", long(2, LINE_BYTES + over));
         std::fs::write(&file, text).unwrap();
-        let setup = Setup { split_bytes, ..setup(&file) };
+        let setup = FileSourceFixture { split_bytes, ..setup(&file) };
         let (errors, rows) = skipped(&setup);
         if over == 0 {
             assert_eq!((errors, rows), (vec![], vec![1, 2, 3]));
@@ -498,7 +498,7 @@ fn a_file_that_changed_since_the_checkpoint_is_refused() {
 #[test]
 fn monitoring_reads_new_files_and_lines_and_closes_idle_partitions() {
     let dir = TempDir::new().unwrap();
-    let setup = Setup { monitor: Some(1000), ..setup(dir.path()) };
+    let setup = FileSourceFixture { monitor: Some(1000), ..setup(dir.path()) };
     let mut source = setup.open(0, 1, &[]).unwrap();
     let append = |name: &str, text: &str| {
         let file = std::fs::OpenOptions::new().create(true).append(true).open(dir.path().join(name));
@@ -510,10 +510,10 @@ fn monitoring_reads_new_files_and_lines_and_closes_idle_partitions() {
         let (mut rows, mut opened, mut closed) = (Vec::new(), Vec::new(), Vec::new());
         loop {
             match source.poll(&[]).unwrap() {
-                Polled::Wait(_) => return (rows, opened, closed),
-                Polled::Opened(partition) => opened.push(partition),
-                Polled::Closed(partition) => closed.push(partition),
-                Polled::Batch(b) => rows.extend(b.batch.column(0).as_primitive::<Int64Type>().values()),
+                PollResult::Wait(_) => return (rows, opened, closed),
+                PollResult::Opened(partition) => opened.push(partition),
+                PollResult::Closed(partition) => closed.push(partition),
+                PollResult::Batch(b) => rows.extend(b.batch.column(0).as_primitive::<Int64Type>().values()),
                 other => panic!("a monitoring source never ends: {other:?}"),
             }
         }
@@ -558,8 +558,8 @@ fn metadata_columns_tell_the_file() {
     let keys = ["file.path", "file.name", "file.size", "file.modification-time"];
     setup.metadata = keys.iter().enumerate().map(|(at, key)| (at + 1, key.to_string())).collect();
     let mut source = setup.open(0, 1, &[]).unwrap();
-    assert!(matches!(source.poll(&[]).unwrap(), Polled::Opened(0)));
-    let Polled::Batch(batch) = source.poll(&[]).unwrap() else { panic!("a batch") };
+    assert!(matches!(source.poll(&[]).unwrap(), PollResult::Opened(0)));
+    let PollResult::Batch(batch) = source.poll(&[]).unwrap() else { panic!("a batch") };
     assert_eq!(batch.bytes, 16);
     assert_eq!(batch.batch.num_rows(), 2);
     assert_eq!(batch.batch.column(2).as_string::<i32>().value(1), "a.json");

@@ -4,8 +4,8 @@
 //! A chunk owns the lines that start in it. Chunks are numbered across all files and assigned round-robin, so that all
 //! subtasks read the same region of a file at the same time and their watermarks stay close.
 
-use super::listing::{Codec, File};
-use crate::format::csv::Layout;
+use super::listing::{FileCodec, ListedFile};
+use crate::format::csv::CsvLayout;
 use serde::{Deserialize, Serialize};
 
 /// The `end` of a chunk that extends to the end of its file.
@@ -13,7 +13,7 @@ pub(super) const OPEN_END: u64 = u64::MAX;
 
 /// A range of one file, in bytes after decompression, and how far it has been read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Chunk {
+pub(super) struct FileChunk {
     pub start: u64,
     pub end: u64,
     /// Offset of the next row; None until the chunk's first line has been found.
@@ -26,29 +26,29 @@ pub(super) struct Chunk {
     pub least: Option<i64>,
     /// The layout of the rows at `at`, if it comes from a header inside the file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub layout: Option<Box<Layout>>,
+    pub layout: Option<Box<CsvLayout>>,
 }
 
-impl Chunk {
-    pub fn new(start: u64, end: u64) -> Chunk {
-        Chunk { start, end, at: None, lines: 0, least: None, layout: None }
+impl FileChunk {
+    pub fn new(start: u64, end: u64) -> FileChunk {
+        FileChunk { start, end, at: None, lines: 0, least: None, layout: None }
     }
 }
 
 /// Cuts a file into chunks. `splittable`: every line end is the end of a row.
-pub(super) fn cut(file: &File, split_bytes: u64, splittable: bool) -> Vec<Chunk> {
-    if !file.regular || file.codec != Codec::Plain {
-        return vec![Chunk::new(0, OPEN_END)];
+pub(super) fn cut(file: &ListedFile, split_bytes: u64, splittable: bool) -> Vec<FileChunk> {
+    if !file.regular || file.codec != FileCodec::Plain {
+        return vec![FileChunk::new(0, OPEN_END)];
     }
     // No chunk may be shorter than a byte order mark, or the line after the mark would belong to no chunk.
     let step = if splittable { split_bytes.max(4) } else { file.size.max(1) };
-    (0..file.size.div_ceil(step)).map(|n| Chunk::new(n * step, ((n + 1) * step).min(file.size))).collect()
+    (0..file.size.div_ceil(step)).map(|n| FileChunk::new(n * step, ((n + 1) * step).min(file.size))).collect()
 }
 
 /// The chunks of one subtask, grouped by file and in order.
-pub(super) fn deal(files: Vec<Vec<Chunk>>, index: u32, parallelism: u32) -> Vec<Vec<Chunk>> {
+pub(super) fn deal(files: Vec<Vec<FileChunk>>, index: u32, parallelism: u32) -> Vec<Vec<FileChunk>> {
     let mut number = 0u64;
-    let mut mine = |_: &Chunk| {
+    let mut mine = |_: &FileChunk| {
         number += 1;
         (number - 1) % parallelism as u64 == index as u64
     };

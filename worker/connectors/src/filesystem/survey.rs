@@ -1,9 +1,9 @@
 //! Caches information about the files of a followed path between scans. A file is opened to read its first row only
 //! when it is new or has changed.
 
-use super::content::{self, Top};
-use super::identity::Found;
-use super::listing::{Codec, File, Id};
+use super::content::{self, FilePreamble};
+use super::identity::ScannedFile;
+use super::listing::{FileCodec, ListedFile, InodeId};
 use super::names;
 use ef_proto::connector::FileCompression;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -13,25 +13,25 @@ use std::path::Path;
 /// A file that has not changed for this long counts as complete.
 const SETTLED_MS: i64 = 10_000;
 
-pub(super) struct Survey {
+pub(super) struct FileScanCache {
     compression: FileCompression,
-    top: Top,
-    looks: HashMap<String, Look>,
+    top: FilePreamble,
+    looks: HashMap<String, CachedFileInfo>,
     scans: u64,
 }
 
-struct Look {
-    state: (Id, u64, i64),
-    codec: Codec,
+struct CachedFileInfo {
+    state: (InodeId, u64, i64),
+    codec: FileCodec,
     row: Option<u32>,
     since: i64,
     scan: u64,
     told: bool,
 }
 
-impl Survey {
-    pub fn new(compression: FileCompression, top: Top) -> Survey {
-        Survey { compression, top, looks: HashMap::new(), scans: 0 }
+impl FileScanCache {
+    pub fn new(compression: FileCompression, top: FilePreamble) -> FileScanCache {
+        FileScanCache { compression, top, looks: HashMap::new(), scans: 0 }
     }
 
     /// Starts a scan, and forgets files that the last scan did not find.
@@ -41,7 +41,7 @@ impl Survey {
         self.scans += 1;
     }
 
-    pub fn look(&mut self, mut file: File, followed: bool, now: i64) -> Found {
+    pub fn look(&mut self, mut file: ListedFile, followed: bool, now: i64) -> ScannedFile {
         let state = (file.id, file.size, file.modified_ms);
         let scan = self.scans;
         let known = self.looks.get_mut(&file.path).filter(|look| look.state == state);
@@ -52,7 +52,7 @@ impl Survey {
                 look
             }
             None => {
-                if self.compression == FileCompression::Auto && file.codec == Codec::Plain && file.regular {
+                if self.compression == FileCompression::Auto && file.codec == FileCodec::Plain && file.regular {
                     file.codec = content::packing(&file);
                 }
                 // A pipe has no first row that could be read again.
@@ -60,18 +60,18 @@ impl Survey {
                     true => content::first_row(&file, &self.top),
                     false => Some(of_inode(file.id.1)),
                 };
-                let look = Look { state, codec: file.codec, row, since: now, scan, told: false };
+                let look = CachedFileInfo { state, codec: file.codec, row, since: now, scan, told: false };
                 self.looks.entry(file.path.clone()).insert_entry(look).into_mut()
             }
         };
         let settled = now - look.since >= SETTLED_MS;
-        Found { file: File { codec: look.codec, ..file }, followed, row: look.row, paused, settled }
+        ScannedFile { file: ListedFile { codec: look.codec, ..file }, followed, row: look.row, paused, settled }
     }
 
     /// The files in the directories of the missing ones that may continue them: by their inode, or by their name.
     /// `paths` are the files that are already known.
-    pub fn beside(&mut self, missing: &[&File], paths: &mut HashSet<String>, now: i64) -> Vec<Found> {
-        let mut directories: BTreeMap<&Path, Vec<&File>> = BTreeMap::new();
+    pub fn beside(&mut self, missing: &[&ListedFile], paths: &mut HashSet<String>, now: i64) -> Vec<ScannedFile> {
+        let mut directories: BTreeMap<&Path, Vec<&ListedFile>> = BTreeMap::new();
         for file in missing {
             directories.entry(Path::new(&file.path).parent().unwrap_or(Path::new(""))).or_default().push(file);
         }
@@ -81,8 +81,8 @@ impl Survey {
             for entry in fs::read_dir(here).into_iter().flatten().flatten() {
                 let path = directory.join(entry.file_name());
                 let Some(path) = path.to_str().filter(|path| !paths.contains(*path)) else { continue };
-                let Ok(file) = File::look(path, self.compression) else { continue };
-                let may_be = |lost: &&File| lost.id.1 == file.id.1 || names::is_successor(path, &lost.path);
+                let Ok(file) = ListedFile::look(path, self.compression) else { continue };
+                let may_be = |lost: &&ListedFile| lost.id.1 == file.id.1 || names::is_successor(path, &lost.path);
                 if file.regular && missing.iter().any(may_be) {
                     paths.insert(path.to_string());
                     found.push(self.look(file, false, now));

@@ -5,16 +5,16 @@
 //! not a library's, because it must describe a bad record and leave the batch unchanged, and because it fills the
 //! columns that all formats share.
 
-use super::column::{Column, Values, pay_nulls};
-use super::records::{NulledFields, Parse, Problem, Record, Records, last_of_each, problem};
+use super::column::{DecoderColumn, ValueBuffers, pay_nulls};
+use super::records::{NulledFields, FieldParseResult, FieldParseError, RecordParser, RecordDecoder, last_of_each, problem};
 use crate::error::{Error, Result};
 use ef_proto::connector::{AvroOptions as Options, AvroConfluentOptions};
 use ef_proto::schema::{Field, Schema as Columns};
-use resolve::{Node, Step};
-use schema::Schema;
+use resolve::{AvroValueReader, AvroFieldAction};
+use schema::ParsedAvroSchema;
 use std::collections::HashMap;
 use std::sync::Arc;
-use wire::Wire;
+use wire::AvroWireReader;
 
 mod resolve;
 pub(super) mod schema;
@@ -48,20 +48,20 @@ pub enum RegistryError {
 }
 
 /// Decodes datums with one writer's schema.
-struct Reader {
-    schema: Schema,
-    rows: resolve::Record,
+struct AvroDatumReader {
+    schema: ParsedAvroSchema,
+    rows: resolve::ResolvedAvroRecord,
 }
 
-impl Reader {
-    fn new(text: &str, columns: &[Field]) -> std::result::Result<Reader, String> {
-        let schema = Schema::parse(text)?;
+impl AvroDatumReader {
+    fn new(text: &str, columns: &[Field]) -> std::result::Result<AvroDatumReader, String> {
+        let schema = ParsedAvroSchema::parse(text)?;
         let rows = resolve::rows(&schema, columns)?;
-        Ok(Reader { schema, rows })
+        Ok(AvroDatumReader { schema, rows })
     }
 
-    fn row(&self, datum: &[u8], columns: &mut [Column]) -> Parse<()> {
-        let mut wire = Wire::new(datum);
+    fn row(&self, datum: &[u8], columns: &mut [DecoderColumn]) -> FieldParseResult<()> {
+        let mut wire = AvroWireReader::new(datum);
         self.record(&self.rows, &mut wire, columns)?;
         match wire.left() {
             0 => Ok(()),
@@ -69,11 +69,11 @@ impl Reader {
         }
     }
 
-    fn record(&self, record: &resolve::Record, wire: &mut Wire, columns: &mut [Column]) -> Parse<()> {
+    fn record(&self, record: &resolve::ResolvedAvroRecord, wire: &mut AvroWireReader, columns: &mut [DecoderColumn]) -> FieldParseResult<()> {
         for (name, step) in &record.steps {
             match step {
-                Step::Column(index, node) => self.value(node, wire, &mut columns[*index]),
-                Step::Skip(ty) => wire.skip(&self.schema, ty, 0),
+                AvroFieldAction::Column(index, node) => self.value(node, wire, &mut columns[*index]),
+                AvroFieldAction::Skip(ty) => wire.skip(&self.schema, ty, 0),
             }
             .map_err(|problem| problem.within(name))?;
         }
@@ -82,59 +82,59 @@ impl Reader {
     }
 
     #[inline]
-    fn value(&self, node: &Node, wire: &mut Wire, column: &mut Column) -> Parse<()> {
+    fn value(&self, node: &AvroValueReader, wire: &mut AvroWireReader, column: &mut DecoderColumn) -> FieldParseResult<()> {
         match node {
-            Node::Union(branches) => {
+            AvroValueReader::Union(branches) => {
                 let branch = wire.branch(branches.len())?;
                 return match &branches[branch] {
                     Ok(node) => self.value(node, wire, column),
                     Err(what) => Err(problem(what.clone())),
                 };
             }
-            Node::Null => {
+            AvroValueReader::Null => {
                 column.nulls(1);
                 return Ok(());
             }
             _ => {}
         }
         match (node, &mut column.values) {
-            (Node::Whole, Values::Int64(values)) => values.push(wire.long()?),
-            (Node::Whole, Values::Int32(values)) => values.push(wire.int()?),
-            (Node::Text, Values::String(text)) => {
+            (AvroValueReader::Whole, ValueBuffers::Int64(values)) => values.push(wire.long()?),
+            (AvroValueReader::Whole, ValueBuffers::Int32(values)) => values.push(wire.int()?),
+            (AvroValueReader::Text, ValueBuffers::String(text)) => {
                 let bytes = wire.bytes()?;
                 std::str::from_utf8(bytes).map_err(|e| problem(format!("expected UTF-8: {e}")))?;
                 text.push(bytes);
             }
-            (Node::Double, Values::Float64(values)) => values.push(f64::from_le_bytes(wire.array()?)),
-            (Node::Ticks(by, of), Values::Timestamp { values, .. }) => {
+            (AvroValueReader::Double, ValueBuffers::Float64(values)) => values.push(f64::from_le_bytes(wire.array()?)),
+            (AvroValueReader::Ticks(by, of), ValueBuffers::Timestamp { values, .. }) => {
                 let ticks = wire.long()?;
                 let scaled = ticks.checked_mul(*by).map(|ticks| ticks.div_euclid(*of));
                 values.push(scaled.ok_or_else(|| problem(format!("{ticks} is not a valid timestamp")))?);
             }
-            (Node::Boolean, Values::Boolean(bits)) => bits.push(wire.boolean()?),
-            (Node::Float, Values::Float32(values)) => values.push(f32::from_le_bytes(wire.array()?)),
-            (Node::Float, Values::Float64(values)) => values.push(f32::from_le_bytes(wire.array()?).into()),
-            (Node::Whole, Values::Int16(values)) => values.push(narrow(wire.int()?, "SMALLINT")?),
-            (Node::Whole, Values::Int8(values)) => values.push(narrow(wire.int()?, "TINYINT")?),
-            (Node::WholeToFloat, Values::Float32(values)) => values.push(wire.long()? as f32),
-            (Node::WholeToFloat, Values::Float64(values)) => values.push(wire.long()? as f64),
-            (Node::Bytes, Values::Bytes(var)) => var.push(wire.bytes()?),
-            (Node::Fixed(size), Values::Bytes(var)) => var.push(wire.take(*size)?),
-            (Node::Uuid, Values::String(text)) => {
+            (AvroValueReader::Boolean, ValueBuffers::Boolean(bits)) => bits.push(wire.boolean()?),
+            (AvroValueReader::Float, ValueBuffers::Float32(values)) => values.push(f32::from_le_bytes(wire.array()?)),
+            (AvroValueReader::Float, ValueBuffers::Float64(values)) => values.push(f32::from_le_bytes(wire.array()?).into()),
+            (AvroValueReader::Whole, ValueBuffers::Int16(values)) => values.push(narrow(wire.int()?, "SMALLINT")?),
+            (AvroValueReader::Whole, ValueBuffers::Int8(values)) => values.push(narrow(wire.int()?, "TINYINT")?),
+            (AvroValueReader::WholeToFloat, ValueBuffers::Float32(values)) => values.push(wire.long()? as f32),
+            (AvroValueReader::WholeToFloat, ValueBuffers::Float64(values)) => values.push(wire.long()? as f64),
+            (AvroValueReader::Bytes, ValueBuffers::Bytes(var)) => var.push(wire.bytes()?),
+            (AvroValueReader::Fixed(size), ValueBuffers::Bytes(var)) => var.push(wire.take(*size)?),
+            (AvroValueReader::Uuid, ValueBuffers::String(text)) => {
                 write_uuid(&mut text.bytes, wire.array()?);
                 text.end();
             }
-            (Node::Enum(symbols), Values::String(text)) => {
+            (AvroValueReader::Enum(symbols), ValueBuffers::String(text)) => {
                 let symbol = wire.branch(symbols.len())?;
                 text.push(symbols[symbol].as_bytes());
             }
-            (Node::Date, Values::Date(values)) => values.push(wire.int()?),
-            (Node::Time(of), Values::Time(values)) => {
+            (AvroValueReader::Date, ValueBuffers::Date(values)) => values.push(wire.int()?),
+            (AvroValueReader::Time(of), ValueBuffers::Time(values)) => {
                 let millis = wire.long()?.div_euclid(*of);
                 let day = i32::try_from(millis).ok().filter(|millis| (0..86_400_000).contains(millis));
                 values.push(day.ok_or_else(|| problem(format!("{millis} ms is not a valid time of day")))?);
             }
-            (Node::Decimal(size, factor), Values::Decimal { values, precision, .. }) => {
+            (AvroValueReader::Decimal(size, factor), ValueBuffers::Decimal { values, precision, .. }) => {
                 let bytes = match size {
                     Some(size) => wire.take(*size)?,
                     None => wire.bytes()?,
@@ -143,7 +143,7 @@ impl Reader {
                 let fits = value.filter(|value| value.unsigned_abs() < 10u128.pow(u32::from(*precision)));
                 values.push(fits.ok_or_else(|| problem(format!("a decimal does not fit {}", column.ty)))?);
             }
-            (Node::Array(node), Values::Array { offsets, items }) => {
+            (AvroValueReader::Array(node), ValueBuffers::Array { offsets, items }) => {
                 let before = items.len;
                 while let count @ 1.. = wire.block()? {
                     for _ in 0..count {
@@ -153,11 +153,11 @@ impl Reader {
                 }
                 offsets.push(items.len as i32);
             }
-            (Node::Map(node), Values::Map { offsets, keys, values }) => {
+            (AvroValueReader::Map(node), ValueBuffers::Map { offsets, keys, values }) => {
                 self.map(node, wire, keys, values)?;
                 offsets.push(keys.len as i32);
             }
-            (Node::Record(record), Values::Row { fields, owed, .. }) => {
+            (AvroValueReader::Record(record), ValueBuffers::Row { fields, owed, .. }) => {
                 pay_nulls(fields, owed);
                 self.record(record, wire, fields)?;
             }
@@ -169,7 +169,7 @@ impl Reader {
 
     /// Decodes a map. The last of several equal keys wins: if there are duplicates, the entries are decoded again
     /// without the earlier ones.
-    fn map(&self, node: &Node, wire: &mut Wire, keys: &mut Column, values: &mut Column) -> Parse<()> {
+    fn map(&self, node: &AvroValueReader, wire: &mut AvroWireReader, keys: &mut DecoderColumn, values: &mut DecoderColumn) -> FieldParseResult<()> {
         let before = keys.len;
         let items_left = wire.items_left;
         let mut entries: Vec<(&[u8], usize)> = Vec::new();
@@ -197,8 +197,8 @@ impl Reader {
         Ok(())
     }
 
-    fn entry(&self, key: &[u8], node: &Node, wire: &mut Wire, keys: &mut Column, values: &mut Column) -> Parse<()> {
-        let Values::String(text) = &mut keys.values else { return Err(problem("a key that is not a STRING")) };
+    fn entry(&self, key: &[u8], node: &AvroValueReader, wire: &mut AvroWireReader, keys: &mut DecoderColumn, values: &mut DecoderColumn) -> FieldParseResult<()> {
+        let ValueBuffers::String(text) = &mut keys.values else { return Err(problem("a key that is not a STRING")) };
         text.push(key);
         keys.valid();
         let name = || String::from_utf8_lossy(&key[..key.len().min(40)]).into_owned();
@@ -206,7 +206,7 @@ impl Reader {
     }
 }
 
-fn narrow<T: TryFrom<i32>>(value: i32, ty: &str) -> Parse<T> {
+fn narrow<T: TryFrom<i32>>(value: i32, ty: &str) -> FieldParseResult<T> {
     T::try_from(value).map_err(|_| problem(format!("{value} does not fit {ty}")))
 }
 
@@ -236,44 +236,44 @@ fn unscaled(bytes: &[u8]) -> Option<i128> {
 }
 
 /// Decodes datums without a schema id.
-pub(crate) struct Bare(Reader);
+pub(crate) struct PlainAvroParser(AvroDatumReader);
 
-pub(crate) fn decoder(columns: &Columns, options: &Options) -> Result<Records<Bare>> {
-    let reader = Reader::new(&schema::derive(columns, options.legacy_timestamps), &columns.fields);
+pub(crate) fn decoder(columns: &Columns, options: &Options) -> Result<RecordDecoder<PlainAvroParser>> {
+    let reader = AvroDatumReader::new(&schema::derive(columns, options.legacy_timestamps), &columns.fields);
     let reader = reader.map_err(|what| Error::invalid(format!("format 'avro': {what}")))?;
-    Records::new(Bare(reader), columns, options.on_error)
+    RecordDecoder::new(PlainAvroParser(reader), columns, options.on_error)
 }
 
-impl Record for Bare {
+impl RecordParser for PlainAvroParser {
     const LINES: std::result::Result<(), &'static str> = Err("format 'avro' is for messages, not for lines of files");
 
-    fn append(&mut self, payload: &[u8], columns: &mut [Column], _: usize, _: &mut NulledFields) -> Parse<usize> {
+    fn append(&mut self, payload: &[u8], columns: &mut [DecoderColumn], _: usize, _: &mut NulledFields) -> FieldParseResult<usize> {
         self.0.row(payload, columns)?;
         Ok(1)
     }
 }
 
 /// Decodes datums that follow the id of their schema.
-pub(crate) struct Registered {
+pub(crate) struct ConfluentAvroParser {
     registry: Box<dyn SchemaRegistry>,
     url: String,
     columns: Vec<Field>,
     /// Readers by schema id. An error explains why that schema does not fit the columns.
-    readers: HashMap<u32, std::result::Result<Arc<Reader>, String>>,
+    readers: HashMap<u32, std::result::Result<Arc<AvroDatumReader>, String>>,
 }
 
 pub(crate) fn registered(
     columns: &Columns,
     options: &AvroConfluentOptions,
     registry: Box<dyn SchemaRegistry>,
-) -> Result<Records<Registered>> {
+) -> Result<RecordDecoder<ConfluentAvroParser>> {
     let registered =
-        Registered { registry, url: options.url.clone(), columns: columns.fields.clone(), readers: HashMap::new() };
-    Records::new(registered, columns, options.avro.on_error)
+        ConfluentAvroParser { registry, url: options.url.clone(), columns: columns.fields.clone(), readers: HashMap::new() };
+    RecordDecoder::new(registered, columns, options.avro.on_error)
 }
 
-impl Registered {
-    fn reader(&mut self, id: u32) -> Parse<Arc<Reader>> {
+impl ConfluentAvroParser {
+    fn reader(&mut self, id: u32) -> FieldParseResult<Arc<AvroDatumReader>> {
         let blame = |what: &str| problem(format!("schema {id} of registry {}: {what}", self.url));
         if let Some(found) = self.readers.get(&id) {
             return found.clone().map_err(|what| blame(&what));
@@ -282,10 +282,10 @@ impl Registered {
             Ok(text) => text,
             Err(RegistryError::Refused(what)) => return Err(blame(&what)),
             Err(RegistryError::Unavailable(what)) => {
-                return Err(Box::new(Problem { fatal: true, ..*blame(&what) }));
+                return Err(Box::new(FieldParseError { fatal: true, ..*blame(&what) }));
             }
         };
-        let made = Reader::new(&text, &self.columns).map(Arc::new);
+        let made = AvroDatumReader::new(&text, &self.columns).map(Arc::new);
         if self.readers.len() >= SCHEMAS_MAX {
             self.readers.clear();
         }
@@ -294,11 +294,11 @@ impl Registered {
     }
 }
 
-impl Record for Registered {
+impl RecordParser for ConfluentAvroParser {
     const LINES: std::result::Result<(), &'static str> =
         Err("format 'avro-confluent' is for messages, not for lines of files");
 
-    fn append(&mut self, payload: &[u8], columns: &mut [Column], _: usize, _: &mut NulledFields) -> Parse<usize> {
+    fn append(&mut self, payload: &[u8], columns: &mut [DecoderColumn], _: usize, _: &mut NulledFields) -> FieldParseResult<usize> {
         let (id, datum) = match payload {
             [MAGIC, a, b, c, d, datum @ ..] => (u32::from_be_bytes([*a, *b, *c, *d]), datum),
             [] => return Err(problem("empty, expected a byte 0 and the id of a schema")),

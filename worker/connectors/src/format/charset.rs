@@ -10,7 +10,7 @@ use ef_proto::connector::TextCharset;
 use std::borrow::Cow;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Coding {
+pub enum TextEncoding {
     /// UTF-8 that needs no conversion.
     #[default]
     Utf8,
@@ -32,29 +32,29 @@ const SAMPLE_BYTES: usize = 4096;
 
 /// The encoding of a text, and the length of its byte order mark.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Found {
-    pub coding: Coding,
+pub struct DetectedEncoding {
+    pub coding: TextEncoding,
     pub mark: usize,
 }
 
 /// Detects the encoding of a file by its first bytes, or of a complete message. Err: the name of an unsupported
 /// encoding.
-pub fn detect(bytes: &[u8], charset: TextCharset) -> std::result::Result<Found, &'static str> {
-    let marked = |coding, mark| Ok(Found { coding, mark });
+pub fn detect(bytes: &[u8], charset: TextCharset) -> std::result::Result<DetectedEncoding, &'static str> {
+    let marked = |coding, mark| Ok(DetectedEncoding { coding, mark });
     match bytes {
-        [0xef, 0xbb, 0xbf, ..] => return marked(Coding::Utf8, 3),
+        [0xef, 0xbb, 0xbf, ..] => return marked(TextEncoding::Utf8, 3),
         [0, 0, 0xfe, 0xff, ..] | [0xff, 0xfe, 0, 0, ..] => return Err("UTF-32"),
-        [0xff, 0xfe, ..] => return marked(Coding::Utf16 { big_endian: false }, 2),
-        [0xfe, 0xff, ..] => return marked(Coding::Utf16 { big_endian: true }, 2),
+        [0xff, 0xfe, ..] => return marked(TextEncoding::Utf16 { big_endian: false }, 2),
+        [0xfe, 0xff, ..] => return marked(TextEncoding::Utf16 { big_endian: true }, 2),
         _ => {}
     }
     marked(
         match charset {
-            TextCharset::Utf8 => Coding::Utf8,
-            TextCharset::Windows1252 => Coding::Windows1252,
-            TextCharset::Utf16Le => Coding::Utf16 { big_endian: false },
-            TextCharset::Utf16Be => Coding::Utf16 { big_endian: true },
-            TextCharset::Utf16 => utf16(bytes).unwrap_or(Coding::Utf16 { big_endian: false }),
+            TextCharset::Utf8 => TextEncoding::Utf8,
+            TextCharset::Windows1252 => TextEncoding::Windows1252,
+            TextCharset::Utf16Le => TextEncoding::Utf16 { big_endian: false },
+            TextCharset::Utf16Be => TextEncoding::Utf16 { big_endian: true },
+            TextCharset::Utf16 => utf16(bytes).unwrap_or(TextEncoding::Utf16 { big_endian: false }),
             TextCharset::Auto => utf16(bytes).unwrap_or_default(),
         },
         0,
@@ -64,8 +64,8 @@ pub fn detect(bytes: &[u8], charset: TextCharset) -> std::result::Result<Found, 
 /// A document from a server as UTF-8, without a byte order mark.
 pub(crate) fn document(bytes: &[u8]) -> Result<Cow<'_, [u8]>> {
     let refused = |name| Error::invalid(format!("the text is {name}, which is not read"));
-    let Found { coding, mark } = detect(bytes, TextCharset::Auto).map_err(refused)?;
-    if coding == Coding::Utf8 {
+    let DetectedEncoding { coding, mark } = detect(bytes, TextCharset::Auto).map_err(refused)?;
+    if coding == TextEncoding::Utf8 {
         return Ok(Cow::Borrowed(&bytes[mark..]));
     }
     let mut text = Vec::new();
@@ -82,7 +82,7 @@ pub fn is_open(bytes: &[u8]) -> bool {
 
 /// Detects UTF-16 without a byte order mark: most characters are ASCII and have a zero byte, no character is a zero,
 /// and surrogates come in pairs. Text in other encodings has no zeros.
-fn utf16(bytes: &[u8]) -> Option<Coding> {
+fn utf16(bytes: &[u8]) -> Option<TextEncoding> {
     let sample = &bytes[..bytes.len().min(SAMPLE_BYTES) & !1];
     if sample.len() < 4 || memchr::memchr(0, sample).is_none() {
         return None;
@@ -95,7 +95,7 @@ fn utf16(bytes: &[u8]) -> Option<Coding> {
             let text = !units().any(|unit| matches!(unit, 0..=8 | 11 | 12 | 14..=0x1f | 0xfffe | 0xffff));
             text && ascii * 4 > sample.len()
         })
-        .map(|big_endian| Coding::Utf16 { big_endian })
+        .map(|big_endian| TextEncoding::Utf16 { big_endian })
 }
 
 fn unit(pair: &[u8], big_endian: bool) -> u16 {
@@ -104,22 +104,22 @@ fn unit(pair: &[u8], big_endian: bool) -> u16 {
 }
 
 /// Detects the encoding of a file that seemed to be UTF-8, from all of its lines.
-pub fn detect_bytes(text: &[u8]) -> Coding {
+pub fn detect_bytes(text: &[u8]) -> TextEncoding {
     if memchr::memchr(b'\n', text).is_none()
         && let Some(at) = memchr::memchr(b'\r', text)
         && at + 1 < text.len()
         // The carriage return is not inside of a quoted text.
         && memchr::memchr_iter(b'"', &text[..at]).count().is_multiple_of(2)
     {
-        return Coding::Carriage;
+        return TextEncoding::Carriage;
     }
-    let Err(error) = std::str::from_utf8(text) else { return Coding::Utf8 };
+    let Err(error) = std::str::from_utf8(text) else { return TextEncoding::Utf8 };
     // The sample may end in the middle of a character.
     if error.error_len().is_none() {
-        return Coding::Utf8;
+        return TextEncoding::Utf8;
     }
     let signs = (0..text.len()).filter(|at| text[*at] >= 0x80).all(|at| sign(text, at).is_some());
-    if signs { Coding::WindowsSigns } else { Coding::Utf8 }
+    if signs { TextEncoding::WindowsSigns } else { TextEncoding::Utf8 }
 }
 
 /// Whether a message needs no conversion. This is checked for each message, and only needs its first two bytes.
@@ -154,41 +154,41 @@ fn sign(text: &[u8], at: usize) -> Option<char> {
     }
 }
 
-impl Coding {
+impl TextEncoding {
     /// The encoding's name, for messages.
     pub fn name(self) -> &'static str {
         match self {
-            Coding::Utf8 => "UTF-8",
-            Coding::Utf16 { big_endian: false } => "UTF-16 (little-endian)",
-            Coding::Utf16 { big_endian: true } => "UTF-16 (big-endian)",
-            Coding::Windows1252 | Coding::WindowsSigns => "Windows-1252",
-            Coding::Carriage => "UTF-8 with carriage returns as line ends",
+            TextEncoding::Utf8 => "UTF-8",
+            TextEncoding::Utf16 { big_endian: false } => "UTF-16 (little-endian)",
+            TextEncoding::Utf16 { big_endian: true } => "UTF-16 (big-endian)",
+            TextEncoding::Windows1252 | TextEncoding::WindowsSigns => "Windows-1252",
+            TextEncoding::Carriage => "UTF-8 with carriage returns as line ends",
         }
     }
 
     /// Whether every byte `\n` is a line end, so that a file can be read in parts.
     pub fn splits(self) -> bool {
-        !matches!(self, Coding::Utf16 { .. } | Coding::Carriage)
+        !matches!(self, TextEncoding::Utf16 { .. } | TextEncoding::Carriage)
     }
 
     /// Appends the text of `bytes`, without an incomplete character at the end.
     pub fn decode(self, bytes: &[u8], out: &mut Vec<u8>) {
         match self {
-            Coding::Utf8 => out.extend_from_slice(bytes),
-            Coding::Utf16 { big_endian } => utf16_text(bytes, big_endian, out),
-            Coding::Windows1252 => single_bytes(bytes, out, |at| windows_1252(bytes[at])),
-            Coding::WindowsSigns => single_bytes(bytes, out, |at| sign(bytes, at)),
-            Coding::Carriage => out.extend(bytes.iter().map(|b| if *b == b'\r' { b'\n' } else { *b })),
+            TextEncoding::Utf8 => out.extend_from_slice(bytes),
+            TextEncoding::Utf16 { big_endian } => utf16_text(bytes, big_endian, out),
+            TextEncoding::Windows1252 => single_bytes(bytes, out, |at| windows_1252(bytes[at])),
+            TextEncoding::WindowsSigns => single_bytes(bytes, out, |at| sign(bytes, at)),
+            TextEncoding::Carriage => out.extend(bytes.iter().map(|b| if *b == b'\r' { b'\n' } else { *b })),
         }
     }
 
     /// The number of bytes that `text` had before the conversion.
     pub fn bytes_of(self, text: &[u8]) -> usize {
         match self {
-            Coding::Utf8 | Coding::Carriage => text.len(),
-            Coding::Windows1252 | Coding::WindowsSigns => text.iter().filter(|b| begins(**b)).count(),
+            TextEncoding::Utf8 | TextEncoding::Carriage => text.len(),
+            TextEncoding::Windows1252 | TextEncoding::WindowsSigns => text.iter().filter(|b| begins(**b)).count(),
             // Four bytes of UTF-8 are a surrogate pair.
-            Coding::Utf16 { .. } => {
+            TextEncoding::Utf16 { .. } => {
                 text.iter().map(|b| 2 * (begins(*b) as usize + (0xf0..=0xf4).contains(b) as usize)).sum()
             }
         }
@@ -243,20 +243,20 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn encode(text: &str, coding: Coding) -> Vec<u8> {
+    fn encode(text: &str, coding: TextEncoding) -> Vec<u8> {
         match coding {
-            Coding::Utf16 { big_endian } => text
+            TextEncoding::Utf16 { big_endian } => text
                 .encode_utf16()
                 .flat_map(|unit| if big_endian { unit.to_be_bytes() } else { unit.to_le_bytes() })
                 .collect(),
-            Coding::Windows1252 => {
+            TextEncoding::Windows1252 => {
                 text.chars().map(|c| (0..=255).find(|b| windows_1252(*b) == Some(c)).expect("in the table")).collect()
             }
             _ => text.bytes().collect(),
         }
     }
 
-    const UTF16: [Coding; 2] = [Coding::Utf16 { big_endian: false }, Coding::Utf16 { big_endian: true }];
+    const UTF16: [TextEncoding; 2] = [TextEncoding::Utf16 { big_endian: false }, TextEncoding::Utf16 { big_endian: true }];
 
     proptest! {
         #[test]
@@ -272,7 +272,7 @@ mod tests {
 
         #[test]
         fn what_is_no_character_counts_its_bytes_too(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-            for coding in [Coding::Windows1252, Coding::WindowsSigns, Coding::Carriage] {
+            for coding in [TextEncoding::Windows1252, TextEncoding::WindowsSigns, TextEncoding::Carriage] {
                 let mut out = Vec::new();
                 coding.decode(&bytes, &mut out);
                 prop_assert_eq!(coding.bytes_of(&out), bytes.len());
@@ -288,48 +288,48 @@ mod tests {
 
     #[test]
     fn encodings_are_detected_by_marks_and_zeros_and_never_guessed() {
-        let little = Coding::Utf16 { big_endian: false };
-        let big = Coding::Utf16 { big_endian: true };
+        let little = TextEncoding::Utf16 { big_endian: false };
+        let big = TextEncoding::Utf16 { big_endian: true };
         let text = "Zeit;Druck\r\n1;5,4\r\n";
         for coding in UTF16 {
-            assert_eq!(detect(&encode(text, coding), TextCharset::Auto), Ok(Found { coding, mark: 0 }));
+            assert_eq!(detect(&encode(text, coding), TextCharset::Auto), Ok(DetectedEncoding { coding, mark: 0 }));
             let marked = encode(&format!("\u{feff}{text}"), coding);
-            assert_eq!(detect(&marked, TextCharset::Windows1252), Ok(Found { coding, mark: 2 }), "a mark says more");
+            assert_eq!(detect(&marked, TextCharset::Windows1252), Ok(DetectedEncoding { coding, mark: 2 }), "a mark says more");
         }
         for (bytes, charset, coding, mark) in [
-            (&b"\xef\xbb\xbf1"[..], TextCharset::Auto, Coding::Utf8, 3),
-            (b"a,b", TextCharset::Auto, Coding::Utf8, 0),
-            (b"", TextCharset::Auto, Coding::Utf8, 0),
-            (b"5\0", TextCharset::Auto, Coding::Utf8, 0),
-            (b"padded\0\0", TextCharset::Auto, Coding::Utf8, 0),
+            (&b"\xef\xbb\xbf1"[..], TextCharset::Auto, TextEncoding::Utf8, 3),
+            (b"a,b", TextCharset::Auto, TextEncoding::Utf8, 0),
+            (b"", TextCharset::Auto, TextEncoding::Utf8, 0),
+            (b"5\0", TextCharset::Auto, TextEncoding::Utf8, 0),
+            (b"padded\0\0", TextCharset::Auto, TextEncoding::Utf8, 0),
             (b"abcd", TextCharset::Utf16, little, 0),
             (b"\0a\0b", TextCharset::Utf16, big, 0),
-            (b"abcd", TextCharset::Windows1252, Coding::Windows1252, 0),
+            (b"abcd", TextCharset::Windows1252, TextEncoding::Windows1252, 0),
         ] {
-            assert_eq!(detect(bytes, charset), Ok(Found { coding, mark }), "{bytes:?}");
+            assert_eq!(detect(bytes, charset), Ok(DetectedEncoding { coding, mark }), "{bytes:?}");
         }
         assert_eq!(detect(b"\xff\xfe\0\0a\0\0\0", TextCharset::Auto), Err("UTF-32"));
     }
 
     #[test]
     fn signs_that_all_windows_code_pages_share_are_read_and_letters_are_not_guessed() {
-        assert_eq!(detect_bytes(b"Temp [\xb0C];Flow [m\xb3/h]\n"), Coding::WindowsSigns);
-        assert_eq!(detect_bytes(b"Temp [\xb0C];M\xfcller\n"), Coding::Utf8);
-        assert_eq!(detect_bytes("°C Müller\n".as_bytes()), Coding::Utf8);
-        assert_eq!(detect_bytes(&"°C\n".as_bytes()[..1]), Coding::Utf8, "a character that is cut off");
+        assert_eq!(detect_bytes(b"Temp [\xb0C];Flow [m\xb3/h]\n"), TextEncoding::WindowsSigns);
+        assert_eq!(detect_bytes(b"Temp [\xb0C];M\xfcller\n"), TextEncoding::Utf8);
+        assert_eq!(detect_bytes("°C Müller\n".as_bytes()), TextEncoding::Utf8);
+        assert_eq!(detect_bytes(&"°C\n".as_bytes()[..1]), TextEncoding::Utf8, "a character that is cut off");
         let mut out = Vec::new();
-        Coding::WindowsSigns.decode(b"5 \xb0C \xfc", &mut out);
+        TextEncoding::WindowsSigns.decode(b"5 \xb0C \xfc", &mut out);
         assert_eq!(out, "5 °C ".bytes().chain([NONE]).collect::<Vec<_>>());
         out.clear();
-        Coding::Windows1252.decode(b"\x80 \xfc \x81", &mut out);
+        TextEncoding::Windows1252.decode(b"\x80 \xfc \x81", &mut out);
         assert_eq!(out, "€ ü ".bytes().chain([NONE]).collect::<Vec<_>>());
     }
 
     #[test]
     fn carriage_returns_alone_are_line_ends_where_there_are_no_others() {
-        assert_eq!(detect_bytes(b"a,b\r1,2\r"), Coding::Carriage);
+        assert_eq!(detect_bytes(b"a,b\r1,2\r"), TextEncoding::Carriage);
         for text in [&b"a,b\r\n1,2\r\n"[..], b"a,b\r", b"1,\"a\rb\"", b"a\rb\n"] {
-            assert_eq!(detect_bytes(text), Coding::Utf8, "{text:?}");
+            assert_eq!(detect_bytes(text), TextEncoding::Utf8, "{text:?}");
         }
     }
 }

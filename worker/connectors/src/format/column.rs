@@ -1,11 +1,11 @@
 //! Column builders with rollback: decoders append values to them, and they become the arrays of a batch.
 //!
-//! The values of a bad row are removed with [`Column::truncate`], so that no partial row is ever emitted. The validity
+//! The values of a bad row are removed with [`DecoderColumn::truncate`], so that no partial row is ever emitted. The validity
 //! bitmap is allocated only at the first NULL of a batch. The fields of a ROW are separate columns; NULL rows are
 //! counted and appended to them lazily, in bulk.
 
-use super::json::Keys;
-use super::spelling::Spelling;
+use super::json::JsonKeyIndex;
+use super::notation::ValueNotation;
 use crate::error::{ErrorContext, Result};
 use arrow_array::types::*;
 use arrow_array::{
@@ -19,12 +19,12 @@ use std::sync::Arc;
 
 /// A growable bitmap. A validity bitmap is only allocated at the first NULL: most batches have none.
 #[derive(Debug, Default)]
-pub(crate) struct Bits {
+pub(crate) struct BitmapBuilder {
     bytes: Vec<u8>,
     len: usize,
 }
 
-impl Bits {
+impl BitmapBuilder {
     #[inline]
     pub fn push(&mut self, bit: bool) {
         if self.len.is_multiple_of(8) {
@@ -58,14 +58,14 @@ impl Bits {
 
 /// Variable-length values, stored as offsets into one byte buffer.
 #[derive(Debug)]
-pub(crate) struct Var {
+pub(crate) struct VarLengthBuilder {
     pub offsets: Vec<i32>,
     pub bytes: Vec<u8>,
 }
 
-impl Var {
-    fn new() -> Var {
-        Var { offsets: vec![0], bytes: Vec::new() }
+impl VarLengthBuilder {
+    fn new() -> VarLengthBuilder {
+        VarLengthBuilder { offsets: vec![0], bytes: Vec::new() }
     }
 
     /// Ends the value whose bytes were appended. Batches are closed far below 2 GiB (see `decode::LINE_BYTES`).
@@ -108,9 +108,9 @@ fn next_capacity<T>(full: &Vec<T>) -> usize {
 
 /// The values of a column, by physical type.
 #[derive(Debug)]
-pub(crate) enum Values {
+pub(crate) enum ValueBuffers {
     Null,
-    Boolean(Bits),
+    Boolean(BitmapBuilder),
     Int8(Vec<i8>),
     Int16(Vec<i16>),
     Int32(Vec<i32>),
@@ -122,8 +122,8 @@ pub(crate) enum Values {
         precision: u8,
         scale: i8,
     },
-    String(Var),
-    Bytes(Var),
+    String(VarLengthBuilder),
+    Bytes(VarLengthBuilder),
     Date(Vec<i32>),
     Time(Vec<i32>),
     Timestamp {
@@ -132,23 +132,23 @@ pub(crate) enum Values {
     },
     /// `owed`: number of NULL rows that were not yet added to the fields.
     Row {
-        fields: Vec<Column>,
-        keys: Keys,
+        fields: Vec<DecoderColumn>,
+        keys: JsonKeyIndex,
         owed: usize,
     },
     Array {
         offsets: Vec<i32>,
-        items: Box<Column>,
+        items: Box<DecoderColumn>,
     },
     Map {
         offsets: Vec<i32>,
-        keys: Box<Column>,
-        values: Box<Column>,
+        keys: Box<DecoderColumn>,
+        values: Box<DecoderColumn>,
     },
 }
 
 #[derive(Debug)]
-pub(crate) struct Column {
+pub(crate) struct DecoderColumn {
     pub name: String,
     pub ty: DataType,
     pub nullable: bool,
@@ -156,66 +156,66 @@ pub(crate) struct Column {
     pub needed: bool,
     pub len: usize,
     /// The validity bitmap; empty until the first NULL.
-    validity: Bits,
-    pub values: Values,
-    pub spelling: Spelling,
+    validity: BitmapBuilder,
+    pub values: ValueBuffers,
+    pub spelling: ValueNotation,
     arrow: FieldRef,
 }
 
-impl Column {
-    pub fn new(field: &Field) -> Result<Column> {
+impl DecoderColumn {
+    pub fn new(field: &Field) -> Result<DecoderColumn> {
         Self::with(&field.name, &field.ty, field.nullable)
     }
 
-    fn with(name: &str, ty: &DataType, nullable: bool) -> Result<Column> {
+    fn with(name: &str, ty: &DataType, nullable: bool) -> Result<DecoderColumn> {
         let values = match ty {
-            DataType::Null => Values::Null,
-            DataType::Boolean => Values::Boolean(Bits::default()),
-            DataType::Int8 => Values::Int8(Vec::new()),
-            DataType::Int16 => Values::Int16(Vec::new()),
-            DataType::Int32 => Values::Int32(Vec::new()),
-            DataType::Int64 => Values::Int64(Vec::new()),
-            DataType::Float32 => Values::Float32(Vec::new()),
-            DataType::Float64 => Values::Float64(Vec::new()),
+            DataType::Null => ValueBuffers::Null,
+            DataType::Boolean => ValueBuffers::Boolean(BitmapBuilder::default()),
+            DataType::Int8 => ValueBuffers::Int8(Vec::new()),
+            DataType::Int16 => ValueBuffers::Int16(Vec::new()),
+            DataType::Int32 => ValueBuffers::Int32(Vec::new()),
+            DataType::Int64 => ValueBuffers::Int64(Vec::new()),
+            DataType::Float32 => ValueBuffers::Float32(Vec::new()),
+            DataType::Float64 => ValueBuffers::Float64(Vec::new()),
             DataType::Decimal { precision, scale } => {
-                Values::Decimal { values: Vec::new(), precision: *precision, scale: *scale }
+                ValueBuffers::Decimal { values: Vec::new(), precision: *precision, scale: *scale }
             }
-            DataType::String => Values::String(Var::new()),
-            DataType::Bytes => Values::Bytes(Var::new()),
-            DataType::Date => Values::Date(Vec::new()),
-            DataType::Time => Values::Time(Vec::new()),
+            DataType::String => ValueBuffers::String(VarLengthBuilder::new()),
+            DataType::Bytes => ValueBuffers::Bytes(VarLengthBuilder::new()),
+            DataType::Date => ValueBuffers::Date(Vec::new()),
+            DataType::Time => ValueBuffers::Time(Vec::new()),
             DataType::Timestamp(unit) | DataType::TimestampLtz(unit) => {
-                Values::Timestamp { values: Vec::new(), unit: *unit }
+                ValueBuffers::Timestamp { values: Vec::new(), unit: *unit }
             }
             DataType::Interval => {
                 return Err(crate::error::Error::invalid(format!(
                     "column \"{name}\": a format cannot carry INTERVAL, use a number or a string"
                 )));
             }
-            DataType::Row(fields) => Values::Row {
-                fields: fields.iter().map(Column::new).collect::<Result<_>>()?,
-                keys: Keys::new(fields.iter().map(|f| f.name.as_str())),
+            DataType::Row(fields) => ValueBuffers::Row {
+                fields: fields.iter().map(DecoderColumn::new).collect::<Result<_>>()?,
+                keys: JsonKeyIndex::new(fields.iter().map(|f| f.name.as_str())),
                 owed: 0,
             },
             DataType::Array(item) => {
-                Values::Array { offsets: vec![0], items: Box::new(Column::with("item", item, true)?) }
+                ValueBuffers::Array { offsets: vec![0], items: Box::new(DecoderColumn::with("item", item, true)?) }
             }
-            DataType::Map(key, value) => Values::Map {
+            DataType::Map(key, value) => ValueBuffers::Map {
                 offsets: vec![0],
-                keys: Box::new(Column::with("key", key, false)?),
-                values: Box::new(Column::with("value", value, true)?),
+                keys: Box::new(DecoderColumn::with("key", key, false)?),
+                values: Box::new(DecoderColumn::with("value", value, true)?),
             },
         };
         let arrow = Arc::new(ArrowField::new(name, ty.to_arrow(), nullable));
-        let spelling = Spelling::default();
+        let spelling = ValueNotation::default();
         let (name, ty) = (name.into(), ty.clone());
-        Ok(Column { name, ty, nullable, needed: !nullable, len: 0, validity: Bits::default(), values, spelling, arrow })
+        Ok(DecoderColumn { name, ty, nullable, needed: !nullable, len: 0, validity: BitmapBuilder::default(), values, spelling, arrow })
     }
 
     /// Creates the columns of a table whose values are written in this notation.
-    pub fn spelled(fields: &[Field], spelling: Spelling) -> Result<Vec<Column>> {
+    pub fn spelled(fields: &[Field], spelling: ValueNotation) -> Result<Vec<DecoderColumn>> {
         let spell = |field| {
-            let mut column = Column::new(field)?;
+            let mut column = DecoderColumn::new(field)?;
             column.spell(spelling);
             Ok(column)
         };
@@ -225,18 +225,18 @@ impl Column {
     /// Makes the field and all its nested fields mandatory.
     pub fn need(&mut self) {
         self.needed = true;
-        if let Values::Row { fields, .. } = &mut self.values {
-            fields.iter_mut().for_each(Column::need);
+        if let ValueBuffers::Row { fields, .. } = &mut self.values {
+            fields.iter_mut().for_each(DecoderColumn::need);
         }
     }
 
     /// Sets how times are written in this column and its nested ones.
-    pub fn spell(&mut self, spelling: Spelling) {
+    pub fn spell(&mut self, spelling: ValueNotation) {
         self.spelling = spelling;
         match &mut self.values {
-            Values::Row { fields, .. } => fields.iter_mut().for_each(|field| field.spell(spelling)),
-            Values::Array { items, .. } => items.spell(spelling),
-            Values::Map { keys, values, .. } => [keys, values].into_iter().for_each(|column| column.spell(spelling)),
+            ValueBuffers::Row { fields, .. } => fields.iter_mut().for_each(|field| field.spell(spelling)),
+            ValueBuffers::Array { items, .. } => items.spell(spelling),
+            ValueBuffers::Map { keys, values, .. } => [keys, values].into_iter().for_each(|column| column.spell(spelling)),
             _ => {}
         }
     }
@@ -261,18 +261,18 @@ impl Column {
         self.validity.extend(false, count);
         let len = self.len + count;
         match &mut self.values {
-            Values::Null => {}
-            Values::Boolean(v) => v.extend(false, count),
-            Values::Int8(v) => v.resize(len, 0),
-            Values::Int16(v) => v.resize(len, 0),
-            Values::Int32(v) | Values::Date(v) | Values::Time(v) => v.resize(len, 0),
-            Values::Int64(v) | Values::Timestamp { values: v, .. } => v.resize(len, 0),
-            Values::Float32(v) => v.resize(len, 0.0),
-            Values::Float64(v) => v.resize(len, 0.0),
-            Values::Decimal { values: v, .. } => v.resize(len, 0),
-            Values::String(v) | Values::Bytes(v) => v.offsets.resize(len + 1, v.bytes.len() as i32),
-            Values::Row { owed, .. } => *owed += count,
-            Values::Array { offsets, .. } | Values::Map { offsets, .. } => {
+            ValueBuffers::Null => {}
+            ValueBuffers::Boolean(v) => v.extend(false, count),
+            ValueBuffers::Int8(v) => v.resize(len, 0),
+            ValueBuffers::Int16(v) => v.resize(len, 0),
+            ValueBuffers::Int32(v) | ValueBuffers::Date(v) | ValueBuffers::Time(v) => v.resize(len, 0),
+            ValueBuffers::Int64(v) | ValueBuffers::Timestamp { values: v, .. } => v.resize(len, 0),
+            ValueBuffers::Float32(v) => v.resize(len, 0.0),
+            ValueBuffers::Float64(v) => v.resize(len, 0.0),
+            ValueBuffers::Decimal { values: v, .. } => v.resize(len, 0),
+            ValueBuffers::String(v) | ValueBuffers::Bytes(v) => v.offsets.resize(len + 1, v.bytes.len() as i32),
+            ValueBuffers::Row { owed, .. } => *owed += count,
+            ValueBuffers::Array { offsets, .. } | ValueBuffers::Map { offsets, .. } => {
                 let end = offsets[offsets.len() - 1];
                 offsets.resize(len + 1, end);
             }
@@ -287,27 +287,27 @@ impl Column {
         }
         let len = len.min(self.len);
         match &mut self.values {
-            Values::Null => {}
-            Values::Boolean(v) => v.truncate(len),
-            Values::Int8(v) => v.truncate(len),
-            Values::Int16(v) => v.truncate(len),
-            Values::Int32(v) | Values::Date(v) | Values::Time(v) => v.truncate(len),
-            Values::Int64(v) | Values::Timestamp { values: v, .. } => v.truncate(len),
-            Values::Float32(v) => v.truncate(len),
-            Values::Float64(v) => v.truncate(len),
-            Values::Decimal { values: v, .. } => v.truncate(len),
-            Values::String(v) | Values::Bytes(v) => v.truncate(len),
-            Values::Row { fields, owed, .. } => {
+            ValueBuffers::Null => {}
+            ValueBuffers::Boolean(v) => v.truncate(len),
+            ValueBuffers::Int8(v) => v.truncate(len),
+            ValueBuffers::Int16(v) => v.truncate(len),
+            ValueBuffers::Int32(v) | ValueBuffers::Date(v) | ValueBuffers::Time(v) => v.truncate(len),
+            ValueBuffers::Int64(v) | ValueBuffers::Timestamp { values: v, .. } => v.truncate(len),
+            ValueBuffers::Float32(v) => v.truncate(len),
+            ValueBuffers::Float64(v) => v.truncate(len),
+            ValueBuffers::Decimal { values: v, .. } => v.truncate(len),
+            ValueBuffers::String(v) | ValueBuffers::Bytes(v) => v.truncate(len),
+            ValueBuffers::Row { fields, owed, .. } => {
                 // The fields contain the rows before the deferred NULLs, and perhaps part of an unfinished row.
                 let paid = (self.len - *owed).min(len);
                 fields.iter_mut().for_each(|field| field.truncate(paid));
                 *owed = len - paid;
             }
-            Values::Array { offsets, items } => {
+            ValueBuffers::Array { offsets, items } => {
                 offsets.truncate(len + 1);
                 items.truncate(offsets[len] as usize);
             }
-            Values::Map { offsets, keys, values } => {
+            ValueBuffers::Map { offsets, keys, values } => {
                 offsets.truncate(len + 1);
                 keys.truncate(offsets[len] as usize);
                 values.truncate(offsets[len] as usize);
@@ -324,20 +324,20 @@ impl Column {
             _ => Some(NullBuffer::new(self.validity.take())),
         };
         Ok(match &mut self.values {
-            Values::Null => Arc::new(NullArray::new(len)),
-            Values::Boolean(v) => Arc::new(BooleanArray::new(v.take(), nulls)),
-            Values::Int8(v) => primitive::<Int8Type>(v, nulls),
-            Values::Int16(v) => primitive::<Int16Type>(v, nulls),
-            Values::Int32(v) => primitive::<Int32Type>(v, nulls),
-            Values::Int64(v) => primitive::<Int64Type>(v, nulls),
-            Values::Float32(v) => primitive::<Float32Type>(v, nulls),
-            Values::Float64(v) => primitive::<Float64Type>(v, nulls),
-            Values::Date(v) => primitive::<Date32Type>(v, nulls),
-            Values::Time(v) => primitive::<Time32MillisecondType>(v, nulls),
-            Values::Decimal { values, .. } => {
+            ValueBuffers::Null => Arc::new(NullArray::new(len)),
+            ValueBuffers::Boolean(v) => Arc::new(BooleanArray::new(v.take(), nulls)),
+            ValueBuffers::Int8(v) => primitive::<Int8Type>(v, nulls),
+            ValueBuffers::Int16(v) => primitive::<Int16Type>(v, nulls),
+            ValueBuffers::Int32(v) => primitive::<Int32Type>(v, nulls),
+            ValueBuffers::Int64(v) => primitive::<Int64Type>(v, nulls),
+            ValueBuffers::Float32(v) => primitive::<Float32Type>(v, nulls),
+            ValueBuffers::Float64(v) => primitive::<Float64Type>(v, nulls),
+            ValueBuffers::Date(v) => primitive::<Date32Type>(v, nulls),
+            ValueBuffers::Time(v) => primitive::<Time32MillisecondType>(v, nulls),
+            ValueBuffers::Decimal { values, .. } => {
                 Arc::new(take::<Decimal128Type>(values, nulls).with_data_type(self.ty.to_arrow()))
             }
-            Values::Timestamp { values, unit } => {
+            ValueBuffers::Timestamp { values, unit } => {
                 let ty = self.arrow.data_type().clone();
                 match unit {
                     TimestampUnit::Milli => Arc::new(take::<TimestampMillisecondType>(values, nulls).with_data_type(ty)),
@@ -345,19 +345,19 @@ impl Column {
                     TimestampUnit::Nano => Arc::new(take::<TimestampNanosecondType>(values, nulls).with_data_type(ty)),
                 }
             }
-            Values::String(v) => {
+            ValueBuffers::String(v) => {
                 let (offsets, bytes) = v.take();
                 // SAFETY: every value appended to a String column has been checked to be UTF-8 by itself, and the
                 // offsets are where values end; `OffsetBuffer::new` has checked that they grow.
                 Arc::new(unsafe { StringArray::new_unchecked(offsets, bytes, nulls) })
             }
-            Values::Bytes(v) => {
+            ValueBuffers::Bytes(v) => {
                 let (offsets, bytes) = v.take();
                 Arc::new(BinaryArray::new(offsets, bytes, nulls))
             }
-            Values::Row { fields, owed, .. } => {
+            ValueBuffers::Row { fields, owed, .. } => {
                 pay_nulls(fields, owed);
-                let arrays = fields.iter_mut().map(Column::finish).collect::<Result<Vec<_>>>()?;
+                let arrays = fields.iter_mut().map(DecoderColumn::finish).collect::<Result<Vec<_>>>()?;
                 let Arrow::Struct(types) = self.arrow.data_type() else { unreachable!("a ROW is a struct") };
                 let array = match arrays.is_empty() {
                     true => StructArray::new_empty_fields(len, nulls),
@@ -366,7 +366,7 @@ impl Column {
                 };
                 Arc::new(array)
             }
-            Values::Array { offsets, items } => {
+            ValueBuffers::Array { offsets, items } => {
                 let items = items.finish()?;
                 let Arrow::List(item) = self.arrow.data_type() else { unreachable!("an ARRAY is a list") };
                 Arc::new(
@@ -374,7 +374,7 @@ impl Column {
                         .internal(|| format!("column \"{}\"", self.name))?,
                 )
             }
-            Values::Map { offsets, keys, values } => {
+            ValueBuffers::Map { offsets, keys, values } => {
                 let (keys, values) = (keys.finish()?, values.finish()?);
                 let Arrow::Map(entries, sorted) = self.arrow.data_type() else { unreachable!("a MAP is a map") };
                 let Arrow::Struct(types) = entries.data_type() else { unreachable!("entries are structs") };
@@ -388,15 +388,15 @@ impl Column {
 }
 
 /// Builds a batch from the columns' `rows` rows. The columns are then empty.
-pub(crate) fn take_batch(columns: &mut [Column], schema: &SchemaRef, rows: usize) -> Result<RecordBatch> {
+pub(crate) fn take_batch(columns: &mut [DecoderColumn], schema: &SchemaRef, rows: usize) -> Result<RecordBatch> {
     let options = RecordBatchOptions::new().with_row_count(Some(rows));
-    let columns = columns.iter_mut().map(Column::finish).collect::<Result<Vec<_>>>()?;
+    let columns = columns.iter_mut().map(DecoderColumn::finish).collect::<Result<Vec<_>>>()?;
     RecordBatch::try_new_with_options(schema.clone(), columns, &options).internal(|| "decoded rows".into())
 }
 
 /// Appends the deferred NULLs to the fields of a ROW, before their next value is appended.
 #[inline(always)]
-pub(crate) fn pay_nulls(fields: &mut [Column], owed: &mut usize) {
+pub(crate) fn pay_nulls(fields: &mut [DecoderColumn], owed: &mut usize) {
     let nulls = std::mem::take(owed);
     if nulls > 0 {
         fields.iter_mut().for_each(|field| field.nulls(nulls));

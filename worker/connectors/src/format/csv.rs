@@ -17,34 +17,34 @@ mod number;
 mod record;
 mod units;
 
-pub use layout::Layout;
+pub use layout::CsvLayout;
 
-use super::column::{Column, Values, take_batch};
-use super::decode::{DecodeError, Decoded, Decoder, Form, Head, Nulled, Resumed, Stop, line_ends};
+use super::column::{DecoderColumn, ValueBuffers, take_batch};
+use super::decode::{DecodeError, DecodeProgress, RowDecoder, DetectedFileFormat, FileHead, NulledFieldErrors, DecodeStartPosition, DecodeStopReason, line_ends};
 use super::scalar;
-use super::spelling::Spelling;
+use super::notation::ValueNotation;
 use crate::error::{Error, Result};
 use crate::frame::{BATCH_BYTES, BATCH_ROWS};
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
-use cell::{Cell, other_cell, parts};
+use cell::{CsvCellResult, other_cell, parts};
 use ef_proto::connector::{CsvOptions, DecimalMark, OnError};
 use ef_proto::schema::{DataType, Field, Schema};
-use layout::{ABSENT, Examination, is_number, is_text};
-use lines::{Behind, Left, Line};
-use record::{Marks, Record, Split};
+use layout::{ABSENT, CsvLayoutDetector, is_number, is_text};
+use lines::{CsvRecordContext, SkippedLineKind, CsvRecordKind};
+use record::{CsvSyntax, CsvRecord, CsvSplitResult};
 use std::sync::Arc;
 
 pub struct CsvDecoder {
     options: CsvOptions,
     fields: Vec<Field>,
     schema: SchemaRef,
-    columns: Vec<Column>,
+    columns: Vec<DecoderColumn>,
     rows: usize,
     bytes: usize,
-    marks: Marks,
+    marks: CsvSyntax,
     /// The layout of the current file, or the one given by the options.
-    layout: Layout,
+    layout: CsvLayout,
     /// Whether the layout differs from that of the file's head. `is_new`: whether it has changed since `changed_layout`
     /// was last called.
     is_later: bool,
@@ -58,7 +58,7 @@ pub struct CsvDecoder {
     is_blank: bool,
     /// Possible first bytes of names in a header.
     initials: Box<[bool; 256]>,
-    form: Option<Arc<Form>>,
+    form: Option<Arc<DetectedFileFormat>>,
     /// Whether the next record is the first of its file.
     first: bool,
     /// Whether blank lines or comments precede the next record.
@@ -67,10 +67,10 @@ pub struct CsvDecoder {
     grows: bool,
     /// Whether the input is a message, whose rows must all be in one batch.
     is_whole: bool,
-    record: Record,
+    record: CsvRecord,
     /// Messages about skipped lines, one for each kind.
     notes: Vec<String>,
-    noted: Vec<Left>,
+    noted: Vec<SkippedLineKind>,
 }
 
 impl CsvDecoder {
@@ -87,11 +87,11 @@ impl CsvDecoder {
             options: options.clone(),
             fields: schema.fields.clone(),
             schema: schema.to_arrow(),
-            columns: Column::spelled(&schema.fields, Spelling::new("csv", options.spelling))?,
+            columns: DecoderColumn::spelled(&schema.fields, ValueNotation::new("csv", options.spelling))?,
             rows: 0,
             bytes: 0,
-            marks: Marks::new(options),
-            layout: Layout::of_options(options, schema.len()),
+            marks: CsvSyntax::new(options),
+            layout: CsvLayout::of_options(options, schema.len()),
             is_later: false,
             is_new: false,
             agrees: true,
@@ -104,7 +104,7 @@ impl CsvDecoder {
             apart: false,
             grows: false,
             is_whole: false,
-            record: Record::default(),
+            record: CsvRecord::default(),
             notes: Vec::new(),
             noted: Vec::new(),
         })
@@ -112,10 +112,10 @@ impl CsvDecoder {
 
     /// Adds the record as the next row. Returns the number of fields that are NULL because they could not be read, and
     /// the first such error. After an error the caller must truncate the columns.
-    fn append(&mut self) -> std::result::Result<Option<(u64, Problem)>, Problem> {
+    fn append(&mut self) -> std::result::Result<Option<(u64, CsvFieldError)>, CsvFieldError> {
         let lenient = self.options.on_error == OnError::Null;
-        let mut nulled: Option<(u64, Problem)> = None;
-        let mut null = |problem: Problem| match &mut nulled {
+        let mut nulled: Option<(u64, CsvFieldError)> = None;
+        let mut null = |problem: CsvFieldError| match &mut nulled {
             Some((fields, _)) => *fields += 1,
             None => nulled = Some((1, problem)),
         };
@@ -129,7 +129,7 @@ impl CsvDecoder {
             (0..found.abs_diff(self.layout.fields)).for_each(|_| null(problem.clone()));
         }
         let (mut certain, mut nulls) = (None, 0);
-        let Layout { places, decimal, mixed, padded, .. } = &self.layout;
+        let CsvLayout { places, decimal, mixed, padded, .. } = &self.layout;
         let comma = *decimal == Some(DecimalMark::Comma);
         let null_literal = self.marks.null_literal.as_deref();
         let is_plain = !comma && !padded && null_literal.is_none();
@@ -157,11 +157,11 @@ impl CsvDecoder {
                 continue;
             }
             let (mut text, piece) = self.record.field(place);
-            let is_text = matches!(column.values, Values::String(_));
+            let is_text = matches!(column.values, ValueBuffers::String(_));
             if *padded && is_text && !piece.quoted {
                 text = text.strip_prefix(b" ").unwrap_or(text);
             }
-            let is_nested = matches!(column.values, Values::Array { .. } | Values::Row { .. });
+            let is_nested = matches!(column.values, ValueBuffers::Array { .. } | ValueBuffers::Row { .. });
             // Quotes keep a string from being read as NULL. Quotes and spaces around other values are ignored.
             let is_null = piece.null
                 || null_literal.is_some_and(|null| match is_text {
@@ -169,11 +169,11 @@ impl CsvDecoder {
                     false => text.trim_ascii() == null,
                 });
             let cell = if is_nested && !is_null {
-                if parts(column, text, self.options.items.unwrap_or(b';')) { Cell::Read } else { Cell::Bad(None) }
+                if parts(column, text, self.options.items.unwrap_or(b';')) { CsvCellResult::Read } else { CsvCellResult::Bad(None) }
             } else if is_null || (text.is_empty() && !piece.quoted && !is_text) {
-                Cell::Null
+                CsvCellResult::Null
             } else if (!comma || !is_number(&column.ty)) && scalar::append(column, text) {
-                Cell::Read
+                CsvCellResult::Read
             } else {
                 if decimal.is_none() && !mixed && certain.is_none() && is_number(&column.ty) {
                     certain = number::evidence(text);
@@ -181,15 +181,15 @@ impl CsvDecoder {
                 other_cell(column, text, *decimal, &self.options)
             };
             match cell {
-                Cell::Read => {}
-                Cell::Null => {
+                CsvCellResult::Read => {}
+                CsvCellResult::Null => {
                     if !column.nullable {
                         return Err((Some(column.name.clone()), "null, and the column is NOT NULL".into()));
                     }
                     column.nulls(1);
                     nulls += 1;
                 }
-                Cell::Bad(hint) => {
+                CsvCellResult::Bad(hint) => {
                     let shown: String =
                         String::from_utf8_lossy(&text[..text.len().min(200)]).chars().take(40).collect();
                     let expected = if is_text { "UTF-8".into() } else { column.spelling.expected(&column.ty, text) };
@@ -226,7 +226,7 @@ impl CsvDecoder {
     }
 
     /// Appends the record as a row, and rolls it back on an error.
-    fn row(&mut self) -> std::result::Result<Option<(u64, Problem)>, Problem> {
+    fn row(&mut self) -> std::result::Result<Option<(u64, CsvFieldError)>, CsvFieldError> {
         let rows = self.rows;
         let result = self.append();
         match &result {
@@ -243,11 +243,11 @@ impl CsvDecoder {
 }
 
 /// A field error: the column's name, if any, and the reason.
-type Problem = (Option<String>, String);
+type CsvFieldError = (Option<String>, String);
 
 /// Returns an error if the record has the wrong number of fields. Extra empty fields at its end are allowed.
 #[cold]
-fn wrong_number(record: &Record, layout: &Layout) -> Option<Problem> {
+fn wrong_number(record: &CsvRecord, layout: &CsvLayout) -> Option<CsvFieldError> {
     let (found, wanted) = (record.fields.len(), layout.fields);
     if found >= layout.least && record.filled() <= wanted {
         return None;
@@ -256,22 +256,22 @@ fn wrong_number(record: &Record, layout: &Layout) -> Option<Problem> {
     Some((None, format!("expected {wanted} {columns}, found {found}")))
 }
 
-impl Decoder for CsvDecoder {
-    fn examine(&self, head: Head<'_>) -> std::result::Result<Option<Form>, Box<DecodeError>> {
-        let Some(examined) = Examination { options: &self.options, fields: &self.fields }.run(head)? else {
+impl RowDecoder for CsvDecoder {
+    fn examine(&self, head: FileHead<'_>) -> std::result::Result<Option<DetectedFileFormat>, Box<DecodeError>> {
+        let Some(examined) = CsvLayoutDetector { options: &self.options, fields: &self.fields }.run(head)? else {
             return Ok(None);
         };
         let preamble = examined.preamble;
-        Ok(Some(Form {
+        Ok(Some(DetectedFileFormat {
             preamble: preamble as u64,
             preamble_lines: line_ends(&head.bytes[..preamble]),
             csv: Some(examined.layout),
             notes: examined.notes,
-            ..Form::default()
+            ..DetectedFileFormat::default()
         }))
     }
 
-    fn begin(&mut self, form: &Arc<Form>, at: Resumed) {
+    fn begin(&mut self, form: &Arc<DetectedFileFormat>, at: DecodeStartPosition) {
         let is_head = at.offset <= form.preamble;
         if let Some(layout) = at.layout.or(form.csv.as_ref()) {
             self.layout.clone_from(layout);
@@ -286,9 +286,9 @@ impl Decoder for CsvDecoder {
         (self.first, self.apart, self.grows) = (is_head, true, at.grows);
     }
 
-    fn decode(&mut self, input: &[u8], last: bool) -> Decoded {
+    fn decode(&mut self, input: &[u8], last: bool) -> DecodeProgress {
         let mut at = 0;
-        let mut nulled = Nulled::default();
+        let mut nulled = NulledFieldErrors::default();
         let first = std::mem::take(&mut self.first);
         // A title or header and the lines after it must be in one batch: they can only be recognised together.
         let mut heading_to = usize::MAX;
@@ -298,11 +298,11 @@ impl Decoder for CsvDecoder {
         let file_ends = last && (self.marks.quote.is_some() || self.marks.escape.is_some());
         let stop = loop {
             if at == input.len() {
-                break Stop::Input;
+                break DecodeStopReason::Input;
             }
             let is_full = self.rows >= BATCH_ROWS || self.bytes + at >= BATCH_BYTES;
             if is_full && at != heading_to && !self.is_whole {
-                break Stop::Full;
+                break DecodeStopReason::Full;
             }
             let rest = &input[at..];
             // Empty lines and comments are not records.
@@ -312,7 +312,7 @@ impl Decoder for CsvDecoder {
                 match memchr::memchr(b'\n', rest) {
                     Some(end) => Some(end + 1),
                     None if last => Some(rest.len()),
-                    None => break Stop::Input,
+                    None => break DecodeStopReason::Input,
                 }
             } else {
                 None
@@ -324,9 +324,9 @@ impl Decoder for CsvDecoder {
             }
             let rows = self.rows;
             let (length, result) = match self.record.split(&self.marks, rest, last) {
-                Split::Part => break Stop::Input,
-                Split::Broken(length, reason) => (length, Err((None, reason.to_string()))),
-                Split::Record(length) => (length, self.row()),
+                CsvSplitResult::Part => break DecodeStopReason::Input,
+                CsvSplitResult::Broken(length, reason) => (length, Err((None, reason.to_string()))),
+                CsvSplitResult::Record(length) => (length, self.row()),
             };
             let clean = matches!(result, Ok(None));
             let is_plain = self.layout.heading == 0 && !self.is_blank;
@@ -335,18 +335,18 @@ impl Decoder for CsvDecoder {
                 continue;
             }
             let (record, start) = (&rest[..length], at);
-            let behind = Behind { input: &rest[length..], last, file_ends, apart: start == apart };
+            let behind = CsvRecordContext { input: &rest[length..], last, file_ends, apart: start == apart };
             match self.look(record, behind, clean) {
-                Line::Row => at += length,
-                Line::Other => {
+                CsvRecordKind::Row => at += length,
+                CsvRecordKind::Other => {
                     self.cut_back(rows);
                     at += length;
                     heading_to = at;
                     continue;
                 }
-                Line::Open => {
+                CsvRecordKind::Open => {
                     self.cut_back(rows);
-                    break Stop::Input;
+                    break DecodeStopReason::Input;
                 }
             }
             self.agrees &= self.record.fields.len() == self.layout.fields;
@@ -361,25 +361,25 @@ impl Decoder for CsvDecoder {
                     }
                 }
                 Err((column, reason)) => {
-                    break Stop::Bad(DecodeError::new(start, line(), column, explain(reason), record));
+                    break DecodeStopReason::Bad(DecodeError::new(start, line(), column, explain(reason), record));
                 }
             }
         };
         (self.first, self.apart) = (first && at == 0, apart == at);
         self.bytes += at;
-        Decoded { consumed: at, lines: line_ends(&input[..at]), stop, nulled }
+        DecodeProgress { consumed: at, lines: line_ends(&input[..at]), stop, nulled }
     }
 
     fn agrees(&mut self) -> bool {
         std::mem::replace(&mut self.agrees, true)
     }
 
-    fn changed_layout(&mut self) -> Option<Layout> {
+    fn changed_layout(&mut self) -> Option<CsvLayout> {
         std::mem::take(&mut self.is_new).then(|| self.layout.clone())
     }
 
     /// Decodes a message: one record with or without a line end, or several if there is a header.
-    fn decode_record(&mut self, payload: &[u8], nulled: &mut Nulled) -> std::result::Result<usize, Box<DecodeError>> {
+    fn decode_record(&mut self, payload: &[u8], nulled: &mut NulledFieldErrors) -> std::result::Result<usize, Box<DecodeError>> {
         let rows = self.rows;
         let mut result = self.message(payload);
         if !matches!(result, Ok(None)) {
@@ -397,7 +397,7 @@ impl Decoder for CsvDecoder {
         match result {
             Ok(row) => {
                 if let Some((fields, (column, reason))) = row {
-                    nulled.add(Nulled { fields, first: Some(DecodeError::new(0, 0, column, reason, payload)) });
+                    nulled.add(NulledFieldErrors { fields, first: Some(DecodeError::new(0, 0, column, reason, payload)) });
                 }
                 self.bytes += payload.len();
                 Ok(1)

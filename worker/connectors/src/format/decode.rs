@@ -3,17 +3,17 @@
 //! The reader passes the contents of its buffer. The decoder consumes complete rows from the front, reports how far it
 //! got (so that the reader knows the byte offset and line number after every row), and stops when the batch is full,
 //! when the input is exhausted, or after a row that it could not decode. No part of a bad row remains in the columns; the
-//! reader decides from [`Decoder::on_error`] whether it fails the job. The decoder continues by itself only if bad
+//! reader decides from [`RowDecoder::on_error`] whether it fails the job. The decoder continues by itself only if bad
 //! fields become NULL.
 //!
-//! A file's format is detected once from its head: [`Decoder::examine`] returns a [`Form`], which the connector stores
-//! with the file and passes to [`Decoder::begin`] whenever it resumes reading there. So every part of a file is read
+//! A file's format is detected once from its head: [`RowDecoder::examine`] returns a [`DetectedFileFormat`], which the connector stores
+//! with the file and passes to [`RowDecoder::begin`] whenever it resumes reading there. So every part of a file is read
 //! the same way, even after a restore and by other subtasks. Messages have no form.
 
-use super::charset::Coding;
-use super::csv::{CsvDecoder, Layout};
+use super::charset::TextEncoding;
+use super::csv::{CsvDecoder, CsvLayout};
 use super::json::{self, JsonDecoder, debezium};
-use super::transcoded::Transcoded;
+use super::transcoded::TranscodingDecoder;
 use super::{avro, protobuf, raw};
 use crate::error::{ErrorContext, Error, Result};
 use arrow_array::builder::{Int64Builder, StringBuilder};
@@ -38,27 +38,27 @@ pub const HEAD_BYTES: usize = 64 << 10;
 /// The internal error for creating an `avro-confluent` decoder or encoder without its registry, which `formats` provides.
 pub(super) const NO_REGISTRY: &str = "format 'avro-confluent' is opened with its registry";
 
-/// The result of [`Decoder::decode`].
+/// The result of [`RowDecoder::decode`].
 #[derive(Debug)]
-pub struct Decoded {
+pub struct DecodeProgress {
     /// Bytes of `input` that are processed: whole rows, including bad ones.
     pub consumed: usize,
     /// Number of line ends in the consumed bytes.
     pub lines: u64,
-    pub stop: Stop,
-    pub nulled: Nulled,
+    pub stop: DecodeStopReason,
+    pub nulled: NulledFieldErrors,
 }
 
 /// Fields that are NULL because they could not be read, with [`OnError::Null`].
 #[derive(Debug, Default)]
-pub struct Nulled {
+pub struct NulledFieldErrors {
     pub fields: u64,
     /// The error of the first such field.
     pub first: Option<DecodeError>,
 }
 
-impl Nulled {
-    pub(crate) fn add(&mut self, other: Nulled) {
+impl NulledFieldErrors {
+    pub(crate) fn add(&mut self, other: NulledFieldErrors) {
         self.fields += other.fields;
         if self.first.is_none() {
             self.first = other.first;
@@ -67,7 +67,7 @@ impl Nulled {
 }
 
 #[derive(Debug)]
-pub enum Stop {
+pub enum DecodeStopReason {
     /// All complete rows are decoded. The next input must begin with the rest of this one.
     Input,
     /// The batch has `frame::BATCH_ROWS` rows or `frame::BATCH_BYTES` bytes, and must be taken.
@@ -116,7 +116,7 @@ impl fmt::Display for DecodeError {
 
 /// The beginning of a file, after decompression.
 #[derive(Clone, Copy, Debug)]
-pub struct Head<'a> {
+pub struct FileHead<'a> {
     /// The first bytes of the file, at most [`HEAD_BYTES`].
     pub bytes: &'a [u8],
     /// Whether the file has no more bytes, so that a row without a line end is complete.
@@ -127,13 +127,13 @@ pub struct Head<'a> {
 
 /// The format of a file, detected from its head.
 #[derive(Debug, Default)]
-pub struct Form {
-    pub(super) coding: Coding,
+pub struct DetectedFileFormat {
+    pub(super) coding: TextEncoding,
     /// Number of bytes before the first row, with the line ends among them: a byte order mark, titles, the header.
     pub(super) preamble: u64,
     pub(super) preamble_lines: u64,
-    pub(super) csv: Option<Layout>,
-    pub(super) json: json::Form,
+    pub(super) csv: Option<CsvLayout>,
+    pub(super) json: json::JsonFileLayout,
     /// The keys that lead to the rows of a JSON file, if its head shows them.
     pub(super) records: Vec<String>,
     /// The decimal separator, once a number after the head has revealed it.
@@ -142,57 +142,57 @@ pub struct Form {
     pub notes: Vec<String>,
 }
 
-impl Form {
+impl DetectedFileFormat {
     /// A byte string to search for to find further headers in the file. None if the file has no header.
     pub fn header_mark(&self) -> Option<Vec<u8>> {
-        self.csv.as_ref().and_then(Layout::header_mark)
+        self.csv.as_ref().and_then(CsvLayout::header_mark)
     }
 
     /// Whether rows are lines, and every byte `\n` is a line end, so that the file can be read in parts.
     pub fn splits(&self) -> bool {
-        self.coding.splits() && self.json == json::Form::Lines
+        self.coding.splits() && self.json == json::JsonFileLayout::Lines
     }
 }
 
 /// Where reading of a file continues.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Resumed<'a> {
+pub struct DecodeStartPosition<'a> {
     pub offset: u64,
-    /// The last result of [`Decoder::changed_layout`] before this position.
-    pub layout: Option<&'a Layout>,
+    /// The last result of [`RowDecoder::changed_layout`] before this position.
+    pub layout: Option<&'a CsvLayout>,
     /// Whether rows may be appended at any time. The existing rows must then not wait for more input.
     pub grows: bool,
 }
 
-pub trait Decoder: Send {
+pub trait RowDecoder: Send {
     /// Detects the format of the file with this head. None: a longer head is needed; not allowed for the last one.
     /// Err: the file does not fit the table.
-    fn examine(&self, _head: Head<'_>) -> std::result::Result<Option<Form>, Box<DecodeError>> {
-        Ok(Some(Form::default()))
+    fn examine(&self, _head: FileHead<'_>) -> std::result::Result<Option<DetectedFileFormat>, Box<DecodeError>> {
+        Ok(Some(DetectedFileFormat::default()))
     }
 
     /// Announces that the next input belongs to a file with this form.
-    fn begin(&mut self, _form: &Arc<Form>, _at: Resumed) {}
+    fn begin(&mut self, _form: &Arc<DetectedFileFormat>, _at: DecodeStartPosition) {}
 
     /// Decodes rows from the beginning of `input`. `last`: the input is complete, and so is a row without a line end.
-    fn decode(&mut self, input: &[u8], last: bool) -> Decoded;
+    fn decode(&mut self, input: &[u8], last: bool) -> DecodeProgress;
 
     /// Decodes one message from `payload`, and returns its number of rows: one in most formats. Fields that became
     /// NULL are added to `nulled`. Must not be called when the batch is full. Formats that read messages differently
     /// from lines implement this method.
-    fn decode_record(&mut self, payload: &[u8], nulled: &mut Nulled) -> std::result::Result<usize, Box<DecodeError>> {
+    fn decode_record(&mut self, payload: &[u8], nulled: &mut NulledFieldErrors) -> std::result::Result<usize, Box<DecodeError>> {
         let before = self.rows();
         let decoded = self.decode(payload, true);
         nulled.add(decoded.nulled);
         match decoded.stop {
-            Stop::Bad(error) => Err(Box::new(error)),
+            DecodeStopReason::Bad(error) => Err(Box::new(error)),
             _ => Ok(self.rows() - before),
         }
     }
 
     /// The layout from here on, if it has changed since the last call because another table has begun in the file. It
     /// is stored with the position.
-    fn changed_layout(&mut self) -> Option<Layout> {
+    fn changed_layout(&mut self) -> Option<CsvLayout> {
         None
     }
 
@@ -217,27 +217,27 @@ pub trait Decoder: Send {
 }
 
 /// The decoder for a source's format. `schema`: the columns to decode, without METADATA columns.
-pub fn decoder(format: &TableFormat, schema: &Schema) -> Result<Box<dyn Decoder>> {
+pub fn decoder(format: &TableFormat, schema: &Schema) -> Result<Box<dyn RowDecoder>> {
     let charset = TextCharset::Auto;
     Ok(match format {
         TableFormat::Json(options) => {
-            Transcoded::boxed(JsonDecoder::new(schema, options)?, options.charset, Some("json.charset"))
+            TranscodingDecoder::boxed(JsonDecoder::new(schema, options)?, options.charset, Some("json.charset"))
         }
         TableFormat::Csv(options) => {
-            Transcoded::boxed(CsvDecoder::new(schema, options)?, options.reading.charset, Some("csv.charset"))
+            TranscodingDecoder::boxed(CsvDecoder::new(schema, options)?, options.reading.charset, Some("csv.charset"))
         }
         TableFormat::ChangelogJson(_) => {
             return Err(Error::invalid("format 'changelog-json' can be written, not read; use 'json'"));
         }
         TableFormat::Raw(options) => match schema.fields.first().map(|field| &field.ty) {
             Some(ty) if *ty == DataType::String || (options.text == Some(true) && *ty != DataType::Bytes) => {
-                Transcoded::boxed(raw::decoder(schema, options)?, charset, None)
+                TranscodingDecoder::boxed(raw::decoder(schema, options)?, charset, None)
             }
             _ => Box::new(raw::decoder(schema, options)?),
         },
         TableFormat::DebeziumJson(options) => {
             let option = Some("debezium-json.charset");
-            Transcoded::boxed(debezium::decoder(schema, options)?, options.json.charset, option)
+            TranscodingDecoder::boxed(debezium::decoder(schema, options)?, options.json.charset, option)
         }
         TableFormat::Protobuf(_) if !Feature::Protobuf.is_built() => return Err(Feature::Protobuf.missing()),
         TableFormat::Avro(_) if !Feature::Avro.is_built() => return Err(Feature::Avro.missing()),
@@ -252,7 +252,7 @@ pub fn registered(
     options: &AvroConfluentOptions,
     schema: &Schema,
     registry: Box<dyn avro::SchemaRegistry>,
-) -> Result<Box<dyn Decoder>> {
+) -> Result<Box<dyn RowDecoder>> {
     Ok(Box::new(avro::registered(schema, options, registry)?))
 }
 

@@ -1,16 +1,16 @@
 //! Appends to METADATA columns: values that a connector has beside the payload. The connector has checked the type.
 
-use super::column::Values;
+use super::column::ValueBuffers;
 
-pub(crate) use super::column::Column;
+pub(crate) use super::column::DecoderColumn;
 
 /// Appends a string or bytes value. In a STRING column, bytes that are not UTF-8 become replacement characters.
 #[inline]
-pub fn text(column: &mut Column, value: Option<&[u8]>) {
+pub fn text(column: &mut DecoderColumn, value: Option<&[u8]>) {
     let Some(value) = value else { return column.nulls(1) };
     match &mut column.values {
-        Values::Bytes(var) => var.push(value),
-        Values::String(var) => {
+        ValueBuffers::Bytes(var) => var.push(value),
+        ValueBuffers::String(var) => {
             match std::str::from_utf8(value) {
                 Ok(value) => var.bytes.extend_from_slice(value.as_bytes()),
                 Err(_) => var.bytes.extend_from_slice(String::from_utf8_lossy(value).as_bytes()),
@@ -23,22 +23,22 @@ pub fn text(column: &mut Column, value: Option<&[u8]>) {
 }
 
 #[inline]
-pub fn number(column: &mut Column, value: Option<i64>) {
+pub fn number(column: &mut DecoderColumn, value: Option<i64>) {
     let Some(value) = value else { return column.nulls(1) };
     match &mut column.values {
-        Values::Boolean(bits) => bits.push(value != 0),
-        Values::Int8(values) => values.push(value as i8),
-        Values::Int32(values) => values.push(value as i32),
-        Values::Int64(values) => values.push(value),
+        ValueBuffers::Boolean(bits) => bits.push(value != 0),
+        ValueBuffers::Int8(values) => values.push(value as i8),
+        ValueBuffers::Int32(values) => values.push(value as i32),
+        ValueBuffers::Int64(values) => values.push(value),
         // A time outside of the range becomes the nearest one in it.
-        Values::Timestamp { values, unit } => values.push(value.saturating_mul(unit.per_milli())),
+        ValueBuffers::Timestamp { values, unit } => values.push(value.saturating_mul(unit.per_milli())),
         _ => unreachable!("its type has been checked"),
     }
     column.valid();
 }
 
-pub fn map<'a>(column: &mut Column, entries: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>) {
-    let Values::Map { offsets, keys, values } = &mut column.values else { unreachable!("its type has been checked") };
+pub fn map<'a>(column: &mut DecoderColumn, entries: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>) {
+    let ValueBuffers::Map { offsets, keys, values } = &mut column.values else { unreachable!("its type has been checked") };
     for (key, value) in entries {
         text(keys, Some(key));
         text(values, value);

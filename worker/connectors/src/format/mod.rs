@@ -13,7 +13,7 @@ mod protobuf;
 mod raw;
 mod records;
 mod scalar;
-mod spelling;
+mod notation;
 mod transcoded;
 pub(crate) mod varint;
 
@@ -23,13 +23,13 @@ use ef_proto::schema::Field;
 
 pub use avro::{RegistryError, SchemaRegistry};
 pub(crate) use charset::document;
-pub use decode::{DecodeError, Decoded, Decoder, ErrorRows, Form, Head, Nulled, Resumed, Stop, decoder, registered};
+pub use decode::{DecodeError, DecodeProgress, RowDecoder, ErrorRows, DetectedFileFormat, FileHead, NulledFieldErrors, DecodeStartPosition, DecodeStopReason, decoder, registered};
 pub(crate) use scalar::expected;
 
 /// Parses strings into a column; None is NULL. The inner error is the index of the first string that is not a valid
 /// value of the type.
 pub(crate) fn of_texts(field: &Field, texts: &[Option<&[u8]>]) -> Result<std::result::Result<ArrayRef, usize>> {
-    let mut column = column::Column::new(field)?;
+    let mut column = column::DecoderColumn::new(field)?;
     for (at, text) in texts.iter().enumerate() {
         match text {
             Some(text) if scalar::append(&mut column, text) => {}
@@ -42,7 +42,7 @@ pub(crate) fn of_texts(field: &Field, texts: &[Option<&[u8]>]) -> Result<std::re
 
 /// A METADATA column with the value of `text` in each of its `rows` rows.
 pub(crate) fn constant(field: &Field, text: &str, rows: usize) -> Result<ArrayRef> {
-    let mut column = column::Column::new(field)?;
+    let mut column = column::DecoderColumn::new(field)?;
     for _ in 0..rows {
         if !scalar::append(&mut column, text.as_bytes()) {
             return Err(Error::invalid(format!("column \"{}\": {} cannot hold {text}", field.name, field.ty)));

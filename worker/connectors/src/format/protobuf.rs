@@ -5,31 +5,31 @@
 //! nothing extra. Fields without a column are skipped, including groups; a field with the wrong wire type is an error.
 //! No length prefix causes an allocation before that many bytes have been seen.
 
-use super::column::{Column, Values, pay_nulls};
-use super::records::{NulledFields, Parse, Record, Records, last_of_each, problem};
+use super::column::{DecoderColumn, ValueBuffers, pay_nulls};
+use super::records::{NulledFields, FieldParseResult, RecordParser, RecordDecoder, last_of_each, problem};
 use crate::error::{Error, Result};
 use crate::time::civil;
 use ef_proto::connector::protobuf::{self, ProtobufEnum, ProtobufType, ProtobufMessage, MessageField, ProtobufFieldShape, FieldTarget, ProtobufDefault};
 use ef_proto::connector::{OnError, ProtobufOptions as Options};
 use ef_proto::schema::{Schema, TimestampUnit};
-use wire::Wire;
+use wire::ProtobufWireReader;
 
 #[cfg(test)]
 mod tests;
 pub(super) mod wire;
 
-pub(crate) struct Protobuf {
+pub(crate) struct ProtobufParser {
     layout: ProtobufMessage,
     scratch: Scratch,
 }
 
-pub(crate) fn decoder(schema: &Schema, options: &Options) -> Result<Records<Protobuf>> {
+pub(crate) fn decoder(schema: &Schema, options: &Options) -> Result<RecordDecoder<ProtobufParser>> {
     let layout = compile(schema, options)?;
     let scratch = Scratch { read_defaults: options.read_defaults, ..Scratch::default() };
     // If one field of a message is bad, no other field is reliable, so the whole message is skipped instead of setting
     // the field to NULL.
     let on_error = if options.on_error == OnError::Null { OnError::Skip } else { options.on_error };
-    Records::new(Protobuf { layout, scratch }, schema, on_error)
+    RecordDecoder::new(ProtobufParser { layout, scratch }, schema, on_error)
 }
 
 pub(super) fn compile(schema: &Schema, options: &Options) -> Result<ProtobufMessage> {
@@ -39,7 +39,7 @@ pub(super) fn compile(schema: &Schema, options: &Options) -> Result<ProtobufMess
 
 /// The last value of a field in a message.
 #[derive(Clone, Copy, Debug, Default)]
-enum Slot {
+enum LastFieldValue {
     #[default]
     Nothing,
     Number(u64),
@@ -56,17 +56,17 @@ type Entry = (usize, usize, usize);
 struct Scratch {
     /// Whether a field that is not set is read as its default instead of NULL.
     read_defaults: bool,
-    slots: Vec<Slot>,
+    slots: Vec<LastFieldValue>,
     entries: Vec<Entry>,
     merged: Vec<Vec<u8>>,
 }
 
-impl Record for Protobuf {
+impl RecordParser for ProtobufParser {
     const LINES: std::result::Result<(), &'static str> =
         Err("format 'protobuf' is for messages, not for lines of files");
 
-    fn append(&mut self, payload: &[u8], columns: &mut [Column], rows: usize, _: &mut NulledFields) -> Parse<usize> {
-        let Protobuf { layout, scratch } = self;
+    fn append(&mut self, payload: &[u8], columns: &mut [DecoderColumn], rows: usize, _: &mut NulledFields) -> FieldParseResult<usize> {
+        let ProtobufParser { layout, scratch } = self;
         scratch.slots.clear();
         scratch.entries.clear();
         scratch.merged.clear();
@@ -76,11 +76,11 @@ impl Record for Protobuf {
 }
 
 /// Decodes `input` into row `row` of the columns, which have `row` values each.
-fn message(layout: &ProtobufMessage, columns: &mut [Column], row: usize, input: &[u8], scratch: &mut Scratch) -> Parse<()> {
+fn message(layout: &ProtobufMessage, columns: &mut [DecoderColumn], row: usize, input: &[u8], scratch: &mut Scratch) -> FieldParseResult<()> {
     let base = scratch.slots.len();
     let entries = scratch.entries.len();
-    scratch.slots.resize(base + layout.fields.len(), Slot::Nothing);
-    let mut wire = Wire::new(input);
+    scratch.slots.resize(base + layout.fields.len(), LastFieldValue::Nothing);
+    let mut wire = ProtobufWireReader::new(input);
     let mut expected = 0;
     while !wire.is_empty() {
         let (number, wire_type) = wire.tag()?;
@@ -120,7 +120,7 @@ fn message(layout: &ProtobufMessage, columns: &mut [Column], row: usize, input: 
 fn clear(layout: &ProtobufMessage, oneof: u32, base: usize, scratch: &mut Scratch) {
     for (index, field) in layout.fields.iter().enumerate() {
         if field.oneof == Some(oneof) {
-            scratch.slots[base + index] = Slot::Nothing;
+            scratch.slots[base + index] = LastFieldValue::Nothing;
         }
     }
 }
@@ -131,11 +131,11 @@ fn read(
     layout: &ProtobufMessage,
     index: usize,
     wire_type: u8,
-    wire: &mut Wire,
-    column: &mut Column,
+    wire: &mut ProtobufWireReader,
+    column: &mut DecoderColumn,
     base: usize,
     scratch: &mut Scratch,
-) -> Parse<()> {
+) -> FieldParseResult<()> {
     let field = &layout.fields[index];
     match &field.shape {
         ProtobufFieldShape::Single { kind, .. } => {
@@ -147,13 +147,13 @@ fn read(
             scratch.slots[base + index] = merge(kind, before, slot, wire.input, scratch)?;
         }
         ProtobufFieldShape::Repeated { kind, .. } => {
-            let Values::Array { offsets, items } = &mut column.values else { return Err(problem("not an ARRAY")) };
+            let ValueBuffers::Array { offsets, items } = &mut column.values else { return Err(problem("not an ARRAY")) };
             let from = offsets[offsets.len() - 1] as usize;
             let width = wire::type_of(kind);
             // Numbers may be packed.
             if wire_type == wire::SPAN && width != wire::SPAN {
                 let (start, end) = wire.span()?;
-                let mut packed = Wire::within(wire.input, start, end);
+                let mut packed = ProtobufWireReader::within(wire.input, start, end);
                 while !packed.is_empty() {
                     let index = items.len - from;
                     let value = packed.number(width)?;
@@ -178,20 +178,20 @@ fn read(
 
 /// Combines two occurrences of a field: the parts of a message are concatenated, and any other value replaces the earlier one.
 #[inline(always)]
-fn merge(kind: &ProtobufType, before: Slot, slot: Slot, input: &[u8], scratch: &mut Scratch) -> Parse<Slot> {
+fn merge(kind: &ProtobufType, before: LastFieldValue, slot: LastFieldValue, input: &[u8], scratch: &mut Scratch) -> FieldParseResult<LastFieldValue> {
     Ok(match (kind, before, slot) {
-        (ProtobufType::Message(_) | ProtobufType::Timestamp, Slot::Span(from, to), Slot::Span(start, end)) => {
+        (ProtobufType::Message(_) | ProtobufType::Timestamp, LastFieldValue::Span(from, to), LastFieldValue::Span(start, end)) => {
             // Validate each part separately: otherwise the second part could complete a truncated first one.
-            Wire::within(input, from, to).whole()?;
-            Wire::within(input, start, end).whole()?;
+            ProtobufWireReader::within(input, from, to).whole()?;
+            ProtobufWireReader::within(input, start, end).whole()?;
             scratch.merged.push([&input[from..to], &input[start..end]].concat());
-            Slot::Merged(scratch.merged.len() - 1)
+            LastFieldValue::Merged(scratch.merged.len() - 1)
         }
-        (_, Slot::Merged(at), Slot::Span(start, end)) => {
+        (_, LastFieldValue::Merged(at), LastFieldValue::Span(start, end)) => {
             // Merged parts were checked before.
-            Wire::within(input, start, end).whole()?;
+            ProtobufWireReader::within(input, start, end).whole()?;
             scratch.merged[at].extend_from_slice(&input[start..end]);
-            Slot::Merged(at)
+            LastFieldValue::Merged(at)
         }
         _ => slot,
     })
@@ -199,16 +199,16 @@ fn merge(kind: &ProtobufType, before: Slot, slot: Slot, input: &[u8], scratch: &
 
 /// Reads the next value of this kind.
 #[inline]
-fn one(kind: &ProtobufType, wire_type: u8, wire: &mut Wire) -> Parse<Slot> {
+fn one(kind: &ProtobufType, wire_type: u8, wire: &mut ProtobufWireReader) -> FieldParseResult<LastFieldValue> {
     let expected = wire::type_of(kind);
     if wire_type != expected {
         return Err(wire::other_type(wire_type, expected));
     }
     Ok(if expected == wire::SPAN {
         let (start, end) = wire.span()?;
-        Slot::Span(start, end)
+        LastFieldValue::Span(start, end)
     } else {
-        Slot::Number(wire.number(expected)?)
+        LastFieldValue::Number(wire.number(expected)?)
     })
 }
 
@@ -216,21 +216,21 @@ fn one(kind: &ProtobufType, wire_type: u8, wire: &mut Wire) -> Parse<Slot> {
 #[inline]
 fn write_field(
     field: &MessageField,
-    column: &mut Column,
-    slot: Slot,
+    column: &mut DecoderColumn,
+    slot: LastFieldValue,
     input: &[u8],
     entries: std::ops::Range<usize>,
     scratch: &mut Scratch,
-) -> Parse<()> {
+) -> FieldParseResult<()> {
     let read_defaults = scratch.read_defaults;
     match &field.shape {
         ProtobufFieldShape::Single { kind, presence, default } => match slot {
-            Slot::Nothing if *presence && !read_defaults => missing(column),
-            Slot::Nothing => write_default(kind, column, default, scratch),
+            LastFieldValue::Nothing if *presence && !read_defaults => missing(column),
+            LastFieldValue::Nothing => write_default(kind, column, default, scratch),
             slot => write(kind, column, slot, input, scratch),
         },
         ProtobufFieldShape::Repeated { .. } => {
-            let Values::Array { offsets, items } = &mut column.values else { return Err(problem("not an ARRAY")) };
+            let ValueBuffers::Array { offsets, items } = &mut column.values else { return Err(problem("not an ARRAY")) };
             let none = items.len == offsets[offsets.len() - 1] as usize;
             if none && !read_defaults && column.nullable {
                 column.nulls(1);
@@ -245,7 +245,7 @@ fn write_field(
                 column.nulls(1);
                 return Ok(());
             }
-            let Values::Map { offsets, keys, values } = &mut column.values else { return Err(problem("not a MAP")) };
+            let ValueBuffers::Map { offsets, keys, values } = &mut column.values else { return Err(problem("not a MAP")) };
             map((key, value), keys, values, input, entries, scratch)?;
             offsets.push(keys.len as i32);
             column.valid();
@@ -254,7 +254,7 @@ fn write_field(
     }
 }
 
-fn missing(column: &mut Column) -> Parse<()> {
+fn missing(column: &mut DecoderColumn) -> FieldParseResult<()> {
     if !column.nullable {
         return Err(problem("missing, and the column is NOT NULL"));
     }
@@ -265,17 +265,17 @@ fn missing(column: &mut Column) -> Parse<()> {
 /// Appends the entries of a MAP. The last of several equal keys wins.
 fn map(
     (key, value): (&ProtobufType, &ProtobufType),
-    keys: &mut Column,
-    values: &mut Column,
+    keys: &mut DecoderColumn,
+    values: &mut DecoderColumn,
     input: &[u8],
     entries: std::ops::Range<usize>,
     scratch: &mut Scratch,
-) -> Parse<()> {
-    let mut found: Vec<(Slot, Slot)> = Vec::with_capacity(entries.len());
+) -> FieldParseResult<()> {
+    let mut found: Vec<(LastFieldValue, LastFieldValue)> = Vec::with_capacity(entries.len());
     for at in entries {
         let (_, start, end) = scratch.entries[at];
-        let mut wire = Wire::within(input, start, end);
-        let mut pair = (Slot::Nothing, Slot::Nothing);
+        let mut wire = ProtobufWireReader::within(input, start, end);
+        let mut pair = (LastFieldValue::Nothing, LastFieldValue::Nothing);
         while !wire.is_empty() {
             match wire.tag()? {
                 (1, wire_type) => pair.0 = one(key, wire_type, &mut wire).map_err(|problem| problem.within("key"))?,
@@ -288,21 +288,21 @@ fn map(
         }
         found.push(pair);
     }
-    let same = |(slot, _): &(Slot, Slot)| -> (u64, &[u8]) {
+    let same = |(slot, _): &(LastFieldValue, LastFieldValue)| -> (u64, &[u8]) {
         match *slot {
-            Slot::Number(number) => (normal(key, number), &[]),
-            Slot::Span(start, end) => (0, &input[start..end]),
-            Slot::Nothing | Slot::Merged(_) => (0, &[]),
+            LastFieldValue::Number(number) => (normal(key, number), &[]),
+            LastFieldValue::Span(start, end) => (0, &input[start..end]),
+            LastFieldValue::Nothing | LastFieldValue::Merged(_) => (0, &[]),
         }
     };
     for (key_slot, value_slot) in last_of_each(&found, same) {
         match key_slot {
-            Slot::Nothing => write_default(key, keys, &ProtobufDefault::Zero, scratch),
+            LastFieldValue::Nothing => write_default(key, keys, &ProtobufDefault::Zero, scratch),
             slot => write(key, keys, slot, input, scratch),
         }
         .map_err(|problem| problem.within("key"))?;
         match value_slot {
-            Slot::Nothing => write_default(value, values, &zero(value), scratch),
+            LastFieldValue::Nothing => write_default(value, values, &zero(value), scratch),
             slot => write(value, values, slot, input, scratch),
         }
         .map_err(|problem| problem.within("value"))?;
@@ -312,12 +312,12 @@ fn map(
 
 /// Appends a value that is present.
 #[inline]
-fn write(kind: &ProtobufType, column: &mut Column, slot: Slot, input: &[u8], scratch: &mut Scratch) -> Parse<()> {
+fn write(kind: &ProtobufType, column: &mut DecoderColumn, slot: LastFieldValue, input: &[u8], scratch: &mut Scratch) -> FieldParseResult<()> {
     match slot {
-        Slot::Nothing => Err(problem("no value")),
-        Slot::Number(number) => write_number(kind, column, number),
-        Slot::Span(start, end) => write_span(kind, column, &input[start..end], scratch),
-        Slot::Merged(at) => {
+        LastFieldValue::Nothing => Err(problem("no value")),
+        LastFieldValue::Number(number) => write_number(kind, column, number),
+        LastFieldValue::Span(start, end) => write_span(kind, column, &input[start..end], scratch),
+        LastFieldValue::Merged(at) => {
             let merged = std::mem::take(&mut scratch.merged[at]);
             let written = write_span(kind, column, &merged, scratch);
             scratch.merged[at] = merged;
@@ -327,10 +327,10 @@ fn write(kind: &ProtobufType, column: &mut Column, slot: Slot, input: &[u8], scr
 }
 
 #[inline]
-fn write_number(kind: &ProtobufType, column: &mut Column, number: u64) -> Parse<()> {
+fn write_number(kind: &ProtobufType, column: &mut DecoderColumn, number: u64) -> FieldParseResult<()> {
     let whole = match kind {
         ProtobufType::Double => match &mut column.values {
-            Values::Float64(values) => {
+            ValueBuffers::Float64(values) => {
                 values.push(f64::from_bits(number));
                 column.valid();
                 return Ok(());
@@ -340,21 +340,21 @@ fn write_number(kind: &ProtobufType, column: &mut Column, number: u64) -> Parse<
         ProtobufType::Float => {
             let float = f32::from_bits(number as u32);
             match &mut column.values {
-                Values::Float32(values) => values.push(float),
-                Values::Float64(values) => values.push(f64::from(float)),
+                ValueBuffers::Float32(values) => values.push(float),
+                ValueBuffers::Float64(values) => values.push(f64::from(float)),
                 _ => return Err(problem("a float")),
             }
             column.valid();
             return Ok(());
         }
         ProtobufType::Bool => {
-            let Values::Boolean(bits) = &mut column.values else { return Err(problem("a bool")) };
+            let ValueBuffers::Boolean(bits) = &mut column.values else { return Err(problem("a bool")) };
             bits.push(number != 0);
             column.valid();
             return Ok(());
         }
         ProtobufType::Enum(ProtobufEnum { by_number: names, .. }) => match &mut column.values {
-            Values::String(text) => {
+            ValueBuffers::String(text) => {
                 let number = number as i32;
                 match names.binary_search_by_key(&number, |(number, _)| *number) {
                     Ok(at) => text.bytes.extend_from_slice(names[at].1.as_bytes()),
@@ -378,13 +378,13 @@ fn write_number(kind: &ProtobufType, column: &mut Column, number: u64) -> Parse<
         ProtobufType::String | ProtobufType::Bytes | ProtobufType::Message(_) | ProtobufType::Timestamp => return Err(problem("a number")),
     };
     let fits = match &mut column.values {
-        Values::Int64(values) => {
+        ValueBuffers::Int64(values) => {
             values.push(whole);
             true
         }
-        Values::Int32(values) => i32::try_from(whole).map(|value| values.push(value)).is_ok(),
-        Values::Int16(values) => i16::try_from(whole).map(|value| values.push(value)).is_ok(),
-        Values::Int8(values) => i8::try_from(whole).map(|value| values.push(value)).is_ok(),
+        ValueBuffers::Int32(values) => i32::try_from(whole).map(|value| values.push(value)).is_ok(),
+        ValueBuffers::Int16(values) => i16::try_from(whole).map(|value| values.push(value)).is_ok(),
+        ValueBuffers::Int8(values) => i8::try_from(whole).map(|value| values.push(value)).is_ok(),
         _ => false,
     };
     if !fits {
@@ -395,18 +395,18 @@ fn write_number(kind: &ProtobufType, column: &mut Column, number: u64) -> Parse<
 }
 
 #[inline]
-fn write_span(kind: &ProtobufType, column: &mut Column, bytes: &[u8], scratch: &mut Scratch) -> Parse<()> {
+fn write_span(kind: &ProtobufType, column: &mut DecoderColumn, bytes: &[u8], scratch: &mut Scratch) -> FieldParseResult<()> {
     match (kind, &mut column.values) {
-        (ProtobufType::String, Values::String(text)) => {
+        (ProtobufType::String, ValueBuffers::String(text)) => {
             std::str::from_utf8(bytes).map_err(|e| problem(format!("expected UTF-8: {e}")))?;
             text.push(bytes);
         }
-        (ProtobufType::Bytes, Values::Bytes(var)) => var.push(bytes),
-        (ProtobufType::Message(layout), Values::Row { fields, owed, .. }) => {
+        (ProtobufType::Bytes, ValueBuffers::Bytes(var)) => var.push(bytes),
+        (ProtobufType::Message(layout), ValueBuffers::Row { fields, owed, .. }) => {
             pay_nulls(fields, owed);
             message(layout, fields, column.len, bytes, scratch)?;
         }
-        (ProtobufType::Timestamp, Values::Timestamp { values, unit }) => values.push(timestamp(bytes, *unit)?),
+        (ProtobufType::Timestamp, ValueBuffers::Timestamp { values, unit }) => values.push(timestamp(bytes, *unit)?),
         _ => return Err(problem(format!("cannot be in a column of {}", column.ty))),
     }
     column.valid();
@@ -414,7 +414,7 @@ fn write_span(kind: &ProtobufType, column: &mut Column, bytes: &[u8], scratch: &
 }
 
 /// Appends the default of a missing field.
-fn write_default(kind: &ProtobufType, column: &mut Column, default: &ProtobufDefault, scratch: &mut Scratch) -> Parse<()> {
+fn write_default(kind: &ProtobufType, column: &mut DecoderColumn, default: &ProtobufDefault, scratch: &mut Scratch) -> FieldParseResult<()> {
     match default {
         ProtobufDefault::Bytes(bytes) => write_span(kind, column, bytes, scratch),
         ProtobufDefault::Zero if wire::type_of(kind) == wire::SPAN => write_span(kind, column, &[], scratch),
@@ -455,9 +455,9 @@ fn bits(kind: &ProtobufType, default: &ProtobufDefault) -> u64 {
 }
 
 /// Reads a `google.protobuf.Timestamp`.
-fn timestamp(bytes: &[u8], unit: TimestampUnit) -> Parse<i64> {
+fn timestamp(bytes: &[u8], unit: TimestampUnit) -> FieldParseResult<i64> {
     let (mut seconds, mut nanos) = (0i64, 0i32);
-    let mut wire = Wire::new(bytes);
+    let mut wire = ProtobufWireReader::new(bytes);
     while !wire.is_empty() {
         match wire.tag()? {
             (1, wire::VARINT) => seconds = wire.number(wire::VARINT)? as i64,

@@ -5,8 +5,8 @@
 //! Digits that are read as a binary number silently give a wrong value (`1234` is 825373492). The decoder warns about
 //! the first such payload, unless the table explicitly selects binary numbers.
 
-use super::column::{Column, Values};
-use super::records::{NulledFields, Parse, Record, Records, problem};
+use super::column::{DecoderColumn, ValueBuffers};
+use super::records::{NulledFields, FieldParseResult, RecordParser, RecordDecoder, problem};
 use super::scalar;
 use crate::error::{Error, Result};
 use ef_proto::connector;
@@ -15,7 +15,7 @@ use ef_proto::schema::Schema;
 /// Number of payload bytes shown in an error or warning.
 const SHOWN_BYTES: usize = 40;
 
-pub(crate) struct Raw {
+pub(crate) struct RawParser {
     big_endian: bool,
     text: bool,
     /// Whether to warn about a payload of digits: no warning was logged yet, and the table does not explicitly select
@@ -23,34 +23,34 @@ pub(crate) struct Raw {
     suspects_text: bool,
 }
 
-pub(crate) fn decoder(schema: &Schema, options: &connector::RawOptions) -> Result<Records<Raw>> {
+pub(crate) fn decoder(schema: &Schema, options: &connector::RawOptions) -> Result<RecordDecoder<RawParser>> {
     if schema.len() != 1 {
         return Err(Error::invalid(format!("format 'raw' is one column, found {}", schema.len())));
     }
     let (text, suspects_text) = (options.text == Some(true), options.text.is_none());
-    Records::new(Raw { big_endian: options.big_endian, text, suspects_text }, schema, options.on_error)
+    RecordDecoder::new(RawParser { big_endian: options.big_endian, text, suspects_text }, schema, options.on_error)
 }
 
-impl Record for Raw {
+impl RecordParser for RawParser {
     const LINES: std::result::Result<(), &'static str> = Ok(());
 
-    fn append(&mut self, payload: &[u8], columns: &mut [Column], _: usize, _: &mut NulledFields) -> Parse<usize> {
+    fn append(&mut self, payload: &[u8], columns: &mut [DecoderColumn], _: usize, _: &mut NulledFields) -> FieldParseResult<usize> {
         let column = &mut columns[0];
         self.value(column, payload).map_err(|problem| problem.within(&column.name))?;
         Ok(1)
     }
 }
 
-impl Raw {
-    fn value(&mut self, column: &mut Column, payload: &[u8]) -> Parse<()> {
+impl RawParser {
+    fn value(&mut self, column: &mut DecoderColumn, payload: &[u8]) -> FieldParseResult<()> {
         match &mut column.values {
-            Values::String(text) => {
+            ValueBuffers::String(text) => {
                 std::str::from_utf8(payload).map_err(|e| problem(format!("expected UTF-8: {e}")))?;
                 text.push(payload);
                 column.valid();
                 Ok(())
             }
-            Values::Bytes(bytes) => {
+            ValueBuffers::Bytes(bytes) => {
                 bytes.push(payload);
                 column.valid();
                 Ok(())
@@ -73,7 +73,7 @@ impl Raw {
         }
     }
 
-    fn binary(&self, column: &mut Column, payload: &[u8]) -> Parse<()> {
+    fn binary(&self, column: &mut DecoderColumn, payload: &[u8]) -> FieldParseResult<()> {
         macro_rules! number {
             ($values:expr, $ty:ty) => {{
                 let Ok(bytes) = payload.try_into() else {
@@ -85,16 +85,16 @@ impl Raw {
             }};
         }
         match &mut column.values {
-            Values::Boolean(bits) => match payload {
+            ValueBuffers::Boolean(bits) => match payload {
                 [byte] => bits.push(*byte != 0),
                 _ => return Err(problem(format!("expected 1 byte, found {}{}", payload.len(), hint(payload)))),
             },
-            Values::Int8(values) => number!(values, i8),
-            Values::Int16(values) => number!(values, i16),
-            Values::Int32(values) => number!(values, i32),
-            Values::Int64(values) => number!(values, i64),
-            Values::Float32(values) => number!(values, f32),
-            Values::Float64(values) => number!(values, f64),
+            ValueBuffers::Int8(values) => number!(values, i8),
+            ValueBuffers::Int16(values) => number!(values, i16),
+            ValueBuffers::Int32(values) => number!(values, i32),
+            ValueBuffers::Int64(values) => number!(values, i64),
+            ValueBuffers::Float32(values) => number!(values, f32),
+            ValueBuffers::Float64(values) => number!(values, f64),
             _ => return Err(problem(format!("format 'raw' cannot hold {}", column.ty))),
         }
         column.valid();
@@ -103,9 +103,9 @@ impl Raw {
 }
 
 /// Reads a value written as text. Surrounding white space is ignored, and so is the zero byte that ends a string in C.
-fn text(column: &mut Column, payload: &[u8]) -> Parse<()> {
+fn text(column: &mut DecoderColumn, payload: &[u8]) -> FieldParseResult<()> {
     let text = payload.strip_suffix(b"\0").unwrap_or(payload).trim_ascii();
-    if let Values::Boolean(bits) = &mut column.values {
+    if let ValueBuffers::Boolean(bits) = &mut column.values {
         let is = |word: &str| text.eq_ignore_ascii_case(word.as_bytes());
         let yes = is("true") || is("on") || is("1");
         if !yes && !is("false") && !is("off") && !is("0") {
@@ -155,16 +155,16 @@ fn looks_written_out(payload: &[u8]) -> bool {
 }
 
 /// Returns a warning if the last value came from digits that were read as a binary number.
-fn misread(column: &Column, payload: &[u8]) -> Option<String> {
+fn misread(column: &DecoderColumn, payload: &[u8]) -> Option<String> {
     let read = match &column.values {
         _ if !looks_written_out(payload) => return None,
-        Values::Boolean(_) => "true".to_string(),
-        Values::Int8(values) => values.last()?.to_string(),
-        Values::Int16(values) => values.last()?.to_string(),
-        Values::Int32(values) => values.last()?.to_string(),
-        Values::Int64(values) => values.last()?.to_string(),
-        Values::Float32(values) => values.last()?.to_string(),
-        Values::Float64(values) => values.last()?.to_string(),
+        ValueBuffers::Boolean(_) => "true".to_string(),
+        ValueBuffers::Int8(values) => values.last()?.to_string(),
+        ValueBuffers::Int16(values) => values.last()?.to_string(),
+        ValueBuffers::Int32(values) => values.last()?.to_string(),
+        ValueBuffers::Int64(values) => values.last()?.to_string(),
+        ValueBuffers::Float32(values) => values.last()?.to_string(),
+        ValueBuffers::Float64(values) => values.last()?.to_string(),
         _ => return None,
     };
     Some(format!(

@@ -1,11 +1,11 @@
 //! The shared decoder of message formats, which decodes one record at a time.
 //!
-//! A [`Record`] appends the rows of one payload to the columns. If it fails, everything that it has appended is
+//! A [`RecordParser`] appends the rows of one payload to the columns. If it fails, everything that it has appended is
 //! removed here, so that no incomplete row remains. Formats whose records are lines can also read files.
 
-use super::column::{Column, take_batch};
-use super::decode::{DecodeError, Decoded, Decoder, Nulled, Stop};
-use super::spelling::Spelling;
+use super::column::{DecoderColumn, take_batch};
+use super::decode::{DecodeError, DecodeProgress, RowDecoder, NulledFieldErrors, DecodeStopReason};
+use super::notation::ValueNotation;
 use crate::error::Result;
 use crate::frame::{BATCH_BYTES, BATCH_ROWS};
 use arrow_array::RecordBatch;
@@ -18,21 +18,21 @@ use std::hash::Hash;
 
 /// Why a record cannot be decoded: the field as a dotted path, and the reason.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Problem {
+pub(crate) struct FieldParseError {
     pub field: String,
     pub reason: String,
     /// Whether the row is not the cause, so that the job fails regardless of the policy for bad rows.
     pub fatal: bool,
 }
 
-pub(crate) type Parse<T> = std::result::Result<T, Box<Problem>>;
+pub(crate) type FieldParseResult<T> = std::result::Result<T, Box<FieldParseError>>;
 
 #[cold]
-pub(crate) fn problem(reason: impl Into<String>) -> Box<Problem> {
-    Box::new(Problem { field: String::new(), reason: reason.into(), fatal: false })
+pub(crate) fn problem(reason: impl Into<String>) -> Box<FieldParseError> {
+    Box::new(FieldParseError { field: String::new(), reason: reason.into(), fatal: false })
 }
 
-impl Problem {
+impl FieldParseError {
     /// Prepends the enclosing field `name` to the error's path.
     #[cold]
     pub fn within(mut self: Box<Self>, name: &str) -> Box<Self> {
@@ -57,7 +57,7 @@ impl Problem {
 #[derive(Default)]
 pub(crate) struct NulledFields {
     pub fields: u64,
-    pub first: Option<Box<Problem>>,
+    pub first: Option<Box<FieldParseError>>,
 }
 
 /// Duplicate keys of a MAP are found by comparing up to this many entries with each other; larger maps use hashing.
@@ -74,7 +74,7 @@ pub(crate) fn last_of_each<E: Copy, K: Eq + Hash>(entries: &[E], key: impl Fn(&E
     all.filter(|(at, entry)| last[&key(entry)] == *at).map(|(_, entry)| *entry).collect()
 }
 
-pub(crate) trait Record: Send {
+pub(crate) trait RecordParser: Send {
     /// Whether the format can be used for files of lines; the error explains why not.
     const LINES: std::result::Result<(), &'static str>;
 
@@ -82,40 +82,40 @@ pub(crate) trait Record: Send {
     fn append(
         &mut self,
         payload: &[u8],
-        columns: &mut [Column],
+        columns: &mut [DecoderColumn],
         rows: usize,
         nulled: &mut NulledFields,
-    ) -> Parse<usize>;
+    ) -> FieldParseResult<usize>;
 }
 
-/// A decoder that parses each payload with a [`Record`].
-pub(crate) struct Records<R> {
+/// A decoder that parses each payload with a [`RecordParser`].
+pub(crate) struct RecordDecoder<R> {
     record: R,
     schema: SchemaRef,
-    columns: Vec<Column>,
+    columns: Vec<DecoderColumn>,
     rows: usize,
     bytes: usize,
     on_error: OnError,
 }
 
-impl<R: Record> Records<R> {
-    pub fn new(record: R, schema: &Schema, on_error: OnError) -> Result<Records<R>> {
-        Ok(Records {
+impl<R: RecordParser> RecordDecoder<R> {
+    pub fn new(record: R, schema: &Schema, on_error: OnError) -> Result<RecordDecoder<R>> {
+        Ok(RecordDecoder {
             record,
             schema: schema.to_arrow(),
-            columns: schema.fields.iter().map(Column::new).collect::<Result<_>>()?,
+            columns: schema.fields.iter().map(DecoderColumn::new).collect::<Result<_>>()?,
             rows: 0,
             bytes: 0,
             on_error,
         })
     }
 
-    pub fn spelled(mut self, spelling: Spelling) -> Records<R> {
+    pub fn spelled(mut self, spelling: ValueNotation) -> RecordDecoder<R> {
         self.columns.iter_mut().for_each(|column| column.spell(spelling));
         self
     }
 
-    fn append(&mut self, payload: &[u8], nulled: &mut NulledFields) -> Parse<usize> {
+    fn append(&mut self, payload: &[u8], nulled: &mut NulledFields) -> FieldParseResult<usize> {
         let rows = self.rows;
         match self.record.append(payload, &mut self.columns, rows, nulled) {
             Ok(appended) => {
@@ -130,25 +130,25 @@ impl<R: Record> Records<R> {
     }
 }
 
-impl<R: Record> Decoder for Records<R> {
-    fn decode(&mut self, input: &[u8], last: bool) -> Decoded {
+impl<R: RecordParser> RowDecoder for RecordDecoder<R> {
+    fn decode(&mut self, input: &[u8], last: bool) -> DecodeProgress {
         let (mut at, mut lines) = (0, 0);
-        let mut nulled = Nulled::default();
+        let mut nulled = NulledFieldErrors::default();
         let stop = loop {
             if at == input.len() {
-                break Stop::Input;
+                break DecodeStopReason::Input;
             }
             if let Err(reason) = R::LINES {
-                break Stop::Bad(DecodeError { fatal: true, ..problem(reason).of_row(0, 0, b"") });
+                break DecodeStopReason::Bad(DecodeError { fatal: true, ..problem(reason).of_row(0, 0, b"") });
             }
             if self.rows >= BATCH_ROWS || self.bytes + at >= BATCH_BYTES {
-                break Stop::Full;
+                break DecodeStopReason::Full;
             }
             let rest = &input[at..];
             let (payload, end) = match memchr::memchr(b'\n', rest) {
                 Some(end) => (&rest[..end], end + 1),
                 None if last => (rest, rest.len()),
-                None => break Stop::Input,
+                None => break DecodeStopReason::Input,
             };
             let payload = payload.strip_suffix(b"\r").unwrap_or(payload);
             let (start, line) = (at, lines);
@@ -156,7 +156,7 @@ impl<R: Record> Decoder for Records<R> {
             lines += (rest[end - 1] == b'\n') as u64;
             let mut fields = NulledFields::default();
             if let Err(problem) = self.append(payload, &mut fields) {
-                break Stop::Bad(problem.of_row(start, line, payload));
+                break DecodeStopReason::Bad(problem.of_row(start, line, payload));
             }
             nulled.fields += fields.fields;
             if nulled.first.is_none() {
@@ -164,17 +164,17 @@ impl<R: Record> Decoder for Records<R> {
             }
         };
         self.bytes += at;
-        Decoded { consumed: at, lines, stop, nulled }
+        DecodeProgress { consumed: at, lines, stop, nulled }
     }
 
-    fn decode_record(&mut self, payload: &[u8], nulled: &mut Nulled) -> std::result::Result<usize, Box<DecodeError>> {
+    fn decode_record(&mut self, payload: &[u8], nulled: &mut NulledFieldErrors) -> std::result::Result<usize, Box<DecodeError>> {
         let mut fields = NulledFields::default();
         let appended = self.append(payload, &mut fields);
         let appended = appended.map_err(|problem| Box::new(problem.of_row(0, 0, payload)))?;
         self.bytes += payload.len();
         if fields.fields > 0 {
             let first = fields.first.map(|problem| problem.of_row(0, 0, payload));
-            nulled.add(Nulled { fields: fields.fields, first });
+            nulled.add(NulledFieldErrors { fields: fields.fields, first });
         }
         Ok(appended)
     }

@@ -2,7 +2,7 @@
 //!
 //! Conversions are exact: a number that the column cannot hold is an error. Times are read by the column's `spelling`.
 
-use super::column::{Column, Values};
+use super::column::{DecoderColumn, ValueBuffers};
 use crate::time::civil;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD_NO_PAD;
@@ -32,15 +32,15 @@ pub(crate) fn expected(ty: &DataType) -> &'static str {
 }
 
 /// Appends the value of `text`. False: the text has no value of this type, and the column is unchanged.
-pub(crate) fn append(column: &mut Column, text: &[u8]) -> bool {
+pub(crate) fn append(column: &mut DecoderColumn, text: &[u8]) -> bool {
     match &mut column.values {
-        Values::String(v) => {
+        ValueBuffers::String(v) => {
             if std::str::from_utf8(text).is_err() {
                 return false;
             }
             v.push(text);
         }
-        Values::Bytes(v) => {
+        ValueBuffers::Bytes(v) => {
             if !base64(text, &mut v.bytes) {
                 v.rewind();
                 return false;
@@ -53,24 +53,24 @@ pub(crate) fn append(column: &mut Column, text: &[u8]) -> bool {
     true
 }
 
-fn append_scalar(column: &mut Column, text: &[u8]) -> bool {
+fn append_scalar(column: &mut DecoderColumn, text: &[u8]) -> bool {
     fn keep<T>(into: &mut Vec<T>, value: Option<T>) -> bool {
         value.map(|value| into.push(value)).is_some()
     }
     let integer = || integer(text);
     let spelling = &column.spelling;
     let kept = match &mut column.values {
-        Values::Boolean(v) => boolean(text).map(|value| v.push(value)).is_some(),
-        Values::Int8(v) => keep(v, integer().and_then(|n| n.try_into().ok())),
-        Values::Int16(v) => keep(v, integer().and_then(|n| n.try_into().ok())),
-        Values::Int32(v) => keep(v, integer().and_then(|n| n.try_into().ok())),
-        Values::Int64(v) => keep(v, integer()),
-        Values::Float32(v) => keep(v, float::<f32>(text)),
-        Values::Float64(v) => keep(v, float::<f64>(text)),
-        Values::Decimal { values, precision, scale } => keep(values, decimal(text, *precision, *scale)),
-        Values::Date(v) => keep(v, civil::parse_date(text).or_else(|| spelling.date(text).ok())),
-        Values::Time(v) => keep(v, civil::parse_time(text).or_else(|| spelling.time(text).ok())),
-        Values::Timestamp { values, unit } => {
+        ValueBuffers::Boolean(v) => boolean(text).map(|value| v.push(value)).is_some(),
+        ValueBuffers::Int8(v) => keep(v, integer().and_then(|n| n.try_into().ok())),
+        ValueBuffers::Int16(v) => keep(v, integer().and_then(|n| n.try_into().ok())),
+        ValueBuffers::Int32(v) => keep(v, integer().and_then(|n| n.try_into().ok())),
+        ValueBuffers::Int64(v) => keep(v, integer()),
+        ValueBuffers::Float32(v) => keep(v, float::<f32>(text)),
+        ValueBuffers::Float64(v) => keep(v, float::<f64>(text)),
+        ValueBuffers::Decimal { values, precision, scale } => keep(values, decimal(text, *precision, *scale)),
+        ValueBuffers::Date(v) => keep(v, civil::parse_date(text).or_else(|| spelling.date(text).ok())),
+        ValueBuffers::Time(v) => keep(v, civil::parse_time(text).or_else(|| spelling.time(text).ok())),
+        ValueBuffers::Timestamp { values, unit } => {
             keep(values, civil::parse_timestamp(text, *unit).or_else(|| spelling.timestamp(text, *unit).ok()))
         }
         _ => false,

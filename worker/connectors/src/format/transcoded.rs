@@ -4,21 +4,21 @@
 //! The encoding is detected once per file or message. UTF-8 is passed on unchanged. Other text is converted into a
 //! buffer, and the decoder's offsets are converted back to those of the file.
 
-use super::charset::{self, Coding, Found};
-use super::csv::Layout;
-use super::decode::{DecodeError, Decoded, Decoder, Form, Head, Nulled, Resumed, Stop};
+use super::charset::{self, TextEncoding, DetectedEncoding};
+use super::csv::CsvLayout;
+use super::decode::{DecodeError, DecodeProgress, RowDecoder, DetectedFileFormat, FileHead, NulledFieldErrors, DecodeStartPosition, DecodeStopReason};
 use crate::error::Result;
 use arrow_array::RecordBatch;
 use ef_proto::connector::{TextCharset, OnError};
 use std::sync::Arc;
 
-pub(super) struct Transcoded<D> {
+pub(super) struct TranscodingDecoder<D> {
     decoder: D,
     charset: TextCharset,
     /// The name of the option for the encoding, if there is one.
     option: Option<&'static str>,
     /// The encoding of the current file.
-    coding: Coding,
+    coding: TextEncoding,
     /// Bytes before the file's first row, and the line ends among them.
     preamble: u64,
     preamble_lines: u64,
@@ -27,15 +27,15 @@ pub(super) struct Transcoded<D> {
 
 type Parse<T> = std::result::Result<T, Box<DecodeError>>;
 
-impl<D: Decoder + 'static> Transcoded<D> {
-    pub fn boxed(decoder: D, charset: TextCharset, option: Option<&'static str>) -> Box<dyn Decoder> {
+impl<D: RowDecoder + 'static> TranscodingDecoder<D> {
+    pub fn boxed(decoder: D, charset: TextCharset, option: Option<&'static str>) -> Box<dyn RowDecoder> {
         let (preamble, preamble_lines, text) = (0, 0, Vec::new());
-        Box::new(Transcoded { decoder, charset, option, coding: Coding::Utf8, preamble, preamble_lines, text })
+        Box::new(TranscodingDecoder { decoder, charset, option, coding: TextEncoding::Utf8, preamble, preamble_lines, text })
     }
 }
 
-impl<D: Decoder> Transcoded<D> {
-    fn detect(&self, bytes: &[u8]) -> Parse<Found> {
+impl<D: RowDecoder> TranscodingDecoder<D> {
+    fn detect(&self, bytes: &[u8]) -> Parse<DetectedEncoding> {
         charset::detect(bytes, self.charset).map_err(|name| {
             let reason = format!("the text is {name}, which is not read; save it as UTF-8");
             Box::new(DecodeError { fatal: true, ..DecodeError::new(0, 0, None, reason, b"") })
@@ -44,10 +44,10 @@ impl<D: Decoder> Transcoded<D> {
 
     /// The slow path of `decode`: skips the preamble, and transcodes text that is not UTF-8.
     #[cold]
-    fn decode_other(&mut self, input: &[u8], last: bool) -> Decoded {
+    fn decode_other(&mut self, input: &[u8], last: bool) -> DecodeProgress {
         let skip = self.preamble as usize;
         if input.len() < skip && !last {
-            return Decoded { consumed: 0, lines: 0, stop: Stop::Input, nulled: Nulled::default() };
+            return DecodeProgress { consumed: 0, lines: 0, stop: DecodeStopReason::Input, nulled: NulledFieldErrors::default() };
         }
         let (before, rows) = input.split_at(skip.min(input.len()));
         let lines = match before.len() == skip {
@@ -56,12 +56,12 @@ impl<D: Decoder> Transcoded<D> {
         };
         self.preamble -= before.len() as u64;
         let mut decoded = match self.coding {
-            Coding::Utf8 => self.decoder.decode(rows, last),
+            TextEncoding::Utf8 => self.decoder.decode(rows, last),
             coding => self.transcode(coding, rows, last),
         };
         decoded.consumed += before.len();
         decoded.lines += lines;
-        let bad = if let Stop::Bad(error) = &mut decoded.stop { Some(error) } else { None };
+        let bad = if let DecodeStopReason::Bad(error) = &mut decoded.stop { Some(error) } else { None };
         for error in bad.into_iter().chain(&mut decoded.nulled.first) {
             error.offset += before.len();
             error.line += lines;
@@ -69,12 +69,12 @@ impl<D: Decoder> Transcoded<D> {
         decoded
     }
 
-    fn transcode(&mut self, coding: Coding, input: &[u8], last: bool) -> Decoded {
+    fn transcode(&mut self, coding: TextEncoding, input: &[u8], last: bool) -> DecodeProgress {
         self.text.clear();
         coding.decode(input, &mut self.text);
         let mut decoded = self.decoder.decode(&self.text, last);
         let bytes_of = |length: usize| coding.bytes_of(&self.text[..length]);
-        let bad = if let Stop::Bad(error) = &mut decoded.stop { Some(error) } else { None };
+        let bad = if let DecodeStopReason::Bad(error) = &mut decoded.stop { Some(error) } else { None };
         for error in bad.into_iter().chain(&mut decoded.nulled.first) {
             error.offset = bytes_of(error.offset);
         }
@@ -87,11 +87,11 @@ impl<D: Decoder> Transcoded<D> {
     }
 
     #[cold]
-    fn decode_other_record(&mut self, payload: &[u8], nulled: &mut Nulled) -> Parse<usize> {
+    fn decode_other_record(&mut self, payload: &[u8], nulled: &mut NulledFieldErrors) -> Parse<usize> {
         let detected = self.detect(payload);
-        let Found { coding, mark } = detected.map_err(|error| Box::new(DecodeError { fatal: false, ..*error }))?;
+        let DetectedEncoding { coding, mark } = detected.map_err(|error| Box::new(DecodeError { fatal: false, ..*error }))?;
         let payload = &payload[mark..];
-        if coding == Coding::Utf8 {
+        if coding == TextEncoding::Utf8 {
             return self.decoder.decode_record(payload, nulled);
         }
         self.text.clear();
@@ -108,34 +108,34 @@ impl<D: Decoder> Transcoded<D> {
     }
 }
 
-impl<D: Decoder> Decoder for Transcoded<D> {
-    fn examine(&self, head: Head<'_>) -> Parse<Option<Form>> {
+impl<D: RowDecoder> RowDecoder for TranscodingDecoder<D> {
+    fn examine(&self, head: FileHead<'_>) -> Parse<Option<DetectedFileFormat>> {
         if !head.last && charset::is_open(head.bytes) {
             return Ok(None);
         }
-        let Found { mut coding, mark } = self.detect(head.bytes)?;
+        let DetectedEncoding { mut coding, mark } = self.detect(head.bytes)?;
         let bytes = &head.bytes[mark..];
-        if coding == Coding::Utf8 && mark == 0 && self.charset == TextCharset::Auto {
+        if coding == TextEncoding::Utf8 && mark == 0 && self.charset == TextCharset::Auto {
             coding = charset::detect_bytes(bytes);
         }
         let mut text = Vec::new();
         let text = match coding {
-            Coding::Utf8 => bytes,
+            TextEncoding::Utf8 => bytes,
             _ => {
                 coding.decode(bytes, &mut text);
                 &text
             }
         };
-        let Some(mut form) = self.decoder.examine(Head { bytes: text, ..head })? else { return Ok(None) };
+        let Some(mut form) = self.decoder.examine(FileHead { bytes: text, ..head })? else { return Ok(None) };
         form.preamble = (mark + coding.bytes_of(&text[..form.preamble as usize])) as u64;
         form.coding = coding;
-        if coding != Coding::Utf8 {
+        if coding != TextEncoding::Utf8 {
             form.notes.insert(0, format!("read as {}", coding.name()));
         }
         Ok(Some(form))
     }
 
-    fn begin(&mut self, form: &Arc<Form>, at: Resumed) {
+    fn begin(&mut self, form: &Arc<DetectedFileFormat>, at: DecodeStartPosition) {
         self.coding = form.coding;
         self.preamble = form.preamble.saturating_sub(at.offset);
         self.preamble_lines = form.preamble_lines;
@@ -143,12 +143,12 @@ impl<D: Decoder> Decoder for Transcoded<D> {
     }
 
     #[inline]
-    fn decode(&mut self, input: &[u8], last: bool) -> Decoded {
-        let mut decoded = match self.coding == Coding::Utf8 && self.preamble == 0 {
+    fn decode(&mut self, input: &[u8], last: bool) -> DecodeProgress {
+        let mut decoded = match self.coding == TextEncoding::Utf8 && self.preamble == 0 {
             true => self.decoder.decode(input, last),
             false => self.decode_other(input, last),
         };
-        if let Stop::Bad(error) = &mut decoded.stop {
+        if let DecodeStopReason::Bad(error) = &mut decoded.stop {
             self.explain(error);
         }
         if let Some(error) = &mut decoded.nulled.first {
@@ -158,7 +158,7 @@ impl<D: Decoder> Decoder for Transcoded<D> {
     }
 
     #[inline]
-    fn decode_record(&mut self, payload: &[u8], nulled: &mut Nulled) -> Parse<usize> {
+    fn decode_record(&mut self, payload: &[u8], nulled: &mut NulledFieldErrors) -> Parse<usize> {
         let plain = charset::is_plain(payload) && matches!(self.charset, TextCharset::Auto | TextCharset::Utf8);
         let decoded = match plain {
             true => self.decoder.decode_record(payload, nulled),
@@ -174,7 +174,7 @@ impl<D: Decoder> Decoder for Transcoded<D> {
         self.decoder.agrees()
     }
 
-    fn changed_layout(&mut self) -> Option<Layout> {
+    fn changed_layout(&mut self) -> Option<CsvLayout> {
         self.decoder.changed_layout()
     }
 

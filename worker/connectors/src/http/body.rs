@@ -10,8 +10,8 @@
 //! checkpoint has no barrier at first, and uses the number of its deployment instead: the rows of a job that was
 //! started from scratch are meant to be stored again.
 
-use crate::Place;
-use crate::delivery::Parcel;
+use crate::SubtaskContext;
+use crate::delivery::DeliveryPayload;
 use bytes::Bytes;
 use ef_proto::connector::HttpBody;
 use ef_proto::ids::Epoch;
@@ -19,7 +19,7 @@ use ef_proto::keys::hash_bytes;
 
 /// The body and idempotency key of one request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Request {
+pub struct HttpPayload {
     pub body: Bytes,
     pub key: String,
     /// The rows may have been sent before the job was restored; the service may still be busy with them.
@@ -27,7 +27,7 @@ pub struct Request {
     rows: u64,
 }
 
-impl Parcel for Request {
+impl DeliveryPayload for HttpPayload {
     fn bytes(&self) -> usize {
         self.body.len()
     }
@@ -38,27 +38,27 @@ impl Parcel for Request {
 }
 
 /// Buffers the rows for the next HTTP request.
-pub struct Batch {
+pub struct HttpBodyBuilder {
     kind: HttpBody,
     rows_max: u64,
     bytes_max: usize,
     body: Vec<u8>,
     rows: u64,
-    numbers: Numbers,
+    numbers: IdempotencyKeys,
     /// No barrier has arrived since the job was restored.
     restored: bool,
 }
 
-impl Batch {
+impl HttpBodyBuilder {
     /// `epoch`: the checkpoint that the job was restored from.
-    pub fn new(kind: HttpBody, rows_max: u64, bytes_max: u64, place: &Place, epoch: Option<Epoch>) -> Batch {
+    pub fn new(kind: HttpBody, rows_max: u64, bytes_max: u64, place: &SubtaskContext, epoch: Option<Epoch>) -> HttpBodyBuilder {
         let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
-        let (numbers, restored) = (Numbers::new(place, epoch), epoch.is_some());
-        Batch { kind, rows_max, bytes_max, body: Vec::new(), rows: 0, numbers, restored }
+        let (numbers, restored) = (IdempotencyKeys::new(place, epoch), epoch.is_some());
+        HttpBodyBuilder { kind, rows_max, bytes_max, body: Vec::new(), rows: 0, numbers, restored }
     }
 
     /// Adds a row. Returns the previous request if the row does not fit into it, and the current request if the row fills it.
-    pub fn push(&mut self, row: &[u8]) -> [Option<Request>; 2] {
+    pub fn push(&mut self, row: &[u8]) -> [Option<HttpPayload>; 2] {
         let before = if self.rows > 0 && self.bytes() + row.len() + 1 > self.bytes_max { self.take() } else { None };
         match self.kind {
             HttpBody::Array => self.body.push(if self.rows == 0 { b'[' } else { b',' }),
@@ -84,7 +84,7 @@ impl Batch {
     }
 
     /// Takes the buffered rows as a request. None: there are none.
-    pub fn take(&mut self) -> Option<Request> {
+    pub fn take(&mut self) -> Option<HttpPayload> {
         if self.rows == 0 {
             return None;
         }
@@ -94,7 +94,7 @@ impl Batch {
         }
         let rows = std::mem::take(&mut self.rows);
         let key = self.numbers.key(&body);
-        Some(Request { body: body.into(), key, repeated: self.restored, rows })
+        Some(HttpPayload { body: body.into(), key, repeated: self.restored, rows })
     }
 
     /// Called at a barrier, after all buffered rows were taken.
@@ -105,7 +105,7 @@ impl Batch {
     }
 }
 
-struct Numbers {
+struct IdempotencyKeys {
     job: u64,
     /// Replaces `job` in keys until the first barrier, if the job started without a checkpoint.
     start: Option<u64>,
@@ -115,11 +115,11 @@ struct Numbers {
     next: u64,
 }
 
-impl Numbers {
-    fn new(place: &Place, epoch: Option<Epoch>) -> Numbers {
+impl IdempotencyKeys {
+    fn new(place: &SubtaskContext, epoch: Option<Epoch>) -> IdempotencyKeys {
         let job = format!("{}/{}", place.job, place.operator);
         let start = hash_bytes(format!("{job}/{}", place.incarnation).as_bytes());
-        Numbers {
+        IdempotencyKeys {
             job: hash_bytes(job.as_bytes()),
             start: epoch.is_none().then_some(start),
             subtask: place.index,
@@ -135,7 +135,7 @@ impl Numbers {
     fn key(&mut self, body: &[u8]) -> String {
         let number = self.next;
         self.next += 1;
-        let Numbers { subtask, epoch, .. } = self;
+        let IdempotencyKeys { subtask, epoch, .. } = self;
         let job = self.start.unwrap_or(self.job);
         format!("{job:016x}-{subtask}-{epoch}-{number}-{:016x}", hash_bytes(body))
     }
@@ -146,14 +146,14 @@ mod tests {
     use super::*;
     use crate::stdout::tests::place;
 
-    fn batch(kind: HttpBody, rows_max: u64, bytes_max: u64) -> Batch {
-        Batch::new(kind, rows_max, bytes_max, &place(), None)
+    fn batch(kind: HttpBody, rows_max: u64, bytes_max: u64) -> HttpBodyBuilder {
+        HttpBodyBuilder::new(kind, rows_max, bytes_max, &place(), None)
     }
 
-    fn bodies(batch: &mut Batch, rows: &[&str]) -> Vec<String> {
-        let mut requests: Vec<Request> = rows.iter().flat_map(|row| batch.push(row.as_bytes())).flatten().collect();
+    fn bodies(batch: &mut HttpBodyBuilder, rows: &[&str]) -> Vec<String> {
+        let mut requests: Vec<HttpPayload> = rows.iter().flat_map(|row| batch.push(row.as_bytes())).flatten().collect();
         requests.extend(batch.take());
-        let sum: u64 = requests.iter().map(Parcel::rows).sum();
+        let sum: u64 = requests.iter().map(DeliveryPayload::rows).sum();
         assert_eq!(sum, rows.len() as u64);
         requests.iter().map(|request| String::from_utf8_lossy(&request.body).into_owned()).collect()
     }
@@ -172,7 +172,7 @@ mod tests {
 
     #[test]
     fn same_batches_get_the_same_keys_after_a_restore() {
-        let keys = |batch: &mut Batch, rows: &[&str]| -> Vec<String> {
+        let keys = |batch: &mut HttpBodyBuilder, rows: &[&str]| -> Vec<String> {
             let requests = rows.iter().flat_map(|row| batch.push(row.as_bytes())).flatten();
             requests.map(|request| request.key).collect()
         };
@@ -182,17 +182,17 @@ mod tests {
         let behind = keys(&mut first, &["{1}", "{1}"]);
         let all: std::collections::BTreeSet<_> = before.iter().chain(&behind).collect();
         assert_eq!(all.len(), 5, "equal rows are not the same row");
-        let mut restored = Batch::new(HttpBody::Row, 1, 1_000, &place(), Some(Epoch(7)));
+        let mut restored = HttpBodyBuilder::new(HttpBody::Row, 1, 1_000, &place(), Some(Epoch(7)));
         assert_eq!(keys(&mut restored, &["{1}", "{1}"]), behind);
-        let mut restored = Batch::new(HttpBody::Row, 1, 1_000, &place(), Some(Epoch(7)));
+        let mut restored = HttpBodyBuilder::new(HttpBody::Row, 1, 1_000, &place(), Some(Epoch(7)));
         assert_ne!(keys(&mut restored, &["{2}"])[0], behind[0], "another row has another key");
     }
 
     #[test]
     fn job_started_from_scratch_gets_new_keys() {
         let first = |incarnation: u64| {
-            let place = Place { incarnation, ..place() };
-            let mut batch = Batch::new(HttpBody::Row, 1, 1_000, &place, None);
+            let place = SubtaskContext { incarnation, ..place() };
+            let mut batch = HttpBodyBuilder::new(HttpBody::Row, 1, 1_000, &place, None);
             let [None, Some(request)] = batch.push(b"{1}") else { panic!("a row is a request") };
             batch.barrier(Epoch(3));
             let [None, Some(behind)] = batch.push(b"{1}") else { panic!("a row is a request") };
@@ -206,7 +206,7 @@ mod tests {
     #[test]
     fn only_rows_behind_a_restored_checkpoint_may_have_been_sent_before() {
         for (epoch, expected) in [(None, false), (Some(Epoch(7)), true)] {
-            let mut batch = Batch::new(HttpBody::Row, 1, 1_000, &place(), epoch);
+            let mut batch = HttpBodyBuilder::new(HttpBody::Row, 1, 1_000, &place(), epoch);
             let mut repeated = || batch.push(b"{1}").into_iter().flatten().next().expect("a request").repeated;
             assert_eq!(repeated(), expected);
             batch.barrier(Epoch(8));

@@ -7,4 +7,4 @@ mod sink;
 #[cfg(test)]
 pub(crate) mod testing;
 
-pub(super) use sink::HttpSink;
+pub(super) use sink::HttpSinkBuffer;

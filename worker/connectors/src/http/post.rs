@@ -4,12 +4,12 @@
 //! one. So after an attempt without a response, 409 is retried as well. Other services answer 409 permanently to mean
 //! that they already have the rows, so after [`CONFLICTS_MAX`] such responses it counts as a rejection.
 
-use super::body::Request;
-use crate::Place;
-use crate::delivery::Outcome;
-use crate::delivery::web::{Answer, Service, Target, Web};
+use super::body::HttpPayload;
+use crate::SubtaskContext;
+use crate::delivery::DeliveryOutcome;
+use crate::delivery::web::{WebResponse, WebService, WebTarget, WebClient};
 use crate::error::Result;
-use crate::net::guard::Guard;
+use crate::net::guard::AddressGuard;
 use bytes::Bytes;
 use ef_proto::connector::{HttpBody, HttpMethod, HttpSinkOptions, OnClientError};
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
@@ -18,7 +18,7 @@ use reqwest::{Method, StatusCode};
 /// With the backoff this is about three minutes, longer than a service takes to process one request.
 const CONFLICTS_MAX: u32 = 26;
 
-pub struct Hook {
+pub struct WebhookService {
     idempotency_header: Option<HeaderName>,
     on_client_error: OnClientError,
     /// How often the request in flight was answered with 409.
@@ -26,14 +26,14 @@ pub struct Hook {
 }
 
 /// Creates the client without connecting. Fails if a secret is missing.
-pub fn poster(options: &HttpSinkOptions, place: &Place, guard: Guard) -> Result<Web<Hook>> {
+pub fn poster(options: &HttpSinkOptions, place: &SubtaskContext, guard: AddressGuard) -> Result<WebClient<WebhookService>> {
     let name = options.idempotency_header.as_ref();
-    let hook = Hook {
+    let hook = WebhookService {
         idempotency_header: name.and_then(|name| HeaderName::from_bytes(name.as_bytes()).ok()),
         on_client_error: options.on_client_error,
         conflicts: 0,
     };
-    let target = Target {
+    let target = WebTarget {
         method: match options.method {
             HttpMethod::Post => Method::POST,
             HttpMethod::Put => Method::PUT,
@@ -45,20 +45,20 @@ pub fn poster(options: &HttpSinkOptions, place: &Place, guard: Guard) -> Result<
         connect_ms: options.connect_timeout_ms,
         request_ms: options.request_timeout_ms,
     };
-    Web::new(hook, target, place, guard)
+    WebClient::new(hook, target, place, guard)
 }
 
-impl Service for Hook {
-    type Parcel = Request;
+impl WebService for WebhookService {
+    type Parcel = HttpPayload;
 
-    fn body(&self, request: &Request, headers: &mut HeaderMap) -> Bytes {
+    fn body(&self, request: &HttpPayload, headers: &mut HeaderMap) -> Bytes {
         if let (Some(name), Ok(key)) = (&self.idempotency_header, HeaderValue::from_str(&request.key)) {
             headers.insert(name, key);
         }
         request.body.clone()
     }
 
-    fn judge(&mut self, request: &mut Request, answer: &Answer) -> Outcome {
+    fn judge(&mut self, request: &mut HttpPayload, answer: &WebResponse) -> DeliveryOutcome {
         // The service may still be busy with an earlier attempt.
         let repeated = (request.repeated || answer.failures > 0) && self.idempotency_header.is_some();
         if answer.status == StatusCode::CONFLICT && repeated && self.conflicts < CONFLICTS_MAX {
@@ -66,7 +66,7 @@ impl Service for Hook {
             return answer.again(&answer.hide(&answer.body));
         }
         let outcome = answer.judge(request, self.on_client_error);
-        if !matches!(outcome, Outcome::Retry { .. }) {
+        if !matches!(outcome, DeliveryOutcome::Retry { .. }) {
             self.conflicts = 0;
         }
         outcome

@@ -1,57 +1,57 @@
-//! The HTTP sink: encodes rows as JSON on arrival, and collects them into requests with [`Batch`].
+//! The HTTP sink: encodes rows as JSON on arrival, and collects them into requests with [`HttpBodyBuilder`].
 
-use super::body::{Batch, Request};
+use super::body::{HttpBodyBuilder, HttpPayload};
 use super::post::poster;
-use crate::delivery::{BatchSink, Gather, start};
+use crate::delivery::{BatchSink, PayloadBuilder, start};
 use crate::error::{ErrorCode, Error, Result};
-use crate::format::encode::Encoder;
-use crate::formats;
-use crate::net::guard::Guard;
-use crate::net::retry::Policy;
-use crate::{CommitPermit, Place};
+use crate::format::encode::RowEncoder;
+use crate::format_factory;
+use crate::net::guard::AddressGuard;
+use crate::net::retry::RetryPolicy;
+use crate::{CommitPermit, SubtaskContext};
 use arrow_array::RecordBatch;
 use ef_proto::connector::HttpSinkOptions as Options;
 use ef_proto::ids::Epoch;
 use ef_proto::plan;
 use ef_proto::schema::Schema;
 
-pub struct HttpSink {
-    encoder: Box<dyn Encoder>,
+pub struct HttpSinkBuffer {
+    encoder: Box<dyn RowEncoder>,
     /// Encoded rows, and where each ends. The buffers are reused.
     encoded: Vec<u8>,
     ends: Vec<usize>,
-    batch: Batch,
+    batch: HttpBodyBuilder,
 }
 
-impl HttpSink {
+impl HttpSinkBuffer {
     /// `restored`: the checkpoint that the job resumes from.
     pub fn open(
         options: &Options,
         sink: &plan::Sink,
         schema: &Schema,
-        place: &Place,
+        place: &SubtaskContext,
         restored: Option<&CommitPermit>,
-    ) -> Result<BatchSink<HttpSink>> {
+    ) -> Result<BatchSink<HttpSinkBuffer>> {
         let format = sink.format.as_ref();
         let format = format
             .ok_or_else(|| Error::new(ErrorCode::Internal, format!("the plan's sink `{}` has no format", sink.table)))?;
-        let poster = poster(options, place, Guard::of_process())?;
-        let outbox = start(poster, Policy { retries_max: options.max_retries }, place, "http")?;
+        let poster = poster(options, place, AddressGuard::of_process())?;
+        let outbox = start(poster, RetryPolicy { retries_max: options.max_retries }, place, "http")?;
         let epoch = restored.map(CommitPermit::epoch);
-        let sink = HttpSink {
-            encoder: formats::encoder(format, schema, false, place)?,
+        let sink = HttpSinkBuffer {
+            encoder: format_factory::encoder(format, schema, false, place)?,
             encoded: Vec::new(),
             ends: Vec::new(),
-            batch: Batch::new(options.body, options.batch_rows, options.batch_bytes, place, epoch),
+            batch: HttpBodyBuilder::new(options.body, options.batch_rows, options.batch_bytes, place, epoch),
         };
         Ok(BatchSink::new(sink, outbox, options.batch_interval_ms, place))
     }
 }
 
-impl Gather for HttpSink {
-    type Parcel = Request;
+impl PayloadBuilder for HttpSinkBuffer {
+    type Parcel = HttpPayload;
 
-    fn write(&mut self, batch: &RecordBatch, send: &mut dyn FnMut(Request) -> Result<()>) -> Result<()> {
+    fn write(&mut self, batch: &RecordBatch, send: &mut dyn FnMut(HttpPayload) -> Result<()>) -> Result<()> {
         self.encoded.clear();
         self.ends.clear();
         self.encoder.encode_rows(batch, &mut self.encoded, &mut self.ends)?;
@@ -67,7 +67,7 @@ impl Gather for HttpSink {
         (!self.batch.is_empty()).then(|| self.batch.bytes())
     }
 
-    fn take(&mut self) -> Option<Request> {
+    fn take(&mut self) -> Option<HttpPayload> {
         self.batch.take()
     }
 

@@ -1,8 +1,8 @@
 //! A mock web service whose response to each request is chosen by the test.
 
-use super::super::Place;
+use super::super::SubtaskContext;
 use super::super::stdout::tests::place;
-use crate::secrets::Secrets;
+use crate::secrets::SecretResolver;
 use ef_proto::connector::{HttpBody, HttpMethod, HttpSinkOptions, OnClientError};
 use ef_proto::secret::SecretTemplate;
 use std::collections::BTreeMap;
@@ -12,7 +12,7 @@ use std::sync::mpsc::{Receiver, sync_channel};
 
 /// A request that the mock service has received. Header names are in lower case.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Got {
+pub struct ReceivedRequest {
     /// The request line, like `POST /in HTTP/1.1`.
     pub line: String,
     pub headers: BTreeMap<String, String>,
@@ -21,7 +21,7 @@ pub struct Got {
 
 /// How the mock service responds to a request.
 #[derive(Clone, Debug)]
-pub enum Does {
+pub enum MockResponse {
     /// Responds with this status, extra headers and body.
     Says(u16, &'static str, String),
     /// Closes the connection without a response, or in the middle of the response.
@@ -31,12 +31,12 @@ pub enum Does {
     Waits,
 }
 
-pub fn ok() -> Does {
-    Does::Says(200, "", String::new())
+pub fn ok() -> MockResponse {
+    MockResponse::Says(200, "", String::new())
 }
 
 /// Starts the service. Returns its address and the requests that it receives. `does` gets the number of the request.
-pub fn service(does: impl Fn(usize, &Got) -> Does + Send + Sync + 'static) -> (String, Receiver<Got>) {
+pub fn service(does: impl Fn(usize, &ReceivedRequest) -> MockResponse + Send + Sync + 'static) -> (String, Receiver<ReceivedRequest>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = format!("http://{}/in", listener.local_addr().expect("bound"));
     let (say, said) = sync_channel(10_000);
@@ -51,16 +51,16 @@ pub fn service(does: impl Fn(usize, &Got) -> Does + Send + Sync + 'static) -> (S
                 let _ = say.send(got);
                 let mut answer = |text: String| socket.get_mut().write_all(text.as_bytes()).is_ok();
                 let goes_on = match does {
-                    Does::Says(status, headers, body) => {
+                    MockResponse::Says(status, headers, body) => {
                         let length = body.len();
                         answer(format!("HTTP/1.1 {status} x\r\ncontent-length: {length}\r\n{headers}\r\n{body}"))
                     }
-                    Does::HangsUp => false,
-                    Does::BreaksOff => {
+                    MockResponse::HangsUp => false,
+                    MockResponse::BreaksOff => {
                         answer("HTTP/1.1 2".into());
                         false
                     }
-                    Does::Waits => {
+                    MockResponse::Waits => {
                         kept.push(socket);
                         break;
                     }
@@ -74,7 +74,7 @@ pub fn service(does: impl Fn(usize, &Got) -> Does + Send + Sync + 'static) -> (S
     (address, said)
 }
 
-fn take(socket: &mut BufReader<TcpStream>) -> Option<Got> {
+fn take(socket: &mut BufReader<TcpStream>) -> Option<ReceivedRequest> {
     let mut line = String::new();
     let mut next = |socket: &mut BufReader<TcpStream>| {
         line.clear();
@@ -89,7 +89,7 @@ fn take(socket: &mut BufReader<TcpStream>) -> Option<Got> {
     let length = headers.get("content-length").and_then(|length| length.parse().ok()).unwrap_or(0);
     let mut body = vec![0; length];
     socket.read_exact(&mut body).ok()?;
-    Some(Got { line: first, headers, body: String::from_utf8(body).ok()? })
+    Some(ReceivedRequest { line: first, headers, body: String::from_utf8(body).ok()? })
 }
 
 pub fn options(url: &str) -> HttpSinkOptions {
@@ -110,8 +110,8 @@ pub fn options(url: &str) -> HttpSinkOptions {
 }
 
 /// A subtask context with a secret named `token`.
-pub fn place_with(token: &str) -> (Place, tempfile::TempDir) {
+pub fn place_with(token: &str) -> (SubtaskContext, tempfile::TempDir) {
     let directory = tempfile::tempdir().expect("a temporary directory");
     std::fs::write(directory.path().join("token"), token).expect("it is ours");
-    (Place { secrets: Secrets::new(Some(directory.path().into())), ..place() }, directory)
+    (SubtaskContext { secrets: SecretResolver::new(Some(directory.path().into())), ..place() }, directory)
 }

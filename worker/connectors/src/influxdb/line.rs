@@ -4,31 +4,31 @@
 //! doubled for the others; for some servers a line break ends the line wherever it occurs. A value that the table's
 //! server would not read back unchanged is rejected.
 
-use super::options::{Parsed, Server};
-use crate::delivery::Encode;
-use crate::delivery::names::Name;
+use super::options::{InfluxDbOptions, LineProtocolDialect};
+use crate::delivery::RequestRowEncoder;
+use crate::delivery::names::NameTemplate;
 use crate::error::Result;
-use crate::format::encode::text::Texts;
-use crate::format::encode::view::{self, Values, View};
+use crate::format::encode::text::PlainTextFormatter;
+use crate::format::encode::view::{self, TypedValuesView, TypedColumnView};
 use arrow_array::RecordBatch;
 use ef_proto::schema::Schema;
 
-pub struct Lines {
-    measurement: Name,
+pub struct LineProtocolEncoder {
+    measurement: NameTemplate,
     /// Column indices, each with its encoded prefix: `,name=` for tags and `name=` for fields.
     tags: Vec<(usize, Vec<u8>)>,
     fields: Vec<(usize, Vec<u8>)>,
     time: usize,
-    server: Option<Server>,
-    texts: Texts,
+    server: Option<LineProtocolDialect>,
+    texts: PlainTextFormatter,
     names: Vec<String>,
     /// Buffer for a tag or string value before it is escaped.
     plain: Vec<u8>,
 }
 
-impl Lines {
-    pub fn new(parsed: &Parsed, schema: &Schema) -> Lines {
-        let Parsed { measurement, tags, time, server, .. } = parsed;
+impl LineProtocolEncoder {
+    pub fn new(parsed: &InfluxDbOptions, schema: &Schema) -> LineProtocolEncoder {
+        let InfluxDbOptions { measurement, tags, time, server, .. } = parsed;
         let names: Vec<String> = schema.fields.iter().map(|field| field.name.clone()).collect();
         let key = |at: usize| {
             let mut key = Vec::new();
@@ -42,20 +42,20 @@ impl Lines {
         tags.sort_by(|a, b| a.1.cmp(&b.1));
         let is_field = |at: &usize| at != time && !tags.iter().any(|(tag, _)| tag == at);
         let fields = (0..names.len()).filter(is_field).map(|at| (at, key(at))).collect();
-        let (measurement, texts, plain) = (measurement.clone(), Texts::new(schema), Vec::new());
-        Lines { measurement, tags, fields, time: *time, server: *server, texts, names, plain }
+        let (measurement, texts, plain) = (measurement.clone(), PlainTextFormatter::new(schema), Vec::new());
+        LineProtocolEncoder { measurement, tags, fields, time: *time, server: *server, texts, names, plain }
     }
 }
 
-impl Encode for Lines {
-    type Batch<'a> = Vec<View<'a>>;
+impl RequestRowEncoder for LineProtocolEncoder {
+    type Batch<'a> = Vec<TypedColumnView<'a>>;
 
-    fn prepare<'a>(&mut self, batch: &'a RecordBatch) -> Result<Vec<View<'a>>> {
+    fn prepare<'a>(&mut self, batch: &'a RecordBatch) -> Result<Vec<TypedColumnView<'a>>> {
         self.texts.views(batch)
     }
 
-    fn row(&mut self, views: &Vec<View<'_>>, row: usize, out: &mut Vec<u8>) -> std::result::Result<(), String> {
-        let Lines { measurement, tags, fields, time, server, texts, names, plain } = self;
+    fn row(&mut self, views: &Vec<TypedColumnView<'_>>, row: usize, out: &mut Vec<u8>) -> std::result::Result<(), String> {
+        let LineProtocolEncoder { measurement, tags, fields, time, server, texts, names, plain } = self;
         let wrong = |column: usize, what: &str| {
             let value = texts.text(views, column, row).unwrap_or_else(|| "NULL".into());
             let value: String = value.chars().take(100).collect();
@@ -71,7 +71,7 @@ impl Encode for Lines {
             ));
         }
         // InfluxDB unescapes this name more than once: the point would get another name, or no query would find it.
-        if *server == Some(Server::InfluxDb) && plain.contains(&b'\\') {
+        if *server == Some(LineProtocolDialect::InfluxDb) && plain.contains(&b'\\') {
             let name = String::from_utf8_lossy(plain);
             return Err(format!("'measurement' is {name:?}, and InfluxDB cannot read a backslash there"));
         }
@@ -90,17 +90,17 @@ impl Encode for Lines {
             out.push(std::mem::replace(&mut before, b','));
             out.extend_from_slice(key);
             match &views[*column].values {
-                Values::Boolean(v) => out.extend_from_slice(if v.value(row) { b"true" } else { b"false" }),
-                Values::Int8(v) => write_integer(v[row], out),
-                Values::Int16(v) => write_integer(v[row], out),
-                Values::Int32(v) => write_integer(v[row], out),
-                Values::Int64(v) => write_integer(v[row], out),
-                Values::Float32(v) if v[row].is_finite() => view::write_float(out, v[row]),
-                Values::Float64(v) if v[row].is_finite() => view::write_double(out, v[row]),
-                Values::Float32(_) | Values::Float64(_) => {
+                TypedValuesView::Boolean(v) => out.extend_from_slice(if v.value(row) { b"true" } else { b"false" }),
+                TypedValuesView::Int8(v) => write_integer(v[row], out),
+                TypedValuesView::Int16(v) => write_integer(v[row], out),
+                TypedValuesView::Int32(v) => write_integer(v[row], out),
+                TypedValuesView::Int64(v) => write_integer(v[row], out),
+                TypedValuesView::Float32(v) if v[row].is_finite() => view::write_float(out, v[row]),
+                TypedValuesView::Float64(v) if v[row].is_finite() => view::write_double(out, v[row]),
+                TypedValuesView::Float32(_) | TypedValuesView::Float64(_) => {
                     return Err(wrong(*column, "is not a valid number in the line protocol"));
                 }
-                Values::Decimal(v, scale) => view::write_decimal(out, v[row], *scale),
+                TypedValuesView::Decimal(v, scale) => view::write_decimal(out, v[row], *scale),
                 _ => {
                     plain.clear();
                     texts.write(views, *column, row, plain);
@@ -111,7 +111,7 @@ impl Encode for Lines {
         if before == b' ' {
             return Err("a row of NULLs has no field, and so is not a valid point".into());
         }
-        let Values::Timestamp(ticks, ..) = &views[*time].values else {
+        let TypedValuesView::Timestamp(ticks, ..) = &views[*time].values else {
             unreachable!("the planner has checked the type")
         };
         if views[*time].is_null(row) {
@@ -138,23 +138,23 @@ const NEVER: &str = "has a line end, which this server cannot read";
 fn write_plain(
     text: &[u8],
     special: &[u8],
-    server: Option<Server>,
+    server: Option<LineProtocolDialect>,
     out: &mut Vec<u8>,
 ) -> std::result::Result<(), &'static str> {
     for (at, byte) in text.iter().enumerate() {
         match (byte, server) {
             (b'\\', None) => return Err(BACKSLASH),
-            (b'\\', Some(Server::InfluxDb)) if at + 1 == text.len() => {
+            (b'\\', Some(LineProtocolDialect::InfluxDb)) if at + 1 == text.len() => {
                 return Err("ends with a backslash, which InfluxDB cannot read");
             }
             // InfluxDB first splits a request into lines. In that step it mistakes this space for the end of the tags,
             // misreads the quotes after it, and ends the line inside a string.
-            (b'\\', Some(Server::InfluxDb)) if text[at + 1] == b' ' => {
+            (b'\\', Some(LineProtocolDialect::InfluxDb)) if text[at + 1] == b' ' => {
                 return Err("has a backslash before a space, which InfluxDB cannot read");
             }
-            (b'\\', Some(Server::InfluxDb)) => {}
+            (b'\\', Some(LineProtocolDialect::InfluxDb)) => {}
             // Without quotes a carriage return ends the line, too.
-            (b'\\', Some(_)) | (b'\n' | b'\r', Some(Server::QuestDb)) => out.push(b'\\'),
+            (b'\\', Some(_)) | (b'\n' | b'\r', Some(LineProtocolDialect::QuestDb)) => out.push(b'\\'),
             (b'\n' | b'\r', None) => return Err(LINE_END),
             (b'\n' | b'\r', Some(_)) => return Err(NEVER),
             _ if special.contains(byte) => out.push(b'\\'),
@@ -165,13 +165,13 @@ fn write_plain(
     Ok(())
 }
 
-fn write_quoted(text: &[u8], server: Option<Server>, out: &mut Vec<u8>) -> std::result::Result<(), &'static str> {
+fn write_quoted(text: &[u8], server: Option<LineProtocolDialect>, out: &mut Vec<u8>) -> std::result::Result<(), &'static str> {
     out.push(b'"');
     for byte in text {
         match (byte, server) {
-            (b'"' | b'\\', _) | (b'\n', Some(Server::QuestDb)) => out.push(b'\\'),
+            (b'"' | b'\\', _) | (b'\n', Some(LineProtocolDialect::QuestDb)) => out.push(b'\\'),
             (b'\n', None) => return Err(LINE_END),
-            (b'\n', Some(Server::VictoriaMetrics)) => return Err(NEVER),
+            (b'\n', Some(LineProtocolDialect::VictoriaMetrics)) => return Err(NEVER),
             _ => {}
         }
         out.push(*byte);

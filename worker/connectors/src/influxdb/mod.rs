@@ -11,19 +11,19 @@ mod options;
 #[cfg(feature = "http")]
 mod write;
 
-use crate::connector::{About, Connector, Table, Writes};
+use crate::connector::{ConnectorInfo, Connector, TableDeclaration, SinkProperties};
 use ef_proto::connector::{SinkChangelogMode, SinkGuarantee, OptionError, TableOptions};
 
-pub struct InfluxDb;
+pub struct InfluxDbConnector;
 
-impl Connector for InfluxDb {
-    fn about(&self) -> &'static About {
+impl Connector for InfluxDbConnector {
+    fn about(&self) -> &'static ConnectorInfo {
         &options::ABOUT
     }
 
-    fn writes(&self, table: &Table<'_>, given: &mut TableOptions) -> Result<Writes, OptionError> {
+    fn writes(&self, table: &TableDeclaration<'_>, given: &mut TableOptions) -> Result<SinkProperties, OptionError> {
         let parsed = options::parse(table, given)?;
-        Ok(Writes {
+        Ok(SinkProperties {
             text: format!("influxdb '{}' {}", parsed.common.url, table.name),
             identity: String::new(),
             // The line protocol cannot delete points.
@@ -36,7 +36,7 @@ impl Connector for InfluxDb {
     #[cfg(feature = "http")]
     fn open_sink(
         &self,
-        mut opening: crate::connector::Opening<'_>,
+        mut opening: crate::connector::OpenContext<'_>,
         _: &ef_proto::plan::Sink,
         schema: &ef_proto::schema::Schema,
         _: crate::SinkRestore<'_>,

@@ -1,8 +1,8 @@
 //! The options of a table, which the planner checks and a worker reads again.
 
-use crate::connector::{About, Table, Use};
-use crate::delivery::names::Name;
-use crate::delivery::options::{Common, NAMES, PASSWORD, URL, USERNAME};
+use crate::connector::{ConnectorInfo, TableDeclaration, TableUse};
+use crate::delivery::names::NameTemplate;
+use crate::delivery::options::{WebSinkOptions, NAMES, PASSWORD, URL, USERNAME};
 use ef_proto::connector::{OnClientError, OptionSpec, OptionError, TableOptions};
 use ef_proto::schema::{DataType, TimestampUnit};
 use ef_proto::secret::SecretTemplate;
@@ -33,10 +33,10 @@ const SERVER: OptionSpec = OptionSpec::new(
 );
 const COMPRESSION: OptionSpec = OptionSpec::new("compression", "'none' or 'gzip'", "Compression of requests.").or("none");
 
-pub static ABOUT: About = About {
+pub static ABOUT: ConnectorInfo = ConnectorInfo {
     name: "influxdb",
     help: "Points of InfluxDB, QuestDB or VictoriaMetrics, by the line protocol.",
-    uses: &[Use::Written],
+    uses: &[TableUse::Written],
     options: &[
         &URL,
         &MEASUREMENT,
@@ -63,9 +63,9 @@ pub static ABOUT: About = About {
 
 /// The parsed options of an InfluxDB table.
 #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "the planner only checks them"))]
-pub struct Parsed {
-    pub common: Common,
-    pub measurement: Name,
+pub struct InfluxDbOptions {
+    pub common: WebSinkOptions,
+    pub measurement: NameTemplate,
     /// Column indices of the tags and the time.
     pub tags: Vec<usize>,
     pub time: usize,
@@ -73,14 +73,14 @@ pub struct Parsed {
     pub path: &'static str,
     pub query: Vec<(&'static str, String)>,
     pub token: Option<SecretTemplate>,
-    pub server: Option<Server>,
+    pub server: Option<LineProtocolDialect>,
     pub gzip: bool,
 }
 
-pub fn parse(table: &Table<'_>, options: &mut TableOptions) -> Result<Parsed, OptionError> {
-    let common = Common::read(options, &URL, &NAMES, &[("fail", OnClientError::Fail), ("drop", OnClientError::Drop)])?;
+pub fn parse(table: &TableDeclaration<'_>, options: &mut TableOptions) -> Result<InfluxDbOptions, OptionError> {
+    let common = WebSinkOptions::read(options, &URL, &NAMES, &[("fail", OnClientError::Fail), ("drop", OnClientError::Drop)])?;
     let measurement = MEASUREMENT.take(options).unwrap_or_else(|| table.name.to_owned());
-    let measurement = Name::parse(&MEASUREMENT, &measurement, table, options)?;
+    let measurement = NameTemplate::parse(&MEASUREMENT, &measurement, table, options)?;
     let time = time(table, options)?;
     let tags = tags(table, time, options)?;
     let fields = &table.columns.fields;
@@ -96,7 +96,7 @@ pub fn parse(table: &Table<'_>, options: &mut TableOptions) -> Result<Parsed, Op
         _ => unreachable!("`time` finds a TIMESTAMP"),
     };
     let server =
-        SERVER.read(options, |text| Server::NAMES.iter().find(|(name, _)| *name == text).map(|(_, is)| *is))?;
+        SERVER.read(options, |text| LineProtocolDialect::NAMES.iter().find(|(name, _)| *name == text).map(|(_, is)| *is))?;
     let gzip = COMPRESSION.get(options, |text| match text {
         "none" => Some(false),
         "gzip" => Some(true),
@@ -104,10 +104,10 @@ pub fn parse(table: &Table<'_>, options: &mut TableOptions) -> Result<Parsed, Op
     })?;
     let token = TOKEN.secret(options)?;
     let (path, query) = path(options, precision)?;
-    Ok(Parsed { common, measurement, tags, time, path, query, token, server, gzip })
+    Ok(InfluxDbOptions { common, measurement, tags, time, path, query, token, server, gzip })
 }
 
-fn time(table: &Table<'_>, options: &mut TableOptions) -> Result<usize, OptionError> {
+fn time(table: &TableDeclaration<'_>, options: &mut TableOptions) -> Result<usize, OptionError> {
     let is_time =
         |at: &usize| matches!(table.columns.fields[*at].ty, DataType::Timestamp(_) | DataType::TimestampLtz(_));
     if let Some(time) = TIME.read(options, |name| table.columns.index_of(name).filter(is_time))? {
@@ -123,7 +123,7 @@ fn time(table: &Table<'_>, options: &mut TableOptions) -> Result<usize, OptionEr
 }
 
 /// The tag columns. Without tags all rows with the same time would be one point.
-fn tags(table: &Table<'_>, time: usize, options: &mut TableOptions) -> Result<Vec<usize>, OptionError> {
+fn tags(table: &TableDeclaration<'_>, time: usize, options: &mut TableOptions) -> Result<Vec<usize>, OptionError> {
     let given = TAGS.read(options, |text| {
         let names = text.split(',').map(str::trim).filter(|name| !name.is_empty());
         names.map(|name| table.columns.index_of(name).filter(|at| *at != time)).collect::<Option<Vec<_>>>()
@@ -168,15 +168,15 @@ fn path(options: &mut TableOptions, precision: TimestampUnit) -> Result<(&'stati
 
 /// The server whose interpretation of the line protocol applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Server {
+pub enum LineProtocolDialect {
     InfluxDb,
     QuestDb,
     VictoriaMetrics,
 }
 
-impl Server {
-    pub const NAMES: [(&str, Server); 3] =
-        [("influxdb", Server::InfluxDb), ("questdb", Server::QuestDb), ("victoriametrics", Server::VictoriaMetrics)];
+impl LineProtocolDialect {
+    pub const NAMES: [(&str, LineProtocolDialect); 3] =
+        [("influxdb", LineProtocolDialect::InfluxDb), ("questdb", LineProtocolDialect::QuestDb), ("victoriametrics", LineProtocolDialect::VictoriaMetrics)];
 }
 
 /// A DOUBLE represents every number with this many digits exactly.

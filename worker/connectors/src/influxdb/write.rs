@@ -1,12 +1,12 @@
 //! Builds the write request, and finds the rejected lines in the response.
 
-use super::line::Lines;
-use super::options::Parsed;
-use crate::delivery::web::{self, Answer, Service, Verdict};
-use crate::delivery::{Outcome, Parcel, Rows};
+use super::line::LineProtocolEncoder;
+use super::options::InfluxDbOptions;
+use crate::delivery::web::{self, WebResponse, WebService, StatusClass};
+use crate::delivery::{DeliveryOutcome, DeliveryPayload, EncodedRows};
 use crate::error::Result;
 use crate::net::http::escape;
-use crate::{Place, Sink};
+use crate::{SubtaskContext, Sink};
 use bytes::Bytes;
 use ef_proto::connector::OnClientError;
 use ef_proto::schema::Schema;
@@ -16,7 +16,7 @@ use reqwest::header::{CONTENT_ENCODING, HeaderMap, HeaderValue};
 use serde_json::Value;
 use std::io::Write as _;
 
-pub fn open(parsed: &Parsed, schema: &Schema, place: &Place) -> Result<Box<dyn Sink>> {
+pub fn open(parsed: &InfluxDbOptions, schema: &Schema, place: &SubtaskContext) -> Result<Box<dyn Sink>> {
     let mut path = format!("{}?", parsed.path);
     for (name, value) in &parsed.query {
         path.extend([name, "="]);
@@ -27,7 +27,7 @@ pub fn open(parsed: &Parsed, schema: &Schema, place: &Place) -> Result<Box<dyn S
     let token = parsed.token.as_ref().map(|token| format!("Token {token}"));
     let content = "text/plain; charset=utf-8";
     let path = path.trim_end_matches('&');
-    web::open(Lines::new(parsed, schema), service, &parsed.common, path, content, token, place)
+    web::open(LineProtocolEncoder::new(parsed, schema), service, &parsed.common, path, content, token, place)
 }
 
 struct Points {
@@ -35,10 +35,10 @@ struct Points {
     on_refusal: OnClientError,
 }
 
-impl Service for Points {
-    type Parcel = Rows;
+impl WebService for Points {
+    type Parcel = EncodedRows;
 
-    fn body(&self, rows: &Rows, headers: &mut HeaderMap) -> Bytes {
+    fn body(&self, rows: &EncodedRows, headers: &mut HeaderMap) -> Bytes {
         if !self.gzip {
             return rows.bytes.clone().into();
         }
@@ -50,29 +50,29 @@ impl Service for Points {
 
     /// A server that rejects a line may not have written the others. They are sent again, which yields the same points.
     /// After a partial write the server already has them.
-    fn judge(&mut self, rows: &mut Rows, answer: &Answer) -> Outcome {
-        if Verdict::of(answer.status) != Verdict::Refused {
+    fn judge(&mut self, rows: &mut EncodedRows, answer: &WebResponse) -> DeliveryOutcome {
+        if StatusClass::of(answer.status) != StatusClass::Refused {
             return answer.judge(rows, self.on_refusal);
         }
         let words = answer.hide(&answer.body);
         match blame(rows, &answer.body) {
-            Blame::Row(at) => {
+            RejectedRows::Row(at) => {
                 let row = answer.hide(rows.get(at).unwrap_or_default());
                 rows.retain(|row| row != at);
                 answer.refused(1, &format!("{words}; the row is {row}"), self.on_refusal)
             }
-            Blame::Count(count) => {
-                *rows = Rows::default();
+            RejectedRows::Count(count) => {
+                *rows = EncodedRows::default();
                 answer.refused(count, &words, self.on_refusal)
             }
-            Blame::Unknown => answer.judge(rows, self.on_refusal),
+            RejectedRows::Unknown => answer.judge(rows, self.on_refusal),
         }
     }
 }
 
 /// The rows that an error response refers to.
 #[derive(Debug, PartialEq, Eq)]
-enum Blame {
+enum RejectedRows {
     Row(usize),
     /// This many rows were rejected, and the others are written.
     Count(u64),
@@ -81,19 +81,19 @@ enum Blame {
 
 /// Finds the rejected rows. QuestDB and InfluxDB 2 answer `{"line":3}`, InfluxDB 3 `{"data":[{"line_number":3}]}`, and
 /// all versions of InfluxDB `partial write: … dropped=2`.
-fn blame(rows: &Rows, body: &[u8]) -> Blame {
+fn blame(rows: &EncodedRows, body: &[u8]) -> RejectedRows {
     let said: Value = serde_json::from_slice(body).unwrap_or_default();
     // Line numbers do not count line breaks inside strings.
     let line = said["line"].as_u64().or_else(|| said["data"][0]["line_number"].as_u64()).unwrap_or_default();
     if (1..=rows.rows()).contains(&line) {
-        return Blame::Row(line as usize - 1);
+        return RejectedRows::Row(line as usize - 1);
     }
     let text = String::from_utf8_lossy(body);
-    let Some((_, partial)) = text.split_once("partial write") else { return Blame::Unknown };
+    let Some((_, partial)) = text.split_once("partial write") else { return RejectedRows::Unknown };
     let dropped = partial.rsplit_once("dropped=").map_or("", |(_, rest)| rest);
     let digits: String = dropped.chars().take_while(char::is_ascii_digit).collect();
     // `dropped=` does not count lines that could not be parsed, so assume at least one.
-    Blame::Count(digits.parse().unwrap_or(1).clamp(1, rows.rows()))
+    RejectedRows::Count(digits.parse().unwrap_or(1).clamp(1, rows.rows()))
 }
 
 #[cfg(test)]

@@ -10,27 +10,27 @@ pub const CHUNK_HEAD: usize = 24;
 
 /// The parsed header of a chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Head {
+pub struct ChunkHeader {
     /// Length of the whole chunk.
     pub bytes: usize,
     pub first: u64,
     pub count: u32,
 }
 
-impl Head {
+impl ChunkHeader {
     /// The number after the last record.
     pub fn end(&self) -> u64 {
         self.first.saturating_add(self.count.into())
     }
 
     /// Parses a header. None: these bytes are not a chunk header.
-    pub fn read(head: &[u8]) -> Option<Head> {
+    pub fn read(head: &[u8]) -> Option<ChunkHeader> {
         let head = head.get(..CHUNK_HEAD)?;
         let first = u64::from_le_bytes(head[8..16].try_into().ok()?);
         let count = u32::from_le_bytes(head[16..20].try_into().ok()?);
         let bytes = CHUNK_HEAD + u32::from_le_bytes(head[4..8].try_into().ok()?) as usize;
         let is_head = head.starts_with(MAGIC) && (count > 0 || bytes == CHUNK_HEAD);
-        is_head.then_some(Head { bytes, first, count })
+        is_head.then_some(ChunkHeader { bytes, first, count })
     }
 }
 
@@ -60,13 +60,13 @@ pub(super) fn mark(durable: u64) -> Vec<u8> {
 
 /// Whether these bytes are one complete and undamaged chunk.
 pub fn is_whole(chunk: &[u8]) -> bool {
-    Head::read(chunk).is_some_and(|head| head.bytes == chunk.len())
+    ChunkHeader::read(chunk).is_some_and(|head| head.bytes == chunk.len())
         && u32::from_le_bytes([chunk[20], chunk[21], chunk[22], chunk[23]]) == checksum(chunk)
 }
 
 /// The first record, the number of records, and the body. None: these bytes are not one complete chunk with records.
 pub fn body(chunk: &[u8]) -> Option<(u64, u32, &[u8])> {
-    let head = Head::read(chunk).filter(|head| head.count > 0 && is_whole(chunk))?;
+    let head = ChunkHeader::read(chunk).filter(|head| head.count > 0 && is_whole(chunk))?;
     Some((head.first, head.count, &chunk[CHUNK_HEAD..]))
 }
 

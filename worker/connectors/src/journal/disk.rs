@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-pub trait Disk {
+pub trait JournalStorage {
     /// Names of all files.
     fn list(&self) -> io::Result<Vec<String>>;
     fn length(&self, name: &str) -> io::Result<u64>;
@@ -29,7 +29,7 @@ const BEGUN: &str = "begun";
 
 /// A locked directory that holds the files of one log.
 #[derive(Debug)]
-pub struct Directory {
+pub struct JournalDirectory {
     path: PathBuf,
     open: Option<File>,
     /// The final name of the open file, until it is renamed.
@@ -37,19 +37,19 @@ pub struct Directory {
     _lock: FileLock,
 }
 
-impl Directory {
+impl JournalDirectory {
     /// Creates the directory if necessary.
-    pub fn open(path: &Path) -> io::Result<Directory> {
+    pub fn open(path: &Path) -> io::Result<JournalDirectory> {
         ef_store::create_directory(path)?;
         let lock = FileLock::take(&path.join("lock"))?
             .ok_or_else(|| io::Error::new(ErrorKind::WouldBlock, "another process or task holds it"))?;
         // A killed process may have renamed files without syncing.
         sync_directory(path)?;
-        Ok(Directory { path: path.to_path_buf(), open: None, begun: None, _lock: lock })
+        Ok(JournalDirectory { path: path.to_path_buf(), open: None, begun: None, _lock: lock })
     }
 }
 
-impl Disk for Directory {
+impl JournalStorage for JournalDirectory {
     fn list(&self) -> io::Result<Vec<String>> {
         list(&self.path)
     }

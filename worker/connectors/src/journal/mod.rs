@@ -2,10 +2,10 @@
 //! not yet passed on.
 //!
 //! Record numbers are consecutive. Records are written in sealed chunks ([`seal`]), and a chunk is checked as a whole.
-//! [`Journal`] writes any number of chunks, then syncs them all at once; [`book`] decides about files, capacity and
-//! recovery from a failed write. [`Reader`] reads the durable records at its own pace, also from another thread.
+//! [`DurableLog`] writes any number of chunks, then syncs them all at once; [`segment_index`] decides about files, capacity and
+//! recovery from a failed write. [`JournalReader`] reads the durable records at its own pace, also from another thread.
 
-mod book;
+mod segment_index;
 mod chunk;
 mod disk;
 mod open;
@@ -17,56 +17,56 @@ pub mod sim;
 mod tests;
 
 use crate::error::{ErrorContext, Error, Result};
-use book::{Action, Book, Event};
+use segment_index::{Action, SegmentIndex, Event};
 use segment::{SegmentHead, name_of, numbers};
 use std::io;
 
 /// The state machine, exported for the fleet simulation, which has its own disks.
 pub mod rules {
-    pub use super::book::{Action, Book, Event, Segment};
+    pub use super::segment_index::{Action, SegmentIndex, Event, JournalSegment};
 }
 
-pub use book::Size;
-pub use chunk::{CHUNK_HEAD, Head, body, is_whole, seal, seal_filled};
+pub use segment_index::JournalLimits;
+pub use chunk::{CHUNK_HEAD, ChunkHeader, body, is_whole, seal, seal_filled};
 pub(crate) use disk::read as read_at;
-pub use disk::{Directory, Disk};
-pub use open::{Found, Opened, Syncs};
-pub use reader::Reader;
+pub use disk::{JournalDirectory, JournalStorage};
+pub use open::{RecoveredItem, JournalOpenReport, JournalSyncMode};
+pub use reader::JournalReader;
 pub use segment::id_of;
 
-pub struct Journal<D> {
+pub struct DurableLog<D> {
     disk: D,
-    book: Book,
+    book: SegmentIndex,
     id: u64,
 }
 
 /// The result of writing a chunk to the log.
 #[derive(Debug)]
-pub enum Written {
+pub enum JournalWriteResult {
     /// The chunk is durable after the next successful sync.
     Ok,
     /// The log is full until the floor rises. Earlier chunks are not affected.
     Full,
-    /// The log ends at [`Journal::durable`] again: all chunks since the last sync are lost.
+    /// The log ends at [`DurableLog::durable`] again: all chunks since the last sync are lost.
     Failed(io::Error),
 }
 
-impl<D: Disk> Journal<D> {
+impl<D: JournalStorage> DurableLog<D> {
     /// Opens the log, or creates one with `id`.
-    pub fn open(disk: D, id: u64, size: impl Into<Size>) -> Result<(Journal<D>, Opened)> {
-        Self::open_with(disk, id, size.into(), Syncs::Many, &mut |_| {})
+    pub fn open(disk: D, id: u64, size: impl Into<JournalLimits>) -> Result<(DurableLog<D>, JournalOpenReport)> {
+        Self::open_with(disk, id, size.into(), JournalSyncMode::Many, &mut |_| {})
     }
 
     /// Like `open`, and calls `found` with the last file's header and chunks, from which the owner restores its state.
     pub fn open_with(
         mut disk: D,
         id: u64,
-        size: Size,
-        syncs: Syncs,
-        found: &mut dyn FnMut(Found),
-    ) -> Result<(Journal<D>, Opened)> {
+        size: JournalLimits,
+        syncs: JournalSyncMode,
+        found: &mut dyn FnMut(RecoveredItem),
+    ) -> Result<(DurableLog<D>, JournalOpenReport)> {
         let (segments, known, opened) = open::open(&mut disk, syncs, found)?;
-        Ok((Journal { disk, book: Book::new(segments, size, syncs), id: known.unwrap_or(id) }, opened))
+        Ok((DurableLog { disk, book: SegmentIndex::new(segments, size, syncs), id: known.unwrap_or(id) }, opened))
     }
 
     /// The id stored in the log's files, or the id given to `open` if there were no files.
@@ -100,33 +100,33 @@ impl<D: Disk> Journal<D> {
     }
 
     /// Writes a sealed `chunk` that begins with record [`Self::next`].
-    pub fn write(&mut self, chunk: &[u8]) -> Written {
+    pub fn write(&mut self, chunk: &[u8]) -> JournalWriteResult {
         self.write_with(chunk, &Vec::new)
     }
 
     /// Like `write`. `owner`: the owner's state, stored in the file header if a new file begins with this chunk,
     /// because older files may be deleted. It must have an even number of bytes.
-    pub fn write_with(&mut self, chunk: &[u8], owner: &dyn Fn() -> Vec<u8>) -> Written {
-        let head = Head::read(chunk).filter(|head| head.bytes == chunk.len() && head.count > 0);
+    pub fn write_with(&mut self, chunk: &[u8], owner: &dyn Fn() -> Vec<u8>) -> JournalWriteResult {
+        let head = ChunkHeader::read(chunk).filter(|head| head.bytes == chunk.len() && head.count > 0);
         let head = head.expect("the owner seals its chunks, and each has a record");
         assert_eq!(head.first, self.next(), "records are numbered without holes");
         let event = Event::Chunk { bytes: chunk.len() as u64 };
         let mut actions = self.book.step(event);
         if actions == [Action::Sync] {
             if let Err(error) = self.sync() {
-                return Written::Failed(error);
+                return JournalWriteResult::Failed(error);
             }
             actions = self.book.step(event);
         }
         match self.append(&actions, chunk, owner) {
-            Ok(None) => Written::Full,
+            Ok(None) => JournalWriteResult::Full,
             Ok(Some(bytes)) => {
                 self.book.step(Event::Written { count: head.count.into(), bytes });
-                Written::Ok
+                JournalWriteResult::Ok
             }
             Err(error) => {
                 self.fall_back();
-                Written::Failed(error)
+                JournalWriteResult::Failed(error)
             }
         }
     }
@@ -226,7 +226,7 @@ impl<D: Disk> Journal<D> {
         let mut at = segment::head(&self.disk, segment)?.1;
         let mut next = segment;
         while next < to {
-            let head = Head::read(&self.disk.read(&name, at, CHUNK_HEAD).unavailable(failed)?);
+            let head = ChunkHeader::read(&self.disk.read(&name, at, CHUNK_HEAD).unavailable(failed)?);
             let Some(head) = head.filter(|head| head.first == next && head.end() <= to) else {
                 return Err(Error::corrupt(format!("{}: no chunk begins with record {to}", failed())));
             };

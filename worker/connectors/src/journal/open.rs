@@ -3,15 +3,15 @@
 //! Damage at the end is an incomplete write if nothing after it proves that the records were durable. Otherwise
 //! records are lost that the log had promised to keep, which is an error with their numbers.
 
-use super::book::Segment;
-use super::chunk::{self, CHUNK_HEAD, Head};
-use super::disk::Disk;
+use super::segment_index::JournalSegment;
+use super::chunk::{self, CHUNK_HEAD, ChunkHeader};
+use super::disk::JournalStorage;
 use super::segment::{self, SegmentHead, name_of, numbers};
 use crate::error::{ErrorCode, ErrorContext, Error, Result};
 
 /// How many chunks one sync covers. This determines which chunk proves that earlier ones were durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Syncs {
+pub enum JournalSyncMode {
     /// One chunk per sync: every chunk proves that the earlier ones were durable.
     Each,
     /// Any number of chunks per sync: a mark, written after each sync, proves that the earlier ones were durable.
@@ -19,7 +19,7 @@ pub enum Syncs {
 }
 
 /// An item read from the newest file when the log is opened.
-pub enum Found<'a> {
+pub enum RecoveredItem<'a> {
     /// The owner's state in the file header.
     Head(&'a [u8]),
     Chunk(&'a [u8]),
@@ -27,18 +27,18 @@ pub enum Found<'a> {
 
 /// Statistics from opening a log: truncated bytes and number of files.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Opened {
+pub struct JournalOpenReport {
     /// Number of bytes removed from an incomplete end.
     pub cut: u64,
     pub files: usize,
 }
 
 /// Returns the log's files, and its id if there are any.
-pub fn open<D: Disk>(
+pub fn open<D: JournalStorage>(
     disk: &mut D,
-    syncs: Syncs,
-    found: &mut dyn FnMut(Found),
-) -> Result<(Vec<Segment>, Option<u64>, Opened)> {
+    syncs: JournalSyncMode,
+    found: &mut dyn FnMut(RecoveredItem),
+) -> Result<(Vec<JournalSegment>, Option<u64>, JournalOpenReport)> {
     let failed = || "log".to_string();
     let mut firsts = numbers(disk).unavailable(failed)?;
     let mut cut = 0;
@@ -62,10 +62,10 @@ pub fn open<D: Disk>(
     let mut segments = Vec::with_capacity(heads.len());
     for (at, first) in firsts.iter().copied().enumerate() {
         let length = disk.length(&name_of(first)).unavailable(failed)?;
-        segments.push(Segment { first, end: firsts.get(at + 1).copied().unwrap_or(first), bytes: length });
+        segments.push(JournalSegment { first, end: firsts.get(at + 1).copied().unwrap_or(first), bytes: length });
     }
     if let (Some(last), Some((head, start))) = (segments.last_mut(), heads.last()) {
-        found(Found::Head(&head.owner));
+        found(RecoveredItem::Head(&head.owner));
         let length = last.bytes;
         scan(disk, last, *start, syncs, found)?;
         cut += length - last.bytes;
@@ -73,16 +73,16 @@ pub fn open<D: Disk>(
         disk.cut(&name_of(last.first), last.bytes).unavailable(failed)?;
     }
     let id = heads.first().map(|(head, _)| head.log);
-    Ok((segments, id, Opened { cut, files: heads.len() }))
+    Ok((segments, id, JournalOpenReport { cut, files: heads.len() }))
 }
 
 /// Finds the end of the last complete chunk, and ends `last` there.
-fn scan<D: Disk>(disk: &D, last: &mut Segment, mut at: u64, syncs: Syncs, found: &mut dyn FnMut(Found)) -> Result<()> {
+fn scan<D: JournalStorage>(disk: &D, last: &mut JournalSegment, mut at: u64, syncs: JournalSyncMode, found: &mut dyn FnMut(RecoveredItem)) -> Result<()> {
     let name = name_of(last.first);
     let failed = || format!("log, file `{name}`");
     let length = last.bytes;
     while at < length {
-        let head = Head::read(&disk.read(&name, at, CHUNK_HEAD).unavailable(failed)?);
+        let head = ChunkHeader::read(&disk.read(&name, at, CHUNK_HEAD).unavailable(failed)?);
         let chunk = match head.filter(|head| head.first == last.end && at + head.bytes as u64 <= length) {
             Some(head) => disk.read(&name, at, head.bytes).unavailable(failed)?,
             None => Vec::new(),
@@ -98,7 +98,7 @@ fn scan<D: Disk>(disk: &D, last: &mut Segment, mut at: u64, syncs: Syncs, found:
             )));
         };
         if head.count > 0 {
-            found(Found::Chunk(&chunk));
+            found(RecoveredItem::Chunk(&chunk));
         }
         (at, last.end) = (at + chunk.len() as u64, head.end());
     }
@@ -108,11 +108,11 @@ fn scan<D: Disk>(disk: &D, last: &mut Segment, mut at: u64, syncs: Syncs, found:
 
 /// A record number greater than `expected`, if a complete chunk in these bytes proves that the records before that
 /// number were durable.
-fn durable_in(bytes: &[u8], expected: u64, syncs: Syncs) -> Option<u64> {
+fn durable_in(bytes: &[u8], expected: u64, syncs: JournalSyncMode) -> Option<u64> {
     memchr::memmem::find_iter(bytes, chunk::MAGIC).find_map(|at| {
-        let head = Head::read(&bytes[at..])?;
+        let head = ChunkHeader::read(&bytes[at..])?;
         let chunk = bytes.get(at..at.checked_add(head.bytes)?)?;
-        let shows = head.first > expected && (syncs == Syncs::Each || head.count == 0);
+        let shows = head.first > expected && (syncs == JournalSyncMode::Each || head.count == 0);
         (shows && chunk::is_whole(chunk)).then_some(head.first)
     })
 }

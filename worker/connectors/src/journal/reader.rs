@@ -1,6 +1,6 @@
 //! Reads the log's files from any record on, chunk by chunk, while the [`Journal`](super::Journal) writes them.
 
-use super::chunk::{self, CHUNK_HEAD, Head};
+use super::chunk::{self, CHUNK_HEAD, ChunkHeader};
 use super::disk;
 use super::segment::{SEGMENT_FRONT, SegmentHead, first_of, name_of};
 use crate::error::{ErrorContext, Error, Result};
@@ -9,15 +9,15 @@ use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
 #[derive(Debug)]
-pub struct Reader {
+pub struct JournalReader {
     directory: PathBuf,
     /// The open file, its name, the position in it, and the number of the next chunk's first record.
     open: Option<(File, String, u64, u64)>,
 }
 
-impl Reader {
-    pub fn new(directory: PathBuf) -> Reader {
-        Reader { directory, open: None }
+impl JournalReader {
+    pub fn new(directory: PathBuf) -> JournalReader {
+        JournalReader { directory, open: None }
     }
 
     /// The chunk with record `next`. The caller makes sure that it is durable, and not removed by a rewind meanwhile.
@@ -70,7 +70,7 @@ impl Reader {
         let Some((file, name, at, first)) = &mut self.open else { return Ok(None) };
         let failed = || format!("log `{}`, file `{name}`", self.directory.display());
         loop {
-            let Some(head) = Head::read(&disk::read(file, *at, CHUNK_HEAD).unavailable(failed)?) else {
+            let Some(head) = ChunkHeader::read(&disk::read(file, *at, CHUNK_HEAD).unavailable(failed)?) else {
                 return Ok(None);
             };
             if head.first != *first {

@@ -1,6 +1,6 @@
 //! A segment file of the log: its name is the number of its first record, and its header has the log's id.
 
-use super::disk::{self, Disk};
+use super::disk::{self, JournalStorage};
 use crate::error::{ErrorContext, Error, Result};
 use std::fs::File;
 use std::io;
@@ -63,7 +63,7 @@ impl SegmentHead {
 }
 
 /// The header of the file that begins with this record, and its length.
-pub fn head<D: Disk>(disk: &D, first: u64) -> Result<(SegmentHead, u64)> {
+pub fn head<D: JournalStorage>(disk: &D, first: u64) -> Result<(SegmentHead, u64)> {
     let name = name_of(first);
     let front = disk.read(&name, 0, SEGMENT_FRONT).unavailable(|| format!("log, file `{name}`"))?;
     let head = SegmentHead::read(&front).filter(|(head, _)| head.first == first);
@@ -91,7 +91,7 @@ pub fn id_of(directory: &Path) -> Result<Option<u64>> {
 }
 
 /// The first record of each file, in order.
-pub fn numbers<D: Disk>(disk: &D) -> io::Result<Vec<u64>> {
+pub fn numbers<D: JournalStorage>(disk: &D) -> io::Result<Vec<u64>> {
     let mut firsts: Vec<u64> = disk.list()?.iter().filter_map(|name| first_of(name)).collect();
     firsts.sort_unstable();
     Ok(firsts)

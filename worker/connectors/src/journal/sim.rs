@@ -1,7 +1,7 @@
 //! A disk for tests, which loses or damages what was not synced, and fails on demand.
 
-use super::chunk::{Head, is_whole};
-use super::disk::Disk;
+use super::chunk::{ChunkHeader, is_whole};
+use super::disk::JournalStorage;
 use super::segment::{SegmentHead, name_of, numbers};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -18,7 +18,7 @@ struct SimFile {
 }
 
 #[derive(Default)]
-struct Platter {
+struct SimDiskState {
     files: BTreeMap<String, SimFile>,
     open: Option<String>,
     /// The open file, before it has its final name.
@@ -37,7 +37,7 @@ struct Platter {
     poisoned: BTreeSet<String>,
 }
 
-impl Platter {
+impl SimDiskState {
     /// Decides whether a call takes effect, and what it returns.
     fn fate(&mut self) -> (bool, io::Result<()>) {
         let Some(chance) = &mut self.flaky else { return (true, Ok(())) };
@@ -46,7 +46,7 @@ impl Platter {
 }
 
 #[derive(Clone, Default)]
-pub struct SimDisk(Rc<RefCell<Platter>>);
+pub struct SimDisk(Rc<RefCell<SimDiskState>>);
 
 impl SimDisk {
     /// The next append or sync fails.
@@ -128,7 +128,7 @@ impl SimDisk {
             let end = firsts.get(at + 1).copied().unwrap_or(next);
             let mut number = *first;
             while number < end {
-                let head = Head::read(&bytes[place..]).filter(|head| head.first == number)?;
+                let head = ChunkHeader::read(&bytes[place..]).filter(|head| head.first == number)?;
                 let chunk = bytes.get(place..place + head.bytes).filter(|chunk| is_whole(chunk))?;
                 if head.count > 0 {
                     chunks.push(chunk.to_vec());
@@ -140,7 +140,7 @@ impl SimDisk {
     }
 }
 
-impl Disk for SimDisk {
+impl JournalStorage for SimDisk {
     fn list(&self) -> io::Result<Vec<String>> {
         let mut platter = self.0.borrow_mut();
         platter.fate().1?;
@@ -177,7 +177,7 @@ impl Disk for SimDisk {
         let full =
             std::mem::take(&mut platter.fail_next) || platter.size.is_some_and(|size| taken + bytes.len() > size);
         let (whole, told) = platter.fate();
-        let Platter { files, begun, .. } = &mut *platter;
+        let SimDiskState { files, begun, .. } = &mut *platter;
         let file = begun.as_mut().or_else(|| files.get_mut(&name)).ok_or(io::ErrorKind::NotFound)?;
         // The disk is full: only a part was written.
         file.bytes.extend_from_slice(if full || !whole { &bytes[..bytes.len() / 2] } else { bytes });

@@ -42,7 +42,7 @@ struct Model {
 struct World {
     random: SmallRng,
     disk: SimDisk,
-    journal: Option<Journal<SimDisk>>,
+    journal: Option<DurableLog<SimDisk>>,
     model: Model,
     chunks: u32,
     starts: u64,
@@ -70,7 +70,7 @@ impl World {
         world
     }
 
-    fn journal(&mut self) -> &mut Journal<SimDisk> {
+    fn journal(&mut self) -> &mut DurableLog<SimDisk> {
         self.journal.as_mut().expect("it is open")
     }
 
@@ -78,7 +78,7 @@ impl World {
     fn start(&mut self) -> Checked {
         self.journal = None;
         self.starts += 1;
-        let (journal, _) = Journal::open(self.disk.clone(), self.starts, LIMIT).map_err(|error| error.to_string())?;
+        let (journal, _) = DurableLog::open(self.disk.clone(), self.starts, LIMIT).map_err(|error| error.to_string())?;
         let model = &mut self.model;
         if journal.next() < model.durable {
             return Err(format!("{} records were durable, {} are there", model.durable, journal.next()));
@@ -126,9 +126,9 @@ impl World {
         self.chunks += 1;
         let first = self.journal().next();
         match self.journal().write(&chunk_of(first, count, id, filler)) {
-            Written::Ok => drop(self.model.chunks.insert(first, (count, id))),
-            Written::Full => self.full += 1,
-            Written::Failed(_) => self.failed += 1,
+            JournalWriteResult::Ok => drop(self.model.chunks.insert(first, (count, id))),
+            JournalWriteResult::Full => self.full += 1,
+            JournalWriteResult::Failed(_) => self.failed += 1,
         }
         self.follow();
         self.model.loose.insert(id);
@@ -226,15 +226,15 @@ fn disk_that_only_pretends_to_sync_is_caught() {
     assert!(caught.count() > 40);
 }
 
-fn open(disk: &SimDisk) -> Result<Journal<SimDisk>> {
-    Journal::open(disk.clone(), 1, LIMIT).map(|(journal, _)| journal)
+fn open(disk: &SimDisk) -> Result<DurableLog<SimDisk>> {
+    DurableLog::open(disk.clone(), 1, LIMIT).map(|(journal, _)| journal)
 }
 
 /// Three synced batches of two chunks, each with one record.
-fn six_records(disk: &SimDisk) -> Journal<SimDisk> {
+fn six_records(disk: &SimDisk) -> DurableLog<SimDisk> {
     let mut journal = open(disk).expect("an empty disk");
     for first in 0..6 {
-        assert!(matches!(journal.write(&chunk_of(first, 1, first as u32, 0)), Written::Ok));
+        assert!(matches!(journal.write(&chunk_of(first, 1, first as u32, 0)), JournalWriteResult::Ok));
         if first % 2 == 1 {
             assert_eq!(journal.sync().expect("it works"), first + 1);
         }
@@ -262,12 +262,12 @@ fn damage_of_durable_records_is_an_error_with_their_numbers_and_a_torn_batch_is_
 fn rewind_off_a_chunk_boundary_is_refused_and_changes_nothing() {
     let disk = SimDisk::default();
     let mut journal = six_records(&disk);
-    assert!(matches!(journal.write(&chunk_of(6, 5, 6, 0)), Written::Ok));
+    assert!(matches!(journal.write(&chunk_of(6, 5, 6, 0)), JournalWriteResult::Ok));
     for (to, said) in [(8, "no chunk begins with record 8"), (12, "it has records 0 to 11")] {
         let error = journal.rewind(to).expect_err("there is no such place");
         assert!(error.message.contains(said), "{error}");
     }
-    assert!(matches!(journal.write(&chunk_of(11, 1, 7, 0)), Written::Ok));
+    assert!(matches!(journal.write(&chunk_of(11, 1, 7, 0)), JournalWriteResult::Ok));
     assert_eq!(journal.sync().expect("it works"), 12);
 }
 
@@ -276,18 +276,18 @@ fn reader_beside_the_writer_gets_what_is_durable_over_rewinds_and_deleted_files(
     for seed in 0..5 {
         let mut random = SmallRng::seed_from_u64(seed);
         let directory = tempfile::tempdir().expect("a directory");
-        let disk = Directory::open(directory.path()).expect("it can be written");
-        let (mut journal, _) = Journal::open(disk, 1, LIMIT).expect("it is empty");
-        let mut reader = Reader::new(directory.path().to_path_buf());
+        let disk = JournalDirectory::open(directory.path()).expect("it can be written");
+        let (mut journal, _) = DurableLog::open(disk, 1, LIMIT).expect("it is empty");
+        let mut reader = JournalReader::new(directory.path().to_path_buf());
         let mut written = BTreeMap::new();
         let mut next = 0;
         for id in 0..600 {
             let (first, count) = (journal.next(), random.random_range(1..4));
             let chunk = chunk_of(first, count, id, random.random_range(0..20_000));
             match journal.write(&chunk) {
-                Written::Ok => drop(written.insert(first, chunk)),
-                Written::Full => journal.floor(next).expect("files can be deleted"),
-                Written::Failed(error) => panic!("{error}"),
+                JournalWriteResult::Ok => drop(written.insert(first, chunk)),
+                JournalWriteResult::Full => journal.floor(next).expect("files can be deleted"),
+                JournalWriteResult::Failed(error) => panic!("{error}"),
             }
             if random.random_bool(0.3) {
                 journal.sync().expect("it works");
@@ -324,10 +324,10 @@ fn disk_that_is_full_now_and_then_costs_time_and_no_record() {
             let chunk = chunk_of(journal.next(), random.random_range(1..4), id, random.random_range(0..20_000));
             loop {
                 match journal.write(&chunk) {
-                    Written::Ok => break,
-                    Written::Failed(error) if error.kind() == io::ErrorKind::StorageFull => {
+                    JournalWriteResult::Ok => break,
+                    JournalWriteResult::Failed(error) if error.kind() == io::ErrorKind::StorageFull => {
                         waits += 1;
-                        assert_eq!(journal.next(), Head::read(&chunk).expect("a chunk").first);
+                        assert_eq!(journal.next(), ChunkHeader::read(&chunk).expect("a chunk").first);
                         match random.random_range(0..3) {
                             0 => disk.resize(None),
                             1 => {
@@ -337,11 +337,11 @@ fn disk_that_is_full_now_and_then_costs_time_and_no_record() {
                             _ => journal = open(&disk).expect("it starts on a full disk"),
                         }
                     }
-                    Written::Full => {
+                    JournalWriteResult::Full => {
                         floor = journal.durable();
                         journal.floor(floor).expect("files can be deleted");
                     }
-                    Written::Failed(error) => panic!("{error}"),
+                    JournalWriteResult::Failed(error) => panic!("{error}"),
                 }
             }
             expected.push(chunk);

@@ -4,7 +4,7 @@
 //! it is the cause of a later "timed out".
 
 use crate::error::{ErrorCode, Error, Result};
-use crate::secrets::Secrets;
+use crate::secrets::SecretResolver;
 use crate::sync::lock;
 use ef_proto::connector::KafkaClientOptions;
 use ef_proto::connector::kafka::{KafkaClientKind, parse_jaas};
@@ -23,7 +23,7 @@ pub const API_TIMEOUT_MS: u64 = 30_000;
 const LINES_A_MINUTE: u32 = 10;
 
 /// The configuration of a consumer or a producer. Secrets are read now, so that the next client uses a changed one.
-pub fn config(client: &KafkaClientOptions, of: KafkaClientKind, secrets: &Secrets) -> Result<ClientConfig> {
+pub fn config(client: &KafkaClientOptions, of: KafkaClientKind, secrets: &SecretResolver) -> Result<ClientConfig> {
     let mut config = ClientConfig::new();
     config.set_log_level(RDKafkaLogLevel::Warning);
     config.set("bootstrap.servers", &client.bootstrap);
@@ -57,14 +57,14 @@ pub fn not_created(error: &KafkaError) -> Error {
 }
 
 /// Converts the error of a call about `what` (`topic "t"`, `group "g"`) into a message for the user.
-pub fn explain(error: &KafkaError, what: &str, bootstrap: &str, last: Option<&Report>) -> Error {
+pub fn explain(error: &KafkaError, what: &str, bootstrap: &str, last: Option<&KafkaErrorReport>) -> Error {
     match error.rdkafka_error_code() {
         Some(code) => explain_code(code, what, bootstrap, last),
         None => Error::new(ErrorCode::Unavailable, format!("{what}: {error}")),
     }
 }
 
-pub fn explain_code(code: RDKafkaErrorCode, what: &str, bootstrap: &str, last: Option<&Report>) -> Error {
+pub fn explain_code(code: RDKafkaErrorCode, what: &str, bootstrap: &str, last: Option<&KafkaErrorReport>) -> Error {
     use RDKafkaErrorCode as E;
     match code {
         E::UnknownTopicOrPartition | E::UnknownTopic => {
@@ -123,40 +123,40 @@ pub fn is_refusal(code: RDKafkaErrorCode) -> bool {
     )
 }
 
-pub fn because(last: Option<&Report>) -> String {
+pub fn because(last: Option<&KafkaErrorReport>) -> String {
     last.map_or(String::new(), |report| format!(": {}", report.reason))
 }
 
 /// An error that librdkafka has reported through its callback.
 #[derive(Clone, Debug)]
-pub struct Report {
+pub struct KafkaErrorReport {
     pub code: RDKafkaErrorCode,
     pub reason: String,
 }
 
 /// librdkafka's callbacks. They run on the thread that polls the client.
 #[derive(Default)]
-pub struct Context {
+pub struct KafkaClientContext {
     /// The prefix of each log line, like `table "t"`.
     name: String,
     /// Milliseconds since the epoch, set by the thread that polls.
     now_ms: AtomicI64,
-    log: Mutex<Allowance>,
-    last: Mutex<Option<Report>>,
+    log: Mutex<LogRateLimit>,
+    last: Mutex<Option<KafkaErrorReport>>,
     errors: AtomicU64,
     commit_failures: AtomicU64,
 }
 
-impl Context {
-    pub fn new(name: String, now_ms: i64) -> Context {
-        Context { name, now_ms: AtomicI64::new(now_ms), ..Context::default() }
+impl KafkaClientContext {
+    pub fn new(name: String, now_ms: i64) -> KafkaClientContext {
+        KafkaClientContext { name, now_ms: AtomicI64::new(now_ms), ..KafkaClientContext::default() }
     }
 
     pub fn at(&self, now_ms: i64) {
         self.now_ms.store(now_ms, Ordering::Relaxed);
     }
 
-    pub fn last(&self) -> Option<Report> {
+    pub fn last(&self) -> Option<KafkaErrorReport> {
         lock(&self.last).clone()
     }
 
@@ -190,7 +190,7 @@ impl Context {
 
     pub fn trouble(&self, code: RDKafkaErrorCode, reason: &str) {
         self.errors.fetch_add(1, Ordering::Relaxed);
-        let report = Report { code, reason: reason.to_owned() };
+        let report = KafkaErrorReport { code, reason: reason.to_owned() };
         let mut last = lock(&self.last);
         // "All brokers are down" follows the actual cause, and must not replace it.
         if code != RDKafkaErrorCode::AllBrokersDown || last.is_none() {
@@ -199,7 +199,7 @@ impl Context {
     }
 }
 
-impl ClientContext for Context {
+impl ClientContext for KafkaClientContext {
     fn log(&self, level: RDKafkaLogLevel, facility: &str, message: &str) {
         if (level as i32) <= RDKafkaLogLevel::Warning as i32 {
             self.warn(&format!("librdkafka {facility}: {message}"));
@@ -218,7 +218,7 @@ impl ClientContext for Context {
     }
 }
 
-impl ConsumerContext for Context {
+impl ConsumerContext for KafkaClientContext {
     fn commit_callback(&self, result: KafkaResult<()>, _: &TopicPartitionList) {
         let Err(error) = result else { return };
         // All offsets were already committed.
@@ -231,13 +231,13 @@ impl ConsumerContext for Context {
 
 /// Limits the number of log lines in a minute.
 #[derive(Debug, Default)]
-struct Allowance {
+struct LogRateLimit {
     minute: i64,
     lines: u32,
     left_out: u64,
 }
 
-impl Allowance {
+impl LogRateLimit {
     /// Whether a line may be logged, and if so, how many lines were suppressed before it.
     fn take(&mut self, now_ms: i64) -> Option<u64> {
         let minute = now_ms.div_euclid(60_000);
@@ -269,7 +269,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let jaas = "PlainLoginModule required username=\"u\" password=\"p w\";\n";
         std::fs::write(directory.path().join("login"), jaas).expect("it is ours");
-        let secrets = Secrets::new(Some(directory.path().into()));
+        let secrets = SecretResolver::new(Some(directory.path().into()));
         let sasl = [("properties.security.protocol", "SASL_PLAINTEXT"), ("properties.sasl.mechanism", "PLAIN")];
         let with = |login| client(&[&sasl[..], &[("properties.sasl.jaas.config", login)]].concat());
         let config = config(&with("${secret:login}"), KafkaClientKind::Consumer, &secrets).expect("the secret is there");
@@ -281,8 +281,8 @@ mod tests {
 
     #[test]
     fn errors_name_request_broker_and_cause() {
-        let refused = Report { code: RDKafkaErrorCode::BrokerTransportFailure, reason: "Connection refused".into() };
-        let login = Report { code: RDKafkaErrorCode::Authentication, reason: "wrong password".into() };
+        let refused = KafkaErrorReport { code: RDKafkaErrorCode::BrokerTransportFailure, reason: "Connection refused".into() };
+        let login = KafkaErrorReport { code: RDKafkaErrorCode::Authentication, reason: "wrong password".into() };
         for (code, last, expected) in [
             (RDKafkaErrorCode::OperationTimedOut, Some(&refused), "no broker of b:1 answered: Connection refused"),
             (RDKafkaErrorCode::OperationTimedOut, Some(&login), "authentication failed at b:1: wrong password"),
@@ -296,7 +296,7 @@ mod tests {
 
     #[test]
     fn log_lines_are_rate_limited_and_suppressed_ones_counted() {
-        let mut allowance = Allowance::default();
+        let mut allowance = LogRateLimit::default();
         let written = (0..100).filter(|_| allowance.take(61_000).is_some()).count();
         assert_eq!(written, LINES_A_MINUTE as usize);
         assert_eq!(allowance.take(121_000), Some(100 - LINES_A_MINUTE as u64));

@@ -1,11 +1,11 @@
 //! Creates the Kafka consumer: the queues of all partitions share the memory budget of a subtask, and each partition is
 //! read from its stored position.
 
-use super::client::{self, Context};
-use super::position::{Partition, Progress};
-use super::queue::Client;
+use super::client::{self, KafkaClientContext};
+use super::position::{KafkaTopicPartition, PartitionOffsets};
+use super::queue::KafkaConsumerClient;
 use super::topic;
-use crate::Place;
+use crate::SubtaskContext;
 use crate::error::{ErrorContext as _, Result};
 use ef_proto::connector::kafka::KafkaClientKind;
 use ef_proto::connector::{KafkaOffsetReset, KafkaSourceOptions};
@@ -26,11 +26,11 @@ const QUEUE_RECORDS_MIN: usize = 128;
 /// `partitions`: how many partitions the client reads at first.
 pub fn connect(
     options: &KafkaSourceOptions,
-    place: &Place,
+    place: &SubtaskContext,
     name: &str,
     partitions: usize,
     now_ms: i64,
-) -> Result<Arc<Client>> {
+) -> Result<Arc<KafkaConsumerClient>> {
     let mut config = client::config(&options.client, KafkaClientKind::Consumer, &place.secrets)?;
     // librdkafka requires a group name, even if no offsets are committed.
     let group = options.group.clone();
@@ -62,17 +62,17 @@ pub fn connect(
             config.set(name, default);
         }
     }
-    let context = Context::new(name.to_owned(), now_ms);
+    let context = KafkaClientContext::new(name.to_owned(), now_ms);
     config.create_with_context(context).map(Arc::new).map_err(|error| client::not_created(&error))
 }
 
 /// Starts to read partitions.
-pub fn assign(client: &Client, partitions: &[(&Partition, Progress)], reset: Option<KafkaOffsetReset>) -> Result<()> {
+pub fn assign(client: &KafkaConsumerClient, partitions: &[(&KafkaTopicPartition, PartitionOffsets)], reset: Option<KafkaOffsetReset>) -> Result<()> {
     // With the leader epoch, librdkafka detects that records were lost after they had been read. Omit the epoch if the
     // topic may have been replaced and a reset is allowed: librdkafka would then continue at the end of the new topic.
-    let is_sure = |of: &Progress| of.topic.is_some() || reset.is_none();
-    let epoch = |of: &Progress| of.leader_epoch.filter(|_| is_sure(of));
-    let all: Vec<_> = partitions.iter().map(|(of, at)| (*of, Progress { leader_epoch: epoch(at), ..*at })).collect();
+    let is_sure = |of: &PartitionOffsets| of.topic.is_some() || reset.is_none();
+    let epoch = |of: &PartitionOffsets| of.leader_epoch.filter(|_| is_sure(of));
+    let all: Vec<_> = partitions.iter().map(|(of, at)| (*of, PartitionOffsets { leader_epoch: epoch(at), ..*at })).collect();
     client.incremental_assign(&list(&all)?).internal(|| "partitions cannot be assigned".into())?;
     // librdkafka sends the epoch to the broker only after a seek.
     let known: Vec<_> = all.into_iter().filter(|(_, at)| at.leader_epoch.is_some()).collect();
@@ -80,12 +80,12 @@ pub fn assign(client: &Client, partitions: &[(&Partition, Progress)], reset: Opt
 }
 
 /// Continues at other offsets in partitions that are being read. Records that were already fetched are dropped.
-pub fn seek(client: &Client, partitions: &[(&Partition, Progress)]) -> Result<()> {
+pub fn seek(client: &KafkaConsumerClient, partitions: &[(&KafkaTopicPartition, PartitionOffsets)]) -> Result<()> {
     let sought = client.seek_partitions(list(partitions)?, Duration::ZERO);
     sought.map(drop).internal(|| "cannot seek in partitions".into())
 }
 
-fn list(partitions: &[(&Partition, Progress)]) -> Result<TopicPartitionList> {
+fn list(partitions: &[(&KafkaTopicPartition, PartitionOffsets)]) -> Result<TopicPartitionList> {
     let mut list = TopicPartitionList::with_capacity(partitions.len());
     for (of, progress) in partitions {
         let added = list.add_partition_offset(&of.topic, of.number, Offset::Offset(progress.next));

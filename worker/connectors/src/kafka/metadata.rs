@@ -1,8 +1,8 @@
 //! METADATA columns: the properties of a Kafka record other than its value, one value per row.
 
-use super::queue::{Record, TimestampType};
+use super::queue::{KafkaConsumerRecord, TimestampType};
 use crate::error::{Error, Result};
-use crate::format::metadata::{Column, map, number, text};
+use crate::format::metadata::{DecoderColumn, map, number, text};
 use arrow_array::ArrayRef;
 use ef_proto::connector::kafka_source::{METADATA, ROW_KIND};
 use ef_proto::connector::metadata_refused;
@@ -21,13 +21,13 @@ enum Kind {
     Change,
 }
 
-pub struct Metadata {
+pub struct KafkaMetadataColumn {
     kind: Kind,
-    column: Column,
+    column: DecoderColumn,
 }
 
-impl Metadata {
-    pub fn new(key: &str, field: &Field) -> Result<Metadata> {
+impl KafkaMetadataColumn {
+    pub fn new(key: &str, field: &Field) -> Result<KafkaMetadataColumn> {
         let kind = match key {
             "topic" => Kind::Topic,
             "partition" => Kind::Partition,
@@ -49,12 +49,12 @@ impl Metadata {
                 field.ty, field.name
             )));
         }
-        Ok(Metadata { kind, column: Column::new(field)? })
+        Ok(KafkaMetadataColumn { kind, column: DecoderColumn::new(field)? })
     }
 
     /// Adds the value of one row. Text that is not valid UTF-8 gets replacement characters.
     #[inline]
-    pub fn push(&mut self, topic: &str, partition: i32, record: &Record<'_>) {
+    pub fn push(&mut self, topic: &str, partition: i32, record: &KafkaConsumerRecord<'_>) {
         let column = &mut self.column;
         match self.kind {
             Kind::Topic => text(column, Some(topic.as_bytes())),
@@ -89,7 +89,7 @@ impl Metadata {
 }
 
 /// If several headers have the same name the last one wins, as in Flink.
-fn headers(column: &mut Column, record: &Record<'_>) {
+fn headers(column: &mut DecoderColumn, record: &KafkaConsumerRecord<'_>) {
     let mut all: Vec<(Vec<u8>, Option<Vec<u8>>)> = Vec::new();
     record.headers(|name, value| {
         let value = value.map(<[u8]>::to_vec);

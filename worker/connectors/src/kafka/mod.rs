@@ -6,11 +6,11 @@
 //! the requests), `consumer` starts reading, `queue` takes records out of librdkafka, `record` turns them into rows,
 //! `pace` chooses the next partition to read, and `source` combines them. The sink has its own folder.
 
-mod ask;
+mod metadata_client;
 mod assign;
 pub(super) mod client;
 mod consumer;
-mod finder;
+mod partition_discovery;
 mod metadata;
 mod pace;
 mod position;

@@ -15,7 +15,7 @@ const PATIENCE_MS: i64 = 100;
 
 /// The read history of one partition, used to schedule its next read.
 #[derive(Debug, Default)]
-pub struct Pace {
+pub struct PartitionPace {
     /// The last read found no more records.
     pub at_end: bool,
     /// When the partition ran out of records.
@@ -25,7 +25,7 @@ pub struct Pace {
     turn: u64,
 }
 
-impl Pace {
+impl PartitionPace {
     /// Records a read of this partition; `turn` counts the reads of all partitions.
     pub fn read(&mut self, turn: u64, now_ms: i64) {
         (self.turn, self.read_at) = (turn, now_ms);
@@ -33,9 +33,9 @@ impl Pace {
 }
 
 /// The current state of an open partition, as a candidate for the next read.
-pub struct Standing<'a> {
+pub struct PartitionCandidate<'a> {
     pub lane: usize,
-    pub pace: &'a mut Pace,
+    pub pace: &'a mut PartitionPace,
     /// Number of records that can be read now.
     pub ready: usize,
     /// The partition's watermark; `i64::MIN` before the first one.
@@ -43,17 +43,17 @@ pub struct Standing<'a> {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub enum Choice {
+pub enum PartitionChoice {
     Read(usize),
     Wait(i64),
 }
 
-pub fn choose<'a>(lanes: impl Iterator<Item = Standing<'a>>, now_ms: i64) -> Choice {
+pub fn choose<'a>(lanes: impl Iterator<Item = PartitionCandidate<'a>>, now_ms: i64) -> PartitionChoice {
     let mut best: Option<(i64, u64, usize)> = None;
     let mut wait = WAIT_MS;
     // The lowest watermark of a partition whose records are being fetched.
     let mut missed = i64::MAX;
-    for Standing { lane, pace, ready, watermark } in lanes {
+    for PartitionCandidate { lane, pace, ready, watermark } in lanes {
         if ready == 0 {
             let since = *pace.dry_since.get_or_insert(now_ms);
             if !pace.at_end && now_ms - since < PATIENCE_MS {
@@ -73,9 +73,9 @@ pub fn choose<'a>(lanes: impl Iterator<Item = Standing<'a>>, now_ms: i64) -> Cho
         }
     }
     match best {
-        Some((watermark, _, lane)) if watermark <= missed => Choice::Read(lane),
-        Some(_) => Choice::Wait(1),
-        None => Choice::Wait(wait.clamp(1, WAIT_MS)),
+        Some((watermark, _, lane)) if watermark <= missed => PartitionChoice::Read(lane),
+        Some(_) => PartitionChoice::Wait(1),
+        None => PartitionChoice::Wait(wait.clamp(1, WAIT_MS)),
     }
 }
 
@@ -86,50 +86,50 @@ mod tests {
     use rand::{Rng, SeedableRng};
 
     /// Calls `choose` with the (ready, watermark) pair of each partition.
-    fn choice(paces: &mut [Pace], lanes: &[(usize, i64)], now_ms: i64) -> Choice {
+    fn choice(paces: &mut [PartitionPace], lanes: &[(usize, i64)], now_ms: i64) -> PartitionChoice {
         let lanes = lanes.iter().zip(paces).enumerate();
-        choose(lanes.map(|(lane, (&(ready, watermark), pace))| Standing { lane, pace, ready, watermark }), now_ms)
+        choose(lanes.map(|(lane, (&(ready, watermark), pace))| PartitionCandidate { lane, pace, ready, watermark }), now_ms)
     }
 
-    fn paces(count: usize) -> Vec<Pace> {
-        (0..count).map(|_| Pace::default()).collect()
+    fn paces(count: usize) -> Vec<PartitionPace> {
+        (0..count).map(|_| PartitionPace::default()).collect()
     }
 
     #[test]
     fn partition_ahead_waits_a_limited_time_for_one_behind() {
         let mut two = paces(2);
-        assert_eq!(choice(&mut two, &[(5000, 7), (0, 3)], 1000), Choice::Wait(1));
-        assert_eq!(choice(&mut two, &[(5000, 7), (0, 3)], 1000 + PATIENCE_MS - 1), Choice::Wait(1));
-        assert_eq!(choice(&mut two, &[(5000, 7), (0, 3)], 1000 + PATIENCE_MS), Choice::Read(0));
-        assert_eq!(choice(&mut two, &[(5000, 7), (1, 3)], 1200), Choice::Read(1));
+        assert_eq!(choice(&mut two, &[(5000, 7), (0, 3)], 1000), PartitionChoice::Wait(1));
+        assert_eq!(choice(&mut two, &[(5000, 7), (0, 3)], 1000 + PATIENCE_MS - 1), PartitionChoice::Wait(1));
+        assert_eq!(choice(&mut two, &[(5000, 7), (0, 3)], 1000 + PATIENCE_MS), PartitionChoice::Read(0));
+        assert_eq!(choice(&mut two, &[(5000, 7), (1, 3)], 1200), PartitionChoice::Read(1));
         // A partition that runs dry again is awaited again, unless it has reported its end.
-        assert_eq!(choice(&mut two, &[(5000, 7), (0, 3)], 1201), Choice::Wait(1));
+        assert_eq!(choice(&mut two, &[(5000, 7), (0, 3)], 1201), PartitionChoice::Wait(1));
         two[1].at_end = true;
-        assert_eq!(choice(&mut two, &[(5000, 7), (0, 3)], 1202), Choice::Read(0));
-        assert_eq!(choice(&mut two, &[(0, 7), (0, 3)], 1203), Choice::Wait(WAIT_MS));
+        assert_eq!(choice(&mut two, &[(5000, 7), (0, 3)], 1202), PartitionChoice::Read(0));
+        assert_eq!(choice(&mut two, &[(0, 7), (0, 3)], 1203), PartitionChoice::Wait(WAIT_MS));
     }
 
     #[test]
     fn few_records_wait_a_moment_for_more() {
         let mut one = paces(1);
         one[0].read(1, 1000);
-        assert_eq!(choice(&mut one, &[(RUSH - 1, 0)], 1001), Choice::Wait(PAUSE_MS - 1));
-        assert_eq!(choice(&mut one, &[(RUSH, 0)], 1001), Choice::Read(0));
-        assert_eq!(choice(&mut one, &[(1, 0)], 1000 + PAUSE_MS), Choice::Read(0));
+        assert_eq!(choice(&mut one, &[(RUSH - 1, 0)], 1001), PartitionChoice::Wait(PAUSE_MS - 1));
+        assert_eq!(choice(&mut one, &[(RUSH, 0)], 1001), PartitionChoice::Read(0));
+        assert_eq!(choice(&mut one, &[(1, 0)], 1000 + PAUSE_MS), PartitionChoice::Read(0));
     }
 
     #[test]
     fn partitions_with_equal_watermarks_take_turns() {
         let mut three = paces(3);
         for turn in 1..=9 {
-            let Choice::Read(lane) = choice(&mut three, &[(5000, i64::MIN); 3], 1000) else { panic!("all are full") };
+            let PartitionChoice::Read(lane) = choice(&mut three, &[(5000, i64::MIN); 3], 1000) else { panic!("all are full") };
             assert_eq!(lane as u64, (turn - 1) % 3);
             three[lane].read(turn, 1000);
         }
     }
 
     /// Simulates partitions whose records arrive randomly, until all are read. Err describes what `choose` did wrong.
-    fn drive(seed: u64, choose: fn(&mut [Pace], &[(usize, i64)], i64) -> Choice) -> Result<(), String> {
+    fn drive(seed: u64, choose: fn(&mut [PartitionPace], &[(usize, i64)], i64) -> PartitionChoice) -> Result<(), String> {
         let mut rng = SmallRng::seed_from_u64(seed);
         let count = rng.random_range(1..6);
         let mut paces = paces(count);
@@ -147,7 +147,7 @@ mod tests {
                 dry[lane] = if lanes[lane].0 > 0 { None } else { dry[lane].or(Some(now)) };
             }
             match choose(&mut paces, &lanes, now) {
-                Choice::Read(chosen) => {
+                PartitionChoice::Read(chosen) => {
                     let (ready, mine) = lanes[chosen];
                     if ready == 0 {
                         return Err(format!("seed {seed}: lane {chosen} has nothing"));
@@ -164,8 +164,8 @@ mod tests {
                     paces[chosen].at_end = taken == ready && coming[chosen] == 0;
                     lanes[chosen] = (ready - taken, mine.max(0) + rng.random_range(0..=taken as i64));
                 }
-                Choice::Wait(ms) if (1..=WAIT_MS).contains(&ms) => now += ms,
-                Choice::Wait(ms) => return Err(format!("seed {seed}: a wait of {ms} ms")),
+                PartitionChoice::Wait(ms) if (1..=WAIT_MS).contains(&ms) => now += ms,
+                PartitionChoice::Wait(ms) => return Err(format!("seed {seed}: a wait of {ms} ms")),
             }
             now += rng.random_range(0..3);
         }
@@ -179,11 +179,11 @@ mod tests {
 
     #[test]
     fn choices_that_ignore_the_order_or_a_partition_are_caught() {
-        let first_come = |_: &mut [Pace], lanes: &[(usize, i64)], _| {
-            lanes.iter().position(|(ready, _)| *ready > 0).map_or(Choice::Wait(1), Choice::Read)
+        let first_come = |_: &mut [PartitionPace], lanes: &[(usize, i64)], _| {
+            lanes.iter().position(|(ready, _)| *ready > 0).map_or(PartitionChoice::Wait(1), PartitionChoice::Read)
         };
         assert!((0..300).try_for_each(|seed| drive(seed, first_come)).is_err());
-        let never_few = |paces: &mut [Pace], lanes: &[(usize, i64)], now| {
+        let never_few = |paces: &mut [PartitionPace], lanes: &[(usize, i64)], now| {
             let many: Vec<_> = lanes.iter().map(|&(ready, at)| (if ready < RUSH { 0 } else { ready }, at)).collect();
             choice(paces, &many, now)
         };

@@ -16,21 +16,21 @@ const VERSION: u32 = 1;
 
 /// A partition of a topic.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Partition {
+pub struct KafkaTopicPartition {
     pub topic: String,
     #[serde(rename = "partition")]
     pub number: i32,
 }
 
-impl Partition {
-    pub fn new(topic: &str, number: i32) -> Partition {
-        Partition { topic: topic.to_owned(), number }
+impl KafkaTopicPartition {
+    pub fn new(topic: &str, number: i32) -> KafkaTopicPartition {
+        KafkaTopicPartition { topic: topic.to_owned(), number }
     }
 }
 
 /// The read position in a partition, and its end offset if the source is bounded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Progress {
+pub struct PartitionOffsets {
     /// The offset of the next record.
     pub next: i64,
     /// A bounded source ends before this offset.
@@ -44,9 +44,9 @@ pub struct Progress {
     pub leader_epoch: Option<i32>,
 }
 
-impl Progress {
-    pub fn at(next: i64) -> Progress {
-        Progress { next, end: None, topic: None, leader_epoch: None }
+impl PartitionOffsets {
+    pub fn at(next: i64) -> PartitionOffsets {
+        PartitionOffsets { next, end: None, topic: None, leader_epoch: None }
     }
 }
 
@@ -59,21 +59,21 @@ struct Blob {
     /// This subtask, or one of an earlier deployment, has finished its first partition discovery.
     started: bool,
     partitions: Vec<Entry>,
-    /// Owners that had not finished their first partition discovery ([`Restored::waiting`]).
-    #[serde(default, skip_serializing_if = "Waiting::is_empty")]
-    waiting: Waiting,
+    /// Owners that had not finished their first partition discovery ([`RestoredKafkaState::waiting`]).
+    #[serde(default, skip_serializing_if = "UndiscoveredOwners::is_empty")]
+    waiting: UndiscoveredOwners,
 }
 
 /// Subtasks, each with its parallelism.
 type Owners = BTreeSet<(u32, u32)>;
-type Waiting = BTreeSet<Owners>;
+type UndiscoveredOwners = BTreeSet<Owners>;
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Entry {
     #[serde(flatten)]
-    of: Partition,
+    of: KafkaTopicPartition,
     #[serde(flatten)]
-    progress: Progress,
+    progress: PartitionOffsets,
 }
 
 /// Encodes a subtask's position. `looked`: this subtask has finished its first discovery. `restored`: the state from
@@ -81,37 +81,37 @@ struct Entry {
 pub fn write<'a>(
     (index, parallelism): (u32, u32),
     looked: bool,
-    restored: &Origin,
-    partitions: impl Iterator<Item = (&'a Partition, Progress)>,
+    restored: &DiscoveryProgress,
+    partitions: impl Iterator<Item = (&'a KafkaTopicPartition, PartitionOffsets)>,
 ) -> Result<Vec<u8>> {
     let partitions = partitions.map(|(of, progress)| Entry { of: of.clone(), progress }).collect();
     // Until its first discovery, this subtask carries forward its share of the partitions that are still undiscovered.
     let shared = |owners: &Owners| owners.iter().copied().chain([(index, parallelism)]).collect();
-    let waiting = if looked { Waiting::new() } else { restored.waiting.iter().map(shared).collect() };
+    let waiting = if looked { UndiscoveredOwners::new() } else { restored.waiting.iter().map(shared).collect() };
     let blob = Blob { version: VERSION, index, parallelism, started: looked || restored.started, partitions, waiting };
     serde_json::to_vec(&blob).internal(|| "source position".into())
 }
 
 /// The merged state of all old subtasks.
 #[derive(Debug, Default)]
-pub struct Restored {
-    pub partitions: BTreeMap<Partition, Progress>,
-    pub origin: Origin,
+pub struct RestoredKafkaState {
+    pub partitions: BTreeMap<KafkaTopicPartition, PartitionOffsets>,
+    pub origin: DiscoveryProgress,
 }
 
 /// Which subtasks had finished their first partition discovery at the checkpoint.
 #[derive(Clone, Debug, Default)]
-pub struct Origin {
+pub struct DiscoveryProgress {
     /// Subtasks that had not finished it. After several unfinished deployments, a partition is undiscovered if its
     /// owner in each of them had not finished.
-    waiting: Waiting,
+    waiting: UndiscoveredOwners,
     /// At least one subtask had finished its first discovery.
     started: bool,
 }
 
-impl Restored {
-    pub fn read(blobs: &[Vec<u8>]) -> Result<Restored> {
-        let mut restored = Restored::default();
+impl RestoredKafkaState {
+    pub fn read(blobs: &[Vec<u8>]) -> Result<RestoredKafkaState> {
+        let mut restored = RestoredKafkaState::default();
         for blob in blobs {
             let blob: Blob = serde_json::from_slice(blob).corrupt(|| "position of a Kafka source".into())?;
             check_version("a Kafka source", blob.version, VERSION)?;
@@ -133,7 +133,7 @@ impl Restored {
     }
 
     /// Whether the partition was created after its owner's last discovery.
-    pub fn is_new(&self, of: &Partition) -> bool {
+    pub fn is_new(&self, of: &KafkaTopicPartition) -> bool {
         let owner = |parallelism| assign::owner(&of.topic, of.number, parallelism);
         let waits = |owners: &Owners| owners.iter().all(|(index, parallelism)| owner(*parallelism) == *index);
         self.origin.started && !self.partitions.contains_key(of) && !self.origin.waiting.iter().any(waits)
@@ -159,52 +159,52 @@ mod tests {
     #[test]
     fn other_versions_and_damaged_blobs_are_reported() {
         let blob = br#"{"version":7,"index":0,"parallelism":1,"started":true,"partitions":[]}"#;
-        let error = Restored::read(&[blob.to_vec()]).expect_err("another version");
+        let error = RestoredKafkaState::read(&[blob.to_vec()]).expect_err("another version");
         assert_eq!(error.message, "position of a Kafka source has version 7, this build reads 1");
-        assert!(Restored::read(&[b"{".to_vec()]).is_err());
+        assert!(RestoredKafkaState::read(&[b"{".to_vec()]).is_err());
     }
 
     #[test]
     fn a_position_without_ids_and_epochs_is_read() {
         let blob = br#"{"version":1,"index":0,"parallelism":1,"started":true,
                         "partitions":[{"topic":"t","partition":3,"next":42,"end":50}]}"#;
-        let restored = Restored::read(&[blob.to_vec()]).expect("it is one of before");
-        let expected = (Partition::new("t", 3), Progress { end: Some(50), ..Progress::at(42) });
+        let restored = RestoredKafkaState::read(&[blob.to_vec()]).expect("it is one of before");
+        let expected = (KafkaTopicPartition::new("t", 3), PartitionOffsets { end: Some(50), ..PartitionOffsets::at(42) });
         assert_eq!(restored.partitions.into_iter().collect::<Vec<_>>(), [expected]);
     }
 
     #[test]
     fn undiscovered_partitions_start_as_at_the_first_start() {
-        let all: Vec<Partition> = (0..6).map(|number| Partition::new("t", number)).collect();
-        let looked = |of: &&Partition| assign::owner(&of.topic, of.number, 2) == 0;
-        let progress = Progress::at(5);
+        let all: Vec<KafkaTopicPartition> = (0..6).map(|number| KafkaTopicPartition::new("t", number)).collect();
+        let looked = |of: &&KafkaTopicPartition| assign::owner(&of.topic, of.number, 2) == 0;
+        let progress = PartitionOffsets::at(5);
         let blobs = [
-            write((0, 2), true, &Origin::default(), all.iter().filter(looked).map(|of| (of, progress)))
+            write((0, 2), true, &DiscoveryProgress::default(), all.iter().filter(looked).map(|of| (of, progress)))
                 .expect("writes"),
-            write((1, 2), false, &Origin::default(), std::iter::empty()).expect("writes"),
+            write((1, 2), false, &DiscoveryProgress::default(), std::iter::empty()).expect("writes"),
         ];
-        let restored = Restored::read(&blobs).expect("reads");
+        let restored = RestoredKafkaState::read(&blobs).expect("reads");
         for of in &all {
             assert_eq!(restored.partitions.contains_key(of), looked(&of));
             assert!(!restored.is_new(of), "{of:?} was there");
         }
-        let later = (6..12).map(|number| Partition::new("t", number)).collect::<Vec<_>>();
+        let later = (6..12).map(|number| KafkaTopicPartition::new("t", number)).collect::<Vec<_>>();
         assert_eq!(later.iter().filter(|of| restored.is_new(of)).count(), 3, "those of the subtask that had looked");
         // The next deployment has three subtasks, and the last one does not finish its discovery either.
-        let known: BTreeSet<&Partition> = all.iter().filter(looked).collect();
+        let known: BTreeSet<&KafkaTopicPartition> = all.iter().filter(looked).collect();
         let of_three = |index: u32| {
-            let mine = |of: &&Partition| assign::owner(&of.topic, of.number, 3) == index;
+            let mine = |of: &&KafkaTopicPartition| assign::owner(&of.topic, of.number, 3) == index;
             let found = index < 2;
             let partitions = all.iter().filter(mine).filter(|of| found || known.contains(of)).map(|of| (of, progress));
             write((index, 3), found, &restored.origin, partitions).expect("writes")
         };
-        let again = Restored::read(&[of_three(0), of_three(1), of_three(2)]).expect("reads");
+        let again = RestoredKafkaState::read(&[of_three(0), of_three(1), of_three(2)]).expect("reads");
         for of in &all {
             assert!(!again.is_new(of), "{of:?} was there all the time");
         }
-        let new = |of: &&Partition| again.is_new(of);
-        let owned = |of: &&Partition, (index, parallelism)| assign::owner(&of.topic, of.number, parallelism) == index;
-        let waits = |of: &&Partition| owned(of, (1, 2)) && owned(of, (2, 3));
+        let new = |of: &&KafkaTopicPartition| again.is_new(of);
+        let owned = |of: &&KafkaTopicPartition, (index, parallelism)| assign::owner(&of.topic, of.number, parallelism) == index;
+        let waits = |of: &&KafkaTopicPartition| owned(of, (1, 2)) && owned(of, (2, 3));
         assert_eq!(later.iter().filter(new).count(), later.iter().filter(|of| !waits(of)).count());
     }
 
@@ -219,23 +219,23 @@ mod tests {
             ),
             parallelisms in proptest::collection::vec(1..9u32, 1..5),
         ) {
-            let expected: BTreeMap<Partition, Progress> = partitions
+            let expected: BTreeMap<KafkaTopicPartition, PartitionOffsets> = partitions
                 .into_iter()
                 .map(|((topic, number), (next, end, id))| {
-                    let progress = Progress { next, end, topic: id.map(TopicId::of), leader_epoch: end.map(|end| end as i32) };
-                    (Partition { topic, number }, progress)
+                    let progress = PartitionOffsets { next, end, topic: id.map(TopicId::of), leader_epoch: end.map(|end| end as i32) };
+                    (KafkaTopicPartition { topic, number }, progress)
                 })
                 .collect();
             let mut known = expected.clone();
             for parallelism in parallelisms {
                 let blobs: Vec<Vec<u8>> = (0..parallelism)
                     .map(|index| {
-                        let owner = |of: &Partition| assign::owner(&of.topic, of.number, parallelism);
+                        let owner = |of: &KafkaTopicPartition| assign::owner(&of.topic, of.number, parallelism);
                         let mine = known.iter().filter(|(of, _)| owner(of) == index);
-                        write((index, parallelism), true, &Origin::default(), mine.map(|(of, progress)| (of, *progress))).expect("writes")
+                        write((index, parallelism), true, &DiscoveryProgress::default(), mine.map(|(of, progress)| (of, *progress))).expect("writes")
                     })
                     .collect();
-                known = Restored::read(&blobs).expect("reads").partitions;
+                known = RestoredKafkaState::read(&blobs).expect("reads").partitions;
                 prop_assert_eq!(&known, &expected);
             }
         }

@@ -4,7 +4,7 @@
 //! record per event, which costs more than decoding it. A queue that is not read fills up to its limit, and librdkafka
 //! then fetches no more: a partition is paused in this way.
 
-use super::client::Context;
+use super::client::KafkaClientContext;
 use rdkafka::bindings as sys;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::types::{RDKafkaErrorCode, RDKafkaRespErr};
@@ -14,34 +14,34 @@ use std::marker::PhantomData;
 use std::ptr::{NonNull, null, null_mut};
 use std::sync::Arc;
 
-pub type Client = BaseConsumer<Context>;
+pub type KafkaConsumerClient = BaseConsumer<KafkaClientContext>;
 
 /// Number of records that are taken out of librdkafka at once.
 const TAKE: usize = 512;
 
-pub struct Queue {
+pub struct PartitionQueue {
     queue: NonNull<sys::rd_kafka_queue_t>,
     topic: CString,
     partition: i32,
     /// Records that were taken out and not read yet; at most [`TAKE`].
     taken: VecDeque<NonNull<sys::rd_kafka_message_t>>,
     /// Keeps the client alive as long as the queue and its records.
-    _client: Arc<Client>,
+    _client: Arc<KafkaConsumerClient>,
 }
 
 // SAFETY: librdkafka's queues and messages belong to no thread, and this value is their only owner.
-unsafe impl Send for Queue {}
+unsafe impl Send for PartitionQueue {}
 
-impl Queue {
+impl PartitionQueue {
     /// Must be called before the partition is assigned. Its records then arrive here, instead of in the client's common queue.
-    pub fn of(client: &Arc<Client>, topic: &str, partition: i32) -> Option<Queue> {
+    pub fn of(client: &Arc<KafkaConsumerClient>, topic: &str, partition: i32) -> Option<PartitionQueue> {
         let topic = CString::new(topic).ok()?;
         // SAFETY: the client is alive (`_client`), and the name ends with NUL. Forwarding to null detaches the queue.
         let queue = unsafe {
             let queue = sys::rd_kafka_queue_get_partition(client.client().native_ptr(), topic.as_ptr(), partition);
             NonNull::new(queue).inspect(|queue| sys::rd_kafka_queue_forward(queue.as_ptr(), null_mut()))?
         };
-        Some(Queue { queue, topic, partition, taken: VecDeque::with_capacity(TAKE), _client: client.clone() })
+        Some(PartitionQueue { queue, topic, partition, taken: VecDeque::with_capacity(TAKE), _client: client.clone() })
     }
 
     /// The offset after the newest record, from the broker's last response. None before the first response.
@@ -63,11 +63,11 @@ impl Queue {
 
     /// The next record; None if there is none now.
     #[inline]
-    pub fn pop(&mut self) -> Option<Record<'_>> {
+    pub fn pop(&mut self) -> Option<KafkaConsumerRecord<'_>> {
         if self.taken.is_empty() {
             self.refill();
         }
-        self.taken.pop_front().map(|message| Record { message, _queue: PhantomData })
+        self.taken.pop_front().map(|message| KafkaConsumerRecord { message, _queue: PhantomData })
     }
 
     /// Drops the records that were taken out of librdkafka and not yet read.
@@ -89,7 +89,7 @@ impl Queue {
     }
 }
 
-impl Drop for Queue {
+impl Drop for PartitionQueue {
     fn drop(&mut self) {
         self.forget();
         // SAFETY: this value owns the queue, and destroys it once, before the client.
@@ -98,12 +98,12 @@ impl Drop for Queue {
 }
 
 /// A message from a partition's queue: a record, an error, or an end-of-partition event.
-pub struct Record<'a> {
+pub struct KafkaConsumerRecord<'a> {
     message: NonNull<sys::rd_kafka_message_t>,
-    _queue: PhantomData<&'a mut Queue>,
+    _queue: PhantomData<&'a mut PartitionQueue>,
 }
 
-impl Drop for Record<'_> {
+impl Drop for KafkaConsumerRecord<'_> {
     fn drop(&mut self) {
         // SAFETY: the message was taken out of the queue, and is destroyed nowhere else.
         unsafe { sys::rd_kafka_message_destroy(self.message.as_ptr()) }
@@ -118,7 +118,7 @@ pub enum TimestampType {
     LogAppend,
 }
 
-impl<'a> Record<'a> {
+impl<'a> KafkaConsumerRecord<'a> {
     #[inline]
     fn message(&self) -> &sys::rd_kafka_message_t {
         // SAFETY: the message is alive until `self` is dropped.

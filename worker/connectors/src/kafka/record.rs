@@ -1,18 +1,18 @@
 //! Turns Kafka records into batches: decodes values and keys, adds METADATA columns, and handles undecodable records.
 //!
 //! A record without a value (a tombstone) produces no row, with two exceptions: in format 'raw' the value is NULL, as
-//! in Flink, and some plans need the deleted keys ([`Gone`]).
+//! in Flink, and some plans need the deleted keys ([`TombstoneRows`]).
 //!
 //! Payloads are decoded in librdkafka's buffers, the value before the key. If the key cannot be decoded, the row of the
 //! value is removed when the batch is closed; that is rare.
 
-use super::metadata::Metadata;
-use super::queue::Record;
+use super::metadata::KafkaMetadataColumn;
+use super::queue::KafkaConsumerRecord;
 use crate::SourceBatch;
 use crate::error::{ErrorContext, Error, Result};
-use crate::format::{DecodeError, Decoder, ErrorRows, Nulled};
+use crate::format::{DecodeError, RowDecoder, ErrorRows, NulledFieldErrors};
 use crate::frame::{BATCH_BYTES, BATCH_ROWS};
-use crate::{Place, formats};
+use crate::{SubtaskContext, format_factory};
 use arrow_array::{ArrayRef, BooleanArray, RecordBatch, RecordBatchOptions, UInt32Array};
 use arrow_schema::SchemaRef;
 use arrow_select::interleave::interleave;
@@ -28,19 +28,19 @@ const ERRORS_MAX: usize = 1024;
 
 /// Where a column of the table comes from: the record's value, key or metadata.
 #[derive(Clone, Copy, Debug)]
-enum From {
+enum RecordPart {
     Value(usize),
     Key(usize),
     Metadata(usize),
 }
 
-pub struct Rows {
+pub struct KafkaRecordDecoder {
     table: String,
     schema: SchemaRef,
-    columns: Vec<From>,
-    value: Box<dyn Decoder>,
-    key: Option<Key>,
-    metadata: Vec<Metadata>,
+    columns: Vec<RecordPart>,
+    value: Box<dyn RowDecoder>,
+    key: Option<KafkaKeyDecoder>,
+    metadata: Vec<KafkaMetadataColumn>,
     /// Rows of the value's batch that have to be removed.
     dropped: Vec<u32>,
     /// A record without a value is a row whose only column is NULL.
@@ -48,9 +48,9 @@ pub struct Rows {
     /// Rows of the value's batch that come from records without a value.
     null_rows: Vec<u32>,
     /// Set if records without a value delete rows.
-    gone: Option<Gone>,
+    gone: Option<TombstoneRows>,
     errors: ErrorRows,
-    nulled: Nulled,
+    nulled: NulledFieldErrors,
     field_error: Option<String>,
     field_error_told: bool,
     /// Bytes of keys and values in the open batch.
@@ -64,24 +64,24 @@ pub struct Rows {
 const PASSED_MAX: usize = 4 * BATCH_ROWS;
 
 /// Builds rows for tombstones: they have the columns of the deleted key, and NULL in the others.
-struct Gone {
-    decoder: Box<dyn Decoder>,
+struct TombstoneRows {
+    decoder: Box<dyn RowDecoder>,
     /// The key's columns in the batch, in the order of the key.
     columns: Vec<usize>,
     /// For each tombstone row: the number of normal rows before it, and its row in the key's batch.
     rows: Vec<(usize, usize)>,
 }
 
-struct Key {
-    decoder: Box<dyn Decoder>,
+struct KafkaKeyDecoder {
+    decoder: Box<dyn RowDecoder>,
     /// A NOT NULL column of the key, for the error message if a record has no key.
     not_null: Option<String>,
     /// For each row of the batch, its row in the key's batch; None while the indices are equal.
     rows: Option<Vec<Option<u32>>>,
 }
 
-impl Rows {
-    pub fn new(source: &plan::Source, options: &KafkaSourceOptions, place: &Place) -> Result<Rows> {
+impl KafkaRecordDecoder {
+    pub fn new(source: &plan::Source, options: &KafkaSourceOptions, place: &SubtaskContext) -> Result<KafkaRecordDecoder> {
         let deletes = source.metadata.iter().any(|(_, name)| name == ROW_KIND);
         // A column that the value also has is read from the value.
         let key = options.key.as_ref().filter(|_| !options.value_has_key);
@@ -92,17 +92,17 @@ impl Rows {
         let mut columns = Vec::with_capacity(fields.len());
         for (index, field) in fields.iter().enumerate() {
             if let Some((_, name)) = source.metadata.iter().find(|(at, _)| *at == index) {
-                columns.push(From::Metadata(metadata.len()));
-                metadata.push(Metadata::new(name, field)?);
+                columns.push(RecordPart::Metadata(metadata.len()));
+                metadata.push(KafkaMetadataColumn::new(name, field)?);
             } else if let Some(at) = key.and_then(|key| key.columns.iter().position(|column| *column == index)) {
-                columns.push(From::Key(at));
+                columns.push(RecordPart::Key(at));
             } else {
-                columns.push(From::Value(value_fields.len()));
+                columns.push(RecordPart::Value(value_fields.len()));
                 value_fields.push(field.clone());
             }
         }
-        let gone = options.key.as_ref().filter(|_| deletes).map(|key| Gone::new(key, fields, place)).transpose()?;
-        let key = key.map(|key| Key::new(&key.format, key_fields(key, fields), place)).transpose()?;
+        let gone = options.key.as_ref().filter(|_| deletes).map(|key| TombstoneRows::new(key, fields, place)).transpose()?;
+        let key = key.map(|key| KafkaKeyDecoder::new(&key.format, key_fields(key, fields), place)).transpose()?;
         let mut schema = source.physical.clone();
         if let Some(gone) = &gone {
             let metadata = |column: usize| source.metadata.iter().any(|(at, _)| *at == column);
@@ -111,8 +111,8 @@ impl Rows {
             }
         }
         let null_is_row = matches!(format, TableFormat::Raw(_)) && value_fields.iter().all(|field| field.nullable);
-        let value = formats::decoder(format, &Schema::new(value_fields), place)?;
-        Ok(Rows {
+        let value = format_factory::decoder(format, &Schema::new(value_fields), place)?;
+        Ok(KafkaRecordDecoder {
             table: source.table.clone(),
             schema: schema.to_arrow(),
             columns,
@@ -124,7 +124,7 @@ impl Rows {
             null_rows: Vec::new(),
             gone,
             errors: ErrorRows::default(),
-            nulled: Nulled::default(),
+            nulled: NulledFieldErrors::default(),
             field_error: None,
             field_error_told: false,
             bytes: 0,
@@ -153,7 +153,7 @@ impl Rows {
 
     /// Decodes a record into the open batch.
     #[inline]
-    pub fn push(&mut self, topic: &str, partition: i32, record: &Record<'_>) -> Result<()> {
+    pub fn push(&mut self, topic: &str, partition: i32, record: &KafkaConsumerRecord<'_>) -> Result<()> {
         self.passed += 1;
         let payload = match record.value() {
             Some(payload) => payload,
@@ -191,7 +191,7 @@ impl Rows {
 
     /// Adds a row for the deleted key.
     #[cold]
-    fn push_gone(&mut self, topic: &str, partition: i32, record: &Record<'_>) -> Result<()> {
+    fn push_gone(&mut self, topic: &str, partition: i32, record: &KafkaConsumerRecord<'_>) -> Result<()> {
         let before = self.value.rows() - self.dropped.len();
         let gone = self.gone.as_mut().expect("asked by the caller");
         // Without a key the deleted row is unknown.
@@ -225,7 +225,7 @@ impl Rows {
         &mut self,
         topic: &str,
         partition: i32,
-        record: &Record<'_>,
+        record: &KafkaConsumerRecord<'_>,
         before: usize,
         rows: usize,
     ) -> Result<bool> {
@@ -248,7 +248,7 @@ impl Rows {
         &mut self,
         topic: &str,
         partition: i32,
-        record: &Record<'_>,
+        record: &KafkaConsumerRecord<'_>,
         error: DecodeError,
         on_error: OnError,
     ) -> Result<()> {
@@ -265,7 +265,7 @@ impl Rows {
 
     /// Records the topic, partition and offset of the first unreadable field, to be reported once.
     #[cold]
-    fn note_nulled(&mut self, topic: &str, partition: i32, record: &Record<'_>) {
+    fn note_nulled(&mut self, topic: &str, partition: i32, record: &KafkaConsumerRecord<'_>) {
         let Some(first) = self.nulled.first.take() else { return };
         if !std::mem::replace(&mut self.field_error_told, true) {
             let offset = record.offset();
@@ -286,17 +286,17 @@ impl Rows {
             UInt32Array::from_iter_values(rows)
         });
         let rows = keep.as_ref().map_or(value.num_rows(), |keep| keep.len());
-        let key = self.key.as_mut().map(Key::take).transpose()?;
-        let metadata: Vec<ArrayRef> = self.metadata.iter_mut().map(Metadata::finish).collect::<Result<_>>()?;
+        let key = self.key.as_mut().map(KafkaKeyDecoder::take).transpose()?;
+        let metadata: Vec<ArrayRef> = self.metadata.iter_mut().map(KafkaMetadataColumn::finish).collect::<Result<_>>()?;
         let mut columns = Vec::with_capacity(self.columns.len());
         for from in &self.columns {
             columns.push(match *from {
-                From::Value(at) => match &keep {
+                RecordPart::Value(at) => match &keep {
                     None => value.column(at).clone(),
                     Some(keep) => take(value.column(at), keep, None).internal(|| "rows of a batch".into())?,
                 },
-                From::Key(at) => key.as_ref().expect("columns of the key").column(at).clone(),
-                From::Metadata(at) => metadata[at].clone(),
+                RecordPart::Key(at) => key.as_ref().expect("columns of the key").column(at).clone(),
+                RecordPart::Metadata(at) => metadata[at].clone(),
             });
         }
         let gone = match &mut self.gone {
@@ -341,14 +341,14 @@ fn key_fields(key: &KafkaKeyOptions, fields: &[Field]) -> Vec<Field> {
     key.columns.iter().map(field).collect()
 }
 
-impl Gone {
-    fn new(key: &KafkaKeyOptions, fields: &[Field], place: &Place) -> Result<Gone> {
-        let decoder = formats::decoder(&key.format, &Schema::new(key_fields(key, fields)), place)?;
-        Ok(Gone { decoder, columns: key.columns.clone(), rows: Vec::new() })
+impl TombstoneRows {
+    fn new(key: &KafkaKeyOptions, fields: &[Field], place: &SubtaskContext) -> Result<TombstoneRows> {
+        let decoder = format_factory::decoder(&key.format, &Schema::new(key_fields(key, fields)), place)?;
+        Ok(TombstoneRows { decoder, columns: key.columns.clone(), rows: Vec::new() })
     }
 
     /// Inserts the rows for deleted keys among the `others` normal rows, with their METADATA columns. Returns their number.
-    fn take(&mut self, others: usize, from: &[From], columns: &mut [ArrayRef]) -> Result<usize> {
+    fn take(&mut self, others: usize, from: &[RecordPart], columns: &mut [ArrayRef]) -> Result<usize> {
         let keys = self.decoder.take()?;
         let rows = std::mem::take(&mut self.rows);
         if rows.is_empty() {
@@ -364,7 +364,7 @@ impl Gone {
         let plain: UInt32Array = places.iter().map(|(of, row)| (*of == 0).then_some(*row as u32)).collect();
         for (at, column) in columns.iter_mut().enumerate() {
             let made = match (self.columns.iter().position(|of| *of == at), &from[at]) {
-                (_, From::Metadata(_)) => continue,
+                (_, RecordPart::Metadata(_)) => continue,
                 (Some(key), _) => interleave(&[&**column, &**keys.column(key)], &places),
                 (None, _) => take(&**column, &plain, None),
             };
@@ -374,11 +374,11 @@ impl Gone {
     }
 }
 
-impl Key {
-    fn new(format: &TableFormat, fields: Vec<Field>, place: &Place) -> Result<Key> {
+impl KafkaKeyDecoder {
+    fn new(format: &TableFormat, fields: Vec<Field>, place: &SubtaskContext) -> Result<KafkaKeyDecoder> {
         let not_null = fields.iter().find(|field| !field.nullable).map(|field| field.name.clone());
-        let decoder = formats::decoder(format, &Schema::new(fields), place)?;
-        Ok(Key { decoder, not_null, rows: None })
+        let decoder = format_factory::decoder(format, &Schema::new(fields), place)?;
+        Ok(KafkaKeyDecoder { decoder, not_null, rows: None })
     }
 
     /// Decodes the key of a record with `rows` rows. `before`: rows already in the batch.
@@ -387,7 +387,7 @@ impl Key {
         bytes: Option<&[u8]>,
         rows: usize,
         before: usize,
-        nulled: &mut Nulled,
+        nulled: &mut NulledFieldErrors,
     ) -> std::result::Result<(), Box<DecodeError>> {
         let wrong = |column: Option<String>, reason: &str| {
             Err(Box::new(DecodeError::new(0, 0, column, reason.to_owned(), bytes.unwrap_or_default())))

@@ -5,15 +5,15 @@
 //! committed to the consumer group, for tools that show the lag. Committed offsets are only read at the first start of
 //! a job.
 
-use super::super::{Clock, Place, Polled, Source};
+use super::super::{ProcessingClock, SubtaskContext, PollResult, Source};
 use super::assign;
 use super::client;
 use super::consumer;
-use super::finder::{Answer, Finder, Topics};
-use super::pace::{self, Choice, Pace, Standing, WAIT_MS};
-use super::position::{self, Origin, Partition, Progress, Restored};
-use super::queue::{Client, Queue};
-use super::record::Rows;
+use super::partition_discovery::{DiscoveryResult, PartitionDiscovery, TopicSubscription};
+use super::pace::{self, PartitionChoice, PartitionPace, PartitionCandidate, WAIT_MS};
+use super::position::{self, DiscoveryProgress, KafkaTopicPartition, PartitionOffsets, RestoredKafkaState};
+use super::queue::{KafkaConsumerClient, PartitionQueue};
+use super::record::KafkaRecordDecoder;
 use crate::error::{ErrorCode, ErrorContext as _, Error, Result};
 use crate::metrics::OperatorMetrics;
 use ef_proto::connector::kafka::KafkaClientKind;
@@ -42,12 +42,12 @@ const RANGE: Duration = Duration::from_secs(5);
 pub fn source(
     source: &plan::Source,
     options: &KafkaSourceOptions,
-    place: &Place,
+    place: &SubtaskContext,
     restored: &[Vec<u8>],
-    clock: Clock,
+    clock: ProcessingClock,
 ) -> Result<Box<dyn Source>> {
     let name = format!("table \"{}\"", source.table);
-    let reader = Reader::new(source, options, place, restored, clock, name.clone());
+    let reader = KafkaSourceReader::new(source, options, place, restored, clock, name.clone());
     reader.map(|reader| Box::new(reader) as Box<dyn Source>).map_err(|error| within(&name, error))
 }
 
@@ -55,62 +55,62 @@ fn within(name: &str, error: Error) -> Error {
     error.with_message(format!("{name}: {}", error.message))
 }
 
-struct Lane {
-    of: Partition,
-    progress: Progress,
+struct AssignedPartition {
+    of: KafkaTopicPartition,
+    progress: PartitionOffsets,
     number: usize,
     /// The partition's queue. None: the partition was read to its end.
-    queue: Option<Queue>,
-    pace: Pace,
+    queue: Option<PartitionQueue>,
+    pace: PartitionPace,
     /// The broker has accepted a fetch at `progress.next`, or there is nothing to fetch. An offset that is out of
     /// range must not be committed to the group, because the next job would start there.
     is_confirmed: bool,
 }
 
-struct Reader {
+struct KafkaSourceReader {
     name: String,
     options: KafkaSourceOptions,
-    place: Place,
-    rows: Rows,
+    place: SubtaskContext,
+    rows: KafkaRecordDecoder,
     /// Without watermarks a batch may have rows of several partitions.
     mixes: bool,
-    lanes: Vec<Lane>,
+    lanes: Vec<AssignedPartition>,
     /// Created when the partitions are known. Dropped after `lanes`, whose queues belong to this client.
-    client: Option<Arc<Client>>,
+    client: Option<Arc<KafkaConsumerClient>>,
     /// Partitions of the checkpoint, until the first discovery has succeeded.
-    waiting: BTreeMap<Partition, Progress>,
+    waiting: BTreeMap<KafkaTopicPartition, PartitionOffsets>,
     /// Which subtasks of the previous run had finished their first partition discovery at the checkpoint.
-    origin: Origin,
+    origin: DiscoveryProgress,
     /// This subtask has finished its first partition discovery.
     found: bool,
-    answers: Receiver<Answer>,
+    answers: Receiver<DiscoveryResult>,
     /// Signals consumer errors to the discovery thread. Dropping it ends that thread.
     finder: SyncSender<()>,
     /// Number of the client's errors that were signalled to the discovery thread.
     errors: u64,
-    events: VecDeque<Polled>,
+    events: VecDeque<PollResult>,
     /// An error that the next poll returns, after the rows before it.
     failed: Option<Error>,
     /// Offsets of unfinished checkpoints.
-    snapshots: VecDeque<(Epoch, Vec<(Partition, i64)>)>,
+    snapshots: VecDeque<(Epoch, Vec<(KafkaTopicPartition, i64)>)>,
     served_at: i64,
     turns: u64,
-    clock: Clock,
+    clock: ProcessingClock,
 }
 
-impl Reader {
+impl KafkaSourceReader {
     fn new(
         source: &plan::Source,
         options: &KafkaSourceOptions,
-        place: &Place,
+        place: &SubtaskContext,
         blobs: &[Vec<u8>],
-        clock: Clock,
+        clock: ProcessingClock,
         name: String,
-    ) -> Result<Reader> {
-        let restored = Restored::read(blobs)?;
-        let topics = Topics::new(&options.topics)?;
-        let mine = |of: &Partition| assign::owner(&of.topic, of.number, place.parallelism) == place.index;
-        let waiting: BTreeMap<Partition, Progress> = restored
+    ) -> Result<KafkaSourceReader> {
+        let restored = RestoredKafkaState::read(blobs)?;
+        let topics = TopicSubscription::new(&options.topics)?;
+        let mine = |of: &KafkaTopicPartition| assign::owner(&of.topic, of.number, place.parallelism) == place.index;
+        let waiting: BTreeMap<KafkaTopicPartition, PartitionOffsets> = restored
             .partitions
             .iter()
             .filter(|(of, _)| mine(of) && topics.contains(&of.topic))
@@ -120,7 +120,7 @@ impl Reader {
         // Validate the properties now, so that errors are reported before the job runs.
         client::config(&options.client, KafkaClientKind::Consumer, &place.secrets)?;
         let now_ms = clock();
-        let finder = Finder {
+        let finder = PartitionDiscovery {
             options: options.clone(),
             secrets: place.secrets.clone(),
             name: name.clone(),
@@ -136,11 +136,11 @@ impl Reader {
             .name("kafka-finder".into())
             .spawn(move || finder.run(&answer, &gone))
             .unavailable(|| "a thread for Kafka".into())?;
-        Ok(Reader {
+        Ok(KafkaSourceReader {
             name,
             options: options.clone(),
             place: place.clone(),
-            rows: Rows::new(source, options, place)?,
+            rows: KafkaRecordDecoder::new(source, options, place)?,
             mixes: source.watermark.is_none(),
             lanes: Vec::new(),
             client: None,
@@ -160,7 +160,7 @@ impl Reader {
     }
 
     /// Starts to read new partitions of this subtask.
-    fn open(&mut self, found: BTreeMap<Partition, Progress>, now_ms: i64) -> Result<()> {
+    fn open(&mut self, found: BTreeMap<KafkaTopicPartition, PartitionOffsets>, now_ms: i64) -> Result<()> {
         let is_first = !std::mem::replace(&mut self.found, true);
         self.waiting.clear();
         let (partitions, lanes_before) = (found.len(), self.lanes.len());
@@ -176,18 +176,18 @@ impl Reader {
                     self.client = Some(client);
                 }
                 let client = self.client.as_ref().expect("made above");
-                queue = Queue::of(client, &of.topic, of.number);
+                queue = PartitionQueue::of(client, &of.topic, of.number);
                 if queue.is_none() {
                     return Err(Error::new(
                         ErrorCode::Internal,
                         format!("no queue for topic {} partition {}", of.topic, of.number),
                     ));
                 }
-                self.events.push_back(Polled::Opened(number));
+                self.events.push_back(PollResult::Opened(number));
             }
             let number = if done { usize::MAX } else { number };
             let is_confirmed = progress.end == Some(progress.next);
-            let lane = Lane { of, progress, number, queue, pace: Pace::default(), is_confirmed };
+            let lane = AssignedPartition { of, progress, number, queue, pace: PartitionPace::default(), is_confirmed };
             self.lanes.push(lane);
         }
         let begun = self.lanes[lanes_before..].iter().filter(|lane| lane.queue.is_some());
@@ -197,13 +197,13 @@ impl Reader {
             consumer::assign(client, &begun, self.options.reset)?;
         } else if is_first && self.options.bounded == KafkaBoundedMode::Unbounded {
             // There are more subtasks than partitions, and this one has none: it must not hold back event time.
-            self.events.push_back(Polled::Idle);
+            self.events.push_back(PollResult::Idle);
         }
         Ok(())
     }
 
     /// Seeks these partitions to the given offsets, because their topics were replaced.
-    fn begin_anew(&mut self, anew: &BTreeMap<Partition, Progress>) -> Result<()> {
+    fn begin_anew(&mut self, anew: &BTreeMap<KafkaTopicPartition, PartitionOffsets>) -> Result<()> {
         let mut changed = Vec::new();
         for lane in &mut self.lanes {
             let Some(begin) = anew.get(&lane.of) else { continue };
@@ -265,10 +265,10 @@ impl Reader {
     }
 
     /// Chooses the partition that is furthest behind and has records.
-    fn choose(&mut self, watermarks: &[i64], now_ms: i64) -> Choice {
-        let standings = self.lanes.iter_mut().enumerate().filter_map(|(lane, Lane { number, queue, pace, .. })| {
+    fn choose(&mut self, watermarks: &[i64], now_ms: i64) -> PartitionChoice {
+        let standings = self.lanes.iter_mut().enumerate().filter_map(|(lane, AssignedPartition { number, queue, pace, .. })| {
             let ready = queue.as_ref()?.ready();
-            Some(Standing { lane, pace, ready, watermark: watermarks.get(*number).copied().unwrap_or(i64::MIN) })
+            Some(PartitionCandidate { lane, pace, ready, watermark: watermarks.get(*number).copied().unwrap_or(i64::MIN) })
         });
         pace::choose(standings, now_ms)
     }
@@ -279,7 +279,7 @@ impl Reader {
         self.turns += 1;
         lane.pace.read(self.turns, now_ms);
         let Some(queue) = &mut lane.queue else { return };
-        let Progress { next, end, topic, leader_epoch } = &mut lane.progress;
+        let PartitionOffsets { next, end, topic, leader_epoch } = &mut lane.progress;
         let end = end.unwrap_or(i64::MAX);
         // Only with a reset policy may librdkafka continue at another offset by itself.
         let may_go_back = self.options.reset.is_some();
@@ -329,7 +329,7 @@ impl Reader {
     fn close(&mut self, index: usize) {
         let lane = &mut self.lanes[index];
         lane.queue = None;
-        self.events.push_back(Polled::Closed(lane.number));
+        self.events.push_back(PollResult::Closed(lane.number));
         let mut list = TopicPartitionList::with_capacity(1);
         list.add_partition(&lane.of.topic, lane.of.number);
         if let Some(client) = &self.client
@@ -379,8 +379,8 @@ impl Reader {
     }
 }
 
-impl Source for Reader {
-    fn poll(&mut self, watermarks: &[i64]) -> Result<Polled> {
+impl Source for KafkaSourceReader {
+    fn poll(&mut self, watermarks: &[i64]) -> Result<PollResult> {
         let polled = self.next(watermarks);
         polled.map_err(|error| within(&self.name, error))
     }
@@ -438,13 +438,13 @@ impl Source for Reader {
             to.set(Counter::ConnectionErrors, client.context().errors());
             to.set(Counter::CommitFailures, client.context().commit_failures());
         }
-        let behind = |lane: &Lane| Some(lane.queue.as_ref()?.end()?.saturating_sub(lane.progress.next).max(0) as u64);
+        let behind = |lane: &AssignedPartition| Some(lane.queue.as_ref()?.end()?.saturating_sub(lane.progress.next).max(0) as u64);
         to.set(Counter::WaitingRows, self.lanes.iter().filter_map(behind).sum());
     }
 }
 
-impl Reader {
-    fn next(&mut self, watermarks: &[i64]) -> Result<Polled> {
+impl KafkaSourceReader {
+    fn next(&mut self, watermarks: &[i64]) -> Result<PollResult> {
         loop {
             if let Some(event) = self.events.pop_front() {
                 return Ok(event);
@@ -455,43 +455,43 @@ impl Reader {
             let now_ms = (self.clock)();
             self.serve(now_ms)?;
             match self.answers.try_recv() {
-                Ok(Answer::Found(found)) => {
+                Ok(DiscoveryResult::Found(found)) => {
                     self.open(found, now_ms)?;
                     continue;
                 }
-                Ok(Answer::Anew(anew)) => {
+                Ok(DiscoveryResult::Anew(anew)) => {
                     self.begin_anew(&anew)?;
                     continue;
                 }
-                Ok(Answer::Failed(error)) => return Err(error),
+                Ok(DiscoveryResult::Failed(error)) => return Err(error),
                 Err(TryRecvError::Disconnected) if !self.found => {
                     return Err(Error::new(ErrorCode::Internal, "the partition discovery thread has ended"));
                 }
                 Err(TryRecvError::Empty | TryRecvError::Disconnected) => {}
             }
             if !self.found {
-                return Ok(Polled::Wait(WAIT_MS as u64));
+                return Ok(PollResult::Wait(WAIT_MS as u64));
             }
             if self.bounded() && self.lanes.iter().all(|lane| lane.queue.is_none()) {
-                return Ok(Polled::End);
+                return Ok(PollResult::End);
             }
             let index = match self.choose(watermarks, now_ms) {
-                Choice::Wait(ms) => return Ok(Polled::Wait(ms as u64)),
-                Choice::Read(index) => index,
+                PartitionChoice::Wait(ms) => return Ok(PollResult::Wait(ms as u64)),
+                PartitionChoice::Read(index) => index,
             };
             self.read(index, now_ms);
             while self.mixes && self.failed.is_none() && !self.rows.is_full() {
-                let Choice::Read(other) = self.choose(watermarks, now_ms) else { break };
+                let PartitionChoice::Read(other) = self.choose(watermarks, now_ms) else { break };
                 self.read(other, now_ms);
             }
             if !self.rows.is_empty() {
-                return self.rows.take(self.lanes[index].number).map(Polled::Batch);
+                return self.rows.take(self.lanes[index].number).map(PollResult::Batch);
             }
         }
     }
 }
 
-impl Drop for Reader {
+impl Drop for KafkaSourceReader {
     /// Closes the connections on a separate thread, which may block on a broker. The task waits for it only briefly.
     fn drop(&mut self) {
         self.lanes.clear();

@@ -3,10 +3,10 @@
 
 use super::source::source;
 use crate::error::{Error, Result};
-use crate::metrics::Obstacles;
-use crate::secrets::Secrets;
-use crate::source::counted;
-use crate::{Place, Polled, Source};
+use crate::metrics::StallReasons;
+use crate::secrets::SecretResolver;
+use crate::source_trait::counted;
+use crate::{SubtaskContext, PollResult, Source};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Int8Type, Int32Type, Int64Type, TimestampMillisecondType};
 use arrow_array::{Array, RecordBatch};
@@ -89,7 +89,7 @@ impl World {
         }
         map.entry("properties.bootstrap.servers".into()).or_insert(self.cluster.bootstrap_servers());
         let fields = vec![Field::new("n", DataType::Int64, true)];
-        Table { options: map, fields, metadata: vec![], watermark: false, obstacles: Obstacles::default() }
+        Table { options: map, fields, metadata: vec![], watermark: false, obstacles: StallReasons::default() }
     }
 }
 
@@ -101,7 +101,7 @@ struct Table {
     metadata: Vec<(&'static str, Field)>,
     /// The table has a watermark, so each batch is from one partition.
     watermark: bool,
-    obstacles: Obstacles,
+    obstacles: StallReasons,
 }
 
 impl Table {
@@ -131,7 +131,7 @@ impl Table {
                 progress: plan::WatermarkProgress::ByRow,
             }),
         };
-        let place = Place {
+        let place = SubtaskContext {
             table: "t".into(),
             index,
             parallelism,
@@ -139,7 +139,7 @@ impl Table {
             operator: OperatorId(1),
             incarnation: 1,
             now_ms: 0,
-            secrets: Secrets::default(),
+            secrets: SecretResolver::default(),
             scratch: std::env::temp_dir(),
             room: Default::default(),
             durable: None,
@@ -165,14 +165,14 @@ fn read(
     while !enough(&batches) {
         assert!(Instant::now() < deadline, "nothing came of it: {batches:?}");
         match source.poll(&[])? {
-            Polled::Batch(batch) => {
+            PollResult::Batch(batch) => {
                 errors.extend(batch.errors);
                 batches.push(batch.batch);
             }
-            Polled::End => break,
-            Polled::Wait(ms) => std::thread::park_timeout(Duration::from_millis(ms)),
-            Polled::Opened(_) | Polled::Closed(_) | Polled::Idle | Polled::Apart => {}
-            Polled::Watermark(..) | Polled::Quiet(_) => {}
+            PollResult::End => break,
+            PollResult::Wait(ms) => std::thread::park_timeout(Duration::from_millis(ms)),
+            PollResult::Opened(_) | PollResult::Closed(_) | PollResult::Idle | PollResult::Apart => {}
+            PollResult::Watermark(..) | PollResult::Quiet(_) => {}
         }
     }
     Ok((batches, errors))
@@ -282,8 +282,8 @@ fn subtask_without_partitions_reports_idle() {
         loop {
             assert!(Instant::now() < deadline);
             match source.poll(&[]).expect("polls") {
-                Polled::Idle => return true,
-                Polled::Opened(0) => return false,
+                PollResult::Idle => return true,
+                PollResult::Opened(0) => return false,
                 _ => {}
             }
         }
@@ -448,7 +448,7 @@ fn offset_out_of_range_never_reaches_the_group() {
     let mut source = table.open(0, 1, &[]).expect("opens");
     // The partition is assigned, and the first checkpoint comes before the broker has answered.
     let deadline = Instant::now() + PATIENCE;
-    while !matches!(source.poll(&[]).expect("nothing is wrong yet"), Polled::Opened(_)) {
+    while !matches!(source.poll(&[]).expect("nothing is wrong yet"), PollResult::Opened(_)) {
         assert!(Instant::now() < deadline, "the partition does not open");
     }
     source.snapshot(Epoch(1)).expect("a position");

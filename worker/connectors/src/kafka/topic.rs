@@ -1,7 +1,7 @@
 //! Topic ids: a topic that was deleted and created again has the same name, but another id. rdkafka has no call for
 //! them, and none that passes the leader epoch of an offset to librdkafka.
 
-use super::queue::Client;
+use super::queue::KafkaConsumerClient;
 use rdkafka::TopicPartitionList;
 use rdkafka::bindings as sys;
 use rdkafka::consumer::Consumer;
@@ -49,7 +49,7 @@ impl TopicId {
 /// The ids of existing topics, if the brokers have ids. By default the library would ask the controller, which some
 /// systems with Kafka's protocol do not name.
 pub fn ids(
-    client: &Client,
+    client: &KafkaConsumerClient,
     broker: i32,
     topics: &BTreeSet<&str>,
     timeout: Duration,

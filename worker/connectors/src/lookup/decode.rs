@@ -4,10 +4,10 @@
 //! A JSON document is an object, which is one row, or, if the connector allows it, an array of objects, one row each.
 //! It may contain line breaks, which are removed first because the decoder reads lines.
 
-use super::Raw;
+use super::RawLookupValue;
 use crate::error::{ErrorCode, ErrorContext, Error, Result};
-use crate::format::decode::{Decoded, Stop};
-use crate::format::{Decoder, decoder, expected, of_texts};
+use crate::format::decode::{DecodeProgress, DecodeStopReason};
+use crate::format::{RowDecoder, decoder, expected, of_texts};
 use arrow_array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow_schema::SchemaRef;
 use arrow_select::concat::concat_batches;
@@ -16,17 +16,17 @@ use ef_proto::plan::LookupJoin;
 use ef_proto::schema::Schema;
 use std::sync::Arc;
 
-pub(super) struct Decode {
+pub(super) struct LookupDecoder {
     values: Schema,
     schema: SchemaRef,
-    how: How,
+    how: LookupDecoding,
 }
 
-enum How {
+enum LookupDecoding {
     /// No column is requested: only whether a row exists matters.
     There,
     Documents {
-        decoder: Box<dyn Decoder>,
+        decoder: Box<dyn RowDecoder>,
         /// An array of objects yields one row each, and an empty document or `null` yields none.
         several: bool,
     },
@@ -36,35 +36,35 @@ enum How {
 /// An error, with the index of the key that caused it.
 type Failed = (usize, Error);
 
-impl Decode {
-    pub fn new(spec: &LookupJoin) -> Result<Decode> {
+impl LookupDecoder {
+    pub fn new(spec: &LookupJoin) -> Result<LookupDecoder> {
         let values = spec.values();
         let several = !matches!(spec.connector, LookupConnector::Redis(_));
         let how = match &spec.format {
             // Except with Redis, the document determines the number of rows, so it is decoded even if no column is requested.
             Some(format) if several || !values.is_empty() => {
-                How::Documents { decoder: decoder(format, &values)?, several }
+                LookupDecoding::Documents { decoder: decoder(format, &values)?, several }
             }
-            None if !values.is_empty() => How::Texts,
-            _ => How::There,
+            None if !values.is_empty() => LookupDecoding::Texts,
+            _ => LookupDecoding::There,
         };
-        Ok(Decode { schema: values.to_arrow(), values, how })
+        Ok(LookupDecoder { schema: values.to_arrow(), values, how })
     }
 
     /// The concatenated rows of all keys, and the number of rows for each key.
-    pub fn rows(&mut self, raw: &[Raw]) -> std::result::Result<(RecordBatch, Vec<u32>), Failed> {
+    pub fn rows(&mut self, raw: &[RawLookupValue]) -> std::result::Result<(RecordBatch, Vec<u32>), Failed> {
         match &mut self.how {
-            How::There => {
-                let counts: Vec<u32> = raw.iter().map(|raw| u32::from(*raw != Raw::Missing)).collect();
+            LookupDecoding::There => {
+                let counts: Vec<u32> = raw.iter().map(|raw| u32::from(*raw != RawLookupValue::Missing)).collect();
                 let rows = counts.iter().sum::<u32>() as usize;
                 Ok((self.batch(vec![], rows).map_err(|error| (0, error))?, counts))
             }
-            How::Documents { decoder, several } => {
+            LookupDecoding::Documents { decoder, several } => {
                 let mut documents = Documents { decoder: decoder.as_mut(), batches: vec![], rows: 0 };
                 let mut counts = Vec::with_capacity(raw.len());
                 for (at, raw) in raw.iter().enumerate() {
                     let before = documents.rows;
-                    if let Raw::Document(document) = raw
+                    if let RawLookupValue::Document(document) = raw
                         && let Err(error) = documents.document(document, *several)
                     {
                         // Discard the rows decoded so far, which are no longer needed.
@@ -76,19 +76,19 @@ impl Decode {
                 let rows = documents.finish(&self.schema).map_err(|error| (0, error))?;
                 Ok((rows, counts))
             }
-            How::Texts => self.texts(raw),
+            LookupDecoding::Texts => self.texts(raw),
         }
     }
 
-    fn texts(&self, raw: &[Raw]) -> std::result::Result<(RecordBatch, Vec<u32>), Failed> {
-        let counts: Vec<u32> = raw.iter().map(|raw| u32::from(*raw != Raw::Missing)).collect();
+    fn texts(&self, raw: &[RawLookupValue]) -> std::result::Result<(RecordBatch, Vec<u32>), Failed> {
+        let counts: Vec<u32> = raw.iter().map(|raw| u32::from(*raw != RawLookupValue::Missing)).collect();
         let found: Vec<usize> = (0..raw.len()).filter(|at| counts[*at] > 0).collect();
         let mut columns = Vec::with_capacity(self.values.len());
         for (i, field) in self.values.fields.iter().enumerate() {
             let text = |at: &usize| match &raw[*at] {
-                Raw::Missing => None,
-                Raw::Document(document) => Some(document.as_slice()),
-                Raw::Fields(fields) => fields.get(i).and_then(Option::as_deref),
+                RawLookupValue::Missing => None,
+                RawLookupValue::Document(document) => Some(document.as_slice()),
+                RawLookupValue::Fields(fields) => fields.get(i).and_then(Option::as_deref),
             };
             let texts: Vec<Option<&[u8]>> = found.iter().map(text).collect();
             let column = of_texts(field, &texts).map_err(|error| (0, error))?;
@@ -115,7 +115,7 @@ impl Decode {
 
 /// Collects the decoded documents of one response.
 struct Documents<'a> {
-    decoder: &'a mut dyn Decoder,
+    decoder: &'a mut dyn RowDecoder,
     /// The batches that are already full.
     batches: Vec<RecordBatch>,
     rows: usize,
@@ -141,15 +141,15 @@ impl Documents<'_> {
         line.push(b'\n');
         loop {
             let before = self.decoder.rows();
-            let Decoded { stop, .. } = self.decoder.decode(line, true);
+            let DecodeProgress { stop, .. } = self.decoder.decode(line, true);
             match stop {
-                Stop::Input if self.decoder.rows() == before + 1 => {
+                DecodeStopReason::Input if self.decoder.rows() == before + 1 => {
                     self.rows += 1;
                     return Ok(());
                 }
-                Stop::Input => return Err(Error::invalid("expected a JSON object")),
-                Stop::Full => self.batches.push(self.decoder.take()?),
-                Stop::Bad(error) => return Err(Error::invalid(error.to_string())),
+                DecodeStopReason::Input => return Err(Error::invalid("expected a JSON object")),
+                DecodeStopReason::Full => self.batches.push(self.decoder.take()?),
+                DecodeStopReason::Bad(error) => return Err(Error::invalid(error.to_string())),
             }
         }
     }
@@ -213,23 +213,23 @@ mod tests {
     use ef_proto::connector::{TableFormat, JsonOptions};
     use ef_proto::schema::{DataType, Field};
 
-    fn decode(how: &str) -> Decode {
+    fn decode(how: &str) -> LookupDecoder {
         let values = Schema::new(vec![
             Field::new("n", DataType::Int64, true),
             Field::new("name", DataType::String, how == "strict"),
         ]);
         let format = TableFormat::Json(JsonOptions::default());
         let how = match how {
-            "texts" => How::Texts,
+            "texts" => LookupDecoding::Texts,
             several => {
-                How::Documents { decoder: decoder(&format, &values).expect("json"), several: several == "several" }
+                LookupDecoding::Documents { decoder: decoder(&format, &values).expect("json"), several: several == "several" }
             }
         };
-        Decode { schema: values.to_arrow(), values, how }
+        LookupDecoder { schema: values.to_arrow(), values, how }
     }
 
-    fn document(text: &str) -> Raw {
-        Raw::Document(text.into())
+    fn document(text: &str) -> RawLookupValue {
+        RawLookupValue::Document(text.into())
     }
 
     #[test]
@@ -237,7 +237,7 @@ mod tests {
         let mut decode = decode("several");
         let raw = [
             document("{\n  \"n\": 1,\r\n \"name\": \"a, [b] \\\" {\"\n}\n"),
-            Raw::Missing,
+            RawLookupValue::Missing,
             document(" [ {\"n\":2,\"name\":\"x\"} ,{\"name\":\"],\",\"n\":3}]\n"),
             document("[]"),
             document("null"),
@@ -279,7 +279,7 @@ mod tests {
     fn more_rows_than_a_batch_come_as_one_answer() {
         let mut decode = decode("one");
         let count = BATCH_ROWS + 10;
-        let raw: Vec<Raw> = (0..count).map(|n| document(&format!("{{\"n\":{n},\"name\":\"a\"}}"))).collect();
+        let raw: Vec<RawLookupValue> = (0..count).map(|n| document(&format!("{{\"n\":{n},\"name\":\"a\"}}"))).collect();
         let (rows, counts) = decode.rows(&raw).expect("well-formed");
         assert_eq!((rows.num_rows(), counts.len()), (count, count));
         assert_eq!(rows.column(0).as_primitive::<Int64Type>().value(count - 1), (count - 1) as i64);
@@ -289,13 +289,13 @@ mod tests {
     fn fields_are_parsed_by_column_type() {
         let mut decode = decode("texts");
         let fields = |n: Option<&str>, name: Option<&str>| {
-            Raw::Fields([n, name].map(|text| text.map(|text| text.as_bytes().to_vec())).to_vec())
+            RawLookupValue::Fields([n, name].map(|text| text.map(|text| text.as_bytes().to_vec())).to_vec())
         };
-        let raw = [fields(Some("7"), Some("a")), Raw::Missing, fields(None, Some("b"))];
+        let raw = [fields(Some("7"), Some("a")), RawLookupValue::Missing, fields(None, Some("b"))];
         let (rows, counts) = decode.rows(&raw).expect("they fit");
         assert_eq!(counts, [1, 0, 1]);
         assert_eq!(rows.column(0).as_primitive::<Int64Type>().iter().collect::<Vec<_>>(), [Some(7), None]);
-        let (at, error) = decode.rows(&[Raw::Missing, fields(Some("x"), Some("a"))]).expect_err("no number");
+        let (at, error) = decode.rows(&[RawLookupValue::Missing, fields(Some("x"), Some("a"))]).expect_err("no number");
         assert_eq!((at, error.message.contains("column `n`: expected an integer")), (1, true), "{error}");
         let (at, error) = decode.rows(&[fields(Some("1"), None)]).expect_err("NOT NULL");
         assert_eq!((at, error.message.contains("column `name` is NOT NULL")), (0, true), "{error}");

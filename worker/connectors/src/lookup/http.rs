@@ -5,13 +5,13 @@
 //! content, fail the lookup. There is one request per key, with as many in flight as the capacity allows, on one thread
 //! with its own runtime.
 
-use super::{Answered, Asked, Driver, Held, Raw, Shared, given_up};
-use crate::Place;
+use super::{RawLookupResponse, LookupKeys, LookupChannels, LookupByteCount, RawLookupValue, SharedLookupState, given_up};
+use crate::SubtaskContext;
 use crate::error::{ErrorCode, ErrorContext, Error, Result};
-use crate::net::guard::Guard;
-use crate::net::http::{self, Body};
+use crate::net::guard::AddressGuard;
+use crate::net::http::{self, ResponseBodyKind};
 use crate::net::request;
-use crate::net::retry::{Attempts, Policy, chance};
+use crate::net::retry::{RetryAttempts, RetryPolicy, chance};
 use crate::sync::lock;
 use ef_proto::connector::lookup::{HttpLookupOptions, LookupOptions, UrlPiece, url_pieces};
 use ef_proto::plan::LookupJoin;
@@ -36,18 +36,18 @@ struct Http {
     /// Limits the requests in flight, across all batches.
     capacity: Semaphore,
     in_flight_max: usize,
-    shared: Arc<Shared>,
+    shared: Arc<SharedLookupState>,
 }
 
 /// Validates the options, and returns the body of the lookup thread.
 pub(super) fn driver(
     options: &HttpLookupOptions,
     spec: &LookupJoin,
-    place: &Place,
-    mut driver: Driver,
+    place: &SubtaskContext,
+    mut driver: LookupChannels,
 ) -> Result<Box<dyn FnOnce() + Send>> {
     let in_flight_max = spec.options.capacity.max(1) as usize;
-    let guard = Guard::of_process();
+    let guard = AddressGuard::of_process();
     let [connect, request] = [options.connect_timeout_ms, options.request_timeout_ms].map(Duration::from_millis);
     let mut headers = HeaderMap::new();
     headers.insert(ACCEPT, HeaderValue::from_static("application/json"));
@@ -74,7 +74,7 @@ pub(super) fn driver(
                 tokio::spawn(async move {
                     let raw = http.answer(&asked).await;
                     // The queue has capacity for every response, so sending fails only if the task has ended.
-                    let _ = answers.try_send(Answered { asked, raw });
+                    let _ = answers.try_send(RawLookupResponse { asked, raw });
                 });
             }
         });
@@ -86,7 +86,7 @@ struct Address {
     pieces: Vec<Piece>,
     /// Key columns that are sent as query parameters.
     query: Vec<(String, usize)>,
-    guard: Guard,
+    guard: AddressGuard,
 }
 
 enum Piece {
@@ -99,7 +99,7 @@ enum Piece {
 }
 
 impl Address {
-    fn new(options: &HttpLookupOptions, spec: &LookupJoin, place: &Place, guard: Guard) -> Result<Address> {
+    fn new(options: &HttpLookupOptions, spec: &LookupJoin, place: &SubtaskContext, guard: AddressGuard) -> Result<Address> {
         let wrong = || format!("table `{}`: option 'url'", place.table);
         let key = |name: &str| spec.keys.iter().position(|key| key.field.name == name);
         let mut pieces = Vec::new();
@@ -171,8 +171,8 @@ fn lost(error: Error) -> Failure {
 }
 
 impl Http {
-    async fn answer(&self, asked: &Asked) -> Result<Vec<Raw>> {
-        let held = Held::default();
+    async fn answer(&self, asked: &LookupKeys) -> Result<Vec<RawLookupValue>> {
+        let held = LookupByteCount::default();
         let one = |at: usize| {
             let (key, held) = (asked.keys[at].as_slice(), &held);
             async move {
@@ -184,12 +184,12 @@ impl Http {
     }
 
     /// Looks up a key, and retries a missing key as often as the options allow.
-    async fn fetch(&self, key: &[String]) -> Result<Raw> {
+    async fn fetch(&self, key: &[String]) -> Result<RawLookupValue> {
         let url = self.address.of(key).map_err(Error::invalid)?;
-        let Some(url) = url else { return Ok(Raw::Missing) };
+        let Some(url) = url else { return Ok(RawLookupValue::Missing) };
         for _ in 0..self.options.missing_retries {
             match self.answer_of(&url).await? {
-                Raw::Missing => tokio::time::sleep(Duration::from_millis(self.options.missing_delay_ms)).await,
+                RawLookupValue::Missing => tokio::time::sleep(Duration::from_millis(self.options.missing_delay_ms)).await,
                 found => return Ok(found),
             }
         }
@@ -197,9 +197,9 @@ impl Http {
     }
 
     /// Sends the request with all retries, within the timeout for one key.
-    async fn answer_of(&self, url: &Url) -> Result<Raw> {
+    async fn answer_of(&self, url: &Url) -> Result<RawLookupValue> {
         let attempts = async {
-            let mut attempts = Attempts::new(Policy { retries_max: Some(self.options.max_retries) });
+            let mut attempts = RetryAttempts::new(RetryPolicy { retries_max: Some(self.options.max_retries) });
             loop {
                 let Failure { error, passes, after_ms } = match self.attempt(url).await {
                     Ok(raw) => {
@@ -221,24 +221,24 @@ impl Http {
         waiting.unwrap_or_else(|_| Err(late()))
     }
 
-    async fn attempt(&self, url: &Url) -> std::result::Result<Raw, Failure> {
+    async fn attempt(&self, url: &Url) -> std::result::Result<RawLookupValue, Failure> {
         let _permit = self.capacity.acquire().await;
         let sent = self.client.get(url.clone()).headers(self.headers.clone()).send().await;
         let response = sent.map_err(|error| lost(http::failed(error)))?;
         let status = response.status();
         match http::body_of(status) {
-            Body::Whole => {}
-            Body::Empty => return Ok(Raw::Missing),
-            _ if matches!(status, StatusCode::NOT_FOUND | StatusCode::GONE) => return Ok(Raw::Missing),
+            ResponseBodyKind::Whole => {}
+            ResponseBodyKind::Empty => return Ok(RawLookupValue::Missing),
+            _ if matches!(status, StatusCode::NOT_FOUND | StatusCode::GONE) => return Ok(RawLookupValue::Missing),
             body => {
                 let why = match body {
-                    Body::Later => "; the rows are not there yet",
+                    ResponseBodyKind::Later => "; the rows are not there yet",
                     _ if status.is_success() => "; expected a whole answer, like 200",
                     _ if status.is_redirection() => "; redirects are not followed",
                     _ => "",
                 };
                 let what = format!("http: the service answers {status}{why}");
-                let passes = body == Body::Later || http::passes(status);
+                let passes = body == ResponseBodyKind::Later || http::passes(status);
                 let code = if passes { ErrorCode::Unavailable } else { ErrorCode::Invalid };
                 let after_ms = request::retry_after_ms(response.headers());
                 return Err(Failure { after_ms, ..Error::new(code, what).into() });
@@ -251,7 +251,7 @@ impl Http {
                 "http: the response has more than {limit} bytes, which is 'lookup.response.max-bytes'"
             ))
         };
-        Ok(Raw::Document(body.ok_or_else(too_long)?))
+        Ok(RawLookupValue::Document(body.ok_or_else(too_long)?))
     }
 }
 
@@ -277,7 +277,7 @@ mod tests {
             .collect();
         let placed = |key: &&str| url.contains(&format!("{{{key}}}"));
         let query = keys.iter().filter(|key| !placed(key)).map(|key| (key.to_string(), at(key))).collect();
-        Address { pieces, query, guard: Guard { denies_private: false } }
+        Address { pieces, query, guard: AddressGuard { denies_private: false } }
     }
 
     #[test]

@@ -16,18 +16,18 @@ mod redis;
 pub(crate) mod rounds;
 mod table;
 
-pub use table::{Answer, Lookup, REQUESTS_MAX};
+pub use table::{LookupResponse, LookupTable, REQUESTS_MAX};
 
 #[cfg(any(feature = "redis", feature = "http"))]
-use super::net::retry::Attempts;
-use super::{Clock, Place};
-use crate::connector::Opening;
+use super::net::retry::RetryAttempts;
+use super::{ProcessingClock, SubtaskContext};
+use crate::connector::OpenContext;
 use crate::error::{ErrorCode, ErrorContext, Error, Result};
-use crate::format::encode::text::Texts;
-use crate::metrics::Reporter;
+use crate::format::encode::text::PlainTextFormatter;
+use crate::metrics::StallReporter;
 use crate::parse::connector;
 use arrow_array::RecordBatch;
-use decode::Decode;
+use decode::LookupDecoder;
 use ef_proto::connector::LookupSpec;
 use ef_proto::connector::lookup::LookupConnector;
 use ef_proto::plan::LookupJoin;
@@ -42,14 +42,14 @@ use tokio::sync::mpsc;
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
 /// The keys of one lookup request, each as the strings of its key columns.
-pub struct Asked {
+pub struct LookupKeys {
     id: u64,
     keys: Vec<Vec<String>>,
 }
 
 /// The server's undecoded value for one key.
 #[derive(Debug, PartialEq)]
-pub enum Raw {
+pub enum RawLookupValue {
     Missing,
     /// A value, or the body of a response.
     Document(Vec<u8>),
@@ -58,22 +58,22 @@ pub enum Raw {
     Fields(Vec<Option<Vec<u8>>>),
 }
 
-impl Raw {
+impl RawLookupValue {
     fn bytes(&self) -> usize {
         match self {
-            Raw::Missing => 0,
-            Raw::Document(document) => document.len(),
-            Raw::Fields(fields) => fields.iter().flatten().map(Vec::len).sum(),
+            RawLookupValue::Missing => 0,
+            RawLookupValue::Document(document) => document.len(),
+            RawLookupValue::Fields(fields) => fields.iter().flatten().map(Vec::len).sum(),
         }
     }
 }
 
 /// Counts the response bytes of one lookup request so far.
 #[derive(Default)]
-pub struct Held(AtomicUsize);
+pub struct LookupByteCount(AtomicUsize);
 
-impl Held {
-    fn add(&self, raw: &Raw) -> Result<()> {
+impl LookupByteCount {
+    fn add(&self, raw: &RawLookupValue) -> Result<()> {
         let bytes = raw.bytes();
         if self.0.fetch_add(bytes, Ordering::Relaxed) + bytes <= ANSWER_BYTES_MAX {
             return Ok(());
@@ -83,29 +83,29 @@ impl Held {
     }
 }
 
-pub struct Answered {
-    asked: Asked,
-    raw: Result<Vec<Raw>>,
+pub struct RawLookupResponse {
+    asked: LookupKeys,
+    raw: Result<Vec<RawLookupValue>>,
 }
 
 /// The lookup thread's end of the request and response queues.
-pub struct Driver {
-    requests: mpsc::Receiver<Asked>,
-    answers: SyncSender<Answered>,
-    shared: Arc<Shared>,
+pub struct LookupChannels {
+    requests: mpsc::Receiver<LookupKeys>,
+    answers: SyncSender<RawLookupResponse>,
+    shared: Arc<SharedLookupState>,
 }
 
 /// State shared by the task and its lookup thread.
-pub struct Shared {
+pub struct SharedLookupState {
     table: String,
     /// Names of the key columns, for messages.
     names: Vec<String>,
     /// The task has ended.
     left: AtomicBool,
-    server: Reporter,
+    server: StallReporter,
 }
 
-impl Shared {
+impl SharedLookupState {
     /// Prefixes the error with the table and the key.
     fn failed(&self, key: &[String], error: Error) -> Error {
         let pairs: Vec<String> = self.names.iter().zip(key).map(|(name, text)| format!("{name} = '{text}'")).collect();
@@ -115,7 +115,7 @@ impl Shared {
 
 /// The error of the last attempt, with the number of attempts if there were several.
 #[cfg(any(feature = "redis", feature = "http"))]
-fn given_up(attempts: &Attempts, error: Error) -> Error {
+fn given_up(attempts: &RetryAttempts, error: Error) -> Error {
     match attempts.failures {
         0 | 1 => error,
         count => error.with_message(format!("{} (after {count} attempts)", error.message)),
@@ -123,8 +123,8 @@ fn given_up(attempts: &Attempts, error: Error) -> Error {
 }
 
 /// Opens the lookup table for one subtask. `clock` measures the timeout of a key.
-pub fn lookup(spec: &LookupJoin, place: &Place, clock: Clock) -> Result<Box<dyn Lookup>> {
-    let shared = Arc::new(Shared {
+pub fn lookup(spec: &LookupJoin, place: &SubtaskContext, clock: ProcessingClock) -> Result<Box<dyn LookupTable>> {
+    let shared = Arc::new(SharedLookupState {
         table: spec.table.clone(),
         names: spec.keys.iter().map(|key| key.field.name.clone()).collect(),
         left: AtomicBool::new(false),
@@ -133,10 +133,10 @@ pub fn lookup(spec: &LookupJoin, place: &Place, clock: Clock) -> Result<Box<dyn 
     let (requests, from_task) = mpsc::channel(REQUESTS_MAX);
     // One slot for each request that may be open, so the queue is never full.
     let (answers, from_server) = sync_channel(REQUESTS_MAX);
-    let driver = Driver { requests: from_task, answers, shared: shared.clone() };
+    let driver = LookupChannels { requests: from_task, answers, shared: shared.clone() };
     let run: Box<dyn FnOnce() + Send> = match &spec.connector {
         LookupConnector::Described(LookupSpec { connector: settings, .. }) => {
-            let opening = Opening::new(&spec.table, settings, false, place);
+            let opening = OpenContext::new(&spec.table, settings, false, place);
             connector(&settings.name)?.open_lookup(opening, spec, clock, driver)?
         }
         #[cfg(feature = "redis")]
@@ -155,9 +155,9 @@ pub fn lookup(spec: &LookupJoin, place: &Place, clock: Clock) -> Result<Box<dyn 
     };
     let thread = std::thread::Builder::new().name(format!("lookup {}/{}", spec.table, place.index));
     thread.spawn(run).unavailable(|| format!("cannot start a thread for lookups of table `{}`", spec.table))?;
-    Ok(Box::new(Lookups {
-        texts: Texts::new(&Schema::new(spec.keys.iter().map(|key| key.field.clone()).collect())),
-        decode: Decode::new(spec)?,
+    Ok(Box::new(AsyncLookup {
+        texts: PlainTextFormatter::new(&Schema::new(spec.keys.iter().map(|key| key.field.clone()).collect())),
+        decode: LookupDecoder::new(spec)?,
         requests,
         answers: from_server,
         shared,
@@ -165,22 +165,22 @@ pub fn lookup(spec: &LookupJoin, place: &Place, clock: Clock) -> Result<Box<dyn 
 }
 
 /// The task's end of the queues.
-struct Lookups {
+struct AsyncLookup {
     /// Formats the key columns as strings.
-    texts: Texts,
-    decode: Decode,
-    requests: mpsc::Sender<Asked>,
-    answers: Receiver<Answered>,
-    shared: Arc<Shared>,
+    texts: PlainTextFormatter,
+    decode: LookupDecoder,
+    requests: mpsc::Sender<LookupKeys>,
+    answers: Receiver<RawLookupResponse>,
+    shared: Arc<SharedLookupState>,
 }
 
-impl Lookups {
+impl AsyncLookup {
     fn gone(&self) -> Error {
         Error::new(ErrorCode::Internal, format!("the thread for lookups of table `{}` has ended", self.shared.table))
     }
 }
 
-impl Lookup for Lookups {
+impl LookupTable for AsyncLookup {
     fn request(&mut self, id: u64, keys: RecordBatch) -> Result<()> {
         let views = self.texts.views(&keys)?;
         let text = |row, column| {
@@ -189,11 +189,11 @@ impl Lookup for Lookups {
         };
         let key = |row| (0..views.len()).map(|column| text(row, column)).collect::<Result<Vec<String>>>();
         let keys = (0..keys.num_rows()).map(key).collect::<Result<Vec<_>>>()?;
-        self.requests.try_send(Asked { id, keys }).map_err(|_| self.gone())
+        self.requests.try_send(LookupKeys { id, keys }).map_err(|_| self.gone())
     }
 
-    fn poll(&mut self, wait: Duration) -> Result<Option<Answer>> {
-        let Answered { asked, raw } = match self.answers.recv_timeout(wait) {
+    fn poll(&mut self, wait: Duration) -> Result<Option<LookupResponse>> {
+        let RawLookupResponse { asked, raw } = match self.answers.recv_timeout(wait) {
             Ok(answered) => answered,
             Err(RecvTimeoutError::Timeout) => return Ok(None),
             Err(RecvTimeoutError::Disconnected) => return Err(self.gone()),
@@ -201,11 +201,11 @@ impl Lookup for Lookups {
         let raw = raw?;
         let (rows, counts) =
             self.decode.rows(&raw).map_err(|(at, error)| self.shared.failed(&asked.keys[at], error))?;
-        Ok(Some(Answer { id: asked.id, rows, counts }))
+        Ok(Some(LookupResponse { id: asked.id, rows, counts }))
     }
 }
 
-impl Drop for Lookups {
+impl Drop for AsyncLookup {
     fn drop(&mut self) {
         self.shared.left.store(true, Ordering::Relaxed);
     }

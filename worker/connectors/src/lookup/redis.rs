@@ -6,12 +6,12 @@
 //!
 //! Each subtask has one connection. After a failure it reconnects for the next attempt.
 
-use super::rounds::{self, Server};
-use super::{Driver, Raw};
+use super::rounds::{self, BatchLookupServer};
+use super::{LookupChannels, RawLookupValue};
 use crate::error::{ErrorCode, Result};
-use crate::net::redis::Dialler;
-use crate::net::retry::Trouble;
-use crate::{Clock, Place};
+use crate::net::redis::RedisDialler;
+use crate::net::retry::AttemptError;
+use crate::{ProcessingClock, SubtaskContext};
 use ef_proto::connector::lookup::{RedisLookupOptions, RedisLookupMode};
 use ef_proto::plan::LookupJoin;
 use redis::{Connection, ErrorKind, RedisResult};
@@ -20,7 +20,7 @@ use redis::{Connection, ErrorKind, RedisResult};
 const TYPES_MAX: usize = 100;
 
 struct Redis {
-    dialler: Dialler,
+    dialler: RedisDialler,
     connection: Option<Connection>,
     options: RedisLookupOptions,
     /// The hash fields to read.
@@ -33,12 +33,12 @@ struct Redis {
 pub(super) fn driver(
     options: &RedisLookupOptions,
     spec: &LookupJoin,
-    place: &Place,
-    clock: Clock,
-    driver: Driver,
+    place: &SubtaskContext,
+    clock: ProcessingClock,
+    driver: LookupChannels,
 ) -> Result<Box<dyn FnOnce() + Send>> {
     let redis = Redis {
-        dialler: Dialler::new(&options.server, place)?,
+        dialler: RedisDialler::new(&options.server, place)?,
         connection: None,
         options: options.clone(),
         fields: spec.values().fields.iter().map(|field| field.name.clone()).collect(),
@@ -47,8 +47,8 @@ pub(super) fn driver(
     Ok(rounds::run(redis, spec, place, clock, driver))
 }
 
-impl Server for Redis {
-    fn ask(&mut self, keys: &[&[String]]) -> std::result::Result<Vec<Raw>, Trouble> {
+impl BatchLookupServer for Redis {
+    fn ask(&mut self, keys: &[&[String]]) -> std::result::Result<Vec<RawLookupValue>, AttemptError> {
         let names: Vec<String> = keys.iter().map(|key| self.name(key)).collect();
         self.attempt(&names)
     }
@@ -60,16 +60,16 @@ impl Redis {
     }
 
     /// Makes one attempt. A connection that has failed is not reused.
-    fn attempt(&mut self, names: &[String]) -> std::result::Result<Vec<Raw>, Trouble> {
+    fn attempt(&mut self, names: &[String]) -> std::result::Result<Vec<RawLookupValue>, AttemptError> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None => self.dialler.connect()?,
         };
         let found = self.fetch(&mut connection, names).map_err(|error| self.dialler.sort(&error))?;
-        if self.options.mode == RedisLookupMode::String && found.contains(&Raw::Missing) {
+        if self.options.mode == RedisLookupMode::String && found.contains(&RawLookupValue::Missing) {
             self.incomplete = self.incomplete.saturating_add(1);
             if self.incomplete.is_power_of_two() {
-                let missing = names.iter().zip(&found).filter(|(_, raw)| **raw == Raw::Missing).map(|(name, _)| name);
+                let missing = names.iter().zip(&found).filter(|(_, raw)| **raw == RawLookupValue::Missing).map(|(name, _)| name);
                 self.check_types(&mut connection, missing.take(TYPES_MAX).collect())?;
             }
         }
@@ -77,7 +77,7 @@ impl Redis {
         Ok(found)
     }
 
-    fn check_types(&self, connection: &mut Connection, names: Vec<&String>) -> std::result::Result<(), Trouble> {
+    fn check_types(&self, connection: &mut Connection, names: Vec<&String>) -> std::result::Result<(), AttemptError> {
         let mut pipe = redis::pipe();
         for name in &names {
             pipe.cmd("TYPE").arg(name);
@@ -98,11 +98,11 @@ impl Redis {
         }
     }
 
-    fn fetch(&self, connection: &mut Connection, names: &[String]) -> RedisResult<Vec<Raw>> {
+    fn fetch(&self, connection: &mut Connection, names: &[String]) -> RedisResult<Vec<RawLookupValue>> {
         match self.options.mode {
             RedisLookupMode::String => {
                 let values: Vec<Option<Vec<u8>>> = redis::cmd("MGET").arg(names).query(connection)?;
-                Ok(values.into_iter().map(|value| value.map_or(Raw::Missing, Raw::Document)).collect())
+                Ok(values.into_iter().map(|value| value.map_or(RawLookupValue::Missing, RawLookupValue::Document)).collect())
             }
             RedisLookupMode::Hash => {
                 let mut pipe = redis::pipe();
@@ -114,7 +114,7 @@ impl Redis {
                 }
                 if self.fields.is_empty() {
                     let there: Vec<bool> = pipe.query(connection)?;
-                    let raw = |there| if there { Raw::Fields(vec![]) } else { Raw::Missing };
+                    let raw = |there| if there { RawLookupValue::Fields(vec![]) } else { RawLookupValue::Missing };
                     return Ok(there.into_iter().map(raw).collect());
                 }
                 for name in names {
@@ -125,7 +125,7 @@ impl Redis {
                 let pair = |(there, fields): (redis::Value, redis::Value)| {
                     let there: bool = redis::from_redis_value(there)?;
                     let fields: Vec<Option<Vec<u8>>> = redis::from_redis_value(fields)?;
-                    Ok(if there { Raw::Fields(fields) } else { Raw::Missing })
+                    Ok(if there { RawLookupValue::Fields(fields) } else { RawLookupValue::Missing })
                 };
                 answers.into_iter().zip(fields).map(pair).collect()
             }

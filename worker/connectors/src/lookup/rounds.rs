@@ -1,10 +1,10 @@
 //! Batched lookups: all waiting keys are requested together, up to the capacity, so the next round fills while one is
 //! in flight. An unreachable server is retried, and so are keys without a row, as often as the options allow.
 
-use super::{Answered, Asked, Driver, Held, Raw, Shared, given_up};
+use super::{RawLookupResponse, LookupKeys, LookupChannels, LookupByteCount, RawLookupValue, SharedLookupState, given_up};
 use crate::error::{ErrorCode, Error, Result};
-use crate::net::retry::{Attempts, Policy, Trouble, chance};
-use crate::{Clock, Place};
+use crate::net::retry::{RetryAttempts, RetryPolicy, AttemptError, chance};
+use crate::{ProcessingClock, SubtaskContext};
 use ef_proto::connector::lookup::LookupOptions;
 use ef_proto::plan::LookupJoin;
 use ef_proto::rpc::SubtaskStallKind;
@@ -18,10 +18,10 @@ use std::time::Duration;
 const LOOK_MS: u64 = 50;
 
 /// A server that can look up many keys in one request.
-pub(crate) trait Server: Send + 'static {
+pub(crate) trait BatchLookupServer: Send + 'static {
     /// Makes one attempt, in bounded time, and returns the value for each key, in order. A key is given as the strings
     /// of its columns.
-    fn ask(&mut self, keys: &[&[String]]) -> std::result::Result<Vec<Raw>, Trouble>;
+    fn ask(&mut self, keys: &[&[String]]) -> std::result::Result<Vec<RawLookupValue>, AttemptError>;
 }
 
 struct Rounds<S> {
@@ -29,17 +29,17 @@ struct Rounds<S> {
     capacity: usize,
     options: LookupOptions,
     chance: SmallRng,
-    clock: Clock,
-    shared: Arc<Shared>,
+    clock: ProcessingClock,
+    shared: Arc<SharedLookupState>,
 }
 
 /// Returns the body of the thread that queries the server.
 pub(crate) fn run(
-    server: impl Server,
+    server: impl BatchLookupServer,
     spec: &LookupJoin,
-    place: &Place,
-    clock: Clock,
-    mut driver: Driver,
+    place: &SubtaskContext,
+    clock: ProcessingClock,
+    mut driver: LookupChannels,
 ) -> Box<dyn FnOnce() + Send> {
     let mut rounds = Rounds {
         server,
@@ -69,12 +69,12 @@ pub(crate) fn run(
     })
 }
 
-impl<S: Server> Rounds<S> {
-    fn answer(&mut self, waiting: Vec<Asked>) -> Vec<Answered> {
+impl<S: BatchLookupServer> Rounds<S> {
+    fn answer(&mut self, waiting: Vec<LookupKeys>) -> Vec<RawLookupResponse> {
         let keys: Vec<&[String]> = waiting.iter().flat_map(|asked| asked.keys.iter().map(Vec::as_slice)).collect();
         let mut found = Vec::with_capacity(keys.len());
         let mut failure: Option<Error> = None;
-        let held = Held::default();
+        let held = LookupByteCount::default();
         for chunk in keys.chunks(self.capacity) {
             match self.fetch_again(chunk, &held) {
                 Ok(raw) => found.extend(raw),
@@ -85,18 +85,18 @@ impl<S: Server> Rounds<S> {
             }
         }
         let mut found = found.into_iter();
-        let mut raw = |asked: &Asked| match &failure {
+        let mut raw = |asked: &LookupKeys| match &failure {
             Some(error) => Err(error.clone()),
             None => Ok(found.by_ref().take(asked.keys.len()).collect()),
         };
-        waiting.into_iter().map(|asked| Answered { raw: raw(&asked), asked }).collect()
+        waiting.into_iter().map(|asked| RawLookupResponse { raw: raw(&asked), asked }).collect()
     }
 
     /// Looks up keys, and retries the missing ones as often as the options allow.
-    fn fetch_again(&mut self, keys: &[&[String]], held: &Held) -> Result<Vec<Raw>> {
+    fn fetch_again(&mut self, keys: &[&[String]], held: &LookupByteCount) -> Result<Vec<RawLookupValue>> {
         let mut found = self.fetch(keys, held)?;
         for _ in 0..self.options.missing_retries {
-            let missing: Vec<usize> = (0..keys.len()).filter(|at| found[*at] == Raw::Missing).collect();
+            let missing: Vec<usize> = (0..keys.len()).filter(|at| found[*at] == RawLookupValue::Missing).collect();
             if missing.is_empty() {
                 break;
             }
@@ -108,9 +108,9 @@ impl<S: Server> Rounds<S> {
     }
 
     /// Looks up keys, retrying after errors.
-    fn fetch(&mut self, keys: &[&[String]], held: &Held) -> Result<Vec<Raw>> {
+    fn fetch(&mut self, keys: &[&[String]], held: &LookupByteCount) -> Result<Vec<RawLookupValue>> {
         let began_ms = (self.clock)();
-        let mut attempts = Attempts::new(Policy { retries_max: Some(self.options.max_retries) });
+        let mut attempts = RetryAttempts::new(RetryPolicy { retries_max: Some(self.options.max_retries) });
         loop {
             let trouble = match self.server.ask(keys) {
                 Ok(found) => {
@@ -120,14 +120,14 @@ impl<S: Server> Rounds<S> {
                 }
                 Err(trouble) => trouble,
             };
-            if let Trouble::Later(why) = &trouble {
+            if let AttemptError::Later(why) = &trouble {
                 self.shared.server.meets(SubtaskStallKind::Server, why.as_str());
             }
             let wait_ms = attempts.failed(None, self.chance.random());
             let (why, wait_ms) = match (trouble, wait_ms) {
-                (Trouble::Later(why), Some(wait_ms)) => (why, wait_ms),
-                (Trouble::Later(why), None) => return Err(given_up(&attempts, Error::new(ErrorCode::Unavailable, why))),
-                (Trouble::Never(error), _) => return Err(given_up(&attempts, error)),
+                (AttemptError::Later(why), Some(wait_ms)) => (why, wait_ms),
+                (AttemptError::Later(why), None) => return Err(given_up(&attempts, Error::new(ErrorCode::Unavailable, why))),
+                (AttemptError::Never(error), _) => return Err(given_up(&attempts, error)),
             };
             let spent_ms = (self.clock)().saturating_sub(began_ms).max(0) as u64;
             if spent_ms + wait_ms >= self.options.timeout_ms {

@@ -9,19 +9,19 @@ pub const REQUESTS_MAX: usize = 16;
 
 /// An external table whose rows are looked up by key. Its I/O runs on another thread: neither call waits for the
 /// network longer than its timeout.
-pub trait Lookup: Send {
+pub trait LookupTable: Send {
     /// Requests the rows for these keys, which are distinct and not NULL, with one column per key column in the plan's
     /// order. At most [`REQUESTS_MAX`] requests are open at a time.
     fn request(&mut self, id: u64, keys: RecordBatch) -> Result<()>;
 
     /// The next response, in any order; None: none has arrived within `wait`. Err: a key could not be looked up after
     /// all retries.
-    fn poll(&mut self, wait: Duration) -> Result<Option<Answer>>;
+    fn poll(&mut self, wait: Duration) -> Result<Option<LookupResponse>>;
 }
 
 /// The rows found for the lookup request with this id.
 #[derive(Debug)]
-pub struct Answer {
+pub struct LookupResponse {
     pub id: u64,
     /// The concatenated rows of all keys, with the columns of `LookupJoin::values`.
     pub rows: RecordBatch,

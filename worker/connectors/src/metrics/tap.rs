@@ -14,7 +14,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 #[derive(Debug, Default)]
-pub struct Tap {
+pub struct SampleTap {
     is_open: AtomicBool,
     /// None: the operator has no table.
     table: Mutex<Option<Box<Table>>>,
@@ -38,7 +38,7 @@ struct Table {
     passed: u64,
 }
 
-impl Tap {
+impl SampleTap {
     /// `schema`: the columns of the batches, with `_op` last in a changelog. `always`: the tap is open from the first row on.
     pub fn attach(&self, schema: &Schema, changelog: bool, always: bool) {
         let schema = Schema::new(schema.fields[..schema.len() - usize::from(changelog)].to_vec());
@@ -141,7 +141,7 @@ mod tests {
         Schema::new(vec![Field::new("n", DataType::Int64, false)])
     }
 
-    fn offer(tap: &Tap, numbers: Range<i64>) {
+    fn offer(tap: &SampleTap, numbers: Range<i64>) {
         let column = Arc::new(Int64Array::from_iter_values(numbers));
         tap.offer(&RecordBatch::try_new(schema().to_arrow(), vec![column]).expect("the column fits"));
     }
@@ -153,7 +153,7 @@ mod tests {
     #[test]
     fn tap_gives_the_first_rows_and_then_the_newest_however_they_are_batched() {
         for size in [1, 7, 100, 250, 1000] {
-            let tap = Tap::default();
+            let tap = SampleTap::default();
             tap.attach(&schema(), false, true);
             (0..1000).step_by(size).for_each(|from| offer(&tap, from..1000.min(from + size as i64)));
             assert_eq!(tap.take(1 << 20), sample((0..100).chain(900..1000), 800), "batches of {size}");
@@ -164,7 +164,7 @@ mod tests {
 
     #[test]
     fn tap_closes_without_further_requests() {
-        let tap = Tap::default();
+        let tap = SampleTap::default();
         assert_eq!(tap.take(100), None);
         tap.attach(&schema(), false, false);
         offer(&tap, 0..5);

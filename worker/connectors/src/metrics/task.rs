@@ -16,16 +16,16 @@ thread_local! {
 
 /// A guard that marks this thread as running a task until it is dropped.
 #[must_use]
-pub struct Running(Arc<OperatorMetrics>);
+pub struct TaskThreadGuard(Arc<OperatorMetrics>);
 
 /// Marks this thread as running the task that begins with this operator.
-pub fn runs_task(first: Arc<OperatorMetrics>) -> Running {
+pub fn runs_task(first: Arc<OperatorMetrics>) -> TaskThreadGuard {
     lock(&first.time.0).turn(Some(Counter::Busy), now());
     TASK.set(Some(first.clone()));
-    Running(first)
+    TaskThreadGuard(first)
 }
 
-impl Drop for Running {
+impl Drop for TaskThreadGuard {
     fn drop(&mut self) {
         lock(&self.0.time.0).turn(None, now());
         TASK.set(None);

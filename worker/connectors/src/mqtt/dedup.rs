@@ -8,7 +8,7 @@
 //! resends what was acknowledged since it last wrote its store, which can be any number. (3) A device resends
 //! unacknowledged messages at any time. The window covers these two cases. Keys expire from it by age, or are evicted
 //! when the budget is used up, which is counted. A repeated key resets its age. The log is the final limit: keys of
-//! records that it can no longer hold are forgotten, and counted too ([`Dedup::forget_before`]).
+//! records that it can no longer hold are forgotten, and counted too ([`MqttDeduplicator::forget_before`]).
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher, RandomState};
@@ -16,7 +16,7 @@ use std::hash::{BuildHasher, RandomState};
 /// Memory used by one entry, in both containers together.
 const ENTRY_BYTES: u64 = 96;
 
-pub struct Dedup {
+pub struct MqttDeduplicator {
     /// Two hashers for 128 bits: with 64 bits a false match would be likely within a year of heavy use.
     hashers: [RandomState; 2],
     /// The number of the last record with each key.
@@ -31,13 +31,13 @@ pub struct Dedup {
     evicted: u64,
 }
 
-impl Dedup {
-    pub fn new(inflight: u16, window_ms: u64, bytes: u64) -> Dedup {
+impl MqttDeduplicator {
+    pub fn new(inflight: u16, window_ms: u64, bytes: u64) -> MqttDeduplicator {
         let least = 2 * usize::from(inflight);
         let most = usize::try_from(bytes / ENTRY_BYTES).unwrap_or(usize::MAX).max(least);
         let window_ms = i64::try_from(window_ms).unwrap_or(i64::MAX);
         let hashers = [RandomState::new(), RandomState::new()];
-        Dedup { hashers, seen: HashMap::new(), order: VecDeque::new(), least, most, window_ms, evicted: 0 }
+        MqttDeduplicator { hashers, seen: HashMap::new(), order: VecDeque::new(), least, most, window_ms, evicted: 0 }
     }
 
     /// Whether the record's key is new. Must be called in the order of record numbers.
@@ -95,7 +95,7 @@ mod tests {
 
     #[test]
     fn redelivered_key_is_known_however_late() {
-        let mut dedup = Dedup::new(10, 1_000, 0);
+        let mut dedup = MqttDeduplicator::new(10, 1_000, 0);
         for number in 0..20u64 {
             assert!(dedup.is_new(&number.to_le_bytes(), number, 0));
         }
@@ -107,7 +107,7 @@ mod tests {
 
     #[test]
     fn partial_redeliveries_push_no_outstanding_key_out() {
-        let mut dedup = Dedup::new(10, 0, 0);
+        let mut dedup = MqttDeduplicator::new(10, 0, 0);
         (0..10u64).for_each(|key| assert!(dedup.is_new(&key.to_le_bytes(), key, 0)));
         // Nine of ten messages are redelivered a hundred times, and the connection is lost each time.
         for number in 10..910u64 {
@@ -118,20 +118,20 @@ mod tests {
 
     #[test]
     fn keys_beyond_the_window_and_the_budget_are_forgotten_and_counted_apart() {
-        let mut dedup = Dedup::new(1, 1_000, 0);
+        let mut dedup = MqttDeduplicator::new(1, 1_000, 0);
         for number in 0..100u64 {
             dedup.is_new(&number.to_le_bytes(), number, number as i64 * 2_000);
         }
         assert_eq!(dedup.take_evicted(), 0, "all left by age");
         assert!(dedup.is_new(&5u64.to_le_bytes(), 100, 200_000));
-        let mut small = Dedup::new(1, 1_000_000, 0);
+        let mut small = MqttDeduplicator::new(1, 1_000_000, 0);
         (0..100u64).for_each(|number| assert!(small.is_new(&number.to_le_bytes(), number, 0)));
         assert_eq!((small.take_evicted(), small.oldest()), (98, Some(98)));
     }
 
     #[test]
     fn what_the_log_cannot_hold_is_forgotten_and_counted() {
-        let mut dedup = Dedup::new(100, 1_000_000, 1 << 20);
+        let mut dedup = MqttDeduplicator::new(100, 1_000_000, 1 << 20);
         (0..10u64).for_each(|number| assert!(dedup.is_new(&number.to_le_bytes(), number, 0)));
         assert!(!dedup.is_new(&3u64.to_le_bytes(), 10, 0));
         dedup.forget_before(5);
@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn oldest_follows_the_keys_last_records() {
-        let mut dedup = Dedup::new(1, 1_000, 1 << 20);
+        let mut dedup = MqttDeduplicator::new(1, 1_000, 1 << 20);
         dedup.is_new(b"a", 3, 0);
         dedup.is_new(b"b", 4, 0);
         dedup.is_new(b"a", 5, 900);

@@ -31,7 +31,7 @@ const NEAR: Duration = Duration::from_millis(2);
 
 /// Statistics of one read round: the messages that share one sync.
 #[derive(Clone, Copy, Debug)]
-pub struct Round {
+pub struct ReadRound {
     /// Time since the connection was made.
     pub at: Duration,
     /// Time for which the connection was ready for the round, and had no message.
@@ -43,7 +43,7 @@ pub struct Round {
 
 /// Adapts the pause between the reads of one MQTT connection.
 #[derive(Debug, Default)]
-pub struct Gather {
+pub struct AdaptiveReadPause {
     is_far: bool,
     pause: Duration,
     most_owed: usize,
@@ -52,9 +52,9 @@ pub struct Gather {
     resumes_at: Duration,
 }
 
-impl Gather {
-    pub fn new(round_trip: Duration) -> Gather {
-        Gather { is_far: round_trip > NEAR, ..Gather::default() }
+impl AdaptiveReadPause {
+    pub fn new(round_trip: Duration) -> AdaptiveReadPause {
+        AdaptiveReadPause { is_far: round_trip > NEAR, ..AdaptiveReadPause::default() }
     }
 
     /// The pause after the last round.
@@ -62,8 +62,8 @@ impl Gather {
         self.pause
     }
 
-    pub fn step(&mut self, round: Round) {
-        let Round { at, waited, owed, bytes } = round;
+    pub fn step(&mut self, round: ReadRound) {
+        let ReadRound { at, waited, owed, bytes } = round;
         let is_as_long = owed > 0 && bytes <= self.most_bytes && bytes + bytes / owed > self.most_bytes;
         let at_limit = owed > 0 && (owed == self.most_owed || is_as_long);
         (self.most_owed, self.most_bytes) = (self.most_owed.max(owed), self.most_bytes.max(bytes));
@@ -104,14 +104,14 @@ mod tests {
     }
 
     /// Simulates a broker that gets `rate` messages a second, and has at most `window` in flight. Wake-ups are slightly late.
-    fn run(mut gather: Gather, rate: u64, window: u64) -> Outcome {
+    fn run(mut gather: AdaptiveReadPause, rate: u64, window: u64) -> Outcome {
         let (mut outcome, mut ready_us) = (Outcome::default(), 0);
         while ready_us < RUN_US {
             let now_us = ready_us.max(((outcome.received + 1) * 1_000_000).div_ceil(rate));
             let waiting = now_us * rate / 1_000_000 - outcome.received;
             let owed = waiting.min(window);
             let (at, waited) = (Duration::from_micros(now_us), Duration::from_micros(now_us - ready_us));
-            gather.step(Round { at, waited, owed: owed as usize, bytes: owed as usize * 150 });
+            gather.step(ReadRound { at, waited, owed: owed as usize, bytes: owed as usize * 150 });
             outcome.rounds += 1;
             outcome.received += owed;
             outcome.queued = outcome.queued.max(waiting - owed);
@@ -125,20 +125,20 @@ mod tests {
     #[test]
     fn fast_messages_share_a_round() {
         for (rate, rounds_max, pause) in [(2_000, 1_500, PAUSE_MAX / 2), (15_000, 700, PAUSE_MAX)] {
-            let outcome = run(Gather::default(), rate, 4_096);
+            let outcome = run(AdaptiveReadPause::default(), rate, 4_096);
             assert!(outcome.rounds < rounds_max && outcome.longest_pause == pause, "{rate}: {outcome:?}");
         }
     }
 
     #[test]
     fn messages_after_a_silence_wait_for_nothing() {
-        assert_eq!(run(Gather::default(), 100, 4_096).longest_pause, Duration::ZERO);
+        assert_eq!(run(AdaptiveReadPause::default(), 100, 4_096).longest_pause, Duration::ZERO);
     }
 
     #[test]
     fn pauses_leave_no_queue_at_a_broker_with_a_small_window() {
         for (rate, window) in [(500, 1), (2_000, 20), (10_000, 20), (30_000, 20), (20_000, 32), (50_000, 100)] {
-            let outcome = run(Gather::default(), rate, window);
+            let outcome = run(AdaptiveReadPause::default(), rate, window);
             assert!(outcome.queued < 200, "{rate} a second, {window} under way: {outcome:?}");
         }
     }
@@ -146,7 +146,7 @@ mod tests {
     #[test]
     fn backlog_is_read_without_pauses() {
         for window in [20, 4_096] {
-            let outcome = run(Gather::default(), 100_000_000, window);
+            let outcome = run(AdaptiveReadPause::default(), 100_000_000, window);
             let unpaused = RUN_US / (SYNC_US + 70) * window;
             assert!(outcome.received > unpaused * 98 / 100, "{window}: {outcome:?}");
         }
@@ -154,9 +154,9 @@ mod tests {
 
     #[test]
     fn far_broker_gets_no_pauses_until_it_has_shown_a_wide_window() {
-        let mut gather = Gather::new(Duration::from_millis(20));
+        let mut gather = AdaptiveReadPause::new(Duration::from_millis(20));
         let mut pause_after = |owed| {
-            gather.step(Round { at: Duration::ZERO, waited: Duration::ZERO, owed, bytes: owed * 100 });
+            gather.step(ReadRound { at: Duration::ZERO, waited: Duration::ZERO, owed, bytes: owed * 100 });
             gather.pause()
         };
         assert_eq!([20, 7, 300, 7].map(&mut pause_after), [Duration::ZERO, Duration::ZERO, STEP, 2 * STEP]);

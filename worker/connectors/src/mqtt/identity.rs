@@ -20,7 +20,7 @@ enum Stage {
 }
 
 #[derive(Debug)]
-pub struct Identity {
+pub struct SinkClientId {
     id: String,
     stage: Stage,
     /// The broker has accepted a connection under this id, so the session belongs to the sink.
@@ -28,10 +28,10 @@ pub struct Identity {
     failures: u8,
 }
 
-impl Identity {
+impl SinkClientId {
     /// `given`: the table sets the id, so a source may use it too.
-    pub fn new(id: String, given: bool) -> Identity {
-        Identity { id, stage: if given { Stage::Asks } else { Stage::Insists }, known: false, failures: 0 }
+    pub fn new(id: String, given: bool) -> SinkClientId {
+        SinkClientId { id, stage: if given { Stage::Asks } else { Stage::Insists }, known: false, failures: 0 }
     }
 
     pub fn client_id(&self) -> String {
@@ -79,7 +79,7 @@ mod tests {
 
     #[test]
     fn session_that_a_source_has_under_the_id_is_left_alone() {
-        let mut identity = Identity::new("gateway".into(), true);
+        let mut identity = SinkClientId::new("gateway".into(), true);
         assert_eq!((identity.client_id().as_str(), identity.clean_start()), ("gateway", false));
         assert!(!identity.connected(true));
         assert_eq!((identity.client_id().as_str(), identity.clean_start()), ("gateway-out", true));
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn sink_that_is_alone_keeps_the_id_and_its_session() {
-        let mut identity = Identity::new("gateway".into(), true);
+        let mut identity = SinkClientId::new("gateway".into(), true);
         assert!(identity.connected(false) && identity.connected(true), "after a cut the session is its own");
         assert_eq!(identity.client_id(), "gateway");
         identity.contested();
@@ -99,13 +99,13 @@ mod tests {
 
     #[test]
     fn broker_that_accepts_only_the_id_gets_it() {
-        let mut identity = Identity::new("thing-7".into(), true);
+        let mut identity = SinkClientId::new("thing-7".into(), true);
         assert!(!identity.connected(true));
         identity.failed(true);
         assert_eq!((identity.client_id().as_str(), identity.clean_start()), ("thing-7", true));
         assert!(identity.connected(true));
         // A broker that closes the connection without a response.
-        let mut identity = Identity::new("thing-7".into(), true);
+        let mut identity = SinkClientId::new("thing-7".into(), true);
         for _ in 0..FAILURES_MAX {
             assert_eq!((identity.client_id().as_str(), identity.clean_start()), ("thing-7", false));
             assert!(!identity.connected(true));
@@ -116,7 +116,7 @@ mod tests {
 
     #[test]
     fn unreachable_broker_does_not_cost_a_source_its_session() {
-        let mut identity = Identity::new("gateway".into(), true);
+        let mut identity = SinkClientId::new("gateway".into(), true);
         assert!(!identity.connected(true));
         (0..100).for_each(|_| identity.failed(false));
         assert_eq!((identity.client_id().as_str(), identity.clean_start()), ("gateway", false));
@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn generated_id_is_never_shared() {
-        let mut identity = Identity::new("edgeflow-j-1-0".into(), false);
+        let mut identity = SinkClientId::new("edgeflow-j-1-0".into(), false);
         assert!(identity.clean_start() && identity.connected(true) && !identity.clean_start());
         identity.contested();
         assert_eq!(identity.client_id(), "edgeflow-j-1-0");

@@ -12,11 +12,11 @@
 //! durable before it is answered.
 //!
 //! When the broker has lost the session, its ids become meaningless. That is recorded, and the client does not
-//! subscribe before the record is durable ([`Inbox::hold`]); otherwise a crash would restore the old ids beside new
+//! subscribe before the record is durable ([`AckTracker::hold`]); otherwise a crash would restore the old ids beside new
 //! messages.
 
-use super::log::record::Outstanding;
-use super::packet::Ack;
+use super::log::record::UnreleasedPacketIds;
+use super::packet::AckPacketType;
 use std::collections::VecDeque;
 
 /// More outstanding acknowledgements than this indicate a broker error: there are only 65535 packet ids.
@@ -37,7 +37,7 @@ pub enum Event {
     /// The log has lost the records from `next` on. `outstanding`: the unreleased ids at that point.
     Rewound {
         next: u64,
-        outstanding: Outstanding,
+        outstanding: UnreleasedPacketIds,
     },
 }
 
@@ -49,26 +49,26 @@ pub enum Action {
     Known,
     RecordRelease(u16),
     RecordSessionLost,
-    Send(Ack, u16),
+    Send(AckPacketType, u16),
     /// The broker has violated the protocol: close the connection.
     HangUp,
 }
 
 #[derive(Debug, Default)]
-pub struct Inbox {
+pub struct AckTracker {
     next: u64,
-    outstanding: Outstanding,
+    outstanding: UnreleasedPacketIds,
     /// Pending acknowledgements, each with the record that must be durable first.
-    owed: VecDeque<(u64, Ack, u16)>,
+    owed: VecDeque<(u64, AckPacketType, u16)>,
     /// The number after the record of a lost session, until that record is durable.
     unsettled: Option<u64>,
     /// The record of a lost session was itself lost.
     stale: bool,
 }
 
-impl Inbox {
-    pub fn new(next: u64, outstanding: Outstanding) -> Inbox {
-        Inbox { next, outstanding, ..Inbox::default() }
+impl AckTracker {
+    pub fn new(next: u64, outstanding: UnreleasedPacketIds) -> AckTracker {
+        AckTracker { next, outstanding, ..AckTracker::default() }
     }
 
     /// The number of the next record.
@@ -76,7 +76,7 @@ impl Inbox {
         self.next
     }
 
-    pub fn outstanding(&self) -> &Outstanding {
+    pub fn outstanding(&self) -> &UnreleasedPacketIds {
         &self.outstanding
     }
 
@@ -99,7 +99,7 @@ impl Inbox {
         }
         let before = if qos == 2 { self.outstanding.insert(pkid, fingerprint) } else { None };
         if before.is_some_and(|before| before == fingerprint || (before == 0 && dup)) {
-            self.owed.push_back((self.next, Ack::Pubrec, pkid));
+            self.owed.push_back((self.next, AckPacketType::Pubrec, pkid));
             return Action::Known;
         }
         self.next += 1;
@@ -113,8 +113,8 @@ impl Inbox {
     pub fn owe(&mut self, qos: u8, pkid: u16) {
         match qos {
             0 => {}
-            1 => self.owed.push_back((self.next, Ack::Puback, pkid)),
-            _ => self.owed.push_back((self.next, Ack::Pubrec, pkid)),
+            1 => self.owed.push_back((self.next, AckPacketType::Puback, pkid)),
+            _ => self.owed.push_back((self.next, AckPacketType::Pubrec, pkid)),
         }
     }
 
@@ -122,12 +122,12 @@ impl Inbox {
         match event {
             Event::Released { pkid } if self.outstanding.remove(&pkid).is_some() => {
                 self.next += 1;
-                self.owed.push_back((self.next, Ack::Pubcomp, pkid));
+                self.owed.push_back((self.next, AckPacketType::Pubcomp, pkid));
                 vec![Action::RecordRelease(pkid)]
             }
             // The release was answered before, but the answer was lost.
             Event::Released { pkid } => {
-                self.owed.push_back((self.next, Ack::Pubcomp, pkid));
+                self.owed.push_back((self.next, AckPacketType::Pubcomp, pkid));
                 vec![]
             }
             Event::Connected { session } if (!session || self.stale) && !self.outstanding.is_empty() => {
@@ -149,7 +149,7 @@ impl Inbox {
             }
             Event::Rewound { next, outstanding } => {
                 let stale = self.unsettled.is_some() || self.stale;
-                *self = Inbox { stale, ..Inbox::new(next, outstanding) };
+                *self = AckTracker { stale, ..AckTracker::new(next, outstanding) };
                 vec![]
             }
         }
@@ -162,18 +162,18 @@ mod tests {
 
     #[test]
     fn nothing_is_acknowledged_before_it_is_durable_and_all_in_order() {
-        let mut inbox = Inbox::new(10, Outstanding::new());
+        let mut inbox = AckTracker::new(10, UnreleasedPacketIds::new());
         for (qos, pkid) in [(1, 5), (0, 0), (2, 9), (1, 4)] {
             assert_eq!(inbox.publish(qos, pkid, false, 77), Action::Record);
         }
         assert_eq!(inbox.step(Event::Durable(10)), []);
-        assert_eq!(inbox.step(Event::Durable(12)), [Action::Send(Ack::Puback, 5)]);
-        assert_eq!(inbox.step(Event::Durable(14)), [Action::Send(Ack::Pubrec, 9), Action::Send(Ack::Puback, 4)]);
+        assert_eq!(inbox.step(Event::Durable(12)), [Action::Send(AckPacketType::Puback, 5)]);
+        assert_eq!(inbox.step(Event::Durable(14)), [Action::Send(AckPacketType::Pubrec, 9), Action::Send(AckPacketType::Puback, 4)]);
     }
 
     #[test]
     fn what_is_owed_from_an_old_connection_is_not_sent_on_a_new_one() {
-        let mut inbox = Inbox::new(0, Outstanding::new());
+        let mut inbox = AckTracker::new(0, UnreleasedPacketIds::new());
         inbox.publish(1, 1, false, 77);
         inbox.step(Event::Disconnected);
         inbox.step(Event::Connected { session: false });
@@ -182,29 +182,29 @@ mod tests {
 
     #[test]
     fn qos_2_message_is_recorded_once_until_it_is_released() {
-        let mut inbox = Inbox::new(0, Outstanding::new());
+        let mut inbox = AckTracker::new(0, UnreleasedPacketIds::new());
         assert_eq!(inbox.publish(2, 7, false, 77), Action::Record);
         inbox.step(Event::Disconnected);
         inbox.step(Event::Connected { session: true });
         assert_eq!(inbox.publish(2, 7, true, 77), Action::Known);
         assert_eq!(inbox.step(Event::Durable(0)), [], "the record itself is not durable yet");
-        assert_eq!(inbox.step(Event::Durable(1)), [Action::Send(Ack::Pubrec, 7)]);
+        assert_eq!(inbox.step(Event::Durable(1)), [Action::Send(AckPacketType::Pubrec, 7)]);
         assert_eq!(inbox.step(Event::Released { pkid: 7 }), [Action::RecordRelease(7)]);
         assert_eq!(inbox.step(Event::Durable(1)), []);
-        assert_eq!(inbox.step(Event::Durable(2)), [Action::Send(Ack::Pubcomp, 7)]);
+        assert_eq!(inbox.step(Event::Durable(2)), [Action::Send(AckPacketType::Pubcomp, 7)]);
         assert_eq!(inbox.publish(2, 7, true, 77), Action::Record, "another message");
     }
 
     #[test]
     fn release_that_was_answered_is_answered_again() {
-        let mut inbox = Inbox::new(3, Outstanding::new());
+        let mut inbox = AckTracker::new(3, UnreleasedPacketIds::new());
         assert_eq!(inbox.step(Event::Released { pkid: 7 }), []);
-        assert_eq!(inbox.step(Event::Durable(3)), [Action::Send(Ack::Pubcomp, 7)]);
+        assert_eq!(inbox.step(Event::Durable(3)), [Action::Send(AckPacketType::Pubcomp, 7)]);
     }
 
     #[test]
     fn broker_that_has_lost_the_session_may_use_the_ids_again() {
-        let mut inbox = Inbox::new(0, Outstanding::from([(7, 77)]));
+        let mut inbox = AckTracker::new(0, UnreleasedPacketIds::from([(7, 77)]));
         assert_eq!(inbox.step(Event::Connected { session: false }), [Action::RecordSessionLost]);
         assert_eq!(inbox.publish(2, 7, false, 77), Action::Record);
         assert_eq!(inbox.next(), 2);
@@ -212,8 +212,8 @@ mod tests {
 
     #[test]
     fn ids_of_a_lost_session_do_not_come_back_with_a_log_that_could_not_be_written() {
-        let known = Outstanding::from([(7, 77)]);
-        let mut inbox = Inbox::new(5, known.clone());
+        let known = UnreleasedPacketIds::from([(7, 77)]);
+        let mut inbox = AckTracker::new(5, known.clone());
         assert_eq!(inbox.step(Event::Connected { session: false }), [Action::RecordSessionLost]);
         assert!(inbox.hold(), "a crash now would bring 7 back");
         inbox.step(Event::Rewound { next: 5, outstanding: known });
@@ -230,7 +230,7 @@ mod tests {
     #[test]
     fn duplicate_under_an_unreleased_id_is_detected_by_content_not_dup() {
         for dup in [true, false] {
-            let mut inbox = Inbox::new(0, Outstanding::from([(7, 77)]));
+            let mut inbox = AckTracker::new(0, UnreleasedPacketIds::from([(7, 77)]));
             inbox.step(Event::Connected { session: true });
             assert_eq!(
                 inbox.publish(2, 7, dup, 77),
@@ -240,25 +240,25 @@ mod tests {
             assert_eq!(inbox.publish(2, 7, dup, 78), Action::Record, "its store was older: the id has another message");
             assert_eq!(inbox.publish(2, 7, dup, 78), Action::Known);
         }
-        let mut inbox = Inbox::new(0, Outstanding::from([(7, 0), (8, 0)]));
+        let mut inbox = AckTracker::new(0, UnreleasedPacketIds::from([(7, 0), (8, 0)]));
         assert_eq!(inbox.publish(2, 7, true, 77), Action::Known, "of before a restart only the id is known");
         assert_eq!(inbox.publish(2, 8, false, 77), Action::Record);
     }
 
     #[test]
     fn copy_is_acknowledged_and_not_recorded() {
-        let mut inbox = Inbox::new(3, Outstanding::new());
+        let mut inbox = AckTracker::new(3, UnreleasedPacketIds::new());
         (0..=2).for_each(|qos| inbox.owe(qos, 5));
-        assert_eq!(inbox.step(Event::Durable(3)), [Action::Send(Ack::Puback, 5), Action::Send(Ack::Pubrec, 5)]);
+        assert_eq!(inbox.step(Event::Durable(3)), [Action::Send(AckPacketType::Puback, 5), Action::Send(AckPacketType::Pubrec, 5)]);
         assert_eq!((inbox.next(), inbox.step(Event::Released { pkid: 5 })), (3, vec![]));
-        assert_eq!(inbox.step(Event::Durable(3)), [Action::Send(Ack::Pubcomp, 5)]);
+        assert_eq!(inbox.step(Event::Durable(3)), [Action::Send(AckPacketType::Pubcomp, 5)]);
     }
 
     #[test]
     fn lost_tail_of_the_log_is_not_acknowledged() {
-        let mut inbox = Inbox::new(0, Outstanding::new());
+        let mut inbox = AckTracker::new(0, UnreleasedPacketIds::new());
         inbox.publish(2, 7, false, 77);
-        inbox.step(Event::Rewound { next: 0, outstanding: Outstanding::new() });
+        inbox.step(Event::Rewound { next: 0, outstanding: UnreleasedPacketIds::new() });
         assert_eq!(inbox.step(Event::Durable(9)), []);
         assert_eq!(inbox.publish(2, 7, true, 77), Action::Record);
     }

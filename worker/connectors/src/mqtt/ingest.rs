@@ -3,31 +3,31 @@
 //! The connection thread parses packets in place, appends them to the open chunk, hands the chunk over as soon as the
 //! writer is idle (so messages that arrive during one fsync share the next), and sends the acknowledgements that a sync
 //! has made safe. It stops reading when chunk and writer are full, so TCP applies back-pressure to the broker. It
-//! reconnects indefinitely. While messages arrive fast, it pauses after each chunk ([`rest`]).
+//! reconnects indefinitely. While messages arrive fast, it pauses after each chunk ([`read_pause`]).
 
 mod receive;
-mod rest;
-mod words;
+mod read_pause;
+mod handshake;
 
-use super::inbox::{Action, Event, Inbox};
-use super::link::{Dialler, Link, Trouble, at};
-use super::log::Log;
-use super::log::record::{Chunk, Outstanding};
+use super::inbox::{Action, Event, AckTracker};
+use super::link::{MqttDialler, BrokerLink, MqttConnectionError, at};
+use super::log::IngestLog;
+use super::log::record::{IngestChunk, UnreleasedPacketIds};
 use super::packet;
-use super::shared::{Held, Shared};
-use super::writer::{self, Report, Work};
-use crate::Clock;
+use super::shared::{BufferedChunk, SharedSlotState};
+use super::writer::{self, LogWriterReport, LogWriterRequest};
+use crate::ProcessingClock;
 use crate::error::{ErrorCode, ErrorContext, Error, Result};
-use crate::journal::Directory;
-use crate::metrics::{Obstacles, Reporter};
+use crate::journal::JournalDirectory;
+use crate::metrics::{StallReasons, StallReporter};
 use crate::net::backoff;
-use crate::room::Room;
+use crate::disk_budget::DiskBudget;
 use crate::sync::lock;
 use ef_proto::connector::MqttSourceOptions;
 use ef_proto::rpc::SubtaskStallKind;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use rest::Rest;
+use read_pause::ReadPauseTimer;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
@@ -55,11 +55,11 @@ const FILTER_ID: u16 = 3;
 const LEAVE: Duration = Duration::from_millis(500);
 const GOODBYE: Duration = Duration::from_millis(500);
 
-pub type SharedClock = Arc<Mutex<Clock>>;
+pub type SharedClock = Arc<Mutex<ProcessingClock>>;
 
 /// The topic filters and QoS that a connection subscribes to.
 #[derive(Clone, Debug)]
-pub struct Subscription {
+pub struct MqttSubscription {
     /// With the prefix `$share/…` if the subtasks share the messages.
     pub filters: Vec<String>,
     /// Filters of an earlier revision of the job that the session still has. They stay until a checkpoint has
@@ -74,7 +74,7 @@ pub struct Subscription {
 
 /// When a message is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Acks {
+pub enum IngestAckMode {
     /// When the message is in the ingest log.
     Log,
     /// When a checkpoint with the message is complete.
@@ -84,27 +84,27 @@ pub enum Acks {
 }
 
 /// Receives the messages of one slot. Dropping it ends its threads, and waits for them.
-pub struct Ingest {
-    pub shared: Arc<Shared>,
-    work: Option<SyncSender<Work>>,
+pub struct MqttIngest {
+    pub shared: Arc<SharedSlotState>,
+    work: Option<SyncSender<LogWriterRequest>>,
     threads: Vec<JoinHandle<()>>,
 }
 
-impl Ingest {
+impl MqttIngest {
     /// `log`: the ingest log and its disk budget, if messages are acknowledged once they are in the log. Otherwise
     /// records are numbered from `next` on, and `outstanding` has the QoS 2 packet ids of the checkpoint.
     pub fn start(
         name: &str,
-        dialler: Dialler,
-        subscription: Subscription,
-        (acks, log): (Acks, Option<(Log<Directory>, Room)>),
-        (next, outstanding): (u64, Outstanding),
+        dialler: MqttDialler,
+        subscription: MqttSubscription,
+        (acks, log): (IngestAckMode, Option<(IngestLog<JournalDirectory>, DiskBudget)>),
+        (next, outstanding): (u64, UnreleasedPacketIds),
         clock: SharedClock,
-        obstacles: &Obstacles,
-    ) -> Result<Ingest> {
-        let shared = Shared::new(next);
+        obstacles: &StallReasons,
+    ) -> Result<MqttIngest> {
+        let shared = SharedSlotState::new(next);
         let (sender, reports) = channel(4);
-        let mut ingest = Ingest { shared: shared.clone(), work: None, threads: Vec::new() };
+        let mut ingest = MqttIngest { shared: shared.clone(), work: None, threads: Vec::new() };
         let spawn = |what: &str, run: Box<dyn FnOnce() + Send>| {
             std::thread::Builder::new().name(what.into()).spawn(run).internal(|| format!("thread {what}"))
         };
@@ -129,8 +129,8 @@ impl Ingest {
             reports,
             writing: false,
             durable: next,
-            inbox: Inbox::new(next, outstanding),
-            chunk: Chunk::new(next, 0),
+            inbox: AckTracker::new(next, outstanding),
+            chunk: IngestChunk::new(next, 0),
             capacity: 0,
             qos0: 0,
             writing_qos0: 0,
@@ -157,12 +157,12 @@ impl Ingest {
         self.shared.raise_floor(floor);
         if let Some(work) = &self.work {
             // If the queue is full, the writer reads the new floor with its next item anyway.
-            let _ = work.try_send(Work::Trim);
+            let _ = work.try_send(LogWriterRequest::Trim);
         }
     }
 }
 
-impl Drop for Ingest {
+impl Drop for MqttIngest {
     fn drop(&mut self) {
         // Preserve an earlier request to delete the session.
         self.shared.stop(self.shared.forgotten.get());
@@ -175,20 +175,20 @@ impl Drop for Ingest {
 
 struct Connection {
     name: String,
-    dialler: Dialler,
-    server: Reporter,
-    subscription: Subscription,
-    shared: Arc<Shared>,
-    acks: Acks,
+    dialler: MqttDialler,
+    server: StallReporter,
+    subscription: MqttSubscription,
+    shared: Arc<SharedSlotState>,
+    acks: IngestAckMode,
     /// The queue to the log writer. None: there is no log.
-    work: Option<SyncSender<Work>>,
-    reports: Receiver<Report>,
+    work: Option<SyncSender<LogWriterRequest>>,
+    reports: Receiver<LogWriterReport>,
     /// The writer is busy with a chunk.
     writing: bool,
     /// All records below this number are durable.
     durable: u64,
-    inbox: Inbox,
-    chunk: Chunk,
+    inbox: AckTracker,
+    chunk: IngestChunk,
     /// Capacity of the next chunk, based on the size of the last.
     capacity: usize,
     /// Number of QoS 0 messages in the open chunk, and in the writer's.
@@ -238,7 +238,7 @@ impl Connection {
                 }
             };
             self.shared.troubles.fetch_add(1, Ordering::Relaxed);
-            if let (Trouble::Lasting(words), false) = (&trouble, self.welcome) {
+            if let (MqttConnectionError::Lasting(words), false) = (&trouble, self.welcome) {
                 self.shared.fail(Error::invalid(format!("{}: {words}", self.name)));
                 return;
             }
@@ -276,13 +276,13 @@ impl Connection {
     }
 
     /// Receives until the connection fails. Ok: the slot was stopped.
-    async fn serve(&mut self, mut link: Link) -> std::result::Result<(), Trouble> {
+    async fn serve(&mut self, mut link: BrokerLink) -> std::result::Result<(), MqttConnectionError> {
         self.skip = 0;
         let mut subscribe = self.greet(&link.ack);
         let mut leave_by = None;
         // No pauses for messages that wait for a checkpoint or a release: they use up the broker's window in ways that
         // a round does not reveal.
-        let mut rest = Rest::new(link.round_trip, self.acks != Acks::Checkpoint && self.subscription.qos < 2);
+        let mut rest = ReadPauseTimer::new(link.round_trip, self.acks != IngestAckMode::Checkpoint && self.subscription.qos < 2);
         loop {
             let before = self.inbox.next();
             self.parse(&mut link.input)?;
@@ -334,16 +334,16 @@ impl Connection {
         }
     }
 
-    fn lost(&self, why: &str) -> Trouble {
-        Trouble::Passing(format!("{}: {why}", self.place()))
+    fn lost(&self, why: &str) -> MqttConnectionError {
+        MqttConnectionError::Passing(format!("{}: {why}", self.place()))
     }
 
     /// The position before which all records may be acknowledged.
     fn safe(&self) -> u64 {
         match self.acks {
-            Acks::Log => self.durable,
-            Acks::Checkpoint => self.shared.covered(),
-            Acks::Receipt => self.chunk.first(),
+            IngestAckMode::Log => self.durable,
+            IngestAckMode::Checkpoint => self.shared.covered(),
+            IngestAckMode::Receipt => self.chunk.first(),
         }
     }
 
@@ -375,21 +375,21 @@ impl Connection {
             return false;
         }
         let end = self.chunk.end();
-        let full = std::mem::replace(&mut self.chunk, Chunk::new(end, 0));
+        let full = std::mem::replace(&mut self.chunk, IngestChunk::new(end, 0));
         // Reserve a similar amount; the capacity shrinks again after a burst.
         let like_it = (full.len() + full.len() / 4).next_multiple_of(4 << 10).min(CHUNK_BYTES + (16 << 10));
         self.capacity = like_it.max(self.capacity / 2);
         let first = full.first();
         let sealed = full.seal();
         match &self.work {
-            None => self.shared.publish(Held { first, end, bytes: Arc::new(sealed) }, false),
-            Some(work) => match work.try_send(Work::Chunk(sealed, self.inbox.outstanding().clone())) {
+            None => self.shared.publish(BufferedChunk { first, end, bytes: Arc::new(sealed) }, false),
+            Some(work) => match work.try_send(LogWriterRequest::Chunk(sealed, self.inbox.outstanding().clone())) {
                 Ok(()) => {
                     self.writing = true;
                     self.writing_qos0 = std::mem::take(&mut self.qos0);
                 }
                 // The queue can only be full of trim requests, which finish soon.
-                Err(TrySendError::Full(Work::Chunk(sealed, _))) => self.chunk = Chunk::unseal(sealed),
+                Err(TrySendError::Full(LogWriterRequest::Chunk(sealed, _))) => self.chunk = IngestChunk::unseal(sealed),
                 Err(_) => self.shared.fail(Error::new(ErrorCode::Internal, "the thread of the ingest log has ended")),
             },
         }
@@ -404,15 +404,15 @@ impl Connection {
         }
     }
 
-    fn on_report(&mut self, report: Report) -> std::result::Result<(), Trouble> {
+    fn on_report(&mut self, report: LogWriterReport) -> std::result::Result<(), MqttConnectionError> {
         self.writing = false;
         match report {
-            Report::Durable(end) => {
+            LogWriterReport::Durable(end) => {
                 self.writing_qos0 = 0;
                 self.durable = end;
                 Ok(())
             }
-            Report::Lost { next, outstanding } => {
+            LogWriterReport::Lost { next, outstanding } => {
                 // The broker resends unacknowledged messages, but not those of QoS 0.
                 let lost = std::mem::take(&mut self.qos0) + std::mem::take(&mut self.writing_qos0);
                 if lost > 0 {
@@ -422,16 +422,16 @@ impl Connection {
                     );
                 }
                 self.shared.lost.fetch_add(lost, Ordering::Relaxed);
-                self.chunk = Chunk::new(next, 0);
+                self.chunk = IngestChunk::new(next, 0);
                 self.inbox.step(Event::Rewound { next, outstanding });
-                Err(Trouble::Passing("the ingest log cannot be written".into()))
+                Err(MqttConnectionError::Passing("the ingest log cannot be written".into()))
             }
         }
     }
 }
 
 /// Returns when the slot is stopped. Other wake-ups are handled when there is a connection.
-async fn stopped(shared: &Shared) {
+async fn stopped(shared: &SharedSlotState) {
     while !shared.stopped.get() {
         shared.wake.notified().await;
     }

@@ -1,10 +1,10 @@
 //! An established connection to a broker, after TCP, TLS and CONNECT. It transfers bytes and sends pings; the caller
 //! parses and writes all other packets.
 
-use super::packet::{self, ConnAck, Connect, Frame, PACKET_BYTES, Packet};
+use super::packet::{self, ConnAck, MqttConnect, FixedHeader, PACKET_BYTES, MqttPacket};
 use super::reason;
 use crate::error::{ErrorCode, Error, Result};
-use crate::secrets::Secrets;
+use crate::secrets::SecretResolver;
 use bytes::{Buf, BytesMut};
 use ef_proto::connector::{MqttBroker, MqttConnectionOptions, MqttVersion};
 use ef_proto::features::Feature;
@@ -27,12 +27,12 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Size of the read buffer, unless a packet is longer. A few hundred messages share the cost of a read.
 pub const READ_BYTES: usize = 32 << 10;
 
-pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
-impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
+pub trait BrokerStream: AsyncRead + AsyncWrite + Unpin + Send {}
+impl<S: AsyncRead + AsyncWrite + Unpin + Send> BrokerStream for S {}
 
-pub struct Link {
-    pub reading: ReadHalf<Box<dyn Stream>>,
-    pub writing: WriteHalf<Box<dyn Stream>>,
+pub struct BrokerLink {
+    pub reading: ReadHalf<Box<dyn BrokerStream>>,
+    pub writing: WriteHalf<Box<dyn BrokerStream>>,
     /// Bytes that arrived after the CONNACK.
     pub input: BytesMut,
     /// Outgoing packets, of which the first `sent` bytes are written.
@@ -48,7 +48,7 @@ pub struct Link {
     pings: Interval,
 }
 
-impl Link {
+impl BrokerLink {
     pub fn unsent(&self) -> &[u8] {
         &self.out[self.sent..]
     }
@@ -108,24 +108,24 @@ impl Link {
 
 /// Why an MQTT connection failed, and whether a retry can succeed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Trouble {
+pub enum MqttConnectionError {
     /// A temporary error.
     Passing(String),
     /// The user has to change something: credentials, certificates or permissions.
     Lasting(String),
 }
 
-impl Trouble {
+impl MqttConnectionError {
     pub fn words(&self) -> &str {
         match self {
-            Trouble::Passing(words) | Trouble::Lasting(words) => words,
+            MqttConnectionError::Passing(words) | MqttConnectionError::Lasting(words) => words,
         }
     }
 }
 
-impl From<packet::Malformed> for Trouble {
-    fn from(packet::Malformed(what): packet::Malformed) -> Trouble {
-        Trouble::Passing(format!("the broker sent {what}"))
+impl From<packet::MalformedPacket> for MqttConnectionError {
+    fn from(packet::MalformedPacket(what): packet::MalformedPacket) -> MqttConnectionError {
+        MqttConnectionError::Passing(format!("the broker sent {what}"))
     }
 }
 
@@ -153,15 +153,15 @@ async fn write_some(writing: &mut (impl AsyncWriteExt + Unpin), bytes: &[u8]) ->
 
 /// Opens connections to an MQTT broker. Secrets are resolved for each connection, so that it uses rotated ones.
 #[derive(Clone, Debug)]
-pub struct Dialler {
+pub struct MqttDialler {
     pub connection: MqttConnectionOptions,
     pub client_id: String,
-    pub secrets: Secrets,
+    pub secrets: SecretResolver,
 }
 
-impl Dialler {
+impl MqttDialler {
     /// Describes a connection error for the user, who only knows the table.
-    pub fn tell(&self, attempt: usize, trouble: &Trouble) -> String {
+    pub fn tell(&self, attempt: usize, trouble: &MqttConnectionError) -> String {
         let (MqttBroker { host, port, .. }, words) = (self.broker(attempt), trouble.words());
         if words.starts_with("broker") {
             format!("MQTT {words}")
@@ -234,21 +234,21 @@ impl Dialler {
     }
 
     /// Connects to a broker; `attempt` chooses the URL.
-    pub async fn dial(&self, attempt: usize, clean_start: bool) -> std::result::Result<Link, Trouble> {
+    pub async fn dial(&self, attempt: usize, clean_start: bool) -> std::result::Result<BrokerLink, MqttConnectionError> {
         let MqttBroker { host, port, tls } = self.broker(attempt);
         let place = |words: String| format!("broker {host}:{port}: {words}");
         let dialled = tokio::time::timeout(DIAL_TIMEOUT, self.connect(host, *port, *tls, clean_start)).await;
         match dialled {
             Ok(Ok(link)) => Ok(link),
-            Ok(Err(Trouble::Passing(words))) => Err(Trouble::Passing(place(words))),
-            Ok(Err(Trouble::Lasting(words))) => Err(Trouble::Lasting(place(words))),
-            Err(_) => Err(Trouble::Passing(place(format!("no answer within {} s", DIAL_TIMEOUT.as_secs())))),
+            Ok(Err(MqttConnectionError::Passing(words))) => Err(MqttConnectionError::Passing(place(words))),
+            Ok(Err(MqttConnectionError::Lasting(words))) => Err(MqttConnectionError::Lasting(place(words))),
+            Err(_) => Err(MqttConnectionError::Passing(place(format!("no answer within {} s", DIAL_TIMEOUT.as_secs())))),
         }
     }
 
-    async fn connect(&self, host: &str, port: u16, tls: bool, clean: bool) -> std::result::Result<Link, Trouble> {
-        let passing = |error: io::Error| Trouble::Passing(error.to_string());
-        let missing = |error: Error| Trouble::Lasting(error.message);
+    async fn connect(&self, host: &str, port: u16, tls: bool, clean: bool) -> std::result::Result<BrokerLink, MqttConnectionError> {
+        let passing = |error: io::Error| MqttConnectionError::Passing(error.to_string());
+        let missing = |error: Error| MqttConnectionError::Lasting(error.message);
         let config = if tls { Some(self.tls().map_err(missing)?) } else { None };
         let (username, password) = (
             self.reveal(&self.connection.username).map_err(missing)?,
@@ -258,12 +258,12 @@ impl Dialler {
         let socket = TcpStream::connect((host, port)).await.map_err(passing)?;
         let handshake = dialled.elapsed();
         socket.set_nodelay(true).map_err(passing)?;
-        let mut stream: Box<dyn Stream> = match config {
+        let mut stream: Box<dyn BrokerStream> = match config {
             Some(config) => encrypt(config, host, socket).await?,
             None => Box::new(socket),
         };
         let connection = &self.connection;
-        let hello = Connect {
+        let hello = MqttConnect {
             version: connection.version,
             client_id: &self.client_id,
             clean_start: clean,
@@ -278,10 +278,10 @@ impl Dialler {
         stream.flush().await.map_err(passing)?;
         let mut input = BytesMut::with_capacity(READ_BYTES);
         let ack = loop {
-            if let Some(frame) = Frame::of(&input)?.filter(|frame| input.len() >= frame.bytes()) {
+            if let Some(frame) = FixedHeader::of(&input)?.filter(|frame| input.len() >= frame.bytes()) {
                 let packet = packet::read(connection.version, frame, &input[frame.head..frame.bytes()])?;
-                let Packet::ConnAck(ack) = packet else {
-                    return Err(Trouble::Passing(
+                let MqttPacket::ConnAck(ack) = packet else {
+                    return Err(MqttConnectionError::Passing(
                         "it does not answer a CONNECT with a CONNACK; is it an MQTT broker?".into(),
                     ));
                 };
@@ -289,7 +289,7 @@ impl Dialler {
                 break ack;
             }
             if input.len() > PACKET_BYTES {
-                return Err(Trouble::Passing("its answer is not a CONNACK; is it an MQTT broker?".into()));
+                return Err(MqttConnectionError::Passing("its answer is not a CONNACK; is it an MQTT broker?".into()));
             }
             if stream.read_buf(&mut input).await.map_err(passing)? == 0 {
                 // Some brokers close the connection when they do not support the version, others when they do not
@@ -298,7 +298,7 @@ impl Dialler {
                     MqttVersion::V5 => "; does it speak MQTT 5, or only 3.1.1 ('protocol.version')?",
                     MqttVersion::V311 => "",
                 };
-                return Err(Trouble::Passing(format!("it hung up on the CONNECT{why}")));
+                return Err(MqttConnectionError::Passing(format!("it hung up on the CONNECT{why}")));
             }
         };
         if ack.reason != 0 {
@@ -307,7 +307,7 @@ impl Dialler {
                 words += &format!(", `{text}`");
             }
             let passes = reason::may_pass(connection.version, ack.reason);
-            return Err(if passes { Trouble::Passing(words) } else { Trouble::Lasting(words) });
+            return Err(if passes { MqttConnectionError::Passing(words) } else { MqttConnectionError::Lasting(words) });
         }
         let seconds = ack.keep_alive.map(u64::from).unwrap_or(connection.keep_alive_ms / 1_000);
         let keep_alive = Duration::from_secs(if seconds == 0 { 65_535 } else { seconds });
@@ -316,7 +316,7 @@ impl Dialler {
         let mut pings = interval_at(heard + keep_alive / 2, keep_alive / 2);
         pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let round_trip = handshake.min(heard - greeted);
-        Ok(Link {
+        Ok(BrokerLink {
             reading,
             writing,
             input,
@@ -338,22 +338,22 @@ fn encrypt(
     config: ClientConfig,
     host: &str,
     socket: TcpStream,
-) -> BoxFuture<'_, std::result::Result<Box<dyn Stream>, Trouble>> {
+) -> BoxFuture<'_, std::result::Result<Box<dyn BrokerStream>, MqttConnectionError>> {
     assert!(Feature::Tls.is_built(), "there is no configuration without it");
     Box::pin(async move {
         let name = ServerName::try_from(host.to_owned());
-        let name = name.map_err(|_| Trouble::Lasting(format!("`{host}` is not a name that TLS can check")))?;
+        let name = name.map_err(|_| MqttConnectionError::Lasting(format!("`{host}` is not a name that TLS can check")))?;
         let connected = TlsConnector::from(Arc::new(config)).connect(name, socket).await;
-        Ok(Box::new(connected.map_err(tls_trouble)?) as Box<dyn Stream>)
+        Ok(Box::new(connected.map_err(tls_trouble)?) as Box<dyn BrokerStream>)
     })
 }
 
-fn tls_trouble(error: io::Error) -> Trouble {
+fn tls_trouble(error: io::Error) -> MqttConnectionError {
     let cause = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     match cause {
         Some(
             rustls::Error::InvalidCertificate(_) | rustls::Error::AlertReceived(_) | rustls::Error::PeerIncompatible(_),
-        ) => Trouble::Lasting(format!("TLS: {error}")),
-        _ => Trouble::Passing(format!("TLS: {error}")),
+        ) => MqttConnectionError::Lasting(format!("TLS: {error}")),
+        _ => MqttConnectionError::Passing(format!("TLS: {error}")),
     }
 }

@@ -1,9 +1,9 @@
 //! METADATA columns: the parts of a message besides its payload, as arrays next to the decoded columns.
 
-use super::log::record::Record;
-use super::packet::{Properties, Value, property};
+use super::log::record::IngestRecord;
+use super::packet::{MqttProperties, MqttPropertyValue, property};
 use crate::error::{Error, Result};
-use crate::format::metadata::{Column, map, number, text};
+use crate::format::metadata::{DecoderColumn, map, number, text};
 use arrow_array::ArrayRef;
 use ef_proto::schema::{DataType, Field};
 
@@ -21,16 +21,16 @@ enum Kind {
     User,
 }
 
-pub struct Metadata {
+pub struct MqttMetadataColumns {
     /// For each column: its index in the schema, its kind, and its values.
-    columns: Vec<(usize, Kind, Column)>,
+    columns: Vec<(usize, Kind, DecoderColumn)>,
     /// Some column needs the MQTT 5 properties.
     properties: bool,
 }
 
-impl Metadata {
+impl MqttMetadataColumns {
     /// `columns`: position in the schema, field, key; in order of positions.
-    pub fn new(columns: &[(usize, Field, String)]) -> Result<Metadata> {
+    pub fn new(columns: &[(usize, Field, String)]) -> Result<MqttMetadataColumns> {
         let mut made = Vec::with_capacity(columns.len());
         for (at, field, key) in columns {
             let kind = match (key.as_str(), &field.ty) {
@@ -48,27 +48,27 @@ impl Metadata {
                     return Err(Error::invalid(format!("metadata '{key}' of connector 'mqtt' cannot be of type {ty}")));
                 }
             };
-            made.push((*at, kind, Column::new(field)?));
+            made.push((*at, kind, DecoderColumn::new(field)?));
         }
         let properties = made.iter().any(|(_, kind, _)| {
             matches!(kind, Kind::ContentType | Kind::ResponseTopic | Kind::Correlation | Kind::Expiry | Kind::User)
         });
-        Ok(Metadata { columns: made, properties })
+        Ok(MqttMetadataColumns { columns: made, properties })
     }
 
     /// Adds one row. Text that is not valid UTF-8 gets replacement characters.
-    pub fn push(&mut self, record: &Record) {
+    pub fn push(&mut self, record: &IngestRecord) {
         let (mut content, mut response, mut correlation, mut expiry) = (None, None, None, None);
         let mut user = Vec::new();
         if self.properties {
-            let mut properties = Properties(record.properties);
+            let mut properties = MqttProperties(record.properties);
             while let Ok(Some((id, value))) = properties.read() {
                 match (id, value) {
-                    (property::CONTENT_TYPE, Value::Bytes(text)) => content = Some(text),
-                    (property::RESPONSE_TOPIC, Value::Bytes(text)) => response = Some(text),
-                    (property::CORRELATION_DATA, Value::Bytes(bytes)) => correlation = Some(bytes),
-                    (property::MESSAGE_EXPIRY, Value::Number(seconds)) => expiry = Some(i64::from(seconds)),
-                    (property::USER, Value::Pair(name, value)) => user.push((name, value)),
+                    (property::CONTENT_TYPE, MqttPropertyValue::Bytes(text)) => content = Some(text),
+                    (property::RESPONSE_TOPIC, MqttPropertyValue::Bytes(text)) => response = Some(text),
+                    (property::CORRELATION_DATA, MqttPropertyValue::Bytes(bytes)) => correlation = Some(bytes),
+                    (property::MESSAGE_EXPIRY, MqttPropertyValue::Number(seconds)) => expiry = Some(i64::from(seconds)),
+                    (property::USER, MqttPropertyValue::Pair(name, value)) => user.push((name, value)),
                     _ => {}
                 }
             }

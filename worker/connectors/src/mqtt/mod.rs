@@ -19,7 +19,7 @@ mod ingest;
 mod link;
 mod log;
 mod metadata;
-mod odd;
+mod undecodable;
 mod orphan;
 mod outbox;
 mod packet;
@@ -35,5 +35,5 @@ mod source;
 mod tests;
 mod writer;
 
-pub use sink::MqttSink;
-pub use source::MqttSource;
+pub use sink::MqttSinkWriter;
+pub use source::MqttSourceReader;

@@ -19,7 +19,7 @@ const PROCESSES_MAX: usize = 256;
 const MODE: u32 = 0o700;
 
 #[derive(Debug)]
-pub struct Name {
+pub struct LockedClientId {
     pub client_id: String,
     _lock: FileLock,
 }
@@ -41,7 +41,7 @@ pub fn directory() -> io::Result<PathBuf> {
 }
 
 /// Locks and returns the first client id for this query that no running process uses. `query` identifies the query.
-pub fn take(directory: &Path, query: &str) -> io::Result<Name> {
+pub fn take(directory: &Path, query: &str) -> io::Result<LockedClientId> {
     let query = crc32fast::hash(query.as_bytes());
     for number in 0..PROCESSES_MAX {
         let path = directory.join(format!("mqtt-{query:08x}-{number}"));
@@ -52,7 +52,7 @@ pub fn take(directory: &Path, query: &str) -> io::Result<Name> {
         if !is_whole {
             std::fs::write(&path, &id)?;
         }
-        return Ok(Name { client_id: format!("edgeflow-{id}"), _lock: lock });
+        return Ok(LockedClientId { client_id: format!("edgeflow-{id}"), _lock: lock });
     }
     Err(io::Error::other(format!("{PROCESSES_MAX} processes run the same query")))
 }

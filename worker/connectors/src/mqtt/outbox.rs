@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 /// An encoded PUBLISH packet, with space for its packet id.
-pub type Message = Arc<Vec<u8>>;
+pub type PublishPacket = Arc<Vec<u8>>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
@@ -19,7 +19,7 @@ pub enum Event {
         session: bool,
         max: u16,
     },
-    Push(Message),
+    Push(PublishPacket),
     /// The broker has sent a PUBACK.
     Taken {
         pkid: u16,
@@ -42,16 +42,16 @@ pub enum Event {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    Send { message: Message, pkid: u16, dup: bool },
+    Send { message: PublishPacket, pkid: u16, dup: bool },
     Release { pkid: u16 },
 }
 
 #[derive(Debug, Default)]
-pub struct Outbox {
+pub struct PublishQueue {
     qos: u8,
-    waiting: VecDeque<Message>,
+    waiting: VecDeque<PublishPacket>,
     /// Declined messages, in order of first sending. While there are any, nothing else is sent.
-    declined: BTreeMap<u64, Message>,
+    declined: BTreeMap<u64, PublishPacket>,
     /// Messages that were sent and not accepted, in order of first sending.
     sent: BTreeMap<u64, Sent>,
     /// The key in `sent` for each packet id.
@@ -69,14 +69,14 @@ pub struct Outbox {
 #[derive(Debug)]
 struct Sent {
     pkid: u16,
-    message: Message,
+    message: PublishPacket,
     /// QoS 2: the broker has received the message, and has kept the session.
     received: bool,
 }
 
-impl Outbox {
-    pub fn new(qos: u8) -> Outbox {
-        Outbox { qos, ..Outbox::default() }
+impl PublishQueue {
+    pub fn new(qos: u8) -> PublishQueue {
+        PublishQueue { qos, ..PublishQueue::default() }
     }
 
     pub fn bytes(&self) -> usize {
@@ -196,7 +196,7 @@ impl Outbox {
 mod tests {
     use super::*;
 
-    fn message(n: u8) -> Message {
+    fn message(n: u8) -> PublishPacket {
         Arc::new(vec![n; 10])
     }
 
@@ -210,7 +210,7 @@ mod tests {
 
     #[test]
     fn no_more_are_in_flight_than_the_broker_allows() {
-        let mut outbox = Outbox::new(1);
+        let mut outbox = PublishQueue::new(1);
         assert_eq!(outbox.step(Event::Push(message(1))), [], "there is no connection");
         assert_eq!(ids(&outbox.step(Event::Connected { session: false, max: 2 })), [(1, 1, false)]);
         assert_eq!(ids(&outbox.step(Event::Push(message(2)))), [(2, 2, false)]);
@@ -224,7 +224,7 @@ mod tests {
 
     #[test]
     fn declined_messages_are_published_again_in_order_and_hold_up_the_rest() {
-        let mut outbox = Outbox::new(1);
+        let mut outbox = PublishQueue::new(1);
         outbox.step(Event::Connected { session: false, max: 3 });
         (1..=4).for_each(|n| drop(outbox.step(Event::Push(message(n)))));
         assert_eq!(outbox.step(Event::Declined { pkid: 2 }), []);
@@ -238,7 +238,7 @@ mod tests {
 
     #[test]
     fn unaccepted_messages_are_resent_in_order() {
-        let mut outbox = Outbox::new(1);
+        let mut outbox = PublishQueue::new(1);
         outbox.step(Event::Connected { session: false, max: 10 });
         (1..=3).for_each(|n| drop(outbox.step(Event::Push(message(n)))));
         outbox.step(Event::Taken { pkid: 2 });
@@ -248,7 +248,7 @@ mod tests {
 
     #[test]
     fn broker_that_allows_less_than_the_last_one_gets_it_bit_by_bit() {
-        let mut outbox = Outbox::new(1);
+        let mut outbox = PublishQueue::new(1);
         outbox.step(Event::Connected { session: false, max: 10 });
         (1..=5).for_each(|n| drop(outbox.step(Event::Push(message(n)))));
         assert_eq!(ids(&outbox.step(Event::Connected { session: false, max: 2 })), [(1, 1, false), (2, 2, false)]);
@@ -259,7 +259,7 @@ mod tests {
 
     #[test]
     fn received_message_of_qos_2_is_only_released_again_while_the_broker_knows_our_session() {
-        let mut outbox = Outbox::new(2);
+        let mut outbox = PublishQueue::new(2);
         outbox.step(Event::Connected { session: false, max: 10 });
         outbox.step(Event::Push(message(1)));
         outbox.step(Event::Push(message(2)));

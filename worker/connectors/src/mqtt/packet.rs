@@ -17,25 +17,25 @@ pub const PACKET_BYTES: usize = 16 << 20;
 pub const FRONT_BYTES: usize = 256 << 10;
 
 #[derive(Debug, PartialEq, Eq)]
-pub struct Malformed(pub &'static str);
+pub struct MalformedPacket(pub &'static str);
 
-type Read<T> = Result<T, Malformed>;
+type ParseResult<T> = Result<T, MalformedPacket>;
 
 /// The fixed header of an MQTT packet: its first byte, and the lengths of header and body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Frame {
+pub struct FixedHeader {
     pub first: u8,
     pub head: usize,
     pub body: usize,
 }
 
-impl Frame {
+impl FixedHeader {
     /// Parses the fixed header. None: more bytes are needed.
     #[inline]
-    pub fn of(input: &[u8]) -> Read<Option<Frame>> {
+    pub fn of(input: &[u8]) -> ParseResult<Option<FixedHeader>> {
         let Some((first, rest)) = input.split_first() else { return Ok(None) };
         match variable(rest)? {
-            Some((body, bytes)) => Ok(Some(Frame { first: *first, head: 1 + bytes, body })),
+            Some((body, bytes)) => Ok(Some(FixedHeader { first: *first, head: 1 + bytes, body })),
             None => Ok(None),
         }
     }
@@ -51,16 +51,16 @@ impl Frame {
 
 /// Reads a variable-length integer of one to four bytes, and returns it with its length. None: more bytes are needed.
 #[inline]
-fn variable(bytes: &[u8]) -> Read<Option<(usize, usize)>> {
+fn variable(bytes: &[u8]) -> ParseResult<Option<(usize, usize)>> {
     match varint::read(&bytes[..bytes.len().min(4)]) {
         Some((value, length)) => Ok(Some((value as usize, length))),
         None if bytes.len() < 4 => Ok(None),
-        None => Err(Malformed("a length of more than four bytes")),
+        None => Err(MalformedPacket("a length of more than four bytes")),
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Publish<'a> {
+pub struct MqttPublish<'a> {
     pub dup: bool,
     pub qos: u8,
     pub retain: bool,
@@ -72,9 +72,9 @@ pub struct Publish<'a> {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Packet<'a> {
+pub enum MqttPacket<'a> {
     ConnAck(ConnAck),
-    Publish(Publish<'a>),
+    Publish(MqttPublish<'a>),
     PubAck { pkid: u16, reason: u8 },
     PubRec { pkid: u16, reason: u8 },
     PubRel { pkid: u16 },
@@ -100,49 +100,49 @@ pub struct ConnAck {
     pub subscription_ids: bool,
 }
 
-const CUT: Malformed = Malformed("a packet that ends too soon");
+const CUT: MalformedPacket = MalformedPacket("a packet that ends too soon");
 
 struct Bytes<'a>(&'a [u8]);
 
 impl<'a> Bytes<'a> {
     #[inline]
-    fn take(&mut self, count: usize) -> Read<&'a [u8]> {
+    fn take(&mut self, count: usize) -> ParseResult<&'a [u8]> {
         self.0.split_off(..count).ok_or(CUT)
     }
 
-    fn byte(&mut self) -> Read<u8> {
+    fn byte(&mut self) -> ParseResult<u8> {
         self.0.try_get_u8().map_err(|_| CUT)
     }
 
     #[inline]
-    fn two(&mut self) -> Read<u16> {
+    fn two(&mut self) -> ParseResult<u16> {
         self.0.try_get_u16().map_err(|_| CUT)
     }
 
-    fn four(&mut self) -> Read<u32> {
+    fn four(&mut self) -> ParseResult<u32> {
         self.0.try_get_u32().map_err(|_| CUT)
     }
 
     #[inline]
-    fn sized(&mut self) -> Read<&'a [u8]> {
+    fn sized(&mut self) -> ParseResult<&'a [u8]> {
         let count = self.two()?;
         self.take(count.into())
     }
 
-    fn variable(&mut self) -> Read<usize> {
+    fn variable(&mut self) -> ParseResult<usize> {
         let (value, bytes) = variable(self.0)?.ok_or(CUT)?;
         self.take(bytes)?;
         Ok(value)
     }
 
-    fn properties(&mut self) -> Read<Properties<'a>> {
+    fn properties(&mut self) -> ParseResult<MqttProperties<'a>> {
         let count = self.variable()?;
-        Ok(Properties(self.take(count)?))
+        Ok(MqttProperties(self.take(count)?))
     }
 
-    fn pkid(&mut self) -> Read<u16> {
+    fn pkid(&mut self) -> ParseResult<u16> {
         match self.two()? {
-            0 => Err(Malformed("packet id 0")),
+            0 => Err(MalformedPacket("packet id 0")),
             pkid => Ok(pkid),
         }
     }
@@ -150,10 +150,10 @@ impl<'a> Bytes<'a> {
 
 /// A reader over encoded MQTT 5 properties.
 #[derive(Clone, Copy, Debug)]
-pub struct Properties<'a>(pub &'a [u8]);
+pub struct MqttProperties<'a>(pub &'a [u8]);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Value<'a> {
+pub enum MqttPropertyValue<'a> {
     Number(u32),
     Bytes(&'a [u8]),
     Pair(&'a [u8], &'a [u8]),
@@ -176,25 +176,25 @@ pub mod property {
     pub const SUBSCRIPTION_IDS: u8 = 41;
 }
 
-impl<'a> Properties<'a> {
+impl<'a> MqttProperties<'a> {
     /// The next property: its id and value.
-    pub fn read(&mut self) -> Read<Option<(u8, Value<'a>)>> {
+    pub fn read(&mut self) -> ParseResult<Option<(u8, MqttPropertyValue<'a>)>> {
         let mut bytes = Bytes(self.0);
         if bytes.0.is_empty() {
             return Ok(None);
         }
         let id = bytes.byte()?;
         let value = match id {
-            1 | 23 | 25 | 36 | 37 | 40 | 41 | 42 => Value::Number(bytes.byte()?.into()),
-            19 | 33 | 34 | 35 => Value::Number(bytes.two()?.into()),
-            2 | 17 | 24 | 39 => Value::Number(bytes.four()?),
-            11 => Value::Number(bytes.variable()? as u32),
-            3 | 8 | 9 | 18 | 21 | 22 | 26 | 28 | 31 => Value::Bytes(bytes.sized()?),
+            1 | 23 | 25 | 36 | 37 | 40 | 41 | 42 => MqttPropertyValue::Number(bytes.byte()?.into()),
+            19 | 33 | 34 | 35 => MqttPropertyValue::Number(bytes.two()?.into()),
+            2 | 17 | 24 | 39 => MqttPropertyValue::Number(bytes.four()?),
+            11 => MqttPropertyValue::Number(bytes.variable()? as u32),
+            3 | 8 | 9 | 18 | 21 | 22 | 26 | 28 | 31 => MqttPropertyValue::Bytes(bytes.sized()?),
             38 => {
                 let name = bytes.sized()?;
-                Value::Pair(name, bytes.sized()?)
+                MqttPropertyValue::Pair(name, bytes.sized()?)
             }
-            _ => return Err(Malformed("a property that MQTT 5 does not have")),
+            _ => return Err(MalformedPacket("a property that MQTT 5 does not have")),
         };
         self.0 = bytes.0;
         Ok(Some((id, value)))
@@ -202,49 +202,49 @@ impl<'a> Properties<'a> {
 }
 
 /// Parses the packet of a complete frame.
-pub fn read<'a>(version: MqttVersion, frame: Frame, body: &'a [u8]) -> Read<Packet<'a>> {
+pub fn read<'a>(version: MqttVersion, frame: FixedHeader, body: &'a [u8]) -> ParseResult<MqttPacket<'a>> {
     let mut bytes = Bytes(body);
     let five = version == MqttVersion::V5;
     Ok(match frame.first >> 4 {
-        2 => Packet::ConnAck(connack(&mut bytes, five)?),
-        3 => Packet::Publish(publish(version, frame.first, body)?),
-        4 => Packet::PubAck { pkid: bytes.pkid()?, reason: reason(&mut bytes)? },
-        5 => Packet::PubRec { pkid: bytes.pkid()?, reason: reason(&mut bytes)? },
-        6 => Packet::PubRel { pkid: bytes.pkid()? },
-        7 => Packet::PubComp { pkid: bytes.pkid()? },
+        2 => MqttPacket::ConnAck(connack(&mut bytes, five)?),
+        3 => MqttPacket::Publish(publish(version, frame.first, body)?),
+        4 => MqttPacket::PubAck { pkid: bytes.pkid()?, reason: reason(&mut bytes)? },
+        5 => MqttPacket::PubRec { pkid: bytes.pkid()?, reason: reason(&mut bytes)? },
+        6 => MqttPacket::PubRel { pkid: bytes.pkid()? },
+        7 => MqttPacket::PubComp { pkid: bytes.pkid()? },
         9 => {
             let pkid = bytes.pkid()?;
             if five {
                 bytes.properties()?;
             }
-            Packet::SubAck { pkid, codes: bytes.0 }
+            MqttPacket::SubAck { pkid, codes: bytes.0 }
         }
-        11 => Packet::UnsubAck,
-        13 => Packet::PingResp,
+        11 => MqttPacket::UnsubAck,
+        13 => MqttPacket::PingResp,
         14 => {
             let reason = reason(&mut bytes)?;
             let text = if bytes.0.is_empty() { None } else { text_of(bytes.properties()?)? };
-            Packet::Disconnect { reason, text }
+            MqttPacket::Disconnect { reason, text }
         }
-        _ => return Err(Malformed("a packet that no broker sends")),
+        _ => return Err(MalformedPacket("a packet that no broker sends")),
     })
 }
 
 /// The reason code. If it is absent, it means success.
-fn reason(bytes: &mut Bytes) -> Read<u8> {
+fn reason(bytes: &mut Bytes) -> ParseResult<u8> {
     if bytes.0.is_empty() { Ok(0) } else { bytes.byte() }
 }
 
-fn text_of(mut properties: Properties) -> Read<Option<String>> {
+fn text_of(mut properties: MqttProperties) -> ParseResult<Option<String>> {
     while let Some((id, value)) = properties.read()? {
-        if let (property::REASON, Value::Bytes(text)) = (id, value) {
+        if let (property::REASON, MqttPropertyValue::Bytes(text)) = (id, value) {
             return Ok(Some(String::from_utf8_lossy(text).into_owned()));
         }
     }
     Ok(None)
 }
 
-fn connack(bytes: &mut Bytes, five: bool) -> Read<ConnAck> {
+fn connack(bytes: &mut Bytes, five: bool) -> ParseResult<ConnAck> {
     let session_present = bytes.byte()? & 1 == 1;
     let reason = bytes.byte()?;
     let mut ack =
@@ -255,14 +255,14 @@ fn connack(bytes: &mut Bytes, five: bool) -> Read<ConnAck> {
     let mut properties = bytes.properties()?;
     while let Some((id, value)) = properties.read()? {
         match (id, value) {
-            (property::REASON, Value::Bytes(text)) => ack.text = Some(String::from_utf8_lossy(text).into_owned()),
-            (property::RECEIVE_MAX, Value::Number(most)) => ack.receive_max = Some((most as u16).max(1)),
-            (property::MAX_QOS, Value::Number(qos)) => ack.max_qos = Some(qos as u8),
-            (property::RETAIN_AVAILABLE, Value::Number(yes)) => ack.retain_available = yes == 1,
-            (property::MAX_PACKET, Value::Number(bytes)) => ack.max_packet = Some(bytes),
-            (property::SERVER_KEEP_ALIVE, Value::Number(seconds)) => ack.keep_alive = Some(seconds as u16),
-            (property::SESSION_EXPIRY, Value::Number(seconds)) => ack.session_expiry = Some(seconds),
-            (property::SUBSCRIPTION_IDS, Value::Number(yes)) => ack.subscription_ids = yes == 1,
+            (property::REASON, MqttPropertyValue::Bytes(text)) => ack.text = Some(String::from_utf8_lossy(text).into_owned()),
+            (property::RECEIVE_MAX, MqttPropertyValue::Number(most)) => ack.receive_max = Some((most as u16).max(1)),
+            (property::MAX_QOS, MqttPropertyValue::Number(qos)) => ack.max_qos = Some(qos as u8),
+            (property::RETAIN_AVAILABLE, MqttPropertyValue::Number(yes)) => ack.retain_available = yes == 1,
+            (property::MAX_PACKET, MqttPropertyValue::Number(bytes)) => ack.max_packet = Some(bytes),
+            (property::SERVER_KEEP_ALIVE, MqttPropertyValue::Number(seconds)) => ack.keep_alive = Some(seconds as u16),
+            (property::SESSION_EXPIRY, MqttPropertyValue::Number(seconds)) => ack.session_expiry = Some(seconds),
+            (property::SUBSCRIPTION_IDS, MqttPropertyValue::Number(yes)) => ack.subscription_ids = yes == 1,
             _ => {}
         }
     }
@@ -271,31 +271,31 @@ fn connack(bytes: &mut Bytes, five: bool) -> Read<ConnAck> {
 
 /// Parses a PUBLISH. `body` may be truncated within the payload.
 #[inline]
-pub fn publish(version: MqttVersion, first: u8, body: &[u8]) -> Read<Publish<'_>> {
+pub fn publish(version: MqttVersion, first: u8, body: &[u8]) -> ParseResult<MqttPublish<'_>> {
     let mut bytes = Bytes(body);
     let (qos, topic) = ((first >> 1) & 3, bytes.sized()?);
     if qos == 3 {
-        return Err(Malformed("a message with quality of service 3"));
+        return Err(MalformedPacket("a message with quality of service 3"));
     }
     if topic.is_empty() || std::str::from_utf8(topic).is_err() {
-        return Err(Malformed("a message whose topic is empty or not UTF-8"));
+        return Err(MalformedPacket("a message whose topic is empty or not UTF-8"));
     }
     let pkid = if qos == 0 { 0 } else { bytes.pkid()? };
     let properties = if version == MqttVersion::V5 { bytes.properties()?.0 } else { &[] };
     let (dup, retain) = (first & 8 != 0, first & 1 != 0);
-    Ok(Publish { dup, qos, retain, pkid, topic, properties, payload: bytes.0 })
+    Ok(MqttPublish { dup, qos, retain, pkid, topic, properties, payload: bytes.0 })
 }
 
 /// Writes an acknowledgement, which has only a packet id. `kind`: its fixed header.
 #[inline]
-pub fn ack(kind: Ack, pkid: u16, out: &mut impl Extend<u8>) {
+pub fn ack(kind: AckPacketType, pkid: u16, out: &mut impl Extend<u8>) {
     let [high, low] = pkid.to_be_bytes();
     out.extend([kind as u8, 2, high, low]);
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Ack {
+pub enum AckPacketType {
     Puback = 0x40,
     Pubrec = 0x50,
     Pubrel = 0x62,
@@ -313,7 +313,7 @@ pub fn disconnect(version: MqttVersion, forget: bool) -> Vec<u8> {
     vec![0xe0, 7, 0, 5, property::SESSION_EXPIRY, 0, 0, 0, 0]
 }
 
-pub struct Connect<'a> {
+pub struct MqttConnect<'a> {
     pub version: MqttVersion,
     pub client_id: &'a str,
     pub clean_start: bool,
@@ -338,7 +338,7 @@ fn framed(first: u8, body: &[u8]) -> Vec<u8> {
     out
 }
 
-impl Connect<'_> {
+impl MqttConnect<'_> {
     pub fn write(&self) -> Vec<u8> {
         let five = self.version == MqttVersion::V5;
         let mut body = Vec::new();
@@ -397,7 +397,7 @@ pub fn unsubscribe(version: MqttVersion, pkid: u16, filters: &[String]) -> Vec<u
 }
 
 /// Writes a PUBLISH. Its `properties` have no length prefix.
-pub fn write_publish(version: MqttVersion, publish: &Publish, out: &mut Vec<u8>) {
+pub fn write_publish(version: MqttVersion, publish: &MqttPublish, out: &mut Vec<u8>) {
     let flag = |set: bool, flag: u8| if set { flag } else { 0 };
     let mut length = Vec::with_capacity(4);
     let mut body = 2 + publish.topic.len() + publish.payload.len() + if publish.qos > 0 { 2 } else { 0 };
@@ -447,7 +447,7 @@ mod tests {
     fn messages_come_back_as_they_were_written() {
         for version in [MqttVersion::V5, MqttVersion::V311] {
             let properties = properties(Some(60), Some("application/json"), &[("plant".into(), "a".into())]);
-            let sent = Publish {
+            let sent = MqttPublish {
                 dup: true,
                 qos: 2,
                 retain: true,
@@ -458,27 +458,27 @@ mod tests {
             };
             let mut bytes = Vec::new();
             write_publish(version, &sent, &mut bytes);
-            let frame = Frame::of(&bytes).unwrap().unwrap();
+            let frame = FixedHeader::of(&bytes).unwrap().unwrap();
             assert_eq!(frame.bytes(), bytes.len());
-            assert_eq!(read(version, frame, &bytes[frame.head..]), Ok(Packet::Publish(sent)));
-            assert!((0..2).all(|end| Frame::of(&bytes[..end]) == Ok(None)));
+            assert_eq!(read(version, frame, &bytes[frame.head..]), Ok(MqttPacket::Publish(sent)));
+            assert!((0..2).all(|end| FixedHeader::of(&bytes[..end]) == Ok(None)));
         }
     }
 
     #[test]
     fn connack_reports_what_the_broker_allows() {
         let body = [1, 0, 8, 33, 0, 20, 19, 0, 9, 36, 1];
-        let frame = Frame { first: 0x20, head: 2, body: body.len() };
-        let Ok(Packet::ConnAck(ack)) = read(MqttVersion::V5, frame, &body) else { panic!("a CONNACK") };
+        let frame = FixedHeader { first: 0x20, head: 2, body: body.len() };
+        let Ok(MqttPacket::ConnAck(ack)) = read(MqttVersion::V5, frame, &body) else { panic!("a CONNACK") };
         assert_eq!((ack.session_present, ack.reason, ack.receive_max), (true, 0, Some(20)));
         assert_eq!((ack.keep_alive, ack.max_qos, ack.max_packet), (Some(9), Some(1), None));
         assert_eq!((ack.session_expiry, ack.subscription_ids), (None, true));
         let body = [0, 0, 7, 17, 0, 0, 14, 16, 41, 0];
-        let frame = Frame { first: 0x20, head: 2, body: body.len() };
-        let Ok(Packet::ConnAck(ack)) = read(MqttVersion::V5, frame, &body) else { panic!("a CONNACK") };
+        let frame = FixedHeader { first: 0x20, head: 2, body: body.len() };
+        let Ok(MqttPacket::ConnAck(ack)) = read(MqttVersion::V5, frame, &body) else { panic!("a CONNACK") };
         assert_eq!((ack.session_expiry, ack.subscription_ids), (Some(3600), false));
-        let frame = Frame { first: 0x20, head: 2, body: 2 };
-        let Ok(Packet::ConnAck(ack)) = read(MqttVersion::V311, frame, &[0, 5]) else { panic!("a CONNACK") };
+        let frame = FixedHeader { first: 0x20, head: 2, body: 2 };
+        let Ok(MqttPacket::ConnAck(ack)) = read(MqttVersion::V311, frame, &[0, 5]) else { panic!("a CONNACK") };
         assert_eq!(
             (ack.session_present, meaning(MqttVersion::V311, ack.reason)),
             (false, "not authorized (0x05)".into())
@@ -487,8 +487,8 @@ mod tests {
 
     #[test]
     fn broker_with_only_3_1_1_gets_a_hint_about_the_option() {
-        let frame = Frame { first: 0x20, head: 2, body: 2 };
-        let Ok(Packet::ConnAck(ack)) = read(MqttVersion::V5, frame, &[0, 1]) else { panic!("a CONNACK") };
+        let frame = FixedHeader { first: 0x20, head: 2, body: 2 };
+        let Ok(MqttPacket::ConnAck(ack)) = read(MqttVersion::V5, frame, &[0, 1]) else { panic!("a CONNACK") };
         assert!(meaning(MqttVersion::V5, ack.reason).contains("'protocol.version' = '3.1.1'"));
         assert!(!may_pass(MqttVersion::V5, ack.reason));
     }
@@ -504,12 +504,12 @@ mod tests {
         #[test]
         fn no_bytes_of_a_broker_make_it_panic(first: u8, body in proptest::collection::vec(any::<u8>(), 0..64), five: bool) {
             let version = if five { MqttVersion::V5 } else { MqttVersion::V311 };
-            let frame = Frame { first, head: 2, body: body.len() };
-            if let Ok(Packet::Publish(publish)) = read(version, frame, &body) {
-                let mut properties = Properties(publish.properties);
+            let frame = FixedHeader { first, head: 2, body: body.len() };
+            if let Ok(MqttPacket::Publish(publish)) = read(version, frame, &body) {
+                let mut properties = MqttProperties(publish.properties);
                 while let Ok(Some(_)) = properties.read() {}
             }
-            let _ = Frame::of(&body);
+            let _ = FixedHeader::of(&body);
         }
     }
 }

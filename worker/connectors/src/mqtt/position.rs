@@ -5,7 +5,7 @@
 //! parallelism that the job ever had: with a lower parallelism a subtask has several, so that the messages of every
 //! session and log are read.
 
-use super::log::record::Outstanding;
+use super::log::record::UnreleasedPacketIds;
 use crate::check_version;
 use crate::error::{ErrorContext, Error, Result};
 use ef_proto::connector::MqttAckMode;
@@ -38,7 +38,7 @@ pub struct SlotPosition {
 }
 
 impl SlotPosition {
-    pub fn outstanding(&self) -> Outstanding {
+    pub fn outstanding(&self) -> UnreleasedPacketIds {
         let fingerprints = self.fingerprints.iter().copied().chain(std::iter::repeat(0));
         self.outstanding.iter().copied().zip(fingerprints).collect()
     }
@@ -57,7 +57,7 @@ struct Position {
 
 /// The merged state of all old subtasks.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Restored {
+pub struct RestoredMqttState {
     pub slots: BTreeMap<u32, SlotPosition>,
     pub filters: Vec<String>,
     pub job: Option<String>,
@@ -69,8 +69,8 @@ pub fn write(job: &str, ack: MqttAckMode, filters: &[String], slots: Vec<SlotPos
     serde_json::to_vec(&position).internal(|| "position of an mqtt source".into())
 }
 
-pub fn read(blobs: &[Vec<u8>], ack: MqttAckMode) -> Result<Restored> {
-    let mut restored = Restored::default();
+pub fn read(blobs: &[Vec<u8>], ack: MqttAckMode) -> Result<RestoredMqttState> {
+    let mut restored = RestoredMqttState::default();
     for blob in blobs {
         let position: Position = serde_json::from_slice(blob).corrupt(|| "position of an mqtt source".into())?;
         check_version("an mqtt source", position.version, VERSION)?;
@@ -91,7 +91,7 @@ pub fn read(blobs: &[Vec<u8>], ack: MqttAckMode) -> Result<Restored> {
 }
 
 /// The slots that are assigned to one subtask.
-pub fn deal(restored: &Restored, shared: bool, index: u32, parallelism: u32) -> Vec<u32> {
+pub fn deal(restored: &RestoredMqttState, shared: bool, index: u32, parallelism: u32) -> Vec<u32> {
     let known = restored.slots.keys().next_back().map_or(0, |last| last + 1);
     // Without a shared group every slot would get all messages.
     let wanted = if shared { parallelism } else { 1 };
@@ -108,7 +108,7 @@ mod tests {
         SlotPosition { slot, log: Some(7), next: 10, keep: 4, outstanding, fingerprints, client, unread: Some(0) }
     }
 
-    fn restored(count: u32) -> Restored {
+    fn restored(count: u32) -> RestoredMqttState {
         let blobs: Vec<_> = (0..count)
             .map(|at| write("j", MqttAckMode::Log, &["a/#".into()], vec![slot(at)]).expect("it is plain"))
             .collect();
@@ -144,13 +144,13 @@ mod tests {
                         "slots":[{"slot":0,"log":null,"next":5,"keep":5,"outstanding":[7,8]}]}"#;
         let restored = read(&[blob.to_vec()], MqttAckMode::Checkpoint).expect("format 1");
         let slot = &restored.slots[&0];
-        assert_eq!((slot.next, slot.outstanding()), (5, Outstanding::from([(7, 0), (8, 0)])));
+        assert_eq!((slot.next, slot.outstanding()), (5, UnreleasedPacketIds::from([(7, 0), (8, 0)])));
         assert_eq!((&slot.client, slot.unread, restored.job), (&None, None, None));
     }
 
     #[test]
     fn fingerprints_stay_with_their_ids() {
-        assert_eq!(restored(1).slots[&0].outstanding(), Outstanding::from([(3, 30), (9, 90)]));
+        assert_eq!(restored(1).slots[&0].outstanding(), UnreleasedPacketIds::from([(3, 30), (9, 90)]));
         assert_eq!(restored(1).job.as_deref(), Some("j"));
     }
 }

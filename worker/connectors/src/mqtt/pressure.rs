@@ -15,7 +15,7 @@ const STALL_AGAIN_MS: i64 = 50;
 const STALL_MS: i64 = 500;
 
 #[derive(Debug)]
-pub struct Pressure {
+pub struct EarlyCheckpointTrigger {
     half: u64,
     /// Number of unacknowledged messages when the last checkpoint completed.
     last: Option<u64>,
@@ -25,9 +25,9 @@ pub struct Pressure {
     asked: bool,
 }
 
-impl Pressure {
-    pub fn new(inflight: u16) -> Pressure {
-        Pressure { half: u64::from(inflight).div_ceil(2), last: None, owed: 0, since_ms: 0, asked: false }
+impl EarlyCheckpointTrigger {
+    pub fn new(inflight: u16) -> EarlyCheckpointTrigger {
+        EarlyCheckpointTrigger { half: u64::from(inflight).div_ceil(2), last: None, owed: 0, since_ms: 0, asked: false }
     }
 
     /// Whether to request a checkpoint; true at most once per checkpoint. `owed`: number of unacknowledged messages.
@@ -53,7 +53,7 @@ mod tests {
 
     #[test]
     fn half_of_max_inflight_requests_one_checkpoint() {
-        let mut pressure = Pressure::new(100);
+        let mut pressure = EarlyCheckpointTrigger::new(100);
         assert!(!pressure.wants(49, 0));
         assert!(pressure.wants(50, 1));
         assert!(!pressure.wants(80, 2), "it is on its way");
@@ -64,7 +64,7 @@ mod tests {
     /// Simulates one ten-second checkpoint interval, in which a requested checkpoint takes 30 ms. Returns the numbers of
     /// received messages and of checkpoints.
     fn received(limit: u64, per_ms: f64) -> (u64, usize) {
-        let mut pressure = Pressure::new(4096);
+        let mut pressure = EarlyCheckpointTrigger::new(4096);
         let (mut covered, mut received, mut checkpoints) = (0, 0, 0);
         let mut completes_at = None;
         for now_ms in 0..10_000i64 {
@@ -89,11 +89,11 @@ mod tests {
 
     #[test]
     fn messages_that_stop_coming_do_not_wait_for_the_interval() {
-        let mut pressure = Pressure::new(4096);
+        let mut pressure = EarlyCheckpointTrigger::new(4096);
         pressure.completed(20);
         assert!(!pressure.wants(400, 0) && !pressure.wants(400, 400), "more may come");
         assert!(pressure.wants(400, 500));
-        assert!(!Pressure::new(4096).wants(LEAST - 1, 1 << 40), "a quiet topic");
+        assert!(!EarlyCheckpointTrigger::new(4096).wants(LEAST - 1, 1 << 40), "a quiet topic");
     }
 
     #[test]

@@ -1,13 +1,13 @@
 //! The sink's connection: sends the messages of the task, and reports which ones the broker has accepted. It reconnects
 //! indefinitely; the task decides how long to wait.
 
-use super::identity::Identity;
-use super::link::{Dialler, Link, Trouble, at};
-use super::outbox::{Action, Event, Message, Outbox};
-use super::packet::{self, Ack, Frame, PACKET_BYTES, Packet};
+use super::identity::SinkClientId;
+use super::link::{MqttDialler, BrokerLink, MqttConnectionError, at};
+use super::outbox::{Action, Event, PublishPacket, PublishQueue};
+use super::packet::{self, AckPacketType, FixedHeader, PACKET_BYTES, MqttPacket};
 use super::reason;
 use crate::error::{ErrorCode, ErrorContext, Error, Result};
-use crate::metrics::Reporter;
+use crate::metrics::StallReporter;
 use crate::net::backoff;
 use crate::sync::{lock, unpoisoned};
 use bytes::{Buf, BytesMut};
@@ -38,7 +38,7 @@ const OUT_BYTES: usize = 1 << 20;
 
 #[derive(Default)]
 struct State {
-    queue: VecDeque<Message>,
+    queue: VecDeque<PublishPacket>,
     queued_bytes: usize,
     /// Number and bytes of the messages in the outbox, after its last step.
     outbox: (usize, usize),
@@ -60,15 +60,15 @@ impl State {
 
 /// The queue of outgoing messages, shared by the sink's task and the connection's thread.
 #[derive(Default)]
-pub struct Outgoing {
+pub struct SharedPublishState {
     state: Mutex<State>,
     changed: Condvar,
     wake: Notify,
 }
 
-impl Outgoing {
+impl SharedPublishState {
     /// Queues a message, blocking until there is space. The inner error: the broker has accepted nothing within the timeout.
-    pub fn push(&self, message: Message, timeout: Duration) -> Result<std::result::Result<(), usize>> {
+    pub fn push(&self, message: PublishPacket, timeout: Duration) -> Result<std::result::Result<(), usize>> {
         let room = |state: &State| {
             state.queued_bytes + state.outbox.1 < UNACKNOWLEDGED_BYTES && state.left() < UNACKNOWLEDGED_MESSAGES
         };
@@ -159,13 +159,13 @@ impl Outgoing {
 
 pub fn start(
     name: &str,
-    dialler: Dialler,
-    identity: Identity,
+    dialler: MqttDialler,
+    identity: SinkClientId,
     qos: u8,
     retain: bool,
-    server: Reporter,
-) -> Result<(Arc<Outgoing>, JoinHandle<()>)> {
-    let outgoing = Arc::new(Outgoing::default());
+    server: StallReporter,
+) -> Result<(Arc<SharedPublishState>, JoinHandle<()>)> {
+    let outgoing = Arc::new(SharedPublishState::default());
     lock(&outgoing.state).trouble = Some("no answer".into());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.internal(|| "mqtt runtime".into())?;
@@ -177,7 +177,7 @@ pub fn start(
         qos,
         retain,
         outgoing: outgoing.clone(),
-        outbox: Outbox::new(qos),
+        outbox: PublishQueue::new(qos),
         packet_max: usize::MAX,
         refusals: 0,
         again_at: None,
@@ -193,13 +193,13 @@ pub fn start(
 
 struct Publisher {
     name: String,
-    dialler: Dialler,
-    server: Reporter,
-    identity: Identity,
+    dialler: MqttDialler,
+    server: StallReporter,
+    identity: SinkClientId,
     qos: u8,
     retain: bool,
-    outgoing: Arc<Outgoing>,
-    outbox: Outbox,
+    outgoing: Arc<SharedPublishState>,
+    outbox: PublishQueue,
     packet_max: usize,
     /// Number of refusals since the broker last accepted a message, and when declined messages are sent again.
     refusals: u32,
@@ -221,12 +221,12 @@ impl Publisher {
             };
             let trouble = match dialled {
                 Err(trouble) => {
-                    self.identity.failed(matches!(trouble, Trouble::Lasting(_)));
+                    self.identity.failed(matches!(trouble, MqttConnectionError::Lasting(_)));
                     if self.identity.client_id() == self.dialler.client_id {
                         trouble
                     } else {
                         // The other client id is tried before the error counts as permanent.
-                        Trouble::Passing(trouble.words().to_owned())
+                        MqttConnectionError::Passing(trouble.words().to_owned())
                     }
                 }
                 Ok(link) if !self.identity.connected(link.ack.session_present) => {
@@ -242,7 +242,7 @@ impl Publisher {
                     trouble
                 }
             };
-            if let (Trouble::Lasting(words), false) = (&trouble, self.welcome) {
+            if let (MqttConnectionError::Lasting(words), false) = (&trouble, self.welcome) {
                 outgoing.fail(Error::invalid(format!("{}: {words}", self.name)));
                 return;
             }
@@ -263,14 +263,14 @@ impl Publisher {
     }
 
     /// Closes the connection, and leaves the session as it was.
-    async fn step_aside(&self, link: Link) {
+    async fn step_aside(&self, link: BrokerLink) {
         tracing::info!(
             "{}: the broker has a session of client id `{}`, which may be a source's; the sink takes `{}`",
             self.name,
             self.dialler.client_id,
             self.identity.client_id()
         );
-        let Link { mut writing, .. } = link;
+        let BrokerLink { mut writing, .. } = link;
         let goodbye = packet::disconnect(self.dialler.connection.version, false);
         // Ignore errors: a broken connection also leaves the session intact.
         let _ = tokio::time::timeout(GOODBYE, writing.write_all(&goodbye)).await;
@@ -278,14 +278,14 @@ impl Publisher {
     }
 
     /// Sends and receives until the connection fails. Ok: the sink was dropped.
-    async fn serve(&mut self, mut link: Link) -> std::result::Result<(), Trouble> {
+    async fn serve(&mut self, mut link: BrokerLink) -> std::result::Result<(), MqttConnectionError> {
         let ack = &link.ack;
         if ack.max_qos.is_some_and(|most| most < self.qos) {
             let most = ack.max_qos.unwrap_or(0);
-            return Err(Trouble::Lasting(format!("the broker offers QoS {most} at most, 'qos' is {}", self.qos)));
+            return Err(MqttConnectionError::Lasting(format!("the broker offers QoS {most} at most, 'qos' is {}", self.qos)));
         }
         if self.retain && !ack.retain_available {
-            return Err(Trouble::Lasting("the broker retains no messages, 'sink.retain' is 'true'".into()));
+            return Err(MqttConnectionError::Lasting("the broker retains no messages, 'sink.retain' is 'true'".into()));
         }
         self.welcome = true;
         lock(&self.outgoing.state).trouble = None;
@@ -321,7 +321,7 @@ impl Publisher {
                     let actions = self.outbox.step(Event::Again);
                     self.carry_out(actions, &mut link.out);
                 }
-                exchanged = link.exchange(true) => exchanged.map_err(Trouble::Passing)?,
+                exchanged = link.exchange(true) => exchanged.map_err(MqttConnectionError::Passing)?,
             }
         }
     }
@@ -363,7 +363,7 @@ impl Publisher {
     fn carry_out(&mut self, actions: Vec<Action>, out: &mut Vec<u8>) {
         for action in actions {
             match action {
-                Action::Release { pkid } => packet::ack(Ack::Pubrel, pkid, out),
+                Action::Release { pkid } => packet::ack(AckPacketType::Pubrel, pkid, out),
                 Action::Send { message, pkid, dup } => {
                     if message.len() > self.packet_max {
                         let (found, max) = (message.len(), self.packet_max);
@@ -377,7 +377,7 @@ impl Publisher {
                         out[at] |= 8;
                     }
                     // The packet id follows the fixed header and the topic.
-                    if let (1.., Ok(Some(frame))) = (pkid, Frame::of(&message)) {
+                    if let (1.., Ok(Some(frame))) = (pkid, FixedHeader::of(&message)) {
                         let topic = usize::from(u16::from_be_bytes([message[frame.head], message[frame.head + 1]]));
                         let id = at + frame.head + 2 + topic;
                         out[id..id + 2].copy_from_slice(&pkid.to_be_bytes());
@@ -387,45 +387,45 @@ impl Publisher {
         }
     }
 
-    fn parse(&mut self, input: &mut BytesMut, out: &mut Vec<u8>) -> std::result::Result<(), Trouble> {
+    fn parse(&mut self, input: &mut BytesMut, out: &mut Vec<u8>) -> std::result::Result<(), MqttConnectionError> {
         let version = self.dialler.connection.version;
         let mut any = false;
-        while let Some(frame) = Frame::of(input)? {
+        while let Some(frame) = FixedHeader::of(input)? {
             if frame.body > PACKET_BYTES {
-                return Err(Trouble::Passing(format!("the broker sent a packet of {} bytes", frame.body)));
+                return Err(MqttConnectionError::Passing(format!("the broker sent a packet of {} bytes", frame.body)));
             }
             if input.len() < frame.bytes() {
                 break;
             }
             let event = match packet::read(version, frame, &input[frame.head..frame.bytes()])? {
-                Packet::PubAck { pkid, reason } | Packet::PubRec { pkid, reason } if reason >= 0x80 => {
+                MqttPacket::PubAck { pkid, reason } | MqttPacket::PubRec { pkid, reason } if reason >= 0x80 => {
                     Some(self.refused(pkid, reason))
                 }
-                Packet::PubAck { pkid, .. } => {
+                MqttPacket::PubAck { pkid, .. } => {
                     self.accepted();
                     Some(Event::Taken { pkid })
                 }
-                Packet::PubRec { pkid, .. } => Some(Event::Received { pkid }),
-                Packet::PubComp { pkid } => {
+                MqttPacket::PubRec { pkid, .. } => Some(Event::Received { pkid }),
+                MqttPacket::PubComp { pkid } => {
                     self.accepted();
                     Some(Event::Completed { pkid })
                 }
-                Packet::PingResp => None,
-                Packet::Disconnect { reason, text } => {
+                MqttPacket::PingResp => None,
+                MqttPacket::Disconnect { reason, text } => {
                     let text = text.map(|text| format!(", `{text}`")).unwrap_or_default();
                     let meaning = reason::meaning(version, reason);
                     if reason == TAKEN_OVER {
                         self.identity.contested();
                     }
-                    return Err(Trouble::Passing(format!("disconnected by the broker: {meaning}{text}")));
+                    return Err(MqttConnectionError::Passing(format!("disconnected by the broker: {meaning}{text}")));
                 }
-                Packet::Publish(_) => {
+                MqttPacket::Publish(_) => {
                     self.identity.contested();
                     let id = &self.dialler.client_id;
-                    return Err(Trouble::Passing(format!("the session of client id `{id}` has messages for a source")));
+                    return Err(MqttConnectionError::Passing(format!("the session of client id `{id}` has messages for a source")));
                 }
                 other => {
-                    return Err(Trouble::Passing(format!("the broker sent {other:?} to a client that only sends")));
+                    return Err(MqttConnectionError::Passing(format!("the broker sent {other:?} to a client that only sends")));
                 }
             };
             input.advance(frame.bytes());
@@ -467,7 +467,7 @@ impl Publisher {
     }
 }
 
-async fn stopped(outgoing: &Outgoing) {
+async fn stopped(outgoing: &SharedPublishState) {
     while !outgoing.is_stopped() {
         outgoing.wake.notified().await;
     }

@@ -20,7 +20,7 @@ const RING_BYTES: usize = 1 << 20;
 const COPIES_BYTES: usize = 320 << 10;
 
 #[derive(Debug)]
-pub struct Held {
+pub struct BufferedChunk {
     pub first: u64,
     pub end: u64,
     pub bytes: Arc<Vec<u8>>,
@@ -29,13 +29,13 @@ pub struct Held {
 #[derive(Debug, Default)]
 struct State {
     durable: u64,
-    ring: VecDeque<Held>,
+    ring: VecDeque<BufferedChunk>,
     ring_bytes: usize,
     failed: Option<Error>,
 }
 
 #[derive(Debug, Default)]
-pub struct Shared {
+pub struct SharedSlotState {
     state: Mutex<State>,
     /// Signalled when the log's floor has risen, or the slot is stopped.
     room: Condvar,
@@ -50,18 +50,18 @@ pub struct Shared {
     /// Records below this number are in a completed checkpoint.
     covered: AtomicU64,
     /// A checkpoint of this deployment has completed.
-    pub completed: Flag,
+    pub completed: AtomicFlag,
     /// The session no longer has filters of earlier revisions of the job.
-    pub unsubscribed: Flag,
+    pub unsubscribed: AtomicFlag,
     /// The log is full, and needs a checkpoint.
-    pub short: Flag,
+    pub short: AtomicFlag,
     /// The connection has stopped reading.
-    pub paused: Flag,
+    pub paused: AtomicFlag,
     /// All messages that were received before the pause are durable.
-    pub settled: Flag,
-    pub stopped: Flag,
+    pub settled: AtomicFlag,
+    pub stopped: AtomicFlag,
     /// The broker is to delete the session when the connection ends.
-    pub forgotten: Flag,
+    pub forgotten: AtomicFlag,
     /// Number of failed and lost connections.
     pub troubles: AtomicU64,
     /// QoS 0 messages lost because the log could not be written.
@@ -70,9 +70,9 @@ pub struct Shared {
 
 /// A boolean that one thread sets and others read.
 #[derive(Debug, Default)]
-pub struct Flag(AtomicBool);
+pub struct AtomicFlag(AtomicBool);
 
-impl Flag {
+impl AtomicFlag {
     pub fn set(&self, value: bool) {
         self.0.store(value, Ordering::Release);
     }
@@ -82,23 +82,23 @@ impl Flag {
     }
 }
 
-pub enum Taken {
+pub enum NextChunk {
     Chunk(Arc<Vec<u8>>),
     /// The chunk is on disk, and no longer in memory.
     OnDisk,
     Nothing,
 }
 
-impl Shared {
-    pub fn new(durable: u64) -> Arc<Shared> {
-        let shared = Shared::default();
+impl SharedSlotState {
+    pub fn new(durable: u64) -> Arc<SharedSlotState> {
+        let shared = SharedSlotState::default();
         lock(&shared.state).durable = durable;
         Arc::new(shared)
     }
 
     /// Makes a durable chunk available to the task. `drops`: chunks that do not fit into memory are evicted, because
     /// they are on disk.
-    pub fn publish(&self, chunk: Held, drops: bool) {
+    pub fn publish(&self, chunk: BufferedChunk, drops: bool) {
         let mut state = lock(&self.state);
         state.durable = chunk.end;
         state.ring_bytes += chunk.bytes.capacity();
@@ -121,13 +121,13 @@ impl Shared {
     }
 
     /// Takes the chunk that contains record `next`.
-    pub fn take(&self, next: u64) -> Result<Taken, Error> {
+    pub fn take(&self, next: u64) -> Result<NextChunk, Error> {
         self.read.store(next, Ordering::Release);
         let mut state = lock(&self.state);
         if next >= state.durable {
             return match &state.failed {
                 Some(error) => Err(error.clone()),
-                None => Ok(Taken::Nothing),
+                None => Ok(NextChunk::Nothing),
             };
         }
         // The connection waits for the task only when the ring is full.
@@ -143,10 +143,10 @@ impl Shared {
                 if was_full {
                     self.wake.notify_one();
                 }
-                return Ok(Taken::Chunk(taken.bytes));
+                return Ok(NextChunk::Chunk(taken.bytes));
             }
         }
-        Ok(Taken::OnDisk)
+        Ok(NextChunk::OnDisk)
     }
 
     /// Fails the task after it has read all durable records.

@@ -1,14 +1,14 @@
 //! The sink's subtask: one message per row, at least once. `write` hands messages to the connection's thread, within a
 //! limit for their bytes and number; `prepare` returns when the broker has accepted all of them.
 
-use super::identity::Identity;
-use super::link::Dialler;
-use super::outbox::Message;
-use super::packet::{self, Publish};
-use super::publisher::{self, Outgoing};
+use super::identity::SinkClientId;
+use super::link::MqttDialler;
+use super::outbox::PublishPacket;
+use super::packet::{self, MqttPublish};
+use super::publisher::{self, SharedPublishState};
 use crate::error::{ErrorCode, Error, Result};
-use crate::format::encode::Encoder;
-use crate::{Place, Sink};
+use crate::format::encode::RowEncoder;
+use crate::{SubtaskContext, Sink};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Int8Type, Int16Type, Int32Type, Int64Type};
 use arrow_array::{Array, RecordBatch};
@@ -26,48 +26,48 @@ enum Piece {
     Column(usize, String),
 }
 
-pub struct MqttSink {
+pub struct MqttSinkWriter {
     name: String,
     options: Options,
     topic: Vec<Piece>,
     properties: Vec<u8>,
-    encoder: Box<dyn Encoder>,
-    outgoing: Arc<Outgoing>,
+    encoder: Box<dyn RowEncoder>,
+    outgoing: Arc<SharedPublishState>,
     thread: Option<JoinHandle<()>>,
     payload: Vec<u8>,
     text: Vec<u8>,
     bytes: u64,
 }
 
-impl MqttSink {
+impl MqttSinkWriter {
     pub fn open(
         options: &Options,
         format: &TableFormat,
         schema: &Schema,
         changelog: bool,
-        place: &Place,
-    ) -> Result<MqttSink> {
+        place: &SubtaskContext,
+    ) -> Result<MqttSinkWriter> {
         let in_table = |error: Error| error.with_message(format!("table \"{}\": {}", place.table, error.message));
-        let pieces = MqttSink::pieces(options, schema).map_err(in_table)?;
+        let pieces = MqttSinkWriter::pieces(options, schema).map_err(in_table)?;
         let client_id = match (&options.connection.client_id, place.index) {
             (Some(given), 0) => given.clone(),
             (Some(given), index) => format!("{given}-{index}"),
             (None, index) => format!("edgeflow-{}-{}-{index}", place.job, place.operator),
         };
-        let identity = Identity::new(client_id.clone(), options.connection.client_id.is_some());
-        let dialler = Dialler { connection: options.connection.clone(), client_id, secrets: place.secrets.clone() };
+        let identity = SinkClientId::new(client_id.clone(), options.connection.client_id.is_some());
+        let dialler = MqttDialler { connection: options.connection.clone(), client_id, secrets: place.secrets.clone() };
         dialler.check().map_err(in_table)?;
         let expiry = options.message_expiry_ms.map(|ms| u32::try_from(ms / 1_000).unwrap_or(u32::MAX));
         let properties = packet::properties(expiry, options.content_type.as_deref(), &options.user_properties);
         let name = format!("table \"{}\": mqtt client `{}`", place.table, dialler.client_id);
         let (outgoing, thread) =
             publisher::start(&name, dialler, identity, options.qos, options.retain, place.obstacles.reporter())?;
-        Ok(MqttSink {
+        Ok(MqttSinkWriter {
             name,
             options: options.clone(),
             topic: pieces,
             properties,
-            encoder: crate::formats::encoder(format, schema, changelog, place)?,
+            encoder: crate::format_factory::encoder(format, schema, changelog, place)?,
             outgoing,
             thread: Some(thread),
             payload: Vec::new(),
@@ -89,7 +89,7 @@ impl MqttSink {
         pieces.iter().map(piece).collect()
     }
 
-    fn message(&mut self, batch: &RecordBatch, row: usize) -> Result<Message> {
+    fn message(&mut self, batch: &RecordBatch, row: usize) -> Result<PublishPacket> {
         self.payload.clear();
         self.encoder.encode(&batch.slice(row, 1), &mut self.payload)?;
         if self.payload.last() == Some(&b'\n') {
@@ -113,7 +113,7 @@ impl MqttSink {
         }
         // The packet id is set when the message is sent.
         let pkid = u16::from(self.options.qos > 0);
-        let publish = Publish {
+        let publish = MqttPublish {
             dup: false,
             qos: self.options.qos,
             retain: self.options.retain,
@@ -166,7 +166,7 @@ fn append(column: &dyn Array, row: usize, out: &mut Vec<u8>) -> std::result::Res
     Ok(())
 }
 
-impl Sink for MqttSink {
+impl Sink for MqttSinkWriter {
     fn write(&mut self, batch: &RecordBatch) -> Result<()> {
         for row in 0..batch.num_rows() {
             let message = self.message(batch, row)?;
@@ -203,7 +203,7 @@ impl Sink for MqttSink {
     }
 }
 
-impl Drop for MqttSink {
+impl Drop for MqttSinkWriter {
     fn drop(&mut self) {
         self.outgoing.stop();
         if let Some(thread) = self.thread.take() {

@@ -1,18 +1,18 @@
 //! One slot (broker session) of the source: its log, its connection, its read position, and its known deduplication keys.
 
 use super::covered;
-use super::dedup::Dedup;
-use super::ingest::{Acks, Ingest, SharedClock, Subscription};
-use super::link::Dialler;
-use super::log::Log;
-use super::log::record::{self, Outstanding};
+use super::dedup::MqttDeduplicator;
+use super::ingest::{IngestAckMode, MqttIngest, SharedClock, MqttSubscription};
+use super::link::MqttDialler;
+use super::log::IngestLog;
+use super::log::record::{self, UnreleasedPacketIds};
 use super::orphan;
-use super::position::{Restored, SlotPosition};
-use super::shared::Taken;
-use crate::Place;
+use super::position::{RestoredMqttState, SlotPosition};
+use super::shared::NextChunk;
+use crate::SubtaskContext;
 use crate::error::{ErrorCode, ErrorContext, Error, Result};
-use crate::heritage::{self, Adopted};
-use crate::journal::{CHUNK_HEAD, Directory, Head, Reader, Size};
+use crate::log_takeover::{self, LogTakeover};
+use crate::journal::{CHUNK_HEAD, JournalDirectory, ChunkHeader, JournalReader, JournalLimits};
 use ef_proto::connector::{MqttAckMode, MqttGapPolicy, MqttSourceOptions as Options, MqttVersion};
 use ef_proto::ids::Epoch;
 use ef_proto::keys::hash_bytes;
@@ -31,24 +31,24 @@ const ORPHAN_MS: u64 = 10 * 60_000;
 const KEYS_PART_OF_DISK: u64 = 8;
 
 /// A session at the broker with its log, read by one subtask: see [`position`](super::position).
-pub struct Slot {
+pub struct MqttSessionSlot {
     pub(super) number: u32,
     pub(super) name: String,
     pub(super) lane: usize,
     pub(super) log: Option<u64>,
     /// The directory of the log.
     directory: Option<PathBuf>,
-    pub(super) ingest: Ingest,
+    pub(super) ingest: MqttIngest,
     /// Declared after the connection, which must be closed before another process may use the id.
-    _orphan: Option<orphan::Name>,
-    pub(super) reader: Option<Reader>,
+    _orphan: Option<orphan::LockedClientId>,
+    pub(super) reader: Option<JournalReader>,
     /// The next record to read, and the first record whose row is emitted.
     pub(super) next: u64,
     pub(super) emit_from: u64,
     /// The first record whose key was needed at the restored position.
     pub(super) keep: u64,
     pub(super) chunk: Option<(Arc<Vec<u8>>, usize)>,
-    pub(super) dedup: Option<Dedup>,
+    pub(super) dedup: Option<MqttDeduplicator>,
     /// First record and size of each chunk whose keys are retained, and the total size.
     pub(super) spans: VecDeque<(u64, u64)>,
     pub(super) spans_bytes: u64,
@@ -56,26 +56,26 @@ pub struct Slot {
     pub(super) spans_most: u64,
     pub(super) on_gap: MqttGapPolicy,
     /// QoS 2 packet ids, if there is no log.
-    pub(super) outstanding: Outstanding,
+    pub(super) outstanding: UnreleasedPacketIds,
     /// The client id, unless the table sets it.
     pub(super) client: Option<String>,
-    pub(super) acks: Acks,
+    pub(super) acks: IngestAckMode,
     /// Position and floor of unfinished checkpoints.
     pub(super) snapshots: VecDeque<(Epoch, u64, u64)>,
     /// Floors of the last completed checkpoints.
     pub(super) floors: VecDeque<u64>,
 }
 
-impl Slot {
+impl MqttSessionSlot {
     pub fn open(
         number: u32,
         lane: usize,
         options: &Options,
-        place: &Place,
-        restored: &Restored,
-        subscription: Subscription,
+        place: &SubtaskContext,
+        restored: &RestoredMqttState,
+        subscription: MqttSubscription,
         clock: &SharedClock,
-    ) -> Result<Slot> {
+    ) -> Result<MqttSessionSlot> {
         let old = restored.slots.get(&number);
         let directory = place.durable.as_ref().map(|durable| durable.join(format!("slot-{number}")));
         let directory = directory.filter(|_| options.ack == MqttAckMode::Log);
@@ -92,14 +92,14 @@ impl Slot {
             connection.session_expiry_ms = ORPHAN_MS;
         }
         let acks = match options.ack {
-            MqttAckMode::Log => Acks::Log,
-            MqttAckMode::Checkpoint if is_last && !named => Acks::Receipt,
-            MqttAckMode::Checkpoint => Acks::Checkpoint,
+            MqttAckMode::Log => IngestAckMode::Log,
+            MqttAckMode::Checkpoint if is_last && !named => IngestAckMode::Receipt,
+            MqttAckMode::Checkpoint => IngestAckMode::Checkpoint,
         };
         if lane == 0 && place.index == 0 {
             warn(&name, options, acks);
         }
-        let dialler = Dialler { connection, client_id: client_id.clone(), secrets: place.secrets.clone() };
+        let dialler = MqttDialler { connection, client_id: client_id.clone(), secrets: place.secrets.clone() };
         dialler.check()?;
         let position = old.map_or(0, |old| old.next);
         let (mut log, mut reader, mut kept_in, mut keep) = (None, None, None, position);
@@ -115,18 +115,18 @@ impl Slot {
             };
             keep = old.map_or(journal.first(), |old| old.keep).clamp(journal.first(), emit_from);
             start = (journal.next(), opened.outstanding().clone());
-            reader = Some(Reader::new(directory.clone()));
+            reader = Some(JournalReader::new(directory.clone()));
             kept_in = Some(directory);
             log = Some(opened);
         }
         let id = log.as_ref().map(|log| log.journal.id());
-        let outstanding = if id.is_none() { start.1.clone() } else { Outstanding::new() };
+        let outstanding = if id.is_none() { start.1.clone() } else { UnreleasedPacketIds::new() };
         let inflight = options.connection.redelivered() as u16;
-        let dedup = options.dedup.as_ref().map(|dedup| Dedup::new(inflight, dedup.window_ms, dedup.bytes));
+        let dedup = options.dedup.as_ref().map(|dedup| MqttDeduplicator::new(inflight, dedup.window_ms, dedup.bytes));
         let next = if dedup.is_some() && id.is_some() { keep } else { emit_from };
         let log = log.map(|log| (log, place.room.clone()));
-        let ingest = Ingest::start(&name, dialler, subscription, (acks, log), start, clock.clone(), &place.obstacles)?;
-        Ok(Slot {
+        let ingest = MqttIngest::start(&name, dialler, subscription, (acks, log), start, clock.clone(), &place.obstacles)?;
+        Ok(MqttSessionSlot {
             number,
             name,
             lane,
@@ -163,15 +163,15 @@ impl Slot {
     /// Number of messages without an acknowledgement.
     pub fn owed(&self) -> u64 {
         match self.acks {
-            Acks::Checkpoint => self.ingest.shared.end().saturating_sub(self.ingest.shared.covered()),
-            Acks::Log | Acks::Receipt => 0,
+            IngestAckMode::Checkpoint => self.ingest.shared.end().saturating_sub(self.ingest.shared.covered()),
+            IngestAckMode::Log | IngestAckMode::Receipt => 0,
         }
     }
 
     /// Whether all messages that only this process has were read, once the connection has stopped reading. The broker
     /// keeps the unacknowledged ones.
     pub fn is_dry(&self) -> bool {
-        self.acks == Acks::Checkpoint || (self.ingest.shared.settled.get() && self.unread() == 0)
+        self.acks == IngestAckMode::Checkpoint || (self.ingest.shared.settled.get() && self.unread() == 0)
     }
 
     /// Number of messages that were received and not read.
@@ -187,19 +187,19 @@ impl Slot {
         }
         let chunk = loop {
             let failed = match (self.ingest.shared.take(self.next)?, &mut self.reader) {
-                (Taken::Nothing, _) => return Ok(None),
-                (Taken::Chunk(chunk), _) => break chunk,
-                (Taken::OnDisk, Some(reader)) => match reader.chunk(self.next) {
+                (NextChunk::Nothing, _) => return Ok(None),
+                (NextChunk::Chunk(chunk), _) => break chunk,
+                (NextChunk::OnDisk, Some(reader)) => match reader.chunk(self.next) {
                     Ok(chunk) => break Arc::new(chunk),
                     Err(error) => error,
                 },
-                (Taken::OnDisk, None) => {
+                (NextChunk::OnDisk, None) => {
                     return Err(Error::new(ErrorCode::Internal, format!("{}: message {} is gone", self.name, self.next)));
                 }
             };
             self.leap(failed)?;
         };
-        let first = Head::read(&chunk).map_or(self.next, |head| head.first);
+        let first = ChunkHeader::read(&chunk).map_or(self.next, |head| head.first);
         self.count_span(first, chunk.len() as u64);
         let mut at = CHUNK_HEAD;
         for _ in first..self.next {
@@ -253,7 +253,7 @@ impl Slot {
         if self.next < self.emit_from {
             return self.keep;
         }
-        let oldest = self.dedup.as_ref().and_then(Dedup::oldest);
+        let oldest = self.dedup.as_ref().and_then(MqttDeduplicator::oldest);
         oldest.unwrap_or(self.next).min(self.next)
     }
 }
@@ -268,13 +268,13 @@ fn open_log(
     name: &str,
     directory: &Path,
     options: &Options,
-    place: &Place,
+    place: &SubtaskContext,
     old: Option<&SlotPosition>,
-) -> Result<Log<Directory>> {
+) -> Result<IngestLog<JournalDirectory>> {
     let shown = || format!("{name}: ingest log `{}`", directory.display());
     // The log has no file before its first message, and afterwards always keeps its last file.
     let is_new = !directory.exists();
-    let disk = Directory::open(directory).unavailable(shown)?;
+    let disk = JournalDirectory::open(directory).unavailable(shown)?;
     let in_log = |error: Error| error.with_message(format!("{}: {}", shown(), error.message));
     // A log that had no message at the checkpoint keeps the id that the checkpoint names.
     let known = old.filter(|old| old.next == 0 && !is_new).and_then(|old| old.log);
@@ -285,8 +285,8 @@ fn open_log(
         |old| hash_bytes(format!("{}/{}/{:?}/{}", place.job, old.slot, old.log, old.next).as_bytes()),
     );
     let id = known.unwrap_or(begun);
-    let size = Size { limit: options.log_bytes, file_bytes: place.room.file_bytes(options.log_bytes) };
-    let (mut log, opened) = Log::open(disk, id, size).map_err(in_log)?;
+    let size = JournalLimits { limit: options.log_bytes, file_bytes: place.room.file_bytes(options.log_bytes) };
+    let (mut log, opened) = IngestLog::open(disk, id, size).map_err(in_log)?;
     if opened.cut > 0 {
         tracing::warn!("{}: {} bytes at its end were not synced, and are cut off", shown(), opened.cut);
     }
@@ -342,8 +342,8 @@ fn open_log(
 }
 
 /// Warns about options with which messages can be lost.
-fn warn(name: &str, options: &Options, acks: Acks) {
-    if acks == Acks::Checkpoint {
+fn warn(name: &str, options: &Options, acks: IngestAckMode) {
+    if acks == IngestAckMode::Checkpoint {
         tracing::warn!(
             "{name}: messages are acknowledged by checkpoints; messages that arrive between two checkpoints \
              wait at the broker, which drops those beyond its limits (Mosquitto: max_inflight_messages, \
@@ -360,7 +360,7 @@ fn warn(name: &str, options: &Options, acks: Acks) {
 
 /// The client id for a slot of a job that cannot be resumed, if an abandoned session would cost messages. None: a new
 /// id is used.
-fn orphan(options: &Options, place: &Place, slot: u32) -> Option<orphan::Name> {
+fn orphan(options: &Options, place: &SubtaskContext, slot: u32) -> Option<orphan::LockedClientId> {
     let group = options.group.as_ref()?;
     let connection = &options.connection;
     let query = format!(
@@ -382,17 +382,17 @@ fn orphan(options: &Options, place: &Place, slot: u32) -> Option<orphan::Name> {
 /// `directory`: the log's directory.
 fn session(
     options: &Options,
-    place: &Place,
-    restored: &Restored,
+    place: &SubtaskContext,
+    restored: &RestoredMqttState,
     slot: u32,
     directory: Option<&Path>,
 ) -> Result<String> {
     let old = restored.slots.get(&slot);
     let adopted = match (directory, old.and_then(|old| old.log)) {
-        (Some(directory), Some(id)) => heritage::adopt(directory, id)?,
-        _ => Adopted::Missing,
+        (Some(directory), Some(id)) => log_takeover::adopt(directory, id)?,
+        _ => LogTakeover::Missing,
     };
-    if let (Adopted::InUse(job), MqttGapPolicy::Fail) = (&adopted, options.on_gap) {
+    if let (LogTakeover::InUse(job), MqttGapPolicy::Fail) = (&adopted, options.on_gap) {
         let what = format!(
             "the savepoint reads the ingest log of job `{job}`, which still runs: stop it first, or start without its messages \
              by 'ingest.log.on-gap' = 'continue'"
@@ -408,9 +408,9 @@ fn session(
     let Some(old) = old else { return Ok(own) };
     let is_ours = restored.job.as_deref().is_none_or(|job| job == place.job);
     Ok(match (&old.client, adopted) {
-        (_, Adopted::InUse(_)) => own,
-        (Some(client), Adopted::Moved { .. }) => client.clone(),
-        (None, Adopted::Moved { job, operator }) => format!("edgeflow-{job}-{operator}-{slot}"),
+        (_, LogTakeover::InUse(_)) => own,
+        (Some(client), LogTakeover::Moved { .. }) => client.clone(),
+        (None, LogTakeover::Moved { job, operator }) => format!("edgeflow-{job}-{operator}-{slot}"),
         // A stopped source has left its session to the job that starts from the savepoint.
         (Some(client), _) if is_ours || old.unread.is_some() => client.clone(),
         (Some(client), _) => {

@@ -7,22 +7,22 @@
 //! When the job is stopped, the connection stops reading, but the log is read to its end, so that a savepoint needs
 //! nothing from this worker's disk. The broker keeps the session for the job that starts from the savepoint.
 
-use super::dedup::Dedup;
-use super::ingest::{SharedClock, Subscription};
-use super::log::record::{self, Kind, Record};
-use super::metadata::Metadata;
-use super::odd::{Odd, Origin};
-use super::packet::{PACKET_BYTES, Properties, Value, property};
+use super::dedup::MqttDeduplicator;
+use super::ingest::{SharedClock, MqttSubscription};
+use super::log::record::{self, IngestRecordKind, IngestRecord};
+use super::metadata::MqttMetadataColumns;
+use super::undecodable::{UndecodableMessages, MessageOrigin};
+use super::packet::{PACKET_BYTES, MqttProperties, MqttPropertyValue, property};
 use super::position::{self, SlotPosition};
-use super::pressure::Pressure;
-use super::slot::Slot;
+use super::pressure::EarlyCheckpointTrigger;
+use super::slot::MqttSessionSlot;
 use crate::error::{ErrorCode, ErrorContext, Error, Result};
-use crate::format::{DecodeError, Decoder, Nulled};
+use crate::format::{DecodeError, RowDecoder, NulledFieldErrors};
 use crate::frame::BATCH_BYTES;
-use crate::journal::Head;
+use crate::journal::ChunkHeader;
 use crate::metrics::OperatorMetrics;
 use crate::sync::lock;
-use crate::{Clock, Place, Polled, Source, SourceBatch};
+use crate::{ProcessingClock, SubtaskContext, PollResult, Source, SourceBatch};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Int8Type, Int16Type, Int32Type, Int64Type};
 use arrow_array::{Array, BooleanArray, RecordBatch, RecordBatchOptions};
@@ -48,14 +48,14 @@ const RETAINED: usize = 2;
 const ERRORS_MAX: usize = 1024;
 
 /// Where a record's deduplication key comes from.
-enum Key {
+enum DedupKeySource {
     None,
     /// A column, by its index in the schema.
     Column(usize),
     Property(String),
 }
 
-pub struct MqttSource {
+pub struct MqttSourceReader {
     table: String,
     job: String,
     /// Set when the job cannot be resumed after this deployment: the broker then deletes the sessions.
@@ -65,38 +65,38 @@ pub struct MqttSource {
     /// Filters of earlier revisions of the job that a session may still have.
     old_filters: Vec<String>,
     schema: SchemaRef,
-    decoder: Box<dyn Decoder>,
-    metadata: Metadata,
-    key: Key,
-    slots: Vec<Slot>,
+    decoder: Box<dyn RowDecoder>,
+    metadata: MqttMetadataColumns,
+    key: DedupKeySource,
+    slots: Vec<MqttSessionSlot>,
     /// The slot to be read next.
     turn: usize,
-    events: VecDeque<Polled>,
+    events: VecDeque<PollResult>,
     /// Record number and receive time of each row in the open batch.
     rows: Vec<(u64, i64)>,
-    odd: Odd,
-    nulled: Nulled,
+    odd: UndecodableMessages,
+    nulled: NulledFieldErrors,
     nulled_told: bool,
     /// An error that the next poll returns, after the rows before it.
     failed: Option<Error>,
     duplicates: u64,
     /// The job is being stopped: no more messages are received.
     stopping: bool,
-    pressure: Pressure,
+    pressure: EarlyCheckpointTrigger,
     /// A checkpoint was requested, for example to fail the job afterwards for an undecodable message.
     asked: bool,
     retained: usize,
     clock: SharedClock,
 }
 
-impl MqttSource {
+impl MqttSourceReader {
     pub fn new(
         source: &plan::Source,
         options: &Options,
-        place: &Place,
+        place: &SubtaskContext,
         restored: &[Vec<u8>],
-        clock: Clock,
-    ) -> Result<MqttSource> {
+        clock: ProcessingClock,
+    ) -> Result<MqttSourceReader> {
         let in_table = |error: Error| error.with_message(format!("table \"{}\": {}", source.table, error.message));
         Self::open(source, options, place, restored, clock).map_err(in_table)
     }
@@ -104,21 +104,21 @@ impl MqttSource {
     fn open(
         source: &plan::Source,
         options: &Options,
-        place: &Place,
+        place: &SubtaskContext,
         restored: &[Vec<u8>],
-        clock: Clock,
-    ) -> Result<MqttSource> {
+        clock: ProcessingClock,
+    ) -> Result<MqttSourceReader> {
         let format = source.format.as_ref().ok_or_else(|| Error::invalid("an mqtt source needs a 'format'"))?;
         let (decoded, metadata) = source.decoded_and_metadata();
         let key = match options.dedup.as_ref().map(|dedup| &dedup.key) {
-            None => Key::None,
-            Some(MqttDedupKey::UserProperty(name)) => Key::Property(name.clone()),
+            None => DedupKeySource::None,
+            Some(MqttDedupKey::UserProperty(name)) => DedupKeySource::Property(name.clone()),
             Some(MqttDedupKey::Column(name)) => {
                 let at = source.physical.index_of(name);
-                Key::Column(at.ok_or_else(|| Error::new(ErrorCode::Internal, format!("column `{name}` was pruned")))?)
+                DedupKeySource::Column(at.ok_or_else(|| Error::new(ErrorCode::Internal, format!("column `{name}` was pruned")))?)
             }
         };
-        let decoder = crate::formats::decoder(format, &decoded, place)?;
+        let decoder = crate::format_factory::decoder(format, &decoded, place)?;
         // A process without durable state has no log that outlives a deployment.
         let options = &Options {
             ack: if place.durable.is_some() { options.ack } else { MqttAckMode::Checkpoint },
@@ -144,15 +144,15 @@ impl MqttSource {
             let overlapping = overlapping.clone().filter(|_| !filters.is_empty());
             let new_filters = if filters.is_empty() { Vec::new() } else { new_filters.clone() };
             let subscription =
-                Subscription { filters, old_filters: others, new_filters, qos: options.qos, overlapping };
-            slots.push(Slot::open(number, slots.len(), options, place, &restored, subscription, &clock)?);
+                MqttSubscription { filters, old_filters: others, new_filters, qos: options.qos, overlapping };
+            slots.push(MqttSessionSlot::open(number, slots.len(), options, place, &restored, subscription, &clock)?);
         }
-        let mut events: VecDeque<_> = slots.iter().map(|slot| Polled::Opened(slot.lane)).collect();
+        let mut events: VecDeque<_> = slots.iter().map(|slot| PollResult::Opened(slot.lane)).collect();
         if slots.is_empty() {
             // Another subtask has the only connection.
-            events.push_back(Polled::Idle);
+            events.push_back(PollResult::Idle);
         }
-        Ok(MqttSource {
+        Ok(MqttSourceReader {
             table: source.table.clone(),
             job: place.job.clone(),
             // A session whose client id is set in the table belongs to the user, and is not deleted.
@@ -162,19 +162,19 @@ impl MqttSource {
             old_filters,
             schema: source.physical.to_arrow(),
             decoder,
-            metadata: Metadata::new(&metadata)?,
+            metadata: MqttMetadataColumns::new(&metadata)?,
             key,
             slots,
             turn: 0,
             events,
             rows: Vec::new(),
-            odd: Odd::new(place.keeps_errors),
-            nulled: Nulled::default(),
+            odd: UndecodableMessages::new(place.keeps_errors),
+            nulled: NulledFieldErrors::default(),
             nulled_told: false,
             failed: None,
             duplicates: 0,
             stopping: false,
-            pressure: Pressure::new(options.connection.inflight),
+            pressure: EarlyCheckpointTrigger::new(options.connection.inflight),
             asked: false,
             retained: place.retained.max(RETAINED),
             clock,
@@ -196,15 +196,15 @@ impl MqttSource {
                     record.apply(&mut slot.outstanding);
                 }
                 let (number, emit) = (slot.next, slot.next >= slot.emit_from);
-                if record.kind == Kind::Message {
+                if record.kind == IngestRecordKind::Message {
                     let known = match (&self.key, &mut slot.dedup) {
-                        (Key::Property(name), Some(dedup)) => user_property(&record, name)
+                        (DedupKeySource::Property(name), Some(dedup)) => user_property(&record, name)
                             .is_some_and(|key| !dedup.is_new(key, number, record.received_ms)),
                         _ => false,
                     };
                     if known {
                         self.duplicates += u64::from(emit);
-                    } else if emit || matches!(self.key, Key::Column(_)) {
+                    } else if emit || matches!(self.key, DedupKeySource::Column(_)) {
                         *bytes += record.payload.len() as u64;
                         let decoded = decode(
                             self.decoder.as_mut(),
@@ -214,7 +214,7 @@ impl MqttSource {
                             &record,
                             number,
                         );
-                        let origin = Origin { table: &self.table, slot: (at, &slot.name), number };
+                        let origin = MessageOrigin { table: &self.table, slot: (at, &slot.name), number };
                         match decoded {
                             Ok(0) if emit && record.payload.is_empty() => self.odd.take_empty(&origin, &record),
                             Ok(_) => {}
@@ -238,7 +238,7 @@ impl MqttSource {
                 slot.next += 1;
                 from = behind;
             }
-            slot.chunk = Head::read(&chunk).filter(|head| head.end() > slot.next).map(|_| (chunk, from));
+            slot.chunk = ChunkHeader::read(&chunk).filter(|head| head.end() > slot.next).map(|_| (chunk, from));
         }
         Ok(any)
     }
@@ -257,7 +257,7 @@ impl MqttSource {
         let rows = std::mem::take(&mut self.rows);
         let slot = &mut self.slots[at];
         let mut kept = Vec::with_capacity(rows.len());
-        if let (Key::Column(column), Some(dedup)) = (&self.key, &mut slot.dedup) {
+        if let (DedupKeySource::Column(column), Some(dedup)) = (&self.key, &mut slot.dedup) {
             let column = batch.column(*column);
             for (row, (number, received_ms)) in rows.iter().enumerate() {
                 let emit = *number >= slot.emit_from;
@@ -267,7 +267,7 @@ impl MqttSource {
                 kept.push(emit && new);
             }
         }
-        let evicted = slot.dedup.as_mut().map_or(0, Dedup::take_evicted);
+        let evicted = slot.dedup.as_mut().map_or(0, MqttDeduplicator::take_evicted);
         if evicted > 0 {
             tracing::warn!(
                 "{}: {evicted} keys were evicted from 'mqtt.dedup.window' early; 'mqtt.dedup.max-size' is \
@@ -285,7 +285,7 @@ impl MqttSource {
     }
 
     fn positions(&self) -> Vec<SlotPosition> {
-        let slot = |slot: &Slot| SlotPosition {
+        let slot = |slot: &MqttSessionSlot| SlotPosition {
             slot: slot.number,
             log: slot.log,
             next: slot.position(),
@@ -310,11 +310,11 @@ fn filters(options: &Options) -> Vec<String> {
 
 /// Decodes a message, and returns its number of rows: one in most formats.
 fn decode(
-    decoder: &mut dyn Decoder,
-    metadata: &mut Metadata,
-    nulled: &mut Nulled,
+    decoder: &mut dyn RowDecoder,
+    metadata: &mut MqttMetadataColumns,
+    nulled: &mut NulledFieldErrors,
     rows: &mut Vec<(u64, i64)>,
-    record: &Record,
+    record: &IngestRecord,
     number: u64,
 ) -> std::result::Result<usize, Box<DecodeError>> {
     if record.cut {
@@ -329,10 +329,10 @@ fn decode(
     Ok(made)
 }
 
-fn user_property<'a>(record: &Record<'a>, name: &str) -> Option<&'a [u8]> {
-    let mut properties = Properties(record.properties);
+fn user_property<'a>(record: &IngestRecord<'a>, name: &str) -> Option<&'a [u8]> {
+    let mut properties = MqttProperties(record.properties);
     while let Ok(Some((id, value))) = properties.read() {
-        if let (property::USER, Value::Pair(found, value)) = (id, value)
+        if let (property::USER, MqttPropertyValue::Pair(found, value)) = (id, value)
             && found == name.as_bytes()
         {
             return Some(value);
@@ -357,8 +357,8 @@ fn with_key<T>(column: &dyn Array, row: usize, take: impl FnOnce(&[u8]) -> T) ->
     })
 }
 
-impl Source for MqttSource {
-    fn poll(&mut self, _watermarks: &[i64]) -> Result<Polled> {
+impl Source for MqttSourceReader {
+    fn poll(&mut self, _watermarks: &[i64]) -> Result<PollResult> {
         if let Some(event) = self.events.pop_front() {
             return Ok(event);
         }
@@ -367,7 +367,7 @@ impl Source for MqttSource {
         }
         if let Some(refused) = &self.odd.refused {
             let passed = self.slots[refused.slot].ingest.shared.covered() > refused.number;
-            return if passed { Err(refused.error.clone()) } else { Ok(Polled::Wait(WAIT_MS)) };
+            return if passed { Err(refused.error.clone()) } else { Ok(PollResult::Wait(WAIT_MS)) };
         }
         for _ in 0..self.slots.len() {
             let at = self.turn % self.slots.len();
@@ -380,7 +380,7 @@ impl Source for MqttSource {
             let errors = self.odd.rows.take()?;
             let nulled = std::mem::take(&mut self.nulled);
             let told = nulled.first.filter(|_| !std::mem::replace(&mut self.nulled_told, true));
-            return Ok(Polled::Batch(SourceBatch {
+            return Ok(PollResult::Batch(SourceBatch {
                 lane: self.slots[at].lane,
                 batch,
                 errors,
@@ -389,7 +389,7 @@ impl Source for MqttSource {
                 bytes,
             }));
         }
-        Ok(Polled::Wait(WAIT_MS))
+        Ok(PollResult::Wait(WAIT_MS))
     }
 
     fn position(&self) -> Result<Vec<u8>> {
@@ -418,7 +418,7 @@ impl Source for MqttSource {
     }
 
     fn is_dry(&self) -> bool {
-        self.odd.refused.is_some() || self.slots.iter().all(Slot::is_dry)
+        self.odd.refused.is_some() || self.slots.iter().all(MqttSessionSlot::is_dry)
     }
 
     fn wants_checkpoint(&mut self) -> bool {
@@ -426,20 +426,20 @@ impl Source for MqttSource {
             return !std::mem::replace(&mut self.asked, true);
         }
         // `shortened`: another checkpoint could not shorten the log any further.
-        let is_short = |slot: &Slot| {
+        let is_short = |slot: &MqttSessionSlot| {
             let shortened = slot.floors.len() == self.retained && slot.floors.front() == Some(&slot.floor());
             slot.ingest.shared.short.get() && !shortened
         };
         if self.slots.iter().any(is_short) {
             return !std::mem::replace(&mut self.asked, true);
         }
-        let owed = self.slots.iter().map(Slot::owed).max().unwrap_or_default();
+        let owed = self.slots.iter().map(MqttSessionSlot::owed).max().unwrap_or_default();
         let now_ms = lock(&self.clock)();
         owed > 0 && self.pressure.wants(owed, now_ms)
     }
 
     fn completed(&mut self, epoch: Epoch) -> Result<()> {
-        self.pressure.completed(self.slots.iter().map(Slot::owed).max().unwrap_or_default());
+        self.pressure.completed(self.slots.iter().map(MqttSessionSlot::owed).max().unwrap_or_default());
         // The checkpoint that was in progress may not include the message that fails the job, so allow another request.
         self.asked = false;
         for slot in &mut self.slots {
@@ -465,14 +465,14 @@ impl Source for MqttSource {
     fn count(&self, to: &OperatorMetrics) {
         to.set(Counter::Duplicates, self.duplicates);
         to.set(Counter::Tombstones, self.odd.tombstones);
-        to.set(Counter::WaitingRows, self.slots.iter().map(Slot::unread).sum());
+        to.set(Counter::WaitingRows, self.slots.iter().map(MqttSessionSlot::unread).sum());
         let shared = || self.slots.iter().map(|slot| &slot.ingest.shared);
         to.set(Counter::ConnectionErrors, shared().map(|of| of.troubles.load(Ordering::Relaxed)).sum());
         to.set(Counter::LostRows, shared().map(|of| of.lost.load(Ordering::Relaxed)).sum());
     }
 }
 
-impl Drop for MqttSource {
+impl Drop for MqttSourceReader {
     /// Stops all connections at once; dropping each slot then waits for its own connection.
     fn drop(&mut self) {
         let forget = self.last.load(Ordering::Acquire);

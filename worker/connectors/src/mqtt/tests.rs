@@ -4,17 +4,17 @@
 
 mod broker;
 
-use super::packet::Ack;
-use super::{MqttSink, MqttSource};
+use super::packet::AckPacketType;
+use super::{MqttSinkWriter, MqttSourceReader};
 use crate::error::{Error, Result};
-use crate::room::Room;
-use crate::source::counted;
+use crate::disk_budget::DiskBudget;
+use crate::source_trait::counted;
 use crate::stdout::tests::place;
-use crate::{Place, Polled, Sink, Source};
+use crate::{SubtaskContext, PollResult, Sink, Source};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use arrow_array::{Int64Array, RecordBatch};
-use broker::{Broker, Said};
+use broker::{MockBroker, ClientPacket};
 use ef_proto::connector::{TableOptions, SinkConnector, SourceConnector};
 use ef_proto::counters::Counter;
 use ef_proto::ids::Epoch;
@@ -36,7 +36,7 @@ fn schema() -> Schema {
     Schema::new(vec![Field::new("id", DataType::Int64, true)])
 }
 
-fn options(broker: &Broker, more: &[(&str, &str)]) -> TableOptions {
+fn options(broker: &MockBroker, more: &[(&str, &str)]) -> TableOptions {
     let url = broker.url();
     let all = [("connector", "mqtt"), ("url", &url), ("topic", "a"), ("format", "json")];
     let all = all.iter().chain(more).map(|(key, value)| (key.to_string(), value.to_string()));
@@ -44,12 +44,12 @@ fn options(broker: &Broker, more: &[(&str, &str)]) -> TableOptions {
 }
 
 /// A subtask context of job `job`, with this directory for durable connector data.
-fn at(job: &str, directory: Option<&Path>) -> Place {
+fn at(job: &str, directory: Option<&Path>) -> SubtaskContext {
     let durable = directory.map(|directory| directory.join(job).join("1"));
-    Place { job: job.into(), durable, ..place() }
+    SubtaskContext { job: job.into(), durable, ..place() }
 }
 
-fn source(broker: &Broker, more: &[(&str, &str)], place: &Place, restored: &[Vec<u8>]) -> Result<MqttSource> {
+fn source(broker: &MockBroker, more: &[(&str, &str)], place: &SubtaskContext, restored: &[Vec<u8>]) -> Result<MqttSourceReader> {
     let mut options = options(broker, more);
     let (connector, format) = SourceConnector::parse(&mut options, &schema()).expect("good options");
     let SourceConnector::Mqtt(mqtt) = &connector else { panic!("a table in MQTT") };
@@ -65,11 +65,11 @@ fn source(broker: &Broker, more: &[(&str, &str)], place: &Place, restored: &[Vec
     };
     let start = Instant::now();
     let clock = Box::new(move || start.elapsed().as_millis() as i64);
-    MqttSource::new(&plan, mqtt, place, restored, clock)
+    MqttSourceReader::new(&plan, mqtt, place, restored, clock)
 }
 
 #[derive(Debug, Default)]
-struct Came {
+struct ReadOutput {
     ids: Vec<i64>,
     /// Message and reason of each row that could not be decoded.
     errors: Vec<(String, String)>,
@@ -77,13 +77,13 @@ struct Came {
 }
 
 /// Polls until `enough` returns true, or the source fails.
-fn read(source: &mut MqttSource, mut enough: impl FnMut(&mut MqttSource, &Came) -> bool) -> Came {
-    let mut came = Came::default();
+fn read(source: &mut MqttSourceReader, mut enough: impl FnMut(&mut MqttSourceReader, &ReadOutput) -> bool) -> ReadOutput {
+    let mut came = ReadOutput::default();
     let deadline = Instant::now() + PATIENCE;
     while !enough(source, &came) {
         assert!(Instant::now() < deadline, "{came:?}");
         match source.poll(&[]) {
-            Ok(Polled::Batch(batch)) => {
+            Ok(PollResult::Batch(batch)) => {
                 came.ids.extend(batch.batch.column(0).as_primitive::<Int64Type>().values());
                 if let Some(errors) = batch.errors {
                     let text =
@@ -91,7 +91,7 @@ fn read(source: &mut MqttSource, mut enough: impl FnMut(&mut MqttSource, &Came) 
                     came.errors.extend((0..errors.num_rows()).map(|row| (text(3, row), text(4, row))));
                 }
             }
-            Ok(Polled::Wait(ms)) => std::thread::park_timeout(Duration::from_millis(ms)),
+            Ok(PollResult::Wait(ms)) => std::thread::park_timeout(Duration::from_millis(ms)),
             Ok(_) => {}
             Err(error) => {
                 came.failed = Some(error);
@@ -102,7 +102,7 @@ fn read(source: &mut MqttSource, mut enough: impl FnMut(&mut MqttSource, &Came) 
     came
 }
 
-fn checkpoint(source: &mut MqttSource, epoch: u64) -> Vec<u8> {
+fn checkpoint(source: &mut MqttSourceReader, epoch: u64) -> Vec<u8> {
     let position = source.snapshot(Epoch(epoch)).expect("it is plain");
     source.completed(Epoch(epoch)).expect("nothing can fail");
     position
@@ -111,11 +111,11 @@ fn checkpoint(source: &mut MqttSource, epoch: u64) -> Vec<u8> {
 #[test]
 fn undecodable_messages_are_skipped_and_later_ones_read() {
     for kept in [false, true] {
-        let (broker, directory) = (Broker::start(), tempfile::tempdir().unwrap());
-        let place = Place { keeps_errors: kept, ..at("j", Some(directory.path())) };
+        let (broker, directory) = (MockBroker::start(), tempfile::tempdir().unwrap());
+        let place = SubtaskContext { keeps_errors: kept, ..at("j", Some(directory.path())) };
         let mut source = source(&broker, &[], &place, &[]).unwrap();
         let mut client = broker.accept(false);
-        assert_eq!(client.next(), Said::Subscribe(vec!["a".into()], vec![]));
+        assert_eq!(client.next(), ClientPacket::Subscribe(vec!["a".into()], vec![]));
         for (pkid, payload) in (1..).zip(["{\"id\":1}", "offline", "", "{\"id\":2", "{\"id\":3}"]) {
             client.publish((1, pkid, false), "a", &[], payload);
         }
@@ -139,16 +139,16 @@ fn full_disk_keeps_the_connection_and_nothing_comes_twice() {
 
 /// `checkpoints`: the number of checkpoints after which no more space can be freed.
 fn fill_the_disk(retained: usize, checkpoints: u64) {
-    let (broker, directory) = (Broker::start(), tempfile::tempdir().unwrap());
+    let (broker, directory) = (MockBroker::start(), tempfile::tempdir().unwrap());
     let free = Arc::new(AtomicU64::new(1 << 30));
     let left = free.clone();
-    let room = Room::new(move || Some(DiskSpace { total: 1 << 30, free: left.load(Ordering::Relaxed) }), None);
-    let place = Place { room, retained, ..at("j", Some(directory.path())) };
+    let room = DiskBudget::new(move || Some(DiskSpace { total: 1 << 30, free: left.load(Ordering::Relaxed) }), None);
+    let place = SubtaskContext { room, retained, ..at("j", Some(directory.path())) };
     let mut source = source(&broker, &[], &place, &[]).unwrap();
     let mut client = broker.accept(false);
-    assert_eq!(client.next(), Said::Subscribe(vec!["a".into()], vec![]));
+    assert_eq!(client.next(), ClientPacket::Subscribe(vec!["a".into()], vec![]));
     client.publish((1, 1, false), "a", &[], "{\"id\":1}");
-    assert_eq!(client.next(), Said::Ack(PUBACK, 1));
+    assert_eq!(client.next(), ClientPacket::Ack(PUBACK, 1));
     assert_eq!(read(&mut source, |_, came| came.ids.len() == 1).ids, [1]);
     free.store(0, Ordering::Relaxed);
     client.publish((1, 2, false), "a", &[], "{\"id\":2}");
@@ -161,7 +161,7 @@ fn fill_the_disk(retained: usize, checkpoints: u64) {
     let obstacle = place.obstacles.worst().expect("people are told");
     assert_eq!((obstacle.kind, obstacle.what.as_str()), (SubtaskStallKind::Disk, "the disk is full"));
     free.store(1 << 30, Ordering::Relaxed);
-    assert_eq!(client.next(), Said::Ack(PUBACK, 2), "on the same connection");
+    assert_eq!(client.next(), ClientPacket::Ack(PUBACK, 2), "on the same connection");
     assert_eq!(place.obstacles.worst(), None);
     client.publish((1, 3, false), "a", &[], "{\"id\":3}");
     assert_eq!(read(&mut source, |_, came| came.ids.len() == 2).ids, [2, 3]);
@@ -169,7 +169,7 @@ fn fill_the_disk(retained: usize, checkpoints: u64) {
 }
 
 /// Waits until the broker is reported as unreachable, or as reachable again.
-fn until_told(place: &Place, away: bool) -> Option<SubtaskStall> {
+fn until_told(place: &SubtaskContext, away: bool) -> Option<SubtaskStall> {
     let deadline = Instant::now() + PATIENCE;
     loop {
         let told = place.obstacles.worst();
@@ -182,7 +182,7 @@ fn until_told(place: &Place, away: bool) -> Option<SubtaskStall> {
 }
 
 /// The broker accepts the client, hangs up, and accepts it again.
-fn hang_up(broker: &Broker, place: &Place) {
+fn hang_up(broker: &MockBroker, place: &SubtaskContext) {
     drop(broker.accept(false));
     let told = until_told(place, true).expect("it is away");
     let expected = broker.url().replace("mqtt://", "MQTT broker ");
@@ -193,18 +193,18 @@ fn hang_up(broker: &Broker, place: &Place) {
 
 #[test]
 fn disconnect_is_a_stall_reason_until_the_broker_accepts_again() {
-    let (broker, directory) = (Broker::start(), tempfile::tempdir().unwrap());
+    let (broker, directory) = (MockBroker::start(), tempfile::tempdir().unwrap());
     let reads = at("j", Some(directory.path()));
     let _source = source(&broker, &[], &reads, &[]).unwrap();
     hang_up(&broker, &reads);
-    let (broker, writes) = (Broker::start(), at("j", None));
+    let (broker, writes) = (MockBroker::start(), at("j", None));
     let _sink = sink_at(&broker, &[], &writes);
     hang_up(&broker, &writes);
 }
 
 #[test]
 fn job_that_is_to_fail_for_a_message_does_so_once() {
-    let (broker, directory) = (Broker::start(), tempfile::tempdir().unwrap());
+    let (broker, directory) = (MockBroker::start(), tempfile::tempdir().unwrap());
     let (place, strict) = (at("j", Some(directory.path())), [("on-error", "fail")]);
     let mut failing = source(&broker, &strict, &place, &[]).unwrap();
     let mut client = broker.accept(false);
@@ -224,23 +224,23 @@ fn job_that_is_to_fail_for_a_message_does_so_once() {
 #[test]
 fn unresumable_session_is_deleted_and_others_stay() {
     for (version, last) in [("5", true), ("5", false), ("3.1.1", true), ("3.1.1", false)] {
-        let broker = Broker::start();
+        let broker = MockBroker::start();
         let place = at("j", None);
         place.last.store(last, Ordering::Release);
         let more = [("protocol.version", version), ("shared.group", "g")];
         let mut source = source(&broker, &more, &place, &[]).unwrap();
         let mut client = broker.accept(false);
-        assert_eq!(client.next(), Said::Subscribe(vec!["$share/g/a".into()], vec![]));
+        assert_eq!(client.next(), ClientPacket::Subscribe(vec!["$share/g/a".into()], vec![]));
         client.publish((1, 7, false), "a", &[], "{\"id\":1}");
         if last {
-            assert_eq!(client.next(), Said::Ack(PUBACK, 7), "a checkpoint would keep it for nobody");
+            assert_eq!(client.next(), ClientPacket::Ack(PUBACK, 7), "a checkpoint would keep it for nobody");
         }
         assert_eq!(read(&mut source, |_, came| came.ids.len() == 1).ids, [1]);
         let leaving = std::thread::spawn(move || drop(source));
         if last && version == "3.1.1" {
-            assert_eq!(client.next(), Said::Unsubscribe(vec!["$share/g/a".into()]));
+            assert_eq!(client.next(), ClientPacket::Unsubscribe(vec!["$share/g/a".into()]));
         }
-        assert_eq!(client.next(), Said::Disconnect(last && version == "5"), "{version}, last: {last}");
+        assert_eq!(client.next(), ClientPacket::Disconnect(last && version == "5"), "{version}, last: {last}");
         drop(client);
         leaving.join().unwrap();
     }
@@ -248,7 +248,7 @@ fn unresumable_session_is_deleted_and_others_stay() {
 
 #[test]
 fn new_filters_replace_old_ones_only_after_a_checkpoint() {
-    let (broker, directory) = (Broker::start(), tempfile::tempdir().unwrap());
+    let (broker, directory) = (MockBroker::start(), tempfile::tempdir().unwrap());
     let place = at("j", Some(directory.path()));
     let mut old = source(&broker, &[], &place, &[]).unwrap();
     let client = broker.accept(false);
@@ -257,21 +257,21 @@ fn new_filters_replace_old_ones_only_after_a_checkpoint() {
     for (completes, ids) in [(false, vec![1]), (true, vec![1, 2])] {
         let mut new = source(&broker, &[("topic", "b")], &place, std::slice::from_ref(&position)).unwrap();
         let mut client = broker.accept(true);
-        assert_eq!(client.next(), Said::Subscribe(vec!["b".into()], vec![]));
+        assert_eq!(client.next(), ClientPacket::Subscribe(vec!["b".into()], vec![]));
         // The broker has stored this message for the old filter, which stays.
         let last = ids.len() as u16;
         client.publish((1, last, false), "a", &[], &format!("{{\"id\":{last}}}"));
         assert_eq!(read(&mut new, |_, came| came.ids.len() == ids.len()).ids, ids);
-        assert_eq!(client.next(), Said::Ack(PUBACK, last));
+        assert_eq!(client.next(), ClientPacket::Ack(PUBACK, last));
         if completes {
             checkpoint(&mut new, 2);
-            assert_eq!(client.next(), Said::Unsubscribe(vec!["a".into()]));
+            assert_eq!(client.next(), ClientPacket::Unsubscribe(vec!["a".into()]));
         }
         let leaving = std::thread::spawn(move || drop(new));
         if !completes {
-            assert_eq!(client.next(), Said::Unsubscribe(vec!["b".into()]), "the job may go back");
+            assert_eq!(client.next(), ClientPacket::Unsubscribe(vec!["b".into()]), "the job may go back");
         }
-        assert_eq!(client.next(), Said::Disconnect(false));
+        assert_eq!(client.next(), ClientPacket::Disconnect(false));
         drop(client);
         leaving.join().unwrap();
     }
@@ -280,20 +280,20 @@ fn new_filters_replace_old_ones_only_after_a_checkpoint() {
 #[test]
 fn savepoint_resumes_the_session_on_the_same_or_another_worker() {
     for same in [true, false] {
-        let (broker, first, second) = (Broker::start(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let (broker, first, second) = (MockBroker::start(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let mut old = source(&broker, &[], &at("old", Some(first.path())), &[]).unwrap();
         let mut client = broker.accept(false);
         client.publish((1, 1, false), "a", &[], "{\"id\":1}");
         read(&mut old, |_, came| came.ids.len() == 1);
         client.publish((1, 2, false), "a", &[], "{\"id\":2}");
-        assert_eq!(client.next(), Said::Subscribe(vec!["a".into()], vec![]));
-        assert_eq!([client.next(), client.next()], [Said::Ack(PUBACK, 1), Said::Ack(PUBACK, 2)]);
+        assert_eq!(client.next(), ClientPacket::Subscribe(vec!["a".into()], vec![]));
+        assert_eq!([client.next(), client.next()], [ClientPacket::Ack(PUBACK, 1), ClientPacket::Ack(PUBACK, 2)]);
         // The second message is acknowledged, and is only in the log.
         old.stop();
         assert_eq!(read(&mut old, |source, _| source.is_dry()).ids, [2]);
         let savepoint = checkpoint(&mut old, 1);
         let leaving = std::thread::spawn(move || drop(old));
-        assert_eq!(client.next(), Said::Disconnect(false));
+        assert_eq!(client.next(), ClientPacket::Disconnect(false));
         drop(client);
         leaving.join().unwrap();
         let directory = if same { first.path() } else { second.path() };
@@ -312,7 +312,7 @@ fn savepoint_resumes_the_session_on_the_same_or_another_worker() {
 
 #[test]
 fn job_from_a_savepoint_killed_before_its_first_checkpoint_resumes_its_own_log() {
-    let (broker, first, second) = (Broker::start(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (broker, first, second) = (MockBroker::start(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let mut old = source(&broker, &[], &at("old", Some(first.path())), &[]).unwrap();
     let mut client = broker.accept(false);
     client.publish((1, 1, false), "a", &[], "{\"id\":1}");
@@ -341,7 +341,7 @@ fn job_from_a_savepoint_killed_before_its_first_checkpoint_resumes_its_own_log()
 
 #[test]
 fn job_that_was_stopped_before_its_first_message_starts_again() {
-    let (broker, directory) = (Broker::start(), tempfile::tempdir().unwrap());
+    let (broker, directory) = (MockBroker::start(), tempfile::tempdir().unwrap());
     let place = at("j", Some(directory.path()));
     let mut first = source(&broker, &[], &place, &[]).unwrap();
     let client = broker.accept(false);
@@ -360,7 +360,7 @@ fn job_that_was_stopped_before_its_first_message_starts_again() {
 
 #[test]
 fn fresh_start_does_not_reread_checkpointed_messages() {
-    let (broker, directory) = (Broker::start(), tempfile::tempdir().unwrap());
+    let (broker, directory) = (MockBroker::start(), tempfile::tempdir().unwrap());
     let place = at("j", Some(directory.path()));
     for (pkid, ids) in [(1, vec![1]), (2, vec![1, 2]), (3, vec![3]), (4, vec![4])] {
         let mut source = source(&broker, &[], &place, &[]).unwrap();
@@ -377,7 +377,7 @@ fn fresh_start_does_not_reread_checkpointed_messages() {
 
 #[test]
 fn log_of_a_running_job_is_not_taken_from_it() {
-    let (broker, directory) = (Broker::start(), tempfile::tempdir().unwrap());
+    let (broker, directory) = (MockBroker::start(), tempfile::tempdir().unwrap());
     let mut old = source(&broker, &[], &at("old", Some(directory.path())), &[]).unwrap();
     let mut client = broker.accept(false);
     client.publish((1, 1, false), "a", &[], "{\"id\":1}");
@@ -393,7 +393,7 @@ fn log_of_a_running_job_is_not_taken_from_it() {
 
 #[test]
 fn message_of_qos_2_is_read_once_although_a_killed_broker_forgets_that_it_has_sent_it() {
-    let broker = Broker::start();
+    let broker = MockBroker::start();
     let mut source = source(&broker, &[("qos", "2"), ("ack", "checkpoint")], &at("j", None), &[]).unwrap();
     let mut client = broker.accept(false);
     client.publish((2, 5, false), "a", &[], "{\"id\":1}");
@@ -405,23 +405,23 @@ fn message_of_qos_2_is_read_once_although_a_killed_broker_forgets_that_it_has_se
     client.publish((2, 6, false), "a", &[], "{\"id\":2}");
     assert_eq!(read(&mut source, |_, came| came.ids.len() == 1).ids, [2]);
     checkpoint(&mut source, 1);
-    assert_eq!(client.next(), Said::Subscribe(vec!["a".into()], vec![]));
-    assert_eq!([client.next(), client.next()], [Said::Ack(PUBREC, 5), Said::Ack(PUBREC, 6)]);
+    assert_eq!(client.next(), ClientPacket::Subscribe(vec!["a".into()], vec![]));
+    assert_eq!([client.next(), client.next()], [ClientPacket::Ack(PUBREC, 5), ClientPacket::Ack(PUBREC, 6)]);
     client.send(&[0x62, 2, 0, 5]);
     checkpoint(&mut source, 2);
     read(&mut source, |source, _| source.position().unwrap().windows(16).any(|text| text == b"outstanding\":[6]"));
     checkpoint(&mut source, 3);
-    assert_eq!(client.next(), Said::Ack(PUBCOMP, 5));
+    assert_eq!(client.next(), ClientPacket::Ack(PUBCOMP, 5));
 }
 
 #[test]
 fn message_that_several_filters_match_is_read_once() {
-    let (broker, directory) = (Broker::start(), tempfile::tempdir().unwrap());
+    let (broker, directory) = (MockBroker::start(), tempfile::tempdir().unwrap());
     let more = [("topic", "a/+/c; a/b/+; a/b/c")];
     let mut source = source(&broker, &more, &at("j", Some(directory.path())), &[]).unwrap();
     let mut client = broker.accept(false);
     let mut asked = |filter: &str| match client.next() {
-        Said::Subscribe(filters, id) if filters == [filter] && !id.is_empty() => id,
+        ClientPacket::Subscribe(filters, id) if filters == [filter] && !id.is_empty() => id,
         other => panic!("{other:?}"),
     };
     // The third filter matches nothing that the first does not.
@@ -436,12 +436,12 @@ fn message_that_several_filters_match_is_read_once() {
     copy(4, &[1], "a/b/d", 3);
     copy(5, &[], "a/b/c", 4);
     assert_eq!(read(&mut source, |_, came| came.ids.len() == 4).ids, [1, 2, 3, 4]);
-    assert!((1..=5).all(|pkid| client.next() == Said::Ack(PUBACK, pkid)), "copies are acknowledged too");
+    assert!((1..=5).all(|pkid| client.next() == ClientPacket::Ack(PUBACK, pkid)), "copies are acknowledged too");
 }
 
 #[test]
 fn broker_that_forbids_the_subscription_by_hanging_up_ends_the_job() {
-    let broker = Broker::start();
+    let broker = MockBroker::start();
     let mut source = source(&broker, &[("shared.group", "g")], &at("j", None), &[]).unwrap();
     let mut client = broker.accept(false);
     client.send(&[0xe0, 1, 0x9e]);
@@ -449,25 +449,25 @@ fn broker_that_forbids_the_subscription_by_hanging_up_ends_the_job() {
     assert!(error.contains("shared subscriptions not supported"), "{error}");
 }
 
-fn sink(broker: &Broker, more: &[(&str, &str)]) -> MqttSink {
+fn sink(broker: &MockBroker, more: &[(&str, &str)]) -> MqttSinkWriter {
     sink_at(broker, more, &at("j", None))
 }
 
-fn sink_at(broker: &Broker, more: &[(&str, &str)], place: &Place) -> MqttSink {
+fn sink_at(broker: &MockBroker, more: &[(&str, &str)], place: &SubtaskContext) -> MqttSinkWriter {
     let mut options = options(broker, more);
     let (connector, format) = SinkConnector::parse(&mut options, &schema(), &[], false).expect("good options");
     let SinkConnector::Mqtt(mqtt) = &connector else { panic!("a table in MQTT") };
-    MqttSink::open(mqtt, &format.expect("it has one"), &schema(), false, place).unwrap()
+    MqttSinkWriter::open(mqtt, &format.expect("it has one"), &schema(), false, place).unwrap()
 }
 
-fn write(sink: &mut MqttSink, ids: &[i64]) {
+fn write(sink: &mut MqttSinkWriter, ids: &[i64]) {
     let column = Arc::new(Int64Array::from(ids.to_vec()));
     sink.write(&RecordBatch::try_new(schema().to_arrow(), vec![column]).unwrap()).unwrap();
 }
 
 #[test]
 fn broker_is_reached_when_it_accepts_the_client_and_named_when_it_does_not() {
-    let broker = Broker::start();
+    let broker = MockBroker::start();
     let mut sink = sink(&broker, &[]);
     assert_eq!(sink.reach(Duration::ZERO).expect_err("it is silent").message, "no answer");
     drop(broker.greet());
@@ -482,44 +482,44 @@ fn broker_is_reached_when_it_accepts_the_client_and_named_when_it_does_not() {
 
 #[test]
 fn message_that_a_broker_at_its_limit_refuses_is_published_again() {
-    let broker = Broker::start();
+    let broker = MockBroker::start();
     let mut sink = sink(&broker, &[]);
     write(&mut sink, &[1, 2]);
     let mut client = broker.accept(false);
-    assert_eq!(client.next(), Said::Publish(1, "{\"id\":1}".into()));
-    assert_eq!(client.next(), Said::Publish(2, "{\"id\":2}".into()));
-    client.acknowledge(Ack::Puback, 1, 0x97);
-    client.acknowledge(Ack::Puback, 2, 0);
+    assert_eq!(client.next(), ClientPacket::Publish(1, "{\"id\":1}".into()));
+    assert_eq!(client.next(), ClientPacket::Publish(2, "{\"id\":2}".into()));
+    client.acknowledge(AckPacketType::Puback, 1, 0x97);
+    client.acknowledge(AckPacketType::Puback, 2, 0);
     let flushed = std::thread::spawn(move || sink.prepare(Epoch(1)).map(|_| sink));
-    assert_eq!(client.next(), Said::Publish(3, "{\"id\":1}".into()));
-    client.acknowledge(Ack::Puback, 3, 0);
+    assert_eq!(client.next(), ClientPacket::Publish(3, "{\"id\":1}".into()));
+    client.acknowledge(AckPacketType::Puback, 3, 0);
     let sink = flushed.join().unwrap().expect("the broker has taken all");
     let leaving = std::thread::spawn(move || drop(sink));
-    assert_eq!(client.next(), Said::Disconnect(true), "nobody needs the session of a sink");
+    assert_eq!(client.next(), ClientPacket::Disconnect(true), "nobody needs the session of a sink");
     leaving.join().unwrap();
 }
 
 #[test]
 fn message_that_is_not_authorised_ends_the_job() {
-    let broker = Broker::start();
+    let broker = MockBroker::start();
     let mut sink = sink(&broker, &[]);
     write(&mut sink, &[1]);
     let mut client = broker.accept(false);
-    assert_eq!(client.next(), Said::Publish(1, "{\"id\":1}".into()));
-    client.acknowledge(Ack::Puback, 1, 0x87);
+    assert_eq!(client.next(), ClientPacket::Publish(1, "{\"id\":1}".into()));
+    client.acknowledge(AckPacketType::Puback, 1, 0x87);
     let error = sink.prepare(Epoch(1)).expect_err("it is refused for good").message;
     assert!(error.contains("not authorized"), "{error}");
 }
 
 #[test]
 fn sink_leaves_the_session_of_a_source_with_the_same_client_id() {
-    let broker = Broker::start();
+    let broker = MockBroker::start();
     let mut sink = sink(&broker, &[("client.id", "gateway")]);
     write(&mut sink, &[1]);
     let mut client = broker.accept(true);
     assert_eq!((client.id.as_str(), client.clean_start), ("gateway", false));
-    assert_eq!(client.next(), Said::Disconnect(false));
+    assert_eq!(client.next(), ClientPacket::Disconnect(false));
     let mut client = broker.accept(false);
     assert_eq!((client.id.as_str(), client.clean_start), ("gateway-out", true));
-    assert_eq!(client.next(), Said::Publish(1, "{\"id\":1}".into()));
+    assert_eq!(client.next(), ClientPacket::Publish(1, "{\"id\":1}".into()));
 }

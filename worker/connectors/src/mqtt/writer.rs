@@ -3,49 +3,49 @@
 //!
 //! If the log or the disk is full, the chunk waits. The connection stays open, and the broker keeps the unacknowledged messages.
 
-use super::log::record::Outstanding;
-use super::log::{Appended, Log};
-use super::shared::{Held, Shared};
-use crate::journal::{Disk, Head, Journal};
-use crate::metrics::Reporter;
-use crate::room::Room;
+use super::log::record::UnreleasedPacketIds;
+use super::log::{IngestAppendResult, IngestLog};
+use super::shared::{BufferedChunk, SharedSlotState};
+use crate::journal::{JournalStorage, ChunkHeader, DurableLog};
+use crate::metrics::StallReporter;
+use crate::disk_budget::DiskBudget;
 use ef_proto::rpc::SubtaskStallKind;
 use std::io::ErrorKind;
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 use tokio::sync::mpsc::Sender;
 
-pub enum Work {
+pub enum LogWriterRequest {
     /// A sealed chunk, with the QoS 2 packet ids that are outstanding after it.
-    Chunk(Vec<u8>, Outstanding),
+    Chunk(Vec<u8>, UnreleasedPacketIds),
     /// The log's floor has risen, so old files may be deleted.
     Trim,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub enum Report {
+pub enum LogWriterReport {
     /// All records below this number are durable.
     Durable(u64),
     /// The log ends at this number again: later records are lost, with their changes of packet ids.
-    Lost { next: u64, outstanding: Outstanding },
+    Lost { next: u64, outstanding: UnreleasedPacketIds },
 }
 
 /// Runs until the connection's thread ends. `name`: the slot, for log lines. `room`: the disk budget. `disk` reports a
 /// full log or disk.
-pub fn run<D: Disk>(
+pub fn run<D: JournalStorage>(
     name: &str,
-    (mut log, room): (Log<D>, Room),
-    work: &Receiver<Work>,
-    reports: &Sender<Report>,
-    shared: &Arc<Shared>,
-    disk: &Reporter,
+    (mut log, room): (IngestLog<D>, DiskBudget),
+    work: &Receiver<LogWriterRequest>,
+    reports: &Sender<LogWriterReport>,
+    shared: &Arc<SharedSlotState>,
+    disk: &StallReporter,
 ) {
     let (mut broken, mut times_full) = (false, 0u64);
     let mut held = log.journal.bytes();
     while let Ok(work) = work.recv() {
         trim(name, &mut log, shared);
         room.changed(&mut held, log.journal.bytes());
-        let Work::Chunk(chunk, outstanding) = work else { continue };
+        let LogWriterRequest::Chunk(chunk, outstanding) = work else { continue };
         loop {
             let floor = shared.floor();
             let (kind, lack) =
@@ -53,32 +53,32 @@ pub fn run<D: Disk>(
                     (SubtaskStallKind::Disk, room.shortage())
                 } else {
                     match log.append(&chunk, &outstanding) {
-                        Appended::Durable(end) => {
+                        IngestAppendResult::Durable(end) => {
                             if std::mem::take(&mut broken) {
                                 tracing::warn!("{name}: the ingest log can be written again");
                             }
                             room.changed(&mut held, log.journal.bytes());
                             shared.short.set(false);
                             disk.clear();
-                            let first = Head::read(&chunk).map_or(end, |head| head.first);
-                            shared.publish(Held { first, end, bytes: Arc::new(chunk) }, true);
-                            if reports.blocking_send(Report::Durable(end)).is_err() {
+                            let first = ChunkHeader::read(&chunk).map_or(end, |head| head.first);
+                            shared.publish(BufferedChunk { first, end, bytes: Arc::new(chunk) }, true);
+                            if reports.blocking_send(LogWriterReport::Durable(end)).is_err() {
                                 return;
                             }
                             shared.reported();
                             break;
                         }
-                        Appended::Full => (SubtaskStallKind::Room, "its log is full ('ingest.log.max-size')".into()),
+                        IngestAppendResult::Full => (SubtaskStallKind::Room, "its log is full ('ingest.log.max-size')".into()),
                         // The failed write has left the log unchanged.
-                        Appended::Failed(_, error) if error.kind() == ErrorKind::StorageFull => {
+                        IngestAppendResult::Failed(_, error) if error.kind() == ErrorKind::StorageFull => {
                             (SubtaskStallKind::Disk, room.shortage())
                         }
-                        Appended::Failed(next, error) => {
+                        IngestAppendResult::Failed(next, error) => {
                             tracing::error!("{name}: cannot write the ingest log: {error}; nothing is acknowledged");
                             broken = true;
                             disk.meets(SubtaskStallKind::Disk, format!("its ingest log cannot be written: {error}"));
                             let outstanding = log.outstanding().clone();
-                            if reports.blocking_send(Report::Lost { next, outstanding }).is_err() {
+                            if reports.blocking_send(LogWriterReport::Lost { next, outstanding }).is_err() {
                                 return;
                             }
                             shared.reported();
@@ -109,12 +109,12 @@ pub fn run<D: Disk>(
 }
 
 /// Approximate bytes of the records from `read` on, assuming that all have the same size.
-fn unread<D: Disk>(log: &Journal<D>, read: u64) -> u64 {
+fn unread<D: JournalStorage>(log: &DurableLog<D>, read: u64) -> u64 {
     let (all, unread) = (log.next() - log.first(), log.next().saturating_sub(read.max(log.first())));
     (u128::from(log.bytes()) * u128::from(unread) / u128::from(all.max(1))) as u64
 }
 
-fn trim<D: Disk>(name: &str, log: &mut Log<D>, shared: &Shared) {
+fn trim<D: JournalStorage>(name: &str, log: &mut IngestLog<D>, shared: &SharedSlotState) {
     if let Err(error) = log.journal.floor(shared.floor()) {
         tracing::warn!("{name}: cannot delete a file of the ingest log that is not needed any more: {error}");
     }

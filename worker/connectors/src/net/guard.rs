@@ -8,7 +8,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Guard {
+pub struct AddressGuard {
     pub denies_private: bool,
 }
 
@@ -18,11 +18,11 @@ const METADATA_V6: Ipv6Addr = Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254);
 /// The prefix of another cloud's internal services: metadata and container credentials.
 const METADATA_V6_PREFIX: [u16; 2] = [0xfd00, 0xec2];
 
-impl Guard {
+impl AddressGuard {
     /// The guard that the worker's environment variable configures.
-    pub fn of_process() -> Guard {
+    pub fn of_process() -> AddressGuard {
         let value = std::env::var("EDGEFLOW_DENY_PRIVATE_ADDRESSES").unwrap_or_default();
-        Guard { denies_private: !matches!(value.trim(), "" | "0" | "false") }
+        AddressGuard { denies_private: !matches!(value.trim(), "" | "0" | "false") }
     }
 
     /// Checks whether the worker may connect to this address of `host`. Err: the reason, for the user.
@@ -88,7 +88,7 @@ fn inner_v4(v6: Ipv6Addr) -> Option<Ipv4Addr> {
 mod tests {
     use super::*;
 
-    fn says(guard: Guard, text: &str) -> Result<(), &'static str> {
+    fn says(guard: AddressGuard, text: &str) -> Result<(), &'static str> {
         guard.check(text.parse().expect("an address"))
     }
 
@@ -117,7 +117,7 @@ mod tests {
                 "64:ff9b::169.254.169.254",
                 "2002:a9fe:a9fe::1",
             ] {
-                assert!(says(Guard { denies_private }, text).is_err(), "{text}");
+                assert!(says(AddressGuard { denies_private }, text).is_err(), "{text}");
             }
         }
     }
@@ -142,8 +142,8 @@ mod tests {
             "::ffff:10.0.0.1",
             "64:ff9b::10.0.0.1",
         ] {
-            assert_eq!(says(Guard { denies_private: false }, text), Ok(()), "{text}");
-            assert_eq!(says(Guard { denies_private: true }, text), Err("this machine or a private network"), "{text}");
+            assert_eq!(says(AddressGuard { denies_private: false }, text), Ok(()), "{text}");
+            assert_eq!(says(AddressGuard { denies_private: true }, text), Err("this machine or a private network"), "{text}");
         }
     }
 
@@ -152,7 +152,7 @@ mod tests {
         for text in
             ["1.1.1.1", "172.32.0.1", "192.169.0.1", "100.128.0.1", "198.20.0.1", "2606:4700::1111", "64:ff9b::1.1.1.1"]
         {
-            assert_eq!(says(Guard { denies_private: true }, text), Ok(()), "{text}");
+            assert_eq!(says(AddressGuard { denies_private: true }, text), Ok(()), "{text}");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The HTTP client for web services: only addresses that the guard admits, no redirects, no proxy (it would resolve
 //! names past the guard), and limits on time and response size.
 
-use super::guard::Guard;
+use super::guard::AddressGuard;
 use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::{Client, Response, StatusCode, Url, redirect};
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// `idle`: connections kept for reuse; 0 if no runtime polls them between requests. `request`: the timeout of one
 /// attempt, including its response.
-pub fn client(guard: Guard, idle: usize, connect: Duration, request: Duration, table: &str) -> Result<Client> {
+pub fn client(guard: AddressGuard, idle: usize, connect: Duration, request: Duration, table: &str) -> Result<Client> {
     let client = Client::builder()
         .redirect(redirect::Policy::none())
         .no_proxy()
@@ -21,13 +21,13 @@ pub fn client(guard: Guard, idle: usize, connect: Duration, request: Duration, t
         .tcp_nodelay(true)
         .connect_timeout(connect)
         .timeout(request)
-        .dns_resolver(Arc::new(Guarded(guard)));
+        .dns_resolver(Arc::new(GuardedResolver(guard)));
     client.build().unavailable(|| format!("table `{table}`: an HTTP client"))
 }
 
 /// Parses a URL whose secrets are resolved. Host names are checked when they are resolved; IP literals are not
 /// resolved, so they are checked here. Err: a message for the user, without the URL.
-pub fn address(text: &str, guard: Guard) -> std::result::Result<Url, String> {
+pub fn address(text: &str, guard: AddressGuard) -> std::result::Result<Url, String> {
     let url = Url::parse(text.trim()).map_err(|error| error.to_string())?;
     if !matches!(url.scheme(), "http" | "https") {
         return Err("found another scheme, expected http or https".into());
@@ -43,7 +43,7 @@ pub fn address(text: &str, guard: Guard) -> std::result::Result<Url, String> {
 }
 
 /// Connects and sends nothing, because a service might treat any request as data.
-pub async fn reach(url: &Url, guard: Guard) -> std::io::Result<()> {
+pub async fn reach(url: &Url, guard: AddressGuard) -> std::io::Result<()> {
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
     let found: Vec<_> = tokio::net::lookup_host((host, url.port_or_known_default().unwrap_or(80))).await?.collect();
     found.iter().try_for_each(|address| guard.admit(host, address.ip())).map_err(std::io::Error::other)?;
@@ -67,7 +67,7 @@ pub fn passes(status: StatusCode) -> bool {
 
 /// The kind of body that a `GET` response has, according to its status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Body {
+pub enum ResponseBodyKind {
     /// The body is the requested resource.
     Whole,
     /// The body is empty, because there is no content.
@@ -79,14 +79,14 @@ pub enum Body {
 }
 
 /// Follows RFC 9110: 203 is a complete response that a proxy may have changed, and an unknown 2xx counts as 200.
-pub fn body_of(status: StatusCode) -> Body {
+pub fn body_of(status: StatusCode) -> ResponseBodyKind {
     match status.as_u16() {
-        204 | 205 => Body::Empty,
-        202 => Body::Later,
+        204 | 205 => ResponseBodyKind::Empty,
+        202 => ResponseBodyKind::Later,
         // A range, several resources (WebDAV), or a delta. None of these is ever requested.
-        206..=208 | 226 => Body::Other,
-        200..=299 => Body::Whole,
-        _ => Body::Other,
+        206..=208 | 226 => ResponseBodyKind::Other,
+        200..=299 => ResponseBodyKind::Whole,
+        _ => ResponseBodyKind::Other,
     }
 }
 
@@ -117,13 +117,13 @@ pub async fn body(mut response: Response, limit: usize) -> Result<Option<Vec<u8>
 }
 
 /// Resolves names with the system resolver, and fails if the guard denies an address.
-struct Guarded(Guard);
+struct GuardedResolver(AddressGuard);
 
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct Denied(String);
 
-impl Resolve for Guarded {
+impl Resolve for GuardedResolver {
     fn resolve(&self, name: Name) -> Resolving {
         let guard = self.0;
         Box::pin(async move {
@@ -142,7 +142,7 @@ impl Resolve for Guarded {
 mod tests {
     use super::*;
 
-    const OPEN: Guard = Guard { denies_private: false };
+    const OPEN: AddressGuard = AddressGuard { denies_private: false };
 
     #[test]
     fn addresses_are_of_http_without_user_and_admitted() {
@@ -166,16 +166,16 @@ mod tests {
                 (found, _) => panic!("{text}: {found:?}"),
             }
         }
-        assert!(address("http://[::1]/", Guard { denies_private: true }).is_err());
+        assert!(address("http://[::1]/", AddressGuard { denies_private: true }).is_err());
     }
 
     #[test]
     fn whole_answers_are_known_by_their_status() {
         let of = |status| body_of(StatusCode::from_u16(status).expect("a status"));
-        assert!([200, 201, 203, 218, 299].iter().all(|status| of(*status) == Body::Whole));
-        assert!([204, 205].iter().all(|status| of(*status) == Body::Empty));
-        assert_eq!(of(202), Body::Later);
-        assert!([100, 206, 207, 208, 226, 300, 304, 404, 500, 999].iter().all(|status| of(*status) == Body::Other));
+        assert!([200, 201, 203, 218, 299].iter().all(|status| of(*status) == ResponseBodyKind::Whole));
+        assert!([204, 205].iter().all(|status| of(*status) == ResponseBodyKind::Empty));
+        assert_eq!(of(202), ResponseBodyKind::Later);
+        assert!([100, 206, 207, 208, 226, 300, 304, 404, 500, 999].iter().all(|status| of(*status) == ResponseBodyKind::Other));
     }
 
     #[test]

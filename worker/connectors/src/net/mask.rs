@@ -1,17 +1,17 @@
 //! Messages from a server or a library may echo what was sent to it, so secrets are masked before they are shown.
 
-use crate::secrets::Hidden;
+use crate::secrets::HiddenSecrets;
 
 /// Maximum number of characters shown of a server's message.
 const SHOWN_MAX: usize = 300;
 
 /// Masks secrets in messages. It implements neither `Debug` nor `Display`, because it holds the secrets.
 #[derive(Clone, Default)]
-pub struct Masks(Hidden);
+pub struct SecretMasks(HiddenSecrets);
 
-impl Masks {
-    pub fn new(secrets: impl IntoIterator<Item = String>) -> Masks {
-        Masks(Hidden::new(secrets))
+impl SecretMasks {
+    pub fn new(secrets: impl IntoIterator<Item = String>) -> SecretMasks {
+        SecretMasks(HiddenSecrets::new(secrets))
     }
 
     /// Returns the message as one line of bounded length, without secrets.
@@ -29,7 +29,7 @@ mod tests {
 
     #[test]
     fn secrets_are_hidden_and_long_words_cut() {
-        let masks = Masks::new(["Bearer hunter2".into(), "hunter2".into(), "a".into()]);
+        let masks = SecretMasks::new(["Bearer hunter2".into(), "hunter2".into(), "a".into()]);
         assert_eq!(masks.hide("you sent 'Bearer hunter2'\nand \"hunter2\" "), "you sent '***' and \"***\"");
         assert_eq!(masks.hide(&"x".repeat(1_000)).chars().count(), SHOWN_MAX + 1);
     }

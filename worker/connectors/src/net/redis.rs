@@ -1,12 +1,12 @@
 //! Connects to one Redis server, with the address guard, authentication and timeouts, and classifies its errors as
 //! temporary or permanent.
 
-use super::guard::Guard;
-use super::mask::Masks;
-use super::retry::Trouble;
-use crate::Place;
+use super::guard::AddressGuard;
+use super::mask::SecretMasks;
+use super::retry::AttemptError;
+use crate::SubtaskContext;
 use crate::error::{ErrorCode, Error, Result};
-use crate::secrets::Secrets;
+use crate::secrets::SecretResolver;
 use ef_proto::connector::RedisServerOptions;
 use ef_proto::secret::{SecretString, SecretTemplate};
 use redis::io::tcp::TcpSettings;
@@ -18,22 +18,22 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
 /// Opens connections to a Redis server. Secrets are resolved for each connection, so that it uses rotated ones.
-pub struct Dialler {
+pub struct RedisDialler {
     server: RedisServerOptions,
-    secrets: Secrets,
-    guard: Guard,
+    secrets: SecretResolver,
+    guard: AddressGuard,
     /// Masks the secrets of the current connection.
-    masks: Masks,
+    masks: SecretMasks,
 }
 
-impl Dialler {
+impl RedisDialler {
     /// Creates the dialler without connecting. Fails if a secret is missing.
-    pub fn new(server: &RedisServerOptions, place: &Place) -> Result<Dialler> {
-        let dialler = Dialler {
+    pub fn new(server: &RedisServerOptions, place: &SubtaskContext) -> Result<RedisDialler> {
+        let dialler = RedisDialler {
             server: server.clone(),
             secrets: place.secrets.clone(),
-            guard: Guard::of_process(),
-            masks: Masks::default(),
+            guard: AddressGuard::of_process(),
+            masks: SecretMasks::default(),
         };
         dialler.identity()?;
         Ok(dialler)
@@ -49,18 +49,18 @@ impl Dialler {
         format!("redis '{}': {}", self.server.describe(), self.masks.hide(&what.to_string()))
     }
 
-    pub fn later(&self, what: impl std::fmt::Display) -> Trouble {
-        Trouble::Later(self.tell(what))
+    pub fn later(&self, what: impl std::fmt::Display) -> AttemptError {
+        AttemptError::Later(self.tell(what))
     }
 
-    pub fn never(&self, code: ErrorCode, what: impl std::fmt::Display) -> Trouble {
-        Trouble::Never(Error::new(code, self.tell(what)))
+    pub fn never(&self, code: ErrorCode, what: impl std::fmt::Display) -> AttemptError {
+        AttemptError::Never(Error::new(code, self.tell(what)))
     }
 
-    pub fn connect(&mut self) -> std::result::Result<Connection, Trouble> {
+    pub fn connect(&mut self) -> std::result::Result<Connection, AttemptError> {
         // A secret that is being rotated may be missing for a moment.
         let (username, password) = self.identity().map_err(|error| self.later(error))?;
-        self.masks = Masks::new(password.iter().map(|password| password.expose().to_owned()));
+        self.masks = SecretMasks::new(password.iter().map(|password| password.expose().to_owned()));
         let RedisServerOptions { host, port, database, tls, .. } = &self.server;
         let found = (host.as_str(), *port).to_socket_addrs().map_err(|error| self.later(error))?;
         let found: Vec<SocketAddr> = found.collect();
@@ -88,7 +88,7 @@ impl Dialler {
                 Ok(connection) => return Ok(connection),
                 Err(error) => last = self.sort(&error),
             }
-            if matches!(last, Trouble::Never(_)) {
+            if matches!(last, AttemptError::Never(_)) {
                 break;
             }
         }
@@ -108,14 +108,14 @@ impl Dialler {
 
     /// Classifies the error of a connection or a command. The connection must not be reused: it may hold half a
     /// response, and a new one may reach a server that is not busy.
-    pub fn sort(&self, error: &RedisError) -> Trouble {
+    pub fn sort(&self, error: &RedisError) -> AttemptError {
         match error.kind() {
             ErrorKind::AuthenticationFailed => {
                 self.never(ErrorCode::Invalid, format!("{error}; expected the server's 'username' and 'password'"))
             }
             ErrorKind::InvalidClientConfig => self.never(ErrorCode::Invalid, error),
             ErrorKind::Server(_) | ErrorKind::Extension => {
-                let refusal = Refusal::from(error);
+                let refusal = RedisServerError::from(error);
                 if refusal.passes() { self.later(refusal) } else { self.never(refusal.code(), refusal) }
             }
             _ => self.later(error),
@@ -125,23 +125,23 @@ impl Dialler {
 
 /// An error reply of a Redis server, like `WRONGTYPE Operation against …`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refusal {
+pub struct RedisServerError {
     code: String,
     text: String,
 }
 
-impl From<&ServerError> for Refusal {
-    fn from(error: &ServerError) -> Refusal {
-        Refusal { code: error.code().to_owned(), text: error.details().unwrap_or_default().to_owned() }
+impl From<&ServerError> for RedisServerError {
+    fn from(error: &ServerError) -> RedisServerError {
+        RedisServerError { code: error.code().to_owned(), text: error.details().unwrap_or_default().to_owned() }
     }
 }
 
-impl From<&RedisError> for Refusal {
+impl From<&RedisError> for RedisServerError {
     /// For a pipeline, uses the first command that was refused.
-    fn from(error: &RedisError) -> Refusal {
+    fn from(error: &RedisError) -> RedisServerError {
         match error.clone().into_server_errors().as_deref() {
-            Some([(_, first), ..]) => Refusal::from(first),
-            _ => Refusal {
+            Some([(_, first), ..]) => RedisServerError::from(first),
+            _ => RedisServerError {
                 code: error.code().unwrap_or("ERR").to_owned(),
                 text: error.detail().unwrap_or_default().to_owned(),
             },
@@ -149,7 +149,7 @@ impl From<&RedisError> for Refusal {
     }
 }
 
-impl Refusal {
+impl RedisServerError {
     /// Whether the error is temporary: it ends when the server has loaded its data, found its primary or saved its snapshot.
     pub fn passes(&self) -> bool {
         matches!(
@@ -165,7 +165,7 @@ impl Refusal {
     }
 }
 
-impl std::fmt::Display for Refusal {
+impl std::fmt::Display for RedisServerError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} {}", self.code, self.text)?;
         match self.code.as_str() {
@@ -191,7 +191,7 @@ mod tests {
 
     #[test]
     fn server_errors_are_reported_verbatim() {
-        let of = |code: &str, text: &str| Refusal::from(&make_extension_error(code.into(), Some(text.into())));
+        let of = |code: &str, text: &str| RedisServerError::from(&make_extension_error(code.into(), Some(text.into())));
         let busy = of("BUSY", "Redis is busy running a script");
         assert!(busy.passes());
         assert_eq!(busy.to_string(), "BUSY Redis is busy running a script");

@@ -1,7 +1,7 @@
 //! HTTP headers: adds a table's headers to its requests, and reads `Retry-After` from responses.
 
 use crate::error::{Error, Result};
-use crate::secrets::Secrets;
+use crate::secrets::SecretResolver;
 use chrono::{DateTime, NaiveDateTime, Utc};
 use ef_proto::secret::SecretTemplate;
 use reqwest::header::{DATE, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER};
@@ -11,7 +11,7 @@ use reqwest::header::{DATE, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER};
 pub fn add_headers(
     headers: &mut HeaderMap,
     given: &[(String, SecretTemplate)],
-    secrets: &Secrets,
+    secrets: &SecretResolver,
     wrong: impl Fn(&str) -> Error,
 ) -> Result<Vec<String>> {
     let mut told = Vec::new();

@@ -2,7 +2,7 @@
 //! times. No clock and no randomness of its own.
 
 use super::backoff::wait_ms;
-use crate::Place;
+use crate::SubtaskContext;
 use crate::error::Error;
 use ef_proto::keys::hash_bytes;
 use rand::SeedableRng;
@@ -12,7 +12,7 @@ use rand::rngs::SmallRng;
 const AFTER_MAX_MS: u64 = 5 * 60_000;
 
 #[derive(Clone, Copy, Debug)]
-pub struct Policy {
+pub struct RetryPolicy {
     /// Maximum retries after the first failed attempt. None: unlimited.
     pub retries_max: Option<u32>,
 }
@@ -23,28 +23,28 @@ pub struct Policy {
     not(any(feature = "redis", feature = "postgres")),
     expect(dead_code, reason = "others sort answers of HTTP")
 )]
-pub enum Trouble {
+pub enum AttemptError {
     /// A temporary error: a retry may succeed.
     Later(String),
     Never(Error),
 }
 
 /// The random generator for a subtask's backoff jitter, so that subtasks that failed together do not retry together.
-pub fn chance(place: &Place) -> SmallRng {
+pub fn chance(place: &SubtaskContext) -> SmallRng {
     let seed = format!("{}/{}/{}/{}", place.job, place.operator, place.index, place.incarnation);
     SmallRng::seed_from_u64(hash_bytes(seed.as_bytes()))
 }
 
 /// Counts the failed attempts of one operation.
 #[derive(Debug)]
-pub struct Attempts {
-    policy: Policy,
+pub struct RetryAttempts {
+    policy: RetryPolicy,
     pub failures: u32,
 }
 
-impl Attempts {
-    pub fn new(policy: Policy) -> Attempts {
-        Attempts { policy, failures: 0 }
+impl RetryAttempts {
+    pub fn new(policy: RetryPolicy) -> RetryAttempts {
+        RetryAttempts { policy, failures: 0 }
     }
 
     /// Records a failure, and returns the milliseconds until the next attempt; None: no retries are left. `after_ms`:
@@ -70,14 +70,14 @@ mod tests {
 
     #[test]
     fn waits_grow_with_the_failures() {
-        let mut attempts = Attempts::new(Policy { retries_max: None });
+        let mut attempts = RetryAttempts::new(RetryPolicy { retries_max: None });
         let waits: Vec<u64> = (0..3).filter_map(|_| attempts.failed(None, 0.5)).collect();
         assert_eq!(waits, [75, 150, 300]);
     }
 
     #[test]
     fn the_server_is_heeded_up_to_a_limit() {
-        let mut attempts = Attempts::new(Policy { retries_max: None });
+        let mut attempts = RetryAttempts::new(RetryPolicy { retries_max: None });
         assert_eq!(attempts.failed(Some(7_000), 0.0), Some(7_000));
         assert_eq!(attempts.failed(Some(1), 0.0), Some(100), "never sooner than by ourselves");
         assert_eq!(attempts.failed(Some(u64::MAX), 0.0), Some(AFTER_MAX_MS));
@@ -85,16 +85,16 @@ mod tests {
 
     #[test]
     fn retries_are_limited() {
-        let mut attempts = Attempts::new(Policy { retries_max: Some(2) });
+        let mut attempts = RetryAttempts::new(RetryPolicy { retries_max: Some(2) });
         let waits: Vec<_> = (0..3).map(|_| attempts.failed(None, 0.0).is_some()).collect();
         assert_eq!(waits, [true, true, false]);
-        assert_eq!(Attempts::new(Policy { retries_max: Some(0) }).failed(None, 0.0), None);
+        assert_eq!(RetryAttempts::new(RetryPolicy { retries_max: Some(0) }).failed(None, 0.0), None);
     }
 
     #[test]
     #[cfg(any(feature = "redis", feature = "http"))]
     fn failures_are_logged_at_growing_intervals() {
-        let mut attempts = Attempts::new(Policy { retries_max: None });
+        let mut attempts = RetryAttempts::new(RetryPolicy { retries_max: None });
         let told: Vec<u32> = (1..=20)
             .filter(|_| {
                 attempts.failed(None, 0.0);

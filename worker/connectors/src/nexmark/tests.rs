@@ -1,7 +1,7 @@
 //! Tests of generated events: proportions, references and times, and the same events after a restart and at any parallelism.
 
 use super::*;
-use crate::Polled;
+use crate::PollResult;
 use crate::generate::tests::place;
 use arrow_array::Array;
 use arrow_array::cast::AsArray;
@@ -26,12 +26,12 @@ fn all(spec: &NexmarkOptions, physical: &Schema, parallelism: u32) -> Vec<String
         let mut source = source(spec, physical, &place(index, parallelism), &[], Box::new(|| 0)).expect("opens");
         loop {
             match source.poll(&[]).expect("polls") {
-                Polled::Batch(batch) => {
+                PollResult::Batch(batch) => {
                     let mut out = Vec::new();
                     encoder.encode(&batch.batch, &mut out).expect("encodes");
                     lines.extend(String::from_utf8(out).expect("text").lines().map(str::to_owned));
                 }
-                Polled::End => break,
+                PollResult::End => break,
                 _ => {}
             }
         }

@@ -7,25 +7,25 @@ mod options;
 #[cfg(feature = "postgres")]
 mod run;
 
-use crate::connector::{About, Connector, LooksUp, Reads, Table, Use, Writes};
+use crate::connector::{ConnectorInfo, Connector, LookupProperties, SourceProperties, TableDeclaration, TableUse, SinkProperties};
 #[cfg(feature = "postgres")]
 use crate::{
-    Clock, Sink, SinkRestore, Source,
-    connector::Opening,
+    ProcessingClock, Sink, SinkRestore, Source,
+    connector::OpenContext,
     error::{Error, Result},
-    lookup::Driver,
+    lookup::LookupChannels,
 };
 use ef_proto::connector::{SinkChangelogMode, TableFormat, SinkGuarantee, JsonOptions, OptionError, TableOptions};
 #[cfg(feature = "postgres")]
 use ef_proto::{plan, schema::Schema};
-use options::{ALL, Settings};
+use options::{ALL, PostgresSettings};
 
 /// The PostgreSQL connector, registered under two names.
-pub struct Postgres(About);
+pub struct PostgresConnector(ConnectorInfo);
 
-const USES: &[Use] = &[Use::Read, Use::Written, Use::LookedUp];
+const USES: &[TableUse] = &[TableUse::Read, TableUse::Written, TableUse::LookedUp];
 
-pub static POSTGRES: Postgres = Postgres(About {
+pub static POSTGRES: PostgresConnector = PostgresConnector(ConnectorInfo {
     name: "postgres",
     help: "Tables in PostgreSQL and TimescaleDB.",
     uses: USES,
@@ -34,7 +34,7 @@ pub static POSTGRES: Postgres = Postgres(About {
 });
 
 /// The alias `jdbc`, for tables that were declared for Flink.
-pub static JDBC: Postgres = Postgres(About {
+pub static JDBC: PostgresConnector = PostgresConnector(ConnectorInfo {
     name: "jdbc",
     help: "The same as 'postgres', for tables that were declared for Flink.",
     uses: USES,
@@ -42,22 +42,22 @@ pub static JDBC: Postgres = Postgres(About {
     metadata: &[],
 });
 
-impl Connector for Postgres {
-    fn about(&self) -> &'static About {
+impl Connector for PostgresConnector {
+    fn about(&self) -> &'static ConnectorInfo {
         if self.0.name == JDBC.0.name { &JDBC.0 } else { &POSTGRES.0 }
     }
 
-    fn reads(&self, table: &Table<'_>, options: &mut TableOptions) -> std::result::Result<Reads, OptionError> {
-        let settings = Settings::parse(table, options)?;
+    fn reads(&self, table: &TableDeclaration<'_>, options: &mut TableOptions) -> std::result::Result<SourceProperties, OptionError> {
+        let settings = PostgresSettings::parse(table, options)?;
         options.with_prefix("lookup.");
         let column = settings.scan_column(table, options)?;
         let bounded = settings.scan.interval_ms.is_none();
         let text = format!("{}{}", settings.describe(), if bounded { "" } else { ", following" });
-        Ok(Reads { text, identity: format!("{} by {column}", settings.identity()), bounded, format: None })
+        Ok(SourceProperties { text, identity: format!("{} by {column}", settings.identity()), bounded, format: None })
     }
 
-    fn writes(&self, table: &Table<'_>, options: &mut TableOptions) -> std::result::Result<Writes, OptionError> {
-        let settings = Settings::parse(table, options)?;
+    fn writes(&self, table: &TableDeclaration<'_>, options: &mut TableOptions) -> std::result::Result<SinkProperties, OptionError> {
+        let settings = PostgresSettings::parse(table, options)?;
         options.with_prefix("lookup.");
         let keyed = !table.primary_key.is_empty();
         let (mut text, mut identity) = (settings.describe(), String::new());
@@ -71,24 +71,24 @@ impl Connector for Postgres {
             (false, false) => SinkGuarantee::AtLeastOnce,
         };
         let changelog = if keyed { SinkChangelogMode::Upsert } else { SinkChangelogMode::Refused };
-        Ok(Writes { text, identity, changelog, guarantee, format: None })
+        Ok(SinkProperties { text, identity, changelog, guarantee, format: None })
     }
 
-    fn looks_up(&self, table: &Table<'_>, options: &mut TableOptions) -> std::result::Result<LooksUp, OptionError> {
-        let settings = Settings::parse(table, options)?;
+    fn looks_up(&self, table: &TableDeclaration<'_>, options: &mut TableOptions) -> std::result::Result<LookupProperties, OptionError> {
+        let settings = PostgresSettings::parse(table, options)?;
         // The server answers with an array of objects for each key.
-        Ok(LooksUp { text: settings.describe(), keys: vec![], format: Some(TableFormat::Json(JsonOptions::default())) })
+        Ok(LookupProperties { text: settings.describe(), keys: vec![], format: Some(TableFormat::Json(JsonOptions::default())) })
     }
 
     #[cfg(feature = "postgres")]
     fn open_source(
         &self,
-        mut opening: Opening<'_>,
+        mut opening: OpenContext<'_>,
         source: &plan::Source,
         restored: &[Vec<u8>],
-        _: Clock,
+        _: ProcessingClock,
     ) -> Result<Box<dyn Source>> {
-        let settings = Settings::parse(&opening.table, &mut opening.options).map_err(Error::from)?;
+        let settings = PostgresSettings::parse(&opening.table, &mut opening.options).map_err(Error::from)?;
         let column = settings.scan_column(&opening.table, &opening.options)?;
         Ok(Box::new(run::PostgresSource::open(&settings, &column, &opening, source, restored)?))
     }
@@ -96,24 +96,24 @@ impl Connector for Postgres {
     #[cfg(feature = "postgres")]
     fn open_sink(
         &self,
-        mut opening: Opening<'_>,
+        mut opening: OpenContext<'_>,
         sink: &plan::Sink,
         schema: &Schema,
         restore: SinkRestore<'_>,
     ) -> Result<Box<dyn Sink>> {
-        let settings = Settings::parse(&opening.table, &mut opening.options)?;
+        let settings = PostgresSettings::parse(&opening.table, &mut opening.options)?;
         Ok(Box::new(run::PostgresSink::open(&settings, sink, schema, opening.place, &restore)?))
     }
 
     #[cfg(feature = "postgres")]
     fn open_lookup(
         &self,
-        mut opening: Opening<'_>,
+        mut opening: OpenContext<'_>,
         join: &plan::LookupJoin,
-        clock: Clock,
-        driver: Driver,
+        clock: ProcessingClock,
+        driver: LookupChannels,
     ) -> Result<Box<dyn FnOnce() + Send>> {
-        let settings = Settings::parse(&opening.table, &mut opening.options)?;
+        let settings = PostgresSettings::parse(&opening.table, &mut opening.options)?;
         run::lookup(&settings, join, opening.place, clock, driver)
     }
 }

@@ -1,7 +1,7 @@
 //! The options of a table in PostgreSQL. Names are those of Flink's JDBC connector where it has one.
 
 use super::name::TableName;
-use crate::connector::Table;
+use crate::connector::TableDeclaration;
 use ef_proto::connector::{OptionSpec, OptionError, TableOptions, parse_duration_ms, parse_memory_bytes};
 use ef_proto::schema::DataType;
 use ef_proto::secret::SecretTemplate;
@@ -93,8 +93,8 @@ pub const ALL: &[&OptionSpec] = &[
 ];
 
 #[derive(Clone, Debug)]
-pub struct Settings {
-    pub server: Server,
+pub struct PostgresSettings {
+    pub server: PostgresServerOptions,
     pub table: TableName,
     pub sink: SinkSettings,
     pub scan: ScanSettings,
@@ -102,7 +102,7 @@ pub struct Settings {
 
 #[derive(Clone, Debug)]
 #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "nothing is opened without the client library"))]
-pub struct Server {
+pub struct PostgresServerOptions {
     pub host: String,
     pub port: u16,
     pub database: String,
@@ -137,9 +137,9 @@ pub struct ScanSettings {
     pub fetch_rows: usize,
 }
 
-impl Settings {
-    pub fn parse(table: &Table<'_>, options: &mut TableOptions) -> Result<Settings, OptionError> {
-        let server = Server::parse(options)?;
+impl PostgresSettings {
+    pub fn parse(table: &TableDeclaration<'_>, options: &mut TableOptions) -> Result<PostgresSettings, OptionError> {
+        let server = PostgresServerOptions::parse(options)?;
         let name = TABLE.get(options, TableName::parse)?;
         DRIVER.read(options, |_| Some(()))?;
         let count = |text: &str| text.trim().parse().ok().filter(|count| *count > 0);
@@ -166,11 +166,11 @@ impl Settings {
             let what = format!("column `{}` is {}, which PostgreSQL has no type for", field.name, field.ty);
             return Err(options.error("connector", what));
         }
-        Ok(Settings { server, table: name, sink, scan })
+        Ok(PostgresSettings { server, table: name, sink, scan })
     }
 
     /// The column in whose order the table is read.
-    pub fn scan_column(&self, table: &Table<'_>, options: &TableOptions) -> Result<String, OptionError> {
+    pub fn scan_column(&self, table: &TableDeclaration<'_>, options: &TableOptions) -> Result<String, OptionError> {
         let found = self.scan.column.as_ref().or(table.primary_key.first());
         let what = "option 'scan.column' is missing, expected a column that grows with every new row, or a PRIMARY KEY";
         found.cloned().ok_or_else(|| options.error(SCAN_COLUMN.name, what.into()))
@@ -195,8 +195,8 @@ fn has_counterpart(ty: &DataType) -> bool {
     }
 }
 
-impl Server {
-    fn parse(options: &mut TableOptions) -> Result<Server, OptionError> {
+impl PostgresServerOptions {
+    fn parse(options: &mut TableOptions) -> Result<PostgresServerOptions, OptionError> {
         let url = URL.text(options)?;
         // The part before an `@` may be a password, so the error does not quote the URL.
         if url.contains('@') || url.contains("password=") {
@@ -213,7 +213,7 @@ impl Server {
             return Err(options.error(CA.name, what.into()));
         }
         let time = |text: &str| parse_duration_ms(text).filter(|ms| *ms > 0);
-        Ok(Server {
+        Ok(PostgresServerOptions {
             host,
             port,
             database,
@@ -280,13 +280,13 @@ mod tests {
         }
     }
 
-    fn parse(more: &[(&str, &str)]) -> Result<Settings, OptionError> {
+    fn parse(more: &[(&str, &str)]) -> Result<PostgresSettings, OptionError> {
         let given = [("url", "postgresql://db/plant"), ("table-name", "readings")];
         let map = given.iter().chain(more).map(|(key, text)| (key.to_string(), text.to_string())).collect();
         let columns = Schema::new(vec![Field::new("id", DataType::Int64, false)]);
-        let table = Table { name: "t", columns: &columns, primary_key: &[], changelog: false };
+        let table = TableDeclaration { name: "t", columns: &columns, primary_key: &[], changelog: false };
         let mut options = TableOptions::new("t", map);
-        let settings = Settings::parse(&table, &mut options)?;
+        let settings = PostgresSettings::parse(&table, &mut options)?;
         options.finish().map(|()| settings)
     }
 

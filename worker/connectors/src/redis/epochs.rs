@@ -6,7 +6,7 @@
 //! crash, and that the second run never produces, would remain. Writing only completed checkpoints avoids such keys,
 //! and writing a batch twice has the same effect as writing it once.
 
-use super::pending::Batch;
+use super::pending::RedisCommandBatch;
 use crate::error::{ErrorContext, Error, Result};
 use bytes::Buf;
 use ef_proto::connector::RedisSinkOptions;
@@ -22,12 +22,12 @@ const BLOB_BYTES_MAX: usize = 3 << 20;
 const VERSION: u8 = 1;
 
 #[derive(Default)]
-pub struct Epochs {
-    held: Vec<(u64, Batch)>,
+pub struct UncommittedRedisBatches {
+    held: Vec<(u64, RedisCommandBatch)>,
 }
 
-impl Epochs {
-    pub fn hold(&mut self, epoch: Epoch, batch: Batch) {
+impl UncommittedRedisBatches {
+    pub fn hold(&mut self, epoch: Epoch, batch: RedisCommandBatch) {
         if batch.count > 0 {
             self.held.push((epoch.0, batch));
         }
@@ -38,10 +38,10 @@ impl Epochs {
     }
 
     /// Takes the batches that may be written now that `epoch` has completed, in order.
-    pub fn due(&mut self, epoch: Epoch) -> Vec<Batch> {
+    pub fn due(&mut self, epoch: Epoch) -> Vec<RedisCommandBatch> {
         let (due, held) = std::mem::take(&mut self.held).into_iter().partition(|(of, _)| *of <= epoch.0);
         self.held = held;
-        due.into_iter().map(|(_, batch): (u64, Batch)| batch).collect()
+        due.into_iter().map(|(_, batch): (u64, RedisCommandBatch)| batch).collect()
     }
 
     /// Encodes the held batches for the checkpoint; empty if there are none.
@@ -65,7 +65,7 @@ impl Epochs {
     }
 
     /// Decodes the batches of one subtask's checkpointed state, in order.
-    pub fn decode(blob: &[u8]) -> Result<Vec<Batch>> {
+    pub fn decode(blob: &[u8]) -> Result<Vec<RedisCommandBatch>> {
         let damaged = || Error::corrupt("the checkpoint's rows for Redis do not read back".to_owned());
         let Some((version, packed)) = blob.split_first() else { return Ok(Vec::new()) };
         if *version != VERSION {
@@ -85,7 +85,7 @@ impl Epochs {
             let (count, rows, length) = (number(), number(), number());
             let (Some(count), Some(rows), Some(length)) = (count, rows, length) else { return Err(damaged()) };
             let commands = rest.split_off(..length).ok_or_else(damaged)?.to_vec();
-            batches.push(Batch { commands, count, rows: rows as u64 });
+            batches.push(RedisCommandBatch { commands, count, rows: rows as u64 });
         }
         Ok(batches)
     }
@@ -110,13 +110,13 @@ pub fn waits(options: &RedisSinkOptions) -> bool {
 mod tests {
     use super::*;
 
-    fn batch(text: &str) -> Batch {
-        Batch { commands: text.as_bytes().to_vec(), count: text.len(), rows: 7 }
+    fn batch(text: &str) -> RedisCommandBatch {
+        RedisCommandBatch { commands: text.as_bytes().to_vec(), count: text.len(), rows: 7 }
     }
 
     #[test]
     fn batches_are_due_when_their_epoch_or_a_later_one_is_recorded() {
-        let mut epochs = Epochs::default();
+        let mut epochs = UncommittedRedisBatches::default();
         epochs.hold(Epoch(1), batch("a"));
         epochs.hold(Epoch(2), batch(""));
         epochs.hold(Epoch(3), batch("bc"));
@@ -129,15 +129,15 @@ mod tests {
 
     #[test]
     fn what_is_held_reads_back_and_damage_is_seen() {
-        let mut epochs = Epochs::default();
+        let mut epochs = UncommittedRedisBatches::default();
         assert_eq!(epochs.encode("t").expect("nothing"), Vec::<u8>::new());
-        assert_eq!(Epochs::decode(&[]).expect("nothing"), []);
+        assert_eq!(UncommittedRedisBatches::decode(&[]).expect("nothing"), []);
         epochs.hold(Epoch(1), batch("a"));
         epochs.hold(Epoch(2), batch("bc"));
         let blob = epochs.encode("t").expect("little");
-        assert_eq!(Epochs::decode(&blob).expect("as written"), [batch("a"), batch("bc")]);
-        assert!(Epochs::decode(&blob[..blob.len() - 3]).is_err());
-        assert!(Epochs::decode(&[9, 9, 9]).is_err());
+        assert_eq!(UncommittedRedisBatches::decode(&blob).expect("as written"), [batch("a"), batch("bc")]);
+        assert!(UncommittedRedisBatches::decode(&blob[..blob.len() - 3]).is_err());
+        assert!(UncommittedRedisBatches::decode(&[9, 9, 9]).is_err());
     }
 
     #[test]
@@ -149,8 +149,8 @@ mod tests {
             bits ^= bits << 17;
             bits as u8
         });
-        let mut epochs = Epochs::default();
-        epochs.hold(Epoch(1), Batch { commands: noise.take(BLOB_BYTES_MAX + 100).collect(), count: 1, rows: 1 });
+        let mut epochs = UncommittedRedisBatches::default();
+        epochs.hold(Epoch(1), RedisCommandBatch { commands: noise.take(BLOB_BYTES_MAX + 100).collect(), count: 1, rows: 1 });
         let error = epochs.encode("t").expect_err("too much");
         assert!(error.message.contains("4 MiB of changed rows between two checkpoints, at most 3 MiB"), "{error}");
     }

@@ -12,9 +12,9 @@
 mod command;
 mod epochs;
 mod pending;
-mod rival;
+mod fencing;
 mod row;
 mod server;
 mod sink;
 
-pub(super) use sink::RedisSink;
+pub(super) use sink::RedisSinkWriter;

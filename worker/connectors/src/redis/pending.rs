@@ -1,13 +1,13 @@
 //! The commands of rows that are not yet sent. For keyed rows, a later row replaces an earlier one with the same key,
 //! so only the batch's final result is sent.
 
-use crate::delivery::Parcel;
+use crate::delivery::DeliveryPayload;
 use ef_proto::keys::hash_bytes;
 use hashbrown::HashTable;
 use std::ops::Range;
 
 #[derive(Default)]
-pub struct Pending {
+pub struct RedisCommandBuffer {
     folds: bool,
     /// The concatenated commands, including those that have been replaced.
     commands: Vec<u8>,
@@ -30,13 +30,13 @@ struct Entry {
 
 /// Commands that are sent together.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Batch {
+pub struct RedisCommandBatch {
     pub commands: Vec<u8>,
     pub count: usize,
     pub rows: u64,
 }
 
-impl Parcel for Batch {
+impl DeliveryPayload for RedisCommandBatch {
     fn bytes(&self) -> usize {
         self.commands.len()
     }
@@ -46,9 +46,9 @@ impl Parcel for Batch {
     }
 }
 
-impl Pending {
-    pub fn new(folds: bool) -> Pending {
-        Pending { folds, ..Pending::default() }
+impl RedisCommandBuffer {
+    pub fn new(folds: bool) -> RedisCommandBuffer {
+        RedisCommandBuffer { folds, ..RedisCommandBuffer::default() }
     }
 
     /// Adds a row's commands: `write` appends them and returns their number.
@@ -61,7 +61,7 @@ impl Pending {
             return;
         }
         let hash = hash_bytes(key);
-        let Pending { keys, entries, index, .. } = self;
+        let RedisCommandBuffer { keys, entries, index, .. } = self;
         if let Some(at) = index.find(hash, |at| keys[entries[*at].key.clone()] == *key) {
             self.dead += entries[*at].commands.len();
             (entries[*at].commands, entries[*at].count) = (commands, count);
@@ -103,7 +103,7 @@ impl Pending {
     }
 
     /// Takes all buffered commands as a batch.
-    pub fn take(&mut self) -> Batch {
+    pub fn take(&mut self) -> RedisCommandBatch {
         let (rows, count) = (self.entries.len() as u64, self.entries.iter().map(|entry| entry.count).sum());
         if self.dead > 0 {
             self.compact();
@@ -112,7 +112,7 @@ impl Pending {
         self.keys.clear();
         self.entries.clear();
         self.index.clear();
-        Batch { commands, count, rows }
+        RedisCommandBatch { commands, count, rows }
     }
 }
 
@@ -122,7 +122,7 @@ mod tests {
     use proptest::prelude::*;
     use std::collections::BTreeMap;
 
-    fn add(pending: &mut Pending, key: &str, value: &str) {
+    fn add(pending: &mut RedisCommandBuffer, key: &str, value: &str) {
         pending.add(key.as_bytes(), |out| {
             out.extend_from_slice(format!("{key}={value};").as_bytes());
             1
@@ -131,17 +131,17 @@ mod tests {
 
     #[test]
     fn without_keys_every_row_is_sent_in_order() {
-        let mut pending = Pending::new(false);
+        let mut pending = RedisCommandBuffer::new(false);
         for (key, value) in [("a", "1"), ("b", "2"), ("a", "3")] {
             add(&mut pending, key, value);
         }
-        assert_eq!(pending.take(), Batch { commands: b"a=1;b=2;a=3;".to_vec(), count: 3, rows: 3 });
+        assert_eq!(pending.take(), RedisCommandBatch { commands: b"a=1;b=2;a=3;".to_vec(), count: 3, rows: 3 });
         assert!(pending.is_empty() && pending.bytes() == 0);
     }
 
     #[test]
     fn few_frequently_changing_keys_take_little_memory() {
-        let mut pending = Pending::new(true);
+        let mut pending = RedisCommandBuffer::new(true);
         let value = "x".repeat(1_000);
         for row in 0..20_000 {
             add(&mut pending, &format!("key-{}", row % 10), &format!("{row}{value}"));
@@ -158,7 +158,7 @@ mod tests {
             rows in prop::collection::vec(("[a-e]{1,2}", 0..1000u32), 0..200),
             cuts in prop::collection::vec(0..40usize, 0..20),
         ) {
-            let (mut pending, mut sent) = (Pending::new(true), BTreeMap::new());
+            let (mut pending, mut sent) = (RedisCommandBuffer::new(true), BTreeMap::new());
             let mut expected = BTreeMap::new();
             let mut until = cuts.iter();
             let mut left = until.next().copied();
@@ -177,7 +177,7 @@ mod tests {
     }
 
     /// Applies a batch to the map. Each key may occur at most once in it.
-    fn apply(batch: &Batch, to: &mut BTreeMap<String, String>) {
+    fn apply(batch: &RedisCommandBatch, to: &mut BTreeMap<String, String>) {
         let text = std::str::from_utf8(&batch.commands).expect("text");
         let pairs: Vec<_> = text.split_terminator(';').map(|pair| pair.split_once('=').expect("a pair")).collect();
         let keys: std::collections::BTreeSet<_> = pairs.iter().map(|pair| pair.0).collect();

@@ -1,23 +1,23 @@
 //! Encodes a row as Redis commands.
 
 use super::command::{begin, word};
-use super::pending::Pending;
+use super::pending::RedisCommandBuffer;
 use crate::error::{ErrorCode, Error, Result};
-use crate::format::encode::text::Texts;
-use crate::format::encode::view::View;
-use crate::format::encode::{Encoder, encoder, row_kinds};
+use crate::format::encode::text::PlainTextFormatter;
+use crate::format::encode::view::TypedColumnView;
+use crate::format::encode::{RowEncoder, encoder, row_kinds};
 use arrow_array::RecordBatch;
 use ef_proto::connector::{TableFormat, RedisMode, RedisSinkOptions};
 use ef_proto::schema::{RowKind, Schema};
 
-pub struct Rows {
+pub struct RedisRowEncoder {
     mode: RedisMode,
     table: String,
-    texts: Texts,
+    texts: PlainTextFormatter,
     key: Key,
     /// The columns that are written as fields, with their names.
     fields: Vec<(usize, Vec<u8>)>,
-    encoder: Option<Box<dyn Encoder>>,
+    encoder: Option<Box<dyn RowEncoder>>,
     /// The time to live, as the argument of `PX`.
     ttl_ms: Option<Vec<u8>>,
     maxlen: Option<Vec<u8>>,
@@ -40,15 +40,15 @@ struct Scratch {
 }
 
 /// Per-batch state that is prepared before the rows are encoded.
-pub struct Prepared<'a> {
-    views: Vec<View<'a>>,
+pub struct PreparedRedisRows<'a> {
+    views: Vec<TypedColumnView<'a>>,
     kinds: Option<Vec<RowKind>>,
     /// Encoded rows, and where each ends.
     encoded: Vec<u8>,
     ends: Vec<usize>,
 }
 
-impl Prepared<'_> {
+impl PreparedRedisRows<'_> {
     pub fn kind(&self, row: usize) -> RowKind {
         self.kinds.as_ref().map_or(RowKind::Insert, |kinds| kinds[row])
     }
@@ -59,7 +59,7 @@ impl Prepared<'_> {
     }
 }
 
-impl Rows {
+impl RedisRowEncoder {
     /// `schema` excludes `_op`; `keys`: indices of the PRIMARY KEY's columns.
     pub fn new(
         options: &RedisSinkOptions,
@@ -68,7 +68,7 @@ impl Rows {
         keys: &[usize],
         changelog: bool,
         table: &str,
-    ) -> Result<Rows> {
+    ) -> Result<RedisRowEncoder> {
         let key = match &options.key {
             Some(key) => Key::Fixed(format!("{}{key}", options.key_prefix).into_bytes()),
             None => Key::Columns {
@@ -80,10 +80,10 @@ impl Rows {
         // A stream entry holds the whole row; in the other modes the key columns are already in the Redis key.
         let is_field = |at: usize| options.mode == RedisMode::Stream || !keys.contains(&at);
         let fields = schema.fields.iter().enumerate().filter(|(at, _)| is_field(*at));
-        Ok(Rows {
+        Ok(RedisRowEncoder {
             mode: options.mode,
             table: table.to_owned(),
-            texts: Texts::new(schema),
+            texts: PlainTextFormatter::new(schema),
             key,
             fields: fields.map(|(at, field)| (at, field.name.clone().into_bytes())).collect(),
             encoder: format.map(|format| encoder(format, schema, false)).transpose()?,
@@ -94,18 +94,18 @@ impl Rows {
         })
     }
 
-    pub fn prepare<'a>(&mut self, batch: &'a RecordBatch) -> Result<Prepared<'a>> {
+    pub fn prepare<'a>(&mut self, batch: &'a RecordBatch) -> Result<PreparedRedisRows<'a>> {
         let (mut encoded, mut ends) = (Vec::new(), Vec::new());
         if let Some(encoder) = &mut self.encoder {
             encoder.encode_rows(batch, &mut encoded, &mut ends)?;
         }
         let kinds = if self.changelog { Some(row_kinds(batch)?) } else { None };
-        Ok(Prepared { views: self.texts.views(batch)?, kinds, encoded, ends })
+        Ok(PreparedRedisRows { views: self.texts.views(batch)?, kinds, encoded, ends })
     }
 
     /// Appends a row's commands. -U deletes the row as -D does: its +U follows in the same batch, unless a filter has dropped it.
-    pub fn put(&mut self, batch: &Prepared<'_>, row: usize, into: &mut Pending) -> Result<()> {
-        let Rows { key, texts, scratch, .. } = self;
+    pub fn put(&mut self, batch: &PreparedRedisRows<'_>, row: usize, into: &mut RedisCommandBuffer) -> Result<()> {
+        let RedisRowEncoder { key, texts, scratch, .. } = self;
         scratch.key.clear();
         match key {
             Key::Fixed(name) => scratch.key.extend_from_slice(name),
@@ -132,7 +132,7 @@ impl Rows {
     }
 
     /// Writes a string or a message. For NULL the string's key is deleted, and the message is empty.
-    fn put_value(&mut self, batch: &Prepared<'_>, row: usize, into: &mut Pending) {
+    fn put_value(&mut self, batch: &PreparedRedisRows<'_>, row: usize, into: &mut RedisCommandBuffer) {
         let Scratch { key, value, .. } = &mut self.scratch;
         let mut null = false;
         let value: &[u8] = if self.encoder.is_some() {
@@ -154,7 +154,7 @@ impl Rows {
         });
     }
 
-    fn take_values(&mut self, batch: &Prepared<'_>, row: usize) {
+    fn take_values(&mut self, batch: &PreparedRedisRows<'_>, row: usize) {
         let Scratch { value, values, .. } = &mut self.scratch;
         value.clear();
         values.clear();
@@ -167,9 +167,9 @@ impl Rows {
 
     /// NULL columns have no field, so the fields that an earlier row set for them are deleted. That happens first, so
     /// that the hash never holds new values beside stale ones.
-    fn put_hash(&mut self, batch: &Prepared<'_>, row: usize, into: &mut Pending) {
+    fn put_hash(&mut self, batch: &PreparedRedisRows<'_>, row: usize, into: &mut RedisCommandBuffer) {
         self.take_values(batch, row);
-        let Rows { fields, ttl_ms, scratch: Scratch { key, value, values }, .. } = self;
+        let RedisRowEncoder { fields, ttl_ms, scratch: Scratch { key, value, values }, .. } = self;
         let nulls = values.iter().filter(|value| value.is_none()).count();
         into.add(key, |out| {
             if nulls == values.len() {
@@ -200,12 +200,12 @@ impl Rows {
         });
     }
 
-    fn put_entry(&mut self, batch: &Prepared<'_>, row: usize, into: &mut Pending) -> Result<()> {
+    fn put_entry(&mut self, batch: &PreparedRedisRows<'_>, row: usize, into: &mut RedisCommandBuffer) -> Result<()> {
         let whole = self.encoder.is_some();
         if !whole {
             self.take_values(batch, row);
         }
-        let Rows { fields, ttl_ms, maxlen, scratch: Scratch { key, value, values }, table, .. } = self;
+        let RedisRowEncoder { fields, ttl_ms, maxlen, scratch: Scratch { key, value, values }, table, .. } = self;
         let present = if whole { 1 } else { values.iter().flatten().count() };
         if present == 0 {
             let what =

@@ -2,41 +2,41 @@
 //! sink's earlier connections.
 
 use super::command;
-use super::pending::Batch;
-use super::rival::{Name, rivals};
-use crate::Place;
-use crate::delivery::{Carrier, Outcome};
+use super::pending::RedisCommandBatch;
+use super::fencing::{RedisClientName, rivals};
+use crate::SubtaskContext;
+use crate::delivery::{DeliveryClient, DeliveryOutcome};
 use crate::error::{ErrorCode, Result};
-use crate::net::redis::{Dialler, Refusal};
-use crate::net::retry::Trouble;
+use crate::net::redis::{RedisDialler, RedisServerError};
+use crate::net::retry::AttemptError;
 use ef_proto::connector::RedisServerOptions;
 use ef_proto::keys::hash_bytes;
 use redis::{Connection, ErrorKind, RedisError, Value};
 
-pub struct Server {
-    dialler: Dialler,
-    name: Name,
+pub struct RedisSinkClient {
+    dialler: RedisDialler,
+    name: RedisClientName,
     connection: Option<Connection>,
     /// The server does not permit killing stale connections, which was logged once.
     unfenced: bool,
 }
 
-impl From<Trouble> for Outcome {
-    fn from(trouble: Trouble) -> Outcome {
+impl From<AttemptError> for DeliveryOutcome {
+    fn from(trouble: AttemptError) -> DeliveryOutcome {
         match trouble {
-            Trouble::Later(why) => Outcome::Retry { why, after_ms: None },
-            Trouble::Never(error) => Outcome::Failed(error),
+            AttemptError::Later(why) => DeliveryOutcome::Retry { why, after_ms: None },
+            AttemptError::Never(error) => DeliveryOutcome::Failed(error),
         }
     }
 }
 
-impl Server {
+impl RedisSinkClient {
     /// Creates the client without connecting, so a server that is unreachable at the start is waited for. Fails if a
     /// secret is missing.
-    pub fn new(options: &RedisServerOptions, place: &Place) -> Result<Server> {
-        Ok(Server {
-            dialler: Dialler::new(options, place)?,
-            name: Name {
+    pub fn new(options: &RedisServerOptions, place: &SubtaskContext) -> Result<RedisSinkClient> {
+        Ok(RedisSinkClient {
+            dialler: RedisDialler::new(options, place)?,
+            name: RedisClientName {
                 family: hash_bytes(format!("{}/{}", place.job, place.operator).as_bytes()),
                 incarnation: place.incarnation,
                 subtask: place.index,
@@ -46,7 +46,7 @@ impl Server {
         })
     }
 
-    fn deliver(&mut self, batch: &Batch) -> std::result::Result<(), Trouble> {
+    fn deliver(&mut self, batch: &RedisCommandBatch) -> std::result::Result<(), AttemptError> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None => {
@@ -71,7 +71,7 @@ impl Server {
     }
 
     /// Kills stale connections before this one writes.
-    fn fence(&mut self, connection: &mut Connection) -> std::result::Result<(), Trouble> {
+    fn fence(&mut self, connection: &mut Connection) -> std::result::Result<(), AttemptError> {
         match self.end_rivals(connection) {
             Ok(None) => Ok(()),
             Ok(Some(newer)) => Err(self.dialler.never(
@@ -108,24 +108,24 @@ impl Server {
     }
 }
 
-impl Carrier for Server {
-    type Parcel = Batch;
+impl DeliveryClient for RedisSinkClient {
+    type Parcel = RedisCommandBatch;
 
-    fn carry(&mut self, batch: &mut Batch) -> Outcome {
-        self.deliver(batch).map_or_else(Outcome::from, |()| Outcome::Delivered)
+    fn carry(&mut self, batch: &mut RedisCommandBatch) -> DeliveryOutcome {
+        self.deliver(batch).map_or_else(DeliveryOutcome::from, |()| DeliveryOutcome::Delivered)
     }
 }
 
 /// Sends all commands and reads all replies. Returns the error replies with their positions. Err: the connection is no
 /// longer usable.
-fn exchange(connection: &mut Connection, batch: &Batch) -> std::result::Result<Vec<(usize, Refusal)>, RedisError> {
+fn exchange(connection: &mut Connection, batch: &RedisCommandBatch) -> std::result::Result<Vec<(usize, RedisServerError)>, RedisError> {
     if batch.count > 0 {
         connection.send_packed_command(&batch.commands)?;
     }
     let mut refusals = Vec::new();
     for at in 0..batch.count {
         if let Value::ServerError(error) = connection.recv_response()? {
-            refusals.push((at, Refusal::from(&error)));
+            refusals.push((at, RedisServerError::from(&error)));
         }
     }
     Ok(refusals)

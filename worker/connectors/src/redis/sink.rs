@@ -2,14 +2,14 @@
 //! barrier waits until Redis has acknowledged all of them. Acknowledged rows are as durable as the Redis configuration
 //! makes them.
 
-use super::epochs::{Epochs, HELD_BYTES_MAX, too_much, waits};
-use super::pending::{Batch, Pending};
-use super::row::Rows;
-use super::server::Server;
-use crate::delivery::{BatchSink, Gather, start};
+use super::epochs::{UncommittedRedisBatches, HELD_BYTES_MAX, too_much, waits};
+use super::pending::{RedisCommandBatch, RedisCommandBuffer};
+use super::row::RedisRowEncoder;
+use super::server::RedisSinkClient;
+use crate::delivery::{BatchSink, PayloadBuilder, start};
 use crate::error::Result;
-use crate::net::retry::Policy;
-use crate::{CommitPermit, Place, Sink};
+use crate::net::retry::RetryPolicy;
+use crate::{CommitPermit, SubtaskContext, Sink};
 use arrow_array::RecordBatch;
 use ef_proto::connector::{TableFormat, RedisSinkOptions as Options};
 use ef_proto::ids::Epoch;
@@ -20,58 +20,58 @@ use std::time::Duration;
 /// A batch is sent when it reaches this size, however few rows it has.
 const BATCH_BYTES: usize = 1 << 20;
 
-pub struct RedisSink {
+pub struct RedisSinkWriter {
     sink: BatchSink<Commands>,
     /// With exactly-once, the batches that wait for their checkpoint.
-    epochs: Option<Epochs>,
+    epochs: Option<UncommittedRedisBatches>,
     table: String,
 }
 
 struct Commands {
-    rows: Rows,
-    pending: Pending,
+    rows: RedisRowEncoder,
+    pending: RedisCommandBuffer,
     /// Number of rows that triggers a flush. None: rows wait for their checkpoint, however many there are.
     flush_rows: Option<usize>,
 }
 
-impl RedisSink {
+impl RedisSinkWriter {
     /// `restored`: the state of all old subtasks in the checkpoint that the job resumes from.
     pub fn open(
         options: &Options,
         sink: &plan::Sink,
         schema: &Schema,
-        place: &Place,
+        place: &SubtaskContext,
         restored: &[Vec<u8>],
-    ) -> Result<RedisSink> {
+    ) -> Result<RedisSinkWriter> {
         let format: Option<&TableFormat> = sink.format.as_ref();
-        let server = Server::new(&options.server, place)?;
-        let outbox = start(server, Policy { retries_max: options.max_retries }, place, "redis")?;
+        let server = RedisSinkClient::new(&options.server, place)?;
+        let outbox = start(server, RetryPolicy { retries_max: options.max_retries }, place, "redis")?;
         // The restored batches may not have been written yet. They are written before the next checkpoint, so no newer
         // row overtakes them.
         let mine = restored.iter().skip(place.index as usize).step_by(place.parallelism.max(1) as usize);
         for blob in mine {
-            outbox.preload(Epochs::decode(blob)?);
+            outbox.preload(UncommittedRedisBatches::decode(blob)?);
         }
         let waits = waits(options);
         let flush_rows = usize::try_from(options.flush_rows).unwrap_or(usize::MAX);
         let commands = Commands {
-            rows: Rows::new(options, format, schema, &sink.keys, sink.changelog, &sink.table)?,
-            pending: Pending::new(options.mode.upserts()),
+            rows: RedisRowEncoder::new(options, format, schema, &sink.keys, sink.changelog, &sink.table)?,
+            pending: RedisCommandBuffer::new(options.mode.upserts()),
             flush_rows: (!waits).then_some(flush_rows),
         };
         let interval_ms = if waits { 0 } else { options.flush_interval_ms };
-        Ok(RedisSink {
+        Ok(RedisSinkWriter {
             sink: BatchSink::new(commands, outbox, interval_ms, place),
-            epochs: waits.then(Epochs::default),
+            epochs: waits.then(UncommittedRedisBatches::default),
             table: sink.table.clone(),
         })
     }
 }
 
-impl Gather for Commands {
-    type Parcel = Batch;
+impl PayloadBuilder for Commands {
+    type Parcel = RedisCommandBatch;
 
-    fn write(&mut self, batch: &RecordBatch, send: &mut dyn FnMut(Batch) -> Result<()>) -> Result<()> {
+    fn write(&mut self, batch: &RecordBatch, send: &mut dyn FnMut(RedisCommandBatch) -> Result<()>) -> Result<()> {
         let prepared = self.rows.prepare(batch)?;
         for row in 0..batch.num_rows() {
             self.rows.put(&prepared, row, &mut self.pending)?;
@@ -88,12 +88,12 @@ impl Gather for Commands {
         (!self.pending.is_empty()).then(|| self.pending.bytes())
     }
 
-    fn take(&mut self) -> Option<Batch> {
+    fn take(&mut self) -> Option<RedisCommandBatch> {
         (!self.pending.is_empty()).then(|| self.pending.take())
     }
 }
 
-impl Sink for RedisSink {
+impl Sink for RedisSinkWriter {
     fn write(&mut self, batch: &RecordBatch) -> Result<()> {
         self.sink.write(batch)?;
         let Some(epochs) = &self.epochs else { return Ok(()) };

@@ -1,7 +1,7 @@
 //! Checks that the listed options are exactly those that the parsers read.
 
 use super::{FORMATS, TYPED};
-use crate::connector::{About, Use};
+use crate::connector::{ConnectorInfo, TableUse};
 use crate::{parse_lookup, parse_sink, parse_source};
 use ef_proto::connector::lookup::LookupOptions;
 use ef_proto::connector::{DeferredOptions, OptionSpec, OptionError, TableOptions, CommonTableOptions, option_lists, protobuf};
@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 type Pairs<'a> = &'a [(&'a str, &'a str)];
 
 /// A sample table to parse: its connector, how a query uses it, and its options.
-type Sample = (&'static str, Use, Pairs<'static>);
+type Sample = (&'static str, TableUse, Pairs<'static>);
 
 const BROKER: (&str, &str) = ("properties.bootstrap.servers", "broker:9092");
 const BRIDGED: (&str, &str) = ("stream", "readings");
@@ -20,11 +20,11 @@ const HTTP: (&str, &str) = ("url", "https://host/path");
 const JSON: (&str, &str) = ("format", "json");
 
 const SAMPLES: &[Sample] = &[
-    ("filesystem", Use::Read, &[("path", "in"), JSON]),
-    ("filesystem", Use::Written, &[("path", "out"), JSON]),
+    ("filesystem", TableUse::Read, &[("path", "in"), JSON]),
+    ("filesystem", TableUse::Written, &[("path", "out"), JSON]),
     (
         "kafka",
-        Use::Read,
+        TableUse::Read,
         &[
             BROKER,
             ("topic", "t"),
@@ -37,25 +37,25 @@ const SAMPLES: &[Sample] = &[
     ),
     (
         "kafka",
-        Use::Written,
+        TableUse::Written,
         &[BROKER, ("topic", "t"), ("value.format", "json"), ("key.format", "json"), ("key.fields", "X")],
     ),
-    ("upsert-kafka", Use::Read, &[BROKER, ("topic", "t"), ("properties.client.id", "c"), JSON, ("key.format", "json")]),
-    ("upsert-kafka", Use::Written, &[BROKER, ("topic", "t"), ("value.format", "json"), ("key.format", "json")]),
-    ("mqtt", Use::Read, &[("url", "mqtt://broker"), ("topic", "t"), JSON]),
-    ("mqtt", Use::Written, &[("url", "mqtt://broker"), ("topic", "t"), JSON]),
-    ("bridge", Use::Read, &[BRIDGED, ("listen", "127.0.0.1:7080")]),
-    ("bridge", Use::Written, &[BRIDGED, ("site", "plant-a"), ("address", "127.0.0.1:7080")]),
-    ("redis", Use::Written, &[REDIS, ("mode", "string"), JSON]),
-    ("redis", Use::LookedUp, &[REDIS, JSON]),
-    ("http", Use::Written, &[HTTP, JSON, ("headers.X-Plant", "a")]),
-    ("http", Use::LookedUp, &[HTTP, JSON, ("headers.X-Plant", "a")]),
-    ("datagen", Use::Read, &[]),
-    ("datagen", Use::Read, &[("fields.X.kind", "sequence"), ("fields.X.start", "1"), ("fields.X.end", "9")]),
-    ("nexmark", Use::Read, &[("nexmark.table", "bid")]),
-    ("print", Use::Written, &[]),
-    ("model-guard", Use::Written, &[("model", "failure")]),
-    ("blackhole", Use::Written, &[]),
+    ("upsert-kafka", TableUse::Read, &[BROKER, ("topic", "t"), ("properties.client.id", "c"), JSON, ("key.format", "json")]),
+    ("upsert-kafka", TableUse::Written, &[BROKER, ("topic", "t"), ("value.format", "json"), ("key.format", "json")]),
+    ("mqtt", TableUse::Read, &[("url", "mqtt://broker"), ("topic", "t"), JSON]),
+    ("mqtt", TableUse::Written, &[("url", "mqtt://broker"), ("topic", "t"), JSON]),
+    ("bridge", TableUse::Read, &[BRIDGED, ("listen", "127.0.0.1:7080")]),
+    ("bridge", TableUse::Written, &[BRIDGED, ("site", "plant-a"), ("address", "127.0.0.1:7080")]),
+    ("redis", TableUse::Written, &[REDIS, ("mode", "string"), JSON]),
+    ("redis", TableUse::LookedUp, &[REDIS, JSON]),
+    ("http", TableUse::Written, &[HTTP, JSON, ("headers.X-Plant", "a")]),
+    ("http", TableUse::LookedUp, &[HTTP, JSON, ("headers.X-Plant", "a")]),
+    ("datagen", TableUse::Read, &[]),
+    ("datagen", TableUse::Read, &[("fields.X.kind", "sequence"), ("fields.X.start", "1"), ("fields.X.end", "9")]),
+    ("nexmark", TableUse::Read, &[("nexmark.table", "bid")]),
+    ("print", TableUse::Written, &[]),
+    ("model-guard", TableUse::Written, &[("model", "failure")]),
+    ("blackhole", TableUse::Written, &[]),
 ];
 
 /// Options that a connector accepts but ignores: those of the other lookup connector, and the key of a table whose key
@@ -64,7 +64,7 @@ const FOREIGN: &[(&str, &[&str])] =
     &[("redis", &["method"]), ("http", &["ttl", "stream.maxlen"]), ("upsert-kafka", &["key.fields"])];
 
 /// Parses a table, and returns the result and the options that the parsers read. `columns` are all its columns, and also its key.
-fn parsed(connector: &str, used: Use, pairs: Pairs, columns: Vec<Field>) -> (Result<(), OptionError>, TableOptions) {
+fn parsed(connector: &str, used: TableUse, pairs: Pairs, columns: Vec<Field>) -> (Result<(), OptionError>, TableOptions) {
     let own = ("connector", connector);
     let map = pairs.iter().chain([&own]).map(|(key, value)| (key.to_string(), value.to_string())).collect();
     let key: Vec<String> = match connector {
@@ -74,9 +74,9 @@ fn parsed(connector: &str, used: Use, pairs: Pairs, columns: Vec<Field>) -> (Res
     let given = DeferredOptions::new("t", &map, &Schema::new(columns), &key);
     let mut options = TableOptions::new("t", map);
     let result = match used {
-        Use::Read => parse_source(&given, &mut options).map(|_| ()),
-        Use::Written => parse_sink(&given, &mut options).map(|_| ()),
-        Use::LookedUp => parse_lookup(&given, &mut options).map(|_| ()),
+        TableUse::Read => parse_source(&given, &mut options).map(|_| ()),
+        TableUse::Written => parse_sink(&given, &mut options).map(|_| ()),
+        TableUse::LookedUp => parse_lookup(&given, &mut options).map(|_| ()),
     };
     (result, options)
 }
@@ -99,7 +99,7 @@ fn names(options: &[&OptionSpec]) -> BTreeSet<String> {
 }
 
 /// The name under which `key` is listed: `headers.X-Plant` is listed as `headers.NAME`.
-fn listed_as(about: &About, key: &str) -> String {
+fn listed_as(about: &ConnectorInfo, key: &str) -> String {
     let own = about.options.iter().find(|option| option.name == key);
     let prefixed =
         || about.options.iter().find(|option| key.starts_with(option.name.strip_suffix("NAME").unwrap_or("\0")));
@@ -183,7 +183,7 @@ fn each_format_lists_the_options_that_its_parser_asks_for() {
         let pairs =
             [&[("topic", "t"), BROKER, ("scan.startup.mode", "latest-offset"), ("format", about.name)], more].concat();
         let mut asked = BTreeSet::new();
-        for way in about.uses.iter().filter(|way| **way != Use::LookedUp) {
+        for way in about.uses.iter().filter(|way| **way != TableUse::LookedUp) {
             let (result, options) = parsed("kafka", *way, &pairs, vec![Field::new("X", DataType::String, true)]);
             result.unwrap_or_else(|error| panic!("{} {way:?}: {error}", about.name));
             let own = options.asked().filter_map(|key| key.strip_prefix(about.name)?.strip_prefix('.'));

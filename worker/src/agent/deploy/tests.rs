@@ -111,7 +111,7 @@ fn agent(work_dir: &std::path::Path, exchange: Option<Arc<Exchange>>) -> AgentHa
         durable_dir: None,
         room: Default::default(),
         resumable: true,
-        bugs: crate::config::Bugs::default(),
+        bugs: crate::config::PlantedWorkerBugs::default(),
     };
     Agent::start(id(), Means { config, clock: Arc::new(|| 0), exchange, bridges: Default::default() })
 }

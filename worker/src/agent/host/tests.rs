@@ -3,9 +3,9 @@
 use super::*;
 use crate::agent::identity::MemberHandle;
 use crate::agent::testing::plan;
-use crate::connector::Bridges;
+use crate::connector::BridgeRegistry;
 use crate::connector::sync::unpoisoned;
-use crate::testing::{Nobody, authority, credentials};
+use crate::testing::{ReservedPort, authority, credentials};
 use ef_proto::connector::{FileCompression, FilesystemSinkOptions, SinkConnector};
 use ef_proto::counters::Counter;
 use ef_proto::ids::{Epoch, Incarnation, JobId, OperatorId, SubtaskId, WorkerId};
@@ -170,7 +170,7 @@ impl Worker {
         let logs = Logs::new(clock.clone());
         let exchange = crate::exchange::Exchange::start(([127, 0, 0, 1], 0).into()).expect("a free port");
         let host = Host {
-            bridges: Bridges::default(),
+            bridges: BridgeRegistry::default(),
             home,
             identity,
             coordinator,
@@ -181,7 +181,7 @@ impl Worker {
             secrets: Default::default(),
             resumable: true,
             seen: None,
-            bugs: Bugs::default(),
+            bugs: PlantedWorkerBugs::default(),
         };
         let (shutdown, told) = oneshot::channel();
         let (say, ready) = oneshot::channel();
@@ -292,7 +292,7 @@ async fn deployment_runs_checkpoints_and_is_cancelled() {
 async fn broken_stream_reconnects_and_resends_reports_while_tasks_keep_running() {
     let (url, mut streams) = coordinator().await;
     // The first address is unreachable; addresses are tried in turn.
-    let nowhere = Nobody::here();
+    let nowhere = ReservedPort::here();
     let worker = Worker::start(vec![format!("http://{}", nowhere.address), url]);
     let mut stream = running(&mut streams, &worker, &plan(SinkConnector::Blackhole)).await;
     stream.order(1, 1, AgentCommand::Trigger { epoch: Epoch(1), generation: 0 }).await;

@@ -29,7 +29,7 @@ fn start(scratch: &Path) -> AgentHandle {
         durable_dir: None,
         room: Default::default(),
         resumable: true,
-        bugs: crate::config::Bugs::default(),
+        bugs: crate::config::PlantedWorkerBugs::default(),
     };
     Agent::start(id, Means { config, clock: Arc::new(|| NOW_MS), exchange: None, bridges: Default::default() })
 }
@@ -126,7 +126,7 @@ async fn stopped_is_the_last_event_whenever_cancel_arrives() {
 
 #[tokio::test]
 async fn unresponsive_store_is_reported_until_upload_completes() {
-    let obstacles = crate::metrics::Obstacles::default();
+    let obstacles = crate::metrics::StallReasons::default();
     let server = obstacles.reporter();
     let (done, upload) = tokio::sync::oneshot::channel();
     let asked = tokio::sync::Notify::new();

@@ -1,7 +1,7 @@
 //! Tests of credit, ordering and shutdown of a sending channel, stepped manually.
 
 use super::*;
-use crate::codec::Compression;
+use crate::codec::BatchCompression;
 use crate::error::ErrorCode;
 use arrow_array::{Array, ArrayRef, Int64Array, StringArray};
 use ef_proto::ids::Epoch;
@@ -14,7 +14,7 @@ fn batch(rows: usize) -> RecordBatch {
 }
 
 fn remote() -> Remote {
-    let encoder = Encoder::new(batch(1).schema(), Compression::None).expect("an integer");
+    let encoder = IpcBatchEncoder::new(batch(1).schema(), BatchCompression::None).expect("an integer");
     Remote::new(Outlet::new(CREDIT), Arc::new(Mutex::new(encoder)))
 }
 
@@ -180,7 +180,7 @@ fn slice_of_a_shared_buffer_uses_credit_for_its_wire_size() {
     let texts =
         StringArray::from_iter_values((0..1000).map(|i| if i == 0 { "x".repeat(1 << 20) } else { String::new() }));
     let whole = RecordBatch::try_from_iter([("t", Arc::new(texts) as ArrayRef)]).expect("one column");
-    let encoder = Encoder::new(whole.schema(), Compression::None).expect("texts");
+    let encoder = IpcBatchEncoder::new(whole.schema(), BatchCompression::None).expect("texts");
     let remote = Remote::new(Outlet::new(CREDIT), Arc::new(Mutex::new(encoder)));
     remote.data(whole.slice(0, 10), 100).expect("nothing is in flight");
     assert!(remote.outlet.in_flight() > 1 << 20, "{}", remote.outlet.in_flight());

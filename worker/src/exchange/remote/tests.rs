@@ -7,10 +7,10 @@ mod tls;
 
 use super::super::{Gate, Incoming, Received, SendError, gate};
 use super::*;
-use crate::codec::{Compression, Encoder, Payload};
+use crate::codec::{BatchCompression, IpcBatchEncoder, EncodedBatch};
 use crate::error::{ErrorCode, Error, ErrorKind};
 use crate::frame::{CheckpointBarrier, StreamElement};
-use crate::testing::Nobody;
+use crate::testing::ReservedPort;
 use arrow_array::{ArrayRef, Int64Array, RecordBatch};
 use arrow_schema::SchemaRef;
 use ef_proto::ids::{Epoch, Incarnation, JobId, OperatorId, WorkerId};
@@ -105,7 +105,7 @@ impl Two {
         (gates.remove(0), registration)
     }
 
-    fn dial(&self, id: &DeploymentId, to: SubtaskId, channel: usize, address: SocketAddr, encoder: Encoder) -> Remote {
+    fn dial(&self, id: &DeploymentId, to: SubtaskId, channel: usize, address: SocketAddr, encoder: IpcBatchEncoder) -> Remote {
         let name = format!("Sink(t)/{} on worker w2", to.index);
         let dial = Dial { deployment: id.clone(), to, channel, address: address.to_string(), name };
         self.sender.dial(dial, Arc::new(Mutex::new(encoder)))
@@ -120,8 +120,8 @@ impl Two {
     }
 }
 
-fn encoder() -> Encoder {
-    Encoder::new(numbers(1).schema(), Compression::None).expect("an integer")
+fn encoder() -> IpcBatchEncoder {
+    IpcBatchEncoder::new(numbers(1).schema(), BatchCompression::None).expect("an integer")
 }
 
 fn next(gate: &Gate<()>) -> Received<()> {
@@ -169,13 +169,13 @@ fn barrier(i: usize) -> CheckpointBarrier {
 
 #[test]
 fn frames_arrive_in_order_with_equal_content() {
-    for (seed, compression) in [(1, Compression::None), (2, Compression::Lz4), (3, Compression::Zstd)] {
+    for (seed, compression) in [(1, BatchCompression::None), (2, BatchCompression::Lz4), (3, BatchCompression::Zstd)] {
         let two = two();
         let rng = &mut SmallRng::seed_from_u64(seed);
         let first = random_batch(100, rng);
         let batches: Vec<RecordBatch> = (0..30).map(|i| first.slice(i, 2 * i)).chain([first.clone()]).collect();
         let (gates, _registration) = two.gates(&deployment(1), &[1], 1, first.schema());
-        let encoder = Encoder::new(first.schema(), compression).expect("SQL types");
+        let encoder = IpcBatchEncoder::new(first.schema(), compression).expect("SQL types");
         let remote = two.dial(&deployment(1), task(1), 0, two.receiver.local_addr(), encoder);
         let sent = batches.clone();
         let sending = std::thread::spawn(move || {
@@ -409,7 +409,7 @@ fn call_for_a_channel_that_is_not_there_is_refused() {
 #[test]
 fn peer_that_starts_late_is_reached_and_one_that_never_does_is_named() {
     let mut two = two();
-    let late = Nobody::here();
+    let late = ReservedPort::here();
     let remote = two.remote_by(late.address);
     remote.send(StreamElement::Data(numbers(3))).expect("within the credit");
     two.receiver = exchange(&two.runtime, late.address, timing());
@@ -417,7 +417,7 @@ fn peer_that_starts_late_is_reached_and_one_that_never_does_is_named() {
     assert_eq!(rows(&gate), 3);
 
     two.sender = exchange(&two.runtime, loopback(), Timing { connect: Duration::from_secs(2), ..timing() });
-    let never = Nobody::here();
+    let never = ReservedPort::here();
     let reason = reason(send_on(&two.remote_by(never.address)));
     assert!(reason.contains("cannot connect to 127.0.0.1:") && reason.contains("refused"), "{reason}");
 }
@@ -426,7 +426,7 @@ fn peer_that_starts_late_is_reached_and_one_that_never_does_is_named() {
 #[test]
 fn task_is_notified_of_a_channel_that_breaks_after_its_end() {
     let two = two_with(Timing { connect: Duration::from_secs(2), ..timing() });
-    let nobody = Nobody::here();
+    let nobody = ReservedPort::here();
     let remote = two.remote_by(nobody.address);
     let gate = gate::<()>(0, 1);
     let sender = gate.sender(0);
@@ -475,7 +475,7 @@ fn call(two: &Two, bodies: Vec<Body>) -> tonic::Status {
 }
 
 fn data(credit_bytes: u64) -> Body {
-    let Payload { metadata, body } = encoder().encode(&numbers(10)).expect("encodes");
+    let EncodedBatch { metadata, body } = encoder().encode(&numbers(10)).expect("encodes");
     Body::Data(wire::Data { metadata, body, credit_bytes })
 }
 

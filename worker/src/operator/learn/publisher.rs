@@ -2,10 +2,10 @@
 //! sent to the registry when that checkpoint completes. So no version is based on rows that a crash rolls back. After a
 //! crash the restored blob is published again, and the registry ignores the duplicate.
 
-use crate::connector::Published;
+use crate::connector::PublishProgress;
 use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::learn::watch::Made;
-use crate::metrics::Reporter;
+use crate::metrics::StallReporter;
 use crate::operator::Publishes;
 use ef_proto::ids::{Epoch, JobId, OperatorId};
 use ef_proto::plan::{self, PublishPolicy};
@@ -48,7 +48,7 @@ pub struct Publisher {
     /// The origin recorded with each version: the job's name, and the job and operator ids.
     by: (String, String),
     runtime: Handle,
-    server: std::sync::Arc<Reporter>,
+    server: std::sync::Arc<StallReporter>,
     /// The version created since the last barrier, if any.
     made: Option<Staged>,
     waiting: Blob,
@@ -67,7 +67,7 @@ impl Publisher {
         registry: ModelRegistry,
         publish: &PublishPolicy,
         (name, job, operator): (&str, &JobId, OperatorId),
-        server: Reporter,
+        server: StallReporter,
     ) -> Publisher {
         Publisher {
             registry,
@@ -156,7 +156,7 @@ impl Publishes for Publisher {
         self.store_next();
     }
 
-    fn published(&mut self) -> Result<Published> {
+    fn published(&mut self) -> Result<PublishProgress> {
         if let Some(ended) = self.storing.as_mut().and_then(|storing| storing.now_or_never()) {
             self.storing = None;
             ended.internal(|| "publishing a version".into())??;
@@ -167,7 +167,7 @@ impl Publishes for Publisher {
             .waiting
             .staged
             .first()
-            .map_or(Published::All, |next| Published::UpTo(Epoch(next.epoch.saturating_sub(1)))))
+            .map_or(PublishProgress::All, |next| PublishProgress::UpTo(Epoch(next.epoch.saturating_sub(1)))))
     }
 }
 

@@ -44,7 +44,7 @@ fn key_of(batch: &RecordBatch, row: usize) -> String {
 }
 
 impl Fake {
-    fn answer(&self, id: u64, keys: &RecordBatch) -> Answer {
+    fn answer(&self, id: u64, keys: &RecordBatch) -> LookupResponse {
         let found: Vec<&[Vec<Value>]> =
             (0..keys.num_rows()).map(|row| self.table.get(&key_of(keys, row)).map_or(&[][..], Vec::as_slice)).collect();
         let counts = found.iter().map(|rows| rows.len() as u32).collect();
@@ -58,7 +58,7 @@ impl Fake {
         let options = RecordBatchOptions::new().with_row_count(Some(rows.len()));
         let columns = columns.collect();
         let rows = RecordBatch::try_new_with_options(self.values.to_arrow(), columns, &options).unwrap();
-        Answer { id, rows, counts }
+        LookupResponse { id, rows, counts }
     }
 }
 
@@ -70,7 +70,7 @@ fn number(value: &Value) -> Option<i64> {
     if let Value::Int(number) = value { Some(*number) } else { None }
 }
 
-impl Lookup for Fake {
+impl LookupTable for Fake {
     fn request(&mut self, id: u64, keys: RecordBatch) -> Result<()> {
         let mut distinct: Vec<String> = (0..keys.num_rows()).map(|row| key_of(&keys, row)).collect();
         assert!(distinct.iter().all(|key| !key.contains("Null")), "a NULL is no key: {distinct:?}");
@@ -84,7 +84,7 @@ impl Lookup for Fake {
         Ok(())
     }
 
-    fn poll(&mut self, _wait: Duration) -> Result<Option<Answer>> {
+    fn poll(&mut self, _wait: Duration) -> Result<Option<LookupResponse>> {
         self.polls += 1;
         if let Some(left) = self.left.as_ref().filter(|_| self.polls > 3) {
             left.store(true, Ordering::Relaxed);

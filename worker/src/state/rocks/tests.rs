@@ -40,7 +40,7 @@ impl World {
     fn open(&mut self, key_groups: Range<u16>, parents: &[SubtaskState]) -> RocksStore {
         self.opened += 1;
         let (uid, work) = (format!("uid{}", self.opened), self.scratch.path().join(format!("work{}", self.opened)));
-        let downloaded: Vec<Restored> = parents
+        let downloaded: Vec<DownloadedState> = parents
             .iter()
             .map(|state| {
                 let to = work.join(format!("in{}", state.index));
@@ -50,7 +50,7 @@ impl World {
         RocksStore::restore(work.join("store"), uid, key_groups, self.shared.clone(), &downloaded).expect("restores")
     }
 
-    fn upload(&self, staged: Staged, subtask: u32, epoch: u64) -> SubtaskState {
+    fn upload(&self, staged: StagedSnapshot, subtask: u32, epoch: u64) -> SubtaskState {
         let (operator, incarnation) = (OperatorId(1), Incarnation(1));
         let origin = Origin { operator, subtask, incarnation, epoch: Epoch(epoch) };
         self.runtime.block_on(upload(&self.root, staged, origin)).expect("uploads")
@@ -180,8 +180,8 @@ fn rescaled_state_is_the_same_state() {
 fn only_files_of_a_confirmed_snapshot_are_reused() {
     let mut world = World::new();
     let mut store = world.open(0..GROUPS, &[]);
-    let reused = |staged: &Staged| {
-        let files = staged.files.iter().filter(|file| matches!(file.content, Content::Reused(_)));
+    let reused = |staged: &StagedSnapshot| {
+        let files = staged.files.iter().filter(|file| matches!(file.content, StagedContent::Reused(_)));
         files.map(|file| file.name.clone()).collect::<Vec<_>>()
     };
     store.put(&[0, 1, 1], b"a").expect("writes");

@@ -23,7 +23,7 @@ fn local(directory: &Path) -> StoreRoot {
     StoreRoot::new(Arc::new(store), "jobs/a".into()).beside(local)
 }
 
-fn snapshot(entries: u16) -> Staged {
+fn snapshot(entries: u16) -> StagedSnapshot {
     let mut store = MemoryStore::new("uid".into(), 0..128);
     (0..entries).for_each(|i| store.put(&i.to_be_bytes(), b"value").expect("memory only"));
     store.snapshot().expect("memory only")
@@ -110,8 +110,8 @@ async fn store_learns_that_its_files_could_not_be_synced() {
     let root = local(scratch.path());
     let file = scratch.path().join("000001.sst");
     std::fs::write(&file, "sst").expect("writable");
-    let staged = |name: &str| Staged {
-        files: vec![StagedFile { name: name.into(), content: Content::File(file.clone()) }],
+    let staged = |name: &str| StagedSnapshot {
+        files: vec![StagedFile { name: name.into(), content: StagedContent::File(file.clone()) }],
         ..snapshot(0)
     };
     let good = staged("000001.sst");

@@ -19,7 +19,7 @@ mod tests;
 
 pub use parked::Parked;
 
-use crate::connector::{PartitionTimes, Polled, Source};
+use crate::connector::{PartitionTimes, PollResult, Source};
 use crate::error::Result;
 use crate::expr::EvalContext;
 use crate::frame::END_OF_TIME;
@@ -165,20 +165,20 @@ impl EventTime {
     /// Handles one poll result. For a batch, `rows` are its rows with all table columns computed.
     pub fn next(
         &mut self,
-        polled: &Polled,
+        polled: &PollResult,
         rows: Option<RecordBatch>,
         source: Option<&dyn PartitionTimes>,
         now_ms: i64,
     ) -> Result<Drain<'_, Step>> {
-        if !matches!(polled, Polled::End) {
+        if !matches!(polled, PollResult::End) {
             self.announce();
         }
         let change = match polled {
-            Polled::Opened(lane) => {
+            PollResult::Opened(lane) => {
                 self.open(*lane, source);
                 return Ok(self.steps.drain(..));
             }
-            Polled::Batch(batch) => {
+            PollResult::Batch(batch) => {
                 self.lanes.active(batch.lane);
                 self.settling.stir();
                 match rows {
@@ -186,12 +186,12 @@ impl EventTime {
                     None => WatermarkChange::None,
                 }
             }
-            Polled::Watermark(lane, watermark) => self.lanes.advance(*lane, *watermark),
-            Polled::Quiet(lane) => self.lanes.quieten(*lane),
-            Polled::Closed(lane) => self.lanes.close(*lane),
-            Polled::Idle => self.lanes.rest(),
-            Polled::Apart => self.lanes.stand_apart(),
-            Polled::Wait(_) | Polled::End => return Ok(self.steps.drain(..)),
+            PollResult::Watermark(lane, watermark) => self.lanes.advance(*lane, *watermark),
+            PollResult::Quiet(lane) => self.lanes.quieten(*lane),
+            PollResult::Closed(lane) => self.lanes.close(*lane),
+            PollResult::Idle => self.lanes.rest(),
+            PollResult::Apart => self.lanes.stand_apart(),
+            PollResult::Wait(_) | PollResult::End => return Ok(self.steps.drain(..)),
         };
         self.merged(change);
         Ok(self.steps.drain(..))

@@ -7,7 +7,7 @@
 //! before the source's position.
 
 use crate::error::{ErrorContext, Error, Result};
-use crate::exchange::{Compression, Encoder, Payload, decode};
+use crate::exchange::{BatchCompression, IpcBatchEncoder, EncodedBatch, decode};
 use arrow_array::{RecordBatch, UInt32Array};
 use arrow_schema::SchemaRef;
 use arrow_select::take::take_record_batch;
@@ -55,11 +55,11 @@ impl Parked {
     /// Puts the parked rows in front of a source's `position`, for a checkpoint.
     pub fn with(&self, position: Vec<u8>) -> Result<Vec<u8>> {
         let Some(first) = self.rows.values().next() else { return Ok(position) };
-        let mut encoder = Encoder::new(first.schema(), Compression::None)?;
+        let mut encoder = IpcBatchEncoder::new(first.schema(), BatchCompression::None)?;
         let mut bytes = MAGIC.to_vec();
         bytes.extend_from_slice(&(self.rows.len() as u64).to_le_bytes());
         for ((watermark, _), rows) in &self.rows {
-            let Payload { metadata, body } = encoder.encode(rows)?;
+            let EncodedBatch { metadata, body } = encoder.encode(rows)?;
             bytes.extend_from_slice(&watermark.to_le_bytes());
             for part in [metadata, body] {
                 bytes.extend_from_slice(&(part.len() as u64).to_le_bytes());
@@ -75,7 +75,7 @@ impl Parked {
         let Some(mut rest) = blob.strip_prefix(MAGIC) else { return Ok(()) };
         for _ in 0..number(&mut rest)? {
             let watermark = number(&mut rest)? as i64;
-            let payload = Payload { metadata: part(&mut rest)?, body: part(&mut rest)? };
+            let payload = EncodedBatch { metadata: part(&mut rest)?, body: part(&mut rest)? };
             self.park(watermark, decode(schema, payload).corrupt(|| "rows that wait".into())?);
         }
         *blob = rest.to_vec();

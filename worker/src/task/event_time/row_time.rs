@@ -3,7 +3,7 @@
 
 use super::ahead::Ahead;
 use super::batch_cuts::BatchTimes;
-use crate::connector::Times;
+use crate::connector::EventTimeExtractor;
 use crate::error::{Error, Result};
 use crate::expr::{EvalContext, CompiledExpr};
 use arrow_array::cast::AsArray;
@@ -126,7 +126,7 @@ pub struct Watched<'a> {
     pub now_ms: i64,
 }
 
-impl Times for Watched<'_> {
+impl EventTimeExtractor for Watched<'_> {
     fn of(&mut self, batch: &RecordBatch) -> Result<Vec<Option<i64>>> {
         let times = self.time.evaluate(batch, &EvalContext::at(self.now_ms))?;
         Ok(self.time.all_ms(&times))

@@ -4,7 +4,7 @@
 use super::super::{Body, Control, Events, Exit, Node, Out, Outputs, SourceTask, Target, TaskEvent};
 use super::batch_cuts::Ends;
 use super::{EventTime, Pace, Parked, RecentRows, RowTime, Settling};
-use crate::connector::{Place, Polled, Sink, Source, SourceBatch, source};
+use crate::connector::{SubtaskContext, PollResult, Sink, Source, SourceBatch, source_trait};
 use crate::error::Result;
 use crate::exchange::{Gate, Sender, gate};
 use crate::expr::CompiledCalc;
@@ -123,7 +123,7 @@ impl Job<'_> {
     /// Runs one subtask to its end, or until its checkpoint, in which case its position is returned too.
     fn run(&self, index: u32, restored: &[Vec<u8>], stop_at: Option<usize>, watermark: i64) -> (Seen, Option<Vec<u8>>) {
         let plan = self.plan();
-        let place = Place {
+        let place = SubtaskContext {
             table: "t".into(),
             index,
             parallelism: self.parallelism,
@@ -212,11 +212,11 @@ fn task(
 }
 
 /// A source that returns these poll results and then ends.
-struct Says(VecDeque<Polled>);
+struct Says(VecDeque<PollResult>);
 
 impl Source for Says {
-    fn poll(&mut self, _: &[i64]) -> Result<Polled> {
-        Ok(self.0.pop_front().unwrap_or(Polled::End))
+    fn poll(&mut self, _: &[i64]) -> Result<PollResult> {
+        Ok(self.0.pop_front().unwrap_or(PollResult::End))
     }
 
     fn position(&self) -> Result<Vec<u8>> {
@@ -228,11 +228,11 @@ impl Source for Says {
     }
 }
 
-fn row(plan: &plan::Source, lane: usize, n: i64) -> Polled {
+fn row(plan: &plan::Source, lane: usize, n: i64) -> PollResult {
     let columns: Vec<ArrayRef> =
         vec![Arc::new(Int64Array::from(vec![n])), Arc::new(TimestampMillisecondArray::from(vec![Some(n)]))];
     let batch = RecordBatch::try_new(plan.physical.to_arrow(), columns).expect("a row");
-    Polled::Batch(SourceBatch { lane, batch, errors: None, field_errors: 0, field_error: None, bytes: 0 })
+    PollResult::Batch(SourceBatch { lane, batch, errors: None, field_errors: 0, field_error: None, bytes: 0 })
 }
 
 /// A sink with capacity for a limited number of rows.
@@ -259,7 +259,7 @@ impl Sink for Holds {
 #[test]
 fn checkpoints_continue_while_a_sink_is_full() {
     let plan = Job { path: Path::new(""), split_bytes: 0, parallelism: 1, pace: &|| Pace::AtEnd }.plan();
-    let says = std::iter::once(Polled::Opened(0)).chain((0..5).map(|n| row(&plan, 0, n)));
+    let says = std::iter::once(PollResult::Opened(0)).chain((0..5).map(|n| row(&plan, 0, n)));
     let (room, rows) = (Arc::new(AtomicUsize::new(2)), Arc::new(AtomicUsize::new(0)));
     let sink = Body::Sink(Box::new(Holds { room: room.clone(), rows: rows.clone() }));
     let (events, mut said) = tokio::sync::mpsc::channel(16);
@@ -284,7 +284,7 @@ fn checkpoints_continue_while_a_sink_is_full() {
 }
 
 /// Runs a source that returns the scripted poll results, and returns what the downstream operator saw.
-fn seen(says: impl FnOnce(&plan::Source) -> Vec<Polled>) -> Seen {
+fn seen(says: impl FnOnce(&plan::Source) -> Vec<PollResult>) -> Seen {
     let plan = Job { path: Path::new(""), split_bytes: 0, parallelism: 1, pace: &|| Pace::AtEnd }.plan();
     let says = Box::new(Says(says(&plan).into()));
     let seen = Arc::new(Mutex::new(Seen { rows: vec![], watermark: i64::MIN, settled: vec![] }));
@@ -307,21 +307,21 @@ fn source_watermarks_are_used_if_the_table_declares_none() {
     let seen = seen(|plan| {
         let row = |lane, n| row(plan, lane, n);
         vec![
-            Polled::Opened(0),
-            Polled::Opened(1),
-            Polled::Watermark(0, 50),
+            PollResult::Opened(0),
+            PollResult::Opened(1),
+            PollResult::Watermark(0, 50),
             // Partition 1 has not sent a watermark.
             row(0, 1),
-            Polled::Watermark(1, 20),
+            PollResult::Watermark(1, 20),
             row(0, 2),
-            Polled::Watermark(1, 10),
+            PollResult::Watermark(1, 10),
             row(1, 3),
-            Polled::Quiet(1),
+            PollResult::Quiet(1),
             row(0, 4),
-            Polled::Watermark(1, 30),
-            Polled::Watermark(0, 60),
+            PollResult::Watermark(1, 30),
+            PollResult::Watermark(0, 60),
             row(1, 5),
-            Polled::Watermark(1, 70),
+            PollResult::Watermark(1, 70),
             row(1, 6),
         ]
     });
@@ -331,13 +331,13 @@ fn source_watermarks_are_used_if_the_table_declares_none() {
 
 #[test]
 fn rows_of_an_idle_partition_do_not_make_downstream_wait() {
-    let (mark, quiet, wait) = (|time| Polled::Watermark(0, time), || Polled::Quiet(0), || Polled::Wait(1));
+    let (mark, quiet, wait) = (|time| PollResult::Watermark(0, time), || PollResult::Quiet(0), || PollResult::Wait(1));
     let idle = |plan: &plan::Source| {
-        vec![Polled::Opened(0), row(plan, 0, 50), mark(50), wait(), quiet(), row(plan, 0, 20), wait()]
+        vec![PollResult::Opened(0), row(plan, 0, 50), mark(50), wait(), quiet(), row(plan, 0, 20), wait()]
     };
     // Once before the partition becomes idle, and once because it does.
     assert_eq!(seen(idle).settled, [50, 50]);
-    let back = |plan: &plan::Source| vec![Polled::Opened(0), mark(50), quiet(), mark(50), row(plan, 0, 50), wait()];
+    let back = |plan: &plan::Source| vec![PollResult::Opened(0), mark(50), quiet(), mark(50), row(plan, 0, 50), wait()];
     assert_eq!(seen(back).settled, [50, 50]);
 }
 

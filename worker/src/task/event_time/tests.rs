@@ -2,7 +2,7 @@
 
 use super::batch_cuts::Ends;
 use super::{EventTime, Pace, RecentRows, RowTime, Step};
-use crate::connector::{PartitionTimes, Polled, SourceBatch};
+use crate::connector::{PartitionTimes, PollResult, SourceBatch};
 use crate::frame::END_OF_TIME;
 use arrow_array::cast::AsArray;
 use arrow_array::types::TimestampMillisecondType;
@@ -57,9 +57,9 @@ fn watermark(time: i64) -> Seen {
     Seen::Other(Step::Watermark(time))
 }
 
-fn poll(event_time: &mut EventTime, polled: Polled, source: Option<&dyn PartitionTimes>) -> Vec<Seen> {
+fn poll(event_time: &mut EventTime, polled: PollResult, source: Option<&dyn PartitionTimes>) -> Vec<Seen> {
     let columns = match &polled {
-        Polled::Batch(batch) => Some(batch.batch.clone()),
+        PollResult::Batch(batch) => Some(batch.batch.clone()),
         _ => None,
     };
     rows(event_time.next(&polled, columns, source, 0).expect("times"))
@@ -67,13 +67,13 @@ fn poll(event_time: &mut EventTime, polled: Polled, source: Option<&dyn Partitio
 
 fn read(event_time: &mut EventTime, lane: usize, times: &[i64]) -> Vec<Seen> {
     let batch = SourceBatch { lane, batch: batch(times), errors: None, field_errors: 0, field_error: None, bytes: 0 };
-    poll(event_time, Polled::Batch(batch), None)
+    poll(event_time, PollResult::Batch(batch), None)
 }
 
 #[test]
 fn a_batch_is_cut_where_a_watermark_makes_its_next_row_late() {
     let mut time = event_time(windows_of_100(), false);
-    assert_eq!(poll(&mut time, Polled::Opened(0), None), []);
+    assert_eq!(poll(&mut time, PollResult::Opened(0), None), []);
     let steps = read(&mut time, 0, &[10, 20, 150, 30, 160]);
     assert_eq!(steps, [sent(&[10, 20, 150]), watermark(150), sent(&[30, 160]), watermark(160)]);
     assert_eq!(rows(time.end()), [watermark(END_OF_TIME)]);
@@ -82,8 +82,8 @@ fn a_batch_is_cut_where_a_watermark_makes_its_next_row_late() {
 #[test]
 fn late_rows_of_a_leading_file_wait_until_all_files_catch_up() {
     let mut time = event_time(windows_of_100(), true);
-    assert_eq!(poll(&mut time, Polled::Opened(0), None), [Seen::Other(Step::Announce)]);
-    assert_eq!(poll(&mut time, Polled::Opened(1), None), []);
+    assert_eq!(poll(&mut time, PollResult::Opened(0), None), [Seen::Other(Step::Announce)]);
+    assert_eq!(poll(&mut time, PollResult::Opened(1), None), []);
     assert_eq!(read(&mut time, 0, &[10, 150, 30]), [sent(&[10, 150])], "30 is late in its file");
     let position = time.position(b"{}".to_vec()).expect("encodes");
     assert!(position.len() > 2 && position.ends_with(b"{}"), "the checkpoint has the row that waits");
@@ -95,8 +95,8 @@ fn late_rows_of_a_leading_file_wait_until_all_files_catch_up() {
 #[test]
 fn partition_without_rows_becomes_idle_after_the_timeout() {
     let mut time = event_time(windows_of_100(), false);
-    poll(&mut time, Polled::Opened(0), None);
-    poll(&mut time, Polled::Opened(1), None);
+    poll(&mut time, PollResult::Opened(0), None);
+    poll(&mut time, PollResult::Opened(1), None);
     assert_eq!(read(&mut time, 0, &[10]), [sent(&[10])]);
     time.dry(900);
     assert_eq!(rows(time.wait(0)), []);
@@ -125,7 +125,7 @@ impl PartitionTimes for Knows {
 #[test]
 fn restored_partition_judges_lateness_by_its_checkpointed_watermark() {
     let mut time = event_time(windows_of_100(), true);
-    poll(&mut time, Polled::Opened(0), Some(&Knows));
+    poll(&mut time, PollResult::Opened(0), Some(&Knows));
     assert_eq!(time.watermarks(), [70]);
 }
 
@@ -134,7 +134,7 @@ fn a_source_that_looks_ahead_holds_the_watermark_at_its_oldest_row() {
     let mut time = event_time(Pace::LookAhead(RecentRows::new(2)), true);
     assert!(time.looks_ahead());
     assert_eq!(rows(time.start()), [Seen::Other(Step::Announce)]);
-    poll(&mut time, Polled::Opened(0), Some(&Knows));
+    poll(&mut time, PollResult::Opened(0), Some(&Knows));
     let batch = SourceBatch {
         lane: 0,
         batch: batch(&[90, 95, 99]),
@@ -143,5 +143,5 @@ fn a_source_that_looks_ahead_holds_the_watermark_at_its_oldest_row() {
         field_error: None,
         bytes: 0,
     };
-    assert_eq!(poll(&mut time, Polled::Batch(batch), Some(&Knows)), [sent(&[90, 95, 99]), watermark(40)]);
+    assert_eq!(poll(&mut time, PollResult::Batch(batch), Some(&Knows)), [sent(&[90, 95, 99]), watermark(40)]);
 }

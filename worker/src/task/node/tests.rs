@@ -5,7 +5,7 @@ use super::*;
 use crate::exchange::{Channel, Received, gate};
 use crate::frame::StreamElement;
 use crate::state::MemoryStore;
-use crate::state::{Staged, Visit};
+use crate::state::{StagedSnapshot, Visit};
 use arrow_array::RecordBatchOptions;
 use arrow_schema::Schema;
 use ef_proto::ids::OperatorId;
@@ -90,7 +90,7 @@ impl Store for Told {
         self.0.scan(from, to, visit)
     }
 
-    fn snapshot(&mut self) -> Result<Staged> {
+    fn snapshot(&mut self) -> Result<StagedSnapshot> {
         let staged = self.0.snapshot()?;
         self.say(format!("snapshot {}", staged.sequence));
         Ok(staged)

@@ -18,7 +18,7 @@ use crate::text::error::{PlannerError, Span, near};
 use datafusion_common::DFSchema;
 use datafusion_common::tree_node::TreeNodeRecursion;
 use datafusion_expr::{LogicalPlan, TableScan};
-use ef_connectors::connector::Use;
+use ef_connectors::connector::TableUse;
 use ef_proto::connector::kafka_source::ROW_KIND;
 use ef_proto::connector::{
     TableFormat, DeferredOptions, KafkaSourceOptions, KafkaTopics, OptionError, TableOptions, DataResidency, CommonTableOptions, SourceConnector,
@@ -148,7 +148,7 @@ impl Sources {
         let table = table_of(scan)?;
         let connector = table.connector();
         let is_for = |wanted| ef_connectors::names(wanted).any(|name| name == connector);
-        if is_for(Use::LookedUp) && !is_for(Use::Read) {
+        if is_for(TableUse::LookedUp) && !is_for(TableUse::Read) {
             let message = format!("table `{}` with 'connector' = '{connector}' cannot be read as a stream", table.name);
             let hint = "accepted: JOIN it FOR SYSTEM_TIME AS OF o.proc_time ON …, or INSERT INTO it";
             return Err(PlannerError::new(message, table.place_of("connector")).hint(hint));

@@ -1,7 +1,7 @@
 //! Copies of one disk that run at the same time and take turns on the link. The rows of each copy must be read exactly once.
 
-use super::site::Site;
-use crate::bridge::receiver::{self, Action, Chunk, Receiver};
+use super::site::SimulatedBridgeSite;
+use crate::bridge::receiver::{self, Action, ReceivedChunk, BridgeReceiver};
 use crate::bridge::sender;
 use bytes::Bytes;
 use ef_proto::connector::BridgeGapPolicy;
@@ -11,8 +11,8 @@ use rand::{Rng, SeedableRng};
 use std::collections::{BTreeMap, VecDeque};
 
 struct Turns {
-    copies: Vec<Site>,
-    receiver: Receiver,
+    copies: Vec<SimulatedBridgeSite>,
+    receiver: BridgeReceiver,
     epoch: u64,
     session: u64,
     written: u64,
@@ -23,8 +23,8 @@ struct Turns {
 impl Turns {
     /// Copies the disk of a site that was restarted and has written nothing since.
     fn new(chance: &mut SmallRng, copies: usize) -> Turns {
-        let receiver = Receiver::new(BTreeMap::new(), BridgeGapPolicy::Fail, 1);
-        let (first, read) = (vec![Site::new(7 << 32)], BTreeMap::new());
+        let receiver = BridgeReceiver::new(BTreeMap::new(), BridgeGapPolicy::Fail, 1);
+        let (first, read) = (vec![SimulatedBridgeSite::new(7 << 32)], BTreeMap::new());
         let mut turns = Turns { copies: first, receiver, epoch: 0, session: 0, written: 0, read };
         turns.write(0, 2);
         turns.connect(0);
@@ -67,7 +67,7 @@ impl Turns {
                         sender::Action::Send(first) => {
                             let bytes = Bytes::copy_from_slice(&site.rows[first as usize].to_le_bytes());
                             events.push_back(sender::Event::Sent { end: first + 1, bytes: bytes.len() as u64 });
-                            let chunk = Chunk { first, end: first + 1, bytes };
+                            let chunk = ReceivedChunk { first, end: first + 1, bytes };
                             answers.extend(self.receiver.step(receiver::Event::Chunk { session, chunk }));
                         }
                         sender::Action::Release(next) => site.first = site.first.max(next),

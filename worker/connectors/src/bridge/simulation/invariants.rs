@@ -1,11 +1,11 @@
 //! The invariants that must hold after every step of the simulation.
 
-use super::site::{SILENT, Site};
+use super::site::{SILENT, SimulatedBridgeSite};
 use super::{Action, Bug, Checked, State, World};
 use std::collections::HashSet;
 
 /// The first record of the site that a job with this state would ask for.
-fn next(site: &Site, state: &State) -> Option<u64> {
+fn next(site: &SimulatedBridgeSite, state: &State) -> Option<u64> {
     Some(state.cursors.get("a")?.next_of(&site.starts))
 }
 

@@ -2,7 +2,7 @@
 
 use crate::bridge::history::begin;
 use crate::bridge::receiver;
-use crate::bridge::sender::Sender;
+use crate::bridge::sender::BridgeSender;
 use ef_proto::wire::generated::bridge::down::Answer;
 use ef_proto::wire::generated::bridge::{Span, Start};
 use std::collections::VecDeque;
@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 pub const SILENT: u64 = 1 << 63;
 
 /// A simulated site: a log on its disk, and the job that writes it. Rows are unique numbers.
-pub struct Site {
+pub struct SimulatedBridgeSite {
     pub rows: Vec<u64>,
     /// The end positions of the chunks.
     pub ends: Vec<u64>,
@@ -25,22 +25,22 @@ pub struct Site {
     pub completed: Vec<u64>,
     pub generation: u64,
     pub starts: Vec<Start>,
-    pub sender: Sender,
-    pub link: Option<Link>,
+    pub sender: BridgeSender,
+    pub link: Option<SimulatedBridgeLink>,
     /// Another log sends for the site.
     pub fenced: bool,
 }
 
-pub struct Link {
+pub struct SimulatedBridgeLink {
     pub session: u64,
     pub up: VecDeque<receiver::Event>,
     pub down: VecDeque<Answer>,
 }
 
-impl Site {
-    pub fn new(id: u64) -> Site {
+impl SimulatedBridgeSite {
+    pub fn new(id: u64) -> SimulatedBridgeSite {
         let starts = vec![Start { id, from: 0 }];
-        Site {
+        SimulatedBridgeSite {
             rows: vec![],
             ends: vec![0],
             first: 0,
@@ -49,7 +49,7 @@ impl Site {
             prepared: None,
             completed: vec![0],
             generation: 0,
-            sender: Sender::new("s", "a", 0, starts.clone(), 0),
+            sender: BridgeSender::new("s", "a", 0, starts.clone(), 0),
             starts,
             link: None,
             fenced: false,
@@ -75,17 +75,17 @@ impl Site {
         (self.first, self.dropped) = (self.first.min(end), self.dropped.min(end));
         self.cut(end);
         begin(&mut self.starts, chance, end);
-        self.sender = Sender::new("s", "a", self.generation, self.starts.clone(), end);
+        self.sender = BridgeSender::new("s", "a", self.generation, self.starts.clone(), end);
     }
 
     /// A copy of the disk, without the job.
-    pub fn image(&self) -> Site {
-        let Site { rows, ends, first, dropped, synced, completed, generation, starts, .. } = self;
+    pub fn image(&self) -> SimulatedBridgeSite {
+        let SimulatedBridgeSite { rows, ends, first, dropped, synced, completed, generation, starts, .. } = self;
         let (rows, ends, completed, starts) = (rows.clone(), ends.clone(), completed.clone(), starts.clone());
-        let sender = Sender::new("s", "a", *generation, starts.clone(), 0);
+        let sender = BridgeSender::new("s", "a", *generation, starts.clone(), 0);
         let (first, dropped, synced, generation) = (*first, *dropped, *synced, *generation);
         let (prepared, link, fenced) = (None, None, false);
-        Site { rows, ends, first, dropped, synced, prepared, completed, generation, starts, sender, link, fenced }
+        SimulatedBridgeSite { rows, ends, first, dropped, synced, prepared, completed, generation, starts, sender, link, fenced }
     }
 
     /// Deletes the older half of the chunks before `end`, as a full log does. Returns the new start of the log.

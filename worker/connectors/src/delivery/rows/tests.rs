@@ -1,7 +1,7 @@
 //! Tests of which rows a request contains.
 
 use super::*;
-use crate::delivery::options::{Common, NAMES, URL};
+use crate::delivery::options::{WebSinkOptions, NAMES, URL};
 use crate::delivery::testing::options;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
@@ -14,7 +14,7 @@ struct Numbers {
     folds: bool,
 }
 
-impl Encode for Numbers {
+impl RequestRowEncoder for Numbers {
     type Batch<'a> = &'a [i64];
 
     fn prepare<'a>(&mut self, batch: &'a RecordBatch) -> Result<&'a [i64]> {
@@ -40,8 +40,8 @@ impl Encode for Numbers {
 fn requests(folds: bool, rule: &str, numbers: &[i64]) -> Result<(Vec<String>, u64)> {
     let pairs = [("url", "http://h"), ("sink.batch.max-rows", "3"), ("sink.on-client-error", rule)];
     let rules = [("fail", OnClientError::Fail), ("drop", OnClientError::Drop)];
-    let common = Common::read(&mut options(&pairs), &URL, &NAMES, &rules).expect("well-formed");
-    let mut gather = Encoded::new(Numbers { key: Vec::new(), folds }, &common, "t");
+    let common = WebSinkOptions::read(&mut options(&pairs), &URL, &NAMES, &rules).expect("well-formed");
+    let mut gather = EncodedRowBuffer::new(Numbers { key: Vec::new(), folds }, &common, "t");
     let column: ArrayRef = Arc::new(Int64Array::from(numbers.to_vec()));
     let mut sent = Vec::new();
     let batch = RecordBatch::try_from_iter([("n", column)]).expect("one column");
@@ -50,7 +50,7 @@ fn requests(folds: bool, rule: &str, numbers: &[i64]) -> Result<(Vec<String>, u6
         Ok(())
     })?;
     sent.extend(gather.take());
-    let text = |rows: Rows| String::from_utf8(rows.bytes).expect("digits").replace('\n', " ");
+    let text = |rows: EncodedRows| String::from_utf8(rows.bytes).expect("digits").replace('\n', " ");
     Ok((sent.into_iter().map(text).collect(), gather.rows_dropped()))
 }
 
@@ -71,8 +71,8 @@ fn rows_that_cannot_be_held_fail_the_job_or_are_counted() {
 
 #[test]
 fn rows_that_are_removed_leave_the_others_as_they_are() {
-    let mut rows = Rows { bytes: b"a\nb\nb\nc\n".to_vec(), ends: vec![2, 6, 8] };
+    let mut rows = EncodedRows { bytes: b"a\nb\nb\nc\n".to_vec(), ends: vec![2, 6, 8] };
     rows.retain(|row| row != 1);
-    assert_eq!(rows, Rows { bytes: b"a\nc\n".to_vec(), ends: vec![2, 4] });
+    assert_eq!(rows, EncodedRows { bytes: b"a\nc\n".to_vec(), ends: vec![2, 4] });
     assert_eq!((rows.get(1), rows.get(2)), (Some(&b"c\n"[..]), None));
 }

@@ -12,10 +12,10 @@ fn a_row_is_a_document_whose_id_is_its_key() {
     let columns =
         schema(&[("site", DataType::String), ("id", DataType::Int64), ("ts", DataType::Timestamp(TimestampUnit::Milli))]);
     let primary_key = ["site".to_owned(), "id".to_owned()];
-    let table = Table { name: "t", columns: &columns, primary_key: &primary_key, changelog: true };
+    let table = TableDeclaration { name: "t", columns: &columns, primary_key: &primary_key, changelog: true };
     let pairs = [("hosts", "http://h"), ("index", "r-{ts|yyyy-MM-dd}")];
     let parsed = parse(&table, &mut options(&pairs)).expect("well-formed");
-    let mut actions = Actions::new(&parsed, &table, &columns).expect("it opens");
+    let mut actions = BulkActionEncoder::new(&parsed, &table, &columns).expect("it opens");
     let rows: Vec<ArrayRef> = vec![
         Arc::new(StringArray::from(vec!["a\"b", "a_b\\", "x", "x"])),
         Arc::new(Int64Array::from(vec![1, i64::MIN, 3, 4])),

@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::delivery::testing::{self, schema};
-use crate::elasticsearch::Elasticsearch;
-use crate::http::testing::{Does, Got, service};
+use crate::elasticsearch::ElasticsearchConnector;
+use crate::http::testing::{MockResponse, ReceivedRequest, service};
 use crate::stdout::tests::place;
 use arrow_array::{ArrayRef, Int64Array, RecordBatch};
 use ef_proto::ids::Epoch;
@@ -12,48 +12,48 @@ use std::sync::Arc;
 
 /// Writes documents 1 to 5 and waits. Returns the ids in each request, the number of dropped rows, and the error.
 fn write(
-    does: impl Fn(usize, &Got) -> Does + Send + Sync + 'static,
+    does: impl Fn(usize, &ReceivedRequest) -> MockResponse + Send + Sync + 'static,
     more: &[(&str, &str)],
 ) -> (Vec<String>, u64, Option<String>) {
     let (url, said) = service(does);
     let columns = schema(&[("n", DataType::Int64)]);
-    let table = Table { name: "t", columns: &columns, primary_key: &["n".to_owned()], changelog: false };
+    let table = TableDeclaration { name: "t", columns: &columns, primary_key: &["n".to_owned()], changelog: false };
     let pairs = [&[("hosts", url.as_str()), ("index", "i")][..], more].concat();
-    let mut sink = testing::open(&Elasticsearch, table, &pairs, &place()).expect("it opens");
+    let mut sink = testing::open(&ElasticsearchConnector, table, &pairs, &place()).expect("it opens");
     let column: ArrayRef = Arc::new(Int64Array::from_iter_values(1..6));
     sink.write(&RecordBatch::try_new(columns.to_arrow(), vec![column]).expect("it matches")).expect("gathered");
     let error = sink.prepare(Epoch(1)).err().map(|error| error.message);
     (said.try_iter().map(|got| ids(&got).join(" ")).collect(), sink.rows_dropped(), error)
 }
 
-fn ids(got: &Got) -> Vec<String> {
+fn ids(got: &ReceivedRequest) -> Vec<String> {
     let actions =
         got.body.lines().filter_map(|line| serde_json::from_str::<Value>(line).expect("JSON").get("index").cloned());
     actions.map(|action| action["_id"].as_str().expect("text").to_owned()).collect()
 }
 
 /// Responds with a status for each document; statuses of 400 and above have a reason.
-fn answers(got: &Got, status: impl Fn(&str) -> u16) -> Does {
+fn answers(got: &ReceivedRequest, status: impl Fn(&str) -> u16) -> MockResponse {
     let item = |id: &String| match status(id) {
         status @ 400.. => format!(r#"{{"index":{{"status":{status},"error":{{"type":"odd","reason":"no {id}"}}}}}}"#),
         status => format!(r#"{{"index":{{"status":{status}}}}}"#),
     };
     let items: Vec<String> = ids(got).iter().map(item).collect();
     let errors = items.iter().any(|item| item.contains("error"));
-    Does::Says(200, "", format!(r#"{{"errors":{errors},"items":[{}]}}"#, items.join(",")))
+    MockResponse::Says(200, "", format!(r#"{{"errors":{errors},"items":[{}]}}"#, items.join(",")))
 }
 
 #[test]
 fn only_what_the_service_was_too_busy_for_is_sent_again() {
     let does =
-        |count: usize, got: &Got| answers(got, |id| if count < 2 && (id == "2" || id == "4") { 429 } else { 201 });
+        |count: usize, got: &ReceivedRequest| answers(got, |id| if count < 2 && (id == "2" || id == "4") { 429 } else { 201 });
     let (sent, dropped, error) = write(does, &[]);
     assert_eq!((sent, dropped, error), (vec!["1 2 3 4 5".into(), "2 4".into(), "2 4".into()], 0, None));
 }
 
 #[test]
 fn refused_items_fail_the_job_or_are_counted_while_the_others_arrive() {
-    let does = |count: usize, got: &Got| {
+    let does = |count: usize, got: &ReceivedRequest| {
         answers(got, |id| match id {
             "3" => 400,
             "4" if count == 0 => 503,
@@ -69,7 +69,7 @@ fn refused_items_fail_the_job_or_are_counted_while_the_others_arrive() {
 #[test]
 fn non_bulk_response_is_not_a_delivery() {
     let (sent, _, error) =
-        write(|_, _| Does::Says(200, "", "<html>".into()), &[("sink.bulk-flush.backoff.max-retries", "1")]);
+        write(|_, _| MockResponse::Says(200, "", "<html>".into()), &[("sink.bulk-flush.backoff.max-retries", "1")]);
     assert_eq!(sent.len(), 2);
     assert!(error.expect("it gives up").contains("the answer is not a bulk response"));
 }
@@ -77,7 +77,7 @@ fn non_bulk_response_is_not_a_delivery() {
 #[test]
 fn deleting_a_missing_document_succeeds() {
     let verdict = |text: &str| verdict(&serde_json::from_str(text).expect("JSON"));
-    assert_eq!(verdict(r#"{"delete":{"status":404}}"#), Verdict::Delivered);
-    assert_eq!(verdict(r#"{"index":{"status":404}}"#), Verdict::Refused);
-    assert_eq!(verdict(r#"{}"#), Verdict::Again);
+    assert_eq!(verdict(r#"{"delete":{"status":404}}"#), StatusClass::Delivered);
+    assert_eq!(verdict(r#"{"index":{"status":404}}"#), StatusClass::Refused);
+    assert_eq!(verdict(r#"{}"#), StatusClass::Again);
 }

@@ -2,13 +2,13 @@
 
 use super::*;
 use crate::delivery::testing::{refusal, schema};
-use crate::elasticsearch::Elasticsearch;
+use crate::elasticsearch::ElasticsearchConnector;
 use ef_proto::schema::{DataType, TimestampUnit};
 
 #[test]
 fn flink_options_are_accepted_and_invalid_ones_refused() {
     let columns = schema(&[("id", DataType::Int64), ("ts", DataType::Timestamp(TimestampUnit::Milli))]);
-    let table = Table { name: "t", columns: &columns, primary_key: &[], changelog: false };
+    let table = TableDeclaration { name: "t", columns: &columns, primary_key: &[], changelog: false };
     let basic = [("hosts", "http://h:9200"), ("index", "t-{ts|yyyy-MM-dd}")];
     let flink = [
         ("document-id.key-delimiter", "$"),
@@ -24,7 +24,7 @@ fn flink_options_are_accepted_and_invalid_ones_refused() {
         ("format", "json"),
         ("json.timestamp-format.standard", "SQL"),
     ];
-    assert_eq!(refusal(&Elasticsearch, &table, &[&basic[..], &flink].concat()), None);
+    assert_eq!(refusal(&ElasticsearchConnector, &table, &[&basic[..], &flink].concat()), None);
     for (pairs, expected) in [
         (&[("index", "i")][..], "option 'hosts' is missing"),
         (&[("hosts", "http://a:9200;http://b:9200"), ("index", "i")], "expected one address like"),
@@ -36,7 +36,7 @@ fn flink_options_are_accepted_and_invalid_ones_refused() {
         (&[("hosts", "http://h"), ("index", "i"), ("failure-handler", "x")], "'fail', 'ignore' or 'retry-rejected'"),
         (&[("hosts", "http://h"), ("index", "i"), ("password", "x")], "found a secret in plain text"),
     ] {
-        let message = refusal(&Elasticsearch, &table, pairs).expect(expected);
+        let message = refusal(&ElasticsearchConnector, &table, pairs).expect(expected);
         assert!(message.contains(expected), "{expected}: {message}");
     }
 }

@@ -20,8 +20,8 @@ fn batch(ids: std::ops::Range<i64>) -> RecordBatch {
     RecordBatch::try_new(schema().to_arrow(), vec![Arc::new(ids)]).expect("one column")
 }
 
-fn place(index: u32, parallelism: u32, incarnation: u64) -> Place {
-    Place {
+fn place(index: u32, parallelism: u32, incarnation: u64) -> SubtaskContext {
+    SubtaskContext {
         table: "out".into(),
         index,
         parallelism,
@@ -247,7 +247,7 @@ fn a_lost_or_damaged_pending_file_stops_the_restore() {
         sink.write(&batch(0..3)).expect("writes");
         let blob = sink.prepare(Epoch(1)).expect("prepares");
         drop(sink);
-        let hidden = directory.path().join(&Blob::decode(&blob).expect("decodes").pending[0].hidden);
+        let hidden = directory.path().join(&FileSinkState::decode(&blob).expect("decodes").pending[0].hidden);
         if damage {
             fs::write(&hidden, b"{}\n").expect("writes");
         } else {
@@ -274,7 +274,7 @@ fn marker_of_older_run_does_not_cover_files_lost_since() {
     sink.write(&batch(0..3)).expect("writes");
     let blob = sink.prepare(Epoch(2)).expect("prepares");
     drop(sink);
-    let lost = Blob::decode(&blob).expect("decodes").pending.remove(0);
+    let lost = FileSinkState::decode(&blob).expect("decodes").pending.remove(0);
     fs::remove_file(directory.path().join(&lost.hidden)).expect("deletes");
     let options = options(directory.path(), FileCompression::None);
     let opened = FileSink::open(&options, &format(), &schema(), false, &place(0, 1, 3), &[blob], Some(&at(2)), false);
@@ -332,7 +332,7 @@ fn two_operators_writing_into_one_directory_share_no_name() {
     let options = options(directory.path(), FileCompression::None);
     let permit = CommitPermit::for_recorded(Epoch(9));
     for operator in [1, 2] {
-        let place = Place { operator: OperatorId(operator), ..place(0, 1, 1) };
+        let place = SubtaskContext { operator: OperatorId(operator), ..place(0, 1, 1) };
         let mut sink = FileSink::open(&options, &format(), &schema(), false, &place, &[], None, false).expect("opens");
         let first = operator as i64 * 10;
         sink.write(&batch(first..first + 2)).expect("writes");

@@ -2,10 +2,10 @@
 
 use super::FilesystemSource;
 use crate::error::{ErrorContext, Error, Result};
-use crate::filesystem::reader::{Filled, Reader};
+use crate::filesystem::reader::{BufferFillResult, FileChunkReader};
 use crate::format::decode::{DecodeError, LINE_BYTES};
-use crate::format::{Resumed, Stop};
-use crate::metrics::Note;
+use crate::format::{DecodeStartPosition, DecodeStopReason};
+use crate::metrics::SourceNotice;
 use arrow_array::{RecordBatch, RecordBatchOptions};
 use ef_proto::connector::OnError;
 use std::path::Path;
@@ -34,7 +34,7 @@ impl FilesystemSource {
                 }
                 continue;
             }
-            if partition.reader.as_mut().is_some_and(Reader::catch_up) {
+            if partition.reader.as_mut().is_some_and(FileChunkReader::catch_up) {
                 if !self.catch_up(index, &mut passed_over)? {
                     break;
                 }
@@ -52,7 +52,7 @@ impl FilesystemSource {
                     Err(error) => return self.bad_row(index, error.line + 1, DecodeError { fatal: true, ..*error }),
                 };
                 let found = input.form.iter().flat_map(|form| &form.notes);
-                self.notes.extend(found.map(|what| Note { place: input.file.path.clone(), what: what.clone() }));
+                self.notes.extend(found.map(|what| SourceNotice { place: input.file.path.clone(), what: what.clone() }));
                 goes_on = false;
             }
             if input.form.is_some() && std::mem::take(&mut input.seeks) {
@@ -62,7 +62,7 @@ impl FilesystemSource {
             let chunk = &mut input.chunks[0];
             if let Some(form) = input.form.as_ref().filter(|_| !goes_on) {
                 let grows = grows || !input.file.regular;
-                self.decoder.begin(form, Resumed { offset: reader.offset, layout: chunk.layout.as_deref(), grows });
+                self.decoder.begin(form, DecodeStartPosition { offset: reader.offset, layout: chunk.layout.as_deref(), grows });
             }
             let (from, lines) = (reader.offset, chunk.lines);
             let mut last = false;
@@ -88,7 +88,7 @@ impl FilesystemSource {
                 (window, last) = reader.window();
                 let decoded = self.decoder.decode(window, last && !grows);
                 let notes = self.decoder.notes().into_iter();
-                self.notes.extend(notes.map(|what| Note { place: input.file.path.clone(), what }));
+                self.notes.extend(notes.map(|what| SourceNotice { place: input.file.path.clone(), what }));
                 reader.consume(decoded.consumed);
                 chunk.at = Some(reader.offset);
                 chunk.lines += decoded.lines;
@@ -108,8 +108,8 @@ impl FilesystemSource {
                     self.field_error = Some(format!("{} line {line}: {error}", input.file.path));
                 }
                 match decoded.stop {
-                    Stop::Full => break,
-                    Stop::Bad(error) => {
+                    DecodeStopReason::Full => break,
+                    DecodeStopReason::Bad(error) => {
                         let line = line_of(&error)?;
                         self.bad_row(index, line, error)?;
                         if self.errors.len() >= ERRORS_MAX {
@@ -117,7 +117,7 @@ impl FilesystemSource {
                         }
                         continue;
                     }
-                    Stop::Input => {}
+                    DecodeStopReason::Input => {}
                 }
             }
             // All bytes that were read are decoded.
@@ -153,24 +153,24 @@ impl FilesystemSource {
                 continue;
             }
             match reader.fill()? {
-                Filled::More => {}
+                BufferFillResult::More => {}
                 // A growing file has no more rows for now. The last row of any other file ends with the file.
-                Filled::End if grows => {
+                BufferFillResult::End if grows => {
                     input.seen = reader.offset + reader.window().0.len() as u64;
                     partition.quiet_since = Some((self.clock)());
                     break;
                 }
-                Filled::End => {}
-                Filled::Later => {
+                BufferFillResult::End => {}
+                BufferFillResult::Later => {
                     partition.rests = true;
                     break;
                 }
-                Filled::Cut(error) => {
+                BufferFillResult::Cut(error) => {
                     *bytes += reader.take_bytes();
                     self.cut(index, error)?;
                     break;
                 }
-                Filled::TooLong => reader.discard(),
+                BufferFillResult::TooLong => reader.discard(),
             }
         }
         let input = &mut self.inputs[index];

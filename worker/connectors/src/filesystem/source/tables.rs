@@ -8,8 +8,8 @@
 use super::FilesystemSource;
 use crate::error::{ErrorContext, Result};
 use crate::filesystem::listing;
-use crate::format::csv::Layout;
-use crate::format::{Decoder, Form, Resumed, decoder};
+use crate::format::csv::CsvLayout;
+use crate::format::{RowDecoder, DetectedFileFormat, DecodeStartPosition, decoder};
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
@@ -58,10 +58,10 @@ impl FilesystemSource {
 }
 
 struct Search<'a> {
-    decoder: &'a mut dyn Decoder,
-    form: &'a Arc<Form>,
+    decoder: &'a mut dyn RowDecoder,
+    form: &'a Arc<DetectedFileFormat>,
     /// The layout after the last header; None: that of the file's head.
-    layout: Option<Box<Layout>>,
+    layout: Option<Box<CsvLayout>>,
     others: usize,
 }
 
@@ -90,7 +90,7 @@ impl Search<'_> {
     }
 
     fn line(&mut self, line: &[u8], offset: u64) {
-        self.decoder.begin(self.form, Resumed { offset, layout: self.layout.as_deref(), grows: true });
+        self.decoder.begin(self.form, DecodeStartPosition { offset, layout: self.layout.as_deref(), grows: true });
         self.decoder.decode(line, true);
         match self.decoder.changed_layout() {
             Some(layout) => self.layout = Some(Box::new(layout)),

@@ -4,11 +4,11 @@
 //! widened as Avro allows. What cannot be resolved is an error before any row is read; in a union it is an error only
 //! when that branch occurs.
 
-use super::schema::{Logical, Named, Schema, Type};
+use super::schema::{AvroLogicalType, AvroNamedType, ParsedAvroSchema, AvroType};
 use ef_proto::schema::{DataType, Field, TimestampUnit};
 
 /// How a value is read into its column.
-pub enum Node {
+pub enum AvroValueReader {
     Null,
     Boolean,
     /// An int or long, read into an integer column.
@@ -32,45 +32,45 @@ pub enum Node {
     Ticks(i64, i64),
     /// A decimal: bytes, or a fixed of this length. The unscaled value is multiplied by this number.
     Decimal(Option<usize>, i128),
-    Array(Box<Node>),
-    Map(Box<Node>),
-    Union(Vec<Result<Node, String>>),
-    Record(Record),
+    Array(Box<AvroValueReader>),
+    Map(Box<AvroValueReader>),
+    Union(Vec<Result<AvroValueReader, String>>),
+    Record(ResolvedAvroRecord),
 }
 
-pub struct Record {
+pub struct ResolvedAvroRecord {
     /// The fields in the writer's order: name, and how their values are read.
-    pub steps: Vec<(String, Step)>,
+    pub steps: Vec<(String, AvroFieldAction)>,
     /// Indexes of the columns that have no field in the writer's schema.
     pub missing: Vec<usize>,
 }
 
-pub enum Step {
-    Column(usize, Node),
-    Skip(Type),
+pub enum AvroFieldAction {
+    Column(usize, AvroValueReader),
+    Skip(AvroType),
 }
 
 /// Resolves the schema of a message's rows.
-pub fn rows(schema: &Schema, columns: &[Field]) -> Result<Record, String> {
+pub fn rows(schema: &ParsedAvroSchema, columns: &[Field]) -> Result<ResolvedAvroRecord, String> {
     match &schema.root {
-        Type::Named(at) => match &schema.named[*at] {
-            Named::Record(fields) => record(schema, fields, columns),
+        AvroType::Named(at) => match &schema.named[*at] {
+            AvroNamedType::Record(fields) => record(schema, fields, columns),
             _ => Err(format!("the schema is of a {}, expected a record", schema.name_of(&schema.root))),
         },
         other => Err(format!("the schema is of a {}, expected a record", schema.name_of(other))),
     }
 }
 
-fn record(schema: &Schema, fields: &[(String, Type)], columns: &[Field]) -> Result<Record, String> {
+fn record(schema: &ParsedAvroSchema, fields: &[(String, AvroType)], columns: &[Field]) -> Result<ResolvedAvroRecord, String> {
     let mut steps = Vec::with_capacity(fields.len());
     for (name, ty) in fields {
         let step = match columns.iter().position(|column| column.name == *name) {
             Some(index) => {
                 let column = &columns[index];
                 let node = node(schema, ty, &column.ty, column.nullable);
-                Step::Column(index, node.map_err(|what| format!("field '{name}': {what}"))?)
+                AvroFieldAction::Column(index, node.map_err(|what| format!("field '{name}': {what}"))?)
             }
-            None => Step::Skip(ty.clone()),
+            None => AvroFieldAction::Skip(ty.clone()),
         };
         steps.push((name.clone(), step));
     }
@@ -82,68 +82,68 @@ fn record(schema: &Schema, fields: &[(String, Type)], columns: &[Field]) -> Resu
             columns[*index].name
         ));
     }
-    Ok(Record { steps, missing })
+    Ok(ResolvedAvroRecord { steps, missing })
 }
 
-fn node(schema: &Schema, ty: &Type, column: &DataType, nullable: bool) -> Result<Node, String> {
+fn node(schema: &ParsedAvroSchema, ty: &AvroType, column: &DataType, nullable: bool) -> Result<AvroValueReader, String> {
     use DataType as T;
     let refused = || Err(format!("a {} cannot be in a column of {column}", schema.name_of(ty)));
     let whole = matches!(column, T::Int8 | T::Int16 | T::Int32 | T::Int64);
     let float = matches!(column, T::Float32 | T::Float64);
     Ok(match (ty, column) {
-        (Type::Union(branches), _) => {
+        (AvroType::Union(branches), _) => {
             let nodes: Vec<_> = branches.iter().map(|branch| node(schema, branch, column, nullable)).collect();
             if nodes.iter().all(Result::is_err) {
                 return Err(nodes.into_iter().find_map(Result::err).unwrap_or_default());
             }
-            let values = branches.iter().zip(&nodes).filter(|(branch, _)| **branch != Type::Null);
+            let values = branches.iter().zip(&nodes).filter(|(branch, _)| **branch != AvroType::Null);
             if let Some((_, Err(what))) =
                 values.clone().next().filter(|_| values.clone().all(|(_, node)| node.is_err()))
             {
                 return Err(what.clone());
             }
-            Node::Union(nodes)
+            AvroValueReader::Union(nodes)
         }
-        (Type::Null, _) if nullable => Node::Null,
-        (Type::Null, _) => return Err("null, and the column is NOT NULL".into()),
-        (Type::Boolean, T::Boolean) => Node::Boolean,
-        (Type::Int(Logical::None), _) if whole => Node::Whole,
-        (Type::Long(Logical::None), T::Int64) => Node::Whole,
-        (Type::Int(Logical::None) | Type::Long(Logical::None), _) if float => Node::WholeToFloat,
-        (Type::Float, _) if float => Node::Float,
-        (Type::Double, T::Float64) => Node::Double,
-        (Type::String | Type::Bytes(Logical::None), T::String) => Node::Text,
-        (Type::String | Type::Bytes(_), T::Bytes) => Node::Bytes,
-        (Type::Int(Logical::None | Logical::Date), T::Date) => Node::Date,
-        (Type::Int(Logical::None | Logical::TimeMillis), T::Time) => Node::Time(1),
-        (Type::Long(Logical::TimeMicros), T::Time) => Node::Time(1_000),
+        (AvroType::Null, _) if nullable => AvroValueReader::Null,
+        (AvroType::Null, _) => return Err("null, and the column is NOT NULL".into()),
+        (AvroType::Boolean, T::Boolean) => AvroValueReader::Boolean,
+        (AvroType::Int(AvroLogicalType::None), _) if whole => AvroValueReader::Whole,
+        (AvroType::Long(AvroLogicalType::None), T::Int64) => AvroValueReader::Whole,
+        (AvroType::Int(AvroLogicalType::None) | AvroType::Long(AvroLogicalType::None), _) if float => AvroValueReader::WholeToFloat,
+        (AvroType::Float, _) if float => AvroValueReader::Float,
+        (AvroType::Double, T::Float64) => AvroValueReader::Double,
+        (AvroType::String | AvroType::Bytes(AvroLogicalType::None), T::String) => AvroValueReader::Text,
+        (AvroType::String | AvroType::Bytes(_), T::Bytes) => AvroValueReader::Bytes,
+        (AvroType::Int(AvroLogicalType::None | AvroLogicalType::Date), T::Date) => AvroValueReader::Date,
+        (AvroType::Int(AvroLogicalType::None | AvroLogicalType::TimeMillis), T::Time) => AvroValueReader::Time(1),
+        (AvroType::Long(AvroLogicalType::TimeMicros), T::Time) => AvroValueReader::Time(1_000),
         // A number without a logical type has the column's own unit, as in Flink.
-        (Type::Long(Logical::None), T::Timestamp(_) | T::TimestampLtz(_)) => Node::Ticks(1, 1),
-        (Type::Long(Logical::Timestamp(from)), T::Timestamp(to) | T::TimestampLtz(to)) => ticks(*from, *to),
+        (AvroType::Long(AvroLogicalType::None), T::Timestamp(_) | T::TimestampLtz(_)) => AvroValueReader::Ticks(1, 1),
+        (AvroType::Long(AvroLogicalType::Timestamp(from)), T::Timestamp(to) | T::TimestampLtz(to)) => ticks(*from, *to),
         // A logical type that is read into a plain integer column.
-        (Type::Int(_), T::Int32 | T::Int64) | (Type::Long(_), T::Int64) => Node::Whole,
-        (Type::Bytes(Logical::Decimal { scale: from, .. }), T::Decimal { scale, .. }) => {
-            Node::Decimal(None, rescale(*from, *scale)?)
+        (AvroType::Int(_), T::Int32 | T::Int64) | (AvroType::Long(_), T::Int64) => AvroValueReader::Whole,
+        (AvroType::Bytes(AvroLogicalType::Decimal { scale: from, .. }), T::Decimal { scale, .. }) => {
+            AvroValueReader::Decimal(None, rescale(*from, *scale)?)
         }
-        (Type::Array(item), T::Array(to)) => Node::Array(node(schema, item, to, true)?.into()),
-        (Type::Map(value), T::Map(key, to)) if **key == T::String => Node::Map(node(schema, value, to, true)?.into()),
-        (Type::Named(at), _) => match (&schema.named[*at], column) {
-            (Named::Record(fields), T::Row(columns)) => Node::Record(record(schema, fields, columns)?),
-            (Named::Enum(symbols), T::String) => Node::Enum(symbols.clone()),
-            (Named::Fixed(size, Logical::Decimal { scale: from, .. }), T::Decimal { scale, .. }) => {
-                Node::Decimal(Some(*size), rescale(*from, *scale)?)
+        (AvroType::Array(item), T::Array(to)) => AvroValueReader::Array(node(schema, item, to, true)?.into()),
+        (AvroType::Map(value), T::Map(key, to)) if **key == T::String => AvroValueReader::Map(node(schema, value, to, true)?.into()),
+        (AvroType::Named(at), _) => match (&schema.named[*at], column) {
+            (AvroNamedType::Record(fields), T::Row(columns)) => AvroValueReader::Record(record(schema, fields, columns)?),
+            (AvroNamedType::Enum(symbols), T::String) => AvroValueReader::Enum(symbols.clone()),
+            (AvroNamedType::Fixed(size, AvroLogicalType::Decimal { scale: from, .. }), T::Decimal { scale, .. }) => {
+                AvroValueReader::Decimal(Some(*size), rescale(*from, *scale)?)
             }
-            (Named::Fixed(_, Logical::Uuid), T::String) => Node::Uuid,
-            (Named::Fixed(size, _), T::Bytes) => Node::Fixed(*size),
+            (AvroNamedType::Fixed(_, AvroLogicalType::Uuid), T::String) => AvroValueReader::Uuid,
+            (AvroNamedType::Fixed(size, _), T::Bytes) => AvroValueReader::Fixed(*size),
             _ => return refused(),
         },
         _ => return refused(),
     })
 }
 
-fn ticks(from: TimestampUnit, to: TimestampUnit) -> Node {
+fn ticks(from: TimestampUnit, to: TimestampUnit) -> AvroValueReader {
     let (from, to) = (from.per_milli(), to.per_milli());
-    if to >= from { Node::Ticks(to / from, 1) } else { Node::Ticks(1, from / to) }
+    if to >= from { AvroValueReader::Ticks(to / from, 1) } else { AvroValueReader::Ticks(1, from / to) }
 }
 
 fn rescale(from: u32, to: i8) -> Result<i128, String> {

@@ -10,38 +10,38 @@ const NAMED_MAX: usize = 4096;
 
 /// A schema with its named types, which may be recursive.
 #[derive(Debug)]
-pub struct Schema {
-    pub root: Type,
-    pub named: Vec<Named>,
+pub struct ParsedAvroSchema {
+    pub root: AvroType,
+    pub named: Vec<AvroNamedType>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum Type {
+pub enum AvroType {
     Null,
     Boolean,
-    Int(Logical),
-    Long(Logical),
+    Int(AvroLogicalType),
+    Long(AvroLogicalType),
     Float,
     Double,
-    Bytes(Logical),
+    Bytes(AvroLogicalType),
     String,
-    Array(Box<Type>),
-    Map(Box<Type>),
-    Union(Vec<Type>),
-    /// Index in `Schema::named`.
+    Array(Box<AvroType>),
+    Map(Box<AvroType>),
+    Union(Vec<AvroType>),
+    /// Index in `ParsedAvroSchema::named`.
     Named(usize),
 }
 
 #[derive(Debug)]
-pub enum Named {
-    Record(Vec<(String, Type)>),
+pub enum AvroNamedType {
+    Record(Vec<(String, AvroType)>),
     Enum(Vec<String>),
-    Fixed(usize, Logical),
+    Fixed(usize, AvroLogicalType),
 }
 
 /// The logical type of a number or of bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Logical {
+pub enum AvroLogicalType {
     None,
     Date,
     TimeMillis,
@@ -56,61 +56,61 @@ pub enum Logical {
     Uuid,
 }
 
-impl Schema {
-    pub fn parse(text: &str) -> Result<Schema, String> {
+impl ParsedAvroSchema {
+    pub fn parse(text: &str) -> Result<ParsedAvroSchema, String> {
         let json: Value = serde_json::from_str(text).map_err(|e| format!("the schema is not JSON: {e}"))?;
         let mut parser = Parser { named: Vec::new(), names: HashMap::new() };
         let root = parser.parse(&json, "", 0)?;
-        Ok(Schema { root, named: parser.named })
+        Ok(ParsedAvroSchema { root, named: parser.named })
     }
 
     /// The name of a type, for messages.
-    pub fn name_of(&self, ty: &Type) -> &'static str {
+    pub fn name_of(&self, ty: &AvroType) -> &'static str {
         match ty {
-            Type::Null => "null",
-            Type::Boolean => "boolean",
-            Type::Int(Logical::Date) => "date",
-            Type::Int(Logical::None) => "int",
-            Type::Long(Logical::None) => "long",
-            Type::Int(_) | Type::Long(Logical::TimeMicros) => "time",
-            Type::Long(_) => "timestamp",
-            Type::Float => "float",
-            Type::Double => "double",
-            Type::Bytes(Logical::None) => "bytes",
-            Type::Bytes(_) => "decimal",
-            Type::String => "string",
-            Type::Array(_) => "array",
-            Type::Map(_) => "map",
-            Type::Union(_) => "union",
-            Type::Named(at) => match self.named[*at] {
-                Named::Record(_) => "record",
-                Named::Enum(_) => "enum",
-                Named::Fixed(_, Logical::None) => "fixed",
-                Named::Fixed(_, Logical::Uuid) => "uuid",
-                Named::Fixed(..) => "decimal",
+            AvroType::Null => "null",
+            AvroType::Boolean => "boolean",
+            AvroType::Int(AvroLogicalType::Date) => "date",
+            AvroType::Int(AvroLogicalType::None) => "int",
+            AvroType::Long(AvroLogicalType::None) => "long",
+            AvroType::Int(_) | AvroType::Long(AvroLogicalType::TimeMicros) => "time",
+            AvroType::Long(_) => "timestamp",
+            AvroType::Float => "float",
+            AvroType::Double => "double",
+            AvroType::Bytes(AvroLogicalType::None) => "bytes",
+            AvroType::Bytes(_) => "decimal",
+            AvroType::String => "string",
+            AvroType::Array(_) => "array",
+            AvroType::Map(_) => "map",
+            AvroType::Union(_) => "union",
+            AvroType::Named(at) => match self.named[*at] {
+                AvroNamedType::Record(_) => "record",
+                AvroNamedType::Enum(_) => "enum",
+                AvroNamedType::Fixed(_, AvroLogicalType::None) => "fixed",
+                AvroNamedType::Fixed(_, AvroLogicalType::Uuid) => "uuid",
+                AvroNamedType::Fixed(..) => "decimal",
             },
         }
     }
 }
 
 struct Parser {
-    named: Vec<Named>,
+    named: Vec<AvroNamedType>,
     names: HashMap<String, usize>,
 }
 
 impl Parser {
-    fn parse(&mut self, json: &Value, namespace: &str, depth: usize) -> Result<Type, String> {
+    fn parse(&mut self, json: &Value, namespace: &str, depth: usize) -> Result<AvroType, String> {
         if depth > DEPTH_MAX {
             return Err(format!("the schema nests deeper than {DEPTH_MAX}"));
         }
         match json {
             Value::String(name) => self.by_name(name, namespace),
             Value::Array(branches) => {
-                let branches: Vec<Type> =
+                let branches: Vec<AvroType> =
                     branches.iter().map(|branch| self.parse(branch, namespace, depth + 1)).collect::<Result<_, _>>()?;
-                match branches.iter().any(|branch| matches!(branch, Type::Union(_))) || branches.is_empty() {
+                match branches.iter().any(|branch| matches!(branch, AvroType::Union(_))) || branches.is_empty() {
                     true => Err("a union in a union, or an empty one".into()),
-                    false => Ok(Type::Union(branches)),
+                    false => Ok(AvroType::Union(branches)),
                 }
             }
             Value::Object(object) => self.object(object, namespace, depth),
@@ -118,25 +118,25 @@ impl Parser {
         }
     }
 
-    fn by_name(&self, name: &str, namespace: &str) -> Result<Type, String> {
+    fn by_name(&self, name: &str, namespace: &str) -> Result<AvroType, String> {
         Ok(match name {
-            "null" => Type::Null,
-            "boolean" => Type::Boolean,
-            "int" => Type::Int(Logical::None),
-            "long" => Type::Long(Logical::None),
-            "float" => Type::Float,
-            "double" => Type::Double,
-            "bytes" => Type::Bytes(Logical::None),
-            "string" => Type::String,
+            "null" => AvroType::Null,
+            "boolean" => AvroType::Boolean,
+            "int" => AvroType::Int(AvroLogicalType::None),
+            "long" => AvroType::Long(AvroLogicalType::None),
+            "float" => AvroType::Float,
+            "double" => AvroType::Double,
+            "bytes" => AvroType::Bytes(AvroLogicalType::None),
+            "string" => AvroType::String,
             name => {
                 let full = full_name(name, namespace);
                 let found = self.names.get(&full).or_else(|| self.names.get(name));
-                return found.map(|at| Type::Named(*at)).ok_or_else(|| format!("the schema has no type '{full}'"));
+                return found.map(|at| AvroType::Named(*at)).ok_or_else(|| format!("the schema has no type '{full}'"));
             }
         })
     }
 
-    fn object(&mut self, object: &Map<String, Value>, namespace: &str, depth: usize) -> Result<Type, String> {
+    fn object(&mut self, object: &Map<String, Value>, namespace: &str, depth: usize) -> Result<AvroType, String> {
         let text = |key: &str| object.get(key).and_then(Value::as_str);
         let Some(kind) = text("type") else {
             let inner = object.get("type").ok_or("a schema without a 'type'")?;
@@ -147,18 +147,18 @@ impl Parser {
             "record" | "error" | "enum" | "fixed" => {}
             "array" => {
                 let items = object.get("items").ok_or("an array without 'items'")?;
-                return Ok(Type::Array(self.parse(items, namespace, depth + 1)?.into()));
+                return Ok(AvroType::Array(self.parse(items, namespace, depth + 1)?.into()));
             }
             "map" => {
                 let values = object.get("values").ok_or("a map without 'values'")?;
-                return Ok(Type::Map(self.parse(values, namespace, depth + 1)?.into()));
+                return Ok(AvroType::Map(self.parse(values, namespace, depth + 1)?.into()));
             }
-            "int" => return Ok(Type::Int(logical.only(&[Logical::Date, Logical::TimeMillis]))),
+            "int" => return Ok(AvroType::Int(logical.only(&[AvroLogicalType::Date, AvroLogicalType::TimeMillis]))),
             "long" => {
-                let micros = logical == Logical::TimeMicros || matches!(logical, Logical::Timestamp(_));
-                return Ok(Type::Long(if micros { logical } else { Logical::None }));
+                let micros = logical == AvroLogicalType::TimeMicros || matches!(logical, AvroLogicalType::Timestamp(_));
+                return Ok(AvroType::Long(if micros { logical } else { AvroLogicalType::None }));
             }
-            "bytes" => return Ok(Type::Bytes(logical.decimal())),
+            "bytes" => return Ok(AvroType::Bytes(logical.decimal())),
             other => return self.by_name(other, namespace),
         }
         let name = text("name").ok_or_else(|| format!("a {kind} without a 'name'"))?;
@@ -169,20 +169,20 @@ impl Parser {
         }
         let at = self.named.len();
         // Register the type before its fields are parsed, because they may refer to it.
-        self.named.push(Named::Record(Vec::new()));
+        self.named.push(AvroNamedType::Record(Vec::new()));
         if self.names.insert(full.clone(), at).is_some() {
             return Err(format!("the schema defines '{full}' twice"));
         }
         self.named[at] = match kind {
             "enum" => {
                 let symbols = object.get("symbols").and_then(Value::as_array).ok_or("an enum without 'symbols'")?;
-                Named::Enum(symbols.iter().filter_map(Value::as_str).map(str::to_owned).collect())
+                AvroNamedType::Enum(symbols.iter().filter_map(Value::as_str).map(str::to_owned).collect())
             }
             "fixed" => {
                 let size = object.get("size").and_then(Value::as_u64).and_then(|size| usize::try_from(size).ok());
                 let size = size.ok_or("a fixed without a 'size'")?;
-                let logical = if (size, logical) == (16, Logical::Uuid) { logical } else { logical.decimal() };
-                Named::Fixed(size, logical)
+                let logical = if (size, logical) == (16, AvroLogicalType::Uuid) { logical } else { logical.decimal() };
+                AvroNamedType::Fixed(size, logical)
             }
             _ => {
                 let fields = object.get("fields").and_then(Value::as_array).ok_or("a record without 'fields'")?;
@@ -196,10 +196,10 @@ impl Parser {
                     }
                     parsed.push((name.to_owned(), ty));
                 }
-                Named::Record(parsed)
+                AvroNamedType::Record(parsed)
             }
         };
-        Ok(Type::Named(at))
+        Ok(AvroType::Named(at))
     }
 }
 
@@ -208,31 +208,31 @@ fn full_name(name: &str, namespace: &str) -> String {
 }
 
 /// Parses the `logicalType`. An unknown one is ignored, and so is one that the type does not allow.
-fn logical(object: &Map<String, Value>) -> Logical {
+fn logical(object: &Map<String, Value>) -> AvroLogicalType {
     let number = |key: &str| object.get(key).and_then(Value::as_u64).and_then(|number| u32::try_from(number).ok());
     match object.get("logicalType").and_then(Value::as_str) {
-        Some("date") => Logical::Date,
-        Some("uuid") => Logical::Uuid,
-        Some("time-millis") => Logical::TimeMillis,
-        Some("time-micros") => Logical::TimeMicros,
-        Some("timestamp-millis" | "local-timestamp-millis") => Logical::Timestamp(TimestampUnit::Milli),
-        Some("timestamp-micros" | "local-timestamp-micros") => Logical::Timestamp(TimestampUnit::Micro),
-        Some("timestamp-nanos" | "local-timestamp-nanos") => Logical::Timestamp(TimestampUnit::Nano),
+        Some("date") => AvroLogicalType::Date,
+        Some("uuid") => AvroLogicalType::Uuid,
+        Some("time-millis") => AvroLogicalType::TimeMillis,
+        Some("time-micros") => AvroLogicalType::TimeMicros,
+        Some("timestamp-millis" | "local-timestamp-millis") => AvroLogicalType::Timestamp(TimestampUnit::Milli),
+        Some("timestamp-micros" | "local-timestamp-micros") => AvroLogicalType::Timestamp(TimestampUnit::Micro),
+        Some("timestamp-nanos" | "local-timestamp-nanos") => AvroLogicalType::Timestamp(TimestampUnit::Nano),
         Some("decimal") => match (number("precision"), number("scale").unwrap_or(0)) {
-            (Some(precision), scale) if precision > 0 && scale <= precision => Logical::Decimal { precision, scale },
-            _ => Logical::None,
+            (Some(precision), scale) if precision > 0 && scale <= precision => AvroLogicalType::Decimal { precision, scale },
+            _ => AvroLogicalType::None,
         },
-        _ => Logical::None,
+        _ => AvroLogicalType::None,
     }
 }
 
-impl Logical {
-    fn only(self, accepted: &[Logical]) -> Logical {
-        if accepted.contains(&self) { self } else { Logical::None }
+impl AvroLogicalType {
+    fn only(self, accepted: &[AvroLogicalType]) -> AvroLogicalType {
+        if accepted.contains(&self) { self } else { AvroLogicalType::None }
     }
 
-    fn decimal(self) -> Logical {
-        if matches!(self, Logical::Decimal { .. }) { self } else { Logical::None }
+    fn decimal(self) -> AvroLogicalType {
+        if matches!(self, AvroLogicalType::Decimal { .. }) { self } else { AvroLogicalType::None }
     }
 }
 

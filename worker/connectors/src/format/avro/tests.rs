@@ -3,7 +3,7 @@
 
 use super::wire::{write_bytes, write_long};
 use super::{RegistryError, SchemaRegistry, schema};
-use crate::format::decode::{DecodeError, Decoder, Nulled};
+use crate::format::decode::{DecodeError, RowDecoder, NulledFieldErrors};
 use crate::format::encode::{self, encoder};
 use crate::format::{decoder, registered};
 use arrow_array::RecordBatch;
@@ -60,12 +60,12 @@ fn columns() -> Schema {
     ])
 }
 
-fn bare(schema: &Schema) -> Box<dyn Decoder> {
+fn bare(schema: &Schema) -> Box<dyn RowDecoder> {
     decoder(&TableFormat::Avro(OPTIONS), schema).expect("avro holds that")
 }
 
-fn read(decoder: &mut dyn Decoder, payload: &[u8]) -> Result<usize, Box<DecodeError>> {
-    decoder.decode_record(payload, &mut Nulled::default())
+fn read(decoder: &mut dyn RowDecoder, payload: &[u8]) -> Result<usize, Box<DecodeError>> {
+    decoder.decode_record(payload, &mut NulledFieldErrors::default())
 }
 
 /// Rows as JSON objects.
@@ -123,7 +123,7 @@ fn batch(schema: &Schema, rows: impl Iterator<Item = Value>) -> RecordBatch {
     let mut decoder = decoder(&json, schema).unwrap();
     for row in rows {
         let decoded = decoder.decode(format!("{row}\n").as_bytes(), true);
-        assert!(matches!(decoded.stop, crate::format::Stop::Input), "{row}: {decoded:?}");
+        assert!(matches!(decoded.stop, crate::format::DecodeStopReason::Input), "{row}: {decoded:?}");
     }
     decoder.take().unwrap()
 }
@@ -231,7 +231,7 @@ impl SchemaRegistry for Memory {
 fn of_registry(
     schema: &Schema,
     schemas: &[(u32, &str)],
-) -> (Box<dyn Decoder>, std::sync::Arc<std::sync::atomic::AtomicU32>) {
+) -> (Box<dyn RowDecoder>, std::sync::Arc<std::sync::atomic::AtomicU32>) {
     let asked = std::sync::Arc::new(std::sync::atomic::AtomicU32::new(0));
     let schemas = schemas.iter().map(|(id, schema)| (*id, schema.to_string())).collect();
     let url = "http://registry:8081".to_string();

@@ -1,7 +1,7 @@
 //! Avro's binary encoding. Each length is checked against the available bytes.
 
-use super::schema::{Named, Schema, Type};
-use crate::format::records::{Parse, problem};
+use super::schema::{AvroNamedType, ParsedAvroSchema, AvroType};
+use crate::format::records::{FieldParseResult, problem};
 use crate::format::varint::{self, unzigzag, zigzag};
 
 /// Largest number of items without bytes (NULLs, empty records) in a datum, in addition to its number of bytes.
@@ -10,7 +10,7 @@ const EMPTY_ITEMS_MAX: usize = 1 << 16;
 /// Largest depth of a recursive type.
 const DEPTH_MAX: usize = 64;
 
-pub struct Wire<'a> {
+pub struct AvroWireReader<'a> {
     input: &'a [u8],
     pub(super) at: usize,
     pub(super) items_left: usize,
@@ -22,9 +22,9 @@ pub struct Wire<'a> {
 /// Largest number of records that are skipped in a datum.
 const SKIPS_MAX: usize = 1 << 20;
 
-impl<'a> Wire<'a> {
-    pub fn new(input: &'a [u8]) -> Wire<'a> {
-        Wire { input, at: 0, items_left: input.len() + EMPTY_ITEMS_MAX, skips_left: SKIPS_MAX }
+impl<'a> AvroWireReader<'a> {
+    pub fn new(input: &'a [u8]) -> AvroWireReader<'a> {
+        AvroWireReader { input, at: 0, items_left: input.len() + EMPTY_ITEMS_MAX, skips_left: SKIPS_MAX }
     }
 
     pub fn left(&self) -> usize {
@@ -32,7 +32,7 @@ impl<'a> Wire<'a> {
     }
 
     #[inline(always)]
-    pub fn long(&mut self) -> Parse<i64> {
+    pub fn long(&mut self) -> FieldParseResult<i64> {
         match self.input.get(self.at) {
             Some(&byte) if byte < 0x80 => {
                 self.at += 1;
@@ -43,7 +43,7 @@ impl<'a> Wire<'a> {
     }
 
     #[inline]
-    fn wide(&mut self) -> Parse<i64> {
+    fn wide(&mut self) -> FieldParseResult<i64> {
         let (value, length) = varint::read(&self.input[self.at..]).ok_or_else(|| {
             problem(if self.left() >= 10 { "a number has more than 64 bits" } else { "cut off in a number" })
         })?;
@@ -52,13 +52,13 @@ impl<'a> Wire<'a> {
     }
 
     #[inline(always)]
-    pub fn int(&mut self) -> Parse<i32> {
+    pub fn int(&mut self) -> FieldParseResult<i32> {
         let value = self.long()?;
         i32::try_from(value).map_err(|_| problem(format!("{value} is not an int")))
     }
 
     #[inline(always)]
-    pub fn take(&mut self, length: usize) -> Parse<&'a [u8]> {
+    pub fn take(&mut self, length: usize) -> FieldParseResult<&'a [u8]> {
         if length > self.left() {
             return Err(problem(format!("cut off: {length} bytes are announced and {} are left", self.left())));
         }
@@ -67,19 +67,19 @@ impl<'a> Wire<'a> {
         Ok(&self.input[start..self.at])
     }
 
-    pub fn array<const N: usize>(&mut self) -> Parse<[u8; N]> {
+    pub fn array<const N: usize>(&mut self) -> FieldParseResult<[u8; N]> {
         Ok(self.take(N)?.try_into().expect("as many bytes as asked for"))
     }
 
     /// Reads bytes or a string.
     #[inline(always)]
-    pub fn bytes(&mut self) -> Parse<&'a [u8]> {
+    pub fn bytes(&mut self) -> FieldParseResult<&'a [u8]> {
         let length = self.long()?;
         let Ok(length) = usize::try_from(length) else { return Err(problem(format!("a length of {length}"))) };
         self.take(length)
     }
 
-    pub fn boolean(&mut self) -> Parse<bool> {
+    pub fn boolean(&mut self) -> FieldParseResult<bool> {
         match self.take(1)? {
             [0] => Ok(false),
             [1] => Ok(true),
@@ -88,7 +88,7 @@ impl<'a> Wire<'a> {
     }
 
     /// The number of items in the next block of an array or map; 0 after the last block.
-    pub fn block(&mut self) -> Parse<usize> {
+    pub fn block(&mut self) -> FieldParseResult<usize> {
         let count = self.long()?;
         if count < 0 {
             // Ignore the block's size in bytes, which is only needed to skip it.
@@ -103,46 +103,46 @@ impl<'a> Wire<'a> {
         }
     }
 
-    pub fn branch(&mut self, branches: usize) -> Parse<usize> {
+    pub fn branch(&mut self, branches: usize) -> FieldParseResult<usize> {
         let index = self.long()?;
         let found = usize::try_from(index).ok().filter(|index| *index < branches);
         found.ok_or_else(|| problem(format!("branch {index} of a union of {branches}")))
     }
 
-    pub fn skip(&mut self, schema: &Schema, ty: &Type, depth: usize) -> Parse<()> {
+    pub fn skip(&mut self, schema: &ParsedAvroSchema, ty: &AvroType, depth: usize) -> FieldParseResult<()> {
         if depth > DEPTH_MAX {
             return Err(problem(format!("nested deeper than {DEPTH_MAX}")));
         }
         match ty {
-            Type::Null => Ok(()),
-            Type::Boolean => self.boolean().map(drop),
-            Type::Int(_) => self.int().map(drop),
-            Type::Long(_) => self.long().map(drop),
-            Type::Float => self.take(4).map(drop),
-            Type::Double => self.take(8).map(drop),
-            Type::Bytes(_) | Type::String => self.bytes().map(drop),
-            Type::Array(item) => self.skip_blocks(|this| this.skip(schema, item, depth + 1)),
-            Type::Map(value) => self.skip_blocks(|this| {
+            AvroType::Null => Ok(()),
+            AvroType::Boolean => self.boolean().map(drop),
+            AvroType::Int(_) => self.int().map(drop),
+            AvroType::Long(_) => self.long().map(drop),
+            AvroType::Float => self.take(4).map(drop),
+            AvroType::Double => self.take(8).map(drop),
+            AvroType::Bytes(_) | AvroType::String => self.bytes().map(drop),
+            AvroType::Array(item) => self.skip_blocks(|this| this.skip(schema, item, depth + 1)),
+            AvroType::Map(value) => self.skip_blocks(|this| {
                 this.bytes()?;
                 this.skip(schema, value, depth + 1)
             }),
-            Type::Union(branches) => {
+            AvroType::Union(branches) => {
                 let branch = self.branch(branches.len())?;
                 self.skip(schema, &branches[branch], depth + 1)
             }
-            Type::Named(at) => match &schema.named[*at] {
-                Named::Record(fields) => {
+            AvroType::Named(at) => match &schema.named[*at] {
+                AvroNamedType::Record(fields) => {
                     let left = self.skips_left.checked_sub(1);
                     self.skips_left = left.ok_or_else(|| problem(format!("more than {SKIPS_MAX} records to skip")))?;
                     fields.iter().try_for_each(|(_, ty)| self.skip(schema, ty, depth + 1))
                 }
-                Named::Enum(symbols) => self.branch(symbols.len()).map(drop),
-                Named::Fixed(size, _) => self.take(*size).map(drop),
+                AvroNamedType::Enum(symbols) => self.branch(symbols.len()).map(drop),
+                AvroNamedType::Fixed(size, _) => self.take(*size).map(drop),
             },
         }
     }
 
-    fn skip_blocks(&mut self, mut item: impl FnMut(&mut Self) -> Parse<()>) -> Parse<()> {
+    fn skip_blocks(&mut self, mut item: impl FnMut(&mut Self) -> FieldParseResult<()>) -> FieldParseResult<()> {
         while let count @ 1.. = self.block()? {
             (0..count).try_for_each(|_| item(self))?;
         }

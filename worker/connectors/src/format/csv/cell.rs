@@ -1,14 +1,14 @@
 //! Fields that are not in the usual notation of their column, and fields with several values.
 
-use super::super::column::{Column, Values, pay_nulls};
+use super::super::column::{DecoderColumn, ValueBuffers, pay_nulls};
 use super::super::scalar;
 use super::layout::{is_number, is_text};
-use super::number::{self, Respelled};
+use super::number::{self, NormalizedNumber};
 use super::units::is_unit;
 use ef_proto::connector::{CsvOptions, DecimalMark};
 
 /// The result for a field that is not in the usual notation.
-pub(super) enum Cell {
+pub(super) enum CsvCellResult {
     Read,
     Null,
     /// An error, with a further explanation if there is one.
@@ -24,48 +24,48 @@ pub(super) fn is_null_word(text: &str) -> bool {
 
 /// Reads a field that is not in the usual notation. If it cannot be read, the column is unchanged.
 #[cold]
-pub(super) fn other_cell(column: &mut Column, text: &[u8], decimal: Option<DecimalMark>, options: &CsvOptions) -> Cell {
+pub(super) fn other_cell(column: &mut DecoderColumn, text: &[u8], decimal: Option<DecimalMark>, options: &CsvOptions) -> CsvCellResult {
     if is_text(&column.ty) {
-        return Cell::Bad(None);
+        return CsvCellResult::Bad(None);
     }
     let word = text.trim_ascii();
     if word.is_empty() {
-        return Cell::Null;
+        return CsvCellResult::Null;
     }
     if is_number(&column.ty) {
         if decimal == Some(DecimalMark::Comma) && comma_number(column, word) {
-            return Cell::Read;
+            return CsvCellResult::Read;
         }
         match number::respelled(word, decimal) {
-            Respelled::Plain(text) if scalar::append(column, &text) => return Cell::Read,
-            Respelled::Ambiguous => {
+            NormalizedNumber::Plain(text) if scalar::append(column, &text) => return CsvCellResult::Read,
+            NormalizedNumber::Ambiguous => {
                 let hint = "its separator may mark a fraction or thousands: set 'csv.decimal-separator' to '.' or ','";
-                return Cell::Bad(Some(hint.into()));
+                return CsvCellResult::Bad(Some(hint.into()));
             }
-            Respelled::No if matches!(number::respelled(word, None), Respelled::Plain(_)) => {
+            NormalizedNumber::No if matches!(number::respelled(word, None), NormalizedNumber::Plain(_)) => {
                 let mark = if decimal == Some(DecimalMark::Comma) { ',' } else { '.' };
-                return Cell::Bad(Some(format!("other numbers have the decimal separator '{mark}'")));
+                return CsvCellResult::Bad(Some(format!("other numbers have the decimal separator '{mark}'")));
             }
             _ => {}
         }
         let parts = std::str::from_utf8(word).ok().and_then(|word| word.rsplit_once([' ', '\u{a0}']));
         if let Some((value, unit)) = parts
             && is_unit(unit)
-            && !matches!(number::respelled(value.as_bytes(), decimal), Respelled::No)
+            && !matches!(number::respelled(value.as_bytes(), decimal), NormalizedNumber::No)
         {
             let hint = "a unit may change from row to row: export numbers without it, or declare a STRING column";
-            return Cell::Bad(Some(hint.into()));
+            return CsvCellResult::Bad(Some(hint.into()));
         }
     }
     let word = String::from_utf8_lossy(word);
     let null = options.null_literal.is_none() && is_null_word(&word);
-    Cell::Bad(null.then(|| format!("if it stands for no value, set 'csv.null-literal' to '{word}'")))
+    CsvCellResult::Bad(null.then(|| format!("if it stands for no value, set 'csv.null-literal' to '{word}'")))
 }
 
 /// Reads an ARRAY or a ROW of plain values with a separator between them. False: the column is unchanged.
-pub(super) fn parts(column: &mut Column, text: &[u8], mark: u8) -> bool {
+pub(super) fn parts(column: &mut DecoderColumn, text: &[u8], mark: u8) -> bool {
     let len = column.len;
-    let one = |column: &mut Column, text: &[u8]| {
+    let one = |column: &mut DecoderColumn, text: &[u8]| {
         let is_null = text.is_empty() && !is_text(&column.ty);
         if is_null {
             column.nulls(1);
@@ -74,12 +74,12 @@ pub(super) fn parts(column: &mut Column, text: &[u8], mark: u8) -> bool {
     };
     let mut pieces = text.split(|b| *b == mark);
     let fits = match &mut column.values {
-        Values::Array { offsets, items } => {
+        ValueBuffers::Array { offsets, items } => {
             let fits = text.is_empty() || pieces.all(|text| one(items, text));
             offsets.push(items.len as i32);
             fits
         }
-        Values::Row { fields, owed, .. } => {
+        ValueBuffers::Row { fields, owed, .. } => {
             pay_nulls(fields, owed);
             let fits = fields.iter_mut().all(|field| one(field, pieces.next().unwrap_or_default()));
             fits && pieces.next().is_none()
@@ -94,7 +94,7 @@ pub(super) fn parts(column: &mut Column, text: &[u8], mark: u8) -> bool {
 }
 
 /// Reads a number with a decimal comma and no other special character.
-fn comma_number(column: &mut Column, word: &[u8]) -> bool {
+fn comma_number(column: &mut DecoderColumn, word: &[u8]) -> bool {
     let mut plain = [0; 32];
     let Some(plain) = plain.get_mut(..word.len()).filter(|_| !word.contains(&b'.')) else { return false };
     plain.copy_from_slice(word);

@@ -1,16 +1,16 @@
 //! Infers a file's decimal separator, and its order of day and month, from its values.
 
-use super::layout::{Examination, Layout, is_number};
+use super::layout::{CsvLayoutDetector, CsvLayout, is_number};
 use super::number;
-use super::record::{Record, Split};
+use super::record::{CsvRecord, CsvSplitResult};
 use crate::time::lenient;
 use ef_proto::connector::{DateOrder, DecimalMark};
 use ef_proto::schema::DataType;
 
-impl Examination<'_> {
+impl CsvLayoutDetector<'_> {
     /// The decimal separator that the numbers of the file reveal, and whether they contradict each other. Most files
     /// have no comma in a number, and need no search.
-    pub(super) fn decimal(&self, text: &[u8], layout: &Layout, whole: bool) -> (Option<DecimalMark>, bool) {
+    pub(super) fn decimal(&self, text: &[u8], layout: &CsvLayout, whole: bool) -> (Option<DecimalMark>, bool) {
         let quoted = || self.options.quote.is_some_and(|quote| memchr::memchr(quote, text).is_some());
         if memchr::memchr(b',', text).is_none() || (layout.delimiter == b',' && !quoted()) {
             return (None, false);
@@ -34,7 +34,7 @@ impl Examination<'_> {
     }
 
     /// The order of day and month, if some date can only be read in one way: `31/01/2026`.
-    pub(super) fn order(&self, text: &[u8], layout: &Layout, whole: bool) -> Option<DateOrder> {
+    pub(super) fn order(&self, text: &[u8], layout: &CsvLayout, whole: bool) -> Option<DateOrder> {
         let is_date = |ty: &DataType| matches!(ty, DataType::Date | DataType::Timestamp(_) | DataType::TimestampLtz(_));
         let (mut day, mut month) = (false, false);
         self.values(text, layout, whole, is_date, |text| {
@@ -58,16 +58,16 @@ impl Examination<'_> {
     fn values(
         &self,
         text: &[u8],
-        layout: &Layout,
+        layout: &CsvLayout,
         whole: bool,
         of: impl Fn(&DataType) -> bool,
         mut look: impl FnMut(&[u8]) -> bool,
     ) {
         let columns = self.fields.iter().enumerate().filter(|(_, field)| of(&field.ty));
         let places: Vec<usize> = columns.map(|(column, _)| layout.place(column)).collect();
-        let (marks, mut record, mut at) = (self.marks(layout.delimiter), Record::default(), 0);
+        let (marks, mut record, mut at) = (self.marks(layout.delimiter), CsvRecord::default(), 0);
         while at < text.len() && !places.is_empty() {
-            let (Split::Record(length) | Split::Broken(length, _)) = record.split(&marks, &text[at..], whole) else {
+            let (CsvSplitResult::Record(length) | CsvSplitResult::Broken(length, _)) = record.split(&marks, &text[at..], whole) else {
                 return;
             };
             for place in places.iter().filter(|place| **place < record.fields.len()) {

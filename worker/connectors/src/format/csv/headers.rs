@@ -5,16 +5,16 @@
 //! instead of having other values in them.
 
 use super::cell::is_null_word;
-use super::layout::{ABSENT, DELIMITERS, Layout, is_text, name, reads};
+use super::layout::{ABSENT, DELIMITERS, CsvLayout, is_text, name, reads};
 use super::names;
-use super::record::{Marks, Record, Split, without_line_end};
-use super::{CsvDecoder, Problem};
+use super::record::{CsvSyntax, CsvRecord, CsvSplitResult, without_line_end};
+use super::{CsvDecoder, CsvFieldError};
 use ef_proto::schema::{DataType, Field};
 
 /// Largest number of lines between two tables that may be titles of the second one.
 const TITLES: usize = 10;
 
-fn names_of(record: &Record) -> Vec<String> {
+fn names_of(record: &CsvRecord) -> Vec<String> {
     record.texts().map(name).collect()
 }
 
@@ -24,7 +24,7 @@ fn is_time(ty: &DataType) -> bool {
 
 impl CsvDecoder {
     /// The layout after a record that names all columns.
-    pub(super) fn named_layout(&self, record: &Record, text: &[u8]) -> Option<Layout> {
+    pub(super) fn named_layout(&self, record: &CsvRecord, text: &[u8]) -> Option<CsvLayout> {
         if self.may_name(record)
             && let Some(places) = self.places_in(&names_of(record)).into_iter().collect()
         {
@@ -37,8 +37,8 @@ impl CsvDecoder {
         let mut others =
             DELIMITERS.iter().filter(|b| **b != self.marks.delimiter && memchr::memchr(**b, text).is_some());
         others.find_map(|delimiter| {
-            let (marks, mut record) = (Marks { delimiter: *delimiter, ..self.marks.clone() }, Record::default());
-            let Split::Record(_) = record.split(&marks, text, true) else { return None };
+            let (marks, mut record) = (CsvSyntax { delimiter: *delimiter, ..self.marks.clone() }, CsvRecord::default());
+            let CsvSplitResult::Record(_) = record.split(&marks, text, true) else { return None };
             let places = self.places_in(&names_of(&record)).into_iter().collect::<Option<Vec<_>>>()?;
             Some(self.layout_below(&record, text, places, *delimiter))
         })
@@ -46,7 +46,7 @@ impl CsvDecoder {
 
     /// The layout after a header without some of the columns. `next`: number of fields of the following record, if
     /// there are blank lines or comments before the header.
-    pub(super) fn other_layout(&self, text: &[u8], next: Option<usize>) -> Option<Layout> {
+    pub(super) fn other_layout(&self, text: &[u8], next: Option<usize>) -> Option<CsvLayout> {
         let has_letter = |text: &[u8]| text.is_empty() || text.iter().any(|b| b.is_ascii_alphabetic() || *b >= 0x80);
         if self.record.fields.len() < 2 || !self.record.texts().all(has_letter) {
             return None;
@@ -97,18 +97,18 @@ impl CsvDecoder {
 
     /// The names in the newest header.
     fn header_names(&self) -> Vec<String> {
-        let mut record = Record::default();
+        let mut record = CsvRecord::default();
         match record.split(&self.marks, &self.layout.header, true) {
-            Split::Record(_) if !self.layout.header.is_empty() => names_of(&record),
+            CsvSplitResult::Record(_) if !self.layout.header.is_empty() => names_of(&record),
             _ => vec![],
         }
     }
 
-    fn layout_below(&self, header: &Record, text: &[u8], places: Vec<usize>, delimiter: u8) -> Layout {
+    fn layout_below(&self, header: &CsvRecord, text: &[u8], places: Vec<usize>, delimiter: u8) -> CsvLayout {
         let mut layout = match delimiter == self.marks.delimiter {
             true => self.layout.clone(),
             // The header comes from another tool, whose notation of numbers and dates may differ.
-            false => Layout { delimiter, ..Layout::of_options(&self.options, self.fields.len()) },
+            false => CsvLayout { delimiter, ..CsvLayout::of_options(&self.options, self.fields.len()) },
         };
         layout.header = without_line_end(text).to_vec();
         (layout.fields, layout.least) = (header.fields.len(), header.filled().max(1));
@@ -123,13 +123,13 @@ impl CsvDecoder {
         if self.has_value(&self.record) || !self.resembles_title() {
             return Some(false);
         }
-        let (mut record, mut at) = (Record::default(), 0);
+        let (mut record, mut at) = (CsvRecord::default(), 0);
         for _ in 0..TITLES {
             match record.split(&self.marks, &behind[at..], last) {
                 _ if at == behind.len() => return last.then_some(false),
-                Split::Part => return None,
-                Split::Broken(length, _) => at += length,
-                Split::Record(length) => {
+                CsvSplitResult::Part => return None,
+                CsvSplitResult::Broken(length, _) => at += length,
+                CsvSplitResult::Record(length) => {
                     if self.named_layout(&record, &behind[at..at + length]).is_some() {
                         return Some(true);
                     }
@@ -152,7 +152,7 @@ impl CsvDecoder {
     }
 
     /// Whether the record has a valid value in a date or time column; if the table has none, in any non-string column.
-    fn has_value(&self, record: &Record) -> bool {
+    fn has_value(&self, record: &CsvRecord) -> bool {
         let times = self.fields.iter().any(|field| is_time(&field.ty));
         (0..self.fields.len()).any(|column| {
             let (field, place) = (&self.fields[column], self.layout.place(column));
@@ -187,7 +187,7 @@ impl CsvDecoder {
     }
 
     /// Whether enough fields of a record begin like names.
-    pub(super) fn may_name(&self, record: &Record) -> bool {
+    pub(super) fn may_name(&self, record: &CsvRecord) -> bool {
         let Some(mut others) = record.fields.len().checked_sub(self.fields.len()) else { return false };
         for text in record.texts() {
             if !text.trim_ascii_start().first().is_some_and(|first| self.initials[*first as usize]) {
@@ -201,7 +201,7 @@ impl CsvDecoder {
 
 /// The error for a field whose column is missing in the newest header.
 #[cold]
-pub(super) fn absent(column: &str, layout: &Layout) -> Problem {
+pub(super) fn absent(column: &str, layout: &CsvLayout) -> CsvFieldError {
     let header: String = String::from_utf8_lossy(&layout.header).trim().chars().take(200).collect();
     (Some(column.to_owned()), format!("missing in the header above this row, which is {header}"))
 }

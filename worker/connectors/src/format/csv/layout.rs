@@ -4,13 +4,13 @@
 //! values that fit the columns. A comma stays the delimiter whenever possible. Lines above a header are titles, even
 //! if they could be rows, because names are better evidence. Lines below a header may contain units.
 
-use super::super::column::Column;
-use super::super::decode::{DecodeError, Head};
+use super::super::column::DecoderColumn;
+use super::super::decode::{DecodeError, FileHead};
 use super::super::scalar;
-use super::super::spelling::Spelling;
+use super::super::notation::ValueNotation;
 use super::names;
-use super::number::{self, Respelled};
-use super::record::{Marks, Record, Split, without_line_end};
+use super::number::{self, NormalizedNumber};
+use super::record::{CsvSyntax, CsvRecord, CsvSplitResult, without_line_end};
 use super::units::says_units;
 use crate::error::Result;
 use crate::time::lenient;
@@ -23,7 +23,7 @@ pub(super) const ABSENT: usize = usize::MAX;
 
 /// The dialect and column mapping of a CSV file. Checkpoints store the layout of later tables in a file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Layout {
+pub struct CsvLayout {
     pub delimiter: u8,
     /// Number of fields in a row; `least`: without unnamed ones at the end of the header.
     pub fields: usize,
@@ -42,10 +42,10 @@ pub struct Layout {
     pub heading: u8,
 }
 
-impl Layout {
+impl CsvLayout {
     /// The layout that the options specify, before anything is detected.
-    pub fn of_options(options: &CsvOptions, columns: usize) -> Layout {
-        Layout {
+    pub fn of_options(options: &CsvOptions, columns: usize) -> CsvLayout {
+        CsvLayout {
             delimiter: options.delimiter,
             fields: columns,
             least: columns,
@@ -75,8 +75,8 @@ impl Layout {
 
 /// The detected layout, and the length of everything before the first row.
 #[derive(Debug)]
-pub struct Examined {
-    pub layout: Layout,
+pub struct DetectedCsvLayout {
+    pub layout: CsvLayout,
     pub preamble: usize,
     pub notes: Vec<String>,
 }
@@ -101,13 +101,13 @@ const SAMPLE_BYTES: usize = 4096;
 /// Number of lines that must have the same number of fields to confirm a delimiter.
 const AGREEING: usize = 10;
 
-pub(super) struct Examination<'a> {
+pub(super) struct CsvLayoutDetector<'a> {
     pub options: &'a CsvOptions,
     pub fields: &'a [Field],
 }
 
 /// A line that is not empty.
-struct Line {
+struct SampledCsvLine {
     start: usize,
     end: usize,
     texts: Vec<Vec<u8>>,
@@ -118,7 +118,7 @@ struct Line {
 
 /// The apparent type of a field's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum CsvValueShape {
     Empty,
     Number,
     /// A time, or another value that begins with a digit.
@@ -126,17 +126,17 @@ enum Kind {
     Word,
 }
 
-impl Line {
+impl SampledCsvLine {
     fn names(&self) -> Vec<String> {
         self.texts.iter().map(|text| name(text)).collect()
     }
 
-    fn kinds(&self) -> Vec<Kind> {
+    fn kinds(&self) -> Vec<CsvValueShape> {
         let kind = |text: &Vec<u8>| match text.trim_ascii() {
-            [] => Kind::Empty,
-            text if !matches!(number::respelled(text, None), Respelled::No) => Kind::Number,
-            [first, ..] if first.is_ascii_digit() => Kind::Digits,
-            _ => Kind::Word,
+            [] => CsvValueShape::Empty,
+            text if !matches!(number::respelled(text, None), NormalizedNumber::No) => CsvValueShape::Number,
+            [first, ..] if first.is_ascii_digit() => CsvValueShape::Digits,
+            _ => CsvValueShape::Word,
         };
         self.texts.iter().map(kind).collect()
     }
@@ -151,12 +151,12 @@ pub(super) fn name(text: &[u8]) -> String {
 }
 
 /// The file's lines, split with one delimiter.
-struct Sample {
+struct DelimiterSample {
     delimiter: u8,
-    lines: Vec<Line>,
+    lines: Vec<SampledCsvLine>,
 }
 
-impl Sample {
+impl DelimiterSample {
     /// Whether all lines from this one on have the same number of fields, and more than one.
     fn agrees_from(&self, line: usize) -> bool {
         let lines = &self.lines[line..self.lines.len().min(line + AGREEING)];
@@ -180,9 +180,9 @@ pub(super) fn is_number(ty: &DataType) -> bool {
     matches!(ty, Int8 | Int16 | Int32 | Int64 | Float32 | Float64 | Decimal { .. })
 }
 
-impl Examination<'_> {
+impl CsvLayoutDetector<'_> {
     /// Detects the layout. None: a longer head is needed.
-    pub fn run(&self, head: Head<'_>) -> std::result::Result<Option<Examined>, Box<DecodeError>> {
+    pub fn run(&self, head: FileHead<'_>) -> std::result::Result<Option<DetectedCsvLayout>, Box<DecodeError>> {
         let text = head.bytes;
         let (reading, wanted) = (&self.options.reading, self.fields.len());
         let mut start = 0;
@@ -195,7 +195,7 @@ impl Examination<'_> {
             }
         }
         let mut notes = Vec::new();
-        let mut layout = Layout::of_options(self.options, wanted);
+        let mut layout = CsvLayout::of_options(self.options, wanted);
         let mut delimiters = if reading.find_delimiter { &DELIMITERS[..] } else { &[layout.delimiter] };
         if let Some((at, end)) = separator(&text[start..]) {
             start += end;
@@ -205,21 +205,21 @@ impl Examination<'_> {
             }
         }
         if wanted == 0 {
-            return Ok(Some(Examined { layout, preamble: start, notes }));
+            return Ok(Some(DetectedCsvLayout { layout, preamble: start, notes }));
         }
         let there = &text[start..text.len().min(start + SAMPLE_BYTES)];
         let others = delimiters[1..].iter().filter(|b| memchr::memchr(**b, there).is_some());
         let delimiters = delimiters[..1].iter().chain(others);
-        let samples: Vec<Sample> = delimiters.map(|b| self.sample(text, start, *b, head.whole)).collect();
+        let samples: Vec<DelimiterSample> = delimiters.map(|b| self.sample(text, start, *b, head.whole)).collect();
         if samples[0].lines.is_empty() {
-            return Ok(head.last.then_some(Examined { layout, preamble: start, notes }));
+            return Ok(head.last.then_some(DetectedCsvLayout { layout, preamble: start, notes }));
         }
         let looks = self.options.header || reading.find_header;
         let named = samples.iter().filter(|_| looks).filter_map(|sample| Some((sample, self.named(sample)?)));
         // Choose the header that comes first in the file. If several delimiters match in that line, prefer the first,
         // unless another one splits the following lines consistently: `Temp, °C;Flow`.
         let mut named: Vec<_> = named.collect();
-        let begins = |(sample, header): &(&Sample, Header)| sample.lines[header.line].start;
+        let begins = |(sample, header): &(&DelimiterSample, Header)| sample.lines[header.line].start;
         let first = named.iter().map(begins).min();
         named.retain(|named| Some(begins(named)) == first);
         let common = named.iter().skip(1).position(|(sample, header)| sample.agrees_from(header.line));
@@ -288,19 +288,19 @@ impl Examination<'_> {
                 notes.push(format!("dates have the {first} first"));
             }
         }
-        Ok(Some(Examined { layout, preamble, notes }))
+        Ok(Some(DetectedCsvLayout { layout, preamble, notes }))
     }
 
     fn names(&self) -> Vec<String> {
         self.fields.iter().map(|field| field.name.clone()).collect()
     }
 
-    pub(super) fn marks(&self, delimiter: u8) -> Marks {
-        Marks { delimiter, ..Marks::new(self.options) }
+    pub(super) fn marks(&self, delimiter: u8) -> CsvSyntax {
+        CsvSyntax { delimiter, ..CsvSyntax::new(self.options) }
     }
 
-    fn sample(&self, text: &[u8], start: usize, delimiter: u8, whole: bool) -> Sample {
-        let (marks, mut record) = (self.marks(delimiter), Record::default());
+    fn sample(&self, text: &[u8], start: usize, delimiter: u8, whole: bool) -> DelimiterSample {
+        let (marks, mut record) = (self.marks(delimiter), CsvRecord::default());
         let (mut at, mut lines) = (start, Vec::new());
         while at < text.len() && lines.len() < TITLES + AGREEING {
             let line_end = memchr::memchr(b'\n', &text[at..]).map(|end| at + end + 1);
@@ -310,13 +310,13 @@ impl Examination<'_> {
             }
             let start = at;
             match record.split(&marks, &text[at..], whole) {
-                Split::Part => break,
-                Split::Broken(length, _) => {
+                CsvSplitResult::Part => break,
+                CsvSplitResult::Broken(length, _) => {
                     at += length;
                     let texts = vec![text[start..at].trim_ascii().to_vec()];
-                    lines.push(Line { start, end: at, texts, filled: 1, padded: false });
+                    lines.push(SampledCsvLine { start, end: at, texts, filled: 1, padded: false });
                 }
-                Split::Record(length) => {
+                CsvSplitResult::Record(length) => {
                     at += length;
                     let behind = |index| {
                         let (text, piece) = record.field(index);
@@ -326,17 +326,17 @@ impl Examination<'_> {
                     let texts = record.texts().map(<[u8]>::to_vec).collect();
                     let filled = record.filled();
                     if filled > 0 {
-                        lines.push(Line { start, end: at, texts, filled, padded });
+                        lines.push(SampledCsvLine { start, end: at, texts, filled, padded });
                     }
                 }
             }
         }
-        Sample { delimiter, lines }
+        DelimiterSample { delimiter, lines }
     }
 
     /// Finds the header that names all columns. If all columns are strings, any line could be a row, so the header must
     /// be the first line unless `'csv.header'` is set.
-    fn named(&self, sample: &Sample) -> Option<Header> {
+    fn named(&self, sample: &DelimiterSample) -> Option<Header> {
         let names = self.names();
         let mut rows = Vec::new();
         for (line, found) in sample.lines.iter().enumerate().take(TITLES) {
@@ -364,11 +364,11 @@ impl Examination<'_> {
     /// Whether the lines above a header that could be rows are titles, such as `Alarm limits;2,0;8,0`. Without
     /// `'csv.header'`, a line that looks like the rows below the header is a row: the file then begins without a
     /// header, with the columns in the table's order.
-    fn are_titles(&self, above: &[&Line], below: &[Line], places: &[usize]) -> bool {
-        let below: Vec<Vec<Kind>> = below.iter().take(AGREEING).map(Line::kinds).collect();
-        let is_alike = |line: &&&Line| {
+    fn are_titles(&self, above: &[&SampledCsvLine], below: &[SampledCsvLine], places: &[usize]) -> bool {
+        let below: Vec<Vec<CsvValueShape>> = below.iter().take(AGREEING).map(SampledCsvLine::kinds).collect();
+        let is_alike = |line: &&&SampledCsvLine| {
             let kinds = line.kinds();
-            let in_order = |row: &Vec<Kind>| places.iter().map(|place| row.get(*place)).eq(kinds.iter().map(Some));
+            let in_order = |row: &Vec<CsvValueShape>| places.iter().map(|place| row.get(*place)).eq(kinds.iter().map(Some));
             below.is_empty() || below.contains(&kinds) || below.iter().any(in_order)
         };
         above.iter().filter(is_alike).count() <= if self.options.header { TITLE_ROWS } else { 0 }
@@ -376,10 +376,10 @@ impl Examination<'_> {
 
     /// Finds a header whose names differ from the table's: it has as many fields as there are columns, and none is a
     /// value. Any names that do match must be at their columns' positions, and be the minority.
-    fn positional<'a>(&self, samples: &'a [Sample], last: bool) -> Option<(&'a Sample, Header)> {
+    fn positional<'a>(&self, samples: &'a [DelimiterSample], last: bool) -> Option<(&'a DelimiterSample, Header)> {
         let wanted = self.fields.len();
         let names = self.names();
-        let is_header = |line: &Line| {
+        let is_header = |line: &SampledCsvLine| {
             let full = line.texts.iter().take(wanted).all(|text| !text.trim_ascii().is_empty());
             let values =
                 self.fields.iter().zip(&line.texts).any(|(field, text)| !is_text(&field.ty) && reads(field, text));
@@ -399,8 +399,8 @@ impl Examination<'_> {
 
     /// For a file without a header, chooses the delimiter that splits the lines into rows. If that is ambiguous, the
     /// default is used.
-    fn fitting<'a>(&self, samples: &'a [Sample]) -> &'a Sample {
-        let fits = |sample: &&Sample| {
+    fn fitting<'a>(&self, samples: &'a [DelimiterSample]) -> &'a DelimiterSample {
+        let fits = |sample: &&DelimiterSample| {
             let lines = &sample.lines[..sample.lines.len().min(AGREEING)];
             let wanted = self.fields.len();
             wanted > 1
@@ -417,12 +417,12 @@ impl Examination<'_> {
         }
     }
 
-    fn has_row(&self, sample: &Sample) -> bool {
+    fn has_row(&self, sample: &DelimiterSample) -> bool {
         sample.lines.iter().any(|line| self.is_row(line))
     }
 
     /// Whether the line's fields are valid values of the columns, in order.
-    fn is_row(&self, line: &Line) -> bool {
+    fn is_row(&self, line: &SampledCsvLine) -> bool {
         let values = || self.fields.iter().zip(&line.texts).filter(|(field, _)| !is_text(&field.ty));
         let empty =
             |text: &[u8]| text.is_empty() || self.options.null_literal.as_deref().map(str::as_bytes) == Some(text);
@@ -433,7 +433,7 @@ impl Examination<'_> {
             && (values().count() == 0 || values().any(|(_, text)| !empty(text)))
     }
 
-    fn is_units(&self, line: &Line, places: &[usize], below: bool) -> bool {
+    fn is_units(&self, line: &SampledCsvLine, places: &[usize], below: bool) -> bool {
         let texts = line.names();
         // The header of another table may follow at once.
         says_units(self.fields, |column| places[column], &texts, below)
@@ -441,7 +441,7 @@ impl Examination<'_> {
     }
 
     /// The error for a missing header, showing the line that matches best.
-    fn no_header(&self, text: &[u8], start: usize, samples: &[Sample], whole: bool) -> Box<DecodeError> {
+    fn no_header(&self, text: &[u8], start: usize, samples: &[DelimiterSample], whole: bool) -> Box<DecodeError> {
         let names = self.names();
         let mut best = (0, &samples[0], &samples[0].lines[0]);
         for sample in samples {
@@ -493,15 +493,15 @@ fn separator(text: &[u8]) -> Option<(u8, usize)> {
 /// Whether a column can hold the value, in any unambiguous notation.
 pub(super) fn reads(field: &Field, text: &[u8]) -> bool {
     let append = || -> Result<bool> {
-        let mut column = Column::new(field)?;
+        let mut column = DecoderColumn::new(field)?;
         if scalar::append(&mut column, text) {
             return Ok(true);
         }
         Ok(match is_number(&field.ty) {
             true => match number::respelled(text, None) {
-                Respelled::Plain(text) => scalar::append(&mut column, &text),
-                Respelled::Ambiguous => true,
-                Respelled::No => false,
+                NormalizedNumber::Plain(text) => scalar::append(&mut column, &text),
+                NormalizedNumber::Ambiguous => true,
+                NormalizedNumber::No => false,
             },
             false => is_open_time(&field.ty, text),
         })
@@ -514,7 +514,7 @@ fn is_open_time(ty: &DataType, text: &[u8]) -> bool {
     let text = text.trim_ascii();
     let number = text.iter().all(|b| b.is_ascii_digit() || *b == b'.');
     let whole = |order| lenient::parse(text, Some(order)).is_ok();
-    Spelling::is_open(ty, text) && (number || whole(DateOrder::DayFirst) || whole(DateOrder::MonthFirst))
+    ValueNotation::is_open(ty, text) && (number || whole(DateOrder::DayFirst) || whole(DateOrder::MonthFirst))
 }
 
 fn refuse(text: &[u8], at: usize, reason: &str) -> Box<DecodeError> {

@@ -1,13 +1,13 @@
 //! Lines of a file that are not rows: empty lines, headers with titles and units, and a final line of text.
 
 use super::CsvDecoder;
-use super::layout::{HEADING, Layout, UNITS_NOTE, is_text, name};
+use super::layout::{HEADING, CsvLayout, UNITS_NOTE, is_text, name};
 use super::record::without_line_end;
 use super::units::says_units;
 
 /// Kinds of skipped lines, for which one message each is logged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Left {
+pub(super) enum SkippedLineKind {
     Empty,
     Header,
     Table,
@@ -17,7 +17,7 @@ pub(super) enum Left {
 }
 
 /// Whether a record is a row, is skipped, or cannot be classified yet.
-pub(super) enum Line {
+pub(super) enum CsvRecordKind {
     Row,
     /// A record that is skipped.
     Other,
@@ -27,7 +27,7 @@ pub(super) enum Line {
 
 /// The context of a record in its file: the input after it, and what precedes it.
 #[derive(Clone, Copy)]
-pub(super) struct Behind<'a> {
+pub(super) struct CsvRecordContext<'a> {
     pub input: &'a [u8],
     /// Whether no bytes follow `input`.
     pub last: bool,
@@ -40,17 +40,17 @@ pub(super) struct Behind<'a> {
 impl CsvDecoder {
     /// Classifies a record that cannot be read as a row, or that might not be one. `clean`: it was read without errors.
     #[cold]
-    pub(super) fn look(&mut self, record: &[u8], behind: Behind, clean: bool) -> Line {
+    pub(super) fn look(&mut self, record: &[u8], behind: CsvRecordContext, clean: bool) -> CsvRecordKind {
         let follows = self.options.header || self.options.reading.find_header;
         if follows && (!clean || self.reads_headers) {
             let repeats = !self.layout.header.is_empty() && without_line_end(record) == self.layout.header;
             let layout = match repeats {
-                true => Some(Layout { heading: 1, ..self.layout.clone() }),
+                true => Some(CsvLayout { heading: 1, ..self.layout.clone() }),
                 false => self.named_layout(&self.record, record),
             };
             if let Some(layout) = layout {
                 self.enter(layout, record);
-                return Line::Other;
+                return CsvRecordKind::Other;
             }
         }
         if self.layout.heading > 0 {
@@ -59,8 +59,8 @@ impl CsvDecoder {
             if heading < HEADING && says_units(&self.fields, |column| self.layout.place(column), &texts, heading > 1) {
                 self.layout.heading += 1;
                 self.keep_layout();
-                self.note(Left::Units, || UNITS_NOTE.into());
-                return Line::Other;
+                self.note(SkippedLineKind::Units, || UNITS_NOTE.into());
+                return CsvRecordKind::Other;
             }
             self.layout.heading = 0;
             if self.is_later {
@@ -70,40 +70,40 @@ impl CsvDecoder {
         // A title can be read as a row if its fields for numbers and times are empty: `Pump 2;;`, `#default,mean,,,`.
         let is_padded = || self.record.fields.len() > 1 && (self.record.filled() == 1 || record[0] == b'#');
         if clean && !(self.is_blank && is_padded()) {
-            return Line::Row;
+            return CsvRecordKind::Row;
         }
         if follows {
             let next = || self.fields_of_next(behind);
             if !clean && let Some(layout) = self.other_layout(record, behind.apart.then(next).flatten()) {
                 self.enter(layout, record);
-                return Line::Other;
+                return CsvRecordKind::Other;
             }
             match self.is_title(behind.input, behind.last) {
                 // Rows may be appended much later, so a bad row is reported now.
-                None if !self.grows => return Line::Open,
+                None if !self.grows => return CsvRecordKind::Open,
                 Some(true) => {
-                    self.note(Left::Title, || "left out lines above a header in the middle of the file".into());
-                    return Line::Other;
+                    self.note(SkippedLineKind::Title, || "left out lines above a header in the middle of the file".into());
+                    return CsvRecordKind::Other;
                 }
                 _ => {}
             }
         }
         if !clean && behind.file_ends && behind.input.trim_ascii().is_empty() && self.is_footer() {
             let shown: String = String::from_utf8_lossy(record).trim().chars().take(60).collect();
-            self.note(Left::Footer, || format!("left out the last line, which holds no values: {shown:?}"));
-            return Line::Other;
+            self.note(SkippedLineKind::Footer, || format!("left out the last line, which holds no values: {shown:?}"));
+            return CsvRecordKind::Other;
         }
-        Line::Row
+        CsvRecordKind::Row
     }
 
     /// Uses this header for the columns from here on.
-    fn enter(&mut self, layout: Layout, record: &[u8]) {
+    fn enter(&mut self, layout: CsvLayout, record: &[u8]) {
         if layout.places == self.layout.places && layout.delimiter == self.layout.delimiter {
-            self.note(Left::Header, || "left out a line that repeats the header, as in files that were joined".into());
+            self.note(SkippedLineKind::Header, || "left out a line that repeats the header, as in files that were joined".into());
         } else {
             self.agrees = false;
             let shown: String = String::from_utf8_lossy(record).trim().chars().take(200).collect();
-            self.note(Left::Table, || {
+            self.note(SkippedLineKind::Table, || {
                 format!("the file holds several tables; columns follow each new header, first {shown}")
             });
         }
@@ -125,10 +125,10 @@ impl CsvDecoder {
         (self.is_later, self.is_new) = (true, true);
     }
 
-    fn fields_of_next(&self, behind: Behind) -> Option<usize> {
-        let mut record = super::Record::default();
+    fn fields_of_next(&self, behind: CsvRecordContext) -> Option<usize> {
+        let mut record = super::CsvRecord::default();
         match record.split(&self.marks, behind.input, behind.last) {
-            super::Split::Record(_) => Some(record.fields.len()),
+            super::CsvSplitResult::Record(_) => Some(record.fields.len()),
             _ => None,
         }
     }
@@ -143,7 +143,7 @@ impl CsvDecoder {
             && (0..self.fields.len()).any(typed)
     }
 
-    fn note(&mut self, left: Left, note: impl FnOnce() -> String) {
+    fn note(&mut self, left: SkippedLineKind, note: impl FnOnce() -> String) {
         if !self.noted.contains(&left) {
             self.noted.push(left);
             self.notes.push(note());
@@ -170,7 +170,7 @@ impl CsvDecoder {
             return None;
         }
         if delimited {
-            self.note(Left::Empty, || "left out lines without any value".into());
+            self.note(SkippedLineKind::Empty, || "left out lines without any value".into());
         }
         Some(end)
     }

@@ -1,23 +1,23 @@
 //! Decodes CSV messages: one record each, or a small file with a header above its rows.
 
-use super::layout::{DELIMITERS, Examination};
-use super::record::Split;
-use super::{CsvDecoder, Problem};
-use crate::format::decode::{DecodeError, Decoder, Head, Nulled, Stop};
+use super::layout::{DELIMITERS, CsvLayoutDetector};
+use super::record::CsvSplitResult;
+use super::{CsvDecoder, CsvFieldError};
+use crate::format::decode::{DecodeError, RowDecoder, FileHead, NulledFieldErrors, DecodeStopReason};
 use ef_proto::connector::{CsvOptions, CsvReadOptions};
 
-type Row = std::result::Result<Option<(u64, Problem)>, Problem>;
+type CsvRowResult = std::result::Result<Option<(u64, CsvFieldError)>, CsvFieldError>;
 
 impl CsvDecoder {
     /// Reads a message as a row, with the current delimiter.
-    pub(super) fn message(&mut self, payload: &[u8]) -> Row {
+    pub(super) fn message(&mut self, payload: &[u8]) -> CsvRowResult {
         match self.record.split(&self.marks, payload, true) {
-            Split::Record(length) if length < payload.len() => {
+            CsvSplitResult::Record(length) if length < payload.len() => {
                 Err((None, "expected one record, found more after its line end".to_string()))
             }
-            Split::Record(_) => self.row(),
-            Split::Broken(_, reason) => Err((None, reason.to_string())),
-            Split::Part => Err((None, "expected a whole record".to_string())),
+            CsvSplitResult::Record(_) => self.row(),
+            CsvSplitResult::Broken(_, reason) => Err((None, reason.to_string())),
+            CsvSplitResult::Part => Err((None, "expected a whole record".to_string())),
         }
     }
 
@@ -42,7 +42,7 @@ impl CsvDecoder {
     pub(super) fn message_with_header(
         &mut self,
         payload: &[u8],
-        nulled: &mut Nulled,
+        nulled: &mut NulledFieldErrors,
     ) -> Option<std::result::Result<usize, Box<DecodeError>>> {
         let reading = &self.options.reading;
         let first = payload.trim_ascii_start().first()?;
@@ -51,8 +51,8 @@ impl CsvDecoder {
         }
         let reading = CsvReadOptions { find_header: true, skip_lines: 0, ..reading.clone() };
         let options = CsvOptions { header: false, reading, ..self.options.clone() };
-        let head = Head { bytes: payload, whole: true, last: true };
-        let found = Examination { options: &options, fields: &self.fields }.run(head).ok().flatten()?;
+        let head = FileHead { bytes: payload, whole: true, last: true };
+        let found = CsvLayoutDetector { options: &options, fields: &self.fields }.run(head).ok().flatten()?;
         if found.layout.header.is_empty() {
             return None;
         }
@@ -71,7 +71,7 @@ impl CsvDecoder {
             let decoded = self.decode(&payload[at..], true);
             at += decoded.consumed;
             nulled.add(decoded.nulled);
-            if let Stop::Bad(error) = decoded.stop {
+            if let DecodeStopReason::Bad(error) = decoded.stop {
                 result = Err(bad(error.column, error.reason));
             }
         }

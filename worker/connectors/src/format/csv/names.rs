@@ -7,14 +7,14 @@ use super::units::is_unit;
 
 /// The positions of a table's columns in a line.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Places {
+pub(super) struct HeaderMatch {
     /// The field index of each column.
     pub fields: Vec<Option<usize>>,
     /// An ambiguous column, and the two fields that match it.
     pub twofold: Option<(usize, usize, usize)>,
 }
 
-impl Places {
+impl HeaderMatch {
     pub fn found(&self) -> usize {
         self.fields.iter().flatten().count()
     }
@@ -27,16 +27,16 @@ impl Places {
 
 /// Ways to compare the names of columns and fields, the strictest first. Only in a field's name a unit may be ignored:
 /// `temp_c` is not `temp`. The unit may be part of the name: `Flow l/h (mean)` matches `Flow l/h` and `Flow`.
-type Way = (fn(&str) -> String, fn(&str) -> [String; 2]);
-const WAYS: [Way; 4] = [
+type NameNormalizers = (fn(&str) -> String, fn(&str) -> [String; 2]);
+const WAYS: [NameNormalizers; 4] = [
     (trimmed, |name| [trimmed(name), String::new()]),
     (fold, |name| [fold(name), String::new()]),
     (fold, |name| [fold(without_brackets(name)), fold(without_unit(without_brackets(name)))]),
     (fold, |name| [fold(without_fraction(without_brackets(name))), String::new()]),
 ];
 
-pub(super) fn places(columns: &[String], line: &[String]) -> Places {
-    let mut places = Places { fields: vec![None; columns.len()], twofold: None };
+pub(super) fn places(columns: &[String], line: &[String]) -> HeaderMatch {
+    let mut places = HeaderMatch { fields: vec![None; columns.len()], twofold: None };
     for (of_column, of_field) in WAYS {
         let line: Vec<[String; 2]> = line.iter().map(|name| of_field(name)).collect();
         let before = places.fields.clone();
@@ -109,7 +109,7 @@ fn without_fraction(name: &str) -> &str {
 mod tests {
     use super::*;
 
-    fn found(columns: &[&str], line: &[&str]) -> Places {
+    fn found(columns: &[&str], line: &[&str]) -> HeaderMatch {
         let own = |names: &[&str]| names.iter().map(|name| name.to_string()).collect::<Vec<_>>();
         places(&own(columns), &own(line))
     }

@@ -7,7 +7,7 @@ use ef_proto::connector::DecimalMark;
 
 /// The result of converting a number to plain notation.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Respelled {
+pub(super) enum NormalizedNumber {
     /// The number in plain notation.
     Plain(Vec<u8>),
     /// The separator could mark thousands or a fraction, as in `1,234`.
@@ -84,14 +84,14 @@ fn groups(whole: &[u8], mark: Option<u8>) -> bool {
 }
 
 /// The number in plain notation. `decimal`: the file's decimal separator, if it is known.
-pub(super) fn respelled(text: &[u8], decimal: Option<DecimalMark>) -> Respelled {
-    let Some(Parts { negative, body, exponent }) = parts(text) else { return Respelled::No };
+pub(super) fn respelled(text: &[u8], decimal: Option<DecimalMark>) -> NormalizedNumber {
+    let Some(Parts { negative, body, exponent }) = parts(text) else { return NormalizedNumber::No };
     let Some(decimal) = decimal.or_else(|| evidence(text)) else {
         return match body.iter().any(|b| matches!(b, b'.' | b',')) {
-            true if evidence_free(&body) => Respelled::Ambiguous,
-            true => Respelled::No,
-            false if groups(&body, None) => Respelled::Plain(plain(negative, &body, &[], &exponent)),
-            false => Respelled::No,
+            true if evidence_free(&body) => NormalizedNumber::Ambiguous,
+            true => NormalizedNumber::No,
+            false if groups(&body, None) => NormalizedNumber::Plain(plain(negative, &body, &[], &exponent)),
+            false => NormalizedNumber::No,
         };
     };
     let mark = if decimal == DecimalMark::Point { b'.' } else { b',' };
@@ -100,8 +100,8 @@ pub(super) fn respelled(text: &[u8], decimal: Option<DecimalMark>) -> Respelled 
         None => (&body[..], &body[body.len()..]),
     };
     match (whole.is_empty() || groups(whole, None)) && fraction.iter().all(u8::is_ascii_digit) {
-        true => Respelled::Plain(plain(negative, whole, fraction, &exponent)),
-        false => Respelled::No,
+        true => NormalizedNumber::Plain(plain(negative, whole, fraction, &exponent)),
+        false => NormalizedNumber::No,
     }
 }
 
@@ -164,9 +164,9 @@ mod tests {
             ("e5", None, "no"),
         ] {
             let found = match respelled(text.as_bytes(), decimal) {
-                Respelled::Plain(text) => String::from_utf8(text).expect("digits"),
-                Respelled::Ambiguous => "ambiguous".into(),
-                Respelled::No => "no".into(),
+                NormalizedNumber::Plain(text) => String::from_utf8(text).expect("digits"),
+                NormalizedNumber::Ambiguous => "ambiguous".into(),
+                NormalizedNumber::No => "no".into(),
             };
             assert_eq!(found, expected, "{text} with {decimal:?}");
         }

@@ -8,16 +8,16 @@ use ef_proto::connector::CsvOptions;
 
 /// The delimiter, quote, escape and NULL literal with which records are split.
 #[derive(Clone, Debug)]
-pub(super) struct Marks {
+pub(super) struct CsvSyntax {
     pub delimiter: u8,
     pub quote: Option<u8>,
     pub escape: Option<u8>,
     pub null_literal: Option<Vec<u8>>,
 }
 
-impl Marks {
-    pub fn new(options: &CsvOptions) -> Marks {
-        Marks {
+impl CsvSyntax {
+    pub fn new(options: &CsvOptions) -> CsvSyntax {
+        CsvSyntax {
             delimiter: options.delimiter,
             quote: options.quote,
             escape: options.escape,
@@ -28,12 +28,12 @@ impl Marks {
 
 /// A split record: the contents of its fields in one buffer.
 #[derive(Default)]
-pub(super) struct Record {
+pub(super) struct CsvRecord {
     content: Vec<u8>,
-    pub fields: Vec<Piece>,
+    pub fields: Vec<CsvField>,
 }
 
-pub(super) struct Piece {
+pub(super) struct CsvField {
     end: usize,
     pub quoted: bool,
     /// The field is the NULL literal. It is compared before escapes are resolved, because `\N` may begin with the
@@ -43,7 +43,7 @@ pub(super) struct Piece {
 
 /// The result of splitting the beginning of the input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Split {
+pub(super) enum CsvSplitResult {
     /// A record of this many bytes, including its line end.
     Record(usize),
     /// An incomplete record.
@@ -52,9 +52,9 @@ pub(super) enum Split {
     Broken(usize, &'static str),
 }
 
-impl Record {
+impl CsvRecord {
     #[inline]
-    pub fn field(&self, index: usize) -> (&[u8], &Piece) {
+    pub fn field(&self, index: usize) -> (&[u8], &CsvField) {
         let start = if index == 0 { 0 } else { self.fields[index - 1].end };
         let piece = &self.fields[index];
         (&self.content[start..piece.end], piece)
@@ -74,10 +74,10 @@ impl Record {
     }
 
     /// Splits the first record of `input`. `last`: the input is complete.
-    pub fn split(&mut self, marks: &Marks, input: &[u8], last: bool) -> Split {
-        let Marks { delimiter, quote, escape, .. } = *marks;
+    pub fn split(&mut self, marks: &CsvSyntax, input: &[u8], last: bool) -> CsvSplitResult {
+        let CsvSyntax { delimiter, quote, escape, .. } = *marks;
         let literal = marks.null_literal.as_deref();
-        let Record { content, fields } = self;
+        let CsvRecord { content, fields } = self;
         content.clear();
         fields.clear();
         let mut at = 0;
@@ -100,15 +100,15 @@ impl Record {
                     let Some(run) = memchr::memchr2(quote, escape.unwrap_or(quote), rest) else {
                         return match last {
                             // An unclosed quote has joined many lines, of which only the first one is certainly bad.
-                            true => Split::Broken(first_line(input), "a quoted field is never closed"),
-                            false => Split::Part,
+                            true => CsvSplitResult::Broken(first_line(input), "a quoted field is never closed"),
+                            false => CsvSplitResult::Part,
                         };
                     };
                     content.extend_from_slice(&rest[..run]);
                     at += run;
                     match (input[at], input.get(at + 1)) {
                         // The next byte decides whether this is a closing quote or half of a doubled one.
-                        (_, None) if !last => return Split::Part,
+                        (_, None) if !last => return CsvSplitResult::Part,
                         (byte, Some(&next)) if escape == Some(byte) && (byte != quote || next == quote) => {
                             content.push(next);
                             at += 2;
@@ -121,7 +121,7 @@ impl Record {
                             at += 1;
                             break;
                         }
-                        _ => return Split::Broken(first_line(input), "a quoted field ends after an escape character"),
+                        _ => return CsvSplitResult::Broken(first_line(input), "a quoted field ends after an escape character"),
                     }
                 }
                 if input.get(at) == Some(&b' ') && delimiter != b' ' {
@@ -136,7 +136,7 @@ impl Record {
                     };
                     let Some(run) = stop else {
                         if !last {
-                            return Split::Part;
+                            return CsvSplitResult::Part;
                         }
                         content.extend_from_slice(rest);
                         at = input.len();
@@ -150,7 +150,7 @@ impl Record {
                     match input.get(at + 1) {
                         Some(&next) => content.push(next),
                         None if last => {}
-                        None => return Split::Part,
+                        None => return CsvSplitResult::Part,
                     }
                     at = (at + 2).min(input.len());
                 }
@@ -160,7 +160,7 @@ impl Record {
             let ends = match input.get(at + carriage as usize) {
                 Some(b'\n') => Some(at + carriage as usize + 1),
                 None if last => Some(input.len()),
-                None if quoted => return Split::Part,
+                None if quoted => return CsvSplitResult::Part,
                 _ => None,
             };
             if let Some(end) = ends {
@@ -171,16 +171,16 @@ impl Record {
                     content.pop();
                 }
                 let null = !quoted && literal.is_some_and(|null| without_line_end(&input[begin..end]) == null);
-                fields.push(Piece { end: content.len(), quoted, null });
-                return Split::Record(end);
+                fields.push(CsvField { end: content.len(), quoted, null });
+                return CsvSplitResult::Record(end);
             }
             if input.get(at) != Some(&delimiter) {
                 let end = memchr::memchr(b'\n', &input[at..]).map(|run| at + run + 1);
-                let Some(end) = end.or(last.then_some(input.len())) else { return Split::Part };
-                return Split::Broken(end, "after a closing quote, expected a delimiter or the end of the line");
+                let Some(end) = end.or(last.then_some(input.len())) else { return CsvSplitResult::Part };
+                return CsvSplitResult::Broken(end, "after a closing quote, expected a delimiter or the end of the line");
             }
             let null = !quoted && literal == Some(&input[begin..at]);
-            fields.push(Piece { end: content.len(), quoted, null });
+            fields.push(CsvField { end: content.len(), quoted, null });
             at += 1;
         }
     }
@@ -188,7 +188,7 @@ impl Record {
 
 /// The number of spaces before a quoted field. None: the field is not quoted, although it may contain quotes.
 #[cold]
-fn quoted_behind_blanks(marks: &Marks, text: &[u8], last: bool) -> Option<usize> {
+fn quoted_behind_blanks(marks: &CsvSyntax, text: &[u8], last: bool) -> Option<usize> {
     let quote = marks.quote.filter(|_| marks.delimiter != b' ')?;
     let blanks = blanks(text);
     if text.get(blanks) != Some(&quote) {

@@ -39,10 +39,10 @@ fn readings() -> Schema {
 fn read(options: &CsvOptions, schema: &Schema, file: &[u8]) -> std::result::Result<(Vec<String>, Vec<String>), String> {
     let mut decoder = decoder(&TableFormat::Csv(options.clone()), schema).expect("columns of text");
     let whole = file.len() <= HEAD_BYTES;
-    let head = Head { bytes: &file[..file.len().min(HEAD_BYTES)], whole, last: true };
+    let head = FileHead { bytes: &file[..file.len().min(HEAD_BYTES)], whole, last: true };
     let form = decoder.examine(head).map_err(|error| format!("line {}: {error}", error.line + 1))?;
     let form = Arc::new(form.expect("the last head"));
-    decoder.begin(&form, Resumed::default());
+    decoder.begin(&form, DecodeStartPosition::default());
     let (mut at, mut line, mut rows) = (0, 1, Vec::new());
     while at < file.len() {
         let decoded = decoder.decode(&file[at..], true);
@@ -50,7 +50,7 @@ fn read(options: &CsvOptions, schema: &Schema, file: &[u8]) -> std::result::Resu
         if let Some(error) = decoded.nulled.first {
             rows.push(format!("! line {}: {error}", line + error.line));
         }
-        if let Stop::Bad(error) = decoded.stop {
+        if let DecodeStopReason::Bad(error) = decoded.stop {
             return Err(format!("line {}: {error}", line + error.line));
         }
         line += decoded.lines;
@@ -272,7 +272,7 @@ fn all_string_table_has_a_header_only_in_its_first_line() {
 fn growing_file_is_detected_by_its_first_complete_lines() {
     let decoder = |options: CsvOptions| decoder(&TableFormat::Csv(options), &readings()).expect("columns of text");
     let examine = |options: &CsvOptions, text: &str| {
-        decoder(options.clone()).examine(Head { bytes: text.as_bytes(), whole: false, last: false })
+        decoder(options.clone()).examine(FileHead { bytes: text.as_bytes(), whole: false, last: false })
     };
     for text in ["", "\u{feff}", "ts,na", "Report of March\n", "Zeit;Ort;Wert\n"] {
         assert!(matches!(examine(&with_header(), text), Ok(None)), "{text:?}");
@@ -287,12 +287,12 @@ fn growing_file_is_detected_by_its_first_complete_lines() {
 fn number_after_the_head_sets_the_separator_of_later_ones() {
     let schema = table(&[("n", DataType::Int64), ("v", DataType::Float64)]);
     let mut decoder = decoder(&TableFormat::Csv(with_header()), &schema).expect("numbers");
-    let form = decoder.examine(Head { bytes: b"n;v\n1;20\n", whole: false, last: false });
+    let form = decoder.examine(FileHead { bytes: b"n;v\n1;20\n", whole: false, last: false });
     let form = Arc::new(form.expect("a header").expect("whole"));
     let mut values = Vec::new();
     for (offset, text) in [(4, "1;20\n2;20,5\n3;1.250\n"), (26, "4;2.500\n")] {
-        decoder.begin(&form, Resumed { offset, ..Resumed::default() });
-        assert!(matches!(decoder.decode(text.as_bytes(), false).stop, Stop::Input));
+        decoder.begin(&form, DecodeStartPosition { offset, ..DecodeStartPosition::default() });
+        assert!(matches!(decoder.decode(text.as_bytes(), false).stop, DecodeStopReason::Input));
         values.extend(texts(&decoder.take().expect("rows")));
     }
     assert_eq!(values, ["1|20.0", "2|20.5", "3|1250.0", "4|2500.0"]);
@@ -305,7 +305,7 @@ fn a_message_is_exactly_one_record_without_a_header() {
     decoder.options.on_error = OnError::Skip;
     let mut decode = |text: &str| {
         let rows = decoder.rows();
-        let decoded = decoder.decode_record(text.as_bytes(), &mut Nulled::default());
+        let decoded = decoder.decode_record(text.as_bytes(), &mut NulledFieldErrors::default());
         assert_eq!(decoder.rows() - rows, decoded.is_ok() as usize, "a bad message leaves nothing");
         decoded.map_err(|error| error.to_string())
     };
@@ -331,7 +331,7 @@ fn delimiter_and_encoding_of_messages_are_detected() {
         let mut decoder = decoder(&TableFormat::Csv(CsvOptions { on_error, ..open() }), &schema).expect("numbers");
         let utf16: Vec<u8> = "\u{feff}5;5,5".encode_utf16().flat_map(u16::to_be_bytes).collect();
         for payload in [&b"1,1.5"[..], b"2;2,5", b"3\t3.5", b"\xef\xbb\xbf4,4.5", &utf16] {
-            let mut nulled = Nulled::default();
+            let mut nulled = NulledFieldErrors::default();
             assert_eq!(decoder.decode_record(payload, &mut nulled), Ok(1), "{payload:?}");
             assert_eq!(nulled.fields, 0, "{payload:?}");
         }
@@ -453,22 +453,22 @@ fn a_table_reads_the_same_in_every_dialect_and_from_every_position() {
         let new = || decoder(&TableFormat::Csv(options.clone()), &schema).expect("columns of text");
         let mut reader = new();
         let form = reader
-            .examine(Head { bytes: &file, whole: true, last: true })
+            .examine(FileHead { bytes: &file, whole: true, last: true })
             .unwrap_or_else(|e| panic!("{e}: {}", shown()));
         let form = Arc::new(form.expect("the whole file"));
-        reader.begin(&form, Resumed::default());
+        reader.begin(&form, DecodeStartPosition::default());
         let (mut at, mut end, mut found) = (0, 0, Vec::new());
         while at < file.len() {
             end = (end + rng.random_range(1..60)).min(file.len());
             let decoded = reader.decode(&file[at..end], end == file.len());
-            if let Stop::Bad(error) = decoded.stop {
+            if let DecodeStopReason::Bad(error) = decoded.stop {
                 panic!("{error}: {}", shown());
             }
             at += decoded.consumed;
             found.extend(texts(&reader.take().expect("rows")));
             if rng.random_bool(0.2) {
                 reader = new();
-                reader.begin(&form, Resumed { offset: at as u64, ..Resumed::default() });
+                reader.begin(&form, DecodeStartPosition { offset: at as u64, ..DecodeStartPosition::default() });
             }
         }
         assert_eq!(found, expected, "{}", shown());

@@ -1,7 +1,7 @@
 //! `avro`: encodes a row as a binary datum of the schema derived from the columns. `avro-confluent` prefixes it with
 //! the schema's id in the registry.
 
-use super::view::{Values, View};
+use super::view::{TypedValuesView, TypedColumnView};
 use crate::error::{Error, Result};
 use crate::format::avro::MAGIC;
 use crate::format::avro::wire::{write_bytes, write_long};
@@ -9,25 +9,25 @@ use arrow_array::RecordBatch;
 use ef_proto::error::ErrorCode;
 use ef_proto::schema::{DataType, Field, Schema};
 
-pub(super) struct Encoder {
+pub(super) struct AvroEncoder {
     /// The bytes at the beginning of each record.
     prefix: Vec<u8>,
     schema: Schema,
 }
 
-impl Encoder {
-    pub fn new(schema: &Schema) -> Encoder {
-        Encoder { prefix: Vec::new(), schema: schema.clone() }
+impl AvroEncoder {
+    pub fn new(schema: &Schema) -> AvroEncoder {
+        AvroEncoder { prefix: Vec::new(), schema: schema.clone() }
     }
 
-    pub fn registered(schema: &Schema, id: u32) -> Encoder {
-        Encoder { prefix: [&[MAGIC][..], &id.to_be_bytes()].concat(), schema: schema.clone() }
+    pub fn registered(schema: &Schema, id: u32) -> AvroEncoder {
+        AvroEncoder { prefix: [&[MAGIC][..], &id.to_be_bytes()].concat(), schema: schema.clone() }
     }
 }
 
-impl super::Encoder for Encoder {
+impl super::RowEncoder for AvroEncoder {
     fn write(&mut self, batch: &RecordBatch, out: &mut Vec<u8>, end: &mut dyn FnMut(&mut Vec<u8>)) -> Result<()> {
-        let views = View::all(batch.columns(), &self.schema.fields)?;
+        let views = TypedColumnView::all(batch.columns(), &self.schema.fields)?;
         for row in 0..batch.num_rows() {
             out.extend_from_slice(&self.prefix);
             write_row(&self.schema.fields, &views, row, out)?;
@@ -41,7 +41,7 @@ impl super::Encoder for Encoder {
     }
 }
 
-fn write_row(fields: &[Field], views: &[View], row: usize, out: &mut Vec<u8>) -> Result<()> {
+fn write_row(fields: &[Field], views: &[TypedColumnView], row: usize, out: &mut Vec<u8>) -> Result<()> {
     for (field, view) in fields.iter().zip(views) {
         if field.nullable {
             write_nullable(&field.ty, view, row, out)?;
@@ -56,7 +56,7 @@ fn write_row(fields: &[Field], views: &[View], row: usize, out: &mut Vec<u8>) ->
 }
 
 /// Writes a union of null and the type.
-fn write_nullable(ty: &DataType, view: &View, row: usize, out: &mut Vec<u8>) -> Result<()> {
+fn write_nullable(ty: &DataType, view: &TypedColumnView, row: usize, out: &mut Vec<u8>) -> Result<()> {
     if view.is_null(row) {
         out.push(0);
         return Ok(());
@@ -65,20 +65,20 @@ fn write_nullable(ty: &DataType, view: &View, row: usize, out: &mut Vec<u8>) -> 
     write_value(ty, view, row, out)
 }
 
-fn write_value(ty: &DataType, view: &View, row: usize, out: &mut Vec<u8>) -> Result<()> {
+fn write_value(ty: &DataType, view: &TypedColumnView, row: usize, out: &mut Vec<u8>) -> Result<()> {
     match (&view.values, ty) {
-        (Values::Boolean(v), _) => out.push(v.value(row) as u8),
-        (Values::Int8(v), _) => write_long(out, v[row].into()),
-        (Values::Int16(v), _) => write_long(out, v[row].into()),
-        (Values::Int32(v) | Values::Date(v) | Values::Time(v), _) => write_long(out, v[row].into()),
-        (Values::Int64(v) | Values::Timestamp(v, ..), _) => write_long(out, v[row]),
-        (Values::Float32(v), _) => out.extend_from_slice(&v[row].to_le_bytes()),
-        (Values::Float64(v), _) => out.extend_from_slice(&v[row].to_le_bytes()),
-        (Values::Decimal(v, _), _) => write_bytes(out, shortest(&v[row].to_be_bytes())),
-        (Values::String(v), _) => write_bytes(out, v.value(row).as_bytes()),
-        (Values::Bytes(v), _) => write_bytes(out, v.value(row)),
-        (Values::Row(views), DataType::Row(fields)) => return write_row(fields, views, row, out),
-        (Values::Array(offsets, items), DataType::Array(item)) => {
+        (TypedValuesView::Boolean(v), _) => out.push(v.value(row) as u8),
+        (TypedValuesView::Int8(v), _) => write_long(out, v[row].into()),
+        (TypedValuesView::Int16(v), _) => write_long(out, v[row].into()),
+        (TypedValuesView::Int32(v) | TypedValuesView::Date(v) | TypedValuesView::Time(v), _) => write_long(out, v[row].into()),
+        (TypedValuesView::Int64(v) | TypedValuesView::Timestamp(v, ..), _) => write_long(out, v[row]),
+        (TypedValuesView::Float32(v), _) => out.extend_from_slice(&v[row].to_le_bytes()),
+        (TypedValuesView::Float64(v), _) => out.extend_from_slice(&v[row].to_le_bytes()),
+        (TypedValuesView::Decimal(v, _), _) => write_bytes(out, shortest(&v[row].to_be_bytes())),
+        (TypedValuesView::String(v), _) => write_bytes(out, v.value(row).as_bytes()),
+        (TypedValuesView::Bytes(v), _) => write_bytes(out, v.value(row)),
+        (TypedValuesView::Row(views), DataType::Row(fields)) => return write_row(fields, views, row, out),
+        (TypedValuesView::Array(offsets, items), DataType::Array(item)) => {
             let range = offsets[row] as usize..offsets[row + 1] as usize;
             if !range.is_empty() {
                 write_long(out, range.len() as i64);
@@ -86,7 +86,7 @@ fn write_value(ty: &DataType, view: &View, row: usize, out: &mut Vec<u8>) -> Res
             }
             out.push(0);
         }
-        (Values::Map(offsets, keys, values), DataType::Map(key, value)) => {
+        (TypedValuesView::Map(offsets, keys, values), DataType::Map(key, value)) => {
             let range = offsets[row] as usize..offsets[row + 1] as usize;
             if !range.is_empty() {
                 write_long(out, range.len() as i64);

@@ -3,14 +3,14 @@
 //! `changelog-json`: `{"op":"+U","data":{…}}`. `debezium-json`, as Flink writes it: +I and +U are creations (`c`), -U
 //! and -D are deletions (`d`). An update is therefore two messages, from which a consumer materializes the same table.
 
-use super::json::{Object, kind, kinds};
+use super::json::{JsonObjectWriter, kind, kinds};
 use crate::error::Result;
 use arrow_array::RecordBatch;
 use ef_proto::connector::JsonOptions;
 use ef_proto::schema::{RowKind, Schema};
 
-pub(super) struct Encoder {
-    object: Object,
+pub(super) struct ChangelogJsonEncoder {
+    object: JsonObjectWriter,
     changelog: bool,
     envelope: Envelope,
 }
@@ -35,13 +35,13 @@ pub(super) fn debezium_json(kind: RowKind) -> (&'static str, &'static str) {
     }
 }
 
-impl Encoder {
-    pub fn new(options: &JsonOptions, schema: &Schema, changelog: bool, envelope: Envelope) -> Encoder {
-        Encoder { object: Object::new(options.timestamps, schema), changelog, envelope }
+impl ChangelogJsonEncoder {
+    pub fn new(options: &JsonOptions, schema: &Schema, changelog: bool, envelope: Envelope) -> ChangelogJsonEncoder {
+        ChangelogJsonEncoder { object: JsonObjectWriter::new(options.timestamps, schema), changelog, envelope }
     }
 }
 
-impl super::Encoder for Encoder {
+impl super::RowEncoder for ChangelogJsonEncoder {
     fn write(&mut self, batch: &RecordBatch, out: &mut Vec<u8>, end: &mut dyn FnMut(&mut Vec<u8>)) -> Result<()> {
         let views = self.object.views(batch)?;
         let kinds = if self.changelog { Some(kinds(batch)?) } else { None };

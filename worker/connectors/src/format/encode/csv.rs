@@ -2,7 +2,7 @@
 //! or a line break, begins or ends with a space, is empty, or looks like the NULL literal. NULL is not quoted, except
 //! in the first field of a row that would otherwise be empty, because readers skip empty lines.
 
-use super::view::{self, Values, View};
+use super::view::{self, TypedValuesView, TypedColumnView};
 use crate::error::{Error, Result};
 use crate::time::civil::{FractionDigits, write_date, write_time, write_timestamp};
 use arrow_array::RecordBatch;
@@ -10,14 +10,14 @@ use ef_proto::connector::CsvOptions;
 use ef_proto::error::ErrorCode;
 use ef_proto::schema::Schema;
 
-pub(super) struct Encoder {
+pub(super) struct CsvEncoder {
     options: CsvOptions,
     schema: Schema,
 }
 
-impl Encoder {
-    pub fn new(options: &CsvOptions, schema: &Schema) -> Encoder {
-        Encoder { options: options.clone(), schema: schema.clone() }
+impl CsvEncoder {
+    pub fn new(options: &CsvOptions, schema: &Schema) -> CsvEncoder {
+        CsvEncoder { options: options.clone(), schema: schema.clone() }
     }
 
     /// Writes a string, quoted if needed. None: it needs quotes, but quoting is disabled.
@@ -78,7 +78,7 @@ impl Encoder {
     }
 
     fn rows(&self, batch: &RecordBatch, out: &mut Vec<u8>, end: &mut dyn FnMut(&mut Vec<u8>)) -> Result<()> {
-        let views = View::all(batch.columns(), &self.schema.fields)?;
+        let views = TypedColumnView::all(batch.columns(), &self.schema.fields)?;
         for row in 0..batch.num_rows() {
             for (i, view) in views.iter().enumerate() {
                 if i > 0 {
@@ -98,57 +98,57 @@ impl Encoder {
     }
 
     /// Writes several scalar values as one field, with a separator between them.
-    fn write_parts<'a>(&self, parts: impl Iterator<Item = (&'a View<'a>, usize)>, out: &mut Vec<u8>) -> Option<()> {
+    fn write_parts<'a>(&self, parts: impl Iterator<Item = (&'a TypedColumnView<'a>, usize)>, out: &mut Vec<u8>) -> Option<()> {
         let mut text = Vec::new();
         for (number, (view, row)) in parts.enumerate() {
             if number > 0 {
                 text.push(self.options.items.unwrap_or(b';'));
             }
             match &view.values {
-                Values::String(v) if !view.is_null(row) => text.extend_from_slice(v.value(row).as_bytes()),
+                TypedValuesView::String(v) if !view.is_null(row) => text.extend_from_slice(v.value(row).as_bytes()),
                 _ => self.write_field(view, row, &mut text)?,
             }
         }
         if text.is_empty() { Some(()) } else { self.write_text(&text, out) }
     }
 
-    fn write_field(&self, view: &View<'_>, row: usize, out: &mut Vec<u8>) -> Option<()> {
+    fn write_field(&self, view: &TypedColumnView<'_>, row: usize, out: &mut Vec<u8>) -> Option<()> {
         if view.is_null(row) {
             out.extend_from_slice(self.options.null_literal.as_deref().unwrap_or("").as_bytes());
             return Some(());
         }
         match &view.values {
-            Values::String(v) => return self.write_text(v.value(row).as_bytes(), out),
-            Values::Boolean(v) => out.extend_from_slice(if v.value(row) { b"true" } else { b"false" }),
-            Values::Int8(v) => view::write_integer(out, v[row]),
-            Values::Int16(v) => view::write_integer(out, v[row]),
-            Values::Int32(v) => view::write_integer(out, v[row]),
-            Values::Int64(v) => view::write_integer(out, v[row]),
-            Values::Float32(v) => view::write_float(out, v[row]),
-            Values::Float64(v) => view::write_double(out, v[row]),
-            Values::Decimal(v, scale) => view::write_decimal(out, v[row], *scale),
-            Values::Bytes(v) => view::write_base64(out, v.value(row)),
-            Values::Date(v) => write_date(out, v[row] as i64),
-            Values::Time(v) => write_time(out, v[row], FractionDigits::Short),
-            Values::Timestamp(v, unit, instant) => {
+            TypedValuesView::String(v) => return self.write_text(v.value(row).as_bytes(), out),
+            TypedValuesView::Boolean(v) => out.extend_from_slice(if v.value(row) { b"true" } else { b"false" }),
+            TypedValuesView::Int8(v) => view::write_integer(out, v[row]),
+            TypedValuesView::Int16(v) => view::write_integer(out, v[row]),
+            TypedValuesView::Int32(v) => view::write_integer(out, v[row]),
+            TypedValuesView::Int64(v) => view::write_integer(out, v[row]),
+            TypedValuesView::Float32(v) => view::write_float(out, v[row]),
+            TypedValuesView::Float64(v) => view::write_double(out, v[row]),
+            TypedValuesView::Decimal(v, scale) => view::write_decimal(out, v[row], *scale),
+            TypedValuesView::Bytes(v) => view::write_base64(out, v.value(row)),
+            TypedValuesView::Date(v) => write_date(out, v[row] as i64),
+            TypedValuesView::Time(v) => write_time(out, v[row], FractionDigits::Short),
+            TypedValuesView::Timestamp(v, unit, instant) => {
                 write_timestamp(out, v[row], *unit, b' ', FractionDigits::Full);
                 if *instant {
                     out.push(b'Z');
                 }
             }
-            Values::Row(fields) => return self.write_parts(fields.iter().map(|field| (field, row)), out),
-            Values::Array(offsets, items) => {
+            TypedValuesView::Row(fields) => return self.write_parts(fields.iter().map(|field| (field, row)), out),
+            TypedValuesView::Array(offsets, items) => {
                 let places = offsets[row] as usize..offsets[row + 1] as usize;
                 return self.write_parts(places.map(|place| (&**items, place)), out);
             }
             // The planner refuses such columns for CSV.
-            Values::Null | Values::Map(..) => return None,
+            TypedValuesView::Null | TypedValuesView::Map(..) => return None,
         }
         Some(())
     }
 }
 
-impl super::Encoder for Encoder {
+impl super::RowEncoder for CsvEncoder {
     fn header(&mut self, out: &mut Vec<u8>) {
         if !self.options.header {
             return;

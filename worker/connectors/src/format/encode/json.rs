@@ -3,7 +3,7 @@
 //! Decimals are written with all their digits as numbers, bytes as base64, NaN and the infinities as strings (as
 //! Jackson does), map keys as strings.
 
-use super::view::{self, Values, View};
+use super::view::{self, TypedValuesView, TypedColumnView};
 use crate::error::{Error, Result};
 use crate::time::civil::{FractionDigits, write_date, write_time, write_timestamp};
 use arrow_array::RecordBatch;
@@ -13,23 +13,23 @@ use ef_proto::connector::{JsonOptions, TimestampFormat};
 use ef_proto::error::ErrorCode;
 use ef_proto::schema::{DataType, Field, RowKind, Schema};
 
-pub(super) struct Encoder {
-    object: Object,
+pub(super) struct JsonEncoder {
+    object: JsonObjectWriter,
     /// Whether each row begins with its kind, such as `{"_op":"+I",`.
     with_op: bool,
 }
 
-impl Encoder {
-    pub fn new(options: &JsonOptions, schema: &Schema) -> Encoder {
-        Encoder { object: Object::new(options.timestamps, schema), with_op: false }
+impl JsonEncoder {
+    pub fn new(options: &JsonOptions, schema: &Schema) -> JsonEncoder {
+        JsonEncoder { object: JsonObjectWriter::new(options.timestamps, schema), with_op: false }
     }
 
-    pub fn for_people(schema: &Schema, changelog: bool) -> Encoder {
-        Encoder { object: Object::new(TimestampFormat::Sql, schema), with_op: changelog }
+    pub fn for_people(schema: &Schema, changelog: bool) -> JsonEncoder {
+        JsonEncoder { object: JsonObjectWriter::new(TimestampFormat::Sql, schema), with_op: changelog }
     }
 }
 
-impl super::Encoder for Encoder {
+impl super::RowEncoder for JsonEncoder {
     fn write(&mut self, batch: &RecordBatch, out: &mut Vec<u8>, end: &mut dyn FnMut(&mut Vec<u8>)) -> Result<()> {
         let views = self.object.views(batch)?;
         let kinds = if self.with_op { Some(kinds(batch)?) } else { None };
@@ -60,7 +60,7 @@ pub(crate) fn kind(op: i8) -> Result<RowKind> {
 }
 
 /// Writes rows as objects. Keys are escaped once.
-pub(super) struct Object {
+pub(super) struct JsonObjectWriter {
     types: Vec<DataType>,
     shape: Shape,
     timestamps: TimestampFormat,
@@ -96,28 +96,28 @@ impl Shape {
     }
 }
 
-impl Object {
-    pub fn new(timestamps: TimestampFormat, schema: &Schema) -> Object {
+impl JsonObjectWriter {
+    pub fn new(timestamps: TimestampFormat, schema: &Schema) -> JsonObjectWriter {
         let types = schema.fields.iter().map(|field| field.ty.clone()).collect();
-        Object { types, shape: Shape::row(&schema.fields), timestamps }
+        JsonObjectWriter { types, shape: Shape::row(&schema.fields), timestamps }
     }
 
-    pub fn views<'a>(&self, batch: &'a RecordBatch) -> Result<Vec<View<'a>>> {
-        batch.columns().iter().zip(&self.types).map(|(column, ty)| View::new(column, ty)).collect()
+    pub fn views<'a>(&self, batch: &'a RecordBatch) -> Result<Vec<TypedColumnView<'a>>> {
+        batch.columns().iter().zip(&self.types).map(|(column, ty)| TypedColumnView::new(column, ty)).collect()
     }
 
     #[inline]
-    pub fn write(&self, views: &[View<'_>], row: usize, out: &mut Vec<u8>) {
+    pub fn write(&self, views: &[TypedColumnView<'_>], row: usize, out: &mut Vec<u8>) {
         self.write_row(views, &self.shape, row, out);
     }
 
     /// Writes a value of the column with this `view`.
-    pub fn write_field(&self, view: &View<'_>, column: usize, row: usize, out: &mut Vec<u8>) {
+    pub fn write_field(&self, view: &TypedColumnView<'_>, column: usize, row: usize, out: &mut Vec<u8>) {
         let Shape::Row(columns) = &self.shape else { unreachable!("the shape of a row is made from its type") };
         self.write_value(view, &columns[column].1, row, out);
     }
 
-    fn write_row(&self, views: &[View<'_>], shape: &Shape, row: usize, out: &mut Vec<u8>) {
+    fn write_row(&self, views: &[TypedColumnView<'_>], shape: &Shape, row: usize, out: &mut Vec<u8>) {
         let Shape::Row(keys) = shape else { unreachable!("the shape of a row is made from its type") };
         if keys.is_empty() {
             out.push(b'{');
@@ -130,33 +130,33 @@ impl Object {
     }
 
     #[inline]
-    fn write_value(&self, view: &View<'_>, shape: &Shape, row: usize, out: &mut Vec<u8>) {
+    fn write_value(&self, view: &TypedColumnView<'_>, shape: &Shape, row: usize, out: &mut Vec<u8>) {
         if view.is_null(row) {
             return out.extend_from_slice(b"null");
         }
         match &view.values {
-            Values::Null => out.extend_from_slice(b"null"),
-            Values::Boolean(v) => out.extend_from_slice(if v.value(row) { b"true" } else { b"false" }),
-            Values::Int8(v) => view::write_integer(out, v[row]),
-            Values::Int16(v) => view::write_integer(out, v[row]),
-            Values::Int32(v) => view::write_integer(out, v[row]),
-            Values::Int64(v) => view::write_integer(out, v[row]),
-            Values::Float32(v) => quoted(out, !v[row].is_finite(), |out| view::write_float(out, v[row])),
-            Values::Float64(v) => quoted(out, !v[row].is_finite(), |out| view::write_double(out, v[row])),
-            Values::Decimal(v, scale) => view::write_decimal(out, v[row], *scale),
-            Values::String(v) => write_string(out, v.value(row)),
-            Values::Bytes(v) => quoted(out, true, |out| view::write_base64(out, v.value(row))),
-            Values::Date(v) => quoted(out, true, |out| write_date(out, v[row] as i64)),
-            Values::Time(v) => quoted(out, true, |out| write_time(out, v[row], FractionDigits::Short)),
-            Values::Timestamp(v, unit, instant) => quoted(out, true, |out| {
+            TypedValuesView::Null => out.extend_from_slice(b"null"),
+            TypedValuesView::Boolean(v) => out.extend_from_slice(if v.value(row) { b"true" } else { b"false" }),
+            TypedValuesView::Int8(v) => view::write_integer(out, v[row]),
+            TypedValuesView::Int16(v) => view::write_integer(out, v[row]),
+            TypedValuesView::Int32(v) => view::write_integer(out, v[row]),
+            TypedValuesView::Int64(v) => view::write_integer(out, v[row]),
+            TypedValuesView::Float32(v) => quoted(out, !v[row].is_finite(), |out| view::write_float(out, v[row])),
+            TypedValuesView::Float64(v) => quoted(out, !v[row].is_finite(), |out| view::write_double(out, v[row])),
+            TypedValuesView::Decimal(v, scale) => view::write_decimal(out, v[row], *scale),
+            TypedValuesView::String(v) => write_string(out, v.value(row)),
+            TypedValuesView::Bytes(v) => quoted(out, true, |out| view::write_base64(out, v.value(row))),
+            TypedValuesView::Date(v) => quoted(out, true, |out| write_date(out, v[row] as i64)),
+            TypedValuesView::Time(v) => quoted(out, true, |out| write_time(out, v[row], FractionDigits::Short)),
+            TypedValuesView::Timestamp(v, unit, instant) => quoted(out, true, |out| {
                 let separator = if self.timestamps == TimestampFormat::Sql { b' ' } else { b'T' };
                 write_timestamp(out, v[row], *unit, separator, FractionDigits::Full);
                 if *instant {
                     out.push(b'Z');
                 }
             }),
-            Values::Row(columns) => self.write_row(columns, shape, row, out),
-            Values::Array(offsets, items) => {
+            TypedValuesView::Row(columns) => self.write_row(columns, shape, row, out),
+            TypedValuesView::Array(offsets, items) => {
                 let Shape::Array(shape) = shape else { unreachable!("the shape of an array is made from its type") };
                 out.push(b'[');
                 for item in offsets[row] as usize..offsets[row + 1] as usize {
@@ -167,7 +167,7 @@ impl Object {
                 }
                 out.push(b']');
             }
-            Values::Map(offsets, keys, values) => {
+            TypedValuesView::Map(offsets, keys, values) => {
                 let Shape::Map(shapes) = shape else { unreachable!("the shape of a map is made from its type") };
                 let [key_shape, shape] = &**shapes;
                 out.push(b'{');

@@ -1,7 +1,7 @@
 //! Converts batches to bytes, appended to a buffer of the sink: one row per line for files, one row per record for
 //! messages.
 //!
-//! Encoders do not buffer rows. The sink writes the [`Encoder::header`] at the beginning of each file.
+//! Encoders do not buffer rows. The sink writes the [`RowEncoder::header`] at the beginning of each file.
 
 use super::avro::schema::derive;
 use super::decode::NO_REGISTRY;
@@ -23,7 +23,7 @@ mod tests;
 pub(crate) mod text;
 pub(crate) mod view;
 
-pub trait Encoder: Send {
+pub trait RowEncoder: Send {
     /// Writes the beginning of a file.
     fn header(&mut self, _out: &mut Vec<u8>) {}
 
@@ -43,28 +43,28 @@ pub trait Encoder: Send {
 }
 
 /// Creates the encoder for a format. `schema` is without `_op`; `changelog`: batches have `_op` as their last column.
-pub fn encoder(format: &TableFormat, schema: &Schema, changelog: bool) -> Result<Box<dyn Encoder>> {
+pub fn encoder(format: &TableFormat, schema: &Schema, changelog: bool) -> Result<Box<dyn RowEncoder>> {
     Ok(match format {
-        TableFormat::Json(options) => Box::new(json::Encoder::new(options, schema)),
+        TableFormat::Json(options) => Box::new(json::JsonEncoder::new(options, schema)),
         TableFormat::ChangelogJson(options) => {
-            Box::new(changelog::Encoder::new(options, schema, changelog, changelog::changelog_json))
+            Box::new(changelog::ChangelogJsonEncoder::new(options, schema, changelog, changelog::changelog_json))
         }
-        TableFormat::Csv(options) => Box::new(csv::Encoder::new(options, schema)),
-        TableFormat::Raw(options) => Box::new(raw::Encoder::new(options, schema)),
+        TableFormat::Csv(options) => Box::new(csv::CsvEncoder::new(options, schema)),
+        TableFormat::Raw(options) => Box::new(raw::RawEncoder::new(options, schema)),
         TableFormat::DebeziumJson(options) => {
-            Box::new(changelog::Encoder::new(&options.json, schema, changelog, changelog::debezium_json))
+            Box::new(changelog::ChangelogJsonEncoder::new(&options.json, schema, changelog, changelog::debezium_json))
         }
         TableFormat::Protobuf(_) if !Feature::Protobuf.is_built() => return Err(Feature::Protobuf.missing()),
         TableFormat::Avro(_) if !Feature::Avro.is_built() => return Err(Feature::Avro.missing()),
-        TableFormat::Protobuf(options) => Box::new(protobuf::Encoder::new(options, schema)?),
-        TableFormat::Avro(_) => Box::new(avro::Encoder::new(schema)),
+        TableFormat::Protobuf(options) => Box::new(protobuf::ProtobufEncoder::new(options, schema)?),
+        TableFormat::Avro(_) => Box::new(avro::AvroEncoder::new(schema)),
         TableFormat::AvroConfluent(_) => return Err(Error::new(ErrorCode::Internal, NO_REGISTRY)),
     })
 }
 
 /// The encoder for `avro-confluent`. `id`: the registry's id of the schema from [`avro_schema`].
-pub fn registered(schema: &Schema, id: u32) -> Box<dyn Encoder> {
-    Box::new(avro::Encoder::registered(schema, id))
+pub fn registered(schema: &Schema, id: u32) -> Box<dyn RowEncoder> {
+    Box::new(avro::AvroEncoder::registered(schema, id))
 }
 
 /// The schema to be registered for rows of these columns, as JSON.
@@ -78,6 +78,6 @@ pub(crate) fn row_kinds(batch: &RecordBatch) -> Result<Vec<RowKind>> {
 }
 
 /// JSON lines with SQL timestamps, and `_op` first for a changelog: the output of a bare SELECT.
-pub fn lines(schema: &Schema, changelog: bool) -> Box<dyn Encoder> {
-    Box::new(json::Encoder::for_people(schema, changelog))
+pub fn lines(schema: &Schema, changelog: bool) -> Box<dyn RowEncoder> {
+    Box::new(json::JsonEncoder::for_people(schema, changelog))
 }

@@ -1,32 +1,32 @@
 //! `protobuf`: encodes a row as a message. A NULL field is omitted. Arrays and maps cannot hold NULL, so there it
 //! becomes the type's default, or the value of `'protobuf.write-null-string-literal'`.
 
-use super::view::{Values, View};
+use super::view::{TypedValuesView, TypedColumnView};
 use crate::error::{Error, Result};
 use crate::format::protobuf::{compile, wire};
-use crate::format::records::{Problem, problem};
+use crate::format::records::{FieldParseError, problem};
 use crate::time::civil;
 use arrow_array::RecordBatch;
 use ef_proto::connector::ProtobufOptions;
 use ef_proto::connector::protobuf::{ProtobufType, ProtobufMessage, MessageField, ProtobufFieldShape};
 use ef_proto::schema::{Schema, TimestampUnit};
 
-pub(super) struct Encoder {
+pub(super) struct ProtobufEncoder {
     message: ProtobufMessage,
     schema: Schema,
     null_string: String,
 }
 
-impl Encoder {
-    pub fn new(options: &ProtobufOptions, schema: &Schema) -> Result<Encoder> {
+impl ProtobufEncoder {
+    pub fn new(options: &ProtobufOptions, schema: &Schema) -> Result<ProtobufEncoder> {
         let message = compile(schema, options)?;
-        Ok(Encoder { message, schema: schema.clone(), null_string: options.null_string.clone() })
+        Ok(ProtobufEncoder { message, schema: schema.clone(), null_string: options.null_string.clone() })
     }
 }
 
-impl super::Encoder for Encoder {
+impl super::RowEncoder for ProtobufEncoder {
     fn write(&mut self, batch: &RecordBatch, out: &mut Vec<u8>, end: &mut dyn FnMut(&mut Vec<u8>)) -> Result<()> {
-        let views = View::all(batch.columns(), &self.schema.fields)?;
+        let views = TypedColumnView::all(batch.columns(), &self.schema.fields)?;
         let writer = Writer { null_string: &self.null_string };
         for row in 0..batch.num_rows() {
             writer.message(&self.message, &views, row, out).map_err(|problem| {
@@ -42,14 +42,14 @@ impl super::Encoder for Encoder {
     }
 }
 
-type Written = std::result::Result<(), Box<Problem>>;
+type Written = std::result::Result<(), Box<FieldParseError>>;
 
 struct Writer<'a> {
     null_string: &'a str,
 }
 
 impl Writer<'_> {
-    fn message(&self, message: &ProtobufMessage, views: &[View], row: usize, out: &mut Vec<u8>) -> Written {
+    fn message(&self, message: &ProtobufMessage, views: &[TypedColumnView], row: usize, out: &mut Vec<u8>) -> Written {
         for (field, view) in message.fields.iter().zip(views) {
             if view.is_null(row) {
                 continue;
@@ -59,7 +59,7 @@ impl Writer<'_> {
         Ok(())
     }
 
-    fn field(&self, field: &MessageField, view: &View, row: usize, out: &mut Vec<u8>) -> Written {
+    fn field(&self, field: &MessageField, view: &TypedColumnView, row: usize, out: &mut Vec<u8>) -> Written {
         match &field.shape {
             ProtobufFieldShape::Single { kind, presence, .. } => {
                 let start = out.len();
@@ -72,7 +72,7 @@ impl Writer<'_> {
                 }
             }
             ProtobufFieldShape::Repeated { kind, packed } => {
-                let Values::Array(offsets, items) = &view.values else { return Err(mismatch()) };
+                let TypedValuesView::Array(offsets, items) = &view.values else { return Err(mismatch()) };
                 let range = offsets[row] as usize..offsets[row + 1] as usize;
                 if *packed {
                     if range.is_empty() {
@@ -89,7 +89,7 @@ impl Writer<'_> {
                 }
             }
             ProtobufFieldShape::Map { key, value } => {
-                let Values::Map(offsets, keys, values) = &view.values else { return Err(mismatch()) };
+                let TypedValuesView::Map(offsets, keys, values) = &view.values else { return Err(mismatch()) };
                 for entry in offsets[row] as usize..offsets[row + 1] as usize {
                     write_tag(field.number, wire::SPAN, out);
                     spanned(out, |out| {
@@ -105,7 +105,7 @@ impl Writer<'_> {
     }
 
     /// Writes an item of an array or map, with a default value in place of NULL.
-    fn item(&self, kind: &ProtobufType, view: &View, row: usize, out: &mut Vec<u8>) -> Written {
+    fn item(&self, kind: &ProtobufType, view: &TypedColumnView, row: usize, out: &mut Vec<u8>) -> Written {
         if !view.is_null(row) {
             return self.value(kind, view, row, out);
         }
@@ -122,21 +122,21 @@ impl Writer<'_> {
         Ok(())
     }
 
-    fn value(&self, kind: &ProtobufType, view: &View, row: usize, out: &mut Vec<u8>) -> Written {
+    fn value(&self, kind: &ProtobufType, view: &TypedColumnView, row: usize, out: &mut Vec<u8>) -> Written {
         match (kind, &view.values) {
-            (ProtobufType::Bool, Values::Boolean(v)) => out.push(v.value(row) as u8),
-            (ProtobufType::Double, Values::Float64(v)) => out.extend_from_slice(&v[row].to_le_bytes()),
-            (ProtobufType::Float, Values::Float32(v)) => out.extend_from_slice(&v[row].to_le_bytes()),
-            (ProtobufType::Float, Values::Float64(v)) => out.extend_from_slice(&(v[row] as f32).to_le_bytes()),
-            (ProtobufType::String, Values::String(v)) => write_span(out, v.value(row).as_bytes()),
-            (ProtobufType::Bytes, Values::Bytes(v)) => write_span(out, v.value(row)),
-            (ProtobufType::Enum(values), Values::String(v)) => {
+            (ProtobufType::Bool, TypedValuesView::Boolean(v)) => out.push(v.value(row) as u8),
+            (ProtobufType::Double, TypedValuesView::Float64(v)) => out.extend_from_slice(&v[row].to_le_bytes()),
+            (ProtobufType::Float, TypedValuesView::Float32(v)) => out.extend_from_slice(&v[row].to_le_bytes()),
+            (ProtobufType::Float, TypedValuesView::Float64(v)) => out.extend_from_slice(&(v[row] as f32).to_le_bytes()),
+            (ProtobufType::String, TypedValuesView::String(v)) => write_span(out, v.value(row).as_bytes()),
+            (ProtobufType::Bytes, TypedValuesView::Bytes(v)) => write_span(out, v.value(row)),
+            (ProtobufType::Enum(values), TypedValuesView::String(v)) => {
                 wire::write_varint(out, i64::from(number_of(&values.declared, v.value(row))?) as u64);
             }
-            (ProtobufType::Message(message), Values::Row(views)) => {
+            (ProtobufType::Message(message), TypedValuesView::Row(views)) => {
                 return spanned(out, |out| self.message(message, views, row, out));
             }
-            (ProtobufType::Timestamp, Values::Timestamp(v, unit, _)) => {
+            (ProtobufType::Timestamp, TypedValuesView::Timestamp(v, unit, _)) => {
                 return spanned(out, |out| {
                     timestamp(v[row], *unit, out);
                     Ok(())
@@ -148,16 +148,16 @@ impl Writer<'_> {
     }
 }
 
-fn mismatch() -> Box<Problem> {
+fn mismatch() -> Box<FieldParseError> {
     problem("a column of another type arrived at the encoder")
 }
 
-fn whole(values: &Values, row: usize) -> Option<i64> {
+fn whole(values: &TypedValuesView, row: usize) -> Option<i64> {
     Some(match values {
-        Values::Int8(v) => v[row].into(),
-        Values::Int16(v) => v[row].into(),
-        Values::Int32(v) => v[row].into(),
-        Values::Int64(v) => v[row],
+        TypedValuesView::Int8(v) => v[row].into(),
+        TypedValuesView::Int16(v) => v[row].into(),
+        TypedValuesView::Int32(v) => v[row].into(),
+        TypedValuesView::Int64(v) => v[row],
         _ => return None,
     })
 }
@@ -185,7 +185,7 @@ fn integer(kind: &ProtobufType, value: i64, out: &mut Vec<u8>) -> Written {
 }
 
 /// The number of an enum value, given by name or as digits.
-fn number_of(values: &[(i32, String)], text: &str) -> std::result::Result<i32, Box<Problem>> {
+fn number_of(values: &[(i32, String)], text: &str) -> std::result::Result<i32, Box<FieldParseError>> {
     let named = values.iter().find(|(_, name)| name == text).map(|(number, _)| *number);
     named.or_else(|| text.parse().ok()).ok_or_else(|| {
         let names: Vec<&str> = values.iter().map(|(_, name)| name.as_str()).take(20).collect();

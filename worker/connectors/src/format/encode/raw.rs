@@ -1,30 +1,30 @@
 //! `raw`: the only column's value is the payload; NULL is an empty one. BOOLEAN and numbers are binary or text.
 
-use super::view::{self, Values, View};
+use super::view::{self, TypedValuesView, TypedColumnView};
 use crate::error::{Error, Result};
 use arrow_array::RecordBatch;
 use ef_proto::connector::RawOptions;
 use ef_proto::error::ErrorCode;
 use ef_proto::schema::{Field, Schema};
 
-pub(super) struct Encoder {
+pub(super) struct RawEncoder {
     big_endian: bool,
     text: bool,
     fields: Vec<Field>,
 }
 
-impl Encoder {
-    pub fn new(options: &RawOptions, schema: &Schema) -> Encoder {
-        Encoder { big_endian: options.big_endian, text: options.text == Some(true), fields: schema.fields.clone() }
+impl RawEncoder {
+    pub fn new(options: &RawOptions, schema: &Schema) -> RawEncoder {
+        RawEncoder { big_endian: options.big_endian, text: options.text == Some(true), fields: schema.fields.clone() }
     }
 }
 
-impl super::Encoder for Encoder {
+impl super::RowEncoder for RawEncoder {
     fn write(&mut self, batch: &RecordBatch, out: &mut Vec<u8>, end: &mut dyn FnMut(&mut Vec<u8>)) -> Result<()> {
         let [field] = &self.fields[..] else {
             return Err(Error::invalid(format!("format 'raw' is one column, found {}", self.fields.len())));
         };
-        let view = View::new(batch.column(0), &field.ty)?;
+        let view = TypedColumnView::new(batch.column(0), &field.ty)?;
         let big = self.big_endian;
         macro_rules! number {
             ($out:expr, $value:expr) => {
@@ -34,24 +34,24 @@ impl super::Encoder for Encoder {
         for row in 0..batch.num_rows() {
             if !view.is_null(row) {
                 match &view.values {
-                    Values::Boolean(v) if self.text => {
+                    TypedValuesView::Boolean(v) if self.text => {
                         out.extend_from_slice(if v.value(row) { b"true" } else { b"false" })
                     }
-                    Values::Int8(v) if self.text => view::write_integer(out, v[row]),
-                    Values::Int16(v) if self.text => view::write_integer(out, v[row]),
-                    Values::Int32(v) if self.text => view::write_integer(out, v[row]),
-                    Values::Int64(v) if self.text => view::write_integer(out, v[row]),
-                    Values::Float32(v) if self.text => view::write_float(out, v[row]),
-                    Values::Float64(v) if self.text => view::write_double(out, v[row]),
-                    Values::String(v) => out.extend_from_slice(v.value(row).as_bytes()),
-                    Values::Bytes(v) => out.extend_from_slice(v.value(row)),
-                    Values::Boolean(v) => out.push(v.value(row) as u8),
-                    Values::Int8(v) => number!(out, v[row]),
-                    Values::Int16(v) => number!(out, v[row]),
-                    Values::Int32(v) => number!(out, v[row]),
-                    Values::Int64(v) => number!(out, v[row]),
-                    Values::Float32(v) => number!(out, v[row]),
-                    Values::Float64(v) => number!(out, v[row]),
+                    TypedValuesView::Int8(v) if self.text => view::write_integer(out, v[row]),
+                    TypedValuesView::Int16(v) if self.text => view::write_integer(out, v[row]),
+                    TypedValuesView::Int32(v) if self.text => view::write_integer(out, v[row]),
+                    TypedValuesView::Int64(v) if self.text => view::write_integer(out, v[row]),
+                    TypedValuesView::Float32(v) if self.text => view::write_float(out, v[row]),
+                    TypedValuesView::Float64(v) if self.text => view::write_double(out, v[row]),
+                    TypedValuesView::String(v) => out.extend_from_slice(v.value(row).as_bytes()),
+                    TypedValuesView::Bytes(v) => out.extend_from_slice(v.value(row)),
+                    TypedValuesView::Boolean(v) => out.push(v.value(row) as u8),
+                    TypedValuesView::Int8(v) => number!(out, v[row]),
+                    TypedValuesView::Int16(v) => number!(out, v[row]),
+                    TypedValuesView::Int32(v) => number!(out, v[row]),
+                    TypedValuesView::Int64(v) => number!(out, v[row]),
+                    TypedValuesView::Float32(v) => number!(out, v[row]),
+                    TypedValuesView::Float64(v) => number!(out, v[row]),
                     _ => {
                         let what = format!("column `{}`: format 'raw' cannot hold {}", field.name, field.ty);
                         return Err(Error::new(ErrorCode::Internal, what));

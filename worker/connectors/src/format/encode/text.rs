@@ -3,33 +3,33 @@
 //! The text is the JSON of the value without its quotes, and can be read back by `scalar`: `true`, `1.5`, `2026-03-14
 //! 06:59:00.000`, base64 for bytes. Nested values are JSON.
 
-use super::json::Object;
-use super::view::{Values, View};
+use super::json::JsonObjectWriter;
+use super::view::{TypedValuesView, TypedColumnView};
 use crate::error::Result;
 use arrow_array::RecordBatch;
 use ef_proto::connector::TimestampFormat;
 use ef_proto::schema::Schema;
 
-pub(crate) struct Texts(Object);
+pub(crate) struct PlainTextFormatter(JsonObjectWriter);
 
-impl Texts {
+impl PlainTextFormatter {
     /// Creates a formatter for the columns of `schema`, which is without `_op`.
-    pub fn new(schema: &Schema) -> Texts {
-        Texts(Object::new(TimestampFormat::Sql, schema))
+    pub fn new(schema: &Schema) -> PlainTextFormatter {
+        PlainTextFormatter(JsonObjectWriter::new(TimestampFormat::Sql, schema))
     }
 
-    pub fn views<'a>(&self, batch: &'a RecordBatch) -> Result<Vec<View<'a>>> {
+    pub fn views<'a>(&self, batch: &'a RecordBatch) -> Result<Vec<TypedColumnView<'a>>> {
         self.0.views(batch)
     }
 
     /// Appends the value of a column in a row. Appends nothing for NULL, as for an empty string: the caller must check
     /// the view first.
-    pub fn write(&self, views: &[View<'_>], column: usize, row: usize, out: &mut Vec<u8>) {
+    pub fn write(&self, views: &[TypedColumnView<'_>], column: usize, row: usize, out: &mut Vec<u8>) {
         let view = &views[column];
         if view.is_null(row) {
             return;
         }
-        if let Values::String(texts) = &view.values {
+        if let TypedValuesView::String(texts) = &view.values {
             return out.extend_from_slice(texts.value(row).as_bytes());
         }
         let start = out.len();
@@ -42,7 +42,7 @@ impl Texts {
     }
 
     /// The value of a column in a row; None: NULL.
-    pub fn text(&self, views: &[View<'_>], column: usize, row: usize) -> Option<String> {
+    pub fn text(&self, views: &[TypedColumnView<'_>], column: usize, row: usize) -> Option<String> {
         if views[column].is_null(row) {
             return None;
         }
@@ -85,7 +85,7 @@ mod tests {
         let schema = Schema::new(fields.collect());
         let columns = cases.iter().map(|(_, column, _)| column.clone()).collect();
         let batch = RecordBatch::try_new(schema.to_arrow(), columns).expect("columns match");
-        let texts = Texts::new(&schema);
+        let texts = PlainTextFormatter::new(&schema);
         let views = texts.views(&batch).expect("types match");
         for (column, (ty, _, expected)) in cases.iter().enumerate() {
             let mut out = b"x".to_vec();

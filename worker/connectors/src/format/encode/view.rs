@@ -12,12 +12,12 @@ use ef_proto::error::ErrorCode;
 use ef_proto::schema::{DataType, Field, TimestampUnit};
 
 /// A column's NULLs and values.
-pub(crate) struct View<'a> {
+pub(crate) struct TypedColumnView<'a> {
     pub nulls: Option<&'a NullBuffer>,
-    pub values: Values<'a>,
+    pub values: TypedValuesView<'a>,
 }
 
-pub(crate) enum Values<'a> {
+pub(crate) enum TypedValuesView<'a> {
     Null,
     Boolean(&'a BooleanArray),
     Int8(&'a [i8]),
@@ -33,13 +33,13 @@ pub(crate) enum Values<'a> {
     Time(&'a [i32]),
     /// The values, their unit, and whether they are instants (TIMESTAMP_LTZ).
     Timestamp(&'a [i64], TimestampUnit, bool),
-    Row(Vec<View<'a>>),
-    Array(&'a [i32], Box<View<'a>>),
-    Map(&'a [i32], Box<View<'a>>, Box<View<'a>>),
+    Row(Vec<TypedColumnView<'a>>),
+    Array(&'a [i32], Box<TypedColumnView<'a>>),
+    Map(&'a [i32], Box<TypedColumnView<'a>>, Box<TypedColumnView<'a>>),
 }
 
-impl<'a> View<'a> {
-    pub fn new(array: &'a dyn Array, ty: &DataType) -> Result<View<'a>> {
+impl<'a> TypedColumnView<'a> {
+    pub fn new(array: &'a dyn Array, ty: &DataType) -> Result<TypedColumnView<'a>> {
         let mismatch = || {
             let message = format!("a column of type {ty} arrived at an encoder as {}", array.data_type());
             Error::new(ErrorCode::Internal, message)
@@ -48,54 +48,54 @@ impl<'a> View<'a> {
             array.as_primitive_opt::<T>().map(|a: &PrimitiveArray<T>| &a.values()[..])
         }
         let values = match ty {
-            DataType::Null => Some(Values::Null),
-            DataType::Boolean => array.as_boolean_opt().map(Values::Boolean),
-            DataType::Int8 => ticks::<Int8Type>(array).map(Values::Int8),
-            DataType::Int16 => ticks::<Int16Type>(array).map(Values::Int16),
-            DataType::Int32 => ticks::<Int32Type>(array).map(Values::Int32),
-            DataType::Int64 => ticks::<Int64Type>(array).map(Values::Int64),
-            DataType::Float32 => ticks::<Float32Type>(array).map(Values::Float32),
-            DataType::Float64 => ticks::<Float64Type>(array).map(Values::Float64),
-            DataType::Decimal { scale, .. } => ticks::<Decimal128Type>(array).map(|v| Values::Decimal(v, *scale)),
-            DataType::String => array.as_string_opt::<i32>().map(Values::String),
-            DataType::Bytes => array.as_binary_opt::<i32>().map(Values::Bytes),
-            DataType::Date => ticks::<Date32Type>(array).map(Values::Date),
-            DataType::Time => ticks::<Time32MillisecondType>(array).map(Values::Time),
+            DataType::Null => Some(TypedValuesView::Null),
+            DataType::Boolean => array.as_boolean_opt().map(TypedValuesView::Boolean),
+            DataType::Int8 => ticks::<Int8Type>(array).map(TypedValuesView::Int8),
+            DataType::Int16 => ticks::<Int16Type>(array).map(TypedValuesView::Int16),
+            DataType::Int32 => ticks::<Int32Type>(array).map(TypedValuesView::Int32),
+            DataType::Int64 => ticks::<Int64Type>(array).map(TypedValuesView::Int64),
+            DataType::Float32 => ticks::<Float32Type>(array).map(TypedValuesView::Float32),
+            DataType::Float64 => ticks::<Float64Type>(array).map(TypedValuesView::Float64),
+            DataType::Decimal { scale, .. } => ticks::<Decimal128Type>(array).map(|v| TypedValuesView::Decimal(v, *scale)),
+            DataType::String => array.as_string_opt::<i32>().map(TypedValuesView::String),
+            DataType::Bytes => array.as_binary_opt::<i32>().map(TypedValuesView::Bytes),
+            DataType::Date => ticks::<Date32Type>(array).map(TypedValuesView::Date),
+            DataType::Time => ticks::<Time32MillisecondType>(array).map(TypedValuesView::Time),
             DataType::Timestamp(unit) | DataType::TimestampLtz(unit) => match unit {
                 TimestampUnit::Milli => ticks::<TimestampMillisecondType>(array),
                 TimestampUnit::Micro => ticks::<TimestampMicrosecondType>(array),
                 TimestampUnit::Nano => ticks::<TimestampNanosecondType>(array),
             }
-            .map(|v| Values::Timestamp(v, *unit, matches!(ty, DataType::TimestampLtz(_)))),
+            .map(|v| TypedValuesView::Timestamp(v, *unit, matches!(ty, DataType::TimestampLtz(_)))),
             DataType::Row(fields) => match array.as_struct_opt() {
-                Some(row) if row.num_columns() == fields.len() => Some(Values::Row(View::all(row.columns(), fields)?)),
+                Some(row) if row.num_columns() == fields.len() => Some(TypedValuesView::Row(TypedColumnView::all(row.columns(), fields)?)),
                 _ => None,
             },
             DataType::Array(item) => match array.as_list_opt::<i32>() {
-                Some(list) => Some(Values::Array(list.value_offsets(), Box::new(View::new(list.values(), item)?))),
+                Some(list) => Some(TypedValuesView::Array(list.value_offsets(), Box::new(TypedColumnView::new(list.values(), item)?))),
                 None => None,
             },
             DataType::Map(key, value) => match array.as_map_opt() {
-                Some(map) => Some(Values::Map(
+                Some(map) => Some(TypedValuesView::Map(
                     map.value_offsets(),
-                    Box::new(View::new(map.keys(), key)?),
-                    Box::new(View::new(map.values(), value)?),
+                    Box::new(TypedColumnView::new(map.keys(), key)?),
+                    Box::new(TypedColumnView::new(map.values(), value)?),
                 )),
                 None => None,
             },
             DataType::Interval => None,
         };
-        Ok(View { nulls: array.nulls(), values: values.ok_or_else(mismatch)? })
+        Ok(TypedColumnView { nulls: array.nulls(), values: values.ok_or_else(mismatch)? })
     }
 
     /// A view for each field. Further columns, such as the kind of a change, are left out.
-    pub fn all(columns: &'a [ArrayRef], fields: &[Field]) -> Result<Vec<View<'a>>> {
-        columns.iter().zip(fields).map(|(column, field)| View::new(column, &field.ty)).collect()
+    pub fn all(columns: &'a [ArrayRef], fields: &[Field]) -> Result<Vec<TypedColumnView<'a>>> {
+        columns.iter().zip(fields).map(|(column, field)| TypedColumnView::new(column, &field.ty)).collect()
     }
 
     #[inline(always)]
     pub fn is_null(&self, row: usize) -> bool {
-        self.nulls.is_some_and(|nulls| nulls.is_null(row)) || matches!(self.values, Values::Null)
+        self.nulls.is_some_and(|nulls| nulls.is_null(row)) || matches!(self.values, TypedValuesView::Null)
     }
 }
 

@@ -1,11 +1,11 @@
 //! Applies a schema of Kafka Connect to the JSON beside it: the unit of times, and decimals that are written as the
 //! base64 of an integer.
 
-use super::super::column::{Column, Values};
+use super::super::column::{DecoderColumn, ValueBuffers};
 use super::super::scalar;
-use super::super::spelling::{Logical, Spelling};
-use super::cursor::Cursor;
-use crate::format::records::Parse;
+use super::super::notation::{ConnectLogicalType, ValueNotation};
+use super::cursor::JsonCursor;
+use crate::format::records::FieldParseResult;
 use serde_json::Value;
 
 /// Largest number of bytes of a decimal's integer: more than databases support.
@@ -13,15 +13,15 @@ const BYTES_MAX: usize = 1024;
 
 /// Sets how a column and its nested fields are read, by its schema. `plain`: for columns whose schema has no logical
 /// type.
-pub(super) fn learn(column: &mut Column, schema: &Value, plain: Spelling) {
+pub(super) fn learn(column: &mut DecoderColumn, schema: &Value, plain: ValueNotation) {
     let scale = schema["parameters"]["scale"].as_str().and_then(|scale| scale.parse().ok());
     column.spelling = plain.of_connect(schema["name"].as_str().unwrap_or_default(), scale);
     match &mut column.values {
-        Values::Row { fields, .. } => {
+        ValueBuffers::Row { fields, .. } => {
             fields.iter_mut().for_each(|field| learn(field, field_of(schema, &field.name), plain));
         }
-        Values::Array { items, .. } => learn(items, &schema["items"], plain),
-        Values::Map { keys, values, .. } => {
+        ValueBuffers::Array { items, .. } => learn(items, &schema["items"], plain),
+        ValueBuffers::Map { keys, values, .. } => {
             learn(keys, &schema["keys"], plain);
             learn(values, &schema["values"], plain);
         }
@@ -83,7 +83,7 @@ pub(super) fn decimal(text: &[u8], scale: i16) -> Option<String> {
 
 /// Reads `{"scale":3,"value":"z8c="}`, a decimal with its own scale. False: the value has another form.
 #[cold]
-pub(super) fn variable_decimal(column: &mut Column, cursor: &mut Cursor, depth: u32) -> Parse<bool> {
+pub(super) fn variable_decimal(column: &mut DecoderColumn, cursor: &mut JsonCursor, depth: u32) -> FieldParseResult<bool> {
     cursor.open(depth + 1)?;
     let (mut first, mut name, mut text) = (true, Vec::new(), Vec::new());
     let (mut scale, mut value) = (None, None);
@@ -107,9 +107,9 @@ pub(super) fn variable_decimal(column: &mut Column, cursor: &mut Cursor, depth: 
 
 /// The scale of the column's decimals, if strings are base64-encoded decimals for this column.
 #[inline(always)]
-pub(super) fn scale_of(column: &Column) -> Option<i16> {
+pub(super) fn scale_of(column: &DecoderColumn) -> Option<i16> {
     match column.spelling.logical {
-        Logical::Decimal(scale) if !matches!(column.values, Values::Bytes(_)) => Some(scale),
+        ConnectLogicalType::Decimal(scale) if !matches!(column.values, ValueBuffers::Bytes(_)) => Some(scale),
         _ => None,
     }
 }

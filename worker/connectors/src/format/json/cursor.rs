@@ -1,7 +1,7 @@
 //! Scans JSON text: white space, digits, strings, values to be skipped. It is strict. In files a line end is not white
 //! space, so that a broken row ends with its line; in messages it is.
 
-use crate::format::records::{Parse, Problem, problem};
+use crate::format::records::{FieldParseResult, FieldParseError, problem};
 use ef_proto::connector::NonFinitePolicy;
 use std::fmt::Write;
 
@@ -9,7 +9,7 @@ use std::fmt::Write;
 pub(super) const DEPTH_MAX: u32 = 64;
 
 /// A number of at most 18 digits: `mantissa` / 10^`decimals`.
-pub(crate) struct Short {
+pub(crate) struct ShortJsonNumber {
     pub negative: bool,
     pub mantissa: u64,
     pub decimals: usize,
@@ -28,7 +28,7 @@ pub(super) const POW10: [u64; 20] = {
 const ONES: u64 = 0x0101_0101_0101_0101;
 const HIGH: u64 = 0x8080_8080_8080_8080;
 
-pub(crate) struct Cursor<'a> {
+pub(crate) struct JsonCursor<'a> {
     pub input: &'a [u8],
     pub at: usize,
     /// Whether a value that its column cannot hold becomes NULL.
@@ -41,7 +41,7 @@ pub(crate) struct Cursor<'a> {
     pub non_finite: Option<NonFinitePolicy>,
     /// Number of values that became NULL, and the first of them.
     pub nulled: u64,
-    pub first_nulled: Option<Box<Problem>>,
+    pub first_nulled: Option<Box<FieldParseError>>,
 }
 
 #[inline(always)]
@@ -85,9 +85,9 @@ fn digits(input: &[u8], mut at: usize) -> (u64, usize) {
     (value, at - start)
 }
 
-impl<'a> Cursor<'a> {
-    pub fn new(input: &'a [u8]) -> Cursor<'a> {
-        Cursor {
+impl<'a> JsonCursor<'a> {
+    pub fn new(input: &'a [u8]) -> JsonCursor<'a> {
+        JsonCursor {
             input,
             at: 0,
             lenient: false,
@@ -130,7 +130,7 @@ impl<'a> Cursor<'a> {
     /// The error for an unexpected text at the cursor.
     #[cold]
     #[inline(never)]
-    pub fn unexpected(&self, expected: &str) -> Box<Problem> {
+    pub fn unexpected(&self, expected: &str) -> Box<FieldParseError> {
         let mut reason = format!("expected {expected}, found ");
         let rest = self.input.get(self.at..).unwrap_or_default();
         match rest.first() {
@@ -162,7 +162,7 @@ impl<'a> Cursor<'a> {
 
     /// Reads a number of at most 18 digits without an exponent. None for anything else, and the cursor stays.
     #[inline(always)]
-    pub fn short(&mut self) -> Option<Short> {
+    pub fn short(&mut self) -> Option<ShortJsonNumber> {
         let negative = self.peek() == b'-';
         let start = self.at + negative as usize;
         let (mut mantissa, count) = digits(self.input, start);
@@ -186,11 +186,11 @@ impl<'a> Cursor<'a> {
             return None;
         }
         self.at = end;
-        Some(Short { negative, mantissa, decimals })
+        Some(ShortJsonNumber { negative, mantissa, decimals })
     }
 
     /// The text of a number, by JSON's grammar.
-    pub fn number(&mut self) -> Parse<&'a [u8]> {
+    pub fn number(&mut self) -> FieldParseResult<&'a [u8]> {
         let start = self.at;
         let run = |at: &mut usize| {
             let from = *at;
@@ -264,7 +264,7 @@ impl<'a> Cursor<'a> {
     /// Reads the string whose opening quote is at the cursor, and checks that it is UTF-8. None if it has escapes, and
     /// the cursor stays.
     #[inline(always)]
-    pub fn plain_string(&mut self) -> Parse<Option<&'a [u8]>> {
+    pub fn plain_string(&mut self) -> FieldParseResult<Option<&'a [u8]>> {
         let start = self.at + 1;
         let (end, ascii) = self.plain_run(start);
         match self.input.get(end) {
@@ -284,7 +284,7 @@ impl<'a> Cursor<'a> {
     /// Appends the string whose opening quote is at the cursor, with its escapes resolved.
     #[cold]
     #[inline(never)]
-    pub fn escaped_string(&mut self, out: &mut Vec<u8>) -> Parse<()> {
+    pub fn escaped_string(&mut self, out: &mut Vec<u8>) -> FieldParseResult<()> {
         let mut at = self.at + 1;
         loop {
             let (end, ascii) = self.plain_run(at);
@@ -305,7 +305,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Resolves the escape whose letter is at `at`, and returns its end.
-    fn escape(&self, at: usize, out: &mut Vec<u8>) -> Parse<usize> {
+    fn escape(&self, at: usize, out: &mut Vec<u8>) -> FieldParseResult<usize> {
         let letter = match self.input.get(at) {
             Some(b'u') => {
                 let first = self.hex(at + 1)?;
@@ -343,7 +343,7 @@ impl<'a> Cursor<'a> {
         Ok(at + 1)
     }
 
-    fn hex(&self, at: usize) -> Parse<u32> {
+    fn hex(&self, at: usize) -> FieldParseResult<u32> {
         let digits = self.input.get(at..at + 4).filter(|digits| digits.iter().all(u8::is_ascii_hexdigit));
         let text = digits.and_then(|digits| std::str::from_utf8(digits).ok());
         text.and_then(|text| u32::from_str_radix(text, 16).ok())
@@ -382,7 +382,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Reads the key at the cursor into `name`, and moves the cursor to its value.
-    pub fn key(&mut self, name: &mut Vec<u8>) -> Parse<()> {
+    pub fn key(&mut self, name: &mut Vec<u8>) -> FieldParseResult<()> {
         if self.peek() != b'"' {
             return Err(self.unexpected("a key in double quotes"));
         }
@@ -393,7 +393,7 @@ impl<'a> Cursor<'a> {
 
     /// Skips the colon after a key, and the space around it.
     #[inline(always)]
-    pub fn colon(&mut self) -> Parse<()> {
+    pub fn colon(&mut self) -> FieldParseResult<()> {
         self.space();
         if self.peek() != b':' {
             return Err(self.unexpected("a colon after the key"));
@@ -404,7 +404,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Skips any value, and checks it as strictly as one that is read.
-    pub fn skip(&mut self, depth: u32) -> Parse<()> {
+    pub fn skip(&mut self, depth: u32) -> FieldParseResult<()> {
         match self.peek() {
             b'"' => self.skip_string(),
             b'-' if self.skips_word() => Ok(()),
@@ -444,7 +444,7 @@ impl<'a> Cursor<'a> {
         (self.lenient || self.non_finite.is_some()) && !digit && self.take_word_for_number().is_some()
     }
 
-    fn skip_string(&mut self) -> Parse<()> {
+    fn skip_string(&mut self) -> FieldParseResult<()> {
         if self.plain_string()?.is_none() {
             self.escaped_string(&mut Vec::new())?;
         }
@@ -453,7 +453,7 @@ impl<'a> Cursor<'a> {
 
     /// The content of the string at the cursor: a part of the input, or in `scratch` if it has escapes.
     #[inline(always)]
-    pub fn string<'s>(&mut self, scratch: &'s mut Vec<u8>) -> Parse<&'s [u8]>
+    pub fn string<'s>(&mut self, scratch: &'s mut Vec<u8>) -> FieldParseResult<&'s [u8]>
     where
         'a: 's,
     {
@@ -467,7 +467,7 @@ impl<'a> Cursor<'a> {
 
     /// Moves the cursor into the array or object that begins here.
     #[inline(always)]
-    pub fn open(&mut self, depth: u32) -> Parse<()> {
+    pub fn open(&mut self, depth: u32) -> FieldParseResult<()> {
         if depth > DEPTH_MAX {
             return Err(problem(format!("nested deeper than {DEPTH_MAX} levels")));
         }
@@ -478,7 +478,7 @@ impl<'a> Cursor<'a> {
 
     /// Whether another element follows, and the cursor is at it; else the cursor is after the `close`.
     #[inline(always)]
-    pub fn more(&mut self, close: u8, first: &mut bool) -> Parse<bool> {
+    pub fn more(&mut self, close: u8, first: &mut bool) -> FieldParseResult<bool> {
         let mut byte = self.peek();
         if matches!(byte, b' ' | b'\t' | b'\r' | b'\n') {
             self.space();
@@ -505,7 +505,7 @@ impl<'a> Cursor<'a> {
 
 #[cold]
 #[inline(never)]
-fn broken_string(byte: Option<&u8>) -> Box<Problem> {
+fn broken_string(byte: Option<&u8>) -> Box<FieldParseError> {
     match byte {
         None | Some(b'\n') => problem("a string is not closed before the end of the line"),
         Some(byte) => problem(format!("a control character in a string must be escaped: \\u{byte:04x}")),
@@ -514,7 +514,7 @@ fn broken_string(byte: Option<&u8>) -> Box<Problem> {
 
 #[cold]
 #[inline(never)]
-fn utf8(bytes: &[u8]) -> Parse<()> {
+fn utf8(bytes: &[u8]) -> FieldParseResult<()> {
     match std::str::from_utf8(bytes) {
         Ok(_) => Ok(()),
         Err(_) => Err(problem("a string is not UTF-8")),

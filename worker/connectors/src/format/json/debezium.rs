@@ -5,21 +5,21 @@
 //! skipped. The rows are read as in `json`, except for times and decimals, whose encoding comes from the schema beside
 //! the message's payload, or from an option.
 
-use super::super::column::{Column, Values};
-use super::super::records::{NulledFields, Parse, Record, Records, problem};
-use super::super::spelling::Spelling;
-use super::cursor::Cursor;
-use super::{Keys, connect, value};
+use super::super::column::{DecoderColumn, ValueBuffers};
+use super::super::records::{NulledFields, FieldParseResult, RecordParser, RecordDecoder, problem};
+use super::super::notation::ValueNotation;
+use super::cursor::JsonCursor;
+use super::{JsonKeyIndex, connect, value};
 use crate::error::{Error, Result};
 use ef_proto::connector::{DebeziumJsonOptions, OnError};
 use ef_proto::schema::{OP_COLUMN, RowKind, Schema};
 use serde_json::Value;
 use std::ops::Range;
 
-pub(crate) struct Debezium {
-    keys: Keys,
+pub(crate) struct DebeziumParser {
+    keys: JsonKeyIndex,
     schema_include: bool,
-    spelling: Spelling,
+    spelling: ValueNotation,
     /// The JSON of the last message's schema, which has been applied to the columns.
     schema: Vec<u8>,
     lenient: bool,
@@ -29,29 +29,29 @@ pub(crate) struct Debezium {
 }
 
 /// Creates the decoder. `schema` must have `_op` as its last column.
-pub(crate) fn decoder(schema: &Schema, options: &DebeziumJsonOptions) -> Result<Records<Debezium>> {
+pub(crate) fn decoder(schema: &Schema, options: &DebeziumJsonOptions) -> Result<RecordDecoder<DebeziumParser>> {
     let Some((op, columns)) = schema.fields.split_last().filter(|(op, _)| op.name == OP_COLUMN) else {
         return Err(Error::invalid(format!(
             "format 'debezium-json' delivers `{OP_COLUMN}`, and the plan has no column for it"
         )));
     };
     debug_assert!(!op.nullable);
-    let debezium = Debezium {
-        keys: Keys::new(columns.iter().map(|field| field.name.as_str())),
+    let debezium = DebeziumParser {
+        keys: JsonKeyIndex::new(columns.iter().map(|field| field.name.as_str())),
         schema_include: options.schema_include,
-        spelling: Spelling::debezium(options.json.spelling),
+        spelling: ValueNotation::debezium(options.json.spelling),
         schema: Vec::new(),
         lenient: options.json.on_error == OnError::Null,
         scratch: Vec::new(),
         line: Vec::new(),
     };
     let spelling = debezium.spelling;
-    Ok(Records::new(debezium, schema, options.json.on_error)?.spelled(spelling))
+    Ok(RecordDecoder::new(debezium, schema, options.json.on_error)?.spelled(spelling))
 }
 
 /// The positions of a change's parts; an empty range means `null`, or that the part is missing.
 #[derive(Default)]
-struct Change {
+struct DebeziumEnvelope {
     before: Range<usize>,
     after: Range<usize>,
     op: Option<Range<usize>>,
@@ -59,9 +59,9 @@ struct Change {
     schema: Range<usize>,
 }
 
-fn change(input: &[u8], at: usize) -> Parse<(Change, usize)> {
-    let mut cursor = Cursor { at, ..Cursor::new(input) };
-    let mut change = Change::default();
+fn change(input: &[u8], at: usize) -> FieldParseResult<(DebeziumEnvelope, usize)> {
+    let mut cursor = JsonCursor { at, ..JsonCursor::new(input) };
+    let mut change = DebeziumEnvelope::default();
     if cursor.peek() != b'{' {
         return Err(cursor.unexpected("a JSON object"));
     }
@@ -92,16 +92,16 @@ fn change(input: &[u8], at: usize) -> Parse<(Change, usize)> {
     Ok((change, cursor.at))
 }
 
-impl Record for Debezium {
+impl RecordParser for DebeziumParser {
     const LINES: std::result::Result<(), &'static str> = Ok(());
 
     fn append(
         &mut self,
         payload: &[u8],
-        columns: &mut [Column],
+        columns: &mut [DecoderColumn],
         rows: usize,
         nulled: &mut NulledFields,
-    ) -> Parse<usize> {
+    ) -> FieldParseResult<usize> {
         if memchr::memchr(b'\n', payload).is_none() {
             return self.change(payload, columns, rows, nulled);
         }
@@ -115,15 +115,15 @@ impl Record for Debezium {
     }
 }
 
-impl Debezium {
-    fn change(&mut self, input: &[u8], columns: &mut [Column], rows: usize, nulled: &mut NulledFields) -> Parse<usize> {
-        let mut start = Cursor::new(input);
+impl DebeziumParser {
+    fn change(&mut self, input: &[u8], columns: &mut [DecoderColumn], rows: usize, nulled: &mut NulledFields) -> FieldParseResult<usize> {
+        let mut start = JsonCursor::new(input);
         start.space();
         if start.at == input.len() {
             return Ok(0);
         }
         let (mut found, end) = change(input, start.at)?;
-        let mut behind = Cursor { at: end, ..Cursor::new(input) };
+        let mut behind = JsonCursor { at: end, ..JsonCursor::new(input) };
         behind.space();
         if behind.at != input.len() {
             return Err(behind.unexpected("one JSON object"));
@@ -153,7 +153,7 @@ impl Debezium {
             }
             None => return Err(problem("there is no `op`, expected 'c', 'r', 'u' or 'd'")),
         };
-        let Change { before, after, .. } = found;
+        let DebeziumEnvelope { before, after, .. } = found;
         match op {
             b"c" | b"r" => {
                 self.row(input, ("after", after), RowKind::Insert, columns, rows, nulled)?;
@@ -176,7 +176,7 @@ impl Debezium {
     }
 
     /// Applies the schema of a message, which is mostly the same as that of the last one.
-    fn learn(&mut self, schema: &[u8], columns: &mut [Column]) {
+    fn learn(&mut self, schema: &[u8], columns: &mut [DecoderColumn]) {
         if self.schema == schema {
             return;
         }
@@ -193,10 +193,10 @@ impl Debezium {
         input: &[u8],
         (name, at): (&str, Range<usize>),
         kind: RowKind,
-        columns: &mut [Column],
+        columns: &mut [DecoderColumn],
         rows: usize,
         nulled: &mut NulledFields,
-    ) -> Parse<()> {
+    ) -> FieldParseResult<()> {
         if at.is_empty() {
             let why = match kind {
                 RowKind::UpdateBefore | RowKind::Delete => {
@@ -208,7 +208,7 @@ impl Debezium {
             return Err(problem(why).within(name));
         }
         let Some((op, columns)) = columns.split_last_mut() else { return Err(problem("no columns")) };
-        let mut cursor = Cursor { at: at.start, lenient: self.lenient, ..Cursor::new(&input[..at.end]) };
+        let mut cursor = JsonCursor { at: at.start, lenient: self.lenient, ..JsonCursor::new(&input[..at.end]) };
         value::object(columns, &mut self.keys, rows, &mut cursor, &mut self.scratch, 3)
             .map_err(|problem| problem.within(name))?;
         if cursor.nulled > 0 {
@@ -217,7 +217,7 @@ impl Debezium {
                 nulled.first = cursor.first_nulled.map(|problem| problem.within(name));
             }
         }
-        let Values::Int8(kinds) = &mut op.values else { return Err(problem("the kind of a row is not a TINYINT")) };
+        let ValueBuffers::Int8(kinds) = &mut op.values else { return Err(problem("the kind of a row is not a TINYINT")) };
         kinds.push(kind as i8);
         op.valid();
         Ok(())

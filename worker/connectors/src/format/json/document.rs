@@ -4,15 +4,15 @@
 //! white space and brackets of the root may follow a row. Only the end of the file shows whether an array was closed,
 //! so the bytes after its last row are left for the last call.
 
-use super::super::decode::{DecodeError, Decoded, Head, Nulled, Stop, line_ends};
+use super::super::decode::{DecodeError, DecodeProgress, FileHead, NulledFieldErrors, DecodeStopReason, line_ends};
 use super::JsonDecoder;
-use super::cursor::Cursor;
-use super::rows::Rows;
+use super::cursor::JsonCursor;
+use super::rows::JsonRowsLocation;
 use crate::frame::{BATCH_BYTES, BATCH_ROWS};
 
 /// How the rows of a file are arranged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Form {
+pub(crate) enum JsonFileLayout {
     #[default]
     Lines,
     /// Objects one after another, or arrays that are one value each.
@@ -24,7 +24,7 @@ pub(crate) enum Form {
 /// Whether a file with this beginning is read as a document, because its first value continues after the first line.
 /// None: a longer head is needed. `whole`: the file has no more bytes; `last`: there will be no longer head.
 pub(super) fn is_document(head: &[u8], whole: bool, last: bool) -> Option<bool> {
-    let mut cursor = Cursor { lenient: true, multiline: true, ..Cursor::new(head) };
+    let mut cursor = JsonCursor { lenient: true, multiline: true, ..JsonCursor::new(head) };
     cursor.space();
     let start = cursor.at;
     let first = cursor.peek();
@@ -85,23 +85,23 @@ fn begins_row(rest: &[u8]) -> bool {
 }
 
 impl JsonDecoder {
-    pub(super) fn form_of(&self, head: &Head<'_>) -> Option<Form> {
+    pub(super) fn form_of(&self, head: &FileHead<'_>) -> Option<JsonFileLayout> {
         let first = head.bytes.trim_ascii_start().first();
         Some(match is_document(head.bytes, head.whole, head.last)? {
-            false => Form::Lines,
+            false => JsonFileLayout::Lines,
             // A SenML pack is read as one value, because its base fields apply to all its records.
-            true if first == Some(&b'[') && !matches!(self.rows, Rows::Senml) => Form::Items,
-            true => Form::Values,
+            true if first == Some(&b'[') && !matches!(self.rows, JsonRowsLocation::Senml) => JsonFileLayout::Items,
+            true => JsonFileLayout::Values,
         })
     }
 
-    /// Implements `Decoder::decode` for documents.
-    pub(super) fn decode_document(&mut self, input: &[u8], last: bool) -> Decoded {
-        let mut cursor = Cursor { multiline: true, whole: "file", ..self.cursor(input) };
-        let mut nulled = Nulled::default();
+    /// Implements `RowDecoder::decode` for documents.
+    pub(super) fn decode_document(&mut self, input: &[u8], last: bool) -> DecodeProgress {
+        let mut cursor = JsonCursor { multiline: true, whole: "file", ..self.cursor(input) };
+        let mut nulled = NulledFieldErrors::default();
         // The end of the last complete row.
         let mut done = 0;
-        let in_array = self.form == Form::Items;
+        let in_array = self.form == JsonFileLayout::Items;
         let mut closed = !in_array;
         let stop = loop {
             cursor.at = done;
@@ -120,17 +120,17 @@ impl JsonDecoder {
             let start = cursor.at;
             if start == input.len() {
                 if !last {
-                    break Stop::Input;
+                    break DecodeStopReason::Input;
                 }
                 let rest = std::mem::replace(&mut done, start);
                 if closed || input.is_empty() {
-                    break Stop::Input;
+                    break DecodeStopReason::Input;
                 }
                 let reason = "the array that the file consists of is not closed: the file may be cut off".to_owned();
-                break Stop::Bad(DecodeError::new(start, line_ends(input), None, reason, &input[rest..]));
+                break DecodeStopReason::Bad(DecodeError::new(start, line_ends(input), None, reason, &input[rest..]));
             }
             if self.table.rows >= BATCH_ROWS || self.bytes + done >= BATCH_BYTES {
-                break Stop::Full;
+                break DecodeStopReason::Full;
             }
             let rows = self.table.rows;
             cursor.nulled = 0;
@@ -142,7 +142,7 @@ impl JsonDecoder {
             // The last row is left for the final call, which notices a missing bracket.
             if read.is_ok() && !last && cursor.at == input.len() {
                 self.table.cut(rows);
-                break Stop::Input;
+                break DecodeStopReason::Input;
             }
             let Err(problem) = read else {
                 done = cursor.at;
@@ -158,15 +158,15 @@ impl JsonDecoder {
             let end = if is_value { end_of(input, start) } else { None };
             if end.is_none() && is_value && !last {
                 // The value is incomplete.
-                break Stop::Input;
+                break DecodeStopReason::Input;
             }
             let rest_of_line =
                 || memchr::memchr(b'\n', &input[start..]).map_or(input.len(), |length| start + length + 1);
             done = end.unwrap_or_else(rest_of_line);
-            break Stop::Bad(problem.of_row(start, line_ends(&input[..start]), &input[start..done]));
+            break DecodeStopReason::Bad(problem.of_row(start, line_ends(&input[..start]), &input[start..done]));
         };
         self.bytes += done;
-        Decoded { consumed: done, lines: line_ends(&input[..done]), stop, nulled }
+        DecodeProgress { consumed: done, lines: line_ends(&input[..done]), stop, nulled }
     }
 }
 

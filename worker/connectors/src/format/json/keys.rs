@@ -1,8 +1,8 @@
 //! Finds the column of a key. Keys are expected in the order of the last object; new ones are looked up and
 //! remembered.
 
-use super::cursor::Cursor;
-use crate::format::records::Parse;
+use super::cursor::JsonCursor;
+use crate::format::records::FieldParseResult;
 use std::collections::HashMap;
 
 /// Largest number of remembered keys without a column. They are remembered to be skipped quickly.
@@ -32,7 +32,7 @@ impl Key {
     }
 
     #[inline(always)]
-    fn at(&self, cursor: &Cursor) -> bool {
+    fn at(&self, cursor: &JsonCursor) -> bool {
         let Some(window) = cursor.input.get(cursor.at..cursor.at + 16) else {
             return cursor.input[cursor.at..].starts_with(&self.text);
         };
@@ -45,7 +45,7 @@ impl Key {
 
 /// Maps the keys of an object to columns. The columns' keys come first, then remembered unknown keys.
 #[derive(Debug, Default)]
-pub(crate) struct Keys {
+pub(crate) struct JsonKeyIndex {
     columns: usize,
     keys: Vec<Key>,
     lookup: HashMap<Box<[u8]>, usize, foldhash::fast::FixedState>,
@@ -54,9 +54,9 @@ pub(crate) struct Keys {
     scratch: Vec<u8>,
 }
 
-impl Keys {
-    pub fn new<'a>(names: impl Iterator<Item = &'a str>) -> Keys {
-        let mut this = Keys::default();
+impl JsonKeyIndex {
+    pub fn new<'a>(names: impl Iterator<Item = &'a str>) -> JsonKeyIndex {
+        let mut this = JsonKeyIndex::default();
         for name in names {
             // A name that needs escapes in JSON never matches its `Key`, and is always looked up.
             this.lookup.entry(name.as_bytes().into()).or_insert(this.columns);
@@ -75,7 +75,7 @@ impl Keys {
     /// Reads the key at the cursor, its colon and the space after it. Returns the column's index; None if the key has
     /// no column.
     #[inline(always)]
-    pub fn next(&mut self, cursor: &mut Cursor, position: usize) -> Parse<Option<usize>> {
+    pub fn next(&mut self, cursor: &mut JsonCursor, position: usize) -> FieldParseResult<Option<usize>> {
         if let Some(&index) = self.order.get(position)
             && self.keys[index].at(cursor)
         {
@@ -88,7 +88,7 @@ impl Keys {
 
     #[cold]
     #[inline(never)]
-    fn look_up(&mut self, cursor: &mut Cursor, position: usize) -> Parse<Option<usize>> {
+    fn look_up(&mut self, cursor: &mut JsonCursor, position: usize) -> FieldParseResult<Option<usize>> {
         if cursor.peek() != b'"' {
             return Err(cursor.unexpected("a key in double quotes"));
         }

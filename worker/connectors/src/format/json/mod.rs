@@ -22,47 +22,47 @@ mod senml;
 mod tests;
 mod value;
 
-pub(crate) use document::Form;
-pub(crate) use keys::Keys;
+pub(crate) use document::JsonFileLayout;
+pub(crate) use keys::JsonKeyIndex;
 
-use super::column::{Column, take_batch};
-use super::decode::{self, DecodeError, Decoded, Decoder, Head, Nulled, Stop};
-use super::records::Parse;
-use super::spelling::Spelling;
+use super::column::{DecoderColumn, take_batch};
+use super::decode::{self, DecodeError, DecodeProgress, RowDecoder, FileHead, NulledFieldErrors, DecodeStopReason};
+use super::records::FieldParseResult;
+use super::notation::ValueNotation;
 use crate::error::Result;
 use crate::frame::{BATCH_BYTES, BATCH_ROWS};
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
-use cursor::Cursor;
+use cursor::JsonCursor;
 use ef_proto::connector::{JsonOptions, NonFinitePolicy, OnError};
 use ef_proto::schema::Schema;
-use records::Place;
-use rows::{Rows, Table};
+use records::DetectedRowsPath;
+use rows::{JsonRowsLocation, JsonRowBuilder};
 use std::sync::Arc;
 
 pub struct JsonDecoder {
     schema: SchemaRef,
-    table: Table,
-    rows: Rows,
+    table: JsonRowBuilder,
+    rows: JsonRowsLocation,
     /// Number of input bytes in the open batch.
     bytes: usize,
     on_error: OnError,
     non_finite: Option<NonFinitePolicy>,
     /// How the rows of the current file are arranged.
-    form: Form,
+    form: JsonFileLayout,
     /// Whether `rows` was detected from the head of the file rather than set by the options.
     is_found: bool,
 }
 
 impl JsonDecoder {
     pub fn new(schema: &Schema, options: &JsonOptions) -> Result<JsonDecoder> {
-        let mut columns = Column::spelled(&schema.fields, Spelling::new("json", options.spelling))?;
+        let mut columns = DecoderColumn::spelled(&schema.fields, ValueNotation::new("json", options.spelling))?;
         if options.needs_all {
-            columns.iter_mut().for_each(Column::need);
+            columns.iter_mut().for_each(DecoderColumn::need);
         }
-        let table = Table {
+        let table = JsonRowBuilder {
             columns,
-            keys: Keys::new(schema.fields.iter().map(|f| f.name.as_str())),
+            keys: JsonKeyIndex::new(schema.fields.iter().map(|f| f.name.as_str())),
             items: options.items.iter().map(|name| schema.index_of(name)).collect(),
             rows: 0,
             scratch: Vec::new(),
@@ -70,24 +70,24 @@ impl JsonDecoder {
         Ok(JsonDecoder {
             schema: schema.to_arrow(),
             table,
-            rows: Rows::new(options),
+            rows: JsonRowsLocation::new(options),
             bytes: 0,
             on_error: options.on_error,
             non_finite: options.non_finite,
-            form: Form::Lines,
+            form: JsonFileLayout::Lines,
             is_found: false,
         })
     }
 
-    fn cursor<'a>(&self, input: &'a [u8]) -> Cursor<'a> {
-        Cursor { lenient: self.on_error == OnError::Null, non_finite: self.non_finite, ..Cursor::new(input) }
+    fn cursor<'a>(&self, input: &'a [u8]) -> JsonCursor<'a> {
+        JsonCursor { lenient: self.on_error == OnError::Null, non_finite: self.non_finite, ..JsonCursor::new(input) }
     }
 
     /// Reads a line with one object or none.
     #[inline]
-    fn line(&mut self, cursor: &mut Cursor) -> Parse<()> {
+    fn line(&mut self, cursor: &mut JsonCursor) -> FieldParseResult<()> {
         cursor.space();
-        if cursor.peek() == b'{' && matches!(self.rows, Rows::Root) {
+        if cursor.peek() == b'{' && matches!(self.rows, JsonRowsLocation::Root) {
             self.table.object(cursor, 1)?;
             cursor.space();
         }
@@ -102,7 +102,7 @@ impl JsonDecoder {
 
     /// Reads several values, with or without commas between them.
     #[inline(never)]
-    fn rest_of_line(&mut self, cursor: &mut Cursor) -> Parse<()> {
+    fn rest_of_line(&mut self, cursor: &mut JsonCursor) -> FieldParseResult<()> {
         loop {
             cursor.space();
             match cursor.peek() {
@@ -117,9 +117,9 @@ impl JsonDecoder {
     }
 
     #[inline]
-    fn message(&mut self, cursor: &mut Cursor) -> Parse<()> {
+    fn message(&mut self, cursor: &mut JsonCursor) -> FieldParseResult<()> {
         cursor.space();
-        if cursor.peek() == b'{' && matches!(self.rows, Rows::Root) {
+        if cursor.peek() == b'{' && matches!(self.rows, JsonRowsLocation::Root) {
             self.table.object(cursor, 1)?;
             let end = cursor.at;
             cursor.space();
@@ -133,7 +133,7 @@ impl JsonDecoder {
 
     /// Reads further values, each on its own lines. `end`: the end of the value before.
     #[inline(never)]
-    fn rest_of_message(&mut self, cursor: &mut Cursor, mut end: usize) -> Parse<()> {
+    fn rest_of_message(&mut self, cursor: &mut JsonCursor, mut end: usize) -> FieldParseResult<()> {
         loop {
             cursor.space();
             if cursor.at == cursor.input.len() {
@@ -148,18 +148,18 @@ impl JsonDecoder {
     }
 }
 
-impl Decoder for JsonDecoder {
-    fn examine(&self, head: Head<'_>) -> std::result::Result<Option<decode::Form>, Box<DecodeError>> {
+impl RowDecoder for JsonDecoder {
+    fn examine(&self, head: FileHead<'_>) -> std::result::Result<Option<decode::DetectedFileFormat>, Box<DecodeError>> {
         let Some(json) = self.form_of(&head) else { return Ok(None) };
-        let mut form = decode::Form { json, ..decode::Form::default() };
-        let is_root = matches!(self.rows, Rows::Root) && self.table.items.is_empty() || self.is_found;
-        match if is_root { records::place(head.bytes, head.whole, &self.table.keys) } else { Place::Root } {
-            Place::Root => {}
-            Place::Behind(keys) => {
+        let mut form = decode::DetectedFileFormat { json, ..decode::DetectedFileFormat::default() };
+        let is_root = matches!(self.rows, JsonRowsLocation::Root) && self.table.items.is_empty() || self.is_found;
+        match if is_root { records::place(head.bytes, head.whole, &self.table.keys) } else { DetectedRowsPath::Root } {
+            DetectedRowsPath::Root => {}
+            DetectedRowsPath::Behind(keys) => {
                 form.notes.push(format!("rows are taken from {}[*], where the file has them", records::shown(&keys)));
                 form.records = keys;
             }
-            Place::Perhaps(places) => form.notes.push(format!(
+            DetectedRowsPath::Perhaps(places) => form.notes.push(format!(
                 "the file is one object without any column of the table; set 'json.records' to where the \
                  rows are, perhaps {}",
                 places.iter().map(|keys| format!("'{}'", records::shown(keys))).collect::<Vec<_>>().join(" or ")
@@ -168,29 +168,29 @@ impl Decoder for JsonDecoder {
         Ok(Some(form))
     }
 
-    fn begin(&mut self, form: &Arc<decode::Form>, _at: decode::Resumed) {
+    fn begin(&mut self, form: &Arc<decode::DetectedFileFormat>, _at: decode::DecodeStartPosition) {
         self.form = form.json;
         if self.is_found || !form.records.is_empty() {
             self.is_found = !form.records.is_empty();
-            self.rows = if self.is_found { Rows::Behind(form.records.clone()) } else { Rows::Root };
+            self.rows = if self.is_found { JsonRowsLocation::Behind(form.records.clone()) } else { JsonRowsLocation::Root };
         }
     }
 
-    fn decode(&mut self, input: &[u8], last: bool) -> Decoded {
-        if self.form != Form::Lines {
+    fn decode(&mut self, input: &[u8], last: bool) -> DecodeProgress {
+        if self.form != JsonFileLayout::Lines {
             return self.decode_document(input, last);
         }
         let end = if last { input.len() } else { memchr::memrchr(b'\n', input).map_or(0, |at| at + 1) };
         let mut cursor = self.cursor(&input[..end]);
         let mut lines = 0;
-        let mut nulled = Nulled::default();
+        let mut nulled = NulledFieldErrors::default();
         let stop = loop {
             let start = cursor.at;
             if start >= end {
-                break Stop::Input;
+                break DecodeStopReason::Input;
             }
             if self.table.rows >= BATCH_ROWS || self.bytes + start >= BATCH_BYTES {
-                break Stop::Full;
+                break DecodeStopReason::Full;
             }
             let rows = self.table.rows;
             cursor.nulled = 0;
@@ -200,7 +200,7 @@ impl Decoder for JsonDecoder {
                 cursor.at = after;
                 let error = problem.of_row(start, lines, &input[start..after]);
                 lines += 1;
-                break Stop::Bad(error);
+                break DecodeStopReason::Bad(error);
             }
             if cursor.nulled > 0 {
                 nulled.fields += cursor.nulled;
@@ -216,14 +216,14 @@ impl Decoder for JsonDecoder {
             lines -= 1;
         }
         self.bytes += consumed;
-        Decoded { consumed, lines, stop, nulled }
+        DecodeProgress { consumed, lines, stop, nulled }
     }
 
     /// Reads a value over any number of lines, and further ones after a line end.
     #[inline]
-    fn decode_record(&mut self, payload: &[u8], nulled: &mut Nulled) -> std::result::Result<usize, Box<DecodeError>> {
+    fn decode_record(&mut self, payload: &[u8], nulled: &mut NulledFieldErrors) -> std::result::Result<usize, Box<DecodeError>> {
         let rows = self.table.rows;
-        let mut cursor = Cursor { multiline: true, whole: "message", ..self.cursor(payload) };
+        let mut cursor = JsonCursor { multiline: true, whole: "message", ..self.cursor(payload) };
         if let Err(problem) = self.message(&mut cursor) {
             self.table.cut(rows);
             return Err(Box::new(problem.of_row(0, 0, payload)));
@@ -232,7 +232,7 @@ impl Decoder for JsonDecoder {
         if cursor.nulled > 0 {
             let first =
                 cursor.first_nulled.filter(|_| nulled.first.is_none()).map(|problem| problem.of_row(0, 0, payload));
-            nulled.add(Nulled { fields: cursor.nulled, first });
+            nulled.add(NulledFieldErrors { fields: cursor.nulled, first });
         }
         Ok(self.table.rows - rows)
     }

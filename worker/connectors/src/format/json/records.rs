@@ -3,14 +3,14 @@
 //! The option `'json.records'` gives their position. Without it the root is a row; but if the root has none of the
 //! table's columns, and the objects of an array in it have some, these are the rows.
 
-use super::Keys;
-use super::cursor::Cursor;
-use crate::format::records::Parse;
+use super::JsonKeyIndex;
+use super::cursor::JsonCursor;
+use crate::format::records::FieldParseResult;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Where the rows of a JSON file are, as detected from its head.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum DetectedRowsPath {
     /// The root is the row, or has the rows.
     Root,
     /// The rows are in the arrays at these keys.
@@ -23,11 +23,11 @@ pub(super) enum Place {
 #[derive(Default)]
 struct Objects(BTreeMap<Vec<String>, (BTreeSet<usize>, bool)>);
 
-pub(super) fn place(head: &[u8], whole: bool, keys: &Keys) -> Place {
-    let mut cursor = Cursor { lenient: true, multiline: true, ..Cursor::new(head) };
+pub(super) fn place(head: &[u8], whole: bool, keys: &JsonKeyIndex) -> DetectedRowsPath {
+    let mut cursor = JsonCursor { lenient: true, multiline: true, ..JsonCursor::new(head) };
     cursor.space();
     if cursor.peek() != b'{' {
-        return Place::Root;
+        return DetectedRowsPath::Root;
     }
     let mut objects = Objects::default();
     let read = objects.look(&mut cursor, keys, &mut Vec::new(), 1, false);
@@ -39,29 +39,29 @@ pub(super) fn place(head: &[u8], whole: bool, keys: &Keys) -> Place {
     };
     let at_root = objects.0.remove(&Vec::<String>::new()).is_some_and(|(columns, _)| !columns.is_empty());
     if at_root || !is_one {
-        return Place::Root;
+        return DetectedRowsPath::Root;
     }
     let most = objects.0.values().map(|(columns, _)| columns.len()).max().unwrap_or(0);
     let best = objects.0.into_iter().filter(|(_, (columns, _))| most > 0 && columns.len() == most);
     let (arrays, others): (Vec<_>, Vec<_>) = best.partition(|(_, (_, in_array))| *in_array);
     let mut paths: Vec<Vec<String>> = arrays.into_iter().map(|(path, _)| path).collect();
     if paths.len() == 1 {
-        return Place::Behind(paths.remove(0));
+        return DetectedRowsPath::Behind(paths.remove(0));
     }
     paths.extend(others.into_iter().map(|(path, _)| path));
-    if paths.is_empty() { Place::Root } else { Place::Perhaps(paths) }
+    if paths.is_empty() { DetectedRowsPath::Root } else { DetectedRowsPath::Perhaps(paths) }
 }
 
 impl Objects {
     /// Adds the objects of the value at the cursor.
     fn look(
         &mut self,
-        cursor: &mut Cursor,
-        keys: &Keys,
+        cursor: &mut JsonCursor,
+        keys: &JsonKeyIndex,
         path: &mut Vec<String>,
         depth: u32,
         in_array: bool,
-    ) -> Parse<()> {
+    ) -> FieldParseResult<()> {
         let (mut first, mut name) = (true, Vec::new());
         match cursor.peek() {
             b'{' => {
@@ -103,23 +103,23 @@ mod tests {
 
     #[test]
     fn rows_are_found_where_objects_of_an_array_have_the_columns() {
-        let keys = Keys::new(["created_at", "field1"].into_iter());
-        let behind = |path: &[&str]| Place::Behind(path.iter().map(|key| key.to_string()).collect());
+        let keys = JsonKeyIndex::new(["created_at", "field1"].into_iter());
+        let behind = |path: &[&str]| DetectedRowsPath::Behind(path.iter().map(|key| key.to_string()).collect());
         let feeds = r#"{"channel":{"id":9,"created_at":"x"},"feeds":[{"created_at":"y","field1":"1"},{"field1":"2"}]}"#;
         for (text, whole, expected) in [
             (feeds, true, behind(&["feeds"])),
             (&feeds[..feeds.len() - 9], false, behind(&["feeds"])),
             (r#"{"a":[{"b":{"c":[{"field1":1}]}}]}"#, true, behind(&["a", "b", "c"])),
-            (r#"{"field1":7,"feeds":[{"created_at":"y","field1":"1"}]}"#, true, Place::Root),
-            (r#"{"other":7}"#, true, Place::Root),
-            ("{\"log\":[{\"field1\":1}]}\n{\"field1\":2}\n", true, Place::Root),
-            ("{\"log\":[{\"field1\":1}]}\n", false, Place::Root),
-            (r#"[{"feeds":[{"field1":"1"}]}]"#, true, Place::Root),
-            (r#"{"result":{"field1":7}}"#, true, Place::Perhaps(vec![vec!["result".into()]])),
+            (r#"{"field1":7,"feeds":[{"created_at":"y","field1":"1"}]}"#, true, DetectedRowsPath::Root),
+            (r#"{"other":7}"#, true, DetectedRowsPath::Root),
+            ("{\"log\":[{\"field1\":1}]}\n{\"field1\":2}\n", true, DetectedRowsPath::Root),
+            ("{\"log\":[{\"field1\":1}]}\n", false, DetectedRowsPath::Root),
+            (r#"[{"feeds":[{"field1":"1"}]}]"#, true, DetectedRowsPath::Root),
+            (r#"{"result":{"field1":7}}"#, true, DetectedRowsPath::Perhaps(vec![vec!["result".into()]])),
             (
                 r#"{"in":[{"field1":7}],"out":[{"field1":8}]}"#,
                 true,
-                Place::Perhaps(vec![vec!["in".into()], vec!["out".into()]]),
+                DetectedRowsPath::Perhaps(vec![vec!["in".into()], vec!["out".into()]]),
             ),
         ] {
             assert_eq!(place(text.as_bytes(), whole, &keys), expected, "{text}");

@@ -1,17 +1,17 @@
 //! Finds the rows in a JSON value: the value itself, the items of an array, the objects at `'json.records'`, or the
-//! records of a SenML pack. Plain objects use [`Table::object`] directly.
+//! records of a SenML pack. Plain objects use [`JsonRowBuilder::object`] directly.
 
-use super::super::column::Column;
-use super::cursor::Cursor;
-use super::senml::Pack;
-use super::{Keys, value};
-use crate::format::records::{Parse, problem};
+use super::super::column::DecoderColumn;
+use super::cursor::JsonCursor;
+use super::senml::SenmlPack;
+use super::{JsonKeyIndex, value};
+use crate::format::records::{FieldParseResult, problem};
 use ef_proto::connector::JsonOptions;
 
 /// The columns of a JSON decoder, with the state needed to fill them.
-pub(super) struct Table {
-    pub columns: Vec<Column>,
-    pub keys: Keys,
+pub(super) struct JsonRowBuilder {
+    pub columns: Vec<DecoderColumn>,
+    pub keys: JsonKeyIndex,
     /// `'json.items'`: the column of each item of a row that is an array, if it is read.
     pub items: Vec<Option<usize>>,
     pub rows: usize,
@@ -19,10 +19,10 @@ pub(super) struct Table {
     pub scratch: Vec<u8>,
 }
 
-impl Table {
+impl JsonRowBuilder {
     /// Reads the object at the cursor as a row. After an error the caller must truncate the table.
     #[inline(always)]
-    pub fn object(&mut self, cursor: &mut Cursor, depth: u32) -> Parse<()> {
+    pub fn object(&mut self, cursor: &mut JsonCursor, depth: u32) -> FieldParseResult<()> {
         value::object(&mut self.columns, &mut self.keys, self.rows, cursor, &mut self.scratch, depth)?;
         self.rows += 1;
         Ok(())
@@ -35,7 +35,7 @@ impl Table {
     }
 }
 
-pub(super) enum Rows {
+pub(super) enum JsonRowsLocation {
     Root,
     /// The rows are at these nested keys.
     Behind(Vec<String>),
@@ -43,27 +43,27 @@ pub(super) enum Rows {
 }
 
 /// Members of the enclosing objects that have a column: the column's index, and the position of the value.
-type Outer = Vec<(usize, usize)>;
+type EnclosingMembers = Vec<(usize, usize)>;
 
-impl Rows {
-    pub fn new(options: &JsonOptions) -> Rows {
+impl JsonRowsLocation {
+    pub fn new(options: &JsonOptions) -> JsonRowsLocation {
         match (options.senml, options.records.is_empty()) {
-            (true, _) => Rows::Senml,
-            (false, true) => Rows::Root,
-            (false, false) => Rows::Behind(options.records.clone()),
+            (true, _) => JsonRowsLocation::Senml,
+            (false, true) => JsonRowsLocation::Root,
+            (false, false) => JsonRowsLocation::Behind(options.records.clone()),
         }
     }
 
     /// Appends the rows of the value at the cursor. After an error the caller must truncate the table.
-    pub fn append(&self, table: &mut Table, cursor: &mut Cursor) -> Parse<()> {
+    pub fn append(&self, table: &mut JsonRowBuilder, cursor: &mut JsonCursor) -> FieldParseResult<()> {
         match self {
-            Rows::Root if !table.items.is_empty() => arrays(table, &Outer::new(), cursor, 1),
-            Rows::Root => objects(cursor, 1, &mut |cursor, depth| table.object(cursor, depth)),
-            Rows::Senml => {
-                let mut pack = Pack::default();
+            JsonRowsLocation::Root if !table.items.is_empty() => arrays(table, &EnclosingMembers::new(), cursor, 1),
+            JsonRowsLocation::Root => objects(cursor, 1, &mut |cursor, depth| table.object(cursor, depth)),
+            JsonRowsLocation::Senml => {
+                let mut pack = SenmlPack::default();
                 objects(cursor, 1, &mut |cursor, depth| pack.record(table, cursor, depth))
             }
-            Rows::Behind(keys) => {
+            JsonRowsLocation::Behind(keys) => {
                 let mut outer = Vec::new();
                 objects(cursor, 1, &mut |cursor, depth| behind(keys, table, &mut outer, cursor, depth))
             }
@@ -72,7 +72,7 @@ impl Rows {
 }
 
 /// Calls `each` with the object at the cursor, or with every object of the array and its nested arrays.
-fn objects(cursor: &mut Cursor, depth: u32, each: &mut dyn FnMut(&mut Cursor, u32) -> Parse<()>) -> Parse<()> {
+fn objects(cursor: &mut JsonCursor, depth: u32, each: &mut dyn FnMut(&mut JsonCursor, u32) -> FieldParseResult<()>) -> FieldParseResult<()> {
     match cursor.peek() {
         b'{' => each(cursor, depth),
         b'[' => {
@@ -95,7 +95,7 @@ fn objects(cursor: &mut Cursor, depth: u32, each: &mut dyn FnMut(&mut Cursor, u3
 
 /// Reads rows from the object at the cursor, or from the value at `keys`. If a row has no key for a column, the
 /// enclosing objects are searched, the innermost first.
-fn behind(keys: &[String], table: &mut Table, outer: &mut Outer, cursor: &mut Cursor, depth: u32) -> Parse<()> {
+fn behind(keys: &[String], table: &mut JsonRowBuilder, outer: &mut EnclosingMembers, cursor: &mut JsonCursor, depth: u32) -> FieldParseResult<()> {
     let Some((key, inner)) = keys.split_first() else { return row(table, outer, cursor, depth) };
     let around = outer.len();
     let (mut first, mut name, mut next) = (true, Vec::new(), None);
@@ -127,7 +127,7 @@ fn behind(keys: &[String], table: &mut Table, outer: &mut Outer, cursor: &mut Cu
 }
 
 /// Reads the array at the cursor as a row, or each array in it.
-fn arrays(table: &mut Table, outer: &Outer, cursor: &mut Cursor, depth: u32) -> Parse<()> {
+fn arrays(table: &mut JsonRowBuilder, outer: &EnclosingMembers, cursor: &mut JsonCursor, depth: u32) -> FieldParseResult<()> {
     if cursor.peek() != b'[' {
         return Err(cursor.unexpected("a JSON array, as 'json.items' is set"));
     }
@@ -145,8 +145,8 @@ fn arrays(table: &mut Table, outer: &Outer, cursor: &mut Cursor, depth: u32) -> 
     if has_rows { Ok(()) } else { complete(table, outer, cursor, depth) }
 }
 
-fn row(table: &mut Table, outer: &Outer, cursor: &mut Cursor, depth: u32) -> Parse<()> {
-    let Table { columns, keys, rows, scratch, .. } = table;
+fn row(table: &mut JsonRowBuilder, outer: &EnclosingMembers, cursor: &mut JsonCursor, depth: u32) -> FieldParseResult<()> {
+    let JsonRowBuilder { columns, keys, rows, scratch, .. } = table;
     if value::members(columns, keys, *rows, cursor, scratch, depth)? < columns.len() {
         return complete(table, outer, cursor, depth);
     }
@@ -155,8 +155,8 @@ fn row(table: &mut Table, outer: &Outer, cursor: &mut Cursor, depth: u32) -> Par
 }
 
 /// Ends a row: the columns that it lacks come from the enclosing objects, or are NULL.
-fn complete(table: &mut Table, outer: &Outer, cursor: &mut Cursor, depth: u32) -> Parse<()> {
-    let Table { columns, rows, scratch, .. } = table;
+fn complete(table: &mut JsonRowBuilder, outer: &EnclosingMembers, cursor: &mut JsonCursor, depth: u32) -> FieldParseResult<()> {
+    let JsonRowBuilder { columns, rows, scratch, .. } = table;
     let end = cursor.at;
     for (index, column) in columns.iter_mut().enumerate().filter(|(_, column)| column.len == *rows) {
         if let Some((_, at)) = outer.iter().rev().find(|(of, _)| *of == index) {

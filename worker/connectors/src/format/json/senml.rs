@@ -6,9 +6,9 @@
 //! clock. Records without a value, which only have base fields, are skipped.
 
 use super::super::scalar;
-use super::cursor::Cursor;
-use super::rows::Table;
-use crate::format::records::Parse;
+use super::cursor::JsonCursor;
+use super::rows::JsonRowBuilder;
+use crate::format::records::FieldParseResult;
 
 /// Times below this one (2^28 s) are relative to the present.
 const RELATIVE: i128 = (1 << 28) * UNITS;
@@ -23,13 +23,13 @@ const VALUES: [&[u8]; 5] = [b"v", b"vs", b"vb", b"vd", b"s"];
 
 /// The current base fields of a SenML pack, as raw JSON.
 #[derive(Default)]
-pub(super) struct Pack {
+pub(super) struct SenmlPack {
     bases: [Option<Vec<u8>>; 5],
 }
 
-impl Pack {
+impl SenmlPack {
     /// Reads the record at the cursor as a row.
-    pub fn record(&mut self, table: &mut Table, cursor: &mut Cursor, depth: u32) -> Parse<()> {
+    pub fn record(&mut self, table: &mut JsonRowBuilder, cursor: &mut JsonCursor, depth: u32) -> FieldParseResult<()> {
         let (mut first, mut name) = (true, Vec::new());
         let mut own: [Option<&[u8]>; 5] = [None; 5];
         let (mut text, mut has_value) = (b"{".to_vec(), false);
@@ -70,13 +70,13 @@ impl Pack {
             }
         }
         text.push(b'}');
-        let mut resolved = Cursor {
+        let mut resolved = JsonCursor {
             lenient: cursor.lenient,
             multiline: cursor.multiline,
             non_finite: cursor.non_finite,
             nulled: cursor.nulled,
             first_nulled: cursor.first_nulled.take(),
-            ..Cursor::new(&text)
+            ..JsonCursor::new(&text)
         };
         let row = table.object(&mut resolved, depth);
         (cursor.nulled, cursor.first_nulled) = (resolved.nulled, resolved.first_nulled);

@@ -3,7 +3,7 @@
 mod random;
 
 use super::JsonDecoder;
-use crate::format::decode::{Decoder, Head, Nulled, Resumed, Stop};
+use crate::format::decode::{RowDecoder, FileHead, NulledFieldErrors, DecodeStartPosition, DecodeStopReason};
 use arrow_array::cast::AsArray;
 use arrow_array::types::*;
 use arrow_array::{Array, ArrayRef, RecordBatch};
@@ -24,12 +24,12 @@ fn decode_all(decoder: &mut JsonDecoder, input: &[u8]) -> (RecordBatch, Vec<Stri
     let (mut at, mut line, mut errors) = (0, 0, Vec::new());
     loop {
         let decoded = decoder.decode(&input[at..], true);
-        if let Stop::Bad(error) = &decoded.stop {
+        if let DecodeStopReason::Bad(error) = &decoded.stop {
             errors.push(format!("{}: {error}", line + error.line + 1));
         }
         at += decoded.consumed;
         line += decoded.lines;
-        if let Stop::Input = decoded.stop {
+        if let DecodeStopReason::Input = decoded.stop {
             assert_eq!(at, input.len());
             return (decoder.take().unwrap(), errors);
         }
@@ -193,7 +193,7 @@ fn on_error_null_nulls_bad_values_and_rejects_only_invalid_records() {
     for (text, expected, nulled) in cases {
         let line = format!("{{\"id\":7,{text}}}\n");
         let decoded = decoder.decode(line.as_bytes(), true);
-        let bad = matches!(decoded.stop, Stop::Bad(_));
+        let bad = matches!(decoded.stop, DecodeStopReason::Bad(_));
         assert_eq!((bad, decoded.nulled.fields), (expected.is_none(), nulled), "{text}: {decoded:?}");
         assert_eq!(decoded.nulled.first.is_some(), nulled > 0);
         decoder.decode(b"{\"i\":5,\"s\":\"next\",\"id\":8}\n", true);
@@ -255,7 +255,7 @@ fn nesting_has_a_limit_and_no_line_can_exhaust_the_stack() {
 /// Decodes a broker's message, and returns its row's value or the error.
 fn message(text: &str) -> Result<i64, String> {
     let mut decoder = decoder(&[("n", DataType::Int64, false), ("s", DataType::String, true)]);
-    let mut nulled = Nulled::default();
+    let mut nulled = NulledFieldErrors::default();
     match decoder.decode_record(text.as_bytes(), &mut nulled) {
         Ok(rows) => {
             assert_eq!(rows, 1);
@@ -309,7 +309,7 @@ fn messages_and_lines_make_the_same_rows() {
     for row in &rows {
         let value: Value = serde_json::from_str(row).unwrap();
         let text = if rng.random() { serde_json::to_string_pretty(&value).unwrap() } else { row.clone() };
-        assert_eq!(messages.decode_record(text.as_bytes(), &mut Nulled::default()), Ok(1));
+        assert_eq!(messages.decode_record(text.as_bytes(), &mut NulledFieldErrors::default()), Ok(1));
     }
     assert_eq!(messages.take().unwrap(), lines);
 }
@@ -345,11 +345,11 @@ fn the_rows_of_a_file_that_is_one_object_lie_in_its_array() {
         ("{\"n\":5}\n".into(), 1, 0),
         ("{\"feeds\":[{\"n\":5}]}\n{\"n\":6}\n".into(), 2, 0),
     ] {
-        let form = decoder.examine(Head { bytes: text.as_bytes(), whole: true, last: true }).unwrap().unwrap();
+        let form = decoder.examine(FileHead { bytes: text.as_bytes(), whole: true, last: true }).unwrap().unwrap();
         assert_eq!(form.notes.len(), notes, "{:?}", form.notes);
-        decoder.begin(&Arc::new(form), Resumed::default());
+        decoder.begin(&Arc::new(form), DecodeStartPosition::default());
         let decoded = decoder.decode(text.as_bytes(), true);
-        assert!(matches!(decoded.stop, Stop::Input), "{:?}", decoded.stop);
+        assert!(matches!(decoded.stop, DecodeStopReason::Input), "{:?}", decoded.stop);
         assert_eq!(decoder.take().unwrap().num_rows(), rows, "{text}");
     }
 }
@@ -358,9 +358,9 @@ fn the_rows_of_a_file_that_is_one_object_lie_in_its_array() {
 fn a_message_may_be_an_array_or_lines_of_objects() {
     let mut decoder = decoder(&[("n", DataType::Int64, false)]);
     for (text, rows) in [("[{\"n\":1},\n{\"n\":2}]", 2), ("[]", 0), ("{\"n\":3}\n{\"n\":4}\n", 2)] {
-        assert_eq!(decoder.decode_record(text.as_bytes(), &mut Nulled::default()), Ok(rows), "{text:?}");
+        assert_eq!(decoder.decode_record(text.as_bytes(), &mut NulledFieldErrors::default()), Ok(rows), "{text:?}");
     }
-    let error = decoder.decode_record(b"[{\"n\":5},{\"n\":null}]", &mut Nulled::default()).unwrap_err();
+    let error = decoder.decode_record(b"[{\"n\":5},{\"n\":null}]", &mut NulledFieldErrors::default()).unwrap_err();
     assert_eq!(error.to_string(), "column \"[1].n\": null, and the column is NOT NULL");
     assert_eq!(decoder.take().unwrap().column(0).as_primitive::<Int64Type>().values(), &[1, 2, 3, 4]);
 }
@@ -371,7 +371,7 @@ fn records_lie_behind_a_path_and_have_the_fields_around_them() {
     let read = |path: &[&str], text: &str| {
         let options = JsonOptions { records: path.iter().map(|key| key.to_string()).collect(), ..JsonOptions::default() };
         let mut decoder = JsonDecoder::new(&Schema::new(fields.to_vec()), &options).unwrap();
-        decoder.decode_record(text.as_bytes(), &mut Nulled::default()).map_err(|error| error.to_string())?;
+        decoder.decode_record(text.as_bytes(), &mut NulledFieldErrors::default()).map_err(|error| error.to_string())?;
         let batch = decoder.take().unwrap();
         batch.columns().iter().for_each(|column| column.to_data().validate_full().unwrap());
         let row = |row| (0..4).map(|column| shown(batch.column(column), row)).collect::<Value>();
@@ -404,7 +404,7 @@ fn senml_packs_are_resolved_as_in_rfc_8428() {
     // A base value is added, times below 2^28 are relative to now, and a record without a value gives no row.
     let pack = r#"[{"bn":"urn:dev:","bt":1276020076.001,"bu":"A","bv":0.1,"n":"voltage","u":"V","v":120.1},
         {"n":"current","t":-5,"v":1.2},{"bn":"x:"},{"n":"label","vs":"on"},{"bt":0,"n":"soon","t":10,"v":1}]"#;
-    assert_eq!(decoder.decode_record(pack.as_bytes(), &mut Nulled::default()), Ok(4));
+    assert_eq!(decoder.decode_record(pack.as_bytes(), &mut NulledFieldErrors::default()), Ok(4));
     let batch = decoder.take().unwrap();
     let row = |row: usize| {
         let text = |column: usize| shown(batch.column(column), row);
@@ -431,7 +431,7 @@ fn nan_and_infinity_follow_the_option() {
         let decoded = decoder.decode(line.as_bytes(), true);
         let batch = decoder.take().unwrap();
         match decoded.stop {
-            Stop::Bad(error) => Err(error.to_string()),
+            DecodeStopReason::Bad(error) => Err(error.to_string()),
             _ => {
                 let float = batch.column(1).as_primitive::<Float64Type>();
                 assert_eq!(shown(batch.column(2), 0), json!("x"));

@@ -1,12 +1,12 @@
 //! Reads one JSON value into a column: the common forms here, all others in [`rare`].
 
-use super::super::column::{Column, Values, pay_nulls};
+use super::super::column::{DecoderColumn, ValueBuffers, pay_nulls};
 use super::super::scalar;
-use super::super::spelling::Logical;
+use super::super::notation::ConnectLogicalType;
 use super::connect;
-use super::cursor::{Cursor, POW10};
-use super::keys::Keys;
-use crate::format::records::{Parse, Problem, problem};
+use super::cursor::{JsonCursor, POW10};
+use super::keys::JsonKeyIndex;
+use crate::format::records::{FieldParseResult, FieldParseError, problem};
 use crate::time::civil;
 use ef_proto::connector::NonFinitePolicy;
 use std::collections::HashMap;
@@ -23,13 +23,13 @@ const SMALL_MAP: usize = 16;
 /// caller must truncate the columns.
 #[inline]
 pub(super) fn object(
-    columns: &mut [Column],
-    keys: &mut Keys,
+    columns: &mut [DecoderColumn],
+    keys: &mut JsonKeyIndex,
     row: usize,
-    cursor: &mut Cursor,
+    cursor: &mut JsonCursor,
     scratch: &mut Vec<u8>,
     depth: u32,
-) -> Parse<()> {
+) -> FieldParseResult<()> {
     let filled = members(columns, keys, row, cursor, scratch, depth)?;
     if filled < columns.len() { absent(columns, row) } else { Ok(()) }
 }
@@ -37,13 +37,13 @@ pub(super) fn object(
 /// Reads the values of the object at the cursor for which there are columns, and returns their number.
 #[inline(always)]
 pub(super) fn members(
-    columns: &mut [Column],
-    keys: &mut Keys,
+    columns: &mut [DecoderColumn],
+    keys: &mut JsonKeyIndex,
     row: usize,
-    cursor: &mut Cursor,
+    cursor: &mut JsonCursor,
     scratch: &mut Vec<u8>,
     depth: u32,
-) -> Parse<usize> {
+) -> FieldParseResult<usize> {
     cursor.open(depth)?;
     let (mut first, mut position, mut filled) = (true, 0, 0);
     while cursor.more(b'}', &mut first)? {
@@ -67,7 +67,7 @@ pub(super) fn members(
 
 /// Sets columns without a value in row `row` to NULL.
 #[inline]
-pub(super) fn absent(columns: &mut [Column], row: usize) -> Parse<()> {
+pub(super) fn absent(columns: &mut [DecoderColumn], row: usize) -> FieldParseResult<()> {
     for column in columns.iter_mut().filter(|column| column.len == row) {
         if column.needed {
             let why = if column.nullable { "'json.fail-on-missing-field' is set" } else { "the column is NOT NULL" };
@@ -79,10 +79,10 @@ pub(super) fn absent(columns: &mut [Column], row: usize) -> Parse<()> {
 }
 
 #[inline(always)]
-pub(super) fn value(column: &mut Column, cursor: &mut Cursor, scratch: &mut Vec<u8>, depth: u32) -> Parse<()> {
+pub(super) fn value(column: &mut DecoderColumn, cursor: &mut JsonCursor, scratch: &mut Vec<u8>, depth: u32) -> FieldParseResult<()> {
     let start = cursor.at;
     match &mut column.values {
-        Values::Float64(values) => {
+        ValueBuffers::Float64(values) => {
             if let Some(short) = cursor.short()
                 && short.mantissa <= EXACT_F64
             {
@@ -92,9 +92,9 @@ pub(super) fn value(column: &mut Column, cursor: &mut Cursor, scratch: &mut Vec<
                 return Ok(());
             }
         }
-        Values::String(var) => {
+        ValueBuffers::String(var) => {
             if cursor.peek() == b'"'
-                && !matches!(column.spelling.logical, Logical::Decimal(_))
+                && !matches!(column.spelling.logical, ConnectLogicalType::Decimal(_))
                 && let Some(text) = cursor.plain_string()?
             {
                 var.push(text);
@@ -102,21 +102,21 @@ pub(super) fn value(column: &mut Column, cursor: &mut Cursor, scratch: &mut Vec<
                 return Ok(());
             }
         }
-        Values::Int64(values) => {
+        ValueBuffers::Int64(values) => {
             if let Some(number) = whole(cursor) {
                 values.push(number);
                 column.valid();
                 return Ok(());
             }
         }
-        Values::Int32(values) => {
+        ValueBuffers::Int32(values) => {
             if let Some(number) = whole(cursor).and_then(|number| i32::try_from(number).ok()) {
                 values.push(number);
                 column.valid();
                 return Ok(());
             }
         }
-        Values::Timestamp { values, unit } => {
+        ValueBuffers::Timestamp { values, unit } => {
             let ticks = match cursor.peek() {
                 b'"' => cursor.plain_string()?.and_then(|text| civil::parse_timestamp(text, *unit)),
                 _ => whole(cursor)
@@ -129,7 +129,7 @@ pub(super) fn value(column: &mut Column, cursor: &mut Cursor, scratch: &mut Vec<
                 return Ok(());
             }
         }
-        Values::Float32(values) => {
+        ValueBuffers::Float32(values) => {
             if let Some(short) = cursor.short()
                 && short.mantissa <= EXACT_F32
                 && short.decimals <= 10
@@ -147,14 +147,14 @@ pub(super) fn value(column: &mut Column, cursor: &mut Cursor, scratch: &mut Vec<
 }
 
 #[inline(always)]
-fn whole(cursor: &mut Cursor) -> Option<i64> {
+fn whole(cursor: &mut JsonCursor) -> Option<i64> {
     let short = cursor.short()?;
     let number = short.mantissa as i64;
     (short.decimals == 0).then_some(if short.negative { -number } else { number })
 }
 
 #[inline(never)]
-fn rare(column: &mut Column, cursor: &mut Cursor, scratch: &mut Vec<u8>, depth: u32) -> Parse<()> {
+fn rare(column: &mut DecoderColumn, cursor: &mut JsonCursor, scratch: &mut Vec<u8>, depth: u32) -> FieldParseResult<()> {
     let (start, len, nulled) = (cursor.at, column.len, cursor.nulled);
     match exact(column, cursor, scratch, depth) {
         Err(problem) if cursor.lenient && column.nullable => {
@@ -174,9 +174,9 @@ fn rare(column: &mut Column, cursor: &mut Cursor, scratch: &mut Vec<u8>, depth: 
 }
 
 #[inline]
-fn exact(column: &mut Column, cursor: &mut Cursor, scratch: &mut Vec<u8>, depth: u32) -> Parse<()> {
+fn exact(column: &mut DecoderColumn, cursor: &mut JsonCursor, scratch: &mut Vec<u8>, depth: u32) -> FieldParseResult<()> {
     let start = cursor.at;
-    let is_string = matches!(column.values, Values::String(_));
+    let is_string = matches!(column.values, ValueBuffers::String(_));
     let kept = match cursor.peek() {
         b'n' if cursor.literal(b"null") => {
             if !column.nullable {
@@ -205,17 +205,17 @@ fn exact(column: &mut Column, cursor: &mut Cursor, scratch: &mut Vec<u8>, depth:
         b'-' if cursor.input.get(start + 1).is_some_and(u8::is_ascii_alphabetic) => non_finite(column, cursor)?,
         b'-' | b'0'..=b'9' => {
             let text = cursor.number()?;
-            if matches!(column.values, Values::Bytes(_)) || !scalar::append(column, text) {
+            if matches!(column.values, ValueBuffers::Bytes(_)) || !scalar::append(column, text) {
                 return Err(refused(column, text, cursor, start));
             }
             true
         }
         b't' | b'f' if cursor.literal(b"true") || cursor.literal(b"false") => {
-            matches!(column.values, Values::Boolean(_) | Values::String(_))
+            matches!(column.values, ValueBuffers::Boolean(_) | ValueBuffers::String(_))
                 && scalar::append(column, &cursor.input[start..cursor.at])
         }
-        b'{' if column.spelling.logical == Logical::VariableDecimal
-            && !matches!(column.values, Values::Row { .. } | Values::Map { .. }) =>
+        b'{' if column.spelling.logical == ConnectLogicalType::VariableDecimal
+            && !matches!(column.values, ValueBuffers::Row { .. } | ValueBuffers::Map { .. }) =>
         {
             connect::variable_decimal(column, cursor, depth)?
         }
@@ -226,13 +226,13 @@ fn exact(column: &mut Column, cursor: &mut Cursor, scratch: &mut Vec<u8>, depth:
         b'{' => {
             let len = column.len;
             match &mut column.values {
-                Values::Row { fields, keys, owed } => {
+                ValueBuffers::Row { fields, keys, owed } => {
                     pay_nulls(fields, owed);
                     object(fields, keys, len, cursor, scratch, depth + 1)?;
                     column.valid();
                     true
                 }
-                Values::Map { offsets, keys, values } => {
+                ValueBuffers::Map { offsets, keys, values } => {
                     map(keys, values, cursor, scratch, depth + 1)?;
                     offsets.push(keys.len as i32);
                     column.valid();
@@ -242,7 +242,7 @@ fn exact(column: &mut Column, cursor: &mut Cursor, scratch: &mut Vec<u8>, depth:
             }
         }
         b'[' => match &mut column.values {
-            Values::Array { offsets, items } => {
+            ValueBuffers::Array { offsets, items } => {
                 let before = items.len;
                 cursor.open(depth + 1)?;
                 let mut first = true;
@@ -267,7 +267,7 @@ fn exact(column: &mut Column, cursor: &mut Cursor, scratch: &mut Vec<u8>, depth:
 
 /// Reads `NaN`, `-inf` and the like, by the table's option. False: they are not allowed, or there is something else.
 #[cold]
-fn non_finite(column: &mut Column, cursor: &mut Cursor) -> Parse<bool> {
+fn non_finite(column: &mut DecoderColumn, cursor: &mut JsonCursor) -> FieldParseResult<bool> {
     let wanted = cursor.non_finite;
     let Some((wanted, name)) = wanted.and_then(|wanted| Some((wanted, cursor.take_word_for_number()?))) else {
         return Ok(false);
@@ -282,19 +282,19 @@ fn non_finite(column: &mut Column, cursor: &mut Cursor) -> Parse<bool> {
 
 /// The error for the scalar at `start` with this text.
 #[cold]
-fn refused(column: &Column, text: &[u8], cursor: &mut Cursor, start: usize) -> Box<Problem> {
+fn refused(column: &DecoderColumn, text: &[u8], cursor: &mut JsonCursor, start: usize) -> Box<FieldParseError> {
     cursor.at = start;
     cursor.unexpected(&column.spelling.expected(&column.ty, text))
 }
 
 /// Reads the object at the cursor as the entries of a MAP. The last of several equal keys wins.
-fn map(keys: &mut Column, values: &mut Column, cursor: &mut Cursor, scratch: &mut Vec<u8>, depth: u32) -> Parse<()> {
+fn map(keys: &mut DecoderColumn, values: &mut DecoderColumn, cursor: &mut JsonCursor, scratch: &mut Vec<u8>, depth: u32) -> FieldParseResult<()> {
     let (start, before, nulled) = (cursor.at, keys.len, cursor.nulled);
     cursor.open(depth)?;
     let mut first = true;
     while cursor.more(b'}', &mut first)? {
         key(keys, cursor, scratch)?;
-        let Values::String(texts) = &keys.values else {
+        let ValueBuffers::String(texts) = &keys.values else {
             cursor.keep_nulled(nulled);
             return large_map(keys, values, before, start, cursor, scratch, depth);
         };
@@ -304,8 +304,8 @@ fn map(keys: &mut Column, values: &mut Column, cursor: &mut Cursor, scratch: &mu
             cursor.keep_nulled(nulled);
             return large_map(keys, values, before, start, cursor, scratch, depth);
         }
-        let name = |keys: &Column| match &keys.values {
-            Values::String(texts) => String::from_utf8_lossy(&texts.bytes[texts.offsets[last] as usize..]).into_owned(),
+        let name = |keys: &DecoderColumn| match &keys.values {
+            ValueBuffers::String(texts) => String::from_utf8_lossy(&texts.bytes[texts.offsets[last] as usize..]).into_owned(),
             _ => String::new(),
         };
         value(values, cursor, scratch, depth).map_err(|problem| problem.within(&name(keys)))?;
@@ -314,7 +314,7 @@ fn map(keys: &mut Column, values: &mut Column, cursor: &mut Cursor, scratch: &mu
 }
 
 /// Reads a key of a MAP and its colon.
-fn key(keys: &mut Column, cursor: &mut Cursor, scratch: &mut Vec<u8>) -> Parse<()> {
+fn key(keys: &mut DecoderColumn, cursor: &mut JsonCursor, scratch: &mut Vec<u8>) -> FieldParseResult<()> {
     let start = cursor.at;
     if cursor.peek() != b'"' {
         return Err(cursor.unexpected("a key in double quotes"));
@@ -329,14 +329,14 @@ fn key(keys: &mut Column, cursor: &mut Cursor, scratch: &mut Vec<u8>) -> Parse<(
 
 /// Reads a large MAP again from its `start`: first the positions of the last value for each key, then those values.
 fn large_map(
-    keys: &mut Column,
-    values: &mut Column,
+    keys: &mut DecoderColumn,
+    values: &mut DecoderColumn,
     before: usize,
     start: usize,
-    cursor: &mut Cursor,
+    cursor: &mut JsonCursor,
     scratch: &mut Vec<u8>,
     depth: u32,
-) -> Parse<()> {
+) -> FieldParseResult<()> {
     keys.truncate(before);
     values.truncate(before);
     cursor.at = start;

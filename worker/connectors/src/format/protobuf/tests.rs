@@ -1,7 +1,7 @@
 //! Tests Protobuf against prost-reflect as the oracle: its messages, concatenated messages (which must merge), and
 //! truncated and corrupted ones.
 
-use crate::format::decode::{DecodeError, Decoder, Nulled};
+use crate::format::decode::{DecodeError, RowDecoder, NulledFieldErrors};
 use crate::format::decoder;
 use crate::format::encode::{encoder, view};
 use arrow_array::RecordBatch;
@@ -169,12 +169,12 @@ fn old() -> Schema {
     ])
 }
 
-fn reader(options: &ProtobufOptions, schema: &Schema) -> Box<dyn Decoder> {
+fn reader(options: &ProtobufOptions, schema: &Schema) -> Box<dyn RowDecoder> {
     decoder(&TableFormat::Protobuf(options.clone()), schema).expect("the columns fit")
 }
 
-fn read(decoder: &mut dyn Decoder, payload: &[u8]) -> Result<usize, Box<DecodeError>> {
-    decoder.decode_record(payload, &mut Nulled::default())
+fn read(decoder: &mut dyn RowDecoder, payload: &[u8]) -> Result<usize, Box<DecodeError>> {
+    decoder.decode_record(payload, &mut NulledFieldErrors::default())
 }
 
 /// Rows as JSON objects.

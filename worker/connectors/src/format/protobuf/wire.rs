@@ -1,6 +1,6 @@
 //! Protobuf's wire format: varints, fixed numbers and byte ranges, each checked against the available bytes.
 
-use crate::format::records::{Parse, Problem, problem};
+use crate::format::records::{FieldParseResult, FieldParseError, problem};
 use crate::format::varint;
 pub(crate) use crate::format::varint::{unzigzag, write as write_varint, zigzag};
 use ef_proto::connector::protobuf::ProtobufType;
@@ -27,19 +27,19 @@ pub const fn type_of(kind: &ProtobufType) -> u8 {
 const GROUPS_MAX: usize = 100;
 
 /// A cursor over a part of a message. Positions refer to the whole message.
-pub struct Wire<'a> {
+pub struct ProtobufWireReader<'a> {
     pub input: &'a [u8],
     at: usize,
     end: usize,
 }
 
-impl<'a> Wire<'a> {
-    pub fn new(input: &'a [u8]) -> Wire<'a> {
-        Wire { input, at: 0, end: input.len() }
+impl<'a> ProtobufWireReader<'a> {
+    pub fn new(input: &'a [u8]) -> ProtobufWireReader<'a> {
+        ProtobufWireReader { input, at: 0, end: input.len() }
     }
 
-    pub fn within(input: &'a [u8], start: usize, end: usize) -> Wire<'a> {
-        Wire { input, at: start, end }
+    pub fn within(input: &'a [u8], start: usize, end: usize) -> ProtobufWireReader<'a> {
+        ProtobufWireReader { input, at: start, end }
     }
 
     #[inline(always)]
@@ -48,7 +48,7 @@ impl<'a> Wire<'a> {
     }
 
     #[inline(always)]
-    fn varint(&mut self) -> Parse<u64> {
+    fn varint(&mut self) -> FieldParseResult<u64> {
         match self.input[..self.end].get(self.at) {
             Some(&byte) if byte < 0x80 => {
                 self.at += 1;
@@ -59,7 +59,7 @@ impl<'a> Wire<'a> {
     }
 
     #[inline]
-    fn long_varint(&mut self) -> Parse<u64> {
+    fn long_varint(&mut self) -> FieldParseResult<u64> {
         let left = &self.input[self.at..self.end];
         let (value, length) = varint::read(left).ok_or_else(|| {
             problem(match left.get(9) {
@@ -74,7 +74,7 @@ impl<'a> Wire<'a> {
 
     /// Number and wire type of the next field.
     #[inline(always)]
-    pub fn tag(&mut self) -> Parse<(u32, u8)> {
+    pub fn tag(&mut self) -> FieldParseResult<(u32, u8)> {
         let tag = self.varint()?;
         let number = tag >> 3;
         if number == 0 || tag > u64::from(u32::MAX) {
@@ -84,7 +84,7 @@ impl<'a> Wire<'a> {
     }
 
     #[inline(always)]
-    pub fn number(&mut self, wire_type: u8) -> Parse<u64> {
+    pub fn number(&mut self, wire_type: u8) -> FieldParseResult<u64> {
         match wire_type {
             VARINT => self.varint(),
             FIXED64 => {
@@ -102,7 +102,7 @@ impl<'a> Wire<'a> {
 
     /// The start and end of a byte range.
     #[inline(always)]
-    pub fn span(&mut self) -> Parse<(usize, usize)> {
+    pub fn span(&mut self) -> FieldParseResult<(usize, usize)> {
         let length = self.varint()?;
         let left = self.end - self.at;
         match usize::try_from(length) {
@@ -116,7 +116,7 @@ impl<'a> Wire<'a> {
     }
 
     /// Checks that the part ends with a complete field.
-    pub fn whole(mut self) -> Parse<()> {
+    pub fn whole(mut self) -> FieldParseResult<()> {
         while !self.is_empty() {
             let (number, wire_type) = self.tag()?;
             self.skip(number, wire_type)?;
@@ -125,7 +125,7 @@ impl<'a> Wire<'a> {
     }
 
     /// Skips a field without a column.
-    pub fn skip(&mut self, number: u32, wire_type: u8) -> Parse<()> {
+    pub fn skip(&mut self, number: u32, wire_type: u8) -> FieldParseResult<()> {
         let skipped = match wire_type {
             VARINT | FIXED32 | FIXED64 => self.number(wire_type).map(drop),
             SPAN => self.span().map(drop),
@@ -138,7 +138,7 @@ impl<'a> Wire<'a> {
 
     /// Skips a group up to the end with its own number. Nested groups have their own ends.
     #[cold]
-    fn skip_group(&mut self, number: u32) -> Parse<()> {
+    fn skip_group(&mut self, number: u32) -> FieldParseResult<()> {
         let mut open = vec![number];
         while let Some(innermost) = open.last() {
             match self.tag()? {
@@ -156,13 +156,13 @@ impl<'a> Wire<'a> {
 }
 
 #[inline(always)]
-fn cut<const N: usize>(input: &[u8], at: usize) -> Parse<[u8; N]> {
+fn cut<const N: usize>(input: &[u8], at: usize) -> FieldParseResult<[u8; N]> {
     let bytes = input.get(at..at + N).and_then(|bytes| bytes.try_into().ok());
     bytes.ok_or_else(|| problem(format!("cut off: a number of {N} bytes, and {} are left", input.len() - at)))
 }
 
 #[cold]
-pub fn other_type(found: u8, expected: u8) -> Box<Problem> {
+pub fn other_type(found: u8, expected: u8) -> Box<FieldParseError> {
     let name = |wire_type| match wire_type {
         VARINT => "a varint",
         FIXED64 => "a fixed64",

@@ -1,7 +1,7 @@
 //! Round-trips values through the `raw` format in both byte orders, as messages and as lines.
 
-use super::{Column, Raw, misread};
-use crate::format::decode::{Nulled, Stop};
+use super::{DecoderColumn, RawParser, misread};
+use crate::format::decode::{NulledFieldErrors, DecodeStopReason};
 use crate::format::decoder;
 use crate::format::encode::encoder;
 use arrow_array::*;
@@ -31,7 +31,7 @@ fn round(ty: DataType, column: ArrayRef, big_endian: bool) -> Vec<Vec<u8>> {
     let payloads: Vec<Vec<u8>> = starts.zip(&ends).map(|(from, to)| out[from..*to].to_vec()).collect();
     let mut decoder = decoder(&raw(big_endian), &schema).unwrap();
     for payload in &payloads {
-        assert_eq!(decoder.decode_record(payload, &mut Nulled::default()), Ok(1));
+        assert_eq!(decoder.decode_record(payload, &mut NulledFieldErrors::default()), Ok(1));
     }
     assert_eq!(decoder.take().unwrap(), batch);
     payloads
@@ -62,7 +62,7 @@ fn payloads_of_another_width_are_refused_by_the_column() {
         (DataType::String, &[0xff], "column \"x\": expected UTF-8: invalid utf-8 sequence of 1 bytes from index 0"),
     ] {
         let mut decoder = decoder(&raw(true), &table(ty, false)).unwrap();
-        let error = decoder.decode_record(payload, &mut Nulled::default()).unwrap_err();
+        let error = decoder.decode_record(payload, &mut NulledFieldErrors::default()).unwrap_err();
         assert_eq!((error.to_string().as_str(), decoder.rows()), (says, 0));
     }
 }
@@ -72,7 +72,7 @@ fn lines_are_values_and_a_value_with_a_line_end_is_no_line() {
     let schema = table(DataType::String, true);
     let mut decoder = decoder(&raw(true), &schema).unwrap();
     let decoded = decoder.decode(b"a\r\n\nb c\nrest", false);
-    assert!(matches!(decoded.stop, Stop::Input));
+    assert!(matches!(decoded.stop, DecodeStopReason::Input));
     assert_eq!((decoded.consumed, decoded.lines, decoder.rows()), (8, 3, 3));
     assert_eq!(decoder.decode(b"rest", true).consumed, 4);
     let batch = decoder.take().unwrap();
@@ -88,7 +88,7 @@ fn lines_are_values_and_a_value_with_a_line_end_is_no_line() {
 fn read_text(ty: DataType, payloads: &[&[u8]]) -> ArrayRef {
     let mut decoder = decoder(&written_out(), &table(ty, true)).unwrap();
     for payload in payloads {
-        assert_eq!(decoder.decode_record(payload, &mut Nulled::default()), Ok(1), "{payload:?}");
+        assert_eq!(decoder.decode_record(payload, &mut NulledFieldErrors::default()), Ok(1), "{payload:?}");
     }
     decoder.take().unwrap().column(0).clone()
 }
@@ -119,19 +119,19 @@ fn invalid_text_reports_what_was_expected() {
         ),
     ] {
         let mut decoder = decoder(&written_out(), &table(ty, true)).unwrap();
-        let error = decoder.decode_record(payload, &mut Nulled::default()).unwrap_err();
+        let error = decoder.decode_record(payload, &mut NulledFieldErrors::default()).unwrap_err();
         assert_eq!((error.to_string(), decoder.rows()), (format!("column \"x\": {says}"), 0));
     }
     let mut binary = decoder(&raw(true), &table(DataType::Int32, true)).unwrap();
-    let error = binary.decode_record(b"21.50", &mut Nulled::default()).unwrap_err().to_string();
+    let error = binary.decode_record(b"21.50", &mut NulledFieldErrors::default()).unwrap_err().to_string();
     assert!(error.contains("expected 4 bytes, found 5; 'raw.encoding' = 'text'"), "{error}");
 }
 
 #[test]
 fn digits_read_as_a_binary_number_log_a_warning() {
     let warning = |ty: DataType, payload: &[u8]| {
-        let mut column = Column::new(&Field::new("x", ty, true)).unwrap();
-        Raw { big_endian: true, text: false, suspects_text: true }.binary(&mut column, payload).unwrap();
+        let mut column = DecoderColumn::new(&Field::new("x", ty, true)).unwrap();
+        RawParser { big_endian: true, text: false, suspects_text: true }.binary(&mut column, payload).unwrap();
         misread(&column, payload)
     };
     let text = warning(DataType::Int32, b"1234").expect("they are digits");

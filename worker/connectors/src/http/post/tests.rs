@@ -1,44 +1,44 @@
 //! Tests of how responses are classified.
 
-use super::super::body::Batch;
+use super::super::body::HttpBodyBuilder;
 use super::super::testing::*;
 use super::*;
-use crate::delivery::Carrier;
-use crate::delivery::web::Verdict;
+use crate::delivery::DeliveryClient;
+use crate::delivery::web::StatusClass;
 use crate::stdout::tests::place;
-use crate::testing::Nobody;
+use crate::testing::ReservedPort;
 use ef_proto::secret::SecretTemplate;
 
-const OPEN: Guard = Guard { denies_private: false };
+const OPEN: AddressGuard = AddressGuard { denies_private: false };
 
-fn request(body: &str) -> Request {
-    let mut batch = Batch::new(HttpBody::Row, 1, 1 << 20, &place(), None);
+fn request(body: &str) -> HttpPayload {
+    let mut batch = HttpBodyBuilder::new(HttpBody::Row, 1, 1 << 20, &place(), None);
     batch.push(body.as_bytes()).into_iter().flatten().next().expect("a row is a request")
 }
 
-fn outcome(options: &HttpSinkOptions) -> Outcome {
+fn outcome(options: &HttpSinkOptions) -> DeliveryOutcome {
     poster(options, &place(), OPEN).expect("it opens").carry(&mut request("{}"))
 }
 
 #[test]
 fn statuses_decide() {
     for (status, expected) in [
-        (200, Verdict::Delivered),
-        (204, Verdict::Delivered),
-        (301, Verdict::Elsewhere),
-        (307, Verdict::Elsewhere),
-        (400, Verdict::Refused),
-        (401, Verdict::Refused),
-        (404, Verdict::Refused),
-        (408, Verdict::Again),
-        (413, Verdict::Refused),
-        (425, Verdict::Again),
-        (429, Verdict::Again),
-        (500, Verdict::Again),
-        (503, Verdict::Again),
-        (599, Verdict::Again),
+        (200, StatusClass::Delivered),
+        (204, StatusClass::Delivered),
+        (301, StatusClass::Elsewhere),
+        (307, StatusClass::Elsewhere),
+        (400, StatusClass::Refused),
+        (401, StatusClass::Refused),
+        (404, StatusClass::Refused),
+        (408, StatusClass::Again),
+        (413, StatusClass::Refused),
+        (425, StatusClass::Again),
+        (429, StatusClass::Again),
+        (500, StatusClass::Again),
+        (503, StatusClass::Again),
+        (599, StatusClass::Again),
     ] {
-        assert_eq!(Verdict::of(StatusCode::from_u16(status).expect("a status")), expected, "{status}");
+        assert_eq!(StatusClass::of(StatusCode::from_u16(status).expect("a status")), expected, "{status}");
     }
 }
 
@@ -51,7 +51,7 @@ fn request_has_the_rows_the_headers_and_a_key() {
     let options = HttpSinkOptions { headers, ..options(&format!("{url}?x=1")) };
     let mut request = request("{\"a\":1}");
     let mut hook = poster(&options, &place, OPEN).expect("it opens");
-    assert!(matches!(hook.carry(&mut request), Outcome::Delivered));
+    assert!(matches!(hook.carry(&mut request), DeliveryOutcome::Delivered));
     let got = said.recv().expect("one came");
     assert_eq!((got.line.as_str(), got.body.as_str()), ("POST /in?x=1 HTTP/1.1", "{\"a\":1}"));
     for (name, value) in [
@@ -67,24 +67,24 @@ fn request_has_the_rows_the_headers_and_a_key() {
 #[test]
 fn temporary_errors_are_retried_and_permanent_ones_reported() {
     for (does, again, expected) in [
-        (Does::Says(503, "retry-after: 7\r\n", "busy".into()), Some(Some(7_000)), "503 Service Unavailable: busy"),
-        (Does::Says(429, "", String::new()), Some(None), "429 Too Many Requests"),
-        (Does::HangsUp, Some(None), "POST 'http://127.0.0.1:"),
-        (Does::BreaksOff, Some(None), "POST 'http://127.0.0.1:"),
-        (Does::Waits, Some(None), "timed out"),
-        (Does::Says(400, "", "no such column".into()), None, "400 Bad Request: no such column"),
-        (Does::Says(302, "location: http://127.0.0.1/\r\n", String::new()), None, "redirects are not followed"),
+        (MockResponse::Says(503, "retry-after: 7\r\n", "busy".into()), Some(Some(7_000)), "503 Service Unavailable: busy"),
+        (MockResponse::Says(429, "", String::new()), Some(None), "429 Too Many Requests"),
+        (MockResponse::HangsUp, Some(None), "POST 'http://127.0.0.1:"),
+        (MockResponse::BreaksOff, Some(None), "POST 'http://127.0.0.1:"),
+        (MockResponse::Waits, Some(None), "timed out"),
+        (MockResponse::Says(400, "", "no such column".into()), None, "400 Bad Request: no such column"),
+        (MockResponse::Says(302, "location: http://127.0.0.1/\r\n", String::new()), None, "redirects are not followed"),
     ] {
-        let waits = matches!(does, Does::Waits);
+        let waits = matches!(does, MockResponse::Waits);
         let (url, said) = service(move |_, _| does.clone());
         let defaults = options(&url);
         let request_timeout_ms = if waits { 1_000 } else { defaults.request_timeout_ms };
         let options = HttpSinkOptions { request_timeout_ms, ..defaults };
         match (outcome(&options), again) {
-            (Outcome::Retry { why, after_ms }, Some(expected_ms)) => {
+            (DeliveryOutcome::Retry { why, after_ms }, Some(expected_ms)) => {
                 assert!(why.contains(expected) && after_ms == expected_ms, "{expected}: {why} {after_ms:?}");
             }
-            (Outcome::Failed(error), None) => assert!(error.message.contains(expected), "{error}"),
+            (DeliveryOutcome::Failed(error), None) => assert!(error.message.contains(expected), "{error}"),
             (other, _) => panic!("{expected}: {other:?}"),
         }
         assert_eq!(said.try_iter().count(), 1, "{expected}: one attempt is one request");
@@ -94,63 +94,63 @@ fn temporary_errors_are_retried_and_permanent_ones_reported() {
 #[test]
 fn conflict_after_an_unanswered_attempt_is_retried() {
     let (url, _said) = service(|count, _| match count {
-        0 => Does::HangsUp,
-        1 | 2 => Does::Says(409, "retry-after: 3\r\n", "still at it".into()),
+        0 => MockResponse::HangsUp,
+        1 | 2 => MockResponse::Says(409, "retry-after: 3\r\n", "still at it".into()),
         3 => ok(),
-        _ => Does::Says(409, "", "there is one".into()),
+        _ => MockResponse::Says(409, "", "there is one".into()),
     });
     let mut hook = poster(&options(&url), &place(), OPEN).expect("it opens");
     let mut first = request("{}");
-    assert!(matches!(hook.carry(&mut first), Outcome::Retry { after_ms: None, .. }));
+    assert!(matches!(hook.carry(&mut first), DeliveryOutcome::Retry { after_ms: None, .. }));
     for _ in 0..2 {
         let outcome = hook.carry(&mut first);
-        let Outcome::Retry { why, after_ms: Some(3_000) } = outcome else { panic!("{outcome:?}") };
+        let DeliveryOutcome::Retry { why, after_ms: Some(3_000) } = outcome else { panic!("{outcome:?}") };
         assert!(why.contains("409 Conflict: still at it"), "{why}");
     }
-    assert!(matches!(hook.carry(&mut first), Outcome::Delivered));
+    assert!(matches!(hook.carry(&mut first), DeliveryOutcome::Delivered));
     // On a first attempt 409 is a rejection. Whether rows were already sent before a restore is unknown.
-    assert!(matches!(hook.carry(&mut first), Outcome::Failed(_)));
+    assert!(matches!(hook.carry(&mut first), DeliveryOutcome::Failed(_)));
     let mut restored = first;
     restored.repeated = true;
     for _ in 0..CONFLICTS_MAX {
-        assert!(matches!(hook.carry(&mut restored), Outcome::Retry { .. }));
+        assert!(matches!(hook.carry(&mut restored), DeliveryOutcome::Retry { .. }));
     }
-    assert!(matches!(hook.carry(&mut restored), Outcome::Failed(_)), "some mean it for ever");
+    assert!(matches!(hook.carry(&mut restored), DeliveryOutcome::Failed(_)), "some mean it for ever");
 }
 
 #[test]
 fn conflict_is_a_refusal_where_no_key_is_sent() {
-    let (url, _said) = service(|count, _| if count == 0 { Does::HangsUp } else { Does::Says(409, "", String::new()) });
+    let (url, _said) = service(|count, _| if count == 0 { MockResponse::HangsUp } else { MockResponse::Says(409, "", String::new()) });
     let options = HttpSinkOptions { idempotency_header: None, ..options(&url) };
     let mut hook = poster(&options, &place(), OPEN).expect("it opens");
-    assert!(matches!(hook.carry(&mut request("{}")), Outcome::Retry { .. }));
-    assert!(matches!(hook.carry(&mut request("{}")), Outcome::Failed(_)));
+    assert!(matches!(hook.carry(&mut request("{}")), DeliveryOutcome::Retry { .. }));
+    assert!(matches!(hook.carry(&mut request("{}")), DeliveryOutcome::Failed(_)));
 }
 
 #[test]
 fn refused_rows_are_dropped_only_if_configured() {
-    let (url, _said) = service(|_, _| Does::Says(422, "", "bad".into()));
+    let (url, _said) = service(|_, _| MockResponse::Says(422, "", "bad".into()));
     let options = HttpSinkOptions { on_client_error: OnClientError::Drop, ..options(&url) };
     match outcome(&options) {
-        Outcome::Refused { rows: 1, why } => assert!(why.contains("422 Unprocessable Entity: bad"), "{why}"),
+        DeliveryOutcome::Refused { rows: 1, why } => assert!(why.contains("422 Unprocessable Entity: bad"), "{why}"),
         other => panic!("{other:?}"),
     }
 }
 
 #[test]
 fn unreachable_service_is_retried() {
-    let nobody = Nobody::here();
-    assert!(matches!(outcome(&options(&format!("http://{}/", nobody.address))), Outcome::Retry { .. }));
+    let nobody = ReservedPort::here();
+    assert!(matches!(outcome(&options(&format!("http://{}/", nobody.address))), DeliveryOutcome::Retry { .. }));
 }
 
 #[test]
 fn secrets_are_masked_even_if_the_service_echoes_them() {
-    let (url, _said) = service(|_, got| Does::Says(403, "", format!("{} {:?}", got.line, got.headers)));
+    let (url, _said) = service(|_, got| MockResponse::Says(403, "", format!("{} {:?}", got.line, got.headers)));
     let (place, _directory) = place_with("hunter2");
     let header = ("Authorization".to_owned(), SecretTemplate::parse("Bearer ${secret:token}").expect("well-formed"));
     let options = HttpSinkOptions { headers: vec![header], ..options(&format!("{url}/${{secret:token}}")) };
     let mut hook = poster(&options, &place, OPEN).expect("it opens");
-    let Outcome::Failed(error) = hook.carry(&mut request("{}")) else { panic!("403 is final") };
+    let DeliveryOutcome::Failed(error) = hook.carry(&mut request("{}")) else { panic!("403 is final") };
     assert!(error.message.contains("403") && error.message.contains("${secret:token}"), "{error}");
     assert!(!error.message.contains("hunter2"), "{error}");
 }
@@ -163,11 +163,11 @@ fn forbidden_addresses_are_refused_by_ip_and_by_name() {
     }
     let (url, said) = service(|_, _| ok());
     let by_name = url.replace("127.0.0.1", "localhost");
-    let closed = Guard { denies_private: true };
+    let closed = AddressGuard { denies_private: true };
     let error = poster(&options(&url), &place(), closed).err().expect("this machine is denied");
     assert!(error.message.contains("this machine or a private network"), "{error}");
     let outcome = poster(&options(&by_name), &place(), closed).expect("not resolved yet").carry(&mut request("{}"));
-    let Outcome::Failed(error) = outcome else { panic!("{outcome:?}") };
+    let DeliveryOutcome::Failed(error) = outcome else { panic!("{outcome:?}") };
     assert!(error.message.contains("'localhost' has the address"), "{error}");
     assert_eq!(said.try_iter().count(), 0);
 }

@@ -1,7 +1,7 @@
 //! Tests that read the encoder's output back with a simple parser, which follows the protocol specification.
 
 use super::*;
-use crate::connector::Table;
+use crate::connector::TableDeclaration;
 use crate::delivery::testing::{options, schema};
 use crate::influxdb::options::parse;
 use arrow_array::{ArrayRef, BooleanArray, Float64Array, Int64Array, StringArray, TimestampMicrosecondArray};
@@ -126,7 +126,7 @@ struct Row {
 }
 
 /// An encoder with the tags `tag` and `a ,=b`; the other columns are fields.
-fn lines(server: Option<&str>) -> (Lines, Schema) {
+fn lines(server: Option<&str>) -> (LineProtocolEncoder, Schema) {
     let (text, ts) = (DataType::String, DataType::Timestamp(TimestampUnit::Micro));
     let columns = [
         ("tag", text.clone()),
@@ -139,11 +139,11 @@ fn lines(server: Option<&str>) -> (Lines, Schema) {
     ];
     let schema = schema(&columns);
     let key = ["tag", "a ,=b", "ts"].map(str::to_owned);
-    let table = Table { name: "my, table=", columns: &schema, primary_key: &key, changelog: false };
+    let table = TableDeclaration { name: "my, table=", columns: &schema, primary_key: &key, changelog: false };
     let mut pairs = vec![("url", "http://h")];
     pairs.extend(server.map(|server| ("server", server)));
     let parsed = parse(&table, &mut options(&pairs)).expect("well-formed");
-    (Lines::new(&parsed, &schema), schema)
+    (LineProtocolEncoder::new(&parsed, &schema), schema)
 }
 
 fn batch(schema: &Schema, rows: &[Row]) -> RecordBatch {

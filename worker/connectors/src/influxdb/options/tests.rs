@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::delivery::testing::{options, refusal, schema};
-use crate::influxdb::InfluxDb;
+use crate::influxdb::InfluxDbConnector;
 use ef_proto::schema::Schema;
 
 fn columns() -> Schema {
@@ -15,9 +15,9 @@ const KEY: [&str; 3] = ["ts", "site", "id"];
 /// Parses the options, and returns the tags, the time column, and the path with its query.
 fn parsed(key: &[&str], pairs: &[(&str, &str)]) -> (Vec<usize>, usize, String) {
     let (columns, primary_key) = (columns(), key.iter().map(|name| name.to_string()).collect::<Vec<_>>());
-    let table = Table { name: "t", columns: &columns, primary_key: &primary_key, changelog: false };
+    let table = TableDeclaration { name: "t", columns: &columns, primary_key: &primary_key, changelog: false };
     let mut given = options(&[&[("url", "http://h/")][..], pairs].concat());
-    let Parsed { tags, time, path, query, .. } = parse(&table, &mut given).expect("well-formed");
+    let InfluxDbOptions { tags, time, path, query, .. } = parse(&table, &mut given).expect("well-formed");
     given.finish().expect("all were taken");
     (tags, time, format!("{path} {}", query.iter().map(|(name, value)| format!("{name}={value} ")).collect::<String>()))
 }
@@ -35,8 +35,8 @@ fn the_primary_key_makes_tags_and_time() {
 #[test]
 fn what_does_not_fit_is_refused_with_key_found_and_expected() {
     let (columns, primary_key) = (columns(), KEY.map(str::to_owned));
-    let with = Table { name: "t", columns: &columns, primary_key: &primary_key, changelog: false };
-    let without = Table { primary_key: &[], ..with };
+    let with = TableDeclaration { name: "t", columns: &columns, primary_key: &primary_key, changelog: false };
+    let without = TableDeclaration { primary_key: &[], ..with };
     for (table, pairs, expected) in [
         (with, &[][..], "option 'url' is missing, expected an address"),
         (with, &[("url", "ftp://h")], "option 'url': found 'ftp://h', expected an address"),
@@ -56,12 +56,12 @@ fn what_does_not_fit_is_refused_with_key_found_and_expected() {
         (with, &[("url", "http://h"), ("sink.batch.max-rows", "0")], "an integer greater than 0"),
         (with, &[("url", "http://h"), ("tag", "id")], "unknown option 'tag', did you mean 'tags'"),
     ] {
-        let message = refusal(&InfluxDb, &table, pairs).expect(expected);
+        let message = refusal(&InfluxDbConnector, &table, pairs).expect(expected);
         assert!(message.contains(expected) && !message.contains("hunter2"), "{expected}: {message}");
     }
     let columns =
         schema(&[("ts", DataType::Timestamp(TimestampUnit::Nano)), ("n", DataType::Decimal { precision: 16, scale: 2 })]);
-    let table = Table { columns: &columns, ..without };
-    let message = refusal(&InfluxDb, &table, &[("url", "http://h"), ("tags", "")]).expect("it would be rounded");
+    let table = TableDeclaration { columns: &columns, ..without };
+    let message = refusal(&InfluxDbConnector, &table, &[("url", "http://h"), ("tags", "")]).expect("it would be rounded");
     assert!(message.contains("column `n`: a field holds 15 digits"), "{message}");
 }

@@ -8,7 +8,7 @@ use prost::Message;
 const VERSION: u32 = 1;
 
 #[derive(Clone, PartialEq, Message)]
-pub struct Blob {
+pub struct KafkaSinkState {
     #[prost(uint32, tag = "1")]
     version: u32,
     #[prost(message, repeated, tag = "2")]
@@ -60,18 +60,18 @@ pub struct SegmentState {
     pub inline: Bytes,
 }
 
-impl Blob {
-    pub fn new(slots: Vec<SlotState>) -> Blob {
-        Blob { version: VERSION, slots }
+impl KafkaSinkState {
+    pub fn new(slots: Vec<SlotState>) -> KafkaSinkState {
+        KafkaSinkState { version: VERSION, slots }
     }
 
     pub fn encode(&self) -> Vec<u8> {
         self.encode_to_vec()
     }
 
-    pub fn decode(bytes: &[u8]) -> Result<Blob> {
+    pub fn decode(bytes: &[u8]) -> Result<KafkaSinkState> {
         let corrupt = |what: String| Error::corrupt(format!("the checkpoint's state of a kafka sink: {what}"));
-        let blob = <Blob as Message>::decode(bytes).map_err(|e| corrupt(e.to_string()))?;
+        let blob = <KafkaSinkState as Message>::decode(bytes).map_err(|e| corrupt(e.to_string()))?;
         if blob.version != VERSION {
             return Err(corrupt(format!("version {} is not known, {VERSION} is", blob.version)));
         }
@@ -81,7 +81,7 @@ impl Blob {
 
 #[cfg(test)]
 mod tests {
-    use super::super::spool::{Held, Segment};
+    use super::super::spool::{SpooledBytes, SpoolSegment};
     use super::*;
 
     /// A blob written by a build that sent every epoch in one transaction.
@@ -94,7 +94,7 @@ mod tests {
     fn checkpoint_from_before_partial_epochs_is_read() {
         let hex = |at: usize| u8::from_str_radix(&BEFORE_PARTS[at..at + 2], 16).expect("hexadecimal");
         let bytes: Vec<u8> = (0..BEFORE_PARTS.len()).step_by(2).map(hex).collect();
-        let blob = Blob::decode(&bytes).expect("it is read");
+        let blob = KafkaSinkState::decode(&bytes).expect("it is read");
         let [slot] = &blob.slots[..] else { panic!("{blob:?}") };
         assert_eq!(
             (slot.id.as_str(), slot.committed, slot.next_bytes, slot.unchecked),
@@ -104,7 +104,7 @@ mod tests {
         assert_eq!((file.epoch, file.file.as_str()), (6, "p-j-1-0-1.00000000000000000006.rows"));
         let nowhere = std::path::PathBuf::new();
         let segment =
-            Segment::restore(inline.clone(), None, nowhere, Held::default()).expect("its rows are in the blob");
+            SpoolSegment::restore(inline.clone(), None, nowhere, SpooledBytes::default()).expect("its rows are in the blob");
         let mut rows = Vec::new();
         let read = segment.each(|record| {
             rows.push((record.key.map(<[u8]>::to_vec), record.value.map(<[u8]>::to_vec)));
@@ -134,11 +134,11 @@ mod tests {
             unchecked: Some(3),
             next_bytes: Some(1000),
         };
-        let blob = Blob::new(vec![slot]);
-        assert_eq!(Blob::decode(&blob.encode()), Ok(blob.clone()));
-        let later = Blob { version: 2, ..blob.clone() };
-        let error = Blob::decode(&later.encode()).expect_err("unknown");
+        let blob = KafkaSinkState::new(vec![slot]);
+        assert_eq!(KafkaSinkState::decode(&blob.encode()), Ok(blob.clone()));
+        let later = KafkaSinkState { version: 2, ..blob.clone() };
+        let error = KafkaSinkState::decode(&later.encode()).expect_err("unknown");
         assert!(error.message.ends_with("version 2 is not known, 1 is"), "{error}");
-        assert!(Blob::decode(&blob.encode()[..20]).is_err(), "torn");
+        assert!(KafkaSinkState::decode(&blob.encode()[..20]).is_err(), "torn");
     }
 }

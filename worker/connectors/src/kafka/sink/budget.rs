@@ -8,7 +8,7 @@ const BYTES_MIN: u64 = 256 << 10;
 const BYTES_MAX: u64 = 256 << 20;
 
 #[derive(Clone, Copy, Debug)]
-pub struct Budget {
+pub struct TransactionBudget {
     bytes: u64,
     bytes_min: u64,
     bytes_max: u64,
@@ -16,13 +16,13 @@ pub struct Budget {
     time_ms: u64,
 }
 
-impl Budget {
-    pub fn new(time_ms: u64) -> Budget {
-        Budget::within(time_ms.saturating_mul(FIRST_BYTES_A_MS), BYTES_MIN, BYTES_MAX, time_ms)
+impl TransactionBudget {
+    pub fn new(time_ms: u64) -> TransactionBudget {
+        TransactionBudget::within(time_ms.saturating_mul(FIRST_BYTES_A_MS), BYTES_MIN, BYTES_MAX, time_ms)
     }
 
-    pub fn within(bytes: u64, bytes_min: u64, bytes_max: u64, time_ms: u64) -> Budget {
-        Budget { bytes: bytes.clamp(bytes_min, bytes_max), bytes_min, bytes_max, time_ms }
+    pub fn within(bytes: u64, bytes_min: u64, bytes_max: u64, time_ms: u64) -> TransactionBudget {
+        TransactionBudget { bytes: bytes.clamp(bytes_min, bytes_max), bytes_min, bytes_max, time_ms }
     }
 
     pub fn bytes(&self) -> u64 {
@@ -62,7 +62,7 @@ mod tests {
     /// Sends `total` bytes over a link of this speed. Returns the number of aborted transactions, and the size of the
     /// largest successful one.
     fn send(total: u64, bytes_a_ms: u64, time_ms: u64) -> (u32, u64) {
-        let mut budget = Budget::new(time_ms);
+        let mut budget = TransactionBudget::new(time_ms);
         let (mut sent, mut aborted, mut largest) = (0, 0, 0);
         while sent < total {
             let bytes = budget.bytes().min(total - sent);
@@ -94,7 +94,7 @@ mod tests {
 
     #[test]
     fn small_transactions_and_lone_markers_change_nothing() {
-        let mut budget = Budget::new(300_000);
+        let mut budget = TransactionBudget::new(300_000);
         let before = budget.bytes();
         (0..100).for_each(|_| budget.carried(1000, 1));
         budget.failed(0);

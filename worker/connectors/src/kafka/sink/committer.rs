@@ -2,13 +2,13 @@
 //! machine in `slot`, one at a time, and reports the results to the sink. It waits for brokers as long as necessary, so
 //! that the task need not.
 
-use super::deliveries::{Failed, marker_group};
-use super::mark::Mark;
-use super::refusal::Tolerance;
-use super::slot::{Action, Event, Outcome, Slot};
-use super::spool::Segment;
-use super::transaction::Transactions;
-use crate::Published;
+use super::deliveries::{KafkaSinkFailure, marker_group};
+use super::mark::CommitPosition;
+use super::refusal::RejectionRetryState;
+use super::slot::{Action, Event, SlotOutcome, TransactionSlot};
+use super::spool::SpoolSegment;
+use super::transaction::TransactionalProducer;
+use crate::PublishProgress;
 use crate::error::{ErrorCode, Error, Result};
 use crate::sync::{lock, unpoisoned};
 use ef_proto::ids::Epoch;
@@ -18,34 +18,34 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 /// A slot (a transactional id and its pending rows) that this subtask owns.
-pub struct Owned {
+pub struct OwnedSlot {
     pub id: String,
     pub subtask: u32,
     pub job: String,
     pub topic: String,
     /// The slot was taken over from another subtask or job. It is dropped when its rows are in Kafka.
     pub inherited: bool,
-    pub rules: Slot,
+    pub rules: TransactionSlot,
     /// Rows that are not known to be in Kafka, in ascending order of epochs.
-    pub segments: VecDeque<Arc<Segment>>,
-    pub tolerance: Tolerance,
+    pub segments: VecDeque<Arc<SpoolSegment>>,
+    pub tolerance: RejectionRetryState,
 }
 
-impl Owned {
+impl OwnedSlot {
     /// Whether a slot that was taken over can be dropped.
     fn is_done_with(&self, permitted: u64) -> bool {
         self.inherited && self.rules.is_settled(permitted)
     }
 
-    pub fn add(&mut self, segment: Segment) {
+    pub fn add(&mut self, segment: SpoolSegment) {
         self.rules.add(segment.epoch, segment.bytes);
         self.segments.push_back(Arc::new(segment));
     }
 }
 
 #[derive(Default)]
-pub struct State {
-    pub slots: Vec<Owned>,
+pub struct KafkaCommitterState {
+    pub slots: Vec<OwnedSlot>,
     /// Checkpoints up to this epoch have completed, so their rows may be sent.
     pub permitted: u64,
     /// Set if keys may have moved between subtasks: the epoch of the checkpoint from which the task was restored.
@@ -54,7 +54,7 @@ pub struct State {
     pub failed: Option<Error>,
 }
 
-impl State {
+impl KafkaCommitterState {
     /// True once all restored rows are in Kafka and their transactional ids are fenced. Until then newer rows of the
     /// same keys could overtake them.
     pub fn restored_is_settled(&self) -> bool {
@@ -67,11 +67,11 @@ impl State {
         self.slots.iter().any(|slot| !slot.rules.is_settled(self.permitted))
     }
 
-    pub fn published(&self) -> Result<Published> {
+    pub fn published(&self) -> Result<PublishProgress> {
         match (&self.failed, self.oldest()) {
             (Some(error), _) => Err(error.clone()),
-            (None, Some(oldest)) if oldest <= self.permitted => Ok(Published::UpTo(Epoch(oldest.saturating_sub(1)))),
-            (None, _) => Ok(Published::All),
+            (None, Some(oldest)) if oldest <= self.permitted => Ok(PublishProgress::UpTo(Epoch(oldest.saturating_sub(1)))),
+            (None, _) => Ok(PublishProgress::All),
         }
     }
 
@@ -83,35 +83,35 @@ impl State {
 
 #[derive(Default)]
 struct Shared {
-    state: Mutex<State>,
+    state: Mutex<KafkaCommitterState>,
     changed: Condvar,
     stop: AtomicBool,
 }
 
-pub struct Committer {
+pub struct KafkaCommitter {
     shared: Arc<Shared>,
 }
 
-impl Committer {
+impl KafkaCommitter {
     /// `connect` creates the executor for the slot with this id, subtask and topic.
     pub fn start(
-        state: State,
+        state: KafkaCommitterState,
         name: &str,
-        mut connect: impl FnMut(&Owned) -> Transactions + Send + 'static,
-    ) -> Result<Committer> {
+        mut connect: impl FnMut(&OwnedSlot) -> TransactionalProducer + Send + 'static,
+    ) -> Result<KafkaCommitter> {
         let shared = Arc::new(Shared { state: Mutex::new(state), ..Shared::default() });
         let of_thread = shared.clone();
         let thread = std::thread::Builder::new().name(format!("commit {name}"));
         let run = move || {
-            let mut targets: Vec<Transactions> = lock(&of_thread.state).slots.iter().map(&mut connect).collect();
+            let mut targets: Vec<TransactionalProducer> = lock(&of_thread.state).slots.iter().map(&mut connect).collect();
             of_thread.run(&mut targets);
         };
         // The thread ends soon after the stop flag is set. The task does not join it, because it may be waiting for a broker.
         thread.spawn(run).map_err(|e| Error::new(ErrorCode::Unavailable, format!("cannot start a thread: {e}")))?;
-        Ok(Committer { shared })
+        Ok(KafkaCommitter { shared })
     }
 
-    pub fn state(&self) -> MutexGuard<'_, State> {
+    pub fn state(&self) -> MutexGuard<'_, KafkaCommitterState> {
         lock(&self.shared.state)
     }
 
@@ -121,7 +121,7 @@ impl Committer {
     }
 
     /// Blocks until `done` holds. Err: the task was cancelled, or the committer has failed permanently.
-    pub fn wait(&self, left: &AtomicBool, done: impl Fn(&State) -> bool) -> Result<()> {
+    pub fn wait(&self, left: &AtomicBool, done: impl Fn(&KafkaCommitterState) -> bool) -> Result<()> {
         let mut state = lock(&self.shared.state);
         loop {
             if let Some(error) = &state.failed {
@@ -138,7 +138,7 @@ impl Committer {
     }
 }
 
-impl Drop for Committer {
+impl Drop for KafkaCommitter {
     fn drop(&mut self) {
         self.shared.stop.store(true, Ordering::Relaxed);
         self.shared.changed.notify_all();
@@ -146,17 +146,17 @@ impl Drop for Committer {
 }
 
 /// The next action of a slot.
-struct Job {
+struct SlotWork {
     at: usize,
     action: Action,
-    segments: Vec<Arc<Segment>>,
+    segments: Vec<Arc<SpoolSegment>>,
     batch_bytes: usize,
     /// The transactional id, for messages.
     id: String,
 }
 
 impl Shared {
-    fn run(&self, targets: &mut [Transactions]) {
+    fn run(&self, targets: &mut [TransactionalProducer]) {
         #[expect(clippy::disallowed_methods, reason = "the loop's own time, for backing off and refreshing only")]
         let started = Instant::now();
         let now_ms = || started.elapsed().as_millis() as u64;
@@ -172,11 +172,11 @@ impl Shared {
                     targets[job.at].tell(None);
                     event
                 }
-                Err(Failed::Refused(refusal, error)) if !slot.tolerance.allows(refusal, now_ms()) => {
+                Err(KafkaSinkFailure::Refused(refusal, error)) if !slot.tolerance.allows(refusal, now_ms()) => {
                     return self.fail(state, error);
                 }
-                Err(Failed::Forever(error)) => return self.fail(state, error),
-                Err(Failed::ForNow(reason) | Failed::Refused(_, Error { message: reason, .. })) => {
+                Err(KafkaSinkFailure::Forever(error)) => return self.fail(state, error),
+                Err(KafkaSinkFailure::ForNow(reason) | KafkaSinkFailure::Refused(_, Error { message: reason, .. })) => {
                     if !self.stop.load(Ordering::Relaxed) {
                         targets[job.at].tell(Some(&reason));
                         let is_over = matches!(job.action, Action::Commit { .. }) && slot.rules.is_over(took_ms);
@@ -191,14 +191,14 @@ impl Shared {
                 }
             };
             match slot.rules.step(job.action, event, now_ms()) {
-                Outcome::Nothing => {}
-                Outcome::Stored(upto) => {
+                SlotOutcome::Nothing => {}
+                SlotOutcome::Stored(upto) => {
                     slot.tolerance.settled();
-                    while slot.segments.front().is_some_and(|segment| Mark::whole(segment.epoch) <= upto) {
+                    while slot.segments.front().is_some_and(|segment| CommitPosition::whole(segment.epoch) <= upto) {
                         slot.segments.pop_front();
                     }
                 }
-                Outcome::MarkerLost { known, found } => {
+                SlotOutcome::MarkerLost { known, found } => {
                     let found = found.map_or("none".into(), |found| found.to_string());
                     let message = format!(
                         "transactional id `{}`: the checkpoint knows that its rows up to {known} are in \
@@ -212,7 +212,7 @@ impl Shared {
                     );
                     return self.fail(state, Error::new(ErrorCode::Conflict, message));
                 }
-                Outcome::Rewound { restored, found } => {
+                SlotOutcome::Rewound { restored, found } => {
                     let message = format!(
                         "transactional id `{}`: the job starts from the checkpoint of epoch {restored}, but its rows up to \
                          {found} are in topic `{}` already and would be written again: start from a newer checkpoint, or set \
@@ -229,20 +229,20 @@ impl Shared {
         }
     }
 
-    fn fail(&self, mut state: MutexGuard<'_, State>, error: Error) {
+    fn fail(&self, mut state: MutexGuard<'_, KafkaCommitterState>, error: Error) {
         state.failed = Some(error);
         self.changed.notify_all();
     }
 
     /// Waits for the next job; None: the sink was dropped.
-    fn next(&self, now_ms: &impl Fn() -> u64) -> Option<Job> {
+    fn next(&self, now_ms: &impl Fn() -> u64) -> Option<SlotWork> {
         let mut state = lock(&self.state);
         loop {
             if self.stop.load(Ordering::Relaxed) {
                 return None;
             }
             let (now, permitted) = (now_ms(), state.permitted);
-            let live = |slot: &&Owned| !slot.is_done_with(permitted);
+            let live = |slot: &&OwnedSlot| !slot.is_done_with(permitted);
             for (at, slot) in state.slots.iter().enumerate().filter(|(_, slot)| live(slot)) {
                 if let Some(action) = slot.rules.next(permitted, now) {
                     let segments = match action {
@@ -252,7 +252,7 @@ impl Shared {
                         Action::Fence | Action::ReadMarker => Vec::new(),
                     };
                     let batch_bytes = slot.tolerance.batch_bytes();
-                    return Some(Job { at, action, segments, batch_bytes, id: slot.id.clone() });
+                    return Some(SlotWork { at, action, segments, batch_bytes, id: slot.id.clone() });
                 }
             }
             let wakes = state.slots.iter().filter(live).filter_map(|slot| slot.rules.wakes_at_ms(permitted)).min();
@@ -263,11 +263,11 @@ impl Shared {
 }
 
 fn execute(
-    target: &mut Transactions,
-    job: &Job,
+    target: &mut TransactionalProducer,
+    job: &SlotWork,
     now_ms: &impl Fn() -> u64,
     stop: &AtomicBool,
-) -> std::result::Result<Event, Failed> {
+) -> std::result::Result<Event, KafkaSinkFailure> {
     let started_ms = now_ms();
     match job.action {
         Action::Fence => target.fence(job.batch_bytes, stop).map(|()| Event::Fenced),

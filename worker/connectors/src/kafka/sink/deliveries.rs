@@ -1,10 +1,10 @@
 //! Delivery reports and errors of a Kafka sink: which rows were delivered, why a call failed, and whether the error is
 //! temporary, needs a new producer, or must be fixed by the user.
 
-use super::super::client::{self, Context};
-use super::refusal::Refusal;
+use super::super::client::{self, KafkaClientContext};
+use super::refusal::RetriableRejection;
 use crate::error::Error;
-use crate::metrics::Reporter;
+use crate::metrics::StallReporter;
 use crate::sync::lock;
 use ef_proto::rpc::SubtaskStallKind;
 use rdkafka::client::ClientContext;
@@ -21,18 +21,18 @@ pub fn marker_group(id: &str) -> String {
 
 /// Why a request of the Kafka sink has failed, and whether a retry can succeed.
 #[derive(Debug)]
-pub enum Failed {
+pub enum KafkaSinkFailure {
     /// The action may succeed later, or its result is unknown.
     ForNow(String),
     /// A new producer may succeed with the same rows.
-    Refused(Refusal, Error),
+    Refused(RetriableRejection, Error),
     /// The action fails until the user changes something.
     Forever(Error),
 }
 
 /// Identifies a Kafka sink in error messages, and reports its stalls.
 #[derive(Clone)]
-pub struct Whose {
+pub struct KafkaSinkIdentity {
     /// The prefix of messages, like `table "t"`.
     pub name: String,
     pub topic: String,
@@ -41,12 +41,12 @@ pub struct Whose {
     pub bootstrap: String,
     pub now_ms: i64,
     /// Reports whether the brokers respond.
-    pub server: Arc<Reporter>,
+    pub server: Arc<StallReporter>,
 }
 
-impl Whose {
+impl KafkaSinkIdentity {
     /// Converts a Kafka error into a message for the user. `record`: size of the largest rejected record, or 0.
-    pub fn explain(&self, error: &KafkaError, context: &Context, record: usize) -> Error {
+    pub fn explain(&self, error: &KafkaError, context: &KafkaClientContext, record: usize) -> Error {
         let cause = cause(error, context);
         let what = match cause {
             Some(RDKafkaErrorCode::TransactionalIdAuthorizationFailed) => format!("transactional id \"{}\"", self.id),
@@ -61,14 +61,14 @@ impl Whose {
         error.with_message(format!("{}: {}", self.name, error.message))
     }
 
-    /// Classifies a Kafka error. `record`: see [`Whose::explain`].
-    pub fn failed(&self, error: &KafkaError, context: &Context, record: usize) -> Failed {
+    /// Classifies a Kafka error. `record`: see [`KafkaSinkIdentity::explain`].
+    pub fn failed(&self, error: &KafkaError, context: &KafkaClientContext, record: usize) -> KafkaSinkFailure {
         let explained = self.explain(error, context, record);
-        let Some(code) = cause(error, context) else { return Failed::ForNow(explained.message) };
+        let Some(code) = cause(error, context) else { return KafkaSinkFailure::ForNow(explained.message) };
         match refusal(code, record) {
-            Some(refusal) => Failed::Refused(refusal, explained),
-            None if is_permanent(code) => Failed::Forever(explained),
-            None => Failed::ForNow(explained.message),
+            Some(refusal) => KafkaSinkFailure::Refused(refusal, explained),
+            None if is_permanent(code) => KafkaSinkFailure::Forever(explained),
+            None => KafkaSinkFailure::ForNow(explained.message),
         }
     }
 
@@ -79,31 +79,31 @@ impl Whose {
     }
 
     /// The error of a call that timed out, with the client's last report.
-    pub fn not_answered(&self, context: &Context, stop: &AtomicBool) -> Failed {
+    pub fn not_answered(&self, context: &KafkaClientContext, stop: &AtomicBool) -> KafkaSinkFailure {
         if stop.load(Ordering::Relaxed) {
-            return Failed::ForNow("the task was cancelled".into());
+            return KafkaSinkFailure::ForNow("the task was cancelled".into());
         }
-        Failed::ForNow(self.silence(context))
+        KafkaSinkFailure::ForNow(self.silence(context))
     }
 
-    fn silence(&self, context: &Context) -> String {
+    fn silence(&self, context: &KafkaClientContext) -> String {
         format!("no broker of {} answered{}", self.bootstrap, client::because(context.last().as_ref()))
     }
 }
 
 /// The cause of an error. For a timeout, this is a permanent error that the client reported meanwhile, if any.
-fn cause(error: &KafkaError, context: &Context) -> Option<RDKafkaErrorCode> {
+fn cause(error: &KafkaError, context: &KafkaClientContext) -> Option<RDKafkaErrorCode> {
     let code = error.rdkafka_error_code()?;
     let refusal = context.last().filter(|report| client::is_silence(code) && client::is_refusal(report.code));
     Some(refusal.map_or(code, |report| report.code))
 }
 
 /// An error that a new producer may avoid.
-fn refusal(code: RDKafkaErrorCode, record: usize) -> Option<Refusal> {
+fn refusal(code: RDKafkaErrorCode, record: usize) -> Option<RetriableRejection> {
     use RDKafkaErrorCode as E;
     match code {
-        E::UnknownTopicOrPartition | E::UnknownTopic | E::UnknownPartition => Some(Refusal::Unknown),
-        E::MessageSizeTooLarge => Some(Refusal::TooLarge { record }),
+        E::UnknownTopicOrPartition | E::UnknownTopic | E::UnknownPartition => Some(RetriableRejection::Unknown),
+        E::MessageSizeTooLarge => Some(RetriableRejection::TooLarge { record }),
         _ => None,
     }
 }
@@ -116,9 +116,9 @@ fn is_permanent(code: RDKafkaErrorCode) -> bool {
 }
 
 /// The delivery reports of a producer, and its other callbacks.
-pub struct Deliveries {
-    whose: Whose,
-    context: Context,
+pub struct KafkaDeliveryReports {
+    whose: KafkaSinkIdentity,
+    context: KafkaClientContext,
     /// The context's number of errors at the last response of a broker.
     errors: AtomicU64,
     delivered: AtomicU64,
@@ -130,11 +130,11 @@ pub struct Deliveries {
     acknowledged: Mutex<Vec<usize>>,
 }
 
-impl Deliveries {
-    pub fn new(whose: &Whose) -> Deliveries {
-        Deliveries {
+impl KafkaDeliveryReports {
+    pub fn new(whose: &KafkaSinkIdentity) -> KafkaDeliveryReports {
+        KafkaDeliveryReports {
             whose: whose.clone(),
-            context: Context::new(whose.name.clone(), whose.now_ms),
+            context: KafkaClientContext::new(whose.name.clone(), whose.now_ms),
             errors: AtomicU64::new(0),
             delivered: AtomicU64::new(0),
             failures: AtomicU64::new(0),
@@ -144,7 +144,7 @@ impl Deliveries {
         }
     }
 
-    pub fn context(&self) -> &Context {
+    pub fn context(&self) -> &KafkaClientContext {
         &self.context
     }
 
@@ -183,16 +183,16 @@ impl Deliveries {
         std::mem::take(&mut *lock(&self.acknowledged))
     }
 
-    pub fn explain(&self, whose: &Whose, error: &KafkaError) -> Error {
+    pub fn explain(&self, whose: &KafkaSinkIdentity, error: &KafkaError) -> Error {
         whose.explain(error, &self.context, self.too_large.load(Ordering::Relaxed))
     }
 
-    pub fn why(&self, whose: &Whose, error: &KafkaError) -> Failed {
+    pub fn why(&self, whose: &KafkaSinkIdentity, error: &KafkaError) -> KafkaSinkFailure {
         whose.failed(error, &self.context, self.too_large.load(Ordering::Relaxed))
     }
 }
 
-impl ClientContext for Deliveries {
+impl ClientContext for KafkaDeliveryReports {
     fn log(&self, level: rdkafka::config::RDKafkaLogLevel, fac: &str, message: &str) {
         self.context.log(level, fac, message);
     }
@@ -202,7 +202,7 @@ impl ClientContext for Deliveries {
     }
 }
 
-impl ProducerContext for Deliveries {
+impl ProducerContext for KafkaDeliveryReports {
     /// The record's number; 0 if its delivery is not reported.
     type DeliveryOpaque = usize;
 

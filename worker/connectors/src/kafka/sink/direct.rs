@@ -2,37 +2,37 @@
 //! brokers have acknowledged all earlier rows. With guarantee `none`, nothing waits, and undelivered rows are counted
 //! and logged.
 
-use super::committer::{Committer, State};
-use super::rows::Rows;
-use super::sender::Sender;
+use super::committer::{KafkaCommitter, KafkaCommitterState};
+use super::rows::KafkaRecordEncoder;
+use super::sender::KafkaRecordSender;
 use crate::error::Result;
-use crate::{Published, Sink};
+use crate::{PublishProgress, Sink};
 use arrow_array::RecordBatch;
 use ef_proto::ids::Epoch;
 use std::sync::atomic::Ordering;
 
-pub struct Direct {
-    rows: Rows,
-    sender: Sender,
+pub struct DirectKafkaSink {
+    rows: KafkaRecordEncoder,
+    sender: KafkaRecordSender,
     /// Writes the pending rows of a checkpoint that was taken with exactly-once. New rows are sent after them.
-    before: Option<Committer>,
+    before: Option<KafkaCommitter>,
     bytes: u64,
 }
 
-impl Direct {
-    pub fn new(rows: Rows, sender: Sender, before: Option<Committer>) -> Direct {
-        Direct { rows, sender, before, bytes: 0 }
+impl DirectKafkaSink {
+    pub fn new(rows: KafkaRecordEncoder, sender: KafkaRecordSender, before: Option<KafkaCommitter>) -> DirectKafkaSink {
+        DirectKafkaSink { rows, sender, before, bytes: 0 }
     }
 
     fn settle(&mut self) -> Result<()> {
         let Some(before) = &self.before else { return Ok(()) };
-        before.wait(self.sender.left(), State::restored_is_settled)?;
+        before.wait(self.sender.left(), KafkaCommitterState::restored_is_settled)?;
         self.before = None;
         Ok(())
     }
 }
 
-impl Sink for Direct {
+impl Sink for DirectKafkaSink {
     fn write(&mut self, batch: &RecordBatch) -> Result<()> {
         self.settle()?;
         let (sender, bytes) = (&mut self.sender, &mut self.bytes);
@@ -49,8 +49,8 @@ impl Sink for Direct {
         Ok(Vec::new())
     }
 
-    fn published(&mut self) -> Result<Published> {
-        self.before.as_ref().map_or(Ok(Published::All), |before| before.state().published())
+    fn published(&mut self) -> Result<PublishProgress> {
+        self.before.as_ref().map_or(Ok(PublishProgress::All), |before| before.state().published())
     }
 
     fn on_clock(&mut self, now_ms: i64) -> Result<()> {

@@ -35,36 +35,36 @@ mod transaction;
 use super::client;
 use crate::bugs::{self, KafkaBugs as Bugs};
 use crate::error::{Error, Result};
-use crate::metrics::Reporter;
-use crate::room::{Need, Room};
-use crate::staged::{Content, Staged, StagedFile, Synced};
-use crate::{CommitPermit, Place, Published, Sink, SinkRestore};
+use crate::metrics::StallReporter;
+use crate::disk_budget::{DiskUse, DiskBudget};
+use crate::staged::{StagedContent, StagedSnapshot, StagedFile, DiskSyncStatus};
+use crate::{CommitPermit, SubtaskContext, PublishProgress, Sink, SinkRestore};
 use arrow_array::RecordBatch;
-use blob::{Blob, SlotState};
-use budget::Budget;
-use committer::{Committer, Owned, State};
-use deliveries::{Deliveries, Whose};
-use direct::Direct;
+use blob::{KafkaSinkState, SlotState};
+use budget::TransactionBudget;
+use committer::{KafkaCommitter, OwnedSlot, KafkaCommitterState};
+use deliveries::{KafkaDeliveryReports, KafkaSinkIdentity};
+use direct::DirectKafkaSink;
 use ef_proto::checkpoint::{KeyedStateLayout, StateFile};
 use ef_proto::connector::kafka::KafkaClientKind;
 use ef_proto::connector::{DeliveryGuarantee, KafkaSinkOptions};
 use ef_proto::ids::Epoch;
 use ef_proto::rpc::SubtaskStallKind;
 use ef_proto::schema::Schema;
-use mark::Mark;
-use producer::{Partitions, batch_bytes, number};
+use mark::CommitPosition;
+use producer::{KafkaPartitioner, batch_bytes, number};
 use rdkafka::config::ClientConfig;
-use refusal::Tolerance;
-use rows::Rows;
-use sender::Sender;
-use slot::Slot;
-use spool::{Held, Segment, Spool};
+use refusal::RejectionRetryState;
+use rows::KafkaRecordEncoder;
+use sender::KafkaRecordSender;
+use slot::TransactionSlot;
+use spool::{SpooledBytes, SpoolSegment, KafkaSpool};
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use transaction::{Patience, Transactions};
+use transaction::{CommitTimeouts, TransactionalProducer};
 
 /// Timeout of transactions. One that is left open by a crash ends when its slot is fenced, or after this time.
 const TRANSACTION_TIMEOUT_MS: u64 = 300_000;
@@ -85,16 +85,16 @@ pub fn sink(
     options: &KafkaSinkOptions,
     schema: &Schema,
     changelog: bool,
-    place: &Place,
+    place: &SubtaskContext,
     restore: SinkRestore<'_>,
     patience: Option<Duration>,
-    &bugs::Bugs { commit_early, kafka: bugs, .. }: &bugs::Bugs,
+    &bugs::PlantedWorkerBugs { commit_early, kafka: bugs, .. }: &bugs::PlantedWorkerBugs,
 ) -> Result<Box<dyn Sink>> {
     let patience = if restore.permit.is_none() { Some(START) } else { patience };
     let config = client::config(&options.client, KafkaClientKind::Producer, &place.secrets)?;
     let (mut producer, bytes_max) = producer::complete(config);
-    let rows = Rows::new(options, schema, changelog, bytes_max, place)?;
-    let whose = Whose {
+    let rows = KafkaRecordEncoder::new(options, schema, changelog, bytes_max, place)?;
+    let whose = KafkaSinkIdentity {
         name: format!("table \"{}\"", place.table),
         topic: options.topic.clone(),
         id: String::new(),
@@ -112,9 +112,9 @@ pub fn sink(
     }
     // Within a transaction, sends are retried until the transaction ends.
     producer.set("acks", "all");
-    let fresh = Fresh { budget: Budget::new(transaction_ms), tolerance: Tolerance::new(batch_bytes(&producer)), bugs };
+    let fresh = NewSlotSettings { budget: TransactionBudget::new(transaction_ms), tolerance: RejectionRetryState::new(batch_bytes(&producer)), bugs };
     let consumer = client::config(&options.client, KafkaClientKind::Consumer, &place.secrets)?;
-    let held = Held::default();
+    let held = SpooledBytes::default();
     let directory = place.scratch.join("spool");
     let (mut slots, permitted) = owned(options, &restore, &directory, &held, place, fresh)?;
     if direct {
@@ -122,11 +122,11 @@ pub fn sink(
     }
     let partitioner = options.partitioner;
     let of_slot = whose.clone();
-    let connect = move |slot: &Owned| {
-        let whose = Whose { topic: slot.topic.clone(), id: slot.id.clone(), ..of_slot.clone() };
-        let partitions = Partitions::new(partitioner, slot.subtask);
+    let connect = move |slot: &OwnedSlot| {
+        let whose = KafkaSinkIdentity { topic: slot.topic.clone(), id: slot.id.clone(), ..of_slot.clone() };
+        let partitions = KafkaPartitioner::new(partitioner, slot.subtask);
         let transactions =
-            Transactions::new(whose, producer.clone(), consumer.clone(), partitions, Patience::default());
+            TransactionalProducer::new(whose, producer.clone(), consumer.clone(), partitions, CommitTimeouts::default());
         if bugs.lose_answers { transactions.losing_answers() } else { transactions }
     };
     let name = format!("{}/{}", place.table, place.index);
@@ -134,13 +134,13 @@ pub fn sink(
         let left = if slots.iter().all(|slot| slot.segments.is_empty()) {
             None
         } else {
-            let state = State { slots, permitted, restored: Some(permitted), failed: None };
-            Some(Committer::start(state, &name, connect)?)
+            let state = KafkaCommitterState { slots, permitted, restored: Some(permitted), failed: None };
+            Some(KafkaCommitter::start(state, &name, connect)?)
         };
-        let partitions = Partitions::new(options.partitioner, place.index);
+        let partitions = KafkaPartitioner::new(options.partitioner, place.index);
         let lossy = options.guarantee == DeliveryGuarantee::None;
-        let sender = Sender::open(plain, whose, partitions, lossy, patience)?;
-        return Ok(Box::new(Direct::new(rows, sender, left)));
+        let sender = KafkaRecordSender::open(plain, whose, partitions, lossy, patience)?;
+        return Ok(Box::new(DirectKafkaSink::new(rows, sender, left)));
     }
     if let Some(patience) = patience {
         check(&plain, &whose, patience)?;
@@ -148,34 +148,34 @@ pub fn sink(
     if !slots.iter().any(|slot| !slot.inherited) {
         let id =
             format!("{}-{}-{}-{}-{}", options.id_prefix, place.job, place.operator, place.index, place.incarnation);
-        slots.push(Owned {
+        slots.push(OwnedSlot {
             id,
             subtask: place.index,
             job: place.job.clone(),
             topic: options.topic.clone(),
             inherited: false,
-            rules: Slot::new(None, options.marker_lost, fresh.budget, bugs),
+            rules: TransactionSlot::new(None, options.marker_lost, fresh.budget, bugs),
             segments: VecDeque::new(),
             tolerance: fresh.tolerance,
         });
     }
     let moved = restore.blobs.len() as u32 != place.parallelism || slots.iter().any(|slot| slot.inherited);
     let restored = if moved && !restore.blobs.is_empty() { Some(permitted) } else { None };
-    let state = State { slots, permitted, restored, failed: None };
-    Ok(Box::new(ExactlyOnce {
+    let state = KafkaCommitterState { slots, permitted, restored, failed: None };
+    Ok(Box::new(ExactlyOnceKafkaSink {
         table: place.table.clone(),
         rows,
-        spool: Spool::new(directory, held.clone()),
+        spool: KafkaSpool::new(directory, held.clone()),
         held,
         spool_bytes_max: options.spool_bytes,
         room: place.room.clone(),
         shortage: place.obstacles.reporter(),
-        committer: Committer::start(state, &name, connect)?,
+        committer: KafkaCommitter::start(state, &name, connect)?,
         uid: format!("kafka-{}-{}", place.incarnation, place.index),
         sequence: 0,
         staged: BTreeMap::new(),
         reusable: HashMap::new(),
-        synced: Synced::default(),
+        synced: DiskSyncStatus::default(),
         commit_early,
         left: Arc::default(),
         bytes: 0,
@@ -184,18 +184,18 @@ pub fn sink(
 
 /// The initial state of a slot.
 #[derive(Clone, Copy)]
-struct Fresh {
-    budget: Budget,
-    tolerance: Tolerance,
+struct NewSlotSettings {
+    budget: TransactionBudget,
+    tolerance: RejectionRetryState,
     bugs: Bugs,
 }
 
 /// Checks the configuration at a fresh start, so that the user gets the error at once. A running job waits for its
 /// brokers instead.
-fn check(config: &ClientConfig, whose: &Whose, patience: Duration) -> Result<()> {
+fn check(config: &ClientConfig, whose: &KafkaSinkIdentity, patience: Duration) -> Result<()> {
     let mut config = config.clone();
     config.remove("transaction.timeout.ms");
-    let created = config.create_with_context(Deliveries::new(whose)).map_err(|e| client::not_created(&e))?;
+    let created = config.create_with_context(KafkaDeliveryReports::new(whose)).map_err(|e| client::not_created(&e))?;
     let found = producer::partition_count(&created, &whose.topic, patience);
     found.map(drop).map_err(|e| {
         use rdkafka::producer::Producer;
@@ -203,17 +203,17 @@ fn check(config: &ClientConfig, whose: &Whose, patience: Duration) -> Result<()>
     })
 }
 
-struct ExactlyOnce {
+struct ExactlyOnceKafkaSink {
     table: String,
-    rows: Rows,
-    spool: Spool,
-    held: Held,
+    rows: KafkaRecordEncoder,
+    spool: KafkaSpool,
+    held: SpooledBytes,
     spool_bytes_max: u64,
     /// The budget of the disk that holds the spool.
-    room: Room,
+    room: DiskBudget,
     /// Reports that the disk or the spool is full.
-    shortage: Reporter,
-    committer: Committer,
+    shortage: StallReporter,
+    committer: KafkaCommitter,
     /// Unique for each open sink; part of the names of uploaded files.
     uid: String,
     /// The number of staged snapshots.
@@ -222,7 +222,7 @@ struct ExactlyOnce {
     staged: BTreeMap<u64, Upload>,
     /// Files of completed checkpoints, by name.
     reusable: HashMap<String, StateFile>,
-    synced: Synced,
+    synced: DiskSyncStatus,
     commit_early: bool,
     left: Arc<AtomicBool>,
     bytes: u64,
@@ -231,15 +231,15 @@ struct ExactlyOnce {
 /// The upload state of a snapshot's files.
 enum Upload {
     /// The files are retained until they are uploaded, even if their rows are already in Kafka.
-    UnderWay(#[expect(dead_code, reason = "to hold them")] Vec<Arc<Segment>>),
+    UnderWay(#[expect(dead_code, reason = "to hold them")] Vec<Arc<SpoolSegment>>),
     Stored(Vec<StateFile>),
 }
 
-impl ExactlyOnce {
+impl ExactlyOnceKafkaSink {
     /// Blocks while the spool or the disk is full and sending rows to Kafka can free space.
     fn hold_back(&self) -> Result<()> {
         let held = || self.held.load(Ordering::Relaxed);
-        let disk_is_full = || self.room.left(Need::Input, held()) == 0;
+        let disk_is_full = || self.room.left(DiskUse::Input, held()) == 0;
         let is_full = || held() > self.spool_bytes_max || disk_is_full();
         if !is_full() {
             return Ok(());
@@ -259,10 +259,10 @@ fn owned(
     options: &KafkaSinkOptions,
     restore: &SinkRestore<'_>,
     directory: &Path,
-    held: &Held,
-    place: &Place,
-    fresh: Fresh,
-) -> Result<(Vec<Owned>, u64)> {
+    held: &SpooledBytes,
+    place: &SubtaskContext,
+    fresh: NewSlotSettings,
+) -> Result<(Vec<OwnedSlot>, u64)> {
     let permitted = restore.permit.as_ref().map_or(0, |permit| permit.epoch().0);
     let mut slots = Vec::new();
     for (number, state) in inheritance(restore, place)?.into_iter().enumerate() {
@@ -270,18 +270,18 @@ fn owned(
         // A slot whose marker belongs to another topic gets no new rows.
         let inherited = state.job != place.job || state.subtask != place.index || state.topic != options.topic;
         let SlotState { id, subtask, job, topic, committed, segments, unchecked: _, next_bytes } = state;
-        let committed = committed.map(|whole| Mark::from_stored(whole, next_bytes));
-        let rules = Slot::new(committed, options.marker_lost, fresh.budget, fresh.bugs);
+        let committed = committed.map(|whole| CommitPosition::from_stored(whole, next_bytes));
+        let rules = TransactionSlot::new(committed, options.marker_lost, fresh.budget, fresh.bugs);
         let rules = rules.restored_from(permitted, unchecked);
         let (segments_left, tolerance) = (VecDeque::new(), fresh.tolerance);
-        let mut slot = Owned { inherited, rules, segments: segments_left, id, subtask, job, topic, tolerance };
+        let mut slot = OwnedSlot { inherited, rules, segments: segments_left, id, subtask, job, topic, tolerance };
         let directory = directory.join(format!("restored-{number}"));
         for (number, state) in segments.into_iter().enumerate() {
             // File names contain the slot's id, so each file is in only one of the directories.
             let downloaded = restore.files.iter().map(|old| old.directory.path());
             let downloaded = downloaded.into_iter().find(|path| path.join(&state.file).exists());
             let to = directory.join(format!("{number:08}.rows"));
-            slot.add(Segment::restore(state, downloaded, to, held.clone())?);
+            slot.add(SpoolSegment::restore(state, downloaded, to, held.clone())?);
         }
         slots.push(slot);
     }
@@ -292,16 +292,16 @@ fn owned(
 }
 
 /// The slots of old subtasks that this subtask takes over.
-fn inheritance(restore: &SinkRestore<'_>, place: &Place) -> Result<Vec<SlotState>> {
+fn inheritance(restore: &SinkRestore<'_>, place: &SubtaskContext) -> Result<Vec<SlotState>> {
     let mut slots = Vec::new();
     for blob in restore.blobs.iter().filter(|blob| !blob.is_empty()) {
-        slots.extend(Blob::decode(blob)?.slots);
+        slots.extend(KafkaSinkState::decode(blob)?.slots);
     }
     slots.retain(|slot| slot.subtask % place.parallelism.max(1) == place.index);
     Ok(slots)
 }
 
-impl Sink for ExactlyOnce {
+impl Sink for ExactlyOnceKafkaSink {
     fn write(&mut self, batch: &RecordBatch) -> Result<()> {
         self.hold_back()?;
         let (spool, bytes) = (&mut self.spool, &mut self.bytes);
@@ -315,10 +315,10 @@ impl Sink for ExactlyOnce {
         self.stage(epoch).map(|(blob, _)| blob)
     }
 
-    fn stage(&mut self, epoch: Epoch) -> Result<(Vec<u8>, Option<Staged>)> {
+    fn stage(&mut self, epoch: Epoch) -> Result<(Vec<u8>, Option<StagedSnapshot>)> {
         self.synced.check()?;
         // Wait for the restored rows: if this checkpoint completed first, its rows could overtake them.
-        self.committer.wait(&self.left, State::restored_is_settled)?;
+        self.committer.wait(&self.left, KafkaCommitterState::restored_is_settled)?;
         let state = self.committer.state();
         let inline: usize =
             state.slots.iter().flat_map(|slot| &slot.segments).map(|segment| segment.inline_bytes()).sum();
@@ -341,16 +341,16 @@ impl Sink for ExactlyOnce {
             segments.push(segment.state(&name));
             if let Some(path) = segment.file() {
                 let content = match self.reusable.get(&name) {
-                    Some(file) => Content::Reused(file.clone()),
+                    Some(file) => StagedContent::Reused(file.clone()),
                     None => {
                         uploads.push(segment.clone());
-                        Content::File(path.to_path_buf())
+                        StagedContent::File(path.to_path_buf())
                     }
                 };
                 files.push(StagedFile { name, content });
             }
         }
-        let committed = own.rules.committed().map(Mark::stored);
+        let committed = own.rules.committed().map(CommitPosition::stored);
         let slot = SlotState {
             id: own.id.clone(),
             subtask: own.subtask,
@@ -366,7 +366,7 @@ impl Sink for ExactlyOnce {
         }
         drop(state);
         self.committer.wake();
-        let blob = Blob::new(vec![slot]).encode();
+        let blob = KafkaSinkState::new(vec![slot]).encode();
         if files.is_empty() {
             return Ok((blob, None));
         }
@@ -374,7 +374,7 @@ impl Sink for ExactlyOnce {
         self.reusable.retain(|name, _| kept.contains(&name));
         self.sequence += 1;
         self.staged.insert(self.sequence, Upload::UnderWay(uploads));
-        let staged = Staged {
+        let staged = StagedSnapshot {
             sequence: self.sequence,
             db_uid: self.uid.clone(),
             layout: KeyedStateLayout::Entries,
@@ -408,7 +408,7 @@ impl Sink for ExactlyOnce {
         Ok(())
     }
 
-    fn published(&mut self) -> Result<Published> {
+    fn published(&mut self) -> Result<PublishProgress> {
         self.committer.state().published()
     }
 
@@ -427,7 +427,7 @@ impl Sink for ExactlyOnce {
     }
 }
 
-impl Drop for ExactlyOnce {
+impl Drop for ExactlyOnceKafkaSink {
     fn drop(&mut self) {
         tracing::debug!(table = self.table, "kafka sink is closed");
     }

@@ -1,14 +1,14 @@
 //! Unacknowledged rows, in the order in which they were written. A new producer resends them from the oldest on,
 //! including later ones that were acknowledged, so that the last row of a key stays the last.
 
-use super::record::Record;
+use super::record::KafkaProducerRecord;
 use std::collections::VecDeque;
 
 /// Acknowledged rows are removed from memory when they exceed this size and half of the buffer.
 const LEFT_BYTES: usize = 256 << 10;
 
 #[derive(Debug)]
-pub struct Outbox {
+pub struct UnacknowledgedRecords {
     /// The number of the oldest record.
     first: usize,
     records: VecDeque<Waiting>,
@@ -24,14 +24,14 @@ struct Waiting {
     is_acknowledged: bool,
 }
 
-impl Outbox {
-    /// Numbers begin at 1, because [`super::deliveries::Deliveries`] does not report a record with the number 0.
-    pub fn new() -> Outbox {
-        Outbox { first: 1, records: VecDeque::new(), bytes: Vec::new(), start: 0 }
+impl UnacknowledgedRecords {
+    /// Numbers begin at 1, because [`super::deliveries::KafkaDeliveryReports`] does not report a record with the number 0.
+    pub fn new() -> UnacknowledgedRecords {
+        UnacknowledgedRecords { first: 1, records: VecDeque::new(), bytes: Vec::new(), start: 0 }
     }
 
     /// Adds a record and returns its number.
-    pub fn push(&mut self, partition: Option<i32>, record: &Record<'_>) -> usize {
+    pub fn push(&mut self, partition: Option<i32>, record: &KafkaProducerRecord<'_>) -> usize {
         let before = self.bytes.len();
         record.write(&mut self.bytes);
         self.records.push_back(Waiting { partition, bytes: self.bytes.len() - before, is_acknowledged: false });
@@ -76,10 +76,10 @@ impl Outbox {
     }
 
     /// Calls `f` with each record, its number and its partition, from the oldest on.
-    pub fn each<E>(&self, mut f: impl FnMut(usize, Option<i32>, Record<'_>) -> Result<(), E>) -> Result<(), E> {
+    pub fn each<E>(&self, mut f: impl FnMut(usize, Option<i32>, KafkaProducerRecord<'_>) -> Result<(), E>) -> Result<(), E> {
         let mut rest = &self.bytes[self.start..];
         for (number, waiting) in (self.first..).zip(&self.records) {
-            let (record, length) = Record::read(rest).expect("written by `push`");
+            let (record, length) = KafkaProducerRecord::read(rest).expect("written by `push`");
             f(number, waiting.partition, record)?;
             rest = &rest[length..];
         }
@@ -96,12 +96,12 @@ mod tests {
     #[test]
     fn resend_begins_at_the_oldest_unacknowledged_record() {
         let mut chance = SmallRng::seed_from_u64(7);
-        let mut outbox = Outbox::new();
+        let mut outbox = UnacknowledgedRecords::new();
         let mut acknowledged = vec![true];
         for _ in 0..5000 {
             let next = acknowledged.len();
             let value = vec![next as u8; chance.random_range(0..400)];
-            assert_eq!(outbox.push(Some(next as i32), &Record { key: None, value: Some(&value) }), next);
+            assert_eq!(outbox.push(Some(next as i32), &KafkaProducerRecord { key: None, value: Some(&value) }), next);
             acknowledged.push(false);
             if chance.random_range(0..3) > 0 {
                 let done = chance.random_range(acknowledged.len().saturating_sub(9).max(1)..acknowledged.len());

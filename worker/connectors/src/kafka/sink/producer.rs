@@ -1,7 +1,7 @@
 //! Producer code that both delivery guarantees share: configuration, partitioning of records, and topic metadata.
 
-use super::deliveries::Deliveries;
-use super::record::Record;
+use super::deliveries::KafkaDeliveryReports;
+use super::record::KafkaProducerRecord;
 use super::refusal::BATCH_BYTES;
 use ef_proto::connector::SinkPartitioner;
 use rdkafka::config::ClientConfig;
@@ -64,7 +64,7 @@ pub fn batch_bytes(config: &ClientConfig) -> usize {
 
 /// Chooses the partition for records without a key.
 #[derive(Clone, Copy, Debug)]
-pub struct Partitions {
+pub struct KafkaPartitioner {
     pub by: SinkPartitioner,
     /// The subtask index, used by the `fixed` partitioner.
     pub subtask: u32,
@@ -73,9 +73,9 @@ pub struct Partitions {
     next: i32,
 }
 
-impl Partitions {
-    pub fn new(by: SinkPartitioner, subtask: u32) -> Partitions {
-        Partitions { by, subtask, count: 0, next: 0 }
+impl KafkaPartitioner {
+    pub fn new(by: SinkPartitioner, subtask: u32) -> KafkaPartitioner {
+        KafkaPartitioner { by, subtask, count: 0, next: 0 }
     }
 
     pub fn pick(&mut self) -> Option<i32> {
@@ -92,12 +92,12 @@ impl Partitions {
 }
 
 /// Hands a record to the client, and blocks while the client's queue is full. `number`: identifies the record in
-/// [`Deliveries`].
+/// [`KafkaDeliveryReports`].
 pub fn send(
-    producer: &BaseProducer<Deliveries>,
+    producer: &BaseProducer<KafkaDeliveryReports>,
     topic: &str,
     partition: Option<i32>,
-    record: Record<'_>,
+    record: KafkaProducerRecord<'_>,
     number: usize,
     stop: &AtomicBool,
 ) -> Result<(), KafkaError> {
@@ -123,7 +123,7 @@ pub fn send(
 }
 
 /// The number of the topic's partitions; an error if the topic does not exist.
-pub fn partition_count(producer: &BaseProducer<Deliveries>, topic: &str, timeout: Duration) -> Result<i32, KafkaError> {
+pub fn partition_count(producer: &BaseProducer<KafkaDeliveryReports>, topic: &str, timeout: Duration) -> Result<i32, KafkaError> {
     let metadata = producer.client().fetch_metadata(Some(topic), timeout)?;
     let unknown = || KafkaError::MetadataFetch(RDKafkaErrorCode::UnknownTopicOrPartition);
     let found = metadata.topics().iter().find(|found| found.name() == topic).ok_or_else(unknown)?;

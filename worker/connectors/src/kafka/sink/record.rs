@@ -8,12 +8,12 @@ const HAS_VALUE: u8 = 2;
 
 /// The key and value of a record to be written to Kafka. Without a value it is a tombstone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Record<'a> {
+pub struct KafkaProducerRecord<'a> {
     pub key: Option<&'a [u8]>,
     pub value: Option<&'a [u8]>,
 }
 
-impl Record<'_> {
+impl KafkaProducerRecord<'_> {
     /// Bytes of key and value.
     pub fn bytes(&self) -> usize {
         self.key.map_or(0, <[u8]>::len) + self.value.map_or(0, <[u8]>::len)
@@ -30,7 +30,7 @@ impl Record<'_> {
     }
 
     /// The record at the beginning of `bytes`, and its encoded length. None: it is incomplete.
-    pub fn read(bytes: &[u8]) -> Option<(Record<'_>, usize)> {
+    pub fn read(bytes: &[u8]) -> Option<(KafkaProducerRecord<'_>, usize)> {
         let mut rest = bytes;
         let flags = rest.try_get_u8().ok()?;
         let mut part = |flag: u8| -> Option<Option<&[u8]>> {
@@ -41,15 +41,15 @@ impl Record<'_> {
             rest.split_off(..length).map(Some)
         };
         let (key, value) = (part(HAS_KEY)?, part(HAS_VALUE)?);
-        Some((Record { key, value }, bytes.len() - rest.len()))
+        Some((KafkaProducerRecord { key, value }, bytes.len() - rest.len()))
     }
 
     /// Calls `f` with each complete record of `bytes`, up to the one that reaches `enough` bytes. Returns the bytes of
     /// these records.
-    pub fn each(bytes: &[u8], enough: u64, mut f: impl FnMut(Record<'_>) -> Result<()>) -> Result<usize> {
+    pub fn each(bytes: &[u8], enough: u64, mut f: impl FnMut(KafkaProducerRecord<'_>) -> Result<()>) -> Result<usize> {
         let mut taken = 0;
         while (taken as u64) < enough
-            && let Some((record, length)) = Record::read(&bytes[taken..])
+            && let Some((record, length)) = KafkaProducerRecord::read(&bytes[taken..])
         {
             f(record)?;
             taken += length;
@@ -72,15 +72,15 @@ mod tests {
         fn records_read_back_and_torn_ones_are_noticed(
             records in prop::collection::vec((any::<Option<Vec<u8>>>(), any::<Option<Vec<u8>>>()), 1..9)
         ) {
-            let records: Vec<Record> = records
+            let records: Vec<KafkaProducerRecord> = records
                 .iter()
-                .map(|(key, value)| Record { key: key.as_deref(), value: value.as_deref() })
+                .map(|(key, value)| KafkaProducerRecord { key: key.as_deref(), value: value.as_deref() })
                 .collect();
             let mut bytes = Vec::new();
             records.iter().for_each(|record| record.write(&mut bytes));
             let mut at = 0;
             let mut each = |bytes: &[u8], enough| {
-                let taken = Record::each(bytes, enough, |record| {
+                let taken = KafkaProducerRecord::each(bytes, enough, |record| {
                     assert_eq!(record, records[at]);
                     at += 1;
                     Ok(())
@@ -94,7 +94,7 @@ mod tests {
             prop_assert_eq!(at, records.len());
             // A record without key and value is one byte, so its loss is not detected here; the stored row count detects it.
             if records.last().is_some_and(|last| last.key.or(last.value).is_some()) {
-                let taken = Record::each(&bytes[..bytes.len() - 1], u64::MAX, |_| Ok(())).expect("nothing fails");
+                let taken = KafkaProducerRecord::each(&bytes[..bytes.len() - 1], u64::MAX, |_| Ok(())).expect("nothing fails");
                 prop_assert!(taken < bytes.len() - 1);
             }
         }

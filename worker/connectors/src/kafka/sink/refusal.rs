@@ -13,7 +13,7 @@ pub const BATCH_BYTES: usize = 1_000_000;
 const BATCH_BYTES_MIN: usize = 1024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum RetriableRejection {
     /// The broker does not know the topic or the partition.
     Unknown,
     /// A batch was too large. `record`: size of its largest record, or 0 if not known.
@@ -22,14 +22,14 @@ pub enum Refusal {
 
 /// Retry state for rejected rows: since when the topic is unknown, and the reduced batch size.
 #[derive(Clone, Copy, Debug)]
-pub struct Tolerance {
+pub struct RejectionRetryState {
     unknown_since_ms: Option<u64>,
     batch_bytes: usize,
 }
 
-impl Tolerance {
-    pub fn new(batch_bytes: usize) -> Tolerance {
-        Tolerance { unknown_since_ms: None, batch_bytes }
+impl RejectionRetryState {
+    pub fn new(batch_bytes: usize) -> RejectionRetryState {
+        RejectionRetryState { unknown_since_ms: None, batch_bytes }
     }
 
     /// The 'batch.size' of the next producer.
@@ -43,12 +43,12 @@ impl Tolerance {
     }
 
     /// Whether the rows should be retried with a new producer.
-    pub fn allows(&mut self, refusal: Refusal, now_ms: u64) -> bool {
+    pub fn allows(&mut self, refusal: RetriableRejection, now_ms: u64) -> bool {
         match refusal {
-            Refusal::Unknown => now_ms - *self.unknown_since_ms.get_or_insert(now_ms) < UNKNOWN_MS,
+            RetriableRejection::Unknown => now_ms - *self.unknown_since_ms.get_or_insert(now_ms) < UNKNOWN_MS,
             // The record was alone in its batch.
-            Refusal::TooLarge { record } if record > self.batch_bytes || self.batch_bytes == 1 => false,
-            Refusal::TooLarge { .. } => {
+            RetriableRejection::TooLarge { record } if record > self.batch_bytes || self.batch_bytes == 1 => false,
+            RetriableRejection::TooLarge { .. } => {
                 let smaller = self.batch_bytes / 4;
                 self.batch_bytes = if smaller < BATCH_BYTES_MIN { 1 } else { smaller };
                 true
@@ -64,11 +64,11 @@ mod tests {
 
     #[test]
     fn a_topic_is_waited_for_some_minutes_each_time() {
-        let mut tolerance = Tolerance::new(BATCH_BYTES);
+        let mut tolerance = RejectionRetryState::new(BATCH_BYTES);
         for start in [0, 10 * UNKNOWN_MS] {
-            assert!(tolerance.allows(Refusal::Unknown, start));
-            assert!(tolerance.allows(Refusal::Unknown, start + UNKNOWN_MS - 1));
-            assert!(!tolerance.allows(Refusal::Unknown, start + UNKNOWN_MS));
+            assert!(tolerance.allows(RetriableRejection::Unknown, start));
+            assert!(tolerance.allows(RetriableRejection::Unknown, start + UNKNOWN_MS - 1));
+            assert!(!tolerance.allows(RetriableRejection::Unknown, start + UNKNOWN_MS));
             tolerance.settled();
         }
     }
@@ -92,12 +92,12 @@ mod tests {
             limit in 1..1_000_000usize,
             sizes_are_known: bool,
         ) {
-            let mut tolerance = Tolerance::new(BATCH_BYTES);
+            let mut tolerance = RejectionRetryState::new(BATCH_BYTES);
             let passed = loop {
                 let batches = batches(&rows, tolerance.batch_bytes());
                 let Some(refused) = batches.iter().find(|batch| batch.iter().sum::<usize>() > limit) else { break true };
                 let record = if sizes_are_known { refused.iter().copied().max().unwrap_or(0) } else { 0 };
-                if !tolerance.allows(Refusal::TooLarge { record }, 0) {
+                if !tolerance.allows(RetriableRejection::TooLarge { record }, 0) {
                     break false;
                 }
             };

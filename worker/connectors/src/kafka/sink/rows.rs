@@ -1,17 +1,17 @@
 //! Turns batches into Kafka records: which columns form the key and the value, and how the changes of an upsert are encoded.
 
-use super::record::Record;
+use super::record::KafkaProducerRecord;
 use crate::error::{Error, Result};
-use crate::format::encode::{Encoder, row_kinds};
-use crate::{Place, formats};
+use crate::format::encode::{RowEncoder, row_kinds};
+use crate::{SubtaskContext, format_factory};
 use arrow_array::{Array, RecordBatch};
 use arrow_buffer::NullBuffer;
 use ef_proto::connector::{TableFormat, KafkaSinkOptions};
 use ef_proto::schema::{Field, RowKind, Schema};
 
-pub struct Rows {
-    key: Option<Part>,
-    value: Part,
+pub struct KafkaRecordEncoder {
+    key: Option<RecordPartEncoder>,
+    value: RecordPartEncoder,
     /// In upsert mode a deleted row becomes a tombstone. So does the old row of an update, unless the new row follows
     /// at once: after a filter the new row may be missing.
     upsert: bool,
@@ -21,10 +21,10 @@ pub struct Rows {
 }
 
 /// Encodes the key or the value of the records.
-struct Part {
+struct RecordPartEncoder {
     /// The encoded columns. None: all columns, including `_op`.
     columns: Option<Vec<usize>>,
-    encoder: Box<dyn Encoder>,
+    encoder: Box<dyn RowEncoder>,
     buffer: Vec<u8>,
     ends: Vec<usize>,
     /// The column of format 'raw'. NULL gives no value, instead of an empty one.
@@ -33,18 +33,18 @@ struct Part {
     nulls: Option<NullBuffer>,
 }
 
-impl Part {
+impl RecordPartEncoder {
     fn new(
         format: &TableFormat,
         schema: Schema,
         columns: Option<Vec<usize>>,
         changelog: bool,
-        place: &Place,
-    ) -> Result<Part> {
-        let encoder = formats::encoder(format, &schema, changelog, place)?;
+        place: &SubtaskContext,
+    ) -> Result<RecordPartEncoder> {
+        let encoder = format_factory::encoder(format, &schema, changelog, place)?;
         let only = columns.as_ref().map_or(Some(0), |columns| columns.first().copied());
         let raw = only.filter(|_| matches!(format, TableFormat::Raw(_)));
-        Ok(Part { columns, encoder, buffer: Vec::new(), ends: Vec::new(), raw, nulls: None })
+        Ok(RecordPartEncoder { columns, encoder, buffer: Vec::new(), ends: Vec::new(), raw, nulls: None })
     }
 
     fn encode(&mut self, batch: &RecordBatch) -> Result<()> {
@@ -67,22 +67,22 @@ impl Part {
     }
 }
 
-impl Rows {
+impl KafkaRecordEncoder {
     /// `schema` excludes `_op`; `changelog`: batches have that column.
-    pub fn new(options: &KafkaSinkOptions, schema: &Schema, changelog: bool, bytes_max: usize, place: &Place) -> Result<Rows> {
+    pub fn new(options: &KafkaSinkOptions, schema: &Schema, changelog: bool, bytes_max: usize, place: &SubtaskContext) -> Result<KafkaRecordEncoder> {
         let table = &place.table;
         let at = |name: &String| {
             let found = schema.index_of(name);
             found.ok_or_else(|| Error::invalid(format!("table `{table}` has no column `{name}` for the key")))
         };
         let keys = options.key_fields.iter().map(at).collect::<Result<Vec<_>>>()?;
-        let key = options.key_format.as_ref().map(|format| -> Result<Part> {
+        let key = options.key_format.as_ref().map(|format| -> Result<RecordPartEncoder> {
             let bare = |at: &usize| {
                 let field = &schema.fields[*at];
                 let name = field.name.strip_prefix(&options.key_prefix).unwrap_or(&field.name);
                 Field::new(name, field.ty.clone(), field.nullable)
             };
-            Part::new(format, Schema::new(keys.iter().map(bare).collect()), Some(keys.clone()), false, place)
+            RecordPartEncoder::new(format, Schema::new(keys.iter().map(bare).collect()), Some(keys.clone()), false, place)
         });
         let key = key.transpose()?;
         let inside = |at: &usize| options.value_has_key || !keys.contains(at);
@@ -91,12 +91,12 @@ impl Rows {
         // Changelog formats need the kind of each row; other formats have no column for it.
         let with_op = changelog && !options.upsert;
         let whole = columns.len() == schema.len() && (with_op || !changelog);
-        let value = Part::new(&options.value_format, Schema::new(fields), (!whole).then_some(columns), with_op, place)?;
-        Ok(Rows { key, value, upsert: options.upsert, bytes_max, table: table.clone() })
+        let value = RecordPartEncoder::new(&options.value_format, Schema::new(fields), (!whole).then_some(columns), with_op, place)?;
+        Ok(KafkaRecordEncoder { key, value, upsert: options.upsert, bytes_max, table: table.clone() })
     }
 
     /// Calls `f` with each record of the batch, in order.
-    pub fn each(&mut self, batch: &RecordBatch, mut f: impl FnMut(Record<'_>) -> Result<()>) -> Result<()> {
+    pub fn each(&mut self, batch: &RecordBatch, mut f: impl FnMut(KafkaProducerRecord<'_>) -> Result<()>) -> Result<()> {
         let kinds = if self.upsert && self.has_op(batch) { Some(row_kinds(batch)?) } else { None };
         if let Some(key) = &mut self.key {
             key.encode(batch)?;
@@ -104,13 +104,13 @@ impl Rows {
         self.value.encode(batch)?;
         for row in 0..batch.num_rows() {
             let kind = |row: usize| kinds.as_ref().and_then(|kinds| kinds.get(row).copied());
-            let replaced = |key: &Part| kind(row + 1) == Some(RowKind::UpdateAfter) && key.row(row) == key.row(row + 1);
+            let replaced = |key: &RecordPartEncoder| kind(row + 1) == Some(RowKind::UpdateAfter) && key.row(row) == key.row(row + 1);
             let deleted = match (kind(row), &self.key) {
                 (Some(RowKind::UpdateBefore), Some(key)) if replaced(key) => continue,
                 (kind, _) => matches!(kind, Some(RowKind::Delete | RowKind::UpdateBefore)),
             };
             let value = if deleted { None } else { self.value.row(row) };
-            let record = Record { key: self.key.as_ref().and_then(|key| key.row(row)), value };
+            let record = KafkaProducerRecord { key: self.key.as_ref().and_then(|key| key.row(row)), value };
             if record.bytes() > self.bytes_max {
                 return Err(self.too_large(&record));
             }
@@ -124,7 +124,7 @@ impl Rows {
     }
 
     #[cold]
-    fn too_large(&self, record: &Record<'_>) -> Error {
+    fn too_large(&self, record: &KafkaProducerRecord<'_>) -> Error {
         let beginning = |bytes: &[u8]| String::from_utf8_lossy(&bytes[..bytes.len().min(100)]).into_owned();
         let shown = match (record.key, record.value) {
             (Some(key), _) => format!("with the key {}", beginning(key)),

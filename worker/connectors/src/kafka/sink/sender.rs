@@ -2,11 +2,11 @@
 //! producer if [`refusal`](super::refusal) allows it. If the guarantee allows losses, no rows are retained, and lost
 //! ones are counted.
 
-use super::deliveries::{Deliveries, Failed, Whose};
-use super::outbox::Outbox;
-use super::producer::{Partitions, batch_bytes, partition_count, send};
-use super::record::Record;
-use super::refusal::Tolerance;
+use super::deliveries::{KafkaDeliveryReports, KafkaSinkFailure, KafkaSinkIdentity};
+use super::outbox::UnacknowledgedRecords;
+use super::producer::{KafkaPartitioner, batch_bytes, partition_count, send};
+use super::record::KafkaProducerRecord;
+use super::refusal::RejectionRetryState;
 use super::{START, client};
 use crate::error::{ErrorCode, Error, Result};
 use ef_proto::connector::SinkPartitioner;
@@ -26,13 +26,13 @@ const PIECE: Duration = Duration::from_millis(100);
 /// With guarantee 'none' a barrier still waits this many `PIECE` intervals, so that a job that ends normally loses no rows.
 const LOSSY_PIECES: u32 = 100;
 
-pub struct Sender {
+pub struct KafkaRecordSender {
     config: ClientConfig,
-    producer: BaseProducer<Deliveries>,
-    whose: Whose,
-    partitions: Partitions,
-    outbox: Outbox,
-    tolerance: Tolerance,
+    producer: BaseProducer<KafkaDeliveryReports>,
+    whose: KafkaSinkIdentity,
+    partitions: KafkaPartitioner,
+    outbox: UnacknowledgedRecords,
+    tolerance: RejectionRetryState,
     /// When all records before this number are acknowledged, the last rejection is resolved.
     refused_upto: usize,
     lossy: bool,
@@ -42,15 +42,15 @@ pub struct Sender {
     left: Arc<AtomicBool>,
 }
 
-impl Sender {
+impl KafkaRecordSender {
     /// `patience`: how long the start waits for the topic before it fails; None: the job starts without the topic.
     pub fn open(
         mut config: ClientConfig,
-        whose: Whose,
-        mut partitions: Partitions,
+        whose: KafkaSinkIdentity,
+        mut partitions: KafkaPartitioner,
         lossy: bool,
         patience: Option<Duration>,
-    ) -> Result<Sender> {
+    ) -> Result<KafkaRecordSender> {
         if !lossy {
             // With idempotence, the client's retries neither reorder nor duplicate the rows of a partition.
             config.set("enable.idempotence", "true").set("acks", "all");
@@ -66,13 +66,13 @@ impl Sender {
         }
         #[expect(clippy::disallowed_methods, reason = "how long a topic is unknown is not the job's time")]
         let started = Instant::now();
-        Ok(Sender {
-            tolerance: Tolerance::new(batch_bytes(&config)),
+        Ok(KafkaRecordSender {
+            tolerance: RejectionRetryState::new(batch_bytes(&config)),
             config,
             producer,
             whose,
             partitions,
-            outbox: Outbox::new(),
+            outbox: UnacknowledgedRecords::new(),
             refused_upto: 0,
             lossy,
             lost: 0,
@@ -85,7 +85,7 @@ impl Sender {
         &self.left
     }
 
-    pub fn send(&mut self, record: Record<'_>) -> Result<()> {
+    pub fn send(&mut self, record: KafkaProducerRecord<'_>) -> Result<()> {
         let partition = self.partitions.pick();
         if self.lossy {
             let sent = send(&self.producer, &self.whose.topic, partition, record, 0, &self.left);
@@ -165,7 +165,7 @@ impl Sender {
             self.stay()?;
             let deliveries = self.producer.context().clone();
             match deliveries.why(&self.whose, &error) {
-                Failed::Refused(refusal, _)
+                KafkaSinkFailure::Refused(refusal, _)
                     if self.tolerance.allows(refusal, self.started.elapsed().as_millis() as u64) => {}
                 _ => return Err(deliveries.explain(&self.whose, &error)),
             }
@@ -187,8 +187,8 @@ impl Sender {
     }
 }
 
-fn connect(config: &ClientConfig, whose: &Whose) -> Result<BaseProducer<Deliveries>> {
-    config.create_with_context(Deliveries::new(whose)).map_err(|e| client::not_created(&e))
+fn connect(config: &ClientConfig, whose: &KafkaSinkIdentity) -> Result<BaseProducer<KafkaDeliveryReports>> {
+    config.create_with_context(KafkaDeliveryReports::new(whose)).map_err(|e| client::not_created(&e))
 }
 
 #[cfg(test)]

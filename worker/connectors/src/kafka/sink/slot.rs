@@ -15,8 +15,8 @@
 //! to step 1, with a new producer. It does the same after a transaction whose end may have been requested twice: the
 //! first request could end the next transaction.
 
-use super::budget::Budget;
-use super::mark::{Mark, Part};
+use super::budget::TransactionBudget;
+use super::mark::{CommitPosition, EpochPart};
 use crate::bugs::KafkaBugs as Bugs;
 use ef_proto::connector::MarkerLostPolicy;
 use std::collections::VecDeque;
@@ -52,7 +52,7 @@ pub enum Action {
     /// the oldest epoch are already in Kafka. If the mark is inside an epoch, the record that reaches it is the last.
     Commit {
         skip: u64,
-        upto: Mark,
+        upto: CommitPosition,
     },
 }
 
@@ -69,11 +69,11 @@ impl fmt::Display for Action {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
     Fenced,
-    Marker(Option<Mark>),
+    Marker(Option<CommitPosition>),
     /// The transaction was committed up to this mark, and took this long. `twice`: a duplicate request to end it may
     /// still reach Kafka.
     Committed {
-        upto: Mark,
+        upto: CommitPosition,
         took_ms: u64,
         twice: bool,
     },
@@ -83,32 +83,32 @@ pub enum Event {
 
 /// The result of a slot's step: progress in Kafka, or a conflict.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum SlotOutcome {
     Nothing,
     /// Rows up to this mark are in Kafka.
-    Stored(Mark),
+    Stored(CommitPosition),
     /// Kafka has lost the marker, because its group has expired or its topic was deleted: it is unknown whether these
     /// epochs are in Kafka.
     MarkerLost {
-        known: Mark,
-        found: Option<Mark>,
+        known: CommitPosition,
+        found: Option<CommitPosition>,
     },
     /// The job was restored to a checkpoint older than the marker, and would write rows again.
     Rewound {
         restored: u64,
-        found: Mark,
+        found: CommitPosition,
     },
 }
 
 #[derive(Clone, Debug)]
-pub struct Slot {
+pub struct TransactionSlot {
     phase: Phase,
     /// Epochs with rows that are not known to be in Kafka, in ascending order, with the bytes of each.
     pending: VecDeque<(u64, u64)>,
     /// The newest marker that is known to be in Kafka.
-    committed: Option<Mark>,
+    committed: Option<CommitPosition>,
     /// Rows up to this mark are in Kafka, even if the marker was lost.
-    reached: Option<Mark>,
+    reached: Option<CommitPosition>,
     /// The slot was fenced at least once in this incarnation.
     settled: bool,
     /// The epoch of the restored checkpoint, until the marker in Kafka has been compared with it.
@@ -117,17 +117,17 @@ pub struct Slot {
     /// Rows up to this epoch may be in Kafka already, sent by another producer.
     sent: Option<u64>,
     /// Size of the next transaction.
-    budget: Budget,
+    budget: TransactionBudget,
     attempts: u32,
     not_before_ms: u64,
     refresh_at_ms: Option<u64>,
     bugs: Bugs,
 }
 
-impl Slot {
+impl TransactionSlot {
     /// `committed`: the marker as the checkpoint has it.
-    pub fn new(committed: Option<Mark>, on_lost: MarkerLostPolicy, budget: Budget, bugs: Bugs) -> Slot {
-        Slot {
+    pub fn new(committed: Option<CommitPosition>, on_lost: MarkerLostPolicy, budget: TransactionBudget, bugs: Bugs) -> TransactionSlot {
+        TransactionSlot {
             phase: Phase::Cold,
             pending: VecDeque::new(),
             committed,
@@ -146,7 +146,7 @@ impl Slot {
 
     /// Restores the slot from checkpoint `epoch`. A marker in Kafka newer than `unchecked` is an error. None: the job
     /// may be rewound.
-    pub fn restored_from(mut self, epoch: u64, unchecked: Option<u64>) -> Slot {
+    pub fn restored_from(mut self, epoch: u64, unchecked: Option<u64>) -> TransactionSlot {
         (self.sent, self.unchecked) = (Some(epoch), unchecked);
         self
     }
@@ -168,7 +168,7 @@ impl Slot {
         self.pending.front().map(|(epoch, _)| *epoch)
     }
 
-    pub fn committed(&self) -> Option<Mark> {
+    pub fn committed(&self) -> Option<CommitPosition> {
         self.committed
     }
 
@@ -189,29 +189,29 @@ impl Slot {
     /// Bytes of the oldest pending epoch that are in Kafka.
     fn skip(&self) -> u64 {
         match (self.oldest(), self.reached) {
-            (Some(oldest), Some(Mark { epoch, part: Part::Bytes(bytes) })) if epoch == oldest => bytes,
+            (Some(oldest), Some(CommitPosition { epoch, part: EpochPart::Bytes(bytes) })) if epoch == oldest => bytes,
             _ => 0,
         }
     }
 
     /// Bytes of pending epochs up to a mark.
-    fn bytes_upto(&self, upto: Mark) -> u64 {
+    fn bytes_upto(&self, upto: CommitPosition) -> u64 {
         self.pending.iter().map(|(epoch, bytes)| upto.end_in(*epoch).min(*bytes)).sum()
     }
 
     /// The end of the next transaction: it includes only completed epochs, and is small enough to be sent before it times out.
-    fn upto(&self, permitted: u64) -> Option<Mark> {
+    fn upto(&self, permitted: u64) -> Option<CommitPosition> {
         let (first, bytes) = *self.pending.front().filter(|(epoch, _)| *epoch <= permitted)?;
         let limit = self.skip() + self.budget.bytes();
         if bytes > limit {
-            return Some(Mark { epoch: first, part: Part::Bytes(limit) });
+            return Some(CommitPosition { epoch: first, part: EpochPart::Bytes(limit) });
         }
         let mut sum = 0;
         let fits = self.pending.iter().take_while(|(epoch, of)| {
             sum += *of;
             *epoch <= permitted && sum <= limit
         });
-        fits.last().map(|(epoch, _)| Mark::whole(*epoch))
+        fits.last().map(|(epoch, _)| CommitPosition::whole(*epoch))
     }
 
     /// When the next action may become possible, if there is none now.
@@ -239,8 +239,8 @@ impl Slot {
         }
     }
 
-    /// Applies the result of an `action` from [`Slot::next`]. One action is executed at a time.
-    pub fn step(&mut self, action: Action, event: Event, now_ms: u64) -> Outcome {
+    /// Applies the result of an `action` from [`TransactionSlot::next`]. One action is executed at a time.
+    pub fn step(&mut self, action: Action, event: Event, now_ms: u64) -> SlotOutcome {
         match (action, event) {
             (_, Event::Unknown) => {
                 self.phase = Phase::Cold;
@@ -251,11 +251,11 @@ impl Slot {
                     self.sent = self.sent.max(Some(upto.epoch));
                     self.budget.failed(self.bytes_upto(upto).saturating_sub(skip));
                 }
-                Outcome::Nothing
+                SlotOutcome::Nothing
             }
             (Action::Fence, Event::Fenced) => {
                 self.phase = Phase::Fenced;
-                Outcome::Nothing
+                SlotOutcome::Nothing
             }
             (Action::ReadMarker, Event::Marker(found)) => self.marker(found, now_ms),
             (Action::Commit { skip, .. }, Event::Committed { upto, took_ms, twice }) => {
@@ -271,22 +271,22 @@ impl Slot {
         }
     }
 
-    fn marker(&mut self, found: Option<Mark>, now_ms: u64) -> Outcome {
+    fn marker(&mut self, found: Option<CommitPosition>, now_ms: u64) -> SlotOutcome {
         self.phase = Phase::Ready;
         let known_before = std::mem::replace(&mut self.settled, true);
         // Planted bugs: a transaction with an unknown result is treated as aborted.
         if self.bugs.no_marker || (self.bugs.blind_retry && known_before) {
-            return Outcome::Nothing;
+            return SlotOutcome::Nothing;
         }
         // A marker for an epoch that is pending here was written by this job after the checkpoint, so it does not
         // indicate a rewind.
-        let ours = |found: Mark| self.pending.iter().any(|(epoch, _)| *epoch == found.epoch);
+        let ours = |found: CommitPosition| self.pending.iter().any(|(epoch, _)| *epoch == found.epoch);
         if let (Some(found), Some(restored)) = (found, self.unchecked)
             && found.epoch > restored
             && !ours(found)
         {
             (self.phase, self.settled) = (Phase::Cold, false);
-            return Outcome::Rewound { restored, found };
+            return SlotOutcome::Rewound { restored, found };
         }
         self.unchecked = None;
         self.refresh_at_ms.get_or_insert(now_ms + REFRESH_FIRST_MS);
@@ -297,30 +297,30 @@ impl Slot {
                 match (doubtful, self.on_lost) {
                     (Some(_), MarkerLostPolicy::Fail) => {
                         (self.phase, self.settled) = (Phase::Cold, false);
-                        return Outcome::MarkerLost { known, found };
+                        return SlotOutcome::MarkerLost { known, found };
                     }
                     (Some(sent), MarkerLostPolicy::AssumeCommitted) => {
-                        let stored = self.stored(Mark::whole(sent));
+                        let stored = self.stored(CommitPosition::whole(sent));
                         // From here on the marker in Kafka is authoritative.
                         self.committed = found;
                         return stored;
                     }
                     (Some(_), MarkerLostPolicy::AssumeLost) | (None, _) => self.committed = found,
                 }
-                Outcome::Nothing
+                SlotOutcome::Nothing
             }
             (Some(found), _) => self.stored(found),
-            (None, _) => Outcome::Nothing,
+            (None, _) => SlotOutcome::Nothing,
         }
     }
 
-    fn stored(&mut self, upto: Mark) -> Outcome {
-        while self.oldest().is_some_and(|epoch| Mark::whole(epoch) <= upto) {
+    fn stored(&mut self, upto: CommitPosition) -> SlotOutcome {
+        while self.oldest().is_some_and(|epoch| CommitPosition::whole(epoch) <= upto) {
             self.pending.pop_front();
         }
         self.committed = self.committed.max(Some(upto));
         self.reached = self.reached.max(Some(upto));
-        Outcome::Stored(upto)
+        SlotOutcome::Stored(upto)
     }
 }
 

@@ -6,7 +6,7 @@
 //! never changed once sealed (the store links them), and are deleted when the last reference to the segment is dropped.
 
 use super::blob::SegmentState;
-use super::record::{Record, torn};
+use super::record::{KafkaProducerRecord, torn};
 use crate::error::{ErrorContext, Error, Result};
 use bytes::Bytes;
 use std::fs::File;
@@ -22,9 +22,9 @@ const INLINE_BYTES: usize = 32 << 10;
 const BUFFER_BYTES: usize = 256 << 10;
 
 /// Bytes of a subtask's unpublished rows, in memory and in files.
-pub type Held = Arc<AtomicU64>;
+pub type SpooledBytes = Arc<AtomicU64>;
 
-pub struct Spool {
+pub struct KafkaSpool {
     directory: PathBuf,
     files: u64,
     buffer: Vec<u8>,
@@ -32,18 +32,18 @@ pub struct Spool {
     rows: u64,
     bytes: u64,
     crc: crc32fast::Hasher,
-    held: Held,
+    held: SpooledBytes,
 }
 
 /// The spooled rows of one epoch.
 #[derive(Debug)]
-pub struct Segment {
+pub struct SpoolSegment {
     pub epoch: u64,
     pub rows: u64,
     pub bytes: u64,
     crc32: u32,
     content: Content,
-    held: Held,
+    held: SpooledBytes,
     /// The whole segment was read once, and its checksum was right.
     is_intact: AtomicBool,
 }
@@ -54,13 +54,13 @@ enum Content {
     File(PathBuf),
 }
 
-impl Spool {
-    pub fn new(directory: PathBuf, held: Held) -> Spool {
+impl KafkaSpool {
+    pub fn new(directory: PathBuf, held: SpooledBytes) -> KafkaSpool {
         let crc = crc32fast::Hasher::new();
-        Spool { directory, files: 0, buffer: Vec::new(), file: None, rows: 0, bytes: 0, crc, held }
+        KafkaSpool { directory, files: 0, buffer: Vec::new(), file: None, rows: 0, bytes: 0, crc, held }
     }
 
-    pub fn append(&mut self, record: Record<'_>) -> Result<()> {
+    pub fn append(&mut self, record: KafkaProducerRecord<'_>) -> Result<()> {
         let before = self.buffer.len();
         record.write(&mut self.buffer);
         let added = (self.buffer.len() - before) as u64;
@@ -88,7 +88,7 @@ impl Spool {
     }
 
     /// Seals the rows since the last call as a segment; None: there are none. `inline`: a small segment may stay in memory.
-    pub fn seal(&mut self, epoch: u64, inline: bool) -> Result<Option<Segment>> {
+    pub fn seal(&mut self, epoch: u64, inline: bool) -> Result<Option<SpoolSegment>> {
         if self.rows == 0 {
             return Ok(None);
         }
@@ -104,11 +104,11 @@ impl Spool {
         let crc32 = std::mem::take(&mut self.crc).finalize();
         let (rows, bytes) = (std::mem::take(&mut self.rows), std::mem::take(&mut self.bytes));
         let held = self.held.clone();
-        Ok(Some(Segment { epoch, rows, bytes, crc32, content, held, is_intact: AtomicBool::new(false) }))
+        Ok(Some(SpoolSegment { epoch, rows, bytes, crc32, content, held, is_intact: AtomicBool::new(false) }))
     }
 }
 
-impl Drop for Spool {
+impl Drop for KafkaSpool {
     fn drop(&mut self) {
         if let Some((_, path)) = self.file.take() {
             // If this fails, the file is deleted with the deployment's directory.
@@ -117,9 +117,9 @@ impl Drop for Spool {
     }
 }
 
-impl Segment {
+impl SpoolSegment {
     /// Restores a segment of a checkpoint. Its file, if it has one, is moved from `downloaded` to `path`.
-    pub fn restore(state: SegmentState, downloaded: Option<&Path>, path: PathBuf, held: Held) -> Result<Segment> {
+    pub fn restore(state: SegmentState, downloaded: Option<&Path>, path: PathBuf, held: SpooledBytes) -> Result<SpoolSegment> {
         let SegmentState { epoch, rows, bytes, crc32, file, inline } = state;
         let content = if file.is_empty() {
             Content::Inline(inline)
@@ -139,7 +139,7 @@ impl Segment {
             Content::File(path)
         };
         held.fetch_add(bytes, Ordering::Relaxed);
-        Ok(Segment { epoch, rows, bytes, crc32, content, held, is_intact: AtomicBool::new(false) })
+        Ok(SpoolSegment { epoch, rows, bytes, crc32, content, held, is_intact: AtomicBool::new(false) })
     }
 
     /// The segment as it is stored in the blob. `name`: the name of its staged file, if it has one.
@@ -167,9 +167,9 @@ impl Segment {
     }
 
     /// Calls `f` with every record in order. Also fails at the end, if the checksum is wrong.
-    pub fn each(&self, mut f: impl FnMut(Record<'_>) -> Result<()>) -> Result<()> {
+    pub fn each(&self, mut f: impl FnMut(KafkaProducerRecord<'_>) -> Result<()>) -> Result<()> {
         let (mut rows, mut crc) = (0, crc32fast::Hasher::new());
-        let counted = |record: Record<'_>| {
+        let counted = |record: KafkaProducerRecord<'_>| {
             rows += 1;
             f(record)
         };
@@ -183,7 +183,7 @@ impl Segment {
 
     /// Calls `f` with the records from byte `from` on, until one of them reaches byte `upto`. Returns the end of that
     /// record.
-    pub fn part(&self, from: u64, upto: u64, f: impl FnMut(Record<'_>) -> Result<()>) -> Result<u64> {
+    pub fn part(&self, from: u64, upto: u64, f: impl FnMut(KafkaProducerRecord<'_>) -> Result<()>) -> Result<u64> {
         if from == 0 && upto >= self.bytes {
             return self.each(f).map(|()| self.bytes);
         }
@@ -199,14 +199,14 @@ impl Segment {
         from: u64,
         upto: u64,
         mut read: impl FnMut(&[u8]),
-        mut f: impl FnMut(Record<'_>) -> Result<()>,
+        mut f: impl FnMut(KafkaProducerRecord<'_>) -> Result<()>,
     ) -> Result<u64> {
         let mut at = from;
         match &self.content {
             Content::Inline(bytes) => {
                 let bytes = &bytes[bytes.len().min(from as usize)..];
                 read(bytes);
-                at += Record::each(bytes, upto.saturating_sub(from), f)? as u64;
+                at += KafkaProducerRecord::each(bytes, upto.saturating_sub(from), f)? as u64;
             }
             Content::File(path) => {
                 let failed = || format!("cannot read the spool `{}`", path.display());
@@ -225,7 +225,7 @@ impl Segment {
                     }
                     read(&buffer[tail..tail + count]);
                     tail += count;
-                    let head = Record::each(&buffer[..tail], upto - at, &mut f)?;
+                    let head = KafkaProducerRecord::each(&buffer[..tail], upto - at, &mut f)?;
                     at += head as u64;
                     buffer.copy_within(head..tail, 0);
                     tail -= head;
@@ -239,7 +239,7 @@ impl Segment {
     }
 }
 
-impl Drop for Segment {
+impl Drop for SpoolSegment {
     fn drop(&mut self) {
         self.held.fetch_sub(self.bytes, Ordering::Relaxed);
         if let Content::File(path) = &self.content {
@@ -253,7 +253,7 @@ impl Drop for Segment {
 mod tests {
     use super::*;
 
-    fn rows(of: &Segment) -> Vec<(Option<Vec<u8>>, Option<Vec<u8>>)> {
+    fn rows(of: &SpoolSegment) -> Vec<(Option<Vec<u8>>, Option<Vec<u8>>)> {
         let mut rows = Vec::new();
         let kept = of.each(|record| {
             rows.push((record.key.map(<[u8]>::to_vec), record.value.map(<[u8]>::to_vec)));
@@ -263,11 +263,11 @@ mod tests {
         rows
     }
 
-    fn fill(spool: &mut Spool, count: usize, bytes: usize) -> Vec<(Option<Vec<u8>>, Option<Vec<u8>>)> {
+    fn fill(spool: &mut KafkaSpool, count: usize, bytes: usize) -> Vec<(Option<Vec<u8>>, Option<Vec<u8>>)> {
         let rows = (0..count).map(|i| (Some(i.to_string().into_bytes()), (i % 7 > 0).then(|| vec![i as u8; bytes])));
         let rows: Vec<_> = rows.collect();
         for (key, value) in &rows {
-            spool.append(Record { key: key.as_deref(), value: value.as_deref() }).expect("a writable directory");
+            spool.append(KafkaProducerRecord { key: key.as_deref(), value: value.as_deref() }).expect("a writable directory");
         }
         rows
     }
@@ -275,8 +275,8 @@ mod tests {
     #[test]
     fn rows_of_any_size_read_back_and_count_until_dropped() {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let held = Held::default();
-        let mut spool = Spool::new(directory.path().join("spool"), held.clone());
+        let held = SpooledBytes::default();
+        let mut spool = KafkaSpool::new(directory.path().join("spool"), held.clone());
         assert!(spool.seal(1, true).expect("nothing to write").is_none());
         for (epoch, (count, bytes, is_file)) in
             (2..).zip([(3, 10, false), (5000, 100, true), (3, BUFFER_BYTES * 3, true), (1, 0, false)])
@@ -301,7 +301,7 @@ mod tests {
     #[test]
     fn parts_add_up_to_the_segment_and_a_damaged_one_yields_none() {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let mut spool = Spool::new(directory.path().join("spool"), Held::default());
+        let mut spool = KafkaSpool::new(directory.path().join("spool"), SpooledBytes::default());
         for (count, bytes) in [(100, 10), (5000, 400)] {
             let expected = fill(&mut spool, count, bytes);
             let segment = spool.seal(7, true).expect("writable").expect("rows");
@@ -338,8 +338,8 @@ mod tests {
     #[test]
     fn restored_segment_is_the_one_that_was_staged_and_a_damaged_one_is_refused() {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let held = Held::default();
-        let mut spool = Spool::new(directory.path().join("spool"), held.clone());
+        let held = SpooledBytes::default();
+        let mut spool = KafkaSpool::new(directory.path().join("spool"), held.clone());
         for (count, name) in [(3, "inline"), (5000, "file")] {
             let expected = fill(&mut spool, count, 100);
             let segment = spool.seal(7, true).expect("writable").expect("rows");
@@ -349,7 +349,7 @@ mod tests {
             }
             let restore = |state| {
                 let to = directory.path().join("restored").join(name);
-                Segment::restore(state, Some(directory.path()), to, held.clone())
+                SpoolSegment::restore(state, Some(directory.path()), to, held.clone())
             };
             let restored = restore(state.clone()).expect("whole");
             assert_eq!(rows(&restored), expected);

@@ -2,11 +2,11 @@
 //! marker. Temporary errors are distinguished from those that the user must fix. `slot` decides the order of the
 //! requests.
 
-use super::super::client::{self, Context};
-use super::deliveries::{Deliveries, Failed, Whose, marker_group};
-use super::mark::{Mark, Part};
-use super::producer::{Partitions, number, partition_count, send};
-use super::spool::Segment;
+use super::super::client::{self, KafkaClientContext};
+use super::deliveries::{KafkaDeliveryReports, KafkaSinkFailure, KafkaSinkIdentity, marker_group};
+use super::mark::{CommitPosition, EpochPart};
+use super::producer::{KafkaPartitioner, number, partition_count, send};
+use super::spool::SpoolSegment;
 use crate::error::{ErrorCode, Error};
 use ef_proto::connector::SinkPartitioner;
 use rdkafka::config::ClientConfig;
@@ -35,40 +35,40 @@ const PROMPT: Duration = Duration::from_millis(REPEATS_MS / 4 * 3);
 
 /// Timeouts for the two calls that end a transaction, as numbers of `PIECE` waits.
 #[derive(Clone, Copy, Debug)]
-pub struct Patience {
+pub struct CommitTimeouts {
     pub marker: u32,
     pub commit: u32,
 }
 
-impl Default for Patience {
-    fn default() -> Patience {
+impl Default for CommitTimeouts {
+    fn default() -> CommitTimeouts {
         // librdkafka applies no timeout to the call for the marker: while it looks for the group's coordinator it
         // waits for a change of its connections, even minutes after the broker has recovered.
-        Patience { marker: 60, commit: PATIENCE }
+        CommitTimeouts { marker: 60, commit: PATIENCE }
     }
 }
 
-pub struct Transactions {
-    whose: Whose,
+pub struct TransactionalProducer {
+    whose: KafkaSinkIdentity,
     producer_config: ClientConfig,
     consumer_config: ClientConfig,
-    partitions: Partitions,
-    patience: Patience,
+    partitions: KafkaPartitioner,
+    patience: CommitTimeouts,
     /// Number of commits since a response was last dropped, if a test drops responses.
     loses_after: Option<u32>,
-    producer: Option<BaseProducer<Deliveries>>,
+    producer: Option<BaseProducer<KafkaDeliveryReports>>,
     group: Option<ConsumerGroupMetadata>,
     ended_twice: bool,
 }
 
-impl Transactions {
+impl TransactionalProducer {
     pub fn new(
-        whose: Whose,
+        whose: KafkaSinkIdentity,
         mut producer: ClientConfig,
         mut consumer: ClientConfig,
-        partitions: Partitions,
-        patience: Patience,
-    ) -> Transactions {
+        partitions: KafkaPartitioner,
+        patience: CommitTimeouts,
+    ) -> TransactionalProducer {
         producer.set("transactional.id", &whose.id);
         for name in ["retry.backoff.ms", "retry.backoff.max.ms"] {
             let wanted_ms: u64 = number(&producer, name).unwrap_or_default();
@@ -78,7 +78,7 @@ impl Transactions {
         producer.set("topic.metadata.refresh.fast.interval.ms", "100");
         consumer.set("group.id", marker_group(&whose.id)).set("isolation.level", "read_committed");
         consumer.set("enable.auto.commit", "false");
-        Transactions {
+        TransactionalProducer {
             whose,
             producer_config: producer,
             consumer_config: consumer,
@@ -99,7 +99,7 @@ impl Transactions {
     }
 
     /// A fault for tests: every fifth commit succeeds, but its response is dropped.
-    pub fn losing_answers(mut self) -> Transactions {
+    pub fn losing_answers(mut self) -> TransactionalProducer {
         self.loses_after = Some(0);
         self
     }
@@ -109,9 +109,9 @@ impl Transactions {
     pub fn fence(&mut self, batch_bytes: usize, stop: &AtomicBool) -> Done<()> {
         self.producer = None;
         self.producer_config.set("batch.size", batch_bytes.to_string());
-        let deliveries = Deliveries::new(&self.whose);
+        let deliveries = KafkaDeliveryReports::new(&self.whose);
         let created = self.producer_config.create_with_context(deliveries);
-        let producer: BaseProducer<Deliveries> = created.map_err(|e| Failed::Forever(client::not_created(&e)))?;
+        let producer: BaseProducer<KafkaDeliveryReports> = created.map_err(|e| KafkaSinkFailure::Forever(client::not_created(&e)))?;
         insist(&self.whose, PATIENCE, &producer, stop, || producer.init_transactions(PIECE))?;
         if self.partitions.by != SinkPartitioner::Default {
             let count = partition_count(&producer, &self.whose.topic, PIECE * 40);
@@ -122,11 +122,11 @@ impl Transactions {
     }
 
     /// Reads how far the rows are in Kafka; None: there is no marker.
-    pub fn read_marker(&mut self) -> Done<Option<Mark>> {
+    pub fn read_marker(&mut self) -> Done<Option<CommitPosition>> {
         // This consumer never subscribes; it only names the group.
-        let context = Context::new(self.whose.name.clone(), self.whose.now_ms);
+        let context = KafkaClientContext::new(self.whose.name.clone(), self.whose.now_ms);
         let created = self.consumer_config.create_with_context(context);
-        let consumer: BaseConsumer<Context> = created.map_err(|e| Failed::Forever(client::not_created(&e)))?;
+        let consumer: BaseConsumer<KafkaClientContext> = created.map_err(|e| KafkaSinkFailure::Forever(client::not_created(&e)))?;
         self.group = consumer.group_metadata();
         let mut wanted = TopicPartitionList::new();
         wanted.add_partition(&self.whose.topic, 0);
@@ -144,10 +144,10 @@ impl Transactions {
         let found = consumer.committed_offsets(wanted, PIECE * 40).map_err(&failed)?;
         let marker = found.find_partition(&self.whose.topic, 0);
         let marker =
-            marker.ok_or_else(|| Failed::ForNow(format!("no answer about the marker of `{}`", self.whose.id)))?;
+            marker.ok_or_else(|| KafkaSinkFailure::ForNow(format!("no answer about the marker of `{}`", self.whose.id)))?;
         marker.error().map_err(&failed)?;
         match marker.offset() {
-            Offset::Offset(offset) => match Mark::from_offset(offset, marker.metadata()) {
+            Offset::Offset(offset) => match CommitPosition::from_offset(offset, marker.metadata()) {
                 Some(mark) => Ok(Some(mark)),
                 None => {
                     let (group, metadata) = (marker_group(&self.whose.id), marker.metadata());
@@ -155,11 +155,11 @@ impl Transactions {
                         "group \"{group}\": offset {offset} has the metadata `{metadata}`, which this version \
                                         of EdgeFlow does not know: the rows were written by a newer one"
                     );
-                    Err(Failed::Forever(Error::new(ErrorCode::Conflict, format!("{}: {what}", self.whose.name))))
+                    Err(KafkaSinkFailure::Forever(Error::new(ErrorCode::Conflict, format!("{}: {what}", self.whose.name))))
                 }
             },
             Offset::Invalid => Ok(None),
-            other => Err(Failed::ForNow(format!("the marker of `{}` is {other:?}", self.whose.id))),
+            other => Err(KafkaSinkFailure::ForNow(format!("the marker of `{}` is {other:?}", self.whose.id))),
         }
     }
 
@@ -178,8 +178,8 @@ impl Transactions {
 
     /// Commits the rows of these segments up to the mark, without the first `skip` bytes, together with the marker.
     /// Returns where the rows ended. Err: the result is unknown.
-    pub fn commit(&mut self, skip: u64, upto: Mark, segments: &[Arc<Segment>], stop: &AtomicBool) -> Done<Mark> {
-        let lost = || Failed::ForNow(format!("the producer of `{}` is not ready", self.whose.id));
+    pub fn commit(&mut self, skip: u64, upto: CommitPosition, segments: &[Arc<SpoolSegment>], stop: &AtomicBool) -> Done<CommitPosition> {
+        let lost = || KafkaSinkFailure::ForNow(format!("the producer of `{}` is not ready", self.whose.id));
         let producer = self.producer.take().ok_or_else(lost)?;
         let group = self.group.take().ok_or_else(lost)?;
         let reached = self.send_rows(&producer, &group, skip, upto, segments, stop)?;
@@ -192,14 +192,14 @@ impl Transactions {
         if let Some(commits) = &mut self.loses_after {
             *commits = (*commits + 1) % 5;
             if *commits == 0 {
-                return Err(Failed::ForNow("the answer got lost".into()));
+                return Err(KafkaSinkFailure::ForNow("the answer got lost".into()));
             }
         }
         (self.producer, self.group) = (Some(producer), Some(group));
         Ok(reached)
     }
 
-    fn marker(&self, mark: Mark, producer: &BaseProducer<Deliveries>) -> Done<TopicPartitionList> {
+    fn marker(&self, mark: CommitPosition, producer: &BaseProducer<KafkaDeliveryReports>) -> Done<TopicPartitionList> {
         let (offset, metadata) = mark.to_offset();
         let mut marker = TopicPartitionList::new();
         let mut partition = marker.add_partition(&self.whose.topic, 0);
@@ -213,13 +213,13 @@ impl Transactions {
     /// Begins the transaction, and returns when the broker has all rows.
     fn send_rows(
         &mut self,
-        producer: &BaseProducer<Deliveries>,
+        producer: &BaseProducer<KafkaDeliveryReports>,
         group: &ConsumerGroupMetadata,
         skip: u64,
-        upto: Mark,
-        segments: &[Arc<Segment>],
+        upto: CommitPosition,
+        segments: &[Arc<SpoolSegment>],
         stop: &AtomicBool,
-    ) -> Done<Mark> {
+    ) -> Done<CommitPosition> {
         let deliveries = producer.context().clone();
         let before = deliveries.delivered();
         producer.begin_transaction().map_err(|e| deliveries.why(&self.whose, &e))?;
@@ -240,10 +240,10 @@ impl Transactions {
                 (_, Some(error)) => return Err(deliveries.why(&self.whose, &error)),
                 // The spool cannot be read, so another attempt would fail as well. A restart restores the rows from
                 // the checkpoint.
-                (Err(error), None) => return Err(Failed::Forever(error)),
+                (Err(error), None) => return Err(KafkaSinkFailure::Forever(error)),
                 (Ok(end), None) => {
-                    let part = if end < segment.bytes { Part::Bytes(end) } else { Part::Whole };
-                    reached = Mark { epoch: segment.epoch, part };
+                    let part = if end < segment.bytes { EpochPart::Bytes(end) } else { EpochPart::Whole };
+                    reached = CommitPosition { epoch: segment.epoch, part };
                 }
             }
         }
@@ -272,7 +272,7 @@ impl Transactions {
         }
         let delivered = deliveries.delivered() - before;
         if delivered != rows {
-            return Err(Failed::ForNow(format!("{delivered} of {rows} rows were delivered")));
+            return Err(KafkaSinkFailure::ForNow(format!("{delivered} of {rows} rows were delivered")));
         }
         Ok(reached)
     }
@@ -282,11 +282,11 @@ impl Transactions {
     /// when the library closes the idle connection ('connections.max.idle.ms').
     fn send_marker(
         &self,
-        producer: BaseProducer<Deliveries>,
+        producer: BaseProducer<KafkaDeliveryReports>,
         group: ConsumerGroupMetadata,
         marker: TopicPartitionList,
         stop: &AtomicBool,
-    ) -> Done<(BaseProducer<Deliveries>, ConsumerGroupMetadata)> {
+    ) -> Done<(BaseProducer<KafkaDeliveryReports>, ConsumerGroupMetadata)> {
         let deliveries = producer.context().clone();
         let (whose, given_up) = (self.whose.clone(), Arc::new(AtomicBool::new(false)));
         let (answer, answered) = mpsc::sync_channel(1);
@@ -301,14 +301,14 @@ impl Transactions {
             }
         };
         let thread = std::thread::Builder::new().name("commit marker".into()).spawn(call);
-        thread.map_err(|e| Failed::ForNow(format!("cannot start a thread: {e}")))?;
+        thread.map_err(|e| KafkaSinkFailure::ForNow(format!("cannot start a thread: {e}")))?;
         for _ in 0..self.patience.marker {
             match answered.recv_timeout(PIECE) {
                 Ok(sent) => return sent,
                 Err(mpsc::RecvTimeoutError::Timeout) if stop.load(Ordering::Relaxed) => break,
                 Err(mpsc::RecvTimeoutError::Timeout) => {}
                 Err(mpsc::RecvTimeoutError::Disconnected) => {
-                    return Err(Failed::ForNow("the call that sends the marker has ended without an answer".into()));
+                    return Err(KafkaSinkFailure::ForNow("the call that sends the marker has ended without an answer".into()));
                 }
             }
         }
@@ -319,9 +319,9 @@ impl Transactions {
 
 /// Repeats a call as long as it only reports a timeout.
 fn insist(
-    whose: &Whose,
+    whose: &KafkaSinkIdentity,
     pieces: u32,
-    producer: &BaseProducer<Deliveries>,
+    producer: &BaseProducer<KafkaDeliveryReports>,
     stop: &AtomicBool,
     mut call: impl FnMut() -> std::result::Result<(), KafkaError>,
 ) -> Done<()> {
@@ -351,7 +351,7 @@ fn insist(
     Err(whose.not_answered(producer.context().context(), stop))
 }
 
-type Done<T> = std::result::Result<T, Failed>;
+type Done<T> = std::result::Result<T, KafkaSinkFailure>;
 
 #[cfg(test)]
 mod tests;

@@ -3,15 +3,15 @@
 
 use super::{CHUNK_BYTES, CUT_BYTES, Connection, FILTER_ID, SUBSCRIBE_ID};
 use crate::mqtt::inbox::{Action, Event};
-use crate::mqtt::link::{READ_BYTES, Trouble};
-use crate::mqtt::log::record::{Chunk, Kind, Record, fingerprint};
-use crate::mqtt::packet::{self, FRONT_BYTES, Frame, PACKET_BYTES, Packet, Properties, Publish, Value, property};
+use crate::mqtt::link::{READ_BYTES, MqttConnectionError};
+use crate::mqtt::log::record::{IngestChunk, IngestRecordKind, IngestRecord, fingerprint};
+use crate::mqtt::packet::{self, FRONT_BYTES, FixedHeader, PACKET_BYTES, MqttPacket, MqttProperties, MqttPublish, MqttPropertyValue, property};
 use crate::mqtt::reason;
 use bytes::{Buf, BytesMut};
 
 impl Connection {
     /// Handles all complete packets of the input, as long as there is space for them.
-    pub(super) fn parse(&mut self, input: &mut BytesMut) -> std::result::Result<(), Trouble> {
+    pub(super) fn parse(&mut self, input: &mut BytesMut) -> std::result::Result<(), MqttConnectionError> {
         let version = self.dialler.connection.version;
         let now_ms = self.now_ms();
         let mut at = 0;
@@ -24,7 +24,7 @@ impl Connection {
                 break Ok(());
             }
             let rest = &input[at..];
-            let frame = match Frame::of(rest) {
+            let frame = match FixedHeader::of(rest) {
                 Ok(Some(frame)) => frame,
                 Ok(None) => break Ok(()),
                 Err(malformed) => break Err(malformed.into()),
@@ -32,14 +32,14 @@ impl Connection {
             let oversize = frame.body > PACKET_BYTES;
             let needed = if oversize { FRONT_BYTES } else { frame.bytes() };
             if oversize && !frame.is_publish() {
-                break Err(Trouble::Passing(format!("the broker sent a packet of {} bytes", frame.body)));
+                break Err(MqttConnectionError::Passing(format!("the broker sent a packet of {} bytes", frame.body)));
             }
             if rest.len() < needed {
                 break Ok(());
             }
             let body = &rest[frame.head..needed];
             let taken = if frame.is_publish() {
-                packet::publish(version, frame.first, body).map_err(Trouble::from).and_then(|mut publish| {
+                packet::publish(version, frame.first, body).map_err(MqttConnectionError::from).and_then(|mut publish| {
                     if oversize {
                         publish.payload = &publish.payload[..publish.payload.len().min(CUT_BYTES)];
                         self.tell_oversize(&publish, frame.body);
@@ -48,7 +48,7 @@ impl Connection {
                 })
             } else {
                 packet::read(version, frame, body)
-                    .map_err(Trouble::from)
+                    .map_err(MqttConnectionError::from)
                     .and_then(|packet| self.control(packet, now_ms))
             };
             if let Err(trouble) = taken {
@@ -64,7 +64,7 @@ impl Connection {
     }
 
     #[inline]
-    fn publish(&mut self, publish: &Publish, cut: bool, received_ms: i64) -> std::result::Result<(), Trouble> {
+    fn publish(&mut self, publish: &MqttPublish, cut: bool, received_ms: i64) -> std::result::Result<(), MqttConnectionError> {
         if !self.filter_ids.is_empty() && self.is_copy(publish) {
             self.inbox.owe(publish.qos, publish.pkid);
             return Ok(());
@@ -73,26 +73,26 @@ impl Connection {
         match self.inbox.publish(publish.qos, publish.pkid, publish.dup, content) {
             Action::Record => {}
             Action::HangUp => {
-                return Err(Trouble::Passing("the broker sends without waiting for acknowledgements".into()));
+                return Err(MqttConnectionError::Passing("the broker sends without waiting for acknowledgements".into()));
             }
             _ => return Ok(()),
         }
         self.qos0 += u64::from(publish.qos == 0);
-        let Publish { dup, qos, retain, pkid, topic, properties, payload } = *publish;
-        let kind = Kind::Message;
-        self.append(&Record { kind, qos, retain, dup, cut, pkid, received_ms, topic, properties, payload });
+        let MqttPublish { dup, qos, retain, pkid, topic, properties, payload } = *publish;
+        let kind = IngestRecordKind::Message;
+        self.append(&IngestRecord { kind, qos, retain, dup, cut, pkid, received_ms, topic, properties, payload });
         Ok(())
     }
 
     /// Whether the broker has sent the message for a filter other than the first one that matches its topic. Another
     /// copy then arrives for that first filter.
-    fn is_copy(&self, publish: &Publish) -> bool {
+    fn is_copy(&self, publish: &MqttPublish) -> bool {
         let table = self.subscription.overlapping.as_ref();
         let first = table.and_then(|table| table.first_match(std::str::from_utf8(publish.topic).ok()?));
         let Some(first) = first.and_then(|at| self.filter_ids.get(at)) else { return false };
-        let (mut properties, mut of_others) = (Properties(publish.properties), false);
+        let (mut properties, mut of_others) = (MqttProperties(publish.properties), false);
         while let Ok(Some((id, value))) = properties.read() {
-            if let (property::SUBSCRIPTION, Value::Number(of)) = (id, value) {
+            if let (property::SUBSCRIPTION, MqttPropertyValue::Number(of)) = (id, value) {
                 if of == *first {
                     return false;
                 }
@@ -102,22 +102,22 @@ impl Connection {
         of_others
     }
 
-    fn control(&mut self, packet: Packet, now_ms: i64) -> std::result::Result<(), Trouble> {
+    fn control(&mut self, packet: MqttPacket, now_ms: i64) -> std::result::Result<(), MqttConnectionError> {
         let version = self.dialler.connection.version;
         match packet {
-            Packet::PubRel { pkid } => {
+            MqttPacket::PubRel { pkid } => {
                 for action in self.inbox.step(Event::Released { pkid }) {
                     self.record_change(&action, now_ms);
                 }
                 Ok(())
             }
-            Packet::SubAck { pkid, codes } => self.subscribed(pkid, codes),
-            Packet::UnsubAck => {
+            MqttPacket::SubAck { pkid, codes } => self.subscribed(pkid, codes),
+            MqttPacket::UnsubAck => {
                 self.shared.unsubscribed.set(true);
                 Ok(())
             }
-            Packet::PingResp => Ok(()),
-            Packet::Disconnect { reason, text } => {
+            MqttPacket::PingResp => Ok(()),
+            MqttPacket::Disconnect { reason, text } => {
                 let mut words =
                     format!("{}: disconnected by the broker: {}", self.place(), reason::meaning(version, reason));
                 if let Some(text) = text {
@@ -129,14 +129,14 @@ impl Connection {
                         self.dialler.client_id
                     );
                 }
-                Err(if reason::stays_refused(reason) { Trouble::Lasting(words) } else { Trouble::Passing(words) })
+                Err(if reason::stays_refused(reason) { MqttConnectionError::Lasting(words) } else { MqttConnectionError::Passing(words) })
             }
-            other => Err(Trouble::Passing(format!("the broker sent {other:?} to a client that only receives"))),
+            other => Err(MqttConnectionError::Passing(format!("the broker sent {other:?} to a client that only receives"))),
         }
     }
 
     /// Handles a SUBACK. A refused filter is an error, because its messages would be missing.
-    fn subscribed(&mut self, pkid: u16, codes: &[u8]) -> std::result::Result<(), Trouble> {
+    fn subscribed(&mut self, pkid: u16, codes: &[u8]) -> std::result::Result<(), MqttConnectionError> {
         let version = self.dialler.connection.version;
         let all = &self.subscription.filters;
         let asked = match pkid {
@@ -147,14 +147,14 @@ impl Connection {
             if *code >= 0x80 {
                 let meaning = reason::meaning(version, *code);
                 let place = self.place();
-                return Err(Trouble::Lasting(format!("{place}: refused to subscribe to `{filter}`: {meaning}")));
+                return Err(MqttConnectionError::Lasting(format!("{place}: refused to subscribe to `{filter}`: {meaning}")));
             }
             if *code < self.subscription.qos {
                 tracing::warn!("{}: the broker grants QoS {code} for `{filter}`", self.name);
             }
         }
         if codes.len() != asked.len() {
-            return Err(Trouble::Passing("the broker answered SUBSCRIBE with another number of filters".into()));
+            return Err(MqttConnectionError::Passing("the broker answered SUBSCRIBE with another number of filters".into()));
         }
         self.answered += codes.len();
         self.welcome |= self.answered >= all.len();
@@ -163,21 +163,21 @@ impl Connection {
 
     pub(super) fn record_change(&mut self, action: &Action, now_ms: i64) {
         match action {
-            Action::RecordRelease(pkid) => self.append(&Record::change(Kind::Released, *pkid, now_ms)),
-            Action::RecordSessionLost => self.append(&Record::change(Kind::SessionLost, 0, now_ms)),
+            Action::RecordRelease(pkid) => self.append(&IngestRecord::change(IngestRecordKind::Released, *pkid, now_ms)),
+            Action::RecordSessionLost => self.append(&IngestRecord::change(IngestRecordKind::SessionLost, 0, now_ms)),
             _ => {}
         }
     }
 
-    fn append(&mut self, record: &Record) {
+    fn append(&mut self, record: &IngestRecord) {
         if self.chunk.is_empty() {
-            self.chunk = Chunk::new(self.chunk.first(), self.capacity);
+            self.chunk = IngestChunk::new(self.chunk.first(), self.capacity);
         }
         let number = self.chunk.push(record);
         assert_eq!(number + 1, self.inbox.next(), "inbox and chunk number records alike");
     }
 
-    fn tell_oversize(&self, publish: &Publish, bytes: usize) {
+    fn tell_oversize(&self, publish: &MqttPublish, bytes: usize) {
         let topic = String::from_utf8_lossy(publish.topic);
         tracing::warn!("{}: a message of {bytes} bytes on `{topic}` is too long; only its front is kept", self.name);
     }

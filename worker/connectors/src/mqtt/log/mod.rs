@@ -1,7 +1,7 @@
 //! The ingest log: messages on this worker's disk, stored before they are acknowledged, because MQTT cannot replay
 //! them.
 //!
-//! A [`Journal`] whose chunks are synced one by one. Records also change the QoS 2 packet ids of the session. The
+//! A [`DurableLog`] whose chunks are synced one by one. Records also change the QoS 2 packet ids of the session. The
 //! header of each file has the ids that were outstanding at its beginning, so that older files can be deleted.
 
 pub mod record;
@@ -9,20 +9,20 @@ pub mod record;
 mod tests;
 
 use crate::error::Result;
-use crate::journal::{CHUNK_HEAD, Disk, Found, Journal, Opened, Size, Syncs, Written};
-use record::Outstanding;
+use crate::journal::{CHUNK_HEAD, JournalStorage, RecoveredItem, DurableLog, JournalOpenReport, JournalLimits, JournalSyncMode, JournalWriteResult};
+use record::UnreleasedPacketIds;
 use std::io;
 
-pub struct Log<D> {
-    /// Chunks are written through [`Log::append`] only.
-    pub journal: Journal<D>,
+pub struct IngestLog<D> {
+    /// Chunks are written through [`IngestLog::append`] only.
+    pub journal: DurableLog<D>,
     /// The packet ids after the last durable record.
-    outstanding: Outstanding,
+    outstanding: UnreleasedPacketIds,
 }
 
 /// The result of appending a chunk to the ingest log.
 #[derive(Debug)]
-pub enum Appended {
+pub enum IngestAppendResult {
     /// All records below this number are durable.
     Durable(u64),
     /// The log is full. Retry the append when older records can be deleted.
@@ -31,16 +31,16 @@ pub enum Appended {
     Failed(u64, io::Error),
 }
 
-impl<D: Disk> Log<D> {
+impl<D: JournalStorage> IngestLog<D> {
     /// Opens the log, or creates one with `new_id`.
-    pub fn open(disk: D, new_id: u64, size: impl Into<Size>) -> Result<(Log<D>, Opened)> {
-        let mut outstanding = Outstanding::new();
-        let (journal, opened) = Journal::open_with(disk, new_id, size.into(), Syncs::Each, &mut |found| match found {
+    pub fn open(disk: D, new_id: u64, size: impl Into<JournalLimits>) -> Result<(IngestLog<D>, JournalOpenReport)> {
+        let mut outstanding = UnreleasedPacketIds::new();
+        let (journal, opened) = DurableLog::open_with(disk, new_id, size.into(), JournalSyncMode::Each, &mut |found| match found {
             // The file header has no fingerprints.
-            Found::Head(ids) => {
+            RecoveredItem::Head(ids) => {
                 outstanding = ids.chunks_exact(2).map(|id| (u16::from_le_bytes([id[0], id[1]]), 0)).collect();
             }
-            Found::Chunk(chunk) => {
+            RecoveredItem::Chunk(chunk) => {
                 let mut at = CHUNK_HEAD;
                 while let Some((record, behind)) = record::record(chunk, at) {
                     record.apply(&mut outstanding);
@@ -48,28 +48,28 @@ impl<D: Disk> Log<D> {
                 }
             }
         })?;
-        Ok((Log { journal, outstanding }, opened))
+        Ok((IngestLog { journal, outstanding }, opened))
     }
 
-    pub fn outstanding(&self) -> &Outstanding {
+    pub fn outstanding(&self) -> &UnreleasedPacketIds {
         &self.outstanding
     }
 
     /// Appends a sealed `chunk` that begins at the end of the log. `outstanding`: the packet ids after it.
-    pub fn append(&mut self, chunk: &[u8], outstanding: &Outstanding) -> Appended {
+    pub fn append(&mut self, chunk: &[u8], outstanding: &UnreleasedPacketIds) -> IngestAppendResult {
         let before = &self.outstanding;
         let ids = || before.keys().flat_map(|id| id.to_le_bytes()).collect();
         let synced = match self.journal.write_with(chunk, &ids) {
-            Written::Ok => self.journal.sync(),
-            Written::Full => return Appended::Full,
-            Written::Failed(error) => Err(error),
+            JournalWriteResult::Ok => self.journal.sync(),
+            JournalWriteResult::Full => return IngestAppendResult::Full,
+            JournalWriteResult::Failed(error) => Err(error),
         };
         match synced {
             Ok(end) => {
                 self.outstanding.clone_from(outstanding);
-                Appended::Durable(end)
+                IngestAppendResult::Durable(end)
             }
-            Err(error) => Appended::Failed(self.journal.next(), error),
+            Err(error) => IngestAppendResult::Failed(self.journal.next(), error),
         }
     }
 }

@@ -3,7 +3,7 @@
 //! A record is a message with everything that a row can contain, or a change of the QoS 2 packet ids. A chunk's
 //! checksum was verified as a whole, so its records are not checked again.
 
-use crate::journal::{CHUNK_HEAD, Head, seal_filled};
+use crate::journal::{CHUNK_HEAD, ChunkHeader, seal_filled};
 use std::collections::BTreeMap;
 
 const RETAIN: u8 = 4;
@@ -11,7 +11,7 @@ const DUP: u8 = 8;
 const CUT: u8 = 16;
 
 /// QoS 2 packet ids that were received and not released, each with the [`fingerprint`] of its message; 0: not known.
-pub type Outstanding = BTreeMap<u16, u32>;
+pub type UnreleasedPacketIds = BTreeMap<u16, u32>;
 
 /// Distinguishes a repeated message from another one with the same packet id. Never 0.
 pub fn fingerprint(topic: &[u8], payload: &[u8]) -> u32 {
@@ -23,7 +23,7 @@ pub fn fingerprint(topic: &[u8], payload: &[u8]) -> u32 {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum IngestRecordKind {
     Message,
     /// The broker has released this QoS 2 packet id.
     Released,
@@ -33,8 +33,8 @@ pub enum Kind {
 
 /// One record of the ingest log, borrowed from its chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Record<'a> {
-    pub kind: Kind,
+pub struct IngestRecord<'a> {
+    pub kind: IngestRecordKind,
     pub qos: u8,
     pub retain: bool,
     pub dup: bool,
@@ -49,50 +49,50 @@ pub struct Record<'a> {
     pub payload: &'a [u8],
 }
 
-impl Record<'_> {
-    pub fn change(kind: Kind, pkid: u16, received_ms: i64) -> Record<'static> {
+impl IngestRecord<'_> {
+    pub fn change(kind: IngestRecordKind, pkid: u16, received_ms: i64) -> IngestRecord<'static> {
         let none: &[u8] = &[];
         let (topic, properties, payload) = (none, none, none);
-        Record { kind, qos: 0, retain: false, dup: false, cut: false, pkid, received_ms, topic, properties, payload }
+        IngestRecord { kind, qos: 0, retain: false, dup: false, cut: false, pkid, received_ms, topic, properties, payload }
     }
 
     /// Applies the record to the QoS 2 packet ids that were received and not released.
-    pub fn apply(&self, outstanding: &mut Outstanding) {
+    pub fn apply(&self, outstanding: &mut UnreleasedPacketIds) {
         match self.kind {
-            Kind::Message if self.qos == 2 => {
+            IngestRecordKind::Message if self.qos == 2 => {
                 outstanding.insert(self.pkid, fingerprint(self.topic, self.payload));
             }
-            Kind::Message => {}
-            Kind::Released => {
+            IngestRecordKind::Message => {}
+            IngestRecordKind::Released => {
                 outstanding.remove(&self.pkid);
             }
-            Kind::SessionLost => outstanding.clear(),
+            IngestRecordKind::SessionLost => outstanding.clear(),
         }
     }
 }
 
 /// A chunk that is being filled.
 #[derive(Debug)]
-pub struct Chunk {
+pub struct IngestChunk {
     bytes: Vec<u8>,
     first: u64,
     count: u32,
 }
 
-impl Chunk {
-    pub fn new(first: u64, capacity: usize) -> Chunk {
+impl IngestChunk {
+    pub fn new(first: u64, capacity: usize) -> IngestChunk {
         let mut bytes = Vec::with_capacity(capacity);
         bytes.resize(CHUNK_HEAD, 0);
-        Chunk { bytes, first, count: 0 }
+        IngestChunk { bytes, first, count: 0 }
     }
 
     /// Appends a record, and returns its sequence number.
     #[inline]
-    pub fn push(&mut self, record: &Record) -> u64 {
+    pub fn push(&mut self, record: &IngestRecord) -> u64 {
         let kind = match record.kind {
-            Kind::Message => 0u8,
-            Kind::Released => 1,
-            Kind::SessionLost => 2,
+            IngestRecordKind::Message => 0u8,
+            IngestRecordKind::Released => 1,
+            IngestRecordKind::SessionLost => 2,
         };
         let flag = |set: bool, flag: u8| if set { flag } else { 0 };
         let flags = record.qos | flag(record.retain, RETAIN) | flag(record.dup, DUP) | flag(record.cut, CUT);
@@ -113,9 +113,9 @@ impl Chunk {
     }
 
     /// Reopens a sealed chunk.
-    pub fn unseal(bytes: Vec<u8>) -> Chunk {
-        let Head { first, count, .. } = Head::read(&bytes).expect("it was sealed by us");
-        Chunk { bytes, first, count }
+    pub fn unseal(bytes: Vec<u8>) -> IngestChunk {
+        let ChunkHeader { first, count, .. } = ChunkHeader::read(&bytes).expect("it was sealed by us");
+        IngestChunk { bytes, first, count }
     }
 
     pub fn first(&self) -> u64 {
@@ -143,20 +143,20 @@ impl Chunk {
 
 /// The record at `at`, and the start of the next one. None: at the end of the chunk, or if the bytes are not a record.
 #[inline]
-pub fn record(chunk: &[u8], at: usize) -> Option<(Record<'_>, usize)> {
+pub fn record(chunk: &[u8], at: usize) -> Option<(IngestRecord<'_>, usize)> {
     let length = u32::from_le_bytes(chunk.get(at..at + 4)?.try_into().ok()?) as usize;
     let next = (at + 4).checked_add(length)?;
     let body = chunk.get(at + 4..next)?;
     let (head, rest) = body.split_at_checked(18)?;
     let kind = match head[0] {
-        0 => Kind::Message,
-        1 => Kind::Released,
-        2 => Kind::SessionLost,
+        0 => IngestRecordKind::Message,
+        1 => IngestRecordKind::Released,
+        2 => IngestRecordKind::SessionLost,
         _ => return None,
     };
     let (topic, rest) = rest.split_at_checked(u16::from_le_bytes(head[12..14].try_into().ok()?).into())?;
     let (properties, payload) = rest.split_at_checked(u32::from_le_bytes(head[14..18].try_into().ok()?) as usize)?;
-    let record = Record {
+    let record = IngestRecord {
         kind,
         qos: head[1] & 3,
         retain: head[1] & RETAIN != 0,
@@ -176,9 +176,9 @@ mod tests {
     use super::*;
     use crate::journal::is_whole;
 
-    fn message(payload: &[u8]) -> Record<'_> {
-        Record {
-            kind: Kind::Message,
+    fn message(payload: &[u8]) -> IngestRecord<'_> {
+        IngestRecord {
+            kind: IngestRecordKind::Message,
             qos: 2,
             retain: true,
             dup: false,
@@ -193,14 +193,14 @@ mod tests {
 
     #[test]
     fn records_come_back_as_they_were() {
-        let mut chunk = Chunk::new(7, 0);
+        let mut chunk = IngestChunk::new(7, 0);
         assert_eq!(chunk.push(&message(b"{}")), 7);
-        let released = Record::change(Kind::Released, 9, 3);
+        let released = IngestRecord::change(IngestRecordKind::Released, 9, 3);
         assert_eq!(chunk.push(&released), 8);
         assert_eq!(chunk.push(&message(b"")), 9);
         let sealed = chunk.seal();
         assert!(is_whole(&sealed));
-        assert_eq!(Head::read(&sealed), Some(Head { bytes: sealed.len(), first: 7, count: 3 }));
+        assert_eq!(ChunkHeader::read(&sealed), Some(ChunkHeader { bytes: sealed.len(), first: 7, count: 3 }));
         let (first, at) = record(&sealed, CHUNK_HEAD).unwrap();
         let (second, at) = record(&sealed, at).unwrap();
         let (third, at) = record(&sealed, at).unwrap();

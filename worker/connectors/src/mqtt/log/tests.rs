@@ -3,17 +3,17 @@
 //!
 //! Negative control: acknowledging when a chunk is handed over, before the sync, must be caught.
 
-use super::super::dedup::Dedup;
-use super::super::inbox::{Action, Event, Inbox};
-use super::super::packet::Ack;
-use super::super::shared::Shared;
-use super::super::writer::{self, Report, Work};
-use super::record::{Chunk, Kind, Outstanding, Record, fingerprint, record};
-use super::{Appended, Log};
+use super::super::dedup::MqttDeduplicator;
+use super::super::inbox::{Action, Event, AckTracker};
+use super::super::packet::AckPacketType;
+use super::super::shared::SharedSlotState;
+use super::super::writer::{self, LogWriterReport, LogWriterRequest};
+use super::record::{IngestChunk, IngestRecordKind, UnreleasedPacketIds, IngestRecord, fingerprint, record};
+use super::{IngestAppendResult, IngestLog};
 use crate::journal::CHUNK_HEAD;
 use crate::journal::sim::SimDisk;
-use crate::metrics::Reporter;
-use crate::room::Room;
+use crate::metrics::StallReporter;
+use crate::disk_budget::DiskBudget;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::collections::{BTreeSet, VecDeque};
@@ -54,16 +54,16 @@ impl Broker {
     }
 
     /// Handles an acknowledgement. Returns the packet id to release, if any.
-    fn acknowledged(&mut self, ack: Ack, pkid: u16) -> Option<u16> {
+    fn acknowledged(&mut self, ack: AckPacketType, pkid: u16) -> Option<u16> {
         let at = self.sent.iter().position(|sent| sent.pkid == pkid);
         let at = at.unwrap_or_else(|| panic!("{ack:?} of {pkid}, which is not under way"));
         match (ack, self.sent[at].qos) {
-            (Ack::Puback, 1) => drop(self.sent.remove(at)),
-            (Ack::Pubrec, 2) => {
+            (AckPacketType::Puback, 1) => drop(self.sent.remove(at)),
+            (AckPacketType::Pubrec, 2) => {
                 self.sent[at].received = true;
                 return Some(pkid);
             }
-            (Ack::Pubcomp, 2) => drop(self.sent.remove(at)),
+            (AckPacketType::Pubcomp, 2) => drop(self.sent.remove(at)),
             other => panic!("{other:?} of {pkid}"),
         }
         None
@@ -73,9 +73,9 @@ impl Broker {
 struct World {
     random: SmallRng,
     disk: SimDisk,
-    log: Option<Log<SimDisk>>,
-    inbox: Inbox,
-    chunk: Chunk,
+    log: Option<IngestLog<SimDisk>>,
+    inbox: AckTracker,
+    chunk: IngestChunk,
     broker: Broker,
     /// Packets in flight to the client.
     wire: VecDeque<Result<Sent, u16>>,
@@ -92,8 +92,8 @@ impl World {
             random: SmallRng::seed_from_u64(seed),
             disk: SimDisk::default(),
             log: None,
-            inbox: Inbox::default(),
-            chunk: Chunk::new(0, 0),
+            inbox: AckTracker::default(),
+            chunk: IngestChunk::new(0, 0),
             broker: Broker { sent: VecDeque::new(), next: 0, last_id: 0 },
             wire: VecDeque::new(),
             safe: BTreeSet::new(),
@@ -105,9 +105,9 @@ impl World {
     }
 
     fn start(&mut self) {
-        let (log, _) = Log::open(self.disk.clone(), 9, 1_u64 << 30).expect("a crash damages nothing that was synced");
-        self.inbox = Inbox::new(log.journal.next(), log.outstanding().clone());
-        self.chunk = Chunk::new(log.journal.next(), 0);
+        let (log, _) = IngestLog::open(self.disk.clone(), 9, 1_u64 << 30).expect("a crash damages nothing that was synced");
+        self.inbox = AckTracker::new(log.journal.next(), log.outstanding().clone());
+        self.chunk = IngestChunk::new(log.journal.next(), 0);
         self.log = Some(log);
         self.connect();
     }
@@ -124,11 +124,11 @@ impl World {
             None => {}
             Some(Ok(sent)) => {
                 let payload = sent.id.to_le_bytes();
-                let message = Record {
+                let message = IngestRecord {
                     qos: sent.qos,
                     topic: b"t",
                     payload: &payload,
-                    ..Record::change(Kind::Message, sent.pkid, i64::from(sent.id))
+                    ..IngestRecord::change(IngestRecordKind::Message, sent.pkid, i64::from(sent.id))
                 };
                 let known = fingerprint(message.topic, message.payload);
                 if self.inbox.publish(sent.qos, sent.pkid, sent.dup, known) == Action::Record {
@@ -138,7 +138,7 @@ impl World {
             Some(Err(pkid)) => {
                 for action in self.inbox.step(Event::Released { pkid }) {
                     assert_eq!(action, Action::RecordRelease(pkid));
-                    self.chunk.push(&Record::change(Kind::Released, pkid, 0));
+                    self.chunk.push(&IngestRecord::change(IngestRecordKind::Released, pkid, 0));
                 }
             }
         }
@@ -170,20 +170,20 @@ impl World {
             }
             return;
         }
-        let chunk = std::mem::replace(&mut self.chunk, Chunk::new(0, 0)).seal();
+        let chunk = std::mem::replace(&mut self.chunk, IngestChunk::new(0, 0)).seal();
         let log = self.log.as_mut().expect("it is open");
         match log.append(&chunk, self.inbox.outstanding()) {
-            Appended::Durable(end) => {
-                self.chunk = Chunk::new(end, 0);
+            IngestAppendResult::Durable(end) => {
+                self.chunk = IngestChunk::new(end, 0);
                 self.acknowledge(end);
             }
-            Appended::Failed(next, _) => {
+            IngestAppendResult::Failed(next, _) => {
                 let outstanding = log.outstanding().clone();
                 self.inbox.step(Event::Rewound { next, outstanding });
-                self.chunk = Chunk::new(next, 0);
+                self.chunk = IngestChunk::new(next, 0);
                 self.connect();
             }
-            Appended::Full => panic!("there is room"),
+            IngestAppendResult::Full => panic!("there is room"),
         }
     }
 
@@ -194,7 +194,7 @@ impl World {
         for chunk in self.disk.chunks(log.journal.next()).expect("they are whole") {
             let mut at = CHUNK_HEAD;
             while let Some((record, behind)) = record(&chunk, at) {
-                if record.kind == Kind::Message {
+                if record.kind == IngestRecordKind::Message {
                     found.push((u32::from_le_bytes(record.payload.try_into().unwrap()), record.qos));
                 }
                 at = behind;
@@ -253,7 +253,7 @@ impl World {
             return Err(format!("{:?} never get through", self.broker.sent));
         }
         // Without keys, QoS 2 messages appear once and QoS 1 messages at least once. With keys, all appear once.
-        let mut dedup = Dedup::new(WINDOW as u16, 0, 0);
+        let mut dedup = MqttDeduplicator::new(WINDOW as u16, 0, 0);
         let mut once = BTreeSet::new();
         let mut twos = BTreeSet::new();
         for (number, (id, qos)) in records.iter().enumerate() {
@@ -295,49 +295,49 @@ fn acknowledging_before_the_sync_is_caught() {
 #[test]
 fn damage_before_a_whole_chunk_is_an_error_with_the_messages() {
     let disk = SimDisk::default();
-    let (mut log, _) = Log::open(disk.clone(), 1, 1_u64 << 30).unwrap();
+    let (mut log, _) = IngestLog::open(disk.clone(), 1, 1_u64 << 30).unwrap();
     for first in [0, 1, 2] {
-        let mut chunk = Chunk::new(first, 0);
-        chunk.push(&Record::change(Kind::Message, 0, 0));
-        assert!(matches!(log.append(&chunk.seal(), &Outstanding::new()), Appended::Durable(_)));
+        let mut chunk = IngestChunk::new(first, 0);
+        chunk.push(&IngestRecord::change(IngestRecordKind::Message, 0, 0));
+        assert!(matches!(log.append(&chunk.seal(), &UnreleasedPacketIds::new()), IngestAppendResult::Durable(_)));
     }
     // Damage the second of three equal chunks.
     let chunk = CHUNK_HEAD + 22;
     disk.damage(0, 2 * chunk - 30);
-    let Err(error) = Log::open(disk, 1, 1_u64 << 30) else { panic!("it is damaged") };
+    let Err(error) = IngestLog::open(disk, 1, 1_u64 << 30) else { panic!("it is damaged") };
     assert!(error.message.contains("records 1 to 1 were durable"), "{error}");
 }
 
 #[test]
 fn chunk_is_written_once_a_full_disk_has_space() {
     let disk = SimDisk::default();
-    let (log, _) = Log::open(disk.clone(), 1, 4_u64 << 20).unwrap();
-    let mut chunk = Chunk::new(0, 0);
-    chunk.push(&Record::change(Kind::Message, 0, 0));
+    let (log, _) = IngestLog::open(disk.clone(), 1, 4_u64 << 20).unwrap();
+    let mut chunk = IngestChunk::new(0, 0);
+    chunk.push(&IngestRecord::change(IngestRecordKind::Message, 0, 0));
     let (work, queue) = std::sync::mpsc::sync_channel(2);
-    work.send(Work::Chunk(chunk.seal(), Outstanding::new())).unwrap();
+    work.send(LogWriterRequest::Chunk(chunk.seal(), UnreleasedPacketIds::new())).unwrap();
     drop(work);
     let (sender, mut reports) = tokio::sync::mpsc::channel(4);
     disk.fail_next(true);
-    writer::run("a slot", (log, Room::default()), &queue, &sender, &Shared::new(0), &Reporter::default());
-    assert_eq!(reports.try_recv(), Ok(Report::Durable(1)), "nothing is lost that the broker would send again");
+    writer::run("a slot", (log, DiskBudget::default()), &queue, &sender, &SharedSlotState::new(0), &StallReporter::default());
+    assert_eq!(reports.try_recv(), Ok(LogWriterReport::Durable(1)), "nothing is lost that the broker would send again");
     assert_eq!(disk.chunks(1).unwrap().len(), 1);
 }
 
 #[test]
 fn files_before_the_floor_are_deleted_and_the_rest_opens() {
     let disk = SimDisk::default();
-    let (mut log, _) = Log::open(disk.clone(), 1, 4_u64 << 20).unwrap();
+    let (mut log, _) = IngestLog::open(disk.clone(), 1, 4_u64 << 20).unwrap();
     let payload = vec![0; 300 << 10];
     for first in 0..8 {
-        let mut chunk = Chunk::new(first, 0);
-        chunk.push(&Record { payload: &payload, ..Record::change(Kind::Message, 0, 0) });
-        assert!(matches!(log.append(&chunk.seal(), &Outstanding::from([(first as u16, 1)])), Appended::Durable(_)));
+        let mut chunk = IngestChunk::new(first, 0);
+        chunk.push(&IngestRecord { payload: &payload, ..IngestRecord::change(IngestRecordKind::Message, 0, 0) });
+        assert!(matches!(log.append(&chunk.seal(), &UnreleasedPacketIds::from([(first as u16, 1)])), IngestAppendResult::Durable(_)));
     }
     log.journal.floor(5).unwrap();
     assert_eq!(disk.firsts(), [4, 6]);
     drop(log);
-    let (log, opened) = Log::open(disk, 2, 4_u64 << 20).unwrap();
+    let (log, opened) = IngestLog::open(disk, 2, 4_u64 << 20).unwrap();
     assert_eq!(
         (log.journal.id(), log.journal.first(), log.journal.next(), opened.cut),
         (1, 4, 8, 0),
@@ -358,21 +358,21 @@ fn log_of_a_released_version_opens_whole_and_is_written_the_same_way() {
         (0..STORED.len()).step_by(2).map(|at| u8::from_str_radix(&STORED[at..at + 2], 16).unwrap()).collect();
     let disk = SimDisk::default();
     disk.put(3, stored.clone());
-    let (log, opened) = Log::open(disk.clone(), 1, 4_u64 << 20).unwrap();
+    let (log, opened) = IngestLog::open(disk.clone(), 1, 4_u64 << 20).unwrap();
     assert_eq!(
         (log.journal.id(), log.journal.first(), log.journal.next(), opened.cut),
         (0x0123_4567_89ab_cdef, 3, 6, 0)
     );
     let content = fingerprint(b"a/b", br#"{"v":1}"#);
-    assert_eq!(log.outstanding(), &Outstanding::from([(7, content), (65_535, 0)]));
+    assert_eq!(log.outstanding(), &UnreleasedPacketIds::from([(7, content), (65_535, 0)]));
     let chunks = disk.chunks(6).unwrap();
 
     let copy = SimDisk::default();
-    let (mut log, _) = Log::open(copy.clone(), 0x0123_4567_89ab_cdef, 4_u64 << 20).unwrap();
+    let (mut log, _) = IngestLog::open(copy.clone(), 0x0123_4567_89ab_cdef, 4_u64 << 20).unwrap();
     log.journal.skip_to(3);
-    log.outstanding = Outstanding::from([(5, 1), (65_535, 2)]);
+    log.outstanding = UnreleasedPacketIds::from([(5, 1), (65_535, 2)]);
     for chunk in &chunks {
-        assert!(matches!(log.append(chunk, &Outstanding::new()), Appended::Durable(_)));
+        assert!(matches!(log.append(chunk, &UnreleasedPacketIds::new()), IngestAppendResult::Durable(_)));
     }
     assert!(copy.bytes(3) == stored);
     assert_eq!(copy.calls(), (3, 2), "one write and one sync for each chunk, and one write for the head");

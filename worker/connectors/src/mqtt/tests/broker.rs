@@ -1,6 +1,6 @@
 //! A mock broker that a test controls packet by packet, because real brokers do not fail on demand.
 
-use crate::mqtt::packet::{self, Ack, Frame, Publish};
+use crate::mqtt::packet::{self, AckPacketType, FixedHeader, MqttPublish};
 use ef_proto::connector::MqttVersion;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
-pub struct Broker(TcpListener);
+pub struct MockBroker(TcpListener);
 
-impl Broker {
-    pub fn start() -> Broker {
+impl MockBroker {
+    pub fn start() -> MockBroker {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
         listener.set_nonblocking(true).expect("a socket can do that");
-        Broker(listener)
+        MockBroker(listener)
     }
 
     pub fn url(&self) -> String {
@@ -22,7 +22,7 @@ impl Broker {
     }
 
     /// Accepts the next connection and reads its CONNECT, without answering.
-    pub fn greet(&self) -> Client {
+    pub fn greet(&self) -> MockBrokerConnection {
         let deadline = Instant::now() + PATIENCE;
         let stream = loop {
             match self.0.accept() {
@@ -36,7 +36,7 @@ impl Broker {
         };
         stream.set_nonblocking(false).expect("a socket can do that");
         stream.set_read_timeout(Some(PATIENCE)).expect("a socket can do that");
-        let mut client = Client { stream, version: MqttVersion::V5, id: String::new(), clean_start: false };
+        let mut client = MockBrokerConnection { stream, version: MqttVersion::V5, id: String::new(), clean_start: false };
         let (kind, body) = client.packet().expect("a CONNECT");
         assert_eq!(kind, 0x10, "a CONNECT");
         client.version = if body[6] == 5 { MqttVersion::V5 } else { MqttVersion::V311 };
@@ -49,14 +49,14 @@ impl Broker {
     }
 
     /// Accepts the next client. `session`: the broker reports an existing session.
-    pub fn accept(&self, session: bool) -> Client {
+    pub fn accept(&self, session: bool) -> MockBrokerConnection {
         let mut client = self.greet();
         client.answer(session, 0);
         client
     }
 }
 
-pub struct Client {
+pub struct MockBrokerConnection {
     stream: TcpStream,
     version: MqttVersion,
     pub id: String,
@@ -64,7 +64,7 @@ pub struct Client {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub enum Said {
+pub enum ClientPacket {
     /// The filters, and the properties with the subscription identifier that matching messages must carry.
     Subscribe(Vec<String>, Vec<u8>),
     Unsubscribe(Vec<String>),
@@ -77,7 +77,7 @@ pub enum Said {
     Gone,
 }
 
-impl Client {
+impl MockBrokerConnection {
     pub fn answer(&mut self, session: bool, reason: u8) {
         let five = [0x20, 3, session as u8, reason, 0];
         let three = [0x20, 2, session as u8, reason];
@@ -93,7 +93,7 @@ impl Client {
         let mut head = vec![0; 2];
         self.stream.read_exact(&mut head).ok()?;
         let frame = loop {
-            match Frame::of(&head).expect("well-formed") {
+            match FixedHeader::of(&head).expect("well-formed") {
                 Some(frame) => break frame,
                 None => {
                     let mut more = [0];
@@ -108,20 +108,20 @@ impl Client {
     }
 
     /// The client's next packet, skipping pings.
-    pub fn next(&mut self) -> Said {
+    pub fn next(&mut self) -> ClientPacket {
         loop {
-            let Some((first, body)) = self.packet() else { return Said::Gone };
+            let Some((first, body)) = self.packet() else { return ClientPacket::Gone };
             let pkid = if body.len() > 1 { u16::from_be_bytes([body[0], body[1]]) } else { 0 };
             return match first >> 4 {
                 12 => continue,
                 8 => self.subscribe(pkid, &body[2..]),
-                10 => Said::Unsubscribe(self.filters(&body[2..], 0).0),
-                14 => Said::Disconnect(body.ends_with(&[17, 0, 0, 0, 0])),
+                10 => ClientPacket::Unsubscribe(self.filters(&body[2..], 0).0),
+                14 => ClientPacket::Disconnect(body.ends_with(&[17, 0, 0, 0, 0])),
                 3 => {
                     let publish = packet::publish(self.version, first, &body).expect("well-formed");
-                    Said::Publish(publish.pkid, String::from_utf8_lossy(publish.payload).into_owned())
+                    ClientPacket::Publish(publish.pkid, String::from_utf8_lossy(publish.payload).into_owned())
                 }
-                kind => Said::Ack(kind, pkid),
+                kind => ClientPacket::Ack(kind, pkid),
             };
         }
     }
@@ -144,7 +144,7 @@ impl Client {
     }
 
     /// Accepts the subscription with QoS 2.
-    fn subscribe(&mut self, pkid: u16, rest: &[u8]) -> Said {
+    fn subscribe(&mut self, pkid: u16, rest: &[u8]) -> ClientPacket {
         let (filters, properties) = self.filters(rest, 1);
         let [high, low] = pkid.to_be_bytes();
         let mut answer = vec![high, low];
@@ -153,18 +153,18 @@ impl Client {
         }
         answer.extend(filters.iter().map(|_| 2));
         self.send(&[&[0x90, answer.len() as u8], &answer[..]].concat());
-        Said::Subscribe(filters, properties)
+        ClientPacket::Subscribe(filters, properties)
     }
 
     pub fn publish(&mut self, (qos, pkid, dup): (u8, u16, bool), topic: &str, properties: &[u8], payload: &str) {
         let (topic, payload) = (topic.as_bytes(), payload.as_bytes());
-        let message = Publish { dup, qos, retain: false, pkid, topic, properties, payload };
+        let message = MqttPublish { dup, qos, retain: false, pkid, topic, properties, payload };
         let mut out = Vec::new();
         packet::write_publish(self.version, &message, &mut out);
         self.send(&out);
     }
 
-    pub fn acknowledge(&mut self, ack: Ack, pkid: u16, reason: u8) {
+    pub fn acknowledge(&mut self, ack: AckPacketType, pkid: u16, reason: u8) {
         let [high, low] = pkid.to_be_bytes();
         self.send(&[ack as u8, 3, high, low, reason]);
     }

@@ -1,13 +1,13 @@
 //! Batches of rows that are written together. For a table with a key, only the last row of each key is written.
 
-use crate::delivery::Parcel;
+use crate::delivery::DeliveryPayload;
 use crate::error::{ErrorContext, Error, Result};
 use bytes::Bytes;
 use foldhash::HashSet;
 use std::ops::Range;
 
 /// Buffered rows, encoded as lines for COPY.
-pub struct Pending {
+pub struct CopyBuffer {
     /// The table has a primary key.
     keyed: bool,
     lines: Vec<u8>,
@@ -23,7 +23,7 @@ struct Line {
 
 /// Lines for COPY. For a table with a key, each line ends with a flag for whether the row is deleted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Chunk {
+pub struct CopyChunk {
     pub text: Bytes,
     pub rows: u64,
     pub deletes: bool,
@@ -33,19 +33,19 @@ pub struct Chunk {
 
 /// The commit mark of an epoch's rows: the unique name of the sink instance that produced them, and the epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Mark {
+pub struct PostgresCommitMark {
     pub writer: String,
     pub epoch: u64,
 }
 
 /// The rows of one transaction: written once with a commit mark, or without one and possibly again after a failure.
 #[derive(Debug, Default)]
-pub struct Batch {
-    pub chunks: Vec<Chunk>,
-    pub mark: Option<Mark>,
+pub struct PostgresWriteBatch {
+    pub chunks: Vec<CopyChunk>,
+    pub mark: Option<PostgresCommitMark>,
 }
 
-impl Parcel for Batch {
+impl DeliveryPayload for PostgresWriteBatch {
     fn bytes(&self) -> usize {
         self.chunks.iter().map(|chunk| chunk.text.len()).sum()
     }
@@ -55,9 +55,9 @@ impl Parcel for Batch {
     }
 }
 
-impl Pending {
-    pub fn new(keyed: bool) -> Pending {
-        Pending { keyed, lines: Vec::new(), rows: Vec::new() }
+impl CopyBuffer {
+    pub fn new(keyed: bool) -> CopyBuffer {
+        CopyBuffer { keyed, lines: Vec::new(), rows: Vec::new() }
     }
 
     /// Adds a row. `write` appends its line and returns where its key ends.
@@ -76,7 +76,7 @@ impl Pending {
     }
 
     /// Takes all buffered rows.
-    pub fn take(&mut self) -> Chunk {
+    pub fn take(&mut self) -> CopyChunk {
         let (lines, rows) = (std::mem::take(&mut self.lines), std::mem::take(&mut self.rows));
         let mut kept: Vec<&Line> = rows.iter().collect();
         if self.keyed {
@@ -93,14 +93,14 @@ impl Pending {
             text.push(b'\n');
         }
         let deletes = kept.iter().any(|row| row.deleted);
-        Chunk { text: text.into(), rows: kept.len() as u64, deletes, packed: false }
+        CopyChunk { text: text.into(), rows: kept.len() as u64, deletes, packed: false }
     }
 }
 
-impl Chunk {
-    pub fn pack(self) -> Result<Chunk> {
+impl CopyChunk {
+    pub fn pack(self) -> Result<CopyChunk> {
         let text = zstd::stream::encode_all(&self.text[..], 1).internal(|| "rows cannot be compressed".into())?;
-        Ok(Chunk { text: text.into(), packed: true, ..self })
+        Ok(CopyChunk { text: text.into(), packed: true, ..self })
     }
 
     /// The uncompressed lines.
@@ -122,7 +122,7 @@ mod tests {
         let lines = [("1\ta", false), ("2\tb", false), ("1\t\\N", true), ("3\tc", false), ("2\td", false)];
         for (keyed, expected) in [(false, "1\ta\n2\tb\n1\t\\N\n3\tc\n2\td\n"), (true, "1\t\\N\tt\n3\tc\tf\n2\td\tf\n")]
         {
-            let mut pending = Pending::new(keyed);
+            let mut pending = CopyBuffer::new(keyed);
             for (line, deleted) in lines {
                 pending.add(deleted, |out| {
                     out.extend_from_slice(line.as_bytes());

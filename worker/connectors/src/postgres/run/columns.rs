@@ -1,13 +1,13 @@
 //! The columns of the table in the database: their types, whether the declared columns fit them, and how their values are read.
 
-use super::session::{Failure, Session};
+use super::session::{PostgresCallError, PostgresSession};
 use crate::error::Error;
 use crate::postgres::name::{TableName, quoted};
 use ef_proto::schema::{DataType, Field, TimestampUnit};
 
 /// A column of the table in the database.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Real {
+pub struct DatabaseColumn {
     pub name: String,
     /// The type as PostgreSQL prints it: `numeric(10,2)`, `timestamp without time zone`, `integer[]`. For a domain, its
     /// base type.
@@ -18,7 +18,7 @@ pub struct Real {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
+pub enum TransferDirection {
     Read,
     Written,
 }
@@ -32,15 +32,15 @@ const COLUMNS: &str = "SELECT a.attname::text,
   WHERE c.oid = $1::text::regclass AND a.attnum > 0 AND NOT a.attisdropped ORDER BY a.attnum";
 
 /// All columns of the table. Fails with the server's error if there is no such table.
-pub async fn columns(session: &Session, table: &TableName) -> Result<Vec<Real>, Failure> {
+pub async fn columns(session: &PostgresSession, table: &TableName) -> Result<Vec<DatabaseColumn>, PostgresCallError> {
     let rows = session.query(COLUMNS, &[&table.to_string()]).await?;
     let real =
-        |row: &tokio_postgres::Row| Real { name: row.get(0), ty: row.get(1), not_null: row.get(2), unique: row.get(3) };
+        |row: &tokio_postgres::Row| DatabaseColumn { name: row.get(0), ty: row.get(1), not_null: row.get(2), unique: row.get(3) };
     Ok(rows.iter().map(real).collect())
 }
 
 /// Rejects a declared column that the table lacks, or whose values could not be transferred without loss.
-pub fn check(table: &TableName, declared: &[Field], real: &[Real], way: Way) -> Result<(), Error> {
+pub fn check(table: &TableName, declared: &[Field], real: &[DatabaseColumn], way: TransferDirection) -> Result<(), Error> {
     for field in declared {
         let found = find(table, &field.name, real)?;
         if !fits(&field.ty, &found.ty, way) {
@@ -51,7 +51,7 @@ pub fn check(table: &TableName, declared: &[Field], real: &[Real], way: Way) -> 
     Ok(())
 }
 
-pub fn find<'a>(table: &TableName, name: &str, real: &'a [Real]) -> Result<&'a Real, Error> {
+pub fn find<'a>(table: &TableName, name: &str, real: &'a [DatabaseColumn]) -> Result<&'a DatabaseColumn, Error> {
     real.iter().find(|real| real.name == name).ok_or_else(|| {
         let names: Vec<&str> = real.iter().map(|real| real.name.as_str()).collect();
         Error::invalid(format!("{table} has no column `{name}`, expected one of {}", names.join(", ")))
@@ -70,9 +70,9 @@ fn split(ty: &str) -> (String, Vec<i32>) {
 
 /// Whether values convert without loss: for writing the declared type may be the narrower one, for reading the
 /// database's type. The only allowed loss is fractional seconds when a TIMESTAMP(3) is read.
-fn fits(declared: &DataType, real: &str, way: Way) -> bool {
+fn fits(declared: &DataType, real: &str, way: TransferDirection) -> bool {
     let (name, numbers) = split(real);
-    let written = way == Way::Written;
+    let written = way == TransferDirection::Written;
     let ordered = |declared: i32, real: i32| if written { declared <= real } else { real <= declared };
     let integer = match name.as_str() {
         "smallint" => Some(16),
@@ -250,21 +250,21 @@ mod tests {
             (row.clone(), "jsonb", true, true),
             (row, "text", false, false),
         ] {
-            assert_eq!(fits(&declared, real, Way::Written), written, "{declared} into {real}");
-            assert_eq!(fits(&declared, real, Way::Read), read, "{declared} from {real}");
+            assert_eq!(fits(&declared, real, TransferDirection::Written), written, "{declared} into {real}");
+            assert_eq!(fits(&declared, real, TransferDirection::Read), read, "{declared} from {real}");
         }
     }
 
     #[test]
     fn mismatched_column_is_reported_with_both_types() {
         let table = TableName::parse("plant.readings").expect("a name");
-        let real = [Real { name: "v".into(), ty: "numeric(5,1)".into(), not_null: false, unique: false }];
+        let real = [DatabaseColumn { name: "v".into(), ty: "numeric(5,1)".into(), not_null: false, unique: false }];
         let field = |name: &str| Field::new(name, DataType::Decimal { precision: 10, scale: 2 }, true);
-        let error = check(&table, &[field("v")], &real, Way::Written).expect_err("too narrow");
+        let error = check(&table, &[field("v")], &real, TransferDirection::Written).expect_err("too narrow");
         let expected =
             "column `v` is DECIMAL(10, 2), and \"plant\".\"readings\" has numeric(5,1), expected numeric(10,2)";
         assert_eq!(error.message, expected);
-        let error = check(&table, &[field("w")], &real, Way::Written).expect_err("missing");
+        let error = check(&table, &[field("w")], &real, TransferDirection::Written).expect_err("missing");
         assert_eq!(error.message, "\"plant\".\"readings\" has no column `w`, expected one of v");
     }
 }

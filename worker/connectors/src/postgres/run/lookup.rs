@@ -1,37 +1,37 @@
 //! Lookups: one query requests many keys, and the rows of each key are returned as a JSON array.
 
-use super::columns::{Real, Way, check, columns, find, from_text, json_row};
-use super::session::{Dialler, Failure, Session};
+use super::columns::{DatabaseColumn, TransferDirection, check, columns, find, from_text, json_row};
+use super::session::{PostgresDialler, PostgresCallError, PostgresSession};
 use crate::error::Result;
-use crate::lookup::rounds::{self, Server};
-use crate::lookup::{Driver, Raw};
-use crate::net::retry::Trouble;
+use crate::lookup::rounds::{self, BatchLookupServer};
+use crate::lookup::{LookupChannels, RawLookupValue};
+use crate::net::retry::AttemptError;
 use crate::postgres::name::{TableName, quoted};
-use crate::postgres::options::Settings;
-use crate::{Clock, Place};
+use crate::postgres::options::PostgresSettings;
+use crate::{ProcessingClock, SubtaskContext};
 use ef_proto::plan::LookupJoin;
 use ef_proto::schema::Field;
 use tokio_postgres::Statement;
 use tokio_postgres::types::ToSql;
 
 struct Postgres {
-    dialler: Dialler,
+    dialler: PostgresDialler,
     table: TableName,
     keys: Vec<Field>,
     values: Vec<Field>,
-    connection: Option<(Session, Statement)>,
+    connection: Option<(PostgresSession, Statement)>,
 }
 
 /// Returns the body of the thread that queries the server.
 pub fn lookup(
-    settings: &Settings,
+    settings: &PostgresSettings,
     join: &LookupJoin,
-    place: &Place,
-    clock: Clock,
-    driver: Driver,
+    place: &SubtaskContext,
+    clock: ProcessingClock,
+    driver: LookupChannels,
 ) -> Result<Box<dyn FnOnce() + Send>> {
     let server = Postgres {
-        dialler: Dialler::new(&settings.server, format!("edgeflow {}", join.table), place)?,
+        dialler: PostgresDialler::new(&settings.server, format!("edgeflow {}", join.table), place)?,
         table: settings.table.clone(),
         keys: join.keys.iter().map(|key| key.field.clone()).collect(),
         values: join.values().fields,
@@ -43,7 +43,7 @@ pub fn lookup(
 impl Postgres {
     /// Builds the query. Keys are passed as one string array per column, and are cast to the database's column types,
     /// so that an index can be used.
-    fn query(&self, real: &[Real]) -> Result<String> {
+    fn query(&self, real: &[DatabaseColumn]) -> Result<String> {
         let (mut arrays, mut names, mut same) = (vec![], vec![], vec![]);
         for (at, field) in self.keys.iter().enumerate() {
             let real = find(&self.table, &field.name, real)?;
@@ -62,19 +62,19 @@ impl Postgres {
         ))
     }
 
-    async fn prepare(&self, session: Session) -> std::result::Result<(Session, Statement), Failure> {
+    async fn prepare(&self, session: PostgresSession) -> std::result::Result<(PostgresSession, Statement), PostgresCallError> {
         let real = columns(&session, &self.table).await?;
-        check(&self.table, &self.values, &real, Way::Read)?;
+        check(&self.table, &self.values, &real, TransferDirection::Read)?;
         // The key type may be narrower or wider: a key that the column cannot hold simply has no row.
-        check(&self.table, &self.keys, &real, Way::Written)
-            .or_else(|_| check(&self.table, &self.keys, &real, Way::Read))?;
+        check(&self.table, &self.keys, &real, TransferDirection::Written)
+            .or_else(|_| check(&self.table, &self.keys, &real, TransferDirection::Read))?;
         let statement = session.prepare(&self.query(&real)?).await?;
         Ok((session, statement))
     }
 }
 
-impl Server for Postgres {
-    fn ask(&mut self, keys: &[&[String]]) -> std::result::Result<Vec<Raw>, Trouble> {
+impl BatchLookupServer for Postgres {
+    fn ask(&mut self, keys: &[&[String]]) -> std::result::Result<Vec<RawLookupValue>, AttemptError> {
         let (session, statement) = match self.connection.take() {
             Some(connection) => connection,
             None => {
@@ -95,10 +95,10 @@ impl Server for Postgres {
             array.extend_from_slice(object.as_bytes());
         }
         let raw = |mut array: Vec<u8>| match array.is_empty() {
-            true => Raw::Missing,
+            true => RawLookupValue::Missing,
             false => {
                 array.push(b']');
-                Raw::Document(array)
+                RawLookupValue::Document(array)
             }
         };
         Ok(found.into_iter().map(raw).collect())

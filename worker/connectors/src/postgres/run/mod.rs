@@ -9,7 +9,7 @@
 
 mod batch;
 mod columns;
-mod held;
+mod uncommitted;
 mod lookup;
 mod pages;
 mod refusal;

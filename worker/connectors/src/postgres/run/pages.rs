@@ -5,11 +5,11 @@
 //! `'scan.delay'`; then read up to that value. A row that got its value from a sequence while it was inserted is never
 //! missed: its transaction held a lock on the table before a larger value existed.
 
-use super::columns::{Real, Way, check, columns, find, from_text, json_row};
-use super::session::{Dialler, Failure, Session};
+use super::columns::{DatabaseColumn, TransferDirection, check, columns, find, from_text, json_row};
+use super::session::{PostgresDialler, PostgresCallError, PostgresSession};
 use crate::error::{Error, Result};
-use crate::metrics::Reporter;
-use crate::net::retry::{Attempts, Policy, Trouble};
+use crate::metrics::StallReporter;
+use crate::net::retry::{RetryAttempts, RetryPolicy, AttemptError};
 use crate::postgres::name::{TableName, quoted};
 use ef_proto::rpc::SubtaskStallKind;
 use ef_proto::schema::Field;
@@ -33,7 +33,7 @@ const ROWS_MAX: usize = 1_000_000;
 
 /// The read position in a PostgreSQL table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Position {
+pub struct ScanPosition {
     pub version: u32,
     /// The ordering columns of the last row read, as strings; empty: nothing is read yet.
     pub after: Vec<String>,
@@ -45,14 +45,14 @@ pub struct Position {
 
 /// A page of rows, and the read position after them.
 #[derive(Debug)]
-pub struct Page {
+pub struct ScanPage {
     /// The rows as JSON objects.
     pub rows: Vec<String>,
-    pub position: Position,
+    pub position: ScanPosition,
 }
 
-pub struct Reader {
-    pub dialler: Dialler,
+pub struct TableScanner {
+    pub dialler: PostgresDialler,
     pub table: TableName,
     /// The columns to select.
     pub fields: Vec<Field>,
@@ -64,20 +64,20 @@ pub struct Reader {
     pub interval_ms: Option<u64>,
     pub delay_ms: u64,
     pub fetch_rows: usize,
-    pub position: Position,
-    pub server: Reporter,
+    pub position: ScanPosition,
+    pub server: StallReporter,
     pub chance: SmallRng,
 }
 
 /// A connection, with the database's description of the ordering columns.
 struct Connection {
-    session: Session,
-    order: Vec<Real>,
+    session: PostgresSession,
+    order: Vec<DatabaseColumn>,
 }
 
 /// The result of one poll of the table.
-enum Looked {
-    Page(Page),
+enum ScanPoll {
+    Page(ScanPage),
     /// There are no new rows to read yet.
     Nothing,
 }
@@ -90,41 +90,41 @@ struct Bound {
     inclusive: bool,
 }
 
-impl Reader {
+impl TableScanner {
     /// Runs until the table is read, or the source is dropped, which disconnects `left`.
-    pub fn run(mut self, pages: &SyncSender<Result<Page>>, left: &Receiver<()>) {
+    pub fn run(mut self, pages: &SyncSender<Result<ScanPage>>, left: &Receiver<()>) {
         let (mut connection, mut bound) = (None, None);
-        let mut attempts = Attempts::new(Policy { retries_max: None });
+        let mut attempts = RetryAttempts::new(RetryPolicy { retries_max: None });
         let waits = |ms| matches!(left.recv_timeout(Duration::from_millis(ms)), Err(RecvTimeoutError::Timeout));
         while !self.position.ended {
             let wait_ms = match self.look(&mut connection, &mut bound) {
                 Ok(looked) => {
-                    match bound.as_ref().is_some_and(Waiting::is_long) {
+                    match bound.as_ref().is_some_and(PendingBound::is_long) {
                         true => self.server.meets(SubtaskStallKind::Server, self.dialler.tell(HELD_UP)),
                         false => self.server.clear(),
                     }
                     attempts.failures = 0;
                     match looked {
-                        Looked::Page(page) => {
+                        ScanPoll::Page(page) => {
                             self.position = page.position.clone();
                             if pages.send(Ok(page)).is_err() {
                                 return;
                             }
                             0
                         }
-                        Looked::Nothing => match bound {
+                        ScanPoll::Nothing => match bound {
                             // Open transactions are being awaited.
                             Some(_) => LOOK_MS,
                             None => self.interval_ms.unwrap_or(LOOK_MS),
                         },
                     }
                 }
-                Err(Trouble::Never(error)) => {
+                Err(AttemptError::Never(error)) => {
                     // Sending fails only if the task has ended.
                     let _ = pages.send(Err(error));
                     return;
                 }
-                Err(Trouble::Later(why)) => {
+                Err(AttemptError::Later(why)) => {
                     connection = None;
                     self.server.meets(SubtaskStallKind::Server, why.as_str());
                     let wait_ms = attempts.failed(None, self.chance.random()).unwrap_or(LOOK_MS);
@@ -143,8 +143,8 @@ impl Reader {
     fn look(
         &mut self,
         connection: &mut Option<Connection>,
-        bound: &mut Option<Waiting>,
-    ) -> std::result::Result<Looked, Trouble> {
+        bound: &mut Option<PendingBound>,
+    ) -> std::result::Result<ScanPoll, AttemptError> {
         if connection.is_none() {
             let session = self.dialler.connect()?;
             *connection = Some(self.dialler.run(self.examine(session))?);
@@ -153,9 +153,9 @@ impl Reader {
         self.dialler.run(self.next(connection, bound))
     }
 
-    async fn examine(&self, session: Session) -> std::result::Result<Connection, Failure> {
+    async fn examine(&self, session: PostgresSession) -> std::result::Result<Connection, PostgresCallError> {
         let real = columns(&session, &self.table).await?;
-        check(&self.table, &self.fields, &real, Way::Read)?;
+        check(&self.table, &self.fields, &real, TransferDirection::Read)?;
         let order =
             self.order.iter().map(|name| find(&self.table, name, &real).cloned()).collect::<Result<Vec<_>>>()?;
         if let Some(column) = order.iter().find(|column| !column.not_null) {
@@ -171,31 +171,31 @@ impl Reader {
     async fn next(
         &self,
         connection: &Connection,
-        waiting: &mut Option<Waiting>,
-    ) -> std::result::Result<Looked, Failure> {
+        waiting: &mut Option<PendingBound>,
+    ) -> std::result::Result<ScanPoll, PostgresCallError> {
         if self.interval_ms.is_none() {
             let until = match &self.position.until {
                 Some(until) => Some(until.clone()),
                 None => self.newest(connection).await?,
             };
             let Some(value) = until else {
-                let position = Position { ended: true, ..self.position.clone() };
-                return Ok(Looked::Page(Page { rows: vec![], position }));
+                let position = ScanPosition { ended: true, ..self.position.clone() };
+                return Ok(ScanPoll::Page(ScanPage { rows: vec![], position }));
             };
             let mut page = self.page(connection, &Bound { value: value.clone(), inclusive: true }).await?;
             page.position.until = Some(value);
-            return Ok(Looked::Page(page));
+            return Ok(ScanPoll::Page(page));
         }
         if waiting.is_none() {
-            let Some(value) = self.newest(connection).await? else { return Ok(Looked::Nothing) };
+            let Some(value) = self.newest(connection).await? else { return Ok(ScanPoll::Nothing) };
             // More rows with the same value may follow, unless the column is unique or a delay gives them time.
             let inclusive = connection.order[0].unique || self.delay_ms > 0;
             let bound = Bound { value, inclusive };
             if !self.is_new(connection, &bound).await? {
-                return Ok(Looked::Nothing);
+                return Ok(ScanPoll::Nothing);
             }
             let writers = self.writers(connection).await?;
-            *waiting = Some(Waiting { bound, writers, left_ms: self.delay_ms + LOOK_MS, looks: 0 });
+            *waiting = Some(PendingBound { bound, writers, left_ms: self.delay_ms + LOOK_MS, looks: 0 });
         }
         let now = waiting.as_mut().expect("just made");
         if !now.writers.is_empty() {
@@ -205,29 +205,29 @@ impl Reader {
         now.left_ms = now.left_ms.saturating_sub(LOOK_MS);
         if !now.writers.is_empty() || now.left_ms > 0 {
             now.looks += 1;
-            return Ok(Looked::Nothing);
+            return Ok(ScanPoll::Nothing);
         }
         let page = self.page(connection, &now.bound).await?;
         if page.position.ended {
             *waiting = None;
         }
-        let position = Position { ended: false, ..page.position };
-        Ok(Looked::Page(Page { position, ..page }))
+        let position = ScanPosition { ended: false, ..page.position };
+        Ok(ScanPoll::Page(ScanPage { position, ..page }))
     }
 
-    async fn newest(&self, connection: &Connection) -> std::result::Result<Option<String>, Failure> {
+    async fn newest(&self, connection: &Connection) -> std::result::Result<Option<String>, PostgresCallError> {
         let sql = format!("SELECT max({})::text FROM {}", quoted(&self.order[0]), self.table);
         Ok(connection.session.query(&sql, &[]).await?[0].get(0))
     }
 
-    async fn is_new(&self, connection: &Connection, bound: &Bound) -> std::result::Result<bool, Failure> {
+    async fn is_new(&self, connection: &Connection, bound: &Bound) -> std::result::Result<bool, PostgresCallError> {
         let (filter, values) = self.filter(connection, bound);
         let sql = format!("SELECT EXISTS (SELECT FROM {} t WHERE {filter})", self.table);
         Ok(connection.session.query(&sql, &parameters(&values)).await?[0].get(0))
     }
 
     /// The transactions that are writing to the table.
-    async fn writers(&self, connection: &Connection) -> std::result::Result<HashSet<String>, Failure> {
+    async fn writers(&self, connection: &Connection) -> std::result::Result<HashSet<String>, PostgresCallError> {
         const WRITERS: &str = "SELECT virtualtransaction FROM pg_locks
             WHERE locktype = 'relation' AND relation = $1::text::regclass AND granted AND pid IS DISTINCT FROM pg_backend_pid()
               AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
@@ -238,7 +238,7 @@ impl Reader {
 
     /// The SQL condition for rows after the position and up to the bound, and its parameter values.
     fn filter(&self, connection: &Connection, bound: &Bound) -> (String, Vec<String>) {
-        let typed = |at: usize, column: &Real| from_text(&format!("${at}::text"), None, &column.ty);
+        let typed = |at: usize, column: &DatabaseColumn| from_text(&format!("${at}::text"), None, &column.ty);
         let compared = if bound.inclusive { "<=" } else { "<" };
         let first = quoted(&self.order[0]);
         let mut filter = format!("t.{first} {compared} {}", typed(1, &connection.order[0]));
@@ -253,7 +253,7 @@ impl Reader {
     }
 
     /// Reads one page. `ended` in its position means that no row up to the bound is left.
-    async fn page(&self, connection: &Connection, bound: &Bound) -> std::result::Result<Page, Failure> {
+    async fn page(&self, connection: &Connection, bound: &Bound) -> std::result::Result<ScanPage, PostgresCallError> {
         let (filter, values) = self.filter(connection, bound);
         let names: Vec<String> = self.order.iter().map(|name| format!("t.{}", quoted(name))).collect();
         let texts: Vec<String> = names.iter().map(|name| format!("{name}::text")).collect();
@@ -285,17 +285,17 @@ impl Reader {
                 limit *= 2;
                 continue;
             }
-            let mut position = Position { ended: is_last, ..self.position.clone() };
+            let mut position = ScanPosition { ended: is_last, ..self.position.clone() };
             if let Some(last) = found[..whole].last() {
                 position.after = key(last);
             }
-            return Ok(Page { rows: found[..whole].iter().map(|row| row.get(0)).collect(), position });
+            return Ok(ScanPage { rows: found[..whole].iter().map(|row| row.get(0)).collect(), position });
         }
     }
 }
 
 /// A bound for new rows, and the open transactions that may still insert rows before it.
-struct Waiting {
+struct PendingBound {
     bound: Bound,
     writers: HashSet<String>,
     /// The remaining part of `'scan.delay'`.
@@ -304,7 +304,7 @@ struct Waiting {
     looks: u64,
 }
 
-impl Waiting {
+impl PendingBound {
     fn is_long(&self) -> bool {
         !self.writers.is_empty() && self.looks * LOOK_MS > LONG_MS
     }

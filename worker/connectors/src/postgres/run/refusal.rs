@@ -2,16 +2,16 @@
 
 use tokio_postgres::error::{DbError, SqlState};
 
-pub struct Refusal {
+pub struct PostgresServerError {
     /// A retry may succeed.
     pub passes: bool,
     pub text: String,
 }
 
-impl Refusal {
-    pub fn of(error: &DbError) -> Refusal {
+impl PostgresServerError {
+    pub fn of(error: &DbError) -> PostgresServerError {
         let text = words(error.message(), error.detail(), error.where_(), error.column(), error.code());
-        Refusal { passes: passes(error.code().code()), text }
+        PostgresServerError { passes: passes(error.code().code()), text }
     }
 }
 

@@ -1,16 +1,16 @@
 //! Encodes a row as a line of COPY's text format: tab-separated values, `\N` for NULL, and delimiters escaped with a
 //! backslash. Arrays use PostgreSQL's syntax (`{1,2}`); ROWs and MAPs are JSON.
 
-use super::batch::Pending;
+use super::batch::CopyBuffer;
 use super::columns::item;
 use crate::error::Result;
 use crate::format::encode::row_kinds;
-use crate::format::encode::text::Texts;
-use crate::format::encode::view::{Values, View};
+use crate::format::encode::text::PlainTextFormatter;
+use crate::format::encode::view::{TypedValuesView, TypedColumnView};
 use arrow_array::RecordBatch;
 use ef_proto::schema::{DataType, Field, RowKind, Schema};
 
-pub struct Rows {
+pub struct CopyRowEncoder {
     /// The columns in COPY order, key columns first.
     columns: Vec<Column>,
     keys: usize,
@@ -27,7 +27,7 @@ struct Column {
 
 /// How a value is written.
 enum Cell {
-    Plain(Texts),
+    Plain(PlainTextFormatter),
     Bytes,
     Array(Box<Cell>),
 }
@@ -37,19 +37,19 @@ impl Cell {
         match ty {
             DataType::Bytes => Cell::Bytes,
             DataType::Array(inner) if item(ty).is_some() => Cell::Array(Box::new(Cell::of(inner))),
-            _ => Cell::Plain(Texts::new(&Schema::new(vec![Field::new("", ty.clone(), true)]))),
+            _ => Cell::Plain(PlainTextFormatter::new(&Schema::new(vec![Field::new("", ty.clone(), true)]))),
         }
     }
 
     /// Writes a value that is not NULL.
-    fn write(&self, view: &View<'_>, row: usize, out: &mut Vec<u8>) {
+    fn write(&self, view: &TypedColumnView<'_>, row: usize, out: &mut Vec<u8>) {
         match (self, &view.values) {
-            (Cell::Bytes, Values::Bytes(bytes)) => {
+            (Cell::Bytes, TypedValuesView::Bytes(bytes)) => {
                 const HEX: &[u8; 16] = b"0123456789abcdef";
                 out.extend_from_slice(b"\\x");
                 out.extend(bytes.value(row).iter().flat_map(|b| [HEX[usize::from(b >> 4)], HEX[usize::from(b & 15)]]));
             }
-            (Cell::Array(cell), Values::Array(offsets, items)) => {
+            (Cell::Array(cell), TypedValuesView::Array(offsets, items)) => {
                 out.push(b'{');
                 for at in offsets[row]..offsets[row + 1] {
                     if at > offsets[row] {
@@ -64,7 +64,7 @@ impl Cell {
         }
     }
 
-    fn write_item(&self, items: &View<'_>, at: usize, out: &mut Vec<u8>) {
+    fn write_item(&self, items: &TypedColumnView<'_>, at: usize, out: &mut Vec<u8>) {
         if items.is_null(at) {
             return out.extend_from_slice(b"NULL");
         }
@@ -84,16 +84,16 @@ impl Cell {
     }
 }
 
-impl Rows {
+impl CopyRowEncoder {
     /// `schema` excludes `_op`; `keys`: indices of the PRIMARY KEY's columns, if rows are upserted by it.
-    pub fn new(schema: &Schema, keys: &[usize], changelog: bool) -> Rows {
+    pub fn new(schema: &Schema, keys: &[usize], changelog: bool) -> CopyRowEncoder {
         let others = (0..schema.len()).filter(|at| !keys.contains(at));
         let column = |at: usize| {
             let field = schema.fields[at].clone();
             Column { at, cell: Cell::of(&field.ty), field }
         };
         let columns = keys.iter().copied().chain(others).map(column).collect();
-        Rows { columns, keys: keys.len(), changelog, value: Vec::new() }
+        CopyRowEncoder { columns, keys: keys.len(), changelog, value: Vec::new() }
     }
 
     /// The fields in COPY order, key columns first.
@@ -106,11 +106,11 @@ impl Rows {
     pub fn each(
         &mut self,
         batch: &RecordBatch,
-        pending: &mut Pending,
-        mut full: impl FnMut(&mut Pending) -> Result<()>,
+        pending: &mut CopyBuffer,
+        mut full: impl FnMut(&mut CopyBuffer) -> Result<()>,
     ) -> Result<()> {
         let kinds = if self.changelog { Some(row_kinds(batch)?) } else { None };
-        let view = |column: &Column| View::new(batch.column(column.at), &column.field.ty);
+        let view = |column: &Column| TypedColumnView::new(batch.column(column.at), &column.field.ty);
         let views = self.columns.iter().map(view).collect::<Result<Vec<_>>>()?;
         for row in 0..batch.num_rows() {
             let kind = kinds.as_ref().map_or(RowKind::Insert, |kinds| kinds[row]);
@@ -124,7 +124,7 @@ impl Rows {
 
     /// Appends the line without its line break, and returns where the key's values end. For a deleted row only the key
     /// is written.
-    fn write(&mut self, views: &[View<'_>], row: usize, deleted: bool, out: &mut Vec<u8>) -> usize {
+    fn write(&mut self, views: &[TypedColumnView<'_>], row: usize, deleted: bool, out: &mut Vec<u8>) -> usize {
         let mut key_end = out.len();
         for (at, (column, view)) in self.columns.iter().zip(views).enumerate() {
             if at > 0 {
@@ -188,7 +188,7 @@ mod tests {
         let schema = Schema::new(cases.iter().map(|(name, ty, _)| Field::new(*name, ty.clone(), true)).collect());
         let columns = cases.into_iter().map(|(.., column)| column).collect();
         let batch = RecordBatch::try_new(schema.to_arrow(), columns).expect("columns match");
-        let (mut rows, mut pending) = (Rows::new(&schema, &[1], false), Pending::new(false));
+        let (mut rows, mut pending) = (CopyRowEncoder::new(&schema, &[1], false), CopyBuffer::new(false));
         assert_eq!(rows.fields()[0].name, "id");
         rows.each(&batch, &mut pending, |_| Ok(())).expect("types match");
         let text = String::from_utf8(pending.take().text.to_vec()).expect("text");

@@ -1,14 +1,14 @@
 //! Connections to one server, and calls on them. Everything runs on the caller's thread, and no call waits longer than
 //! the table's timeouts.
 
-use super::refusal::Refusal;
-use crate::Place;
+use super::refusal::PostgresServerError;
+use crate::SubtaskContext;
 use crate::error::{ErrorCode, ErrorContext, Error, Result};
-use crate::net::guard::Guard;
-use crate::net::mask::Masks;
-use crate::net::retry::Trouble;
-use crate::postgres::options::Server;
-use crate::secrets::Secrets;
+use crate::net::guard::AddressGuard;
+use crate::net::mask::SecretMasks;
+use crate::net::retry::AttemptError;
+use crate::postgres::options::PostgresServerOptions;
+use crate::secrets::SecretResolver;
 use bytes::Bytes;
 use ef_proto::secret::{SecretString, SecretTemplate};
 use futures::SinkExt;
@@ -38,25 +38,25 @@ const BEGIN: &str = "SET datestyle = 'ISO'; SET timezone = 'UTC'; SET extra_floa
 const PIECE_BYTES: usize = 256 << 10;
 
 /// Opens connections to a PostgreSQL server. Secrets are resolved for each connection, so that it uses rotated ones.
-pub struct Dialler {
-    server: Server,
+pub struct PostgresDialler {
+    server: PostgresServerOptions,
     /// The `application_name` that the server's administrators see.
     application: String,
-    secrets: Secrets,
-    guard: Guard,
+    secrets: SecretResolver,
+    guard: AddressGuard,
     /// Masks the secrets of the current connection.
-    masks: Masks,
+    masks: SecretMasks,
     runtime: Runtime,
 }
 
 /// A connection to PostgreSQL, with a timeout for each call.
-pub struct Session {
+pub struct PostgresSession {
     client: Client,
     silence: Duration,
 }
 
 /// Why a call to PostgreSQL has failed.
-pub enum Failure {
+pub enum PostgresCallError {
     Postgres(tokio_postgres::Error),
     Silent(Duration),
     Io(String),
@@ -64,43 +64,43 @@ pub enum Failure {
     Invalid(Error),
 }
 
-impl From<tokio_postgres::Error> for Failure {
-    fn from(error: tokio_postgres::Error) -> Failure {
-        Failure::Postgres(error)
+impl From<tokio_postgres::Error> for PostgresCallError {
+    fn from(error: tokio_postgres::Error) -> PostgresCallError {
+        PostgresCallError::Postgres(error)
     }
 }
 
-impl From<io::Error> for Failure {
-    fn from(error: io::Error) -> Failure {
-        Failure::Io(error.to_string())
+impl From<io::Error> for PostgresCallError {
+    fn from(error: io::Error) -> PostgresCallError {
+        PostgresCallError::Io(error.to_string())
     }
 }
 
-impl From<Error> for Failure {
-    fn from(error: Error) -> Failure {
-        Failure::Invalid(error)
+impl From<Error> for PostgresCallError {
+    fn from(error: Error) -> PostgresCallError {
+        PostgresCallError::Invalid(error)
     }
 }
 
-type Called<T> = std::result::Result<T, Failure>;
+type CallResult<T> = std::result::Result<T, PostgresCallError>;
 
-async fn within<T, E: Into<Failure>>(
+async fn within<T, E: Into<PostgresCallError>>(
     limit: Duration,
     call: impl Future<Output = std::result::Result<T, E>>,
-) -> Called<T> {
-    tokio::time::timeout(limit, call).await.map_err(|_| Failure::Silent(limit))?.map_err(Into::into)
+) -> CallResult<T> {
+    tokio::time::timeout(limit, call).await.map_err(|_| PostgresCallError::Silent(limit))?.map_err(Into::into)
 }
 
-impl Dialler {
+impl PostgresDialler {
     /// Creates the dialler without connecting. Fails if a secret is missing.
-    pub fn new(server: &Server, application: String, place: &Place) -> Result<Dialler> {
+    pub fn new(server: &PostgresServerOptions, application: String, place: &SubtaskContext) -> Result<PostgresDialler> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let dialler = Dialler {
+        let dialler = PostgresDialler {
             server: server.clone(),
             application,
             secrets: place.secrets.clone(),
-            guard: Guard::of_process(),
-            masks: Masks::default(),
+            guard: AddressGuard::of_process(),
+            masks: SecretMasks::default(),
             runtime: runtime.unavailable(|| "cannot prepare connections to PostgreSQL".into())?,
         };
         dialler.reveal(&server.username)?;
@@ -118,26 +118,26 @@ impl Dialler {
         format!("{}: {}", self.server.describe(), self.masks.hide(&what.to_string()))
     }
 
-    pub fn later(&self, what: impl std::fmt::Display) -> Trouble {
-        Trouble::Later(self.tell(what))
+    pub fn later(&self, what: impl std::fmt::Display) -> AttemptError {
+        AttemptError::Later(self.tell(what))
     }
 
-    pub fn never(&self, code: ErrorCode, what: impl std::fmt::Display) -> Trouble {
-        Trouble::Never(Error::new(code, self.tell(what)))
+    pub fn never(&self, code: ErrorCode, what: impl std::fmt::Display) -> AttemptError {
+        AttemptError::Never(Error::new(code, self.tell(what)))
     }
 
     /// Runs calls to completion. After an error their connection must not be reused.
-    pub fn run<T>(&self, calls: impl Future<Output = Called<T>>) -> std::result::Result<T, Trouble> {
+    pub fn run<T>(&self, calls: impl Future<Output = CallResult<T>>) -> std::result::Result<T, AttemptError> {
         self.runtime.block_on(calls).map_err(|failure| self.sort(failure))
     }
 
-    fn sort(&self, failure: Failure) -> Trouble {
+    fn sort(&self, failure: PostgresCallError) -> AttemptError {
         match failure {
-            Failure::Silent(limit) => self.later(format!("no answer in {} ms", limit.as_millis())),
-            Failure::Io(what) => self.later(what),
-            Failure::Guarded(why) => self.never(ErrorCode::Invalid, why),
-            Failure::Invalid(error) => self.never(error.code, error.message),
-            Failure::Postgres(error) => match error.as_db_error().map(Refusal::of) {
+            PostgresCallError::Silent(limit) => self.later(format!("no answer in {} ms", limit.as_millis())),
+            PostgresCallError::Io(what) => self.later(what),
+            PostgresCallError::Guarded(why) => self.never(ErrorCode::Invalid, why),
+            PostgresCallError::Invalid(error) => self.never(error.code, error.message),
+            PostgresCallError::Postgres(error) => match error.as_db_error().map(PostgresServerError::of) {
                 Some(refusal) if refusal.passes => self.later(refusal.text),
                 Some(refusal) => self.never(ErrorCode::Invalid, refusal.text),
                 None => {
@@ -151,14 +151,14 @@ impl Dialler {
         }
     }
 
-    pub fn connect(&mut self) -> std::result::Result<Session, Trouble> {
+    pub fn connect(&mut self) -> std::result::Result<PostgresSession, AttemptError> {
         // A secret that is being rotated may be missing for a moment.
         let revealed = (self.reveal(&self.server.username), self.reveal(&self.server.password), self.roots());
         let (username, password, roots) = match revealed {
             (Ok(username), Ok(password), Ok(roots)) => (username, password, roots),
             (Err(error), ..) | (_, Err(error), _) | (.., Err(error)) => return Err(self.later(error)),
         };
-        self.masks = Masks::new(password.iter().map(|password| password.expose().to_owned()));
+        self.masks = SecretMasks::new(password.iter().map(|password| password.expose().to_owned()));
         let mut config = Config::new();
         config.dbname(&self.server.database).application_name(&self.application);
         config.ssl_mode(if roots.is_some() { SslMode::Require } else { SslMode::Disable });
@@ -172,11 +172,11 @@ impl Dialler {
         self.run(within(limit, self.dial(&config, roots)))
     }
 
-    async fn dial(&self, config: &Config, tls: Option<Arc<ClientConfig>>) -> Called<Session> {
-        let Server { host, port, .. } = &self.server;
+    async fn dial(&self, config: &Config, tls: Option<Arc<ClientConfig>>) -> CallResult<PostgresSession> {
+        let PostgresServerOptions { host, port, .. } = &self.server;
         let found: Vec<_> = tokio::net::lookup_host((host.as_str(), *port)).await?.collect();
         for address in &found {
-            self.guard.admit(host, address.ip()).map_err(Failure::Guarded)?;
+            self.guard.admit(host, address.ip()).map_err(PostgresCallError::Guarded)?;
         }
         let socket = TcpStream::connect(&found[..]).await?;
         socket.set_nodelay(true)?;
@@ -195,7 +195,7 @@ impl Dialler {
             }
         };
         client.batch_execute(BEGIN).await?;
-        Ok(Session { client, silence: Duration::from_millis(self.server.command_timeout_ms) })
+        Ok(PostgresSession { client, silence: Duration::from_millis(self.server.command_timeout_ms) })
     }
 
     /// The TLS configuration. None: the connection is not encrypted.
@@ -227,26 +227,26 @@ impl Dialler {
     }
 }
 
-impl Session {
+impl PostgresSession {
     /// Executes statements without parameters.
-    pub async fn execute(&self, sql: &str) -> Called<()> {
+    pub async fn execute(&self, sql: &str) -> CallResult<()> {
         within(self.silence, self.client.batch_execute(sql)).await
     }
 
-    pub async fn query(&self, sql: &str, values: &[&(dyn ToSql + Sync)]) -> Called<Vec<Row>> {
+    pub async fn query(&self, sql: &str, values: &[&(dyn ToSql + Sync)]) -> CallResult<Vec<Row>> {
         within(self.silence, self.client.query(sql, values)).await
     }
 
-    pub async fn prepare(&self, sql: &str) -> Called<Statement> {
+    pub async fn prepare(&self, sql: &str) -> CallResult<Statement> {
         within(self.silence, self.client.prepare(sql)).await
     }
 
-    pub async fn ask(&self, statement: &Statement, values: &[&(dyn ToSql + Sync)]) -> Called<Vec<Row>> {
+    pub async fn ask(&self, statement: &Statement, values: &[&(dyn ToSql + Sync)]) -> CallResult<Vec<Row>> {
         within(self.silence, self.client.query(statement, values)).await
     }
 
     /// Runs `COPY … FROM STDIN` with this data.
-    pub async fn copy(&self, statement: &Statement, mut text: Bytes) -> Called<()> {
+    pub async fn copy(&self, statement: &Statement, mut text: Bytes) -> CallResult<()> {
         let mut sink = pin!(within(self.silence, self.client.copy_in::<_, Bytes>(statement)).await?);
         while !text.is_empty() {
             let piece = text.split_to(text.len().min(PIECE_BYTES));

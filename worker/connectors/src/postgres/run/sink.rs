@@ -2,16 +2,16 @@
 //! barrier waits until they are written. With `'exactly-once'` they wait for their checkpoint instead, and no barrier
 //! waits for the server.
 
-use super::batch::{Batch, Chunk, Pending};
-use super::held::{BYTES_MAX, Held, unique};
-use super::row::Rows;
-use super::writer::Writer;
-use crate::delivery::{Outbox, start};
+use super::batch::{PostgresWriteBatch, CopyChunk, CopyBuffer};
+use super::uncommitted::{BYTES_MAX, UncommittedEpochs, unique};
+use super::row::CopyRowEncoder;
+use super::writer::PostgresWriter;
+use crate::delivery::{DeliveryQueue, start};
 use crate::error::{ErrorContext, Error, Result};
-use crate::net::retry::Policy;
-use crate::postgres::options::Settings;
-use crate::staged::{Content, Staged, StagedFile, Synced};
-use crate::{CommitPermit, Place, Published, Sink, SinkRestore};
+use crate::net::retry::RetryPolicy;
+use crate::postgres::options::PostgresSettings;
+use crate::staged::{StagedContent, StagedSnapshot, StagedFile, DiskSyncStatus};
+use crate::{CommitPermit, SubtaskContext, PublishProgress, Sink, SinkRestore};
 use arrow_array::RecordBatch;
 use ef_proto::checkpoint::KeyedStateLayout;
 use ef_proto::ids::Epoch;
@@ -25,15 +25,15 @@ use std::time::Duration;
 const INLINE_BYTES: usize = 32 << 10;
 
 pub struct PostgresSink {
-    rows: Rows,
-    pending: Pending,
-    outbox: Outbox<Batch>,
+    rows: CopyRowEncoder,
+    pending: CopyBuffer,
+    outbox: DeliveryQueue<PostgresWriteBatch>,
     /// With exactly-once, the rows that wait for their checkpoint.
-    held: Option<Held>,
+    held: Option<UncommittedEpochs>,
     written: Arc<AtomicU64>,
     /// Rows restored from the checkpoint may not be written yet.
     restored: bool,
-    settings: Settings,
+    settings: PostgresSettings,
     table: String,
     /// A unique id for the names of files in the checkpoint store.
     uid: String,
@@ -46,28 +46,28 @@ pub struct PostgresSink {
 
 impl PostgresSink {
     pub fn open(
-        settings: &Settings,
+        settings: &PostgresSettings,
         sink: &plan::Sink,
         schema: &Schema,
-        place: &Place,
+        place: &SubtaskContext,
         restore: &SinkRestore<'_>,
     ) -> Result<PostgresSink> {
         let restored = restored(place, restore)?;
-        let rows = Rows::new(schema, &sink.keys, sink.changelog);
+        let rows = CopyRowEncoder::new(schema, &sink.keys, sink.changelog);
         let uid = unique(&place.job, place.index);
         let marked = settings.sink.exactly_once || !restored.is_empty();
-        let writer = Writer::new(settings, rows.fields(), sink.keys.len(), marked.then(|| uid.clone()), place)?;
+        let writer = PostgresWriter::new(settings, rows.fields(), sink.keys.len(), marked.then(|| uid.clone()), place)?;
         let written = writer.written();
-        let outbox = start(writer, Policy { retries_max: settings.sink.max_retries }, place, "postgres")?;
-        let (is_restored, mut first) = (!restored.is_empty(), vec![Batch::default()]);
+        let outbox = start(writer, RetryPolicy { retries_max: settings.sink.max_retries }, place, "postgres")?;
+        let (is_restored, mut first) = (!restored.is_empty(), vec![PostgresWriteBatch::default()]);
         // The empty first batch opens the connection, so that a mismatched table is detected at once.
         first.extend(restored);
         outbox.preload(first);
         Ok(PostgresSink {
             rows,
-            pending: Pending::new(!sink.keys.is_empty()),
+            pending: CopyBuffer::new(!sink.keys.is_empty()),
             outbox,
-            held: settings.sink.exactly_once.then(|| Held::new(uid.clone())),
+            held: settings.sink.exactly_once.then(|| UncommittedEpochs::new(uid.clone())),
             written,
             restored: is_restored,
             settings: settings.clone(),
@@ -80,7 +80,7 @@ impl PostgresSink {
         })
     }
 
-    fn take(&mut self) -> Chunk {
+    fn take(&mut self) -> CopyChunk {
         self.since_ms = None;
         let chunk = self.pending.take();
         self.bytes_written += chunk.text.len() as u64;
@@ -90,13 +90,13 @@ impl PostgresSink {
     fn flush(&mut self) -> Result<()> {
         match self.take() {
             chunk if chunk.rows == 0 => Ok(()),
-            chunk => self.outbox.push(Batch { chunks: vec![chunk], mark: None }),
+            chunk => self.outbox.push(PostgresWriteBatch { chunks: vec![chunk], mark: None }),
         }
     }
 }
 
 /// The rows of old subtasks that this subtask writes. Their checkpoint has completed, and they may be written already.
-fn restored(place: &Place, restore: &SinkRestore<'_>) -> Result<Vec<Batch>> {
+fn restored(place: &SubtaskContext, restore: &SinkRestore<'_>) -> Result<Vec<PostgresWriteBatch>> {
     let mine = restore.blobs.iter().skip(place.index as usize).step_by(place.parallelism.max(1) as usize);
     let file = |name: &str| {
         let paths = restore.files.iter().map(|old| old.directory.path().join(name));
@@ -104,7 +104,7 @@ fn restored(place: &Place, restore: &SinkRestore<'_>) -> Result<Vec<Batch>> {
         let path = path.ok_or_else(|| Error::corrupt(format!("the checkpoint has no file `{name}` of rows")))?;
         std::fs::read(&path).unavailable(|| format!("cannot read `{}`", path.display()))
     };
-    let batches = mine.map(|blob| Held::decode(blob, file)).collect::<Result<Vec<_>>>()?;
+    let batches = mine.map(|blob| UncommittedEpochs::decode(blob, file)).collect::<Result<Vec<_>>>()?;
     Ok(batches.into_iter().flatten().collect())
 }
 
@@ -118,7 +118,7 @@ impl Sink for PostgresSink {
             }
             let chunk = pending.take();
             *bytes_written += chunk.text.len() as u64;
-            let Some(held) = held else { return outbox.push(Batch { chunks: vec![chunk], mark: None }) };
+            let Some(held) = held else { return outbox.push(PostgresWriteBatch { chunks: vec![chunk], mark: None }) };
             held.add(chunk)?;
             if held.bytes() > BYTES_MAX && held.unwritten().is_some() {
                 // The server is slow or unreachable: block until it has the rows of completed checkpoints.
@@ -139,7 +139,7 @@ impl Sink for PostgresSink {
         self.stage(epoch).map(|(blob, _)| blob)
     }
 
-    fn stage(&mut self, epoch: Epoch) -> Result<(Vec<u8>, Option<Staged>)> {
+    fn stage(&mut self, epoch: Epoch) -> Result<(Vec<u8>, Option<StagedSnapshot>)> {
         if self.held.is_none() {
             self.flush()?;
             self.outbox.settle()?;
@@ -163,14 +163,14 @@ impl Sink for PostgresSink {
         let name = format!("{}.{:020}.rows", self.uid, epoch.0);
         let (head, rows) = held.encode(Some(name.clone()))?;
         self.sequence += 1;
-        let staged = Staged {
+        let staged = StagedSnapshot {
             sequence: self.sequence,
             db_uid: format!("postgres-{}", self.uid),
             layout: KeyedStateLayout::Entries,
             key_groups: 0..0,
-            files: vec![StagedFile { name, content: Content::Bytes(rows) }],
+            files: vec![StagedFile { name, content: StagedContent::Bytes(rows) }],
             directory: None,
-            synced: Synced::default(),
+            synced: DiskSyncStatus::default(),
         };
         Ok((head, Some(staged)))
     }
@@ -182,11 +182,11 @@ impl Sink for PostgresSink {
         Ok(())
     }
 
-    fn published(&mut self) -> Result<Published> {
-        let Some(held) = &mut self.held else { return Ok(Published::All) };
+    fn published(&mut self) -> Result<PublishProgress> {
+        let Some(held) = &mut self.held else { return Ok(PublishProgress::All) };
         self.outbox.has_room(0)?;
         held.written(self.written.load(Ordering::Acquire));
-        Ok(held.unwritten().map_or(Published::All, |first| Published::UpTo(Epoch(first.0 - 1))))
+        Ok(held.unwritten().map_or(PublishProgress::All, |first| PublishProgress::UpTo(Epoch(first.0 - 1))))
     }
 
     /// Never blocks: if the queue is full, the batch is written at a later tick.
@@ -200,7 +200,7 @@ impl Sink for PostgresSink {
     }
 
     fn wants_checkpoint(&mut self) -> bool {
-        self.held.as_mut().is_some_and(Held::wants_checkpoint)
+        self.held.as_mut().is_some_and(UncommittedEpochs::wants_checkpoint)
     }
 
     /// True when the waiting rows exceed half of their limit, as happens while the server is unreachable.

@@ -1,15 +1,15 @@
 //! The PostgreSQL source: turns the pages that `pages` reads into batches. The first subtask reads the table; the
 //! others are idle.
 
-use super::pages::{Page, Position, Reader};
-use super::session::Dialler;
-use crate::connector::Opening;
+use super::pages::{ScanPage, ScanPosition, TableScanner};
+use super::session::PostgresDialler;
+use crate::connector::OpenContext;
 use crate::error::{ErrorCode, ErrorContext, Error, Result};
-use crate::format::decode::{Decoded, Stop};
-use crate::format::{Decoder, decoder};
+use crate::format::decode::{DecodeProgress, DecodeStopReason};
+use crate::format::{RowDecoder, decoder};
 use crate::net::retry::chance;
-use crate::postgres::options::Settings;
-use crate::{Polled, Source, SourceBatch, check_version};
+use crate::postgres::options::PostgresSettings;
+use crate::{PollResult, Source, SourceBatch, check_version};
 use arrow_array::RecordBatch;
 use arrow_select::concat::concat_batches;
 use ef_proto::connector::{TableFormat, JsonOptions};
@@ -25,8 +25,8 @@ const PAGES: usize = 1;
 pub struct PostgresSource {
     table: String,
     bounded: bool,
-    decoder: Box<dyn Decoder>,
-    position: Position,
+    decoder: Box<dyn RowDecoder>,
+    position: ScanPosition,
     phase: Phase,
 }
 
@@ -40,21 +40,21 @@ enum Phase {
 }
 
 struct Reading {
-    pages: Receiver<Result<Page>>,
+    pages: Receiver<Result<ScanPage>>,
     /// Dropping this sender stops the reading thread.
     _left: SyncSender<()>,
 }
 
 impl PostgresSource {
     pub fn open(
-        settings: &Settings,
+        settings: &PostgresSettings,
         column: &str,
-        opening: &Opening<'_>,
+        opening: &OpenContext<'_>,
         source: &plan::Source,
         restored: &[Vec<u8>],
     ) -> Result<PostgresSource> {
         let (place, bounded) = (opening.place, settings.scan.interval_ms.is_none());
-        let mut position = Position { version: VERSION, ..Position::default() };
+        let mut position = ScanPosition { version: VERSION, ..ScanPosition::default() };
         if let Some(blob) = restored.iter().find(|blob| !blob.is_empty()) {
             let what = || format!("the position of source `{}` cannot be decoded", source.table);
             position = serde_json::from_slice(blob).corrupt(what)?;
@@ -67,8 +67,8 @@ impl PostgresSource {
         } else if position.ended {
             Phase::Ended
         } else {
-            let reader = Reader {
-                dialler: Dialler::new(&settings.server, format!("edgeflow {}", source.table), place)?,
+            let reader = TableScanner {
+                dialler: PostgresDialler::new(&settings.server, format!("edgeflow {}", source.table), place)?,
                 table: settings.table.clone(),
                 fields: source.physical.fields.clone(),
                 order,
@@ -91,18 +91,18 @@ impl PostgresSource {
     }
 
     /// All rows of a page form one batch, because they share one position.
-    fn batch(&mut self, page: &Page) -> Result<RecordBatch> {
+    fn batch(&mut self, page: &ScanPage) -> Result<RecordBatch> {
         let mut batches = Vec::new();
         for row in &page.rows {
             // A column of type json may contain line breaks, which the decoder must not see.
             let mut line: Vec<u8> = row.bytes().map(|b| if matches!(b, b'\n' | b'\r') { b' ' } else { b }).collect();
             line.push(b'\n');
             loop {
-                let Decoded { stop, .. } = self.decoder.decode(&line, true);
+                let DecodeProgress { stop, .. } = self.decoder.decode(&line, true);
                 match stop {
-                    Stop::Input => break,
-                    Stop::Full => batches.push(self.decoder.take()?),
-                    Stop::Bad(error) => {
+                    DecodeStopReason::Input => break,
+                    DecodeStopReason::Full => batches.push(self.decoder.take()?),
+                    DecodeStopReason::Bad(error) => {
                         let row: String = row.chars().take(200).collect();
                         return Err(Error::invalid(format!("table `{}`: {error}, in the row {row}", self.table)));
                     }
@@ -119,23 +119,23 @@ impl PostgresSource {
 }
 
 impl Source for PostgresSource {
-    fn poll(&mut self, _: &[i64]) -> Result<Polled> {
+    fn poll(&mut self, _: &[i64]) -> Result<PollResult> {
         match std::mem::replace(&mut self.phase, Phase::Ended) {
-            Phase::Idle(_) if self.bounded => Ok(Polled::End),
+            Phase::Idle(_) if self.bounded => Ok(PollResult::End),
             Phase::Idle(is_told) => {
                 self.phase = Phase::Idle(true);
-                Ok(if is_told { Polled::Wait(10) } else { Polled::Idle })
+                Ok(if is_told { PollResult::Wait(10) } else { PollResult::Idle })
             }
             Phase::Unopened(reading) => {
                 self.phase = Phase::Running(reading);
-                Ok(Polled::Opened(0))
+                Ok(PollResult::Opened(0))
             }
             Phase::Running(reading) => {
                 let page = match reading.pages.recv_timeout(Duration::from_millis(5)) {
                     Ok(page) => page?,
                     Err(RecvTimeoutError::Timeout) => {
                         self.phase = Phase::Running(reading);
-                        return Ok(Polled::Wait(5));
+                        return Ok(PollResult::Wait(5));
                     }
                     Err(RecvTimeoutError::Disconnected) => {
                         let what = format!("the thread that reads table `{}` has ended", self.table);
@@ -146,7 +146,7 @@ impl Source for PostgresSource {
                 self.phase = if page.position.ended { Phase::Closed } else { Phase::Running(reading) };
                 let bytes = page.rows.iter().map(|row| row.len() as u64).sum();
                 self.position = page.position;
-                Ok(Polled::Batch(SourceBatch {
+                Ok(PollResult::Batch(SourceBatch {
                     lane: 0,
                     batch,
                     errors: None,
@@ -155,8 +155,8 @@ impl Source for PostgresSource {
                     bytes,
                 }))
             }
-            Phase::Closed => Ok(Polled::Closed(0)),
-            Phase::Ended => Ok(Polled::End),
+            Phase::Closed => Ok(PollResult::Closed(0)),
+            Phase::Ended => Ok(PollResult::End),
         }
     }
 

@@ -7,15 +7,15 @@
 //! Other rows are written again after a failure. So before a connection writes, this job's stale connections are
 //! terminated: anything that they might still write is older than the new rows.
 
-use super::batch::{Batch, Mark};
-use super::columns::{Way, check, columns};
-use super::session::{Dialler, Failure, Session};
-use crate::Place;
-use crate::delivery::{Carrier, Outcome};
+use super::batch::{PostgresWriteBatch, PostgresCommitMark};
+use super::columns::{TransferDirection, check, columns};
+use super::session::{PostgresDialler, PostgresCallError, PostgresSession};
+use crate::SubtaskContext;
+use crate::delivery::{DeliveryClient, DeliveryOutcome};
 use crate::error::{ErrorCode, Error, Result};
-use crate::net::retry::Trouble;
+use crate::net::retry::AttemptError;
 use crate::postgres::name::{TableName, quoted};
-use crate::postgres::options::Settings;
+use crate::postgres::options::PostgresSettings;
 use ef_proto::keys::hash_bytes;
 use ef_proto::schema::{Field, OP_COLUMN};
 use std::sync::Arc;
@@ -25,8 +25,8 @@ use tokio_postgres::Statement;
 /// The temporary table that stages changed rows. Each connection has its own.
 const STAGE: &str = "pg_temp.edgeflow_rows";
 
-pub struct Writer {
-    dialler: Dialler,
+pub struct PostgresWriter {
+    dialler: PostgresDialler,
     connection: Option<Connection>,
     target: Target,
     marks: Option<TableName>,
@@ -39,7 +39,7 @@ pub struct Writer {
 }
 
 struct Connection {
-    session: Session,
+    session: PostgresSession,
     copy: Statement,
 }
 
@@ -107,20 +107,20 @@ fn rivals(family: u64, incarnation: u64, subtask: u32) -> String {
     )
 }
 
-impl Writer {
+impl PostgresWriter {
     /// Creates the writer without connecting. `fields`: in COPY order, the first `keys` being the key. `writer`: the
     /// name in its own commit marks; None: no row has a mark.
     pub fn new(
-        settings: &Settings,
+        settings: &PostgresSettings,
         fields: Vec<Field>,
         keys: usize,
         writer: Option<String>,
-        place: &Place,
-    ) -> Result<Writer> {
+        place: &SubtaskContext,
+    ) -> Result<PostgresWriter> {
         let family = hash_bytes(format!("{}/{}", place.job, place.operator).as_bytes());
         let name = format!("edgeflow:{family:016x}:{}:{}", place.incarnation, place.index);
-        Ok(Writer {
-            dialler: Dialler::new(&settings.server, name, place)?,
+        Ok(PostgresWriter {
+            dialler: PostgresDialler::new(&settings.server, name, place)?,
             connection: None,
             target: Target { table: settings.table.clone(), fields, keys },
             marks: writer.is_some().then(|| settings.sink.marks.clone()),
@@ -135,7 +135,7 @@ impl Writer {
         self.written.clone()
     }
 
-    fn deliver(&mut self, batch: &Batch) -> std::result::Result<(), Trouble> {
+    fn deliver(&mut self, batch: &PostgresWriteBatch) -> std::result::Result<(), AttemptError> {
         let connection = match self.connection.take() {
             Some(connection) => connection,
             None => {
@@ -152,14 +152,14 @@ impl Writer {
     }
 
     /// Prepares a new connection. Every problem with the table is detected here, before there are rows.
-    async fn prepare(&self, session: Session) -> std::result::Result<Connection, Failure> {
+    async fn prepare(&self, session: PostgresSession) -> std::result::Result<Connection, PostgresCallError> {
         // A commit must be on the server's disk when it is acknowledged.
         const DURABLE: &str = "SELECT set_config('synchronous_commit', 'on', false) \
                                WHERE current_setting('synchronous_commit') = 'off'";
         session.execute(DURABLE).await?;
         self.end_rivals(&session).await?;
         let Target { table, fields, keys } = &self.target;
-        check(table, fields, &columns(&session, table).await?, Way::Written)?;
+        check(table, fields, &columns(&session, table).await?, TransferDirection::Written)?;
         if *keys > 0 {
             session.execute(&self.target.stage()).await?;
             session.execute(&(self.target.delete() + &self.target.upsert())).await?;
@@ -181,7 +181,7 @@ impl Writer {
         Ok(Connection { session, copy })
     }
 
-    async fn end_rivals(&self, session: &Session) -> std::result::Result<(), Failure> {
+    async fn end_rivals(&self, session: &PostgresSession) -> std::result::Result<(), PostgresCallError> {
         const LOOKS: u32 = 100;
         for _ in 0..LOOKS {
             let found = session.query(&self.rivals, &[]).await?;
@@ -195,10 +195,10 @@ impl Writer {
             }
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;
         }
-        Err(Failure::Io("connections of earlier deployments do not end".into()))
+        Err(PostgresCallError::Io("connections of earlier deployments do not end".into()))
     }
 
-    async fn write(&self, connection: &Connection, batch: &Batch) -> std::result::Result<(), Failure> {
+    async fn write(&self, connection: &Connection, batch: &PostgresWriteBatch) -> std::result::Result<(), PostgresCallError> {
         let Connection { session, copy } = connection;
         let keyed = self.target.keys > 0;
         if let ([chunk], None, false) = (&batch.chunks[..], &batch.mark, keyed) {
@@ -224,7 +224,7 @@ impl Writer {
     }
 
     /// Inserts the commit mark. False: the rows were already written.
-    async fn mark(&self, session: &Session, Mark { writer, epoch }: &Mark) -> std::result::Result<bool, Failure> {
+    async fn mark(&self, session: &PostgresSession, PostgresCommitMark { writer, epoch }: &PostgresCommitMark) -> std::result::Result<bool, PostgresCallError> {
         let marks = self.marks.as_ref();
         let marks = marks.ok_or_else(|| Error::new(ErrorCode::Internal, "rows have a mark and there is no table for it"))?;
         let sql = format!(
@@ -235,14 +235,14 @@ impl Writer {
     }
 }
 
-impl Carrier for Writer {
-    type Parcel = Batch;
+impl DeliveryClient for PostgresWriter {
+    type Parcel = PostgresWriteBatch;
 
-    fn carry(&mut self, batch: &mut Batch) -> Outcome {
+    fn carry(&mut self, batch: &mut PostgresWriteBatch) -> DeliveryOutcome {
         match self.deliver(batch) {
-            Ok(()) => Outcome::Delivered,
-            Err(Trouble::Later(why)) => Outcome::Retry { why, after_ms: None },
-            Err(Trouble::Never(error)) => Outcome::Failed(error),
+            Ok(()) => DeliveryOutcome::Delivered,
+            Err(AttemptError::Later(why)) => DeliveryOutcome::Retry { why, after_ms: None },
+            Err(AttemptError::Never(error)) => DeliveryOutcome::Failed(error),
         }
     }
 }

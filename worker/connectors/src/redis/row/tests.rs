@@ -60,8 +60,8 @@ fn json() -> TableFormat {
 
 /// The commands for a batch, each as one line of words.
 fn sent(options: &RedisSinkOptions, format: Option<&TableFormat>, keys: &[usize], batch: &RecordBatch) -> Result<Vec<String>> {
-    let mut rows = Rows::new(options, format, &schema(), keys, true, "t")?;
-    let mut pending = Pending::new(options.mode.upserts());
+    let mut rows = RedisRowEncoder::new(options, format, &schema(), keys, true, "t")?;
+    let mut pending = RedisCommandBuffer::new(options.mode.upserts());
     let prepared = rows.prepare(batch)?;
     for row in 0..batch.num_rows() {
         rows.put(&prepared, row, &mut pending)?;
@@ -139,8 +139,8 @@ fn an_entry_without_fields_is_an_error_that_names_the_table() {
     let column: ArrayRef = Arc::new(StringArray::from(vec![None::<&str>]));
     let batch = RecordBatch::try_new(schema.to_arrow(), vec![column]).expect("columns match");
     let options = RedisSinkOptions { key: Some("s".into()), ..options(RedisMode::Stream) };
-    let mut rows = Rows::new(&options, None, &schema, &[], false, "t").expect("no format");
+    let mut rows = RedisRowEncoder::new(&options, None, &schema, &[], false, "t").expect("no format");
     let prepared = rows.prepare(&batch).expect("types match");
-    let error = rows.put(&prepared, 0, &mut Pending::new(false)).expect_err("nothing to write");
+    let error = rows.put(&prepared, 0, &mut RedisCommandBuffer::new(false)).expect_err("nothing to write");
     assert!(error.message.contains("table `t`: a row of NULLs only"), "{error}");
 }

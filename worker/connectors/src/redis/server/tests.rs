@@ -2,8 +2,8 @@
 
 use super::super::row::tests::options;
 use super::*;
-use crate::delivery::Parcel;
-use crate::secrets::Secrets;
+use crate::delivery::DeliveryPayload;
+use crate::secrets::SecretResolver;
 use crate::stdout::tests::place;
 use ef_proto::connector::RedisMode;
 use ef_proto::secret::SecretTemplate;
@@ -59,13 +59,13 @@ fn polite(words: &[String]) -> Option<String> {
     })
 }
 
-fn server(port: u16) -> Server {
+fn server(port: u16) -> RedisSinkClient {
     let options = options(RedisMode::Hash).server;
-    Server::new(&RedisServerOptions { port, ..options }, &place()).expect("no secrets are needed")
+    RedisSinkClient::new(&RedisServerOptions { port, ..options }, &place()).expect("no secrets are needed")
 }
 
-fn batch(commands: &[&[&str]]) -> Batch {
-    let mut pending = super::super::pending::Pending::new(false);
+fn batch(commands: &[&[&str]]) -> RedisCommandBatch {
+    let mut pending = super::super::pending::RedisCommandBuffer::new(false);
     for words in commands {
         pending.add(b"", |out| {
             command::begin(out, words.len());
@@ -82,7 +82,7 @@ fn batch_is_delivered_over_one_connection_that_has_a_name() {
     let mut server = server(port);
     for value in ["1", "2"] {
         let outcome = server.carry(&mut batch(&[&["SET", "k", value], &["DEL", "l"]]));
-        assert!(matches!(outcome, Outcome::Delivered), "{outcome:?}");
+        assert!(matches!(outcome, DeliveryOutcome::Delivered), "{outcome:?}");
     }
     let said: Vec<Vec<String>> = said.try_iter().filter(|words| words.get(1).is_none_or(|w| w != "SETINFO")).collect();
     let first: Vec<&str> = said.iter().map(|words| words[0].as_str()).collect();
@@ -108,8 +108,8 @@ fn errors_name_the_key_and_only_some_are_retried() {
         let outcome =
             server(port).carry(&mut batch(&[&["SET", "a", "1"], &["HSET", "k", "f", "v"], &["SET", "b", "2"]]));
         let (found, text) = match outcome {
-            Outcome::Retry { why, .. } => (true, why),
-            Outcome::Failed(error) => (false, error.message),
+            DeliveryOutcome::Retry { why, .. } => (true, why),
+            DeliveryOutcome::Failed(error) => (false, error.message),
             other => panic!("{answer}: {other:?}"),
         };
         assert!(found == passes && text.contains(expected), "{answer}: {text}");
@@ -126,8 +126,8 @@ fn broken_connection_is_reopened_and_the_batch_resent() {
     });
     let mut server = server(port);
     let mut batch = batch(&[&["SET", "k", "1"]]);
-    assert!(matches!(server.carry(&mut batch), Outcome::Retry { .. }));
-    assert!(matches!(server.carry(&mut batch), Outcome::Delivered));
+    assert!(matches!(server.carry(&mut batch), DeliveryOutcome::Retry { .. }));
+    assert!(matches!(server.carry(&mut batch), DeliveryOutcome::Delivered));
 }
 
 #[test]
@@ -136,8 +136,8 @@ fn silent_server_times_out() {
     let options = options(RedisMode::Hash).server;
     let port = listener.local_addr().expect("bound").port();
     let options = RedisServerOptions { port, connect_timeout_ms: 50, command_timeout_ms: 50, ..options };
-    let mut server = Server::new(&options, &place()).expect("no secrets are needed");
-    assert!(matches!(server.carry(&mut batch(&[&["SET", "k", "1"]])), Outcome::Retry { .. }));
+    let mut server = RedisSinkClient::new(&options, &place()).expect("no secrets are needed");
+    assert!(matches!(server.carry(&mut batch(&[&["SET", "k", "1"]])), DeliveryOutcome::Retry { .. }));
 }
 
 #[test]
@@ -145,7 +145,7 @@ fn earlier_deployments_are_killed_and_a_newer_one_wins() {
     for (incarnation, gives_way) in [(0, false), (2, true)] {
         let job = place();
         let family = hash_bytes(format!("{}/{}", job.job, job.operator).as_bytes());
-        let other = Name { family, incarnation, subtask: 5 };
+        let other = RedisClientName { family, incarnation, subtask: 5 };
         let (port, said) = fake(move |words| match words.get(1).map(String::as_str) {
             Some("LIST") => {
                 let list = format!("id=3 name={other} x=y\n");
@@ -156,8 +156,8 @@ fn earlier_deployments_are_killed_and_a_newer_one_wins() {
         let outcome = server(port).carry(&mut batch(&[&["SET", "k", "1"]]));
         let killed = said.try_iter().any(|words| words[1..].iter().map(String::as_str).eq(["KILL", "ID", "3"]));
         match outcome {
-            Outcome::Delivered => assert!(killed && !gives_way),
-            Outcome::Failed(error) => {
+            DeliveryOutcome::Delivered => assert!(killed && !gives_way),
+            DeliveryOutcome::Failed(error) => {
                 assert!(gives_way && !killed && error.code == ErrorCode::Conflict, "{error}");
             }
             other => panic!("{other:?}"),
@@ -175,13 +175,13 @@ fn wrong_password_is_an_error_that_does_not_show_it() {
     });
     let password = Some(SecretTemplate::parse("${secret:pw}").expect("well-formed"));
     let options = RedisServerOptions { port, password, ..options(RedisMode::Hash).server };
-    let place = Place { secrets: Secrets::new(Some(directory.path().into())), ..place() };
-    let outcome = Server::new(&options, &place).expect("the secret is there").carry(&mut batch(&[&["SET", "k", "1"]]));
-    let Outcome::Failed(error) = outcome else { panic!("{outcome:?}") };
+    let place = SubtaskContext { secrets: SecretResolver::new(Some(directory.path().into())), ..place() };
+    let outcome = RedisSinkClient::new(&options, &place).expect("the secret is there").carry(&mut batch(&[&["SET", "k", "1"]]));
+    let DeliveryOutcome::Failed(error) = outcome else { panic!("{outcome:?}") };
     assert!(error.message.contains("authentication failed") && !error.message.contains("hunter2"), "{error}");
 
     let missing = Some(SecretTemplate::parse("${secret:none}").expect("well-formed"));
-    let error = Server::new(&RedisServerOptions { password: missing, ..options }, &place).err().expect("told at the start");
+    let error = RedisSinkClient::new(&RedisServerOptions { password: missing, ..options }, &place).err().expect("told at the start");
     assert!(error.message.contains("secret 'none'"), "{error}");
 }
 
@@ -191,9 +191,9 @@ fn forbidden_address_is_refused() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let port = listener.local_addr().expect("it is bound").port();
     let options = RedisServerOptions { host: "0.0.0.0".into(), port, ..options(RedisMode::Hash).server };
-    let mut server = Server::new(&options, &place()).expect("no secrets are needed");
+    let mut server = RedisSinkClient::new(&options, &place()).expect("no secrets are needed");
     let outcome = server.carry(&mut batch(&[&["SET", "k", "1"]]));
-    let Outcome::Failed(error) = outcome else { panic!("{outcome:?}") };
+    let DeliveryOutcome::Failed(error) = outcome else { panic!("{outcome:?}") };
     assert!(error.message.contains("has the address 0.0.0.0"), "{error}");
     assert_eq!(batch(&[&["A"]]).rows(), 1);
 }
@@ -201,10 +201,10 @@ fn forbidden_address_is_refused() {
 #[test]
 fn empty_batch_makes_the_connection_and_writes_nothing() {
     let (port, said) = fake(polite);
-    let outcome = server(port).carry(&mut Batch::default());
-    assert!(matches!(outcome, Outcome::Delivered), "{outcome:?}");
+    let outcome = server(port).carry(&mut RedisCommandBatch::default());
+    assert!(matches!(outcome, DeliveryOutcome::Delivered), "{outcome:?}");
     assert!(said.try_iter().all(|words| words[0] == "CLIENT" || words[0] == "SELECT"));
     assert!(
-        matches!(server(1).carry(&mut Batch::default()), Outcome::Retry { why, .. } if why.contains("127.0.0.1:1"))
+        matches!(server(1).carry(&mut RedisCommandBatch::default()), DeliveryOutcome::Retry { why, .. } if why.contains("127.0.0.1:1"))
     );
 }

@@ -126,14 +126,14 @@ fn four_header_lines_of_a_logger_are_not_rows() {
     let mut decoder = decoder(&TableFormat::Csv(options(Some("NaN"))), &schema).expect("columns of text");
     let lines: Vec<&str> = text.split_inclusive('\n').collect();
     let head: String = lines[..2].concat();
-    let form = decoder.examine(Head { bytes: head.as_bytes(), whole: false, last: false });
+    let form = decoder.examine(FileHead { bytes: head.as_bytes(), whole: false, last: false });
     let form = Arc::new(form.expect("a header").expect("whole"));
     let (mut offset, mut layout, mut found) = (head.len() as u64, None, Vec::new());
     for line in &lines[2..] {
-        decoder.begin(&form, Resumed { offset, layout: layout.as_ref(), grows: true });
+        decoder.begin(&form, DecodeStartPosition { offset, layout: layout.as_ref(), grows: true });
         let decoded = decoder.decode(line.as_bytes(), false);
         if !line.contains("TOA5") {
-            assert!(matches!(decoded.stop, Stop::Input), "{line}: {:?}", decoded.stop);
+            assert!(matches!(decoded.stop, DecodeStopReason::Input), "{line}: {:?}", decoded.stop);
         }
         layout = decoder.changed_layout().or(layout);
         offset += decoded.consumed as u64;
@@ -146,7 +146,7 @@ fn four_header_lines_of_a_logger_are_not_rows() {
 fn a_message_may_be_a_small_file_with_a_header() {
     for on_error in [OnError::Fail, OnError::Null] {
         let mut decoder = decoder(&TableFormat::Csv(CsvOptions { on_error, ..open() }), &readings()).expect("columns of text");
-        let mut nulled = Nulled::default();
+        let mut nulled = NulledFieldErrors::default();
         for (payload, made) in [
             ("2026-03-14 06:59:00,Inlet,21.5", 1),
             ("ts,name,value\n", 0),
@@ -222,14 +222,14 @@ fn tables_in_random_layouts_are_read_back_from_every_position() {
         let file = text.as_bytes();
         let new = || decoder(&TableFormat::Csv(options.clone()), &schema).expect("columns of text");
         let mut reader = new();
-        let form = reader.examine(Head { bytes: file, whole: true, last: true });
+        let form = reader.examine(FileHead { bytes: file, whole: true, last: true });
         let form = Arc::new(form.unwrap_or_else(|e| panic!("seed {seed}: {e}: {text}")).expect("the whole file"));
-        reader.begin(&form, Resumed::default());
+        reader.begin(&form, DecodeStartPosition::default());
         let (mut at, mut end, mut found, mut layout) = (0, 0, Vec::new(), None);
         while at < file.len() {
             end = (end + rng.random_range(1..90)).min(file.len());
             let decoded = reader.decode(&file[at..end], end == file.len());
-            assert!(matches!(decoded.stop, Stop::Input), "seed {seed}: {:?}: {text}", decoded.stop);
+            assert!(matches!(decoded.stop, DecodeStopReason::Input), "seed {seed}: {:?}: {text}", decoded.stop);
             assert_eq!(decoded.nulled.fields, 0, "seed {seed}: {:?}: {text}", decoded.nulled.first);
             at += decoded.consumed;
             layout = reader.changed_layout().or(layout);
@@ -238,7 +238,7 @@ fn tables_in_random_layouts_are_read_back_from_every_position() {
                 reader = new();
                 let stored = serde_json::to_string(&layout).expect("a layout");
                 layout = serde_json::from_str(&stored).expect("the same");
-                reader.begin(&form, Resumed { offset: at as u64, layout: layout.as_ref(), grows: false });
+                reader.begin(&form, DecodeStartPosition { offset: at as u64, layout: layout.as_ref(), grows: false });
             }
         }
         assert_eq!(found, expected, "seed {seed}: {text}");

@@ -1,6 +1,6 @@
 //! Tests decoding Debezium's change events: what is accepted, what is rejected, and that no partial row remains.
 
-use crate::format::decode::{Decoder, Nulled, Stop};
+use crate::format::decode::{RowDecoder, NulledFieldErrors, DecodeStopReason};
 use crate::format::encode::encoder;
 use crate::format::{DecodeError, decoder};
 use arrow_array::cast::AsArray;
@@ -23,7 +23,7 @@ fn columns() -> Schema {
     ])
 }
 
-fn reader(on_error: OnError, schema_include: bool) -> Box<dyn Decoder> {
+fn reader(on_error: OnError, schema_include: bool) -> Box<dyn RowDecoder> {
     decoder(&format(on_error, schema_include), &columns().with_op()).unwrap()
 }
 
@@ -35,8 +35,8 @@ fn rows(batch: &RecordBatch) -> Vec<String> {
     (0..batch.num_rows()).map(|row| format!("{} {} {}", kind(row), ids.value(row), name(row))).collect()
 }
 
-fn read(decoder: &mut dyn Decoder, payload: &str) -> Result<usize, Box<DecodeError>> {
-    decoder.decode_record(payload.as_bytes(), &mut Nulled::default())
+fn read(decoder: &mut dyn RowDecoder, payload: &str) -> Result<usize, Box<DecodeError>> {
+    decoder.decode_record(payload.as_bytes(), &mut NulledFieldErrors::default())
 }
 
 const UPDATE: &str = r#"{"before":{"id":1,"name":"a","tags":[1]},"after":{"id":1,"name":"b","tags":null},
@@ -104,17 +104,17 @@ fn file_lines_are_messages_and_errors_have_line_numbers() {
     let mut decoder = reader(OnError::Skip, false);
     let file = "{\"op\":\"c\",\"after\":{\"id\":1}}\n\n{\"op\":\"c\"}\r\n{\"op\":\"d\",\"before\":{\"id\":1}}";
     let first = decoder.decode(file.as_bytes(), true);
-    let Stop::Bad(error) = &first.stop else { panic!("{first:?}") };
+    let DecodeStopReason::Bad(error) = &first.stop else { panic!("{first:?}") };
     assert_eq!((error.line, error.raw.as_str(), first.lines), (2, r#"{"op":"c"}"#, 3));
     let rest = decoder.decode(&file.as_bytes()[first.consumed..], true);
-    assert!(matches!(rest.stop, Stop::Input));
+    assert!(matches!(rest.stop, DecodeStopReason::Input));
     assert_eq!(rows(&decoder.take().unwrap()), ["+I 1 NULL", "-D 1 NULL"]);
 }
 
 #[test]
 fn with_ignored_errors_a_bad_field_is_null_and_counted() {
     let mut decoder = reader(OnError::Null, false);
-    let mut nulled = Nulled::default();
+    let mut nulled = NulledFieldErrors::default();
     let message = r#"{"before":{"id":1,"name":"a","tags":7},"after":{"id":1,"tags":"x"},"op":"u"}"#;
     assert_eq!(decoder.decode_record(message.as_bytes(), &mut nulled), Ok(2));
     assert_eq!((nulled.fields, nulled.first.unwrap().column.as_deref()), (2, Some("before.tags")));
@@ -177,7 +177,7 @@ proptest! {
         bytes.truncate(cut.max(1));
         for on_error in [OnError::Skip, OnError::Null] {
             let mut decoder = reader(on_error, false);
-            let found = decoder.decode_record(&bytes, &mut Nulled::default());
+            let found = decoder.decode_record(&bytes, &mut NulledFieldErrors::default());
             prop_assert_eq!(decoder.rows(), found.unwrap_or(0));
             prop_assert_eq!(read(decoder.as_mut(), r#"{"op":"c","after":{"id":9,"name":"end"}}"#), Ok(1));
             let batch = decoder.take().unwrap();

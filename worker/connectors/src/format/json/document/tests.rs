@@ -1,7 +1,7 @@
 //! Compares JSON documents with the same rows as lines, with the input cut and the decoder restarted at any position.
 
 use super::*;
-use crate::format::Decoder;
+use crate::format::RowDecoder;
 use arrow_array::RecordBatch;
 use arrow_select::concat::concat_batches;
 use ef_proto::connector::{JsonOptions, OnError};
@@ -41,7 +41,7 @@ fn file_head_shows_whether_rows_are_lines() {
     }
 }
 
-fn decoder(form: Form, on_error: OnError) -> JsonDecoder {
+fn decoder(form: JsonFileLayout, on_error: OnError) -> JsonDecoder {
     let inner = DataType::Row(vec![Field::new("x", DataType::String, true)]);
     let fields = vec![
         Field::new("n", DataType::Int64, false),
@@ -54,13 +54,13 @@ fn decoder(form: Form, on_error: OnError) -> JsonDecoder {
 }
 
 /// Decodes `text`, and returns the rows, the errors with their lines, and the number of line ends consumed.
-fn read(text: &str, form: Form, on_error: OnError, rng: &mut SmallRng) -> (Vec<RecordBatch>, Vec<String>, u64) {
+fn read(text: &str, form: JsonFileLayout, on_error: OnError, rng: &mut SmallRng) -> (Vec<RecordBatch>, Vec<String>, u64) {
     let mut reader = decoder(form, on_error);
     let (mut batches, mut errors, mut at, mut end, mut lines) = (vec![], vec![], 0, 0, 0);
     loop {
         end = (end.max(at) + rng.random_range(1..300)).min(text.len());
         let decoded = reader.decode(&text.as_bytes()[at..end], end == text.len());
-        if let Stop::Bad(error) = &decoded.stop {
+        if let DecodeStopReason::Bad(error) = &decoded.stop {
             errors.push(format!("{}: {error}", lines + error.line + 1));
         }
         at += decoded.consumed;
@@ -70,7 +70,7 @@ fn read(text: &str, form: Form, on_error: OnError, rng: &mut SmallRng) -> (Vec<R
             batches.push(reader.take().expect("columns"));
             reader = decoder(form, on_error);
         }
-        if at == text.len() && matches!(decoded.stop, Stop::Input) {
+        if at == text.len() && matches!(decoded.stop, DecodeStopReason::Input) {
             batches.push(reader.take().expect("columns"));
             return (batches, errors, lines);
         }
@@ -90,20 +90,20 @@ fn a_document_has_the_rows_that_its_objects_have_as_lines() {
             .map(|n| json!({"n": n, "s": string(&mut rng), "items": [{"x": string(&mut rng)}], "other": {}}))
             .collect();
         let lines: String = rows.iter().map(|row| format!("{row}\n")).collect();
-        let mut plain = decoder(Form::Lines, OnError::Fail);
+        let mut plain = decoder(JsonFileLayout::Lines, OnError::Fail);
         plain.decode(lines.as_bytes(), true);
         let expected = plain.take().expect("columns");
         let array = Value::from(rows.clone());
         let printed = |row: &Value| format!("{row:#}");
         for (text, form) in [
-            (array.to_string(), Form::Items),
-            (format!("{array:#}\n"), Form::Items),
+            (array.to_string(), JsonFileLayout::Items),
+            (format!("{array:#}\n"), JsonFileLayout::Items),
             (
                 format!(" [\n{}\n]\r\n\n", rows.iter().map(Value::to_string).collect::<Vec<_>>().join(",\n")),
-                Form::Items,
+                JsonFileLayout::Items,
             ),
-            (rows.iter().map(printed).collect::<Vec<_>>().join("\n"), Form::Values),
-            (rows.iter().map(printed).collect::<Vec<_>>().concat(), Form::Values),
+            (rows.iter().map(printed).collect::<Vec<_>>().join("\n"), JsonFileLayout::Values),
+            (rows.iter().map(printed).collect::<Vec<_>>().concat(), JsonFileLayout::Values),
         ] {
             let (batches, errors, lines) = read(&text, form, OnError::Fail, &mut rng);
             assert_eq!(errors, [""; 0], "seed {seed}: {text}");
@@ -121,21 +121,21 @@ fn a_document_has_the_rows_that_its_objects_have_as_lines() {
 fn bad_row_of_a_document_is_reported_and_others_are_read() {
     for seed in 0..50 {
         let mut rng = SmallRng::seed_from_u64(seed);
-        let mut told = |text: &str, form: Form| {
+        let mut told = |text: &str, form: JsonFileLayout| {
             let (batches, errors, _) = read(text, form, OnError::Skip, &mut rng);
             (batches.iter().map(RecordBatch::num_rows).sum::<usize>(), errors)
         };
         let typed = "[\n  {\n    \"n\": 1\n  },\n  {\n    \"n\": \"x\"\n  },\n  {\n    \"n\": 3\n  }\n]\n";
         let error = "5: column \"n\": expected an integer of at most 64 bits, found \"x\"".to_owned();
-        assert_eq!(told(typed, Form::Items), (2, vec![error]));
+        assert_eq!(told(typed, JsonFileLayout::Items), (2, vec![error]));
         let broken = "[{\"n\": 1},\n{\"n\" 2},\n{\"n\": 3}]";
-        assert_eq!(told(broken, Form::Items), (2, vec!["2: expected a colon after the key, found 2".to_owned()]));
+        assert_eq!(told(broken, JsonFileLayout::Items), (2, vec!["2: expected a colon after the key, found 2".to_owned()]));
         for cut in ["[{\"n\": 1},\n{\"n\": 2}", "[{\"n\": 1},\n{\"n\": 2}\n", "[{\"n\": 1},\n{\"n\": 2},"] {
-            let (rows, errors) = told(cut, Form::Items);
+            let (rows, errors) = told(cut, JsonFileLayout::Items);
             assert_eq!((rows, errors.len()), (2, 1), "{cut:?} {errors:?}");
             assert!(errors[0].contains("the array that the file consists of is not closed"), "{errors:?}");
         }
-        let (rows, errors) = told("{\n\"n\": 1\n}\n{\n\"n\":", Form::Values);
+        let (rows, errors) = told("{\n\"n\": 1\n}\n{\n\"n\":", JsonFileLayout::Values);
         assert_eq!((rows, errors.len()), (1, 2), "{errors:?}");
         assert!(errors[0].contains("found the end of the file"), "{errors:?}");
     }

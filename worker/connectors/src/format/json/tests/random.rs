@@ -114,7 +114,7 @@ fn random_objects_are_read_as_serde_json_reads_them_at_any_cut() {
         while at < text.len() {
             end = (end.max(at) + rng.random_range(1..400)).min(text.len());
             let decoded = decoder.decode(&text.as_bytes()[at..end], end == text.len());
-            assert!(!matches!(decoded.stop, Stop::Bad(_)), "seed {seed}: {:?}", decoded.stop);
+            assert!(!matches!(decoded.stop, DecodeStopReason::Bad(_)), "seed {seed}: {:?}", decoded.stop);
             assert_eq!(decoded.lines, text[at..at + decoded.consumed].matches('\n').count() as u64);
             at += decoded.consumed;
             if rng.random_bool(0.1) || at == text.len() {

@@ -38,7 +38,7 @@ fn batch(ops: Option<[RowKind; 4]>) -> RecordBatch {
 
 fn records(options: &KafkaSinkOptions, batch: &RecordBatch, bytes_max: usize) -> Result<Vec<(String, String)>> {
     let changelog = batch.num_columns() == 3;
-    let mut rows = Rows::new(options, &schema(), changelog, bytes_max, &crate::stdout::tests::place())?;
+    let mut rows = KafkaRecordEncoder::new(options, &schema(), changelog, bytes_max, &crate::stdout::tests::place())?;
     let mut found = Vec::new();
     let text = |bytes: Option<&[u8]>| bytes.map_or("-".into(), |bytes| String::from_utf8_lossy(bytes).into_owned());
     rows.each(batch, |record| {

@@ -9,7 +9,7 @@ use rdkafka::{Message, Offset, TopicPartitionList};
 
 struct World {
     cluster: MockCluster<'static, DefaultProducerContext>,
-    sender: Sender,
+    sender: KafkaRecordSender,
     sent: u32,
 }
 
@@ -21,7 +21,7 @@ impl World {
         let mut config = ClientConfig::new();
         // Treat an unknown topic as nonexistent at once.
         config.set("bootstrap.servers", &bootstrap).set("topic.metadata.propagation.max.ms", "0");
-        let whose = Whose {
+        let whose = KafkaSinkIdentity {
             name: "table \"t\"".into(),
             topic: "t".into(),
             id: String::new(),
@@ -29,14 +29,14 @@ impl World {
             now_ms: 1_772_323_200_000,
             server: Default::default(),
         };
-        let sender = Sender::open(config, whose, Partitions::new(SinkPartitioner::Default, 0), false, Some(START));
+        let sender = KafkaRecordSender::open(config, whose, KafkaPartitioner::new(SinkPartitioner::Default, 0), false, Some(START));
         World { cluster, sender: sender.expect("the topic is there"), sent: 0 }
     }
 
     fn send(&mut self, rows: u32) -> Result<()> {
         (0..rows).try_for_each(|_| {
             self.sent += 1;
-            self.sender.send(Record { key: Some(b"k"), value: Some(self.sent.to_string().as_bytes()) })
+            self.sender.send(KafkaProducerRecord { key: Some(b"k"), value: Some(self.sent.to_string().as_bytes()) })
         })
     }
 
@@ -85,7 +85,7 @@ fn a_row_that_is_too_large_alone_fails_by_its_size() {
     let mut world = World::new();
     let refused = [RDKafkaRespErr::RD_KAFKA_RESP_ERR_MSG_SIZE_TOO_LARGE; 20];
     world.cluster.request_errors(RDKafkaApiKey::Produce, &refused);
-    world.sender.send(Record { key: None, value: Some(&[7; 100_000]) }).expect("sent");
+    world.sender.send(KafkaProducerRecord { key: None, value: Some(&[7; 100_000]) }).expect("sent");
     let error = world.sender.flush().expect_err("it never arrives");
     assert!(
         error.message.contains("its 'max.message.bytes' does not allow a batch with a record of 100000 bytes"),

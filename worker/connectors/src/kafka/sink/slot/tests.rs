@@ -70,7 +70,7 @@ struct Faults {
 }
 
 struct Owner {
-    slot: Slot,
+    slot: TransactionSlot,
     segments: Vec<(u64, Vec<u64>)>,
     next_row: u64,
     unsealed: Vec<u64>,
@@ -80,10 +80,10 @@ struct Owner {
 }
 
 impl Owner {
-    fn new(from: &Checkpoint, budget: Budget, faults: Faults) -> Owner {
+    fn new(from: &Checkpoint, budget: TransactionBudget, faults: Faults) -> Owner {
         let unchecked = Some(from.unchecked.unwrap_or(from.epoch));
-        let committed = from.committed.map(|(whole, next_bytes)| Mark::from_stored(whole, next_bytes));
-        let slot = Slot::new(committed, MarkerLostPolicy::Fail, budget, faults.bugs);
+        let committed = from.committed.map(|(whole, next_bytes)| CommitPosition::from_stored(whole, next_bytes));
+        let slot = TransactionSlot::new(committed, MarkerLostPolicy::Fail, budget, faults.bugs);
         let mut slot = slot.restored_from(from.epoch, unchecked);
         from.segments.iter().for_each(|(epoch, rows)| slot.add(*epoch, rows.iter().copied().map(bytes).sum()));
         Owner {
@@ -104,7 +104,7 @@ impl Owner {
         }
         Checkpoint {
             epoch,
-            committed: self.slot.committed().map(Mark::stored),
+            committed: self.slot.committed().map(CommitPosition::stored),
             segments: self.segments.clone(),
             unchecked: self.slot.unchecked(),
             next_row: self.next_row,
@@ -112,7 +112,7 @@ impl Owner {
     }
 
     /// The rows of a transaction, and the mark after the last row.
-    fn rows(&self, skip: u64, upto: Mark) -> (Vec<u64>, Mark) {
+    fn rows(&self, skip: u64, upto: CommitPosition) -> (Vec<u64>, CommitPosition) {
         let (mut rows, mut reached) = (Vec::new(), upto);
         for (at, (epoch, of)) in self.segments.iter().filter(|(epoch, _)| *epoch <= upto.epoch).enumerate() {
             let (from, end) = (if at == 0 { skip } else { 0 }, upto.end_in(*epoch));
@@ -124,7 +124,7 @@ impl Owner {
             });
             let taken: Vec<u64> = taken.copied().collect();
             let whole = taken.len() == of.len();
-            reached = if whole { Mark::whole(*epoch) } else { Mark { epoch: *epoch, part: Part::Bytes(position) } };
+            reached = if whole { CommitPosition::whole(*epoch) } else { CommitPosition { epoch: *epoch, part: EpochPart::Bytes(position) } };
             let mut start = 0;
             for row in taken {
                 if start >= from {
@@ -137,7 +137,7 @@ impl Owner {
     }
 
     /// Executes the next action, if there is one. Err: the slot cannot continue.
-    fn act(&mut self, kafka: &mut Kafka, now: u64, chance: &mut SmallRng, healthy: bool) -> Result<(), Outcome> {
+    fn act(&mut self, kafka: &mut Kafka, now: u64, chance: &mut SmallRng, healthy: bool) -> Result<(), SlotOutcome> {
         let Some(action) = self.slot.next(self.permitted, now) else { return Ok(()) };
         let took_ms = chance.random_range(0..TIME_MS);
         let mut fails = |percent: u32| !healthy && chance.random_range(0..100) < percent;
@@ -151,7 +151,7 @@ impl Owner {
             Action::ReadMarker => {
                 let read = |(offset, metadata): &(i64, String)| {
                     let metadata = if self.faults.forgets_parts { "" } else { metadata };
-                    Mark::from_offset(*offset, metadata).expect("written by us")
+                    CommitPosition::from_offset(*offset, metadata).expect("written by us")
                 };
                 Event::Marker(kafka.marker.as_ref().map(read))
             }
@@ -187,9 +187,9 @@ impl Owner {
             }
         };
         match self.slot.step(action, event, now) {
-            Outcome::Nothing => Ok(()),
-            Outcome::Stored(upto) => {
-                self.segments.retain(|(epoch, _)| Mark::whole(*epoch) > upto);
+            SlotOutcome::Nothing => Ok(()),
+            SlotOutcome::Stored(upto) => {
+                self.segments.retain(|(epoch, _)| CommitPosition::whole(*epoch) > upto);
                 Ok(())
             }
             stopped => Err(stopped),
@@ -206,8 +206,8 @@ fn run(seed: u64, faults: Faults) -> Result<(), String> {
     let mut chance = SmallRng::seed_from_u64(seed);
     let mut kafka = Kafka::default();
     let mut last = Checkpoint::default();
-    let whole = Budget::within(u64::MAX / 2, u64::MAX / 2, u64::MAX / 2, TIME_MS);
-    let parts = Budget::within(chance.random_range(1..12), 1, 12, TIME_MS);
+    let whole = TransactionBudget::within(u64::MAX / 2, u64::MAX / 2, u64::MAX / 2, TIME_MS);
+    let parts = TransactionBudget::within(chance.random_range(1..12), 1, 12, TIME_MS);
     let upgrade = chance.random_range(0..300);
     let mut owners = vec![Owner::new(&last, whole, faults)];
     let (mut epoch, mut now) = (0, 0);
@@ -254,7 +254,7 @@ fn run(seed: u64, faults: Faults) -> Result<(), String> {
                 match owners[which].act(&mut kafka, now, &mut chance, false) {
                     Ok(()) => {}
                     // The owner learns that it is a zombie.
-                    Err(Outcome::Rewound { .. }) if which < youngest => drop(owners.remove(which)),
+                    Err(SlotOutcome::Rewound { .. }) if which < youngest => drop(owners.remove(which)),
                     Err(stopped) => return Err(format!("{stopped:?}")),
                 }
             }
@@ -307,22 +307,22 @@ fn each_bug_is_caught() {
 }
 
 /// A budget that allows megabytes per transaction from the start.
-fn budget() -> Budget {
-    Budget::new(300_000)
+fn budget() -> TransactionBudget {
+    TransactionBudget::new(300_000)
 }
 
-fn committed(upto: Mark) -> Event {
+fn committed(upto: CommitPosition) -> Event {
     Event::Committed { upto, took_ms: 1, twice: false }
 }
 
 fn commit(epoch: u64) -> Action {
-    Action::Commit { skip: 0, upto: Mark::whole(epoch) }
+    Action::Commit { skip: 0, upto: CommitPosition::whole(epoch) }
 }
 
 #[test]
 fn lost_marker_stops_the_slot_only_if_rows_depend_on_it() {
     let lost = |pending: &[u64], on_lost| {
-        let slot = Slot::new(Some(Mark::whole(5)), on_lost, budget(), Bugs::default());
+        let slot = TransactionSlot::new(Some(CommitPosition::whole(5)), on_lost, budget(), Bugs::default());
         let mut slot = slot.restored_from(6, Some(6));
         pending.iter().for_each(|epoch| slot.add(*epoch, 1));
         assert_eq!(slot.next(9, 0), Some(Action::Fence));
@@ -330,45 +330,45 @@ fn lost_marker_stops_the_slot_only_if_rows_depend_on_it() {
         assert_eq!(slot.next(9, 0), Some(Action::ReadMarker));
         (slot.step(Action::ReadMarker, Event::Marker(None), 0), slot)
     };
-    let (known, six) = (Mark::whole(5), Outcome::Stored(Mark::whole(6)));
-    assert_eq!(lost(&[6], MarkerLostPolicy::Fail).0, Outcome::MarkerLost { known, found: None });
-    assert_eq!(lost(&[], MarkerLostPolicy::Fail).0, Outcome::Nothing);
+    let (known, six) = (CommitPosition::whole(5), SlotOutcome::Stored(CommitPosition::whole(6)));
+    assert_eq!(lost(&[6], MarkerLostPolicy::Fail).0, SlotOutcome::MarkerLost { known, found: None });
+    assert_eq!(lost(&[], MarkerLostPolicy::Fail).0, SlotOutcome::Nothing);
     assert_eq!(lost(&[6], MarkerLostPolicy::AssumeCommitted).0, six);
     let (outcome, slot) = lost(&[6, 7], MarkerLostPolicy::AssumeLost);
-    assert_eq!((outcome, slot.next(6, 0)), (Outcome::Nothing, Some(commit(6))));
+    assert_eq!((outcome, slot.next(6, 0)), (SlotOutcome::Nothing, Some(commit(6))));
     // No other producer can have sent the rows of this deployment.
-    assert_eq!(lost(&[7], MarkerLostPolicy::Fail).0, Outcome::Nothing);
+    assert_eq!(lost(&[7], MarkerLostPolicy::Fail).0, SlotOutcome::Nothing);
     let (outcome, mut slot) = lost(&[6, 7], MarkerLostPolicy::AssumeCommitted);
     assert_eq!((outcome, slot.oldest(), slot.committed()), (six, Some(7), None));
     // A failed attempt does not raise the doubt again: the marker read after it is correct.
     slot.step(commit(7), Event::Unknown, 0);
     slot.step(Action::Fence, Event::Fenced, 0);
-    assert_eq!(slot.step(Action::ReadMarker, Event::Marker(None), 0), Outcome::Nothing);
+    assert_eq!(slot.step(Action::ReadMarker, Event::Marker(None), 0), SlotOutcome::Nothing);
     assert_eq!(slot.oldest(), Some(7));
 }
 
 #[test]
 fn checkpointed_part_is_not_resent_when_the_marker_is_lost() {
-    let part = Mark { epoch: 6, part: Part::Bytes(40) };
-    let slot = Slot::new(Some(part), MarkerLostPolicy::AssumeLost, budget(), Bugs::default());
+    let part = CommitPosition { epoch: 6, part: EpochPart::Bytes(40) };
+    let slot = TransactionSlot::new(Some(part), MarkerLostPolicy::AssumeLost, budget(), Bugs::default());
     let mut slot = slot.restored_from(6, Some(6));
     slot.add(6, 100);
     slot.step(Action::Fence, Event::Fenced, 0);
-    assert_eq!(slot.step(Action::ReadMarker, Event::Marker(None), 0), Outcome::Nothing);
-    assert_eq!(slot.next(6, 0), Some(Action::Commit { skip: 40, upto: Mark::whole(6) }));
+    assert_eq!(slot.step(Action::ReadMarker, Event::Marker(None), 0), SlotOutcome::Nothing);
+    assert_eq!(slot.next(6, 0), Some(Action::Commit { skip: 40, upto: CommitPosition::whole(6) }));
 }
 
 #[test]
 fn marker_for_an_epoch_staged_before_the_first_read_is_ours() {
-    let mut slot = Slot::new(None, MarkerLostPolicy::Fail, budget(), Bugs::default()).restored_from(6, Some(5));
+    let mut slot = TransactionSlot::new(None, MarkerLostPolicy::Fail, budget(), Bugs::default()).restored_from(6, Some(5));
     slot.add(6, 1);
     slot.step(Action::Fence, Event::Fenced, 0);
-    let found = Some(Mark::whole(6));
-    assert_eq!(slot.step(Action::ReadMarker, Event::Marker(found), 0), Outcome::Stored(Mark::whole(6)));
+    let found = Some(CommitPosition::whole(6));
+    assert_eq!(slot.step(Action::ReadMarker, Event::Marker(found), 0), SlotOutcome::Stored(CommitPosition::whole(6)));
 }
 
 /// Sends all pending rows over a link that carries `link_bytes` per transaction. Returns the attempted sizes.
-fn send_all(slot: &mut Slot, permitted: u64, link_bytes: u64) -> Vec<u64> {
+fn send_all(slot: &mut TransactionSlot, permitted: u64, link_bytes: u64) -> Vec<u64> {
     let (mut now, mut sizes, mut marker) = (0, Vec::new(), None);
     while !slot.is_settled(permitted) {
         let action = slot.next(permitted, now).expect("there is something to do");
@@ -398,7 +398,7 @@ fn large_epoch_is_split_into_several_transactions() {
     const MIB: u64 = 1 << 20;
     // The bytes that ten megabits a second carry in five minutes, and a tenth of that.
     for (link_bytes, in_vain) in [(375 * MIB, 0), (36 * MIB, 0), (4 * MIB, 3)] {
-        let mut slot = Slot::new(None, MarkerLostPolicy::Fail, budget(), Bugs::default());
+        let mut slot = TransactionSlot::new(None, MarkerLostPolicy::Fail, budget(), Bugs::default());
         slot.add(1, 1024 * MIB);
         let sizes = send_all(&mut slot, 1, link_bytes);
         let failed = sizes.iter().filter(|bytes| **bytes > link_bytes).count();
@@ -410,17 +410,17 @@ fn large_epoch_is_split_into_several_transactions() {
 #[test]
 fn small_epochs_go_together_and_attempts_back_off() {
     let most = budget().bytes();
-    let mut slot = Slot::new(None, MarkerLostPolicy::Fail, Budget::within(most, most, most, 1000), Bugs::default());
+    let mut slot = TransactionSlot::new(None, MarkerLostPolicy::Fail, TransactionBudget::within(most, most, most, 1000), Bugs::default());
     for (epoch, bytes) in [(1, most + 1), (2, 1), (3, most), (5, 1)] {
         slot.add(epoch, bytes);
     }
     slot.step(Action::Fence, Event::Fenced, 0);
     slot.step(Action::ReadMarker, Event::Marker(None), 0);
-    let first = Mark { epoch: 1, part: Part::Bytes(most) };
+    let first = CommitPosition { epoch: 1, part: EpochPart::Bytes(most) };
     for (permitted, expected) in [
         (0, None),
         (4, Some(Action::Commit { skip: 0, upto: first })),
-        (4, Some(Action::Commit { skip: most, upto: Mark::whole(2) })),
+        (4, Some(Action::Commit { skip: most, upto: CommitPosition::whole(2) })),
         (4, Some(commit(3))),
         (4, None),
         (5, Some(commit(5))),
@@ -448,39 +448,39 @@ fn small_epochs_go_together_and_attempts_back_off() {
 
 #[test]
 fn quiet_slot_refreshes_its_marker_soon_after_a_start() {
-    let slot = Slot::new(Some(Mark::whole(5)), MarkerLostPolicy::Fail, budget(), Bugs::default());
+    let slot = TransactionSlot::new(Some(CommitPosition::whole(5)), MarkerLostPolicy::Fail, budget(), Bugs::default());
     let mut slot = slot.restored_from(5, Some(5));
     slot.step(Action::Fence, Event::Fenced, 0);
-    slot.step(Action::ReadMarker, Event::Marker(Some(Mark::whole(5))), 0);
+    slot.step(Action::ReadMarker, Event::Marker(Some(CommitPosition::whole(5))), 0);
     assert_eq!(slot.next(9, REFRESH_FIRST_MS - 1), None);
     assert_eq!(slot.next(9, REFRESH_FIRST_MS), Some(commit(5)));
-    slot.step(commit(5), committed(Mark::whole(5)), REFRESH_FIRST_MS);
+    slot.step(commit(5), committed(CommitPosition::whole(5)), REFRESH_FIRST_MS);
     assert_eq!(slot.wakes_at_ms(9), Some(REFRESH_FIRST_MS + REFRESH_MS));
 }
 
 #[test]
 fn rewind_before_the_marker_is_refused_until_an_older_marker_was_seen() {
     let start = |found| {
-        let slot = Slot::new(Some(Mark::whole(4)), MarkerLostPolicy::Fail, budget(), Bugs::default());
+        let slot = TransactionSlot::new(Some(CommitPosition::whole(4)), MarkerLostPolicy::Fail, budget(), Bugs::default());
         let mut slot = slot.restored_from(5, Some(5));
         slot.step(Action::Fence, Event::Fenced, 0);
         assert_eq!(slot.unchecked(), Some(5), "a checkpoint before the look says so");
         (slot.step(Action::ReadMarker, Event::Marker(Some(found)), 0), slot)
     };
     // A partly written epoch also counts as a rewind.
-    for found in [Mark::whole(7), Mark { epoch: 6, part: Part::Bytes(1) }] {
+    for found in [CommitPosition::whole(7), CommitPosition { epoch: 6, part: EpochPart::Bytes(1) }] {
         let (outcome, slot) = start(found);
-        assert_eq!(outcome, Outcome::Rewound { restored: 5, found });
+        assert_eq!(outcome, SlotOutcome::Rewound { restored: 5, found });
         assert_eq!((slot.unchecked(), slot.is_settled(9)), (Some(5), false));
     }
-    for found in [Mark::whole(5), Mark::whole(4)] {
+    for found in [CommitPosition::whole(5), CommitPosition::whole(4)] {
         let (outcome, mut slot) = start(found);
-        assert_eq!((outcome, slot.unchecked()), (Outcome::Stored(found), None));
+        assert_eq!((outcome, slot.unchecked()), (SlotOutcome::Stored(found), None));
         // From here on the slot's own markers may be newer than the checkpoint.
         slot.add(6, 1);
         slot.step(commit(6), Event::Unknown, 0);
         slot.step(Action::Fence, Event::Fenced, 0);
-        let six = Mark::whole(6);
-        assert_eq!(slot.step(Action::ReadMarker, Event::Marker(Some(six)), 0), Outcome::Stored(six));
+        let six = CommitPosition::whole(6);
+        assert_eq!(slot.step(Action::ReadMarker, Event::Marker(Some(six)), 0), SlotOutcome::Stored(six));
     }
 }

@@ -1,9 +1,9 @@
 //! Tests against librdkafka's mock broker, which can inject the errors that a real broker returns only briefly.
 
-use super::super::refusal::{BATCH_BYTES, Refusal};
-use super::super::spool::{Held, Spool};
+use super::super::refusal::{BATCH_BYTES, RetriableRejection};
+use super::super::spool::{SpooledBytes, KafkaSpool};
 use super::*;
-use crate::kafka::sink::record::Record;
+use crate::kafka::sink::record::KafkaProducerRecord;
 use rdkafka::mocking::MockCluster;
 use rdkafka::producer::DefaultProducerContext;
 use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
@@ -16,11 +16,11 @@ fn cluster() -> Cluster {
     cluster
 }
 
-fn transactions(cluster: &Cluster, patience: Patience) -> Transactions {
+fn transactions(cluster: &Cluster, patience: CommitTimeouts) -> TransactionalProducer {
     let bootstrap = cluster.bootstrap_servers();
     let mut config = ClientConfig::new();
     config.set("bootstrap.servers", &bootstrap);
-    let whose = Whose {
+    let whose = KafkaSinkIdentity {
         name: "table \"t\"".into(),
         topic: "t".into(),
         id: "slot".into(),
@@ -28,7 +28,7 @@ fn transactions(cluster: &Cluster, patience: Patience) -> Transactions {
         now_ms: 1_772_323_200_000,
         server: Default::default(),
     };
-    Transactions::new(whose, config.clone(), config, Partitions::new(SinkPartitioner::Default, 0), patience)
+    TransactionalProducer::new(whose, config.clone(), config, KafkaPartitioner::new(SinkPartitioner::Default, 0), patience)
 }
 
 /// Makes a group's coordinator unreachable at the wrong moment, with no later connection change to signal its recovery.
@@ -36,9 +36,9 @@ fn lose_the_coordinator(cluster: &Cluster) {
     cluster.request_errors(RDKafkaApiKey::FindCoordinator, &[RDKafkaRespErr::RD_KAFKA_RESP_ERR_NOT_COORDINATOR; 1]);
 }
 
-fn reason(done: Done<Mark>) -> String {
+fn reason(done: Done<CommitPosition>) -> String {
     match done {
-        Err(Failed::ForNow(reason)) => reason,
+        Err(KafkaSinkFailure::ForNow(reason)) => reason,
         other => panic!("nobody knows what became of it, not {other:?}"),
     }
 }
@@ -48,32 +48,32 @@ fn marker_that_the_library_never_sends_is_sent_by_the_next_producer() {
     let (cluster, stop) = (cluster(), AtomicBool::new(false));
     // On a slow machine the injected error may hit the lookup of the transaction coordinator instead, which is harmless.
     let forgotten = (0..20).find_map(|_| {
-        let mut slot = transactions(&cluster, Patience { marker: 4, ..Patience::default() });
+        let mut slot = transactions(&cluster, CommitTimeouts { marker: 4, ..CommitTimeouts::default() });
         slot.fence(BATCH_BYTES, &stop).expect("the first fence");
         assert_eq!(slot.read_marker().expect("no marker"), None);
         lose_the_coordinator(&cluster);
-        let failed = slot.commit(0, Mark::whole(7), &[], &stop).err()?;
+        let failed = slot.commit(0, CommitPosition::whole(7), &[], &stop).err()?;
         Some((slot, failed))
     });
     let (mut slot, failed) = forgotten.expect("it forgets one");
     let told = reason(Err(failed));
     assert!(told.contains("answered"), "{told}");
 
-    slot.patience = Patience::default();
+    slot.patience = CommitTimeouts::default();
     slot.fence(BATCH_BYTES, &stop).expect("the second fence");
     assert_eq!(slot.read_marker().expect("still no marker"), None);
     // The mock cannot show that the marker is stored afterwards; `tests/kafka_sink.rs` checks that.
-    slot.commit(0, Mark::whole(7), &[], &stop).expect("the second producer's commit");
+    slot.commit(0, CommitPosition::whole(7), &[], &stop).expect("the second producer's commit");
 }
 
 #[test]
 fn end_request_repeated_on_another_connection_is_detected() {
     let (cluster, stop) = (cluster(), AtomicBool::new(false));
-    let mut slot = transactions(&cluster, Patience::default());
+    let mut slot = transactions(&cluster, CommitTimeouts::default());
     slot.fence(BATCH_BYTES, &stop).expect("the fence");
     slot.read_marker().expect("no marker");
     let mut commits = (1..20).map(|epoch| {
-        slot.commit(0, Mark::whole(epoch), &[], &stop).expect("it ends");
+        slot.commit(0, CommitPosition::whole(epoch), &[], &stop).expect("it ends");
         slot.ended_twice()
     });
     assert!(commits.any(|twice| !twice), "a slow machine is so now and then");
@@ -86,44 +86,44 @@ fn end_request_repeated_on_another_connection_is_detected() {
 fn cancelled_task_does_not_wait_for_a_marker() {
     let (cluster, stop) = (cluster(), AtomicBool::new(false));
     // The timeout is an hour.
-    let mut slot = transactions(&cluster, Patience { marker: 4 * 3600, ..Patience::default() });
+    let mut slot = transactions(&cluster, CommitTimeouts { marker: 4 * 3600, ..CommitTimeouts::default() });
     slot.fence(BATCH_BYTES, &stop).expect("the fence");
     slot.read_marker().expect("no marker");
     lose_the_coordinator(&cluster);
     stop.store(true, Ordering::Relaxed);
-    assert_eq!(reason(slot.commit(0, Mark::whole(7), &[], &stop)), "the task was cancelled");
+    assert_eq!(reason(slot.commit(0, CommitPosition::whole(7), &[], &stop)), "the task was cancelled");
 }
 
 #[test]
 fn oversized_batch_and_unknown_topic_are_retriable() {
     let (cluster, stop) = (cluster(), AtomicBool::new(false));
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let mut spool = Spool::new(directory.path().into(), Held::default());
-    spool.append(Record { key: Some(b"key"), value: Some(b"value") }).expect("writable");
+    let mut spool = KafkaSpool::new(directory.path().into(), SpooledBytes::default());
+    spool.append(KafkaProducerRecord { key: Some(b"key"), value: Some(b"value") }).expect("writable");
     let rows = [Arc::new(spool.seal(7, true).expect("writable").expect("a row"))];
-    let mut slot = transactions(&cluster, Patience::default());
+    let mut slot = transactions(&cluster, CommitTimeouts::default());
     slot.producer_config.set("topic.metadata.propagation.max.ms", "0");
-    let commit = |slot: &mut Transactions| {
+    let commit = |slot: &mut TransactionalProducer| {
         slot.fence(BATCH_BYTES, &stop).expect("the fence");
         slot.read_marker().expect("no marker");
-        slot.commit(0, Mark::whole(7), &rows, &stop)
+        slot.commit(0, CommitPosition::whole(7), &rows, &stop)
     };
     cluster.request_errors(RDKafkaApiKey::Produce, &[RDKafkaRespErr::RD_KAFKA_RESP_ERR_MSG_SIZE_TOO_LARGE]);
     let refused = commit(&mut slot).expect_err("it is too large");
-    let Failed::Refused(Refusal::TooLarge { .. }, error) = refused else { panic!("{refused:?}") };
+    let KafkaSinkFailure::Refused(RetriableRejection::TooLarge { .. }, error) = refused else { panic!("{refused:?}") };
     assert!(error.message.starts_with("table \"t\": topic \"t\": "), "{error}");
     cluster.topic_error("t", RDKafkaRespErr::RD_KAFKA_RESP_ERR_UNKNOWN_TOPIC_OR_PART).expect("the mock forgets it");
     let refused = commit(&mut slot).expect_err("nobody knows the topic");
-    assert!(matches!(refused, Failed::Refused(Refusal::Unknown, _)), "{refused:?}");
+    assert!(matches!(refused, KafkaSinkFailure::Refused(RetriableRejection::Unknown, _)), "{refused:?}");
     cluster.topic_error("t", RDKafkaRespErr::RD_KAFKA_RESP_ERR_NO_ERROR).expect("the mock knows it again");
-    assert_eq!(commit(&mut slot).expect("all is well"), Mark::whole(7));
+    assert_eq!(commit(&mut slot).expect("all is well"), CommitPosition::whole(7));
 }
 
 #[test]
 fn silent_brokers_are_reported_before_a_call_times_out() {
     let (cluster, stop) = (cluster(), Arc::new(AtomicBool::new(false)));
     cluster.broker_down(1).expect("the mock obeys");
-    let mut slot = transactions(&cluster, Patience::default());
+    let mut slot = transactions(&cluster, CommitTimeouts::default());
     let (server, stops) = (slot.whose.server.clone(), stop.clone());
     let fencing = std::thread::spawn(move || slot.fence(BATCH_BYTES, &stops).is_ok());
     while !server.is_met() {

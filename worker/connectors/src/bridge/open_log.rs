@@ -1,0 +1,88 @@
+//! Opens the log of a bridge sink: at the position of a checkpoint, or as a new log.
+
+use crate::error::{ErrorCode, ErrorContext, Error, Result};
+use crate::journal::{JournalDirectory, DurableLog, JournalLimits};
+use std::hash::{BuildHasher, RandomState};
+use std::path::Path;
+
+/// Rewinds the log with id `known` to its state at a checkpoint, where it ended before record `end`.
+pub fn go_back(name: &str, log: &Path, size: JournalLimits, known: Option<u64>, end: u64) -> Result<DurableLog<JournalDirectory>> {
+    let failed = |error: Error| error.with_message(format!("{name}: {error}"));
+    let open = || -> Result<DurableLog<JournalDirectory>> {
+        let directory = JournalDirectory::open(log).unavailable(|| format!("log `{}`", log.display()))?;
+        Ok(DurableLog::open(directory, chance(), size)?.0)
+    };
+    let mut journal = open().map_err(failed)?;
+    if known.is_none() && journal.next() > journal.first() {
+        let (first, last) = (journal.first(), journal.next() - 1);
+        tracing::warn!("{name}: the job starts fresh; rows {first} to {last} of its log are deleted, also if unsent");
+    }
+    let is_there = known.is_none_or(|known| known == journal.id());
+    if is_there && (journal.first()..=journal.next()).contains(&end) {
+        match journal.rewind(end) {
+            // The log was rewritten from another checkpoint since, and has other rows there.
+            Err(error) if error.code == ErrorCode::Corrupt => tracing::warn!("{name}: {error}"),
+            rewound => return rewound.map_err(failed).map(|()| journal),
+        }
+    }
+    if end > 0 {
+        tracing::warn!(
+            "{name}: this machine does not have the log that the checkpoint refers to; rows before {end} \
+             that were not sent are missing, and the parent site reports how many"
+        );
+    }
+    drop(journal);
+    std::fs::remove_dir_all(log).unavailable(|| format!("{name}: its old log"))?;
+    let mut journal = open().map_err(failed)?;
+    journal.skip_to(end);
+    Ok(journal)
+}
+
+/// A random number that identifies a start.
+pub fn chance() -> u64 {
+    RandomState::new().hash_one(std::process::id())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::journal::{JournalWriteResult, seal};
+    use std::io::Write;
+    use std::sync::{Arc, Mutex};
+
+    #[derive(Clone, Default)]
+    struct Log(Arc<Mutex<Vec<u8>>>);
+
+    impl Write for Log {
+        fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+            self.0.lock().expect("no panic").write(bytes)
+        }
+
+        fn flush(&mut self) -> std::io::Result<()> {
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn fresh_start_logs_which_rows_it_deletes() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let start = || {
+            let size = JournalLimits { limit: 1 << 30, file_bytes: 1 };
+            go_back("t", &directory.path().join("log"), size, None, 0).expect("it opens")
+        };
+        let mut journal = start();
+        for record in 0..3 {
+            assert!(matches!(journal.write(&seal(record, 1, b"row")), JournalWriteResult::Ok));
+            journal.sync().expect("there is room");
+        }
+        journal.floor(1).expect("the place above has the first one");
+        drop(journal);
+        let log = Log::default();
+        let writer = log.clone();
+        let subscriber = tracing_subscriber::fmt().with_writer(move || writer.clone()).finish();
+        let journal = tracing::subscriber::with_default(subscriber, start);
+        assert_eq!((journal.first(), journal.next()), (0, 0));
+        let text = String::from_utf8(log.0.lock().expect("no panic").clone()).expect("text");
+        assert!(text.contains("rows 1 to 2 of its log are deleted"), "{text}");
+    }
+}

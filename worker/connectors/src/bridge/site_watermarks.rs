@@ -1,0 +1,448 @@
+//! Decides which sites event time waits for, and which watermark events the task receives. No I/O and no clock.
+//!
+//! Each site is one partition. It holds back the watermark unless the site reports that its input is idle, was
+//! disconnected for longer than `'offline.max-hold'`, or lags far behind after such a timeout or after joining a
+//! running job. If the table declares a WATERMARK, the task computes the watermarks itself and only learns which
+//! partitions are open.
+//!
+//! A job may read several such inputs, each with its own sites, and they wait for each other. An input without an open
+//! partition is idle, and the other inputs do not wait for it. If the only sites of an input have returned with old
+//! rows, the input is detached (`apart`) until these are read: its watermark follows its sites, and the job's other
+//! inputs do not wait for it.
+
+use super::absence::{OfflineSites, OfflineTime};
+use super::rows::SiteEventTime;
+use crate::PollResult;
+use crate::frame::END_OF_TIME;
+use crate::time::WatermarkMerger;
+use ef_proto::rpc::{SiteAbsence, LaggingSite};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// A site that lags by at most this much has caught up. A site that joins has the same time to report its event time.
+const NEAR_MS: i64 = 60_000;
+
+/// A site that has held back the others for this long is reported to the user.
+const LONG_MS: i64 = 600_000;
+
+/// Largest number of sites in a report.
+const TOLD_MAX: usize = 100;
+
+/// The checkpointed event-time state of one site.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SiteTimeSnapshot {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    watermark: Option<i64>,
+    /// The site's input has ended, so it does not hold back event time.
+    #[serde(default)]
+    ended: bool,
+    /// The site reports that its input is idle.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    idle: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    away: Option<OfflineTime>,
+    /// Event time does not wait for the site until it has caught up.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    behind: bool,
+    /// The site has joined, and event time waits for its first rows. Versions that do not know this field read
+    /// `behind`, which is set as well.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    joins: bool,
+    /// The site holds back the watermark of a detached input, which the job's other inputs do not wait for.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    apart: bool,
+}
+
+/// The state of a site's connection.
+#[derive(Clone, Copy, Debug)]
+pub struct SiteLinkStatus {
+    pub is_connected: bool,
+    /// Some rows that the site has sent, or had when it connected, were not read yet.
+    pub has_backlog: bool,
+    /// The site will not return.
+    pub is_gone: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct SitePartition {
+    /// The partition number. None: the partition is closed.
+    number: Option<usize>,
+    kept: SiteTimeSnapshot,
+    /// Everything that the site has sent was read. A site whose last report was idle counts as idle only then: if it
+    /// is disconnected, it may have new rows.
+    is_read: bool,
+    /// When the site joined a running job. None: it has reported its event time since.
+    joined_ms: Option<i64>,
+    /// When the site was found to lag far behind after joining, and the event time of the other sites at that moment.
+    late: Option<(i64, i64)>,
+    /// An earlier measurement of the site's lag: when it was taken, and the lag.
+    lag: Option<(i64, i64)>,
+    /// The state last reported to the task: the watermark, and whether the partition is idle.
+    told: (Option<i64>, bool),
+    /// Rows that were read since the site's last report of event time.
+    fresh: u64,
+    /// Event time has passed the site, which has not caught up since.
+    returns: bool,
+    /// The event time that the site has to reach.
+    passed_ms: Option<i64>,
+    /// The site has never sent anything.
+    is_new: bool,
+    /// Late rows of the site that were not reported yet.
+    overdue: u64,
+    /// When late rows were last reported, and their number since the site has returned.
+    came_late: Option<(i64, u64)>,
+}
+
+impl SitePartition {
+    /// Whether event time waits for this partition.
+    fn counts(&self) -> bool {
+        self.number.is_some() && !self.kept.behind
+    }
+
+    /// Counts the rows of a returning site. `passed_ms`: event time of the other sites.
+    fn count(&mut self, passed_ms: Option<i64>, now_ms: i64) {
+        let rows = std::mem::take(&mut self.fresh);
+        if !self.returns {
+            return;
+        }
+        self.passed_ms = self.passed_ms.max(passed_ms);
+        let is_there = !self.kept.behind && self.kept.watermark >= self.passed_ms;
+        // The first rows of a new site are not late if they bring the site up to the current event time.
+        if !is_there || !self.is_new {
+            self.overdue += rows;
+        }
+        self.is_new = false;
+        if is_there {
+            (self.returns, self.passed_ms) = (false, None);
+            self.tell_late(now_ms);
+        }
+    }
+
+    fn tell_late(&mut self, now_ms: i64) {
+        if self.overdue > 0 {
+            let told = self.came_late.filter(|(at_ms, _)| is_recent(*at_ms, now_ms)).map_or(0, |(_, rows)| rows);
+            self.came_late = Some((now_ms, told + std::mem::take(&mut self.overdue)));
+        }
+    }
+
+    /// How far the site lags behind the other inputs. None: there is nothing to compare yet.
+    fn lag_ms(&self, others_ms: Option<i64>) -> Option<i64> {
+        Some(others_ms?.saturating_sub(self.kept.watermark?))
+    }
+
+    /// Whether the site is far behind the other inputs, and has more rows to read.
+    fn is_old(&self, others_ms: Option<i64>) -> bool {
+        !self.is_read && self.lag_ms(others_ms).is_some_and(|lag_ms| lag_ms > NEAR_MS)
+    }
+}
+
+pub struct SiteWatermarks {
+    lanes: BTreeMap<String, SitePartition>,
+    /// The sites' watermarks are used, because the table declares none.
+    hears: bool,
+    /// Events that the task has not polled yet.
+    said: VecDeque<PollResult>,
+    /// The merged watermark, as the task computes it.
+    reached: WatermarkMerger,
+    absences: OfflineSites,
+    /// Sites that appear after this time join a running job.
+    settled_ms: i64,
+    /// No partition is open, and this input was reported to the task as idle.
+    rests: bool,
+    /// This input is detached: the job's other inputs do not wait for it.
+    apart: bool,
+}
+
+impl SiteWatermarks {
+    /// `kept`: the state in the restored checkpoint. None: the job starts without a checkpoint, and waits for the sites
+    /// in `awaited`.
+    pub fn new(
+        hears: bool,
+        max_hold_ms: Option<u64>,
+        kept: Option<BTreeMap<String, SiteTimeSnapshot>>,
+        awaited: &[String],
+        now_ms: i64,
+    ) -> SiteWatermarks {
+        let settled_ms = if kept.is_some() { now_ms } else { now_ms.saturating_add(NEAR_MS) };
+        let kept = kept.unwrap_or_else(|| awaited.iter().map(|site| (site.clone(), SiteTimeSnapshot::default())).collect());
+        let away = kept.iter().filter_map(|(site, kept)| Some((site.clone(), kept.away?))).collect();
+        let mut lanes = SiteWatermarks {
+            lanes: BTreeMap::new(),
+            hears,
+            said: VecDeque::new(),
+            reached: WatermarkMerger::default(),
+            absences: OfflineSites::new(max_hold_ms, away, now_ms),
+            settled_ms,
+            rests: false,
+            apart: kept.values().any(|kept| kept.apart),
+        };
+        for (site, mut kept) in kept {
+            let joined_ms = (kept.behind && kept.watermark.is_none()).then_some(now_ms);
+            kept.behind &= !kept.joins;
+            lanes.lanes.insert(site.clone(), SitePartition { kept, joined_ms, ..SitePartition::default() });
+            if !kept.ended {
+                lanes.open(&site);
+            }
+        }
+        // Emit watermarks only after all partitions are open, so that event time does not pass the slowest partition.
+        let sites: Vec<String> = lanes.lanes.keys().cloned().collect();
+        sites.iter().for_each(|site| lanes.tell(site));
+        lanes
+    }
+
+    /// Restores the deadline until which a job waits for sites that are still starting. Applies to a restart soon after
+    /// the job's first start.
+    pub fn settle_at(&mut self, settled_ms: i64, now_ms: i64) {
+        self.settled_ms = settled_ms.clamp(now_ms, now_ms.saturating_add(NEAR_MS));
+    }
+
+    /// The deadline for sites that are still starting, to store in a checkpoint. None: it has passed.
+    pub fn settles_ms(&self, now_ms: i64) -> Option<i64> {
+        Some(self.settled_ms).filter(|settled_ms| *settled_ms > now_ms)
+    }
+
+    /// The next event for the task.
+    pub fn next_event(&mut self) -> Option<PollResult> {
+        self.said.pop_front()
+    }
+
+    pub fn knows(&self, site: &str) -> bool {
+        self.lanes.contains_key(site)
+    }
+
+    /// The number of the site's partition, if it is open.
+    pub fn number(&self, site: &str) -> Option<usize> {
+        self.lanes.get(site)?.number
+    }
+
+    pub fn is_behind(&self, site: &str) -> bool {
+        self.lanes.get(site).is_some_and(|lane| lane.kept.behind)
+    }
+
+    /// Registers a site that has connected for the first time, or again after its input had ended.
+    pub fn meet(&mut self, site: &str, now_ms: i64) {
+        let joins = self.hears && now_ms >= self.settled_ms;
+        let (is_new, before) = (!self.knows(site), self.lanes.get(site).copied().unwrap_or_default());
+        let SitePartition { overdue, came_late, .. } = before;
+        let joined_ms = joins.then_some(now_ms);
+        let lane = SitePartition { joined_ms, returns: !is_new, is_new, overdue, came_late, ..SitePartition::default() };
+        self.lanes.insert(site.to_owned(), lane);
+        self.open(site);
+    }
+
+    /// Opens a partition for the site, with the lowest free number.
+    fn open(&mut self, site: &str) {
+        let taken: BTreeSet<usize> = self.lanes.values().filter_map(|lane| lane.number).collect();
+        let number = (0..).find(|number| !taken.contains(number)).unwrap_or_default();
+        let Some(lane) = self.lanes.get_mut(site) else { return };
+        lane.number = Some(number);
+        self.said.push_back(PollResult::Opened(number));
+        self.reached.open_at(number, lane.kept.watermark.unwrap_or(i64::MIN));
+        // The input stops being idle now, not only when its first rows arrive.
+        if std::mem::take(&mut self.rests) {
+            self.said.push_back(PollResult::Watermark(number, i64::MIN));
+            self.reached.advance(number, i64::MIN);
+        }
+    }
+
+    /// Closes the site's partition: its input has ended, or the site will not return.
+    pub fn end(&mut self, site: &str) {
+        let Some(lane) = self.lanes.get_mut(site) else { return };
+        let SitePartition { number, overdue, came_late, .. } = *lane;
+        *lane = SitePartition { kept: SiteTimeSnapshot { ended: true, ..SiteTimeSnapshot::default() }, overdue, came_late, ..SitePartition::default() };
+        if let Some(number) = number {
+            self.said.push_back(PollResult::Closed(number));
+            self.reached.close(number);
+        }
+    }
+
+    /// Counts rows that were read from a site. [`SiteWatermarks::hear`] is called next.
+    pub fn read(&mut self, site: &str, rows: u64) {
+        if let Some(lane) = self.lanes.get_mut(site) {
+            lane.fresh += rows;
+        }
+    }
+
+    /// Records the site's event time after the last rows that were read. `others_ms`: the highest watermark of the
+    /// job's other inputs.
+    pub fn hear(&mut self, site: &str, time: SiteEventTime, has_backlog: bool, now_ms: i64, others_ms: Option<i64>) {
+        let reached = self.reached.current();
+        let returns = self.lanes.get(site).is_some_and(|lane| lane.kept.behind || lane.joined_ms.is_some());
+        let holds = |(name, lane): (&String, &SitePartition)| name != site && lane.number.is_some() && !lane.told.1;
+        let is_alone = !self.lanes.iter().any(holds);
+        let Some(lane) = self.lanes.get_mut(site).filter(|_| self.hears && time != SiteEventTime::default()) else { return };
+        lane.returns |= returns;
+        (lane.kept.watermark, lane.kept.idle) = (lane.kept.watermark.max(time.watermark), time.idle);
+        lane.is_read = !has_backlog;
+        if let Some(watermark) = lane.kept.watermark {
+            let lag_ms = reached.map_or(0, |reached| reached.saturating_sub(watermark));
+            let is_near = lag_ms <= NEAR_MS;
+            if lane.joined_ms.take().is_some() && !is_near {
+                (lane.kept.behind, lane.late) = (true, reached.map(|reached| (now_ms, reached)));
+            }
+            let (since_ms, before_ms) = *lane.lag.get_or_insert((now_ms, lag_ms));
+            let is_time = now_ms.saturating_sub(since_ms) >= LONG_MS;
+            // The site does not catch up, because its clock is wrong or its rows always arrive late.
+            let stays = is_time && lag_ms >= before_ms && self.absences.may_wait(lag_ms);
+            if is_time {
+                lane.lag = Some((now_ms, lag_ms));
+            }
+            lane.kept.behind &= !is_near && !stays;
+            self.apart |= returns && is_alone && !lane.kept.behind && lane.is_old(others_ms);
+            // If this input was idle, the other inputs did not wait for it.
+            let rested = self.apart || is_alone && lane.passed_ms.is_none();
+            lane.count(if rested { reached.max(others_ms) } else { reached }, now_ms);
+        }
+        let is_near = lane.counts() && lane.lag_ms(others_ms).is_some_and(|lag_ms| lag_ms <= NEAR_MS);
+        self.catch_up(is_near, others_ms);
+        self.tell(site);
+    }
+
+    /// A detached input holds back event time again when one of its sites is near the other inputs, or when no old rows
+    /// are left. Sites that still lag far behind then have to catch up on their own.
+    fn catch_up(&mut self, is_near: bool, others_ms: Option<i64>) {
+        let is_read = || self.lanes.values().filter(|lane| lane.counts()).all(|lane| lane.is_read);
+        if !self.apart || !is_near && !is_read() {
+            return;
+        }
+        self.apart = false;
+        let counted = self.lanes.iter().filter(|(_, lane)| lane.counts());
+        for site in counted.map(|(site, _)| site.clone()).collect::<Vec<_>>() {
+            let Some(lane) = self.lanes.get_mut(&site) else { continue };
+            if is_near && lane.is_old(others_ms) {
+                (lane.kept.behind, lane.lag) = (true, None);
+            }
+            // Repeats the watermark, because only a watermark makes the task wait for this input again.
+            lane.told = (None, false);
+            self.tell(&site);
+        }
+    }
+
+    /// Called periodically: stops waiting for sites that were offline for too long. `others_connected`: a site of any
+    /// input is connected.
+    pub fn look(&mut self, now_ms: i64, others_connected: bool, link: impl Fn(&str) -> SiteLinkStatus) {
+        if !self.absences.is_due(now_ms) {
+            return;
+        }
+        let open: Vec<(String, SiteLinkStatus)> = self
+            .lanes
+            .iter()
+            .filter(|(_, lane)| lane.number.is_some())
+            .map(|(site, _)| (site.clone(), link(site)))
+            .collect();
+        self.absences.step(now_ms, open.iter().map(|(site, link)| (site, link.is_connected)), others_connected);
+        for (site, link) in &open {
+            let Some(lane) = self.lanes.get_mut(site) else { continue };
+            let is_silent = lane.joined_ms.is_some_and(|joined_ms| now_ms.saturating_sub(joined_ms) >= NEAR_MS);
+            if is_silent || self.absences.is_over(site) {
+                (lane.kept.behind, lane.lag) = (true, None);
+            }
+            lane.is_read = link.is_connected && !link.has_backlog;
+            match link.is_gone {
+                true => self.end(site),
+                false => self.tell(site),
+            }
+        }
+        for lane in self.lanes.values_mut().filter(|lane| lane.is_read || lane.number.is_none()) {
+            // The site has no more old rows, but may never catch up with the others.
+            if !lane.came_late.is_some_and(|(at_ms, _)| is_recent(at_ms, now_ms)) {
+                lane.tell_late(now_ms);
+            }
+        }
+        self.catch_up(false, None);
+        if self.hears && !self.rests && self.lanes.values().all(|lane| lane.number.is_none()) {
+            // If all known sites were deleted, there is no need to wait for sites that are still starting.
+            let are_gone = !self.lanes.is_empty() && self.lanes.keys().all(|site| link(site).is_gone);
+            if are_gone || now_ms >= self.settled_ms {
+                self.rests = true;
+                self.said.push_back(PollResult::Idle);
+                self.reached.rest();
+            }
+        }
+    }
+
+    /// Reports the partition's watermark and idleness to the task, if either has changed.
+    fn tell(&mut self, site: &str) {
+        let Some(lane) = self.lanes.get_mut(site).filter(|_| self.hears) else { return };
+        let Some(number) = lane.number else { return };
+        let SiteTimeSnapshot { watermark, idle, behind, .. } = lane.kept;
+        let rests = behind || idle && lane.is_read;
+        let is = (watermark.filter(|_| !behind), rests);
+        if std::mem::replace(&mut lane.told, is) == is {
+            return;
+        }
+        if is.0.is_some() || !rests {
+            let watermark = is.0.unwrap_or(i64::MIN);
+            self.said.push_back(PollResult::Watermark(number, watermark));
+            self.reached.advance(number, watermark);
+        }
+        if rests {
+            self.said.push_back(PollResult::Quiet(number));
+            self.reached.idle(number);
+        }
+        if self.apart {
+            self.said.push_back(PollResult::Apart);
+            self.reached.rest();
+        }
+    }
+
+    /// Saves the watermarks of the partitions, if the task computes them. The task may not have opened the newest partitions yet.
+    pub fn save_watermarks(&mut self, watermarks: &[i64]) {
+        let is_time = |watermark: &i64| (i64::MIN + 1..END_OF_TIME).contains(watermark);
+        for lane in self.lanes.values_mut().filter(|_| !self.hears) {
+            let reached = lane.number.and_then(|number| watermarks.get(number).copied());
+            lane.kept.watermark = reached.filter(is_time).max(lane.kept.watermark);
+        }
+    }
+
+    /// The restored watermark with which a partition opens.
+    pub fn restored_watermark(&self, number: usize) -> Option<i64> {
+        self.lanes.values().find(|lane| lane.number == Some(number))?.kept.watermark
+    }
+
+    /// The state for a checkpoint.
+    pub fn kept(&self) -> impl Iterator<Item = (&String, SiteTimeSnapshot)> {
+        self.lanes.iter().map(|(site, lane)| {
+            let joins = lane.joined_ms.is_some() && !lane.kept.behind;
+            let (behind, apart) = (lane.kept.behind || joins, self.apart && lane.counts());
+            (site, SiteTimeSnapshot { away: self.absences.of(site), behind, joins, apart, ..lane.kept })
+        })
+    }
+
+    /// Sites to report to the user: they are disconnected, have joined with old rows, or have sent rows too late.
+    pub fn absent(&self, now_ms: i64) -> Vec<SiteAbsence> {
+        let absence = |(site, lane): (&String, &SitePartition)| {
+            let let_go = lane.kept.behind;
+            let joined = lane.late.filter(|(at_ms, _)| is_recent(*at_ms, now_ms));
+            let away = self.absences.of(site).filter(|away| let_go || away.waited_ms >= LONG_MS as u64);
+            let since_ms = joined.map(|(_, reached)| reached).or(away.map(|away| away.since_ms))?;
+            Some(SiteAbsence { site: site.clone(), since_ms, let_go, joined: joined.is_some(), late_rows: 0 })
+        };
+        let came_late = |(site, lane): (&String, &SitePartition)| {
+            let (since_ms, late_rows) = lane.came_late.filter(|(at_ms, _)| is_recent(*at_ms, now_ms))?;
+            Some(SiteAbsence { site: site.clone(), since_ms, let_go: false, joined: false, late_rows })
+        };
+        let absent = self.lanes.iter().filter_map(absence).take(TOLD_MAX);
+        absent.chain(self.lanes.iter().filter_map(came_late).take(TOLD_MAX)).collect()
+    }
+
+    /// The site that holds back event time: the one that is furthest behind.
+    pub fn waits_for(&self) -> Option<LaggingSite> {
+        let holds = |(_, lane): &(&String, &SitePartition)| lane.counts() && !(lane.kept.idle && lane.is_read);
+        let away = |site: &str| self.absences.of(site).map(|away| away.since_ms.max(0) as u64);
+        // On equal watermarks a disconnected site ranks first, because the others can still advance.
+        let rank = |(site, lane): &(&String, &SitePartition)| (lane.kept.watermark, away(site).is_none());
+        let (site, last) = self.lanes.iter().filter(holds).min_by_key(rank)?;
+        let first = self.lanes.values().filter_map(|lane| lane.kept.watermark).max();
+        let behind_ms = first.zip(last.kept.watermark).map_or(0, |(first, last)| first.abs_diff(last));
+        Some(LaggingSite { site: site.clone(), away_since_ms: away(site), behind_ms })
+    }
+}
+
+/// Whether an event is recent enough to be reported to the user.
+fn is_recent(at_ms: i64, now_ms: i64) -> bool {
+    now_ms.saturating_sub(at_ms) < LONG_MS
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,169 @@
+//! Known pitfalls of a bridge, one test each.
+
+use super::*;
+use std::path::PathBuf;
+
+/// Copies a site's disk.
+fn copy(from: &Path, to: &Path) {
+    std::fs::create_dir_all(to).expect("a temporary directory");
+    for entry in std::fs::read_dir(from).expect("it is there") {
+        let from: PathBuf = entry.expect("readable").path();
+        let to = to.join(from.file_name().expect("it has a name"));
+        if from.is_dir() { copy(&from, &to) } else { std::fs::copy(&from, &to).map(drop).expect("writable") }
+    }
+}
+
+/// Lets the parent take checkpoints until it no longer needs any record of the site's log.
+fn acknowledged(above: &mut Above, sink: &mut BridgeSink) {
+    let waits = |sink: &mut BridgeSink| {
+        sink.on_clock(7000).expect("no failure");
+        sink.backlog().expect("it has a log").rows
+    };
+    above.read(|_| waits(sink) == 0).expect("it is acknowledged");
+}
+
+#[test]
+fn epochs_of_the_two_ends_have_nothing_to_do_with_each_other() {
+    let (at, directory) = (Rendezvous::service(), tempfile::tempdir().expect("a temporary directory"));
+    let mut sink = below(&at, directory.path(), None).expect("it opens");
+    let mut above = Above::open(&at, BridgeGapPolicy::Fail, &[]);
+    write(&mut sink, 70_000, 0..3);
+    above.read(|above| above.rows.len() == 3).expect("they come");
+    acknowledged(&mut above, &mut sink);
+    assert!(above.epoch < 70_000);
+    // The parent's epochs are soon far ahead, and the site starts again at its first checkpoint.
+    above.epoch = 1_000_000;
+    let position = above.checkpoint();
+    let blob = write(&mut sink, 70_001, 3..5);
+    drop((sink, above));
+    let mut sink = below(&at, directory.path(), Some((1, &blob))).expect("it goes on");
+    write(&mut sink, 2, 5..6);
+    let mut above = Above::open(&at, BridgeGapPolicy::Fail, &[position]);
+    above.read(|above| above.rows == [3, 4, 5]).expect("they come once");
+    acknowledged(&mut above, &mut sink);
+}
+
+#[test]
+fn cloud_that_goes_back_to_the_older_checkpoint_finds_its_rows_at_the_site() {
+    let (at, directory) = (Rendezvous::service(), tempfile::tempdir().expect("a temporary directory"));
+    let mut sink = below(&at, directory.path(), None).expect("it opens");
+    let mut above = Above::open(&at, BridgeGapPolicy::Fail, &[]);
+    for piece in 0..3 {
+        let from = piece * 10;
+        write(&mut sink, piece as u64 + 1, from..from + 10);
+        above.read(|above| above.rows.len() as i64 == from + 10).expect("they come");
+        acknowledged(&mut above, &mut sink);
+    }
+    let older = above.checkpoint();
+    write(&mut sink, 4, 30..40);
+    above.read(|above| above.rows.len() == 40).expect("they come");
+    drop(above);
+    let mut above = Above::open(&at, BridgeGapPolicy::Fail, &[older]);
+    above.read(|above| above.rows == (30..40).collect::<Vec<_>>()).expect("none is missing");
+}
+
+#[test]
+fn site_that_goes_back_to_an_old_copy_of_its_disk_loses_and_doubles_nothing() {
+    let (at, root) = (Rendezvous::service(), tempfile::tempdir().expect("a temporary directory"));
+    let [disk, image] = ["disk", "image"].map(|name| root.path().join(name));
+    let mut above = Above::open(&at, BridgeGapPolicy::Fail, &[]);
+    let mut sink = below(&at, &disk, None).expect("it opens");
+    let blob = write(&mut sink, 1, 0..5);
+    above.read(|above| above.rows.len() == 5).expect("they come");
+    drop(sink);
+    copy(&disk, &image);
+    // The site restarts several times after the copy, and deletes the older part of its history once that is acknowledged.
+    let mut last = blob.clone();
+    for epoch in 2..6 {
+        let from = epoch * 10;
+        let mut sink = below(&at, &disk, Some((epoch as u64 - 1, &last))).expect("it goes on");
+        last = write(&mut sink, epoch as u64, from..from + 3);
+        above.read(|above| above.rows.last() == Some(&(from + 2))).expect("they come");
+        acknowledged(&mut above, &mut sink);
+    }
+    let before = above.rows.clone();
+    // The second time, the copy connects with an outdated generation.
+    for from in [100, 200] {
+        std::fs::remove_dir_all(&disk).expect("it was there");
+        copy(&image, &disk);
+        let mut sink = below(&at, &disk, Some((1, &blob))).expect("it goes on");
+        write(&mut sink, 2, from..from + 3);
+        above.read(|above| above.rows.last() == Some(&(from + 2))).expect("new rows under known numbers come, too");
+        acknowledged(&mut above, &mut sink);
+    }
+    assert_eq!(above.rows, [before, vec![100, 101, 102, 200, 201, 202]].concat());
+}
+
+#[test]
+fn partition_of_an_ended_site_stays_closed_after_a_restore() {
+    let (at, directory) = (Rendezvous::service(), tempfile::tempdir().expect("a temporary directory"));
+    let mut sink = below(&at, directory.path(), None).expect("it opens");
+    let mut above = Above::open(&at, BridgeGapPolicy::Fail, &[]);
+    write(&mut sink, 1, 0..3);
+    sink.ended().expect("there is room");
+    complete(&mut sink, 2);
+    above.read(|above| above.closed).expect("the end comes behind the rows");
+    assert_eq!(above.rows, [0, 1, 2]);
+    let position = above.checkpoint();
+    drop(above);
+    let mut above = Above::open(&at, BridgeGapPolicy::Fail, &[position]);
+    above.read(|above| above.epoch == 3).expect("no failure");
+    assert_eq!(above.opened, 0, "it would hold back event time for ever");
+}
+
+/// The event times that the parent receives while one or both of two sites are offline. No site may appear idle, and no
+/// watermark may exceed what its site has sent.
+fn hears_while_away(leave: &[&str]) -> Vec<Option<i64>> {
+    let (at, root) = (Rendezvous::service(), tempfile::tempdir().expect("a temporary directory"));
+    let mut above = Above::open(&at, BridgeGapPolicy::Fail, &[]);
+    let mut sinks: Vec<(&str, BridgeSink)> = ["a", "b"]
+        .map(|site| (site, of_site(site, &schema(), &at, &root.path().join(site), None).expect("it opens")))
+        .into();
+    for (_, sink) in &mut sinks {
+        sink.on_watermark(100);
+        write(sink, 1, 0..2);
+    }
+    above.read(|above| above.rows.len() == 4 && above.times.len() == 2).expect("they come");
+    sinks.retain(|(site, _)| !leave.contains(site));
+    for (_, sink) in &mut sinks {
+        sink.on_watermark(900);
+        write(sink, 2, 2..4);
+    }
+    let (rows, epoch) = (4 + 2 * sinks.len(), above.epoch + 50);
+    above.read(|above| above.rows.len() == rows && above.epoch >= epoch).expect("those that are there go on");
+    assert!(!above.closed);
+    above.times
+}
+
+#[test]
+fn offline_site_is_not_idle_however_busy_others_are() {
+    assert_eq!(hears_while_away(&["a"]), [Some(100), Some(100), Some(900)]);
+}
+
+#[test]
+fn event_time_stalls_when_all_sites_are_offline() {
+    assert_eq!(hears_while_away(&["a", "b"]), [Some(100), Some(100)]);
+}
+
+#[test]
+fn restored_partition_starts_at_its_watermark_and_never_regresses() {
+    let (at, directory) = (Rendezvous::service(), tempfile::tempdir().expect("a temporary directory"));
+    let mut sink = below(&at, directory.path(), None).expect("it opens");
+    sink.on_watermark(500);
+    let blob = write(&mut sink, 1, 0..3);
+    let mut above = Above::open(&at, BridgeGapPolicy::Fail, &[]);
+    above.read(|above| above.times == [Some(500)]).expect("it comes with the rows");
+    let position = above.checkpoint();
+    drop((above, sink));
+    let mut above = Above::open(&at, BridgeGapPolicy::Fail, &[position]);
+    above.read(|above| above.times == [Some(500)]).expect("before the site has said anything");
+    // The site's job restores a checkpoint, and its own event time starts from the beginning.
+    let mut sink = below(&at, directory.path(), Some((1, &blob))).expect("it goes on");
+    sink.on_watermark(200);
+    write(&mut sink, 2, 3..4);
+    above.read(|above| above.rows == [3]).expect("it comes");
+    sink.on_watermark(600);
+    write(&mut sink, 3, 4..5);
+    above.read(|above| above.times.last() == Some(&Some(600))).expect("it goes on");
+    assert!(above.times.is_sorted(), "{:?}", above.times);
+}

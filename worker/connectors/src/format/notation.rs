@@ -1,0 +1,363 @@
+//! How the times of a column are written, according to the table's options, and the parsing of all notations that the
+//! fast paths of the formats do not cover.
+//!
+//! Numbers count seconds, milliseconds, microseconds or nanoseconds since 1970. Without an option the size of a number
+//! determines the unit: for present times the units differ by factors of 1000. A number with two possible units is
+//! refused with the name of the option, and so is a date whose day and month could be exchanged. Databases read through
+//! Debezium have earlier and later times than devices, and more often need a schema or an option.
+
+use super::scalar;
+use crate::time::civil::{self, SECONDS_PER_DAY};
+use crate::time::lenient::{self, ParsedDateTime};
+use ef_proto::connector::{self, DateOrder, EpochUnit};
+use ef_proto::schema::{DataType, TimestampUnit};
+use std::borrow::Cow;
+use std::ops::Range;
+
+/// Seconds from 1970 to the first day of these years.
+const YEAR_1: i128 = -62_135_596_800;
+const YEAR_1980: i128 = 315_532_800;
+const YEAR_2000: i128 = 946_684_800;
+const YEAR_2100: i128 = 4_102_444_800;
+const YEAR_9999: i128 = 253_370_764_800;
+const YEAR_10000: i128 = 253_402_300_800;
+
+/// The ranges of micro- and nanoseconds up to the year 2100 that cannot be mistaken for a larger unit.
+const MICROS: Range<i128> = YEAR_10000 * 1_000..YEAR_2100 * 1_000_000;
+const NANOS: Range<i128> = YEAR_10000 * 1_000_000..YEAR_2100 * 1_000_000_000;
+
+/// Seconds in the years 2032 to 2036 whose digits could be a day and an hour: `2026031407`.
+const HOURS: Range<i128> = 1_970_010_100..2_099_123_124;
+
+/// Days since 1900, as spreadsheets write dates of the years 1954 to 2119.
+const SHEET_DAYS: Range<i128> = 20_000..80_000;
+
+/// Why a string is not accepted as a time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TimeRejection {
+    /// An unknown notation.
+    Form,
+    /// A date whose order of day and month is unknown, or contradicts the option.
+    Order,
+    /// A number with several possible units.
+    Unit,
+}
+
+impl From<lenient::DateParseError> for TimeRejection {
+    fn from(doubt: lenient::DateParseError) -> TimeRejection {
+        match doubt {
+            lenient::DateParseError::Form => TimeRejection::Form,
+            lenient::DateParseError::Order => TimeRejection::Order,
+        }
+    }
+}
+
+/// How values are encoded, by the schema of Kafka Connect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ConnectLogicalType {
+    None,
+    /// Numbers are days since 1970, even if the column is a timestamp.
+    Days,
+    /// Numbers are instants, even if the column is a date.
+    Instant,
+    /// Strings are the base64 of an unscaled integer with this scale.
+    Decimal(i16),
+    /// Objects contain the base64 of an unscaled integer, and its scale.
+    VariableDecimal,
+}
+
+/// How the times and decimals of a column are written. The default, for METADATA and fields in Redis, reads numbers as
+/// milliseconds and has no options that an error could name.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ValueNotation {
+    /// The prefix of the options' names.
+    format: &'static str,
+    pub order: Option<DateOrder>,
+    unit: Option<EpochUnit>,
+    /// Set for Debezium: days are numbers of a DATE, and units depend on the database's types, so that an unusual size
+    /// does not determine the unit.
+    debezium: bool,
+    pub logical: ConnectLogicalType,
+    /// The range of numbers that are certainly milliseconds.
+    millis_from: i64,
+    millis_count: u64,
+}
+
+impl Default for ValueNotation {
+    fn default() -> ValueNotation {
+        ValueNotation::new("", connector::TimeParseOptions { date_order: None, epoch_unit: Some(EpochUnit::Millis) })
+    }
+}
+
+impl ValueNotation {
+    pub fn new(format: &'static str, options: connector::TimeParseOptions) -> ValueNotation {
+        let (millis_from, millis_count) = match options.epoch_unit {
+            None => (YEAR_1980 as i64 * 1_000, (YEAR_2100 - YEAR_1980) as u64 * 1_000),
+            Some(EpochUnit::Millis) => (i64::MIN, u64::MAX),
+            Some(_) => (0, 0),
+        };
+        ValueNotation {
+            format,
+            order: options.date_order,
+            unit: options.epoch_unit,
+            debezium: false,
+            logical: ConnectLogicalType::None,
+            millis_from,
+            millis_count,
+        }
+    }
+
+    pub fn debezium(options: connector::TimeParseOptions) -> ValueNotation {
+        ValueNotation { debezium: true, ..ValueNotation::new("debezium-json", options) }
+    }
+
+    /// The notation for a type of Kafka Connect's schema. `scale`: for decimals.
+    pub fn of_connect(self, name: &str, scale: Option<i16>) -> ValueNotation {
+        let (unit, logical) = match name {
+            "org.apache.kafka.connect.data.Decimal" => {
+                return ValueNotation { logical: scale.map_or(ConnectLogicalType::None, ConnectLogicalType::Decimal), ..self };
+            }
+            "io.debezium.data.VariableScaleDecimal" => return ValueNotation { logical: ConnectLogicalType::VariableDecimal, ..self },
+            "io.debezium.time.Date" | "org.apache.kafka.connect.data.Date" => (None, ConnectLogicalType::Days),
+            "io.debezium.time.Timestamp" | "org.apache.kafka.connect.data.Timestamp" => {
+                (Some(EpochUnit::Millis), ConnectLogicalType::Instant)
+            }
+            "io.debezium.time.MicroTimestamp" => (Some(EpochUnit::Micros), ConnectLogicalType::Instant),
+            "io.debezium.time.NanoTimestamp" => (Some(EpochUnit::Nanos), ConnectLogicalType::Instant),
+            "io.debezium.time.Time" | "org.apache.kafka.connect.data.Time" => (Some(EpochUnit::Millis), ConnectLogicalType::None),
+            "io.debezium.time.MicroTime" => (Some(EpochUnit::Micros), ConnectLogicalType::None),
+            "io.debezium.time.NanoTime" => (Some(EpochUnit::Nanos), ConnectLogicalType::None),
+            _ => return self,
+        };
+        let options = connector::TimeParseOptions { date_order: self.order, epoch_unit: unit };
+        let spelling = ValueNotation { debezium: self.debezium, logical, ..ValueNotation::new(self.format, options) };
+        // Numbers of days are never milliseconds.
+        if logical == ConnectLogicalType::Days { ValueNotation { millis_from: 0, millis_count: 0, ..spelling } } else { spelling }
+    }
+
+    /// The milliseconds of an integer in a column of timestamps, if its unit is certain. Nearly all numbers are
+    /// milliseconds, and need only one comparison.
+    #[inline(always)]
+    pub fn millis(&self, number: i64) -> Option<i64> {
+        if (number.wrapping_sub(self.millis_from) as u64) < self.millis_count {
+            return Some(number);
+        }
+        let wide = number as i128;
+        let seconds = (YEAR_2000..YEAR_2100).contains(&wide) && !HOURS.contains(&wide);
+        (seconds && self.unit.is_none() && !self.debezium).then(|| number * 1_000)
+    }
+
+    /// Ticks since 1970 for a number, or for a text that `civil::parse_timestamp` does not accept.
+    #[cold]
+    #[inline(never)]
+    pub fn timestamp(&self, text: &[u8], unit: TimestampUnit) -> Result<i64, TimeRejection> {
+        let (seconds, nanos) = self.instant(text)?;
+        civil::ticks(seconds, nanos, unit).ok_or(TimeRejection::Form)
+    }
+
+    /// Days since 1970. If the text also has a time, it must be midnight.
+    #[cold]
+    #[inline(never)]
+    pub fn date(&self, text: &[u8]) -> Result<i32, TimeRejection> {
+        if self.debezium
+            && self.logical != ConnectLogicalType::Instant
+            && let Some(days) = scalar::integer(text)
+        {
+            return days.try_into().map_err(|_| TimeRejection::Form);
+        }
+        // `20260314` is a date here, not a number.
+        let eight = self.unit.is_none() && text.len() == 8 && is_calendar(text);
+        let (seconds, nanos) = if eight { self.moment(text)? } else { self.instant(text)? };
+        let days = i32::try_from(seconds.div_euclid(SECONDS_PER_DAY)).map_err(|_| TimeRejection::Form)?;
+        if seconds.rem_euclid(SECONDS_PER_DAY) == 0 && nanos == 0 { Ok(days) } else { Err(TimeRejection::Form) }
+    }
+
+    /// Milliseconds since midnight.
+    #[cold]
+    #[inline(never)]
+    pub fn time(&self, text: &[u8]) -> Result<i32, TimeRejection> {
+        if let Some(number) = scalar::integer(text).filter(|_| self.unit.is_some() || self.debezium) {
+            return self.time_of_number(number);
+        }
+        match lenient::parse(text, self.order)? {
+            ParsedDateTime { days: None, clock: Some((second, nanos)), offset: None | Some(0) }
+                if second < SECONDS_PER_DAY as u32 =>
+            {
+                Ok((second * 1000 + nanos / 1_000_000) as i32)
+            }
+            _ => Err(TimeRejection::Form),
+        }
+    }
+
+    /// Converts a number of units since midnight to milliseconds.
+    fn time_of_number(&self, number: i64) -> Result<i32, TimeRejection> {
+        let day = civil::MILLIS_PER_DAY;
+        let unit = match self.unit {
+            Some(unit) => unit,
+            None if number == 0 => EpochUnit::Millis,
+            // Each unit covers the times that the one before cannot express.
+            None if (day..day * 1_000).contains(&number) => EpochUnit::Micros,
+            None if (day * 1_000..day * 1_000_000).contains(&number) => EpochUnit::Nanos,
+            None => return Err(TimeRejection::Unit),
+        };
+        let millis = match unit {
+            EpochUnit::Seconds => number.checked_mul(1_000).ok_or(TimeRejection::Form)?,
+            EpochUnit::Millis => number,
+            EpochUnit::Micros => number.div_euclid(1_000),
+            EpochUnit::Nanos => number.div_euclid(1_000_000),
+        };
+        if (0..day).contains(&millis) { Ok(millis as i32) } else { Err(TimeRejection::Form) }
+    }
+
+    /// Seconds since 1970, and nanoseconds.
+    fn instant(&self, text: &[u8]) -> Result<(i64, u32), TimeRejection> {
+        if self.logical == ConnectLogicalType::Days
+            && let Some(days) = scalar::integer(text)
+        {
+            return Ok((days.checked_mul(SECONDS_PER_DAY).ok_or(TimeRejection::Form)?, 0));
+        }
+        let Some(scaled) = scalar::decimal(text, 38, 9) else { return self.moment(text) };
+        let unit = match self.unit {
+            Some(unit) => unit,
+            // `20260314070000` is a date and time here; as milliseconds it would be in the year 2612.
+            None if text.len() == 14 && is_calendar(text) => return self.moment(text),
+            None if self.debezium => unit_of_column(scaled).ok_or(TimeRejection::Unit)?,
+            None => unit_of(scaled, text).ok_or(TimeRejection::Unit)?,
+        };
+        let per_second = match unit {
+            EpochUnit::Seconds => 1,
+            EpochUnit::Millis => 1_000,
+            EpochUnit::Micros => 1_000_000,
+            EpochUnit::Nanos => 1_000_000_000,
+        };
+        let nanos = scaled.div_euclid(per_second);
+        let seconds = i64::try_from(nanos.div_euclid(1_000_000_000)).map_err(|_| TimeRejection::Form)?;
+        Ok((seconds, nanos.rem_euclid(1_000_000_000) as u32))
+    }
+
+    fn moment(&self, text: &[u8]) -> Result<(i64, u32), TimeRejection> {
+        let ParsedDateTime { days, clock, offset } = lenient::parse(text, self.order)?;
+        let (second, nanos) = clock.unwrap_or_default();
+        let days = days.ok_or(TimeRejection::Form)?;
+        Ok((days * SECONDS_PER_DAY + second as i64 - offset.unwrap_or(0), nanos))
+    }
+
+    /// Whether a text that the column refuses would be a time with one of the options.
+    pub fn is_open(ty: &DataType, text: &[u8]) -> bool {
+        let doubt = ValueNotation::new("", connector::TimeParseOptions::default()).doubt(ty, text);
+        matches!(doubt, Some(TimeRejection::Order | TimeRejection::Unit))
+    }
+
+    fn doubt(&self, ty: &DataType, text: &[u8]) -> Option<TimeRejection> {
+        let text = text.trim_ascii();
+        match ty {
+            DataType::Timestamp(unit) | DataType::TimestampLtz(unit) => self.timestamp(text, *unit).err(),
+            DataType::Date => self.date(text).err(),
+            DataType::Time => self.time(text).err(),
+            _ => None,
+        }
+    }
+
+    /// Describes the values that a column accepts, for the error about a rejected `text`. Names an option that would help.
+    #[cold]
+    #[inline(never)]
+    pub fn expected(&self, ty: &DataType, text: &[u8]) -> Cow<'static, str> {
+        let format = self.format;
+        let doubt = self.doubt(ty, text).filter(|_| !format.is_empty());
+        match (doubt, self.order) {
+            _ if self.debezium && self.logical == ConnectLogicalType::None && matches!(ty, DataType::Decimal { .. }) => {
+                "a decimal number (base64 needs 'debezium-json.schema-include' = 'true', or Debezium's \
+                 'decimal.handling.mode' = 'string')"
+                    .into()
+            }
+            (Some(TimeRejection::Unit), _) if self.debezium => {
+                "a number whose unit is given by the message's schema ('debezium-json.schema-include' = 'true') \
+             or by 'debezium-json.epoch-unit' = 'ms', 'us' or 'ns': it follows from Debezium's \
+             'time.precision.mode'"
+                    .into()
+            }
+            (Some(TimeRejection::Order), None) => format!(
+                "a date whose order of day and month is set by '{format}.date-order' = 'day-first' or \
+                 'month-first'"
+            )
+            .into(),
+            (Some(TimeRejection::Order), Some(order)) => {
+                let first = if order == DateOrder::DayFirst { "day" } else { "month" };
+                format!("a date with its {first} first, as '{format}.date-order' specifies").into()
+            }
+            (Some(TimeRejection::Unit), _) => {
+                let or = other_than_number(text.trim_ascii());
+                format!("a number whose unit is set by '{format}.epoch-unit' = 's', 'ms', 'us' or 'ns'{or}").into()
+            }
+            _ => scalar::expected(ty).into(),
+        }
+    }
+}
+
+/// A hint for the error about a rejected number that is more likely a date.
+fn other_than_number(text: &[u8]) -> &'static str {
+    let day = scalar::decimal(text, 38, 9).is_some_and(|scaled| SHEET_DAYS.contains(&(scaled / 1_000_000_000)));
+    if day {
+        ", or a date: this looks like the number that a spreadsheet has for one, which it writes as a date if the cells \
+         are formatted so"
+    } else if digits_of_day(text) {
+        ", or a date with marks between its parts, as in 2026-03-14 07:00"
+    } else {
+        ""
+    }
+}
+
+/// The unit of a number (with nine decimals) without an option. Milliseconds come first: small numbers are in the
+/// first days of 1970, as in test data, and those of the year 9999 mean "never". The other units cover the times that
+/// milliseconds cannot express.
+fn unit_of(scaled: i128, text: &[u8]) -> Option<EpochUnit> {
+    let (number, fraction) = (scaled / 1_000_000_000, scaled % 1_000_000_000);
+    if digits_of_day(text) {
+        // `20260314`, `2026031407` and `202603140700` are more probably dates.
+        return None;
+    }
+    Some(match number {
+        // With a fraction the number is a spreadsheet's day, or comes from a clock that was never set.
+        _ if number.abs() < YEAR_1980 && fraction != 0 => return None,
+        _ if number.abs() < YEAR_1980 => EpochUnit::Millis,
+        YEAR_2000..YEAR_2100 => EpochUnit::Seconds,
+        _ if number.abs() < YEAR_2100 => return None,
+        _ if (YEAR_1 * 1_000..YEAR_2100 * 1_000).contains(&number) => EpochUnit::Millis,
+        _ if (YEAR_9999 * 1_000..YEAR_10000 * 1_000).contains(&number) => EpochUnit::Millis,
+        // Numbers in between are microseconds of the 1970s.
+        _ if MICROS.contains(&number) => EpochUnit::Micros,
+        _ if NANOS.contains(&number) => EpochUnit::Nanos,
+        _ => return None,
+    })
+}
+
+/// The unit of a number from a database, in which birthdays and "never" are as common as present times: None if there
+/// are two possible units.
+fn unit_of_column(scaled: i128) -> Option<EpochUnit> {
+    const YEAR_1971: i128 = 31_536_000;
+    Some(match scaled / 1_000_000_000 {
+        0 => EpochUnit::Millis,
+        number if (YEAR_1971 * 1_000..YEAR_2100 * 1_000).contains(&number) => EpochUnit::Millis,
+        number if MICROS.contains(&number) => EpochUnit::Micros,
+        number if NANOS.contains(&number) => EpochUnit::Nanos,
+        _ => return None,
+    })
+}
+
+/// Whether the digits can be a date, perhaps with hour and minute. Round numbers end with zeros.
+fn digits_of_day(text: &[u8]) -> bool {
+    match text.len() {
+        8 | 12 => !text.ends_with(b"0000") && is_calendar(text),
+        10 => text[8..] < b"24"[..] && text[9].is_ascii_digit() && is_calendar(&text[..8]),
+        _ => false,
+    }
+}
+
+/// Whether the digits are a date from 1971 to 2099, perhaps with a time.
+fn is_calendar(text: &[u8]) -> bool {
+    let days = lenient::parse(text, None).ok().and_then(|moment| moment.days);
+    text.iter().all(u8::is_ascii_digit) && days.is_some_and(|days| (365..47_482).contains(&days))
+}
+
+#[cfg(test)]
+mod tests;

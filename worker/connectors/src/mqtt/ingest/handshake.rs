@@ -1,0 +1,126 @@
+//! The first and last packets of a source's connection: what it subscribes to, and whether the session at the broker is kept.
+
+use super::{Connection, FILTER_ID, GOODBYE, SUBSCRIBE_ID, MqttSubscription, UNSUBSCRIBE_ID};
+use crate::mqtt::inbox::Event;
+use crate::mqtt::link::{BrokerLink, read_some};
+use crate::mqtt::packet::{self, ConnAck};
+use bytes::BytesMut;
+use ef_proto::connector::MqttVersion;
+use tokio::io::AsyncWriteExt;
+
+impl Connection {
+    /// Returns the first packets of a connection, to be sent as soon as [`Inbox::hold`] allows it.
+    pub(super) fn greet(&mut self, ack: &ConnAck) -> Option<Vec<u8>> {
+        let version = self.dialler.connection.version;
+        let (now_ms, seen) = (self.now_ms(), self.inbox.next());
+        self.server.clear();
+        for action in self.inbox.step(Event::Connected { session: ack.session_present }) {
+            self.record_change(&action, now_ms);
+        }
+        self.look_at(ack);
+        if !ack.session_present && (self.welcome || seen > 0) {
+            tracing::warn!(
+                "{}: the broker does not know our session any more; what it has received for us since we left is lost there",
+                self.name
+            );
+        }
+        tracing::info!("{}: connected, session {}", self.name, if ack.session_present { "resumed" } else { "new" });
+        let MqttSubscription { filters, old_filters, qos, overlapping, .. } = &self.subscription;
+        let identified = overlapping.is_some() && ack.subscription_ids;
+        self.filter_ids = if identified { subscription_ids(filters) } else { Vec::new() };
+        self.answered = 0;
+        // A 3.1.1 broker sends retained messages after every SUBSCRIBE, so a session that has the filters does not
+        // subscribe again.
+        let known = self.welcome && ack.session_present && version == MqttVersion::V311;
+        self.welcome |= filters.is_empty();
+        self.sheds = !old_filters.is_empty() && ack.session_present;
+        if !self.sheds {
+            self.shared.unsubscribed.set(true);
+        }
+        if known || filters.is_empty() {
+            return None;
+        }
+        if !identified {
+            return Some(packet::subscribe(version, SUBSCRIBE_ID, filters, *qos, None));
+        }
+        // Each filter has its own SUBSCRIBE, because a packet can carry only one subscription identifier.
+        let each = filters.iter().zip(&self.filter_ids).zip(FILTER_ID..).flat_map(|((filter, id), pkid)| {
+            packet::subscribe(version, pkid, std::slice::from_ref(filter), *qos, Some(*id))
+        });
+        Some(each.collect())
+    }
+
+    /// Unsubscribes from the filters of an earlier revision of the job. Before that, the new ones must be accepted, a
+    /// checkpoint must be complete, and the messages that the broker had stored for the old ones must have had time to
+    /// arrive.
+    pub(super) fn shed_old_filters(&mut self, out: &mut Vec<u8>) {
+        if self.sheds && self.welcome && self.shared.completed.get() {
+            self.sheds = false;
+            let version = self.dialler.connection.version;
+            out.extend_from_slice(&packet::unsubscribe(version, UNSUBSCRIBE_ID, &self.subscription.old_filters));
+        }
+    }
+
+    /// Logs a warning if the broker does not support what the table asks for.
+    fn look_at(&mut self, ack: &ConnAck) {
+        let (name, asked) = (&self.name, &self.dialler.connection);
+        if ack.max_qos.is_some_and(|most| most < self.subscription.qos) {
+            tracing::warn!("{name}: the broker offers QoS {} at most", ack.max_qos.unwrap_or(0));
+        }
+        let kept = ack.session_expiry.filter(|seconds| u64::from(*seconds) < asked.session_expiry_ms / 1_000);
+        if let Some(seconds) = kept.filter(|_| self.told_expiry != kept) {
+            self.told_expiry = kept;
+            tracing::warn!(
+                "{name}: the broker keeps the session for {seconds} s and not for {} s ('session.expiry'): \
+                 messages are lost if this job is offline for longer",
+                asked.session_expiry_ms / 1_000
+            );
+        }
+        if self.subscription.overlapping.is_some() && !ack.subscription_ids && !self.welcome {
+            tracing::warn!(
+                "{name}: some topics are matched by several filters of 'topic', and the broker may send \
+                 their messages once for each; this connection has no subscription identifiers, which would \
+                 distinguish them"
+            );
+        }
+    }
+
+    /// Closes the connection after the broker has read everything: closing a socket with unread input resets it, and
+    /// the last packets are lost.
+    pub(super) async fn say_goodbye(&self, mut link: BrokerLink) {
+        let version = self.dialler.connection.version;
+        let forget = self.shared.forgotten.get();
+        let mut last = link.unsent().to_vec();
+        let MqttSubscription { filters, new_filters, .. } = &self.subscription;
+        let gone: &[String] = match (forget, version) {
+            // Sessions of 3.1.1 do not expire by themselves. Without subscriptions they get no messages.
+            (true, MqttVersion::V311) => filters,
+            // The job may be restored to a revision that did not have these filters.
+            (false, _) if !self.shared.completed.get() => new_filters,
+            _ => &[],
+        };
+        if !gone.is_empty() {
+            last.extend_from_slice(&packet::unsubscribe(version, UNSUBSCRIBE_ID, gone));
+        }
+        last.extend_from_slice(&packet::disconnect(version, forget));
+        let goodbye = async {
+            link.writing.write_all(&last).await?;
+            link.writing.shutdown().await?;
+            let mut unread = BytesMut::new();
+            while read_some(&mut link.reading, &mut unread).await? > 0 {
+                unread.clear();
+            }
+            std::io::Result::Ok(())
+        };
+        let _ = tokio::time::timeout(GOODBYE, goodbye).await;
+    }
+}
+
+/// The subscription identifier of each filter. It depends on all filters, so that messages sent for an earlier revision
+/// of the table are not mistaken for copies.
+fn subscription_ids(filters: &[String]) -> Vec<u32> {
+    let all = crc32fast::hash(filters.join("\n").as_bytes());
+    // Identifiers from 1 to 268435455 are allowed.
+    let id = |filter: &String| (crc32fast::hash(format!("{all}\n{filter}").as_bytes()) >> 4).max(1);
+    filters.iter().map(id).collect()
+}

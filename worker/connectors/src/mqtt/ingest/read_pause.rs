@@ -1,0 +1,65 @@
+//! Executes the read pauses of a source's connection, whose length [`AdaptiveReadPause`] decides.
+//!
+//! The thread is parked outside its runtime, where every arriving packet would wake it. A report from the writer
+//! unparks it, so acknowledgements do not wait for the end of a pause.
+
+use crate::mqtt::gather::{AdaptiveReadPause, ReadRound};
+use tokio::time::{Duration, Instant};
+
+pub struct ReadPauseTimer {
+    /// None: the connection never pauses.
+    gather: Option<AdaptiveReadPause>,
+    connected: Instant,
+    /// The end of the last pause or sync.
+    ready: Instant,
+    until: Option<Instant>,
+}
+
+impl ReadPauseTimer {
+    pub fn new(round_trip: Duration, pauses: bool) -> ReadPauseTimer {
+        let now = Instant::now();
+        ReadPauseTimer { gather: pauses.then(|| AdaptiveReadPause::new(round_trip)), connected: now, ready: now, until: None }
+    }
+
+    /// Whether a pause is in progress, so that the socket must not be read.
+    pub fn is_on(&self) -> bool {
+        self.until.is_some()
+    }
+
+    pub fn until(&self) -> Option<Instant> {
+        self.until
+    }
+
+    /// Records that a chunk of `bytes` was handed over, with `owed` messages unacknowledged.
+    pub fn after_round(&mut self, owed: usize, bytes: usize) {
+        let Some(gather) = &mut self.gather else { return };
+        let now = Instant::now();
+        let waited = now - std::mem::replace(&mut self.ready, now);
+        gather.step(ReadRound { at: now - self.connected, waited, owed, bytes });
+        self.after_read();
+    }
+
+    /// Starts a pause after messages were read. A sync that takes longer than one pause spans several pauses.
+    pub fn after_read(&mut self) {
+        let pause = self.gather.as_ref().map(AdaptiveReadPause::pause).filter(|pause| !pause.is_zero());
+        self.until = pause.map(|pause| Instant::now() + pause);
+    }
+
+    pub fn after_sync(&mut self) {
+        self.ready = Instant::now();
+    }
+
+    /// Blocks until the pause is over or the thread is unparked. False: there is no pause.
+    pub fn park(&mut self) -> bool {
+        let Some(until) = self.until else { return false };
+        std::thread::park_timeout(until - Instant::now());
+        if Instant::now() >= until {
+            self.end();
+        }
+        true
+    }
+
+    pub fn end(&mut self) {
+        (self.until, self.ready) = (None, Instant::now());
+    }
+}

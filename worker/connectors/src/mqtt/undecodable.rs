@@ -1,0 +1,106 @@
+//! Handles messages that cannot become rows: plain text on a JSON topic, the empty message that removes a retained one,
+//! or a message that is too long.
+//!
+//! Any client may publish to a topic, and a broker resends unacknowledged messages indefinitely, so no such message may
+//! stop a job permanently. By default it is skipped: it is written to the error table; without one it is counted, and
+//! the first is logged. With `'on-error' = 'fail'` the job fails, but only after a checkpoint that includes the message
+//! has completed. So the next start resumes after it.
+
+use super::log::record::IngestRecord;
+use crate::error::Error;
+use crate::format::{DecodeError, ErrorRows};
+use ef_proto::connector::OnError;
+
+/// Number of characters of a message that are shown.
+const SHOWN_CHARS: usize = 100;
+
+#[derive(Default)]
+pub struct UndecodableMessages {
+    /// The job has an error table for these messages.
+    kept: bool,
+    pub rows: ErrorRows,
+    /// Number of empty messages, if there is no error table.
+    pub tombstones: u64,
+    told: bool,
+    told_tombstone: bool,
+    /// The message that will fail the job.
+    pub refused: Option<FatalMessage>,
+}
+
+/// An undecodable message that fails the job after the next checkpoint that includes it.
+pub struct FatalMessage {
+    /// Index of the slot that received the message.
+    pub slot: usize,
+    pub number: u64,
+    pub error: Error,
+}
+
+/// The table, slot and sequence number of a message.
+pub struct MessageOrigin<'a> {
+    pub table: &'a str,
+    /// Index and name of the slot.
+    pub slot: (usize, &'a str),
+    pub number: u64,
+}
+
+impl UndecodableMessages {
+    pub fn new(kept: bool) -> UndecodableMessages {
+        UndecodableMessages { kept, ..UndecodableMessages::default() }
+    }
+
+    /// Handles a message that cannot be decoded.
+    pub fn take(&mut self, origin: &MessageOrigin, record: &IngestRecord, error: &DecodeError, on_error: OnError) {
+        let MessageOrigin { table, slot: (slot, name), number } = *origin;
+        let topic = String::from_utf8_lossy(record.topic);
+        if record.payload.is_empty() && !record.cut {
+            return self.take_empty(origin, record);
+        }
+        if on_error == OnError::Fail {
+            let what = format!(
+                "{name}: message {number} on topic `{topic}`, {}, is not a valid row: {error}; 'on-error' is \
+                 'fail', and the next start resumes after it",
+                shown(record)
+            );
+            tracing::error!("table \"{table}\": {what}");
+            self.refused = Some(FatalMessage { slot, number, error: Error::invalid(what) });
+            return;
+        }
+        self.rows.push(table, Some(&topic), Some(number), error);
+        if !self.kept && !std::mem::replace(&mut self.told, true) {
+            tracing::warn!(
+                "table \"{table}\": {name}: message {number} on topic `{topic}`, {}, is not a valid row: \
+                 {error}. It is skipped, and so are others of its kind; they are counted as rows that could \
+                 not be decoded. An 'error.table' keeps them",
+                shown(record)
+            );
+        }
+    }
+
+    /// An empty message removes the retained message of its topic. Subscribers get it as well.
+    pub fn take_empty(&mut self, origin: &MessageOrigin, record: &IngestRecord) {
+        let MessageOrigin { table, slot: (_, name), number } = *origin;
+        let topic = String::from_utf8_lossy(record.topic);
+        if self.kept {
+            let reason = "the message is empty, which removes the retained message of its topic";
+            let error = DecodeError::new(0, 0, None, reason.into(), b"");
+            return self.rows.push(table, Some(&topic), Some(number), &error);
+        }
+        self.tombstones += 1;
+        if !std::mem::replace(&mut self.told_tombstone, true) {
+            tracing::warn!(
+                "table \"{table}\": {name}: message {number} on topic `{topic}` has 0 bytes, which removes \
+                 the retained message of the topic and is not a row. Such messages are counted as records \
+                 without a value"
+            );
+        }
+    }
+}
+
+/// Describes a message by its length and its first characters.
+fn shown(record: &IngestRecord) -> String {
+    let text = String::from_utf8_lossy(record.payload);
+    let front: String = text.chars().take(SHOWN_CHARS).flat_map(char::escape_debug).collect();
+    let more = if text.chars().nth(SHOWN_CHARS).is_some() || record.cut { "…" } else { "" };
+    let over = if record.cut { "more than " } else { "" };
+    format!("{over}{} bytes `{front}{more}`", record.payload.len())
+}

@@ -1,0 +1,220 @@
+//! Rows that wait for their checkpoint (`'sink.delivery-guarantee' = 'exactly-once'`). They are part of the checkpoint;
+//! when it has completed they are written in one transaction with a commit mark (see `writer`), which shows after any
+//! failure whether they were written.
+//!
+//! Each start of a subtask writes under a unique name. So the marks of different jobs, of different subtasks, and of
+//! two jobs that start from one savepoint never collide.
+
+use super::batch::{PostgresWriteBatch, CopyChunk, PostgresCommitMark};
+use crate::error::{ErrorContext, Error, Result};
+use bytes::Bytes;
+use ef_proto::ids::Epoch;
+use serde::{Deserialize, Serialize};
+use std::collections::VecDeque;
+use std::hash::{BuildHasher, RandomState};
+
+/// Maximum bytes of compressed rows that may wait in a subtask's memory.
+pub const BYTES_MAX: usize = 256 << 20;
+
+/// Above this size an early checkpoint is requested.
+const BYTES_MANY: usize = 64 << 20;
+
+const VERSION: u32 = 1;
+
+pub struct UncommittedEpochs {
+    writer: String,
+    /// Rows since the last barrier.
+    open: Vec<CopyChunk>,
+    epochs: VecDeque<UncommittedEpoch>,
+    /// A checkpoint was requested.
+    asked: bool,
+}
+
+struct UncommittedEpoch {
+    epoch: u64,
+    chunks: Vec<CopyChunk>,
+    /// The epoch's checkpoint has completed, and its rows were passed to the writer.
+    sent: bool,
+}
+
+/// The header of the checkpointed rows. The rows follow the header, or are in the named file.
+#[derive(Serialize, Deserialize)]
+struct Head {
+    version: u32,
+    file: Option<String>,
+    crc32: u32,
+    epochs: Vec<EpochHead>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct EpochHead {
+    writer: String,
+    epoch: u64,
+    chunks: Vec<ChunkHead>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct ChunkHead {
+    bytes: usize,
+    rows: u64,
+    deletes: bool,
+}
+
+/// A writer name that no other start of any sink has.
+pub fn unique(job: &str, subtask: u32) -> String {
+    // The standard library's hashers have random keys.
+    let random = || RandomState::new().hash_one(job);
+    format!("{job}/{subtask}/{:016x}{:016x}", random(), random())
+}
+
+impl UncommittedEpochs {
+    pub fn new(writer: String) -> UncommittedEpochs {
+        UncommittedEpochs { writer, open: Vec::new(), epochs: VecDeque::new(), asked: false }
+    }
+
+    pub fn add(&mut self, chunk: CopyChunk) -> Result<()> {
+        if chunk.rows > 0 {
+            self.open.push(chunk.pack()?);
+        }
+        Ok(())
+    }
+
+    pub fn bytes(&self) -> usize {
+        let chunks = self.epochs.iter().flat_map(|waiting| &waiting.chunks).chain(&self.open);
+        chunks.map(|chunk| chunk.text.len()).sum()
+    }
+
+    /// Whether to request an early checkpoint; true at most once per checkpoint.
+    pub fn wants_checkpoint(&mut self) -> bool {
+        let open: usize = self.open.iter().map(|chunk| chunk.text.len()).sum();
+        open > BYTES_MANY && !std::mem::replace(&mut self.asked, true)
+    }
+
+    pub fn seal(&mut self, epoch: Epoch) {
+        self.asked = false;
+        let chunks = std::mem::take(&mut self.open);
+        if !chunks.is_empty() {
+            self.epochs.push_back(UncommittedEpoch { epoch: epoch.0, chunks, sent: false });
+        }
+    }
+
+    /// Returns the rows that may be written now that `epoch` has completed.
+    pub fn due(&mut self, epoch: Epoch) -> Vec<PostgresWriteBatch> {
+        let due = self.epochs.iter_mut().filter(|waiting| waiting.epoch <= epoch.0 && !waiting.sent);
+        let batch = |waiting: &mut UncommittedEpoch| {
+            waiting.sent = true;
+            let mark = PostgresCommitMark { writer: self.writer.clone(), epoch: waiting.epoch };
+            PostgresWriteBatch { chunks: waiting.chunks.clone(), mark: Some(mark) }
+        };
+        due.map(batch).collect()
+    }
+
+    /// Removes the sent rows up to this epoch, which are now written.
+    pub fn written(&mut self, epoch: u64) {
+        while self.epochs.pop_front_if(|waiting| waiting.sent && waiting.epoch <= epoch).is_some() {}
+    }
+
+    /// The first epoch whose rows were sent and are not yet written.
+    pub fn unwritten(&self) -> Option<Epoch> {
+        self.epochs.front().filter(|waiting| waiting.sent).map(|waiting| Epoch(waiting.epoch))
+    }
+
+    /// Encodes the checkpointed state as a header and the rows. With `file` the rows are to be stored under that name.
+    pub fn encode(&self, file: Option<String>) -> Result<(Vec<u8>, Bytes)> {
+        let (mut body, mut epochs) = (Vec::with_capacity(self.bytes()), Vec::new());
+        for UncommittedEpoch { epoch, chunks, .. } in &self.epochs {
+            chunks.iter().for_each(|chunk| body.extend_from_slice(&chunk.text));
+            let head = |chunk: &CopyChunk| ChunkHead { bytes: chunk.text.len(), rows: chunk.rows, deletes: chunk.deletes };
+            let chunks = chunks.iter().map(head).collect();
+            epochs.push(EpochHead { writer: self.writer.clone(), epoch: *epoch, chunks });
+        }
+        if epochs.is_empty() {
+            return Ok((Vec::new(), Bytes::new()));
+        }
+        let head = Head { version: VERSION, file, crc32: crc32fast::hash(&body), epochs };
+        let head = serde_json::to_vec(&head).internal(|| "the head of rows that wait".into())?;
+        Ok((head, body.into()))
+    }
+
+    /// Decodes the rows of an old subtask, in order. `file` reads a file by name.
+    pub fn decode(blob: &[u8], file: impl FnOnce(&str) -> Result<Vec<u8>>) -> Result<Vec<PostgresWriteBatch>> {
+        if blob.is_empty() {
+            return Ok(Vec::new());
+        }
+        let damaged = || Error::corrupt("the checkpoint's rows for PostgreSQL do not read back".to_owned());
+        let mut heads = serde_json::Deserializer::from_slice(blob).into_iter::<Head>();
+        let head = heads.next().and_then(std::result::Result::ok).filter(|head| head.version == VERSION);
+        let head = head.ok_or_else(damaged)?;
+        let mut body = match &head.file {
+            Some(name) => Bytes::from(file(name)?),
+            None => Bytes::copy_from_slice(&blob[heads.byte_offset()..]),
+        };
+        if crc32fast::hash(&body) != head.crc32 {
+            return Err(damaged());
+        }
+        let mut batches = Vec::new();
+        for EpochHead { writer, epoch, chunks } in head.epochs {
+            let mut chunk = |ChunkHead { bytes, rows, deletes }| {
+                let text = (bytes <= body.len()).then(|| body.split_to(bytes)).ok_or_else(damaged)?;
+                Ok(CopyChunk { text, rows, deletes, packed: true })
+            };
+            let chunks = chunks.into_iter().map(&mut chunk).collect::<Result<_>>()?;
+            batches.push(PostgresWriteBatch { chunks, mark: Some(PostgresCommitMark { writer, epoch }) });
+        }
+        Ok(batches)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn chunk(text: &str) -> CopyChunk {
+        CopyChunk { text: Bytes::copy_from_slice(text.as_bytes()), rows: 1, deletes: false, packed: false }
+    }
+
+    fn texts(batches: &[PostgresWriteBatch]) -> Vec<(u64, String)> {
+        let text = |chunk: &CopyChunk| String::from_utf8(chunk.unpack().expect("whole").to_vec()).expect("text");
+        let of = |batch: &PostgresWriteBatch| {
+            (batch.mark.as_ref().expect("marked").epoch, batch.chunks.iter().map(text).collect::<Vec<_>>().join("+"))
+        };
+        batches.iter().map(of).collect()
+    }
+
+    #[test]
+    fn rows_stay_in_checkpoints_until_they_are_written() {
+        let mut held = UncommittedEpochs::new("w".into());
+        held.add(chunk("a")).expect("it compresses");
+        held.add(chunk("b")).expect("it compresses");
+        held.seal(Epoch(1));
+        held.seal(Epoch(2));
+        held.add(chunk("c")).expect("it compresses");
+        held.seal(Epoch(3));
+        assert_eq!(texts(&held.due(Epoch(2))), [(1, "a+b".into())]);
+        assert!(held.due(Epoch(2)).is_empty());
+        assert_eq!(held.unwritten(), Some(Epoch(1)));
+        for file in [None, Some("rows".to_owned())] {
+            let (mut head, body) = held.encode(file.clone()).expect("some");
+            if file.is_none() {
+                head.extend_from_slice(&body);
+            }
+            let read = |name: &str| {
+                assert_eq!(name, "rows");
+                Ok(body.to_vec())
+            };
+            let batches = UncommittedEpochs::decode(&head, read).expect("whole");
+            assert_eq!(texts(&batches), [(1, "a+b".into()), (3, "c".into())]);
+            assert!(UncommittedEpochs::decode(&head[..head.len() - 1], |_| Ok(vec![1])).is_err(), "damaged");
+        }
+        held.written(1);
+        assert_eq!(held.unwritten(), None);
+        assert_eq!(texts(&held.due(Epoch(9))), [(3, "c".into())]);
+        held.written(3);
+        assert_eq!((held.bytes(), held.encode(None).expect("nothing").0.len()), (0, 0));
+    }
+
+    #[test]
+    fn writer_names_are_unique() {
+        assert_ne!(unique("j", 0), unique("j", 0));
+    }
+}

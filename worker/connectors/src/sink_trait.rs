@@ -1,0 +1,144 @@
+//! The `Sink` trait and its types. All calls are made on the task's thread.
+
+use crate::error::Result;
+use crate::metrics::OperatorMetrics;
+use crate::staged::{DownloadedState, StagedSnapshot};
+use arrow_array::RecordBatch;
+use ef_proto::checkpoint::StateFile;
+use ef_proto::counters::Counter;
+use ef_proto::ids::Epoch;
+use ef_proto::rpc::SinkBacklog;
+use std::time::Duration;
+
+/// The proof that an epoch's manifest is recorded. A sink publishes only with it.
+#[derive(Clone, Copy, Debug)]
+pub struct CommitPermit {
+    epoch: Epoch,
+}
+
+impl CommitPermit {
+    /// Only for recorded manifests: called when the leader sends `Complete`, and for the manifest of a restore.
+    pub fn for_recorded(epoch: Epoch) -> CommitPermit {
+        CommitPermit { epoch }
+    }
+
+    pub fn epoch(&self) -> Epoch {
+        self.epoch
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PublishProgress {
+    /// Everything that `commit` was called for is published.
+    All,
+    UpTo(Epoch),
+}
+
+/// The state from which a sink starts.
+#[derive(Debug, Default)]
+pub struct SinkRestore<'a> {
+    /// The state blobs of all old subtasks, from the checkpoint of `permit`. Both are empty at a fresh start.
+    pub blobs: &'a [Vec<u8>],
+    pub permit: Option<CommitPermit>,
+    /// Staged files of the old subtasks whose index modulo the parallelism is this subtask's.
+    pub files: Vec<DownloadedState>,
+}
+
+/// A sink's subtask. Rows become visible on `commit` (transactional sinks) or on `write` (print, stdout).
+pub trait Sink: Send {
+    /// Writes rows of the sink's input schema (with `_op` last when the plan's sink is a changelog).
+    fn write(&mut self, batch: &RecordBatch) -> Result<()>;
+
+    /// Blocks until the server has answered once. Err: the reason why it has not answered within this time.
+    fn reach(&mut self, _within: Duration) -> Result<()> {
+        Ok(())
+    }
+
+    /// Called when the watermark of the sink's input advances.
+    fn on_watermark(&mut self, _watermark: i64) {}
+
+    /// Called when the input becomes idle: it does not hold back event time until its next watermark.
+    fn on_idle(&mut self) {}
+
+    /// Called at the barrier of `epoch`: makes all rows written so far durable, and returns the state needed to commit
+    /// them later, including all earlier uncommitted epochs. The state is opaque, and is passed to `connector::sink` on
+    /// restore.
+    fn prepare(&mut self, epoch: Epoch) -> Result<Vec<u8>>;
+
+    /// Like `prepare`, for a sink that stores unpublished rows in files. They are uploaded with the checkpoint's state.
+    fn stage(&mut self, epoch: Epoch) -> Result<(Vec<u8>, Option<StagedSnapshot>)> {
+        Ok((self.prepare(epoch)?, None))
+    }
+
+    /// The files that were staged with this sequence number are uploaded, under these names. They may be reused after
+    /// `confirm`.
+    fn uploaded(&mut self, _sequence: u64, _files: Vec<StateFile>) {}
+
+    /// The checkpoint with the files of this sequence number is complete: they may be reused.
+    fn confirm(&mut self, _sequence: u64) {}
+
+    /// Publishes everything prepared up to the permit's epoch. Idempotent. A sink that writes over a network hands the
+    /// permit to its own thread, and reports completion through `published`.
+    fn commit(&mut self, _permit: &CommitPermit) -> Result<()> {
+        Ok(())
+    }
+
+    /// The input has ended: no row follows, and the sink is not started again after the last checkpoint. A sink whose
+    /// rows wait on this machine reports through `published` when they have arrived.
+    fn ended(&mut self) -> Result<()> {
+        Ok(())
+    }
+
+    /// The job was stopped before the input ended: no row follows in this deployment.
+    fn stopped(&mut self) {}
+
+    /// How far the sink has published what `commit` was called for. The task polls it until all is published. Err:
+    /// publishing has failed permanently.
+    fn published(&mut self) -> Result<PublishProgress> {
+        Ok(PublishProgress::All)
+    }
+
+    /// Called about every 10 ms: flushes output that users are watching, and rolls files by time.
+    fn on_clock(&mut self, _now_ms: i64) -> Result<()> {
+        Ok(())
+    }
+
+    /// Whether the sink needs a checkpoint before the next regular one, because too many rows wait for it. Returns true
+    /// only once per request.
+    fn wants_checkpoint(&mut self) -> bool {
+        false
+    }
+
+    /// Whether `write` would block for lack of space. The source then reads no rows, but still handles checkpoints.
+    /// Called about every 10 ms.
+    fn lacks_room(&mut self) -> Result<bool> {
+        Ok(false)
+    }
+
+    /// A function that makes blocked calls of `write` and `prepare` fail when the task is cancelled. None: this sink
+    /// never blocks for long.
+    fn interrupt(&self) -> Option<Box<dyn FnOnce() + Send>> {
+        None
+    }
+
+    /// Encoded bytes written so far; 0 for sinks that do not count them.
+    fn bytes_written(&self) -> u64 {
+        0
+    }
+
+    /// Rows dropped because a NOT NULL column was NULL, or because a server rejected them permanently.
+    fn rows_dropped(&self) -> u64 {
+        0
+    }
+
+    /// Copies the counters that the sink maintains itself into the metrics.
+    fn count(&self, to: &OperatorMetrics) {
+        to.set(Counter::Bytes, self.bytes_written());
+        to.set(Counter::DroppedRows, self.rows_dropped());
+    }
+
+    /// Rows that wait on this machine's disk until the parent site accepts them. None: this sink stores none there.
+    fn backlog(&self) -> Option<SinkBacklog> {
+        None
+    }
+}

@@ -1,0 +1,165 @@
+//! The `Source` trait and its types. All calls are made on the task's thread.
+
+use crate::error::{Error, Result};
+use crate::metrics::{SourceNotice, OperatorMetrics};
+use arrow_array::RecordBatch;
+use ef_proto::ids::Epoch;
+use ef_proto::rpc::{SiteAbsence, LaggingSite};
+use std::sync::Arc;
+
+/// An event that a source returns when its task polls it.
+#[derive(Debug)]
+pub enum PollResult {
+    /// A partition opens: a part of the input with its own watermark. It holds back the task's watermark until its rows
+    /// advance it or it closes. Partition numbers count up from 0, and the lowest closed number is reused for a new
+    /// partition. All partitions that are known at the start are opened before the first batch.
+    Opened(usize),
+    Batch(SourceBatch),
+    /// The watermark of a partition, as the source knows it: no older row follows. Only from sources whose table
+    /// declares no WATERMARK.
+    Watermark(usize, i64),
+    /// The partition is idle: it does not hold back the others until its next `Watermark`.
+    Quiet(usize),
+    /// The partition has no more rows.
+    Closed(usize),
+    /// This subtask has no input for now. Its watermark must not hold back the others.
+    Idle,
+    /// The partitions are delivering old rows. The job's other inputs do not wait for them until the next `Watermark`
+    /// of a partition.
+    Apart,
+    /// No rows now; the task polls again after at most this many milliseconds.
+    Wait(u64),
+    /// All partitions are closed, and nothing will follow.
+    End,
+}
+
+#[derive(Debug)]
+pub struct SourceBatch {
+    pub lane: usize,
+    /// The rows, with the columns of `Source::physical`. Empty when no row could be decoded.
+    pub batch: RecordBatch,
+    /// Undecodable rows, with `plan::error_schema`, when the format's policy is to skip them.
+    pub errors: Option<RecordBatch>,
+    /// Number of fields in these rows that could not be read and are NULL, when that is the format's policy.
+    pub field_errors: u64,
+    /// Location and reason of the first unreadable field that this subtask has seen. Returned once.
+    pub field_error: Option<String>,
+    /// Bytes read for this batch, before decompression.
+    pub bytes: u64,
+}
+
+/// Computes the event times of a source's rows.
+pub trait EventTimeExtractor {
+    /// The time of each row in milliseconds; None where it is NULL.
+    fn of(&mut self, batch: &RecordBatch) -> Result<Vec<Option<i64>>>;
+
+    /// How far rows may be out of order, by the table's WATERMARK.
+    fn delay_ms(&self) -> i64;
+}
+
+/// A source's own knowledge of the event time of its partitions.
+pub trait PartitionTimes {
+    /// Scans a bounded input for rows that are far out of order, a little at each call. True: the scan is done. Called
+    /// before the first `poll`, unless the job counts late rows of bounded inputs.
+    fn look_ahead(&mut self, _times: &mut dyn EventTimeExtractor) -> Result<bool> {
+        Ok(true)
+    }
+
+    /// Whether `look_ahead` finds all rows that are far out of order.
+    fn sees_ahead(&self) -> bool {
+        false
+    }
+
+    /// A lower bound for the event time of all remaining rows of the partition, in milliseconds. None: the rows are in
+    /// order as far as the source has seen.
+    fn least_ahead(&self, _lane: usize) -> Option<i64> {
+        None
+    }
+
+    /// Called before each [`Source::snapshot`] with the watermarks of the partitions, as for `poll`. The next position
+    /// stores them.
+    fn save_watermarks(&mut self, watermarks: &[i64]);
+
+    /// The watermark that the partition had at the position from which the source was restored.
+    fn restored_watermark(&self, lane: usize) -> Option<i64>;
+}
+
+/// A replayable source's subtask.
+pub trait Source: Send {
+    /// The source's own knowledge of event time besides the rows that it returns, if any.
+    fn partition_times(&mut self) -> Option<&mut dyn PartitionTimes> {
+        None
+    }
+
+    /// Passes the metrics of the job's other sources in this process. Called once, before the first `poll`.
+    fn beside(&mut self, _others: Vec<Arc<OperatorMetrics>>) {}
+
+    /// The next event. Blocks for at most 10 ms, and returns `Wait` if there is no data. `watermarks` has the watermark
+    /// of each open partition, by number (`i64::MIN` before its first): a source with several partitions reads the one
+    /// that is furthest behind, so that files of the same time range do not make each other late.
+    fn poll(&mut self, watermarks: &[i64]) -> Result<PollResult>;
+
+    /// The position after the rows returned so far, as opaque bytes. A restored job passes the positions of all old
+    /// subtasks to `connector::source`, and each new subtask takes its share.
+    fn position(&self) -> Result<Vec<u8>>;
+
+    /// Whether the input ends by itself.
+    fn bounded(&self) -> bool;
+
+    /// The position at the barrier of `epoch`. A source that reports its progress to a server keeps it until
+    /// `completed`.
+    fn snapshot(&mut self, _epoch: Epoch) -> Result<Vec<u8>> {
+        self.position()
+    }
+
+    /// The checkpoints of this epoch and all earlier ones have completed. Only a manual restore can start from an older position.
+    fn completed(&mut self, _epoch: Epoch) -> Result<()> {
+        Ok(())
+    }
+
+    /// The job is being stopped: the source fetches nothing more. Rows that only this process has are still polled
+    /// until [`is_dry`](Source::is_dry), because a savepoint does not hold them.
+    fn stop(&mut self) {}
+
+    fn is_dry(&self) -> bool {
+        true
+    }
+
+    /// Whether the source needs a checkpoint before the next regular one. Returns true only once per request.
+    fn wants_checkpoint(&mut self) -> bool {
+        false
+    }
+
+    /// Copies the counters that the source maintains itself into the metrics: events other than rows, and the unread
+    /// backlog. Called about every 10 ms.
+    fn count(&self, _to: &OperatorMetrics) {}
+
+    /// Sites that have sent nothing for a long time.
+    fn absent(&self) -> Vec<SiteAbsence> {
+        Vec::new()
+    }
+
+    /// The site that holds back this source's watermark.
+    fn waits_for(&self) -> Option<LaggingSite> {
+        None
+    }
+
+    /// The source's notices about its input since the last call, as messages for the user.
+    fn notes(&mut self) -> Vec<SourceNotice> {
+        Vec::new()
+    }
+}
+
+/// The counters that a source maintains itself.
+#[cfg(test)]
+pub(crate) fn counted(source: &dyn Source) -> ef_proto::counters::CounterValues {
+    let metrics = OperatorMetrics::new();
+    source.count(&metrics);
+    metrics.counts()
+}
+
+/// Rejects a position whose format belongs to another version of EdgeFlow.
+pub(crate) fn check_version(of: &str, found: u32, known: u32) -> Result<()> {
+    let refused = || Error::corrupt(format!("position of {of} has version {found}, this build reads {known}"));
+    if found == known { Ok(()) } else { Err(refused()) }
+}

@@ -1,0 +1,53 @@
+//! The context that a connector's subtask is given.
+
+use crate::BridgeRegistry;
+use crate::metrics::StallReasons;
+use crate::disk_budget::DiskBudget;
+use crate::secrets::SecretResolver;
+use ef_proto::ids::OperatorId;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// The identity, directories and secrets of a source's or sink's subtask.
+#[derive(Clone, Debug)]
+pub struct SubtaskContext {
+    pub table: String,
+    pub index: u32,
+    pub parallelism: u32,
+    /// Distinguishes the files of one job from those of another in the same directory.
+    pub job: String,
+    /// Distinguishes the files of one operator from those of another that writes to the same table.
+    pub operator: OperatorId,
+    /// The number of the job's deployment. It grows with every start, so that no name from an earlier deployment is reused.
+    pub incarnation: u64,
+    /// Milliseconds since the epoch when the task started.
+    pub now_ms: i64,
+    /// The secrets available on this worker.
+    pub secrets: SecretResolver,
+    /// A private directory for this subtask on this worker. The code that needs it creates it, and it does not outlive
+    /// the deployment.
+    pub scratch: PathBuf,
+    /// The budget of the disk that holds `scratch` and `durable`.
+    pub room: DiskBudget,
+    /// A directory for this operator of this job on this worker that outlives deployments and worker restarts. It holds
+    /// data that was acknowledged to a device and is not in a checkpoint yet. None: this process has no durable
+    /// storage.
+    pub durable: Option<PathBuf>,
+    /// True when the job cannot be resumed after this deployment, so that state which other servers keep for it is
+    /// useless. Set from the start if checkpoints end with the process, otherwise when the job ends.
+    pub last: Arc<AtomicBool>,
+    /// The job writes rows that a source cannot decode to an error table.
+    pub keeps_errors: bool,
+    /// Number of retained completed checkpoints: the job may start from any of them.
+    pub retained: usize,
+    pub bridges: BridgeRegistry,
+    /// Where the connector and its threads report why the subtask is stalled.
+    pub obstacles: StallReasons,
+}
+
+impl SubtaskContext {
+    pub fn is_last(&self) -> bool {
+        self.last.load(Ordering::Acquire)
+    }
+}
