@@ -5,7 +5,7 @@ use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use ef_benches::stage::{Stage, count, deliver};
 use ef_benches::{sensor, sql};
 use ef_worker::config::CHANNEL_CREDIT_BYTES;
-use ef_worker::exchange::{Gate, Partitioner, Received, gate};
+use ef_worker::exchange::{InputGate, KeyGroupPartitioner, GateInput, gate};
 use ef_worker::frame::StreamElement;
 use std::time::Duration;
 
@@ -13,12 +13,12 @@ const ROWS: u64 = 300_000;
 const TARGETS: usize = 4;
 
 /// Receives until every channel has ended. Returns the number of rows.
-fn drain(gate: &Gate<()>, channels: usize) -> usize {
+fn drain(gate: &InputGate<()>, channels: usize) -> usize {
     let (mut open, mut rows) = (channels, 0);
     while open > 0 {
         match gate.receive(&|_| false, Duration::from_secs(1)) {
-            Received::Frame(_, StreamElement::Data(batch)) => rows += batch.num_rows(),
-            Received::Frame(_, StreamElement::End) => open -= 1,
+            GateInput::Frame(_, StreamElement::Data(batch)) => rows += batch.num_rows(),
+            GateInput::Frame(_, StreamElement::End) => open -= 1,
             _ => {}
         }
     }
@@ -26,7 +26,7 @@ fn drain(gate: &Gate<()>, channels: usize) -> usize {
 }
 
 /// Calls `send` for every batch on one thread and receives the output on another.
-fn travel(batches: &[RecordBatch], channels: usize, mut send: impl FnMut(&RecordBatch, &Gate<()>) + Send) -> usize {
+fn travel(batches: &[RecordBatch], channels: usize, mut send: impl FnMut(&RecordBatch, &InputGate<()>) + Send) -> usize {
     let gate = gate::<()>(channels, CHANNEL_CREDIT_BYTES);
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -42,7 +42,7 @@ fn benches(c: &mut Criterion) {
     let path = sensor::file(folder.path(), ROWS).expect("a sensor file");
     let text = sql::sensor(&path.to_string_lossy(), "filter").expect("a query of the workload");
     let batches = deliver(&Stage::source(&text).0);
-    let mut partitioner = Partitioner::new(vec![0], TARGETS as u32, 128);
+    let mut partitioner = KeyGroupPartitioner::new(vec![0], TARGETS as u32, 128);
 
     let mut group = c.benchmark_group("exchange");
     group.throughput(Throughput::Elements(count(&batches)));

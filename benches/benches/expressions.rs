@@ -6,7 +6,7 @@ use criterion::{BenchmarkGroup, Criterion, Throughput, criterion_group, criterio
 use ef_benches::stage::{Count, Stage, count, scope, store};
 use ef_benches::{sensor, sql};
 use ef_proto::plan::OperatorKind;
-use ef_worker::config::Backend;
+use ef_worker::config::StateBackendKind;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ fn calc(sql: &str) -> Stage {
 
 fn bench(group: &mut BenchmarkGroup<'_, WallTime>, name: &str, stage: &Stage, batches: &[RecordBatch]) {
     let mut operator = stage.operator();
-    let mut store = store(Backend::Memory, Path::new(""));
+    let mut store = store(StateBackendKind::Memory, Path::new(""));
     group.throughput(Throughput::Elements(count(batches)));
     group.bench_function(name, |b| {
         b.iter(|| {

@@ -3,8 +3,8 @@
 use criterion::{Criterion, SamplingMode, Throughput, criterion_group, criterion_main};
 use ef_benches::stage::store;
 use ef_proto::keys::{hash_u64, key_group};
-use ef_worker::config::Backend;
-use ef_worker::state::Store;
+use ef_worker::config::StateBackendKind;
+use ef_worker::state::KeyedStateStore;
 use std::time::Duration;
 
 const KEYS: u64 = 100_000;
@@ -19,7 +19,7 @@ fn keys() -> Vec<Vec<u8>> {
     keys
 }
 
-fn put(store: &mut dyn Store, keys: &[Vec<u8>]) {
+fn put(store: &mut dyn KeyedStateStore, keys: &[Vec<u8>]) {
     for (i, key) in keys.iter().enumerate() {
         let mut value = [0; 32];
         value[..8].copy_from_slice(&(i as u64).to_le_bytes());
@@ -30,7 +30,7 @@ fn put(store: &mut dyn Store, keys: &[Vec<u8>]) {
 fn benches(c: &mut Criterion) {
     let folder = tempfile::tempdir().expect("a temporary directory");
     let keys = keys();
-    let mut rocks = store(Backend::RocksDb, folder.path());
+    let mut rocks = store(StateBackendKind::RocksDb, folder.path());
     put(rocks.as_mut(), &keys);
     let mut group = c.benchmark_group("state");
     group.sampling_mode(SamplingMode::Flat);
@@ -59,7 +59,7 @@ fn benches(c: &mut Criterion) {
             rocks.snapshot().expect("a snapshot").files.len()
         })
     });
-    let mut memory = store(Backend::Memory, folder.path());
+    let mut memory = store(StateBackendKind::Memory, folder.path());
     group.bench_function("checkpoint entries", |b| {
         b.iter(|| {
             put(memory.as_mut(), &keys);

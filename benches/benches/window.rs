@@ -6,9 +6,9 @@ use criterion::{Criterion, SamplingMode, Throughput, criterion_group, criterion_
 use ef_benches::stage::{Count, Stage, count, scope, store, stream};
 use ef_benches::{sensor, sql};
 use ef_proto::plan::{OperatorKind, TimeDomain};
-use ef_worker::config::Backend;
-use ef_worker::operator::Operator;
-use ef_worker::state::Store;
+use ef_worker::config::StateBackendKind;
+use ef_worker::operator::StreamOperator;
+use ef_worker::state::KeyedStateStore;
 use std::time::Duration;
 
 const ROWS: u64 = 300_000;
@@ -36,7 +36,7 @@ fn windows(c: &mut Criterion) {
 }
 
 /// Feeds the next [`BATCHES`] batches of `rows` to the operator, wrapping around at the end.
-fn feed(operator: &mut dyn Operator, rows: &[RecordBatch], next: &mut usize, store: &mut dyn Store) -> usize {
+fn feed(operator: &mut dyn StreamOperator, rows: &[RecordBatch], next: &mut usize, store: &mut dyn KeyedStateStore) -> usize {
     let mut out = Count::default();
     for _ in 0..BATCHES {
         let batch = rows[*next % rows.len()].clone();
@@ -59,11 +59,11 @@ fn groups(c: &mut Criterion) {
     let mut group = c.benchmark_group("group aggregate");
     group.sampling_mode(SamplingMode::Flat);
     for (name, keys, backend, between) in [
-        ("1 k keys, memory", 1_000, Backend::Memory, Between::Nothing),
-        ("1 M keys, memory", 1_000_000, Backend::Memory, Between::Nothing),
-        ("1 k keys, rocksdb, checkpoints", 1_000, Backend::RocksDb, Between::Checkpoint),
-        ("1 M keys, rocksdb, checkpoints", 1_000_000, Backend::RocksDb, Between::Checkpoint),
-        ("1 M keys, rocksdb, spills", 1_000_000, Backend::RocksDb, Between::Spill),
+        ("1 k keys, memory", 1_000, StateBackendKind::Memory, Between::Nothing),
+        ("1 M keys, memory", 1_000_000, StateBackendKind::Memory, Between::Nothing),
+        ("1 k keys, rocksdb, checkpoints", 1_000, StateBackendKind::RocksDb, Between::Checkpoint),
+        ("1 M keys, rocksdb, checkpoints", 1_000_000, StateBackendKind::RocksDb, Between::Checkpoint),
+        ("1 M keys, rocksdb, spills", 1_000_000, StateBackendKind::RocksDb, Between::Spill),
     ] {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let stage =

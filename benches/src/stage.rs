@@ -8,14 +8,14 @@ use ef_client::embedded;
 use ef_proto::ids::{Incarnation, SubtaskId};
 use ef_proto::plan::{self, OperatorKind, EdgeOutput, Plan};
 use ef_proto::schema::Schema;
-use ef_worker::config::Backend;
+use ef_worker::config::StateBackendKind;
 use ef_worker::connector::{self, SubtaskContext, PollResult};
 use ef_worker::error::Result;
 use ef_worker::expr::{CompiledCalc, EvalContext};
 use ef_worker::frame::END_OF_TIME;
 use ef_worker::module::LoadedModules;
-use ef_worker::operator::{self, Emit, Operator, Scope};
-use ef_worker::state::{Store, Stores};
+use ef_worker::operator::{self, OutputCollector, StreamOperator, OperatorContext};
+use ef_worker::state::{KeyedStateStore, StateStoreFactory};
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -23,7 +23,7 @@ use std::path::Path;
 #[derive(Default)]
 pub struct Rows(pub Vec<RecordBatch>);
 
-impl Emit for Rows {
+impl OutputCollector for Rows {
     fn emit_to(&mut self, _output: EdgeOutput, batch: RecordBatch) -> Result<()> {
         self.0.push(batch);
         Ok(())
@@ -34,7 +34,7 @@ impl Emit for Rows {
 #[derive(Default)]
 pub struct Count(pub usize);
 
-impl Emit for Count {
+impl OutputCollector for Count {
     fn emit_to(&mut self, _output: EdgeOutput, batch: RecordBatch) -> Result<()> {
         self.0 += batch.num_rows();
         Ok(())
@@ -82,11 +82,11 @@ impl Stage {
         &self.plan.operators[self.at].kind
     }
 
-    pub fn operator(&self) -> Box<dyn Operator> {
+    pub fn operator(&self) -> Box<dyn StreamOperator> {
         self.build(self.at)
     }
 
-    fn build(&self, at: usize) -> Box<dyn Operator> {
+    fn build(&self, at: usize) -> Box<dyn StreamOperator> {
         let Plan { operators, max_parallelism, .. } = &self.plan;
         let inputs = [operators[self.feeder(at)].schema.clone()];
         let built =
@@ -114,7 +114,7 @@ impl Stage {
         }
         let mut rows = Rows::default();
         let mut operator = self.build(from);
-        let mut store = store(Backend::Memory, Path::new(""));
+        let mut store = store(StateBackendKind::Memory, Path::new(""));
         for batch in self.rows_into(from) {
             operator.on_batch(0, batch, &mut scope(&mut rows, store.as_mut())).unwrap_or_else(|e| panic!("{e}"));
         }
@@ -166,14 +166,14 @@ pub fn deliver(source: &plan::Source) -> Vec<RecordBatch> {
 }
 
 /// Opens a state store in `folder`, with 256 MB for RocksDB.
-pub fn store(backend: Backend, folder: &Path) -> Box<dyn Store> {
+pub fn store(backend: StateBackendKind, folder: &Path) -> Box<dyn KeyedStateStore> {
     let subtask = SubtaskId { operator: ef_proto::ids::OperatorId(1), index: 0 };
-    let stores = Stores::open(backend, folder, 512 << 20, Incarnation(1));
+    let stores = StateStoreFactory::open(backend, folder, 512 << 20, Incarnation(1));
     stores.create(subtask, 0..128, Vec::new()).unwrap_or_else(|e| panic!("{e}"))
 }
 
-pub fn scope<'a>(out: &'a mut dyn Emit, store: &'a mut dyn Store) -> Scope<'a> {
-    Scope { out, store, now_ms: 0 }
+pub fn scope<'a>(out: &'a mut dyn OutputCollector, store: &'a mut dyn KeyedStateStore) -> OperatorContext<'a> {
+    OperatorContext { out, store, now_ms: 0 }
 }
 
 /// Total number of rows.
@@ -183,9 +183,9 @@ pub fn count(batches: &[RecordBatch]) -> u64 {
 
 /// Runs all batches through the operator. After each batch it sends a watermark that lags the largest timestamp by
 /// `delay_ms`. Returns the number of emitted rows.
-pub fn stream(operator: &mut dyn Operator, batches: &[RecordBatch], time: usize, delay_ms: i64) -> usize {
+pub fn stream(operator: &mut dyn StreamOperator, batches: &[RecordBatch], time: usize, delay_ms: i64) -> usize {
     let mut out = Count::default();
-    let mut store = store(Backend::Memory, Path::new(""));
+    let mut store = store(StateBackendKind::Memory, Path::new(""));
     let mut watermark = i64::MIN;
     for batch in batches {
         let mut scope = scope(&mut out, store.as_mut());

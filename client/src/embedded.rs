@@ -26,8 +26,8 @@ use ef_proto::placement::Tier;
 use ef_proto::plan::Plan;
 use ef_proto::rpc::WorkerHello;
 use ef_proto::wire::generated::control::JobRequest;
-use ef_worker::agent::{Connection, Coordinator, Home, Host, Logs, Seen};
-use ef_worker::clock::Clock;
+use ef_worker::agent::{InProcessSession, CoordinatorEndpoint, WorkerDataDir, WorkerHost, LogBufferLayer, SharedTaskMetrics};
+use ef_worker::clock::ForwardOnlyClock;
 use ef_worker::config::{self, PlantedWorkerBugs};
 use ef_worker::connector::BridgeRegistry;
 pub use ef_worker::module::native;
@@ -137,7 +137,7 @@ pub fn run_in(
         Some(ports) => ports.serve(handle, models, until(stopped)).await,
         None => Ok(()),
     };
-    let running = run_async(options, labels, serve, (sql, None), Seen::default(), show);
+    let running = run_async(options, labels, serve, (sql, None), SharedTaskMetrics::default(), show);
     block_on(Builder::new_multi_thread().worker_threads(2), running)
 }
 
@@ -148,7 +148,7 @@ pub(crate) fn run_version(
     version: Version,
     show: &mut dyn FnMut(&View),
 ) -> Result<Ended, String> {
-    let running = run_async(options, labels, async |_, _, _| Ok(()), ("", Some(version)), Seen::default(), show);
+    let running = run_async(options, labels, async |_, _, _| Ok(()), ("", Some(version)), SharedTaskMetrics::default(), show);
     block_on(&mut Builder::new_current_thread(), running)
 }
 
@@ -167,14 +167,14 @@ async fn run_async(
     labels: BTreeMap<String, String>,
     serve: impl AsyncFnOnce(leader::Handle, Option<Models>, watch::Receiver<bool>) -> Result<(), Error>,
     (sql, version): (&str, Option<Version>),
-    seen: Seen,
+    seen: SharedTaskMetrics,
     show: &mut dyn FnMut(&View),
 ) -> Result<Ended, Error> {
     let RunOptions { mut plan, state_dir, resume, memory_bytes, secrets_dir, commit_early } = options;
     // Install the signal handlers first, so that a Ctrl-C during startup is handled too.
     let (requests, requests_rx) = mpsc::channel(4);
     tokio::spawn(interrupts(requests).map_err(Error::invalid)?);
-    let clock = Arc::new(Clock::new());
+    let clock = Arc::new(ForwardOnlyClock::new());
     let directories = Directories::open(state_dir.as_deref()).map_err(Error::invalid)?;
     let nonce = directories::nonce();
     let version = version.filter(|_| state_dir.is_some());
@@ -215,13 +215,13 @@ async fn run_async(
     let (models, _serving) = registry.map(|registry| Models::start(registry, handle.clone())).unzip();
     serve(handle.clone(), models, stopped).await?;
     let time = clock.clone();
-    let worker = Host {
-        home: Home::passing(directories.work.clone(), directories.durable.clone()),
+    let worker = WorkerHost {
+        home: WorkerDataDir::passing(directories.work.clone(), directories.durable.clone()),
         identity: WorkerHello { labels, ..identity(&plan, nonce, memory_bytes) },
         coordinator: here(handle.clone()),
         clock: clock.clone(),
         task_clock: Arc::new(move || time.now_ms()),
-        logs: Logs::new(clock.clone()),
+        logs: LogBufferLayer::new(clock.clone()),
         exchange: None,
         bridges: BridgeRegistry::default(),
         secrets: SecretResolver::given(secrets_dir),
@@ -338,8 +338,8 @@ impl Running {
 }
 
 /// Connects a worker in this process to the leader.
-pub fn here(handle: leader::Handle) -> Coordinator {
-    let (connections, mut sessions) = mpsc::channel::<Connection>(1);
+pub fn here(handle: leader::Handle) -> CoordinatorEndpoint {
+    let (connections, mut sessions) = mpsc::channel::<InProcessSession>(1);
     tokio::spawn(async move {
         // A leader that has just started does not accept workers yet.
         for attempt in 0..TRIES {
@@ -353,11 +353,11 @@ pub fn here(handle: leader::Handle) -> Coordinator {
             }
         }
         for number in 0.. {
-            let Some(Connection { reports, orders }) = sessions.recv().await else { return };
+            let Some(InProcessSession { reports, orders }) = sessions.recv().await else { return };
             workers::attach(handle.clone(), number, reports, orders).await;
         }
     });
-    Coordinator::Here(connections)
+    CoordinatorEndpoint::Here(connections)
 }
 
 async fn until(mut stopped: watch::Receiver<bool>) {

@@ -1,4 +1,4 @@
-//! A simulated task: a tree of simulated operators fed by input channels. It uses the worker's real `Alignment` for
+//! A simulated task: a tree of simulated operators fed by input channels. It uses the worker's real `BarrierAlignment` for
 //! barriers and `WatermarkMerger` for watermarks, and mirrors the worker's loop around them.
 
 use super::jobs::{END_OF_TIME, Row};
@@ -10,7 +10,7 @@ use crate::note;
 use ef_proto::checkpoint::StateFile;
 use ef_proto::ids::{Epoch, SubtaskId};
 use ef_proto::plan::{PlanEdge, ExchangeStrategy, Plan};
-use ef_worker::barrier::{Alignment, Step};
+use ef_worker::barrier::{BarrierAlignment, AlignmentStep};
 use ef_worker::time::{WatermarkChange, WatermarkMerger};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -51,7 +51,7 @@ pub struct Task {
     /// The task's operators, the root first. Empty until the state has been fetched.
     pub nodes: Vec<Node>,
     channels: Vec<VecDeque<Frame>>,
-    alignment: Alignment,
+    alignment: BarrierAlignment,
     merge: WatermarkMerger,
     pub controls: VecDeque<Control>,
     triggered: Epoch,
@@ -98,7 +98,7 @@ impl Task {
             root,
             nodes: Vec::new(),
             channels: vec![VecDeque::new(); count],
-            alignment: Alignment::new(count),
+            alignment: BarrierAlignment::new(count),
             merge: WatermarkMerger::new(count),
             controls: VecDeque::new(),
             triggered: Epoch(0),
@@ -245,8 +245,8 @@ impl Task {
         }
     }
 
-    fn aligned(&mut self, step: Step, place: &mut Place<'_>) -> Run {
-        let Step::Snapshot(epoch) = step else { return Ok(()) };
+    fn aligned(&mut self, step: AlignmentStep, place: &mut Place<'_>) -> Run {
+        let AlignmentStep::Snapshot(epoch) = step else { return Ok(()) };
         self.snapshotted = epoch;
         self.barrier(epoch, place)
     }

@@ -9,7 +9,7 @@ use crate::note;
 use ef_proto::ids::{DeploymentId, WorkerId};
 use ef_proto::placement::Tier;
 use ef_proto::rpc::{self, WorkerHello, WorkerLoad, CoordinatorMessage, WorkerMessage};
-use ef_worker::agent::rules::{Action, Event as Step, Session};
+use ef_worker::agent::rules::{Action, Event as Step, CoordinatorSession};
 use std::collections::{BTreeMap, VecDeque};
 
 pub enum ToWorker {
@@ -51,7 +51,7 @@ pub struct Worker {
     /// Factor by which the events of this worker's tasks are delayed.
     pub slowness: u64,
     disk_term: u64,
-    pub session: Session,
+    pub session: CoordinatorSession,
     pub link: Option<u64>,
     pulling: bool,
     backoff_ms: u64,
@@ -64,7 +64,7 @@ impl Worker {
     pub fn new(number: usize, slots: u32) -> Worker {
         let id = WorkerId(format!("w{number}"));
         Worker {
-            session: Session::new(hello(&id, number, 0, slots, 0)),
+            session: CoordinatorSession::new(hello(&id, number, 0, slots, 0)),
             id,
             slots,
             up: false,
@@ -120,7 +120,7 @@ impl World {
         let process = &mut self.workers[worker];
         process.boot += 1;
         let (boot, slots, term) = (process.boot, process.slots, process.disk_term);
-        process.session = Session::new(hello(&process.id.clone(), worker, boot, slots, term));
+        process.session = CoordinatorSession::new(hello(&process.id.clone(), worker, boot, slots, term));
         (process.up, process.frozen, process.link, process.pulling) = (true, false, None, false);
         (process.backoff_ms, process.woken_at) = (50, None);
         note!(self, "w{worker} starts, boot {boot}");

@@ -7,7 +7,7 @@ use ef_proto::ids::Epoch;
 
 /// The action that a task takes after barrier alignment has processed a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum AlignmentStep {
     /// Keep reading the channels that are not blocked.
     Continue,
     /// All live channels have delivered this barrier: snapshot, forward the barrier, then unblock all channels.
@@ -26,16 +26,16 @@ enum State {
 
 /// Checkpoint barrier alignment across the input channels of one task.
 #[derive(Clone, Debug)]
-pub struct Alignment {
+pub struct BarrierAlignment {
     state: State,
     ended: Vec<bool>,
     /// The highest epoch that was snapshotted or aborted.
     done: Epoch,
 }
 
-impl Alignment {
-    pub fn new(channels: usize) -> Alignment {
-        Alignment { state: State::Open, ended: vec![false; channels], done: Epoch(0) }
+impl BarrierAlignment {
+    pub fn new(channels: usize) -> BarrierAlignment {
+        BarrierAlignment { state: State::Open, ended: vec![false; channels], done: Epoch(0) }
     }
 
     pub fn is_blocked(&self, channel: usize) -> bool {
@@ -47,13 +47,13 @@ impl Alignment {
     }
 
     /// Handles the arrival of barrier `epoch` on `channel`.
-    pub fn on_barrier(&mut self, channel: usize, epoch: Epoch) -> Step {
+    pub fn on_barrier(&mut self, channel: usize, epoch: Epoch) -> AlignmentStep {
         assert!(!self.is_blocked(channel), "a blocked channel is not read");
         if epoch <= self.done {
-            return Step::Stale(epoch);
+            return AlignmentStep::Stale(epoch);
         }
         match &mut self.state {
-            State::Aligning { epoch: current, .. } if epoch < *current => return Step::Stale(epoch),
+            State::Aligning { epoch: current, .. } if epoch < *current => return AlignmentStep::Stale(epoch),
             State::Aligning { epoch: current, blocked } if epoch == *current => blocked[channel] = true,
             // A newer barrier supersedes the current alignment: the older checkpoint was aborted, or its barrier would
             // have arrived first on this channel.
@@ -67,7 +67,7 @@ impl Alignment {
     }
 
     /// `channel` has delivered its last frame.
-    pub fn on_end(&mut self, channel: usize) -> Step {
+    pub fn on_end(&mut self, channel: usize) -> AlignmentStep {
         self.ended[channel] = true;
         self.complete()
     }
@@ -80,15 +80,15 @@ impl Alignment {
         }
     }
 
-    fn complete(&mut self) -> Step {
-        let State::Aligning { epoch, blocked } = &self.state else { return Step::Continue };
+    fn complete(&mut self) -> AlignmentStep {
+        let State::Aligning { epoch, blocked } = &self.state else { return AlignmentStep::Continue };
         if !blocked.iter().zip(&self.ended).all(|(blocked, ended)| *blocked || *ended) {
-            return Step::Continue;
+            return AlignmentStep::Continue;
         }
         let epoch = *epoch;
         self.done = epoch;
         self.state = State::Open;
-        Step::Snapshot(epoch)
+        AlignmentStep::Snapshot(epoch)
     }
 }
 
@@ -100,38 +100,38 @@ mod tests {
 
     #[test]
     fn snapshot_comes_with_the_last_live_channels_barrier() {
-        let mut a = Alignment::new(3);
-        assert_eq!(a.on_barrier(1, E(5)), Step::Continue);
+        let mut a = BarrierAlignment::new(3);
+        assert_eq!(a.on_barrier(1, E(5)), AlignmentStep::Continue);
         assert!(a.is_blocked(1) && !a.is_blocked(0));
-        assert_eq!(a.on_end(0), Step::Continue);
-        assert_eq!(a.on_barrier(2, E(5)), Step::Snapshot(E(5)));
+        assert_eq!(a.on_end(0), AlignmentStep::Continue);
+        assert_eq!(a.on_barrier(2, E(5)), AlignmentStep::Snapshot(E(5)));
         assert!(!a.is_blocked(1));
     }
 
     #[test]
     fn end_of_the_last_missing_channel_completes_the_alignment() {
-        let mut a = Alignment::new(2);
-        assert_eq!(a.on_barrier(0, E(1)), Step::Continue);
-        assert_eq!(a.on_end(1), Step::Snapshot(E(1)));
+        let mut a = BarrierAlignment::new(2);
+        assert_eq!(a.on_barrier(0, E(1)), AlignmentStep::Continue);
+        assert_eq!(a.on_end(1), AlignmentStep::Snapshot(E(1)));
     }
 
     #[test]
     fn newer_barrier_overtakes_and_the_older_one_is_stale() {
-        let mut a = Alignment::new(2);
-        assert_eq!(a.on_barrier(0, E(1)), Step::Continue);
-        assert_eq!(a.on_barrier(1, E(2)), Step::Continue);
+        let mut a = BarrierAlignment::new(2);
+        assert_eq!(a.on_barrier(0, E(1)), AlignmentStep::Continue);
+        assert_eq!(a.on_barrier(1, E(2)), AlignmentStep::Continue);
         assert!(!a.is_blocked(0) && a.is_blocked(1));
-        assert_eq!(a.on_barrier(0, E(2)), Step::Snapshot(E(2)));
-        assert_eq!(a.on_barrier(0, E(1)), Step::Stale(E(1)));
+        assert_eq!(a.on_barrier(0, E(2)), AlignmentStep::Snapshot(E(2)));
+        assert_eq!(a.on_barrier(0, E(1)), AlignmentStep::Stale(E(1)));
     }
 
     #[test]
     fn abort_unblocks_and_late_barriers_of_it_are_stale() {
-        let mut a = Alignment::new(2);
-        assert_eq!(a.on_barrier(0, E(3)), Step::Continue);
+        let mut a = BarrierAlignment::new(2);
+        assert_eq!(a.on_barrier(0, E(3)), AlignmentStep::Continue);
         a.on_abort(E(3));
         assert!(!a.is_blocked(0));
-        assert_eq!(a.on_barrier(1, E(3)), Step::Stale(E(3)));
-        assert_eq!(a.on_barrier(1, E(4)), Step::Continue);
+        assert_eq!(a.on_barrier(1, E(3)), AlignmentStep::Stale(E(3)));
+        assert_eq!(a.on_barrier(1, E(4)), AlignmentStep::Continue);
     }
 }

@@ -6,18 +6,18 @@ use crate::connector::sync::lock;
 use std::sync::Mutex;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-pub struct Clock {
+pub struct ForwardOnlyClock {
     started: Instant,
     started_ns: i64,
-    forward: Mutex<Forward>,
+    forward: Mutex<ForwardOnlyState>,
 }
 
-impl Clock {
-    pub fn new() -> Clock {
+impl ForwardOnlyClock {
+    pub fn new() -> ForwardOnlyClock {
         let started_ns = wall_ns();
         #[expect(clippy::disallowed_methods, reason = "the driver's clock, handed to everything below as an argument")]
         let started = Instant::now();
-        Clock { started, started_ns, forward: Mutex::new(Forward { elapsed_ns: 0, now_ns: started_ns }) }
+        ForwardOnlyClock { started, started_ns, forward: Mutex::new(ForwardOnlyState { elapsed_ns: 0, now_ns: started_ns }) }
     }
 
     /// Milliseconds since the Unix epoch.
@@ -33,9 +33,9 @@ impl Clock {
     }
 }
 
-impl Default for Clock {
-    fn default() -> Clock {
-        Clock::new()
+impl Default for ForwardOnlyClock {
+    fn default() -> ForwardOnlyClock {
+        ForwardOnlyClock::new()
     }
 }
 
@@ -46,12 +46,12 @@ fn wall_ns() -> i64 {
 }
 
 /// The forward-only rule as pure state, without access to a clock.
-struct Forward {
+struct ForwardOnlyState {
     elapsed_ns: i64,
     now_ns: i64,
 }
 
-impl Forward {
+impl ForwardOnlyState {
     /// Advances the time and returns it. `elapsed_ns` is monotonic; `wall_ns` may jump back.
     fn step(&mut self, elapsed_ns: i64, wall_ns: i64) -> i64 {
         let passed = elapsed_ns - self.elapsed_ns;
@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn step_back_slows_the_clock_until_the_wall_clock_has_caught_up() {
-        let mut clock = Forward { elapsed_ns: 0, now_ns: 1000 * S };
+        let mut clock = ForwardOnlyState { elapsed_ns: 0, now_ns: 1000 * S };
         assert_eq!(clock.step(S, 1001 * S), 1001 * S);
         // The wall clock jumps back ten seconds.
         let mut last = 1001 * S;
@@ -85,7 +85,7 @@ mod tests {
 
     #[test]
     fn step_forward_is_followed_at_once() {
-        let mut clock = Forward { elapsed_ns: 0, now_ns: 0 };
+        let mut clock = ForwardOnlyState { elapsed_ns: 0, now_ns: 0 };
         assert_eq!(clock.step(S, 1_700_000_000 * S), 1_700_000_000 * S);
     }
 }

@@ -41,16 +41,16 @@ pub struct WorkerConfig {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Backend {
+pub enum StateBackendKind {
     Memory,
     RocksDb,
 }
 
 /// `SET 'state.backend'` of a job; memory unless set.
-pub fn backend(config: &BTreeMap<String, String>) -> Result<Backend, Error> {
+pub fn backend(config: &BTreeMap<String, String>) -> Result<StateBackendKind, Error> {
     match config.get("state.backend").map(String::as_str) {
-        None | Some("memory" | "hashmap") => Ok(Backend::Memory),
-        Some("rocksdb") if cfg!(feature = "rocksdb") => Ok(Backend::RocksDb),
+        None | Some("memory" | "hashmap") => Ok(StateBackendKind::Memory),
+        Some("rocksdb") if cfg!(feature = "rocksdb") => Ok(StateBackendKind::RocksDb),
         Some("rocksdb") => Err(Error::not_built("'state.backend' = 'rocksdb': RocksDB")),
         Some(other) => Err(Error::invalid(format!("'state.backend' = '{other}'; 'memory' and 'rocksdb' are accepted"))),
     }

@@ -12,7 +12,7 @@ pub mod learn;
 pub mod model;
 pub mod operator;
 #[cfg(feature = "program")]
-pub mod program;
+pub mod command_line;
 pub mod state;
 pub mod task;
 #[cfg(test)]

@@ -9,10 +9,10 @@ use clap::Parser;
 use ef_client::resources::usage;
 use ef_proto::ids::{DeploymentId, Incarnation, JobId, OperatorId, SubtaskId, WorkerId};
 use ef_tls::{CertificateAuthority, TlsCredentials, ReloadableCredentials, MemberIdentity, MemberKeyPair, MemberRole};
-use ef_worker::clock::Clock;
+use ef_worker::clock::ForwardOnlyClock;
 use ef_worker::config::CHANNEL_CREDIT_BYTES;
 use ef_worker::exchange::{
-    Channel, BatchCompression, Dial, IpcBatchEncoder, Exchange, Gate, Inbound, Incoming, Partitioner, Received, SendError, Timing,
+    OutputChannel, BatchCompression, RemoteChannelTarget, IpcBatchEncoder, NetworkExchange, InputGate, InboundGate, RemoteInputChannel, KeyGroupPartitioner, GateInput, SendError, ExchangeTimeouts,
     gate,
 };
 use ef_worker::frame::{BATCH_ROWS, StreamElement};
@@ -59,9 +59,9 @@ fn main() -> Result<()> {
     let args = Args::parse();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     let _inside = runtime.enter();
-    let exchange = |own: Option<TlsCredentials>| -> Result<Arc<Exchange>> {
+    let exchange = |own: Option<TlsCredentials>| -> Result<Arc<NetworkExchange>> {
         let own = own.map(ReloadableCredentials::new).transpose()?;
-        Ok(Exchange::start_with(SocketAddr::from(([127, 0, 0, 1], 0)), Timing::default(), own)?)
+        Ok(NetworkExchange::start_with(SocketAddr::from(([127, 0, 0, 1], 0)), ExchangeTimeouts::default(), own)?)
     };
     if args.receive {
         return receive(&args, &*exchange(serde_json::from_reader(std::io::stdin())?)?);
@@ -84,7 +84,7 @@ fn main() -> Result<()> {
 
 /// Credentials of two workers, issued by a new certificate authority.
 fn credentials() -> Result<[TlsCredentials; 2]> {
-    let issued_at_ms = Clock::new().now_ms() as u64;
+    let issued_at_ms = ForwardOnlyClock::new().now_ms() as u64;
     let authority = CertificateAuthority::new("bench".into(), issued_at_ms)?;
     let member = |name: &str| -> Result<TlsCredentials> {
         let (key, identity) =
@@ -121,12 +121,12 @@ fn readings(rng: &mut SmallRng) -> RecordBatch {
 }
 
 /// The receiving process: prints its listen address, receives all rows, then prints the row count and its CPU time.
-fn receive(args: &Args, exchange: &Exchange) -> Result<()> {
+fn receive(args: &Args, exchange: &NetworkExchange) -> Result<()> {
     let schema = readings(&mut SmallRng::seed_from_u64(0)).schema();
-    let gates: Vec<Gate<()>> = (0..args.receivers).map(|_| gate(args.senders as usize, CHANNEL_CREDIT_BYTES)).collect();
-    let incoming = Some(Incoming { schema, worker: WorkerId(SENDER.into()), from: "the sender".into() });
+    let gates: Vec<InputGate<()>> = (0..args.receivers).map(|_| gate(args.senders as usize, CHANNEL_CREDIT_BYTES)).collect();
+    let incoming = Some(RemoteInputChannel { schema, worker: WorkerId(SENDER.into()), from: "the sender".into() });
     let inbound = (0..).zip(&gates).map(|(index, gate)| {
-        (task(index), Inbound { inlet: gate.inlet(), channels: vec![incoming.clone(); args.senders as usize] })
+        (task(index), InboundGate { inlet: gate.inlet(), channels: vec![incoming.clone(); args.senders as usize] })
     });
     let _registration = exchange.register(&deployment(), inbound.collect())?;
     println!("{}", exchange.local_addr());
@@ -139,13 +139,13 @@ fn receive(args: &Args, exchange: &Exchange) -> Result<()> {
     Ok(())
 }
 
-fn drain(gate: &Gate<()>, mut open: u32) -> Result<u64> {
+fn drain(gate: &InputGate<()>, mut open: u32) -> Result<u64> {
     let mut rows = 0;
     while open > 0 {
         match gate.receive(&|_| false, Duration::from_secs(1)) {
-            Received::Frame(_, StreamElement::Data(batch)) => rows += batch.num_rows() as u64,
-            Received::Frame(_, StreamElement::End) => open -= 1,
-            Received::Failed(error) => bail!("{error}"),
+            GateInput::Frame(_, StreamElement::Data(batch)) => rows += batch.num_rows() as u64,
+            GateInput::Frame(_, StreamElement::End) => open -= 1,
+            GateInput::Failed(error) => bail!("{error}"),
             _ => {}
         }
     }
@@ -153,7 +153,7 @@ fn drain(gate: &Gate<()>, mut open: u32) -> Result<u64> {
 }
 
 /// The sending process. `receiver` holds the receiver's credentials if the exchange uses TLS.
-fn send(args: &Args, exchange: &Exchange, receiver: Option<TlsCredentials>) -> Result<()> {
+fn send(args: &Args, exchange: &NetworkExchange, receiver: Option<TlsCredentials>) -> Result<()> {
     let compression = match args.compression.as_str() {
         "none" => BatchCompression::None,
         "lz4" => BatchCompression::Lz4,
@@ -188,15 +188,15 @@ fn send(args: &Args, exchange: &Exchange, receiver: Option<TlsCredentials>) -> R
             .map(|(sender, batches)| {
                 let encoder = IpcBatchEncoder::new(batches[0].schema(), compression).map(|e| Arc::new(Mutex::new(e)));
                 let channels = encoder.map(|encoder| {
-                    let dial = |index: u32| Dial {
+                    let dial = |index: u32| RemoteChannelTarget {
                         deployment: deployment(),
                         to: task(index),
                         channel: sender as usize,
                         address: address.clone(),
                         name: "the receiver".into(),
                     };
-                    let channel = |index| Channel::Remote(exchange.dial(dial(index), encoder.clone()));
-                    (0..args.receivers).map(channel).collect::<Vec<Channel<()>>>()
+                    let channel = |index| OutputChannel::Remote(exchange.dial(dial(index), encoder.clone()));
+                    (0..args.receivers).map(channel).collect::<Vec<OutputChannel<()>>>()
                 });
                 scope.spawn(move || feed(&channels?, batches, args.rows / u64::from(args.senders)))
             })
@@ -230,12 +230,12 @@ fn send(args: &Args, exchange: &Exchange, receiver: Option<TlsCredentials>) -> R
 }
 
 /// One sending task: sends whole batches until at least `rows` rows are sent.
-fn feed(channels: &[Channel<()>], batches: &[RecordBatch], rows: u64) -> Result<u64> {
+fn feed(channels: &[OutputChannel<()>], batches: &[RecordBatch], rows: u64) -> Result<u64> {
     let failed = |error| match error {
         SendError::Closed => anyhow::anyhow!("the receiver has closed the channel"),
         SendError::Failed(error) => error.into(),
     };
-    let mut partitioner = Partitioner::new(vec![0], channels.len() as u32, 128);
+    let mut partitioner = KeyGroupPartitioner::new(vec![0], channels.len() as u32, 128);
     let mut sent = 0;
     for batch in batches.iter().cycle() {
         if sent >= rows {

@@ -7,7 +7,7 @@ use ef_proto::plan::{ModelSpec, Plan};
 use ef_proto::schema::Schema;
 use ef_proto::wire::generated;
 use ef_worker::connector::sync::{lock, unpoisoned};
-use ef_worker::model::Inspector;
+use ef_worker::model::OnnxModelInspector;
 use ef_worker::module::native;
 use prost::Message;
 use std::collections::BTreeMap;
@@ -97,7 +97,7 @@ impl planner::ModelInspector for Models {
         outputs: &Schema,
         options: &BTreeMap<String, String>,
     ) -> Result<ModelSpec, String> {
-        let model = Inspector.inspect(path, inputs, outputs, options)?;
+        let model = OnnxModelInspector.inspect(path, inputs, outputs, options)?;
         lock(&self.0).models.push((path.to_string(), model.clone()));
         Ok(model)
     }

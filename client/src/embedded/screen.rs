@@ -9,8 +9,8 @@ use ef_proto::ids::{DeploymentId, Incarnation, JobId};
 use ef_proto::losses;
 use ef_proto::plan::Plan;
 use ef_proto::rpc::SubtaskLoad;
-use ef_worker::agent::Seen;
-use ef_worker::clock::Clock;
+use ef_worker::agent::SharedTaskMetrics;
+use ef_worker::clock::ForwardOnlyClock;
 use ef_worker::connector::sync::lock;
 use ef_worker::metrics::{LabelledMetrics, OperatorRole};
 use ef_worker::resources;
@@ -23,8 +23,8 @@ const NOTICE_ROWS: u64 = 100;
 
 pub struct Screen {
     plan: Plan,
-    seen: Seen,
-    clock: Arc<Clock>,
+    seen: SharedTaskMetrics,
+    clock: Arc<ForwardOnlyClock>,
     /// Time of the previous sample, and the rows in and rows out at that time.
     last: (u64, u64, u64),
     /// Keys of the notices that have already been printed.
@@ -32,7 +32,7 @@ pub struct Screen {
 }
 
 impl Screen {
-    pub fn new(plan: Plan, seen: Seen, clock: Arc<Clock>) -> Screen {
+    pub fn new(plan: Plan, seen: SharedTaskMetrics, clock: Arc<ForwardOnlyClock>) -> Screen {
         let last = (clock.steady_ms(), 0, 0);
         Screen { plan, seen, clock, last, told: BTreeSet::new() }
     }

@@ -7,7 +7,7 @@ use ef_proto::ids::Epoch;
 use ef_proto::model::REGISTRY;
 use ef_proto::plan::{SinkGuarantee, OperatorKind, Plan};
 use ef_store::StoreOptions;
-use ef_worker::clock::Clock;
+use ef_worker::clock::ForwardOnlyClock;
 use std::sync::Arc;
 
 /// Applies the defaults of `efctl run`: a failure ends the job, and periodic checkpoints are taken only if something needs them.
@@ -36,7 +36,7 @@ pub fn defaults(plan: &mut Plan, durable: bool) {
 }
 
 /// Settings of the job's model registry: the location from `--registry`, or the state directory with the job's storage options.
-pub fn registry(plan: &Plan, state: &str, clock: Arc<Clock>) -> Result<Settings, Error> {
+pub fn registry(plan: &Plan, state: &str, clock: Arc<ForwardOnlyClock>) -> Result<Settings, Error> {
     let registry = plan.config.get(REGISTRY).map_or(state, String::as_str);
     let options = if registry.starts_with(state) { StoreOptions::parse(&plan.config)? } else { StoreOptions::default() };
     Ok(Settings { registry: registry.into(), options, clock: Arc::new(move || clock.now_ms() as u64), parent: None })

@@ -23,7 +23,7 @@ fn raised(counter: Counter) -> u64 {
 }
 
 /// Sets the throughput and task time counters on the source, and all others on the downstream operator.
-fn raise_all(seen: &Seen) -> bool {
+fn raise_all(seen: &SharedTaskMetrics) -> bool {
     let regions = seen.lock().expect("no panic");
     let metered = regions.values().flat_map(|region| region.lock().expect("no panic").clone());
     let mut known = 0;
@@ -47,7 +47,7 @@ async fn get(at: SocketAddr, path: &str) -> String {
 }
 
 /// Returns the output of top, describe and `/metrics` once the coordinator has received the counters. Then cancels the job.
-async fn look(seen: &Seen, grpc: SocketAddr, http: SocketAddr) -> [String; 3] {
+async fn look(seen: &SharedTaskMetrics, grpc: SocketAddr, http: SocketAddr) -> [String; 3] {
     let pause = || tokio::time::sleep(Duration::from_millis(20));
     while !raise_all(seen) {
         pause().await;
@@ -78,7 +78,7 @@ async fn each_counter_is_on_all_four_screens() {
     let ports = Ports { grpc, http: Some(http), insecure: false };
     let (state_dir, memory_bytes, secrets_dir) = (None, Some(MEMORY_BYTES_MIN), None);
     let options = RunOptions { plan, state_dir, resume: Resume::Fresh, memory_bytes, secrets_dir, commit_early: false };
-    let seen = Seen::default();
+    let seen = SharedTaskMetrics::default();
     let mut show = |_: &View| {};
     let serve = async |handle, models, stopped| ports.serve(handle, models, until(stopped)).await;
     let running = run_async(options, BTreeMap::new(), serve, (&sql, None), seen.clone(), &mut show);

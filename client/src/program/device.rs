@@ -14,8 +14,8 @@ use ef_proto::error::Error;
 use ef_proto::placement::Tier;
 use ef_proto::wire::generated::control::SubmitRequest;
 use ef_tls::{ClientTransport, in_process};
-use ef_worker::agent::Logs;
-use ef_worker::clock::Clock;
+use ef_worker::agent::LogBufferLayer;
+use ef_worker::clock::ForwardOnlyClock;
 use ef_worker::connector::BridgeRegistry;
 use std::path::Path;
 use std::sync::Arc;
@@ -25,8 +25,8 @@ use tracing_subscriber::filter::LevelFilter;
 pub fn run(args: Args, job: Job, mut given: Values) -> Result<(), Exit> {
     let directory = args.run.state_dir.clone().unwrap_or_default();
     check(&args, &directory).map_err(Exit::Usage)?;
-    let clock = Arc::new(Clock::new());
-    let logs = Logs::new(clock.clone());
+    let clock = Arc::new(ForwardOnlyClock::new());
+    let logs = LogBufferLayer::new(clock.clone());
     start_log(if args.run.quiet { LevelFilter::WARN } else { LevelFilter::INFO }, Some(logs.clone()));
     let tier = Tier::parse(job.tier()).unwrap_or(Tier::Device);
     given.retain(|name, _| !job.text.vars.contains_key(name));
@@ -65,8 +65,8 @@ async fn serve(
     directory: &Path,
     tier: Tier,
     program: Program,
-    clock: Arc<Clock>,
-    logs: Logs,
+    clock: Arc<ForwardOnlyClock>,
+    logs: LogBufferLayer,
 ) -> Result<(), Error> {
     let Args { run, fleet, .. } = args;
     let budget = Budget { memory: run.memory.as_deref(), disk: fleet.disk.as_deref(), slots: None };

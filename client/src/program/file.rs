@@ -3,7 +3,7 @@
 
 use ef_proto::keys::hash_bytes;
 use ef_proto::wire::generated::control::{Planned, SubmitRequest};
-use ef_worker::model::carried::{self, Carried};
+use ef_worker::model::embedded_models::{self, EmbeddedModel};
 use prost::Message;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -71,7 +71,7 @@ pub(super) fn own() -> Result<Option<Job>, String> {
     let Some(job) = read(&file)? else { return Ok(None) };
     let file = Arc::new(file);
     for ModelFile { digest, offset, length } in job.models.clone() {
-        carried::add(Carried { digest, file: file.clone(), offset, length: length as usize });
+        embedded_models::add(EmbeddedModel { digest, file: file.clone(), offset, length: length as usize });
     }
     Ok(Some(job))
 }

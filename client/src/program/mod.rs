@@ -15,7 +15,7 @@ use clap::{CommandFactory, FromArgMatches, Parser};
 use ef_coordinator::planner::Planned;
 use ef_proto::features::Feature;
 use ef_proto::plan::Plan;
-use ef_worker::agent::Logs;
+use ef_worker::agent::LogBufferLayer;
 use file::Job;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -131,7 +131,7 @@ fn parse(job: &Job, plan: &Plan) -> Args {
 }
 
 /// `RUST_LOG` may set a global level and levels per module. The full filter syntax of `efctl` would need a regex library.
-fn start_log(level: LevelFilter, logs: Option<Logs>) {
+fn start_log(level: LevelFilter, logs: Option<LogBufferLayer>) {
     let given = std::env::var("RUST_LOG").ok().filter(|text| !text.is_empty());
     let filter = given.and_then(|text| text.parse().ok()).unwrap_or_else(|| Targets::new().with_default(level));
     // Ignore log write errors: by default the library reports them on standard error, and panics if that fails too.

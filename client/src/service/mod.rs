@@ -12,8 +12,8 @@ use ef_coordinator::uplink::Parent;
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::rpc::WorkerHello;
 use ef_tls::member::RenewalClocks;
-use ef_worker::agent::{Home, Host, Logs, nonce};
-use ef_worker::clock::Clock;
+use ef_worker::agent::{WorkerDataDir, WorkerHost, LogBufferLayer, nonce};
+use ef_worker::clock::ForwardOnlyClock;
 use ef_worker::config::{self, PlantedWorkerBugs, ReachedPositions};
 use ef_worker::connector::BridgeRegistry;
 use ef_worker::resources;
@@ -68,9 +68,9 @@ pub struct Budget<'a> {
 pub struct Service {
     /// Random id of this run of the process.
     pub nonce: u64,
-    clock: Arc<Clock>,
-    logs: Logs,
-    home: Home,
+    clock: Arc<ForwardOnlyClock>,
+    logs: LogBufferLayer,
+    home: WorkerDataDir,
     disk: Option<Disk>,
     memory_bytes: u64,
     slots: u32,
@@ -79,7 +79,7 @@ pub struct Service {
 
 impl Service {
     /// Opens and locks the data directory, and installs the signal handlers.
-    pub fn open(data_dir: &Path, budget: Budget<'_>, clock: Arc<Clock>, logs: Logs) -> Result<Service, Error> {
+    pub fn open(data_dir: &Path, budget: Budget<'_>, clock: Arc<ForwardOnlyClock>, logs: LogBufferLayer) -> Result<Service, Error> {
         let handler =
             |kind| signal(kind).map_err(|e| Error::new(ErrorCode::Unavailable, format!("cannot handle signals: {e}")));
         let signals = [handler(SignalKind::terminate())?, handler(SignalKind::interrupt())?];
@@ -87,7 +87,7 @@ impl Service {
         drop(handler(SignalKind::from_raw(libc::SIGXFSZ))?);
         let memory_bytes = config::memory_bytes(budget.memory, resources::machine_memory_bytes())?;
         let disk = Disk::open(data_dir, budget.disk)?;
-        let mut home = Home::open(&data_dir.join("worker"))?;
+        let mut home = WorkerDataDir::open(&data_dir.join("worker"))?;
         home.room = disk.room.clone();
         let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32);
         let slots = budget.slots.unwrap_or(4 * cores);
@@ -134,7 +134,7 @@ impl Service {
             deployments: Vec::new(),
         };
         let time = clock.clone();
-        let worker = Host {
+        let worker = WorkerHost {
             home,
             identity,
             coordinator: here(handle),

@@ -1,24 +1,24 @@
 //! Turns a plan into the running tasks that are placed on this worker: fuses operators, restores state, starts threads.
 
-use super::full;
-use super::models::Models;
+use super::full_disk_notice;
+use super::models::DeploymentModels;
 use super::run::panicked;
 use super::scratch::{self, scratch};
-use super::values::Values;
-use super::wiring::{Handle, Wiring, input_schemas, operator};
+use super::connector_options::ConnectorOptionResolver;
+use super::wiring::{TaskControlHandle, TaskWiring, input_schemas, operator};
 use crate::config::{self, WorkerConfig};
 use crate::connector::sync::lock;
 use crate::connector::{self, BridgeRegistry, CommitPermit, SubtaskContext, SinkRestore};
 use crate::error::{ErrorCode, Error, ErrorKind, Result};
-use crate::exchange::{Channel, Exchange, Outlet, Partitioner, Registration};
+use crate::exchange::{OutputChannel, NetworkExchange, RemoteSendQueue, KeyGroupPartitioner, GateRegistration};
 use crate::expr::CompiledCalc;
 use crate::metrics::{LabelledMetrics, StallReasons, OperatorMetrics, OperatorRole, runs_task};
 use crate::module::LoadedModules;
-use crate::operator::{self, Inherited, lookup_join::LookupJoin};
-use crate::state::{DownloadedState, StoreRoot, Store, Stores, download, rewrite, tempdir};
+use crate::operator::{self, StateMigration, lookup_join::LookupJoinOperator};
+use crate::state::{DownloadedState, StoreRoot, KeyedStateStore, StateStoreFactory, download, rewrite, tempdir};
 use crate::task::{
-    Body, Clock, Control, EventTime, Events, ExchangeOutput, Exit, GatedTask, Node, Out, Outputs, Parked, SourceTask,
-    Target, TaskEvent,
+    OperatorOrSink, ProcessingTimeClock, TaskControlMessage, SourceEventTime, TaskEventSender, ExchangeOutput, TaskExit, InputGateTask, TaskNode, OutputEdge, OperatorOutputs, ParkedLateRows, SourceTask,
+    OutputTarget, TaskToAgentEvent,
 };
 use crate::time::IdleEventTime;
 use ef_proto::checkpoint::{Manifest, OperatorState, SubtaskState};
@@ -37,53 +37,53 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 /// The configuration and shared resources that a deployment needs.
-pub(super) struct Deployment {
+pub(super) struct DeploymentContext {
     pub id: DeploymentId,
     pub config: WorkerConfig,
-    pub clock: Clock,
+    pub clock: ProcessingTimeClock,
     /// The location of the job's checkpoints.
     pub root: StoreRoot,
     /// The network exchange with other workers. None: all tasks run on this worker.
-    pub exchange: Option<Arc<Exchange>>,
+    pub exchange: Option<Arc<NetworkExchange>>,
     pub bridges: BridgeRegistry,
-    pub events: Events,
+    pub events: TaskEventSender,
     /// Set if the job will not resume after this deployment; see `SubtaskContext::last`.
     pub last: Arc<AtomicBool>,
 }
 
 /// Resources that a deployment's tasks share. Each task drops its reference before it drops its event sender, so all
 /// resources are released by the time the event channel closes.
-struct Held {
+struct DeploymentResources {
     scratch: tempdir::OwnedTempDir,
-    _registration: Option<Registration>,
+    _registration: Option<GateRegistration>,
     _modules: LoadedModules,
     /// None if the job does not use the model registry.
-    models: Option<Models>,
+    models: Option<DeploymentModels>,
 }
 
 /// A handle to a running task's thread.
-pub(super) struct Started {
-    pub control: Handle,
+pub(super) struct StartedTask {
+    pub control: TaskControlHandle,
     /// The operator subtasks that the task runs.
     pub subtasks: Vec<SubtaskId>,
     /// Metrics of the first subtask, where the task's time is recorded.
     pub metrics: Arc<OperatorMetrics>,
 }
 
-pub(super) type Failed = (OperatorId, Error);
+pub(super) type OperatorFailure = (OperatorId, Error);
 
 /// Starts all tasks of the deployment that are placed on this worker. If one cannot start, none runs.
 pub(super) async fn deploy(
-    with: Deployment,
+    with: DeploymentContext,
     mut command: DeployRequest,
-) -> std::result::Result<(Vec<Started>, Vec<LabelledMetrics>, Option<Models>), Failed> {
+) -> std::result::Result<(Vec<StartedTask>, Vec<LabelledMetrics>, Option<DeploymentModels>), OperatorFailure> {
     let nowhere = |e: Error| (OperatorId(0), e);
     let plan = Plan::decode(&command.plan).map_err(nowhere)?;
-    if let (None, Some(what)) = (&command.restore, full::told(&plan)) {
+    if let (None, Some(what)) = (&command.restore, full_disk_notice::told(&plan)) {
         tracing::info!("{what}");
     }
     // Register the channels first: other workers may connect long before the state is downloaded.
-    let (wiring, registration) = Wiring::new(&with, &plan, command.placement.clone()).map_err(nowhere)?;
+    let (wiring, registration) = TaskWiring::new(&with, &plan, command.placement.clone()).map_err(nowhere)?;
     let modules = plan.modules.clone();
     let modules = tokio::task::spawn_blocking(move || LoadedModules::load(&modules)).await;
     let modules = modules.map_err(|e| nowhere(Error::new(ErrorCode::Internal, format!("deployment: {e}"))))?;
@@ -91,12 +91,12 @@ pub(super) async fn deploy(
     let models = match plan.operators.iter().find(|op| op.kind.uses_registry()) {
         Some(op) if !Feature::Learning.is_built() => return Err((op.id, Feature::Learning.missing())),
         Some(op) => {
-            Some(Models::start(&command, &plan, |subtask| wiring.is_here(subtask)).await.map_err(|e| (op.id, e))?)
+            Some(DeploymentModels::start(&command, &plan, |subtask| wiring.is_here(subtask)).await.map_err(|e| (op.id, e))?)
         }
         None => None,
     };
     let held =
-        Held { scratch, _registration: registration, _modules: modules.map_err(nowhere)?, models: models.clone() };
+        DeploymentResources { scratch, _registration: registration, _modules: modules.map_err(nowhere)?, models: models.clone() };
     let held = Arc::new(held);
     let heirs = command.restore.as_mut().map(|manifest| manifest.inherit(&plan)).unwrap_or_default();
     let mut restored: HashMap<SubtaskId, Vec<DownloadedState>> = HashMap::new();
@@ -125,7 +125,7 @@ fn download_boxed(
 }
 
 /// Pairs each new subtask on this worker with each old subtask whose key groups it takes over.
-fn to_download(command: &DeployRequest, plan: &Plan, wiring: &Wiring) -> Vec<(SubtaskId, SubtaskState)> {
+fn to_download(command: &DeployRequest, plan: &Plan, wiring: &TaskWiring) -> Vec<(SubtaskId, SubtaskState)> {
     let mut wanted = Vec::new();
     for state in command.restore.iter().flat_map(|manifest| &manifest.operators) {
         let Some(op) = plan.operator(state.id) else { continue };
@@ -157,16 +157,16 @@ fn comes_to_an_end(plan: &Plan, op: &PlanOperator) -> bool {
 }
 
 struct Builder<'a> {
-    with: &'a Deployment,
+    with: &'a DeploymentContext,
     command: &'a DeployRequest,
     plan: &'a Plan,
-    values: Values<'a>,
-    wiring: Wiring,
-    held: Arc<Held>,
+    values: ConnectorOptionResolver<'a>,
+    wiring: TaskWiring,
+    held: Arc<DeploymentResources>,
     restored: HashMap<SubtaskId, Vec<DownloadedState>>,
     /// Operators that inherit state from a previous revision of the job.
     heirs: Vec<StateInheritance>,
-    stores: Stores,
+    stores: StateStoreFactory,
     memory_share: usize,
     /// The number of completed checkpoints that the job retains.
     retained: usize,
@@ -174,27 +174,27 @@ struct Builder<'a> {
     /// Stall reasons of subtasks whose connector is open but whose metrics are not created yet.
     obstacles: HashMap<SubtaskId, StallReasons>,
     /// The remote output channels of the task that is being built.
-    outlets: Vec<Arc<Outlet>>,
+    outlets: Vec<Arc<RemoteSendQueue>>,
 }
 
 enum Task {
     Source(Box<SourceTask>),
-    Gated(Box<GatedTask>),
+    Gated(Box<InputGateTask>),
 }
 
 impl<'a> Builder<'a> {
     fn new(
-        with: &'a Deployment,
+        with: &'a DeploymentContext,
         command: &'a DeployRequest,
         plan: &'a Plan,
-        wiring: Wiring,
-        held: Arc<Held>,
+        wiring: TaskWiring,
+        held: Arc<DeploymentResources>,
         restored: HashMap<SubtaskId, Vec<DownloadedState>>,
         heirs: Vec<StateInheritance>,
-    ) -> std::result::Result<Builder<'a>, Failed> {
+    ) -> std::result::Result<Builder<'a>, OperatorFailure> {
         let backend = config::backend(&plan.config).map_err(|e| (OperatorId(0), e))?;
         let memory_bytes = share(with.config.memory_bytes, command.slots, with.config.slots);
-        let stores = Stores::open(backend, held.scratch.path(), memory_bytes, with.id.incarnation);
+        let stores = StateStoreFactory::open(backend, held.scratch.path(), memory_bytes, with.id.incarnation);
         let memory_share =
             stores.hot_bytes(memory_bytes) as usize / keyed_here(plan, |subtask| wiring.is_here(subtask)).max(1);
         let (metered, obstacles, outlets) = Default::default();
@@ -204,7 +204,7 @@ impl<'a> Builder<'a> {
             with,
             command,
             plan,
-            values: Values::new(&with.config, &plan.given),
+            values: ConnectorOptionResolver::new(&with.config, &plan.given),
             wiring,
             held,
             restored,
@@ -218,7 +218,7 @@ impl<'a> Builder<'a> {
         })
     }
 
-    fn build(mut self) -> std::result::Result<(Vec<Started>, Vec<LabelledMetrics>), Failed> {
+    fn build(mut self) -> std::result::Result<(Vec<StartedTask>, Vec<LabelledMetrics>), OperatorFailure> {
         let mut tasks = Vec::new();
         for root in self.wiring.roots() {
             let task = self.task(root);
@@ -233,7 +233,7 @@ impl<'a> Builder<'a> {
                 task.source.beside(self.metered.iter().filter(is_other).map(|of| of.metrics.clone()).collect());
             }
         }
-        let mut started: Vec<Started> = Vec::new();
+        let mut started: Vec<StartedTask> = Vec::new();
         for (root, control, task, subtasks) in tasks {
             let (events, held, hidden) = (self.with.events.clone(), self.held.clone(), self.values.hidden());
             let name = self.plan.operator(root.operator).map_or("", |op| op.name.as_str());
@@ -250,24 +250,24 @@ impl<'a> Builder<'a> {
                     Task::Source(task) => task.run(),
                     Task::Gated(task) => task.run(),
                 }))
-                .unwrap_or_else(|payload| Exit::Failed(root.operator, panicked(payload.as_ref())));
+                .unwrap_or_else(|payload| TaskExit::Failed(root.operator, panicked(payload.as_ref())));
                 drop(held);
                 // Send errors are ignored: the agent has already stopped.
-                if let Exit::Failed(operator, mut error) = exit {
+                if let TaskExit::Failed(operator, mut error) = exit {
                     error.message = hidden.hide(&error.message);
-                    let _ = events.blocking_send(TaskEvent::Failed { operator, error });
+                    let _ = events.blocking_send(TaskToAgentEvent::Failed { operator, error });
                 }
             };
             // On error, dropping `started` cancels the tasks that are already running.
             thread.spawn(run).map_err(|e| {
                 (root.operator, Error::new(ErrorCode::Unavailable, format!("cannot start a thread for {name}: {e}")))
             })?;
-            started.push(Started { control, subtasks, metrics });
+            started.push(StartedTask { control, subtasks, metrics });
         }
         Ok((started, self.metered))
     }
 
-    fn task(&mut self, root: SubtaskId) -> Result<(Handle, Task, Vec<SubtaskId>)> {
+    fn task(&mut self, root: SubtaskId) -> Result<(TaskControlHandle, Task, Vec<SubtaskId>)> {
         let op = operator(self.plan, root.operator)?;
         let mut subtasks = Vec::new();
         let task = if let OperatorKind::Source(source) = &op.kind {
@@ -279,7 +279,7 @@ impl<'a> Builder<'a> {
             let waits = comes_to_an_end(self.plan, op);
             // The broadcast input does not contribute to the watermark.
             let timeless = op.kind.shared_input();
-            Task::Gated(Box::new(GatedTask { root: node, gate, inputs, timeless, waits, clock, events }))
+            Task::Gated(Box::new(InputGateTask { root: node, gate, inputs, timeless, waits, clock, events }))
         };
         let handle = self.wiring.handle(root, std::mem::take(&mut self.outlets));
         Ok((handle, task, subtasks))
@@ -366,7 +366,7 @@ impl<'a> Builder<'a> {
         let clock = self.with.clock.clone();
         let clock: connector::ProcessingClock = Box::new(move || clock());
         let mut positions = self.positions(op.id);
-        let (mut parked, mut others) = (Parked::default(), Parked::default());
+        let (mut parked, mut others) = (ParkedLateRows::default(), ParkedLateRows::default());
         for blob in &mut positions {
             // Subtask 0 takes over all parked rows from the checkpoint.
             let into = if subtask.index == 0 { &mut parked } else { &mut others };
@@ -376,7 +376,7 @@ impl<'a> Builder<'a> {
         let source = filled.as_ref();
         let mut reader = connector::source(source, &self.place(&source.table, op, subtask.index), &positions, clock)?;
         let calc = Calc { filter: None, project: source.project.clone() };
-        let event_time = EventTime::new((self.plan, op.id), source, reader.as_mut(), parked)?;
+        let event_time = SourceEventTime::new((self.plan, op.id), source, reader.as_mut(), parked)?;
         let (gate, _) = self.wiring.take_gate(subtask);
         Ok(SourceTask {
             subtask,
@@ -393,14 +393,14 @@ impl<'a> Builder<'a> {
         })
     }
 
-    fn node(&mut self, op: &'a PlanOperator, index: u32, subtasks: &mut Vec<SubtaskId>) -> Result<Node> {
+    fn node(&mut self, op: &'a PlanOperator, index: u32, subtasks: &mut Vec<SubtaskId>) -> Result<TaskNode> {
         let subtask = SubtaskId { operator: op.id, index };
         subtasks.push(subtask);
         let named = |e: Error| e.with_message(format!("in {}: {}", op.name, e.message));
         let blobs = self.blobs(op.id);
         let inputs = input_schemas(self.plan, op)?;
         let key_groups = range_of(index, op.parallelism, self.plan.max_parallelism);
-        let mut store: Box<dyn Store> = self.stores.none();
+        let mut store: Box<dyn KeyedStateStore> = self.stores.none();
         let body = if let OperatorKind::Sink(sink) = &op.kind {
             let permit = self.command.restore.as_ref().map(|manifest| CommitPermit::for_recorded(manifest.epoch));
             let filled = self.values.sink(op.id, sink).map_err(named)?;
@@ -415,7 +415,7 @@ impl<'a> Builder<'a> {
             let files = self.restored.remove(&subtask).unwrap_or_default();
             let restore = SinkRestore { blobs: &blobs, permit, files };
             let sink = connector::sink(&filled, &schema, &place, restore, enforcer, &self.with.config.bugs);
-            Body::Sink(sink.map_err(named)?)
+            OperatorOrSink::Sink(sink.map_err(named)?)
         } else {
             let operator = match &op.kind {
                 OperatorKind::LookupJoin(_) if !Feature::Joins.is_built() => Err(Feature::Joins.missing()),
@@ -426,8 +426,8 @@ impl<'a> Builder<'a> {
                     let lookup =
                         connector::lookup(spec, &self.place(&spec.table, op, index), Box::new(move || clock()));
                     let input = inputs.first().ok_or_else(|| Error::new(ErrorCode::Internal, "a lookup join without input"));
-                    let join = |lookup| LookupJoin::new(spec, input?, &op.schema, lookup);
-                    lookup.and_then(join).map(|join| -> Box<dyn operator::Operator> { Box::new(join) })
+                    let join = |lookup| LookupJoinOperator::new(spec, input?, &op.schema, lookup);
+                    lookup.and_then(join).map(|join| -> Box<dyn operator::StreamOperator> { Box::new(join) })
                 }
                 kind if Feature::Learning.is_built()
                     && kind.uses_registry()
@@ -451,11 +451,11 @@ impl<'a> Builder<'a> {
             // A subtask that had already finished has an empty blob.
             let blobs: Vec<Vec<u8>> = blobs.into_iter().filter(|blob| !blob.is_empty()).collect();
             operator.restore(store.as_mut(), &blobs).map_err(named)?;
-            Body::Operator(operator)
+            OperatorOrSink::Operator(operator)
         };
         let outputs = self.outputs(op, subtask, subtasks)?;
         let restored = self.command.restore.as_ref().map(|manifest| manifest.epoch);
-        let node = Node::new(subtask, op.name.clone(), body, store, outputs, self.memory_share);
+        let node = TaskNode::new(subtask, op.name.clone(), body, store, outputs, self.memory_share);
         Ok(node.keyed(op.kind.has_state()).restored(restored))
     }
 
@@ -468,7 +468,7 @@ impl<'a> Builder<'a> {
         restored: Vec<DownloadedState>,
     ) -> Result<Vec<DownloadedState>> {
         let heir = self.heirs.iter().find(|heir| heir.new == op.id);
-        let Some(mut inherited) = heir.map(|heir| Inherited::new(&op.kind, heir)).transpose()?.flatten() else {
+        let Some(mut inherited) = heir.map(|heir| StateMigration::new(&op.kind, heir)).transpose()?.flatten() else {
             return Ok(restored);
         };
         let rewritten = |old: DownloadedState| {
@@ -479,23 +479,23 @@ impl<'a> Builder<'a> {
         restored.into_iter().map(rewritten).collect()
     }
 
-    fn outputs(&mut self, op: &'a PlanOperator, subtask: SubtaskId, subtasks: &mut Vec<SubtaskId>) -> Result<Outputs> {
+    fn outputs(&mut self, op: &'a PlanOperator, subtask: SubtaskId, subtasks: &mut Vec<SubtaskId>) -> Result<OperatorOutputs> {
         let metrics = self.meter(op, subtask);
         let mut outs = Vec::new();
         for (position, edge) in self.plan.edges.iter().enumerate().filter(|(_, edge)| edge.from == op.id) {
             let to = operator(self.plan, edge.to)?;
             let target = if self.plan.is_fused(edge) {
-                Target::Node(Box::new(self.node(to, subtask.index, subtasks)?))
+                OutputTarget::Node(Box::new(self.node(to, subtask.index, subtasks)?))
             } else {
-                Target::Exchange(self.exchange(position, to, subtask)?)
+                OutputTarget::Exchange(self.exchange(position, to, subtask)?)
             };
-            outs.push(Out { output: edge.output, target });
+            outs.push(OutputEdge { output: edge.output, target });
         }
-        Ok(Outputs { operator: op.id, outs, metrics, now_ms: (self.with.clock)() })
+        Ok(OperatorOutputs { operator: op.id, outs, metrics, now_ms: (self.with.clock)() })
     }
 
     fn exchange(&mut self, position: usize, to: &PlanOperator, subtask: SubtaskId) -> Result<ExchangeOutput> {
-        let mut channels = |targets| -> Result<Vec<Channel<Control>>> {
+        let mut channels = |targets| -> Result<Vec<OutputChannel<TaskControlMessage>>> {
             self.wiring.senders(self.with, self.plan, position, subtask.index, targets, &mut self.outlets)
         };
         let mut one = |target| Ok(ExchangeOutput::One(channels(target..target + 1)?.remove(0)));
@@ -504,7 +504,7 @@ impl<'a> Builder<'a> {
             plan::ExchangeStrategy::Gather => one(0),
             plan::ExchangeStrategy::Hash(_) if to.parallelism == 1 => one(0),
             plan::ExchangeStrategy::Hash(keys) => {
-                let partitioner = Partitioner::new(keys.clone(), to.parallelism, self.plan.max_parallelism);
+                let partitioner = KeyGroupPartitioner::new(keys.clone(), to.parallelism, self.plan.max_parallelism);
                 Ok(ExchangeOutput::Hash(partitioner, channels(0..to.parallelism)?))
             }
             plan::ExchangeStrategy::Broadcast => Ok(ExchangeOutput::All(channels(0..to.parallelism)?)),

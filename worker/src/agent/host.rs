@@ -7,18 +7,18 @@
 #[cfg(test)]
 mod tests;
 
-use super::home::Home;
-use super::link::{self, Coordinator, Line};
-use super::logs::Logs;
-use super::run::{Agent, Means};
+use super::data_directory::WorkerDataDir;
+use super::link::{self, CoordinatorEndpoint, ReportStream};
+use super::logs::LogBufferLayer;
+use super::run::{DeploymentAgent, AgentContext};
 use super::scratch::job_name;
-use super::session::{self, Action, Session};
-use crate::clock::Clock;
+use super::session::{self, Action, CoordinatorSession};
+use crate::clock::ForwardOnlyClock;
 use crate::config::{PlantedWorkerBugs, WorkerConfig};
 use crate::connector::BridgeRegistry;
 use crate::connector::sync::lock;
 use crate::error::{ErrorCode, Error, Result};
-use crate::exchange::Exchange;
+use crate::exchange::NetworkExchange;
 use crate::metrics::LabelledMetrics;
 use crate::secrets::SecretResolver;
 use crate::{resources, task};
@@ -52,30 +52,30 @@ const SAMPLES_USUAL: usize = 8;
 const TROUBLES: usize = 64;
 
 /// A worker's identity and resources, from which its main loop is started.
-pub struct Host {
-    pub home: Home,
+pub struct WorkerHost {
+    pub home: WorkerDataDir,
     /// The worker's `WorkerHello` message; term and deployments are filled in later.
     pub identity: WorkerHello,
-    pub coordinator: Coordinator,
-    pub clock: Arc<Clock>,
+    pub coordinator: CoordinatorEndpoint,
+    pub clock: Arc<ForwardOnlyClock>,
     /// The tasks' view of `clock`.
-    pub task_clock: task::Clock,
-    pub logs: Logs,
+    pub task_clock: task::ProcessingTimeClock,
+    pub logs: LogBufferLayer,
     /// Listens at the identity's data address. None: there are no other workers.
-    pub exchange: Option<Arc<Exchange>>,
+    pub exchange: Option<Arc<NetworkExchange>>,
     pub secrets: SecretResolver,
     pub bridges: BridgeRegistry,
     /// Whether checkpoints outlive this process.
     pub resumable: bool,
     /// Receives the tasks' metrics if this process displays them itself.
-    pub seen: Option<Seen>,
+    pub seen: Option<SharedTaskMetrics>,
     pub bugs: PlantedWorkerBugs,
 }
 
 /// Metrics of the running or most recent tasks on this worker, by job and region.
-pub type Seen = Arc<Mutex<BTreeMap<(JobId, u32), Arc<Mutex<Vec<LabelledMetrics>>>>>>;
+pub type SharedTaskMetrics = Arc<Mutex<BTreeMap<(JobId, u32), Arc<Mutex<Vec<LabelledMetrics>>>>>>;
 
-impl Host {
+impl WorkerHost {
     /// Runs until `shutdown`, calling `ready` after the first `Welcome`. Returns the number of deployments whose tasks
     /// did not stop in time.
     pub async fn run(
@@ -86,7 +86,7 @@ impl Host {
         self.identity.term = self.home.term()?;
         let boot = self.identity.boot;
         let (events, mut agents) = mpsc::channel(EVENTS);
-        let (mut run, coordinator) = Run::new(self, events, ready);
+        let (mut run, coordinator) = HostLoop::new(self, events, ready);
         let mut link = link::dial(coordinator, boot);
         let mut shutdown = std::pin::pin!(shutdown);
         let mut leave_by = None;
@@ -136,10 +136,10 @@ async fn at(instant: Option<Instant>) {
 }
 
 type Reports = mpsc::Sender<WorkerMessage>;
-type Room = OwnedPermit<WorkerMessage>;
+type ReportPermit = OwnedPermit<WorkerMessage>;
 
 /// Reserves capacity for one report in the stream; None if the stream is closed. Never resolves if `reports` is None.
-async fn reserve_report(reports: Option<Reports>) -> Option<Room> {
+async fn reserve_report(reports: Option<Reports>) -> Option<ReportPermit> {
     match reports {
         Some(reports) => reports.reserve_owned().await.ok(),
         None => std::future::pending().await,
@@ -147,7 +147,7 @@ async fn reserve_report(reports: Option<Reports>) -> Option<Room> {
 }
 
 /// The host's handle to a running agent.
-struct Running {
+struct RunningAgent {
     /// Distinguishes this agent from an earlier agent of the same deployment.
     number: u64,
     commands: mpsc::Sender<AgentCommand>,
@@ -157,18 +157,18 @@ struct Running {
 /// An event from the agent with this number. None means that the agent has ended.
 type AgentEvent = (u64, DeploymentId, Option<rpc::DeploymentReport>);
 
-struct Run<'a> {
-    home: Arc<Home>,
+struct HostLoop<'a> {
+    home: Arc<WorkerDataDir>,
     /// The resources that each agent gets.
-    means: Means,
-    clock: Arc<Clock>,
-    logs: Logs,
-    session: Session,
-    agents: BTreeMap<DeploymentId, Running>,
+    means: AgentContext,
+    clock: Arc<ForwardOnlyClock>,
+    logs: LogBufferLayer,
+    session: CoordinatorSession,
+    agents: BTreeMap<DeploymentId, RunningAgent>,
     /// The number of agents started so far.
     started: u64,
     events: mpsc::Sender<AgentEvent>,
-    line: Option<Line>,
+    line: Option<ReportStream>,
     /// Whether this worker closed the stream itself and already logged the reason.
     hung_up: bool,
     heartbeat: Duration,
@@ -177,16 +177,16 @@ struct Run<'a> {
     /// CPU seconds, and when they were read.
     used: (f64, u64),
     troubles: BTreeSet<String>,
-    seen: Option<Seen>,
+    seen: Option<SharedTaskMetrics>,
     ready: Option<&'a mut (dyn FnMut() + Send)>,
 }
 
-impl<'a> Run<'a> {
+impl<'a> HostLoop<'a> {
     fn new(
-        host: Host,
+        host: WorkerHost,
         events: mpsc::Sender<AgentEvent>,
         ready: &'a mut (dyn FnMut() + Send),
-    ) -> (Run<'a>, Coordinator) {
+    ) -> (HostLoop<'a>, CoordinatorEndpoint) {
         let config = WorkerConfig {
             memory_bytes: host.identity.memory_bytes,
             slots: host.identity.slots,
@@ -199,10 +199,10 @@ impl<'a> Run<'a> {
             resumable: host.resumable,
             bugs: host.bugs,
         };
-        let run = Run {
+        let run = HostLoop {
             home: Arc::new(host.home),
-            means: Means { config, clock: host.task_clock, exchange: host.exchange, bridges: host.bridges },
-            session: Session::new(host.identity),
+            means: AgentContext { config, clock: host.task_clock, exchange: host.exchange, bridges: host.bridges },
+            session: CoordinatorSession::new(host.identity),
             used: (resources::usage().cpu_seconds, host.clock.steady_ms()),
             clock: host.clock,
             logs: host.logs,
@@ -313,20 +313,20 @@ impl<'a> Run<'a> {
         session::Event::Disconnected
     }
 
-    async fn link(&mut self, event: link::Event) {
+    async fn link(&mut self, event: link::CoordinatorLinkEvent) {
         match event {
-            link::Event::Open(line) => {
+            link::CoordinatorLinkEvent::Open(line) => {
                 self.line = Some(line);
                 self.hung_up = false;
                 self.step(session::Event::Connected).await;
             }
-            link::Event::Order(order) => self.step(session::Event::Order(order)).await,
-            link::Event::Renewed => {
+            link::CoordinatorLinkEvent::Order(order) => self.step(session::Event::Order(order)).await,
+            link::CoordinatorLinkEvent::Renewed => {
                 tracing::info!("restarting the session with the coordinator to use the new certificate");
                 let event = self.disconnected();
                 self.step(event).await;
             }
-            link::Event::Down { url, reason } => {
+            link::CoordinatorLinkEvent::Down { url, reason } => {
                 if !self.hung_up {
                     let was_there = self.heartbeat_at.is_some();
                     let what = if was_there { "the connection to the coordinator" } else { "no connection to" };
@@ -343,7 +343,7 @@ impl<'a> Run<'a> {
         self.line.as_ref().filter(|_| self.session.has_reports()).map(|line| line.reports.clone())
     }
 
-    async fn report(&mut self, permit: Option<Room>) {
+    async fn report(&mut self, permit: Option<ReportPermit>) {
         match permit {
             Some(permit) => {
                 if let Some(report) = self.session.pull() {
@@ -393,7 +393,7 @@ impl<'a> Run<'a> {
         let now = (resources::usage().cpu_seconds, self.clock.steady_ms());
         let then = std::mem::replace(&mut self.used, now);
         let elapsed_ms = now.1.saturating_sub(then.1).max(1) as f64;
-        let open = |agent: &Running| lock(&agent.metered).iter().filter(|of| of.metrics.tap.is_open()).count();
+        let open = |agent: &RunningAgent| lock(&agent.metered).iter().filter(|of| of.metrics.tap.is_open()).count();
         let sample_bytes = SAMPLE_BYTES_MAX / self.agents.values().map(open).sum::<usize>().max(SAMPLES_USUAL);
         let subtasks = self.agents.iter().flat_map(|(id, agent)| {
             let sample = |of: &LabelledMetrics| if CLUSTER { of.metrics.tap.take(sample_bytes) } else { None };
@@ -412,7 +412,7 @@ impl<'a> Run<'a> {
         let number = self.started;
         let (region, incarnation) = (id.region, id.incarnation);
         tracing::info!(job = %id.job, region, %incarnation, slots = deploy.slots, "a deployment starts");
-        let mut agent = Agent::start(id.clone(), self.means.clone());
+        let mut agent = DeploymentAgent::start(id.clone(), self.means.clone());
         let (events, of) = (self.events.clone(), id.clone());
         tokio::spawn(async move {
             while let Some(event) = agent.events.recv().await {
@@ -428,7 +428,7 @@ impl<'a> Run<'a> {
             let mut seen = lock(seen);
             seen.insert((id.job.clone(), region), metered.clone());
         }
-        self.agents.insert(id.clone(), Running { number, commands, metered });
+        self.agents.insert(id.clone(), RunningAgent { number, commands, metered });
         self.command(id, AgentCommand::Deploy(deploy))
     }
 
@@ -471,8 +471,8 @@ impl<'a> Run<'a> {
     }
 
     /// Sends the pending reports and closes the worker's side of the stream.
-    async fn goodbye(mut self, link: &mut mpsc::Receiver<link::Event>) {
-        let Some(Line { reports, hangup, .. }) = self.line.take() else { return };
+    async fn goodbye(mut self, link: &mut mpsc::Receiver<link::CoordinatorLinkEvent>) {
+        let Some(ReportStream { reports, hangup, .. }) = self.line.take() else { return };
         let words = async {
             while let Some(report) = self.session.pull() {
                 if reports.send(report).await.is_err() {
@@ -482,7 +482,7 @@ impl<'a> Run<'a> {
             drop(reports);
             // The coordinator closes its side once it has received all reports.
             while let Some(event) = link.recv().await {
-                if matches!(event, link::Event::Down { .. } | link::Event::Renewed) {
+                if matches!(event, link::CoordinatorLinkEvent::Down { .. } | link::CoordinatorLinkEvent::Renewed) {
                     return;
                 }
             }

@@ -52,25 +52,25 @@ const ORDERS_HERE: usize = 1024;
 const ORDER_BYTES_MAX: usize = 256 << 20;
 
 /// How the worker reaches the coordinator.
-pub enum Coordinator {
+pub enum CoordinatorEndpoint {
     /// At these validated URLs, without TLS.
     At(Vec<String>),
     /// At these URLs over TLS, authenticated as this cluster member.
     Known(Vec<String>, MemberHandle),
     /// In this process; each new session is sent to this channel.
-    Here(mpsc::Sender<Connection>),
+    Here(mpsc::Sender<InProcessSession>),
 }
 
 /// The coordinator's end of a session in one process. Dropping `orders` ends it.
-pub struct Connection {
+pub struct InProcessSession {
     /// The worker's reports, starting with a `Hello`.
     pub reports: mpsc::Receiver<WorkerMessage>,
     pub orders: mpsc::Sender<CoordinatorMessage>,
 }
 
-pub(super) enum Event {
+pub(super) enum CoordinatorLinkEvent {
     /// A stream was opened. The first report on it must be a `Hello`.
-    Open(Line),
+    Open(ReportStream),
     Order(CoordinatorMessage),
     /// The worker closed the stream to reopen it with a new certificate.
     Renewed,
@@ -82,7 +82,7 @@ pub(super) enum Event {
 }
 
 /// The sending end of a session stream. Dropping it closes the stream.
-pub(super) struct Line {
+pub(super) struct ReportStream {
     pub reports: mpsc::Sender<WorkerMessage>,
     /// Set once the coordinator has accepted this worker. The reconnect backoff is then reset.
     pub welcomed: Arc<AtomicBool>,
@@ -90,39 +90,39 @@ pub(super) struct Line {
 }
 
 /// Starts connecting in the background, until the receiver is dropped.
-pub(super) fn dial(coordinator: Coordinator, seed: u64) -> mpsc::Receiver<Event> {
+pub(super) fn dial(coordinator: CoordinatorEndpoint, seed: u64) -> mpsc::Receiver<CoordinatorLinkEvent> {
     let (events, receiver) = mpsc::channel(ORDERS);
     match coordinator {
-        Coordinator::At(_) | Coordinator::Known(..) if !CLUSTER => {
+        CoordinatorEndpoint::At(_) | CoordinatorEndpoint::Known(..) if !CLUSTER => {
             unreachable!("a standalone binary has its own coordinator")
         }
-        Coordinator::At(urls) => drop(tokio::spawn(run(urls, None, SmallRng::seed_from_u64(seed), events))),
-        Coordinator::Known(urls, member) => {
+        CoordinatorEndpoint::At(urls) => drop(tokio::spawn(run(urls, None, SmallRng::seed_from_u64(seed), events))),
+        CoordinatorEndpoint::Known(urls, member) => {
             drop(tokio::spawn(run(urls, Some(member), SmallRng::seed_from_u64(seed), events)));
         }
-        Coordinator::Here(connections) => drop(tokio::spawn(here(connections, events))),
+        CoordinatorEndpoint::Here(connections) => drop(tokio::spawn(here(connections, events))),
     }
     receiver
 }
 
 /// Runs sessions with the in-process coordinator until the host or the coordinator stops.
-async fn here(connections: mpsc::Sender<Connection>, events: mpsc::Sender<Event>) {
+async fn here(connections: mpsc::Sender<InProcessSession>, events: mpsc::Sender<CoordinatorLinkEvent>) {
     loop {
         let (reports, reports_rx) = mpsc::channel(REPORTS);
         let (orders, mut orders_rx) = mpsc::channel(ORDERS_HERE);
         let (hangup, mut hung_up) = oneshot::channel();
-        if connections.send(Connection { reports: reports_rx, orders }).await.is_err()
-            || events.send(Event::Open(Line { reports, welcomed: Arc::default(), hangup })).await.is_err()
+        if connections.send(InProcessSession { reports: reports_rx, orders }).await.is_err()
+            || events.send(CoordinatorLinkEvent::Open(ReportStream { reports, welcomed: Arc::default(), hangup })).await.is_err()
         {
             return;
         }
         loop {
             let event = tokio::select! {
-                order = orders_rx.recv() => order.map(Event::Order),
+                order = orders_rx.recv() => order.map(CoordinatorLinkEvent::Order),
                 _ = &mut hung_up => None,
             };
             let ends = event.is_none();
-            let down = || Event::Down { url: "in this process".into(), reason: "the session was closed".into() };
+            let down = || CoordinatorLinkEvent::Down { url: "in this process".into(), reason: "the session was closed".into() };
             if events.send(event.unwrap_or_else(down)).await.is_err() {
                 return;
             }
@@ -134,19 +134,19 @@ async fn here(connections: mpsc::Sender<Connection>, events: mpsc::Sender<Event>
     }
 }
 
-async fn run(urls: Vec<String>, member: Option<MemberHandle>, mut random: SmallRng, events: mpsc::Sender<Event>) {
+async fn run(urls: Vec<String>, member: Option<MemberHandle>, mut random: SmallRng, events: mpsc::Sender<CoordinatorLinkEvent>) {
     let mut backoff = Backoff::default();
     for url in urls.iter().cycle() {
         let welcomed = Arc::new(AtomicBool::new(false));
         let reason = loop {
             match session(url, member.as_ref(), &events, &welcomed).await {
                 Ok(()) => break "the stream was closed".to_string(),
-                Err(End::Broken(reason)) => break reason,
-                Err(End::Renewed) if events.send(Event::Renewed).await.is_ok() => {}
-                Err(End::Renewed | End::HostGone) => return,
+                Err(StreamEndReason::Broken(reason)) => break reason,
+                Err(StreamEndReason::Renewed) if events.send(CoordinatorLinkEvent::Renewed).await.is_ok() => {}
+                Err(StreamEndReason::Renewed | StreamEndReason::HostGone) => return,
             }
         };
-        if events.send(Event::Down { url: url.clone(), reason }).await.is_err() {
+        if events.send(CoordinatorLinkEvent::Down { url: url.clone(), reason }).await.is_err() {
             return;
         }
         if welcomed.load(Ordering::Relaxed) {
@@ -158,26 +158,26 @@ async fn run(urls: Vec<String>, member: Option<MemberHandle>, mut random: SmallR
     }
 }
 
-enum End {
+enum StreamEndReason {
     HostGone,
     Renewed,
     Broken(String),
 }
 
-impl From<Status> for End {
-    fn from(status: Status) -> End {
+impl From<Status> for StreamEndReason {
+    fn from(status: Status) -> StreamEndReason {
         let message = status.message();
-        End::Broken(if message.is_empty() { status.code().description().to_string() } else { message.to_string() })
+        StreamEndReason::Broken(if message.is_empty() { status.code().description().to_string() } else { message.to_string() })
     }
 }
 
 async fn session(
     url: &str,
     member: Option<&MemberHandle>,
-    events: &mpsc::Sender<Event>,
+    events: &mpsc::Sender<CoordinatorLinkEvent>,
     welcomed: &Arc<AtomicBool>,
-) -> Result<(), End> {
-    let broken = |e: tonic::transport::Error| End::Broken(causes(&e));
+) -> Result<(), StreamEndReason> {
+    let broken = |e: tonic::transport::Error| StreamEndReason::Broken(causes(&e));
     // Subscribe before reading the certificate, so that no replacement is missed.
     let mut changes = member.map(|member| member.current().changes());
     let endpoint = Endpoint::from_shared(url.to_string()).map_err(broken)?;
@@ -190,12 +190,12 @@ async fn session(
     let mut client = AgentsClient::new(channel).max_decoding_message_size(ORDER_BYTES_MAX);
     let (reports, reports_rx) = mpsc::channel(REPORTS);
     let (hangup, mut hung_up) = oneshot::channel();
-    let line = Line { reports, welcomed: welcomed.clone(), hangup };
-    events.send(Event::Open(line)).await.map_err(|_| End::HostGone)?;
-    let silent = |_| End::Broken(format!("the coordinator did not respond for {} s", WELCOME.as_secs()));
+    let line = ReportStream { reports, welcomed: welcomed.clone(), hangup };
+    events.send(CoordinatorLinkEvent::Open(line)).await.map_err(|_| StreamEndReason::HostGone)?;
+    let silent = |_| StreamEndReason::Broken(format!("the coordinator did not respond for {} s", WELCOME.as_secs()));
     tokio::select! {
         _ = &mut hung_up => Ok(()),
-        () = replaced(&mut changes) => Err(End::Renewed),
+        () = replaced(&mut changes) => Err(StreamEndReason::Renewed),
         end = async {
             let opened = timeout(WELCOME, client.session(ReceiverStream::new(reports_rx).map(|report| wire::Report::from(&report)))).await.map_err(silent)?;
             if let Some(member) = member {
@@ -213,17 +213,17 @@ async fn session(
                     if error.code == ErrorCode::Denied {
                         // Report it like a refusal from the leader.
                         let refused = CoordinatorMessage { term: 0, body: CoordinatorMessageBody::Refused(error.clone()) };
-                        events.send(Event::Order(refused)).await.map_err(|_| End::HostGone)?;
+                        events.send(CoordinatorLinkEvent::Order(refused)).await.map_err(|_| StreamEndReason::HostGone)?;
                     }
-                    return Err(End::from(status));
+                    return Err(StreamEndReason::from(status));
                 }
             };
             let mut first = timeout(WELCOME, orders.message()).await.map_err(silent)??;
             while let Some(order) = first {
                 let order = CoordinatorMessage::try_from(order).map_err(|fault| {
-                    End::Broken(format!("the coordinator sent a message that this worker does not understand: {fault}"))
+                    StreamEndReason::Broken(format!("the coordinator sent a message that this worker does not understand: {fault}"))
                 })?;
-                events.send(Event::Order(order)).await.map_err(|_| End::HostGone)?;
+                events.send(CoordinatorLinkEvent::Order(order)).await.map_err(|_| StreamEndReason::HostGone)?;
                 first = orders.message().await?;
             }
             Ok(())

@@ -3,7 +3,7 @@
 //!
 //! The buffer is bounded in lines and bytes: on overflow the oldest lines are dropped and counted.
 
-use crate::clock::Clock;
+use crate::clock::ForwardOnlyClock;
 use crate::connector::sync::lock;
 use ef_proto::rpc::LogLine;
 use std::collections::VecDeque;
@@ -47,14 +47,14 @@ fn bytes(line: &LogLine) -> usize {
 
 /// A tracing layer that buffers log lines for the coordinator. Clones share the buffer.
 #[derive(Clone)]
-pub struct Logs {
-    clock: Arc<Clock>,
+pub struct LogBufferLayer {
+    clock: Arc<ForwardOnlyClock>,
     buffer: Arc<Mutex<Buffer>>,
 }
 
-impl Logs {
-    pub fn new(clock: Arc<Clock>) -> Logs {
-        Logs { clock, buffer: Arc::default() }
+impl LogBufferLayer {
+    pub fn new(clock: Arc<ForwardOnlyClock>) -> LogBufferLayer {
+        LogBufferLayer { clock, buffer: Arc::default() }
     }
 
     /// Returns the lines logged since the last call and the number of lines dropped. None if there are neither.
@@ -68,9 +68,9 @@ impl Logs {
 /// The job that a span belongs to.
 struct JobOf(String);
 
-impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Logs {
+impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for LogBufferLayer {
     fn on_new_span(&self, attributes: &Attributes<'_>, id: &Id, context: Context<'_, S>) {
-        let mut text = Text::default();
+        let mut text = LogLineVisitor::default();
         attributes.record(&mut text);
         if let (Some(job), Some(span)) = (text.job, context.span(id)) {
             span.extensions_mut().insert(JobOf(job));
@@ -82,7 +82,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Logs {
         if level > Level::INFO {
             return;
         }
-        let mut text = Text::default();
+        let mut text = LogLineVisitor::default();
         event.record(&mut text);
         let of_span = || {
             let mut spans = context.event_scope(event)?;
@@ -99,13 +99,13 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Logs {
 
 /// Formats a log event: the message, then the other fields as `key=value`.
 #[derive(Default)]
-struct Text {
+struct LogLineVisitor {
     job: Option<String>,
     message: String,
     fields: String,
 }
 
-impl Text {
+impl LogLineVisitor {
     fn finish(self) -> String {
         let mut text = self.message + &self.fields;
         if text.len() > LINE_BYTES_MAX {
@@ -116,7 +116,7 @@ impl Text {
     }
 }
 
-impl Visit for Text {
+impl Visit for LogLineVisitor {
     fn record_str(&mut self, field: &Field, value: &str) {
         match field.name() {
             "job" => self.job = Some(value.to_string()),
@@ -143,7 +143,7 @@ mod tests {
     use tracing_subscriber::prelude::*;
 
     fn logged(say: impl FnOnce()) -> (Vec<LogLine>, u64) {
-        let logs = Logs::new(Arc::new(Clock::new()));
+        let logs = LogBufferLayer::new(Arc::new(ForwardOnlyClock::new()));
         tracing::subscriber::with_default(tracing_subscriber::registry().with(logs.clone()), say);
         let taken = logs.take().unwrap_or_default();
         assert_eq!(logs.take(), None, "taken once");

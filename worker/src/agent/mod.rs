@@ -4,8 +4,8 @@
 //! directs.
 
 mod deploy;
-mod full;
-mod home;
+mod full_disk_notice;
+mod data_directory;
 mod host;
 mod link;
 mod logs;
@@ -16,17 +16,17 @@ mod session;
 mod start;
 #[cfg(test)]
 mod testing;
-mod values;
+mod connector_options;
 mod wiring;
 
 /// The session state machine, exported for the simulator.
 pub mod rules {
-    pub use super::session::{Action, Event, LEAVE_MS, Session};
+    pub use super::session::{Action, Event, LEAVE_MS, CoordinatorSession};
 }
 
 pub use ef_tls::member as identity;
-pub use home::{Home, check_id, nonce};
-pub use host::{Host, Seen};
-pub use link::{Connection, Coordinator};
-pub use logs::Logs;
-pub use start::{Given, Ready};
+pub use data_directory::{WorkerDataDir, check_id, nonce};
+pub use host::{WorkerHost, SharedTaskMetrics};
+pub use link::{InProcessSession, CoordinatorEndpoint};
+pub use logs::LogBufferLayer;
+pub use start::{WorkerStartFlags, ResolvedWorkerSetup};

@@ -3,8 +3,8 @@
 
 use crate::error::{ErrorCode, Error, Result};
 use crate::metrics::StallReporter;
-use crate::model::{Generation, Offered};
-use crate::operator::{Operator, bins::Bins, guard::Guard, learn::Learn, learn::Publisher, score::Score};
+use crate::model::{ModelGeneration, OfferedGeneration};
+use crate::operator::{StreamOperator, bins::DriftBinsOperator, guard::ModelGuardOperator, learn::LearnOperator, learn::ModelVersionPublisher, score::RegistryPredictOperator};
 use ef_proto::ids::{JobId, OperatorId, SubtaskId};
 use ef_proto::model::ModelAssignment;
 use ef_proto::plan::{self, OperatorKind, Plan};
@@ -16,19 +16,19 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 #[derive(Clone)]
-pub(super) struct Models {
+pub(super) struct DeploymentModels {
     registry: ModelRegistry,
     /// The operators that reference a registry model and have a subtask on this worker.
     operators: Arc<[(OperatorId, OperatorKind)]>,
-    offered: Offered,
+    offered: OfferedGeneration,
 }
 
 /// Boxed, so that a build without the `learning` feature contains none of the loading code.
 type Loading<T> = Pin<Box<dyn Future<Output = Result<T>> + Send>>;
 
-impl Models {
+impl DeploymentModels {
     /// Opens the registry and loads the initial model versions.
-    pub fn start(command: &DeployRequest, plan: &Plan, is_here: impl Fn(SubtaskId) -> bool) -> Loading<Models> {
+    pub fn start(command: &DeployRequest, plan: &Plan, is_here: impl Fn(SubtaskId) -> bool) -> Loading<DeploymentModels> {
         let runs_here =
             |op: &&plan::PlanOperator| (0..op.parallelism).any(|index| is_here(SubtaskId { operator: op.id, index }));
         let operators = plan.operators.iter().filter(|op| op.kind.about().reference().is_some()).filter(runs_here);
@@ -41,18 +41,18 @@ impl Models {
         let (location, assignment) = (command.registry.clone(), command.models.clone());
         Box::pin(async move {
             let models =
-                Models { registry: ModelRegistry::open(&location, &options?)?, operators, offered: Offered::default() };
+                DeploymentModels { registry: ModelRegistry::open(&location, &options?)?, operators, offered: OfferedGeneration::default() };
             models.offer(models.load(assignment).await?);
             Ok(models)
         })
     }
 
-    pub fn load(&self, assignment: ModelAssignment) -> Loading<Generation> {
-        let Models { registry, operators, .. } = self.clone();
-        Box::pin(async move { Generation::load(&registry, &operators, &assignment).await })
+    pub fn load(&self, assignment: ModelAssignment) -> Loading<ModelGeneration> {
+        let DeploymentModels { registry, operators, .. } = self.clone();
+        Box::pin(async move { ModelGeneration::load(&registry, &operators, &assignment).await })
     }
 
-    pub fn offer(&self, generation: Generation) {
+    pub fn offer(&self, generation: ModelGeneration) {
         self.offered.offer(generation);
     }
 
@@ -64,15 +64,15 @@ impl Models {
         input: &Schema,
         server: StallReporter,
         switches_at_once: bool,
-    ) -> Result<Box<dyn Operator>> {
+    ) -> Result<Box<dyn StreamOperator>> {
         let versions = || self.offered.versions(op.id);
         Ok(match &op.kind {
-            OperatorKind::Score(spec) => Box::new(Score::new(spec, versions()?, index, &op.schema, switches_at_once)),
-            OperatorKind::Bins(spec) => Box::new(Bins::new(spec, versions()?, &op.schema)),
-            OperatorKind::Guard(spec) => Box::new(Guard::new(spec, versions()?, index)),
+            OperatorKind::Score(spec) => Box::new(RegistryPredictOperator::new(spec, versions()?, index, &op.schema, switches_at_once)),
+            OperatorKind::Bins(spec) => Box::new(DriftBinsOperator::new(spec, versions()?, &op.schema)),
+            OperatorKind::Guard(spec) => Box::new(ModelGuardOperator::new(spec, versions()?, index)),
             OperatorKind::Learn(spec @ plan::Learn { publish: Some(publish), .. }) => {
-                let publisher = Publisher::new(self.registry.clone(), publish, (&plan.name, job, op.id), server);
-                Box::new(Learn::new(spec, Some(publisher), (input, &op.schema), plan.max_parallelism)?)
+                let publisher = ModelVersionPublisher::new(self.registry.clone(), publish, (&plan.name, job, op.id), server);
+                Box::new(LearnOperator::new(spec, Some(publisher), (input, &op.schema), plan.max_parallelism)?)
             }
             _ => return Err(Error::new(ErrorCode::Internal, "the operator does not use the registry")),
         })

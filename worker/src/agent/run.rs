@@ -7,17 +7,17 @@
 #[cfg(test)]
 mod tests;
 
-use super::deploy::{Deployment, Failed, Started, deploy};
-use super::models::Models;
+use super::deploy::{DeploymentContext, OperatorFailure, StartedTask, deploy};
+use super::models::DeploymentModels;
 use crate::config::WorkerConfig;
 use crate::connector::BridgeRegistry;
 use crate::connector::sync::lock;
 use crate::error::{ErrorCode, Error, ErrorKind, Result};
-use crate::exchange::Exchange;
+use crate::exchange::NetworkExchange;
 use crate::metrics::{LabelledMetrics, StallReporter};
-use crate::model::Generation;
-use crate::state::{Origin, StoreRoot, StagedSnapshot, upload};
-use crate::task::{Clock, Control, NodeSnapshot, TaskEvent};
+use crate::model::ModelGeneration;
+use crate::state::{UploadOrigin, StoreRoot, StagedSnapshot, upload};
+use crate::task::{ProcessingTimeClock, TaskControlMessage, SubtaskSnapshot, TaskToAgentEvent};
 use ef_proto::checkpoint::SubtaskState;
 use ef_proto::counters::Counter;
 use ef_proto::features::{CLUSTER, Feature};
@@ -47,38 +47,38 @@ pub struct AgentHandle {
 
 /// The configuration and shared resources that an agent needs.
 #[derive(Clone)]
-pub struct Means {
+pub struct AgentContext {
     pub config: WorkerConfig,
-    pub clock: Clock,
+    pub clock: ProcessingTimeClock,
     /// The network exchange with other workers, shared by all deployments. None if there are no other workers.
-    pub exchange: Option<Arc<Exchange>>,
+    pub exchange: Option<Arc<NetworkExchange>>,
     pub bridges: BridgeRegistry,
 }
 
-pub struct Agent {
+pub struct DeploymentAgent {
     id: DeploymentId,
-    means: Means,
+    means: AgentContext,
     events: mpsc::Sender<DeploymentReport>,
     /// The sender for task events. It is moved to the deployment's tasks, so the channel closes when the last task has exited.
-    tasks: Option<mpsc::Sender<TaskEvent>>,
+    tasks: Option<mpsc::Sender<TaskToAgentEvent>>,
     metered: Arc<Mutex<Vec<LabelledMetrics>>>,
     /// Set if the job will not resume after this deployment; see `Place::last`.
     last: Arc<AtomicBool>,
-    stage: Stage,
+    stage: AgentStage,
     /// The generation of models that is being loaded.
     preparing: Option<Preparing>,
     /// A failure has been reported or the deployment was cancelled, so later errors are only consequences.
     leaving: bool,
 }
 
-type Preparing = (u32, Pin<Box<dyn Future<Output = Result<Generation>> + Send>>);
+type Preparing = (u32, Pin<Box<dyn Future<Output = Result<ModelGeneration>> + Send>>);
 
-enum Stage {
+enum AgentStage {
     Idle,
     /// State is being restored and tasks are being started. Their events wait until all of them run.
-    Starting(JoinHandle<std::result::Result<Deployed, Failed>>),
+    Starting(JoinHandle<std::result::Result<DeployedTasks, OperatorFailure>>),
     Deployed {
-        job: Deployed,
+        job: DeployedTasks,
         /// In-flight uploads; at most one per subtask and checkpoint.
         uploads: Vec<(Epoch, AbortHandle)>,
     },
@@ -86,16 +86,16 @@ enum Stage {
     Gone,
 }
 
-struct Deployed {
+struct DeployedTasks {
     root: StoreRoot,
-    started: Vec<Started>,
+    started: Vec<StartedTask>,
     metered: Vec<LabelledMetrics>,
-    models: Option<Box<Models>>,
+    models: Option<Box<DeploymentModels>>,
 }
 
-impl Agent {
+impl DeploymentAgent {
     /// Starts the agent of one deployment on the current tokio runtime.
-    pub fn start(id: DeploymentId, means: Means) -> AgentHandle {
+    pub fn start(id: DeploymentId, means: AgentContext) -> AgentHandle {
         let (commands, commands_rx) = mpsc::channel(MAILBOX);
         let (events, events_rx) = mpsc::channel(MAILBOX);
         let (tasks, tasks_rx) = mpsc::channel(MAILBOX);
@@ -103,13 +103,13 @@ impl Agent {
         let span = tracing::info_span!("deployment", job = %id.job, region = id.region, incarnation = %id.incarnation);
         let counters = metered.clone();
         let last = Arc::new(AtomicBool::new(!means.config.resumable));
-        let (tasks, stage, leaving) = (Some(tasks), Stage::Idle, false);
-        let agent = Agent { id, means, events, tasks, metered: counters, last, stage, preparing: None, leaving };
+        let (tasks, stage, leaving) = (Some(tasks), AgentStage::Idle, false);
+        let agent = DeploymentAgent { id, means, events, tasks, metered: counters, last, stage, preparing: None, leaving };
         tokio::spawn(agent.run(commands_rx, tasks_rx).instrument(span));
         AgentHandle { commands, events: events_rx, metered }
     }
 
-    async fn run(mut self, mut commands: mpsc::Receiver<AgentCommand>, mut tasks: mpsc::Receiver<TaskEvent>) {
+    async fn run(mut self, mut commands: mpsc::Receiver<AgentCommand>, mut tasks: mpsc::Receiver<TaskToAgentEvent>) {
         let mut stopped = false;
         loop {
             let heard = self.hears_tasks() && !stopped;
@@ -125,7 +125,7 @@ impl Agent {
                     Some(event) => self.task_event(event),
                     None => {
                         stopped = true;
-                        self.stage = Stage::Gone;
+                        self.stage = AgentStage::Gone;
                         vec![DeploymentReport::Stopped]
                     }
                 },
@@ -141,11 +141,11 @@ impl Agent {
 
     /// Whether to receive task events: once all tasks run, or the deployment has ended.
     fn hears_tasks(&self) -> bool {
-        matches!(self.stage, Stage::Deployed { .. } | Stage::Gone)
+        matches!(self.stage, AgentStage::Deployed { .. } | AgentStage::Gone)
     }
 
-    fn control(&self, message: &Control) {
-        if let Stage::Deployed { job, .. } = &self.stage {
+    fn control(&self, message: &TaskControlMessage) {
+        if let AgentStage::Deployed { job, .. } = &self.stage {
             job.started.iter().for_each(|started| started.control.control(message.clone()));
         }
     }
@@ -156,22 +156,22 @@ impl Agent {
             // These commands are ignored while the tasks are starting; the coordinator does not send them then.
             AgentCommand::Prepare(assignment) => self.prepare(assignment),
             AgentCommand::Trigger { epoch, generation } => {
-                if let Stage::Deployed { job, .. } = &self.stage {
+                if let AgentStage::Deployed { job, .. } = &self.stage {
                     job.started.iter().for_each(|started| started.metrics.time.checkpoint_triggered(epoch.0));
                 }
-                self.control(&Control::Trigger(epoch, generation));
+                self.control(&TaskControlMessage::Trigger(epoch, generation));
             }
-            AgentCommand::Complete { epoch } => self.control(&Control::Complete(epoch)),
+            AgentCommand::Complete { epoch } => self.control(&TaskControlMessage::Complete(epoch)),
             AgentCommand::Abort { epoch } => {
                 self.abandon(epoch);
-                self.control(&Control::Abort(epoch));
+                self.control(&TaskControlMessage::Abort(epoch));
             }
             AgentCommand::Sample { operator, rows } if CLUSTER => {
                 let metered = lock(&self.metered);
                 metered.iter().filter(|of| of.subtask.operator == operator).for_each(|of| of.metrics.tap.open(rows));
             }
             AgentCommand::Sample { .. } => {}
-            AgentCommand::Stop { drain } => self.control(&Control::Stop { drain }),
+            AgentCommand::Stop { drain } => self.control(&TaskControlMessage::Stop { drain }),
             AgentCommand::Cancel => self.cancel(),
             AgentCommand::End => {
                 self.last.store(true, Ordering::Release);
@@ -183,16 +183,16 @@ impl Agent {
 
     /// Starts loading a generation of models, replacing any other load in progress.
     fn prepare(&mut self, assignment: ModelAssignment) {
-        let Stage::Deployed { job: Deployed { models: Some(models), .. }, .. } = &self.stage else { return };
+        let AgentStage::Deployed { job: DeployedTasks { models: Some(models), .. }, .. } = &self.stage else { return };
         let is_repeated = self.preparing.as_ref().is_some_and(|(generation, _)| *generation == assignment.generation);
         if Feature::Learning.is_built() && !is_repeated && !self.leaving {
             self.preparing = Some((assignment.generation, models.load(assignment)));
         }
     }
 
-    fn prepared(&mut self, generation: u32, loaded: Result<Generation>) -> Vec<DeploymentReport> {
+    fn prepared(&mut self, generation: u32, loaded: Result<ModelGeneration>) -> Vec<DeploymentReport> {
         self.preparing = None;
-        let Stage::Deployed { job: Deployed { models: Some(models), .. }, .. } = &self.stage else { return Vec::new() };
+        let AgentStage::Deployed { job: DeployedTasks { models: Some(models), .. }, .. } = &self.stage else { return Vec::new() };
         vec![DeploymentReport::Prepared { generation, refusal: loaded.map(|loaded| models.offer(loaded)).err() }]
     }
 
@@ -201,22 +201,22 @@ impl Agent {
         (self.leaving, self.preparing) = (true, None);
         // If the `DeployRequest` has not arrived yet, this prevents the deployment from starting.
         self.tasks = None;
-        match std::mem::replace(&mut self.stage, Stage::Gone) {
+        match std::mem::replace(&mut self.stage, AgentStage::Gone) {
             // A download is aborted. A build on a blocking thread completes, but its tasks are cancelled at once
             // because its result is dropped: see `Drop for Started`.
-            Stage::Starting(starting) => starting.abort(),
-            Stage::Deployed { job, uploads } => {
+            AgentStage::Starting(starting) => starting.abort(),
+            AgentStage::Deployed { job, uploads } => {
                 uploads.iter().for_each(|(_, upload)| upload.abort());
                 job.started.iter().for_each(|started| started.control.cancel());
-                self.stage = Stage::Deployed { job, uploads: Vec::new() };
+                self.stage = AgentStage::Deployed { job, uploads: Vec::new() };
             }
-            Stage::Idle | Stage::Gone => {}
+            AgentStage::Idle | AgentStage::Gone => {}
         }
     }
 
     /// Aborts the uploads up to `epoch`. They are no longer needed, and would pile up if the store is unreachable.
     fn abandon(&mut self, epoch: Epoch) {
-        let Stage::Deployed { uploads, .. } = &mut self.stage else { return };
+        let AgentStage::Deployed { uploads, .. } = &mut self.stage else { return };
         for (_, upload) in uploads.extract_if(.., |(of, _)| *of <= epoch) {
             upload.abort();
         }
@@ -226,34 +226,34 @@ impl Agent {
         // A duplicate `DeployRequest` is ignored.
         let Some(tasks) = self.tasks.take() else { return };
         let (id, last) = (self.id.clone(), self.last.clone());
-        let Means { config, clock, exchange, bridges } = self.means.clone();
-        self.stage = Stage::Starting(tokio::spawn(async move {
+        let AgentContext { config, clock, exchange, bridges } = self.means.clone();
+        self.stage = AgentStage::Starting(tokio::spawn(async move {
             let root =
                 open(&command, &id).await.map_err(|error| (OperatorId(0), error.or_kind(ErrorKind::StateStore)))?;
-            let with = Deployment { id, config, clock, root: root.clone(), exchange, bridges, events: tasks, last };
+            let with = DeploymentContext { id, config, clock, root: root.clone(), exchange, bridges, events: tasks, last };
             let (started, metered, models) = deploy(with, command).await?;
-            Ok(Deployed { root, started, metered, models: models.map(Box::new) })
+            Ok(DeployedTasks { root, started, metered, models: models.map(Box::new) })
         }));
     }
 
-    fn deployed(&mut self, deployed: std::result::Result<Deployed, Failed>) -> Vec<DeploymentReport> {
+    fn deployed(&mut self, deployed: std::result::Result<DeployedTasks, OperatorFailure>) -> Vec<DeploymentReport> {
         match deployed {
             Ok(job) => {
                 *lock(&self.metered) = job.metered.clone();
-                self.stage = Stage::Deployed { job, uploads: Vec::new() };
+                self.stage = AgentStage::Deployed { job, uploads: Vec::new() };
                 vec![DeploymentReport::Running]
             }
             Err((operator, error)) => {
-                self.stage = Stage::Gone;
+                self.stage = AgentStage::Gone;
                 self.leaving = true;
                 vec![DeploymentReport::Failed { operator, error: error.or_kind(ErrorKind::Other) }]
             }
         }
     }
 
-    fn task_event(&mut self, event: TaskEvent) -> Vec<DeploymentReport> {
+    fn task_event(&mut self, event: TaskToAgentEvent) -> Vec<DeploymentReport> {
         match event {
-            TaskEvent::Failed { operator, error } => {
+            TaskToAgentEvent::Failed { operator, error } => {
                 let first = !self.leaving;
                 self.cancel();
                 // Report which operator caused the failure. A broken channel is not attributed to any.
@@ -265,19 +265,19 @@ impl Agent {
                 }
             }
             _ if self.leaving => Vec::new(),
-            TaskEvent::Snapshot { epoch, nodes } => {
+            TaskToAgentEvent::Snapshot { epoch, nodes } => {
                 nodes.into_iter().filter_map(|node| self.acknowledge(epoch, node)).collect()
             }
-            TaskEvent::Committed { epoch, subtask } => vec![DeploymentReport::Committed { epoch, subtask }],
-            TaskEvent::CheckpointWanted => vec![DeploymentReport::CheckpointWanted],
-            TaskEvent::Ended { subtasks } => subtasks.into_iter().map(|subtask| DeploymentReport::Ended { subtask }).collect(),
+            TaskToAgentEvent::Committed { epoch, subtask } => vec![DeploymentReport::Committed { epoch, subtask }],
+            TaskToAgentEvent::CheckpointWanted => vec![DeploymentReport::CheckpointWanted],
+            TaskToAgentEvent::Ended { subtasks } => subtasks.into_iter().map(|subtask| DeploymentReport::Ended { subtask }).collect(),
         }
     }
 
     /// Stateless and blob-only snapshots are acknowledged at once, others after their files are uploaded.
-    fn acknowledge(&mut self, epoch: Epoch, node: NodeSnapshot) -> Option<DeploymentReport> {
-        let Stage::Deployed { job, uploads } = &mut self.stage else { return None };
-        let NodeSnapshot { subtask, blob, staged, contents } = node;
+    fn acknowledge(&mut self, epoch: Epoch, node: SubtaskSnapshot) -> Option<DeploymentReport> {
+        let AgentStage::Deployed { job, uploads } = &mut self.stage else { return None };
+        let SubtaskSnapshot { subtask, blob, staged, contents } = node;
         let Some(staged) = staged else {
             let state = SubtaskState { index: subtask.index, blob, contents, ..SubtaskState::default() };
             return Some(DeploymentReport::Acked { epoch, subtask, state });
@@ -288,7 +288,7 @@ impl Agent {
         let server = metrics.map(|metrics| metrics.obstacles.state_store_reporter()).unwrap_or_default();
         let (root, events) = (job.root.clone(), self.events.clone());
         let origin =
-            Origin { operator: subtask.operator, subtask: subtask.index, incarnation: self.id.incarnation, epoch };
+            UploadOrigin { operator: subtask.operator, subtask: subtask.index, incarnation: self.id.incarnation, epoch };
         let upload = tokio::spawn(async move {
             let sequence = staged.sequence;
             let upload = upload_boxed(root.clone(), staged, origin);
@@ -297,7 +297,7 @@ impl Agent {
                     // Send this before the ack: the state store must know the file names when the checkpoint completes.
                     if let Some((control, metrics)) = task {
                         metrics.time.checkpoint_passed(epoch.0, Counter::Upload);
-                        control.control(Control::Uploaded { subtask, sequence, files: state.keyed.clone() });
+                        control.control(TaskControlMessage::Uploaded { subtask, sequence, files: state.keyed.clone() });
                     }
                     (state.blob, state.contents) = (blob, contents);
                     DeploymentReport::Acked { epoch, subtask, state }
@@ -325,9 +325,9 @@ async fn open(command: &DeployRequest, id: &DeploymentId) -> Result<StoreRoot> {
 }
 
 /// Waits until the tasks have started or failed to start. Never resolves in any other stage.
-async fn starting(stage: &mut Stage) -> std::result::Result<Deployed, Failed> {
+async fn starting(stage: &mut AgentStage) -> std::result::Result<DeployedTasks, OperatorFailure> {
     match stage {
-        Stage::Starting(starting) => match starting.await {
+        AgentStage::Starting(starting) => match starting.await {
             Ok(deployed) => deployed,
             Err(e) => Err((OperatorId(0), Error::new(ErrorCode::Internal, format!("deployment: {e}")))),
         },
@@ -336,7 +336,7 @@ async fn starting(stage: &mut Stage) -> std::result::Result<Deployed, Failed> {
 }
 
 /// Waits until a generation of models is loaded. Never resolves if none is being loaded.
-async fn preparing(preparing: &mut Option<Preparing>) -> (u32, Result<Generation>) {
+async fn preparing(preparing: &mut Option<Preparing>) -> (u32, Result<ModelGeneration>) {
     match preparing {
         Some((generation, loading)) => (*generation, loading.await),
         None => std::future::pending().await,
@@ -344,7 +344,7 @@ async fn preparing(preparing: &mut Option<Preparing>) -> (u32, Result<Generation
 }
 
 /// Cancels the task, which must not keep running once its agent has dropped the handle.
-impl Drop for Started {
+impl Drop for StartedTask {
     fn drop(&mut self) {
         self.control.cancel();
     }
@@ -373,7 +373,7 @@ async fn telling<T>(work: impl Future<Output = T>, trouble: impl Fn() -> Option<
 fn upload_boxed(
     root: StoreRoot,
     staged: StagedSnapshot,
-    origin: Origin,
+    origin: UploadOrigin,
 ) -> Pin<Box<dyn Future<Output = Result<SubtaskState>> + Send>> {
     Box::pin(async move { upload(&root, staged, origin).await })
 }

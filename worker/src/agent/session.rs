@@ -4,7 +4,7 @@
 //! - A command with an older term than the highest seen, or for an older incarnation of a region than the current one,
 //!   has no effect. A command with a new term has no effect until the term is persisted.
 //! - Events are retained as state until the coordinator no longer needs them. Reports are pulled from that state
-//!   ([`Session::pull`]) and all are resent on every new stream, so neither a lost nor a stuck stream loses an ack.
+//!   ([`CoordinatorSession::pull`]) and all are resent on every new stream, so neither a lost nor a stuck stream loses an ack.
 //!   Memory is thus bounded by the tracked deployments. Only the `Stopped` of an untracked deployment is not retained;
 //!   the coordinator asks for it again.
 //! - A region has one agent. A higher incarnation first cancels the older one. It starts when all cancelled tasks of
@@ -16,7 +16,7 @@ mod deployment;
 #[cfg(test)]
 mod tests;
 
-use deployment::{Deployment, Stage};
+use deployment::{TrackedDeployment, DeploymentStage};
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::{DeploymentId, Epoch, Incarnation, JobId, OperatorId, SubtaskId};
 use ef_proto::rpc::{self, AgentCommand, DeployRequest, HeldDeployment, WorkerHello, CoordinatorMessage, CoordinatorMessageBody, WorkerMessage};
@@ -41,7 +41,7 @@ pub enum Event {
     AgentLost(DeploymentId),
     /// The process is shutting down: all tasks are cancelled and further commands are ignored.
     Shutdown,
-    /// Timer event; must be delivered at [`Session::wake_at`].
+    /// Timer event; must be delivered at [`CoordinatorSession::wake_at`].
     Tick,
 }
 
@@ -81,7 +81,7 @@ pub enum Action {
 
 /// A queued report. Its content is looked up only when it is sent.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Item {
+enum QueuedReport {
     Running(DeploymentId),
     Ended(DeploymentId, SubtaskId),
     Committed(DeploymentId, SubtaskId),
@@ -95,7 +95,7 @@ enum Item {
 
 /// The handshake state of the session stream.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Stream {
+enum HandshakeState {
     Down,
     /// The `WorkerHello` has not been sent yet.
     Open,
@@ -105,29 +105,29 @@ enum Stream {
 }
 
 #[derive(Clone, Debug)]
-pub struct Session {
+pub struct CoordinatorSession {
     /// The worker's `WorkerHello` message; term and deployments are filled in when it is sent.
     identity: WorkerHello,
     /// The highest term seen and persisted.
     term: u64,
-    stream: Stream,
+    stream: HandshakeState,
     /// A command that waits until its new term is persisted.
     waiting: Option<CoordinatorMessage>,
-    deployments: BTreeMap<DeploymentId, Deployment>,
-    outbox: VecDeque<Item>,
-    queued: BTreeSet<Item>,
+    deployments: BTreeMap<DeploymentId, TrackedDeployment>,
+    outbox: VecDeque<QueuedReport>,
+    queued: BTreeSet<QueuedReport>,
     shutdown: bool,
     /// The deleted sites, and whether any site is connected.
     sites: (Vec<String>, bool),
 }
 
-impl Session {
+impl CoordinatorSession {
     /// Creates a session. `identity` must contain the highest persisted term.
-    pub fn new(identity: WorkerHello) -> Session {
-        Session {
+    pub fn new(identity: WorkerHello) -> CoordinatorSession {
+        CoordinatorSession {
             term: identity.term,
             identity,
-            stream: Stream::Down,
+            stream: HandshakeState::Down,
             waiting: None,
             deployments: BTreeMap::new(),
             outbox: VecDeque::new(),
@@ -141,10 +141,10 @@ impl Session {
     pub fn step(&mut self, event: Event, now_ms: u64) -> Vec<Action> {
         let mut out = Vec::new();
         match event {
-            Event::Connected => self.open(Stream::Open),
-            Event::Disconnected => self.open(Stream::Down),
+            Event::Connected => self.open(HandshakeState::Open),
+            Event::Disconnected => self.open(HandshakeState::Down),
             // Ignore late commands from a closed stream: the coordinator resends them on the next stream.
-            Event::Order(_) if self.stream == Stream::Down || self.shutdown => {}
+            Event::Order(_) if self.stream == HandshakeState::Down || self.shutdown => {}
             Event::Order(order) => self.order(order, now_ms, &mut out),
             Event::TermKept => {
                 // No command is waiting if the stream broke meanwhile.
@@ -163,7 +163,7 @@ impl Session {
 
     /// When a `Tick` is needed next.
     pub fn wake_at(&self) -> Option<u64> {
-        self.deployments.values().filter_map(Deployment::late_at).min()
+        self.deployments.values().filter_map(TrackedDeployment::late_at).min()
     }
 
     /// The number of deployments whose tasks have not exited yet.
@@ -171,24 +171,24 @@ impl Session {
         self.deployments.values().filter(|held| held.has_agent()).count()
     }
 
-    /// Whether [`Session::pull`] may return a report.
+    /// Whether [`CoordinatorSession::pull`] may return a report.
     pub fn has_reports(&self) -> bool {
         match self.stream {
-            Stream::Open => true,
-            Stream::Welcomed => !self.outbox.is_empty(),
-            Stream::Down | Stream::Greeted => false,
+            HandshakeState::Open => true,
+            HandshakeState::Welcomed => !self.outbox.is_empty(),
+            HandshakeState::Down | HandshakeState::Greeted => false,
         }
     }
 
     /// Returns the next report. The caller must have reserved stream capacity for it.
     pub fn pull(&mut self) -> Option<WorkerMessage> {
         match self.stream {
-            Stream::Down | Stream::Greeted => None,
-            Stream::Open => {
-                self.stream = Stream::Greeted;
+            HandshakeState::Down | HandshakeState::Greeted => None,
+            HandshakeState::Open => {
+                self.stream = HandshakeState::Greeted;
                 Some(WorkerMessage::Hello(self.hello()))
             }
-            Stream::Welcomed => loop {
+            HandshakeState::Welcomed => loop {
                 let item = self.outbox.pop_front()?;
                 self.queued.remove(&item);
                 // Skip reports that have become obsolete since they were queued.
@@ -200,38 +200,38 @@ impl Session {
     }
 
     fn hello(&self) -> WorkerHello {
-        let held = |(id, held): (&DeploymentId, &Deployment)| HeldDeployment { deployment: id.clone(), phase: held.phase() };
+        let held = |(id, held): (&DeploymentId, &TrackedDeployment)| HeldDeployment { deployment: id.clone(), phase: held.phase() };
         WorkerHello { term: self.term, deployments: self.deployments.iter().map(held).collect(), ..self.identity.clone() }
     }
 
-    fn report(&self, item: Item) -> Option<WorkerMessage> {
+    fn report(&self, item: QueuedReport) -> Option<WorkerMessage> {
         let held = |id: &DeploymentId| self.deployments.get(id).map(|held| &held.said);
         let (deployment, event) = match item {
-            Item::Running(id) => held(&id)?.running.then_some((id, rpc::DeploymentReport::Running))?,
-            Item::Ended(id, subtask) => {
+            QueuedReport::Running(id) => held(&id)?.running.then_some((id, rpc::DeploymentReport::Running))?,
+            QueuedReport::Ended(id, subtask) => {
                 let ended = held(&id)?.ended.contains(&subtask);
                 ended.then_some((id, rpc::DeploymentReport::Ended { subtask }))?
             }
-            Item::Committed(id, subtask) => {
+            QueuedReport::Committed(id, subtask) => {
                 let epoch = *held(&id)?.committed.get(&subtask)?;
                 (id, rpc::DeploymentReport::Committed { epoch, subtask })
             }
-            Item::Answer(id, epoch, subtask) => {
+            QueuedReport::Answer(id, epoch, subtask) => {
                 let event = held(&id)?.answers.get(&(epoch, subtask))?.clone();
                 (id, event)
             }
-            Item::Failed(id) => {
+            QueuedReport::Failed(id) => {
                 let (operator, error) = held(&id)?.failed.clone()?;
                 (id, rpc::DeploymentReport::Failed { operator, error })
             }
-            Item::Prepared(id) => {
+            QueuedReport::Prepared(id) => {
                 let event = held(&id)?.prepared.clone()?;
                 (id, event)
             }
             // Also sent for untracked deployments, as the response to a `Cancel`.
-            Item::Stopped(id) => (id, rpc::DeploymentReport::Stopped),
+            QueuedReport::Stopped(id) => (id, rpc::DeploymentReport::Stopped),
             // Not resent on a new stream: a reconnected coordinator triggers its checkpoints on schedule.
-            Item::CheckpointWanted(id) => {
+            QueuedReport::CheckpointWanted(id) => {
                 held(&id)?;
                 (id, rpc::DeploymentReport::CheckpointWanted)
             }
@@ -239,7 +239,7 @@ impl Session {
         Some(WorkerMessage::Event { deployment, event })
     }
 
-    fn open(&mut self, stream: Stream) {
+    fn open(&mut self, stream: HandshakeState) {
         self.stream = stream;
         self.waiting = None;
         self.outbox.clear();
@@ -247,8 +247,8 @@ impl Session {
     }
 
     /// Queues a report, unless the stream is down: the next stream gets all reports anyway.
-    fn say(&mut self, item: Item) {
-        if self.stream != Stream::Down && self.queued.insert(item.clone()) {
+    fn say(&mut self, item: QueuedReport) {
+        if self.stream != HandshakeState::Down && self.queued.insert(item.clone()) {
             self.outbox.push_back(item);
         }
     }
@@ -288,7 +288,7 @@ impl Session {
     fn obey(&mut self, body: CoordinatorMessageBody, now_ms: u64, out: &mut Vec<Action>) {
         match body {
             CoordinatorMessageBody::Welcome { heartbeat_interval_ms, deleted_sites, mut ended_jobs, site_connected, .. } => {
-                self.stream = Stream::Welcomed;
+                self.stream = HandshakeState::Welcomed;
                 self.say_everything();
                 out.push(Action::Welcomed { heartbeat_interval_ms });
                 let sites = (deleted_sites, site_connected);
@@ -317,7 +317,7 @@ impl Session {
     }
 
     fn say_everything(&mut self) {
-        let items: Vec<Item> = self.deployments.iter().flat_map(|(id, held)| held.items(id)).collect();
+        let items: Vec<QueuedReport> = self.deployments.iter().flat_map(|(id, held)| held.items(id)).collect();
         items.into_iter().for_each(|item| self.say(item));
     }
 
@@ -333,7 +333,7 @@ impl Session {
         for old in older {
             self.cancel_by(AgentCommand::Cancel, &old, now_ms, out);
         }
-        self.deployments.insert(id.clone(), Deployment::queued(deploy));
+        self.deployments.insert(id.clone(), TrackedDeployment::queued(deploy));
         self.start_if_free(&id.job, now_ms, out);
     }
 
@@ -346,7 +346,7 @@ impl Session {
     /// Starts a job's queued deployments, unless one of its deployments still has time to stop. This covers all
     /// regions, because a new revision of the job may move an operator to another region.
     fn start_if_free(&mut self, job: &JobId, now_ms: u64, out: &mut Vec<Action>) {
-        let of_job = |(id, _): &(&DeploymentId, &mut Deployment)| id.job == *job;
+        let of_job = |(id, _): &(&DeploymentId, &mut TrackedDeployment)| id.job == *job;
         if self.deployments.iter_mut().filter(of_job).any(|(_, held)| held.late_at().is_some_and(|at| at > now_ms)) {
             return;
         }
@@ -358,8 +358,8 @@ impl Session {
     }
 
     fn cancel_by(&mut self, command: AgentCommand, id: &DeploymentId, now_ms: u64, out: &mut Vec<Action>) {
-        let Some(held) = self.deployments.get_mut(id) else { return self.say(Item::Stopped(id.clone())) };
-        let running = matches!(held.stage, Stage::Starting | Stage::Running);
+        let Some(held) = self.deployments.get_mut(id) else { return self.say(QueuedReport::Stopped(id.clone())) };
+        let running = matches!(held.stage, DeploymentStage::Starting | DeploymentStage::Running);
         held.cancel(now_ms);
         if running {
             out.push(Action::Command { deployment: id.clone(), command });
@@ -370,7 +370,7 @@ impl Session {
 
     fn forget(&mut self, id: &DeploymentId, now_ms: u64, out: &mut Vec<Action>) {
         self.deployments.remove(id);
-        self.say(Item::Stopped(id.clone()));
+        self.say(QueuedReport::Stopped(id.clone()));
         self.start_if_free(&id.job, now_ms, out);
     }
 
@@ -384,16 +384,16 @@ impl Session {
             if held.cancelled {
                 return self.forget(id, now_ms, out);
             }
-            held.stage = Stage::Gone;
-            self.say(Item::Stopped(id.clone()));
+            held.stage = DeploymentStage::Gone;
+            self.say(QueuedReport::Stopped(id.clone()));
             return self.start_if_free(&id.job, now_ms, out);
         }
-        let started = held.stage == Stage::Starting && event == rpc::DeploymentReport::Running;
+        let started = held.stage == DeploymentStage::Starting && event == rpc::DeploymentReport::Running;
         if let Some(item) = held.event(id, event, now_ms) {
             self.say(item);
         }
         if started {
-            let commands = self.deployments.get_mut(id).map(Deployment::take_later).unwrap_or_default();
+            let commands = self.deployments.get_mut(id).map(TrackedDeployment::take_later).unwrap_or_default();
             out.extend(commands.into_iter().map(|command| Action::Command { deployment: id.clone(), command }));
         }
     }
@@ -418,13 +418,13 @@ impl Session {
         let ids: Vec<DeploymentId> = self.deployments.keys().cloned().collect();
         for id in ids {
             let held = &self.deployments[&id];
-            let running = matches!(held.stage, Stage::Starting | Stage::Running);
+            let running = matches!(held.stage, DeploymentStage::Starting | DeploymentStage::Running);
             let error = format!("worker {} is shutting down", self.identity.worker);
             self.fail(&id, Error::new(ErrorCode::Unavailable, error), now_ms);
             if running {
                 out.push(Action::Command { deployment: id, command: AgentCommand::Cancel });
             } else if !self.deployments[&id].has_agent() {
-                self.say(Item::Stopped(id));
+                self.say(QueuedReport::Stopped(id));
             }
         }
     }

@@ -4,11 +4,11 @@
 #[cfg(test)]
 mod tests;
 
-use super::home::{Home, check_id};
-use super::link::Coordinator;
-use crate::clock::Clock;
+use super::data_directory::{WorkerDataDir, check_id};
+use super::link::CoordinatorEndpoint;
+use crate::clock::ForwardOnlyClock;
 use crate::error::{ErrorCode, Error, Result};
-use crate::exchange::{Exchange, Timing};
+use crate::exchange::{NetworkExchange, ExchangeTimeouts};
 use crate::{config, resources};
 use ef_proto::ids::WorkerId;
 use ef_proto::placement::{Tier, fits};
@@ -26,7 +26,7 @@ const LOOK: Duration = Duration::from_secs(1);
 
 /// The worker's command-line flags for identity and connection, not yet validated.
 #[derive(Clone, Debug, Default)]
-pub struct Given {
+pub struct WorkerStartFlags {
     /// If empty, the coordinator from the previous start is used.
     pub coordinator: Vec<String>,
     pub data_dir: Option<PathBuf>,
@@ -40,19 +40,19 @@ pub struct Given {
     pub insecure: bool,
 }
 
-pub struct Ready {
-    pub home: Home,
+pub struct ResolvedWorkerSetup {
+    pub home: WorkerDataDir,
     pub worker: WorkerId,
     pub tier: Tier,
     pub site: String,
     pub urls: Vec<String>,
-    pub coordinator: Coordinator,
-    pub exchange: Arc<Exchange>,
+    pub coordinator: CoordinatorEndpoint,
+    pub exchange: Arc<NetworkExchange>,
 }
 
-impl Given {
+impl WorkerStartFlags {
     /// Validates and resolves the flags. Invalid flags fail at once; an unavailable network or coordinator is waited for.
-    pub async fn settle(self, clock: &Arc<Clock>) -> Result<Ready> {
+    pub async fn settle(self, clock: &Arc<ForwardOnlyClock>) -> Result<ResolvedWorkerSetup> {
         let directory = match &self.data_dir {
             Some(directory) => directory.clone(),
             // SAFETY: `geteuid` has no preconditions and only reads the user id.
@@ -77,13 +77,13 @@ impl Given {
         if urls[0].starts_with("http:") {
             let listen = self.data_listen.unwrap_or(SocketAddr::from(([127, 0, 0, 1], 0)));
             config::check_data_listen(listen, self.insecure)?;
-            let home = Home::open(&directory)?;
-            let exchange = Exchange::start(listen)?;
+            let home = WorkerDataDir::open(&directory)?;
+            let exchange = NetworkExchange::start(listen)?;
             let worker = self.id.clone().map_or_else(|| home.id(), |id| Ok(WorkerId(id)))?;
             let (tier, site) = (self.tier.unwrap_or(Tier::Cloud), self.site.unwrap_or_default());
-            return Ok(Ready { home, worker, tier, site, coordinator: Coordinator::At(urls.clone()), urls, exchange });
+            return Ok(ResolvedWorkerSetup { home, worker, tier, site, coordinator: CoordinatorEndpoint::At(urls.clone()), urls, exchange });
         }
-        let home = Home::open(&directory)?;
+        let home = WorkerDataDir::open(&directory)?;
         let (wall, steady) = (clock.clone(), clock.clone());
         let clocks = RenewalClocks {
             wall: Arc::new(move || wall.now_ms().max(0) as u64),
@@ -121,14 +121,14 @@ impl Given {
             Some(listen) => listen,
             None => SocketAddr::new(own_address(&urls).await, 0),
         };
-        let exchange = Exchange::start_with(listen, Timing::default(), Some(member.current().clone()))?;
+        let exchange = NetworkExchange::start_with(listen, ExchangeTimeouts::default(), Some(member.current().clone()))?;
         let worker = WorkerId(member::identity(member.current(), MemberRole::Worker)?.name);
-        Ok(Ready { home, worker, tier, site, coordinator: Coordinator::Known(urls.clone(), member), urls, exchange })
+        Ok(ResolvedWorkerSetup { home, worker, tier, site, coordinator: CoordinatorEndpoint::Known(urls.clone(), member), urls, exchange })
     }
 
     async fn join(
         &self,
-        home: &Home,
+        home: &WorkerDataDir,
         directory: &Path,
         kept: &mut StoredIdentity,
         urls: &[String],

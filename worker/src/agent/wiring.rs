@@ -3,13 +3,13 @@
 //! A placement maps each subtask of each task to a worker. Gates are created and registered with the exchange before
 //! any state is downloaded, so that a worker that is ready earlier can connect to them.
 
-use super::deploy::Deployment;
+use super::deploy::DeploymentContext;
 use crate::config::CHANNEL_CREDIT_BYTES;
 use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::exchange::{
-    self, Channel, BatchCompression, Dial, IpcBatchEncoder, Gate, Inbound, Incoming, Outlet, Registration, Sender, gate,
+    self, OutputChannel, BatchCompression, RemoteChannelTarget, IpcBatchEncoder, InputGate, InboundGate, RemoteInputChannel, RemoteSendQueue, GateRegistration, GateSender, gate,
 };
-use crate::task::Control;
+use crate::task::TaskControlMessage;
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::{OperatorId, SubtaskId, WorkerId};
 use ef_proto::plan::{self, PlanEdge, PlanOperator, EdgeOutput, Plan, TaskGraph};
@@ -20,48 +20,48 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
 /// An input gate, and for each of its channels the index of the root operator's input that it feeds.
-type TaskGate = (Gate<Control>, Vec<usize>);
+type TaskGate = (InputGate<TaskControlMessage>, Vec<usize>);
 
-pub(super) struct Wiring {
+pub(super) struct TaskWiring {
     pub tasks: TaskGraph,
     placement: RegionPlacement,
     /// The input gates of this worker's tasks, until each task takes its gate.
     gates: BTreeMap<SubtaskId, TaskGate>,
     /// A sender into each gate, which stays valid after the task has taken the gate.
-    senders: HashMap<SubtaskId, Sender<Control>>,
+    senders: HashMap<SubtaskId, GateSender<TaskControlMessage>>,
 }
 
 /// Controls a task: holds the sender for its control messages and the remote channels on which it may block.
 #[derive(Clone)]
-pub(super) struct Handle {
-    gate: Sender<Control>,
-    outlets: Vec<Arc<Outlet>>,
+pub(super) struct TaskControlHandle {
+    gate: GateSender<TaskControlMessage>,
+    outlets: Vec<Arc<RemoteSendQueue>>,
 }
 
-impl Handle {
-    pub fn control(&self, message: Control) {
+impl TaskControlHandle {
+    pub fn control(&self, message: TaskControlMessage) {
         self.gate.control(message);
     }
 
     /// Cancels the task at once. This unblocks its upstream senders, and the task itself if it is waiting for credit
     /// from another worker, which may be unreachable.
     pub fn cancel(&self) {
-        self.gate.cancel(Control::Cancel);
+        self.gate.cancel(TaskControlMessage::Cancel);
         self.outlets.iter().for_each(|outlet| outlet.cancel());
     }
 }
 
-impl Wiring {
+impl TaskWiring {
     /// Creates the gates, and registers them with the exchange if other workers may send to them.
-    pub fn new(with: &Deployment, plan: &Plan, placement: RegionPlacement) -> Result<(Wiring, Option<Registration>)> {
-        let mut wiring = Wiring { tasks: plan.tasks(), placement, gates: BTreeMap::new(), senders: HashMap::new() };
+    pub fn new(with: &DeploymentContext, plan: &Plan, placement: RegionPlacement) -> Result<(TaskWiring, Option<GateRegistration>)> {
+        let mut wiring = TaskWiring { tasks: plan.tasks(), placement, gates: BTreeMap::new(), senders: HashMap::new() };
         let mut inbound = HashMap::new();
         let roots: Vec<SubtaskId> = wiring.tasks.tasks.iter().flat_map(plan::PlanTask::subtasks).collect();
         for root in roots.into_iter().filter(|root| wiring.placement.is_here(*root)) {
             let (inputs, channels) = wiring.channels(plan, root)?;
             let gate = gate(inputs.len(), CHANNEL_CREDIT_BYTES);
             if channels.iter().any(Option::is_some) {
-                inbound.insert(root, Inbound { inlet: gate.inlet(), channels });
+                inbound.insert(root, InboundGate { inlet: gate.inlet(), channels });
             }
             wiring.senders.insert(root, gate.sender(0));
             wiring.gates.insert(root, (gate, inputs));
@@ -90,17 +90,17 @@ impl Wiring {
         self.gates.remove(&root).expect("a gate for every root that runs here")
     }
 
-    pub fn handle(&self, root: SubtaskId, outlets: Vec<Arc<Outlet>>) -> Handle {
+    pub fn handle(&self, root: SubtaskId, outlets: Vec<Arc<RemoteSendQueue>>) -> TaskControlHandle {
         let gate = self.senders[&root].clone();
         for outlet in &outlets {
             let gate = gate.clone();
             outlet.on_break(Box::new(move |error| gate.fail(error)));
         }
-        Handle { gate, outlets }
+        TaskControlHandle { gate, outlets }
     }
 
     /// For each channel of a root's gate: the input that it feeds and, if it is remote, its schema and sender.
-    fn channels(&self, plan: &Plan, root: SubtaskId) -> Result<(Vec<usize>, Vec<Option<Incoming>>)> {
+    fn channels(&self, plan: &Plan, root: SubtaskId) -> Result<(Vec<usize>, Vec<Option<RemoteInputChannel>>)> {
         let (mut inputs, mut channels) = (Vec::new(), Vec::new());
         for edge in plan.inputs_of(root.operator) {
             let from = operator(plan, edge.from)?;
@@ -112,7 +112,7 @@ impl Wiring {
         Ok((inputs, channels))
     }
 
-    fn incoming(&self, plan: &Plan, edge: &PlanEdge, from: &PlanOperator, index: u32) -> Result<Option<Incoming>> {
+    fn incoming(&self, plan: &Plan, edge: &PlanEdge, from: &PlanOperator, index: u32) -> Result<Option<RemoteInputChannel>> {
         let root = self.tasks.of(from.id).map_or(from.id, |task| task.root);
         let worker = self.worker_of(SubtaskId { operator: root, index })?;
         if *worker == self.placement.here {
@@ -120,7 +120,7 @@ impl Wiring {
         }
         let schema = output_schema(plan, from, edge.output)?.to_arrow();
         let from = format!("{}/{index} on worker {worker}", from.name);
-        Ok(Some(Incoming { schema, worker: worker.clone(), from }))
+        Ok(Some(RemoteInputChannel { schema, worker: worker.clone(), from }))
     }
 
     fn worker_of(&self, task: SubtaskId) -> Result<&WorkerId> {
@@ -133,13 +133,13 @@ impl Wiring {
     /// The sending ends of the edge at `position` for the sending subtask `index`, one for each of `targets`.
     pub fn senders(
         &self,
-        with: &Deployment,
+        with: &DeploymentContext,
         plan: &Plan,
         position: usize,
         index: u32,
         targets: Range<u32>,
-        outlets: &mut Vec<Arc<Outlet>>,
-    ) -> Result<Vec<Channel<Control>>> {
+        outlets: &mut Vec<Arc<RemoteSendQueue>>,
+    ) -> Result<Vec<OutputChannel<TaskControlMessage>>> {
         let edge = &plan.edges[position];
         let (from, to) = (operator(plan, edge.from)?, operator(plan, edge.to)?);
         // All channels of this edge share an encoder, which needs scratch space for only one batch.
@@ -150,7 +150,7 @@ impl Wiring {
             let channel = channel(plan, position, index, target)?;
             let worker = self.worker_of(task)?;
             if *worker == self.placement.here {
-                channels.push(Channel::Local(self.senders[&task].on_channel(channel)));
+                channels.push(OutputChannel::Local(self.senders[&task].on_channel(channel)));
                 continue;
             }
             let Some(exchange) = with.exchange.as_ref().filter(|_| CLUSTER) else {
@@ -170,7 +170,7 @@ impl Wiring {
                     encoder
                 }
             };
-            let dial = Dial {
+            let dial = RemoteChannelTarget {
                 deployment: with.id.clone(),
                 to: task,
                 channel,
@@ -179,7 +179,7 @@ impl Wiring {
             };
             let remote = exchange.dial(dial, encoder);
             outlets.push(remote.outlet());
-            channels.push(Channel::Remote(remote));
+            channels.push(OutputChannel::Remote(remote));
         }
         Ok(channels)
     }

@@ -1,7 +1,7 @@
 //! One sending end of a channel, whether the receiving task is in this process or on another worker.
 
-use super::local::Sender;
-use super::outlet::Remote;
+use super::local::GateSender;
+use super::outlet::RemoteSender;
 use crate::error::Error;
 use crate::frame::StreamElement;
 use ef_proto::features::CLUSTER;
@@ -15,18 +15,18 @@ pub enum SendError {
     Failed(Error),
 }
 
-pub enum Channel<C> {
-    Local(Sender<C>),
-    Remote(Remote),
+pub enum OutputChannel<C> {
+    Local(GateSender<C>),
+    Remote(RemoteSender),
 }
 
-impl<C> Channel<C> {
+impl<C> OutputChannel<C> {
     /// Blocks until the receiver has credit.
     pub fn send(&self, frame: StreamElement) -> Result<(), SendError> {
         match self {
-            Channel::Local(sender) => sender.send(frame).map_err(|_| SendError::Closed),
-            Channel::Remote(_) if !CLUSTER => unreachable!("a standalone binary has one worker"),
-            Channel::Remote(remote) => remote.send(frame),
+            OutputChannel::Local(sender) => sender.send(frame).map_err(|_| SendError::Closed),
+            OutputChannel::Remote(_) if !CLUSTER => unreachable!("a standalone binary has one worker"),
+            OutputChannel::Remote(remote) => remote.send(frame),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The client side of a remote channel's gRPC call: opens it, sends the outlet's frames and reads the returned credit.
 
-use super::outlet::Outlet;
-use super::peers::Peer;
+use super::outlet::RemoteSendQueue;
+use super::peers::WorkerConnection;
 use super::service::TASK_LEFT;
 use crate::error::{ErrorCode, Error, ErrorKind, causes};
 use ef_proto::wire::generated::exchange::exchange_client::ExchangeClient;
@@ -14,12 +14,12 @@ use tokio_stream::Stream;
 use tonic::Status;
 
 /// The request stream of one call: an `Open` frame, then the task's frames.
-struct Frames {
+struct OutgoingFrames {
     open: Option<Open>,
-    outlet: Arc<Outlet>,
+    outlet: Arc<RemoteSendQueue>,
 }
 
-impl Stream for Frames {
+impl Stream for OutgoingFrames {
     type Item = Frame;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Frame>> {
@@ -31,8 +31,8 @@ impl Stream for Frames {
 }
 
 /// Runs one channel until both sides are done with it. `what` names the channel in messages.
-pub(super) async fn run(outlet: Arc<Outlet>, peer: Arc<Peer>, open: Open, what: String) {
-    let mut guard = Guard { outlet: outlet.clone(), peer: peer.clone(), what: Some(what) };
+pub(super) async fn run(outlet: Arc<RemoteSendQueue>, peer: Arc<WorkerConnection>, open: Open, what: String) {
+    let mut guard = OutletGuard { outlet: outlet.clone(), peer: peer.clone(), what: Some(what) };
     let connection = tokio::select! {
         connection = peer.connection() => connection,
         // The other worker does not know this channel yet, so a cancel can just return. Once the call is open, that
@@ -41,49 +41,49 @@ pub(super) async fn run(outlet: Arc<Outlet>, peer: Arc<Peer>, open: Open, what: 
     };
     let ended = match connection {
         Ok(connection) => talk(&outlet, connection, open).await,
-        Err(error) => Err(Ended::Unconnected(error)),
+        Err(error) => Err(ChannelCallError::Unconnected(error)),
     };
     match ended {
         Ok(()) if outlet.is_over() => guard.disarm(),
         Ok(()) => guard.fail("the receiver ended it early"),
-        Err(Ended::Refused(status)) if status.code() == TASK_LEFT => {
+        Err(ChannelCallError::Refused(status)) if status.code() == TASK_LEFT => {
             outlet.close();
             guard.disarm();
         }
         // A status with a source comes from the connection; one without was sent by the other side.
-        Err(Ended::Refused(status)) => match std::error::Error::source(&status) {
+        Err(ChannelCallError::Refused(status)) => match std::error::Error::source(&status) {
             Some(source) => guard.give_up(&causes(source)),
             None => guard.fail(status.message()),
         },
-        Err(Ended::Unconnected(error)) => guard.give_up(&error.message),
+        Err(ChannelCallError::Unconnected(error)) => guard.give_up(&error.message),
     }
 }
 
-enum Ended {
+enum ChannelCallError {
     Unconnected(Error),
     Refused(Status),
 }
 
-async fn talk(outlet: &Arc<Outlet>, connection: tonic::transport::Channel, open: Open) -> Result<(), Ended> {
-    let frames = Frames { open: Some(open), outlet: outlet.clone() };
-    let answer = ExchangeClient::new(connection).channel(frames).await.map_err(Ended::Refused)?;
+async fn talk(outlet: &Arc<RemoteSendQueue>, connection: tonic::transport::Channel, open: Open) -> Result<(), ChannelCallError> {
+    let frames = OutgoingFrames { open: Some(open), outlet: outlet.clone() };
+    let answer = ExchangeClient::new(connection).channel(frames).await.map_err(ChannelCallError::Refused)?;
     outlet.accept();
     let mut credits = answer.into_inner();
-    while let Some(credit) = credits.message().await.map_err(Ended::Refused)? {
+    while let Some(credit) = credits.message().await.map_err(ChannelCallError::Refused)? {
         outlet.taken(credit.taken_bytes);
     }
     Ok(())
 }
 
 /// Fails the outlet if the channel's future is dropped or panics; otherwise the task would wait for credit forever.
-struct Guard {
-    outlet: Arc<Outlet>,
-    peer: Arc<Peer>,
+struct OutletGuard {
+    outlet: Arc<RemoteSendQueue>,
+    peer: Arc<WorkerConnection>,
     /// The channel's name for error messages. None once the channel has ended normally.
     what: Option<String>,
 }
 
-impl Guard {
+impl OutletGuard {
     fn disarm(&mut self) {
         self.what = None;
     }
@@ -102,7 +102,7 @@ impl Guard {
     }
 }
 
-impl Drop for Guard {
+impl Drop for OutletGuard {
     fn drop(&mut self) {
         if self.what.is_some() {
             self.give_up("its connection was aborted");

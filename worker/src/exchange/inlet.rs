@@ -1,7 +1,7 @@
 //! The network side of an input gate: frames are queued without blocking, and the bytes that the task has consumed are
 //! reported back as credit. Credit bounds the queues; a sender that exceeds it is refused.
 
-use super::local::{Gate, Line, Shared};
+use super::local::{InputGate, RemoteSenderState, SharedGate};
 use crate::error::Error;
 use crate::frame::StreamElement;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Waker};
 
 /// Why a frame was not put into the queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refused {
+pub enum GatePushError {
     /// The task has ended.
     Closed,
     /// The sender has sent more than twice its credit.
@@ -18,7 +18,7 @@ pub enum Refused {
 
 /// The next feedback message to a sender on another worker.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Word {
+pub enum CreditFeedback {
     /// The total bytes that the task has consumed.
     Taken(u64),
     /// The channel has ended.
@@ -29,13 +29,13 @@ pub enum Word {
 }
 
 /// An input gate as the network code sees it, with the control message type erased.
-pub trait Inlet: Send + Sync {
+pub trait GateInlet: Send + Sync {
     /// Opens a channel: from now on `poll_word` reports how much the task consumes from it.
     fn open(&self, channel: usize);
 
     /// Never blocks. A watermark replaces a watermark at the end of the queue, so watermarks cannot fill a queue that
     /// the task does not read.
-    fn push(&self, channel: usize, frame: StreamElement, bytes: usize) -> Result<(), Refused>;
+    fn push(&self, channel: usize, frame: StreamElement, bytes: usize) -> Result<(), GatePushError>;
 
     /// The sending task was cancelled. Nothing follows, and this task has not failed.
     fn left(&self, channel: usize);
@@ -43,18 +43,18 @@ pub trait Inlet: Send + Sync {
     /// The channel broke, and the task fails with this error.
     fn fail(&self, channel: usize, error: Error);
 
-    fn poll_word(&self, channel: usize, context: &mut Context<'_>) -> Poll<Word>;
+    fn poll_word(&self, channel: usize, context: &mut Context<'_>) -> Poll<CreditFeedback>;
 }
 
-impl<C: Send + 'static> Gate<C> {
-    pub fn inlet(&self) -> Arc<dyn Inlet> {
+impl<C: Send + 'static> InputGate<C> {
+    pub fn inlet(&self) -> Arc<dyn GateInlet> {
         self.shared.clone()
     }
 }
 
-impl<C: Send> Shared<C> {
+impl<C: Send> SharedGate<C> {
     /// Updates the feedback for a remote sender and wakes the connection that delivers it.
-    fn tell(&self, channel: usize, change: impl FnOnce(&mut Line)) {
+    fn tell(&self, channel: usize, change: impl FnOnce(&mut RemoteSenderState)) {
         let mut state = self.lock();
         let line = state.queues[channel].line.get_or_insert_default();
         change(line);
@@ -64,20 +64,20 @@ impl<C: Send> Shared<C> {
     }
 }
 
-impl<C: Send> Inlet for Shared<C> {
+impl<C: Send> GateInlet for SharedGate<C> {
     fn open(&self, channel: usize) {
         self.tell(channel, |_| ());
     }
 
-    fn push(&self, channel: usize, frame: StreamElement, bytes: usize) -> Result<(), Refused> {
+    fn push(&self, channel: usize, frame: StreamElement, bytes: usize) -> Result<(), GatePushError> {
         let mut state = self.lock();
         if state.closed {
-            return Err(Refused::Closed);
+            return Err(GatePushError::Closed);
         }
         let queue = &mut state.queues[channel];
         // Allow twice the credit, because the sender learns of consumed bytes only with a delay.
         if bytes > 0 && queue.bytes > 0 && queue.bytes.saturating_add(bytes) > 2 * self.credit_bytes {
-            return Err(Refused::Overrun);
+            return Err(GatePushError::Overrun);
         }
         if let (StreamElement::Watermark(_) | StreamElement::Settled(_), Some((last @ (StreamElement::Watermark(_) | StreamElement::Settled(_)), _))) =
             (&frame, queue.frames.back_mut())
@@ -110,24 +110,24 @@ impl<C: Send> Inlet for Shared<C> {
         self.tell(channel, |line| line.broken = Some(message));
     }
 
-    fn poll_word(&self, channel: usize, context: &mut Context<'_>) -> Poll<Word> {
+    fn poll_word(&self, channel: usize, context: &mut Context<'_>) -> Poll<CreditFeedback> {
         let mut state = self.lock();
         let closed = state.closed;
         let queue = &mut state.queues[channel];
         let due = queue.is_credit_due(self.credit_bytes);
-        let Some(line) = &mut queue.line else { return Poll::Ready(Word::Closed) };
+        let Some(line) = &mut queue.line else { return Poll::Ready(CreditFeedback::Closed) };
         if let Some(why) = line.broken.take() {
-            return Poll::Ready(Word::Broken(why));
+            return Poll::Ready(CreditFeedback::Broken(why));
         }
         if line.done {
-            return Poll::Ready(Word::Done);
+            return Poll::Ready(CreditFeedback::Done);
         }
         if closed {
-            return Poll::Ready(Word::Closed);
+            return Poll::Ready(CreditFeedback::Closed);
         }
         if due {
             line.told = line.taken;
-            return Poll::Ready(Word::Taken(line.taken));
+            return Poll::Ready(CreditFeedback::Taken(line.taken));
         }
         line.waker = Some(context.waker().clone());
         Poll::Pending
@@ -136,16 +136,16 @@ impl<C: Send> Inlet for Shared<C> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::local::{Received, gate};
+    use super::super::local::{GateInput, gate};
     use super::*;
     use crate::error::ErrorCode;
     use std::time::Duration;
 
-    fn word(inlet: &dyn Inlet) -> Poll<Word> {
+    fn word(inlet: &dyn GateInlet) -> Poll<CreditFeedback> {
         inlet.poll_word(0, &mut Context::from_waker(Waker::noop()))
     }
 
-    fn take(gate: &Gate<()>) -> Received<()> {
+    fn take(gate: &InputGate<()>) -> GateInput<()> {
         gate.receive(&|_| false, Duration::ZERO)
     }
 
@@ -166,10 +166,10 @@ mod tests {
         take(&gate);
         assert!(word(inlet.as_ref()).is_pending(), "200 of 1000 is no quarter");
         take(&gate);
-        assert_eq!(word(inlet.as_ref()), Poll::Ready(Word::Taken(400)));
+        assert_eq!(word(inlet.as_ref()), Poll::Ready(CreditFeedback::Taken(400)));
         assert!(word(inlet.as_ref()).is_pending(), "told once");
         take(&gate);
-        assert_eq!(word(inlet.as_ref()), Poll::Ready(Word::Taken(500)), "the queue is empty");
+        assert_eq!(word(inlet.as_ref()), Poll::Ready(CreditFeedback::Taken(500)), "the queue is empty");
     }
 
     #[test]
@@ -178,7 +178,7 @@ mod tests {
         let inlet = gate.inlet();
         inlet.open(0);
         assert_eq!(inlet.push(0, data(), 1 << 20), Ok(()));
-        assert_eq!(inlet.push(0, data(), 1), Err(Refused::Overrun));
+        assert_eq!(inlet.push(0, data(), 1), Err(GatePushError::Overrun));
         assert_eq!(inlet.push(0, StreamElement::Idle(None), 0), Ok(()), "control costs nothing");
         take(&gate);
         assert_eq!(inlet.push(0, data(), 1), Ok(()));
@@ -193,9 +193,9 @@ mod tests {
             inlet.push(0, frame, 0).expect("open");
         }
         let taken: Vec<String> = std::iter::from_fn(|| match take(&gate) {
-            Received::Frame(_, StreamElement::Watermark(at)) => Some(at.to_string()),
-            Received::Frame(_, StreamElement::Settled(at)) => Some(format!("{at}, settled")),
-            Received::Frame(_, StreamElement::Data(_)) => Some("data".into()),
+            GateInput::Frame(_, StreamElement::Watermark(at)) => Some(at.to_string()),
+            GateInput::Frame(_, StreamElement::Settled(at)) => Some(format!("{at}, settled")),
+            GateInput::Frame(_, StreamElement::Data(_)) => Some("data".into()),
             _ => None,
         })
         .collect();
@@ -211,10 +211,10 @@ mod tests {
         inlet.fail(0, Error::new(ErrorCode::Unavailable, "second"));
         gate.sender(0).control(7);
         let next = || gate.receive(&|_| true, Duration::ZERO);
-        assert!(matches!(next(), Received::Control(7)));
-        assert!(matches!(next(), Received::Failed(error) if error.message == "first"));
-        assert!(matches!(next(), Received::Timeout));
-        assert_eq!(word(inlet.as_ref()), Poll::Ready(Word::Broken("second".into())));
+        assert!(matches!(next(), GateInput::Control(7)));
+        assert!(matches!(next(), GateInput::Failed(error) if error.message == "first"));
+        assert!(matches!(next(), GateInput::Timeout));
+        assert_eq!(word(inlet.as_ref()), Poll::Ready(CreditFeedback::Broken("second".into())));
     }
 
     #[test]
@@ -226,16 +226,16 @@ mod tests {
         inlet.push(0, StreamElement::End, 0).expect("open");
         inlet.left(1);
         let context = &mut Context::from_waker(Waker::noop());
-        assert_eq!(inlet.poll_word(0, context), Poll::Ready(Word::Done));
-        assert_eq!(inlet.poll_word(1, context), Poll::Ready(Word::Done));
-        assert!(matches!(take(&ended), Received::Frame(0, StreamElement::End)));
-        assert!(matches!(take(&ended), Received::Timeout), "a sender that left in order is no failure");
+        assert_eq!(inlet.poll_word(0, context), Poll::Ready(CreditFeedback::Done));
+        assert_eq!(inlet.poll_word(1, context), Poll::Ready(CreditFeedback::Done));
+        assert!(matches!(take(&ended), GateInput::Frame(0, StreamElement::End)));
+        assert!(matches!(take(&ended), GateInput::Timeout), "a sender that left in order is no failure");
 
         let dropped = gate::<()>(1, 1000);
         let inlet = dropped.inlet();
         inlet.open(0);
         drop(dropped);
-        assert_eq!(word(inlet.as_ref()), Poll::Ready(Word::Closed));
-        assert_eq!(inlet.push(0, StreamElement::Idle(None), 0), Err(Refused::Closed));
+        assert_eq!(word(inlet.as_ref()), Poll::Ready(CreditFeedback::Closed));
+        assert_eq!(inlet.push(0, StreamElement::Idle(None), 0), Err(GatePushError::Closed));
     }
 }

@@ -18,11 +18,11 @@ use std::time::Duration;
 
 /// The receiving task has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Closed;
+pub struct GateClosed;
 
-/// The input that [`Gate::receive`] returns to the task.
+/// The input that [`InputGate::receive`] returns to the task.
 #[derive(Debug)]
-pub enum Received<C> {
+pub enum GateInput<C> {
     Frame(usize, StreamElement),
     Control(C),
     /// A channel from another worker broke before its end. Returned once.
@@ -31,12 +31,12 @@ pub enum Received<C> {
     Timeout,
 }
 
-pub(super) struct Queue {
+pub(super) struct ChannelQueue {
     pub frames: VecDeque<(StreamElement, usize)>,
     pub bytes: usize,
     sender_waits: bool,
     /// Set when the sender is on another worker.
-    pub line: Option<Line>,
+    pub line: Option<RemoteSenderState>,
 }
 
 /// A callback that interrupts the task's thread when it is blocked somewhere other than the gate.
@@ -44,7 +44,7 @@ type Interrupt = Box<dyn FnOnce() + Send>;
 
 /// Credit and status to report back to a sender on another worker.
 #[derive(Default)]
-pub(super) struct Line {
+pub(super) struct RemoteSenderState {
     /// The total bytes that the task has consumed, and how many of them were reported to the sender.
     pub taken: u64,
     pub told: u64,
@@ -56,8 +56,8 @@ pub(super) struct Line {
     pub waker: Option<Waker>,
 }
 
-pub(super) struct State<C> {
-    pub queues: Vec<Queue>,
+pub(super) struct GateState<C> {
+    pub queues: Vec<ChannelQueue>,
     control: VecDeque<C>,
     /// Called when the task is cancelled.
     interrupts: Vec<Interrupt>,
@@ -69,8 +69,8 @@ pub(super) struct State<C> {
     pub closed: bool,
 }
 
-pub(super) struct Shared<C> {
-    state: Mutex<State<C>>,
+pub(super) struct SharedGate<C> {
+    state: Mutex<GateState<C>>,
     readable: Condvar,
     /// One condition variable for each queue.
     writable: Vec<Condvar>,
@@ -79,7 +79,7 @@ pub(super) struct Shared<C> {
     cancelled: Arc<AtomicBool>,
 }
 
-impl<C> State<C> {
+impl<C> GateState<C> {
     /// Closes the gate. The returned wakers inform remote senders.
     fn close(&mut self) -> Vec<Waker> {
         self.closed = true;
@@ -93,14 +93,14 @@ impl<C> State<C> {
     }
 }
 
-impl<C> Shared<C> {
+impl<C> SharedGate<C> {
     /// Ignores poisoning: when a task panics, its job has failed already, and the queues are still consistent.
-    pub fn lock(&self) -> MutexGuard<'_, State<C>> {
+    pub fn lock(&self) -> MutexGuard<'_, GateState<C>> {
         lock(&self.state)
     }
 
     /// Wakes the task: there is a frame or a message.
-    pub fn wake(&self, state: &mut State<C>) {
+    pub fn wake(&self, state: &mut GateState<C>) {
         if state.receiver_waits {
             state.receiver_waits = false;
             self.readable.notify_one();
@@ -108,7 +108,7 @@ impl<C> Shared<C> {
     }
 }
 
-impl Queue {
+impl ChannelQueue {
     /// Whether the taken bytes are to be reported to the sender now: after a quarter of the credit, and whenever the
     /// queue is empty, because a frame larger than the remaining credit waits for an empty queue.
     pub fn is_credit_due(&self, credit_bytes: usize) -> bool {
@@ -126,28 +126,28 @@ impl Queue {
 }
 
 /// A task's input gate: the receiving side of all its channels.
-pub struct Gate<C> {
-    pub(super) shared: Arc<Shared<C>>,
+pub struct InputGate<C> {
+    pub(super) shared: Arc<SharedGate<C>>,
 }
 
 /// The sending side of one channel. A clone can also send control messages to the task.
-pub struct Sender<C> {
-    shared: Arc<Shared<C>>,
+pub struct GateSender<C> {
+    shared: Arc<SharedGate<C>>,
     channel: usize,
 }
 
-impl<C> Clone for Sender<C> {
+impl<C> Clone for GateSender<C> {
     fn clone(&self) -> Self {
-        Sender { shared: self.shared.clone(), channel: self.channel }
+        GateSender { shared: self.shared.clone(), channel: self.channel }
     }
 }
 
-/// A gate with `channels` queues of `credit_bytes` each. `Sender`s by channel number from [`Gate::sender`].
-pub fn gate<C>(channels: usize, credit_bytes: usize) -> Gate<C> {
-    let queue = || Queue { frames: VecDeque::new(), bytes: 0, sender_waits: false, line: None };
-    Gate {
-        shared: Arc::new(Shared {
-            state: Mutex::new(State {
+/// A gate with `channels` queues of `credit_bytes` each. `GateSender`s by channel number from [`InputGate::sender`].
+pub fn gate<C>(channels: usize, credit_bytes: usize) -> InputGate<C> {
+    let queue = || ChannelQueue { frames: VecDeque::new(), bytes: 0, sender_waits: false, line: None };
+    InputGate {
+        shared: Arc::new(SharedGate {
+            state: Mutex::new(GateState {
                 queues: (0..channels).map(|_| queue()).collect(),
                 control: VecDeque::new(),
                 interrupts: Vec::new(),
@@ -172,19 +172,19 @@ pub(super) fn frame_bytes(frame: &StreamElement) -> usize {
     }
 }
 
-impl<C> Sender<C> {
+impl<C> GateSender<C> {
     /// A sender on another channel of the same gate.
-    pub fn on_channel(&self, channel: usize) -> Sender<C> {
-        Sender { shared: self.shared.clone(), channel }
+    pub fn on_channel(&self, channel: usize) -> GateSender<C> {
+        GateSender { shared: self.shared.clone(), channel }
     }
 
     /// Blocks until the receiver has credit. Err: the receiving task has ended.
-    pub fn send(&self, frame: StreamElement) -> Result<(), Closed> {
+    pub fn send(&self, frame: StreamElement) -> Result<(), GateClosed> {
         let bytes = frame_bytes(&frame);
         let mut state = self.shared.lock();
         loop {
             if state.closed {
-                return Err(Closed);
+                return Err(GateClosed);
             }
             let queue = &mut state.queues[self.channel];
             if queue.bytes == 0 || queue.bytes + bytes <= self.shared.credit_bytes {
@@ -216,7 +216,7 @@ impl<C> Sender<C> {
     }
 
     /// Cancels the task: closes the gate after this last control message, so that blocked senders return, and sets
-    /// [`Gate::cancelled`] for a task that is in a long call.
+    /// [`InputGate::cancelled`] for a task that is in a long call.
     pub fn cancel(&self, message: C) {
         self.shared.cancelled.store(true, Ordering::Relaxed);
         let mut state = self.shared.lock();
@@ -232,7 +232,7 @@ impl<C> Sender<C> {
     }
 }
 
-impl<C> Gate<C> {
+impl<C> InputGate<C> {
     /// The flag that is set when the task is cancelled, for code that cannot read the gate.
     pub fn cancelled(&self) -> Arc<AtomicBool> {
         self.shared.cancelled.clone()
@@ -248,8 +248,8 @@ impl<C> Gate<C> {
         interrupt();
     }
 
-    pub fn sender(&self, channel: usize) -> Sender<C> {
-        Sender { shared: self.shared.clone(), channel }
+    pub fn sender(&self, channel: usize) -> GateSender<C> {
+        GateSender { shared: self.shared.clone(), channel }
     }
 
     /// The next control message; does not wait.
@@ -259,15 +259,15 @@ impl<C> Gate<C> {
 
     /// Returns control messages first, then the error of a broken channel, then frames from the channels that are not
     /// `blocked`, round-robin.
-    pub fn receive(&self, blocked: &dyn Fn(usize) -> bool, timeout: Duration) -> Received<C> {
+    pub fn receive(&self, blocked: &dyn Fn(usize) -> bool, timeout: Duration) -> GateInput<C> {
         let mut state = self.shared.lock();
         let mut waited = false;
         loop {
             if let Some(message) = state.control.pop_front() {
-                return Received::Control(message);
+                return GateInput::Control(message);
             }
             if let Some(error) = state.failed.take() {
-                return Received::Failed(error);
+                return GateInput::Failed(error);
             }
             let count = state.queues.len();
             for step in 0..count {
@@ -288,11 +288,11 @@ impl<C> Gate<C> {
                     if let Some(waker) = waker {
                         waker.wake();
                     }
-                    return Received::Frame(channel, frame);
+                    return GateInput::Frame(channel, frame);
                 }
             }
             if waited {
-                return Received::Timeout;
+                return GateInput::Timeout;
             }
             state.receiver_waits = true;
             let waited_for = waits(Counter::Idle, || self.shared.readable.wait_timeout(state, timeout));
@@ -304,7 +304,7 @@ impl<C> Gate<C> {
     }
 }
 
-impl<C> Drop for Gate<C> {
+impl<C> Drop for InputGate<C> {
     fn drop(&mut self) {
         let mut state = self.shared.lock();
         let wakers = state.close();
@@ -335,7 +335,7 @@ mod tests {
         gate.sender(0).send(StreamElement::Watermark(2)).expect("open");
         gate.sender(1).send(StreamElement::Watermark(9)).expect("open");
         let taken = |blocked: &dyn Fn(usize) -> bool| match gate.receive(blocked, NOW) {
-            Received::Frame(channel, StreamElement::Watermark(w)) => Some((channel, w)),
+            GateInput::Frame(channel, StreamElement::Watermark(w)) => Some((channel, w)),
             _ => None,
         };
         assert_eq!(taken(&|c| c == 1), Some((0, 1)));
@@ -352,10 +352,10 @@ mod tests {
         let waiting = std::thread::spawn(move || slow.send(data(1000)));
         gate.sender(1).send(data(10)).expect("its own credit");
         gate.sender(0).control(7);
-        assert!(matches!(gate.receive(&|_| false, NOW), Received::Control(7)));
+        assert!(matches!(gate.receive(&|_| false, NOW), GateInput::Control(7)));
         let mut frames = 0;
         while frames < 3 {
-            if let Received::Frame(..) = gate.receive(&|_| false, Duration::from_secs(5)) {
+            if let GateInput::Frame(..) = gate.receive(&|_| false, Duration::from_secs(5)) {
                 frames += 1;
             }
         }
@@ -369,7 +369,7 @@ mod tests {
         sender.send(data(100)).expect("empty");
         let waiting = std::thread::spawn(move || sender.send(data(100)));
         drop(gate);
-        assert_eq!(waiting.join().expect("no panic"), Err(Closed));
+        assert_eq!(waiting.join().expect("no panic"), Err(GateClosed));
     }
 
     #[test]
@@ -383,13 +383,13 @@ mod tests {
         let control = gate.sender(0);
         control.control(1);
         control.cancel(2);
-        assert_eq!(waiting.join().expect("no panic"), Err(Closed), "the gate is still there, and nobody reads from it");
+        assert_eq!(waiting.join().expect("no panic"), Err(GateClosed), "the gate is still there, and nobody reads from it");
         calls.recv().expect("the interrupt was called");
         assert!(gate.cancelled().load(Ordering::Relaxed));
         let next = || gate.receive(&|_| false, NOW);
-        assert!(matches!(next(), Received::Control(1)));
-        assert!(matches!(next(), Received::Control(2)));
-        assert!(matches!(next(), Received::Timeout), "what was queued is gone");
+        assert!(matches!(next(), GateInput::Control(1)));
+        assert!(matches!(next(), GateInput::Control(2)));
+        assert!(matches!(next(), GateInput::Timeout), "what was queued is gone");
         let (called, calls) = std::sync::mpsc::sync_channel(1);
         gate.on_cancel(Box::new(move || called.send(()).expect("the test waits")));
         calls.try_recv().expect("called at once");

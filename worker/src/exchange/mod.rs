@@ -1,13 +1,13 @@
 //! Data exchange between tasks: partitioning by key group, bounded in-process channels, and gRPC calls to other workers
 //! with the same bound.
 //!
-//! A task sends on a [`Channel`] and receives from a [`Gate`], whether or not there is a network in between. The
+//! A task sends on a [`OutputChannel`] and receives from a [`InputGate`], whether or not there is a network in between. The
 //! network path is `outlet` → `dial` … `service` → `inlet`.
 
 mod channel;
 mod dial;
 mod inlet;
-mod link;
+mod compression_choice;
 mod local;
 mod outlet;
 mod partition;
@@ -17,12 +17,12 @@ mod remote;
 mod service;
 
 pub use crate::codec::{BatchCompression, IpcBatchEncoder, EncodedBatch, decode};
-pub use channel::{Channel, SendError};
-pub use inlet::Inlet;
-pub use link::compression;
-pub use local::{Closed, Gate, Received, Sender, gate};
-pub use outlet::{Outlet, Remote};
-pub use partition::Partitioner;
-pub use registry::{Inbound, Incoming, Registration};
-pub use remote::{Dial, Exchange};
-pub use service::Timing;
+pub use channel::{OutputChannel, SendError};
+pub use inlet::GateInlet;
+pub use compression_choice::compression;
+pub use local::{GateClosed, InputGate, GateInput, GateSender, gate};
+pub use outlet::{RemoteSendQueue, RemoteSender};
+pub use partition::KeyGroupPartitioner;
+pub use registry::{InboundGate, RemoteInputChannel, GateRegistration};
+pub use remote::{RemoteChannelTarget, NetworkExchange};
+pub use service::ExchangeTimeouts;

@@ -30,13 +30,13 @@ pub(super) const MESSAGE_BYTES_MAX: usize = 256 << 20;
 const BATCH_BYTES_MAX: usize = 64 << 20;
 
 /// The sending end of a channel to another worker, owned by a task. Dropping it notifies the receiver that the task has ended.
-pub struct Remote {
-    outlet: Arc<Outlet>,
+pub struct RemoteSender {
+    outlet: Arc<RemoteSendQueue>,
     encoder: Arc<Mutex<IpcBatchEncoder>>,
 }
 
 /// The send queue of a remote channel, shared by the task and the connection.
-pub struct Outlet {
+pub struct RemoteSendQueue {
     state: Mutex<State>,
     writable: Condvar,
     cancelled: Notify,
@@ -74,13 +74,13 @@ enum Phase {
     Broken(Error),
 }
 
-impl Remote {
+impl RemoteSender {
     /// The channels of one task may share an `encoder`: they never use it at the same time.
-    pub(super) fn new(outlet: Arc<Outlet>, encoder: Arc<Mutex<IpcBatchEncoder>>) -> Remote {
-        Remote { outlet, encoder }
+    pub(super) fn new(outlet: Arc<RemoteSendQueue>, encoder: Arc<Mutex<IpcBatchEncoder>>) -> RemoteSender {
+        RemoteSender { outlet, encoder }
     }
 
-    pub fn outlet(&self) -> Arc<Outlet> {
+    pub fn outlet(&self) -> Arc<RemoteSendQueue> {
         self.outlet.clone()
     }
 
@@ -123,15 +123,15 @@ impl Remote {
     }
 }
 
-impl Drop for Remote {
+impl Drop for RemoteSender {
     fn drop(&mut self) {
         self.outlet.cancel();
     }
 }
 
-impl Outlet {
-    pub(super) fn new(credit_bytes: usize) -> Arc<Outlet> {
-        Arc::new(Outlet {
+impl RemoteSendQueue {
+    pub(super) fn new(credit_bytes: usize) -> Arc<RemoteSendQueue> {
+        Arc::new(RemoteSendQueue {
             state: Mutex::default(),
             writable: Condvar::new(),
             cancelled: Notify::new(),

@@ -8,7 +8,7 @@ use arrow_select::take::take_record_batch;
 use ef_proto::keys::{key_group, owner_of};
 
 /// Splits the batches of one sending subtask on one edge.
-pub struct Partitioner {
+pub struct KeyGroupPartitioner {
     keys: Vec<usize>,
     parallelism: u32,
     max_parallelism: u16,
@@ -16,10 +16,10 @@ pub struct Partitioner {
     rows: Vec<Vec<u32>>,
 }
 
-impl Partitioner {
-    pub fn new(keys: Vec<usize>, parallelism: u32, max_parallelism: u16) -> Partitioner {
+impl KeyGroupPartitioner {
+    pub fn new(keys: Vec<usize>, parallelism: u32, max_parallelism: u16) -> KeyGroupPartitioner {
         let rows = (0..parallelism).map(|_| Vec::new()).collect();
-        Partitioner { keys, parallelism, max_parallelism, hashes: Vec::new(), rows }
+        KeyGroupPartitioner { keys, parallelism, max_parallelism, hashes: Vec::new(), rows }
     }
 
     /// Calls `each(subtask, rows)` for every subtask that gets rows, in order of subtasks; row order is kept.

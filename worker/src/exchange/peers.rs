@@ -1,6 +1,6 @@
 //! Connections to other workers: one per address, shared by all channels to it and opened on first use.
 
-use super::service::Timing;
+use super::service::ExchangeTimeouts;
 use crate::connector::sync::lock;
 use crate::error::{ErrorCode, ErrorContext, Error, Result, causes};
 use ef_tls::{ReloadableCredentials, MemberRole, ClientTransport};
@@ -15,28 +15,28 @@ use tonic::transport::{Channel, Endpoint};
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-pub(super) struct Peers {
-    timing: Timing,
+pub(super) struct WorkerConnectionPool {
+    timing: ExchangeTimeouts,
     /// This worker's TLS credentials. None: connections are not encrypted.
     own: Option<ReloadableCredentials>,
     /// A connection is kept as long as a channel uses it.
-    known: Mutex<HashMap<String, Weak<Peer>>>,
+    known: Mutex<HashMap<String, Weak<WorkerConnection>>>,
 }
 
-pub(super) struct Peer {
+pub(super) struct WorkerConnection {
     address: String,
-    timing: Timing,
+    timing: ExchangeTimeouts,
     own: Option<ReloadableCredentials>,
     connection: OnceCell<Channel>,
     broken: AtomicBool,
 }
 
-impl Peers {
-    pub fn new(timing: Timing, own: Option<ReloadableCredentials>) -> Peers {
-        Peers { timing, own, known: Mutex::new(HashMap::new()) }
+impl WorkerConnectionPool {
+    pub fn new(timing: ExchangeTimeouts, own: Option<ReloadableCredentials>) -> WorkerConnectionPool {
+        WorkerConnectionPool { timing, own, known: Mutex::new(HashMap::new()) }
     }
 
-    pub fn get(&self, address: &str) -> Arc<Peer> {
+    pub fn get(&self, address: &str) -> Arc<WorkerConnection> {
         let mut known = lock(&self.known);
         // Removes addresses without a connection, so that those of former workers do not accumulate.
         known.retain(|_, peer| peer.strong_count() > 0);
@@ -45,7 +45,7 @@ impl Peers {
         {
             return peer;
         }
-        let peer = Arc::new(Peer {
+        let peer = Arc::new(WorkerConnection {
             address: address.to_string(),
             timing: self.timing,
             own: self.own.clone(),
@@ -57,7 +57,7 @@ impl Peers {
     }
 }
 
-impl Peer {
+impl WorkerConnection {
     pub fn address(&self) -> &str {
         &self.address
     }
@@ -74,7 +74,7 @@ impl Peer {
 
     /// Connects, retrying if the connection is refused, because the peer may still be starting.
     async fn connect(&self) -> Result<Channel> {
-        let Timing { keepalive_interval, keepalive_timeout, connect, .. } = self.timing;
+        let ExchangeTimeouts { keepalive_interval, keepalive_timeout, connect, .. } = self.timing;
         let endpoint = Endpoint::from_shared(format!("http://{}", self.address))
             .invalid(|| format!("`{}` is not a valid worker address", self.address))?
             .connect_timeout(connect)

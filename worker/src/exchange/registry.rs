@@ -3,7 +3,7 @@
 //! A call may arrive before its gate exists, because workers deploy concurrently; it then waits. A call from an older
 //! incarnation is refused: its data belongs to a run that the job has rolled back.
 
-use super::inlet::Inlet;
+use super::inlet::GateInlet;
 use crate::connector::sync::lock;
 use crate::error::{ErrorCode, Error, Result};
 use arrow_schema::SchemaRef;
@@ -16,15 +16,15 @@ use tokio::sync::Notify;
 use tonic::Status;
 
 /// A receiving task's input gate and its remote channels, as registered with the exchange.
-pub struct Inbound {
-    pub inlet: Arc<dyn Inlet>,
+pub struct InboundGate {
+    pub inlet: Arc<dyn GateInlet>,
     /// Indexed by channel number. None if the sender is in this process.
-    pub channels: Vec<Option<Incoming>>,
+    pub channels: Vec<Option<RemoteInputChannel>>,
 }
 
 /// An input channel whose sender is on another worker.
 #[derive(Clone, Debug)]
-pub struct Incoming {
+pub struct RemoteInputChannel {
     pub schema: SchemaRef,
     /// The worker that runs the sending task, by the job's placement.
     pub worker: WorkerId,
@@ -33,41 +33,41 @@ pub struct Incoming {
 }
 
 /// An input channel to which its remote sender has connected.
-pub(super) struct Claimed {
-    pub inlet: Arc<dyn Inlet>,
+pub(super) struct ClaimedChannel {
+    pub inlet: Arc<dyn GateInlet>,
     pub channel: usize,
-    pub incoming: Incoming,
+    pub incoming: RemoteInputChannel,
 }
 
 #[derive(Default)]
-pub(super) struct Registry {
-    deployments: Mutex<HashMap<DeploymentId, HashMap<SubtaskId, Gate>>>,
+pub(super) struct GateRegistry {
+    deployments: Mutex<HashMap<DeploymentId, HashMap<SubtaskId, RegisteredGate>>>,
     changed: Notify,
 }
 
-struct Gate {
-    inbound: Inbound,
+struct RegisteredGate {
+    inbound: InboundGate,
     claimed: Vec<bool>,
 }
 
 /// Keeps a deployment's gates registered until dropped. Dropping the gates closes the channels.
-pub struct Registration {
-    registry: Arc<Registry>,
+pub struct GateRegistration {
+    registry: Arc<GateRegistry>,
     id: DeploymentId,
 }
 
-impl Drop for Registration {
+impl Drop for GateRegistration {
     fn drop(&mut self) {
         self.registry.lock().remove(&self.id);
     }
 }
 
-impl Registry {
-    fn lock(&self) -> MutexGuard<'_, HashMap<DeploymentId, HashMap<SubtaskId, Gate>>> {
+impl GateRegistry {
+    fn lock(&self) -> MutexGuard<'_, HashMap<DeploymentId, HashMap<SubtaskId, RegisteredGate>>> {
         lock(&self.deployments)
     }
 
-    pub fn register(self: &Arc<Self>, id: &DeploymentId, gates: HashMap<SubtaskId, Inbound>) -> Result<Registration> {
+    pub fn register(self: &Arc<Self>, id: &DeploymentId, gates: HashMap<SubtaskId, InboundGate>) -> Result<GateRegistration> {
         let mut deployments = self.lock();
         if let Some(newest) = newest(&deployments, id)
             && newest >= id.incarnation
@@ -77,12 +77,12 @@ impl Registry {
         }
         let gates = gates.into_iter().map(|(task, inbound)| {
             let claimed = vec![false; inbound.channels.len()];
-            (task, Gate { inbound, claimed })
+            (task, RegisteredGate { inbound, claimed })
         });
         deployments.insert(id.clone(), gates.collect());
         drop(deployments);
         self.changed.notify_waiters();
-        Ok(Registration { registry: self.clone(), id: id.clone() })
+        Ok(GateRegistration { registry: self.clone(), id: id.clone() })
     }
 
     /// Claims a channel, waiting at most `patience` for its gate to be registered. `caller` is known only on TLS connections.
@@ -91,7 +91,7 @@ impl Registry {
         open: &Open,
         caller: Option<&WorkerId>,
         patience: Duration,
-    ) -> std::result::Result<Claimed, Status> {
+    ) -> std::result::Result<ClaimedChannel, Status> {
         let id = DeploymentId {
             job: JobId(open.job.clone()),
             region: open.region,
@@ -122,7 +122,7 @@ impl Registry {
         task: SubtaskId,
         channel: usize,
         caller: Option<&WorkerId>,
-    ) -> Option<std::result::Result<Claimed, Status>> {
+    ) -> Option<std::result::Result<ClaimedChannel, Status>> {
         let mut deployments = self.lock();
         if let Some(newest) = newest(&deployments, id)
             && newest > id.incarnation
@@ -149,7 +149,7 @@ impl Registry {
             return Some(Err(refused(format!("channel {channel} of task {task} of deployment {id} is open already"))));
         }
         inlet.open(channel);
-        Some(Ok(Claimed { inlet, channel, incoming }))
+        Some(Ok(ClaimedChannel { inlet, channel, incoming }))
     }
 }
 

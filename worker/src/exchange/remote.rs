@@ -5,10 +5,10 @@
 //! same port, where the worker's [`BridgeRegistry`] receive them.
 
 use super::dial;
-use super::outlet::{MESSAGE_BYTES_MAX, Outlet, Remote};
-use super::peers::Peers;
-use super::registry::{Inbound, Registration, Registry};
-use super::service::{Service, Timing, caller};
+use super::outlet::{MESSAGE_BYTES_MAX, RemoteSendQueue, RemoteSender};
+use super::peers::WorkerConnectionPool;
+use super::registry::{InboundGate, GateRegistration, GateRegistry};
+use super::service::{ExchangeService, ExchangeTimeouts, caller};
 use crate::codec::IpcBatchEncoder;
 use crate::config::CHANNEL_CREDIT_BYTES;
 use crate::connector::BridgeRegistry;
@@ -37,17 +37,17 @@ const HTTP2_FRAME_BYTES: u32 = 256 << 10;
 /// Largest number of concurrent channels from one worker.
 const STREAMS_MAX: u32 = 4096;
 
-pub struct Exchange {
+pub struct NetworkExchange {
     address: SocketAddr,
-    registry: Arc<Registry>,
+    registry: Arc<GateRegistry>,
     bridges: BridgeRegistry,
-    peers: Peers,
+    peers: WorkerConnectionPool,
     runtime: Handle,
     stop: Arc<Notify>,
 }
 
 /// The destination of a channel to another worker.
-pub struct Dial {
+pub struct RemoteChannelTarget {
     pub deployment: DeploymentId,
     /// The receiving task, and the channel's number at its gate.
     pub to: SubtaskId,
@@ -58,19 +58,19 @@ pub struct Dial {
     pub name: String,
 }
 
-impl Exchange {
+impl NetworkExchange {
     /// Binds and serves on the current tokio runtime, until it is dropped.
-    pub fn start(listen: SocketAddr) -> Result<Arc<Exchange>> {
-        Exchange::start_with(listen, Timing::default(), None)
+    pub fn start(listen: SocketAddr) -> Result<Arc<NetworkExchange>> {
+        NetworkExchange::start_with(listen, ExchangeTimeouts::default(), None)
     }
 
     /// Like `start`, with custom timeouts and optional TLS credentials.
-    pub fn start_with(listen: SocketAddr, timing: Timing, own: Option<ReloadableCredentials>) -> Result<Arc<Exchange>> {
+    pub fn start_with(listen: SocketAddr, timing: ExchangeTimeouts, own: Option<ReloadableCredentials>) -> Result<Arc<NetworkExchange>> {
         let what = || format!("cannot listen on {listen} for other workers");
         let incoming = TcpIncoming::bind(listen).unavailable(what)?.with_nodelay(Some(true));
         let address = incoming.local_addr().unavailable(what)?;
-        let registry = Arc::new(Registry::default());
-        let service = ExchangeServer::new(Service { registry: registry.clone(), timing, own: own.clone() })
+        let registry = Arc::new(GateRegistry::default());
+        let service = ExchangeServer::new(ExchangeService { registry: registry.clone(), timing, own: own.clone() })
             .max_decoding_message_size(MESSAGE_BYTES_MAX);
         let (bridges, member) = (BridgeRegistry::default(), own.clone());
         let sites = InterceptedService::new(bridges.service(), move |request: Request<()>| {
@@ -97,7 +97,7 @@ impl Exchange {
                 tracing::error!("the exchange at {address} has ended: {}", causes(&e));
             }
         });
-        Ok(Arc::new(Exchange { address, registry, bridges, peers: Peers::new(timing, own), runtime, stop }))
+        Ok(Arc::new(NetworkExchange { address, registry, bridges, peers: WorkerConnectionPool::new(timing, own), runtime, stop }))
     }
 
     /// The bound address, with the port that the system has chosen if none was given.
@@ -111,13 +111,13 @@ impl Exchange {
     }
 
     /// Makes these gates available to channels of other workers. Frames may arrive before the tasks run.
-    pub fn register(&self, id: &DeploymentId, gates: HashMap<SubtaskId, Inbound>) -> Result<Registration> {
+    pub fn register(&self, id: &DeploymentId, gates: HashMap<SubtaskId, InboundGate>) -> Result<GateRegistration> {
         self.registry.register(id, gates)
     }
 
     /// Opens a channel to a task on another worker, in the background. An error is returned by the first `send`.
-    pub fn dial(&self, dial: Dial, encoder: Arc<Mutex<IpcBatchEncoder>>) -> Remote {
-        let Dial { deployment, to, channel, address, name } = dial;
+    pub fn dial(&self, dial: RemoteChannelTarget, encoder: Arc<Mutex<IpcBatchEncoder>>) -> RemoteSender {
+        let RemoteChannelTarget { deployment, to, channel, address, name } = dial;
         let open = Open {
             job: deployment.job.0,
             region: deployment.region,
@@ -126,15 +126,15 @@ impl Exchange {
             index: to.index,
             channel: channel as u32,
         };
-        let outlet = Outlet::new(CHANNEL_CREDIT_BYTES);
+        let outlet = RemoteSendQueue::new(CHANNEL_CREDIT_BYTES);
         let peer = self.peers.get(&address);
         self.runtime.spawn(dial::run(outlet.clone(), peer, open, format!("the channel to {name}")));
-        Remote::new(outlet, encoder)
+        RemoteSender::new(outlet, encoder)
     }
 }
 
 /// Refuses new connections; open channels continue.
-impl Drop for Exchange {
+impl Drop for NetworkExchange {
     fn drop(&mut self) {
         self.stop.notify_one();
     }

@@ -3,8 +3,8 @@
 //! Reading never waits for a task, so HTTP/2 flow control never lets one channel block another on the same connection.
 //! Only credit bounds the queues; a sender that exceeds it ends the call and fails the task.
 
-use super::inlet::{Inlet, Refused, Word};
-use super::registry::{Claimed, Registry};
+use super::inlet::{GateInlet, GatePushError, CreditFeedback};
+use super::registry::{ClaimedChannel, GateRegistry};
 use crate::codec::{EncodedBatch, decode};
 use crate::error::{ErrorCode, Error, ErrorKind};
 use crate::frame::{CheckpointBarrier, StreamElement};
@@ -25,7 +25,7 @@ pub(super) const TASK_LEFT: tonic::Code = tonic::Code::Aborted;
 
 /// Timeouts and keepalive intervals of connections between workers.
 #[derive(Clone, Copy, Debug)]
-pub struct Timing {
+pub struct ExchangeTimeouts {
     /// Without traffic for this interval a ping is sent, and the answer must come within the same time. The ping waits
     /// behind rows in the socket's buffer: up to 4 MB, which take half a minute at 1 Mbit/s.
     pub keepalive_interval: Duration,
@@ -36,9 +36,9 @@ pub struct Timing {
     pub deploy: Duration,
 }
 
-impl Default for Timing {
-    fn default() -> Timing {
-        Timing {
+impl Default for ExchangeTimeouts {
+    fn default() -> ExchangeTimeouts {
+        ExchangeTimeouts {
             keepalive_interval: Duration::from_secs(2),
             keepalive_timeout: Duration::from_secs(30),
             connect: Duration::from_secs(10),
@@ -47,9 +47,9 @@ impl Default for Timing {
     }
 }
 
-pub(super) struct Service {
-    pub registry: Arc<Registry>,
-    pub timing: Timing,
+pub(super) struct ExchangeService {
+    pub registry: Arc<GateRegistry>,
+    pub timing: ExchangeTimeouts,
     /// This worker's TLS credentials. None: connections are neither encrypted nor authenticated.
     pub own: Option<ReloadableCredentials>,
 }
@@ -72,10 +72,10 @@ pub(super) fn caller(own: Option<&ReloadableCredentials>, role: MemberRole, peer
 }
 
 #[tonic::async_trait]
-impl exchange_server::Exchange for Service {
-    type ChannelStream = Words;
+impl exchange_server::Exchange for ExchangeService {
+    type ChannelStream = CreditStream;
 
-    async fn channel(&self, request: Request<Streaming<wire::Frame>>) -> Result<Response<Words>, Status> {
+    async fn channel(&self, request: Request<Streaming<wire::Frame>>) -> Result<Response<CreditStream>, Status> {
         let caller = caller(self.own.as_ref(), MemberRole::Worker, request.extensions().get())?.map(WorkerId);
         let mut frames = request.into_inner();
         let first = tokio::time::timeout(self.timing.deploy, frames.message());
@@ -84,20 +84,20 @@ impl exchange_server::Exchange for Service {
             return Err(Status::invalid_argument("the first frame of a call must be an Open"));
         };
         let claimed = self.registry.claim(&open, caller.as_ref(), self.timing.deploy).await?;
-        let words = Words { inlet: claimed.inlet.clone(), channel: claimed.channel, over: false };
-        tokio::spawn(receive(frames, Receiving { claimed, over: false }));
+        let words = CreditStream { inlet: claimed.inlet.clone(), channel: claimed.channel, over: false };
+        tokio::spawn(receive(frames, RemoteChannelReader { claimed, over: false }));
         Ok(Response::new(words))
     }
 }
 
 /// The response stream to a remote sender: credit, and how the channel ended.
-pub(super) struct Words {
-    inlet: Arc<dyn Inlet>,
+pub(super) struct CreditStream {
+    inlet: Arc<dyn GateInlet>,
     channel: usize,
     over: bool,
 }
 
-impl Stream for Words {
+impl Stream for CreditStream {
     type Item = Result<wire::Credit, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
@@ -105,23 +105,23 @@ impl Stream for Words {
             return Poll::Ready(None);
         }
         let word = ready!(self.inlet.poll_word(self.channel, context));
-        self.over = !matches!(word, Word::Taken(_));
+        self.over = !matches!(word, CreditFeedback::Taken(_));
         Poll::Ready(match word {
-            Word::Taken(taken_bytes) => Some(Ok(wire::Credit { taken_bytes })),
-            Word::Done => None,
-            Word::Closed => Some(Err(Status::new(TASK_LEFT, "the receiving task has ended"))),
-            Word::Broken(why) => Some(Err(Status::internal(why))),
+            CreditFeedback::Taken(taken_bytes) => Some(Ok(wire::Credit { taken_bytes })),
+            CreditFeedback::Done => None,
+            CreditFeedback::Closed => Some(Err(Status::new(TASK_LEFT, "the receiving task has ended"))),
+            CreditFeedback::Broken(why) => Some(Err(Status::internal(why))),
         })
     }
 }
 
 /// The receiving end of a remote channel. If it is dropped before the channel ends, the task fails instead of waiting forever.
-struct Receiving {
-    claimed: Claimed,
+struct RemoteChannelReader {
+    claimed: ClaimedChannel,
     over: bool,
 }
 
-enum Next {
+enum FrameOutcome {
     Go,
     /// The last frame has arrived.
     Over,
@@ -129,7 +129,7 @@ enum Next {
     Closed,
 }
 
-async fn receive(mut frames: Streaming<wire::Frame>, mut channel: Receiving) {
+async fn receive(mut frames: Streaming<wire::Frame>, mut channel: RemoteChannelReader) {
     loop {
         let next = match frames.message().await {
             Ok(Some(frame)) => channel.take(frame),
@@ -138,9 +138,9 @@ async fn receive(mut frames: Streaming<wire::Frame>, mut channel: Receiving) {
             Err(status) => Err(status.message().to_string()),
         };
         match next {
-            Ok(Next::Go) => {}
-            Ok(Next::Over) => return,
-            Ok(Next::Closed) => break,
+            Ok(FrameOutcome::Go) => {}
+            Ok(FrameOutcome::Over) => return,
+            Ok(FrameOutcome::Closed) => break,
             Err(reason) => return channel.fail(ErrorCode::Unavailable, &reason),
         }
     }
@@ -149,9 +149,9 @@ async fn receive(mut frames: Streaming<wire::Frame>, mut channel: Receiving) {
     while let Ok(Some(_)) = frames.message().await {}
 }
 
-impl Receiving {
+impl RemoteChannelReader {
     /// Processes one frame. The error describes the sender's protocol violation.
-    fn take(&mut self, frame: wire::Frame) -> Result<Next, String> {
+    fn take(&mut self, frame: wire::Frame) -> Result<FrameOutcome, String> {
         let frame = match frame.body {
             Some(Body::Data(data)) => return self.data(data),
             Some(Body::WatermarkMs(at)) if frame.settled => StreamElement::Settled(at),
@@ -167,7 +167,7 @@ impl Receiving {
             Some(Body::Left(_)) => {
                 self.over = true;
                 self.claimed.inlet.left(self.claimed.channel);
-                return Ok(Next::Over);
+                return Ok(FrameOutcome::Over);
             }
             Some(Body::Open(_)) => return Err("a second Open in one call".into()),
             None => return Err("a frame of an unknown kind".into()),
@@ -175,7 +175,7 @@ impl Receiving {
         self.push(frame, 0)
     }
 
-    fn data(&mut self, data: wire::Data) -> Result<Next, String> {
+    fn data(&mut self, data: wire::Data) -> Result<FrameOutcome, String> {
         let wire::Data { metadata, body, credit_bytes } = data;
         if (body.len() as u64) > credit_bytes {
             return Err(format!("a batch of {} bytes that claims to take {credit_bytes}", body.len()));
@@ -185,15 +185,15 @@ impl Receiving {
         self.push(StreamElement::Data(batch), bytes)
     }
 
-    fn push(&mut self, frame: StreamElement, bytes: usize) -> Result<Next, String> {
+    fn push(&mut self, frame: StreamElement, bytes: usize) -> Result<FrameOutcome, String> {
         match self.claimed.inlet.push(self.claimed.channel, frame, bytes) {
-            Ok(()) if self.over => Ok(Next::Over),
-            Ok(()) => Ok(Next::Go),
-            Err(Refused::Closed) => {
+            Ok(()) if self.over => Ok(FrameOutcome::Over),
+            Ok(()) => Ok(FrameOutcome::Go),
+            Err(GatePushError::Closed) => {
                 self.over = true;
-                Ok(Next::Closed)
+                Ok(FrameOutcome::Closed)
             }
-            Err(Refused::Overrun) => Err("more than twice its credit".into()),
+            Err(GatePushError::Overrun) => Err("more than twice its credit".into()),
         }
     }
 
@@ -204,7 +204,7 @@ impl Receiving {
     }
 }
 
-impl Drop for Receiving {
+impl Drop for RemoteChannelReader {
     fn drop(&mut self) {
         if !self.over {
             self.fail(ErrorCode::Internal, "its reader was aborted");

@@ -2,7 +2,7 @@
 //! result does not depend on the order of the rows.
 
 use super::{NEVER, add_moments, softmax};
-use crate::model::{Values, Writer};
+use crate::model::{TensorValues, OnnxGraphWriter};
 use std::f64::consts::TAU;
 
 /// Added to each density, so that a single outlying input does not rule out a class.
@@ -31,7 +31,7 @@ pub fn learn(classes: &mut [f64], row: &[f64], label: usize, weight: f64) {
 }
 
 /// Exports the model as ONNX. The graph copies the inputs once per class, computes all log densities and sums them by class.
-pub fn write(mut writer: Writer, classes: &[f64], inputs: usize, labels: &Values) -> Vec<u8> {
+pub fn write(mut writer: OnnxGraphWriter, classes: &[f64], inputs: usize, labels: &TensorValues) -> Vec<u8> {
     let classes = classes.chunks_exact(1 + 2 * inputs);
     let columns = classes.len() * inputs;
     let copies = (0..columns).flat_map(|column| (0..inputs).map(move |input| f64::from(column % inputs == input)));

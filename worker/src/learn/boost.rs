@@ -2,7 +2,7 @@
 
 use super::labels;
 use crate::error::{Error, Result};
-use crate::model::{Runner, Tensor, TreeNode, Values, Writer};
+use crate::model::{ModelRunner, Tensor, TreeNode, TensorValues, OnnxGraphWriter};
 use ef_proto::plan::LearnerConfig;
 
 /// With `only_better`, the newest `1 / HELD_OUT` of the rows are held out to compare the old and new trees.
@@ -14,7 +14,7 @@ const NODES_MAX: usize = 40_000;
 /// A ring buffer of the newest training rows, each as inputs followed by label. Values are `f32` like the graph's
 /// inputs, so that split thresholds stay exact.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Window {
+pub struct TrainingWindow {
     #[prost(float, repeated, tag = "1")]
     values: Vec<f32>,
     /// Once the window is full: the position of the oldest value.
@@ -22,14 +22,14 @@ pub struct Window {
     oldest: u64,
 }
 
-impl Window {
+impl TrainingWindow {
     pub fn push(&mut self, row: &[f64], label: f64, rows_max: u64) {
         let values = row.iter().chain([&label]).map(|value| *value as f32);
         let (length, most) = (row.len() + 1, rows_max as usize * (row.len() + 1));
         if self.values.len() != most && self.oldest != 0 || self.values.len() > most {
             // A new revision of the job has changed the window size.
             let all = self.ordered();
-            *self = Window { values: all[all.len().saturating_sub(most)..].to_vec(), oldest: 0 };
+            *self = TrainingWindow { values: all[all.len().saturating_sub(most)..].to_vec(), oldest: 0 };
         }
         if self.values.len() < most {
             return self.values.extend(values);
@@ -50,14 +50,14 @@ impl Window {
 }
 
 /// Predicts for each row of a matrix the probabilities of both classes, or the regression value.
-pub fn predict(trees: &Runner, values: Vec<f32>, inputs: usize) -> Result<Vec<f64>> {
-    let outputs = trees.run(Tensor::new(vec![values.len() / inputs, inputs], Values::Float32(values)))?;
+pub fn predict(trees: &ModelRunner, values: Vec<f32>, inputs: usize) -> Result<Vec<f64>> {
+    let outputs = trees.run(Tensor::new(vec![values.len() / inputs, inputs], TensorValues::Float32(values)))?;
     Ok(outputs.last().and_then(|scores| scores.values.float64()).unwrap_or_default().into_owned())
 }
 
 /// Fits new trees and returns their ONNX file. None if the rows have only one class, or if `only_better` is set and the
 /// `old` trees are as good.
-pub fn fit(learner: &LearnerConfig, rows: &[f32], inputs: usize, old: Option<&Runner>) -> Result<Option<Vec<u8>>> {
+pub fn fit(learner: &LearnerConfig, rows: &[f32], inputs: usize, old: Option<&ModelRunner>) -> Result<Option<Vec<u8>>> {
     let old = old.filter(|_| learner.only_better);
     let held_out = if old.is_some() { rows.len() / (inputs + 1) / HELD_OUT } else { 0 };
     let (fitted, newest) = rows.split_at(rows.len() - held_out * (inputs + 1));
@@ -78,21 +78,21 @@ pub fn fit(learner: &LearnerConfig, rows: &[f32], inputs: usize, old: Option<&Ru
     if trees.is_empty() {
         trees.push(vec![TreeNode::Leaf(0.0)]);
     }
-    let mut writer = Writer::new(learner.algorithm.name(), inputs);
+    let mut writer = OnnxGraphWriter::new(learner.algorithm.name(), inputs);
     writer.trees(&trees, base);
     let file = match learner.classes.is_empty() {
         true => writer.value(),
         false => writer.classes(&[0.0, 1.0], &[0.0, 0.0], &labels(learner), true),
     };
     let is_worse = match old.filter(|_| held_out > 0) {
-        Some(old) => mean_loss(&Runner::of_learner(&file, inputs)?, newest, inputs)? >= mean_loss(old, newest, inputs)?,
+        Some(old) => mean_loss(&ModelRunner::of_learner(&file, inputs)?, newest, inputs)? >= mean_loss(old, newest, inputs)?,
         None => false,
     };
     Ok((!is_worse).then_some(file))
 }
 
 /// The mean log loss for a classifier, or the mean squared error for a regression.
-fn mean_loss(trees: &Runner, rows: &[f32], inputs: usize) -> Result<f64> {
+fn mean_loss(trees: &ModelRunner, rows: &[f32], inputs: usize) -> Result<f64> {
     let rows = rows.chunks_exact(inputs + 1);
     let scores = predict(trees, rows.clone().flat_map(|row| &row[..inputs]).copied().collect(), inputs)?;
     let loss = |(scores, row): (&[f64], &[f32])| match scores {

@@ -14,7 +14,7 @@ const FADING: f64 = 0.9999;
 /// The ADWIN change detector (Bifet and Gavaldà). It keeps the window since the last change as buckets whose sizes are
 /// powers of two, and reports a change if the means on both sides of a bucket boundary differ significantly.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Adwin {
+pub struct AdwinDetector {
     #[prost(uint64, tag = "1")]
     values: u64,
     #[prost(double, tag = "2")]
@@ -30,7 +30,7 @@ pub struct Adwin {
     sizes: Vec<u32>,
 }
 
-impl Adwin {
+impl AdwinDetector {
     pub const DELTA: f64 = 0.002;
 
     /// Adds a value and returns true if a change is detected.
@@ -58,7 +58,7 @@ impl Adwin {
         }
         let has_changed = self.values.is_multiple_of(CLOCK) && self.has_cut(delta);
         if has_changed {
-            *self = Adwin::default();
+            *self = AdwinDetector::default();
         }
         has_changed
     }

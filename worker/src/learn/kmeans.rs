@@ -5,7 +5,7 @@
 //! centres replaces one of the two centres that are closest to each other.
 
 use super::{NEVER, dot, winner};
-use crate::model::{Values, Writer};
+use crate::model::{TensorValues, OnnxGraphWriter};
 
 /// A row starts a cluster if its squared distance from all centres is this many times that of the two closest ones.
 const FAR: f64 = 9.0;
@@ -53,7 +53,7 @@ fn make_room(clusters: &mut [f64], length: usize, away: f64) -> Option<usize> {
 
 /// Exports the model as ONNX. The nearest centre `c` has the highest `2 c·x − c·c`. Both `c` and `x` are taken relative
 /// to the first centre, because `f32` would lose the difference between large numbers.
-pub fn write(mut writer: Writer, clusters: &[f64], inputs: usize, labels: &Values) -> Vec<u8> {
+pub fn write(mut writer: OnnxGraphWriter, clusters: &[f64], inputs: usize, labels: &TensorValues) -> Vec<u8> {
     let origin = &clusters[1..=inputs];
     writer.scale(origin.iter().copied(), vec![1.0; inputs]);
     let (mut coefficients, mut intercepts) = (Vec::new(), Vec::new());

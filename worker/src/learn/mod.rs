@@ -11,13 +11,13 @@ mod kmeans;
 mod sgd;
 #[cfg(test)]
 mod tests;
-pub mod watch;
+pub mod publish_trigger;
 
-use crate::model::{Values, Writer};
+use crate::model::{TensorValues, OnnxGraphWriter};
 use ef_proto::plan::{LearningAlgorithm, LearnerConfig};
 
 /// An online learning algorithm for a fixed number of inputs. It holds no model state, so one instance serves all keys.
-pub struct Online {
+pub struct OnlineLearner {
     learner: LearnerConfig,
     inputs: usize,
     /// The row after scaling.
@@ -27,8 +27,8 @@ pub struct Online {
 }
 
 /// A classifier's class labels, as stored in its ONNX graph.
-pub fn labels(learner: &LearnerConfig) -> Values {
-    learner.numbered_classes().map_or_else(|| Values::Text(learner.classes.clone()), Values::Int64)
+pub fn labels(learner: &LearnerConfig) -> TensorValues {
+    learner.numbered_classes().map_or_else(|| TensorValues::Text(learner.classes.clone()), TensorValues::Int64)
 }
 
 /// The number of values that a model outputs per row: one probability per class, or a single number.
@@ -79,9 +79,9 @@ fn add_moments(means: &mut [f64], variances: &mut [f64], row: &[f64], rows: f64)
 /// The score of a class that has no rows yet; it yields probability 0.
 const NEVER: f64 = -1e30;
 
-impl Online {
-    pub fn new(learner: &LearnerConfig, inputs: usize) -> Online {
-        Online { learner: learner.clone(), inputs, scaled: vec![0.0; inputs], scores: vec![0.0; width(learner)] }
+impl OnlineLearner {
+    pub fn new(learner: &LearnerConfig, inputs: usize) -> OnlineLearner {
+        OnlineLearner { learner: learner.clone(), inputs, scaled: vec![0.0; inputs], scores: vec![0.0; width(learner)] }
     }
 
     /// The number of parameters. In a new model they are all 0.
@@ -153,7 +153,7 @@ impl Online {
     /// Exports the model, including its scaler, as an ONNX file.
     pub fn write(&self, parameters: &[f64]) -> Vec<u8> {
         let (inputs, labels) = (self.inputs, labels(&self.learner));
-        let mut writer = Writer::new(self.learner.algorithm.name(), inputs);
+        let mut writer = OnnxGraphWriter::new(self.learner.algorithm.name(), inputs);
         if self.learner.scales {
             let (means, variances) = parameters[1..self.head()].split_at(inputs);
             let scale = |variance: &f64| if *variance > 0.0 { variance.sqrt().recip() } else { 0.0 };

@@ -2,7 +2,7 @@
 //! weight per input. Softmax regression stores a row count and a `line` for each class.
 
 use super::{NEVER, dot, softmax, weight};
-use crate::model::{Values, Writer};
+use crate::model::{TensorValues, OnnxGraphWriter};
 use ef_proto::plan::LearnerConfig;
 
 pub fn score(line: &[f64], row: &[f64]) -> f64 {
@@ -57,7 +57,7 @@ pub fn learn_class(learner: &LearnerConfig, classes: &mut [f64], row: &[f64], la
     }
 }
 
-pub fn write_classes(writer: Writer, classes: &[f64], inputs: usize, labels: &Values) -> Vec<u8> {
+pub fn write_classes(writer: OnnxGraphWriter, classes: &[f64], inputs: usize, labels: &TensorValues) -> Vec<u8> {
     let classes = classes.chunks_exact(2 + inputs);
     let intercepts: Vec<f64> = classes.clone().map(|class| if class[0] > 0.0 { class[1] } else { NEVER }).collect();
     writer.classes(&classes.flat_map(|class| &class[2..]).copied().collect::<Vec<_>>(), &intercepts, labels, true)

@@ -1,7 +1,7 @@
 //! Compares learners with their exported graphs and with a naive recomputation.
 
 use super::*;
-use crate::model::{Runner, Tensor};
+use crate::model::{ModelRunner, Tensor};
 use ef_proto::keys::hash_u64;
 
 fn chance(seed: usize) -> f64 {
@@ -31,7 +31,7 @@ fn learner(algorithm: LearningAlgorithm, classes: usize) -> LearnerConfig {
     }
 }
 
-fn learned(online: &mut Online, rows: impl Iterator<Item = ([f64; 3], f64)>) -> Vec<f64> {
+fn learned(online: &mut OnlineLearner, rows: impl Iterator<Item = ([f64; 3], f64)>) -> Vec<f64> {
     let mut parameters = vec![0.0; online.parameters()];
     rows.for_each(|(row, label)| online.learn(&mut parameters, &row, label));
     parameters
@@ -42,13 +42,13 @@ fn published_graph_predicts_like_its_learner() {
     use LearningAlgorithm::*;
     for (algorithm, classes) in [(Linear, 0), (Logistic, 2), (Softmax, 3), (NaiveBayes, 3), (KMeans, 3)] {
         let (learner, kinds) = (learner(algorithm, classes), classes.max(2));
-        let mut online = Online::new(&learner, 3);
+        let mut online = OnlineLearner::new(&learner, 3);
         let parameters = learned(&mut online, (0..3000).map(|at| sample(at, kinds)));
-        let graph = Runner::of_learner(&online.write(&parameters), 3).unwrap();
+        let graph = ModelRunner::of_learner(&online.write(&parameters), 3).unwrap();
         let (mut scores, mut pairs) = (vec![0.0; width(&learner)], std::collections::BTreeMap::new());
         for (row, label) in (3000..3200).map(|at| sample(at, kinds)) {
             assert!(online.predict(&parameters, &row, &mut scores));
-            let outputs = graph.run(Tensor::new(vec![1, 3], Values::Float32(row.map(|it| it as f32).into()))).unwrap();
+            let outputs = graph.run(Tensor::new(vec![1, 3], TensorValues::Float32(row.map(|it| it as f32).into()))).unwrap();
             let said = if classes == 0 { scores[0].round() as usize } else { winner(&scores) };
             assert!(classes == 0 || outputs[0].values.int64().unwrap()[0] == said as i64, "{algorithm:?}");
             let theirs = outputs.last().unwrap().values.float64().unwrap();
@@ -64,7 +64,7 @@ fn published_graph_predicts_like_its_learner() {
 
 #[test]
 fn naive_bayes_is_the_same_for_parts_in_any_order() {
-    let mut online = Online::new(&learner(LearningAlgorithm::NaiveBayes, 2), 3);
+    let mut online = OnlineLearner::new(&learner(LearningAlgorithm::NaiveBayes, 2), 3);
     let part = |part: usize| (part * 500..(part + 1) * 500).map(|at| sample(at, 2));
     let [one, other] = [[0, 1, 2, 3], [2, 0, 3, 1]].map(|order| learned(&mut online, order.into_iter().flat_map(part)));
     assert!(one.iter().zip(&other).all(|(one, other)| (one - other).abs() <= 1e-9 * one.abs()), "{one:?}, {other:?}");
@@ -72,16 +72,16 @@ fn naive_bayes_is_the_same_for_parts_in_any_order() {
 
 #[test]
 fn detectors_find_one_change_soon_after_it() {
-    let (mut adwin, mut page_hinkley) = (detect::Adwin::default(), detect::PageHinkley::default());
+    let (mut adwin, mut page_hinkley) = (detect::AdwinDetector::default(), detect::PageHinkley::default());
     let value = |at: usize| if at < 1000 { (2.0 * chance(at)).floor() } else { 4.0 + (4.0 * chance(at)).floor() };
     // ADWIN checks only every 32 values.
-    assert_eq!((0..2000).filter(|at| adwin.update(value(*at), detect::Adwin::DELTA)).collect::<Vec<_>>(), [1023]);
+    assert_eq!((0..2000).filter(|at| adwin.update(value(*at), detect::AdwinDetector::DELTA)).collect::<Vec<_>>(), [1023]);
     assert!(matches!((0..2000).find(|at| page_hinkley.update(value(*at), 0.005, 50.0)), Some(1000..1020)));
 }
 
 #[test]
 fn window_has_the_newest_rows_also_after_its_size_has_changed() {
-    let mut window = boost::Window::default();
+    let mut window = boost::TrainingWindow::default();
     for (row, most) in (0..30).zip([[4; 10], [7; 10], [3; 10]].concat()) {
         window.push(&[f64::from(row)], 0.0, most);
         let rows: Vec<f32> = window.ordered().into_iter().step_by(2).collect();
@@ -100,7 +100,7 @@ fn published_trees_predict_like_the_library_for_every_row() {
         let rows: Vec<([f64; 3], f64)> = (0..1500).map(noisy).collect();
         let flat: Vec<f32> =
             rows.iter().flat_map(|(row, label)| row.iter().chain([label])).map(|it| *it as f32).collect();
-        let trees = Runner::of_learner(&boost::fit(&learner, &flat, 3, None).unwrap().unwrap(), 3).unwrap();
+        let trees = ModelRunner::of_learner(&boost::fit(&learner, &flat, 3, None).unwrap().unwrap(), 3).unwrap();
         let ours =
             boost::predict(&trees, rows.iter().flat_map(|(row, _)| row.map(|it| it as f32)).collect(), 3).unwrap();
         let columns: Vec<f64> = (0..3).flat_map(|input| rows.iter().map(move |(row, _)| row[input])).collect();
@@ -119,7 +119,7 @@ fn version_is_due_after_min_rows_and_an_interval_drift_or_loss_change() {
     use ef_proto::plan::{PublishPolicy, PublishAction};
     let (action, rollout) = (PublishAction::Promote, Default::default());
     let publish = PublishPolicy { interval_ms: 100, on_loss: true, on_drift: true, min_rows: 1000, action, rollout };
-    let (mut watch, mut rows) = (watch::Watch::default(), 0..);
+    let (mut watch, mut rows) = (publish_trigger::PublishTrigger::default(), 0..);
     for (offset, loss, now_ms, why) in [
         (0.0, 0.1, 10, Some("its first rows")),
         (0.0, 0.1, 109, None),

@@ -4,7 +4,7 @@
 //! Only the offered generation is kept here. Each operator holds its own versions, so old ones are freed when the last
 //! operator switches. One low-priority thread loads and frees models, so that neither blocks a task.
 
-use super::runner::Runner;
+use super::runner::ModelRunner;
 use super::{shared, trial};
 use crate::connector::sync::lock;
 use crate::error::{ErrorCode, Error, Result};
@@ -25,10 +25,10 @@ const QUEUE: usize = 64;
 /// The nice value of the loader thread and of its trial loads.
 const NICE: libc::c_int = 10;
 
-type Work = Box<dyn FnOnce() + Send>;
+type LoaderJob = Box<dyn FnOnce() + Send>;
 
-static LOADER: LazyLock<SyncSender<Work>> = LazyLock::new(|| {
-    let (sender, works) = sync_channel::<Work>(QUEUE);
+static LOADER: LazyLock<SyncSender<LoaderJob>> = LazyLock::new(|| {
+    let (sender, works) = sync_channel::<LoaderJob>(QUEUE);
     // If the thread cannot start, the channel is closed and each load reports an error.
     let _ = std::thread::Builder::new().name("models".into()).spawn(move || {
         // SAFETY: on Linux this changes the calling thread only.
@@ -43,16 +43,16 @@ static FETCHING: Semaphore = Semaphore::const_new(1);
 
 /// The model versions of one generation that were loaded for one operator.
 #[derive(Default)]
-pub struct Loaded {
+pub struct LoadedVersions {
     pub served: ServedModel,
     /// The loaded models; set only for a scoring operator.
-    pub champion: Option<Arc<Runner>>,
-    pub candidate: Option<Arc<Runner>>,
+    pub champion: Option<Arc<ModelRunner>>,
+    pub candidate: Option<Arc<ModelRunner>>,
     /// The champion's feature profile; set only for an operator that measures drift.
     pub profile: Vec<FeatureProfile>,
 }
 
-impl Drop for Loaded {
+impl Drop for LoadedVersions {
     fn drop(&mut self) {
         let runners = [self.champion.take(), self.candidate.take()];
         if runners.iter().any(Option::is_some) {
@@ -63,36 +63,36 @@ impl Drop for Loaded {
 }
 
 #[derive(Default)]
-pub struct Generation {
+pub struct ModelGeneration {
     number: u32,
-    operators: BTreeMap<OperatorId, Arc<Loaded>>,
+    operators: BTreeMap<OperatorId, Arc<LoadedVersions>>,
 }
 
 /// The generation of models that a deployment loaded most recently.
 #[derive(Clone, Default)]
-pub struct Offered(Arc<Mutex<Generation>>);
+pub struct OfferedGeneration(Arc<Mutex<ModelGeneration>>);
 
 /// The model versions that one operator subtask currently uses.
-pub struct Versions {
+pub struct ActiveModelVersions {
     operator: OperatorId,
-    offered: Offered,
+    offered: OfferedGeneration,
     generation: u32,
-    loaded: Arc<Loaded>,
+    loaded: Arc<LoadedVersions>,
 }
 
-impl Generation {
+impl ModelGeneration {
     /// Fetches, checks and loads the assigned model versions that these operators need.
     pub async fn load(
         registry: &ModelRegistry,
         operators: &[(OperatorId, OperatorKind)],
         assignment: &ModelAssignment,
-    ) -> Result<Generation> {
-        let mut generation = Generation { number: assignment.generation, operators: BTreeMap::new() };
+    ) -> Result<ModelGeneration> {
+        let mut generation = ModelGeneration { number: assignment.generation, operators: BTreeMap::new() };
         for (id, kind) in operators {
             let Some(reference) = kind.about().reference() else { continue };
             let missing = || Error::new(ErrorCode::Internal, format!("the assignment lacks `{reference}`"));
             let served = assignment.of(reference).ok_or_else(missing)?;
-            let mut loaded = Loaded::default();
+            let mut loaded = LoadedVersions::default();
             loaded.served.clone_from(served);
             match (kind, &served.champion) {
                 (OperatorKind::Score(score), Some(champion)) => {
@@ -120,7 +120,7 @@ impl Generation {
     }
 }
 
-async fn runner(registry: &ModelRegistry, name: &str, declared: &ModelSpec, version: &PinnedVersion) -> Result<Arc<Runner>> {
+async fn runner(registry: &ModelRegistry, name: &str, declared: &ModelSpec, version: &PinnedVersion) -> Result<Arc<ModelRunner>> {
     let model = ModelSpec { digest: version.sha256.clone(), ..declared.clone() };
     if let Some(runner) = shared::find(&model) {
         return Ok(runner);
@@ -133,7 +133,7 @@ async fn runner(registry: &ModelRegistry, name: &str, declared: &ModelSpec, vers
         })?;
         let (answer, answered) = oneshot::channel();
         let work = move || {
-            let load = || trial::check(Some(&model), &file).and_then(|_| Runner::of_version(&model, &file));
+            let load = || trial::check(Some(&model), &file).and_then(|_| ModelRunner::of_version(&model, &file));
             // The deployment may have been cancelled meanwhile.
             let _ = answer.send(shared::find_or(&model, load));
             drop((file, turn));
@@ -149,21 +149,21 @@ async fn runner(registry: &ModelRegistry, name: &str, declared: &ModelSpec, vers
     })
 }
 
-impl Offered {
-    pub fn offer(&self, generation: Generation) {
+impl OfferedGeneration {
+    pub fn offer(&self, generation: ModelGeneration) {
         *lock(&self.0) = generation;
     }
 
     /// Returns the model versions with which an operator starts.
-    pub fn versions(&self, operator: OperatorId) -> Result<Versions> {
-        let mut versions = Versions { operator, offered: self.clone(), generation: 0, loaded: Arc::default() };
+    pub fn versions(&self, operator: OperatorId) -> Result<ActiveModelVersions> {
+        let mut versions = ActiveModelVersions { operator, offered: self.clone(), generation: 0, loaded: Arc::default() };
         versions.switch_at_once()?;
         Ok(versions)
     }
 }
 
-impl Versions {
-    pub fn loaded(&self) -> &Arc<Loaded> {
+impl ActiveModelVersions {
+    pub fn loaded(&self) -> &Arc<LoadedVersions> {
         &self.loaded
     }
 

@@ -1,7 +1,7 @@
 //! Converts columns to tensors and back: binds the declared input and output columns to the graph's inputs and outputs.
 
-use super::graph::{Graph, Port, shown};
-use super::tensor::{Kind, Tensor, Values};
+use super::graph::{ModelGraph, ModelGraphInput, shown};
+use super::tensor::{TensorElementType, Tensor, TensorValues};
 use crate::error::{Error, Result};
 use arrow_array::builder::{ListBuilder, PrimitiveBuilder};
 use arrow_array::cast::AsArray;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 /// How the declared input columns map to the model graph's inputs.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Feed {
+pub enum ModelInputLayout {
     /// n numeric columns form the single input `[N, n]`.
     Matrix,
     /// One ARRAY column forms the single input `[N, …]`.
@@ -25,10 +25,10 @@ pub enum Feed {
 }
 
 /// Determines the input mapping, and the shapes of the graph's inputs without the row axis.
-pub fn feed(graph: &Graph, inputs: &Schema) -> std::result::Result<(Feed, Vec<Vec<usize>>), String> {
+pub fn feed(graph: &ModelGraph, inputs: &Schema) -> std::result::Result<(ModelInputLayout, Vec<Vec<usize>>), String> {
     let ports = &graph.inputs;
     let accepted = || {
-        let ports: Vec<String> = ports.iter().map(Port::shown).collect();
+        let ports: Vec<String> = ports.iter().map(ModelGraphInput::shown).collect();
         let columns: Vec<String> = inputs.fields.iter().map(|f| format!("{} {}", f.name, f.ty)).collect();
         let hint = match &graph.inputs[..] {
             [port] => match port.shape.as_deref() {
@@ -53,7 +53,7 @@ pub fn feed(graph: &Graph, inputs: &Schema) -> std::result::Result<(Feed, Vec<Ve
     {
         let rest: Option<Vec<usize>> = port.shape.as_ref().and_then(|s| s.get(1..)?.iter().copied().collect());
         return match rest {
-            Some(rest) if !rest.is_empty() && number(item) && port.kind.is_number() => Ok((Feed::Array, vec![rest])),
+            Some(rest) if !rest.is_empty() && number(item) && port.kind.is_number() => Ok((ModelInputLayout::Array, vec![rest])),
             _ => Err(accepted()),
         };
     }
@@ -64,8 +64,8 @@ pub fn feed(graph: &Graph, inputs: &Schema) -> std::result::Result<(Feed, Vec<Ve
     {
         let n = inputs.len();
         match port.shape.as_deref() {
-            None | Some([_, None]) => return Ok((Feed::Matrix, vec![vec![n]])),
-            Some([_, Some(columns)]) if *columns == n => return Ok((Feed::Matrix, vec![vec![n]])),
+            None | Some([_, None]) => return Ok((ModelInputLayout::Matrix, vec![vec![n]])),
+            Some([_, Some(columns)]) if *columns == n => return Ok((ModelInputLayout::Matrix, vec![vec![n]])),
             _ => {}
         }
     }
@@ -75,7 +75,7 @@ pub fn feed(graph: &Graph, inputs: &Schema) -> std::result::Result<(Feed, Vec<Ve
             .zip(&inputs.fields)
             .map(|(port, field)| {
                 let kinds = (number(&field.ty) || field.ty == DataType::Boolean) && port.kind.is_number()
-                    || field.ty == DataType::String && port.kind == Kind::Text;
+                    || field.ty == DataType::String && port.kind == TensorElementType::Text;
                 match port.shape.as_deref() {
                     Some([_]) if kinds => Some(vec![]),
                     Some([_, Some(1) | None]) if kinds => Some(vec![1]),
@@ -84,7 +84,7 @@ pub fn feed(graph: &Graph, inputs: &Schema) -> std::result::Result<(Feed, Vec<Ve
             })
             .collect();
         if let Some(shapes) = shapes {
-            return Ok((Feed::Each, shapes));
+            return Ok((ModelInputLayout::Each, shapes));
         }
     }
     Err(accepted())
@@ -124,8 +124,8 @@ pub fn numbers(column: &dyn Array) -> Result<Vec<f64>> {
 
 /// Builds the input tensors from `rows` of the columns, padded with zeros to `size` rows.
 pub fn tensors(
-    feed: Feed,
-    ports: &[Port],
+    feed: ModelInputLayout,
+    ports: &[ModelGraphInput],
     shapes: &[Vec<usize>],
     args: &[ArrayRef],
     valid: Option<&NullBuffer>,
@@ -135,7 +135,7 @@ pub fn tensors(
     let args: Vec<ArrayRef> = args.iter().map(|arg| arg.slice(rows.start, rows.len())).collect();
     let is_valid = |row: usize| valid.is_none_or(|valid| valid.is_valid(rows.start + row));
     match feed {
-        Feed::Matrix => {
+        ModelInputLayout::Matrix => {
             let width = args.len();
             let mut values = vec![0f64; size * width];
             for (column, arg) in args.iter().enumerate() {
@@ -143,9 +143,9 @@ pub fn tensors(
                     values[row * width + column] = if is_valid(row) { value } else { 0.0 };
                 }
             }
-            Ok(vec![Tensor::new(vec![size, width], Values::of_numbers(ports[0].kind, values))])
+            Ok(vec![Tensor::new(vec![size, width], TensorValues::of_numbers(ports[0].kind, values))])
         }
-        Feed::Array => {
+        ModelInputLayout::Array => {
             let width: usize = shapes[0].iter().product();
             let mut values = vec![0f64; size * width];
             let list = args[0].as_list::<i32>();
@@ -162,9 +162,9 @@ pub fn tensors(
                 values[row * width..][..width].copy_from_slice(items);
             }
             let shape = [size].into_iter().chain(shapes[0].iter().copied()).collect();
-            Ok(vec![Tensor::new(shape, Values::of_numbers(ports[0].kind, values))])
+            Ok(vec![Tensor::new(shape, TensorValues::of_numbers(ports[0].kind, values))])
         }
-        Feed::Each => args
+        ModelInputLayout::Each => args
             .iter()
             .zip(ports)
             .zip(shapes)
@@ -173,11 +173,11 @@ pub fn tensors(
                 if let Some(texts) = arg.as_string_opt::<i32>() {
                     let mut values: Vec<String> = texts.iter().map(|text| text.unwrap_or("").to_string()).collect();
                     values.resize(size, String::new());
-                    return Ok(Tensor::new(shape, Values::Text(values)));
+                    return Ok(Tensor::new(shape, TensorValues::Text(values)));
                 }
                 let mut values = numbers(arg)?;
                 values.resize(size, 0.0);
-                Ok(Tensor::new(shape, Values::of_numbers(port.kind, values)))
+                Ok(Tensor::new(shape, TensorValues::of_numbers(port.kind, values)))
             })
             .collect(),
     }
@@ -185,7 +185,7 @@ pub fn tensors(
 
 /// The source of a declared output column: a whole graph output, or one of its columns.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Bound {
+pub struct ModelOutputBinding {
     pub output: usize,
     pub column: Option<usize>,
 }
@@ -199,10 +199,10 @@ pub struct Bound {
 pub fn bind(
     outputs: &Schema,
     names: &[String],
-    found: &[(Kind, Vec<usize>)],
+    found: &[(TensorElementType, Vec<usize>)],
     option: Option<&str>,
     by_type: bool,
-) -> std::result::Result<Vec<Bound>, String> {
+) -> std::result::Result<Vec<ModelOutputBinding>, String> {
     let width = |output: usize| found[output].1.iter().skip(1).product::<usize>();
     let listed = || {
         let all = names.iter().zip(found).map(|(name, (ty, shape))| {
@@ -211,8 +211,8 @@ pub fn bind(
         });
         all.collect::<Vec<_>>().join(", ")
     };
-    let by_name = |name: &str| Bound::named(name, names);
-    let bounds: Vec<Bound> = if let Some(option) = option {
+    let by_name = |name: &str| ModelOutputBinding::named(name, names);
+    let bounds: Vec<ModelOutputBinding> = if let Some(option) = option {
         let wanted: Vec<&str> = option.split(',').map(str::trim).collect();
         if wanted.len() != outputs.len() {
             return Err(format!("'onnx.outputs' names {} outputs for {} declared ones", wanted.len(), outputs.len()));
@@ -233,7 +233,7 @@ pub fn bind(
                 return Err(format!("OUTPUT declares {} columns, the graph has {}", outputs.len(), listed()));
             }
             let whole = matches!(field.ty, DataType::Array(_)) || (column == 0 && width(output) == 1);
-            bounds.push(Bound { output, column: (!whole).then_some(column) });
+            bounds.push(ModelOutputBinding { output, column: (!whole).then_some(column) });
             column = if whole { width(output) } else { column + 1 };
             if column == width(output) {
                 (output, column) = (output + 1, 0);
@@ -249,9 +249,9 @@ pub fn bind(
         let item = if let DataType::Array(item) = &field.ty { item } else { &field.ty };
         let accepted: &[DataType] = if ty.is_float() {
             &[DataType::Float32, DataType::Float64]
-        } else if *ty == Kind::Boolean {
+        } else if *ty == TensorElementType::Boolean {
             &[DataType::Boolean]
-        } else if *ty == Kind::Text {
+        } else if *ty == TensorElementType::Text {
             &[DataType::String]
         } else {
             &[DataType::Int64, DataType::Int32]
@@ -281,7 +281,7 @@ pub fn bind(
 }
 
 /// The bindings for a graph that outputs a label and probabilities, or one probability. None for any other graph.
-fn of_classifier(outputs: &Schema, names: &[String], found: &[(Kind, Vec<usize>)]) -> Option<Vec<String>> {
+fn of_classifier(outputs: &Schema, names: &[String], found: &[(TensorElementType, Vec<usize>)]) -> Option<Vec<String>> {
     let width = |shape: &[usize]| shape.iter().skip(1).product::<usize>();
     match found {
         [(label, of_label), (scores, shape)] if !label.is_float() && width(of_label) == 1 && scores.is_float() => {
@@ -301,24 +301,24 @@ pub fn bound_columns(
 ) -> Result<Vec<ArrayRef>> {
     let column = |(field, binding): (&ef_proto::schema::Field, &String)| {
         let wrong = || Error::invalid(format!("output `{}` cannot be `{binding}`", field.name));
-        let bound = Bound::named(binding, names).ok_or_else(wrong)?;
-        let (mut column, tensor) = (Column::new(&field.ty)?, &tensors[bound.output]);
+        let bound = ModelOutputBinding::named(binding, names).ok_or_else(wrong)?;
+        let (mut column, tensor) = (OutputColumnBuilder::new(&field.ty)?, &tensors[bound.output]);
         let width = column.extend(tensor, bound, tensor.shape[0]).ok_or_else(wrong)?;
         Ok(column.finish(matches!(field.ty, DataType::Array(_)), width, valid.clone()))
     };
     model.outputs.fields.iter().zip(&model.bindings).map(column).collect()
 }
 
-impl Bound {
-    /// Parses the format of [`Bound::shown`]. Names match case-insensitively, but an exact match is preferred.
-    fn named(name: &str, names: &[impl AsRef<str>]) -> Option<Bound> {
+impl ModelOutputBinding {
+    /// Parses the format of [`ModelOutputBinding::shown`]. Names match case-insensitively, but an exact match is preferred.
+    fn named(name: &str, names: &[impl AsRef<str>]) -> Option<ModelOutputBinding> {
         let (name, column) = match name.strip_suffix(']').and_then(|name| name.rsplit_once('[')) {
             Some((name, column)) => (name, Some(column.parse().ok()?)),
             None => (name, None),
         };
         let names = || names.iter().map(AsRef::as_ref);
         let output = names().position(|n| n == name).or_else(|| names().position(|n| n.eq_ignore_ascii_case(name)))?;
-        Some(Bound { output, column })
+        Some(ModelOutputBinding { output, column })
     }
 
     /// Formats the binding as it is stored in the plan: `probabilities` or `probabilities[1]`.
@@ -331,25 +331,25 @@ impl Bound {
 }
 
 /// Collects the values of one declared output column across the batches of a model call.
-pub struct Column(Values);
+pub struct OutputColumnBuilder(TensorValues);
 
-impl Column {
-    pub fn new(ty: &DataType) -> Result<Column> {
+impl OutputColumnBuilder {
+    pub fn new(ty: &DataType) -> Result<OutputColumnBuilder> {
         let item = if let DataType::Array(item) = ty { item } else { ty };
-        Ok(Column(match item {
-            DataType::Float32 => Values::Float32(vec![]),
-            DataType::Float64 => Values::Float64(vec![]),
-            DataType::Int32 => Values::Int32(vec![]),
-            DataType::Int64 => Values::Int64(vec![]),
-            DataType::Boolean => Values::Boolean(vec![]),
-            DataType::String => Values::Text(vec![]),
+        Ok(OutputColumnBuilder(match item {
+            DataType::Float32 => TensorValues::Float32(vec![]),
+            DataType::Float64 => TensorValues::Float64(vec![]),
+            DataType::Int32 => TensorValues::Int32(vec![]),
+            DataType::Int64 => TensorValues::Int64(vec![]),
+            DataType::Boolean => TensorValues::Boolean(vec![]),
+            DataType::String => TensorValues::Text(vec![]),
             other => return Err(Error::invalid(format!("a model's output cannot be {other}"))),
         }))
     }
 
     /// Appends the first `rows` rows of the tensor; returns the values per row. None: the tensor is of another type.
-    pub fn extend(&mut self, tensor: &Tensor, bound: Bound, rows: usize) -> Option<usize> {
-        fn take<T: Clone>(values: &[T], width: usize, bound: Bound, rows: usize, out: &mut Vec<T>) {
+    pub fn extend(&mut self, tensor: &Tensor, bound: ModelOutputBinding, rows: usize) -> Option<usize> {
+        fn take<T: Clone>(values: &[T], width: usize, bound: ModelOutputBinding, rows: usize, out: &mut Vec<T>) {
             match bound.column {
                 Some(column) => out.extend(values.chunks_exact(width).take(rows).map(|row| row[column].clone())),
                 None => out.extend_from_slice(&values[..rows * width]),
@@ -360,15 +360,15 @@ impl Column {
             return None;
         }
         match (&mut self.0, &tensor.values) {
-            (Values::Boolean(out), Values::Boolean(values)) => take(values, width, bound, rows, out),
-            (Values::Boolean(out), values) => {
+            (TensorValues::Boolean(out), TensorValues::Boolean(values)) => take(values, width, bound, rows, out),
+            (TensorValues::Boolean(out), values) => {
                 take(&values.float64()?.iter().map(|value| *value > 0.5).collect::<Vec<_>>(), width, bound, rows, out);
             }
-            (Values::Text(out), Values::Text(values)) => take(values, width, bound, rows, out),
-            (Values::Float32(out), values) => take(&values.float32()?, width, bound, rows, out),
-            (Values::Float64(out), values) => take(&values.float64()?, width, bound, rows, out),
-            (Values::Int32(out), values) => take(&values.int32()?, width, bound, rows, out),
-            (Values::Int64(out), values) => take(&values.int64()?, width, bound, rows, out),
+            (TensorValues::Text(out), TensorValues::Text(values)) => take(values, width, bound, rows, out),
+            (TensorValues::Float32(out), values) => take(&values.float32()?, width, bound, rows, out),
+            (TensorValues::Float64(out), values) => take(&values.float64()?, width, bound, rows, out),
+            (TensorValues::Int32(out), values) => take(&values.int32()?, width, bound, rows, out),
+            (TensorValues::Int64(out), values) => take(&values.int64()?, width, bound, rows, out),
             _ => return None,
         }
         Some(if bound.column.is_some() { 1 } else { width })
@@ -400,12 +400,12 @@ impl Column {
             }
         }
         match self.0 {
-            Values::Float32(values) => of::<Float32Type>(values, array, width, valid),
-            Values::Float64(values) => of::<Float64Type>(values, array, width, valid),
-            Values::Int32(values) => of::<Int32Type>(values, array, width, valid),
-            Values::Int64(values) => of::<Int64Type>(values, array, width, valid),
-            Values::Boolean(values) => Arc::new(BooleanArray::new(values.into(), valid)),
-            Values::Text(values) => {
+            TensorValues::Float32(values) => of::<Float32Type>(values, array, width, valid),
+            TensorValues::Float64(values) => of::<Float64Type>(values, array, width, valid),
+            TensorValues::Int32(values) => of::<Int32Type>(values, array, width, valid),
+            TensorValues::Int64(values) => of::<Int64Type>(values, array, width, valid),
+            TensorValues::Boolean(values) => Arc::new(BooleanArray::new(values.into(), valid)),
+            TensorValues::Text(values) => {
                 let is_valid = |row: usize| valid.as_ref().is_none_or(|valid| valid.is_valid(row));
                 let texts = values.iter().enumerate().map(|(row, text)| is_valid(row).then_some(text.as_str()));
                 Arc::new(StringArray::from_iter(texts))

@@ -1,18 +1,18 @@
 //! Small dense networks: a sequence of layers from one float matrix to another. They run without tract, in every build.
 //!
 //! Their layers are too narrow to fill a vector register, so SIMD runs across rows instead: each value of a layer is a
-//! [`Lane`] with one entry per row, and a block of rows passes through all layers within the L1 cache.
+//! [`SimdBlock`] with one entry per row, and a block of rows passes through all layers within the L1 cache.
 
 use super::onnx;
-use super::rows::{Columns, RowOp};
-use super::tensor::{Kind, Tensor, Values};
+use super::rows::{RowOpOutputShape, RowOp};
+use super::tensor::{TensorElementType, Tensor, TensorValues};
 use prost::Message;
 
 /// Larger networks are run by tract, whose kernels are optimized for large matrices.
 const FILE_BYTES_MAX: usize = 128 << 10;
 
 const ROWS: usize = 32;
-type Lane = [f32; ROWS];
+type SimdBlock = [f32; ROWS];
 
 #[derive(Debug)]
 enum Layer {
@@ -37,7 +37,7 @@ enum Arithmetic {
 }
 
 #[derive(Debug)]
-pub struct Network {
+pub struct DenseNetwork {
     layers: Vec<Layer>,
     inputs: usize,
     outputs: usize,
@@ -46,7 +46,7 @@ pub struct Network {
 
 /// The parts of an ONNX file that the `onnx` module skips: the weights.
 #[derive(Message)]
-struct File {
+struct OnnxWeightsFile {
     #[prost(message, optional, tag = "7")]
     graph: Option<Constants>,
 }
@@ -54,11 +54,11 @@ struct File {
 #[derive(Message)]
 struct Constants {
     #[prost(message, repeated, tag = "5")]
-    initializer: Vec<Constant>,
+    initializer: Vec<OnnxWeightTensor>,
 }
 
 #[derive(Message)]
-struct Constant {
+struct OnnxWeightTensor {
     #[prost(int64, repeated, tag = "1")]
     dims: Vec<i64>,
     #[prost(int32, tag = "2")]
@@ -74,7 +74,7 @@ struct Constant {
 impl Constants {
     /// Returns the shape and values of a float constant.
     fn get(&self, name: &str) -> Option<(Vec<usize>, Vec<f32>)> {
-        let found = self.initializer.iter().find(|it| it.name == name && Kind::of(it.data_type) == Kind::Float32)?;
+        let found = self.initializer.iter().find(|it| it.name == name && TensorElementType::of(it.data_type) == TensorElementType::Float32)?;
         let raw = found.raw_data.as_chunks().0.iter().copied().map(f32::from_le_bytes);
         let values: Vec<f32> = found.float_data.iter().copied().chain(raw).collect();
         let shape = found.dims.iter().map(|dim| usize::try_from(*dim).ok()).collect::<Option<Vec<_>>>()?;
@@ -88,7 +88,7 @@ impl Constants {
         (matches!(shape[..], [] | [_] | [1, _]) && [1, width].contains(&values.len())).then_some(values)
     }
 
-    fn dense(&self, node: &onnx::Node, inputs: usize) -> Option<Layer> {
+    fn dense(&self, node: &onnx::OnnxNode, inputs: usize) -> Option<Layer> {
         let is_one = |name| node.attribute(name).is_none_or(|attribute| attribute.f == 1.0);
         let ((shape, values), is_by_output) = (self.get(node.input.get(1)?)?, node.int("transB").unwrap_or(0) != 0);
         let outputs = values.len() / inputs;
@@ -103,12 +103,12 @@ impl Constants {
     }
 }
 
-impl Network {
+impl DenseNetwork {
     /// Parses a dense network. None if the graph is not one or is too large. `input` names its only input, a float
     /// matrix with `inputs` columns.
-    pub fn parse(bytes: &[u8], graph: &onnx::Graph, input: &str, inputs: usize) -> Option<Network> {
-        let constants = File::decode(Some(bytes).filter(|bytes| bytes.len() <= FILE_BYTES_MAX)?).ok()?.graph?;
-        let (mut network, mut last) = (Network { layers: Vec::new(), inputs, outputs: inputs, widest: inputs }, input);
+    pub fn parse(bytes: &[u8], graph: &onnx::OnnxGraph, input: &str, inputs: usize) -> Option<DenseNetwork> {
+        let constants = OnnxWeightsFile::decode(Some(bytes).filter(|bytes| bytes.len() <= FILE_BYTES_MAX)?).ok()?.graph?;
+        let (mut network, mut last) = (DenseNetwork { layers: Vec::new(), inputs, outputs: inputs, widest: inputs }, input);
         for node in &graph.node {
             let ([first, others @ ..], [output]) = (&node.input[..], &node.output[..]) else { return None };
             let by = |arithmetic, name: &str| Some(Layer::By(arithmetic, constants.row(name, network.outputs)?));
@@ -173,7 +173,7 @@ impl Network {
 }
 
 #[inline(always)]
-fn dense<const FUSED: bool>(from: &[Lane], weights: &[f32], biases: &[f32], to: &mut [Lane]) {
+fn dense<const FUSED: bool>(from: &[SimdBlock], weights: &[f32], biases: &[f32], to: &mut [SimdBlock]) {
     for ((weights, bias), to) in weights.chunks_exact(from.len()).zip(biases).zip(to) {
         let mut sums = [*bias; ROWS];
         for (lane, weight) in from.iter().zip(weights) {
@@ -187,7 +187,7 @@ fn dense<const FUSED: bool>(from: &[Lane], weights: &[f32], biases: &[f32], to: 
 
 /// Applies an element-wise layer.
 #[inline(always)]
-fn change(layer: &Layer, lanes: &mut [Lane]) {
+fn change(layer: &Layer, lanes: &mut [SimdBlock]) {
     match layer {
         Layer::Dense { .. } => {}
         Layer::By(arithmetic, constants) => {
@@ -208,13 +208,13 @@ fn change(layer: &Layer, lanes: &mut [Lane]) {
     }
 }
 
-impl RowOp for Network {
+impl RowOp for DenseNetwork {
     fn name(&self) -> &'static str {
         "the network"
     }
 
-    fn outputs(&self) -> Vec<(Option<Kind>, Columns)> {
-        vec![(Some(Kind::Float32), Columns::Fixed(self.outputs))]
+    fn outputs(&self) -> Vec<(Option<TensorElementType>, RowOpOutputShape)> {
+        vec![(Some(TensorElementType::Float32), RowOpOutputShape::Fixed(self.outputs))]
     }
 
     fn eval(&self, input: &Tensor) -> Result<Vec<Tensor>, String> {
@@ -226,6 +226,6 @@ impl RowOp for Network {
         }
         let mut out = vec![0.0; rows * self.outputs];
         self.run_fastest(&values, &mut out);
-        Ok(vec![Tensor::new(vec![rows, self.outputs], Values::Float32(out))])
+        Ok(vec![Tensor::new(vec![rows, self.outputs], TensorValues::Float32(out))])
     }
 }

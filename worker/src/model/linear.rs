@@ -2,15 +2,15 @@
 //! builds without tract.
 
 use super::onnx;
-use super::rows::{Columns, Parsed, RowOp};
-use super::tensor::{Kind, Tensor, Values};
+use super::rows::{RowOpOutputShape, ParsedRowOp, RowOp};
+use super::tensor::{TensorElementType, Tensor, TensorValues};
 use std::sync::Arc;
 
 /// Parses a node. None for other operators, and for forms of these that no learner exports.
-pub fn operator(node: &onnx::Node) -> Option<Parsed> {
-    let each = |name, function| Some(Ok(Arc::new(Each { name, function }) as Arc<dyn RowOp>));
+pub fn operator(node: &onnx::OnnxNode) -> Option<ParsedRowOp> {
+    let each = |name, function| Some(Ok(Arc::new(ElementwiseOp { name, function }) as Arc<dyn RowOp>));
     match (node.op_type.as_str(), &node.input[..]) {
-        ("LinearClassifier" | "LinearRegressor", [_]) => Some(Linear::parse(node).map(|op| Arc::new(op) as _)),
+        ("LinearClassifier" | "LinearRegressor", [_]) => Some(LinearModelOp::parse(node).map(|op| Arc::new(op) as _)),
         ("Exp", [_]) => each("Exp", f32::exp),
         ("Log", [_]) => each("Log", f32::ln),
         ("Mul", [left, right]) if left == right => each("Mul", |value| value * value),
@@ -19,45 +19,45 @@ pub fn operator(node: &onnx::Node) -> Option<Parsed> {
 }
 
 #[derive(Debug)]
-struct Each {
+struct ElementwiseOp {
     name: &'static str,
     function: fn(f32) -> f32,
 }
 
-impl RowOp for Each {
+impl RowOp for ElementwiseOp {
     fn name(&self) -> &'static str {
         self.name
     }
 
-    fn outputs(&self) -> Vec<(Option<Kind>, Columns)> {
-        vec![(Some(Kind::Float32), Columns::AsInput)]
+    fn outputs(&self) -> Vec<(Option<TensorElementType>, RowOpOutputShape)> {
+        vec![(Some(TensorElementType::Float32), RowOpOutputShape::AsInput)]
     }
 
     fn eval(&self, input: &Tensor) -> Result<Vec<Tensor>, String> {
         let values = input.values.float32().ok_or("takes numbers, found text")?;
         let values = values.iter().copied().map(self.function).collect();
-        Ok(vec![Tensor::new(input.shape.clone(), Values::Float32(values))])
+        Ok(vec![Tensor::new(input.shape.clone(), TensorValues::Float32(values))])
     }
 }
 
 #[derive(Debug)]
-struct Linear {
+struct LinearModelOp {
     /// One row of coefficients per class or target.
     coefficients: Vec<f32>,
     intercepts: Vec<f32>,
     /// The class labels. None for a regressor.
-    labels: Option<Values>,
+    labels: Option<TensorValues>,
     softmax: bool,
 }
 
-impl Linear {
-    fn parse(node: &onnx::Node) -> Result<Linear, String> {
+impl LinearModelOp {
+    fn parse(node: &onnx::OnnxNode) -> Result<LinearModelOp, String> {
         let (coefficients, intercepts) = (node.floats("coefficients").to_vec(), node.floats("intercepts").to_vec());
         let names = node.texts("classlabels_strings")?;
         let labels = match node.op_type.as_str() {
             "LinearRegressor" => None,
-            _ if names.is_empty() => Some(Values::Int64(node.ints("classlabels_ints").to_vec())),
-            _ => Some(Values::Text(names)),
+            _ if names.is_empty() => Some(TensorValues::Int64(node.ints("classlabels_ints").to_vec())),
+            _ => Some(TensorValues::Text(names)),
         };
         if coefficients.is_empty()
             || !coefficients.len().is_multiple_of(intercepts.len())
@@ -70,18 +70,18 @@ impl Linear {
             Some("SOFTMAX") => true,
             Some(other) => return Err(format!("post_transform `{other}` is not supported; NONE and SOFTMAX are")),
         };
-        Ok(Linear { coefficients, intercepts, labels, softmax })
+        Ok(LinearModelOp { coefficients, intercepts, labels, softmax })
     }
 }
 
-impl RowOp for Linear {
+impl RowOp for LinearModelOp {
     fn name(&self) -> &'static str {
         if self.labels.is_some() { "LinearClassifier" } else { "LinearRegressor" }
     }
 
-    fn outputs(&self) -> Vec<(Option<Kind>, Columns)> {
-        let labels = self.labels.iter().map(|labels| (Some(labels.kind()), Columns::None));
-        labels.chain([(Some(Kind::Float32), Columns::Fixed(self.intercepts.len()))]).collect()
+    fn outputs(&self) -> Vec<(Option<TensorElementType>, RowOpOutputShape)> {
+        let labels = self.labels.iter().map(|labels| (Some(labels.kind()), RowOpOutputShape::None));
+        labels.chain([(Some(TensorElementType::Float32), RowOpOutputShape::Fixed(self.intercepts.len()))]).collect()
     }
 
     fn eval(&self, input: &Tensor) -> Result<Vec<Tensor>, String> {
@@ -109,6 +109,6 @@ impl RowOp for Linear {
             }
         }
         let labels = self.labels.iter().map(|labels| Tensor::new(vec![rows], labels.pick(&winners)));
-        Ok(labels.chain([Tensor::new(vec![rows, outputs], Values::Float32(scores))]).collect())
+        Ok(labels.chain([Tensor::new(vec![rows, outputs], TensorValues::Float32(scores))]).collect())
     }
 }

@@ -1,6 +1,6 @@
 //! Inference: ONNX models, checked at plan time and run in batches.
 //!
-//! [`inspect`] is the planner's check of a `CREATE MODEL` against its file. A [`Runner`] is a loaded model, shared by
+//! [`inspect`] is the planner's check of a `CREATE MODEL` against its file. A [`ModelRunner`] is a loaded model, shared by
 //! all subtasks of a process (`shared`). Versions from the registry are test-loaded in a child process (`trial`) and
 //! switched at barriers (`assigned`). `write` exports learned models.
 //! Tree ensembles run on the built-in engine (`rows`, `trees`), other models on tract (feature `onnx`). Operators that
@@ -14,7 +14,7 @@ use std::path::Path;
 
 mod assigned;
 mod binding;
-pub mod carried;
+pub mod embedded_models;
 mod dense;
 mod graph;
 mod linear;
@@ -31,21 +31,21 @@ mod trees;
 pub mod trial;
 mod write;
 
-pub use assigned::{Generation, Offered, Versions};
+pub use assigned::{ModelGeneration, OfferedGeneration, ActiveModelVersions};
 pub use binding::{bound_columns, complete, numbers};
 pub use ef_registry::FILE_BYTES_MAX;
 pub use graph::needs_tract;
-pub use runner::{Runner, inspect};
-pub use tensor::{Tensor, Values};
-pub use write::{TreeNode, Writer};
+pub use runner::{ModelRunner, inspect};
+pub use tensor::{Tensor, TensorValues};
+pub use write::{TreeNode, OnnxGraphWriter};
 
 /// The default of `'onnx.batch-rows'`: rows per inference call.
 pub const BATCH_ROWS_DEFAULT: u32 = 1024;
 
 /// The model check that the planner calls, for binaries that link both planner and worker.
-pub struct Inspector;
+pub struct OnnxModelInspector;
 
-impl Inspector {
+impl OnnxModelInspector {
     /// Checks the file at `path` against the declared columns and returns the model for the plan.
     pub fn inspect(
         &self,

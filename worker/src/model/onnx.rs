@@ -5,19 +5,19 @@
 pub const PRODUCER: &str = "EdgeFlow";
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Model {
+pub struct OnnxModel {
     #[prost(int64, tag = "1")]
     pub ir_version: i64,
     #[prost(string, tag = "2")]
     pub producer_name: String,
     #[prost(message, optional, tag = "7")]
-    pub graph: Option<Graph>,
+    pub graph: Option<OnnxGraph>,
     #[prost(message, repeated, tag = "8")]
-    pub opset_import: Vec<Opset>,
+    pub opset_import: Vec<OnnxOpset>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Opset {
+pub struct OnnxOpset {
     #[prost(string, tag = "1")]
     pub domain: String,
     #[prost(int64, tag = "2")]
@@ -25,21 +25,21 @@ pub struct Opset {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Graph {
+pub struct OnnxGraph {
     #[prost(message, repeated, tag = "1")]
-    pub node: Vec<Node>,
+    pub node: Vec<OnnxNode>,
     #[prost(string, tag = "2")]
     pub name: String,
     #[prost(message, repeated, tag = "5")]
-    pub initializer: Vec<Constant>,
+    pub initializer: Vec<OnnxInitializer>,
     #[prost(message, repeated, tag = "11")]
-    pub input: Vec<Value>,
+    pub input: Vec<OnnxValueInfo>,
     #[prost(message, repeated, tag = "12")]
-    pub output: Vec<Value>,
+    pub output: Vec<OnnxValueInfo>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Node {
+pub struct OnnxNode {
     #[prost(string, repeated, tag = "1")]
     pub input: Vec<String>,
     #[prost(string, repeated, tag = "2")]
@@ -49,13 +49,13 @@ pub struct Node {
     #[prost(string, tag = "4")]
     pub op_type: String,
     #[prost(message, repeated, tag = "5")]
-    pub attribute: Vec<Attribute>,
+    pub attribute: Vec<OnnxAttribute>,
     #[prost(string, tag = "7")]
     pub domain: String,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Attribute {
+pub struct OnnxAttribute {
     #[prost(string, tag = "1")]
     pub name: String,
     #[prost(float, tag = "2")]
@@ -65,7 +65,7 @@ pub struct Attribute {
     #[prost(bytes = "vec", tag = "4")]
     pub s: Vec<u8>,
     #[prost(message, optional, tag = "6")]
-    pub g: Option<Graph>,
+    pub g: Option<OnnxGraph>,
     #[prost(float, repeated, tag = "7")]
     pub floats: Vec<f32>,
     #[prost(int64, repeated, tag = "8")]
@@ -73,14 +73,14 @@ pub struct Attribute {
     #[prost(bytes = "vec", repeated, tag = "9")]
     pub strings: Vec<Vec<u8>>,
     #[prost(message, repeated, tag = "11")]
-    pub graphs: Vec<Graph>,
+    pub graphs: Vec<OnnxGraph>,
     #[prost(int32, tag = "20")]
     pub r#type: i32,
 }
 
 /// An ONNX initializer (a constant tensor), without its values.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Constant {
+pub struct OnnxInitializer {
     #[prost(string, tag = "8")]
     pub name: String,
     /// 1 if the values are stored in an external file.
@@ -89,16 +89,16 @@ pub struct Constant {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Value {
+pub struct OnnxValueInfo {
     #[prost(string, tag = "1")]
     pub name: String,
     #[prost(message, optional, tag = "2")]
-    pub r#type: Option<Type>,
+    pub r#type: Option<OnnxType>,
 }
 
 /// An ONNX value type. `tensor` is None for a sequence, a map or another non-tensor type.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Type {
+pub struct OnnxType {
     #[prost(message, optional, tag = "1")]
     pub tensor: Option<TensorType>,
 }
@@ -108,32 +108,32 @@ pub struct TensorType {
     #[prost(int32, tag = "1")]
     pub elem_type: i32,
     #[prost(message, optional, tag = "2")]
-    pub shape: Option<Shape>,
+    pub shape: Option<OnnxShape>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Shape {
+pub struct OnnxShape {
     #[prost(message, repeated, tag = "1")]
-    pub dim: Vec<Dimension>,
+    pub dim: Vec<OnnxDimension>,
 }
 
 /// An ONNX tensor dimension: a fixed length, or a symbolic name.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Dimension {
+pub struct OnnxDimension {
     #[prost(int64, optional, tag = "1")]
     pub value: Option<i64>,
     #[prost(string, optional, tag = "2")]
     pub name: Option<String>,
 }
 
-impl Node {
+impl OnnxNode {
     /// Formats the node for error messages: its name, or else its first output.
     pub fn shown(&self) -> String {
         let name = if self.name.is_empty() { self.output.first().map_or("", String::as_str) } else { &self.name };
         format!("`{name}`")
     }
 
-    pub fn attribute(&self, name: &str) -> Option<&Attribute> {
+    pub fn attribute(&self, name: &str) -> Option<&OnnxAttribute> {
         self.attribute.iter().find(|attribute| attribute.name == name)
     }
 

@@ -2,8 +2,8 @@
 //! exporters add. They run in every build, for any number of rows. The same operators are also used in larger graphs
 //! that tract runs.
 
-use super::tensor::{Kind, Tensor, Values};
-use super::trees::Trees;
+use super::tensor::{TensorElementType, Tensor, TensorValues};
+use super::trees::TreeEnsemble;
 use super::{linear, onnx};
 use ef_proto::features::Feature;
 use std::collections::HashMap;
@@ -14,13 +14,13 @@ use std::sync::Arc;
 pub trait RowOp: Debug + Send + Sync + 'static {
     fn name(&self) -> &'static str;
     /// The element type (None: same as the input) and shape of each output.
-    fn outputs(&self) -> Vec<(Option<Kind>, Columns)>;
+    fn outputs(&self) -> Vec<(Option<TensorElementType>, RowOpOutputShape)>;
     fn eval(&self, input: &Tensor) -> Result<Vec<Tensor>, String>;
 }
 
 /// The shape of an operator's output, without the row axis.
 #[derive(Debug, Clone, Copy)]
-pub enum Columns {
+pub enum RowOpOutputShape {
     None,
     Fixed(#[cfg_attr(not(feature = "onnx"), allow(dead_code, reason = "tract asks for it"))] usize),
     AsInput,
@@ -30,27 +30,27 @@ pub enum Columns {
 pub const NAMES: [&str; 6] =
     ["TreeEnsembleClassifier", "TreeEnsembleRegressor", "Scaler", "Imputer", "LabelEncoder", "ZipMap"];
 
-pub type Parsed = Result<Arc<dyn RowOp>, String>;
+pub type ParsedRowOp = Result<Arc<dyn RowOp>, String>;
 
 /// Parses a node. None if its operator is not implemented in this module.
-pub fn operator(node: &onnx::Node) -> Option<Parsed> {
+pub fn operator(node: &onnx::OnnxNode) -> Option<ParsedRowOp> {
     fn shared(op: impl RowOp) -> Arc<dyn RowOp> {
         Arc::new(op)
     }
     Some(match node.op_type.as_str() {
-        "TreeEnsembleClassifier" | "TreeEnsembleRegressor" => Trees::parse(node).map(shared),
+        "TreeEnsembleClassifier" | "TreeEnsembleRegressor" => TreeEnsemble::parse(node).map(shared),
         "Scaler" => Ok(shared(scaler(node))),
         "Imputer" => imputer(node).map(shared),
         "LabelEncoder" => label_encoder(node).map(shared),
         // `ZipMap` would build maps from label to probability; pass the probabilities through instead, in label order.
-        "ZipMap" => Ok(shared(Same)),
+        "ZipMap" => Ok(shared(ZipMapPassthrough)),
         _ => return None,
     })
 }
 
 /// A model graph that consists only of row-wise operators, run by the built-in engine.
 #[derive(Debug)]
-pub struct Chain {
+pub struct RowOpChain {
     steps: Vec<Step>,
     inputs: usize,
     /// The tensor indexes of the graph's outputs.
@@ -64,29 +64,29 @@ struct Step {
     from: usize,
 }
 
-impl Chain {
+impl RowOpChain {
     /// Builds the chain. None if the graph needs another engine. `is_learned`: a learner exported the graph, so it may
     /// use the operators of `linear`.
-    pub fn new(graph: &onnx::Graph, inputs: &[String], is_learned: bool) -> Option<Result<Chain, String>> {
-        let is_ours = |node: &onnx::Node| node.input.len() == 1 && NAMES.contains(&node.op_type.as_str());
+    pub fn new(graph: &onnx::OnnxGraph, inputs: &[String], is_learned: bool) -> Option<Result<RowOpChain, String>> {
+        let is_ours = |node: &onnx::OnnxNode| node.input.len() == 1 && NAMES.contains(&node.op_type.as_str());
         let learned =
-            |node: &onnx::Node| if is_learned && Feature::Learning.is_built() { linear::operator(node) } else { None };
+            |node: &onnx::OnnxNode| if is_learned && Feature::Learning.is_built() { linear::operator(node) } else { None };
         if !graph.node.iter().all(|node| is_ours(node) || learned(node).is_some()) {
             return None;
         }
-        Some(Chain::build(graph, inputs, &|node| operator(node).or_else(|| learned(node))))
+        Some(RowOpChain::build(graph, inputs, &|node| operator(node).or_else(|| learned(node))))
     }
 
     /// Creates a chain of one operator with one output.
-    pub fn of(op: impl RowOp) -> Chain {
-        Chain { steps: vec![Step { op: Arc::new(op), from: 0 }], inputs: 1, outputs: vec![1] }
+    pub fn of(op: impl RowOp) -> RowOpChain {
+        RowOpChain { steps: vec![Step { op: Arc::new(op), from: 0 }], inputs: 1, outputs: vec![1] }
     }
 
     fn build(
-        graph: &onnx::Graph,
+        graph: &onnx::OnnxGraph,
         inputs: &[String],
-        operator: &dyn Fn(&onnx::Node) -> Option<Parsed>,
-    ) -> Result<Chain, String> {
+        operator: &dyn Fn(&onnx::OnnxNode) -> Option<ParsedRowOp>,
+    ) -> Result<RowOpChain, String> {
         let mut places: HashMap<&str, usize> = inputs.iter().map(String::as_str).zip(0..).collect();
         let mut next = inputs.len();
         let mut steps = Vec::with_capacity(graph.node.len());
@@ -102,14 +102,14 @@ impl Chain {
             next += written;
             steps.push(Step { op, from });
         }
-        let place = |output: &onnx::Value| {
+        let place = |output: &onnx::OnnxValueInfo| {
             places
                 .get(output.name.as_str())
                 .copied()
                 .ok_or_else(|| format!("no node writes the output `{}`", output.name))
         };
         let outputs = graph.output.iter().map(place).collect::<Result<_, _>>()?;
-        Ok(Chain { steps, inputs: inputs.len(), outputs })
+        Ok(RowOpChain { steps, inputs: inputs.len(), outputs })
     }
 
     pub fn run(&self, inputs: Vec<Tensor>) -> Result<Vec<Tensor>, String> {
@@ -124,15 +124,15 @@ impl Chain {
 }
 
 #[derive(Debug)]
-struct Same;
+struct ZipMapPassthrough;
 
-impl RowOp for Same {
+impl RowOp for ZipMapPassthrough {
     fn name(&self) -> &'static str {
         "ZipMap"
     }
 
-    fn outputs(&self) -> Vec<(Option<Kind>, Columns)> {
-        vec![(None, Columns::AsInput)]
+    fn outputs(&self) -> Vec<(Option<TensorElementType>, RowOpOutputShape)> {
+        vec![(None, RowOpOutputShape::AsInput)]
     }
 
     fn eval(&self, input: &Tensor) -> Result<Vec<Tensor>, String> {
@@ -155,8 +155,8 @@ impl RowOp for ByColumn {
         }
     }
 
-    fn outputs(&self) -> Vec<(Option<Kind>, Columns)> {
-        vec![(Some(Kind::Float32), Columns::AsInput)]
+    fn outputs(&self) -> Vec<(Option<TensorElementType>, RowOpOutputShape)> {
+        vec![(Some(TensorElementType::Float32), RowOpOutputShape::AsInput)]
     }
 
     fn eval(&self, input: &Tensor) -> Result<Vec<Tensor>, String> {
@@ -180,16 +180,16 @@ impl RowOp for ByColumn {
                 }
             }
         }
-        Ok(vec![Tensor::new(input.shape.clone(), Values::Float32(output))])
+        Ok(vec![Tensor::new(input.shape.clone(), TensorValues::Float32(output))])
     }
 }
 
-fn scaler(node: &onnx::Node) -> ByColumn {
+fn scaler(node: &onnx::OnnxNode) -> ByColumn {
     let or = |values: &[f32], default| if values.is_empty() { vec![default] } else { values.to_vec() };
     ByColumn::Scale { offset: or(node.floats("offset"), 0.0), scale: or(node.floats("scale"), 1.0) }
 }
 
-fn imputer(node: &onnx::Node) -> Result<ByColumn, String> {
+fn imputer(node: &onnx::OnnxNode) -> Result<ByColumn, String> {
     let with = node.floats("imputed_value_floats").to_vec();
     if with.is_empty() {
         return Err("an Imputer without imputed_value_floats is not supported".into());
@@ -202,7 +202,7 @@ fn imputer(node: &onnx::Node) -> Result<ByColumn, String> {
 struct LabelEncoder {
     positions: HashMap<String, usize>,
     /// The mapped values, followed by the default.
-    values: Values,
+    values: TensorValues,
 }
 
 impl RowOp for LabelEncoder {
@@ -210,14 +210,14 @@ impl RowOp for LabelEncoder {
         "LabelEncoder"
     }
 
-    fn outputs(&self) -> Vec<(Option<Kind>, Columns)> {
-        vec![(Some(self.values.kind()), Columns::AsInput)]
+    fn outputs(&self) -> Vec<(Option<TensorElementType>, RowOpOutputShape)> {
+        vec![(Some(self.values.kind()), RowOpOutputShape::AsInput)]
     }
 
     fn eval(&self, input: &Tensor) -> Result<Vec<Tensor>, String> {
         let keys: Vec<String> = match &input.values {
-            Values::Float32(values) => values.iter().map(f32::to_string).collect(),
-            Values::Text(values) => values.clone(),
+            TensorValues::Float32(values) => values.iter().map(f32::to_string).collect(),
+            TensorValues::Text(values) => values.clone(),
             other => other.int64().expect("numbers").iter().map(i64::to_string).collect(),
         };
         let last = self.values.len() - 1;
@@ -226,20 +226,20 @@ impl RowOp for LabelEncoder {
     }
 }
 
-fn label_encoder(node: &onnx::Node) -> Result<LabelEncoder, String> {
+fn label_encoder(node: &onnx::OnnxNode) -> Result<LabelEncoder, String> {
     let mut keys: Vec<String> = node.ints("keys_int64s").iter().map(i64::to_string).collect();
     keys.extend(node.floats("keys_floats").iter().map(f32::to_string));
     keys.extend(node.texts("keys_strings")?);
     let (numbers, reals) = (node.ints("values_int64s"), node.floats("values_floats"));
     let values = if !numbers.is_empty() {
         let default = node.int("default_int64").unwrap_or(-1);
-        Values::Int64(numbers.iter().copied().chain([default]).collect())
+        TensorValues::Int64(numbers.iter().copied().chain([default]).collect())
     } else if !reals.is_empty() {
         let default = node.attribute("default_float").map_or(-0.0, |a| a.f);
-        Values::Float32(reals.iter().copied().chain([default]).collect())
+        TensorValues::Float32(reals.iter().copied().chain([default]).collect())
     } else {
         let default = node.text("default_string").unwrap_or_else(|| "_Unused".into());
-        Values::Text(node.texts("values_strings")?.into_iter().chain([default]).collect())
+        TensorValues::Text(node.texts("values_strings")?.into_iter().chain([default]).collect())
     };
     if keys.is_empty() || keys.len() + 1 != values.len() {
         return Err(format!(

@@ -1,14 +1,14 @@
-//! A model at plan time ([`inspect`]) and at run time ([`Runner`]).
+//! A model at plan time ([`inspect`]) and at run time ([`ModelRunner`]).
 //!
 //! A runner holds plans for a few batch sizes and pads the last rows of a call to the smallest size that fits, so that
 //! a window of ten rows does not cost as much as a thousand. Each plan has its own copy of the weights, so a large
 //! registry version gets a single plan for any number of rows.
 
 use super::BATCH_ROWS_DEFAULT;
-use super::binding::{self, Bound, Column, Feed};
-use super::carried;
-use super::graph::{Graph, Plan, Port, shown};
-use super::tensor::{Kind, Tensor};
+use super::binding::{self, ModelOutputBinding, OutputColumnBuilder, ModelInputLayout};
+use super::embedded_models;
+use super::graph::{ModelGraph, InferencePlan, ModelGraphInput, shown};
+use super::tensor::{TensorElementType, Tensor};
 use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use arrow_array::ArrayRef;
 use ef_proto::plan::ModelSpec;
@@ -21,14 +21,14 @@ const SMALL_FILE_BYTES: usize = 1 << 20;
 
 /// Checks the file against the declared columns by building it and running one row of zeros.
 pub fn inspect(path: &Path, inputs: &Schema, outputs: &Schema, options: &BTreeMap<String, String>) -> Result<ModelSpec> {
-    let graph = Graph::read(path)?;
+    let graph = ModelGraph::read(path)?;
     let batch_rows = match options.get("onnx.batch-rows") {
         None => BATCH_ROWS_DEFAULT,
         Some(text) => text.parse().ok().filter(|rows| (1..=65_536).contains(rows)).ok_or_else(|| {
             Error::invalid(format!("'onnx.batch-rows' is `{text}`; a number from 1 to 65536 would be accepted"))
         })?,
     };
-    let checked = Checked::new(graph, inputs, outputs, options.get("onnx.outputs").map(String::as_str), false)
+    let checked = ValidatedGraph::new(graph, inputs, outputs, options.get("onnx.outputs").map(String::as_str), false)
         .map_err(|what| Error::invalid(format!("model file `{}`: {what}", path.display())))?;
     Ok(ModelSpec {
         name: String::new(),
@@ -43,31 +43,31 @@ pub fn inspect(path: &Path, inputs: &Schema, outputs: &Schema, options: &BTreeMa
 }
 
 /// A model graph that was validated against the declared columns.
-struct Checked {
-    graph: Graph,
-    feed: Feed,
+struct ValidatedGraph {
+    graph: ModelGraph,
+    feed: ModelInputLayout,
     /// The input shapes, without the row axis.
     shapes: Vec<Vec<usize>>,
-    bounds: Vec<Bound>,
+    bounds: Vec<ModelOutputBinding>,
 }
 
-impl Checked {
+impl ValidatedGraph {
     fn new(
-        graph: Graph,
+        graph: ModelGraph,
         inputs: &Schema,
         outputs: &Schema,
         names: Option<&str>,
         by_type: bool,
-    ) -> std::result::Result<Checked, String> {
+    ) -> std::result::Result<ValidatedGraph, String> {
         let (feed, shapes) = binding::feed(&graph, inputs)?;
         check_rows(&graph)?;
         let found = warm_up(&graph, &shapes, &graph.plan(Some(1), &shapes)?, 1)?;
         let bounds = binding::bind(outputs, &graph.outputs, &found, names, by_type)?;
-        Ok(Checked { graph, feed, shapes, bounds })
+        Ok(ValidatedGraph { graph, feed, shapes, bounds })
     }
 
     /// Compiles a plan and warms it up. If `rows` is None, it accepts any number of rows.
-    fn plan(&self, rows: Option<usize>) -> std::result::Result<Plan, String> {
+    fn plan(&self, rows: Option<usize>) -> std::result::Result<InferencePlan, String> {
         let plan = self.graph.plan(rows, &self.shapes)?;
         warm_up(&self.graph, &self.shapes, &plan, rows.unwrap_or(2))?;
         Ok(plan)
@@ -79,7 +79,7 @@ impl Checked {
     }
 }
 
-fn check_rows(graph: &Graph) -> std::result::Result<(), String> {
+fn check_rows(graph: &ModelGraph) -> std::result::Result<(), String> {
     match graph.inputs.iter().filter_map(|port| port.shape.as_ref()?.first().copied()?).find(|rows| *rows > 1) {
         Some(rows) => Err(format!("the graph takes exactly {rows} rows a call; export it with a dynamic batch axis")),
         None => Ok(()),
@@ -87,7 +87,7 @@ fn check_rows(graph: &Graph) -> std::result::Result<(), String> {
 }
 
 /// Creates an all-zero tensor of `rows` rows for each input.
-fn zeros(ports: &[Port], shapes: &[Vec<usize>], rows: usize) -> std::result::Result<Vec<Tensor>, String> {
+fn zeros(ports: &[ModelGraphInput], shapes: &[Vec<usize>], rows: usize) -> std::result::Result<Vec<Tensor>, String> {
     let zeros = ports.iter().zip(shapes).map(|(port, rest)| {
         let shape = [rows].into_iter().chain(rest.iter().copied()).collect();
         Tensor::zeros(port.kind, shape).ok_or_else(|| format!("input {} has a type without a zero value", port.shown()))
@@ -97,11 +97,11 @@ fn zeros(ports: &[Port], shapes: &[Vec<usize>], rows: usize) -> std::result::Res
 
 /// Runs rows of zeros; returns type and shape of each output.
 fn warm_up(
-    graph: &Graph,
+    graph: &ModelGraph,
     shapes: &[Vec<usize>],
-    plan: &Plan,
+    plan: &InferencePlan,
     rows: usize,
-) -> std::result::Result<Vec<(Kind, Vec<usize>)>, String> {
+) -> std::result::Result<Vec<(TensorElementType, Vec<usize>)>, String> {
     let found = zeros(&graph.inputs, shapes, rows).and_then(|zeros| plan.run(zeros));
     let found = found.map_err(|e| format!("a row of zeros cannot be run: {e}"))?;
     Ok(found.into_iter().map(|tensor| (tensor.values.kind(), tensor.shape)).collect())
@@ -116,9 +116,9 @@ fn caught<T>(load: impl FnOnce() -> std::result::Result<T, String>) -> Result<T>
 /// Describes a model file's inputs and outputs for users. If the input shapes are known, the model is run on a row of zeros.
 pub fn signature(file: &[u8]) -> Result<String> {
     caught(|| {
-        let graph = Graph::decode(file).map_err(|what| format!("the file {what}"))?;
+        let graph = ModelGraph::decode(file).map_err(|what| format!("the file {what}"))?;
         check_rows(&graph)?;
-        let shape = |port: &Port| port.shape.as_ref()?.get(1..)?.iter().copied().collect::<Option<Vec<usize>>>();
+        let shape = |port: &ModelGraphInput| port.shape.as_ref()?.get(1..)?.iter().copied().collect::<Option<Vec<usize>>>();
         let mut outputs: Vec<String> = graph.outputs.iter().map(|name| format!("`{name}`")).collect();
         if let Some(shapes) = graph.inputs.iter().map(shape).collect::<Option<Vec<_>>>() {
             let found = warm_up(&graph, &shapes, &graph.plan(Some(1), &shapes)?, 1)?;
@@ -130,33 +130,33 @@ pub fn signature(file: &[u8]) -> Result<String> {
         if graph.inputs.is_empty() || outputs.is_empty() {
             return Err("the graph has no inputs or no outputs".into());
         }
-        Ok(format!("{} → {}", graph.inputs.iter().map(Port::shown).collect::<Vec<_>>().join(", "), outputs.join(", ")))
+        Ok(format!("{} → {}", graph.inputs.iter().map(ModelGraphInput::shown).collect::<Vec<_>>().join(", "), outputs.join(", ")))
     })
 }
 
 /// A loaded model, ready for inference. It retains only the compiled plans, not the file.
-pub struct Runner {
+pub struct ModelRunner {
     name: String,
-    ports: Vec<Port>,
+    ports: Vec<ModelGraphInput>,
     /// The names of the graph's outputs.
     names: Vec<String>,
-    feed: Feed,
+    feed: ModelInputLayout,
     shapes: Vec<Vec<usize>>,
-    bounds: Vec<Bound>,
+    bounds: Vec<ModelOutputBinding>,
     outputs: Vec<DataType>,
     /// Plans by batch size, the smallest first.
-    plans: Vec<(usize, Plan)>,
+    plans: Vec<(usize, InferencePlan)>,
 }
 
-impl Runner {
+impl ModelRunner {
     /// Loads and warms up the model. Fails if the file is not the one checked at plan time.
-    pub fn load(model: &ModelSpec) -> Result<Runner> {
-        let graph = match carried::bytes(&model.digest) {
+    pub fn load(model: &ModelSpec) -> Result<ModelRunner> {
+        let graph = match embedded_models::bytes(&model.digest) {
             Some(bytes) => {
                 let what = || format!("model `{}` inside this standalone binary", model.name);
-                Graph::decode(&bytes.invalid(what)?).invalid(what)?
+                ModelGraph::decode(&bytes.invalid(what)?).invalid(what)?
             }
-            None => Graph::read(Path::new(&model.path))?,
+            None => ModelGraph::read(Path::new(&model.path))?,
         };
         if graph.digest != model.digest {
             return Err(Error::invalid(format!(
@@ -164,29 +164,29 @@ impl Runner {
                 model.name, model.path, model.digest, graph.digest
             )));
         }
-        Runner::new(model, graph, false, false)
+        ModelRunner::new(model, graph, false, false)
             .map_err(|what| Error::invalid(format!("model `{}`: {what}", model.name)))
     }
 
     /// Loads a model version from the registry and binds it to the declared columns.
-    pub fn of_version(model: &ModelSpec, file: &[u8]) -> Result<Runner> {
+    pub fn of_version(model: &ModelSpec, file: &[u8]) -> Result<ModelRunner> {
         caught(|| {
-            let graph = Graph::decode(file).map_err(|what| format!("the file {what}"))?;
-            Runner::new(model, graph, true, file.len() > SMALL_FILE_BYTES)
+            let graph = ModelGraph::decode(file).map_err(|what| format!("the file {what}"))?;
+            ModelRunner::new(model, graph, true, file.len() > SMALL_FILE_BYTES)
         })
     }
 
-    /// Loads a file without declared columns, for [`Runner::run`] and [`Runner::outputs_of`].
-    pub fn of_learner(file: &[u8], inputs: usize) -> Result<Runner> {
+    /// Loads a file without declared columns, for [`ModelRunner::run`] and [`ModelRunner::outputs_of`].
+    pub fn of_learner(file: &[u8], inputs: usize) -> Result<ModelRunner> {
         let inputs = Schema::new(vec![Field::new("", DataType::Float32, false); inputs]);
         let (name, provider, path, digest, outputs, bindings) = Default::default();
         let model = ModelSpec { name, provider, path, digest, inputs, outputs, bindings, batch_rows: 1 };
-        Runner::of_version(&model, file)
+        ModelRunner::of_version(&model, file)
     }
 
-    fn new(model: &ModelSpec, graph: Graph, by_type: bool, is_large: bool) -> std::result::Result<Runner, String> {
+    fn new(model: &ModelSpec, graph: ModelGraph, by_type: bool, is_large: bool) -> std::result::Result<ModelRunner, String> {
         let names = Some(model.bindings.join(",")).filter(|names| !names.is_empty());
-        let checked = Checked::new(graph, &model.inputs, &model.outputs, names.as_deref(), by_type)?;
+        let checked = ValidatedGraph::new(graph, &model.inputs, &model.outputs, names.as_deref(), by_type)?;
         let most = if checked.single() { 1 } else { model.batch_rows.max(1) as usize };
         let mut sizes = vec![1, most.min(32), most];
         sizes.dedup();
@@ -198,9 +198,9 @@ impl Runner {
                 .map(|size| Ok((size, checked.plan(Some(size))?)))
                 .collect::<std::result::Result<_, String>>()?,
         };
-        let Checked { graph, feed, shapes, bounds } = checked;
+        let ValidatedGraph { graph, feed, shapes, bounds } = checked;
         let outputs = model.outputs.fields.iter().map(|field| field.ty.clone()).collect();
-        Ok(Runner {
+        Ok(ModelRunner {
             name: model.name.clone(),
             ports: graph.inputs,
             names: graph.outputs,
@@ -225,17 +225,17 @@ impl Runner {
 
     /// Runs one row of numbers and returns each graph output with its name.
     pub fn outputs_of(&self, row: &[f64]) -> Result<Vec<(String, Vec<serde_json::Value>)>> {
-        use super::tensor::Values;
+        use super::tensor::TensorValues;
         let column = |value: &f64| std::sync::Arc::new(arrow_array::Float64Array::from(vec![*value])) as ArrayRef;
         let args: Vec<ArrayRef> = row.iter().map(column).collect();
         let inputs = binding::tensors(self.feed, &self.ports, &self.shapes, &args, None, 0..1, 1)?;
         let values = |tensor: Tensor| match tensor.values {
-            Values::Float32(values) => values.into_iter().map(Into::into).collect(),
-            Values::Float64(values) => values.into_iter().map(Into::into).collect(),
-            Values::Int32(values) => values.into_iter().map(Into::into).collect(),
-            Values::Int64(values) => values.into_iter().map(Into::into).collect(),
-            Values::Boolean(values) => values.into_iter().map(Into::into).collect(),
-            Values::Text(values) => values.into_iter().map(Into::into).collect(),
+            TensorValues::Float32(values) => values.into_iter().map(Into::into).collect(),
+            TensorValues::Float64(values) => values.into_iter().map(Into::into).collect(),
+            TensorValues::Int32(values) => values.into_iter().map(Into::into).collect(),
+            TensorValues::Int64(values) => values.into_iter().map(Into::into).collect(),
+            TensorValues::Boolean(values) => values.into_iter().map(Into::into).collect(),
+            TensorValues::Text(values) => values.into_iter().map(Into::into).collect(),
         };
         let outputs = self.plans[0].1.run(inputs).map_err(Error::invalid)?;
         Ok(self.names.iter().cloned().zip(outputs.into_iter().map(values)).collect())
@@ -244,7 +244,7 @@ impl Runner {
     /// Runs inference on `rows` rows of the declared inputs and returns the declared output columns.
     pub fn predict(&self, args: &[ArrayRef], rows: usize) -> Result<Vec<ArrayRef>> {
         let valid = binding::complete(args);
-        let mut columns = self.outputs.iter().map(Column::new).collect::<Result<Vec<_>>>()?;
+        let mut columns = self.outputs.iter().map(OutputColumnBuilder::new).collect::<Result<Vec<_>>>()?;
         let mut widths = vec![1; columns.len()];
         let mut from = 0;
         while from < rows {
@@ -253,7 +253,7 @@ impl Runner {
                 self.plans.iter().find(|(size, _)| *size >= left).unwrap_or(&self.plans[self.plans.len() - 1]);
             let to = from + left.min(*size);
             let size = if plan.takes_any_rows() { to - from } else { *size };
-            let Runner { name, ports, names, feed, shapes, bounds, .. } = self;
+            let ModelRunner { name, ports, names, feed, shapes, bounds, .. } = self;
             let inputs = binding::tensors(*feed, ports, shapes, args, valid.as_ref(), from..to, size)
                 .map_err(|e| e.with_message(format!("model `{name}`: {e}")))?;
             let found = plan.run(inputs).invalid(|| format!("model `{name}`"))?;

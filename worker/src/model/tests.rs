@@ -5,14 +5,14 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::{Float32Type, Int64Type};
 use arrow_array::{Array, ArrayRef, Float64Array, Int64Array, ListArray};
 use ef_proto::schema::{DataType, Field};
-use onnx::{Attribute, Dimension, Graph, Node, Opset, Shape, TensorType, Type};
+use onnx::{OnnxAttribute, OnnxDimension, OnnxGraph, OnnxNode, OnnxOpset, OnnxShape, TensorType, OnnxType};
 use prost::Message;
 use std::sync::Arc;
 
-fn info(name: &str, elem: i32, dims: &[Option<i64>]) -> onnx::Value {
-    let dim = |dim: &Option<i64>| Dimension { value: *dim, name: dim.is_none().then(|| "N".into()) };
-    let shape = Some(Shape { dim: dims.iter().map(dim).collect() });
-    onnx::Value { name: name.into(), r#type: Some(Type { tensor: Some(TensorType { elem_type: elem, shape }) }) }
+fn info(name: &str, elem: i32, dims: &[Option<i64>]) -> onnx::OnnxValueInfo {
+    let dim = |dim: &Option<i64>| OnnxDimension { value: *dim, name: dim.is_none().then(|| "N".into()) };
+    let shape = Some(OnnxShape { dim: dims.iter().map(dim).collect() });
+    onnx::OnnxValueInfo { name: name.into(), r#type: Some(OnnxType { tensor: Some(TensorType { elem_type: elem, shape }) }) }
 }
 
 enum Value<'a> {
@@ -23,9 +23,9 @@ enum Value<'a> {
     Text(&'a str),
 }
 
-fn node(op: &str, inputs: &[&str], outputs: &[&str], attributes: &[(&str, Value)]) -> Node {
+fn node(op: &str, inputs: &[&str], outputs: &[&str], attributes: &[(&str, Value)]) -> OnnxNode {
     let attribute = |(name, value): &(&str, Value)| {
-        let mut attribute = Attribute { name: (*name).into(), ..Default::default() };
+        let mut attribute = OnnxAttribute { name: (*name).into(), ..Default::default() };
         match value {
             Value::Ints(v) => (attribute.ints, attribute.r#type) = (v.to_vec(), 7),
             Value::Floats(v) => (attribute.floats, attribute.r#type) = (v.to_vec(), 6),
@@ -37,7 +37,7 @@ fn node(op: &str, inputs: &[&str], outputs: &[&str], attributes: &[(&str, Value)
         }
         attribute
     };
-    Node {
+    OnnxNode {
         op_type: op.into(),
         name: op.to_lowercase(),
         input: inputs.iter().map(|s| s.to_string()).collect(),
@@ -49,7 +49,7 @@ fn node(op: &str, inputs: &[&str], outputs: &[&str], attributes: &[(&str, Value)
 
 /// A tree with one split `x[0] <= 5` and two leaves of class 0 with these weights, the way skl2onnx and xgboost export
 /// binary models.
-fn stump(op: &str, weights: [f32; 2], transform: &str, more: &[(&str, Value)]) -> Node {
+fn stump(op: &str, weights: [f32; 2], transform: &str, more: &[(&str, Value)]) -> OnnxNode {
     let leaf = if op == "TreeEnsembleClassifier" { "class" } else { "target" };
     let mut stump = node(
         op,
@@ -76,16 +76,16 @@ fn stump(op: &str, weights: [f32; 2], transform: &str, more: &[(&str, Value)]) -
     stump
 }
 
-fn write(nodes: Vec<Node>, inputs: Vec<onnx::Value>, outputs: &[&str]) -> tempfile::NamedTempFile {
-    let graph = Graph {
+fn write(nodes: Vec<OnnxNode>, inputs: Vec<onnx::OnnxValueInfo>, outputs: &[&str]) -> tempfile::NamedTempFile {
+    let graph = OnnxGraph {
         node: nodes,
         name: "g".into(),
         input: inputs,
         output: outputs.iter().map(|name| info(name, 1, &[None])).collect(),
         initializer: vec![],
     };
-    let opset = |domain: &str, version| Opset { domain: domain.into(), version };
-    let model = onnx::Model {
+    let opset = |domain: &str, version| OnnxOpset { domain: domain.into(), version };
+    let model = onnx::OnnxModel {
         ir_version: 8,
         opset_import: vec![opset("", 13), opset("ai.onnx.ml", 1)],
         graph: Some(graph),
@@ -96,7 +96,7 @@ fn write(nodes: Vec<Node>, inputs: Vec<onnx::Value>, outputs: &[&str]) -> tempfi
     file
 }
 
-fn matrix(columns: i64) -> Vec<onnx::Value> {
+fn matrix(columns: i64) -> Vec<onnx::OnnxValueInfo> {
     vec![info("x", 1, &[None, Some(columns)])]
 }
 
@@ -111,7 +111,7 @@ fn array(item: DataType) -> DataType {
 fn run(file: &tempfile::NamedTempFile, inputs: &Schema, outputs: &Schema, args: &[ArrayRef]) -> Vec<ArrayRef> {
     let options = BTreeMap::from([("onnx.batch-rows".to_string(), "40".to_string())]);
     let model = inspect(file.path(), inputs, outputs, &options).expect("accepted");
-    Runner::load(&model).expect("loaded").predict(args, args[0].len()).expect("predicted")
+    ModelRunner::load(&model).expect("loaded").predict(args, args[0].len()).expect("predicted")
 }
 
 fn floats(array: &ArrayRef) -> Vec<Option<f32>> {
@@ -194,7 +194,7 @@ fn an_array_column_is_checked_row_by_row() {
     let (inputs, outputs) = (schema(&[("x", array(DataType::Float32))]), schema(&[("label", DataType::Int64)]));
     let model = inspect(file.path(), &inputs, &outputs, &BTreeMap::new()).expect("accepted");
     assert_eq!(model.bindings, ["label"]);
-    let runner = Runner::load(&model).expect("loaded");
+    let runner = ModelRunner::load(&model).expect("loaded");
     let rows = |rows: Vec<Vec<Option<f32>>>| -> ArrayRef {
         Arc::new(ListArray::from_iter_primitive::<Float32Type, _, _>(rows.into_iter().map(Some)))
     };
@@ -262,5 +262,5 @@ fn a_file_that_changed_since_plan_time_is_not_loaded() {
     let mut model =
         inspect(file.path(), &schema(&[("a", DataType::Float64)]), &outputs, &BTreeMap::new()).expect("accepted");
     model.digest.push('0');
-    assert!(Runner::load(&model).err().expect("refused").message.contains("changed"));
+    assert!(ModelRunner::load(&model).err().expect("refused").message.contains("changed"));
 }

@@ -2,8 +2,8 @@
 //! replace tract's own implementations.
 
 use super::onnx;
-use super::rows::{self, Columns, RowOp};
-use super::tensor::{Kind, Tensor as Plain, Values};
+use super::rows::{self, RowOpOutputShape, RowOp};
+use super::tensor::{TensorElementType, Tensor as Plain, TensorValues};
 use prost::Message;
 use std::sync::Arc;
 use tract_onnx::model::ParsingContext;
@@ -11,37 +11,37 @@ use tract_onnx::pb::{ModelProto, NodeProto};
 use tract_onnx::prelude::*;
 use tract_onnx::tract_hir::internal::*;
 
-pub struct Engine {
+pub struct TractEngine {
     proto: ModelProto,
     onnx: tract_onnx::Onnx,
 }
 
-pub struct Plan {
+pub struct TractPlan {
     model: Arc<TypedRunnableModel>,
     pub takes_any_rows: bool,
 }
 
-impl Engine {
+impl TractEngine {
     /// Creates the engine. `graph` is the decoded form of `bytes`, used for error messages.
-    pub fn new(bytes: &[u8], graph: &onnx::Graph) -> std::result::Result<Engine, String> {
+    pub fn new(bytes: &[u8], graph: &onnx::OnnxGraph) -> std::result::Result<TractEngine, String> {
         let mut onnx = tract_onnx::onnx().with_ignore_value_info(true);
         for name in rows::NAMES {
             onnx.op_register.insert(name, row_op);
         }
         known(graph, &onnx)?;
         let proto = ModelProto::decode(bytes).map_err(|e| format!("is not an ONNX model: {e}"))?;
-        Ok(Engine { proto, onnx })
+        Ok(TractEngine { proto, onnx })
     }
 
     /// Compiles a plan for `rows` rows, or for any number if None. `kinds` and `shapes` describe the inputs, without
     /// the row axis.
     pub fn plan(
         &self,
-        kinds: &[Kind],
+        kinds: &[TensorElementType],
         rows: Option<usize>,
         shapes: &[Vec<usize>],
-    ) -> std::result::Result<Plan, String> {
-        let build = || -> TractResult<Plan> {
+    ) -> std::result::Result<TractPlan, String> {
+        let build = || -> TractResult<TractPlan> {
             let mut model = self.onnx.parse(&self.proto, None)?.model;
             let first = rows.map_or_else(|| model.symbols.sym("rows").to_dim(), |rows| rows.to_dim());
             for (i, (shape, kind)) in shapes.iter().zip(kinds).enumerate() {
@@ -53,7 +53,7 @@ impl Engine {
                 // Clear the output shapes: the file uses its own symbol for the row count.
                 (0..model.outputs.len()).try_for_each(|i| model.set_output_fact(i, InferenceFact::default()))?;
             }
-            Ok(Plan { model: model.into_optimized()?.into_runnable()?, takes_any_rows: rows.is_none() })
+            Ok(TractPlan { model: model.into_optimized()?.into_runnable()?, takes_any_rows: rows.is_none() })
         };
         // A malformed graph may trip an assertion inside tract; report that as an invalid file.
         std::panic::catch_unwind(std::panic::AssertUnwindSafe(build))
@@ -69,7 +69,7 @@ impl Engine {
     }
 }
 
-impl Plan {
+impl TractPlan {
     pub fn run(&self, inputs: Vec<Plain>) -> std::result::Result<Vec<Plain>, String> {
         let run = || -> TractResult<Vec<Plain>> {
             let inputs = inputs.into_iter().map(|input| Ok(to_tract(input)?.into_tvalue()));
@@ -82,7 +82,7 @@ impl Plan {
 }
 
 /// Returns an error for the first operator that tract does not support.
-fn known(graph: &onnx::Graph, onnx: &tract_onnx::Onnx) -> std::result::Result<(), String> {
+fn known(graph: &onnx::OnnxGraph, onnx: &tract_onnx::Onnx) -> std::result::Result<(), String> {
     for node in &graph.node {
         let op = node.op_type.as_str();
         if !onnx.op_register.0.contains_key(op) {
@@ -95,26 +95,26 @@ fn known(graph: &onnx::Graph, onnx: &tract_onnx::Onnx) -> std::result::Result<()
     Ok(())
 }
 
-fn datum_type(kind: Kind) -> TractResult<DatumType> {
+fn datum_type(kind: TensorElementType) -> TractResult<DatumType> {
     Ok(match kind {
-        Kind::Float32 => f32::datum_type(),
-        Kind::Float64 => f64::datum_type(),
-        Kind::Int32 => i32::datum_type(),
-        Kind::Int64 => i64::datum_type(),
-        Kind::Boolean => bool::datum_type(),
-        Kind::Text => String::datum_type(),
-        Kind::Other(_) => bail!("elements of {kind} are not supported"),
+        TensorElementType::Float32 => f32::datum_type(),
+        TensorElementType::Float64 => f64::datum_type(),
+        TensorElementType::Int32 => i32::datum_type(),
+        TensorElementType::Int64 => i64::datum_type(),
+        TensorElementType::Boolean => bool::datum_type(),
+        TensorElementType::Text => String::datum_type(),
+        TensorElementType::Other(_) => bail!("elements of {kind} are not supported"),
     })
 }
 
 fn to_tract(plain: Plain) -> TractResult<Tensor> {
     let tensor = match plain.values {
-        Values::Float32(values) => tensor1(&values),
-        Values::Float64(values) => tensor1(&values),
-        Values::Int32(values) => tensor1(&values),
-        Values::Int64(values) => tensor1(&values),
-        Values::Boolean(values) => tensor1(&values),
-        Values::Text(values) => tensor1(&values),
+        TensorValues::Float32(values) => tensor1(&values),
+        TensorValues::Float64(values) => tensor1(&values),
+        TensorValues::Int32(values) => tensor1(&values),
+        TensorValues::Int64(values) => tensor1(&values),
+        TensorValues::Boolean(values) => tensor1(&values),
+        TensorValues::Text(values) => tensor1(&values),
     };
     tensor.into_shape(&plain.shape)
 }
@@ -125,51 +125,51 @@ fn from_tract(tensor: &Tensor) -> TractResult<Plain> {
     }
     let ty = tensor.datum_type();
     let found = if ty == f32::datum_type() {
-        Values::Float32(values(tensor)?)
+        TensorValues::Float32(values(tensor)?)
     } else if ty == f64::datum_type() {
-        Values::Float64(values(tensor)?)
+        TensorValues::Float64(values(tensor)?)
     } else if ty == i32::datum_type() {
-        Values::Int32(values(tensor)?)
+        TensorValues::Int32(values(tensor)?)
     } else if ty == i64::datum_type() {
-        Values::Int64(values(tensor)?)
+        TensorValues::Int64(values(tensor)?)
     } else if ty == bool::datum_type() {
-        Values::Boolean(values(tensor)?)
+        TensorValues::Boolean(values(tensor)?)
     } else if ty == String::datum_type() {
-        Values::Text(values(tensor)?)
+        TensorValues::Text(values(tensor)?)
     } else if ty.is_float() {
-        Values::Float32(values(&*tensor.cast_to::<f32>()?)?)
+        TensorValues::Float32(values(&*tensor.cast_to::<f32>()?)?)
     } else {
-        Values::Int64(values(&*tensor.cast_to::<i64>()?)?)
+        TensorValues::Int64(values(&*tensor.cast_to::<i64>()?)?)
     };
     Ok(Plain::new(tensor.shape().to_vec(), found))
 }
 
 /// Wraps an operator of `rows` as a tract operator.
 fn row_op(_: &ParsingContext, node: &NodeProto) -> TractResult<(Box<dyn InferenceOp>, Vec<String>)> {
-    let node = onnx::Node::decode(&node.encode_to_vec()[..])?;
+    let node = onnx::OnnxNode::decode(&node.encode_to_vec()[..])?;
     let op = rows::operator(&node).context("registered by its name")?.map_err(|e| format_err!("{e}"))?;
-    Ok((expand(Row(op)), vec![]))
+    Ok((expand(TractRowOp(op)), vec![]))
 }
 
 #[derive(Debug, Clone)]
-struct Row(Arc<dyn RowOp>);
+struct TractRowOp(Arc<dyn RowOp>);
 
-impl Row {
-    fn outputs(&self) -> TractResult<Vec<(Option<DatumType>, Columns)>> {
+impl TractRowOp {
+    fn outputs(&self) -> TractResult<Vec<(Option<DatumType>, RowOpOutputShape)>> {
         let outputs = self.0.outputs().into_iter();
         outputs.map(|(kind, columns)| Ok((kind.map(datum_type).transpose()?, columns))).collect()
     }
 }
 
-impl PartialEq for Row {
-    fn eq(&self, other: &Row) -> bool {
+impl PartialEq for TractRowOp {
+    fn eq(&self, other: &TractRowOp) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 }
 
-impl Eq for Row {}
+impl Eq for TractRowOp {}
 
-impl Expansion for Row {
+impl Expansion for TractRowOp {
     fn name(&self) -> StaticName {
         self.0.name().into()
     }
@@ -191,12 +191,12 @@ impl Expansion for Row {
                 None => s.equals(&outputs[i].datum_type, &inputs[0].datum_type)?,
             }
             match columns {
-                Columns::AsInput => s.equals(&outputs[i].shape, &inputs[0].shape)?,
-                Columns::None => {
+                RowOpOutputShape::AsInput => s.equals(&outputs[i].shape, &inputs[0].shape)?,
+                RowOpOutputShape::None => {
                     s.equals(&outputs[i].rank, 1)?;
                     s.equals(&outputs[i].shape[0], &inputs[0].shape[0])?;
                 }
-                Columns::Fixed(columns) => {
+                RowOpOutputShape::Fixed(columns) => {
                     s.equals(&outputs[i].rank, 2)?;
                     s.equals(&outputs[i].shape[0], &inputs[0].shape[0])?;
                     s.equals(&outputs[i].shape[1], columns.to_dim())?;
@@ -211,7 +211,7 @@ impl Expansion for Row {
     }
 }
 
-impl Op for Row {
+impl Op for TractRowOp {
     fn name(&self) -> StaticName {
         self.0.name().into()
     }
@@ -219,7 +219,7 @@ impl Op for Row {
     op_as_typed_op!();
 }
 
-impl EvalOp for Row {
+impl EvalOp for TractRowOp {
     op_out_of_plan!();
 
     fn eval(&self, _ctx: &EvalContext, inputs: TVec<TValue>) -> TractResult<TVec<TValue>> {
@@ -229,15 +229,15 @@ impl EvalOp for Row {
     }
 }
 
-impl TypedOp for Row {
+impl TypedOp for TractRowOp {
     fn output_facts(&self, inputs: &[&TypedFact]) -> TractResult<TVec<TypedFact>> {
         let rows = inputs[0].shape[0].clone();
-        let fact = |(datum_type, columns): (Option<DatumType>, Columns)| {
+        let fact = |(datum_type, columns): (Option<DatumType>, RowOpOutputShape)| {
             let datum_type = datum_type.unwrap_or(inputs[0].datum_type);
             match columns {
-                Columns::None => datum_type.fact([rows.clone()]),
-                Columns::Fixed(columns) => datum_type.fact([rows.clone(), columns.to_dim()]),
-                Columns::AsInput => datum_type.fact(inputs[0].shape.iter()),
+                RowOpOutputShape::None => datum_type.fact([rows.clone()]),
+                RowOpOutputShape::Fixed(columns) => datum_type.fact([rows.clone(), columns.to_dim()]),
+                RowOpOutputShape::AsInput => datum_type.fact(inputs[0].shape.iter()),
             }
         };
         Ok(self.outputs()?.into_iter().map(fact).collect())

@@ -4,15 +4,15 @@
 mod flat;
 
 use super::onnx;
-use super::rows::{Columns, RowOp};
-use super::tensor::{Kind as TensorKind, Tensor, Values};
-use flat::Flat;
+use super::rows::{RowOpOutputShape, RowOp};
+use super::tensor::{TensorElementType as TensorKind, Tensor, TensorValues};
+use flat::BranchFreeTrees;
 use std::collections::HashMap;
 
 const BLOCK_ROWS: usize = 128;
 
 #[derive(Debug, Clone, Copy)]
-enum Mode {
+enum SplitMode {
     Leq,
     Lt,
     Gte,
@@ -29,7 +29,7 @@ struct Node {
     value: f32,
     yes: u32,
     no: u32,
-    mode: Mode,
+    mode: SplitMode,
     nan_is_yes: bool,
 }
 
@@ -50,7 +50,7 @@ enum Transform {
 }
 
 #[derive(Debug)]
-pub struct Trees {
+pub struct TreeEnsemble {
     nodes: Vec<Node>,
     roots: Vec<u32>,
     /// (class or target, weight) of the leaves.
@@ -62,19 +62,19 @@ pub struct Trees {
     base: Vec<f32>,
     /// The number of scores per row: classes or targets, or 1 for a binary classifier whose weights all belong to one class.
     scores: usize,
-    output: Kind,
+    output: EnsembleKind,
     /// The branch-free form of the trees. None if they compare for equality.
-    flat: Option<Flat>,
+    flat: Option<BranchFreeTrees>,
 }
 
 #[derive(Debug)]
-enum Kind {
-    Classifier { labels: Values, classes: usize, all_positive: bool },
+enum EnsembleKind {
+    Classifier { labels: TensorValues, classes: usize, all_positive: bool },
     Regressor,
 }
 
-impl Trees {
-    pub fn parse(node: &onnx::Node) -> Result<Trees, String> {
+impl TreeEnsemble {
+    pub fn parse(node: &onnx::OnnxNode) -> Result<TreeEnsemble, String> {
         let classifier = node.op_type == "TreeEnsembleClassifier";
         if let Some(attribute) = node.attribute.iter().find(|a| a.name.ends_with("_as_tensor")) {
             return Err(format!(
@@ -85,7 +85,7 @@ impl Trees {
         let prefix = if classifier { "class" } else { "target" };
         let leaf = |name: &str| format!("{prefix}_{name}");
         let weight_ids = node.ints(&leaf("ids"));
-        let mut trees = Trees {
+        let mut trees = TreeEnsemble {
             nodes: Vec::new(),
             roots: Vec::new(),
             weights: Vec::new(),
@@ -110,17 +110,17 @@ impl Trees {
             },
             base: node.floats("base_values").to_vec(),
             scores: 0,
-            output: Kind::Regressor,
+            output: EnsembleKind::Regressor,
             flat: None,
         };
         let weights = node.floats(&leaf("weights"));
         if classifier {
             let (numbers, names) = (node.ints("classlabels_int64s"), node.texts("classlabels_strings")?);
-            let labels = if names.is_empty() { Values::Int64(numbers.to_vec()) } else { Values::Text(names) };
+            let labels = if names.is_empty() { TensorValues::Int64(numbers.to_vec()) } else { TensorValues::Text(names) };
             let classes = labels.len();
             let one_class = classes == 2 && weight_ids.windows(2).all(|pair| pair[0] == pair[1]);
             trees.scores = if one_class { 1 } else { classes };
-            trees.output = Kind::Classifier { labels, classes, all_positive: weights.iter().all(|w| *w >= 0.0) };
+            trees.output = EnsembleKind::Classifier { labels, classes, all_positive: weights.iter().all(|w| *w >= 0.0) };
         } else {
             trees.scores = node.int("n_targets").unwrap_or(1) as usize;
         }
@@ -147,11 +147,11 @@ impl Trees {
             leaves.entry((leaf_trees[i], leaf_nodes[i])).or_default().push((id as u32, weights[i]));
         }
         trees.parse_nodes(node, &leaves)?;
-        trees.flat = Flat::new(&trees.nodes, &trees.roots);
+        trees.flat = BranchFreeTrees::new(&trees.nodes, &trees.roots);
         Ok(trees)
     }
 
-    fn parse_nodes(&mut self, node: &onnx::Node, leaves: &HashMap<(i64, i64), Vec<(u32, f32)>>) -> Result<(), String> {
+    fn parse_nodes(&mut self, node: &onnx::OnnxNode, leaves: &HashMap<(i64, i64), Vec<(u32, f32)>>) -> Result<(), String> {
         let ids = |name: &str| node.ints(name);
         let (tree_ids, node_ids) = (ids("nodes_treeids"), ids("nodes_nodeids"));
         let (features, yes, no) = (ids("nodes_featureids"), ids("nodes_truenodeids"), ids("nodes_falsenodeids"));
@@ -168,16 +168,16 @@ impl Trees {
         }
         for i in 0..count {
             let mode = match modes[i].as_str() {
-                "BRANCH_LEQ" => Mode::Leq,
-                "BRANCH_LT" => Mode::Lt,
-                "BRANCH_GTE" => Mode::Gte,
-                "BRANCH_GT" => Mode::Gt,
-                "BRANCH_EQ" => Mode::Eq,
-                "BRANCH_NEQ" => Mode::Neq,
-                "LEAF" => Mode::Leaf,
+                "BRANCH_LEQ" => SplitMode::Leq,
+                "BRANCH_LT" => SplitMode::Lt,
+                "BRANCH_GTE" => SplitMode::Gte,
+                "BRANCH_GT" => SplitMode::Gt,
+                "BRANCH_EQ" => SplitMode::Eq,
+                "BRANCH_NEQ" => SplitMode::Neq,
+                "LEAF" => SplitMode::Leaf,
                 other => return Err(format!("node mode `{other}` is not supported")),
             };
-            let (yes, no, feature) = if let Mode::Leaf = mode {
+            let (yes, no, feature) = if let SplitMode::Leaf = mode {
                 let from = self.weights.len() as u32;
                 self.weights.extend(leaves.get(&(tree_ids[i], node_ids[i])).into_iter().flatten());
                 (from, self.weights.len() as u32, 0)
@@ -206,7 +206,7 @@ impl Trees {
                 return Err("the nodes of a tree form a cycle".into());
             }
             let node = &self.nodes[i as usize];
-            if !matches!(node.mode, Mode::Leaf) {
+            if !matches!(node.mode, SplitMode::Leaf) {
                 open.extend([node.yes, node.no]);
             }
         }
@@ -220,13 +220,13 @@ impl Trees {
             let node = &self.nodes[at as usize];
             let x = row[node.feature as usize];
             let yes = match node.mode {
-                Mode::Leq => x <= node.value,
-                Mode::Lt => x < node.value,
-                Mode::Gte => x >= node.value,
-                Mode::Gt => x > node.value,
-                Mode::Eq => x == node.value,
-                Mode::Neq => x != node.value,
-                Mode::Leaf => return at,
+                SplitMode::Leq => x <= node.value,
+                SplitMode::Lt => x < node.value,
+                SplitMode::Gte => x >= node.value,
+                SplitMode::Gt => x > node.value,
+                SplitMode::Eq => x == node.value,
+                SplitMode::Neq => x != node.value,
+                SplitMode::Leaf => return at,
             } || (node.nan_is_yes && x.is_nan());
             at = if yes { node.yes } else { node.no };
         }
@@ -304,20 +304,20 @@ impl Trees {
     }
 }
 
-impl RowOp for Trees {
+impl RowOp for TreeEnsemble {
     fn name(&self) -> &'static str {
         match self.output {
-            Kind::Classifier { .. } => "TreeEnsembleClassifier",
-            Kind::Regressor => "TreeEnsembleRegressor",
+            EnsembleKind::Classifier { .. } => "TreeEnsembleClassifier",
+            EnsembleKind::Regressor => "TreeEnsembleRegressor",
         }
     }
 
-    fn outputs(&self) -> Vec<(Option<TensorKind>, Columns)> {
+    fn outputs(&self) -> Vec<(Option<TensorKind>, RowOpOutputShape)> {
         match &self.output {
-            Kind::Classifier { labels, classes, .. } => {
-                vec![(Some(labels.kind()), Columns::None), (Some(TensorKind::Float32), Columns::Fixed(*classes))]
+            EnsembleKind::Classifier { labels, classes, .. } => {
+                vec![(Some(labels.kind()), RowOpOutputShape::None), (Some(TensorKind::Float32), RowOpOutputShape::Fixed(*classes))]
             }
-            Kind::Regressor => vec![(Some(TensorKind::Float32), Columns::Fixed(self.scores))],
+            EnsembleKind::Regressor => vec![(Some(TensorKind::Float32), RowOpOutputShape::Fixed(self.scores))],
         }
     }
 
@@ -330,12 +330,12 @@ impl RowOp for Trees {
             return Err(format!("reads {} features, the input has {columns}", self.features));
         }
         let input = input.values.float32().ok_or("takes numbers, found text")?;
-        let width = if let Kind::Classifier { classes, .. } = self.output { classes } else { self.scores };
+        let width = if let EnsembleKind::Classifier { classes, .. } = self.output { classes } else { self.scores };
         let mut out = Vec::with_capacity(rows * width);
         let mut winners = Vec::with_capacity(rows);
         for scores in self.scores(&input, columns).chunks_exact_mut(self.scores) {
             match self.output {
-                Kind::Classifier { classes: 2, all_positive, .. } if self.scores == 1 => {
+                EnsembleKind::Classifier { classes: 2, all_positive, .. } if self.scores == 1 => {
                     let (winner, both) = self.binary(scores[0], all_positive);
                     winners.push(winner);
                     out.extend(both);
@@ -354,10 +354,10 @@ impl RowOp for Trees {
                 }
             }
         }
-        let out = Tensor::new(vec![rows, width], Values::Float32(out));
+        let out = Tensor::new(vec![rows, width], TensorValues::Float32(out));
         Ok(match &self.output {
-            Kind::Classifier { labels, .. } => vec![Tensor::new(vec![rows], labels.pick(&winners)), out],
-            Kind::Regressor => vec![out],
+            EnsembleKind::Classifier { labels, .. } => vec![Tensor::new(vec![rows], labels.pick(&winners)), out],
+            EnsembleKind::Regressor => vec![out],
         })
     }
 }

@@ -5,7 +5,7 @@
 //! and writes its result to standard output. A binary that never calls [`main`] starts no child and only catches
 //! panics.
 
-use super::runner::{Runner, signature};
+use super::runner::{ModelRunner, signature};
 use crate::error::{ErrorContext, Error, Result};
 use ef_proto::plan::ModelSpec;
 use std::io::{Read, Write};
@@ -60,7 +60,7 @@ pub fn main() -> Option<ExitCode> {
 
 fn run(model: Option<&ModelSpec>, file: &[u8]) -> Result<String> {
     match model {
-        Some(model) => Runner::of_version(model, file)?.run_full_batch().map(|()| String::new()),
+        Some(model) => ModelRunner::of_version(model, file)?.run_full_batch().map(|()| String::new()),
         None => signature(file),
     }
 }

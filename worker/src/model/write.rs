@@ -1,7 +1,7 @@
 //! Writes ONNX graphs that are one chain of operators over a matrix of f32 rows: opset 17, and ai.onnx.ml 3.
 
-use super::onnx::{self, Attribute, Dimension, Node, PRODUCER, Shape, TensorType, Type, Value};
-use super::tensor::Values;
+use super::onnx::{self, OnnxAttribute, OnnxDimension, OnnxNode, PRODUCER, OnnxShape, TensorType, OnnxType, OnnxValueInfo};
+use super::tensor::TensorValues;
 use prost::Message;
 
 const ML: &str = "ai.onnx.ml";
@@ -16,8 +16,8 @@ const OF_FLOATS: i32 = 6;
 const OF_INTS: i32 = 7;
 const OF_TEXTS: i32 = 8;
 
-pub struct Writer {
-    graph: onnx::Graph,
+pub struct OnnxGraphWriter {
+    graph: onnx::OnnxGraph,
     /// The name of the last node's output.
     last: String,
 }
@@ -35,43 +35,43 @@ pub enum TreeNode {
     },
 }
 
-fn floats(name: &str, values: impl IntoIterator<Item = f64>) -> Attribute {
+fn floats(name: &str, values: impl IntoIterator<Item = f64>) -> OnnxAttribute {
     let floats = values.into_iter().map(|value| value as f32).collect();
-    Attribute { name: name.into(), floats, r#type: OF_FLOATS, ..Attribute::default() }
+    OnnxAttribute { name: name.into(), floats, r#type: OF_FLOATS, ..OnnxAttribute::default() }
 }
 
-fn ints(name: &str, values: impl IntoIterator<Item = i64>) -> Attribute {
-    Attribute { name: name.into(), ints: values.into_iter().collect(), r#type: OF_INTS, ..Attribute::default() }
+fn ints(name: &str, values: impl IntoIterator<Item = i64>) -> OnnxAttribute {
+    OnnxAttribute { name: name.into(), ints: values.into_iter().collect(), r#type: OF_INTS, ..OnnxAttribute::default() }
 }
 
-fn texts<'a>(name: &str, values: impl IntoIterator<Item = &'a str>) -> Attribute {
+fn texts<'a>(name: &str, values: impl IntoIterator<Item = &'a str>) -> OnnxAttribute {
     let strings = values.into_iter().map(Into::into).collect();
-    Attribute { name: name.into(), strings, r#type: OF_TEXTS, ..Attribute::default() }
+    OnnxAttribute { name: name.into(), strings, r#type: OF_TEXTS, ..OnnxAttribute::default() }
 }
 
-fn int(name: &str, i: usize) -> Attribute {
-    Attribute { name: name.into(), i: i as i64, r#type: OF_INT, ..Attribute::default() }
+fn int(name: &str, i: usize) -> OnnxAttribute {
+    OnnxAttribute { name: name.into(), i: i as i64, r#type: OF_INT, ..OnnxAttribute::default() }
 }
 
 /// Declares a tensor with a dynamic number of rows.
-fn value(name: &str, elem_type: i32, columns: Option<usize>) -> Value {
-    let rows = Dimension { value: None, name: Some("N".into()) };
-    let columns = columns.map(|columns| Dimension { value: Some(columns as i64), name: None });
-    let shape = Some(Shape { dim: [rows].into_iter().chain(columns).collect() });
-    Value { name: name.into(), r#type: Some(Type { tensor: Some(TensorType { elem_type, shape }) }) }
+fn value(name: &str, elem_type: i32, columns: Option<usize>) -> OnnxValueInfo {
+    let rows = OnnxDimension { value: None, name: Some("N".into()) };
+    let columns = columns.map(|columns| OnnxDimension { value: Some(columns as i64), name: None });
+    let shape = Some(OnnxShape { dim: [rows].into_iter().chain(columns).collect() });
+    OnnxValueInfo { name: name.into(), r#type: Some(OnnxType { tensor: Some(TensorType { elem_type, shape }) }) }
 }
 
-impl Writer {
-    pub fn new(name: &str, columns: usize) -> Writer {
+impl OnnxGraphWriter {
+    pub fn new(name: &str, columns: usize) -> OnnxGraphWriter {
         let input = vec![value("input", FLOAT, Some(columns))];
-        Writer { graph: onnx::Graph { name: name.into(), input, ..onnx::Graph::default() }, last: "input".into() }
+        OnnxGraphWriter { graph: onnx::OnnxGraph { name: name.into(), input, ..onnx::OnnxGraph::default() }, last: "input".into() }
     }
 
-    fn node(&mut self, domain: &str, op_type: &str, attribute: Vec<Attribute>) -> &mut Node {
+    fn node(&mut self, domain: &str, op_type: &str, attribute: Vec<OnnxAttribute>) -> &mut OnnxNode {
         let name = format!("{op_type}{}", self.graph.node.len());
         let input = vec![std::mem::replace(&mut self.last, name.clone())];
         let (op_type, domain) = (op_type.into(), domain.into());
-        self.graph.node.push(Node { input, output: vec![name.clone()], name, op_type, attribute, domain });
+        self.graph.node.push(OnnxNode { input, output: vec![name.clone()], name, op_type, attribute, domain });
         self.graph.node.last_mut().expect("it was just added")
     }
 
@@ -151,17 +151,17 @@ impl Writer {
         mut self,
         coefficients: &[f64],
         intercepts: &[f64],
-        labels: &Values,
+        labels: &TensorValues,
         probabilities: bool,
     ) -> Vec<u8> {
         let mut attributes = linear(coefficients, intercepts);
         let (kind, labels) = match labels {
-            Values::Text(names) => (STRING, texts("classlabels_strings", names.iter().map(String::as_str))),
+            TensorValues::Text(names) => (STRING, texts("classlabels_strings", names.iter().map(String::as_str))),
             numbers => (INT64, ints("classlabels_ints", numbers.int64().unwrap_or_default().iter().copied())),
         };
         let s = if probabilities { "SOFTMAX" } else { "NONE" }.into();
         attributes
-            .extend([labels, Attribute { name: "post_transform".into(), s, r#type: OF_TEXT, ..Default::default() }]);
+            .extend([labels, OnnxAttribute { name: "post_transform".into(), s, r#type: OF_TEXT, ..Default::default() }]);
         self.node(ML, "LinearClassifier", attributes).output = vec!["label".into(), "probabilities".into()];
         self.graph.output.push(value("label", kind, None));
         self.graph.output.extend(probabilities.then(|| value("probabilities", FLOAT, Some(intercepts.len()))));
@@ -169,12 +169,12 @@ impl Writer {
     }
 
     fn file(self) -> Vec<u8> {
-        let opsets = [("", 17), (ML, 3)].map(|(domain, version)| onnx::Opset { domain: domain.into(), version });
+        let opsets = [("", 17), (ML, 3)].map(|(domain, version)| onnx::OnnxOpset { domain: domain.into(), version });
         let (graph, producer_name) = (Some(self.graph), PRODUCER.into());
-        onnx::Model { ir_version: 8, producer_name, graph, opset_import: opsets.into() }.encode_to_vec()
+        onnx::OnnxModel { ir_version: 8, producer_name, graph, opset_import: opsets.into() }.encode_to_vec()
     }
 }
 
-fn linear(coefficients: &[f64], intercepts: &[f64]) -> Vec<Attribute> {
+fn linear(coefficients: &[f64], intercepts: &[f64]) -> Vec<OnnxAttribute> {
     vec![floats("coefficients", coefficients.iter().copied()), floats("intercepts", intercepts.iter().copied())]
 }

@@ -1,9 +1,9 @@
 //! The first step of `ML_DRIFT`: emits each row once per model input, with the bin of its value in the champion's
 //! profile. A window aggregate then counts the bins.
 
-use super::{Operator, Scope};
+use super::{StreamOperator, OperatorContext};
 use crate::error::Result;
-use crate::model::Versions;
+use crate::model::ActiveModelVersions;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Float64Type;
 use arrow_array::{ArrayRef, BinaryArray, Int64Array, RecordBatch, StringArray};
@@ -14,20 +14,20 @@ use ef_registry::profile::bin;
 use std::iter::repeat_n;
 use std::sync::Arc;
 
-pub struct Bins {
+pub struct DriftBinsOperator {
     plan: plan::Bins,
-    versions: Versions,
+    versions: ActiveModelVersions,
     schema: SchemaRef,
 }
 
-impl Bins {
-    pub fn new(plan: &plan::Bins, versions: Versions, output: &Schema) -> Bins {
-        Bins { plan: plan.clone(), versions, schema: output.to_arrow() }
+impl DriftBinsOperator {
+    pub fn new(plan: &plan::Bins, versions: ActiveModelVersions, output: &Schema) -> DriftBinsOperator {
+        DriftBinsOperator { plan: plan.clone(), versions, schema: output.to_arrow() }
     }
 }
 
-impl Operator for Bins {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut Scope<'_>) -> Result<()> {
+impl StreamOperator for DriftBinsOperator {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
         let (loaded, rows) = (self.versions.loaded(), batch.num_rows());
         let version = loaded.served.champion.as_ref().map(|champion| i64::from(champion.number));
         for (input, (name, arg)) in self.plan.features.iter().zip(&self.plan.args).enumerate() {

@@ -1,12 +1,12 @@
 //! `ML_CHANGE`: one change detector per key, fed with values in arrival order. A NULL or non-finite value is ignored
-//! and yields NULL. State: see [`Keyed`]; an entry is a protobuf-encoded [`Detecting`].
+//! and yields NULL. State: see [`KeyedEntryState`]; an entry is a protobuf-encoded [`ChangeDetectorState`].
 
-use super::keyed::{Entry, Keyed};
-use super::state::AnyState;
-use super::{Operator, Scope, key_types};
+use super::keyed::{KeyedStateEntry, KeyedEntryState};
+use super::state::AnyKeyedState;
+use super::{StreamOperator, OperatorContext, key_types};
 use crate::error::{ErrorContext, Result};
 use crate::keys::RowSelection;
-use crate::learn::detect::{Adwin, PageHinkley};
+use crate::learn::detect::{AdwinDetector, PageHinkley};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Float64Type;
 use arrow_array::{ArrayRef, BooleanArray, RecordBatch};
@@ -17,22 +17,22 @@ use prost::Message;
 use std::sync::Arc;
 
 #[derive(Clone, PartialEq, Message)]
-struct Detecting {
+struct ChangeDetectorState {
     #[prost(message, optional, tag = "1")]
-    adwin: Option<Adwin>,
+    adwin: Option<AdwinDetector>,
     #[prost(message, optional, tag = "2")]
     page_hinkley: Option<PageHinkley>,
 }
 
-impl Entry for Detecting {
+impl KeyedStateEntry for ChangeDetectorState {
     const OWNER: &'static str = "an ML_CHANGE";
 
     fn put(&self, out: &mut Vec<u8>) {
         self.encode(out).expect("a vector grows");
     }
 
-    fn get(bytes: &mut &[u8]) -> Result<Detecting> {
-        Detecting::decode(bytes).corrupt(|| "the state of a detector".into())
+    fn get(bytes: &mut &[u8]) -> Result<ChangeDetectorState> {
+        ChangeDetectorState::decode(bytes).corrupt(|| "the state of a detector".into())
     }
 
     fn is_empty(&self) -> bool {
@@ -40,7 +40,7 @@ impl Entry for Detecting {
     }
 
     fn heap_bytes(&self) -> usize {
-        self.adwin.as_ref().map_or(0, Adwin::heap_bytes)
+        self.adwin.as_ref().map_or(0, AdwinDetector::heap_bytes)
     }
 
     fn due_ms(&self) -> Option<i64> {
@@ -48,21 +48,21 @@ impl Entry for Detecting {
     }
 }
 
-pub struct Change {
+pub struct ChangeDetectionOperator {
     plan: plan::Change,
-    detectors: Keyed<Detecting>,
+    detectors: KeyedEntryState<ChangeDetectorState>,
     schema: SchemaRef,
 }
 
-impl Change {
-    pub fn new(plan: &plan::Change, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<Change> {
-        let detectors = Keyed::new(key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?;
-        Ok(Change { plan: plan.clone(), detectors, schema: output.to_arrow() })
+impl ChangeDetectionOperator {
+    pub fn new(plan: &plan::Change, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<ChangeDetectionOperator> {
+        let detectors = KeyedEntryState::new(key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?;
+        Ok(ChangeDetectionOperator { plan: plan.clone(), detectors, schema: output.to_arrow() })
     }
 }
 
-impl Operator for Change {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut Scope<'_>) -> Result<()> {
+impl StreamOperator for ChangeDetectionOperator {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
         let plan::Change { detector, value, delta, threshold, .. } = self.plan;
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
         self.detectors.tick(scope.now_ms);
@@ -80,11 +80,11 @@ impl Operator for Change {
         scope.emit(&self.schema, [batch.columns(), &[Arc::new(changed)]].concat(), "the changes of a stream")
     }
 
-    fn keyed(&self) -> Option<&dyn AnyState> {
+    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
         Some(&self.detectors)
     }
 
-    fn keyed_mut(&mut self) -> Option<&mut dyn AnyState> {
+    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         Some(&mut self.detectors)
     }
 }

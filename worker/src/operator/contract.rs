@@ -1,10 +1,10 @@
 //! The operator interface: how a task calls an operator, and how the operator emits rows.
 
-use super::state::AnyState;
+use super::state::AnyKeyedState;
 use crate::connector::PublishProgress;
 use crate::error::{ErrorContext, Result};
 use crate::metrics::OperatorMetrics;
-use crate::state::Store;
+use crate::state::KeyedStateStore;
 use crate::time::IdleEventTime;
 use arrow_array::{ArrayRef, RecordBatch};
 use arrow_schema::SchemaRef;
@@ -19,7 +19,7 @@ use std::sync::atomic::AtomicBool;
 const VERSION_BLOB: [u8; 1] = [1];
 
 /// Receives an operator's output rows: the next operator in the task, or an exchange.
-pub trait Emit {
+pub trait OutputCollector {
     fn emit_to(&mut self, output: EdgeOutput, batch: RecordBatch) -> Result<()>;
 
     /// Sends rows to the main output. Empty batches are dropped by the receiver, so operators need not check for them.
@@ -29,15 +29,15 @@ pub trait Emit {
 }
 
 /// The output, state store and clock that an operator may use during one call.
-pub struct Scope<'a> {
-    pub out: &'a mut dyn Emit,
-    /// The operator's own store (a [`crate::state::Kind::Memory`] one that is never snapshotted, if it is not keyed).
-    pub store: &'a mut dyn Store,
+pub struct OperatorContext<'a> {
+    pub out: &'a mut dyn OutputCollector,
+    /// The operator's own store (a [`crate::state::StateStoreKind::Memory`] one that is never snapshotted, if it is not keyed).
+    pub store: &'a mut dyn KeyedStateStore,
     /// The processing clock in milliseconds since the epoch, read once per batch.
     pub now_ms: i64,
 }
 
-impl Scope<'_> {
+impl OperatorContext<'_> {
     /// Emits columns to the main output. `what` names them in the error if they do not fit the schema.
     pub fn emit(&mut self, schema: &SchemaRef, columns: Vec<ArrayRef>, what: &str) -> Result<()> {
         self.out.emit(RecordBatch::try_new(schema.clone(), columns).internal(|| what.into())?)
@@ -47,7 +47,7 @@ impl Scope<'_> {
 /// Counters of rows that were late or had a NULL time. Like the input and output row counts, they are not restored from
 /// a checkpoint.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Untimely {
+pub struct UntimelyRowCounts {
     /// Number of rows that were too late for all their windows.
     pub late_rows: u64,
     /// The first late row.
@@ -56,7 +56,7 @@ pub struct Untimely {
     pub null_time_rows: u64,
 }
 
-impl Untimely {
+impl UntimelyRowCounts {
     /// Counts late rows, whose window had already ended at watermark `event_time_ms`.
     pub fn count_late(&mut self, rows: u64, window_end_ms: i64, event_time_ms: i64) {
         self.late_rows += rows;
@@ -65,7 +65,7 @@ impl Untimely {
 }
 
 /// Two-phase commit for an operator that, like a sink, publishes something when a checkpoint completes.
-pub trait Publishes {
+pub trait CheckpointPublisher {
     /// Called at each snapshot, also after the end of the input. Returns the operator's blob.
     fn stage(&mut self, epoch: Epoch) -> Vec<u8>;
 
@@ -77,26 +77,26 @@ pub trait Publishes {
 
 /// One operator's subtask.
 ///
-/// State rule: an operator whose store is [`crate::state::Kind::Memory`] keeps all its state in its own tables and
-/// puts all of it in every [`Operator::snapshot`]; over a [`crate::state::Kind::Disk`] store its tables are a
+/// State rule: an operator whose store is [`crate::state::StateStoreKind::Memory`] keeps all its state in its own tables and
+/// puts all of it in every [`StreamOperator::snapshot`]; over a [`crate::state::StateStoreKind::Disk`] store its tables are a
 /// write-back cache: it puts what changed since the last snapshot (deletes included) and may evict after a put.
-pub trait Operator: Send {
+pub trait StreamOperator: Send {
     /// Rows of input `input`. `_op` is the last column on changelog edges.
-    fn on_batch(&mut self, input: usize, batch: RecordBatch, scope: &mut Scope<'_>) -> Result<()>;
+    fn on_batch(&mut self, input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()>;
 
     /// The keyed state, if the operator relies on the default methods for clock, snapshot, restore, spill, memory and contents.
-    fn keyed(&self) -> Option<&dyn AnyState> {
+    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
         None
     }
 
-    /// The same state as [`Operator::keyed`].
-    fn keyed_mut(&mut self) -> Option<&mut dyn AnyState> {
+    /// The same state as [`StreamOperator::keyed`].
+    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         None
     }
 
     /// Handles the input's watermark, in milliseconds: rows at or before it are late. It never decreases, and is
     /// `END_OF_TIME` at the end of a bounded input.
-    fn on_watermark(&mut self, _watermark: i64, _scope: &mut Scope<'_>) -> Result<()> {
+    fn on_watermark(&mut self, _watermark: i64, _scope: &mut OperatorContext<'_>) -> Result<()> {
         Ok(())
     }
 
@@ -108,7 +108,7 @@ pub trait Operator: Send {
 
     /// The sources have no more rows for now, so the operator may emit rows with event time `time`. More rows with the
     /// same time may follow and are not late; older rows are.
-    fn on_settled(&mut self, _time: i64, _scope: &mut Scope<'_>) -> Result<()> {
+    fn on_settled(&mut self, _time: i64, _scope: &mut OperatorContext<'_>) -> Result<()> {
         Ok(())
     }
 
@@ -118,8 +118,8 @@ pub trait Operator: Send {
     }
 
     /// The processing clock has advanced (`scope.now_ms`). Called about every 10 ms between batches, if
-    /// [`Operator::clocked`].
-    fn on_clock(&mut self, scope: &mut Scope<'_>) -> Result<()> {
+    /// [`StreamOperator::clocked`].
+    fn on_clock(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.keyed_mut().map_or(Ok(()), |state| state.on_clock(scope.now_ms, scope.store))
     }
 
@@ -138,13 +138,13 @@ pub trait Operator: Send {
 
     /// Called before a barrier, and before an idle mark is forwarded: sends rows that must not come after it, such as
     /// the partial results of a local aggregate.
-    fn before_barrier(&mut self, _scope: &mut Scope<'_>) -> Result<()> {
+    fn before_barrier(&mut self, _scope: &mut OperatorContext<'_>) -> Result<()> {
         Ok(())
     }
 
     /// Puts the state into the store (see the state rule), and returns the part that belongs to no key, such as the
     /// watermark and counters.
-    fn snapshot(&mut self, store: &mut dyn Store) -> Result<Vec<u8>> {
+    fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
         let Some(state) = self.keyed_mut() else { return Ok(Vec::new()) };
         state.write(store)?;
         Ok(VERSION_BLOB.to_vec())
@@ -155,7 +155,7 @@ pub trait Operator: Send {
         Ok(())
     }
 
-    fn publisher(&mut self) -> Option<&mut dyn Publishes> {
+    fn publisher(&mut self) -> Option<&mut dyn CheckpointPublisher> {
         None
     }
 
@@ -164,7 +164,7 @@ pub trait Operator: Send {
 
     /// Called once at the start: the restored store (empty at a fresh start), and the blobs of all old subtasks of
     /// this operator, even after a rescale.
-    fn restore(&mut self, store: &mut dyn Store, blobs: &[Vec<u8>]) -> Result<()> {
+    fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
         let Some(state) = self.keyed_mut() else { return Ok(()) };
         if blobs.iter().any(|blob| *blob != VERSION_BLOB) {
             return Err(state.unknown_form());
@@ -173,13 +173,13 @@ pub trait Operator: Send {
     }
 
     /// All inputs have ended. Only snapshots follow. Windows have already fired by `END_OF_TIME`.
-    fn on_end(&mut self, _scope: &mut Scope<'_>) -> Result<()> {
+    fn on_end(&mut self, _scope: &mut OperatorContext<'_>) -> Result<()> {
         Ok(())
     }
 
     /// Moves in-memory state to `store` to free memory. The task calls this between batches if
-    /// [`Operator::memory_bytes`] exceeds the operator's share of `worker.memory` and the store is on disk.
-    fn spill(&mut self, store: &mut dyn Store) -> Result<()> {
+    /// [`StreamOperator::memory_bytes`] exceeds the operator's share of `worker.memory` and the store is on disk.
+    fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         self.keyed_mut().map_or(Ok(()), |state| state.spill(store))
     }
 
@@ -188,7 +188,7 @@ pub trait Operator: Send {
         self.keyed().map_or(0, |state| state.memory_bytes())
     }
 
-    /// A description of the state for the user, called after [`Operator::snapshot`]. None: the operator has no state.
+    /// A description of the state for the user, called after [`StreamOperator::snapshot`]. None: the operator has no state.
     fn contents(&self) -> Option<StateSummary> {
         self.keyed().map(|state| state.contents())
     }
@@ -198,7 +198,7 @@ pub trait Operator: Send {
     fn set_cancelled(&mut self, _flag: Arc<AtomicBool>) {}
 
     /// The counts of rows in this run that were late or had a NULL time.
-    fn untimely(&self) -> Untimely {
-        Untimely::default()
+    fn untimely(&self) -> UntimelyRowCounts {
+        UntimelyRowCounts::default()
     }
 }

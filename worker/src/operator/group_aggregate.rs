@@ -7,12 +7,12 @@ mod changed;
 #[cfg(test)]
 mod tests;
 
-use super::accumulate::Accumulators;
-use super::state::{AnyState, KeyedState, Keys, Values};
-use super::{Operator, Scope, key_types};
+use super::accumulate::GroupAccumulators;
+use super::state::{AnyKeyedState, KeyedState, KeySlots, KeyedValues};
+use super::{StreamOperator, OperatorContext, key_types};
 use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::keys::RowSelection;
-use crate::state::Store;
+use crate::state::KeyedStateStore;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int8Type;
 use arrow_array::{ArrayRef, Int8Array, RecordBatch, UInt32Array};
@@ -24,17 +24,17 @@ use ef_proto::plan::{self, AggregateCall};
 use ef_proto::schema::{RowKind, Schema};
 
 /// The accumulators and row counts of all keys.
-struct Groups {
+struct GroupAggregateValues {
     aggregates: Vec<AggregateCall>,
     retracting: bool,
-    accumulators: Accumulators,
+    accumulators: GroupAccumulators,
     /// The row count of each key; maintained only if rows can be retracted.
     rows: Vec<i64>,
     /// The number of rows received so far, over all keys.
     arrived: u64,
 }
 
-impl Values for Groups {
+impl KeyedValues for GroupAggregateValues {
     const OWNER: &'static str = "a group aggregate";
     const DATED: bool = false;
 
@@ -71,8 +71,8 @@ impl Values for Groups {
         }
     }
 
-    fn clear(&mut self, _keys: &Keys) -> Result<()> {
-        self.accumulators = Accumulators::new(&self.aggregates, self.retracting)?;
+    fn clear(&mut self, _keys: &KeySlots) -> Result<()> {
+        self.accumulators = GroupAccumulators::new(&self.aggregates, self.retracting)?;
         self.rows = Vec::new();
         Ok(())
     }
@@ -92,10 +92,10 @@ fn number_at(value: &[u8], at: usize) -> Result<i64> {
     Ok(i64::from_le_bytes(*number))
 }
 
-pub struct GroupAggregate {
+pub struct GroupAggregateOperator {
     plan: plan::GroupAggregate,
     schema: SchemaRef,
-    state: KeyedState<Groups>,
+    state: KeyedState<GroupAggregateValues>,
     /// For each group, the batch that last touched it, so that `touched` lists it only once.
     touched_in: Vec<u32>,
     batch: u32,
@@ -104,21 +104,21 @@ pub struct GroupAggregate {
     signs: Vec<i8>,
 }
 
-impl GroupAggregate {
+impl GroupAggregateOperator {
     pub fn new(
         plan: &plan::GroupAggregate,
         input: &Schema,
         output: &Schema,
         max_parallelism: u16,
-    ) -> Result<GroupAggregate> {
-        let groups = Groups {
+    ) -> Result<GroupAggregateOperator> {
+        let groups = GroupAggregateValues {
             aggregates: plan.aggregates.clone(),
             retracting: plan.retracting,
-            accumulators: Accumulators::new(&plan.aggregates, plan.retracting)?,
+            accumulators: GroupAccumulators::new(&plan.aggregates, plan.retracting)?,
             rows: Vec::new(),
             arrived: 0,
         };
-        Ok(GroupAggregate {
+        Ok(GroupAggregateOperator {
             plan: plan.clone(),
             schema: output.to_arrow(),
             state: KeyedState::of(groups, key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
@@ -131,8 +131,8 @@ impl GroupAggregate {
     }
 }
 
-impl Operator for GroupAggregate {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut Scope<'_>) -> Result<()> {
+impl StreamOperator for GroupAggregateOperator {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
         let rows = batch.num_rows();
         if rows == 0 {
             return Ok(());
@@ -248,20 +248,20 @@ impl Operator for GroupAggregate {
         Ok(())
     }
 
-    fn keyed(&self) -> Option<&dyn AnyState> {
+    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
         Some(&self.state)
     }
 
-    fn keyed_mut(&mut self) -> Option<&mut dyn AnyState> {
+    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         Some(&mut self.state)
     }
 
-    fn snapshot(&mut self, store: &mut dyn Store) -> Result<Vec<u8>> {
+    fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
         self.state.write(store)?;
         Ok([&[VERSION][..], &self.state.values.arrived.to_le_bytes()].concat())
     }
 
-    fn restore(&mut self, store: &mut dyn Store, blobs: &[Vec<u8>]) -> Result<()> {
+    fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
         for blob in blobs {
             match blob.split_first() {
                 Some((&VERSION, rest)) if rest.len() == 8 => {
@@ -274,7 +274,7 @@ impl Operator for GroupAggregate {
         self.state.restore(store, blobs.is_empty())
     }
 
-    fn spill(&mut self, store: &mut dyn Store) -> Result<()> {
+    fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         self.state.spill(store)?;
         self.touched_in = Vec::new();
         Ok(())

@@ -1,13 +1,13 @@
 //! A set of key groups, one bit each.
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct GroupSet(Vec<u64>);
+pub struct KeyGroupSet(Vec<u64>);
 
-impl GroupSet {
-    /// Builds a set from the output of [`GroupSet::words`], keeping only the key groups in `range`.
-    pub fn from_words(words: &[u64], range: std::ops::Range<u16>) -> GroupSet {
-        let mut set = GroupSet::default();
-        GroupSet(words.to_vec()).iter().filter(|group| range.contains(group)).for_each(|group| set.insert(group));
+impl KeyGroupSet {
+    /// Builds a set from the output of [`KeyGroupSet::words`], keeping only the key groups in `range`.
+    pub fn from_words(words: &[u64], range: std::ops::Range<u16>) -> KeyGroupSet {
+        let mut set = KeyGroupSet::default();
+        KeyGroupSet(words.to_vec()).iter().filter(|group| range.contains(group)).for_each(|group| set.insert(group));
         set
     }
 
@@ -24,7 +24,7 @@ impl GroupSet {
         self.0[at] |= 1 << (group % 64);
     }
 
-    pub fn extend(&mut self, other: &GroupSet) {
+    pub fn extend(&mut self, other: &KeyGroupSet) {
         other.iter().for_each(|group| self.insert(group));
     }
 
@@ -61,14 +61,14 @@ mod tests {
 
     #[test]
     fn set_keeps_its_members_and_round_trips_through_words() {
-        let mut set = GroupSet::default();
+        let mut set = KeyGroupSet::default();
         assert!(set.is_empty());
         for group in [3, 700, 64, 63, 3, 65_535] {
             set.insert(group);
         }
         assert_eq!(set.iter().collect::<Vec<_>>(), [3, 63, 64, 700, 65_535]);
-        assert_eq!(GroupSet::from_words(set.words(), 0..u16::MAX).iter().collect::<Vec<_>>(), [3, 63, 64, 700]);
-        let mut part = GroupSet::from_words(set.words(), 64..701);
+        assert_eq!(KeyGroupSet::from_words(set.words(), 0..u16::MAX).iter().collect::<Vec<_>>(), [3, 63, 64, 700]);
+        let mut part = KeyGroupSet::from_words(set.words(), 64..701);
         assert_eq!(part.iter().collect::<Vec<_>>(), [64, 700]);
         part.extend(&set);
         assert_eq!(part, set);

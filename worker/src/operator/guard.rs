@@ -2,31 +2,31 @@
 //! version; a retraction subtracts them.
 
 use super::batches::take_retractions;
-use super::tallies::Tallies;
-use super::{Operator, Scope};
+use super::guard_counts::ModelGuardCounts;
+use super::{StreamOperator, OperatorContext};
 use crate::error::Result;
-use crate::model::Versions;
-use crate::state::Store;
+use crate::model::ActiveModelVersions;
+use crate::state::KeyedStateStore;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use arrow_array::{Array, RecordBatch};
 use ef_proto::plan;
 use std::collections::BTreeMap;
 
-pub struct Guard {
+pub struct ModelGuardOperator {
     plan: plan::Guard,
-    versions: Versions,
-    tallies: Tallies,
+    versions: ActiveModelVersions,
+    tallies: ModelGuardCounts,
 }
 
-impl Guard {
-    pub fn new(plan: &plan::Guard, versions: Versions, subtask: u32) -> Guard {
-        Guard { plan: plan.clone(), versions, tallies: Tallies::new(&plan.reference.model, subtask) }
+impl ModelGuardOperator {
+    pub fn new(plan: &plan::Guard, versions: ActiveModelVersions, subtask: u32) -> ModelGuardOperator {
+        ModelGuardOperator { plan: plan.clone(), versions, tallies: ModelGuardCounts::new(&plan.reference.model, subtask) }
     }
 }
 
-impl Operator for Guard {
-    fn on_batch(&mut self, _input: usize, mut batch: RecordBatch, _: &mut Scope<'_>) -> Result<()> {
+impl StreamOperator for ModelGuardOperator {
+    fn on_batch(&mut self, _input: usize, mut batch: RecordBatch, _: &mut OperatorContext<'_>) -> Result<()> {
         let retractions = take_retractions(&mut batch, self.plan.changelog)?;
         let columns: Vec<_> = batch.columns().iter().map(|column| column.as_primitive::<Int64Type>()).collect();
         let mut sums: BTreeMap<u32, Vec<i64>> = BTreeMap::new();
@@ -52,11 +52,11 @@ impl Operator for Guard {
         self.versions.switch(generation)
     }
 
-    fn snapshot(&mut self, _: &mut dyn Store) -> Result<Vec<u8>> {
+    fn snapshot(&mut self, _: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
         Ok(self.tallies.blob())
     }
 
-    fn restore(&mut self, _: &mut dyn Store, blobs: &[Vec<u8>]) -> Result<()> {
+    fn restore(&mut self, _: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
         self.tallies.restore(blobs)
     }
 }

@@ -5,12 +5,12 @@
 //! t and t plus the interval's width.
 
 use super::batches::pick;
-use super::keyed::{Entry, Keyed, put_bytes, take_bytes, take_i64, take_u32};
-use super::late_search::first_not;
+use super::keyed::{KeyedStateEntry, KeyedEntryState, put_bytes, take_bytes, take_i64, take_u32};
+use super::search_from_end::first_not;
 use super::row_format::RowFormat;
-use super::state::AnyState;
+use super::state::AnyKeyedState;
 use super::window_assign::times_ms;
-use super::{Operator, Scope, Untimely, key_types};
+use super::{StreamOperator, OperatorContext, UntimelyRowCounts, key_types};
 use crate::error::{ErrorContext, Result};
 use crate::expr::{EvalContext, CompiledExpr};
 use crate::frame::BATCH_ROWS;
@@ -25,7 +25,7 @@ use std::collections::VecDeque;
 /// The estimated memory per row in addition to its data.
 const OVERHEAD: usize = 32;
 
-struct Held {
+struct BufferedJoinRow {
     /// The latest event time of a row on the other side that can match this row.
     until_ms: i64,
     matched: bool,
@@ -34,13 +34,13 @@ struct Held {
 
 /// The buffered left and right rows of a key, in time order; rows with equal times are in arrival order.
 #[derive(Default)]
-struct Rows {
-    sides: [VecDeque<Held>; 2],
+struct IntervalJoinRows {
+    sides: [VecDeque<BufferedJoinRow>; 2],
     heap: usize,
 }
 
-impl Rows {
-    fn insert(&mut self, side: usize, held: Held) {
+impl IntervalJoinRows {
+    fn insert(&mut self, side: usize, held: BufferedJoinRow) {
         self.heap += held.row.len() + OVERHEAD;
         let rows = &mut self.sides[side];
         let at = first_not(rows.len(), |at| rows[at].until_ms <= held.until_ms);
@@ -48,20 +48,20 @@ impl Rows {
     }
 
     /// Removes the side's oldest row if it can no longer match at this watermark.
-    fn pop(&mut self, side: usize, watermark: i64) -> Option<Held> {
+    fn pop(&mut self, side: usize, watermark: i64) -> Option<BufferedJoinRow> {
         let held = self.sides[side].pop_front_if(|held| held.until_ms <= watermark)?;
         self.heap -= held.row.len() + OVERHEAD;
         Some(held)
     }
 }
 
-impl Entry for Rows {
+impl KeyedStateEntry for IntervalJoinRows {
     const OWNER: &'static str = "an interval join";
 
     fn put(&self, out: &mut Vec<u8>) {
         for rows in &self.sides {
             out.extend_from_slice(&(rows.len() as u32).to_le_bytes());
-            for Held { until_ms, matched, row } in rows {
+            for BufferedJoinRow { until_ms, matched, row } in rows {
                 out.extend_from_slice(&until_ms.to_le_bytes());
                 out.extend_from_slice(&u32::from(*matched).to_le_bytes());
                 put_bytes(row, out);
@@ -69,12 +69,12 @@ impl Entry for Rows {
         }
     }
 
-    fn get(bytes: &mut &[u8]) -> Result<Rows> {
-        let mut rows = Rows::default();
+    fn get(bytes: &mut &[u8]) -> Result<IntervalJoinRows> {
+        let mut rows = IntervalJoinRows::default();
         for side in 0..2 {
             for _ in 0..take_u32(bytes)? {
                 let (until_ms, matched) = (take_i64(bytes)?, take_u32(bytes)? == 1);
-                rows.insert(side, Held { until_ms, matched, row: take_bytes(bytes)? });
+                rows.insert(side, BufferedJoinRow { until_ms, matched, row: take_bytes(bytes)? });
             }
         }
         Ok(rows)
@@ -99,45 +99,45 @@ impl Entry for Rows {
 
 /// A candidate match: a row of the batch, and a buffered row given by its key and index.
 #[derive(Clone, Copy)]
-struct Pair {
+struct CandidateMatch {
     row: u32,
     key: u32,
     at: u32,
 }
 
-pub struct IntervalJoin {
+pub struct IntervalJoinOperator {
     kind: JoinKind,
     keys: [Vec<usize>; 2],
     times: [usize; 2],
     /// How long past its own time a row of each side must be retained.
     keep_ms: [i64; 2],
     output: SchemaRef,
-    rows: Keyed<Rows>,
+    rows: KeyedEntryState<IntervalJoinRows>,
     converters: [RowFormat; 2],
     schemas: [SchemaRef; 2],
     filter: Option<CompiledExpr>,
     watermark: i64,
     /// A row counts as late if its matches may have been evicted before it arrived.
-    untimely: Untimely,
+    untimely: UntimelyRowCounts,
 }
 
-impl IntervalJoin {
+impl IntervalJoinOperator {
     pub fn new(
         plan: &plan::Join,
         interval: JoinInterval,
         (left, right): (&Schema, &Schema),
         output: &Schema,
         max_parallelism: u16,
-    ) -> Result<IntervalJoin> {
+    ) -> Result<IntervalJoinOperator> {
         let keys: [Vec<usize>; 2] =
             [plan.keys.iter().map(|pair| pair.0).collect(), plan.keys.iter().map(|pair| pair.1).collect()];
         let converter = |schema: &Schema| {
             RowFormat::of(&schema.fields).invalid(|| "rows with these columns cannot be stored".into())
         };
         let both = Schema::new(left.fields.iter().chain(&right.fields).cloned().collect());
-        Ok(IntervalJoin {
+        Ok(IntervalJoinOperator {
             kind: plan.kind,
-            rows: Keyed::new(key_types(&keys[0], left)?, max_parallelism, None)?,
+            rows: KeyedEntryState::new(key_types(&keys[0], left)?, max_parallelism, None)?,
             keys,
             times: [interval.left_time, interval.right_time],
             keep_ms: [interval.least_ms.saturating_neg(), interval.most_ms],
@@ -146,7 +146,7 @@ impl IntervalJoin {
             schemas: [left.to_arrow(), right.to_arrow()],
             filter: plan.filter.as_ref().map(|filter| CompiledExpr::compile(filter, &both)).transpose()?,
             watermark: i64::MIN,
-            untimely: Untimely::default(),
+            untimely: UntimelyRowCounts::default(),
         })
     }
 
@@ -174,9 +174,9 @@ impl IntervalJoin {
         &mut self,
         side: usize,
         batch: &RecordBatch,
-        pairs: &mut Vec<Pair>,
+        pairs: &mut Vec<CandidateMatch>,
         met: &mut [bool],
-        scope: &mut Scope<'_>,
+        scope: &mut OperatorContext<'_>,
     ) -> Result<()> {
         if pairs.is_empty() {
             return Ok(());
@@ -184,7 +184,7 @@ impl IntervalJoin {
         let other = 1 - side;
         let place: UInt32Array = pairs.iter().map(|pair| Some(pair.row)).collect();
         let own = pick(batch.columns(), &place, "rows of an interval join")?;
-        let held = |pair: &Pair| &*self.rows.entry(pair.key).sides[other][pair.at as usize].row;
+        let held = |pair: &CandidateMatch| &*self.rows.entry(pair.key).sides[other][pair.at as usize].row;
         let held = self.decode(other, pairs.iter().map(held))?;
         let mut columns = if side == 0 { [own, held] } else { [held, own] }.concat();
         let mut fits: Vec<u32> = (0..pairs.len() as u32).collect();
@@ -196,7 +196,7 @@ impl IntervalJoin {
         // A semi join emits a left row only on its first match.
         let mut leaving = Vec::with_capacity(fits.len());
         for at in fits {
-            let Pair { row, key, at: place } = pairs[at as usize];
+            let CandidateMatch { row, key, at: place } = pairs[at as usize];
             let mut is_first = !std::mem::replace(&mut met[row as usize], true);
             if self.is_outer(other) || self.kind == JoinKind::Semi && other == 0 {
                 let place = place as usize;
@@ -230,7 +230,7 @@ impl IntervalJoin {
         &self,
         side: usize,
         rows: impl ExactSizeIterator<Item = &'a [u8]>,
-        scope: &mut Scope<'_>,
+        scope: &mut OperatorContext<'_>,
     ) -> Result<()> {
         let count = rows.len();
         if count == 0 {
@@ -245,13 +245,13 @@ impl IntervalJoin {
         self.emit(if side == 0 { [own, nulls] } else { [nulls, own] }.concat(), scope)
     }
 
-    fn emit(&self, columns: Vec<ArrayRef>, scope: &mut Scope<'_>) -> Result<()> {
+    fn emit(&self, columns: Vec<ArrayRef>, scope: &mut OperatorContext<'_>) -> Result<()> {
         scope.emit(&self.output, columns, "output of an interval join")
     }
 }
 
-impl Operator for IntervalJoin {
-    fn on_batch(&mut self, side: usize, batch: RecordBatch, scope: &mut Scope<'_>) -> Result<()> {
+impl StreamOperator for IntervalJoinOperator {
+    fn on_batch(&mut self, side: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
         let mut times = Vec::new();
         times_ms(batch.column(self.times[side]), &mut times)?;
         self.untimely.null_time_rows += times.iter().filter(|time| time.is_none()).count() as u64;
@@ -274,7 +274,7 @@ impl Operator for IntervalJoin {
             let mut next = first;
             while next < last {
                 let end = last.min(next + BATCH_ROWS - pairs.len());
-                pairs.extend((next..end).map(|at| Pair { row: *row, key: *key, at: at as u32 }));
+                pairs.extend((next..end).map(|at| CandidateMatch { row: *row, key: *key, at: at as u32 }));
                 next = end;
                 if pairs.len() == BATCH_ROWS {
                     self.meet(side, &batch, &mut pairs, &mut met, scope)?;
@@ -301,18 +301,18 @@ impl Operator for IntervalJoin {
                 continue;
             }
             let row = encoded.row(*row as usize).as_ref().into();
-            self.rows.change(*key, |rows| rows.insert(side, Held { until_ms, matched, row }));
+            self.rows.change(*key, |rows| rows.insert(side, BufferedJoinRow { until_ms, matched, row }));
         }
         self.rows.settle();
         let alone: Vec<_> = alone.iter().map(|row| encoded.row(*row as usize)).collect();
         self.alone(side, alone.iter().map(|row| row.as_ref()), scope)
     }
 
-    fn on_watermark(&mut self, watermark: i64, scope: &mut Scope<'_>) -> Result<()> {
+    fn on_watermark(&mut self, watermark: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.watermark = self.watermark.max(watermark);
         let watermark = self.watermark;
         while let Some(due) = self.rows.due(watermark, scope.store)? {
-            let mut alone: [Vec<Held>; 2] = Default::default();
+            let mut alone: [Vec<BufferedJoinRow>; 2] = Default::default();
             for id in due {
                 self.rows.change(id, |rows| {
                     for (side, alone) in alone.iter_mut().enumerate() {
@@ -337,15 +337,15 @@ impl Operator for IntervalJoin {
         self.keep_ms.into_iter().max().and_then(|keep_ms| u64::try_from(keep_ms).ok()).unwrap_or(0)
     }
 
-    fn keyed(&self) -> Option<&dyn AnyState> {
+    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
         Some(&self.rows)
     }
 
-    fn keyed_mut(&mut self) -> Option<&mut dyn AnyState> {
+    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         Some(&mut self.rows)
     }
 
-    fn untimely(&self) -> Untimely {
+    fn untimely(&self) -> UntimelyRowCounts {
         self.untimely
     }
 }

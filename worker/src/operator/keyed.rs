@@ -4,15 +4,15 @@
 //! its key. Store key: key group (u16 BE), the key's bytes. Value: last change (i64), due time (i64; the maximum means
 //! never), then the entry.
 
-use super::state::{KeyedState, Keys, Lifetime, Values};
+use super::state::{KeyedState, KeySlots, StateTtl, KeyedValues};
 use crate::error::{Error, Result};
 use crate::frame::BATCH_ROWS;
-use crate::state::Store;
+use crate::state::KeyedStateStore;
 use bytes::Buf;
 use std::collections::{BTreeMap, BTreeSet};
 
-pub trait Entry: Default {
-    /// The operator's name for error messages; see [`Values::OWNER`].
+pub trait KeyedStateEntry: Default {
+    /// The operator's name for error messages; see [`KeyedValues::OWNER`].
     const OWNER: &'static str;
 
     fn put(&self, out: &mut Vec<u8>);
@@ -29,18 +29,18 @@ pub trait Entry: Default {
 }
 
 /// Keyed state with one entry of type `E` per key, and event-time timers.
-pub type Keyed<E> = KeyedState<Entries<E>>;
+pub type KeyedEntryState<E> = KeyedState<KeyedEntries<E>>;
 
 #[derive(Default)]
-struct Slot<E> {
+struct EntrySlot<E> {
     entry: E,
     heap: usize,
     due_ms: Option<i64>,
 }
 
 #[derive(Default)]
-pub struct Entries<E> {
-    slots: Vec<Slot<E>>,
+pub struct KeyedEntries<E> {
+    slots: Vec<EntrySlot<E>>,
     /// Entries in memory by the event time at which they are due.
     due: BTreeMap<i64, BTreeSet<u32>>,
     /// The keys of spilled entries, by due time. An entry may have been reloaded since.
@@ -48,16 +48,16 @@ pub struct Entries<E> {
     heap: usize,
 }
 
-impl<E: Entry> Values for Entries<E> {
+impl<E: KeyedStateEntry> KeyedValues for KeyedEntries<E> {
     const OWNER: &'static str = E::OWNER;
     const NEEDED: bool = true;
 
     fn resize(&mut self, slots: usize) {
-        self.slots.resize_with(slots, Slot::default);
+        self.slots.resize_with(slots, EntrySlot::default);
     }
 
     fn put(&self, slot: u32, changed_ms: i64, out: &mut Vec<u8>) {
-        let Slot { entry, due_ms, .. } = &self.slots[slot as usize];
+        let EntrySlot { entry, due_ms, .. } = &self.slots[slot as usize];
         out.extend_from_slice(&changed_ms.to_le_bytes());
         out.extend_from_slice(&due_ms.unwrap_or(NEVER).to_le_bytes());
         entry.put(out);
@@ -69,7 +69,7 @@ impl<E: Entry> Values for Entries<E> {
         Ok(())
     }
 
-    fn is_over(&self, value: &[u8], lifetime: &Lifetime) -> Result<bool> {
+    fn is_over(&self, value: &[u8], lifetime: &StateTtl) -> Result<bool> {
         Ok(due_ms(value)? == NEVER && lifetime.is_over(Self::changed_ms(value)?))
     }
 
@@ -95,7 +95,7 @@ impl<E: Entry> Values for Entries<E> {
         self.measure(slot);
     }
 
-    fn clear(&mut self, keys: &Keys) -> Result<()> {
+    fn clear(&mut self, keys: &KeySlots) -> Result<()> {
         for (due_ms, slots) in std::mem::take(&mut self.due) {
             let key = |slot: u32| {
                 let mut key = Vec::new();
@@ -113,11 +113,11 @@ impl<E: Entry> Values for Entries<E> {
     }
 
     fn memory_bytes(&self) -> usize {
-        self.heap + self.slots.capacity() * size_of::<Slot<E>>()
+        self.heap + self.slots.capacity() * size_of::<EntrySlot<E>>()
     }
 }
 
-impl<E: Entry> Entries<E> {
+impl<E: KeyedStateEntry> KeyedEntries<E> {
     /// Updates the recorded heap size and due time of a changed entry.
     fn measure(&mut self, slot: u32) {
         let at = &mut self.slots[slot as usize];
@@ -159,7 +159,7 @@ impl<E: Entry> Entries<E> {
     }
 }
 
-impl<E: Entry> KeyedState<Entries<E>> {
+impl<E: KeyedStateEntry> KeyedState<KeyedEntries<E>> {
     pub fn entry(&self, slot: u32) -> &E {
         &self.values.slots[slot as usize].entry
     }
@@ -179,7 +179,7 @@ impl<E: Entry> KeyedState<Entries<E>> {
     /// Returns a chunk of the entries due by `until_ms`, or None when there are no more, after settling the state.
     /// Before calling again, the operator must postpone each entry's due time and settle. This way state larger than
     /// memory is processed in chunks.
-    pub fn due(&mut self, until_ms: i64, store: &mut dyn Store) -> Result<Option<Vec<u32>>> {
+    pub fn due(&mut self, until_ms: i64, store: &mut dyn KeyedStateStore) -> Result<Option<Vec<u32>>> {
         loop {
             let slots = self.values.due.range(..=until_ms).flat_map(|(_, slots)| slots);
             let slots: Vec<u32> = slots.copied().take(BATCH_ROWS).collect();

@@ -1,60 +1,60 @@
 //! `ML_LEARN`: for each row, its key's model first predicts and then learns. A row with a NULL input has NULL outputs;
 //! a row without a label is only predicted.
 //!
-//! State: see [`Keyed`]; an entry is a protobuf-encoded [`Learned`]. The blob belongs to the [`Publisher`]. Versions
+//! State: see [`KeyedEntryState`]; an entry is a protobuf-encoded [`LearnedModelState`]. The blob belongs to the [`ModelVersionPublisher`]. Versions
 //! are created just before a barrier, so that each matches a checkpoint.
 
 mod publisher;
 mod rows;
 mod trees;
 
-pub use publisher::Publisher;
+pub use publisher::ModelVersionPublisher;
 
-use super::keyed::{Entry, Keyed};
-use super::state::AnyState;
-use super::{Operator, Scope, key_types};
+use super::keyed::{KeyedStateEntry, KeyedEntryState};
+use super::state::AnyKeyedState;
+use super::{StreamOperator, OperatorContext, key_types};
 use crate::error::{ErrorContext, Error, Result};
 use crate::frame::END_OF_TIME;
 use crate::keys::RowSelection;
-use crate::learn::boost::Window;
-use crate::learn::watch::Watch;
-use crate::learn::{Online, loss, width};
+use crate::learn::boost::TrainingWindow;
+use crate::learn::publish_trigger::PublishTrigger;
+use crate::learn::{OnlineLearner, loss, width};
 use crate::metrics::OperatorMetrics;
-use crate::state::Store;
+use crate::state::KeyedStateStore;
 use arrow_array::{ArrayRef, RecordBatch};
 use arrow_schema::SchemaRef;
 use ef_proto::counters::Counter;
 use ef_proto::plan::{self, LearningAlgorithm};
 use ef_proto::schema::Schema;
 use prost::Message;
-use rows::{Label, Rows};
-use trees::Trees;
+use rows::{TrainingLabel, LearnerBatch};
+use trees::BoostedTreeTrainer;
 
 /// The model of one key.
 #[derive(Clone, PartialEq, Message)]
-struct Learned {
+struct LearnedModelState {
     /// The parameters of an online algorithm.
     #[prost(double, repeated, tag = "1")]
     parameters: Vec<f64>,
     /// The state that decides when the model publishes its next version.
     #[prost(message, optional, boxed, tag = "2")]
-    watch: Option<Box<Watch>>,
+    watch: Option<Box<PublishTrigger>>,
     /// For boosted trees: the training window, and the ONNX file of the current trees.
     #[prost(message, optional, boxed, tag = "3")]
-    window: Option<Box<Window>>,
+    window: Option<Box<TrainingWindow>>,
     #[prost(bytes = "vec", tag = "4")]
     trees: Vec<u8>,
 }
 
-impl Entry for Learned {
+impl KeyedStateEntry for LearnedModelState {
     const OWNER: &'static str = "an ML_LEARN";
 
     fn put(&self, out: &mut Vec<u8>) {
         self.encode(out).expect("a vector grows");
     }
 
-    fn get(bytes: &mut &[u8]) -> Result<Learned> {
-        Learned::decode(bytes).corrupt(|| "the state of a model".into())
+    fn get(bytes: &mut &[u8]) -> Result<LearnedModelState> {
+        LearnedModelState::decode(bytes).corrupt(|| "the state of a model".into())
     }
 
     fn is_empty(&self) -> bool {
@@ -64,8 +64,8 @@ impl Entry for Learned {
     fn heap_bytes(&self) -> usize {
         let (watch, window) = (self.watch.as_deref(), self.window.as_deref());
         8 * self.parameters.len()
-            + watch.map_or(0, Watch::heap_bytes)
-            + window.map_or(0, Window::heap_bytes)
+            + watch.map_or(0, PublishTrigger::heap_bytes)
+            + window.map_or(0, TrainingWindow::heap_bytes)
             + self.trees.len()
     }
 
@@ -74,30 +74,30 @@ impl Entry for Learned {
     }
 }
 
-pub struct Learn {
+pub struct LearnOperator {
     plan: plan::Learn,
-    online: Online,
-    trees: Option<Trees>,
-    models: Keyed<Learned>,
-    publisher: Option<Publisher>,
+    online: OnlineLearner,
+    trees: Option<BoostedTreeTrainer>,
+    models: KeyedEntryState<LearnedModelState>,
+    publisher: Option<ModelVersionPublisher>,
     schema: SchemaRef,
     unlearned: u64,
 }
 
-impl Learn {
+impl LearnOperator {
     pub fn new(
         plan: &plan::Learn,
-        publisher: Option<Publisher>,
+        publisher: Option<ModelVersionPublisher>,
         (input, output): (&Schema, &Schema),
         max_parallelism: u16,
-    ) -> Result<Learn> {
+    ) -> Result<LearnOperator> {
         let inputs = plan.args.len();
         let has_trees = plan.learner.algorithm == LearningAlgorithm::BoostedTrees;
-        Ok(Learn {
+        Ok(LearnOperator {
             plan: plan.clone(),
-            online: Online::new(&plan.learner, inputs),
-            trees: has_trees.then(|| Trees::new(&plan.learner, inputs)).transpose()?,
-            models: Keyed::new(key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
+            online: OnlineLearner::new(&plan.learner, inputs),
+            trees: has_trees.then(|| BoostedTreeTrainer::new(&plan.learner, inputs)).transpose()?,
+            models: KeyedEntryState::new(key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
             publisher,
             schema: output.to_arrow(),
             unlearned: 0,
@@ -105,8 +105,8 @@ impl Learn {
     }
 
     /// Predicts and learns rows that all have the key of this slot.
-    fn learn(&mut self, slot: u32, rows: &mut Rows, range: std::ops::Range<usize>) -> Result<()> {
-        let Learn { plan: plan::Learn { learner, publish, .. }, online, trees, models, unlearned, .. } = self;
+    fn learn(&mut self, slot: u32, rows: &mut LearnerBatch, range: std::ops::Range<usize>) -> Result<()> {
+        let LearnOperator { plan: plan::Learn { learner, publish, .. }, online, trees, models, unlearned, .. } = self;
         models.change(slot, |model| {
             model.parameters.resize(online.parameters(), 0.0);
             if let Some(trees) = trees {
@@ -118,9 +118,9 @@ impl Learn {
                     *is_scored = online.predict(&model.parameters, row, scores);
                 }
                 let label = match label {
-                    Label::Known(label) => label,
-                    Label::Missing => continue,
-                    Label::Unusable => {
+                    TrainingLabel::Known(label) => label,
+                    TrainingLabel::Missing => continue,
+                    TrainingLabel::Unusable => {
                         *unlearned += 1;
                         continue;
                     }
@@ -140,13 +140,13 @@ impl Learn {
 
     /// Creates a model version if one is due. `is_last`: the input has ended, so anything learned since the last
     /// version makes one due.
-    fn make_version(&mut self, is_last: bool, scope: &mut Scope<'_>) -> Result<()> {
-        let Learn { plan, online, trees, models, publisher: Some(publisher), .. } = self else { return Ok(()) };
+    fn make_version(&mut self, is_last: bool, scope: &mut OperatorContext<'_>) -> Result<()> {
+        let LearnOperator { plan, online, trees, models, publisher: Some(publisher), .. } = self else { return Ok(()) };
         let Some(publish) = plan.publish.as_ref().filter(|_| is_last || publisher.has_room()) else { return Ok(()) };
         models.tick(scope.now_ms);
         let slot = models.find(&[], RowSelection::All(1), scope.store)?[0];
         let is_due =
-            |watch: &Watch| if is_last { watch.has_news() } else { watch.due(publish, scope.now_ms).is_some() };
+            |watch: &PublishTrigger| if is_last { watch.has_news() } else { watch.due(publish, scope.now_ms).is_some() };
         let is_due = models.entry(slot).watch.as_deref().is_some_and(is_due);
         let fitted = trees.as_mut().map(|trees| trees.fit(models.entry(slot), is_due, is_last)).transpose()?;
         if fitted.as_ref().map_or(is_due, Option::is_some) {
@@ -178,9 +178,9 @@ impl Learn {
     }
 }
 
-impl Operator for Learn {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut Scope<'_>) -> Result<()> {
-        let mut rows = Rows::new(&self.plan, &batch, width(&self.plan.learner))?;
+impl StreamOperator for LearnOperator {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
+        let mut rows = LearnerBatch::new(&self.plan, &batch, width(&self.plan.learner))?;
         self.unlearned += rows.not_finite;
         self.models.tick(scope.now_ms);
         if self.plan.keys.is_empty() {
@@ -198,35 +198,35 @@ impl Operator for Learn {
         scope.emit(&self.schema, [batch.columns(), &rows.outputs(&self.plan)?].concat(), "appending a model's outputs")
     }
 
-    fn on_watermark(&mut self, watermark: i64, scope: &mut Scope<'_>) -> Result<()> {
+    fn on_watermark(&mut self, watermark: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         if watermark == END_OF_TIME { self.make_version(true, scope) } else { Ok(()) }
     }
 
-    fn before_barrier(&mut self, scope: &mut Scope<'_>) -> Result<()> {
+    fn before_barrier(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.make_version(false, scope)
     }
 
-    fn snapshot(&mut self, store: &mut dyn Store) -> Result<Vec<u8>> {
+    fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
         self.models.write(store)?;
-        Ok(Publisher::NOTHING.to_vec())
+        Ok(ModelVersionPublisher::NOTHING.to_vec())
     }
 
-    fn restore(&mut self, store: &mut dyn Store, blobs: &[Vec<u8>]) -> Result<()> {
+    fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
         if let Some(publisher) = &mut self.publisher {
             publisher.restore(blobs)?;
         }
         self.models.restore(store, blobs.is_empty())
     }
 
-    fn keyed(&self) -> Option<&dyn AnyState> {
+    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
         Some(&self.models)
     }
 
-    fn keyed_mut(&mut self) -> Option<&mut dyn AnyState> {
+    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         Some(&mut self.models)
     }
 
-    fn publisher(&mut self) -> Option<&mut dyn super::Publishes> {
+    fn publisher(&mut self) -> Option<&mut dyn super::CheckpointPublisher> {
         self.publisher.as_mut().map(|publisher| publisher as _)
     }
 

@@ -10,7 +10,7 @@ mod pairs;
 mod tests;
 
 use super::batches::{null_keys, pick};
-use super::{Operator, Scope};
+use super::{StreamOperator, OperatorContext};
 use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::expr::{EvalContext, CompiledExpr};
 use crate::frame::BATCH_ROWS;
@@ -18,12 +18,12 @@ use crate::lookup::{LookupResponse, LookupTable, REQUESTS_MAX};
 use arrow_array::{ArrayRef, RecordBatch, UInt32Array};
 use arrow_row::{RowConverter, SortField};
 use arrow_schema::SchemaRef;
-use cache::{Cache, Rows};
+use cache::{LookupResultCache, LookupResultRows};
 use ef_proto::expr::Expr;
 use ef_proto::plan::{self, JoinKind, LookupKeyValue};
 use ef_proto::schema::Schema;
 use foldhash::fast::RandomState;
-use pairs::Pairs;
+use pairs::LookupOutputBuilder;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -42,18 +42,18 @@ const NEAR: Duration = Duration::from_millis(2);
 /// How often a waiting task checks whether it is cancelled.
 const LOOK: Duration = Duration::from_millis(50);
 
-pub struct LookupJoin {
+pub struct LookupJoinOperator {
     table: String,
     lookup: Box<dyn LookupTable>,
-    keys: Vec<Key>,
+    keys: Vec<LookupKeySource>,
     key_schema: SchemaRef,
     /// Encodes lookup keys as bytes.
     key_rows: RowConverter,
-    pairs: Pairs,
-    cache: Option<Cache>,
+    pairs: LookupOutputBuilder,
+    cache: Option<LookupResultCache>,
     /// Used with a cache: each key in flight, with the other batches that wait for it (batch id, key index).
     asking: HashMap<Box<[u8]>, Vec<(u64, u32)>, RandomState>,
-    pending: VecDeque<Pending>,
+    pending: VecDeque<PendingLookupBatch>,
     pending_bytes: usize,
     asked_keys: usize,
     next_id: u64,
@@ -61,13 +61,13 @@ pub struct LookupJoin {
     cancelled: Arc<AtomicBool>,
 }
 
-enum Key {
+enum LookupKeySource {
     Column(usize),
     Constant(Box<CompiledExpr>),
 }
 
 /// A batch that waits for lookup responses.
-struct Pending {
+struct PendingLookupBatch {
     id: u64,
     batch: RecordBatch,
     bytes: usize,
@@ -76,15 +76,15 @@ struct Pending {
     /// For each row the index of its distinct key; `NO_KEY` if it has a NULL.
     key_of: Vec<u32>,
     /// The response for each distinct key; None while it is in flight.
-    answers: Vec<Option<Rows>>,
+    answers: Vec<Option<LookupResultRows>>,
     /// The requested keys in the order of the request, with their bytes for the cache.
     asked: Vec<(u32, Box<[u8]>)>,
     /// The number of keys without a response, including those requested by an earlier batch.
     missing: usize,
 }
 
-impl Pending {
-    fn put(&mut self, place: u32, rows: Rows) {
+impl PendingLookupBatch {
+    fn put(&mut self, place: u32, rows: LookupResultRows) {
         self.answers[place as usize] = Some(rows);
         self.missing -= 1;
     }
@@ -92,24 +92,24 @@ impl Pending {
 
 const NO_KEY: u32 = u32::MAX;
 
-impl LookupJoin {
+impl LookupJoinOperator {
     /// Creates the operator. `output` has the input's columns followed by the table's.
     pub fn new(
         spec: &plan::LookupJoin,
         input: &Schema,
         output: &Schema,
         lookup: Box<dyn LookupTable>,
-    ) -> Result<LookupJoin> {
+    ) -> Result<LookupJoinOperator> {
         let mut keys = Vec::with_capacity(spec.keys.len());
         for key in &spec.keys {
             keys.push(match &key.value {
-                LookupKeyValue::Column(column) if *column < input.len() => Key::Column(*column),
+                LookupKeyValue::Column(column) if *column < input.len() => LookupKeySource::Column(*column),
                 LookupKeyValue::Column(column) => {
                     return Err(Error::invalid(format!("key column {column} of an input with {}", input.len())));
                 }
                 LookupKeyValue::Constant(scalar) => {
                     let literal = Expr::literal(scalar.clone(), key.field.ty.clone());
-                    Key::Constant(Box::new(CompiledExpr::compile(&literal, input)?))
+                    LookupKeySource::Constant(Box::new(CompiledExpr::compile(&literal, input)?))
                 }
             });
         }
@@ -121,14 +121,14 @@ impl LookupJoin {
             JoinKind::Left => true,
             other => return Err(Error::invalid(format!("a lookup as {other:?} join"))),
         };
-        Ok(LookupJoin {
+        Ok(LookupJoinOperator {
             table: spec.table.clone(),
             lookup,
             keys,
             key_schema,
             key_rows,
-            pairs: Pairs::new(spec, input, output, outer)?,
-            cache: spec.options.cache.as_ref().map(Cache::new),
+            pairs: LookupOutputBuilder::new(spec, input, output, outer)?,
+            cache: spec.options.cache.as_ref().map(LookupResultCache::new),
             asking: HashMap::default(),
             pending: VecDeque::new(),
             pending_bytes: 0,
@@ -144,8 +144,8 @@ impl LookupJoin {
         let mut keys = Vec::with_capacity(self.keys.len());
         for key in &mut self.keys {
             keys.push(match key {
-                Key::Column(column) => batch.column(*column).clone(),
-                Key::Constant(value) => value.evaluate(&batch, &EvalContext::at(now_ms))?,
+                LookupKeySource::Column(column) => batch.column(*column).clone(),
+                LookupKeySource::Constant(value) => value.evaluate(&batch, &EvalContext::at(now_ms))?,
             });
         }
         let nulls = null_keys(&keys);
@@ -190,7 +190,7 @@ impl LookupJoin {
         let bytes = batch.get_array_memory_size();
         self.pending_bytes += bytes;
         self.asked_keys += asked.len();
-        self.pending.push_back(Pending { id, batch, bytes, keys, key_of, answers, asked, missing });
+        self.pending.push_back(PendingLookupBatch { id, batch, bytes, keys, key_of, answers, asked, missing });
         Ok(())
     }
 
@@ -216,7 +216,7 @@ impl LookupJoin {
         self.asked_keys -= counts.len();
         let mut found = self.pairs.encode(&rows)?.into_iter();
         for ((place, key), count) in std::mem::take(&mut pending.asked).into_iter().zip(counts) {
-            let rows: Rows = found.by_ref().take(count as usize).collect();
+            let rows: LookupResultRows = found.by_ref().take(count as usize).collect();
             if let Some(cache) = &mut self.cache {
                 cache.put(&key, rows.clone(), now_ms);
             }
@@ -236,18 +236,18 @@ impl LookupJoin {
     }
 
     /// Emits the completed batches in order, stopping at the first that still waits for a response.
-    fn release(&mut self, scope: &mut Scope<'_>) -> Result<()> {
+    fn release(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
         while self.pending.front().is_some_and(|pending| pending.missing == 0) {
-            let Some(Pending { batch, bytes, keys, key_of, answers, .. }) = self.pending.pop_front() else { break };
+            let Some(PendingLookupBatch { batch, bytes, keys, key_of, answers, .. }) = self.pending.pop_front() else { break };
             self.pending_bytes -= bytes;
-            let answers: Vec<Rows> = answers.into_iter().map(|rows| rows.expect("answered")).collect();
+            let answers: Vec<LookupResultRows> = answers.into_iter().map(|rows| rows.expect("answered")).collect();
             self.pairs.join(&batch, &keys, &key_of, &answers, scope)?;
         }
         Ok(())
     }
 
     /// Waits until at most `most` batches are pending and the limits on bytes and keys are met.
-    fn settle(&mut self, most: usize, scope: &mut Scope<'_>) -> Result<()> {
+    fn settle(&mut self, most: usize, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.release(scope)?;
         while self.pending.len() > most || self.pending_bytes > PENDING_BYTES || self.asked_keys > ASKED_MAX {
             if self.cancelled.load(Ordering::Relaxed) {
@@ -261,8 +261,8 @@ impl LookupJoin {
     }
 }
 
-impl Operator for LookupJoin {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut Scope<'_>) -> Result<()> {
+impl StreamOperator for LookupJoinOperator {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
         if batch.num_rows() == 0 {
             return Ok(());
         }
@@ -274,11 +274,11 @@ impl Operator for LookupJoin {
         self.settle(REQUESTS_MAX - 1, scope)
     }
 
-    fn on_watermark(&mut self, _watermark: i64, scope: &mut Scope<'_>) -> Result<()> {
+    fn on_watermark(&mut self, _watermark: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.settle(0, scope)
     }
 
-    fn on_clock(&mut self, scope: &mut Scope<'_>) -> Result<()> {
+    fn on_clock(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
         while self.is_waiting() && self.poll(Duration::ZERO, scope.now_ms)? {}
         self.release(scope)
     }
@@ -287,16 +287,16 @@ impl Operator for LookupJoin {
         true
     }
 
-    fn before_barrier(&mut self, scope: &mut Scope<'_>) -> Result<()> {
+    fn before_barrier(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.settle(0, scope)
     }
 
-    fn on_end(&mut self, scope: &mut Scope<'_>) -> Result<()> {
+    fn on_end(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.settle(0, scope)
     }
 
     fn memory_bytes(&self) -> usize {
-        self.pending_bytes + self.cache.as_ref().map_or(0, Cache::bytes)
+        self.pending_bytes + self.cache.as_ref().map_or(0, LookupResultCache::bytes)
     }
 
     fn set_cancelled(&mut self, flag: Arc<AtomicBool>) {

@@ -1,35 +1,35 @@
 //! A state store for operator tests, backed by a sorted map.
 
 use crate::error::Result;
-use crate::state::{Kind, StagedSnapshot, Store, Visit};
+use crate::state::{StateStoreKind, StagedSnapshot, KeyedStateStore, StoreVisitor};
 use std::collections::BTreeMap;
 
 /// A test store that behaves like either the memory or the disk backend.
-pub struct Map {
-    kind: Kind,
+pub struct SortedMapStore {
+    kind: StateStoreKind,
     entries: BTreeMap<Vec<u8>, Vec<u8>>,
     restored: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
-impl Map {
-    pub fn new(kind: Kind, restored: BTreeMap<Vec<u8>, Vec<u8>>) -> Map {
+impl SortedMapStore {
+    pub fn new(kind: StateStoreKind, restored: BTreeMap<Vec<u8>, Vec<u8>>) -> SortedMapStore {
         match kind {
-            Kind::Memory => Map { kind, entries: BTreeMap::new(), restored },
-            Kind::Disk => Map { kind, entries: restored, restored: BTreeMap::new() },
+            StateStoreKind::Memory => SortedMapStore { kind, entries: BTreeMap::new(), restored },
+            StateStoreKind::Disk => SortedMapStore { kind, entries: restored, restored: BTreeMap::new() },
         }
     }
 
     /// Returns the entries that a checkpoint would contain.
     pub fn checkpoint(&mut self) -> BTreeMap<Vec<u8>, Vec<u8>> {
         match self.kind {
-            Kind::Memory => std::mem::take(&mut self.entries),
-            Kind::Disk => self.entries.clone(),
+            StateStoreKind::Memory => std::mem::take(&mut self.entries),
+            StateStoreKind::Disk => self.entries.clone(),
         }
     }
 }
 
-impl Store for Map {
-    fn kind(&self) -> Kind {
+impl KeyedStateStore for SortedMapStore {
+    fn kind(&self) -> StateStoreKind {
         self.kind
     }
 
@@ -52,8 +52,8 @@ impl Store for Map {
         keys.iter().enumerate().try_for_each(|(i, key)| each(i, self.entries.get(*key).map(Vec::as_slice)))
     }
 
-    fn scan(&mut self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<()> {
-        let entries = if self.kind == Kind::Memory { &self.restored } else { &self.entries };
+    fn scan(&mut self, from: &[u8], to: &[u8], visit: StoreVisitor<'_>) -> Result<()> {
+        let entries = if self.kind == StateStoreKind::Memory { &self.restored } else { &self.entries };
         for (key, value) in entries.range(from.to_vec()..to.to_vec()) {
             if !visit(key, value)? {
                 break;

@@ -1,6 +1,6 @@
 //! Operators: synchronous, single-threaded, without channels or I/O. Each has its own file; `build` creates one from its plan.
 //!
-//! The task calls an operator with batches, watermarks and the clock, and the operator emits rows through [`Emit`]. The
+//! The task calls an operator with batches, watermarks and the clock, and the operator emits rows through [`OutputCollector`]. The
 //! task forwards watermarks itself, after the operator has emitted the rows that they trigger.
 
 use crate::error::{ErrorCode, Error, Result};
@@ -12,20 +12,20 @@ use std::ops::Range;
 pub mod accumulate;
 mod batches;
 pub mod bins;
-mod borders;
+mod slice_boundaries;
 pub mod calc;
 mod change;
 mod contract;
-mod figures;
-pub mod first_row;
+mod time_series;
+pub mod deduplicate;
 pub mod group_aggregate;
 mod group_set;
 pub mod guard;
-mod inherited;
+mod state_migration;
 pub mod interval_join;
 pub mod join;
 mod keyed;
-mod late_search;
+mod search_from_end;
 pub mod learn;
 pub mod lookup_join;
 #[cfg(test)]
@@ -38,10 +38,10 @@ mod row_format;
 pub mod score;
 pub mod session;
 mod set_event_time;
-pub mod shared_join;
+pub mod broadcast_join;
 mod state;
 mod store_keys;
-mod tallies;
+mod guard_counts;
 pub mod temporal_join;
 #[cfg(test)]
 pub mod testing;
@@ -52,31 +52,31 @@ pub mod window_assign;
 pub mod window_join;
 pub mod window_top_n;
 
-pub use contract::{Emit, Operator, Publishes, Scope, Untimely};
-pub use inherited::Inherited;
+pub use contract::{OutputCollector, StreamOperator, CheckpointPublisher, OperatorContext, UntimelyRowCounts};
+pub use state_migration::StateMigration;
 
-use calc::Calc;
-use change::Change;
-use figures::Figures;
-use first_row::FirstRow;
-use group_aggregate::GroupAggregate;
-use interval_join::IntervalJoin;
-use join::Join;
-use learn::Learn;
-use over::{ByValue, Over};
-use pattern::Match;
-use predict::Predict;
-use resample::Resample;
-use session::SessionAggregate;
-use set_event_time::SetEventTime;
-use shared_join::SharedJoin;
-use temporal_join::TemporalJoin;
-use top_n::TopN;
-use unnest::Unnest;
-use window_aggregate::WindowAggregate;
-use window_assign::WindowAssign;
-use window_join::WindowJoin;
-use window_top_n::WindowTopN;
+use calc::CalcOperator;
+use change::ChangeDetectionOperator;
+use time_series::TimeSeriesOperator;
+use deduplicate::DeduplicateOperator;
+use group_aggregate::GroupAggregateOperator;
+use interval_join::IntervalJoinOperator;
+use join::RegularJoinOperator;
+use learn::LearnOperator;
+use over::{NonTimeOverOperator, OverWindowOperator};
+use pattern::MatchRecognizeOperator;
+use predict::PredictOperator;
+use resample::ResampleOperator;
+use session::SessionWindowOperator;
+use set_event_time::SetEventTimeOperator;
+use broadcast_join::BroadcastJoinOperator;
+use temporal_join::TemporalJoinOperator;
+use top_n::TopNOperator;
+use unnest::UnnestOperator;
+use window_aggregate::WindowAggregateOperator;
+use window_assign::WindowAssignOperator;
+use window_join::WindowJoinOperator;
+use window_top_n::WindowTopNOperator;
 
 /// Creates one subtask of an operator. `inputs` are the schemas of its inputs in order; `output` is the schema of its
 /// main output.
@@ -86,7 +86,7 @@ pub fn build(
     output: &Schema,
     max_parallelism: u16,
     key_groups: Range<u16>,
-) -> Result<Box<dyn Operator>> {
+) -> Result<Box<dyn StreamOperator>> {
     let input = |i: usize| inputs.get(i).ok_or_else(|| Error::new(ErrorCode::Internal, format!("input {i} is missing")));
     Ok(match kind {
         OperatorKind::Join(_) | OperatorKind::WindowJoin(_) | OperatorKind::TemporalJoin(_)
@@ -105,50 +105,50 @@ pub fn build(
         OperatorKind::Figures(_) | OperatorKind::Resample(_) if !Feature::Readings.is_built() => {
             return Err(Feature::Readings.missing());
         }
-        OperatorKind::Figures(spec) => Box::new(Figures::new(spec, input(0)?, output, max_parallelism)?),
-        OperatorKind::Resample(spec) => Box::new(Resample::new(spec, input(0)?, output, max_parallelism)?),
-        OperatorKind::SetEventTime(spec) => Box::new(SetEventTime(spec.delay_ms.unsigned_abs())),
-        OperatorKind::Calc(spec) => Box::new(Calc::new(spec, input(0)?, output)?),
-        OperatorKind::WindowAssign(spec) => Box::new(WindowAssign::new(spec, input(0)?, output)?),
+        OperatorKind::Figures(spec) => Box::new(TimeSeriesOperator::new(spec, input(0)?, output, max_parallelism)?),
+        OperatorKind::Resample(spec) => Box::new(ResampleOperator::new(spec, input(0)?, output, max_parallelism)?),
+        OperatorKind::SetEventTime(spec) => Box::new(SetEventTimeOperator(spec.delay_ms.unsigned_abs())),
+        OperatorKind::Calc(spec) => Box::new(CalcOperator::new(spec, input(0)?, output)?),
+        OperatorKind::WindowAssign(spec) => Box::new(WindowAssignOperator::new(spec, input(0)?, output)?),
         OperatorKind::WindowAggregate(spec) if matches!(spec.window, WindowKind::Session { .. }) => {
-            Box::new(SessionAggregate::new(spec, input(0)?, output, max_parallelism, key_groups)?)
+            Box::new(SessionWindowOperator::new(spec, input(0)?, output, max_parallelism, key_groups)?)
         }
         OperatorKind::WindowAggregate(spec) => {
-            Box::new(WindowAggregate::new(spec, input(0)?, output, max_parallelism, key_groups)?)
+            Box::new(WindowAggregateOperator::new(spec, input(0)?, output, max_parallelism, key_groups)?)
         }
-        OperatorKind::GroupAggregate(spec) => Box::new(GroupAggregate::new(spec, input(0)?, output, max_parallelism)?),
-        OperatorKind::Over(spec) => Box::new(Over::new(spec, input(0)?, output, max_parallelism)?),
-        OperatorKind::Match(spec) => Box::new(Match::new(spec, input(0)?, output, max_parallelism)?),
+        OperatorKind::GroupAggregate(spec) => Box::new(GroupAggregateOperator::new(spec, input(0)?, output, max_parallelism)?),
+        OperatorKind::Over(spec) => Box::new(OverWindowOperator::new(spec, input(0)?, output, max_parallelism)?),
+        OperatorKind::Match(spec) => Box::new(MatchRecognizeOperator::new(spec, input(0)?, output, max_parallelism)?),
         OperatorKind::TemporalJoin(spec) if let Some(key) = &spec.shared => {
-            Box::new(SharedJoin::new(spec, key, input(0)?, input(1)?, output, key_groups.start == 0)?)
+            Box::new(BroadcastJoinOperator::new(spec, key, input(0)?, input(1)?, output, key_groups.start == 0)?)
         }
         OperatorKind::TemporalJoin(spec) => {
-            Box::new(TemporalJoin::new(spec, input(0)?, input(1)?, output, max_parallelism)?)
+            Box::new(TemporalJoinOperator::new(spec, input(0)?, input(1)?, output, max_parallelism)?)
         }
         OperatorKind::TopN(spec) if !spec.calls.is_empty() => {
-            Box::new(ByValue::new(spec, input(0)?, output, max_parallelism)?)
+            Box::new(NonTimeOverOperator::new(spec, input(0)?, output, max_parallelism)?)
         }
         OperatorKind::TopN(spec) if spec.window_end.is_some() => {
-            Box::new(WindowTopN::new(spec, input(0)?, output, max_parallelism)?)
+            Box::new(WindowTopNOperator::new(spec, input(0)?, output, max_parallelism)?)
         }
         OperatorKind::TopN(spec)
             if spec.inserts
                 && let Some(time) = spec.time =>
         {
-            Box::new(FirstRow::new(spec, time, input(0)?, output, max_parallelism)?)
+            Box::new(DeduplicateOperator::new(spec, time, input(0)?, output, max_parallelism)?)
         }
-        OperatorKind::TopN(spec) => Box::new(TopN::new(spec, input(0)?, output, max_parallelism)?),
+        OperatorKind::TopN(spec) => Box::new(TopNOperator::new(spec, input(0)?, output, max_parallelism)?),
         OperatorKind::Join(spec) if let Some(interval) = spec.interval => {
-            Box::new(IntervalJoin::new(spec, interval, (input(0)?, input(1)?), output, max_parallelism)?)
+            Box::new(IntervalJoinOperator::new(spec, interval, (input(0)?, input(1)?), output, max_parallelism)?)
         }
-        OperatorKind::Join(spec) => Box::new(Join::new(spec, input(0)?, input(1)?, output, max_parallelism)?),
+        OperatorKind::Join(spec) => Box::new(RegularJoinOperator::new(spec, input(0)?, input(1)?, output, max_parallelism)?),
         OperatorKind::WindowJoin(spec) => {
-            Box::new(WindowJoin::new(spec, input(0)?, input(1)?, max_parallelism, key_groups)?)
+            Box::new(WindowJoinOperator::new(spec, input(0)?, input(1)?, max_parallelism, key_groups)?)
         }
-        OperatorKind::Unnest(spec) => Box::new(Unnest::new(spec, input(0)?, output)?),
-        OperatorKind::Predict(spec) => Box::new(Predict::new(spec, input(0)?, output)?),
-        OperatorKind::Learn(spec) => Box::new(Learn::new(spec, None, (input(0)?, output), max_parallelism)?),
-        OperatorKind::Change(spec) => Box::new(Change::new(spec, input(0)?, output, max_parallelism)?),
+        OperatorKind::Unnest(spec) => Box::new(UnnestOperator::new(spec, input(0)?, output)?),
+        OperatorKind::Predict(spec) => Box::new(PredictOperator::new(spec, input(0)?, output)?),
+        OperatorKind::Learn(spec) => Box::new(LearnOperator::new(spec, None, (input(0)?, output), max_parallelism)?),
+        OperatorKind::Change(spec) => Box::new(ChangeDetectionOperator::new(spec, input(0)?, output, max_parallelism)?),
         OperatorKind::Score(_) | OperatorKind::Bins(_) | OperatorKind::Guard(_) => {
             return Err(Error::new(ErrorCode::Internal, "an operator that uses the registry is built with its versions"));
         }

@@ -1,34 +1,34 @@
 //! OVER windows: emits each row with aggregates over the preceding rows of its key, in time order. A row is buffered
 //! until event time has passed it or has settled at its time, and is emitted once.
 //!
-//! See [`stored`] for a key's state, and [`forget`] for when a key is removed.
+//! See [`stored`] for a key's state, and [`retention`] for when a key is removed.
 
 mod by_value;
 mod fire;
-mod forget;
+mod retention;
 mod frames;
 mod stored;
 #[cfg(test)]
 mod tests;
 
-pub use by_value::ByValue;
+pub use by_value::NonTimeOverOperator;
 
 use super::row_format::RowFormat;
-use super::state::{AnyState, KeyedState};
+use super::state::{AnyKeyedState, KeyedState};
 use super::window_assign::times_ms;
-use super::{Operator, Scope, Untimely, key_types};
+use super::{StreamOperator, OperatorContext, UntimelyRowCounts, key_types};
 use crate::error::{ErrorContext, Error, Result};
 use crate::frame::END_OF_TIME;
 use crate::keys::RowSelection;
-use crate::state::Store;
+use crate::state::KeyedStateStore;
 use arrow_array::{ArrayRef, RecordBatch};
 use arrow_schema::SchemaRef;
 use ef_proto::checkpoint::StateSummary;
 use ef_proto::plan::{self, TimeDomain};
 use ef_proto::schema::Schema;
-use forget::Forget;
+use retention::OverKeyRetention;
 use std::collections::BTreeSet;
-use stored::{Groups, Held};
+use stored::{OverWindowValues, BufferedOverRow};
 
 /// Version of the blob.
 const VERSION: u8 = 1;
@@ -36,10 +36,10 @@ const VERSION: u8 = 1;
 /// How often the store is scanned for expired keys if the job has no state TTL.
 const SWEEP_MS: u64 = 240_000;
 
-pub struct Over {
+pub struct OverWindowOperator {
     plan: plan::Over,
     output: SchemaRef,
-    state: KeyedState<Groups>,
+    state: KeyedState<OverWindowValues>,
     /// Encodes the sort key that orders rows with equal times. None: arrival order.
     ties: Option<RowFormat>,
     /// The current watermark: rows at or before it are late.
@@ -52,19 +52,19 @@ pub struct Over {
     /// emitted; otherwise once the watermark has passed it. This matches Flink, except that rows with equal times are
     /// never late.
     looks_back: bool,
-    untimely: Untimely,
+    untimely: UntimelyRowCounts,
 }
 
-impl Over {
-    pub fn new(plan: &plan::Over, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<Over> {
+impl OverWindowOperator {
+    pub fn new(plan: &plan::Over, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<OverWindowOperator> {
         let converter = RowFormat::of(&input.fields).invalid(|| "rows with these columns cannot be buffered".into())?;
-        let groups = Groups::new(plan, converter)?;
+        let groups = OverWindowValues::new(plan, converter)?;
         let lag = |call: &plan::OverCall| match call {
             plan::OverCall::Lag(lag) => lag.offset as usize,
             plan::OverCall::Framed(_) => 0,
         };
         let ties = (!plan.ties.is_empty()).then(|| RowFormat::ordered(&plan.ties, input));
-        Ok(Over {
+        Ok(OverWindowOperator {
             output: output.to_arrow(),
             state: KeyedState::of(groups, key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
             ties: ties.transpose().invalid(|| "these columns have no order".into())?,
@@ -77,7 +77,7 @@ impl Over {
             plan: plan.clone(),
             watermark: i64::MIN,
             sorted_ms: i64::MIN,
-            untimely: Untimely::default(),
+            untimely: UntimelyRowCounts::default(),
         })
     }
 
@@ -105,8 +105,8 @@ impl Over {
     }
 }
 
-impl Operator for Over {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut Scope<'_>) -> Result<()> {
+impl StreamOperator for OverWindowOperator {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
         if batch.num_rows() == 0 {
             return Ok(());
         }
@@ -135,7 +135,7 @@ impl Operator for Over {
                 self.untimely.count_late(1, time_ms, self.watermark);
                 continue;
             }
-            self.state.values.insert(slot, Held { time_ms, bytes: rows.row(*row as usize).as_ref().into() });
+            self.state.values.insert(slot, BufferedOverRow { time_ms, bytes: rows.row(*row as usize).as_ref().into() });
             self.state.changed(slot);
         }
         self.state.settle();
@@ -145,7 +145,7 @@ impl Operator for Over {
         Ok(())
     }
 
-    fn on_watermark(&mut self, watermark: i64, scope: &mut Scope<'_>) -> Result<()> {
+    fn on_watermark(&mut self, watermark: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.reach(watermark);
         self.tick(scope.now_ms);
         self.fire(self.watermark, scope)?;
@@ -156,35 +156,35 @@ impl Operator for Over {
         Ok(())
     }
 
-    fn on_settled(&mut self, time: i64, scope: &mut Scope<'_>) -> Result<()> {
+    fn on_settled(&mut self, time: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.tick(scope.now_ms);
         if self.plan.time == TimeDomain::Processing { Ok(()) } else { self.fire(time, scope) }
     }
 
-    fn on_clock(&mut self, scope: &mut Scope<'_>) -> Result<()> {
+    fn on_clock(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.tick(scope.now_ms);
         if self.plan.time == TimeDomain::Processing {
             self.forget();
         }
-        if self.plan.ttl_ms.is_none() && self.state.values.forget != Forget::Never {
+        if self.plan.ttl_ms.is_none() && self.state.values.forget != OverKeyRetention::Never {
             self.state.sweep(SWEEP_MS, scope.store)?;
         }
         self.state.on_clock(scope.now_ms, scope.store)
     }
 
     fn clocked(&self) -> bool {
-        let forgets = self.state.values.forget != Forget::Never;
+        let forgets = self.state.values.forget != OverKeyRetention::Never;
         self.state.clocked() || forgets && (self.state.keys().is_cold() || self.plan.time == TimeDomain::Processing)
     }
 
-    fn snapshot(&mut self, store: &mut dyn Store) -> Result<Vec<u8>> {
+    fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
         self.state.write(store)?;
         // The earliest time that is not late.
         let least = if self.plan.sorts { self.sorted_ms } else { self.watermark.saturating_add(1) };
         Ok([&[VERSION][..], &least.to_le_bytes()].concat())
     }
 
-    fn restore(&mut self, store: &mut dyn Store, blobs: &[Vec<u8>]) -> Result<()> {
+    fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
         let mut watermark = None;
         for blob in blobs {
             let time = match blob.split_first() {
@@ -200,7 +200,7 @@ impl Operator for Over {
     }
 
     /// Spills all keys except those with buffered rows, which must be emitted on time.
-    fn spill(&mut self, store: &mut dyn Store) -> Result<()> {
+    fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         let waiting: BTreeSet<u32> = self.state.values.due.values().flatten().copied().collect();
         self.state.spill_but(waiting, store)
     }
@@ -213,7 +213,7 @@ impl Operator for Over {
         self.state.memory_bytes()
     }
 
-    fn untimely(&self) -> Untimely {
+    fn untimely(&self) -> UntimelyRowCounts {
         self.untimely
     }
 }

@@ -1,10 +1,10 @@
 //! `MATCH_RECOGNIZE`: matches each key's rows, in arrival order, against a pattern. A partial match is called a run.
 //!
 //! [`rules`] holds the pattern's transitions, and [`runs`] a key's state. If all conditions read only the current row,
-//! runs are advanced in groups ([`together`]), otherwise individually ([`apart`]). [`items`] evaluates conditions and
+//! runs are advanced in groups ([`grouped_runs`]), otherwise individually ([`individual_runs`]). [`items`] evaluates conditions and
 //! measures.
 
-mod apart;
+mod individual_runs;
 mod items;
 mod rows;
 mod rules;
@@ -12,60 +12,60 @@ mod runs;
 mod stored;
 #[cfg(test)]
 mod tests;
-mod together;
-mod ways;
+mod grouped_runs;
+mod path_finder;
 
-use super::keyed::Keyed;
+use super::keyed::KeyedEntryState;
 use super::row_format::RowFormat;
-use super::state::AnyState;
+use super::state::AnyKeyedState;
 use super::window_assign::times_ms;
-use super::{Operator, Scope, key_types};
+use super::{StreamOperator, OperatorContext, key_types};
 use crate::error::{ErrorContext, Error, Result};
 use crate::frame::{BATCH_ROWS, END_OF_TIME};
 use crate::keys::RowSelection;
-use crate::state::Store;
+use crate::state::KeyedStateStore;
 use arrow_array::{Array, ArrayRef, RecordBatch};
 use arrow_schema::SchemaRef;
 use arrow_select::concat::concat;
 use ef_proto::plan::{self, TimeDomain};
 use ef_proto::schema::Schema;
-use items::{Current, Items};
-use rows::{Path, Row};
-use rules::Rules;
-use runs::Runs;
+use items::{CurrentPatternRow, PatternExpressions};
+use rows::{MatchPath, BufferedPatternRow};
+use rules::PatternAutomaton;
+use runs::PatternKeyState;
 
 /// Version of the blob. Version 1 had a different per-key format, which can still be read.
 const VERSION: u8 = 2;
 
-pub struct Match {
+pub struct MatchRecognizeOperator {
     plan: plan::Match,
     output: SchemaRef,
-    rules: Rules,
-    rows: Keyed<Runs>,
-    items: Items,
+    rules: PatternAutomaton,
+    rows: KeyedEntryState<PatternKeyState>,
+    items: PatternExpressions,
     /// Encodes the sort key that orders rows with equal times.
     ties: Option<RowFormat>,
-    matches: Vec<Found>,
+    matches: Vec<CompletedMatches>,
     /// The total number of matches in `matches`.
     waiting: usize,
 }
 
 /// A key's completed matches that wait to be emitted: their count and one column per measure.
-struct Found {
+struct CompletedMatches {
     id: u32,
     count: usize,
     measures: Vec<ArrayRef>,
 }
 
-impl Match {
-    pub fn new(plan: &plan::Match, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<Match> {
+impl MatchRecognizeOperator {
+    pub fn new(plan: &plan::Match, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<MatchRecognizeOperator> {
         let converter = (!plan.ties.is_empty()).then(|| RowFormat::ordered(&plan.ties, input)).transpose();
-        Ok(Match {
+        Ok(MatchRecognizeOperator {
             output: output.to_arrow(),
-            rules: Rules::new(plan),
+            rules: PatternAutomaton::new(plan),
             // No state TTL: as in Flink, a partial match lives as long as WITHIN allows.
-            rows: Keyed::new(key_types(&plan.keys, input)?, max_parallelism, None)?,
-            items: Items::new(plan, input)?,
+            rows: KeyedEntryState::new(key_types(&plan.keys, input)?, max_parallelism, None)?,
+            items: PatternExpressions::new(plan, input)?,
             ties: converter.invalid(|| "rows cannot be sorted by these columns".into())?,
             plan: plan.clone(),
             matches: Vec::new(),
@@ -78,7 +78,7 @@ impl Match {
         &mut self,
         id: u32,
         now_ms: i64,
-        change: impl FnOnce(&mut Runs, &Rules, &mut Items) -> Result<Vec<Path>>,
+        change: impl FnOnce(&mut PatternKeyState, &PatternAutomaton, &mut PatternExpressions) -> Result<Vec<MatchPath>>,
     ) -> Result<()> {
         let (rules, items) = (&self.rules, &mut self.items);
         let found = self.rows.change(id, |runs| {
@@ -89,7 +89,7 @@ impl Match {
                 false => Some(items.measures(&mut runs.rows, &matches, now_ms)?),
             };
             runs.trim();
-            Ok::<_, Error>(measures.map(|measures| Found { id, count: matches.len(), measures }))
+            Ok::<_, Error>(measures.map(|measures| CompletedMatches { id, count: matches.len(), measures }))
         })?;
         self.waiting += found.as_ref().map_or(0, |found| found.count);
         self.matches.extend(found);
@@ -97,7 +97,7 @@ impl Match {
         Ok(())
     }
 
-    fn emit(&mut self, scope: &mut Scope<'_>) -> Result<()> {
+    fn emit(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
         let matches = std::mem::take(&mut self.matches);
         self.waiting = 0;
         if matches.is_empty() {
@@ -124,7 +124,7 @@ impl Match {
     }
 
     /// Advances time without a row: no row will arrive before `next_ms`.
-    fn expire(&mut self, next_ms: i64, scope: &mut Scope<'_>) -> Result<()> {
+    fn expire(&mut self, next_ms: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         while let Some(due) = self.rows.due(next_ms, scope.store)? {
             for id in due {
                 self.change(id, scope.now_ms, |runs, rules, _| runs.expire(rules, next_ms))?;
@@ -136,8 +136,8 @@ impl Match {
     }
 }
 
-impl Operator for Match {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut Scope<'_>) -> Result<()> {
+impl StreamOperator for MatchRecognizeOperator {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.rows.on_clock(scope.now_ms, scope.store)?;
         let mut times = Vec::new();
         match self.plan.time {
@@ -156,9 +156,9 @@ impl Operator for Match {
             if !self.rules.begins(fits) && self.rows.entry(ids[row]).rows.is_empty() {
                 continue;
             }
-            let next = Row { time_ms, fits, bytes: encoded.row(row).as_ref().into() };
+            let next = BufferedPatternRow { time_ms, fits, bytes: encoded.row(row).as_ref().into() };
             self.change(ids[row], now_ms, |runs, rules, items| {
-                runs.step(rules, next, &mut Current { items, batch: &batch, row, simple: &simple, now_ms })
+                runs.step(rules, next, &mut CurrentPatternRow { items, batch: &batch, row, simple: &simple, now_ms })
             })?;
             if self.waiting >= BATCH_ROWS {
                 self.emit(scope)?;
@@ -169,7 +169,7 @@ impl Operator for Match {
         Ok(())
     }
 
-    fn on_watermark(&mut self, watermark: i64, scope: &mut Scope<'_>) -> Result<()> {
+    fn on_watermark(&mut self, watermark: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         match self.plan.time {
             TimeDomain::Event { .. } => self.expire(watermark.saturating_add(1), scope),
             TimeDomain::Processing if watermark == END_OF_TIME => self.expire(END_OF_TIME, scope),
@@ -177,7 +177,7 @@ impl Operator for Match {
         }
     }
 
-    fn on_clock(&mut self, scope: &mut Scope<'_>) -> Result<()> {
+    fn on_clock(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.rows.on_clock(scope.now_ms, scope.store)?;
         if self.plan.time == TimeDomain::Processing { self.expire(scope.now_ms, scope) } else { Ok(()) }
     }
@@ -186,23 +186,23 @@ impl Operator for Match {
         self.plan.time == TimeDomain::Processing && self.plan.within_ms.is_some()
     }
 
-    fn snapshot(&mut self, store: &mut dyn Store) -> Result<Vec<u8>> {
+    fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
         self.rows.write(store)?;
         Ok(vec![VERSION])
     }
 
-    fn restore(&mut self, store: &mut dyn Store, blobs: &[Vec<u8>]) -> Result<()> {
+    fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
         if blobs.iter().any(|blob| !matches!(blob.as_slice(), [1..=VERSION])) {
             return Err(self.rows.unknown_form());
         }
         self.rows.restore(store, blobs.is_empty())
     }
 
-    fn keyed(&self) -> Option<&dyn AnyState> {
+    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
         Some(&self.rows)
     }
 
-    fn keyed_mut(&mut self) -> Option<&mut dyn AnyState> {
+    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         Some(&mut self.rows)
     }
 }

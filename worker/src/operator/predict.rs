@@ -1,23 +1,23 @@
 //! `ML_PREDICT`: appends a model's outputs to each input row.
 
-use super::{Operator, Scope};
+use super::{StreamOperator, OperatorContext};
 use crate::error::{Error, Result};
-use crate::model::{Runner, shared};
+use crate::model::{ModelRunner, shared};
 use arrow_array::{ArrayRef, RecordBatch};
 use arrow_schema::SchemaRef;
 use ef_proto::plan;
 use ef_proto::schema::Schema;
 use std::sync::Arc;
 
-pub struct Predict {
-    runner: Arc<Runner>,
+pub struct PredictOperator {
+    runner: Arc<ModelRunner>,
     args: Vec<usize>,
     schema: SchemaRef,
 }
 
-impl Predict {
+impl PredictOperator {
     /// Loads the model; `output` is the operator's schema: the input's columns, then the model's outputs.
-    pub fn new(spec: &plan::Predict, input: &Schema, output: &Schema) -> Result<Predict> {
+    pub fn new(spec: &plan::Predict, input: &Schema, output: &Schema) -> Result<PredictOperator> {
         if let Some(column) = spec.args.iter().find(|column| **column >= input.len()) {
             return Err(Error::invalid(format!(
                 "model `{}` reads column {column} of an input with {} columns",
@@ -25,13 +25,13 @@ impl Predict {
                 input.len()
             )));
         }
-        let runner = shared::find_or(&spec.model, || Runner::load(&spec.model))?;
-        Ok(Predict { runner, args: spec.args.clone(), schema: output.to_arrow() })
+        let runner = shared::find_or(&spec.model, || ModelRunner::load(&spec.model))?;
+        Ok(PredictOperator { runner, args: spec.args.clone(), schema: output.to_arrow() })
     }
 }
 
-impl Operator for Predict {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut Scope<'_>) -> Result<()> {
+impl StreamOperator for PredictOperator {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
         let args: Vec<ArrayRef> = self.args.iter().map(|column| batch.column(*column).clone()).collect();
         let mut columns = batch.columns().to_vec();
         columns.extend(self.runner.predict(&args, batch.num_rows())?);

@@ -4,16 +4,16 @@
 //! keys and the points that wait for the watermark, not with the rows. A row that arrives after its point counts as
 //! late, but is still used for later points.
 
-use super::borders::{Borders, Reached, timestamps};
-use super::keyed::{Entry, Keyed, put_bytes, take_bytes, take_i64, take_u32};
+use super::slice_boundaries::{SliceBoundaries, EventTimeProgress, timestamps};
+use super::keyed::{KeyedStateEntry, KeyedEntryState, put_bytes, take_bytes, take_i64, take_u32};
 use super::row_format::RowFormat;
-use super::state::AnyState;
+use super::state::AnyKeyedState;
 use super::window_assign::times_ms;
-use super::{Operator, Scope, Untimely, key_types};
+use super::{StreamOperator, OperatorContext, UntimelyRowCounts, key_types};
 use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::frame::END_OF_TIME;
 use crate::keys::RowSelection;
-use crate::state::Store;
+use crate::state::KeyedStateStore;
 use crate::time::IdleEventTime;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Float64Type;
@@ -24,7 +24,7 @@ use ef_proto::schema::Schema;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-struct Held {
+struct ResampleInputRow {
     time_ms: i64,
     /// The first sample point at or after the row's time.
     point_ms: i64,
@@ -33,16 +33,16 @@ struct Held {
 
 /// One key's retained rows in time order. A key without rows is removed.
 #[derive(Default)]
-struct Track {
-    rows: VecDeque<Held>,
+struct ResampleKeyState {
+    rows: VecDeque<ResampleInputRow>,
     /// The next sample point to emit for the key.
     next_ms: i64,
     row_bytes: usize,
 }
 
-impl Track {
+impl ResampleKeyState {
     /// Adds a row. `next_ms` is the first point that it can be used for; `keeps_first` also retains the first row after a point.
-    fn add(&mut self, held: Held, next_ms: i64, keeps_first: bool) {
+    fn add(&mut self, held: ResampleInputRow, next_ms: i64, keeps_first: bool) {
         self.next_ms = if self.rows.is_empty() { next_ms } else { self.next_ms.min(next_ms) };
         let (point_ms, at) = (held.point_ms, self.rows.partition_point(|row| row.time_ms <= held.time_ms));
         self.row_bytes += held.row.len();
@@ -72,7 +72,7 @@ impl Track {
     }
 
     /// Returns the newest row at or before the next point, and the row after it (or the same row if there is none).
-    fn around(&self) -> (&Held, &Held) {
+    fn around(&self) -> (&ResampleInputRow, &ResampleInputRow) {
         let after = self.rows.partition_point(|row| row.time_ms <= self.next_ms);
         let before = &self.rows[after.saturating_sub(1)];
         (before, self.rows.get(after).unwrap_or(before))
@@ -83,22 +83,22 @@ impl Track {
     }
 }
 
-impl Entry for Track {
+impl KeyedStateEntry for ResampleKeyState {
     const OWNER: &'static str = "a RESAMPLE";
 
     fn put(&self, out: &mut Vec<u8>) {
         out.extend(self.next_ms.to_le_bytes().into_iter().chain((self.rows.len() as u32).to_le_bytes()));
-        for Held { time_ms, point_ms, row } in &self.rows {
+        for ResampleInputRow { time_ms, point_ms, row } in &self.rows {
             out.extend([time_ms, point_ms].into_iter().flat_map(|time| time.to_le_bytes()));
             put_bytes(row, out);
         }
     }
 
-    fn get(bytes: &mut &[u8]) -> Result<Track> {
+    fn get(bytes: &mut &[u8]) -> Result<ResampleKeyState> {
         let (next_ms, count) = (take_i64(bytes)?, take_u32(bytes)?);
-        let held = |_| Ok(Held { time_ms: take_i64(bytes)?, point_ms: take_i64(bytes)?, row: take_bytes(bytes)? });
-        let rows: VecDeque<Held> = (0..count).map(held).collect::<Result<_>>()?;
-        Ok(Track { row_bytes: rows.iter().map(|held| held.row.len()).sum(), rows, next_ms })
+        let held = |_| Ok(ResampleInputRow { time_ms: take_i64(bytes)?, point_ms: take_i64(bytes)?, row: take_bytes(bytes)? });
+        let rows: VecDeque<ResampleInputRow> = (0..count).map(held).collect::<Result<_>>()?;
+        Ok(ResampleKeyState { row_bytes: rows.iter().map(|held| held.row.len()).sum(), rows, next_ms })
     }
 
     fn is_empty(&self) -> bool {
@@ -106,7 +106,7 @@ impl Entry for Track {
     }
 
     fn heap_bytes(&self) -> usize {
-        self.rows.capacity() * size_of::<Held>() + self.row_bytes
+        self.rows.capacity() * size_of::<ResampleInputRow>() + self.row_bytes
     }
 
     fn due_ms(&self) -> Option<i64> {
@@ -118,35 +118,35 @@ impl Entry for Track {
     }
 }
 
-pub struct Resample {
+pub struct ResampleOperator {
     plan: plan::Resample,
-    points: Borders,
+    points: SliceBoundaries,
     format: RowFormat,
     output: SchemaRef,
-    tracks: Keyed<Track>,
-    reached: Reached,
-    untimely: Untimely,
+    tracks: KeyedEntryState<ResampleKeyState>,
+    reached: EventTimeProgress,
+    untimely: UntimelyRowCounts,
 }
 
-impl Resample {
-    pub fn new(plan: &plan::Resample, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<Resample> {
-        let points = Borders::of(&WindowKind::Tumble { size_ms: plan.step_ms, offset_ms: 0 }, plan.zone.as_deref())?;
-        Ok(Resample {
+impl ResampleOperator {
+    pub fn new(plan: &plan::Resample, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<ResampleOperator> {
+        let points = SliceBoundaries::of(&WindowKind::Tumble { size_ms: plan.step_ms, offset_ms: 0 }, plan.zone.as_deref())?;
+        Ok(ResampleOperator {
             points: points.ok_or_else(|| Error::new(ErrorCode::Internal, "TUMBLE has no slices"))?,
             format: RowFormat::of(&input.fields).invalid(|| "rows with these columns cannot be resampled".into())?,
             output: output.to_arrow(),
-            tracks: Keyed::new(key_types(&plan.keys, input)?, max_parallelism, None)?,
-            reached: Reached::new(),
-            untimely: Untimely::default(),
+            tracks: KeyedEntryState::new(key_types(&plan.keys, input)?, max_parallelism, None)?,
+            reached: EventTimeProgress::new(),
+            untimely: UntimelyRowCounts::default(),
             plan: plan.clone(),
         })
     }
 
     /// Emits the rows of all sample points up to this time.
-    fn send_until(&mut self, until_ms: i64, scope: &mut Scope<'_>) -> Result<()> {
+    fn send_until(&mut self, until_ms: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.reached.sent_ms = self.reached.sent_ms.max(until_ms);
         while let Some(due) = self.tracks.due(until_ms, scope.store)? {
-            let is_known = |track: &Track| track.age_ms() <= self.plan.forget_ms;
+            let is_known = |track: &ResampleKeyState| track.age_ms() <= self.plan.forget_ms;
             let tracks = due.iter().map(|slot| self.tracks.entry(*slot));
             self.send(&tracks.filter(|track| is_known(track)).collect::<Vec<_>>(), scope)?;
             for slot in due {
@@ -168,13 +168,13 @@ impl Resample {
     }
 
     /// Emits the row for each track's next sample point.
-    fn send(&self, tracks: &[&Track], scope: &mut Scope<'_>) -> Result<()> {
+    fn send(&self, tracks: &[&ResampleKeyState], scope: &mut OperatorContext<'_>) -> Result<()> {
         let plan::Resample { keys, time, linear, max_age_ms, .. } = &self.plan;
         let mut columns = self.format.decode(tracks.iter().map(|track| &*track.around().0.row), "rows")?;
         if !linear.is_empty() {
             self.draw_lines(tracks, &mut columns)?;
         }
-        let is_old = |track: &&Track| Some(max_age_ms.is_some_and(|most| track.age_ms() > most));
+        let is_old = |track: &&ResampleKeyState| Some(max_age_ms.is_some_and(|most| track.age_ms() > most));
         let old: BooleanArray = tracks.iter().map(is_old).collect();
         for (_, column) in columns.iter_mut().enumerate().filter(|(at, _)| !keys.contains(at) && old.true_count() > 0) {
             *column = arrow_select::nullif::nullif(column, &old).internal(|| "old values".into())?;
@@ -186,9 +186,9 @@ impl Resample {
     }
 
     /// Interpolates the linear columns between the rows before and after the point.
-    fn draw_lines(&self, tracks: &[&Track], columns: &mut [ArrayRef]) -> Result<()> {
+    fn draw_lines(&self, tracks: &[&ResampleKeyState], columns: &mut [ArrayRef]) -> Result<()> {
         let next = self.format.decode(tracks.iter().map(|track| &*track.around().1.row), "rows")?;
-        let share = |track: &Track| {
+        let share = |track: &ResampleKeyState| {
             let (from, to) = (track.around().0.time_ms, track.around().1.time_ms);
             let is_between = from < track.next_ms && (1..=self.plan.delay_ms()).contains(&to.saturating_sub(from));
             is_between.then(|| (track.next_ms - from) as f64 / (to - from) as f64)
@@ -205,8 +205,8 @@ impl Resample {
     }
 }
 
-impl Operator for Resample {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut Scope<'_>) -> Result<()> {
+impl StreamOperator for ResampleOperator {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
         let mut times = Vec::new();
         times_ms(batch.column(self.plan.time), &mut times)?;
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
@@ -224,7 +224,7 @@ impl Operator for Resample {
                 self.untimely.count_late(1, time_ms, self.reached.watermark);
             }
             self.tracks.change(slot, |track| {
-                let held = Held { time_ms, point_ms, row: row.as_ref().into() };
+                let held = ResampleInputRow { time_ms, point_ms, row: row.as_ref().into() };
                 track.add(held, point_ms.max(open_ms), !self.plan.linear.is_empty());
                 track.tidy(open_ms);
             });
@@ -233,7 +233,7 @@ impl Operator for Resample {
         Ok(())
     }
 
-    fn on_watermark(&mut self, watermark: i64, scope: &mut Scope<'_>) -> Result<()> {
+    fn on_watermark(&mut self, watermark: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.reached.advance(watermark);
         match watermark {
             END_OF_TIME => self.send_until(self.reached.newest_ms, scope),
@@ -257,7 +257,7 @@ impl Operator for Resample {
         self.reached.pause.begin(since_ms);
     }
 
-    fn on_clock(&mut self, scope: &mut Scope<'_>) -> Result<()> {
+    fn on_clock(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
         let reached = self.reached.pause.reached(self.reached.watermark, scope.now_ms);
         reached.map_or(Ok(()), |time| self.send_until(time.saturating_sub(self.plan.delay_ms()), scope))
     }
@@ -266,24 +266,24 @@ impl Operator for Resample {
         self.reached.pause.is_on()
     }
 
-    fn keyed(&self) -> Option<&dyn AnyState> {
+    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
         Some(&self.tracks)
     }
 
-    fn keyed_mut(&mut self) -> Option<&mut dyn AnyState> {
+    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         Some(&mut self.tracks)
     }
 
-    fn snapshot(&mut self, store: &mut dyn Store) -> Result<Vec<u8>> {
+    fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
         self.tracks.write(store).map(|()| self.reached.blob())
     }
 
-    fn restore(&mut self, store: &mut dyn Store, blobs: &[Vec<u8>]) -> Result<()> {
+    fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
         self.reached.restore(blobs).ok_or_else(|| self.tracks.unknown_form())?;
         self.tracks.restore(store, blobs.is_empty())
     }
 
-    fn untimely(&self) -> Untimely {
+    fn untimely(&self) -> UntimelyRowCounts {
         self.untimely
     }
 }

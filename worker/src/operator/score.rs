@@ -5,13 +5,13 @@
 //! generation, so a replay yields the same rows.
 
 use super::batches::pick;
-use super::tallies::Tallies;
-use super::{Operator, Scope};
+use super::guard_counts::ModelGuardCounts;
+use super::{StreamOperator, OperatorContext};
 use crate::error::{ErrorContext, Result};
 use crate::keys::hash_rows;
 use crate::metrics::OperatorMetrics;
-use crate::model::{Runner, Versions, complete, numbers};
-use crate::state::Store;
+use crate::model::{ModelRunner, ActiveModelVersions, complete, numbers};
+use crate::state::KeyedStateStore;
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, Int64Array, RecordBatch, StringArray, UInt32Array, new_null_array};
 use arrow_schema::SchemaRef;
@@ -27,10 +27,10 @@ use std::time::Instant;
 /// The first error of each version is logged, for at most this many versions.
 const LOGGED_MAX: usize = 64;
 
-pub struct Score {
+pub struct RegistryPredictOperator {
     plan: plan::Score,
-    versions: Versions,
-    tallies: Tallies,
+    versions: ActiveModelVersions,
+    tallies: ModelGuardCounts,
     schema: SchemaRef,
     /// The number of rows that got NULL outputs because they could not be scored.
     unscored: u64,
@@ -39,10 +39,10 @@ pub struct Score {
     switches_at_once: bool,
 }
 
-impl Score {
-    pub fn new(plan: &plan::Score, versions: Versions, subtask: u32, output: &Schema, switches_at_once: bool) -> Score {
-        let (tallies, schema) = (Tallies::new(&plan.reference.model, subtask), output.to_arrow());
-        Score { plan: plan.clone(), versions, tallies, schema, unscored: 0, logged: BTreeSet::new(), switches_at_once }
+impl RegistryPredictOperator {
+    pub fn new(plan: &plan::Score, versions: ActiveModelVersions, subtask: u32, output: &Schema, switches_at_once: bool) -> RegistryPredictOperator {
+        let (tallies, schema) = (ModelGuardCounts::new(&plan.reference.model, subtask), output.to_arrow());
+        RegistryPredictOperator { plan: plan.clone(), versions, tallies, schema, unscored: 0, logged: BTreeSet::new(), switches_at_once }
     }
 
     fn nulls(&self, rows: usize) -> Vec<ArrayRef> {
@@ -50,7 +50,7 @@ impl Score {
     }
 
     /// Returns the outputs and the number of failed rows. A failing batch is bisected to find the failing rows.
-    fn predict(&mut self, version: u32, runner: &Runner, args: &[ArrayRef]) -> Result<(Vec<ArrayRef>, usize)> {
+    fn predict(&mut self, version: u32, runner: &ModelRunner, args: &[ArrayRef]) -> Result<(Vec<ArrayRef>, usize)> {
         let rows = args[0].len();
         let error = match runner.predict(args, rows) {
             Ok(outputs) => return Ok((outputs, 0)),
@@ -71,7 +71,7 @@ impl Score {
     }
 
     /// Scores rows with one model version and updates the guard counts.
-    fn score(&mut self, version: u32, runner: &Runner, args: &[ArrayRef]) -> Result<(Vec<ArrayRef>, usize)> {
+    fn score(&mut self, version: u32, runner: &ModelRunner, args: &[ArrayRef]) -> Result<(Vec<ArrayRef>, usize)> {
         #[expect(
             clippy::disallowed_methods,
             reason = "the guard `latency` is about this machine; no row depends on it"
@@ -145,8 +145,8 @@ fn counted(column: &ArrayRef, condition: impl Fn(f64) -> bool) -> Result<usize> 
     })
 }
 
-impl Operator for Score {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut Scope<'_>) -> Result<()> {
+impl StreamOperator for RegistryPredictOperator {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
         if self.switches_at_once {
             self.versions.switch_at_once()?;
         }
@@ -174,11 +174,11 @@ impl Operator for Score {
         self.versions.switch(generation)
     }
 
-    fn snapshot(&mut self, _: &mut dyn Store) -> Result<Vec<u8>> {
+    fn snapshot(&mut self, _: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
         Ok(self.tallies.blob())
     }
 
-    fn restore(&mut self, _: &mut dyn Store, blobs: &[Vec<u8>]) -> Result<()> {
+    fn restore(&mut self, _: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
         self.tallies.restore(blobs)
     }
 

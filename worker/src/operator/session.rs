@@ -8,21 +8,21 @@
 //! A spilled key's sessions are reloaded when it gets a row, or when one of its stored timers is nearly due. [`cold`]
 //! describes the state layout.
 
-use super::state::{AnyState, KeyedState, Pieces};
+use super::state::{AnyKeyedState, KeyedState, ChunkedStoreScan};
 use super::window_aggregate::per_milli;
-use super::{Operator, Scope, Untimely, key_types};
+use super::{StreamOperator, OperatorContext, UntimelyRowCounts, key_types};
 use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::frame::{BATCH_ROWS, END_OF_TIME};
 use crate::keys::{NO_GROUP, RowSelection, as_i64};
-use crate::state::Store;
+use crate::state::KeyedStateStore;
 use crate::time::{IdleEventTime, WindowTimeZone};
 use arrow_array::{Array, ArrayRef, RecordBatch, TimestampMillisecondArray, UInt32Array};
 use arrow_schema::SchemaRef;
-use cold::Cold;
+use cold::SpilledSessionTimers;
 use ef_proto::checkpoint::StateSummary;
 use ef_proto::plan::{self, EdgeOutput, AggregationPhase, TimeDomain, WindowKind};
 use ef_proto::schema::Schema;
-use open::{Batch, Sessions, parse_times};
+use open::{PendingSessionRows, SessionWindowValues, parse_times};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -31,37 +31,37 @@ mod open;
 
 pub use open::head;
 
-pub struct SessionAggregate {
+pub struct SessionWindowOperator {
     plan: plan::WindowAggregate,
     /// Converts `window_start` and `window_end` to local time. Session lengths do not depend on the time zone.
     wall: WindowTimeZone,
     schema: SchemaRef,
     key_groups: Range<u16>,
-    state: KeyedState<Sessions>,
+    state: KeyedState<SessionWindowValues>,
     watermark: i64,
     pause: IdleEventTime,
     /// The latest processing time that the operator has seen.
     now: i64,
-    untimely: Untimely,
+    untimely: UntimelyRowCounts,
     groups: Vec<u32>,
     wide: Vec<i64>,
 }
 
-impl SessionAggregate {
+impl SessionWindowOperator {
     pub fn new(
         plan: &plan::WindowAggregate,
         input: &Schema,
         output: &Schema,
         max_parallelism: u16,
         key_groups: Range<u16>,
-    ) -> Result<SessionAggregate> {
+    ) -> Result<SessionWindowOperator> {
         let broken = |what: &str| Error::new(ErrorCode::Internal, format!("session aggregate: {what}"));
         let WindowKind::Session { gap_ms } = plan.window else { return Err(broken("not a SESSION window")) };
         if plan.phase != AggregationPhase::Single {
             return Err(broken("sessions have no two phases"));
         }
-        let sessions = Sessions::new(gap_ms, &plan.aggregates)?;
-        Ok(SessionAggregate {
+        let sessions = SessionWindowValues::new(gap_ms, &plan.aggregates)?;
+        Ok(SessionWindowOperator {
             plan: plan.clone(),
             wall: WindowTimeZone::of(plan.zone.as_deref())?,
             schema: output.to_arrow(),
@@ -70,7 +70,7 @@ impl SessionAggregate {
             watermark: i64::MIN,
             pause: IdleEventTime::default(),
             now: i64::MIN,
-            untimely: Untimely::default(),
+            untimely: UntimelyRowCounts::default(),
             groups: Vec::new(),
             wide: Vec::new(),
         })
@@ -80,13 +80,13 @@ impl SessionAggregate {
         self.plan.time == TimeDomain::Processing
     }
 
-    fn fire_until(&mut self, time: i64, scope: &mut Scope<'_>) -> Result<()> {
+    fn fire_until(&mut self, time: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.fire_ended(time, scope)?;
         self.watermark = self.watermark.max(time);
         Ok(())
     }
 
-    fn fire_ended(&mut self, time: i64, scope: &mut Scope<'_>) -> Result<()> {
+    fn fire_ended(&mut self, time: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         // Timers are rounded up, so a session that ends at `time + 1` may be in a bucket up to one `grain` later.
         let reach = time.saturating_add(1).saturating_add(self.state.values.grain - 1);
         loop {
@@ -106,7 +106,7 @@ impl SessionAggregate {
     }
 
     /// Fires the in-memory sessions that are due by `time`.
-    fn fire_loaded(&mut self, time: i64, reach: i64, scope: &mut Scope<'_>) -> Result<()> {
+    fn fire_loaded(&mut self, time: i64, reach: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         let due = self.state.values.take_due(time, reach);
         for chunk in due.chunks(BATCH_ROWS) {
             let sessions = &self.state.values;
@@ -142,11 +142,11 @@ impl SessionAggregate {
     }
 
     /// Creates stored timers for all restored sessions, which with a disk store are not in memory.
-    fn set_cold_timers(&mut self, store: &mut dyn Store) -> Result<()> {
-        Cold::forget_timers(self.key_groups.clone(), store)?;
+    fn set_cold_timers(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
+        SpilledSessionTimers::forget_timers(self.key_groups.clone(), store)?;
         for group in self.key_groups.clone() {
             let (from, to) = cold::sessions_range(group);
-            let mut pieces = Pieces::new(from, to);
+            let mut pieces = ChunkedStoreScan::new(from, to);
             while let Some(entries) = pieces.next(store, |_, _| Ok(true))? {
                 for (key, value) in entries {
                     let sessions = &mut self.state.values;
@@ -160,8 +160,8 @@ impl SessionAggregate {
     }
 }
 
-impl Operator for SessionAggregate {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut Scope<'_>) -> Result<()> {
+impl StreamOperator for SessionWindowOperator {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.now = self.now.max(scope.now_ms);
         let rows = batch.num_rows();
         if rows == 0 {
@@ -172,7 +172,7 @@ impl Operator for SessionAggregate {
         self.state.find_into(&columns, RowSelection::All(rows), &mut groups, scope.store)?;
 
         let mut wide = std::mem::take(&mut self.wide);
-        let mut pending = Batch {
+        let mut pending = PendingSessionRows {
             columns: batch.columns(),
             first: self.state.values.arrived,
             watermark: if self.processing() { i64::MIN } else { self.watermark },
@@ -221,7 +221,7 @@ impl Operator for SessionAggregate {
         Ok(())
     }
 
-    fn on_watermark(&mut self, watermark: i64, scope: &mut Scope<'_>) -> Result<()> {
+    fn on_watermark(&mut self, watermark: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.pause.end();
         if !self.processing() {
             return self.fire_until(watermark, scope);
@@ -241,7 +241,7 @@ impl Operator for SessionAggregate {
         self.pause = pause;
     }
 
-    fn on_clock(&mut self, scope: &mut Scope<'_>) -> Result<()> {
+    fn on_clock(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
         if !self.processing() {
             // While the input is idle, a session ends once its gap has passed in processing time; a later row starts a new one.
             let reached = self.pause.reached(self.watermark, scope.now_ms);
@@ -255,7 +255,7 @@ impl Operator for SessionAggregate {
         self.processing() || self.pause.is_on()
     }
 
-    fn snapshot(&mut self, store: &mut dyn Store) -> Result<Vec<u8>> {
+    fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
         self.state.write(store)?;
         let mut blob = vec![VERSION];
         blob.extend_from_slice(&self.watermark.to_le_bytes());
@@ -263,7 +263,7 @@ impl Operator for SessionAggregate {
         Ok(blob)
     }
 
-    fn restore(&mut self, store: &mut dyn Store, blobs: &[Vec<u8>]) -> Result<()> {
+    fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
         let mut watermark: Option<i64> = None;
         for blob in blobs {
             let broken = || self.state.unknown_form();
@@ -279,7 +279,7 @@ impl Operator for SessionAggregate {
         if self.state.keys().is_cold() { self.set_cold_timers(store) } else { Ok(()) }
     }
 
-    fn spill(&mut self, store: &mut dyn Store) -> Result<()> {
+    fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         let mut key = Vec::new();
         for slot in 0..self.state.keys().slots() as u32 {
             if self.state.is_live(slot) {
@@ -292,7 +292,7 @@ impl Operator for SessionAggregate {
     }
 
     fn contents(&self) -> Option<StateSummary> {
-        let Sessions { list, cold, .. } = &self.state.values;
+        let SessionWindowValues { list, cold, .. } = &self.state.values;
         let windows = list.iter().filter(|session| session.open).count() as u64;
         Some(StateSummary { windows, at_least: !cold.is_empty(), ..self.state.contents() })
     }
@@ -301,7 +301,7 @@ impl Operator for SessionAggregate {
         self.state.memory_bytes()
     }
 
-    fn untimely(&self) -> Untimely {
+    fn untimely(&self) -> UntimelyRowCounts {
         self.untimely
     }
 }

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 #[derive(Clone, Copy)]
-struct Entry {
+struct StoreKeyEntry {
     head: u128,
     from: usize,
     len: u32,
@@ -11,17 +11,17 @@ struct Entry {
 }
 
 #[derive(Default)]
-pub struct StoreKeys {
+pub struct SortedStoreKeys {
     bytes: Vec<u8>,
-    entries: Vec<Entry>,
+    entries: Vec<StoreKeyEntry>,
     /// The byte range that is equal in all keys and therefore left out of the compared prefix.
     common: Range<usize>,
 }
 
-impl StoreKeys {
+impl SortedStoreKeys {
     /// Creates a list for keys that all have the same bytes in the range `common`.
-    pub fn with_common(common: Range<usize>) -> StoreKeys {
-        StoreKeys { common, ..StoreKeys::default() }
+    pub fn with_common(common: Range<usize>) -> SortedStoreKeys {
+        SortedStoreKeys { common, ..SortedStoreKeys::default() }
     }
 
     /// Adds the key that `write` appends.
@@ -35,7 +35,7 @@ impl StoreKeys {
         let after = &after[..after.len().min(16 - before.len())];
         head[..before.len()].copy_from_slice(before);
         head[before.len()..before.len() + after.len()].copy_from_slice(after);
-        self.entries.push(Entry { head: u128::from_be_bytes(head), from, len: key.len() as u32, group });
+        self.entries.push(StoreKeyEntry { head: u128::from_be_bytes(head), from, len: key.len() as u32, group });
     }
 
     pub fn sort(&mut self) {
@@ -50,7 +50,7 @@ impl StoreKeys {
 }
 
 #[inline(always)]
-fn key_of<'a>(bytes: &'a [u8], entry: &Entry) -> &'a [u8] {
+fn key_of<'a>(bytes: &'a [u8], entry: &StoreKeyEntry) -> &'a [u8] {
     &bytes[entry.from..entry.from + entry.len as usize]
 }
 
@@ -65,7 +65,7 @@ mod tests {
         for seed in 0..50 {
             let mut rng = SmallRng::seed_from_u64(seed);
             let common = if seed % 2 == 0 { 0..0 } else { 2..18 };
-            let mut keys = StoreKeys::with_common(common.clone());
+            let mut keys = SortedStoreKeys::with_common(common.clone());
             let mut plain: Vec<(Vec<u8>, u32)> = Vec::new();
             for group in 0..200 {
                 let mut key: Vec<u8> = vec![0, rng.random_range(0..3)];

@@ -3,11 +3,11 @@
 //! retained until a newer one replaces it for all future rows.
 
 use super::batches::{pick, spread};
-use super::keyed::{Entry, Keyed, put_bytes, take_bytes, take_i64, take_u32};
+use super::keyed::{KeyedStateEntry, KeyedEntryState, put_bytes, take_bytes, take_i64, take_u32};
 use super::row_format::RowFormat;
-use super::state::AnyState;
+use super::state::AnyKeyedState;
 use super::window_assign::times_ms;
-use super::{Operator, Scope, Untimely, key_types};
+use super::{StreamOperator, OperatorContext, UntimelyRowCounts, key_types};
 use crate::error::{ErrorContext, Result};
 use crate::expr::{EvalContext, CompiledExpr};
 use crate::keys::RowSelection;
@@ -25,14 +25,14 @@ const NEWEST: i64 = i64::MAX;
 const OVERHEAD: usize = 32;
 
 #[derive(Default)]
-struct Rows {
+struct TemporalJoinKeyState {
     /// The buffered left rows in time order; rows with equal times are in arrival order.
     waiting: Vec<(i64, Box<[u8]>)>,
     /// The versions, each with the time from which it is valid. None means that the key is deleted from then on.
     versions: Vec<(i64, Option<Box<[u8]>>)>,
 }
 
-impl Entry for Rows {
+impl KeyedStateEntry for TemporalJoinKeyState {
     const OWNER: &'static str = "a temporal join";
 
     fn put(&self, out: &mut Vec<u8>) {
@@ -49,8 +49,8 @@ impl Entry for Rows {
         }
     }
 
-    fn get(bytes: &mut &[u8]) -> Result<Rows> {
-        let mut rows = Rows::default();
+    fn get(bytes: &mut &[u8]) -> Result<TemporalJoinKeyState> {
+        let mut rows = TemporalJoinKeyState::default();
         for _ in 0..take_u32(bytes)? {
             rows.waiting.push((take_i64(bytes)?, take_bytes(bytes)?));
         }
@@ -84,7 +84,7 @@ impl Entry for Rows {
     }
 }
 
-impl Rows {
+impl TemporalJoinKeyState {
     /// Drops the versions that no row at or after `from_ms` needs.
     fn prune(&mut self, from_ms: i64) {
         let reached = self.versions.partition_point(|(time_ms, _)| *time_ms <= from_ms);
@@ -96,47 +96,47 @@ impl Rows {
 }
 
 /// A left row to emit, with its time and its matching version.
-type Leaving = (i64, Box<[u8]>, Option<Box<[u8]>>);
+type RowWithVersion = (i64, Box<[u8]>, Option<Box<[u8]>>);
 
-pub struct TemporalJoin {
+pub struct TemporalJoinOperator {
     plan: plan::TemporalJoin,
     output: SchemaRef,
-    rows: Keyed<Rows>,
+    rows: KeyedEntryState<TemporalJoinKeyState>,
     /// The row formats of the left input and of the right one, without `_op`.
     converters: [RowFormat; 2],
     filter: Option<CompiledExpr>,
     watermark: i64,
     /// A left row counts as late if its version may have been dropped before it arrived.
-    untimely: Untimely,
+    untimely: UntimelyRowCounts,
 }
 
-impl TemporalJoin {
+impl TemporalJoinOperator {
     pub fn new(
         plan: &plan::TemporalJoin,
         left: &Schema,
         right: &Schema,
         output: &Schema,
         max_parallelism: u16,
-    ) -> Result<TemporalJoin> {
+    ) -> Result<TemporalJoinOperator> {
         let keys: Vec<usize> = plan.keys.iter().map(|(left, _)| *left).collect();
         let right = Schema::new(right.fields[..right.len() - 1].to_vec());
         let converter = |schema: &Schema| {
             RowFormat::of(&schema.fields).invalid(|| "rows with these columns cannot be stored".into())
         };
         let both = Schema::new(left.fields.iter().chain(&right.fields).cloned().collect());
-        Ok(TemporalJoin {
+        Ok(TemporalJoinOperator {
             output: output.to_arrow(),
-            rows: Keyed::new(key_types(&keys, left)?, max_parallelism, plan.ttl_ms)?,
+            rows: KeyedEntryState::new(key_types(&keys, left)?, max_parallelism, plan.ttl_ms)?,
             converters: [converter(left)?, converter(&right)?],
             filter: plan.filter.as_ref().map(|filter| CompiledExpr::compile(filter, &both)).transpose()?,
             plan: plan.clone(),
             watermark: i64::MIN,
-            untimely: Untimely::default(),
+            untimely: UntimelyRowCounts::default(),
         })
     }
 
     /// Emits the buffered rows up to this time. Any older row that still arrives is late.
-    fn leave(&mut self, until_ms: i64, scope: &mut Scope<'_>) -> Result<()> {
+    fn leave(&mut self, until_ms: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         while let Some(due) = self.rows.due(until_ms, scope.store)? {
             let mut leaving = Vec::new();
             for id in due {
@@ -157,7 +157,7 @@ impl TemporalJoin {
     }
 
     /// Emits rows joined with their versions.
-    fn emit(&mut self, mut leaving: Vec<Leaving>, scope: &mut Scope<'_>) -> Result<()> {
+    fn emit(&mut self, mut leaving: Vec<RowWithVersion>, scope: &mut OperatorContext<'_>) -> Result<()> {
         if leaving.is_empty() {
             return Ok(());
         }
@@ -184,8 +184,8 @@ impl TemporalJoin {
     }
 }
 
-impl Operator for TemporalJoin {
-    fn on_batch(&mut self, input: usize, batch: RecordBatch, scope: &mut Scope<'_>) -> Result<()> {
+impl StreamOperator for TemporalJoinOperator {
+    fn on_batch(&mut self, input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.rows.on_clock(scope.now_ms, scope.store)?;
         let (keys, time): (Vec<usize>, usize) = match input {
             0 => (self.plan.keys.iter().map(|(left, _)| *left).collect(), self.plan.left_time),
@@ -255,24 +255,24 @@ impl Operator for TemporalJoin {
         self.emit(lost, scope)
     }
 
-    fn on_watermark(&mut self, watermark: i64, scope: &mut Scope<'_>) -> Result<()> {
+    fn on_watermark(&mut self, watermark: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.watermark = self.watermark.max(watermark);
         self.leave(self.watermark, scope)
     }
 
-    fn on_settled(&mut self, time: i64, scope: &mut Scope<'_>) -> Result<()> {
+    fn on_settled(&mut self, time: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.leave(time, scope)
     }
 
-    fn keyed(&self) -> Option<&dyn AnyState> {
+    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
         Some(&self.rows)
     }
 
-    fn keyed_mut(&mut self) -> Option<&mut dyn AnyState> {
+    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         Some(&mut self.rows)
     }
 
-    fn untimely(&self) -> Untimely {
+    fn untimely(&self) -> UntimelyRowCounts {
         self.untimely
     }
 }

@@ -1,10 +1,10 @@
 //! Test helpers for keyed operators: a store backed by a `BTreeMap`, a collecting sink, random rows and naive reference
 //! aggregates.
 
-use super::{Emit, Operator, Scope};
+use super::{OutputCollector, StreamOperator, OperatorContext};
 use crate::error::Result;
 use crate::expr::functions::bitmaps;
-use crate::state::{Kind, StagedSnapshot, Store, Visit};
+use crate::state::{StateStoreKind, StagedSnapshot, KeyedStateStore, StoreVisitor};
 use arrow_array::cast::AsArray;
 use arrow_array::types::*;
 use arrow_array::*;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 /// A test store backed by a map. As a memory store it is emptied at every snapshot, as the trait requires.
 pub struct MapStore {
-    pub kind: Kind,
+    pub kind: StateStoreKind,
     pub map: BTreeMap<Vec<u8>, Vec<u8>>,
     /// The number of calls so far.
     pub scans: usize,
@@ -25,13 +25,13 @@ pub struct MapStore {
 }
 
 impl MapStore {
-    pub fn new(kind: Kind) -> MapStore {
+    pub fn new(kind: StateStoreKind) -> MapStore {
         MapStore { kind, map: BTreeMap::new(), scans: 0, range_deletes: 0 }
     }
 }
 
-impl Store for MapStore {
-    fn kind(&self) -> Kind {
+impl KeyedStateStore for MapStore {
+    fn kind(&self) -> StateStoreKind {
         self.kind
     }
 
@@ -55,7 +55,7 @@ impl Store for MapStore {
         keys.iter().enumerate().try_for_each(|(i, key)| each(i, self.map.get(*key).map(Vec::as_slice)))
     }
 
-    fn scan(&mut self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<()> {
+    fn scan(&mut self, from: &[u8], to: &[u8], visit: StoreVisitor<'_>) -> Result<()> {
         self.scans += 1;
         for (key, value) in self.map.range(from.to_vec()..to.to_vec()) {
             if !visit(key, value)? {
@@ -66,7 +66,7 @@ impl Store for MapStore {
     }
 
     fn forget_restored(&mut self) {
-        if self.kind == Kind::Memory {
+        if self.kind == StateStoreKind::Memory {
             self.map.clear();
         }
     }
@@ -80,12 +80,12 @@ impl Store for MapStore {
 
 /// Collects the rows that an operator emits.
 #[derive(Default)]
-pub struct Sink {
+pub struct CollectedOutput {
     pub main: Vec<RecordBatch>,
     pub late: Vec<RecordBatch>,
 }
 
-impl Emit for Sink {
+impl OutputCollector for CollectedOutput {
     fn emit_to(&mut self, output: EdgeOutput, batch: RecordBatch) -> Result<()> {
         match output {
             EdgeOutput::Late => self.late.push(batch),
@@ -96,46 +96,46 @@ impl Emit for Sink {
 }
 
 /// An operator's test environment: its outputs, store and clock.
-pub struct World {
-    pub sink: Sink,
+pub struct OperatorTestEnv {
+    pub sink: CollectedOutput,
     pub store: MapStore,
     pub now_ms: i64,
 }
 
-impl World {
-    pub fn new(kind: Kind) -> World {
-        World { sink: Sink::default(), store: MapStore::new(kind), now_ms: 0 }
+impl OperatorTestEnv {
+    pub fn new(kind: StateStoreKind) -> OperatorTestEnv {
+        OperatorTestEnv { sink: CollectedOutput::default(), store: MapStore::new(kind), now_ms: 0 }
     }
 
-    pub fn scope(&mut self) -> Scope<'_> {
-        Scope { out: &mut self.sink, store: &mut self.store, now_ms: self.now_ms }
+    pub fn scope(&mut self) -> OperatorContext<'_> {
+        OperatorContext { out: &mut self.sink, store: &mut self.store, now_ms: self.now_ms }
     }
 
-    pub fn at(&mut self, now_ms: i64) -> Scope<'_> {
+    pub fn at(&mut self, now_ms: i64) -> OperatorContext<'_> {
         self.now_ms = now_ms;
         self.scope()
     }
 }
 
 /// Takes a checkpoint of the operator and restores it into `fresh`, as a crash right after it would.
-pub fn restart(old: &mut dyn Operator, fresh: &mut dyn Operator, world: &mut World) {
+pub fn restart(old: &mut dyn StreamOperator, fresh: &mut dyn StreamOperator, world: &mut OperatorTestEnv) {
     let blob = old.snapshot(&mut world.store).unwrap();
     fresh.restore(&mut world.store, &[blob]).unwrap();
 }
 
 #[derive(Clone, Debug, PartialEq, PartialOrd)]
-pub enum Value {
+pub enum TestValue {
     Null,
     Int(i64),
     Float(f64),
     Text(String),
 }
 
-impl Value {
+impl TestValue {
     /// Whether two values are equal, ignoring the last digits of a double.
-    pub fn near(&self, other: &Value) -> bool {
+    pub fn near(&self, other: &TestValue) -> bool {
         match (self, other) {
-            (Value::Float(a), Value::Float(b)) => {
+            (TestValue::Float(a), TestValue::Float(b)) => {
                 a == b || (a.is_nan() && b.is_nan()) || (a - b).abs() <= 1e-9 * a.abs().max(b.abs()).max(1.0)
             }
             _ => self == other,
@@ -143,22 +143,22 @@ impl Value {
     }
 }
 
-pub fn value(column: &ArrayRef, row: usize) -> Value {
+pub fn value(column: &ArrayRef, row: usize) -> TestValue {
     use arrow_schema::DataType as A;
     if column.is_null(row) {
-        return Value::Null;
+        return TestValue::Null;
     }
     match column.data_type() {
-        A::Int64 => Value::Int(column.as_primitive::<Int64Type>().value(row)),
-        A::Int8 => Value::Int(i64::from(column.as_primitive::<Int8Type>().value(row))),
-        A::Int16 => Value::Int(i64::from(column.as_primitive::<Int16Type>().value(row))),
-        A::Int32 => Value::Int(i64::from(column.as_primitive::<Int32Type>().value(row))),
-        A::Float32 => Value::Float(f64::from(column.as_primitive::<Float32Type>().value(row))),
-        A::Timestamp(..) => Value::Int(column.as_primitive::<TimestampMillisecondType>().value(row)),
-        A::Float64 => Value::Float(column.as_primitive::<Float64Type>().value(row)),
-        A::Boolean => Value::Int(i64::from(column.as_boolean().value(row))),
-        A::Decimal128(..) => Value::Float(column.as_primitive::<Decimal128Type>().value(row) as f64 / 100.0),
-        A::Utf8 => Value::Text(column.as_string::<i32>().value(row).to_string()),
+        A::Int64 => TestValue::Int(column.as_primitive::<Int64Type>().value(row)),
+        A::Int8 => TestValue::Int(i64::from(column.as_primitive::<Int8Type>().value(row))),
+        A::Int16 => TestValue::Int(i64::from(column.as_primitive::<Int16Type>().value(row))),
+        A::Int32 => TestValue::Int(i64::from(column.as_primitive::<Int32Type>().value(row))),
+        A::Float32 => TestValue::Float(f64::from(column.as_primitive::<Float32Type>().value(row))),
+        A::Timestamp(..) => TestValue::Int(column.as_primitive::<TimestampMillisecondType>().value(row)),
+        A::Float64 => TestValue::Float(column.as_primitive::<Float64Type>().value(row)),
+        A::Boolean => TestValue::Int(i64::from(column.as_boolean().value(row))),
+        A::Decimal128(..) => TestValue::Float(column.as_primitive::<Decimal128Type>().value(row) as f64 / 100.0),
+        A::Utf8 => TestValue::Text(column.as_string::<i32>().value(row).to_string()),
         A::Binary => {
             let bitmap = bitmaps::read(column.as_binary::<i32>().value(row)).unwrap();
             numbers(&bitmap.iter().collect())
@@ -168,22 +168,22 @@ pub fn value(column: &ArrayRef, row: usize) -> Value {
 }
 
 /// Converts a bitmap to a comparable value.
-fn numbers(numbers: &BTreeSet<u32>) -> Value {
-    Value::Text(format!("{numbers:?}"))
+fn numbers(numbers: &BTreeSet<u32>) -> TestValue {
+    TestValue::Text(format!("{numbers:?}"))
 }
 
-pub fn rows_of(batches: &[RecordBatch]) -> Vec<Vec<Value>> {
+pub fn rows_of(batches: &[RecordBatch]) -> Vec<Vec<TestValue>> {
     batches
         .iter()
         .flat_map(|batch| (0..batch.num_rows()).map(|row| batch.columns().iter().map(|c| value(c, row)).collect()))
         .collect()
 }
 
-pub fn same_rows(a: &[Vec<Value>], b: &[Vec<Value>]) -> bool {
+pub fn same_rows(a: &[Vec<TestValue>], b: &[Vec<TestValue>]) -> bool {
     a.len() == b.len() && a.iter().zip(b).all(|(a, b)| a.len() == b.len() && a.iter().zip(b).all(|(a, b)| a.near(b)))
 }
 
-pub fn sorted(mut rows: Vec<Vec<Value>>) -> Vec<Vec<Value>> {
+pub fn sorted(mut rows: Vec<Vec<TestValue>>) -> Vec<Vec<TestValue>> {
     rows.sort_by(|a, b| a.partial_cmp(b).unwrap_or(std::cmp::Ordering::Equal));
     rows
 }
@@ -204,19 +204,19 @@ pub fn input() -> Schema {
     ])
 }
 
-pub fn random_row(rng: &mut SmallRng, time: i64) -> Vec<Value> {
-    let some = |rng: &mut SmallRng, v: Value| if rng.random_bool(0.1) { Value::Null } else { v };
-    let k = Value::Int(rng.random_range(0..4));
-    let name = Value::Text(format!("dev-{}", rng.random_range(0..3)));
-    let v = Value::Float(f64::from(rng.random_range(-1000..1000)) / 8.0);
-    let i = Value::Int(rng.random_range(-5..5));
-    let f = Value::Int(rng.random_range(0..2));
-    let s = Value::Text(["", "a", "bb", "zebra"][rng.random_range(0..4)].into());
-    let d = Value::Float(f64::from(rng.random_range(-1000..1000)) / 100.0);
+pub fn random_row(rng: &mut SmallRng, time: i64) -> Vec<TestValue> {
+    let some = |rng: &mut SmallRng, v: TestValue| if rng.random_bool(0.1) { TestValue::Null } else { v };
+    let k = TestValue::Int(rng.random_range(0..4));
+    let name = TestValue::Text(format!("dev-{}", rng.random_range(0..3)));
+    let v = TestValue::Float(f64::from(rng.random_range(-1000..1000)) / 8.0);
+    let i = TestValue::Int(rng.random_range(-5..5));
+    let f = TestValue::Int(rng.random_range(0..2));
+    let s = TestValue::Text(["", "a", "bb", "zebra"][rng.random_range(0..4)].into());
+    let d = TestValue::Float(f64::from(rng.random_range(-1000..1000)) / 100.0);
     vec![
         some(rng, k),
         some(rng, name),
-        Value::Int(time),
+        TestValue::Int(time),
         some(rng, v),
         some(rng, i),
         some(rng, f),
@@ -225,10 +225,10 @@ pub fn random_row(rng: &mut SmallRng, time: i64) -> Vec<Value> {
     ]
 }
 
-pub fn batch_of(rows: &[Vec<Value>]) -> RecordBatch {
-    let int = |at: usize| rows.iter().map(move |r| if let Value::Int(v) = r[at] { Some(v) } else { None });
-    let text = |at: usize| rows.iter().map(move |r| if let Value::Text(v) = &r[at] { Some(v.clone()) } else { None });
-    let float = |at: usize| rows.iter().map(move |r| if let Value::Float(v) = r[at] { Some(v) } else { None });
+pub fn batch_of(rows: &[Vec<TestValue>]) -> RecordBatch {
+    let int = |at: usize| rows.iter().map(move |r| if let TestValue::Int(v) = r[at] { Some(v) } else { None });
+    let text = |at: usize| rows.iter().map(move |r| if let TestValue::Text(v) = &r[at] { Some(v.clone()) } else { None });
+    let float = |at: usize| rows.iter().map(move |r| if let TestValue::Float(v) = r[at] { Some(v) } else { None });
     let mut columns: Vec<ArrayRef> = vec![
         Arc::new(int(0).collect::<Int64Array>()),
         Arc::new(text(1).collect::<StringArray>()),
@@ -313,36 +313,36 @@ pub fn aggregates(mergeable: bool) -> Vec<AggregateCall> {
 }
 
 /// Naively computes the aggregate over rows given in arrival order.
-pub fn naive(of: &AggregateCall, rows: &[&Vec<Value>]) -> Value {
-    let mut values: Vec<&Value> = rows
+pub fn naive(of: &AggregateCall, rows: &[&Vec<TestValue>]) -> TestValue {
+    let mut values: Vec<&TestValue> = rows
         .iter()
-        .filter(|row| of.filter.is_none_or(|f| row[f] == Value::Int(1)))
-        .map(|row| of.arg.map_or(&Value::Int(1), |arg| &row[arg]))
-        .filter(|v| **v != Value::Null)
+        .filter(|row| of.filter.is_none_or(|f| row[f] == TestValue::Int(1)))
+        .map(|row| of.arg.map_or(&TestValue::Int(1), |arg| &row[arg]))
+        .filter(|v| **v != TestValue::Null)
         .collect();
     if of.distinct {
         values.sort_by(|a, b| a.partial_cmp(b).unwrap());
         values.dedup();
     }
-    let number = |v: &Value| match v {
-        Value::Int(v) => *v as f64,
-        Value::Float(v) => *v,
+    let number = |v: &TestValue| match v {
+        TestValue::Int(v) => *v as f64,
+        TestValue::Float(v) => *v,
         _ => panic!("no number"),
     };
     let n = values.len() as f64;
     if of.function == F::Count {
-        return Value::Int(values.len() as i64);
+        return TestValue::Int(values.len() as i64);
     }
     if values.is_empty() {
-        return Value::Null;
+        return TestValue::Null;
     }
-    let sum = |values: &[&Value]| values.iter().map(|v| number(v)).sum::<f64>();
+    let sum = |values: &[&TestValue]| values.iter().map(|v| number(v)).sum::<f64>();
     match of.function {
-        F::Sum if of.arg_ty == DataType::Int64 => Value::Int(sum(&values) as i64),
-        F::Sum => Value::Float(sum(&values)),
-        F::Avg if of.ty == DataType::Float32 => Value::Float(f64::from((sum(&values) / n) as f32)),
-        F::Avg if of.ty.is_numeric() && of.ty != DataType::Float64 => Value::Int((sum(&values) / n) as i64),
-        F::Avg => Value::Float(sum(&values) / n),
+        F::Sum if of.arg_ty == DataType::Int64 => TestValue::Int(sum(&values) as i64),
+        F::Sum => TestValue::Float(sum(&values)),
+        F::Avg if of.ty == DataType::Float32 => TestValue::Float(f64::from((sum(&values) / n) as f32)),
+        F::Avg if of.ty.is_numeric() && of.ty != DataType::Float64 => TestValue::Int((sum(&values) / n) as i64),
+        F::Avg => TestValue::Float(sum(&values) / n),
         F::Min => values.iter().min_by(|a, b| a.partial_cmp(b).unwrap()).map(|v| (*v).clone()).unwrap(),
         F::Max => values.iter().max_by(|a, b| a.partial_cmp(b).unwrap()).map(|v| (*v).clone()).unwrap(),
         F::FirstValue => values[0].clone(),
@@ -352,10 +352,10 @@ pub fn naive(of: &AggregateCall, rows: &[&Vec<Value>]) -> Value {
             let m2: f64 = values.iter().map(|v| (number(v) - mean).powi(2)).sum();
             let sample = matches!(of.function, F::StddevSamp | F::VarSamp);
             if sample && values.len() == 1 {
-                return Value::Null;
+                return TestValue::Null;
             }
             let variance = m2 / if sample { n - 1.0 } else { n };
-            Value::Float(if matches!(of.function, F::StddevPop | F::StddevSamp) { variance.sqrt() } else { variance })
+            TestValue::Float(if matches!(of.function, F::StddevPop | F::StddevSamp) { variance.sqrt() } else { variance })
         }
         F::BitmapBuild => numbers(&values.iter().map(|v| number(v) as i64 as u32).collect()),
         F::Count | F::ArrayAgg | F::Collect | F::Own | F::MlCounts | F::BitmapOr | F::BitmapAnd | F::BitmapXor => {
@@ -365,20 +365,20 @@ pub fn naive(of: &AggregateCall, rows: &[&Vec<Value>]) -> Value {
 }
 
 /// A naive GROUP BY: one row per distinct key, with the key columns followed by the aggregates.
-pub fn naive_groups(keys: &[usize], aggregates: &[AggregateCall], rows: &[&Vec<Value>]) -> Vec<Vec<Value>> {
+pub fn naive_groups(keys: &[usize], aggregates: &[AggregateCall], rows: &[&Vec<TestValue>]) -> Vec<Vec<TestValue>> {
     let names: BTreeSet<String> = rows.iter().map(|row| key_name(keys, row)).collect();
     names
         .into_iter()
         .map(|name| {
-            let mine: Vec<&Vec<Value>> = rows.iter().copied().filter(|row| key_name(keys, row) == name).collect();
-            let mut out: Vec<Value> = keys.iter().map(|key| mine[0][*key].clone()).collect();
+            let mine: Vec<&Vec<TestValue>> = rows.iter().copied().filter(|row| key_name(keys, row) == name).collect();
+            let mut out: Vec<TestValue> = keys.iter().map(|key| mine[0][*key].clone()).collect();
             out.extend(aggregates.iter().map(|of| naive(of, &mine)));
             out
         })
         .collect()
 }
 
-pub fn key_name(keys: &[usize], row: &[Value]) -> String {
+pub fn key_name(keys: &[usize], row: &[TestValue]) -> String {
     keys.iter().map(|key| format!("{:?};", row[*key])).collect()
 }
 

@@ -10,8 +10,8 @@
 
 use super::batches::take_retractions;
 use super::row_format::RowFormat;
-use super::state::{AnyState, KeyedState, Keys, Values};
-use super::{Operator, Scope, key_types};
+use super::state::{AnyKeyedState, KeyedState, KeySlots, KeyedValues};
+use super::{StreamOperator, OperatorContext, key_types};
 use crate::error::{ErrorContext, Error, Result};
 use crate::frame::BATCH_ROWS;
 use crate::keys::RowSelection;
@@ -28,12 +28,12 @@ use std::sync::Arc;
 const OVERHEAD: usize = 56;
 
 /// A Top-N row: its encoded sort key followed by its encoded data.
-struct Entry {
+struct RankedRow {
     bytes: Box<[u8]>,
     order: u32,
 }
 
-impl Entry {
+impl RankedRow {
     fn order(&self) -> &[u8] {
         &self.bytes[..self.order as usize]
     }
@@ -45,12 +45,12 @@ impl Entry {
 
 /// Each key's rows in sort order; rows that compare equal are in arrival order.
 #[derive(Default)]
-struct Ranked {
-    rows: Vec<Vec<Arc<Entry>>>,
+struct TopNValues {
+    rows: Vec<Vec<Arc<RankedRow>>>,
     bytes: usize,
 }
 
-impl Values for Ranked {
+impl KeyedValues for TopNValues {
     const OWNER: &'static str = "a Top-N";
 
     fn resize(&mut self, slots: usize) {
@@ -73,7 +73,7 @@ impl Values for Ranked {
             let (order, row) = (number()?, number()?);
             let bytes: Box<[u8]> = value.split_off(..(order + row) as usize).ok_or_else(damaged)?.into();
             self.bytes += bytes.len() + OVERHEAD;
-            self.rows[slot as usize].push(Arc::new(Entry { bytes, order }));
+            self.rows[slot as usize].push(Arc::new(RankedRow { bytes, order }));
         }
         Ok(())
     }
@@ -87,36 +87,36 @@ impl Values for Ranked {
         self.bytes -= gone.iter().map(|entry| entry.bytes.len() + OVERHEAD).sum::<usize>();
     }
 
-    fn clear(&mut self, _keys: &Keys) -> Result<()> {
-        *self = Ranked::default();
+    fn clear(&mut self, _keys: &KeySlots) -> Result<()> {
+        *self = TopNValues::default();
         Ok(())
     }
 
     fn memory_bytes(&self) -> usize {
-        self.bytes + self.rows.capacity() * size_of::<Vec<Arc<Entry>>>()
+        self.bytes + self.rows.capacity() * size_of::<Vec<Arc<RankedRow>>>()
     }
 }
 
-struct Change {
+struct TopNOutputChange {
     kind: RowKind,
-    entry: Arc<Entry>,
+    entry: Arc<RankedRow>,
     number: i64,
 }
 
-pub struct TopN {
+pub struct TopNOperator {
     plan: plan::TopN,
     limit: usize,
     output: SchemaRef,
-    state: KeyedState<Ranked>,
+    state: KeyedState<TopNValues>,
     orders: RowFormat,
     rows: RowFormat,
 }
 
-impl TopN {
-    pub fn new(plan: &plan::TopN, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<TopN> {
+impl TopNOperator {
+    pub fn new(plan: &plan::TopN, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<TopNOperator> {
         let cannot = || "these columns have no order".to_string();
         let columns = input.len() - usize::from(plan.retracting);
-        Ok(TopN {
+        Ok(TopNOperator {
             limit: usize::try_from(plan.limit).unwrap_or(usize::MAX),
             output: output.to_arrow(),
             state: KeyedState::new(key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
@@ -127,15 +127,15 @@ impl TopN {
     }
 
     /// The key's current top N rows.
-    fn first(&self, slot: u32) -> &[Arc<Entry>] {
+    fn first(&self, slot: u32) -> &[Arc<RankedRow>] {
         let rows = &self.state.values.rows[slot as usize];
         &rows[..rows.len().min(self.limit)]
     }
 
     /// Appends the changes between a key's previous and current top N rows.
-    fn compare(&self, before: &[Arc<Entry>], after: &[Arc<Entry>], changes: &mut Vec<Change>) {
-        let mut change = |kind, entry: &Arc<Entry>, at: usize| {
-            changes.push(Change { kind, entry: entry.clone(), number: at as i64 + 1 });
+    fn compare(&self, before: &[Arc<RankedRow>], after: &[Arc<RankedRow>], changes: &mut Vec<TopNOutputChange>) {
+        let mut change = |kind, entry: &Arc<RankedRow>, at: usize| {
+            changes.push(TopNOutputChange { kind, entry: entry.clone(), number: at as i64 + 1 });
         };
         if self.plan.numbered {
             for at in 0..before.len().max(after.len()) {
@@ -152,7 +152,7 @@ impl TopN {
             }
             return;
         }
-        let lacks = |rows: &[Arc<Entry>], entry: &Arc<Entry>| !rows.iter().any(|other| Arc::ptr_eq(other, entry));
+        let lacks = |rows: &[Arc<RankedRow>], entry: &Arc<RankedRow>| !rows.iter().any(|other| Arc::ptr_eq(other, entry));
         let mut gone = before.iter().filter(|old| lacks(after, old));
         for new in after.iter().filter(|new| lacks(before, new)) {
             match gone.next() {
@@ -169,7 +169,7 @@ impl TopN {
     }
 
     /// The index at which to insert a new row.
-    fn place(&self, held: &[Arc<Entry>], order: &[u8]) -> usize {
+    fn place(&self, held: &[Arc<RankedRow>], order: &[u8]) -> usize {
         match self.plan.time {
             None => held.partition_point(|entry| entry.order() <= order),
             Some(TimeDomain::Event { .. }) => held.partition_point(|entry| entry.order() < order),
@@ -179,7 +179,7 @@ impl TopN {
     }
 
     /// The index of the row to retract; among equal rows, the first.
-    fn find(&self, held: &[Arc<Entry>], order: &[u8], row: &[u8]) -> Option<usize> {
+    fn find(&self, held: &[Arc<RankedRow>], order: &[u8], row: &[u8]) -> Option<usize> {
         if self.plan.replaces {
             return (!held.is_empty()).then_some(0);
         }
@@ -199,7 +199,7 @@ impl TopN {
         Error::invalid(message)
     }
 
-    fn emit(&self, changes: &[Change], scope: &mut Scope<'_>) -> Result<()> {
+    fn emit(&self, changes: &[TopNOutputChange], scope: &mut OperatorContext<'_>) -> Result<()> {
         for piece in changes.chunks(BATCH_ROWS) {
             let mut columns = self.rows.decode(piece.iter().map(|change| change.entry.row()), "rows of a Top-N")?;
             if self.plan.numbered {
@@ -212,8 +212,8 @@ impl TopN {
     }
 }
 
-impl Operator for TopN {
-    fn on_batch(&mut self, _input: usize, mut batch: RecordBatch, scope: &mut Scope<'_>) -> Result<()> {
+impl StreamOperator for TopNOperator {
+    fn on_batch(&mut self, _input: usize, mut batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
         if batch.num_rows() == 0 {
             return Ok(());
         }
@@ -225,7 +225,7 @@ impl Operator for TopN {
         let orders = self.orders.encode(&by, "encoding an order")?;
         let rows = self.rows.encode(batch.columns(), "encoding rows")?;
         // The keys whose rows changed, each with its previous top N.
-        let mut touched: Vec<(u32, Vec<Arc<Entry>>)> = Vec::new();
+        let mut touched: Vec<(u32, Vec<Arc<RankedRow>>)> = Vec::new();
         let mut known: HashSet<u32, RandomState> = HashSet::default();
         for (at, slot) in slots.into_iter().enumerate() {
             let (order, row) = (orders.row(at), rows.row(at));
@@ -248,14 +248,14 @@ impl Operator for TopN {
                 touched.push((slot, self.first(slot).to_vec()));
                 self.state.changed(slot);
             }
-            let Ranked { rows: held, bytes: held_bytes } = &mut self.state.values;
+            let TopNValues { rows: held, bytes: held_bytes } = &mut self.state.values;
             let held = &mut held[slot as usize];
             let gone = match found {
                 Some(found) => Some(held.remove(found)),
                 None => {
                     let bytes: Box<[u8]> = [order, row].concat().into();
                     *held_bytes += bytes.len() + OVERHEAD;
-                    held.insert(place, Arc::new(Entry { bytes, order: order.len() as u32 }));
+                    held.insert(place, Arc::new(RankedRow { bytes, order: order.len() as u32 }));
                     let forgets = !self.plan.retracting || self.plan.replaces;
                     if forgets && held.len() > self.limit { held.pop() } else { None }
                 }
@@ -276,11 +276,11 @@ impl Operator for TopN {
         Ok(())
     }
 
-    fn keyed(&self) -> Option<&dyn AnyState> {
+    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
         Some(&self.state)
     }
 
-    fn keyed_mut(&mut self) -> Option<&mut dyn AnyState> {
+    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         Some(&mut self.state)
     }
 }

@@ -1,7 +1,7 @@
 //! UNNEST: emits each row once per array element or map entry. Stateless.
 
 use super::batches::pick;
-use super::{Operator, Scope};
+use super::{StreamOperator, OperatorContext};
 use crate::error::{ErrorContext, Error, Result};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
@@ -15,13 +15,13 @@ use std::sync::Arc;
 /// The maximum number of rows per output batch, since one input row may have any number of elements.
 const ROWS_MAX: usize = 8192;
 
-pub struct Unnest {
+pub struct UnnestOperator {
     spec: plan::Unnest,
     schema: SchemaRef,
 }
 
-impl Unnest {
-    pub fn new(spec: &plan::Unnest, input: &Schema, output: &Schema) -> Result<Unnest> {
+impl UnnestOperator {
+    pub fn new(spec: &plan::Unnest, input: &Schema, output: &Schema) -> Result<UnnestOperator> {
         let ty = input.fields.get(spec.column).map(|field| &field.ty);
         if !matches!(ty, Some(DataType::Array(_) | DataType::Map(..) | DataType::Int64)) {
             return Err(Error::invalid(format!(
@@ -29,12 +29,12 @@ impl Unnest {
                 spec.column
             )));
         }
-        Ok(Unnest { spec: spec.clone(), schema: output.to_arrow() })
+        Ok(UnnestOperator { spec: spec.clone(), schema: output.to_arrow() })
     }
 
     /// Emits the collected output rows, combining batch rows with their elements.
-    fn emit(&self, batch: &RecordBatch, items: &Items, rows: &mut Rows, scope: &mut Scope<'_>) -> Result<()> {
-        let Rows { of, at, numbers } = std::mem::take(rows);
+    fn emit(&self, batch: &RecordBatch, items: &UnnestElements, rows: &mut UnnestOutputRows, scope: &mut OperatorContext<'_>) -> Result<()> {
+        let UnnestOutputRows { of, at, numbers } = std::mem::take(rows);
         let (of, at) = (UInt32Array::from(of), UInt32Array::from(at));
         let what = "rows of an UNNEST";
         let mut columns = pick(&batch.columns()[..self.spec.column], &of, what)?;
@@ -50,16 +50,16 @@ impl Unnest {
 }
 
 /// The array elements or map entries of a batch, with one column per field.
-struct Items {
+struct UnnestElements {
     columns: Vec<ArrayRef>,
     /// The range of elements that belongs to each input row.
     offsets: OffsetBuffer<i32>,
 }
 
-impl Items {
-    fn of(array: &ArrayRef) -> Result<Items> {
+impl UnnestElements {
+    fn of(array: &ArrayRef) -> Result<UnnestElements> {
         if let Some(map) = array.as_map_opt() {
-            return Ok(Items {
+            return Ok(UnnestElements {
                 columns: vec![map.keys().clone(), map.values().clone()],
                 offsets: map.offsets().clone(),
             });
@@ -80,25 +80,25 @@ impl Items {
             }
             None => vec![list.values().clone()],
         };
-        Ok(Items { columns, offsets: list.offsets().clone() })
+        Ok(UnnestElements { columns, offsets: list.offsets().clone() })
     }
 }
 
 /// The pending output rows, as indexes of input rows and elements.
 #[derive(Default)]
-struct Rows {
+struct UnnestOutputRows {
     of: Vec<u32>,
     /// The element index of each output row; None if the input row has no elements.
     at: Vec<Option<u32>>,
     numbers: Vec<Option<i32>>,
 }
 
-impl Operator for Unnest {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut Scope<'_>) -> Result<()> {
+impl StreamOperator for UnnestOperator {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
         let array = batch.column(self.spec.column);
-        let mut rows = Rows::default();
+        let mut rows = UnnestOutputRows::default();
         if let Some(times) = array.as_primitive_opt::<Int64Type>() {
-            let none = Items { columns: vec![], offsets: OffsetBuffer::new_empty() };
+            let none = UnnestElements { columns: vec![], offsets: OffsetBuffer::new_empty() };
             for (row, times) in times.iter().enumerate() {
                 for _ in 0..times.unwrap_or_default().max(0) {
                     rows.of.push(row as u32);
@@ -109,7 +109,7 @@ impl Operator for Unnest {
             }
             return if rows.of.is_empty() { Ok(()) } else { self.emit(&batch, &none, &mut rows, scope) };
         }
-        let items = Items::of(array)?;
+        let items = UnnestElements::of(array)?;
         for row in 0..batch.num_rows() {
             let places = if array.is_null(row) { 0..0 } else { items.offsets[row]..items.offsets[row + 1] };
             if places.is_empty() && self.spec.outer {
@@ -133,8 +133,8 @@ impl Operator for Unnest {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::operator::testing::World;
-    use crate::state::Kind;
+    use crate::operator::testing::OperatorTestEnv;
+    use crate::state::StateStoreKind;
     use arrow_array::builder::{Int64Builder, ListBuilder};
     use arrow_array::types::{Int8Type, Int32Type, Int64Type};
     use arrow_array::{Int8Array, Int64Array};
@@ -161,9 +161,9 @@ mod tests {
         let batch = RecordBatch::try_new(input.to_arrow(), columns).expect("a batch");
         let spec = plan::Unnest { column: 1, outer, numbered: true, changelog: true };
         let (mut unnest, mut world) =
-            (Unnest::new(&spec, &input, &output).expect("an array"), World::new(Kind::Memory));
-        let World { sink, store, now_ms } = &mut world;
-        unnest.on_batch(0, batch, &mut Scope { out: sink, store, now_ms: *now_ms }).expect("rows");
+            (UnnestOperator::new(&spec, &input, &output).expect("an array"), OperatorTestEnv::new(StateStoreKind::Memory));
+        let OperatorTestEnv { sink, store, now_ms } = &mut world;
+        unnest.on_batch(0, batch, &mut OperatorContext { out: sink, store, now_ms: *now_ms }).expect("rows");
         let mut found = Vec::new();
         for batch in &world.sink.main {
             assert!(batch.num_rows() <= ROWS_MAX);

@@ -5,7 +5,7 @@
 //! filtered only if some have no k-th window (CUMULATE, NULL times).
 
 use super::batches::pick;
-use super::{Operator, Scope, Untimely};
+use super::{StreamOperator, OperatorContext, UntimelyRowCounts};
 use crate::error::{Error, Result};
 use crate::time::WindowTimeZone;
 use arrow_array::cast::AsArray;
@@ -16,7 +16,7 @@ use ef_proto::plan::{self, WindowGrid, TimeDomain};
 use ef_proto::schema::{DataType, Schema, TimestampUnit};
 use std::sync::Arc;
 
-pub struct WindowAssign {
+pub struct WindowAssignOperator {
     windows: WindowGrid,
     time: TimeDomain,
     /// Converts instants to the local time in which windows are measured.
@@ -24,7 +24,7 @@ pub struct WindowAssign {
     /// The time zones of the `window_start`, `window_end` and `window_time` columns: UTC for instants, otherwise none.
     zones: [Option<Arc<str>>; 3],
     schema: SchemaRef,
-    untimely: Untimely,
+    untimely: UntimelyRowCounts,
     // Buffers, reused from batch to batch.
     times: Vec<Option<i64>>,
     rows: Vec<u32>,
@@ -59,9 +59,9 @@ fn floor_to(ts: i64, length: i64, offset: i64) -> Option<i64> {
     ts.checked_sub(ts.checked_sub(offset)?.rem_euclid(length))
 }
 
-impl WindowAssign {
+impl WindowAssignOperator {
     /// `output` is the operator's schema: the input's columns, then the three window columns.
-    pub fn new(spec: &plan::WindowAssign, input: &Schema, output: &Schema) -> Result<WindowAssign> {
+    pub fn new(spec: &plan::WindowAssign, input: &Schema, output: &Schema) -> Result<WindowAssignOperator> {
         if let TimeDomain::Event { column } = spec.time
             && !input.fields.get(column).is_some_and(|field| field.ty.is_timestamp())
         {
@@ -81,13 +81,13 @@ impl WindowAssign {
         if windows.size_ms <= 0 || windows.step_ms <= 0 {
             return Err(Error::invalid(format!("window lengths must be positive, found {window:?}")));
         }
-        Ok(WindowAssign {
+        Ok(WindowAssignOperator {
             windows,
             time: spec.time,
             wall: WindowTimeZone::of(spec.zone.as_deref())?,
             zones: [zone(0)?, zone(1)?, zone(2)?],
             schema: output.to_arrow(),
-            untimely: Untimely::default(),
+            untimely: UntimelyRowCounts::default(),
             times: Vec::new(),
             rows: Vec::new(),
         })
@@ -98,12 +98,12 @@ impl WindowAssign {
     }
 }
 
-impl Operator for WindowAssign {
-    fn untimely(&self) -> Untimely {
+impl StreamOperator for WindowAssignOperator {
+    fn untimely(&self) -> UntimelyRowCounts {
         self.untimely
     }
 
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut Scope<'_>) -> Result<()> {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
         match self.time {
             TimeDomain::Event { column } => {
                 times_ms(batch.column(column), &mut self.times)?;
@@ -162,9 +162,9 @@ pub fn times_ms(column: &ArrayRef, times: &mut Vec<Option<i64>>) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::operator::Emit;
-    use crate::operator::map_store::Map;
-    use crate::state::Kind;
+    use crate::operator::OutputCollector;
+    use crate::operator::map_store::SortedMapStore;
+    use crate::state::StateStoreKind;
     use arrow_array::{Int64Array, TimestampMicrosecondArray};
     use ef_proto::plan::{EdgeOutput, WindowKind};
     use ef_proto::schema::Field;
@@ -174,7 +174,7 @@ mod tests {
     #[derive(Default)]
     struct Rows(Vec<(i64, i64, i64, i64)>);
 
-    impl Emit for Rows {
+    impl OutputCollector for Rows {
         fn emit_to(&mut self, _output: EdgeOutput, batch: RecordBatch) -> Result<()> {
             let id = batch.column(0).as_primitive::<arrow_array::types::Int64Type>();
             let bound = |i: usize| batch.column(i).as_primitive::<TimestampMillisecondType>();
@@ -185,9 +185,9 @@ mod tests {
         }
     }
 
-    fn feed(operator: &mut WindowAssign, batch: RecordBatch) -> Rows {
-        let (mut rows, mut store) = (Rows::default(), Map::new(Kind::Memory, Default::default()));
-        let mut scope = Scope { out: &mut rows, store: &mut store, now_ms: 0 };
+    fn feed(operator: &mut WindowAssignOperator, batch: RecordBatch) -> Rows {
+        let (mut rows, mut store) = (Rows::default(), SortedMapStore::new(StateStoreKind::Memory, Default::default()));
+        let mut scope = OperatorContext { out: &mut rows, store: &mut store, now_ms: 0 };
         operator.on_batch(0, batch, &mut scope).expect("assigned");
         rows
     }
@@ -207,7 +207,7 @@ mod tests {
     fn assign(window: WindowKind, times: Vec<Option<i64>>) -> (Vec<(i64, i64, i64, i64)>, u64) {
         let (input, output) = schemas(TimestampUnit::Micro);
         let spec = plan::WindowAssign { window, time: TimeDomain::Event { column: 1 }, zone: None };
-        let mut operator = WindowAssign::new(&spec, &input, &output).expect("valid window");
+        let mut operator = WindowAssignOperator::new(&spec, &input, &output).expect("valid window");
         let ids = Int64Array::from_iter_values(0..times.len() as i64);
         let batch = RecordBatch::try_new(
             input.to_arrow(),
@@ -288,7 +288,7 @@ mod tests {
             time: TimeDomain::Event { column: 1 },
             zone: None,
         };
-        let mut operator = WindowAssign::new(&spec, &input, &output).expect("valid window");
+        let mut operator = WindowAssignOperator::new(&spec, &input, &output).expect("valid window");
         let columns: Vec<ArrayRef> = vec![
             Arc::new(Int64Array::from(vec![0, 1])),
             Arc::new(TimestampMillisecondArray::from(vec![i64::MIN, i64::MAX])),
@@ -303,6 +303,6 @@ mod tests {
         let (input, output) = schemas(TimestampUnit::Milli);
         let spec =
             plan::WindowAssign { window: WindowKind::Session { gap_ms: 5 }, time: TimeDomain::Event { column: 1 }, zone: None };
-        assert!(WindowAssign::new(&spec, &input, &output).is_err());
+        assert!(WindowAssignOperator::new(&spec, &input, &output).is_err());
     }
 }

@@ -4,10 +4,10 @@
 //! joined once, in order of window end, and dropped. Rows for a window that has fired are counted as late. Spilled
 //! state is read back one key group at a time, so a window may be larger than memory.
 
-use super::{Operator, Scope, Untimely};
+use super::{StreamOperator, OperatorContext, UntimelyRowCounts};
 use crate::error::{ErrorContext, Error, Result};
 use crate::expr::{EvalContext, CompiledExpr};
-use crate::state::{Kind, Store};
+use crate::state::{StateStoreKind, KeyedStateStore};
 use crate::time::{IdleEventTime, WindowTimeZone};
 use arrow_array::cast::AsArray;
 use arrow_array::types::TimestampMillisecondType;
@@ -18,8 +18,8 @@ use arrow_select::take::take_record_batch;
 use ef_proto::checkpoint::StateSummary;
 use ef_proto::plan;
 use ef_proto::schema::Schema;
-use pairs::{Filter, Pairs};
-use side::{Codec, Key, Side, WindowId, parse_key};
+use pairs::{WindowJoinFilter, WindowHashJoin};
+use side::{WindowJoinCodec, WindowJoinStoreKey, WindowJoinSide, WindowId, parse_key};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
 
@@ -28,43 +28,43 @@ mod side;
 #[cfg(test)]
 mod tests;
 
-pub struct WindowJoin {
-    pairs: Pairs,
-    codecs: [Codec; 2],
+pub struct WindowJoinOperator {
+    pairs: WindowHashJoin,
+    codecs: [WindowJoinCodec; 2],
     /// (start, end) columns of each input.
     window_columns: [(usize, usize); 2],
-    windows: BTreeMap<WindowId, [Side; 2]>,
+    windows: BTreeMap<WindowId, [WindowJoinSide; 2]>,
     key_groups: Range<u16>,
-    kind: Kind,
+    kind: StateStoreKind,
     /// Converts instants to the local time in which windows and `watermark` are measured.
     wall: WindowTimeZone,
     /// Windows that end before or at this have fired.
     watermark: i64,
     event_time: i64,
     pause: IdleEventTime,
-    untimely: Untimely,
+    untimely: UntimelyRowCounts,
     /// The sequence number of the next chunk written to the store.
     sequence: u64,
     /// The store keys of fired windows, to be deleted at the next write.
-    dead: Vec<Key>,
+    dead: Vec<WindowJoinStoreKey>,
     /// A reused buffer of (window, row index) pairs for one batch.
     order: Vec<(WindowId, u32)>,
 }
 
-impl WindowJoin {
+impl WindowJoinOperator {
     pub fn new(
         spec: &plan::WindowJoin,
         left: &Schema,
         right: &Schema,
         max_parallelism: u16,
         key_groups: Range<u16>,
-    ) -> Result<WindowJoin> {
+    ) -> Result<WindowJoinOperator> {
         let both = Schema::new(left.fields.iter().chain(&right.fields).cloned().collect());
         let filter = match &spec.filter {
             None => None,
             Some(expr) => {
                 let mut program = CompiledExpr::compile(expr, &both)?;
-                let filter: Filter = Box::new(move |batch, now_ms| program.passes(batch, &EvalContext::at(now_ms)));
+                let filter: WindowJoinFilter = Box::new(move |batch, now_ms| program.passes(batch, &EvalContext::at(now_ms)));
                 Some(filter)
             }
         };
@@ -75,21 +75,21 @@ impl WindowJoin {
             if keys.is_empty() { vec![window.0, window.1] } else { keys.to_vec() }
         };
         let (left, right) = (left.to_arrow(), right.to_arrow());
-        Ok(WindowJoin {
+        Ok(WindowJoinOperator {
             codecs: [
-                Codec::new(0, stored_by(&left_keys, spec.left_window), left.clone(), max_parallelism)?,
-                Codec::new(1, stored_by(&right_keys, spec.right_window), right.clone(), max_parallelism)?,
+                WindowJoinCodec::new(0, stored_by(&left_keys, spec.left_window), left.clone(), max_parallelism)?,
+                WindowJoinCodec::new(1, stored_by(&right_keys, spec.right_window), right.clone(), max_parallelism)?,
             ],
-            pairs: Pairs::new(spec.kind, [left_keys, right_keys], filter, left, right)?,
+            pairs: WindowHashJoin::new(spec.kind, [left_keys, right_keys], filter, left, right)?,
             window_columns: [spec.left_window, spec.right_window],
             windows: BTreeMap::new(),
             key_groups,
-            kind: Kind::Memory,
+            kind: StateStoreKind::Memory,
             watermark: i64::MIN,
             event_time: i64::MIN,
             pause: IdleEventTime::default(),
             wall: WindowTimeZone::of(spec.zone.as_deref())?,
-            untimely: Untimely::default(),
+            untimely: UntimelyRowCounts::default(),
             sequence: 0,
             dead: Vec::new(),
             order: Vec::new(),
@@ -106,7 +106,7 @@ impl WindowJoin {
     }
 
     /// Writes the unstored rows to the store. With `evict`, also frees the stored rows' memory.
-    fn store(&mut self, store: &mut dyn Store, evict: bool) -> Result<()> {
+    fn store(&mut self, store: &mut dyn KeyedStateStore, evict: bool) -> Result<()> {
         for key in self.dead.drain(..) {
             store.delete(&key)?;
         }
@@ -128,7 +128,7 @@ impl WindowJoin {
     }
 
     /// Fires, in order, every window whose last millisecond is `time` or before.
-    fn fire_ended(&mut self, time: i64, scope: &mut Scope<'_>) -> Result<()> {
+    fn fire_ended(&mut self, time: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         while let Some(entry) = self.windows.first_entry() {
             let window = *entry.key();
             if window.0.saturating_sub(1) > time {
@@ -150,7 +150,7 @@ impl WindowJoin {
     }
 
     /// Joins a partly spilled window, one key group at a time.
-    fn fire_stored(&mut self, window: WindowId, sides: &mut [Side; 2], scope: &mut Scope<'_>) -> Result<()> {
+    fn fire_stored(&mut self, window: WindowId, sides: &mut [WindowJoinSide; 2], scope: &mut OperatorContext<'_>) -> Result<()> {
         for (side, codec) in sides.iter_mut().zip(&mut self.codecs) {
             for batch in std::mem::take(&mut side.fresh) {
                 let stored = &mut side.stored;
@@ -160,7 +160,7 @@ impl WindowJoin {
         }
         let groups: BTreeSet<u16> = sides.iter().flat_map(|side| &side.stored).map(|(group, _)| *group).collect();
         for group in groups {
-            let mut read = |codec: &Codec| {
+            let mut read = |codec: &WindowJoinCodec| {
                 let mut chunks = Vec::new();
                 let (from, to) = (codec.key(group, window, 0), codec.key(group, window, u64::MAX));
                 scope.store.scan(&from, &to, &mut |_, value| {
@@ -176,8 +176,8 @@ impl WindowJoin {
     }
 }
 
-impl Operator for WindowJoin {
-    fn on_batch(&mut self, input: usize, batch: RecordBatch, _scope: &mut Scope<'_>) -> Result<()> {
+impl StreamOperator for WindowJoinOperator {
+    fn on_batch(&mut self, input: usize, batch: RecordBatch, _scope: &mut OperatorContext<'_>) -> Result<()> {
         if batch.num_rows() == 0 {
             return Ok(());
         }
@@ -201,7 +201,7 @@ impl Operator for WindowJoin {
         Ok(())
     }
 
-    fn on_watermark(&mut self, watermark: i64, scope: &mut Scope<'_>) -> Result<()> {
+    fn on_watermark(&mut self, watermark: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.pause.end();
         self.event_time = self.event_time.max(watermark);
         self.watermark = self.watermark.max(self.wall.passed(watermark));
@@ -221,7 +221,7 @@ impl Operator for WindowJoin {
     }
 
     /// While the input is idle, fires the windows that have ended by the clock; later rows for them are late.
-    fn on_clock(&mut self, scope: &mut Scope<'_>) -> Result<()> {
+    fn on_clock(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
         let Some(time) = self.pause.reached(self.event_time, scope.now_ms) else { return Ok(()) };
         let time = self.wall.passed(time);
         let ended = |window: &&WindowId| window.0.saturating_sub(1) <= time;
@@ -230,10 +230,10 @@ impl Operator for WindowJoin {
         self.fire_ended(self.watermark, scope)
     }
 
-    fn snapshot(&mut self, store: &mut dyn Store) -> Result<Vec<u8>> {
+    fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
         match self.kind {
-            Kind::Disk => self.store(store, false)?,
-            Kind::Memory => {
+            StateStoreKind::Disk => self.store(store, false)?,
+            StateStoreKind::Memory => {
                 let mut sequence = 0;
                 for (window, sides) in &self.windows {
                     for (side, codec) in sides.iter().zip(&mut self.codecs) {
@@ -247,7 +247,7 @@ impl Operator for WindowJoin {
         Ok(self.watermark.to_le_bytes().to_vec())
     }
 
-    fn restore(&mut self, store: &mut dyn Store, blobs: &[Vec<u8>]) -> Result<()> {
+    fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
         self.kind = store.kind();
         let mut watermark = None;
         for blob in blobs {
@@ -265,8 +265,8 @@ impl Operator for WindowJoin {
         store.scan(&from, &to, &mut |key, value| {
             let (group, side, window, sequence) = parse_key(key)?;
             match self.kind {
-                Kind::Memory => values.entry((window, side)).or_default().extend_from_slice(value),
-                Kind::Disk => {
+                StateStoreKind::Memory => values.entry((window, side)).or_default().extend_from_slice(value),
+                StateStoreKind::Disk => {
                     let side = &mut self.windows.entry(window).or_default()[usize::from(side)];
                     side.stored.push((group, sequence));
                     side.evicted = true;
@@ -284,22 +284,22 @@ impl Operator for WindowJoin {
         Ok(())
     }
 
-    fn spill(&mut self, store: &mut dyn Store) -> Result<()> {
+    fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         self.store(store, true)
     }
 
     fn contents(&self) -> Option<StateSummary> {
-        let rows: usize = self.windows.values().flatten().map(Side::rows).sum();
+        let rows: usize = self.windows.values().flatten().map(WindowJoinSide::rows).sum();
         let at_least = self.windows.values().flatten().any(|side| side.evicted);
         Some(StateSummary { rows: rows as u64, at_least, ..StateSummary::default() })
     }
 
     fn memory_bytes(&self) -> usize {
-        let side = |side: &Side| side.bytes + side.stored.len() * size_of::<(u16, u64)>() + size_of::<Side>();
-        self.windows.values().flatten().map(side).sum::<usize>() + self.dead.len() * size_of::<Key>()
+        let side = |side: &WindowJoinSide| side.bytes + side.stored.len() * size_of::<(u16, u64)>() + size_of::<WindowJoinSide>();
+        self.windows.values().flatten().map(side).sum::<usize>() + self.dead.len() * size_of::<WindowJoinStoreKey>()
     }
 
-    fn untimely(&self) -> Untimely {
+    fn untimely(&self) -> UntimelyRowCounts {
         self.untimely
     }
 }

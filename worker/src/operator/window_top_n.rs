@@ -1,11 +1,11 @@
 //! Window Top-N: the first rows of each key and window in a sort order. They are emitted once, when the watermark
 //! passes the window's end, and then dropped.
 
-use super::keyed::{Entry, Keyed, put_bytes, take_bytes, take_i64, take_u32};
+use super::keyed::{KeyedStateEntry, KeyedEntryState, put_bytes, take_bytes, take_i64, take_u32};
 use super::row_format::RowFormat;
-use super::state::AnyState;
+use super::state::AnyKeyedState;
 use super::window_assign::times_ms;
-use super::{Operator, Scope, Untimely, key_types};
+use super::{StreamOperator, OperatorContext, UntimelyRowCounts, key_types};
 use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::frame::BATCH_ROWS;
 use crate::keys::RowSelection;
@@ -21,14 +21,14 @@ use std::sync::Arc;
 const OVERHEAD: usize = 48;
 
 #[derive(Default)]
-struct First {
+struct WindowTopNState {
     /// The last millisecond of the window.
     due_ms: i64,
     /// Each row's sort key and data, in sort order; rows that compare equal are in arrival order.
     rows: Vec<(Box<[u8]>, Box<[u8]>)>,
 }
 
-impl Entry for First {
+impl KeyedStateEntry for WindowTopNState {
     const OWNER: &'static str = "a window Top-N";
 
     fn put(&self, out: &mut Vec<u8>) {
@@ -40,11 +40,11 @@ impl Entry for First {
         }
     }
 
-    fn get(bytes: &mut &[u8]) -> Result<First> {
+    fn get(bytes: &mut &[u8]) -> Result<WindowTopNState> {
         let due_ms = take_i64(bytes)?;
         let rows =
             (0..take_u32(bytes)?).map(|_| Ok((take_bytes(bytes)?, take_bytes(bytes)?))).collect::<Result<_>>()?;
-        Ok(First { due_ms, rows })
+        Ok(WindowTopNState { due_ms, rows })
     }
 
     fn is_empty(&self) -> bool {
@@ -60,37 +60,37 @@ impl Entry for First {
     }
 }
 
-pub struct WindowTopN {
+pub struct WindowTopNOperator {
     plan: plan::TopN,
     output: SchemaRef,
     /// The index of the `window_end` column, and the time zone of its values.
     end: usize,
     wall: WindowTimeZone,
-    first: Keyed<First>,
+    first: KeyedEntryState<WindowTopNState>,
     order: RowFormat,
     rows: RowFormat,
     watermark: i64,
-    untimely: Untimely,
+    untimely: UntimelyRowCounts,
 }
 
-impl WindowTopN {
-    pub fn new(plan: &plan::TopN, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<WindowTopN> {
+impl WindowTopNOperator {
+    pub fn new(plan: &plan::TopN, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<WindowTopNOperator> {
         let end = plan.window_end.ok_or_else(|| Error::new(ErrorCode::Internal, "a window Top-N without a window"))?;
-        Ok(WindowTopN {
+        Ok(WindowTopNOperator {
             output: output.to_arrow(),
             end,
             wall: WindowTimeZone::of(plan.zone.as_deref())?,
-            first: Keyed::new(key_types(&plan.keys, input)?, max_parallelism, None)?,
+            first: KeyedEntryState::new(key_types(&plan.keys, input)?, max_parallelism, None)?,
             order: RowFormat::ordered(&plan.order, input)
                 .invalid(|| "rows cannot be sorted by these columns".into())?,
             rows: RowFormat::of(&input.fields).invalid(|| "rows with these columns cannot be stored".into())?,
             plan: plan.clone(),
             watermark: i64::MIN,
-            untimely: Untimely::default(),
+            untimely: UntimelyRowCounts::default(),
         })
     }
 
-    fn emit(&self, rows: &[(i64, Box<[u8]>)], scope: &mut Scope<'_>) -> Result<()> {
+    fn emit(&self, rows: &[(i64, Box<[u8]>)], scope: &mut OperatorContext<'_>) -> Result<()> {
         for rows in rows.chunks(BATCH_ROWS) {
             let mut columns = self.rows.decode(rows.iter().map(|(_, row)| &**row), "rows of windows")?;
             if self.plan.numbered {
@@ -102,8 +102,8 @@ impl WindowTopN {
     }
 }
 
-impl Operator for WindowTopN {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut Scope<'_>) -> Result<()> {
+impl StreamOperator for WindowTopNOperator {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
         let column = |column: &usize| batch.column(*column).clone();
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(column).collect();
         let by: Vec<ArrayRef> = self.plan.order.iter().map(|by| column(&by.column)).collect();
@@ -142,7 +142,7 @@ impl Operator for WindowTopN {
         Ok(())
     }
 
-    fn on_watermark(&mut self, watermark: i64, scope: &mut Scope<'_>) -> Result<()> {
+    fn on_watermark(&mut self, watermark: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.watermark = self.watermark.max(watermark);
         while let Some(due) = self.first.due(watermark, scope.store)? {
             let mut leaving = Vec::new();
@@ -157,11 +157,11 @@ impl Operator for WindowTopN {
         Ok(())
     }
 
-    fn keyed(&self) -> Option<&dyn AnyState> {
+    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
         Some(&self.first)
     }
 
-    fn keyed_mut(&mut self) -> Option<&mut dyn AnyState> {
+    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         Some(&mut self.first)
     }
 
@@ -171,7 +171,7 @@ impl Operator for WindowTopN {
         Some(StateSummary { windows: keys, at_least, ..StateSummary::default() })
     }
 
-    fn untimely(&self) -> Untimely {
+    fn untimely(&self) -> UntimelyRowCounts {
         self.untimely
     }
 }
@@ -179,8 +179,8 @@ impl Operator for WindowTopN {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::operator::testing::{Value, World, restart, rows_of, sorted};
-    use crate::state::Kind;
+    use crate::operator::testing::{TestValue, OperatorTestEnv, restart, rows_of, sorted};
+    use crate::state::StateStoreKind;
     use arrow_array::TimestampMillisecondArray;
     use ef_proto::plan::SortColumn;
     use ef_proto::schema::{DataType, Field, TimestampUnit};
@@ -199,10 +199,10 @@ mod tests {
         ])
     }
 
-    fn make(plan: &plan::TopN) -> WindowTopN {
+    fn make(plan: &plan::TopN) -> WindowTopNOperator {
         let mut output = input();
         output.fields.push(Field::new("number", DataType::Int64, false));
-        WindowTopN::new(plan, &input(), &output, 128).expect("an order")
+        WindowTopNOperator::new(plan, &input(), &output, 128).expect("an order")
     }
 
     fn batch(rows: &[Row]) -> RecordBatch {
@@ -234,23 +234,23 @@ mod tests {
 
     #[test]
     fn row_is_late_once_its_window_has_fired() {
-        let (mut top, mut world) = (make(&plan_of(1)), World::new(Kind::Memory));
+        let (mut top, mut world) = (make(&plan_of(1)), OperatorTestEnv::new(StateStoreKind::Memory));
         top.on_batch(0, batch(&[(1, 10, 5)]), &mut world.scope()).expect("taken");
         top.on_watermark(9, &mut world.scope()).expect("left");
         top.on_batch(0, batch(&[(1, 10, 7), (1, 20, 1)]), &mut world.scope()).expect("taken");
         top.on_watermark(19, &mut world.scope()).expect("left");
-        let expected = [[1, 10, 5, 1], [1, 20, 1, 1]].map(|row| row.map(Value::Int).to_vec());
+        let expected = [[1, 10, 5, 1], [1, 20, 1, 1]].map(|row| row.map(TestValue::Int).to_vec());
         assert_eq!(rows_of(&world.sink.main), expected);
         assert_eq!((top.untimely().late_rows, top.untimely().first_late.map(|late| late.window_end_ms)), (1, Some(10)));
     }
 
     #[test]
     fn top_rows_are_emitted_once_when_the_window_ends() {
-        for (seed, store) in (0..60).flat_map(|seed| [(seed, Kind::Memory), (seed, Kind::Disk)]) {
+        for (seed, store) in (0..60).flat_map(|seed| [(seed, StateStoreKind::Memory), (seed, StateStoreKind::Disk)]) {
             let mut rng = SmallRng::seed_from_u64(seed);
             let limit = rng.random_range(1..4);
             let plan = plan_of(limit);
-            let (mut top, mut world) = (make(&plan), World::new(store));
+            let (mut top, mut world) = (make(&plan), OperatorTestEnv::new(store));
             top.restore(&mut world.store, &[]).expect("a fresh start");
             let (mut all, mut watermark): (Vec<Row>, i64) = (Vec::new(), 0);
             for _ in 0..30 {
@@ -271,7 +271,7 @@ mod tests {
                         restart(&mut top, &mut fresh, &mut world);
                         top = fresh;
                     }
-                    1 if store == Kind::Disk => top.spill(&mut world.store).expect("spilled"),
+                    1 if store == StateStoreKind::Disk => top.spill(&mut world.store).expect("spilled"),
                     _ => {}
                 }
                 let mut expected = Vec::new();
@@ -283,7 +283,7 @@ mod tests {
                         all.iter().filter(|row| (row.0, row.1) == (key, end)).map(|row| row.2).collect();
                     rows.sort_by_key(|value| std::cmp::Reverse(*value));
                     let first = rows.into_iter().take(limit as usize).zip(1..);
-                    expected.extend(first.map(|(value, number)| [key, end, value, number].map(Value::Int).to_vec()));
+                    expected.extend(first.map(|(value, number)| [key, end, value, number].map(TestValue::Int).to_vec()));
                 }
                 let found = sorted(rows_of(&world.sink.main));
                 assert_eq!(found, sorted(expected), "seed {seed}, {store:?}, watermark {watermark}");

@@ -3,7 +3,7 @@
 //!
 //! Every snapshot is full, not incremental. Restored entries are held in sorted order until the operator has loaded them.
 
-use super::{StagedContent, Kind, DownloadedState, StagedSnapshot, StagedFile, Store, DiskSyncStatus, Visit, restore, snapshot::Writer};
+use super::{StagedContent, StateStoreKind, DownloadedState, StagedSnapshot, StagedFile, KeyedStateStore, DiskSyncStatus, StoreVisitor, restore, snapshot::SnapshotFileWriter};
 use crate::error::Result;
 use ef_proto::checkpoint::KeyedStateLayout;
 use std::ops::Range;
@@ -13,7 +13,7 @@ pub struct MemoryStore {
     key_groups: Range<u16>,
     /// The restored entries sorted by key, with only the newest value of each.
     restored: Vec<(Box<[u8]>, Box<[u8]>)>,
-    writer: Option<Writer>,
+    writer: Option<SnapshotFileWriter>,
     snapshots: u64,
 }
 
@@ -43,15 +43,15 @@ impl MemoryStore {
     }
 }
 
-impl Store for MemoryStore {
-    fn kind(&self) -> Kind {
-        Kind::Memory
+impl KeyedStateStore for MemoryStore {
+    fn kind(&self) -> StateStoreKind {
+        StateStoreKind::Memory
     }
 
     fn put(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         let writer = match &mut self.writer {
             Some(writer) => writer,
-            none => none.insert(Writer::new()?),
+            none => none.insert(SnapshotFileWriter::new()?),
         };
         writer.put(key, value)
     }
@@ -72,7 +72,7 @@ impl Store for MemoryStore {
         Ok(())
     }
 
-    fn scan(&mut self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<()> {
+    fn scan(&mut self, from: &[u8], to: &[u8], visit: StoreVisitor<'_>) -> Result<()> {
         let start = self.restored.partition_point(|(key, _)| key.as_ref() < from);
         for (key, value) in self.restored[start..].iter().take_while(|(key, _)| key.as_ref() < to) {
             if !visit(key, value)? {
@@ -87,7 +87,7 @@ impl Store for MemoryStore {
     }
 
     fn snapshot(&mut self) -> Result<StagedSnapshot> {
-        let files = self.writer.take().map_or(Ok(Vec::new()), Writer::finish)?;
+        let files = self.writer.take().map_or(Ok(Vec::new()), SnapshotFileWriter::finish)?;
         self.snapshots += 1;
         let files = files.into_iter().enumerate();
         Ok(StagedSnapshot {

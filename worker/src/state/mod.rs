@@ -17,26 +17,26 @@ pub use ef_connectors::staged::{StagedContent, DownloadedState, StagedSnapshot, 
 pub use ef_store::StoreRoot;
 pub use memory::MemoryStore;
 pub use rewrite::rewrite;
-pub use stores::Stores;
-pub use upload::{Origin, download, upload};
+pub use stores::StateStoreFactory;
+pub use upload::{UploadOrigin, download, upload};
 
 use crate::error::Result;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum StateStoreKind {
     /// Holds nothing between snapshots: `put` appends to the snapshot in progress, and `scan` sees only restored
-    /// entries, until [`Store::forget_restored`].
+    /// entries, until [`KeyedStateStore::forget_restored`].
     Memory,
     /// Holds the state; reads see all writes.
     Disk,
 }
 
 /// A callback for each store entry; it returns false to stop the scan.
-pub type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<bool>;
+pub type StoreVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<bool>;
 
 /// A sorted map from bytes to bytes, private to one operator's subtask.
-pub trait Store: Send {
-    fn kind(&self) -> Kind;
+pub trait KeyedStateStore: Send {
+    fn kind(&self) -> StateStoreKind;
 
     fn put(&mut self, key: &[u8], value: &[u8]) -> Result<()>;
 
@@ -50,7 +50,7 @@ pub trait Store: Send {
     fn get_many(&mut self, keys: &[&[u8]], each: &mut dyn FnMut(usize, Option<&[u8]>) -> Result<()>) -> Result<()>;
 
     /// Visits the entries in `from..to` in key order.
-    fn scan(&mut self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<()>;
+    fn scan(&mut self, from: &[u8], to: &[u8], visit: StoreVisitor<'_>) -> Result<()>;
 
     /// Lets a memory store free the restored entries once the operator has loaded them.
     fn forget_restored(&mut self) {}

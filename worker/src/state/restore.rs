@@ -1,6 +1,6 @@
 //! Reads downloaded state in either layout, limited to the key groups of the subtask that restores it.
 
-use super::{DownloadedState, Visit, snapshot};
+use super::{DownloadedState, StoreVisitor, snapshot};
 use crate::error::{ErrorContext, Result};
 use ef_proto::checkpoint::KeyedStateLayout;
 use std::fs::File;
@@ -8,7 +8,7 @@ use std::io::BufReader;
 use std::ops::Range;
 
 /// Visits the entries of `parent` whose key group is in `key_groups`; RocksDB's in key order, others as written.
-pub fn entries(parent: &DownloadedState, key_groups: &Range<u16>, visit: Visit<'_>) -> Result<()> {
+pub fn entries(parent: &DownloadedState, key_groups: &Range<u16>, visit: StoreVisitor<'_>) -> Result<()> {
     if parent.state.keyed.is_empty() {
         return Ok(());
     }

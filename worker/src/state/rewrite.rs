@@ -1,6 +1,6 @@
 //! Rewrites the values of downloaded state, so that an operator can restore state from a previous revision of the job.
 
-use super::snapshot::Writer;
+use super::snapshot::SnapshotFileWriter;
 use super::{DownloadedState, restore, tempdir};
 use crate::error::{ErrorContext, Result};
 use ef_proto::checkpoint::{KeyedStateLayout, StateFile, SubtaskState};
@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 const BUFFERED_BYTES: usize = 16 << 20;
 
 /// A callback that gets a key and its old value, and appends the new value to its last argument.
-type Change<'a> = &'a mut dyn FnMut(&[u8], &[u8], &mut Vec<u8>) -> Result<()>;
+type ValueRewriter<'a> = &'a mut dyn FnMut(&[u8], &[u8], &mut Vec<u8>) -> Result<()>;
 
 /// Rewrites the entries of `old` that belong to `key_groups` with `change`, into files in `directory`.
-pub fn rewrite(old: DownloadedState, key_groups: &Range<u16>, directory: PathBuf, change: Change<'_>) -> Result<DownloadedState> {
+pub fn rewrite(old: DownloadedState, key_groups: &Range<u16>, directory: PathBuf, change: ValueRewriter<'_>) -> Result<DownloadedState> {
     if old.state.keyed.is_empty() {
         return Ok(old);
     }
@@ -22,7 +22,7 @@ pub fn rewrite(old: DownloadedState, key_groups: &Range<u16>, directory: PathBuf
     std::fs::create_dir_all(&directory).unavailable(|| failed(&directory))?;
     let directory = tempdir::OwnedTempDir::new(directory);
     let mut files: Vec<StateFile> = Vec::new();
-    let mut end = |writer: Writer| -> Result<()> {
+    let mut end = |writer: SnapshotFileWriter| -> Result<()> {
         for bytes in writer.finish()? {
             let name = format!("{:06}.entries", files.len());
             std::fs::write(directory.path().join(&name), &bytes).unavailable(|| failed(directory.path()))?;
@@ -31,13 +31,13 @@ pub fn rewrite(old: DownloadedState, key_groups: &Range<u16>, directory: PathBuf
         }
         Ok(())
     };
-    let (mut writer, mut now) = (Writer::new()?, Vec::new());
+    let (mut writer, mut now) = (SnapshotFileWriter::new()?, Vec::new());
     restore::entries(&old, key_groups, &mut |key, value| {
         now.clear();
         change(key, value, &mut now)?;
         writer.put(key, &now)?;
         if writer.bytes() >= BUFFERED_BYTES {
-            end(std::mem::replace(&mut writer, Writer::new()?))?;
+            end(std::mem::replace(&mut writer, SnapshotFileWriter::new()?))?;
         }
         Ok(true)
     })?;

@@ -4,7 +4,7 @@
 //! after a crash, because background flushes may have persisted data that no checkpoint contains. A snapshot is a flush
 //! plus hard links. An SST is uploaded once and reused by later checkpoints, but only if its snapshot was confirmed.
 
-use super::{StagedContent, Kind, DownloadedState, StagedSnapshot, StagedFile, Store, DiskSyncStatus, Visit, restore, tempdir};
+use super::{StagedContent, StateStoreKind, DownloadedState, StagedSnapshot, StagedFile, KeyedStateStore, DiskSyncStatus, StoreVisitor, restore, tempdir};
 use crate::error::{ErrorContext, Error, Result};
 use ef_proto::checkpoint::{KeyedStateLayout, StateFile};
 use rocksdb::checkpoint::Checkpoint;
@@ -28,18 +28,18 @@ const LOOKUPS: usize = 512;
 const SST_BYTES: u64 = 32 << 20;
 
 /// The memory shared by all RocksDB databases of a worker: one block cache, to which the memtables are also charged.
-pub struct RocksShared {
+pub struct RocksSharedMemory {
     cache: Cache,
     buffers: WriteBufferManager,
     memtable_bytes: usize,
 }
 
-impl RocksShared {
+impl RocksSharedMemory {
     /// `memory_bytes` bounds memtables, blocks, indexes and filters together.
-    pub fn new(memory_bytes: usize) -> RocksShared {
+    pub fn new(memory_bytes: usize) -> RocksSharedMemory {
         let cache = Cache::new_lru_cache(memory_bytes);
         let buffers = WriteBufferManager::new_write_buffer_manager_with_cache(memory_bytes / 2, false, cache.clone());
-        RocksShared { cache, buffers, memtable_bytes: (memory_bytes / 8).clamp(1 << 20, 64 << 20) }
+        RocksSharedMemory { cache, buffers, memtable_bytes: (memory_bytes / 8).clamp(1 << 20, 64 << 20) }
     }
 }
 
@@ -49,7 +49,7 @@ pub struct RocksStore {
     directory: tempdir::OwnedTempDir,
     db_uid: String,
     key_groups: Range<u16>,
-    shared: Arc<RocksShared>,
+    shared: Arc<RocksSharedMemory>,
     batch: WriteBatch,
     unlogged: WriteOptions,
     snapshots: u64,
@@ -66,7 +66,7 @@ impl RocksStore {
         directory: PathBuf,
         db_uid: String,
         key_groups: Range<u16>,
-        shared: Arc<RocksShared>,
+        shared: Arc<RocksSharedMemory>,
     ) -> Result<RocksStore> {
         std::fs::create_dir_all(&directory)
             .unavailable(|| format!("cannot create the state directory `{}`", directory.display()))?;
@@ -101,7 +101,7 @@ impl RocksStore {
         directory: PathBuf,
         db_uid: String,
         key_groups: Range<u16>,
-        shared: Arc<RocksShared>,
+        shared: Arc<RocksSharedMemory>,
         parents: &[DownloadedState],
     ) -> Result<RocksStore> {
         let mut parents: Vec<&DownloadedState> = parents.iter().filter(|parent| !parent.state.keyed.is_empty()).collect();
@@ -171,9 +171,9 @@ impl RocksStore {
     }
 }
 
-impl Store for RocksStore {
-    fn kind(&self) -> Kind {
-        Kind::Disk
+impl KeyedStateStore for RocksStore {
+    fn kind(&self) -> StateStoreKind {
+        StateStoreKind::Disk
     }
 
     fn put(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
@@ -208,7 +208,7 @@ impl Store for RocksStore {
         Ok(())
     }
 
-    fn scan(&mut self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<()> {
+    fn scan(&mut self, from: &[u8], to: &[u8], visit: StoreVisitor<'_>) -> Result<()> {
         if from >= to {
             return Ok(());
         }
@@ -294,13 +294,13 @@ fn link_files(parent: &DownloadedState, db: &Path) -> Result<()> {
 }
 
 /// Visits the entries of a downloaded RocksDB that belong to `key_groups`, in key order.
-pub(super) fn read_downloaded(parent: &DownloadedState, key_groups: &Range<u16>, visit: Visit<'_>) -> Result<()> {
+pub(super) fn read_downloaded(parent: &DownloadedState, key_groups: &Range<u16>, visit: StoreVisitor<'_>) -> Result<()> {
     let db = DB::open_for_read_only(&Options::default(), parent.directory.path(), false)
         .corrupt(|| format!("cannot open the restored state of subtask {}", parent.state.index))?;
     scan(&db, &key_groups.start.to_be_bytes(), &key_groups.end.to_be_bytes(), visit)
 }
 
-fn scan(db: &DB, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<()> {
+fn scan(db: &DB, from: &[u8], to: &[u8], visit: StoreVisitor<'_>) -> Result<()> {
     let mut options = ReadOptions::default();
     options.set_iterate_upper_bound(to);
     // Scanned blocks are rarely read again, so keep the cache for point lookups.
@@ -316,7 +316,7 @@ fn scan(db: &DB, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<()> {
     entries.status().unavailable(|| "cannot scan state in RocksDB".into())
 }
 
-fn options(shared: &RocksShared) -> Options {
+fn options(shared: &RocksSharedMemory) -> Options {
     let mut tables = BlockBasedOptions::default();
     tables.set_block_cache(&shared.cache);
     // An uncached lookup reads and searches one block, so use small blocks, as long as their index fits in the cache.

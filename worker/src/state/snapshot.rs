@@ -5,7 +5,7 @@
 //! entries ends the file; its raw bytes hold the number of all entries, so that a missing block is noticed. All
 //! numbers are little endian. Entries keep the order in which they were written.
 
-use super::Visit;
+use super::StoreVisitor;
 use crate::error::{ErrorContext, Error, Result};
 use bytes::Bytes;
 use std::io::{ErrorKind, Read};
@@ -20,7 +20,7 @@ const FILE_BYTES_MAX: usize = 48 << 20;
 const ENTRY_BYTES_MAX: usize = 256 << 20;
 
 /// Writes state entries into compressed in-memory files of bounded size.
-pub struct Writer {
+pub struct SnapshotFileWriter {
     files: Vec<Bytes>,
     file: Vec<u8>,
     block: Vec<u8>,
@@ -29,10 +29,10 @@ pub struct Writer {
     compressor: zstd::bulk::Compressor<'static>,
 }
 
-impl Writer {
-    pub fn new() -> Result<Writer> {
+impl SnapshotFileWriter {
+    pub fn new() -> Result<SnapshotFileWriter> {
         let compressor = zstd::bulk::Compressor::new(1).internal(|| "cannot set up zstd".into())?;
-        Ok(Writer {
+        Ok(SnapshotFileWriter {
             files: Vec::new(),
             file: Vec::new(),
             block: Vec::new(),
@@ -126,7 +126,7 @@ fn crc(header: &[u8], stored: &[u8]) -> u32 {
 }
 
 /// Reads one file entry by entry, and returns false if the visitor stopped early. `name` is used in error messages.
-pub fn read(mut file: impl Read, name: &str, visit: Visit<'_>) -> Result<bool> {
+pub fn read(mut file: impl Read, name: &str, visit: StoreVisitor<'_>) -> Result<bool> {
     let damaged = |what: String| Error::corrupt(format!("state file `{name}` is damaged: {what}"));
     let fill = |file: &mut dyn Read, buffer: &mut [u8]| {
         file.read_exact(buffer).map_err(|e| match e.kind() {
@@ -193,7 +193,7 @@ mod tests {
     type Entries = Vec<(Vec<u8>, Vec<u8>)>;
 
     fn write(entries: &Entries) -> Vec<Bytes> {
-        let mut writer = Writer::new().expect("zstd is there");
+        let mut writer = SnapshotFileWriter::new().expect("zstd is there");
         entries.iter().for_each(|(key, value)| writer.put(key, value).expect("memory only"));
         writer.finish().expect("memory only")
     }

@@ -22,7 +22,7 @@ const PARALLEL: usize = 4;
 
 /// The subtask and checkpoint that an upload belongs to; part of the objects' paths.
 #[derive(Clone, Copy, Debug)]
-pub struct Origin {
+pub struct UploadOrigin {
     pub operator: OperatorId,
     pub subtask: u32,
     pub incarnation: Incarnation,
@@ -30,14 +30,14 @@ pub struct Origin {
 }
 
 /// Uploads the new files of `staged`. The caller must add the operator's blob to the returned state and notify the store.
-pub async fn upload(root: &StoreRoot, staged: StagedSnapshot, origin: Origin) -> Result<SubtaskState> {
+pub async fn upload(root: &StoreRoot, staged: StagedSnapshot, origin: UploadOrigin) -> Result<SubtaskState> {
     upload_with(root, staged, origin, durable::sync).await
 }
 
 async fn upload_with(
     root: &StoreRoot,
     staged: StagedSnapshot,
-    origin: Origin,
+    origin: UploadOrigin,
     sync: impl FnOnce(&Path, &[PathBuf]) -> Result<()> + Send + 'static,
 ) -> Result<SubtaskState> {
     let StagedSnapshot { db_uid, layout, key_groups, files, directory, synced, .. } = staged;
@@ -57,7 +57,7 @@ async fn upload_with(
 }
 
 /// Uploads one file. Returns its object, and whether it is a hard link that still needs syncing.
-async fn upload_one(root: &StoreRoot, file: StagedFile, db_uid: &str, origin: Origin) -> Result<(StateFile, bool)> {
+async fn upload_one(root: &StoreRoot, file: StagedFile, db_uid: &str, origin: UploadOrigin) -> Result<(StateFile, bool)> {
     let StagedFile { name, content } = file;
     let path = path::state_file(origin.operator, origin.subtask, db_uid, origin.incarnation, origin.epoch, &name);
     let (file, created) = match content {

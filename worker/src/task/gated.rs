@@ -1,11 +1,11 @@
 //! A task that reads from other tasks: it merges their watermarks, aligns barriers, and runs its operators.
 
-use super::first::First;
-use super::linger::{Answered, Linger, control, linger, send, snapshot_into, tell_ended, tell_published};
-use super::node::{Node, failed};
-use super::{Clock, Control, Events, Exit, Run, TaskEvent};
-use crate::barrier::{Alignment, Step};
-use crate::exchange::{Gate, Received};
+use super::broadcast_preload::BroadcastPreload;
+use super::linger::{TaskCheckpointProgress, FinishedTaskEvent, control, linger, send, snapshot_into, tell_ended, tell_published};
+use super::node::{TaskNode, failed};
+use super::{ProcessingTimeClock, TaskControlMessage, TaskEventSender, TaskExit, TaskResult, TaskToAgentEvent};
+use crate::barrier::{BarrierAlignment, AlignmentStep};
+use crate::exchange::{InputGate, GateInput};
 use crate::frame::{CheckpointBarrier, END_OF_TIME, StreamElement};
 use crate::metrics::checkpoint_passed;
 use crate::time::{WatermarkChange, WatermarkMerger};
@@ -15,9 +15,9 @@ use std::time::Duration;
 /// The interval of processing-time ticks when no input arrives.
 const CLOCK: Duration = Duration::from_millis(10);
 
-pub struct GatedTask {
-    pub root: Node,
-    pub gate: Gate<Control>,
+pub struct InputGateTask {
+    pub root: TaskNode,
+    pub gate: InputGate<TaskControlMessage>,
     /// For each channel, the index of the root operator's input that it feeds.
     pub inputs: Vec<usize>,
     /// An input that does not contribute to the watermark.
@@ -25,13 +25,13 @@ pub struct GatedTask {
     /// Whether all upstream sources are bounded. If so, no row is read before every channel has sent a frame: a channel
     /// without rows holds back the watermark until its end arrives, and lateness must not depend on when that happens.
     pub waits: bool,
-    pub clock: Clock,
-    pub events: Events,
+    pub clock: ProcessingTimeClock,
+    pub events: TaskEventSender,
 }
 
-impl GatedTask {
+impl InputGateTask {
     /// Runs until the task is cancelled. After its inputs have ended, it still takes part in checkpoints.
-    pub fn run(mut self) -> Exit {
+    pub fn run(mut self) -> TaskExit {
         match self.read() {
             Ok(answered) => self.linger(answered),
             Err(exit) => exit,
@@ -39,24 +39,24 @@ impl GatedTask {
     }
 
     /// Reads until the last input has ended, then flushes the operators and notifies the agent.
-    fn read(&mut self) -> Run<Answered> {
+    fn read(&mut self) -> TaskResult<TaskCheckpointProgress> {
         let gate = &self.gate;
         self.root.visit(&mut |node| {
             node.watch(gate);
             Ok(())
         })?;
         let channels = self.inputs.len();
-        let mut alignment = Alignment::new(channels);
+        let mut alignment = BarrierAlignment::new(channels);
         let mut merge = WatermarkMerger::new(channels);
         let timeless: Vec<bool> = self.inputs.iter().map(|input| self.timeless == Some(*input)).collect();
         for channel in (0..channels).filter(|channel| timeless[*channel]) {
             merge.idle(channel);
         }
-        let mut first = First::new(timeless, self.waits);
-        let mut silence = Silence(vec![None; channels]);
-        let mut silent = Silent::new(if self.waits { channels } else { 0 });
+        let mut first = BroadcastPreload::new(timeless, self.waits);
+        let mut silence = ChannelIdleTimes(vec![None; channels]);
+        let mut silent = FirstFrameTracker::new(if self.waits { channels } else { 0 });
         let mut unread: Vec<Option<usize>> = self.inputs.iter().copied().map(Some).collect();
-        let mut answered = Answered::default();
+        let mut answered = TaskCheckpointProgress::default();
         let mut clocked_at = (self.clock)();
         loop {
             let held = |channel| if first.is_over() { silent.holds(channel) } else { first.holds(channel) };
@@ -64,17 +64,17 @@ impl GatedTask {
             let now_ms = (self.clock)();
             first.on_clock(now_ms);
             match received {
-                Received::Control(Control::Cancel) => return Err(Exit::Cancelled),
-                Received::Control(Control::Abort(epoch)) => {
+                GateInput::Control(TaskControlMessage::Cancel) => return Err(TaskExit::Cancelled),
+                GateInput::Control(TaskControlMessage::Abort(epoch)) => {
                     alignment.on_abort(epoch);
                     answered.aborted(epoch);
-                    self.control(&Control::Abort(epoch))?;
+                    self.control(&TaskControlMessage::Abort(epoch))?;
                 }
-                Received::Control(Control::Trigger(epoch, _)) => answered.triggered = epoch,
-                Received::Control(message) => self.control(&message)?,
-                Received::Failed(error) => return Err(failed(self.root.subtask, &self.root.name, error)),
-                Received::Timeout => {}
-                Received::Frame(channel, frame) => {
+                GateInput::Control(TaskControlMessage::Trigger(epoch, _)) => answered.triggered = epoch,
+                GateInput::Control(message) => self.control(&message)?,
+                GateInput::Failed(error) => return Err(failed(self.root.subtask, &self.root.name, error)),
+                GateInput::Timeout => {}
+                GateInput::Frame(channel, frame) => {
                     first.hear(channel, &frame, now_ms);
                     if silent.hear(channel, &frame) {
                         self.root.outputs.announce()?;
@@ -103,21 +103,21 @@ impl GatedTask {
 
     /// Takes part in checkpoints after the last input has ended, until cancelled. No more barriers arrive and
     /// downstream tasks have received `End`, so a trigger causes a snapshot directly.
-    fn linger(self, answered: Answered) -> Exit {
-        let GatedTask { mut root, gate, events, .. } = self;
+    fn linger(self, answered: TaskCheckpointProgress) -> TaskExit {
+        let InputGateTask { mut root, gate, events, .. } = self;
         linger(&gate, answered, &mut |act| match act {
-            Linger::Control(message) => root.visit(&mut |node| control(node, &message, &events)),
-            Linger::Failed(error) => Err(failed(root.subtask, &root.name, error)),
-            Linger::Clock => root.visit(&mut |node| tell_published(node, &events)),
-            Linger::Snapshot(epoch) => {
+            FinishedTaskEvent::Control(message) => root.visit(&mut |node| control(node, &message, &events)),
+            FinishedTaskEvent::Failed(error) => Err(failed(root.subtask, &root.name, error)),
+            FinishedTaskEvent::Clock => root.visit(&mut |node| tell_published(node, &events)),
+            FinishedTaskEvent::Snapshot(epoch) => {
                 let mut nodes = Vec::new();
                 root.visit(&mut |node| snapshot_into(node, epoch, &mut nodes))?;
-                send(&events, TaskEvent::Snapshot { epoch, nodes })
+                send(&events, TaskToAgentEvent::Snapshot { epoch, nodes })
             }
         })
     }
 
-    fn control(&mut self, message: &Control) -> Run {
+    fn control(&mut self, message: &TaskControlMessage) -> TaskResult {
         let events = &self.events;
         self.root.visit(&mut |node| control(node, message, events))
     }
@@ -127,10 +127,10 @@ impl GatedTask {
         channel: usize,
         frame: StreamElement,
         now_ms: i64,
-        alignment: &mut Alignment,
-        (merge, silence): (&mut WatermarkMerger, &mut Silence),
-        answered: &mut Answered,
-    ) -> Run {
+        alignment: &mut BarrierAlignment,
+        (merge, silence): (&mut WatermarkMerger, &mut ChannelIdleTimes),
+        answered: &mut TaskCheckpointProgress,
+    ) -> TaskResult {
         let lead = merge.lead();
         let change = match frame {
             StreamElement::Data(batch) => {
@@ -180,8 +180,8 @@ impl GatedTask {
         merge.settled().map_or(Ok(()), |watermark| self.root.on_settled(watermark, now_ms))
     }
 
-    fn aligned(&mut self, step: Step, now_ms: i64, answered: &mut Answered) -> Run {
-        let Step::Snapshot(epoch) = step else { return Ok(()) };
+    fn aligned(&mut self, step: AlignmentStep, now_ms: i64, answered: &mut TaskCheckpointProgress) -> TaskResult {
+        let AlignmentStep::Snapshot(epoch) = step else { return Ok(()) };
         checkpoint_passed(epoch.0, Counter::Alignment);
         let mut nodes = Vec::new();
         // A newer barrier supersedes older ones, so the aligned barrier is the newest that has arrived.
@@ -189,10 +189,10 @@ impl GatedTask {
         self.root.on_barrier(barrier, now_ms, &mut nodes)?;
         checkpoint_passed(epoch.0, Counter::Snapshot);
         answered.snapshotted = epoch;
-        send(&self.events, TaskEvent::Snapshot { epoch, nodes })
+        send(&self.events, TaskToAgentEvent::Snapshot { epoch, nodes })
     }
 
-    fn tick(&mut self, now_ms: i64, clocked_at: &mut i64) -> Run {
+    fn tick(&mut self, now_ms: i64, clocked_at: &mut i64) -> TaskResult {
         if now_ms - *clocked_at < CLOCK.as_millis() as i64 {
             return Ok(());
         }
@@ -206,16 +206,16 @@ impl GatedTask {
 }
 
 /// Tracks the input channels that have not sent a frame yet.
-struct Silent {
+struct FirstFrameTracker {
     /// For each channel, whether its first frame is still missing; empty once all have sent one.
     left: Vec<bool>,
     /// Whether any channel's first frame was something other than its end.
     rows: bool,
 }
 
-impl Silent {
-    fn new(channels: usize) -> Silent {
-        Silent { left: vec![true; channels], rows: false }
+impl FirstFrameTracker {
+    fn new(channels: usize) -> FirstFrameTracker {
+        FirstFrameTracker { left: vec![true; channels], rows: false }
     }
 
     /// Records a frame. Returns true if all channels have now sent one and rows must be announced downstream.
@@ -238,9 +238,9 @@ impl Silent {
 }
 
 /// The local time at which each input channel became idle. None if it never was idle or the time does not matter.
-struct Silence(Vec<Option<i64>>);
+struct ChannelIdleTimes(Vec<Option<i64>>);
 
-impl Silence {
+impl ChannelIdleTimes {
     /// The time since the most recent channel became idle.
     fn ms(&self, now_ms: i64) -> Option<u64> {
         let last = self.0.iter().flatten().max()?;
@@ -250,26 +250,26 @@ impl Silence {
 
 #[cfg(test)]
 mod tests {
-    use super::super::node::Body;
-    use super::super::outputs::Outputs;
+    use super::super::node::OperatorOrSink;
+    use super::super::outputs::OperatorOutputs;
     use super::*;
     use crate::exchange::gate;
     use crate::metrics::OperatorMetrics;
-    use crate::operator::{Operator, Scope};
+    use crate::operator::{StreamOperator, OperatorContext};
     use crate::state::MemoryStore;
     use arrow_array::RecordBatch;
     use ef_proto::ids::{OperatorId, SubtaskId};
     use std::sync::{Arc, Mutex};
 
     /// An operator that records the watermarks it receives, which are one millisecond before those on the channels.
-    struct Hears(Arc<Mutex<Vec<i64>>>);
+    struct WatermarkRecorder(Arc<Mutex<Vec<i64>>>);
 
-    impl Operator for Hears {
-        fn on_batch(&mut self, _: usize, _: RecordBatch, _: &mut Scope<'_>) -> crate::error::Result<()> {
+    impl StreamOperator for WatermarkRecorder {
+        fn on_batch(&mut self, _: usize, _: RecordBatch, _: &mut OperatorContext<'_>) -> crate::error::Result<()> {
             Ok(())
         }
 
-        fn on_watermark(&mut self, watermark: i64, _: &mut Scope<'_>) -> crate::error::Result<()> {
+        fn on_watermark(&mut self, watermark: i64, _: &mut OperatorContext<'_>) -> crate::error::Result<()> {
             self.0.lock().expect("no panic").push(watermark);
             Ok(())
         }
@@ -277,23 +277,23 @@ mod tests {
 
     /// Feeds frames to a task with two channels, and returns the watermarks that its operator received.
     fn heard(waits: bool, frames: &[(usize, StreamElement)]) -> Vec<i64> {
-        let gate = gate::<Control>(2, 1 << 20);
+        let gate = gate::<TaskControlMessage>(2, 1 << 20);
         let senders = [gate.sender(0), gate.sender(1)];
         let subtask = SubtaskId { operator: OperatorId(1), index: 0 };
         let times = Arc::new(Mutex::new(Vec::new()));
-        let outputs = Outputs { operator: subtask.operator, outs: vec![], metrics: OperatorMetrics::new(), now_ms: 0 };
+        let outputs = OperatorOutputs { operator: subtask.operator, outs: vec![], metrics: OperatorMetrics::new(), now_ms: 0 };
         let store = Box::new(MemoryStore::new(String::new(), 0..0));
-        let body = Body::Operator(Box::new(Hears(times.clone())));
-        let root = Node::new(subtask, "hears".into(), body, store, outputs, 1 << 20);
+        let body = OperatorOrSink::Operator(Box::new(WatermarkRecorder(times.clone())));
+        let root = TaskNode::new(subtask, "hears".into(), body, store, outputs, 1 << 20);
         let (events, mut said) = tokio::sync::mpsc::channel(16);
-        let task = GatedTask { root, gate, inputs: vec![0, 0], timeless: None, waits, clock: Arc::new(|| 0), events };
+        let task = InputGateTask { root, gate, inputs: vec![0, 0], timeless: None, waits, clock: Arc::new(|| 0), events };
         let running = std::thread::spawn(move || task.run());
         for (channel, frame) in frames {
             senders[*channel].send(frame.clone()).expect("the task is there");
         }
-        while !matches!(said.blocking_recv().expect("the task is there"), TaskEvent::Ended { .. }) {}
-        senders[0].control(Control::Cancel);
-        assert!(matches!(running.join().expect("no panic"), Exit::Cancelled));
+        while !matches!(said.blocking_recv().expect("the task is there"), TaskToAgentEvent::Ended { .. }) {}
+        senders[0].control(TaskControlMessage::Cancel);
+        assert!(matches!(running.join().expect("no panic"), TaskExit::Cancelled));
         Arc::into_inner(times).expect("the task has gone").into_inner().expect("no panic")
     }
 

@@ -1,16 +1,16 @@
 //! Checkpoint handling shared by all tasks: passing control messages to operators, and taking part in checkpoints after
 //! the inputs have ended.
 
-use super::node::Node;
-use super::{Control, Events, Exit, NodeSnapshot, Run, TaskEvent};
+use super::node::TaskNode;
+use super::{TaskControlMessage, TaskEventSender, TaskExit, SubtaskSnapshot, TaskResult, TaskToAgentEvent};
 use crate::error::Error;
-use crate::exchange::{Gate, Received};
+use crate::exchange::{InputGate, GateInput};
 use ef_proto::ids::{Epoch, SubtaskId};
 use std::time::Duration;
 
 /// A task's checkpoint progress: the last epochs that were triggered, snapshotted and known to be complete.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Answered {
+pub(super) struct TaskCheckpointProgress {
     pub triggered: Epoch,
     pub snapshotted: Epoch,
     pub completed: Epoch,
@@ -18,65 +18,65 @@ pub(super) struct Answered {
     pub arrived: (Epoch, u32),
 }
 
-impl Answered {
+impl TaskCheckpointProgress {
     pub(super) fn aborted(&mut self, epoch: Epoch) {
         self.snapshotted = self.snapshotted.max(epoch);
     }
 }
 
 /// Sends an event to the agent. Fails only if the agent has ended, which means that the process is exiting.
-pub(super) fn send(events: &Events, event: TaskEvent) -> Run {
-    events.blocking_send(event).map_err(|_| Exit::Cancelled)
+pub(super) fn send(events: &TaskEventSender, event: TaskToAgentEvent) -> TaskResult {
+    events.blocking_send(event).map_err(|_| TaskExit::Cancelled)
 }
 
 /// Handles a control message for one operator. The task calls this for each operator of its tree.
-pub(super) fn control(node: &mut Node, message: &Control, events: &Events) -> Run {
+pub(super) fn control(node: &mut TaskNode, message: &TaskControlMessage, events: &TaskEventSender) -> TaskResult {
     match message {
-        Control::Complete(epoch) => {
+        TaskControlMessage::Complete(epoch) => {
             node.complete(*epoch)?;
             tell_published(node, events)?;
         }
-        Control::Abort(epoch) => node.abort(*epoch),
-        Control::Uploaded { subtask, sequence, files } if node.subtask == *subtask => {
+        TaskControlMessage::Abort(epoch) => node.abort(*epoch),
+        TaskControlMessage::Uploaded { subtask, sequence, files } if node.subtask == *subtask => {
             node.uploaded(*sequence, files.clone());
         }
         // These messages are for the task, not its operators. They are listed so that the compiler flags new variants.
-        Control::Uploaded { .. } | Control::Trigger(..) | Control::Stop { .. } | Control::Cancel => {}
+        TaskControlMessage::Uploaded { .. } | TaskControlMessage::Trigger(..) | TaskControlMessage::Stop { .. } | TaskControlMessage::Cancel => {}
     }
     Ok(())
 }
 
 /// Reports to the agent what a sink has published, and whether it needs a checkpoint.
-pub(super) fn tell_published(node: &mut Node, events: &Events) -> Run {
+pub(super) fn tell_published(node: &mut TaskNode, events: &TaskEventSender) -> TaskResult {
     if node.wants_checkpoint() {
-        send(events, TaskEvent::CheckpointWanted)?;
+        send(events, TaskToAgentEvent::CheckpointWanted)?;
     }
     match node.published()? {
-        Some(epoch) => send(events, TaskEvent::Committed { epoch, subtask: node.subtask }),
+        Some(epoch) => send(events, TaskToAgentEvent::Committed { epoch, subtask: node.subtask }),
         None => Ok(()),
     }
 }
 
-pub(super) fn snapshot_into(node: &mut Node, epoch: Epoch, nodes: &mut Vec<NodeSnapshot>) -> Run {
+pub(super) fn snapshot_into(node: &mut TaskNode, epoch: Epoch, nodes: &mut Vec<SubtaskSnapshot>) -> TaskResult {
     nodes.push(node.snapshot(epoch).map_err(|e| node.sink_failed(e))?);
     Ok(())
 }
 
 /// Reports to the agent that all inputs of these operators have ended. `visit` calls its argument for each operator.
 pub(super) fn tell_ended(
-    events: &Events,
+    events: &TaskEventSender,
     mut subtasks: Vec<SubtaskId>,
-    visit: impl FnOnce(&mut dyn FnMut(&mut Node) -> Run) -> Run,
-) -> Run {
+    visit: impl FnOnce(&mut dyn FnMut(&mut TaskNode) -> TaskResult) -> TaskResult,
+) -> TaskResult {
     visit(&mut |node| {
         subtasks.push(node.subtask);
         Ok(())
     })?;
-    send(events, TaskEvent::Ended { subtasks })
+    send(events, TaskToAgentEvent::Ended { subtasks })
 }
 
-pub(super) enum Linger {
-    Control(Control),
+pub(super) enum FinishedTaskEvent {
+    Control(TaskControlMessage),
     Snapshot(Epoch),
     Failed(Error),
     /// A timer tick, to check whether sinks have published.
@@ -87,29 +87,29 @@ pub(super) enum Linger {
 const LINGER: Duration = Duration::from_millis(50);
 
 /// The loop of a task whose inputs have ended.
-pub(super) fn linger(gate: &Gate<Control>, mut answered: Answered, act: &mut dyn FnMut(Linger) -> Run) -> Exit {
+pub(super) fn linger(gate: &InputGate<TaskControlMessage>, mut answered: TaskCheckpointProgress, act: &mut dyn FnMut(FinishedTaskEvent) -> TaskResult) -> TaskExit {
     loop {
         if answered.triggered > answered.snapshotted {
             answered.snapshotted = answered.triggered;
-            if let Err(exit) = act(Linger::Snapshot(answered.triggered)) {
+            if let Err(exit) = act(FinishedTaskEvent::Snapshot(answered.triggered)) {
                 return exit;
             }
         }
         let step = match gate.receive(&|_| true, LINGER) {
-            Received::Control(Control::Cancel) => return Exit::Cancelled,
-            Received::Control(Control::Trigger(epoch, _)) => {
+            GateInput::Control(TaskControlMessage::Cancel) => return TaskExit::Cancelled,
+            GateInput::Control(TaskControlMessage::Trigger(epoch, _)) => {
                 answered.triggered = epoch;
                 Ok(())
             }
-            Received::Control(Control::Abort(epoch)) => {
+            GateInput::Control(TaskControlMessage::Abort(epoch)) => {
                 answered.aborted(epoch);
-                act(Linger::Control(Control::Abort(epoch)))
+                act(FinishedTaskEvent::Control(TaskControlMessage::Abort(epoch)))
             }
-            Received::Control(message) => act(Linger::Control(message)),
+            GateInput::Control(message) => act(FinishedTaskEvent::Control(message)),
             // All inputs have ended, but the tasks downstream may not have received the end.
-            Received::Failed(error) => act(Linger::Failed(error)),
-            Received::Timeout => act(Linger::Clock),
-            Received::Frame(..) => Ok(()),
+            GateInput::Failed(error) => act(FinishedTaskEvent::Failed(error)),
+            GateInput::Timeout => act(FinishedTaskEvent::Clock),
+            GateInput::Frame(..) => Ok(()),
         };
         if let Err(exit) = step {
             return exit;

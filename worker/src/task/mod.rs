@@ -1,21 +1,21 @@
 //! A task: a tree of fused operators on its own thread, from a source or an input gate to sinks and exchanges.
 //!
 //! It reads input, aligns barriers, runs the operators and sends their rows. At a barrier it takes a snapshot and
-//! forwards the barrier. A task is driven by frames and [`Control`] messages, and reports [`TaskEvent`]s. It has no
+//! forwards the barrier. A task is driven by frames and [`TaskControlMessage`] messages, and reports [`TaskToAgentEvent`]s. It has no
 //! access to the network or the object store.
 
 mod event_time;
-mod first;
+mod broadcast_preload;
 mod gated;
 mod linger;
 mod node;
 mod outputs;
 mod source;
 
-pub use event_time::{EventTime, Parked};
-pub use gated::GatedTask;
-pub use node::{Body, Node};
-pub use outputs::{ExchangeOutput, Out, Outputs, Target};
+pub use event_time::{SourceEventTime, ParkedLateRows};
+pub use gated::InputGateTask;
+pub use node::{OperatorOrSink, TaskNode};
+pub use outputs::{ExchangeOutput, OutputEdge, OperatorOutputs, OutputTarget};
 pub use source::SourceTask;
 
 use crate::error::Error;
@@ -25,11 +25,11 @@ use ef_proto::ids::{Epoch, OperatorId, SubtaskId};
 use std::sync::Arc;
 
 /// A task's processing-time clock, in milliseconds since the Unix epoch.
-pub type Clock = Arc<dyn Fn() -> i64 + Send + Sync>;
+pub type ProcessingTimeClock = Arc<dyn Fn() -> i64 + Send + Sync>;
 
 /// A message from the agent to a task.
 #[derive(Clone, Debug)]
-pub enum Control {
+pub enum TaskControlMessage {
     /// Starts a checkpoint: sources emit its barrier, and tasks whose inputs have ended snapshot at once. The number is
     /// the generation of models for the rows after the barrier.
     Trigger(Epoch, u32),
@@ -52,10 +52,10 @@ pub enum Control {
 
 /// A report from a task to the agent.
 #[derive(Debug)]
-pub enum TaskEvent {
+pub enum TaskToAgentEvent {
     Snapshot {
         epoch: Epoch,
-        nodes: Vec<NodeSnapshot>,
+        nodes: Vec<SubtaskSnapshot>,
     },
     Committed {
         epoch: Epoch,
@@ -74,7 +74,7 @@ pub enum TaskEvent {
 
 /// The state of one operator's subtask at a barrier.
 #[derive(Debug)]
-pub struct NodeSnapshot {
+pub struct SubtaskSnapshot {
     pub subtask: SubtaskId,
     pub blob: Vec<u8>,
     pub staged: Option<StagedSnapshot>,
@@ -84,14 +84,14 @@ pub struct NodeSnapshot {
 
 /// The sender of a task's events to its agent. The channel is bounded, so a task blocks if the agent falls behind, and
 /// it closes when the last task has ended.
-pub type Events = tokio::sync::mpsc::Sender<TaskEvent>;
+pub type TaskEventSender = tokio::sync::mpsc::Sender<TaskToAgentEvent>;
 
 /// Why a task ended early: it was cancelled, or has failed.
 #[derive(Debug)]
-pub enum Exit {
+pub enum TaskExit {
     Cancelled,
     Failed(OperatorId, Error),
 }
 
 /// The result of one step of a task. An error ends the task.
-type Run<T = ()> = Result<T, Exit>;
+type TaskResult<T = ()> = Result<T, TaskExit>;

@@ -1,15 +1,15 @@
 //! A node of a task's operator tree: an operator with its store and outputs. It passes batches, watermarks, barriers
 //! and the end of input through the operator and then downstream.
 
-use super::outputs::{Below, Outputs};
-use super::{Control, Exit, NodeSnapshot, Run};
+use super::outputs::{DownstreamCollector, OperatorOutputs};
+use super::{TaskControlMessage, TaskExit, SubtaskSnapshot, TaskResult};
 use crate::connector::{CommitPermit, PublishProgress, Sink};
 use crate::error::{ErrorCode, Error, Result};
-use crate::exchange::Gate;
+use crate::exchange::InputGate;
 use crate::frame::{CheckpointBarrier, END_OF_TIME};
 use crate::metrics::OperatorMetrics;
-use crate::operator::{Operator, Publishes, Scope, Untimely};
-use crate::state::{Kind, Store};
+use crate::operator::{StreamOperator, CheckpointPublisher, OperatorContext, UntimelyRowCounts};
+use crate::state::{StateStoreKind, KeyedStateStore};
 use arrow_array::RecordBatch;
 use ef_proto::checkpoint::{StateSummary, StateFile};
 use ef_proto::counters::Counter;
@@ -19,18 +19,18 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-pub enum Body {
-    Operator(Box<dyn Operator>),
+pub enum OperatorOrSink {
+    Operator(Box<dyn StreamOperator>),
     Sink(Box<dyn Sink>),
 }
 
-pub struct Node {
+pub struct TaskNode {
     pub subtask: SubtaskId,
     /// The operator's name for messages: `WindowAggregate(TUMBLE 5 s by device_id)`.
     pub name: String,
-    pub body: Body,
-    pub store: Box<dyn Store>,
-    pub outputs: Outputs,
+    pub body: OperatorOrSink,
+    pub store: Box<dyn KeyedStateStore>,
+    pub outputs: OperatorOutputs,
     /// The operator's memory limit in bytes. Above it, the operator spills (disk store) or fails (memory store).
     pub memory_share: usize,
     /// Bytes that new rows may add to the state before it is measured again.
@@ -47,16 +47,16 @@ pub struct Node {
     unconfirmed: VecDeque<(Epoch, u64)>,
 }
 
-impl Node {
+impl TaskNode {
     pub fn new(
         subtask: SubtaskId,
         name: String,
-        body: Body,
-        store: Box<dyn Store>,
-        outputs: Outputs,
+        body: OperatorOrSink,
+        store: Box<dyn KeyedStateStore>,
+        outputs: OperatorOutputs,
         memory_share: usize,
-    ) -> Node {
-        Node {
+    ) -> TaskNode {
+        TaskNode {
             subtask,
             name,
             body,
@@ -72,39 +72,39 @@ impl Node {
         }
     }
 
-    pub fn keyed(mut self, keyed: bool) -> Node {
+    pub fn keyed(mut self, keyed: bool) -> TaskNode {
         self.keyed = keyed;
         self
     }
 
     /// Sets the checkpoint from which a sink was restored, whose staged rows it must publish. With a remote target that
     /// can finish long after the start.
-    pub fn restored(mut self, epoch: Option<Epoch>) -> Node {
+    pub fn restored(mut self, epoch: Option<Epoch>) -> TaskNode {
         self.to_publish = epoch;
         self
     }
 
     /// Makes long calls of the operator, such as firing a window with a million rows, end when the task is cancelled.
-    pub(super) fn watch(&mut self, gate: &Gate<Control>) {
+    pub(super) fn watch(&mut self, gate: &InputGate<TaskControlMessage>) {
         self.cancelled = gate.cancelled();
         if let Some(interrupt) = self.store.interrupt() {
             gate.on_cancel(interrupt);
         }
         match &mut self.body {
-            Body::Sink(sink) => sink.interrupt().into_iter().for_each(|interrupt| gate.on_cancel(interrupt)),
-            Body::Operator(operator) => operator.set_cancelled(self.cancelled.clone()),
+            OperatorOrSink::Sink(sink) => sink.interrupt().into_iter().for_each(|interrupt| gate.on_cancel(interrupt)),
+            OperatorOrSink::Operator(operator) => operator.set_cancelled(self.cancelled.clone()),
         }
     }
 
     /// Calls the operator, if the node has one, and adds its name to an error.
-    fn call(&mut self, now_ms: i64, f: impl FnOnce(&mut dyn Operator, &mut Scope<'_>) -> Result<()>) -> Run {
+    fn call(&mut self, now_ms: i64, f: impl FnOnce(&mut dyn StreamOperator, &mut OperatorContext<'_>) -> Result<()>) -> TaskResult {
         self.outputs.now_ms = now_ms;
-        if let Body::Operator(operator) = &mut self.body {
-            let mut below = Below { outputs: &mut self.outputs, exit: None };
-            let called = f(operator.as_mut(), &mut Scope { out: &mut below, store: self.store.as_mut(), now_ms });
+        if let OperatorOrSink::Operator(operator) = &mut self.body {
+            let mut below = DownstreamCollector { outputs: &mut self.outputs, exit: None };
+            let called = f(operator.as_mut(), &mut OperatorContext { out: &mut below, store: self.store.as_mut(), now_ms });
             // An error after the task was cancelled is not a failure.
             called.map_err(|error| match below.exit {
-                _ if self.cancelled.load(Ordering::Relaxed) => Exit::Cancelled,
+                _ if self.cancelled.load(Ordering::Relaxed) => TaskExit::Cancelled,
                 Some(exit) => named(self.subtask, &self.name, exit),
                 None => failed(self.subtask, &self.name, error),
             })?;
@@ -114,19 +114,19 @@ impl Node {
 
     /// Runs a call from the operator upstream in the same task, and counts its time for this operator.
     #[inline]
-    pub(super) fn timed(&mut self, call: impl FnOnce(&mut Node) -> Run) -> Run {
+    pub(super) fn timed(&mut self, call: impl FnOnce(&mut TaskNode) -> TaskResult) -> TaskResult {
         self.outputs.metrics.work.enter();
         let result = call(self);
         self.outputs.metrics.work.leave();
         result
     }
 
-    pub fn on_batch(&mut self, input: usize, batch: RecordBatch, now_ms: i64) -> Run {
+    pub fn on_batch(&mut self, input: usize, batch: RecordBatch, now_ms: i64) -> TaskResult {
         if self.cancelled.load(Ordering::Relaxed) {
-            return Err(Exit::Cancelled);
+            return Err(TaskExit::Cancelled);
         }
         self.outputs.metrics.add(Counter::RowsIn, batch.num_rows() as u64);
-        if let Body::Sink(sink) = &mut self.body {
+        if let OperatorOrSink::Sink(sink) = &mut self.body {
             self.outputs.metrics.tap.offer(&batch);
             let written = sink.write(&batch);
             count_written(sink.as_ref(), &self.outputs.metrics);
@@ -139,9 +139,9 @@ impl Node {
     }
 
     /// Handles a watermark from the input.
-    pub fn on_watermark(&mut self, watermark: i64, now_ms: i64) -> Run {
+    pub fn on_watermark(&mut self, watermark: i64, now_ms: i64) -> TaskResult {
         let mut reached = i64::MIN;
-        while let Body::Operator(operator) = &self.body
+        while let OperatorOrSink::Operator(operator) = &self.body
             && watermark != END_OF_TIME
             && let Some(stop) = operator.next_stop().map(|stop| stop.saturating_add(1))
             && (reached + 1..watermark).contains(&stop)
@@ -152,12 +152,12 @@ impl Node {
         self.reach(watermark, now_ms)
     }
 
-    fn reach(&mut self, watermark: i64, now_ms: i64) -> Run {
+    fn reach(&mut self, watermark: i64, now_ms: i64) -> TaskResult {
         self.call(now_ms, |operator, scope| operator.on_watermark(passed(watermark), scope))?;
         self.outputs.metrics.watermark_ms.store(watermark, Ordering::Relaxed);
         match &mut self.body {
-            Body::Operator(operator) => count_dropped(operator.as_ref(), &self.outputs.metrics),
-            Body::Sink(sink) => sink.on_watermark(watermark),
+            OperatorOrSink::Operator(operator) => count_dropped(operator.as_ref(), &self.outputs.metrics),
+            OperatorOrSink::Sink(sink) => sink.on_watermark(watermark),
         }
         self.outputs.watermark(self.below(watermark))
     }
@@ -165,7 +165,7 @@ impl Node {
     /// The watermark to send downstream, lowered because this operator's output may be older than its input.
     fn below(&self, watermark: i64) -> i64 {
         match &self.body {
-            Body::Operator(operator) if watermark != END_OF_TIME => {
+            OperatorOrSink::Operator(operator) if watermark != END_OF_TIME => {
                 watermark.saturating_sub_unsigned(operator.delay_ms())
             }
             _ => watermark,
@@ -173,20 +173,20 @@ impl Node {
     }
 
     /// Handles the notification that event time has settled; see [`crate::frame::StreamElement::Settled`].
-    pub fn on_settled(&mut self, watermark: i64, now_ms: i64) -> Run {
+    pub fn on_settled(&mut self, watermark: i64, now_ms: i64) -> TaskResult {
         self.call(now_ms, |operator, scope| operator.on_settled(watermark, scope))?;
         self.outputs.settled(self.below(watermark))
     }
 
     pub fn on_input_end(&mut self, input: usize, now_ms: i64) {
-        if let Body::Operator(operator) = &mut self.body {
+        if let OperatorOrSink::Operator(operator) = &mut self.body {
             operator.on_input_end(input, now_ms);
         }
     }
 
     /// Handles an idle input. Buffered rows are emitted first, because downstream operators will no longer wait for
     /// this one. For `silent_ms` see [`crate::frame::StreamElement::Idle`].
-    pub fn on_idle(&mut self, silent_ms: Option<u64>, now_ms: i64) -> Run {
+    pub fn on_idle(&mut self, silent_ms: Option<u64>, now_ms: i64) -> TaskResult {
         let watermark = self.outputs.metrics.watermark_ms.load(Ordering::Relaxed);
         self.call(now_ms, |operator, scope| {
             if !matches!(watermark, i64::MIN | END_OF_TIME) {
@@ -195,29 +195,29 @@ impl Node {
             operator.on_pause(silent_ms.map(|silent| scope.now_ms.saturating_sub_unsigned(silent)));
             operator.before_barrier(scope)
         })?;
-        if let Body::Sink(sink) = &mut self.body {
+        if let OperatorOrSink::Sink(sink) = &mut self.body {
             sink.on_idle();
         }
         self.outputs.idle(silent_ms)
     }
 
     /// Handles a clock tick for this operator only; the task visits the rest of the tree.
-    pub fn on_clock(&mut self, now_ms: i64) -> Run {
+    pub fn on_clock(&mut self, now_ms: i64) -> TaskResult {
         match &mut self.body {
-            Body::Sink(sink) => {
+            OperatorOrSink::Sink(sink) => {
                 let clocked = sink.on_clock(now_ms);
                 // Update the metrics here too, because sinks also write between batches.
                 count_written(sink.as_ref(), &self.outputs.metrics);
                 clocked.map_err(|e| self.sink_failed(e))
             }
-            Body::Operator(operator) if operator.clocked() => {
+            OperatorOrSink::Operator(operator) if operator.clocked() => {
                 self.call(now_ms, |operator, scope| operator.on_clock(scope))
             }
-            Body::Operator(_) => Ok(()),
+            OperatorOrSink::Operator(_) => Ok(()),
         }
     }
 
-    pub fn on_barrier(&mut self, barrier: CheckpointBarrier, now_ms: i64, into: &mut Vec<NodeSnapshot>) -> Run {
+    pub fn on_barrier(&mut self, barrier: CheckpointBarrier, now_ms: i64, into: &mut Vec<SubtaskSnapshot>) -> TaskResult {
         self.confirm(barrier.completed);
         self.call(now_ms, |operator, scope| operator.before_barrier(scope))?;
         let snapshot = self.snapshot(barrier.epoch).map_err(|e| self.sink_failed(e))?;
@@ -227,15 +227,15 @@ impl Node {
     }
 
     /// Takes a snapshot of this operator only.
-    pub fn snapshot(&mut self, epoch: Epoch) -> Result<NodeSnapshot> {
+    pub fn snapshot(&mut self, epoch: Epoch) -> Result<SubtaskSnapshot> {
         let (blob, staged) = match &mut self.body {
-            Body::Sink(sink) => {
+            OperatorOrSink::Sink(sink) => {
                 let staged = sink.stage(epoch)?;
                 count_written(sink.as_ref(), &self.outputs.metrics);
                 staged
             }
-            Body::Operator(_) if self.over => (Vec::new(), None),
-            Body::Operator(operator) => {
+            OperatorOrSink::Operator(_) if self.over => (Vec::new(), None),
+            OperatorOrSink::Operator(operator) => {
                 let blob = operator.snapshot(self.store.as_mut())?;
                 count_dropped(operator.as_ref(), &self.outputs.metrics);
                 let staged = if self.keyed { Some(self.store.snapshot()?) } else { None };
@@ -246,22 +246,22 @@ impl Node {
         if let Some(staged) = &staged {
             self.unconfirmed.push_back((epoch, staged.sequence));
         }
-        Ok(NodeSnapshot { subtask: self.subtask, blob, staged, contents: self.contents() })
+        Ok(SubtaskSnapshot { subtask: self.subtask, blob, staged, contents: self.contents() })
     }
 
-    fn publisher(&mut self) -> Option<&mut dyn Publishes> {
+    fn publisher(&mut self) -> Option<&mut dyn CheckpointPublisher> {
         match &mut self.body {
-            Body::Operator(operator) => operator.publisher(),
-            Body::Sink(_) => None,
+            OperatorOrSink::Operator(operator) => operator.publisher(),
+            OperatorOrSink::Sink(_) => None,
         }
     }
 
     fn contents(&self) -> Option<StateSummary> {
         match &self.body {
-            Body::Operator(_) if self.over => Some(StateSummary::default()),
-            Body::Operator(operator) => operator.contents().filter(|_| self.keyed),
+            OperatorOrSink::Operator(_) if self.over => Some(StateSummary::default()),
+            OperatorOrSink::Operator(operator) => operator.contents().filter(|_| self.keyed),
             // A sink's state is its backlog of rows for the parent site.
-            Body::Sink(sink) => sink.backlog().map(|log| StateSummary { rows: log.rows, ..StateSummary::default() }),
+            OperatorOrSink::Sink(sink) => sink.backlog().map(|log| StateSummary { rows: log.rows, ..StateSummary::default() }),
         }
     }
 
@@ -271,21 +271,21 @@ impl Node {
             // An older snapshot whose checkpoint has not completed is dropped: its files must not be reused.
             if e == epoch {
                 match &mut self.body {
-                    Body::Sink(sink) => sink.confirm(sequence),
-                    Body::Operator(_) => self.store.confirm(sequence),
+                    OperatorOrSink::Sink(sink) => sink.confirm(sequence),
+                    OperatorOrSink::Operator(_) => self.store.confirm(sequence),
                 }
             }
         }
     }
 
     /// Handles the completion of checkpoint `epoch`: a sink publishes everything up to it, now or in the background.
-    pub fn complete(&mut self, epoch: Epoch) -> Run {
+    pub fn complete(&mut self, epoch: Epoch) -> TaskResult {
         self.confirm(epoch);
         if let Some(publisher) = self.publisher() {
             publisher.commit(epoch);
             self.to_publish = self.to_publish.max(Some(epoch));
         }
-        let Body::Sink(sink) = &mut self.body else { return Ok(()) };
+        let OperatorOrSink::Sink(sink) = &mut self.body else { return Ok(()) };
         sink.commit(&CommitPermit::for_recorded(epoch)).map_err(|e| failed(self.subtask, &self.name, e))?;
         self.to_publish = self.to_publish.max(Some(epoch));
         count_written(sink.as_ref(), &self.outputs.metrics);
@@ -293,16 +293,16 @@ impl Node {
     }
 
     /// Returns the requested epoch once the sink has published up to it; each request is reported once.
-    pub fn published(&mut self) -> Run<Option<Epoch>> {
+    pub fn published(&mut self) -> TaskResult<Option<Epoch>> {
         let Some(wanted) = self.to_publish else { return Ok(None) };
         let published = match &mut self.body {
-            Body::Sink(sink) => {
+            OperatorOrSink::Sink(sink) => {
                 let published = sink.published();
                 // The last rows may be sent long after the task has ended.
                 count_written(sink.as_ref(), &self.outputs.metrics);
                 published
             }
-            Body::Operator(operator) => match operator.publisher() {
+            OperatorOrSink::Operator(operator) => match operator.publisher() {
                 Some(publisher) => publisher.published(),
                 None => return Ok(None),
             },
@@ -316,22 +316,22 @@ impl Node {
     /// Whether the sink requests a checkpoint; see [`Sink::wants_checkpoint`](crate::connector::Sink::wants_checkpoint).
     pub fn wants_checkpoint(&mut self) -> bool {
         match &mut self.body {
-            Body::Sink(sink) => sink.wants_checkpoint(),
-            Body::Operator(_) => false,
+            OperatorOrSink::Sink(sink) => sink.wants_checkpoint(),
+            OperatorOrSink::Operator(_) => false,
         }
     }
 
     /// Whether the sink is out of space; see [`Sink::lacks_room`](crate::connector::Sink::lacks_room).
-    pub fn lacks_room(&mut self) -> Run<bool> {
+    pub fn lacks_room(&mut self) -> TaskResult<bool> {
         match &mut self.body {
-            Body::Sink(sink) => sink.lacks_room().map_err(|e| self.sink_failed(e)),
-            Body::Operator(_) => Ok(false),
+            OperatorOrSink::Sink(sink) => sink.lacks_room().map_err(|e| self.sink_failed(e)),
+            OperatorOrSink::Operator(_) => Ok(false),
         }
     }
 
     /// Converts a sink's error to the task's exit. Cancelling a task interrupts its sinks, and those errors are not failures.
-    pub(super) fn sink_failed(&self, error: Error) -> Exit {
-        if self.cancelled.load(Ordering::Relaxed) { Exit::Cancelled } else { failed(self.subtask, &self.name, error) }
+    pub(super) fn sink_failed(&self, error: Error) -> TaskExit {
+        if self.cancelled.load(Ordering::Relaxed) { TaskExit::Cancelled } else { failed(self.subtask, &self.name, error) }
     }
 
     pub fn abort(&mut self, epoch: Epoch) {
@@ -341,20 +341,20 @@ impl Node {
 
     pub fn uploaded(&mut self, sequence: u64, files: Vec<StateFile>) {
         match &mut self.body {
-            Body::Sink(sink) => sink.uploaded(sequence, files),
-            Body::Operator(_) => self.store.uploaded(sequence, files),
+            OperatorOrSink::Sink(sink) => sink.uploaded(sequence, files),
+            OperatorOrSink::Operator(_) => self.store.uploaded(sequence, files),
         }
     }
 
-    pub fn on_end(&mut self, now_ms: i64) -> Run {
+    pub fn on_end(&mut self, now_ms: i64) -> TaskResult {
         // Flush buffered rows now: a stopped job's task gets no end-of-time watermark and reads nothing more.
         self.call(now_ms, |operator, scope| operator.before_barrier(scope))?;
         self.call(now_ms, |operator, scope| operator.on_end(scope))?;
-        if let Body::Operator(operator) = &self.body {
+        if let OperatorOrSink::Operator(operator) = &self.body {
             count_dropped(operator.as_ref(), &self.outputs.metrics);
         }
         self.over = self.outputs.metrics.watermark_ms.load(Ordering::Relaxed) == END_OF_TIME;
-        if let Body::Sink(sink) = &mut self.body {
+        if let OperatorOrSink::Sink(sink) = &mut self.body {
             let ended = match self.over {
                 true => sink.ended(),
                 false => {
@@ -368,7 +368,7 @@ impl Node {
     }
 
     /// Visits this node and all fused ones downstream, depth first.
-    pub fn visit(&mut self, each: &mut dyn FnMut(&mut Node) -> Run) -> Run {
+    pub fn visit(&mut self, each: &mut dyn FnMut(&mut TaskNode) -> TaskResult) -> TaskResult {
         each(self)?;
         self.outputs.visit(each)
     }
@@ -376,8 +376,8 @@ impl Node {
     /// Enforces the memory limit. Measuring costs time per open window, and batches are small when there are many
     /// windows. So state is measured again only when new rows may have doubled it or, near the limit, added a sixteenth
     /// of the limit.
-    fn check_memory(&mut self, growth: usize) -> Run {
-        let Body::Operator(operator) = &mut self.body else { return Ok(()) };
+    fn check_memory(&mut self, growth: usize) -> TaskResult {
+        let OperatorOrSink::Operator(operator) = &mut self.body else { return Ok(()) };
         if !self.keyed {
             return Ok(());
         }
@@ -392,8 +392,8 @@ impl Node {
             return Ok(());
         }
         let result = match self.store.kind() {
-            Kind::Disk => operator.spill(self.store.as_mut()),
-            Kind::Memory => Err(Error::new(
+            StateStoreKind::Disk => operator.spill(self.store.as_mut()),
+            StateStoreKind::Memory => Err(Error::new(
                 ErrorCode::Unavailable,
                 format!(
                     "its state of {} MB is more than its share of worker.memory ({} MB); SET 'state.backend' = \
@@ -420,9 +420,9 @@ fn count_written(sink: &dyn Sink, metrics: &OperatorMetrics) {
     sink.backlog().into_iter().for_each(|backlog| metrics.set_backlog(backlog));
 }
 
-fn count_dropped(operator: &dyn Operator, metrics: &OperatorMetrics) {
+fn count_dropped(operator: &dyn StreamOperator, metrics: &OperatorMetrics) {
     operator.count(metrics);
-    let Untimely { late_rows, first_late, null_time_rows } = operator.untimely();
+    let UntimelyRowCounts { late_rows, first_late, null_time_rows } = operator.untimely();
     metrics.set(Counter::LateRows, late_rows);
     metrics.set(Counter::NullTimeRows, null_time_rows);
     if let Some(first) = first_late {
@@ -433,14 +433,14 @@ fn count_dropped(operator: &dyn Operator, metrics: &OperatorMetrics) {
 }
 
 /// Creates a failure exit, with the operator's name added to the error message.
-pub(super) fn failed(subtask: SubtaskId, name: &str, error: Error) -> Exit {
-    Exit::Failed(subtask.operator, error.with_message(format!("in {name}: {}", error.message)))
+pub(super) fn failed(subtask: SubtaskId, name: &str, error: Error) -> TaskExit {
+    TaskExit::Failed(subtask.operator, error.with_message(format!("in {name}: {}", error.message)))
 }
 
 /// Like [`failed`], for an error while emitting rows. A downstream operator's error already has that operator's name.
-pub(super) fn named(subtask: SubtaskId, name: &str, exit: Exit) -> Exit {
+pub(super) fn named(subtask: SubtaskId, name: &str, exit: TaskExit) -> TaskExit {
     match exit {
-        Exit::Failed(operator, error) if operator == subtask.operator => failed(subtask, name, error),
+        TaskExit::Failed(operator, error) if operator == subtask.operator => failed(subtask, name, error),
         exit => exit,
     }
 }

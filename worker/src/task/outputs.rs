@@ -1,13 +1,13 @@
 //! The outputs of an operator: fused operators, which are called directly, and exchanges to other tasks.
 
-use super::event_time::Step;
-use super::node::Node;
-use super::{Exit, NodeSnapshot, Run};
+use super::event_time::SourceEmission;
+use super::node::TaskNode;
+use super::{TaskExit, SubtaskSnapshot, TaskResult};
 use crate::error::{ErrorCode, Error, Result};
-use crate::exchange::{Channel as AnyChannel, Partitioner, SendError};
+use crate::exchange::{OutputChannel as AnyChannel, KeyGroupPartitioner, SendError};
 use crate::frame::{CheckpointBarrier, StreamElement};
 use crate::metrics::OperatorMetrics;
-use crate::operator::Emit;
+use crate::operator::OutputCollector;
 use arrow_array::RecordBatch;
 use ef_proto::counters::Counter;
 use ef_proto::ids::OperatorId;
@@ -15,13 +15,13 @@ use ef_proto::plan::EdgeOutput;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-type Channel = AnyChannel<super::Control>;
+type Channel = AnyChannel<super::TaskControlMessage>;
 
 /// The sending side of one edge between tasks, with its partitioning.
 pub enum ExchangeOutput {
     /// From subtask i to subtask i, or from all to one.
     One(Channel),
-    Hash(Partitioner, Vec<Channel>),
+    Hash(KeyGroupPartitioner, Vec<Channel>),
     /// Round-robin: each batch is sent to the next subtask.
     Rebalance {
         next: usize,
@@ -31,21 +31,21 @@ pub enum ExchangeOutput {
     All(Vec<Channel>),
 }
 
-pub enum Target {
-    Node(Box<Node>),
+pub enum OutputTarget {
+    Node(Box<TaskNode>),
     Exchange(ExchangeOutput),
 }
 
-pub struct Out {
+pub struct OutputEdge {
     pub output: EdgeOutput,
-    pub target: Target,
+    pub target: OutputTarget,
 }
 
 /// All outputs of one operator.
-pub struct Outputs {
+pub struct OperatorOutputs {
     /// The operator that these outputs belong to.
     pub operator: OperatorId,
-    pub outs: Vec<Out>,
+    pub outs: Vec<OutputEdge>,
     pub metrics: Arc<OperatorMetrics>,
     /// The processing time of the batch being handled.
     pub now_ms: i64,
@@ -86,19 +86,19 @@ impl ExchangeOutput {
     }
 }
 
-/// A placeholder error for code that cannot return an [`Exit`]. The real exit reason is stored separately.
+/// A placeholder error for code that cannot return an [`TaskExit`]. The real exit reason is stored separately.
 fn ended() -> Error {
     Error::new(ErrorCode::Unavailable, "the downstream tasks accept no more rows")
 }
 
 /// Collects an operator's output during one call. If rows cannot be sent, the operator sees only a placeholder error,
 /// and `exit` has the reason.
-pub(super) struct Below<'a> {
-    pub outputs: &'a mut Outputs,
-    pub exit: Option<Exit>,
+pub(super) struct DownstreamCollector<'a> {
+    pub outputs: &'a mut OperatorOutputs,
+    pub exit: Option<TaskExit>,
 }
 
-impl Emit for Below<'_> {
+impl OutputCollector for DownstreamCollector<'_> {
     fn emit_to(&mut self, output: EdgeOutput, batch: RecordBatch) -> Result<()> {
         self.outputs.send(output, batch).map_err(|exit| {
             self.exit = Some(exit);
@@ -107,35 +107,35 @@ impl Emit for Below<'_> {
     }
 }
 
-impl Exit {
+impl TaskExit {
     /// Converts a send error to an exit. A closed channel means that the receiver was cancelled, which is not a failure.
-    fn of(operator: OperatorId, error: SendError) -> Exit {
+    fn of(operator: OperatorId, error: SendError) -> TaskExit {
         match error {
-            SendError::Closed => Exit::Cancelled,
-            SendError::Failed(error) => Exit::Failed(operator, error),
+            SendError::Closed => TaskExit::Cancelled,
+            SendError::Failed(error) => TaskExit::Failed(operator, error),
         }
     }
 }
 
-impl Outputs {
+impl OperatorOutputs {
     /// Sends the rows and watermarks of a source.
-    pub fn follow(&mut self, steps: impl Iterator<Item = Step>) -> Run {
+    pub fn follow(&mut self, steps: impl Iterator<Item = SourceEmission>) -> TaskResult {
         for step in steps {
             match step {
-                Step::Announce => self.announce()?,
-                Step::Rows(rows) => self.send(EdgeOutput::Main, rows)?,
-                Step::Watermark(watermark) => {
+                SourceEmission::Announce => self.announce()?,
+                SourceEmission::Rows(rows) => self.send(EdgeOutput::Main, rows)?,
+                SourceEmission::Watermark(watermark) => {
                     self.metrics.watermark_ms.store(watermark, Ordering::Relaxed);
                     self.watermark(watermark)?;
                 }
-                Step::Settled(watermark) => self.settled(watermark)?,
-                Step::Idle(silent_ms) => self.idle(silent_ms)?,
+                SourceEmission::Settled(watermark) => self.settled(watermark)?,
+                SourceEmission::Idle(silent_ms) => self.idle(silent_ms)?,
             }
         }
         Ok(())
     }
 
-    pub fn send(&mut self, output: EdgeOutput, batch: RecordBatch) -> Run {
+    pub fn send(&mut self, output: EdgeOutput, batch: RecordBatch) -> TaskResult {
         if batch.num_rows() == 0 {
             return Ok(());
         }
@@ -151,63 +151,63 @@ impl Outputs {
             let rows = if targets.peek().is_some() { batch.clone() } else { batch.take() };
             let rows = rows.expect("taken only by the last target");
             match target {
-                Target::Node(node) => node.timed(|node| node.on_batch(0, rows, now_ms))?,
-                Target::Exchange(exchange) => exchange.send(rows).map_err(|e| Exit::of(self.operator, e))?,
+                OutputTarget::Node(node) => node.timed(|node| node.on_batch(0, rows, now_ms))?,
+                OutputTarget::Exchange(exchange) => exchange.send(rows).map_err(|e| TaskExit::of(self.operator, e))?,
             }
         }
         Ok(())
     }
 
-    fn each(&mut self, frame: &StreamElement, node: &mut dyn FnMut(&mut Node) -> Run) -> Run {
+    fn each(&mut self, frame: &StreamElement, node: &mut dyn FnMut(&mut TaskNode) -> TaskResult) -> TaskResult {
         let operator = self.operator;
         for out in &mut self.outs {
             match &mut out.target {
-                Target::Node(child) => child.timed(&mut *node)?,
-                Target::Exchange(exchange) => exchange.broadcast(frame).map_err(|e| Exit::of(operator, e))?,
+                OutputTarget::Node(child) => child.timed(&mut *node)?,
+                OutputTarget::Exchange(exchange) => exchange.broadcast(frame).map_err(|e| TaskExit::of(operator, e))?,
             }
         }
         Ok(())
     }
 
-    /// Announces to downstream tasks that rows will follow; see [`super::gated::GatedTask::waits`].
-    pub fn announce(&mut self) -> Run {
+    /// Announces to downstream tasks that rows will follow; see [`super::gated::InputGateTask::waits`].
+    pub fn announce(&mut self) -> TaskResult {
         self.metrics.is_idle.store(false, Ordering::Relaxed);
         self.each(&StreamElement::Watermark(i64::MIN), &mut |child| child.outputs.announce())
     }
 
-    pub fn watermark(&mut self, watermark: i64) -> Run {
+    pub fn watermark(&mut self, watermark: i64) -> TaskResult {
         self.metrics.is_idle.store(false, Ordering::Relaxed);
         let now_ms = self.now_ms;
         self.each(&StreamElement::Watermark(watermark), &mut |child| child.on_watermark(watermark, now_ms))
     }
 
     /// Notifies downstream that event time has settled; see [`StreamElement::Settled`].
-    pub fn settled(&mut self, watermark: i64) -> Run {
+    pub fn settled(&mut self, watermark: i64) -> TaskResult {
         let now_ms = self.now_ms;
         self.each(&StreamElement::Settled(watermark), &mut |child| child.on_settled(watermark, now_ms))
     }
 
     /// Notifies downstream that this output is idle. For `silent_ms` see [`StreamElement::Idle`].
-    pub fn idle(&mut self, silent_ms: Option<u64>) -> Run {
+    pub fn idle(&mut self, silent_ms: Option<u64>) -> TaskResult {
         self.metrics.is_idle.store(true, Ordering::Relaxed);
         let now_ms = self.now_ms;
         self.each(&StreamElement::Idle(silent_ms), &mut |child| child.on_idle(silent_ms, now_ms))
     }
 
-    pub fn barrier(&mut self, barrier: CheckpointBarrier, into: &mut Vec<NodeSnapshot>) -> Run {
+    pub fn barrier(&mut self, barrier: CheckpointBarrier, into: &mut Vec<SubtaskSnapshot>) -> TaskResult {
         let now_ms = self.now_ms;
         self.each(&StreamElement::Barrier(barrier), &mut |child| child.on_barrier(barrier, now_ms, into))
     }
 
-    pub fn end(&mut self) -> Run {
+    pub fn end(&mut self) -> TaskResult {
         let now_ms = self.now_ms;
         self.each(&StreamElement::End, &mut |child| child.on_end(now_ms))
     }
 
     /// Visits the fused operators, depth first.
-    pub fn visit(&mut self, each: &mut dyn FnMut(&mut Node) -> Run) -> Run {
+    pub fn visit(&mut self, each: &mut dyn FnMut(&mut TaskNode) -> TaskResult) -> TaskResult {
         for out in &mut self.outs {
-            if let Target::Node(child) = &mut out.target {
+            if let OutputTarget::Node(child) = &mut out.target {
                 child.timed(|child| child.visit(each))?;
             }
         }

@@ -1,14 +1,14 @@
 //! A source task: it polls the source, computes the table's columns, and emits rows and event-time watermarks.
 
-use super::linger::{self, Answered, Linger, linger, send, snapshot_into, tell_ended, tell_published};
+use super::linger::{self, TaskCheckpointProgress, FinishedTaskEvent, linger, send, snapshot_into, tell_ended, tell_published};
 use super::node::{failed, named};
-use super::outputs::Outputs;
-use super::{Clock, Control, EventTime, Events, Exit, NodeSnapshot, Run, TaskEvent};
+use super::outputs::OperatorOutputs;
+use super::{ProcessingTimeClock, TaskControlMessage, SourceEventTime, TaskEventSender, TaskExit, SubtaskSnapshot, TaskResult, TaskToAgentEvent};
 use crate::config::ReachedPositions;
 use crate::connector::sync::lock;
 use crate::connector::{PollResult, Source, SourceBatch};
 use crate::error::Result;
-use crate::exchange::{Gate, Received};
+use crate::exchange::{InputGate, GateInput};
 use crate::expr::{CompiledCalc, EvalContext};
 use crate::frame::CheckpointBarrier;
 use crate::metrics::{self, checkpoint_passed};
@@ -29,11 +29,11 @@ pub struct SourceTask {
     /// An injected bug for testing the checkers: records the read position, so that a restart skips the replay.
     pub bug: Option<(ReachedPositions, JobId)>,
     pub project: CompiledCalc,
-    pub event_time: EventTime,
-    pub outputs: Outputs,
-    pub gate: Gate<Control>,
-    pub clock: Clock,
-    pub events: Events,
+    pub event_time: SourceEventTime,
+    pub outputs: OperatorOutputs,
+    pub gate: InputGate<TaskControlMessage>,
+    pub clock: ProcessingTimeClock,
+    pub events: TaskEventSender,
     /// Set when a stopping job is restarted, so that nothing is read. True means drain: the open windows fire.
     pub stop: Option<bool>,
 }
@@ -44,7 +44,7 @@ const HOLD: Duration = Duration::from_millis(10);
 /// How long a stopping source may take to read the rows that exist only in this process.
 const READ_OUT_MS: i64 = 5_000;
 
-enum Next {
+enum SourceLoopStep {
     Go,
     Wait(u64),
     /// A downstream sink is out of space, so reading is paused.
@@ -53,8 +53,8 @@ enum Next {
 }
 
 impl SourceTask {
-    pub fn run(mut self) -> Exit {
-        let mut answered = Answered::default();
+    pub fn run(mut self) -> TaskExit {
+        let mut answered = TaskCheckpointProgress::default();
         match self.read(&mut answered).and_then(|drain| self.end(drain)) {
             Ok(()) => self.linger(answered),
             Err(exit) => exit,
@@ -62,7 +62,7 @@ impl SourceTask {
     }
 
     /// Reads until the input ends or the job is stopped. Returns true if the open windows must fire.
-    fn read(&mut self, answered: &mut Answered) -> Run<bool> {
+    fn read(&mut self, answered: &mut TaskCheckpointProgress) -> TaskResult<bool> {
         let gate = &self.gate;
         self.outputs.visit(&mut |node| {
             node.watch(gate);
@@ -87,9 +87,9 @@ impl SourceTask {
             } else {
                 let waits_as = if is_full { Counter::Blocked } else { Counter::Idle };
                 match metrics::waits(waits_as, || self.gate.receive(&|_| true, wait)) {
-                    Received::Control(message) => Some(message),
+                    GateInput::Control(message) => Some(message),
                     // A source's gate has no channels.
-                    Received::Frame(..) | Received::Failed(_) | Received::Timeout => None,
+                    GateInput::Frame(..) | GateInput::Failed(_) | GateInput::Timeout => None,
                 }
             };
             let now_ms = (self.clock)();
@@ -98,8 +98,8 @@ impl SourceTask {
                 self.event_time.dry(since(then, now_ms));
             }
             match message {
-                Some(Control::Cancel) => return Err(Exit::Cancelled),
-                Some(Control::Stop { drain }) => {
+                Some(TaskControlMessage::Cancel) => return Err(TaskExit::Cancelled),
+                Some(TaskControlMessage::Stop { drain }) => {
                     self.source.stop();
                     stopping = Some((drain, now_ms + READ_OUT_MS));
                 }
@@ -117,10 +117,10 @@ impl SourceTask {
                 return Ok(drain);
             }
             let next = match looks_ahead {
-                _ if is_full => Next::Hold,
+                _ if is_full => SourceLoopStep::Hold,
                 true => {
                     looks_ahead = !self.look_ahead(now_ms)?;
-                    Next::Go
+                    SourceLoopStep::Go
                 }
                 false => self.step(now_ms)?,
             };
@@ -129,7 +129,7 @@ impl SourceTask {
                 self.count();
                 self.outputs.follow(self.event_time.on_clock(now_ms))?;
                 if self.source.wants_checkpoint() {
-                    send(&self.events, TaskEvent::CheckpointWanted)?;
+                    send(&self.events, TaskToAgentEvent::CheckpointWanted)?;
                 }
                 let events = &self.events;
                 is_full = false;
@@ -140,28 +140,28 @@ impl SourceTask {
                 })?;
             }
             match next {
-                Next::Go => wait = Duration::ZERO,
-                Next::Hold => wait = HOLD,
-                Next::Wait(ms) => {
+                SourceLoopStep::Go => wait = Duration::ZERO,
+                SourceLoopStep::Hold => wait = HOLD,
+                SourceLoopStep::Wait(ms) => {
                     self.outputs.follow(self.event_time.wait(now_ms))?;
                     dry_since = Some((self.clock)());
                     wait = Duration::from_millis(ms.clamp(1, 10));
                 }
-                Next::Ended => return Ok(true),
+                SourceLoopStep::Ended => return Ok(true),
             }
         }
     }
 
-    fn fail(&self, error: crate::error::Error) -> Exit {
+    fn fail(&self, error: crate::error::Error) -> TaskExit {
         failed(self.subtask, &self.name, error)
     }
 
     /// Pre-scans part of the input, and returns true when the scan is complete.
-    fn look_ahead(&mut self, now_ms: i64) -> Run<bool> {
+    fn look_ahead(&mut self, now_ms: i64) -> TaskResult<bool> {
         self.event_time.look_ahead(self.source.as_mut(), now_ms).map_err(|e| self.fail(e))
     }
 
-    fn step(&mut self, now_ms: i64) -> Run<Next> {
+    fn step(&mut self, now_ms: i64) -> TaskResult<SourceLoopStep> {
         let polled = self.source.poll(self.event_time.watermarks());
         for note in self.source.notes() {
             if self.outputs.metrics.note(&note) {
@@ -188,15 +188,15 @@ impl SourceTask {
         Ok(match polled {
             PollResult::Wait(ms) => {
                 self.event_time.dry(since(now_ms, (self.clock)()));
-                Next::Wait(ms)
+                SourceLoopStep::Wait(ms)
             }
-            PollResult::End => Next::Ended,
-            _ => Next::Go,
+            PollResult::End => SourceLoopStep::Ended,
+            _ => SourceLoopStep::Go,
         })
     }
 
     /// Computes all table columns for a batch; None if it is empty. Undecodable rows are sent to the error table.
-    fn rows(&mut self, batch: &mut SourceBatch, now_ms: i64) -> Run<Option<RecordBatch>> {
+    fn rows(&mut self, batch: &mut SourceBatch, now_ms: i64) -> TaskResult<Option<RecordBatch>> {
         let metrics = &self.outputs.metrics;
         metrics.add(Counter::Bytes, batch.bytes);
         metrics.add(Counter::RowsIn, batch.batch.num_rows() as u64);
@@ -213,8 +213,8 @@ impl SourceTask {
         self.project.run(&batch.batch, &EvalContext::at(now_ms)).map_err(|e| self.fail(e))
     }
 
-    fn control(&mut self, message: Control, answered: &mut Answered) -> Run {
-        if let Control::Trigger(epoch, generation) = message {
+    fn control(&mut self, message: TaskControlMessage, answered: &mut TaskCheckpointProgress) -> TaskResult {
+        if let TaskControlMessage::Trigger(epoch, generation) = message {
             answered.triggered = epoch;
             answered.snapshotted = epoch;
             checkpoint_passed(epoch.0, Counter::StartDelay);
@@ -222,9 +222,9 @@ impl SourceTask {
             let mut nodes = vec![snapshot.map_err(|e| self.fail(e))?];
             self.outputs.barrier(CheckpointBarrier { epoch, completed: answered.completed, generation }, &mut nodes)?;
             checkpoint_passed(epoch.0, Counter::Snapshot);
-            return send(&self.events, TaskEvent::Snapshot { epoch, nodes });
+            return send(&self.events, TaskToAgentEvent::Snapshot { epoch, nodes });
         }
-        if let Control::Complete(epoch) = message {
+        if let TaskControlMessage::Complete(epoch) = message {
             answered.completed = epoch;
             self.source.completed(epoch).map_err(|e| self.fail(e))?;
         }
@@ -241,7 +241,7 @@ impl SourceTask {
     }
 
     /// Ends the outputs, and reports that to the agent. With `drain` all windows fire first.
-    fn end(&mut self, drain: bool) -> Run {
+    fn end(&mut self, drain: bool) -> TaskResult {
         if drain {
             self.outputs.follow(self.event_time.end())?;
         }
@@ -251,22 +251,22 @@ impl SourceTask {
     }
 
     /// Takes part in checkpoints after the input has ended, until the task is cancelled.
-    fn linger(self, answered: Answered) -> Exit {
+    fn linger(self, answered: TaskCheckpointProgress) -> TaskExit {
         let SourceTask { subtask, name, mut source, mut outputs, event_time, gate, events, .. } = self;
         linger(&gate, answered, &mut |act| match act {
-            Linger::Control(message) => {
-                if let Control::Complete(epoch) = message {
+            FinishedTaskEvent::Control(message) => {
+                if let TaskControlMessage::Complete(epoch) = message {
                     source.completed(epoch).map_err(|e| failed(subtask, &name, e))?;
                 }
                 below(&mut outputs, &message, &events)
             }
-            Linger::Failed(error) => Err(failed(subtask, &name, error)),
-            Linger::Clock => outputs.visit(&mut |node| tell_published(node, &events)),
-            Linger::Snapshot(epoch) => {
+            FinishedTaskEvent::Failed(error) => Err(failed(subtask, &name, error)),
+            FinishedTaskEvent::Clock => outputs.visit(&mut |node| tell_published(node, &events)),
+            FinishedTaskEvent::Snapshot(epoch) => {
                 let position = snapshot(subtask, source.as_mut(), &event_time, epoch);
                 let mut nodes = vec![position.map_err(|e| failed(subtask, &name, e))?];
                 outputs.visit(&mut |node| snapshot_into(node, epoch, &mut nodes))?;
-                send(&events, TaskEvent::Snapshot { epoch, nodes })
+                send(&events, TaskToAgentEvent::Snapshot { epoch, nodes })
             }
         })
     }
@@ -284,12 +284,12 @@ fn first_error(errors: &RecordBatch) -> String {
     if place.is_empty() { error.to_string() } else { format!("{place}: {error}") }
 }
 
-fn snapshot(subtask: SubtaskId, source: &mut dyn Source, event_time: &EventTime, epoch: Epoch) -> Result<NodeSnapshot> {
+fn snapshot(subtask: SubtaskId, source: &mut dyn Source, event_time: &SourceEventTime, epoch: Epoch) -> Result<SubtaskSnapshot> {
     if let Some(times) = source.partition_times() {
         times.save_watermarks(event_time.watermarks());
     }
     let blob = event_time.position(source.snapshot(epoch)?)?;
-    Ok(NodeSnapshot { subtask, blob, staged: None, contents: None })
+    Ok(SubtaskSnapshot { subtask, blob, staged: None, contents: None })
 }
 
 /// Milliseconds from `then` to `now`; 0 if the clock was set back.
@@ -298,6 +298,6 @@ fn since(then: i64, now: i64) -> u64 {
 }
 
 /// Handles a control message for all operators fused to a source.
-fn below(outputs: &mut Outputs, message: &Control, events: &Events) -> Run {
+fn below(outputs: &mut OperatorOutputs, message: &TaskControlMessage, events: &TaskEventSender) -> TaskResult {
     outputs.visit(&mut |node| linger::control(node, message, events))
 }

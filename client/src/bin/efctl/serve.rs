@@ -12,8 +12,8 @@ use ef_logs::LogFlags;
 use ef_proto::error::Error;
 use ef_proto::placement::Tier;
 use ef_tls::{ClientTransport, in_process};
-use ef_worker::agent::Logs;
-use ef_worker::clock::Clock;
+use ef_worker::agent::LogBufferLayer;
+use ef_worker::clock::ForwardOnlyClock;
 use ef_worker::connector::BridgeRegistry;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -61,14 +61,14 @@ pub struct Args {
 }
 
 pub fn run(args: Args) -> Result<(), Exit> {
-    let clock = Arc::new(Clock::new());
-    let logs = Logs::new(clock.clone());
+    let clock = Arc::new(ForwardOnlyClock::new());
+    let logs = LogBufferLayer::new(clock.clone());
     let stderr = args.log.layer("info");
     tracing_subscriber::registry().with(stderr).with(logs.clone().with_filter(LevelFilter::INFO)).init();
     service::run(tokio::runtime::Builder::new_multi_thread().worker_threads(2), serve(args, clock, logs))
 }
 
-async fn serve(args: Args, clock: Arc<Clock>, logs: Logs) -> Result<(), Error> {
+async fn serve(args: Args, clock: Arc<ForwardOnlyClock>, logs: LogBufferLayer) -> Result<(), Error> {
     let budget = Budget { memory: args.memory.as_deref(), disk: args.disk.as_deref(), slots: args.slots };
     let mut service = Service::open(&args.data_dir, budget, clock, logs)?;
     let state = state_place(&args.state.map_or_else(|| args.data_dir.join("state"), PathBuf::from))?;

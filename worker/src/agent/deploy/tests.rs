@@ -1,6 +1,6 @@
 //! Tests one job on two workers in one process: two sources, and two sinks with a hash-partitioned input.
 
-use super::super::run::{Agent, AgentHandle, Means};
+use super::super::run::{DeploymentAgent, AgentHandle, AgentContext};
 use super::*;
 use ef_proto::connector::{DatagenOptions, DatagenField, SinkConnector, SourceConnector};
 use ef_proto::counters::Counter;
@@ -100,7 +100,7 @@ fn id() -> DeploymentId {
     DeploymentId { job: JobId("two".into()), region: 0, incarnation: Incarnation(3) }
 }
 
-fn agent(work_dir: &std::path::Path, exchange: Option<Arc<Exchange>>) -> AgentHandle {
+fn agent(work_dir: &std::path::Path, exchange: Option<Arc<NetworkExchange>>) -> AgentHandle {
     let config = WorkerConfig {
         memory_bytes: 1 << 28,
         slots: 2,
@@ -113,7 +113,7 @@ fn agent(work_dir: &std::path::Path, exchange: Option<Arc<Exchange>>) -> AgentHa
         resumable: true,
         bugs: crate::config::PlantedWorkerBugs::default(),
     };
-    Agent::start(id(), Means { config, clock: Arc::new(|| 0), exchange, bridges: Default::default() })
+    DeploymentAgent::start(id(), AgentContext { config, clock: Arc::new(|| 0), exchange, bridges: Default::default() })
 }
 
 async fn next(agent: &mut AgentHandle) -> DeploymentReport {
@@ -140,7 +140,7 @@ fn rows(agents: &[AgentHandle], of: OperatorId, counter: Counter) -> u64 {
 /// Starts both workers and waits until all their tasks run.
 async fn running(work_dirs: &[tempfile::TempDir; 2]) -> Vec<AgentHandle> {
     let listen = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
-    let exchanges = [(); 2].map(|()| Exchange::start(listen).expect("a free port"));
+    let exchanges = [(); 2].map(|()| NetworkExchange::start(listen).expect("a free port"));
     let addresses = exchanges.iter().map(|exchange| exchange.local_addr().to_string());
     let peers: BTreeMap<_, _> = (0..).map(worker).zip(addresses).collect();
     let mut agents: Vec<_> =
@@ -208,7 +208,7 @@ async fn cancel_on_one_worker_does_not_fail_the_other() {
 async fn unreachable_placement_fails_deployment_and_names_the_worker() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let listen = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
-    let exchange = Exchange::start(listen).expect("a free port");
+    let exchange = NetworkExchange::start(listen).expect("a free port");
     for (exchange, expected) in
         [(None, "this worker has no network exchange"), (Some(exchange), "w1 has tasks but no address")]
     {

@@ -146,13 +146,13 @@ struct Worker {
 
 impl Worker {
     fn start(coordinators: Vec<String>) -> Worker {
-        let clock = Clock::new();
-        Worker::start_with(Coordinator::At(coordinators), Arc::new(move || clock.now_ms()))
+        let clock = ForwardOnlyClock::new();
+        Worker::start_with(CoordinatorEndpoint::At(coordinators), Arc::new(move || clock.now_ms()))
     }
 
-    fn start_with(coordinator: Coordinator, task_clock: task::Clock) -> Worker {
+    fn start_with(coordinator: CoordinatorEndpoint, task_clock: task::ProcessingTimeClock) -> Worker {
         let scratch = tempfile::tempdir().expect("a directory");
-        let home = Home::open(&scratch.path().join("data")).expect("opens");
+        let home = WorkerDataDir::open(&scratch.path().join("data")).expect("opens");
         let identity = WorkerHello {
             worker: WorkerId("w1".into()),
             boot: 7,
@@ -166,10 +166,10 @@ impl Worker {
             term: 0,
             deployments: Vec::new(),
         };
-        let clock = Arc::new(Clock::new());
-        let logs = Logs::new(clock.clone());
-        let exchange = crate::exchange::Exchange::start(([127, 0, 0, 1], 0).into()).expect("a free port");
-        let host = Host {
+        let clock = Arc::new(ForwardOnlyClock::new());
+        let logs = LogBufferLayer::new(clock.clone());
+        let exchange = crate::exchange::NetworkExchange::start(([127, 0, 0, 1], 0).into()).expect("a free port");
+        let host = WorkerHost {
             bridges: BridgeRegistry::default(),
             home,
             identity,
@@ -326,7 +326,7 @@ async fn new_certificate_restarts_session_while_tasks_keep_running() {
     let own = ReloadableCredentials::new(credentials(&authority, MemberRole::Coordinator, "1")).expect("usable");
     let (url, mut streams) = coordinator_with(Some(own));
     let current = ReloadableCredentials::new(credentials(&authority, MemberRole::Worker, "w1")).expect("usable");
-    let known = Coordinator::Known(vec![url], MemberHandle::new(current.clone()));
+    let known = CoordinatorEndpoint::Known(vec![url], MemberHandle::new(current.clone()));
     let worker = Worker::start_with(known, Arc::new(|| 0));
     let mut stream = running(&mut streams, &worker, &plan(SinkConnector::Blackhole)).await;
     stream.order(1, 1, AgentCommand::Trigger { epoch: Epoch(1), generation: 0 }).await;
@@ -373,7 +373,7 @@ async fn older_term_is_refused_also_after_a_restart() {
     let directory = worker.scratch.path().join("data");
     worker.running.abort();
     assert!(worker.running.await.expect_err("aborted").is_cancelled());
-    assert_eq!(Home::open(&directory).expect("free again").term(), Ok(9), "on disk");
+    assert_eq!(WorkerDataDir::open(&directory).expect("free again").term(), Ok(9), "on disk");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -410,8 +410,8 @@ struct Hung {
 }
 
 impl Hanging {
-    fn clock(self: &Arc<Hanging>) -> task::Clock {
-        let (hanging, clock) = (self.clone(), Clock::new());
+    fn clock(self: &Arc<Hanging>) -> task::ProcessingTimeClock {
+        let (hanging, clock) = (self.clone(), ForwardOnlyClock::new());
         Arc::new(move || {
             let of_sink = std::thread::current().name().is_some_and(|name| name.starts_with("Sink"));
             let mut state = lock(&hanging.state);
@@ -451,7 +451,7 @@ impl Hanging {
 async fn sink_that_hangs_delays_the_next_incarnation_by_a_second_and_no_more() {
     let (url, mut streams) = coordinator().await;
     let hanging = Arc::new(Hanging::default());
-    let worker = Worker::start_with(Coordinator::At(vec![url]), hanging.clock());
+    let worker = Worker::start_with(CoordinatorEndpoint::At(vec![url]), hanging.clock());
     let plan = plan(SinkConnector::Blackhole);
     let mut stream = running(&mut streams, &worker, &plan).await;
     hanging.catch().await;
@@ -472,7 +472,7 @@ async fn sink_that_hangs_delays_the_next_incarnation_by_a_second_and_no_more() {
 async fn shutdown_sends_goodbye_without_waiting_for_hanging_tasks() {
     let (url, mut streams) = coordinator().await;
     let hanging = Arc::new(Hanging::default());
-    let worker = Worker::start_with(Coordinator::At(vec![url]), hanging.clock());
+    let worker = Worker::start_with(CoordinatorEndpoint::At(vec![url]), hanging.clock());
     let mut stream = running(&mut streams, &worker, &plan(SinkConnector::Blackhole)).await;
     hanging.catch().await;
     let listen = async move {

@@ -31,7 +31,7 @@ fn start(scratch: &Path) -> AgentHandle {
         resumable: true,
         bugs: crate::config::PlantedWorkerBugs::default(),
     };
-    Agent::start(id, Means { config, clock: Arc::new(|| NOW_MS), exchange: None, bridges: Default::default() })
+    DeploymentAgent::start(id, AgentContext { config, clock: Arc::new(|| NOW_MS), exchange: None, bridges: Default::default() })
 }
 
 fn deploy_from(scratch: &Path, restore: Option<Manifest>) -> AgentCommand {

@@ -1,14 +1,14 @@
 //! The session's record of one deployment: its lifecycle stage, and the reports to resend until the coordinator no
 //! longer needs them.
 
-use super::{Item, LEAVE_MS};
+use super::{QueuedReport, LEAVE_MS};
 use ef_proto::error::Error;
 use ef_proto::ids::{DeploymentId, Epoch, OperatorId, SubtaskId};
 use ef_proto::rpc::{AgentCommand, DeployRequest, DeploymentReport, DeploymentPhase};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Stage {
+pub(super) enum DeploymentStage {
     /// Waiting for the previous deployment to stop.
     Queued(Box<DeployRequest>),
     Starting,
@@ -22,14 +22,14 @@ pub(super) enum Stage {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Deployment {
-    pub stage: Stage,
+pub(super) struct TrackedDeployment {
+    pub stage: DeploymentStage,
     /// Cancelled by a command or a newer incarnation: all events except `Stopped` are ignored.
     pub cancelled: bool,
     /// Whether the warning that the tasks did not stop in time was logged.
     pub told_late: bool,
-    pub said: Said,
-    later: Later,
+    pub said: RetainedReports,
+    later: DeferredCommands,
     /// The highest epoch that was triggered or has ended. Its barrier must not be injected again.
     triggered: Epoch,
     /// The highest epoch that completed or was aborted. Epochs are sequential, so all earlier ones have ended too.
@@ -38,7 +38,7 @@ pub(super) struct Deployment {
 
 /// A deployment's reports that are resent on every new stream.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Said {
+pub(super) struct RetainedReports {
     pub running: bool,
     pub ended: BTreeSet<SubtaskId>,
     pub committed: BTreeMap<SubtaskId, Epoch>,
@@ -51,20 +51,20 @@ pub(super) struct Said {
 
 /// Commands that arrived before the tasks were running.
 #[derive(Clone, Debug, Default)]
-struct Later {
+struct DeferredCommands {
     complete: Option<Epoch>,
     trigger: Option<(Epoch, u32)>,
     stop: Option<bool>,
 }
 
-impl Deployment {
-    pub fn queued(deploy: Box<DeployRequest>) -> Deployment {
-        Deployment {
-            stage: Stage::Queued(deploy),
+impl TrackedDeployment {
+    pub fn queued(deploy: Box<DeployRequest>) -> TrackedDeployment {
+        TrackedDeployment {
+            stage: DeploymentStage::Queued(deploy),
             cancelled: false,
             told_late: false,
-            said: Said::default(),
-            later: Later::default(),
+            said: RetainedReports::default(),
+            later: DeferredCommands::default(),
             triggered: Epoch(0),
             over: Epoch(0),
         }
@@ -72,31 +72,31 @@ impl Deployment {
 
     pub fn phase(&self) -> DeploymentPhase {
         match self.stage {
-            Stage::Queued(_) | Stage::Starting => DeploymentPhase::Starting,
-            Stage::Running => DeploymentPhase::Running,
-            Stage::Leaving { .. } | Stage::Gone => DeploymentPhase::Leaving,
+            DeploymentStage::Queued(_) | DeploymentStage::Starting => DeploymentPhase::Starting,
+            DeploymentStage::Running => DeploymentPhase::Running,
+            DeploymentStage::Leaving { .. } | DeploymentStage::Gone => DeploymentPhase::Leaving,
         }
     }
 
     pub fn has_agent(&self) -> bool {
         match self.stage {
-            Stage::Starting | Stage::Running | Stage::Leaving { .. } => true,
-            Stage::Queued(_) | Stage::Gone => false,
+            DeploymentStage::Starting | DeploymentStage::Running | DeploymentStage::Leaving { .. } => true,
+            DeploymentStage::Queued(_) | DeploymentStage::Gone => false,
         }
     }
 
     /// The time at which to warn that the tasks have not stopped. Successor deployments wait until then.
     pub fn late_at(&self) -> Option<u64> {
         match self.stage {
-            Stage::Leaving { until_ms } if !self.told_late => Some(until_ms),
+            DeploymentStage::Leaving { until_ms } if !self.told_late => Some(until_ms),
             _ => None,
         }
     }
 
     /// Marks a queued deployment as starting and returns its `DeployRequest` command. None in any other stage.
     pub fn start(&mut self) -> Option<Box<DeployRequest>> {
-        match std::mem::replace(&mut self.stage, Stage::Starting) {
-            Stage::Queued(deploy) => Some(deploy),
+        match std::mem::replace(&mut self.stage, DeploymentStage::Starting) {
+            DeploymentStage::Queued(deploy) => Some(deploy),
             other => {
                 self.stage = other;
                 None
@@ -107,16 +107,16 @@ impl Deployment {
     /// Cancels the deployment. From now on only `Stopped` is reported for it.
     pub fn cancel(&mut self, now_ms: u64) {
         self.cancelled = true;
-        self.said = Said::default();
+        self.said = RetainedReports::default();
         self.leave(now_ms);
     }
 
     fn leave(&mut self, now_ms: u64) {
         match self.stage {
-            Stage::Starting | Stage::Running => self.stage = Stage::Leaving { until_ms: now_ms + LEAVE_MS },
+            DeploymentStage::Starting | DeploymentStage::Running => self.stage = DeploymentStage::Leaving { until_ms: now_ms + LEAVE_MS },
             // A failed deployment is already stopping; a queued one has no tasks to stop.
-            Stage::Leaving { .. } | Stage::Gone => {}
-            Stage::Queued(_) => self.stage = Stage::Gone,
+            DeploymentStage::Leaving { .. } | DeploymentStage::Gone => {}
+            DeploymentStage::Queued(_) => self.stage = DeploymentStage::Gone,
         }
     }
 
@@ -136,12 +136,12 @@ impl Deployment {
             AgentCommand::Deploy(_) | AgentCommand::Cancel | AgentCommand::End => {}
         }
         match self.stage {
-            Stage::Running => Some(command),
-            Stage::Queued(_) | Stage::Starting => {
+            DeploymentStage::Running => Some(command),
+            DeploymentStage::Queued(_) | DeploymentStage::Starting => {
                 self.defer(command);
                 None
             }
-            Stage::Leaving { .. } | Stage::Gone => None,
+            DeploymentStage::Leaving { .. } | DeploymentStage::Gone => None,
         }
     }
 
@@ -165,7 +165,7 @@ impl Deployment {
 
     /// Returns the deferred commands, once the tasks are running.
     pub fn take_later(&mut self) -> Vec<AgentCommand> {
-        let Later { complete, trigger, stop } = std::mem::take(&mut self.later);
+        let DeferredCommands { complete, trigger, stop } = std::mem::take(&mut self.later);
         let complete = complete.map(|epoch| AgentCommand::Complete { epoch });
         let trigger = trigger.map(|(epoch, generation)| AgentCommand::Trigger { epoch, generation });
         let stop = stop.map(|drain| AgentCommand::Stop { drain });
@@ -173,15 +173,15 @@ impl Deployment {
     }
 
     /// Records an agent's event for the coordinator and returns the report to queue.
-    pub fn event(&mut self, id: &DeploymentId, event: DeploymentReport, now_ms: u64) -> Option<Item> {
+    pub fn event(&mut self, id: &DeploymentId, event: DeploymentReport, now_ms: u64) -> Option<QueuedReport> {
         if self.cancelled {
             return None;
         }
         match event {
-            DeploymentReport::Running if self.stage == Stage::Starting => {
-                self.stage = Stage::Running;
+            DeploymentReport::Running if self.stage == DeploymentStage::Starting => {
+                self.stage = DeploymentStage::Running;
                 self.said.running = true;
-                Some(Item::Running(id.clone()))
+                Some(QueuedReport::Running(id.clone()))
             }
             DeploymentReport::Running => None,
             DeploymentReport::Acked { epoch, subtask, .. } | DeploymentReport::Declined { epoch, subtask, .. } => {
@@ -189,42 +189,42 @@ impl Deployment {
                     return None;
                 }
                 self.said.answers.entry((epoch, subtask)).or_insert(event);
-                Some(Item::Answer(id.clone(), epoch, subtask))
+                Some(QueuedReport::Answer(id.clone(), epoch, subtask))
             }
             DeploymentReport::Committed { epoch, subtask } => {
                 let upto = self.said.committed.entry(subtask).or_insert(epoch);
                 *upto = epoch.max(*upto);
-                Some(Item::Committed(id.clone(), subtask))
+                Some(QueuedReport::Committed(id.clone(), subtask))
             }
             DeploymentReport::Ended { subtask } => {
                 self.said.ended.insert(subtask);
-                Some(Item::Ended(id.clone(), subtask))
+                Some(QueuedReport::Ended(id.clone(), subtask))
             }
             DeploymentReport::Failed { operator, error } => {
                 self.leave(now_ms);
                 // Keep the first error, which is the root cause.
                 self.said.failed.get_or_insert((operator, error));
-                Some(Item::Failed(id.clone()))
+                Some(QueuedReport::Failed(id.clone()))
             }
-            DeploymentReport::CheckpointWanted => Some(Item::CheckpointWanted(id.clone())),
+            DeploymentReport::CheckpointWanted => Some(QueuedReport::CheckpointWanted(id.clone())),
             DeploymentReport::Prepared { .. } => {
                 self.said.prepared = Some(event);
-                Some(Item::Prepared(id.clone()))
+                Some(QueuedReport::Prepared(id.clone()))
             }
             DeploymentReport::Stopped => unreachable!("`Stopped` is handled by the session"),
         }
     }
 
     /// Returns all reports that must be resent on a new stream.
-    pub fn items(&self, id: &DeploymentId) -> Vec<Item> {
-        let Said { running, ended, committed, answers, failed, .. } = &self.said;
+    pub fn items(&self, id: &DeploymentId) -> Vec<QueuedReport> {
+        let RetainedReports { running, ended, committed, answers, failed, .. } = &self.said;
         let mut items = Vec::new();
-        items.extend(running.then(|| Item::Running(id.clone())));
-        items.extend(ended.iter().map(|subtask| Item::Ended(id.clone(), *subtask)));
-        items.extend(committed.keys().map(|subtask| Item::Committed(id.clone(), *subtask)));
-        items.extend(answers.keys().map(|(epoch, subtask)| Item::Answer(id.clone(), *epoch, *subtask)));
-        items.extend(failed.as_ref().map(|_| Item::Failed(id.clone())));
-        items.extend((self.stage == Stage::Gone).then(|| Item::Stopped(id.clone())));
+        items.extend(running.then(|| QueuedReport::Running(id.clone())));
+        items.extend(ended.iter().map(|subtask| QueuedReport::Ended(id.clone(), *subtask)));
+        items.extend(committed.keys().map(|subtask| QueuedReport::Committed(id.clone(), *subtask)));
+        items.extend(answers.keys().map(|(epoch, subtask)| QueuedReport::Answer(id.clone(), *epoch, *subtask)));
+        items.extend(failed.as_ref().map(|_| QueuedReport::Failed(id.clone())));
+        items.extend((self.stage == DeploymentStage::Gone).then(|| QueuedReport::Stopped(id.clone())));
         items
     }
 }

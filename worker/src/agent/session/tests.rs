@@ -52,14 +52,14 @@ fn acked(epoch: u64, index: u32) -> rpc::DeploymentReport {
 }
 
 /// A session with helper methods for the tests.
-struct Talk {
-    session: Session,
+struct SessionFixture {
+    session: CoordinatorSession,
     now: u64,
 }
 
-impl Talk {
-    fn new() -> Talk {
-        let mut talk = Talk { session: Session::new(identity(5)), now: 0 };
+impl SessionFixture {
+    fn new() -> SessionFixture {
+        let mut talk = SessionFixture { session: CoordinatorSession::new(identity(5)), now: 0 };
         talk.connect();
         talk
     }
@@ -123,7 +123,7 @@ fn command(incarnation: u64, command: AgentCommand) -> Action {
 
 #[test]
 fn possibly_lost_reports_are_resent_on_a_new_stream() {
-    let mut talk = Talk::new();
+    let mut talk = SessionFixture::new();
     talk.running(1);
     let committed = |epoch| rpc::DeploymentReport::Committed { epoch: Epoch(epoch), subtask: subtask(0) };
     let declined = rpc::DeploymentReport::Declined { epoch: Epoch(3), subtask: subtask(1), reason: "full".into(), kind: None };
@@ -143,7 +143,7 @@ fn possibly_lost_reports_are_resent_on_a_new_stream() {
 
 #[test]
 fn stuck_stream_loses_nothing_and_reports_the_latest_state() {
-    let mut talk = Talk::new();
+    let mut talk = SessionFixture::new();
     talk.running(1);
     for epoch in 1..=3 {
         talk.event(1, acked(epoch, 0));
@@ -157,7 +157,7 @@ fn stuck_stream_loses_nothing_and_reports_the_latest_state() {
 
 #[test]
 fn failure_is_repeated_until_it_is_cancelled() {
-    let mut talk = Talk::new();
+    let mut talk = SessionFixture::new();
     talk.running(1);
     let failed = |text: &str| rpc::DeploymentReport::Failed { operator: OperatorId(7), error: Error::invalid(text) };
     talk.event(1, failed("the cause"));
@@ -174,7 +174,7 @@ fn failure_is_repeated_until_it_is_cancelled() {
 
 #[test]
 fn unknown_deployment_answers_cancel_and_ignores_other_commands() {
-    let mut talk = Talk::new();
+    let mut talk = SessionFixture::new();
     assert_eq!(talk.order(9, AgentCommand::Cancel), []);
     assert_eq!(talk.order(9, AgentCommand::Cancel), []);
     assert_eq!(talk.said(), [rpc::DeploymentReport::Stopped]);
@@ -186,7 +186,7 @@ fn unknown_deployment_answers_cancel_and_ignores_other_commands() {
 
 #[test]
 fn higher_incarnation_starts_after_the_older_one_has_stopped() {
-    let mut talk = Talk::new();
+    let mut talk = SessionFixture::new();
     talk.running(1);
     assert_eq!(talk.order(2, deploy()), [command(1, AgentCommand::Cancel)]);
     assert_eq!(talk.order(2, deploy()), [], "said twice");
@@ -202,7 +202,7 @@ fn higher_incarnation_starts_after_the_older_one_has_stopped() {
 
 #[test]
 fn deployment_waits_for_other_stopping_regions_of_the_job() {
-    let mut talk = Talk::new();
+    let mut talk = SessionFixture::new();
     talk.running(1);
     talk.order(1, AgentCommand::Cancel);
     let other = DeploymentId { region: 4, ..id(2) };
@@ -216,7 +216,7 @@ fn deployment_waits_for_other_stopping_regions_of_the_job() {
 
 #[test]
 fn tasks_that_hang_hold_up_their_successor_for_a_second_only() {
-    let mut talk = Talk::new();
+    let mut talk = SessionFixture::new();
     talk.running(1);
     talk.now = 100;
     talk.order(2, deploy());
@@ -236,7 +236,7 @@ fn tasks_that_hang_hold_up_their_successor_for_a_second_only() {
 
 #[test]
 fn deployment_that_waits_can_be_cancelled_and_superseded() {
-    let mut talk = Talk::new();
+    let mut talk = SessionFixture::new();
     talk.running(1);
     talk.order(2, deploy());
     assert_eq!(talk.order(3, deploy()), [], "the first is on its way out already");
@@ -249,7 +249,7 @@ fn deployment_that_waits_can_be_cancelled_and_superseded() {
 
 #[test]
 fn older_term_is_refused_and_a_new_term_is_persisted_first() {
-    let mut talk = Talk::new();
+    let mut talk = SessionFixture::new();
     let body = |command| CoordinatorMessageBody::Command { deployment: id(1), command };
     let refused = talk.step(Event::Order(CoordinatorMessage { term: 4, body: body(deploy()) }));
     assert!(
@@ -274,7 +274,7 @@ fn older_term_is_refused_and_a_new_term_is_persisted_first() {
 
 #[test]
 fn cancelled_job_is_deleted_once_it_has_no_deployments() {
-    let mut talk = Talk::new();
+    let mut talk = SessionFixture::new();
     talk.running(1);
     let welcome = || CoordinatorMessageBody::Welcome {
         heartbeat_interval_ms: 1,
@@ -294,7 +294,7 @@ fn cancelled_job_is_deleted_once_it_has_no_deployments() {
 
 #[test]
 fn sites_are_reported_only_on_change() {
-    let mut talk = Talk::new();
+    let mut talk = SessionFixture::new();
     let mut hears = |deleted: &[&str], connected| {
         let welcome = CoordinatorMessageBody::Welcome {
             heartbeat_interval_ms: 1,
@@ -315,7 +315,7 @@ fn sites_are_reported_only_on_change() {
 
 #[test]
 fn command_has_no_effect_if_its_term_cannot_be_persisted() {
-    let mut talk = Talk::new();
+    let mut talk = SessionFixture::new();
     let order = CoordinatorMessage { term: 7, body: CoordinatorMessageBody::Command { deployment: id(1), command: deploy() } };
     assert_eq!(talk.step(Event::Order(order)), [Action::KeepTerm(7)]);
     talk.step(Event::Disconnected);
@@ -325,7 +325,7 @@ fn command_has_no_effect_if_its_term_cannot_be_persisted() {
 
 #[test]
 fn duplicate_triggers_inject_one_barrier() {
-    let mut talk = Talk::new();
+    let mut talk = SessionFixture::new();
     talk.running(1);
     let trigger = |epoch| AgentCommand::Trigger { epoch: Epoch(epoch), generation: 0 };
     assert_eq!(talk.order(1, trigger(1)), [command(1, trigger(1))]);
@@ -337,7 +337,7 @@ fn duplicate_triggers_inject_one_barrier() {
 
 #[test]
 fn early_commands_are_deferred_until_tasks_run() {
-    let mut talk = Talk::new();
+    let mut talk = SessionFixture::new();
     talk.order(1, deploy());
     let (complete, stop) = (AgentCommand::Complete { epoch: Epoch(4) }, AgentCommand::Stop { drain: true });
     for early in [complete.clone(), AgentCommand::Trigger { epoch: Epoch(5), generation: 0 }, stop.clone()] {
@@ -349,7 +349,7 @@ fn early_commands_are_deferred_until_tasks_run() {
 
 #[test]
 fn shutdown_fails_running_deployments_and_ignores_commands() {
-    let mut talk = Talk::new();
+    let mut talk = SessionFixture::new();
     talk.running(1);
     talk.order(2, deploy());
     assert_eq!(talk.step(Event::Shutdown), [], "the first was told already, the second has not begun");
@@ -367,7 +367,7 @@ fn shutdown_fails_running_deployments_and_ignores_commands() {
 
 #[test]
 fn lost_agent_is_a_failure() {
-    let mut talk = Talk::new();
+    let mut talk = SessionFixture::new();
     talk.running(1);
     assert_eq!(talk.step(Event::AgentLost(id(1))), [Action::DropAgent(id(1))]);
     assert!(matches!(&talk.said()[..], [rpc::DeploymentReport::Failed { .. }, rpc::DeploymentReport::Stopped]));

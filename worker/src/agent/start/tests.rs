@@ -5,15 +5,15 @@ use crate::error::ErrorCode;
 use crate::testing::MockEnrolmentServer;
 use std::os::unix::fs::PermissionsExt;
 
-fn given(directory: &Path) -> Given {
-    Given { data_dir: Some(directory.into()), ..Given::default() }
+fn given(directory: &Path) -> WorkerStartFlags {
+    WorkerStartFlags { data_dir: Some(directory.into()), ..WorkerStartFlags::default() }
 }
 
-async fn settled(given: Given) -> Result<Ready> {
-    given.settle(&Arc::new(Clock::new())).await
+async fn settled(given: WorkerStartFlags) -> Result<ResolvedWorkerSetup> {
+    given.settle(&Arc::new(ForwardOnlyClock::new())).await
 }
 
-async fn refused(given: Given, expected: &str) {
+async fn refused(given: WorkerStartFlags, expected: &str) {
     let error = settled(given).await.err().unwrap_or_else(|| panic!("accepted, without: {expected}"));
     assert!(error.message.contains(expected), "{error}");
 }
@@ -27,32 +27,32 @@ async fn worker_joins_by_one_command_and_starts_again_without_it() {
     gatekeeper.state().site = "plant-a".into();
     let address = gatekeeper.url.strip_prefix("https://").expect("an URL").to_string();
     let join = Some(gatekeeper.token.reveal());
-    let first = Given { join, coordinator: vec![address], id: Some("w1".into()), ..given(&directory) };
+    let first = WorkerStartFlags { join, coordinator: vec![address], id: Some("w1".into()), ..given(&directory) };
     let ready = settled(first.clone()).await.expect("let in");
     assert_eq!((ready.worker.0.as_str(), ready.tier, ready.site.as_str()), ("w1", Tier::Gateway, "plant-a"));
     assert!(ready.exchange.local_addr().ip().is_loopback(), "as the coordinator's");
-    assert!(matches!(&ready.coordinator, Coordinator::Known(urls, _) if *urls == [gatekeeper.url.clone()]));
+    assert!(matches!(&ready.coordinator, CoordinatorEndpoint::Known(urls, _) if *urls == [gatekeeper.url.clone()]));
     drop(ready);
     let file = directory.join("identity.json");
     assert_eq!(std::fs::metadata(&file).expect("there").permissions().mode() & 0o777, 0o600);
     let secret = gatekeeper.token.secret.reveal();
     assert!(!std::fs::read_to_string(&file).expect("readable").contains(&secret));
     // Restart with the same command, with no flags, and with a token file that has since been deleted.
-    let gone = Given { join: Some(scratch.path().join("token").display().to_string()), ..given(&directory) };
+    let gone = WorkerStartFlags { join: Some(scratch.path().join("token").display().to_string()), ..given(&directory) };
     for again in [first.clone(), given(&directory), gone] {
         assert_eq!(settled(again).await.expect("it is a member").worker.0, "w1");
     }
     assert_eq!(gatekeeper.asked.borrow().len(), 1);
     for (wrong, expected) in [
-        (Given { id: Some("w2".into()), ..given(&directory) }, "names it `w1`"),
-        (Given { tier: Some(Tier::Cloud), ..given(&directory) }, "for the tier `gateway`"),
-        (Given { site: Some("plant-b".into()), ..given(&directory) }, "is for `plant-a`"),
+        (WorkerStartFlags { id: Some("w2".into()), ..given(&directory) }, "names it `w1`"),
+        (WorkerStartFlags { tier: Some(Tier::Cloud), ..given(&directory) }, "for the tier `gateway`"),
+        (WorkerStartFlags { site: Some("plant-b".into()), ..given(&directory) }, "is for `plant-a`"),
     ] {
         refused(wrong, expected).await;
     }
     // With another token, the worker joins again.
     let token = AccessToken { id: "t2".into(), ..gatekeeper.token.clone() };
-    let anew = Given { join: Some(token.reveal()), id: Some("w2".into()), ..first };
+    let anew = WorkerStartFlags { join: Some(token.reveal()), id: Some("w2".into()), ..first };
     assert_eq!(settled(anew).await.expect("let in").worker.0, "w2");
 }
 
@@ -65,21 +65,21 @@ async fn token_comes_from_a_file_and_a_wrong_one_leaves_the_certificate_as_it_is
     let file = scratch.path().join("token");
     std::fs::write(&file, format!("{}\n", gatekeeper.token.reveal())).expect("writable");
     let (join, coordinator) = (Some(file.display().to_string()), vec![gatekeeper.url.clone()]);
-    let joining = Given { join, coordinator, ..given(&directory) };
+    let joining = WorkerStartFlags { join, coordinator, ..given(&directory) };
     refused(joining.clone(), "set a matching site with --site").await;
-    let ready = settled(Given { site: Some("plant-a/line-1".into()), ..joining.clone() }).await.expect("let in");
+    let ready = settled(WorkerStartFlags { site: Some("plant-a/line-1".into()), ..joining.clone() }).await.expect("let in");
     let name = ready.worker.0.clone();
     drop(ready);
     let stranger =
         AccessToken { id: "t2".into(), secret: ef_tls::TokenSecret::new().expect("random"), ..gatekeeper.token.clone() };
     let site = Some("plant-a/line-1".to_string());
-    let ready = settled(Given { join: Some(stranger.reveal()), site, ..joining.clone() }).await;
+    let ready = settled(WorkerStartFlags { join: Some(stranger.reveal()), site, ..joining.clone() }).await;
     assert_eq!(ready.expect("it goes on with what it has").worker.0, name);
     let (data_dir, join) = (Some(scratch.path().join("bare")), Some(stranger.reveal()));
-    let error = settled(Given { join, data_dir, ..joining }).await.err().expect("not let in");
+    let error = settled(WorkerStartFlags { join, data_dir, ..joining }).await.err().expect("not let in");
     assert_eq!(error.code, ErrorCode::Denied);
     assert!(!error.message.contains(&stranger.secret.reveal()), "{error}");
-    let ready = settled(Given { site: Some("plant-a/line-1".into()), ..given(&directory) }).await;
+    let ready = settled(WorkerStartFlags { site: Some("plant-a/line-1".into()), ..given(&directory) }).await;
     assert_eq!(ready.expect("still a member").worker.0, name);
 }
 
@@ -88,7 +88,7 @@ async fn invalid_flags_are_refused_before_anything_is_created() {
     let scratch = tempfile::tempdir().expect("a directory");
     let directory = scratch.path().join("data");
     let token = AccessToken { root: None, id: "t1".into(), secret: ef_tls::TokenSecret::new().expect("random") };
-    let base = |coordinator: &[&str], join: Option<&str>| Given {
+    let base = |coordinator: &[&str], join: Option<&str>| WorkerStartFlags {
         coordinator: coordinator.iter().map(|url| url.to_string()).collect(),
         join: join.map(String::from),
         ..given(&directory)
@@ -101,7 +101,7 @@ async fn invalid_flags_are_refused_before_anything_is_created() {
         (base(&["http://127.0.0.1:1"], Some(&text)), "over https:// only"),
         (base(&["127.0.0.1:1"], Some(&text[..20])), "this is not a token"),
         (base(&["127.0.0.1:1"], Some(&text[4..])), "neither a token"),
-        (Given { data_listen: Some(([0, 0, 0, 0], 0).into()), ..base(&["127.0.0.1:1"], None) }, "--data-listen"),
+        (WorkerStartFlags { data_listen: Some(([0, 0, 0, 0], 0).into()), ..base(&["127.0.0.1:1"], None) }, "--data-listen"),
     ] {
         refused(wrong, expected).await;
     }
@@ -112,9 +112,9 @@ async fn invalid_flags_are_refused_before_anything_is_created() {
 #[tokio::test]
 async fn worker_of_a_coordinator_without_tls_needs_no_token() {
     let scratch = tempfile::tempdir().expect("a directory");
-    let plain = Given { coordinator: vec!["http://127.0.0.1:1".into()], ..given(scratch.path()) };
+    let plain = WorkerStartFlags { coordinator: vec!["http://127.0.0.1:1".into()], ..given(scratch.path()) };
     let ready = settled(plain).await.expect("as before");
-    assert!(matches!(&ready.coordinator, Coordinator::At(urls) if *urls == ["http://127.0.0.1:1"]));
+    assert!(matches!(&ready.coordinator, CoordinatorEndpoint::At(urls) if *urls == ["http://127.0.0.1:1"]));
     assert_eq!((ready.tier, ready.site.as_str()), (Tier::Cloud, ""));
     assert!(ready.worker.0.starts_with("worker-") && ready.exchange.local_addr().ip().is_loopback());
 }

@@ -13,17 +13,17 @@ fn batch(rows: usize) -> RecordBatch {
     RecordBatch::try_from_iter([("x", column)]).expect("one column")
 }
 
-fn remote() -> Remote {
+fn remote() -> RemoteSender {
     let encoder = IpcBatchEncoder::new(batch(1).schema(), BatchCompression::None).expect("an integer");
-    Remote::new(Outlet::new(CREDIT), Arc::new(Mutex::new(encoder)))
+    RemoteSender::new(RemoteSendQueue::new(CREDIT), Arc::new(Mutex::new(encoder)))
 }
 
-fn next(outlet: &Outlet) -> Poll<Option<Body>> {
+fn next(outlet: &RemoteSendQueue) -> Poll<Option<Body>> {
     outlet.poll_frame(&mut Context::from_waker(Waker::noop())).map(|frame| frame?.body)
 }
 
 /// Drains the ready frames and returns their kinds.
-fn ready(outlet: &Outlet) -> Vec<String> {
+fn ready(outlet: &RemoteSendQueue) -> Vec<String> {
     std::iter::from_fn(|| match next(outlet) {
         Poll::Ready(Some(Body::Data(_))) => Some("data".to_string()),
         Poll::Ready(Some(Body::WatermarkMs(at))) => Some(format!("watermark {at}")),
@@ -125,7 +125,7 @@ fn cancel_before_end_sends_left_and_cancel_after_end_drops_nothing() {
 }
 
 /// Spawns a task that blocks in `send` because it has no credit.
-fn waiting(outlet: &Arc<Outlet>, remote: Remote) -> std::thread::JoinHandle<Result<(), SendError>> {
+fn waiting(outlet: &Arc<RemoteSendQueue>, remote: RemoteSender) -> std::thread::JoinHandle<Result<(), SendError>> {
     remote.send(StreamElement::Data(batch(CREDIT))).expect("nothing is in flight");
     let waiting = std::thread::spawn(move || remote.send(StreamElement::Data(batch(CREDIT))));
     while !outlet.lock().sender_waits {
@@ -137,7 +137,7 @@ fn waiting(outlet: &Arc<Outlet>, remote: Remote) -> std::thread::JoinHandle<Resu
 #[test]
 fn blocked_sender_is_woken_by_cancel_receiver_exit_or_broken_channel() {
     let broken = Error::new(ErrorCode::Unavailable, "cut");
-    let frees: [(&dyn Fn(&Outlet), SendError); 3] = [
+    let frees: [(&dyn Fn(&RemoteSendQueue), SendError); 3] = [
         (&|outlet| outlet.cancel(), SendError::Closed),
         (&|outlet| outlet.close(), SendError::Closed),
         (&|outlet| outlet.fail(Error::new(ErrorCode::Unavailable, "cut")), SendError::Failed(broken)),
@@ -181,7 +181,7 @@ fn slice_of_a_shared_buffer_uses_credit_for_its_wire_size() {
         StringArray::from_iter_values((0..1000).map(|i| if i == 0 { "x".repeat(1 << 20) } else { String::new() }));
     let whole = RecordBatch::try_from_iter([("t", Arc::new(texts) as ArrayRef)]).expect("one column");
     let encoder = IpcBatchEncoder::new(whole.schema(), BatchCompression::None).expect("texts");
-    let remote = Remote::new(Outlet::new(CREDIT), Arc::new(Mutex::new(encoder)));
+    let remote = RemoteSender::new(RemoteSendQueue::new(CREDIT), Arc::new(Mutex::new(encoder)));
     remote.data(whole.slice(0, 10), 100).expect("nothing is in flight");
     assert!(remote.outlet.in_flight() > 1 << 20, "{}", remote.outlet.in_flight());
     assert_eq!(whole.column(0).len(), 1000);

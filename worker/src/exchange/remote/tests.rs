@@ -5,7 +5,7 @@ mod proxy;
 mod random;
 mod tls;
 
-use super::super::{Gate, Incoming, Received, SendError, gate};
+use super::super::{InputGate, RemoteInputChannel, GateInput, SendError, gate};
 use super::*;
 use crate::codec::{BatchCompression, IpcBatchEncoder, EncodedBatch};
 use crate::error::{ErrorCode, Error, ErrorKind};
@@ -17,7 +17,7 @@ use ef_proto::ids::{Epoch, Incarnation, JobId, OperatorId, WorkerId};
 use ef_proto::wire::generated::exchange as wire;
 use ef_proto::wire::generated::exchange::exchange_client::ExchangeClient;
 use ef_proto::wire::generated::exchange::frame::Body;
-use proxy::Proxy;
+use proxy::BreakableProxy;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use random::random_batch;
@@ -31,41 +31,41 @@ const LONG: Duration = Duration::from_secs(20);
 const SHORT: Duration = Duration::from_millis(300);
 
 /// Timeouts that do not expire in a passing test.
-fn timing() -> Timing {
-    Timing { keepalive_interval: LONG, keepalive_timeout: LONG, connect: LONG, deploy: LONG }
+fn timing() -> ExchangeTimeouts {
+    ExchangeTimeouts { keepalive_interval: LONG, keepalive_timeout: LONG, connect: LONG, deploy: LONG }
 }
 
 /// Short keepalive timeouts, for tests of unresponsive connections.
-fn watchful() -> Timing {
-    Timing { keepalive_interval: Duration::from_millis(200), keepalive_timeout: SHORT, ..timing() }
+fn watchful() -> ExchangeTimeouts {
+    ExchangeTimeouts { keepalive_interval: Duration::from_millis(200), keepalive_timeout: SHORT, ..timing() }
 }
 
 /// A receiving and a sending worker.
-struct Two {
-    receiver: Arc<Exchange>,
-    sender: Arc<Exchange>,
+struct WorkerPair {
+    receiver: Arc<NetworkExchange>,
+    sender: Arc<NetworkExchange>,
     // Declared last, so that it is dropped after the exchanges that run on it.
     runtime: Runtime,
 }
 
-fn exchange(runtime: &Runtime, listen: SocketAddr, timing: Timing) -> Arc<Exchange> {
+fn exchange(runtime: &Runtime, listen: SocketAddr, timing: ExchangeTimeouts) -> Arc<NetworkExchange> {
     let _inside = runtime.enter();
-    Exchange::start_with(listen, timing, None).expect("a free port")
+    NetworkExchange::start_with(listen, timing, None).expect("a free port")
 }
 
 fn loopback() -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], 0))
 }
 
-fn two() -> Two {
+fn two() -> WorkerPair {
     two_with(timing())
 }
 
-fn two_with(timing: Timing) -> Two {
+fn two_with(timing: ExchangeTimeouts) -> WorkerPair {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let runtime = runtime.expect("a runtime");
     let [receiver, sender] = [(); 2].map(|()| exchange(&runtime, loopback(), timing));
-    Two { receiver, sender, runtime }
+    WorkerPair { receiver, sender, runtime }
 }
 
 fn deployment(incarnation: u64) -> DeploymentId {
@@ -81,7 +81,7 @@ fn numbers(rows: i64) -> RecordBatch {
     RecordBatch::try_from_iter([("x", column)]).expect("one column")
 }
 
-impl Two {
+impl WorkerPair {
     /// Creates and registers a gate with `channels` remote channels for each task.
     fn gates(
         &self,
@@ -89,33 +89,33 @@ impl Two {
         tasks: &[u64],
         channels: usize,
         schema: SchemaRef,
-    ) -> (Vec<Gate<()>>, Registration) {
-        let gates: Vec<Gate<()>> = tasks.iter().map(|_| gate(channels, CHANNEL_CREDIT_BYTES)).collect();
+    ) -> (Vec<InputGate<()>>, GateRegistration) {
+        let gates: Vec<InputGate<()>> = tasks.iter().map(|_| gate(channels, CHANNEL_CREDIT_BYTES)).collect();
         let incoming =
-            Some(Incoming { schema, worker: WorkerId("w1".into()), from: "Source(t)/0 on worker w1".into() });
+            Some(RemoteInputChannel { schema, worker: WorkerId("w1".into()), from: "Source(t)/0 on worker w1".into() });
         let inbound = tasks.iter().zip(&gates).map(|(operator, gate)| {
-            (task(*operator), Inbound { inlet: gate.inlet(), channels: vec![incoming.clone(); channels] })
+            (task(*operator), InboundGate { inlet: gate.inlet(), channels: vec![incoming.clone(); channels] })
         });
         let registration = self.receiver.register(id, inbound.collect()).expect("a new incarnation");
         (gates, registration)
     }
 
-    fn gate(&self) -> (Gate<()>, Registration) {
+    fn gate(&self) -> (InputGate<()>, GateRegistration) {
         let (mut gates, registration) = self.gates(&deployment(1), &[1], 1, numbers(1).schema());
         (gates.remove(0), registration)
     }
 
-    fn dial(&self, id: &DeploymentId, to: SubtaskId, channel: usize, address: SocketAddr, encoder: IpcBatchEncoder) -> Remote {
+    fn dial(&self, id: &DeploymentId, to: SubtaskId, channel: usize, address: SocketAddr, encoder: IpcBatchEncoder) -> RemoteSender {
         let name = format!("Sink(t)/{} on worker w2", to.index);
-        let dial = Dial { deployment: id.clone(), to, channel, address: address.to_string(), name };
+        let dial = RemoteChannelTarget { deployment: id.clone(), to, channel, address: address.to_string(), name };
         self.sender.dial(dial, Arc::new(Mutex::new(encoder)))
     }
 
-    fn remote(&self) -> Remote {
+    fn remote(&self) -> RemoteSender {
         self.remote_by(self.receiver.local_addr())
     }
 
-    fn remote_by(&self, address: SocketAddr) -> Remote {
+    fn remote_by(&self, address: SocketAddr) -> RemoteSender {
         self.dial(&deployment(1), task(1), 0, address, encoder())
     }
 }
@@ -124,20 +124,20 @@ fn encoder() -> IpcBatchEncoder {
     IpcBatchEncoder::new(numbers(1).schema(), BatchCompression::None).expect("an integer")
 }
 
-fn next(gate: &Gate<()>) -> Received<()> {
+fn next(gate: &InputGate<()>) -> GateInput<()> {
     gate.receive(&|_| false, LONG)
 }
 
 /// Returns the row count of the next batch. Panics on any other input.
-fn rows(gate: &Gate<()>) -> usize {
+fn rows(gate: &InputGate<()>) -> usize {
     match next(gate) {
-        Received::Frame(_, StreamElement::Data(batch)) => batch.num_rows(),
+        GateInput::Frame(_, StreamElement::Data(batch)) => batch.num_rows(),
         other => panic!("{other:?}"),
     }
 }
 
 /// Sends until sending fails, and returns the error.
-fn send_on(remote: &Remote) -> SendError {
+fn send_on(remote: &RemoteSender) -> SendError {
     loop {
         if let Err(error) = remote.send(StreamElement::Data(numbers(100_000))) {
             return error;
@@ -154,9 +154,9 @@ fn reason(error: SendError) -> String {
     }
 }
 
-fn failure(gate: &Gate<()>) -> String {
+fn failure(gate: &InputGate<()>) -> String {
     match next(gate) {
-        Received::Failed(Error { code: ErrorCode::Unavailable, message, kind: Some(ErrorKind::BrokenChannel), .. }) => {
+        GateInput::Failed(Error { code: ErrorCode::Unavailable, message, kind: Some(ErrorKind::BrokenChannel), .. }) => {
             message
         }
         other => panic!("{other:?}"),
@@ -191,14 +191,14 @@ fn frames_arrive_in_order_with_equal_content() {
             Ok::<_, SendError>(remote)
         });
         for (i, batch) in batches.iter().enumerate() {
-            assert!(matches!(next(&gates[0]), Received::Frame(0, StreamElement::Data(read)) if read == *batch));
-            assert!(matches!(next(&gates[0]), Received::Frame(0, StreamElement::Barrier(found)) if found == barrier(i)));
+            assert!(matches!(next(&gates[0]), GateInput::Frame(0, StreamElement::Data(read)) if read == *batch));
+            assert!(matches!(next(&gates[0]), GateInput::Frame(0, StreamElement::Barrier(found)) if found == barrier(i)));
         }
-        assert!(matches!(next(&gates[0]), Received::Frame(0, StreamElement::Watermark(-5))));
-        assert!(matches!(next(&gates[0]), Received::Frame(0, StreamElement::Barrier(_))));
-        assert!(matches!(next(&gates[0]), Received::Frame(0, StreamElement::Settled(-5))));
-        assert!(matches!(next(&gates[0]), Received::Frame(0, StreamElement::Idle(Some(7)))));
-        assert!(matches!(next(&gates[0]), Received::Frame(0, StreamElement::End)));
+        assert!(matches!(next(&gates[0]), GateInput::Frame(0, StreamElement::Watermark(-5))));
+        assert!(matches!(next(&gates[0]), GateInput::Frame(0, StreamElement::Barrier(_))));
+        assert!(matches!(next(&gates[0]), GateInput::Frame(0, StreamElement::Settled(-5))));
+        assert!(matches!(next(&gates[0]), GateInput::Frame(0, StreamElement::Idle(Some(7)))));
+        assert!(matches!(next(&gates[0]), GateInput::Frame(0, StreamElement::End)));
         sending.join().expect("no panic").expect("all sent");
     }
 }
@@ -246,8 +246,8 @@ fn what_is_in_flight_never_exceeds_the_credit() {
         assert!(in_flight <= CHANNEL_CREDIT_BYTES as u64 || in_flight >= 8_000_000);
         assert!(in_flight < 8_000_000 + 1_000);
         match next(&gate) {
-            Received::Frame(_, StreamElement::Data(batch)) => read += batch.num_rows(),
-            Received::Frame(_, StreamElement::End) => break,
+            GateInput::Frame(_, StreamElement::Data(batch)) => read += batch.num_rows(),
+            GateInput::Frame(_, StreamElement::End) => break,
             other => panic!("{other:?}"),
         }
     }
@@ -270,7 +270,7 @@ fn receiver_exit_closes_the_channel_of_a_blocked_sender() {
 fn sender_exit_before_end_does_not_fail_the_receiver() {
     let two = two();
     let (gate, _registration) = two.gate();
-    let proxy = Proxy::to(two.receiver.local_addr());
+    let proxy = BreakableProxy::to(two.receiver.local_addr());
     let remote = two.remote_by(proxy.address());
     remote.send(StreamElement::Data(numbers(3))).expect("open");
     assert_eq!(rows(&gate), 3);
@@ -278,28 +278,28 @@ fn sender_exit_before_end_does_not_fail_the_receiver() {
     drop(remote);
     // The call also holds a reference until both sides are done.
     let is_over = |_| {
-        assert!(matches!(gate.receive(&|_| false, SHORT), Received::Timeout));
+        assert!(matches!(gate.receive(&|_| false, SHORT), GateInput::Timeout));
         Arc::strong_count(&outlet) == 1
     };
     assert!((0..60).any(is_over), "the call goes on");
     // The channel is fully closed, so it can no longer break.
     proxy.cut();
-    assert!(matches!(gate.receive(&|_| false, SHORT), Received::Timeout));
+    assert!(matches!(gate.receive(&|_| false, SHORT), GateInput::Timeout));
 }
 
 /// Opens a channel through a proxy, breaks the proxy and returns the errors of both sides.
-fn broken(how: impl FnOnce(&Proxy)) -> (String, String) {
+fn broken(how: impl FnOnce(&BreakableProxy)) -> (String, String) {
     let two = two_with(watchful());
     let (gate, _registration) = two.gate();
-    let proxy = Proxy::to(two.receiver.local_addr());
+    let proxy = BreakableProxy::to(two.receiver.local_addr());
     let remote = two.remote_by(proxy.address());
     let sending = std::thread::spawn(move || send_on(&remote));
     assert_eq!(rows(&gate), 100_000);
     how(&proxy);
     let received = loop {
         match next(&gate) {
-            Received::Frame(..) => {}
-            Received::Failed(error) => break error.message,
+            GateInput::Frame(..) => {}
+            GateInput::Failed(error) => break error.message,
             other => panic!("{other:?}"),
         }
     };
@@ -308,14 +308,14 @@ fn broken(how: impl FnOnce(&Proxy)) -> (String, String) {
 
 #[test]
 fn cut_connection_fails_both_sides_and_names_the_other() {
-    let (sender, receiver) = broken(Proxy::cut);
+    let (sender, receiver) = broken(BreakableProxy::cut);
     assert!(sender.contains("Sink(t)/0 on worker w2 at 127.0.0.1:"), "{sender}");
     assert!(receiver.contains("Source(t)/0 on worker w1"), "{receiver}");
 }
 
 #[test]
 fn connection_that_is_dead_but_not_closed_fails_both_sides() {
-    let (sender, receiver) = broken(Proxy::freeze);
+    let (sender, receiver) = broken(BreakableProxy::freeze);
     assert!(sender.contains("worker w2"), "{sender}");
     assert!(receiver.contains("worker w1"), "{receiver}");
 }
@@ -324,7 +324,7 @@ fn connection_that_is_dead_but_not_closed_fails_both_sides() {
 fn idle_connection_that_is_dead_but_not_closed_fails_the_receiver() {
     let two = two_with(watchful());
     let (gate, _registration) = two.gate();
-    let proxy = Proxy::to(two.receiver.local_addr());
+    let proxy = BreakableProxy::to(two.receiver.local_addr());
     let remote = two.remote_by(proxy.address());
     remote.send(StreamElement::Data(numbers(3))).expect("open");
     assert_eq!(rows(&gate), 3);
@@ -337,7 +337,7 @@ fn idle_connection_that_is_dead_but_not_closed_fails_the_receiver() {
 fn channels_after_a_break_have_a_connection_of_their_own() {
     let two = two();
     let (gates, _registration) = two.gates(&deployment(1), &[1, 2], 1, numbers(1).schema());
-    let proxy = Proxy::to(two.receiver.local_addr());
+    let proxy = BreakableProxy::to(two.receiver.local_addr());
     let broken = two.remote_by(proxy.address());
     broken.send(StreamElement::Data(numbers(3))).expect("open");
     assert_eq!(rows(&gates[0]), 3);
@@ -383,7 +383,7 @@ fn second_call_for_a_channel_is_refused_and_the_first_continues() {
 
 #[test]
 fn call_waits_for_its_gate_until_timeout() {
-    let hasty = two_with(Timing { deploy: SHORT, ..timing() });
+    let hasty = two_with(ExchangeTimeouts { deploy: SHORT, ..timing() });
     assert!(reason(send_on(&hasty.remote())).contains("has not started on this worker within 0.3 s"));
 
     let two = two();
@@ -416,7 +416,7 @@ fn peer_that_starts_late_is_reached_and_one_that_never_does_is_named() {
     let (gate, _registration) = two.gate();
     assert_eq!(rows(&gate), 3);
 
-    two.sender = exchange(&two.runtime, loopback(), Timing { connect: Duration::from_secs(2), ..timing() });
+    two.sender = exchange(&two.runtime, loopback(), ExchangeTimeouts { connect: Duration::from_secs(2), ..timing() });
     let never = ReservedPort::here();
     let reason = reason(send_on(&two.remote_by(never.address)));
     assert!(reason.contains("cannot connect to 127.0.0.1:") && reason.contains("refused"), "{reason}");
@@ -425,7 +425,7 @@ fn peer_that_starts_late_is_reached_and_one_that_never_does_is_named() {
 /// The receiver cannot detect a channel that was never opened, and the sender has nothing more to send.
 #[test]
 fn task_is_notified_of_a_channel_that_breaks_after_its_end() {
-    let two = two_with(Timing { connect: Duration::from_secs(2), ..timing() });
+    let two = two_with(ExchangeTimeouts { connect: Duration::from_secs(2), ..timing() });
     let nobody = ReservedPort::here();
     let remote = two.remote_by(nobody.address);
     let gate = gate::<()>(0, 1);
@@ -437,7 +437,7 @@ fn task_is_notified_of_a_channel_that_breaks_after_its_end() {
 
 #[test]
 fn ended_deployment_closes_its_calls_and_unregisters_its_gates() {
-    let two = two_with(Timing { deploy: Duration::from_secs(2), ..timing() });
+    let two = two_with(ExchangeTimeouts { deploy: Duration::from_secs(2), ..timing() });
     let (gate, registration) = two.gate();
     let remote = two.remote();
     remote.send(StreamElement::Data(numbers(3))).expect("open");
@@ -448,7 +448,7 @@ fn ended_deployment_closes_its_calls_and_unregisters_its_gates() {
 }
 
 /// Makes a raw call that sends `Open` and then these frames.
-fn call(two: &Two, bodies: Vec<Body>) -> tonic::Status {
+fn call(two: &WorkerPair, bodies: Vec<Body>) -> tonic::Status {
     let open = wire::Open { job: "job".into(), region: 0, incarnation: 1, operator: 1, index: 0, channel: 0 };
     let frames: Vec<_> = [Body::Open(open)]
         .into_iter()
@@ -497,8 +497,8 @@ fn protocol_violation_fails_the_task_and_is_reported_to_the_sender() {
         assert!(status.message().contains(expected), "{status:?}");
         let failed = loop {
             match next(&gate) {
-                Received::Frame(..) => {}
-                Received::Failed(error) => break error.message,
+                GateInput::Frame(..) => {}
+                GateInput::Failed(error) => break error.message,
                 other => panic!("{other:?}"),
             }
         };

@@ -1,7 +1,7 @@
 //! Branch-free tree traversal for rows without NaN. A CPU cannot predict a row's path through a tree, so several rows
 //! are traversed in lockstep, and a leaf points to itself.
 
-use super::{Mode, Node};
+use super::{SplitMode, Node};
 
 /// The number of rows that are traversed in lockstep.
 const LANES: usize = 8;
@@ -18,26 +18,26 @@ struct Step {
 }
 
 #[derive(Debug)]
-pub struct Flat {
+pub struct BranchFreeTrees {
     /// One step per node, at the node's index.
     steps: Vec<Step>,
     /// The depth of each tree.
     depths: Vec<u32>,
 }
 
-impl Flat {
+impl BranchFreeTrees {
     /// Flattens the trees. None if a node is not a threshold comparison.
-    pub fn new(nodes: &[Node], roots: &[u32]) -> Option<Flat> {
+    pub fn new(nodes: &[Node], roots: &[u32]) -> Option<BranchFreeTrees> {
         let step = |(at, node): (u32, &Node)| {
             let Node { feature, value, yes, no, mode, .. } = *node;
             let (limit, next) = match mode {
-                Mode::Leaf => (0.0, [at, at]),
+                SplitMode::Leaf => (0.0, [at, at]),
                 _ if value.is_nan() || value == f32::NEG_INFINITY => return None,
-                Mode::Leq => (value, [yes, no]),
-                Mode::Lt => (value.next_down(), [yes, no]),
-                Mode::Gt => (value, [no, yes]),
-                Mode::Gte => (value.next_down(), [no, yes]),
-                Mode::Eq | Mode::Neq => return None,
+                SplitMode::Leq => (value, [yes, no]),
+                SplitMode::Lt => (value.next_down(), [yes, no]),
+                SplitMode::Gt => (value, [no, yes]),
+                SplitMode::Gte => (value.next_down(), [no, yes]),
+                SplitMode::Eq | SplitMode::Neq => return None,
             };
             Some(Step { feature, limit, next })
         };
@@ -53,7 +53,7 @@ impl Flat {
             deepest
         };
         let depths = roots.iter().map(depth).collect();
-        Some(Flat { steps, depths })
+        Some(BranchFreeTrees { steps, depths })
     }
 
     /// Finds the leaves for all full groups of [`LANES`] rows, and returns the number of rows processed.

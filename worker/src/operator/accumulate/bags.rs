@@ -1,11 +1,11 @@
 //! Accumulators that keep every value: for DISTINCT, and for MIN and MAX over a changelog.
 
-use super::Rows;
+use super::AccumulatorRows;
 use super::bitmaps::of_values;
-use super::kinds::{Kind, needed};
-use super::lane::{Lane, take};
-use super::numbers::{Cell, Moments, State, Sum};
-use super::sums::{Spread, Sums};
+use super::kinds::{AccumulatorKind, needed};
+use super::value_types::{AccumulatorValue, take};
+use super::numbers::{FixedWidthCell, VarianceState, AccumulatorState, SumState};
+use super::sums::{VarianceAccumulator, SumAvgAccumulator};
 use crate::error::{ErrorContext, Error, Result};
 use arrow_array::{ArrayRef, BinaryArray, Int32Array, Int64Array, MapArray, StructArray};
 use arrow_buffer::OffsetBuffer;
@@ -17,20 +17,20 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 /// An accumulator that stores each distinct value with its count: for DISTINCT aggregates, and MIN and MAX with retractions.
-pub struct Bags<L> {
+pub struct MultisetAccumulator<L> {
     pub of: AggregateCall,
     pub value: std::marker::PhantomData<L>,
 }
 
 #[derive(Clone, Default)]
-pub struct Bag<L> {
+pub struct MultisetState<L> {
     /// A negative count means that a retraction arrived before its row. Zero counts are removed.
     counts: BTreeMap<L, i64>,
     /// The heap bytes of all entries, maintained incrementally.
     heap: usize,
 }
 
-impl<L: Lane> State for Bag<L> {
+impl<L: AccumulatorValue> AccumulatorState for MultisetState<L> {
     fn merge(&mut self, other: &Self) -> Result<()> {
         other.counts.iter().for_each(|(value, n)| self.add(value.clone(), *n));
         Ok(())
@@ -46,7 +46,7 @@ impl<L: Lane> State for Bag<L> {
 
     fn get(input: &mut &[u8]) -> Result<Self> {
         let len = u32::from_le_bytes(take(input)?);
-        let mut bag = Bag::default();
+        let mut bag = MultisetState::default();
         for _ in 0..len {
             let value = L::get(input)?;
             bag.add(value, i64::from_le_bytes(take(input)?));
@@ -59,7 +59,7 @@ impl<L: Lane> State for Bag<L> {
     }
 }
 
-impl<L: Lane> Bag<L> {
+impl<L: AccumulatorValue> MultisetState<L> {
     fn add(&mut self, value: L, n: i64) {
         let bytes = value.heap_bytes() + std::mem::size_of::<L>() + 16;
         match self.counts.entry(value) {
@@ -81,17 +81,17 @@ impl<L: Lane> Bag<L> {
         self.counts.iter().filter(|(_, n)| **n > 0).map(|(value, _)| value)
     }
 
-    fn moments(&self, ty: &DataType) -> Result<Moments> {
-        let mut moments = Moments::default();
+    fn moments(&self, ty: &DataType) -> Result<VarianceState> {
+        let mut moments = VarianceState::default();
         self.values().try_for_each(|value| moments.add(value.to_f64(ty)))?;
         Ok(moments)
     }
 }
 
-impl<L: Lane> Kind for Bags<L> {
-    type Cell = Bag<L>;
+impl<L: AccumulatorValue> AccumulatorKind for MultisetAccumulator<L> {
+    type Cell = MultisetState<L>;
 
-    fn update(&self, cells: &mut [Bag<L>], arg: Option<&ArrayRef>, rows: &Rows<'_>) -> Result<isize> {
+    fn update(&self, cells: &mut [MultisetState<L>], arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<isize> {
         let mut added = 0;
         L::read(needed(arg)?, |i, value| {
             if !rows.counts(i) {
@@ -106,7 +106,7 @@ impl<L: Lane> Kind for Bags<L> {
         Ok(added)
     }
 
-    fn finish(&self, cells: &mut dyn Iterator<Item = &Bag<L>>) -> Result<ArrayRef> {
+    fn finish(&self, cells: &mut dyn Iterator<Item = &MultisetState<L>>) -> Result<ArrayRef> {
         let AggregateCall { function, ty, arg_ty, .. } = &self.of;
         let exact = !matches!(arg_ty, DataType::Float32 | DataType::Float64);
         match function {
@@ -114,30 +114,30 @@ impl<L: Lane> Kind for Bags<L> {
             F::Min => L::build(ty, cells.map(|bag| bag.values().next().cloned()).collect()),
             F::Max => L::build(ty, cells.map(|bag| bag.values().next_back().cloned()).collect()),
             F::Sum | F::Avg if exact && matches!(arg_ty, DataType::Decimal { .. }) => {
-                let sums: Vec<Sum<i128>> = cells.map(exact_sum).collect::<Result<_>>()?;
-                Sums::<i128> { of: self.of.clone(), sum: std::marker::PhantomData }.finish(&mut sums.iter())
+                let sums: Vec<SumState<i128>> = cells.map(exact_sum).collect::<Result<_>>()?;
+                SumAvgAccumulator::<i128> { of: self.of.clone(), sum: std::marker::PhantomData }.finish(&mut sums.iter())
             }
             F::Sum | F::Avg if exact => {
-                let sums: Vec<Sum<i64>> = cells
-                    .map(|bag| exact_sum(bag).map(|s| Sum { sum: s.sum as i64, n: s.n }))
+                let sums: Vec<SumState<i64>> = cells
+                    .map(|bag| exact_sum(bag).map(|s| SumState { sum: s.sum as i64, n: s.n }))
                     .collect::<Result<_>>()?;
-                Sums::<i64> { of: self.of.clone(), sum: std::marker::PhantomData }.finish(&mut sums.iter())
+                SumAvgAccumulator::<i64> { of: self.of.clone(), sum: std::marker::PhantomData }.finish(&mut sums.iter())
             }
             F::Sum | F::Avg => {
-                let sum = |bag: &Bag<L>| Sum {
+                let sum = |bag: &MultisetState<L>| SumState {
                     sum: bag.values().map(|v| v.to_f64(arg_ty)).sum(),
                     n: bag.values().count() as i64,
                 };
-                let sums: Vec<Sum<f64>> = cells.map(sum).collect();
-                Sums::<f64> { of: self.of.clone(), sum: std::marker::PhantomData }.finish(&mut sums.iter())
+                let sums: Vec<SumState<f64>> = cells.map(sum).collect();
+                SumAvgAccumulator::<f64> { of: self.of.clone(), sum: std::marker::PhantomData }.finish(&mut sums.iter())
             }
             F::StddevPop | F::StddevSamp | F::VarPop | F::VarSamp => {
-                let moments: Vec<Moments> = cells.map(|bag| bag.moments(arg_ty)).collect::<Result<_>>()?;
-                Spread { of: self.of.clone() }.finish(&mut moments.iter())
+                let moments: Vec<VarianceState> = cells.map(|bag| bag.moments(arg_ty)).collect::<Result<_>>()?;
+                VarianceAccumulator { of: self.of.clone() }.finish(&mut moments.iter())
             }
             F::Collect => self.times(cells),
             F::BitmapBuild | F::BitmapOr | F::BitmapAnd | F::BitmapXor => {
-                let values = |bag: &'_ Bag<L>| {
+                let values = |bag: &'_ MultisetState<L>| {
                     let there = bag.counts.iter().filter(|(_, n)| **n > 0).map(|(value, n)| (value, *n));
                     of_values(*function, self.of.distinct, there)
                 };
@@ -150,9 +150,9 @@ impl<L: Lane> Kind for Bags<L> {
     }
 }
 
-impl<L: Lane> Bags<L> {
+impl<L: AccumulatorValue> MultisetAccumulator<L> {
     /// Builds the result of COLLECT: a map from each value to its count.
-    fn times(&self, cells: &mut dyn Iterator<Item = &Bag<L>>) -> Result<ArrayRef> {
+    fn times(&self, cells: &mut dyn Iterator<Item = &MultisetState<L>>) -> Result<ArrayRef> {
         let (DataType::Map(value, _), Arrow::Map(entries, _)) = (&self.of.ty, self.of.ty.to_arrow()) else {
             return Err(Error::invalid(format!("COLLECT makes a map, not {}", self.of.ty)));
         };
@@ -175,8 +175,8 @@ impl<L: Lane> Bags<L> {
     }
 }
 
-fn exact_sum<L: Lane>(bag: &Bag<L>) -> Result<Sum<i128>> {
-    let mut sum = Sum::default();
+fn exact_sum<L: AccumulatorValue>(bag: &MultisetState<L>) -> Result<SumState<i128>> {
+    let mut sum = SumState::default();
     bag.values().try_for_each(|value| sum.add(value.to_i128()))?;
     Ok(sum)
 }

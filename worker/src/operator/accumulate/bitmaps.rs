@@ -1,10 +1,10 @@
 //! The BITMAP aggregates over append-only input. Over a changelog and with DISTINCT, every value is stored instead (see
 //! `bags.rs`).
 
-use super::Rows;
-use super::kinds::{Kind, get_option, needed, put_option};
-use super::lane::Lane;
-use super::numbers::State;
+use super::AccumulatorRows;
+use super::kinds::{AccumulatorKind, get_option, needed, put_option};
+use super::value_types::AccumulatorValue;
+use super::numbers::AccumulatorState;
 use crate::error::{Error, Result};
 use crate::expr::functions::bitmaps as bitmap;
 use arrow_array::{Array, ArrayRef, BinaryArray};
@@ -18,16 +18,16 @@ pub const AND: u8 = 1;
 pub const XOR: u8 = 2;
 
 /// The accumulator for BITMAP_OR_AGG, BITMAP_AND_AGG and BITMAP_XOR_AGG.
-pub struct Bitmaps<const HOW: u8>;
+pub struct BitmapCombineAccumulator<const HOW: u8>;
 
 /// The accumulator for BITMAP_BUILD_AGG, which builds a bitmap from integers.
-pub struct Built;
+pub struct BitmapBuildAccumulator;
 
 /// One group's bitmap. None if the group has no value yet.
 #[derive(Clone, Default)]
-pub struct Bits<const HOW: u8>(Option<RoaringBitmap>);
+pub struct BitmapState<const HOW: u8>(Option<RoaringBitmap>);
 
-impl<const HOW: u8> Bits<HOW> {
+impl<const HOW: u8> BitmapState<HOW> {
     fn add(&mut self, other: RoaringBitmap) {
         let Some(bits) = &mut self.0 else {
             self.0 = Some(other);
@@ -41,7 +41,7 @@ impl<const HOW: u8> Bits<HOW> {
     }
 }
 
-impl<const HOW: u8> State for Bits<HOW> {
+impl<const HOW: u8> AccumulatorState for BitmapState<HOW> {
     fn merge(&mut self, other: &Self) -> Result<()> {
         if let Some(bits) = &other.0 {
             self.add(bits.clone());
@@ -56,7 +56,7 @@ impl<const HOW: u8> State for Bits<HOW> {
     fn get(input: &mut &[u8]) -> Result<Self> {
         let bytes: Option<Box<[u8]>> = get_option(input)?;
         let bits = bytes.map(|bytes| bitmap::read(&bytes)).transpose();
-        Ok(Bits(bits.map_err(Error::corrupt)?))
+        Ok(BitmapState(bits.map_err(Error::corrupt)?))
     }
 
     fn heap_bytes(&self) -> usize {
@@ -64,18 +64,18 @@ impl<const HOW: u8> State for Bits<HOW> {
     }
 }
 
-fn column<const HOW: u8>(cells: &mut dyn Iterator<Item = &Bits<HOW>>) -> Result<ArrayRef> {
+fn column<const HOW: u8>(cells: &mut dyn Iterator<Item = &BitmapState<HOW>>) -> Result<ArrayRef> {
     let bytes = cells.map(|cell| cell.0.clone().map(bitmap::write));
     Ok(Arc::new(bytes.collect::<BinaryArray>()))
 }
 
-fn cells<const HOW: u8>(states: &[ArrayRef]) -> Result<Vec<Bits<HOW>>> {
-    let mut cells = vec![Bits::default(); states[0].len()];
+fn cells<const HOW: u8>(states: &[ArrayRef]) -> Result<Vec<BitmapState<HOW>>> {
+    let mut cells = vec![BitmapState::default(); states[0].len()];
     let mut found = Ok(());
     <Box<[u8]>>::read(&states[0], |row, bytes| {
         if states[0].is_valid(row) && found.is_ok() {
             match bitmap::read(bytes) {
-                Ok(bits) => cells[row] = Bits(Some(bits)),
+                Ok(bits) => cells[row] = BitmapState(Some(bits)),
                 Err(error) => found = Err(Error::corrupt(error)),
             }
         }
@@ -83,10 +83,10 @@ fn cells<const HOW: u8>(states: &[ArrayRef]) -> Result<Vec<Bits<HOW>>> {
     found.map(|()| cells)
 }
 
-impl<const HOW: u8> Kind for Bitmaps<HOW> {
-    type Cell = Bits<HOW>;
+impl<const HOW: u8> AccumulatorKind for BitmapCombineAccumulator<HOW> {
+    type Cell = BitmapState<HOW>;
 
-    fn update(&self, cells: &mut [Bits<HOW>], arg: Option<&ArrayRef>, rows: &Rows<'_>) -> Result<isize> {
+    fn update(&self, cells: &mut [BitmapState<HOW>], arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<isize> {
         let (mut added, mut found) = (0, Ok(()));
         <Box<[u8]>>::read(needed(arg)?, |row, bytes| {
             if !rows.counts(row) || found.is_err() {
@@ -105,23 +105,23 @@ impl<const HOW: u8> Kind for Bitmaps<HOW> {
         found.map(|()| added)
     }
 
-    fn finish(&self, cells: &mut dyn Iterator<Item = &Bits<HOW>>) -> Result<ArrayRef> {
+    fn finish(&self, cells: &mut dyn Iterator<Item = &BitmapState<HOW>>) -> Result<ArrayRef> {
         column(cells)
     }
 
-    fn states(&self, cells: &mut dyn Iterator<Item = &Bits<HOW>>) -> Result<Vec<ArrayRef>> {
+    fn states(&self, cells: &mut dyn Iterator<Item = &BitmapState<HOW>>) -> Result<Vec<ArrayRef>> {
         Ok(vec![column(cells)?])
     }
 
-    fn cells(&self, states: &[ArrayRef]) -> Result<Vec<Bits<HOW>>> {
+    fn cells(&self, states: &[ArrayRef]) -> Result<Vec<BitmapState<HOW>>> {
         cells(states)
     }
 }
 
-impl Kind for Built {
-    type Cell = Bits<OR>;
+impl AccumulatorKind for BitmapBuildAccumulator {
+    type Cell = BitmapState<OR>;
 
-    fn update(&self, cells: &mut [Bits<OR>], arg: Option<&ArrayRef>, rows: &Rows<'_>) -> Result<isize> {
+    fn update(&self, cells: &mut [BitmapState<OR>], arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<isize> {
         // Computing a bitmap's size scans its containers, so do it once per group and batch.
         let mut touched: Vec<u32> = Vec::new();
         let mut before = 0;
@@ -139,22 +139,22 @@ impl Kind for Built {
         Ok(after as isize - before as isize)
     }
 
-    fn finish(&self, cells: &mut dyn Iterator<Item = &Bits<OR>>) -> Result<ArrayRef> {
+    fn finish(&self, cells: &mut dyn Iterator<Item = &BitmapState<OR>>) -> Result<ArrayRef> {
         column(cells)
     }
 
-    fn states(&self, cells: &mut dyn Iterator<Item = &Bits<OR>>) -> Result<Vec<ArrayRef>> {
+    fn states(&self, cells: &mut dyn Iterator<Item = &BitmapState<OR>>) -> Result<Vec<ArrayRef>> {
         Ok(vec![column(cells)?])
     }
 
-    fn cells(&self, states: &[ArrayRef]) -> Result<Vec<Bits<OR>>> {
+    fn cells(&self, states: &[ArrayRef]) -> Result<Vec<BitmapState<OR>>> {
         cells(states)
     }
 }
 
 /// Builds a bitmap from distinct values and their counts: integers are inserted, bitmaps are combined. None if there
 /// are no values.
-pub fn of_values<'a, L: Lane>(
+pub fn of_values<'a, L: AccumulatorValue>(
     function: F,
     distinct: bool,
     values: impl Iterator<Item = (&'a L, i64)>,
@@ -184,7 +184,7 @@ pub fn of_values<'a, L: Lane>(
 
 #[cfg(test)]
 mod tests {
-    use super::super::Accumulators;
+    use super::super::GroupAccumulators;
     use super::*;
     use crate::keys::RowSelection;
     use arrow_array::cast::AsArray;
@@ -205,7 +205,7 @@ mod tests {
         }))
     }
 
-    fn found(accumulators: &Accumulators) -> Option<Set> {
+    fn found(accumulators: &GroupAccumulators) -> Option<Set> {
         let column = &accumulators.finish(&[0]).unwrap()[0];
         let column = column.as_binary::<i32>();
         column.is_valid(0).then(|| bitmap::read(column.value(0)).unwrap().iter().collect())
@@ -220,7 +220,7 @@ mod tests {
             let (arg_ty, ty) = (DataType::Bytes, DataType::Bytes);
             let of = AggregateCall { own: None, function, arg: Some(0), arg_ty, filter: None, distinct: false, ty };
             let make = |retracting| {
-                let mut made = Accumulators::new(std::slice::from_ref(&of), retracting).unwrap();
+                let mut made = GroupAccumulators::new(std::slice::from_ref(&of), retracting).unwrap();
                 made.resize(1);
                 made
             };
@@ -263,7 +263,7 @@ mod tests {
         let (arg_ty, ty) = (DataType::Bytes, DataType::Bytes);
         let function = F::BitmapOr;
         let of = AggregateCall { own: None, function, arg: Some(0), arg_ty, filter: None, distinct: false, ty };
-        let mut accumulators = Accumulators::new(&[of], false).unwrap();
+        let mut accumulators = GroupAccumulators::new(&[of], false).unwrap();
         accumulators.resize(1);
         let column: ArrayRef = Arc::new(BinaryArray::from_iter_values([b"no bitmap"]));
         let error = accumulators.update(&[0], &[column], None, 0, RowSelection::All(1)).unwrap_err();

@@ -1,6 +1,6 @@
 //! Reads numeric columns as plain values, and builds result columns of the planned type.
 
-use super::lane::Lane;
+use super::value_types::AccumulatorValue;
 use super::numbers::too_large;
 use crate::error::{ErrorCode, Error, Result};
 use crate::keys::{as_i64, from_i64};
@@ -81,5 +81,5 @@ pub fn wide(ty: &DataType, values: impl Iterator<Item = Result<Option<i128>>>) -
             value => Ok(value),
         })
         .collect::<Result<_>>()?;
-    <i128 as Lane>::build(ty, values)
+    <i128 as AccumulatorValue>::build(ty, values)
 }

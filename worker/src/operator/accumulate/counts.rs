@@ -1,9 +1,9 @@
 //! ML_COUNTS: counts the occurrences of each number. Its result is also its partial result.
 
-use super::Rows;
-use super::kinds::{Kind, needed};
-use super::lane::Lane;
-use super::numbers::State;
+use super::AccumulatorRows;
+use super::kinds::{AccumulatorKind, needed};
+use super::value_types::AccumulatorValue;
+use super::numbers::AccumulatorState;
 use crate::error::{Error, Result};
 use crate::expr::functions::metrics::{MlCounts, read, write};
 use arrow_array::cast::AsArray;
@@ -16,9 +16,9 @@ const ENTRY_BYTES: usize = 32;
 pub struct NumberCounts;
 
 #[derive(Clone, Default)]
-pub struct Counted(MlCounts);
+pub struct NumberCountsState(MlCounts);
 
-impl Counted {
+impl NumberCountsState {
     fn add(&mut self, number: i64, times: i64) {
         let count = self.0.entry(number).or_default();
         *count += times;
@@ -28,8 +28,8 @@ impl Counted {
     }
 }
 
-impl State for Counted {
-    fn merge(&mut self, other: &Counted) -> Result<()> {
+impl AccumulatorState for NumberCountsState {
+    fn merge(&mut self, other: &NumberCountsState) -> Result<()> {
         other.0.iter().for_each(|(number, times)| self.add(*number, *times));
         Ok(())
     }
@@ -38,8 +38,8 @@ impl State for Counted {
         write(&self.0).into_boxed_slice().put(out);
     }
 
-    fn get(input: &mut &[u8]) -> Result<Counted> {
-        read(&<Box<[u8]>>::get(input)?).map(Counted).map_err(Error::corrupt)
+    fn get(input: &mut &[u8]) -> Result<NumberCountsState> {
+        read(&<Box<[u8]>>::get(input)?).map(NumberCountsState).map_err(Error::corrupt)
     }
 
     fn heap_bytes(&self) -> usize {
@@ -47,12 +47,12 @@ impl State for Counted {
     }
 }
 
-impl Kind for NumberCounts {
-    type Cell = Counted;
+impl AccumulatorKind for NumberCounts {
+    type Cell = NumberCountsState;
 
-    fn update(&self, cells: &mut [Counted], arg: Option<&ArrayRef>, rows: &Rows<'_>) -> Result<isize> {
+    fn update(&self, cells: &mut [NumberCountsState], arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<isize> {
         let mut added = 0;
-        <i64 as Lane>::read(needed(arg)?, |row, number| {
+        <i64 as AccumulatorValue>::read(needed(arg)?, |row, number| {
             if rows.counts(row) {
                 let cell = &mut cells[rows.groups[row] as usize];
                 let before = cell.heap_bytes() as isize;
@@ -63,16 +63,16 @@ impl Kind for NumberCounts {
         Ok(added)
     }
 
-    fn finish(&self, cells: &mut dyn Iterator<Item = &Counted>) -> Result<ArrayRef> {
+    fn finish(&self, cells: &mut dyn Iterator<Item = &NumberCountsState>) -> Result<ArrayRef> {
         Ok(Arc::new(cells.map(|cell| (!cell.0.is_empty()).then(|| write(&cell.0))).collect::<BinaryArray>()))
     }
 
-    fn states(&self, cells: &mut dyn Iterator<Item = &Counted>) -> Result<Vec<ArrayRef>> {
+    fn states(&self, cells: &mut dyn Iterator<Item = &NumberCountsState>) -> Result<Vec<ArrayRef>> {
         Ok(vec![self.finish(cells)?])
     }
 
-    fn cells(&self, states: &[ArrayRef]) -> Result<Vec<Counted>> {
+    fn cells(&self, states: &[ArrayRef]) -> Result<Vec<NumberCountsState>> {
         let states = states[0].as_binary_opt::<i32>().ok_or_else(|| Error::corrupt("counts are not bytes"))?;
-        states.iter().map(|bytes| read(bytes.unwrap_or_default()).map(Counted).map_err(Error::corrupt)).collect()
+        states.iter().map(|bytes| read(bytes.unwrap_or_default()).map(NumberCountsState).map_err(Error::corrupt)).collect()
     }
 }

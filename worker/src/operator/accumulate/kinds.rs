@@ -1,21 +1,21 @@
-//! The accumulators of the aggregate functions. Each defines a group's [`State`], how rows update it, and the result.
+//! The accumulators of the aggregate functions. Each defines a group's [`AccumulatorState`], how rows update it, and the result.
 //! Each `update` is one loop over a batch, specialised by type.
 
-use super::Rows;
+use super::AccumulatorRows;
 use super::columns::ints;
-use super::lane::{Lane, take};
-use super::numbers::{Cell, Count, Extreme, State};
+use super::value_types::{AccumulatorValue, take};
+use super::numbers::{FixedWidthCell, CountState, MinMaxState, AccumulatorState};
 use crate::error::{ErrorCode, Error, Result};
 use arrow_array::{Array, ArrayRef, Int64Array};
 use ef_proto::plan::{AggregateCall, AggregateFunction as F};
 use std::sync::Arc;
 
 /// The implementation of one aggregate function over per-group state cells.
-pub trait Kind: Send + 'static {
-    type Cell: State + 'static;
+pub trait AccumulatorKind: Send + 'static {
+    type Cell: AccumulatorState + 'static;
 
-    /// Applies the rows to their groups' cells. Returns the net change of [`State::heap_bytes`] over all cells.
-    fn update(&self, cells: &mut [Self::Cell], arg: Option<&ArrayRef>, rows: &Rows<'_>) -> Result<isize>;
+    /// Applies the rows to their groups' cells. Returns the net change of [`AccumulatorState::heap_bytes`] over all cells.
+    fn update(&self, cells: &mut [Self::Cell], arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<isize>;
     fn finish(&self, cells: &mut dyn Iterator<Item = &Self::Cell>) -> Result<ArrayRef>;
 
     /// Returns the partial results as the planned state columns ([`AggregateCall::state_types`]).
@@ -29,12 +29,12 @@ pub trait Kind: Send + 'static {
 }
 
 /// The accumulator for COUNT.
-pub struct Counts;
+pub struct CountAccumulator;
 
-impl Kind for Counts {
-    type Cell = Count;
+impl AccumulatorKind for CountAccumulator {
+    type Cell = CountState;
 
-    fn update(&self, cells: &mut [Count], _arg: Option<&ArrayRef>, rows: &Rows<'_>) -> Result<isize> {
+    fn update(&self, cells: &mut [CountState], _arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<isize> {
         match rows.signs {
             None => rows.each(cells, |cell, _| {
                 cell.n += 1;
@@ -48,32 +48,32 @@ impl Kind for Counts {
         Ok(0)
     }
 
-    fn finish(&self, cells: &mut dyn Iterator<Item = &Count>) -> Result<ArrayRef> {
+    fn finish(&self, cells: &mut dyn Iterator<Item = &CountState>) -> Result<ArrayRef> {
         Ok(Arc::new(Int64Array::from_iter_values(cells.map(|cell| cell.n))))
     }
 
-    fn states(&self, cells: &mut dyn Iterator<Item = &Count>) -> Result<Vec<ArrayRef>> {
+    fn states(&self, cells: &mut dyn Iterator<Item = &CountState>) -> Result<Vec<ArrayRef>> {
         Ok(vec![self.finish(cells)?])
     }
 
-    fn cells(&self, states: &[ArrayRef]) -> Result<Vec<Count>> {
-        Ok(ints(&states[0])?.values().iter().map(|n| Count { n: *n }).collect())
+    fn cells(&self, states: &[ArrayRef]) -> Result<Vec<CountState>> {
+        Ok(ints(&states[0])?.values().iter().map(|n| CountState { n: *n }).collect())
     }
 }
 
 /// The accumulator for MIN and MAX of fixed-width values.
-pub struct Extremes<T, const MAX: bool> {
+pub struct MinMaxAccumulator<T, const MAX: bool> {
     pub of: AggregateCall,
     pub value: std::marker::PhantomData<T>,
 }
 
-impl<T: Lane + Copy, const MAX: bool> Kind for Extremes<T, MAX>
+impl<T: AccumulatorValue + Copy, const MAX: bool> AccumulatorKind for MinMaxAccumulator<T, MAX>
 where
-    for<'a> T: Lane<View<'a> = T>,
+    for<'a> T: AccumulatorValue<View<'a> = T>,
 {
-    type Cell = Extreme<T, MAX>;
+    type Cell = MinMaxState<T, MAX>;
 
-    fn update(&self, cells: &mut [Extreme<T, MAX>], arg: Option<&ArrayRef>, rows: &Rows<'_>) -> Result<isize> {
+    fn update(&self, cells: &mut [MinMaxState<T, MAX>], arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<isize> {
         T::read(needed(arg)?, |i, value| {
             if rows.counts(i) {
                 // Cannot fail: it only compares fixed-width values.
@@ -83,19 +83,19 @@ where
         Ok(0)
     }
 
-    fn finish(&self, cells: &mut dyn Iterator<Item = &Extreme<T, MAX>>) -> Result<ArrayRef> {
+    fn finish(&self, cells: &mut dyn Iterator<Item = &MinMaxState<T, MAX>>) -> Result<ArrayRef> {
         T::build(&self.of.ty, cells.map(|cell| cell.some.then_some(cell.value)).collect())
     }
 
-    fn states(&self, cells: &mut dyn Iterator<Item = &Extreme<T, MAX>>) -> Result<Vec<ArrayRef>> {
+    fn states(&self, cells: &mut dyn Iterator<Item = &MinMaxState<T, MAX>>) -> Result<Vec<ArrayRef>> {
         Ok(vec![self.finish(cells)?])
     }
 
-    fn cells(&self, states: &[ArrayRef]) -> Result<Vec<Extreme<T, MAX>>> {
-        let mut cells = vec![Extreme::default(); states[0].len()];
+    fn cells(&self, states: &[ArrayRef]) -> Result<Vec<MinMaxState<T, MAX>>> {
+        let mut cells = vec![MinMaxState::default(); states[0].len()];
         T::read(&states[0], |i, value| {
             if states[0].is_valid(i) {
-                cells[i] = Extreme { value, some: true };
+                cells[i] = MinMaxState { value, some: true };
             }
         })?;
         Ok(cells)
@@ -103,14 +103,14 @@ where
 }
 
 /// The accumulator for MIN and MAX of strings and bytes.
-pub struct Texts<const MAX: bool> {
+pub struct BytesMinMaxAccumulator<const MAX: bool> {
     pub of: AggregateCall,
 }
 
 #[derive(Clone, Default)]
-pub struct Text<const MAX: bool>(Option<Box<[u8]>>);
+pub struct BytesMinMaxState<const MAX: bool>(Option<Box<[u8]>>);
 
-impl<const MAX: bool> Text<MAX> {
+impl<const MAX: bool> BytesMinMaxState<MAX> {
     /// Updates the minimum or maximum and returns the change in heap bytes.
     fn add(&mut self, value: &[u8]) -> isize {
         let before = self.heap_bytes() as isize;
@@ -123,7 +123,7 @@ impl<const MAX: bool> Text<MAX> {
     }
 }
 
-impl<const MAX: bool> State for Text<MAX> {
+impl<const MAX: bool> AccumulatorState for BytesMinMaxState<MAX> {
     fn merge(&mut self, other: &Self) -> Result<()> {
         if let Some(value) = &other.0 {
             self.add(value);
@@ -136,30 +136,30 @@ impl<const MAX: bool> State for Text<MAX> {
     }
 
     fn get(input: &mut &[u8]) -> Result<Self> {
-        get_option(input).map(Text)
+        get_option(input).map(BytesMinMaxState)
     }
 
     fn heap_bytes(&self) -> usize {
-        self.0.as_ref().map_or(0, Lane::heap_bytes)
+        self.0.as_ref().map_or(0, AccumulatorValue::heap_bytes)
     }
 }
 
-pub fn put_option<L: Lane>(value: &Option<L>, out: &mut Vec<u8>) {
+pub fn put_option<L: AccumulatorValue>(value: &Option<L>, out: &mut Vec<u8>) {
     out.push(u8::from(value.is_some()));
     if let Some(value) = value {
         value.put(out);
     }
 }
 
-pub fn get_option<L: Lane>(input: &mut &[u8]) -> Result<Option<L>> {
+pub fn get_option<L: AccumulatorValue>(input: &mut &[u8]) -> Result<Option<L>> {
     let [some] = take(input)?;
     if some == 0 { Ok(None) } else { L::get(input).map(Some) }
 }
 
-impl<const MAX: bool> Kind for Texts<MAX> {
-    type Cell = Text<MAX>;
+impl<const MAX: bool> AccumulatorKind for BytesMinMaxAccumulator<MAX> {
+    type Cell = BytesMinMaxState<MAX>;
 
-    fn update(&self, cells: &mut [Text<MAX>], arg: Option<&ArrayRef>, rows: &Rows<'_>) -> Result<isize> {
+    fn update(&self, cells: &mut [BytesMinMaxState<MAX>], arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<isize> {
         let mut added = 0;
         <Box<[u8]>>::read(needed(arg)?, |i, value| {
             if rows.counts(i) {
@@ -169,19 +169,19 @@ impl<const MAX: bool> Kind for Texts<MAX> {
         Ok(added)
     }
 
-    fn finish(&self, cells: &mut dyn Iterator<Item = &Text<MAX>>) -> Result<ArrayRef> {
-        Lane::build(&self.of.ty, cells.map(|cell| cell.0.clone()).collect())
+    fn finish(&self, cells: &mut dyn Iterator<Item = &BytesMinMaxState<MAX>>) -> Result<ArrayRef> {
+        AccumulatorValue::build(&self.of.ty, cells.map(|cell| cell.0.clone()).collect())
     }
 
-    fn states(&self, cells: &mut dyn Iterator<Item = &Text<MAX>>) -> Result<Vec<ArrayRef>> {
+    fn states(&self, cells: &mut dyn Iterator<Item = &BytesMinMaxState<MAX>>) -> Result<Vec<ArrayRef>> {
         Ok(vec![self.finish(cells)?])
     }
 
-    fn cells(&self, states: &[ArrayRef]) -> Result<Vec<Text<MAX>>> {
-        let mut cells = vec![Text::default(); states[0].len()];
+    fn cells(&self, states: &[ArrayRef]) -> Result<Vec<BytesMinMaxState<MAX>>> {
+        let mut cells = vec![BytesMinMaxState::default(); states[0].len()];
         <Box<[u8]>>::read(&states[0], |i, value| {
             if states[0].is_valid(i) {
-                cells[i] = Text(Some(value.into()));
+                cells[i] = BytesMinMaxState(Some(value.into()));
             }
         })?;
         Ok(cells)
@@ -190,14 +190,14 @@ impl<const MAX: bool> Kind for Texts<MAX> {
 
 /// The accumulator for FIRST_VALUE and LAST_VALUE. Values carry a sequence number, so that merging panes and
 /// retractions preserve arrival order. Without retractions only one value is stored.
-pub struct Arrivals<L> {
+pub struct FirstLastAccumulator<L> {
     pub of: AggregateCall,
     pub retracting: bool,
     pub value: std::marker::PhantomData<L>,
 }
 
 #[derive(Clone, Default)]
-pub struct Arrived<L> {
+pub struct FirstLastState<L> {
     /// The values with their sequence numbers, in arrival order.
     values: Vec<(u64, L)>,
     last: bool,
@@ -205,11 +205,11 @@ pub struct Arrived<L> {
 }
 
 /// The estimated memory of one stored value.
-fn arrival_bytes<L: Lane>(value: &L) -> isize {
+fn arrival_bytes<L: AccumulatorValue>(value: &L) -> isize {
     (value.heap_bytes() + 40) as isize
 }
 
-impl<L: Lane> State for Arrived<L> {
+impl<L: AccumulatorValue> AccumulatorState for FirstLastState<L> {
     fn merge(&mut self, other: &Self) -> Result<()> {
         if other.values.is_empty() {
             return Ok(());
@@ -243,7 +243,7 @@ impl<L: Lane> State for Arrived<L> {
         for _ in 0..len {
             values.push((u64::from_le_bytes(take(input)?), L::get(input)?));
         }
-        Ok(Arrived { values, last: flags & 1 != 0, all: flags & 2 != 0 })
+        Ok(FirstLastState { values, last: flags & 1 != 0, all: flags & 2 != 0 })
     }
 
     fn heap_bytes(&self) -> usize {
@@ -255,10 +255,10 @@ impl<L: Lane> State for Arrived<L> {
     }
 }
 
-impl<L: Lane> Kind for Arrivals<L> {
-    type Cell = Arrived<L>;
+impl<L: AccumulatorValue> AccumulatorKind for FirstLastAccumulator<L> {
+    type Cell = FirstLastState<L>;
 
-    fn update(&self, cells: &mut [Arrived<L>], arg: Option<&ArrayRef>, rows: &Rows<'_>) -> Result<isize> {
+    fn update(&self, cells: &mut [FirstLastState<L>], arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<isize> {
         let last = self.of.function == F::LastValue;
         let mut added = 0;
         L::read(needed(arg)?, |i, value| {
@@ -287,10 +287,10 @@ impl<L: Lane> Kind for Arrivals<L> {
         Ok(added)
     }
 
-    fn finish(&self, cells: &mut dyn Iterator<Item = &Arrived<L>>) -> Result<ArrayRef> {
+    fn finish(&self, cells: &mut dyn Iterator<Item = &FirstLastState<L>>) -> Result<ArrayRef> {
         let last = self.of.function == F::LastValue;
         let pick =
-            |cell: &Arrived<L>| if last { cell.values.last() } else { cell.values.first() }.map(|(_, v)| v.clone());
+            |cell: &FirstLastState<L>| if last { cell.values.last() } else { cell.values.first() }.map(|(_, v)| v.clone());
         L::build(&self.of.ty, cells.map(pick).collect())
     }
 }

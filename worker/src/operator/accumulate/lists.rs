@@ -1,9 +1,9 @@
 //! ARRAY_AGG: collects all values of a group in arrival order, including NULLs.
 
-use super::Rows;
-use super::kinds::{Kind, get_option, needed, put_option};
-use super::lane::{Lane, take};
-use super::numbers::State;
+use super::AccumulatorRows;
+use super::kinds::{AccumulatorKind, get_option, needed, put_option};
+use super::value_types::{AccumulatorValue, take};
+use super::numbers::AccumulatorState;
 use crate::error::{ErrorContext, Error, Result};
 use arrow_array::{Array, ArrayRef, ListArray};
 use arrow_buffer::{NullBuffer, OffsetBuffer};
@@ -12,30 +12,30 @@ use ef_proto::schema::DataType;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-pub struct Lists<L> {
+pub struct ArrayAggAccumulator<L> {
     pub of: AggregateCall,
     pub value: std::marker::PhantomData<L>,
 }
 
 #[derive(Clone, Default)]
-pub struct List<L> {
+pub struct ArrayAggState<L> {
     /// The values, each with its arrival sequence number.
     values: Vec<(u64, Option<L>)>,
     heap: usize,
 }
 
-fn bytes<L: Lane>(value: &Option<L>) -> usize {
-    value.as_ref().map_or(0, Lane::heap_bytes) + size_of::<(u64, Option<L>)>()
+fn bytes<L: AccumulatorValue>(value: &Option<L>) -> usize {
+    value.as_ref().map_or(0, AccumulatorValue::heap_bytes) + size_of::<(u64, Option<L>)>()
 }
 
-impl<L: Lane> List<L> {
+impl<L: AccumulatorValue> ArrayAggState<L> {
     fn push(&mut self, sequence: u64, value: Option<L>) {
         self.heap += bytes(&value);
         self.values.push((sequence, value));
     }
 }
 
-impl<L: Lane> State for List<L> {
+impl<L: AccumulatorValue> AccumulatorState for ArrayAggState<L> {
     fn merge(&mut self, other: &Self) -> Result<()> {
         other.values.iter().for_each(|(sequence, value)| self.push(*sequence, value.clone()));
         self.values.sort_by_key(|(sequence, _)| *sequence);
@@ -51,7 +51,7 @@ impl<L: Lane> State for List<L> {
     }
 
     fn get(input: &mut &[u8]) -> Result<Self> {
-        let mut list = List::default();
+        let mut list = ArrayAggState::default();
         for _ in 0..u32::from_le_bytes(take(input)?) {
             let sequence = u64::from_le_bytes(take(input)?);
             list.push(sequence, get_option(input)?);
@@ -68,10 +68,10 @@ impl<L: Lane> State for List<L> {
     }
 }
 
-impl<L: Lane> Kind for Lists<L> {
-    type Cell = List<L>;
+impl<L: AccumulatorValue> AccumulatorKind for ArrayAggAccumulator<L> {
+    type Cell = ArrayAggState<L>;
 
-    fn update(&self, cells: &mut [List<L>], arg: Option<&ArrayRef>, rows: &Rows<'_>) -> Result<isize> {
+    fn update(&self, cells: &mut [ArrayAggState<L>], arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<isize> {
         let (column, mut added) = (needed(arg)?, 0);
         L::read(column, |i, value| {
             if !rows.counts(i) {
@@ -91,7 +91,7 @@ impl<L: Lane> Kind for Lists<L> {
     }
 
     /// Builds the arrays. A group without rows yields NULL.
-    fn finish(&self, cells: &mut dyn Iterator<Item = &List<L>>) -> Result<ArrayRef> {
+    fn finish(&self, cells: &mut dyn Iterator<Item = &ArrayAggState<L>>) -> Result<ArrayRef> {
         let (DataType::Array(item), arrow_schema::DataType::List(field)) = (&self.of.ty, self.of.ty.to_arrow()) else {
             return Err(Error::invalid(format!("ARRAY_AGG makes an array, not {}", self.of.ty)));
         };

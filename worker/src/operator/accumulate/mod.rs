@@ -21,26 +21,26 @@ mod bitmaps;
 mod columns;
 mod counts;
 mod kinds;
-mod lane;
+mod value_types;
 mod lists;
 mod nested;
 mod numbers;
-mod own;
+mod user_defined;
 mod rewrite;
 mod sums;
-use bags::Bags;
-use bitmaps::{AND, Bitmaps, Built, OR, XOR};
+use bags::MultisetAccumulator;
+use bitmaps::{AND, BitmapCombineAccumulator, BitmapBuildAccumulator, OR, XOR};
 use counts::NumberCounts;
-use kinds::{Arrivals, Counts, Extremes, Kind, Texts};
-use lists::Lists;
-use nested::Nested;
-use numbers::{Cell, State};
-use own::Own;
-pub use rewrite::Rewrite;
-use sums::{RetractableSpread, Spread, Sums};
+use kinds::{FirstLastAccumulator, CountAccumulator, MinMaxAccumulator, AccumulatorKind, BytesMinMaxAccumulator};
+use lists::ArrayAggAccumulator;
+use nested::NestedValueAccumulator;
+use numbers::{FixedWidthCell, AccumulatorState};
+use user_defined::UserDefinedAccumulator;
+pub use rewrite::AccumulatorMigration;
+use sums::{RetractableVarianceAccumulator, VarianceAccumulator, SumAvgAccumulator};
 
 /// The rows of one accumulator update: row `i` of the arguments belongs to group `groups[i]`.
-pub struct Rows<'a> {
+pub struct AccumulatorRows<'a> {
     groups: &'a [u32],
     /// Rows that count: the argument is not NULL and the FILTER is TRUE. None: all.
     mask: Option<&'a BooleanBuffer>,
@@ -51,7 +51,7 @@ pub struct Rows<'a> {
     at: RowSelection<'a>,
 }
 
-impl Rows<'_> {
+impl AccumulatorRows<'_> {
     #[inline(always)]
     fn counts(&self, i: usize) -> bool {
         self.mask.is_none_or(|mask| mask.value(i))
@@ -82,7 +82,7 @@ impl Rows<'_> {
 
     /// Adds or retracts `value(i)` for every row that counts.
     #[inline(always)]
-    fn fold<T, C: Cell<T>>(&self, cells: &mut [C], value: impl Fn(usize) -> T) -> Result<isize> {
+    fn fold<T, C: FixedWidthCell<T>>(&self, cells: &mut [C], value: impl Fn(usize) -> T) -> Result<isize> {
         match self.signs {
             None => self.each(cells, |cell, i| cell.add(value(i)))?,
             Some(signs) => {
@@ -96,7 +96,7 @@ impl Rows<'_> {
 /// One aggregate over all groups. Dispatched once a batch.
 trait Accumulator: Any + Send {
     fn resize(&mut self, groups: usize);
-    fn update(&mut self, arg: Option<&ArrayRef>, rows: &Rows<'_>) -> Result<()>;
+    fn update(&mut self, arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<()>;
     fn merge(&mut self, groups: &[u32], other: &dyn Accumulator) -> Result<()>;
     fn merge_states(&mut self, groups: &[u32], states: &[ArrayRef]) -> Result<()>;
     fn states(&self, groups: &[u32]) -> Result<Vec<ArrayRef>>;
@@ -109,14 +109,14 @@ trait Accumulator: Any + Send {
     fn memory_bytes(&self) -> usize;
 }
 
-struct Column<K: Kind> {
+struct AccumulatorColumn<K: AccumulatorKind> {
     kind: K,
     cells: Vec<K::Cell>,
     /// The sum of the cells' heap bytes. It must be exact, because rounding errors would accumulate.
     heap: usize,
 }
 
-impl<K: Kind> Column<K> {
+impl<K: AccumulatorKind> AccumulatorColumn<K> {
     /// Merges `other` into a group's cell and updates `heap`, which costs nothing for cells without heap data.
     #[inline(always)]
     fn merge_cell(&mut self, group: u32, other: &K::Cell) -> Result<()> {
@@ -128,21 +128,21 @@ impl<K: Kind> Column<K> {
     }
 }
 
-impl<K: Kind> Accumulator for Column<K> {
+impl<K: AccumulatorKind> Accumulator for AccumulatorColumn<K> {
     fn resize(&mut self, groups: usize) {
         if self.cells.len() < groups {
             self.cells.resize(groups, K::Cell::default());
         }
     }
 
-    fn update(&mut self, arg: Option<&ArrayRef>, rows: &Rows<'_>) -> Result<()> {
+    fn update(&mut self, arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<()> {
         let added = self.kind.update(&mut self.cells, arg, rows)?;
         self.heap = self.heap.saturating_add_signed(added);
         Ok(())
     }
 
     fn merge(&mut self, groups: &[u32], other: &dyn Accumulator) -> Result<()> {
-        let other: &Column<K> =
+        let other: &AccumulatorColumn<K> =
             (other as &dyn Any).downcast_ref().expect("panes of one operator have the same aggregates");
         groups.iter().zip(&other.cells).try_for_each(|(to, cell)| self.merge_cell(*to, cell))
     }
@@ -185,14 +185,14 @@ impl<K: Kind> Accumulator for Column<K> {
     }
 }
 
-fn column<K: Kind>(kind: K) -> Box<dyn Accumulator> {
-    Box::new(Column { kind, cells: Vec::new(), heap: 0 })
+fn column<K: AccumulatorKind>(kind: K) -> Box<dyn Accumulator> {
+    Box::new(AccumulatorColumn { kind, cells: Vec::new(), heap: 0 })
 }
 
 /// Creates the accumulator for one aggregate.
 fn accumulator(of: &AggregateCall, retracting: bool) -> Result<Box<dyn Accumulator>> {
     if of.function == F::Own {
-        return Ok(Box::new(Own::new(of)?));
+        return Ok(Box::new(UserDefinedAccumulator::new(of)?));
     }
     match of.function {
         F::MlCounts if !Feature::Learning.is_built() => return Err(Feature::Learning.missing()),
@@ -205,46 +205,46 @@ fn accumulator(of: &AggregateCall, retracting: bool) -> Result<Box<dyn Accumulat
     let float = matches!(of.arg_ty, DataType::Float32 | DataType::Float64);
     let nested = matches!(of.arg_ty, DataType::Row(_) | DataType::Array(_) | DataType::Map(..) | DataType::Interval);
     if nested && (of.distinct || of.function != F::Count) {
-        return Ok(Box::new(Nested::new(of, retracting)?));
+        return Ok(Box::new(NestedValueAccumulator::new(of, retracting)?));
     }
     let of = of.clone();
     let extreme = matches!(of.function, F::Min | F::Max);
     let is_bag = of.distinct && !extreme && of.arg.is_some() && !matches!(of.function, F::FirstValue | F::LastValue);
     if of.function == F::ArrayAgg {
         return Ok(match (bytes, decimal) {
-            (true, _) => column(Lists::<Box<[u8]>> { of, value: PhantomData }),
-            (_, true) => column(Lists::<i128> { of, value: PhantomData }),
-            _ => column(Lists::<i64> { of, value: PhantomData }),
+            (true, _) => column(ArrayAggAccumulator::<Box<[u8]>> { of, value: PhantomData }),
+            (_, true) => column(ArrayAggAccumulator::<i128> { of, value: PhantomData }),
+            _ => column(ArrayAggAccumulator::<i64> { of, value: PhantomData }),
         });
     }
     let is_bitmap = matches!(of.function, F::BitmapBuild | F::BitmapOr | F::BitmapAnd | F::BitmapXor);
     if is_bag || ((extreme || is_bitmap) && retracting) || of.function == F::Collect {
         return Ok(match (bytes, decimal) {
-            (true, _) => column(Bags::<Box<[u8]>> { of, value: PhantomData }),
-            (_, true) => column(Bags::<i128> { of, value: PhantomData }),
-            _ => column(Bags::<i64> { of, value: PhantomData }),
+            (true, _) => column(MultisetAccumulator::<Box<[u8]>> { of, value: PhantomData }),
+            (_, true) => column(MultisetAccumulator::<i128> { of, value: PhantomData }),
+            _ => column(MultisetAccumulator::<i64> { of, value: PhantomData }),
         });
     }
     Ok(match of.function {
-        F::Count => column(Counts),
-        F::Sum | F::Avg if decimal => column(Sums::<i128> { of, sum: PhantomData }),
-        F::Sum | F::Avg if float => column(Sums::<f64> { of, sum: PhantomData }),
-        F::Sum | F::Avg => column(Sums::<i64> { of, sum: PhantomData }),
-        F::StddevPop | F::StddevSamp | F::VarPop | F::VarSamp if retracting => column(RetractableSpread { of }),
-        F::StddevPop | F::StddevSamp | F::VarPop | F::VarSamp => column(Spread { of }),
-        F::Min if bytes => column(Texts::<false> { of }),
-        F::Max if bytes => column(Texts::<true> { of }),
-        F::Min if decimal => column(Extremes::<i128, false> { of, value: PhantomData }),
-        F::Max if decimal => column(Extremes::<i128, true> { of, value: PhantomData }),
-        F::Min => column(Extremes::<i64, false> { of, value: PhantomData }),
-        F::Max => column(Extremes::<i64, true> { of, value: PhantomData }),
-        F::FirstValue | F::LastValue if bytes => column(Arrivals::<Box<[u8]>> { of, retracting, value: PhantomData }),
-        F::FirstValue | F::LastValue if decimal => column(Arrivals::<i128> { of, retracting, value: PhantomData }),
-        F::FirstValue | F::LastValue => column(Arrivals::<i64> { of, retracting, value: PhantomData }),
-        F::BitmapBuild => column(Built),
-        F::BitmapOr => column(Bitmaps::<OR>),
-        F::BitmapAnd => column(Bitmaps::<AND>),
-        F::BitmapXor => column(Bitmaps::<XOR>),
+        F::Count => column(CountAccumulator),
+        F::Sum | F::Avg if decimal => column(SumAvgAccumulator::<i128> { of, sum: PhantomData }),
+        F::Sum | F::Avg if float => column(SumAvgAccumulator::<f64> { of, sum: PhantomData }),
+        F::Sum | F::Avg => column(SumAvgAccumulator::<i64> { of, sum: PhantomData }),
+        F::StddevPop | F::StddevSamp | F::VarPop | F::VarSamp if retracting => column(RetractableVarianceAccumulator { of }),
+        F::StddevPop | F::StddevSamp | F::VarPop | F::VarSamp => column(VarianceAccumulator { of }),
+        F::Min if bytes => column(BytesMinMaxAccumulator::<false> { of }),
+        F::Max if bytes => column(BytesMinMaxAccumulator::<true> { of }),
+        F::Min if decimal => column(MinMaxAccumulator::<i128, false> { of, value: PhantomData }),
+        F::Max if decimal => column(MinMaxAccumulator::<i128, true> { of, value: PhantomData }),
+        F::Min => column(MinMaxAccumulator::<i64, false> { of, value: PhantomData }),
+        F::Max => column(MinMaxAccumulator::<i64, true> { of, value: PhantomData }),
+        F::FirstValue | F::LastValue if bytes => column(FirstLastAccumulator::<Box<[u8]>> { of, retracting, value: PhantomData }),
+        F::FirstValue | F::LastValue if decimal => column(FirstLastAccumulator::<i128> { of, retracting, value: PhantomData }),
+        F::FirstValue | F::LastValue => column(FirstLastAccumulator::<i64> { of, retracting, value: PhantomData }),
+        F::BitmapBuild => column(BitmapBuildAccumulator),
+        F::BitmapOr => column(BitmapCombineAccumulator::<OR>),
+        F::BitmapAnd => column(BitmapCombineAccumulator::<AND>),
+        F::BitmapXor => column(BitmapCombineAccumulator::<XOR>),
         F::ArrayAgg | F::Collect | F::Own | F::MlCounts => {
             return Err(Error::new(ErrorCode::Internal, "an aggregate without an accumulator"));
         }
@@ -252,17 +252,17 @@ fn accumulator(of: &AggregateCall, retracting: bool) -> Result<Box<dyn Accumulat
 }
 
 /// The accumulators of an operator's aggregates, over one set of groups.
-pub struct Accumulators {
+pub struct GroupAccumulators {
     list: Vec<(AggregateCall, Box<dyn Accumulator>)>,
 }
 
-impl Accumulators {
-    pub fn new(aggregates: &[AggregateCall], retracting: bool) -> Result<Accumulators> {
+impl GroupAccumulators {
+    pub fn new(aggregates: &[AggregateCall], retracting: bool) -> Result<GroupAccumulators> {
         let list = aggregates.iter().map(|of| Ok((of.clone(), accumulator(of, retracting)?))).collect::<Result<_>>()?;
-        Ok(Accumulators { list })
+        Ok(GroupAccumulators { list })
     }
 
-    /// Columns of the input that [`Accumulators::update`] reads.
+    /// Columns of the input that [`GroupAccumulators::update`] reads.
     pub fn columns(aggregates: &[AggregateCall]) -> Vec<usize> {
         let mut columns: Vec<usize> = aggregates.iter().flat_map(|of| of.arg.into_iter().chain(of.filter)).collect();
         columns.sort_unstable();
@@ -301,13 +301,13 @@ impl Accumulators {
                 (Some(nulls), Some(filter)) => Some(&nulls & &filter),
                 (nulls, filter) => nulls.or(filter),
             };
-            accumulator.update(arg, &Rows { groups, mask: mask.as_ref(), signs, first, at })?;
+            accumulator.update(arg, &AccumulatorRows { groups, mask: mask.as_ref(), signs, first, at })?;
         }
         Ok(())
     }
 
     /// Merges group i of `other` into group `groups[i]`.
-    pub fn merge(&mut self, groups: &[u32], other: &Accumulators) -> Result<()> {
+    pub fn merge(&mut self, groups: &[u32], other: &GroupAccumulators) -> Result<()> {
         self.list
             .iter_mut()
             .zip(&other.list)
@@ -346,7 +346,7 @@ impl Accumulators {
         self.list.iter().for_each(|(_, accumulator)| accumulator.put(group, out));
     }
 
-    /// Merges state encoded by [`Accumulators::put`] into a group, which restores it if the group is empty. Returns the
+    /// Merges state encoded by [`GroupAccumulators::put`] into a group, which restores it if the group is empty. Returns the
     /// state's highest arrival sequence number.
     pub fn merge_bytes(&mut self, group: u32, input: &mut &[u8]) -> Result<u64> {
         let mut latest = 0;
@@ -392,7 +392,7 @@ mod tests {
         let column: ArrayRef = Arc::new(StringArray::from_iter_values((0..100).map(text)));
         let groups = vec![0; 100];
         for of in calls {
-            let mut accumulators = Accumulators::new(std::slice::from_ref(&of), true).unwrap();
+            let mut accumulators = GroupAccumulators::new(std::slice::from_ref(&of), true).unwrap();
             accumulators.resize(1);
             let empty = accumulators.memory_bytes();
             for round in 0..10 {
@@ -423,7 +423,7 @@ mod tests {
             ty: DataType::Int64,
         };
         let make = || {
-            let mut accumulators = Accumulators::new(std::slice::from_ref(&of), false).unwrap();
+            let mut accumulators = GroupAccumulators::new(std::slice::from_ref(&of), false).unwrap();
             accumulators.resize(1);
             accumulators
         };

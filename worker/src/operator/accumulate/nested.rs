@@ -1,6 +1,6 @@
 //! Aggregates over arrays, maps and rows: values are encoded in Arrow's row format and passed to a bytes accumulator.
 
-use super::{Accumulator, Rows, accumulator};
+use super::{Accumulator, AccumulatorRows, accumulator};
 use crate::error::{ErrorContext, Error, Result};
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, BinaryArray, ListArray, new_null_array};
@@ -11,7 +11,7 @@ use ef_proto::schema::DataType;
 use std::any::Any;
 use std::sync::Arc;
 
-pub struct Nested {
+pub struct NestedValueAccumulator {
     of: AggregateCall,
     converter: RowConverter,
     /// NULL in the row format.
@@ -19,8 +19,8 @@ pub struct Nested {
     bytes: Box<dyn Accumulator>,
 }
 
-impl Nested {
-    pub fn new(of: &AggregateCall, retracting: bool) -> Result<Nested> {
+impl NestedValueAccumulator {
+    pub fn new(of: &AggregateCall, retracting: bool) -> Result<NestedValueAccumulator> {
         let ty = match of.function {
             F::Count => Some(DataType::Int64),
             F::FirstValue | F::LastValue => Some(DataType::Bytes),
@@ -36,7 +36,7 @@ impl Nested {
         let nulls = converter.convert_columns(&[new_null_array(&arrow, 1)]).internal(|| "NULL as a row".into())?;
         let null = nulls.row(0).as_ref().to_vec();
         let bytes = accumulator(&AggregateCall { arg_ty: DataType::Bytes, ty, ..of.clone() }, retracting)?;
-        Ok(Nested { of: of.clone(), converter, null, bytes })
+        Ok(NestedValueAccumulator { of: of.clone(), converter, null, bytes })
     }
 
     fn encode(&self, column: &ArrayRef) -> Result<ArrayRef> {
@@ -53,18 +53,18 @@ impl Nested {
     }
 }
 
-impl Accumulator for Nested {
+impl Accumulator for NestedValueAccumulator {
     fn resize(&mut self, groups: usize) {
         self.bytes.resize(groups);
     }
 
-    fn update(&mut self, arg: Option<&ArrayRef>, rows: &Rows<'_>) -> Result<()> {
+    fn update(&mut self, arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<()> {
         let arg = arg.map(|column| self.encode(column)).transpose()?;
         self.bytes.update(arg.as_ref(), rows)
     }
 
     fn merge(&mut self, groups: &[u32], other: &dyn Accumulator) -> Result<()> {
-        let other: &Nested =
+        let other: &NestedValueAccumulator =
             (other as &dyn Any).downcast_ref().expect("panes of one operator have the same aggregates");
         self.bytes.merge(groups, other.bytes.as_ref())
     }
@@ -114,7 +114,7 @@ impl Accumulator for Nested {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Accumulators;
+    use super::super::GroupAccumulators;
     use super::*;
     use crate::keys::RowSelection;
     use arrow_array::types::{Int32Type, Int64Type};
@@ -137,7 +137,7 @@ mod tests {
             call(F::Count, true, DataType::Int64),
         ];
         let make = || {
-            let mut accumulators = Accumulators::new(&calls, false).expect("they take arrays");
+            let mut accumulators = GroupAccumulators::new(&calls, false).expect("they take arrays");
             accumulators.resize(1);
             accumulators
         };

@@ -1,17 +1,17 @@
 //! Fixed-width accumulator state: counts, sums and means, variances, and MIN and MAX of fixed-width values. There is
 //! one cell per group, so that a row touches one cache line.
 
-use super::lane::{Lane, take};
+use super::value_types::{AccumulatorValue, take};
 use crate::error::{Error, Result};
 
 /// One group's state in a fixed-width accumulator. `T` is the argument's value type.
-pub trait Cell<T>: Copy + Default + Send {
+pub trait FixedWidthCell<T>: Copy + Default + Send {
     fn add(&mut self, value: T) -> Result<()>;
     fn retract(&mut self, value: T) -> Result<()>;
 }
 
 /// The operations on a group's accumulator state that do not depend on the argument type.
-pub trait State: Clone + Default + Send {
+pub trait AccumulatorState: Clone + Default + Send {
     /// Merges another cell's state into this one.
     fn merge(&mut self, other: &Self) -> Result<()>;
     fn put(&self, out: &mut Vec<u8>);
@@ -28,14 +28,14 @@ pub trait State: Clone + Default + Send {
 
 /// The running sum and count of integers (wrapping, as in Flink), doubles or decimals.
 #[derive(Clone, Copy, Default)]
-pub struct Sum<S> {
+pub struct SumState<S> {
     pub sum: S,
     pub n: i64,
 }
 
 macro_rules! sum_cell {
     ($ty:ty, |$a:ident, $b:ident| $add:expr, $sub:expr) => {
-        impl Cell<$ty> for Sum<$ty> {
+        impl FixedWidthCell<$ty> for SumState<$ty> {
             #[inline(always)]
             fn add(&mut self, $b: $ty) -> Result<()> {
                 let $a = self.sum;
@@ -53,7 +53,7 @@ macro_rules! sum_cell {
             }
         }
 
-        impl State for Sum<$ty> {
+        impl AccumulatorState for SumState<$ty> {
             #[inline(always)]
             fn merge(&mut self, other: &Self) -> Result<()> {
                 let ($a, $b) = (self.sum, other.sum);
@@ -68,7 +68,7 @@ macro_rules! sum_cell {
             }
 
             fn get(input: &mut &[u8]) -> Result<Self> {
-                Ok(Sum { sum: <$ty>::from_le_bytes(take(input)?), n: i64::from_le_bytes(take(input)?) })
+                Ok(SumState { sum: <$ty>::from_le_bytes(take(input)?), n: i64::from_le_bytes(take(input)?) })
             }
         }
     };
@@ -85,11 +85,11 @@ pub fn too_large() -> Error {
 
 /// One group's state for COUNT.
 #[derive(Clone, Copy, Default)]
-pub struct Count {
+pub struct CountState {
     pub n: i64,
 }
 
-impl State for Count {
+impl AccumulatorState for CountState {
     #[inline(always)]
     fn merge(&mut self, other: &Self) -> Result<()> {
         self.n += other.n;
@@ -101,19 +101,19 @@ impl State for Count {
     }
 
     fn get(input: &mut &[u8]) -> Result<Self> {
-        Ok(Count { n: i64::from_le_bytes(take(input)?) })
+        Ok(CountState { n: i64::from_le_bytes(take(input)?) })
     }
 }
 
 /// Variance state: count, mean and sum of squared deviations, using Welford's update and Chan's merge.
 #[derive(Clone, Copy, Default)]
-pub struct Moments {
+pub struct VarianceState {
     pub n: i64,
     pub mean: f64,
     pub m2: f64,
 }
 
-impl Cell<f64> for Moments {
+impl FixedWidthCell<f64> for VarianceState {
     #[inline(always)]
     fn add(&mut self, value: f64) -> Result<()> {
         self.n += 1;
@@ -128,7 +128,7 @@ impl Cell<f64> for Moments {
     }
 }
 
-impl State for Moments {
+impl AccumulatorState for VarianceState {
     #[inline(always)]
     fn merge(&mut self, other: &Self) -> Result<()> {
         if other.n == 0 {
@@ -154,7 +154,7 @@ impl State for Moments {
     }
 
     fn get(input: &mut &[u8]) -> Result<Self> {
-        Ok(Moments {
+        Ok(VarianceState {
             n: i64::from_le_bytes(take(input)?),
             mean: f64::from_le_bytes(take(input)?),
             m2: f64::from_le_bytes(take(input)?),
@@ -164,80 +164,80 @@ impl State for Moments {
 
 /// A double-double number, accurate to about 32 digits, so that squares can be retracted from a sum without residual error.
 #[derive(Clone, Copy, Default)]
-struct Twin(f64, f64);
+struct DoubleDouble(f64, f64);
 
-impl Twin {
-    fn of_sum(a: f64, b: f64) -> Twin {
+impl DoubleDouble {
+    fn of_sum(a: f64, b: f64) -> DoubleDouble {
         let sum = a + b;
         let part = sum - a;
-        Twin(sum, (a - (sum - part)) + (b - part))
+        DoubleDouble(sum, (a - (sum - part)) + (b - part))
     }
 
-    fn of_product(a: f64, b: f64) -> Twin {
+    fn of_product(a: f64, b: f64) -> DoubleDouble {
         let product = a * b;
-        Twin(product, a.mul_add(b, -product))
+        DoubleDouble(product, a.mul_add(b, -product))
     }
 
-    fn plus(self, other: Twin) -> Twin {
-        let high = Twin::of_sum(self.0, other.0);
-        let low = Twin::of_sum(self.1, other.1);
-        let sum = Twin::of_sum(high.0, high.1 + low.0);
-        Twin::of_sum(sum.0, sum.1 + low.1)
+    fn plus(self, other: DoubleDouble) -> DoubleDouble {
+        let high = DoubleDouble::of_sum(self.0, other.0);
+        let low = DoubleDouble::of_sum(self.1, other.1);
+        let sum = DoubleDouble::of_sum(high.0, high.1 + low.0);
+        DoubleDouble::of_sum(sum.0, sum.1 + low.1)
     }
 
-    fn minus(self, other: Twin) -> Twin {
-        self.plus(Twin(-other.0, -other.1))
+    fn minus(self, other: DoubleDouble) -> DoubleDouble {
+        self.plus(DoubleDouble(-other.0, -other.1))
     }
 
-    fn square(self) -> Twin {
-        let high = Twin::of_product(self.0, self.0);
-        Twin::of_sum(high.0, high.1 + 2.0 * self.0 * self.1)
+    fn square(self) -> DoubleDouble {
+        let high = DoubleDouble::of_product(self.0, self.0);
+        DoubleDouble::of_sum(high.0, high.1 + 2.0 * self.0 * self.1)
     }
 
-    fn over(self, n: f64) -> Twin {
+    fn over(self, n: f64) -> DoubleDouble {
         let first = self.0 / n;
-        let rest = self.minus(Twin::of_product(first, n));
-        Twin::of_sum(first, (rest.0 + rest.1) / n)
+        let rest = self.minus(DoubleDouble::of_product(first, n));
+        DoubleDouble::of_sum(first, (rest.0 + rest.1) / n)
     }
 }
 
 /// Variance state for retractable input: count, sum and sum of squares. Reversing Welford's update would leave rounding
 /// errors from retracted values; these sums do not.
 #[derive(Clone, Copy, Default)]
-pub struct Powers {
+pub struct RetractableVarianceState {
     n: i64,
-    sum: Twin,
-    squares: Twin,
+    sum: DoubleDouble,
+    squares: DoubleDouble,
 }
 
-impl Powers {
-    pub fn moments(&self) -> Moments {
+impl RetractableVarianceState {
+    pub fn moments(&self) -> VarianceState {
         if self.n <= 0 {
-            return Moments { n: self.n, ..Moments::default() };
+            return VarianceState { n: self.n, ..VarianceState::default() };
         }
         let n = self.n as f64;
         let m2 = self.squares.minus(self.sum.square().over(n));
-        Moments { n: self.n, mean: self.sum.0 / n, m2: m2.0 }
+        VarianceState { n: self.n, mean: self.sum.0 / n, m2: m2.0 }
     }
 }
 
-impl Cell<f64> for Powers {
+impl FixedWidthCell<f64> for RetractableVarianceState {
     fn add(&mut self, value: f64) -> Result<()> {
         self.n += 1;
-        self.sum = self.sum.plus(Twin(value, 0.0));
-        self.squares = self.squares.plus(Twin::of_product(value, value));
+        self.sum = self.sum.plus(DoubleDouble(value, 0.0));
+        self.squares = self.squares.plus(DoubleDouble::of_product(value, value));
         Ok(())
     }
 
     fn retract(&mut self, value: f64) -> Result<()> {
         self.n -= 1;
-        self.sum = self.sum.minus(Twin(value, 0.0));
-        self.squares = self.squares.minus(Twin::of_product(value, value));
+        self.sum = self.sum.minus(DoubleDouble(value, 0.0));
+        self.squares = self.squares.minus(DoubleDouble::of_product(value, value));
         Ok(())
     }
 }
 
-impl State for Powers {
+impl AccumulatorState for RetractableVarianceState {
     fn merge(&mut self, other: &Self) -> Result<()> {
         self.n += other.n;
         self.sum = self.sum.plus(other.sum);
@@ -255,22 +255,22 @@ impl State for Powers {
     fn get(input: &mut &[u8]) -> Result<Self> {
         let n = i64::from_le_bytes(take(input)?);
         let mut part = || take(input).map(f64::from_le_bytes);
-        Ok(Powers { n, sum: Twin(part()?, part()?), squares: Twin(part()?, part()?) })
+        Ok(RetractableVarianceState { n, sum: DoubleDouble(part()?, part()?), squares: DoubleDouble(part()?, part()?) })
     }
 }
 
 /// One group's state for MIN or MAX of fixed-width values.
 #[derive(Clone, Copy, Default)]
-pub struct Extreme<T, const MAX: bool> {
+pub struct MinMaxState<T, const MAX: bool> {
     pub value: T,
     pub some: bool,
 }
 
-impl<T: Copy + Ord + Default + Send, const MAX: bool> Cell<T> for Extreme<T, MAX> {
+impl<T: Copy + Ord + Default + Send, const MAX: bool> FixedWidthCell<T> for MinMaxState<T, MAX> {
     #[inline(always)]
     fn add(&mut self, value: T) -> Result<()> {
         if !self.some || (if MAX { value > self.value } else { value < self.value }) {
-            *self = Extreme { value, some: true };
+            *self = MinMaxState { value, some: true };
         }
         Ok(())
     }
@@ -280,7 +280,7 @@ impl<T: Copy + Ord + Default + Send, const MAX: bool> Cell<T> for Extreme<T, MAX
     }
 }
 
-impl<T: Lane + Copy, const MAX: bool> State for Extreme<T, MAX> {
+impl<T: AccumulatorValue + Copy, const MAX: bool> AccumulatorState for MinMaxState<T, MAX> {
     #[inline(always)]
     fn merge(&mut self, other: &Self) -> Result<()> {
         if other.some { self.add(other.value) } else { Ok(()) }
@@ -293,6 +293,6 @@ impl<T: Lane + Copy, const MAX: bool> State for Extreme<T, MAX> {
 
     fn get(input: &mut &[u8]) -> Result<Self> {
         let [some] = take(input)?;
-        Ok(Extreme { some: some != 0, value: T::get(input)? })
+        Ok(MinMaxState { some: some != 0, value: T::get(input)? })
     }
 }

@@ -5,39 +5,39 @@ use super::{Accumulator, accumulator};
 use crate::error::{ErrorCode, Error, Result};
 use ef_proto::plan::AggregateCall;
 
-pub struct Rewrite {
+pub struct AccumulatorMigration {
     written: Vec<Box<dyn Accumulator>>,
     /// The end offset of each old aggregate's state in the current group.
     ends: Vec<usize>,
-    parts: Vec<Part>,
+    parts: Vec<MigratedStateSource>,
 }
 
 /// The source of a new aggregate's state.
-enum Part {
+enum MigratedStateSource {
     Written(usize),
     /// The encoded state of an empty group.
     Fresh(Vec<u8>),
 }
 
-impl Rewrite {
+impl AccumulatorMigration {
     /// Creates the migration. `from` maps the new aggregates to the old ones; see [`ef_proto::plan::StateInheritance`].
-    pub fn new(written: &[AggregateCall], now: &[AggregateCall], from: &[usize], retracting: bool) -> Result<Rewrite> {
+    pub fn new(written: &[AggregateCall], now: &[AggregateCall], from: &[usize], retracting: bool) -> Result<AccumulatorMigration> {
         let empty = |of: &AggregateCall| -> Result<Box<dyn Accumulator>> {
             let mut accumulator = accumulator(of, retracting)?;
             accumulator.resize(1);
             Ok(accumulator)
         };
         let part = |(of, from): (&AggregateCall, &usize)| match from.checked_sub(1) {
-            Some(at) if at < written.len() => Ok(Part::Written(at)),
+            Some(at) if at < written.len() => Ok(MigratedStateSource::Written(at)),
             Some(_) => Err(Error::new(ErrorCode::Internal, "state of another operator lacks an aggregate")),
             None => {
                 let mut state = Vec::new();
                 empty(of)?.put(0, &mut state);
-                Ok(Part::Fresh(state))
+                Ok(MigratedStateSource::Fresh(state))
             }
         };
         let parts = now.iter().zip(from).map(part).collect::<Result<_>>()?;
-        Ok(Rewrite { written: written.iter().map(empty).collect::<Result<_>>()?, ends: Vec::new(), parts })
+        Ok(AccumulatorMigration { written: written.iter().map(empty).collect::<Result<_>>()?, ends: Vec::new(), parts })
     }
 
     /// Reads one group's old state from `input` and appends the migrated state to `out`.
@@ -51,11 +51,11 @@ impl Rewrite {
         }
         for part in &self.parts {
             match part {
-                Part::Written(at) => {
+                MigratedStateSource::Written(at) => {
                     let start = at.checked_sub(1).map_or(0, |before| self.ends[before]);
                     out.extend_from_slice(&state[start..self.ends[*at]]);
                 }
-                Part::Fresh(state) => out.extend_from_slice(state),
+                MigratedStateSource::Fresh(state) => out.extend_from_slice(state),
             }
         }
         Ok(())

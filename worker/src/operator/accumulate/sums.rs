@@ -1,9 +1,9 @@
 //! The accumulators for SUM, AVG, STDDEV and VAR.
 
-use super::Rows;
+use super::AccumulatorRows;
 use super::columns::{as_f64, decimals, doubles, ints, scale_of, wide, wrapped};
-use super::kinds::{Kind, needed};
-use super::numbers::{Cell, Moments, Powers, State, Sum, too_large};
+use super::kinds::{AccumulatorKind, needed};
+use super::numbers::{FixedWidthCell, VarianceState, RetractableVarianceState, AccumulatorState, SumState, too_large};
 use crate::error::Result;
 use crate::keys::as_i64;
 use arrow_array::cast::AsArray;
@@ -14,20 +14,20 @@ use ef_proto::schema::DataType;
 use std::sync::Arc;
 
 /// The accumulator for SUM and AVG; `S` is the type of the sum.
-pub struct Sums<S> {
+pub struct SumAvgAccumulator<S> {
     pub of: AggregateCall,
     pub sum: std::marker::PhantomData<S>,
 }
 
 /// A numeric type in which sums are accumulated.
-pub trait Total: Copy + Default + Send + 'static {
+pub trait SumValue: Copy + Default + Send + 'static {
     /// Returns a column's values: borrowed if possible, otherwise converted into the buffer `wide`.
     fn values<'a>(column: &'a ArrayRef, wide: &'a mut Vec<Self>) -> Result<&'a [Self]>;
     fn column(ty: &DataType, sums: impl Iterator<Item = Option<Self>>) -> Result<ArrayRef>;
-    fn means<'a>(of: &AggregateCall, cells: impl Iterator<Item = &'a Sum<Self>>) -> Result<ArrayRef>;
+    fn means<'a>(of: &AggregateCall, cells: impl Iterator<Item = &'a SumState<Self>>) -> Result<ArrayRef>;
 }
 
-impl Total for i64 {
+impl SumValue for i64 {
     fn values<'a>(column: &'a ArrayRef, wide: &'a mut Vec<i64>) -> Result<&'a [i64]> {
         Ok(as_i64(column, wide))
     }
@@ -36,7 +36,7 @@ impl Total for i64 {
         wrapped(ty, sums)
     }
 
-    fn means<'a>(of: &AggregateCall, cells: impl Iterator<Item = &'a Sum<i64>>) -> Result<ArrayRef> {
+    fn means<'a>(of: &AggregateCall, cells: impl Iterator<Item = &'a SumState<i64>>) -> Result<ArrayRef> {
         match &of.ty {
             DataType::Float32 | DataType::Float64 | DataType::Decimal { .. } => {
                 doubles(&of.ty, cells.map(|cell| (cell.n != 0).then(|| cell.sum as f64 / cell.n as f64)))
@@ -46,7 +46,7 @@ impl Total for i64 {
     }
 }
 
-impl Total for f64 {
+impl SumValue for f64 {
     fn values<'a>(column: &'a ArrayRef, wide: &'a mut Vec<f64>) -> Result<&'a [f64]> {
         as_f64(column, wide)
     }
@@ -55,12 +55,12 @@ impl Total for f64 {
         doubles(ty, sums)
     }
 
-    fn means<'a>(of: &AggregateCall, cells: impl Iterator<Item = &'a Sum<f64>>) -> Result<ArrayRef> {
+    fn means<'a>(of: &AggregateCall, cells: impl Iterator<Item = &'a SumState<f64>>) -> Result<ArrayRef> {
         doubles(&of.ty, cells.map(|cell| (cell.n != 0).then(|| cell.sum / cell.n as f64)))
     }
 }
 
-impl Total for i128 {
+impl SumValue for i128 {
     fn values<'a>(column: &'a ArrayRef, _: &'a mut Vec<i128>) -> Result<&'a [i128]> {
         Ok(decimals(column)?.values())
     }
@@ -69,7 +69,7 @@ impl Total for i128 {
         wide(ty, sums.map(Ok))
     }
 
-    fn means<'a>(of: &AggregateCall, cells: impl Iterator<Item = &'a Sum<i128>>) -> Result<ArrayRef> {
+    fn means<'a>(of: &AggregateCall, cells: impl Iterator<Item = &'a SumState<i128>>) -> Result<ArrayRef> {
         if let DataType::Decimal { scale, .. } = of.ty {
             let more = i32::from(scale) - i32::from(scale_of(&of.arg_ty));
             return wide(&of.ty, cells.map(|cell| mean(cell, more)));
@@ -79,19 +79,19 @@ impl Total for i128 {
     }
 }
 
-impl<S: Total> Kind for Sums<S>
+impl<S: SumValue> AccumulatorKind for SumAvgAccumulator<S>
 where
-    Sum<S>: Cell<S> + State,
+    SumState<S>: FixedWidthCell<S> + AccumulatorState,
 {
-    type Cell = Sum<S>;
+    type Cell = SumState<S>;
 
-    fn update(&self, cells: &mut [Sum<S>], arg: Option<&ArrayRef>, rows: &Rows<'_>) -> Result<isize> {
+    fn update(&self, cells: &mut [SumState<S>], arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<isize> {
         let mut wide = Vec::new();
         let values = S::values(needed(arg)?, &mut wide)?;
         rows.fold(cells, |i| values[i])
     }
 
-    fn finish(&self, cells: &mut dyn Iterator<Item = &Sum<S>>) -> Result<ArrayRef> {
+    fn finish(&self, cells: &mut dyn Iterator<Item = &SumState<S>>) -> Result<ArrayRef> {
         match self.of.function {
             F::Avg => S::means(&self.of, cells),
             _ => S::column(&self.of.ty, cells.map(|cell| (cell.n != 0).then_some(cell.sum))),
@@ -99,7 +99,7 @@ where
     }
 
     /// Returns the partial sums and, for AVG, their counts. For SUM, NULL marks a group without values.
-    fn states(&self, cells: &mut dyn Iterator<Item = &Sum<S>>) -> Result<Vec<ArrayRef>> {
+    fn states(&self, cells: &mut dyn Iterator<Item = &SumState<S>>) -> Result<Vec<ArrayRef>> {
         let (avg, cells) = (self.of.function == F::Avg, cells.collect::<Vec<_>>());
         let ty = self.of.state_types().into_iter().next().unwrap_or(DataType::Null);
         let mut states = vec![S::column(&ty, cells.iter().map(|cell| (avg || cell.n != 0).then_some(cell.sum)))?];
@@ -109,7 +109,7 @@ where
         Ok(states)
     }
 
-    fn cells(&self, states: &[ArrayRef]) -> Result<Vec<Sum<S>>> {
+    fn cells(&self, states: &[ArrayRef]) -> Result<Vec<SumState<S>>> {
         let counts = match self.of.function {
             F::Avg => ints(&states[1])?.values().to_vec(),
             _ => (0..states[0].len()).map(|i| i64::from(states[0].is_valid(i))).collect(),
@@ -119,13 +119,13 @@ where
         Ok(counts
             .into_iter()
             .zip(sums)
-            .map(|(n, sum)| Sum { sum: if n == 0 { S::default() } else { *sum }, n })
+            .map(|(n, sum)| SumState { sum: if n == 0 { S::default() } else { *sum }, n })
             .collect())
     }
 }
 
 /// The mean of decimals, with the scale increased by `more` digits and rounded half up.
-fn mean(cell: &Sum<i128>, more: i32) -> Result<Option<i128>> {
+fn mean(cell: &SumState<i128>, more: i32) -> Result<Option<i128>> {
     if cell.n == 0 {
         return Ok(None);
     }
@@ -140,12 +140,12 @@ fn mean(cell: &Sum<i128>, more: i32) -> Result<Option<i128>> {
 }
 
 /// The accumulator for STDDEV and VAR.
-pub struct Spread {
+pub struct VarianceAccumulator {
     pub of: AggregateCall,
 }
 
 /// Computes the variance or standard deviation. NULL without rows, and for the sample forms also with one row.
-fn spread(function: F, cell: &Moments) -> Option<f64> {
+fn spread(function: F, cell: &VarianceState) -> Option<f64> {
     let sample = matches!(function, F::StddevSamp | F::VarSamp);
     if cell.n <= i64::from(sample) {
         return None;
@@ -156,21 +156,21 @@ fn spread(function: F, cell: &Moments) -> Option<f64> {
     Some(if matches!(function, F::StddevPop | F::StddevSamp) { variance.sqrt() } else { variance })
 }
 
-impl Kind for Spread {
-    type Cell = Moments;
+impl AccumulatorKind for VarianceAccumulator {
+    type Cell = VarianceState;
 
-    fn update(&self, cells: &mut [Moments], arg: Option<&ArrayRef>, rows: &Rows<'_>) -> Result<isize> {
+    fn update(&self, cells: &mut [VarianceState], arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<isize> {
         let mut wide = Vec::new();
         let values = as_f64(needed(arg)?, &mut wide)?;
         rows.fold(cells, |i| values[i])
     }
 
-    fn finish(&self, cells: &mut dyn Iterator<Item = &Moments>) -> Result<ArrayRef> {
+    fn finish(&self, cells: &mut dyn Iterator<Item = &VarianceState>) -> Result<ArrayRef> {
         doubles(&self.of.ty, cells.map(|cell| spread(self.of.function, cell)))
     }
 
-    fn states(&self, cells: &mut dyn Iterator<Item = &Moments>) -> Result<Vec<ArrayRef>> {
-        let cells: Vec<&Moments> = cells.collect();
+    fn states(&self, cells: &mut dyn Iterator<Item = &VarianceState>) -> Result<Vec<ArrayRef>> {
+        let cells: Vec<&VarianceState> = cells.collect();
         Ok(vec![
             Arc::new(Int64Array::from_iter_values(cells.iter().map(|cell| cell.n))),
             Arc::new(Float64Array::from_iter_values(cells.iter().map(|cell| cell.mean))),
@@ -178,29 +178,29 @@ impl Kind for Spread {
         ])
     }
 
-    fn cells(&self, states: &[ArrayRef]) -> Result<Vec<Moments>> {
+    fn cells(&self, states: &[ArrayRef]) -> Result<Vec<VarianceState>> {
         let n = ints(&states[0])?;
         let mean = states[1].as_primitive::<Float64Type>();
         let m2 = states[2].as_primitive::<Float64Type>();
-        Ok((0..n.len()).map(|i| Moments { n: n.value(i), mean: mean.value(i), m2: m2.value(i) }).collect())
+        Ok((0..n.len()).map(|i| VarianceState { n: n.value(i), mean: mean.value(i), m2: m2.value(i) }).collect())
     }
 }
 
 /// The accumulator for STDDEV and VAR over a changelog.
-pub struct RetractableSpread {
+pub struct RetractableVarianceAccumulator {
     pub of: AggregateCall,
 }
 
-impl Kind for RetractableSpread {
-    type Cell = Powers;
+impl AccumulatorKind for RetractableVarianceAccumulator {
+    type Cell = RetractableVarianceState;
 
-    fn update(&self, cells: &mut [Powers], arg: Option<&ArrayRef>, rows: &Rows<'_>) -> Result<isize> {
+    fn update(&self, cells: &mut [RetractableVarianceState], arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<isize> {
         let mut wide = Vec::new();
         let values = as_f64(needed(arg)?, &mut wide)?;
         rows.fold(cells, |i| values[i])
     }
 
-    fn finish(&self, cells: &mut dyn Iterator<Item = &Powers>) -> Result<ArrayRef> {
+    fn finish(&self, cells: &mut dyn Iterator<Item = &RetractableVarianceState>) -> Result<ArrayRef> {
         doubles(&self.of.ty, cells.map(|cell| spread(self.of.function, &cell.moments())))
     }
 }

@@ -2,12 +2,12 @@
 
 use super::*;
 use crate::operator::testing::*;
-use crate::state::Kind;
+use crate::state::StateStoreKind;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::collections::BTreeMap;
 
-fn history(seed: u64, keys: &[usize], kind: Kind, retracting: bool, distinct: bool) {
+fn history(seed: u64, keys: &[usize], kind: StateStoreKind, retracting: bool, distinct: bool) {
     let mut rng = SmallRng::seed_from_u64(seed);
     let context = format!("seed {seed}, keys {keys:?}, {kind:?}, retracting {retracting}, distinct {distinct}");
     let mut aggregates = if distinct { Vec::new() } else { aggregates(false) };
@@ -19,24 +19,24 @@ fn history(seed: u64, keys: &[usize], kind: Kind, retracting: bool, distinct: bo
     }
     let plan = plan::GroupAggregate { keys: keys.to_vec(), aggregates: aggregates.clone(), retracting, ttl_ms: None };
     let schema = if retracting { input().with_op() } else { input() };
-    let make = || GroupAggregate::new(&plan, &schema, &output(keys, &aggregates, &[]).with_op(), 16).unwrap();
+    let make = || GroupAggregateOperator::new(&plan, &schema, &output(keys, &aggregates, &[]).with_op(), 16).unwrap();
     let mut operator = make();
-    let mut out = World::new(kind);
+    let mut out = OperatorTestEnv::new(kind);
     operator.restore(&mut out.store, &[]).unwrap();
-    let mut rows: Vec<Vec<Value>> = Vec::new();
-    let mut shown: BTreeMap<String, Vec<Value>> = BTreeMap::new();
+    let mut rows: Vec<Vec<TestValue>> = Vec::new();
+    let mut shown: BTreeMap<String, Vec<TestValue>> = BTreeMap::new();
     for _ in 0..40 {
         let mut batch = Vec::new();
         for _ in 0..rng.random_range(1..12) {
             if retracting && !rows.is_empty() && rng.random_bool(0.5) {
                 let mut row = rows.swap_remove(rng.random_range(0..rows.len()));
-                row.push(Value::Int(RowKind::Delete as i64));
+                row.push(TestValue::Int(RowKind::Delete as i64));
                 batch.push(row);
             } else {
                 let mut row = random_row(&mut rng, 0);
                 rows.push(row.clone());
                 if retracting {
-                    row.push(Value::Int(RowKind::Insert as i64));
+                    row.push(TestValue::Int(RowKind::Insert as i64));
                 }
                 batch.push(row);
             }
@@ -44,7 +44,7 @@ fn history(seed: u64, keys: &[usize], kind: Kind, retracting: bool, distinct: bo
         operator.on_batch(0, batch_of(&batch), &mut out.scope()).unwrap();
         let mut seen: BTreeMap<String, Vec<i64>> = BTreeMap::new();
         for mut change in rows_of(&std::mem::take(&mut out.sink.main)) {
-            let Some(Value::Int(op)) = change.pop() else { panic!("no _op") };
+            let Some(TestValue::Int(op)) = change.pop() else { panic!("no _op") };
             let key = format!("{:?}", &change[..keys.len()]);
             seen.entry(key.clone()).or_default().push(op);
             match RowKind::from_i8(op as i8).unwrap() {
@@ -66,7 +66,7 @@ fn history(seed: u64, keys: &[usize], kind: Kind, retracting: bool, distinct: bo
                 restart(&mut operator, &mut fresh, &mut out);
                 operator = fresh;
             }
-            1 if kind == Kind::Disk => operator.spill(&mut out.store).unwrap(),
+            1 if kind == StateStoreKind::Disk => operator.spill(&mut out.store).unwrap(),
             _ => {}
         }
     }
@@ -75,7 +75,7 @@ fn history(seed: u64, keys: &[usize], kind: Kind, retracting: bool, distinct: bo
 #[test]
 fn the_changelog_adds_up_to_a_recomputation_after_every_batch() {
     for keys in [vec![0], vec![1], vec![0, 1], vec![]] {
-        for kind in [Kind::Memory, Kind::Disk] {
+        for kind in [StateStoreKind::Memory, StateStoreKind::Disk] {
             for retracting in [false, true] {
                 for distinct in [false, true] {
                     for seed in 0..8 {
@@ -91,35 +91,35 @@ fn the_changelog_adds_up_to_a_recomputation_after_every_batch() {
 fn state_expires_by_the_clock() {
     let count = aggregates(true).drain(..1).collect::<Vec<_>>();
     let plan = plan::GroupAggregate { keys: vec![0], aggregates: count.clone(), retracting: false, ttl_ms: Some(1000) };
-    for kind in [Kind::Memory, Kind::Disk] {
-        let mut operator = GroupAggregate::new(&plan, &input(), &output(&[0], &count, &[]).with_op(), 16).unwrap();
-        let mut out = World::new(kind);
+    for kind in [StateStoreKind::Memory, StateStoreKind::Disk] {
+        let mut operator = GroupAggregateOperator::new(&plan, &input(), &output(&[0], &count, &[]).with_op(), 16).unwrap();
+        let mut out = OperatorTestEnv::new(kind);
         operator.restore(&mut out.store, &[]).unwrap();
         let row = vec![
-            Value::Int(1),
-            Value::Null,
-            Value::Null,
-            Value::Null,
-            Value::Null,
-            Value::Null,
-            Value::Null,
-            Value::Null,
+            TestValue::Int(1),
+            TestValue::Null,
+            TestValue::Null,
+            TestValue::Null,
+            TestValue::Null,
+            TestValue::Null,
+            TestValue::Null,
+            TestValue::Null,
         ];
         operator.on_clock(&mut out.at(10_000)).unwrap();
         operator.on_batch(0, batch_of(std::slice::from_ref(&row)), &mut out.scope()).unwrap();
-        if kind == Kind::Disk {
+        if kind == StateStoreKind::Disk {
             operator.spill(&mut out.store).unwrap();
         }
         operator.on_clock(&mut out.at(12_000)).unwrap();
         operator.on_batch(0, batch_of(&[row]), &mut out.scope()).unwrap();
-        let insert = [1, 1, 0].map(Value::Int).to_vec();
+        let insert = [1, 1, 0].map(TestValue::Int).to_vec();
         assert_eq!(rows_of(&out.sink.main), [insert.clone(), insert], "an expired key starts again, without a -D");
     }
 }
 
-fn row_of(key: i64) -> Vec<Value> {
-    let mut row = vec![Value::Null; 8];
-    row[0] = Value::Int(key);
+fn row_of(key: i64) -> Vec<TestValue> {
+    let mut row = vec![TestValue::Null; 8];
+    row[0] = TestValue::Int(key);
     row
 }
 
@@ -127,10 +127,10 @@ fn row_of(key: i64) -> Vec<Value> {
 fn rows_before_the_first_tick_of_the_clock_do_not_expire_at_it() {
     let count = aggregates(true).drain(..1).collect::<Vec<_>>();
     let plan = plan::GroupAggregate { keys: vec![0], aggregates: count.clone(), retracting: false, ttl_ms: Some(1000) };
-    let make = || GroupAggregate::new(&plan, &input(), &output(&[0], &count, &[]).with_op(), 16).unwrap();
-    for kind in [Kind::Memory, Kind::Disk] {
+    let make = || GroupAggregateOperator::new(&plan, &input(), &output(&[0], &count, &[]).with_op(), 16).unwrap();
+    for kind in [StateStoreKind::Memory, StateStoreKind::Disk] {
         let mut operator = make();
-        let mut out = World::new(kind);
+        let mut out = OperatorTestEnv::new(kind);
         operator.restore(&mut out.store, &[]).unwrap();
         operator.on_batch(0, batch_of(&[row_of(1)]), &mut out.at(10_000)).unwrap();
         operator.on_clock(&mut out.at(10_010)).unwrap();
@@ -142,14 +142,14 @@ fn rows_before_the_first_tick_of_the_clock_do_not_expire_at_it() {
         fresh.on_clock(&mut out.at(11_500)).unwrap();
         fresh.on_batch(0, batch_of(&[row_of(1)]), &mut out.at(11_600)).unwrap();
         let last = rows_of(&out.sink.main).pop();
-        assert_eq!(last, Some([1, 4, 2].map(Value::Int).to_vec()), "{kind:?}: the fourth row updates the same count");
+        assert_eq!(last, Some([1, 4, 2].map(TestValue::Int).to_vec()), "{kind:?}: the fourth row updates the same count");
         // A group that expired while the job was down starts from scratch.
         let mut fresh = make();
         restart(&mut operator, &mut fresh, &mut out);
         fresh.on_clock(&mut out.at(20_000)).unwrap();
         fresh.on_batch(0, batch_of(&[row_of(1)]), &mut out.at(20_000)).unwrap();
         let last = rows_of(&out.sink.main).pop();
-        assert_eq!(last, Some([1, 1, 0].map(Value::Int).to_vec()), "{kind:?}");
+        assert_eq!(last, Some([1, 1, 0].map(TestValue::Int).to_vec()), "{kind:?}");
     }
 }
 
@@ -158,22 +158,22 @@ fn ttl_added_later_counts_from_the_run_that_adds_it() {
     let count = aggregates(true).drain(..1).collect::<Vec<_>>();
     let make = |ttl_ms| {
         let plan = plan::GroupAggregate { keys: vec![0], aggregates: count.clone(), retracting: false, ttl_ms };
-        GroupAggregate::new(&plan, &input(), &output(&[0], &count, &[]).with_op(), 16).unwrap()
+        GroupAggregateOperator::new(&plan, &input(), &output(&[0], &count, &[]).with_op(), 16).unwrap()
     };
-    for kind in [Kind::Memory, Kind::Disk] {
+    for kind in [StateStoreKind::Memory, StateStoreKind::Disk] {
         let (mut kept, mut expires) = (make(None), make(Some(1000)));
-        let mut out = World::new(kind);
+        let mut out = OperatorTestEnv::new(kind);
         kept.restore(&mut out.store, &[]).unwrap();
         kept.on_batch(0, batch_of(&[row_of(1), row_of(2)]), &mut out.at(10_000)).unwrap();
         restart(&mut kept, &mut expires, &mut out);
         expires.on_clock(&mut out.at(20_000)).unwrap();
         expires.on_batch(0, batch_of(&[row_of(1)]), &mut out.at(20_900)).unwrap();
         let last = rows_of(&out.sink.main).pop();
-        assert_eq!(last, Some([1, 2, 2].map(Value::Int).to_vec()), "{kind:?}: it resumes");
+        assert_eq!(last, Some([1, 2, 2].map(TestValue::Int).to_vec()), "{kind:?}: it resumes");
         expires.on_clock(&mut out.at(21_500)).unwrap();
         expires.on_batch(0, batch_of(&[row_of(2)]), &mut out.at(21_500)).unwrap();
         let last = rows_of(&out.sink.main).pop();
-        assert_eq!(last, Some([2, 1, 0].map(Value::Int).to_vec()), "{kind:?}: it has had no row for too long");
+        assert_eq!(last, Some([2, 1, 0].map(TestValue::Int).to_vec()), "{kind:?}: it has had no row for too long");
     }
 }
 
@@ -181,10 +181,10 @@ fn ttl_added_later_counts_from_the_run_that_adds_it() {
 fn groups_that_are_in_the_store_only_expire_there_unless_they_were_updated_since() {
     let count = aggregates(true).drain(..1).collect::<Vec<_>>();
     let plan = plan::GroupAggregate { keys: vec![0], aggregates: count.clone(), retracting: false, ttl_ms: Some(1000) };
-    let mut operator = GroupAggregate::new(&plan, &input(), &output(&[0], &count, &[]).with_op(), 16).unwrap();
-    let mut out = World::new(Kind::Disk);
+    let mut operator = GroupAggregateOperator::new(&plan, &input(), &output(&[0], &count, &[]).with_op(), 16).unwrap();
+    let mut out = OperatorTestEnv::new(StateStoreKind::Disk);
     operator.restore(&mut out.store, &[]).unwrap();
-    let rows: Vec<Vec<Value>> = (0..100).map(row_of).collect();
+    let rows: Vec<Vec<TestValue>> = (0..100).map(row_of).collect();
     operator.on_batch(0, batch_of(&rows), &mut out.at(10_000)).unwrap();
     operator.spill(&mut out.store).unwrap();
     operator.on_clock(&mut out.at(10_500)).unwrap();
@@ -201,7 +201,7 @@ fn groups_that_are_in_the_store_only_expire_there_unless_they_were_updated_since
         }
     });
     let last = rows_of(&out.sink.main).pop().unwrap();
-    assert_eq!(last[2], Value::Int(2), "it was never forgotten");
+    assert_eq!(last[2], TestValue::Int(2), "it was never forgotten");
     (13_000..15_000).step_by(10).for_each(|now| operator.on_clock(&mut out.at(now)).unwrap());
     assert!(out.store.map.is_empty());
 }
@@ -211,10 +211,10 @@ fn spilling_frees_the_memory_of_the_table() {
     let mut aggregates = aggregates(false);
     aggregates.truncate(3);
     let plan = plan::GroupAggregate { keys: vec![0], aggregates: aggregates.clone(), retracting: false, ttl_ms: None };
-    let mut operator = GroupAggregate::new(&plan, &input(), &output(&[0], &aggregates, &[]).with_op(), 16).unwrap();
-    let mut out = World::new(Kind::Disk);
+    let mut operator = GroupAggregateOperator::new(&plan, &input(), &output(&[0], &aggregates, &[]).with_op(), 16).unwrap();
+    let mut out = OperatorTestEnv::new(StateStoreKind::Disk);
     operator.restore(&mut out.store, &[]).unwrap();
-    let rows: Vec<Vec<Value>> = (0..5000).map(row_of).collect();
+    let rows: Vec<Vec<TestValue>> = (0..5000).map(row_of).collect();
     operator.on_batch(0, batch_of(&rows), &mut out.scope()).unwrap();
     let full = operator.memory_bytes();
     operator.spill(&mut out.store).unwrap();

@@ -2,8 +2,8 @@
 //! may be older than the downstream watermark.
 
 use super::*;
-use crate::operator::testing::{Value, World, restart, rows_of, sorted};
-use crate::state::Kind;
+use crate::operator::testing::{TestValue, OperatorTestEnv, restart, rows_of, sorted};
+use crate::state::StateStoreKind;
 use arrow_array::{Int64Array, TimestampMillisecondArray};
 use ef_proto::expr::{BinaryOp, Expr};
 use ef_proto::rpc::LateRow;
@@ -27,13 +27,13 @@ fn side() -> Schema {
     Schema::new(vec![Field::new("k", int.clone(), true), Field::new("t", time, true), Field::new("v", int, true)])
 }
 
-fn make(plan: &plan::Join) -> IntervalJoin {
+fn make(plan: &plan::Join) -> IntervalJoinOperator {
     let mut output = side();
     if !matches!(plan.kind, JoinKind::Semi | JoinKind::Anti) {
         output.fields.extend(side().fields);
     }
     let interval = plan.interval.expect("an interval");
-    IntervalJoin::new(plan, interval, (&side(), &side()), &output, 128).expect("a join")
+    IntervalJoinOperator::new(plan, interval, (&side(), &side()), &output, 128).expect("a join")
 }
 
 fn plan(kind: JoinKind, least_ms: i64, most_ms: i64, filter: bool) -> plan::Join {
@@ -60,16 +60,16 @@ fn batch(rows: &[Row]) -> RecordBatch {
     RecordBatch::try_new(side().to_arrow(), columns).expect("rows")
 }
 
-fn naive(plan: &plan::Join, [left, right]: &[Vec<Row>; 2]) -> Vec<Vec<Value>> {
+fn naive(plan: &plan::Join, [left, right]: &[Vec<Row>; 2]) -> Vec<Vec<TestValue>> {
     let interval = plan.interval.expect("an interval");
     let meet = |l: &Row, r: &Row| {
         let (Some(a), Some(b)) = (l.time, r.time) else { return false };
         let is_near = (interval.least_ms..=interval.most_ms).contains(&(a - b));
         l.key.is_some() && l.key == r.key && is_near && (plan.filter.is_none() || l.value < r.value)
     };
-    let value = |value: Option<i64>| value.map_or(Value::Null, Value::Int);
-    let line = |row: &Row| vec![value(row.key), value(row.time), Value::Int(row.value)];
-    let nulls = || vec![Value::Null; 3];
+    let value = |value: Option<i64>| value.map_or(TestValue::Null, TestValue::Int);
+    let line = |row: &Row| vec![value(row.key), value(row.time), TestValue::Int(row.value)];
+    let nulls = || vec![TestValue::Null; 3];
     let mut out = Vec::new();
     for l in left {
         let met = right.iter().filter(|r| meet(l, r)).count();
@@ -90,11 +90,11 @@ fn naive(plan: &plan::Join, [left, right]: &[Vec<Row>; 2]) -> Vec<Vec<Value>> {
 
 #[test]
 fn rows_match_within_the_interval() {
-    for (seed, store) in (0..240).flat_map(|seed| [(seed, Kind::Memory), (seed, Kind::Disk)]) {
+    for (seed, store) in (0..240).flat_map(|seed| [(seed, StateStoreKind::Memory), (seed, StateStoreKind::Disk)]) {
         let mut rng = SmallRng::seed_from_u64(seed);
         let least = rng.random_range(-20..15);
         let plan = plan(KINDS[seed as usize % 6], least, least + rng.random_range(0..20), rng.random_bool(0.3));
-        let (mut join, mut world) = (make(&plan), World::new(store));
+        let (mut join, mut world) = (make(&plan), OperatorTestEnv::new(store));
         join.restore(&mut world.store, &[]).expect("a fresh start");
         let (mut rows, mut watermark, mut known, mut seen) = ([Vec::new(), Vec::new()], 0, i64::MIN, 0);
         for _ in 0..40 {
@@ -121,19 +121,19 @@ fn rows_match_within_the_interval() {
                     fresh.on_watermark(watermark, &mut world.scope()).expect("nothing is due");
                     join = fresh;
                 }
-                1 if store == Kind::Disk => join.spill(&mut world.store).expect("spilled"),
+                1 if store == StateStoreKind::Disk => join.spill(&mut world.store).expect("spilled"),
                 _ => {}
             }
             for row in rows_of(&world.sink.main[seen..]) {
                 for time in [1, 4].iter().filter_map(|at| row.get(*at)) {
-                    assert!(!matches!(time, Value::Int(time) if *time <= before), "{row:?} after {before}: {plan:?}");
+                    assert!(!matches!(time, TestValue::Int(time) if *time <= before), "{row:?} after {before}: {plan:?}");
                 }
             }
             seen = world.sink.main.len();
         }
         join.on_watermark(i64::MAX, &mut world.scope()).expect("the end");
         assert_eq!(sorted(rows_of(&world.sink.main)), naive(&plan, &rows), "seed {seed}, {store:?}, {plan:?}");
-        if store == Kind::Memory {
+        if store == StateStoreKind::Memory {
             world.store.map.clear();
         }
         join.snapshot(&mut world.store).expect("written");
@@ -144,7 +144,7 @@ fn rows_match_within_the_interval() {
 #[test]
 fn one_row_matches_more_rows_than_a_batch() {
     let plan = plan(JoinKind::Left, -10, 10, false);
-    let (mut join, mut world) = (make(&plan), World::new(Kind::Memory));
+    let (mut join, mut world) = (make(&plan), OperatorTestEnv::new(StateStoreKind::Memory));
     let row = |value| Row { key: Some(1), time: Some(100), value };
     let rows: Vec<Row> = (0..BATCH_ROWS as i64 * 2 + 5).map(row).collect();
     rows.chunks(BATCH_ROWS).for_each(|rows| join.on_batch(1, batch(rows), &mut world.scope()).expect("taken"));
@@ -156,7 +156,7 @@ fn one_row_matches_more_rows_than_a_batch() {
 #[test]
 fn state_larger_than_memory_is_emitted_in_chunks() {
     let plan = plan(JoinKind::Anti, -10, 10, false);
-    let (mut join, mut world) = (make(&plan), World::new(Kind::Disk));
+    let (mut join, mut world) = (make(&plan), OperatorTestEnv::new(StateStoreKind::Disk));
     join.restore(&mut world.store, &[]).expect("a fresh start");
     let keys = BATCH_ROWS as i64 * 3 + 5;
     for first in (0..keys).step_by(BATCH_ROWS) {
@@ -173,7 +173,7 @@ fn state_larger_than_memory_is_emitted_in_chunks() {
 #[test]
 fn late_row_still_matches_buffered_rows_and_is_counted() {
     let plan = plan(JoinKind::Inner, 0, 10, false);
-    let (mut join, mut world) = (make(&plan), World::new(Kind::Memory));
+    let (mut join, mut world) = (make(&plan), OperatorTestEnv::new(StateStoreKind::Memory));
     join.restore(&mut world.store, &[]).expect("a fresh start");
     let row = |time| batch(&[Row { key: Some(1), time: Some(time), value: time }]);
     join.on_batch(1, row(100), &mut world.scope()).expect("taken");

@@ -10,30 +10,30 @@ mod side;
 mod tests;
 
 use super::batches::{null_keys, take_retractions};
-use super::state::{Keys, Pieces};
-use super::store_keys::StoreKeys;
-use super::{Operator, Scope};
+use super::state::{KeySlots, ChunkedStoreScan};
+use super::store_keys::SortedStoreKeys;
+use super::{StreamOperator, OperatorContext};
 use crate::error::{Error, Result};
 use crate::expr::CompiledExpr;
 use crate::frame::BATCH_ROWS;
 use crate::keys::{NO_GROUP, RowSelection};
-use crate::state::Store;
+use crate::state::KeyedStateStore;
 use arrow_array::{ArrayRef, RecordBatch};
 use arrow_schema::SchemaRef;
 use ef_proto::checkpoint::StateSummary;
 use ef_proto::plan::{self, JoinKind};
 use ef_proto::schema::{Field, Schema};
-use side::{Place, Row, Side, is_expired};
+use side::{JoinRowPosition, StoredJoinRow, JoinSideState, is_expired};
 
 /// Version of the blob.
 const VERSION: u8 = 1;
 
-pub struct Join {
+pub struct RegularJoinOperator {
     kind: JoinKind,
     /// Key columns of each input.
     columns: [Vec<usize>; 2],
-    keys: Keys,
-    sides: [Side; 2],
+    keys: KeySlots,
+    sides: [JoinSideState; 2],
     retracting: [bool; 2],
     matches_nulls: bool,
     filter: Option<CompiledExpr>,
@@ -55,7 +55,7 @@ pub struct Join {
 const SETTLED_MS: i64 = 60_000;
 
 /// An input batch, with the key slot and retraction flag of each row.
-struct Arrived {
+struct JoinInputBatch {
     input: usize,
     /// The rows, without the `_op` column.
     rows: RecordBatch,
@@ -65,16 +65,16 @@ struct Arrived {
 }
 
 /// Candidate matches between batch rows and stored rows of the other input, ordered by batch row.
-type Pairs = Vec<(u32, Place)>;
+type JoinCandidates = Vec<(u32, JoinRowPosition)>;
 
-impl Join {
+impl RegularJoinOperator {
     pub fn new(
         plan: &plan::Join,
         left: &Schema,
         right: &Schema,
         output: &Schema,
         max_parallelism: u16,
-    ) -> Result<Join> {
+    ) -> Result<RegularJoinOperator> {
         let retracting = [plan.left_retracting, plan.right_retracting];
         let [left, right] = [(left, retracting[0]), (right, retracting[1])].map(|(schema, retracting)| {
             let columns = schema.len() - usize::from(retracting);
@@ -83,11 +83,11 @@ impl Join {
         let fields = left.fields.iter().chain(&right.fields);
         let pair = Schema::new(fields.map(|field| Field { nullable: true, ..field.clone() }).collect());
         let (left_keys, right_keys): (Vec<usize>, Vec<usize>) = plan.keys.iter().copied().unzip();
-        Ok(Join {
+        Ok(RegularJoinOperator {
             kind: plan.kind,
-            keys: Keys::new(super::key_types(&left_keys, &left)?, &[], max_parallelism)?,
+            keys: KeySlots::new(super::key_types(&left_keys, &left)?, &[], max_parallelism)?,
             columns: [left_keys, right_keys],
-            sides: [Side::new(0, &left, retracting[0])?, Side::new(1, &right, retracting[1])?],
+            sides: [JoinSideState::new(0, &left, retracting[0])?, JoinSideState::new(1, &right, retracting[1])?],
             retracting,
             matches_nulls: plan.matches_nulls,
             filter: plan.filter.as_ref().map(|filter| CompiledExpr::compile(filter, &pair)).transpose()?,
@@ -109,7 +109,7 @@ impl Join {
         })
     }
 
-    fn arrive(&mut self, input: usize, batch: &RecordBatch) -> Result<Arrived> {
+    fn arrive(&mut self, input: usize, batch: &RecordBatch) -> Result<JoinInputBatch> {
         let mut rows = batch.clone();
         let retracts = take_retractions(&mut rows, self.retracting[input])?;
         let columns: Vec<ArrayRef> = self.columns[input].iter().map(|key| rows.column(*key).clone()).collect();
@@ -126,18 +126,18 @@ impl Join {
             }
         }
         self.sides.iter_mut().for_each(|side| side.resize(self.keys.slots()));
-        Ok(Arrived { input, rows, groups, retracts })
+        Ok(JoinInputBatch { input, rows, groups, retracts })
     }
 
     /// Loads from the store the rows of keys that are not in memory yet.
-    fn look_up(&mut self, store: &mut dyn Store) -> Result<()> {
+    fn look_up(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         if !self.keys.must_look_up(store)? {
             return Ok(());
         }
         let mut wanted: Vec<(u32, usize, u32)> =
             self.keys.fresh().flat_map(|group| [0, 1].map(|side| (group, side, 0))).collect();
         while !wanted.is_empty() {
-            let mut sorted = StoreKeys::default();
+            let mut sorted = SortedStoreKeys::default();
             for (number, (group, side, segment)) in wanted.iter().enumerate() {
                 sorted.push(number as u32, |out| {
                     self.keys.store_key(*group, out);
@@ -162,7 +162,7 @@ impl Join {
     }
 
     /// Adds the batch's rows to their side's state, or removes them if they are retractions.
-    fn keep(&mut self, arrived: &Arrived, partners: &[u32]) -> Result<()> {
+    fn keep(&mut self, arrived: &JoinInputBatch, partners: &[u32]) -> Result<()> {
         let encoded = self.sides[arrived.input].encode(&arrived.rows)?;
         let since_s = seconds(self.now_ms);
         let is_settled = self.ended_ms[1 - arrived.input].is_some_and(|ended_ms| self.now_ms - ended_ms >= SETTLED_MS);
@@ -170,7 +170,7 @@ impl Join {
         for (row, group) in arrived.groups.iter().enumerate().filter(|(_, group)| **group != NO_GROUP) {
             let (bytes, side) = (encoded.row(row), &mut self.sides[arrived.input]);
             if !arrived.retracts[row] && !is_settled {
-                side.add(*group, Row { bytes: bytes.as_ref().into(), partners: partners[row], since_s });
+                side.add(*group, StoredJoinRow { bytes: bytes.as_ref().into(), partners: partners[row], since_s });
                 continue;
             }
             if arrived.retracts[row] {
@@ -207,7 +207,7 @@ impl Join {
         }
     }
 
-    fn write(&mut self, store: &mut dyn Store) -> Result<()> {
+    fn write(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         self.keys.delete(store)?;
         for side in &mut self.sides {
             side.write(&self.keys, |name, value| match value {
@@ -232,8 +232,8 @@ impl Join {
     }
 }
 
-impl Operator for Join {
-    fn on_batch(&mut self, input: usize, batch: RecordBatch, scope: &mut Scope<'_>) -> Result<()> {
+impl StreamOperator for RegularJoinOperator {
+    fn on_batch(&mut self, input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
         if batch.num_rows() == 0 {
             return Ok(());
         }
@@ -244,7 +244,7 @@ impl Operator for Join {
         let (mut changes, mut partners) = (Vec::new(), vec![0; arrived.rows.num_rows()]);
         let mut rows = (0..arrived.rows.num_rows() as u32).peekable();
         while let Some(first) = rows.peek().copied() {
-            let mut pairs = Pairs::new();
+            let mut pairs = JoinCandidates::new();
             while pairs.len() < BATCH_ROWS
                 && let Some(row) = rows.next()
             {
@@ -269,7 +269,7 @@ impl Operator for Join {
         self.keep(&arrived, &partners)
     }
 
-    fn on_clock(&mut self, scope: &mut Scope<'_>) -> Result<()> {
+    fn on_clock(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.now_ms = self.now_ms.max(scope.now_ms);
         let Some(ttl_ms) = self.ttls_ms.into_iter().flatten().min() else { return Ok(()) };
         let expiries_s = self.expiries_s();
@@ -291,21 +291,21 @@ impl Operator for Join {
         self.ended_ms[input].get_or_insert(now_ms);
     }
 
-    fn snapshot(&mut self, store: &mut dyn Store) -> Result<Vec<u8>> {
+    fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
         self.write(store)?;
         Ok(vec![VERSION])
     }
 
-    fn restore(&mut self, store: &mut dyn Store, blobs: &[Vec<u8>]) -> Result<()> {
+    fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
         if blobs.iter().any(|blob| blob != &[VERSION]) {
             return Err(Error::corrupt("the state of a join has an unknown form"));
         }
         self.keys.restore(store, blobs.is_empty());
         if self.keys.is_on_disk() {
-            self.sides.iter_mut().for_each(Side::keeps_on_disk);
+            self.sides.iter_mut().for_each(JoinSideState::keeps_on_disk);
             return Ok(());
         }
-        let mut pieces = Pieces::all();
+        let mut pieces = ChunkedStoreScan::all();
         while let Some(entries) = pieces.next(store, |_, _| Ok(true))? {
             self.take_in(&entries)?;
         }
@@ -313,20 +313,20 @@ impl Operator for Join {
         Ok(())
     }
 
-    fn spill(&mut self, store: &mut dyn Store) -> Result<()> {
+    fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         self.write(store)?;
-        self.sides.iter_mut().for_each(Side::clear);
+        self.sides.iter_mut().for_each(JoinSideState::clear);
         self.keys.clear()
     }
 
     fn contents(&self) -> Option<StateSummary> {
-        let rows: usize = self.sides.iter().map(Side::count).sum();
+        let rows: usize = self.sides.iter().map(JoinSideState::count).sum();
         let keys = self.keys.len() as u64;
         Some(StateSummary { windows: 0, keys, rows: rows as u64, at_least: self.keys.is_cold() })
     }
 
     fn memory_bytes(&self) -> usize {
-        self.keys.memory_bytes() + self.sides.iter().map(Side::memory_bytes).sum::<usize>()
+        self.keys.memory_bytes() + self.sides.iter().map(JoinSideState::memory_bytes).sum::<usize>()
     }
 }
 

@@ -1,11 +1,11 @@
 //! Matches the rows of a regular join and produces its output: joined pairs and null-padded rows.
 
-use super::side::Place;
-use super::{Arrived, Join, Pairs};
+use super::side::JoinRowPosition;
+use super::{JoinInputBatch, RegularJoinOperator, JoinCandidates};
 use crate::error::{ErrorContext, Result};
 use crate::expr::EvalContext;
 use crate::frame::BATCH_ROWS;
-use crate::operator::Scope;
+use crate::operator::OperatorContext;
 use crate::operator::batches::{pick, spread};
 use arrow_array::{Array, ArrayRef, Int8Array, RecordBatch, UInt32Array, new_null_array};
 use ef_proto::plan::JoinKind;
@@ -13,15 +13,15 @@ use ef_proto::schema::RowKind;
 use std::sync::Arc;
 
 /// An output row of the join, to be inserted or retracted.
-pub struct Change {
+pub struct JoinOutputChange {
     kind: RowKind,
     /// The index of the row in the input batch.
     own: Option<u32>,
     /// The position of the matching row in the other input's state.
-    other: Option<Place>,
+    other: Option<JoinRowPosition>,
 }
 
-impl Join {
+impl RegularJoinOperator {
     /// Whether unmatched rows of this input are emitted.
     fn is_outer(&self, input: usize) -> bool {
         match self.kind {
@@ -37,7 +37,7 @@ impl Join {
     }
 
     /// Returns the pairs that satisfy the join filter.
-    pub(super) fn filtered(&mut self, arrived: &Arrived, pairs: Pairs) -> Result<Pairs> {
+    pub(super) fn filtered(&mut self, arrived: &JoinInputBatch, pairs: JoinCandidates) -> Result<JoinCandidates> {
         let Some(mut filter) = self.filter.take() else { return Ok(pairs) };
         let mut kept = Vec::with_capacity(pairs.len());
         for piece in pairs.chunks(BATCH_ROWS) {
@@ -55,7 +55,7 @@ impl Join {
     }
 
     /// Appends the output changes for one batch row and its matches.
-    pub(super) fn change(&mut self, arrived: &Arrived, row: u32, partners: &[(u32, Place)], changes: &mut Vec<Change>) {
+    pub(super) fn change(&mut self, arrived: &JoinInputBatch, row: u32, partners: &[(u32, JoinRowPosition)], changes: &mut Vec<JoinOutputChange>) {
         let (input, retracts) = (arrived.input, arrived.retracts[row as usize]);
         let (kind, back) = match retracts {
             false => (RowKind::Insert, RowKind::Delete),
@@ -63,16 +63,16 @@ impl Join {
         };
         if self.is_half() && input == 0 {
             if partners.is_empty() == (self.kind == JoinKind::Anti) {
-                changes.push(Change { kind, own: Some(row), other: None });
+                changes.push(JoinOutputChange { kind, own: Some(row), other: None });
             }
             return;
         }
         if partners.is_empty() && self.is_outer(input) {
-            changes.push(Change { kind, own: Some(row), other: None });
+            changes.push(JoinOutputChange { kind, own: Some(row), other: None });
         }
         let counts = self.is_half() || self.is_outer(1 - input);
         for (_, place) in partners {
-            let pair = Change { kind, own: Some(row), other: Some(*place) };
+            let pair = JoinOutputChange { kind, own: Some(row), other: Some(*place) };
             if !counts {
                 changes.push(pair);
                 continue;
@@ -82,9 +82,9 @@ impl Join {
             self.sides[1 - input].set_partners(*place, after);
             let turns = if retracts { after == 0 } else { before == 0 };
             // The null-padded row is retracted when its first match arrives, and emitted again when its last match is retracted.
-            let alone = Change { kind: back, own: None, other: Some(*place) };
+            let alone = JoinOutputChange { kind: back, own: None, other: Some(*place) };
             match self.kind {
-                JoinKind::Semi if turns => changes.push(Change { kind, ..alone }),
+                JoinKind::Semi if turns => changes.push(JoinOutputChange { kind, ..alone }),
                 JoinKind::Anti if turns => changes.push(alone),
                 JoinKind::Semi | JoinKind::Anti => {}
                 _ if retracts => {
@@ -99,7 +99,7 @@ impl Join {
         }
     }
 
-    pub(super) fn emit(&self, arrived: &Arrived, changes: &mut Vec<Change>, scope: &mut Scope<'_>) -> Result<()> {
+    pub(super) fn emit(&self, arrived: &JoinInputBatch, changes: &mut Vec<JoinOutputChange>, scope: &mut OperatorContext<'_>) -> Result<()> {
         for piece in changes.chunks(BATCH_ROWS) {
             let own: UInt32Array = piece.iter().map(|change| change.own).collect();
             let other = &self.sides[1 - arrived.input];

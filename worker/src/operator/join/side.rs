@@ -7,8 +7,8 @@
 
 use crate::error::{ErrorContext, Error, Result};
 use crate::operator::row_format::RowFormat;
-use crate::operator::state::Keys;
-use crate::operator::store_keys::StoreKeys;
+use crate::operator::state::KeySlots;
+use crate::operator::store_keys::SortedStoreKeys;
 use arrow_array::{ArrayRef, RecordBatch};
 use arrow_row::Rows;
 use arrow_schema::SchemaRef;
@@ -26,7 +26,7 @@ pub const SEGMENT: usize = 64;
 const OVERHEAD: usize = 48;
 
 #[derive(Debug)]
-pub struct Row {
+pub struct StoredJoinRow {
     pub bytes: Box<[u8]>,
     /// The number of matching rows in the other input; maintained only for outer, semi and anti joins.
     pub partners: u32,
@@ -35,15 +35,15 @@ pub struct Row {
 }
 
 /// The position of a stored join row: its key slot and its index among the key's rows.
-pub type Place = (u32, u32);
+pub type JoinRowPosition = (u32, u32);
 
-pub struct Side {
+pub struct JoinSideState {
     number: u8,
     pub schema: SchemaRef,
     converter: RowFormat,
-    groups: Vec<Vec<Row>>,
+    groups: Vec<Vec<StoredJoinRow>>,
     /// An index from key slot and row contents to position, for retractions. None if the input is append-only.
-    index: Option<HashTable<Place>>,
+    index: Option<HashTable<JoinRowPosition>>,
     hasher: RandomState,
     /// The key slots and segments changed since the last write. None for the memory store, which gets all state at
     /// every snapshot.
@@ -51,9 +51,9 @@ pub struct Side {
     bytes: usize,
 }
 
-impl Side {
-    pub fn new(number: u8, schema: &Schema, retracting: bool) -> Result<Side> {
-        Ok(Side {
+impl JoinSideState {
+    pub fn new(number: u8, schema: &Schema, retracting: bool) -> Result<JoinSideState> {
+        Ok(JoinSideState {
             number,
             converter: RowFormat::of(&schema.fields).invalid(|| "these columns cannot be joined".into())?,
             schema: schema.to_arrow(),
@@ -87,7 +87,7 @@ impl Side {
         }
     }
 
-    pub fn rows(&self, group: u32) -> &[Row] {
+    pub fn rows(&self, group: u32) -> &[StoredJoinRow] {
         &self.groups[group as usize]
     }
 
@@ -96,12 +96,12 @@ impl Side {
     }
 
     /// Decodes the rows at these positions into columns.
-    pub fn decode(&self, places: impl Iterator<Item = Place>) -> Result<Vec<ArrayRef>> {
+    pub fn decode(&self, places: impl Iterator<Item = JoinRowPosition>) -> Result<Vec<ArrayRef>> {
         let rows = places.map(|(group, at)| &*self.groups[group as usize][at as usize].bytes);
         self.converter.decode(rows, "rows of a join")
     }
 
-    pub fn add(&mut self, group: u32, row: Row) {
+    pub fn add(&mut self, group: u32, row: StoredJoinRow) {
         let rows = &mut self.groups[group as usize];
         let at = rows.len() as u32;
         if at == 0 {
@@ -126,7 +126,7 @@ impl Side {
     pub fn remove(&mut self, group: u32, bytes: &[u8]) {
         let Some(index) = &mut self.index else { return };
         let (groups, hash) = (&self.groups, self.hasher.hash_one((group, bytes)));
-        let is_it = |place: &Place| place.0 == group && *groups[group as usize][place.1 as usize].bytes == *bytes;
+        let is_it = |place: &JoinRowPosition| place.0 == group && *groups[group as usize][place.1 as usize].bytes == *bytes;
         let Ok(found) = index.find_entry(hash, is_it) else { return };
         let ((_, at), _) = found.remove();
         self.take(group, at);
@@ -154,7 +154,7 @@ impl Side {
         }
     }
 
-    pub fn set_partners(&mut self, (group, at): Place, partners: u32) {
+    pub fn set_partners(&mut self, (group, at): JoinRowPosition, partners: u32) {
         self.groups[group as usize][at as usize].partners = partners;
         self.touch(group, at);
     }
@@ -197,7 +197,7 @@ impl Side {
     pub fn memory_bytes(&self) -> usize {
         let dirty = self.dirty.as_ref().map_or(0, HashSet::allocation_size);
         let index = self.index.as_ref().map_or(0, HashTable::allocation_size);
-        self.bytes + self.groups.capacity() * size_of::<Vec<Row>>() + dirty + index
+        self.bytes + self.groups.capacity() * size_of::<Vec<StoredJoinRow>>() + dirty + index
     }
 
     /// Appends the suffix of a store key: the input and segment numbers.
@@ -211,7 +211,7 @@ impl Side {
     }
 
     /// Calls `put` for each segment to write; a value of None deletes the segment.
-    pub fn write(&mut self, keys: &Keys, mut put: impl FnMut(&[u8], Option<&[u8]>) -> Result<()>) -> Result<()> {
+    pub fn write(&mut self, keys: &KeySlots, mut put: impl FnMut(&[u8], Option<&[u8]>) -> Result<()>) -> Result<()> {
         let mut value = Vec::new();
         let Some(dirty) = self.dirty.as_mut().map(std::mem::take) else {
             let mut name = Vec::new();
@@ -225,7 +225,7 @@ impl Side {
             }
             return Ok(());
         };
-        let mut sorted = StoreKeys::default();
+        let mut sorted = SortedStoreKeys::default();
         let segments: Vec<(u32, u32)> = dirty.into_iter().collect();
         for (number, (group, segment)) in segments.iter().enumerate() {
             sorted.push(number as u32, |out| {
@@ -273,7 +273,7 @@ impl Side {
             let (length, since_s, partners) = (number()?, number()?, number()?);
             let bytes = value.split_off(..length as usize).ok_or_else(damaged)?.into();
             let dirty = self.dirty.take();
-            self.add(group, Row { bytes, partners, since_s });
+            self.add(group, StoredJoinRow { bytes, partners, since_s });
             self.dirty = dirty;
         }
         Ok(segments)

@@ -2,8 +2,8 @@
 //! rows, for any arrival order and across restarts and spills.
 
 use super::*;
-use crate::operator::testing::{Value, World, restart, rows_of, sorted};
-use crate::state::Kind;
+use crate::operator::testing::{TestValue, OperatorTestEnv, restart, rows_of, sorted};
+use crate::state::StateStoreKind;
 use arrow_array::{Int8Array, Int64Array};
 use ef_proto::expr::{BinaryOp, Expr};
 use ef_proto::schema::{DataType, RowKind};
@@ -34,14 +34,14 @@ fn plan(kind: JoinKind, retracting: [bool; 2], filter: bool, matches_nulls: bool
     }
 }
 
-fn make(plan: &plan::Join) -> Join {
+fn make(plan: &plan::Join) -> RegularJoinOperator {
     let (left, right) = (input(plan.left_retracting), input(plan.right_retracting));
     let mut output = input(false);
     if !matches!(plan.kind, JoinKind::Semi | JoinKind::Anti) {
         output.fields.extend(input(false).fields);
     }
     let output = if plan.updates() { output.with_op() } else { output };
-    Join::new(plan, &left, &right, &output, 128).expect("a join")
+    RegularJoinOperator::new(plan, &left, &right, &output, 128).expect("a join")
 }
 
 type Pair = (Option<i64>, i64);
@@ -59,13 +59,13 @@ fn batch(rows: &[(Pair, bool)], retracting: bool) -> RecordBatch {
 }
 
 /// A naive reference join of two tables.
-fn naive(plan: &plan::Join, left: &[Pair], right: &[Pair]) -> Vec<Vec<Value>> {
+fn naive(plan: &plan::Join, left: &[Pair], right: &[Pair]) -> Vec<Vec<TestValue>> {
     let matches = |l: &Pair, r: &Pair| {
         (plan.matches_nulls || l.0.is_some()) && l.0 == r.0 && (plan.filter.is_none() || l.1 < r.1)
     };
     let row = |pair: Option<&Pair>| match pair {
-        Some((key, value)) => vec![key.map_or(Value::Null, Value::Int), Value::Int(*value)],
-        None => vec![Value::Null, Value::Null],
+        Some((key, value)) => vec![key.map_or(TestValue::Null, TestValue::Int), TestValue::Int(*value)],
+        None => vec![TestValue::Null, TestValue::Null],
     };
     let mut out = Vec::new();
     for l in left {
@@ -88,11 +88,11 @@ fn naive(plan: &plan::Join, left: &[Pair], right: &[Pair]) -> Vec<Vec<Value>> {
 }
 
 /// Materializes a changelog, asserting that only existing rows are retracted.
-fn left_over(batches: &[RecordBatch], updates: bool) -> Vec<Vec<Value>> {
-    let mut rows: Vec<Vec<Value>> = Vec::new();
+fn left_over(batches: &[RecordBatch], updates: bool) -> Vec<Vec<TestValue>> {
+    let mut rows: Vec<Vec<TestValue>> = Vec::new();
     for mut row in rows_of(batches) {
-        let kind = if updates { row.pop() } else { Some(Value::Int(0)) };
-        if kind == Some(Value::Int(RowKind::Insert as i64)) {
+        let kind = if updates { row.pop() } else { Some(TestValue::Int(0)) };
+        if kind == Some(TestValue::Int(RowKind::Insert as i64)) {
             rows.push(row);
         } else {
             let at = rows.iter().position(|other| *other == row).expect("it has left before");
@@ -102,11 +102,11 @@ fn left_over(batches: &[RecordBatch], updates: bool) -> Vec<Vec<Value>> {
     sorted(rows)
 }
 
-fn run(seed: u64, store: Kind) {
+fn run(seed: u64, store: StateStoreKind) {
     let mut rng = SmallRng::seed_from_u64(seed);
     let retracting = [rng.random_bool(0.5), rng.random_bool(0.5)];
     let plan = plan(KINDS[rng.random_range(0..KINDS.len())], retracting, rng.random_bool(0.5), rng.random_bool(0.2));
-    let (mut join, mut world) = (make(&plan), World::new(store));
+    let (mut join, mut world) = (make(&plan), OperatorTestEnv::new(store));
     join.restore(&mut world.store, &[]).expect("a fresh start");
     let mut tables: [Vec<Pair>; 2] = Default::default();
     // Use few keys, so that one key has more rows than a segment holds.
@@ -139,7 +139,7 @@ fn run(seed: u64, store: Kind) {
                 restart(&mut join, &mut fresh, &mut world);
                 join = fresh;
             }
-            1 if store == Kind::Disk => join.spill(&mut world.store).expect("spilled"),
+            1 if store == StateStoreKind::Disk => join.spill(&mut world.store).expect("spilled"),
             _ => {}
         }
         let found = left_over(&world.sink.main, plan.updates());
@@ -159,8 +159,8 @@ fn run(seed: u64, store: Kind) {
 #[test]
 fn changelog_materializes_to_the_join_of_both_tables() {
     for seed in 0..100 {
-        run(seed, Kind::Memory);
-        run(seed, Kind::Disk);
+        run(seed, StateStoreKind::Memory);
+        run(seed, StateStoreKind::Disk);
     }
 }
 
@@ -168,7 +168,7 @@ fn changelog_materializes_to_the_join_of_both_tables() {
 fn rows_are_not_stored_after_the_other_input_has_ended() {
     for kind in KINDS {
         let plan = plan(kind, [false; 2], false, false);
-        let (mut join, mut world) = (make(&plan), World::new(Kind::Memory));
+        let (mut join, mut world) = (make(&plan), OperatorTestEnv::new(StateStoreKind::Memory));
         join.on_batch(1, batch(&[((Some(1), 1), false)], false), &mut world.scope()).expect("kept");
         join.on_input_end(1, 1_000);
         // A drained job may still resume, and the row must match the rows that arrive then.
@@ -184,7 +184,7 @@ fn rows_are_not_stored_after_the_other_input_has_ended() {
 fn rows_expire_in_memory_and_in_the_store() {
     for spills in [false, true] {
         let plan = plan::Join { ttl_ms: Some(10_000), ..plan(JoinKind::Inner, [false; 2], false, false) };
-        let (mut join, mut world) = (make(&plan), World::new(Kind::Disk));
+        let (mut join, mut world) = (make(&plan), OperatorTestEnv::new(StateStoreKind::Disk));
         join.restore(&mut world.store, &[]).expect("a fresh start");
         let rows = |value| batch(&[((Some(1), value), false)], false);
         join.on_batch(0, rows(1), &mut world.at(1_000)).expect("kept");
@@ -193,7 +193,7 @@ fn rows_expire_in_memory_and_in_the_store() {
             join.spill(&mut world.store).expect("spilled");
         }
         join.on_batch(1, rows(3), &mut world.at(12_000)).expect("joined");
-        assert_eq!(rows_of(&world.sink.main), [[1, 2, 1, 3].map(Value::Int)], "{spills}");
+        assert_eq!(rows_of(&world.sink.main), [[1, 2, 1, 3].map(TestValue::Int)], "{spills}");
         for now_ms in (12_000..60_000).step_by(1000) {
             join.on_clock(&mut world.at(now_ms)).expect("swept");
         }
@@ -207,7 +207,7 @@ fn each_input_has_its_own_time_to_live() {
     for spills in [false, true] {
         let plan = plan(JoinKind::Inner, [false; 2], false, false);
         let plan = plan::Join { ttl_ms: Some(10_000), right_ttl_ms: Some(0), ..plan };
-        let (mut join, mut world) = (make(&plan), World::new(Kind::Disk));
+        let (mut join, mut world) = (make(&plan), OperatorTestEnv::new(StateStoreKind::Disk));
         join.restore(&mut world.store, &[]).expect("a fresh start");
         let rows = |value| batch(&[((Some(1), value), false)], false);
         join.on_batch(0, rows(1), &mut world.at(1_000)).expect("kept");
@@ -220,7 +220,7 @@ fn each_input_has_its_own_time_to_live() {
         }
         join.on_batch(1, rows(3), &mut world.at(60_000)).expect("alone");
         join.on_batch(0, rows(4), &mut world.at(61_000)).expect("joined");
-        let expected = [[1, 1, 1, 2], [1, 4, 1, 2], [1, 4, 1, 3]].map(|row| row.map(Value::Int));
+        let expected = [[1, 1, 1, 2], [1, 4, 1, 2], [1, 4, 1, 3]].map(|row| row.map(TestValue::Int));
         assert_eq!(rows_of(&world.sink.main), expected, "{spills}");
     }
 }

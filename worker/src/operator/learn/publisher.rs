@@ -4,9 +4,9 @@
 
 use crate::connector::PublishProgress;
 use crate::error::{ErrorCode, ErrorContext, Error, Result};
-use crate::learn::watch::Made;
+use crate::learn::publish_trigger::VersionStatistics;
 use crate::metrics::StallReporter;
-use crate::operator::Publishes;
+use crate::operator::CheckpointPublisher;
 use ef_proto::ids::{Epoch, JobId, OperatorId};
 use ef_proto::plan::{self, PublishPolicy};
 use ef_proto::rpc::SubtaskStallKind;
@@ -25,7 +25,7 @@ const STAGED_MAX: usize = 1;
 const AGAIN: Duration = Duration::from_secs(2);
 
 #[derive(Clone, PartialEq, Message)]
-struct Staged {
+struct StagedModelVersion {
     #[prost(uint64, tag = "1")]
     epoch: u64,
     #[prost(message, required, tag = "2")]
@@ -36,13 +36,13 @@ struct Staged {
 
 /// The publisher's checkpoint state, stored after the blob's version byte.
 #[derive(Clone, PartialEq, Message)]
-struct Blob {
+struct PublisherState {
     /// The staged model versions, oldest first.
     #[prost(message, repeated, tag = "1")]
-    staged: Vec<Staged>,
+    staged: Vec<StagedModelVersion>,
 }
 
-pub struct Publisher {
+pub struct ModelVersionPublisher {
     registry: ModelRegistry,
     publish: PublishPolicy,
     /// The origin recorded with each version: the job's name, and the job and operator ids.
@@ -50,15 +50,15 @@ pub struct Publisher {
     runtime: Handle,
     server: std::sync::Arc<StallReporter>,
     /// The version created since the last barrier, if any.
-    made: Option<Staged>,
-    waiting: Blob,
+    made: Option<StagedModelVersion>,
+    waiting: PublisherState,
     /// Versions up to this epoch are to be published.
     complete: Epoch,
     /// The task that publishes the oldest version.
     storing: Option<JoinHandle<Result<()>>>,
 }
 
-impl Publisher {
+impl ModelVersionPublisher {
     /// The blob of a learner without staged versions: only the format version.
     pub const NOTHING: [u8; 1] = [1];
 
@@ -68,15 +68,15 @@ impl Publisher {
         publish: &PublishPolicy,
         (name, job, operator): (&str, &JobId, OperatorId),
         server: StallReporter,
-    ) -> Publisher {
-        Publisher {
+    ) -> ModelVersionPublisher {
+        ModelVersionPublisher {
             registry,
             publish: publish.clone(),
             by: (format!("job {name}"), format!("{job}/{operator}")),
             runtime: Handle::current(),
             server: server.into(),
             made: None,
-            waiting: Blob::default(),
+            waiting: PublisherState::default(),
             complete: Epoch(0),
             storing: None,
         }
@@ -87,7 +87,7 @@ impl Publisher {
     }
 
     /// Adds a version to stage at the next barrier, replacing any other added since the last barrier.
-    pub fn add(&mut self, plan: &plan::Learn, file: Vec<u8>, made: Made, why: &str, now_ms: i64) {
+    pub fn add(&mut self, plan: &plan::Learn, file: Vec<u8>, made: VersionStatistics, why: &str, now_ms: i64) {
         let metrics = [("rows", Some(made.rows as f64)), ("loss", made.loss)];
         let (inputs, outputs) = (plan.args.len(), plan.learner.graph_outputs().join("`, `"));
         let version = ModelVersion {
@@ -102,16 +102,16 @@ impl Publisher {
             metrics: metrics.into_iter().filter_map(|(name, value)| Some((name.to_string(), value?))).collect(),
             ..ModelVersion::default()
         };
-        self.made = Some(Staged { epoch: 0, version, file: file.into() });
+        self.made = Some(StagedModelVersion { epoch: 0, version, file: file.into() });
     }
 
     /// Restores the staged versions and publishes them at once, because the restored checkpoint is complete.
     pub fn restore(&mut self, blobs: &[Vec<u8>]) -> Result<()> {
         for blob in blobs {
-            let message = blob.strip_prefix(&Publisher::NOTHING);
+            let message = blob.strip_prefix(&ModelVersionPublisher::NOTHING);
             let message = message.ok_or_else(|| Error::corrupt("the versions of an ML_LEARN have an unknown form"))?;
-            let staged = Blob::decode(message).corrupt(|| "the versions of an ML_LEARN".into())?.staged;
-            self.waiting.staged.extend(staged.into_iter().map(|staged| Staged { epoch: 0, ..staged }));
+            let staged = PublisherState::decode(message).corrupt(|| "the versions of an ML_LEARN".into())?.staged;
+            self.waiting.staged.extend(staged.into_iter().map(|staged| StagedModelVersion { epoch: 0, ..staged }));
         }
         self.store_next();
         Ok(())
@@ -119,7 +119,7 @@ impl Publisher {
 
     fn store_next(&mut self) {
         let next = self.waiting.staged.first().filter(|next| next.epoch <= self.complete.0 && self.storing.is_none());
-        let Some(Staged { version, file, .. }) = next.cloned() else { return };
+        let Some(StagedModelVersion { version, file, .. }) = next.cloned() else { return };
         let (registry, publish, server) = (self.registry.clone(), self.publish.clone(), self.server.clone());
         self.storing = Some(self.runtime.spawn(async move {
             loop {
@@ -142,13 +142,13 @@ impl Publisher {
     }
 }
 
-impl Publishes for Publisher {
+impl CheckpointPublisher for ModelVersionPublisher {
     fn stage(&mut self, epoch: Epoch) -> Vec<u8> {
         if let Some(mut made) = self.made.take() {
             (made.epoch, made.version.checkpoint) = (epoch.0, format!("{}/{epoch}", self.by.1));
             self.waiting.staged.push(made);
         }
-        [&Publisher::NOTHING[..], &self.waiting.encode_to_vec()].concat()
+        [&ModelVersionPublisher::NOTHING[..], &self.waiting.encode_to_vec()].concat()
     }
 
     fn commit(&mut self, epoch: Epoch) {
@@ -171,7 +171,7 @@ impl Publishes for Publisher {
     }
 }
 
-impl Drop for Publisher {
+impl Drop for ModelVersionPublisher {
     fn drop(&mut self) {
         self.storing.iter().for_each(JoinHandle::abort);
     }

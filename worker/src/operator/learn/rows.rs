@@ -2,14 +2,14 @@
 
 use crate::error::Result;
 use crate::learn::{labels, winner};
-use crate::model::{Tensor, Values, bound_columns, complete, numbers};
+use crate::model::{Tensor, TensorValues, bound_columns, complete, numbers};
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, RecordBatch};
 use arrow_buffer::NullBuffer;
 use ef_proto::plan::{self, LearnerConfig};
 
 #[derive(Clone, Copy)]
-pub enum Label {
+pub enum TrainingLabel {
     /// The class index, or the regression target.
     Known(f64),
     Missing,
@@ -17,7 +17,7 @@ pub enum Label {
     Unusable,
 }
 
-pub struct Rows {
+pub struct LearnerBatch {
     pub inputs: usize,
     /// The input values in row-major order.
     pub values: Vec<f64>,
@@ -25,7 +25,7 @@ pub struct Rows {
     pub is_whole: Vec<bool>,
     /// The number of rows with an input that is NaN, infinite, or too large for the `f32` of a published model.
     pub not_finite: u64,
-    labels: Vec<Label>,
+    labels: Vec<TrainingLabel>,
     width: usize,
     /// The predictions, `width` values per row.
     pub scores: Vec<f64>,
@@ -36,8 +36,8 @@ fn is_finite(value: f64) -> bool {
     (value as f32).is_finite()
 }
 
-impl Rows {
-    pub fn new(plan: &plan::Learn, batch: &RecordBatch, width: usize) -> Result<Rows> {
+impl LearnerBatch {
+    pub fn new(plan: &plan::Learn, batch: &RecordBatch, width: usize) -> Result<LearnerBatch> {
         let (inputs, rows) = (plan.args.len(), batch.num_rows());
         let args: Vec<ArrayRef> = plan.args.iter().map(|arg| batch.column(*arg).clone()).collect();
         let mut values = vec![0.0; rows * inputs];
@@ -54,15 +54,15 @@ impl Rows {
         let is_whole = values.chunks_exact(inputs).enumerate().map(is_whole).collect();
         let labels = match plan.label {
             Some(label) => read_labels(&plan.learner, batch.column(label))?,
-            None => vec![Label::Known(0.0); rows],
+            None => vec![TrainingLabel::Known(0.0); rows],
         };
         let (scores, is_scored) = (vec![0.0; rows * width], vec![false; rows]);
-        Ok(Rows { inputs, values, is_whole, not_finite, labels, width, scores, is_scored })
+        Ok(LearnerBatch { inputs, values, is_whole, not_finite, labels, width, scores, is_scored })
     }
 
     /// Returns a row's inputs and label, and the output slots for its prediction. None if an input is missing.
     #[inline]
-    pub fn get(&mut self, at: usize) -> Option<(&[f64], Label, &mut [f64], &mut bool)> {
+    pub fn get(&mut self, at: usize) -> Option<(&[f64], TrainingLabel, &mut [f64], &mut bool)> {
         let (row, scores) =
             (&self.values[at * self.inputs..][..self.inputs], &mut self.scores[at * self.width..][..self.width]);
         self.is_whole[at].then_some((row, self.labels[at], scores, &mut self.is_scored[at]))
@@ -75,22 +75,22 @@ impl Rows {
             let winners: Vec<usize> = self.scores.chunks_exact(self.width).map(winner).collect();
             tensors.push(Tensor::new(vec![rows], labels(&plan.learner).pick(&winners)));
         }
-        tensors.push(Tensor::new(vec![rows, self.width], Values::Float64(self.scores)));
+        tensors.push(Tensor::new(vec![rows, self.width], TensorValues::Float64(self.scores)));
         let valid = Some(NullBuffer::from(self.is_scored)).filter(|valid| valid.null_count() > 0);
         bound_columns(&plan.model, plan.learner.graph_outputs(), &tensors, valid)
     }
 }
 
-fn read_labels(learner: &LearnerConfig, column: &ArrayRef) -> Result<Vec<Label>> {
-    let known = |position: Option<usize>| position.map_or(Label::Unusable, |position| Label::Known(position as f64));
+fn read_labels(learner: &LearnerConfig, column: &ArrayRef) -> Result<Vec<TrainingLabel>> {
+    let known = |position: Option<usize>| position.map_or(TrainingLabel::Unusable, |position| TrainingLabel::Known(position as f64));
     if let Some(texts) = column.as_string_opt::<i32>() {
         let label = |text: &str| known(learner.classes.iter().position(|class| class == text));
-        return Ok(texts.iter().map(|text| text.map_or(Label::Missing, label)).collect());
+        return Ok(texts.iter().map(|text| text.map_or(TrainingLabel::Missing, label)).collect());
     }
     let classes = learner.numbered_classes().unwrap_or_default();
     let label = |(at, value): (usize, f64)| match learner.classes.is_empty() {
-        _ if column.is_null(at) => Label::Missing,
-        true if is_finite(value) => Label::Known(value),
+        _ if column.is_null(at) => TrainingLabel::Missing,
+        true if is_finite(value) => TrainingLabel::Known(value),
         _ => known(classes.iter().position(|class| *class as f64 == value)),
     };
     Ok(numbers(column)?.into_iter().enumerate().map(label).collect())

@@ -1,43 +1,43 @@
 //! Boosted trees in `ML_LEARN`. A background thread fits them to the training window as of one barrier, and they are
 //! used from a later barrier on. A fit interrupted by a crash is still due after the restart.
 
-use super::Learned;
-use super::rows::Rows;
+use super::LearnedModelState;
+use super::rows::LearnerBatch;
 use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::learn::boost;
-use crate::model::Runner;
+use crate::model::ModelRunner;
 use ef_proto::plan::LearnerConfig;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
 /// The ONNX file of the newly fitted trees. None if the old trees are kept.
-type Fitted = Option<Vec<u8>>;
+type FittedTrees = Option<Vec<u8>>;
 
-pub struct Trees {
+pub struct BoostedTreeTrainer {
     learner: LearnerConfig,
     inputs: usize,
     /// The current trees, loaded lazily from the file in the state.
-    runner: Option<Arc<Runner>>,
-    fitting: Option<JoinHandle<Result<Fitted>>>,
+    runner: Option<Arc<ModelRunner>>,
+    fitting: Option<JoinHandle<Result<FittedTrees>>>,
 }
 
-impl Trees {
-    pub fn new(learner: &LearnerConfig, inputs: usize) -> Result<Trees> {
+impl BoostedTreeTrainer {
+    pub fn new(learner: &LearnerConfig, inputs: usize) -> Result<BoostedTreeTrainer> {
         if !boost::IS_BUILT {
             return Err(boost::not_built());
         }
-        Ok(Trees { learner: learner.clone(), inputs, runner: None, fitting: None })
+        Ok(BoostedTreeTrainer { learner: learner.clone(), inputs, runner: None, fitting: None })
     }
 
-    fn runner(&mut self, file: &[u8]) -> Result<Option<Arc<Runner>>> {
+    fn runner(&mut self, file: &[u8]) -> Result<Option<Arc<ModelRunner>>> {
         if self.runner.is_none() && !file.is_empty() {
-            self.runner = Some(Arc::new(Runner::of_learner(file, self.inputs)?));
+            self.runner = Some(Arc::new(ModelRunner::of_learner(file, self.inputs)?));
         }
         Ok(self.runner.clone())
     }
 
     /// Predicts all rows, if trees have been fitted yet.
-    pub fn predict(&mut self, file: &[u8], rows: &mut Rows) -> Result<()> {
+    pub fn predict(&mut self, file: &[u8], rows: &mut LearnerBatch) -> Result<()> {
         if let Some(runner) = self.runner(file)? {
             rows.scores =
                 boost::predict(&runner, rows.values.iter().map(|value| *value as f32).collect(), rows.inputs)?;
@@ -47,7 +47,7 @@ impl Trees {
     }
 
     /// Starts a fit if one is due, and returns the result of a finished fit. The last fit covers all rows and is awaited.
-    pub fn fit(&mut self, model: &Learned, is_due: bool, is_last: bool) -> Result<Option<Fitted>> {
+    pub fn fit(&mut self, model: &LearnedModelState, is_due: bool, is_last: bool) -> Result<Option<FittedTrees>> {
         if is_due && (self.fitting.is_none() || is_last) {
             // Wait for the previous fit, so that only one uses memory at a time. Its result is not needed.
             drop(self.fitting.take().map(JoinHandle::join));

@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 /// The lookup result for one key, each row in Arrow's row format. Empty if the table has no such row.
-pub type Rows = Arc<[Box<[u8]>]>;
+pub type LookupResultRows = Arc<[Box<[u8]>]>;
 
 /// The estimated memory per entry in addition to its key and rows: its slot, map entry and boxes.
 const ENTRY_BYTES: usize = 160;
@@ -17,10 +17,10 @@ const ROW_BYTES: usize = 32;
 
 const NONE: u32 = u32::MAX;
 
-pub struct Cache {
+pub struct LookupResultCache {
     limits: LookupCacheOptions,
     places: HashMap<Arc<[u8]>, u32, RandomState>,
-    slots: Vec<Slot>,
+    slots: Vec<CacheSlot>,
     free: Vec<u32>,
     /// The most and the least recently used slot.
     first: u32,
@@ -29,9 +29,9 @@ pub struct Cache {
     bytes: usize,
 }
 
-struct Slot {
+struct CacheSlot {
     key: Arc<[u8]>,
-    rows: Rows,
+    rows: LookupResultRows,
     written_ms: i64,
     used_ms: i64,
     /// The neighbours in the LRU list: the more and the less recently used slot.
@@ -39,9 +39,9 @@ struct Slot {
     behind: u32,
 }
 
-impl Cache {
-    pub fn new(limits: &LookupCacheOptions) -> Cache {
-        Cache {
+impl LookupResultCache {
+    pub fn new(limits: &LookupCacheOptions) -> LookupResultCache {
+        LookupResultCache {
             limits: limits.clone(),
             places: HashMap::default(),
             slots: Vec::new(),
@@ -54,7 +54,7 @@ impl Cache {
     }
 
     /// Returns the cached result for this key, unless it has expired.
-    pub fn get(&mut self, key: &[u8], now_ms: i64) -> Option<Rows> {
+    pub fn get(&mut self, key: &[u8], now_ms: i64) -> Option<LookupResultRows> {
         let at = *self.places.get(key)?;
         let slot = &mut self.slots[at as usize];
         let over = |since: i64, limit: Option<u64>| limit.is_some_and(|ms| now_ms.saturating_sub(since) >= ms as i64);
@@ -72,7 +72,7 @@ impl Cache {
     }
 
     /// Caches a result, replacing an older one for the key. A result larger than the whole cache is not stored.
-    pub fn put(&mut self, key: &[u8], rows: Rows, now_ms: i64) {
+    pub fn put(&mut self, key: &[u8], rows: LookupResultRows, now_ms: i64) {
         if let Some(at) = self.places.get(key) {
             self.remove(*at);
         }
@@ -84,7 +84,7 @@ impl Cache {
         self.rows += count(&rows);
         self.bytes += bytes;
         let key: Arc<[u8]> = key.into();
-        let slot = Slot { key: key.clone(), rows, written_ms: now_ms, used_ms: now_ms, before: NONE, behind: NONE };
+        let slot = CacheSlot { key: key.clone(), rows, written_ms: now_ms, used_ms: now_ms, before: NONE, behind: NONE };
         let at = match self.free.pop() {
             Some(at) => {
                 self.slots[at as usize] = slot;
@@ -117,7 +117,7 @@ impl Cache {
     }
 
     fn unlink(&mut self, at: u32) {
-        let Slot { before, behind, .. } = self.slots[at as usize];
+        let CacheSlot { before, behind, .. } = self.slots[at as usize];
         match before {
             NONE => self.first = behind,
             before => self.slots[before as usize].behind = behind,
@@ -141,11 +141,11 @@ impl Cache {
 }
 
 /// The number of rows that count towards `max-rows`; an empty result counts as one.
-fn count(rows: &Rows) -> u64 {
+fn count(rows: &LookupResultRows) -> u64 {
     rows.len().max(1) as u64
 }
 
-fn cost(key: &[u8], rows: &Rows) -> usize {
+fn cost(key: &[u8], rows: &LookupResultRows) -> usize {
     ENTRY_BYTES + key.len() + rows.iter().map(|row| ROW_BYTES + row.len()).sum::<usize>()
 }
 
@@ -155,7 +155,7 @@ mod tests {
     use rand::rngs::SmallRng;
     use rand::{Rng, SeedableRng};
 
-    fn rows(sizes: &[usize]) -> Rows {
+    fn rows(sizes: &[usize]) -> LookupResultRows {
         sizes.iter().map(|size| vec![*size as u8; *size].into_boxed_slice()).collect()
     }
 
@@ -172,11 +172,11 @@ mod tests {
     /// A naive reference cache: a list with the most recently used entry first.
     struct Naive {
         limits: LookupCacheOptions,
-        entries: Vec<(Vec<u8>, Rows, i64, i64)>,
+        entries: Vec<(Vec<u8>, LookupResultRows, i64, i64)>,
     }
 
     impl Naive {
-        fn get(&mut self, key: &[u8], now_ms: i64) -> Option<Rows> {
+        fn get(&mut self, key: &[u8], now_ms: i64) -> Option<LookupResultRows> {
             let at = self.entries.iter().position(|entry| entry.0 == key)?;
             let mut entry = self.entries.remove(at);
             let old = |since: i64, limit: Option<u64>| limit.is_some_and(|ms| now_ms - since >= ms as i64);
@@ -189,9 +189,9 @@ mod tests {
             Some(rows)
         }
 
-        fn put(&mut self, key: &[u8], rows: Rows, now_ms: i64) {
+        fn put(&mut self, key: &[u8], rows: LookupResultRows, now_ms: i64) {
             self.entries.retain(|entry| entry.0 != key);
-            let fits = |entries: &[(Vec<u8>, Rows, i64, i64)], limits: &LookupCacheOptions| {
+            let fits = |entries: &[(Vec<u8>, LookupResultRows, i64, i64)], limits: &LookupCacheOptions| {
                 let bytes: usize = entries.iter().map(|entry| cost(&entry.0, &entry.1)).sum();
                 let count: u64 = entries.iter().map(|entry| count(&entry.1)).sum();
                 bytes as u64 <= limits.bytes_max && limits.rows_max.is_none_or(|max| count <= max)
@@ -220,7 +220,7 @@ mod tests {
                 expire_after_access_ms: some(rng, 40),
                 missing_keys: rng.random_bool(0.5),
             };
-            let mut cache = Cache::new(&limits);
+            let mut cache = LookupResultCache::new(&limits);
             let mut naive = Naive { limits: limits.clone(), entries: vec![] };
             let mut now_ms = 1_000;
             for step in 0..400 {
@@ -247,7 +247,7 @@ mod tests {
 
     #[test]
     fn expired_entry_is_a_miss() {
-        let mut cache = Cache::new(&LookupCacheOptions { expire_after_write_ms: Some(10), ..limits() });
+        let mut cache = LookupResultCache::new(&LookupCacheOptions { expire_after_write_ms: Some(10), ..limits() });
         cache.put(b"k", rows(&[1]), 0);
         assert!(cache.get(b"k", 9).is_some());
         assert!(cache.get(b"k", 10).is_none() && cache.places.is_empty());
@@ -256,7 +256,7 @@ mod tests {
     #[test]
     fn missing_keys_are_cached_only_if_configured() {
         for missing_keys in [false, true] {
-            let mut cache = Cache::new(&LookupCacheOptions { missing_keys, ..limits() });
+            let mut cache = LookupResultCache::new(&LookupCacheOptions { missing_keys, ..limits() });
             cache.put(b"k", rows(&[]), 0);
             assert_eq!(cache.get(b"k", 1), missing_keys.then(|| rows(&[])));
         }
@@ -264,7 +264,7 @@ mod tests {
 
     #[test]
     fn slots_of_evicted_entries_are_reused() {
-        let mut cache = Cache::new(&LookupCacheOptions { rows_max: Some(8), ..limits() });
+        let mut cache = LookupResultCache::new(&LookupCacheOptions { rows_max: Some(8), ..limits() });
         for key in 0..10_000u32 {
             cache.put(&key.to_be_bytes(), rows(&[4]), 0);
         }

@@ -1,11 +1,11 @@
 //! Joins a batch with its lookup results, in batch order: builds the pairs, applies the residual condition, and adds
 //! the unmatched rows for a LEFT join.
 
-use super::cache::Rows;
+use super::cache::LookupResultRows;
 use crate::error::{ErrorContext, Result};
 use crate::expr::{EvalContext, CompiledExpr};
 use crate::frame::BATCH_ROWS;
-use crate::operator::Scope;
+use crate::operator::OperatorContext;
 use arrow_array::{ArrayRef, RecordBatch, UInt32Array};
 use arrow_row::{RowConverter, SortField};
 use arrow_schema::{ArrowError, Schema as ArrowSchema, SchemaRef};
@@ -18,16 +18,16 @@ use super::NO_KEY;
 
 /// The source of a lookup table's column in the output.
 #[derive(Clone, Copy)]
-enum Origin {
+enum LookupColumnSource {
     /// The n-th key column, which the response need not repeat.
     Key(usize),
     /// The n-th column of the response.
     Value(usize),
 }
 
-pub struct Pairs {
+pub struct LookupOutputBuilder {
     outer: bool,
-    right: Vec<Origin>,
+    right: Vec<LookupColumnSource>,
     /// Encodes the non-key columns. None if the table has only key columns, so that a response only shows whether a row exists.
     values: Option<RowConverter>,
     filter: Option<CompiledExpr>,
@@ -37,7 +37,7 @@ pub struct Pairs {
 }
 
 /// The columns from which the joined rows are built.
-struct Sides<'a> {
+struct LookupJoinColumns<'a> {
     batch: &'a RecordBatch,
     keys: &'a [ArrayRef],
     /// The non-key columns of all rows found.
@@ -47,12 +47,12 @@ struct Sides<'a> {
 /// The indexes of a batch row and a matching table row; None means NULL padding.
 type Pair = (u32, Option<u32>);
 
-impl Pairs {
-    pub fn new(spec: &LookupJoin, input: &Schema, output: &Schema, outer: bool) -> Result<Pairs> {
+impl LookupOutputBuilder {
+    pub fn new(spec: &LookupJoin, input: &Schema, output: &Schema, outer: bool) -> Result<LookupOutputBuilder> {
         let values = spec.values();
         let origin = |name: &str| match spec.keys.iter().position(|key| key.field.name == name) {
-            Some(key) => Origin::Key(key),
-            None => Origin::Value(values.index_of(name).unwrap_or(0)),
+            Some(key) => LookupColumnSource::Key(key),
+            None => LookupColumnSource::Value(values.index_of(name).unwrap_or(0)),
         };
         let right = spec.right.fields.iter().map(|field| origin(&field.name)).collect();
         let sorts: Vec<SortField> =
@@ -65,7 +65,7 @@ impl Pairs {
         let filter = spec.filter.as_ref().map(|filter| CompiledExpr::compile(filter, &both)).transpose()?;
         let schema = output.to_arrow();
         let fields: Vec<_> = schema.fields().iter().map(|field| field.as_ref().clone().with_nullable(true)).collect();
-        Ok(Pairs { outer, right, values: converter, filter, schema, pair: Arc::new(ArrowSchema::new(fields)) })
+        Ok(LookupOutputBuilder { outer, right, values: converter, filter, schema, pair: Arc::new(ArrowSchema::new(fields)) })
     }
 
     /// Encodes the rows of a response in the form in which they are cached.
@@ -82,8 +82,8 @@ impl Pairs {
         batch: &RecordBatch,
         keys: &[ArrayRef],
         key_of: &[u32],
-        answers: &[Rows],
-        scope: &mut Scope<'_>,
+        answers: &[LookupResultRows],
+        scope: &mut OperatorContext<'_>,
     ) -> Result<()> {
         let mut first = Vec::with_capacity(answers.len());
         let mut found: Vec<&[u8]> = Vec::new();
@@ -99,7 +99,7 @@ impl Pairs {
                 converter.convert_rows(rows).internal(|| "reading answers of a lookup".into())?
             }
         };
-        let sides = Sides { batch, keys, values: &values };
+        let sides = LookupJoinColumns { batch, keys, values: &values };
         let mut pairs: Vec<Pair> = Vec::with_capacity(key_of.len().min(BATCH_ROWS));
         for (row, key) in key_of.iter().enumerate() {
             let matches = if *key == NO_KEY { 0 } else { answers[*key as usize].len() as u32 };
@@ -115,7 +115,7 @@ impl Pairs {
         self.emit(&sides, &mut pairs, scope)
     }
 
-    fn emit(&mut self, sides: &Sides<'_>, pairs: &mut Vec<Pair>, scope: &mut Scope<'_>) -> Result<()> {
+    fn emit(&mut self, sides: &LookupJoinColumns<'_>, pairs: &mut Vec<Pair>, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.restrict(sides, pairs, scope.now_ms)?;
         for part in pairs.chunks(BATCH_ROWS) {
             let columns = self.columns(sides, part)?;
@@ -126,7 +126,7 @@ impl Pairs {
     }
 
     /// Removes the pairs that fail the residual condition. A row with no pair left counts as unmatched.
-    fn restrict(&mut self, sides: &Sides<'_>, pairs: &mut Vec<Pair>, now_ms: i64) -> Result<()> {
+    fn restrict(&mut self, sides: &LookupJoinColumns<'_>, pairs: &mut Vec<Pair>, now_ms: i64) -> Result<()> {
         if self.filter.is_none() {
             return Ok(());
         }
@@ -154,7 +154,7 @@ impl Pairs {
         Ok(())
     }
 
-    fn columns(&self, sides: &Sides<'_>, pairs: &[Pair]) -> Result<Vec<ArrayRef>> {
+    fn columns(&self, sides: &LookupJoinColumns<'_>, pairs: &[Pair]) -> Result<Vec<ArrayRef>> {
         let all = pairs.len() == sides.batch.num_rows() && pairs.iter().enumerate().all(|(i, p)| p.0 as usize == i);
         let left = UInt32Array::from_iter_values(pairs.iter().map(|pair| pair.0));
         let matched: UInt32Array = pairs.iter().map(|pair| pair.1.map(|_| pair.0)).collect();
@@ -164,8 +164,8 @@ impl Pairs {
             false => take(column, &left, None),
         });
         let rights = self.right.iter().map(|origin| match origin {
-            Origin::Key(key) => take(&sides.keys[*key], &matched, None),
-            Origin::Value(value) => take(&sides.values[*value], &found, None),
+            LookupColumnSource::Key(key) => take(&sides.keys[*key], &matched, None),
+            LookupColumnSource::Value(value) => take(&sides.values[*value], &found, None),
         });
         let columns: std::result::Result<Vec<ArrayRef>, ArrowError> = lefts.chain(rights).collect();
         columns.internal(|| "pairing rows of a lookup".into())

@@ -1,8 +1,8 @@
 //! Compares the lookup join with a naive join, using random batches and a table that responds late and out of order.
 
 use super::*;
-use crate::operator::testing::{Value, World, batch_of, input, random_row, rows_of, same_rows, value};
-use crate::state::Kind;
+use crate::operator::testing::{TestValue, OperatorTestEnv, batch_of, input, random_row, rows_of, same_rows, value};
+use crate::state::StateStoreKind;
 use arrow_array::{Int64Array, RecordBatchOptions, StringArray};
 use ef_proto::connector::RedisServerOptions;
 use ef_proto::connector::lookup::{LookupCacheOptions, LookupConnector, LookupOptions, RedisLookupOptions, RedisLookupMode};
@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 /// Rows (name, n) by key.
-type Table = BTreeMap<String, Vec<Vec<Value>>>;
+type Table = BTreeMap<String, Vec<Vec<TestValue>>>;
 
 /// Counts the operator's requests so far.
 #[derive(Default)]
@@ -39,16 +39,16 @@ struct Fake {
 }
 
 fn key_of(batch: &RecordBatch, row: usize) -> String {
-    let values: Vec<Value> = batch.columns().iter().map(|column| value(column, row)).collect();
+    let values: Vec<TestValue> = batch.columns().iter().map(|column| value(column, row)).collect();
     format!("{values:?}")
 }
 
 impl Fake {
     fn answer(&self, id: u64, keys: &RecordBatch) -> LookupResponse {
-        let found: Vec<&[Vec<Value>]> =
+        let found: Vec<&[Vec<TestValue>]> =
             (0..keys.num_rows()).map(|row| self.table.get(&key_of(keys, row)).map_or(&[][..], Vec::as_slice)).collect();
         let counts = found.iter().map(|rows| rows.len() as u32).collect();
-        let rows: Vec<&Vec<Value>> = found.into_iter().flatten().collect();
+        let rows: Vec<&Vec<TestValue>> = found.into_iter().flatten().collect();
         let columns = self.values.fields.iter().map(|field| -> ArrayRef {
             match field.name.as_str() {
                 "name" => Arc::new(rows.iter().map(|row| text(&row[0])).collect::<StringArray>()),
@@ -62,12 +62,12 @@ impl Fake {
     }
 }
 
-fn text(value: &Value) -> Option<String> {
-    if let Value::Text(text) = value { Some(text.clone()) } else { None }
+fn text(value: &TestValue) -> Option<String> {
+    if let TestValue::Text(text) = value { Some(text.clone()) } else { None }
 }
 
-fn number(value: &Value) -> Option<i64> {
-    if let Value::Int(number) = value { Some(*number) } else { None }
+fn number(value: &TestValue) -> Option<i64> {
+    if let TestValue::Int(number) = value { Some(*number) } else { None }
 }
 
 impl LookupTable for Fake {
@@ -145,7 +145,7 @@ fn spec(kind: JoinKind, two_keys: bool, filtered: bool, cache: Option<LookupCach
     }
 }
 
-fn join(spec: &plan::LookupJoin, table: &Table, seed: u64, late: Option<u32>) -> (LookupJoin, Arc<Mutex<Seen>>) {
+fn join(spec: &plan::LookupJoin, table: &Table, seed: u64, late: Option<u32>) -> (LookupJoinOperator, Arc<Mutex<Seen>>) {
     let (fake, seen) = fake(spec, table, seed, late);
     (built(spec, fake), seen)
 }
@@ -158,9 +158,9 @@ fn fake(spec: &plan::LookupJoin, table: &Table, seed: u64, late: Option<u32>) ->
     (Fake { table, values, open, rng, seen: seen.clone(), late, fails_at: None, polls: 0, left: None }, seen)
 }
 
-fn built(spec: &plan::LookupJoin, fake: Fake) -> LookupJoin {
+fn built(spec: &plan::LookupJoin, fake: Fake) -> LookupJoinOperator {
     let output = Schema::new(input().fields.into_iter().chain(spec.right.fields.iter().cloned()).collect());
-    LookupJoin::new(spec, &input(), &output, Box::new(fake)).unwrap()
+    LookupJoinOperator::new(spec, &input(), &output, Box::new(fake)).unwrap()
 }
 
 /// One in three keys has a row, some have several.
@@ -168,10 +168,10 @@ fn random_table(rng: &mut SmallRng, two_keys: bool) -> Table {
     let mut table = Table::new();
     for k in 0..4 {
         for device in 0..3 {
-            let name = Value::Text(format!("dev-{device}"));
-            let key = if two_keys { vec![Value::Int(k), name.clone()] } else { vec![Value::Int(k)] };
+            let name = TestValue::Text(format!("dev-{device}"));
+            let key = if two_keys { vec![TestValue::Int(k), name.clone()] } else { vec![TestValue::Int(k)] };
             let rows = (0..[0, 0, 1, 1, 3][rng.random_range(0..5)]).map(|_| {
-                let n = if rng.random_bool(0.2) { Value::Null } else { Value::Int(rng.random_range(-5..5)) };
+                let n = if rng.random_bool(0.2) { TestValue::Null } else { TestValue::Int(rng.random_range(-5..5)) };
                 vec![name.clone(), n]
             });
             table.insert(format!("{key:?}"), rows.collect());
@@ -181,19 +181,19 @@ fn random_table(rng: &mut SmallRng, two_keys: bool) -> Table {
 }
 
 /// A naive reference join of one row.
-fn naive(spec: &plan::LookupJoin, table: &Table, row: &[Value]) -> Vec<Vec<Value>> {
-    let key: Vec<Value> = if spec.keys.len() == 2 { row[..2].to_vec() } else { row[..1].to_vec() };
+fn naive(spec: &plan::LookupJoin, table: &Table, row: &[TestValue]) -> Vec<Vec<TestValue>> {
+    let key: Vec<TestValue> = if spec.keys.len() == 2 { row[..2].to_vec() } else { row[..1].to_vec() };
     let none = vec![];
-    let found = if key.contains(&Value::Null) { &none } else { table.get(&format!("{key:?}")).unwrap_or(&none) };
-    let passes = |other: &&Vec<Value>| match (&spec.filter, &row[4], &other[1]) {
+    let found = if key.contains(&TestValue::Null) { &none } else { table.get(&format!("{key:?}")).unwrap_or(&none) };
+    let passes = |other: &&Vec<TestValue>| match (&spec.filter, &row[4], &other[1]) {
         (None, ..) => true,
-        (_, Value::Int(i), Value::Int(n)) => i > n,
+        (_, TestValue::Int(i), TestValue::Int(n)) => i > n,
         _ => false,
     };
-    let pair = |other: &Vec<Value>| [row, &[row[0].clone(), other[0].clone(), other[1].clone()]].concat();
-    let mut pairs: Vec<Vec<Value>> = found.iter().filter(passes).map(pair).collect();
+    let pair = |other: &Vec<TestValue>| [row, &[row[0].clone(), other[0].clone(), other[1].clone()]].concat();
+    let mut pairs: Vec<Vec<TestValue>> = found.iter().filter(passes).map(pair).collect();
     if pairs.is_empty() && spec.kind == JoinKind::Left {
-        pairs.push([row, &[Value::Null, Value::Null, Value::Null]].concat());
+        pairs.push([row, &[TestValue::Null, TestValue::Null, TestValue::Null]].concat());
     }
     pairs
 }
@@ -218,7 +218,7 @@ fn rows_keep_their_order_and_nothing_overtakes_them() {
         let spec = spec(kind, two_keys, rng.random_bool(0.5), kept);
         let table = random_table(rng, two_keys);
         let (mut operator, _) = join(&spec, &table, seed, Some(rng.random_range(1..6)));
-        let mut world = World::new(Kind::Memory);
+        let mut world = OperatorTestEnv::new(StateStoreKind::Memory);
         let mut expected = Vec::new();
         for step in 0..40 {
             let now_ms = world.now_ms + rng.random_range(0..100);
@@ -234,7 +234,7 @@ fn rows_keep_their_order_and_nothing_overtakes_them() {
                     assert_eq!(operator.pending_bytes, 0);
                 }
                 _ => {
-                    let rows: Vec<Vec<Value>> = (0..rng.random_range(1..30)).map(|t| random_row(rng, t)).collect();
+                    let rows: Vec<Vec<TestValue>> = (0..rng.random_range(1..30)).map(|t| random_row(rng, t)).collect();
                     expected.extend(rows.iter().flat_map(|row| naive(&spec, &table, row)));
                     operator.on_batch(0, batch_of(&rows), &mut world.at(now_ms)).unwrap();
                 }
@@ -250,16 +250,16 @@ fn rows_keep_their_order_and_nothing_overtakes_them() {
 #[test]
 fn many_matches_are_emitted_in_several_batches() {
     let spec = spec(JoinKind::Left, false, true, None);
-    let many: Vec<Vec<Value>> =
-        (0..10_000).map(|n| vec![Value::Text("x".into()), Value::Int(if n % 2 == 0 { -10 } else { 10 })]).collect();
-    let table = Table::from([(format!("{:?}", [Value::Int(1)]), many)]);
+    let many: Vec<Vec<TestValue>> =
+        (0..10_000).map(|n| vec![TestValue::Text("x".into()), TestValue::Int(if n % 2 == 0 { -10 } else { 10 })]).collect();
+    let table = Table::from([(format!("{:?}", [TestValue::Int(1)]), many)]);
     let mut row = random_row(&mut SmallRng::seed_from_u64(1), 5);
-    (row[0], row[4]) = (Value::Int(1), Value::Int(0));
+    (row[0], row[4]) = (TestValue::Int(1), TestValue::Int(0));
     let (mut operator, _) = join(&spec, &table, 1, Some(1));
-    let mut world = World::new(Kind::Memory);
+    let mut world = OperatorTestEnv::new(StateStoreKind::Memory);
     operator.on_batch(0, batch_of(&[row.clone(), row.clone()]), &mut world.scope()).unwrap();
     operator.on_end(&mut world.scope()).unwrap();
-    let expected: Vec<Vec<Value>> = [&row, &row].into_iter().flat_map(|row| naive(&spec, &table, row)).collect();
+    let expected: Vec<Vec<TestValue>> = [&row, &row].into_iter().flat_map(|row| naive(&spec, &table, row)).collect();
     assert_eq!(expected.len(), 10_000);
     assert!(same_rows(&rows_of(&world.sink.main), &expected));
     assert!(world.sink.main.iter().all(|batch| batch.num_rows() <= crate::frame::BATCH_ROWS));
@@ -268,13 +268,13 @@ fn many_matches_are_emitted_in_several_batches() {
 #[test]
 fn cached_keys_are_not_requested_until_they_expire() {
     let spec = spec(JoinKind::Inner, false, false, Some(cache(None)));
-    let table = Table::from([(format!("{:?}", [Value::Int(1)]), vec![vec![Value::Text("x".into()), Value::Int(1)]])]);
+    let table = Table::from([(format!("{:?}", [TestValue::Int(1)]), vec![vec![TestValue::Text("x".into()), TestValue::Int(1)]])]);
     let (mut operator, seen) = join(&spec, &table, 1, Some(1));
-    let mut world = World::new(Kind::Memory);
+    let mut world = OperatorTestEnv::new(StateStoreKind::Memory);
     let mut row = random_row(&mut SmallRng::seed_from_u64(1), 5);
     let mut asked = Vec::new();
     for (k, now_ms) in [(1, 0), (1, 1), (2, 2), (2, 3), (1, 999), (1, 1_000), (2, 1_001), (2, 1_002)] {
-        row[0] = Value::Int(k);
+        row[0] = TestValue::Int(k);
         operator.on_batch(0, batch_of(&[row.clone(), row.clone()]), &mut world.at(now_ms)).unwrap();
         operator.before_barrier(&mut world.scope()).unwrap();
         asked.push(seen.lock().unwrap().keys);
@@ -288,12 +288,12 @@ fn cached_keys_are_not_requested_until_they_expire() {
 fn pending_batches_are_limited() {
     let spec = spec(JoinKind::Inner, false, false, None);
     let (mut operator, seen) = join(&spec, &Table::new(), 7, Some(40));
-    let mut world = World::new(Kind::Memory);
+    let mut world = OperatorTestEnv::new(StateStoreKind::Memory);
     let rng = &mut SmallRng::seed_from_u64(7);
     let mut most = 0;
     for _ in 0..200 {
         let mut row = random_row(rng, 1);
-        row[0] = Value::Int(rng.random_range(0..4));
+        row[0] = TestValue::Int(rng.random_range(0..4));
         operator.on_batch(0, batch_of(&[row]), &mut world.scope()).unwrap();
         most = most.max(seen.lock().unwrap().open);
         assert!(operator.pending.len() < REQUESTS_MAX);
@@ -307,9 +307,9 @@ fn a_lookup_that_fails_fails_the_operator_with_its_reason() {
     let (mut fake, _) = fake(&spec, &Table::new(), 3, Some(1));
     fake.fails_at = Some(1);
     let mut operator = built(&spec, fake);
-    let mut world = World::new(Kind::Memory);
+    let mut world = OperatorTestEnv::new(StateStoreKind::Memory);
     let mut row = random_row(&mut SmallRng::seed_from_u64(1), 5);
-    row[0] = Value::Int(1);
+    row[0] = TestValue::Int(1);
     operator.on_batch(0, batch_of(&[row.clone()]), &mut world.scope()).unwrap();
     let error = operator
         .on_batch(0, batch_of(&[row]), &mut world.scope())
@@ -327,9 +327,9 @@ fn cancel_ends_the_wait_for_a_response() {
     fake.left = Some(left.clone());
     let mut operator = built(&spec, fake);
     operator.set_cancelled(left);
-    let mut world = World::new(Kind::Memory);
+    let mut world = OperatorTestEnv::new(StateStoreKind::Memory);
     let mut row = random_row(&mut SmallRng::seed_from_u64(1), 5);
-    row[0] = Value::Int(1);
+    row[0] = TestValue::Int(1);
     operator.on_batch(0, batch_of(&[row]), &mut world.scope()).unwrap();
     assert!(operator.on_watermark(5, &mut world.scope()).is_err());
 }
@@ -338,15 +338,15 @@ fn cancel_ends_the_wait_for_a_response() {
 fn a_constant_is_a_key_like_any_other() {
     let mut spec = spec(JoinKind::Inner, true, false, None);
     spec.keys[1].value = LookupKeyValue::Constant(LiteralValue::String("dev-1".into()));
-    let key = [Value::Int(1), Value::Text("dev-1".into())];
-    let table = Table::from([(format!("{key:?}"), vec![vec![Value::Text("dev-1".into()), Value::Int(9)]])]);
+    let key = [TestValue::Int(1), TestValue::Text("dev-1".into())];
+    let table = Table::from([(format!("{key:?}"), vec![vec![TestValue::Text("dev-1".into()), TestValue::Int(9)]])]);
     let (mut operator, seen) = join(&spec, &table, 3, Some(1));
-    let mut world = World::new(Kind::Memory);
+    let mut world = OperatorTestEnv::new(StateStoreKind::Memory);
     let mut row = random_row(&mut SmallRng::seed_from_u64(1), 5);
-    row[0] = Value::Int(1);
+    row[0] = TestValue::Int(1);
     operator.on_batch(0, batch_of(&[row.clone(), row]), &mut world.scope()).unwrap();
     operator.on_end(&mut world.scope()).unwrap();
     let found = rows_of(&world.sink.main);
     assert_eq!((found.len(), seen.lock().unwrap().keys), (2, 1));
-    assert_eq!(found[0][8..], [Value::Int(1), Value::Text("dev-1".into()), Value::Int(9)]);
+    assert_eq!(found[0][8..], [TestValue::Int(1), TestValue::Text("dev-1".into()), TestValue::Int(9)]);
 }

@@ -7,10 +7,10 @@ use crate::error::{ErrorContext, Result};
 use crate::frame::BATCH_ROWS;
 use crate::keys::RowSelection;
 use crate::operator::batches::take_retractions;
-use crate::operator::keyed::{Entry, Keyed, put_bytes, take_bytes, take_u32};
+use crate::operator::keyed::{KeyedStateEntry, KeyedEntryState, put_bytes, take_bytes, take_u32};
 use crate::operator::row_format::RowFormat;
-use crate::operator::state::AnyState;
-use crate::operator::{Operator, Scope, key_types};
+use crate::operator::state::AnyKeyedState;
+use crate::operator::{StreamOperator, OperatorContext, key_types};
 use arrow_array::{Array, ArrayRef, Int8Array, RecordBatch};
 use arrow_schema::SchemaRef;
 use arrow_select::concat::concat;
@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 /// The estimated memory per row in addition to its data.
 const OVERHEAD: usize = 48;
 
-struct Held {
+struct SortedOverRow {
     /// The row's encoded sort key.
     order: Box<[u8]>,
     row: Box<[u8]>,
@@ -29,7 +29,7 @@ struct Held {
     result: Option<Box<[u8]>>,
 }
 
-impl Held {
+impl SortedOverRow {
     fn heap_bytes(&self) -> usize {
         self.order.len() + self.row.len() + self.result.as_ref().map_or(0, |result| result.len()) + OVERHEAD
     }
@@ -37,26 +37,26 @@ impl Held {
 
 /// A key's rows in sort order; rows that compare equal are in arrival order.
 #[derive(Default)]
-struct Sorted {
-    rows: Vec<Held>,
+struct SortedOverRows {
+    rows: Vec<SortedOverRow>,
     heap: usize,
 }
 
-impl Entry for Sorted {
+impl KeyedStateEntry for SortedOverRows {
     const OWNER: &'static str = "an OVER window by value";
 
     fn put(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&(self.rows.len() as u32).to_le_bytes());
-        for Held { order, row, result } in &self.rows {
+        for SortedOverRow { order, row, result } in &self.rows {
             [order, row, result.as_ref().unwrap_or(order)].into_iter().for_each(|bytes| put_bytes(bytes, out));
         }
     }
 
-    fn get(bytes: &mut &[u8]) -> Result<Sorted> {
-        let mut sorted = Sorted::default();
+    fn get(bytes: &mut &[u8]) -> Result<SortedOverRows> {
+        let mut sorted = SortedOverRows::default();
         for _ in 0..take_u32(bytes)? {
             let (order, row, result) = (take_bytes(bytes)?, take_bytes(bytes)?, take_bytes(bytes)?);
-            let held = Held { order, row, result: Some(result) };
+            let held = SortedOverRow { order, row, result: Some(result) };
             sorted.heap += held.heap_bytes();
             sorted.rows.push(held);
         }
@@ -80,16 +80,16 @@ impl Entry for Sorted {
     }
 }
 
-impl Sorted {
+impl SortedOverRows {
     fn insert(&mut self, order: &[u8], row: &[u8]) {
         let place = self.rows.partition_point(|held| *held.order <= *order);
-        let held = Held { order: order.into(), row: row.into(), result: None };
+        let held = SortedOverRow { order: order.into(), row: row.into(), result: None };
         self.heap += held.heap_bytes();
         self.rows.insert(place, held);
     }
 
     /// Removes and returns a row. None if it is not in the state.
-    fn remove(&mut self, order: &[u8], row: &[u8]) -> Option<Held> {
+    fn remove(&mut self, order: &[u8], row: &[u8]) -> Option<SortedOverRow> {
         let (from, to) = (
             self.rows.partition_point(|held| *held.order < *order),
             self.rows.partition_point(|held| *held.order <= *order),
@@ -102,31 +102,31 @@ impl Sorted {
 }
 
 /// An output change: a row with its OVER result.
-struct Change {
+struct OverOutputChange {
     kind: RowKind,
     row: Box<[u8]>,
     result: Box<[u8]>,
 }
 
-pub struct ByValue {
+pub struct NonTimeOverOperator {
     plan: plan::TopN,
     output: SchemaRef,
-    sorted: Keyed<Sorted>,
+    sorted: KeyedEntryState<SortedOverRows>,
     frames: Vec<FrameState>,
     orders: RowFormat,
     rows: RowFormat,
     results: RowFormat,
 }
 
-impl ByValue {
-    pub fn new(plan: &plan::TopN, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<ByValue> {
+impl NonTimeOverOperator {
+    pub fn new(plan: &plan::TopN, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<NonTimeOverOperator> {
         let cannot = || "rows with these columns cannot be stored".to_string();
         let width = input.len() - usize::from(plan.retracting);
         let mut frames = FrameState::of(&plan.calls, false)?;
         frames.iter_mut().for_each(|frame| frame.resize(1));
-        Ok(ByValue {
+        Ok(NonTimeOverOperator {
             output: output.to_arrow(),
-            sorted: Keyed::new(key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
+            sorted: KeyedEntryState::new(key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
             frames,
             orders: RowFormat::ordered(&plan.order, input).invalid(cannot)?,
             rows: RowFormat::of(&input.fields[..width]).invalid(cannot)?,
@@ -149,7 +149,7 @@ impl ByValue {
             let mut from = 0;
             while from < held.len() {
                 // In a RANGE frame, peers (rows with equal sort keys) share one result.
-                let peers = |next: &Held| frame.unit() == FrameUnit::Range && next.order == held[from].order;
+                let peers = |next: &SortedOverRow| frame.unit() == FrameUnit::Range && next.order == held[from].order;
                 let to = from + 1 + held[from + 1..].iter().take_while(|next| peers(next)).count();
                 let rows: Vec<ArrayRef> = columns.iter().map(|column| column.slice(from, to - from)).collect();
                 frame.update(&vec![0; to - from], &rows, &[])?;
@@ -169,7 +169,7 @@ impl ByValue {
         Ok(results.iter().map(|row| row.as_ref().into()).collect())
     }
 
-    fn emit(&self, changes: &[Change], scope: &mut Scope<'_>) -> Result<()> {
+    fn emit(&self, changes: &[OverOutputChange], scope: &mut OperatorContext<'_>) -> Result<()> {
         let what = "rows of an OVER window";
         for piece in changes.chunks(BATCH_ROWS) {
             let mut columns = self.rows.decode(piece.iter().map(|change| &*change.row), what)?;
@@ -182,8 +182,8 @@ impl ByValue {
     }
 }
 
-impl Operator for ByValue {
-    fn on_batch(&mut self, _input: usize, mut batch: RecordBatch, scope: &mut Scope<'_>) -> Result<()> {
+impl StreamOperator for NonTimeOverOperator {
+    fn on_batch(&mut self, _input: usize, mut batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
         if batch.num_rows() == 0 {
             return Ok(());
         }
@@ -195,7 +195,7 @@ impl Operator for ByValue {
         let orders = self.orders.encode(&by, "encoding an order")?;
         let rows = self.rows.encode(batch.columns(), "encoding rows")?;
         // The touched keys, each with the rows that this batch removed.
-        let mut touched: BTreeMap<u32, Vec<Held>> = BTreeMap::new();
+        let mut touched: BTreeMap<u32, Vec<SortedOverRow>> = BTreeMap::new();
         for (at, id) in ids.into_iter().enumerate() {
             let (order, row) = (orders.row(at), rows.row(at));
             let (order, row) = (order.as_ref(), row.as_ref());
@@ -210,8 +210,8 @@ impl Operator for ByValue {
         }
         let mut changes = Vec::new();
         for (id, gone) in touched {
-            for Held { row, result, .. } in gone {
-                changes.extend(result.map(|result| Change { kind: RowKind::Delete, row, result }));
+            for SortedOverRow { row, result, .. } in gone {
+                changes.extend(result.map(|result| OverOutputChange { kind: RowKind::Delete, row, result }));
             }
             let results = self.compute(id)?;
             self.sorted.change(id, |sorted| {
@@ -220,10 +220,10 @@ impl Operator for ByValue {
                     match &held.result {
                         Some(known) if *known == result => continue,
                         Some(known) => {
-                            changes.push(Change { kind: RowKind::UpdateBefore, row: row(), result: known.clone() });
-                            changes.push(Change { kind: RowKind::UpdateAfter, row: row(), result: result.clone() });
+                            changes.push(OverOutputChange { kind: RowKind::UpdateBefore, row: row(), result: known.clone() });
+                            changes.push(OverOutputChange { kind: RowKind::UpdateAfter, row: row(), result: result.clone() });
                         }
-                        None => changes.push(Change { kind: RowKind::Insert, row: row(), result: result.clone() }),
+                        None => changes.push(OverOutputChange { kind: RowKind::Insert, row: row(), result: result.clone() }),
                     }
                     let before = held.heap_bytes();
                     held.result = Some(result);
@@ -236,11 +236,11 @@ impl Operator for ByValue {
         self.emit(&changes, scope)
     }
 
-    fn keyed(&self) -> Option<&dyn AnyState> {
+    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
         Some(&self.sorted)
     }
 
-    fn keyed_mut(&mut self) -> Option<&mut dyn AnyState> {
+    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         Some(&mut self.sorted)
     }
 }

@@ -1,11 +1,11 @@
 //! Fires an OVER window: emits the rows that event time has reached, each with its aggregates.
 
-use super::Over;
-use super::frames::{FrameState, Step};
-use super::stored::{Groups, Place};
+use super::OverWindowOperator;
+use super::frames::{FrameState, OverFrameStep};
+use super::stored::{OverWindowValues, OverRowPosition};
 use crate::error::{ErrorContext, Result};
 use crate::frame::BATCH_ROWS;
-use crate::operator::Scope;
+use crate::operator::OperatorContext;
 use crate::operator::batches::spread;
 use arrow_array::{Array, ArrayRef, UInt32Array};
 use arrow_select::concat::concat;
@@ -13,9 +13,9 @@ use arrow_select::take::take;
 use ef_proto::plan;
 use std::collections::{BTreeMap, BTreeSet};
 
-impl Over {
+impl OverWindowOperator {
     /// Emits the rows up to this time with their results.
-    pub(super) fn fire(&mut self, until_ms: i64, scope: &mut Scope<'_>) -> Result<()> {
+    pub(super) fn fire(&mut self, until_ms: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         let due = &mut self.state.values.due;
         let later = if until_ms == i64::MAX { BTreeMap::new() } else { due.split_off(&(until_ms + 1)) };
         let fired: BTreeSet<u32> = std::mem::replace(due, later).into_values().flatten().collect();
@@ -36,10 +36,10 @@ impl Over {
         Ok(())
     }
 
-    fn fire_some(&mut self, ids: &[u32], until_ms: i64, scope: &mut Scope<'_>) -> Result<()> {
+    fn fire_some(&mut self, ids: &[u32], until_ms: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         let groups = &mut self.state.values;
         // The rows to emit, grouped by key.
-        let mut leaving: Vec<(i64, Place)> = Vec::new();
+        let mut leaving: Vec<(i64, OverRowPosition)> = Vec::new();
         for id in ids {
             let group = &groups.list[*id as usize];
             leaving.extend((group.left..group.end(until_ms)).map(|at| (group.rows[at].time_ms, (*id, at))));
@@ -54,7 +54,7 @@ impl Over {
             let by = ties.encode(&by, "encoding an order")?;
             order.sort_by_key(|row| (leaving[*row as usize].0, by.row(*row as usize)));
         }
-        let places: Vec<Place> = order.iter().map(|row| leaving[*row as usize].1).collect();
+        let places: Vec<OverRowPosition> = order.iter().map(|row| leaving[*row as usize].1).collect();
         let mut columns = groups.decode(places.iter().copied())?;
         let mut results: Vec<Option<ArrayRef>> = vec![None; self.plan.calls.len()];
         for (number, call) in self.plan.calls.iter().enumerate() {
@@ -79,10 +79,10 @@ impl Over {
     }
 }
 
-impl Groups {
+impl OverWindowValues {
     /// Computes LAG: for each row, the value `lag.offset` rows earlier.
-    fn lag(&self, places: &[Place], lag: &plan::LagCall) -> Result<ArrayRef> {
-        let source = |place: &Place| place.1.checked_sub(lag.offset as usize).map(|at| (place.0, at));
+    fn lag(&self, places: &[OverRowPosition], lag: &plan::LagCall) -> Result<ArrayRef> {
+        let source = |place: &OverRowPosition| place.1.checked_sub(lag.offset as usize).map(|at| (place.0, at));
         let values = self.decode(places.iter().filter_map(source))?.swap_remove(lag.column);
         let at = spread(places.iter().map(|place| source(place).is_some()));
         let Some(column) = lag.default.filter(|_| at.null_count() > 0) else {
@@ -96,7 +96,7 @@ impl Groups {
     }
 
     /// Returns, for each key and row, which rows enter and exit the frame.
-    fn steps(&self, frame: &mut FrameState, ids: &[u32], until_ms: i64) -> Vec<Step> {
+    fn steps(&self, frame: &mut FrameState, ids: &[u32], until_ms: i64) -> Vec<OverFrameStep> {
         let (mut steps, mut before) = (Vec::new(), 0);
         for id in ids {
             let group = &self.list[*id as usize];
@@ -112,7 +112,7 @@ impl Groups {
     fn aggregate(
         &self,
         frame: &mut FrameState,
-        mut steps: Vec<Step>,
+        mut steps: Vec<OverFrameStep>,
         order: &[u32],
         columns: &[ArrayRef],
         results: &mut [Option<ArrayRef>],

@@ -4,7 +4,7 @@
 use super::damaged;
 use crate::error::Result;
 use crate::keys::RowSelection;
-use crate::operator::accumulate::Accumulators;
+use crate::operator::accumulate::GroupAccumulators;
 use arrow_array::ArrayRef;
 use bytes::Buf;
 use ef_proto::function::marks::BLENDED;
@@ -18,7 +18,7 @@ pub struct FrameState {
     pub calls: Vec<usize>,
     /// The input columns that the aggregates read.
     pub columns: Vec<usize>,
-    accumulators: Accumulators,
+    accumulators: GroupAccumulators,
     /// Whether floating-point sums are involved, where adding and retracting a value leaves a rounding error.
     is_float: bool,
     /// For each key, the first row inside the frame.
@@ -28,7 +28,7 @@ pub struct FrameState {
 }
 
 /// The change of an OVER frame from one row to the next, or to the next group of rows with equal times.
-pub struct Step {
+pub struct OverFrameStep {
     pub group: u32,
     /// The position of this step among its key's steps, which must be applied in order.
     pub number: u32,
@@ -39,7 +39,7 @@ pub struct Step {
     before: usize,
 }
 
-impl Step {
+impl OverFrameStep {
     /// The indexes of the key's rows that enter (1) or exit (-1) the frame.
     pub fn changes(&self) -> impl Iterator<Item = (usize, i8)> {
         let gone = self.gone.clone().map(|row| (row, -1));
@@ -70,8 +70,8 @@ impl FrameState {
             if row_by_row && frame.preceding.is_none_or(|ms| ms == 0) {
                 frame.unit = FrameUnit::Rows;
             }
-            let accumulators = Accumulators::new(&aggregates, frame.preceding.is_some())?;
-            let columns = Accumulators::columns(&aggregates);
+            let accumulators = GroupAccumulators::new(&aggregates, frame.preceding.is_some())?;
+            let columns = GroupAccumulators::columns(&aggregates);
             let is_float = aggregates.iter().any(rounds);
             Ok(FrameState { frame, calls, columns, accumulators, is_float, first: Vec::new(), arrived: 0 })
         };
@@ -96,7 +96,7 @@ impl FrameState {
         rows: Range<usize>,
         before: usize,
         time_ms: impl Fn(usize) -> i64,
-        steps: &mut Vec<Step>,
+        steps: &mut Vec<OverFrameStep>,
     ) {
         let first = &mut self.first[group as usize];
         let (mut number, mut at, left) = (0, rows.start, rows.start);
@@ -116,7 +116,7 @@ impl FrameState {
                     *first = (since..at).find(|row| time_ms(*row) >= least).unwrap_or(at);
                 }
             }
-            steps.push(Step { group, number, adds: at..end, gone: since..*first, left, before });
+            steps.push(OverFrameStep { group, number, adds: at..end, gone: since..*first, left, before });
             (number, at) = (number + 1, end);
         }
     }

@@ -5,12 +5,12 @@
 //! row format.
 
 use super::damaged;
-use super::forget::Forget;
+use super::retention::OverKeyRetention;
 use super::frames::FrameState;
 use crate::error::Result;
-use crate::operator::late_search::first_not;
+use crate::operator::search_from_end::first_not;
 use crate::operator::row_format::RowFormat;
-use crate::operator::state::{Keys, Lifetime, Values};
+use crate::operator::state::{KeySlots, StateTtl, KeyedValues};
 use arrow_array::{ArrayRef, RecordBatch};
 use arrow_row::Rows;
 use bytes::Buf;
@@ -24,28 +24,28 @@ const SUMS: u32 = 1 << 31;
 /// The estimated memory per row in addition to its data.
 const OVERHEAD: usize = 40;
 
-pub struct Held {
+pub struct BufferedOverRow {
     pub time_ms: i64,
     pub bytes: Box<[u8]>,
 }
 
-impl Held {
+impl BufferedOverRow {
     pub fn memory_bytes(&self) -> usize {
         self.bytes.len() + OVERHEAD
     }
 }
 
 #[derive(Default)]
-pub struct Group {
+pub struct OverKeyState {
     /// The rows in time order; rows with equal times are in arrival order.
-    pub rows: Vec<Held>,
+    pub rows: Vec<BufferedOverRow>,
     /// The number of leading rows that have been emitted.
     pub left: usize,
     /// The event time at which the operator checks whether the key can be removed.
     pub goes_ms: Option<i64>,
 }
 
-impl Group {
+impl OverKeyState {
     /// The index after the last row whose time is at most `until_ms`.
     pub fn end(&self, until_ms: i64) -> usize {
         self.left + self.rows[self.left..].partition_point(|row| row.time_ms <= until_ms)
@@ -62,17 +62,17 @@ impl Group {
 }
 
 /// The position of a row in OVER state: its key slot and its index among the key's rows.
-pub type Place = (u32, usize);
+pub type OverRowPosition = (u32, usize);
 
-pub struct Groups {
-    pub list: Vec<Group>,
+pub struct OverWindowValues {
+    pub list: Vec<OverKeyState>,
     pub frames: Vec<FrameState>,
     calls: Vec<OverCall>,
     row_by_row: bool,
     converter: RowFormat,
     /// The keys with buffered rows, by the time of their first buffered row.
     pub due: BTreeMap<i64, BTreeSet<u32>>,
-    pub forget: Forget,
+    pub forget: OverKeyRetention,
     /// The keys scheduled for removal, by `goes_ms`.
     pub going: BTreeMap<i64, Vec<u32>>,
     /// The current time: all future rows are after it, unless they are late.
@@ -80,24 +80,24 @@ pub struct Groups {
     pub bytes: usize,
 }
 
-impl Groups {
-    pub fn new(plan: &plan::Over, converter: RowFormat) -> Result<Groups> {
+impl OverWindowValues {
+    pub fn new(plan: &plan::Over, converter: RowFormat) -> Result<OverWindowValues> {
         let row_by_row = plan.time == TimeDomain::Processing;
-        Ok(Groups {
+        Ok(OverWindowValues {
             list: Vec::new(),
             frames: FrameState::of(&plan.calls, row_by_row)?,
             calls: plan.calls.clone(),
             row_by_row,
             converter,
             due: BTreeMap::new(),
-            forget: Forget::of(&plan.calls),
+            forget: OverKeyRetention::of(&plan.calls),
             going: BTreeMap::new(),
             reached_ms: i64::MIN,
             bytes: 0,
         })
     }
 
-    pub fn decode(&self, places: impl Iterator<Item = Place>) -> Result<Vec<ArrayRef>> {
+    pub fn decode(&self, places: impl Iterator<Item = OverRowPosition>) -> Result<Vec<ArrayRef>> {
         let rows = places.map(|(group, at)| &*self.list[group as usize].rows[at].bytes);
         self.converter.decode(rows, "rows of an OVER window")
     }
@@ -107,7 +107,7 @@ impl Groups {
     }
 
     /// Buffers a row until it is due.
-    pub fn insert(&mut self, slot: u32, row: Held) {
+    pub fn insert(&mut self, slot: u32, row: BufferedOverRow) {
         self.bytes += row.memory_bytes();
         let group = &mut self.list[slot as usize];
         let waiting = &group.rows[group.left..];
@@ -124,7 +124,7 @@ impl Groups {
     }
 
     /// Returns the row count of a stored value and the time of its last row.
-    fn outline(&self, head: &Head<'_>) -> Result<(usize, Option<i64>)> {
+    fn outline(&self, head: &OverValueHeader<'_>) -> Result<(usize, Option<i64>)> {
         let mut rest = head.rows;
         self.frames.iter().try_for_each(|frame| frame.skip(head.sums, &mut rest))?;
         let (mut count, mut last_ms) = (0, None);
@@ -135,12 +135,12 @@ impl Groups {
     }
 }
 
-impl Values for Groups {
+impl KeyedValues for OverWindowValues {
     const OWNER: &'static str = "an OVER window";
     const NEEDED: bool = true;
 
     fn resize(&mut self, slots: usize) {
-        self.list.resize_with(slots, Group::default);
+        self.list.resize_with(slots, OverKeyState::default);
         self.frames.iter_mut().for_each(|frame| frame.resize(slots));
     }
 
@@ -150,7 +150,7 @@ impl Values for Groups {
         out.extend_from_slice(&changed_ms.to_le_bytes());
         out.extend_from_slice(&(group.left as u32 | if sums { SUMS } else { 0 }).to_le_bytes());
         self.frames.iter().for_each(|frame| frame.put(slot, sums, out));
-        for Held { time_ms, bytes } in &group.rows {
+        for BufferedOverRow { time_ms, bytes } in &group.rows {
             out.extend_from_slice(&time_ms.to_le_bytes());
             out.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
             out.extend_from_slice(bytes);
@@ -158,22 +158,22 @@ impl Values for Groups {
     }
 
     fn load(&mut self, slot: u32, value: &[u8]) -> Result<()> {
-        let Head { left, sums, rows: mut value } = Head::of(value)?;
+        let OverValueHeader { left, sums, rows: mut value } = OverValueHeader::of(value)?;
         let with_sums = self.frames.iter_mut().map(|frame| frame.load(slot, sums, &mut value));
         let with_sums = with_sums.collect::<Result<Vec<bool>>>()?;
         let mut rows = Vec::new();
         while let Some((time_ms, bytes)) = next_row(&mut value)? {
-            rows.push(Held { time_ms, bytes: bytes.into() });
+            rows.push(BufferedOverRow { time_ms, bytes: bytes.into() });
         }
         if left > rows.len() {
             return Err(damaged());
         }
-        self.bytes += rows.iter().map(Held::memory_bytes).sum::<usize>();
+        self.bytes += rows.iter().map(BufferedOverRow::memory_bytes).sum::<usize>();
         if let Some(first) = rows.get(left) {
             self.due.entry(first.time_ms).or_default().insert(slot);
         }
         let times: Vec<i64> = rows[..left].iter().map(|row| row.time_ms).collect();
-        self.list[slot as usize] = Group { rows, left, goes_ms: None };
+        self.list[slot as usize] = OverKeyState { rows, left, goes_ms: None };
         let begins: Vec<usize> = self.frames.iter_mut().map(|frame| frame.begin(slot, &times)).collect();
         let anew = || begins.iter().zip(&with_sums).enumerate().filter(|(_, (_, with_sums))| !**with_sums);
         let least = anew().map(|(_, (begin, _))| *begin).min().unwrap_or(left);
@@ -188,12 +188,12 @@ impl Values for Groups {
     }
 
     /// A key expires by its TTL, or when no frame reaches back to its rows, but never while it has buffered rows.
-    fn is_over(&self, value: &[u8], lifetime: &Lifetime) -> Result<bool> {
+    fn is_over(&self, value: &[u8], lifetime: &StateTtl) -> Result<bool> {
         let has_expired = lifetime.is_over(Self::changed_ms(value)?);
-        if !has_expired && self.forget == Forget::Never {
+        if !has_expired && self.forget == OverKeyRetention::Never {
             return Ok(false);
         }
-        let head = Head::of(value)?;
+        let head = OverValueHeader::of(value)?;
         let (count, last_ms) = self.outline(&head)?;
         Ok(count <= head.left && (has_expired || self.forget.has_passed(last_ms, self.reached_ms)))
     }
@@ -204,26 +204,26 @@ impl Values for Groups {
 
     /// Keys with buffered rows must be loaded, so that the rows are emitted on time.
     fn is_needed(&mut self, _key: &[u8], value: &[u8]) -> Result<bool> {
-        let head = Head::of(value)?;
+        let head = OverValueHeader::of(value)?;
         Ok(self.outline(&head)?.0 > head.left)
     }
 
     /// With `AtOnce`, keys with buffered rows are always in memory and all others are removed immediately.
     fn is_complete(&self) -> bool {
-        self.forget == Forget::AtOnce
+        self.forget == OverKeyRetention::AtOnce
     }
 
     fn is_empty(&self, slot: u32) -> bool {
-        self.forget == Forget::AtOnce && self.list[slot as usize].rests()
+        self.forget == OverKeyRetention::AtOnce && self.list[slot as usize].rests()
     }
 
     fn reset(&mut self, slot: u32) {
         self.frames.iter_mut().for_each(|frame| frame.reset(slot));
         let gone = std::mem::take(&mut self.list[slot as usize]);
-        self.bytes -= gone.rows.iter().map(Held::memory_bytes).sum::<usize>();
+        self.bytes -= gone.rows.iter().map(BufferedOverRow::memory_bytes).sum::<usize>();
     }
 
-    fn clear(&mut self, _keys: &Keys) -> Result<()> {
+    fn clear(&mut self, _keys: &KeySlots) -> Result<()> {
         self.frames = FrameState::of(&self.calls, self.row_by_row)?;
         (self.list, self.due, self.going, self.bytes) = Default::default();
         Ok(())
@@ -235,22 +235,22 @@ impl Values for Groups {
 
     fn memory_bytes(&self) -> usize {
         let frames: usize = self.frames.iter().map(FrameState::memory_bytes).sum();
-        self.bytes + self.list.capacity() * size_of::<Group>() + frames
+        self.bytes + self.list.capacity() * size_of::<OverKeyState>() + frames
     }
 }
 
 /// The parsed header of a stored value after its last-change time, and the remaining bytes.
-struct Head<'a> {
+struct OverValueHeader<'a> {
     left: usize,
     sums: bool,
     rows: &'a [u8],
 }
 
-impl Head<'_> {
-    fn of(value: &[u8]) -> Result<Head<'_>> {
+impl OverValueHeader<'_> {
+    fn of(value: &[u8]) -> Result<OverValueHeader<'_>> {
         let mut rows = value.get(8..).ok_or_else(damaged)?;
         let left = rows.try_get_u32_le().map_err(|_| damaged())?;
-        Ok(Head { left: (left & !SUMS) as usize, sums: left & SUMS != 0, rows })
+        Ok(OverValueHeader { left: (left & !SUMS) as usize, sums: left & SUMS != 0, rows })
     }
 }
 

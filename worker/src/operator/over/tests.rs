@@ -1,8 +1,8 @@
 //! Tests that each row is emitted once with the naively computed result, for any arrival order and across restarts and spills.
 
 use super::*;
-use crate::operator::testing::{Value, World, restart, rows_of, sorted};
-use crate::state::Kind;
+use crate::operator::testing::{TestValue, OperatorTestEnv, restart, rows_of, sorted};
+use crate::state::StateStoreKind;
 use arrow_array::{Float64Array, Int64Array, TimestampMillisecondArray};
 use ef_proto::plan::{AggregateCall, AggregateFunction, OverFrame, FrameUnit, FramedAggregate, LagCall, OverCall};
 use ef_proto::schema::{DataType, Field, TimestampUnit};
@@ -22,10 +22,10 @@ fn framed_by(time: TimeDomain, calls: Vec<OverCall>) -> plan::Over {
     plan::Over { keys: vec![0], time, calls, ttl_ms: None, ties: vec![], sorts: false }
 }
 
-fn make(plan: &plan::Over) -> Over {
+fn make(plan: &plan::Over) -> OverWindowOperator {
     let mut output = input();
     output.fields.extend(plan.calls.iter().map(|_| Field::new("call", DataType::Int64, true)));
-    Over::new(plan, &input(), &output, 128).expect("an OVER window")
+    OverWindowOperator::new(plan, &input(), &output, 128).expect("an OVER window")
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -54,19 +54,19 @@ fn batch(rows: &[Row]) -> RecordBatch {
 }
 
 /// The reference result: the emitted rows with their aggregates, computed from all rows in time order.
-fn naive(plan: &plan::Over, rows: &[Row]) -> Vec<Vec<Value>> {
-    let value = |value: Option<i64>| value.map_or(Value::Null, Value::Int);
+fn naive(plan: &plan::Over, rows: &[Row]) -> Vec<Vec<TestValue>> {
+    let value = |value: Option<i64>| value.map_or(TestValue::Null, TestValue::Int);
     let mut out = Vec::new();
     for (at, row) in rows.iter().enumerate() {
         let Some(there) = row.left else { continue };
         let own: Vec<(usize, &Row)> = rows.iter().enumerate().filter(|(_, other)| other.key == row.key).collect();
         let place = own.iter().position(|(other, _)| *other == at).expect("it is there");
-        let mut line = vec![Value::Int(row.key), Value::Int(row.time), value(row.value)];
+        let mut line = vec![TestValue::Int(row.key), TestValue::Int(row.time), value(row.value)];
         for call in &plan.calls {
             line.push(match call {
                 OverCall::Lag(LagCall { offset, default, .. }) => match place.checked_sub(*offset as usize) {
                     Some(before) => value(own[before].1.value),
-                    None => default.map_or(Value::Null, |_| Value::Int(row.key)),
+                    None => default.map_or(TestValue::Null, |_| TestValue::Int(row.key)),
                 },
                 OverCall::Framed(FramedAggregate { aggregate, frame }) => {
                     // Peers that arrived after the row was emitted are not part of its result.
@@ -82,7 +82,7 @@ fn naive(plan: &plan::Over, rows: &[Row]) -> Vec<Vec<Value>> {
                     let values = own.iter().enumerate().filter(|(at, other)| within((*at, other)));
                     let values: Vec<i64> = values.filter_map(|(_, (_, other))| other.value).collect();
                     match aggregate.function {
-                        AggregateFunction::Count => Value::Int(values.len() as i64),
+                        AggregateFunction::Count => TestValue::Int(values.len() as i64),
                         AggregateFunction::Max => value(values.into_iter().max()),
                         _ => value((!values.is_empty()).then(|| values.iter().sum())),
                     }
@@ -96,7 +96,7 @@ fn naive(plan: &plan::Over, rows: &[Row]) -> Vec<Vec<Value>> {
 
 #[test]
 fn each_row_is_emitted_once_with_aggregates_of_preceding_rows() {
-    for (seed, store) in (0..60).flat_map(|seed| [(seed, Kind::Memory), (seed, Kind::Disk)]) {
+    for (seed, store) in (0..60).flat_map(|seed| [(seed, StateStoreKind::Memory), (seed, StateStoreKind::Disk)]) {
         let mut rng = SmallRng::seed_from_u64(seed);
         let mut calls = Vec::new();
         for _ in 0..rng.random_range(1..5) {
@@ -112,7 +112,7 @@ fn each_row_is_emitted_once_with_aggregates_of_preceding_rows() {
             calls.push(if is_lag { OverCall::Lag(lag) } else { OverCall::Framed(FramedAggregate { aggregate, frame }) });
         }
         let plan = framed_by(TimeDomain::Event { column: 1 }, calls);
-        let (mut over, mut world) = (make(&plan), World::new(store));
+        let (mut over, mut world) = (make(&plan), OperatorTestEnv::new(store));
         over.restore(&mut world.store, &[]).expect("a fresh start");
         let (mut all, mut watermark): (Vec<Row>, i64) = (Vec::new(), 0);
         for _ in 0..25 {
@@ -148,7 +148,7 @@ fn each_row_is_emitted_once_with_aggregates_of_preceding_rows() {
                     restart(&mut over, &mut fresh, &mut world);
                     over = fresh;
                 }
-                1 if store == Kind::Disk => over.spill(&mut world.store).expect("spilled"),
+                1 if store == StateStoreKind::Disk => over.spill(&mut world.store).expect("spilled"),
                 _ => {}
             }
             let found = sorted(rows_of(&world.sink.main));
@@ -178,15 +178,15 @@ fn processing_time_rows_are_emitted_on_arrival() {
         let frame = OverFrame { unit, preceding: None };
         let calls = vec![OverCall::Framed(FramedAggregate { aggregate: aggregate.clone(), frame })];
         let plan = framed_by(TimeDomain::Processing, calls);
-        let (mut over, mut world) = (make(&plan), World::new(Kind::Disk));
+        let (mut over, mut world) = (make(&plan), OperatorTestEnv::new(StateStoreKind::Disk));
         over.restore(&mut world.store, &[]).expect("a fresh start");
         let row = Row::new(1, 5, None);
         for _ in 0..2 {
             over.on_batch(0, batch(&[row, row]), &mut world.scope()).expect("left");
             over.spill(&mut world.store).expect("spilled");
         }
-        let numbers: Vec<Value> = rows_of(&world.sink.main).into_iter().filter_map(|mut row| row.pop()).collect();
-        assert_eq!(numbers, [1, 2, 3, 4].map(Value::Int), "{unit:?}");
+        let numbers: Vec<TestValue> = rows_of(&world.sink.main).into_iter().filter_map(|mut row| row.pop()).collect();
+        assert_eq!(numbers, [1, 2, 3, 4].map(TestValue::Int), "{unit:?}");
     }
 }
 
@@ -195,11 +195,11 @@ fn buffered_row_outlives_its_keys_ttl() {
     let lag = LagCall { column: 2, offset: 1, default: None };
     let time = TimeDomain::Event { column: 1 };
     let plan = plan::Over { ttl_ms: Some(1_000), ..framed_by(time, vec![OverCall::Lag(lag)]) };
-    for store in [Kind::Memory, Kind::Disk] {
-        let (mut over, mut world) = (make(&plan), World::new(store));
+    for store in [StateStoreKind::Memory, StateStoreKind::Disk] {
+        let (mut over, mut world) = (make(&plan), OperatorTestEnv::new(store));
         over.restore(&mut world.store, &[]).expect("a fresh start");
         over.on_batch(0, batch(&[Row::new(1, 5, Some(7))]), &mut world.scope()).expect("taken");
-        if store == Kind::Disk {
+        if store == StateStoreKind::Disk {
             over.spill(&mut world.store).expect("spilled");
         }
         for _ in 0..5 {
@@ -224,8 +224,8 @@ fn key_is_removed_when_no_frame_reaches_back_to_it() {
     let sum = framed(AggregateFunction::Sum, DataType::Int64, FrameUnit::Range, 100);
     for (calls, stays) in [(vec![], 0), (vec![sum], 1_000)] {
         let plan = framed_by(TimeDomain::Event { column: 1 }, calls);
-        for store in [Kind::Memory, Kind::Disk] {
-            let (mut over, mut world) = (make(&plan), World::new(store));
+        for store in [StateStoreKind::Memory, StateStoreKind::Disk] {
+            let (mut over, mut world) = (make(&plan), OperatorTestEnv::new(store));
             over.restore(&mut world.store, &[]).expect("a fresh start");
             // Each key has one row, and ten thousand rows arrive per second.
             for second in 0..30 {
@@ -238,7 +238,7 @@ fn key_is_removed_when_no_frame_reaches_back_to_it() {
                 assert!(keys <= stays, "{what}: {keys} keys in memory");
                 match second {
                     // Spill all live state to the store and read it back.
-                    9 if store == Kind::Disk => over.spill(&mut world.store).expect("spilled"),
+                    9 if store == StateStoreKind::Disk => over.spill(&mut world.store).expect("spilled"),
                     19 => {
                         let mut fresh = make(&plan);
                         restart(&mut over, &mut fresh, &mut world);
@@ -246,7 +246,7 @@ fn key_is_removed_when_no_frame_reaches_back_to_it() {
                     }
                     _ => {}
                 }
-                if store == Kind::Memory {
+                if store == StateStoreKind::Memory {
                     world.store.map.clear();
                 }
                 over.snapshot(&mut world.store).expect("a checkpoint");
@@ -277,10 +277,10 @@ fn sums_have_the_same_last_digits_with_and_without_restarts() {
     output.fields.extend((0..5).map(|_| float("call")));
     output.fields.push(Field::new("count", DataType::Int64, true));
     let plan = framed_by(TimeDomain::Event { column: 1 }, calls);
-    let make = || Over::new(&plan, &input, &output, 128).expect("an OVER window");
-    for store in [Kind::Memory, Kind::Disk] {
+    let make = || OverWindowOperator::new(&plan, &input, &output, 128).expect("an OVER window");
+    for store in [StateStoreKind::Memory, StateStoreKind::Disk] {
         let run = |restarts: bool| {
-            let (mut over, mut world) = (make(), World::new(store));
+            let (mut over, mut world) = (make(), OperatorTestEnv::new(store));
             over.restore(&mut world.store, &[]).expect("a fresh start");
             let mut rng = SmallRng::seed_from_u64(7);
             for step in 0..300 {
@@ -297,7 +297,7 @@ fn sums_have_the_same_last_digits_with_and_without_restarts() {
                     restart(&mut over, &mut fresh, &mut world);
                     over = fresh;
                 }
-                if restarts && step % 11 == 0 && store == Kind::Disk {
+                if restarts && step % 11 == 0 && store == StateStoreKind::Disk {
                     over.spill(&mut world.store).expect("spilled");
                 }
             }
@@ -312,13 +312,13 @@ fn sums_have_the_same_last_digits_with_and_without_restarts() {
 fn rows_with_equal_time_are_ordered_by_other_columns() {
     let ties = vec![plan::SortColumn { column: 2, descending: true, nulls_first: false }];
     let plan = plan::Over { keys: vec![], ties, sorts: true, ..framed_by(TimeDomain::Event { column: 1 }, vec![]) };
-    let (mut over, mut world) = (make(&plan), World::new(Kind::Memory));
+    let (mut over, mut world) = (make(&plan), OperatorTestEnv::new(StateStoreKind::Memory));
     let rows = [(5, Some(1)), (3, None), (5, Some(4)), (3, Some(2)), (5, None), (3, Some(7))];
     let rows = rows.map(|(time, value)| Row::new(time, time, value));
     over.on_batch(0, batch(&rows), &mut world.scope()).expect("taken");
     over.on_watermark(9, &mut world.scope()).expect("left");
-    let values: Vec<Value> = rows_of(&world.sink.main).into_iter().filter_map(|mut row| row.pop()).collect();
-    assert_eq!(values, [Value::Int(7), Value::Int(2), Value::Null, Value::Int(4), Value::Int(1), Value::Null]);
+    let values: Vec<TestValue> = rows_of(&world.sink.main).into_iter().filter_map(|mut row| row.pop()).collect();
+    assert_eq!(values, [TestValue::Int(7), TestValue::Int(2), TestValue::Null, TestValue::Int(4), TestValue::Int(1), TestValue::Null]);
     // The watermark has passed both rows, but the first can still be emitted after the earlier output.
     let mut fresh = make(&plan);
     restart(&mut over, &mut fresh, &mut world);

@@ -1,11 +1,11 @@
 //! Evaluates a pattern's conditions and measures from their inputs (items): values of a run's rows, and aggregates over them.
 
-use super::apart::{Judge, Run, Sums};
-use super::rows::{Columns, Path, Row, Rows};
+use super::individual_runs::{ConditionEvaluator, PartialMatch, RunAggregateStates};
+use super::rows::{DecodedPatternColumns, MatchPath, BufferedPatternRow, PatternRowBuffer};
 use crate::error::{ErrorContext, Result};
 use crate::expr::{EvalContext, CompiledExpr, known_as};
 use crate::keys::RowSelection;
-use crate::operator::accumulate::Accumulators;
+use crate::operator::accumulate::GroupAccumulators;
 use crate::operator::batches::pick;
 use crate::operator::keyed::put_bytes;
 use crate::operator::row_format::RowFormat;
@@ -22,13 +22,13 @@ use ef_proto::schema::{Field, Schema};
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-pub struct Items {
+pub struct PatternExpressions {
     items: Vec<PatternItem>,
     /// A one-element NULL array for each item.
     nulls: Vec<ArrayRef>,
     converter: RowFormat,
     /// The aggregates among the items, in their order.
-    aggregates: Vec<Aggregate>,
+    aggregates: Vec<PatternAggregate>,
     conditions: Vec<Condition>,
     /// The input columns that conditions read from earlier rows.
     looked_at: BTreeSet<usize>,
@@ -37,9 +37,9 @@ pub struct Items {
     measured: BTreeSet<usize>,
 }
 
-struct Aggregate {
+struct PatternAggregate {
     item: usize,
-    accumulators: Accumulators,
+    accumulators: GroupAccumulators,
     /// Whether a condition reads this aggregate, so that each run carries its state. Other aggregates are computed from
     /// a match's rows.
     kept: bool,
@@ -60,10 +60,10 @@ const MANY: usize = if cfg!(test) { 4 } else { 64 };
 const RECENT: u64 = if cfg!(test) { 8 } else { 1024 };
 
 /// The variable assumed for the current row, which extends the paths; None if there is no such row.
-type Next = Option<usize>;
+type NextRowVariable = Option<usize>;
 
-impl Items {
-    pub fn new(pattern: &Match, input: &Schema) -> Result<Items> {
+impl PatternExpressions {
+    pub fn new(pattern: &Match, input: &Schema) -> Result<PatternExpressions> {
         let types = pattern.items.iter().filter_map(|item| item.ty(input));
         let schema = Schema::new(types.map(|ty| Field::new("item", ty, true)).collect());
         let read = |expr: &Expr| {
@@ -90,8 +90,8 @@ impl Items {
             if let PatternItemKind::Aggregate(aggregate) = kind {
                 let reads =
                     |condition: &Condition| matches!(condition, Condition::Run(_, read) if read.contains(&item));
-                let accumulators = Accumulators::new(std::slice::from_ref(aggregate), false)?;
-                aggregates.push(Aggregate { item, accumulators, kept: conditions.iter().any(reads) });
+                let accumulators = GroupAccumulators::new(std::slice::from_ref(aggregate), false)?;
+                aggregates.push(PatternAggregate { item, accumulators, kept: conditions.iter().any(reads) });
             }
         }
         let reads = conditions.iter().filter_map(|condition| match condition {
@@ -104,7 +104,7 @@ impl Items {
         };
         let looked_at = reads.flatten().filter_map(column).collect();
         let measures = pattern.measures.iter().map(|expr| CompiledExpr::compile(expr, &schema));
-        Ok(Items {
+        Ok(PatternExpressions {
             items: pattern.items.clone(),
             nulls: schema.fields.iter().map(|field| new_null_array(&field.ty.to_arrow(), 1)).collect(),
             converter: RowFormat::of(&input.fields).invalid(|| "rows with these columns cannot be stored".into())?,
@@ -122,12 +122,12 @@ impl Items {
     }
 
     /// Given the states of all aggregates in order, returns those that a run carries.
-    pub fn kept(&self, sums: Sums) -> Sums {
+    pub fn kept(&self, sums: RunAggregateStates) -> RunAggregateStates {
         sums.into_iter().zip(&self.aggregates).filter_map(|(sum, aggregate)| aggregate.kept.then_some(sum)).collect()
     }
 
     /// Evaluates, for all rows, the conditions that read only the current row.
-    pub fn simple(&mut self, columns: &[ArrayRef], rows: usize, now_ms: i64) -> Result<Simple> {
+    pub fn simple(&mut self, columns: &[ArrayRef], rows: usize, now_ms: i64) -> Result<RowConditionResults> {
         let of_row = |item: &PatternItem| match &item.kind {
             PatternItemKind::First(picked) | PatternItemKind::Last(picked) => columns[picked.column].clone(),
             // A placeholder: single-row conditions never read aggregates.
@@ -137,16 +137,16 @@ impl Items {
         let evaluate = |condition: &mut Condition| match condition {
             Condition::Row(program) => {
                 let fits = program.evaluate_columns(&columns, rows, &EvalContext::at(now_ms))?;
-                Ok(Answer::Rows(known_as(fits.as_boolean(), true)))
+                Ok(ConditionResult::Rows(known_as(fits.as_boolean(), true)))
             }
-            Condition::Always => Ok(Answer::Always),
-            Condition::Run(..) => Ok(Answer::Unknown),
+            Condition::Always => Ok(ConditionResult::Always),
+            Condition::Run(..) => Ok(ConditionResult::Unknown),
         };
-        Ok(Simple(self.conditions.iter_mut().map(evaluate).collect::<Result<_>>()?))
+        Ok(RowConditionResults(self.conditions.iter_mut().map(evaluate).collect::<Result<_>>()?))
     }
 
     /// Recomputes the condition bits of rows restored from the version 1 format, which did not store them.
-    pub fn judge_again(&mut self, rows: &mut Rows, now_ms: i64) -> Result<()> {
+    pub fn judge_again(&mut self, rows: &mut PatternRowBuffer, now_ms: i64) -> Result<()> {
         let columns = self.decode(rows.iter())?;
         let simple = self.simple(&columns, rows.len(), now_ms)?;
         rows.iter_mut().enumerate().for_each(|(at, row)| row.fits = simple.bits(at));
@@ -158,12 +158,12 @@ impl Items {
         self.converter.encode(batch.columns(), "encoding rows")
     }
 
-    fn decode<'a>(&self, rows: impl Iterator<Item = &'a Row>) -> Result<Vec<ArrayRef>> {
+    fn decode<'a>(&self, rows: impl Iterator<Item = &'a BufferedPatternRow>) -> Result<Vec<ArrayRef>> {
         self.converter.decode(rows.map(|row| &*row.bytes), "rows of a pattern")
     }
 
     /// Returns the `wanted` non-aggregate items with one value per path; every other item is a single NULL.
-    fn picked(&self, wanted: &BTreeSet<usize>, rows: &mut Rows, paths: &[&Path], next: Next) -> Result<Vec<ArrayRef>> {
+    fn picked(&self, wanted: &BTreeSet<usize>, rows: &mut PatternRowBuffer, paths: &[&MatchPath], next: NextRowVariable) -> Result<Vec<ArrayRef>> {
         let row_of = |rows: Range<u64>, kind: &PatternItemKind| match kind {
             PatternItemKind::First(NavigationColumn { offset, .. }) => rows.start.checked_add(*offset).filter(|row| *row < rows.end),
             PatternItemKind::Last(NavigationColumn { offset, .. }) => (*offset < rows.end - rows.start).then(|| rows.end - 1 - offset),
@@ -180,7 +180,7 @@ impl Items {
         }
         let mut values = self.nulls.clone();
         if next.is_some() && paths.len() >= MANY {
-            let Columns { from: first, middle, old, new, .. } = self.columns(rows)?;
+            let DecodedPatternColumns { from: first, middle, old, new, .. } = self.columns(rows)?;
             let place = |row: &Option<u64>| match row {
                 None => (0, 0),
                 Some(row) if row < middle => (1, (row - first) as usize),
@@ -214,7 +214,7 @@ impl Items {
     }
 
     /// Returns the cached columns that conditions read, for all retained rows. Only new rows are decoded.
-    fn columns<'a>(&self, rows: &'a mut Rows) -> Result<&'a Columns> {
+    fn columns<'a>(&self, rows: &'a mut PatternRowBuffer) -> Result<&'a DecodedPatternColumns> {
         let (first, end) = (rows.first, rows.end());
         let known = rows.columns.take().filter(|known| known.end >= first);
         let from = known.as_ref().map_or(first, |known| known.end);
@@ -228,11 +228,11 @@ impl Items {
         };
         let nothing = |of: &[ArrayRef]| of.iter().map(|column| column.slice(0, 0)).collect();
         let columns = match known {
-            None => Columns { from: first, middle: end, end, new: nothing(&more), old: more },
-            Some(Columns { from, middle, old, new, .. }) => {
+            None => DecodedPatternColumns { from: first, middle: end, end, new: nothing(&more), old: more },
+            Some(DecodedPatternColumns { from, middle, old, new, .. }) => {
                 let new = joined(&new, &more)?;
                 if end - middle <= RECENT {
-                    Columns { from, middle, end, old, new }
+                    DecodedPatternColumns { from, middle, end, old, new }
                 } else {
                     // Drop the values before the first retained row.
                     let rest = |column: &ArrayRef| {
@@ -240,21 +240,21 @@ impl Items {
                         column.slice(gone, column.len() - gone)
                     };
                     let old = joined(&old, &new)?.iter().map(rest).collect();
-                    Columns { from: first, middle: end, end, old, new: nothing(&new) }
+                    DecodedPatternColumns { from: first, middle: end, end, old, new: nothing(&new) }
                 }
             }
         };
         Ok(rows.columns.insert(columns))
     }
 
-    /// Encodes everything that conditions can read from each run; see [`Judge::readable`].
-    fn readable(&self, rows: &mut Rows, runs: &[&Run]) -> Result<Vec<Vec<u8>>> {
+    /// Encodes everything that conditions can read from each run; see [`ConditionEvaluator::readable`].
+    fn readable(&self, rows: &mut PatternRowBuffer, runs: &[&PartialMatch]) -> Result<Vec<Vec<u8>>> {
         let read = self.conditions.iter().filter_map(|condition| match condition {
             Condition::Run(_, read) => Some(read),
             Condition::Always | Condition::Row(_) => None,
         });
         let read: BTreeSet<usize> = read.flatten().copied().collect();
-        let paths: Vec<&Path> = runs.iter().map(|run| &run.path).collect();
+        let paths: Vec<&MatchPath> = runs.iter().map(|run| &run.path).collect();
         let values = self.picked(&read, rows, &paths, None)?;
         let mut readable = vec![Vec::new(); runs.len()];
         for (run, out) in runs.iter().zip(&mut readable) {
@@ -289,7 +289,7 @@ impl Items {
     }
 
     /// Evaluates the measures: one column per measure, one row per match.
-    pub fn measures(&mut self, rows: &mut Rows, matches: &[Path], now_ms: i64) -> Result<Vec<ArrayRef>> {
+    pub fn measures(&mut self, rows: &mut PatternRowBuffer, matches: &[MatchPath], now_ms: i64) -> Result<Vec<ArrayRef>> {
         let mut values = self.picked(&self.measured, rows, &matches.iter().collect::<Vec<_>>(), None)?;
         let mut aggregates = std::mem::take(&mut self.aggregates);
         let made = self.add_up(&mut aggregates, rows, matches);
@@ -301,17 +301,17 @@ impl Items {
 
     /// Computes the aggregates that measures read, over each match's rows. If many matches end at the same row, a
     /// longer match reuses the state of the next shorter one, so that each row is added once.
-    fn add_up(&self, aggregates: &mut [Aggregate], rows: &Rows, matches: &[Path]) -> Result<Vec<(usize, ArrayRef)>> {
-        let asked: Vec<&mut Aggregate> = aggregates.iter_mut().filter(|of| self.measured.contains(&of.item)).collect();
+    fn add_up(&self, aggregates: &mut [PatternAggregate], rows: &PatternRowBuffer, matches: &[MatchPath]) -> Result<Vec<(usize, ArrayRef)>> {
+        let asked: Vec<&mut PatternAggregate> = aggregates.iter_mut().filter(|of| self.measured.contains(&of.item)).collect();
         if asked.is_empty() {
             return Ok(vec![]);
         }
         let first = matches.iter().map(|path| path.start).min().unwrap_or_default();
-        let end = matches.iter().map(Path::end).max().unwrap_or_default();
+        let end = matches.iter().map(MatchPath::end).max().unwrap_or_default();
         let columns = self.decode((first..end).map(|row| rows.get(row)))?;
         let groups: Vec<u32> = (0..matches.len() as u32).collect();
         let (mut made, mut state) = (Vec::new(), Vec::new());
-        for Aggregate { item, accumulators, .. } in asked {
+        for PatternAggregate { item, accumulators, .. } in asked {
             // A user-defined aggregate may depend on the order of its rows.
             let is_own = matches!(&self.items[*item].kind, PatternItemKind::Aggregate(aggregate) if aggregate.own.is_some());
             let shares = matches.len() >= MANY && !is_own;
@@ -341,7 +341,7 @@ impl Items {
     }
 }
 
-enum Answer {
+enum ConditionResult {
     Always,
     Rows(BooleanBuffer),
     /// The result depends on the run.
@@ -349,14 +349,14 @@ enum Answer {
 }
 
 /// The result of each pattern variable's single-row condition for the rows of a batch.
-pub struct Simple(Vec<Answer>);
+pub struct RowConditionResults(Vec<ConditionResult>);
 
-impl Simple {
+impl RowConditionResults {
     fn get(&self, variable: usize, row: usize) -> Option<bool> {
         match &self.0[variable] {
-            Answer::Always => Some(true),
-            Answer::Rows(fits) => Some(fits.value(row)),
-            Answer::Unknown => None,
+            ConditionResult::Always => Some(true),
+            ConditionResult::Rows(fits) => Some(fits.value(row)),
+            ConditionResult::Unknown => None,
         }
     }
 
@@ -368,26 +368,26 @@ impl Simple {
 }
 
 /// The batch row that is currently being matched against the pattern variables.
-pub struct Current<'a> {
-    pub items: &'a mut Items,
+pub struct CurrentPatternRow<'a> {
+    pub items: &'a mut PatternExpressions,
     pub batch: &'a RecordBatch,
     pub row: usize,
-    pub simple: &'a Simple,
+    pub simple: &'a RowConditionResults,
     pub now_ms: i64,
 }
 
-impl Judge for Current<'_> {
-    fn fits(&mut self, variable: usize, rows: &mut Rows, runs: &[&Run]) -> Result<Vec<bool>> {
+impl ConditionEvaluator for CurrentPatternRow<'_> {
+    fn fits(&mut self, variable: usize, rows: &mut PatternRowBuffer, runs: &[&PartialMatch]) -> Result<Vec<bool>> {
         if let Some(fits) = self.simple.get(variable, self.row) {
             return Ok(vec![fits; runs.len()]);
         }
         let mut condition = std::mem::replace(&mut self.items.conditions[variable], Condition::Always);
         let Condition::Run(program, wanted) = &mut condition else { return Ok(vec![true; runs.len()]) };
-        let paths: Vec<&Path> = runs.iter().map(|run| &run.path).collect();
+        let paths: Vec<&MatchPath> = runs.iter().map(|run| &run.path).collect();
         let fits = self.items.picked(wanted, rows, &paths, Some(variable)).and_then(|mut values| {
             self.add(variable, rows, runs, wanted)?;
             let groups: Vec<u32> = (0..runs.len() as u32).collect();
-            for Aggregate { item, accumulators, .. } in
+            for PatternAggregate { item, accumulators, .. } in
                 self.items.aggregates.iter().filter(|of| wanted.contains(&of.item))
             {
                 values[*item] = accumulators.finish(&groups)?.swap_remove(0);
@@ -404,11 +404,11 @@ impl Judge for Current<'_> {
         self.items.aggregates.iter().any(|of| of.kept)
     }
 
-    fn sums(&mut self, variable: usize, rows: &Rows, runs: &[&Run]) -> Result<Vec<Sums>> {
+    fn sums(&mut self, variable: usize, rows: &PatternRowBuffer, runs: &[&PartialMatch]) -> Result<Vec<RunAggregateStates>> {
         let kept: BTreeSet<usize> = self.items.aggregates.iter().filter(|of| of.kept).map(|of| of.item).collect();
-        let mut sums = vec![Sums::new(); runs.len()];
+        let mut sums = vec![RunAggregateStates::new(); runs.len()];
         self.add(variable, rows, runs, &kept)?;
-        for Aggregate { accumulators, .. } in self.items.aggregates.iter().filter(|of| of.kept) {
+        for PatternAggregate { accumulators, .. } in self.items.aggregates.iter().filter(|of| of.kept) {
             for (run, sums) in sums.iter_mut().enumerate() {
                 let mut bytes = Vec::new();
                 accumulators.put(run as u32, &mut bytes);
@@ -418,19 +418,19 @@ impl Judge for Current<'_> {
         Ok(sums)
     }
 
-    fn readable(&mut self, rows: &mut Rows, runs: &[&Run]) -> Result<Vec<Vec<u8>>> {
+    fn readable(&mut self, rows: &mut PatternRowBuffer, runs: &[&PartialMatch]) -> Result<Vec<Vec<u8>>> {
         self.items.readable(rows, runs)
     }
 }
 
-impl Current<'_> {
+impl CurrentPatternRow<'_> {
     /// Computes the `wanted` aggregates over each run's rows plus the current row.
-    fn add(&mut self, variable: usize, rows: &Rows, runs: &[&Run], wanted: &BTreeSet<usize>) -> Result<()> {
+    fn add(&mut self, variable: usize, rows: &PatternRowBuffer, runs: &[&PartialMatch], wanted: &BTreeSet<usize>) -> Result<()> {
         let groups: Vec<u32> = (0..runs.len() as u32).collect();
         let same = UInt32Array::from(vec![self.row as u32; runs.len()]);
         let mut columns = None;
         let kept = self.items.aggregates.iter_mut().filter(|of| of.kept).enumerate();
-        for (place, Aggregate { item, accumulators, .. }) in kept.filter(|(_, of)| wanted.contains(&of.item)) {
+        for (place, PatternAggregate { item, accumulators, .. }) in kept.filter(|(_, of)| wanted.contains(&of.item)) {
             accumulators.resize(runs.len());
             for (run, group) in runs.iter().zip(&groups) {
                 accumulators.reset(*group);

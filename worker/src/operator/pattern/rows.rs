@@ -8,7 +8,7 @@ use std::ops::Range;
 /// The estimated memory per row in addition to its data.
 const OVERHEAD: usize = 40;
 
-pub struct Row {
+pub struct BufferedPatternRow {
     pub time_ms: i64,
     /// A bit for each variable whose condition the row satisfies. Used if all conditions read only the current row.
     pub fits: u64,
@@ -17,16 +17,16 @@ pub struct Row {
 }
 
 #[derive(Default)]
-pub struct Rows {
+pub struct PatternRowBuffer {
     /// The sequence number of the first retained row.
     pub first: u64,
-    rows: VecDeque<Row>,
+    rows: VecDeque<BufferedPatternRow>,
     heap: usize,
-    pub columns: Option<Columns>,
+    pub columns: Option<DecodedPatternColumns>,
 }
 
 /// Decoded columns of the buffered rows `from..end`, cached for when many runs read them on every new row.
-pub struct Columns {
+pub struct DecodedPatternColumns {
     pub from: u64,
     /// The number of the first row in `new`.
     pub middle: u64,
@@ -36,20 +36,20 @@ pub struct Columns {
     pub new: Vec<ArrayRef>,
 }
 
-impl Rows {
+impl PatternRowBuffer {
     /// Creates an empty buffer whose next row gets the number `first`.
-    pub fn begin(first: u64) -> Rows {
-        Rows { first, ..Rows::default() }
+    pub fn begin(first: u64) -> PatternRowBuffer {
+        PatternRowBuffer { first, ..PatternRowBuffer::default() }
     }
 
-    pub fn push(&mut self, mut row: Row) {
+    pub fn push(&mut self, mut row: BufferedPatternRow) {
         // Keep times monotonic: the processing clock may jump back.
         row.time_ms = self.rows.back().map_or(row.time_ms, |last| last.time_ms.max(row.time_ms));
         self.heap += row.bytes.len() + OVERHEAD;
         self.rows.push_back(row);
     }
 
-    pub fn get(&self, number: u64) -> &Row {
+    pub fn get(&self, number: u64) -> &BufferedPatternRow {
         &self.rows[(number - self.first) as usize]
     }
 
@@ -57,11 +57,11 @@ impl Rows {
         self.rows.len()
     }
 
-    pub fn iter(&self) -> impl ExactSizeIterator<Item = &Row> {
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = &BufferedPatternRow> {
         self.rows.iter()
     }
 
-    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Row> {
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut BufferedPatternRow> {
         self.rows.iter_mut()
     }
 
@@ -76,7 +76,7 @@ impl Rows {
 
     /// The number of the first row that is less than `than_ms` old at `now_ms`.
     pub fn younger(&self, than_ms: u64, now_ms: i64) -> u64 {
-        let is_over = |row: &Row| row.time_ms.saturating_add_unsigned(than_ms) <= now_ms;
+        let is_over = |row: &BufferedPatternRow| row.time_ms.saturating_add_unsigned(than_ms) <= now_ms;
         // Check the oldest row first: usually no row has expired, or all have.
         match self.rows.front() {
             Some(first) if is_over(first) => self.first + self.rows.partition_point(is_over) as u64,
@@ -100,23 +100,23 @@ impl Rows {
 
     pub fn heap_bytes(&self) -> usize {
         let bytes =
-            |of: &Columns| of.old.iter().chain(&of.new).map(|column| column.get_array_memory_size()).sum::<usize>();
+            |of: &DecodedPatternColumns| of.old.iter().chain(&of.new).map(|column| column.get_array_memory_size()).sum::<usize>();
         self.heap + self.columns.as_ref().map_or(0, bytes)
     }
 }
 
 /// Assigns consecutive rows to pattern variables. Variables occur in pattern order, so each needs only a row count.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Path {
+pub struct MatchPath {
     /// The number of the first row.
     pub start: u64,
     /// Each variable with its row count, which is at least one.
     pub parts: Vec<(u8, u32)>,
 }
 
-impl Path {
-    pub fn begin(start: u64) -> Path {
-        Path { start, parts: Vec::new() }
+impl MatchPath {
+    pub fn begin(start: u64) -> MatchPath {
+        MatchPath { start, parts: Vec::new() }
     }
 
     pub fn end(&self) -> u64 {
@@ -124,7 +124,7 @@ impl Path {
     }
 
     /// Extends the last variable's rows so that the path ends at `end`.
-    pub fn up_to(mut self, end: u64) -> Path {
+    pub fn up_to(mut self, end: u64) -> MatchPath {
         let more = end - self.end();
         self.parts.last_mut().into_iter().for_each(|(_, count)| *count += more as u32);
         self
@@ -154,7 +154,7 @@ impl Path {
     }
 
     /// The first row at which the next match may start, by AFTER MATCH SKIP.
-    pub fn next_start(&self, rules: &super::rules::Rules) -> Result<u64> {
+    pub fn next_start(&self, rules: &super::rules::PatternAutomaton) -> Result<u64> {
         use ef_proto::plan::MatchSkipStrategy;
         let rows = self.rows(rules.skip_variable, None);
         let at = match rules.skip {

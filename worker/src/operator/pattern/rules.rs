@@ -8,16 +8,16 @@ use ef_proto::plan::{Match, MatchSkipStrategy};
 
 /// The position of a partial match in the pattern after its last row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Place {
+pub struct PatternPosition {
     /// The variable of the last row.
     pub variable: u8,
-    /// The number of rows matched to `variable`, capped by [`Rules::counted`].
+    /// The number of rows matched to `variable`, capped by [`PatternAutomaton::counted`].
     pub count: u32,
-    pub stage: Stage,
+    pub stage: MatchStage,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Stage {
+pub enum MatchStage {
     /// More rows are needed.
     Open,
     /// A match, unless the next row extends it.
@@ -28,16 +28,16 @@ pub enum Stage {
 
 /// A pattern variable's quantifier.
 #[derive(Clone, Copy, Debug)]
-struct Bounds {
+struct VariableQuantifier {
     least: u32,
     most: Option<u32>,
     greedy: bool,
 }
 
-pub struct Rules {
-    variables: Vec<Bounds>,
+pub struct PatternAutomaton {
+    variables: Vec<VariableQuantifier>,
     /// For each variable, the stage of a run that has that variable's minimum number of rows.
-    stages: Vec<Stage>,
+    stages: Vec<MatchStage>,
     /// A bit for each variable that a run's first row may match. 0 if that includes variables beyond the first 64.
     first: u64,
     pub within_ms: Option<u64>,
@@ -45,22 +45,22 @@ pub struct Rules {
     pub skip_variable: Option<usize>,
 }
 
-impl Rules {
-    pub fn new(pattern: &Match) -> Rules {
-        let variables: Vec<Bounds> = pattern
+impl PatternAutomaton {
+    pub fn new(pattern: &Match) -> PatternAutomaton {
+        let variables: Vec<VariableQuantifier> = pattern
             .variables
             .iter()
-            .map(|of| Bounds { least: of.least, most: of.most, greedy: of.greedy && of.most != Some(of.least) })
+            .map(|of| VariableQuantifier { least: of.least, most: of.most, greedy: of.greedy && of.most != Some(of.least) })
             .collect();
         let last_needed = variables.iter().rposition(|of| of.least > 0).unwrap_or(0);
         let before_last = variables.len().saturating_sub(1);
         let stage = |at: usize| match at < last_needed {
-            true => Stage::Open,
-            false if variables[at..before_last].iter().any(|later| later.greedy) => Stage::Waiting,
-            false => Stage::Complete,
+            true => MatchStage::Open,
+            false if variables[at..before_last].iter().any(|later| later.greedy) => MatchStage::Waiting,
+            false => MatchStage::Complete,
         };
         let first_needed = variables.iter().take_while(|of| of.least == 0).count();
-        Rules {
+        PatternAutomaton {
             stages: (0..variables.len()).map(stage).collect(),
             first: if first_needed < 64 { u64::MAX >> (63 - first_needed) } else { 0 },
             variables,
@@ -90,13 +90,13 @@ impl Rules {
 
     /// Caps a variable's row count at the value beyond which more rows make no difference.
     pub fn counted(&self, variable: usize, count: u32) -> u32 {
-        let Bounds { least, most, .. } = self.variables[variable];
+        let VariableQuantifier { least, most, .. } = self.variables[variable];
         if most.is_none() { count.min(least.max(1)) } else { count }
     }
 
     /// The stage of a run whose last row is the `count`-th row of this variable.
-    pub fn stage(&self, variable: usize, count: u32) -> Stage {
-        if count < self.variables[variable].least { Stage::Open } else { self.stages[variable] }
+    pub fn stage(&self, variable: usize, count: u32) -> MatchStage {
+        if count < self.variables[variable].least { MatchStage::Open } else { self.stages[variable] }
     }
 
     /// Whether a row can start a run. `fits` has a bit for each variable that the row may match.
@@ -106,13 +106,13 @@ impl Rules {
 
     /// Appends a run's transitions on a row, in order of preference. `from` is None for a new run; `fits` has a bit for
     /// each variable whose condition the row satisfies.
-    pub fn next(&self, from: Option<Place>, fits: u64, into: &mut Vec<Place>) {
+    pub fn next(&self, from: Option<PatternPosition>, fits: u64, into: &mut Vec<PatternPosition>) {
         let fits = |variable: usize| fits >> variable & 1 == 1;
         let (mut at, mut count) = from.map_or((0, 0), |place| (usize::from(place.variable), place.count));
         while at < self.variables.len() {
             if self.has_room(at, count) && fits(at) {
                 let stage = self.stage(at, count + 1);
-                into.push(Place { variable: at as u8, count: self.counted(at, count + 1), stage });
+                into.push(PatternPosition { variable: at as u8, count: self.counted(at, count + 1), stage });
             }
             if !self.goes_on(at, count, fits(at)) {
                 break;

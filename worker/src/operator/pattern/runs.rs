@@ -3,12 +3,12 @@
 //! As in Flink, a run that started earlier has priority over later matches as long as it may still complete. Both
 //! WITHIN and AFTER MATCH SKIP remove runs oldest first.
 
-use super::apart::{Apart, Judge};
-use super::items::Items;
-use super::rows::{Path, Row, Rows};
-use super::rules::Rules;
-use super::together::{Finish, Together};
-use super::ways::Ways;
+use super::individual_runs::{IndividualPartialMatches, ConditionEvaluator};
+use super::items::PatternExpressions;
+use super::rows::{MatchPath, BufferedPatternRow, PatternRowBuffer};
+use super::rules::PatternAutomaton;
+use super::grouped_runs::{MatchEnd, GroupedPartialMatches};
+use super::path_finder::MatchPathFinder;
 use crate::error::{ErrorCode, Error, Result};
 use crate::frame::END_OF_TIME;
 use std::collections::BTreeMap;
@@ -17,9 +17,9 @@ use std::collections::BTreeMap;
 const NO_MORE: i64 = END_OF_TIME - 1;
 
 #[derive(Default)]
-pub struct Runs {
-    pub rows: Rows,
-    pub kind: Kind,
+pub struct PatternKeyState {
+    pub rows: PatternRowBuffer,
+    pub kind: PartialMatchStorage,
     /// A copy of the pattern's WITHIN, needed to compute when a run expires.
     pub within_ms: Option<u64>,
     /// Whether a pending match must be emitted at the end of input at the latest.
@@ -27,61 +27,61 @@ pub struct Runs {
 }
 
 #[derive(Default)]
-pub enum Kind {
+pub enum PartialMatchStorage {
     /// No row has arrived yet.
     #[default]
     New,
     /// All conditions read only the current row, so runs are grouped.
-    Together(Together, BTreeMap<u64, Finish>),
-    /// The stored form of `Together`: the runs are rebuilt from the rows, which start at the oldest run's first row.
+    Together(GroupedPartialMatches, BTreeMap<u64, MatchEnd>),
+    /// The stored form of `GroupedPartialMatches`: the runs are rebuilt from the rows, which start at the oldest run's first row.
     Rows,
-    Apart(Apart, BTreeMap<u64, Path>),
+    Apart(IndividualPartialMatches, BTreeMap<u64, MatchPath>),
     /// Restored from the version 1 format: individual runs for any kind of condition, with the states of all aggregates.
-    Earlier(Apart, BTreeMap<u64, Path>),
+    Earlier(IndividualPartialMatches, BTreeMap<u64, MatchPath>),
 }
 
-impl Runs {
+impl PatternKeyState {
     /// Converts new or restored state to its working form. Must be called before any other update.
-    pub fn wake(&mut self, rules: &Rules, items: &mut Items, now_ms: i64) -> Result<()> {
-        if matches!(self.kind, Kind::Together(..) | Kind::Apart(..)) {
+    pub fn wake(&mut self, rules: &PatternAutomaton, items: &mut PatternExpressions, now_ms: i64) -> Result<()> {
+        if matches!(self.kind, PartialMatchStorage::Together(..) | PartialMatchStorage::Apart(..)) {
             return Ok(());
         }
         match std::mem::take(&mut self.kind) {
-            Kind::Earlier(mut runs, done) if !items.are_simple() => {
+            PartialMatchStorage::Earlier(mut runs, done) if !items.are_simple() => {
                 runs.iter_mut().for_each(|run| run.sums = items.kept(std::mem::take(&mut run.sums)));
-                self.kind = Kind::Apart(runs, done);
+                self.kind = PartialMatchStorage::Apart(runs, done);
             }
-            Kind::Earlier(..) => {
+            PartialMatchStorage::Earlier(..) => {
                 items.judge_again(&mut self.rows, now_ms)?;
                 self.begin_again(rules);
             }
-            Kind::Rows => self.begin_again(rules),
-            Kind::New if items.are_simple() => self.kind = Kind::Together(Together::default(), BTreeMap::new()),
-            Kind::New => self.kind = Kind::Apart(Apart::default(), BTreeMap::new()),
-            awake @ (Kind::Together(..) | Kind::Apart(..)) => self.kind = awake,
+            PartialMatchStorage::Rows => self.begin_again(rules),
+            PartialMatchStorage::New if items.are_simple() => self.kind = PartialMatchStorage::Together(GroupedPartialMatches::default(), BTreeMap::new()),
+            PartialMatchStorage::New => self.kind = PartialMatchStorage::Apart(IndividualPartialMatches::default(), BTreeMap::new()),
+            awake @ (PartialMatchStorage::Together(..) | PartialMatchStorage::Apart(..)) => self.kind = awake,
         }
         self.within_ms = rules.within_ms;
         Ok(())
     }
 
     /// Rebuilds the runs from the retained rows.
-    fn begin_again(&mut self, rules: &Rules) {
-        let (mut runs, mut done) = (Together::default(), BTreeMap::new());
+    fn begin_again(&mut self, rules: &PatternAutomaton) {
+        let (mut runs, mut done) = (GroupedPartialMatches::default(), BTreeMap::new());
         for (row, number) in self.rows.iter().zip(self.rows.first..) {
             runs.step(rules, number, row.fits, &mut done);
         }
-        self.kind = Kind::Together(runs, done);
+        self.kind = PartialMatchStorage::Together(runs, done);
     }
 
-    /// Processes the next row and returns the matches that are now complete. Their rows stay available until [`Runs::trim`].
-    pub fn step(&mut self, rules: &Rules, row: Row, judge: &mut dyn Judge) -> Result<Vec<Path>> {
+    /// Processes the next row and returns the matches that are now complete. Their rows stay available until [`PatternKeyState::trim`].
+    pub fn step(&mut self, rules: &PatternAutomaton, row: BufferedPatternRow, judge: &mut dyn ConditionEvaluator) -> Result<Vec<MatchPath>> {
         let mut complete = self.expire(rules, row.time_ms)?;
         let (number, fits) = (self.rows.end(), row.fits);
         self.rows.push(row);
         match &mut self.kind {
-            Kind::Together(runs, done) => runs.step(rules, number, fits, done),
-            Kind::Apart(runs, done) => runs.step(rules, &mut self.rows, judge, done)?,
-            Kind::New | Kind::Rows | Kind::Earlier(..) => return Err(asleep()),
+            PartialMatchStorage::Together(runs, done) => runs.step(rules, number, fits, done),
+            PartialMatchStorage::Apart(runs, done) => runs.step(rules, &mut self.rows, judge, done)?,
+            PartialMatchStorage::New | PartialMatchStorage::Rows | PartialMatchStorage::Earlier(..) => return Err(asleep()),
         }
         complete.extend(self.release(rules)?);
         Ok(complete)
@@ -89,7 +89,7 @@ impl Runs {
 
     /// Removes the runs that exceed WITHIN, given that no row will arrive before `now_ms`. Returns the matches that
     /// this completes.
-    pub fn expire(&mut self, rules: &Rules, now_ms: i64) -> Result<Vec<Path>> {
+    pub fn expire(&mut self, rules: &PatternAutomaton, now_ms: i64) -> Result<Vec<MatchPath>> {
         let until = match rules.within_ms {
             _ if now_ms >= NO_MORE => self.rows.end(),
             Some(within) => self.rows.younger(within, now_ms),
@@ -100,23 +100,23 @@ impl Runs {
         }
         let last = self.rows.end() - 1;
         match &mut self.kind {
-            Kind::Together(runs, done) => runs.forget(until, Some(last), done),
-            Kind::Apart(runs, done) => runs.forget(until, true, done),
-            Kind::New | Kind::Rows | Kind::Earlier(..) => return Err(asleep()),
+            PartialMatchStorage::Together(runs, done) => runs.forget(until, Some(last), done),
+            PartialMatchStorage::Apart(runs, done) => runs.forget(until, true, done),
+            PartialMatchStorage::New | PartialMatchStorage::Rows | PartialMatchStorage::Earlier(..) => return Err(asleep()),
         }
         self.release(rules)
     }
 
     /// Returns the pending matches that no older run can precede any more.
-    fn release(&mut self, rules: &Rules) -> Result<Vec<Path>> {
+    fn release(&mut self, rules: &PatternAutomaton) -> Result<Vec<MatchPath>> {
         let mut complete = Vec::new();
         match &mut self.kind {
-            Kind::Together(runs, done) => {
-                let mut ways: BTreeMap<Finish, Ways<'_>> = BTreeMap::new();
+            PartialMatchStorage::Together(runs, done) => {
+                let mut ways: BTreeMap<MatchEnd, MatchPathFinder<'_>> = BTreeMap::new();
                 while let Some(start) = next(done, || runs.oldest())
                     && let Some(finish) = done.get(&start).copied()
                 {
-                    let ways = ways.entry(finish).or_insert_with(|| Ways::new(rules, &self.rows, finish));
+                    let ways = ways.entry(finish).or_insert_with(|| MatchPathFinder::new(rules, &self.rows, finish));
                     let path = ways.path(start).ok_or_else(|| internal("a match of a pattern has no path"))?;
                     let from = path.next_start(rules)?;
                     runs.forget(from, None, done);
@@ -124,7 +124,7 @@ impl Runs {
                     complete.push(path);
                 }
             }
-            Kind::Apart(runs, done) => {
+            PartialMatchStorage::Apart(runs, done) => {
                 while next(done, || runs.oldest()).is_some()
                     && let Some((_, path)) = done.pop_first()
                 {
@@ -134,7 +134,7 @@ impl Runs {
                     complete.push(path);
                 }
             }
-            Kind::New | Kind::Rows | Kind::Earlier(..) => return Err(asleep()),
+            PartialMatchStorage::New | PartialMatchStorage::Rows | PartialMatchStorage::Earlier(..) => return Err(asleep()),
         }
         Ok(complete)
     }
@@ -143,9 +143,9 @@ impl Runs {
     fn oldest(&self) -> (Option<u64>, Option<u64>) {
         let first = || self.rows.iter().next().map(|_| self.rows.first);
         match &self.kind {
-            Kind::New | Kind::Rows => (first(), None),
-            Kind::Together(runs, done) => (runs.oldest(), done.keys().next().copied()),
-            Kind::Apart(runs, done) | Kind::Earlier(runs, done) => (runs.oldest(), done.keys().next().copied()),
+            PartialMatchStorage::New | PartialMatchStorage::Rows => (first(), None),
+            PartialMatchStorage::Together(runs, done) => (runs.oldest(), done.keys().next().copied()),
+            PartialMatchStorage::Apart(runs, done) | PartialMatchStorage::Earlier(runs, done) => (runs.oldest(), done.keys().next().copied()),
         }
     }
 
@@ -154,9 +154,9 @@ impl Runs {
         let (runs, done) = self.oldest();
         self.rows.trim(runs.into_iter().chain(done).min().unwrap_or(self.rows.end()));
         self.is_awaited = match &self.kind {
-            Kind::Together(runs, _) => done.is_some() || runs.waits(),
-            Kind::Apart(runs, _) => done.is_some() || runs.waits,
-            Kind::New | Kind::Rows | Kind::Earlier(..) => self.is_awaited,
+            PartialMatchStorage::Together(runs, _) => done.is_some() || runs.waits(),
+            PartialMatchStorage::Apart(runs, _) => done.is_some() || runs.waits,
+            PartialMatchStorage::New | PartialMatchStorage::Rows | PartialMatchStorage::Earlier(..) => self.is_awaited,
         };
     }
 
@@ -172,9 +172,9 @@ impl Runs {
 
     pub fn heap_bytes(&self) -> usize {
         let runs = match &self.kind {
-            Kind::New | Kind::Rows => 0,
-            Kind::Together(runs, done) => runs.heap_bytes() + done.len() * 40,
-            Kind::Apart(runs, done) | Kind::Earlier(runs, done) => runs.heap_bytes() + done.len() * 80,
+            PartialMatchStorage::New | PartialMatchStorage::Rows => 0,
+            PartialMatchStorage::Together(runs, done) => runs.heap_bytes() + done.len() * 40,
+            PartialMatchStorage::Apart(runs, done) | PartialMatchStorage::Earlier(runs, done) => runs.heap_bytes() + done.len() * 80,
         };
         self.rows.heap_bytes() + runs
     }

@@ -5,11 +5,11 @@
 //!
 //! Version 1 had no header and stored a variable for each row of a run. It starts with a row number, which is never −1.
 
-use super::apart::{Apart, Run};
-use super::rows::{Path, Row, Rows};
-use super::runs::{Kind, Runs};
+use super::individual_runs::{IndividualPartialMatches, PartialMatch};
+use super::rows::{MatchPath, BufferedPatternRow, PatternRowBuffer};
+use super::runs::{PartialMatchStorage, PatternKeyState};
 use crate::error::{Error, Result};
-use crate::operator::keyed::{Entry, put_bytes, take_bytes, take_i64, take_u32};
+use crate::operator::keyed::{KeyedStateEntry, put_bytes, take_bytes, take_i64, take_u32};
 use std::collections::{BTreeMap, VecDeque};
 
 const HEAD: i64 = -1;
@@ -23,21 +23,21 @@ fn take_byte(bytes: &mut &[u8]) -> Result<u8> {
     bytes.split_off_first().copied().ok_or_else(|| Error::corrupt("the state of a pattern is cut short"))
 }
 
-impl Entry for Runs {
+impl KeyedStateEntry for PatternKeyState {
     const OWNER: &'static str = "MATCH_RECOGNIZE";
 
     fn put(&self, out: &mut Vec<u8>) {
         let (kind, lists) = match &self.kind {
-            Kind::New | Kind::Rows | Kind::Together(..) => (ROWS, None),
-            Kind::Apart(runs, done) => (APART, Some((runs, done))),
-            Kind::Earlier(runs, done) => (EARLIER, Some((runs, done))),
+            PartialMatchStorage::New | PartialMatchStorage::Rows | PartialMatchStorage::Together(..) => (ROWS, None),
+            PartialMatchStorage::Apart(runs, done) => (APART, Some((runs, done))),
+            PartialMatchStorage::Earlier(runs, done) => (EARLIER, Some((runs, done))),
         };
         out.extend_from_slice(&HEAD.to_le_bytes());
         out.extend_from_slice(&[VERSION, kind, u8::from(self.is_awaited)]);
         out.extend_from_slice(&self.within_ms.map_or(-1, |ms| ms as i64).to_le_bytes());
         out.extend_from_slice(&self.rows.first.to_le_bytes());
         out.extend_from_slice(&(self.rows.len() as u32).to_le_bytes());
-        for Row { time_ms, fits, bytes } in self.rows.iter() {
+        for BufferedPatternRow { time_ms, fits, bytes } in self.rows.iter() {
             out.extend_from_slice(&time_ms.to_le_bytes());
             put_bytes(bytes, out);
             if kind == ROWS {
@@ -45,9 +45,9 @@ impl Entry for Runs {
             }
         }
         let Some((runs, done)) = lists else { return };
-        let each: Vec<(&Run, Path)> = runs.iter().flat_map(|run| run.paths().map(move |path| (run, path))).collect();
+        let each: Vec<(&PartialMatch, MatchPath)> = runs.iter().flat_map(|run| run.paths().map(move |path| (run, path))).collect();
         out.extend_from_slice(&(each.len() as u32).to_le_bytes());
-        for (Run { sums, waits, .. }, path) in each {
+        for (PartialMatch { sums, waits, .. }, path) in each {
             out.push(u8::from(*waits));
             put_path(&path, out);
             out.extend_from_slice(&(sums.len() as u32).to_le_bytes());
@@ -57,7 +57,7 @@ impl Entry for Runs {
         done.values().for_each(|path| put_path(path, out));
     }
 
-    fn get(bytes: &mut &[u8]) -> Result<Runs> {
+    fn get(bytes: &mut &[u8]) -> Result<PatternKeyState> {
         let first = take_i64(bytes)?;
         if first != HEAD {
             return earlier(first as u64, bytes);
@@ -67,27 +67,27 @@ impl Entry for Runs {
             return Err(Error::corrupt("the state of a pattern has an unknown form"));
         }
         let (is_awaited, within_ms) = (take_byte(bytes)? != 0, u64::try_from(take_i64(bytes)?).ok());
-        let mut rows = Rows::begin(take_i64(bytes)? as u64);
+        let mut rows = PatternRowBuffer::begin(take_i64(bytes)? as u64);
         for _ in 0..take_u32(bytes)? {
             let (time_ms, row) = (take_i64(bytes)?, take_bytes(bytes)?);
-            rows.push(Row { time_ms, fits: if kind == ROWS { take_i64(bytes)? as u64 } else { 0 }, bytes: row });
+            rows.push(BufferedPatternRow { time_ms, fits: if kind == ROWS { take_i64(bytes)? as u64 } else { 0 }, bytes: row });
         }
         if kind == ROWS {
-            return Ok(Runs { rows, kind: Kind::Rows, within_ms, is_awaited });
+            return Ok(PatternKeyState { rows, kind: PartialMatchStorage::Rows, within_ms, is_awaited });
         }
         let (mut runs, mut done) = (VecDeque::new(), BTreeMap::new());
         for _ in 0..take_u32(bytes)? {
             let (waits, path) = (take_byte(bytes)? != 0, take_path(bytes)?);
             let sums = (0..take_u32(bytes)?).map(|_| take_bytes(bytes)).collect::<Result<_>>()?;
-            runs.push_back(Run::new(path, sums, waits));
+            runs.push_back(PartialMatch::new(path, sums, waits));
         }
         for _ in 0..take_u32(bytes)? {
             let path = take_path(bytes)?;
             done.insert(path.start, path);
         }
-        let runs = Apart::new(runs);
-        let kind = if kind == APART { Kind::Apart(runs, done) } else { Kind::Earlier(runs, done) };
-        Ok(Runs { rows, kind, within_ms, is_awaited })
+        let runs = IndividualPartialMatches::new(runs);
+        let kind = if kind == APART { PartialMatchStorage::Apart(runs, done) } else { PartialMatchStorage::Earlier(runs, done) };
+        Ok(PatternKeyState { rows, kind, within_ms, is_awaited })
     }
 
     fn is_empty(&self) -> bool {
@@ -103,7 +103,7 @@ impl Entry for Runs {
     }
 }
 
-fn put_path(path: &Path, out: &mut Vec<u8>) {
+fn put_path(path: &MatchPath, out: &mut Vec<u8>) {
     out.extend_from_slice(&path.start.to_le_bytes());
     out.extend_from_slice(&(path.parts.len() as u32).to_le_bytes());
     for (variable, count) in &path.parts {
@@ -112,24 +112,24 @@ fn put_path(path: &Path, out: &mut Vec<u8>) {
     }
 }
 
-fn take_path(bytes: &mut &[u8]) -> Result<Path> {
+fn take_path(bytes: &mut &[u8]) -> Result<MatchPath> {
     let start = take_i64(bytes)? as u64;
     let parts = (0..take_u32(bytes)?).map(|_| Ok((take_byte(bytes)?, take_u32(bytes)?))).collect::<Result<_>>()?;
-    Ok(Path { start, parts })
+    Ok(MatchPath { start, parts })
 }
 
 /// Decodes the version 1 format, after its first row number.
-fn earlier(first: u64, bytes: &mut &[u8]) -> Result<Runs> {
+fn earlier(first: u64, bytes: &mut &[u8]) -> Result<PatternKeyState> {
     let within = take_i64(bytes)?;
-    let mut rows = Rows::begin(first);
+    let mut rows = PatternRowBuffer::begin(first);
     for _ in 0..take_u32(bytes)? {
-        rows.push(Row { time_ms: take_i64(bytes)?, fits: 0, bytes: take_bytes(bytes)? });
+        rows.push(BufferedPatternRow { time_ms: take_i64(bytes)?, fits: 0, bytes: take_bytes(bytes)? });
     }
     let run = |bytes: &mut &[u8]| {
-        let mut path = Path::begin(take_i64(bytes)? as u64);
+        let mut path = MatchPath::begin(take_i64(bytes)? as u64);
         take_bytes(bytes)?.iter().for_each(|variable| path.push(*variable));
         let sums = (0..take_u32(bytes)?).map(|_| take_bytes(bytes)).collect::<Result<_>>()?;
-        Ok::<_, Error>(Run::new(path, sums, false))
+        Ok::<_, Error>(PartialMatch::new(path, sums, false))
     };
     let (mut runs, mut done) = (VecDeque::new(), BTreeMap::new());
     for _ in 0..take_u32(bytes)? {
@@ -138,11 +138,11 @@ fn earlier(first: u64, bytes: &mut &[u8]) -> Result<Runs> {
         runs.push_back(run(bytes)?);
     }
     for _ in 0..take_u32(bytes)? {
-        let Run { path, .. } = run(bytes)?;
+        let PartialMatch { path, .. } = run(bytes)?;
         done.entry(path.start).or_insert(path);
     }
     // Version 1 kept a match among the runs until it was emitted.
-    runs.retain(|run: &Run| !done.contains_key(&run.path.start));
+    runs.retain(|run: &PartialMatch| !done.contains_key(&run.path.start));
     let (within_ms, is_awaited) = (u64::try_from(within).ok(), !done.is_empty());
-    Ok(Runs { rows, kind: Kind::Earlier(Apart::new(runs), done), within_ms, is_awaited })
+    Ok(PatternKeyState { rows, kind: PartialMatchStorage::Earlier(IndividualPartialMatches::new(runs), done), within_ms, is_awaited })
 }

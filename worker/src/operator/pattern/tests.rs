@@ -1,17 +1,17 @@
 //! Compares matches with a naive recomputation for random patterns, across restarts and spills, and tests restoring
 //! older state formats.
 
-mod earlier;
+mod version_1;
 mod plain;
 
 use super::*;
-use crate::operator::testing::{Value, World, restart, rows_of};
-use crate::state::Kind;
+use crate::operator::testing::{TestValue, OperatorTestEnv, restart, rows_of};
+use crate::state::StateStoreKind;
 use arrow_array::{Int64Array, TimestampMillisecondArray};
 use ef_proto::expr::{BinaryOp, Expr, LiteralValue};
 use ef_proto::plan::{AggregateCall, AggregateFunction, PatternItem, PatternItemKind, NavigationColumn, MatchSkipStrategy, PatternVariable};
 use ef_proto::schema::{DataType, Field, TimestampUnit};
-use plain::{Condition, Pattern, Read};
+use plain::{NaiveCondition, NaivePattern, NaiveRunValue};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::sync::Arc;
@@ -44,17 +44,17 @@ fn at_most(item: usize, most: i64) -> Expr {
     compare(Expr::column(item, INT), BinaryOp::LtEq, Expr::literal(LiteralValue::Int(most), INT))
 }
 
-fn make(plan: &plan::Match) -> Match {
+fn make(plan: &plan::Match) -> MatchRecognizeOperator {
     let types = std::iter::once(INT).chain(plan.measures.iter().map(|measure| measure.ty.clone()));
     let output = Schema::new(types.map(|ty| Field::new("column", ty, true)).collect());
-    Match::new(plan, &input(), &output, 128).expect("a pattern")
+    MatchRecognizeOperator::new(plan, &input(), &output, 128).expect("a pattern")
 }
 
-fn row(key: i64, time: i64, value: i64) -> plain::Row {
-    plain::Row { key, time, value }
+fn row(key: i64, time: i64, value: i64) -> plain::NaivePatternRow {
+    plain::NaivePatternRow { key, time, value }
 }
 
-fn batch(rows: &[plain::Row]) -> RecordBatch {
+fn batch(rows: &[plain::NaivePatternRow]) -> RecordBatch {
     let columns: Vec<ArrayRef> = vec![
         Arc::new(Int64Array::from_iter_values(rows.iter().map(|row| row.key))),
         Arc::new(TimestampMillisecondArray::from_iter_values(rows.iter().map(|row| row.time))),
@@ -84,22 +84,22 @@ fn plan(variables: Vec<PatternVariable>, items: Vec<PatternItem>) -> plan::Match
     }
 }
 
-fn started(plan: &plan::Match, store: Kind) -> (Match, World) {
-    let (mut operator, mut world) = (make(plan), World::new(store));
+fn started(plan: &plan::Match, store: StateStoreKind) -> (MatchRecognizeOperator, OperatorTestEnv) {
+    let (mut operator, mut world) = (make(plan), OperatorTestEnv::new(store));
     operator.restore(&mut world.store, &[]).expect("a fresh start");
     (operator, world)
 }
 
-fn numbers(world: &World) -> Vec<Vec<Option<i64>>> {
-    let number = |value: &Value| match value {
-        Value::Int(number) => Some(*number),
+fn numbers(world: &OperatorTestEnv) -> Vec<Vec<Option<i64>>> {
+    let number = |value: &TestValue| match value {
+        TestValue::Int(number) => Some(*number),
         _ => None,
     };
     rows_of(&world.sink.main).iter().map(|row| row.iter().map(number).collect()).collect()
 }
 
 /// A random pattern and its plan. The measures are the start and end time, then each variable's row count and sum.
-fn random(rng: &mut SmallRng) -> (Pattern, plan::Match) {
+fn random(rng: &mut SmallRng) -> (NaivePattern, plan::Match) {
     let count = rng.random_range(1..5);
     let mut items = vec![PatternItem { variable: None, kind: PatternItemKind::First(NavigationColumn { column: 1, offset: 0 }) }, last(None, 1)];
     for variable in 0..count {
@@ -116,28 +116,28 @@ fn random(rng: &mut SmallRng) -> (Pattern, plan::Match) {
         let mut condition = None;
         if rng.random_bool(0.85) {
             let low = rng.random_range(0..4);
-            let reads = [Read::First(0), Read::First(1), Read::Last(0), Read::Last(1), Read::Sum, Read::Count];
+            let reads = [NaiveRunValue::First(0), NaiveRunValue::First(1), NaiveRunValue::Last(0), NaiveRunValue::Last(1), NaiveRunValue::Sum, NaiveRunValue::Count];
             let run = (
                 Some(rng.random_range(0..count)).filter(|_| rng.random_bool(0.6)),
                 reads[rng.random_range(0..reads.len())],
                 rng.random_bool(0.5),
             );
             let run = Some(run).filter(|_| looks_at_runs && rng.random_bool(0.6));
-            condition = Some(Condition { least: low, most: rng.random_range(low + 1..8), run });
+            condition = Some(NaiveCondition { least: low, most: rng.random_range(low + 1..8), run });
         }
         // A condition can read the current row through its variable or as the last row of the match.
         let value = items.len();
         items.push(last(Some(number).filter(|_| rng.random_bool(0.5)), 2));
-        let written = condition.as_ref().map(|Condition { least, most, run }| {
+        let written = condition.as_ref().map(|NaiveCondition { least, most, run }| {
             let and = |a, b| Expr::binary(BinaryOp::And, a, b, DataType::Boolean);
             let within = and(at_least(value, *least), at_most(value, *most));
             let Some((variable, read, is_most)) = *run else { return within };
             let picked = |offset| NavigationColumn { column: 2, offset };
             items.push(match read {
-                Read::First(offset) => PatternItem { variable, kind: PatternItemKind::First(picked(offset)) },
-                Read::Last(offset) => PatternItem { variable, kind: PatternItemKind::Last(picked(offset)) },
-                Read::Sum => sum(variable, AggregateFunction::Sum),
-                Read::Count => sum(variable, AggregateFunction::Count),
+                NaiveRunValue::First(offset) => PatternItem { variable, kind: PatternItemKind::First(picked(offset)) },
+                NaiveRunValue::Last(offset) => PatternItem { variable, kind: PatternItemKind::Last(picked(offset)) },
+                NaiveRunValue::Sum => sum(variable, AggregateFunction::Sum),
+                NaiveRunValue::Count => sum(variable, AggregateFunction::Count),
             });
             let op = if is_most { BinaryOp::LtEq } else { BinaryOp::GtEq };
             and(within, compare(Expr::column(items.len() - 1, INT), op, Expr::column(value, INT)))
@@ -156,17 +156,17 @@ fn random(rng: &mut SmallRng) -> (Pattern, plan::Match) {
     made.measures.truncate(measured);
     (made.skip, made.skip_variable, made.within_ms) = (skip, later, within_ms);
     let within = within_ms.map(|ms| ms as i64);
-    (Pattern { variables, conditions, skip, skip_variable: later, within }, made)
+    (NaivePattern { variables, conditions, skip, skip_variable: later, within }, made)
 }
 
 #[test]
 fn matches_are_those_of_a_plain_recomputation() {
     let (mut matches, mut patterns) = (0, 0);
-    for (seed, store) in (0..1000).flat_map(|seed| [(seed, Kind::Memory), (seed, Kind::Disk)]) {
+    for (seed, store) in (0..1000).flat_map(|seed| [(seed, StateStoreKind::Memory), (seed, StateStoreKind::Disk)]) {
         let mut rng = SmallRng::seed_from_u64(seed);
         let (pattern, plan) = random(&mut rng);
         let (mut operator, mut world) = started(&plan, store);
-        let (mut all, mut time): (Vec<plain::Row>, i64) = (Vec::new(), 1000);
+        let (mut all, mut time): (Vec<plain::NaivePatternRow>, i64) = (Vec::new(), 1000);
         for _ in 0..8 {
             let mut rows = Vec::new();
             for _ in 0..rng.random_range(1..6) {
@@ -182,7 +182,7 @@ fn matches_are_those_of_a_plain_recomputation() {
                     restart(&mut operator, &mut fresh, &mut world);
                     operator = fresh;
                 }
-                1 if store == Kind::Disk => operator.spill(&mut world.store).expect("spilled"),
+                1 if store == StateStoreKind::Disk => operator.spill(&mut world.store).expect("spilled"),
                 2 => operator.on_watermark(time - 1, &mut world.scope()).expect("told"),
                 _ => {}
             }
@@ -191,12 +191,12 @@ fn matches_are_those_of_a_plain_recomputation() {
         let found = numbers(&world);
         let mut count = 0;
         for key in 0..2 {
-            let rows: Vec<plain::Row> = all.iter().copied().filter(|row| row.key == key).collect();
-            let measures = |(start, of): &plain::Run| {
+            let rows: Vec<plain::NaivePatternRow> = all.iter().copied().filter(|row| row.key == key).collect();
+            let measures = |(start, of): &plain::NaivePartialMatch| {
                 let rows = &rows[*start..start + of.len()];
                 let mut made = vec![Some(key), Some(rows[0].time), Some(rows[of.len() - 1].time)];
                 for variable in 0..pattern.variables.len() {
-                    made.extend([Read::Count, Read::Sum].map(|what| plain::read(rows, of, Some(variable), what)));
+                    made.extend([NaiveRunValue::Count, NaiveRunValue::Sum].map(|what| plain::read(rows, of, Some(variable), what)));
                 }
                 made
             };
@@ -217,7 +217,7 @@ fn hot_then_cool(hot: PatternVariable, values: &[i64]) -> Vec<Vec<Option<i64>>> 
     let first = PatternItem { variable: None, kind: PatternItemKind::First(NavigationColumn { column: 1, offset: 0 }) };
     let items = vec![first, sum(Some(0), AggregateFunction::Count), last(Some(1), 2), last(None, 2)];
     let plan = plan(vec![hot, cool], items);
-    let (mut operator, mut world) = started(&plan, Kind::Memory);
+    let (mut operator, mut world) = started(&plan, StateStoreKind::Memory);
     for (time, value) in values.iter().enumerate() {
         operator.on_batch(0, batch(&[row(7, time as i64, *value)]), &mut world.scope()).expect("taken");
     }
@@ -244,8 +244,8 @@ fn many_open_runs_cost_no_more_than_their_rows() {
     let variables = vec![exactly(1, Some(at_least(0, 0))), any, exactly(1, Some(at_most(0, -1)))];
     let counts = [sum(Some(1), AggregateFunction::Count), sum(None, AggregateFunction::Sum)];
     let plan = plan(variables, [vec![last(None, 2)], counts.to_vec()].concat());
-    let (mut operator, mut world) = started(&plan, Kind::Memory);
-    let rows: Vec<plain::Row> = (0..50_000).map(|time| row(1, time, 2)).collect();
+    let (mut operator, mut world) = started(&plan, StateStoreKind::Memory);
+    let rows: Vec<plain::NaivePatternRow> = (0..50_000).map(|time| row(1, time, 2)).collect();
     for rows in rows.chunks(8192) {
         operator.on_batch(0, batch(rows), &mut world.scope()).expect("taken");
     }
@@ -264,9 +264,9 @@ fn many_open_runs_cost_no_more_than_the_different_values_that_conditions_read() 
     let variables = vec![exactly(1, None), any(), exactly(1, Some(last_one))];
     let counts = [sum(Some(1), AggregateFunction::Count), sum(None, AggregateFunction::Sum)];
     let plan = plan(variables, [vec![last(Some(0), 2), last(None, 2)], counts.to_vec()].concat());
-    for store in [Kind::Memory, Kind::Disk] {
+    for store in [StateStoreKind::Memory, StateStoreKind::Disk] {
         let (mut operator, mut world) = started(&plan, store);
-        let rows: Vec<plain::Row> = (0..20_000).map(|time| row(1, time, 3 + time % 5)).collect();
+        let rows: Vec<plain::NaivePatternRow> = (0..20_000).map(|time| row(1, time, 3 + time % 5)).collect();
         for rows in rows.chunks(8192) {
             operator.on_batch(0, batch(rows), &mut world.scope()).expect("taken");
         }
@@ -284,8 +284,8 @@ fn many_matches_that_end_together_have_sums_of_their_own() {
     let functions = [AggregateFunction::Sum, AggregateFunction::FirstValue, AggregateFunction::LastValue];
     let items = [vec![last(None, 2)], functions.map(|function| sum(Some(1), function)).to_vec()].concat();
     let plan = plan::Match { skip: MatchSkipStrategy::ToNext, ..plan(variables, items) };
-    let (mut operator, mut world) = started(&plan, Kind::Memory);
-    let mut rows: Vec<plain::Row> = (0..10_000).map(|time| row(1, time, time)).collect();
+    let (mut operator, mut world) = started(&plan, StateStoreKind::Memory);
+    let mut rows: Vec<plain::NaivePatternRow> = (0..10_000).map(|time| row(1, time, time)).collect();
     rows.push(row(1, 10_000, -1));
     operator.on_batch(0, batch(&rows), &mut world.scope()).expect("taken");
     let expected = |start: i64| match start {
@@ -298,17 +298,17 @@ fn many_matches_that_end_together_have_sums_of_their_own() {
 #[test]
 fn keys_without_runs_are_forgotten() {
     let variables = || vec![exactly(1, Some(at_least(0, 5))), exactly(1, Some(at_least(0, 7)))];
-    for (store, within_ms) in [(Kind::Memory, Some(10_000)), (Kind::Disk, Some(10_000)), (Kind::Disk, None)] {
+    for (store, within_ms) in [(StateStoreKind::Memory, Some(10_000)), (StateStoreKind::Disk, Some(10_000)), (StateStoreKind::Disk, None)] {
         let plan = plan::Match { within_ms, ..plan(variables(), vec![last(None, 2)]) };
         let (mut operator, mut world) = started(&plan, store);
         // The last row of these keys starts no run.
-        let rows: Vec<plain::Row> = (0..100).flat_map(|key| [row(key, 1_000, 6), row(key, 1_001, 2)]).collect();
+        let rows: Vec<plain::NaivePatternRow> = (0..100).flat_map(|key| [row(key, 1_000, 6), row(key, 1_001, 2)]).collect();
         operator.on_batch(0, batch(&rows), &mut world.scope()).expect("taken");
         operator.snapshot(&mut world.store).expect("written");
         assert!(world.store.map.is_empty(), "{} keys have state", world.store.map.len());
-        let rows: Vec<plain::Row> = (0..100).map(|key| row(key, 2_000, 6)).collect();
+        let rows: Vec<plain::NaivePatternRow> = (0..100).map(|key| row(key, 2_000, 6)).collect();
         operator.on_batch(0, batch(&rows), &mut world.scope()).expect("taken");
-        if store == Kind::Disk {
+        if store == StateStoreKind::Disk {
             operator.spill(&mut world.store).expect("spilled");
         }
         operator.on_watermark(11_998, &mut world.scope()).expect("told");
@@ -330,7 +330,7 @@ fn rows_of_equal_time_are_taken_in_their_order() {
     let sorted = plan::Match { ties, ..plan(variables(), items()) };
     let plain = plan(variables(), items());
     for (plan, expected) in [(&sorted, vec![[Some(1), Some(3), Some(7), Some(8)]]), (&plain, vec![])] {
-        let (mut operator, mut world) = started(plan, Kind::Memory);
+        let (mut operator, mut world) = started(plan, StateStoreKind::Memory);
         // 8 sorts before 3 although it arrives later, but not before the 1, which has an earlier time.
         let rows = [row(1, 6, 1), row(1, 7, 3), row(1, 7, 8)];
         operator.on_batch(0, batch(&rows), &mut world.scope()).expect("taken");
@@ -344,7 +344,7 @@ fn partial_match_outlives_the_state_ttl() {
         ttl_ms: Some(1_000),
         ..plan(vec![exactly(1, Some(at_least(0, 5))), exactly(1, None)], vec![last(None, 2)])
     };
-    for store in [Kind::Memory, Kind::Disk] {
+    for store in [StateStoreKind::Memory, StateStoreKind::Disk] {
         let (mut operator, mut world) = started(&plan, store);
         operator.on_batch(0, batch(&[row(1, 1, 6)]), &mut world.at(0)).expect("taken");
         operator.on_clock(&mut world.at(60_000)).expect("told");

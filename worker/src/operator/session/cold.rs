@@ -9,8 +9,8 @@
 //! however many sessions there are.
 
 use crate::error::{Error, Result};
-use crate::operator::group_set::GroupSet;
-use crate::state::Store;
+use crate::operator::group_set::KeyGroupSet;
+use crate::state::KeyedStateStore;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -45,19 +45,19 @@ fn timer_prefix(key_group: u16, due: i64, out: &mut Vec<u8>) {
 }
 
 #[derive(Default)]
-pub struct Cold {
-    due: BTreeMap<i64, GroupSet>,
+pub struct SpilledSessionTimers {
+    due: BTreeMap<i64, KeyGroupSet>,
     buffer: Vec<u8>,
 }
 
-impl Cold {
+impl SpilledSessionTimers {
     /// Whether no session is spilled.
     pub fn is_empty(&self) -> bool {
         self.due.is_empty()
     }
 
     /// Stores a timer for a session that is being spilled. `key` is the store key of its sessions entry.
-    pub fn set_timer(&mut self, key: &[u8], due: i64, store: &mut dyn Store) -> Result<()> {
+    pub fn set_timer(&mut self, key: &[u8], due: i64, store: &mut dyn KeyedStateStore) -> Result<()> {
         let key_group = key.first_chunk().map_or(0, |group| u16::from_be_bytes(*group));
         self.due.entry(due).or_default().insert(key_group);
         timer_prefix(key_group, due, &mut self.buffer);
@@ -67,7 +67,7 @@ impl Cold {
 
     /// Deletes timers due by `reach` and returns their keys, one key group at a time until there are at least `enough`.
     /// Empty if no timer is due.
-    pub fn take_due(&mut self, reach: i64, enough: usize, store: &mut dyn Store) -> Result<Vec<Vec<u8>>> {
+    pub fn take_due(&mut self, reach: i64, enough: usize, store: &mut dyn KeyedStateStore) -> Result<Vec<Vec<u8>>> {
         let mut keys = Vec::new();
         while keys.len() < enough
             && let Some(mut entry) = self.due.first_entry()
@@ -100,7 +100,7 @@ impl Cold {
     }
 
     /// Deletes the stored timers of an earlier run, because they do not cover the sessions that it had in memory.
-    pub fn forget_timers(key_groups: Range<u16>, store: &mut dyn Store) -> Result<()> {
+    pub fn forget_timers(key_groups: Range<u16>, store: &mut dyn KeyedStateStore) -> Result<()> {
         for group in key_groups {
             let [high, low] = group.to_be_bytes();
             let mut keys: Vec<Vec<u8>> = Vec::new();

@@ -1,18 +1,18 @@
 //! The open sessions of each key, with their aggregates and timers. [`super::cold`] has their layout in the store.
 
-use super::cold::{self, Cold};
+use super::cold::{self, SpilledSessionTimers};
 use crate::error::{ErrorContext, Error, Result};
 use crate::keys::{NO_GROUP, RowSelection};
-use crate::operator::accumulate::Accumulators;
-use crate::operator::state::{Keys, Values};
-use crate::state::Store;
+use crate::operator::accumulate::GroupAccumulators;
+use crate::operator::state::{KeySlots, KeyedValues};
+use crate::state::KeyedStateStore;
 use arrow_array::{Array, ArrayRef, UInt32Array};
 use ef_proto::plan::AggregateCall;
 use std::collections::BTreeMap;
 
 /// An open session; its number is also its group in the accumulators.
 #[derive(Clone, Copy)]
-pub struct Session {
+pub struct OpenSessionWindow {
     pub start: i64,
     /// The time of the session's last row; the session ends `gap` later.
     pub last: i64,
@@ -23,26 +23,26 @@ pub struct Session {
     pub open: bool,
 }
 
-pub struct Sessions {
+pub struct SessionWindowValues {
     pub gap: i64,
     /// A key's first session, by the key's slot.
     pub heads: Vec<u32>,
-    pub list: Vec<Session>,
+    pub list: Vec<OpenSessionWindow>,
     free: Vec<u32>,
     aggregates: Vec<AggregateCall>,
-    pub accumulators: Accumulators,
+    pub accumulators: GroupAccumulators,
     /// Due time (rounded up to `grain`) → sessions.
     timers: BTreeMap<i64, Vec<u32>>,
     pub grain: i64,
     /// The number of rows received so far.
     pub arrived: u64,
-    pub cold: Cold,
+    pub cold: SpilledSessionTimers,
     /// Set while keys are loaded for due timers: keys with no session due by this time stay in the store.
     pub due_by: Option<i64>,
 }
 
 /// An input batch, with the rows that are assigned to sessions but not yet added to the accumulators.
-pub struct Batch<'a> {
+pub struct PendingSessionRows<'a> {
     pub columns: &'a [ArrayRef],
     /// The arrival sequence number of the batch's first row.
     pub first: u64,
@@ -52,19 +52,19 @@ pub struct Batch<'a> {
     pub sessions: Vec<u32>,
 }
 
-impl Sessions {
-    pub fn new(gap: i64, aggregates: &[AggregateCall]) -> Result<Sessions> {
-        Ok(Sessions {
+impl SessionWindowValues {
+    pub fn new(gap: i64, aggregates: &[AggregateCall]) -> Result<SessionWindowValues> {
+        Ok(SessionWindowValues {
             gap,
             heads: Vec::new(),
             list: Vec::new(),
             free: Vec::new(),
             aggregates: aggregates.to_vec(),
-            accumulators: Accumulators::new(aggregates, false)?,
+            accumulators: GroupAccumulators::new(aggregates, false)?,
             timers: BTreeMap::new(),
             grain: (gap / 32).max(1),
             arrived: 0,
-            cold: Cold::default(),
+            cold: SpilledSessionTimers::default(),
             due_by: None,
         })
     }
@@ -85,7 +85,7 @@ impl Sessions {
     }
 
     fn open(&mut self, key: u32, start: i64, last: i64) -> u32 {
-        let session = Session { start, last, key, next: self.heads[key as usize], open: true };
+        let session = OpenSessionWindow { start, last, key, next: self.heads[key as usize], open: true };
         let number = match self.free.pop() {
             Some(number) => {
                 self.list[number as usize] = session;
@@ -104,7 +104,7 @@ impl Sessions {
 
     /// Removes the session from its key's list.
     fn unlink(&mut self, number: u32) {
-        let Session { key, next, .. } = self.list[number as usize];
+        let OpenSessionWindow { key, next, .. } = self.list[number as usize];
         let head = &mut self.heads[key as usize];
         if *head == number {
             *head = next;
@@ -119,7 +119,7 @@ impl Sessions {
 
     /// Assigns a row of `key` at `time` to a session, creating or merging sessions as needed. None if the row is late.
     #[inline]
-    pub fn place(&mut self, key: u32, time: i64, batch: &mut Batch<'_>) -> Result<Option<u32>> {
+    pub fn place(&mut self, key: u32, time: i64, batch: &mut PendingSessionRows<'_>) -> Result<Option<u32>> {
         // Fast path: the key has one session, and the row extends it or falls into it.
         let head = self.heads[key as usize];
         if head != NO_GROUP {
@@ -162,7 +162,7 @@ impl Sessions {
 
     fn absorb(&mut self, into: u32, from: u32) -> Result<()> {
         self.unlink(from);
-        let Session { start, last, .. } = self.list[from as usize];
+        let OpenSessionWindow { start, last, .. } = self.list[from as usize];
         let session = &mut self.list[into as usize];
         session.start = session.start.min(start);
         session.last = session.last.max(last);
@@ -176,8 +176,8 @@ impl Sessions {
     }
 
     /// Adds the batch's pending rows to their sessions' accumulators.
-    pub fn flush(&mut self, batch: &mut Batch<'_>) -> Result<()> {
-        let Batch { columns, first, rows: chosen, sessions, .. } = batch;
+    pub fn flush(&mut self, batch: &mut PendingSessionRows<'_>) -> Result<()> {
+        let PendingSessionRows { columns, first, rows: chosen, sessions, .. } = batch;
         if chosen.is_empty() {
             return Ok(());
         }
@@ -187,7 +187,7 @@ impl Sessions {
         } else {
             let places = UInt32Array::from(chosen.clone());
             let mut part = columns.to_vec();
-            for index in Accumulators::columns(&self.aggregates) {
+            for index in GroupAccumulators::columns(&self.aggregates) {
                 part[index] =
                     arrow_select::take::take(&part[index], &places, None).internal(|| "rows of sessions".into())?;
             }
@@ -232,19 +232,19 @@ impl Sessions {
     }
 
     /// The sessions of a key.
-    fn of_key(&self, slot: u32) -> impl Iterator<Item = (u32, Session)> {
+    fn of_key(&self, slot: u32) -> impl Iterator<Item = (u32, OpenSessionWindow)> {
         let session = |number: u32| (number != NO_GROUP).then(|| (number, self.list[number as usize]));
         std::iter::successors(session(self.heads[slot as usize]), move |(_, before)| session(before.next))
     }
 
     /// Stores timers for all sessions of a key that is being spilled.
-    pub fn set_cold_timers(&mut self, slot: u32, store_key: &[u8], store: &mut dyn Store) -> Result<()> {
+    pub fn set_cold_timers(&mut self, slot: u32, store_key: &[u8], store: &mut dyn KeyedStateStore) -> Result<()> {
         let due: Vec<i64> = self.of_key(slot).map(|(_, session)| self.due(session.last)).collect();
         due.into_iter().try_for_each(|due| self.cold.set_timer(store_key, due, store))
     }
 }
 
-impl Values for Sessions {
+impl KeyedValues for SessionWindowValues {
     const OWNER: &'static str = "a session aggregate";
     const PREFIX: &'static [u8] = &[cold::SESSIONS];
     const DATED: bool = false;
@@ -284,15 +284,15 @@ impl Values for Sessions {
         self.heads[slot as usize] = NO_GROUP;
     }
 
-    fn clear(&mut self, _keys: &Keys) -> Result<()> {
-        self.accumulators = Accumulators::new(&self.aggregates, false)?;
+    fn clear(&mut self, _keys: &KeySlots) -> Result<()> {
+        self.accumulators = GroupAccumulators::new(&self.aggregates, false)?;
         (self.heads, self.list, self.free, self.timers) = Default::default();
         Ok(())
     }
 
     fn memory_bytes(&self) -> usize {
         let timers = (self.list.len() + self.timers.len() * 16) * 4;
-        let sessions = self.list.capacity() * size_of::<Session>() + self.heads.capacity() * 4;
+        let sessions = self.list.capacity() * size_of::<OpenSessionWindow>() + self.heads.capacity() * 4;
         self.accumulators.memory_bytes() + sessions + timers + self.cold.memory_bytes()
     }
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::operator::testing::*;
-use crate::state::Kind;
+use crate::state::StateStoreKind;
 use ef_proto::schema::{DataType, TimestampUnit};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -16,7 +16,7 @@ const BOUNDS: [(&str, DataType); 3] = [
 const GAP: i64 = 10;
 
 /// The open sessions of one key's rows: runs of times at most `GAP` apart.
-fn runs(rows: &[(Vec<Value>, i64)]) -> Vec<Vec<(Vec<Value>, i64)>> {
+fn runs(rows: &[(Vec<TestValue>, i64)]) -> Vec<Vec<(Vec<TestValue>, i64)>> {
     let mut order: Vec<usize> = (0..rows.len()).collect();
     order.sort_by_key(|i| rows[*i].1);
     let mut runs: Vec<Vec<usize>> = Vec::new();
@@ -36,7 +36,7 @@ fn runs(rows: &[(Vec<Value>, i64)]) -> Vec<Vec<(Vec<Value>, i64)>> {
 
 /// Checks one random history. `broken` makes the reference wrongly judge lateness by the row's own end, even if it
 /// touches an open session.
-fn agrees(seed: u64, keys: &[usize], kind: Kind, broken: bool) -> bool {
+fn agrees(seed: u64, keys: &[usize], kind: StateStoreKind, broken: bool) -> bool {
     let mut rng = SmallRng::seed_from_u64(seed);
     let aggregates = aggregates(false);
     let plan = plan::WindowAggregate {
@@ -49,15 +49,15 @@ fn agrees(seed: u64, keys: &[usize], kind: Kind, broken: bool) -> bool {
         phase: AggregationPhase::Single,
         late_output: true,
     };
-    let make = || SessionAggregate::new(&plan, &input(), &output(keys, &aggregates, &BOUNDS), 16, 0..16).unwrap();
+    let make = || SessionWindowOperator::new(&plan, &input(), &output(keys, &aggregates, &BOUNDS), 16, 0..16).unwrap();
     let mut operator = make();
-    let mut out = World::new(kind);
+    let mut out = OperatorTestEnv::new(kind);
     operator.restore(&mut out.store, &[]).unwrap();
-    let mut open: BTreeMap<String, Vec<(Vec<Value>, i64)>> = BTreeMap::new();
-    let mut expected: Vec<Vec<Value>> = Vec::new();
+    let mut open: BTreeMap<String, Vec<(Vec<TestValue>, i64)>> = BTreeMap::new();
+    let mut expected: Vec<Vec<TestValue>> = Vec::new();
     let (mut now, mut watermark, mut late, mut late_expected) = (0i64, i64::MIN, 0, 0);
     for step in 0..41 {
-        let rows: Vec<Vec<Value>> = (0..rng.random_range(0..30))
+        let rows: Vec<Vec<TestValue>> = (0..rng.random_range(0..30))
             .map(|_| {
                 now += if rng.random_bool(0.1) { rng.random_range(0..40) } else { rng.random_range(0..4) };
                 let time = now - rng.random_range(0..30);
@@ -65,7 +65,7 @@ fn agrees(seed: u64, keys: &[usize], kind: Kind, broken: bool) -> bool {
             })
             .collect();
         for row in &rows {
-            let Value::Int(time) = row[TIME] else { continue };
+            let TestValue::Int(time) = row[TIME] else { continue };
             let mine = open.entry(key_name(keys, row)).or_default();
             let mut with = mine.clone();
             with.push((row.clone(), time));
@@ -88,7 +88,7 @@ fn agrees(seed: u64, keys: &[usize], kind: Kind, broken: bool) -> bool {
                 operator = fresh;
                 continue;
             }
-            2 if kind == Kind::Disk => {
+            2 if kind == StateStoreKind::Disk => {
                 operator.spill(&mut out.store).unwrap();
                 assert!(keys_in(&operator) == 0);
                 continue;
@@ -105,9 +105,9 @@ fn agrees(seed: u64, keys: &[usize], kind: Kind, broken: bool) -> bool {
                     kept.extend(run);
                     continue;
                 }
-                let rows: Vec<&Vec<Value>> = run.iter().map(|(row, _)| row).collect();
+                let rows: Vec<&Vec<TestValue>> = run.iter().map(|(row, _)| row).collect();
                 let mut row = naive_groups(keys, &aggregates, &rows).remove(0);
-                row.extend([start, end, end - 1].map(Value::Int));
+                row.extend([start, end, end - 1].map(TestValue::Int));
                 expected.push(row);
             }
             // Grouping into runs lost the arrival order; restore it.
@@ -122,7 +122,7 @@ fn agrees(seed: u64, keys: &[usize], kind: Kind, broken: bool) -> bool {
     late += operator.untimely().late_rows;
     assert!(keys_in(&operator) == 0, "keys without sessions are forgotten");
     operator.snapshot(&mut out.store).unwrap();
-    assert!(kind == Kind::Memory || out.store.map.is_empty());
+    assert!(kind == StateStoreKind::Memory || out.store.map.is_empty());
     let late_rows: usize = out.sink.late.iter().map(RecordBatch::num_rows).sum();
     assert_eq!(late_rows as u64, late);
     late == late_expected && same_rows(&sorted(rows_of(&out.sink.main)), &sorted(expected))
@@ -131,7 +131,7 @@ fn agrees(seed: u64, keys: &[usize], kind: Kind, broken: bool) -> bool {
 #[test]
 fn sessions_equal_a_naive_recomputation() {
     for keys in [vec![], vec![0], vec![1], vec![0, 1]] {
-        for kind in [Kind::Memory, Kind::Disk] {
+        for kind in [StateStoreKind::Memory, StateStoreKind::Disk] {
             for seed in 0..30 {
                 assert!(agrees(seed, &keys, kind, false), "seed {seed}, keys {keys:?}, {kind:?}");
             }
@@ -141,16 +141,16 @@ fn sessions_equal_a_naive_recomputation() {
 
 #[test]
 fn an_oracle_with_another_late_rule_is_noticed() {
-    assert!((0..30).any(|seed| !agrees(seed, &[0], Kind::Memory, true)));
+    assert!((0..30).any(|seed| !agrees(seed, &[0], StateStoreKind::Memory, true)));
 }
 
 /// The number of keys in memory.
-fn keys_in(operator: &SessionAggregate) -> u64 {
+fn keys_in(operator: &SessionWindowOperator) -> u64 {
     operator.contents().map_or(0, |all| all.keys)
 }
 
 /// Returns an operator that counts rows, and a function that builds a batch for a range of keys.
-fn counting() -> (SessionAggregate, impl Fn(std::ops::Range<i64>, i64) -> RecordBatch) {
+fn counting() -> (SessionWindowOperator, impl Fn(std::ops::Range<i64>, i64) -> RecordBatch) {
     let count = aggregates(true).drain(..1).collect::<Vec<_>>();
     let plan = plan::WindowAggregate {
         window: WindowKind::Session { gap_ms: GAP },
@@ -162,11 +162,11 @@ fn counting() -> (SessionAggregate, impl Fn(std::ops::Range<i64>, i64) -> Record
         phase: AggregationPhase::Single,
         late_output: false,
     };
-    let operator = SessionAggregate::new(&plan, &input(), &output(&[0], &count, &BOUNDS), 16, 0..16).unwrap();
+    let operator = SessionWindowOperator::new(&plan, &input(), &output(&[0], &count, &BOUNDS), 16, 0..16).unwrap();
     let rows = |keys: std::ops::Range<i64>, time: i64| {
         let row = |key| {
-            let mut row = vec![Value::Null; 8];
-            (row[0], row[TIME]) = (Value::Int(key), Value::Int(time));
+            let mut row = vec![TestValue::Null; 8];
+            (row[0], row[TIME]) = (TestValue::Int(key), TestValue::Int(time));
             row
         };
         batch_of(&keys.map(row).collect::<Vec<_>>())
@@ -177,7 +177,7 @@ fn counting() -> (SessionAggregate, impl Fn(std::ops::Range<i64>, i64) -> Record
 #[test]
 fn spilled_sessions_take_no_memory_and_fire_at_their_time() {
     let (mut operator, rows) = counting();
-    let mut out = World::new(Kind::Disk);
+    let mut out = OperatorTestEnv::new(StateStoreKind::Disk);
     operator.restore(&mut out.store, &[]).unwrap();
     operator.on_batch(0, rows(0..20_000, 100), &mut out.scope()).unwrap();
     let full = operator.memory_bytes();
@@ -195,25 +195,25 @@ fn spilled_sessions_take_no_memory_and_fire_at_their_time() {
     assert_eq!(rows_of(&out.sink.main).len(), 19_999);
     operator.on_watermark(114, &mut out.scope()).unwrap();
     let last = sorted(rows_of(&out.sink.main).split_off(19_999));
-    assert_eq!(last, [[-1, 1, 105, 115, 114].map(Value::Int).to_vec(), [7, 2, 100, 115, 114].map(Value::Int).to_vec()]);
+    assert_eq!(last, [[-1, 1, 105, 115, 114].map(TestValue::Int).to_vec(), [7, 2, 100, 115, 114].map(TestValue::Int).to_vec()]);
     operator.snapshot(&mut out.store).unwrap();
     assert!(out.store.map.is_empty(), "no session, no timer is left");
 }
 
 #[test]
 fn more_sessions_than_memory_holds_are_restored_from_either_store() {
-    for old in [Kind::Memory, Kind::Disk] {
+    for old in [StateStoreKind::Memory, StateStoreKind::Disk] {
         let (mut operator, rows) = counting();
-        let mut out = World::new(old);
+        let mut out = OperatorTestEnv::new(old);
         operator.restore(&mut out.store, &[]).unwrap();
         operator.on_batch(0, rows(0..50_000, 100), &mut out.scope()).unwrap();
-        if old == Kind::Disk {
+        if old == StateStoreKind::Disk {
             operator.spill(&mut out.store).unwrap();
         }
         operator.on_batch(0, rows(0..10, 103), &mut out.scope()).unwrap();
         let (mut fresh, _) = counting();
         let blob = operator.snapshot(&mut out.store).unwrap();
-        out.store.kind = Kind::Disk;
+        out.store.kind = StateStoreKind::Disk;
         fresh.restore(&mut out.store, &[blob]).unwrap();
         assert!(keys_in(&fresh) < 4096 * 2, "{} keys are in memory", keys_in(&fresh));
         fresh.on_watermark(109, &mut out.scope()).unwrap();

@@ -7,12 +7,12 @@ use super::sweep::StoreSweep;
 use crate::error::{Error, Result};
 use crate::frame::BATCH_ROWS;
 use crate::keys::{KeyTable, RowSelection, hash_rows};
-use crate::state::{Kind, Store};
+use crate::state::{StateStoreKind, KeyedStateStore};
 use arrow_array::ArrayRef;
 use ef_proto::keys::key_group;
 use ef_proto::schema::DataType;
 
-pub struct Keys {
+pub struct KeySlots {
     types: Vec<DataType>,
     prefix: &'static [u8],
     max_parallelism: u16,
@@ -26,9 +26,9 @@ pub struct Keys {
     hashes: Vec<u64>,
 }
 
-impl Keys {
-    pub fn new(types: Vec<DataType>, prefix: &'static [u8], max_parallelism: u16) -> Result<Keys> {
-        Ok(Keys {
+impl KeySlots {
+    pub fn new(types: Vec<DataType>, prefix: &'static [u8], max_parallelism: u16) -> Result<KeySlots> {
+        Ok(KeySlots {
             table: KeyTable::new(&types)?,
             types,
             prefix,
@@ -47,7 +47,7 @@ impl Keys {
         self.table.intern(keys, &self.hashes, rows, slots)
     }
 
-    /// Like [`Keys::find`], for keys encoded by [`Keys::encode`].
+    /// Like [`KeySlots::find`], for keys encoded by [`KeySlots::encode`].
     pub fn find_encoded(&mut self, keys: &[&[u8]]) -> Result<Vec<u32>> {
         self.table.intern_encoded(keys, &mut self.hashes)
     }
@@ -88,7 +88,7 @@ impl Keys {
     }
 
     /// Whether the store may have values for the keys that the last lookup added.
-    pub fn must_look_up(&mut self, store: &mut dyn Store) -> Result<bool> {
+    pub fn must_look_up(&mut self, store: &mut dyn KeyedStateStore) -> Result<bool> {
         if !self.cold || self.table.fresh().is_empty() {
             return Ok(false);
         }
@@ -108,7 +108,7 @@ impl Keys {
     }
 
     /// Applies the scheduled deletions. Must be called before writing to the store.
-    pub fn delete(&mut self, store: &mut dyn Store) -> Result<()> {
+    pub fn delete(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         self.deleted.drain(..).try_for_each(|key| store.delete(&key))
     }
 
@@ -117,7 +117,7 @@ impl Keys {
         &mut self,
         now_ms: i64,
         ttl_ms: u64,
-        store: &mut dyn Store,
+        store: &mut dyn KeyedStateStore,
         is_over: &dyn Fn(&[u8], &[u8]) -> Result<bool>,
     ) -> Result<()> {
         if !self.cold {
@@ -128,8 +128,8 @@ impl Keys {
     }
 
     /// Initializes the table before the first row. `fresh` means that the job has no state yet.
-    pub fn restore(&mut self, store: &dyn Store, fresh: bool) {
-        self.disk = store.kind() == Kind::Disk;
+    pub fn restore(&mut self, store: &dyn KeyedStateStore, fresh: bool) {
+        self.disk = store.kind() == StateStoreKind::Disk;
         self.cold = self.disk && !fresh;
     }
 
@@ -158,30 +158,30 @@ impl Keys {
 }
 
 /// Reads a key range of a state store in chunks, so that the operator can use the store between them.
-pub struct Pieces {
+pub struct ChunkedStoreScan {
     from: Vec<u8>,
     to: Vec<u8>,
 }
 
 /// A chunk of store keys with their values.
-type Piece = Vec<(Vec<u8>, Vec<u8>)>;
+type StoreChunk = Vec<(Vec<u8>, Vec<u8>)>;
 
-impl Pieces {
-    pub fn new(from: Vec<u8>, to: Vec<u8>) -> Pieces {
-        Pieces { from, to }
+impl ChunkedStoreScan {
+    pub fn new(from: Vec<u8>, to: Vec<u8>) -> ChunkedStoreScan {
+        ChunkedStoreScan { from, to }
     }
 
-    pub fn all() -> Pieces {
-        Pieces::new(Vec::new(), vec![0xff; 32])
+    pub fn all() -> ChunkedStoreScan {
+        ChunkedStoreScan::new(Vec::new(), vec![0xff; 32])
     }
 
     /// Returns the next chunk of entries that `is_wanted` accepts, or None at the end.
     pub fn next(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn KeyedStateStore,
         mut is_wanted: impl FnMut(&[u8], &[u8]) -> Result<bool>,
-    ) -> Result<Option<Piece>> {
-        let mut entries = Piece::new();
+    ) -> Result<Option<StoreChunk>> {
+        let mut entries = StoreChunk::new();
         store.scan(&self.from, &self.to, &mut |key, value| {
             if is_wanted(key, value)? {
                 entries.push((key.to_vec(), value.to_vec()));

@@ -5,25 +5,25 @@
 //! that are not in memory are read from it.
 //!
 //! An operator looks up the slots of a batch's keys, updates their values and calls `settle`. If a value spans several
-//! store entries, as in joins, the operator manages its values itself and uses only [`Keys`].
+//! store entries, as in joins, the operator manages its values itself and uses only [`KeySlots`].
 
 mod keys;
 mod sweep;
 #[cfg(test)]
 mod tests;
 
-pub use keys::{Keys, Pieces};
+pub use keys::{KeySlots, ChunkedStoreScan};
 
-use super::store_keys::StoreKeys;
+use super::store_keys::SortedStoreKeys;
 use crate::error::{Error, Result};
 use crate::keys::RowSelection;
-use crate::state::Store;
+use crate::state::KeyedStateStore;
 use arrow_array::ArrayRef;
 use ef_proto::checkpoint::StateSummary;
 use ef_proto::schema::DataType;
 
 /// An operator's per-key state values, indexed by key slot.
-pub trait Values {
+pub trait KeyedValues {
     /// The operator's name for error messages, such as `a Top-N`.
     const OWNER: &'static str;
 
@@ -33,7 +33,7 @@ pub trait Values {
     /// Whether stored values always contain the time of their last change. Otherwise it is 0 unless keys have a TTL.
     const DATED: bool = true;
 
-    /// Whether a disk store must be scanned on restore; see [`Values::is_needed`].
+    /// Whether a disk store must be scanned on restore; see [`KeyedValues::is_needed`].
     const NEEDED: bool = false;
 
     /// Grows the storage to this many slots.
@@ -57,7 +57,7 @@ pub trait Values {
     }
 
     /// Whether a stored value has expired.
-    fn is_over(&self, value: &[u8], lifetime: &Lifetime) -> Result<bool> {
+    fn is_over(&self, value: &[u8], lifetime: &StateTtl) -> Result<bool> {
         Ok(lifetime.is_over(Self::changed_ms(value)?))
     }
 
@@ -85,7 +85,7 @@ pub trait Values {
     fn reset(&mut self, slot: u32);
 
     /// Drops all values and frees their memory after they were written to the store. `keys` maps the slots to their keys.
-    fn clear(&mut self, keys: &Keys) -> Result<()>;
+    fn clear(&mut self, keys: &KeySlots) -> Result<()>;
 
     /// The number of rows in memory, for state statistics.
     fn rows(&self) -> usize {
@@ -96,21 +96,21 @@ pub trait Values {
 }
 
 /// A type-erased [`KeyedState`], with the operations needed for expiry, checkpoints and spilling.
-pub trait AnyState {
+pub trait AnyKeyedState {
     /// Forgets the keys that have expired.
-    fn on_clock(&mut self, now_ms: i64, store: &mut dyn Store) -> Result<()>;
+    fn on_clock(&mut self, now_ms: i64, store: &mut dyn KeyedStateStore) -> Result<()>;
 
-    /// Whether [`AnyState::on_clock`] has anything to do.
+    /// Whether [`AnyKeyedState::on_clock`] has anything to do.
     fn clocked(&self) -> bool;
 
     /// Writes the values that the store does not have yet.
-    fn write(&mut self, store: &mut dyn Store) -> Result<()>;
+    fn write(&mut self, store: &mut dyn KeyedStateStore) -> Result<()>;
 
     /// Restores the state before the first row. `fresh` means that the job has no state yet.
-    fn restore(&mut self, store: &mut dyn Store, fresh: bool) -> Result<()>;
+    fn restore(&mut self, store: &mut dyn KeyedStateStore, fresh: bool) -> Result<()>;
 
     /// Moves all values to the store.
-    fn spill(&mut self, store: &mut dyn Store) -> Result<()>;
+    fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()>;
 
     fn contents(&self) -> StateSummary;
 
@@ -122,14 +122,14 @@ pub trait AnyState {
 
 /// State TTL: a key expires a fixed processing time after its last change.
 #[derive(Clone, Copy)]
-pub struct Lifetime {
+pub struct StateTtl {
     ttl_ms: Option<u64>,
     /// The processing time at which this run started.
     began_ms: i64,
     now_ms: i64,
 }
 
-impl Lifetime {
+impl StateTtl {
     /// Whether a key has expired. A key written without a TTL has `changed_ms` 0, and its TTL counts from the start of this run.
     pub fn is_over(&self, changed_ms: i64) -> bool {
         let since_ms = if changed_ms == 0 { self.began_ms } else { changed_ms };
@@ -148,38 +148,38 @@ const STORED: u8 = 8;
 
 pub struct KeyedState<V> {
     pub values: V,
-    keys: Keys,
+    keys: KeySlots,
     /// The flags of each slot.
     flags: Vec<u8>,
     /// The time of each slot's last change. Empty if it is not needed.
     changed_ms: Vec<i64>,
     /// Slots whose keys are new, or whose values may have become empty.
     touched: Vec<u32>,
-    lifetime: Lifetime,
+    lifetime: StateTtl,
     next_expiry_ms: i64,
 }
 
-impl<V: Values + Default> KeyedState<V> {
+impl<V: KeyedValues + Default> KeyedState<V> {
     pub fn new(key_types: Vec<DataType>, max_parallelism: u16, ttl_ms: Option<u64>) -> Result<KeyedState<V>> {
         KeyedState::of(V::default(), key_types, max_parallelism, ttl_ms)
     }
 }
 
-impl<V: Values> KeyedState<V> {
+impl<V: KeyedValues> KeyedState<V> {
     pub fn of(values: V, key_types: Vec<DataType>, max_parallelism: u16, ttl_ms: Option<u64>) -> Result<KeyedState<V>> {
         Ok(KeyedState {
             values,
-            keys: Keys::new(key_types, V::PREFIX, max_parallelism)?,
+            keys: KeySlots::new(key_types, V::PREFIX, max_parallelism)?,
             flags: Vec::new(),
             changed_ms: Vec::new(),
             touched: Vec::new(),
-            lifetime: Lifetime { ttl_ms, began_ms: 0, now_ms: 0 },
+            lifetime: StateTtl { ttl_ms, began_ms: 0, now_ms: 0 },
             next_expiry_ms: 0,
         })
     }
 
     /// Returns the slot of each row's key. Keys that are not in memory get a new slot and are loaded from the store.
-    pub fn find(&mut self, keys: &[ArrayRef], rows: RowSelection<'_>, store: &mut dyn Store) -> Result<Vec<u32>> {
+    pub fn find(&mut self, keys: &[ArrayRef], rows: RowSelection<'_>, store: &mut dyn KeyedStateStore) -> Result<Vec<u32>> {
         let mut slots = Vec::new();
         self.find_into(keys, rows, &mut slots, store)?;
         Ok(slots)
@@ -191,26 +191,26 @@ impl<V: Values> KeyedState<V> {
         keys: &[ArrayRef],
         rows: RowSelection<'_>,
         slots: &mut Vec<u32>,
-        store: &mut dyn Store,
+        store: &mut dyn KeyedStateStore,
     ) -> Result<()> {
         self.keys.find(keys, rows, slots)?;
         self.look_up(store)
     }
 
-    /// Like [`KeyedState::find`], for keys encoded by [`Keys::encode`].
-    pub fn find_stored(&mut self, keys: &[&[u8]], store: &mut dyn Store) -> Result<Vec<u32>> {
+    /// Like [`KeyedState::find`], for keys encoded by [`KeySlots::encode`].
+    pub fn find_stored(&mut self, keys: &[&[u8]], store: &mut dyn KeyedStateStore) -> Result<Vec<u32>> {
         let slots = self.keys.find_encoded(keys)?;
         self.look_up(store)?;
         Ok(slots)
     }
 
     /// Loads from the store the values of the keys that the last lookup added.
-    fn look_up(&mut self, store: &mut dyn Store) -> Result<()> {
+    fn look_up(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         self.make_room();
         if self.values.is_complete() || !self.keys.must_look_up(store)? {
             return Ok(());
         }
-        let mut sorted = StoreKeys::default();
+        let mut sorted = SortedStoreKeys::default();
         self.keys.fresh().for_each(|slot| sorted.push(slot, |out| self.keys.store_key(slot, out)));
         sorted.sort();
         let (keys, slots): (Vec<&[u8]>, Vec<u32>) = sorted.iter().unzip();
@@ -293,7 +293,7 @@ impl<V: Values> KeyedState<V> {
     }
 
     /// Runs one step of the scan that deletes expired keys from the store.
-    pub fn sweep(&mut self, ttl_ms: u64, store: &mut dyn Store) -> Result<()> {
+    pub fn sweep(&mut self, ttl_ms: u64, store: &mut dyn KeyedStateStore) -> Result<()> {
         let (values, lifetime) = (&self.values, &self.lifetime);
         self.keys.sweep(lifetime.now_ms, ttl_ms, store, &|_, value| values.is_over(value, lifetime))
     }
@@ -317,7 +317,7 @@ impl<V: Values> KeyedState<V> {
     }
 
     /// Spills all values to the store, but also keeps those of `slots` in memory.
-    pub fn spill_but(&mut self, slots: impl IntoIterator<Item = u32>, store: &mut dyn Store) -> Result<()> {
+    pub fn spill_but(&mut self, slots: impl IntoIterator<Item = u32>, store: &mut dyn KeyedStateStore) -> Result<()> {
         let entry = |slot| {
             let (mut key, mut value) = (Vec::new(), Vec::new());
             self.keys.store_key(slot, &mut key);
@@ -329,7 +329,7 @@ impl<V: Values> KeyedState<V> {
         self.take_in(&kept)
     }
 
-    pub fn keys(&self) -> &Keys {
+    pub fn keys(&self) -> &KeySlots {
         &self.keys
     }
 
@@ -338,10 +338,10 @@ impl<V: Values> KeyedState<V> {
     }
 }
 
-impl<V: Values> AnyState for KeyedState<V> {
-    fn on_clock(&mut self, now_ms: i64, store: &mut dyn Store) -> Result<()> {
+impl<V: KeyedValues> AnyKeyedState for KeyedState<V> {
+    fn on_clock(&mut self, now_ms: i64, store: &mut dyn KeyedStateStore) -> Result<()> {
         self.tick(now_ms);
-        let Lifetime { ttl_ms: Some(ttl_ms), now_ms, .. } = self.lifetime else { return Ok(()) };
+        let StateTtl { ttl_ms: Some(ttl_ms), now_ms, .. } = self.lifetime else { return Ok(()) };
         if now_ms >= self.next_expiry_ms {
             for slot in 0..self.flags.len() as u32 {
                 let is_over = self.is_live(slot) && self.lifetime.is_over(self.changed_ms[slot as usize]);
@@ -358,7 +358,7 @@ impl<V: Values> AnyState for KeyedState<V> {
         self.lifetime.ttl_ms.is_some()
     }
 
-    fn write(&mut self, store: &mut dyn Store) -> Result<()> {
+    fn write(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         self.keys.delete(store)?;
         let slots = 0..self.flags.len() as u32;
         let mut value = Vec::new();
@@ -373,7 +373,7 @@ impl<V: Values> AnyState for KeyedState<V> {
             }
             return Ok(());
         }
-        let mut sorted = StoreKeys::default();
+        let mut sorted = SortedStoreKeys::default();
         for slot in slots.filter(|slot| self.flags[*slot as usize] & (LIVE | DIRTY) == LIVE | DIRTY) {
             sorted.push(slot, |out| self.keys.store_key(slot, out));
         }
@@ -387,9 +387,9 @@ impl<V: Values> AnyState for KeyedState<V> {
         Ok(())
     }
 
-    fn restore(&mut self, store: &mut dyn Store, fresh: bool) -> Result<()> {
+    fn restore(&mut self, store: &mut dyn KeyedStateStore, fresh: bool) -> Result<()> {
         self.keys.restore(store, fresh);
-        let (is_on_disk, mut pieces) = (self.keys.is_on_disk(), Pieces::all());
+        let (is_on_disk, mut pieces) = (self.keys.is_on_disk(), ChunkedStoreScan::all());
         if is_on_disk && (fresh || !V::NEEDED) {
             return Ok(());
         }
@@ -403,7 +403,7 @@ impl<V: Values> AnyState for KeyedState<V> {
         Ok(())
     }
 
-    fn spill(&mut self, store: &mut dyn Store) -> Result<()> {
+    fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         self.write(store)?;
         self.values.clear(&self.keys)?;
         self.keys.clear()?;

@@ -1,7 +1,7 @@
 //! Deletes expired state from a store that holds more than is in memory.
 
 use crate::error::Result;
-use crate::state::Store;
+use crate::state::KeyedStateStore;
 
 /// An incremental scan that deletes expired entries from the store, one step per second. A step takes about 20 ms, and
 /// 100 million keys take 25 minutes. A scan starts a quarter of the TTL after the previous one. It may also delete the
@@ -23,7 +23,7 @@ impl StoreSweep {
         &mut self,
         now: i64,
         ttl: u64,
-        store: &mut dyn Store,
+        store: &mut dyn KeyedStateStore,
         is_expired: &dyn Fn(&[u8], &[u8]) -> Result<bool>,
     ) -> Result<()> {
         if now < self.next_step {

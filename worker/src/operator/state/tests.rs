@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::operator::testing::MapStore;
-use crate::state::Kind;
+use crate::state::StateStoreKind;
 use arrow_array::Int64Array;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -13,7 +13,7 @@ use std::sync::Arc;
 #[derive(Default)]
 struct Numbers(Vec<i64>);
 
-impl Values for Numbers {
+impl KeyedValues for Numbers {
     const OWNER: &'static str = "numbers";
 
     fn resize(&mut self, slots: usize) {
@@ -34,7 +34,7 @@ impl Values for Numbers {
         self.0[slot as usize] = 0;
     }
 
-    fn clear(&mut self, _keys: &Keys) -> Result<()> {
+    fn clear(&mut self, _keys: &KeySlots) -> Result<()> {
         self.0 = Vec::new();
         Ok(())
     }
@@ -55,7 +55,7 @@ fn find(state: &mut KeyedState<Numbers>, keys: &[i64], store: &mut MapStore) -> 
 
 #[test]
 fn state_returns_what_was_stored() {
-    for (seed, kind) in (0..60).flat_map(|seed| [(seed, Kind::Memory), (seed, Kind::Disk)]) {
+    for (seed, kind) in (0..60).flat_map(|seed| [(seed, StateStoreKind::Memory), (seed, StateStoreKind::Disk)]) {
         let mut rng = SmallRng::seed_from_u64(seed);
         let (mut here, mut store) = (state(None), MapStore::new(kind));
         here.restore(&mut store, true).expect("a fresh start");
@@ -82,7 +82,7 @@ fn state_returns_what_was_stored() {
             }
             here.settle();
             match rng.random_range(0..8) {
-                0 if kind == Kind::Disk => here.spill(&mut store).expect("spilled"),
+                0 if kind == StateStoreKind::Disk => here.spill(&mut store).expect("spilled"),
                 1 => {
                     here.write(&mut store).expect("written");
                     assert_eq!(store.map.len(), expected.len(), "seed {seed}, {kind:?}: a checkpoint");
@@ -98,7 +98,7 @@ fn state_returns_what_was_stored() {
 #[test]
 fn keys_expire_wherever_they_are() {
     for spills in [false, true] {
-        let (mut here, mut store) = (state(Some(10_000)), MapStore::new(Kind::Disk));
+        let (mut here, mut store) = (state(Some(10_000)), MapStore::new(StateStoreKind::Disk));
         here.restore(&mut store, true).expect("a fresh start");
         here.tick(1_000);
         find(&mut here, &[1, 2], &mut store).into_iter().for_each(|slot| here.changed(slot));

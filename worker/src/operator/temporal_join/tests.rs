@@ -1,8 +1,8 @@
 //! Tests that each row is joined with the version valid at its time, for any arrival order and across restarts and spills.
 
 use super::*;
-use crate::operator::testing::{Value, World, restart, rows_of, sorted};
-use crate::state::Kind;
+use crate::operator::testing::{TestValue, OperatorTestEnv, restart, rows_of, sorted};
+use crate::state::StateStoreKind;
 use arrow_array::{Int8Array, Int64Array, TimestampMillisecondArray};
 use ef_proto::expr::{BinaryOp, Expr};
 use ef_proto::schema::{DataType, Field, TimestampUnit};
@@ -16,9 +16,9 @@ fn side() -> Schema {
     Schema::new(vec![Field::new("k", int.clone(), true), Field::new("t", time, true), Field::new("v", int, true)])
 }
 
-fn make(plan: &plan::TemporalJoin) -> TemporalJoin {
+fn make(plan: &plan::TemporalJoin) -> TemporalJoinOperator {
     let output = Schema::new(side().fields.into_iter().chain(side().fields).collect());
-    TemporalJoin::new(plan, &side(), &side().with_op(), &output, 128).expect("a join")
+    TemporalJoinOperator::new(plan, &side(), &side().with_op(), &output, 128).expect("a join")
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -43,8 +43,8 @@ fn batch(rows: &[Row], right: bool) -> RecordBatch {
     RecordBatch::try_new(schema.to_arrow(), columns).expect("rows")
 }
 
-fn naive(plan: &plan::TemporalJoin, left: &[Row], right: &[Row], watermark: i64) -> Vec<Vec<Value>> {
-    let line = |row: &Row| [row.key.map_or(Value::Null, Value::Int), Value::Int(row.time), Value::Int(row.value)];
+fn naive(plan: &plan::TemporalJoin, left: &[Row], right: &[Row], watermark: i64) -> Vec<Vec<TestValue>> {
+    let line = |row: &Row| [row.key.map_or(TestValue::Null, TestValue::Int), TestValue::Int(row.time), TestValue::Int(row.value)];
     let mut out = Vec::new();
     for row in left.iter().filter(|row| row.time <= watermark || row.key.is_none()) {
         let mut version = None;
@@ -58,7 +58,7 @@ fn naive(plan: &plan::TemporalJoin, left: &[Row], right: &[Row], watermark: i64)
             version.filter(|version| !version.deletes && (plan.filter.is_none() || version.value < row.value));
         match version {
             Some(version) => out.push([line(row), line(version)].concat()),
-            None if plan.outer => out.push([line(row), [Value::Null, Value::Null, Value::Null]].concat()),
+            None if plan.outer => out.push([line(row), [TestValue::Null, TestValue::Null, TestValue::Null]].concat()),
             None => {}
         }
     }
@@ -67,7 +67,7 @@ fn naive(plan: &plan::TemporalJoin, left: &[Row], right: &[Row], watermark: i64)
 
 #[test]
 fn each_row_gets_the_version_of_its_time() {
-    for (seed, store) in (0..80).flat_map(|seed| [(seed, Kind::Memory), (seed, Kind::Disk)]) {
+    for (seed, store) in (0..80).flat_map(|seed| [(seed, StateStoreKind::Memory), (seed, StateStoreKind::Disk)]) {
         let mut rng = SmallRng::seed_from_u64(seed);
         let column = |at| Expr::column(at, DataType::Int64);
         let filter = Expr::binary(BinaryOp::Lt, column(5), column(2), DataType::Boolean);
@@ -80,7 +80,7 @@ fn each_row_gets_the_version_of_its_time() {
             ttl_ms: None,
             shared: None,
         };
-        let (mut join, mut world) = (make(&plan), World::new(store));
+        let (mut join, mut world) = (make(&plan), OperatorTestEnv::new(store));
         join.restore(&mut world.store, &[]).expect("a fresh start");
         let (mut rows, mut watermark) = ([Vec::new(), Vec::new()], 0);
         for _ in 0..30 {
@@ -104,7 +104,7 @@ fn each_row_gets_the_version_of_its_time() {
                     restart(&mut join, &mut fresh, &mut world);
                     join = fresh;
                 }
-                1 if store == Kind::Disk => join.spill(&mut world.store).expect("spilled"),
+                1 if store == StateStoreKind::Disk => join.spill(&mut world.store).expect("spilled"),
                 _ => {}
             }
             let found = sorted(rows_of(&world.sink.main));
@@ -125,7 +125,7 @@ fn deletion_without_a_time_removes_the_newest_version() {
         ttl_ms: None,
         shared: None,
     };
-    let (mut join, mut world) = (make(&plan), World::new(Kind::Memory));
+    let (mut join, mut world) = (make(&plan), OperatorTestEnv::new(StateStoreKind::Memory));
     join.restore(&mut world.store, &[]).expect("a fresh start");
     let row = |key, time| Row { key: Some(key), time, value: time, deletes: false };
     join.on_batch(1, batch(&[row(1, 10), row(1, 20), row(2, 10)], true), &mut world.scope()).expect("taken");
@@ -144,8 +144,8 @@ fn deletion_without_a_time_removes_the_newest_version() {
     join.on_watermark(100, &mut world.scope()).expect("left");
     let found =
         sorted(rows_of(&world.sink.main).into_iter().map(|row| [row[0].clone(), row[5].clone()].to_vec()).collect());
-    let expected = [(1, Value::Int(10)), (1, Value::Null), (2, Value::Int(10)), (3, Value::Null)];
-    assert_eq!(found, sorted(expected.map(|(key, version)| vec![Value::Int(key), version]).to_vec()));
+    let expected = [(1, TestValue::Int(10)), (1, TestValue::Null), (2, TestValue::Int(10)), (3, TestValue::Null)];
+    assert_eq!(found, sorted(expected.map(|(key, version)| vec![TestValue::Int(key), version]).to_vec()));
     assert_eq!(join.untimely().null_time_rows, 0);
 }
 
@@ -160,13 +160,13 @@ fn versions_that_no_row_needs_any_more_are_forgotten() {
         ttl_ms: None,
         shared: None,
     };
-    for store in [Kind::Memory, Kind::Disk] {
-        let (mut join, mut world) = (make(&plan), World::new(store));
+    for store in [StateStoreKind::Memory, StateStoreKind::Disk] {
+        let (mut join, mut world) = (make(&plan), OperatorTestEnv::new(store));
         join.restore(&mut world.store, &[]).expect("a fresh start");
         let row = |time| Row { key: Some(1), time, value: time, deletes: time == 1000 };
         let rows: Vec<Row> = (1..=1000).map(row).collect();
         join.on_batch(1, batch(&rows, true), &mut world.scope()).expect("taken");
-        if store == Kind::Disk {
+        if store == StateStoreKind::Disk {
             join.spill(&mut world.store).expect("spilled");
         }
         join.on_watermark(999, &mut world.scope()).expect("pruned");
@@ -174,7 +174,7 @@ fn versions_that_no_row_needs_any_more_are_forgotten() {
         let size: usize = world.store.map.values().map(Vec::len).sum();
         assert!(size < 200, "{size} bytes for two versions");
         join.on_watermark(1000, &mut world.scope()).expect("pruned");
-        if store == Kind::Memory {
+        if store == StateStoreKind::Memory {
             world.store.map.clear();
         }
         join.snapshot(&mut world.store).expect("written");
@@ -193,7 +193,7 @@ fn newest_row_is_emitted_once_event_time_settles_and_its_peers_are_not_late() {
         ttl_ms: None,
         shared: None,
     };
-    let (mut join, mut world) = (make(&plan), World::new(Kind::Memory));
+    let (mut join, mut world) = (make(&plan), OperatorTestEnv::new(StateStoreKind::Memory));
     join.restore(&mut world.store, &[]).expect("a fresh start");
     let row = |time, value| Row { key: Some(1), time, value, deletes: false };
     let mut versions = Vec::new();
@@ -205,8 +205,8 @@ fn newest_row_is_emitted_once_event_time_settles_and_its_peers_are_not_late() {
         join.on_watermark(9, &mut world.scope()).expect("nothing is due");
         assert_eq!(rows_of(&world.sink.main).len(), versions.len(), "a version of its time may follow at once");
         join.on_settled(10, &mut world.scope()).expect("left");
-        versions.push(version.map_or(Value::Null, Value::Int));
-        let found: Vec<Value> = rows_of(&world.sink.main).into_iter().filter_map(|mut row| row.pop()).collect();
+        versions.push(version.map_or(TestValue::Null, TestValue::Int));
+        let found: Vec<TestValue> = rows_of(&world.sink.main).into_iter().filter_map(|mut row| row.pop()).collect();
         assert_eq!(found, versions);
     }
 }

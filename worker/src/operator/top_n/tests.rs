@@ -1,8 +1,8 @@
 //! Tests that the materialized output is each key's top N, for any arrival order and across restarts and spills.
 
 use super::*;
-use crate::operator::testing::{Value, World, restart, rows_of, sorted};
-use crate::state::Kind;
+use crate::operator::testing::{TestValue, OperatorTestEnv, restart, rows_of, sorted};
+use crate::state::StateStoreKind;
 use ef_proto::schema::{DataType, Field};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -13,10 +13,10 @@ fn input(retracting: bool) -> Schema {
     if retracting { schema.with_op() } else { schema }
 }
 
-fn make(plan: &plan::TopN) -> TopN {
+fn make(plan: &plan::TopN) -> TopNOperator {
     let mut output = input(false);
     output.fields.extend(plan.numbered.then(|| Field::new("n", DataType::Int64, false)));
-    TopN::new(plan, &input(plan.retracting), &output.with_op(), 128).expect("a Top-N")
+    TopNOperator::new(plan, &input(plan.retracting), &output.with_op(), 128).expect("a Top-N")
 }
 
 type Pair = (i64, Option<i64>);
@@ -33,7 +33,7 @@ fn batch(rows: &[(Pair, bool)], retracting: bool) -> RecordBatch {
     RecordBatch::try_new(input(retracting).to_arrow(), columns).expect("rows")
 }
 
-fn naive(plan: &plan::TopN, table: &[Pair]) -> Vec<Vec<Value>> {
+fn naive(plan: &plan::TopN, table: &[Pair]) -> Vec<Vec<TestValue>> {
     let mut groups: BTreeMap<i64, Vec<Option<i64>>> = BTreeMap::new();
     table.iter().for_each(|(key, value)| groups.entry(*key).or_default().push(*value));
     let mut out = Vec::new();
@@ -44,18 +44,18 @@ fn naive(plan: &plan::TopN, table: &[Pair]) -> Vec<Vec<Value>> {
             values.reverse();
         }
         for (at, value) in values.into_iter().take(plan.limit as usize).enumerate() {
-            let mut row = vec![Value::Int(key), value.map_or(Value::Null, Value::Int)];
-            row.extend(plan.numbered.then_some(Value::Int(at as i64 + 1)));
+            let mut row = vec![TestValue::Int(key), value.map_or(TestValue::Null, TestValue::Int)];
+            row.extend(plan.numbered.then_some(TestValue::Int(at as i64 + 1)));
             out.push(row);
         }
     }
     sorted(out)
 }
 
-fn left_over(batches: &[RecordBatch]) -> Vec<Vec<Value>> {
-    let mut rows: Vec<Vec<Value>> = Vec::new();
+fn left_over(batches: &[RecordBatch]) -> Vec<Vec<TestValue>> {
+    let mut rows: Vec<Vec<TestValue>> = Vec::new();
     for mut row in rows_of(batches) {
-        let Some(Value::Int(kind)) = row.pop() else { panic!("the kind of a row") };
+        let Some(TestValue::Int(kind)) = row.pop() else { panic!("the kind of a row") };
         if RowKind::from_i8(kind as i8).is_some_and(|kind| !kind.retracts()) {
             rows.push(row);
         } else {
@@ -68,7 +68,7 @@ fn left_over(batches: &[RecordBatch]) -> Vec<Vec<Value>> {
 
 #[test]
 fn changelog_materializes_to_the_top_n_of_each_key() {
-    for (seed, store) in (0..60).flat_map(|seed| [(seed, Kind::Memory), (seed, Kind::Disk)]) {
+    for (seed, store) in (0..60).flat_map(|seed| [(seed, StateStoreKind::Memory), (seed, StateStoreKind::Disk)]) {
         let mut rng = SmallRng::seed_from_u64(seed);
         let descending = rng.random_bool(0.5);
         let plan = plan::TopN {
@@ -86,7 +86,7 @@ fn changelog_materializes_to_the_top_n_of_each_key() {
             replaces: false,
             calls: vec![],
         };
-        let (mut top, mut world) = (make(&plan), World::new(store));
+        let (mut top, mut world) = (make(&plan), OperatorTestEnv::new(store));
         top.restore(&mut world.store, &[]).expect("a fresh start");
         let mut table: Vec<Pair> = Vec::new();
         for _ in 0..30 {
@@ -107,7 +107,7 @@ fn changelog_materializes_to_the_top_n_of_each_key() {
                     restart(&mut top, &mut fresh, &mut world);
                     top = fresh;
                 }
-                1 if store == Kind::Disk => top.spill(&mut world.store).expect("spilled"),
+                1 if store == StateStoreKind::Disk => top.spill(&mut world.store).expect("spilled"),
                 _ => {}
             }
             assert_eq!(left_over(&world.sink.main), naive(&plan, &table), "seed {seed}, {store:?}, {plan:?}");
@@ -141,7 +141,7 @@ fn timed_input(retracting: bool) -> Schema {
     if retracting { schema.with_op() } else { schema }
 }
 
-fn newest(time: TimeDomain, retracting: bool) -> TopN {
+fn newest(time: TimeDomain, retracting: bool) -> TopNOperator {
     let plan = plan::TopN {
         keys: vec![0],
         order: vec![plan::SortColumn { column: 1, descending: true, nulls_first: false }],
@@ -157,15 +157,15 @@ fn newest(time: TimeDomain, retracting: bool) -> TopN {
         replaces: false,
         calls: vec![],
     };
-    TopN::new(&plan, &timed_input(retracting), &timed_input(false).with_op(), 128).expect("a Top-N")
+    TopNOperator::new(&plan, &timed_input(retracting), &timed_input(false).with_op(), 128).expect("a Top-N")
 }
 
 #[test]
 fn newest_row_is_the_last_arrival_among_equal_times() {
-    for (seed, store) in (0..60).flat_map(|seed| [(seed, Kind::Memory), (seed, Kind::Disk)]) {
+    for (seed, store) in (0..60).flat_map(|seed| [(seed, StateStoreKind::Memory), (seed, StateStoreKind::Disk)]) {
         let mut rng = SmallRng::seed_from_u64(seed);
         let time = if rng.random_bool(0.5) { TimeDomain::Event { column: 1 } } else { TimeDomain::Processing };
-        let (mut top, mut world) = (newest(time, false), World::new(store));
+        let (mut top, mut world) = (newest(time, false), OperatorTestEnv::new(store));
         top.restore(&mut world.store, &[]).expect("a fresh start");
         let mut all: Vec<(i64, i64, i64)> = Vec::new();
         for _ in 0..20 {
@@ -182,7 +182,7 @@ fn newest_row_is_the_last_arrival_among_equal_times() {
             }
             let place = |row: &&(i64, i64, i64)| if time == TimeDomain::Processing { (0, row.2) } else { (row.1, row.2) };
             let newest = (0..4).filter_map(|key| all.iter().filter(|row| row.0 == key).max_by_key(place));
-            let expected = newest.map(|(key, at, id)| [*key, *at, *id].map(Value::Int).to_vec()).collect();
+            let expected = newest.map(|(key, at, id)| [*key, *at, *id].map(TestValue::Int).to_vec()).collect();
             assert_eq!(left_over(&world.sink.main), sorted(expected), "seed {seed}, {store:?}, {time:?}");
         }
     }
@@ -190,35 +190,35 @@ fn newest_row_is_the_last_arrival_among_equal_times() {
 
 #[test]
 fn retracting_the_newest_row_restores_the_previous_one() {
-    let (mut top, mut world) = (newest(TimeDomain::Processing, true), World::new(Kind::Memory));
+    let (mut top, mut world) = (newest(TimeDomain::Processing, true), OperatorTestEnv::new(StateStoreKind::Memory));
     let mut step = |row: (i64, i64, i64), retracts: bool| {
         top.on_batch(0, timed(&[row], Some(retracts)), &mut world.scope()).expect("ranked");
         left_over(&world.sink.main).into_iter().map(|row| row[2].clone()).collect::<Vec<_>>()
     };
-    assert_eq!(step((1, 9, 1), false), [Value::Int(1)]);
-    assert_eq!(step((1, 3, 2), false), [Value::Int(2)], "the time that rows carry does not count");
-    assert_eq!(step((1, 9, 1), true), [Value::Int(2)]);
-    assert_eq!(step((1, 5, 3), false), [Value::Int(3)]);
-    assert_eq!(step((1, 5, 3), true), [Value::Int(2)]);
+    assert_eq!(step((1, 9, 1), false), [TestValue::Int(1)]);
+    assert_eq!(step((1, 3, 2), false), [TestValue::Int(2)], "the time that rows carry does not count");
+    assert_eq!(step((1, 9, 1), true), [TestValue::Int(2)]);
+    assert_eq!(step((1, 5, 3), false), [TestValue::Int(3)]);
+    assert_eq!(step((1, 5, 3), true), [TestValue::Int(2)]);
     assert_eq!(step((1, 3, 2), true), []);
 }
 
 #[test]
 fn events_that_come_twice_count_once() {
-    for store in [Kind::Memory, Kind::Disk] {
+    for store in [StateStoreKind::Memory, StateStoreKind::Disk] {
         let make = || {
             let mut plan = newest(TimeDomain::Processing, true).plan;
             plan.replaces = true;
-            TopN::new(&plan, &timed_input(true), &timed_input(false).with_op(), 128).expect("a Top-N")
+            TopNOperator::new(&plan, &timed_input(true), &timed_input(false).with_op(), 128).expect("a Top-N")
         };
-        let (mut top, mut world) = (make(), World::new(store));
+        let (mut top, mut world) = (make(), OperatorTestEnv::new(store));
         top.restore(&mut world.store, &[]).expect("a fresh start");
         let steps = [((1, 9, 1), false, Some(1)), ((1, 9, 1), true, None), ((1, 3, 2), false, Some(2))];
         // The source replays from the first event, and again from the second.
         for (row, retracts, left) in [&steps[..], &steps, &steps[1..]].concat() {
             top.on_batch(0, timed(&[row], Some(retracts)), &mut world.scope()).expect("ranked");
-            let rows: Vec<Value> = left_over(&world.sink.main).into_iter().map(|row| row[2].clone()).collect();
-            assert_eq!(rows, left.map(Value::Int).into_iter().collect::<Vec<_>>(), "{store:?}, {row:?}");
+            let rows: Vec<TestValue> = left_over(&world.sink.main).into_iter().map(|row| row[2].clone()).collect();
+            assert_eq!(rows, left.map(TestValue::Int).into_iter().collect::<Vec<_>>(), "{store:?}, {row:?}");
             let mut fresh = make();
             restart(&mut top, &mut fresh, &mut world);
             top = fresh;
@@ -231,8 +231,8 @@ fn a_second_row_of_a_scalar_subquery_is_an_error() {
     for retracting in [false, true] {
         let mut plan = newest(TimeDomain::Processing, retracting).plan;
         (plan.time, plan.strict, plan.keys) = (None, true, vec![]);
-        let top = TopN::new(&plan, &timed_input(retracting), &timed_input(false).with_op(), 128);
-        let (mut top, mut world) = (top.expect("a Top-N"), World::new(Kind::Memory));
+        let top = TopNOperator::new(&plan, &timed_input(retracting), &timed_input(false).with_op(), 128);
+        let (mut top, mut world) = (top.expect("a Top-N"), OperatorTestEnv::new(StateStoreKind::Memory));
         let kind = retracting.then_some(false);
         top.on_batch(0, timed(&[(1, 1, 1)], kind), &mut world.scope()).expect("one row");
         let error = top.on_batch(0, timed(&[(2, 2, 2)], kind), &mut world.scope()).expect_err("two rows");

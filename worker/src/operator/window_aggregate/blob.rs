@@ -5,9 +5,9 @@
 //! Version 3 first lists the windows that fired early while the input was idle: their count, then each end and start.
 //! It is written only if there are such windows.
 
-use super::pane::{Pane, Span};
+use super::pane::{WindowPane, SliceSpan};
 use crate::error::{Error, Result};
-use crate::operator::group_set::GroupSet;
+use crate::operator::group_set::KeyGroupSet;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -15,15 +15,15 @@ const VERSION: u8 = 2;
 const WITH_SHOWN: u8 = 3;
 
 #[derive(Debug, Default)]
-pub struct Blob {
+pub struct WindowAggregateBlob {
     pub progress: i64,
     pub arrived: u64,
-    pub shown: BTreeSet<Span>,
+    pub shown: BTreeSet<SliceSpan>,
     /// Each slice with its stored key groups, limited to the requested range.
-    pub slices: Vec<(Span, GroupSet)>,
+    pub slices: Vec<(SliceSpan, KeyGroupSet)>,
 }
 
-pub fn write(progress: i64, arrived: u64, shown: &BTreeSet<Span>, panes: &BTreeMap<Span, Pane>) -> Vec<u8> {
+pub fn write(progress: i64, arrived: u64, shown: &BTreeSet<SliceSpan>, panes: &BTreeMap<SliceSpan, WindowPane>) -> Vec<u8> {
     let words = panes.values().map(|pane| pane.stored.words().len()).max().unwrap_or(0);
     let mut blob = vec![if shown.is_empty() { VERSION } else { WITH_SHOWN }];
     let mut put = |number: u64| blob.extend_from_slice(&number.to_le_bytes());
@@ -42,7 +42,7 @@ pub fn write(progress: i64, arrived: u64, shown: &BTreeSet<Span>, panes: &BTreeM
     blob
 }
 
-pub fn parse(blob: &[u8], range: &Range<u16>) -> Result<Blob> {
+pub fn parse(blob: &[u8], range: &Range<u16>) -> Result<WindowAggregateBlob> {
     let broken = || Error::corrupt("the state of a window aggregate has an unknown form");
     let [version @ (VERSION | WITH_SHOWN), rest @ ..] = blob else { return Err(broken()) };
     let (numbers, []) = rest.as_chunks::<8>() else { return Err(broken()) };
@@ -60,8 +60,8 @@ pub fn parse(blob: &[u8], range: &Range<u16>) -> Result<Blob> {
         return Err(broken());
     }
     let span = |times: &[u64]| (times[0] as i64, times[1] as i64);
-    let slice = |slice: &[u64]| (span(slice), GroupSet::from_words(&slice[2..], range.clone()));
-    Ok(Blob {
+    let slice = |slice: &[u64]| (span(slice), KeyGroupSet::from_words(&slice[2..], range.clone()));
+    Ok(WindowAggregateBlob {
         progress: *progress as i64,
         arrived: *arrived,
         shown: shown.chunks_exact(2).map(span).collect(),

@@ -1,13 +1,13 @@
 //! Counts the open windows and their keys at each checkpoint, to show users what state a new revision would drop.
 
-use super::{Span, WindowAggregate};
+use super::{SliceSpan, WindowAggregateOperator};
 use ef_proto::checkpoint::StateSummary;
 
 /// The maximum number of (key, window) pairs to count exactly, which takes half a millisecond. Beyond that, the largest
 /// slice gives a lower bound on the number of keys.
 const TOLD_APART: usize = 1 << 14;
 
-impl WindowAggregate {
+impl WindowAggregateOperator {
     pub(super) fn count(&self) -> StateSummary {
         let Some(mut open) = self.open_windows() else {
             let groups = self.panes.values().map(|pane| pane.keys.len() as u64);
@@ -27,7 +27,7 @@ impl WindowAggregate {
     }
 
     /// The key hash and (end, start) of each window that has not been emitted yet. None if there are too many.
-    fn open_windows(&self) -> Option<Vec<(u64, Span)>> {
+    fn open_windows(&self) -> Option<Vec<(u64, SliceSpan)>> {
         let mut open = Vec::new();
         for (span, pane) in self.panes.iter().filter(|(_, pane)| !pane.keys.is_empty()) {
             for window in self.windows_of(*span).filter(|window| !self.shown.windows.contains(window)) {
@@ -41,7 +41,7 @@ impl WindowAggregate {
     }
 
     /// The windows that contain this slice and have not fired yet.
-    fn windows_of(&self, span: Span) -> impl Iterator<Item = Span> {
+    fn windows_of(&self, span: SliceSpan) -> impl Iterator<Item = SliceSpan> {
         let (slicer, last) = (self.slicer, self.last_end(span));
         let start = move |end| slicer.map_or(span.1, |slicer| slicer.window_start(end));
         let next = move |end: &i64| slicer.map(|slicer| slicer.next_window_end(span.0, end - 1));

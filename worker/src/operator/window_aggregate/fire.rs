@@ -1,25 +1,25 @@
 //! Fires windows: merges a window's slices, emits the result and drops the slices that no later window needs.
 
-use super::pane::{Pane, Span};
-use super::{SPARE, WindowAggregate};
+use super::pane::{WindowPane, SliceSpan};
+use super::{SPARE, WindowAggregateOperator};
 use crate::error::Result;
 use crate::frame::BATCH_ROWS;
 use crate::keys::KeyTable;
-use crate::operator::Scope;
-use crate::operator::accumulate::Accumulators;
+use crate::operator::OperatorContext;
+use crate::operator::accumulate::GroupAccumulators;
 use arrow_array::{ArrayRef, Int64Array, TimestampMillisecondArray};
 use std::sync::Arc;
 
-impl WindowAggregate {
+impl WindowAggregateOperator {
     /// Fires, in order, every window that ends by `time` (its last millisecond, end - 1, is reached).
-    pub(super) fn fire_until(&mut self, time: i64, scope: &mut Scope<'_>) -> Result<()> {
+    pub(super) fn fire_until(&mut self, time: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.fire_ended(time, scope)?;
         self.progress = self.progress.max(time);
         Ok(())
     }
 
     /// Fires the windows that have ended by `time`, and returns the end of the last one.
-    pub(super) fn fire_ended(&mut self, time: i64, scope: &mut Scope<'_>) -> Result<Option<i64>> {
+    pub(super) fn fire_ended(&mut self, time: i64, scope: &mut OperatorContext<'_>) -> Result<Option<i64>> {
         let mut last = None;
         while let Some(span) = self.panes.first_key_value().map(|(span, _)| *span) {
             let end = self.next_end(span);
@@ -36,16 +36,16 @@ impl WindowAggregate {
     }
 
     /// The slices of a window that have rows.
-    pub(super) fn slices(&self, (end, start): Span) -> Vec<Span> {
+    pub(super) fn slices(&self, (end, start): SliceSpan) -> Vec<SliceSpan> {
         if self.slicer.is_none() {
             return vec![(end, start)];
         }
-        let inside = |span: &Span| span.0 > start && span.0 <= end;
+        let inside = |span: &SliceSpan| span.0 > start && span.0 <= end;
         self.panes.range(..=(end, i64::MAX)).map(|(span, _)| *span).filter(inside).collect()
     }
 
     /// Emits the window that ends at `end` and drops the slices that no later window needs.
-    pub(super) fn fire(&mut self, first: Span, end: i64, scope: &mut Scope<'_>) -> Result<()> {
+    pub(super) fn fire(&mut self, first: SliceSpan, end: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         let window = (end, self.slicer.map_or(first.1, |slicer| slicer.window_start(end)));
         if !self.shown.windows.remove(&window) {
             self.emit_slices(window, scope)?;
@@ -54,7 +54,7 @@ impl WindowAggregate {
     }
 
     /// Emits a window from its slices without dropping them.
-    pub(super) fn emit_slices(&mut self, window: Span, scope: &mut Scope<'_>) -> Result<()> {
+    pub(super) fn emit_slices(&mut self, window: SliceSpan, scope: &mut OperatorContext<'_>) -> Result<()> {
         let (spans, (end, start)) = (self.slices(window), window);
         for span in &spans {
             let pane = self.panes.get_mut(span).expect("listed above");
@@ -75,7 +75,7 @@ impl WindowAggregate {
     }
 
     /// Drops the slices that no later window needs. This window's slices are always the oldest ones.
-    fn drop_slices(&mut self, first: Span, end: i64, scope: &mut Scope<'_>) -> Result<()> {
+    fn drop_slices(&mut self, first: SliceSpan, end: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         while let Some(entry) = self.panes.first_entry() {
             let span = *entry.key();
             let last = self.slicer.map_or(Some(span.0), |slicer| slicer.last_window_end(span.0));
@@ -93,7 +93,7 @@ impl WindowAggregate {
     }
 
     /// Deletes a removed, fully loaded slice from the store, and keeps its pane for reuse.
-    fn forget(&mut self, mut pane: Pane, span: Span, scope: &mut Scope<'_>) -> Result<()> {
+    fn forget(&mut self, mut pane: WindowPane, span: SliceSpan, scope: &mut OperatorContext<'_>) -> Result<()> {
         if self.disk {
             pane.delete(span, self.max_parallelism, scope.store)?;
         }
@@ -107,10 +107,10 @@ impl WindowAggregate {
     fn emit_window(
         &self,
         keys: &KeyTable,
-        accumulators: &Accumulators,
+        accumulators: &GroupAccumulators,
         groups: &[u32],
         (start, end): (i64, i64),
-        scope: &mut Scope<'_>,
+        scope: &mut OperatorContext<'_>,
     ) -> Result<()> {
         for groups in groups.chunks(BATCH_ROWS) {
             let mut columns = keys.export(groups)?;
@@ -135,7 +135,7 @@ impl WindowAggregate {
     }
 
     /// Emits the slices up to `until` as partial results.
-    pub(super) fn flush(&mut self, until: i64, scope: &mut Scope<'_>) -> Result<()> {
+    pub(super) fn flush(&mut self, until: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         while let Some(entry) = self.panes.first_entry() {
             let span = *entry.key();
             if span.0.saturating_sub(1) > until {

@@ -1,10 +1,10 @@
 //! Merges the slices of one window. The key table is reused across windows and each slice caches its groups' indexes in
 //! it, so overlapping windows merge accumulators without hashing keys again.
 
-use super::pane::{Pane, Span};
+use super::pane::{WindowPane, SliceSpan};
 use crate::error::Result;
 use crate::keys::{KeyTable, RowSelection, hash_rows};
-use crate::operator::accumulate::Accumulators;
+use crate::operator::accumulate::GroupAccumulators;
 use ef_proto::plan::AggregateCall;
 use ef_proto::schema::DataType;
 use std::collections::BTreeMap;
@@ -12,26 +12,26 @@ use std::collections::BTreeMap;
 /// The number of keys that may stay in the table although no slice has them any more.
 const STALE: usize = 1 << 10;
 
-pub struct Merged {
+pub struct SliceMergeTable {
     pub keys: KeyTable,
-    pub accumulators: Accumulators,
+    pub accumulators: GroupAccumulators,
     /// For each group, the number (from 1) of the last merged window in which it had rows.
     seen: Vec<u64>,
     windows: u64,
 }
 
-impl Merged {
-    pub fn new(types: &[DataType], aggregates: &[AggregateCall]) -> Result<Merged> {
-        Ok(Merged {
+impl SliceMergeTable {
+    pub fn new(types: &[DataType], aggregates: &[AggregateCall]) -> Result<SliceMergeTable> {
+        Ok(SliceMergeTable {
             keys: KeyTable::new(types)?,
-            accumulators: Accumulators::new(aggregates, false)?,
+            accumulators: GroupAccumulators::new(aggregates, false)?,
             seen: Vec::new(),
             windows: 0,
         })
     }
 
     /// Merges the slices `spans` and returns the groups that have rows in them.
-    pub fn merge(&mut self, panes: &mut BTreeMap<Span, Pane>, spans: &[Span]) -> Result<Vec<u32>> {
+    pub fn merge(&mut self, panes: &mut BTreeMap<SliceSpan, WindowPane>, spans: &[SliceSpan]) -> Result<Vec<u32>> {
         self.windows += 1;
         self.accumulators.clear();
         let (mut hashes, mut groups) = (Vec::new(), Vec::new());
@@ -57,7 +57,7 @@ impl Merged {
     }
 
     /// Clears the key table once most of its keys are stale. `live` is the number of keys in the last window.
-    pub fn tidy(&mut self, live: usize, panes: &mut BTreeMap<Span, Pane>) {
+    pub fn tidy(&mut self, live: usize, panes: &mut BTreeMap<SliceSpan, WindowPane>) {
         if self.keys.bound() > 2 * live + STALE {
             self.keys.clear();
             self.seen.clear();

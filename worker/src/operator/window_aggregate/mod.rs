@@ -8,10 +8,10 @@
 //! At a site (`AggregationPhase::Slices`), windows are not merged: a slice is emitted as partial results when the watermark passes
 //! its end. Later rows for it that still belong to an open window are emitted with the next watermark.
 
-use super::{Operator, Scope, Untimely, key_types};
+use super::{StreamOperator, OperatorContext, UntimelyRowCounts, key_types};
 use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::frame::END_OF_TIME;
-use crate::state::{Kind, Store};
+use crate::state::{StateStoreKind, KeyedStateStore};
 use crate::time::{IdleEventTime, WindowTimeZone};
 use arrow_array::{Array, ArrayRef, RecordBatch, UInt32Array};
 use arrow_schema::{DataType as Arrow, SchemaRef, TimeUnit};
@@ -28,13 +28,13 @@ mod fire;
 mod merged;
 mod pane;
 mod rows;
-mod shown;
+mod early_firing;
 pub(super) mod slicer;
-use blob::Blob;
-use merged::Merged;
-use pane::{Pane, Span};
-use shown::Shown;
-use slicer::Slicer;
+use blob::WindowAggregateBlob;
+use merged::SliceMergeTable;
+use pane::{WindowPane, SliceSpan};
+use early_firing::EarlyFiredWindows;
+use slicer::WindowSlicer;
 
 /// A local aggregate flushes its partial results when it exceeds either limit.
 const LOCAL_GROUPS: usize = 1 << 16;
@@ -55,54 +55,54 @@ pub const ROWS: AggregateCall = AggregateCall {
 };
 
 /// The operator that aggregates TUMBLE, HOP, CUMULATE and attached windows by key.
-pub struct WindowAggregate {
+pub struct WindowAggregateOperator {
     plan: plan::WindowAggregate,
     key_types: Vec<DataType>,
     /// None for attached windows, whose bounds are input columns.
-    slicer: Option<Slicer>,
+    slicer: Option<WindowSlicer>,
     /// Converts instants to the local time in which slices and `progress` are measured.
     wall: WindowTimeZone,
     schema: SchemaRef,
     max_parallelism: u16,
     key_groups: Range<u16>,
-    panes: BTreeMap<Span, Pane>,
-    spare: Vec<Pane>,
-    merged: Merged,
+    panes: BTreeMap<SliceSpan, WindowPane>,
+    spare: Vec<WindowPane>,
+    merged: SliceMergeTable,
     /// Windows that end before or at this have fired.
     progress: i64,
     watermark: i64,
     pause: IdleEventTime,
     /// Whether the input has just become idle.
     rests: bool,
-    shown: Shown,
+    shown: EarlyFiredWindows,
     /// The current processing time, for processing-time windows.
     now: i64,
     /// The number of rows received so far, which is the next arrival sequence number.
     arrived: u64,
-    untimely: Untimely,
+    untimely: UntimelyRowCounts,
     disk: bool,
-    scratch: Scratch,
+    scratch: SliceAssignBuffers,
 }
 
 #[derive(Default)]
-struct Scratch {
+struct SliceAssignBuffers {
     hashes: Vec<u64>,
     groups: Vec<u32>,
-    spans: Vec<Span>,
+    spans: Vec<SliceSpan>,
     order: Vec<u32>,
     wide: Vec<i64>,
 }
 
-impl WindowAggregate {
+impl WindowAggregateOperator {
     pub fn new(
         plan: &plan::WindowAggregate,
         input: &Schema,
         output: &Schema,
         max_parallelism: u16,
         key_groups: Range<u16>,
-    ) -> Result<WindowAggregate> {
+    ) -> Result<WindowAggregateOperator> {
         let broken = |what: &str| Error::new(ErrorCode::Internal, format!("window aggregate: {what}"));
-        let slicer = Slicer::of(&plan.window);
+        let slicer = WindowSlicer::of(&plan.window);
         if matches!(plan.window, WindowKind::Session { .. }) {
             return Err(broken("SESSION has its own operator"));
         }
@@ -117,9 +117,9 @@ impl WindowAggregate {
         if plan.phase.is_partial() {
             plan.aggregates.push(ROWS);
         }
-        let merged = Merged::new(&key_types, &plan.aggregates)?;
+        let merged = SliceMergeTable::new(&key_types, &plan.aggregates)?;
         let wall = WindowTimeZone::of(plan.zone.as_deref())?;
-        Ok(WindowAggregate {
+        Ok(WindowAggregateOperator {
             plan,
             key_types,
             slicer,
@@ -134,12 +134,12 @@ impl WindowAggregate {
             watermark: i64::MIN,
             pause: IdleEventTime::default(),
             rests: false,
-            shown: Shown::default(),
+            shown: EarlyFiredWindows::default(),
             now: i64::MIN,
             arrived: 0,
-            untimely: Untimely::default(),
+            untimely: UntimelyRowCounts::default(),
             disk: false,
-            scratch: Scratch::default(),
+            scratch: SliceAssignBuffers::default(),
         })
     }
 
@@ -157,8 +157,8 @@ impl WindowAggregate {
     }
 }
 
-impl Operator for WindowAggregate {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut Scope<'_>) -> Result<()> {
+impl StreamOperator for WindowAggregateOperator {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.tick(scope.now_ms);
         let late = self.assign(&batch)?;
         if !late.is_empty() && self.plan.late_output {
@@ -176,7 +176,7 @@ impl Operator for WindowAggregate {
         Ok(())
     }
 
-    fn on_watermark(&mut self, watermark: i64, scope: &mut Scope<'_>) -> Result<()> {
+    fn on_watermark(&mut self, watermark: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.pause.end();
         self.watermark = self.watermark.max(watermark);
         match (self.plan.phase, self.processing()) {
@@ -206,7 +206,7 @@ impl Operator for WindowAggregate {
         self.pause = pause;
     }
 
-    fn on_clock(&mut self, scope: &mut Scope<'_>) -> Result<()> {
+    fn on_clock(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
         if !self.processing() {
             let reached = self.pause.reached(self.watermark, scope.now_ms).map(|time| self.wall.passed(time));
             return reached.map_or(Ok(()), |time| self.fire_in_pause(time, scope));
@@ -219,7 +219,7 @@ impl Operator for WindowAggregate {
         self.processing() || self.pause.is_on()
     }
 
-    fn before_barrier(&mut self, scope: &mut Scope<'_>) -> Result<()> {
+    fn before_barrier(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
         // Flush the slices when the input becomes idle, because downstream windows no longer wait for it.
         let rests = std::mem::take(&mut self.rests);
         if self.plan.phase == AggregationPhase::Local || self.plan.phase == AggregationPhase::Slices && rests {
@@ -228,7 +228,7 @@ impl Operator for WindowAggregate {
         Ok(())
     }
 
-    fn snapshot(&mut self, store: &mut dyn Store) -> Result<Vec<u8>> {
+    fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
         // A local aggregate has flushed everything and has no state, so a job without a local phase can restore this checkpoint.
         if self.plan.phase == AggregationPhase::Local {
             return Ok(Vec::new());
@@ -239,12 +239,12 @@ impl Operator for WindowAggregate {
         Ok(blob::write(self.progress, self.arrived, &self.shown.windows, &self.panes))
     }
 
-    fn restore(&mut self, store: &mut dyn Store, blobs: &[Vec<u8>]) -> Result<()> {
-        self.disk = store.kind() == Kind::Disk;
+    fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
+        self.disk = store.kind() == StateStoreKind::Disk;
         let mut spans = Vec::new();
-        let mut known: Option<(i64, BTreeSet<Span>)> = None;
+        let mut known: Option<(i64, BTreeSet<SliceSpan>)> = None;
         for blob in blobs.iter().filter(|blob| !blob.is_empty()) {
-            let Blob { progress, arrived, shown, slices } = blob::parse(blob, &self.key_groups)?;
+            let WindowAggregateBlob { progress, arrived, shown, slices } = blob::parse(blob, &self.key_groups)?;
             // A window that only some of the old subtasks fired early is emitted again.
             known = Some(match known {
                 Some((least, all)) => (least.min(progress), all.intersection(&shown).copied().collect()),
@@ -266,7 +266,7 @@ impl Operator for WindowAggregate {
             }
             return Ok(());
         }
-        let mut pending: (Option<Span>, Vec<(Vec<u8>, Vec<u8>)>) = (None, Vec::new());
+        let mut pending: (Option<SliceSpan>, Vec<(Vec<u8>, Vec<u8>)>) = (None, Vec::new());
         store.scan(&[], &[0xff; 32], &mut |key, value| {
             let (span, key) = pane::parse(key)?;
             if pending.0 != Some(span) || pending.1.len() == 4096 {
@@ -281,13 +281,13 @@ impl Operator for WindowAggregate {
         Ok(())
     }
 
-    fn spill(&mut self, store: &mut dyn Store) -> Result<()> {
+    fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         for (span, pane) in self.panes.iter_mut().filter(|(_, pane)| !pane.keys.is_empty()) {
             pane.put(*span, self.max_parallelism, store)?;
-            pane.spilled(Pane::new(&self.key_types, &self.plan.aggregates)?);
+            pane.spilled(WindowPane::new(&self.key_types, &self.plan.aggregates)?);
         }
         self.spare.clear();
-        self.merged = Merged::new(&self.key_types, &self.plan.aggregates)?;
+        self.merged = SliceMergeTable::new(&self.key_types, &self.plan.aggregates)?;
         Ok(())
     }
 
@@ -296,25 +296,25 @@ impl Operator for WindowAggregate {
     }
 
     fn memory_bytes(&self) -> usize {
-        self.panes.values().map(Pane::memory_bytes).sum::<usize>() + self.merged.memory_bytes()
+        self.panes.values().map(WindowPane::memory_bytes).sum::<usize>() + self.merged.memory_bytes()
     }
 
-    fn untimely(&self) -> Untimely {
+    fn untimely(&self) -> UntimelyRowCounts {
         self.untimely
     }
 }
 
-impl WindowAggregate {
+impl WindowAggregateOperator {
     /// The pane of a slice; an empty one if the slice is new.
-    fn pane(&mut self, span: Span) -> Result<&mut Pane> {
-        let new = || Pane::new(&self.key_types, &self.plan.aggregates);
+    fn pane(&mut self, span: SliceSpan) -> Result<&mut WindowPane> {
+        let new = || WindowPane::new(&self.key_types, &self.plan.aggregates);
         Ok(match self.panes.entry(span) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => entry.insert(self.spare.pop().map_or_else(new, Ok)?),
         })
     }
 
-    fn take_in(&mut self, pending: &mut (Option<Span>, Vec<(Vec<u8>, Vec<u8>)>)) -> Result<()> {
+    fn take_in(&mut self, pending: &mut (Option<SliceSpan>, Vec<(Vec<u8>, Vec<u8>)>)) -> Result<()> {
         if let Some(span) = pending.0 {
             let latest = self.pane(span)?.take_in(&pending.1)?;
             self.arrived = self.arrived.max(1 + latest);

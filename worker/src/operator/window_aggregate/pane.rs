@@ -9,10 +9,10 @@
 
 use crate::error::{Error, Result};
 use crate::keys::{KeyTable, RowSelection};
-use crate::operator::accumulate::Accumulators;
-use crate::operator::group_set::GroupSet;
-use crate::operator::store_keys::StoreKeys;
-use crate::state::{Kind, Store};
+use crate::operator::accumulate::GroupAccumulators;
+use crate::operator::group_set::KeyGroupSet;
+use crate::operator::store_keys::SortedStoreKeys;
+use crate::state::{StateStoreKind, KeyedStateStore};
 use arrow_array::ArrayRef;
 use ef_proto::keys::key_group;
 use ef_proto::plan::AggregateCall;
@@ -20,7 +20,7 @@ use ef_proto::schema::DataType;
 
 /// Identifies a slice by (end, start), so that slices sort by end. The start matters only for attached windows, which
 /// may share an end.
-pub type Span = (i64, i64);
+pub type SliceSpan = (i64, i64);
 
 /// Group flag: changed since it was last written to the store.
 const DIRTY: u8 = 1;
@@ -35,26 +35,26 @@ const RANGE_KEYS: usize = 1024;
 /// The length of a store key's prefix, before the grouping key.
 pub const PREFIX: usize = 18;
 
-pub struct Pane {
+pub struct WindowPane {
     pub keys: KeyTable,
-    pub accumulators: Accumulators,
-    /// The index in the operator's [`super::merged::Merged`] of each group that was merged so far.
+    pub accumulators: GroupAccumulators,
+    /// The index in the operator's [`super::merged::SliceMergeTable`] of each group that was merged so far.
     pub merged: Vec<u32>,
     flags: Vec<u8>,
     /// Whether the store may hold state of this slice that is not in memory.
     pub spilled: bool,
     /// The key groups in which the store, or the last snapshot, has entries for this slice.
-    pub stored: GroupSet,
+    pub stored: KeyGroupSet,
 }
 
-pub fn prefix(group: u16, span: Span, out: &mut Vec<u8>) {
+pub fn prefix(group: u16, span: SliceSpan, out: &mut Vec<u8>) {
     out.extend_from_slice(&group.to_be_bytes());
     for time in [span.0, span.1] {
         out.extend_from_slice(&((time as u64) ^ (1 << 63)).to_be_bytes());
     }
 }
 
-pub fn parse(key: &[u8]) -> Result<(Span, &[u8])> {
+pub fn parse(key: &[u8]) -> Result<(SliceSpan, &[u8])> {
     let time = |at: usize| {
         let bytes: Option<[u8; 8]> = key.get(at..at + 8).and_then(|bytes| bytes.try_into().ok());
         bytes.map(|bytes| (u64::from_be_bytes(bytes) ^ (1 << 63)) as i64)
@@ -65,15 +65,15 @@ pub fn parse(key: &[u8]) -> Result<(Span, &[u8])> {
     }
 }
 
-impl Pane {
-    pub fn new(types: &[DataType], aggregates: &[AggregateCall]) -> Result<Pane> {
-        Ok(Pane {
+impl WindowPane {
+    pub fn new(types: &[DataType], aggregates: &[AggregateCall]) -> Result<WindowPane> {
+        Ok(WindowPane {
             keys: KeyTable::new(types)?,
-            accumulators: Accumulators::new(aggregates, false)?,
+            accumulators: GroupAccumulators::new(aggregates, false)?,
             merged: Vec::new(),
             flags: Vec::new(),
             spilled: false,
-            stored: GroupSet::default(),
+            stored: KeyGroupSet::default(),
         })
     }
 
@@ -112,7 +112,7 @@ impl Pane {
     }
 
     /// Appends the group's store key to `out` and returns its key group.
-    fn store_key(&self, group: u32, span: Span, max_parallelism: u16, out: &mut Vec<u8>) -> u16 {
+    fn store_key(&self, group: u32, span: SliceSpan, max_parallelism: u16, out: &mut Vec<u8>) -> u16 {
         let key_group = key_group(self.keys.hash_of(group), max_parallelism);
         prefix(key_group, span, out);
         self.keys.encode(group, out);
@@ -121,11 +121,11 @@ impl Pane {
 
     /// Writes the changed groups to the store, first merging in any spilled state for them. A memory store gets all
     /// groups, in any order.
-    pub fn put(&mut self, span: Span, max_parallelism: u16, store: &mut dyn Store) -> Result<()> {
+    pub fn put(&mut self, span: SliceSpan, max_parallelism: u16, store: &mut dyn KeyedStateStore) -> Result<()> {
         self.grow_flags();
         let groups = 0..self.keys.bound() as u32;
         let mut value = Vec::new();
-        if store.kind() == Kind::Memory {
+        if store.kind() == StateStoreKind::Memory {
             let mut key = Vec::new();
             for group in groups {
                 key.clear();
@@ -137,7 +137,7 @@ impl Pane {
             }
             return Ok(());
         }
-        let mut dirty = StoreKeys::with_common(2..PREFIX);
+        let mut dirty = SortedStoreKeys::with_common(2..PREFIX);
         let mut stored = std::mem::take(&mut self.stored);
         for group in groups.filter(|group| self.flags[*group as usize] & DIRTY != 0) {
             dirty.push(group, |out| stored.insert(self.store_key(group, span, max_parallelism, out)));
@@ -165,13 +165,13 @@ impl Pane {
 
     /// Marks the slice as spilled and replaces its tables with the empty ones of `fresh`. The old tables are dropped
     /// rather than reused, to free their memory.
-    pub fn spilled(&mut self, fresh: Pane) {
+    pub fn spilled(&mut self, fresh: WindowPane) {
         let stored = std::mem::take(&mut self.stored);
-        *self = Pane { spilled: true, stored, ..fresh };
+        *self = WindowPane { spilled: true, stored, ..fresh };
     }
 
     /// Loads the slice's spilled state, and returns its highest arrival sequence number.
-    pub fn unspill(&mut self, span: Span, store: &mut dyn Store) -> Result<u64> {
+    pub fn unspill(&mut self, span: SliceSpan, store: &mut dyn KeyedStateStore) -> Result<u64> {
         if !self.spilled {
             return Ok(0);
         }
@@ -196,9 +196,9 @@ impl Pane {
     }
 
     /// Deletes the slice from the store. All its keys must be in memory.
-    pub fn delete(&self, span: Span, max_parallelism: u16, store: &mut dyn Store) -> Result<()> {
+    pub fn delete(&self, span: SliceSpan, max_parallelism: u16, store: &mut dyn KeyedStateStore) -> Result<()> {
         assert!(!self.spilled, "a slice is loaded before it is deleted");
-        let mut keys = StoreKeys::with_common(2..PREFIX);
+        let mut keys = SortedStoreKeys::with_common(2..PREFIX);
         for (group, flags) in self.flags.iter().enumerate() {
             if flags & STORED != 0 {
                 keys.push(group as u32, |out| {
@@ -246,7 +246,7 @@ impl Pane {
 }
 
 /// Computes the store key range of one slice in one key group.
-pub fn range(group: u16, span: Span, from: &mut Vec<u8>, to: &mut Vec<u8>) {
+pub fn range(group: u16, span: SliceSpan, from: &mut Vec<u8>, to: &mut Vec<u8>) {
     from.clear();
     prefix(group, span, from);
     to.clear();

@@ -1,25 +1,25 @@
 //! Assigns rows to slices, detects late rows and adds the others to their slices' accumulators.
 
-use super::pane::Span;
-use super::{Scratch, WindowAggregate, per_milli};
+use super::pane::SliceSpan;
+use super::{SliceAssignBuffers, WindowAggregateOperator, per_milli};
 use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::keys::{RowSelection, as_i64, hash_rows};
-use crate::operator::accumulate::Accumulators;
+use crate::operator::accumulate::GroupAccumulators;
 use arrow_array::{Array, ArrayRef, Int64Array, RecordBatch, UInt32Array};
 use ef_proto::plan::{AggregationPhase, TimeDomain, WindowKind};
 use ef_proto::rpc::LateRow;
 
-impl WindowAggregate {
+impl WindowAggregateOperator {
     /// End of the last window that the slice belongs to.
-    pub(super) fn last_end(&self, span: Span) -> Option<i64> {
+    pub(super) fn last_end(&self, span: SliceSpan) -> Option<i64> {
         self.slicer.map_or(Some(span.0), |slicer| slicer.last_window_end(span.0))
     }
 
-    pub(super) fn next_end(&self, span: Span) -> i64 {
+    pub(super) fn next_end(&self, span: SliceSpan) -> i64 {
         self.slicer.map_or(span.0, |slicer| slicer.next_window_end(span.0, self.progress))
     }
 
-    fn is_late(&self, span: Span) -> bool {
+    fn is_late(&self, span: SliceSpan) -> bool {
         // Attached processing-time windows have always ended before their rows arrive, so the rows are not late and
         // fire at the next tick.
         if self.processing() && self.slicer.is_none() {
@@ -28,7 +28,7 @@ impl WindowAggregate {
         self.plan.phase != AggregationPhase::Local && self.last_end(span).is_some_and(|end| end - 1 <= self.progress)
     }
 
-    fn late_row(&self, span: Span) -> LateRow {
+    fn late_row(&self, span: SliceSpan) -> LateRow {
         LateRow {
             window_end_ms: self.last_end(span).unwrap_or(span.0),
             event_time_ms: if self.wall.is_local() { self.progress } else { self.progress.max(self.watermark) },
@@ -44,8 +44,8 @@ impl WindowAggregate {
         order.clear();
         let mut late = Vec::new();
         // Cache the previous row's slice and its status: rows arrive mostly in order.
-        let mut last: Option<(Span, bool, bool)> = None;
-        let mut place = |this: &mut Self, row: usize, span: Span, weight: u64| {
+        let mut last: Option<(SliceSpan, bool, bool)> = None;
+        let mut place = |this: &mut Self, row: usize, span: SliceSpan, weight: u64| {
             let (is_late, in_window) = match last {
                 Some((known, is_late, in_window)) if known == span => (is_late, in_window),
                 _ => {
@@ -142,7 +142,7 @@ impl WindowAggregate {
         }
         // The rows span several slices: stable-sort them by slice, reorder the argument columns once, and give each
         // slice its range.
-        let mut distinct: Vec<Span> = Vec::new();
+        let mut distinct: Vec<SliceSpan> = Vec::new();
         for span in &scratch.spans {
             if distinct.last() != Some(span) && !distinct.contains(span) {
                 distinct.push(*span);
@@ -150,7 +150,7 @@ impl WindowAggregate {
         }
         let mut ends = vec![0usize; distinct.len() + 1];
         let mut last = 0;
-        let ordinal = |span: &Span| {
+        let ordinal = |span: &SliceSpan| {
             if distinct[last] != *span {
                 last = distinct.iter().position(|known| known == span).expect("collected above");
             }
@@ -190,14 +190,14 @@ impl WindowAggregate {
     fn read_columns(&self, batch: &RecordBatch) -> Vec<usize> {
         match self.plan.phase {
             AggregationPhase::Global => (self.plan.keys.len()..batch.num_columns()).collect(),
-            _ => Accumulators::columns(&self.plan.aggregates),
+            _ => GroupAccumulators::columns(&self.plan.aggregates),
         }
     }
 
     /// Adds rows to one slice. `scratch.hashes` must hold the hashes of `keys`.
     fn add_slice(
         &mut self,
-        span: Span,
+        span: SliceSpan,
         columns: &[ArrayRef],
         keys: &[ArrayRef],
         rows: RowSelection<'_>,
@@ -209,7 +209,7 @@ impl WindowAggregate {
         }
         self.pane(span)?;
         let pane = self.panes.get_mut(&span).expect("made above");
-        let Scratch { hashes, groups, .. } = &mut self.scratch;
+        let SliceAssignBuffers { hashes, groups, .. } = &mut self.scratch;
         pane.intern(keys, hashes, rows, groups)?;
         match self.plan.phase {
             AggregationPhase::Global => pane.accumulators.merge_states(groups, &columns[self.plan.keys.len()..])?,

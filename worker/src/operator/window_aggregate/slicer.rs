@@ -5,7 +5,7 @@ use ef_proto::plan::{WindowGrid, WindowKind};
 
 /// Maps times to slices and slices to windows, for TUMBLE, HOP and CUMULATE. A slice is identified by its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Slicer {
+pub struct WindowSlicer {
     /// Length of a slice.
     slice: i64,
     /// The distance between consecutive window ends.
@@ -16,11 +16,11 @@ pub struct Slicer {
     cumulate: bool,
 }
 
-impl Slicer {
+impl WindowSlicer {
     /// None for windows that are not sliced (SESSION, attached).
-    pub fn of(window: &WindowKind) -> Option<Slicer> {
+    pub fn of(window: &WindowKind) -> Option<WindowSlicer> {
         let WindowGrid { size_ms: size, step_ms: step, offset_ms: offset, cumulates: cumulate } = window.grid()?;
-        Some(Slicer { slice: gcd(size, step), step, size, offset, cumulate })
+        Some(WindowSlicer { slice: gcd(size, step), step, size, offset, cumulate })
     }
 
     fn floor(&self, time: i64, unit: i64) -> i64 {
@@ -101,7 +101,7 @@ mod tests {
             WindowKind::Cumulate { max_ms: 20, step_ms: 5, offset_ms: 7 },
         ];
         for window in windows {
-            let slicer = Slicer::of(&window).unwrap();
+            let slicer = WindowSlicer::of(&window).unwrap();
             for time in -100..100 {
                 let expected = windows_of(&window, time);
                 let slice = slicer.slice_end(time);

@@ -62,17 +62,17 @@ struct Oracle {
     window: WindowKind,
     keys: Vec<usize>,
     aggregates: Vec<AggregateCall>,
-    rows: Vec<(Vec<Value>, i64)>,
+    rows: Vec<(Vec<TestValue>, i64)>,
     watermark: i64,
     late: u64,
     /// Negative control: wrongly treats a row as late as soon as its first window has fired.
     broken: bool,
-    out: Vec<Vec<Value>>,
+    out: Vec<Vec<TestValue>>,
 }
 
 impl Oracle {
-    fn row(&mut self, row: &[Value]) {
-        let Value::Int(time) = row[TIME] else { return };
+    fn row(&mut self, row: &[TestValue]) {
+        let TestValue::Int(time) = row[TIME] else { return };
         let windows = windows_of(&self.window, time);
         let verdict = if self.broken { windows.first() } else { windows.last() };
         match verdict {
@@ -93,10 +93,10 @@ impl Oracle {
         due.sort_unstable();
         due.dedup();
         for (end, start) in due {
-            let inside: Vec<&Vec<Value>> =
+            let inside: Vec<&Vec<TestValue>> =
                 self.rows.iter().filter(|(_, time)| start <= *time && *time < end).map(|(row, _)| row).collect();
             for mut row in naive_groups(&self.keys, &self.aggregates, &inside) {
-                row.extend([Value::Int(start), Value::Int(end), Value::Int(end - 1)]);
+                row.extend([TestValue::Int(start), TestValue::Int(end), TestValue::Int(end - 1)]);
                 self.out.push(row);
             }
         }
@@ -116,14 +116,14 @@ fn partial(keys: &[usize], aggregates: &[AggregateCall]) -> Schema {
 }
 
 /// Forwards the collected partial results to the global phase.
-fn pass_on(between: &mut World, global: &mut WindowAggregate, out: &mut World) {
+fn pass_on(between: &mut OperatorTestEnv, global: &mut WindowAggregateOperator, out: &mut OperatorTestEnv) {
     for batch in std::mem::take(&mut between.sink.main) {
         global.on_batch(0, batch, &mut out.scope()).unwrap();
     }
 }
 
 /// Runs one random history; false where operator and oracle differ. `first`: the phase before the global one.
-fn agrees(seed: u64, window: &WindowKind, keys: &[usize], first: Option<AggregationPhase>, kind: Kind, broken: bool) -> bool {
+fn agrees(seed: u64, window: &WindowKind, keys: &[usize], first: Option<AggregationPhase>, kind: StateStoreKind, broken: bool) -> bool {
     let mut rng = SmallRng::seed_from_u64(seed);
     let two_phase = first.is_some();
     let aggregates = aggregates(two_phase);
@@ -133,17 +133,17 @@ fn agrees(seed: u64, window: &WindowKind, keys: &[usize], first: Option<Aggregat
     let global_keys: Vec<usize> = if two_phase { (0..keys.len()).collect() } else { keys.to_vec() };
     let global_input = if two_phase { partial.clone() } else { input() };
     let make = || {
-        WindowAggregate::new(&plan(window, &global_keys, phase, &aggregates), &global_input, &result, 16, 0..16)
+        WindowAggregateOperator::new(&plan(window, &global_keys, phase, &aggregates), &global_input, &result, 16, 0..16)
             .unwrap()
     };
     let first = first.unwrap_or(AggregationPhase::Local);
     let make_below =
-        || WindowAggregate::new(&plan(window, keys, first, &aggregates), &input(), &partial, 16, 0..16).unwrap();
+        || WindowAggregateOperator::new(&plan(window, keys, first, &aggregates), &input(), &partial, 16, 0..16).unwrap();
     let mut below = make_below();
-    let mut between = World::new(if first == AggregationPhase::Slices { kind } else { Kind::Memory });
+    let mut between = OperatorTestEnv::new(if first == AggregationPhase::Slices { kind } else { StateStoreKind::Memory });
     below.restore(&mut between.store, &[]).unwrap();
     let mut operator = make();
-    let mut out = World::new(kind);
+    let mut out = OperatorTestEnv::new(kind);
     operator.restore(&mut out.store, &[]).unwrap();
     let mut oracle = Oracle {
         window: window.clone(),
@@ -157,13 +157,13 @@ fn agrees(seed: u64, window: &WindowKind, keys: &[usize], first: Option<Aggregat
     };
     let (mut now, mut watermark, mut late) = (0i64, i64::MIN, 0);
     for _ in 0..30 {
-        let rows: Vec<Vec<Value>> = (0..rng.random_range(0..40))
+        let rows: Vec<Vec<TestValue>> = (0..rng.random_range(0..40))
             .map(|_| {
                 now += rng.random_range(0..3);
                 let time = now - rng.random_range(0..25);
                 let mut row = random_row(&mut rng, time);
                 if rng.random_bool(0.03) {
-                    row[TIME] = Value::Null;
+                    row[TIME] = TestValue::Null;
                 }
                 row
             })
@@ -196,7 +196,7 @@ fn agrees(seed: u64, window: &WindowKind, keys: &[usize], first: Option<Aggregat
                 restart(&mut operator, &mut fresh, &mut out);
                 operator = fresh;
             }
-            3 if kind == Kind::Disk => {
+            3 if kind == StateStoreKind::Disk => {
                 operator.spill(&mut out.store).unwrap();
                 if first == AggregationPhase::Slices {
                     below.spill(&mut between.store).unwrap();
@@ -213,7 +213,7 @@ fn agrees(seed: u64, window: &WindowKind, keys: &[usize], first: Option<Aggregat
     }
     below.on_watermark(END_OF_TIME, &mut between.scope()).unwrap();
     pass_on(&mut between, &mut operator, &mut out);
-    let results = |out: &World| out.sink.main.iter().map(|batch| batch.num_rows() as u64).sum::<u64>();
+    let results = |out: &OperatorTestEnv| out.sink.main.iter().map(|batch| batch.num_rows() as u64).sum::<u64>();
     let (open, before) = (operator.count(), results(&out));
     operator.on_watermark(END_OF_TIME, &mut out.scope()).unwrap();
     let came = results(&out) - before;
@@ -221,7 +221,7 @@ fn agrees(seed: u64, window: &WindowKind, keys: &[usize], first: Option<Aggregat
     oracle.watermark(END_OF_TIME);
     late += operator.untimely().late_rows + below.untimely().late_rows;
     let got = rows_of(&out.sink.main);
-    let ends: Vec<i64> = got.iter().map(|row| if let Value::Int(end) = row[row.len() - 2] { end } else { 0 }).collect();
+    let ends: Vec<i64> = got.iter().map(|row| if let TestValue::Int(end) = row[row.len() - 2] { end } else { 0 }).collect();
     assert!(ends.is_sorted(), "windows must leave in order of their ends");
     if !two_phase {
         let late_rows: usize = out.sink.late.iter().map(RecordBatch::num_rows).sum();
@@ -229,7 +229,7 @@ fn agrees(seed: u64, window: &WindowKind, keys: &[usize], first: Option<Aggregat
     }
     assert!(
         [(&operator, &out), (&below, &between)].iter().all(|(operator, world)| operator.panes.is_empty()
-            && (world.store.kind == Kind::Memory || world.store.map.is_empty())),
+            && (world.store.kind == StateStoreKind::Memory || world.store.map.is_empty())),
         "fired windows leave nothing behind"
     );
     late == oracle.late && same_rows(&sorted(got), &sorted(oracle.out))
@@ -249,7 +249,7 @@ fn windows() -> Vec<WindowKind> {
 fn windows_equal_a_naive_recomputation() {
     for window in windows() {
         for keys in [vec![], vec![0], vec![1], vec![0, 1], vec![3]] {
-            for kind in [Kind::Memory, Kind::Disk] {
+            for kind in [StateStoreKind::Memory, StateStoreKind::Disk] {
                 for first in [None, Some(AggregationPhase::Local), Some(AggregationPhase::Slices)] {
                     for seed in 0..3 {
                         assert!(
@@ -266,14 +266,14 @@ fn windows_equal_a_naive_recomputation() {
 #[test]
 fn an_oracle_with_another_late_rule_is_noticed() {
     let window = WindowKind::Hop { size_ms: 20, slide_ms: 5, offset_ms: 0 };
-    assert!((0..6).any(|seed| !agrees(seed, &window, &[0], None, Kind::Memory, true)));
+    assert!((0..6).any(|seed| !agrees(seed, &window, &[0], None, StateStoreKind::Memory, true)));
 }
 
 #[test]
 fn late_row_within_open_window_is_counted_once() {
     let window = WindowKind::Hop { size_ms: 10, slide_ms: 5, offset_ms: 0 };
     let count = aggregates(true).drain(..1).collect::<Vec<_>>();
-    let mut operator = WindowAggregate::new(
+    let mut operator = WindowAggregateOperator::new(
         &plan(&window, &[0], AggregationPhase::Single, &count),
         &input(),
         &output(&[0], &count, &BOUNDS),
@@ -281,11 +281,11 @@ fn late_row_within_open_window_is_counted_once() {
         0..16,
     )
     .unwrap();
-    let mut out = World::new(Kind::Memory);
+    let mut out = OperatorTestEnv::new(StateStoreKind::Memory);
     let mut rng = SmallRng::seed_from_u64(1);
     let mut row = |time: i64| {
         let mut row = random_row(&mut rng, time);
-        row[0] = Value::Int(1);
+        row[0] = TestValue::Int(1);
         row
     };
     operator.on_batch(0, batch_of(&[row(6)]), &mut out.scope()).unwrap();
@@ -294,7 +294,7 @@ fn late_row_within_open_window_is_counted_once() {
     operator.on_batch(0, batch_of(&[row(7), row(4)]), &mut out.scope()).unwrap();
     assert_eq!(operator.untimely().late_rows, 1, "4 is only in windows that have fired");
     operator.on_watermark(14, &mut out.scope()).unwrap();
-    let expected = [Value::Int(1), Value::Int(2), Value::Int(5), Value::Int(15), Value::Int(14)];
+    let expected = [TestValue::Int(1), TestValue::Int(2), TestValue::Int(5), TestValue::Int(15), TestValue::Int(14)];
     assert_eq!(rows_of(&out.sink.main)[1], expected, "7 still counts for [5, 15), and not again for [0, 10)");
 }
 
@@ -303,18 +303,18 @@ fn keys_that_come_and_go_are_counted_rightly_and_forgotten() {
     let window = WindowKind::Hop { size_ms: 20, slide_ms: 10, offset_ms: 0 };
     let count = aggregates(true).drain(..1).collect::<Vec<_>>();
     let plan = plan(&window, &[0], AggregationPhase::Single, &count);
-    let mut operator = WindowAggregate::new(&plan, &input(), &output(&[0], &count, &BOUNDS), 16, 0..16).unwrap();
-    let mut out = World::new(Kind::Memory);
+    let mut operator = WindowAggregateOperator::new(&plan, &input(), &output(&[0], &count, &BOUNDS), 16, 0..16).unwrap();
+    let mut out = OperatorTestEnv::new(StateStoreKind::Memory);
     let mut rng = SmallRng::seed_from_u64(1);
     let (slices, keys) = (12, 700);
     for slice in 0..slices {
         // Key -1 occurs in every slice, each other key in only one.
         let own = (0..keys).map(|key| slice * keys + key);
-        let rows: Vec<Vec<Value>> = own
+        let rows: Vec<Vec<TestValue>> = own
             .chain([-1])
             .map(|key| {
                 let mut row = random_row(&mut rng, slice * 10);
-                row[0] = Value::Int(key);
+                row[0] = TestValue::Int(key);
                 row
             })
             .collect();
@@ -327,7 +327,7 @@ fn keys_that_come_and_go_are_counted_rightly_and_forgotten() {
     let mut expected = Vec::new();
     for end in (10..=slices * 10 + 10).step_by(10) {
         let inside = (0..slices).filter(|slice| (end - 20..end).contains(&(slice * 10)));
-        let row = |key: i64, n: i64| [key, n, end - 20, end, end - 1].map(Value::Int).to_vec();
+        let row = |key: i64, n: i64| [key, n, end - 20, end, end - 1].map(TestValue::Int).to_vec();
         expected.push(row(-1, inside.clone().count() as i64));
         expected.extend(inside.flat_map(|slice| slice * keys..(slice + 1) * keys).map(|key| row(key, 1)));
     }
@@ -335,17 +335,17 @@ fn keys_that_come_and_go_are_counted_rightly_and_forgotten() {
 }
 
 /// An operator that counts rows per key in tumbling windows.
-fn counting(size_ms: i64, max_parallelism: u16) -> WindowAggregate {
+fn counting(size_ms: i64, max_parallelism: u16) -> WindowAggregateOperator {
     let count = aggregates(true).drain(..1).collect::<Vec<_>>();
     let plan = plan(&WindowKind::Tumble { size_ms, offset_ms: 0 }, &[0], AggregationPhase::Single, &count);
     let output = output(&[0], &count, &BOUNDS);
-    WindowAggregate::new(&plan, &input(), &output, max_parallelism, 0..max_parallelism).unwrap()
+    WindowAggregateOperator::new(&plan, &input(), &output, max_parallelism, 0..max_parallelism).unwrap()
 }
 
 fn keyed_rows(rows: impl Iterator<Item = (i64, i64)>) -> RecordBatch {
     let row = |(key, time): (i64, i64)| {
-        let mut row = vec![Value::Null; 8];
-        (row[0], row[TIME]) = (Value::Int(key), Value::Int(time));
+        let mut row = vec![TestValue::Null; 8];
+        (row[0], row[TIME]) = (TestValue::Int(key), TestValue::Int(time));
         row
     };
     batch_of(&rows.map(row).collect::<Vec<_>>())
@@ -355,7 +355,7 @@ fn keyed_rows(rows: impl Iterator<Item = (i64, i64)>) -> RecordBatch {
 fn windows_of_few_keys_cost_few_reads_after_a_restore_and_delete_no_ranges() {
     let (windows, keys) = (200, 3);
     let mut operator = counting(10, 128);
-    let mut out = World::new(Kind::Disk);
+    let mut out = OperatorTestEnv::new(StateStoreKind::Disk);
     operator.restore(&mut out.store, &[]).unwrap();
     let rows = (0..windows * keys).map(|i| (i % keys, i / keys * 10));
     operator.on_batch(0, keyed_rows(rows), &mut out.scope()).unwrap();
@@ -371,7 +371,7 @@ fn windows_of_few_keys_cost_few_reads_after_a_restore_and_delete_no_ranges() {
 #[test]
 fn a_window_of_many_keys_is_deleted_by_ranges() {
     let mut operator = counting(10, 2);
-    let mut out = World::new(Kind::Disk);
+    let mut out = OperatorTestEnv::new(StateStoreKind::Disk);
     operator.restore(&mut out.store, &[]).unwrap();
     operator.on_batch(0, keyed_rows((0..8000).map(|key| (key, key % 20))), &mut out.scope()).unwrap();
     operator.spill(&mut out.store).unwrap();
@@ -383,7 +383,7 @@ fn a_window_of_many_keys_is_deleted_by_ranges() {
 #[test]
 fn spilling_frees_the_memory_of_all_slices() {
     let mut operator = counting(10, 16);
-    let mut out = World::new(Kind::Disk);
+    let mut out = OperatorTestEnv::new(StateStoreKind::Disk);
     operator.restore(&mut out.store, &[]).unwrap();
     operator.on_batch(0, keyed_rows((0..8000).map(|i| (i, i % 8 * 10))), &mut out.scope()).unwrap();
     let full = operator.memory_bytes();
@@ -399,10 +399,10 @@ fn attached_windows_fire_at_their_end_and_not_again() {
     let schema = Schema::new(BOUNDS.iter().map(|(name, ty)| Field::new(*name, ty.clone(), true)).collect());
     let mut attached = plan(&WindowKind::Attached { start: 0, end: 1 }, &[], AggregationPhase::Single, &count);
     attached.time = TimeDomain::Event { column: 2 };
-    let make = || WindowAggregate::new(&attached, &schema, &output(&[], &count, &BOUNDS), 16, 0..16).unwrap();
-    for kind in [Kind::Memory, Kind::Disk] {
+    let make = || WindowAggregateOperator::new(&attached, &schema, &output(&[], &count, &BOUNDS), 16, 0..16).unwrap();
+    for kind in [StateStoreKind::Memory, StateStoreKind::Disk] {
         let mut operator = make();
-        let mut out = World::new(kind);
+        let mut out = OperatorTestEnv::new(kind);
         operator.restore(&mut out.store, &[]).unwrap();
         let stamps = |times: &[i64]| -> ArrayRef { Arc::new(TimestampMillisecondArray::from(times.to_vec())) };
         let batch = |starts: &[i64], ends: &[i64]| {
@@ -415,7 +415,7 @@ fn attached_windows_fire_at_their_end_and_not_again() {
         fresh.on_batch(0, batch(&[0], &[10]), &mut out.scope()).unwrap();
         assert_eq!(fresh.untimely().late_rows, 1);
         fresh.on_watermark(END_OF_TIME, &mut out.scope()).unwrap();
-        let row = |n: i64, start: i64, end: i64| [n, start, end, end - 1].map(Value::Int).to_vec();
+        let row = |n: i64, start: i64, end: i64| [n, start, end, end - 1].map(TestValue::Int).to_vec();
         assert_eq!(rows_of(&out.sink.main), [row(2, 0, 10), row(1, 5, 10), row(1, 5, 15)]);
     }
 }
@@ -425,8 +425,8 @@ fn processing_time_windows_follow_the_clock() {
     let count = aggregates(true).drain(..1).collect::<Vec<_>>();
     let mut plan = plan(&WindowKind::Tumble { size_ms: 10, offset_ms: 0 }, &[], AggregationPhase::Single, &count);
     plan.time = TimeDomain::Processing;
-    let mut operator = WindowAggregate::new(&plan, &input(), &output(&[], &count, &BOUNDS), 16, 0..16).unwrap();
-    let mut out = World::new(Kind::Memory);
+    let mut operator = WindowAggregateOperator::new(&plan, &input(), &output(&[], &count, &BOUNDS), 16, 0..16).unwrap();
+    let mut out = OperatorTestEnv::new(StateStoreKind::Memory);
     let mut rng = SmallRng::seed_from_u64(1);
     operator.on_batch(0, batch_of(&[random_row(&mut rng, 0)]), &mut out.at(1001)).unwrap();
     operator.on_clock(&mut out.at(1004)).unwrap();
@@ -434,8 +434,8 @@ fn processing_time_windows_follow_the_clock() {
     operator.on_clock(&mut out.at(1009)).unwrap();
     assert!(out.sink.main.is_empty());
     operator.on_clock(&mut out.at(1010)).unwrap();
-    assert_eq!(rows_of(&out.sink.main), [[2, 1000, 1010, 1009].map(Value::Int).to_vec()]);
+    assert_eq!(rows_of(&out.sink.main), [[2, 1000, 1010, 1009].map(TestValue::Int).to_vec()]);
     operator.on_batch(0, batch_of(&[random_row(&mut rng, 0)]), &mut out.scope()).unwrap();
     operator.on_watermark(END_OF_TIME, &mut out.scope()).unwrap();
-    assert_eq!(rows_of(&out.sink.main)[1], [1, 1010, 1020, 1019].map(Value::Int).to_vec());
+    assert_eq!(rows_of(&out.sink.main)[1], [1, 1010, 1020, 1019].map(TestValue::Int).to_vec());
 }

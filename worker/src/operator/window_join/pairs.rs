@@ -6,7 +6,7 @@
 use crate::error::{ErrorContext, Result};
 use crate::frame::BATCH_ROWS;
 use crate::keys::normal_floats;
-use crate::operator::Emit;
+use crate::operator::OutputCollector;
 use crate::operator::batches::{null_keys, pick};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
@@ -21,13 +21,13 @@ use std::hash::Hash;
 use std::sync::Arc;
 
 /// A window join's residual condition: returns TRUE, FALSE or NULL for each pair of left and right columns.
-pub type Filter = Box<dyn FnMut(&RecordBatch, i64) -> Result<BooleanArray> + Send>;
+pub type WindowJoinFilter = Box<dyn FnMut(&RecordBatch, i64) -> Result<BooleanArray> + Send>;
 
-pub struct Pairs {
+pub struct WindowHashJoin {
     pub kind: JoinKind,
     /// Key columns of the left and of the right side.
     pub keys: [Vec<usize>; 2],
-    pub filter: Option<Filter>,
+    pub filter: Option<WindowJoinFilter>,
     pub left: SchemaRef,
     pub right: SchemaRef,
     /// The left and right columns, all nullable: the filter's input and, except for semi and anti joins, the output.
@@ -39,14 +39,14 @@ pub struct Pairs {
 /// End of a chain of right rows with equal keys.
 const NONE: u32 = u32::MAX;
 
-impl Pairs {
+impl WindowHashJoin {
     pub fn new(
         kind: JoinKind,
         keys: [Vec<usize>; 2],
-        filter: Option<Filter>,
+        filter: Option<WindowJoinFilter>,
         left: SchemaRef,
         right: SchemaRef,
-    ) -> Result<Pairs> {
+    ) -> Result<WindowHashJoin> {
         let fields = left.fields().iter().chain(right.fields().iter());
         let pair =
             Arc::new(ArrowSchema::new(fields.map(|f| f.as_ref().clone().with_nullable(true)).collect::<Vec<_>>()));
@@ -57,11 +57,11 @@ impl Pairs {
             let fields = types.into_iter().map(SortField::new).collect();
             Some(RowConverter::new(fields).internal(|| "keys of a window join".into())?)
         };
-        Ok(Pairs { kind, keys, filter, left, right, pair, converter })
+        Ok(WindowHashJoin { kind, keys, filter, left, right, pair, converter })
     }
 
     /// Emits the join of the two sets, in batches of [`BATCH_ROWS`] at most.
-    pub fn join(&mut self, left: &RecordBatch, right: &RecordBatch, now_ms: i64, out: &mut dyn Emit) -> Result<()> {
+    pub fn join(&mut self, left: &RecordBatch, right: &RecordBatch, now_ms: i64, out: &mut dyn OutputCollector) -> Result<()> {
         if self.keys[0].is_empty() {
             let (l, r) = (vec![Some(()); left.num_rows()], vec![Some(()); right.num_rows()]);
             return self.join_by(left, right, &l, &r, now_ms, out);
@@ -99,7 +99,7 @@ impl Pairs {
         left_keys: &[Option<K>],
         right_keys: &[Option<K>],
         now_ms: i64,
-        out: &mut dyn Emit,
+        out: &mut dyn OutputCollector,
     ) -> Result<()> {
         // Build the hash chains in reverse, so that each lists its right rows in order.
         let mut heads: HashMap<&K, u32, RandomState> =
@@ -153,7 +153,7 @@ impl Pairs {
         r: &mut Vec<u32>,
         matched: &mut [Vec<bool>; 2],
         now_ms: i64,
-        out: &mut dyn Emit,
+        out: &mut dyn OutputCollector,
     ) -> Result<()> {
         if l.is_empty() {
             return Ok(());
@@ -185,7 +185,7 @@ impl Pairs {
     }
 
     /// Emits the unmatched rows of one side (0 left, 1 right), padded with NULLs for the other.
-    fn emit_alone(&self, batch: &RecordBatch, matched: &[bool], side: usize, out: &mut dyn Emit) -> Result<()> {
+    fn emit_alone(&self, batch: &RecordBatch, matched: &[bool], side: usize, out: &mut dyn OutputCollector) -> Result<()> {
         each_piece(matched, false, |rows| {
             let other = if side == 0 { &self.right } else { &self.left };
             let nulls = other.fields().iter().map(|field| new_null_array(field.data_type(), rows.len()));
@@ -197,7 +197,7 @@ impl Pairs {
     }
 }
 
-fn emit_where(batch: &RecordBatch, matched: &[bool], wanted: bool, out: &mut dyn Emit) -> Result<()> {
+fn emit_where(batch: &RecordBatch, matched: &[bool], wanted: bool, out: &mut dyn OutputCollector) -> Result<()> {
     each_piece(matched, wanted, |rows| {
         let columns = pick(batch.columns(), &rows, "picking rows")?;
         out.emit(RecordBatch::try_new(batch.schema(), columns).internal(|| "rows of a semi join".into())?)

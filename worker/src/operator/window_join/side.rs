@@ -8,7 +8,7 @@
 use crate::error::{ErrorContext, Error, Result};
 use crate::frame::BATCH_ROWS;
 use crate::keys::hash_rows;
-use crate::state::Store;
+use crate::state::KeyedStateStore;
 use arrow_array::{ArrayRef, RecordBatch};
 use arrow_row::{RowConverter, SortField};
 use arrow_schema::SchemaRef;
@@ -20,10 +20,10 @@ use ef_proto::keys::key_group;
 pub type WindowId = (i64, i64);
 
 pub const KEY_BYTES: usize = 27;
-pub type Key = [u8; KEY_BYTES];
+pub type WindowJoinStoreKey = [u8; KEY_BYTES];
 
 #[derive(Default)]
-pub struct Side {
+pub struct WindowJoinSide {
     /// Rows that are not in the store yet.
     pub fresh: Vec<RecordBatch>,
     /// Rows that are both in memory and in the store.
@@ -35,7 +35,7 @@ pub struct Side {
     pub bytes: usize,
 }
 
-impl Side {
+impl WindowJoinSide {
     /// Adds rows. Small batches are merged with others of similar size, so each row is copied O(log n) times and small
     /// batches do not pile up.
     pub fn push(&mut self, batch: RecordBatch) -> Result<()> {
@@ -72,7 +72,7 @@ impl Side {
 }
 
 /// Writes the rows of one input to the store and reads them back.
-pub struct Codec {
+pub struct WindowJoinCodec {
     side: u8,
     /// The columns whose hash determines a row's key group; never empty.
     keys: Vec<usize>,
@@ -84,15 +84,15 @@ pub struct Codec {
     value: Vec<u8>,
 }
 
-impl Codec {
-    pub fn new(side: u8, keys: Vec<usize>, schema: SchemaRef, max_parallelism: u16) -> Result<Codec> {
+impl WindowJoinCodec {
+    pub fn new(side: u8, keys: Vec<usize>, schema: SchemaRef, max_parallelism: u16) -> Result<WindowJoinCodec> {
         let fields = schema.fields().iter().map(|field| SortField::new(field.data_type().clone())).collect();
         let converter = RowConverter::new(fields).internal(|| "rows of a window join".into())?;
         let (hashes, order, value) = Default::default();
-        Ok(Codec { side, keys, schema, converter, max_parallelism, hashes, order, value })
+        Ok(WindowJoinCodec { side, keys, schema, converter, max_parallelism, hashes, order, value })
     }
 
-    pub fn key(&self, group: u16, window: WindowId, sequence: u64) -> Key {
+    pub fn key(&self, group: u16, window: WindowId, sequence: u64) -> WindowJoinStoreKey {
         let mut key = [0; KEY_BYTES];
         key[..2].copy_from_slice(&group.to_be_bytes());
         key[2] = self.side;
@@ -108,7 +108,7 @@ impl Codec {
         batch: &RecordBatch,
         window: WindowId,
         sequence: &mut u64,
-        store: &mut dyn Store,
+        store: &mut dyn KeyedStateStore,
         mut stored: impl FnMut(u16, u64),
     ) -> Result<()> {
         let keys: Vec<ArrayRef> = self.keys.iter().map(|column| batch.column(*column).clone()).collect();
@@ -154,7 +154,7 @@ impl Codec {
 
 /// Parses a store key into (key group, side, window, sequence).
 pub fn parse_key(key: &[u8]) -> Result<(u16, u8, WindowId, u64)> {
-    let key: &Key = key.try_into().map_err(|_| {
+    let key: &WindowJoinStoreKey = key.try_into().map_err(|_| {
         Error::corrupt(format!("a window join's state has a key of {} bytes, not {KEY_BYTES}", key.len()))
     })?;
     let long = |at: usize| u64::from_be_bytes(key[at..at + 8].try_into().expect("8 of 27 bytes"));

@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::error::ErrorCode;
-use crate::operator::Emit;
-use crate::operator::map_store::Map;
+use crate::operator::OutputCollector;
+use crate::operator::map_store::SortedMapStore;
 use arrow_array::{ArrayRef, BooleanArray, Float64Array, Int64Array, StringArray, TimestampMillisecondArray};
 use ef_proto::plan::{JoinKind, EdgeOutput};
 use ef_proto::schema::{DataType, Field, TimestampUnit};
@@ -20,7 +20,7 @@ const GROUPS: u16 = 16;
 #[derive(Default)]
 struct Rows(Vec<String>);
 
-impl Emit for Rows {
+impl OutputCollector for Rows {
     fn emit_to(&mut self, _output: EdgeOutput, batch: RecordBatch) -> Result<()> {
         assert!(batch.num_rows() > 0 && batch.num_rows() <= crate::frame::BATCH_ROWS);
         let columns: Vec<Vec<String>> = batch.columns().iter().map(shown).collect();
@@ -32,8 +32,8 @@ impl Emit for Rows {
     }
 }
 
-fn scope<'a>(rows: &'a mut Rows, store: &'a mut Map) -> Scope<'a> {
-    Scope { out: rows, store, now_ms: 0 }
+fn scope<'a>(rows: &'a mut Rows, store: &'a mut SortedMapStore) -> OperatorContext<'a> {
+    OperatorContext { out: rows, store, now_ms: 0 }
 }
 
 fn shown(column: &ArrayRef) -> Vec<String> {
@@ -143,7 +143,7 @@ fn passes(l: i64, r: i64) -> Option<bool> {
     (l != 0).then_some(l > r)
 }
 
-fn filter() -> Filter {
+fn filter() -> WindowJoinFilter {
     Box::new(|pairs, _now| {
         let id = |i: usize| pairs.column(i).as_primitive::<arrow_array::types::Int64Type>().values();
         Ok(BooleanArray::from_iter(id(0).iter().zip(id(6)).map(|(l, r)| passes(*l, *r))))
@@ -178,7 +178,7 @@ fn oracle(kind: JoinKind, keys: Keys, filtered: bool, left: &[Row], right: &[Row
     rows
 }
 
-fn operator(kind: JoinKind, keys: Keys, filtered: bool, groups: Range<u16>) -> WindowJoin {
+fn operator(kind: JoinKind, keys: Keys, filtered: bool, groups: Range<u16>) -> WindowJoinOperator {
     let spec = plan::WindowJoin {
         kind,
         keys: keys.pairs(),
@@ -187,7 +187,7 @@ fn operator(kind: JoinKind, keys: Keys, filtered: bool, groups: Range<u16>) -> W
         filter: None,
         zone: None,
     };
-    let mut join = WindowJoin::new(&spec, &side_schema(), &side_schema(), GROUPS, groups).expect("valid join");
+    let mut join = WindowJoinOperator::new(&spec, &side_schema(), &side_schema(), GROUPS, groups).expect("valid join");
     if filtered {
         join.pairs.filter = Some(filter());
     }
@@ -200,7 +200,7 @@ fn run(
     kind: JoinKind,
     keys: Keys,
     filtered: bool,
-    state: Kind,
+    state: StateStoreKind,
     inputs: &[Vec<Row>; 2],
 ) -> (Vec<String>, u64) {
     let mut rng = SmallRng::seed_from_u64(seed);
@@ -208,7 +208,7 @@ fn run(
     pending.iter_mut().for_each(|rows| rows.shuffle(&mut rng));
     let mut rows = Rows::default();
     let whole = 0..GROUPS;
-    let mut subtasks = vec![(operator(kind, keys, filtered, whole.clone()), Map::new(state, BTreeMap::new()), whole)];
+    let mut subtasks = vec![(operator(kind, keys, filtered, whole.clone()), SortedMapStore::new(state, BTreeMap::new()), whole)];
     for (join, store, _) in &mut subtasks {
         join.restore(store, &[]).expect("fresh start");
     }
@@ -240,7 +240,7 @@ fn run(
                             let groups = ef_proto::keys::range_of(i, parallelism, GROUPS);
                             let owned = |key: &[u8]| groups.contains(&u16::from_be_bytes([key[0], key[1]]));
                             let own = entries.iter().filter(|(key, _)| owned(key));
-                            let mut store = Map::new(state, own.map(|(k, v)| (k.clone(), v.clone())).collect());
+                            let mut store = SortedMapStore::new(state, own.map(|(k, v)| (k.clone(), v.clone())).collect());
                             let mut join = operator(kind, keys, filtered, groups.clone());
                             join.restore(&mut store, &blobs).expect("restored");
                             (join, store, groups)
@@ -248,7 +248,7 @@ fn run(
                         .collect();
                 }
             }
-            2 if state == Kind::Disk => {
+            2 if state == StateStoreKind::Disk => {
                 for (join, store, _) in &mut subtasks {
                     join.spill(store).expect("spilled");
                     assert!(join.windows.values().flatten().all(|side| side.kept.is_empty() && side.fresh.is_empty()));
@@ -304,7 +304,7 @@ fn every_join_kind_matches_a_nested_loop_over_any_history() {
         let keys = [Keys::Bigint, Keys::NameAndScore, Keys::None][rng.random_range(0..3)];
         let filtered = rng.random_bool(0.5);
         let expected = oracle(kind, keys, filtered, &inputs[0], &inputs[1]);
-        for state in [Kind::Memory, Kind::Disk] {
+        for state in [StateStoreKind::Memory, StateStoreKind::Disk] {
             let (found, late) = run(seed, kind, keys, filtered, state, &inputs);
             assert_eq!(found, expected, "seed {seed}, {kind:?}, {keys:?}, filter {filtered}, {state:?}");
             assert_eq!(late, 0, "seed {seed}");
@@ -317,7 +317,7 @@ fn a_window_with_more_pairs_than_a_batch_goes_out_in_pieces() {
     let row = Row { id: 1, name: None, score: None, start: 0 };
     let inputs = [vec![row.clone(); 150], vec![row; 150]];
     for kind in [JoinKind::Inner, JoinKind::Full] {
-        let (found, _) = run(1, kind, Keys::Bigint, false, Kind::Memory, &inputs);
+        let (found, _) = run(1, kind, Keys::Bigint, false, StateStoreKind::Memory, &inputs);
         assert_eq!(found.len(), 22_500);
     }
 }
@@ -326,9 +326,9 @@ fn a_window_with_more_pairs_than_a_batch_goes_out_in_pieces() {
 fn rows_of_a_fired_window_are_counted_late_and_dropped_also_after_a_restore() {
     let row = |start| Row { id: 2, name: Some("a"), score: None, start };
     let (mut join, mut store) =
-        (operator(JoinKind::Inner, Keys::Bigint, false, 0..GROUPS), Map::new(Kind::Memory, BTreeMap::new()));
+        (operator(JoinKind::Inner, Keys::Bigint, false, 0..GROUPS), SortedMapStore::new(StateStoreKind::Memory, BTreeMap::new()));
     let mut rows = Rows::default();
-    let feed = |join: &mut WindowJoin, store: &mut Map, input, start| {
+    let feed = |join: &mut WindowJoinOperator, store: &mut SortedMapStore, input, start| {
         join.on_batch(input, batch(&[row(start)]), &mut scope(&mut Rows::default(), store)).expect("taken");
     };
     feed(&mut join, &mut store, 0, 0);
@@ -342,7 +342,7 @@ fn rows_of_a_fired_window_are_counted_late_and_dropped_also_after_a_restore() {
     assert_eq!(join.untimely().late_rows, 1);
     let blob = join.snapshot(&mut store).expect("snapshot");
     let mut again = operator(JoinKind::Inner, Keys::Bigint, false, 0..GROUPS);
-    again.restore(&mut Map::new(Kind::Memory, store.checkpoint()), &[blob]).expect("restored");
+    again.restore(&mut SortedMapStore::new(StateStoreKind::Memory, store.checkpoint()), &[blob]).expect("restored");
     feed(&mut again, &mut store, 0, 0);
     feed(&mut again, &mut store, 0, SIZE);
     assert_eq!(again.untimely().late_rows, 1, "counters are of the run: the row before the restore is not in it");
@@ -352,13 +352,13 @@ fn rows_of_a_fired_window_are_counted_late_and_dropped_also_after_a_restore() {
 fn keyless(
     index: u32,
     parallelism: u32,
-    state: Kind,
+    state: StateStoreKind,
     entries: &BTreeMap<Vec<u8>, Vec<u8>>,
     blobs: &[Vec<u8>],
-) -> (WindowJoin, Map) {
+) -> (WindowJoinOperator, SortedMapStore) {
     let groups = ef_proto::keys::range_of(index, parallelism, GROUPS);
     let owned = entries.range(groups.start.to_be_bytes().to_vec()..groups.end.to_be_bytes().to_vec());
-    let mut store = Map::new(state, owned.map(|(k, v)| (k.clone(), v.clone())).collect());
+    let mut store = SortedMapStore::new(state, owned.map(|(k, v)| (k.clone(), v.clone())).collect());
     let mut join = operator(JoinKind::Inner, Keys::None, false, groups);
     join.restore(&mut store, blobs).expect("restored");
     (join, store)
@@ -370,7 +370,7 @@ fn a_join_without_keys_keeps_its_rows_at_a_restore_also_with_another_parallelism
     let all = batch(&rows);
     let mut hashes = vec![];
     crate::keys::hash_rows(&[all.column(3).clone(), all.column(4).clone()], &mut hashes).expect("hashed");
-    for state in [Kind::Memory, Kind::Disk] {
+    for state in [StateStoreKind::Memory, StateStoreKind::Disk] {
         for (before, after) in [(2, 2), (2, 1), (1, 2)] {
             let (mut entries, mut blobs) = (BTreeMap::new(), vec![]);
             for index in 0..before {
@@ -402,10 +402,10 @@ fn a_join_without_keys_keeps_its_rows_at_a_restore_also_with_another_parallelism
 fn unreadable_state_is_reported_as_corrupt() {
     let mut join = operator(JoinKind::Inner, Keys::Bigint, false, 0..GROUPS);
     let short = BTreeMap::from([(vec![0, 1, 2], vec![])]);
-    let error = join.restore(&mut Map::new(Kind::Memory, short), &[]).expect_err("key of 3 bytes");
+    let error = join.restore(&mut SortedMapStore::new(StateStoreKind::Memory, short), &[]).expect_err("key of 3 bytes");
     assert_eq!(error.code, ErrorCode::Corrupt);
     let key = join.codecs[0].key(3, (10, 0), 1).to_vec();
     let cut = BTreeMap::from([(key, vec![9, 0, 0, 0, 1])]);
-    let error = join.restore(&mut Map::new(Kind::Memory, cut), &[]).expect_err("row of 9 bytes, 1 there");
+    let error = join.restore(&mut SortedMapStore::new(StateStoreKind::Memory, cut), &[]).expect_err("row of 9 bytes, 1 there");
     assert_eq!(error.code, ErrorCode::Corrupt);
 }

@@ -1,7 +1,7 @@
 //! Compares the RocksDB store with a sorted map, across checkpoints and crashes.
 
 use super::*;
-use crate::state::{Origin, StoreRoot, download, upload};
+use crate::state::{UploadOrigin, StoreRoot, download, upload};
 use ef_proto::checkpoint::SubtaskState;
 use ef_proto::ids::{Epoch, Incarnation, OperatorId};
 use object_store::local::LocalFileSystem;
@@ -18,7 +18,7 @@ struct World {
     scratch: tempfile::TempDir,
     root: StoreRoot,
     runtime: Runtime,
-    shared: Arc<RocksShared>,
+    shared: Arc<RocksSharedMemory>,
     opened: u64,
 }
 
@@ -31,7 +31,7 @@ impl World {
         World {
             root: StoreRoot::new(store, Default::default()).beside(local),
             runtime: tokio::runtime::Builder::new_current_thread().build().expect("a runtime"),
-            shared: Arc::new(RocksShared::new(8 << 20)),
+            shared: Arc::new(RocksSharedMemory::new(8 << 20)),
             opened: 0,
             scratch,
         }
@@ -52,7 +52,7 @@ impl World {
 
     fn upload(&self, staged: StagedSnapshot, subtask: u32, epoch: u64) -> SubtaskState {
         let (operator, incarnation) = (OperatorId(1), Incarnation(1));
-        let origin = Origin { operator, subtask, incarnation, epoch: Epoch(epoch) };
+        let origin = UploadOrigin { operator, subtask, incarnation, epoch: Epoch(epoch) };
         self.runtime.block_on(upload(&self.root, staged, origin)).expect("uploads")
     }
 }

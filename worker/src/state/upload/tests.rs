@@ -1,15 +1,15 @@
 //! Tests uploads: each file is uploaded once and shared by later checkpoints, and no partial file is referenced.
 
 use super::*;
-use crate::state::Store;
+use crate::state::KeyedStateStore;
 use crate::state::memory::MemoryStore;
 use object_store::ObjectStoreExt;
 use object_store::local::LocalFileSystem;
 use object_store::memory::InMemory;
 use std::sync::Arc;
 
-fn origin(epoch: u64) -> Origin {
-    Origin { operator: OperatorId(7), subtask: 0, incarnation: Incarnation(1), epoch: Epoch(epoch) }
+fn origin(epoch: u64) -> UploadOrigin {
+    UploadOrigin { operator: OperatorId(7), subtask: 0, incarnation: Incarnation(1), epoch: Epoch(epoch) }
 }
 
 fn in_memory() -> StoreRoot {

@@ -16,7 +16,7 @@ const DAY_MS: i64 = 86_400_000;
 
 /// The times at which windows downstream of a source can end. Between two such times the exact watermark makes no difference.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Ends {
+pub struct DownstreamWindowEnds {
     /// Step and phase: windows end at `phase + n * step`.
     grids: Vec<(i64, i64)>,
     /// Length of the longest window.
@@ -31,11 +31,11 @@ pub struct Ends {
     fills: bool,
 }
 
-impl Ends {
+impl DownstreamWindowEnds {
     /// Collects the windows downstream of an operator. Each path stops at its first window aggregate, whose output rows
     /// have their own times.
-    pub fn below(plan: &Plan, operator: OperatorId) -> Ends {
-        let (mut ends, mut next) = (Ends::default(), vec![operator]);
+    pub fn below(plan: &Plan, operator: OperatorId) -> DownstreamWindowEnds {
+        let (mut ends, mut next) = (DownstreamWindowEnds::default(), vec![operator]);
         while let Some(from) = next.pop() {
             for edge in plan.edges.iter().filter(|edge| edge.from == from) {
                 match plan.operator(edge.to).map(|operator| &operator.kind) {
@@ -81,8 +81,8 @@ impl Ends {
     }
 
     #[cfg(test)]
-    pub fn of(windows: &[(WindowKind, TimeDomain)]) -> Ends {
-        let mut ends = Ends::default();
+    pub fn of(windows: &[(WindowKind, TimeDomain)]) -> DownstreamWindowEnds {
+        let mut ends = DownstreamWindowEnds::default();
         windows.iter().for_each(|(window, time)| ends.add(window, *time, false));
         ends
     }
@@ -153,13 +153,13 @@ fn gcd(a: i64, b: i64) -> i64 {
 }
 
 /// Finds window ends, caching the last result because most rows are in order.
-struct Search<'a> {
-    ends: &'a Ends,
+struct WindowEndSearch<'a> {
+    ends: &'a DownstreamWindowEnds,
     /// The last search: its start time and the window end that it found.
     next: (i64, i64),
 }
 
-impl Search<'_> {
+impl WindowEndSearch<'_> {
     /// Whether a window that may contain a row of this `time` ends when the watermark moves from `before` to `after`.
     fn any(&mut self, time: i64, before: i64, after: i64) -> bool {
         if before >= after {
@@ -228,7 +228,7 @@ impl BatchTimes<'_> {
 
     /// Finds the rows before which the batch must be cut, each with the watermark of the preceding rows. `told` is the
     /// watermark already sent downstream.
-    pub fn cuts(&self, mut told: i64, ends: &Ends, into: &mut Vec<(usize, i64)>) {
+    pub fn cuts(&self, mut told: i64, ends: &DownstreamWindowEnds, into: &mut Vec<(usize, i64)>) {
         into.clear();
         if ends.is_none() {
             return;
@@ -236,7 +236,7 @@ impl BatchTimes<'_> {
         if ends.each {
             return self.advances(told, into);
         }
-        let mut search = Search { ends, next: (i64::MAX, i64::MIN) };
+        let mut search = WindowEndSearch { ends, next: (i64::MAX, i64::MIN) };
         self.behind(told, |row, time, reached| {
             if search.any(time, told, reached) {
                 into.push((row, reached));
@@ -247,12 +247,12 @@ impl BatchTimes<'_> {
 
     /// Finds the rows that are late in their own partition but not yet by `told`, the watermark sent downstream. Each
     /// is returned with the watermark of the rows before it. `reached` is the partition's watermark before the batch.
-    pub fn early(&self, reached: i64, told: i64, ends: &Ends, into: &mut Vec<(usize, i64)>) {
+    pub fn early(&self, reached: i64, told: i64, ends: &DownstreamWindowEnds, into: &mut Vec<(usize, i64)>) {
         into.clear();
         if ends.is_none() {
             return;
         }
-        let mut search = Search { ends, next: (i64::MAX, i64::MIN) };
+        let mut search = WindowEndSearch { ends, next: (i64::MAX, i64::MIN) };
         self.behind(reached, |row, time, reached| {
             if search.any(time, told, reached) {
                 into.push((row, reached));
@@ -267,9 +267,9 @@ mod tests {
     use rand::rngs::SmallRng;
     use rand::{Rng, SeedableRng};
 
-    fn ends(windows: &[WindowKind]) -> Ends {
+    fn ends(windows: &[WindowKind]) -> DownstreamWindowEnds {
         let windows: Vec<_> = windows.iter().map(|window| (window.clone(), TimeDomain::Event { column: 0 })).collect();
-        Ends::of(&windows)
+        DownstreamWindowEnds::of(&windows)
     }
 
     fn times(ticks: &[i64], delay_ticks: i64) -> BatchTimes<'_> {
@@ -304,7 +304,7 @@ mod tests {
         let nulls = NullBuffer::from(rows.map(|time| time != 120).to_vec());
         BatchTimes { nulls: Some(&nulls), ..times(&rows, 0) }.cuts(i64::MIN, &ends(&[TUMBLE]), &mut cuts);
         assert_eq!(cuts, [(5, 230)]);
-        times(&rows, 0).cuts(i64::MIN, &Ends::default(), &mut cuts);
+        times(&rows, 0).cuts(i64::MIN, &DownstreamWindowEnds::default(), &mut cuts);
         assert_eq!(cuts, [], "there is no window");
     }
 

@@ -1,13 +1,13 @@
-//! Watermark generation for one source subtask. [`EventTime`] takes the source's poll results and returns [`Step`]s:
+//! Watermark generation for one source subtask. [`SourceEventTime`] takes the source's poll results and returns [`SourceEmission`]s:
 //! the rows and watermarks that the task emits. No I/O and no clock.
 //!
-//! Each input partition has its own watermark, and [`lanes`] merges them. If the table declares `WATERMARK FOR`,
-//! [`row_time`] computes the rows' times, ignoring those from devices with a wrong clock ([`ahead`]). [`Pace`] selects
+//! Each input partition has its own watermark, and [`partition_watermarks`] merges them. If the table declares `WATERMARK FOR`,
+//! [`row_time`] computes the rows' times, ignoring those from devices with a wrong clock ([`future_timestamps`]). [`WatermarkPace`] selects
 //! one of three rules for advancing the watermark.
 
-mod ahead;
+mod future_timestamps;
 mod batch_cuts;
-mod lanes;
+mod partition_watermarks;
 mod parked;
 mod recent_rows;
 mod row_time;
@@ -17,7 +17,7 @@ mod task_tests;
 #[cfg(test)]
 mod tests;
 
-pub use parked::Parked;
+pub use parked::ParkedLateRows;
 
 use crate::connector::{PartitionTimes, PollResult, Source};
 use crate::error::Result;
@@ -25,18 +25,18 @@ use crate::expr::EvalContext;
 use crate::frame::END_OF_TIME;
 use crate::time::WatermarkChange;
 use arrow_array::RecordBatch;
-use batch_cuts::Ends;
+use batch_cuts::DownstreamWindowEnds;
 use ef_proto::ids::OperatorId;
 use ef_proto::plan::{self, Plan, WatermarkProgress};
-use lanes::Lanes;
-use recent_rows::{ROWS, RecentRows, SEEN_ROWS};
-use row_time::{RowTime, Watched};
-use settling::Settling;
+use partition_watermarks::PartitionWatermarks;
+use recent_rows::{ROWS, RecentRowsWatermark, SEEN_ROWS};
+use row_time::{RowTimeEvaluator, PrescanTimeEvaluator};
+use settling::SettledTimeTracker;
 use std::vec::Drain;
 
 /// An element that a source task emits: rows, a watermark or a status change.
 #[derive(Debug, PartialEq)]
-pub enum Step {
+pub enum SourceEmission {
     /// Announces that rows will follow, so that downstream tasks wait for this source's watermark.
     Announce,
     Rows(RecordBatch),
@@ -48,24 +48,24 @@ pub enum Step {
 }
 
 /// The rule by which a source's watermark advances.
-pub enum Pace {
+pub enum WatermarkPace {
     /// After every row. The downstream window ends determine where the exact watermark matters.
-    ByRow(Ends),
+    ByRow(DownstreamWindowEnds),
     /// For a bounded input: the watermark trails the recent rows and never passes older rows that the source knows are
     /// still to come.
-    LookAhead(RecentRows),
+    LookAhead(RecentRowsWatermark),
     /// Only at the end of the input.
     AtEnd,
 }
 
-pub struct EventTime {
-    pace: Pace,
+pub struct SourceEventTime {
+    pace: WatermarkPace,
     /// Computes the rows' event times. None: only the source's own watermarks are used, if it has any.
-    times: Option<RowTime>,
-    lanes: Lanes,
+    times: Option<RowTimeEvaluator>,
+    lanes: PartitionWatermarks,
     /// Late rows of partitions that are ahead of the merged watermark.
-    parked: Parked,
-    settling: Settling,
+    parked: ParkedLateRows,
+    settling: SettledTimeTracker,
     /// Whether the input is bounded.
     is_bounded: bool,
     idle_timeout_ms: Option<u64>,
@@ -75,46 +75,46 @@ pub struct EventTime {
     is_idle: bool,
     /// The time of the newest row, sent as the last watermark before the end. None if no operator needs it.
     newest_ms: Option<i64>,
-    steps: Vec<Step>,
+    steps: Vec<SourceEmission>,
     /// A reused buffer for the rows before which a batch is cut.
     cuts: Vec<(usize, i64)>,
 }
 
-impl EventTime {
+impl SourceEventTime {
     /// Creates the event time state for source operator `id`, whose `reader` is open. `parked` are the rows restored
     /// from its checkpoint.
     pub fn new(
         (plan, id): (&Plan, OperatorId),
         source: &plan::Source,
         reader: &mut dyn Source,
-        parked: Parked,
-    ) -> Result<EventTime> {
-        let ends = Ends::below(plan, id);
-        let settling = Settling::new(ends.is_in_order());
+        parked: ParkedLateRows,
+    ) -> Result<SourceEventTime> {
+        let ends = DownstreamWindowEnds::below(plan, id);
+        let settling = SettledTimeTracker::new(ends.is_in_order());
         let newest_ms = ends.fills().then_some(i64::MIN);
         let watermark = source.watermark.as_ref();
         let is_bounded = reader.bounded();
         let pace = match watermark.map_or(WatermarkProgress::ByRow, |watermark| watermark.progress) {
             WatermarkProgress::LookAhead if is_bounded && ends.has_windows() => {
                 let sees_ahead = reader.partition_times().is_some_and(|times| times.sees_ahead());
-                Pace::LookAhead(RecentRows::new(if sees_ahead { SEEN_ROWS } else { ROWS }))
+                WatermarkPace::LookAhead(RecentRowsWatermark::new(if sees_ahead { SEEN_ROWS } else { ROWS }))
             }
-            WatermarkProgress::AtEnd if is_bounded => Pace::AtEnd,
-            _ => Pace::ByRow(ends),
+            WatermarkProgress::AtEnd if is_bounded => WatermarkPace::AtEnd,
+            _ => WatermarkPace::ByRow(ends),
         };
-        let times = watermark.map(|watermark| RowTime::compile(watermark, &source.physical)).transpose()?;
+        let times = watermark.map(|watermark| RowTimeEvaluator::compile(watermark, &source.physical)).transpose()?;
         let idle_timeout_ms = watermark.and_then(|watermark| watermark.idle_timeout_ms);
-        let times = times.filter(|_| newest_ms.is_some() || !matches!(pace, Pace::AtEnd));
-        Ok(EventTime { idle_timeout_ms, parked, settling, newest_ms, ..EventTime::with(pace, times, is_bounded) })
+        let times = times.filter(|_| newest_ms.is_some() || !matches!(pace, WatermarkPace::AtEnd));
+        Ok(SourceEventTime { idle_timeout_ms, parked, settling, newest_ms, ..SourceEventTime::with(pace, times, is_bounded) })
     }
 
-    fn with(pace: Pace, times: Option<RowTime>, is_bounded: bool) -> EventTime {
-        EventTime {
+    fn with(pace: WatermarkPace, times: Option<RowTimeEvaluator>, is_bounded: bool) -> SourceEventTime {
+        SourceEventTime {
             times,
             pace,
-            lanes: Lanes::default(),
-            parked: Parked::default(),
-            settling: Settling::default(),
+            lanes: PartitionWatermarks::default(),
+            parked: ParkedLateRows::default(),
+            settling: SettledTimeTracker::default(),
             is_bounded,
             idle_timeout_ms: None,
             is_announced: !is_bounded,
@@ -138,25 +138,25 @@ impl EventTime {
 
     /// How many rows had a time too far ahead to move the watermark, and the first such time in milliseconds.
     pub fn ahead_rows(&self) -> (u64, Option<i64>) {
-        self.times.as_ref().map_or((0, None), RowTime::ahead_rows)
+        self.times.as_ref().map_or((0, None), RowTimeEvaluator::ahead_rows)
     }
 
     /// Whether the source must pre-scan its input before the first poll.
     pub fn looks_ahead(&self) -> bool {
-        matches!(self.pace, Pace::LookAhead(_))
+        matches!(self.pace, WatermarkPace::LookAhead(_))
     }
 
     /// Lets the source pre-scan part of its input. Returns true when the scan is complete.
     pub fn look_ahead(&mut self, source: &mut dyn Source, now_ms: i64) -> Result<bool> {
         match (&mut self.times, source.partition_times()) {
-            (Some(time), Some(source)) => source.look_ahead(&mut Watched { time, now_ms }),
+            (Some(time), Some(source)) => source.look_ahead(&mut PrescanTimeEvaluator { time, now_ms }),
             _ => Ok(true),
         }
     }
 
     /// Called before the first poll. Announces rows early if the first watermark may take long.
-    pub fn start(&mut self) -> Drain<'_, Step> {
-        if !matches!(self.pace, Pace::ByRow(_)) {
+    pub fn start(&mut self) -> Drain<'_, SourceEmission> {
+        if !matches!(self.pace, WatermarkPace::ByRow(_)) {
             self.announce();
         }
         self.steps.drain(..)
@@ -169,7 +169,7 @@ impl EventTime {
         rows: Option<RecordBatch>,
         source: Option<&dyn PartitionTimes>,
         now_ms: i64,
-    ) -> Result<Drain<'_, Step>> {
+    ) -> Result<Drain<'_, SourceEmission>> {
         if !matches!(polled, PollResult::End) {
             self.announce();
         }
@@ -203,8 +203,8 @@ impl EventTime {
     }
 
     /// Handles a poll that found nothing to read.
-    pub fn wait(&mut self, now_ms: i64) -> Drain<'_, Step> {
-        if let Pace::LookAhead(recent) = &mut self.pace {
+    pub fn wait(&mut self, now_ms: i64) -> Drain<'_, SourceEmission> {
+        if let WatermarkPace::LookAhead(recent) = &mut self.pace {
             let change = recent.waited(now_ms);
             self.send(change);
         }
@@ -221,7 +221,7 @@ impl EventTime {
     }
 
     /// Must be called every few milliseconds.
-    pub fn on_clock(&mut self, now_ms: i64) -> Drain<'_, Step> {
+    pub fn on_clock(&mut self, now_ms: i64) -> Drain<'_, SourceEmission> {
         if !self.is_bounded && self.settling.is_overdue(self.watermark, now_ms) {
             self.settle();
         }
@@ -229,7 +229,7 @@ impl EventTime {
     }
 
     /// Handles the end of input: advances to the end of time, so that all windows fire.
-    pub fn end(&mut self) -> Drain<'_, Step> {
+    pub fn end(&mut self) -> Drain<'_, SourceEmission> {
         self.release(END_OF_TIME);
         if let Some(newest_ms) = self.newest_ms.filter(|newest_ms| *newest_ms > self.watermark) {
             self.advance(newest_ms);
@@ -246,14 +246,14 @@ impl EventTime {
 
     fn count_again(&mut self) {
         self.is_idle = false;
-        self.steps.push(Step::Announce);
+        self.steps.push(SourceEmission::Announce);
     }
 
     fn open(&mut self, lane: usize, source: Option<&dyn PartitionTimes>) {
         let reached = source.and_then(|source| match self.pace {
-            Pace::ByRow(_) => source.restored_watermark(lane),
-            Pace::LookAhead(_) => source.least_ahead(lane),
-            Pace::AtEnd => None,
+            WatermarkPace::ByRow(_) => source.restored_watermark(lane),
+            WatermarkPace::LookAhead(_) => source.least_ahead(lane),
+            WatermarkPace::AtEnd => None,
         });
         match reached {
             Some(watermark) => self.lanes.open_at(lane, watermark),
@@ -271,14 +271,14 @@ impl EventTime {
         now_ms: i64,
     ) -> Result<WatermarkChange> {
         let Some(time) = &mut self.times else {
-            self.steps.push(Step::Rows(rows));
+            self.steps.push(SourceEmission::Rows(rows));
             return Ok(WatermarkChange::None);
         };
         let times = time.evaluate(decoded, &EvalContext::at(now_ms))?;
         // In a bounded source, lateness is decided separately for each partition.
         let several = self.is_bounded && self.lanes.are_several();
         let mut cuts = std::mem::take(&mut self.cuts);
-        if let Pace::ByRow(ends) = &self.pace {
+        if let WatermarkPace::ByRow(ends) = &self.pace {
             let reached = self.lanes.watermarks()[lane];
             let (batch, ends) = (time.batch(&times, now_ms), ends);
             match several {
@@ -294,26 +294,26 @@ impl EventTime {
         }
         let is_doubted = time.ahead_rows().0 > doubted;
         match &mut self.pace {
-            Pace::LookAhead(recent) => {
+            WatermarkPace::LookAhead(recent) => {
                 let least = span.map(|(least, _)| time.millis(least));
                 recent.read(rows.num_rows() as u64, least, now_ms);
                 let ahead = source.and_then(|source| source.least_ahead(lane));
                 reached = ahead.or(least.map(|least| least.saturating_sub(time.delay_ms())));
-                self.steps.push(Step::Rows(rows));
+                self.steps.push(SourceEmission::Rows(rows));
             }
             _ if several => {
                 let rows = self.parked.park_early(rows, &cuts)?;
-                self.steps.push(Step::Rows(rows));
+                self.steps.push(SourceEmission::Rows(rows));
             }
             _ => {
                 let mut from = 0;
                 for (to, watermark) in cuts.drain(..) {
-                    self.steps.push(Step::Rows(rows.slice(from, to - from)));
+                    self.steps.push(SourceEmission::Rows(rows.slice(from, to - from)));
                     let change = self.lanes.advance(lane, watermark);
                     self.merged(change);
                     from = to;
                 }
-                self.steps.push(Step::Rows(rows.slice(from, rows.num_rows() - from)));
+                self.steps.push(SourceEmission::Rows(rows.slice(from, rows.num_rows() - from)));
             }
         }
         self.cuts = cuts;
@@ -327,9 +327,9 @@ impl EventTime {
     /// Handles a possible change of the merged partition watermark.
     fn merged(&mut self, change: WatermarkChange) {
         let change = match &mut self.pace {
-            Pace::ByRow(_) => change,
-            Pace::LookAhead(recent) => recent.allow(change),
-            Pace::AtEnd => WatermarkChange::None,
+            WatermarkPace::ByRow(_) => change,
+            WatermarkPace::LookAhead(recent) => recent.allow(change),
+            WatermarkPace::AtEnd => WatermarkChange::None,
         };
         if let WatermarkChange::Advanced(watermark) | WatermarkChange::Idle(Some(watermark)) = change {
             self.release(watermark);
@@ -343,7 +343,7 @@ impl EventTime {
             if reached > self.watermark {
                 self.advance(reached);
             }
-            self.steps.push(Step::Rows(rows));
+            self.steps.push(SourceEmission::Rows(rows));
         }
     }
 
@@ -358,7 +358,7 @@ impl EventTime {
                 }
                 self.is_idle = true;
                 let silent_ms = self.idle_timeout_ms.map(|_| self.lanes.silent_ms());
-                self.steps.push(Step::Idle(silent_ms));
+                self.steps.push(SourceEmission::Idle(silent_ms));
             }
         }
     }
@@ -366,14 +366,14 @@ impl EventTime {
     fn advance(&mut self, watermark: i64) {
         self.settling.stir();
         (self.watermark, self.is_idle) = (watermark, false);
-        self.steps.push(Step::Watermark(watermark));
+        self.steps.push(SourceEmission::Watermark(watermark));
     }
 
     /// Reports downstream that event time has settled, unless that is already known. An idle mark implies it, and
     /// another message would make downstream tasks wait for this source again.
     fn settle(&mut self) {
         if !self.is_idle && self.settling.is_due(self.watermark) {
-            self.steps.push(Step::Settled(self.watermark));
+            self.steps.push(SourceEmission::Settled(self.watermark));
         }
     }
 }

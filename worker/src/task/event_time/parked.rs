@@ -18,13 +18,13 @@ use std::collections::BTreeMap;
 const MAGIC: &[u8; 8] = b"\0parked\x01";
 
 #[derive(Default)]
-pub struct Parked {
+pub struct ParkedLateRows {
     /// The parked rows, ordered by the watermark that they wait for, then by read order.
     rows: BTreeMap<(i64, u64), RecordBatch>,
     count: u64,
 }
 
-impl Parked {
+impl ParkedLateRows {
     /// Parks the `early` rows of a batch, each until its associated watermark, and returns the other rows.
     pub fn park_early(&mut self, rows: RecordBatch, early: &[(usize, i64)]) -> Result<RecordBatch> {
         if early.is_empty() {
@@ -70,7 +70,7 @@ impl Parked {
         Ok(bytes)
     }
 
-    /// Restores the parked rows from a blob written by [`Parked::with`], leaving only the position in it.
+    /// Restores the parked rows from a blob written by [`ParkedLateRows::with`], leaving only the position in it.
     pub fn take(&mut self, blob: &mut Vec<u8>, schema: &SchemaRef) -> Result<()> {
         let Some(mut rest) = blob.strip_prefix(MAGIC) else { return Ok(()) };
         for _ in 0..number(&mut rest)? {
@@ -113,13 +113,13 @@ mod tests {
 
     #[test]
     fn rows_are_released_by_watermark_then_read_order_also_after_a_checkpoint() {
-        let mut parked = Parked::default();
+        let mut parked = ParkedLateRows::default();
         assert_eq!(parked.with(b"{}".to_vec()).expect("nothing waits"), b"{}");
         for (watermark, numbers) in [(7, &[1, 2][..]), (-3, &[3]), (7, &[4]), (9, &[5, 6])] {
             parked.park(watermark, rows(numbers));
         }
         let mut blob = parked.with(b"{}".to_vec()).expect("encodes");
-        let mut again = Parked::default();
+        let mut again = ParkedLateRows::default();
         again.take(&mut blob, &rows(&[]).schema()).expect("reads back");
         assert_eq!(blob, b"{}");
         for parked in [&mut parked, &mut again] {
@@ -128,7 +128,7 @@ mod tests {
             assert_eq!(found, [(-3, rows(&[3])), (7, rows(&[1, 2])), (7, rows(&[4]))]);
             assert_eq!(parked.next(9), Some((9, rows(&[5, 6]))));
         }
-        let mut cut = Parked::default();
+        let mut cut = ParkedLateRows::default();
         parked.park(1, rows(&[1]));
         let whole = parked.with(vec![]).expect("encodes");
         for length in MAGIC.len()..whole.len() {

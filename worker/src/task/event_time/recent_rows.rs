@@ -20,19 +20,19 @@ const AGE_MS: i64 = 1_000;
 
 /// The position, read time and minimum event time of one recent batch.
 #[derive(Clone, Copy, Debug)]
-struct Stretch {
+struct RecentBatch {
     /// Number of rows read up to the end of the batch.
     end: u64,
     read_at: i64,
     least: i64,
 }
 
-pub struct RecentRows {
+pub struct RecentRowsWatermark {
     /// The number of rows that count as recent.
     length: u64,
     rows: u64,
     /// A sliding-window minimum: the recent batches not followed by older rows, so that their minimum times ascend.
-    stretches: VecDeque<Stretch>,
+    stretches: VecDeque<RecentBatch>,
     /// Whether any rows have stopped being recent.
     past: bool,
     /// The merged watermark of the partitions, and the last watermark sent downstream.
@@ -41,9 +41,9 @@ pub struct RecentRows {
     idle: bool,
 }
 
-impl RecentRows {
-    pub fn new(length: u64) -> RecentRows {
-        RecentRows { length, rows: 0, stretches: VecDeque::new(), past: false, reached: None, sent: None, idle: false }
+impl RecentRowsWatermark {
+    pub fn new(length: u64) -> RecentRowsWatermark {
+        RecentRowsWatermark { length, rows: 0, stretches: VecDeque::new(), past: false, reached: None, sent: None, idle: false }
     }
 
     /// Records a batch. `least` is its minimum event time, if it has one.
@@ -51,7 +51,7 @@ impl RecentRows {
         self.rows += rows;
         if let Some(least) = least {
             while self.stretches.pop_back_if(|stretch| stretch.least >= least).is_some() {}
-            self.stretches.push_back(Stretch { end: self.rows, read_at: now_ms, least });
+            self.stretches.push_back(RecentBatch { end: self.rows, read_at: now_ms, least });
         }
         while self.stretches.pop_front_if(|stretch| stretch.end + self.length <= self.rows).is_some() {}
         self.past |= self.rows >= self.length;
@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn no_watermark_is_sent_until_enough_rows_are_read() {
-        let mut recent = RecentRows::new(ROWS);
+        let mut recent = RecentRowsWatermark::new(ROWS);
         for batch in 0..ROWS / BATCH - 1 {
             recent.read(BATCH, Some(batch as i64), 0);
             assert_eq!(recent.allow(WatermarkChange::Advanced(batch as i64)), WatermarkChange::None);
@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn future_time_has_no_effect_and_old_time_holds_the_watermark_while_recent() {
-        let mut recent = RecentRows::new(ROWS);
+        let mut recent = RecentRowsWatermark::new(ROWS);
         let mut sent = Vec::new();
         for batch in 0..60 {
             let least = if batch == 20 { 3 } else { batch };
@@ -142,7 +142,7 @@ mod tests {
 
     #[test]
     fn rows_of_a_waiting_input_stay_recent_for_a_second() {
-        let mut recent = RecentRows::new(ROWS);
+        let mut recent = RecentRowsWatermark::new(ROWS);
         recent.read(2, Some(100), 5_000);
         assert_eq!(recent.allow(WatermarkChange::Advanced(90)), WatermarkChange::None);
         assert_eq!(recent.waited(5_999), WatermarkChange::None);
@@ -154,7 +154,7 @@ mod tests {
 
     #[test]
     fn idle_input_does_not_hold_back_the_watermark_until_it_has_rows() {
-        let mut recent = RecentRows::new(ROWS);
+        let mut recent = RecentRowsWatermark::new(ROWS);
         recent.read(2, Some(100), 0);
         assert_eq!(recent.allow(WatermarkChange::Advanced(90)), WatermarkChange::None);
         assert_eq!(recent.allow(WatermarkChange::Idle(None)), WatermarkChange::Idle(Some(90)));
@@ -166,7 +166,7 @@ mod tests {
     fn row_is_late_only_after_a_full_run_of_newer_rows() {
         for seed in 0..50 {
             let mut rng = SmallRng::seed_from_u64(seed);
-            let (mut recent, mut read, mut reached, mut sent) = (RecentRows::new(ROWS), Vec::new(), i64::MIN, i64::MIN);
+            let (mut recent, mut read, mut reached, mut sent) = (RecentRowsWatermark::new(ROWS), Vec::new(), i64::MIN, i64::MIN);
             for batch in 0..200 {
                 let rows = rng.random_range(1..3 * BATCH);
                 let disorder = if rng.random_bool(0.03) { 2000 } else { 20 };

@@ -1,7 +1,7 @@
 //! Computes the event times of rows and the watermark of a batch: the maximum of the table's watermark expression,
-//! ignoring times too far in the future ([`super::ahead`]).
+//! ignoring times too far in the future ([`super::future_timestamps`]).
 
-use super::ahead::Ahead;
+use super::future_timestamps::FutureTimestampFilter;
 use super::batch_cuts::BatchTimes;
 use crate::connector::EventTimeExtractor;
 use crate::error::{Error, Result};
@@ -14,17 +14,17 @@ use ef_proto::plan::WatermarkSpec;
 use ef_proto::schema::{DataType, Schema, TimestampUnit};
 
 /// Evaluates `WATERMARK FOR … AS …`.
-pub struct RowTime {
+pub struct RowTimeEvaluator {
     program: CompiledExpr,
     unit: TimestampUnit,
     /// The watermark delay. It is subtracted from the maximum, so `ts - INTERVAL` needs no subtraction per row.
     delay_ticks: i64,
     /// Filters out far-future times. None: all times are accepted.
-    ahead: Option<Ahead>,
+    ahead: Option<FutureTimestampFilter>,
 }
 
-impl RowTime {
-    pub fn compile(watermark: &WatermarkSpec, input: &Schema) -> Result<RowTime> {
+impl RowTimeEvaluator {
+    pub fn compile(watermark: &WatermarkSpec, input: &Schema) -> Result<RowTimeEvaluator> {
         let expr = &watermark.expr;
         let (DataType::Timestamp(unit) | DataType::TimestampLtz(unit)) = expr.ty else {
             return Err(Error::invalid(format!(
@@ -42,8 +42,8 @@ impl RowTime {
             },
             _ => (expr, 0),
         };
-        let ahead = watermark.max_ahead_ms.map(Ahead::new);
-        Ok(RowTime { program: CompiledExpr::compile(expr, input)?, unit, delay_ticks, ahead })
+        let ahead = watermark.max_ahead_ms.map(FutureTimestampFilter::new);
+        Ok(RowTimeEvaluator { program: CompiledExpr::compile(expr, input)?, unit, delay_ticks, ahead })
     }
 
     /// The time of every row, in the unit of the expression and without its delay.
@@ -121,12 +121,12 @@ impl RowTime {
 }
 
 /// Computes event times for a source that pre-scans its input.
-pub struct Watched<'a> {
-    pub time: &'a mut RowTime,
+pub struct PrescanTimeEvaluator<'a> {
+    pub time: &'a mut RowTimeEvaluator,
     pub now_ms: i64,
 }
 
-impl EventTimeExtractor for Watched<'_> {
+impl EventTimeExtractor for PrescanTimeEvaluator<'_> {
     fn of(&mut self, batch: &RecordBatch) -> Result<Vec<Option<i64>>> {
         let times = self.time.evaluate(batch, &EvalContext::at(self.now_ms))?;
         Ok(self.time.all_ms(&times))

@@ -9,7 +9,7 @@ use crate::frame::END_OF_TIME;
 const STANDS_MS: i64 = 200;
 
 #[derive(Debug, Default)]
-pub struct Settling {
+pub struct SettledTimeTracker {
     /// Whether a downstream operator emits rows in time order and so needs the notification.
     matters: bool,
     /// The watermark last reported as settled; None if there were rows since.
@@ -18,9 +18,9 @@ pub struct Settling {
     stands: Option<(i64, i64)>,
 }
 
-impl Settling {
-    pub fn new(matters: bool) -> Settling {
-        Settling { matters, ..Settling::default() }
+impl SettledTimeTracker {
+    pub fn new(matters: bool) -> SettledTimeTracker {
+        SettledTimeTracker { matters, ..SettledTimeTracker::default() }
     }
 
     /// Records that new rows or a new watermark were emitted.
@@ -52,18 +52,18 @@ mod tests {
 
     #[test]
     fn settled_is_reported_once_until_new_rows_arrive() {
-        let mut settling = Settling::new(true);
+        let mut settling = SettledTimeTracker::new(true);
         assert_eq!([settling.is_due(i64::MIN), settling.is_due(5), settling.is_due(5)], [false, true, false]);
         settling.stir();
         assert_eq!([settling.is_due(5), settling.is_due(5), settling.is_due(6)], [true, false, true]);
         settling.stir();
         assert!(!settling.is_due(END_OF_TIME));
-        assert!(!Settling::new(false).is_due(5), "nobody waits for it");
+        assert!(!SettledTimeTracker::new(false).is_due(5), "nobody waits for it");
     }
 
     #[test]
     fn silent_partition_does_not_hold_rows_forever_while_others_are_read() {
-        let mut settling = Settling::new(true);
+        let mut settling = SettledTimeTracker::new(true);
         let overdue: Vec<bool> = (0..5).map(|step| settling.is_overdue(7, step * 100)).collect();
         assert_eq!(overdue, [false, false, true, true, true]);
         assert!(!settling.is_overdue(8, 500));

@@ -1,17 +1,17 @@
 //! Tests a source task's event time on real files. With look-ahead, no row of a bounded input is late, for any row
 //! order, file split or crash point. With per-row watermarks, exactly the rows that are late by definition are.
 
-use super::super::{Body, Control, Events, Exit, Node, Out, Outputs, SourceTask, Target, TaskEvent};
-use super::batch_cuts::Ends;
-use super::{EventTime, Pace, Parked, RecentRows, RowTime, Settling};
+use super::super::{OperatorOrSink, TaskControlMessage, TaskEventSender, TaskExit, TaskNode, OutputEdge, OperatorOutputs, SourceTask, OutputTarget, TaskToAgentEvent};
+use super::batch_cuts::DownstreamWindowEnds;
+use super::{SourceEventTime, WatermarkPace, ParkedLateRows, RecentRowsWatermark, RowTimeEvaluator, SettledTimeTracker};
 use crate::connector::{SubtaskContext, PollResult, Sink, Source, SourceBatch, source_trait};
 use crate::error::Result;
-use crate::exchange::{Gate, Sender, gate};
+use crate::exchange::{InputGate, GateSender, gate};
 use crate::expr::CompiledCalc;
 use crate::frame::END_OF_TIME;
 use crate::metrics::OperatorMetrics;
-use crate::operator::{Operator, Scope};
-use crate::state::{MemoryStore, Store};
+use crate::operator::{StreamOperator, OperatorContext};
+use crate::state::{MemoryStore, KeyedStateStore};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Int64Type, TimestampMillisecondType};
 use arrow_array::{Array, ArrayRef, Int64Array, RecordBatch, TimestampMillisecondArray};
@@ -35,7 +35,7 @@ const MINUTE: i64 = 60_000;
 
 /// The input that a source's downstream operator received: each row's number and time, with the watermark at its arrival.
 #[derive(Clone, Debug)]
-struct Seen {
+struct ObservedInput {
     rows: Vec<(i64, Option<i64>, i64)>,
     watermark: i64,
     /// The watermark of each notification that event time had settled.
@@ -43,14 +43,14 @@ struct Seen {
 }
 
 /// An operator that records its input. After `rows` rows it triggers a checkpoint, and saves what it had seen by then.
-struct Watches {
-    seen: Arc<Mutex<Seen>>,
-    kept: Arc<Mutex<Option<Seen>>>,
-    trigger: Option<(usize, Sender<Control>)>,
+struct RecordingOperator {
+    seen: Arc<Mutex<ObservedInput>>,
+    kept: Arc<Mutex<Option<ObservedInput>>>,
+    trigger: Option<(usize, GateSender<TaskControlMessage>)>,
 }
 
-impl Operator for Watches {
-    fn on_batch(&mut self, _: usize, batch: RecordBatch, _: &mut Scope<'_>) -> Result<()> {
+impl StreamOperator for RecordingOperator {
+    fn on_batch(&mut self, _: usize, batch: RecordBatch, _: &mut OperatorContext<'_>) -> Result<()> {
         let mut seen = self.seen.lock().expect("no panic");
         let (numbers, times) =
             (batch.column(0).as_primitive::<Int64Type>(), batch.column(1).as_primitive::<TimestampMillisecondType>());
@@ -60,23 +60,23 @@ impl Operator for Watches {
                 .map(|row| (numbers.value(row), times.is_valid(row).then(|| times.value(row)), watermark)),
         );
         if let Some((_, sender)) = self.trigger.take_if(|(rows, _)| *rows <= seen.rows.len()) {
-            sender.control(Control::Trigger(Epoch(1), 0));
+            sender.control(TaskControlMessage::Trigger(Epoch(1), 0));
         }
         Ok(())
     }
 
-    fn on_watermark(&mut self, watermark: i64, _: &mut Scope<'_>) -> Result<()> {
+    fn on_watermark(&mut self, watermark: i64, _: &mut OperatorContext<'_>) -> Result<()> {
         let mut seen = self.seen.lock().expect("no panic");
         seen.watermark = seen.watermark.max(watermark);
         Ok(())
     }
 
-    fn on_settled(&mut self, watermark: i64, _: &mut Scope<'_>) -> Result<()> {
+    fn on_settled(&mut self, watermark: i64, _: &mut OperatorContext<'_>) -> Result<()> {
         self.seen.lock().expect("no panic").settled.push(watermark);
         Ok(())
     }
 
-    fn snapshot(&mut self, _: &mut dyn Store) -> Result<Vec<u8>> {
+    fn snapshot(&mut self, _: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
         *self.kept.lock().expect("no panic") = Some(self.seen.lock().expect("no panic").clone());
         Ok(Vec::new())
     }
@@ -86,7 +86,7 @@ struct Job<'a> {
     path: &'a Path,
     split_bytes: u64,
     parallelism: u32,
-    pace: &'a dyn Fn() -> Pace,
+    pace: &'a dyn Fn() -> WatermarkPace,
 }
 
 impl Job<'_> {
@@ -121,7 +121,7 @@ impl Job<'_> {
     }
 
     /// Runs one subtask to its end, or until its checkpoint, in which case its position is returned too.
-    fn run(&self, index: u32, restored: &[Vec<u8>], stop_at: Option<usize>, watermark: i64) -> (Seen, Option<Vec<u8>>) {
+    fn run(&self, index: u32, restored: &[Vec<u8>], stop_at: Option<usize>, watermark: i64) -> (ObservedInput, Option<Vec<u8>>) {
         let plan = self.plan();
         let place = SubtaskContext {
             table: "t".into(),
@@ -141,38 +141,38 @@ impl Job<'_> {
             bridges: Default::default(),
             obstacles: Default::default(),
         };
-        let (mut parked, mut restored) = (Parked::default(), restored.to_vec());
+        let (mut parked, mut restored) = (ParkedLateRows::default(), restored.to_vec());
         for blob in &mut restored {
             parked.take(blob, &plan.physical.to_arrow()).expect("rows that have waited");
         }
         let source = source(&plan, &place, &restored, Box::new(|| 0)).expect("opens");
-        let gate = gate::<Control>(0, 1 << 20);
-        let seen = Arc::new(Mutex::new(Seen { rows: vec![], watermark, settled: vec![] }));
+        let gate = gate::<TaskControlMessage>(0, 1 << 20);
+        let seen = Arc::new(Mutex::new(ObservedInput { rows: vec![], watermark, settled: vec![] }));
         let kept = Arc::new(Mutex::new(None));
         let trigger = stop_at.map(|rows| (rows, gate.sender(0)));
-        let watches = Body::Operator(Box::new(Watches { seen: seen.clone(), kept: kept.clone(), trigger }));
+        let watches = OperatorOrSink::Operator(Box::new(RecordingOperator { seen: seen.clone(), kept: kept.clone(), trigger }));
         let (events, mut said) = tokio::sync::mpsc::channel(16);
         let control = gate.sender(0);
-        let time = RowTime::compile(plan.watermark.as_ref().expect("above"), &plan.physical).expect("a time");
-        let event_time = EventTime { parked, ..EventTime::with((self.pace)(), Some(time), true) };
+        let time = RowTimeEvaluator::compile(plan.watermark.as_ref().expect("above"), &plan.physical).expect("a time");
+        let event_time = SourceEventTime { parked, ..SourceEventTime::with((self.pace)(), Some(time), true) };
         let task = task(source, &plan, event_time, watches, gate, events);
         let running = std::thread::spawn(move || task.run());
         let mut position = None;
         while let Some(event) = said.blocking_recv() {
             match event {
-                TaskEvent::Snapshot { mut nodes, .. } => {
+                TaskToAgentEvent::Snapshot { mut nodes, .. } => {
                     position = Some(nodes.swap_remove(0).blob);
                     break;
                 }
-                TaskEvent::Ended { .. } if stop_at.is_none() => break,
-                TaskEvent::Ended { .. } => control.control(Control::Trigger(Epoch(1), 0)),
+                TaskToAgentEvent::Ended { .. } if stop_at.is_none() => break,
+                TaskToAgentEvent::Ended { .. } => control.control(TaskControlMessage::Trigger(Epoch(1), 0)),
                 other => panic!("{other:?}"),
             }
         }
-        control.cancel(Control::Cancel);
+        control.cancel(TaskControlMessage::Cancel);
         match running.join().expect("no panic") {
-            Exit::Cancelled => {}
-            Exit::Failed(_, error) => panic!("{error}"),
+            TaskExit::Cancelled => {}
+            TaskExit::Failed(_, error) => panic!("{error}"),
         }
         let kept = kept.lock().expect("no panic").take();
         let seen = seen.lock().expect("no panic").clone();
@@ -185,16 +185,16 @@ impl Job<'_> {
 fn task(
     source: Box<dyn Source>,
     plan: &plan::Source,
-    event_time: EventTime,
-    below: Body,
-    gate: Gate<Control>,
-    events: Events,
+    event_time: SourceEventTime,
+    below: OperatorOrSink,
+    gate: InputGate<TaskControlMessage>,
+    events: TaskEventSender,
 ) -> SourceTask {
     let [subtask, lower] = [1, 2].map(|operator| SubtaskId { operator: OperatorId(operator), index: 0 });
-    let outputs = |operator, outs| Outputs { operator, outs, metrics: OperatorMetrics::new(), now_ms: 0 };
+    let outputs = |operator, outs| OperatorOutputs { operator, outs, metrics: OperatorMetrics::new(), now_ms: 0 };
     let store = Box::new(MemoryStore::new(String::new(), 0..0));
-    let below = Node::new(lower, "below".into(), below, store, outputs(lower.operator, vec![]), 1 << 20);
-    let out = Out { output: EdgeOutput::Main, target: Target::Node(Box::new(below)) };
+    let below = TaskNode::new(lower, "below".into(), below, store, outputs(lower.operator, vec![]), 1 << 20);
+    let out = OutputEdge { output: EdgeOutput::Main, target: OutputTarget::Node(Box::new(below)) };
     let calc = Calc { filter: None, project: plan.project.clone() };
     SourceTask {
         subtask,
@@ -212,9 +212,9 @@ fn task(
 }
 
 /// A source that returns these poll results and then ends.
-struct Says(VecDeque<PollResult>);
+struct ScriptedPollSource(VecDeque<PollResult>);
 
-impl Source for Says {
+impl Source for ScriptedPollSource {
     fn poll(&mut self, _: &[i64]) -> Result<PollResult> {
         Ok(self.0.pop_front().unwrap_or(PollResult::End))
     }
@@ -236,12 +236,12 @@ fn row(plan: &plan::Source, lane: usize, n: i64) -> PollResult {
 }
 
 /// A sink with capacity for a limited number of rows.
-struct Holds {
+struct LimitedCapacitySink {
     room: Arc<AtomicUsize>,
     rows: Arc<AtomicUsize>,
 }
 
-impl Sink for Holds {
+impl Sink for LimitedCapacitySink {
     fn write(&mut self, batch: &RecordBatch) -> Result<()> {
         self.rows.fetch_add(batch.num_rows(), Ordering::SeqCst);
         Ok(())
@@ -258,47 +258,47 @@ impl Sink for Holds {
 
 #[test]
 fn checkpoints_continue_while_a_sink_is_full() {
-    let plan = Job { path: Path::new(""), split_bytes: 0, parallelism: 1, pace: &|| Pace::AtEnd }.plan();
+    let plan = Job { path: Path::new(""), split_bytes: 0, parallelism: 1, pace: &|| WatermarkPace::AtEnd }.plan();
     let says = std::iter::once(PollResult::Opened(0)).chain((0..5).map(|n| row(&plan, 0, n)));
     let (room, rows) = (Arc::new(AtomicUsize::new(2)), Arc::new(AtomicUsize::new(0)));
-    let sink = Body::Sink(Box::new(Holds { room: room.clone(), rows: rows.clone() }));
+    let sink = OperatorOrSink::Sink(Box::new(LimitedCapacitySink { room: room.clone(), rows: rows.clone() }));
     let (events, mut said) = tokio::sync::mpsc::channel(16);
-    let gate = gate::<Control>(0, 1 << 20);
+    let gate = gate::<TaskControlMessage>(0, 1 << 20);
     let control = gate.sender(0);
-    let event_time = EventTime::with(Pace::AtEnd, None, true);
-    let mut task = task(Box::new(Says(says.collect())), &plan, event_time, sink, gate, events);
+    let event_time = SourceEventTime::with(WatermarkPace::AtEnd, None, true);
+    let mut task = task(Box::new(ScriptedPollSource(says.collect())), &plan, event_time, sink, gate, events);
     let time = AtomicI64::new(0);
     task.clock = Arc::new(move || time.fetch_add(10, Ordering::SeqCst));
     let running = std::thread::spawn(move || task.run());
     while rows.load(Ordering::SeqCst) < 2 {
         std::thread::yield_now();
     }
-    control.control(Control::Trigger(Epoch(1), 0));
-    assert!(matches!(said.blocking_recv(), Some(TaskEvent::Snapshot { epoch: Epoch(1), .. })));
+    control.control(TaskControlMessage::Trigger(Epoch(1), 0));
+    assert!(matches!(said.blocking_recv(), Some(TaskToAgentEvent::Snapshot { epoch: Epoch(1), .. })));
     assert_eq!(rows.load(Ordering::SeqCst), 2, "no row is read while the sink is full");
     room.store(usize::MAX, Ordering::SeqCst);
-    assert!(matches!(said.blocking_recv(), Some(TaskEvent::Ended { .. })));
+    assert!(matches!(said.blocking_recv(), Some(TaskToAgentEvent::Ended { .. })));
     assert_eq!(rows.load(Ordering::SeqCst), 5);
-    control.cancel(Control::Cancel);
-    assert!(matches!(running.join().expect("no panic"), Exit::Cancelled));
+    control.cancel(TaskControlMessage::Cancel);
+    assert!(matches!(running.join().expect("no panic"), TaskExit::Cancelled));
 }
 
 /// Runs a source that returns the scripted poll results, and returns what the downstream operator saw.
-fn seen(says: impl FnOnce(&plan::Source) -> Vec<PollResult>) -> Seen {
-    let plan = Job { path: Path::new(""), split_bytes: 0, parallelism: 1, pace: &|| Pace::AtEnd }.plan();
-    let says = Box::new(Says(says(&plan).into()));
-    let seen = Arc::new(Mutex::new(Seen { rows: vec![], watermark: i64::MIN, settled: vec![] }));
+fn seen(says: impl FnOnce(&plan::Source) -> Vec<PollResult>) -> ObservedInput {
+    let plan = Job { path: Path::new(""), split_bytes: 0, parallelism: 1, pace: &|| WatermarkPace::AtEnd }.plan();
+    let says = Box::new(ScriptedPollSource(says(&plan).into()));
+    let seen = Arc::new(Mutex::new(ObservedInput { rows: vec![], watermark: i64::MIN, settled: vec![] }));
     let (events, mut said) = tokio::sync::mpsc::channel(16);
-    let watches = Body::Operator(Box::new(Watches { seen: seen.clone(), kept: Arc::default(), trigger: None }));
-    let gate = gate::<Control>(0, 1 << 20);
+    let watches = OperatorOrSink::Operator(Box::new(RecordingOperator { seen: seen.clone(), kept: Arc::default(), trigger: None }));
+    let gate = gate::<TaskControlMessage>(0, 1 << 20);
     let control = gate.sender(0);
-    let event_time = EventTime::with(Pace::ByRow(Default::default()), None, false);
-    let event_time = EventTime { settling: Settling::new(true), ..event_time };
+    let event_time = SourceEventTime::with(WatermarkPace::ByRow(Default::default()), None, false);
+    let event_time = SourceEventTime { settling: SettledTimeTracker::new(true), ..event_time };
     let task = task(says, &plan, event_time, watches, gate, events);
     let running = std::thread::spawn(move || task.run());
-    assert!(matches!(said.blocking_recv(), Some(TaskEvent::Ended { .. })));
-    control.cancel(Control::Cancel);
-    assert!(matches!(running.join().expect("no panic"), Exit::Cancelled));
+    assert!(matches!(said.blocking_recv(), Some(TaskToAgentEvent::Ended { .. })));
+    control.cancel(TaskControlMessage::Cancel);
+    assert!(matches!(running.join().expect("no panic"), TaskExit::Cancelled));
     seen.lock().expect("no panic").clone()
 }
 
@@ -416,7 +416,7 @@ fn no_row_of_bounded_files_is_late() {
         for (file, rows) in rows.chunks(rows.len().div_ceil(files)).enumerate() {
             write(&dir.path().join(format!("f{file}{}", if packed { ".zst" } else { "" })), rows, packed, 100);
         }
-        let pace: &dyn Fn() -> Pace = &|| Pace::LookAhead(RecentRows::new(2_000));
+        let pace: &dyn Fn() -> WatermarkPace = &|| WatermarkPace::LookAhead(RecentRowsWatermark::new(2_000));
         let split_bytes = rng.random_range(30_000..9_000_000);
         let job = |parallelism| Job { path: dir.path(), split_bytes, parallelism, pace };
         let parallelism = rng.random_range(1..4);
@@ -455,7 +455,7 @@ fn event_time_advances_for_sorted_rows_and_sortable_file_parts() {
         let mut rows: Vec<(i64, Option<i64>)> = (0..60_000).map(|n| (n, Some(n * 1000))).collect();
         rows.sort_by_key(|(n, _)| n * sort);
         write(&dir.path().join("f"), &rows, false, 300);
-        let pace: &dyn Fn() -> Pace = &|| Pace::LookAhead(RecentRows::new(2_000));
+        let pace: &dyn Fn() -> WatermarkPace = &|| WatermarkPace::LookAhead(RecentRowsWatermark::new(2_000));
         let job = Job { path: dir.path(), split_bytes: 1 << 30, parallelism: 1, pace };
         let (seen, _) = job.run(0, &[], None, i64::MIN);
         // Measure how many rows are held in open windows at a time.
@@ -493,9 +493,9 @@ fn lateness_is_decided_per_file_however_files_are_read() {
                 most = most.max(time);
             }
         }
-        let pace: &dyn Fn() -> Pace = &|| {
+        let pace: &dyn Fn() -> WatermarkPace = &|| {
             let window = WindowKind::Tumble { size_ms: MINUTE, offset_ms: 0 };
-            Pace::ByRow(Ends::of(&[(window, TimeDomain::Event { column: 1 })]))
+            WatermarkPace::ByRow(DownstreamWindowEnds::of(&[(window, TimeDomain::Event { column: 1 })]))
         };
         let job = Job { path: dir.path(), split_bytes: rng.random_range(1_000..2_000_000), parallelism: 1, pace };
         let (first, position) = job.run(0, &[], Some(rng.random_range(1..40_000)), i64::MIN);

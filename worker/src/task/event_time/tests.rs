@@ -1,7 +1,7 @@
 //! Tests what a task emits for given poll results, without a real source.
 
-use super::batch_cuts::Ends;
-use super::{EventTime, Pace, RecentRows, RowTime, Step};
+use super::batch_cuts::DownstreamWindowEnds;
+use super::{SourceEventTime, WatermarkPace, RecentRowsWatermark, RowTimeEvaluator, SourceEmission};
 use crate::connector::{PartitionTimes, PollResult, SourceBatch};
 use crate::frame::END_OF_TIME;
 use arrow_array::cast::AsArray;
@@ -15,16 +15,16 @@ use std::sync::Arc;
 const TIME: DataType = DataType::Timestamp(TimestampUnit::Milli);
 
 /// Event time for `WATERMARK FOR ts AS ts`, with an idle timeout of one second.
-fn event_time(pace: Pace, is_bounded: bool) -> EventTime {
+fn event_time(pace: WatermarkPace, is_bounded: bool) -> SourceEventTime {
     let watermark =
         WatermarkSpec { expr: Expr::column(0, TIME), idle_timeout_ms: None, max_ahead_ms: None, progress: WatermarkProgress::ByRow };
     let schema = Schema::new(vec![Field::new("ts", TIME, false)]);
-    let times = RowTime::compile(&watermark, &schema).expect("a time");
-    EventTime { idle_timeout_ms: Some(1_000), ..EventTime::with(pace, Some(times), is_bounded) }
+    let times = RowTimeEvaluator::compile(&watermark, &schema).expect("a time");
+    SourceEventTime { idle_timeout_ms: Some(1_000), ..SourceEventTime::with(pace, Some(times), is_bounded) }
 }
 
-fn windows_of_100() -> Pace {
-    Pace::ByRow(Ends::of(&[(WindowKind::Tumble { size_ms: 100, offset_ms: 0 }, TimeDomain::Event { column: 0 })]))
+fn windows_of_100() -> WatermarkPace {
+    WatermarkPace::ByRow(DownstreamWindowEnds::of(&[(WindowKind::Tumble { size_ms: 100, offset_ms: 0 }, TimeDomain::Event { column: 0 })]))
 }
 
 fn batch(times: &[i64]) -> RecordBatch {
@@ -32,10 +32,10 @@ fn batch(times: &[i64]) -> RecordBatch {
     RecordBatch::try_from_iter([("ts", column)]).expect("one column")
 }
 
-fn rows(steps: impl Iterator<Item = Step>) -> Vec<Seen> {
+fn rows(steps: impl Iterator<Item = SourceEmission>) -> Vec<Seen> {
     let seen = |step| match step {
-        Step::Rows(rows) if rows.num_rows() == 0 => None,
-        Step::Rows(rows) => {
+        SourceEmission::Rows(rows) if rows.num_rows() == 0 => None,
+        SourceEmission::Rows(rows) => {
             Some(Seen::Rows(rows.column(0).as_primitive::<TimestampMillisecondType>().values().to_vec()))
         }
         step => Some(Seen::Other(step)),
@@ -46,7 +46,7 @@ fn rows(steps: impl Iterator<Item = Step>) -> Vec<Seen> {
 #[derive(Debug, PartialEq)]
 enum Seen {
     Rows(Vec<i64>),
-    Other(Step),
+    Other(SourceEmission),
 }
 
 fn sent(times: &[i64]) -> Seen {
@@ -54,10 +54,10 @@ fn sent(times: &[i64]) -> Seen {
 }
 
 fn watermark(time: i64) -> Seen {
-    Seen::Other(Step::Watermark(time))
+    Seen::Other(SourceEmission::Watermark(time))
 }
 
-fn poll(event_time: &mut EventTime, polled: PollResult, source: Option<&dyn PartitionTimes>) -> Vec<Seen> {
+fn poll(event_time: &mut SourceEventTime, polled: PollResult, source: Option<&dyn PartitionTimes>) -> Vec<Seen> {
     let columns = match &polled {
         PollResult::Batch(batch) => Some(batch.batch.clone()),
         _ => None,
@@ -65,7 +65,7 @@ fn poll(event_time: &mut EventTime, polled: PollResult, source: Option<&dyn Part
     rows(event_time.next(&polled, columns, source, 0).expect("times"))
 }
 
-fn read(event_time: &mut EventTime, lane: usize, times: &[i64]) -> Vec<Seen> {
+fn read(event_time: &mut SourceEventTime, lane: usize, times: &[i64]) -> Vec<Seen> {
     let batch = SourceBatch { lane, batch: batch(times), errors: None, field_errors: 0, field_error: None, bytes: 0 };
     poll(event_time, PollResult::Batch(batch), None)
 }
@@ -82,7 +82,7 @@ fn a_batch_is_cut_where_a_watermark_makes_its_next_row_late() {
 #[test]
 fn late_rows_of_a_leading_file_wait_until_all_files_catch_up() {
     let mut time = event_time(windows_of_100(), true);
-    assert_eq!(poll(&mut time, PollResult::Opened(0), None), [Seen::Other(Step::Announce)]);
+    assert_eq!(poll(&mut time, PollResult::Opened(0), None), [Seen::Other(SourceEmission::Announce)]);
     assert_eq!(poll(&mut time, PollResult::Opened(1), None), []);
     assert_eq!(read(&mut time, 0, &[10, 150, 30]), [sent(&[10, 150])], "30 is late in its file");
     let position = time.position(b"{}".to_vec()).expect("encodes");
@@ -104,13 +104,13 @@ fn partition_without_rows_becomes_idle_after_the_timeout() {
     time.dry(100);
     assert_eq!(rows(time.wait(0)), [watermark(20)]);
     time.dry(900);
-    assert_eq!(rows(time.wait(0)), [Seen::Other(Step::Idle(Some(1_000)))]);
+    assert_eq!(rows(time.wait(0)), [Seen::Other(SourceEmission::Idle(Some(1_000)))]);
 }
 
 /// A source whose partition 0 had watermark 70 at the checkpoint, and whose remaining rows start at time 40.
-struct Knows;
+struct FixedPartitionTimes;
 
-impl PartitionTimes for Knows {
+impl PartitionTimes for FixedPartitionTimes {
     fn least_ahead(&self, _: usize) -> Option<i64> {
         Some(40)
     }
@@ -125,16 +125,16 @@ impl PartitionTimes for Knows {
 #[test]
 fn restored_partition_judges_lateness_by_its_checkpointed_watermark() {
     let mut time = event_time(windows_of_100(), true);
-    poll(&mut time, PollResult::Opened(0), Some(&Knows));
+    poll(&mut time, PollResult::Opened(0), Some(&FixedPartitionTimes));
     assert_eq!(time.watermarks(), [70]);
 }
 
 #[test]
 fn a_source_that_looks_ahead_holds_the_watermark_at_its_oldest_row() {
-    let mut time = event_time(Pace::LookAhead(RecentRows::new(2)), true);
+    let mut time = event_time(WatermarkPace::LookAhead(RecentRowsWatermark::new(2)), true);
     assert!(time.looks_ahead());
-    assert_eq!(rows(time.start()), [Seen::Other(Step::Announce)]);
-    poll(&mut time, PollResult::Opened(0), Some(&Knows));
+    assert_eq!(rows(time.start()), [Seen::Other(SourceEmission::Announce)]);
+    poll(&mut time, PollResult::Opened(0), Some(&FixedPartitionTimes));
     let batch = SourceBatch {
         lane: 0,
         batch: batch(&[90, 95, 99]),
@@ -143,5 +143,5 @@ fn a_source_that_looks_ahead_holds_the_watermark_at_its_oldest_row() {
         field_error: None,
         bytes: 0,
     };
-    assert_eq!(poll(&mut time, PollResult::Batch(batch), Some(&Knows)), [sent(&[90, 95, 99]), watermark(40)]);
+    assert_eq!(poll(&mut time, PollResult::Batch(batch), Some(&FixedPartitionTimes)), [sent(&[90, 95, 99]), watermark(40)]);
 }

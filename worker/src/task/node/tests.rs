@@ -1,11 +1,11 @@
 //! Tests how rows, watermarks and barriers pass between a task's nodes.
 
-use super::super::outputs::{ExchangeOutput, Out, Target};
+use super::super::outputs::{ExchangeOutput, OutputEdge, OutputTarget};
 use super::*;
-use crate::exchange::{Channel, Received, gate};
+use crate::exchange::{OutputChannel, GateInput, gate};
 use crate::frame::StreamElement;
 use crate::state::MemoryStore;
-use crate::state::{StagedSnapshot, Visit};
+use crate::state::{StagedSnapshot, StoreVisitor};
 use arrow_array::RecordBatchOptions;
 use arrow_schema::Schema;
 use ef_proto::ids::OperatorId;
@@ -14,15 +14,15 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 /// An operator that buffers its rows until a barrier, like a local aggregate.
-struct Gathers(Option<RecordBatch>);
+struct BufferingOperator(Option<RecordBatch>);
 
-impl Operator for Gathers {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, _scope: &mut Scope<'_>) -> Result<()> {
+impl StreamOperator for BufferingOperator {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, _scope: &mut OperatorContext<'_>) -> Result<()> {
         self.0 = Some(batch);
         Ok(())
     }
 
-    fn before_barrier(&mut self, scope: &mut Scope<'_>) -> Result<()> {
+    fn before_barrier(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.0.take().map_or(Ok(()), |batch| scope.out.emit(batch))
     }
 }
@@ -31,20 +31,20 @@ impl Operator for Gathers {
 fn buffered_rows_are_emitted_before_idle_mark_and_end() {
     for ends in [false, true] {
         let gate = gate(1, 1 << 20);
-        let target = Target::Exchange(ExchangeOutput::One(Channel::Local(gate.sender(0))));
+        let target = OutputTarget::Exchange(ExchangeOutput::One(OutputChannel::Local(gate.sender(0))));
         let metrics = crate::metrics::OperatorMetrics::new();
-        let outs = vec![Out { output: EdgeOutput::Main, target }];
-        let outputs = Outputs { operator: OperatorId(1), outs, metrics, now_ms: 0 };
+        let outs = vec![OutputEdge { output: EdgeOutput::Main, target }];
+        let outputs = OperatorOutputs { operator: OperatorId(1), outs, metrics, now_ms: 0 };
         let subtask = SubtaskId { operator: OperatorId(1), index: 0 };
         let store = Box::new(MemoryStore::new(String::new(), 0..0));
-        let body = Body::Operator(Box::new(Gathers(None)));
-        let mut node = Node::new(subtask, "gathers".into(), body, store, outputs, 1 << 20);
+        let body = OperatorOrSink::Operator(Box::new(BufferingOperator(None)));
+        let mut node = TaskNode::new(subtask, "gathers".into(), body, store, outputs, 1 << 20);
         let one_row = RecordBatchOptions::new().with_row_count(Some(1));
         let batch = RecordBatch::try_new_with_options(Arc::new(Schema::empty()), vec![], &one_row).expect("one row");
         assert!(node.on_batch(0, batch, 1).is_ok());
         assert!(if ends { node.on_end(2) } else { node.on_idle(None, 2) }.is_ok());
         let next = || match gate.receive(&|_| false, Duration::ZERO) {
-            Received::Frame(_, frame) => frame,
+            GateInput::Frame(_, frame) => frame,
             other => panic!("{other:?}"),
         };
         assert!(matches!(next(), StreamElement::Data(batch) if batch.num_rows() == 1));
@@ -57,16 +57,16 @@ fn buffered_rows_are_emitted_before_idle_mark_and_end() {
 }
 
 /// A store that records the calls that it receives.
-struct Told(MemoryStore, Arc<Mutex<Vec<String>>>);
+struct RecordingStore(MemoryStore, Arc<Mutex<Vec<String>>>);
 
-impl Told {
+impl RecordingStore {
     fn say(&self, what: String) {
         self.1.lock().expect("no panic").push(what);
     }
 }
 
-impl Store for Told {
-    fn kind(&self) -> Kind {
+impl KeyedStateStore for RecordingStore {
+    fn kind(&self) -> StateStoreKind {
         self.0.kind()
     }
 
@@ -86,7 +86,7 @@ impl Store for Told {
         self.0.get_many(keys, each)
     }
 
-    fn scan(&mut self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<()> {
+    fn scan(&mut self, from: &[u8], to: &[u8], visit: StoreVisitor<'_>) -> Result<()> {
         self.0.scan(from, to, visit)
     }
 
@@ -103,8 +103,8 @@ impl Store for Told {
 
 struct Keyed;
 
-impl Operator for Keyed {
-    fn on_batch(&mut self, _input: usize, _batch: RecordBatch, _scope: &mut Scope<'_>) -> Result<()> {
+impl StreamOperator for Keyed {
+    fn on_batch(&mut self, _input: usize, _batch: RecordBatch, _scope: &mut OperatorContext<'_>) -> Result<()> {
         Ok(())
     }
 }
@@ -113,11 +113,11 @@ impl Operator for Keyed {
 #[test]
 fn barrier_confirms_previous_checkpoint_before_snapshot() {
     let metrics = crate::metrics::OperatorMetrics::new();
-    let outputs = Outputs { operator: OperatorId(1), outs: vec![], metrics, now_ms: 0 };
+    let outputs = OperatorOutputs { operator: OperatorId(1), outs: vec![], metrics, now_ms: 0 };
     let subtask = SubtaskId { operator: OperatorId(1), index: 0 };
     let said = Arc::new(Mutex::new(Vec::new()));
-    let store = Box::new(Told(MemoryStore::new(String::new(), 0..0), said.clone()));
-    let mut node = Node::new(subtask, "keyed".into(), Body::Operator(Box::new(Keyed)), store, outputs, 1 << 20);
+    let store = Box::new(RecordingStore(MemoryStore::new(String::new(), 0..0), said.clone()));
+    let mut node = TaskNode::new(subtask, "keyed".into(), OperatorOrSink::Operator(Box::new(Keyed)), store, outputs, 1 << 20);
     node = node.keyed(true);
     let mut into = Vec::new();
     for (epoch, completed) in [(1, 0), (2, 1), (3, 1)] {
@@ -130,14 +130,14 @@ fn barrier_confirms_previous_checkpoint_before_snapshot() {
     assert_eq!(*said, ["snapshot 1", "confirm 1", "snapshot 2", "snapshot 3", "confirm 3"]);
 }
 
-fn node(number: u64, operator: impl Operator + 'static, target: Option<Target>) -> Node {
+fn node(number: u64, operator: impl StreamOperator + 'static, target: Option<OutputTarget>) -> TaskNode {
     let metrics = crate::metrics::OperatorMetrics::new();
-    let outs = target.into_iter().map(|target| Out { output: EdgeOutput::Main, target }).collect();
+    let outs = target.into_iter().map(|target| OutputEdge { output: EdgeOutput::Main, target }).collect();
     let operator_id = OperatorId(number);
     let subtask = SubtaskId { operator: operator_id, index: 0 };
     let store = Box::new(MemoryStore::new(String::new(), 0..0));
-    let outputs = Outputs { operator: operator_id, outs, metrics, now_ms: 0 };
-    Node::new(subtask, format!("node {number}"), Body::Operator(Box::new(operator)), store, outputs, 1 << 20)
+    let outputs = OperatorOutputs { operator: operator_id, outs, metrics, now_ms: 0 };
+    TaskNode::new(subtask, format!("node {number}"), OperatorOrSink::Operator(Box::new(operator)), store, outputs, 1 << 20)
 }
 
 fn one_row() -> RecordBatch {
@@ -146,33 +146,33 @@ fn one_row() -> RecordBatch {
 }
 
 /// An operator that forwards rows and adds its own context to every error.
-struct Explains;
+struct ErrorWrappingOperator;
 
-impl Operator for Explains {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut Scope<'_>) -> Result<()> {
+impl StreamOperator for ErrorWrappingOperator {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
         scope.out.emit(batch).map_err(|error| error.with_message(format!("window 7: {error}")))
     }
 }
 
-struct Fails;
+struct FailingOperator;
 
-impl Operator for Fails {
-    fn on_batch(&mut self, _input: usize, _batch: RecordBatch, _scope: &mut Scope<'_>) -> Result<()> {
+impl StreamOperator for FailingOperator {
+    fn on_batch(&mut self, _input: usize, _batch: RecordBatch, _scope: &mut OperatorContext<'_>) -> Result<()> {
         Err(Error::invalid("in use"))
     }
 }
 
 #[test]
 fn downstream_exit_reason_survives_upstream_error_wrapping() {
-    let gate = gate::<Control>(1, 1 << 20);
-    let target = Target::Exchange(ExchangeOutput::One(Channel::Local(gate.sender(0))));
+    let gate = gate::<TaskControlMessage>(1, 1 << 20);
+    let target = OutputTarget::Exchange(ExchangeOutput::One(OutputChannel::Local(gate.sender(0))));
     drop(gate);
-    let mut above = node(1, Explains, Some(target));
-    assert!(matches!(above.on_batch(0, one_row(), 1), Err(Exit::Cancelled)), "the next task has left: no failure");
-    let below = node(2, Fails, None);
-    let mut above = node(1, Explains, Some(Target::Node(Box::new(below))));
+    let mut above = node(1, ErrorWrappingOperator, Some(target));
+    assert!(matches!(above.on_batch(0, one_row(), 1), Err(TaskExit::Cancelled)), "the next task has left: no failure");
+    let below = node(2, FailingOperator, None);
+    let mut above = node(1, ErrorWrappingOperator, Some(OutputTarget::Node(Box::new(below))));
     match above.on_batch(0, one_row(), 1) {
-        Err(Exit::Failed(operator, error)) => {
+        Err(TaskExit::Failed(operator, error)) => {
             assert_eq!((operator, error), (OperatorId(2), Error::invalid("in node 2: in use")));
         }
         other => panic!("{other:?}"),
@@ -182,8 +182,8 @@ fn downstream_exit_reason_survives_upstream_error_wrapping() {
 /// An operator that emits forever, simulating a window with a million keys.
 struct Endless;
 
-impl Operator for Endless {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut Scope<'_>) -> Result<()> {
+impl StreamOperator for Endless {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
         loop {
             scope.out.emit(batch.clone())?;
         }
@@ -192,13 +192,13 @@ impl Operator for Endless {
 
 #[test]
 fn endless_call_ends_when_the_task_is_cancelled() {
-    let gate = gate::<Control>(0, 1);
-    let mut below = node(2, Gathers(None), None);
+    let gate = gate::<TaskControlMessage>(0, 1);
+    let mut below = node(2, BufferingOperator(None), None);
     below.watch(&gate);
-    let mut above = node(1, Endless, Some(Target::Node(Box::new(below))));
+    let mut above = node(1, Endless, Some(OutputTarget::Node(Box::new(below))));
     above.watch(&gate);
     let control = gate.sender(0);
     let working = std::thread::spawn(move || above.on_batch(0, one_row(), 1));
-    control.cancel(Control::Cancel);
-    assert!(matches!(working.join().expect("no panic"), Err(Exit::Cancelled)));
+    control.cancel(TaskControlMessage::Cancel);
+    assert!(matches!(working.join().expect("no panic"), Err(TaskExit::Cancelled)));
 }

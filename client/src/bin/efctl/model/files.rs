@@ -9,7 +9,7 @@ use ef_client::remote::Models;
 use ef_proto::error::Error;
 use ef_proto::wire::generated::control::ModelVersion;
 use ef_registry::{FILE_BYTES_MAX, profile};
-use ef_worker::model::{Runner, trial};
+use ef_worker::model::{ModelRunner, trial};
 use serde_json::Value;
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -74,11 +74,11 @@ pub async fn register(args: Register, registry: &Models, session: &mut Session) 
     let unfit = |error: Error| Exit::from(error.with_message(format!("{}: {error}", path.display())));
     let signature = trial::check(None, &file).map_err(unfit)?;
     let rows = profile.map(|profile| samples::read(&profile, &columns)).transpose()?.unwrap_or_default();
-    let runner = (!columns.is_empty()).then(|| Runner::of_learner(&file, columns.len())).transpose().map_err(unfit)?;
+    let runner = (!columns.is_empty()).then(|| ModelRunner::of_learner(&file, columns.len())).transpose().map_err(unfit)?;
     if let (Some(like), Some(runner)) = (like, runner) {
         let other = registry.version(&model, &like).await?;
         let difference =
-            difference(&runner, &Runner::of_learner(&registry.file(&other).await?, columns.len())?, &rows)?;
+            difference(&runner, &ModelRunner::of_learner(&registry.file(&other).await?, columns.len())?, &rows)?;
         let found = format!("its scores differ from those of version {} by up to {difference:.6}", other.number);
         if difference.is_nan() || difference > tolerance {
             return Err(Exit::Failed(format!("{} is not registered: {found}; accepted: {tolerance}", path.display())));
@@ -100,8 +100,8 @@ pub async fn register(args: Register, registry: &Models, session: &mut Session) 
 }
 
 /// The largest difference between the scores of two versions. Labels are ignored, because a tiny difference can flip them.
-fn difference(new: &Runner, old: &Runner, rows: &Columns) -> Result<f64, Exit> {
-    let scores = |runner: &Runner, row: &[f64]| -> Result<Vec<f64>, Error> {
+fn difference(new: &ModelRunner, old: &ModelRunner, rows: &Columns) -> Result<f64, Exit> {
+    let scores = |runner: &ModelRunner, row: &[f64]| -> Result<Vec<f64>, Error> {
         let outputs = runner.outputs_of(row)?.into_iter().flat_map(|(_, values)| values);
         // JSON has null for a score that is not finite.
         Ok(outputs
@@ -136,7 +136,7 @@ pub async fn test(args: Test, registry: &Models, session: &mut Session) -> Resul
             "--columns is missing: the version has no profile that names its inputs, {signature}"
         )));
     }
-    let runner = Runner::of_learner(&registry.file(&version).await?, columns.len())?;
+    let runner = ModelRunner::of_learner(&registry.file(&version).await?, columns.len())?;
     for (number, row) in (1..).zip(samples::read(&rows, &columns)?) {
         let outputs = row.into_iter().collect::<Option<Vec<f64>>>().map(|row| runner.outputs_of(&row)).transpose()?;
         let value = |(name, mut values): (String, Vec<Value>)| {

@@ -135,7 +135,7 @@ impl World {
         }
     }
 
-    fn pull(&mut self, session: &mut Session) -> bool {
+    fn pull(&mut self, session: &mut CoordinatorSession) -> bool {
         match session.pull() {
             None => return false,
             Some(WorkerMessage::Hello(hello)) => {
@@ -157,7 +157,7 @@ proptest! {
 
     #[test]
     fn no_interleaving_loses_an_ack_or_applies_a_stale_command(ops in prop::collection::vec(op(), 1..120)) {
-        let mut session = Session::new(identity(5));
+        let mut session = CoordinatorSession::new(identity(5));
         let mut world = World { term: 5, ..World::default() };
         for op in ops {
             match op {

@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Condvar, Mutex};
 
-pub struct Proxy {
+pub struct BreakableProxy {
     address: SocketAddr,
     shared: Arc<Shared>,
 }
@@ -23,8 +23,8 @@ struct State {
     connections: Vec<TcpStream>,
 }
 
-impl Proxy {
-    pub fn to(target: SocketAddr) -> Proxy {
+impl BreakableProxy {
+    pub fn to(target: SocketAddr) -> BreakableProxy {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("it is bound");
         let shared = Arc::new(Shared::default());
@@ -45,7 +45,7 @@ impl Proxy {
                 }
             }
         });
-        Proxy { address, shared }
+        BreakableProxy { address, shared }
     }
 
     pub fn address(&self) -> SocketAddr {
@@ -65,7 +65,7 @@ impl Proxy {
     }
 }
 
-impl Drop for Proxy {
+impl Drop for BreakableProxy {
     fn drop(&mut self) {
         self.cut();
         let mut state = self.shared.state.lock().expect("no panic");

@@ -12,10 +12,10 @@ fn current(authority: &CertificateAuthority, role: MemberRole, name: &str) -> Re
 }
 
 /// Worker w2 expects a channel from worker w1; `sender` are the credentials that actually connect.
-fn two_known(authority: &CertificateAuthority, sender: ReloadableCredentials) -> Two {
+fn two_known(authority: &CertificateAuthority, sender: ReloadableCredentials) -> WorkerPair {
     let mut two = two();
     let _inside = two.runtime.enter();
-    let start = |own| Exchange::start_with(loopback(), timing(), Some(own)).expect("a free port");
+    let start = |own| NetworkExchange::start_with(loopback(), timing(), Some(own)).expect("a free port");
     let (receiver, sender) = (start(current(authority, MemberRole::Worker, "w2")), start(sender));
     drop(_inside);
     (two.receiver, two.sender) = (receiver, sender);
@@ -38,7 +38,7 @@ fn rows_go_over_tls_also_while_certificates_are_replaced() {
         remote.send(StreamElement::Data(numbers(7))).expect("open");
         remote.send(StreamElement::End).expect("open");
         assert_eq!(rows(gate), 7);
-        assert!(matches!(next(gate), Received::Frame(0, StreamElement::End)));
+        assert!(matches!(next(gate), GateInput::Frame(0, StreamElement::End)));
     }
 }
 
@@ -51,7 +51,7 @@ fn worker_that_the_placement_does_not_name_is_refused_and_the_channel_stays_free
     assert!(error.contains("is for worker w1, not for w3"), "{error}");
     let inside = two.runtime.enter();
     let own = current(&authority, MemberRole::Worker, "w1");
-    two.sender = Exchange::start_with(loopback(), timing(), Some(own)).expect("a free port");
+    two.sender = NetworkExchange::start_with(loopback(), timing(), Some(own)).expect("a free port");
     drop(inside);
     let remote = two.remote();
     remote.send(StreamElement::Data(numbers(3))).expect("open");
@@ -101,7 +101,7 @@ fn site_rows_are_accepted_only_from_the_clusters_coordinator() {
 }
 
 /// Returns the final status of a call, or None if connecting failed.
-async fn call_by(two: &Two, way: &ClientTransport) -> Option<tonic::Status> {
+async fn call_by(two: &WorkerPair, way: &ClientTransport) -> Option<tonic::Status> {
     let endpoint = Endpoint::from_shared(format!("http://{}", two.receiver.local_addr())).expect("an URL");
     let connection = way.connect(&endpoint).await.ok()?;
     let frames = futures::stream::iter([wire::Frame { body: None, settled: false }]);

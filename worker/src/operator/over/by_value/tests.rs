@@ -2,8 +2,8 @@
 //! restarts and spills.
 
 use super::*;
-use crate::operator::testing::{Value, World, restart, rows_of, sorted};
-use crate::state::Kind;
+use crate::operator::testing::{TestValue, OperatorTestEnv, restart, rows_of, sorted};
+use crate::state::StateStoreKind;
 use arrow_array::Int64Array;
 use ef_proto::plan::{AggregateCall, AggregateFunction, OverFrame, FramedAggregate, SortColumn, OverCall};
 use ef_proto::schema::{DataType, Field};
@@ -32,23 +32,23 @@ fn batch(rows: &[(Row, RowKind)], retracting: bool) -> RecordBatch {
 }
 
 /// The reference result: SUM over a RANGE frame and COUNT over a ROWS frame. `rows` are in arrival order.
-fn naive(rows: &[Row]) -> Vec<Vec<Value>> {
+fn naive(rows: &[Row]) -> Vec<Vec<TestValue>> {
     let line = |(at, (k, v, n)): (usize, &Row)| {
         let own = || rows.iter().enumerate().filter(|(_, row)| row.0 == *k);
         let up_to: Vec<i64> = own().filter(|(_, row)| row.1 <= *v).filter_map(|(_, row)| row.1).collect();
         let before = own().filter(|(other, row)| (row.1, *other) <= (*v, at)).count();
-        let int = |value: Option<i64>| value.map_or(Value::Null, Value::Int);
+        let int = |value: Option<i64>| value.map_or(TestValue::Null, TestValue::Int);
         let sum = (!up_to.is_empty()).then(|| up_to.iter().sum());
-        vec![Value::Int(*k), int(*v), Value::Int(*n), int(sum), Value::Int(before as i64)]
+        vec![TestValue::Int(*k), int(*v), TestValue::Int(*n), int(sum), TestValue::Int(before as i64)]
     };
     sorted(rows.iter().enumerate().map(line).collect())
 }
 
 /// Materializes a changelog.
-fn folded(changes: Vec<Vec<Value>>) -> Vec<Vec<Value>> {
-    let mut rows: Vec<Vec<Value>> = Vec::new();
+fn folded(changes: Vec<Vec<TestValue>>) -> Vec<Vec<TestValue>> {
+    let mut rows: Vec<Vec<TestValue>> = Vec::new();
     for mut row in changes {
-        let Some(Value::Int(kind)) = row.pop() else { panic!("a change without its kind") };
+        let Some(TestValue::Int(kind)) = row.pop() else { panic!("a change without its kind") };
         if RowKind::from_i8(kind as i8).is_some_and(RowKind::retracts) {
             let at = rows.iter().position(|known| *known == row).expect("what is taken back was there");
             rows.remove(at);
@@ -66,7 +66,7 @@ fn each_row_aggregates_the_rows_up_to_its_sort_position() {
         let aggregate = AggregateCall { function, own: None, arg, arg_ty: ty.clone(), filter: None, distinct: false, ty };
         OverCall::Framed(FramedAggregate { aggregate, frame: OverFrame { unit, preceding: None } })
     };
-    for (seed, store) in (0..40).flat_map(|seed| [(seed, Kind::Memory), (seed, Kind::Disk)]) {
+    for (seed, store) in (0..40).flat_map(|seed| [(seed, StateStoreKind::Memory), (seed, StateStoreKind::Disk)]) {
         let mut rng = SmallRng::seed_from_u64(seed);
         let retracting = rng.random_bool(0.6);
         let plan = plan::TopN {
@@ -90,8 +90,8 @@ fn each_row_aggregates_the_rows_up_to_its_sort_position() {
         let mut output = input();
         output.fields.extend(["sum", "count"].map(|name| Field::new(name, DataType::Int64, true)));
         let read = if retracting { input().with_op() } else { input() };
-        let make = || ByValue::new(&plan, &read, &output.with_op(), 128).expect("an OVER window");
-        let (mut over, mut world) = (make(), World::new(store));
+        let make = || NonTimeOverOperator::new(&plan, &read, &output.with_op(), 128).expect("an OVER window");
+        let (mut over, mut world) = (make(), OperatorTestEnv::new(store));
         over.restore(&mut world.store, &[]).expect("a fresh start");
         let (mut all, mut number): (Vec<Row>, i64) = (Vec::new(), 0);
         for _ in 0..20 {
@@ -114,7 +114,7 @@ fn each_row_aggregates_the_rows_up_to_its_sort_position() {
                     restart(&mut over, &mut fresh, &mut world);
                     over = fresh;
                 }
-                1 if store == Kind::Disk => over.spill(&mut world.store).expect("spilled"),
+                1 if store == StateStoreKind::Disk => over.spill(&mut world.store).expect("spilled"),
                 _ => {}
             }
             assert_eq!(folded(rows_of(&world.sink.main)), naive(&all), "seed {seed}, {store:?}");

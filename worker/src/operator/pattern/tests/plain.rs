@@ -3,7 +3,7 @@
 use ef_proto::plan::{MatchSkipStrategy, PatternVariable};
 
 #[derive(Clone, Copy, Debug)]
-pub struct Row {
+pub struct NaivePatternRow {
     pub key: i64,
     pub time: i64,
     pub value: i64,
@@ -11,7 +11,7 @@ pub struct Row {
 
 /// The value that a condition reads from a run's rows.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Read {
+pub enum NaiveRunValue {
     First(u64),
     Last(u64),
     Sum,
@@ -21,26 +21,26 @@ pub enum Read {
 /// The condition `least <= v AND v <= most`, optionally with a comparison between `v` and a value of the run (of one
 /// variable or all).
 #[derive(Clone, Debug)]
-pub struct Condition {
+pub struct NaiveCondition {
     pub least: i64,
     pub most: i64,
-    pub run: Option<(Option<usize>, Read, bool)>,
+    pub run: Option<(Option<usize>, NaiveRunValue, bool)>,
 }
 
 #[derive(Debug)]
-pub struct Pattern {
+pub struct NaivePattern {
     pub variables: Vec<PatternVariable>,
-    pub conditions: Vec<Option<Condition>>,
+    pub conditions: Vec<Option<NaiveCondition>>,
     pub skip: MatchSkipStrategy,
     pub skip_variable: Option<usize>,
     pub within: Option<i64>,
 }
 
 /// A partial match: its first row, and the variable of each of its rows.
-pub type Run = (usize, Vec<usize>);
+pub type NaivePartialMatch = (usize, Vec<usize>);
 
 /// Reads a value from these rows; `of` holds each row's variable.
-pub fn read(rows: &[Row], of: &[usize], variable: Option<usize>, read: Read) -> Option<i64> {
+pub fn read(rows: &[NaivePatternRow], of: &[usize], variable: Option<usize>, read: NaiveRunValue) -> Option<i64> {
     let values: Vec<i64> = rows
         .iter()
         .zip(of)
@@ -48,17 +48,17 @@ pub fn read(rows: &[Row], of: &[usize], variable: Option<usize>, read: Read) -> 
         .map(|(row, _)| row.value)
         .collect();
     match read {
-        Read::First(offset) => values.get(offset as usize).copied(),
-        Read::Last(offset) => values.iter().rev().nth(offset as usize).copied(),
-        Read::Sum => (!values.is_empty()).then(|| values.iter().sum()),
-        Read::Count => Some(values.len() as i64),
+        NaiveRunValue::First(offset) => values.get(offset as usize).copied(),
+        NaiveRunValue::Last(offset) => values.iter().rev().nth(offset as usize).copied(),
+        NaiveRunValue::Sum => (!values.is_empty()).then(|| values.iter().sum()),
+        NaiveRunValue::Count => Some(values.len() as i64),
     }
 }
 
-impl Pattern {
+impl NaivePattern {
     /// Whether the row after the run satisfies the variable's condition.
-    fn fits(&self, rows: &[Row], run: &Run, variable: usize) -> bool {
-        let Some(Condition { least, most, run: of_run }) = &self.conditions[variable] else { return true };
+    fn fits(&self, rows: &[NaivePatternRow], run: &NaivePartialMatch, variable: usize) -> bool {
+        let Some(NaiveCondition { least, most, run: of_run }) = &self.conditions[variable] else { return true };
         let (start, of) = run;
         let rows = &rows[*start..=start + of.len()];
         let of = [of.as_slice(), &[variable]].concat();
@@ -74,12 +74,12 @@ impl Pattern {
         *greedy && *most != Some(*least)
     }
 
-    fn count(run: &Run, variable: usize) -> u32 {
+    fn count(run: &NaivePartialMatch, variable: usize) -> u32 {
         run.1.iter().filter(|of| **of == variable).count() as u32
     }
 
     /// The variables that the next row may match, in order of preference.
-    fn ways(&self, rows: &[Row], run: &Run) -> Vec<usize> {
+    fn ways(&self, rows: &[NaivePatternRow], run: &NaivePartialMatch) -> Vec<usize> {
         let at = run.1.last().copied().unwrap_or(0);
         let may_pass = |variable: usize| {
             Self::count(run, variable) >= self.variables[variable].least
@@ -94,27 +94,27 @@ impl Pattern {
     }
 
     /// Whether every variable has its minimum number of rows.
-    fn has_all(&self, run: &Run) -> bool {
+    fn has_all(&self, run: &NaivePartialMatch) -> bool {
         let at = run.1.last().copied().unwrap_or(0);
         (at..self.variables.len()).all(|variable| Self::count(run, variable) >= self.variables[variable].least)
     }
 
     /// Whether a greedy variable that is not the last could take the next row.
-    fn may_take_more(&self, run: &Run) -> bool {
+    fn may_take_more(&self, run: &NaivePartialMatch) -> bool {
         let at = run.1.last().copied().unwrap_or(0);
         (at..self.variables.len() - 1).any(|variable| self.is_greedy(variable))
     }
 
     /// The matches in one key's rows, in output order.
-    pub fn matches(&self, rows: &[Row]) -> Vec<Run> {
-        let (mut runs, mut done, mut found): (Vec<Run>, Vec<Run>, Vec<Run>) = Default::default();
+    pub fn matches(&self, rows: &[NaivePatternRow]) -> Vec<NaivePartialMatch> {
+        let (mut runs, mut done, mut found): (Vec<NaivePartialMatch>, Vec<NaivePartialMatch>, Vec<NaivePartialMatch>) = Default::default();
         for number in 0..=rows.len() {
-            let is_over = |run: &Run| match (rows.get(number), self.within) {
+            let is_over = |run: &NaivePartialMatch| match (rows.get(number), self.within) {
                 (None, _) => true,
                 (Some(row), Some(within)) => row.time - rows[run.0].time >= within,
                 _ => false,
             };
-            let waits = |run: &Run| self.has_all(run) && self.may_take_more(run);
+            let waits = |run: &NaivePartialMatch| self.has_all(run) && self.may_take_more(run);
             done.extend(runs.iter().filter(|run| is_over(run) && waits(run)).cloned());
             runs.retain(|run| !is_over(run));
             self.release(&mut runs, &mut done, &mut found);
@@ -140,7 +140,7 @@ impl Pattern {
         found
     }
 
-    fn release(&self, runs: &mut Vec<Run>, done: &mut Vec<Run>, found: &mut Vec<Run>) {
+    fn release(&self, runs: &mut Vec<NaivePartialMatch>, done: &mut Vec<NaivePartialMatch>, found: &mut Vec<NaivePartialMatch>) {
         done.sort_by_key(|(start, of)| (*start, of.len()));
         while let Some(first) = done.first().cloned()
             && runs.iter().all(|run| run.0 >= first.0)

@@ -3,8 +3,8 @@
 use super::*;
 
 /// A counting operator over 10 ms windows, idle since processing time 0, with event time at 12.
-fn paused(window: WindowKind, feeds: bool, kind: Kind) -> (WindowAggregate, World) {
-    let mut out = World::new(kind);
+fn paused(window: WindowKind, feeds: bool, kind: StateStoreKind) -> (WindowAggregateOperator, OperatorTestEnv) {
+    let mut out = OperatorTestEnv::new(kind);
     let mut operator = made(&window, feeds);
     operator.restore(&mut out.store, &[]).unwrap();
     operator.on_batch(0, keyed_rows([1, 11, 12].into_iter().map(|time| (1, time))), &mut out.scope()).unwrap();
@@ -13,18 +13,18 @@ fn paused(window: WindowKind, feeds: bool, kind: Kind) -> (WindowAggregate, Worl
     (operator, out)
 }
 
-fn made(window: &WindowKind, feeds: bool) -> WindowAggregate {
+fn made(window: &WindowKind, feeds: bool) -> WindowAggregateOperator {
     let count = aggregates(true).drain(..1).collect::<Vec<_>>();
     let plan = plan(window, &[0], AggregationPhase::Single, &count);
-    let mut operator = WindowAggregate::new(&plan, &input(), &output(&[0], &count, &BOUNDS), 16, 0..16).unwrap();
+    let mut operator = WindowAggregateOperator::new(&plan, &input(), &output(&[0], &count, &BOUNDS), 16, 0..16).unwrap();
     operator.set_position(IdleEventTime::new(0, feeds));
     operator
 }
 
 /// Returns (row count, window start) of the output since the last call.
-fn shown(out: &mut World) -> Vec<(i64, i64)> {
+fn shown(out: &mut OperatorTestEnv) -> Vec<(i64, i64)> {
     let rows = rows_of(&std::mem::take(&mut out.sink.main));
-    let int = |value: &Value| if let Value::Int(value) = value { *value } else { panic!("{value:?}") };
+    let int = |value: &TestValue| if let TestValue::Int(value) = value { *value } else { panic!("{value:?}") };
     rows.iter().map(|row| (int(&row[1]), int(&row[2]))).collect()
 }
 
@@ -32,13 +32,13 @@ const TUMBLE: WindowKind = WindowKind::Tumble { size_ms: 10, offset_ms: 0 };
 
 #[test]
 fn window_that_ends_during_a_pause_is_emitted_once() {
-    for kind in [Kind::Memory, Kind::Disk] {
+    for kind in [StateStoreKind::Memory, StateStoreKind::Disk] {
         let (mut operator, mut out) = paused(TUMBLE, false, kind);
         assert_eq!(shown(&mut out), [(1, 0)]);
         assert!(operator.clocked());
         operator.on_clock(&mut out.at(1_999)).unwrap();
         assert_eq!(shown(&mut out), []);
-        if kind == Kind::Disk {
+        if kind == StateStoreKind::Disk {
             operator.spill(&mut out.store).unwrap();
         }
         for now in [2_000, 2_010, 90_000] {
@@ -62,7 +62,7 @@ fn window_that_ends_during_a_pause_is_emitted_once() {
 
 #[test]
 fn rows_after_a_pause_are_not_late_and_their_window_is_emitted_again() {
-    let (mut operator, mut out) = paused(TUMBLE, false, Kind::Memory);
+    let (mut operator, mut out) = paused(TUMBLE, false, StateStoreKind::Memory);
     operator.on_clock(&mut out.at(9_000)).unwrap();
     assert_eq!(shown(&mut out), [(1, 0), (2, 10)]);
     // These rows simulate the backlog of a gateway that was disconnected.
@@ -74,7 +74,7 @@ fn rows_after_a_pause_are_not_late_and_their_window_is_emitted_again() {
 #[test]
 fn windows_that_share_slices_are_emitted_once_each() {
     let hop = WindowKind::Hop { size_ms: 20, slide_ms: 10, offset_ms: 0 };
-    let (mut operator, mut out) = paused(hop.clone(), false, Kind::Memory);
+    let (mut operator, mut out) = paused(hop.clone(), false, StateStoreKind::Memory);
     assert_eq!(shown(&mut out), [(1, -10)]);
     operator.on_clock(&mut out.at(9_000)).unwrap();
     assert_eq!(shown(&mut out), [(3, 0), (2, 10)]);
@@ -85,7 +85,7 @@ fn windows_that_share_slices_are_emitted_once_each() {
 
 #[test]
 fn windows_that_feed_other_state_fire_once_and_later_rows_count_as_late() {
-    let (mut operator, mut out) = paused(TUMBLE, true, Kind::Memory);
+    let (mut operator, mut out) = paused(TUMBLE, true, StateStoreKind::Memory);
     operator.on_clock(&mut out.at(9_000)).unwrap();
     assert_eq!(shown(&mut out), [(1, 0), (2, 10)]);
     operator.on_batch(0, keyed_rows([13, 20].into_iter().map(|time| (1, time))), &mut out.scope()).unwrap();

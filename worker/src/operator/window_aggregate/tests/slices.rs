@@ -8,36 +8,36 @@ use ef_proto::keys::key_group;
 const HOP: WindowKind = WindowKind::Hop { size_ms: 20, slide_ms: 10, offset_ms: 0 };
 
 /// An operator that counts and sums by key: the site's phase (`AggregationPhase::Slices`), or the global phase over these key groups.
-fn made(window: &WindowKind, phase: AggregationPhase, key_groups: Range<u16>) -> WindowAggregate {
+fn made(window: &WindowKind, phase: AggregationPhase, key_groups: Range<u16>) -> WindowAggregateOperator {
     let calls = [aggregates(true)[0].clone(), aggregates(true)[3].clone()];
     let (input, output) = match phase {
         AggregationPhase::Slices => (input(), partial(&[0], &calls)),
         _ => (partial(&[0], &calls), output(&[0], &calls, &BOUNDS)),
     };
-    WindowAggregate::new(&plan(window, &[0], phase, &calls), &input, &output, 16, key_groups).unwrap()
+    WindowAggregateOperator::new(&plan(window, &[0], phase, &calls), &input, &output, 16, key_groups).unwrap()
 }
 
 /// Rows of a key, each with the value 1.
 fn rows(key: i64, times: &[i64]) -> RecordBatch {
     let row = |time: &i64| {
-        let mut row = vec![Value::Null; 8];
-        (row[0], row[TIME], row[4]) = (Value::Int(key), Value::Int(*time), Value::Int(1));
+        let mut row = vec![TestValue::Null; 8];
+        (row[0], row[TIME], row[4]) = (TestValue::Int(key), TestValue::Int(*time), TestValue::Int(1));
         row
     };
     batch_of(&times.iter().map(row).collect::<Vec<_>>())
 }
 
 /// Returns (key, slice end, row count) of the output since the last call.
-fn left(world: &mut World) -> Vec<(i64, i64, i64)> {
-    let int = |value: &Value| if let Value::Int(value) = value { *value } else { panic!("{value:?}") };
+fn left(world: &mut OperatorTestEnv) -> Vec<(i64, i64, i64)> {
+    let int = |value: &TestValue| if let TestValue::Int(value) = value { *value } else { panic!("{value:?}") };
     let rows = rows_of(&std::mem::take(&mut world.sink.main));
     rows.iter().map(|row| (int(&row[0]), int(&row[3]), int(&row[4]))).collect()
 }
 
 #[test]
 fn slice_is_emitted_once_at_its_end_and_never_at_a_barrier() {
-    for kind in [Kind::Memory, Kind::Disk] {
-        let (mut below, mut out) = (made(&HOP, AggregationPhase::Slices, 0..16), World::new(kind));
+    for kind in [StateStoreKind::Memory, StateStoreKind::Disk] {
+        let (mut below, mut out) = (made(&HOP, AggregationPhase::Slices, 0..16), OperatorTestEnv::new(kind));
         below.restore(&mut out.store, &[]).unwrap();
         below.on_batch(0, rows(1, &[1, 2, 11]), &mut out.scope()).unwrap();
         below.on_watermark(8, &mut out.scope()).unwrap();
@@ -62,13 +62,13 @@ fn slice_is_emitted_once_at_its_end_and_never_at_a_barrier() {
         assert_eq!(left(&mut out), [(1, 10, 1)]);
         fresh.on_watermark(END_OF_TIME, &mut out.scope()).unwrap();
         assert_eq!(left(&mut out), [(1, 20, 1)]);
-        assert!(fresh.panes.is_empty() && (kind == Kind::Memory || out.store.map.is_empty()));
+        assert!(fresh.panes.is_empty() && (kind == StateStoreKind::Memory || out.store.map.is_empty()));
     }
 }
 
 #[test]
 fn idle_input_flushes_its_slices_before_downstream_advances() {
-    let (mut below, mut out) = (made(&HOP, AggregationPhase::Slices, 0..16), World::new(Kind::Memory));
+    let (mut below, mut out) = (made(&HOP, AggregationPhase::Slices, 0..16), OperatorTestEnv::new(StateStoreKind::Memory));
     below.on_batch(0, rows(1, &[1, 11]), &mut out.scope()).unwrap();
     below.on_pause(Some(0));
     assert!(!below.clocked());
@@ -84,18 +84,18 @@ fn idle_input_flushes_its_slices_before_downstream_advances() {
 #[test]
 fn slices_of_two_sites_give_complete_windows_for_any_cloud_rescale() {
     let (slices, keys) = (1_440, 5);
-    let expected: Vec<Vec<Value>> = (0..=slices)
+    let expected: Vec<Vec<TestValue>> = (0..=slices)
         .flat_map(|end| (0..keys).map(move |key| (end * 10, key)))
         .map(|(end, key)| {
             // There are two sites, and the first and last windows have only one slice.
             let n = if end == 0 || end == slices * 10 { 2 } else { 4 };
-            [key, n, n, end - 10, end + 10, end + 9].map(Value::Int).to_vec()
+            [key, n, n, end - 10, end + 10, end + 9].map(TestValue::Int).to_vec()
         })
         .collect();
     for (before, after) in [(1u16, 4u16), (4, 1)] {
         let groups = |index: u16, of: u16| index * 16 / of..(index + 1) * 16 / of;
         let start = |index, of, store: &BTreeMap<Vec<u8>, Vec<u8>>, blobs: &[Vec<u8>]| {
-            let (groups, mut out) = (groups(index, of), World::new(Kind::Memory));
+            let (groups, mut out) = (groups(index, of), OperatorTestEnv::new(StateStoreKind::Memory));
             let mine = |key: &[u8]| groups.contains(&u16::from_be_bytes([key[0], key[1]]));
             out.store.map = store.iter().filter(|(key, _)| mine(key)).map(|(k, v)| (k.clone(), v.clone())).collect();
             let mut above = made(&HOP, AggregationPhase::Global, groups.clone());
@@ -103,7 +103,7 @@ fn slices_of_two_sites_give_complete_windows_for_any_cloud_rescale() {
             (above, out, groups)
         };
         let mut cloud: Vec<_> = (0..before).map(|index| start(index, before, &BTreeMap::new(), &[])).collect();
-        let mut sites = [(); 2].map(|()| (made(&HOP, AggregationPhase::Slices, 0..16), World::new(Kind::Disk)));
+        let mut sites = [(); 2].map(|()| (made(&HOP, AggregationPhase::Slices, 0..16), OperatorTestEnv::new(StateStoreKind::Disk)));
         let mut found = Vec::new();
         for slice in 0..=slices {
             if slice == slices / 2 {

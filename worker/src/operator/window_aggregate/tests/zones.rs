@@ -40,8 +40,8 @@ fn local_windows_follow_local_time_and_no_row_is_late() {
             let mut plan = plan(window, &[0], AggregationPhase::Single, &count);
             (plan.ltz, plan.zone) = (true, Some(name.into()));
             let output = output(&[0], &count, &local());
-            let mut operator = WindowAggregate::new(&plan, &input(), &output, 16, 0..16).unwrap();
-            let mut out = World::new(Kind::Memory);
+            let mut operator = WindowAggregateOperator::new(&plan, &input(), &output, 16, 0..16).unwrap();
+            let mut out = OperatorTestEnv::new(StateStoreKind::Memory);
             let mut rng = SmallRng::seed_from_u64(change as u64);
             let mut expected: BTreeMap<(i64, i64), i64> = BTreeMap::new();
             for step in 0..4 * 24 {
@@ -59,9 +59,9 @@ fn local_windows_follow_local_time_and_no_row_is_late() {
             operator.on_watermark(END_OF_TIME, &mut out.scope()).unwrap();
             assert_eq!(operator.untimely().late_rows, 0, "{name}, {window:?}");
             let row = |((end, start), n): ((i64, i64), i64)| {
-                [1, n, start, end, zone.instant_ms(end - 1)].map(Value::Int).to_vec()
+                [1, n, start, end, zone.instant_ms(end - 1)].map(TestValue::Int).to_vec()
             };
-            let expected: Vec<Vec<Value>> = expected.into_iter().map(row).collect();
+            let expected: Vec<Vec<TestValue>> = expected.into_iter().map(row).collect();
             assert_eq!(rows_of(&out.sink.main), expected, "{name}, {window:?}");
         }
     }
@@ -72,8 +72,8 @@ fn windows_of_the_processing_clock_follow_the_zone_too() {
     let count = aggregates(true).drain(..1).collect::<Vec<_>>();
     let mut plan = plan(&WindowKind::Tumble { size_ms: HOUR, offset_ms: 0 }, &[], AggregationPhase::Single, &count);
     (plan.time, plan.ltz, plan.zone) = (TimeDomain::Processing, true, Some("Europe/Oslo".into()));
-    let mut operator = WindowAggregate::new(&plan, &input(), &output(&[], &count, &local()), 16, 0..16).unwrap();
-    let mut out = World::new(Kind::Memory);
+    let mut operator = WindowAggregateOperator::new(&plan, &input(), &output(&[], &count, &local()), 16, 0..16).unwrap();
+    let mut out = OperatorTestEnv::new(StateStoreKind::Memory);
     let change = ef_proto::connector::parse_instant_ms("2025-10-26 01:00:00").expect("a time");
     // Every half hour from 01:30 local time: 02:00 and 02:30 occur twice.
     for half in -1..5 {
@@ -81,6 +81,6 @@ fn windows_of_the_processing_clock_follow_the_zone_too() {
         operator.on_clock(&mut out.at(now)).unwrap();
         operator.on_batch(0, keyed_rows([(1, 0)].into_iter()), &mut out.scope()).unwrap();
     }
-    let counts = |out: &World| rows_of(&out.sink.main).iter().map(|row| row[0].clone()).collect::<Vec<_>>();
-    assert_eq!(counts(&out), [1, 4].map(Value::Int), "the hour that exists twice is one window");
+    let counts = |out: &OperatorTestEnv| rows_of(&out.sink.main).iter().map(|row| row[0].clone()).collect::<Vec<_>>();
+    assert_eq!(counts(&out), [1, 4].map(TestValue::Int), "the hour that exists twice is one window");
 }

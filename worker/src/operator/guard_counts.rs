@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 /// Counts are retained for this many of the most recently counted versions.
 const VERSIONS_MAX: usize = 16;
 
-pub struct Tallies {
+pub struct ModelGuardCounts {
     model: String,
     /// Whether this is subtask 0, which takes over the counts of all old subtasks on restore.
     is_first: bool,
@@ -19,9 +19,9 @@ pub struct Tallies {
     tallies: Vec<Tally>,
 }
 
-impl Tallies {
-    pub fn new(model: &str, subtask: u32) -> Tallies {
-        Tallies { model: model.into(), is_first: subtask == 0, tallies: Vec::new() }
+impl ModelGuardCounts {
+    pub fn new(model: &str, subtask: u32) -> ModelGuardCounts {
+        ModelGuardCounts { model: model.into(), is_first: subtask == 0, tallies: Vec::new() }
     }
 
     pub fn count(&mut self, version: u32, guard: &str, rollout: u32, (rows, bad): (i64, i64)) {

@@ -7,10 +7,10 @@
 use super::batches::pick;
 use super::keyed::{put_bytes, take_bytes, take_u32};
 use super::row_format::RowFormat;
-use super::{Operator, Scope};
+use super::{StreamOperator, OperatorContext};
 use crate::error::{ErrorContext, Error, Result};
 use crate::expr::{EvalContext, CompiledExpr};
-use crate::state::Store;
+use crate::state::KeyedStateStore;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int8Type;
 use arrow_array::{Array, ArrayRef, RecordBatch, UInt32Array, new_null_array};
@@ -33,13 +33,13 @@ const PAIRS: usize = 8192;
 const WAIT_MS: i64 = 60_000;
 
 /// The broadcast table, decoded and indexed for joining.
-struct Table {
+struct BroadcastTable {
     columns: Vec<ArrayRef>,
     /// The row indexes for each value of the equi-join key.
     places: HashMap<Box<[u8]>, Vec<u32>>,
 }
 
-pub struct SharedJoin {
+pub struct BroadcastJoinOperator {
     plan: plan::TemporalJoin,
     output: SchemaRef,
     /// The table's schema, without `_op`.
@@ -60,12 +60,12 @@ pub struct SharedJoin {
     waits_since_ms: Option<i64>,
     has_seen_barrier: bool,
     /// The decoded table; None if it must be rebuilt after a change.
-    table: Option<Table>,
+    table: Option<BroadcastTable>,
     /// Whether this subtask writes the table into the checkpoint.
     writes: bool,
 }
 
-impl SharedJoin {
+impl BroadcastJoinOperator {
     pub fn new(
         plan: &plan::TemporalJoin,
         key: &[usize],
@@ -73,14 +73,14 @@ impl SharedJoin {
         right: &Schema,
         output: &Schema,
         writes: bool,
-    ) -> Result<SharedJoin> {
+    ) -> Result<BroadcastJoinOperator> {
         let right = Schema::new(right.fields[..right.len() - 1].to_vec());
         let converter = |columns: &mut dyn Iterator<Item = usize>| {
             RowFormat::of(columns.map(|column| &right.fields[column]))
                 .invalid(|| "rows with these columns cannot be stored".into())
         };
         let both = Schema::new(left.fields.iter().chain(&right.fields).cloned().collect());
-        Ok(SharedJoin {
+        Ok(BroadcastJoinOperator {
             output: output.to_arrow(),
             filter: plan.filter.as_ref().map(|filter| CompiledExpr::compile(filter, &both)).transpose()?,
             keys: converter(&mut key.iter().copied())?,
@@ -163,16 +163,16 @@ impl SharedJoin {
                 places.entry(keys.row(row).as_ref().into()).or_default().push(row as u32);
             }
         }
-        self.table = Some(Table { columns, places });
+        self.table = Some(BroadcastTable { columns, places });
         Ok(())
     }
 
     /// Joins a batch of the left input with the matching table rows.
-    fn join(&mut self, batch: &RecordBatch, scope: &mut Scope<'_>) -> Result<()> {
+    fn join(&mut self, batch: &RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
         if self.table.is_none() {
             self.make_table()?;
         }
-        let Some(Table { columns: table, places }) = &self.table else { return Ok(()) };
+        let Some(BroadcastTable { columns: table, places }) = &self.table else { return Ok(()) };
         let all: Vec<u32> = (0..self.rows.len() as u32).collect();
         let equal: Vec<ArrayRef> = self.plan.keys.iter().map(|(left, _)| batch.column(*left).clone()).collect();
         let keys = match equal.is_empty() {
@@ -223,7 +223,7 @@ fn emit(
     table: &[ArrayRef],
     (left, right): (Vec<u32>, Vec<u32>),
     has_partner: &mut [bool],
-    scope: &mut Scope<'_>,
+    scope: &mut OperatorContext<'_>,
 ) -> Result<()> {
     if left.is_empty() {
         return Ok(());
@@ -244,15 +244,15 @@ fn emit(
     scope.emit(output, columns, "output of a join with a shared table")
 }
 
-impl Operator for SharedJoin {
-    fn on_batch(&mut self, input: usize, batch: RecordBatch, scope: &mut Scope<'_>) -> Result<()> {
+impl StreamOperator for BroadcastJoinOperator {
+    fn on_batch(&mut self, input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
         match input {
             0 => self.join(&batch, scope),
             _ => self.change(&batch, scope.now_ms),
         }
     }
 
-    fn on_clock(&mut self, scope: &mut Scope<'_>) -> Result<()> {
+    fn on_clock(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
         match self.waits_since_ms {
             Some(since_ms) if scope.now_ms - since_ms >= WAIT_MS => self.apply(),
             _ => Ok(()),
@@ -263,7 +263,7 @@ impl Operator for SharedJoin {
         true
     }
 
-    fn snapshot(&mut self, _store: &mut dyn Store) -> Result<Vec<u8>> {
+    fn snapshot(&mut self, _store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
         self.has_seen_barrier = true;
         self.apply()?;
         let mut blob = vec![VERSION];
@@ -277,7 +277,7 @@ impl Operator for SharedJoin {
         Ok(blob)
     }
 
-    fn restore(&mut self, _store: &mut dyn Store, blobs: &[Vec<u8>]) -> Result<()> {
+    fn restore(&mut self, _store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
         for blob in blobs {
             let Some((&VERSION, mut rest)) = blob.split_first() else {
                 return Err(Error::corrupt("the state of a join with a shared table has an unknown form"));

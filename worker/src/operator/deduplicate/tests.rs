@@ -2,8 +2,8 @@
 //! state can be restored.
 
 use super::*;
-use crate::operator::testing::{Value, World, restart, rows_of, sorted};
-use crate::operator::top_n::TopN;
+use crate::operator::testing::{TestValue, OperatorTestEnv, restart, rows_of, sorted};
+use crate::operator::top_n::TopNOperator;
 use arrow_array::TimestampMillisecondArray;
 use ef_proto::plan::SortColumn;
 use ef_proto::schema::{DataType, Field, TimestampUnit};
@@ -41,8 +41,8 @@ fn plan(time: Option<TimeDomain>, ttl_ms: Option<u64>) -> plan::TopN {
     }
 }
 
-fn make(time: TimeDomain, ttl_ms: Option<u64>) -> FirstRow {
-    FirstRow::new(&plan(Some(time), ttl_ms), time, &input(), &input().with_op(), 128).expect("first rows")
+fn make(time: TimeDomain, ttl_ms: Option<u64>) -> DeduplicateOperator {
+    DeduplicateOperator::new(&plan(Some(time), ttl_ms), time, &input(), &input().with_op(), 128).expect("first rows")
 }
 
 fn batch(rows: &[Row]) -> RecordBatch {
@@ -55,10 +55,10 @@ fn batch(rows: &[Row]) -> RecordBatch {
 }
 
 /// The row numbers of the emitted rows.
-fn left(world: &World) -> Vec<i64> {
+fn left(world: &OperatorTestEnv) -> Vec<i64> {
     let rows = sorted(rows_of(&world.sink.main));
-    let number = |row: &Vec<Value>| match row.as_slice() {
-        [_, _, Value::Int(id), Value::Int(0)] => *id,
+    let number = |row: &Vec<TestValue>| match row.as_slice() {
+        [_, _, TestValue::Int(id), TestValue::Int(0)] => *id,
         other => panic!("no insertion: {other:?}"),
     };
     let mut numbers: Vec<i64> = rows.iter().map(number).collect();
@@ -95,10 +95,10 @@ fn naive(steps: &[(Vec<Row>, i64)], time: TimeDomain) -> Vec<i64> {
 
 #[test]
 fn first_row_of_each_key_is_emitted_once() {
-    for (seed, store) in (0..80).flat_map(|seed| [(seed, Kind::Memory), (seed, Kind::Disk)]) {
+    for (seed, store) in (0..80).flat_map(|seed| [(seed, StateStoreKind::Memory), (seed, StateStoreKind::Disk)]) {
         let mut rng = SmallRng::seed_from_u64(seed);
         let time = if rng.random_bool(0.7) { TimeDomain::Event { column: 1 } } else { TimeDomain::Processing };
-        let (mut first, mut world) = (make(time, None), World::new(store));
+        let (mut first, mut world) = (make(time, None), OperatorTestEnv::new(store));
         first.restore(&mut world.store, &[]).expect("a fresh start");
         let (mut steps, mut watermark, mut count): (Vec<(Vec<Row>, i64)>, i64, i64) = (Vec::new(), 0, 0);
         for _ in 0..25 {
@@ -119,7 +119,7 @@ fn first_row_of_each_key_is_emitted_once() {
                     restart(&mut first, &mut fresh, &mut world);
                     first = fresh;
                 }
-                1 if store == Kind::Disk => first.spill(&mut world.store).expect("spilled"),
+                1 if store == StateStoreKind::Disk => first.spill(&mut world.store).expect("spilled"),
                 _ => {}
             }
             assert_eq!(left(&world), naive(&steps, time), "seed {seed}, {store:?}, {time:?}");
@@ -129,12 +129,12 @@ fn first_row_of_each_key_is_emitted_once() {
 
 #[test]
 fn rows_emitted_by_a_top_n_are_not_emitted_again() {
-    for (store, time) in [Kind::Memory, Kind::Disk]
+    for (store, time) in [StateStoreKind::Memory, StateStoreKind::Disk]
         .into_iter()
         .flat_map(|kind| [(kind, TimeDomain::Event { column: 1 }), (kind, TimeDomain::Processing)])
     {
-        let mut world = World::new(store);
-        let mut old = TopN::new(&plan(None, None), &input(), &input().with_op(), 128).expect("a Top-N");
+        let mut world = OperatorTestEnv::new(store);
+        let mut old = TopNOperator::new(&plan(None, None), &input(), &input().with_op(), 128).expect("a Top-N");
         old.restore(&mut world.store, &[]).expect("a fresh start");
         let rows: Vec<Row> = (0..9000).map(|key| (key, Some(1000 + key), key)).collect();
         old.on_batch(0, batch(&rows), &mut world.scope()).expect("ranked");
@@ -155,7 +155,7 @@ fn rows_emitted_by_a_top_n_are_not_emitted_again() {
 
 #[test]
 fn buffered_row_outlives_the_ttl() {
-    let (mut first, mut world) = (make(TimeDomain::Event { column: 1 }, Some(10)), World::new(Kind::Memory));
+    let (mut first, mut world) = (make(TimeDomain::Event { column: 1 }, Some(10)), OperatorTestEnv::new(StateStoreKind::Memory));
     first.on_batch(0, batch(&[(1, Some(5), 1)]), &mut world.scope()).expect("taken");
     first.on_clock(&mut world.at(100_000)).expect("on time");
     first.on_watermark(5, &mut world.scope()).expect("left");

@@ -8,7 +8,7 @@ use ef_proto::plan::{TimeSeriesCall, TimeSeriesFunction, TimeSeriesPart};
 const DIP: f64 = 0.9;
 
 #[derive(Clone, Copy)]
-pub struct Tally {
+pub struct TimeSeriesTally {
     /// The time of the newest reading.
     pub read_ms: i64,
     /// The last accepted value; NaN if there is none yet.
@@ -22,9 +22,9 @@ pub struct Tally {
     time_ms: i64,
 }
 
-impl Tally {
-    pub const EMPTY: Tally =
-        Tally { read_ms: i64::MIN, value: f64::NAN, doubted: f64::NAN, counted_ms: 0, amount: f64::NAN, time_ms: 0 };
+impl TimeSeriesTally {
+    pub const EMPTY: TimeSeriesTally =
+        TimeSeriesTally { read_ms: i64::MIN, value: f64::NAN, doubted: f64::NAN, counted_ms: 0, amount: f64::NAN, time_ms: 0 };
 
     pub fn has_value(&self) -> bool {
         !self.value.is_nan()
@@ -117,10 +117,10 @@ impl Tally {
         out.extend([self.value, self.doubted, self.amount].into_iter().flat_map(f64::to_le_bytes));
     }
 
-    pub fn get(bytes: &mut &[u8]) -> Result<Tally> {
+    pub fn get(bytes: &mut &[u8]) -> Result<TimeSeriesTally> {
         let (read_ms, counted_ms, time_ms) = (take_i64(bytes)?, take_i64(bytes)?, take_i64(bytes)?);
         let (value, doubted, amount) = (take_f64(bytes)?, take_f64(bytes)?, take_f64(bytes)?);
-        Ok(Tally { read_ms, value, doubted, counted_ms, amount, time_ms })
+        Ok(TimeSeriesTally { read_ms, value, doubted, counted_ms, amount, time_ms })
     }
 }
 

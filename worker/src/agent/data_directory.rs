@@ -11,7 +11,7 @@ use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 #[derive(Debug)]
-pub struct Home {
+pub struct WorkerDataDir {
     /// None if the worker's id and term are not persisted.
     directory: Option<PathBuf>,
     /// The parent of the deployments' work directories.
@@ -24,9 +24,9 @@ pub struct Home {
     _lock: Option<FileLock>,
 }
 
-impl Home {
+impl WorkerDataDir {
     /// Opens the directory, creating it if needed, and empties `work/`.
-    pub fn open(directory: &Path) -> Result<Home> {
+    pub fn open(directory: &Path) -> Result<WorkerDataDir> {
         let shown = directory.display();
         let failed = || format!("cannot use the data directory `{shown}`");
         create_directory(directory).unavailable(failed)?;
@@ -46,13 +46,13 @@ impl Home {
         create_directory(&work).unavailable(failed)?;
         let durable = Some(directory.join("durable"));
         let room = DiskBudget::on(directory, None);
-        Ok(Home { directory: Some(directory.to_path_buf()), work, durable, room, _lock: Some(lock) })
+        Ok(WorkerDataDir { directory: Some(directory.to_path_buf()), work, durable, room, _lock: Some(lock) })
     }
 
     /// For an embedded worker that lives only as long as its coordinator. No other process may use the directories.
-    pub fn passing(work: PathBuf, durable: Option<PathBuf>) -> Home {
+    pub fn passing(work: PathBuf, durable: Option<PathBuf>) -> WorkerDataDir {
         let room = DiskBudget::on(&work, None);
-        Home { directory: None, work, durable, room, _lock: None }
+        WorkerDataDir { directory: None, work, durable, room, _lock: None }
     }
 
     /// Returns the worker's id, which is generated at its first start.
@@ -136,14 +136,14 @@ mod tests {
     fn id_and_term_survive_restart_and_work_directory_is_wiped() {
         let scratch = tempfile::tempdir().expect("a directory");
         let directory = scratch.path().join("not/there/yet");
-        let home = Home::open(&directory).expect("opens");
+        let home = WorkerDataDir::open(&directory).expect("opens");
         let id = home.id().expect("made");
         assert_eq!(home.term(), Ok(0));
         home.keep_term(41).expect("kept");
         home.keep_term(42).expect("kept");
         std::fs::write(home.work.join("left over"), "x").expect("writable");
         drop(home);
-        let home = Home::open(&directory).expect("opens again");
+        let home = WorkerDataDir::open(&directory).expect("opens again");
         assert_eq!((home.id(), home.term()), (Ok(id), Ok(42)));
         assert_eq!(std::fs::read_dir(&home.work).expect("there").count(), 0);
     }
@@ -151,9 +151,9 @@ mod tests {
     #[test]
     fn second_worker_in_one_directory_is_refused() {
         let scratch = tempfile::tempdir().expect("a directory");
-        let home = Home::open(scratch.path()).expect("opens");
+        let home = WorkerDataDir::open(scratch.path()).expect("opens");
         std::fs::write(home.work.join("live"), "x").expect("writable");
-        let error = Home::open(scratch.path()).expect_err("locked");
+        let error = WorkerDataDir::open(scratch.path()).expect_err("locked");
         assert_eq!(error.code, ErrorCode::Conflict);
         assert!(error.message.contains("--data-dir"), "{error}");
         assert!(home.work.join("live").exists(), "nothing of the first one is touched");
@@ -162,7 +162,7 @@ mod tests {
     #[test]
     fn damaged_term_file_is_an_error() {
         let scratch = tempfile::tempdir().expect("a directory");
-        let home = Home::open(scratch.path()).expect("opens");
+        let home = WorkerDataDir::open(scratch.path()).expect("opens");
         std::fs::write(scratch.path().join("term"), "4x").expect("writable");
         assert_eq!(home.term().expect_err("damaged").code, ErrorCode::Corrupt);
     }

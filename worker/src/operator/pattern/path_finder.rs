@@ -3,79 +3,79 @@
 //!
 //! Matches with the same end share a memo table, so each position is explored only once for all of them.
 
-use super::rows::{Path, Rows};
-use super::rules::{Place, Rules, Stage};
-use super::together::{By, Finish};
+use super::rows::{MatchPath, PatternRowBuffer};
+use super::rules::{PatternPosition, PatternAutomaton, MatchStage};
+use super::grouped_runs::{MatchEndCause, MatchEnd};
 use std::collections::BTreeMap;
 
 /// How a path continues from a pattern position to the end of the match.
 #[derive(Clone, Copy)]
-enum Rest {
+enum PathContinuation {
     /// No path from here reaches the end of the match.
     Dead,
     /// All remaining rows belong to the same variable.
     Same,
     /// The next variable starts at this row.
-    Turn(u64, Place),
+    Turn(u64, PatternPosition),
 }
 
-pub struct Ways<'a> {
-    rules: &'a Rules,
-    rows: &'a Rows,
-    finish: Finish,
+pub struct MatchPathFinder<'a> {
+    rules: &'a PatternAutomaton,
+    rows: &'a PatternRowBuffer,
+    finish: MatchEnd,
     /// The memo table, keyed by row number and the position reached with that row.
-    known: BTreeMap<(u64, Place), Rest>,
+    known: BTreeMap<(u64, PatternPosition), PathContinuation>,
 }
 
 /// A stack frame of the search: a position and its untried successors, the preferred one last.
-struct Open {
+struct PathSearchFrame {
     row: u64,
-    place: Place,
-    next: Vec<Place>,
+    place: PatternPosition,
+    next: Vec<PatternPosition>,
 }
 
-impl<'a> Ways<'a> {
-    pub fn new(rules: &'a Rules, rows: &'a Rows, finish: Finish) -> Ways<'a> {
-        Ways { rules, rows, finish, known: BTreeMap::new() }
+impl<'a> MatchPathFinder<'a> {
+    pub fn new(rules: &'a PatternAutomaton, rows: &'a PatternRowBuffer, finish: MatchEnd) -> MatchPathFinder<'a> {
+        MatchPathFinder { rules, rows, finish, known: BTreeMap::new() }
     }
 
     /// Returns the path of the match that starts at this row, or None if there is no such match.
-    pub fn path(&mut self, start: u64) -> Option<Path> {
-        let mut path = Path::begin(start);
+    pub fn path(&mut self, start: u64) -> Option<MatchPath> {
+        let mut path = MatchPath::begin(start);
         let mut from = (start, self.behind(start, None).into_iter().find(|place| self.ends(start, *place))?);
         loop {
             let (row, place) = from;
-            let rest = self.known.get(&from).copied().unwrap_or(Rest::Dead);
+            let rest = self.known.get(&from).copied().unwrap_or(PathContinuation::Dead);
             let until = match rest {
-                Rest::Dead => return None,
-                Rest::Same => self.finish.last + 1,
-                Rest::Turn(next, _) => next,
+                PathContinuation::Dead => return None,
+                PathContinuation::Same => self.finish.last + 1,
+                PathContinuation::Turn(next, _) => next,
             };
             path.parts.push((place.variable, (until - row) as u32));
             match rest {
-                Rest::Turn(next, place) => from = (next, place),
+                PathContinuation::Turn(next, place) => from = (next, place),
                 _ => return Some(path),
             }
         }
     }
 
     /// The positions that `row` can lead to from `from`.
-    fn behind(&self, row: u64, from: Option<Place>) -> Vec<Place> {
+    fn behind(&self, row: u64, from: Option<PatternPosition>) -> Vec<PatternPosition> {
         let mut next = Vec::new();
         self.rules.next(from, self.rows.get(row).fits, &mut next);
         next
     }
 
     /// Whether the end of the match is reachable from this position. Iterative, because a match may have many rows.
-    fn ends(&mut self, row: u64, place: Place) -> bool {
+    fn ends(&mut self, row: u64, place: PatternPosition) -> bool {
         let mut open = Vec::new();
         let mut found = self.look(row, place, &mut open);
-        while let Some(Open { row, place, next }) = open.last_mut() {
+        while let Some(PathSearchFrame { row, place, next }) = open.last_mut() {
             let (row, place) = (*row, *place);
             match found.take() {
                 // The successor that was just tried reaches the end.
-                Some((next, rest)) if !matches!(rest, Rest::Dead) => {
-                    let rest = if next.variable == place.variable { rest } else { Rest::Turn(row + 1, next) };
+                Some((next, rest)) if !matches!(rest, PathContinuation::Dead) => {
+                    let rest = if next.variable == place.variable { rest } else { PathContinuation::Turn(row + 1, next) };
                     self.known.insert((row, place), rest);
                     found = Some((place, rest));
                     open.pop();
@@ -83,33 +83,33 @@ impl<'a> Ways<'a> {
                 _ => match next.pop() {
                     Some(next) => found = self.look(row + 1, next, &mut open),
                     None => {
-                        self.known.insert((row, place), Rest::Dead);
-                        found = Some((place, Rest::Dead));
+                        self.known.insert((row, place), PathContinuation::Dead);
+                        found = Some((place, PathContinuation::Dead));
                         open.pop();
                     }
                 },
             }
         }
-        matches!(found, Some((_, Rest::Same | Rest::Turn(..))))
+        matches!(found, Some((_, PathContinuation::Same | PathContinuation::Turn(..))))
     }
 
     /// Returns a position's result if it is memoized or immediate. Otherwise pushes it onto `open` and returns None.
-    fn look(&mut self, row: u64, place: Place, open: &mut Vec<Open>) -> Option<(Place, Rest)> {
+    fn look(&mut self, row: u64, place: PatternPosition, open: &mut Vec<PathSearchFrame>) -> Option<(PatternPosition, PathContinuation)> {
         if let Some(rest) = self.known.get(&(row, place)) {
             return Some((place, *rest));
         }
         if row < self.finish.last {
             let mut next = self.behind(row + 1, Some(place));
             next.reverse();
-            open.push(Open { row, place, next });
+            open.push(PathSearchFrame { row, place, next });
             return None;
         }
         let is_end = match self.finish.by {
-            By::Itself => place.stage == Stage::Complete,
-            By::Next => place.stage == Stage::Waiting && self.behind(row + 1, Some(place)).is_empty(),
-            By::Time => place.stage == Stage::Waiting,
+            MatchEndCause::Itself => place.stage == MatchStage::Complete,
+            MatchEndCause::Next => place.stage == MatchStage::Waiting && self.behind(row + 1, Some(place)).is_empty(),
+            MatchEndCause::Time => place.stage == MatchStage::Waiting,
         };
-        let rest = if is_end { Rest::Same } else { Rest::Dead };
+        let rest = if is_end { PathContinuation::Same } else { PathContinuation::Dead };
         self.known.insert((row, place), rest);
         Some((place, rest))
     }

@@ -1,18 +1,18 @@
 //! Migrates state inherited from a previous revision of the job: rewrites the stored values into the new operator's format.
 
-use super::accumulate::Rewrite;
+use super::accumulate::AccumulatorMigration;
 use super::session;
 use super::window_aggregate::ROWS;
 use crate::error::{Error, Result};
 use ef_proto::plan::{StateInheritance, OperatorKind, AggregationPhase, WindowKind};
 
-pub struct Inherited {
-    layout: Layout,
-    rewrite: Rewrite,
+pub struct StateMigration {
+    layout: StoredValueLayout,
+    rewrite: AccumulatorMigration,
 }
 
 /// The layout of a stored value's header, which precedes the accumulator state.
-enum Layout {
+enum StoredValueLayout {
     /// A header of this many bytes, then one group's state.
     Head(usize),
     /// The number of sessions, their times, and then each session's state.
@@ -22,15 +22,15 @@ enum Layout {
 /// The header size of a group aggregate's value: the row count and the time of the last update.
 const GROUP_HEAD: usize = 16;
 
-impl Inherited {
+impl StateMigration {
     /// Returns None if the state needs no migration.
-    pub fn new(kind: &OperatorKind, heir: &StateInheritance) -> Result<Option<Inherited>> {
+    pub fn new(kind: &OperatorKind, heir: &StateInheritance) -> Result<Option<StateMigration>> {
         let Some(now) = kind.aggregates().filter(|_| heir.rewrites()) else { return Ok(None) };
         let (mut written, mut now, mut from) = (heir.written.clone(), now.to_vec(), heir.from.clone());
         let (layout, retracting) = match kind {
-            OperatorKind::GroupAggregate(group) => (Layout::Head(GROUP_HEAD), group.retracting),
+            OperatorKind::GroupAggregate(group) => (StoredValueLayout::Head(GROUP_HEAD), group.retracting),
             OperatorKind::WindowAggregate(window) if matches!(window.window, WindowKind::Session { .. }) => {
-                (Layout::Sessions, false)
+                (StoredValueLayout::Sessions, false)
             }
             OperatorKind::WindowAggregate(window) => {
                 if window.phase == AggregationPhase::Slices {
@@ -38,18 +38,18 @@ impl Inherited {
                     now.push(ROWS);
                     from.push(written.len());
                 }
-                (Layout::Head(0), false)
+                (StoredValueLayout::Head(0), false)
             }
             _ => return Ok(None),
         };
-        Ok(Some(Inherited { layout, rewrite: Rewrite::new(&written, &now, &from, retracting)? }))
+        Ok(Some(StateMigration { layout, rewrite: AccumulatorMigration::new(&written, &now, &from, retracting)? }))
     }
 
     /// Appends the migrated value of a key to `out`.
     pub fn value(&mut self, key: &[u8], value: &[u8], out: &mut Vec<u8>) -> Result<()> {
         let (head, groups) = match self.layout {
-            Layout::Head(bytes) => (bytes, 1),
-            Layout::Sessions => session::head(key, value)?,
+            StoredValueLayout::Head(bytes) => (bytes, 1),
+            StoredValueLayout::Sessions => session::head(key, value)?,
         };
         let cut_short = || Error::corrupt("a value of a previous revision's state is cut short");
         let (head, mut rest) = value.split_at_checked(head).ok_or_else(cut_short)?;

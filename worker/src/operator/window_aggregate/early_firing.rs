@@ -1,28 +1,28 @@
 //! Windows that fired early, while the input was idle and the watermark had not reached their end. Their state is
 //! retained: if more rows arrive for one, it is emitted again with all its rows when event time passes its end.
 
-use super::pane::Span;
-use super::{Scope, WindowAggregate};
+use super::pane::SliceSpan;
+use super::{OperatorContext, WindowAggregateOperator};
 use crate::error::Result;
 use std::collections::BTreeSet;
 
 #[derive(Debug)]
-pub struct Shown {
+pub struct EarlyFiredWindows {
     /// (end, start) of each window.
-    pub windows: BTreeSet<Span>,
+    pub windows: BTreeSet<SliceSpan>,
     /// No window can fire early before event time reaches this value.
     pub due: i64,
 }
 
-impl Default for Shown {
-    fn default() -> Shown {
-        Shown { windows: BTreeSet::new(), due: i64::MIN }
+impl Default for EarlyFiredWindows {
+    fn default() -> EarlyFiredWindows {
+        EarlyFiredWindows { windows: BTreeSet::new(), due: i64::MIN }
     }
 }
 
-impl Shown {
+impl EarlyFiredWindows {
     /// Unmarks the windows that contain a slice that got new rows, as identified by `inside`, so that they fire again.
-    pub fn changed(&mut self, inside: impl Fn(&Span) -> bool) {
+    pub fn changed(&mut self, inside: impl Fn(&SliceSpan) -> bool) {
         self.due = i64::MIN;
         if !self.windows.is_empty() {
             self.windows.retain(|window| !inside(window));
@@ -30,9 +30,9 @@ impl Shown {
     }
 }
 
-impl WindowAggregate {
+impl WindowAggregateOperator {
     /// Fires windows while the input is idle and event time follows the processing clock; see [`crate::time::IdleEventTime`].
-    pub(super) fn fire_in_pause(&mut self, time: i64, scope: &mut Scope<'_>) -> Result<()> {
+    pub(super) fn fire_in_pause(&mut self, time: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         if time < self.shown.due {
             return Ok(());
         }
@@ -44,7 +44,7 @@ impl WindowAggregate {
         let mut over = Vec::new();
         let mut due = i64::MAX;
         let shown = &self.shown.windows;
-        let mut look = |window: Span| {
+        let mut look = |window: SliceSpan| {
             let ended = window.0 - 1 <= time;
             match ended {
                 true if !shown.contains(&window) => over.push(window),

@@ -12,7 +12,7 @@ const EMPTY_MS: i64 = 5_000;
 const STUCK_MS: i64 = 10_000;
 
 /// Blocks a task's other input channels until the broadcast table is loaded.
-pub struct First {
+pub struct BroadcastPreload {
     /// For each channel, whether it carries the table and more of its rows may follow.
     reading: Vec<bool>,
     /// Whether the table is bounded.
@@ -21,10 +21,10 @@ pub struct First {
     has_rows: bool,
 }
 
-impl First {
+impl BroadcastPreload {
     /// Creates the state. `shared` marks the channels that carry the table.
-    pub fn new(shared: Vec<bool>, ends: bool) -> First {
-        First { reading: shared, ends, since_ms: None, has_rows: false }
+    pub fn new(shared: Vec<bool>, ends: bool) -> BroadcastPreload {
+        BroadcastPreload { reading: shared, ends, since_ms: None, has_rows: false }
     }
 
     pub fn is_over(&self) -> bool {
@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn others_wait_until_the_table_is_read() {
-        let mut first = First::new(vec![false, true, true], true);
+        let mut first = BroadcastPreload::new(vec![false, true, true], true);
         first.on_clock(0);
         assert!(first.holds(0) && !first.holds(1));
         first.hear(1, &rows(), 10);
@@ -89,7 +89,7 @@ mod tests {
         assert!(first.holds(0), "the other channel has not ended");
         first.hear(2, &StreamElement::End, STUCK_MS);
         assert!(!first.holds(0) && !first.holds(1));
-        let mut stuck = First::new(vec![false, true], true);
+        let mut stuck = BroadcastPreload::new(vec![false, true], true);
         stuck.on_clock(0);
         stuck.on_clock(STUCK_MS);
         assert!(!stuck.holds(0));
@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn unbounded_table_counts_as_loaded_once_it_is_silent() {
-        let mut first = First::new(vec![false, true], false);
+        let mut first = BroadcastPreload::new(vec![false, true], false);
         first.on_clock(0);
         first.on_clock(EMPTY_MS - 1);
         assert!(first.holds(0));
@@ -106,7 +106,7 @@ mod tests {
         assert!(first.holds(0), "it has just begun");
         first.on_clock(EMPTY_MS + SILENT_MS);
         assert!(!first.holds(0));
-        let mut empty = First::new(vec![false, true], false);
+        let mut empty = BroadcastPreload::new(vec![false, true], false);
         empty.on_clock(0);
         empty.on_clock(EMPTY_MS);
         assert!(!empty.holds(0));
@@ -114,7 +114,7 @@ mod tests {
 
     #[test]
     fn a_barrier_is_not_held_up() {
-        let mut first = First::new(vec![false, true], true);
+        let mut first = BroadcastPreload::new(vec![false, true], true);
         first.hear(1, &StreamElement::Barrier(CheckpointBarrier { epoch: Epoch(1), completed: Epoch(0), generation: 0 }), 0);
         assert!(!first.holds(0));
     }

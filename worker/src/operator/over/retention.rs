@@ -2,12 +2,12 @@
 //! when event time has passed the key's last row by 1.5 times the longest frame. Late rows thus see the same state as
 //! in Flink.
 
-use super::Over;
-use super::stored::Groups;
+use super::OverWindowOperator;
+use super::stored::OverWindowValues;
 use ef_proto::plan::{FrameUnit, OverCall};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Forget {
+pub enum OverKeyRetention {
     Never,
     /// As soon as the key has no buffered rows.
     AtOnce,
@@ -15,35 +15,35 @@ pub enum Forget {
     After(i64),
 }
 
-impl Forget {
-    pub fn of(calls: &[OverCall]) -> Forget {
+impl OverKeyRetention {
+    pub fn of(calls: &[OverCall]) -> OverKeyRetention {
         let range = |call: &OverCall| match call {
             OverCall::Framed(framed) if framed.frame.unit == FrameUnit::Range => framed.frame.preceding,
             OverCall::Framed(_) | OverCall::Lag(_) => None,
         };
         let ranges: Option<Vec<u64>> = calls.iter().map(range).collect();
         match ranges.map(|ranges| ranges.into_iter().max()) {
-            None => Forget::Never,
-            Some(None) => Forget::AtOnce,
-            Some(Some(ms)) => Forget::After(i64::try_from(ms.saturating_add(ms / 2)).unwrap_or(i64::MAX)),
+            None => OverKeyRetention::Never,
+            Some(None) => OverKeyRetention::AtOnce,
+            Some(Some(ms)) => OverKeyRetention::After(i64::try_from(ms.saturating_add(ms / 2)).unwrap_or(i64::MAX)),
         }
     }
 
     /// Whether a key without buffered rows, whose last row has time `last_ms`, can be removed.
     pub fn has_passed(self, last_ms: Option<i64>, reached: i64) -> bool {
         match self {
-            Forget::Never => false,
-            Forget::AtOnce => true,
-            Forget::After(ms) => last_ms.is_none_or(|last| last.saturating_add(ms) <= reached),
+            OverKeyRetention::Never => false,
+            OverKeyRetention::AtOnce => true,
+            OverKeyRetention::After(ms) => last_ms.is_none_or(|last| last.saturating_add(ms) <= reached),
         }
     }
 }
 
-impl Groups {
+impl OverWindowValues {
     /// Schedules the key's removal if it has no buffered rows.
     pub fn rest(&mut self, slot: u32) {
         let group = &mut self.list[slot as usize];
-        if let (Forget::After(ms), Some(last_ms)) = (self.forget, group.last_ms())
+        if let (OverKeyRetention::After(ms), Some(last_ms)) = (self.forget, group.last_ms())
             && group.rests()
             && group.goes_ms.is_none()
         {
@@ -54,7 +54,7 @@ impl Groups {
     }
 }
 
-impl Over {
+impl OverWindowOperator {
     /// Removes the keys whose retention time has passed.
     pub(super) fn forget(&mut self) {
         let groups = &mut self.state.values;

@@ -30,7 +30,7 @@ const fn flip(bits: i64) -> i64 {
 }
 
 /// A type in which accumulators store SQL values.
-pub trait Lane: Ord + Clone + Default + Send + 'static {
+pub trait AccumulatorValue: Ord + Clone + Default + Send + 'static {
     type View<'a>: Copy + Ord;
 
     fn own(view: Self::View<'_>) -> Self;
@@ -51,7 +51,7 @@ pub trait Lane: Ord + Clone + Default + Send + 'static {
     fn to_i128(&self) -> i128;
 }
 
-impl Lane for i64 {
+impl AccumulatorValue for i64 {
     type View<'a> = i64;
 
     #[inline(always)]
@@ -109,7 +109,7 @@ impl Lane for i64 {
     }
 }
 
-impl Lane for i128 {
+impl AccumulatorValue for i128 {
     type View<'a> = i128;
 
     #[inline(always)]
@@ -144,7 +144,7 @@ impl Lane for i128 {
     }
 }
 
-impl Lane for Box<[u8]> {
+impl AccumulatorValue for Box<[u8]> {
     type View<'a> = &'a [u8];
 
     fn own(view: &[u8]) -> Box<[u8]> {

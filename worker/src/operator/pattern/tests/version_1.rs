@@ -1,13 +1,13 @@
 //! Tests restoring the version 1 state format, which stored each row's variable and all aggregate states for every run.
 
 use super::*;
-use crate::operator::accumulate::Accumulators;
+use crate::operator::accumulate::GroupAccumulators;
 use crate::operator::keyed::put_bytes;
 
 /// Encodes a key's state with these rows and runs. A run is its first row and the variable of each of its rows.
-fn state(plan: &plan::Match, rows: &[plain::Row], runs: &[(usize, &[u8])]) -> Vec<u8> {
+fn state(plan: &plan::Match, rows: &[plain::NaivePatternRow], runs: &[(usize, &[u8])]) -> Vec<u8> {
     let rows_of = batch(rows);
-    let encoded = Items::new(plan, &input()).and_then(|items| items.encode(&rows_of)).expect("rows");
+    let encoded = PatternExpressions::new(plan, &input()).and_then(|items| items.encode(&rows_of)).expect("rows");
     let mut out = Vec::new();
     out.extend_from_slice(&5_u64.to_le_bytes());
     out.extend_from_slice(&(-1_i64).to_le_bytes());
@@ -28,7 +28,7 @@ fn state(plan: &plan::Match, rows: &[plain::Row], runs: &[(usize, &[u8])]) -> Ve
         });
         out.extend_from_slice(&(sums.clone().count() as u32).to_le_bytes());
         for (of, aggregate) in sums {
-            let mut sum = Accumulators::new(std::slice::from_ref(aggregate), false).expect("a sum");
+            let mut sum = GroupAccumulators::new(std::slice::from_ref(aggregate), false).expect("a sum");
             sum.resize(1);
             for (number, variable) in variables.iter().enumerate() {
                 if of.is_none_or(|of| of == usize::from(*variable)) {
@@ -48,12 +48,12 @@ fn state(plan: &plan::Match, rows: &[plain::Row], runs: &[(usize, &[u8])]) -> Ve
 /// Restores such a state, feeds it the rows `next` and returns the output.
 fn go_on(
     plan: &plan::Match,
-    rows: &[plain::Row],
+    rows: &[plain::NaivePatternRow],
     runs: &[(usize, &[u8])],
-    next: &[plain::Row],
+    next: &[plain::NaivePatternRow],
 ) -> Vec<Vec<Option<i64>>> {
     let mut outputs = Vec::new();
-    for store in [Kind::Memory, Kind::Disk] {
+    for store in [StateStoreKind::Memory, StateStoreKind::Disk] {
         let (mut operator, mut world) = started(plan, store);
         operator.on_batch(0, batch(&rows[..1]), &mut world.scope()).expect("taken");
         operator.snapshot(&mut world.store).expect("written");

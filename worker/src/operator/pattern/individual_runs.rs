@@ -5,8 +5,8 @@
 //! Runs whose conditions read equal values behave identically from then on. When there are many runs, such runs are
 //! merged and represented by the newest, so a row costs one step per distinct value rather than per run.
 
-use super::rows::{Path, Rows};
-use super::rules::{Place, Rules, Stage};
+use super::rows::{MatchPath, PatternRowBuffer};
+use super::rules::{PatternPosition, PatternAutomaton, MatchStage};
 use crate::error::Result;
 use std::cmp::Reverse;
 use std::collections::btree_map::Entry;
@@ -16,35 +16,35 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 const FEW: usize = if cfg!(test) { 2 } else { 64 };
 
 /// The encoded states of the aggregates that conditions read, over one partial match's rows.
-pub type Sums = Vec<Box<[u8]>>;
+pub type RunAggregateStates = Vec<Box<[u8]>>;
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Run {
-    pub path: Path,
-    pub sums: Sums,
+pub struct PartialMatch {
+    pub path: MatchPath,
+    pub sums: RunAggregateStates,
     /// Whether the run is a match unless the next row extends it.
     pub waits: bool,
     /// Older runs merged into this one, by their first row. Each is at the same variable; its stored count for that
     /// variable is not updated until the path is needed.
-    older: BTreeMap<u64, Path>,
+    older: BTreeMap<u64, MatchPath>,
 }
 
 /// Evaluates the pattern's conditions for the newest row, as an extension of each given partial match.
-pub trait Judge {
+pub trait ConditionEvaluator {
     /// For each run, whether the row satisfies this variable's condition.
-    fn fits(&mut self, variable: usize, rows: &mut Rows, runs: &[&Run]) -> Result<Vec<bool>>;
+    fn fits(&mut self, variable: usize, rows: &mut PatternRowBuffer, runs: &[&PartialMatch]) -> Result<Vec<bool>>;
     /// Whether any condition reads an aggregate.
     fn adds_up(&self) -> bool;
     /// For each run, the aggregate states after adding the row as this variable.
-    fn sums(&mut self, variable: usize, rows: &Rows, runs: &[&Run]) -> Result<Vec<Sums>>;
+    fn sums(&mut self, variable: usize, rows: &PatternRowBuffer, runs: &[&PartialMatch]) -> Result<Vec<RunAggregateStates>>;
     /// For each run, an encoding of everything that conditions can ever read from its rows. Runs with equal encodings
     /// behave identically.
-    fn readable(&mut self, rows: &mut Rows, runs: &[&Run]) -> Result<Vec<Vec<u8>>>;
+    fn readable(&mut self, rows: &mut PatternRowBuffer, runs: &[&PartialMatch]) -> Result<Vec<Vec<u8>>>;
 }
 
 #[derive(Default)]
-pub struct Apart {
-    runs: VecDeque<Run>,
+pub struct IndividualPartialMatches {
+    runs: VecDeque<PartialMatch>,
     /// Whether any run is a match unless the next row extends it.
     pub waits: bool,
     /// The first row of the oldest run.
@@ -54,18 +54,18 @@ pub struct Apart {
 }
 
 /// One transition of a run on the current row; a run may have several.
-struct Next {
+struct RunTransition {
     run: usize,
-    place: Place,
+    place: PatternPosition,
 }
 
-impl Run {
-    pub fn new(path: Path, sums: Sums, waits: bool) -> Run {
-        Run { path, sums, waits, older: BTreeMap::new() }
+impl PartialMatch {
+    pub fn new(path: MatchPath, sums: RunAggregateStates, waits: bool) -> PartialMatch {
+        PartialMatch { path, sums, waits, older: BTreeMap::new() }
     }
 
     /// The paths of this run and of all runs merged into it.
-    pub fn paths(&self) -> impl Iterator<Item = Path> {
+    pub fn paths(&self) -> impl Iterator<Item = MatchPath> {
         let end = self.path.end();
         self.older.values().map(move |path| path.clone().up_to(end)).chain([self.path.clone()])
     }
@@ -92,13 +92,13 @@ impl Run {
     }
 
     /// Removes the merged runs that have become matches. Returns false if none is left.
-    fn without(&mut self, found: &BTreeMap<u64, Path>) -> bool {
+    fn without(&mut self, found: &BTreeMap<u64, MatchPath>) -> bool {
         self.older.retain(|start, _| !found.contains_key(start));
         !found.contains_key(&self.path.start) || self.leave()
     }
 
     /// Merges an equivalent run into this one.
-    fn join(&mut self, mut other: Run) {
+    fn join(&mut self, mut other: PartialMatch) {
         if self.older.len() < other.older.len() {
             std::mem::swap(self, &mut other);
         }
@@ -116,8 +116,8 @@ impl Run {
 
 /// Inserts a path, keeping the preferred one of those that start at the same row: the one that picks the earlier
 /// variable at each row.
-fn first_choice(known: &mut BTreeMap<u64, Path>, path: Path) {
-    let choices = |path: &Path| {
+fn first_choice(known: &mut BTreeMap<u64, MatchPath>, path: MatchPath) {
+    let choices = |path: &MatchPath| {
         path.parts.iter().map(|(variable, count)| (*variable, Reverse(*count))).collect::<Vec<(u8, Reverse<u32>)>>()
     };
     match known.entry(path.start) {
@@ -131,24 +131,24 @@ fn first_choice(known: &mut BTreeMap<u64, Path>, path: Path) {
     }
 }
 
-impl Apart {
-    pub fn new(runs: VecDeque<Run>) -> Apart {
+impl IndividualPartialMatches {
+    pub fn new(runs: VecDeque<PartialMatch>) -> IndividualPartialMatches {
         let waits = runs.iter().any(|run| run.waits);
-        let oldest = runs.iter().map(Run::oldest).min();
-        Apart { runs, waits, oldest, join_at: 0 }
+        let oldest = runs.iter().map(PartialMatch::oldest).min();
+        IndividualPartialMatches { runs, waits, oldest, join_at: 0 }
     }
 
     /// Advances all runs by the newest row and starts a new run with it. Completed matches are added to `done`, keyed
     /// by their first row.
     pub fn step(
         &mut self,
-        rules: &Rules,
-        rows: &mut Rows,
-        judge: &mut dyn Judge,
-        done: &mut BTreeMap<u64, Path>,
+        rules: &PatternAutomaton,
+        rows: &mut PatternRowBuffer,
+        judge: &mut dyn ConditionEvaluator,
+        done: &mut BTreeMap<u64, MatchPath>,
     ) -> Result<()> {
         let mut runs = std::mem::take(&mut self.runs);
-        runs.push_back(Run::new(Path::begin(rows.end() - 1), Sums::new(), false));
+        runs.push_back(PartialMatch::new(MatchPath::begin(rows.end() - 1), RunAggregateStates::new(), false));
         let mut next = ways(rules, rows, &runs, judge)?;
         next.sort_by_key(|next| next.run);
         let mut sums = sums(rules, rows, &runs, &next, judge)?;
@@ -159,7 +159,7 @@ impl Apart {
         for (run, _) in runs.iter().zip(goes_on).filter(|(run, goes_on)| run.waits && !goes_on) {
             run.paths().for_each(|path| first_choice(&mut found, path));
         }
-        for Next { run, place } in next.iter().filter(|next| next.place.stage == Stage::Complete) {
+        for RunTransition { run, place } in next.iter().filter(|next| next.place.stage == MatchStage::Complete) {
             for mut path in runs[*run].paths() {
                 path.push(place.variable);
                 first_choice(&mut longer, path);
@@ -168,16 +168,16 @@ impl Apart {
         longer.into_iter().for_each(|(start, path)| {
             found.entry(start).or_insert(path);
         });
-        self.waits = next.iter().any(|next| next.place.stage == Stage::Waiting);
+        self.waits = next.iter().any(|next| next.place.stage == MatchStage::Waiting);
         let mut at = 0;
         for (number, mut run) in runs.into_iter().enumerate() {
             let goes_on = found.is_empty() || run.without(&found);
-            while let Some(Next { place, .. }) = next.get(at).filter(|next| next.run == number) {
+            while let Some(RunTransition { place, .. }) = next.get(at).filter(|next| next.run == number) {
                 let is_last = next.get(at + 1).is_none_or(|next| next.run != number);
                 if goes_on {
                     let mut to = if is_last { std::mem::take(&mut run) } else { run.clone() };
                     to.push(place.variable);
-                    (to.sums, to.waits) = (std::mem::take(&mut sums[at]), place.stage == Stage::Waiting);
+                    (to.sums, to.waits) = (std::mem::take(&mut sums[at]), place.stage == MatchStage::Waiting);
                     self.runs.push_back(to);
                 }
                 at += 1;
@@ -187,15 +187,15 @@ impl Apart {
         if self.runs.len() >= self.join_at.max(FEW) {
             self.join(rules, rows, judge)?;
         }
-        self.oldest = self.runs.iter().map(Run::oldest).min();
+        self.oldest = self.runs.iter().map(PartialMatch::oldest).min();
         Ok(())
     }
 
     /// Merges runs that the conditions cannot distinguish.
-    fn join(&mut self, rules: &Rules, rows: &mut Rows, judge: &mut dyn Judge) -> Result<()> {
+    fn join(&mut self, rules: &PatternAutomaton, rows: &mut PatternRowBuffer, judge: &mut dyn ConditionEvaluator) -> Result<()> {
         let readable = judge.readable(rows, &self.runs.iter().collect::<Vec<_>>())?;
         let mut known = HashMap::new();
-        let mut joined: VecDeque<Run> = VecDeque::new();
+        let mut joined: VecDeque<PartialMatch> = VecDeque::new();
         for (run, readable) in std::mem::take(&mut self.runs).into_iter().zip(readable) {
             let last = run.path.parts.last().copied();
             let place = last.map(|(variable, count)| (variable, rules.counted(variable.into(), count)));
@@ -214,17 +214,17 @@ impl Apart {
         self.oldest
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &Run> {
+    pub fn iter(&self) -> impl Iterator<Item = &PartialMatch> {
         self.runs.iter()
     }
 
-    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Run> {
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut PartialMatch> {
         self.runs.iter_mut()
     }
 
     /// Removes the runs that started before row `until`. If `is_late` (they timed out), those in the waiting stage
     /// become matches.
-    pub fn forget(&mut self, until: u64, is_late: bool, done: &mut BTreeMap<u64, Path>) {
+    pub fn forget(&mut self, until: u64, is_late: bool, done: &mut BTreeMap<u64, MatchPath>) {
         if self.oldest.is_none_or(|oldest| oldest >= until) {
             return;
         }
@@ -237,31 +237,31 @@ impl Apart {
             run.older = newer;
             !is_over
         });
-        self.oldest = self.runs.iter().map(Run::oldest).min();
+        self.oldest = self.runs.iter().map(PartialMatch::oldest).min();
     }
 
     pub fn heap_bytes(&self) -> usize {
         // Estimate from the first and last run: runs are similar in size, and measuring all of them for each row is too
         // expensive.
-        let one = |run: &Run| run.path.parts.len() * 8 + run.sums.iter().map(|sum| sum.len() + 16).sum::<usize>();
+        let one = |run: &PartialMatch| run.path.parts.len() * 8 + run.sums.iter().map(|sum| sum.len() + 16).sum::<usize>();
         let older: usize = self.runs.iter().map(|run| run.older.len()).sum();
         let more = self.runs.back().map_or(0, one).max(self.runs.front().map_or(0, one));
-        self.runs.len() * (size_of::<Run>() + more) + older * (size_of::<Path>() + 32)
+        self.runs.len() * (size_of::<PartialMatch>() + more) + older * (size_of::<MatchPath>() + 32)
     }
 }
 
-/// Computes all runs' transitions on the newest row, like [`Rules::next`] but one variable at a time for all runs.
-fn ways(rules: &Rules, rows: &mut Rows, runs: &VecDeque<Run>, judge: &mut dyn Judge) -> Result<Vec<Next>> {
-    let begin = |run: &Run| run.path.parts.last().map_or((0, 0), |(variable, count)| (usize::from(*variable), *count));
+/// Computes all runs' transitions on the newest row, like [`PatternAutomaton::next`] but one variable at a time for all runs.
+fn ways(rules: &PatternAutomaton, rows: &mut PatternRowBuffer, runs: &VecDeque<PartialMatch>, judge: &mut dyn ConditionEvaluator) -> Result<Vec<RunTransition>> {
+    let begin = |run: &PartialMatch| run.path.parts.last().map_or((0, 0), |(variable, count)| (usize::from(*variable), *count));
     // For each run, the variable to try next and the run's row count for that variable.
     let mut tries: Vec<(usize, u32)> = runs.iter().map(begin).collect();
-    let mut next: Vec<Next> = Vec::new();
+    let mut next: Vec<RunTransition> = Vec::new();
     for variable in 0..rules.variables() {
         let matters = |(at, count): (usize, u32)| {
             at == variable && (rules.has_room(variable, count) || rules.is_greedy(variable))
         };
         let asking: Vec<usize> = (0..tries.len()).filter(|run| matters(tries[*run])).collect();
-        let of: Vec<&Run> = asking.iter().map(|run| &runs[*run]).collect();
+        let of: Vec<&PartialMatch> = asking.iter().map(|run| &runs[*run]).collect();
         let fits = if of.is_empty() { vec![] } else { judge.fits(variable, rows, &of)? };
         let mut answers = asking.into_iter().zip(fits).peekable();
         for (run, to) in tries.iter_mut().enumerate().filter(|(_, to)| to.0 == variable) {
@@ -269,7 +269,7 @@ fn ways(rules: &Rules, rows: &mut Rows, runs: &VecDeque<Run>, judge: &mut dyn Ju
             let count = to.1;
             if fits && rules.has_room(variable, count) {
                 let stage = rules.stage(variable, count + 1);
-                next.push(Next { run, place: Place { variable: variable as u8, count: count + 1, stage } });
+                next.push(RunTransition { run, place: PatternPosition { variable: variable as u8, count: count + 1, stage } });
             }
             *to = if rules.goes_on(variable, count, fits) { (variable + 1, 0) } else { (usize::MAX, 0) };
         }
@@ -278,14 +278,14 @@ fn ways(rules: &Rules, rows: &mut Rows, runs: &VecDeque<Run>, judge: &mut dyn Ju
 }
 
 /// Computes the aggregate states after each transition.
-fn sums(rules: &Rules, rows: &Rows, runs: &VecDeque<Run>, next: &[Next], judge: &mut dyn Judge) -> Result<Vec<Sums>> {
-    let mut sums = vec![Sums::new(); next.len()];
+fn sums(rules: &PatternAutomaton, rows: &PatternRowBuffer, runs: &VecDeque<PartialMatch>, next: &[RunTransition], judge: &mut dyn ConditionEvaluator) -> Result<Vec<RunAggregateStates>> {
+    let mut sums = vec![RunAggregateStates::new(); next.len()];
     if !judge.adds_up() {
         return Ok(sums);
     }
     for variable in 0..rules.variables() {
         let with: Vec<usize> = (0..next.len()).filter(|at| usize::from(next[*at].place.variable) == variable).collect();
-        let of: Vec<&Run> = with.iter().map(|at| &runs[next[*at].run]).collect();
+        let of: Vec<&PartialMatch> = with.iter().map(|at| &runs[next[*at].run]).collect();
         if !of.is_empty() {
             with.into_iter().zip(judge.sums(variable, rows, &of)?).for_each(|(at, made)| sums[at] = made);
         }

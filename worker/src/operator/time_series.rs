@@ -8,16 +8,16 @@
 mod series;
 mod tally;
 
-use super::borders::{Borders, Reached, timestamps};
-use super::keyed::Keyed;
+use super::slice_boundaries::{SliceBoundaries, EventTimeProgress, timestamps};
+use super::keyed::KeyedEntryState;
 use super::row_format::RowFormat;
-use super::state::AnyState;
+use super::state::AnyKeyedState;
 use super::window_assign::times_ms;
-use super::{Operator, Scope, Untimely, key_types};
+use super::{StreamOperator, OperatorContext, UntimelyRowCounts, key_types};
 use crate::error::{ErrorContext, Result};
 use crate::frame::END_OF_TIME;
 use crate::keys::RowSelection;
-use crate::state::Store;
+use crate::state::KeyedStateStore;
 use crate::time::IdleEventTime;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Float64Type;
@@ -26,48 +26,48 @@ use arrow_schema::{DataType as Arrow, SchemaRef};
 use ef_proto::keys::hash_bytes;
 use ef_proto::plan::{self, SILENT_STEPS_MAX, WindowKind};
 use ef_proto::schema::{Field, Schema};
-use series::{Periods, Rules, Series};
+use series::{TimeSeriesPeriods, TimeSeriesSettings, TimeSeriesState};
 use std::sync::Arc;
-use tally::Tally;
+use tally::TimeSeriesTally;
 
-pub struct Figures {
+pub struct TimeSeriesOperator {
     plan: plan::Figures,
-    rules: Rules,
+    rules: TimeSeriesSettings,
     input: Schema,
     output: SchemaRef,
-    series: Keyed<Series>,
-    reached: Reached,
-    untimely: Untimely,
+    series: KeyedEntryState<TimeSeriesState>,
+    reached: EventTimeProgress,
+    untimely: UntimelyRowCounts,
 }
 
-impl Figures {
-    pub fn new(plan: &plan::Figures, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<Figures> {
+impl TimeSeriesOperator {
+    pub fn new(plan: &plan::Figures, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<TimeSeriesOperator> {
         let mut figures = plan.figures.clone();
         let periods = match &plan.window {
-            Some(WindowKind::Session { gap_ms }) => Periods::Sessions(*gap_ms),
-            Some(window) => Borders::of(window, plan.zone.as_deref())?.map_or(Periods::Whole, Periods::Slices),
-            None => Periods::Whole,
+            Some(WindowKind::Session { gap_ms }) => TimeSeriesPeriods::Sessions(*gap_ms),
+            Some(window) => SliceBoundaries::of(window, plan.zone.as_deref())?.map_or(TimeSeriesPeriods::Whole, TimeSeriesPeriods::Slices),
+            None => TimeSeriesPeriods::Whole,
         };
         let grid = plan.window.as_ref().and_then(WindowKind::grid);
         for figure in &mut figures {
             figure.max_age_ms = figure.max_age_ms.or(grid.map(|grid| grid.step_ms.saturating_mul(SILENT_STEPS_MAX)));
         }
         let delay_ms = i64::from(grid.is_some() && figures.iter().any(|figure| figure.measure.is_counter()));
-        Ok(Figures {
-            rules: Rules { figures, periods, delay_ms },
+        Ok(TimeSeriesOperator {
+            rules: TimeSeriesSettings { figures, periods, delay_ms },
             input: input.clone(),
             output: output.to_arrow(),
-            series: Keyed::new(key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
-            reached: Reached::new(),
-            untimely: Untimely::default(),
+            series: KeyedEntryState::new(key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
+            reached: EventTimeProgress::new(),
+            untimely: UntimelyRowCounts::default(),
             plan: plan.clone(),
         })
     }
 
     /// Advances event time to `time` and emits what is due.
-    fn pass(&mut self, time: i64, scope: &mut Scope<'_>) -> Result<()> {
+    fn pass(&mut self, time: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         let until_ms = time.saturating_sub(self.rules.delay_ms);
-        if let Periods::Slices(borders) = &self.rules.periods
+        if let TimeSeriesPeriods::Slices(borders) = &self.rules.periods
             && time != i64::MIN
         {
             self.reached.sent_ms = self.reached.sent_ms.max(borders.until(until_ms + 1) - 1);
@@ -76,12 +76,12 @@ impl Figures {
     }
 
     /// Emits the partial results of all periods due by `until_ms`. No value is carried forward beyond `last_ms`.
-    fn send_until(&mut self, until_ms: i64, last_ms: i64, scope: &mut Scope<'_>) -> Result<()> {
+    fn send_until(&mut self, until_ms: i64, last_ms: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.series.tick(scope.now_ms);
         while let Some(due) = self.series.due(until_ms, scope.store)? {
-            let (mut slots, mut times, mut tallies) = (Vec::new(), Vec::new(), Vec::<Tally>::new());
+            let (mut slots, mut times, mut tallies) = (Vec::new(), Vec::new(), Vec::<TimeSeriesTally>::new());
             for slot in due {
-                let send = |time_ms, sent: &[Tally]| {
+                let send = |time_ms, sent: &[TimeSeriesTally]| {
                     slots.push(slot);
                     times.push(time_ms);
                     tallies.extend_from_slice(sent);
@@ -96,7 +96,7 @@ impl Figures {
     }
 
     /// Emits one row per slot. `tallies` holds one tally per aggregate for each slot.
-    fn send(&self, slots: &[u32], times: Vec<i64>, tallies: &[Tally], scope: &mut Scope<'_>) -> Result<()> {
+    fn send(&self, slots: &[u32], times: Vec<i64>, tallies: &[TimeSeriesTally], scope: &mut OperatorContext<'_>) -> Result<()> {
         let (fields, figures) = (self.output.fields(), &self.rules.figures);
         let nulls =
             fields.iter().take(self.input.len() + 1).map(|field| new_null_array(field.data_type(), slots.len()));
@@ -138,8 +138,8 @@ fn numbers(column: &ArrayRef, field: &Field) -> Result<Vec<f64>> {
     Ok(numbers)
 }
 
-impl Operator for Figures {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut Scope<'_>) -> Result<()> {
+impl StreamOperator for TimeSeriesOperator {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
         let rows = batch.num_rows();
         let mut times = Vec::new();
         times_ms(batch.column(self.plan.time), &mut times)?;
@@ -170,7 +170,7 @@ impl Operator for Figures {
         scope.emit(&self.output, columns, "readings")
     }
 
-    fn on_watermark(&mut self, watermark: i64, scope: &mut Scope<'_>) -> Result<()> {
+    fn on_watermark(&mut self, watermark: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.reached.advance(watermark);
         match watermark {
             END_OF_TIME => self.send_until(END_OF_TIME, self.reached.newest_ms, scope),
@@ -178,13 +178,13 @@ impl Operator for Figures {
         }
     }
 
-    fn on_settled(&mut self, time: i64, scope: &mut Scope<'_>) -> Result<()> {
+    fn on_settled(&mut self, time: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         // Slices wait for the watermark, and a session may still continue at this time.
-        if matches!(self.rules.periods, Periods::Whole) { self.pass(time, scope) } else { Ok(()) }
+        if matches!(self.rules.periods, TimeSeriesPeriods::Whole) { self.pass(time, scope) } else { Ok(()) }
     }
 
     fn next_stop(&self) -> Option<i64> {
-        let due_ms = self.series.first_due_ms().filter(|_| matches!(self.rules.periods, Periods::Slices(_)));
+        let due_ms = self.series.first_due_ms().filter(|_| matches!(self.rules.periods, TimeSeriesPeriods::Slices(_)));
         due_ms.map(|due_ms| due_ms + self.rules.delay_ms)
     }
 
@@ -200,7 +200,7 @@ impl Operator for Figures {
         self.reached.pause.begin(since_ms);
     }
 
-    fn on_clock(&mut self, scope: &mut Scope<'_>) -> Result<()> {
+    fn on_clock(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
         if let Some(time) = self.reached.pause.reached(self.reached.watermark, scope.now_ms) {
             self.pass(time, scope)?;
         }
@@ -211,24 +211,24 @@ impl Operator for Figures {
         self.series.clocked() || self.reached.pause.is_on()
     }
 
-    fn keyed(&self) -> Option<&dyn AnyState> {
+    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
         Some(&self.series)
     }
 
-    fn keyed_mut(&mut self) -> Option<&mut dyn AnyState> {
+    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         Some(&mut self.series)
     }
 
-    fn snapshot(&mut self, store: &mut dyn Store) -> Result<Vec<u8>> {
+    fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
         self.series.write(store).map(|()| self.reached.blob())
     }
 
-    fn restore(&mut self, store: &mut dyn Store, blobs: &[Vec<u8>]) -> Result<()> {
+    fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
         self.reached.restore(blobs).ok_or_else(|| self.series.unknown_form())?;
         self.series.restore(store, blobs.is_empty())
     }
 
-    fn untimely(&self) -> Untimely {
+    fn untimely(&self) -> UntimelyRowCounts {
         self.untimely
     }
 }

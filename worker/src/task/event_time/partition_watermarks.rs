@@ -9,7 +9,7 @@ use crate::frame::END_OF_TIME;
 use crate::time::{WatermarkChange, WatermarkMerger};
 
 #[derive(Default)]
-pub struct Lanes {
+pub struct PartitionWatermarks {
     merge: WatermarkMerger,
     /// The watermark of each partition, as passed to the source.
     watermarks: Vec<i64>,
@@ -23,7 +23,7 @@ pub struct Lanes {
     quiet_since: Option<u64>,
 }
 
-impl Lanes {
+impl PartitionWatermarks {
     pub fn watermarks(&self) -> &[i64] {
         &self.watermarks
     }
@@ -130,7 +130,7 @@ mod tests {
 
     #[test]
     fn partitions_that_wait_to_be_read_never_become_idle() {
-        let mut lanes = Lanes::default();
+        let mut lanes = PartitionWatermarks::default();
         (0..3).for_each(|lane| lanes.open(lane));
         // Reading partition 0 takes long, by itself or through backpressure; none of that time counts as `dry`.
         for watermark in 0..10_000 {
@@ -146,7 +146,7 @@ mod tests {
 
     #[test]
     fn empty_partition_becomes_idle_while_another_has_occasional_rows() {
-        let mut lanes = Lanes::default();
+        let mut lanes = PartitionWatermarks::default();
         lanes.open(0);
         lanes.open(1);
         for second in 0..9 {
@@ -167,7 +167,7 @@ mod tests {
 
     #[test]
     fn partition_with_a_wrong_clock_does_not_hold_back_others() {
-        let mut lanes = Lanes::default();
+        let mut lanes = PartitionWatermarks::default();
         lanes.open(0);
         lanes.open(1);
         assert_eq!(lanes.advance(0, 5), WatermarkChange::None);
@@ -179,7 +179,7 @@ mod tests {
 
     #[test]
     fn source_that_expects_no_partitions_is_idle_until_it_has_one() {
-        let mut lanes = Lanes::default();
+        let mut lanes = PartitionWatermarks::default();
         assert_eq!(lanes.rest(), WatermarkChange::Idle(None));
         assert_eq!(lanes.rest(), WatermarkChange::None, "it has been said");
         lanes.open(0);
@@ -189,7 +189,7 @@ mod tests {
 
     #[test]
     fn source_without_partitions_is_idle_after_the_timeout() {
-        let mut lanes = Lanes::default();
+        let mut lanes = PartitionWatermarks::default();
         assert_eq!(lanes.quiet(TIMEOUT), WatermarkChange::None);
         lanes.dry(TIMEOUT - 1);
         assert_eq!(lanes.quiet(TIMEOUT), WatermarkChange::None);

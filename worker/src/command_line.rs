@@ -2,8 +2,8 @@
 //! assembles the worker, and prints one line to standard output when the coordinator has accepted it.
 
 use crate::agent::identity::TlsFiles;
-use crate::agent::{Coordinator, Given, Host, Logs, Ready, check_id, nonce};
-use crate::clock::Clock;
+use crate::agent::{CoordinatorEndpoint, WorkerStartFlags, WorkerHost, LogBufferLayer, ResolvedWorkerSetup, check_id, nonce};
+use crate::clock::ForwardOnlyClock;
 use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::faults::FaultFlags;
 use crate::secrets::SecretResolver;
@@ -102,8 +102,8 @@ pub fn main() -> ExitCode {
         return ended;
     }
     let args = Args::parse();
-    let clock = Arc::new(Clock::new());
-    let logs = Logs::new(clock.clone());
+    let clock = Arc::new(ForwardOnlyClock::new());
+    let logs = LogBufferLayer::new(clock.clone());
     let log = args.log;
     tracing_subscriber::registry().with(log.layer("info")).with(logs.clone().with_filter(LevelFilter::INFO)).init();
     match ef_store::raise_descriptors() {
@@ -126,7 +126,7 @@ pub fn main() -> ExitCode {
     }
 }
 
-fn run(args: Args, clock: Arc<Clock>, logs: Logs) -> Result<usize> {
+fn run(args: Args, clock: Arc<ForwardOnlyClock>, logs: LogBufferLayer) -> Result<usize> {
     let memory_bytes = config::memory_bytes(args.memory.as_deref(), resources::machine_memory_bytes())?;
     let file = args.label_file.as_deref().map(|path| (path, std::fs::read_to_string(path)));
     let labels =
@@ -143,7 +143,7 @@ fn run(args: Args, clock: Arc<Clock>, logs: Logs) -> Result<usize> {
             (Some(certificate), Some(key), Some(roots)) => Some(TlsFiles { certificate, key, roots }),
             _ => None,
         };
-        let given = Given {
+        let given = WorkerStartFlags {
             coordinator: args.at.into_iter().chain(args.coordinator).collect(),
             data_dir: args.data_dir,
             id: args.id,
@@ -154,7 +154,7 @@ fn run(args: Args, clock: Arc<Clock>, logs: Logs) -> Result<usize> {
             data_listen: args.data_listen,
             insecure: args.insecure,
         };
-        let Ready { home, worker, tier, site, urls, coordinator, exchange } = tokio::select! {
+        let ResolvedWorkerSetup { home, worker, tier, site, urls, coordinator, exchange } = tokio::select! {
             ready = given.settle(&clock) => ready?,
             () = &mut shutdown => return Ok(0),
         };
@@ -178,15 +178,15 @@ fn run(args: Args, clock: Arc<Clock>, logs: Logs) -> Result<usize> {
         let time = clock.clone();
         let task_clock = Arc::new(move || time.now_ms());
         let bridges = match &coordinator {
-            Coordinator::At(urls) => exchange.bridges().through(None, urls.clone()),
-            Coordinator::Known(urls, member) => {
+            CoordinatorEndpoint::At(urls) => exchange.bridges().through(None, urls.clone()),
+            CoordinatorEndpoint::Known(urls, member) => {
                 exchange.bridges().through(Some(member.current().clone()), urls.clone())
             }
-            Coordinator::Here(_) => exchange.bridges(),
+            CoordinatorEndpoint::Here(_) => exchange.bridges(),
         };
         let exchange = Some(exchange);
         let (resumable, seen) = (true, None);
-        let host = Host {
+        let host = WorkerHost {
             home,
             identity,
             coordinator,

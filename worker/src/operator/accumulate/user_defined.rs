@@ -1,8 +1,8 @@
 //! User-defined aggregate functions: a WebAssembly module adds rows to states, merges states and computes results. The
 //! states are opaque bytes, stored here.
 
-use super::lane::Lane;
-use super::{Accumulator, Rows};
+use super::value_types::AccumulatorValue;
+use super::{Accumulator, AccumulatorRows};
 use crate::error::{ErrorCode, Error, Result};
 use crate::module::ModuleFunction;
 use arrow_array::cast::AsArray;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 type State = Option<Box<[u8]>>;
 
-pub struct Own {
+pub struct UserDefinedAccumulator {
     function: ModuleFunction,
     ty: DataType,
     /// The state of each group; None if no row was added.
@@ -27,14 +27,14 @@ pub struct Own {
 
 const NOWHERE: u32 = u32::MAX;
 
-impl Own {
-    pub fn new(of: &AggregateCall) -> Result<Own> {
+impl UserDefinedAccumulator {
+    pub fn new(of: &AggregateCall) -> Result<UserDefinedAccumulator> {
         let function = ModuleFunction::find(of.own.as_deref().unwrap_or_default())?;
-        Ok(Own { function, ty: of.ty.clone(), states: Vec::new(), heap: 0, places: Vec::new() })
+        Ok(UserDefinedAccumulator { function, ty: of.ty.clone(), states: Vec::new(), heap: 0, places: Vec::new() })
     }
 
     fn set(&mut self, group: u32, state: State) {
-        let bytes = |state: &State| state.as_ref().map_or(0, Lane::heap_bytes);
+        let bytes = |state: &State| state.as_ref().map_or(0, AccumulatorValue::heap_bytes);
         let place = &mut self.states[group as usize];
         self.heap = self.heap + bytes(&state) - bytes(place);
         *place = state;
@@ -64,7 +64,7 @@ impl Own {
     }
 
     /// Adds or retracts the chosen rows.
-    fn apply(&mut self, end: &str, arg: Option<&ArrayRef>, rows: &Rows<'_>, chosen: &BooleanArray) -> Result<()> {
+    fn apply(&mut self, end: &str, arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>, chosen: &BooleanArray) -> Result<()> {
         let (mut groups, mut of_rows) = (Vec::new(), Vec::new());
         for (i, group) in rows.groups.iter().enumerate() {
             if chosen.value(i) {
@@ -91,7 +91,7 @@ impl Own {
     }
 }
 
-impl Accumulator for Own {
+impl Accumulator for UserDefinedAccumulator {
     fn resize(&mut self, groups: usize) {
         if self.states.len() < groups {
             self.states.resize(groups, None);
@@ -100,7 +100,7 @@ impl Accumulator for Own {
     }
 
     /// Applies all additions before the retractions, so that no row is retracted before it was added.
-    fn update(&mut self, arg: Option<&ArrayRef>, rows: &Rows<'_>) -> Result<()> {
+    fn update(&mut self, arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<()> {
         let chosen = |adds: bool| -> BooleanArray {
             let is_chosen = |i| rows.counts(i) && rows.signs.is_none_or(|signs| signs[i] > 0) == adds;
             (0..rows.groups.len()).map(|i| Some(is_chosen(i))).collect()
@@ -113,7 +113,7 @@ impl Accumulator for Own {
     }
 
     fn merge(&mut self, groups: &[u32], other: &dyn Accumulator) -> Result<()> {
-        let other: &Own = (other as &dyn Any).downcast_ref().expect("panes of one operator have the same aggregates");
+        let other: &UserDefinedAccumulator = (other as &dyn Any).downcast_ref().expect("panes of one operator have the same aggregates");
         let (mut to, mut merged): (Vec<u32>, Vec<Option<&[u8]>>) = (Vec::new(), Vec::new());
         for (i, group) in groups.iter().enumerate() {
             let Some(theirs) = &other.states[i] else { continue };
@@ -173,7 +173,7 @@ impl Accumulator for Own {
     }
 }
 
-impl Own {
+impl UserDefinedAccumulator {
     /// Merges one state into each of these groups, which must be distinct.
     fn merge_all(&mut self, groups: &mut Vec<u32>, states: &mut Vec<Option<&[u8]>>) -> Result<()> {
         groups.iter().for_each(|group| self.places[*group as usize] = NOWHERE);

@@ -1,20 +1,20 @@
 //! Deduplication: emits the first row of each key by time, once, and never retracts it. With processing time it is
 //! emitted at once; with event time only when the watermark reaches it, because an earlier row may still arrive.
 //!
-//! After a key's row is emitted, only the key is retained. State: see [`Keyed`]; an entry is a tag byte, followed for a
+//! After a key's row is emitted, only the key is retained. State: see [`KeyedEntryState`]; an entry is a tag byte, followed for a
 //! buffered row by its time and the row. A job that started when deduplication was planned as a Top-N has Top-N state
 //! ([`super::top_n`]), whose rows all count as emitted.
 
 use super::batches::pick;
-use super::keyed::{Entry, Keyed, put_bytes, take_bytes, take_i64};
+use super::keyed::{KeyedStateEntry, KeyedEntryState, put_bytes, take_bytes, take_i64};
 use super::row_format::RowFormat;
-use super::state::{AnyState, Pieces};
+use super::state::{AnyKeyedState, ChunkedStoreScan};
 use super::window_assign::times_ms;
-use super::{Operator, Scope, Untimely, key_types};
+use super::{StreamOperator, OperatorContext, UntimelyRowCounts, key_types};
 use crate::error::{ErrorContext, Error, Result};
 use crate::frame::BATCH_ROWS;
 use crate::keys::RowSelection;
-use crate::state::{Kind, Store};
+use crate::state::{StateStoreKind, KeyedStateStore};
 use arrow_array::{ArrayRef, Int8Array, Int64Array, RecordBatch, UInt32Array};
 use arrow_schema::SchemaRef;
 use ef_proto::plan::{self, TimeDomain};
@@ -37,86 +37,86 @@ const LEFT: u8 = 3;
 const OVERHEAD: usize = 16;
 
 #[derive(Default)]
-enum First {
+enum FirstRowState {
     #[default]
     None,
     Waits(i64, Box<[u8]>),
     Left,
 }
 
-impl Entry for First {
+impl KeyedStateEntry for FirstRowState {
     const OWNER: &'static str = "a deduplication";
 
     fn put(&self, out: &mut Vec<u8>) {
         match self {
-            First::None => {}
-            First::Waits(time_ms, row) => {
+            FirstRowState::None => {}
+            FirstRowState::Waits(time_ms, row) => {
                 out.push(WAITS);
                 out.extend_from_slice(&time_ms.to_le_bytes());
                 put_bytes(row, out);
             }
-            First::Left => out.push(LEFT),
+            FirstRowState::Left => out.push(LEFT),
         }
     }
 
-    fn get(bytes: &mut &[u8]) -> Result<First> {
-        let Some((kind, rest)) = bytes.split_first() else { return Ok(First::None) };
+    fn get(bytes: &mut &[u8]) -> Result<FirstRowState> {
+        let Some((kind, rest)) = bytes.split_first() else { return Ok(FirstRowState::None) };
         *bytes = rest;
         Ok(match *kind {
-            WAITS => First::Waits(take_i64(bytes)?, take_bytes(bytes)?),
-            _ => First::Left,
+            WAITS => FirstRowState::Waits(take_i64(bytes)?, take_bytes(bytes)?),
+            _ => FirstRowState::Left,
         })
     }
 
     fn is_empty(&self) -> bool {
-        matches!(self, First::None)
+        matches!(self, FirstRowState::None)
     }
 
     fn heap_bytes(&self) -> usize {
-        if let First::Waits(_, row) = self { row.len() + OVERHEAD } else { 0 }
+        if let FirstRowState::Waits(_, row) = self { row.len() + OVERHEAD } else { 0 }
     }
 
     fn rows(&self) -> usize {
-        usize::from(matches!(self, First::Waits(..)))
+        usize::from(matches!(self, FirstRowState::Waits(..)))
     }
 
     fn due_ms(&self) -> Option<i64> {
-        if let First::Waits(time_ms, _) = self { Some(*time_ms) } else { None }
+        if let FirstRowState::Waits(time_ms, _) = self { Some(*time_ms) } else { None }
     }
 }
 
-pub struct FirstRow {
+pub struct DeduplicateOperator {
     keys: Vec<usize>,
     time: TimeDomain,
     numbered: bool,
     output: SchemaRef,
-    first: Keyed<First>,
+    first: KeyedEntryState<FirstRowState>,
     rows: RowFormat,
     watermark: i64,
-    untimely: Untimely,
+    untimely: UntimelyRowCounts,
 }
 
-impl FirstRow {
+impl DeduplicateOperator {
     pub fn new(
         plan: &plan::TopN,
         time: TimeDomain,
         input: &Schema,
         output: &Schema,
         max_parallelism: u16,
-    ) -> Result<FirstRow> {
-        Ok(FirstRow {
+    ) -> Result<DeduplicateOperator> {
+        Ok(DeduplicateOperator {
             keys: plan.keys.clone(),
             time,
             numbered: plan.numbered,
             output: output.to_arrow(),
-            first: Keyed::new(key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
+            first: KeyedEntryState::new(key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
             rows: RowFormat::of(&input.fields).invalid(|| "rows with these columns cannot be buffered".into())?,
             watermark: i64::MIN,
-            untimely: Untimely::default(),
+            untimely: UntimelyRowCounts::default(),
         })
     }
 
-    fn emit(&self, mut columns: Vec<ArrayRef>, rows: usize, scope: &mut Scope<'_>) -> Result<()> {
+    fn emit(&self, mut columns: Vec<ArrayRef>, rows: usize, scope: &mut OperatorContext<'_>) -> Result<()> {
         if rows == 0 {
             return Ok(());
         }
@@ -128,11 +128,11 @@ impl FirstRow {
     }
 
     /// Processing time: emits each new key's first row immediately.
-    fn pass(&mut self, batch: &RecordBatch, ids: Vec<u32>, scope: &mut Scope<'_>) -> Result<()> {
+    fn pass(&mut self, batch: &RecordBatch, ids: Vec<u32>, scope: &mut OperatorContext<'_>) -> Result<()> {
         let mut leaving = Vec::new();
         for (row, id) in (0..).zip(ids) {
             if self.first.entry(id).is_empty() {
-                self.first.change(id, |first| *first = First::Left);
+                self.first.change(id, |first| *first = FirstRowState::Left);
                 leaving.push(row);
             }
         }
@@ -146,9 +146,9 @@ impl FirstRow {
         for (row, id) in there.iter().zip(ids) {
             let Some(time_ms) = times[*row as usize] else { continue };
             let known = match self.first.entry(id) {
-                First::Left => continue,
-                First::Waits(known, _) => Some(*known),
-                First::None => None,
+                FirstRowState::Left => continue,
+                FirstRowState::Waits(known, _) => Some(*known),
+                FirstRowState::None => None,
             };
             // The row is late: rows with later times may already have been emitted.
             if time_ms <= self.watermark {
@@ -165,7 +165,7 @@ impl FirstRow {
         let columns = picked(batch, best.iter().map(|(_, (_, row))| *row).collect())?;
         let rows = self.rows.encode(&columns, "encoding rows")?;
         for (row, (id, (time_ms, _))) in rows.iter().zip(best) {
-            let kept = First::Waits(time_ms, row.as_ref().into());
+            let kept = FirstRowState::Waits(time_ms, row.as_ref().into());
             self.first.change(id, |first| *first = kept);
         }
         Ok(())
@@ -179,8 +179,8 @@ fn picked(batch: &RecordBatch, rows: Vec<u32>) -> Result<Vec<ArrayRef>> {
     pick(batch.columns(), &UInt32Array::from(rows), "picking rows")
 }
 
-impl Operator for FirstRow {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut Scope<'_>) -> Result<()> {
+impl StreamOperator for DeduplicateOperator {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.first.on_clock(scope.now_ms, scope.store)?;
         let keys: Vec<ArrayRef> = self.keys.iter().map(|key| batch.column(*key).clone()).collect();
         match self.time {
@@ -201,16 +201,16 @@ impl Operator for FirstRow {
         Ok(())
     }
 
-    fn on_watermark(&mut self, watermark: i64, scope: &mut Scope<'_>) -> Result<()> {
+    fn on_watermark(&mut self, watermark: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.watermark = self.watermark.max(watermark);
         self.on_settled(self.watermark, scope)
     }
 
-    fn on_settled(&mut self, time: i64, scope: &mut Scope<'_>) -> Result<()> {
+    fn on_settled(&mut self, time: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         while let Some(due) = self.first.due(time, scope.store)? {
             let mut leaving = Vec::with_capacity(due.len());
             for id in due {
-                if let First::Waits(time_ms, row) = self.first.change(id, |first| std::mem::replace(first, First::Left))
+                if let FirstRowState::Waits(time_ms, row) = self.first.change(id, |first| std::mem::replace(first, FirstRowState::Left))
                 {
                     leaving.push((time_ms, row));
                 }
@@ -225,25 +225,25 @@ impl Operator for FirstRow {
         Ok(())
     }
 
-    fn keyed(&self) -> Option<&dyn AnyState> {
+    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
         Some(&self.first)
     }
 
-    fn keyed_mut(&mut self) -> Option<&mut dyn AnyState> {
+    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         Some(&mut self.first)
     }
 
-    fn snapshot(&mut self, store: &mut dyn Store) -> Result<Vec<u8>> {
+    fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
         self.first.write(store)?;
         Ok([&[VERSION][..], &self.watermark.to_le_bytes()].concat())
     }
 
-    fn restore(&mut self, store: &mut dyn Store, blobs: &[Vec<u8>]) -> Result<()> {
+    fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
         let mut watermarks = Vec::with_capacity(blobs.len());
         for blob in blobs {
             match blob.split_first() {
                 Some((&VERSION, mut rest)) => watermarks.push(take_i64(&mut rest)?),
-                Some((&TOP_N, _)) if store.kind() == Kind::Disk => return self.take_over(store),
+                Some((&TOP_N, _)) if store.kind() == StateStoreKind::Disk => return self.take_over(store),
                 Some((&TOP_N, _)) => {}
                 _ => return Err(self.first.unknown_form()),
             }
@@ -253,15 +253,15 @@ impl Operator for FirstRow {
         self.first.restore(store, blobs.is_empty())
     }
 
-    fn untimely(&self) -> Untimely {
+    fn untimely(&self) -> UntimelyRowCounts {
         self.untimely
     }
 }
 
-impl FirstRow {
+impl DeduplicateOperator {
     /// Converts on-disk Top-N rows to entries of already emitted keys: last change, no due time, [`LEFT`].
-    fn take_over(&mut self, store: &mut dyn Store) -> Result<()> {
-        let mut pieces = Pieces::all();
+    fn take_over(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
+        let mut pieces = ChunkedStoreScan::all();
         while let Some(entries) = pieces.next(store, |_, _| Ok(true))? {
             for (key, value) in &entries {
                 let updated = value.get(..8).ok_or_else(|| Error::corrupt("a row of a Top-N is cut short"))?;

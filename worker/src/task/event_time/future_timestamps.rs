@@ -14,7 +14,7 @@ const MANY: u64 = 10;
 /// When this many rows have been counted, both counts are halved, so that recent rows dominate.
 const NEIGHBOURS: u64 = 10_000;
 
-pub struct Ahead {
+pub struct FutureTimestampFilter {
     limit_ms: i64,
     /// The greatest accepted time, once rows have overridden the processing clock.
     known_ms: Option<i64>,
@@ -26,10 +26,10 @@ pub struct Ahead {
     first_ms: Option<i64>,
 }
 
-impl Ahead {
-    pub fn new(limit_ms: u64) -> Ahead {
+impl FutureTimestampFilter {
+    pub fn new(limit_ms: u64) -> FutureTimestampFilter {
         let limit_ms = i64::try_from(limit_ms).unwrap_or(i64::MAX);
-        Ahead { limit_ms, known_ms: None, believed: 0, doubted: 0, rows: 0, first_ms: None }
+        FutureTimestampFilter { limit_ms, known_ms: None, believed: 0, doubted: 0, rows: 0, first_ms: None }
     }
 
     /// The number of rows that were too far in the future to advance the watermark.
@@ -100,7 +100,7 @@ mod tests {
     const WRONG: i64 = 24_143 * DAY;
     const LATER: i64 = 29_220 * DAY;
 
-    fn read(ahead: &mut Ahead, times: &[i64], now: i64) -> Option<i64> {
+    fn read(ahead: &mut FutureTimestampFilter, times: &[i64], now: i64) -> Option<i64> {
         let most = *times.iter().max().expect("rows");
         if most > ahead.reach(now) {
             return ahead.judge(times, now);
@@ -115,7 +115,7 @@ mod tests {
             // The wrong row comes first, alone or among the others, or every third row is wrong.
             for wrong in [vec![0], vec![500], (0..3_000).step_by(3).collect::<Vec<i64>>()] {
                 for batch in [1, 7, 3_000] {
-                    let mut ahead = Ahead::new(DAY as u64);
+                    let mut ahead = FutureTimestampFilter::new(DAY as u64);
                     let time = |i: i64| if wrong.contains(&i) { WRONG + i } else { start + i * 1_000 };
                     let times: Vec<i64> = (0..3_000).map(time).collect();
                     for rows in times.chunks(batch) {
@@ -132,7 +132,7 @@ mod tests {
     fn simulated_future_times_advance_with_any_step_size() {
         for step in [1_000, 30 * DAY] {
             for batch in [1, 5, 100] {
-                let mut ahead = Ahead::new(DAY as u64);
+                let mut ahead = FutureTimestampFilter::new(DAY as u64);
                 let times: Vec<i64> = (0..200).map(|i| LATER + i * step).collect();
                 let mut read_rows = 0;
                 for rows in times.chunks(batch) {
@@ -148,7 +148,7 @@ mod tests {
 
     #[test]
     fn histories_may_have_gaps_of_years() {
-        let mut ahead = Ahead::new(DAY as u64);
+        let mut ahead = FutureTimestampFilter::new(DAY as u64);
         for time in [NOW - 5_000 * DAY, NOW - 4_000 * DAY, NOW - 10 * DAY, NOW, NOW + DAY] {
             assert_eq!(read(&mut ahead, &[time], NOW), Some(time));
         }
@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn worker_whose_clock_starts_in_1970_learns_the_time_from_its_rows() {
-        let mut ahead = Ahead::new(DAY as u64);
+        let mut ahead = FutureTimestampFilter::new(DAY as u64);
         let found: Vec<Option<i64>> = (0..8).map(|i| read(&mut ahead, &[NOW + i], i)).collect();
         assert_eq!(found[4..], [4, 5, 6, 7].map(|i| Some(NOW + i)));
         // The clock is corrected, and the usual rule applies again.
@@ -166,9 +166,9 @@ mod tests {
 
     #[test]
     fn times_at_the_ends_of_the_range_do_not_overflow() {
-        let mut ahead = Ahead::new(u64::MAX);
+        let mut ahead = FutureTimestampFilter::new(u64::MAX);
         assert_eq!(read(&mut ahead, &[i64::MIN, i64::MAX], NOW), Some(i64::MAX));
-        let mut ahead = Ahead::new(1);
+        let mut ahead = FutureTimestampFilter::new(1);
         assert_eq!(read(&mut ahead, &[i64::MAX; 6], i64::MIN), Some(i64::MAX));
     }
 }

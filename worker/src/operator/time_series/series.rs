@@ -1,16 +1,16 @@
 //! One key's time-series state: the readings that wait for the watermark, and the tallies of earlier readings. No I/O
 //! and no clock.
 
-use super::tally::{Tally, take_f64};
+use super::tally::{TimeSeriesTally, take_f64};
 use crate::error::Result;
-use crate::operator::borders::Borders;
-use crate::operator::keyed::{Entry, take_i64, take_u32};
+use crate::operator::slice_boundaries::SliceBoundaries;
+use crate::operator::keyed::{KeyedStateEntry, take_i64, take_u32};
 use ef_proto::plan::TimeSeriesCall;
 
 /// When a key's partial time-series aggregates are emitted.
-pub enum Periods {
+pub enum TimeSeriesPeriods {
     /// At the end of each slice in which the key has a row or a carried-forward value.
-    Slices(Borders),
+    Slices(SliceBoundaries),
     /// Whenever readings are counted. The aggregates reset after this many milliseconds without a row.
     Sessions(i64),
     /// Whenever readings are counted; the aggregates never reset.
@@ -18,16 +18,16 @@ pub enum Periods {
 }
 
 #[derive(Clone, Copy)]
-struct Reading {
+struct BufferedReading {
     time_ms: i64,
     /// NaN if the row has no value for this aggregate.
     value: f64,
     figure: u32,
 }
 
-pub struct Series {
+pub struct TimeSeriesState {
     /// Readings that wait for the watermark. Those with equal times keep their arrival order.
-    waiting: Vec<Reading>,
+    waiting: Vec<BufferedReading>,
     is_sorted: bool,
     /// The time of the oldest waiting reading.
     least_ms: i64,
@@ -38,15 +38,15 @@ pub struct Series {
     /// Whether a row of the open slice has been counted.
     has_row: bool,
     /// One tally per aggregate; empty before the first row.
-    tallies: Vec<Tally>,
+    tallies: Vec<TimeSeriesTally>,
 }
 
 const NEVER: i64 = i64::MAX;
 
-impl Default for Series {
-    fn default() -> Series {
+impl Default for TimeSeriesState {
+    fn default() -> TimeSeriesState {
         let (waiting, tallies) = Default::default();
-        Series {
+        TimeSeriesState {
             waiting,
             is_sorted: true,
             least_ms: NEVER,
@@ -59,36 +59,36 @@ impl Default for Series {
 }
 
 /// The time-series settings shared by all keys.
-pub struct Rules {
+pub struct TimeSeriesSettings {
     pub figures: Vec<TimeSeriesCall>,
-    pub periods: Periods,
+    pub periods: TimeSeriesPeriods,
     /// 1 if a counter's reading at the end of a slice belongs to that slice, else 0.
     pub delay_ms: i64,
 }
 
-impl Series {
+impl TimeSeriesState {
     /// Adds a row with one value per aggregate; returns false if it is late. Readings up to `counts_ms` can be counted
     /// without waiting, and slices up to `sent_ms` have been emitted.
     #[inline]
     pub fn add(
         &mut self,
-        rules: &Rules,
+        rules: &TimeSeriesSettings,
         time_ms: i64,
         values: impl Iterator<Item = f64>,
         (counts_ms, sent_ms): (i64, i64),
     ) -> bool {
         if self.tallies.is_empty() {
-            self.tallies = vec![Tally::EMPTY; rules.figures.len()];
+            self.tallies = vec![TimeSeriesTally::EMPTY; rules.figures.len()];
         }
         if self.least_ms <= counts_ms {
-            let has_slices = matches!(rules.periods, Periods::Slices(_));
+            let has_slices = matches!(rules.periods, TimeSeriesPeriods::Slices(_));
             self.count(rules, if has_slices { counts_ms.min(self.due_ms) } else { counts_ms });
         }
         if time_ms < self.counted_ms || time_ms <= sent_ms {
             return false;
         }
         self.is_sorted &= self.waiting.last().is_none_or(|last| last.time_ms <= time_ms);
-        self.waiting.extend(values.zip(0..).map(|(value, figure)| Reading { time_ms, value, figure }));
+        self.waiting.extend(values.zip(0..).map(|(value, figure)| BufferedReading { time_ms, value, figure }));
         if time_ms < self.least_ms {
             self.least_ms = time_ms;
             self.due_ms = self.due_ms.min(self.first_due(rules, sent_ms));
@@ -97,9 +97,9 @@ impl Series {
     }
 
     /// When the oldest waiting reading is due.
-    fn first_due(&self, rules: &Rules, sent_ms: i64) -> i64 {
+    fn first_due(&self, rules: &TimeSeriesSettings, sent_ms: i64) -> i64 {
         match &rules.periods {
-            Periods::Slices(borders) if self.least_ms != NEVER => {
+            TimeSeriesPeriods::Slices(borders) if self.least_ms != NEVER => {
                 borders.after(self.least_ms.saturating_sub(rules.delay_ms).max(sent_ms.saturating_add(1))) - 1
             }
             _ => self.least_ms,
@@ -113,10 +113,10 @@ impl Series {
     }
 
     /// Counts the readings up to this time, and stops at the end of a session.
-    fn count(&mut self, rules: &Rules, until_ms: i64) {
+    fn count(&mut self, rules: &TimeSeriesSettings, until_ms: i64) {
         self.sort();
         let mut counted = 0;
-        for Reading { time_ms, value, figure } in self.waiting.iter().take_while(|reading| reading.time_ms <= until_ms)
+        for BufferedReading { time_ms, value, figure } in self.waiting.iter().take_while(|reading| reading.time_ms <= until_ms)
         {
             if *time_ms > self.session_end(rules) {
                 break;
@@ -131,28 +131,28 @@ impl Series {
     }
 
     /// The last time at which a row belongs to the open session.
-    fn session_end(&self, rules: &Rules) -> i64 {
+    fn session_end(&self, rules: &TimeSeriesSettings) -> i64 {
         match rules.periods {
-            Periods::Sessions(gap_ms) if self.counted_ms != i64::MIN => self.counted_ms.saturating_add(gap_ms),
+            TimeSeriesPeriods::Sessions(gap_ms) if self.counted_ms != i64::MIN => self.counted_ms.saturating_add(gap_ms),
             _ => NEVER,
         }
     }
 
     /// Closes the period that is due at `until_ms`, and passes its time and tallies to `send`. No value is carried
     /// forward beyond `last_ms`.
-    pub fn close(&mut self, rules: &Rules, until_ms: i64, last_ms: i64, send: impl FnOnce(i64, &[Tally])) {
+    pub fn close(&mut self, rules: &TimeSeriesSettings, until_ms: i64, last_ms: i64, send: impl FnOnce(i64, &[TimeSeriesTally])) {
         let time_ms = match rules.periods {
-            Periods::Slices(_) => self.close_slice(rules, last_ms),
+            TimeSeriesPeriods::Slices(_) => self.close_slice(rules, last_ms),
             _ => {
                 self.count(rules, until_ms);
                 self.counted_ms
             }
         };
-        if std::mem::take(&mut self.has_row) || self.tallies.iter().any(Tally::has_parts) {
+        if std::mem::take(&mut self.has_row) || self.tallies.iter().any(TimeSeriesTally::has_parts) {
             send(time_ms, &self.tallies);
         }
-        self.tallies.iter_mut().for_each(Tally::clear_parts);
-        if let Periods::Slices(borders) = &rules.periods {
+        self.tallies.iter_mut().for_each(TimeSeriesTally::clear_parts);
+        if let TimeSeriesPeriods::Slices(borders) = &rules.periods {
             let end_ms = time_ms + 1;
             let holds = self.tallies.iter().zip(&rules.figures).any(|(tally, figure)| tally.holds_at(figure, end_ms));
             self.due_ms =
@@ -161,13 +161,13 @@ impl Series {
             return;
         }
         if self.session_end(rules) <= until_ms && self.session_end(rules) != NEVER {
-            (self.counted_ms, self.tallies) = (i64::MIN, vec![Tally::EMPTY; rules.figures.len()]);
+            (self.counted_ms, self.tallies) = (i64::MIN, vec![TimeSeriesTally::EMPTY; rules.figures.len()]);
         }
         self.due_ms = self.least_ms.min(self.session_end(rules));
     }
 
     /// Closes the open slice and returns its last millisecond.
-    fn close_slice(&mut self, rules: &Rules, last_ms: i64) -> i64 {
+    fn close_slice(&mut self, rules: &TimeSeriesSettings, last_ms: i64) -> i64 {
         let end_ms = self.due_ms + 1;
         self.count(rules, self.due_ms);
         // A counter reading exactly at the boundary reflects growth before it, so count it here. The row itself still
@@ -187,7 +187,7 @@ impl Series {
 /// The spare capacity, in readings, that a key's buffer keeps when it is shrunk.
 const SPARE_READINGS: usize = 64;
 
-impl Entry for Series {
+impl KeyedStateEntry for TimeSeriesState {
     const OWNER: &'static str = "time-series aggregates";
 
     fn put(&self, out: &mut Vec<u8>) {
@@ -195,27 +195,27 @@ impl Entry for Series {
         let counts = [self.has_row.into(), self.tallies.len() as u32, self.waiting.len() as u32];
         out.extend(counts.into_iter().flat_map(u32::to_le_bytes));
         self.tallies.iter().for_each(|tally| tally.put(out));
-        for Reading { time_ms, value, figure } in &self.waiting {
+        for BufferedReading { time_ms, value, figure } in &self.waiting {
             out.extend(time_ms.to_le_bytes().into_iter().chain(value.to_le_bytes()).chain(figure.to_le_bytes()));
         }
     }
 
-    fn get(bytes: &mut &[u8]) -> Result<Series> {
+    fn get(bytes: &mut &[u8]) -> Result<TimeSeriesState> {
         let (counted_ms, due_ms) = (take_i64(bytes)?, take_i64(bytes)?);
         let (has_row, tallies, readings) = (take_u32(bytes)? != 0, take_u32(bytes)?, take_u32(bytes)?);
-        let tallies = (0..tallies).map(|_| Tally::get(bytes)).collect::<Result<_>>()?;
-        let reading = |_| Ok(Reading { time_ms: take_i64(bytes)?, value: take_f64(bytes)?, figure: take_u32(bytes)? });
-        let waiting: Vec<Reading> = (0..readings).map(reading).collect::<Result<_>>()?;
+        let tallies = (0..tallies).map(|_| TimeSeriesTally::get(bytes)).collect::<Result<_>>()?;
+        let reading = |_| Ok(BufferedReading { time_ms: take_i64(bytes)?, value: take_f64(bytes)?, figure: take_u32(bytes)? });
+        let waiting: Vec<BufferedReading> = (0..readings).map(reading).collect::<Result<_>>()?;
         let least_ms = waiting.iter().map(|reading| reading.time_ms).min().unwrap_or(NEVER);
-        Ok(Series { waiting, is_sorted: false, least_ms, counted_ms, due_ms, has_row, tallies })
+        Ok(TimeSeriesState { waiting, is_sorted: false, least_ms, counted_ms, due_ms, has_row, tallies })
     }
 
     fn is_empty(&self) -> bool {
-        self.due_ms == NEVER && !self.tallies.iter().any(Tally::has_value)
+        self.due_ms == NEVER && !self.tallies.iter().any(TimeSeriesTally::has_value)
     }
 
     fn heap_bytes(&self) -> usize {
-        self.waiting.capacity() * size_of::<Reading>() + self.tallies.capacity() * size_of::<Tally>()
+        self.waiting.capacity() * size_of::<BufferedReading>() + self.tallies.capacity() * size_of::<TimeSeriesTally>()
     }
 
     fn due_ms(&self) -> Option<i64> {

@@ -2,7 +2,7 @@
 //! drifted from the last version's profile. After a change it first learns `min_rows` more rows, so that the version
 //! reflects the new data.
 
-use super::detect::Adwin;
+use super::detect::AdwinDetector;
 use crate::expr::functions::metrics::psi;
 use ef_proto::keys::hash_u64;
 use ef_proto::plan::PublishPolicy;
@@ -19,7 +19,7 @@ const DRIFT_PSI: f64 = 0.25;
 const BINS_MAX: usize = 10;
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Watch {
+pub struct PublishTrigger {
     /// Rows learned in total, and since the last version or the change detected after it.
     #[prost(uint64, tag = "1")]
     pub rows: u64,
@@ -34,7 +34,7 @@ pub struct Watch {
     #[prost(uint64, tag = "5")]
     losses: u64,
     #[prost(message, required, tag = "6")]
-    adwin: Adwin,
+    adwin: AdwinDetector,
     /// Describes the change detected since the last version; empty if there is none.
     #[prost(string, tag = "7")]
     change: String,
@@ -51,13 +51,13 @@ pub struct Watch {
 }
 
 /// The training statistics that are published with a model version.
-pub struct Made {
+pub struct VersionStatistics {
     pub profile: Vec<FeatureProfile>,
     pub rows: u64,
     pub loss: Option<f64>,
 }
 
-impl Watch {
+impl PublishTrigger {
     /// Records a learned row. `loss` is that of the prediction before learning it.
     pub fn learned(&mut self, publish: &PublishPolicy, row: &[f64], loss: Option<f64>) {
         (self.rows, self.fresh) = (self.rows + 1, self.fresh + 1);
@@ -69,7 +69,7 @@ impl Watch {
         }
         if let Some(loss) = loss.filter(|loss| loss.is_finite()) {
             (self.loss_sum, self.losses) = (self.loss_sum + loss, self.losses + 1);
-            if publish.on_loss && self.adwin.update(loss, Adwin::DELTA) {
+            if publish.on_loss && self.adwin.update(loss, AdwinDetector::DELTA) {
                 self.note("its loss has changed".into());
             }
         }
@@ -120,13 +120,13 @@ impl Watch {
     }
 
     /// Records that a version is created now and returns its statistics. `names` are the input names.
-    pub fn make(&mut self, names: &[&str], now_ms: i64) -> Made {
+    pub fn make(&mut self, names: &[&str], now_ms: i64) -> VersionStatistics {
         let values = |input: usize| self.sample.iter().skip(input).step_by(names.len()).copied().collect();
         let profile: Vec<_> = names.iter().enumerate().map(|(input, name)| profile::of(name, values(input))).collect();
         let loss = (self.losses > 0).then(|| self.loss_sum / self.losses as f64);
         let (rows, adwin) = (self.rows, std::mem::take(&mut self.adwin));
-        *self = Watch { rows, adwin, made_ms: now_ms.max(1), profile: profile.clone(), ..Watch::default() };
-        Made { profile, rows, loss }
+        *self = PublishTrigger { rows, adwin, made_ms: now_ms.max(1), profile: profile.clone(), ..PublishTrigger::default() };
+        VersionStatistics { profile, rows, loss }
     }
 
     pub fn heap_bytes(&self) -> usize {

@@ -13,7 +13,7 @@ use std::borrow::Cow;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-pub(super) struct Values<'a> {
+pub(super) struct ConnectorOptionResolver<'a> {
     site: &'a str,
     labels: &'a BTreeMap<String, String>,
     secrets: &'a SecretResolver,
@@ -22,11 +22,11 @@ pub(super) struct Values<'a> {
     revealed: RefCell<Vec<String>>,
 }
 
-impl<'a> Values<'a> {
+impl<'a> ConnectorOptionResolver<'a> {
     /// Creates the resolver. `given` lists the plan's options that contain references.
-    pub fn new(config: &'a WorkerConfig, given: &'a [DeferredOptions]) -> Values<'a> {
+    pub fn new(config: &'a WorkerConfig, given: &'a [DeferredOptions]) -> ConnectorOptionResolver<'a> {
         let WorkerConfig { site, labels, secrets, .. } = config;
-        Values { site, labels, secrets, given, revealed: RefCell::default() }
+        ConnectorOptionResolver { site, labels, secrets, given, revealed: RefCell::default() }
     }
 
     pub fn source<'s>(&self, id: OperatorId, source: &'s Source) -> Result<Cow<'s, Source>> {
@@ -112,7 +112,7 @@ mod tests {
         let (source, given) = planned(options);
         let labels = labels.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
         let revealed = RefCell::default();
-        let values = Values { site: "plant-oslo", labels: &labels, secrets, given: &[given], revealed };
+        let values = ConnectorOptionResolver { site: "plant-oslo", labels: &labels, secrets, given: &[given], revealed };
         (values.source(ID, &source).map(Cow::into_owned), values.hidden())
     }
 

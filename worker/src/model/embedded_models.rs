@@ -7,16 +7,16 @@ use std::os::unix::fs::FileExt;
 use std::sync::{Arc, Mutex};
 
 /// The location of a model file inside the standalone binary. It is read only when a subtask loads it.
-pub struct Carried {
+pub struct EmbeddedModel {
     pub digest: String,
     pub file: Arc<File>,
     pub offset: u64,
     pub length: usize,
 }
 
-static CARRIED: Mutex<Vec<Carried>> = Mutex::new(Vec::new());
+static CARRIED: Mutex<Vec<EmbeddedModel>> = Mutex::new(Vec::new());
 
-pub fn add(model: Carried) {
+pub fn add(model: EmbeddedModel) {
     lock(&CARRIED).push(model);
 }
 

@@ -1,6 +1,6 @@
 //! Event time for operators that generate rows for silent keys: the instants at which they emit, and their progress.
 
-use super::window_aggregate::slicer::Slicer;
+use super::window_aggregate::slicer::WindowSlicer;
 use crate::error::{Error, Result};
 use crate::frame::END_OF_TIME;
 use crate::time::IdleEventTime;
@@ -11,16 +11,16 @@ use ef_proto::zone::ZoneRules;
 use std::sync::Arc;
 
 /// Computes the instants at which window slices end, in a time zone.
-pub struct Borders {
-    slicer: Slicer,
+pub struct SliceBoundaries {
+    slicer: WindowSlicer,
     zone: ZoneRules,
 }
 
-impl Borders {
+impl SliceBoundaries {
     /// Returns None if the window type has no slices.
-    pub fn of(window: &WindowKind, zone: Option<&str>) -> Result<Option<Borders>> {
+    pub fn of(window: &WindowKind, zone: Option<&str>) -> Result<Option<SliceBoundaries>> {
         let zone = zone.map_or(Ok(ZoneRules::Fixed(0)), ZoneRules::parse).map_err(Error::invalid)?;
-        Ok(Slicer::of(window).map(|slicer| Borders { slicer, zone }))
+        Ok(WindowSlicer::of(window).map(|slicer| SliceBoundaries { slicer, zone }))
     }
 
     /// The first boundary after this instant. A daylight saving change is also a boundary, because the times before and
@@ -66,7 +66,7 @@ impl Borders {
 }
 
 /// An operator's progress in event time.
-pub struct Reached {
+pub struct EventTimeProgress {
     /// The operator has emitted all rows up to this time.
     pub sent_ms: i64,
     /// The time of the input's newest row. When the input ends, silent keys get rows up to this time. Sources send it
@@ -79,9 +79,9 @@ pub struct Reached {
 /// Version of the blob.
 const VERSION: u8 = 1;
 
-impl Reached {
-    pub fn new() -> Reached {
-        Reached { sent_ms: i64::MIN, newest_ms: i64::MIN, watermark: i64::MIN, pause: IdleEventTime::default() }
+impl EventTimeProgress {
+    pub fn new() -> EventTimeProgress {
+        EventTimeProgress { sent_ms: i64::MIN, newest_ms: i64::MIN, watermark: i64::MIN, pause: IdleEventTime::default() }
     }
 
     pub fn advance(&mut self, watermark: i64) {

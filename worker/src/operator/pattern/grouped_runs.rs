@@ -3,21 +3,21 @@
 //! rather than per run.
 //!
 //! A run is identified by its first row. Its group's positions cover all paths that it may have taken; the actual path
-//! is reconstructed once it has matched ([`super::ways`]).
+//! is reconstructed once it has matched ([`super::path_finder`]).
 
-use super::rules::{Place, Rules, Stage};
+use super::rules::{PatternPosition, PatternAutomaton, MatchStage};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The end of a pattern match: its last row, and the event that completed it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Finish {
+pub struct MatchEnd {
     /// The number of the last row.
     pub last: u64,
-    pub by: By,
+    pub by: MatchEndCause,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum By {
+pub enum MatchEndCause {
     /// The last row itself completed the match.
     Itself,
     /// The next row completed the match by not extending it.
@@ -28,20 +28,20 @@ pub enum By {
 
 /// Partial matches, grouped and sorted by their positions in the pattern.
 #[derive(Default)]
-pub struct Together {
-    groups: Vec<(Vec<Place>, Starts)>,
+pub struct GroupedPartialMatches {
+    groups: Vec<(Vec<PatternPosition>, RunStartRows)>,
 }
 
 /// The first rows of a group's runs. Most groups have only one run.
-struct Starts {
+struct RunStartRows {
     /// The lowest of the row numbers.
     first: u64,
     more: BTreeSet<u64>,
 }
 
-impl Starts {
-    fn new(first: u64) -> Starts {
-        Starts { first, more: BTreeSet::new() }
+impl RunStartRows {
+    fn new(first: u64) -> RunStartRows {
+        RunStartRows { first, more: BTreeSet::new() }
     }
 
     fn iter(&self) -> impl Iterator<Item = u64> {
@@ -54,7 +54,7 @@ impl Starts {
     }
 
     /// Merges the smaller set into the larger, so that each run is moved only a few times.
-    fn append(&mut self, mut other: Starts) {
+    fn append(&mut self, mut other: RunStartRows) {
         if self.more.len() < other.more.len() {
             std::mem::swap(self, &mut other);
         }
@@ -72,11 +72,11 @@ impl Starts {
     }
 }
 
-impl Together {
+impl GroupedPartialMatches {
     /// Advances all runs by row `number` and starts a new run with it. Completed matches are added to `done`, keyed by
     /// their first row.
-    pub fn step(&mut self, rules: &Rules, number: u64, fits: u64, done: &mut BTreeMap<u64, Finish>) {
-        let is_complete = |to: &[Place]| to.iter().any(|place| place.stage == Stage::Complete);
+    pub fn step(&mut self, rules: &PatternAutomaton, number: u64, fits: u64, done: &mut BTreeMap<u64, MatchEnd>) {
+        let is_complete = |to: &[PatternPosition]| to.iter().any(|place| place.stage == MatchStage::Complete);
         let mut to = Vec::new();
         self.groups.retain_mut(|(places, starts)| {
             let mut is_over = false;
@@ -84,13 +84,13 @@ impl Together {
             for place in places.iter() {
                 let before = to.len();
                 rules.next(Some(*place), fits, &mut to);
-                is_over |= place.stage == Stage::Waiting && to.len() == before;
+                is_over |= place.stage == MatchStage::Waiting && to.len() == before;
             }
             // A run that has matched is finished: any longer match from it would start at the same row.
             if is_over {
-                done.extend(starts.iter().map(|start| (start, Finish { last: number - 1, by: By::Next })));
+                done.extend(starts.iter().map(|start| (start, MatchEnd { last: number - 1, by: MatchEndCause::Next })));
             } else if is_complete(&to) {
-                done.extend(starts.iter().map(|start| (start, Finish { last: number, by: By::Itself })));
+                done.extend(starts.iter().map(|start| (start, MatchEnd { last: number, by: MatchEndCause::Itself })));
             } else if !to.is_empty() {
                 to.sort_unstable();
                 to.dedup();
@@ -102,11 +102,11 @@ impl Together {
         to.clear();
         rules.next(None, fits, &mut to);
         if is_complete(&to) {
-            done.insert(number, Finish { last: number, by: By::Itself });
+            done.insert(number, MatchEnd { last: number, by: MatchEndCause::Itself });
         } else if !to.is_empty() {
             to.sort_unstable();
             to.dedup();
-            self.groups.push((to, Starts::new(number)));
+            self.groups.push((to, RunStartRows::new(number)));
         }
         // Fast path: there is usually only one group.
         if self.groups.len() < 2 {
@@ -116,7 +116,7 @@ impl Together {
         self.groups.dedup_by(|(places, starts), (other, all)| {
             let is_same = places == other;
             if is_same {
-                all.append(std::mem::replace(starts, Starts::new(0)));
+                all.append(std::mem::replace(starts, RunStartRows::new(0)));
             }
             is_same
         });
@@ -129,17 +129,17 @@ impl Together {
 
     /// Whether any run is a match unless the next row extends it.
     pub fn waits(&self) -> bool {
-        self.groups.iter().flat_map(|(places, _)| places).any(|place| place.stage == Stage::Waiting)
+        self.groups.iter().flat_map(|(places, _)| places).any(|place| place.stage == MatchStage::Waiting)
     }
 
     /// Removes the runs that started before row `until`. If `last` is set, those in the waiting stage become matches
     /// that end at that row.
-    pub fn forget(&mut self, until: u64, last: Option<u64>, done: &mut BTreeMap<u64, Finish>) {
+    pub fn forget(&mut self, until: u64, last: Option<u64>, done: &mut BTreeMap<u64, MatchEnd>) {
         self.groups.retain_mut(|(places, starts)| {
-            let last = last.filter(|_| places.iter().any(|place| place.stage == Stage::Waiting));
+            let last = last.filter(|_| places.iter().any(|place| place.stage == MatchStage::Waiting));
             starts.forget(until, |start| {
                 if let Some(last) = last {
-                    done.insert(start, Finish { last, by: By::Time });
+                    done.insert(start, MatchEnd { last, by: MatchEndCause::Time });
                 }
             })
         });
@@ -147,7 +147,7 @@ impl Together {
 
     pub fn heap_bytes(&self) -> usize {
         let group =
-            |(places, starts): &(Vec<Place>, Starts)| 64 + places.len() * size_of::<Place>() + starts.more.len() * 16;
+            |(places, starts): &(Vec<PatternPosition>, RunStartRows)| 64 + places.len() * size_of::<PatternPosition>() + starts.more.len() * 16;
         self.groups.iter().map(group).sum()
     }
 }

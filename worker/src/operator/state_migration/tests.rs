@@ -4,8 +4,8 @@
 use super::*;
 use crate::frame::END_OF_TIME;
 use crate::operator::testing::*;
-use crate::operator::{Operator, build};
-use crate::state::Kind;
+use crate::operator::{StreamOperator, build};
+use crate::state::StateStoreKind;
 use ef_proto::ids::OperatorId;
 use ef_proto::plan::{AggregateCall, GroupAggregate, TimeDomain, WindowAggregate};
 use ef_proto::schema::{DataType, Field, Schema, TimestampUnit};
@@ -40,7 +40,7 @@ fn partial(aggregates: &[AggregateCall]) -> Schema {
     schema
 }
 
-fn started(kind: &OperatorKind) -> Box<dyn Operator> {
+fn started(kind: &OperatorKind) -> Box<dyn StreamOperator> {
     let aggregates = kind.aggregates().expect("it has some");
     let time = DataType::Timestamp(TimestampUnit::Milli);
     let bounds = [("window_start", time.clone()), ("window_end", time.clone()), ("window_time", time)];
@@ -89,21 +89,21 @@ fn windows_of(window: &WindowKind, times: &[i64]) -> BTreeMap<(i64, i64), Vec<us
     found
 }
 
-fn results(calls: &Calls, rows: &[&(Vec<Value>, bool)]) -> Vec<Value> {
+fn results(calls: &Calls, rows: &[&(Vec<TestValue>, bool)]) -> Vec<TestValue> {
     let of = |(call, sees_all): &(AggregateCall, bool)| {
-        let seen: Vec<&Vec<Value>> = rows.iter().filter(|(_, later)| *sees_all || *later).map(|(row, _)| row).collect();
+        let seen: Vec<&Vec<TestValue>> = rows.iter().filter(|(_, later)| *sees_all || *later).map(|(row, _)| row).collect();
         naive(call, &seen)
     };
     calls.iter().map(of).collect()
 }
 
 /// The expected results. Each row is paired with whether it arrived after the change, so that new aggregates see it.
-fn expected(window: Option<&WindowKind>, calls: &Calls, rows: &[(Vec<Value>, bool)]) -> Vec<Vec<Value>> {
-    let mut by_key: BTreeMap<String, Vec<&(Vec<Value>, bool)>> = BTreeMap::new();
+fn expected(window: Option<&WindowKind>, calls: &Calls, rows: &[(Vec<TestValue>, bool)]) -> Vec<Vec<TestValue>> {
+    let mut by_key: BTreeMap<String, Vec<&(Vec<TestValue>, bool)>> = BTreeMap::new();
     rows.iter().for_each(|row| by_key.entry(key_name(&KEYS, &row.0)).or_default().push(row));
     let mut out = Vec::new();
     for rows in by_key.values() {
-        let key: Vec<Value> = KEYS.iter().map(|key| rows[0].0[*key].clone()).collect();
+        let key: Vec<TestValue> = KEYS.iter().map(|key| rows[0].0[*key].clone()).collect();
         let Some(window) = window else {
             // Only results that have changed since are emitted again.
             if rows.iter().any(|(_, later)| *later) {
@@ -111,17 +111,17 @@ fn expected(window: Option<&WindowKind>, calls: &Calls, rows: &[(Vec<Value>, boo
             }
             continue;
         };
-        let time = |row: &&(Vec<Value>, bool)| if let Value::Int(time) = row.0[TIME] { time } else { 0 };
+        let time = |row: &&(Vec<TestValue>, bool)| if let TestValue::Int(time) = row.0[TIME] { time } else { 0 };
         for ((start, end), inside) in windows_of(window, &rows.iter().map(time).collect::<Vec<_>>()) {
             let inside: Vec<_> = inside.into_iter().map(|at| rows[at]).collect();
-            let bounds = [start, end, end - 1].map(Value::Int).to_vec();
+            let bounds = [start, end, end - 1].map(TestValue::Int).to_vec();
             out.push([key.clone(), results(calls, &inside), bounds].concat());
         }
     }
     sorted(out)
 }
 
-fn change(rng: &mut SmallRng, mergeable: bool, kind: Kind, window: Option<WindowKind>, phase: AggregationPhase) {
+fn change(rng: &mut SmallRng, mergeable: bool, kind: StateStoreKind, window: Option<WindowKind>, phase: AggregationPhase) {
     let all = aggregates(mergeable);
     let any = |rng: &mut SmallRng| all[rng.random_range(0..all.len())].clone();
     let written: Vec<AggregateCall> = (0..rng.random_range(1..6)).map(|_| any(rng)).collect();
@@ -153,11 +153,11 @@ fn change(rng: &mut SmallRng, mergeable: bool, kind: Kind, window: Option<Window
     let (before, after) = (of(&written), of(&now));
     let heir = StateInheritance { old: OperatorId(1), new: OperatorId(2), written, from, ..StateInheritance::default() };
 
-    let mut rows: Vec<(Vec<Value>, bool)> = Vec::new();
-    let mut world = World::new(kind);
-    let mut feed = |operator: &mut dyn Operator, world: &mut World, rng: &mut SmallRng, later: bool| {
+    let mut rows: Vec<(Vec<TestValue>, bool)> = Vec::new();
+    let mut world = OperatorTestEnv::new(kind);
+    let mut feed = |operator: &mut dyn StreamOperator, world: &mut OperatorTestEnv, rng: &mut SmallRng, later: bool| {
         for _ in 0..rng.random_range(1..4) {
-            let batch: Vec<Vec<Value>> = (0..rng.random_range(1..30))
+            let batch: Vec<Vec<TestValue>> = (0..rng.random_range(1..30))
                 .map(|_| {
                     let time = rng.random_range(1000..1400);
                     random_row(rng, time)
@@ -170,12 +170,12 @@ fn change(rng: &mut SmallRng, mergeable: bool, kind: Kind, window: Option<Window
     let mut old = started(&before);
     old.restore(&mut world.store, &[]).unwrap();
     feed(old.as_mut(), &mut world, rng, false);
-    if kind == Kind::Disk && rng.random_bool(0.5) {
+    if kind == StateStoreKind::Disk && rng.random_bool(0.5) {
         old.spill(&mut world.store).unwrap();
         feed(old.as_mut(), &mut world, rng, false);
     }
     let blob = old.snapshot(&mut world.store).unwrap();
-    if let Some(mut inherited) = Inherited::new(&after, &heir).unwrap() {
+    if let Some(mut inherited) = StateMigration::new(&after, &heir).unwrap() {
         for (key, value) in &mut world.store.map {
             let mut now = Vec::new();
             inherited.value(key, value, &mut now).unwrap();
@@ -184,14 +184,14 @@ fn change(rng: &mut SmallRng, mergeable: bool, kind: Kind, window: Option<Window
     }
     let mut new = started(&after);
     new.restore(&mut world.store, &[blob]).unwrap();
-    world.sink = Sink::default();
+    world.sink = CollectedOutput::default();
     feed(new.as_mut(), &mut world, rng, true);
     new.on_watermark(END_OF_TIME, &mut world.scope()).unwrap();
 
     let mut found = rows_of(&world.sink.main);
     if phase == AggregationPhase::Slices {
         let mut above = started(&windows(window.clone().expect("slices are of windows"), AggregationPhase::Global, &now));
-        let mut cloud = World::new(Kind::Memory);
+        let mut cloud = OperatorTestEnv::new(StateStoreKind::Memory);
         above.restore(&mut cloud.store, &[]).unwrap();
         for batch in std::mem::take(&mut world.sink.main) {
             above.on_batch(0, batch, &mut cloud.scope()).unwrap();
@@ -223,7 +223,7 @@ fn shared_aggregates_resume_and_new_ones_start_empty() {
     for seed in 0..25 {
         println!("seed {seed}");
         let mut rng = SmallRng::seed_from_u64(seed);
-        for kind in [Kind::Memory, Kind::Disk] {
+        for kind in [StateStoreKind::Memory, StateStoreKind::Disk] {
             change(&mut rng, false, kind, None, AggregationPhase::Single);
             for window in &windows {
                 change(&mut rng, false, kind, Some(window.clone()), AggregationPhase::Single);
