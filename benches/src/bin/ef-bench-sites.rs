@@ -13,7 +13,7 @@ use ef_benches::serve::{serve, submit};
 use ef_benches::stage::{Stage, place};
 use ef_benches::{sensor, sql};
 use ef_client::remote::Client;
-use ef_coordinator::planner::{Cut, ModelInspector, PlanOptions, plan_part};
+use ef_coordinator::planner::{JobPartSpec, ModelInspector, PlanOptions, plan_part};
 use ef_proto::connector::{BridgeSinkOptions, SinkConnector};
 use ef_proto::ids::Epoch;
 use ef_proto::placement::Tier;
@@ -224,7 +224,7 @@ fn send(sites: usize, rate: u64, heard: &Heard, address: &str, directory: &Path)
     let request = heard.text.get().context("the sites have not received the SQL")?;
     let part = request.part.clone().context("the request has no site part")?;
     let tiers = part.tiers.iter().filter_map(|tier| Tier::parse(tier)).collect();
-    let cut = Cut {
+    let cut = JobPartSpec {
         job: part.job,
         tiers,
         here: Tier::Gateway,

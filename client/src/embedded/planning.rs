@@ -1,6 +1,6 @@
 //! Planning on the machine that has the job's files: its models, modules and descriptors.
 
-use ef_coordinator::planner::{self, Edition, PlanOptions, Planned};
+use ef_coordinator::planner::{self, PlannerEdition, PlanOptions, PlannedJob};
 use ef_proto::connector::protobuf;
 use ef_proto::function::module::MODULE_BYTES_MAX;
 use ef_proto::plan::{ModelSpec, Plan};
@@ -71,7 +71,7 @@ pub fn plan_editions(
     vars: &BTreeMap<String, String>,
     name: &str,
     parallelism: Option<u32>,
-) -> Result<(Vec<Planned>, Files), String> {
+) -> Result<(Vec<PlannedJob>, Files), String> {
     let options = PlanOptions { name: name.to_string(), parallelism, ..PlanOptions::default() };
     let models = Models::default();
     let newest = planner::plan_part(sql, vars, options.clone(), &models).map_err(|e| e.to_string())?;
@@ -81,7 +81,7 @@ pub fn plan_editions(
         // If an earlier edition rejects the SQL, no state from that edition can exist.
         planner::plan_part(sql, vars, options, &Models::default()).ok()
     };
-    let earlier = Edition::EARLIER.into_iter().filter(|_| is_corrected).filter_map(in_edition);
+    let earlier = PlannerEdition::EARLIER.into_iter().filter(|_| is_corrected).filter_map(in_edition);
     Ok(([newest].into_iter().chain(earlier).collect(), Files { notices, ..unpoisoned(models.0.into_inner()) }))
 }
 

@@ -4,7 +4,7 @@
 
 use crate::output::tell;
 use ef_coordinator::manifests::{replacement, savepoint};
-use ef_coordinator::planner::{self, Planned};
+use ef_coordinator::planner::{self, PlannedJob};
 use ef_proto::checkpoint::Manifest;
 use ef_proto::error::Error;
 use ef_proto::keys::hash_bytes;
@@ -17,7 +17,7 @@ const DIRECTORY: &str = "versions";
 
 pub struct Version {
     /// The planner's result, without the values of variables, which may be passwords.
-    pub planned: Planned,
+    pub planned: PlannedJob,
     /// Allows dropping state for which this version has no operator.
     pub lets_state_go: bool,
 }
@@ -56,7 +56,7 @@ impl Version {
         Ok(())
     }
 
-    fn inherit(&self, mut old: Planned, plan: &mut Plan) -> Result<(), Error> {
+    fn inherit(&self, mut old: PlannedJob, plan: &mut Plan) -> Result<(), Error> {
         plan.heirs = planner::heirs(&old, &self.planned);
         // Skip operators whose options contain variables: they hold sample values, which cannot be compared.
         let open: Vec<_> = old.plan.given.iter().chain(&self.planned.plan.given).map(|given| given.operator).collect();
@@ -71,10 +71,10 @@ fn fits(manifest: &Manifest, plan: &Plan) -> bool {
 }
 
 /// Finds the stored version that has operators for all state in the checkpoint.
-async fn writer_of(manifest: &Manifest, state: &StoreRoot, names: &[String]) -> Result<Option<(String, Planned)>, Error> {
+async fn writer_of(manifest: &Manifest, state: &StoreRoot, names: &[String]) -> Result<Option<(String, PlannedJob)>, Error> {
     for name in names {
         let wire = Message::decode(state.read(name).await?).map_err(|error| Error::corrupt(error.to_string()));
-        match wire.and_then(Planned::from_wire) {
+        match wire.and_then(PlannedJob::from_wire) {
             Ok(planned) if fits(manifest, &planned.plan) => return Ok(Some((name.clone(), planned))),
             Ok(_) => {}
             // Without this version the state of changed operators cannot be mapped, and the start fails with that error.

@@ -12,7 +12,7 @@ use crate::cli::{key_value, live, run};
 use crate::embedded::{self, Version};
 use crate::service;
 use clap::{CommandFactory, FromArgMatches, Parser};
-use ef_coordinator::planner::Planned;
+use ef_coordinator::planner::PlannedJob;
 use ef_proto::features::Feature;
 use ef_proto::plan::Plan;
 use ef_worker::agent::LogBufferLayer;
@@ -85,13 +85,13 @@ pub fn main() -> Option<ExitCode> {
 }
 
 fn start(job: Job) -> Result<(), Exit> {
-    let planned = job.plans.iter().map(|planned| Planned::from_wire(planned.clone()));
-    let planned: Vec<Planned> = planned.collect::<Result<_, _>>().map_err(|error| Exit::Failed(error.message))?;
+    let planned = job.plans.iter().map(|planned| PlannedJob::from_wire(planned.clone()));
+    let planned: Vec<PlannedJob> = planned.collect::<Result<_, _>>().map_err(|error| Exit::Failed(error.message))?;
     let (newest, earlier) = planned.split_first().ok_or_else(|| Exit::Failed("this binary has no plan".into()))?;
     let args = parse(&job, &newest.plan);
     let given: BTreeMap<String, String> = args.define.iter().cloned().collect();
     let values = variables::values(&job, &given).map_err(Exit::Usage)?;
-    let bind = |planned: &Planned| variables::bind(planned.plan.clone(), &values).map_err(Exit::Usage);
+    let bind = |planned: &PlannedJob| variables::bind(planned.plan.clone(), &values).map_err(Exit::Usage);
     if args.explain {
         return exit::print(&about::explain(&job, &bind(newest)?, &values));
     }

@@ -26,22 +26,22 @@ mod statement;
 #[cfg(feature = "sql")]
 mod text;
 
-pub use contract::edition::Edition;
+pub use contract::edition::PlannerEdition;
 pub use contract::inspector::{ModelInspector, descriptor_key, module_key};
-pub use contract::options::{Cut, PlanOptions};
-pub use contract::planned::{Planned, heirs};
+pub use contract::options::{JobPartSpec, PlanOptions};
+pub use contract::planned::{PlannedJob, heirs};
 #[cfg(feature = "sql")]
-pub use logical::catalog::{Catalog, Column, ColumnKind, PlannerTable, Table, View, Watermark};
+pub use logical::catalog::{SqlCatalog, CatalogColumn, ColumnKind, PlannerTable, CatalogTable, CatalogView, WatermarkClause};
 #[cfg(feature = "sql")]
 pub use logical::nodes::{TimeAttribute, WindowTvf};
-pub use replace::bridges::{self, Bridges};
-pub use replace::meaning::{ColumnNames, Meaning, Meanings, go_on};
+pub use replace::bridges::{self, PlannedBridges};
+pub use replace::meaning::{ColumnNames, StateMeaning, StateMeanings, go_on};
 #[cfg(feature = "sql")]
 pub use run::{plan, plan_part, plan_with_notices};
 #[cfg(feature = "sql")]
-pub use text::error::{PlannerError, Span};
+pub use text::error::{PlannerError, SqlSpan};
 #[cfg(feature = "sql")]
-pub use text::vars::{Use, uses};
+pub use text::vars::{VariableUse, uses};
 
 /// The planner's version. Different versions may divide the same SQL differently.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

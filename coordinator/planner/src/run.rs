@@ -4,9 +4,9 @@ use crate::bind::bind;
 use crate::contract::edition;
 use crate::contract::inspector::ModelInspector;
 use crate::contract::options::PlanOptions;
-use crate::contract::planned::Planned;
+use crate::contract::planned::PlannedJob;
 use crate::logical::opaque;
-use crate::lower::{self, Lowered, config};
+use crate::lower::{self, LoweredPlan, config};
 use crate::text::error::PlannerError;
 use crate::text::limits;
 use ef_proto::plan::Plan;
@@ -38,7 +38,7 @@ pub fn plan_part(
     vars: &BTreeMap<String, String>,
     options: PlanOptions,
     models: &dyn ModelInspector,
-) -> Result<Planned, PlannerError> {
+) -> Result<PlannedJob, PlannerError> {
     // Strip the byte order mark that some editors write.
     let sql = sql.strip_prefix('\u{feff}').unwrap_or(sql);
     limits::on_deep_stack(|| {
@@ -47,9 +47,9 @@ pub fn plan_part(
         let mut notices = config::notices(&bound.config);
         notices.extend(bound.notices.iter().cloned());
         notices.extend(bound.catalog.tables.values().filter_map(|table| table.notice()));
-        let Lowered { plan, tiers, bridges, meanings } =
+        let LoweredPlan { plan, tiers, bridges, meanings } =
             lower::lower(bound, &options).map_err(|error| opaque::located(error, sql))?;
         notices.extend(config::without_checkpoints(&plan));
-        Ok(Planned { plan, notices, tiers, bridges, is_corrected: edition::is_corrected(), meanings })
+        Ok(PlannedJob { plan, notices, tiers, bridges, is_corrected: edition::is_corrected(), meanings })
     })
 }

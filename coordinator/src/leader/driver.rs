@@ -12,7 +12,7 @@ use crate::audit::{self, Audit, Author};
 use crate::log::{Log, Output};
 use crate::manifests::savepoint::About;
 use crate::meta::Command;
-use crate::planner::Cut;
+use crate::planner::JobPartSpec;
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::features::{CLUSTER, Feature};
 use ef_proto::ids::JobId;
@@ -382,9 +382,9 @@ impl Leader {
         }
     }
 
-    fn division(&self, cut: Option<Cut>) -> Option<Division> {
+    fn division(&self, cut: Option<JobPartSpec>) -> Option<Division> {
         let meta = self.core.meta();
-        let before = |cut: &Cut| meta.held(&JobId(cut.job.clone())).cloned();
+        let before = |cut: &JobPartSpec| meta.held(&JobId(cut.job.clone())).cloned();
         let planner = self.planner.clone();
         cut.map(|cut| Division { before: before(&cut), sites: self.core.known_sites(), cut, planner })
     }

@@ -1,6 +1,6 @@
 //! Where the leader's SQL is planned: in this process or, for a device, by its parent.
 
-use crate::planner::Planned;
+use crate::planner::PlannedJob;
 use ef_proto::error::Error;
 use ef_proto::wire::generated::control::PlanRequest;
 use std::fmt;
@@ -15,7 +15,7 @@ pub use here::plan_here;
 
 /// Asks the parent to plan SQL, waiting while the parent is unreachable. An error must come from the planner, because
 /// the leader treats it as a fault of the SQL.
-pub type Ask = Arc<dyn Fn(PlanRequest) -> Pin<Box<dyn Future<Output = Result<Planned, Error>> + Send>> + Send + Sync>;
+pub type Ask = Arc<dyn Fn(PlanRequest) -> Pin<Box<dyn Future<Output = Result<PlannedJob, Error>> + Send>> + Send + Sync>;
 
 #[derive(Clone, Default)]
 pub enum Planner {
@@ -25,7 +25,7 @@ pub enum Planner {
 }
 
 impl Planner {
-    pub(super) async fn plan(&self, request: PlanRequest) -> Result<Planned, Error> {
+    pub(super) async fn plan(&self, request: PlanRequest) -> Result<PlannedJob, Error> {
         match self {
             Planner::Here => plan_here(request).await,
             Planner::Above(ask) => ask(request).await,
@@ -40,6 +40,6 @@ impl fmt::Debug for Planner {
 }
 
 #[cfg(not(feature = "sql"))]
-pub async fn plan_here(_: PlanRequest) -> Result<Planned, Error> {
+pub async fn plan_here(_: PlanRequest) -> Result<PlannedJob, Error> {
     Err(Error::not_built("the planner"))
 }

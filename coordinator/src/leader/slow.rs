@@ -8,7 +8,7 @@ use super::stores::{Place, Stores};
 use crate::access::Caller;
 use crate::manifests::{replacement, savepoint};
 use crate::meta::{Change, CheckpointRecord, Job, Part, Submitted, Text, hex};
-use crate::planner::{Bridges, Cut, Edition, PlanOptions, Planned, bridges};
+use crate::planner::{PlannedBridges, JobPartSpec, PlannerEdition, PlanOptions, PlannedJob, bridges};
 use ef_proto::checkpoint::Manifest;
 use ef_proto::error::{ErrorCode, Error, ErrorKind};
 use ef_proto::features::CLUSTER;
@@ -43,7 +43,7 @@ struct Source {
     sql: String,
     vars: BTreeMap<String, String>,
     models: BTreeMap<String, Vec<u8>>,
-    edition: Edition,
+    edition: PlannerEdition,
     planner: Planner,
 }
 
@@ -52,15 +52,15 @@ impl Source {
         let damaged = || Error::corrupt("a model in the coordinator's state cannot be decoded");
         let read = |(path, model): (&String, &String)| Ok((path.clone(), hex::decode(model).ok_or_else(damaged)?));
         let models = job.models.iter().map(read).collect::<Result<_>>()?;
-        Ok(Source { sql: job.sql.clone(), vars: job.vars.clone(), models, edition: Edition::default(), planner })
+        Ok(Source { sql: job.sql.clone(), vars: job.vars.clone(), models, edition: PlannerEdition::default(), planner })
     }
 
     /// A job's planning input, with the planner edition that reproduces the job's current operators and streams.
-    async fn dated(job: &Job, cut: Option<Cut>, planner: Planner) -> Result<Source> {
+    async fn dated(job: &Job, cut: Option<JobPartSpec>, planner: Planner) -> Result<Source> {
         let mut text = Source::of(job, planner)?;
         let Ok(plan) = Plan::decode(&job.plan) else { return Ok(text) };
         let streams = job.part.as_ref().map_or(0, |part| part.bridges);
-        let fits = |planned: &Planned| {
+        let fits = |planned: &PlannedJob| {
             let has = |op: &PlanOperator| !op.kind.has_state() || planned.plan.operator(op.id).is_some();
             [0, bridges::fingerprint(&planned.bridges)].contains(&streams) && plan.operators.iter().all(has)
         };
@@ -70,22 +70,22 @@ impl Source {
     }
 
     /// Selects the newest planner edition whose plan satisfies `fits`, if there is one.
-    async fn date(&mut self, options: &PlanOptions, fits: impl Fn(&Planned) -> bool) -> Result<()> {
+    async fn date(&mut self, options: &PlanOptions, fits: impl Fn(&PlannedJob) -> bool) -> Result<()> {
         let planned = self.plan(options.clone()).await?;
         if !planned.is_corrected || fits(&planned) {
             return Ok(());
         }
-        for edition in Edition::EARLIER {
+        for edition in PlannerEdition::EARLIER {
             self.edition = edition;
             if self.plan(options.clone()).await.is_ok_and(|planned| fits(&planned)) {
                 return Ok(());
             }
         }
-        self.edition = Edition::default();
+        self.edition = PlannerEdition::default();
         Ok(())
     }
 
-    async fn plan(&self, options: PlanOptions) -> Result<Planned> {
+    async fn plan(&self, options: PlanOptions) -> Result<PlannedJob> {
         let options = serde_json::to_string(&PlanOptions { edition: self.edition, ..options })
             .expect("plain data always serializes");
         let (sql, vars, models) = (self.sql.clone(), self.vars.clone(), self.models.clone());
@@ -115,7 +115,7 @@ pub async fn submit(
     check_length("SQL", sql.len(), SQL_BYTES_MAX)?;
     let name = if name.is_empty() { "job".to_string() } else { name };
     let planner = planner_of(division.as_ref());
-    let mut text = Source { sql, vars, models, edition: Edition::default(), planner: planner.clone() };
+    let mut text = Source { sql, vars, models, edition: PlannerEdition::default(), planner: planner.clone() };
     let cut = division.as_ref().map(|division| division.cut.clone());
     let mut options = PlanOptions { name, parallelism, cut, ..PlanOptions::default() };
     let old = match division.as_ref().and_then(|division| division.before.as_ref()) {
@@ -131,7 +131,7 @@ pub async fn submit(
     }
     let waiting = match (&mut division, &old) {
         (Some(Division { cut, .. }), Some(old)) if cut.is_top() => places::go_on(old, &text, cut).await?,
-        _ => Bridges::new(),
+        _ => PlannedBridges::new(),
     };
     options.cut = division.as_ref().map(|division| division.cut.clone());
     let mut made = text.plan(options.clone()).await?;
@@ -166,7 +166,7 @@ pub async fn submit(
     if let (Some(old), Some(_)) = (old.as_ref().or(saved.as_ref()), &restored) {
         made.plan.heirs = heirs::heirs(old, None, &options, &made).await;
     }
-    let Planned { plan: planned, mut notices, bridges, .. } = made;
+    let PlannedJob { plan: planned, mut notices, bridges, .. } = made;
     let encoded = planned.encode();
     check_length("plan", encoded.len(), PLAN_BYTES_MAX)?;
     let mut lost = Lost::default();
@@ -241,7 +241,7 @@ impl Lost {
     }
 
     /// Rejects a revision that would drop state or rows held at sites.
-    fn check(&self, old: &Bridges, new: &Bridges) -> Result<()> {
+    fn check(&self, old: &PlannedBridges, new: &PlannedBridges) -> Result<()> {
         let checked = places::check_state(&self.left).and_then(|()| places::check_tables(old, new));
         checked.map_err(|error| self.tell(error))
     }
@@ -281,7 +281,7 @@ fn record(manifest: &Manifest, now: u64) -> CheckpointRecord {
 }
 
 /// Plans a job's current SQL with a new parallelism.
-pub async fn replan(id: RequestId, job: Job, request: RescaleJobRequest, cut: Option<Cut>) -> Result<Event> {
+pub async fn replan(id: RequestId, job: Job, request: RescaleJobRequest, cut: Option<JobPartSpec>) -> Result<Event> {
     let mut overrides = job.overrides.clone();
     if request.parallelism.is_some() {
         overrides.clear(); // the new parallelism applies to all operators except those named
@@ -333,7 +333,7 @@ pub async fn replace(
         Some(Division { cut, planner: Planner::Above(_), .. }) => {
             places::keep_streams(&before, &text, (job.part.as_ref(), request.part.as_mut()), cut).await?
         }
-        _ => Bridges::new(),
+        _ => PlannedBridges::new(),
     };
     let cut = division.as_ref().map(|division| division.cut.clone());
     let mut options = PlanOptions { name: job.name.clone(), parallelism, cut, ..PlanOptions::default() };
@@ -341,7 +341,7 @@ pub async fn replace(
     let part = places::part(&text, division.as_ref(), request.part.as_ref(), &mut made).await?;
     let old = Plan::decode(&job.plan)?;
     let heirs = heirs::heirs(&before, Some(&old), &options, &made).await;
-    let Planned { mut plan, mut notices, bridges, .. } = made;
+    let PlannedJob { mut plan, mut notices, bridges, .. } = made;
     if request.parallelism.is_none() {
         // Keep the per-operator parallelism of operators that still exist.
         options.overrides =
@@ -397,7 +397,7 @@ pub async fn explain(request: ExplainRequest, division: Option<Division>) -> Res
     let ExplainRequest { sql, name, vars, parallelism, format, models } = request;
     let cut = division.as_ref().map(|division| division.cut.clone());
     let options = PlanOptions { name, parallelism, cut, ..PlanOptions::default() };
-    let source = Source { sql, vars, models, edition: Edition::default(), planner: planner_of(division.as_ref()) };
+    let source = Source { sql, vars, models, edition: PlannerEdition::default(), planner: planner_of(division.as_ref()) };
     let mut made = source.plan(options.clone()).await?;
     let part = places::part(&source, division.as_ref(), None, &mut made).await?;
     let text = places::show(&source, &options, &made.plan, part.as_ref(), division.as_ref(), &format).await?;

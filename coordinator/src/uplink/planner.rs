@@ -2,7 +2,7 @@
 
 use super::relay::Above;
 use crate::leader::Planner;
-use crate::planner::Planned;
+use crate::planner::PlannedJob;
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::wire::generated::control::PlanRequest;
 use ef_proto::wire::generated::control::sites_client::SitesClient;
@@ -20,7 +20,7 @@ pub fn planner(up: watch::Receiver<Option<Above>>) -> Planner {
     Planner::Above(Arc::new(move |request| Box::pin(ask(up.clone(), request))))
 }
 
-async fn ask(mut up: watch::Receiver<Option<Above>>, request: PlanRequest) -> Result<Planned, Error> {
+async fn ask(mut up: watch::Receiver<Option<Above>>, request: PlanRequest) -> Result<PlannedJob, Error> {
     loop {
         let channel = up.borrow_and_update().as_ref().map(|above| above.channel.clone());
         let call = async {
@@ -29,7 +29,7 @@ async fn ask(mut up: watch::Receiver<Option<Above>>, request: PlanRequest) -> Re
         };
         let status = tokio::select! {
             answer = call => match answer {
-                Ok(planned) => return Planned::from_wire(planned.into_inner()),
+                Ok(planned) => return PlannedJob::from_wire(planned.into_inner()),
                 Err(status) => status,
             },
             changed = up.changed() => match changed {

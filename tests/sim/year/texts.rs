@@ -5,7 +5,7 @@ use ef_coordinator::access::Caller;
 use ef_coordinator::leader::rules::{Event, RequestId};
 use ef_coordinator::leader::texts::{self, Division, Place, Stores};
 use ef_coordinator::meta::Meta;
-use ef_coordinator::planner::Cut;
+use ef_coordinator::planner::JobPartSpec;
 use ef_proto::checkpoint::Manifest;
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::JobId;
@@ -75,7 +75,7 @@ fn wait<T>(work: impl Future<Output = T>) -> T {
     runtime.expect("a runtime without I/O").block_on(work)
 }
 
-fn division(meta: &Meta, cut: Option<Cut>) -> Option<Division> {
+fn division(meta: &Meta, cut: Option<JobPartSpec>) -> Option<Division> {
     cut.map(|cut| Division {
         before: meta.held(&JobId(cut.job.clone())).cloned(),
         sites: meta.sites.clone(),
@@ -90,7 +90,7 @@ pub fn submit(
     request: SubmitRequest,
     job: JobId,
     state: String,
-    cut: Option<Cut>,
+    cut: Option<JobPartSpec>,
     now: u64,
 ) -> Result<Event, Error> {
     let (stores, caller) = (Arc::new(Stores::new(1)), Arc::new(Caller::local("a person")));
@@ -103,7 +103,7 @@ pub fn replace(
     job: &JobId,
     request: SubmitRequest,
     manifest: Option<Arc<Manifest>>,
-    cut: Option<Cut>,
+    cut: Option<JobPartSpec>,
 ) -> Result<Event, Error> {
     let job = meta.jobs.get(job).cloned().ok_or_else(|| Error::new(ErrorCode::NotFound, "the job has gone"))?;
     let (stores, place) = (Arc::new(Stores::new(1)), Place::of(STATE, &job.plan)?);

@@ -12,7 +12,7 @@ use ef_client::output::tell;
 use ef_client::program::file::{self, Job};
 use ef_client::program::runtime::{FEATURES, Runtime};
 use ef_client::summary;
-use ef_coordinator::planner::Planned;
+use ef_coordinator::planner::PlannedJob;
 use ef_proto::placement::{self, Tier};
 use ef_proto::wire::generated::control::SubmitRequest;
 use std::collections::BTreeMap;
@@ -90,7 +90,7 @@ pub fn run(args: Args) -> Result<(), Exit> {
         models: files.for_submission().map_err(Exit::Usage)?,
         ..SubmitRequest::default()
     };
-    let (plans, tier) = (editions.iter().map(Planned::to_wire).collect(), args.tier.map(|tier| tier.name().into()));
+    let (plans, tier) = (editions.iter().map(PlannedJob::to_wire).collect(), args.tier.map(|tier| tier.name().into()));
     let job = Job { text, plans, variables: free, tier, models: Vec::new() };
     let program = file::join(bytes, job, models.into_iter().collect());
     write(&output, &program).map_err(|error| Exit::Failed(format!("cannot write {}: {error}", output.display())))?;

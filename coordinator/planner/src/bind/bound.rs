@@ -1,41 +1,41 @@
 //! The result of binding a SQL file.
 
-use crate::logical::catalog::Catalog;
-use crate::text::error::Span;
+use crate::logical::catalog::SqlCatalog;
+use crate::text::error::SqlSpan;
 use datafusion_expr::LogicalPlan;
 use std::collections::BTreeMap;
 
 /// A SQL file after binding: its declarations, settings and INSERT statements.
 #[derive(Debug, Default)]
-pub struct Bound {
-    pub catalog: Catalog,
+pub struct BoundScript {
+    pub catalog: SqlCatalog,
     /// The INSERT statements, in file order.
-    pub inserts: Vec<Insert>,
+    pub inserts: Vec<BoundInsert>,
     /// The `SET` options in effect at the end of the file.
-    pub config: BTreeMap<String, Setting>,
+    pub config: BTreeMap<String, SessionSetting>,
     /// A line for each hint that has no effect.
     pub notices: Vec<String>,
 }
 
 /// The value of a `SET 'key' = 'value'`, and the position of the statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Setting {
+pub struct SessionSetting {
     pub value: String,
-    pub span: Span,
+    pub span: SqlSpan,
 }
 
 /// One `INSERT INTO`, or the bare final SELECT.
 #[derive(Debug)]
-pub struct Insert {
-    pub target: Target,
+pub struct BoundInsert {
+    pub target: InsertTarget,
     /// The analysed and optimised plan. For a table, its columns have the order and types of `Table::sink_schema`.
     pub plan: LogicalPlan,
     /// The position of the statement.
-    pub span: Span,
+    pub span: SqlSpan,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Target {
+pub enum InsertTarget {
     /// A table of the catalog.
     Table(String),
     Stdout,

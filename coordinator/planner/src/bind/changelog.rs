@@ -1,10 +1,10 @@
 //! Plans calls of `TO_CHANGELOG` and `FROM_CHANGELOG`: the column that holds the row kind, and its values.
 
 use super::columns::{find, place};
-use crate::logical::changelog::{ChangelogNode, Direction};
+use crate::logical::changelog::{ChangelogNode, ChangelogDirection};
 use crate::rewrite::table_call::{ArgumentValue, TableCall};
 use crate::text::diagnose::from_datafusion;
-use crate::text::error::{PlannerError, Span};
+use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_expr::{Extension, LogicalPlan};
 use datafusion_sql::sqlparser::ast::Ident;
 use ef_proto::schema::{DataType, RowKind};
@@ -15,7 +15,7 @@ const COLUMN: &str = "op";
 
 /// Builds the plan node of the call on top of its planned input.
 pub fn plan(call: &TableCall, input: LogicalPlan) -> std::result::Result<LogicalPlan, PlannerError> {
-    let direction = if call.function == "TO_CHANGELOG" { Direction::To } else { Direction::From };
+    let direction = if call.function == "TO_CHANGELOG" { ChangelogDirection::To } else { ChangelogDirection::From };
     let mut column = Ident::new(COLUMN);
     let mut words: Vec<(RowKind, String)> = RowKind::ALL.map(|kind| (kind, name(kind).to_owned())).to_vec();
     for arg in &call.args {
@@ -32,14 +32,14 @@ pub fn plan(call: &TableCall, input: LogicalPlan) -> std::result::Result<Logical
         }
     }
     match direction {
-        Direction::To => {
+        ChangelogDirection::To => {
             if input.schema().fields().iter().any(|field| *field.name() == column.value) {
                 let message = format!("the table has a column `{}` already", column.value);
                 let error = PlannerError::new(message, place(&column));
                 return Err(error.or_at(call.span).hint("accepted: op => DESCRIPTOR(name), with another name"));
             }
         }
-        Direction::From => {
+        ChangelogDirection::From => {
             let found = find(&input, &column).map_err(|error| error.or_at(call.span))?;
             let at = input.schema().index_of_column(&found);
             let at = at.map_err(|error| PlannerError::new(error.strip_backtrace(), call.span))?;
@@ -67,9 +67,9 @@ const fn name(kind: RowKind) -> &'static str {
 /// Parses a mapping such as `MAP['INSERT, UPDATE_AFTER', 'there']`; for `FROM_CHANGELOG` keys and values are swapped. A
 /// key may list several comma-separated values.
 fn mapped(
-    direction: Direction,
+    direction: ChangelogDirection,
     pairs: &[(String, String)],
-    span: Span,
+    span: SqlSpan,
 ) -> std::result::Result<Vec<(RowKind, String)>, PlannerError> {
     let kind = |text: &str| {
         let found = RowKind::ALL.into_iter().find(|kind| name(*kind) == text);
@@ -80,12 +80,12 @@ fn mapped(
     for (keys, value) in pairs {
         for key in keys.split(',').map(str::trim) {
             let (kind, word) = match direction {
-                Direction::To => (kind(key)?, value.as_str()),
-                Direction::From => (kind(value.trim())?, key),
+                ChangelogDirection::To => (kind(key)?, value.as_str()),
+                ChangelogDirection::From => (kind(value.trim())?, key),
             };
             let is_taken = |known: &(RowKind, String)| match direction {
-                Direction::To => known.0 == kind,
-                Direction::From => known.1 == word,
+                ChangelogDirection::To => known.0 == kind,
+                ChangelogDirection::From => known.1 == word,
             };
             if words.iter().any(is_taken) {
                 return Err(PlannerError::new(format!("'{key}' occurs twice among the operations"), span));

@@ -1,8 +1,8 @@
 //! Resolves the columns named in a table function's arguments.
 
 use crate::logical::nodes::TimeAttribute;
-use crate::logical::time::{Attribute, attribute};
-use crate::text::error::{PlannerError, Span, near};
+use crate::logical::time::{TimeAttributeKind, attribute};
+use crate::text::error::{PlannerError, SqlSpan, near};
 use crate::text::token::span;
 use datafusion_common::{Column, Result};
 use datafusion_expr::LogicalPlan;
@@ -20,7 +20,7 @@ pub fn find(input: &LogicalPlan, ident: &Ident) -> Result<Column, PlannerError> 
     }
 }
 
-pub fn place(ident: &Ident) -> Span {
+pub fn place(ident: &Ident) -> SqlSpan {
     span(ident.span)
 }
 
@@ -29,8 +29,8 @@ pub fn time_attribute(input: &LogicalPlan, ident: &Ident) -> Result<TimeAttribut
     let time = find(input, ident)?;
     let index = input.schema().index_of_column(&time);
     match attribute(input, index.map_err(|error| PlannerError::new(error.to_string(), place(ident)))?) {
-        Ok(Attribute::Event) => Ok(TimeAttribute::Event(time)),
-        Ok(Attribute::Processing) => Ok(TimeAttribute::Processing(time)),
+        Ok(TimeAttributeKind::Event) => Ok(TimeAttribute::Event(time)),
+        Ok(TimeAttributeKind::Processing) => Ok(TimeAttribute::Processing(time)),
         Err(reason) => {
             Err(PlannerError::new(format!("`{}` is not a time attribute: {reason}", ident.value), place(ident)).hint(
                 "accepted: the column of a WATERMARK FOR, a column AS PROCTIME(), or the window_time of a window",

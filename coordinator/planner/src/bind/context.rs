@@ -2,16 +2,16 @@
 //! types, and Flink's rules for operators and field access.
 
 use super::relation::TableCalls;
-use crate::contract::edition::{Edition, since};
+use crate::contract::edition::{PlannerEdition, since};
 use crate::functions::{LIBRARY, core};
-use crate::logical::catalog::{Catalog, PlannerTable};
+use crate::logical::catalog::{SqlCatalog, PlannerTable};
 use crate::logical::{lookup, opaque, udf, using, window_functions};
 use crate::optimize::OPTIONS;
 use crate::rewrite::call::ADD_TIME;
-use crate::rewrite::places::Places;
+use crate::rewrite::name_spans::NameSpans;
 use crate::rewrite::table_call::TableCall;
 use crate::text::diagnose::span_of;
-use crate::text::error::{PlannerError, Span, near};
+use crate::text::error::{PlannerError, SqlSpan, near};
 use crate::text::types::{FlinkTypes, closed};
 use arrow_schema::{DataType as Arrow, Field, Fields, SchemaRef, TimeUnit};
 use datafusion_common::config::ConfigOptions;
@@ -31,26 +31,26 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 /// One statement's view of the catalog.
-pub struct Context<'a> {
-    catalog: &'a Catalog,
-    places: &'a Places,
+pub struct StatementContext<'a> {
+    catalog: &'a SqlCatalog,
+    places: &'a NameSpans,
     relations: Vec<Arc<dyn RelationPlanner>>,
     expressions: Vec<Arc<dyn ExprPlanner>>,
 }
 
-impl<'a> Context<'a> {
-    pub fn new(catalog: &'a Catalog, calls: Vec<TableCall>, places: &'a Places) -> Context<'a> {
+impl<'a> StatementContext<'a> {
+    pub fn new(catalog: &'a SqlCatalog, calls: Vec<TableCall>, places: &'a NameSpans) -> StatementContext<'a> {
         let relations: Vec<Arc<dyn RelationPlanner>> = vec![Arc::new(TableCalls {
             calls,
             models: catalog.models.clone(),
             tables: catalog.tables.clone(),
             zone: catalog.zone.clone(),
         })];
-        Context { catalog, places, relations, expressions: vec![Arc::new(FlinkExpressions)] }
+        StatementContext { catalog, places, relations, expressions: vec![Arc::new(FlinkExpressions)] }
     }
 }
 
-impl ContextProvider for Context<'_> {
+impl ContextProvider for StatementContext<'_> {
     fn get_table_source(&self, name: TableReference) -> Result<Arc<dyn TableSource>> {
         let TableReference::Bare { table } = &name else {
             return plan_err!("`{name}` is not a plain name: there are no catalogs and databases");
@@ -168,7 +168,7 @@ impl ExprPlanner for FlinkExpressions {
         );
         let refuse = |hint: &str| {
             let text = |arrow: &Arrow| closed(arrow).map_or(arrow.to_string(), |ty| ty.to_string());
-            let at = [&left, &right].map(span_of).into_iter().filter(Span::is_known).min().unwrap_or(Span::UNKNOWN);
+            let at = [&left, &right].map(span_of).into_iter().filter(SqlSpan::is_known).min().unwrap_or(SqlSpan::UNKNOWN);
             let error = PlannerError::new(format!("`{op}` between {} and {}", text(&l), text(&r)), at);
             Err(error.hint(hint).into())
         };
@@ -209,14 +209,14 @@ impl ExprPlanner for FlinkExpressions {
                 // In Flink a date plus an interval is a date, moved by whole days; but TIMESTAMPADD(HOUR, …) gives a
                 // timestamp.
                 (Arrow::Date32, Arrow::Interval(_)) if plus_or_minus => {
-                    let gives_time = if since(Edition::Second) { adds_time } else { !whole_days(&right) };
+                    let gives_time = if since(PlannerEdition::Second) { adds_time } else { !whole_days(&right) };
                     if gives_time {
                         return original(cast(left, &Arrow::Timestamp(TimeUnit::Millisecond, None)), right);
                     }
                     return planned(left, right);
                 }
                 (Arrow::Interval(_), Arrow::Date32) if operator == Builtin::Plus => {
-                    if since(Edition::Second) || whole_days(&left) {
+                    if since(PlannerEdition::Second) || whole_days(&left) {
                         return planned(left, right);
                     }
                     return original(left, cast(right, &Arrow::Timestamp(TimeUnit::Millisecond, None)));
@@ -227,7 +227,7 @@ impl ExprPlanner for FlinkExpressions {
             }
         }
         if op == BinaryOperator::StringConcat
-            && [&l, &r].into_iter().all(|ty| ty.is_numeric() || matches!(kind(ty), Kind::Boolean | Kind::Time))
+            && [&l, &r].into_iter().all(|ty| ty.is_numeric() || matches!(kind(ty), TypeFamily::Boolean | TypeFamily::Time))
         {
             return refuse("accepted: strings, as in CAST(x AS STRING) || 'a'");
         }
@@ -235,7 +235,7 @@ impl ExprPlanner for FlinkExpressions {
             match (&l, &r) {
                 (Arrow::Utf8, number) if number.is_numeric() => return original(cast(left, number), right),
                 (number, Arrow::Utf8) if number.is_numeric() => return original(left, cast(right, number)),
-                (l, r) if kind(l) != kind(r) && kind(l) != Kind::Any && kind(r) != Kind::Any => {
+                (l, r) if kind(l) != kind(r) && kind(l) != TypeFamily::Any && kind(r) != TypeFamily::Any => {
                     return refuse("accepted: values of one kind; CAST one of them");
                 }
                 _ => {}
@@ -342,10 +342,10 @@ impl ExprPlanner for FlinkExpressions {
     }
 }
 
-/// Finds a field of a ROW. The error message has a form from which [`Places`] can derive the position.
+/// Finds a field of a ROW. The error message has a form from which [`NameSpans`] can derive the position.
 fn find_field<'a>(row: &str, fields: &'a Fields, name: &str) -> Result<&'a Field> {
     fields.iter().find(|field| field.name() == name).map(AsRef::as_ref).ok_or_else(|| {
-        let error = PlannerError::new(format!("`{row}` has no field `{name}`"), Span::UNKNOWN);
+        let error = PlannerError::new(format!("`{row}` has no field `{name}`"), SqlSpan::UNKNOWN);
         error.hint(near(name, fields.iter().map(|field| field.name().as_str()))).into()
     })
 }
@@ -413,7 +413,7 @@ fn exact(expr: Expr, ty: &Arrow) -> Expr {
 
 /// A family of types that can be compared with each other.
 #[derive(PartialEq)]
-enum Kind {
+enum TypeFamily {
     Number,
     Boolean,
     Bytes,
@@ -423,13 +423,13 @@ enum Kind {
     Any,
 }
 
-fn kind(ty: &Arrow) -> Kind {
+fn kind(ty: &Arrow) -> TypeFamily {
     match ty {
-        ty if ty.is_numeric() => Kind::Number,
-        Arrow::Boolean => Kind::Boolean,
-        Arrow::Binary => Kind::Bytes,
-        Arrow::Timestamp(..) | Arrow::Date32 => Kind::Time,
-        Arrow::Struct(_) | Arrow::List(_) | Arrow::Map(..) => Kind::Nested,
-        _ => Kind::Any,
+        ty if ty.is_numeric() => TypeFamily::Number,
+        Arrow::Boolean => TypeFamily::Boolean,
+        Arrow::Binary => TypeFamily::Bytes,
+        Arrow::Timestamp(..) | Arrow::Date32 => TypeFamily::Time,
+        Arrow::Struct(_) | Arrow::List(_) | Arrow::Map(..) => TypeFamily::Nested,
+        _ => TypeFamily::Any,
     }
 }

@@ -1,15 +1,15 @@
 //! Binds `CREATE TABLE`: column types, computed columns expanded to expressions over the connector's columns, and the watermark.
 
-use super::context::Context;
-use crate::logical::catalog::{Catalog, Column, ColumnKind, Table, Watermark};
+use super::context::StatementContext;
+use crate::logical::catalog::{SqlCatalog, CatalogColumn, ColumnKind, CatalogTable, WatermarkClause};
 use crate::logical::size;
 use crate::optimize::typed;
 use crate::rewrite;
-use crate::rewrite::places::Places;
+use crate::rewrite::name_spans::NameSpans;
 use crate::statement::tree::{ColumnDefKind, CreateTable};
 use crate::text::diagnose::from_datafusion;
-use crate::text::error::{PlannerError, Span};
-use crate::text::name::Name;
+use crate::text::error::{PlannerError, SqlSpan};
+use crate::text::name::SpannedName;
 use crate::text::types::closed;
 use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_common::{DFSchema, DataFusionError, ScalarValue};
@@ -22,7 +22,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 /// The table that a statement declares.
-pub fn create_table(catalog: &Catalog, def: CreateTable, span: Span) -> Result<Table, PlannerError> {
+pub fn create_table(catalog: &SqlCatalog, def: CreateTable, span: SqlSpan) -> Result<CatalogTable, PlannerError> {
     let mut names = HashSet::new();
     for column in &def.columns {
         if !names.insert(column.name.text.as_str()) {
@@ -35,34 +35,34 @@ pub fn create_table(catalog: &Catalog, def: CreateTable, span: Span) -> Result<T
     if def.columns.is_empty() {
         return Err(PlannerError::new(format!("table `{}` has no columns", def.name.text), def.name.span));
     }
-    let known = |name: &Name| {
+    let known = |name: &SpannedName| {
         if names.contains(name.text.as_str()) { Ok(()) } else { Err(name.unknown("column", names.iter().copied())) }
     };
     def.primary_key.iter().chain(&def.partitioned_by).try_for_each(known)?;
     if let Some((column, ..)) = &def.watermark {
         known(column)?;
     }
-    let mut scope = Scope::new(catalog, &def)?;
+    let mut scope = TableScope::new(catalog, &def)?;
     let mut columns = Vec::with_capacity(def.columns.len());
     for column in def.columns {
         let (name, fit) = (column.name, column.fit);
         columns.push(match column.kind {
             ColumnDefKind::Physical(mut field) => {
                 field.nullable &= !def.primary_key.iter().any(|key| key.text == field.name);
-                Column { field, fit, kind: ColumnKind::Physical }
+                CatalogColumn { field, fit, kind: ColumnKind::Physical }
             }
             ColumnDefKind::Metadata { field, key, virtual_ } => {
                 check_metadata(&name, &key, &field, def.options.values.get("connector"))?;
-                Column { field, fit, kind: ColumnKind::Metadata { key, virtual_ } }
+                CatalogColumn { field, fit, kind: ColumnKind::Metadata { key, virtual_ } }
             }
             ColumnDefKind::Computed { expr, .. } if is_proctime(&expr) => {
                 let field = Field::new(&name.text, DataType::TimestampLtz(TimestampUnit::Milli), false);
-                Column { field, fit, kind: ColumnKind::Proctime }
+                CatalogColumn { field, fit, kind: ColumnKind::Proctime }
             }
             ColumnDefKind::Computed { expr, span } => {
                 let text = expr.to_string();
                 let (expr, field) = scope.computed(&name, *expr, span)?;
-                Column { field, fit, kind: ColumnKind::Computed { expr, text } }
+                CatalogColumn { field, fit, kind: ColumnKind::Computed { expr, text } }
             }
         });
     }
@@ -70,7 +70,7 @@ pub fn create_table(catalog: &Catalog, def: CreateTable, span: Span) -> Result<T
         Some((column, expr, span)) => Some(scope.watermark(&columns, column, expr, span)?),
         None => None,
     };
-    Ok(Table {
+    Ok(CatalogTable {
         name: def.name.text,
         columns,
         watermark,
@@ -84,7 +84,7 @@ pub fn create_table(catalog: &Catalog, def: CreateTable, span: Span) -> Result<T
 
 /// Checks that the connector provides this metadata key. Errors in the connector option itself are reported when the
 /// table is used.
-fn check_metadata(name: &Name, key: &str, field: &Field, connector: Option<&String>) -> Result<(), PlannerError> {
+fn check_metadata(name: &SpannedName, key: &str, field: &Field, connector: Option<&String>) -> Result<(), PlannerError> {
     let Some(connector) = connector else { return Ok(()) };
     let Some(known) = ef_connectors::metadata_keys(connector) else { return Ok(()) };
     if known.contains(&key) || key == SITE {
@@ -104,22 +104,22 @@ fn is_proctime(expr: &ast::Expr) -> bool {
 }
 
 /// The columns that expressions in a table declaration may refer to, and the definitions of the computed ones.
-struct Scope<'a> {
-    catalog: &'a Catalog,
+struct TableScope<'a> {
+    catalog: &'a SqlCatalog,
     fields: Vec<Field>,
     computed: HashMap<String, Expr>,
 }
 
-impl<'a> Scope<'a> {
-    fn new(catalog: &'a Catalog, def: &CreateTable) -> Result<Scope<'a>, PlannerError> {
+impl<'a> TableScope<'a> {
+    fn new(catalog: &'a SqlCatalog, def: &CreateTable) -> Result<TableScope<'a>, PlannerError> {
         let base = def.columns.iter().filter_map(|column| match &column.kind {
             ColumnDefKind::Physical(field) | ColumnDefKind::Metadata { field, .. } => Some(field.clone()),
             ColumnDefKind::Computed { .. } => None,
         });
-        Ok(Scope { catalog, fields: base.collect(), computed: HashMap::new() })
+        Ok(TableScope { catalog, fields: base.collect(), computed: HashMap::new() })
     }
 
-    fn computed(&mut self, name: &Name, expr: ast::Expr, span: Span) -> Result<(Expr, Field), PlannerError> {
+    fn computed(&mut self, name: &SpannedName, expr: ast::Expr, span: SqlSpan) -> Result<(Expr, Field), PlannerError> {
         let (expr, schema) = self.resolve(expr, span)?;
         let fail = |error| from_datafusion(error, span);
         let found = expr.get_type(&schema).map_err(fail)?;
@@ -140,11 +140,11 @@ impl<'a> Scope<'a> {
 
     fn watermark(
         &self,
-        columns: &[Column],
-        name: Name,
+        columns: &[CatalogColumn],
+        name: SpannedName,
         expr: ast::Expr,
-        span: Span,
-    ) -> Result<Watermark, PlannerError> {
+        span: SqlSpan,
+    ) -> Result<WatermarkClause, PlannerError> {
         let column = columns.iter().find(|column| column.field.name == name.text);
         let (Some(ty), Some(kind)) = (column.map(|c| &c.field.ty), column.map(|c| &c.kind)) else {
             return Err(name.unknown("column", columns.iter().map(|column| column.field.name.as_str())));
@@ -163,17 +163,17 @@ impl<'a> Scope<'a> {
         }
         let delay_ms = delay(&expr, &name.text);
         let expr = self.replace_computed(cast_to(expr, &found, ty)).map_err(fail)?;
-        Ok(Watermark { column: name.text, expr, delay_ms })
+        Ok(WatermarkClause { column: name.text, expr, delay_ms })
     }
 
     /// Resolves the names, types and constants of an expression.
-    fn resolve(&self, mut expr: ast::Expr, span: Span) -> Result<(Expr, Arc<DFSchema>), PlannerError> {
+    fn resolve(&self, mut expr: ast::Expr, span: SqlSpan) -> Result<(Expr, Arc<DFSchema>), PlannerError> {
         rewrite::expression(&mut expr, self.catalog)?;
         let fail = |error: DataFusionError| from_datafusion(error, span);
         let arrow = Schema::new(self.fields.clone()).to_arrow();
         let schema = Arc::new(DFSchema::try_from(arrow).map_err(fail)?);
-        let places = Places::default();
-        let context = Context::new(self.catalog, vec![], &places);
+        let places = NameSpans::default();
+        let context = StatementContext::new(self.catalog, vec![], &places);
         let expr = SqlToRel::new(&context).sql_to_expr(expr, &schema, &mut PlannerContext::new()).map_err(fail)?;
         Ok((typed(expr, &schema).map_err(fail)?, schema))
     }

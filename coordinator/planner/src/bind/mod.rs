@@ -5,7 +5,7 @@ pub mod changelog;
 pub mod columns;
 pub mod context;
 pub mod declare;
-pub mod fit;
+pub mod sink_casts;
 pub mod model;
 pub mod multiset;
 pub mod readings;
@@ -14,20 +14,20 @@ pub mod relation;
 pub mod window;
 
 use crate::contract::inspector::ModelInspector;
-use crate::logical::catalog::{Catalog, Table, View};
+use crate::logical::catalog::{SqlCatalog, CatalogTable, CatalogView};
 use crate::logical::{lookup, opaque, size, subquery, time, udf, unnest, using};
 use crate::optimize::{analyze, optimize};
-use crate::rewrite::places::Places;
+use crate::rewrite::name_spans::NameSpans;
 use crate::statement::like::merge;
-use crate::statement::tree::{ColumnDef, ColumnDefKind, CreateTable, Dropped, Kind, Shown, Statement};
+use crate::statement::tree::{ColumnDef, ColumnDefKind, CreateTable, DropTarget, StatementKind, ShowTarget, ParsedStatement};
 use crate::text::diagnose::from_datafusion;
-use crate::text::error::{PlannerError, Span};
-use crate::text::name::Name;
-use crate::text::types::{Fit, closed};
+use crate::text::error::{PlannerError, SqlSpan};
+use crate::text::name::SpannedName;
+use crate::text::types::{LengthConstraint, closed};
 use crate::text::vars;
 use crate::{rewrite, statement};
-use bound::{Bound, Insert, Setting, Target};
-use context::Context;
+use bound::{BoundScript, BoundInsert, SessionSetting, InsertTarget};
+use context::StatementContext;
 use datafusion_common::Column;
 use datafusion_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
 use datafusion_sql::planner::SqlToRel;
@@ -35,16 +35,16 @@ use datafusion_sql::sqlparser::ast;
 use declare::create_table;
 use ef_proto::schema::{DataType, Field};
 use ef_proto::zone::ZoneRules;
-use fit::fit;
+use sink_casts::fit;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Parses a file, replaces its variables, and binds every statement.
-pub fn bind(sql: &str, vars: &BTreeMap<String, String>, models: &dyn ModelInspector) -> Result<Bound, PlannerError> {
+pub fn bind(sql: &str, vars: &BTreeMap<String, String>, models: &dyn ModelInspector) -> Result<BoundScript, PlannerError> {
     let run = || {
         let source = vars::substitute(sql, vars)?;
         let (statements, ttls, notices) = statement::parse(&source)?;
-        let mut binder = Binder { models, bound: Bound::default(), declared: BTreeMap::new() };
+        let mut binder = Binder { models, bound: BoundScript::default(), declared: BTreeMap::new() };
         binder.bound.notices = notices;
         binder.bound.catalog.ttls = ttls;
         binder.bound.catalog.zone = zone(&statements);
@@ -60,13 +60,13 @@ pub fn bind(sql: &str, vars: &BTreeMap<String, String>, models: &dyn ModelInspec
 
 /// The session's time zone at the end of the file, as for all SET options. None: UTC, or an unknown zone, which is
 /// reported when the options are checked.
-fn zone(statements: &[Statement]) -> Option<String> {
+fn zone(statements: &[ParsedStatement]) -> Option<String> {
     const KEY: &str = "table.local-time-zone";
     let mut zone = None;
     for statement in statements {
         match &statement.kind {
-            Kind::Set { key, value } if key == KEY => zone = Some(value.trim()),
-            Kind::Reset { key } if key.as_ref().is_none_or(|key| key == KEY) => zone = None,
+            StatementKind::Set { key, value } if key == KEY => zone = Some(value.trim()),
+            StatementKind::Reset { key } if key.as_ref().is_none_or(|key| key == KEY) => zone = None,
             _ => {}
         }
     }
@@ -75,17 +75,17 @@ fn zone(statements: &[Statement]) -> Option<String> {
 
 struct Binder<'a> {
     models: &'a dyn ModelInspector,
-    bound: Bound,
+    bound: BoundScript,
     /// The original table declarations, for `CREATE TABLE … LIKE`.
     declared: BTreeMap<String, CreateTable>,
 }
 
 impl Binder<'_> {
-    fn statement(&mut self, statement: Statement, last: bool) -> Result<(), PlannerError> {
+    fn statement(&mut self, statement: ParsedStatement, last: bool) -> Result<(), PlannerError> {
         let span = statement.span;
         let catalog = &mut self.bound.catalog;
         match statement.kind {
-            Kind::CreateTable(table) => {
+            StatementKind::CreateTable(table) => {
                 if taken(catalog, &table.name, table.unless_exists)? {
                     return Ok(());
                 }
@@ -110,7 +110,7 @@ impl Binder<'_> {
                     self.insert(name, vec![], *query, span)?;
                 }
             }
-            Kind::CreateView { name, columns, query, unless_exists } => {
+            StatementKind::CreateView { name, columns, query, unless_exists } => {
                 if taken(catalog, &name, unless_exists)? {
                     return Ok(());
                 }
@@ -119,9 +119,9 @@ impl Binder<'_> {
                 // Analyse the view now, so that its errors point to this statement. It is planned again with each query
                 // that reads it.
                 analyze(plan.clone()).map_err(|error| places.error(error, span))?;
-                self.bound.catalog.views.insert(name.text, View { plan: Arc::new(plan) });
+                self.bound.catalog.views.insert(name.text, CatalogView { plan: Arc::new(plan) });
             }
-            Kind::CreateModel(statement) => {
+            StatementKind::CreateModel(statement) => {
                 let name = &statement.name;
                 if catalog.models.contains_key(&name.text) {
                     if statement.unless_exists {
@@ -131,7 +131,7 @@ impl Binder<'_> {
                 }
                 catalog.models.insert(name.text.clone(), Arc::new(model::create(self.models, &statement)?));
             }
-            Kind::CreateFunction { name, source, unless_exists } => {
+            StatementKind::CreateFunction { name, source, unless_exists } => {
                 let key = name.text.to_lowercase();
                 if catalog.functions.contains_key(&key) {
                     if unless_exists {
@@ -141,38 +141,38 @@ impl Binder<'_> {
                 }
                 catalog.functions.insert(key, Arc::new(udf::create(self.models, &name, &source)?));
             }
-            Kind::Drop { what, name, if_exists } => {
+            StatementKind::Drop { what, name, if_exists } => {
                 drop_object(catalog, what, &name, if_exists)?;
-                if what == Dropped::Table {
+                if what == DropTarget::Table {
                     self.declared.remove(&name.text);
                 }
             }
-            Kind::Describe(name) => {
+            StatementKind::Describe(name) => {
                 let text = described(catalog, &name)?;
                 self.bound.notices.push(format!("line {}: {text}", span.line));
             }
-            Kind::Show(shown) => {
+            StatementKind::Show(shown) => {
                 let list = |names: Vec<&String>| match names.is_empty() {
                     true => "none".to_string(),
                     false => names.into_iter().cloned().collect::<Vec<_>>().join(", "),
                 };
                 let text = match shown {
-                    Shown::Tables => format!("tables: {}", list(catalog.tables.keys().collect())),
-                    Shown::Views => format!("views: {}", list(catalog.views.keys().collect())),
-                    Shown::Models => format!("models: {}", list(catalog.models.keys().collect())),
-                    Shown::Functions => format!("functions: {}", list(catalog.functions.keys().collect())),
+                    ShowTarget::Tables => format!("tables: {}", list(catalog.tables.keys().collect())),
+                    ShowTarget::Views => format!("views: {}", list(catalog.views.keys().collect())),
+                    ShowTarget::Models => format!("models: {}", list(catalog.models.keys().collect())),
+                    ShowTarget::Functions => format!("functions: {}", list(catalog.functions.keys().collect())),
                 };
                 self.bound.notices.push(format!("line {}: {text}", span.line));
             }
-            Kind::Set { key, value } => {
-                self.bound.config.insert(key, Setting { value, span });
+            StatementKind::Set { key, value } => {
+                self.bound.config.insert(key, SessionSetting { value, span });
             }
-            Kind::Reset { key: Some(key) } => {
+            StatementKind::Reset { key: Some(key) } => {
                 self.bound.config.remove(&key);
             }
-            Kind::Reset { key: None } => self.bound.config.clear(),
-            Kind::Insert { table, columns, query } => self.insert(table, columns, *query, span)?,
-            Kind::Query(query) => {
+            StatementKind::Reset { key: None } => self.bound.config.clear(),
+            StatementKind::Insert { table, columns, query } => self.insert(table, columns, *query, span)?,
+            StatementKind::Query(query) => {
                 if !last {
                     return Err(PlannerError::new("a SELECT that is not the last statement", span)
                         .hint("accepted: INSERT INTO table SELECT …, and one bare SELECT at the end of the file"));
@@ -182,13 +182,13 @@ impl Binder<'_> {
                     .and_then(analyze)
                     .and_then(|plan| optimize(plan, self.bound.catalog.zone.is_some()))
                     .map_err(|error| places.error(error, span))?;
-                self.bound.inserts.push(Insert { target: Target::Stdout, plan, span });
+                self.bound.inserts.push(BoundInsert { target: InsertTarget::Stdout, plan, span });
             }
         }
         Ok(())
     }
 
-    fn query(&self, mut query: ast::Query, span: Span) -> Result<(LogicalPlan, Places), PlannerError> {
+    fn query(&self, mut query: ast::Query, span: SqlSpan) -> Result<(LogicalPlan, NameSpans), PlannerError> {
         loop {
             match self.planned(query.clone(), span) {
                 Err(error) if rewrite::constant(&mut query, &error) => {}
@@ -197,9 +197,9 @@ impl Binder<'_> {
         }
     }
 
-    fn planned(&self, mut query: ast::Query, span: Span) -> Result<(LogicalPlan, Places), PlannerError> {
+    fn planned(&self, mut query: ast::Query, span: SqlSpan) -> Result<(LogicalPlan, NameSpans), PlannerError> {
         let (calls, places) = rewrite::query(&mut query, &self.bound.catalog)?;
-        let context = Context::new(&self.bound.catalog, calls, &places);
+        let context = StatementContext::new(&self.bound.catalog, calls, &places);
         let plan = SqlToRel::new(&context)
             .sql_statement_to_plan(ast::Statement::Query(Box::new(query)))
             .map_err(|error| places.error(error, span))?;
@@ -213,7 +213,7 @@ impl Binder<'_> {
     }
 
     /// Derives the columns of a `CREATE TABLE … AS SELECT` from its query.
-    fn columns(&self, query: &ast::Query, table: &CreateTable, span: Span) -> Result<Vec<ColumnDef>, PlannerError> {
+    fn columns(&self, query: &ast::Query, table: &CreateTable, span: SqlSpan) -> Result<Vec<ColumnDef>, PlannerError> {
         if let Some(column) = table.columns.first() {
             let error = PlannerError::new("columns in a CREATE TABLE … AS SELECT", column.name.span);
             return Err(error.hint("accepted: columns with types, then INSERT INTO; or those of the query alone"));
@@ -226,13 +226,13 @@ impl Binder<'_> {
                 let error = PlannerError::new(format!("column `{}` has no type", field.name()), span);
                 return Err(error.hint("accepted: CAST(NULL AS type)"));
             }
-            let name = Name { text: field.name().clone(), span };
-            Ok(ColumnDef { kind: ColumnDefKind::Physical(Field::new(field.name(), ty, true)), fit: Fit::Any, name })
+            let name = SpannedName { text: field.name().clone(), span };
+            Ok(ColumnDef { kind: ColumnDefKind::Physical(Field::new(field.name(), ty, true)), fit: LengthConstraint::Any, name })
         };
         plan.schema().fields().iter().map(column).collect()
     }
 
-    fn insert(&mut self, name: Name, columns: Vec<Name>, query: ast::Query, span: Span) -> Result<(), PlannerError> {
+    fn insert(&mut self, name: SpannedName, columns: Vec<SpannedName>, query: ast::Query, span: SqlSpan) -> Result<(), PlannerError> {
         let Some(table) = self.bound.catalog.tables.get(&name.text).cloned() else {
             if self.bound.catalog.views.contains_key(&name.text) {
                 return Err(PlannerError::new(format!("`{}` is a view", name.text), name.span)
@@ -246,7 +246,7 @@ impl Binder<'_> {
         let plan = analyze(plan)
             .and_then(|plan| optimize(plan, self.bound.catalog.zone.is_some()))
             .map_err(|error| places.error(error, span))?;
-        self.bound.inserts.push(Insert { target: Target::Table(name.text), plan, span });
+        self.bound.inserts.push(BoundInsert { target: InsertTarget::Table(name.text), plan, span });
         Ok(())
     }
 }
@@ -262,7 +262,7 @@ fn named_values(plan: LogicalPlan) -> datafusion_common::Result<LogicalPlan> {
 }
 
 /// The rows of a stream can only be sorted by their time.
-fn check_order(plan: &LogicalPlan, places: &Places) -> Result<(), PlannerError> {
+fn check_order(plan: &LogicalPlan, places: &NameSpans) -> Result<(), PlannerError> {
     match plan {
         LogicalPlan::Projection(projection) => check_order(&projection.input, places),
         LogicalPlan::Sort(sort) if time::order(sort).is_none() => Err(time::no_order(places.order)),
@@ -291,7 +291,7 @@ fn unique_names(plan: LogicalPlan) -> datafusion_common::Result<LogicalPlan> {
 
 /// Reads the descriptor files of a table's protobuf formats, and stores the contents as an option, so that the files are
 /// not needed later.
-fn describe(table: &mut Table, files: &dyn ModelInspector) -> Result<(), PlannerError> {
+fn describe(table: &mut CatalogTable, files: &dyn ModelInspector) -> Result<(), PlannerError> {
     const FILE: &str = "protobuf.descriptor-file";
     let keys: Vec<String> = table.options.keys().filter(|key| key.ends_with(FILE)).cloned().collect();
     for key in keys {
@@ -309,7 +309,7 @@ fn describe(table: &mut Table, files: &dyn ModelInspector) -> Result<(), Planner
 }
 
 /// The output of DESCRIBE for a table or view.
-fn described(catalog: &Catalog, name: &Name) -> Result<String, PlannerError> {
+fn described(catalog: &SqlCatalog, name: &SpannedName) -> Result<String, PlannerError> {
     let column = |field: &Field| {
         let null = if field.nullable { "" } else { " NOT NULL" };
         format!("{} {}{null}", field.name, field.ty)
@@ -335,7 +335,7 @@ fn described(catalog: &Catalog, name: &Name) -> Result<String, PlannerError> {
 }
 
 /// Whether to skip a declaration because the name exists.
-fn taken(catalog: &Catalog, name: &Name, unless_exists: bool) -> Result<bool, PlannerError> {
+fn taken(catalog: &SqlCatalog, name: &SpannedName, unless_exists: bool) -> Result<bool, PlannerError> {
     let what = if catalog.tables.contains_key(&name.text) {
         "table"
     } else if catalog.views.contains_key(&name.text) {
@@ -350,16 +350,16 @@ fn taken(catalog: &Catalog, name: &Name, unless_exists: bool) -> Result<bool, Pl
         .hint("accepted: another name, or CREATE … IF NOT EXISTS"))
 }
 
-fn drop_object(catalog: &mut Catalog, what: Dropped, name: &Name, if_exists: bool) -> Result<(), PlannerError> {
+fn drop_object(catalog: &mut SqlCatalog, what: DropTarget, name: &SpannedName, if_exists: bool) -> Result<(), PlannerError> {
     let (found, word, known): (bool, &str, Vec<String>) = match what {
-        Dropped::Table => {
+        DropTarget::Table => {
             (catalog.tables.remove(&name.text).is_some(), "table", catalog.tables.keys().cloned().collect())
         }
-        Dropped::View => (catalog.views.remove(&name.text).is_some(), "view", catalog.views.keys().cloned().collect()),
-        Dropped::Model => {
+        DropTarget::View => (catalog.views.remove(&name.text).is_some(), "view", catalog.views.keys().cloned().collect()),
+        DropTarget::Model => {
             (catalog.models.remove(&name.text).is_some(), "model", catalog.models.keys().cloned().collect())
         }
-        Dropped::Function => {
+        DropTarget::Function => {
             let functions = &mut catalog.functions;
             (functions.remove(&name.text.to_lowercase()).is_some(), "function", functions.keys().cloned().collect())
         }
@@ -371,7 +371,7 @@ fn drop_object(catalog: &mut Catalog, what: Dropped, name: &Name, if_exists: boo
 }
 
 /// Renames the query's columns to the view's column list.
-fn rename(plan: LogicalPlan, columns: &[Name], view: &Name) -> Result<LogicalPlan, PlannerError> {
+fn rename(plan: LogicalPlan, columns: &[SpannedName], view: &SpannedName) -> Result<LogicalPlan, PlannerError> {
     if columns.is_empty() {
         return Ok(plan);
     }

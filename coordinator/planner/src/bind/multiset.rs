@@ -4,14 +4,14 @@
 use crate::functions::{LIBRARY, core};
 use crate::logical::unnest;
 use crate::rewrite::sets::EXCEPT_ALL;
-use crate::text::error::{PlannerError, Span};
+use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_common::{Column, Result};
 use datafusion_expr::{Expr, LogicalPlan, LogicalPlanBuilder, lit};
 use ef_proto::function::Builtin;
 
 const SIDES: [&str; 2] = ["__ef_left", "__ef_right"];
 
-pub fn plan(function: &str, left: LogicalPlan, right: LogicalPlan, span: Span) -> Result<LogicalPlan> {
+pub fn plan(function: &str, left: LogicalPlan, right: LogicalPlan, span: SqlSpan) -> Result<LogicalPlan> {
     let (wanted, found) = (left.schema().fields().len(), right.schema().fields().len());
     if wanted != found {
         let message = format!("{function} of a query with {wanted} columns and one with {found}");

@@ -14,13 +14,13 @@ use std::sync::Arc;
 
 /// The `RESAMPLE` operator. Its arguments are the time column, the keys, and the linearly interpolated columns.
 #[derive(Debug)]
-struct Resampling {
+struct ResampleTableFunction {
     resample: Resample,
     keys: usize,
     age: Field,
 }
 
-impl TableOperator for Resampling {
+impl TableOperator for ResampleTableFunction {
     fn function(&self) -> &'static str {
         "RESAMPLE"
     }
@@ -92,7 +92,7 @@ pub fn resample(call: &TableCall, input: LogicalPlan, zone: Option<String>) -> R
     let forget_ms = length(call, "FORGET_AFTER", max_age_ms.unwrap_or(1))?.unwrap_or(usual_ms);
     let resample = Resample { keys: vec![], time: 0, step_ms, zone, max_age_ms, forget_ms, linear: vec![] };
     let age = Field::new("age", DataType::Float64, false);
-    node(call, input, Resampling { resample, keys: call.partition_by.len(), age }, args)
+    node(call, input, ResampleTableFunction { resample, keys: call.partition_by.len(), age }, args)
 }
 
 pub fn set_event_time(call: &TableCall, input: LogicalPlan) -> Result<LogicalPlan, PlannerError> {

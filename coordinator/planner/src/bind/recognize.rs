@@ -1,9 +1,9 @@
 //! Plans `MATCH_RECOGNIZE` on top of its planned input.
 
 use super::columns::{find, place, time_attribute};
-use crate::logical::pattern::{MatchNode, Pattern, ReadItem, Tie, Variable};
+use crate::logical::pattern::{MatchNode, LogicalPattern, ReadItem, TieBreakColumn, LogicalPatternVariable};
 use crate::optimize::typed;
-use crate::rewrite::pattern::{self, ITEM, Item, Recognize};
+use crate::rewrite::pattern::{self, ITEM, ParsedPatternItem, MatchRecognizeClause};
 use crate::rewrite::table_call::TableCall;
 use crate::text::diagnose::from_datafusion;
 use crate::text::error::PlannerError;
@@ -19,7 +19,7 @@ use std::sync::Arc;
 /// The node of a MATCH_RECOGNIZE over this input.
 pub fn plan(
     call: &TableCall,
-    recognize: &Recognize,
+    recognize: &MatchRecognizeClause,
     input: LogicalPlan,
     context: &mut dyn RelationPlannerContext,
 ) -> std::result::Result<LogicalPlan, PlannerError> {
@@ -27,8 +27,8 @@ pub fn plan(
     let time = time_attribute(&input, &recognize.order_by)?;
     let partition_by: Vec<Column> =
         recognize.partition_by.iter().map(|ident| find(&input, ident)).collect::<std::result::Result<_, _>>()?;
-    let tie = |pattern::Tie { column, descending, nulls_first }: &pattern::Tie| {
-        Ok(Tie { column: find(&input, column)?, descending: *descending, nulls_first: *nulls_first })
+    let tie = |pattern::ParsedTieBreak { column, descending, nulls_first }: &pattern::ParsedTieBreak| {
+        Ok(TieBreakColumn { column: find(&input, column)?, descending: *descending, nulls_first: *nulls_first })
     };
     let ties = recognize.ties.iter().map(tie).collect::<std::result::Result<_, PlannerError>>()?;
     // The input columns; computed expressions that the pattern reads are appended below.
@@ -37,7 +37,7 @@ pub fn plan(
     let schema = input.schema().clone();
     let (mut items, mut fields) = (Vec::new(), Vec::new());
     for (number, item) in recognize.items.iter().enumerate() {
-        let Item { variable, read, expr } = item;
+        let ParsedPatternItem { variable, read, expr } = item;
         let at = span(datafusion_sql::sqlparser::ast::Spanned::span(expr));
         let planned = context.sql_expr_to_logical_expr(expr.clone(), &schema).map_err(|e| from_datafusion(e, at))?;
         let ty = planned.get_type(&schema).map_err(|e| from_datafusion(e, at))?;
@@ -80,7 +80,7 @@ pub fn plan(
     for variable in &recognize.variables {
         let condition = variable.condition.as_ref().map(&mut over_items).transpose()?;
         let (least, most, greedy) = (variable.least, variable.most, variable.greedy);
-        variables.push(Variable { least, most, greedy, condition });
+        variables.push(LogicalPatternVariable { least, most, greedy, condition });
     }
     let (mut measures, mut made) = (Vec::new(), Vec::new());
     for (expr, name) in &recognize.measures {
@@ -89,8 +89,8 @@ pub fn plan(
         made.push(ArrowField::new(&name.value, ty, true));
         measures.push(measure);
     }
-    let Recognize { skip, skip_variable, within_ms, .. } = recognize;
-    let pattern = Pattern {
+    let MatchRecognizeClause { skip, skip_variable, within_ms, .. } = recognize;
+    let pattern = LogicalPattern {
         variables,
         items: item_schema,
         measures,

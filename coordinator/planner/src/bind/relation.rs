@@ -2,14 +2,14 @@
 
 use super::window::window;
 use super::{changelog, model, multiset, readings, recognize};
-use crate::logical::catalog::Table;
+use crate::logical::catalog::CatalogTable;
 use crate::logical::lookup::LookupSource;
-use crate::logical::models::Declared;
+use crate::logical::models::CatalogModel;
 use crate::logical::ttl;
 use crate::logical::unnest::scan;
 use crate::rewrite::sets::{EXCEPT_ALL, INTERSECT_ALL};
-use crate::rewrite::table_call::{Argument, ArgumentValue, TableCall};
-use crate::statement::table_functions::{Gives, TableFunction};
+use crate::rewrite::table_call::{TableCallArgument, ArgumentValue, TableCall};
+use crate::statement::table_functions::{TableFunctionOutput, TableFunction};
 use crate::statement::ttl::STATE_TTL;
 use crate::text::error::{PlannerError, near};
 use crate::text::token::span;
@@ -25,9 +25,9 @@ use std::sync::Arc;
 #[derive(Debug)]
 pub struct TableCalls {
     pub calls: Vec<TableCall>,
-    pub models: BTreeMap<String, Arc<Declared>>,
+    pub models: BTreeMap<String, Arc<CatalogModel>>,
     /// The tables that a lookup join may name.
-    pub tables: BTreeMap<String, Arc<Table>>,
+    pub tables: BTreeMap<String, Arc<CatalogTable>>,
     /// The catalog's time zone.
     pub zone: Option<String>,
 }
@@ -73,7 +73,7 @@ impl RelationPlanner for TableCalls {
                 None => Err(PlannerError::new("MATCH_RECOGNIZE without a pattern", call.span)),
             },
             STATE_TTL => match call.args.as_slice() {
-                [Argument { value: ArgumentValue::Number(ms), .. }] => Ok(ttl::node(input, *ms)),
+                [TableCallArgument { value: ArgumentValue::Number(ms), .. }] => Ok(ttl::node(input, *ms)),
                 _ => Err(PlannerError::new("a hint without its time", call.span)),
             },
             EXCEPT_ALL | INTERSECT_ALL => {
@@ -83,17 +83,17 @@ impl RelationPlanner for TableCalls {
                 return Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, alias.clone()))));
             }
             name => match TableFunction::of(name) {
-                Some(TableFunction { gives: Gives::Windows(make), parameters, .. }) => {
+                Some(TableFunction { gives: TableFunctionOutput::Windows(make), parameters, .. }) => {
                     window(call, parameters, *make, input, self.zone.clone())
                 }
-                Some(TableFunction { gives: Gives::Model(function), .. }) => {
+                Some(TableFunction { gives: TableFunctionOutput::Model(function), .. }) => {
                     model::calls::plan(*function, call, input, &self.models, self.zone.clone())
                 }
-                Some(TableFunction { gives: Gives::Changelog, .. }) => changelog::plan(call, input),
-                Some(TableFunction { gives: Gives::Resampled, .. }) => {
+                Some(TableFunction { gives: TableFunctionOutput::Changelog, .. }) => changelog::plan(call, input),
+                Some(TableFunction { gives: TableFunctionOutput::Resampled, .. }) => {
                     readings::resample(call, input, self.zone.clone())
                 }
-                Some(TableFunction { gives: Gives::EventTime, .. }) => readings::set_event_time(call, input),
+                Some(TableFunction { gives: TableFunctionOutput::EventTime, .. }) => readings::set_event_time(call, input),
                 None => Err(PlannerError::new(format!("table function `{name}` does not exist"), call.span)),
             },
         };

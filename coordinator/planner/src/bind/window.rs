@@ -3,7 +3,7 @@
 use super::columns::{find, time_attribute};
 use crate::logical::nodes::WindowTvf;
 use crate::rewrite::table_call::{ArgumentValue, TableCall};
-use crate::statement::table_functions::{Parameter, ParameterKind};
+use crate::statement::table_functions::{TableFunctionParameter, ParameterKind};
 use crate::text::diagnose::from_datafusion;
 use crate::text::error::PlannerError;
 use datafusion_common::Result;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 /// Plans a call of a window function. `make` builds the window from its intervals, and `zone` is the session's time zone.
 pub fn window(
     call: &TableCall,
-    parameters: &[Parameter],
+    parameters: &[TableFunctionParameter],
     make: fn([i64; 3]) -> WindowKind,
     input: LogicalPlan,
     zone: Option<String>,

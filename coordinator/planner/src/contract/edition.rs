@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use std::cell::Cell;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Edition {
+pub enum PlannerEdition {
     First,
     /// The corrections of this edition:
     ///
@@ -30,26 +30,26 @@ pub enum Edition {
     Second,
 }
 
-impl Edition {
+impl PlannerEdition {
     /// All editions except the newest, from newer to older.
-    pub const EARLIER: [Edition; 1] = [Edition::First];
+    pub const EARLIER: [PlannerEdition; 1] = [PlannerEdition::First];
 }
 
 thread_local! {
     /// The edition in which this thread is planning. Thread-local, because callbacks of the SQL parser and DataFusion
     /// cannot take it as an argument.
-    static PLANNED: Cell<Edition> = const { Cell::new(Edition::Second) };
+    static PLANNED: Cell<PlannerEdition> = const { Cell::new(PlannerEdition::Second) };
     static IS_CORRECTED: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Sets the edition for subsequent planning on this thread.
-pub fn begin(edition: Edition) {
+pub fn begin(edition: PlannerEdition) {
     PLANNED.set(edition);
     IS_CORRECTED.set(false);
 }
 
 /// Whether the corrections of `edition` apply. Call this only where it changes the plan, because it marks the SQL as affected.
-pub fn since(edition: Edition) -> bool {
+pub fn since(edition: PlannerEdition) -> bool {
     IS_CORRECTED.set(true);
     PLANNED.get() >= edition
 }

@@ -1,6 +1,6 @@
 //! Options that the caller passes to the planner.
 
-use crate::contract::edition::Edition;
+use crate::contract::edition::PlannerEdition;
 use crate::replace::meaning::ColumnNames;
 use ef_proto::ids::OperatorId;
 use ef_proto::placement::Tier;
@@ -16,14 +16,14 @@ pub struct PlanOptions {
     /// Parallelism of individual operators. Operators that only follow one of them inherit it.
     pub overrides: BTreeMap<OperatorId, u32>,
     /// The part of the job to plan. None: the job is not divided among tiers.
-    pub cut: Option<Cut>,
+    pub cut: Option<JobPartSpec>,
     /// The planner edition. An earlier one is used for a job that resumes from state written by it.
-    pub edition: Edition,
+    pub edition: PlannerEdition,
 }
 
 /// Selects the part of a job that one tier and site runs, when the job is divided among tiers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Cut {
+pub struct JobPartSpec {
     /// The job's id at the coordinator that it was submitted to. It identifies the streams between the parts.
     pub job: String,
     /// The tiers that can run parts, lowest first. The last is the tier of the coordinator that the job was submitted to.
@@ -42,7 +42,7 @@ pub struct Cut {
     pub columns: ColumnNames,
 }
 
-impl Cut {
+impl JobPartSpec {
     /// Whether this is the part of the coordinator that the job was submitted to.
     pub fn is_top(&self) -> bool {
         self.tiers.last() == Some(&self.here)

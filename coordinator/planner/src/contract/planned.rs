@@ -1,7 +1,7 @@
 //! The result of planning, and its encoding in standalone binaries and in messages to devices.
 
-use crate::replace::bridges::Bridges;
-use crate::replace::meaning::{self, Meanings};
+use crate::replace::bridges::PlannedBridges;
+use crate::replace::meaning::{self, StateMeanings};
 use ef_proto::error::Error;
 use ef_proto::placement::Tier;
 use ef_proto::plan::{StateInheritance, Plan};
@@ -9,7 +9,7 @@ use ef_proto::wire::generated::control;
 
 /// The result of planning: the part of a job that one tier and site runs.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Planned {
+pub struct PlannedJob {
     /// The plan of this part. It has no operators if the whole job runs elsewhere.
     pub plan: Plan,
     /// A notice for each part of the file that is ignored.
@@ -17,16 +17,16 @@ pub struct Planned {
     /// The tiers that run parts of the job, lowest first. Empty if the job is not divided.
     pub tiers: Vec<Tier>,
     /// The bridges between the parts.
-    pub bridges: Bridges,
+    pub bridges: PlannedBridges,
     /// Whether an earlier edition may produce different operators.
     pub is_corrected: bool,
     /// The meaning of each operator's state, for all parts of the job.
-    pub meanings: Meanings,
+    pub meanings: StateMeanings,
 }
 
-impl Planned {
+impl PlannedJob {
     pub fn to_wire(&self) -> control::Planned {
-        let Planned { plan, notices, tiers, bridges, is_corrected, meanings } = self;
+        let PlannedJob { plan, notices, tiers, bridges, is_corrected, meanings } = self;
         control::Planned {
             plan: plan.encode(),
             notices: notices.clone(),
@@ -37,11 +37,11 @@ impl Planned {
         }
     }
 
-    pub fn from_wire(planned: control::Planned) -> Result<Planned, Error> {
+    pub fn from_wire(planned: control::Planned) -> Result<PlannedJob, Error> {
         let control::Planned { plan, notices, tiers, bridges, is_corrected, meanings } = planned;
         let unknown = |what: &dyn std::fmt::Display| Error::invalid(format!("the plan cannot be decoded: {what}"));
         let tier = |name: &String| Tier::parse(name).ok_or_else(|| unknown(&format_args!("`{name}` is not a tier")));
-        Ok(Planned {
+        Ok(PlannedJob {
             plan: Plan::decode(&plan)?,
             notices,
             tiers: tiers.iter().map(tier).collect::<Result<_, _>>()?,
@@ -54,6 +54,6 @@ impl Planned {
 
 /// The operators of this part that inherit state from the old revision. Operators that exist in both revisions are not
 /// listed: they keep all their state.
-pub fn heirs(old: &Planned, new: &Planned) -> Vec<StateInheritance> {
+pub fn heirs(old: &PlannedJob, new: &PlannedJob) -> Vec<StateInheritance> {
     meaning::heirs((&old.plan, &old.meanings), (&new.plan, &new.meanings))
 }

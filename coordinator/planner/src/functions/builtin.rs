@@ -10,7 +10,7 @@ use ef_proto::schema::DataType;
 
 /// A built-in function as a DataFusion scalar UDF.
 #[derive(Debug, PartialEq, Eq, Hash)]
-pub struct Core {
+pub struct BuiltinUdf {
     pub builtin: Builtin,
     pub signature: Signature,
 }
@@ -37,12 +37,12 @@ fn common(kind: u32, args: &[DataType]) -> Option<DataType> {
     })
 }
 
-impl Core {
-    pub fn new(builtin: Builtin) -> Core {
+impl BuiltinUdf {
+    pub fn new(builtin: Builtin) -> BuiltinUdf {
         let volatility = if builtin.is(VOLATILE) { Volatility::Volatile } else { Volatility::Immutable };
         let takes_none = builtin.kind(0) == 0;
         let signature = if takes_none { Signature::nullary(volatility) } else { Signature::user_defined(volatility) };
-        Core { builtin, signature }
+        BuiltinUdf { builtin, signature }
     }
 
     pub fn refuse(&self, accepted: &str, args: &[DataType]) -> DataFusionError {

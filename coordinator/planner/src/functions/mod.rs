@@ -4,14 +4,14 @@
 //! The planner never evaluates a built-in function. DataFusion's constant folder tries, gets an error, and keeps the call.
 
 pub mod builtin;
-pub mod figure;
-pub mod known;
+pub mod time_series;
+pub mod static_results;
 pub mod names;
 
-use crate::contract::edition::{Edition, since};
+use crate::contract::edition::{PlannerEdition, since};
 use crate::text::types::closed;
 use arrow_schema::{DataType as Arrow, Field, FieldRef};
-use builtin::Core;
+use builtin::BuiltinUdf;
 use datafusion_common::{DataFusionError, Result, ScalarValue};
 use datafusion_expr::function::AccumulatorArgs;
 use datafusion_expr::simplify::{ExprSimplifyResult, SimplifyContext};
@@ -26,12 +26,12 @@ use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
 
 /// All functions that a rewritten query may name, by lower-case name. Users reach them only through Flink's names.
-pub struct Library {
+pub struct FunctionLibrary {
     pub scalars: HashMap<String, Arc<ScalarUDF>>,
     pub aggregates: HashMap<String, Arc<AggregateUDF>>,
 }
 
-pub static LIBRARY: LazyLock<Library> = LazyLock::new(|| {
+pub static LIBRARY: LazyLock<FunctionLibrary> = LazyLock::new(|| {
     let mut scalars = HashMap::new();
     let theirs = datafusion_functions::all_default_functions()
         .into_iter()
@@ -46,22 +46,22 @@ pub static LIBRARY: LazyLock<Library> = LazyLock::new(|| {
         scalars.insert(function.name().to_lowercase(), function);
     }
     for builtin in Builtin::ALL {
-        scalars.insert(builtin.name().into(), Arc::new(ScalarUDF::from(Core::new(*builtin))));
+        scalars.insert(builtin.name().into(), Arc::new(ScalarUDF::from(BuiltinUdf::new(*builtin))));
     }
     let mut aggregates = HashMap::new();
     for function in AggregateFunction::ALL {
         let aggregate = Arc::new(AggregateUDF::from(FlinkAggregate::new(*function)));
         aggregates.extend(function.sql_names().iter().map(|name| (name.to_lowercase(), aggregate.clone())));
     }
-    aggregates.insert(figure::FIGURE.into(), Arc::new(AggregateUDF::from(figure::Aggregate::default())));
-    Library { scalars, aggregates }
+    aggregates.insert(time_series::FIGURE.into(), Arc::new(AggregateUDF::from(time_series::TimeSeriesUdaf::default())));
+    FunctionLibrary { scalars, aggregates }
 });
 
 /// DataFusion's clock functions, which are excluded because they return one time for the whole query. Flink's names map
 /// to [`Builtin::CurrentTimestamp`] instead.
 const CLOCKS: [&str; 4] = ["now", "current_date", "current_time", "today"];
 
-impl ScalarUDFImpl for Core {
+impl ScalarUDFImpl for BuiltinUdf {
     fn name(&self) -> &str {
         self.builtin.name()
     }
@@ -81,7 +81,7 @@ impl ScalarUDFImpl for Core {
         let args = self.accepted(args.iter().map(closed).collect::<Result<Vec<_>>>()?);
         let ty = self.builtin.result(&args).map_err(|what| self.refuse(&what, &args))?;
         // The first edition kept the argument's type for SIGN, although a DECIMAL(2, 2) cannot hold 1.
-        if self.builtin == Builtin::Sign && ty != args[0] && !since(Edition::Second) {
+        if self.builtin == Builtin::Sign && ty != args[0] && !since(PlannerEdition::Second) {
             return Ok(args[0].to_arrow());
         }
         Ok(ty.to_arrow())
@@ -89,7 +89,7 @@ impl ScalarUDFImpl for Core {
 
     /// Rounding a decimal to a literal number of digits gives a result with that scale.
     fn return_field_from_args(&self, args: ReturnFieldArgs) -> Result<FieldRef> {
-        if let Some(known) = known::result(self, &args)? {
+        if let Some(known) = static_results::result(self, &args)? {
             return Ok(known);
         }
         let types: Vec<Arrow> = args.arg_fields.iter().map(|field| field.data_type().clone()).collect();
@@ -104,11 +104,11 @@ impl ScalarUDFImpl for Core {
             }
             _ => self.return_type(&types)?,
         };
-        Ok(Arc::new(known::marked(Field::new(self.name(), ty, true), |marks| self.builtin.is(marks))))
+        Ok(Arc::new(static_results::marked(Field::new(self.name(), ty, true), |marks| self.builtin.is(marks))))
     }
 
     fn simplify(&self, args: Vec<Expr>, context: &SimplifyContext) -> Result<ExprSimplifyResult> {
-        known::simplified(self, args, context)
+        static_results::simplified(self, args, context)
     }
 
     fn invoke_with_args(&self, _args: ScalarFunctionArgs) -> Result<ColumnarValue> {
@@ -163,7 +163,7 @@ impl AggregateUDFImpl for FlinkAggregate {
     fn return_field(&self, args: &[FieldRef]) -> Result<FieldRef> {
         let types: Vec<Arrow> = args.iter().map(|field| field.data_type().clone()).collect();
         let field = Field::new(self.name(), self.return_type(&types)?, self.is_nullable());
-        Ok(Arc::new(known::aggregated(self.function, field, args)))
+        Ok(Arc::new(static_results::aggregated(self.function, field, args)))
     }
 
     fn is_nullable(&self) -> bool {

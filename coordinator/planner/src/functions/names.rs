@@ -1,6 +1,6 @@
 //! Flink's names of functions, and the names that are translated to other functions.
 
-use super::figure::FIGURE;
+use super::time_series::FIGURE;
 use ef_proto::function::Builtin;
 use ef_proto::function::marks::LATER;
 use ef_proto::plan::{AggregateFunction, TimeSeriesFunction};

@@ -1,8 +1,8 @@
 //! Temporal joins: `FOR SYSTEM_TIME AS OF` on a versioned table.
 
-use super::temporal::{TemporalNode, Versions};
-use super::time::{Attribute, attribute};
-use crate::text::error::{PlannerError, Span};
+use super::temporal::{TemporalNode, TemporalVersion};
+use super::time::{TimeAttributeKind, attribute};
+use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_common::{Column, DFSchema, JoinType, Result};
 use datafusion_expr::utils::{conjunction, split_conjunction_owned};
 use datafusion_expr::{BinaryExpr, Expr, Extension, Join, LogicalPlan, Operator};
@@ -15,7 +15,7 @@ pub fn node(
     left_time: Option<Column>,
     key: Vec<Column>,
     conditions: Vec<Expr>,
-    span: Span,
+    span: SqlSpan,
 ) -> Result<LogicalPlan> {
     let refuse = |what: String| Err(PlannerError::new(what, span).hint(ACCEPTED).into());
     let outer = match join.join_type {
@@ -24,11 +24,11 @@ pub fn node(
         other => return refuse(format!("a {other} join with FOR SYSTEM_TIME AS OF")),
     };
     let mut columns = 0..join.right.schema().fields().len();
-    let right_time = columns.find(|index| attribute(&join.right, *index) == Ok(Attribute::Event));
+    let right_time = columns.find(|index| attribute(&join.right, *index) == Ok(TimeAttributeKind::Event));
     let is_newest = left_time.is_none();
     let versions = match (left_time, right_time) {
-        (None, _) => Versions::Newest(key),
-        (Some(left), Some(right)) => Versions::ByTime(left, Column::from(join.right.schema().qualified_field(right))),
+        (None, _) => TemporalVersion::Newest(key),
+        (Some(left), Some(right)) => TemporalVersion::ByTime(left, Column::from(join.right.schema().qualified_field(right))),
         (Some(_), None) => return refuse("FOR SYSTEM_TIME AS OF a table whose rows have no event time".into()),
     };
     let is_of = |expr: &Expr, schema: &DFSchema| {

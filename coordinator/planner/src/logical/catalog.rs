@@ -2,11 +2,11 @@
 //!
 //! Connectors and their options are not validated here: options remain strings until lowering parses them for a source or a sink.
 
-use super::models::Declared;
-use super::udf::Functions;
-use crate::statement::ttl::Ttls;
-use crate::text::error::{PlannerError, Span};
-use crate::text::types::Fit;
+use super::models::CatalogModel;
+use super::udf::UserFunctionMap;
+use crate::statement::ttl::StateTtlHints;
+use crate::text::error::{PlannerError, SqlSpan};
+use crate::text::types::LengthConstraint;
 use arrow_schema::{Fields, Schema as ArrowSchema, SchemaRef};
 use datafusion_expr::{Expr, LogicalPlan, TableSource};
 use ef_proto::connector::{OptionError, SITE};
@@ -16,39 +16,39 @@ use std::sync::Arc;
 
 /// All objects declared so far, by name. Models and functions each have their own namespace; tables and views share one.
 #[derive(Clone, Debug, Default)]
-pub struct Catalog {
-    pub tables: BTreeMap<String, Arc<Table>>,
-    pub views: BTreeMap<String, View>,
-    pub models: BTreeMap<String, Arc<Declared>>,
-    pub functions: Functions,
-    pub ttls: Ttls,
+pub struct SqlCatalog {
+    pub tables: BTreeMap<String, Arc<CatalogTable>>,
+    pub views: BTreeMap<String, CatalogView>,
+    pub models: BTreeMap<String, Arc<CatalogModel>>,
+    pub functions: UserFunctionMap,
+    pub ttls: StateTtlHints,
     /// `SET 'table.local-time-zone'`, where it is not UTC.
     pub zone: Option<String>,
 }
 
 /// A table declared by `CREATE TABLE`.
 #[derive(Clone, Debug)]
-pub struct Table {
+pub struct CatalogTable {
     pub name: String,
     /// The columns, in declared order.
-    pub columns: Vec<Column>,
-    pub watermark: Option<Watermark>,
+    pub columns: Vec<CatalogColumn>,
+    pub watermark: Option<WatermarkClause>,
     /// Empty without a `PRIMARY KEY … NOT ENFORCED`.
     pub primary_key: Vec<String>,
     pub partitioned_by: Vec<String>,
     /// The `WITH` map as written.
     pub options: BTreeMap<String, String>,
     /// The position of the statement.
-    pub span: Span,
+    pub span: SqlSpan,
     /// The position of each option's key.
-    pub option_places: BTreeMap<String, Span>,
+    pub option_places: BTreeMap<String, SqlSpan>,
 }
 
 #[derive(Clone, Debug)]
-pub struct Column {
+pub struct CatalogColumn {
     pub field: Field,
     /// How values are truncated or padded to the declared length when written.
-    pub fit: Fit,
+    pub fit: LengthConstraint,
     pub kind: ColumnKind,
 }
 
@@ -67,7 +67,7 @@ pub enum ColumnKind {
 
 /// A table's `WATERMARK FOR column AS expr` clause.
 #[derive(Clone, Debug)]
-pub struct Watermark {
+pub struct WatermarkClause {
     /// A column of the table, of any kind except Proctime.
     pub column: String,
     /// An expression of the column's type over physical and metadata columns (unqualified names).
@@ -76,7 +76,7 @@ pub struct Watermark {
     pub delay_ms: Option<i64>,
 }
 
-impl Watermark {
+impl WatermarkClause {
     pub fn reads(&self, column: &str) -> bool {
         self.column == column || self.expr.column_refs().iter().any(|read| read.name == column)
     }
@@ -84,11 +84,11 @@ impl Watermark {
 
 /// A view declared by `CREATE VIEW`. Its plan is analysed at the declaration, so that errors point there.
 #[derive(Clone, Debug)]
-pub struct View {
+pub struct CatalogView {
     pub plan: Arc<LogicalPlan>,
 }
 
-impl Table {
+impl CatalogTable {
     /// All columns, in declared order: what a query sees.
     pub fn schema(&self) -> Schema {
         Schema::new(self.columns.iter().map(|column| column.field.clone()).collect())
@@ -102,7 +102,7 @@ impl Table {
 
     /// Metadata columns with their keys, in declared order.
     pub fn metadata(&self) -> Vec<(Field, String)> {
-        let keyed = |column: &Column| match &column.kind {
+        let keyed = |column: &CatalogColumn| match &column.kind {
             ColumnKind::Metadata { key, .. } => Some((column.field.clone(), key.clone())),
             _ => None,
         };
@@ -111,7 +111,7 @@ impl Table {
 
     /// The columns that an INSERT fills: physical ones and metadata that is not virtual.
     pub fn sink_schema(&self) -> Schema {
-        let written = |column: &&Column| {
+        let written = |column: &&CatalogColumn| {
             matches!(column.kind, ColumnKind::Physical | ColumnKind::Metadata { virtual_: false, .. })
         };
         Schema::new(self.columns.iter().filter(written).map(|column| column.field.clone()).collect())
@@ -123,7 +123,7 @@ impl Table {
     }
 
     /// The position of an option in the SQL, or of the table if it lacks the option.
-    pub fn place_of(&self, option: &str) -> Span {
+    pub fn place_of(&self, option: &str) -> SqlSpan {
         *self.option_places.get(option).unwrap_or(&self.span)
     }
 
@@ -144,11 +144,11 @@ impl Table {
 
     /// Whether a column holds the name of the site that reads the row. For a `bridge` such a column holds the name of
     /// the site that sent the row.
-    pub fn names_site(&self, column: &Column) -> bool {
+    pub fn names_site(&self, column: &CatalogColumn) -> bool {
         self.connector() != "bridge" && matches!(&column.kind, ColumnKind::Metadata { key, .. } if key == SITE)
     }
 
-    pub fn column(&self, name: &str) -> Option<&Column> {
+    pub fn column(&self, name: &str) -> Option<&CatalogColumn> {
         self.columns.iter().find(|column| column.field.name == name)
     }
 }
@@ -159,16 +159,16 @@ pub const WHOLE_SECONDS: &str = "whole seconds";
 /// A table as a DataFusion table source. Filters are not pushed down into it: the source operator only reads.
 #[derive(Debug)]
 pub struct PlannerTable {
-    pub table: Arc<Table>,
+    pub table: Arc<CatalogTable>,
     schema: SchemaRef,
 }
 
 impl PlannerTable {
-    pub fn new(table: Arc<Table>) -> PlannerTable {
+    pub fn new(table: Arc<CatalogTable>) -> PlannerTable {
         // A timestamp that is cast to STRING has as many digits as its column declares.
         let plain = table.schema().to_arrow();
         let marked = plain.fields().iter().zip(&table.columns).map(|(field, column)| match column.fit {
-            Fit::Digits(_) => {
+            LengthConstraint::Digits(_) => {
                 Arc::new(field.as_ref().clone().with_metadata([(WHOLE_SECONDS.into(), String::new())].into()))
             }
             _ => field.clone(),
@@ -185,7 +185,7 @@ impl TableSource for PlannerTable {
 }
 
 /// The table that `plan` reads as a stream, if it is a scan.
-pub fn scanned(plan: &LogicalPlan) -> Option<&Table> {
+pub fn scanned(plan: &LogicalPlan) -> Option<&CatalogTable> {
     let LogicalPlan::TableScan(scan) = plan else { return None };
     Some(&scan.source.downcast_ref::<PlannerTable>()?.table)
 }

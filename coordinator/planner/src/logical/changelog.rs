@@ -1,6 +1,6 @@
 //! Logical plan node for `TO_CHANGELOG` and `FROM_CHANGELOG`, which convert the row kind to a column and back.
 
-use crate::text::error::Span;
+use crate::text::error::SqlSpan;
 use datafusion_common::{DFSchema, DFSchemaRef, DataFusionError, Result};
 use datafusion_expr::{Expr, LogicalPlan, UserDefinedLogicalNodeCore};
 use ef_proto::schema::{DataType, Field, RowKind};
@@ -11,7 +11,7 @@ use std::hash::Hash;
 use std::sync::Arc;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Direction {
+pub enum ChangelogDirection {
     /// Changelog rows become insert-only rows, with the row kind as the first column. Row kinds without a mapping are dropped.
     To,
     /// Insert-only rows become changelog rows, and the row kind column is removed.
@@ -21,30 +21,30 @@ pub enum Direction {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ChangelogNode {
     pub input: Arc<LogicalPlan>,
-    pub direction: Direction,
+    pub direction: ChangelogDirection,
     pub column: String,
     /// The column's value for each kind of row. In FROM_CHANGELOG several values may mean one kind.
     pub words: Vec<(RowKind, String)>,
     pub schema: DFSchemaRef,
     /// The position of the call.
-    pub span: Span,
+    pub span: SqlSpan,
 }
 
 impl ChangelogNode {
     pub fn try_new(
         input: LogicalPlan,
-        direction: Direction,
+        direction: ChangelogDirection,
         column: String,
         words: Vec<(RowKind, String)>,
-        span: Span,
+        span: SqlSpan,
     ) -> Result<ChangelogNode> {
         let rows = input.schema().iter().map(|(table, field)| (table.cloned(), field.clone()));
         let fields: Vec<_> = match direction {
-            Direction::To => {
+            ChangelogDirection::To => {
                 let first = Field::new(&column, DataType::String, false).to_arrow();
                 std::iter::once((None, Arc::new(first))).chain(rows).collect()
             }
-            Direction::From => rows.filter(|(_, field)| *field.name() != column).collect(),
+            ChangelogDirection::From => rows.filter(|(_, field)| *field.name() != column).collect(),
         };
         let schema = Arc::new(DFSchema::new_with_metadata(fields, HashMap::new())?);
         Ok(ChangelogNode { input: Arc::new(input), direction, column, words, schema, span })

@@ -6,11 +6,11 @@
 //! as any other join, and lowering recognises it by that source.
 
 use super::as_of;
-use super::catalog::{Table, scanned};
-use super::time::{Attribute, attribute};
+use super::catalog::{CatalogTable, scanned};
+use super::time::{TimeAttributeKind, attribute};
 use crate::text::build;
 use crate::text::diagnose::from_datafusion;
-use crate::text::error::{PlannerError, Span};
+use crate::text::error::{PlannerError, SqlSpan};
 use arrow_schema::{DataType as Arrow, SchemaRef};
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{Column, DFSchema, DataFusionError, Result};
@@ -31,12 +31,12 @@ const PREFIX: &str = "__as_of ";
 /// A table as the right side of a lookup join.
 #[derive(Debug)]
 pub struct LookupSource {
-    pub table: Arc<Table>,
+    pub table: Arc<CatalogTable>,
     schema: SchemaRef,
 }
 
 impl LookupSource {
-    pub fn new(table: Arc<Table>) -> LookupSource {
+    pub fn new(table: Arc<CatalogTable>) -> LookupSource {
         let schema = table.schema().to_arrow();
         LookupSource { table, schema }
     }
@@ -49,8 +49,8 @@ impl TableSource for LookupSource {
 }
 
 /// Adds the time of FOR SYSTEM_TIME AS OF to a join condition as a marker call. `table` is the table's position in the SQL.
-pub fn mark(condition: ast::Expr, time: ast::Expr, span: Span, table: Span) -> ast::Expr {
-    let place = |span: Span| format!("{} {} {} {}", span.line, span.column, span.end_line, span.end_column);
+pub fn mark(condition: ast::Expr, time: ast::Expr, span: SqlSpan, table: SqlSpan) -> ast::Expr {
+    let place = |span: SqlSpan| format!("{} {} {} {}", span.line, span.column, span.end_line, span.end_column);
     let name = format!("{PREFIX}{} {}", place(span), place(table));
     let call = build::call(Ident::with_quote('`', name), vec![time]);
     ast::Expr::BinaryOp {
@@ -64,12 +64,12 @@ pub fn mark(condition: ast::Expr, time: ast::Expr, span: Span, table: Span) -> a
 pub fn by_name(name: &str) -> Option<Arc<ScalarUDF>> {
     let places: Vec<u64> = name.strip_prefix(PREFIX)?.split(' ').map(str::parse).collect::<Result<_, _>>().ok()?;
     let span = |places: &[u64]| match *places {
-        [line, column, end_line, end_column] => Some(Span { line, column, end_line, end_column }),
+        [line, column, end_line, end_column] => Some(SqlSpan { line, column, end_line, end_column }),
         _ => None,
     };
     let (span, table) = (span(places.get(..4)?)?, span(places.get(4..)?)?);
     let signature = Signature::any(1, Volatility::Volatile);
-    Some(Arc::new(ScalarUDF::from(AsOf { span, table, name: name.into(), signature })))
+    Some(Arc::new(ScalarUDF::from(AsOfMarker { span, table, name: name.into(), signature })))
 }
 
 /// Validates the times of all lookup joins in a freshly built plan, and removes the markers from the join conditions.
@@ -91,11 +91,11 @@ pub fn resolve(plan: LogicalPlan) -> Result<LogicalPlan, PlannerError> {
         }
         other => Ok(Transformed::no(other)),
     });
-    resolved.map(|resolved| resolved.data).map_err(|error| from_datafusion(error, Span::UNKNOWN))
+    resolved.map(|resolved| resolved.data).map_err(|error| from_datafusion(error, SqlSpan::UNKNOWN))
 }
 
 /// The argument and the positions of a marker call.
-fn of(expr: &Expr) -> Option<(&Expr, &AsOf)> {
+fn of(expr: &Expr) -> Option<(&Expr, &AsOfMarker)> {
     let Expr::ScalarFunction(ScalarFunction { func, args }) = expr else { return None };
     Some((args.first()?, func.inner().downcast_ref()?))
 }
@@ -111,13 +111,13 @@ fn is_looked_up(plan: &LogicalPlan) -> bool {
 
 /// The event time column that selects the version to join. If None, the newest version is joined, and the table's
 /// primary key is returned.
-fn versioned(join: &Join, time: &Expr) -> std::result::Result<(Option<Column>, Vec<Column>, Span), PlannerError> {
-    let Some((Expr::Column(column), &AsOf { span, table: table_at, .. })) = of(time) else {
-        return Err(PlannerError::new("FOR SYSTEM_TIME AS OF an expression", Span::UNKNOWN));
+fn versioned(join: &Join, time: &Expr) -> std::result::Result<(Option<Column>, Vec<Column>, SqlSpan), PlannerError> {
+    let Some((Expr::Column(column), &AsOfMarker { span, table: table_at, .. })) = of(time) else {
+        return Err(PlannerError::new("FOR SYSTEM_TIME AS OF an expression", SqlSpan::UNKNOWN));
     };
     let index = join.left.schema().maybe_index_of_column(column);
     let found = index.map(|index| attribute(&join.left, index));
-    if let Some(Ok(Attribute::Event)) = found {
+    if let Some(Ok(TimeAttributeKind::Event)) = found {
         return Ok((Some(column.clone()), vec![], span));
     }
     let table = match join.right.as_ref() {
@@ -125,7 +125,7 @@ fn versioned(join: &Join, time: &Expr) -> std::result::Result<(Option<Column>, V
         other => scanned(other),
     };
     let key = table.map(|table| primary_key(table, join.right.schema())).unwrap_or_default();
-    if found == Some(Ok(Attribute::Processing)) && (!key.is_empty() || table.is_some_and(is_file)) {
+    if found == Some(Ok(TimeAttributeKind::Processing)) && (!key.is_empty() || table.is_some_and(is_file)) {
         return Ok((None, key, span));
     }
     let what = match table {
@@ -144,12 +144,12 @@ fn versioned(join: &Join, time: &Expr) -> std::result::Result<(Option<Column>, V
 }
 
 /// Whether the table is a bounded set of files. Without a primary key, all of its rows are joined.
-fn is_file(table: &Table) -> bool {
+fn is_file(table: &CatalogTable) -> bool {
     table.connector() == "filesystem" && !table.options.contains_key("source.monitor-interval")
 }
 
 /// The primary key columns of a table that is scanned directly.
-fn primary_key(table: &Table, schema: &DFSchema) -> Vec<Column> {
+fn primary_key(table: &CatalogTable, schema: &DFSchema) -> Vec<Column> {
     let key = table.primary_key.iter().filter_map(|name| schema.index_of_column_by_name(None, name));
     key.map(|index| Column::from(schema.qualified_field(index))).collect()
 }
@@ -158,16 +158,16 @@ fn primary_key(table: &Table, schema: &DFSchema) -> Vec<Column> {
 fn check(join: &Join, time: &Expr) -> Result<(), PlannerError> {
     const ACCEPTED: &str =
         "accepted: FOR SYSTEM_TIME AS OF o.proc_time, where the left table has `proc_time AS PROCTIME()`";
-    let Some((Expr::Column(column), &AsOf { span, .. })) = of(time) else {
-        return Err(PlannerError::new("FOR SYSTEM_TIME AS OF an expression", Span::UNKNOWN).hint(ACCEPTED));
+    let Some((Expr::Column(column), &AsOfMarker { span, .. })) = of(time) else {
+        return Err(PlannerError::new("FOR SYSTEM_TIME AS OF an expression", SqlSpan::UNKNOWN).hint(ACCEPTED));
     };
     let wrong = |what: String| Err(PlannerError::new(format!("FOR SYSTEM_TIME AS OF {what}"), span).hint(ACCEPTED));
     let Some(index) = join.left.schema().maybe_index_of_column(column) else {
         return wrong(format!("`{}`, which is not a column of the left side of the join", column.flat_name()));
     };
     match attribute(&join.left, index) {
-        Ok(Attribute::Processing) => Ok(()),
-        Ok(Attribute::Event) => {
+        Ok(TimeAttributeKind::Processing) => Ok(()),
+        Ok(TimeAttributeKind::Event) => {
             wrong(format!("`{}`, which is event time: a lookup join needs a processing-time attribute", column.name))
         }
         Err(reason) => wrong(format!("`{}`, which is not a time attribute: {reason}", column.name)),
@@ -176,15 +176,15 @@ fn check(join: &Join, time: &Expr) -> Result<(), PlannerError> {
 
 /// The marker function for FOR SYSTEM_TIME AS OF, which exists only during planning.
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct AsOf {
-    span: Span,
+struct AsOfMarker {
+    span: SqlSpan,
     /// The position of the table in the SQL.
-    table: Span,
+    table: SqlSpan,
     name: String,
     signature: Signature,
 }
 
-impl ScalarUDFImpl for AsOf {
+impl ScalarUDFImpl for AsOfMarker {
     fn name(&self) -> &str {
         &self.name
     }

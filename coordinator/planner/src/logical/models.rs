@@ -6,17 +6,17 @@ use ef_proto::schema::{DataType, Field};
 
 /// A model declared by `CREATE MODEL`.
 #[derive(Clone, Debug)]
-pub struct Declared {
+pub struct CatalogModel {
     /// The model, without its METADATA outputs.
     pub model: ModelSpec,
     /// How to score with the model from the registry. None if the model is a file.
-    pub scoring: Option<Scoring>,
+    pub scoring: Option<ScoreTableFunction>,
     /// The learner's settings. None: the provider is not `learn`.
-    pub training: Option<Training>,
+    pub training: Option<TrainingSpec>,
 }
 
 #[derive(Clone, Debug)]
-pub struct Training {
+pub struct TrainingSpec {
     pub learner: LearnerConfig,
     /// The learner's output for each declared one.
     pub bindings: Vec<String>,
@@ -26,7 +26,7 @@ pub struct Training {
 /// `ML_PREDICT` with a model from the registry. Its arguments are the model's inputs, then the split keys. Without
 /// split keys, the inputs are used as keys.
 #[derive(Clone, Debug)]
-pub struct Scoring {
+pub struct ScoreTableFunction {
     /// The operator, without its argument columns.
     pub score: Score,
     /// All outputs, including the METADATA ones.
@@ -35,18 +35,18 @@ pub struct Scoring {
 
 /// `ML_LEARN`. Its arguments are the model's inputs, the label if the operator has one, then the keys.
 #[derive(Debug)]
-pub struct Learning(pub Learn);
+pub struct LearnTableFunction(pub Learn);
 
 /// The first step of `ML_DRIFT`, which assigns each input value to a bin.
 #[derive(Debug)]
-pub struct Binning {
+pub struct DriftBinsTableFunction {
     pub bins: Bins,
     pub added: Vec<Field>,
 }
 
 /// `ML_CHANGE`. Its arguments are the value, then the keys.
 #[derive(Debug)]
-pub struct Detecting {
+pub struct ChangeTableFunction {
     pub change: Change,
     pub added: Field,
 }
@@ -70,7 +70,7 @@ impl TableOperator for ModelSpec {
     }
 }
 
-impl TableOperator for Scoring {
+impl TableOperator for ScoreTableFunction {
     fn function(&self) -> &'static str {
         "ML_PREDICT"
     }
@@ -90,7 +90,7 @@ impl TableOperator for Scoring {
     }
 }
 
-impl TableOperator for Learning {
+impl TableOperator for LearnTableFunction {
     fn function(&self) -> &'static str {
         "ML_LEARN"
     }
@@ -112,7 +112,7 @@ impl TableOperator for Learning {
     }
 }
 
-impl TableOperator for Binning {
+impl TableOperator for DriftBinsTableFunction {
     fn function(&self) -> &'static str {
         "ML_DRIFT"
     }
@@ -130,7 +130,7 @@ impl TableOperator for Binning {
     }
 }
 
-impl TableOperator for Detecting {
+impl TableOperator for ChangeTableFunction {
     fn function(&self) -> &'static str {
         "ML_CHANGE"
     }

@@ -4,7 +4,7 @@
 //! expressions, not as positions, because the optimizer reorders inputs; [`WindowTvf::time_index`] and
 //! [`OperatorNode::arg_indices`] return the current positions.
 
-use crate::text::error::Span;
+use crate::text::error::SqlSpan;
 use arrow_schema::Field as ArrowField;
 use datafusion_common::{Column, DFSchema, DFSchemaRef, DataFusionError, Result, TableReference};
 use datafusion_expr::{Expr, InvariantLevel, LogicalPlan, UserDefinedLogicalNodeCore};
@@ -44,7 +44,7 @@ pub struct WindowTvf {
     pub partition_by: Vec<Column>,
     pub schema: DFSchemaRef,
     /// The position of the call.
-    pub span: Span,
+    pub span: SqlSpan,
     /// The time zone to which windows over TIMESTAMP_LTZ are aligned. None: UTC.
     pub zone: Option<String>,
 }
@@ -58,7 +58,7 @@ impl WindowTvf {
         window: WindowKind,
         time: TimeAttribute,
         partition_by: Vec<Column>,
-        span: Span,
+        span: SqlSpan,
         zone: Option<String>,
     ) -> Result<WindowTvf> {
         let at = input.schema().index_of_column(time.column())?;
@@ -200,7 +200,7 @@ pub struct OperatorNode {
     pub args: Vec<Column>,
     pub schema: DFSchemaRef,
     /// The position of the call.
-    pub span: Span,
+    pub span: SqlSpan,
 }
 
 impl OperatorNode {
@@ -208,7 +208,7 @@ impl OperatorNode {
         input: LogicalPlan,
         operator: Arc<dyn TableOperator>,
         args: Vec<Column>,
-        span: Span,
+        span: SqlSpan,
     ) -> Result<OperatorNode> {
         let nullable = |(qualifier, field): (Option<&TableReference>, &Arc<ArrowField>)| {
             let arg = args.iter().position(|arg| arg.name == *field.name());

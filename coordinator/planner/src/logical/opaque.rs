@@ -11,7 +11,7 @@
 //! Casts that DataFusion's type coercion inserts are not hidden: they only widen.
 
 use crate::text::build;
-use crate::text::error::{PlannerError, Span};
+use crate::text::error::{PlannerError, SqlSpan};
 use crate::text::types::closed;
 use arrow_schema::{DataType as Arrow, Field, FieldRef};
 use datafusion_common::tree_node::{Transformed, TreeNode};
@@ -34,7 +34,7 @@ use std::sync::Arc;
 const PREFIX: &str = "__opaque ";
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Form {
+pub enum OpaqueOperation {
     /// CAST, or TRY_CAST if `safe`.
     Cast { to: DataType, safe: bool },
     /// A cast such as to TIMESTAMP(0) or TIME(3), whose number of fractional digits differs from the default of `to`.
@@ -51,39 +51,39 @@ pub enum Form {
 
 /// The function of one opaque call. Equality ignores the call's position in the SQL.
 #[derive(Debug)]
-pub struct Opaque {
-    pub form: Form,
-    pub span: Span,
+pub struct OpaqueUdf {
+    pub form: OpaqueOperation,
+    pub span: SqlSpan,
     /// The name from [`call`]. DataFusion adds an alias if a function's name differs from the name it was called by.
     name: String,
     signature: Signature,
 }
 
-impl PartialEq for Opaque {
-    fn eq(&self, other: &Opaque) -> bool {
+impl PartialEq for OpaqueUdf {
+    fn eq(&self, other: &OpaqueUdf) -> bool {
         self.form == other.form
     }
 }
 
-impl Eq for Opaque {}
+impl Eq for OpaqueUdf {}
 
-impl Hash for Opaque {
+impl Hash for OpaqueUdf {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.form.hash(state);
     }
 }
 
 /// Builds the call in the syntax tree. DataFusion finds functions by name, so the name encodes the operation and its position.
-pub fn call(form: &Form, args: Vec<ast::Expr>, span: Span) -> ast::Expr {
+pub fn call(form: &OpaqueOperation, args: Vec<ast::Expr>, span: SqlSpan) -> ast::Expr {
     build::call(Ident::with_quote('`', name(form, span)), args)
 }
 
-fn name(form: &Form, span: Span) -> String {
+fn name(form: &OpaqueOperation, span: SqlSpan) -> String {
     let form = match form {
-        Form::Cast { to, safe } => json!({ "to": to, "safe": safe }),
-        Form::CastDigits { to, safe, digits } => json!({ "to": to, "safe": safe, "digits": digits }),
-        Form::Like { escape, case_insensitive } => json!({ "escape": escape, "insensitive": case_insensitive }),
-        Form::StartsWith | Form::NullIf | Form::Overlaps => json!({ "call": form.word() }),
+        OpaqueOperation::Cast { to, safe } => json!({ "to": to, "safe": safe }),
+        OpaqueOperation::CastDigits { to, safe, digits } => json!({ "to": to, "safe": safe, "digits": digits }),
+        OpaqueOperation::Like { escape, case_insensitive } => json!({ "escape": escape, "insensitive": case_insensitive }),
+        OpaqueOperation::StartsWith | OpaqueOperation::NullIf | OpaqueOperation::Overlaps => json!({ "call": form.word() }),
     };
     let place = [span.line, span.column, span.end_line, span.end_column];
     format!("{PREFIX}{}", json!([form, place]))
@@ -93,7 +93,7 @@ fn name(form: &Form, span: Span) -> String {
 pub fn by_name(name: &str) -> Option<Arc<ScalarUDF>> {
     let (form, span) = parse(name.strip_prefix(PREFIX)?)?.0;
     let signature = Signature::user_defined(Volatility::Immutable);
-    Some(Arc::new(ScalarUDF::from(Opaque { form, span, name: name.into(), signature })))
+    Some(Arc::new(ScalarUDF::from(OpaqueUdf { form, span, name: name.into(), signature })))
 }
 
 /// Makes DataFusion's implicit casts to and from TIMESTAMP_LTZ opaque, because DataFusion assumes that the session is in UTC.
@@ -120,36 +120,36 @@ fn hide_time(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     let Some(to) = DataType::from_arrow(to).filter(|_| instant(&from) != instant(to) && from != Arrow::Null) else {
         return Ok(Transformed::no(expr));
     };
-    let form = Form::Cast { to, safe };
-    let name = name(&form, Span::UNKNOWN);
+    let form = OpaqueOperation::Cast { to, safe };
+    let name = name(&form, SqlSpan::UNKNOWN);
     let function = by_name(&name).ok_or_else(|| DataFusionError::Internal(format!("no function {name}")))?;
     let input = input.as_ref().clone();
     Ok(Transformed::yes(function.call(vec![input])))
 }
 
 /// Parses the operation and position at the start of `text`, and returns them with the rest.
-fn parse(text: &str) -> Option<((Form, Span), &str)> {
+fn parse(text: &str) -> Option<((OpaqueOperation, SqlSpan), &str)> {
     let mut values = serde_json::Deserializer::from_str(text).into_iter::<(Value, [u64; 4])>();
     let (form, [line, column, end_line, end_column]) = values.next()?.ok()?;
     let rest = &text[values.byte_offset()..];
     let form = match form.get("to") {
         _ if let Some(word) = form.get("call") => {
-            let known = [Form::StartsWith, Form::NullIf, Form::Overlaps];
+            let known = [OpaqueOperation::StartsWith, OpaqueOperation::NullIf, OpaqueOperation::Overlaps];
             known.into_iter().find(|form| word.as_str() == Some(form.word()))?
         }
         Some(to) => {
             let (to, safe) = (serde_json::from_value(to.clone()).ok()?, form.get("safe")?.as_bool()?);
             match form.get("digits") {
-                Some(digits) => Form::CastDigits { to, safe, digits: digits.as_u64()?.try_into().ok()? },
-                None => Form::Cast { to, safe },
+                Some(digits) => OpaqueOperation::CastDigits { to, safe, digits: digits.as_u64()?.try_into().ok()? },
+                None => OpaqueOperation::Cast { to, safe },
             }
         }
-        None => Form::Like {
+        None => OpaqueOperation::Like {
             escape: form.get("escape")?.as_str().and_then(|text| text.chars().next()),
             case_insensitive: form.get("insensitive")?.as_bool()?,
         },
     };
-    Some(((form, Span { line, column, end_line, end_column }), rest))
+    Some(((form, SqlSpan { line, column, end_line, end_column }), rest))
 }
 
 /// A message in which the encoded calls are replaced by the SQL that they stand for.
@@ -165,33 +165,33 @@ fn shown(text: &str) -> String {
     let (args, after) = rest.split_at(close.unwrap_or(rest.len()));
     let (args, after) = (shown(args), shown(after.strip_prefix(')').unwrap_or(after)));
     match &form {
-        Form::Cast { to, .. } | Form::CastDigits { to, .. } => {
+        OpaqueOperation::Cast { to, .. } | OpaqueOperation::CastDigits { to, .. } => {
             format!("{before}{}({args} AS {to}){after}", form.word())
         }
         _ => format!("{before}{}({args}){after}", form.word()),
     }
 }
 
-impl Form {
+impl OpaqueOperation {
     const fn word(&self) -> &'static str {
         match self {
-            Form::Cast { safe: false, .. } | Form::CastDigits { safe: false, .. } => "CAST",
-            Form::Cast { safe: true, .. } | Form::CastDigits { safe: true, .. } => "TRY_CAST",
-            Form::Like { case_insensitive: false, .. } => "LIKE",
-            Form::Like { case_insensitive: true, .. } => "ILIKE",
-            Form::StartsWith => "STARTSWITH",
-            Form::NullIf => "NULLIF",
-            Form::Overlaps => "OVERLAPS",
+            OpaqueOperation::Cast { safe: false, .. } | OpaqueOperation::CastDigits { safe: false, .. } => "CAST",
+            OpaqueOperation::Cast { safe: true, .. } | OpaqueOperation::CastDigits { safe: true, .. } => "TRY_CAST",
+            OpaqueOperation::Like { case_insensitive: false, .. } => "LIKE",
+            OpaqueOperation::Like { case_insensitive: true, .. } => "ILIKE",
+            OpaqueOperation::StartsWith => "STARTSWITH",
+            OpaqueOperation::NullIf => "NULLIF",
+            OpaqueOperation::Overlaps => "OVERLAPS",
         }
     }
 }
 
 /// Downcasts a function in a logical plan to an opaque call.
-pub fn of(function: &ScalarUDF) -> Option<&Opaque> {
+pub fn of(function: &ScalarUDF) -> Option<&OpaqueUdf> {
     function.inner().downcast_ref()
 }
 
-impl ScalarUDFImpl for Opaque {
+impl ScalarUDFImpl for OpaqueUdf {
     fn name(&self) -> &str {
         &self.name
     }
@@ -199,15 +199,15 @@ impl ScalarUDFImpl for Opaque {
     fn schema_name(&self, args: &[Expr]) -> Result<String> {
         let arg = |i: usize| args.get(i).map(|arg| arg.schema_name().to_string()).unwrap_or_default();
         Ok(match &self.form {
-            Form::Cast { to, .. } | Form::CastDigits { to, .. } => {
+            OpaqueOperation::Cast { to, .. } | OpaqueOperation::CastDigits { to, .. } => {
                 format!("{}({} AS {to})", self.form.word(), arg(0))
             }
-            Form::Like { escape, .. } => {
+            OpaqueOperation::Like { escape, .. } => {
                 let escape = escape.map(|escape| format!(" ESCAPE '{escape}'")).unwrap_or_default();
                 format!("{} {} {}{escape}", arg(0), self.form.word(), arg(1))
             }
-            Form::StartsWith | Form::NullIf => format!("{}({}, {})", self.form.word(), arg(0), arg(1)),
-            Form::Overlaps => format!("({}, {}) OVERLAPS ({}, {})", arg(0), arg(1), arg(2), arg(3)),
+            OpaqueOperation::StartsWith | OpaqueOperation::NullIf => format!("{}({}, {})", self.form.word(), arg(0), arg(1)),
+            OpaqueOperation::Overlaps => format!("({}, {}) OVERLAPS ({}, {})", arg(0), arg(1), arg(2), arg(3)),
         })
     }
 
@@ -221,12 +221,12 @@ impl ScalarUDFImpl for Opaque {
         Ok(match (&self.form, args) {
             // An untyped NULL takes the type of the other argument. If the second argument coerces to the first's type,
             // it is cast here, so that a constant is folded.
-            (Form::NullIf, [Arrow::Null, other]) => vec![other.clone(), other.clone()],
+            (OpaqueOperation::NullIf, [Arrow::Null, other]) => vec![other.clone(), other.clone()],
             // A decimal and a double are compared as doubles; lowering adds the casts.
-            (Form::NullIf, [value, other]) if value.is_floating() != other.is_floating() && !other.is_integer() => {
+            (OpaqueOperation::NullIf, [value, other]) if value.is_floating() != other.is_floating() && !other.is_integer() => {
                 args.to_vec()
             }
-            (Form::NullIf, [value, other]) if comparison_coercion(value, other).as_ref() == Some(value) => {
+            (OpaqueOperation::NullIf, [value, other]) if comparison_coercion(value, other).as_ref() == Some(value) => {
                 vec![value.clone(), value.clone()]
             }
             _ => args.to_vec(),
@@ -235,15 +235,15 @@ impl ScalarUDFImpl for Opaque {
 
     fn return_type(&self, args: &[Arrow]) -> Result<Arrow> {
         Ok(match &self.form {
-            Form::Cast { to, .. } | Form::CastDigits { to, .. } => to.to_arrow(),
-            Form::Like { .. } | Form::StartsWith | Form::Overlaps => Arrow::Boolean,
-            Form::NullIf => args.first().cloned().unwrap_or(Arrow::Null),
+            OpaqueOperation::Cast { to, .. } | OpaqueOperation::CastDigits { to, .. } => to.to_arrow(),
+            OpaqueOperation::Like { .. } | OpaqueOperation::StartsWith | OpaqueOperation::Overlaps => Arrow::Boolean,
+            OpaqueOperation::NullIf => args.first().cloned().unwrap_or(Arrow::Null),
         })
     }
 
     fn return_field_from_args(&self, args: ReturnFieldArgs) -> Result<FieldRef> {
         let may_lose =
-            matches!(self.form, Form::Cast { safe: true, .. } | Form::CastDigits { safe: true, .. } | Form::NullIf);
+            matches!(self.form, OpaqueOperation::Cast { safe: true, .. } | OpaqueOperation::CastDigits { safe: true, .. } | OpaqueOperation::NullIf);
         let nullable = may_lose || args.arg_fields.iter().any(|arg| arg.is_nullable());
         let types: Vec<Arrow> = args.arg_fields.iter().map(|arg| arg.data_type().clone()).collect();
         Ok(Arc::new(Field::new(self.form.word(), self.return_type(&types)?, nullable)))
@@ -251,7 +251,7 @@ impl ScalarUDFImpl for Opaque {
 
     /// Folds NULL and integers that fit, for which Flink and DataFusion agree.
     fn simplify(&self, args: Vec<Expr>, _info: &SimplifyContext) -> Result<ExprSimplifyResult> {
-        let (Form::Cast { to, .. }, [Expr::Literal(value, _)]) = (&self.form, args.as_slice()) else {
+        let (OpaqueOperation::Cast { to, .. }, [Expr::Literal(value, _)]) = (&self.form, args.as_slice()) else {
             return Ok(ExprSimplifyResult::Original(args));
         };
         let number = match value {

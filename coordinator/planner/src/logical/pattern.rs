@@ -2,7 +2,7 @@
 //! from matched rows), which have their own schema, so DataFusion's rules do not see them.
 
 use super::nodes::{self, TimeAttribute};
-use crate::text::error::Span;
+use crate::text::error::SqlSpan;
 use datafusion_common::{Column, DFSchemaRef, DataFusionError, Result};
 use datafusion_expr::{AggregateUDF, Expr, LogicalPlan, UserDefinedLogicalNodeCore};
 use ef_proto::plan::MatchSkipStrategy;
@@ -13,7 +13,7 @@ use std::hash::Hash;
 use std::sync::Arc;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Read {
+pub enum PatternNavigation {
     First(u64),
     Last(u64),
     Aggregate,
@@ -21,8 +21,8 @@ pub enum Read {
 
 /// A pattern, without the table that it is matched against.
 #[derive(Debug, PartialEq, Eq, Hash)]
-pub struct Pattern {
-    pub variables: Vec<Variable>,
+pub struct LogicalPattern {
+    pub variables: Vec<LogicalPatternVariable>,
     /// The schema of the items, with one column per item.
     pub items: DFSchemaRef,
     /// The MEASURES, as expressions over the items.
@@ -33,7 +33,7 @@ pub struct Pattern {
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
-pub struct Variable {
+pub struct LogicalPatternVariable {
     pub least: u32,
     pub most: Option<u32>,
     pub greedy: bool,
@@ -44,7 +44,7 @@ pub struct Variable {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ReadItem {
     pub variable: Option<usize>,
-    pub read: Read,
+    pub read: PatternNavigation,
     /// The column that is read. None for COUNT(*).
     pub column: Option<Column>,
     /// The aggregate over the rows, and whether it is DISTINCT.
@@ -52,7 +52,7 @@ pub struct ReadItem {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Tie {
+pub struct TieBreakColumn {
     pub column: Column,
     pub descending: bool,
     pub nulls_first: bool,
@@ -65,11 +65,11 @@ pub struct MatchNode {
     pub partition_by: Vec<Column>,
     pub time: TimeAttribute,
     /// The order of rows with equal times.
-    pub ties: Vec<Tie>,
+    pub ties: Vec<TieBreakColumn>,
     pub items: Vec<ReadItem>,
-    pub pattern: Arc<Pattern>,
+    pub pattern: Arc<LogicalPattern>,
     pub schema: DFSchemaRef,
-    pub span: Span,
+    pub span: SqlSpan,
 }
 
 impl MatchNode {
@@ -78,7 +78,7 @@ impl MatchNode {
         let Expr::Column(item) = &self.pattern.measures[measure] else { return false };
         let Ok(item) = self.pattern.items.index_of_column(item) else { return false };
         let ReadItem { variable, read, column, .. } = &self.items[item];
-        variable.is_none() && *read == Read::Last(0) && column.as_ref() == Some(self.time.column())
+        variable.is_none() && *read == PatternNavigation::Last(0) && column.as_ref() == Some(self.time.column())
     }
 }
 

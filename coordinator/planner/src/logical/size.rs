@@ -1,8 +1,8 @@
 //! Limits for the size of a plan: views, WITH, and expressions that repeat their arguments multiply it.
 
-use super::opaque::{self, Form};
+use super::opaque::{self, OpaqueOperation};
 use crate::text::diagnose::span_of;
-use crate::text::error::{PlannerError, Span};
+use crate::text::error::{PlannerError, SqlSpan};
 use crate::text::limits::{PARTS_MAX, too_large};
 use datafusion_common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion_expr::{Expr, LogicalPlan};
@@ -37,9 +37,9 @@ fn copies(expr: &Expr, at: usize) -> usize {
         Expr::Between(_) if at == 0 => 2,
         Expr::Case(case) if case.expr.is_some() && at == 0 => case.when_then_expr.len(),
         Expr::ScalarFunction(call) => match opaque::of(&call.func).map(|opaque| &opaque.form) {
-            Some(Form::NullIf) if at == 0 => 2,
-            Some(Form::Overlaps) => 8,
-            Some(Form::CastDigits { to: DataType::Time, .. }) => 3,
+            Some(OpaqueOperation::NullIf) if at == 0 => 2,
+            Some(OpaqueOperation::Overlaps) => 8,
+            Some(OpaqueOperation::CastDigits { to: DataType::Time, .. }) => 3,
             None if call.func.name() == "coalesce" && at + 1 < call.args.len() => 2,
             None if call.func.name() == "nullif" && at == 0 => 2,
             _ => 1,
@@ -50,7 +50,7 @@ fn copies(expr: &Expr, at: usize) -> usize {
 
 /// Rejects a plan that is too deep or too large after views and WITH are inlined. Each reference copies the view's
 /// plan, so the size can grow exponentially.
-pub fn plan(plan: &LogicalPlan, statement: Span) -> Result<(), PlannerError> {
+pub fn plan(plan: &LogicalPlan, statement: SqlSpan) -> Result<(), PlannerError> {
     fn fits(plan: &LogicalPlan, depth: usize, nodes: &mut usize) -> bool {
         *nodes += 1;
         let mut fit = depth < PLAN_DEPTH_MAX

@@ -14,7 +14,7 @@ use std::sync::{Arc, LazyLock};
 
 static ONLY: LazyLock<Arc<AggregateUDF>> = LazyLock::new(|| {
     let signature = Signature::any(1, Volatility::Immutable);
-    Arc::new(AggregateUDF::from(Only { signature }))
+    Arc::new(AggregateUDF::from(OnlyRowUdaf { signature }))
 });
 
 /// Ensures that each scalar subquery returns at most one row.
@@ -58,7 +58,7 @@ pub fn value(aggregate: &Aggregate) -> Option<&Expr> {
     fn argument(expr: &Expr) -> Option<&Expr> {
         match expr {
             Expr::Alias(alias) => argument(&alias.expr),
-            Expr::AggregateFunction(call) if call.func.inner().is::<Only>() => call.params.args.first(),
+            Expr::AggregateFunction(call) if call.func.inner().is::<OnlyRowUdaf>() => call.params.args.first(),
             _ => None,
         }
     }
@@ -69,11 +69,11 @@ pub fn value(aggregate: &Aggregate) -> Option<&Expr> {
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct Only {
+struct OnlyRowUdaf {
     signature: Signature,
 }
 
-impl AggregateUDFImpl for Only {
+impl AggregateUDFImpl for OnlyRowUdaf {
     fn name(&self) -> &str {
         "the only row of"
     }

@@ -2,7 +2,7 @@
 //! because no predicate may be pushed down past it.
 
 use super::nodes;
-use crate::text::error::Span;
+use crate::text::error::SqlSpan;
 use datafusion_common::{Column, DFSchemaRef, DataFusionError, JoinType, Result};
 use datafusion_expr::{Expr, LogicalPlan, UserDefinedLogicalNodeCore, build_join_schema};
 use std::cmp::Ordering;
@@ -13,18 +13,18 @@ use std::sync::Arc;
 
 /// The version that a row of the left side is joined with.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Versions {
+pub enum TemporalVersion {
     /// The version at the row's event time. The columns: the event time, and the start of each version.
     ByTime(Column, Column),
     /// The newest row of each primary key. Without a key, all rows are joined.
     Newest(Vec<Column>),
 }
 
-impl Versions {
+impl TemporalVersion {
     fn columns(&self) -> Vec<Column> {
         match self {
-            Versions::ByTime(left, right) => vec![left.clone(), right.clone()],
-            Versions::Newest(key) => key.clone(),
+            TemporalVersion::ByTime(left, right) => vec![left.clone(), right.clone()],
+            TemporalVersion::Newest(key) => key.clone(),
         }
     }
 }
@@ -38,11 +38,11 @@ pub struct TemporalNode {
     pub outer: bool,
     /// The equi-join keys, as pairs of left and right expressions.
     pub on: Vec<(Expr, Expr)>,
-    pub versions: Versions,
+    pub versions: TemporalVersion,
     /// Further conditions for a pair of rows.
     pub filter: Option<Expr>,
     pub schema: DFSchemaRef,
-    pub span: Span,
+    pub span: SqlSpan,
 }
 
 impl PartialOrd for TemporalNode {
@@ -76,8 +76,8 @@ impl UserDefinedLogicalNodeCore for TemporalNode {
 
     fn fmt_for_explain(&self, f: &mut fmt::Formatter) -> fmt::Result {
         match &self.versions {
-            Versions::ByTime(left_time, _) => write!(f, "TemporalJoin: as of {left_time}"),
-            Versions::Newest(_) => f.write_str("TemporalJoin: as of now"),
+            TemporalVersion::ByTime(left_time, _) => write!(f, "TemporalJoin: as of {left_time}"),
+            TemporalVersion::Newest(_) => f.write_str("TemporalJoin: as of now"),
         }
     }
 
@@ -87,9 +87,9 @@ impl UserDefinedLogicalNodeCore for TemporalNode {
         let columns: Vec<Expr> = exprs.by_ref().take(self.versions.columns().len()).collect();
         let columns = nodes::columns(columns)?;
         let versions = match (&self.versions, columns.as_slice()) {
-            (Versions::ByTime(..), [left, right]) => Versions::ByTime(left.clone(), right.clone()),
-            (Versions::ByTime(..), _) => return Err(broken()),
-            (Versions::Newest(_), _) => Versions::Newest(columns),
+            (TemporalVersion::ByTime(..), [left, right]) => TemporalVersion::ByTime(left.clone(), right.clone()),
+            (TemporalVersion::ByTime(..), _) => return Err(broken()),
+            (TemporalVersion::Newest(_), _) => TemporalVersion::Newest(columns),
         };
         let mut on = Vec::with_capacity(self.on.len());
         for _ in &self.on {

@@ -10,19 +10,19 @@ use super::temporal::TemporalNode;
 use super::ttl::TtlNode;
 use super::unnest::UnnestNode;
 use crate::functions::LIBRARY;
-use crate::text::error::{PlannerError, Span};
+use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_expr::{Expr, LogicalPlan, Sort};
 use ef_proto::function::Builtin;
 use std::any::Any;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Attribute {
+pub enum TimeAttributeKind {
     Event,
     Processing,
 }
 
 /// The time attribute of the column at `index` of `plan`, or the reason why it has none.
-pub fn attribute(plan: &LogicalPlan, index: usize) -> Result<Attribute, String> {
+pub fn attribute(plan: &LogicalPlan, index: usize) -> Result<TimeAttributeKind, String> {
     let name = plan.schema().field(index).name().clone();
     match plan {
         LogicalPlan::TableScan(scan) => {
@@ -34,10 +34,10 @@ pub fn attribute(plan: &LogicalPlan, index: usize) -> Result<Attribute, String> 
                 None => &table.columns[index],
             };
             if matches!(column.kind, ColumnKind::Proctime) {
-                return Ok(Attribute::Processing);
+                return Ok(TimeAttributeKind::Processing);
             }
             match &table.watermark {
-                Some(watermark) if watermark.column == column.field.name => Ok(Attribute::Event),
+                Some(watermark) if watermark.column == column.field.name => Ok(TimeAttributeKind::Event),
                 Some(watermark) => Err(format!(
                     "the watermark of table `{}` is on `{}`, not on `{name}`",
                     table.name, watermark.column
@@ -88,8 +88,8 @@ pub fn attribute(plan: &LogicalPlan, index: usize) -> Result<Attribute, String> 
                 let start = tvf.window_start_index();
                 return match index.checked_sub(start) {
                     Some(2) => Ok(match tvf.time {
-                        TimeAttribute::Event(_) => Attribute::Event,
-                        TimeAttribute::Processing(_) => Attribute::Processing,
+                        TimeAttribute::Event(_) => TimeAttributeKind::Event,
+                        TimeAttribute::Processing(_) => TimeAttributeKind::Processing,
                     }),
                     Some(_) => Err(format!("`{name}` is a window's bound; its time attribute is window_time")),
                     None => Err(format!("after a window function the time attribute is window_time, not `{name}`")),
@@ -98,8 +98,8 @@ pub fn attribute(plan: &LogicalPlan, index: usize) -> Result<Attribute, String> 
             if let Some(node) = extension.node.as_any().downcast_ref::<MatchNode>() {
                 let measure = index.checked_sub(node.partition_by.len());
                 return match (measure.is_some_and(|measure| node.is_time(measure)), &node.time) {
-                    (true, TimeAttribute::Event(_)) => Ok(Attribute::Event),
-                    (true, TimeAttribute::Processing(_)) => Ok(Attribute::Processing),
+                    (true, TimeAttribute::Event(_)) => Ok(TimeAttributeKind::Event),
+                    (true, TimeAttribute::Processing(_)) => Ok(TimeAttributeKind::Processing),
                     (false, _) => {
                         Err(format!("after MATCH_RECOGNIZE the time attribute is MATCH_ROWTIME(), not `{name}`"))
                     }
@@ -111,7 +111,7 @@ pub fn attribute(plan: &LogicalPlan, index: usize) -> Result<Attribute, String> 
                 let other = || {
                     format!("after {} the time attribute is `{}`, not `{name}`", node.operator.function(), time.name)
                 };
-                return (name == time.name).then_some(Attribute::Event).ok_or_else(other);
+                return (name == time.name).then_some(TimeAttributeKind::Event).ok_or_else(other);
             }
             match passing(extension.node.as_any()) {
                 Some((input, passed)) if index < passed => attribute(input, index),
@@ -123,16 +123,16 @@ pub fn attribute(plan: &LogicalPlan, index: usize) -> Result<Attribute, String> 
 }
 
 /// The time attribute that a sort orders by first, which is the only order a stream supports. Further sort keys may break ties.
-pub fn order(sort: &Sort) -> Option<(usize, Attribute)> {
+pub fn order(sort: &Sort) -> Option<(usize, TimeAttributeKind)> {
     let (by, others) = sort.expr.split_first()?;
     let Expr::Column(column) = &by.expr else { return None };
     let index = sort.input.schema().maybe_index_of_column(column).filter(|_| by.asc)?;
     let time = attribute(&sort.input, index).ok()?;
-    (others.is_empty() || time == Attribute::Event).then_some((index, time))
+    (others.is_empty() || time == TimeAttributeKind::Event).then_some((index, time))
 }
 
 /// The error for an ORDER BY that does not start with a time attribute.
-pub fn no_order(span: Span) -> PlannerError {
+pub fn no_order(span: SqlSpan) -> PlannerError {
     let hint = "accepted: ORDER BY the column of a WATERMARK, ascending, optionally followed by other columns; ORDER BY \
      … LIMIT n; otherwise a stream emits rows as they arrive: sort the output afterwards";
     PlannerError::new("ORDER BY without LIMIT is not supported", span).hint(hint)
@@ -146,7 +146,7 @@ fn passing(node: &dyn Any) -> Option<(&LogicalPlan, usize)> {
     called.or(joined).or(kept).or_else(|| node.downcast_ref::<UnnestNode>().map(|node| (&*node.input, node.passed())))
 }
 
-fn expression(expr: &Expr, input: &LogicalPlan) -> Result<Attribute, String> {
+fn expression(expr: &Expr, input: &LogicalPlan) -> Result<TimeAttributeKind, String> {
     match expr {
         Expr::Column(column) => match input.schema().index_of_column(column) {
             Ok(index) => attribute(input, index),
@@ -154,7 +154,7 @@ fn expression(expr: &Expr, input: &LogicalPlan) -> Result<Attribute, String> {
         },
         Expr::Alias(alias) => expression(&alias.expr, input),
         Expr::ScalarFunction(call) if call.func == LIBRARY.scalars[Builtin::CurrentTimestamp.name()] => {
-            Ok(Attribute::Processing)
+            Ok(TimeAttributeKind::Processing)
         }
         other => Err(format!("`{other}` is calculated, so it carries no watermark")),
     }

@@ -1,11 +1,11 @@
 //! User-defined functions (`CREATE FUNCTION`): their module's declarations, as DataFusion's planner sees them. The
-//! workers run them, and find them by [`Function::reference`].
+//! workers run them, and find them by [`CatalogFunction::reference`].
 
 use crate::contract::inspector::ModelInspector;
 use crate::functions::names;
-use crate::statement::dialect::Flink;
-use crate::text::error::{PlannerError, Span};
-use crate::text::name::Name;
+use crate::statement::dialect::FlinkDialect;
+use crate::text::error::{PlannerError, SqlSpan};
+use crate::text::name::SpannedName;
 use crate::text::types::{closed, parse_type};
 use arrow_schema::DataType as Arrow;
 use datafusion_common::{DataFusionError, Result};
@@ -22,13 +22,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// User-defined functions by lower-case name, since function names are case-insensitive.
-pub type Functions = BTreeMap<String, Arc<Function>>;
+pub type UserFunctionMap = BTreeMap<String, Arc<CatalogFunction>>;
 
 /// The prefix of a user-defined function's name in a rewritten query. Without it the name could be one of DataFusion's.
 const PREFIX: &str = "__own ";
 
 #[derive(Debug, PartialEq, Eq, Hash)]
-pub struct Function {
+pub struct CatalogFunction {
     /// The declared name.
     pub name: String,
     pub form: UdfKind,
@@ -43,7 +43,7 @@ pub struct Function {
 }
 
 /// Loads a function declared with `AS 'file.wasm'`, or `AS 'file.wasm#function'` if its name in the module differs.
-pub fn create(files: &dyn ModelInspector, name: &Name, source: &Name) -> Result<Function, PlannerError> {
+pub fn create(files: &dyn ModelInspector, name: &SpannedName, source: &SpannedName) -> Result<CatalogFunction, PlannerError> {
     let upper = name.text.to_uppercase();
     let taken = names::known_names().contains(&upper) && !names::yields(&upper);
     if taken {
@@ -80,7 +80,7 @@ pub fn create(files: &dyn ModelInspector, name: &Name, source: &Name) -> Result<
         _ if results.len() == 1 => results.remove(0).ty,
         _ => return Err(odd("result", &found.result, "one type is expected".into())),
     };
-    Ok(Function {
+    Ok(CatalogFunction {
         name: name.text.clone(),
         form: found.form,
         arguments: arguments.into_iter().map(|field| field.ty).collect(),
@@ -94,7 +94,7 @@ pub fn create(files: &dyn ModelInspector, name: &Name, source: &Name) -> Result<
 /// Parses a type list: `DOUBLE, STRING`, or `(word STRING, length INT)` if `named`.
 fn types(text: &str, named: bool) -> Result<Vec<Field>, String> {
     let read = || -> Result<Vec<Field>, ParserError> {
-        let mut parser = Parser::new(&Flink).try_with_sql(text)?;
+        let mut parser = Parser::new(&FlinkDialect).try_with_sql(text)?;
         let mut fields = Vec::new();
         if named {
             parser.expect_token(&Token::LParen)?;
@@ -127,44 +127,44 @@ pub fn called(name: &str) -> String {
 }
 
 /// The function that a rewritten query calls.
-fn named<'a>(name: &str, functions: &'a Functions) -> Option<&'a Arc<Function>> {
+fn named<'a>(name: &str, functions: &'a UserFunctionMap) -> Option<&'a Arc<CatalogFunction>> {
     functions.get(name.strip_prefix(PREFIX)?)
 }
 
-pub fn scalar(name: &str, functions: &Functions) -> Option<Arc<ScalarUDF>> {
+pub fn scalar(name: &str, functions: &UserFunctionMap) -> Option<Arc<ScalarUDF>> {
     let function = named(name, functions).filter(|function| function.form != UdfKind::Aggregate)?;
-    Some(Arc::new(ScalarUDF::from(Own::new(name, function))))
+    Some(Arc::new(ScalarUDF::from(UserFunctionAdapter::new(name, function))))
 }
 
-pub fn aggregate(name: &str, functions: &Functions) -> Option<Arc<AggregateUDF>> {
+pub fn aggregate(name: &str, functions: &UserFunctionMap) -> Option<Arc<AggregateUDF>> {
     let function = named(name, functions).filter(|function| function.form == UdfKind::Aggregate)?;
-    Some(Arc::new(AggregateUDF::from(Own::new(name, function))))
+    Some(Arc::new(AggregateUDF::from(UserFunctionAdapter::new(name, function))))
 }
 
 /// The user-defined function behind a call in a logical plan, if any.
-pub fn of_scalar(function: &ScalarUDF) -> Option<&Function> {
-    function.inner().downcast_ref::<Own>().map(|own| own.function.as_ref())
+pub fn of_scalar(function: &ScalarUDF) -> Option<&CatalogFunction> {
+    function.inner().downcast_ref::<UserFunctionAdapter>().map(|own| own.function.as_ref())
 }
 
-pub fn of_aggregate(function: &AggregateUDF) -> Option<&Function> {
-    function.inner().downcast_ref::<Own>().map(|own| own.function.as_ref())
+pub fn of_aggregate(function: &AggregateUDF) -> Option<&CatalogFunction> {
+    function.inner().downcast_ref::<UserFunctionAdapter>().map(|own| own.function.as_ref())
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct Own {
+struct UserFunctionAdapter {
     /// The name in the call. DataFusion adds an alias if a function's name differs from the name it was called by.
     name: String,
-    function: Arc<Function>,
+    function: Arc<CatalogFunction>,
     signature: Signature,
 }
 
-impl Own {
-    fn new(name: &str, function: &Arc<Function>) -> Own {
+impl UserFunctionAdapter {
+    fn new(name: &str, function: &Arc<CatalogFunction>) -> UserFunctionAdapter {
         let signature = match function.arguments.len() {
             0 => Signature::nullary(Volatility::Immutable),
             _ => Signature::user_defined(Volatility::Immutable),
         };
-        Own { name: name.into(), function: function.clone(), signature }
+        UserFunctionAdapter { name: name.into(), function: function.clone(), signature }
     }
 
     /// The declared argument types, if the given types can be implicitly cast to them.
@@ -180,7 +180,7 @@ impl Own {
     }
 }
 
-impl ScalarUDFImpl for Own {
+impl ScalarUDFImpl for UserFunctionAdapter {
     fn name(&self) -> &str {
         &self.name
     }
@@ -202,7 +202,7 @@ impl ScalarUDFImpl for Own {
     }
 }
 
-impl AggregateUDFImpl for Own {
+impl AggregateUDFImpl for UserFunctionAdapter {
     fn name(&self) -> &str {
         &self.name
     }
@@ -225,7 +225,7 @@ impl AggregateUDFImpl for Own {
 }
 
 /// The error for a scalar, aggregate or table function used where that kind is not allowed.
-pub fn misplaced(function: &Function, at: Span) -> PlannerError {
+pub fn misplaced(function: &CatalogFunction, at: SqlSpan) -> PlannerError {
     let name = &function.name;
     let (what, accepted) = match function.form {
         UdfKind::Table => {

@@ -6,7 +6,7 @@
 
 use super::nodes::below;
 use crate::text::diagnose::from_datafusion;
-use crate::text::error::{PlannerError, Span};
+use crate::text::error::{PlannerError, SqlSpan};
 use crate::text::types::closed;
 use arrow_schema::{Field as ArrowField, FieldRef, SchemaRef};
 use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
@@ -31,22 +31,22 @@ const ACCEPTED: &str =
 
 /// The placeholder table that represents an UNNEST until the join is resolved.
 #[derive(Debug)]
-pub struct Items {
+pub struct UnnestSource {
     /// The array or map to unnest, as an expression over the tables to the left.
     array: Expr,
     numbered: bool,
     schema: SchemaRef,
-    span: Span,
+    span: SqlSpan,
 }
 
-impl TableSource for Items {
+impl TableSource for UnnestSource {
     fn schema(&self) -> SchemaRef {
         self.schema.clone()
     }
 }
 
 /// Builds the scan of the placeholder table for an UNNEST.
-pub fn scan(array: Expr, numbered: bool, span: Span) -> Result<LogicalPlan> {
+pub fn scan(array: Expr, numbered: bool, span: SqlSpan) -> Result<LogicalPlan> {
     let ty = closed(&array.get_type(&DFSchema::empty())?)?;
     let Some(mut fields) = Unnest::items(&ty).filter(|fields| !fields.is_empty()) else {
         return Err(PlannerError::new(format!("UNNEST takes an array or a map, found {ty}"), span).into());
@@ -55,11 +55,11 @@ pub fn scan(array: Expr, numbered: bool, span: Span) -> Result<LogicalPlan> {
         fields.push(Field::new("ORDINALITY", DataType::Int32, false));
     }
     let schema = Schema::new(fields).to_arrow();
-    LogicalPlanBuilder::scan("UNNEST", Arc::new(Items { array, numbered, schema, span }), None)?.build()
+    LogicalPlanBuilder::scan("UNNEST", Arc::new(UnnestSource { array, numbered, schema, span }), None)?.build()
 }
 
 /// Projects `columns` and repeats each row `times` times.
-pub fn repeated(plan: LogicalPlan, mut columns: Vec<Expr>, times: Expr, span: Span) -> Result<LogicalPlan> {
+pub fn repeated(plan: LogicalPlan, mut columns: Vec<Expr>, times: Expr, span: SqlSpan) -> Result<LogicalPlan> {
     columns.push(times.alias(ARRAY));
     let input = LogicalPlanBuilder::from(plan).project(columns)?.build()?;
     let node = UnnestNode::try_new(input, Column::new_unqualified(ARRAY), vec![], false, false, span)?;
@@ -72,17 +72,17 @@ pub fn resolve(plan: LogicalPlan) -> Result<LogicalPlan, PlannerError> {
         LogicalPlan::Join(join) if items_of(&join.right).is_some() => node(join).map(Transformed::yes),
         other => Ok(Transformed::no(other)),
     });
-    let plan = resolved.map_err(|error| from_datafusion(error, Span::UNKNOWN))?.data;
+    let plan = resolved.map_err(|error| from_datafusion(error, SqlSpan::UNKNOWN))?.data;
     let mut left = None;
     let found = plan.apply_with_subqueries(|plan| {
         if let LogicalPlan::TableScan(scan) = plan
-            && let Some(items) = scan.source.downcast_ref::<Items>()
+            && let Some(items) = scan.source.downcast_ref::<UnnestSource>()
         {
             left = Some(items.span);
         }
         Ok(TreeNodeRecursion::Continue)
     });
-    found.map_err(|error| from_datafusion(error, Span::UNKNOWN))?;
+    found.map_err(|error| from_datafusion(error, SqlSpan::UNKNOWN))?;
     match left {
         Some(span) => Err(PlannerError::new("UNNEST that joins no table", span).hint(ACCEPTED)),
         None => Ok(plan),
@@ -90,7 +90,7 @@ pub fn resolve(plan: LogicalPlan) -> Result<LogicalPlan, PlannerError> {
 }
 
 /// The UNNEST that a join input scans, looking through aliases and projections.
-fn items_of(plan: &LogicalPlan) -> Option<&Items> {
+fn items_of(plan: &LogicalPlan) -> Option<&UnnestSource> {
     match plan {
         LogicalPlan::SubqueryAlias(alias) => items_of(&alias.input),
         LogicalPlan::Projection(projection) => items_of(&projection.input),
@@ -143,7 +143,7 @@ pub struct UnnestNode {
     /// WITH ORDINALITY: the last column is the item's position, starting at 1.
     pub numbered: bool,
     pub schema: DFSchemaRef,
-    pub span: Span,
+    pub span: SqlSpan,
 }
 
 impl UnnestNode {
@@ -153,7 +153,7 @@ impl UnnestNode {
         added: Vec<(Option<TableReference>, FieldRef)>,
         outer: bool,
         numbered: bool,
-        span: Span,
+        span: SqlSpan,
     ) -> Result<UnnestNode> {
         let at = input.schema().index_of_column(&array)?;
         if at + 1 != input.schema().fields().len() {

@@ -4,7 +4,7 @@
 //! A qualified common column still means the column of that table. The rewrite of the syntax tree marks qualified names
 //! by a call that only this module knows.
 
-use crate::contract::edition::{Edition, since};
+use crate::contract::edition::{PlannerEdition, since};
 use crate::text::build;
 use arrow_schema::DataType as Arrow;
 use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
@@ -23,7 +23,7 @@ const NAME: &str = "column of a table";
 
 static OF_TABLE: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
     let signature = Signature::any(1, Volatility::Immutable);
-    Arc::new(ScalarUDF::from(OfTable { signature }))
+    Arc::new(ScalarUDF::from(QualifiedColumnMarker { signature }))
 });
 
 /// Marks a qualified name.
@@ -59,7 +59,7 @@ pub fn resolve(plan: LogicalPlan) -> Result<LogicalPlan> {
         let inside = |subquery: LogicalPlan| subquery.transform_up_with_subqueries(|node| unmark(node, Some(&schema)));
         let node = unmark(node.map_subqueries(inside)?.data, Some(&schema))?.data;
         match &node {
-            LogicalPlan::Join(join) if is_merging(&node) && since(Edition::Second) => {
+            LogicalPlan::Join(join) if is_merging(&node) && since(PlannerEdition::Second) => {
                 merged(join, &node).map(Transformed::yes)
             }
             _ => match selected {
@@ -161,11 +161,11 @@ fn merged(join: &Join, node: &LogicalPlan) -> Result<LogicalPlan> {
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct OfTable {
+struct QualifiedColumnMarker {
     signature: Signature,
 }
 
-impl ScalarUDFImpl for OfTable {
+impl ScalarUDFImpl for QualifiedColumnMarker {
     fn name(&self) -> &str {
         NAME
     }

@@ -18,16 +18,16 @@ pub fn by_name(name: &str) -> Option<Arc<WindowUDF>> {
         "last_value" => ("last_value", Signature::any(1, Volatility::Immutable)),
         _ => return None,
     };
-    Some(Arc::new(WindowUDF::from(Function { name, signature })))
+    Some(Arc::new(WindowUDF::from(WindowFunctionStub { name, signature })))
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct Function {
+struct WindowFunctionStub {
     name: &'static str,
     signature: Signature,
 }
 
-impl WindowUDFImpl for Function {
+impl WindowUDFImpl for WindowFunctionStub {
     fn name(&self) -> &str {
         self.name
     }

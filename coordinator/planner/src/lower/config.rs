@@ -1,9 +1,9 @@
 //! The SET options and the check of their values. Options of the runtime are only checked here; coordinator and workers
 //! read them from the plan as text. Those of [`job_config`] are parsed by the same code in both places.
 
-use crate::bind::bound::Setting;
+use crate::bind::bound::SessionSetting;
 use crate::contract::options::PlanOptions;
-use crate::text::error::{PlannerError, Span, edit_distance};
+use crate::text::error::{PlannerError, SqlSpan, edit_distance};
 use ef_proto::connector::lookup::{CAPACITY_DEFAULT, TIMEOUT_MS_DEFAULT};
 use ef_proto::connector::{MEMORY_ACCEPTED, SinkConnector, parse_duration_ms, parse_memory_bytes, parse_state_memory};
 use ef_proto::job_config::{self, ConfigError, JobConfig};
@@ -58,7 +58,7 @@ fn is_memory(text: &str) -> bool {
 
 /// The settings that the planner uses.
 #[derive(Debug, PartialEq)]
-pub struct Settings {
+pub struct PlannerSettings {
     pub name: String,
     /// Whether the plan is the part of a divided job that runs at a site.
     pub at_site: bool,
@@ -77,10 +77,10 @@ pub struct Settings {
     pub lookup_timeout_ms: u64,
 }
 
-impl Settings {
+impl PlannerSettings {
     /// Parses the file's SET options, with the caller's options as defaults.
-    pub fn parse(config: &BTreeMap<String, Setting>, options: &PlanOptions) -> Result<Settings, PlannerError> {
-        for (key, Setting { value, span }) in config {
+    pub fn parse(config: &BTreeMap<String, SessionSetting>, options: &PlanOptions) -> Result<PlannerSettings, PlannerError> {
+        for (key, SessionSetting { value, span }) in config {
             if job_config::KEYS.contains(&key.as_str()) {
                 continue;
             }
@@ -89,7 +89,7 @@ impl Settings {
             if !accepts(value.trim()) {
                 // A value that is not a secret reference may be the secret itself, so show neither the value nor its line.
                 let (found, span) = match *expected {
-                    REFERENCE => ("something else".into(), Span::UNKNOWN),
+                    REFERENCE => ("something else".into(), SqlSpan::UNKNOWN),
                     _ => (format!("'{value}'"), *span),
                 };
                 let message = format!("SET '{key}': found {found}");
@@ -98,7 +98,7 @@ impl Settings {
         }
         let texts = config.iter().map(|(key, setting)| (key.clone(), setting.value.clone())).collect();
         let job = JobConfig::parse(&texts).map_err(|ConfigError { key, found, accepted }| {
-            let span = config.get(&key).map_or(Span::UNKNOWN, |setting| setting.span);
+            let span = config.get(&key).map_or(SqlSpan::UNKNOWN, |setting| setting.span);
             PlannerError::new(format!("SET '{key}': found {found}"), span).hint(format!("accepted: {accepted}"))
         })?;
         let get = |key: &str| config.get(key).map(|setting| setting.value.trim());
@@ -107,7 +107,7 @@ impl Settings {
         let at_site = options.cut.as_ref().is_some_and(|cut| !cut.is_top());
         // The caller's parallelism applies only to the top tier.
         let asked = options.parallelism.filter(|_| !at_site);
-        let settings = Settings {
+        let settings = PlannerSettings {
             name: get("pipeline.name").unwrap_or(&options.name).to_string(),
             at_site,
             parallelism: asked.or(set).unwrap_or(1).max(1),
@@ -126,8 +126,8 @@ impl Settings {
         };
         // A SET that the caller overrides is checked too, because the file may run without the override.
         let max = settings.max_parallelism;
-        let place = config.get("parallelism.default").map_or(Span::UNKNOWN, |setting| setting.span);
-        for (found, span) in set.map(|set| (set, place)).into_iter().chain([(settings.parallelism, Span::UNKNOWN)]) {
+        let place = config.get("parallelism.default").map_or(SqlSpan::UNKNOWN, |setting| setting.span);
+        for (found, span) in set.map(|set| (set, place)).into_iter().chain([(settings.parallelism, SqlSpan::UNKNOWN)]) {
             if found > u32::from(max) {
                 let message = format!("parallelism {found} is more than the {max} key groups");
                 let hint = format!("accepted: 1 to {max}, or a larger SET 'pipeline.max-parallelism'");
@@ -145,9 +145,9 @@ pub fn known() -> impl Iterator<Item = &'static str> {
 
 /// A notice for each option without effect, with the closest known key. Values are not shown: one may be a secret with a
 /// misspelt key.
-pub fn notices(config: &BTreeMap<String, Setting>) -> Vec<String> {
+pub fn notices(config: &BTreeMap<String, SessionSetting>) -> Vec<String> {
     let unknown = config.iter().filter(|(key, _)| !known().any(|known| known == key.as_str()));
-    let notice = |(key, setting): (&String, &Setting)| {
+    let notice = |(key, setting): (&String, &SessionSetting)| {
         let lower = key.to_lowercase();
         let distance = |known: &&str| edit_distance(known, &lower);
         let near = known().min_by_key(distance).filter(|near| distance(near) <= (key.chars().count() / 6).max(2));
@@ -259,7 +259,7 @@ pub fn for_sites(config: &mut BTreeMap<String, String>, operators: &[PlanOperato
 }
 
 /// The known options as the runtime reads them: trimmed, with one name for each value.
-pub fn normalised(config: BTreeMap<String, Setting>) -> BTreeMap<String, String> {
+pub fn normalised(config: BTreeMap<String, SessionSetting>) -> BTreeMap<String, String> {
     let value = |key: &str, value: String| match (key, value.trim().to_ascii_lowercase().as_str()) {
         ("state.backend", "hashmap") => "memory".to_string(),
         ("state.backend" | "tier" | "exchange.compression" | "restart-strategy.type", value) => value.to_string(),

@@ -11,65 +11,65 @@ pub mod place;
 pub mod relation;
 pub mod spread;
 
-use crate::bind::bound::Bound;
+use crate::bind::bound::BoundScript;
 use crate::contract::options::PlanOptions;
-use crate::replace::bridges::Bridges;
-use crate::replace::meaning::Meanings;
-use crate::text::error::{PlannerError, Span, internal};
+use crate::replace::bridges::PlannedBridges;
+use crate::replace::meaning::StateMeanings;
+use crate::text::error::{PlannerError, SqlSpan, internal};
 use ef_proto::connector::DeferredOptions;
 use ef_proto::function::module;
 use ef_proto::placement::Tier;
 use ef_proto::plan::Plan;
-use graph::{Graph, id, narrow, time_zone};
+use graph::{OperatorGraph, id, narrow, time_zone};
 use place::cut;
-use relation::Lowering;
-use relation::side::SideOutputs;
-use relation::sink::Sinks;
-use relation::source::Sources;
+use relation::RelationLowering;
+use relation::side_outputs::SideOutputs;
+use relation::sink::SinkLowering;
+use relation::source::SourceLowering;
 use std::collections::BTreeMap;
 
 /// The lowered plan of one part of a job.
-pub struct Lowered {
+pub struct LoweredPlan {
     pub plan: Plan,
     /// The tiers that run parts of the job.
     pub tiers: Vec<Tier>,
     /// The bridges between the parts.
-    pub bridges: Bridges,
+    pub bridges: PlannedBridges,
     /// The meaning of each stateful operator, for all parts of the job.
-    pub meanings: Meanings,
+    pub meanings: StateMeanings,
 }
 
-pub fn lower(bound: Bound, options: &PlanOptions) -> Result<Lowered, PlannerError> {
-    let settings = config::Settings::parse(&bound.config, options)?;
+pub fn lower(bound: BoundScript, options: &PlanOptions) -> Result<LoweredPlan, PlannerError> {
+    let settings = config::PlannerSettings::parse(&bound.config, options)?;
     if bound.inserts.is_empty() {
         let what = "nothing to run: the file has no INSERT INTO statement and no final SELECT";
         // Include the output of DESCRIBE and SHOW in the error.
         let shown: String = bound.notices.iter().map(|notice| format!("{notice}\n")).collect();
-        return Err(PlannerError::new(format!("{shown}{what}"), Span::UNKNOWN));
+        return Err(PlannerError::new(format!("{shown}{what}"), SqlSpan::UNKNOWN));
     }
-    let mut lowering = Lowering {
-        sources: Sources::new(&bound.inserts, &bound.catalog, &settings, options.cut.as_ref())?,
+    let mut lowering = RelationLowering {
+        sources: SourceLowering::new(&bound.inserts, &bound.catalog, &settings, options.cut.as_ref())?,
         settings: &settings,
-        graph: Graph::default(),
+        graph: OperatorGraph::default(),
         sides: SideOutputs::default(),
         places: BTreeMap::new(),
         filtered: false,
         versions: None,
         versioned: false,
     };
-    let mut sinks = Sinks::default();
+    let mut sinks = SinkLowering::default();
     let mut statements = Vec::new();
     for insert in &bound.inserts {
         let rel = lowering.plan(&insert.plan).map_err(|error| error.or_at(insert.span))?;
         sinks.add(insert, rel, &mut lowering.graph).map_err(|error| error.or_at(insert.span))?;
         statements.resize(lowering.graph.nodes.len(), insert.span);
     }
-    let Lowering { mut graph, sources, sides, places, .. } = lowering;
+    let RelationLowering { mut graph, sources, sides, places, .. } = lowering;
     sides.connect(&sources, &bound.catalog, &mut graph, &mut sinks)?;
     let mut declared = sources.constraints();
     declared.extend(places);
     declared.extend(sinks.finish(&bound.catalog, settings.state_ttl_ms.filter(|ms| *ms > 0), &mut graph)?);
-    statements.resize(graph.nodes.len(), Span::UNKNOWN);
+    statements.resize(graph.nodes.len(), SqlSpan::UNKNOWN);
     if let Some(zone) = &bound.catalog.zone {
         time_zone::localize(&mut graph, zone)?;
     }
@@ -115,8 +115,8 @@ pub fn lower(bound: Bound, options: &PlanOptions) -> Result<Lowered, PlannerErro
         earlier: Vec::new(),
     };
     plan.validate().map_err(internal)?;
-    let cut::Part { tiers, bridges, meanings, .. } = part;
-    Ok(Lowered { plan, tiers, bridges, meanings })
+    let cut::JobPartGraph { tiers, bridges, meanings, .. } = part;
+    Ok(LoweredPlan { plan, tiers, bridges, meanings })
 }
 
 fn digest_of(reference: &str) -> String {

@@ -2,7 +2,7 @@
 //! DataFusion would choose nanoseconds, which end in 2262 and differ from the types of sinks. Also casts decimals mixed
 //! with doubles to doubles, where DataFusion would choose a decimal, which lacks their range.
 
-use crate::contract::edition::{Edition, since};
+use crate::contract::edition::{PlannerEdition, since};
 use arrow_schema::{DataType as Arrow, TimeUnit};
 use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_common::{DFSchema, Result};
@@ -67,7 +67,7 @@ fn compared(expr: &mut Expr) -> Vec<&mut Expr> {
             None => vec![],
         },
         Expr::BinaryExpr(both)
-            if matches!(both.op, Operator::IsDistinctFrom | Operator::IsNotDistinctFrom) && since(Edition::Second) =>
+            if matches!(both.op, Operator::IsDistinctFrom | Operator::IsNotDistinctFrom) && since(PlannerEdition::Second) =>
         {
             vec![&mut both.left, &mut both.right]
         }
@@ -94,7 +94,7 @@ fn as_doubles(places: Vec<&mut Expr>, schema: &DFSchema) -> bool {
 fn takes_one_type(function: &str) -> bool {
     match function {
         "coalesce" | "ef_greatest" | "ef_least" => true,
-        "ef_make_array" | "ef_between_symmetric" => since(Edition::Second),
+        "ef_make_array" | "ef_between_symmetric" => since(PlannerEdition::Second),
         _ => false,
     }
 }

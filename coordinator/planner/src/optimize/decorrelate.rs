@@ -4,14 +4,14 @@
 //!
 //! A subquery is evaluated once for each distinct combination of the outer columns that it reads, called its domain.
 //! The domain is joined with the subquery's input table, every later operator forwards the domain's columns, and the
-//! outer query is joined with the result on these columns. [`compared`] has already rewritten all other subqueries to
+//! outer query is joined with the result on these columns. [`subquery_predicates`] has already rewritten all other subqueries to
 //! scalar ones. A `LATERAL` table is handled the same way, but all of its rows are joined.
 
-use super::compared;
-use crate::contract::edition::{Edition, since};
+use super::subquery_predicates;
+use crate::contract::edition::{PlannerEdition, since};
 use crate::logical::nodes::WindowTvf;
 use crate::logical::size;
-use crate::text::error::Span;
+use crate::text::error::SqlSpan;
 use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion_common::{Column, DFSchema, JoinType, NullEquality, Result, not_impl_err};
 use datafusion_expr::expr_rewriter::NamePreserver;
@@ -33,7 +33,7 @@ pub fn plan(plan: LogicalPlan, all: bool) -> Result<LogicalPlan> {
                 // Only LATERAL reads the left side. Other outer references belong to the enclosing query, even if a
                 // table there has the same name.
                 let domain = match is_lateral(&join.right) {
-                    true => Domain::of(&join.right, &join.left, count)?,
+                    true => CorrelationDomain::of(&join.right, &join.left, count)?,
                     false => None,
                 };
                 let Some(domain) = domain else { return Ok(Transformed::no(node)) };
@@ -41,7 +41,7 @@ pub fn plan(plan: LogicalPlan, all: bool) -> Result<LogicalPlan> {
             }
             _ => return Ok(Transformed::no(node)),
         };
-        if !node.expressions().iter().any(compared::has_subquery) {
+        if !node.expressions().iter().any(subquery_predicates::has_subquery) {
             return Ok(Transformed::no(node));
         }
         let mut joined = input.as_ref().clone();
@@ -53,7 +53,7 @@ pub fn plan(plan: LogicalPlan, all: bool) -> Result<LogicalPlan> {
             let replaced = expr.transform_up(|expr| match expr {
                 Expr::ScalarSubquery(subquery) => {
                     count += 1;
-                    let Some(domain) = Domain::of(&subquery.subquery, &input, count)? else {
+                    let Some(domain) = CorrelationDomain::of(&subquery.subquery, &input, count)? else {
                         // The subquery refers to a query further out. Turn it into a join, where that query will
                         // resolve its columns.
                         if !subquery.subquery.all_out_ref_exprs().is_empty() {
@@ -80,14 +80,14 @@ pub fn plan(plan: LogicalPlan, all: bool) -> Result<LogicalPlan> {
         };
         let replaced = match &node {
             LogicalPlan::Filter(filter) => {
-                let condition = replace(compared::condition(filter.predicate.clone(), input.schema(), all)?)?;
+                let condition = replace(subquery_predicates::condition(filter.predicate.clone(), input.schema(), all)?)?;
                 let columns = input.schema().columns().into_iter().map(Expr::Column);
                 LogicalPlanBuilder::from(joined).filter(condition)?.project(columns)?.build()?
             }
             _ => {
                 let exprs = node.expressions().into_iter().map(|expr| {
                     let name = names.save(&expr);
-                    replace(name.restore(compared::value(expr, input.schema())?))
+                    replace(name.restore(subquery_predicates::value(expr, input.schema())?))
                 });
                 let mut exprs = exprs.collect::<Result<Vec<Expr>>>()?;
                 match &node {
@@ -116,17 +116,17 @@ fn is_lateral(plan: &LogicalPlan) -> bool {
 
 /// Checks the plan's size limit, because each domain contains another copy of the outer query.
 fn fitting(plan: LogicalPlan) -> Result<LogicalPlan> {
-    size::plan(&plan, Span::UNKNOWN)?;
+    size::plan(&plan, SqlSpan::UNKNOWN)?;
     Ok(plan)
 }
 
 pub fn has_subquery(plan: &LogicalPlan) -> Result<bool> {
-    plan.exists(|node| Ok(node.expressions().iter().any(compared::is_left_over)))
+    plan.exists(|node| Ok(node.expressions().iter().any(subquery_predicates::is_left_over)))
 }
 
 /// Whether DataFusion's rules lose rows of a subquery.
 pub fn loses_rows(plan: &LogicalPlan) -> Result<bool> {
-    has(plan, compared::has_total)
+    has(plan, subquery_predicates::has_total)
 }
 
 fn has(plan: &LogicalPlan, is_wanted: fn(&Expr) -> bool) -> Result<bool> {
@@ -147,18 +147,18 @@ fn has_its_columns(node: &LogicalPlan) -> bool {
 
 /// Whether DataFusion's rules have correctly removed all subqueries of the plan.
 pub fn is_done(before: &LogicalPlan, after: &LogicalPlan) -> Result<bool> {
-    let reads_outside = has(before, compared::excludes)?;
+    let reads_outside = has(before, subquery_predicates::excludes)?;
     let mut is_done = true;
     after.apply_with_subqueries(|node| {
         is_done &= match node {
             LogicalPlan::Join(join) => {
                 let is_marked = matches!(join.join_type, JoinType::LeftMark | JoinType::RightMark);
-                let lacks_rows = join.null_aware && reads_outside && !has_windows(join) && since(Edition::Second);
+                let lacks_rows = join.null_aware && reads_outside && !has_windows(join) && since(PlannerEdition::Second);
                 !is_marked && !lacks_rows
             }
             _ => true,
         };
-        is_done &= !node.expressions().iter().any(compared::is_left_over) && has_its_columns(node);
+        is_done &= !node.expressions().iter().any(subquery_predicates::is_left_over) && has_its_columns(node);
         Ok(TreeNodeRecursion::Continue)
     })?;
     Ok(is_done)
@@ -175,15 +175,15 @@ fn has_windows(join: &Join) -> bool {
 }
 
 /// The distinct values of the outer columns that a correlated subquery reads.
-struct Domain {
+struct CorrelationDomain {
     /// The outer columns, each with its unique name in the domain.
     columns: Vec<(Column, String)>,
     plan: LogicalPlan,
 }
 
-impl Domain {
+impl CorrelationDomain {
     /// The subquery's domain, or None if it reads no column of `outer`.
-    fn of(subquery: &LogicalPlan, outer: &LogicalPlan, number: usize) -> Result<Option<Domain>> {
+    fn of(subquery: &LogicalPlan, outer: &LogicalPlan, number: usize) -> Result<Option<CorrelationDomain>> {
         let mut columns: Vec<(Column, String)> = Vec::new();
         for expr in subquery.all_out_ref_exprs() {
             if let Expr::OuterReferenceColumn(_, column) = expr
@@ -199,7 +199,7 @@ impl Domain {
         }
         let named = columns.iter().map(|(column, name)| Expr::Column(column.clone()).alias(name));
         let plan = LogicalPlanBuilder::from(outer.clone()).project(named)?.distinct()?.build()?;
-        Ok(Some(Domain { columns, plan }))
+        Ok(Some(CorrelationDomain { columns, plan }))
     }
 
     /// Joins the outer rows with the subquery. Returns the plan and the expression for the subquery's value.

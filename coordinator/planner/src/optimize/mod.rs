@@ -6,9 +6,9 @@
 //! expressions below filters (sources decode whole columns anyway).
 
 pub mod align;
-pub mod compared;
+pub mod subquery_predicates;
 pub mod decorrelate;
-pub mod equal;
+pub mod join_keys;
 
 use crate::logical::{opaque, size};
 use datafusion_common::config::ConfigOptions;
@@ -69,7 +69,7 @@ fn by_rules(plan: LogicalPlan, local: bool) -> Result<LogicalPlan> {
         Arc::new(ReplaceDistinctWithAggregate::new()),
         Arc::new(DecorrelatePredicateSubquery::new()),
         Arc::new(ScalarSubqueryToJoin::new()),
-        Arc::new(equal::ExtractEqual::default()),
+        Arc::new(join_keys::ExtractEqual::default()),
         Arc::new(EliminateDuplicatedExpr::new()),
         Arc::new(EliminateCrossJoin::new()),
         Arc::new(EliminateOuterJoin::new()),
@@ -78,7 +78,7 @@ fn by_rules(plan: LogicalPlan, local: bool) -> Result<LogicalPlan> {
         Arc::new(OptimizeProjections::new()),
     ];
     let config = OptimizerContext::new_with_config_options(OPTIONS.clone()).without_query_execution_start_time();
-    equal::finish(Optimizer::with_rules(rules).optimize(plan, &config, |_, _| {})?, &config)
+    join_keys::finish(Optimizer::with_rules(rules).optimize(plan, &config, |_, _| {})?, &config)
 }
 
 /// The planner's options: Flink's names keep their case, decimal literals are exact, strings are plain Utf8.

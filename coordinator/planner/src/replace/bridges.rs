@@ -8,10 +8,10 @@ use ef_proto::schema::{Field, Schema};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-pub type Bridges = BTreeMap<OperatorId, Bridge>;
+pub type PlannedBridges = BTreeMap<OperatorId, PlannedBridge>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Bridge {
+pub struct PlannedBridge {
     /// The bridge's columns. NOT NULL means that the job would fail if rows of an earlier revision had no value for the column.
     pub columns: Schema,
     /// The origins of its rows, each with the target tier.
@@ -23,9 +23,9 @@ pub struct Bridge {
 }
 
 /// A hash of the bridges' ids and columns, to check that parent and site agree on what is sent. Never 0.
-pub fn fingerprint(bridges: &Bridges) -> u64 {
+pub fn fingerprint(bridges: &PlannedBridges) -> u64 {
     let column = |field: &Field| format!("{}: {}", field.name, field.ty);
-    let bridge = |(id, bridge): (&OperatorId, &Bridge)| {
+    let bridge = |(id, bridge): (&OperatorId, &PlannedBridge)| {
         format!("{id} {:?}", bridge.columns.fields.iter().map(column).collect::<Vec<_>>())
     };
     hash_bytes(bridges.iter().map(bridge).collect::<Vec<_>>().join("\n").as_bytes()).max(1)
@@ -33,15 +33,15 @@ pub fn fingerprint(bridges: &Bridges) -> u64 {
 
 /// Whether a new bridge continues an old one: it feeds all remaining tables of the old one, and no other old bridge
 /// feeds them. Adding or removing a table makes no difference.
-pub fn goes_on(old: (&Bridges, &Bridge), new: (&Bridges, &Bridge)) -> bool {
+pub fn goes_on(old: (&PlannedBridges, &PlannedBridge), new: (&PlannedBridges, &PlannedBridge)) -> bool {
     let ((all_old, old), (all_new, new)) = (old, new);
-    let meets = |a: &Bridge, b: &Bridge| a.from == b.from && !a.tables.is_disjoint(&b.tables);
-    let alone = |all: &Bridges, one: &Bridge| all.values().filter(|other| meets(other, one)).count() == 1;
+    let meets = |a: &PlannedBridge, b: &PlannedBridge| a.from == b.from && !a.tables.is_disjoint(&b.tables);
+    let alone = |all: &PlannedBridges, one: &PlannedBridge| all.values().filter(|other| meets(other, one)).count() == 1;
     meets(old, new) && (old.tables == new.tables || alone(all_old, new) && alone(all_new, old))
 }
 
 /// The bridges of the old revision, with operator ids replaced by those of the new operators that inherit their state.
-pub fn inherited(mut old: Bridges, heirs: &[StateInheritance]) -> Bridges {
+pub fn inherited(mut old: PlannedBridges, heirs: &[StateInheritance]) -> PlannedBridges {
     for bridge in old.values_mut() {
         let heir =
             |from: &String| heirs.iter().fold(from.clone(), |t, h| t.replace(&h.old.to_string(), &h.new.to_string()));
@@ -51,16 +51,16 @@ pub fn inherited(mut old: Bridges, heirs: &[StateInheritance]) -> Bridges {
 }
 
 /// Maps the ids of new bridges that continue an old bridge under a different id to that old id.
-pub fn continued(old: &Bridges, new: &Bridges) -> BTreeMap<OperatorId, OperatorId> {
+pub fn continued(old: &PlannedBridges, new: &PlannedBridges) -> BTreeMap<OperatorId, OperatorId> {
     // The producing operator has a new id, but the bridge is the only one with the same origin and target tables.
-    let only = |of: &Bridges, other: &Bridges, bridge: &Bridge| {
-        let same = |(id, one): &(&OperatorId, &Bridge)| {
+    let only = |of: &PlannedBridges, other: &PlannedBridges, bridge: &PlannedBridge| {
+        let same = |(id, one): &(&OperatorId, &PlannedBridge)| {
             !other.contains_key(id) && one.from == bridge.from && one.tables == bridge.tables
         };
         let mut found = of.iter().filter(same).map(|(id, _)| *id);
         found.next().filter(|_| found.next().is_none())
     };
-    let before = |(id, bridge): (&OperatorId, &Bridge)| {
+    let before = |(id, bridge): (&OperatorId, &PlannedBridge)| {
         if let Some(old_id) = only(old, new, bridge)
             && only(new, old, bridge) == Some(*id)
         {

@@ -14,7 +14,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-pub type Meanings = BTreeMap<OperatorId, Meaning>;
+pub type StateMeanings = BTreeMap<OperatorId, StateMeaning>;
 
 /// The output column names of operators, by operator id.
 pub type ColumnNames = BTreeMap<OperatorId, Vec<String>>;
@@ -22,14 +22,14 @@ pub type ColumnNames = BTreeMap<OperatorId, Vec<String>>;
 /// Describes what an operator's state contains, independently of the operator's id. Standalone binaries store it in
 /// their state directories, so a new field needs `#[serde(default)]`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Meaning {
+pub struct StateMeaning {
     /// The operator's function, without its keys and aggregates.
     pub what: String,
     /// The inputs by the origin of their rows.
-    pub inputs: BTreeMap<String, Input>,
+    pub inputs: BTreeMap<String, InputLineage>,
     /// The output layout: `keys` key columns, then the aggregates in `parts`, then further columns up to a total of `columns`.
     pub keys: usize,
-    pub parts: Vec<Part>,
+    pub parts: Vec<AggregateMeaning>,
     pub columns: usize,
     /// Whether the aggregates are emitted as partial results.
     pub is_partial: bool,
@@ -44,7 +44,7 @@ pub struct Meaning {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Input {
+pub struct InputLineage {
     /// The side of a join: 0 is left, 1 is right.
     pub number: usize,
     /// The columns from which keys and time are computed. All columns, if the operator stores rows.
@@ -56,7 +56,7 @@ pub struct Input {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Part {
+pub struct AggregateMeaning {
     pub call: AggregateCall,
     /// A label: `AVG(temperature)`.
     pub name: String,
@@ -65,11 +65,11 @@ pub struct Part {
 }
 
 /// The quality of a match: the same conditions, the same target tables, the number of aggregates that continue.
-type Rank = (bool, bool, usize);
+type MatchRank = (bool, bool, usize);
 
 /// The operators of this part that inherit state from the old revision. Operators that exist in both revisions are not
 /// listed: they keep all their state.
-pub fn heirs(old: (&Plan, &Meanings), new: (&Plan, &Meanings)) -> Vec<StateInheritance> {
+pub fn heirs(old: (&Plan, &StateMeanings), new: (&Plan, &StateMeanings)) -> Vec<StateInheritance> {
     let here = |heir: &mut StateInheritance| {
         let (Some(was), Some(is)) = (old.0.operator(heir.old), new.0.operator(heir.new)) else { return false };
         // Compare the aggregates as planned for this part, where a ROW has only the fields that are read.
@@ -87,7 +87,7 @@ pub fn heirs(old: (&Plan, &Meanings), new: (&Plan, &Meanings)) -> Vec<StateInher
 /// The operators of all parts that inherit state, and the names under which their columns cross bridges. Rows of the
 /// old revision may still be buffered at a bridge, so an inherited column keeps its name, and a new one gets a name
 /// that was never used. `names` are the old revision's names.
-pub fn go_on(old: &Meanings, new: &Meanings, names: &ColumnNames) -> (Vec<StateInheritance>, ColumnNames) {
+pub fn go_on(old: &StateMeanings, new: &StateMeanings, names: &ColumnNames) -> (Vec<StateInheritance>, ColumnNames) {
     let mut all: ColumnNames = names.clone();
     all.retain(|id, _| new.contains_key(id));
     let heirs = pairs(old, new);
@@ -110,8 +110,8 @@ pub fn go_on(old: &Meanings, new: &Meanings, names: &ColumnNames) -> (Vec<StateI
     (heirs, all)
 }
 
-impl Meaning {
-    fn width(&self, part: &Part) -> usize {
+impl StateMeaning {
+    fn width(&self, part: &AggregateMeaning) -> usize {
         if self.is_partial { part.call.state_types().len() } else { 1 }
     }
 
@@ -122,10 +122,10 @@ impl Meaning {
     }
 }
 
-fn pairs(old: &Meanings, new: &Meanings) -> Vec<StateInheritance> {
+fn pairs(old: &StateMeanings, new: &StateMeanings) -> Vec<StateInheritance> {
     let before = old.iter().filter(|(id, _)| !new.contains_key(id));
     let after = || new.iter().filter(|(id, _)| !old.contains_key(id));
-    let mut fits: Vec<(Rank, StateInheritance)> =
+    let mut fits: Vec<(MatchRank, StateInheritance)> =
         before.flat_map(|was| after().filter_map(move |is| fit((*was.0, was.1), (*is.0, is.1)))).collect();
     fits.sort_by_key(|(rank, _)| Reverse(*rank));
     let mut heirs: Vec<StateInheritance> = Vec::new();
@@ -144,7 +144,7 @@ fn pairs(old: &Meanings, new: &Meanings) -> Vec<StateInheritance> {
 
 /// Removes heirs that would get updates from a different operator than before, because that operator cannot retract
 /// what they have counted. [`ef_proto::plan::Plan::severed`] checks whether the rest fits together.
-fn settled(old: &Meanings, new: &Meanings, mut heirs: Vec<StateInheritance>) -> Vec<StateInheritance> {
+fn settled(old: &StateMeanings, new: &StateMeanings, mut heirs: Vec<StateInheritance>) -> Vec<StateInheritance> {
     loop {
         let stands = |heir: &&StateInheritance| {
             let (was, is) = (&old[&heir.old], &new[&heir.new]);
@@ -162,10 +162,10 @@ fn settled(old: &Meanings, new: &Meanings, mut heirs: Vec<StateInheritance>) -> 
     }
 }
 
-fn fit((old, was): (OperatorId, &Meaning), (new, is): (OperatorId, &Meaning)) -> Option<(Rank, StateInheritance)> {
+fn fit((old, was): (OperatorId, &StateMeaning), (new, is): (OperatorId, &StateMeaning)) -> Option<(MatchRank, StateInheritance)> {
     let both = || is.inputs.iter().filter_map(|(from, input)| Some((input, was.inputs.get(from)?)));
     // Each join side must keep one of its origins, or it would inherit the state of another table.
-    let stays = |input: &Input| both().any(|(now, _)| now.number == input.number);
+    let stays = |input: &InputLineage| both().any(|(now, _)| now.number == input.number);
     let same_place = (&was.what, was.is_updated) == (&is.what, is.is_updated)
         && both().next().is_some()
         && is.inputs.values().all(stays)
@@ -202,7 +202,7 @@ fn fit((old, was): (OperatorId, &Meaning), (new, is): (OperatorId, &Meaning)) ->
 }
 
 /// Whether a new aggregate computes the same as an old one.
-fn goes_on(was: &Part, is: &Part) -> bool {
+fn goes_on(was: &AggregateMeaning, is: &AggregateMeaning) -> bool {
     let mut both = is.of.iter().filter_map(|(from, now)| Some((now, was.of.get(from)?)));
     alike(&was.call, &is.call) && both.all(|(now, then)| now == then)
 }

@@ -1,6 +1,6 @@
 //! Rejects syntax that parses but is not supported, naming the construct and its position, before anything is rewritten.
 
-use super::named::unknown;
+use super::named_windows::unknown;
 use crate::functions::LIBRARY;
 use crate::functions::names::is_aggregate;
 use crate::logical::time::no_order;

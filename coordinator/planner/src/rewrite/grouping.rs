@@ -1,8 +1,8 @@
 //! GROUPING SETS, ROLLUP and CUBE: a SELECT for each set of columns, joined by UNION ALL. Columns that a set lacks are NULL
 //! there.
 
-use super::spelling::Spelling;
-use crate::contract::edition::{Edition, since};
+use super::normalizer::ExprNormalizer;
+use crate::contract::edition::{PlannerEdition, since};
 use crate::functions::names::is_aggregate;
 use crate::text::build::{self, cast, unnamed};
 use crate::text::error::PlannerError;
@@ -17,7 +17,7 @@ use std::ops::ControlFlow;
 /// Maximum number of grouping sets, enough for a CUBE of six columns.
 const SETS_MAX: usize = 64;
 
-type Set = Vec<Expr>;
+type GroupingSetExprs = Vec<Expr>;
 
 pub fn expand(body: &mut SetExpr) -> Result<(), PlannerError> {
     let select = match body {
@@ -35,7 +35,7 @@ pub fn expand(body: &mut SetExpr) -> Result<(), PlannerError> {
     if !exprs.iter().any(|expr| has_sets(expr) || is_empty(expr)) {
         return Ok(());
     }
-    let mut sets: Vec<Set> = vec![vec![]];
+    let mut sets: Vec<GroupingSetExprs> = vec![vec![]];
     for expr in exprs {
         let more = match expr {
             Expr::GroupingSets(sets) => sets.clone(),
@@ -57,7 +57,7 @@ pub fn expand(body: &mut SetExpr) -> Result<(), PlannerError> {
             return Err(unsupported(message, select.group_by.span(), "accepted: CUBE of six columns"));
         }
     }
-    let spelling = Spelling::new(select);
+    let spelling = ExprNormalizer::new(select);
     let all: HashSet<Expr> = sets.iter().flatten().map(|expr| spelling.of(expr)).collect();
     let mut selects = sets.iter().map(|set| of_set(select, set, &sets, &all, &spelling));
     let Some(first) = selects.next() else { return Ok(()) };
@@ -71,7 +71,7 @@ pub fn expand(body: &mut SetExpr) -> Result<(), PlannerError> {
     Ok(())
 }
 
-fn of_set(select: &Select, set: &Set, sets: &[Set], all: &HashSet<Expr>, spelling: &Spelling) -> SetExpr {
+fn of_set(select: &Select, set: &GroupingSetExprs, sets: &[GroupingSetExprs], all: &HashSet<Expr>, spelling: &ExprNormalizer) -> SetExpr {
     let mut select = select.clone();
     select.group_by = GroupByExpr::Expressions(set.clone(), vec![]);
     // Alias each column, so that it keeps its name where it is replaced by NULL.
@@ -90,7 +90,7 @@ fn of_set(select: &Select, set: &Set, sets: &[Set], all: &HashSet<Expr>, spellin
     }
     let grouped = set.iter().map(|expr| spelling.of(expr)).collect();
     let written = sets.iter().flatten().filter(|expr| !set.contains(expr)).collect();
-    let mut nulls = Nulls { spelling, all, grouped, written, subqueries: 0, within: 0, aggregates: false };
+    let mut nulls = UngroupedToNull { spelling, all, grouped, written, subqueries: 0, within: 0, aggregates: false };
     let _ = select.projection.visit(&mut nulls);
     let _ = select.having.visit(&mut nulls);
     if set.is_empty() && !nulls.aggregates {
@@ -101,8 +101,8 @@ fn of_set(select: &Select, set: &Set, sets: &[Set], all: &HashSet<Expr>, spellin
 }
 
 /// Replaces the expressions that only other sets group by with NULL, except inside aggregates and the set's own expressions.
-struct Nulls<'a> {
-    spelling: &'a Spelling,
+struct UngroupedToNull<'a> {
+    spelling: &'a ExprNormalizer,
     /// The normalized expressions of all sets (`all`) and of this set (`grouped`).
     all: &'a HashSet<Expr>,
     grouped: HashSet<Expr>,
@@ -114,7 +114,7 @@ struct Nulls<'a> {
     aggregates: bool,
 }
 
-impl VisitorMut for Nulls<'_> {
+impl VisitorMut for UngroupedToNull<'_> {
     type Break = ();
 
     fn pre_visit_query(&mut self, _: &mut Query) -> ControlFlow<()> {
@@ -146,7 +146,7 @@ impl VisitorMut for Nulls<'_> {
     }
 }
 
-impl Nulls<'_> {
+impl UngroupedToNull<'_> {
     fn is_missing(&self, expr: &Expr) -> bool {
         if self.subqueries > 0 {
             return self.written.contains(expr);
@@ -173,7 +173,7 @@ fn keeps_arguments(expr: &Expr) -> Option<bool> {
     let name = function.name.to_string().to_lowercase();
     match name.as_str() {
         "grouping" | "grouping_id" => Some(false),
-        "listagg" if !since(Edition::Second) => None,
+        "listagg" if !since(PlannerEdition::Second) => None,
         _ => is_aggregate(&name).then_some(true),
     }
 }

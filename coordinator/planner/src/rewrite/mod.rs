@@ -8,23 +8,23 @@ pub mod call;
 pub mod check;
 pub mod group_window;
 pub mod grouping;
-pub mod named;
+pub mod named_windows;
 pub mod pattern;
-pub mod places;
+pub mod name_spans;
 pub mod recognize;
 pub mod rewriter;
-pub mod rows;
+pub mod row_subqueries;
 pub mod sets;
 pub mod similar;
-pub mod spelling;
+pub mod normalizer;
 pub mod table;
 pub mod table_call;
 pub mod ttl;
 pub mod using;
 pub mod version;
 
-use crate::logical::catalog::Catalog;
-use crate::logical::opaque::{self, Form};
+use crate::logical::catalog::SqlCatalog;
+use crate::logical::opaque::{self, OpaqueOperation};
 use crate::logical::udf;
 use crate::statement::table_functions::TABLE_FUNCTIONS;
 use crate::statement::ttl::STATE_TTL;
@@ -39,15 +39,15 @@ use datafusion_sql::sqlparser::ast::{
 };
 use ef_proto::function::module;
 use ef_proto::secret::names_site;
-use places::Places;
-use rewriter::{Rewriter, visit};
+use name_spans::NameSpans;
+use rewriter::{QueryRewriter, visit};
 use std::collections::HashSet;
 use std::ops::ControlFlow;
-pub use table_call::{Argument, ArgumentValue, TableCall};
+pub use table_call::{TableCallArgument, ArgumentValue, TableCall};
 
 /// Rewrites a query. Returns its table function calls and the positions of its names.
-pub fn query(query: &mut Query, catalog: &Catalog) -> Result<(Vec<TableCall>, Places), PlannerError> {
-    let mut rewriter = Rewriter { own: catalog.functions.clone(), ttls: catalog.ttls.clone(), ..Rewriter::default() };
+pub fn query(query: &mut Query, catalog: &SqlCatalog) -> Result<(Vec<TableCall>, NameSpans), PlannerError> {
+    let mut rewriter = QueryRewriter { own: catalog.functions.clone(), ttls: catalog.ttls.clone(), ..QueryRewriter::default() };
     visit(query, &mut rewriter)?;
     Ok((rewriter.calls, rewriter.places))
 }
@@ -70,8 +70,8 @@ pub fn constant(query: &mut Query, error: &PlannerError) -> bool {
 }
 
 /// Rewrites an expression of a DDL statement: no subqueries, no aggregates.
-pub fn expression(expr: &mut Expr, catalog: &Catalog) -> Result<(), PlannerError> {
-    let mut rewriter = Rewriter { own: catalog.functions.clone(), scalar_only: true, ..Rewriter::default() };
+pub fn expression(expr: &mut Expr, catalog: &SqlCatalog) -> Result<(), PlannerError> {
+    let mut rewriter = QueryRewriter { own: catalog.functions.clone(), scalar_only: true, ..QueryRewriter::default() };
     visit(expr, &mut rewriter)
 }
 
@@ -88,7 +88,7 @@ fn flow(result: Result<(), PlannerError>) -> Flow {
     }
 }
 
-impl VisitorMut for Rewriter {
+impl VisitorMut for QueryRewriter {
     type Break = Box<PlannerError>;
 
     fn pre_visit_query(&mut self, query: &mut Query) -> Flow {
@@ -113,8 +113,8 @@ impl VisitorMut for Rewriter {
     }
 
     fn pre_visit_select(&mut self, select: &mut Select) -> Flow {
-        let checked = named::replace(select).and_then(|()| check::select(select)).and_then(|()| version::check(select));
-        let checked = checked.and_then(|()| rows::replace(select));
+        let checked = named_windows::replace(select).and_then(|()| check::select(select)).and_then(|()| version::check(select));
+        let checked = checked.and_then(|()| row_subqueries::replace(select));
         if let Err(error) = checked.and_then(|()| group_window::replace(select)) {
             return fail(error);
         }
@@ -169,7 +169,7 @@ fn opaque(expr: &mut Expr) -> Result<(), PlannerError> {
             let literal = matches!(input.as_ref(), Expr::Value(_)) && place.is_none();
             let Some(to) = types::from_sql(data_type).filter(|_| !literal) else { return Ok(()) };
             let safe = *kind == CastKind::TryCast;
-            (Form::Cast { to, safe }, vec![input.as_ref().clone()], place.unwrap_or(at))
+            (OpaqueOperation::Cast { to, safe }, vec![input.as_ref().clone()], place.unwrap_or(at))
         }
         Expr::Like { any: false, expr: input, pattern, escape_char, .. }
         | Expr::ILike { any: false, expr: input, pattern, escape_char, .. } => {
@@ -184,7 +184,7 @@ fn opaque(expr: &mut Expr) -> Result<(), PlannerError> {
             };
             let args = vec![input.as_ref().clone(), pattern.as_ref().clone()];
             let case_insensitive = matches!(expr, Expr::ILike { .. });
-            (Form::Like { escape, case_insensitive }, args, at)
+            (OpaqueOperation::Like { escape, case_insensitive }, args, at)
         }
         Expr::Like { .. } | Expr::ILike { .. } => {
             return Err(PlannerError::new("LIKE ANY is not supported", at).hint("accepted: LIKE, OR"));
@@ -230,7 +230,7 @@ fn output_names(items: &[SelectItem]) -> Vec<Option<String>> {
     names.collect()
 }
 
-impl Rewriter {
+impl QueryRewriter {
     fn table_factor(&mut self, factor: &mut TableFactor) -> Result<(), PlannerError> {
         let at = factor.span();
         let (rows, alias) = match factor {
@@ -338,7 +338,7 @@ impl Rewriter {
                 *alias = None;
             }
             visit(&mut input, self)?;
-            let args = vec![Argument { parameter: "TTL", value: ArgumentValue::Number(ttl.ms), span: ttl.span }];
+            let args = vec![TableCallArgument { parameter: "TTL", value: ArgumentValue::Number(ttl.ms), span: ttl.span }];
             let call = TableCall { args, ..TableCall::new(STATE_TTL, input, ttl.span) };
             *factor = self.replace(call, Some(alias));
         }
@@ -358,7 +358,7 @@ impl Rewriter {
 
     fn before(&mut self, expr: &mut Expr) -> Result<(), PlannerError> {
         let at = expr.span();
-        if let Some(same) = rows::as_in(expr) {
+        if let Some(same) = row_subqueries::as_in(expr) {
             *expr = same;
         }
         match expr {

@@ -1,6 +1,6 @@
 //! The parsed clauses of a MATCH_RECOGNIZE.
 
-use crate::logical::pattern::Read;
+use crate::logical::pattern::PatternNavigation;
 use datafusion_sql::sqlparser::ast::{Expr, Ident};
 use ef_proto::plan::MatchSkipStrategy;
 
@@ -8,13 +8,13 @@ use ef_proto::plan::MatchSkipStrategy;
 pub const ITEM: &str = "__ef_item_";
 
 #[derive(Clone, Debug)]
-pub struct Recognize {
+pub struct MatchRecognizeClause {
     pub partition_by: Vec<Ident>,
     pub order_by: Ident,
     /// The order of rows with equal times.
-    pub ties: Vec<Tie>,
-    pub variables: Vec<Variable>,
-    pub items: Vec<Item>,
+    pub ties: Vec<ParsedTieBreak>,
+    pub variables: Vec<ParsedPatternVariable>,
+    pub items: Vec<ParsedPatternItem>,
     pub measures: Vec<(Expr, Ident)>,
     pub skip: MatchSkipStrategy,
     pub skip_variable: Option<usize>,
@@ -22,14 +22,14 @@ pub struct Recognize {
 }
 
 #[derive(Clone, Debug)]
-pub struct Tie {
+pub struct ParsedTieBreak {
     pub column: Ident,
     pub descending: bool,
     pub nulls_first: bool,
 }
 
 #[derive(Clone, Debug)]
-pub struct Variable {
+pub struct ParsedPatternVariable {
     pub name: String,
     pub least: u32,
     pub most: Option<u32>,
@@ -39,10 +39,10 @@ pub struct Variable {
 }
 
 #[derive(Clone, Debug)]
-pub struct Item {
+pub struct ParsedPatternItem {
     /// The variable whose rows are read. None: all rows of the match.
     pub variable: Option<usize>,
-    pub read: Read,
+    pub read: PatternNavigation,
     /// An expression over the columns of the table, or the call of an aggregate.
     pub expr: Expr,
 }

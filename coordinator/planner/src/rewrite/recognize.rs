@@ -3,10 +3,10 @@
 //! column that represents the item.
 
 use super::call::nulls_are_least;
-use super::pattern::{ITEM, Item, Recognize, Tie, Variable};
-use super::rewriter::{Rewriter, visit};
+use super::pattern::{ITEM, ParsedPatternItem, MatchRecognizeClause, ParsedTieBreak, ParsedPatternVariable};
+use super::rewriter::{QueryRewriter, visit};
 use crate::functions::LIBRARY;
-use crate::logical::pattern::Read;
+use crate::logical::pattern::PatternNavigation;
 use crate::statement::tokens::{INPUT, WITHIN};
 use crate::text::build::{arguments, call};
 use crate::text::error::{PlannerError, near};
@@ -24,7 +24,7 @@ const PATTERNS: &str =
     "accepted: variables one after the other, each with ?, *, +, {n}, {n,}, {n,m}, or with these followed by ?";
 
 /// Splits a MATCH_RECOGNIZE into its table and the rest.
-pub fn recognize(factor: TableFactor, rewriter: &mut Rewriter) -> Result<(TableFactor, Recognize), PlannerError> {
+pub fn recognize(factor: TableFactor, rewriter: &mut QueryRewriter) -> Result<(TableFactor, MatchRecognizeClause), PlannerError> {
     let at = factor.span();
     let TableFactor::MatchRecognize {
         table,
@@ -61,7 +61,7 @@ pub fn recognize(factor: TableFactor, rewriter: &mut Rewriter) -> Result<(TableF
         let mut by = by.clone();
         nulls_are_least(&mut by);
         let descending = by.options.asc == Some(false);
-        Ok::<_, PlannerError>(Tie {
+        Ok::<_, PlannerError>(ParsedTieBreak {
             column: column(&by.expr)?,
             descending,
             nulls_first: by.options.nulls_first != Some(false),
@@ -70,7 +70,7 @@ pub fn recognize(factor: TableFactor, rewriter: &mut Rewriter) -> Result<(TableF
     let ties = ties.iter().map(tie).collect::<Result<_, _>>()?;
     let mut variables = Vec::new();
     sequence(&pattern, at, &mut variables)?;
-    if let Some(Variable { name, greedy: true, .. }) = variables.last() {
+    if let Some(ParsedPatternVariable { name, greedy: true, .. }) = variables.last() {
         let error =
             PlannerError::new(format!("the pattern ends with `{name}`, which may take rows without end"), span(at));
         return Err(error.hint(format!("accepted: `{name}` with ? after its quantifier, or another variable after it")));
@@ -80,7 +80,7 @@ pub fn recognize(factor: TableFactor, rewriter: &mut Rewriter) -> Result<(TableF
             PlannerError::new("every variable of the pattern may be left out, so that it fits no rows", span(at));
         return Err(error.hint("accepted: at least one variable that needs a row, as in PATTERN (a b?)"));
     }
-    let position = |name: &Ident, variables: &[Variable]| {
+    let position = |name: &Ident, variables: &[ParsedPatternVariable]| {
         let at = variables.iter().position(|variable| variable.name == name.value);
         at.ok_or_else(|| {
             let known = variables.iter().map(|variable| variable.name.as_str());
@@ -100,7 +100,7 @@ pub fn recognize(factor: TableFactor, rewriter: &mut Rewriter) -> Result<(TableF
         return Err(error.hint("accepted: AFTER MATCH SKIP PAST LAST ROW, SKIP TO NEXT ROW, or a later variable"));
     }
     let names: Vec<String> = variables.iter().map(|variable| variable.name.clone()).collect();
-    let mut reader = Reader { variables: &names, order_by: &order_by, items: Vec::new(), is_unit: false };
+    let mut reader = PatternItemCollector { variables: &names, order_by: &order_by, items: Vec::new(), is_unit: false };
     let (mut within_ms, mut table) = (None, *table);
     for definition in symbols {
         let mut condition = definition.definition;
@@ -131,13 +131,13 @@ pub fn recognize(factor: TableFactor, rewriter: &mut Rewriter) -> Result<(TableF
     let mut items = reader.items;
     items.iter_mut().try_for_each(|item| visit(&mut item.expr, rewriter))?;
     let recognize =
-        Recognize { partition_by, order_by, ties, variables, items, measures: made, skip, skip_variable, within_ms };
+        MatchRecognizeClause { partition_by, order_by, ties, variables, items, measures: made, skip, skip_variable, within_ms };
     Ok((table, recognize))
 }
 
 type TokenSpan = datafusion_sql::sqlparser::tokenizer::Span;
 
-fn sequence(pattern: &MatchRecognizePattern, at: TokenSpan, into: &mut Vec<Variable>) -> Result<(), PlannerError> {
+fn sequence(pattern: &MatchRecognizePattern, at: TokenSpan, into: &mut Vec<ParsedPatternVariable>) -> Result<(), PlannerError> {
     use MatchRecognizePattern::{Alternation, Concat, Exclude, Group, Permute, Repetition, Symbol};
     let mut variable = |symbol: &MatchRecognizeSymbol, least: u32, most: Option<u32>, greedy: bool| {
         let MatchRecognizeSymbol::Named(name) = symbol else {
@@ -152,7 +152,7 @@ fn sequence(pattern: &MatchRecognizePattern, at: TokenSpan, into: &mut Vec<Varia
         }
         // As in Flink, a fixed number of rows and `?` are not greedy.
         let greedy = greedy && most != Some(least) && (least, most) != (0, Some(1));
-        into.push(Variable { name: name.value.clone(), least, most, greedy, condition: None });
+        into.push(ParsedPatternVariable { name: name.value.clone(), least, most, greedy, condition: None });
         Ok(())
     };
     match pattern {
@@ -194,21 +194,21 @@ fn sequence(pattern: &MatchRecognizePattern, at: TokenSpan, into: &mut Vec<Varia
 }
 
 /// Collects the items that an expression reads from a match.
-struct Reader<'a> {
+struct PatternItemCollector<'a> {
     variables: &'a [String],
     order_by: &'a Ident,
-    items: Vec<Item>,
+    items: Vec<ParsedPatternItem>,
     /// Whether the next identifier is the time unit of TIMESTAMPDIFF or TIMESTAMPADD rather than a column.
     is_unit: bool,
 }
 
-impl Reader<'_> {
+impl PatternItemCollector<'_> {
     /// Registers an item and returns the column that represents it.
-    fn item(&mut self, variable: Option<usize>, read: Read, expr: Expr) -> Expr {
+    fn item(&mut self, variable: Option<usize>, read: PatternNavigation, expr: Expr) -> Expr {
         let at = expr.span();
-        let is_it = |item: &Item| (item.variable, item.read, &item.expr) == (variable, read, &expr);
+        let is_it = |item: &ParsedPatternItem| (item.variable, item.read, &item.expr) == (variable, read, &expr);
         let number = self.items.iter().position(is_it).unwrap_or_else(|| {
-            self.items.push(Item { variable, read, expr });
+            self.items.push(ParsedPatternItem { variable, read, expr });
             self.items.len() - 1
         });
         Expr::Identifier(Ident::with_span(at, format!("{ITEM}{number}")))
@@ -255,7 +255,7 @@ impl Reader<'_> {
             Expr::Identifier(_) | Expr::CompoundIdentifier(_) => {
                 let mut column = expr.clone();
                 let variable = self.variable_of(&mut column)?;
-                return Ok(Some(self.item(variable, Read::Last(0), column)));
+                return Ok(Some(self.item(variable, PatternNavigation::Last(0), column)));
             }
             Expr::Function(function) => function,
             _ => return Ok(None),
@@ -279,10 +279,10 @@ impl Reader<'_> {
                 };
                 let mut value = args.and_then(|args| args.into_iter().next()).ok_or_else(usage)?;
                 let variable = self.variable_of(&mut value)?;
-                let read = if name == "FIRST" { Read::First(offset) } else { Read::Last(offset) };
+                let read = if name == "FIRST" { PatternNavigation::First(offset) } else { PatternNavigation::Last(offset) };
                 Some(self.item(variable, read, value))
             }
-            "MATCH_ROWTIME" => Some(self.item(None, Read::Last(0), Expr::Identifier(self.order_by.clone()))),
+            "MATCH_ROWTIME" => Some(self.item(None, PatternNavigation::Last(0), Expr::Identifier(self.order_by.clone()))),
             "MATCH_PROCTIME" => Some(call(Ident::with_span(at, "PROCTIME"), vec![])),
             "PREV" | "NEXT" | "CLASSIFIER" | "MATCH_NUMBER" => {
                 return Err(unsupported(name, at, "accepted: LAST(a.column, 1) for the row before, FIRST, aggregates"));
@@ -302,14 +302,14 @@ impl Reader<'_> {
                 }
                 let mut aggregate = Expr::Function(function);
                 let variable = self.variable_of(&mut aggregate)?.or(all_of);
-                Some(self.item(variable, Read::Aggregate, aggregate))
+                Some(self.item(variable, PatternNavigation::Aggregate, aggregate))
             }
             _ => None,
         })
     }
 }
 
-impl VisitorMut for Reader<'_> {
+impl VisitorMut for PatternItemCollector<'_> {
     type Break = Box<PlannerError>;
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Self::Break> {

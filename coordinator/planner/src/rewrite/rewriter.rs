@@ -1,26 +1,26 @@
 //! The state of the rewrite of one query.
 
-use super::places::Places;
+use super::name_spans::NameSpans;
 use super::table_call::{TableCall, named};
-use crate::logical::udf::Functions;
-use crate::statement::ttl::Ttls;
+use crate::logical::udf::UserFunctionMap;
+use crate::statement::ttl::StateTtlHints;
 use crate::text::error::PlannerError;
 use datafusion_sql::sqlparser::ast::{TableAlias, TableFactor, VisitMut, VisitorMut};
 
 #[derive(Default)]
-pub struct Rewriter {
+pub struct QueryRewriter {
     pub calls: Vec<TableCall>,
-    pub places: Places,
+    pub places: NameSpans,
     pub scalar_only: bool,
-    pub own: Functions,
-    pub ttls: Ttls,
+    pub own: UserFunctionMap,
+    pub ttls: StateTtlHints,
     /// Whether the visitor has entered the top-level query, so that further queries are subqueries.
     pub is_inside: bool,
     /// Output column names of the enclosing SELECTs. None: the column keeps its name.
     pub names: Vec<Vec<Option<String>>>,
 }
 
-impl Rewriter {
+impl QueryRewriter {
     /// Records a table function call and returns the placeholder table that refers to it.
     pub fn replace(&mut self, call: TableCall, alias: Option<TableAlias>) -> TableFactor {
         let name = TableCall::reference(self.calls.len());

@@ -1,9 +1,9 @@
 //! Rewrites `EXCEPT ALL` and `INTERSECT ALL` to table calls over two queries. DataFusion would plan them as joins,
 //! which do not count duplicates.
 
-use super::rewriter::{Rewriter, visit};
+use super::rewriter::{QueryRewriter, visit};
 use super::table_call::TableCall;
-use crate::statement::dialect::Flink;
+use crate::statement::dialect::FlinkDialect;
 use crate::text::error::PlannerError;
 use crate::text::token::span;
 use datafusion_sql::sqlparser::ast::{Query, SetExpr, SetOperator, SetQuantifier, Spanned, TableFactor};
@@ -12,7 +12,7 @@ use datafusion_sql::sqlparser::parser::Parser;
 pub const EXCEPT_ALL: &str = "EXCEPT ALL";
 pub const INTERSECT_ALL: &str = "INTERSECT ALL";
 
-pub fn replace(body: &mut SetExpr, rewriter: &mut Rewriter) -> Result<(), PlannerError> {
+pub fn replace(body: &mut SetExpr, rewriter: &mut QueryRewriter) -> Result<(), PlannerError> {
     let at = span(body.span());
     let SetExpr::SetOperation { op, set_quantifier, left, right } = body else { return Ok(()) };
     let function = match (&op, &set_quantifier) {
@@ -42,7 +42,7 @@ pub fn replace(body: &mut SetExpr, rewriter: &mut Rewriter) -> Result<(), Planne
     let (input, other) = (side(left)?, side(right)?);
     let call = TableCall { other: Some(other), ..TableCall::new(function, input, at) };
     let factor = rewriter.replace(call, None);
-    let query = Parser::new(&Flink).try_with_sql(&format!("SELECT * FROM {factor}")).and_then(|mut p| p.parse_query());
+    let query = Parser::new(&FlinkDialect).try_with_sql(&format!("SELECT * FROM {factor}")).and_then(|mut p| p.parse_query());
     *body = *query.map_err(|error| PlannerError::new(error.to_string(), at))?.body;
     Ok(())
 }

@@ -1,17 +1,17 @@
 //! Table functions in FROM: `f(TABLE t, …)` with positional or named arguments becomes a [`TableCall`].
 
-use super::rewriter::{Rewriter, visit};
-use super::table_call::{Argument, ArgumentValue, TableCall, named};
+use super::rewriter::{QueryRewriter, visit};
+use super::table_call::{TableCallArgument, ArgumentValue, TableCall, named};
 use crate::statement::table_functions::{ParameterKind, TABLE_FUNCTIONS, TableFunction};
 use crate::statement::tokens::TABLE_ARGUMENT;
 use crate::text::build::arguments;
-use crate::text::error::{PlannerError, Span};
+use crate::text::error::{PlannerError, SqlSpan};
 use crate::text::token::span;
 use datafusion_sql::sqlparser::ast::{
     Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, ObjectName, Spanned, TableFactor,
 };
 
-impl Rewriter {
+impl QueryRewriter {
     /// Parses `f(TABLE t, …)` with positional or named arguments.
     pub fn table_call(&mut self, expr: &Expr) -> Result<TableCall, PlannerError> {
         let at = span(expr.span());
@@ -25,7 +25,7 @@ impl Rewriter {
                 PlannerError::new(format!("table function `{}` does not exist", function.name), at).hint(accepted)
             );
         };
-        let wrong = |message: String, at: Span| Err(PlannerError::new(message, at).hint(shape.usage));
+        let wrong = |message: String, at: SqlSpan| Err(PlannerError::new(message, at).hint(shape.usage));
         let FunctionArguments::List(list) = &function.args else {
             return wrong(format!("{name} without arguments"), at);
         };
@@ -93,7 +93,7 @@ impl Rewriter {
                     Err(message) => return wrong(message, at),
                 },
             };
-            call.args.push(Argument { parameter, value, span: at });
+            call.args.push(TableCallArgument { parameter, value, span: at });
         }
         if !call.partition_by.is_empty() && name.ends_with("_CHANGELOG") {
             return wrong(format!("PARTITION BY in {name}"), at);

@@ -1,7 +1,7 @@
 //! Calls in FROM that are extracted from the syntax tree and planned separately.
 
-use super::pattern::Recognize;
-use crate::text::error::Span;
+use super::pattern::MatchRecognizeClause;
+use crate::text::error::SqlSpan;
 use datafusion_sql::sqlparser::ast::{Ident, ObjectName, ObjectNamePart, TableAlias, TableFactor};
 
 /// A table function or MATCH_RECOGNIZE in FROM, or a set operation. In the syntax tree it is replaced by a
@@ -13,16 +13,16 @@ pub struct TableCall {
     pub input: TableFactor,
     /// The right side of a set operation.
     pub other: Option<TableFactor>,
-    pub recognize: Option<Box<Recognize>>,
+    pub recognize: Option<Box<MatchRecognizeClause>>,
     pub partition_by: Vec<Ident>,
     /// The arguments after the table.
-    pub args: Vec<Argument>,
-    pub span: Span,
+    pub args: Vec<TableCallArgument>,
+    pub span: SqlSpan,
 }
 
 impl TableCall {
     /// A call of `function` with the table `input` as its only argument.
-    pub fn new(function: &str, input: TableFactor, span: Span) -> TableCall {
+    pub fn new(function: &str, input: TableFactor, span: SqlSpan) -> TableCall {
         let function = function.into();
         TableCall { function, input, other: None, recognize: None, partition_by: vec![], args: vec![], span }
     }
@@ -41,11 +41,11 @@ impl TableCall {
 }
 
 #[derive(Clone, Debug)]
-pub struct Argument {
+pub struct TableCallArgument {
     /// The name of the parameter that the argument fills.
     pub parameter: &'static str,
     pub value: ArgumentValue,
-    pub span: Span,
+    pub span: SqlSpan,
 }
 
 #[derive(Clone, Debug)]

@@ -26,7 +26,7 @@ pub fn name(select: &mut Select) {
             *expr = Expr::CompoundIdentifier(vec![table.clone(), name.clone()]);
         }
     };
-    Names { change: add_table, depth: 0 }.select(select);
+    NameVisitor { change: add_table, depth: 0 }.select(select);
 }
 
 fn common(join: &Join) -> &[ObjectName] {
@@ -54,13 +54,13 @@ fn named(factor: &TableFactor) -> Option<Ident> {
 }
 
 /// Changes names in a query. `change` also gets whether the name is in a subquery.
-struct Names<F> {
+struct NameVisitor<F> {
     change: F,
     /// The current subquery nesting depth.
     depth: usize,
 }
 
-impl<F: FnMut(&mut Expr, bool)> VisitorMut for Names<F> {
+impl<F: FnMut(&mut Expr, bool)> VisitorMut for NameVisitor<F> {
     type Break = ();
 
     fn pre_visit_query(&mut self, _query: &mut Query) -> ControlFlow<()> {
@@ -79,7 +79,7 @@ impl<F: FnMut(&mut Expr, bool)> VisitorMut for Names<F> {
     }
 }
 
-impl<F: FnMut(&mut Expr, bool)> Names<F> {
+impl<F: FnMut(&mut Expr, bool)> NameVisitor<F> {
     /// Changes all names except those in the joins.
     fn select(&mut self, select: &mut Select) {
         let _ = VisitMut::visit(&mut select.projection, self);
@@ -120,7 +120,7 @@ pub fn mark_order(query: &mut Query) {
 }
 
 /// Marks qualified names; in subqueries only those of the tables of this SELECT. None: no join needs marks.
-fn marks(select: &Select) -> Option<Names<impl FnMut(&mut Expr, bool) + use<>>> {
+fn marks(select: &Select) -> Option<NameVisitor<impl FnMut(&mut Expr, bool) + use<>>> {
     if !select.from.iter().any(has_common_columns) {
         return None;
     }
@@ -134,7 +134,7 @@ fn marks(select: &Select) -> Option<Names<impl FnMut(&mut Expr, bool) + use<>>> 
             *expr = using::mark(expr.clone());
         }
     };
-    Some(Names { change, depth: 0 })
+    Some(NameVisitor { change, depth: 0 })
 }
 
 fn add_tables(tree: &TableWithJoins, tables: &mut HashSet<String>) {

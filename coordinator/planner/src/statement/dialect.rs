@@ -1,10 +1,10 @@
 //! Flink's lexical rules, and the expressions that only Flink has.
 
 use super::{expression, json};
-use crate::contract::edition::{Edition, since};
+use crate::contract::edition::{PlannerEdition, since};
 use crate::text::build::{call, string};
 use crate::text::token::span;
-use crate::text::types::{self, Fit};
+use crate::text::types::{self, LengthConstraint};
 use datafusion_sql::sqlparser::ast::{self, CastKind, Expr, Ident};
 use datafusion_sql::sqlparser::dialect::{Dialect, Precedence};
 use datafusion_sql::sqlparser::keywords::Keyword;
@@ -12,9 +12,9 @@ use datafusion_sql::sqlparser::parser::{Parser, ParserError};
 use datafusion_sql::sqlparser::tokenizer::Token;
 
 #[derive(Debug)]
-pub struct Flink;
+pub struct FlinkDialect;
 
-impl Dialect for Flink {
+impl Dialect for FlinkDialect {
     fn is_delimited_identifier_start(&self, ch: char) -> bool {
         ch == '`'
     }
@@ -109,20 +109,20 @@ fn parse_cast(parser: &mut Parser, kind: CastKind) -> Result<Expr, ParserError> 
     parser.expect_keyword_is(Keyword::AS)?;
     let null = matches!(&expr, Expr::Value(value) if value.value == ast::Value::Null);
     let (ty, fit, digits) =
-        if null { (types::parse_type(parser)?.0, Fit::Any, None) } else { types::parse_cast_type(parser)? };
+        if null { (types::parse_type(parser)?.0, LengthConstraint::Any, None) } else { types::parse_cast_type(parser)? };
     parser.expect_token(&Token::RParen)?;
-    let digits = digits.filter(|_| since(Edition::Second));
+    let digits = digits.filter(|_| since(PlannerEdition::Second));
     let data_type = types::written(&ty, digits, at);
     let cast = Expr::Cast { kind, expr: Box::new(expr), data_type, array: false, format: None };
     let number = |n: u64| Expr::Value(ast::Value::Number(n.to_string(), false).with_empty_span());
     let cut = |cast: Expr, n: u64| call(Ident::new("SUBSTRING"), vec![cast, number(1), number(n)]);
     Ok(match fit {
-        Fit::Any => cast,
+        LengthConstraint::Any => cast,
         // No string can be this long, so nothing needs to be truncated.
-        Fit::Most(n) if n >= i32::MAX as u64 => cast,
-        Fit::Most(n) => cut(cast, n),
-        Fit::Exactly(n) => call(Ident::new("RPAD"), vec![cut(cast, n), number(n), string(" ")]),
-        Fit::Digits(digits) => {
+        LengthConstraint::Most(n) if n >= i32::MAX as u64 => cast,
+        LengthConstraint::Most(n) => cut(cast, n),
+        LengthConstraint::Exactly(n) => call(Ident::new("RPAD"), vec![cut(cast, n), number(n), string(" ")]),
+        LengthConstraint::Digits(digits) => {
             let unit = match digits {
                 0 => ast::DateTimeField::Second,
                 // Builtin::FloorTime accepts this unit besides Flink's.

@@ -2,30 +2,30 @@
 //! declared `LIKE t`. `ttl.rs` reads the hint `STATE_TTL` after a SELECT, and `lookup_hint.rs` the hint `LOOKUP`. Other
 //! hints concern Flink's optimizer, and have no effect.
 
-use super::dialect::Flink;
+use super::dialect::FlinkDialect;
 use super::lookup_hint::{self, LOOKUP, LookupHint};
-use super::pieces::{Options, options};
-use super::tree::{CreateTable, Like};
-use super::ttl::{self, STATE_TTL, Ttls};
+use super::common_parsers::{WithOptions, options};
+use super::tree::{CreateTable, LikeClause};
+use super::ttl::{self, STATE_TTL, StateTtlHints};
 use crate::text::diagnose::from_parser;
 use crate::text::error::PlannerError;
-use crate::text::name::{BEHIND_NAME, Name};
+use crate::text::name::{BEHIND_NAME, SpannedName};
 use crate::text::token::{span, word};
 use datafusion_sql::sqlparser::keywords::Keyword;
 use datafusion_sql::sqlparser::parser::{Parser, ParserError};
 use datafusion_sql::sqlparser::tokenizer::{Span as TokenSpan, Token, TokenWithSpan, Tokenizer, Word};
 
 #[derive(Debug, Default)]
-pub struct Hints {
+pub struct SqlHints {
     /// The tables derived by hints, in the order in which the file names them.
     pub tables: Vec<CreateTable>,
-    pub ttls: Ttls,
+    pub ttls: StateTtlHints,
     lookups: Vec<LookupHint>,
     /// A notice for each hint that has no effect.
     pub notices: Vec<String>,
 }
 
-impl Hints {
+impl SqlHints {
     /// Parses a comment that begins with `+`. `before` is the preceding token.
     pub fn add(&mut self, text: &str, at: TokenSpan, before: Option<&mut TokenWithSpan>) -> Result<(), PlannerError> {
         let at = span(at);
@@ -35,8 +35,8 @@ impl Hints {
                 .hint("accepted: t /*+ OPTIONS('key' = 'value') */")
         };
         let text = text.trim_start_matches('+');
-        let tokens = Tokenizer::new(&Flink, text).tokenize_with_location().map_err(|e| wrong(e.into()))?;
-        let mut parser = Parser::new(&Flink).with_tokens_with_locations(tokens);
+        let tokens = Tokenizer::new(&FlinkDialect, text).tokenize_with_location().map_err(|e| wrong(e.into()))?;
+        let mut parser = Parser::new(&FlinkDialect).with_tokens_with_locations(tokens);
         let select = before.as_deref().filter(|token| is_select(token)).map(|token| token.span.start);
         let mut given = None;
         while parser.peek_token_ref().token != Token::EOF {
@@ -69,11 +69,11 @@ impl Hints {
             }
             let _ = parser.consume_token(&Token::Comma);
         }
-        let Some(Options { values, .. }) = given else { return Ok(()) };
+        let Some(WithOptions { values, .. }) = given else { return Ok(()) };
         let places = values.keys().map(|key| (key.clone(), at)).collect();
         match before {
             Some(TokenWithSpan { token: Token::Word(word), span }) if word.keyword != Keyword::SELECT => {
-                self.change(word, *span, Options { values, places });
+                self.change(word, *span, WithOptions { values, places });
                 Ok(())
             }
             _ => {
@@ -97,11 +97,11 @@ impl Hints {
     }
 
     /// Replaces a table's name by that of a new table with these options.
-    fn change(&mut self, table: &mut Word, place: TokenSpan, Options { values, places }: Options) {
+    fn change(&mut self, table: &mut Word, place: TokenSpan, WithOptions { values, places }: WithOptions) {
         // The name contains only the option keys: names are shown, logged and identify state, whereas a value may be a
         // password or may change.
         let keys: Vec<String> = values.keys().map(|key| format!("'{key}'")).collect();
-        let like = Name { text: table.value.clone(), span: span(place) };
+        let like = SpannedName { text: table.value.clone(), span: span(place) };
         let named = |number: usize| {
             let number = if number == 1 { String::new() } else { format!(" {number}") };
             format!("{}{BEHIND_NAME}{}) */{number}", table.value, keys.join(", "))
@@ -109,8 +109,8 @@ impl Hints {
         let is_taken = |name: &String| self.tables.iter().any(|t| t.name.text == *name && t.options.values != values);
         let name = (1..).map(named).find(|name| !is_taken(name)).unwrap_or_default();
         *table = Word { value: name.clone(), quote_style: Some('`'), keyword: Keyword::NoKeyword };
-        let empty = CreateTable::new(Name { text: name, span: span(place) }, true);
-        self.tables.push(CreateTable { options: Options { values, places }, like: Some(Like::all_of(like)), ..empty });
+        let empty = CreateTable::new(SpannedName { text: name, span: span(place) }, true);
+        self.tables.push(CreateTable { options: WithOptions { values, places }, like: Some(LikeClause::all_of(like)), ..empty });
     }
 }
 

@@ -1,8 +1,8 @@
 //! `CREATE TABLE … LIKE t (INCLUDING ALL EXCLUDING OPTIONS …)`: copies parts of another table's declaration.
 
-use super::pieces::name;
+use super::common_parsers::name;
 use super::tree::{
-    CONSTRAINTS, ColumnDefKind, CreateTable, GENERATED, Like, METADATA, OPTIONS, PARTITIONS, PARTS, Rule, WATERMARKS,
+    CONSTRAINTS, ColumnDefKind, CreateTable, GENERATED, LikeClause, METADATA, OPTIONS, PARTITIONS, PARTS, LikeMergeRule, WATERMARKS,
 };
 use crate::text::error::PlannerError;
 use crate::text::token::{expect_word, unexpected, word};
@@ -10,17 +10,17 @@ use datafusion_sql::sqlparser::parser::{Parser, ParserError};
 use datafusion_sql::sqlparser::tokenizer::Token;
 
 /// Parses the clause after the word LIKE.
-pub fn like(parser: &mut Parser) -> Result<Like, ParserError> {
-    let Like { table, mut rules } = Like::all_of(name(parser)?);
+pub fn like(parser: &mut Parser) -> Result<LikeClause, ParserError> {
+    let LikeClause { table, mut rules } = LikeClause::all_of(name(parser)?);
     if parser.consume_token(&Token::LParen) {
         while !parser.consume_token(&Token::RParen) {
             let rule = if word(parser, "EXCLUDING") {
-                Rule::Excluding
+                LikeMergeRule::Excluding
             } else if word(parser, "OVERWRITING") {
-                Rule::Overwriting
+                LikeMergeRule::Overwriting
             } else {
                 expect_word(parser, "INCLUDING")?;
-                Rule::Including
+                LikeMergeRule::Including
             };
             if word(parser, "ALL") {
                 rules = [rule; PARTS.len()];
@@ -31,11 +31,11 @@ pub fn like(parser: &mut Parser) -> Result<Like, ParserError> {
             }
         }
     }
-    Ok(Like { table, rules })
+    Ok(LikeClause { table, rules })
 }
 
 /// The new table with the parts that it copies from `base`.
-pub fn merge(mut new: CreateTable, like: &Like, base: &CreateTable) -> Result<CreateTable, PlannerError> {
+pub fn merge(mut new: CreateTable, like: &LikeClause, base: &CreateTable) -> Result<CreateTable, PlannerError> {
     let rule = |part: usize| like.rules[part];
     let twice = |what: String| {
         let message = format!("{what} is in table `{}` and here", like.table.text);
@@ -45,23 +45,23 @@ pub fn merge(mut new: CreateTable, like: &Like, base: &CreateTable) -> Result<Cr
     let mut columns = Vec::new();
     for column in &base.columns {
         let rule = match column.kind {
-            ColumnDefKind::Physical(_) => Rule::Including,
+            ColumnDefKind::Physical(_) => LikeMergeRule::Including,
             ColumnDefKind::Metadata { .. } => rule(METADATA),
             ColumnDefKind::Computed { .. } => rule(GENERATED),
         };
         let is_here = new.columns.iter().any(|other| other.name.text == column.name.text);
         match rule {
-            Rule::Excluding => {}
-            Rule::Overwriting if is_here => {}
-            Rule::Including if is_here => return Err(twice(format!("column `{}`", column.name.text))),
+            LikeMergeRule::Excluding => {}
+            LikeMergeRule::Overwriting if is_here => {}
+            LikeMergeRule::Including if is_here => return Err(twice(format!("column `{}`", column.name.text))),
             _ => columns.push(column.clone()),
         }
     }
     columns.append(&mut new.columns);
     new.columns = columns;
-    if base.watermark.is_some() && rule(WATERMARKS) != Rule::Excluding {
+    if base.watermark.is_some() && rule(WATERMARKS) != LikeMergeRule::Excluding {
         match &new.watermark {
-            Some(_) if rule(WATERMARKS) == Rule::Including => return Err(twice("a WATERMARK".into())),
+            Some(_) if rule(WATERMARKS) == LikeMergeRule::Including => return Err(twice("a WATERMARK".into())),
             Some(_) => {}
             None => new.watermark = base.watermark.clone(),
         }
@@ -71,16 +71,16 @@ pub fn merge(mut new: CreateTable, like: &Like, base: &CreateTable) -> Result<Cr
         (PARTITIONS, "PARTITIONED BY", &base.partitioned_by, &mut new.partitioned_by),
     ] {
         match rule(part) {
-            Rule::Excluding => {}
-            Rule::Including if !old.is_empty() && !here.is_empty() => return Err(twice(what.into())),
+            LikeMergeRule::Excluding => {}
+            LikeMergeRule::Including if !old.is_empty() && !here.is_empty() => return Err(twice(what.into())),
             _ if here.is_empty() => here.clone_from(old),
             _ => {}
         }
     }
-    for (key, value) in base.options.values.iter().filter(|_| rule(OPTIONS) != Rule::Excluding) {
+    for (key, value) in base.options.values.iter().filter(|_| rule(OPTIONS) != LikeMergeRule::Excluding) {
         if !new.options.values.contains_key(key) {
             new.options.values.insert(key.clone(), value.clone());
-        } else if rule(OPTIONS) == Rule::Including {
+        } else if rule(OPTIONS) == LikeMergeRule::Including {
             return Err(twice(format!("option '{key}'")));
         }
     }

@@ -1,8 +1,8 @@
 //! `SELECT /*+ LOOKUP('table' = 'd', …) */ … JOIN d FOR SYSTEM_TIME AS OF o.proc_time …`: options for the lookups of one
 //! join. They correspond to options of the table, so the hint becomes an OPTIONS hint after the table's name.
 
-use super::pieces::Options;
-use crate::text::error::{PlannerError, Span};
+use super::common_parsers::WithOptions;
+use crate::text::error::{PlannerError, SqlSpan};
 use crate::text::name::written_name;
 use crate::text::token::is_word;
 use datafusion_sql::sqlparser::tokenizer::{Location, Token, TokenWithSpan};
@@ -22,11 +22,11 @@ pub struct LookupHint {
     table: String,
     /// The table options that the hint sets.
     values: BTreeMap<String, String>,
-    span: Span,
+    span: SqlSpan,
 }
 
 impl LookupHint {
-    pub fn parse(options: Options, select: Location, span: Span) -> Result<LookupHint, PlannerError> {
+    pub fn parse(options: WithOptions, select: Location, span: SqlSpan) -> Result<LookupHint, PlannerError> {
         let refuse = |what: String| Err(PlannerError::new(format!("the hint LOOKUP: {what}"), span).hint(ACCEPTED));
         let (mut table, mut values, mut retry) = (None, BTreeMap::new(), 0);
         for (key, value) in options.values {
@@ -65,7 +65,7 @@ impl LookupHint {
     }
 
     /// Finds the hinted table. Returns the index of its name among the tokens, and the options to apply.
-    pub fn place(self, tokens: &[TokenWithSpan]) -> Result<(usize, Options), PlannerError> {
+    pub fn place(self, tokens: &[TokenWithSpan]) -> Result<(usize, WithOptions), PlannerError> {
         let select = tokens.iter().position(|token| token.span.start == self.select).unwrap_or(0);
         let (mut open, mut known) = (0, Vec::new());
         for (at, token) in tokens.iter().enumerate().skip(select + 1) {
@@ -81,7 +81,7 @@ impl LookupHint {
                     let alias = alias(&tokens[at + 5..]);
                     if name == self.table || alias == Some(self.table.as_str()) {
                         let places = self.values.keys().map(|key| (key.clone(), self.span)).collect();
-                        return Ok((at, Options { values: self.values, places }));
+                        return Ok((at, WithOptions { values: self.values, places }));
                     }
                     known.push(format!("'{}'", alias.unwrap_or(name)));
                 }
@@ -117,6 +117,6 @@ fn alias(tokens: &[TokenWithSpan]) -> Option<&str> {
 }
 
 /// The error for a hint that does not follow a SELECT.
-pub fn behind_no_select(at: Span) -> PlannerError {
+pub fn behind_no_select(at: SqlSpan) -> PlannerError {
     PlannerError::new("the hint LOOKUP does not follow a SELECT", at).hint(ACCEPTED)
 }

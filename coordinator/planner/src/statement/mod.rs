@@ -7,7 +7,7 @@ pub mod hints;
 pub mod json;
 pub mod like;
 pub mod lookup_hint;
-pub mod pieces;
+pub mod common_parsers;
 pub mod table;
 pub mod table_functions;
 pub mod tokens;
@@ -15,27 +15,27 @@ pub mod tree;
 pub mod ttl;
 
 use crate::text::diagnose::from_parser;
-use crate::text::error::{PlannerError, Span, edit_distance};
-use crate::text::name::Name;
+use crate::text::error::{PlannerError, SqlSpan, edit_distance};
+use crate::text::name::SpannedName;
 use crate::text::token::{expect_word, peek_word, span, unexpected, word};
-use crate::text::vars::Substituted;
+use crate::text::vars::SubstitutedSql;
 use datafusion_sql::sqlparser::parser::{Parser, ParserError};
 use datafusion_sql::sqlparser::tokenizer::Token;
-use dialect::Flink;
+use dialect::FlinkDialect;
 use ef_proto::schema::Schema;
-use pieces::{comment, fields, if_not_exists, name, names, option_word, options, string};
+use common_parsers::{comment, fields, if_not_exists, name, names, option_word, options, string};
 use table::create_table;
-use tree::{Dropped, Kind, Shown, Statement};
-use ttl::Ttls;
+use tree::{DropTarget, StatementKind, ShowTarget, ParsedStatement};
+use ttl::StateTtlHints;
 
 /// All statements of a file, its STATE_TTL hints, and a notice for each hint without effect.
-pub fn parse(source: &Substituted) -> Result<(Vec<Statement>, Ttls, Vec<String>), PlannerError> {
+pub fn parse(source: &SubstitutedSql) -> Result<(Vec<ParsedStatement>, StateTtlHints, Vec<String>), PlannerError> {
     let (tokens, hints) = tokens::tokens(source)?;
     let mut hinted = hints.tables.into_iter().peekable();
-    let mut parser = Parser::new(&Flink).with_tokens_with_locations(tokens);
+    let mut parser = Parser::new(&FlinkDialect).with_tokens_with_locations(tokens);
     let mut statements = Vec::new();
     // The position of the open statement set. None outside of one.
-    let mut set: Option<Span> = None;
+    let mut set: Option<SqlSpan> = None;
     loop {
         while parser.consume_token(&Token::SemiColon) {}
         let start = parser.peek_token();
@@ -55,17 +55,17 @@ pub fn parse(source: &Substituted) -> Result<(Vec<Statement>, Ttls, Vec<String>)
             continue;
         } else {
             let kind = statement(&mut parser, at)?;
-            if set.is_some() && !matches!(kind, Kind::Insert { .. }) {
+            if set.is_some() && !matches!(kind, StatementKind::Insert { .. }) {
                 return Err(PlannerError::new("only INSERT INTO is allowed in a statement set", at));
             }
             // Tables with hints are declared just before the statement that names them.
             let end = parser.peek_token();
-            let is_before = |place: Span| end.token == Token::EOF || place.is_before(span(end.span));
+            let is_before = |place: SqlSpan| end.token == Token::EOF || place.is_before(span(end.span));
             while let Some(table) = hinted.next_if(|table| is_before(table.name.span)) {
                 let at = table.name.span;
-                statements.push(Statement { kind: Kind::CreateTable(Box::new(table)), span: at });
+                statements.push(ParsedStatement { kind: StatementKind::CreateTable(Box::new(table)), span: at });
             }
-            statements.push(Statement { kind, span: at });
+            statements.push(ParsedStatement { kind, span: at });
         }
         let end = parser.peek_token();
         if end.token != Token::SemiColon && end.token != Token::EOF {
@@ -94,7 +94,7 @@ const ACCEPTED: &str = "accepted: CREATE TABLE, CREATE VIEW, CREATE MODEL, CREAT
                         INSERT INTO, \
                         BEGIN STATEMENT SET, and one SELECT at the end";
 
-fn statement(parser: &mut Parser, at: Span) -> Result<Kind, PlannerError> {
+fn statement(parser: &mut Parser, at: SqlSpan) -> Result<StatementKind, PlannerError> {
     let refuse = |what: &str, hint: &str| Err(PlannerError::new(format!("{what} is not supported"), at).hint(hint));
     let first = parser.peek_token();
     let keyword = match &first.token {
@@ -108,7 +108,7 @@ fn statement(parser: &mut Parser, at: Span) -> Result<Kind, PlannerError> {
         "SET" => set(parser),
         "RESET" => reset(parser),
         "INSERT" => insert(parser),
-        "SELECT" | "WITH" | "VALUES" => parser.parse_query().map(Kind::Query),
+        "SELECT" | "WITH" | "VALUES" => parser.parse_query().map(StatementKind::Query),
         "EXPLAIN" => return refuse("EXPLAIN", "use `efctl explain FILE`"),
         "DESCRIBE" | "DESC" => describe(parser),
         "SHOW" => show(parser),
@@ -128,7 +128,7 @@ fn statement(parser: &mut Parser, at: Span) -> Result<Kind, PlannerError> {
     parsed.map_err(|error| from_parser(error, at))
 }
 
-fn create(parser: &mut Parser, at: Span) -> Result<Kind, PlannerError> {
+fn create(parser: &mut Parser, at: SqlSpan) -> Result<StatementKind, PlannerError> {
     parser.next_token();
     if word(parser, "OR") {
         return Err(
@@ -157,7 +157,7 @@ fn create(parser: &mut Parser, at: Span) -> Result<Kind, PlannerError> {
     }
 }
 
-fn create_view(parser: &mut Parser) -> Result<Kind, ParserError> {
+fn create_view(parser: &mut Parser) -> Result<StatementKind, ParserError> {
     let unless_exists = if_not_exists(parser)?;
     let name = name(parser)?;
     let mut columns = vec![];
@@ -171,10 +171,10 @@ fn create_view(parser: &mut Parser) -> Result<Kind, ParserError> {
     }
     comment(parser)?;
     expect_word(parser, "AS")?;
-    Ok(Kind::CreateView { name, columns, query: parser.parse_query()?, unless_exists })
+    Ok(StatementKind::CreateView { name, columns, query: parser.parse_query()?, unless_exists })
 }
 
-fn create_model(parser: &mut Parser) -> Result<Kind, ParserError> {
+fn create_model(parser: &mut Parser) -> Result<StatementKind, ParserError> {
     let unless_exists = if_not_exists(parser)?;
     let name = name(parser)?;
     expect_word(parser, "INPUT")?;
@@ -183,7 +183,7 @@ fn create_model(parser: &mut Parser) -> Result<Kind, ParserError> {
     let outputs = fields(parser, true)?;
     comment(parser)?;
     expect_word(parser, "WITH")?;
-    Ok(Kind::CreateModel(Box::new(tree::CreateModel {
+    Ok(StatementKind::CreateModel(Box::new(tree::CreateModel {
         name,
         inputs,
         outputs,
@@ -193,34 +193,34 @@ fn create_model(parser: &mut Parser) -> Result<Kind, ParserError> {
 }
 
 /// `CREATE FUNCTION name AS 'file.wasm' [LANGUAGE WASM]`.
-fn create_function(parser: &mut Parser) -> Result<Kind, ParserError> {
+fn create_function(parser: &mut Parser) -> Result<StatementKind, ParserError> {
     let unless_exists = if_not_exists(parser)?;
     let name = name(parser)?;
     expect_word(parser, "AS")?;
     let at = span(parser.peek_token().span);
-    let source = Name { text: string(parser)?, span: at };
+    let source = SpannedName { text: string(parser)?, span: at };
     if word(parser, "LANGUAGE") && !word(parser, "WASM") {
         return unexpected(parser, "WASM: functions are modules of WebAssembly, made from Rust, C and others");
     }
     if peek_word(parser, 0, "USING") {
         return unexpected(parser, "the module after AS, as in CREATE FUNCTION f AS 'file.wasm'");
     }
-    Ok(Kind::CreateFunction { name, source, unless_exists })
+    Ok(StatementKind::CreateFunction { name, source, unless_exists })
 }
 
-fn drop_object(parser: &mut Parser) -> Result<Kind, ParserError> {
+fn drop_object(parser: &mut Parser) -> Result<StatementKind, ParserError> {
     parser.next_token();
     if word(parser, "TEMPORARY") && peek_word(parser, 1, "FUNCTION") {
         word(parser, "SYSTEM");
     }
     let what = if word(parser, "TABLE") {
-        Dropped::Table
+        DropTarget::Table
     } else if word(parser, "VIEW") {
-        Dropped::View
+        DropTarget::View
     } else if word(parser, "MODEL") {
-        Dropped::Model
+        DropTarget::Model
     } else if word(parser, "FUNCTION") {
-        Dropped::Function
+        DropTarget::Function
     } else {
         return unexpected(parser, "TABLE, VIEW, MODEL or FUNCTION");
     };
@@ -228,46 +228,46 @@ fn drop_object(parser: &mut Parser) -> Result<Kind, ParserError> {
     if if_exists {
         expect_word(parser, "EXISTS")?;
     }
-    Ok(Kind::Drop { what, name: name(parser)?, if_exists })
+    Ok(StatementKind::Drop { what, name: name(parser)?, if_exists })
 }
 
 /// Parses `SET 'key' = 'value'`, or the older `SET key = value` of Flink's SQL client.
-fn set(parser: &mut Parser) -> Result<Kind, ParserError> {
+fn set(parser: &mut Parser) -> Result<StatementKind, ParserError> {
     parser.next_token();
     let key = option_word(parser, "SET 'key' = 'value'")?;
     parser.expect_token(&Token::Eq)?;
     let value = option_word(parser, "SET 'key' = 'value'")?;
-    Ok(Kind::Set { key, value })
+    Ok(StatementKind::Set { key, value })
 }
 
-fn describe(parser: &mut Parser) -> Result<Kind, ParserError> {
+fn describe(parser: &mut Parser) -> Result<StatementKind, ParserError> {
     parser.next_token();
     word(parser, "TABLE");
-    Ok(Kind::Describe(name(parser)?))
+    Ok(StatementKind::Describe(name(parser)?))
 }
 
-fn show(parser: &mut Parser) -> Result<Kind, ParserError> {
+fn show(parser: &mut Parser) -> Result<StatementKind, ParserError> {
     parser.next_token();
     word(parser, "USER");
     let all = [
-        ("TABLES", Shown::Tables),
-        ("VIEWS", Shown::Views),
-        ("MODELS", Shown::Models),
-        ("FUNCTIONS", Shown::Functions),
+        ("TABLES", ShowTarget::Tables),
+        ("VIEWS", ShowTarget::Views),
+        ("MODELS", ShowTarget::Models),
+        ("FUNCTIONS", ShowTarget::Functions),
     ];
     match all.into_iter().find(|(name, _)| word(parser, name)) {
-        Some((_, shown)) => Ok(Kind::Show(shown)),
+        Some((_, shown)) => Ok(StatementKind::Show(shown)),
         None => unexpected(parser, "TABLES, VIEWS, MODELS or FUNCTIONS"),
     }
 }
 
-fn reset(parser: &mut Parser) -> Result<Kind, ParserError> {
+fn reset(parser: &mut Parser) -> Result<StatementKind, ParserError> {
     parser.next_token();
     let all = matches!(parser.peek_token().token, Token::SemiColon | Token::EOF);
-    Ok(Kind::Reset { key: if all { None } else { Some(option_word(parser, "RESET 'key'")?) } })
+    Ok(StatementKind::Reset { key: if all { None } else { Some(option_word(parser, "RESET 'key'")?) } })
 }
 
-fn insert(parser: &mut Parser) -> Result<Kind, ParserError> {
+fn insert(parser: &mut Parser) -> Result<StatementKind, ParserError> {
     parser.next_token();
     if peek_word(parser, 0, "OVERWRITE") {
         return unexpected(parser, "INTO (INSERT OVERWRITE is not supported)");
@@ -281,5 +281,5 @@ fn insert(parser: &mut Parser) -> Result<Kind, ParserError> {
         && !["SELECT", "WITH", "VALUES"].iter().any(|word| peek_word(parser, 1, word))
         && parser.peek_nth_token(1).token != Token::LParen;
     let columns = if listed { names(parser)? } else { vec![] };
-    Ok(Kind::Insert { table, columns, query: parser.parse_query()? })
+    Ok(StatementKind::Insert { table, columns, query: parser.parse_query()? })
 }

@@ -1,18 +1,18 @@
 //! `CREATE TABLE`: columns, watermark, primary key, options.
 
 use super::like::like;
-use super::pieces::{comment, if_not_exists, name, names, options, string};
-use super::tree::{ColumnDef, ColumnDefKind, CreateTable, Kind};
+use super::common_parsers::{comment, if_not_exists, name, names, options, string};
+use super::tree::{ColumnDef, ColumnDefKind, CreateTable, StatementKind};
 use crate::text::diagnose::from_parser;
 use crate::text::error::PlannerError;
 use crate::text::token::{expect_word, peek_word, span, word, words};
-use crate::text::types::{self, Fit};
+use crate::text::types::{self, LengthConstraint};
 use datafusion_sql::sqlparser::parser::Parser;
 use datafusion_sql::sqlparser::tokenizer::Token;
 use ef_proto::schema::Field;
 
 /// Parses the statement after the word TABLE.
-pub fn create_table(parser: &mut Parser) -> Result<Kind, PlannerError> {
+pub fn create_table(parser: &mut Parser) -> Result<StatementKind, PlannerError> {
     let at = span(parser.peek_token().span);
     let located = |error| from_parser(error, at);
     let unless_exists = if_not_exists(parser).map_err(located)?;
@@ -48,7 +48,7 @@ pub fn create_table(parser: &mut Parser) -> Result<Kind, PlannerError> {
     if word(parser, "AS") {
         table.query = Some(parser.parse_query().map_err(located)?);
     }
-    Ok(Kind::CreateTable(Box::new(table)))
+    Ok(StatementKind::CreateTable(Box::new(table)))
 }
 
 /// Parses a column, the watermark or the primary key.
@@ -83,14 +83,14 @@ fn element(parser: &mut Parser, table: &mut CreateTable) -> Result<(), PlannerEr
         comment(parser).map_err(located)?;
         table.columns.push(ColumnDef {
             name: column,
-            fit: Fit::Any,
+            fit: LengthConstraint::Any,
             kind: ColumnDefKind::Computed { expr: Box::new(expr), span: expr_at },
         });
         return Ok(());
     }
     let (ty, nullable, fit) = types::parse_sized_type(parser).map_err(located)?;
     // Columns are truncated only for TIMESTAMP(0); other precisions keep all digits of their storage unit.
-    let fit = if matches!(fit, Fit::Digits(1..)) { Fit::Any } else { fit };
+    let fit = if matches!(fit, LengthConstraint::Digits(1..)) { LengthConstraint::Any } else { fit };
     let mut field = Field::new(&column.text, ty, nullable);
     if word(parser, "METADATA") {
         let key = if word(parser, "FROM") { string(parser).map_err(located)? } else { column.text.clone() };

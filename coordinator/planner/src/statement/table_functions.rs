@@ -6,34 +6,34 @@ use ParameterKind::*;
 use datafusion_sql::sqlparser::ast::Expr;
 use ef_proto::plan::WindowKind;
 
-pub type Parameter = (&'static str, ParameterKind);
+pub type TableFunctionParameter = (&'static str, ParameterKind);
 
 // The parameters of window functions.
-const DATA: Parameter = ("DATA", Table);
-const TIMECOL: Parameter = ("TIMECOL", Descriptor);
-const OFFSET: Parameter = ("OFFSET", OptionalNumber(interval::millis));
+const DATA: TableFunctionParameter = ("DATA", Table);
+const TIMECOL: TableFunctionParameter = ("TIMECOL", Descriptor);
+const OFFSET: TableFunctionParameter = ("OFFSET", OptionalNumber(interval::millis));
 const INTERVAL: ParameterKind = Number(interval::millis);
 
 // The parameters of the model functions.
-const INPUT: Parameter = ("INPUT", Table);
-const MODEL: Parameter = ("MODEL", Model);
-const ARGS: Parameter = ("ARGS", Descriptor);
-const CONFIG: Parameter = ("CONFIG", OptionalWords);
+const INPUT: TableFunctionParameter = ("INPUT", Table);
+const MODEL: TableFunctionParameter = ("MODEL", Model);
+const ARGS: TableFunctionParameter = ("ARGS", Descriptor);
+const CONFIG: TableFunctionParameter = ("CONFIG", OptionalWords);
 
 pub struct TableFunction {
     pub name: &'static str,
-    pub parameters: &'static [Parameter],
+    pub parameters: &'static [TableFunctionParameter],
     pub usage: &'static str,
-    pub gives: Gives,
+    pub gives: TableFunctionOutput,
 }
 
 /// The kind of result that a table function produces.
 #[derive(Clone, Copy)]
-pub enum Gives {
+pub enum TableFunctionOutput {
     /// The input rows with their windows. The function builds the window from the intervals in parameter order; a
     /// missing offset is 0.
     Windows(fn([i64; 3]) -> WindowKind),
-    Model(OfModel),
+    Model(MlFunction),
     Changelog,
     Resampled,
     EventTime,
@@ -41,7 +41,7 @@ pub enum Gives {
 
 /// The functions whose names begin with `ML_`.
 #[derive(Clone, Copy)]
-pub enum OfModel {
+pub enum MlFunction {
     Predict,
     Learn,
     Evaluate,
@@ -50,7 +50,7 @@ pub enum OfModel {
 }
 
 /// Parses a literal as a number, or returns an error message.
-type Literal = fn(&Expr) -> Result<i64, String>;
+type LiteralParser = fn(&Expr) -> Result<i64, String>;
 
 #[derive(Clone, Copy)]
 pub enum ParameterKind {
@@ -58,8 +58,8 @@ pub enum ParameterKind {
     /// A table that may have a `PARTITION BY`.
     KeyedTable,
     Descriptor,
-    Number(Literal),
-    OptionalNumber(Literal),
+    Number(LiteralParser),
+    OptionalNumber(LiteralParser),
     OptionalDescriptor,
     OptionalWords,
     OptionalText,
@@ -77,25 +77,25 @@ const ALL: &[TableFunction] = &[
         name: "TUMBLE",
         parameters: &[DATA, TIMECOL, ("SIZE", INTERVAL), OFFSET],
         usage: "accepted: TUMBLE(TABLE t, DESCRIPTOR(ts), INTERVAL '10' SECOND [, offset])",
-        gives: Gives::Windows(|[size_ms, offset_ms, _]| WindowKind::Tumble { size_ms, offset_ms }),
+        gives: TableFunctionOutput::Windows(|[size_ms, offset_ms, _]| WindowKind::Tumble { size_ms, offset_ms }),
     },
     TableFunction {
         name: "HOP",
         parameters: &[DATA, TIMECOL, ("SLIDE", INTERVAL), ("SIZE", INTERVAL), OFFSET],
         usage: "accepted: HOP(TABLE t, DESCRIPTOR(ts), INTERVAL '2' SECOND (slide), INTERVAL '10' SECOND (size) [, offset])",
-        gives: Gives::Windows(|[slide_ms, size_ms, offset_ms]| WindowKind::Hop { size_ms, slide_ms, offset_ms }),
+        gives: TableFunctionOutput::Windows(|[slide_ms, size_ms, offset_ms]| WindowKind::Hop { size_ms, slide_ms, offset_ms }),
     },
     TableFunction {
         name: "CUMULATE",
         parameters: &[DATA, TIMECOL, ("STEP", INTERVAL), ("SIZE", INTERVAL), OFFSET],
         usage: "accepted: CUMULATE(TABLE t, DESCRIPTOR(ts), INTERVAL '2' MINUTE (step), INTERVAL '10' MINUTE (size) [, offset])",
-        gives: Gives::Windows(|[step_ms, max_ms, offset_ms]| WindowKind::Cumulate { max_ms, step_ms, offset_ms }),
+        gives: TableFunctionOutput::Windows(|[step_ms, max_ms, offset_ms]| WindowKind::Cumulate { max_ms, step_ms, offset_ms }),
     },
     TableFunction {
         name: "SESSION",
         parameters: &[("DATA", KeyedTable), TIMECOL, ("GAP", INTERVAL)],
         usage: "accepted: SESSION(TABLE t PARTITION BY key, DESCRIPTOR(ts), INTERVAL '5' MINUTE (gap))",
-        gives: Gives::Windows(|[gap_ms, ..]| WindowKind::Session { gap_ms }),
+        gives: TableFunctionOutput::Windows(|[gap_ms, ..]| WindowKind::Session { gap_ms }),
     },
     TableFunction {
         name: "RESAMPLE",
@@ -109,56 +109,56 @@ const ALL: &[TableFunction] = &[
         ],
         usage: "accepted: RESAMPLE(TABLE t PARTITION BY key, DESCRIPTOR(ts), INTERVAL '1' MINUTE [, max_age => INTERVAL '1' HOUR] \
                 [, linear => DESCRIPTOR(column, …)] [, forget_after => INTERVAL '7' DAY])",
-        gives: Gives::Resampled,
+        gives: TableFunctionOutput::Resampled,
     },
     TableFunction {
         name: "SET_EVENT_TIME",
         parameters: &[DATA, TIMECOL, ("DELAY", INTERVAL)],
         usage: "accepted: SET_EVENT_TIME(TABLE t, DESCRIPTOR(ts), INTERVAL '10' MINUTE (delay))",
-        gives: Gives::EventTime,
+        gives: TableFunctionOutput::EventTime,
     },
     TableFunction {
         name: "ML_PREDICT",
         parameters: &[INPUT, MODEL, ARGS, CONFIG],
         usage: "accepted: ML_PREDICT(TABLE t, MODEL m, DESCRIPTOR(column, …) [, MAP['split-key', 'device']])",
-        gives: Gives::Model(OfModel::Predict),
+        gives: TableFunctionOutput::Model(MlFunction::Predict),
     },
     TableFunction {
         name: "ML_LEARN",
         // Both are optional: a single DESCRIPTOR, in either position, names the inputs.
         parameters: &[("INPUT", KeyedTable), MODEL, ("LABEL", OptionalDescriptor), ("ARGS", OptionalDescriptor)],
         usage: "accepted: ML_LEARN(TABLE t [PARTITION BY key], MODEL m, DESCRIPTOR(label), DESCRIPTOR(column, …))",
-        gives: Gives::Model(OfModel::Learn),
+        gives: TableFunctionOutput::Model(MlFunction::Learn),
     },
     TableFunction {
         name: "ML_EVALUATE",
         parameters: &[INPUT, MODEL, ("LABEL", Descriptor), ARGS, ("TASK", OptionalText), CONFIG],
         usage: "accepted: ML_EVALUATE(TABLE t, MODEL m, DESCRIPTOR(label), DESCRIPTOR(column, …) [, 'classification'])",
-        gives: Gives::Model(OfModel::Evaluate),
+        gives: TableFunctionOutput::Model(MlFunction::Evaluate),
     },
     TableFunction {
         name: "ML_DRIFT",
         parameters: &[INPUT, MODEL, ARGS, ("SIZE", INTERVAL)],
         usage: "accepted: ML_DRIFT(TABLE t, MODEL m, DESCRIPTOR(column, …), INTERVAL '1' HOUR)",
-        gives: Gives::Model(OfModel::Drift),
+        gives: TableFunctionOutput::Model(MlFunction::Drift),
     },
     TableFunction {
         name: "ML_CHANGE",
         parameters: &[("INPUT", KeyedTable), ARGS, ("DETECTOR", OptionalText), CONFIG],
         usage: "accepted: ML_CHANGE(TABLE t [PARTITION BY key], DESCRIPTOR(value) [, 'adwin'] [, MAP['delta', '0.002']])",
-        gives: Gives::Model(OfModel::Change),
+        gives: TableFunctionOutput::Model(MlFunction::Change),
     },
     TableFunction {
         name: "TO_CHANGELOG",
         parameters: &[("INPUT", Table), ("OP", OptionalDescriptor), ("OP_MAPPING", OptionalWords)],
         usage: "accepted: TO_CHANGELOG(input => TABLE t [, op => DESCRIPTOR(op)] [, op_mapping => MAP['INSERT, UPDATE_AFTER', 'upsert']])",
-        gives: Gives::Changelog,
+        gives: TableFunctionOutput::Changelog,
     },
     TableFunction {
         name: "FROM_CHANGELOG",
         parameters: &[("INPUT", Table), ("OP", OptionalDescriptor), ("OP_MAPPING", OptionalWords)],
         usage: "accepted: FROM_CHANGELOG(input => TABLE t [, op => DESCRIPTOR(op)] [, op_mapping => MAP['c, r', 'INSERT', 'd', 'DELETE']])",
-        gives: Gives::Changelog,
+        gives: TableFunctionOutput::Changelog,
     },
 ];
 

@@ -4,13 +4,13 @@
 //! forms of table arguments that no expression grammar has. Inside table functions, `TABLE t [PARTITION BY k]` becomes
 //! `TABLE_ARGUMENT(t, k)` and `MODEL m` becomes `m`.
 
-use super::dialect::Flink;
-use super::hints::Hints;
+use super::dialect::FlinkDialect;
+use super::hints::SqlHints;
 use super::table_functions::TABLE_FUNCTIONS;
-use crate::text::error::{PlannerError, Span};
+use crate::text::error::{PlannerError, SqlSpan};
 use crate::text::limits;
 use crate::text::token::{is_word, span};
-use crate::text::vars::Substituted;
+use crate::text::vars::SubstitutedSql;
 use datafusion_sql::sqlparser::tokenizer::{
     Location, Span as TokenSpan, Token, TokenWithSpan, Tokenizer, TokenizerError, Whitespace,
 };
@@ -35,13 +35,13 @@ fn foreign(token: &Token) -> Option<&'static str> {
 }
 
 /// Returns the file's hints, and its tokens without whitespace and comments, each with its position in the original file.
-pub fn tokens(source: &Substituted) -> Result<(Vec<TokenWithSpan>, Hints), PlannerError> {
-    let tokens = Tokenizer::new(&Flink, &source.text).tokenize_with_location().map_err(|error| {
+pub fn tokens(source: &SubstitutedSql) -> Result<(Vec<TokenWithSpan>, SqlHints), PlannerError> {
+    let tokens = Tokenizer::new(&FlinkDialect, &source.text).tokenize_with_location().map_err(|error| {
         let TokenizerError { message, location } = error;
         let (line, column) = source.original(location.line, location.column);
-        PlannerError::new(message.to_lowercase(), Span::at(line, column))
+        PlannerError::new(message.to_lowercase(), SqlSpan::at(line, column))
     })?;
-    let (mut kept, mut hints) = (Vec::with_capacity(tokens.len()), Hints::default());
+    let (mut kept, mut hints) = (Vec::with_capacity(tokens.len()), SqlHints::default());
     for mut token in tokens {
         token.span = original(source, token.span);
         match token.token {
@@ -73,7 +73,7 @@ pub fn tokens(source: &Substituted) -> Result<(Vec<TokenWithSpan>, Hints), Plann
     Ok((table_arguments(pattern_clauses(kept)), hints))
 }
 
-fn original(source: &Substituted, at: TokenSpan) -> TokenSpan {
+fn original(source: &SubstitutedSql, at: TokenSpan) -> TokenSpan {
     let place = |location: Location| {
         let (line, column) = source.original(location.line, location.column);
         Location { line, column }

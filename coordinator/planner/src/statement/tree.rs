@@ -1,40 +1,40 @@
 //! Parsed statements.
 
-use super::pieces::Options;
-use crate::text::error::Span;
-use crate::text::name::Name;
-use crate::text::types::Fit;
+use super::common_parsers::WithOptions;
+use crate::text::error::SqlSpan;
+use crate::text::name::SpannedName;
+use crate::text::types::LengthConstraint;
 use datafusion_sql::sqlparser::ast::{Expr, Query};
 use ef_proto::schema::{Field, Schema};
 
 #[derive(Debug)]
-pub struct Statement {
-    pub kind: Kind,
-    pub span: Span,
+pub struct ParsedStatement {
+    pub kind: StatementKind,
+    pub span: SqlSpan,
 }
 
 #[derive(Debug)]
-pub enum Kind {
+pub enum StatementKind {
     CreateTable(Box<CreateTable>),
     CreateView {
-        name: Name,
-        columns: Vec<Name>,
+        name: SpannedName,
+        columns: Vec<SpannedName>,
         query: Box<Query>,
         unless_exists: bool,
     },
     CreateModel(Box<CreateModel>),
     /// `source` is the string after AS.
     CreateFunction {
-        name: Name,
-        source: Name,
+        name: SpannedName,
+        source: SpannedName,
         unless_exists: bool,
     },
     /// DESCRIBE, whose output is returned as a notice.
-    Describe(Name),
-    Show(Shown),
+    Describe(SpannedName),
+    Show(ShowTarget),
     Drop {
-        what: Dropped,
-        name: Name,
+        what: DropTarget,
+        name: SpannedName,
         if_exists: bool,
     },
     Set {
@@ -45,8 +45,8 @@ pub enum Kind {
         key: Option<String>,
     },
     Insert {
-        table: Name,
-        columns: Vec<Name>,
+        table: SpannedName,
+        columns: Vec<SpannedName>,
         query: Box<Query>,
     },
     Query(Box<Query>),
@@ -54,7 +54,7 @@ pub enum Kind {
 
 /// The objects that SHOW lists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shown {
+pub enum ShowTarget {
     Tables,
     Views,
     Models,
@@ -62,7 +62,7 @@ pub enum Shown {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Dropped {
+pub enum DropTarget {
     Table,
     View,
     Model,
@@ -71,22 +71,22 @@ pub enum Dropped {
 
 #[derive(Clone, Debug)]
 pub struct CreateTable {
-    pub name: Name,
+    pub name: SpannedName,
     pub unless_exists: bool,
     pub columns: Vec<ColumnDef>,
     /// The WATERMARK clause: its column, its expression and its position.
-    pub watermark: Option<(Name, Expr, Span)>,
-    pub primary_key: Vec<Name>,
-    pub partitioned_by: Vec<Name>,
-    pub options: Options,
-    pub like: Option<Like>,
+    pub watermark: Option<(SpannedName, Expr, SqlSpan)>,
+    pub primary_key: Vec<SpannedName>,
+    pub partitioned_by: Vec<SpannedName>,
+    pub options: WithOptions,
+    pub like: Option<LikeClause>,
     /// `AS SELECT …`: defines the columns of the table, and fills it.
     pub query: Option<Box<Query>>,
 }
 
 impl CreateTable {
     /// A table without columns and clauses.
-    pub fn new(name: Name, unless_exists: bool) -> CreateTable {
+    pub fn new(name: SpannedName, unless_exists: bool) -> CreateTable {
         CreateTable {
             name,
             unless_exists,
@@ -94,7 +94,7 @@ impl CreateTable {
             watermark: None,
             primary_key: vec![],
             partitioned_by: vec![],
-            options: Options::default(),
+            options: WithOptions::default(),
             like: None,
             query: None,
         }
@@ -102,9 +102,9 @@ impl CreateTable {
 }
 #[derive(Clone, Debug)]
 pub struct ColumnDef {
-    pub name: Name,
+    pub name: SpannedName,
     /// How values are truncated or padded to the declared length.
-    pub fit: Fit,
+    pub fit: LengthConstraint,
     pub kind: ColumnDefKind,
 }
 
@@ -112,27 +112,27 @@ pub struct ColumnDef {
 pub enum ColumnDefKind {
     Physical(Field),
     Metadata { field: Field, key: String, virtual_: bool },
-    Computed { expr: Box<Expr>, span: Span },
+    Computed { expr: Box<Expr>, span: SqlSpan },
 }
 
 #[derive(Clone, Debug)]
-pub struct Like {
-    pub table: Name,
+pub struct LikeClause {
+    pub table: SpannedName,
     /// The merge rule for each part, in the order of [`PARTS`].
-    pub rules: [Rule; PARTS.len()],
+    pub rules: [LikeMergeRule; PARTS.len()],
 }
 
-impl Like {
+impl LikeClause {
     /// Copies all parts of this table; options of the new table take precedence.
-    pub fn all_of(table: Name) -> Like {
-        let mut rules = [Rule::Including; PARTS.len()];
-        rules[OPTIONS] = Rule::Overwriting;
-        Like { table, rules }
+    pub fn all_of(table: SpannedName) -> LikeClause {
+        let mut rules = [LikeMergeRule::Including; PARTS.len()];
+        rules[OPTIONS] = LikeMergeRule::Overwriting;
+        LikeClause { table, rules }
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Rule {
+pub enum LikeMergeRule {
     /// It is an error if both tables have the part.
     Including,
     Excluding,
@@ -156,10 +156,10 @@ pub const WATERMARKS: usize = 5;
 
 #[derive(Clone, Debug)]
 pub struct CreateModel {
-    pub name: Name,
+    pub name: SpannedName,
     pub inputs: Schema,
     /// The output columns, each with its `METADATA` key, if any.
-    pub outputs: Vec<(Field, Option<Name>)>,
-    pub options: Options,
+    pub outputs: Vec<(Field, Option<SpannedName>)>,
+    pub options: WithOptions,
     pub unless_exists: bool,
 }

@@ -1,8 +1,8 @@
 //! The hint `SELECT /*+ STATE_TTL('o' = '1 d') */ … FROM orders AS o …`: how long the query's own join or aggregate keeps the
 //! rows of an input.
 
-use super::pieces::Options;
-use crate::text::error::{PlannerError, Span};
+use super::common_parsers::WithOptions;
+use crate::text::error::{PlannerError, SqlSpan};
 use ef_proto::connector::parse_duration_ms;
 use std::collections::BTreeMap;
 
@@ -10,24 +10,24 @@ use std::collections::BTreeMap;
 pub const STATE_TTL: &str = "STATE_TTL";
 
 /// The STATE_TTL hints of a file, by the line and column of their SELECT. 0 ms: unlimited.
-pub type Ttls = BTreeMap<(u64, u64), Vec<Ttl>>;
+pub type StateTtlHints = BTreeMap<(u64, u64), Vec<StateTtlHint>>;
 
 #[derive(Clone, Debug)]
-pub struct Ttl {
+pub struct StateTtlHint {
     /// The name that the input has in the query.
     pub input: String,
     pub ms: i64,
     /// The position of the hint.
-    pub span: Span,
+    pub span: SqlSpan,
 }
 
 /// Parses the TTLs of one hint.
-pub fn parse(options: Options, span: Span) -> Result<Vec<Ttl>, PlannerError> {
+pub fn parse(options: WithOptions, span: SqlSpan) -> Result<Vec<StateTtlHint>, PlannerError> {
     let one = |(input, text): (String, String)| {
         let ms = parse_duration_ms(&text).and_then(|ms| i64::try_from(ms).ok());
         let wrong = || PlannerError::new(format!("the hint STATE_TTL: '{input}' = '{text}' is not a duration"), span);
         let ms = ms.ok_or_else(|| wrong().hint("accepted: '12 h', '1 d', and '0 s' for ever"))?;
-        Ok(Ttl { input, ms, span })
+        Ok(StateTtlHint { input, ms, span })
     };
     options.values.into_iter().map(one).collect()
 }

@@ -1,6 +1,6 @@
 //! Tests which joins are interval joins, and where time attributes survive a join.
 
-mod first_rows;
+mod top_n;
 mod subqueries;
 
 use super::{TABLES, kinds, planned, refused};

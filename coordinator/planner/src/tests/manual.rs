@@ -7,12 +7,12 @@ use crate::contract::options::PlanOptions;
 use crate::functions::names::known_names;
 use crate::lower::config;
 use crate::plan_with_notices;
-use Here::{Differs, Missing, Same};
+use FlinkSupport::{Differs, Missing, Same};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 /// How well a Flink SQL feature is supported.
-enum Here {
+enum FlinkSupport {
     Same,
     /// Supported, with this difference.
     Differs(&'static str),
@@ -30,7 +30,7 @@ CREATE TABLE sink (k STRING, n BIGINT) WITH ('connector' = 'print');
 ";
 
 /// Each entry is a Flink feature, an example, and its support in EdgeFlow.
-const PARTS: &[(&str, &str, Here)] = &[
+const PARTS: &[(&str, &str, FlinkSupport)] = &[
     ("CREATE TABLE … LIKE", "CREATE TABLE u LIKE t; SELECT k FROM u;", Same),
     ("CREATE TABLE … AS SELECT", "CREATE TABLE u WITH ('connector' = 'print') AS SELECT k FROM t;", Same),
     ("CREATE VIEW, WITH", "CREATE VIEW w AS SELECT k FROM t; WITH u AS (SELECT k FROM w) SELECT k FROM u;", Same),
@@ -172,7 +172,7 @@ const PARTS: &[(&str, &str, Here)] = &[
 const BEGIN: &str = "<!-- The lines from here on come from coordinator/planner/src/tests/manual.rs. -->\n";
 const END: &str = "<!-- To here. -->\n";
 
-fn line(part: &str, here: &Here) -> String {
+fn line(part: &str, here: &FlinkSupport) -> String {
     let here = match here {
         Same => "as in Flink".into(),
         Differs(what) => (*what).to_string(),

@@ -8,15 +8,15 @@ mod kafka;
 mod lookup;
 mod manual;
 mod models;
-mod nasty;
-mod own;
+mod pathological;
+mod user_functions;
 mod patterns;
 mod statements;
 mod time;
 mod types;
 
 use super::bind::bind;
-use super::bind::bound::Bound;
+use super::bind::bound::BoundScript;
 use super::contract::inspector::ModelInspector;
 use super::contract::options::PlanOptions;
 use super::plan;
@@ -49,7 +49,7 @@ impl ModelInspector for AnyModel {
     }
 
     fn module(&self, path: &str) -> Result<Vec<u8>, String> {
-        own::module(path)
+        user_functions::module(path)
     }
 }
 
@@ -82,7 +82,7 @@ pub fn refused(sql: &str) -> PlannerError {
 }
 
 #[track_caller]
-fn bound(sql: &str) -> Bound {
+fn bound(sql: &str) -> BoundScript {
     match bind(sql, &BTreeMap::new(), &AnyModel) {
         Ok(bound) => bound,
         Err(error) => panic!("{error}\n{sql}"),

@@ -1,7 +1,7 @@
 //! Tests the plans of valid declarations, variables and queries.
 
 use super::{AnyModel, TABLES, bound, kinds, planned, refused};
-use crate::bind::bound::Target;
+use crate::bind::bound::InsertTarget;
 use crate::contract::options::PlanOptions;
 use crate::logical::catalog::ColumnKind;
 use crate::{plan, plan_with_notices};
@@ -209,8 +209,8 @@ fn a_statement_set_is_its_inserts() {
         let bound = bound(&format!(
             "{TABLES}{begin} INSERT INTO o SELECT k, n FROM s; INSERT INTO o SELECT k, 1 FROM s WHERE n = CASE WHEN n > 1 THEN 1 END; {end}"
         ));
-        let targets: Vec<&Target> = bound.inserts.iter().map(|insert| &insert.target).collect();
-        assert_eq!(targets, [&Target::Table("o".into()), &Target::Table("o".into())]);
+        let targets: Vec<&InsertTarget> = bound.inserts.iter().map(|insert| &insert.target).collect();
+        assert_eq!(targets, [&InsertTarget::Table("o".into()), &InsertTarget::Table("o".into())]);
     }
 }
 

@@ -1,7 +1,7 @@
 //! Tests Flink's type names.
 
 use super::{bound, refused};
-use crate::bind::bound::Bound;
+use crate::bind::bound::BoundScript;
 use ef_proto::schema::{DataType, Field, TimestampUnit};
 
 fn row(fields: &[(&str, DataType, bool)]) -> DataType {
@@ -20,7 +20,7 @@ fn decimal(precision: u8, scale: i8) -> DataType {
     DataType::Decimal { precision, scale }
 }
 
-fn column(bound: &Bound) -> &Field {
+fn column(bound: &BoundScript) -> &Field {
     &bound.catalog.tables["t"].columns[0].field
 }
 

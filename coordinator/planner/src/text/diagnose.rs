@@ -1,19 +1,19 @@
 //! Converts errors of DataFusion and sqlparser to planner errors: one sentence in Flink's terms, with line and column
 //! where these are known.
 
-use super::error::{PlannerError, Span, near};
+use super::error::{PlannerError, SqlSpan, near};
 use super::limits;
 use datafusion_common::{DataFusionError, SchemaError};
 use datafusion_expr::Expr;
 use datafusion_sql::sqlparser::parser::ParserError;
 use ef_proto::function::Builtin;
 
-fn from_span(span: &datafusion_common::Span) -> Span {
-    Span { line: span.start.line, column: span.start.column, end_line: span.end.line, end_column: span.end.column }
+fn from_span(span: &datafusion_common::Span) -> SqlSpan {
+    SqlSpan { line: span.start.line, column: span.start.column, end_line: span.end.line, end_column: span.end.column }
 }
 
 /// Converts a DataFusion error. `statement` is reported as the position if the error has none.
-pub fn from_datafusion(error: DataFusionError, statement: Span) -> PlannerError {
+pub fn from_datafusion(error: DataFusionError, statement: SqlSpan) -> PlannerError {
     let place = error.diagnostic().and_then(|diagnostic| diagnostic.span.as_ref().map(from_span));
     let mut planned = translate(&error);
     if let (0, Some(place)) = (planned.line, place) {
@@ -27,7 +27,7 @@ fn translate(error: &DataFusionError) -> PlannerError {
     match error {
         DataFusionError::External(inner) => match inner.downcast_ref::<PlannerError>() {
             Some(error) => error.clone(),
-            None => PlannerError::new(inner.to_string(), Span::UNKNOWN),
+            None => PlannerError::new(inner.to_string(), SqlSpan::UNKNOWN),
         },
         DataFusionError::Context(_, inner) => translate(inner),
         DataFusionError::Diagnostic(_, inner) => translate(inner),
@@ -35,28 +35,28 @@ fn translate(error: &DataFusionError) -> PlannerError {
         DataFusionError::Collection(errors) if !errors.is_empty() => translate(&errors[0]),
         DataFusionError::SchemaError(schema, _) => translate_schema(schema),
         DataFusionError::Plan(text) | DataFusionError::NotImplemented(text) | DataFusionError::Execution(text) => {
-            PlannerError::new(sentence(text), Span::UNKNOWN)
+            PlannerError::new(sentence(text), SqlSpan::UNKNOWN)
         }
-        DataFusionError::SQL(error, _) => from_parser((**error).clone(), Span::UNKNOWN),
-        other => PlannerError::new(sentence(&other.strip_backtrace()), Span::UNKNOWN),
+        DataFusionError::SQL(error, _) => from_parser((**error).clone(), SqlSpan::UNKNOWN),
+        other => PlannerError::new(sentence(&other.strip_backtrace()), SqlSpan::UNKNOWN),
     }
 }
 
 fn translate_schema(error: &SchemaError) -> PlannerError {
     match error {
         SchemaError::FieldNotFound { field, valid_fields } => {
-            let place = field.spans().first().map_or(Span::UNKNOWN, |span| from_span(&span));
+            let place = field.spans().first().map_or(SqlSpan::UNKNOWN, |span| from_span(&span));
             let known: Vec<&str> = valid_fields.iter().map(|column| column.name.as_str()).collect();
             PlannerError::new(format!("column `{}` does not exist", field.flat_name()), place)
                 .hint(near(&field.name, known))
         }
         SchemaError::AmbiguousReference { field } => {
-            let place = field.spans().first().map_or(Span::UNKNOWN, |span| from_span(&span));
+            let place = field.spans().first().map_or(SqlSpan::UNKNOWN, |span| from_span(&span));
             PlannerError::new(format!("column `{}` is ambiguous", field.name), place)
                 .hint("accepted: the name with its table before it, as in a.id")
         }
         SchemaError::DuplicateQualifiedField { name, .. } | SchemaError::DuplicateUnqualifiedField { name } => {
-            PlannerError::new(format!("column `{name}` appears twice"), Span::UNKNOWN)
+            PlannerError::new(format!("column `{name}` appears twice"), SqlSpan::UNKNOWN)
                 .hint("accepted: an alias, as in id AS id2")
         }
     }
@@ -153,7 +153,7 @@ fn sentence(text: &str) -> String {
 }
 
 /// Converts a sqlparser error, reading the position from its message: `Expected: x, found: y at Line: 3, Column: 14`.
-pub fn from_parser(error: ParserError, at: Span) -> PlannerError {
+pub fn from_parser(error: ParserError, at: SqlSpan) -> PlannerError {
     let text = match error {
         ParserError::ParserError(text) | ParserError::TokenizerError(text) => text,
         ParserError::RecursionLimitExceeded => return limits::too_deep(at),
@@ -163,11 +163,11 @@ pub fn from_parser(error: ParserError, at: Span) -> PlannerError {
         Some((message, place)) => {
             let place = place
                 .split_once(", Column: ")
-                .and_then(|(line, column)| Some(Span::at(line.trim().parse().ok()?, column.trim().parse().ok()?)));
+                .and_then(|(line, column)| Some(SqlSpan::at(line.trim().parse().ok()?, column.trim().parse().ok()?)));
             (message, place)
         }
     };
-    let place = place.filter(Span::is_known);
+    let place = place.filter(SqlSpan::is_known);
     // "Expected: WHAT, found: TOKEN" becomes a message and what would be accepted.
     let split = message.strip_prefix("Expected: ").and_then(|rest| rest.rsplit_once(", found: "));
     match split {
@@ -183,10 +183,10 @@ pub fn from_parser(error: ParserError, at: Span) -> PlannerError {
 }
 
 /// The SQL position of the first column in an expression.
-pub fn span_of(expr: &Expr) -> Span {
+pub fn span_of(expr: &Expr) -> SqlSpan {
     let columns = expr.column_refs().into_iter().filter_map(|column| column.spans().first());
     let first = columns.min_by_key(|span| (span.start.line, span.start.column));
-    first.map_or(Span::UNKNOWN, |span| from_span(&span))
+    first.map_or(SqlSpan::UNKNOWN, |span| from_span(&span))
 }
 
 /// A function's name in Flink.
@@ -195,5 +195,5 @@ fn flink_name(name: &str) -> String {
 }
 
 pub fn datafusion(error: DataFusionError) -> PlannerError {
-    PlannerError::new(error.strip_backtrace(), Span::UNKNOWN)
+    PlannerError::new(error.strip_backtrace(), SqlSpan::UNKNOWN)
 }

@@ -1,6 +1,6 @@
 //! The error type of the planner: what is wrong, where in the file, and what would be accepted.
 //!
-//! Code without access to the text reports a [`Span`]; [`PlannerError::locate`] adds the source line at the end.
+//! Code without access to the text reports a [`SqlSpan`]; [`PlannerError::locate`] adds the source line at the end.
 
 use std::fmt::{self, Display};
 
@@ -9,25 +9,25 @@ use ef_proto::error::{Error, ErrorSubject};
 
 /// A range in the SQL file, with lines and columns counted from 1. `UNKNOWN` is all 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Span {
+pub struct SqlSpan {
     pub line: u64,
     pub column: u64,
     pub end_line: u64,
     pub end_column: u64,
 }
 
-impl Span {
-    pub const UNKNOWN: Span = Span { line: 0, column: 0, end_line: 0, end_column: 0 };
+impl SqlSpan {
+    pub const UNKNOWN: SqlSpan = SqlSpan { line: 0, column: 0, end_line: 0, end_column: 0 };
 
-    pub const fn at(line: u64, column: u64) -> Span {
-        Span { line, column, end_line: line, end_column: column }
+    pub const fn at(line: u64, column: u64) -> SqlSpan {
+        SqlSpan { line, column, end_line: line, end_column: column }
     }
 
     pub const fn is_known(&self) -> bool {
         self.line > 0
     }
 
-    pub fn is_before(&self, other: Span) -> bool {
+    pub fn is_before(&self, other: SqlSpan) -> bool {
         (self.line, self.column) < (other.line, other.column)
     }
 }
@@ -48,7 +48,7 @@ pub struct PlannerError {
 }
 
 impl PlannerError {
-    pub fn new(message: impl Into<String>, span: Span) -> PlannerError {
+    pub fn new(message: impl Into<String>, span: SqlSpan) -> PlannerError {
         let width = if span.end_line == span.line { span.end_column.saturating_sub(span.column).max(1) } else { 1 };
         PlannerError {
             message: message.into(),
@@ -66,7 +66,7 @@ impl PlannerError {
     }
 
     /// Sets the position if the error has none.
-    pub fn or_at(mut self, span: Span) -> PlannerError {
+    pub fn or_at(mut self, span: SqlSpan) -> PlannerError {
         if self.line == 0 {
             (self.line, self.column) = (span.line, span.column);
         }
@@ -172,5 +172,5 @@ pub fn edit_distance(a: &str, b: &str) -> usize {
 
 /// An internal error: the planner has produced an invalid plan.
 pub fn internal(error: impl Display) -> PlannerError {
-    PlannerError::new(format!("internal error of the planner: {error}"), Span::UNKNOWN)
+    PlannerError::new(format!("internal error of the planner: {error}"), SqlSpan::UNKNOWN)
 }

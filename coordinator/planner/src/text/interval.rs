@@ -8,7 +8,7 @@ const DAY: i64 = 24 * HOUR;
 
 /// A literal's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Length {
+enum IntervalLength {
     Millis(i64),
     Months(i64),
 }
@@ -19,8 +19,8 @@ pub fn millis(expr: &Expr) -> Result<i64, String> {
         Expr::UnaryOp { op: UnaryOperator::Minus, expr } => Ok(-millis(expr)?),
         Expr::Nested(expr) => millis(expr),
         Expr::Interval(literal) => match length(literal)? {
-            Length::Millis(millis) => Ok(millis),
-            Length::Months(_) => Err(format!("`{expr}` has no fixed length; use days or less")),
+            IntervalLength::Millis(millis) => Ok(millis),
+            IntervalLength::Months(_) => Err(format!("`{expr}` has no fixed length; use days or less")),
         },
         _ => Err(format!("`{expr}` is not an INTERVAL literal")),
     }
@@ -37,27 +37,27 @@ pub fn canonical(expr: &Expr) -> Result<Expr, String> {
 /// An interval of `amount` times the unit with this TIMESTAMPADD name.
 pub fn of(amount: i64, unit: &str) -> Option<Expr> {
     let per = match unit.to_uppercase().as_str() {
-        "MILLISECOND" => Length::Millis(1),
-        "SECOND" => Length::Millis(1_000),
-        "MINUTE" => Length::Millis(MINUTE),
-        "HOUR" => Length::Millis(HOUR),
-        "DAY" => Length::Millis(DAY),
-        "WEEK" => Length::Millis(7 * DAY),
-        "MONTH" => Length::Months(1),
-        "QUARTER" => Length::Months(3),
-        "YEAR" => Length::Months(12),
+        "MILLISECOND" => IntervalLength::Millis(1),
+        "SECOND" => IntervalLength::Millis(1_000),
+        "MINUTE" => IntervalLength::Millis(MINUTE),
+        "HOUR" => IntervalLength::Millis(HOUR),
+        "DAY" => IntervalLength::Millis(DAY),
+        "WEEK" => IntervalLength::Millis(7 * DAY),
+        "MONTH" => IntervalLength::Months(1),
+        "QUARTER" => IntervalLength::Months(3),
+        "YEAR" => IntervalLength::Months(12),
         _ => return None,
     };
     Some(literal_of(match per {
-        Length::Millis(per) => Length::Millis(per.checked_mul(amount)?),
-        Length::Months(per) => Length::Months(per.checked_mul(amount)?),
+        IntervalLength::Millis(per) => IntervalLength::Millis(per.checked_mul(amount)?),
+        IntervalLength::Months(per) => IntervalLength::Months(per.checked_mul(amount)?),
     }))
 }
 
-fn literal_of(length: Length) -> Expr {
+fn literal_of(length: IntervalLength) -> Expr {
     let text = match length {
-        Length::Millis(millis) => format!("{millis} milliseconds"),
-        Length::Months(months) => format!("{months} months"),
+        IntervalLength::Millis(millis) => format!("{millis} milliseconds"),
+        IntervalLength::Months(months) => format!("{months} months"),
     };
     Expr::Interval(Interval {
         value: Box::new(Expr::Value(Value::SingleQuotedString(text).with_empty_span())),
@@ -68,7 +68,7 @@ fn literal_of(length: Length) -> Expr {
     })
 }
 
-fn length(literal: &Interval) -> Result<Length, String> {
+fn length(literal: &Interval) -> Result<IntervalLength, String> {
     let shown = Expr::Interval(literal.clone()).to_string();
     let malformed = || format!("malformed `{shown}`; accepted: INTERVAL '10' SECOND, INTERVAL '1:30' MINUTE TO SECOND");
     let text = match literal.value.as_ref() {
@@ -113,7 +113,7 @@ fn length(literal: &Interval) -> Result<Length, String> {
             }
         }
     }
-    Ok(if first <= month { Length::Months(sign * months) } else { Length::Millis(sign * millis) })
+    Ok(if first <= month { IntervalLength::Months(sign * months) } else { IntervalLength::Millis(sign * millis) })
 }
 
 fn rank(field: &DateTimeField) -> Option<usize> {
@@ -139,12 +139,12 @@ fn seconds(text: &str) -> Option<i64> {
 }
 
 /// Parses `n milliseconds` or `n months`, the forms that [`canonical`] produces.
-fn already_canonical(text: &str, negative: bool) -> Option<Length> {
+fn already_canonical(text: &str, negative: bool) -> Option<IntervalLength> {
     let (amount, unit) = text.split_once(' ')?;
     let amount = amount.parse::<i64>().ok()? * if negative { -1 } else { 1 };
     match unit {
-        "milliseconds" => Some(Length::Millis(amount)),
-        "months" => Some(Length::Months(amount)),
+        "milliseconds" => Some(IntervalLength::Millis(amount)),
+        "months" => Some(IntervalLength::Months(amount)),
         _ => None,
     }
 }

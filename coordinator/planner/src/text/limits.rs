@@ -2,7 +2,7 @@
 //! chain would overflow the stack: [`tokens`] bounds the syntax tree before it is parsed, and [`on_deep_stack`] runs the
 //! planner on a large stack.
 
-use super::error::{PlannerError, Span};
+use super::error::{PlannerError, SqlSpan};
 use super::token::{is_word, span};
 use datafusion_sql::sqlparser::ast;
 use datafusion_sql::sqlparser::tokenizer::{Token, TokenWithSpan};
@@ -22,7 +22,7 @@ pub fn on_deep_stack<T: Send>(plan: impl FnOnce() -> Result<T, PlannerError> + S
         let thread = std::thread::Builder::new().name("planner".into()).stack_size(STACK_BYTES);
         match thread.spawn_scoped(scope, plan) {
             Ok(thread) => thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
-            Err(error) => Err(PlannerError::new(format!("cannot start the planner's thread: {error}"), Span::UNKNOWN)),
+            Err(error) => Err(PlannerError::new(format!("cannot start the planner's thread: {error}"), SqlSpan::UNKNOWN)),
         }
     })
 }
@@ -30,7 +30,7 @@ pub fn on_deep_stack<T: Send>(plan: impl FnOnce() -> Result<T, PlannerError> + S
 /// Operator counts inside one open bracket. `a AND b AND c` and `a + b + c` nest to the left, one level per operator,
 /// and so do joins and unions.
 #[derive(Default)]
-struct Level {
+struct BracketLevel {
     /// The token that closes the bracket: `)`, `]`, `>`, or EOF for the END of a CASE.
     close: Option<Token>,
     relations: usize,
@@ -38,7 +38,7 @@ struct Level {
     operators: usize,
 }
 
-impl Level {
+impl BracketLevel {
     fn depth(&self) -> usize {
         1 + self.relations + self.logical + self.operators
     }
@@ -46,7 +46,7 @@ impl Level {
 
 /// Refuses a file with a statement whose tree could be deeper than [`DEPTH_MAX`].
 pub fn tokens(tokens: &[TokenWithSpan]) -> Result<(), PlannerError> {
-    let mut open = vec![Level::default()];
+    let mut open = vec![BracketLevel::default()];
     let mut depth = 1;
     let mut last: Option<&TokenWithSpan> = None;
     for token in tokens {
@@ -64,7 +64,7 @@ pub fn tokens(tokens: &[TokenWithSpan]) -> Result<(), PlannerError> {
         let closes = if word(&["END"]) { &Token::EOF } else { &token.token };
         let top = open.len() - 1;
         if let Some(close) = opens {
-            open.push(Level { close: Some(close), ..Level::default() });
+            open.push(BracketLevel { close: Some(close), ..BracketLevel::default() });
             depth += 1;
         } else if open[top].close.as_ref() == Some(closes) {
             depth -= open[top].depth();
@@ -74,7 +74,7 @@ pub fn tokens(tokens: &[TokenWithSpan]) -> Result<(), PlannerError> {
             depth -= level.depth();
             match &token.token {
                 Token::SemiColon => {
-                    open = vec![Level::default()];
+                    open = vec![BracketLevel::default()];
                     depth = 1;
                     continue;
                 }
@@ -101,7 +101,7 @@ fn is_operator(word: &str) -> bool {
     ["NOT", "IS", "IN", "LIKE", "BETWEEN"].iter().any(|operator| word.eq_ignore_ascii_case(operator))
 }
 
-pub fn too_deep(at: Span) -> PlannerError {
+pub fn too_deep(at: SqlSpan) -> PlannerError {
     PlannerError::new("the statement is nested too deeply", at).hint(format!(
         "accepted: fewer than 50 brackets inside one another and {} operators in a row; IN (…) for many alternatives, \
          a view for each part of a long query",
@@ -109,7 +109,7 @@ pub fn too_deep(at: Span) -> PlannerError {
     ))
 }
 
-pub fn too_large(at: Span) -> PlannerError {
+pub fn too_large(at: SqlSpan) -> PlannerError {
     PlannerError::new("the expression has too many parts", at).hint(
         "accepted: fewer of COALESCE, NULLIF, BETWEEN, OVERLAPS, CASE x WHEN and NOT IN inside one another: \
          each repeats its value for every comparison",
@@ -117,7 +117,7 @@ pub fn too_large(at: Span) -> PlannerError {
 }
 
 /// Rejects repeating a value `times` times if it is already large, because nested repetitions grow exponentially.
-pub fn repeated(value: &ast::Expr, times: usize, at: Span) -> Result<(), PlannerError> {
+pub fn repeated(value: &ast::Expr, times: usize, at: SqlSpan) -> Result<(), PlannerError> {
     let mut parts = 0;
     let _: ControlFlow<()> = ast::visit_expressions(value, |_| {
         parts += 1;

@@ -1,15 +1,15 @@
 //! Names in a statement, and names of tables whose options a hint changes.
 
-use super::error::{PlannerError, Span, near};
+use super::error::{PlannerError, SqlSpan, near};
 
 /// A name and its position in the SQL.
 #[derive(Clone, Debug)]
-pub struct Name {
+pub struct SpannedName {
     pub text: String,
-    pub span: Span,
+    pub span: SqlSpan,
 }
 
-impl Name {
+impl SpannedName {
     /// A "does not exist" error at this name, with a hint from the `known` names.
     pub fn unknown<'a>(&self, what: &str, known: impl IntoIterator<Item = &'a str>) -> PlannerError {
         PlannerError::new(format!("{what} `{}` does not exist", self.text), self.span).hint(near(&self.text, known))

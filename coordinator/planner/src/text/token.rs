@@ -1,6 +1,6 @@
 //! Helpers for sqlparser's tokens: unquoted words and positions.
 
-use super::error::{PlannerError, Span};
+use super::error::{PlannerError, SqlSpan};
 use datafusion_sql::sqlparser::parser::{Parser, ParserError};
 use datafusion_sql::sqlparser::tokenizer::{Span as TokenSpan, Token, TokenWithSpan};
 
@@ -33,8 +33,8 @@ pub fn unexpected<T>(parser: &Parser, accepted: &str) -> Result<T, ParserError> 
     parser.expected(accepted, parser.peek_token())
 }
 
-pub fn span(token: TokenSpan) -> Span {
-    Span { line: token.start.line, column: token.start.column, end_line: token.end.line, end_column: token.end.column }
+pub fn span(token: TokenSpan) -> SqlSpan {
+    SqlSpan { line: token.start.line, column: token.start.column, end_line: token.end.line, end_column: token.end.column }
 }
 
 pub fn is_word(token: &TokenWithSpan, expected: &str) -> bool {

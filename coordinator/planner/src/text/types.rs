@@ -1,7 +1,7 @@
 //! Flink's types: parsed here, carried through sqlparser's syntax tree as text, and handed to DataFusion's planner by
 //! [`FlinkTypes`].
 
-use super::error::Span;
+use super::error::SqlSpan;
 use super::token::{expect_word, peek_word, unexpected, word};
 use arrow_schema::{DataType as Arrow, Field as ArrowField, FieldRef};
 use datafusion_common::{DataFusionError, Result};
@@ -22,7 +22,7 @@ pub fn to_sql(ty: &DataType) -> SqlType {
 
 /// Wraps the type of an explicit cast, with its position. `digits` is a number of fractional digits that [`DataType`]
 /// cannot express, as in TIMESTAMP(0) or TIME(3).
-pub fn written(ty: &DataType, digits: Option<u8>, at: Span) -> SqlType {
+pub fn written(ty: &DataType, digits: Option<u8>, at: SqlSpan) -> SqlType {
     let mut written = to_sql(ty);
     if let SqlType::Custom(_, args) = &mut written {
         args.extend([at.line, at.column, at.end_line, at.end_column].map(|n| n.to_string()));
@@ -40,16 +40,16 @@ pub fn digits(ty: &SqlType) -> Option<u8> {
 }
 
 /// The position of an explicit cast. None if the planner generated the cast.
-pub fn place(ty: &SqlType) -> Option<Span> {
+pub fn place(ty: &SqlType) -> Option<SqlSpan> {
     let SqlType::Custom(_, args) = ty else { return None };
     let at: Vec<u64> = args.iter().skip(1).filter_map(|n| n.parse().ok()).collect();
     let [line, column, end_line, end_column] = at.try_into().ok()?;
-    Some(Span { line, column, end_line, end_column })
+    Some(SqlSpan { line, column, end_line, end_column })
 }
 
 /// The type of an explicit cast without its position, for comparisons.
 pub fn without_place(ty: &SqlType) -> SqlType {
-    from_sql(ty).map_or_else(|| ty.clone(), |inner| written(&inner, digits(ty), Span::UNKNOWN))
+    from_sql(ty).map_or_else(|| ty.clone(), |inner| written(&inner, digits(ty), SqlSpan::UNKNOWN))
 }
 
 /// Unwraps what [`to_sql`] wrapped.
@@ -88,7 +88,7 @@ pub fn parse_type(parser: &mut Parser) -> Result<(DataType, bool), ParserError> 
 
 /// How a value is truncated or padded to fit the declared length or precision of its type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fit {
+pub enum LengthConstraint {
     Any,
     /// VARCHAR(n): at most n characters.
     Most(u64),
@@ -99,19 +99,19 @@ pub enum Fit {
 }
 
 /// The type of a CAST with the parts that [`DataType`] cannot express: a length, or a number of fractional digits.
-pub fn parse_cast_type(parser: &mut Parser) -> Result<(DataType, Fit, Option<u8>), ParserError> {
+pub fn parse_cast_type(parser: &mut Parser) -> Result<(DataType, LengthConstraint, Option<u8>), ParserError> {
     let digits = match &parser.peek_nth_token_ref(2).token {
         Token::Number(text, _) if peek_word(parser, 0, "TIME") => text.parse().ok().filter(|digits| *digits > 0),
         _ => None,
     };
     match parse_sized_type(parser)? {
-        (ty, _, fit @ Fit::Digits(digits)) => Ok((ty, fit, Some(digits))),
+        (ty, _, fit @ LengthConstraint::Digits(digits)) => Ok((ty, fit, Some(digits))),
         (ty, _, fit) => Ok((ty, fit, digits)),
     }
 }
 
 /// Parses a type. Returns it, whether it is nullable, and its length constraint.
-pub fn parse_sized_type(parser: &mut Parser) -> Result<(DataType, bool, Fit), ParserError> {
+pub fn parse_sized_type(parser: &mut Parser) -> Result<(DataType, bool, LengthConstraint), ParserError> {
     let word = |parser: &Parser, n: usize, names: &[&str]| names.iter().any(|name| peek_word(parser, n, name));
     let number = |parser: &Parser, n: usize| match &parser.peek_nth_token_ref(n).token {
         Token::Number(text, _) if parser.peek_nth_token_ref(n - 1).token == Token::LParen => text.parse::<u64>().ok(),
@@ -123,11 +123,11 @@ pub fn parse_sized_type(parser: &mut Parser) -> Result<(DataType, bool, Fit), Pa
     let digits = if word(parser, 0, &["TIMESTAMP", "TIMESTAMP_LTZ"]) { length } else { None };
     let (ty, nullable) = parse_type(parser)?;
     let fit = match (&ty, digits) {
-        (DataType::String, _) if varchar || char && varying => length.map_or(Fit::Any, Fit::Most),
+        (DataType::String, _) if varchar || char && varying => length.map_or(LengthConstraint::Any, LengthConstraint::Most),
         // The standard's CHAR is CHAR(1).
-        (DataType::String, _) if char => Fit::Exactly(length.unwrap_or(1)),
-        (_, Some(digits @ (0 | 1 | 2 | 4 | 5 | 7 | 8))) if ty.is_timestamp() => Fit::Digits(digits as u8),
-        _ => Fit::Any,
+        (DataType::String, _) if char => LengthConstraint::Exactly(length.unwrap_or(1)),
+        (_, Some(digits @ (0 | 1 | 2 | 4 | 5 | 7 | 8))) if ty.is_timestamp() => LengthConstraint::Digits(digits as u8),
+        _ => LengthConstraint::Any,
     };
     Ok((ty, nullable, fit))
 }

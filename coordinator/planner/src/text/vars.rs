@@ -3,12 +3,12 @@
 //! The substituted text remembers where each piece came from, so that every error later names the line and column of
 //! the file that the user wrote.
 
-use super::error::{PlannerError, Span};
+use super::error::{PlannerError, SqlSpan};
 use std::collections::BTreeMap;
 
 /// The SQL after variable substitution, with a mapping back to the original positions.
 #[derive(Debug)]
-pub struct Substituted {
+pub struct SubstitutedSql {
     pub text: String,
     edits: Vec<Edit>,
     /// Character offset of the start of each line, in the original and in the text.
@@ -31,7 +31,7 @@ const SITE: [char; 7] = ['$', '{', 's', 'i', 't', 'e', ':'];
 
 /// The lexical context at the scanner's position.
 #[derive(Clone, Copy, PartialEq)]
-enum Within {
+enum LexicalContext {
     Code,
     /// A literal or quoted identifier that this character closes.
     Quoted(char),
@@ -41,7 +41,7 @@ enum Within {
 
 /// Where the SQL uses a variable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Use {
+pub enum VariableUse {
     /// Only in values of the options of tables.
     TableOption,
     /// In a query, a setting or a declaration.
@@ -49,11 +49,11 @@ pub enum Use {
 }
 
 /// The variables that the SQL uses, and where.
-pub fn uses(sql: &str) -> Result<BTreeMap<String, Use>, PlannerError> {
+pub fn uses(sql: &str) -> Result<BTreeMap<String, VariableUse>, PlannerError> {
     let mut uses = BTreeMap::new();
     scan(sql, &mut |name, code| {
-        let found = if is_table_option(code) { Use::TableOption } else { Use::Elsewhere };
-        uses.entry(name.to_owned()).and_modify(|known: &mut Use| *known = found.max(*known)).or_insert(found);
+        let found = if is_table_option(code) { VariableUse::TableOption } else { VariableUse::Elsewhere };
+        uses.entry(name.to_owned()).and_modify(|known: &mut VariableUse| *known = found.max(*known)).or_insert(found);
         Ok(String::new())
     })?;
     Ok(uses)
@@ -71,7 +71,7 @@ fn is_table_option(code: &str) -> bool {
         && words.last().is_some_and(|word| is(word, "WITH"))
 }
 
-pub fn substitute(sql: &str, vars: &BTreeMap<String, String>) -> Result<Substituted, PlannerError> {
+pub fn substitute(sql: &str, vars: &BTreeMap<String, String>) -> Result<SubstitutedSql, PlannerError> {
     scan(sql, &mut |name, _| {
         vars.get(name).cloned().ok_or_else(|| match vars.is_empty() {
             true => String::new(),
@@ -82,19 +82,19 @@ pub fn substitute(sql: &str, vars: &BTreeMap<String, String>) -> Result<Substitu
 
 /// Substitutes variables by calling `value` with each name and the preceding statement text, without comments and
 /// quoted contents. An error from `value` is appended to the hint of the "not set" error.
-fn scan(sql: &str, value: &mut dyn FnMut(&str, &str) -> Result<String, String>) -> Result<Substituted, PlannerError> {
+fn scan(sql: &str, value: &mut dyn FnMut(&str, &str) -> Result<String, String>) -> Result<SubstitutedSql, PlannerError> {
     let mut code = String::new();
     let chars: Vec<char> = sql.chars().collect();
     let mut text = String::with_capacity(sql.len());
-    let (mut written, mut edits, mut within, mut opened, mut i) = (0, Vec::new(), Within::Code, 0, 0);
+    let (mut written, mut edits, mut within, mut opened, mut i) = (0, Vec::new(), LexicalContext::Code, 0, 0);
     let original_lines = line_starts(sql);
     while i < chars.len() {
         let (c, next) = (chars[i], chars.get(i + 1).copied());
         let is_for_workers = chars[i..].starts_with(&SECRET) || chars[i..].starts_with(&SITE);
-        let is_for_workers = is_for_workers && within == Within::Quoted('\'');
-        if c == '$' && next == Some('{') && !is_for_workers && matches!(within, Within::Code | Within::Quoted(_)) {
+        let is_for_workers = is_for_workers && within == LexicalContext::Quoted('\'');
+        if c == '$' && next == Some('{') && !is_for_workers && matches!(within, LexicalContext::Code | LexicalContext::Quoted(_)) {
             let (line, column) = position(&original_lines, i);
-            let at = Span::at(line, column);
+            let at = SqlSpan::at(line, column);
             let end = chars[i..].iter().position(|c| *c == '}' || *c == '\n').map(|n| i + n);
             let Some(end) = end.filter(|end| chars[*end] == '}') else {
                 return Err(PlannerError::new("`${` is not closed", at).hint("accepted: ${name}").locate(sql));
@@ -112,34 +112,34 @@ fn scan(sql: &str, value: &mut dyn FnMut(&str, &str) -> Result<String, String>) 
             i = end + 1;
             continue;
         }
-        if within == Within::Code {
+        if within == LexicalContext::Code {
             opened = i;
         }
         let before = within;
         within = match (within, c, next) {
-            (Within::Code, '-', Some('-')) => Within::LineComment,
-            (Within::Code, '/', Some('*')) => {
+            (LexicalContext::Code, '-', Some('-')) => LexicalContext::LineComment,
+            (LexicalContext::Code, '/', Some('*')) => {
                 // Consume the star too, so that `/*/` does not close the comment.
                 text.push('/');
                 written += 1;
                 i += 1;
-                Within::BlockComment
+                LexicalContext::BlockComment
             }
-            (Within::Code, '\'' | '`' | '"', _) => Within::Quoted(c),
-            (Within::Quoted(quote), c, _) if c == quote => Within::Code,
-            (Within::LineComment, '\n', _) => Within::Code,
-            (Within::BlockComment, '*', Some('/')) => {
+            (LexicalContext::Code, '\'' | '`' | '"', _) => LexicalContext::Quoted(c),
+            (LexicalContext::Quoted(quote), c, _) if c == quote => LexicalContext::Code,
+            (LexicalContext::LineComment, '\n', _) => LexicalContext::Code,
+            (LexicalContext::BlockComment, '*', Some('/')) => {
                 text.push('*');
                 written += 1;
                 i += 1;
-                Within::Code
+                LexicalContext::Code
             }
             (within, ..) => within,
         };
         match (before, within) {
-            (Within::Code, Within::Code) if c == ';' => code.clear(),
-            (Within::Code, Within::Code | Within::Quoted(_)) | (Within::Quoted(_), Within::Code) => code.push(c),
-            (Within::Code, _) => code.push(' '),
+            (LexicalContext::Code, LexicalContext::Code) if c == ';' => code.clear(),
+            (LexicalContext::Code, LexicalContext::Code | LexicalContext::Quoted(_)) | (LexicalContext::Quoted(_), LexicalContext::Code) => code.push(c),
+            (LexicalContext::Code, _) => code.push(' '),
             _ => {}
         }
         text.push(chars[i]);
@@ -147,22 +147,22 @@ fn scan(sql: &str, value: &mut dyn FnMut(&str, &str) -> Result<String, String>) 
         i += 1;
     }
     let unclosed = match within {
-        Within::Code | Within::LineComment => None,
-        Within::BlockComment => Some(("the comment is", "*/")),
-        Within::Quoted('\'') => Some(("the string is", "'")),
-        Within::Quoted('`') => Some(("the name in backticks is", "`")),
-        Within::Quoted(_) => Some(("the double quotes are", "\"")),
+        LexicalContext::Code | LexicalContext::LineComment => None,
+        LexicalContext::BlockComment => Some(("the comment is", "*/")),
+        LexicalContext::Quoted('\'') => Some(("the string is", "'")),
+        LexicalContext::Quoted('`') => Some(("the name in backticks is", "`")),
+        LexicalContext::Quoted(_) => Some(("the double quotes are", "\"")),
     };
     if let Some((what, closes)) = unclosed {
         let (line, column) = position(&original_lines, opened);
-        let error = PlannerError::new(format!("{what} not closed"), Span::at(line, column));
+        let error = PlannerError::new(format!("{what} not closed"), SqlSpan::at(line, column));
         return Err(error.hint(format!("accepted: {closes} at the end")).locate(sql));
     }
     let lines = line_starts(&text);
-    Ok(Substituted { text, edits, original_lines, lines })
+    Ok(SubstitutedSql { text, edits, original_lines, lines })
 }
 
-impl Substituted {
+impl SubstitutedSql {
     /// Maps a position in the substituted SQL to the original file, both counted from 1.
     pub fn original(&self, line: u64, column: u64) -> (u64, u64) {
         if self.edits.is_empty() || line == 0 {
@@ -215,8 +215,8 @@ mod tests {
         let uses = uses(sql).unwrap();
         let names =
             |wanted| uses.iter().filter(|(_, found)| **found == wanted).map(|(name, _)| name).collect::<Vec<_>>();
-        assert_eq!(names(Use::TableOption), ["dir", "file"]);
-        assert_eq!(names(Use::Elsewhere), ["bare", "both", "column", "key", "model", "query", "setting"]);
+        assert_eq!(names(VariableUse::TableOption), ["dir", "file"]);
+        assert_eq!(names(VariableUse::Elsewhere), ["bare", "both", "column", "key", "model", "query", "setting"]);
     }
 
     #[test]

@@ -46,7 +46,7 @@ use super::mailbox::{Link, Request, Response, SessionId, Told};
 use crate::access::Caller;
 use crate::audit::Author;
 use crate::meta::{Change, Command, Meta, Submitted};
-use crate::planner::Cut;
+use crate::planner::JobPartSpec;
 use ef_proto::checkpoint::Manifest;
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::failure::JobFailure;
@@ -264,14 +264,14 @@ pub enum Effect {
         job: JobId,
         from: Option<String>,
         state: String,
-        cut: Option<Cut>,
+        cut: Option<JobPartSpec>,
     },
     /// Plans a job at another parallelism; answered by `Replanned`, or an error for the caller.
     Replan {
         id: RequestId,
         job: JobId,
         request: RescaleJobRequest,
-        cut: Option<Cut>,
+        cut: Option<JobPartSpec>,
     },
     /// Plans a new revision of a job, and compares it with the job's latest checkpoint (`manifest`, if already loaded);
     /// answered by `Replanned`, or an error for the caller.
@@ -280,13 +280,13 @@ pub enum Effect {
         job: JobId,
         request: SubmitRequest,
         manifest: Option<Arc<Manifest>>,
-        cut: Option<Cut>,
+        cut: Option<JobPartSpec>,
     },
     /// Plans SQL without running it and replies to the caller.
     Explain {
         id: RequestId,
         request: ExplainRequest,
-        cut: Option<Cut>,
+        cut: Option<JobPartSpec>,
     },
     /// Reads a savepoint or checkpoint, and replies to the caller with its content.
     Describe {

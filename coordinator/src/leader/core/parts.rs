@@ -4,7 +4,7 @@ use super::{Core, RequestId, view};
 use crate::access::Right;
 use crate::leader::mailbox::{Response, SourceAt};
 use crate::meta::{self, Command, Job, JobState};
-use crate::planner::Cut;
+use crate::planner::JobPartSpec;
 use ef_proto::connector::SourceConnector;
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::{JobId, OperatorId, SubtaskId};
@@ -42,7 +42,7 @@ impl Core {
 
     /// Decides how to split new SQL of `job` across tiers. None if there are no sites and everything runs here. `from`
     /// is the job whose state the new one starts with.
-    pub(super) fn cut(&self, job: &JobId, from: Option<&Job>, from_above: Option<&Part>) -> Result<Option<Cut>> {
+    pub(super) fn cut(&self, job: &JobId, from: Option<&Job>, from_above: Option<&Part>) -> Result<Option<JobPartSpec>> {
         let here = self.config.tier;
         if let Some(Part { job, tiers, slices, continued, columns, .. }) = from_above {
             let unknown = |tier: &String| Error::invalid(format!("`part.tiers` has {tier:?}, which is not a tier"));
@@ -56,7 +56,7 @@ impl Core {
             let continued = continued.iter().map(|(new, old)| (OperatorId(*new), OperatorId(*old))).collect();
             let names = |names: &String| names.split(' ').map(str::to_owned).collect();
             let columns = columns.iter().map(|(id, columns)| (OperatorId(*id), names(columns))).collect();
-            return Ok(Some(Cut { job: job.clone(), tiers, here, site, labels, slices: *slices, continued, columns }));
+            return Ok(Some(JobPartSpec { job: job.clone(), tiers, here, site, labels, slices: *slices, continued, columns }));
         }
         // In a tier that has a site, only sites run operators. Operators that already run in that tier on this
         // cluster's workers stay there.
@@ -66,7 +66,7 @@ impl Core {
         let part = self.meta.jobs.get(job).and_then(|job| job.part.as_ref());
         tiers.extend(part.into_iter().flat_map(|part| &part.tiers));
         tiers.insert(here);
-        let cut = Cut {
+        let cut = JobPartSpec {
             job: part.map_or(job, |part| &part.job).0.clone(),
             tiers: tiers.into_iter().collect(),
             here,
@@ -77,11 +77,11 @@ impl Core {
             continued: part.map(|part| part.continued.clone()).unwrap_or_default(),
             columns: part.map(|part| part.columns.clone()).unwrap_or_default(),
         };
-        Ok(Some(cut).filter(Cut::says_something))
+        Ok(Some(cut).filter(JobPartSpec::says_something))
     }
 
     /// Returns the split across tiers that the job's current revision uses, for replanning.
-    pub(super) fn same_cut(&self, job: &Job) -> Option<Cut> {
+    pub(super) fn same_cut(&self, job: &Job) -> Option<JobPartSpec> {
         let here = self.config.tier;
         let part = job.part.as_ref();
         let (job, tiers, slices) = match part {
@@ -90,8 +90,8 @@ impl Core {
         };
         let (continued, columns) = part.map(|part| (part.continued.clone(), part.columns.clone())).unwrap_or_default();
         let (site, labels) = (self.config.rows_site.clone(), self.config.labels.clone());
-        Some(Cut { job: job.0.clone(), tiers, here, site, labels, slices, continued, columns })
-            .filter(Cut::says_something)
+        Some(JobPartSpec { job: job.0.clone(), tiers, here, site, labels, slices, continued, columns })
+            .filter(JobPartSpec::says_something)
     }
 
     /// Warnings about workers in a tier that is served by sites: they do not read that tier's tables.

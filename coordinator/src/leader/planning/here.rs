@@ -1,6 +1,6 @@
 //! Plans SQL in this process, although the files that it refers to are on another machine.
 
-use crate::planner::{self, ModelInspector, Planned};
+use crate::planner::{self, ModelInspector, PlannedJob};
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::plan::ModelSpec;
 use ef_proto::schema::Schema;
@@ -8,7 +8,7 @@ use ef_proto::wire::generated::control::PlanRequest;
 use std::collections::BTreeMap;
 
 /// Plans on a blocking thread, because the planner is slow and deeply recursive.
-pub async fn plan_here(PlanRequest { sql, vars, models, options }: PlanRequest) -> Result<Planned, Error> {
+pub async fn plan_here(PlanRequest { sql, vars, models, options }: PlanRequest) -> Result<PlannedJob, Error> {
     let options = serde_json::from_str(&options).map_err(|e| Error::invalid(format!("the planner's options: {e}")))?;
     let work = move || planner::plan_part(&sql, &vars, options, &Models(models)).map_err(Error::from);
     tokio::task::spawn_blocking(work).await.map_err(|e| Error::new(ErrorCode::Internal, format!("planning: {e}")))?

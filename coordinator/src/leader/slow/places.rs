@@ -3,8 +3,8 @@
 use super::{Result, Source};
 use crate::leader::planning::Planner;
 use crate::meta::{Job, Part, Site, everywhere};
-use crate::planner::bridges::{self, Bridge, Bridges};
-use crate::planner::{self, Cut, PlanOptions, Planned, VERSION};
+use crate::planner::bridges::{self, PlannedBridge, PlannedBridges};
+use crate::planner::{self, JobPartSpec, PlanOptions, PlannedJob, VERSION};
 use ef_proto::checkpoint::StateSummary;
 use ef_proto::connector::{SITE, SinkConnector, crossing, sent_as};
 use ef_proto::error::{ErrorCode, Error, ErrorKind};
@@ -20,7 +20,7 @@ const NAMED_MAX: usize = 3;
 
 #[derive(Clone, Debug)]
 pub struct Division {
-    pub cut: Cut,
+    pub cut: JobPartSpec,
     pub sites: BTreeMap<String, Site>,
     /// The predecessor job whose site parts are taken over.
     pub before: Option<Job>,
@@ -33,7 +33,7 @@ pub async fn part(
     text: &Source,
     division: Option<&Division>,
     given: Option<&control::Part>,
-    planned: &mut Planned,
+    planned: &mut PlannedJob,
 ) -> Result<Option<Part>> {
     let Some(Division { cut, sites, .. }) = division else { return Ok(None) };
     let from_above = !cut.is_top();
@@ -109,7 +109,7 @@ fn few(names: &[&str]) -> String {
 }
 
 /// Returns the locations in lower tiers where parts of the job run, and the labels that their tables refer to.
-async fn places(text: &Source, cut: &Cut, tiers: &[Tier]) -> Result<(Vec<PlacementConstraint>, Vec<Want>)> {
+async fn places(text: &Source, cut: &JobPartSpec, tiers: &[Tier]) -> Result<(Vec<PlacementConstraint>, Vec<Want>)> {
     let mut places = Vec::new();
     if tiers.first().is_none_or(|lowest| *lowest >= cut.here) {
         return Ok((places, Vec::new()));
@@ -140,14 +140,14 @@ async fn places(text: &Source, cut: &Cut, tiers: &[Tier]) -> Result<(Vec<Placeme
 }
 
 /// The plan of a site that matches this placement constraint.
-async fn plan_at(text: &Source, place: &PlacementConstraint, cut: &Cut) -> Result<Plan> {
+async fn plan_at(text: &Source, place: &PlacementConstraint, cut: &JobPartSpec) -> Result<Plan> {
     Ok(planned_at(text, place, cut).await?.plan)
 }
 
-async fn planned_at(text: &Source, place: &PlacementConstraint, cut: &Cut) -> Result<Planned> {
+async fn planned_at(text: &Source, place: &PlacementConstraint, cut: &JobPartSpec) -> Result<PlannedJob> {
     let labels = place.selector.0.iter().map(|(label, pattern)| (label.clone(), pattern.replace('*', ""))).collect();
     let here = place.tier.unwrap_or(cut.here);
-    let cut = Some(Cut { here, site: "any".into(), labels, ..cut.clone() });
+    let cut = Some(JobPartSpec { here, site: "any".into(), labels, ..cut.clone() });
     text.plan(PlanOptions { cut, ..PlanOptions::default() }).await
 }
 
@@ -156,7 +156,7 @@ async fn planned_at(text: &Source, place: &PlacementConstraint, cut: &Cut) -> Re
 pub type Left = Vec<(PlacementConstraint, Vec<(PlanOperator, Option<StateInheritance>)>)>;
 
 /// Finds the site operators that a new revision changes. Compares plans instead of asking the sites, which may be offline.
-pub async fn left(old: &Source, new: &Source, part: &Part, cut: &Cut) -> Result<Left> {
+pub async fn left(old: &Source, new: &Source, part: &Part, cut: &JobPartSpec) -> Result<Left> {
     let mut left = Left::new();
     for place in &part.places {
         // This version may no longer accept the old SQL, which must not prevent replacing it.
@@ -238,10 +238,10 @@ fn held(said: &SiteJob, op: &PlanOperator) -> Option<StateSummary> {
 
 /// Maps a new revision's bridges to those of the old one, so that rows buffered at sites still arrive. Returns the old
 /// revision's bridges.
-pub async fn go_on(old: &Source, new: &Source, cut: &mut Cut) -> Result<Bridges> {
+pub async fn go_on(old: &Source, new: &Source, cut: &mut JobPartSpec) -> Result<PlannedBridges> {
     let options = PlanOptions { cut: Some(cut.clone()), ..PlanOptions::default() };
     // This version may no longer accept the old SQL, which must not prevent replacing it.
-    let Ok(old) = old.plan(options.clone()).await else { return Ok(Bridges::new()) };
+    let Ok(old) = old.plan(options.clone()).await else { return Ok(PlannedBridges::new()) };
     let new = new.plan(options).await?;
     let (heirs, columns) = planner::go_on(&old.meanings, &new.meanings, &cut.columns);
     let old = bridges::inherited(old.bridges, &heirs);
@@ -257,21 +257,21 @@ pub async fn keep_streams(
     old: &Source,
     new: &Source,
     (runs, wanted): (Option<&Part>, Option<&mut control::Part>),
-    cut: &mut Cut,
-) -> Result<Bridges> {
-    let (Some(runs), Some(wanted)) = (runs, wanted) else { return Ok(Bridges::new()) };
-    let sent = async |cut: &Cut| {
+    cut: &mut JobPartSpec,
+) -> Result<PlannedBridges> {
+    let (Some(runs), Some(wanted)) = (runs, wanted) else { return Ok(PlannedBridges::new()) };
+    let sent = async |cut: &JobPartSpec| {
         new.plan(PlanOptions { cut: Some(cut.clone()), ..PlanOptions::default() }).await.map(|planned| planned.bridges)
     };
     if [0, bridges::fingerprint(&sent(cut).await?)].contains(&wanted.bridges) {
-        return Ok(Bridges::new());
+        return Ok(PlannedBridges::new());
     }
     (cut.continued, cut.columns) = (runs.continued.clone(), runs.columns.clone());
     let before = go_on(old, new, cut).await?;
     let now = sent(cut).await?;
     let has_all = |of: &Schema, within: &Schema| of.fields.iter().all(|column| sent_as(column, within).is_some());
     let alike =
-        |(was, is): (&Bridge, &Bridge)| has_all(&was.columns, &is.columns) && has_all(&is.columns, &was.columns);
+        |(was, is): (&PlannedBridge, &PlannedBridge)| has_all(&was.columns, &is.columns) && has_all(&is.columns, &was.columns);
     if !before.keys().eq(now.keys()) || !before.values().zip(now.values()).all(alike) {
         return Err(Error::invalid(
             "the new SQL would send other columns or streams than the parent's job reads; change the job \
@@ -283,7 +283,7 @@ pub async fn keep_streams(
 }
 
 /// Rejects a revision that would deliver rows buffered at sites to only some of their target tables.
-pub fn check_tables(old: &Bridges, new: &Bridges) -> Result<()> {
+pub fn check_tables(old: &PlannedBridges, new: &PlannedBridges) -> Result<()> {
     let both = old.iter().filter_map(|(id, bridge)| Some((bridge, new.get(id)?)));
     let Some((split, _)) = both.into_iter().find(|(one, other)| !bridges::goes_on((old, one), (new, other))) else {
         return Ok(());
@@ -297,7 +297,7 @@ pub fn check_tables(old: &Bridges, new: &Bridges) -> Result<()> {
 
 /// Rejects a revision that adds a NOT NULL column for which rows of the old revision have no value: all rows buffered
 /// at sites would be stuck.
-pub fn check_columns(old: &Bridges, new: &Bridges) -> Result<()> {
+pub fn check_columns(old: &PlannedBridges, new: &PlannedBridges) -> Result<()> {
     for (new, old) in new.iter().filter_map(|(id, new)| Some((new, old.get(id)?))) {
         let lacks = |column: &&Field| !column.nullable && sent_as(column, &old.columns).is_none();
         let lacking = new.columns.fields.iter().find(lacks);
@@ -339,7 +339,7 @@ pub async fn show(
     }
     for ((tier, _), group) in groups {
         let (name, site) = group[0];
-        let cut = Cut {
+        let cut = JobPartSpec {
             tiers: part.tiers.clone(),
             here: tier,
             site: name.clone(),

@@ -2,7 +2,7 @@
 //! and consumes no message meant for another client.
 
 use super::Result;
-use crate::planner::Planned;
+use crate::planner::PlannedJob;
 use ef_proto::connector::{KafkaBoundedMode, KafkaOffsetReset, KafkaStartupMode, SinkConnector, SourceConnector};
 use ef_proto::error::Error;
 use ef_proto::plan::{OperatorKind, Sink};
@@ -16,7 +16,7 @@ pub fn at_sites() -> Error {
     Error::invalid("a preview has only tables of this cluster; preview the tables of a site in the web UI of that site")
 }
 
-pub fn harmless(Planned { plan, bridges, .. }: &mut Planned) -> Result<()> {
+pub fn harmless(PlannedJob { plan, bridges, .. }: &mut PlannedJob) -> Result<()> {
     if !bridges.is_empty() || plan.operators.is_empty() {
         return Err(at_sites());
     }

@@ -107,7 +107,7 @@ async fn job_of_an_earlier_edition_keeps_its_operators() {
         text.plan(PlanOptions { name: "pumps".into(), ..PlanOptions::default() }).await.expect("it plans").plan
     };
     let counts = |plan: &Plan| plan.operators.iter().find(|op| op.name.starts_with("GroupAggregate")).map(|op| op.id);
-    let (first, newest) = (plan(Edition::First).await, plan(Edition::default()).await);
+    let (first, newest) = (plan(PlannerEdition::First).await, plan(PlannerEdition::default()).await);
     assert_ne!(counts(&first), counts(&newest));
     let job = Job { sql: sql.clone(), plan: first.encode(), overrides: BTreeMap::new(), ..job().await };
     let rescale = RescaleJobRequest { parallelism: Some(4), ..RescaleJobRequest::default() };
@@ -173,7 +173,7 @@ fn division(plants: &[&str]) -> Option<Division> {
     };
     let sites = (1..).zip(plants).map(|(number, plant)| (format!("{plant}/{number}"), site(plant))).collect();
     let (tiers, labels) = (vec![Tier::Gateway, Tier::Cloud], BTreeMap::new());
-    let cut = Cut {
+    let cut = JobPartSpec {
         job: "pumps-1".into(),
         tiers,
         here: Tier::Cloud,

@@ -6,12 +6,12 @@
 use ef_client::embedded::{Files, plan_editions};
 use ef_client::program::file::Variable;
 use ef_client::program::variables::{Values, as_written, bind, placeholder};
-use ef_coordinator::planner::{self, Planned, Use};
+use ef_coordinator::planner::{self, PlannedJob, VariableUse};
 use ef_proto::plan::{PlanOperator, Plan};
 use std::collections::BTreeSet;
 
 pub struct Plans {
-    pub editions: Vec<Planned>,
+    pub editions: Vec<PlannedJob>,
     pub files: Files,
     /// The newest edition's plan with default values, as when the binary starts without `-D`.
     pub with_defaults: Plan,
@@ -31,7 +31,7 @@ pub fn plan(sql: &str, name: &str, given: &Values, parallelism: Option<u32>) -> 
         let free = free.iter().map(|name| Variable { name: name.to_string(), default: defaults.get(*name).cloned() });
         Ok(Plans { editions, files, with_defaults, free: free.collect(), fixed })
     };
-    let candidates = uses.iter().filter(|(_, used)| **used == Use::TableOption).map(|(name, _)| name);
+    let candidates = uses.iter().filter(|(_, used)| **used == VariableUse::TableOption).map(|(name, _)| name);
     let (mut free, optional): (BTreeSet<_>, BTreeSet<_>) = candidates.partition(|name| !given.contains_key(*name));
     let mut plans = with(&free).map_err(|error| match as_written(&error) {
         written if written == error => error,

@@ -2,12 +2,12 @@
 
 use super::measures;
 use crate::bind::columns::{find, place};
-use crate::logical::models::{Binning, Declared, Detecting, Learning};
+use crate::logical::models::{DriftBinsTableFunction, CatalogModel, ChangeTableFunction, LearnTableFunction};
 use crate::logical::nodes::{OperatorNode, TableOperator};
 use crate::rewrite::table_call::{ArgumentValue, TableCall};
-use crate::statement::table_functions::OfModel;
+use crate::statement::table_functions::MlFunction;
 use crate::text::diagnose::from_datafusion;
-use crate::text::error::{PlannerError, Span, near};
+use crate::text::error::{PlannerError, SqlSpan, near};
 use crate::text::types::closed;
 use datafusion_common::Column;
 use datafusion_expr::{Cast, Expr, Extension, LogicalPlan, LogicalPlanBuilder};
@@ -24,27 +24,27 @@ type Result<T> = std::result::Result<T, PlannerError>;
 const FLINKS: [&str; 4] = ["async", "max-concurrent-operations", "output-mode", "timeout"];
 
 /// An input column of an operator, and the type to cast it to, if any.
-type Wanted = (Column, Option<DataType>);
+type ColumnArgument = (Column, Option<DataType>);
 
 /// A call with its planned input.
-struct Call<'a> {
+struct ModelFunctionCall<'a> {
     call: &'a TableCall,
     input: LogicalPlan,
     /// The DESCRIPTORs, in their order.
-    descriptors: Vec<(&'a [Ident], Span)>,
-    text: Option<(&'a str, Span)>,
-    config: (&'a [(String, String)], Span),
+    descriptors: Vec<(&'a [Ident], SqlSpan)>,
+    text: Option<(&'a str, SqlSpan)>,
+    config: (&'a [(String, String)], SqlSpan),
 }
 
 /// Plans a call of a model function. `zone` is the session's time zone.
 pub fn plan(
-    function: OfModel,
+    function: MlFunction,
     call: &TableCall,
     input: LogicalPlan,
-    models: &BTreeMap<String, Arc<Declared>>,
+    models: &BTreeMap<String, Arc<CatalogModel>>,
     zone: Option<String>,
 ) -> Result<LogicalPlan> {
-    let mut found = Call { call, input, descriptors: Vec::new(), text: None, config: (&[], call.span) };
+    let mut found = ModelFunctionCall { call, input, descriptors: Vec::new(), text: None, config: (&[], call.span) };
     let (mut model, mut length) = (None, (0, call.span));
     for arg in &call.args {
         match &arg.value {
@@ -56,16 +56,16 @@ pub fn plan(
         }
     }
     match (function, model) {
-        (OfModel::Predict, Some(model)) => found.predict(&model),
-        (OfModel::Learn, Some(model)) => found.learn(&model),
-        (OfModel::Evaluate, Some(model)) => found.evaluate(&model),
-        (OfModel::Drift, Some(model)) => measures::drift(found.bins(&model)?, length, zone, call.span),
-        (OfModel::Change, _) | (_, None) => found.change(),
+        (MlFunction::Predict, Some(model)) => found.predict(&model),
+        (MlFunction::Learn, Some(model)) => found.learn(&model),
+        (MlFunction::Evaluate, Some(model)) => found.evaluate(&model),
+        (MlFunction::Drift, Some(model)) => measures::drift(found.bins(&model)?, length, zone, call.span),
+        (MlFunction::Change, _) | (_, None) => found.change(),
     }
 }
 
 /// Looks up a declared model; `name$3` selects its version 3.
-fn declared(models: &BTreeMap<String, Arc<Declared>>, name: &str, at: Span) -> Result<Declared> {
+fn declared(models: &BTreeMap<String, Arc<CatalogModel>>, name: &str, at: SqlSpan) -> Result<CatalogModel> {
     if let Some(model) = models.get(name) {
         return Ok(model.as_ref().clone());
     }
@@ -80,11 +80,11 @@ fn declared(models: &BTreeMap<String, Arc<Declared>>, name: &str, at: Span) -> R
     };
     let reference = &mut scoring.score.reference;
     *reference = ModelReference { model: reference.model.clone(), alias: String::new(), version, optional: false };
-    Ok(Declared { training: None, ..model })
+    Ok(CatalogModel { training: None, ..model })
 }
 
-impl Call<'_> {
-    fn error(&self, message: String, at: Span) -> PlannerError {
+impl ModelFunctionCall<'_> {
+    fn error(&self, message: String, at: SqlSpan) -> PlannerError {
         PlannerError::new(message, at).or_at(self.call.span)
     }
 
@@ -98,7 +98,7 @@ impl Call<'_> {
     }
 
     /// Matches the columns of the last DESCRIPTOR to the model's inputs.
-    fn inputs(&self, model: &ModelSpec) -> Result<Vec<Wanted>> {
+    fn inputs(&self, model: &ModelSpec) -> Result<Vec<ColumnArgument>> {
         let (name, wanted) = (&model.name, &model.inputs.fields);
         let (idents, at) = self.descriptors.last().copied().unwrap_or((&[], self.call.span));
         if wanted.len() != idents.len() {
@@ -135,7 +135,7 @@ impl Call<'_> {
     }
 
     /// The columns of PARTITION BY.
-    fn keys(&self) -> Result<Vec<Wanted>> {
+    fn keys(&self) -> Result<Vec<ColumnArgument>> {
         self.call.partition_by.iter().map(|ident| Ok((find(&self.input, ident)?, None))).collect()
     }
 
@@ -150,7 +150,7 @@ impl Call<'_> {
         Ok(keys.map(|wanted| pairs.iter().rfind(|(key, _)| key == wanted).map(|(_, value)| value.as_str())))
     }
 
-    fn predict(&self, declared: &Declared) -> Result<LogicalPlan> {
+    fn predict(&self, declared: &CatalogModel) -> Result<LogicalPlan> {
         let (mut wanted, [keys]) = (self.inputs(&declared.model)?, self.config(["split-key"])?);
         for key in keys.into_iter().flat_map(|keys| keys.split(',')) {
             let column = find(&self.input, &Ident::new(key.trim())).map_err(|error| error.or_at(self.config.1))?;
@@ -162,7 +162,7 @@ impl Call<'_> {
         }
     }
 
-    fn learn(&self, declared: &Declared) -> Result<LogicalPlan> {
+    fn learn(&self, declared: &CatalogModel) -> Result<LogicalPlan> {
         let name = &declared.model.name;
         let wrong = |message: String, hint: &str| Err(self.error(message, self.call.span).hint(hint));
         let Some(training) = declared.training.clone() else {
@@ -199,11 +199,11 @@ impl Call<'_> {
         let (model, label) = (ModelSpec { bindings: training.bindings, ..declared.model.clone() }, has_label.then_some(0));
         let publish = keys.is_empty().then_some(training.publish);
         let learn = Learn { model, learner, args: vec![], label, keys: vec![], ttl_ms: None, publish };
-        self.node(Arc::new(Learning(learn)), [wanted, keys].concat())
+        self.node(Arc::new(LearnTableFunction(learn)), [wanted, keys].concat())
     }
 
     /// Scores the rows, and compares the model's first output with the label.
-    fn evaluate(&self, declared: &Declared) -> Result<LogicalPlan> {
+    fn evaluate(&self, declared: &CatalogModel) -> Result<LogicalPlan> {
         let (_, label, _) = self.single("label")?;
         let is_regression = match self.text {
             None => matches!(declared.model.outputs.fields[0].ty, DataType::Float32 | DataType::Float64),
@@ -223,7 +223,7 @@ impl Call<'_> {
             .map_err(|error| from_datafusion(error, self.call.span))
     }
 
-    fn bins(&self, declared: &Declared) -> Result<LogicalPlan> {
+    fn bins(&self, declared: &CatalogModel) -> Result<LogicalPlan> {
         let model = &declared.model;
         let is_measured = model.inputs.fields.iter().all(|input| input.ty.is_numeric());
         let Some(scoring) = declared.scoring.as_ref().filter(|_| is_measured) else {
@@ -232,7 +232,7 @@ impl Call<'_> {
         };
         let features = model.inputs.fields.iter().map(|input| input.name.clone()).collect();
         let bins = Bins { reference: scoring.score.reference.clone(), features, args: vec![] };
-        self.node(Arc::new(Binning { bins, added: Bins::added() }), self.inputs(model)?)
+        self.node(Arc::new(DriftBinsTableFunction { bins, added: Bins::added() }), self.inputs(model)?)
     }
 
     fn change(&self) -> Result<LogicalPlan> {
@@ -259,12 +259,12 @@ impl Call<'_> {
         let [given, threshold] = self.config(["delta", "threshold"])?;
         let (delta, threshold) = (number(given, delta)?, number(threshold, 50.0)?);
         let change = Change { detector, value: 0, keys: vec![], ttl_ms: None, delta, threshold };
-        let detecting = Detecting { change, added: Field::new("changed", DataType::Boolean, true) };
+        let detecting = ChangeTableFunction { change, added: Field::new("changed", DataType::Boolean, true) };
         self.node(Arc::new(detecting), [vec![(column, None)], self.keys()?].concat())
     }
 
     /// Builds the operator's node. Casts are computed in a projection before it, and the cast columns are dropped after it.
-    fn node(&self, operator: Arc<dyn TableOperator>, wanted: Vec<Wanted>) -> Result<LogicalPlan> {
+    fn node(&self, operator: Arc<dyn TableOperator>, wanted: Vec<ColumnArgument>) -> Result<LogicalPlan> {
         let (mut args, mut casts) = (Vec::new(), Vec::new());
         for (column, ty) in wanted {
             let Some(ty) = ty else {

@@ -1,6 +1,6 @@
 //! The options of `'provider' = 'learn'`. Each algorithm reads only its own options, so all others are rejected.
 
-use crate::logical::models::Training;
+use crate::logical::models::TrainingSpec;
 use ef_proto::connector::{OptionSpec, OptionError, TableOptions, parse_duration_ms};
 use ef_proto::plan::{LearningAlgorithm, LearnerConfig, ModelSpec, PublishPolicy, PublishAction};
 use ef_proto::schema::DataType;
@@ -56,7 +56,7 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &IF,
 ];
 
-pub fn training(model: &ModelSpec, options: &mut TableOptions) -> Result<Training, OptionError> {
+pub fn training(model: &ModelSpec, options: &mut TableOptions) -> Result<TrainingSpec, OptionError> {
     let is_number = |ty: &DataType| ty.is_numeric() && !matches!(ty, DataType::Decimal { .. });
     if let Some(input) = model.inputs.fields.iter().find(|input| !is_number(&input.ty)) {
         let what = format!("INPUT `{}` is {}, expected DOUBLE, FLOAT or an integer type", input.name, input.ty);
@@ -64,7 +64,7 @@ pub fn training(model: &ModelSpec, options: &mut TableOptions) -> Result<Trainin
     }
     let learner = learner(model, options)?;
     let bindings = bindings(model, &learner).map_err(|what| options.error("", what))?;
-    Ok(Training { learner, bindings, publish: publish(options)? })
+    Ok(TrainingSpec { learner, bindings, publish: publish(options)? })
 }
 
 fn learner(model: &ModelSpec, options: &mut TableOptions) -> Result<LearnerConfig, OptionError> {

@@ -2,9 +2,9 @@
 
 use crate::functions::{LIBRARY, core};
 use crate::logical::nodes::{TimeAttribute, WINDOW_COLUMNS, WindowTvf};
-use crate::logical::time::{Attribute, attribute};
+use crate::logical::time::{TimeAttributeKind, attribute};
 use crate::text::diagnose::from_datafusion;
-use crate::text::error::{PlannerError, Span};
+use crate::text::error::{PlannerError, SqlSpan};
 use arrow_schema::DataType as Arrow;
 use datafusion_common::{Column, Result};
 use datafusion_expr::{Expr, ExprSchemable, Extension, LogicalPlan, LogicalPlanBuilder, cast, lit};
@@ -62,9 +62,9 @@ pub fn evaluate(scored: LogicalPlan, label: Column, prediction: Column, is_regre
 /// Plans `ML_DRIFT`: one row per tumbling window, model input and version. `binned` has [`Bins::added`] as its last columns.
 pub fn drift(
     binned: LogicalPlan,
-    (size_ms, size_at): (i64, Span),
+    (size_ms, size_at): (i64, SqlSpan),
     zone: Option<String>,
-    span: Span,
+    span: SqlSpan,
 ) -> std::result::Result<LogicalPlan, PlannerError> {
     if size_ms <= 0 {
         let error = PlannerError::new("ML_DRIFT with a length of zero or less", size_at);
@@ -73,8 +73,8 @@ pub fn drift(
     let columns = binned.schema().columns();
     let with =
         |wanted| (0..columns.len()).find(|at| attribute(&binned, *at) == Ok(wanted)).map(|at| columns[at].clone());
-    let event = with(Attribute::Event).map(TimeAttribute::Event);
-    let Some(time) = event.or_else(|| with(Attribute::Processing).map(TimeAttribute::Processing)) else {
+    let event = with(TimeAttributeKind::Event).map(TimeAttribute::Event);
+    let Some(time) = event.or_else(|| with(TimeAttributeKind::Processing).map(TimeAttribute::Processing)) else {
         let error = PlannerError::new("ML_DRIFT over rows without a time attribute", span);
         return Err(error.hint("accepted: a table with a WATERMARK, or with a column AS PROCTIME()"));
     };

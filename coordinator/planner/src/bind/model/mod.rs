@@ -5,7 +5,7 @@ pub mod learner;
 mod measures;
 
 use crate::contract::inspector::ModelInspector;
-use crate::logical::models::{Declared, Scoring};
+use crate::logical::models::{CatalogModel, ScoreTableFunction};
 use crate::statement::tree::CreateModel;
 use crate::text::error::PlannerError;
 use ef_proto::connector::{OptionSpec, OptionError, TableOptions};
@@ -28,7 +28,7 @@ const SLOW: OptionSpec =
 #[cfg(test)]
 pub const OPTIONS: &[&OptionSpec] = &[&NAME, &ALIAS, &VERSION, &OUTPUTS, &BATCH_ROWS, &SLOW];
 
-pub fn create(files: &dyn ModelInspector, statement: &CreateModel) -> Result<Declared, PlannerError> {
+pub fn create(files: &dyn ModelInspector, statement: &CreateModel) -> Result<CatalogModel, PlannerError> {
     let CreateModel { name, inputs, outputs, options, .. } = statement;
     let place = |key: &str| *options.places.get(key).unwrap_or(&name.span);
     let wrong = |message: String, hint: &str| Err(PlannerError::new(message, place("provider")).hint(hint));
@@ -55,7 +55,7 @@ pub fn create(files: &dyn ModelInspector, statement: &CreateModel) -> Result<Dec
     let model = files
         .inspect(path, inputs, &own_outputs(statement), &options.values)
         .map_err(|error| PlannerError::new(format!("model `{}`: {error}", name.text), name.span))?;
-    Ok(Declared { model: ModelSpec { name: name.text.clone(), ..model }, scoring: None, training: None })
+    Ok(CatalogModel { model: ModelSpec { name: name.text.clone(), ..model }, scoring: None, training: None })
 }
 
 /// The outputs computed by the model's graph, as opposed to METADATA outputs.
@@ -81,7 +81,7 @@ fn check_metadata(statement: &CreateModel) -> Result<(), PlannerError> {
     }
 }
 
-fn of_registry(statement: &CreateModel, provider: &str) -> Result<Declared, OptionError> {
+fn of_registry(statement: &CreateModel, provider: &str) -> Result<CatalogModel, OptionError> {
     let mut options = TableOptions::new(&statement.name.text, statement.options.values.clone());
     options.take("provider");
     let path = NAME.take(&mut options).unwrap_or_else(|| statement.name.text.clone());
@@ -125,5 +125,5 @@ fn of_registry(statement: &CreateModel, provider: &str) -> Result<Declared, Opti
     let outputs = statement.outputs.iter().map(|(field, _)| nullable(field)).collect();
     let training = (provider == "learn").then(|| learner::training(&model, &mut options)).transpose()?;
     options.finish()?;
-    Ok(Declared { model, scoring: Some(Scoring { score, outputs }), training })
+    Ok(CatalogModel { model, scoring: Some(ScoreTableFunction { score, outputs }), training })
 }

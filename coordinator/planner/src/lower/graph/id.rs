@@ -5,7 +5,7 @@
 //! its table. Columns of a source are identified by name, not by position.
 
 use super::columns::{identity, insertion, is_there};
-use super::{Graph, Node, NodeId, Port};
+use super::{OperatorGraph, GraphNode, NodeId, OutputPort};
 use ef_proto::connector::kafka_source::ROW_KIND;
 use ef_proto::expr::{BinaryOp, Expr, ExprKind};
 use ef_proto::ids::OperatorId;
@@ -16,7 +16,7 @@ use std::collections::HashMap;
 use std::fmt::Write;
 
 /// The id of each node, in order.
-pub fn ids(graph: &Graph) -> Vec<OperatorId> {
+pub fn ids(graph: &OperatorGraph) -> Vec<OperatorId> {
     let mut hashes: Vec<u64> = Vec::with_capacity(graph.nodes.len());
     let mut seen: HashMap<u64, u32> = HashMap::new();
     for node in &graph.nodes {
@@ -34,7 +34,7 @@ pub fn derived(of: OperatorId, what: &str) -> OperatorId {
     OperatorId(hash_bytes(format!("{what} of {of}").as_bytes()))
 }
 
-fn shape(node: &Node, graph: &Graph, hashes: &[u64]) -> String {
+fn shape(node: &GraphNode, graph: &OperatorGraph, hashes: &[u64]) -> String {
     if let OperatorKind::Calc(calc) = &node.kind
         && let [port] = node.inputs[0].as_slice()
     {
@@ -56,13 +56,13 @@ fn shape(node: &Node, graph: &Graph, hashes: &[u64]) -> String {
     text
 }
 
-fn source_of(port: Port, graph: &Graph) -> Option<&Schema> {
+fn source_of(port: OutputPort, graph: &OperatorGraph) -> Option<&Schema> {
     let node = &graph.nodes[port.node.0];
     (port.output == EdgeOutput::Main && matches!(node.kind, OperatorKind::Source(_))).then_some(&node.schema)
 }
 
 /// Whether the last column of a source marks deleted rows.
-fn says_kinds(port: Port, graph: &Graph) -> bool {
+fn says_kinds(port: OutputPort, graph: &OperatorGraph) -> bool {
     let node = &graph.nodes[port.node.0];
     let reads_kind = |source: &plan::Source| source.metadata.last().is_some_and(|(_, key)| key == ROW_KIND);
     port.output == EdgeOutput::Main && matches!(&node.kind, OperatorKind::Source(source) if reads_kind(source))
@@ -70,7 +70,7 @@ fn says_kinds(port: Port, graph: &Graph) -> bool {
 
 /// The hash input for a Calc over a source that marks deleted rows. It gives the same id as without the marks, so that
 /// state stored before the table declared its key still belongs to the same operators.
-fn kinds_shape(calc: &Calc, port: Port, graph: &Graph, hashes: &[u64]) -> String {
+fn kinds_shape(calc: &Calc, port: OutputPort, graph: &OperatorGraph, hashes: &[u64]) -> String {
     let schema = &graph.nodes[port.node.0].schema;
     let inputs = inputs_of(port, hashes);
     let kind = schema.len() - 1;
@@ -107,14 +107,14 @@ fn without(filter: Expr, first: &Expr) -> Option<Expr> {
     }
 }
 
-fn inputs_of(port: Port, hashes: &[u64]) -> String {
+fn inputs_of(port: OutputPort, hashes: &[u64]) -> String {
     let NodeId(node) = port.node;
     format!(" input 0: {:016x}", hashes[node])
 }
 
 /// The hash of an input. A source without a Calc is hashed like one with a Calc that selects all its columns, because it
 /// gets that Calc when another query reads more columns.
-fn input(port: Port, graph: &Graph, hashes: &[u64]) -> String {
+fn input(port: OutputPort, graph: &OperatorGraph, hashes: &[u64]) -> String {
     let mut hash = hashes[port.node.0];
     if let Some(schema) = source_of(port, graph) {
         let calc = Calc { filter: None, project: identity(schema) };

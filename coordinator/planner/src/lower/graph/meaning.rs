@@ -1,12 +1,12 @@
-//! The meaning of each operator's state ([`Meaning`]), derived from the graph of the whole job before it is divided.
+//! The meaning of each operator's state ([`StateMeaning`]), derived from the graph of the whole job before it is divided.
 //!
 //! Rows are followed from the tables. A column is named by the table columns that it is computed from, not by its
 //! position, and conditions are recorded separately. So a change that does not affect what an operator counts does not
 //! change its meaning.
 
 use super::columns::column_of;
-use super::{Graph, Node, Port, ends, id};
-use crate::replace::meaning::{Input, Meaning, Meanings, Part};
+use super::{OperatorGraph, GraphNode, OutputPort, sink_targets, id};
+use crate::replace::meaning::{InputLineage, StateMeaning, StateMeanings, AggregateMeaning};
 use ef_proto::expr::Expr;
 use ef_proto::ids::OperatorId;
 use ef_proto::keys::hash_bytes;
@@ -24,7 +24,7 @@ const NAME_BYTES_MAX: usize = 80;
 
 /// The lineage of rows with one origin: their columns and the filters that they have passed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Flow {
+struct RowLineage {
     from: String,
     columns: Vec<String>,
     filters: BTreeSet<String>,
@@ -35,9 +35,9 @@ struct Flow {
 }
 
 /// The meaning of each stateful operator. `ids`: those of all operators, in the graph's order.
-pub fn meanings(graph: &Graph, ids: &[OperatorId]) -> Meanings {
-    let mut all = All { graph, ids, flows: Vec::new(), meanings: Vec::new() };
-    let ends = ends::tables(graph);
+pub fn meanings(graph: &OperatorGraph, ids: &[OperatorId]) -> StateMeanings {
+    let mut all = MeaningBuilder { graph, ids, flows: Vec::new(), meanings: Vec::new() };
+    let ends = sink_targets::tables(graph);
     for (node, tables) in graph.nodes.iter().zip(ends) {
         let mut meaning = node.kind.has_state().then(|| all.meaning(node));
         let mut flows = all.leaving(node, meaning.as_ref());
@@ -53,45 +53,45 @@ pub fn meanings(graph: &Graph, ids: &[OperatorId]) -> Meanings {
         all.flows.push(flows);
         all.meanings.push(meaning);
     }
-    let All { meanings, .. } = all;
+    let MeaningBuilder { meanings, .. } = all;
     ids.iter().zip(meanings).filter_map(|(id, meaning)| Some((*id, meaning?))).collect()
 }
 
-struct All<'a> {
-    graph: &'a Graph,
+struct MeaningBuilder<'a> {
+    graph: &'a OperatorGraph,
     ids: &'a [OperatorId],
     /// The output flows of each operator visited so far.
-    flows: Vec<Vec<Flow>>,
-    meanings: Vec<Option<Meaning>>,
+    flows: Vec<Vec<RowLineage>>,
+    meanings: Vec<Option<StateMeaning>>,
 }
 
-impl All<'_> {
-    fn arriving(&self, ports: &[Port]) -> Vec<Flow> {
-        let of = |port: &Port| match port.output {
+impl MeaningBuilder<'_> {
+    fn arriving(&self, ports: &[OutputPort]) -> Vec<RowLineage> {
+        let of = |port: &OutputPort| match port.output {
             EdgeOutput::Main => self.flows[port.node.0].clone(),
             EdgeOutput::Late => {
-                let late = |flow: Flow| Flow { from: format!("late rows of {}", flow.from), ..flow };
+                let late = |flow: RowLineage| RowLineage { from: format!("late rows of {}", flow.from), ..flow };
                 self.arriving(&self.graph.nodes[port.node.0].inputs[0]).into_iter().map(late).collect()
             }
             EdgeOutput::Errors => {
                 let columns = error_schema().fields.into_iter().map(|field| field.name).collect();
                 let from = format!("undecodable rows of {}", self.ids[port.node.0]);
-                vec![Flow { from, columns, filters: BTreeSet::new(), since: BTreeSet::new(), behind: None }]
+                vec![RowLineage { from, columns, filters: BTreeSet::new(), since: BTreeSet::new(), behind: None }]
             }
         };
         ports.iter().flat_map(of).collect()
     }
 
     /// A flow for an output of which only the origin is known.
-    fn opaque(&self, from: String, node: &Node) -> Flow {
+    fn opaque(&self, from: String, node: &GraphNode) -> RowLineage {
         let columns = (0..node.schema.len()).map(|at| format!("c{at}")).collect();
         let behind = node.kind.has_state().then(|| self.ids[self.flows.len()]);
-        Flow { from, columns, filters: BTreeSet::new(), since: BTreeSet::new(), behind }
+        RowLineage { from, columns, filters: BTreeSet::new(), since: BTreeSet::new(), behind }
     }
 
-    fn leaving(&self, node: &Node, meaning: Option<&Meaning>) -> Vec<Flow> {
+    fn leaving(&self, node: &GraphNode, meaning: Option<&StateMeaning>) -> Vec<RowLineage> {
         let first = || node.inputs.first().map(|ports| self.arriving(ports)).unwrap_or_default();
-        let each = |change: &dyn Fn(&mut Flow)| -> Vec<Flow> {
+        let each = |change: &dyn Fn(&mut RowLineage)| -> Vec<RowLineage> {
             let mut flows = first();
             flows.iter_mut().for_each(change);
             flows
@@ -100,7 +100,7 @@ impl All<'_> {
             OperatorKind::Source(source) => {
                 let columns = node.schema.fields.iter().map(|field| field.name.clone()).collect();
                 let (filters, since) = Default::default();
-                vec![Flow { from: source.table.clone(), columns, filters, since, behind: None }]
+                vec![RowLineage { from: source.table.clone(), columns, filters, since, behind: None }]
             }
             OperatorKind::Calc(calc) => each(&|flow| {
                 let passed = calc.filter.as_ref().map(|filter| expression(filter, &flow.columns));
@@ -138,12 +138,12 @@ impl All<'_> {
     }
 
     /// The output flows of a stateful operator, one for each origin of its input rows.
-    fn results(&self, node: &Node, meaning: &Meaning) -> Vec<Flow> {
+    fn results(&self, node: &GraphNode, meaning: &StateMeaning) -> Vec<RowLineage> {
         let id = self.ids[self.flows.len()];
         if node.inputs.len() > 1 {
             // One flow per pair of origins, so that adding a table to one side leaves the other pairs unchanged.
             let side = |number| meaning.inputs.iter().filter(move |(_, input)| input.number == number);
-            let pair = |(left, l): (&String, &Input), (right, r): (&String, &Input)| Flow {
+            let pair = |(left, l): (&String, &InputLineage), (right, r): (&String, &InputLineage)| RowLineage {
                 filters: BTreeSet::from([brief(format!("{:?} and {:?}", l.filters, r.filters))]),
                 ..self.opaque(
                     brief(format!("{} of {left}: {:?} and {right}: {:?}", meaning.what, l.columns, r.columns)),
@@ -152,7 +152,7 @@ impl All<'_> {
             };
             return side(0).flat_map(|left| side(1).map(move |right| pair(left, right))).collect();
         }
-        let result = |mut flow: Flow| {
+        let result = |mut flow: RowLineage| {
             let mut before = std::mem::take(&mut flow.columns);
             if meaning.is_updated {
                 before.pop(); // the row kind column
@@ -167,12 +167,12 @@ impl All<'_> {
             flow.columns.extend(calls.iter().map(|call| brief(called(call, &name))));
             add_results(&mut flow, node, &meaning.what);
             flow.from = brief(format!("{} by {:?} of {}", meaning.what, input.columns, flow.from));
-            Flow { behind: Some(id), since: BTreeSet::new(), ..flow }
+            RowLineage { behind: Some(id), since: BTreeSet::new(), ..flow }
         };
         self.arriving(&node.inputs[0]).into_iter().map(result).collect()
     }
 
-    fn meaning(&self, node: &Node) -> Meaning {
+    fn meaning(&self, node: &GraphNode) -> StateMeaning {
         if let OperatorKind::WindowAggregate(window) = &node.kind
             && window.phase == AggregationPhase::Global
         {
@@ -186,7 +186,7 @@ impl All<'_> {
             }
             _ => vec![],
         };
-        let input = |ports: &[Port]| ports.first().map(|port| self.schema(*port)).unwrap_or_default();
+        let input = |ports: &[OutputPort]| ports.first().map(|port| self.schema(*port)).unwrap_or_default();
         let first = node.inputs.first().map(|ports| input(ports)).unwrap_or_default();
         let types = |columns: &[usize]| -> Vec<String> {
             columns.iter().filter_map(|at| Some(first.fields.get(*at)?.ty.to_string())).collect()
@@ -202,15 +202,15 @@ impl All<'_> {
             OperatorKind::GroupAggregate(group) => format!("groups by {:?}", types(&group.keys)),
             kind => kind.about().identity(),
         };
-        let part = |call: &AggregateCall| Part { call: call.clone(), name: shown(call, &first), of: BTreeMap::new() };
-        let mut meaning = Meaning {
+        let part = |call: &AggregateCall| AggregateMeaning { call: call.clone(), name: shown(call, &first), of: BTreeMap::new() };
+        let mut meaning = StateMeaning {
             what,
             keys: keys.len(),
             parts: calls.iter().map(part).collect(),
             columns: node.schema.len(),
             is_partial: matches!(&node.kind, OperatorKind::WindowAggregate(window) if window.phase.is_partial()),
             counts: grouped.is_some(),
-            ..Meaning::default()
+            ..StateMeaning::default()
         };
         for (number, ports) in node.inputs.iter().enumerate() {
             meaning.is_updated |= ports.iter().any(|port| self.graph.nodes[port.node.0].changelog);
@@ -234,7 +234,7 @@ impl All<'_> {
                 for (part, call) in meaning.parts.iter_mut().zip(calls) {
                     part.of.entry(from.clone()).or_default().insert(called(call, &name));
                 }
-                let input: &mut Input = meaning.inputs.entry(from).or_default();
+                let input: &mut InputLineage = meaning.inputs.entry(from).or_default();
                 input.number = number;
                 input.columns.insert(columns);
                 input.filters.insert(flow.filters);
@@ -246,7 +246,7 @@ impl All<'_> {
     }
 
     /// The meaning of a window aggregate that merges slices from several origins: the union of the slices' meanings.
-    fn of_slices(&self, node: &Node) -> Meaning {
+    fn of_slices(&self, node: &GraphNode) -> StateMeaning {
         let ports = node.inputs.iter().flatten();
         let mut slices = ports.filter_map(|port| self.meanings[port.node.0].clone());
         let mut all = slices.next().unwrap_or_default();
@@ -267,7 +267,7 @@ impl All<'_> {
         all
     }
 
-    fn schema(&self, port: Port) -> Schema {
+    fn schema(&self, port: OutputPort) -> Schema {
         match port.output {
             EdgeOutput::Main => self.graph.nodes[port.node.0].schema.clone(),
             _ => Schema::default(),
@@ -276,7 +276,7 @@ impl All<'_> {
 }
 
 /// Names the columns that have no name yet.
-fn add_results(flow: &mut Flow, node: &Node, what: &str) {
+fn add_results(flow: &mut RowLineage, node: &GraphNode, what: &str) {
     let new = flow.columns.len()..node.schema.len();
     flow.columns.extend(new.enumerate().map(|(at, _)| brief(format!("result {at} of {what}"))));
 }
@@ -303,7 +303,7 @@ fn expression(expr: &Expr, columns: &[String]) -> String {
 }
 
 /// The schema of an operator's input, with the given column names.
-fn named(columns: &[String], node: &Node) -> Schema {
+fn named(columns: &[String], node: &GraphNode) -> Schema {
     let of = |(name, field): (&String, &Field)| Field { name: name.clone(), ..field.clone() };
     Schema::new(columns.iter().zip(&node.schema.fields).map(of).collect())
 }

@@ -4,7 +4,7 @@
 //! Column positions count, column names do not. A node is always added after its inputs.
 
 pub mod columns;
-pub mod ends;
+pub mod sink_targets;
 pub mod id;
 pub mod meaning;
 pub mod narrow;
@@ -25,29 +25,29 @@ pub struct NodeId(pub usize);
 
 /// One output of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Port {
+pub struct OutputPort {
     pub node: NodeId,
     pub output: EdgeOutput,
 }
 
-impl Port {
-    pub const fn main(node: usize) -> Port {
-        Port { node: NodeId(node), output: EdgeOutput::Main }
+impl OutputPort {
+    pub const fn main(node: usize) -> OutputPort {
+        OutputPort { node: NodeId(node), output: EdgeOutput::Main }
     }
 }
 
 #[derive(Clone, Debug)]
-pub struct Node {
+pub struct GraphNode {
     /// The operator. Window aggregates are all `Phase::Single` until the job is divided among tiers.
     pub kind: OperatorKind,
     /// The ports that feed each input.
-    pub inputs: Vec<Vec<Port>>,
+    pub inputs: Vec<Vec<OutputPort>>,
     /// The columns of the main output; `_op` is the last one of a changelog.
     pub schema: Schema,
     pub changelog: bool,
 }
 
-impl Node {
+impl GraphNode {
     /// The node's name in `efctl explain` and in messages.
     pub fn label(&self) -> String {
         self.kind.about().label(&self.schema)
@@ -55,17 +55,17 @@ impl Node {
 }
 
 #[derive(Debug, Default)]
-pub struct Graph {
-    pub nodes: Vec<Node>,
+pub struct OperatorGraph {
+    pub nodes: Vec<GraphNode>,
     /// Table options that workers must parse again, see [`DeferredOptions`].
     pub given: BTreeMap<NodeId, DeferredOptions>,
     by_content: HashMap<String, NodeId>,
 }
 
-impl Graph {
+impl OperatorGraph {
     /// Adds a node, or returns an existing equal one. `schema` excludes `_op`.
-    pub fn add(&mut self, kind: OperatorKind, inputs: Vec<Vec<Port>>, schema: Schema, changelog: bool) -> Port {
-        let inputs: Vec<Vec<Port>> = inputs.into_iter().map(|ports| self.distinct(ports)).collect();
+    pub fn add(&mut self, kind: OperatorKind, inputs: Vec<Vec<OutputPort>>, schema: Schema, changelog: bool) -> OutputPort {
+        let inputs: Vec<Vec<OutputPort>> = inputs.into_iter().map(|ports| self.distinct(ports)).collect();
         let content = format!("{kind:?} {inputs:?}");
         let found = self.by_content.get(&content).copied();
         let node = found.unwrap_or_else(|| {
@@ -73,25 +73,25 @@ impl Graph {
             self.by_content.insert(content, id);
             id
         });
-        Port { node, output: EdgeOutput::Main }
+        OutputPort { node, output: EdgeOutput::Main }
     }
 
     /// Records the options from which a node's connector was parsed, if workers must parse them again.
-    pub fn give(&mut self, port: Port, given: DeferredOptions) {
+    pub fn give(&mut self, port: OutputPort, given: DeferredOptions) {
         if given.is_needed() {
             self.given.insert(port.node, given);
         }
     }
 
-    fn push(&mut self, kind: OperatorKind, inputs: Vec<Vec<Port>>, schema: Schema, changelog: bool) -> NodeId {
+    fn push(&mut self, kind: OperatorKind, inputs: Vec<Vec<OutputPort>>, schema: Schema, changelog: bool) -> NodeId {
         let schema = if changelog && !matches!(kind, OperatorKind::Sink(_)) { schema.with_op() } else { schema };
-        self.nodes.push(Node { kind, inputs, schema, changelog });
+        self.nodes.push(GraphNode { kind, inputs, schema, changelog });
         NodeId(self.nodes.len() - 1)
     }
 
     /// `SELECT … FROM t UNION ALL SELECT … FROM t` reads the same rows over two edges. So a repeated port gets an
     /// additional operator that passes its rows on unchanged.
-    fn distinct(&mut self, ports: Vec<Port>) -> Vec<Port> {
+    fn distinct(&mut self, ports: Vec<OutputPort>) -> Vec<OutputPort> {
         let mut seen = HashSet::new();
         let mut out = Vec::with_capacity(ports.len());
         for port in ports {
@@ -99,17 +99,17 @@ impl Graph {
                 out.push(port);
                 continue;
             }
-            let Node { schema, changelog, .. } = self.nodes[port.node.0].clone();
+            let GraphNode { schema, changelog, .. } = self.nodes[port.node.0].clone();
             let kind = OperatorKind::Calc(Calc { filter: None, project: identity(&schema) });
             let id = self.push(kind, vec![vec![port]], Schema::default(), changelog);
             self.nodes[id.0].schema = schema;
-            out.push(Port { node: id, output: EdgeOutput::Main });
+            out.push(OutputPort { node: id, output: EdgeOutput::Main });
         }
         out
     }
 
     /// The columns of an output with their names in the query.
-    pub fn schema(&self, port: Port) -> Schema {
+    pub fn schema(&self, port: OutputPort) -> Schema {
         let node = &self.nodes[port.node.0];
         match port.output {
             EdgeOutput::Main => node.schema.clone(),
@@ -119,13 +119,13 @@ impl Graph {
     }
 
     /// The origin of each output column of an operator.
-    pub fn columns(&self, node: &Node) -> Result<Vec<OutputColumn>, PlannerError> {
+    pub fn columns(&self, node: &GraphNode) -> Result<Vec<OutputColumn>, PlannerError> {
         let inputs: Vec<Schema> = node.inputs.iter().map(|ports| self.schema(ports[0])).collect();
         node.kind.about().output(&inputs).map_err(internal)
     }
 
     /// Whether all sources of these ports are bounded.
-    pub fn ends(&self, ports: &[Port]) -> bool {
+    pub fn ends(&self, ports: &[OutputPort]) -> bool {
         ports.iter().all(|port| {
             let node = &self.nodes[port.node.0];
             match &node.kind {
@@ -136,7 +136,7 @@ impl Graph {
     }
 
     /// Whether every source upstream of these ports has a watermark or is bounded.
-    pub fn has_event_time(&self, ports: &[Port]) -> bool {
+    pub fn has_event_time(&self, ports: &[OutputPort]) -> bool {
         ports.iter().map(|port| &self.nodes[port.node.0]).all(|node| match &node.kind {
             OperatorKind::Source(source) => source.watermark.is_some() || source.connector.is_bounded(),
             _ => node.inputs.iter().all(|ports| self.has_event_time(ports)),
@@ -144,20 +144,20 @@ impl Graph {
     }
 
     /// Turns plain rows into the insertions of a changelog, for a reader that also gets updates.
-    pub fn with_op(&mut self, ports: Vec<Port>, schema: &Schema) -> Vec<Port> {
+    pub fn with_op(&mut self, ports: Vec<OutputPort>, schema: &Schema) -> Vec<OutputPort> {
         self.changelog(ports, schema, insertion())
     }
 
     /// Converts the ports to a changelog unless they already are one. A source among them may have the row kind in its
     /// last column, after `schema`.
-    pub fn as_changelog(&mut self, ports: Vec<Port>, schema: &Schema) -> Vec<Port> {
+    pub fn as_changelog(&mut self, ports: Vec<OutputPort>, schema: &Schema) -> Vec<OutputPort> {
         match ports.iter().all(|port| self.nodes[port.node.0].changelog) {
             true => ports,
             false => self.changelog(ports, schema, Expr::column(schema.len(), DataType::Int8)),
         }
     }
 
-    fn changelog(&mut self, ports: Vec<Port>, schema: &Schema, op: Expr) -> Vec<Port> {
+    fn changelog(&mut self, ports: Vec<OutputPort>, schema: &Schema, op: Expr) -> Vec<OutputPort> {
         let mut project = identity(schema);
         project.push(op);
         let kind = OperatorKind::Calc(Calc { filter: None, project });

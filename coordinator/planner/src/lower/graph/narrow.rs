@@ -1,7 +1,7 @@
 //! Reduces the ROW columns of a source to the fields that are read: the other fields of a nested record are neither
 //! decoded nor passed on. Runs on the finished graph, when all readers are known.
 
-use super::{Graph, Port};
+use super::{OperatorGraph, OutputPort};
 use ef_proto::connector::{TableFormat, SourceConnector};
 use ef_proto::expr::{Expr, ExprKind};
 use ef_proto::plan::{OperatorKind, EdgeOutput, Source};
@@ -10,42 +10,42 @@ use std::collections::BTreeMap;
 
 /// The parts of a value that are read.
 #[derive(Clone, Debug, PartialEq)]
-enum Use {
+enum FieldUsage {
     Whole,
     /// Only these fields of a ROW, by position. If empty, nothing is read.
-    Fields(BTreeMap<usize, Use>),
+    Fields(BTreeMap<usize, FieldUsage>),
 }
 
-impl Use {
-    fn nothing() -> Use {
-        Use::Fields(BTreeMap::new())
+impl FieldUsage {
+    fn nothing() -> FieldUsage {
+        FieldUsage::Fields(BTreeMap::new())
     }
 
     fn mark(&mut self, path: &[usize]) {
         match (path, &mut *self) {
-            (_, Use::Whole) => {}
-            ([], used) => *used = Use::Whole,
-            ([first, rest @ ..], Use::Fields(fields)) => {
-                fields.entry(*first).or_insert_with(Use::nothing).mark(rest);
+            (_, FieldUsage::Whole) => {}
+            ([], used) => *used = FieldUsage::Whole,
+            ([first, rest @ ..], FieldUsage::Fields(fields)) => {
+                fields.entry(*first).or_insert_with(FieldUsage::nothing).mark(rest);
             }
         }
     }
 
-    fn merge(&mut self, other: &Use) {
+    fn merge(&mut self, other: &FieldUsage) {
         match (&mut *self, other) {
-            (Use::Fields(mine), Use::Fields(others)) => {
+            (FieldUsage::Fields(mine), FieldUsage::Fields(others)) => {
                 for (field, used) in others {
-                    mine.entry(*field).or_insert_with(Use::nothing).merge(used);
+                    mine.entry(*field).or_insert_with(FieldUsage::nothing).merge(used);
                 }
             }
-            (mine, _) => *mine = Use::Whole,
+            (mine, _) => *mine = FieldUsage::Whole,
         }
     }
 
     /// The type that remains after removing the unread fields.
     fn of(&self, ty: &DataType) -> DataType {
         match (self, ty) {
-            (Use::Fields(used), DataType::Row(fields)) if !used.is_empty() => {
+            (FieldUsage::Fields(used), DataType::Row(fields)) if !used.is_empty() => {
                 let kept = used.iter().map(|(at, used)| {
                     let field = &fields[*at];
                     Field { ty: used.of(&field.ty), ..field.clone() }
@@ -57,7 +57,7 @@ impl Use {
     }
 }
 
-pub fn narrow(graph: &mut Graph) {
+pub fn narrow(graph: &mut OperatorGraph) {
     for node in 0..graph.nodes.len() {
         let OperatorKind::Source(source) = &graph.nodes[node].kind else { continue };
         if !takes_part_of_rows(source) {
@@ -66,16 +66,16 @@ pub fn narrow(graph: &mut Graph) {
         let readers: Vec<usize> =
             (0..graph.nodes.len()).filter(|reader| reads(graph, *reader).any(|port| port.node.0 == node)).collect();
         let outputs = graph.nodes[node].schema.len();
-        let mut used = vec![Use::nothing(); outputs];
+        let mut used = vec![FieldUsage::nothing(); outputs];
         for reader in &readers {
             match &graph.nodes[*reader].kind {
                 OperatorKind::Calc(calc) => {
                     calc.filter.iter().chain(&calc.project).for_each(|expr| collect(expr, &mut used));
                 }
-                _ => used = vec![Use::Whole; outputs],
+                _ => used = vec![FieldUsage::Whole; outputs],
             }
         }
-        let mut physical = vec![Use::nothing(); source.physical.len()];
+        let mut physical = vec![FieldUsage::nothing(); source.physical.len()];
         for (expr, used) in source.project.iter().zip(&used) {
             match expr.kind {
                 ExprKind::Column(column) => physical[column].merge(used),
@@ -85,12 +85,12 @@ pub fn narrow(graph: &mut Graph) {
         if let Some(watermark) = &source.watermark {
             collect(&watermark.expr, &mut physical);
         }
-        let used: Vec<Use> = source
+        let used: Vec<FieldUsage> = source
             .project
             .iter()
             .map(|expr| match expr.kind {
                 ExprKind::Column(column) => physical[column].clone(),
-                _ => Use::Whole,
+                _ => FieldUsage::Whole,
             })
             .collect();
 
@@ -128,11 +128,11 @@ fn takes_part_of_rows(source: &Source) -> bool {
     by_name && source.format.as_ref().is_some_and(named)
 }
 
-fn reads(graph: &Graph, reader: usize) -> impl Iterator<Item = &Port> {
+fn reads(graph: &OperatorGraph, reader: usize) -> impl Iterator<Item = &OutputPort> {
     graph.nodes[reader].inputs.iter().flatten().filter(|port| port.output == EdgeOutput::Main)
 }
 
-fn collect(expr: &Expr, used: &mut [Use]) {
+fn collect(expr: &Expr, used: &mut [FieldUsage]) {
     let mut path = Vec::new();
     let mut at = expr;
     while let ExprKind::Field { input, index } = &at.kind {
@@ -149,11 +149,11 @@ fn collect(expr: &Expr, used: &mut [Use]) {
 }
 
 /// Updates the types and field positions in an expression for the narrowed columns. Returns which parts of its value are used.
-fn rewrite<'a>(expr: &mut Expr, used: &'a [Use]) -> Option<&'a Use> {
+fn rewrite<'a>(expr: &mut Expr, used: &'a [FieldUsage]) -> Option<&'a FieldUsage> {
     let left = match &mut expr.kind {
         ExprKind::Column(column) => &used[*column],
         ExprKind::Field { input, index } => {
-            let Some(Use::Fields(fields)) = rewrite(input, used) else { return None };
+            let Some(FieldUsage::Fields(fields)) = rewrite(input, used) else { return None };
             let was = *index;
             *index = fields.range(..was).count();
             &fields[&was]

@@ -3,18 +3,18 @@
 //!
 //! Operations between instants need no zone: comparisons, intervals of at most days, TIMESTAMPDIFF, formats.
 
-use super::Graph;
+use super::OperatorGraph;
 use super::columns::text;
-use crate::text::error::{PlannerError, Span};
+use crate::text::error::{PlannerError, SqlSpan};
 use ef_proto::expr::{Expr, ExprKind, LiteralValue};
 use ef_proto::function::Builtin;
 use ef_proto::schema::{DataType, TimestampUnit};
 
 /// Applies the session time zone to all expressions of the job.
-pub fn localize(graph: &mut Graph, zone: &str) -> Result<(), PlannerError> {
+pub fn localize(graph: &mut OperatorGraph, zone: &str) -> Result<(), PlannerError> {
     for node in &mut graph.nodes {
         for expr in node.kind.about_mut().expressions() {
-            in_zone(expr, zone).map_err(|message| PlannerError::new(message, Span::UNKNOWN))?;
+            in_zone(expr, zone).map_err(|message| PlannerError::new(message, SqlSpan::UNKNOWN))?;
         }
     }
     Ok(())

@@ -7,7 +7,7 @@
 //! table.
 
 use super::columns::column_of;
-use super::{Graph, NodeId, Port};
+use super::{OperatorGraph, NodeId, OutputPort};
 use ef_proto::expr::{Expr, ExprKind};
 use ef_proto::plan::{Calc, OperatorKind, SortColumn, EdgeOutput, Source, TimeDomain, TopN};
 use ef_proto::schema::Field;
@@ -15,26 +15,26 @@ use std::collections::BTreeSet;
 
 /// The rows of a port, traced back to the operator that partitions them by key.
 #[derive(Clone, Debug)]
-pub struct Keyed {
+pub struct KeyedOrigin {
     /// The partitioning operator and the operators downstream of it.
     pub path: Vec<NodeId>,
     /// Names of the partitioning keys.
     names: Vec<String>,
     /// Whether the last key is the row number of a Top-N.
     has_place: bool,
-    columns: Vec<Column>,
+    columns: Vec<KeyDependency>,
 }
 
 /// How an output column depends on the keys.
 #[derive(Clone, Debug, Default)]
-struct Column {
+struct KeyDependency {
     /// The key that this column equals, if any.
     is: Option<usize>,
     /// The keys that this column is computed from.
     of: BTreeSet<usize>,
 }
 
-impl Keyed {
+impl KeyedOrigin {
     /// The keys that the columns of `primary_key` do not distinguish.
     pub fn lost(&self, primary_key: &[usize]) -> Vec<&str> {
         let lost = (0..self.names.len()).filter(|key| !self.tells(primary_key, *key));
@@ -58,12 +58,12 @@ impl Keyed {
 }
 
 /// The origins of a port's rows; several after a UNION. None: an operator on the way may move rows to other subtasks.
-pub fn origins(graph: &Graph, port: Port) -> Option<Vec<Keyed>> {
+pub fn origins(graph: &OperatorGraph, port: OutputPort) -> Option<Vec<KeyedOrigin>> {
     trace(graph, port, &|_, _| None)
 }
 
 /// The keys by which the rows of a port are updated. `primary_key` returns a table's primary key.
-pub fn updated_by(graph: &Graph, port: Port, primary_key: &dyn Fn(&str) -> Vec<String>) -> Vec<Keyed> {
+pub fn updated_by(graph: &OperatorGraph, port: OutputPort, primary_key: &dyn Fn(&str) -> Vec<String>) -> Vec<KeyedOrigin> {
     let read = |node, source: &Source| {
         let names = primary_key(&source.table);
         (source.is_changelog() && !names.is_empty()).then(|| of_table(node, source, names))
@@ -71,7 +71,7 @@ pub fn updated_by(graph: &Graph, port: Port, primary_key: &dyn Fn(&str) -> Vec<S
     trace(graph, port, &read).unwrap_or_default()
 }
 
-fn trace(graph: &Graph, port: Port, read: &dyn Fn(NodeId, &Source) -> Option<Keyed>) -> Option<Vec<Keyed>> {
+fn trace(graph: &OperatorGraph, port: OutputPort, read: &dyn Fn(NodeId, &Source) -> Option<KeyedOrigin>) -> Option<Vec<KeyedOrigin>> {
     let node = &graph.nodes[port.node.0];
     if port.output != EdgeOutput::Main {
         return None;
@@ -85,7 +85,7 @@ fn trace(graph: &Graph, port: Port, read: &dyn Fn(NodeId, &Source) -> Option<Key
             let fields = &graph.nodes[port.node.0].schema.fields;
             let number = top.numbered.then(|| fields.len() - 2);
             let keys: Vec<usize> = top.keys.iter().copied().chain(number).collect();
-            Some(vec![Keyed { has_place: top.numbered, ..keyed(port.node, fields, &keys) }])
+            Some(vec![KeyedOrigin { has_place: top.numbered, ..keyed(port.node, fields, &keys) }])
         }
         OperatorKind::Calc(calc) => {
             let mut found = Vec::new();
@@ -115,38 +115,38 @@ pub fn last_of_each(primary_key: &[usize], ttl_ms: Option<u64>) -> TopN {
 }
 
 /// The output of an aggregate begins with its keys.
-fn dealt(graph: &Graph, node: NodeId, keys: usize) -> Keyed {
+fn dealt(graph: &OperatorGraph, node: NodeId, keys: usize) -> KeyedOrigin {
     keyed(node, &graph.nodes[node.0].schema.fields, &(0..keys).collect::<Vec<_>>())
 }
 
 /// Describes an output that is partitioned by the columns `keys`.
-fn keyed(node: NodeId, fields: &[Field], keys: &[usize]) -> Keyed {
+fn keyed(node: NodeId, fields: &[Field], keys: &[usize]) -> KeyedOrigin {
     let column = |at: usize| match keys.iter().position(|key| *key == at) {
-        Some(key) => Column { is: Some(key), of: BTreeSet::from([key]) },
-        None => Column::default(),
+        Some(key) => KeyDependency { is: Some(key), of: BTreeSet::from([key]) },
+        None => KeyDependency::default(),
     };
     let names = keys.iter().map(|key| fields[*key].name.clone()).collect();
-    Keyed { path: vec![node], names, has_place: false, columns: (0..fields.len()).map(column).collect() }
+    KeyedOrigin { path: vec![node], names, has_place: false, columns: (0..fields.len()).map(column).collect() }
 }
 
 /// Describes a source that is keyed by its table's primary key. A key that the query does not read maps to no column.
-fn of_table(node: NodeId, source: &Source, names: Vec<String>) -> Keyed {
+fn of_table(node: NodeId, source: &Source, names: Vec<String>) -> KeyedOrigin {
     let key = |at: usize| names.iter().position(|name| *name == source.physical.fields[at].name);
-    let column = |expr: &Expr| Column {
+    let column = |expr: &Expr| KeyDependency {
         is: column_of(expr).and_then(key),
         of: expr.columns().into_iter().filter_map(key).collect(),
     };
     let columns = source.project.iter().map(column).collect();
-    Keyed { path: vec![node], names, has_place: false, columns }
+    KeyedOrigin { path: vec![node], names, has_place: false, columns }
 }
 
-fn through(mut keyed: Keyed, node: NodeId, calc: &Calc) -> Keyed {
+fn through(mut keyed: KeyedOrigin, node: NodeId, calc: &Calc) -> KeyedOrigin {
     let columns = calc.project.iter().map(|expr| match expr.kind {
         ExprKind::Column(column) => keyed.columns[column].clone(),
         _ => {
             let mut of = BTreeSet::new();
             expr.visit_columns(&mut |column| of.extend(&keyed.columns[column].of));
-            Column { is: None, of }
+            KeyDependency { is: None, of }
         }
     });
     keyed.columns = columns.collect();

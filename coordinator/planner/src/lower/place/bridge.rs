@@ -6,8 +6,8 @@
 //! ([`sent_as`](ef_proto::connector::sent_as)).
 
 use crate::lower::graph::columns::column_of;
-use crate::lower::graph::ends::{self, Ends};
-use crate::lower::graph::{Graph, Node, Port, id};
+use crate::lower::graph::sink_targets::{self, ColumnTargets};
+use crate::lower::graph::{OperatorGraph, GraphNode, OutputPort, id};
 use crate::replace::meaning::ColumnNames;
 use crate::text::error::PlannerError;
 use ef_proto::connector::crossing_name;
@@ -19,30 +19,30 @@ use ef_proto::schema::{Field, Schema};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// An output that crosses a bridge, and the tier that reads it.
-pub type Crossing = (Port, Tier);
+pub type TierCrossing = (OutputPort, Tier);
 
 /// The id of each bridge, and the origins of its rows. `crossings` maps each crossing to the tables that its rows reach.
 pub fn ids(
-    graph: &Graph,
+    graph: &OperatorGraph,
     operators: &[OperatorId],
-    crossings: &BTreeMap<Crossing, BTreeSet<&str>>,
-) -> BTreeMap<Crossing, (OperatorId, BTreeSet<String>)> {
+    crossings: &BTreeMap<TierCrossing, BTreeSet<&str>>,
+) -> BTreeMap<TierCrossing, (OperatorId, BTreeSet<String>)> {
     let mut origins: Vec<BTreeSet<String>> = Vec::with_capacity(graph.nodes.len());
-    let output = |port: Port| format!("{} {:?}", operators[port.node.0], port.output);
-    let origin = |port: Port, origins: &[BTreeSet<String>]| match port.output {
+    let output = |port: OutputPort| format!("{} {:?}", operators[port.node.0], port.output);
+    let origin = |port: OutputPort, origins: &[BTreeSet<String>]| match port.output {
         EdgeOutput::Main if passes_rows(&graph.nodes[port.node.0]) => origins[port.node.0].clone(),
         _ => BTreeSet::from([output(port)]),
     };
     for node in &graph.nodes {
         origins.push(node.inputs.iter().flatten().flat_map(|port| origin(*port, &origins)).collect());
     }
-    let key = |((port, tier), tables): (&Crossing, &BTreeSet<&str>)| {
+    let key = |((port, tier), tables): (&TierCrossing, &BTreeSet<&str>)| {
         let from = origin(*port, &origins);
         let ends = format!("bridge of {from:?} into {tables:?} to {tier}");
         (ends, from.into_iter().map(|from| format!("{from} to {tier}")).collect())
     };
     let keys: Vec<(String, BTreeSet<String>)> = crossings.iter().map(key).collect();
-    let id = |(crossing, (key, from)): (&Crossing, &(String, BTreeSet<String>))| {
+    let id = |(crossing, (key, from)): (&TierCrossing, &(String, BTreeSet<String>))| {
         // Several queries may share origin and target. Their bridges are then distinguished by the producing operator.
         let alone = keys.iter().filter(|(other, _)| other == key).count() == 1;
         let text = if alone { key.clone() } else { format!("{key} by {}", output(crossing.0)) };
@@ -52,32 +52,32 @@ pub fn ids(
 }
 
 /// Whether an operator is stateless and forwards its input rows one by one, changing only their columns.
-fn passes_rows(node: &Node) -> bool {
+fn passes_rows(node: &GraphNode) -> bool {
     use OperatorKind::{Sink, Source, Unnest};
     !node.kind.has_state() && !matches!(node.kind, Source(_) | Sink(_) | Unnest(_))
 }
 
 /// Derives stable column names from what each column is computed from.
-pub struct Columns<'a> {
-    graph: &'a Graph,
+pub struct BridgeColumnNamer<'a> {
+    graph: &'a OperatorGraph,
     ids: &'a [OperatorId],
     /// See [`Cut::columns`](crate::Cut::columns).
     given: &'a ColumnNames,
     /// The targets of each output column.
-    ends: BTreeMap<(Port, usize), Ends>,
+    ends: BTreeMap<(OutputPort, usize), ColumnTargets>,
     /// The schema of each operator's main output.
     schemas: Vec<Schema>,
 }
 
-impl<'a> Columns<'a> {
+impl<'a> BridgeColumnNamer<'a> {
     pub fn new(
-        graph: &'a Graph,
+        graph: &'a OperatorGraph,
         ids: &'a [OperatorId],
         given: &'a ColumnNames,
         drops_nulls: bool,
-    ) -> Result<Columns<'a>, PlannerError> {
-        let ends = ends::columns(graph, drops_nulls)?;
-        let mut columns = Columns { graph, ids, given, ends, schemas: Vec::with_capacity(graph.nodes.len()) };
+    ) -> Result<BridgeColumnNamer<'a>, PlannerError> {
+        let ends = sink_targets::columns(graph, drops_nulls)?;
+        let mut columns = BridgeColumnNamer { graph, ids, given, ends, schemas: Vec::with_capacity(graph.nodes.len()) };
         for node in &graph.nodes {
             let schema = columns.name(node);
             columns.schemas.push(schema);
@@ -87,7 +87,7 @@ impl<'a> Columns<'a> {
 
     /// The schema of a bridge. Columns are nullable, because an earlier revision may not have sent them, unless a NULL
     /// would fail the job.
-    pub fn crossing(&self, port: Port) -> Schema {
+    pub fn crossing(&self, port: OutputPort) -> Schema {
         let mut schema = self.of(port);
         for (at, field) in schema.fields.iter_mut().enumerate() {
             let ends = self.ends.get(&(port, at)).cloned().unwrap_or_default();
@@ -97,7 +97,7 @@ impl<'a> Columns<'a> {
         schema
     }
 
-    fn of(&self, port: Port) -> Schema {
+    fn of(&self, port: OutputPort) -> Schema {
         match port.output {
             EdgeOutput::Main => self.schemas[port.node.0].clone(),
             EdgeOutput::Late => by_position(&self.of(self.graph.nodes[port.node.0].inputs[0][0])),
@@ -105,7 +105,7 @@ impl<'a> Columns<'a> {
         }
     }
 
-    fn name(&self, node: &Node) -> Schema {
+    fn name(&self, node: &GraphNode) -> Schema {
         let named = |name: &dyn Fn(usize, &Field) -> String| {
             let fields = node.schema.fields.iter().enumerate();
             Schema::new(fields.map(|(at, field)| Field { name: name(at, field), ..field.clone() }).collect())
@@ -144,7 +144,7 @@ impl<'a> Columns<'a> {
     }
 
     /// The columns of the first input. A column whose meaning differs between input edges is named after all of its meanings.
-    fn input(&self, node: &Node) -> Schema {
+    fn input(&self, node: &GraphNode) -> Schema {
         let edges: Vec<Schema> = node.inputs[0].iter().map(|port| self.of(*port)).collect();
         let mut schema = edges[0].clone();
         for (at, field) in schema.fields.iter_mut().enumerate() {

@@ -2,13 +2,13 @@
 //!
 //! Coordinators do not negotiate: each plans the whole SQL, which determines the ids, names and columns of both ends of a bridge.
 
-use super::bridge::{self, Columns, Crossing};
-use super::placed::Placed;
-use super::{Place, PlacementInput, feeds, opens, places, residency, tiers, uplink};
-use crate::contract::options::Cut;
-use crate::lower::graph::{Graph, Node, NodeId, Port, columns, ends, meaning};
-use crate::replace::bridges::{Bridge, Bridges};
-use crate::replace::meaning::Meanings;
+use super::bridge::{self, BridgeColumnNamer, TierCrossing};
+use super::placed::PlacedGraph;
+use super::{OperatorPlacement, PlacementInput, feeds, opens, places, residency, tiers, uplink};
+use crate::contract::options::JobPartSpec;
+use crate::lower::graph::{OperatorGraph, GraphNode, NodeId, OutputPort, columns, sink_targets, meaning};
+use crate::replace::bridges::{PlannedBridge, PlannedBridges};
+use crate::replace::meaning::StateMeanings;
 use crate::text::error::PlannerError;
 use ef_proto::connector::{BridgeGapPolicy, BridgeSinkOptions, BridgeSourceOptions, SinkConnector, SourceConnector, UplinkOptions};
 use ef_proto::ids::OperatorId;
@@ -16,8 +16,8 @@ use ef_proto::placement::{PlacementConstraint, Tier};
 use ef_proto::plan::{OperatorKind, EdgeOutput, AggregationPhase, Sink, Source};
 use std::collections::{BTreeMap, BTreeSet};
 
-pub struct Part {
-    pub graph: Graph,
+pub struct JobPartGraph {
+    pub graph: OperatorGraph,
     /// The id of each operator, as in the whole job.
     pub ids: Vec<OperatorId>,
     /// For each operator, the local workers that may run it.
@@ -25,22 +25,22 @@ pub struct Part {
     /// The tiers that run parts of the job, from the lowest. Empty: the job is not divided.
     pub tiers: Vec<Tier>,
     /// All bridges of the job, including those with no end in this part.
-    pub bridges: Bridges,
+    pub bridges: PlannedBridges,
     /// The meaning of each stateful operator, for all parts of the job.
-    pub meanings: Meanings,
+    pub meanings: StateMeanings,
 }
 
 /// Extracts the part that `cut` selects, or the whole job if it is None.
 pub fn part(
-    graph: Graph,
+    graph: OperatorGraph,
     ids: Vec<OperatorId>,
     placement: &PlacementInput,
-    cut: Option<&Cut>,
-) -> Result<Part, PlannerError> {
-    let whole = |graph: Graph, ids: Vec<OperatorId>| {
+    cut: Option<&JobPartSpec>,
+) -> Result<JobPartGraph, PlannerError> {
+    let whole = |graph: OperatorGraph, ids: Vec<OperatorId>| {
         let constraints = tiers::constraints(&graph, placement.tables, placement.job);
         let meanings = meaning::meanings(&graph, &ids);
-        Ok(Part { graph, ids, constraints, tiers: vec![], bridges: Bridges::new(), meanings })
+        Ok(JobPartGraph { graph, ids, constraints, tiers: vec![], bridges: PlannedBridges::new(), meanings })
     };
     let Some((cut, top)) = cut.and_then(|cut| Some((cut, cut.tiers.len().checked_sub(1)?))) else {
         residency::check(&graph, placement, None)?;
@@ -53,11 +53,11 @@ pub fn part(
     if !is_divided && cut.is_top() {
         return whole(graph, ids);
     }
-    let Placed { graph, ids, places, moved: placed } = Placed::new(graph, ids, places, cut.slices);
+    let PlacedGraph { graph, ids, places, moved: placed } = PlacedGraph::new(graph, ids, places, cut.slices);
     let meanings = meaning::meanings(&graph, &ids);
-    let ends = ends::tables(&graph);
-    let mut crossings: BTreeMap<Crossing, BTreeSet<&str>> = BTreeMap::new();
-    for (index, place) in places.iter().enumerate().filter(|(index, _)| !opens(&graph, Port::main(*index))) {
+    let ends = sink_targets::tables(&graph);
+    let mut crossings: BTreeMap<TierCrossing, BTreeSet<&str>> = BTreeMap::new();
+    for (index, place) in places.iter().enumerate().filter(|(index, _)| !opens(&graph, OutputPort::main(*index))) {
         let elsewhere = feeds(&graph, &graph.nodes[index]).into_iter().filter(|port| places[port.node.0] != *place);
         for port in elsewhere {
             crossings.entry((port, cut.tiers[place.level])).or_default().extend(&ends[index]);
@@ -67,7 +67,7 @@ pub fn part(
     let mut taken: BTreeSet<OperatorId> = named.values().map(|(id, _)| *id).collect();
     let mut continued = |id| cut.continued.get(id).copied().filter(|old| taken.insert(*old)).unwrap_or(*id);
     let bridges = named.iter().map(|(crossing, (id, _))| (*crossing, continued(id))).collect();
-    let mut cutter = Cutter {
+    let mut cutter = JobPartBuilder {
         whole: &graph,
         ids: &ids,
         places: &places,
@@ -75,19 +75,19 @@ pub fn part(
         bridges: &bridges,
         max_holds_ms: placement.max_holds_ms.iter().map(|(node, ms)| (placed[node.0], *ms)).collect(),
         uplinks: uplink::uplinks(&graph, placement.catalog, &crossings),
-        columns: Columns::new(&graph, &ids, &cut.columns, placement.drops_nulls)?,
-        part: Graph::default(),
+        columns: BridgeColumnNamer::new(&graph, &ids, &cut.columns, placement.drops_nulls)?,
+        part: OperatorGraph::default(),
         part_ids: vec![],
         moved: BTreeMap::new(),
         arrived: BTreeMap::new(),
     };
     cutter.run();
-    let Cutter { part: graph, part_ids: ids, moved, columns, .. } = cutter;
-    let bridge = |(crossing, (_, from)): (&Crossing, &(_, BTreeSet<String>))| {
+    let JobPartBuilder { part: graph, part_ids: ids, moved, columns, .. } = cutter;
+    let bridge = |(crossing, (_, from)): (&TierCrossing, &(_, BTreeSet<String>))| {
         let tables = crossings[crossing].iter().map(|table| table.to_string()).collect();
-        let Place { level, sites } = &places[crossing.0.node.0];
+        let OperatorPlacement { level, sites } = &places[crossing.0.node.0];
         let place = PlacementConstraint { tier: Some(cut.tiers[*level]), selector: sites.clone() };
-        (bridges[crossing], Bridge { columns: columns.crossing(crossing.0), from: from.clone(), tables, place })
+        (bridges[crossing], PlannedBridge { columns: columns.crossing(crossing.0), from: from.clone(), tables, place })
     };
     let bridges = named.iter().map(bridge).collect();
     let constraints = match cut.is_top() {
@@ -101,30 +101,30 @@ pub fn part(
         false => vec![PlacementConstraint::default(); graph.nodes.len()],
     };
     let tiers = levels.into_iter().filter(|_| is_divided).map(|level| cut.tiers[level]).collect();
-    Ok(Part { graph, ids, constraints, tiers, bridges, meanings })
+    Ok(JobPartGraph { graph, ids, constraints, tiers, bridges, meanings })
 }
 
-struct Cutter<'a> {
-    whole: &'a Graph,
+struct JobPartBuilder<'a> {
+    whole: &'a OperatorGraph,
     ids: &'a [OperatorId],
-    places: &'a [Place],
-    cut: &'a Cut,
-    bridges: &'a BTreeMap<Crossing, OperatorId>,
+    places: &'a [OperatorPlacement],
+    cut: &'a JobPartSpec,
+    bridges: &'a BTreeMap<TierCrossing, OperatorId>,
     max_holds_ms: BTreeMap<NodeId, u64>,
-    uplinks: BTreeMap<Crossing, UplinkOptions>,
-    columns: Columns<'a>,
-    part: Graph,
+    uplinks: BTreeMap<TierCrossing, UplinkOptions>,
+    columns: BridgeColumnNamer<'a>,
+    part: OperatorGraph,
     part_ids: Vec<OperatorId>,
     /// Maps node ids of the whole job to node ids of this part.
     moved: BTreeMap<NodeId, NodeId>,
     /// Maps outputs of other parts to the bridge sources that receive them in this part.
-    arrived: BTreeMap<Port, Port>,
+    arrived: BTreeMap<OutputPort, OutputPort>,
 }
 
-impl Cutter<'_> {
+impl JobPartBuilder<'_> {
     fn run(&mut self) {
         for (index, place) in self.places.iter().enumerate() {
-            if !self.cut.runs(place) || opens(self.whole, Port::main(index)) {
+            if !self.cut.runs(place) || opens(self.whole, OutputPort::main(index)) {
                 continue;
             }
             let here = self.copy(NodeId(index), place);
@@ -135,12 +135,12 @@ impl Cutter<'_> {
     }
 
     /// Copies an operator of the whole job into this part and connects its inputs.
-    fn copy(&mut self, whole: NodeId, place: &Place) -> NodeId {
+    fn copy(&mut self, whole: NodeId, place: &OperatorPlacement) -> NodeId {
         let mut node = self.whole.nodes[whole.0].clone();
         for port in node.inputs.iter_mut().flatten() {
             *port = match self.moved.get(&port.node) {
-                Some(node) => Port { node: *node, ..*port },
-                None if opens(self.whole, *port) => Port { node: self.copy(port.node, place), ..*port },
+                Some(node) => OutputPort { node: *node, ..*port },
+                None if opens(self.whole, *port) => OutputPort { node: self.copy(port.node, place), ..*port },
                 None => self.source(*port, place),
             };
         }
@@ -149,7 +149,7 @@ impl Cutter<'_> {
         here
     }
 
-    fn push(&mut self, mut node: Node, id: OperatorId) -> NodeId {
+    fn push(&mut self, mut node: GraphNode, id: OperatorId) -> NodeId {
         // Rows from an earlier revision may lack columns, so make all columns nullable. Sinks keep their NOT NULL
         // constraints and enforce them.
         if !matches!(&node.kind, OperatorKind::Sink(sink) if sink.connector != SinkConnector::Stdout) {
@@ -161,7 +161,7 @@ impl Cutter<'_> {
     }
 
     /// Adds the receiving end of a bridge to this part.
-    fn source(&mut self, port: Port, place: &Place) -> Port {
+    fn source(&mut self, port: OutputPort, place: &OperatorPlacement) -> OutputPort {
         if let Some(arrived) = self.arrived.get(&port) {
             return *arrived;
         }
@@ -186,14 +186,14 @@ impl Cutter<'_> {
             watermark: None,
         };
         let schema = self.whole.schema(port);
-        let node = Node { kind: OperatorKind::Source(source), inputs: vec![], schema, changelog: false };
-        let here = Port { node: self.push(node, id), output: EdgeOutput::Main };
+        let node = GraphNode { kind: OperatorKind::Source(source), inputs: vec![], schema, changelog: false };
+        let here = OutputPort { node: self.push(node, id), output: EdgeOutput::Main };
         self.arrived.insert(port, here);
         here
     }
 
     /// Adds the sending end of a bridge. `here` is the operator of this part whose output is sent to the parent.
-    fn sink(&mut self, port: Port, to: Tier, id: OperatorId, here: NodeId) {
+    fn sink(&mut self, port: OutputPort, to: Tier, id: OperatorId, here: NodeId) {
         let UplinkOptions { log_bytes, drops_oldest, rate_limit, urgent } = self.uplinks[&(port, to)];
         let bridge = BridgeSinkOptions {
             stream: self.stream(id),
@@ -211,10 +211,10 @@ impl Cutter<'_> {
             changelog: false,
             keys: vec![],
         };
-        let inputs = vec![vec![Port { node: here, ..port }]];
+        let inputs = vec![vec![OutputPort { node: here, ..port }]];
         let mut schema = self.columns.crossing(port);
         schema.fields.iter_mut().for_each(|field| field.nullable = true);
-        let node = Node { kind: OperatorKind::Sink(sink), inputs, schema, changelog: false };
+        let node = GraphNode { kind: OperatorKind::Sink(sink), inputs, schema, changelog: false };
         self.push(node, id);
     }
 
@@ -223,13 +223,13 @@ impl Cutter<'_> {
     }
 
     /// The smallest `'offline.max-hold'` of the upstream source tables.
-    fn max_hold_ms(&self, port: Port) -> Option<u64> {
+    fn max_hold_ms(&self, port: OutputPort) -> Option<u64> {
         let inputs = self.whole.nodes[port.node.0].inputs.iter().flatten();
         inputs.filter_map(|port| self.max_hold_ms(*port)).chain(self.max_holds_ms.get(&port.node).copied()).min()
     }
 
     /// A label that names the tables the rows come from.
-    fn rows(&self, port: Port) -> String {
+    fn rows(&self, port: OutputPort) -> String {
         let (mut what, mut tables, mut from) = ("", BTreeSet::new(), vec![port]);
         while let Some(port) = from.pop() {
             let node = &self.whole.nodes[port.node.0];
@@ -249,8 +249,8 @@ impl Cutter<'_> {
     }
 }
 
-impl Cut {
-    fn runs(&self, place: &Place) -> bool {
+impl JobPartSpec {
+    fn runs(&self, place: &OperatorPlacement) -> bool {
         match place.level + 1 == self.tiers.len() {
             true => self.is_top(),
             false => self.tiers[place.level] == self.here && place.sites.matches(&self.site, &self.labels),

@@ -11,10 +11,10 @@ pub mod residency;
 pub mod tiers;
 pub mod uplink;
 
-use super::graph::{Graph, Node, NodeId, Port};
-use crate::bind::bound::Insert;
-use crate::logical::catalog::Catalog;
-use crate::text::error::{PlannerError, Span};
+use super::graph::{OperatorGraph, GraphNode, NodeId, OutputPort};
+use crate::bind::bound::BoundInsert;
+use crate::logical::catalog::SqlCatalog;
+use crate::text::error::{PlannerError, SqlSpan};
 use ef_proto::connector::DataResidency;
 use ef_proto::placement::{PlacementConstraint, SiteSelector, Tier};
 use ef_proto::plan::{OutputColumn, InputRequirement, OperatorKind, ColumnOrigin, EdgeOutput, InputDistribution, TimeDomain};
@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Where an operator runs: a tier, and a selection of its sites.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct OperatorPlacement {
     /// The tier's index among the job's tiers, starting with the lowest.
     pub level: usize,
     /// The selected sites; empty means all sites of the tier. Always empty for the top tier.
@@ -31,7 +31,7 @@ pub struct Place {
 
 /// Everything in the SQL that restricts where operators run.
 pub struct PlacementInput<'a> {
-    pub catalog: &'a Catalog,
+    pub catalog: &'a SqlCatalog,
     /// The placement of the tables that operators read, write and look up.
     pub tables: &'a BTreeMap<NodeId, PlacementConstraint>,
     /// For each source, the columns whose values each belong to a single site (`'site.key'`).
@@ -44,14 +44,14 @@ pub struct PlacementInput<'a> {
     pub job: Option<Tier>,
     /// Whether `'table.exec.sink.not-null-enforcer'` is set to `'DROP'`.
     pub drops_nulls: bool,
-    pub inserts: &'a [Insert],
+    pub inserts: &'a [BoundInsert],
     /// The position of the statement that each operator was created for.
-    pub statements: &'a [Span],
+    pub statements: &'a [SqlSpan],
 }
 
 /// Computes the placement of each operator. `tiers` is ordered from the lowest to the top tier.
-pub fn places(graph: &Graph, placement: &PlacementInput, tiers: &[Tier]) -> Result<Vec<Place>, PlannerError> {
-    let mut rules = Rules { graph, placement, tiers, places: Vec::new(), site_columns: Vec::new() };
+pub fn places(graph: &OperatorGraph, placement: &PlacementInput, tiers: &[Tier]) -> Result<Vec<OperatorPlacement>, PlannerError> {
+    let mut rules = PlacementSolver { graph, placement, tiers, places: Vec::new(), site_columns: Vec::new() };
     for (index, node) in graph.nodes.iter().enumerate() {
         let place = rules.place(index, node)?;
         let columns = rules.site_columns(index, node)?;
@@ -64,8 +64,8 @@ pub fn places(graph: &Graph, placement: &PlacementInput, tiers: &[Tier]) -> Resu
 
 /// The outputs that feed an operator, from the same or another tier. A Calc that only turns insert-only rows into a
 /// changelog is skipped: it runs with its reader, because only the insert-only rows can cross tiers.
-pub fn feeds(graph: &Graph, node: &Node) -> Vec<Port> {
-    let through = |port: &Port| match opens(graph, *port) {
+pub fn feeds(graph: &OperatorGraph, node: &GraphNode) -> Vec<OutputPort> {
+    let through = |port: &OutputPort| match opens(graph, *port) {
         true => feeds(graph, &graph.nodes[port.node.0]),
         false => vec![*port],
     };
@@ -73,28 +73,28 @@ pub fn feeds(graph: &Graph, node: &Node) -> Vec<Port> {
 }
 
 /// Whether the port is a Calc that only converts insert-only rows to a changelog.
-pub fn opens(graph: &Graph, port: Port) -> bool {
+pub fn opens(graph: &OperatorGraph, port: OutputPort) -> bool {
     let node = &graph.nodes[port.node.0];
-    let plain = |input: &Port| !is_changelog(graph, *input) || opens(graph, *input);
+    let plain = |input: &OutputPort| !is_changelog(graph, *input) || opens(graph, *input);
     is_changelog(graph, port) && matches!(node.kind, OperatorKind::Calc(_)) && node.inputs.iter().flatten().all(plain)
 }
 
-fn is_changelog(graph: &Graph, port: Port) -> bool {
+fn is_changelog(graph: &OperatorGraph, port: OutputPort) -> bool {
     port.output == EdgeOutput::Main && graph.nodes[port.node.0].changelog
 }
 
-struct Rules<'a> {
-    graph: &'a Graph,
+struct PlacementSolver<'a> {
+    graph: &'a OperatorGraph,
     placement: &'a PlacementInput<'a>,
     tiers: &'a [Tier],
     /// The placement of each operator visited so far.
-    places: Vec<Place>,
+    places: Vec<OperatorPlacement>,
     /// For each operator visited so far, the output columns whose value determines the site.
     site_columns: Vec<BTreeSet<usize>>,
 }
 
-impl Rules<'_> {
-    fn place(&self, index: usize, node: &Node) -> Result<Place, PlannerError> {
+impl PlacementSolver<'_> {
+    fn place(&self, index: usize, node: &GraphNode) -> Result<OperatorPlacement, PlannerError> {
         let table = self.placement.tables.get(&NodeId(index)).filter(|table| !table.is_any());
         let stays = match (&node.kind, table) {
             (OperatorKind::Source(_), _) => return Ok(self.declared(table)),
@@ -120,25 +120,25 @@ impl Rules<'_> {
         Ok(if stays { self.meeting(node) } else { self.top() })
     }
 
-    fn top(&self) -> Place {
-        Place { level: self.tiers.len() - 1, sites: SiteSelector::default() }
+    fn top(&self) -> OperatorPlacement {
+        OperatorPlacement { level: self.tiers.len() - 1, sites: SiteSelector::default() }
     }
 
     /// The placement that a table or `SET 'tier'` declares. A tier without sites maps to the top tier.
-    fn declared(&self, table: Option<&PlacementConstraint>) -> Place {
+    fn declared(&self, table: Option<&PlacementConstraint>) -> OperatorPlacement {
         let tier = table.and_then(|table| table.tier).or(self.placement.job);
         match self.tiers.iter().position(|known| Some(*known) == tier).filter(|level| *level + 1 < self.tiers.len()) {
-            Some(level) => Place { level, sites: table.map(|table| table.selector.clone()).unwrap_or_default() },
+            Some(level) => OperatorPlacement { level, sites: table.map(|table| table.selector.clone()).unwrap_or_default() },
             None => self.top(),
         }
     }
 
-    fn inputs(&self, node: &Node) -> impl Iterator<Item = (Port, &Place)> {
+    fn inputs(&self, node: &GraphNode) -> impl Iterator<Item = (OutputPort, &OperatorPlacement)> {
         feeds(self.graph, node).into_iter().map(|port| (port, &self.places[port.node.0]))
     }
 
     /// The common placement of all inputs, or the top tier if they differ.
-    fn meeting(&self, node: &Node) -> Place {
+    fn meeting(&self, node: &GraphNode) -> OperatorPlacement {
         let mut inputs = self.inputs(node).map(|(_, place)| place);
         let first = inputs.next();
         first.filter(|first| inputs.all(|place| place == *first)).cloned().unwrap_or_else(|| self.top())
@@ -146,7 +146,7 @@ impl Rules<'_> {
 
     /// The placement of a sink or lookup table. It must not be in a lower tier than its input, or at other sites. A
     /// table that names no sites is placed at the sites of its input.
-    fn reached(&self, mut at: Place, node: &Node, table: &str) -> Result<Place, PlannerError> {
+    fn reached(&self, mut at: OperatorPlacement, node: &GraphNode, table: &str) -> Result<OperatorPlacement, PlannerError> {
         if let Some((port, _)) = self.inputs(node).find(|(_, from)| from.level > at.level) {
             return Err(self.below(&at, table, port));
         }
@@ -158,11 +158,11 @@ impl Rules<'_> {
         {
             at = near.clone();
         }
-        let fits = |from: &Place| from.sites == at.sites || from.level < at.level && at.sites.is_empty();
+        let fits = |from: &OperatorPlacement| from.sites == at.sites || from.level < at.level && at.sites.is_empty();
         match self.inputs(node).find(|(_, from)| !fits(from)) {
             None => Ok(at),
             Some((_, from)) => {
-                let sites = |place: &Place| match place.sites.is_empty() {
+                let sites = |place: &OperatorPlacement| match place.sites.is_empty() {
                     true => "all sites".to_string(),
                     false => format!("sites {}", place.sites),
                 };
@@ -178,7 +178,7 @@ impl Rules<'_> {
         }
     }
 
-    fn below(&self, at: &Place, table: &str, port: Port) -> PlannerError {
+    fn below(&self, at: &OperatorPlacement, table: &str, port: OutputPort) -> PlannerError {
         // Find the upstream operator that forced the rows into the higher tier.
         let mut node = port.node;
         while let Some((next, _)) = self.inputs(&self.graph.nodes[node.0]).next()
@@ -205,12 +205,12 @@ impl Rules<'_> {
     }
 
     /// The SQL position of a table's option, or else of the table.
-    fn place_of(&self, table: &str, option: &str) -> Span {
-        self.placement.catalog.tables.get(table).map_or(Span::UNKNOWN, |table| table.place_of(option))
+    fn place_of(&self, table: &str, option: &str) -> SqlSpan {
+        self.placement.catalog.tables.get(table).map_or(SqlSpan::UNKNOWN, |table| table.place_of(option))
     }
 
     /// The columns of an input that determine the site on all of its edges.
-    fn input_columns(&self, node: &Node, input: usize) -> BTreeSet<usize> {
+    fn input_columns(&self, node: &GraphNode, input: usize) -> BTreeSet<usize> {
         let columns = node.inputs[input].iter().map(|port| match port.output {
             EdgeOutput::Main => self.site_columns[port.node.0].clone(),
             EdgeOutput::Late | EdgeOutput::Errors => BTreeSet::new(),
@@ -218,7 +218,7 @@ impl Rules<'_> {
         columns.reduce(|all, columns| &all & &columns).unwrap_or_default()
     }
 
-    fn site_columns(&self, index: usize, node: &Node) -> Result<BTreeSet<usize>, PlannerError> {
+    fn site_columns(&self, index: usize, node: &GraphNode) -> Result<BTreeSet<usize>, PlannerError> {
         if let OperatorKind::Source(_) = node.kind {
             let keys = self.placement.site_keys.get(&NodeId(index)).into_iter().flatten();
             return Ok(keys.filter_map(|key| node.schema.index_of(key)).collect());
@@ -259,7 +259,7 @@ impl Rules<'_> {
         Ok(())
     }
 
-    fn updates_cross(&self, port: Port, to: &Place) -> PlannerError {
+    fn updates_cross(&self, port: OutputPort, to: &OperatorPlacement) -> PlannerError {
         let (from, to) = (self.tiers[self.places[port.node.0].level], self.tiers[to.level]);
         // Below the top tier, only a changelog source produces updates, so find it.
         let mut node = port.node;

@@ -1,26 +1,26 @@
 //! A job's operators with their ids and placements.
 
-use super::Place;
+use super::OperatorPlacement;
 use crate::lower::graph::phases::{split, splits};
-use crate::lower::graph::{Graph, Node, NodeId, Port, id};
+use crate::lower::graph::{OperatorGraph, GraphNode, NodeId, OutputPort, id};
 use ef_proto::ids::OperatorId;
 use ef_proto::plan::{OperatorKind, AggregationPhase};
 
 /// A job's operators with their ids and placements.
 #[derive(Default)]
-pub struct Placed {
-    pub graph: Graph,
+pub struct PlacedGraph {
+    pub graph: OperatorGraph,
     pub ids: Vec<OperatorId>,
-    pub places: Vec<Place>,
+    pub places: Vec<OperatorPlacement>,
     /// The new positions of the operators of the original graph.
     pub moved: Vec<NodeId>,
 }
 
-impl Placed {
+impl PlacedGraph {
     /// If `slices` is set, splits each window aggregate that reads rows from other tiers or sites, so that these
     /// pre-aggregate their own rows.
-    pub fn new(graph: Graph, ids: Vec<OperatorId>, places: Vec<Place>, slices: bool) -> Placed {
-        let mut placed = Placed::default();
+    pub fn new(graph: OperatorGraph, ids: Vec<OperatorId>, places: Vec<OperatorPlacement>, slices: bool) -> PlacedGraph {
+        let mut placed = PlacedGraph::default();
         for ((mut node, id), place) in graph.nodes.into_iter().zip(ids).zip(places) {
             node.inputs.iter_mut().flatten().for_each(|port| port.node = placed.moved[port.node.0]);
             let crosses = node.inputs.iter().flatten().any(|port| placed.places[port.node.0] != place);
@@ -30,7 +30,7 @@ impl Placed {
                 && splits(aggregate)
             {
                 let (first, columns, global) = split(aggregate, &node.schema, AggregationPhase::Slices);
-                let mut from: Vec<(Place, Vec<Port>)> = Vec::new();
+                let mut from: Vec<(OperatorPlacement, Vec<OutputPort>)> = Vec::new();
                 for port in &node.inputs[0] {
                     let place = &placed.places[port.node.0];
                     match from.iter_mut().find(|(known, _)| known == place) {
@@ -38,10 +38,10 @@ impl Placed {
                         None => from.push((place.clone(), vec![*port])),
                     }
                 }
-                let combine = |(number, (place, ports)): (usize, (Place, Vec<Port>))| {
+                let combine = |(number, (place, ports)): (usize, (OperatorPlacement, Vec<OutputPort>))| {
                     let (kind, schema) = (first.clone(), columns.clone());
-                    let node = Node { kind, inputs: vec![ports], schema, changelog: false };
-                    Port::main(placed.push(node, id::derived(id, &format!("slices {number}")), place).0)
+                    let node = GraphNode { kind, inputs: vec![ports], schema, changelog: false };
+                    OutputPort::main(placed.push(node, id::derived(id, &format!("slices {number}")), place).0)
                 };
                 node.inputs = vec![from.into_iter().enumerate().map(combine).collect()];
                 node.kind = global;
@@ -52,7 +52,7 @@ impl Placed {
         placed
     }
 
-    fn push(&mut self, node: Node, id: OperatorId, place: Place) -> NodeId {
+    fn push(&mut self, node: GraphNode, id: OperatorId, place: OperatorPlacement) -> NodeId {
         self.graph.nodes.push(node);
         self.ids.push(id);
         self.places.push(place);

@@ -5,14 +5,14 @@
 //! enough rows: with HAVING COUNT(v) >= n, where n is at least `'residency.min-rows'`, AVG(v) does not reveal a single
 //! value.
 
-use super::{Place, PlacementInput, feeds};
-use crate::bind::bound::Target;
-use crate::contract::options::Cut;
-use crate::logical::catalog::Table;
+use super::{OperatorPlacement, PlacementInput, feeds};
+use crate::bind::bound::InsertTarget;
+use crate::contract::options::JobPartSpec;
+use crate::logical::catalog::CatalogTable;
 use crate::lower::graph::id::named;
-use crate::lower::graph::{Graph, Node, NodeId, Port, phases};
+use crate::lower::graph::{OperatorGraph, GraphNode, NodeId, OutputPort, phases};
 use crate::text::diagnose::span_of;
-use crate::text::error::{PlannerError, Span};
+use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_common::tree_node::TreeNodeRecursion;
 use datafusion_expr::LogicalPlan;
 use ef_proto::connector::DataResidency;
@@ -47,17 +47,17 @@ impl RestrictedValue {
 }
 
 /// The restricted value in each column of an output, if any.
-type Values = Vec<Option<RestrictedValue>>;
+type RestrictedColumns = Vec<Option<RestrictedValue>>;
 
 /// Rejects a job in which a restricted value leaves its tier, over a bridge or into a table of a higher tier. `divided`
 /// holds the placement of the operators if sites run parts of the job.
-pub fn check(graph: &Graph, placement: &PlacementInput, divided: Option<(&[Place], &Cut)>) -> Result<(), PlannerError> {
+pub fn check(graph: &OperatorGraph, placement: &PlacementInput, divided: Option<(&[OperatorPlacement], &JobPartSpec)>) -> Result<(), PlannerError> {
     if placement.residency.values().all(|residency| residency.columns.is_empty()) {
         return Ok(());
     }
-    let mut rules = Rules { graph, placement, values: Vec::with_capacity(graph.nodes.len()) };
+    let mut rules = ResidencyChecker { graph, placement, values: Vec::with_capacity(graph.nodes.len()) };
     for (index, node) in graph.nodes.iter().enumerate() {
-        let bridged = |port: &Port| {
+        let bridged = |port: &OutputPort| {
             let (places, cut) = divided.filter(|(places, _)| places[port.node.0] != places[index])?;
             Some((cut.tiers[places[port.node.0].level], cut.tiers[places[index].level]))
         };
@@ -86,14 +86,14 @@ pub fn check(graph: &Graph, placement: &PlacementInput, divided: Option<(&[Place
     Ok(())
 }
 
-struct Rules<'a> {
-    graph: &'a Graph,
+struct ResidencyChecker<'a> {
+    graph: &'a OperatorGraph,
     placement: &'a PlacementInput<'a>,
     /// The restricted values in the output of each operator visited so far.
-    values: Vec<Values>,
+    values: Vec<RestrictedColumns>,
 }
 
-impl Rules<'_> {
+impl ResidencyChecker<'_> {
     /// The tier that a node's table declares, or else the job's tier.
     fn tier(&self, node: usize) -> Option<Tier> {
         self.placement.tables.get(&NodeId(node)).and_then(|table| table.tier).or(self.placement.job)
@@ -103,14 +103,14 @@ impl Rules<'_> {
         self.placement.residency.get(&NodeId(source))
     }
 
-    fn table(&self, source: usize) -> &Table {
+    fn table(&self, source: usize) -> &CatalogTable {
         match &self.graph.nodes[source].kind {
             OperatorKind::Source(source) => &self.placement.catalog.tables[&source.table],
             _ => unreachable!("values that stay come from tables"),
         }
     }
 
-    fn values_of(&self, port: Port) -> Values {
+    fn values_of(&self, port: OutputPort) -> RestrictedColumns {
         let node = &self.graph.nodes[port.node.0];
         match port.output {
             EdgeOutput::Main => self.values[port.node.0].clone(),
@@ -129,7 +129,7 @@ impl Rules<'_> {
     }
 
     /// The restricted values of an input, merged over all of its edges.
-    fn input(&self, node: &Node, input: usize) -> Values {
+    fn input(&self, node: &GraphNode, input: usize) -> RestrictedColumns {
         let edges = node.inputs[input].iter().map(|port| self.values_of(*port));
         edges.reduce(|all, edge| all.into_iter().zip(edge).map(|(a, b)| self.both(a, b)).collect()).unwrap_or_default()
     }
@@ -147,7 +147,7 @@ impl Rules<'_> {
         }
     }
 
-    fn values(&self, index: usize, node: &Node) -> Result<Values, PlannerError> {
+    fn values(&self, index: usize, node: &GraphNode) -> Result<RestrictedColumns, PlannerError> {
         Ok(match &node.kind {
             OperatorKind::Source(source) => {
                 let residency = self.residency(index);
@@ -155,7 +155,7 @@ impl Rules<'_> {
                 let kept = |field: &Field| {
                     stays(&field.name).then(|| RestrictedValue::new(index, &field.name, field.name.clone()))
                 };
-                let physical: Values = source.physical.fields.iter().map(kept).collect();
+                let physical: RestrictedColumns = source.physical.fields.iter().map(kept).collect();
                 let names = |column: usize| source.physical.fields[column].name.clone();
                 let computed = |(expr, field): (&Expr, &Field)| {
                     let made = self.made(expr, &physical, &names)?;
@@ -191,7 +191,7 @@ impl Rules<'_> {
     }
 
     /// The restricted values in the output of an operator that declares the origin of its columns.
-    fn passed(&self, node: &Node, kind: &OperatorKind) -> Result<Values, PlannerError> {
+    fn passed(&self, node: &GraphNode, kind: &OperatorKind) -> Result<RestrictedColumns, PlannerError> {
         let columns = self.graph.columns(node)?;
         let moved = |input: usize, kept: RestrictedValue| {
             let is_count = |column: &OutputColumn| match column.origin {
@@ -202,7 +202,7 @@ impl Rules<'_> {
             RestrictedValue { counts, ..kept }
         };
         let input = |input| self.input(node, input).into_iter().map(|value| Some(moved(input, value?))).collect();
-        let mut inputs: Vec<Values> = (0..node.inputs.len()).map(input).collect();
+        let mut inputs: Vec<RestrictedColumns> = (0..node.inputs.len()).map(input).collect();
         // Equi-join keys have the same value, so they share their restrictions.
         for (l, r) in kind.pairs() {
             let both = self.both(inputs[0][*l].clone(), inputs[1][*r].clone());
@@ -219,7 +219,7 @@ impl Rules<'_> {
                 })
             }
         };
-        let mut values: Values = columns.iter().map(value).collect();
+        let mut values: RestrictedColumns = columns.iter().map(value).collect();
         if let Some((keys, calls)) = kind.grouped() {
             let aggregated = self.aggregated(node, keys, calls);
             values.splice(..aggregated.len(), aggregated);
@@ -228,7 +228,7 @@ impl Rules<'_> {
     }
 
     /// The restricted value that an expression over these columns reveals, if any.
-    fn made(&self, expr: &Expr, input: &Values, names: &dyn Fn(usize) -> String) -> Option<RestrictedValue> {
+    fn made(&self, expr: &Expr, input: &RestrictedColumns, names: &dyn Fn(usize) -> String) -> Option<RestrictedValue> {
         let expr = bare(expr);
         if let ExprKind::Column(column) = expr.kind {
             return input[column].clone();
@@ -243,7 +243,7 @@ impl Rules<'_> {
     }
 
     /// The restricted values in an aggregate's output: the keys, then the calls.
-    fn aggregated(&self, node: &Node, keys: &[usize], calls: &[AggregateCall]) -> Values {
+    fn aggregated(&self, node: &GraphNode, keys: &[usize], calls: &[AggregateCall]) -> RestrictedColumns {
         let input = self.input(node, 0);
         let key = |key: &usize| input[*key].clone().map(|kept| RestrictedValue { counts: BTreeSet::new(), ..kept });
         let of = |call: &AggregateCall| {
@@ -262,12 +262,12 @@ impl Rules<'_> {
     }
 
     /// Whether `count` is a lower bound for the number of values that `call` aggregates.
-    fn counts(&self, node: &Node, count: &AggregateCall, call: &AggregateCall) -> bool {
+    fn counts(&self, node: &GraphNode, count: &AggregateCall, call: &AggregateCall) -> bool {
         let (AggregateFunction::Count, Some(counted), Some(arg)) = (count.function, count.arg, call.arg) else {
             return false;
         };
         // Compare without casts: AVG casts its argument, and so reads a different column than COUNT.
-        let meaning = |port: &Port, column: usize| match &self.graph.nodes[port.node.0].kind {
+        let meaning = |port: &OutputPort, column: usize| match &self.graph.nodes[port.node.0].kind {
             OperatorKind::Calc(calc) if port.output == EdgeOutput::Main => bare(&calc.project[column]).clone(),
             _ => Expr::column(column, count.arg_ty.clone()),
         };
@@ -319,22 +319,22 @@ impl Rules<'_> {
     }
 
     /// The queries that an operator was created for.
-    fn queries(&self, kind: &OperatorKind, index: usize) -> impl Iterator<Item = (&LogicalPlan, Span)> {
+    fn queries(&self, kind: &OperatorKind, index: usize) -> impl Iterator<Item = (&LogicalPlan, SqlSpan)> {
         let written = match kind {
             OperatorKind::Sink(sink) => Some(sink.table.clone()),
             _ => None,
         };
         let placement = self.placement;
-        let is_for = move |target: &Target, span: Span| match (target, &written) {
+        let is_for = move |target: &InsertTarget, span: SqlSpan| match (target, &written) {
             (_, None) => span == placement.statements[index],
-            (Target::Table(name), Some(table)) => name == table,
-            (Target::Stdout, Some(table)) => table == "stdout",
+            (InsertTarget::Table(name), Some(table)) => name == table,
+            (InsertTarget::Stdout, Some(table)) => table == "stdout",
         };
         placement.inserts.iter().filter(move |insert| is_for(&insert.target, insert.span)).map(|i| (&i.plan, i.span))
     }
 
     /// The SQL position where these queries refer to a column, preferably outside a WHERE.
-    fn find(&self, kind: &OperatorKind, index: usize, column: &str) -> Option<Span> {
+    fn find(&self, kind: &OperatorKind, index: usize, column: &str) -> Option<SqlSpan> {
         let mut found = BTreeSet::new();
         for (plan, _) in self.queries(kind, index) {
             let _ = plan.apply_with_subqueries(|plan| {
@@ -342,7 +342,7 @@ impl Rules<'_> {
                 for expr in plan.expressions() {
                     let columns = expr.column_refs().into_iter().filter(|read| read.name == column);
                     let spans = columns.map(|read| span_of(&datafusion_expr::Expr::Column(read.clone())));
-                    found.extend(spans.filter(Span::is_known).map(|span| (is_filter, span)));
+                    found.extend(spans.filter(SqlSpan::is_known).map(|span| (is_filter, span)));
                 }
                 Ok(TreeNodeRecursion::Continue)
             });

@@ -1,24 +1,24 @@
 //! The options of a bridge, from the tables at its ends.
 
-use super::bridge::Crossing;
-use crate::logical::catalog::Catalog;
-use crate::lower::graph::{Graph, Port};
+use super::bridge::TierCrossing;
+use crate::logical::catalog::SqlCatalog;
+use crate::lower::graph::{OperatorGraph, OutputPort};
 use ef_proto::connector::{TableOptions, UplinkOptions};
 use ef_proto::plan::OperatorKind;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The options of each bridge. `crossings`: the bridges with the tables that their rows reach.
 pub fn uplinks(
-    graph: &Graph,
-    catalog: &Catalog,
-    crossings: &BTreeMap<Crossing, BTreeSet<&str>>,
-) -> BTreeMap<Crossing, UplinkOptions> {
+    graph: &OperatorGraph,
+    catalog: &SqlCatalog,
+    crossings: &BTreeMap<TierCrossing, BTreeSet<&str>>,
+) -> BTreeMap<TierCrossing, UplinkOptions> {
     let declared = |table: &str| {
         let options = catalog.tables.get(table).map(|table| table.options.clone()).unwrap_or_default();
         // The options were already validated when the table's source or sink was lowered.
         UplinkOptions::parse(&mut TableOptions::new(table, options)).unwrap_or_default()
     };
-    let uplink = |((port, tier), into): (&Crossing, &BTreeSet<&str>)| {
+    let uplink = |((port, tier), into): (&TierCrossing, &BTreeSet<&str>)| {
         let from = sources(graph, *port).into_iter().map(declared).reduce(UplinkOptions::with).unwrap_or_default();
         let urgent = from.urgent || into.iter().any(|table| declared(table).urgent);
         ((*port, *tier), UplinkOptions { urgent, ..from })
@@ -27,7 +27,7 @@ pub fn uplinks(
 }
 
 /// The source tables upstream of a port.
-fn sources(graph: &Graph, port: Port) -> BTreeSet<&str> {
+fn sources(graph: &OperatorGraph, port: OutputPort) -> BTreeSet<&str> {
     let (mut tables, mut from) = (BTreeSet::new(), vec![port]);
     while let Some(port) = from.pop() {
         let node = &graph.nodes[port.node.0];

@@ -2,16 +2,16 @@
 //! else gives a changelog.
 
 use super::expr::{self, is_non_null_literal, to_type};
-use super::rel::{Assign, Rel};
-use super::roles::{Role, Windowing};
-use super::{Lowering, fields, takes_no_changelog};
-use crate::functions::figure::figure_of;
+use super::rel::{PendingWindowAssign, PendingRelation};
+use super::roles::{ColumnTimeRole, RelationWindowing};
+use super::{RelationLowering, fields, takes_no_changelog};
+use crate::functions::time_series::figure_of;
 use crate::logical::nodes::WINDOW_COLUMNS;
 use crate::logical::udf;
-use crate::lower::graph::Graph;
+use crate::lower::graph::OperatorGraph;
 use crate::lower::graph::columns::{below, column_of};
 use crate::text::diagnose::span_of;
-use crate::text::error::{PlannerError, Span};
+use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_common::DFSchema;
 use datafusion_expr::expr::AggregateFunctionParams;
 use datafusion_expr::{Aggregate as DfAggregate, Expr as DfExpr};
@@ -26,7 +26,7 @@ use ef_proto::schema::{DataType, Field, Schema};
 use std::collections::BTreeSet;
 
 /// A call of an aggregate function. Its argument and filter are expressions over the input's base.
-pub struct Call {
+pub struct LoweredAggregateCall {
     pub function: AggregateFunction,
     /// See [`AggregateCall::own`].
     pub own: Option<String>,
@@ -36,8 +36,8 @@ pub struct Call {
     pub out: Field,
 }
 
-impl Lowering<'_> {
-    pub fn aggregate(&mut self, aggregate: &DfAggregate) -> Result<Rel, PlannerError> {
+impl RelationLowering<'_> {
+    pub fn aggregate(&mut self, aggregate: &DfAggregate) -> Result<PendingRelation, PlannerError> {
         let mut rel = self.plan(&aggregate.input)?;
         let schema = aggregate.input.schema();
         let out = fields(&aggregate.schema);
@@ -63,13 +63,13 @@ impl Lowering<'_> {
         for (call, name) in aggregate.aggr_expr.iter().zip(&out[keys.len()..]) {
             calls.push(call_of(call, name, &rel, schema)?);
         }
-        let place = aggregate.group_expr.iter().map(span_of).find(Span::is_known);
-        self.grouped(rel, keys, calls).map_err(|error| error.or_at(place.unwrap_or(Span::UNKNOWN)))
+        let place = aggregate.group_expr.iter().map(span_of).find(SqlSpan::is_known);
+        self.grouped(rel, keys, calls).map_err(|error| error.or_at(place.unwrap_or(SqlSpan::UNKNOWN)))
     }
 
     /// Materializes costly columns that several keys or arguments use, because these are inlined and would compute them
     /// repeatedly.
-    fn settle(&mut self, rel: &mut Rel, aggregate: &DfAggregate, schema: &DFSchema) -> Result<(), PlannerError> {
+    fn settle(&mut self, rel: &mut PendingRelation, aggregate: &DfAggregate, schema: &DFSchema) -> Result<(), PlannerError> {
         let mut uses = vec![0; rel.columns.len()];
         for expr in aggregate.group_expr.iter().chain(&aggregate.aggr_expr) {
             for (column, count) in expr.column_refs_counts() {
@@ -85,9 +85,9 @@ impl Lowering<'_> {
     }
 
     /// Adds an aggregate. `keys` are expressions over the base of `rel`. The output has the keys, then the calls.
-    pub fn grouped(&mut self, rel: Rel, keys: Vec<(Expr, Field)>, calls: Vec<Call>) -> Result<Rel, PlannerError> {
-        let role = |role: Role| keys.iter().any(|(key, _)| rel.role_of(key) == role);
-        match (&rel.windowing, role(Role::Start) && role(Role::End)) {
+    pub fn grouped(&mut self, rel: PendingRelation, keys: Vec<(Expr, Field)>, calls: Vec<LoweredAggregateCall>) -> Result<PendingRelation, PlannerError> {
+        let role = |role: ColumnTimeRole| keys.iter().any(|(key, _)| rel.role_of(key) == role);
+        match (&rel.windowing, role(ColumnTimeRole::Start) && role(ColumnTimeRole::End)) {
             (Some(windowing), true) => {
                 let windowing = windowing.clone();
                 self.window_aggregate(rel, windowing, keys, calls)
@@ -98,24 +98,24 @@ impl Lowering<'_> {
 
     fn window_aggregate(
         &mut self,
-        mut rel: Rel,
-        windowing: Windowing,
+        mut rel: PendingRelation,
+        windowing: RelationWindowing,
         keys: Vec<(Expr, Field)>,
-        calls: Vec<Call>,
-    ) -> Result<Rel, PlannerError> {
+        calls: Vec<LoweredAggregateCall>,
+    ) -> Result<PendingRelation, PlannerError> {
         if rel.changelog {
-            return Err(takes_no_changelog("a window aggregate", Span::UNKNOWN));
+            return Err(takes_no_changelog("a window aggregate", SqlSpan::UNKNOWN));
         }
         // Separate the window columns among the keys from the plain keys, which keep their order in the output.
-        let window_role = |rel: &Rel, key: &Expr| {
-            Some(rel.role_of(key)).filter(|role| matches!(role, Role::Start | Role::End | Role::WindowTime))
+        let window_role = |rel: &PendingRelation, key: &Expr| {
+            Some(rel.role_of(key)).filter(|role| matches!(role, ColumnTimeRole::Start | ColumnTimeRole::End | ColumnTimeRole::WindowTime))
         };
-        let roles: Vec<Option<Role>> = keys.iter().map(|(key, _)| window_role(&rel, key)).collect();
+        let roles: Vec<Option<ColumnTimeRole>> = keys.iter().map(|(key, _)| window_role(&rel, key)).collect();
         let plain: Vec<(Expr, Field)> =
             keys.iter().zip(&roles).filter(|(_, role)| role.is_none()).map(|(key, _)| key.clone()).collect();
         let mut plain = distinct_keys(plain);
-        let start = rel.with_role(Role::Start).expect("a key has this role");
-        let end = rel.with_role(Role::End).expect("a key has this role");
+        let start = rel.with_role(ColumnTimeRole::Start).expect("a key has this role");
+        let end = rel.with_role(ColumnTimeRole::End).expect("a key has this role");
         let zone = windowing.zone.clone();
         let ltz = zone.is_some() || matches!(rel.base.fields[start].ty, DataType::TimestampLtz(_));
 
@@ -126,7 +126,7 @@ impl Lowering<'_> {
             && rel.filter.iter().all(untouched);
         let takes_over = rel.assign.clone().filter(|assign| over_input && fits_session(assign, &plain.keys));
         let mut inputs: Vec<(Expr, Field)> = plain.keys.clone();
-        let column = |rel: &Rel, index: usize| (rel.base.column(index), rel.base.fields[index].clone());
+        let column = |rel: &PendingRelation, index: usize| (rel.base.column(index), rel.base.fields[index].clone());
         // The input expressions to materialize are the keys, then the window's columns, then the arguments.
         let first_window = inputs.len();
         let mut calls = calls;
@@ -141,8 +141,8 @@ impl Lowering<'_> {
                 calls = rel.rebase(&mut plain.keys, calls, [start, end], &mut self.graph)?;
                 inputs.clone_from(&plain.keys);
             }
-            let start = rel.with_role(Role::Start).expect("the assignment made it");
-            let end = rel.with_role(Role::End).expect("the assignment made it");
+            let start = rel.with_role(ColumnTimeRole::Start).expect("the assignment made it");
+            let end = rel.with_role(ColumnTimeRole::End).expect("the assignment made it");
             inputs.extend([column(&rel, start), column(&rel, end)]);
         }
         let first_call = inputs.len();
@@ -185,15 +185,15 @@ impl Lowering<'_> {
             self.sides.late(port.node, carry, made.schema);
         }
         let first = schema.len() - 3;
-        let mut out = Rel::of(vec![port], schema, false);
-        out.roles[first..].copy_from_slice(&[Role::Start, Role::End, Role::WindowTime]);
+        let mut out = PendingRelation::of(vec![port], schema, false);
+        out.roles[first..].copy_from_slice(&[ColumnTimeRole::Start, ColumnTimeRole::End, ColumnTimeRole::WindowTime]);
         out.windowing = Some(windowing);
         let mut next_plain = plain.position.iter();
         let mut columns: Vec<usize> = Vec::with_capacity(keys.len() + calls.len());
         for role in &roles {
             columns.push(match role {
-                Some(Role::Start) => first,
-                Some(Role::End) => first + 1,
+                Some(ColumnTimeRole::Start) => first,
+                Some(ColumnTimeRole::End) => first + 1,
                 Some(_) => first + 2,
                 None => *next_plain.next().expect("one position a plain key"),
             });
@@ -206,10 +206,10 @@ impl Lowering<'_> {
 
     fn group_aggregate(
         &mut self,
-        mut rel: Rel,
+        mut rel: PendingRelation,
         keys: Vec<(Expr, Field)>,
-        mut calls: Vec<Call>,
-    ) -> Result<Rel, PlannerError> {
+        mut calls: Vec<LoweredAggregateCall>,
+    ) -> Result<PendingRelation, PlannerError> {
         let mut plain = distinct_keys(keys.clone());
         if rel.assign.is_some() {
             calls = rel.rebase(&mut plain.keys, calls, [], &mut self.graph)?;
@@ -231,7 +231,7 @@ impl Lowering<'_> {
             ttl_ms,
         });
         let port = self.graph.add(kind, vec![made.ports], schema.clone(), true);
-        let mut out = Rel::of(vec![port], schema, true);
+        let mut out = PendingRelation::of(vec![port], schema, true);
         let columns = plain.position.iter().copied().chain((0..calls.len()).map(|i| plain.keys.len() + i));
         out.columns = columns.map(|i| out.base.column(i)).collect();
         out.names = keys.into_iter().map(|(_, name)| name).chain(calls.into_iter().map(|call| call.out)).collect();
@@ -239,16 +239,16 @@ impl Lowering<'_> {
     }
 }
 
-impl Rel {
+impl PendingRelation {
     /// Materializes the pending window assignment, and rewrites the keys and the calls' arguments and filters over the
     /// new base. The base columns in `keep` are preserved too.
     fn rebase<const N: usize>(
         &mut self,
         keys: &mut [(Expr, Field)],
-        mut calls: Vec<Call>,
+        mut calls: Vec<LoweredAggregateCall>,
         keep: [usize; N],
-        graph: &mut Graph,
-    ) -> Result<Vec<Call>, PlannerError> {
+        graph: &mut OperatorGraph,
+    ) -> Result<Vec<LoweredAggregateCall>, PlannerError> {
         let mut slots: Vec<&mut Expr> = keys.iter_mut().map(|(key, _)| key).collect();
         for call in &mut calls {
             slots.extend(call.arg.as_mut());
@@ -274,12 +274,12 @@ impl Rel {
 }
 
 /// The distinct keys, and the position of each given key among them.
-struct Keys {
+struct DistinctKeys {
     keys: Vec<(Expr, Field)>,
     position: Vec<usize>,
 }
 
-fn distinct_keys(given: Vec<(Expr, Field)>) -> Keys {
+fn distinct_keys(given: Vec<(Expr, Field)>) -> DistinctKeys {
     let mut keys: Vec<(Expr, Field)> = Vec::with_capacity(given.len());
     let mut position = Vec::with_capacity(given.len());
     for key in given {
@@ -289,14 +289,14 @@ fn distinct_keys(given: Vec<(Expr, Field)>) -> Keys {
             keys.len() - 1
         }));
     }
-    Keys { keys, position }
+    DistinctKeys { keys, position }
 }
 
 fn named(name: &Field, expr: &Expr) -> Field {
     Field::new(&name.name, expr.ty.clone(), name.nullable)
 }
 
-fn push_calls(inputs: &mut Vec<(Expr, Field)>, calls: &[Call]) {
+fn push_calls(inputs: &mut Vec<(Expr, Field)>, calls: &[LoweredAggregateCall]) {
     for call in calls {
         if let Some(arg) = &call.arg {
             inputs.push((arg.clone(), Field::new(format!("arg of {}", call.out.name), arg.ty.clone(), true)));
@@ -309,9 +309,9 @@ fn push_calls(inputs: &mut Vec<(Expr, Field)>, calls: &[Call]) {
 }
 
 /// Builds the plan's aggregates. `at` holds the positions of arguments and filters in the order of [`push_calls`].
-fn aggregates(calls: &[Call], at: &[usize]) -> Vec<AggregateCall> {
+fn aggregates(calls: &[LoweredAggregateCall], at: &[usize]) -> Vec<AggregateCall> {
     let mut at = at.iter().copied();
-    let one = |call: &Call| AggregateCall {
+    let one = |call: &LoweredAggregateCall| AggregateCall {
         function: call.function,
         own: call.own.clone(),
         arg: call.arg.as_ref().and_then(|_| at.next()),
@@ -324,12 +324,12 @@ fn aggregates(calls: &[Call], at: &[usize]) -> Vec<AggregateCall> {
 }
 
 /// Whether the grouping keys fit the window: session windows must be grouped by exactly their PARTITION BY keys.
-pub fn fits_session(assign: &Assign, keys: &[(Expr, Field)]) -> bool {
+pub fn fits_session(assign: &PendingWindowAssign, keys: &[(Expr, Field)]) -> bool {
     let grouped: Option<BTreeSet<usize>> = keys.iter().map(|(key, _)| column_of(key)).collect();
     !matches!(assign.window, WindowKind::Session { .. }) || grouped == Some(assign.partition_by.iter().copied().collect())
 }
 
-pub fn call_of(call: &DfExpr, name: &Field, rel: &Rel, schema: &DFSchema) -> Result<Call, PlannerError> {
+pub fn call_of(call: &DfExpr, name: &Field, rel: &PendingRelation, schema: &DFSchema) -> Result<LoweredAggregateCall, PlannerError> {
     let (call, span) = match call {
         DfExpr::Alias(alias) => (alias.expr.as_ref(), span_of(call)),
         other => (other, span_of(call)),
@@ -390,11 +390,11 @@ pub fn call_of(call: &DfExpr, name: &Field, rel: &Rel, schema: &DFSchema) -> Res
     let (distinct_text, filtered) =
         (if params.distinct { "DISTINCT " } else { "" }, if filter.is_some() { " FILTER" } else { "" });
     let out = Field { name: format!("{sql}({distinct_text}{text}){filtered}"), ..name.clone() };
-    Ok(Call { function, own: None, arg, filter, distinct, out })
+    Ok(LoweredAggregateCall { function, own: None, arg, filter, distinct, out })
 }
 
 /// Lowers the condition of an aggregate's FILTER clause.
-pub fn condition(filter: &DfExpr, rel: &Rel, schema: &DFSchema) -> Result<Expr, PlannerError> {
+pub fn condition(filter: &DfExpr, rel: &PendingRelation, schema: &DFSchema) -> Result<Expr, PlannerError> {
     let lowered = rel.over_base(expr::lower(filter, schema)?);
     // DataFusion's type coercion casts any value to BOOLEAN, so check the type before that cast.
     let made = match &lowered.kind {
@@ -410,13 +410,13 @@ pub fn condition(filter: &DfExpr, rel: &Rel, schema: &DFSchema) -> Result<Expr, 
 
 /// The call of a user-defined aggregate. Its arguments are the fields of a row, which exists even if they are NULL.
 fn own_call(
-    own: &udf::Function,
+    own: &udf::CatalogFunction,
     params: &AggregateFunctionParams,
     name: &Field,
-    rel: &Rel,
+    rel: &PendingRelation,
     schema: &DFSchema,
-    span: Span,
-) -> Result<Call, PlannerError> {
+    span: SqlSpan,
+) -> Result<LoweredAggregateCall, PlannerError> {
     let called = &own.name;
     let refuse = |what: &str, hint: &str| Err(PlannerError::new(format!("{called}{what}"), span).hint(hint));
     if params.distinct || !params.order_by.is_empty() {
@@ -442,7 +442,7 @@ fn own_call(
     let filtered = if filter.is_some() { " FILTER" } else { "" };
     let out = Field { name: format!("{called}({}){filtered}", texts.join(", ")), ..name.clone() };
     let (function, own) = (AggregateFunction::Own, Some(own.reference.clone()));
-    Ok(Call { function, own, arg, filter, distinct: false, out })
+    Ok(LoweredAggregateCall { function, own, arg, filter, distinct: false, out })
 }
 
 /// Undoes DataFusion's cast of integers to DOUBLE for AVG, so that the sum is exact.

@@ -1,8 +1,8 @@
 //! Lowers `TO_CHANGELOG` and `FROM_CHANGELOG` to one Calc each, which converts `_op` to a column or a column to `_op`.
 
-use super::rel::Rel;
-use super::{Lowering, fields, takes_no_changelog};
-use crate::logical::changelog::{ChangelogNode, Direction};
+use super::rel::PendingRelation;
+use super::{RelationLowering, fields, takes_no_changelog};
+use crate::logical::changelog::{ChangelogNode, ChangelogDirection};
 use crate::lower::graph::columns::{identity, insertion, text};
 use crate::text::error::PlannerError;
 use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue, UnaryOp};
@@ -17,11 +17,11 @@ fn equal(left: &Expr, right: Expr) -> Expr {
     Expr::binary(BinaryOp::Eq, left.clone(), right, DataType::Boolean)
 }
 
-impl Lowering<'_> {
-    pub fn changelog(&mut self, node: &ChangelogNode) -> Result<Rel, PlannerError> {
+impl RelationLowering<'_> {
+    pub fn changelog(&mut self, node: &ChangelogNode) -> Result<PendingRelation, PlannerError> {
         let mut rel = match node.direction {
-            Direction::To => self.plan(&node.input)?,
-            Direction::From => self.rows(&node.input)?,
+            ChangelogDirection::To => self.plan(&node.input)?,
+            ChangelogDirection::From => self.rows(&node.input)?,
         };
         rel.carry = None;
         rel.make(&mut self.graph)?;
@@ -30,7 +30,7 @@ impl Lowering<'_> {
             Schema::new(fields(&node.schema).into_iter().zip(exprs).map(field).collect())
         };
         match node.direction {
-            Direction::To => {
+            ChangelogDirection::To => {
                 let (word, filter) = if rel.changelog {
                     let kind = Expr::column(rel.base.len(), DataType::Int8);
                     let branches = node.words.iter().map(|(of, word)| (equal(&kind, code(*of)), text(word))).collect();
@@ -47,9 +47,9 @@ impl Lowering<'_> {
                 let schema = typed(&project);
                 let kind = OperatorKind::Calc(Calc { filter, project });
                 let port = self.graph.add(kind, vec![rel.ports], schema.clone(), false);
-                Ok(Rel::of(vec![port], schema, false))
+                Ok(PendingRelation::of(vec![port], schema, false))
             }
-            Direction::From => {
+            ChangelogDirection::From => {
                 if rel.changelog {
                     return Err(takes_no_changelog("FROM_CHANGELOG", node.span));
                 }
@@ -61,7 +61,7 @@ impl Lowering<'_> {
                 let schema = typed(&project);
                 let kind = OperatorKind::Calc(Calc { filter: None, project });
                 let port = self.graph.add(kind, vec![rel.ports], schema.clone(), true);
-                Ok(Rel::of(vec![port], schema, true))
+                Ok(PendingRelation::of(vec![port], schema, true))
             }
         }
     }

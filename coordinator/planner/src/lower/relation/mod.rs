@@ -1,10 +1,10 @@
-//! Translates nodes of the logical plan to operators, with one file per kind of node. A [`rel::Rel`] describes the rows
+//! Translates nodes of the logical plan to operators, with one file per kind of node. A [`rel::PendingRelation`] describes the rows
 //! between them.
 
 pub mod aggregate;
 pub mod changelog;
 pub mod expr;
-pub mod figures;
+pub mod time_series;
 pub mod join;
 pub mod numbering;
 pub mod over;
@@ -13,7 +13,7 @@ pub mod rel;
 pub mod roles;
 pub mod scalar_subquery;
 pub mod session;
-pub mod side;
+pub mod side_outputs;
 pub mod sink;
 pub mod source;
 pub mod top_n;
@@ -21,8 +21,8 @@ pub mod unnest;
 pub mod values;
 pub mod window;
 
-use super::config::Settings;
-use super::graph::{Graph, NodeId};
+use super::config::PlannerSettings;
+use super::graph::{OperatorGraph, NodeId};
 use crate::logical::changelog::ChangelogNode;
 use crate::logical::nodes::{OperatorNode, WindowTvf};
 use crate::logical::pattern::MatchNode;
@@ -31,24 +31,24 @@ use crate::logical::temporal::TemporalNode;
 use crate::logical::ttl::TtlNode;
 use crate::logical::unnest::UnnestNode;
 use crate::text::diagnose::datafusion;
-use crate::text::error::{PlannerError, Span};
+use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_common::DFSchema;
 use datafusion_expr::{Distinct, Expr as DfExpr, LogicalPlan, Union};
 use ef_proto::expr::{Expr, ExprKind, LiteralValue};
 use ef_proto::placement::PlacementConstraint;
 use ef_proto::schema::{DataType, Field};
-use numbering::Numbering;
-use rel::{Columns, Rel};
-use roles::Role;
-use side::SideOutputs;
-use source::Sources;
+use numbering::PendingRowNumber;
+use rel::{ProjectionBuilder, PendingRelation};
+use roles::ColumnTimeRole;
+use side_outputs::SideOutputs;
+use source::SourceLowering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub struct Lowering<'a> {
-    pub settings: &'a Settings,
-    pub graph: Graph,
-    pub sources: Sources,
+pub struct RelationLowering<'a> {
+    pub settings: &'a PlannerSettings,
+    pub graph: OperatorGraph,
+    pub sources: SourceLowering,
     pub sides: SideOutputs,
     /// The placement of lookup tables, by lookup operator.
     pub places: BTreeMap<NodeId, PlacementConstraint>,
@@ -60,13 +60,13 @@ pub struct Lowering<'a> {
     pub versioned: bool,
 }
 
-impl Lowering<'_> {
+impl RelationLowering<'_> {
     /// The state TTL for an input's rows: from a hint, or else the job's. None: unlimited.
-    pub fn ttl_ms(&self, rel: &Rel) -> Option<u64> {
+    pub fn ttl_ms(&self, rel: &PendingRelation) -> Option<u64> {
         rel.ttl_ms.or(self.settings.state_ttl_ms).filter(|ms| *ms > 0)
     }
 
-    pub fn plan(&mut self, plan: &LogicalPlan) -> Result<Rel, PlannerError> {
+    pub fn plan(&mut self, plan: &LogicalPlan) -> Result<PendingRelation, PlannerError> {
         use LogicalPlan::{Filter, Projection, SubqueryAlias, Window};
         let above = (self.filtered, self.versioned);
         self.filtered &= matches!(plan, Filter(_) | Projection(_) | SubqueryAlias(_) | Window(_));
@@ -78,19 +78,19 @@ impl Lowering<'_> {
     }
 
     /// Lowers a node for an operator that accepts no updates. A changelog with only insertions becomes insert-only rows.
-    pub fn rows(&mut self, plan: &LogicalPlan) -> Result<Rel, PlannerError> {
+    pub fn rows(&mut self, plan: &LogicalPlan) -> Result<PendingRelation, PlannerError> {
         let mut rel = self.plan(plan)?;
         rel.plain(&mut self.graph)?;
         Ok(rel)
     }
 
-    /// Like [`Lowering::rows`], but fails if the rows have updates. `what` names the consumer in the error.
-    pub fn final_rows(&mut self, plan: &LogicalPlan, what: &str, span: Span) -> Result<Rel, PlannerError> {
+    /// Like [`RelationLowering::rows`], but fails if the rows have updates. `what` names the consumer in the error.
+    pub fn final_rows(&mut self, plan: &LogicalPlan, what: &str, span: SqlSpan) -> Result<PendingRelation, PlannerError> {
         let rel = self.rows(plan)?;
         if rel.changelog { Err(takes_no_changelog(what, span)) } else { Ok(rel) }
     }
 
-    pub fn node(&mut self, plan: &LogicalPlan) -> Result<Rel, PlannerError> {
+    pub fn node(&mut self, plan: &LogicalPlan) -> Result<PendingRelation, PlannerError> {
         match plan {
             LogicalPlan::TableScan(scan) => self.sources.scan(scan, self.versioned, &mut self.graph),
             LogicalPlan::Projection(projection) => {
@@ -107,7 +107,7 @@ impl Lowering<'_> {
                     return Ok(rel);
                 }
                 rel.restrict(expr::to_type(predicate, &DataType::Boolean), &mut self.graph)?;
-                if !above && rel.numbering.as_ref().is_some_and(Numbering::is_certain) {
+                if !above && rel.numbering.as_ref().is_some_and(PendingRowNumber::is_certain) {
                     rel.make(&mut self.graph)?;
                 }
                 Ok(rel)
@@ -152,7 +152,7 @@ impl Lowering<'_> {
                     rel.ttl_ms = Some(kept.ms.unsigned_abs());
                     Ok(rel)
                 } else {
-                    Err(PlannerError::new(format!("{} is not supported", extension.node.name()), Span::UNKNOWN))
+                    Err(PlannerError::new(format!("{} is not supported", extension.node.name()), SqlSpan::UNKNOWN))
                 }
             }
             other => Err(unsupported(other)),
@@ -164,12 +164,12 @@ impl Lowering<'_> {
     }
 
     /// Lowers UNION ALL. It needs no operator: the inputs become several edges into the next one.
-    pub fn union(&mut self, union: &Union) -> Result<Rel, PlannerError> {
+    pub fn union(&mut self, union: &Union) -> Result<PendingRelation, PlannerError> {
         let names = fields(&union.schema);
         let mut rels = Vec::with_capacity(union.inputs.len());
         for input in &union.inputs {
             let mut rel = self.plan(input)?;
-            let columns = Columns::of(&rel).exprs.into_iter();
+            let columns = ProjectionBuilder::of(&rel).exprs.into_iter();
             let typed = columns.zip(&names).map(|(column, name)| expr::to_type(column, &name.ty)).collect();
             rel.project(typed, names.clone(), &mut self.graph)?;
             rel.make(&mut self.graph)?;
@@ -182,7 +182,7 @@ impl Lowering<'_> {
         }
         let changelog = rels.iter().any(|rel| rel.changelog);
         let inserts = rels.iter().all(|rel| rel.inserts || !rel.changelog);
-        let mut all: Option<Rel> = None;
+        let mut all: Option<PendingRelation> = None;
         for mut rel in rels {
             if changelog && !rel.changelog {
                 rel.ports = self.graph.with_op(rel.ports, &rel.base);
@@ -196,8 +196,8 @@ impl Lowering<'_> {
                     first.carry = first.carry.take().filter(|carry| rel.carry.as_ref() == Some(carry));
                     let same = first.windowing == rel.windowing;
                     for (role, other) in first.roles.iter_mut().zip(&rel.roles) {
-                        if role != other || !same && *role != Role::Rowtime {
-                            *role = Role::Plain;
+                        if role != other || !same && *role != ColumnTimeRole::Rowtime {
+                            *role = ColumnTimeRole::Plain;
                         }
                     }
                     if !same {
@@ -206,10 +206,10 @@ impl Lowering<'_> {
                 }
             }
         }
-        all.ok_or_else(|| PlannerError::new("a UNION of nothing", Span::UNKNOWN))
+        all.ok_or_else(|| PlannerError::new("a UNION of nothing", SqlSpan::UNKNOWN))
     }
 
-    pub fn operator(&mut self, node: &OperatorNode) -> Result<Rel, PlannerError> {
+    pub fn operator(&mut self, node: &OperatorNode) -> Result<PendingRelation, PlannerError> {
         let mut rel = self.final_rows(&node.input, node.operator.function(), node.span)?;
         let args = node.arg_indices().map_err(datafusion)?;
         let time = node.operator.time_arg();
@@ -225,7 +225,7 @@ impl Lowering<'_> {
         }
         // Arguments are cast to the declared types in additional columns after the input.
         let visible = rel.columns.len();
-        let Columns { mut exprs, mut names } = Columns::of(&rel);
+        let ProjectionBuilder { mut exprs, mut names } = ProjectionBuilder::of(&rel);
         let mut at = Vec::with_capacity(args.len());
         for (number, arg) in args.into_iter().enumerate() {
             let Some(declared) = node.operator.arg_type(number).filter(|ty| **ty != rel.columns[arg].ty) else {
@@ -246,12 +246,12 @@ impl Lowering<'_> {
                 .iter_mut()
                 .zip(fields(&node.schema))
                 .for_each(|(field, made)| field.nullable |= made.nullable);
-            rel.roles.fill(Role::Plain);
-            (rel.roles[at[time]], rel.windowing) = (Role::Rowtime, None);
+            rel.roles.fill(ColumnTimeRole::Plain);
+            (rel.roles[at[time]], rel.windowing) = (ColumnTimeRole::Rowtime, None);
         }
         let kind = node.operator.make(at, self.ttl_ms(&rel));
         let port = self.graph.add(kind, vec![rel.ports.clone()], schema.clone(), false);
-        let mut out = Rel::of(vec![port], schema, false);
+        let mut out = PendingRelation::of(vec![port], schema, false);
         out.roles[..rel.roles.len()].copy_from_slice(&rel.roles);
         out.windowing = rel.windowing;
         let outputs = rel.base.len()..out.base.len();
@@ -272,7 +272,7 @@ pub fn fields(schema: &DFSchema) -> Vec<Field> {
     schema.fields().iter().map(field).collect()
 }
 
-pub fn takes_no_changelog(what: &str, span: Span) -> PlannerError {
+pub fn takes_no_changelog(what: &str, span: SqlSpan) -> PlannerError {
     PlannerError::new(format!("{what} over rows that are updated later is not supported"), span)
         .hint("an input with a GROUP BY on window_start and window_end, or without GROUP BY, has rows that are final")
 }
@@ -286,5 +286,5 @@ fn unsupported(plan: &LogicalPlan) -> PlannerError {
         LogicalPlan::Distinct(_) => ("SELECT DISTINCT ON", "SELECT DISTINCT, or GROUP BY with FIRST_VALUE"),
         _ => ("this statement", "a SELECT over tables and views"),
     };
-    PlannerError::new(format!("{what} is not supported"), Span::UNKNOWN).hint(format!("accepted: {hint}"))
+    PlannerError::new(format!("{what} is not supported"), SqlSpan::UNKNOWN).hint(format!("accepted: {hint}"))
 }

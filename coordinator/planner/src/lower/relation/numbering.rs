@@ -1,14 +1,14 @@
 //! Pending row numbers: rows are numbered once a condition bounds the numbers.
 
-use super::roles::Windowing;
+use super::roles::RelationWindowing;
 use crate::lower::graph::columns::column_of;
-use crate::text::error::Span;
+use crate::text::error::SqlSpan;
 use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue};
 use ef_proto::plan::{SortColumn, TimeDomain};
 
 /// A pending ROW_NUMBER() for which no operator has been created yet.
 #[derive(Clone, Debug)]
-pub struct Numbering {
+pub struct PendingRowNumber {
     pub keys: Vec<usize>,
     pub order: Vec<SortColumn>,
     pub retracting: bool,
@@ -21,14 +21,14 @@ pub struct Numbering {
     /// Whether there is no order: rows are numbered as they arrive, and none is retracted.
     pub any: bool,
     /// Set if the keys include a window: the column of its end, and the windowing.
-    pub window: Option<(usize, Windowing)>,
+    pub window: Option<(usize, RelationWindowing)>,
     /// The event time column, if rows are ordered by it, descending.
     pub latest: Option<usize>,
     /// The SQL position of the call.
-    pub span: Span,
+    pub span: SqlSpan,
 }
 
-impl Numbering {
+impl PendingRowNumber {
     /// If this keeps only the latest row of each key by event time, returns the time column and the key columns.
     pub fn versions(&self) -> Option<(usize, &[usize])> {
         Some((self.latest.filter(|_| self.limit == Some(1) && !self.retracting)?, &self.keys))

@@ -1,12 +1,12 @@
 //! Lowers `f(…) OVER (PARTITION BY … ORDER BY time …)`, which appends to each row the results over its preceding rows.
 
-use super::aggregate::{Call, call_of};
-use super::rel::{Columns, Rel};
-use super::{Lowering, expr, fields, takes_no_changelog};
+use super::aggregate::{LoweredAggregateCall, call_of};
+use super::rel::{ProjectionBuilder, PendingRelation};
+use super::{RelationLowering, expr, fields, takes_no_changelog};
 use crate::functions::LIBRARY;
-use crate::logical::time::{Attribute, attribute, no_order, order};
+use crate::logical::time::{TimeAttributeKind, attribute, no_order, order};
 use crate::text::diagnose::span_of;
-use crate::text::error::{PlannerError, Span};
+use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_common::ScalarValue;
 use datafusion_expr::expr::{AggregateFunction, Sort as SortExpr, WindowFunction};
 use datafusion_expr::{Expr as DfExpr, Sort, Window, WindowFrameBound, WindowFrameUnits, WindowFunctionDefinition};
@@ -17,10 +17,10 @@ use ef_proto::schema::DataType;
 /// The name of a column that is added as an argument of the operator.
 const ARGUMENT: &str = "argument";
 
-impl Lowering<'_> {
-    pub fn windows(&mut self, window: &Window) -> Result<Rel, PlannerError> {
+impl RelationLowering<'_> {
+    pub fn windows(&mut self, window: &Window) -> Result<PendingRelation, PlannerError> {
         let calls: Vec<&WindowFunction> = window.window_expr.iter().filter_map(function).collect();
-        let span = window.window_expr.first().map_or(Span::UNKNOWN, span_of);
+        let span = window.window_expr.first().map_or(SqlSpan::UNKNOWN, span_of);
         let is_filtered = std::mem::take(&mut self.filtered);
         if let [call] = calls.as_slice()
             && call.fun.name() == "row_number"
@@ -37,7 +37,7 @@ impl Lowering<'_> {
         rel.make(&mut self.graph)?;
         let visible = rel.columns.len();
         let schema = window.input.schema();
-        let mut columns = Columns::of(&rel);
+        let mut columns = ProjectionBuilder::of(&rel);
         let order = match value {
             Some(sort) => {
                 let column = columns.place(expr::lower(&sort.expr, schema)?, ARGUMENT);
@@ -92,7 +92,7 @@ impl Lowering<'_> {
                 let ttl_ms = self.settings.state_ttl_ms;
                 let over = Over { keys, time, calls: made, ttl_ms, ties: vec![], sorts: false };
                 let port = self.graph.add(OperatorKind::Over(over), vec![rel.ports.clone()], base.clone(), false);
-                let mut out = Rel::of(vec![port], base, false);
+                let mut out = PendingRelation::of(vec![port], base, false);
                 out.roles[..rel.roles.len()].copy_from_slice(&rel.roles);
                 out.windowing = rel.windowing;
                 out
@@ -116,7 +116,7 @@ impl Lowering<'_> {
                     ..TopN::default()
                 });
                 let port = self.graph.add(kind, vec![rel.ports.clone()], base.clone(), true);
-                Rel::of(vec![port], base, true)
+                PendingRelation::of(vec![port], base, true)
             }
         };
         out.columns = (0..visible).chain(results).map(|at| out.base.column(at)).collect();
@@ -126,20 +126,20 @@ impl Lowering<'_> {
 
     /// Lowers `ORDER BY ts, …`: a row is emitted when the watermark reaches it. Rows of equal time are ordered by the
     /// other columns.
-    pub fn sorted(&mut self, sort: &Sort) -> Result<Rel, PlannerError> {
+    pub fn sorted(&mut self, sort: &Sort) -> Result<PendingRelation, PlannerError> {
         let order = order(sort);
         let mut rel = match order {
-            Some((_, Attribute::Processing)) => self.plan(&sort.input)?,
+            Some((_, TimeAttributeKind::Processing)) => self.plan(&sort.input)?,
             _ => self.rows(&sort.input)?,
         };
         let at = match order {
-            Some((_, Attribute::Processing)) => return Ok(rel),
-            Some((at, Attribute::Event)) if !rel.changelog && rel.role(at).is_time() => at,
-            _ => return Err(no_order(sort.expr.first().map_or(Span::UNKNOWN, |by| span_of(&by.expr)))),
+            Some((_, TimeAttributeKind::Processing)) => return Ok(rel),
+            Some((at, TimeAttributeKind::Event)) if !rel.changelog && rel.role(at).is_time() => at,
+            _ => return Err(no_order(sort.expr.first().map_or(SqlSpan::UNKNOWN, |by| span_of(&by.expr)))),
         };
         rel.carry = None;
         let (visible, names) = (rel.columns.len(), rel.names.clone());
-        let mut columns = Columns::of(&rel);
+        let mut columns = ProjectionBuilder::of(&rel);
         let mut ties = Vec::with_capacity(sort.expr.len() - 1);
         for by in &sort.expr[1..] {
             let column = columns.place(expr::lower(&by.expr, sort.input.schema())?, ARGUMENT);
@@ -185,7 +185,7 @@ fn value<'a>(call: &'a WindowFunction, window: &Window) -> Option<&'a SortExpr> 
 }
 
 /// The time attribute that the rows are ordered by.
-pub fn time(call: &WindowFunction, window: &Window, rel: &Rel, span: Span) -> Result<TimeDomain, PlannerError> {
+pub fn time(call: &WindowFunction, window: &Window, rel: &PendingRelation, span: SqlSpan) -> Result<TimeDomain, PlannerError> {
     let refuse = |why: String| {
         let hint = "accepted: OVER (PARTITION BY k ORDER BY ts) with the column of a WATERMARK, ascending; for the first rows by \
                     another order ROW_NUMBER with a bound";
@@ -200,15 +200,15 @@ pub fn time(call: &WindowFunction, window: &Window, rel: &Rel, span: Span) -> Re
         return refuse("is ordered from the last row to the first".into());
     }
     match attribute(&window.input, at) {
-        Ok(Attribute::Processing) => Ok(TimeDomain::Processing),
-        Ok(Attribute::Event) if rel.role(at).is_time() => Ok(TimeDomain::Event { column: at }),
-        Ok(Attribute::Event) => refuse(format!("is ordered by `{}`, which is not a time attribute here", column.name)),
+        Ok(TimeAttributeKind::Processing) => Ok(TimeDomain::Processing),
+        Ok(TimeAttributeKind::Event) if rel.role(at).is_time() => Ok(TimeDomain::Event { column: at }),
+        Ok(TimeAttributeKind::Event) => refuse(format!("is ordered by `{}`, which is not a time attribute here", column.name)),
         Err(why) => refuse(format!("is ordered by `{}`, which is not a time attribute: {why}", column.name)),
     }
 }
 
 /// Converts the window frame. The rewrite phase has already encoded RANGE as GROUPS with bounds in milliseconds.
-fn frame(call: &WindowFunction, span: Span) -> Result<OverFrame, PlannerError> {
+fn frame(call: &WindowFunction, span: SqlSpan) -> Result<OverFrame, PlannerError> {
     let frame = &call.params.window_frame;
     let unit = if frame.units == WindowFrameUnits::Rows { FrameUnit::Rows } else { FrameUnit::Range };
     let preceding = match &frame.start_bound {
@@ -219,8 +219,8 @@ fn frame(call: &WindowFunction, span: Span) -> Result<OverFrame, PlannerError> {
     Ok(OverFrame { unit, preceding })
 }
 
-fn aggregate(call: Call, columns: &mut Columns, span: Span) -> Result<plan::AggregateCall, PlannerError> {
-    let Call { function, own, arg, filter, distinct, out } = call;
+fn aggregate(call: LoweredAggregateCall, columns: &mut ProjectionBuilder, span: SqlSpan) -> Result<plan::AggregateCall, PlannerError> {
+    let LoweredAggregateCall { function, own, arg, filter, distinct, out } = call;
     if function == plan::AggregateFunction::Own {
         let message = format!("{} over an OVER window is not supported", function.sql());
         return Err(PlannerError::new(message, span).hint(
@@ -236,8 +236,8 @@ fn aggregate(call: Call, columns: &mut Columns, span: Span) -> Result<plan::Aggr
 fn lag(
     call: &WindowFunction,
     schema: &datafusion_common::DFSchema,
-    columns: &mut Columns,
-    span: Span,
+    columns: &mut ProjectionBuilder,
+    span: SqlSpan,
 ) -> Result<LagCall, PlannerError> {
     let usage = || PlannerError::new("wrong arguments of LAG", span).hint("accepted: LAG(value [, 1 [, default]])");
     let mut args = call.params.args.iter().map(|arg| expr::lower(arg, schema));

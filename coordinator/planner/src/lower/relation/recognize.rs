@@ -1,11 +1,11 @@
 //! MATCH_RECOGNIZE: an operator that sorts the rows by event time, and one that matches them against the pattern.
 
-use super::aggregate::{Call, call_of};
-use super::rel::{Columns, Rel};
-use super::roles::Role;
-use super::{Lowering, expr, fields};
+use super::aggregate::{LoweredAggregateCall, call_of};
+use super::rel::{ProjectionBuilder, PendingRelation};
+use super::roles::ColumnTimeRole;
+use super::{RelationLowering, expr, fields};
 use crate::logical::nodes::TimeAttribute;
-use crate::logical::pattern::{self, MatchNode, Read, ReadItem, Tie};
+use crate::logical::pattern::{self, MatchNode, PatternNavigation, ReadItem, TieBreakColumn};
 use crate::text::diagnose::datafusion;
 use crate::text::error::PlannerError;
 use datafusion_expr::Expr as DfExpr;
@@ -13,8 +13,8 @@ use datafusion_expr::expr::AggregateFunction;
 use ef_proto::plan::{AggregateCall, PatternItem, Match, OperatorKind, SortColumn, Over, PatternItemKind, NavigationColumn, TimeDomain, PatternVariable};
 use ef_proto::schema::{DataType, Field, Schema};
 
-impl Lowering<'_> {
-    pub fn recognize(&mut self, node: &MatchNode) -> Result<Rel, PlannerError> {
+impl RelationLowering<'_> {
+    pub fn recognize(&mut self, node: &MatchNode) -> Result<PendingRelation, PlannerError> {
         let mut rel = self.final_rows(&node.input, "MATCH_RECOGNIZE", node.span)?;
         rel.carry = None;
         rel.make(&mut self.graph)?;
@@ -34,7 +34,7 @@ impl Lowering<'_> {
             return Err(PlannerError::new(what, node.span).hint("accepted: the column of a WATERMARK"));
         }
         let keys: Vec<usize> = node.partition_by.iter().map(index).collect::<Result<_, _>>()?;
-        let mut columns = Columns::of(&rel);
+        let mut columns = ProjectionBuilder::of(&rel);
         let item_types = fields(&node.pattern.items);
         let mut items = Vec::with_capacity(node.items.len());
         for (ReadItem { variable, read, column, function }, field) in node.items.iter().zip(&item_types) {
@@ -43,26 +43,26 @@ impl Lowering<'_> {
                 Ok::<_, PlannerError>(NavigationColumn { column: index(column)?, offset })
             };
             let kind = match (read, function) {
-                (Read::First(offset), _) => PatternItemKind::First(picked(*offset)?),
-                (Read::Last(offset), _) => PatternItemKind::Last(picked(*offset)?),
-                (Read::Aggregate, Some((function, distinct))) => {
+                (PatternNavigation::First(offset), _) => PatternItemKind::First(picked(*offset)?),
+                (PatternNavigation::Last(offset), _) => PatternItemKind::Last(picked(*offset)?),
+                (PatternNavigation::Aggregate, Some((function, distinct))) => {
                     let args = column.iter().cloned().map(DfExpr::Column).collect();
                     let call = AggregateFunction::new_udf(function.clone(), args, *distinct, None, vec![], None);
                     let call = call_of(&DfExpr::AggregateFunction(call), field, &rel, input);
-                    let Call { function, own, arg, distinct, out, .. } =
+                    let LoweredAggregateCall { function, own, arg, distinct, out, .. } =
                         call.map_err(|error| error.or_at(node.span))?;
                     let arg_ty = arg.as_ref().map_or(DataType::Null, |arg| arg.ty.clone());
                     let arg = arg.map(|arg| columns.place(arg, "argument"));
                     PatternItemKind::Aggregate(AggregateCall { function, own, arg, arg_ty, filter: None, distinct, ty: out.ty })
                 }
-                (Read::Aggregate, None) => {
+                (PatternNavigation::Aggregate, None) => {
                     return Err(PlannerError::new("an aggregate without its function", node.span));
                 }
             };
             items.push(PatternItem { variable: *variable, kind });
         }
         let mut ties = Vec::with_capacity(node.ties.len());
-        for Tie { column, descending, nulls_first } in &node.ties {
+        for TieBreakColumn { column, descending, nulls_first } in &node.ties {
             ties.push(SortColumn { column: index(column)?, descending: *descending, nulls_first: *nulls_first });
         }
         rel.project(columns.exprs, columns.names, &mut self.graph)?;
@@ -72,7 +72,7 @@ impl Lowering<'_> {
             let sort = Over { keys: keys.clone(), time, calls: vec![], ttl_ms: None, ties: vec![], sorts: false };
             ports = vec![self.graph.add(OperatorKind::Over(sort), vec![ports], rel.base.clone(), false)];
         }
-        let variable = |variable: &pattern::Variable| {
+        let variable = |variable: &pattern::LogicalPatternVariable| {
             let condition = variable.condition.as_ref().map(|condition| expr::lower(condition, &node.pattern.items));
             let condition = condition.transpose().map_err(|error| error.or_at(node.span))?;
             Ok(PatternVariable {
@@ -107,10 +107,10 @@ impl Lowering<'_> {
             ties,
         });
         let port = self.graph.add(kind, vec![ports], schema.clone(), false);
-        let mut out = Rel::of(vec![port], schema, false);
+        let mut out = PendingRelation::of(vec![port], schema, false);
         for measure in 0..node.pattern.measures.len() {
             if time != TimeDomain::Processing && node.is_time(measure) {
-                out.roles[width + measure] = Role::Rowtime;
+                out.roles[width + measure] = ColumnTimeRole::Rowtime;
             }
         }
         Ok(out)

@@ -5,10 +5,10 @@
 //! the pending Calc is materialized first.
 
 use super::expr::is_cheap;
-use super::numbering::Numbering;
-use super::roles::{Role, Windowing};
+use super::numbering::PendingRowNumber;
+use super::roles::{ColumnTimeRole, RelationWindowing};
 use crate::lower::graph::columns::{below, column_of, identity};
-use crate::lower::graph::{Graph, Port};
+use crate::lower::graph::{OperatorGraph, OutputPort};
 use crate::text::error::PlannerError;
 use ef_proto::expr::{Expr, ExprKind};
 use ef_proto::plan::{Calc, OperatorKind, TimeDomain, WindowKind, WindowAssign};
@@ -20,7 +20,7 @@ const REPEATED_MAX: usize = 1000;
 
 /// A pending window TVF. A matching GROUP BY absorbs it, so that it needs no operator of its own.
 #[derive(Clone, Debug)]
-pub struct Assign {
+pub struct PendingWindowAssign {
     pub window: WindowKind,
     pub time: TimeDomain,
     pub zone: Option<String>,
@@ -28,12 +28,12 @@ pub struct Assign {
     pub partition_by: Vec<usize>,
     /// A chain of pending Calcs. They run before a GROUP BY that absorbs the sessions, or else after the session
     /// operator, which needs all rows.
-    pub shared: Vec<Rel>,
+    pub shared: Vec<PendingRelation>,
 }
 
 /// Source columns that are carried along so that the first window aggregate can output its late rows in full.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Carry {
+pub struct LateRowColumns {
     /// The source table.
     pub table: String,
     /// The position in the base of each column of the table.
@@ -41,21 +41,21 @@ pub struct Carry {
 }
 
 #[derive(Clone, Debug)]
-pub struct Rel {
-    pub ports: Vec<Port>,
+pub struct PendingRelation {
+    pub ports: Vec<OutputPort>,
     /// The columns of the ports, without `_op`; then, while `assign` is pending, the three window columns.
     pub base: Schema,
     /// The role of each column of `base`, by position.
-    pub roles: Vec<Role>,
-    pub windowing: Option<Windowing>,
+    pub roles: Vec<ColumnTimeRole>,
+    pub windowing: Option<RelationWindowing>,
     pub changelog: bool,
     /// Whether the changelog has no retractions. Operators that accept changelogs still read it as one, because their
-    /// ids and state depend on that; for others see [`Rel::plain`].
+    /// ids and state depend on that; for others see [`PendingRelation::plain`].
     pub inserts: bool,
-    pub assign: Option<Assign>,
+    pub assign: Option<PendingWindowAssign>,
     /// A pending ROW_NUMBER(), which is the last base column.
-    pub numbering: Option<Numbering>,
-    pub carry: Option<Carry>,
+    pub numbering: Option<PendingRowNumber>,
+    pub carry: Option<LateRowColumns>,
     /// The state TTL from a hint; 0 means unlimited.
     pub ttl_ms: Option<u64>,
     /// The pending filter, as an expression over the base.
@@ -66,28 +66,28 @@ pub struct Rel {
 }
 
 /// An operator input whose requested columns have been materialized.
-pub struct Made {
-    pub ports: Vec<Port>,
+pub struct MaterializedInput {
+    pub ports: Vec<OutputPort>,
     /// The columns, without `_op`.
     pub schema: Schema,
     /// Whether the input has no retractions.
     pub inserts: bool,
     /// The position of each requested expression.
     pub at: Vec<usize>,
-    pub carry: Option<Carry>,
+    pub carry: Option<LateRowColumns>,
 }
 
 /// A list of named expressions that will become the columns of a relation.
-pub struct Columns {
+pub struct ProjectionBuilder {
     pub exprs: Vec<Expr>,
     pub names: Vec<Field>,
 }
 
-impl Columns {
+impl ProjectionBuilder {
     /// Starts with the current columns of `rel`. An operator that needs more appends them.
-    pub fn of(rel: &Rel) -> Columns {
+    pub fn of(rel: &PendingRelation) -> ProjectionBuilder {
         let exprs = rel.columns.iter().enumerate().map(|(at, column)| Expr::column(at, column.ty.clone()));
-        Columns { exprs: exprs.collect(), names: rel.names.clone() }
+        ProjectionBuilder { exprs: exprs.collect(), names: rel.names.clone() }
     }
 
     /// The position of `expr`. It is added under `name` if it is missing.
@@ -105,13 +105,13 @@ impl Columns {
     }
 }
 
-impl Rel {
+impl PendingRelation {
     /// A relation with all columns of these ports and nothing pending.
-    pub fn of(ports: Vec<Port>, base: Schema, changelog: bool) -> Rel {
+    pub fn of(ports: Vec<OutputPort>, base: Schema, changelog: bool) -> PendingRelation {
         let columns = identity(&base);
-        Rel {
+        PendingRelation {
             ports,
-            roles: vec![Role::Plain; base.len()],
+            roles: vec![ColumnTimeRole::Plain; base.len()],
             windowing: None,
             changelog,
             inserts: false,
@@ -132,19 +132,19 @@ impl Rel {
     }
 
     /// The role of an output column.
-    pub fn role(&self, column: usize) -> Role {
+    pub fn role(&self, column: usize) -> ColumnTimeRole {
         self.role_of(&self.columns[column])
     }
 
     /// The role of an expression over the base.
-    pub fn role_of(&self, expr: &Expr) -> Role {
+    pub fn role_of(&self, expr: &Expr) -> ColumnTimeRole {
         match expr.kind {
             ExprKind::Column(index) => self.roles[index],
-            _ => Role::Plain,
+            _ => ColumnTimeRole::Plain,
         }
     }
 
-    pub fn with_role(&self, role: Role) -> Option<usize> {
+    pub fn with_role(&self, role: ColumnTimeRole) -> Option<usize> {
         self.roles.iter().position(|found| *found == role)
     }
 
@@ -157,11 +157,11 @@ impl Rel {
     /// ROW_NUMBER(). `REPEATED_MAX` prevents exponential growth of the expressions.
     fn waits_for_bound(&self, uses: &[usize]) -> bool {
         let repeated = || uses.iter().zip(&self.columns).map(|(uses, column)| uses * parts(column)).sum::<usize>();
-        self.numbering.as_ref().is_some_and(Numbering::waits) && repeated() <= REPEATED_MAX
+        self.numbering.as_ref().is_some_and(PendingRowNumber::waits) && repeated() <= REPEATED_MAX
     }
 
     /// Replaces the output columns by expressions over them.
-    pub fn project(&mut self, exprs: Vec<Expr>, names: Vec<Field>, graph: &mut Graph) -> Result<(), PlannerError> {
+    pub fn project(&mut self, exprs: Vec<Expr>, names: Vec<Field>, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
         let mut uses = vec![0; self.columns.len()];
         exprs.iter().for_each(|expr| expr.visit_columns(&mut |column| uses[column] += 1));
         let repeats = uses.iter().zip(&self.columns).any(|(uses, column)| *uses > 1 && !is_cheap(column));
@@ -174,7 +174,7 @@ impl Rel {
     }
 
     /// Keeps the rows for which `predicate`, over the output, is TRUE.
-    pub fn restrict(&mut self, predicate: Expr, graph: &mut Graph) -> Result<(), PlannerError> {
+    pub fn restrict(&mut self, predicate: Expr, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
         let mut uses = vec![0; self.columns.len()];
         predicate.visit_columns(&mut |column| uses[column] += 1);
         let repeats = uses.iter().zip(&self.columns).any(|(uses, column)| *uses > 0 && !is_cheap(column));
@@ -196,29 +196,29 @@ impl Rel {
 
     /// Materializes everything pending as operators. The output columns are then the first columns of the ports, in
     /// order; carried columns follow.
-    pub fn make(&mut self, graph: &mut Graph) -> Result<(), PlannerError> {
+    pub fn make(&mut self, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
         self.make_assign(graph)?;
         self.make_numbering(graph)?;
         self.calculate(graph, false)
     }
 
     /// Turns a changelog without retractions into plain rows, for operators that take no updates.
-    pub fn plain(&mut self, graph: &mut Graph) -> Result<(), PlannerError> {
+    pub fn plain(&mut self, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
         self.make_numbering(graph)?;
         if self.changelog && self.inserts { self.calculate(graph, true) } else { Ok(()) }
     }
 
     /// Materializes the pending Calc, unless it changes nothing. If `plain`, the output has no `_op`.
-    fn calculate(&mut self, graph: &mut Graph, plain: bool) -> Result<(), PlannerError> {
+    fn calculate(&mut self, graph: &mut OperatorGraph, plain: bool) -> Result<(), PlannerError> {
         let visible = self.columns.len();
-        let mut made = Columns { exprs: std::mem::take(&mut self.columns), names: std::mem::take(&mut self.names) };
+        let mut made = ProjectionBuilder { exprs: std::mem::take(&mut self.columns), names: std::mem::take(&mut self.names) };
         let carry = self.carry.take().map(|carry| {
             let place = |base: &usize| made.place_as(self.base.column(*base), self.base.fields[*base].clone());
-            Carry { table: carry.table, columns: carry.columns.iter().map(place).collect::<Vec<_>>() }
+            LateRowColumns { table: carry.table, columns: carry.columns.iter().map(place).collect::<Vec<_>>() }
         });
-        let Columns { exprs: columns, names } = made;
+        let ProjectionBuilder { exprs: columns, names } = made;
         self.names = names;
-        let roles: Vec<Role> = columns.iter().map(|column| self.role_of(column)).collect();
+        let roles: Vec<ColumnTimeRole> = columns.iter().map(|column| self.role_of(column)).collect();
         let schema = schema_of(&columns, &self.names);
         if self.filter.is_some() || columns != identity(&self.base) || plain {
             self.changelog &= !plain;
@@ -241,9 +241,9 @@ impl Rel {
 
     /// Materializes costly columns, so that they are computed once. Session windows stay pending, because a GROUP BY
     /// may absorb them.
-    pub fn make_costly(&mut self, graph: &mut Graph) -> Result<(), PlannerError> {
+    pub fn make_costly(&mut self, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
         match &self.assign {
-            Some(Assign { window: WindowKind::Session { .. }, .. }) => {
+            Some(PendingWindowAssign { window: WindowKind::Session { .. }, .. }) => {
                 self.share();
                 Ok(())
             }
@@ -261,7 +261,7 @@ impl Rel {
             }
         }
         let windows = (self.base.fields.split_off(delivered), self.roles.split_off(delivered));
-        let mut calc = Rel::of(vec![], self.base.clone(), false);
+        let mut calc = PendingRelation::of(vec![], self.base.clone(), false);
         calc.roles.clone_from(&self.roles);
         calc.filter = self.filter.take_if(|filter| below(filter, delivered));
         for (column, name) in &costly {
@@ -284,15 +284,15 @@ impl Rel {
     }
 
     /// Materializes the pending session windows, then their shared Calcs.
-    fn make_shared(&mut self, mut assign: Assign, graph: &mut Graph) -> Result<(), PlannerError> {
+    fn make_shared(&mut self, mut assign: PendingWindowAssign, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
         let shared = std::mem::take(&mut assign.shared);
         let bounds = self.base.fields.split_off(self.base.len() - 3);
         let roles = self.roles.split_off(self.base.len());
-        let mut rows = Rel::of(std::mem::take(&mut self.ports), shared[0].base.clone(), false);
+        let mut rows = PendingRelation::of(std::mem::take(&mut self.ports), shared[0].base.clone(), false);
         rows.roles = shared[0].roles.iter().copied().chain(roles).collect();
         rows.base.fields.extend_from_slice(&bounds);
         rows.assign = Some(assign);
-        for Rel { columns, names, filter, .. } in shared {
+        for PendingRelation { columns, names, filter, .. } in shared {
             let behind = identity(&rows.base).split_off(rows.base.len() - bounds.len());
             rows.columns = columns.into_iter().chain(behind).collect();
             rows.names = names.into_iter().chain(bounds.iter().cloned()).collect();
@@ -305,7 +305,7 @@ impl Rel {
 
     /// Materializes the filtered input with a column for each of `exprs` (over the base, without pending window
     /// columns). Plain columns keep the base's order, so that positions do not depend on whether a Calc was needed.
-    pub fn make_columns(mut self, exprs: &[(Expr, Field)], graph: &mut Graph) -> Result<Made, PlannerError> {
+    pub fn make_columns(mut self, exprs: &[(Expr, Field)], graph: &mut OperatorGraph) -> Result<MaterializedInput, PlannerError> {
         debug_assert!(self.assign.is_none() || exprs.iter().all(|(expr, _)| below(expr, self.delivered())));
         self.drop_assign(graph)?;
         let mut plain: BTreeSet<usize> = exprs.iter().filter_map(|(expr, _)| column_of(expr)).collect();
@@ -317,16 +317,16 @@ impl Rel {
             plain.insert(0);
         }
         let names = plain.iter().map(|index| self.base.fields[*index].clone()).collect();
-        let mut made = Columns { exprs: plain.iter().map(|index| self.base.column(*index)).collect(), names };
+        let mut made = ProjectionBuilder { exprs: plain.iter().map(|index| self.base.column(*index)).collect(), names };
         let at = exprs.iter().map(|(expr, name)| made.place_as(expr.clone(), name.clone())).collect();
         (self.columns, self.names) = (made.exprs, made.names);
         self.make(graph)?;
         let inserts = self.inserts || !self.changelog;
-        Ok(Made { ports: self.ports, schema: self.base, inserts, at, carry: self.carry })
+        Ok(MaterializedInput { ports: self.ports, schema: self.base, inserts, at, carry: self.carry })
     }
 
     /// Materializes the pending window assignment as an operator, over only the columns that are needed.
-    fn make_assign(&mut self, graph: &mut Graph) -> Result<(), PlannerError> {
+    fn make_assign(&mut self, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
         let Some(mut assign) = self.assign.take() else { return Ok(()) };
         let is_session = matches!(assign.window, WindowKind::Session { .. });
         if is_session {
@@ -356,7 +356,7 @@ impl Rel {
             Ok(at) => at,
             Err(_) => column + kept.len() - delivered,
         };
-        let mut below = Rel::of(self.ports.clone(), Schema::new(self.base.fields[..delivered].to_vec()), false);
+        let mut below = PendingRelation::of(self.ports.clone(), Schema::new(self.base.fields[..delivered].to_vec()), false);
         below.columns = kept.iter().map(|i| self.base.column(*i)).collect();
         below.names = kept.iter().map(|i| self.base.fields[*i].clone()).collect();
         below.make(graph)?;
@@ -365,7 +365,7 @@ impl Rel {
         }
         let mut fields = below.base.fields.clone();
         fields.extend_from_slice(&self.base.fields[delivered..]);
-        let mut roles: Vec<Role> = kept.iter().map(|i| self.roles[*i]).collect();
+        let mut roles: Vec<ColumnTimeRole> = kept.iter().map(|i| self.roles[*i]).collect();
         roles.extend_from_slice(&self.roles[delivered..]);
         let kind =
             OperatorKind::WindowAssign(WindowAssign { window: assign.window, time: assign.time, zone: assign.zone });
@@ -381,7 +381,7 @@ impl Rel {
     }
 
     /// Removes the pending window assignment, because an aggregate absorbs it.
-    fn drop_assign(&mut self, graph: &mut Graph) -> Result<(), PlannerError> {
+    fn drop_assign(&mut self, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
         let Some(assign) = self.assign.take() else { return Ok(()) };
         let delivered = self.base.len() - 3;
         self.base.fields.truncate(delivered);

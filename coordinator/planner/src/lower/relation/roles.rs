@@ -4,7 +4,7 @@ use ef_proto::plan::WindowKind;
 
 /// Whether a column is a time attribute, a window bound, or a plain column.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Role {
+pub enum ColumnTimeRole {
     #[default]
     Plain,
     /// The event time column, on which the source's watermark is defined.
@@ -15,15 +15,15 @@ pub enum Role {
     WindowTime,
 }
 
-impl Role {
+impl ColumnTimeRole {
     pub const fn is_time(self) -> bool {
-        matches!(self, Role::Rowtime | Role::WindowTime)
+        matches!(self, ColumnTimeRole::Rowtime | ColumnTimeRole::WindowTime)
     }
 }
 
 /// Describes the windows whose bounds are in a relation's `Start` and `End` columns.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Windowing {
+pub struct RelationWindowing {
     /// The definition of the window TVF.
     pub window: WindowKind,
     pub processing: bool,

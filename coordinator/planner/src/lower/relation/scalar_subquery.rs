@@ -1,15 +1,15 @@
 //! Lowers a scalar subquery, which must have at most one row per key; a second row is an error.
 
 use super::expr::{self, to_type};
-use super::rel::Rel;
-use super::{Lowering, fields};
+use super::rel::PendingRelation;
+use super::{RelationLowering, fields};
 use crate::text::error::PlannerError;
 use datafusion_expr::{Aggregate, Expr as DfExpr};
 use ef_proto::plan::{OperatorKind, SortColumn, TopN};
 
-impl Lowering<'_> {
+impl RelationLowering<'_> {
     /// Adds the operator that enforces a single row. `value` is the subquery's selected expression.
-    pub fn only_row(&mut self, aggregate: &Aggregate, value: &DfExpr) -> Result<Rel, PlannerError> {
+    pub fn only_row(&mut self, aggregate: &Aggregate, value: &DfExpr) -> Result<PendingRelation, PlannerError> {
         let mut rel = self.plan(&aggregate.input)?;
         let names = fields(&aggregate.schema);
         let mut exprs = Vec::with_capacity(names.len());
@@ -33,7 +33,7 @@ impl Lowering<'_> {
             ..TopN::default()
         });
         let port = self.graph.add(kind, vec![rel.ports], rel.base.clone(), true);
-        let mut out = Rel::of(vec![port], rel.base, true);
+        let mut out = PendingRelation::of(vec![port], rel.base, true);
         out.inserts = !retracting;
         out.names = rel.names;
         Ok(out)

@@ -1,9 +1,9 @@
 //! Lowers session windows that no GROUP BY absorbs: an aggregate collects the rows of each session, and emits them with
 //! the session's bounds when it closes.
 
-use super::rel::{Assign, Rel};
-use super::roles::Role;
-use crate::lower::graph::Graph;
+use super::rel::{PendingWindowAssign, PendingRelation};
+use super::roles::ColumnTimeRole;
+use crate::lower::graph::OperatorGraph;
 use crate::text::error::PlannerError;
 use ef_proto::expr::Expr;
 use ef_proto::function::Builtin;
@@ -13,9 +13,9 @@ use ef_proto::schema::{DataType, Field, Schema};
 /// The number of columns for the bounds and the time of a session. They precede the columns of its rows.
 const BOUNDS: usize = 3;
 
-impl Rel {
+impl PendingRelation {
     /// Materializes the pending session windows `assign`, keeping the base columns `kept`.
-    pub fn make_sessions(&mut self, assign: Assign, kept: &[usize], graph: &mut Graph) -> Result<(), PlannerError> {
+    pub fn make_sessions(&mut self, assign: PendingWindowAssign, kept: &[usize], graph: &mut OperatorGraph) -> Result<(), PlannerError> {
         let delivered = self.base.len() - BOUNDS;
         let bounds = self.base.fields.split_off(delivered);
         let column = |index: usize| self.base.column(index);
@@ -32,7 +32,7 @@ impl Rel {
         };
         let row = DataType::Row(kept.iter().map(|index| field(*index)).collect());
         let args = kept.iter().map(|index| column(*index)).collect();
-        let mut below = Rel::of(self.ports.clone(), self.base.clone(), false);
+        let mut below = PendingRelation::of(self.ports.clone(), self.base.clone(), false);
         below.columns = inputs.iter().map(|index| column(*index)).collect();
         below.columns.push(Expr::call(Builtin::MakeRow.name(), args, row.clone()));
         below.names = inputs.iter().map(|index| field(*index)).collect();
@@ -82,8 +82,8 @@ impl Rel {
         self.ports = vec![graph.add(OperatorKind::Unnest(unnest), vec![vec![calc]], schema.clone(), false)];
 
         // The rows' own times are now behind the watermark, so only the session's time remains a time attribute.
-        self.roles = vec![Role::Plain; schema.len()];
-        self.roles[..BOUNDS].copy_from_slice(&[Role::Start, Role::End, Role::WindowTime]);
+        self.roles = vec![ColumnTimeRole::Plain; schema.len()];
+        self.roles[..BOUNDS].copy_from_slice(&[ColumnTimeRole::Start, ColumnTimeRole::End, ColumnTimeRole::WindowTime]);
         self.base = schema;
         let to = |index: usize| match kept.binary_search(&index) {
             Ok(at) => BOUNDS + at,

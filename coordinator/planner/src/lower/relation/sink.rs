@@ -1,11 +1,11 @@
 //! Lowers sinks. Each target has one sink operator for the whole job, which all INSERTs into that table feed.
 
-use super::rel::Rel;
-use crate::bind::bound::{Insert, Target};
-use crate::logical::catalog::{Catalog, ColumnKind, Table};
+use super::rel::PendingRelation;
+use crate::bind::bound::{BoundInsert, InsertTarget};
+use crate::logical::catalog::{SqlCatalog, ColumnKind, CatalogTable};
 use crate::lower::graph::columns::identity;
-use crate::lower::graph::{Graph, NodeId, Port, upsert};
-use crate::text::error::{PlannerError, Span};
+use crate::lower::graph::{OperatorGraph, NodeId, OutputPort, upsert};
+use crate::text::error::{PlannerError, SqlSpan};
 use ef_proto::connector::{SinkChangelogMode, TableFormat, DeferredOptions, SinkConnector, CommonTableOptions};
 use ef_proto::model::{CHAMPION, ModelReference, check_name};
 use ef_proto::placement::PlacementConstraint;
@@ -14,27 +14,27 @@ use ef_proto::schema::{DataType, Schema};
 
 /// The job's sink targets and their inputs, in file order.
 #[derive(Default)]
-pub struct Sinks {
-    targets: Vec<Written>,
+pub struct SinkLowering {
+    targets: Vec<PendingSink>,
 }
 
-struct Written {
-    target: Target,
-    span: Span,
-    inputs: Vec<Input>,
+struct PendingSink {
+    target: InsertTarget,
+    span: SqlSpan,
+    inputs: Vec<PendingSinkInput>,
 }
 
-struct Input {
-    ports: Vec<Port>,
+struct PendingSinkInput {
+    ports: Vec<OutputPort>,
     /// The columns, without `_op`.
     schema: Schema,
     changelog: bool,
-    /// See [`Rel::inserts`].
+    /// See [`PendingRelation::inserts`].
     inserts: bool,
 }
 
 /// The sink operator for a target, and how its inputs must be adapted.
-struct Resolved {
+struct ResolvedSink {
     sink: Sink,
     schema: Schema,
     /// Whether the sink receives the row kind (`_op`).
@@ -46,8 +46,8 @@ struct Resolved {
     given: Option<DeferredOptions>,
 }
 
-impl Sinks {
-    pub fn add(&mut self, insert: &Insert, mut rel: Rel, graph: &mut Graph) -> Result<(), PlannerError> {
+impl SinkLowering {
+    pub fn add(&mut self, insert: &BoundInsert, mut rel: PendingRelation, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
         rel.carry = None;
         rel.make(graph)?;
         if let Some(field) = rel.base.fields.iter().find(|field| field.ty == DataType::Interval) {
@@ -56,20 +56,20 @@ impl Sinks {
                 PlannerError::new(message, insert.span).hint("accepted: a number, such as TIMESTAMPDIFF(SECOND, a, b)")
             );
         }
-        let input = Input { ports: rel.ports, schema: rel.base, changelog: rel.changelog, inserts: rel.inserts };
+        let input = PendingSinkInput { ports: rel.ports, schema: rel.base, changelog: rel.changelog, inserts: rel.inserts };
         self.target(insert.target.clone(), insert.span).inputs.push(input);
         Ok(())
     }
 
     /// Adds a side output whose rows already have the table's columns.
-    pub fn add_side(&mut self, table: &str, ports: Vec<Port>, schema: Schema, span: Span) {
-        let input = Input { ports, schema, changelog: false, inserts: false };
-        self.target(Target::Table(table.to_string()), span).inputs.push(input);
+    pub fn add_side(&mut self, table: &str, ports: Vec<OutputPort>, schema: Schema, span: SqlSpan) {
+        let input = PendingSinkInput { ports, schema, changelog: false, inserts: false };
+        self.target(InsertTarget::Table(table.to_string()), span).inputs.push(input);
     }
 
-    fn target(&mut self, target: Target, span: Span) -> &mut Written {
+    fn target(&mut self, target: InsertTarget, span: SqlSpan) -> &mut PendingSink {
         let at = self.targets.iter().position(|written| written.target == target).unwrap_or_else(|| {
-            self.targets.push(Written { target, span, inputs: Vec::new() });
+            self.targets.push(PendingSink { target, span, inputs: Vec::new() });
             self.targets.len() - 1
         });
         &mut self.targets[at]
@@ -78,22 +78,22 @@ impl Sinks {
     /// Adds the sink operators and returns their placement constraints. `ttl_ms` is the state TTL for deduplication.
     pub fn finish(
         self,
-        catalog: &Catalog,
+        catalog: &SqlCatalog,
         ttl_ms: Option<u64>,
-        graph: &mut Graph,
+        graph: &mut OperatorGraph,
     ) -> Result<Vec<(NodeId, PlacementConstraint)>, PlannerError> {
         self.targets.into_iter().map(|written| written.make(catalog, ttl_ms, graph)).collect()
     }
 }
 
 /// Drops `_op` from a changelog that has no retractions. `schema` excludes `_op`.
-fn plain(graph: &mut Graph, ports: Vec<Port>, schema: &Schema) -> Vec<Port> {
+fn plain(graph: &mut OperatorGraph, ports: Vec<OutputPort>, schema: &Schema) -> Vec<OutputPort> {
     let kind = OperatorKind::Calc(Calc { filter: None, project: identity(schema) });
     vec![graph.add(kind, vec![ports], schema.clone(), false)]
 }
 
 /// The operator that counts the rows written to a model guard table. The table's sink itself gets no rows.
-fn guard(table: &Table, changelog: bool) -> Result<Guard, PlannerError> {
+fn guard(table: &CatalogTable, changelog: bool) -> Result<Guard, PlannerError> {
     let fields = table.sink_schema().fields;
     let guards: Vec<String> = fields.iter().skip(2).map(|field| field.name.clone()).collect();
     let wrong = |what: String| PlannerError::new(format!("table `{}`: {what}", table.name), table.span);
@@ -110,12 +110,12 @@ fn guard(table: &Table, changelog: bool) -> Result<Guard, PlannerError> {
     Ok(Guard { reference: ModelReference { model, alias: CHAMPION.into(), version: 0, optional: true }, guards, changelog })
 }
 
-impl Written {
+impl PendingSink {
     fn make(
         self,
-        catalog: &Catalog,
+        catalog: &SqlCatalog,
         ttl_ms: Option<u64>,
-        graph: &mut Graph,
+        graph: &mut OperatorGraph,
     ) -> Result<(NodeId, PlacementConstraint), PlannerError> {
         let changelog = self.inputs.iter().any(|input| input.changelog);
         let updates = self.inputs.iter().any(|input| input.changelog && !input.inserts);
@@ -124,7 +124,7 @@ impl Written {
             Err(_) if changelog && !updates => self.resolve(false, catalog, graph)?,
             resolved => resolved?,
         };
-        let Resolved { sink, schema, with_op, constraint, kept, given } = resolved;
+        let ResolvedSink { sink, schema, with_op, constraint, kept, given } = resolved;
         let mut ports = Vec::new();
         for (input, is_kept) in self.inputs.into_iter().zip(kept) {
             let found: Vec<_> = input.schema.fields.iter().map(|field| &field.ty).collect();
@@ -154,16 +154,16 @@ impl Written {
     }
 
     /// Resolves the target's connector and format. `changelog` is whether the input may retract rows.
-    fn resolve(&self, changelog: bool, catalog: &Catalog, graph: &Graph) -> Result<Resolved, PlannerError> {
+    fn resolve(&self, changelog: bool, catalog: &SqlCatalog, graph: &OperatorGraph) -> Result<ResolvedSink, PlannerError> {
         let name = match &self.target {
-            Target::Stdout => {
+            InsertTarget::Stdout => {
                 let schema = self.inputs.first().map(|input| input.schema.clone()).unwrap_or_default();
                 let connector = SinkConnector::Stdout;
                 let sink = Sink { table: "stdout".into(), connector, format: None, changelog, keys: vec![] };
                 let (constraint, kept) = (PlacementConstraint::default(), vec![false; self.inputs.len()]);
-                return Ok(Resolved { sink, schema, with_op: changelog, constraint, kept, given: None });
+                return Ok(ResolvedSink { sink, schema, with_op: changelog, constraint, kept, given: None });
             }
-            Target::Table(name) => name,
+            InsertTarget::Table(name) => name,
         };
         let Some(table) = catalog.tables.get(name) else {
             return Err(PlannerError::new(format!("table `{name}` is not declared"), self.span));
@@ -199,7 +199,7 @@ impl Written {
             false => vec![false; self.inputs.len()],
         };
         let sink = Sink { table: name.clone(), connector, format, changelog: with_op, keys };
-        Ok(Resolved { sink, schema, with_op, constraint, kept, given: Some(given) })
+        Ok(ResolvedSink { sink, schema, with_op, constraint, kept, given: Some(given) })
     }
 
     fn refused(&self, table: &str) -> PlannerError {
@@ -217,8 +217,8 @@ impl Written {
         table: &str,
         keys: &[usize],
         schema: &Schema,
-        catalog: &Catalog,
-        graph: &Graph,
+        catalog: &SqlCatalog,
+        graph: &OperatorGraph,
     ) -> Result<Vec<bool>, PlannerError> {
         let primary_key = |table: &str| catalog.tables.get(table).map_or(Vec::new(), |table| table.primary_key.clone());
         let mut kept = vec![false; self.inputs.len()];

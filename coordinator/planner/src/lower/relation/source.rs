@@ -1,20 +1,20 @@
 //! Lowers sources. Each table has one source operator for the whole job, with the columns that any query reads.
 
 use super::expr;
-use super::rel::{Carry, Rel};
-use super::roles::Role;
-use crate::bind::bound::Insert;
-use crate::contract::edition::{Edition, since};
-use crate::contract::options::Cut;
-use crate::logical::catalog::{Catalog, Column, ColumnKind, PlannerTable, Table};
+use super::rel::{LateRowColumns, PendingRelation};
+use super::roles::ColumnTimeRole;
+use crate::bind::bound::BoundInsert;
+use crate::contract::edition::{PlannerEdition, since};
+use crate::contract::options::JobPartSpec;
+use crate::logical::catalog::{SqlCatalog, CatalogColumn, ColumnKind, PlannerTable, CatalogTable};
 use crate::logical::lookup::LookupSource;
 use crate::logical::temporal::TemporalNode;
-use crate::lower::config::{RUNTIME_MODE, Settings};
+use crate::lower::config::{RUNTIME_MODE, PlannerSettings};
 use crate::lower::graph::columns::{identity, is_there, text};
 use crate::lower::graph::upsert::last_of_each;
-use crate::lower::graph::{Graph, NodeId, Port};
+use crate::lower::graph::{OperatorGraph, NodeId, OutputPort};
 use crate::text::diagnose::datafusion;
-use crate::text::error::{PlannerError, Span, near};
+use crate::text::error::{PlannerError, SqlSpan, near};
 use datafusion_common::DFSchema;
 use datafusion_common::tree_node::TreeNodeRecursion;
 use datafusion_expr::{LogicalPlan, TableScan};
@@ -32,23 +32,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The tables that the job reads.
-pub struct Sources {
-    tables: BTreeMap<String, Used>,
+pub struct SourceLowering {
+    tables: BTreeMap<String, SourceTableUsage>,
     /// The value of the METADATA column `site`. It affects no operator id, because a source is identified by its table.
     site: String,
     /// How long the newest row of each key is retained. None: forever.
     ttl_ms: Option<u64>,
-    /// See [`Settings::events_duplicate`].
+    /// See [`PlannerSettings::events_duplicate`].
     events_duplicate: bool,
 }
 
-struct Used {
-    table: Arc<Table>,
+struct SourceTableUsage {
+    table: Arc<CatalogTable>,
     /// Indices of the table's columns that are read.
     columns: BTreeSet<usize>,
     common: CommonTableOptions,
     progress: WatermarkProgress,
-    port: Option<Port>,
+    port: Option<OutputPort>,
     /// Whether the table is the versioned side of a temporal join.
     versioned: bool,
     /// Whether the source's last column marks deleted rows ([`ROW_KIND`]).
@@ -56,25 +56,25 @@ struct Used {
 }
 
 /// A source operator and the tables for its side outputs.
-pub struct Side<'a> {
-    pub table: &'a Table,
-    pub port: Port,
+pub struct SourceSideTables<'a> {
+    pub table: &'a CatalogTable,
+    pub port: OutputPort,
     pub late_table: Option<&'a str>,
     pub error_table: Option<&'a str>,
 }
 
-impl Sources {
+impl SourceLowering {
     /// Collects the columns that all queries read from each table.
     pub fn new(
-        inserts: &[Insert],
-        catalog: &Catalog,
-        settings: &Settings,
-        cut: Option<&Cut>,
-    ) -> Result<Sources, PlannerError> {
+        inserts: &[BoundInsert],
+        catalog: &SqlCatalog,
+        settings: &PlannerSettings,
+        cut: Option<&JobPartSpec>,
+    ) -> Result<SourceLowering, PlannerError> {
         let site = cut.map(|cut| cut.site.clone()).unwrap_or_default();
         let ttl_ms = settings.state_ttl_ms.filter(|ms| *ms > 0);
-        let events_duplicate = settings.events_duplicate && since(Edition::Second);
-        let mut sources = Sources { tables: BTreeMap::new(), site, ttl_ms, events_duplicate };
+        let events_duplicate = settings.events_duplicate && since(PlannerEdition::Second);
+        let mut sources = SourceLowering { tables: BTreeMap::new(), site, ttl_ms, events_duplicate };
         let (mut failed, mut versioned) = (None, BTreeSet::new());
         for insert in inserts {
             let walked = insert.plan.apply_with_subqueries(|plan| {
@@ -96,7 +96,7 @@ impl Sources {
         for used in sources.tables.values_mut() {
             used.versioned = versioned.contains(&used.table.name);
             if used.is_upsert() || events_duplicate {
-                let of_key = |column: &Column| used.table.primary_key.contains(&column.field.name);
+                let of_key = |column: &CatalogColumn| used.table.primary_key.contains(&column.field.name);
                 let key = used.table.columns.iter().enumerate().filter(|(_, column)| of_key(column));
                 used.columns.extend(key.map(|(at, _)| at));
             }
@@ -153,7 +153,7 @@ impl Sources {
             let hint = "accepted: JOIN it FOR SYSTEM_TIME AS OF o.proc_time ON …, or INSERT INTO it";
             return Err(PlannerError::new(message, table.place_of("connector")).hint(hint));
         }
-        let used = self.tables.entry(table.name.clone()).or_insert_with(|| Used {
+        let used = self.tables.entry(table.name.clone()).or_insert_with(|| SourceTableUsage {
             columns: BTreeSet::new(),
             common: CommonTableOptions::default(),
             progress: WatermarkProgress::default(),
@@ -171,10 +171,10 @@ impl Sources {
 
     /// Returns the scan's columns of the shared source. `versions` is set for a temporal join, which reads changes even
     /// from a table that other queries read as insert-only rows.
-    pub fn scan(&mut self, scan: &TableScan, versions: bool, graph: &mut Graph) -> Result<Rel, PlannerError> {
+    pub fn scan(&mut self, scan: &TableScan, versions: bool, graph: &mut OperatorGraph) -> Result<PendingRelation, PlannerError> {
         let name = &table_of(scan)?.name;
         if scan.fetch.is_some() {
-            return Err(PlannerError::new("LIMIT is not supported", Span::UNKNOWN));
+            return Err(PlannerError::new("LIMIT is not supported", SqlSpan::UNKNOWN));
         }
         let used = self.tables.get_mut(name).expect("every scan has been seen");
         let port = match used.port {
@@ -205,17 +205,17 @@ impl Sources {
         } else if used.deletes {
             filter = Some(is_there(&schema));
         }
-        let mut rel = Rel::of(vec![port], schema.clone(), changelog);
+        let mut rel = PendingRelation::of(vec![port], schema.clone(), changelog);
         rel.filter = filter;
         let in_source: BTreeMap<usize, usize> = used.columns.iter().enumerate().map(|(at, i)| (*i, at)).collect();
         if let Some(watermark) = &used.table.watermark
             && let Some(at) = schema.index_of(&watermark.column)
         {
-            rel.roles[at] = Role::Rowtime;
+            rel.roles[at] = ColumnTimeRole::Rowtime;
         }
         // Windows do not accept changelogs, so a changelog has no late rows.
         if used.common.late_table.is_some() && !changelog {
-            rel.carry = Some(Carry { table: name.clone(), columns: (0..used.columns.len()).collect() });
+            rel.carry = Some(LateRowColumns { table: name.clone(), columns: (0..used.columns.len()).collect() });
         }
         let all: Vec<usize> = (0..used.table.columns.len()).collect();
         let wanted = scan.projection.as_ref().unwrap_or(&all);
@@ -232,7 +232,7 @@ impl Sources {
 
     /// For each source, its `'site.key'` column and the columns that hold the site's name.
     pub fn site_keys(&self) -> BTreeMap<NodeId, Vec<String>> {
-        let keys = |used: &Used| {
+        let keys = |used: &SourceTableUsage| {
             let named = used.table.columns.iter().filter(|column| used.table.names_site(column));
             named.map(|column| column.field.name.clone()).chain(used.common.site_key.clone()).collect()
         };
@@ -254,9 +254,9 @@ impl Sources {
     }
 
     /// The sources created so far.
-    pub fn made(&self) -> impl Iterator<Item = Side<'_>> {
+    pub fn made(&self) -> impl Iterator<Item = SourceSideTables<'_>> {
         self.tables.values().filter_map(|used| {
-            Some(Side {
+            Some(SourceSideTables {
                 table: &used.table,
                 port: used.port?,
                 late_table: used.common.late_table.as_deref(),
@@ -266,7 +266,7 @@ impl Sources {
     }
 }
 
-impl Used {
+impl SourceTableUsage {
     /// Whether each record replaces the row of its key.
     fn is_upsert(&self) -> bool {
         self.table.connector() == "upsert-kafka"
@@ -274,7 +274,7 @@ impl Used {
 
     /// Adds an operator that emits the newest row of each key as a changelog, including rows that the last column marks
     /// as deleted.
-    fn newest(&self, source: Port, ttl_ms: Option<u64>, graph: &mut Graph) -> Port {
+    fn newest(&self, source: OutputPort, ttl_ms: Option<u64>, graph: &mut OperatorGraph) -> OutputPort {
         let schema = graph.nodes[source.node.0].schema.clone();
         let keys = self.table.primary_key.iter().filter_map(|name| schema.index_of(name)).collect();
         // With processing time the last row to arrive wins, so this order has no effect.
@@ -284,7 +284,7 @@ impl Used {
     }
 
     /// Deduplicates the changelog of a table whose events may be delivered more than once.
-    fn once(&self, source: Port, ttl_ms: Option<u64>, graph: &mut Graph) -> Port {
+    fn once(&self, source: OutputPort, ttl_ms: Option<u64>, graph: &mut OperatorGraph) -> OutputPort {
         let mut schema = graph.nodes[source.node.0].schema.clone();
         schema.fields.pop();
         let keys: Vec<usize> = self.table.primary_key.iter().filter_map(|name| schema.index_of(name)).collect();
@@ -292,7 +292,7 @@ impl Used {
         graph.add(OperatorKind::TopN(last), vec![vec![source]], schema, true)
     }
 
-    fn make(&mut self, graph: &mut Graph, site: &str) -> Result<Port, PlannerError> {
+    fn make(&mut self, graph: &mut OperatorGraph, site: &str) -> Result<OutputPort, PlannerError> {
         let table = &*self.table;
         let fail = |error: OptionError| table.option_error(error);
         let mut given = DeferredOptions::new(&table.name, &table.options, &table.physical(), &table.primary_key);
@@ -435,9 +435,9 @@ pub fn keeps_versions(plan: &LogicalPlan) -> bool {
     matches!(plan, Filter(_) | Projection(_) | SubqueryAlias(_) | TableScan(_))
 }
 
-fn table_of(scan: &TableScan) -> Result<&Arc<Table>, PlannerError> {
+fn table_of(scan: &TableScan) -> Result<&Arc<CatalogTable>, PlannerError> {
     match scan.source.downcast_ref::<PlannerTable>() {
         Some(table) => Ok(&table.table),
-        None => Err(PlannerError::new(format!("`{}` is not a table with a connector", scan.table_name), Span::UNKNOWN)),
+        None => Err(PlannerError::new(format!("`{}` is not a table with a connector", scan.table_name), SqlSpan::UNKNOWN)),
     }
 }

@@ -1,15 +1,15 @@
 //! Lowers Top-N and deduplication: `ROW_NUMBER() OVER (PARTITION BY … ORDER BY …)` with a condition that bounds the row number.
 
-use super::numbering::Numbering;
+use super::numbering::PendingRowNumber;
 use super::over::{self, row_number};
-use super::rel::{Columns, Rel};
-use super::roles::Role;
-use super::{Lowering, expr, fields};
-use crate::logical::time::{Attribute, attribute};
-use crate::lower::graph::Graph;
+use super::rel::{ProjectionBuilder, PendingRelation};
+use super::roles::ColumnTimeRole;
+use super::{RelationLowering, expr, fields};
+use crate::logical::time::{TimeAttributeKind, attribute};
+use crate::lower::graph::OperatorGraph;
 use crate::lower::graph::columns::below;
 use crate::text::diagnose::span_of;
-use crate::text::error::{PlannerError, Span};
+use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_common::DFSchema;
 use datafusion_expr::expr::{Sort, WindowFunction};
 use datafusion_expr::{Expr as DfExpr, Limit, LogicalPlan, Window};
@@ -17,10 +17,10 @@ use ef_proto::expr::{BinaryOp, Expr, LiteralValue};
 use ef_proto::plan::{OperatorKind, SortColumn, Over, TimeDomain, TopN};
 use ef_proto::schema::{DataType, Field};
 
-impl Lowering<'_> {
+impl RelationLowering<'_> {
     /// Lowers ROW_NUMBER(). `is_filtered` is whether a condition follows that may bound the row number.
-    pub fn numbered(&mut self, window: &Window, is_filtered: bool) -> Result<Rel, PlannerError> {
-        let span = window.window_expr.first().map_or(Span::UNKNOWN, span_of);
+    pub fn numbered(&mut self, window: &Window, is_filtered: bool) -> Result<PendingRelation, PlannerError> {
+        let span = window.window_expr.first().map_or(SqlSpan::UNKNOWN, span_of);
         let refuse =
             |what: &str, hint: &str| Err(PlannerError::new(format!("{what} is not supported"), span).hint(hint));
         let [call] = window.window_expr.as_slice() else {
@@ -48,17 +48,17 @@ impl Lowering<'_> {
         let number = rel.base.len() - 1;
         rel.names = fields(&window.schema);
         rel.columns = (0..visible).chain([number]).map(|at| rel.base.column(at)).collect();
-        if !is_filtered && rel.numbering.as_ref().is_some_and(Numbering::is_certain) {
+        if !is_filtered && rel.numbering.as_ref().is_some_and(PendingRowNumber::is_certain) {
             rel.make(&mut self.graph)?;
         }
         Ok(rel)
     }
 
     /// Lowers `ORDER BY … LIMIT n OFFSET m`. Without an order, keeps the rows that arrive first.
-    pub fn limited(&mut self, limit: &Limit) -> Result<Rel, PlannerError> {
+    pub fn limited(&mut self, limit: &Limit) -> Result<PendingRelation, PlannerError> {
         let skipped = limit.skip.as_deref().map_or(Some(0), expr::literal);
         let (Some(skipped), Some(Some(rows))) = (skipped, limit.fetch.as_deref().map(expr::literal)) else {
-            return Err(PlannerError::new("this LIMIT is not supported", Span::UNKNOWN)
+            return Err(PlannerError::new("this LIMIT is not supported", SqlSpan::UNKNOWN)
                 .hint("accepted: LIMIT and OFFSET with numbers"));
         };
         // A projection after the sort drops sort columns that are not selected. Apply the limit before it.
@@ -77,7 +77,7 @@ impl Lowering<'_> {
         };
         let rel = self.plan(input)?;
         let (visible, names) = (rel.columns.len(), rel.names.clone());
-        let mut rel = self.first(rel, input.schema(), (&[], order), Span::UNKNOWN)?;
+        let mut rel = self.first(rel, input.schema(), (&[], order), SqlSpan::UNKNOWN)?;
         rel.columns.truncate(visible);
         rel.names = names;
         if let Some(numbering) = &mut rel.numbering {
@@ -95,13 +95,13 @@ impl Lowering<'_> {
     /// Sets up a pending ROW_NUMBER() over these keys and this order. The row number is the last base column.
     fn first(
         &mut self,
-        mut rel: Rel,
+        mut rel: PendingRelation,
         schema: &DFSchema,
         (keys, order): (&[DfExpr], &[Sort]),
-        span: Span,
-    ) -> Result<Rel, PlannerError> {
+        span: SqlSpan,
+    ) -> Result<PendingRelation, PlannerError> {
         rel.carry = None;
-        let mut columns = Columns::of(&rel);
+        let mut columns = ProjectionBuilder::of(&rel);
         let mut place = |expr: Expr| columns.place(expr, "order");
         let keys = keys.iter().map(|key| Ok(place(expr::lower(key, schema)?)));
         let keys = keys.collect::<Result<Vec<usize>, PlannerError>>()?;
@@ -124,14 +124,14 @@ impl Lowering<'_> {
             [by] if by.descending && rel.roles[by.column].is_time() => Some(by.column),
             _ => None,
         };
-        let keyed = |role: Role| rel.with_role(role).filter(|column| keys.contains(column));
-        let window = match (&rel.windowing, keyed(Role::Start), keyed(Role::End)) {
+        let keyed = |role: ColumnTimeRole| rel.with_role(role).filter(|column| keys.contains(column));
+        let window = match (&rel.windowing, keyed(ColumnTimeRole::Start), keyed(ColumnTimeRole::End)) {
             (Some(windowing), Some(_), Some(end)) if !retracting && !windowing.processing => {
                 Some((end, windowing.clone()))
             }
             _ => None,
         };
-        let numbering = Numbering {
+        let numbering = PendingRowNumber {
             keys,
             order,
             retracting,
@@ -147,43 +147,43 @@ impl Lowering<'_> {
         // In a window Top-N the time attributes are preserved, because rows are emitted when their window closes.
         if numbering.window.is_none() {
             let has_event_time = rel.windowing.as_ref().is_none_or(|windowing| !windowing.processing);
-            rel.keep_time(|role, _| role == Role::Rowtime || has_event_time);
+            rel.keep_time(|role, _| role == ColumnTimeRole::Rowtime || has_event_time);
         }
         rel.numbering = Some(numbering);
         (rel.changelog, rel.inserts, rel.windowing) = (true, false, None);
         rel.base.fields.push(Field::new("number", DataType::Int64, false));
-        rel.roles.push(Role::Plain);
+        rel.roles.push(ColumnTimeRole::Plain);
         Ok(rel)
     }
 }
 
 /// The time attribute by which rows are ordered, if the order is descending.
-fn newest(call: &WindowFunction, window: &Window, rel: &Rel) -> Option<TimeDomain> {
+fn newest(call: &WindowFunction, window: &Window, rel: &PendingRelation) -> Option<TimeDomain> {
     let [sort] = call.params.order_by.as_slice() else { return None };
     let DfExpr::Column(column) = &sort.expr else { return None };
     let at = window.input.schema().maybe_index_of_column(column).filter(|_| !sort.asc)?;
     match attribute(&window.input, at) {
-        Ok(Attribute::Processing) => Some(TimeDomain::Processing),
+        Ok(TimeAttributeKind::Processing) => Some(TimeDomain::Processing),
         // Rows of a window may also be sorted by the time that they had before it.
         _ if rel.role(at).is_time() => Some(TimeDomain::Event { column: at }),
         _ => None,
     }
 }
 
-impl Rel {
+impl PendingRelation {
     /// Event time columns for which `keeps` holds remain time attributes. All other columns become plain ones.
-    fn keep_time(&mut self, keeps: impl Fn(Role, usize) -> bool) {
+    fn keep_time(&mut self, keeps: impl Fn(ColumnTimeRole, usize) -> bool) {
         for (at, role) in self.roles.iter_mut().enumerate() {
-            *role = if role.is_time() && keeps(*role, at) { Role::Rowtime } else { Role::Plain };
+            *role = if role.is_time() && keeps(*role, at) { ColumnTimeRole::Rowtime } else { ColumnTimeRole::Plain };
         }
     }
 
     /// Materializes the pending ROW_NUMBER() as an operator.
-    pub fn make_numbering(&mut self, graph: &mut Graph) -> Result<(), PlannerError> {
+    pub fn make_numbering(&mut self, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
         let Some(numbering) = self.numbering.take() else {
             return Ok(());
         };
-        let Numbering { keys, order, retracting, limit, ttl_ms, time, newest, any, window, span, .. } = numbering;
+        let PendingRowNumber { keys, order, retracting, limit, ttl_ms, time, newest, any, window, span, .. } = numbering;
         if let (None, Some(time)) = (limit, time) {
             let over = Over { keys, time, calls: vec![row_number()], ttl_ms, ties: vec![], sorts: false };
             self.ports = vec![graph.add(OperatorKind::Over(over), vec![self.ports.clone()], self.base.clone(), false)];

@@ -1,14 +1,14 @@
 //! Lowers UNNEST to an operator whose input has the forwarded columns, followed by the array.
 
-use super::rel::Rel;
-use super::{Lowering, fields};
+use super::rel::PendingRelation;
+use super::{RelationLowering, fields};
 use crate::logical::unnest::UnnestNode;
 use crate::text::error::PlannerError;
 use ef_proto::plan::{OperatorKind, Unnest};
 use ef_proto::schema::Schema;
 
-impl Lowering<'_> {
-    pub fn unnest(&mut self, node: &UnnestNode) -> Result<Rel, PlannerError> {
+impl RelationLowering<'_> {
+    pub fn unnest(&mut self, node: &UnnestNode) -> Result<PendingRelation, PlannerError> {
         let mut rel = self.plan(&node.input)?;
         // Stop carrying columns for late rows, or a late row would be written once per item.
         rel.carry = None;
@@ -21,7 +21,7 @@ impl Lowering<'_> {
         let (outer, numbered, changelog) = (node.outer, node.numbered, rel.changelog);
         let kind = OperatorKind::Unnest(Unnest { column, outer, numbered, changelog });
         let port = self.graph.add(kind, vec![rel.ports], schema.clone(), changelog);
-        let mut out = Rel::of(vec![port], schema, changelog);
+        let mut out = PendingRelation::of(vec![port], schema, changelog);
         out.roles[..column].copy_from_slice(&rel.roles[..column]);
         out.windowing = rel.windowing;
         out.inserts = rel.inserts;

@@ -1,8 +1,8 @@
 //! Lowers literal rows: `VALUES`, and a SELECT without FROM. A source generates row numbers, and each column is
 //! computed from the number.
 
-use super::rel::Rel;
-use super::{Lowering, expr, fields};
+use super::rel::PendingRelation;
+use super::{RelationLowering, expr, fields};
 use crate::text::error::PlannerError;
 use datafusion_common::DFSchema;
 use datafusion_expr::Values;
@@ -17,9 +17,9 @@ pub const TABLE: &str = "(VALUES)";
 
 const INT: DataType = DataType::Int64;
 
-impl Lowering<'_> {
+impl RelationLowering<'_> {
     /// A source of `rows` rows, numbered from 0, with no visible column.
-    pub fn numbered_rows(&mut self, rows: u64) -> Rel {
+    pub fn numbered_rows(&mut self, rows: u64) -> PendingRelation {
         let number = Schema::new(vec![Field::new("number", INT, false)]);
         let source = Source {
             table: TABLE.into(),
@@ -36,13 +36,13 @@ impl Lowering<'_> {
             watermark: None,
         };
         let port = self.graph.add(OperatorKind::Source(source), vec![], number.clone(), false);
-        let mut rel = Rel::of(vec![port], number, false);
+        let mut rel = PendingRelation::of(vec![port], number, false);
         rel.columns.clear();
         rel.names.clear();
         rel
     }
 
-    pub fn values(&mut self, values: &Values) -> Result<Rel, PlannerError> {
+    pub fn values(&mut self, values: &Values) -> Result<PendingRelation, PlannerError> {
         let (names, nothing) = (fields(&values.schema), DFSchema::empty());
         let mut rel = self.numbered_rows(values.values.len() as u64);
         for (column, field) in names.iter().enumerate() {

@@ -1,8 +1,8 @@
 //! Lowers window TVFs to a pending window assignment, which a following GROUP BY may absorb.
 
-use super::rel::{Assign, Rel};
-use super::roles::{Role, Windowing};
-use super::{Lowering, fields};
+use super::rel::{PendingWindowAssign, PendingRelation};
+use super::roles::{ColumnTimeRole, RelationWindowing};
+use super::{RelationLowering, fields};
 use crate::logical::nodes::{TimeAttribute, WindowTvf};
 use crate::lower::graph::columns::column_of;
 use crate::text::diagnose::datafusion;
@@ -10,15 +10,15 @@ use crate::text::error::PlannerError;
 use ef_proto::expr::Expr;
 use ef_proto::plan::TimeDomain;
 
-impl Lowering<'_> {
-    pub fn window(&mut self, tvf: &WindowTvf) -> Result<Rel, PlannerError> {
+impl RelationLowering<'_> {
+    pub fn window(&mut self, tvf: &WindowTvf) -> Result<PendingRelation, PlannerError> {
         let name = tvf.window.name();
         let mut rel = self.final_rows(&tvf.input, name, tvf.span)?;
         let column = tvf.time_index().map_err(datafusion)?;
         let role = rel.role(column);
         // Windows over processing-time windows also close by processing time.
         let processing = matches!(tvf.time, TimeAttribute::Processing(_))
-            || role == Role::WindowTime && rel.windowing.as_ref().is_some_and(|windowing| windowing.processing);
+            || role == ColumnTimeRole::WindowTime && rel.windowing.as_ref().is_some_and(|windowing| windowing.processing);
         if !processing && !role.is_time() {
             let time = tvf.time.column();
             return Err(PlannerError::new(format!("{name}: `{}` is not a time attribute here", time.name), tvf.span).hint(
@@ -27,7 +27,7 @@ impl Lowering<'_> {
         }
         // Time and keys must be columns of the base; the window columns of an earlier TVF become ordinary ones.
         let partition_by = tvf.partition_indices().map_err(datafusion)?;
-        let plain = |rel: &Rel, column: &usize| column_of(&rel.columns[*column]).is_some();
+        let plain = |rel: &PendingRelation, column: &usize| column_of(&rel.columns[*column]).is_some();
         if rel.assign.is_some() || !plain(&rel, &column) || !partition_by.iter().all(|key| plain(&rel, key)) {
             rel.make(&mut self.graph)?;
         }
@@ -35,20 +35,20 @@ impl Lowering<'_> {
         let time = if processing { TimeDomain::Processing } else { TimeDomain::Event { column: in_base(column) } };
         let partition_by = partition_by.into_iter().map(in_base).collect();
         for role in &mut rel.roles {
-            if matches!(role, Role::Start | Role::End | Role::WindowTime) {
-                *role = Role::Plain;
+            if matches!(role, ColumnTimeRole::Start | ColumnTimeRole::End | ColumnTimeRole::WindowTime) {
+                *role = ColumnTimeRole::Plain;
             }
         }
         let names = fields(&tvf.schema);
-        for (field, role) in names[names.len() - 3..].iter().zip([Role::Start, Role::End, Role::WindowTime]) {
+        for (field, role) in names[names.len() - 3..].iter().zip([ColumnTimeRole::Start, ColumnTimeRole::End, ColumnTimeRole::WindowTime]) {
             rel.columns.push(Expr::column(rel.base.len(), field.ty.clone()));
             rel.base.fields.push(field.clone());
             rel.roles.push(role);
         }
         rel.names = names;
-        rel.windowing = Some(Windowing { window: tvf.window.clone(), processing, zone: tvf.zone.clone() });
+        rel.windowing = Some(RelationWindowing { window: tvf.window.clone(), processing, zone: tvf.zone.clone() });
         let (window, zone) = (tvf.window.clone(), tvf.zone.clone());
-        rel.assign = Some(Assign { window, time, zone, partition_by, shared: vec![] });
+        rel.assign = Some(PendingWindowAssign { window, time, zone, partition_by, shared: vec![] });
         Ok(rel)
     }
 }

@@ -5,10 +5,10 @@
 //! keys, standard output). An operator that only follows its input has as many subtasks as its input. A changelog is
 //! never distributed round robin, so that the updates of a key keep their order.
 
-use super::config::Settings;
-use super::graph::{Graph, Node, NodeId, Port, id, phases, upsert};
+use super::config::PlannerSettings;
+use super::graph::{OperatorGraph, GraphNode, NodeId, OutputPort, id, phases, upsert};
 use super::relation::values::TABLE;
-use crate::text::error::{PlannerError, Span};
+use crate::text::error::{PlannerError, SqlSpan};
 use ef_proto::connector::{SinkConnector, SourceConnector};
 use ef_proto::ids::OperatorId;
 use ef_proto::placement::PlacementConstraint;
@@ -18,14 +18,14 @@ use std::collections::BTreeMap;
 /// Returns the operators in topological order, and the edges between them. `ids` and `constraints` have one entry per
 /// node. `overrides` sets the parallelism of individual operators; an impossible override is an error.
 pub fn spread(
-    graph: &Graph,
+    graph: &OperatorGraph,
     ids: &[OperatorId],
     constraints: &[PlacementConstraint],
-    settings: &Settings,
+    settings: &PlannerSettings,
     overrides: &BTreeMap<OperatorId, u32>,
 ) -> Result<(Vec<PlanOperator>, Vec<PlanEdge>), PlannerError> {
     let (operators, edges, subtasks, shared) = (vec![], vec![], vec![], shared(graph));
-    let mut spread = Spread { graph, ids, constraints, settings, overrides, operators, edges, subtasks, shared };
+    let mut spread = ParallelPlanBuilder { graph, ids, constraints, settings, overrides, operators, edges, subtasks, shared };
     spread.check_known()?;
     for node in 0..graph.nodes.len() {
         spread.node(NodeId(node))?;
@@ -33,11 +33,11 @@ pub fn spread(
     Ok((spread.operators, spread.edges))
 }
 
-struct Spread<'a> {
-    graph: &'a Graph,
+struct ParallelPlanBuilder<'a> {
+    graph: &'a OperatorGraph,
     ids: &'a [OperatorId],
     constraints: &'a [PlacementConstraint],
-    settings: &'a Settings,
+    settings: &'a PlannerSettings,
     overrides: &'a BTreeMap<OperatorId, u32>,
     operators: Vec<PlanOperator>,
     edges: Vec<PlanEdge>,
@@ -49,7 +49,7 @@ struct Spread<'a> {
 
 /// Finds the nodes that only feed the broadcast side of a join. They run as one subtask each, which keeps the rows in
 /// order, so that the last row of a key wins.
-fn shared(graph: &Graph) -> Vec<bool> {
+fn shared(graph: &OperatorGraph) -> Vec<bool> {
     let mut found = vec![None; graph.nodes.len()];
     for (index, node) in graph.nodes.iter().enumerate().rev() {
         let is_shared = found[index] == Some(true);
@@ -63,7 +63,7 @@ fn shared(graph: &Graph) -> Vec<bool> {
     found.into_iter().map(|shared| shared == Some(true)).collect()
 }
 
-impl Spread<'_> {
+impl ParallelPlanBuilder<'_> {
     fn node(&mut self, NodeId(index): NodeId) -> Result<(), PlannerError> {
         let graph = self.graph;
         let node = &graph.nodes[index];
@@ -100,7 +100,7 @@ impl Spread<'_> {
     }
 
     /// Whether the sink's only input is already partitioned by the sink's keys, so that no exchange is needed.
-    fn stays(&self, sink: &Node, keys: &[usize], parallelism: u32) -> bool {
+    fn stays(&self, sink: &GraphNode, keys: &[usize], parallelism: u32) -> bool {
         let [port] = sink.inputs[0].as_slice() else { return false };
         let unmoved = |node: &NodeId| self.subtasks[node.0] == parallelism;
         match upsert::origins(self.graph, *port).unwrap_or_default().as_slice() {
@@ -135,7 +135,7 @@ impl Spread<'_> {
         };
         let name = node.label();
         let message = format!("operator {name} ({id}) cannot have a parallelism of {wanted}: {why}");
-        Err(PlannerError::new(message, Span::UNKNOWN).hint(format!("accepted: {accepted}")))
+        Err(PlannerError::new(message, SqlSpan::UNKNOWN).hint(format!("accepted: {accepted}")))
     }
 
     /// Checks that each override refers to an operator whose parallelism can be set.
@@ -147,19 +147,19 @@ impl Spread<'_> {
             let name = node.label();
             let message = format!("operator {id} is the local phase of {name}, and has as many subtasks as its input");
             return Err(
-                PlannerError::new(message, Span::UNKNOWN).hint(format!("accepted: {owner} itself, or its input"))
+                PlannerError::new(message, SqlSpan::UNKNOWN).hint(format!("accepted: {owner} itself, or its input"))
             );
         }
         let known: Vec<String> = nodes().map(|(node, id)| format!("{id} {}", node.label())).collect();
-        Err(PlannerError::new(format!("operator {id} does not exist"), Span::UNKNOWN)
+        Err(PlannerError::new(format!("operator {id} does not exist"), SqlSpan::UNKNOWN)
             .hint(format!("there are: {}", known.join(", "))))
     }
 
-    fn is_changelog(&self, port: Port) -> bool {
+    fn is_changelog(&self, port: OutputPort) -> bool {
         self.graph.nodes[port.node.0].changelog && port.output == EdgeOutput::Main
     }
 
-    fn connect(&mut self, port: Port, to: OperatorId, input: usize, parallelism: u32, rows: &InputDistribution) {
+    fn connect(&mut self, port: OutputPort, to: OperatorId, input: usize, parallelism: u32, rows: &InputDistribution) {
         let changelog = self.is_changelog(port);
         let exchange = exchange(self.subtasks[port.node.0], parallelism, rows, changelog);
         self.edges.push(PlanEdge { from: self.ids[port.node.0], output: port.output, to, input, exchange, changelog });
@@ -167,7 +167,7 @@ impl Spread<'_> {
 
     /// Splits a window aggregate into a local phase in the input's subtasks and a global phase partitioned by key.
     fn two_phases(&mut self, index: usize, aggregate: &WindowAggregate, fed: u32, parallelism: u32) {
-        let (id, node): (OperatorId, &Node) = (self.ids[index], &self.graph.nodes[index]);
+        let (id, node): (OperatorId, &GraphNode) = (self.ids[index], &self.graph.nodes[index]);
         let (kind, schema, global) = phases::split(aggregate, &node.schema, AggregationPhase::Local);
         let local = local_phase(id);
         let constraint = self.constraints[index].clone();

@@ -1,11 +1,11 @@
 //! Tests jobs divided among tiers: what runs where, that the parts fit together, and what is rejected.
 
 use super::*;
-use crate::contract::options::Cut;
-use crate::replace::bridges::Bridge;
+use crate::contract::options::JobPartSpec;
+use crate::replace::bridges::PlannedBridge;
 use crate::tests::AnyModel;
 use crate::text::error::PlannerError;
-use crate::{Planned, plan_part};
+use crate::{PlannedJob, plan_part};
 use ef_proto::connector::{BridgeSinkOptions, SinkConnector, SourceConnector, UplinkOptions};
 use ef_proto::placement::Tier;
 use ef_proto::plan::{PlanOperator, Plan, Sink};
@@ -20,9 +20,9 @@ pub const PLACES: [(Tier, &str, &str); 5] = [
     (Tier::Cloud, "", ""),
 ];
 
-pub fn part_of(sql: &str, tiers: &[Tier], (here, site, plant): (Tier, &str, &str)) -> Result<Planned, PlannerError> {
+pub fn part_of(sql: &str, tiers: &[Tier], (here, site, plant): (Tier, &str, &str)) -> Result<PlannedJob, PlannerError> {
     let labels = BTreeMap::from([("plant".to_string(), plant.to_string())]);
-    let cut = Cut {
+    let cut = JobPartSpec {
         job: "j1".into(),
         tiers: tiers.to_vec(),
         here,
@@ -73,13 +73,13 @@ fn bridge(op: &PlanOperator) -> Option<(bool, &str, String)> {
 /// None if it is rejected.
 #[track_caller]
 fn fits_together(sql: &str) -> Option<bool> {
-    let parts: Vec<Result<Planned, PlannerError>> = PLACES.iter().map(|place| part_of(sql, &TIERS, *place)).collect();
+    let parts: Vec<Result<PlannedJob, PlannerError>> = PLACES.iter().map(|place| part_of(sql, &TIERS, *place)).collect();
     if let Err(error) = &parts[0] {
         assert!(!error.to_string().contains("nternal error"), "{error}\n{sql}");
         assert!(parts.iter().all(|part| part.as_ref().err() == Some(error)), "places disagree: {error}\n{sql}");
         return None;
     }
-    let parts: Vec<Planned> = parts.into_iter().map(|part| part.expect("as at the first place")).collect();
+    let parts: Vec<PlannedJob> = parts.into_iter().map(|part| part.expect("as at the first place")).collect();
     let vars = BTreeMap::from([("input".to_string(), "in".to_string()), ("output".to_string(), "out".to_string())]);
     let options = PlanOptions { name: "test".into(), ..PlanOptions::default() };
     let whole = plan(sql, &vars, options, &AnyModel).expect("its parts can be planned");
@@ -270,7 +270,7 @@ fn bridge_names_the_sites_that_its_rows_come_from() {
         let [g, h] = selectors.map(|selector| format!("{GATEWAY}, 'site.selector' = 'plant={selector}'"));
         let sql = table("g", &g) + &table("h", &h) + "SELECT k FROM g UNION ALL SELECT k FROM h;";
         let planned = part_of(&sql, &TIERS, PLACES[4]).expect("it is planned");
-        let place = |bridge: &Bridge| bridge.place.to_string();
+        let place = |bridge: &PlannedBridge| bridge.place.to_string();
         let ids: Vec<_> = planned.bridges.keys().copied().collect();
         (ids, planned.bridges.values().map(place).collect::<BTreeSet<_>>())
     };
@@ -389,7 +389,7 @@ fn site_has_one_subtask_unless_sql_sets_more() {
     let query = table("g", GATEWAY) + &written("o", GATEWAY) + "INSERT INTO o SELECT k, v FROM g; SELECT k FROM g;";
     let widths = |set: &str, overrides: BTreeMap<_, _>| {
         [PLACES[0], PLACES[4]].map(|(here, site, _)| {
-            let cut = Cut {
+            let cut = JobPartSpec {
                 job: "j".into(),
                 tiers: TIERS.into(),
                 here,

@@ -1,7 +1,7 @@
 //! Tests which operators of a new revision inherit state from the previous one, and which parts of it.
 
 use super::*;
-use crate::{Planned, heirs, plan_part};
+use crate::{PlannedJob, heirs, plan_part};
 use ef_proto::ids::OperatorId;
 use ef_proto::plan::{StateInheritance, Plan};
 use rand::rngs::SmallRng;
@@ -17,7 +17,7 @@ CREATE TABLE others (press STRING, a DOUBLE, b DOUBLE, c DOUBLE) WITH ('connecto
 CREATE TABLE latest (press STRING, line INT, a DOUBLE, PRIMARY KEY (press) NOT ENFORCED) WITH ('connector' = 'blackhole');
 ";
 
-fn planned_text(sql: &str) -> Planned {
+fn planned_text(sql: &str) -> PlannedJob {
     let sql = format!("{TABLES}{sql}");
     let options = PlanOptions { name: "test".into(), ..PlanOptions::default() };
     plan_part(&sql, &BTreeMap::new(), options, &NoModels).unwrap_or_else(|error| panic!("{error}\n{sql}"))
@@ -220,7 +220,7 @@ fn consumer_of_updates_keeps_state_only_with_its_producer() {
 
 /// The parameters of a generated query, for comparing two revisions.
 #[derive(Clone, Debug, PartialEq)]
-struct Said {
+struct RandomQuerySpec {
     calls: Vec<&'static str>,
     tables: Vec<&'static str>,
     filter: u32,
@@ -228,8 +228,8 @@ struct Said {
     seconds: u32,
 }
 
-impl Said {
-    fn any(rng: &mut SmallRng) -> Said {
+impl RandomQuerySpec {
+    fn any(rng: &mut SmallRng) -> RandomQuerySpec {
         let calls = ["COUNT(*)", "SUM(parts)", "AVG(temperature)", "MAX(parts)", "COUNT(DISTINCT line)"];
         let mut some = |of: &[&'static str]| {
             let mut taken: Vec<&'static str> = of.iter().copied().filter(|_| rng.random_bool(0.5)).collect();
@@ -244,7 +244,7 @@ impl Said {
         let (calls, tables) = (some(&calls), some(&["oslo", "bergen", "molde"]));
         let key = if rng.random_bool(0.8) { "press" } else { "CAST(line AS STRING)" };
         let seconds = if rng.random_bool(0.8) { 10 } else { 20 };
-        Said { calls, tables, filter: rng.random_range(0..3), key, seconds }
+        RandomQuerySpec { calls, tables, filter: rng.random_range(0..3), key, seconds }
     }
 
     fn sql(&self) -> String {
@@ -261,10 +261,10 @@ fn random_changes_keep_what_both_revisions_share() {
     let mut goes_on = 0;
     for seed in 0..60 {
         let mut rng = SmallRng::seed_from_u64(seed);
-        let (old, mut new) = (Said::any(&mut rng), Said::any(&mut rng));
+        let (old, mut new) = (RandomQuerySpec::any(&mut rng), RandomQuerySpec::any(&mut rng));
         // Most changes are small ones.
         if rng.random_bool(0.5) {
-            new = Said { key: old.key, seconds: old.seconds, ..new };
+            new = RandomQuerySpec { key: old.key, seconds: old.seconds, ..new };
         }
         let among = |some: &[&'static str], others: &[&'static str]| -> Vec<&'static str> {
             some.iter().copied().filter(|call| others.contains(call)).collect()
@@ -279,7 +279,7 @@ fn random_changes_keep_what_both_revisions_share() {
             names.sort_unstable();
             names.join(", ")
         };
-        let is_same = |a: &Said, b: &Said| {
+        let is_same = |a: &RandomQuerySpec, b: &RandomQuerySpec| {
             let tables = sorted(a.tables.clone()) == sorted(b.tables.clone());
             tables && (&a.calls, a.filter, a.key, a.seconds) == (&b.calls, b.filter, b.key, b.seconds)
         };

@@ -2,7 +2,7 @@
 //! their queries.
 
 use super::is_golden;
-use crate::contract::edition::Edition;
+use crate::contract::edition::PlannerEdition;
 use crate::contract::options::PlanOptions;
 use crate::plan;
 use crate::tests::{AnyModel, planned};
@@ -37,7 +37,7 @@ fn text() -> String {
 
 impl Sample<'_> {
     /// The operators whose state is not found in this edition, or why it has no plan.
-    fn lost(&self, edition: Edition) -> Option<String> {
+    fn lost(&self, edition: PlannerEdition) -> Option<String> {
         let options = PlanOptions { name: "test".into(), edition, ..PlanOptions::default() };
         let sql = format!("{}\n{};", self.tables, self.query);
         let plan = match plan(&sql, &BTreeMap::new(), options, &AnyModel) {
@@ -56,7 +56,7 @@ impl Sample<'_> {
 fn ids_of_the_first_edition_never_change() {
     let text = text();
     let samples = samples(&text).into_iter().filter(|sample| sample.mark != "newer");
-    let wrong: Vec<String> = samples.filter_map(|sample| sample.lost(Edition::First)).collect();
+    let wrong: Vec<String> = samples.filter_map(|sample| sample.lost(PlannerEdition::First)).collect();
     assert!(wrong.is_empty(), "{} lose their state:\n{}", wrong.len(), wrong.join("\n"));
 }
 
@@ -64,7 +64,7 @@ fn ids_of_the_first_edition_never_change() {
 fn newest_edition_keeps_the_ids_of_all_that_it_does_not_correct() {
     let text = text();
     for sample in samples(&text) {
-        let lost = sample.lost(Edition::default());
+        let lost = sample.lost(PlannerEdition::default());
         assert_eq!(lost.is_some(), sample.mark == "corrected", "{}: {lost:?}", sample.query);
     }
 }

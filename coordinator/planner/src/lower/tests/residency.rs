@@ -2,7 +2,7 @@
 
 use super::cut::{PLACES, TIERS, part_of};
 use super::*;
-use crate::contract::options::Cut;
+use crate::contract::options::JobPartSpec;
 use crate::plan_part;
 use crate::tests::AnyModel;
 use crate::text::error::PlannerError;
@@ -203,7 +203,7 @@ fn residency_of_missing_column_is_refused() {
 fn only_counts_leave_as_partial_results() {
     let refused = |select: &str, having: &str| {
         let (here, site, labels) = (Tier::Cloud, String::new(), BTreeMap::new());
-        let cut = Cut {
+        let cut = JobPartSpec {
             job: "j1".into(),
             tiers: TIERS.into(),
             here,

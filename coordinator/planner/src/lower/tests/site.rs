@@ -2,7 +2,7 @@
 
 use super::cut::{GATEWAY, PLACES, TIERS, halves, part_of, table};
 use super::*;
-use crate::contract::options::Cut;
+use crate::contract::options::JobPartSpec;
 use crate::tests::AnyModel;
 use ef_proto::placement::Tier;
 use ef_proto::plan::Plan;
@@ -31,7 +31,7 @@ fn windows_by_the_site_run_there_under_ids_that_do_not_name_it() {
 fn without_sites_it_is_the_coordinators_own() {
     let sql = named("") + "SELECT site FROM g;";
     assert!(text(&planned(&sql, 1)).contains("''"), "{}", text(&planned(&sql, 1)));
-    let cut = Cut {
+    let cut = JobPartSpec {
         job: "j".into(),
         tiers: vec![Tier::Cloud],
         here: Tier::Cloud,

@@ -2,7 +2,7 @@
 
 use super::cut::{GATEWAY, KEYED, table, written};
 use super::*;
-use crate::contract::options::Cut;
+use crate::contract::options::JobPartSpec;
 use crate::plan_part;
 use crate::tests::AnyModel;
 use ef_proto::connector::{SinkConnector, SourceConnector};
@@ -15,7 +15,7 @@ fn halves(sql: &str, slices: bool) -> [Plan; 2] {
     [(Tier::Gateway, "a/line"), (Tier::Cloud, "")].map(|(here, site)| {
         let labels = BTreeMap::from([("plant".to_string(), "a".to_string())]);
         let tiers = vec![Tier::Gateway, Tier::Cloud];
-        let cut = Some(Cut {
+        let cut = Some(JobPartSpec {
             job: "j1".into(),
             tiers,
             here,

@@ -2,14 +2,14 @@
 //! the call itself.
 
 pub mod compose;
-pub mod figure;
+pub mod time_series;
 
 use super::similar;
-use crate::contract::edition::{Edition, since};
+use crate::contract::edition::{PlannerEdition, since};
 use crate::functions::LIBRARY;
 use crate::functions::names::{known_names, theirs_by_flink_name};
-use crate::logical::opaque::{self, Form as Opaque};
-use crate::logical::udf::{self, Functions};
+use crate::logical::opaque::{self, OpaqueOperation as Opaque};
+use crate::logical::udf::{self, UserFunctionMap};
 use crate::text::build::{arguments, binary, call, cast, is_literal, literal_number, nested, number, string, unit};
 use crate::text::error::{PlannerError, near};
 use crate::text::token::{span, unsupported};
@@ -30,7 +30,7 @@ use ef_proto::schema::{DataType, TimestampUnit};
 const INT_MIN: i64 = 2_147_483_648;
 
 /// Rewrites an expression whose children have already been rewritten.
-pub fn after(expr: &mut Expr, own: &Functions) -> Result<(), PlannerError> {
+pub fn after(expr: &mut Expr, own: &UserFunctionMap) -> Result<(), PlannerError> {
     let at = expr.span();
     let named = |name: &str| Ident::with_span(at, name);
     let core = |builtin: Builtin, args: Vec<Expr>| call(named(builtin.name()), args);
@@ -47,7 +47,7 @@ pub fn after(expr: &mut Expr, own: &Functions) -> Result<(), PlannerError> {
             }
         }
         Expr::UnaryOp { op: UnaryOperator::Minus, expr: number }
-            if literal_number(number) == Some(INT_MIN) && since(Edition::Second) =>
+            if literal_number(number) == Some(INT_MIN) && since(PlannerEdition::Second) =>
         {
             cast(expr.clone(), &DataType::Int32)
         }
@@ -103,7 +103,7 @@ pub fn after(expr: &mut Expr, own: &Functions) -> Result<(), PlannerError> {
         Expr::BinaryOp { left, op: BinaryOperator::Eq, right }
             if let (Expr::Tuple(one), Expr::Tuple(other)) = (left.as_ref(), right.as_ref())
                 && one.len() == other.len()
-                && since(Edition::Second) =>
+                && since(PlannerEdition::Second) =>
         {
             let mut equal = one.iter().zip(other).map(|(one, other)| binary(one, BinaryOperator::Eq, other));
             let Some(first) = equal.next() else { return Ok(()) };
@@ -166,7 +166,7 @@ pub fn nulls_are_least(by: &mut OrderByExpr) {
 pub fn position(by: &mut OrderByExpr) {
     if let Expr::Cast { expr, .. } = &by.expr
         && let Expr::Value(ValueWithSpan { value: Value::Number(..), .. }) = expr.as_ref()
-        && since(Edition::Second)
+        && since(PlannerEdition::Second)
     {
         by.expr = expr.as_ref().clone();
     }
@@ -294,7 +294,7 @@ fn digest(at: TokenSpan, hash: &str, text: &Expr) -> Expr {
 }
 
 /// Resolves the name of a call whose arguments are already rewritten. None: the call was changed in place.
-fn function_call(function: &mut Function, at: TokenSpan, own: &Functions) -> Result<Option<Expr>, PlannerError> {
+fn function_call(function: &mut Function, at: TokenSpan, own: &UserFunctionMap) -> Result<Option<Expr>, PlannerError> {
     let written = function.name.to_string();
     let name = written.to_uppercase();
     let args = if function.args == FunctionArguments::None { Some(vec![]) } else { arguments(function) };
@@ -316,7 +316,7 @@ fn function_call(function: &mut Function, at: TokenSpan, own: &Functions) -> Res
         return Ok(None);
     }
     if let Some(measure) = TimeSeriesFunction::by_sql(&name) {
-        return figure::rewritten(measure, function, at).map(Some);
+        return time_series::rewritten(measure, function, at).map(Some);
     }
     if let Some(args) = &args
         && let Some(made) = compose::rewritten(&name, args, at, &|name, value| renamed(function, name, value, at, own))?
@@ -382,9 +382,9 @@ fn function_call(function: &mut Function, at: TokenSpan, own: &Functions) -> Res
             let wall = call(named(Builtin::ToTimestamp.name()), vec![text.clone(), pattern.clone()]);
             core(Builtin::ToInstant, vec![wall, zone])
         }
-        ("NULLIF", [_, _]) if since(Edition::Second) => Some(opaque::call(&Opaque::NullIf, args.clone(), span(at))),
+        ("NULLIF", [_, _]) if since(PlannerEdition::Second) => Some(opaque::call(&Opaque::NullIf, args.clone(), span(at))),
         ("NULLIF", [] | [_] | [_, _, _, ..]) => return wrong("NULLIF(value, value)"),
-        ("STARTSWITH", [_, _]) if since(Edition::Second) => {
+        ("STARTSWITH", [_, _]) if since(PlannerEdition::Second) => {
             Some(opaque::call(&Opaque::StartsWith, args.clone(), span(at)))
         }
         ("STARTSWITH", [] | [_] | [_, _, _, ..]) => return wrong("STARTSWITH(string, start)"),
@@ -478,7 +478,7 @@ fn function_call(function: &mut Function, at: TokenSpan, own: &Functions) -> Res
 pub const ADD_TIME: &str = "TIMESTAMPADD";
 
 /// The aggregate `name` of the value, with the FILTER, DISTINCT and OVER of `function`.
-fn renamed(function: &Function, name: &str, value: Expr, at: TokenSpan, own: &Functions) -> Result<Expr, PlannerError> {
+fn renamed(function: &Function, name: &str, value: Expr, at: TokenSpan, own: &UserFunctionMap) -> Result<Expr, PlannerError> {
     let mut aggregate = function.clone();
     aggregate.name = Ident::with_span(at, name).into();
     if let FunctionArguments::List(list) = &mut aggregate.args {

@@ -6,7 +6,7 @@ use super::super::{Config, Core, Effect, Event, ProposalId, RequestId};
 use crate::leader::SessionId;
 use crate::leader::mailbox::{Request, Response};
 use crate::meta::{Change, Command, Job, JobState, Part, Submitted, Text};
-use crate::planner::{self, Cut, ModelInspector, PlanOptions, VERSION};
+use crate::planner::{self, JobPartSpec, ModelInspector, PlanOptions, VERSION};
 use ef_proto::checkpoint::{StateSummary, Manifest, SubtaskState};
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::{DeploymentId, Epoch, Incarnation, JobId, OperatorId, SubtaskId, WorkerId};
@@ -102,7 +102,7 @@ pub struct Cluster {
     /// The plan that the next rescale or new revision yields.
     pub replan: Option<Plan>,
     /// How the last submitted SQL was to be split across tiers.
-    pub cut: Option<Cut>,
+    pub cut: Option<JobPartSpec>,
     sessions: u64,
     requests: u64,
 }
@@ -560,7 +560,7 @@ impl Worker {
 }
 
 /// The tier split of a job that has a table in the lowest available tier.
-fn part(cut: &Cut) -> Part {
+fn part(cut: &JobPartSpec) -> Part {
     let place =
         PlacementConstraint { tier: cut.tiers.first().copied().filter(|tier| *tier < cut.here), ..PlacementConstraint::default() };
     let places = Some(place).filter(|place| !place.is_any()).into_iter().collect();

@@ -1,12 +1,12 @@
 //! Fractional-second precisions that [`DataType`] cannot express: TIMESTAMP(0), which is formatted without a fraction,
 //! TIMESTAMP(2), and TIME(3), which has a fraction.
 
-use super::scope::{Lowered, Lowering};
-use crate::contract::edition::{Edition, since};
+use super::scope::{LoweredExprResult, ExprLowering};
+use crate::contract::edition::{PlannerEdition, since};
 use crate::logical::catalog::WHOLE_SECONDS;
-use crate::logical::opaque::{self, Form, Opaque};
+use crate::logical::opaque::{self, OpaqueOperation, OpaqueUdf};
 use crate::lower::graph::columns::text;
-use crate::text::error::Span;
+use crate::text::error::SqlSpan;
 use datafusion_expr::{Expr as DfExpr, ExprSchemable, Operator};
 use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue};
 use ef_proto::function::Builtin;
@@ -30,11 +30,11 @@ fn cut(time: Expr, unit: &str) -> Expr {
     Expr::call(Builtin::FloorTime.name(), vec![text(unit), time], ty)
 }
 
-impl Lowering<'_> {
+impl ExprLowering<'_> {
     /// The number of fractional digits, if it differs from that of the expression's [`DataType`].
     pub fn digits(&self, expr: &DfExpr) -> Option<u8> {
         let (was, is) = (self.declared_digits(expr), self.typed_digits(expr));
-        if was == is || since(Edition::Second) { is } else { was }
+        if was == is || since(PlannerEdition::Second) { is } else { was }
     }
 
     /// `Some(0)` if the expression is marked as a TIMESTAMP(0) column.
@@ -62,8 +62,8 @@ impl Lowering<'_> {
                 all(then.chain(case.else_expr.as_deref()).collect())
             }
             DfExpr::ScalarFunction(call) => match (opaque::of(&call.func), Builtin::by_name(call.func.name())) {
-                (Some(Opaque { form: Form::CastDigits { digits, .. }, .. }), _) => Some(*digits),
-                (Some(Opaque { form: Form::NullIf, .. }), _) => self.typed_digits(&call.args[0]),
+                (Some(OpaqueUdf { form: OpaqueOperation::CastDigits { digits, .. }, .. }), _) => Some(*digits),
+                (Some(OpaqueUdf { form: OpaqueOperation::NullIf, .. }), _) => self.typed_digits(&call.args[0]),
                 (_, Some(Builtin::FloorTime | Builtin::CeilTime)) => self.typed_digits(&call.args[1]),
                 (_, Some(Builtin::Greatest | Builtin::Least)) => all(call.args.iter().collect()),
                 _ if call.func.name() == "coalesce" => all(call.args.iter().collect()),
@@ -74,7 +74,7 @@ impl Lowering<'_> {
     }
 
     /// CAST to TIME(3). A cast to TIME cuts the fraction off, as TIME(0) in Flink; so the fraction is added again.
-    pub fn time_with_fraction(&self, input: &DfExpr, digits: u8, safe: bool, at: Span) -> Lowered {
+    pub fn time_with_fraction(&self, input: &DfExpr, digits: u8, safe: bool, at: SqlSpan) -> LoweredExprResult {
         let mut moment = self.expr(input)?;
         if moment.ty == DataType::String {
             moment = Expr::binary(BinaryOp::Concat, text("1970-01-01 "), moment, DataType::String);

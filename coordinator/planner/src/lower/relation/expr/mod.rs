@@ -10,11 +10,11 @@ pub mod period;
 pub mod scalar;
 pub mod scope;
 
-use crate::contract::edition::{Edition, since};
-use crate::logical::opaque::{self, Form, Opaque};
+use crate::contract::edition::{PlannerEdition, since};
+use crate::logical::opaque::{self, OpaqueOperation, OpaqueUdf};
 use crate::logical::udf;
 use crate::text::diagnose::span_of;
-use crate::text::error::{PlannerError, Span};
+use crate::text::error::{PlannerError, SqlSpan};
 use arrow_schema::DataType as Arrow;
 use datafusion_common::{Column, DFSchema, ScalarValue};
 use datafusion_expr::expr::{self as df, Alias};
@@ -23,11 +23,11 @@ use datafusion_expr::{Expr as DfExpr, ExprSchemable, Operator};
 use ef_proto::expr::{BinaryOp, DEPTH_MAX, Expr, ExprKind, LiteralValue, UnaryOp};
 use ef_proto::function::Builtin;
 use ef_proto::schema::DataType;
-use scope::{Lowered, Lowering};
+use scope::{LoweredExprResult, ExprLowering};
 
 /// Lowers `expr` over a plan node's output `schema`; columns become positions in it.
-pub fn lower(expr: &DfExpr, schema: &DFSchema) -> Lowered {
-    let lowered = Lowering { schema }.expr(expr)?;
+pub fn lower(expr: &DfExpr, schema: &DFSchema) -> LoweredExprResult {
+    let lowered = ExprLowering { schema }.expr(expr)?;
     match lowered.depth() {
         depth if depth > DEPTH_MAX => {
             let what = format!("the expression nests {depth} deep, expected at most {DEPTH_MAX}");
@@ -62,13 +62,13 @@ pub fn is_cheap(expr: &Expr) -> bool {
     }
 }
 
-impl Lowering<'_> {
-    fn expr(&self, expr: &DfExpr) -> Lowered {
+impl ExprLowering<'_> {
+    fn expr(&self, expr: &DfExpr) -> LoweredExprResult {
         match expr {
             DfExpr::Alias(Alias { expr, .. }) => self.expr(expr),
             DfExpr::Column(column) => self.column(column),
             DfExpr::Literal(value, _) => {
-                scalar::literal(value).map_err(|error| PlannerError::new(error, Span::UNKNOWN))
+                scalar::literal(value).map_err(|error| PlannerError::new(error, SqlSpan::UNKNOWN))
             }
             DfExpr::BinaryExpr(binary) => self.binary(expr, binary),
             DfExpr::Not(input) => {
@@ -100,13 +100,13 @@ impl Lowering<'_> {
         }
     }
 
-    fn column(&self, column: &Column) -> Lowered {
+    fn column(&self, column: &Column) -> LoweredExprResult {
         let index = self
             .schema
             .index_of_column(column)
-            .map_err(|_| PlannerError::new(format!("column `{}` does not exist", column.flat_name()), Span::UNKNOWN))?;
+            .map_err(|_| PlannerError::new(format!("column `{}` does not exist", column.flat_name()), SqlSpan::UNKNOWN))?;
         let arrow = self.schema.field(index).data_type();
-        Ok(Expr::column(index, closed(arrow, &column.name, Span::UNKNOWN)?))
+        Ok(Expr::column(index, closed(arrow, &column.name, SqlSpan::UNKNOWN)?))
     }
 
     /// The expression's type from DataFusion as a [`DataType`].
@@ -117,19 +117,19 @@ impl Lowering<'_> {
         closed(&arrow, &expr.to_string(), span_of(expr))
     }
 
-    fn unary(&self, op: UnaryOp, input: &DfExpr) -> Lowered {
+    fn unary(&self, op: UnaryOp, input: &DfExpr) -> LoweredExprResult {
         let input = self.expr(input)?;
         let boolean = !matches!(op, UnaryOp::IsNull | UnaryOp::IsNotNull);
         let input = if boolean { to_type(input, &DataType::Boolean) } else { input };
         Ok(Expr::unary(op, input, DataType::Boolean))
     }
 
-    fn coerced(&self, input: &DfExpr, arrow: &Arrow, safe: bool) -> Lowered {
+    fn coerced(&self, input: &DfExpr, arrow: &Arrow, safe: bool) -> LoweredExprResult {
         let ty = closed(arrow, &input.to_string(), span_of(input))?;
         self.cast(input, ty, safe, span_of(input))
     }
 
-    fn cast(&self, input: &DfExpr, ty: DataType, safe: bool, at: Span) -> Lowered {
+    fn cast(&self, input: &DfExpr, ty: DataType, safe: bool, at: SqlSpan) -> LoweredExprResult {
         let input = self.expr(input)?;
         if input.ty == ty || matches!(input.kind, ExprKind::Literal(LiteralValue::Null)) {
             return Ok(to_type(input, &ty));
@@ -140,7 +140,7 @@ impl Lowering<'_> {
         Ok(Expr { kind: ExprKind::Cast { input: Box::new(input), safe }, ty })
     }
 
-    fn binary(&self, whole: &DfExpr, binary: &df::BinaryExpr) -> Lowered {
+    fn binary(&self, whole: &DfExpr, binary: &df::BinaryExpr) -> LoweredExprResult {
         let (left, right) = (self.expr(&binary.left)?, self.expr(&binary.right)?);
         let op = match binary.op {
             Operator::Eq => BinaryOp::Eq,
@@ -191,8 +191,8 @@ impl Lowering<'_> {
         Ok(Expr::binary(op, left, right, ty))
     }
 
-    fn like(&self, function: &Opaque, input: &DfExpr, pattern: &DfExpr) -> Lowered {
-        let Form::Like { escape, case_insensitive } = function.form else { return Err(unsupported(input)) };
+    fn like(&self, function: &OpaqueUdf, input: &DfExpr, pattern: &DfExpr) -> LoweredExprResult {
+        let OpaqueOperation::Like { escape, case_insensitive } = function.form else { return Err(unsupported(input)) };
         let mut sides = [self.expr(input)?, self.expr(pattern)?];
         if sides.iter().any(|side| !matches!(side.ty, DataType::String | DataType::Null)) {
             let what = format!("LIKE takes (string, pattern), found ({}, {})", sides[0].ty, sides[1].ty);
@@ -204,7 +204,7 @@ impl Lowering<'_> {
         Ok(Expr { kind, ty: DataType::Boolean })
     }
 
-    fn starts_with(&self, text: &DfExpr, start: &DfExpr) -> Lowered {
+    fn starts_with(&self, text: &DfExpr, start: &DfExpr) -> LoweredExprResult {
         let args = [self.expr(text)?, self.expr(start)?];
         if let Some(other) = args.iter().find(|arg| !matches!(arg.ty, DataType::String | DataType::Null)) {
             let what = format!("STARTSWITH takes (string, start), found {}", other.ty);
@@ -215,11 +215,11 @@ impl Lowering<'_> {
     }
 
     /// Lowers NULLIF. `ty` is the type of `value` and of the result.
-    fn null_if(&self, value: &DfExpr, other: &DfExpr, ty: DataType) -> Lowered {
-        null_if(self.expr(value)?, self.expr(other)?, ty).map_err(|error| PlannerError::new(error, Span::UNKNOWN))
+    fn null_if(&self, value: &DfExpr, other: &DfExpr, ty: DataType) -> LoweredExprResult {
+        null_if(self.expr(value)?, self.expr(other)?, ty).map_err(|error| PlannerError::new(error, SqlSpan::UNKNOWN))
     }
 
-    fn between(&self, between: &df::Between) -> Lowered {
+    fn between(&self, between: &df::Between) -> LoweredExprResult {
         let bound = |bound: &DfExpr, op, df_op| {
             let (left, right) = alike(self.expr(&between.expr)?, self.expr(bound)?, &df_op)
                 .map_err(|error| PlannerError::new(error, span_of(bound)))?;
@@ -231,7 +231,7 @@ impl Lowering<'_> {
         Ok(if between.negated { not(inside) } else { inside })
     }
 
-    fn case(&self, whole: &DfExpr, case: &df::Case) -> Lowered {
+    fn case(&self, whole: &DfExpr, case: &df::Case) -> LoweredExprResult {
         let ty = self.ty(whole)?;
         let operand = case.expr.as_ref().map(|operand| self.expr(operand)).transpose()?;
         let mut branches = Vec::with_capacity(case.when_then_expr.len());
@@ -251,7 +251,7 @@ impl Lowering<'_> {
         Ok(Expr::case(branches, otherwise.transpose()?, ty))
     }
 
-    fn in_list(&self, list: &df::InList) -> Lowered {
+    fn in_list(&self, list: &df::InList) -> LoweredExprResult {
         let input = self.expr(&list.expr)?;
         let mut items = Vec::with_capacity(list.list.len());
         for item in &list.list {
@@ -261,16 +261,16 @@ impl Lowering<'_> {
         Ok(Expr { kind, ty: DataType::Boolean })
     }
 
-    fn call(&self, whole: &DfExpr, call: &df::ScalarFunction) -> Lowered {
+    fn call(&self, whole: &DfExpr, call: &df::ScalarFunction) -> LoweredExprResult {
         let name = call.func.name();
         let fail = |message: String| PlannerError::new(message, span_of(whole));
         if let Some(opaque) = opaque::of(&call.func) {
             let located = |error: PlannerError| error.or_at(opaque.span);
             return match (&opaque.form, call.args.as_slice()) {
-                (Form::CastDigits { to: DataType::Time, safe, digits }, [input]) => {
+                (OpaqueOperation::CastDigits { to: DataType::Time, safe, digits }, [input]) => {
                     self.time_with_fraction(input, *digits, *safe, opaque.span).map_err(located)
                 }
-                (Form::Cast { to, safe } | Form::CastDigits { to, safe, .. }, [input]) => {
+                (OpaqueOperation::Cast { to, safe } | OpaqueOperation::CastDigits { to, safe, .. }, [input]) => {
                     let cast = self.cast(input, to.clone(), *safe, opaque.span).map_err(located)?;
                     let Some(digits) = self.digits(input) else { return Ok(cast) };
                     Ok(match (self.ty(input)?, to) {
@@ -279,10 +279,10 @@ impl Lowering<'_> {
                         _ => cast,
                     })
                 }
-                (Form::Like { .. }, [input, pattern]) => self.like(opaque, input, pattern).map_err(located),
-                (Form::StartsWith, [text, start]) => self.starts_with(text, start).map_err(located),
-                (Form::Overlaps, [a, b, c, d]) => self.overlaps([a, b, c, d]).map_err(located),
-                (Form::NullIf, [value, other]) => self.null_if(value, other, self.ty(whole)?).map_err(located),
+                (OpaqueOperation::Like { .. }, [input, pattern]) => self.like(opaque, input, pattern).map_err(located),
+                (OpaqueOperation::StartsWith, [text, start]) => self.starts_with(text, start).map_err(located),
+                (OpaqueOperation::Overlaps, [a, b, c, d]) => self.overlaps([a, b, c, d]).map_err(located),
+                (OpaqueOperation::NullIf, [value, other]) => self.null_if(value, other, self.ty(whole)?).map_err(located),
                 _ => Err(fail(format!("{name} with {} arguments", call.args.len()))),
             };
         }
@@ -343,9 +343,9 @@ impl Lowering<'_> {
     }
 
     /// Lowers a field access: `row.field`, `row.field.field` or `map['key']`.
-    fn get_field(&self, args: &[DfExpr]) -> Lowered {
+    fn get_field(&self, args: &[DfExpr]) -> LoweredExprResult {
         let Some((input, path)) = args.split_first() else {
-            return Err(PlannerError::new("field access without a row", Span::UNKNOWN));
+            return Err(PlannerError::new("field access without a row", SqlSpan::UNKNOWN));
         };
         let mut value = self.expr(input)?;
         for step in path {
@@ -373,7 +373,7 @@ impl Lowering<'_> {
     }
 }
 
-fn closed(arrow: &Arrow, what: &str, span: Span) -> Result<DataType, PlannerError> {
+fn closed(arrow: &Arrow, what: &str, span: SqlSpan) -> Result<DataType, PlannerError> {
     DataType::from_arrow(arrow)
         .ok_or_else(|| PlannerError::new(format!("`{what}` has type {arrow}, which is not supported"), span))
 }
@@ -416,7 +416,7 @@ fn alike(left: Expr, right: Expr, op: &Operator) -> Result<(Expr, Expr), String>
     // Compared as doubles, because no decimal has the range of a double.
     if let (DataType::Decimal { .. }, DataType::Float32 | DataType::Float64)
     | (DataType::Float32 | DataType::Float64, DataType::Decimal { .. }) = (&left.ty, &right.ty)
-        && since(Edition::Second)
+        && since(PlannerEdition::Second)
     {
         return Ok((to_type(left, &DataType::Float64), to_type(right, &DataType::Float64)));
     }

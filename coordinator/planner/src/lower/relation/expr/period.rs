@@ -2,23 +2,23 @@
 //! its start, in whichever order they are written.
 
 use super::alike;
-use super::scope::{Lowered, Lowering};
-use crate::text::error::{PlannerError, Span};
+use super::scope::{LoweredExprResult, ExprLowering};
+use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_expr::{Expr as DfExpr, Operator};
 use ef_proto::expr::{BinaryOp, Expr};
 use ef_proto::schema::DataType;
 
 fn same_type(left: Expr, right: Expr, op: &Operator) -> Result<(Expr, Expr), PlannerError> {
-    alike(left, right, op).map_err(|error| PlannerError::new(error, Span::UNKNOWN))
+    alike(left, right, op).map_err(|error| PlannerError::new(error, SqlSpan::UNKNOWN))
 }
 
-fn compared(op: BinaryOp, df_op: Operator, left: Expr, right: Expr) -> Lowered {
+fn compared(op: BinaryOp, df_op: Operator, left: Expr, right: Expr) -> LoweredExprResult {
     let (left, right) = same_type(left, right, &df_op)?;
     Ok(Expr::binary(op, left, right, DataType::Boolean))
 }
 
-impl Lowering<'_> {
-    pub fn overlaps(&self, args: [&DfExpr; 4]) -> Lowered {
+impl ExprLowering<'_> {
+    pub fn overlaps(&self, args: [&DfExpr; 4]) -> LoweredExprResult {
         let (first, second) = (self.period(args[0], args[1])?, self.period(args[2], args[3])?);
         let one = compared(BinaryOp::GtEq, Operator::GtEq, first.1, second.0)?;
         let other = compared(BinaryOp::GtEq, Operator::GtEq, second.1, first.0)?;
@@ -31,7 +31,7 @@ impl Lowering<'_> {
         let moment =
             |ty: &DataType| ty.is_timestamp() || matches!(ty, DataType::Date | DataType::Time | DataType::Null);
         if !moment(&one.ty) || !moment(&other.ty) && other.ty != DataType::Interval {
-            let error = PlannerError::new(format!("a period from {} to {}", one.ty, other.ty), Span::UNKNOWN);
+            let error = PlannerError::new(format!("a period from {} to {}", one.ty, other.ty), SqlSpan::UNKNOWN);
             return Err(error.hint("accepted: (time, time), (time, INTERVAL '1' HOUR)"));
         }
         if other.ty == DataType::Interval {

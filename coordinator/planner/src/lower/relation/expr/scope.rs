@@ -4,8 +4,8 @@ use crate::text::error::PlannerError;
 use datafusion_common::DFSchema;
 use ef_proto::expr::Expr;
 
-pub struct Lowering<'a> {
+pub struct ExprLowering<'a> {
     pub schema: &'a DFSchema,
 }
 
-pub type Lowered = Result<Expr, PlannerError>;
+pub type LoweredExprResult = Result<Expr, PlannerError>;

@@ -9,7 +9,7 @@ const DAY_NANOS: i128 = 86_400_000 * NANOS;
 
 /// Bounds of the left time minus the right time, in ns.
 #[derive(Default)]
-struct Bounds {
+struct TimeDifferenceBounds {
     least: Option<i128>,
     most: Option<i128>,
 }
@@ -17,7 +17,7 @@ struct Bounds {
 /// The interval between the times of two rows that the conditions allow. `times`: the columns with event time; those of
 /// the right side begin at `width`.
 pub fn interval(conditions: &[Expr], times: &[usize], width: usize) -> Option<JoinInterval> {
-    let mut all: Vec<((usize, usize), Bounds)> = Vec::new();
+    let mut all: Vec<((usize, usize), TimeDifferenceBounds)> = Vec::new();
     conditions.iter().for_each(|condition| read(condition, times, width, &mut all));
     let found = all.into_iter().find_map(|(columns, bounds)| Some((columns, bounds.least?, bounds.most?)));
     let ((left, right), least, most) = found.filter(|(_, least, most)| least <= most)?;
@@ -31,7 +31,7 @@ pub fn interval(conditions: &[Expr], times: &[usize], width: usize) -> Option<Jo
     })
 }
 
-fn read(condition: &Expr, times: &[usize], width: usize, into: &mut Vec<((usize, usize), Bounds)>) {
+fn read(condition: &Expr, times: &[usize], width: usize, into: &mut Vec<((usize, usize), TimeDifferenceBounds)>) {
     let ExprKind::Binary { op, left, right } = &condition.kind else { return };
     if *op == BinaryOp::And {
         read(left, times, width, into);
@@ -53,7 +53,7 @@ fn read(condition: &Expr, times: &[usize], width: usize, into: &mut Vec<((usize,
         _ => return,
     };
     let at = into.iter().position(|(known, _)| *known == columns).unwrap_or_else(|| {
-        into.push((columns, Bounds::default()));
+        into.push((columns, TimeDifferenceBounds::default()));
         into.len() - 1
     });
     let bounds = &mut into[at].1;

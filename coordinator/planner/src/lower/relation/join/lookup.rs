@@ -5,14 +5,14 @@
 //! Which of the latter are used is known only at the end.
 
 use super::side;
-use crate::logical::catalog::{ColumnKind, Table};
+use crate::logical::catalog::{ColumnKind, CatalogTable};
 use crate::logical::lookup::LookupSource;
 use crate::lower::graph::columns::{below, column_of};
 use crate::lower::relation::expr::{self, to_type};
-use crate::lower::relation::rel::{Columns, Rel};
-use crate::lower::relation::{Lowering, fields};
+use crate::lower::relation::rel::{ProjectionBuilder, PendingRelation};
+use crate::lower::relation::{RelationLowering, fields};
 use crate::text::diagnose::datafusion;
-use crate::text::error::{PlannerError, Span};
+use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_common::{DFSchema, JoinType, NullEquality};
 use datafusion_expr::{Join, LogicalPlan, TableScan};
 use ef_proto::connector::lookup::{LookupConnector, LookupOptions};
@@ -24,8 +24,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The right side of a lookup join.
-pub struct Right {
-    table: Arc<Table>,
+pub struct LookupSide {
+    table: Arc<CatalogTable>,
     /// The output columns of the logical plan's node, as expressions over the table's physical columns.
     columns: Vec<Expr>,
     names: Vec<Field>,
@@ -34,10 +34,10 @@ pub struct Right {
 }
 
 /// The right side of a join if it is a lookup table, including filters and projections that the optimizer has put on top of it.
-pub fn right(plan: &LogicalPlan) -> Result<Option<Right>, PlannerError> {
+pub fn right(plan: &LogicalPlan) -> Result<Option<LookupSide>, PlannerError> {
     match plan {
         LogicalPlan::TableScan(scan) => match scan.source.downcast_ref::<LookupSource>() {
-            Some(source) => Right::scan(scan, &source.table).map(Some),
+            Some(source) => LookupSide::scan(scan, &source.table).map(Some),
             None => Ok(None),
         },
         LogicalPlan::SubqueryAlias(alias) => right(&alias.input),
@@ -59,8 +59,8 @@ pub fn right(plan: &LogicalPlan) -> Result<Option<Right>, PlannerError> {
     }
 }
 
-impl Right {
-    fn scan(scan: &TableScan, table: &Arc<Table>) -> Result<Right, PlannerError> {
+impl LookupSide {
+    fn scan(scan: &TableScan, table: &Arc<CatalogTable>) -> Result<LookupSide, PlannerError> {
         let physical = table.physical();
         let metadata = table.metadata().into_iter().map(|(field, _)| field);
         let readable = Schema::new(physical.fields.iter().cloned().chain(metadata).collect());
@@ -92,20 +92,20 @@ impl Right {
             });
             names.push(field.clone());
         }
-        Ok(Right { table: table.clone(), columns, names, filters: vec![] })
+        Ok(LookupSide { table: table.clone(), columns, names, filters: vec![] })
     }
 }
 
 /// An equality on a column of the lookup table, which can become part of the lookup key.
-struct Compared {
+struct KeyComparison {
     /// The index among the table's physical columns.
     column: usize,
     /// The value to compare with, of the column's type: a literal or an expression over the left side's output.
     value: Expr,
 }
 
-impl Lowering<'_> {
-    pub fn lookup_join(&mut self, join: &Join, right: Right) -> Result<Rel, PlannerError> {
+impl RelationLowering<'_> {
+    pub fn lookup_join(&mut self, join: &Join, right: LookupSide) -> Result<PendingRelation, PlannerError> {
         let span = side::span(join);
         let kind = match join.join_type {
             JoinType::Inner => JoinKind::Inner,
@@ -148,10 +148,10 @@ impl Lowering<'_> {
             PlannerError::new(format!("table `{}`: {what}", table.name), table.place_of("connector"))
         })?;
 
-        let mut read = Columns::of(&left);
+        let mut read = ProjectionBuilder::of(&left);
         let mut lookup_keys = Vec::with_capacity(chosen.len());
         for i in &chosen {
-            let Compared { column, value } = &compared[*i];
+            let KeyComparison { column, value } = &compared[*i];
             let field = physical.fields[*column].clone();
             let value = match &value.kind {
                 ExprKind::Literal(scalar) => LookupKeyValue::Constant(scalar.clone()),
@@ -202,7 +202,7 @@ impl Lowering<'_> {
         if !common.constraint.is_any() {
             self.places.insert(port.node, common.constraint);
         }
-        let mut out = Rel::of(vec![port], schema, false);
+        let mut out = PendingRelation::of(vec![port], schema, false);
         out.roles[..left.roles.len()].copy_from_slice(&left.roles);
         out.windowing = left.windowing;
         out.carry = left.carry;
@@ -215,7 +215,7 @@ impl Lowering<'_> {
 }
 
 /// Splits the join condition into equalities on the table's columns and the remaining conditions.
-fn comparisons(join: &Join, right: &Right, visible: usize) -> Result<(Vec<Compared>, Vec<Expr>), PlannerError> {
+fn comparisons(join: &Join, right: &LookupSide, visible: usize) -> Result<(Vec<KeyComparison>, Vec<Expr>), PlannerError> {
     let shifted = |expr: Expr| expr.map_columns(&|at| visible + at);
     let (mut compared, mut conjuncts) = (Vec::new(), Vec::new());
     for (l, r) in &join.on {
@@ -223,7 +223,7 @@ fn comparisons(join: &Join, right: &Right, visible: usize) -> Result<(Vec<Compar
         let r = expr::lower(r, join.right.schema())?.substitute(&right.columns);
         let value = to_type(value, &r.ty);
         match column_of(&r) {
-            Some(column) => compared.push(Compared { column, value }),
+            Some(column) => compared.push(KeyComparison { column, value }),
             None => conjuncts.push(Expr::binary(BinaryOp::Eq, value, shifted(r), DataType::Boolean)),
         }
     }
@@ -266,21 +266,21 @@ fn split(expr: Expr, into: &mut Vec<Expr>) {
 }
 
 /// Matches `column = 'constant'`, in either order.
-fn constant(expr: &Expr, visible: usize) -> Option<Compared> {
+fn constant(expr: &Expr, visible: usize) -> Option<KeyComparison> {
     let ExprKind::Binary { op: BinaryOp::Eq, left, right } = &expr.kind else { return None };
     [(left, right), (right, left)].into_iter().find_map(|(column, value)| {
         let at = column_of(column)?.checked_sub(visible)?;
         let ExprKind::Literal(scalar) = &value.kind else { return None };
         let fits = *scalar != LiteralValue::Null && value.ty == column.ty;
-        fits.then(|| Compared { column: at, value: value.as_ref().clone() })
+        fits.then(|| KeyComparison { column: at, value: value.as_ref().clone() })
     })
 }
 
 /// Selects the comparisons that form the connector's lookup key, in key order.
 fn keys(
     connector: &LookupConnector,
-    table: &Table,
-    compared: &[Compared],
+    table: &CatalogTable,
+    compared: &[KeyComparison],
     residual: &[Expr],
     visible: usize,
 ) -> Result<Vec<usize>, PlannerError> {
@@ -300,11 +300,11 @@ fn keys(
             "column `{name}` of table `{}` is {ty}, and is compared as {other}, so it cannot be used as a key",
             table.name
         );
-        Some(PlannerError::new(message, Span::UNKNOWN).hint(format!("accepted: CAST(… AS {ty}) = {name}")))
+        Some(PlannerError::new(message, SqlSpan::UNKNOWN).hint(format!("accepted: CAST(… AS {ty}) = {name}")))
     };
     if names.is_empty() {
         let message = format!("a lookup of table `{}` without an equality with one of its columns", table.name);
-        let error = PlannerError::new(message, Span::UNKNOWN).hint("accepted: ON o.device_id = d.id");
+        let error = PlannerError::new(message, SqlSpan::UNKNOWN).hint("accepted: ON o.device_id = d.id");
         return Err(cast(None).unwrap_or(error));
     }
     let literal = |at: usize| matches!(compared[at].value.kind, ExprKind::Literal(_));
@@ -316,7 +316,7 @@ fn keys(
     let wanted = connector.keys(&table.primary_key, &names, &joined).map_err(|missing| {
         let message =
             format!("`{missing}` is part of the key of table `{}`, and the join does not compare it", table.name);
-        let error = PlannerError::new(message, Span::UNKNOWN).hint(format!("accepted: … AND o.x = d.{missing}"));
+        let error = PlannerError::new(message, SqlSpan::UNKNOWN).hint(format!("accepted: … AND o.x = d.{missing}"));
         cast(Some(&missing)).unwrap_or(error)
     })?;
     let mut chosen = Vec::with_capacity(wanted.len());
@@ -324,7 +324,7 @@ fn keys(
         let at = physical.index_of(&name).expect("a connector takes only the table's columns");
         let ty = &physical.fields[at].ty;
         if !ty.has_text() {
-            return Err(PlannerError::new(format!("`{name}` is {ty}, which cannot be a key"), Span::UNKNOWN)
+            return Err(PlannerError::new(format!("`{name}` is {ty}, which cannot be a key"), SqlSpan::UNKNOWN)
                 .hint("accepted: strings, numbers, booleans, dates and times"));
         }
         chosen.push(of(at).expect("compared"));

@@ -10,41 +10,41 @@ pub mod side;
 pub mod temporal;
 pub mod windowed;
 
-use super::Lowering;
+use super::RelationLowering;
 use super::expr::{self, to_type};
-use super::rel::Rel;
-use super::roles::Role;
+use super::rel::PendingRelation;
+use super::roles::ColumnTimeRole;
 use crate::text::error::PlannerError;
 use datafusion_common::JoinType;
 use datafusion_expr::{Join, LogicalPlan};
 use ef_proto::expr::{BinaryOp, Expr, UnaryOp};
 use ef_proto::plan::JoinKind;
 use ef_proto::schema::DataType;
-use side::{Both, Side, span};
+use side::{MaterializedJoinInputs, JoinInputColumns, span};
 
 /// The two inputs of a regular or window join.
-pub struct Inputs<'a> {
+pub struct JoinInputs<'a> {
     join: &'a Join,
     kind: JoinKind,
     /// The input plans. They are swapped for a right semi join or right anti join.
     plans: [&'a LogicalPlan; 2],
-    left: Rel,
-    right: Rel,
+    left: PendingRelation,
+    right: PendingRelation,
     /// The equi-join keys, as expressions over the output columns of each input.
     equal: Vec<(Expr, Expr)>,
 }
 
 /// Both join inputs with their columns materialized, and the join keys and condition.
-pub struct Paired {
-    both: Both,
+pub struct PreparedJoin {
+    both: MaterializedJoinInputs,
     keys: Vec<(usize, usize)>,
     /// Positions of the columns that the caller asked for besides the keys.
     others: Vec<(usize, usize)>,
     filter: Option<Expr>,
 }
 
-impl Lowering<'_> {
-    pub fn join(&mut self, join: &Join) -> Result<Rel, PlannerError> {
+impl RelationLowering<'_> {
+    pub fn join(&mut self, join: &Join) -> Result<PendingRelation, PlannerError> {
         if let Some(right) = lookup::right(&join.right)? {
             return self.lookup_join(join, right);
         }
@@ -59,14 +59,14 @@ impl Lowering<'_> {
             let (l, r) = if is_swapped { (r, l) } else { (l, r) };
             equal.push((expr::lower(l, plans[0].schema())?, expr::lower(r, plans[1].schema())?));
         }
-        let inputs = Inputs { join, kind, plans, left, right, equal };
+        let inputs = JoinInputs { join, kind, plans, left, right, equal };
         match inputs.windowing()? {
             Some(windowing) => self.window_join(inputs, windowing),
             None => self.regular_join(inputs),
         }
     }
 
-    fn made_if_costly(&mut self, rel: &mut Rel) -> Result<(), PlannerError> {
+    fn made_if_costly(&mut self, rel: &mut PendingRelation) -> Result<(), PlannerError> {
         if rel.assign.is_some() || rel.columns.iter().any(|column| !expr::is_cheap(column)) {
             rel.make(&mut self.graph)?;
         }
@@ -92,7 +92,7 @@ fn kind(join: &Join) -> Result<(JoinKind, bool), PlannerError> {
     })
 }
 
-impl Inputs<'_> {
+impl JoinInputs<'_> {
     /// The equi-join keys, as expressions over the base of each input.
     fn keys(&self) -> Vec<(Expr, Expr)> {
         let over_bases = |(l, r): &(Expr, Expr)| (self.left.over_base(l.clone()), self.right.over_base(r.clone()));
@@ -100,7 +100,7 @@ impl Inputs<'_> {
     }
 
     /// The window role of a key (such as window start or end), if it is the same in both inputs.
-    fn role(&self, (l, r): &(Expr, Expr)) -> Option<Role> {
+    fn role(&self, (l, r): &(Expr, Expr)) -> Option<ColumnTimeRole> {
         Some(self.left.role_of(l)).filter(|role| *role == self.right.role_of(r))
     }
 
@@ -124,16 +124,16 @@ impl Inputs<'_> {
         keys: Vec<(Expr, Expr)>,
         excluding: Option<(Expr, Expr)>,
         others: &[(usize, usize)],
-        lowering: &mut Lowering,
-    ) -> Result<Paired, PlannerError> {
-        let Inputs { join, plans, left, right, .. } = self;
-        let mut sides = [Side::of(left), Side::of(right)];
+        lowering: &mut RelationLowering,
+    ) -> Result<PreparedJoin, PlannerError> {
+        let JoinInputs { join, plans, left, right, .. } = self;
+        let mut sides = [JoinInputColumns::of(left), JoinInputColumns::of(right)];
         let mut push = |pair| side::push_keys(&mut sides, pair);
         let keys: Vec<(usize, usize)> = keys.into_iter().map(&mut push).collect();
         let excluding = excluding.map(&mut push);
         let others: Vec<(usize, usize)> =
             others.iter().map(|(l, r)| (sides[0].push_column(*l), sides[1].push_column(*r))).collect();
-        let both = Both::make(sides, lowering)?;
+        let both = MaterializedJoinInputs::make(sides, lowering)?;
         let place = |pair| both.pair(pair);
         let mut filter = condition(join, plans, &both)?;
         // NOT IN: a right row excludes the left row unless the values definitely differ, so a NULL on either side
@@ -144,12 +144,12 @@ impl Inputs<'_> {
             filter = filter.into_iter().chain([matches]).reduce(Expr::and);
         }
         let [keys, others] = [keys, others].map(|pairs| pairs.into_iter().map(place).collect());
-        Ok(Paired { both, keys, others, filter })
+        Ok(PreparedJoin { both, keys, others, filter })
     }
 }
 
 /// The join's non-equi condition, over the columns of both inputs.
-fn condition(join: &Join, plans: [&LogicalPlan; 2], both: &Both) -> Result<Option<Expr>, PlannerError> {
+fn condition(join: &Join, plans: [&LogicalPlan; 2], both: &MaterializedJoinInputs) -> Result<Option<Expr>, PlannerError> {
     let Some(filter) = &join.filter else { return Ok(None) };
     let mut joined = plans[0].schema().as_ref().clone();
     joined.merge(plans[1].schema());

@@ -2,11 +2,11 @@
 
 use super::interval::interval;
 use super::side::span;
-use super::{Inputs, Paired};
+use super::{JoinInputs, PreparedJoin};
 use crate::logical::subquery;
-use crate::lower::relation::Lowering;
-use crate::lower::relation::rel::Rel;
-use crate::lower::relation::roles::Role;
+use crate::lower::relation::RelationLowering;
+use crate::lower::relation::rel::PendingRelation;
+use crate::lower::relation::roles::ColumnTimeRole;
 use crate::text::error::PlannerError;
 use datafusion_common::NullEquality;
 use datafusion_expr::LogicalPlan;
@@ -14,13 +14,13 @@ use ef_proto::expr::{BinaryOp, Expr, LiteralValue};
 use ef_proto::plan::{Join, JoinKind, OperatorKind};
 use ef_proto::schema::DataType;
 
-impl Lowering<'_> {
-    pub fn regular_join(&mut self, mut inputs: Inputs) -> Result<Rel, PlannerError> {
+impl RelationLowering<'_> {
+    pub fn regular_join(&mut self, mut inputs: JoinInputs) -> Result<PendingRelation, PlannerError> {
         let (join, kind) = (inputs.join, inputs.kind);
         let mut keys = inputs.keys();
         let excluding = inputs.excluding(&mut keys)?;
         if keys.is_empty() {
-            let ends = |rel: &Rel, plan: &LogicalPlan| self.graph.ends(&rel.ports) || subquery::has_one_row(plan);
+            let ends = |rel: &PendingRelation, plan: &LogicalPlan| self.graph.ends(&rel.ports) || subquery::has_one_row(plan);
             let is_small = ends(&inputs.left, inputs.plans[0]) || ends(&inputs.right, inputs.plans[1]);
             if excluding.is_none() && !is_small {
                 let is_cross = join.on.is_empty() && join.filter.is_none();
@@ -39,7 +39,7 @@ impl Lowering<'_> {
         let (left_retracting, right_retracting) = (inputs.left.changelog, inputs.right.changelog);
         let matches_nulls = join.null_equality == NullEquality::NullEqualsNull;
         let equal = std::mem::take(&mut inputs.equal);
-        let Paired { both, keys, filter, .. } = inputs.paired(keys, excluding, &[], self)?;
+        let PreparedJoin { both, keys, filter, .. } = inputs.paired(keys, excluding, &[], self)?;
         let interval = if left_retracting || right_retracting || matches_nulls || join.null_aware {
             None
         } else {
@@ -70,10 +70,10 @@ impl Lowering<'_> {
         // Time columns for which the output watermark still holds remain time attributes.
         if let Some(interval) = interval {
             if matches!(kind, JoinKind::Inner | JoinKind::Left | JoinKind::Semi | JoinKind::Anti) {
-                out.roles[interval.left_time] = Role::Rowtime;
+                out.roles[interval.left_time] = ColumnTimeRole::Rowtime;
             }
             if matches!(kind, JoinKind::Inner | JoinKind::Right) {
-                out.roles[both.width() + interval.right_time] = Role::Rowtime;
+                out.roles[both.width() + interval.right_time] = ColumnTimeRole::Rowtime;
             }
         }
         Ok(out)

@@ -1,18 +1,18 @@
 //! Lowers `FOR SYSTEM_TIME AS OF o.proc_time` on a source table, whose newest rows are broadcast to all subtasks.
 
-use super::side::{Both, Side, push_keys};
+use super::side::{MaterializedJoinInputs, JoinInputColumns, push_keys};
 use super::temporal::{condition, keys};
 use crate::logical::temporal::TemporalNode;
-use crate::lower::relation::rel::Rel;
-use crate::lower::relation::{Lowering, takes_no_changelog};
+use crate::lower::relation::rel::PendingRelation;
+use crate::lower::relation::{RelationLowering, takes_no_changelog};
 use crate::text::diagnose::datafusion;
 use crate::text::error::PlannerError;
 use datafusion_common::Column;
 use ef_proto::plan::TemporalJoin;
 
-impl Lowering<'_> {
+impl RelationLowering<'_> {
     /// `key` is the primary key of the right table. If it is empty, all of the table's rows are joined.
-    pub fn shared_join(&mut self, node: &TemporalNode, key: &[Column]) -> Result<Rel, PlannerError> {
+    pub fn shared_join(&mut self, node: &TemporalNode, key: &[Column]) -> Result<PendingRelation, PlannerError> {
         let (left, right) = (self.rows(&node.left)?, self.plan(&node.right)?);
         if left.changelog {
             return Err(takes_no_changelog("a join with FOR SYSTEM_TIME AS OF", node.span));
@@ -24,14 +24,14 @@ impl Lowering<'_> {
         }
         let pairs = keys(node, &left, &right)?;
         let right_columns = right.columns.clone();
-        let mut sides = [Side::of(left), Side::of(right)];
+        let mut sides = [JoinInputColumns::of(left), JoinInputColumns::of(right)];
         let pairs: Vec<(usize, usize)> = pairs.into_iter().map(|pair| push_keys(&mut sides, pair)).collect();
         let mut own = Vec::with_capacity(key.len());
         for column in key {
             let at = node.right.schema().index_of_column(column).map_err(datafusion)?;
             own.push(sides[1].push(right_columns[at].clone()));
         }
-        let both = Both::make(sides, self)?;
+        let both = MaterializedJoinInputs::make(sides, self)?;
         let join = TemporalJoin {
             outer: node.outer,
             keys: pairs.into_iter().map(|pair| both.pair(pair)).collect(),

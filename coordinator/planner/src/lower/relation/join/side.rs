@@ -1,29 +1,29 @@
 //! The two inputs of a join, and the combined output row.
 
-use crate::lower::graph::Graph;
+use crate::lower::graph::OperatorGraph;
 use crate::lower::graph::columns::column_of;
-use crate::lower::relation::Lowering;
+use crate::lower::relation::RelationLowering;
 use crate::lower::relation::expr::to_type;
-use crate::lower::relation::rel::{Made, Rel};
-use crate::lower::relation::roles::Role;
+use crate::lower::relation::rel::{MaterializedInput, PendingRelation};
+use crate::lower::relation::roles::ColumnTimeRole;
 use crate::text::diagnose::span_of;
-use crate::text::error::{PlannerError, Span};
+use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_expr::{Expr as DfExpr, Join};
 use ef_proto::expr::{Expr, ExprKind};
 use ef_proto::plan::{JoinKind, OperatorKind};
 use ef_proto::schema::{Field, Schema};
 
 /// One input of a join: its visible columns, then additional expressions that the join needs.
-pub struct Side {
-    rel: Rel,
+pub struct JoinInputColumns {
+    rel: PendingRelation,
     wanted: Vec<(Expr, Field)>,
 }
 
-impl Side {
-    pub fn of(mut rel: Rel) -> Side {
+impl JoinInputColumns {
+    pub fn of(mut rel: PendingRelation) -> JoinInputColumns {
         rel.carry = None;
         let wanted = rel.columns.iter().cloned().zip(rel.names.iter().cloned()).collect();
-        Side { rel, wanted }
+        JoinInputColumns { rel, wanted }
     }
 
     /// Adds an expression unless it is already present, and returns its position.
@@ -39,22 +39,22 @@ impl Side {
         })
     }
 
-    /// Adds a column of the base; see [`Side::push`].
+    /// Adds a column of the base; see [`JoinInputColumns::push`].
     pub fn push_column(&mut self, index: usize) -> usize {
         self.push(self.rel.base.column(index))
     }
 
     /// The window roles of the visible columns.
-    fn roles(&self) -> impl Iterator<Item = Role> {
+    fn roles(&self) -> impl Iterator<Item = ColumnTimeRole> {
         let role = |column: &Expr| column_of(column).and_then(|base| self.rel.roles.get(base)).copied();
         self.rel.columns.iter().map(move |column| role(column).unwrap_or_default())
     }
 }
 
 /// Both join inputs with their columns materialized. The join's rows have the left input's columns first.
-pub struct Both {
-    pub left: Made,
-    pub right: Made,
+pub struct MaterializedJoinInputs {
+    pub left: MaterializedInput,
+    pub right: MaterializedInput,
     /// The columns of both inputs.
     pub schema: Schema,
     /// Positions of the visible columns, those of the left input first.
@@ -64,24 +64,24 @@ pub struct Both {
     /// Names of the visible columns.
     pub names: Vec<Field>,
     /// The window roles of the visible columns.
-    pub roles: Vec<Role>,
+    pub roles: Vec<ColumnTimeRole>,
 }
 
-impl Both {
-    pub fn make([left, right]: [Side; 2], lowering: &mut Lowering) -> Result<Both, PlannerError> {
+impl MaterializedJoinInputs {
+    pub fn make([left, right]: [JoinInputColumns; 2], lowering: &mut RelationLowering) -> Result<MaterializedJoinInputs, PlannerError> {
         let names = left.rel.names.iter().chain(&right.rel.names).cloned().collect();
         let roles = left.roles().chain(right.roles()).collect();
         let (of_left, of_right) = (left.rel.columns.len(), right.rel.columns.len());
-        let mut made = |side: Side| side.rel.make_columns(&side.wanted, &mut lowering.graph);
+        let mut made = |side: JoinInputColumns| side.rel.make_columns(&side.wanted, &mut lowering.graph);
         let (left, right) = (made(left)?, made(right)?);
         let width = left.schema.len();
         let at_right = right.at[..of_right].iter().map(|at| width + at);
         let visible = left.at[..of_left].iter().copied().chain(at_right).collect();
         let schema = Schema::new(left.schema.fields.iter().chain(&right.schema.fields).cloned().collect());
-        Ok(Both { left, right, schema, visible, of_left, names, roles })
+        Ok(MaterializedJoinInputs { left, right, schema, visible, of_left, names, roles })
     }
 
-    /// The columns of each side for a pair of positions from [`Side::push`].
+    /// The columns of each side for a pair of positions from [`JoinInputColumns::push`].
     pub fn pair(&self, (l, r): (usize, usize)) -> (usize, usize) {
         (self.left.at[l], self.right.at[r])
     }
@@ -96,7 +96,7 @@ impl Both {
     }
 
     /// Adds the join operator. A semi join or anti join outputs only the left input's columns.
-    pub fn joined(&self, kind: JoinKind, node: OperatorKind, changelog: bool, graph: &mut Graph) -> Rel {
+    pub fn joined(&self, kind: JoinKind, node: OperatorKind, changelog: bool, graph: &mut OperatorGraph) -> PendingRelation {
         let width = self.width();
         let is_half = matches!(kind, JoinKind::Semi | JoinKind::Anti);
         let mut schema = if is_half { self.left.schema.clone() } else { self.schema.clone() };
@@ -110,7 +110,7 @@ impl Both {
         }
         let inputs = vec![self.left.ports.clone(), self.right.ports.clone()];
         let port = graph.add(node, inputs, schema.clone(), changelog);
-        let mut out = Rel::of(vec![port], schema, changelog);
+        let mut out = PendingRelation::of(vec![port], schema, changelog);
         let visible = &self.visible[..if is_half { self.of_left } else { self.visible.len() }];
         out.columns = visible.iter().map(|at| out.base.column(*at)).collect();
         out.names = self.names[..visible.len()].to_vec();
@@ -122,13 +122,13 @@ impl Both {
 }
 
 /// The SQL position of the join's condition.
-pub fn span(join: &Join) -> Span {
+pub fn span(join: &Join) -> SqlSpan {
     let sides = join.on.iter().flat_map(|(l, r): &(DfExpr, DfExpr)| [l, r]).chain(&join.filter);
-    sides.map(span_of).find(Span::is_known).unwrap_or(Span::UNKNOWN)
+    sides.map(span_of).find(SqlSpan::is_known).unwrap_or(SqlSpan::UNKNOWN)
 }
 
 /// Adds a pair of keys to the two sides, casting the right key to the left key's type.
-pub fn push_keys([left, right]: &mut [Side; 2], (l, r): (Expr, Expr)) -> (usize, usize) {
+pub fn push_keys([left, right]: &mut [JoinInputColumns; 2], (l, r): (Expr, Expr)) -> (usize, usize) {
     let r = to_type(r, &l.ty);
     (left.push(l), right.push(r))
 }

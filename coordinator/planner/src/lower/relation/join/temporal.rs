@@ -1,12 +1,12 @@
 //! Lowers event-time temporal joins.
 
-use super::side::{Both, Side, push_keys};
+use super::side::{MaterializedJoinInputs, JoinInputColumns, push_keys};
 use crate::logical::catalog::scanned;
-use crate::logical::temporal::{TemporalNode, Versions};
+use crate::logical::temporal::{TemporalNode, TemporalVersion};
 use crate::lower::graph::columns::column_of;
-use crate::lower::relation::rel::Rel;
-use crate::lower::relation::roles::{Role, Windowing};
-use crate::lower::relation::{Lowering, expr, fields};
+use crate::lower::relation::rel::PendingRelation;
+use crate::lower::relation::roles::{ColumnTimeRole, RelationWindowing};
+use crate::lower::relation::{RelationLowering, expr, fields};
 use crate::text::diagnose::datafusion;
 use crate::text::error::PlannerError;
 use datafusion_common::tree_node::TreeNodeRecursion;
@@ -15,11 +15,11 @@ use ef_proto::expr::Expr;
 use ef_proto::plan::{JoinKind, OperatorKind, TemporalJoin};
 use ef_proto::schema::DataType;
 
-impl Lowering<'_> {
-    pub fn temporal_join(&mut self, node: &TemporalNode) -> Result<Rel, PlannerError> {
+impl RelationLowering<'_> {
+    pub fn temporal_join(&mut self, node: &TemporalNode) -> Result<PendingRelation, PlannerError> {
         let left_time = match &node.versions {
-            Versions::ByTime(left_time, _) => left_time,
-            Versions::Newest(key) => return self.shared_join(node, key),
+            TemporalVersion::ByTime(left_time, _) => left_time,
+            TemporalVersion::Newest(key) => return self.shared_join(node, key),
         };
         let refuse = |what: &str, hint: &str| Err(PlannerError::new(what, node.span).hint(hint));
         let left = self.final_rows(&node.left, "a join with FOR SYSTEM_TIME AS OF", node.span)?;
@@ -58,7 +58,7 @@ impl Lowering<'_> {
                 if key.is_empty() || !is_key {
                     return refuse("FOR SYSTEM_TIME AS OF by other columns than the key of the versions", ACCEPTED);
                 }
-                let Some(time) = right.with_role(Role::Rowtime) else {
+                let Some(time) = right.with_role(ColumnTimeRole::Rowtime) else {
                     return refuse(
                         "FOR SYSTEM_TIME AS OF a table whose rows have no event time",
                         "accepted: a WATERMARK",
@@ -71,11 +71,11 @@ impl Lowering<'_> {
         let passes = right.filter.take();
         let changelog = right.changelog;
         let windowing = left.windowing.clone();
-        let mut sides = [Side::of(left), Side::of(right)];
+        let mut sides = [JoinInputColumns::of(left), JoinInputColumns::of(right)];
         let pairs: Vec<(usize, usize)> = keys.into_iter().map(|pair| push_keys(&mut sides, pair)).collect();
         let (left_time, right_time) = (sides[0].push(left_time), sides[1].push(version_time));
         let passes = passes.map(|passes| sides[1].push(expr::to_type(passes, &DataType::Boolean)));
-        let both = Both::make(sides, self)?;
+        let both = MaterializedJoinInputs::make(sides, self)?;
         let passes = passes.map(|passes| Expr::column(both.width() + both.right.at[passes], DataType::Boolean));
         let filter = condition(node, &both)?.into_iter().chain(passes).reduce(Expr::and);
         let join = TemporalJoin {
@@ -95,11 +95,11 @@ impl Lowering<'_> {
     pub fn versioned(
         &mut self,
         node: &TemporalNode,
-        mut both: Both,
+        mut both: MaterializedJoinInputs,
         changelog: bool,
-        windowing: Option<Windowing>,
+        windowing: Option<RelationWindowing>,
         join: TemporalJoin,
-    ) -> Rel {
+    ) -> PendingRelation {
         let ports = std::mem::take(&mut both.right.ports);
         both.right.ports = match changelog {
             true => self.graph.as_changelog(ports, &both.right.schema),
@@ -119,13 +119,13 @@ impl Lowering<'_> {
 }
 
 /// The equi-join keys, as expressions over the base of each side.
-pub fn keys(node: &TemporalNode, left: &Rel, right: &Rel) -> Result<Vec<(Expr, Expr)>, PlannerError> {
-    let key = |expr, plan: &LogicalPlan, rel: &Rel| expr::lower(expr, plan.schema()).map(|key| rel.over_base(key));
+pub fn keys(node: &TemporalNode, left: &PendingRelation, right: &PendingRelation) -> Result<Vec<(Expr, Expr)>, PlannerError> {
+    let key = |expr, plan: &LogicalPlan, rel: &PendingRelation| expr::lower(expr, plan.schema()).map(|key| rel.over_base(key));
     node.on.iter().map(|(l, r)| Ok((key(l, &node.left, left)?, key(r, &node.right, right)?))).collect()
 }
 
 /// The join's non-equi condition, over the columns of both sides.
-pub fn condition(node: &TemporalNode, both: &Both) -> Result<Option<Expr>, PlannerError> {
+pub fn condition(node: &TemporalNode, both: &MaterializedJoinInputs) -> Result<Option<Expr>, PlannerError> {
     let Some(filter) = &node.filter else { return Ok(None) };
     let lowered = expr::to_type(expr::lower(filter, &node.schema)?, &DataType::Boolean);
     Ok(Some(lowered.map_columns(&|column| both.visible[column])))

@@ -1,20 +1,20 @@
 //! Lowers window joins: the rows of equal windows of two inputs are joined when the window closes.
 
 use super::side::span;
-use super::{Inputs, Paired};
-use crate::lower::relation::Lowering;
-use crate::lower::relation::rel::Rel;
-use crate::lower::relation::roles::{Role, Windowing};
+use super::{JoinInputs, PreparedJoin};
+use crate::lower::relation::RelationLowering;
+use crate::lower::relation::rel::PendingRelation;
+use crate::lower::relation::roles::{ColumnTimeRole, RelationWindowing};
 use crate::text::error::PlannerError;
 use datafusion_common::NullEquality;
 use ef_proto::plan::{JoinKind, OperatorKind, WindowJoin};
 
-impl Inputs<'_> {
+impl JoinInputs<'_> {
     /// The windows that the join compares. None if it is not a window join.
-    pub fn windowing(&self) -> Result<Option<Windowing>, PlannerError> {
+    pub fn windowing(&self) -> Result<Option<RelationWindowing>, PlannerError> {
         let keys = self.keys();
-        let has = |wanted: Role| keys.iter().any(|pair| self.role(pair) == Some(wanted));
-        let is_windowed = has(Role::Start) && has(Role::End) && !self.left.changelog && !self.right.changelog;
+        let has = |wanted: ColumnTimeRole| keys.iter().any(|pair| self.role(pair) == Some(wanted));
+        let is_windowed = has(ColumnTimeRole::Start) && has(ColumnTimeRole::End) && !self.left.changelog && !self.right.changelog;
         let (Some(l), Some(r)) = (&self.left.windowing, &self.right.windowing) else { return Ok(None) };
         if !is_windowed || self.join.null_equality == NullEquality::NullEqualsNull {
             return Ok(None);
@@ -26,7 +26,7 @@ impl Inputs<'_> {
                 "accepted: the same window function on both sides",
             );
         }
-        let clocks = |windowing: &Windowing| windowing.zone.clone().unwrap_or_else(|| "UTC".into());
+        let clocks = |windowing: &RelationWindowing| windowing.zone.clone().unwrap_or_else(|| "UTC".into());
         if clocks(l) != clocks(r) {
             return refuse(
                 "a window join of windows over TIMESTAMP_LTZ and over TIMESTAMP".into(),
@@ -43,18 +43,18 @@ impl Inputs<'_> {
     }
 }
 
-impl Lowering<'_> {
-    pub fn window_join(&mut self, inputs: Inputs, windowing: Windowing) -> Result<Rel, PlannerError> {
+impl RelationLowering<'_> {
+    pub fn window_join(&mut self, inputs: JoinInputs, windowing: RelationWindowing) -> Result<PendingRelation, PlannerError> {
         let kind = inputs.kind;
         let mut keys = inputs.keys();
-        keys.retain(|pair| !matches!(inputs.role(pair), Some(Role::Start | Role::End | Role::WindowTime)));
+        keys.retain(|pair| !matches!(inputs.role(pair), Some(ColumnTimeRole::Start | ColumnTimeRole::End | ColumnTimeRole::WindowTime)));
         let excluding = inputs.excluding(&mut keys)?;
-        let bound = |role: Role| {
-            let place = |rel: &Rel| rel.with_role(role).expect("checked to carry windows");
+        let bound = |role: ColumnTimeRole| {
+            let place = |rel: &PendingRelation| rel.with_role(role).expect("checked to carry windows");
             (place(&inputs.left), place(&inputs.right))
         };
-        let bounds = [bound(Role::Start), bound(Role::End)];
-        let Paired { both, keys, others: bounds, filter } = inputs.paired(keys, excluding, &bounds, self)?;
+        let bounds = [bound(ColumnTimeRole::Start), bound(ColumnTimeRole::End)];
+        let PreparedJoin { both, keys, others: bounds, filter } = inputs.paired(keys, excluding, &bounds, self)?;
         let node = OperatorKind::WindowJoin(WindowJoin {
             kind,
             keys,
@@ -72,7 +72,7 @@ impl Lowering<'_> {
         };
         for column in columns {
             let role = both.roles[column];
-            out.roles[both.visible[column]] = if role == Role::Rowtime { Role::Plain } else { role };
+            out.roles[both.visible[column]] = if role == ColumnTimeRole::Rowtime { ColumnTimeRole::Plain } else { role };
         }
         out.windowing = Some(windowing);
         Ok(out)

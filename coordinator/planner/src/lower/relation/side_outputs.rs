@@ -1,11 +1,11 @@
 //! Side outputs: `'late.table'` receives late rows, and `'error.table'` rows that could not be decoded.
 
 use super::expr::to_type;
-use super::rel::{Carry, Rel};
-use super::sink::Sinks;
-use super::source::Sources;
-use crate::logical::catalog::{Catalog, Table};
-use crate::lower::graph::{Graph, NodeId, Port};
+use super::rel::{LateRowColumns, PendingRelation};
+use super::sink::SinkLowering;
+use super::source::SourceLowering;
+use crate::logical::catalog::{SqlCatalog, CatalogTable};
+use crate::lower::graph::{OperatorGraph, NodeId, OutputPort};
 use crate::text::error::PlannerError;
 use ef_proto::expr::{Expr, LiteralValue};
 use ef_proto::plan::{EdgeOutput, error_schema};
@@ -14,21 +14,21 @@ use ef_proto::schema::Schema;
 /// The late outputs found while lowering.
 #[derive(Default)]
 pub struct SideOutputs {
-    late: Vec<Late>,
+    late: Vec<LateSideOutput>,
 }
 
 #[derive(PartialEq)]
-struct Late {
-    port: Port,
-    carry: Carry,
+struct LateSideOutput {
+    port: OutputPort,
+    carry: LateRowColumns,
     /// The columns of the late rows: those of the window aggregate's input.
     schema: Schema,
 }
 
 impl SideOutputs {
     /// Registers a window aggregate whose late rows carry the columns of a table.
-    pub fn late(&mut self, node: NodeId, carry: Carry, schema: Schema) {
-        let late = Late { port: Port { node, output: EdgeOutput::Late }, carry, schema };
+    pub fn late(&mut self, node: NodeId, carry: LateRowColumns, schema: Schema) {
+        let late = LateSideOutput { port: OutputPort { node, output: EdgeOutput::Late }, carry, schema };
         if !self.late.iter().any(|found| found.port == late.port) {
             self.late.push(late);
         }
@@ -37,10 +37,10 @@ impl SideOutputs {
     /// Connects the side outputs to the tables that the sources name.
     pub fn connect(
         self,
-        sources: &Sources,
-        catalog: &Catalog,
-        graph: &mut Graph,
-        sinks: &mut Sinks,
+        sources: &SourceLowering,
+        catalog: &SqlCatalog,
+        graph: &mut OperatorGraph,
+        sinks: &mut SinkLowering,
     ) -> Result<(), PlannerError> {
         for source in sources.made() {
             if let Some(name) = source.late_table {
@@ -51,7 +51,7 @@ impl SideOutputs {
                     // The carried columns under their names in the table.
                     let columns = graph.nodes[source.port.node.0].schema.fields.iter().zip(&late.carry.columns);
                     let columns: Vec<(String, usize)> = columns.map(|(field, at)| (field.name.clone(), *at)).collect();
-                    let rel = Rel::of(vec![late.port], late.schema.clone(), false);
+                    let rel = PendingRelation::of(vec![late.port], late.schema.clone(), false);
                     route(rel, &columns, source.table, target, "late rows", graph, sinks)?;
                 }
                 if !found {
@@ -67,8 +67,8 @@ impl SideOutputs {
                 let schema = error_schema();
                 let columns: Vec<(String, usize)> =
                     schema.fields.iter().enumerate().map(|(at, field)| (field.name.clone(), at)).collect();
-                let port = Port { node: source.port.node, output: EdgeOutput::Errors };
-                let rel = Rel::of(vec![port], schema, false);
+                let port = OutputPort { node: source.port.node, output: EdgeOutput::Errors };
+                let rel = PendingRelation::of(vec![port], schema, false);
                 route(rel, &columns, source.table, &catalog.tables[name], "undecodable rows", graph, sinks)?;
             }
         }
@@ -78,13 +78,13 @@ impl SideOutputs {
 
 /// Writes columns to the target's columns of the same name; the target's other columns are NULL.
 fn route(
-    mut rel: Rel,
+    mut rel: PendingRelation,
     columns: &[(String, usize)],
-    source: &Table,
-    target: &Table,
+    source: &CatalogTable,
+    target: &CatalogTable,
     what: &str,
-    graph: &mut Graph,
-    sinks: &mut Sinks,
+    graph: &mut OperatorGraph,
+    sinks: &mut SinkLowering,
 ) -> Result<(), PlannerError> {
     let schema = target.sink_schema();
     let mut matched = false;

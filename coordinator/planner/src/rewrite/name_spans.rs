@@ -1,30 +1,30 @@
 //! SQL positions of the names in a query. DataFusion's errors contain the names, but not their positions.
 
 use crate::text::diagnose::from_datafusion;
-use crate::text::error::{PlannerError, Span};
+use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_common::DataFusionError;
 use std::collections::HashMap;
 
 /// The SQL positions of the tables, functions and fields that a query names.
 #[derive(Debug, Default)]
-pub struct Places {
-    pub tables: HashMap<String, Span>,
+pub struct NameSpans {
+    pub tables: HashMap<String, SqlSpan>,
     /// Field names, which follow a dot.
-    pub fields: HashMap<String, Span>,
+    pub fields: HashMap<String, SqlSpan>,
     /// Calls by upper-case function name; None if the function is called more than once.
-    pub functions: HashMap<String, Option<Span>>,
+    pub functions: HashMap<String, Option<SqlSpan>>,
     /// The ORDER BY of the top-level query.
-    pub order: Span,
+    pub order: SqlSpan,
 }
 
-impl Places {
-    pub fn table(&self, name: &str) -> Span {
-        self.tables.get(name).copied().unwrap_or(Span::UNKNOWN)
+impl NameSpans {
+    pub fn table(&self, name: &str) -> SqlSpan {
+        self.tables.get(name).copied().unwrap_or(SqlSpan::UNKNOWN)
     }
 
     /// Converts a DataFusion error, positioned at the field or the only call that its message names, or else at the statement.
-    pub fn error(&self, error: DataFusionError, statement: Span) -> PlannerError {
-        let error = from_datafusion(error, Span::UNKNOWN);
+    pub fn error(&self, error: DataFusionError, statement: SqlSpan) -> PlannerError {
+        let error = from_datafusion(error, SqlSpan::UNKNOWN);
         let message = error.message.to_uppercase();
         let mut words = message.split(|c: char| !c.is_alphanumeric() && c != '_');
         let call = words.find_map(|word| self.functions.get(word)).copied().flatten();

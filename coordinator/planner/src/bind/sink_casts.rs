@@ -1,11 +1,11 @@
 //! Casts the rows of a query to the columns of its target table.
 
 use crate::functions::core;
-use crate::logical::catalog::{Table, WHOLE_SECONDS};
+use crate::logical::catalog::{CatalogTable, WHOLE_SECONDS};
 use crate::text::diagnose::from_datafusion;
 use crate::text::error::PlannerError;
-use crate::text::name::Name;
-use crate::text::types::{Fit, closed};
+use crate::text::name::SpannedName;
+use crate::text::types::{LengthConstraint, closed};
 use datafusion_common::ScalarValue;
 use datafusion_expr::{Cast, Expr, LogicalPlan, LogicalPlanBuilder, TryCast, lit};
 use ef_proto::function::{Builtin, decimal};
@@ -19,21 +19,21 @@ fn holds((precision, scale): (u8, i8), from: &DataType) -> bool {
 }
 
 /// Truncates or pads a string to the length of its column, and removes the fraction of a TIMESTAMP(0), as in Flink.
-fn fitted(value: Expr, fit: Fit) -> Expr {
+fn fitted(value: Expr, fit: LengthConstraint) -> Expr {
     let number = |n: u64| lit(i32::try_from(n).unwrap_or(i32::MAX));
     match fit {
-        Fit::Most(n) if n < i32::MAX as u64 => core(Builtin::Substring, vec![value, lit(1), number(n)]),
-        Fit::Exactly(n) => {
+        LengthConstraint::Most(n) if n < i32::MAX as u64 => core(Builtin::Substring, vec![value, lit(1), number(n)]),
+        LengthConstraint::Exactly(n) => {
             let cut = core(Builtin::Substring, vec![value, lit(1), number(n)]);
             core(Builtin::Rpad, vec![cut, number(n), lit(" ")])
         }
-        Fit::Digits(_) => core(Builtin::FloorTime, vec![lit("SECOND"), value]),
-        Fit::Most(_) | Fit::Any => value,
+        LengthConstraint::Digits(_) => core(Builtin::FloorTime, vec![lit("SECOND"), value]),
+        LengthConstraint::Most(_) | LengthConstraint::Any => value,
     }
 }
 
 /// Reorders and casts the query's columns to match the table's.
-pub fn fit(plan: LogicalPlan, table: &Table, name: &Name, columns: &[Name]) -> Result<LogicalPlan, PlannerError> {
+pub fn fit(plan: LogicalPlan, table: &CatalogTable, name: &SpannedName, columns: &[SpannedName]) -> Result<LogicalPlan, PlannerError> {
     let sink = table.sink_schema();
     let found = plan.schema().fields().len();
     // The index of the target column for each column of the query.
@@ -100,8 +100,8 @@ pub fn fit(plan: LogicalPlan, table: &Table, name: &Name, columns: &[Name]) -> R
             }
             _ => Expr::Cast(Cast::new(Box::new(column), to)),
         };
-        let fit = match table.column(&field.name).map_or(Fit::Any, |column| column.fit) {
-            Fit::Digits(_) if source.metadata().contains_key(WHOLE_SECONDS) => Fit::Any,
+        let fit = match table.column(&field.name).map_or(LengthConstraint::Any, |column| column.fit) {
+            LengthConstraint::Digits(_) if source.metadata().contains_key(WHOLE_SECONDS) => LengthConstraint::Any,
             fit => fit,
         };
         exprs.push(fitted(expr, fit).alias(&field.name));

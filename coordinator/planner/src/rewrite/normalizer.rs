@@ -9,13 +9,13 @@ use datafusion_sql::sqlparser::ast::{
 use std::collections::{HashMap, HashSet};
 use std::ops::ControlFlow;
 
-pub struct Spelling {
+pub struct ExprNormalizer {
     /// For each column name, the tables that qualify it anywhere in the SELECT.
     qualifiers: HashMap<String, HashSet<String>>,
 }
 
-impl Spelling {
-    pub fn new(select: &Select) -> Spelling {
+impl ExprNormalizer {
+    pub fn new(select: &Select) -> ExprNormalizer {
         let trees = select.from.iter().filter(|tree| !merges_columns(tree));
         let tables: HashSet<String> = trees.flat_map(tables).collect();
         let mut qualifiers: HashMap<String, HashSet<String>> = HashMap::new();
@@ -31,7 +31,7 @@ impl Spelling {
         let _ = visit_expressions(&select.projection, &mut note);
         let _ = visit_expressions(&select.group_by, &mut note);
         let _ = visit_expressions(&select.having, &mut note);
-        Spelling { qualifiers }
+        ExprNormalizer { qualifiers }
     }
 
     /// Normalizes an expression. The result is only for comparisons.

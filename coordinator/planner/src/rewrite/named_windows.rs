@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use std::ops::ControlFlow;
 
 pub fn replace(select: &mut Select) -> Result<(), PlannerError> {
-    let mut windows = Windows::default();
+    let mut windows = NamedWindows::default();
     for NamedWindowDefinition(name, window) in std::mem::take(&mut select.named_window) {
         let window = match window {
             NamedWindowExpr::WindowSpec(mut window) => {
@@ -37,9 +37,9 @@ pub fn unknown(name: &Ident) -> PlannerError {
 }
 
 #[derive(Default)]
-struct Windows(HashMap<String, WindowSpec>);
+struct NamedWindows(HashMap<String, WindowSpec>);
 
-impl Windows {
+impl NamedWindows {
     /// Completes a window such as `w ROWS 2 PRECEDING` with the missing clauses from `w`.
     fn complete(&self, window: &mut WindowSpec) {
         let Some(base) = window.window_name.as_ref().and_then(|name| self.0.get(&name.value)) else { return };
@@ -55,7 +55,7 @@ impl Windows {
 }
 
 /// Replaces references to known windows. Unknown names are left alone, since they may belong to a subquery.
-impl VisitorMut for Windows {
+impl VisitorMut for NamedWindows {
     type Break = ();
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {

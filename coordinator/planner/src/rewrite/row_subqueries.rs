@@ -2,8 +2,8 @@
 //! DataFusion's IN takes only one value.
 
 use crate::functions::names::is_aggregate;
-use crate::statement::dialect::Flink;
-use crate::text::error::{PlannerError, Span};
+use crate::statement::dialect::FlinkDialect;
+use crate::text::error::{PlannerError, SqlSpan};
 use crate::text::token::span;
 use datafusion_sql::sqlparser::ast::{
     BinaryOperator, Expr, Ident, Query, Select, SelectItem, SetExpr, Spanned, TableFactor, UnaryOperator,
@@ -59,7 +59,7 @@ fn condition(expr: &mut Expr) -> Result<(), PlannerError> {
     }
 }
 
-fn check(values: &[Expr], subquery: &Query, at: Span) -> Result<(), PlannerError> {
+fn check(values: &[Expr], subquery: &Query, at: SqlSpan) -> Result<(), PlannerError> {
     let is_wildcard = |item: &SelectItem| matches!(item, SelectItem::Wildcard(_) | SelectItem::QualifiedWildcard(..));
     if let SetExpr::Select(select) = subquery.body.as_ref()
         && select.projection.len() != values.len()
@@ -91,7 +91,7 @@ fn exists(
     let unless = if negated { " IS NOT FALSE" } else { "" };
     let (columns, pairs) = (columns.join(", "), pairs.join(" AND "));
     let text = format!("SELECT 1 FROM (SELECT 1) AS `__rows` ({columns}) WHERE ({pairs}){unless}");
-    let mut query = Parser::new(&Flink).try_with_sql(&text)?.parse_query()?;
+    let mut query = Parser::new(&FlinkDialect).try_with_sql(&text)?.parse_query()?;
     if let SetExpr::Select(select) = query.body.as_mut() {
         let rows = select.from.first_mut().map(|from| &mut from.relation);
         if let Some(TableFactor::Derived { subquery: rows, .. }) = rows {

@@ -1,7 +1,7 @@
 //! The targets of rows: the tables that they reach, and the table columns that each of their columns becomes.
 
 use super::columns::column_of;
-use super::{Graph, Node, Port};
+use super::{OperatorGraph, GraphNode, OutputPort};
 use crate::text::error::PlannerError;
 use ef_proto::connector::SinkConnector;
 use ef_proto::expr::{Expr, ExprKind};
@@ -9,7 +9,7 @@ use ef_proto::plan::{AggregateFunction, OperatorKind, ColumnOrigin, AggregationP
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The tables that the rows of each operator reach.
-pub fn tables(graph: &Graph) -> Vec<BTreeSet<&str>> {
+pub fn tables(graph: &OperatorGraph) -> Vec<BTreeSet<&str>> {
     let mut ends = vec![BTreeSet::new(); graph.nodes.len()];
     for (index, node) in graph.nodes.iter().enumerate().rev() {
         if let OperatorKind::Sink(sink) = &node.kind {
@@ -22,7 +22,7 @@ pub fn tables(graph: &Graph) -> Vec<BTreeSet<&str>> {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Ends {
+pub struct ColumnTargets {
     /// The sink columns that the value reaches, like `totals.n`. Columns after a stateful operator do not count: its
     /// stored rows keep the columns that it reads, and the new revision decides where its results are written.
     pub columns: BTreeSet<String>,
@@ -31,18 +31,18 @@ pub struct Ends {
 }
 
 /// The targets of each output column.
-pub fn columns(graph: &Graph, drops_nulls: bool) -> Result<BTreeMap<(Port, usize), Ends>, PlannerError> {
-    let mut all: BTreeMap<(Port, usize), Ends> = BTreeMap::new();
+pub fn columns(graph: &OperatorGraph, drops_nulls: bool) -> Result<BTreeMap<(OutputPort, usize), ColumnTargets>, PlannerError> {
+    let mut all: BTreeMap<(OutputPort, usize), ColumnTargets> = BTreeMap::new();
     for (index, node) in graph.nodes.iter().enumerate().rev() {
         for (input, ports) in node.inputs.iter().enumerate() {
-            for Passed { from, to, keeps_null } in passed(graph, node, input)? {
+            for ForwardedColumn { from, to, keeps_null } in passed(graph, node, input)? {
                 let mut ends = match &node.kind {
                     OperatorKind::Sink(sink) => {
                         let field = &node.schema.fields[to];
                         let fails = !field.nullable && !drops_nulls && sink.connector != SinkConnector::Stdout;
-                        Ends { columns: BTreeSet::from([format!("{}.{}", sink.table, field.name)]), fails }
+                        ColumnTargets { columns: BTreeSet::from([format!("{}.{}", sink.table, field.name)]), fails }
                     }
-                    _ => all.get(&(Port::main(index), to)).cloned().unwrap_or_default(),
+                    _ => all.get(&(OutputPort::main(index), to)).cloned().unwrap_or_default(),
                 };
                 ends.fails &= keeps_null;
                 if node.kind.has_state() {
@@ -60,7 +60,7 @@ pub fn columns(graph: &Graph, drops_nulls: bool) -> Result<BTreeMap<(Port, usize
 }
 
 /// An input column that an operator passes on or aggregates.
-struct Passed {
+struct ForwardedColumn {
     from: usize,
     to: usize,
     keeps_null: bool,
@@ -74,8 +74,8 @@ fn value_of(expr: &Expr) -> Option<usize> {
     }
 }
 
-fn passed(graph: &Graph, node: &Node, input: usize) -> Result<Vec<Passed>, PlannerError> {
-    let pass = |from, to| Passed { from, to, keeps_null: true };
+fn passed(graph: &OperatorGraph, node: &GraphNode, input: usize) -> Result<Vec<ForwardedColumn>, PlannerError> {
+    let pass = |from, to| ForwardedColumn { from, to, keeps_null: true };
     if let OperatorKind::Calc(calc) = &node.kind {
         let columns = calc.project.iter().enumerate();
         return Ok(columns.filter_map(|(to, expr)| Some(pass(value_of(expr)?, to))).collect());
@@ -89,7 +89,7 @@ fn passed(graph: &Graph, node: &Node, input: usize) -> Result<Vec<Passed>, Plann
     let is_global = matches!(&node.kind, OperatorKind::WindowAggregate(window) if window.phase == AggregationPhase::Global);
     let (keys, calls) = node.kind.grouped().filter(|_| !is_global).unwrap_or_default();
     let aggregated = (keys.len()..).zip(calls).filter_map(|(to, call)| {
-        Some(Passed { from: call.arg?, to, keeps_null: call.function != AggregateFunction::Count })
+        Some(ForwardedColumn { from: call.arg?, to, keeps_null: call.function != AggregateFunction::Count })
     });
     Ok(handed.chain(aggregated).collect())
 }

@@ -12,15 +12,15 @@ use ef_proto::plan::TimeSeriesCall;
 pub const FIGURE: &str = "ef_figure";
 
 #[derive(Debug, PartialEq, Eq, Hash)]
-pub struct Aggregate(Signature);
+pub struct TimeSeriesUdaf(Signature);
 
-impl Default for Aggregate {
-    fn default() -> Aggregate {
-        Aggregate(Signature::any(3, Volatility::Immutable))
+impl Default for TimeSeriesUdaf {
+    fn default() -> TimeSeriesUdaf {
+        TimeSeriesUdaf(Signature::any(3, Volatility::Immutable))
     }
 }
 
-impl AggregateUDFImpl for Aggregate {
+impl AggregateUDFImpl for TimeSeriesUdaf {
     fn name(&self) -> &str {
         FIGURE
     }

@@ -1,7 +1,7 @@
 //! Properties of a call that are known at plan time: the result of TYPEOF, which arguments of a JSON function are
 //! already JSON, and the fields that OBJECT_OF and OBJECT_UPDATE produce.
 
-use super::builtin::Core;
+use super::builtin::BuiltinUdf;
 use crate::text::types::closed;
 use arrow_schema::{DataType as Arrow, Field, FieldRef};
 use datafusion_common::{DataFusionError, Result, ScalarValue};
@@ -33,7 +33,7 @@ pub fn marked(result: Field, has: impl Fn(u32) -> bool) -> Field {
 }
 
 /// The result field if it depends on more than the types of the arguments. None for all other functions.
-pub fn result(core: &Core, args: &ReturnFieldArgs) -> Result<Option<FieldRef>> {
+pub fn result(core: &BuiltinUdf, args: &ReturnFieldArgs) -> Result<Option<FieldRef>> {
     let named = |ty: Arrow, nullable: bool| Field::new(core.builtin.name(), ty, nullable);
     let refuse = |accepted: &str| -> Result<DataFusionError> {
         let types = args.arg_fields.iter().map(|field| closed(field.data_type())).collect::<Result<Vec<_>>>()?;
@@ -93,7 +93,7 @@ pub fn aggregated(function: AggregateFunction, result: Field, args: &[FieldRef])
     }
 }
 
-pub fn simplified(core: &Core, mut args: Vec<Expr>, context: &SimplifyContext) -> Result<ExprSimplifyResult> {
+pub fn simplified(core: &BuiltinUdf, mut args: Vec<Expr>, context: &SimplifyContext) -> Result<ExprSimplifyResult> {
     let is_json = |arg: &Expr| -> Result<bool> {
         Ok(arg.to_field(context.schema().as_ref())?.1.metadata().contains_key(JSON_TEXT))
     };
@@ -117,7 +117,7 @@ pub fn simplified(core: &Core, mut args: Vec<Expr>, context: &SimplifyContext) -
             let values = values.iter().skip(step - 1).step_by(step);
             let signs = values.map(|value| Ok(if is_json(value)? { '+' } else { '-' })).collect::<Result<String>>()?;
             args[0] = lit(format!("{mode} {signs}"));
-            Ok(ExprSimplifyResult::Simplified(ScalarUDF::from(Core::new(core.builtin)).call(args)))
+            Ok(ExprSimplifyResult::Simplified(ScalarUDF::from(BuiltinUdf::new(core.builtin)).call(args)))
         }
         _ => Ok(ExprSimplifyResult::Original(args)),
     }

@@ -1,6 +1,6 @@
 //! Rewrites calls of time-series aggregates: their positional or named options, and their units.
 
-use crate::functions::figure::FIGURE;
+use crate::functions::time_series::FIGURE;
 use crate::text::build::{binary, call, cast, nested, number, string};
 use crate::text::error::PlannerError;
 use crate::text::interval;

@@ -1,6 +1,6 @@
 //! Rewrites `EXISTS`, `IN`, `ANY` and `ALL` to scalar subqueries, with SQL's three-valued logic.
 
-use crate::contract::edition::{Edition, since};
+use crate::contract::edition::{PlannerEdition, since};
 use crate::functions::LIBRARY;
 use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_common::{Column, DFSchema, ExprSchema, Result, ScalarValue, Spans, not_impl_err};
@@ -51,7 +51,7 @@ pub fn has_total(expr: &Expr) -> bool {
         Expr::InSubquery(found) => &found.subquery,
         _ => return false,
     };
-    subquery.subquery.exists(is_total).unwrap_or(false) && since(Edition::Second)
+    subquery.subquery.exists(is_total).unwrap_or(false) && since(PlannerEdition::Second)
 }
 
 /// Rewrites a WHERE condition, in which NULL acts like FALSE. Unless `all`, subqueries that are top-level conjuncts

@@ -1,7 +1,7 @@
 //! Parsers that several statements share: names, lists of names, options, comments.
 
-use crate::text::error::Span;
-use crate::text::name::Name;
+use crate::text::error::SqlSpan;
+use crate::text::name::SpannedName;
 use crate::text::token::{expect_word, span, unexpected, word, words};
 use crate::text::types;
 use datafusion_sql::sqlparser::ast::Ident;
@@ -40,16 +40,16 @@ pub fn if_not_exists(parser: &mut Parser) -> Result<bool, ParserError> {
 }
 
 /// Parses an unqualified name. There are no catalogs or databases.
-pub fn name(parser: &mut Parser) -> Result<Name, ParserError> {
+pub fn name(parser: &mut Parser) -> Result<SpannedName, ParserError> {
     let token = parser.peek_token();
     let Ident { value, .. } = parser.parse_identifier()?;
     if parser.peek_token().token == Token::Period {
         return unexpected(parser, "a plain name (there are no catalogs and databases)");
     }
-    Ok(Name { text: value, span: span(token.span) })
+    Ok(SpannedName { text: value, span: span(token.span) })
 }
 
-pub fn names(parser: &mut Parser) -> Result<Vec<Name>, ParserError> {
+pub fn names(parser: &mut Parser) -> Result<Vec<SpannedName>, ParserError> {
     parser.expect_token(&Token::LParen)?;
     let names = parser.parse_comma_separated(name)?;
     parser.expect_token(&Token::RParen)?;
@@ -57,7 +57,7 @@ pub fn names(parser: &mut Parser) -> Result<Vec<Name>, ParserError> {
 }
 
 /// Parses a model's `(name type, …)` list. If `takes_metadata`, also returns the key of each `METADATA [FROM 'key']`.
-pub fn fields(parser: &mut Parser, takes_metadata: bool) -> Result<Vec<(Field, Option<Name>)>, ParserError> {
+pub fn fields(parser: &mut Parser, takes_metadata: bool) -> Result<Vec<(Field, Option<SpannedName>)>, ParserError> {
     parser.expect_token(&Token::LParen)?;
     let fields = parser.parse_comma_separated(|parser| {
         let name = name(parser)?;
@@ -89,9 +89,9 @@ pub fn string(parser: &mut Parser) -> Result<String, ParserError> {
 }
 
 /// Parses `('key' = 'value', …)`.
-pub fn options(parser: &mut Parser) -> Result<Options, ParserError> {
+pub fn options(parser: &mut Parser) -> Result<WithOptions, ParserError> {
     parser.expect_token(&Token::LParen)?;
-    let mut options = Options::default();
+    let mut options = WithOptions::default();
     while parser.peek_token().token != Token::RParen {
         let at = parser.peek_token();
         let key = string(parser)?;
@@ -111,7 +111,7 @@ pub fn options(parser: &mut Parser) -> Result<Options, ParserError> {
 
 /// The options in `WITH (…)`, and the position of each key.
 #[derive(Clone, Debug, Default)]
-pub struct Options {
+pub struct WithOptions {
     pub values: BTreeMap<String, String>,
-    pub places: BTreeMap<String, Span>,
+    pub places: BTreeMap<String, SqlSpan>,
 }

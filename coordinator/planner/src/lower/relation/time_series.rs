@@ -1,15 +1,15 @@
 //! Lowers a GROUP BY with time-series aggregates: the operator [`Figures`] computes their partial values, a regular
 //! aggregate downstream sums these, and a projection computes each result from its sums.
 
-use super::aggregate::{Call, call_of, condition, fits_session};
+use super::aggregate::{LoweredAggregateCall, call_of, condition, fits_session};
 use super::expr::{self, to_type};
-use super::rel::{Assign, Rel};
-use super::roles::Role;
-use super::{Lowering, fields, takes_no_changelog};
-use crate::functions::figure::figure_of;
+use super::rel::{PendingWindowAssign, PendingRelation};
+use super::roles::ColumnTimeRole;
+use super::{RelationLowering, fields, takes_no_changelog};
+use crate::functions::time_series::figure_of;
 use crate::lower::graph::columns::{below, column_of};
 use crate::text::diagnose::span_of;
-use crate::text::error::{PlannerError, Span};
+use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_common::DFSchema;
 use datafusion_expr::Aggregate as DfAggregate;
 use datafusion_expr::expr::AggregateFunctionParams;
@@ -18,16 +18,16 @@ use ef_proto::plan::{AggregateFunction, TimeSeriesCall, Figures, TimeSeriesFunct
 use ef_proto::schema::{DataType, Field, Schema};
 
 /// A time-series aggregate call, with its value and time as expressions over the base.
-struct Wanted {
+struct LoweredTimeSeriesCall {
     figure: TimeSeriesCall,
     value: Expr,
     time: Expr,
-    span: Span,
+    span: SqlSpan,
 }
 
-impl Lowering<'_> {
+impl RelationLowering<'_> {
     /// Lowers the aggregate. `keys` are expressions over the base of `rel`. The output has the keys, then the calls.
-    pub fn figures(&mut self, rel: Rel, keys: Vec<(Expr, Field)>, group: &DfAggregate) -> Result<Rel, PlannerError> {
+    pub fn figures(&mut self, rel: PendingRelation, keys: Vec<(Expr, Field)>, group: &DfAggregate) -> Result<PendingRelation, PlannerError> {
         let (schema, out, first) = (group.input.schema(), fields(&group.schema), keys.len());
         let (mut wanted, mut calls) = (Vec::new(), Vec::new());
         for (call, name) in group.aggr_expr.iter().zip(&out[first..]) {
@@ -58,11 +58,11 @@ impl Lowering<'_> {
     /// that output; the calls are followed by the sums of all partial values.
     fn parts(
         &mut self,
-        rel: Rel,
+        rel: PendingRelation,
         mut keys: Vec<(Expr, Field)>,
-        mut calls: Vec<Call>,
-        wanted: &[Wanted],
-    ) -> Result<(Rel, Vec<(Expr, Field)>, Vec<Call>), PlannerError> {
+        mut calls: Vec<LoweredAggregateCall>,
+        wanted: &[LoweredTimeSeriesCall],
+    ) -> Result<(PendingRelation, Vec<(Expr, Field)>, Vec<LoweredAggregateCall>), PlannerError> {
         let (delivered, assign, windowing) = (rel.delivered(), rel.assign.clone(), rel.windowing.clone());
         let (bounds, hinted_ms, ttl_ms) = (rel.base.fields[delivered..].to_vec(), rel.ttl_ms, self.ttl_ms(&rel));
         let mut inputs: Vec<(Expr, Field)> = keys.iter().filter(|(key, _)| below(key, delivered)).cloned().collect();
@@ -113,7 +113,7 @@ impl Lowering<'_> {
             );
             let arg = Some(Expr::column(columns.len(), DataType::Float64));
             columns.push(out.clone());
-            calls.push(Call { function, own: None, arg, filter: None, distinct: false, out });
+            calls.push(LoweredAggregateCall { function, own: None, arg, filter: None, distinct: false, out });
         }
         let width = columns.len();
         for (key, _) in &mut keys {
@@ -123,12 +123,12 @@ impl Lowering<'_> {
         let operator = Figures { keys: key_columns.clone(), time, window, zone, figures, passes, ttl_ms };
         let port =
             self.graph.add(OperatorKind::Figures(operator), vec![made.ports], Schema::new(columns.clone()), false);
-        let mut parts = Rel::of(vec![port], Schema::new([columns, bounds].concat()), false);
+        let mut parts = PendingRelation::of(vec![port], Schema::new([columns, bounds].concat()), false);
         (parts.carry, parts.ttl_ms) = (made.carry, hinted_ms);
         if let Some(assign) = assign {
-            parts.roles[width..].copy_from_slice(&[Role::Start, Role::End, Role::WindowTime]);
+            parts.roles[width..].copy_from_slice(&[ColumnTimeRole::Start, ColumnTimeRole::End, ColumnTimeRole::WindowTime]);
             let time = TimeDomain::Event { column: time };
-            parts.assign = Some(Assign { time, partition_by: key_columns, shared: vec![], ..assign });
+            parts.assign = Some(PendingWindowAssign { time, partition_by: key_columns, shared: vec![], ..assign });
             parts.windowing = windowing;
         }
         Ok((parts, keys, calls))
@@ -138,9 +138,9 @@ impl Lowering<'_> {
 fn wanted_of(
     figure: TimeSeriesCall,
     params: &AggregateFunctionParams,
-    rel: &Rel,
+    rel: &PendingRelation,
     schema: &DFSchema,
-) -> Result<Wanted, PlannerError> {
+) -> Result<LoweredTimeSeriesCall, PlannerError> {
     let (name, span) = (figure.measure.sql(), span_of(&params.args[1]));
     let value = rel.over_base(expr::lower(&params.args[0], schema)?);
     let (fits, accepted) = match figure.measure {
@@ -164,17 +164,17 @@ fn wanted_of(
     if let Some(filter) = params.filter.as_deref() {
         value = Expr::case(vec![(condition(filter, rel, schema)?, value.clone())], None, value.ty);
     }
-    Ok(Wanted { figure, value, time: rel.over_base(expr::lower(&params.args[1], schema)?), span })
+    Ok(LoweredTimeSeriesCall { figure, value, time: rel.over_base(expr::lower(&params.args[1], schema)?), span })
 }
 
 /// Rejects time-series aggregates whose input cannot be ordered by event time, or cannot be divided among the windows.
-fn check(rel: &Rel, keys: &[(Expr, Field)], calls: &[Call], wanted: &[Wanted]) -> Result<(), PlannerError> {
+fn check(rel: &PendingRelation, keys: &[(Expr, Field)], calls: &[LoweredAggregateCall], wanted: &[LoweredTimeSeriesCall]) -> Result<(), PlannerError> {
     let (name, span) = (wanted[0].figure.measure.sql(), wanted[0].span);
     if rel.changelog {
         return Err(takes_no_changelog(name, span));
     }
-    let groups_by = |role: Role| keys.iter().any(|(key, _)| rel.role_of(key) == role);
-    let is_windowed = groups_by(Role::Start) && groups_by(Role::End);
+    let groups_by = |role: ColumnTimeRole| keys.iter().any(|(key, _)| rel.role_of(key) == role);
+    let is_windowed = groups_by(ColumnTimeRole::Start) && groups_by(ColumnTimeRole::End);
     let plain: Vec<(Expr, Field)> = keys.iter().filter(|(key, _)| below(key, rel.delivered())).cloned().collect();
     let computed = keys.iter().map(|(key, _)| key).filter(|key| column_of(key).is_none());
     let args = calls.iter().flat_map(|call| call.arg.iter().chain(&call.filter));
@@ -195,7 +195,7 @@ fn check(rel: &Rel, keys: &[(Expr, Field)], calls: &[Call], wanted: &[Wanted]) -
     };
     match wanted.iter().find(|wanted| !is_time(&wanted.time)) {
         None => Ok(()),
-        Some(Wanted { figure, span, .. }) => {
+        Some(LoweredTimeSeriesCall { figure, span, .. }) => {
             let message = format!("{}: its second argument is not the event time", figure.measure.sql());
             Err(PlannerError::new(message, *span)
                 .hint("accepted: the column of the WATERMARK FOR, and of the window's DESCRIPTOR"))
