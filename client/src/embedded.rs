@@ -14,9 +14,9 @@ mod versions;
 
 use crate::output::{tell, tell_meanwhile};
 use crate::summary::Summary;
-use ef_coordinator::leader::{self, Progress, alone};
-use ef_coordinator::meta::{JobState, Submitted};
-use ef_coordinator::models::Models;
+use ef_coordinator::leader::{self, JobProgress, single_job};
+use ef_coordinator::meta::{JobState, SubmittedJob};
+use ef_coordinator::models::ModelCoordinator;
 use ef_coordinator::workers;
 pub use ef_proto::connector::MEMORY_BYTES_MIN;
 use ef_proto::error::Error;
@@ -165,7 +165,7 @@ fn block_on(runtime: &mut Builder, running: impl Future<Output = Result<Ended, E
 async fn run_async(
     options: RunOptions,
     labels: BTreeMap<String, String>,
-    serve: impl AsyncFnOnce(leader::Handle, Option<Models>, watch::Receiver<bool>) -> Result<(), Error>,
+    serve: impl AsyncFnOnce(leader::LeaderHandle, Option<ModelCoordinator>, watch::Receiver<bool>) -> Result<(), Error>,
     (sql, version): (&str, Option<Version>),
     seen: SharedTaskMetrics,
     show: &mut dyn FnMut(&View),
@@ -190,7 +190,7 @@ async fn run_async(
     let memory_bytes = memory_bytes.map_or_else(|| config::memory_bytes(set, resources::machine_memory_bytes()), Ok)?;
     settings::defaults(&mut plan, state_dir.is_some());
     let state = directories.state.to_string();
-    let submitted = Submitted {
+    let submitted = SubmittedJob {
         part: None,
         job: start.manifests.job().clone(),
         at_ms: clock.steady_ms(),
@@ -206,13 +206,13 @@ async fn run_async(
     let id = submitted.job.clone();
     let registry =
         Feature::Learning.is_built().then(|| settings::registry(&plan, &state, clock.clone())).transpose()?;
-    let config = leader::Config { alone: true, ..leader::Config::new(state) };
+    let config = leader::LeaderConfig { alone: true, ..leader::LeaderConfig::new(state) };
     let time = clock.clone();
     let (leader, handle, progress) =
-        alone::lead(start.job(submitted), config, Arc::new(move || time.steady_ms()), nonce);
+        single_job::lead(start.job(submitted), config, Arc::new(move || time.steady_ms()), nonce);
     let (stop, stopped) = watch::channel(false);
     let leading = tokio::spawn(leader.run(until(stopped.clone())));
-    let (models, _serving) = registry.map(|registry| Models::start(registry, handle.clone())).unzip();
+    let (models, _serving) = registry.map(|registry| ModelCoordinator::start(registry, handle.clone())).unzip();
     serve(handle.clone(), models, stopped).await?;
     let time = clock.clone();
     let worker = WorkerHost {
@@ -284,8 +284,8 @@ fn identity(plan: &Plan, boot: u64, memory_bytes: u64) -> WorkerHello {
 /// The running job, with the channels to watch and stop it.
 struct Running {
     id: JobId,
-    handle: leader::Handle,
-    progress: watch::Receiver<Progress>,
+    handle: leader::LeaderHandle,
+    progress: watch::Receiver<JobProgress>,
     leading: JoinHandle<Result<(), Error>>,
     requests: mpsc::Receiver<Request>,
     last: Last,
@@ -293,7 +293,7 @@ struct Running {
 
 impl Running {
     /// Waits until the job has ended or is stopped, calling `look` periodically.
-    async fn watch(&mut self, look: &mut dyn FnMut(&Progress)) -> Outcome {
+    async fn watch(&mut self, look: &mut dyn FnMut(&JobProgress)) -> Outcome {
         let mut tick = tokio::time::interval(VIEW);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (mut restarts, mut failed, mut waits) = (0, 0, String::new());
@@ -319,7 +319,7 @@ impl Running {
             if self.last.is_to_be_asked_for(&now) {
                 let request = JobRequest { job: self.id.0.clone() };
                 // An error means that the job has just stopped running; the request is repeated once it runs again.
-                if self.handle.call(leader::Request::Suspend(request)).await.is_ok() {
+                if self.handle.call(leader::LeaderRequest::Suspend(request)).await.is_ok() {
                     self.last.asked = Some(now.failed);
                 }
             }
@@ -338,12 +338,12 @@ impl Running {
 }
 
 /// Connects a worker in this process to the leader.
-pub fn here(handle: leader::Handle) -> CoordinatorEndpoint {
+pub fn here(handle: leader::LeaderHandle) -> CoordinatorEndpoint {
     let (connections, mut sessions) = mpsc::channel::<InProcessSession>(1);
     tokio::spawn(async move {
         // A leader that has just started does not accept workers yet.
         for attempt in 0..TRIES {
-            if handle.call(leader::Request::Cluster).await.is_ok() {
+            if handle.call(leader::LeaderRequest::Cluster).await.is_ok() {
                 break;
             }
             // A leader with an in-memory log is ready after a few yields.
@@ -393,11 +393,11 @@ struct Last {
 
 impl Last {
     /// Whether to request the final checkpoint now. This is possible only while the job is running.
-    fn is_to_be_asked_for(&self, now: &Progress) -> bool {
+    fn is_to_be_asked_for(&self, now: &JobProgress) -> bool {
         self.wanted && self.asked.is_none() && now.state == Some(JobState::Running)
     }
 
-    fn outcome(&self, now: &Progress) -> Option<Outcome> {
+    fn outcome(&self, now: &JobProgress) -> Option<Outcome> {
         match now.state? {
             JobState::Finished => return Some(Outcome::Finished),
             JobState::Failed => return Some(Outcome::Failed(now.reason.clone())),

@@ -18,7 +18,7 @@ const LINE_BYTES_MAX: u64 = 64 << 10;
 
 /// The caller that caused a decision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Author {
+pub struct AuditAuthor {
     pub name: String,
     /// The request id, which also appears in the coordinator's log output.
     pub call: String,
@@ -27,7 +27,7 @@ pub struct Author {
 
 /// The end of the audit log's hash chain.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Head {
+pub struct AuditChainHead {
     /// The replicated log index of the last line.
     pub index: u64,
     pub hash: String,
@@ -46,12 +46,12 @@ struct Line {
     before: String,
 }
 
-impl Head {
+impl AuditChainHead {
     /// Builds the next line and advances the chain. Only the kind and the subject are taken from `command`, never its SQL.
-    pub fn extend(&mut self, index: u64, author: &Author, command: &impl Serialize) -> String {
+    pub fn extend(&mut self, index: u64, author: &AuditAuthor, command: &impl Serialize) -> String {
         let command = serde_json::to_value(command).expect("plain data always serializes");
         let (what, on) = summary(&command);
-        let Author { name: who, call, at_ms } = author.clone();
+        let AuditAuthor { name: who, call, at_ms } = author.clone();
         let line = Line { index, at_ms, who, call, what, on, before: std::mem::take(&mut self.hash) };
         let text = serde_json::to_string(&line).expect("plain data always serializes");
         (self.index, self.hash) = (index, fingerprint(text.as_bytes()).to_string());
@@ -78,7 +78,7 @@ fn summary(command: &serde_json::Value) -> (String, String) {
 
 /// The audit log file of one coordinator.
 #[derive(Debug)]
-pub struct Audit {
+pub struct AuditLog {
     path: PathBuf,
     file: File,
     /// The replicated log index of the last line passed to `write`.
@@ -88,8 +88,8 @@ pub struct Audit {
     waiting: String,
 }
 
-impl Audit {
-    pub fn open(path: &Path) -> Result<Audit, Error> {
+impl AuditLog {
+    pub fn open(path: &Path) -> Result<AuditLog, Error> {
         let failed = |e| Error::new(ErrorCode::Unavailable, format!("cannot write {}: {e}", path.display()));
         let mut file = File::options().read(true).append(true).create(true).mode(0o600).open(path).map_err(failed)?;
         let length = file.metadata().map_err(failed)?.len();
@@ -102,10 +102,10 @@ impl Audit {
         let index = last.and_then(|line| serde_json::from_slice::<Line>(line).ok()).map_or(0, |line| line.index);
         let bytes = from + whole as u64;
         file.set_len(bytes).map_err(failed)?;
-        Ok(Audit { path: path.into(), file, index, bytes, waiting: String::new() })
+        Ok(AuditLog { path: path.into(), file, index, bytes, waiting: String::new() })
     }
 
-    /// Appends a line. After an error the line stays buffered, and is written with the next one or by [`Audit::sync`].
+    /// Appends a line. After an error the line stays buffered, and is written with the next one or by [`AuditLog::sync`].
     pub fn write(&mut self, index: u64, line: &str) -> Result<(), Error> {
         if index <= self.index {
             return Ok(()); // already written; replayed at startup
@@ -139,7 +139,7 @@ impl Audit {
 
 /// Reads the lines after line number `after` and verifies each against the hash chain; the last one must match `head`.
 /// Stops when `take` returns false.
-pub fn read(path: &Path, after: u64, head: &Head, mut take: impl FnMut(String, String) -> bool) -> Result<(), Error> {
+pub fn read(path: &Path, after: u64, head: &AuditChainHead, mut take: impl FnMut(String, String) -> bool) -> Result<(), Error> {
     let file = match File::open(path) {
         Ok(file) => file,
         Err(e) if e.kind() == std::io::ErrorKind::NotFound && head.index == 0 => return Ok(()),
@@ -178,10 +178,10 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn write(path: &Path, lines: u64) -> Head {
-        let (mut head, mut audit) = (Head::default(), Audit::open(path).expect("writable"));
+    fn write(path: &Path, lines: u64) -> AuditChainHead {
+        let (mut head, mut audit) = (AuditChainHead::default(), AuditLog::open(path).expect("writable"));
         for index in 1..=lines {
-            let author = Author { name: format!("anna{index}"), call: "c".into(), at_ms: index };
+            let author = AuditAuthor { name: format!("anna{index}"), call: "c".into(), at_ms: index };
             let line = head.extend(index, &author, &json!({ "cancel": { "job": "hot", "sql": "secret" } }));
             assert!(!line.contains("secret"), "{line}");
             audit.write(index, &line).expect("writable");
@@ -189,7 +189,7 @@ mod tests {
         head
     }
 
-    fn faults(path: &Path, head: &Head) -> Vec<usize> {
+    fn faults(path: &Path, head: &AuditChainHead) -> Vec<usize> {
         let mut faults = Vec::new();
         let mut number = 0;
         read(path, 0, head, |_, fault| {

@@ -2,9 +2,9 @@
 //! decision log is a single file, and its parent does the planning.
 
 use crate::file_log::FileLog;
-use crate::leader::{Config, Handle, Leader, Options};
-use crate::models::{Models, Settings};
-use crate::uplink::{self, Parent, Relay};
+use crate::leader::{LeaderConfig, LeaderHandle, LeaderLoop, LeaderOptions};
+use crate::models::{ModelCoordinator, ModelServiceSettings};
+use crate::uplink::{self, UplinkConfig, BridgeRelay};
 use ef_proto::connector::BRIDGE_MESSAGE_BYTES_MAX;
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::features::Feature;
@@ -19,37 +19,37 @@ use tonic::transport::Server;
 /// File name of the device's decision log in its data directory.
 pub const DECISIONS: &str = "decisions";
 
-pub struct Device {
-    pub handle: Handle,
+pub struct DeviceCoordinator {
+    pub handle: LeaderHandle,
     leading: JoinHandle<Result<(), Error>>,
     /// The uplink tasks, which are aborted on drop.
     _uplink: JoinSet<()>,
     _models: Option<JoinSet<()>>,
 }
 
-impl Device {
+impl DeviceCoordinator {
     /// Starts the coordinator. `inside` delivers the in-process connections from the worker's bridge sinks.
     pub fn start(
         data_dir: &Path,
-        config: Config,
-        parent: Parent,
+        config: LeaderConfig,
+        parent: UplinkConfig,
         clocks: RenewalClocks,
         nonce: u64,
         inside: InProcessListener,
-    ) -> Result<Device, Error> {
+    ) -> Result<DeviceCoordinator, Error> {
         let (log, outputs) = FileLog::open(&data_dir.join(DECISIONS))?;
         let registry = config.state.clone();
-        let options = Options { config, seed: nonce, clock: clocks.steady.clone(), nonce };
-        let (mut leader, handle) = Leader::new(log, outputs, options);
+        let options = LeaderOptions { config, seed: nonce, clock: clocks.steady.clone(), nonce };
+        let (mut leader, handle) = LeaderLoop::new(log, outputs, options);
         let (up, connected) = watch::channel(None);
         leader.plan_with(uplink::planner(connected.clone()));
-        let settings = Settings::of(registry, clocks.wall.clone(), Some((&parent, &connected)));
-        let _models = Feature::Learning.is_built().then(|| Models::start(settings, handle.clone()).1);
-        let relay = Relay::new(handle.clone(), None, None, connected);
+        let settings = ModelServiceSettings::of(registry, clocks.wall.clone(), Some((&parent, &connected)));
+        let _models = Feature::Learning.is_built().then(|| ModelCoordinator::start(settings, handle.clone()).1);
+        let relay = BridgeRelay::new(handle.clone(), None, None, connected);
         let bridges = BridgeServer::new(relay).max_decoding_message_size(BRIDGE_MESSAGE_BYTES_MAX);
         tokio::spawn(Server::builder().serve_with_incoming(bridges, inside));
         let uplink = uplink::start(parent, &handle, clocks, up);
-        Ok(Device { handle, leading: tokio::spawn(leader.run(std::future::pending())), _uplink: uplink, _models })
+        Ok(DeviceCoordinator { handle, leading: tokio::spawn(leader.run(std::future::pending())), _uplink: uplink, _models })
     }
 
     /// Waits until the leader ends, which is always a failure, and returns the error.

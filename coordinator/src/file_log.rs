@@ -4,7 +4,7 @@
 //! begins with a snapshot or is empty. Each record is synced before it is passed to the leader, so a crash can tear
 //! only the last record, which is then truncated. Compaction writes a new file and renames it.
 
-use crate::log::{Log, Output};
+use crate::log::{DecisionLog, LogOutput};
 use bytes::Bytes;
 use ef_proto::error::{ErrorCode, Error};
 use std::fs::{self, File};
@@ -72,16 +72,16 @@ fn records(bytes: &[u8]) -> Result<(Vec<Record>, usize), usize> {
     }
 }
 
-enum Order {
+enum WriterRequest {
     Propose(Bytes),
     Compact(u64, Bytes),
 }
 
-pub struct FileLog(mpsc::Sender<Order>);
+pub struct FileLog(mpsc::Sender<WriterRequest>);
 
 impl FileLog {
     /// Opens the log and starts its writer thread. The caller must hold the directory's lock.
-    pub fn open(path: &Path) -> Result<(FileLog, mpsc::Receiver<Output>), Error> {
+    pub fn open(path: &Path) -> Result<(FileLog, mpsc::Receiver<LogOutput>), Error> {
         let failed = |e: io::Error| Error::new(ErrorCode::Unavailable, format!("cannot use `{}`: {e}", path.display()));
         let file = File::options().write(true).create(true).truncate(false).open(path).map_err(failed)?;
         ef_store::sync_directory(path.parent().unwrap_or(Path::new(""))).map_err(failed)?;
@@ -100,16 +100,16 @@ impl FileLog {
     }
 }
 
-impl Log for FileLog {
+impl DecisionLog for FileLog {
     fn propose(&self, data: Bytes) -> Result<(), Error> {
         self.0
-            .try_send(Order::Propose(data))
+            .try_send(WriterRequest::Propose(data))
             .map_err(|_| Error::new(ErrorCode::Unavailable, "too many decisions are queued"))
     }
 
     fn compact(&self, index: u64, state: Bytes) {
         // If the queue is full, skip this compaction; the next one covers it.
-        let _ = self.0.try_send(Order::Compact(index, state));
+        let _ = self.0.try_send(WriterRequest::Compact(index, state));
     }
 }
 
@@ -119,18 +119,18 @@ struct Writer {
     length: u64,
     term: u64,
     index: u64,
-    outputs: mpsc::Sender<Output>,
+    outputs: mpsc::Sender<LogOutput>,
 }
 
 impl Writer {
-    fn run(mut self, found: Vec<Record>, mut orders: mpsc::Receiver<Order>) -> Option<()> {
+    fn run(mut self, found: Vec<Record>, mut orders: mpsc::Receiver<WriterRequest>) -> Option<()> {
         found.into_iter().try_for_each(|record| self.apply(record))?;
         self.append(Record::Term(self.term + 1))?;
-        self.put_out(Output::Leader { term: self.term })?;
+        self.put_out(LogOutput::Leader { term: self.term })?;
         loop {
             match orders.blocking_recv()? {
-                Order::Propose(data) => self.append(Record::Entry(self.index + 1, data))?,
-                Order::Compact(index, state) => {
+                WriterRequest::Propose(data) => self.append(Record::Entry(self.index + 1, data))?,
+                WriterRequest::Compact(index, state) => {
                     if let Err(error) = self.compact(index, state) {
                         tracing::warn!(%error, "cannot compact `{}` yet", self.path.display());
                     }
@@ -139,7 +139,7 @@ impl Writer {
         }
     }
 
-    fn put_out(&self, output: Output) -> Option<()> {
+    fn put_out(&self, output: LogOutput) -> Option<()> {
         self.outputs.blocking_send(output).ok()
     }
 
@@ -149,8 +149,8 @@ impl Writer {
                 self.term = term;
                 return Some(());
             }
-            Record::Snapshot(index, data) => (index, Output::Restored { index, data }),
-            Record::Entry(index, data) => (index, Output::Applied { index, term: self.term, data }),
+            Record::Snapshot(index, data) => (index, LogOutput::Restored { index, data }),
+            Record::Entry(index, data) => (index, LogOutput::Applied { index, term: self.term, data }),
         };
         self.index = index;
         self.put_out(output)
@@ -162,7 +162,7 @@ impl Writer {
         while let Err(error) = self.file.write_all_at(&bytes, self.length).and_then(|()| self.file.sync_data()) {
             if !std::mem::replace(&mut waits, true) {
                 tracing::warn!(%error, "decisions wait until `{}` can be written", self.path.display());
-                self.put_out(Output::Full(true))?;
+                self.put_out(LogOutput::Full(true))?;
             }
             if self.outputs.is_closed() {
                 return None;
@@ -170,7 +170,7 @@ impl Writer {
             std::thread::sleep(AGAIN);
         }
         if waits {
-            self.put_out(Output::Full(false))?;
+            self.put_out(LogOutput::Full(false))?;
         }
         self.length += bytes.len() as u64;
         self.apply(record)
@@ -196,17 +196,17 @@ mod tests {
     use super::*;
 
     /// Opens the log and collects its outputs until it reports leadership.
-    fn open(path: &Path) -> (FileLog, mpsc::Receiver<Output>, Vec<Output>) {
+    fn open(path: &Path) -> (FileLog, mpsc::Receiver<LogOutput>, Vec<LogOutput>) {
         let (log, mut outputs) = FileLog::open(path).expect("it opens");
         let mut first = Vec::new();
-        while !matches!(first.last(), Some(Output::Leader { .. })) {
+        while !matches!(first.last(), Some(LogOutput::Leader { .. })) {
             first.push(outputs.blocking_recv().expect("it leads"));
         }
         (log, outputs, first)
     }
 
-    fn applied(index: u64, term: u64, data: &'static str) -> Output {
-        Output::Applied { index, term, data: data.into() }
+    fn applied(index: u64, term: u64, data: &'static str) -> LogOutput {
+        LogOutput::Applied { index, term, data: data.into() }
     }
 
     #[test]
@@ -214,7 +214,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("decisions");
         let (log, mut outputs, first) = open(&path);
-        assert_eq!(first, [Output::Leader { term: 1 }]);
+        assert_eq!(first, [LogOutput::Leader { term: 1 }]);
         log.propose("a".into()).and_then(|()| log.propose("b".into())).expect("there is room");
         log.compact(1, "after a".into());
         log.propose("c".into()).expect("there is room");
@@ -222,8 +222,8 @@ mod tests {
         assert_eq!([(); 3].map(|()| outputs.blocking_recv().expect("it is recorded")), all);
         drop((log, outputs));
         let [_, b, c] = all;
-        let restored = Output::Restored { index: 1, data: "after a".into() };
-        assert_eq!(open(&path).2, [restored, b, c, Output::Leader { term: 2 }]);
+        let restored = LogOutput::Restored { index: 1, data: "after a".into() };
+        assert_eq!(open(&path).2, [restored, b, c, LogOutput::Leader { term: 2 }]);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Command-line flags for certificates and the parent coordinator, shared by `ef-coordinator` and `efctl serve`.
 
-use crate::security::Lives;
-use crate::uplink::Given;
+use crate::security::CertificateLifetimes;
+use crate::uplink::ParentFlags;
 use ef_proto::connector::parse_duration_ms;
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::placement::{self, Tier};
@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 #[derive(clap::Args, Debug)]
-pub struct Tls {
+pub struct TlsFlags {
     /// Require TLS and a login on loopback addresses too, for a machine with several users. Remembered in the data
     /// directory until --insecure is given
     #[arg(long, conflicts_with = "insecure")]
@@ -32,7 +32,7 @@ pub struct Tls {
 
 /// Flags for this coordinator's position in the hierarchy: parent, site name, tier and labels.
 #[derive(clap::Args, Debug)]
-pub struct Place {
+pub struct SiteFlags {
     /// Run as a site of this parent coordinator: HOST:PORT or a URL; several are tried in turn. This and the following
     /// flags are remembered in the data directory
     #[arg(long, value_name = "URL", value_delimiter = ',')]
@@ -47,11 +47,11 @@ pub struct Place {
     #[arg(long, value_name = "TIER", value_parser = placement::tier)]
     pub tier: Option<Tier>,
     #[command(flatten)]
-    pub labels: Labels,
+    pub labels: LabelFlags,
 }
 
 #[derive(clap::Args, Debug)]
-pub struct Labels {
+pub struct LabelFlags {
     /// A label for site selectors and for ${site:KEY} in table options; may be given several times
     #[arg(long, value_name = "KEY=VALUE", value_parser = placement::label)]
     label: Vec<(String, String)>,
@@ -60,7 +60,7 @@ pub struct Labels {
     label_file: Option<PathBuf>,
 }
 
-impl Labels {
+impl LabelFlags {
     /// Reads the labels from the file, the environment and the flags.
     pub fn read(&self) -> Result<BTreeMap<String, String>, Error> {
         let file = self.label_file.as_deref().map(|path| (path, std::fs::read_to_string(path)));
@@ -68,10 +68,10 @@ impl Labels {
     }
 }
 
-impl Place {
-    /// Combines the flags with `labels` from [`Labels::read`] and `files`, the coordinator's externally issued certificate.
-    pub fn given(&self, labels: BTreeMap<String, String>, files: Option<TlsFiles>, insecure: bool) -> Given {
-        Given {
+impl SiteFlags {
+    /// Combines the flags with `labels` from [`LabelFlags::read`] and `files`, the coordinator's externally issued certificate.
+    pub fn given(&self, labels: BTreeMap<String, String>, files: Option<TlsFiles>, insecure: bool) -> ParentFlags {
+        ParentFlags {
             parent: self.parent.clone(),
             join: self.join.clone(),
             site: self.site.clone(),
@@ -86,17 +86,17 @@ impl Place {
 /// Environment variable that overrides the lifetime of certificates, for the project's own tests.
 const TEST_LIFE: &str = "EDGEFLOW_TEST_CERTIFICATE_LIFE";
 
-impl Tls {
+impl TlsFlags {
     pub fn files(&self) -> Option<TlsFiles> {
         let (certificate, key, roots) = (self.tls_cert.clone()?, self.tls_key.clone()?, self.tls_ca.clone()?);
         Some(TlsFiles { certificate, key, roots })
     }
 
-    pub fn lives(&self) -> Lives {
-        let all = |life| Lives { coordinator: life, worker: life, site: life };
+    pub fn lives(&self) -> CertificateLifetimes {
+        let all = |life| CertificateLifetimes { coordinator: life, worker: life, site: life };
         let planted = if cfg!(feature = "failpoints") { std::env::var(TEST_LIFE).ok() } else { None };
         let life = planted.and_then(|text| parse_duration_ms(&text));
-        life.map(Duration::from_millis).map_or_else(Lives::default, all)
+        life.map(Duration::from_millis).map_or_else(CertificateLifetimes::default, all)
     }
 }
 

@@ -16,7 +16,7 @@ pub mod models;
 #[cfg(feature = "cluster")]
 pub mod process;
 #[cfg(feature = "cluster")]
-pub mod program;
+pub mod cli;
 #[cfg(feature = "cluster")]
 pub mod raft;
 pub mod scheduler;

@@ -8,7 +8,7 @@ use ef_proto::error::Error;
 
 /// An output of the decision log. Outputs are delivered in order to a single consumer.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Output<Entry = Bytes, State = Bytes> {
+pub enum LogOutput<Entry = Bytes, State = Bytes> {
     /// This process is the leader in this term, and all earlier entries have been delivered.
     Leader { term: u64 },
     /// This process is no longer the leader. Only follows a `Leader` output.
@@ -24,7 +24,7 @@ pub enum Output<Entry = Bytes, State = Bytes> {
 }
 
 /// A log that commits the leader's decisions in order. Dropping it stops it and releases its files.
-pub trait Log: Send + Sync {
+pub trait DecisionLog: Send + Sync {
     /// Proposes `data` without blocking. After Ok, the entry appears as `Applied` unless leadership is lost or the
     /// process exits first. Fails with Unavailable if too many entries are queued.
     fn propose(&self, data: Bytes) -> Result<(), Error>;

@@ -13,7 +13,7 @@ use std::path::Path;
 use tokio::sync::Mutex;
 
 mod describe;
-mod fit;
+mod state_mapping;
 pub mod gc;
 pub mod job;
 pub mod replacement;
@@ -32,29 +32,29 @@ const DIRECTORIES_MAX: usize = 1000;
 
 /// Reads and writes one job's checkpoint manifests, in the job's root directory of a store.
 #[derive(Debug)]
-pub struct Manifests {
+pub struct ManifestStore {
     job: JobId,
     root: StoreRoot,
     /// None in a cluster, where the replicated log decides who may write here.
-    claim: Option<Claim>,
+    claim: Option<ExclusiveClaim>,
 }
 
 /// This process's exclusive claim on a job's root, which fences off other processes.
 #[derive(Debug)]
-struct Claim {
+struct ExclusiveClaim {
     /// The file lock, held for as long as this process uses the directory.
     lock: Option<FileLock>,
     /// The last incarnation that this process has claimed.
     incarnation: Mutex<Incarnation>,
 }
 
-impl Manifests {
+impl ManifestStore {
     /// Opens `jobs/<job>` of a state directory exclusively. On a file system a lock keeps other processes out; in an
-    /// object store the incarnation fences them off, see [`Manifests::put`].
-    pub fn open(state: &StoreRoot, job: JobId) -> Result<Manifests> {
-        let shared = Manifests::open_shared(state, job)?;
+    /// object store the incarnation fences them off, see [`ManifestStore::put`].
+    pub fn open(state: &StoreRoot, job: JobId) -> Result<ManifestStore> {
+        let shared = ManifestStore::open_shared(state, job)?;
         let lock = shared.root.local.as_ref().map(|local| lock(&local.join("lock"))).transpose()?;
-        Ok(Manifests { claim: Some(Claim { lock, incarnation: Mutex::new(Incarnation(0)) }), ..shared })
+        Ok(ManifestStore { claim: Some(ExclusiveClaim { lock, incarnation: Mutex::new(Incarnation(0)) }), ..shared })
     }
 
     pub fn job(&self) -> &JobId {
@@ -97,7 +97,7 @@ impl Manifests {
         Ok(epochs)
     }
 
-    /// The manifest of the latest checkpoint. Call it only after claiming an incarnation (see [`Manifests::put`]). An
+    /// The manifest of the latest checkpoint. Call it only after claiming an incarnation (see [`ManifestStore::put`]). An
     /// unreadable manifest is an error that names it.
     pub async fn latest(&self) -> Result<Option<Manifest>> {
         let epochs = self.list().await?;
@@ -138,7 +138,7 @@ impl Manifests {
         self.create(&finished(epoch), Bytes::new()).await
     }
 
-    /// Whether [`Manifests::finish`] was recorded for this checkpoint. Without that, a terminal checkpoint may not be
+    /// Whether [`ManifestStore::finish`] was recorded for this checkpoint. Without that, a terminal checkpoint may not be
     /// committed yet.
     pub async fn is_finished(&self, epoch: Epoch) -> Result<bool> {
         self.root.exists(&finished(epoch)).await

@@ -1,13 +1,13 @@
 //! Runs a coordinator in this process: opens the log, leads the jobs, and serves workers and users. All durable state
 //! is in the data directory and the state store, so it can be killed at any moment and resumes where it was.
 
-use crate::audit::Audit;
+use crate::audit::AuditLog;
 use crate::device::DECISIONS;
 pub use crate::flags::state_place;
-use crate::leader::{Clock, Config, Handle, Leader, Options as Leading};
-use crate::models::{Models, Settings};
-use crate::security::{Lives, Security, guards_loopback, had_login, machine_names};
-use crate::uplink::{self, Parent, Relay};
+use crate::leader::{LeaderClock, LeaderConfig, LeaderHandle, LeaderLoop, LeaderOptions as Leading};
+use crate::models::{ModelCoordinator, ModelServiceSettings};
+use crate::security::{CertificateLifetimes, CoordinatorCertificates, guards_loopback, had_login, machine_names};
+use crate::uplink::{self, UplinkConfig, BridgeRelay};
 use crate::{api, raft};
 use ef_proto::connector::BRIDGE_MESSAGE_BYTES_MAX;
 use ef_proto::error::{ErrorCode, Error};
@@ -29,7 +29,7 @@ use tonic::transport::Server;
 /// Grace period for open streams at shutdown. Anything still running is abandoned.
 const FAREWELL: Duration = Duration::from_secs(2);
 
-pub struct Options {
+pub struct CoordinatorOptions {
     pub listen: SocketAddr,
     /// The HTTP address. None means the default address, or a free port if that is taken.
     pub http: Option<SocketAddr>,
@@ -41,26 +41,26 @@ pub struct Options {
     pub certificates: Option<TlsFiles>,
     /// Host names of this machine, in addition to those that it detects itself.
     pub names: Vec<String>,
-    pub lives: Lives,
+    pub lives: CertificateLifetimes,
     /// The directory for the replicated log, the certificate authority, the audit log, and the admin socket.
     pub data_dir: PathBuf,
-    pub config: Config,
+    pub config: LeaderConfig,
     /// A monotonic clock, for timeouts.
-    pub clock: Clock,
+    pub clock: LeaderClock,
     /// The wall clock, for certificates and tokens. It may jump while the process runs.
-    pub wall: Clock,
+    pub wall: LeaderClock,
     /// Identifies this process as the creator of objects in the store.
     pub nonce: u64,
     /// The parent coordinator, if this is a site.
-    pub parent: Option<Parent>,
+    pub parent: Option<UplinkConfig>,
     /// With a worker in this process: the in-process connection to its bridge sources. `inside` receives the
     /// connections from its bridge sinks.
     pub local: Option<ClientTransport>,
     pub inside: Option<InProcessListener>,
 }
 
-pub struct Coordinator {
-    pub handle: Handle,
+pub struct RunningCoordinator {
+    pub handle: LeaderHandle,
     /// The "ready" line to print, with the bound addresses.
     pub ready: String,
     stop: watch::Sender<bool>,
@@ -71,10 +71,10 @@ pub struct Coordinator {
     _models: JoinSet<()>,
 }
 
-impl Coordinator {
-    pub async fn start(options: Options) -> Result<Coordinator, Error> {
-        let Options { listen, http, insecure, tls, certificates, mut names, lives, data_dir, .. } = options;
-        let Options { config, clock, wall, nonce, parent, local, inside, .. } = options;
+impl RunningCoordinator {
+    pub async fn start(options: CoordinatorOptions) -> Result<RunningCoordinator, Error> {
+        let CoordinatorOptions { listen, http, insecure, tls, certificates, mut names, lives, data_dir, .. } = options;
+        let CoordinatorOptions { config, clock, wall, nonce, parent, local, inside, .. } = options;
         let clocks = RenewalClocks { wall: wall.clone(), steady: clock.clone() };
         names.extend(machine_names());
         if data_dir.join(DECISIONS).exists() {
@@ -84,7 +84,7 @@ impl Coordinator {
             )));
         }
         // Open the log before the ports, so that a second coordinator in this directory fails here.
-        let (node, log) = raft::Node::start(&data_dir.join("log"), raft::Config::default())?;
+        let (node, log) = raft::RaftNode::start(&data_dir.join("log"), raft::RaftNodeConfig::default())?;
         let always = guards_loopback(&data_dir, tls, insecure)? || certificates.is_some();
         let open =
             insecure || (!always && listen.ip().is_loopback() && http.is_none_or(|http| http.ip().is_loopback()));
@@ -95,7 +95,7 @@ impl Coordinator {
             Some(_) if insecure => {
                 return Err(Error::invalid("--insecure and --tls-cert contradict each other: use only one of them"));
             }
-            Some(files) => Some(Security::from_files(files, wall)?),
+            Some(files) => Some(CoordinatorCertificates::from_files(files, wall)?),
             None if open => None,
             None => {
                 let listened =
@@ -103,17 +103,17 @@ impl Coordinator {
                 let own =
                     ["localhost".to_string(), "127.0.0.1".into()].into_iter().chain(listened.map(|ip| ip.to_string()));
                 let hosts = names.iter().cloned().chain(own).collect();
-                Some(Security::own(&data_dir, hosts, lives, wall)?)
+                Some(CoordinatorCertificates::own(&data_dir, hosts, lives, wall)?)
             }
         };
         let (registry, counts) = (config.state.clone(), node.counter());
-        let log_writes: api::LogWrites = Arc::new(move || {
+        let log_writes: api::LogWriteStatsFn = Arc::new(move || {
             let counts = counts();
             (counts.synced_writes, Duration::from_micros(counts.sync_us))
         });
-        let (mut leader, handle) = Leader::new(node, log, Leading { config, seed: nonce, clock, nonce });
+        let (mut leader, handle) = LeaderLoop::new(node, log, Leading { config, seed: nonce, clock, nonce });
         let record = data_dir.join("audit.jsonl");
-        leader.record_in(Audit::open(&record)?);
+        leader.record_in(AuditLog::open(&record)?);
         let mut listeners = api::bind(listen, http).await?;
         listeners.socket = own_socket(&data_dir);
         let ready = listeners.ready.clone();
@@ -125,9 +125,9 @@ impl Coordinator {
         }
         let hosts = (!insecure).then_some(names);
         let (up, connected) = watch::channel(None);
-        let settings = Settings::of(registry, clocks.wall.clone(), parent.as_ref().map(|parent| (parent, &connected)));
-        let (models, _models) = Models::start(settings, handle.clone());
-        let relay = Relay::new(handle.clone(), local, security.clone(), connected);
+        let settings = ModelServiceSettings::of(registry, clocks.wall.clone(), parent.as_ref().map(|parent| (parent, &connected)));
+        let (models, _models) = ModelCoordinator::start(settings, handle.clone());
+        let relay = BridgeRelay::new(handle.clone(), local, security.clone(), connected);
         let bridges = BridgeServer::new(relay).max_decoding_message_size(BRIDGE_MESSAGE_BYTES_MAX);
         if let Some(inside) = inside {
             tokio::spawn(Server::builder().add_service(bridges.clone()).serve_with_incoming(inside));
@@ -136,7 +136,7 @@ impl Coordinator {
         let (bridges, models) = (Some(Routes::new(bridges)), Some(models));
         let (audit, data_dir, log_writes) = (Some(record), Some(data_dir), Some(log_writes));
         let rim =
-            api::Rim { security, always, hosts, audit, bridges, models, data_dir, log_writes, ..api::Rim::default() };
+            api::ApiConfig { security, always, hosts, audit, bridges, models, data_dir, log_writes, ..api::ApiConfig::default() };
         let (stop, stopped) = watch::channel(false);
         let until = |mut stopped: watch::Receiver<bool>| async move {
             // The sender lives as long as the coordinator.
@@ -144,7 +144,7 @@ impl Coordinator {
         };
         let leading = tokio::spawn(leader.run(until(stopped.clone())));
         let serving = tokio::spawn(api::serve(listeners, rim, handle.clone(), until(stopped)));
-        Ok(Coordinator { handle, ready, stop, leading, serving, _uplink: uplink, _models })
+        Ok(RunningCoordinator { handle, ready, stop, leading, serving, _uplink: uplink, _models })
     }
 
     /// Waits until the leader or the services end unexpectedly, and returns the error.

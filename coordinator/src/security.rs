@@ -1,8 +1,8 @@
 //! The coordinator's own certificate and those that it issues to members, either from its built-in authority or from
 //! externally managed files. Both can be replaced while connections are open.
 
-use crate::leader::Clock;
-use crate::meta::access::Member;
+use crate::leader::LeaderClock;
+use crate::meta::access::MemberRecord;
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::wire::generated::access::Enrolled;
 use ef_tls::{CertificateAuthority, TlsCredentials, ReloadableCredentials, TlsFiles, Fingerprint, MemberIdentity, MemberKeyPair, MemberRole, write_private};
@@ -21,16 +21,16 @@ const BACK_MS: u64 = 3_600_000;
 
 /// Certificate lifetimes by role. Each certificate is renewed halfway through its lifetime.
 #[derive(Clone, Copy, Debug)]
-pub struct Lives {
+pub struct CertificateLifetimes {
     pub coordinator: Duration,
     pub worker: Duration,
     /// Long, because a site may be switched off for months.
     pub site: Duration,
 }
 
-impl Default for Lives {
-    fn default() -> Lives {
-        Lives { coordinator: 30 * DAY, worker: 7 * DAY, site: 365 * DAY }
+impl Default for CertificateLifetimes {
+    fn default() -> CertificateLifetimes {
+        CertificateLifetimes { coordinator: 30 * DAY, worker: 7 * DAY, site: 365 * DAY }
     }
 }
 
@@ -67,31 +67,31 @@ pub fn had_login(directory: &Path) -> bool {
     directory.join(AUTHORITY).exists()
 }
 
-pub struct Security {
-    source: Source,
+pub struct CoordinatorCertificates {
+    source: CertificateSource,
     pub current: ReloadableCredentials,
-    clock: Clock,
+    clock: LeaderClock,
     /// Number of new credentials that could not be used.
     failures: Arc<AtomicU64>,
     /// The root that currently signs certificates.
     signs: watch::Sender<Option<Fingerprint>>,
 }
 
-enum Source {
+enum CertificateSource {
     Own {
         authority: Mutex<CertificateAuthority>,
         directory: PathBuf,
         key: Box<MemberKeyPair>,
         /// Names and addresses of this coordinator.
         hosts: Vec<String>,
-        lives: Lives,
+        lives: CertificateLifetimes,
     },
     Files(TlsFiles),
 }
 
-impl Security {
+impl CoordinatorCertificates {
     /// Uses the built-in authority in the data directory, which is created at the first start.
-    pub fn own(directory: &Path, hosts: Vec<String>, lives: Lives, clock: Clock) -> Result<Security, Error> {
+    pub fn own(directory: &Path, hosts: Vec<String>, lives: CertificateLifetimes, clock: LeaderClock) -> Result<CoordinatorCertificates, Error> {
         let path = directory.join(AUTHORITY);
         let authority = match std::fs::read_to_string(&path) {
             Ok(text) => serde_json::from_str(&text)
@@ -109,14 +109,14 @@ impl Security {
         let current = ReloadableCredentials::new(credentials(&authority, &key, &hosts, lives, clock())?)?;
         let signs = watch::Sender::new(Some(authority.root()?));
         let authority = Mutex::new(authority);
-        let source = Source::Own { authority, directory: directory.into(), key, hosts, lives };
-        Ok(Security { source, current, clock, failures: Arc::default(), signs })
+        let source = CertificateSource::Own { authority, directory: directory.into(), key, hosts, lives };
+        Ok(CoordinatorCertificates { source, current, clock, failures: Arc::default(), signs })
     }
 
-    pub fn from_files(files: TlsFiles, clock: Clock) -> Result<Security, Error> {
+    pub fn from_files(files: TlsFiles, clock: LeaderClock) -> Result<CoordinatorCertificates, Error> {
         let current = ReloadableCredentials::new(files.read()?)?;
-        Ok(Security {
-            source: Source::Files(files),
+        Ok(CoordinatorCertificates {
+            source: CertificateSource::Files(files),
             current,
             clock,
             failures: Arc::default(),
@@ -134,8 +134,8 @@ impl Security {
 
     fn authority(&self) -> Result<MutexGuard<'_, CertificateAuthority>, Error> {
         match &self.source {
-            Source::Own { authority, .. } => Ok(authority.lock().expect("nothing panics while it is held")),
-            Source::Files(_) => {
+            CertificateSource::Own { authority, .. } => Ok(authority.lock().expect("nothing panics while it is held")),
+            CertificateSource::Files(_) => {
                 let message = "this coordinator has its certificate from files and signs none; workers bring their own";
                 Err(Error::new(ErrorCode::Conflict, message))
             }
@@ -171,15 +171,15 @@ impl Security {
 
     pub fn life(&self, role: MemberRole) -> Duration {
         match (&self.source, role) {
-            (Source::Own { lives, .. }, MemberRole::Worker) => lives.worker,
-            (Source::Own { lives, .. }, MemberRole::Site) => lives.site,
-            (Source::Own { lives, .. }, MemberRole::Coordinator) => lives.coordinator,
-            (Source::Files(_), _) => Duration::ZERO,
+            (CertificateSource::Own { lives, .. }, MemberRole::Worker) => lives.worker,
+            (CertificateSource::Own { lives, .. }, MemberRole::Site) => lives.site,
+            (CertificateSource::Own { lives, .. }, MemberRole::Coordinator) => lives.coordinator,
+            (CertificateSource::Files(_), _) => Duration::ZERO,
         }
     }
 
     /// Issues the certificate for an enrolment that the log has committed.
-    pub fn issue(&self, member: &Member, public_key: &[u8]) -> Result<Enrolled, Error> {
+    pub fn issue(&self, member: &MemberRecord, public_key: &[u8]) -> Result<Enrolled, Error> {
         let authority = self.authority()?;
         let identity = MemberIdentity { cluster: authority.cluster.clone(), role: member.role, name: member.name.clone() };
         let life = Duration::from_millis(member.expires_at_ms - member.issued_at_ms);
@@ -196,7 +196,7 @@ impl Security {
 
     /// Starts or, with `end`, completes a root rotation. The change is stored before it takes effect.
     pub fn replace_root(&self, end: bool) -> Result<(), Error> {
-        let Source::Own { directory, key, hosts, lives, .. } = &self.source else {
+        let CertificateSource::Own { directory, key, hosts, lives, .. } = &self.source else {
             return self.authority().map(drop);
         };
         let mut authority = self.authority()?;
@@ -218,9 +218,9 @@ impl Security {
     }
 
     /// Renews the coordinator's own certificate, or reloads the certificate files when they change. Never returns.
-    pub async fn keep(self: Arc<Security>) {
-        let Source::Own { lives, .. } = &self.source else {
-            let Source::Files(files) = &self.source else { return };
+    pub async fn keep(self: Arc<CoordinatorCertificates>) {
+        let CertificateSource::Own { lives, .. } = &self.source else {
+            let CertificateSource::Files(files) = &self.source else { return };
             return files.clone().follow(self.current.clone(), |_, _| Ok(()), self.failures.clone()).await;
         };
         loop {
@@ -232,7 +232,7 @@ impl Security {
     }
 
     fn renew_if_due(&self) -> Result<(), Error> {
-        let Source::Own { key, hosts, lives, .. } = &self.source else { return Ok(()) };
+        let CertificateSource::Own { key, hosts, lives, .. } = &self.source else { return Ok(()) };
         let authority = self.authority()?;
         let now_ms = authority.time_ms((self.clock)());
         if !is_due(&self.current.get().credentials, now_ms) {
@@ -252,7 +252,7 @@ fn credentials(
     authority: &CertificateAuthority,
     key: &MemberKeyPair,
     hosts: &[String],
-    lives: Lives,
+    lives: CertificateLifetimes,
     now: u64,
 ) -> Result<TlsCredentials, Error> {
     let identity = MemberIdentity { cluster: authority.cluster.clone(), role: MemberRole::Coordinator, name: "1".into() };
@@ -299,8 +299,8 @@ mod tests {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let time = Arc::new(AtomicU64::new(made_ms));
         let clock = time.clone();
-        let clock: Clock = Arc::new(move || clock.load(Ordering::Relaxed));
-        let open = || Security::own(directory.path(), Vec::new(), Lives::default(), clock.clone()).expect("usable");
+        let clock: LeaderClock = Arc::new(move || clock.load(Ordering::Relaxed));
+        let open = || CoordinatorCertificates::own(directory.path(), Vec::new(), CertificateLifetimes::default(), clock.clone()).expect("usable");
         drop(open());
         time.store(wrong_ms, Ordering::Relaxed);
         let security = open();
@@ -313,7 +313,7 @@ mod tests {
     #[test]
     fn coordinator_gets_another_certificate_as_soon_as_its_clock_is_set() {
         assert!(LOOK <= Duration::from_secs(60), "members look as often");
-        let life_ms = Lives::default().coordinator.as_millis() as u64;
+        let life_ms = CertificateLifetimes::default().coordinator.as_millis() as u64;
         for wrong_ms in [0, NOW_MS - YEAR_MS, NOW_MS + YEAR_MS] {
             let found = after_the_clock_is_set(NOW_MS - YEAR_MS / 2, wrong_ms);
             assert_eq!(found, (NOW_MS, NOW_MS + life_ms), "the clock showed {wrong_ms}");

@@ -5,7 +5,7 @@ use super::people::{End, lineage_of};
 use super::store::{Object, root};
 use super::world::World;
 use ef_coordinator::manifests::gc;
-use ef_coordinator::meta::Command;
+use ef_coordinator::meta::MetaCommand;
 use ef_proto::checkpoint::{Manifest, path};
 use ef_proto::ids::{DeploymentId, Epoch, JobId, WorkerId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,17 +13,17 @@ use std::sync::Arc;
 
 impl World {
     /// Checks the invariants after a log entry has become durable.
-    pub fn check_applied(&mut self, command: &Command) {
+    pub fn check_applied(&mut self, command: &MetaCommand) {
         if self.options.models {
             self.note_models(command);
         }
         match command {
-            Command::Submit(submitted) => {
+            MetaCommand::Submit(submitted) => {
                 if let Some((_, record)) = &submitted.restore {
                     self.check_restorable(&submitted.job, record.epoch);
                 }
             }
-            Command::Complete { job, checkpoint, .. } => {
+            MetaCommand::Complete { job, checkpoint, .. } => {
                 self.stats.checkpoints += 1;
                 self.check_restorable(job, checkpoint.epoch);
                 let truth = self.coordinator.truth();
@@ -32,8 +32,8 @@ impl World {
                     self.fail(format!("checkpoint {} of {job} is recorded behind a later one", checkpoint.epoch));
                 }
             }
-            Command::Deploy { .. } => self.check_slots(),
-            Command::Restart { back: true, .. } => self.stats.backs += 1,
+            MetaCommand::Deploy { .. } => self.check_slots(),
+            MetaCommand::Restart { back: true, .. } => self.stats.backs += 1,
             _ => {}
         }
     }

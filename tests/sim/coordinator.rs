@@ -6,9 +6,9 @@ use super::net::worker_number;
 use super::store::Answered;
 use super::world::{Event, HEARTBEAT_MS, TIMEOUT_MS, World};
 use crate::note;
-use ef_coordinator::leader::rules::{self, Config, Core, Effect, ProposalId, RequestId};
-use ef_coordinator::leader::{Request, SessionId};
-use ef_coordinator::meta::{Command, Meta};
+use ef_coordinator::leader::rules::{self, LeaderConfig, LeaderCore, LeaderEffect, ProposalId, RequestId};
+use ef_coordinator::leader::{LeaderRequest, SessionId};
+use ef_coordinator::meta::{MetaCommand, ClusterMetadata};
 use ef_proto::ids::{Epoch, JobId};
 use ef_proto::rpc::{self, CoordinatorMessage, CoordinatorMessageBody, WorkerMessage};
 use rand::SeedableRng;
@@ -21,7 +21,7 @@ pub enum ToCoordinator {
     Written,
     Applied {
         id: ProposalId,
-        command: Box<Command>,
+        command: Box<MetaCommand>,
     },
     Lead,
     Report {
@@ -36,10 +36,10 @@ pub enum ToCoordinator {
         answered: Answered,
     },
     /// Background work has finished.
-    Done(Box<rules::Event>),
+    Done(Box<rules::LeaderEvent>),
     Ask {
         id: RequestId,
-        request: Box<Request>,
+        request: Box<LeaderRequest>,
     },
 }
 
@@ -49,15 +49,15 @@ pub struct Coordinator {
     pub life: u64,
     pub frozen: bool,
     pub stash: VecDeque<Event>,
-    core: Option<Core>,
+    core: Option<LeaderCore>,
     term: u64,
     /// The durable log entries, including those not yet acknowledged to the state machine.
-    log: Vec<Command>,
+    log: Vec<MetaCommand>,
     /// The metadata that results from applying the durable log.
-    truth: Meta,
+    truth: ClusterMetadata,
     /// A metadata snapshot, with the number of log entries that it covers.
     snapshot: Option<(usize, Vec<u8>)>,
-    proposed: VecDeque<(ProposalId, Command)>,
+    proposed: VecDeque<(ProposalId, MetaCommand)>,
     writing: bool,
     applied_ms: u64,
     pub works: BTreeMap<u64, super::work::Work>,
@@ -67,24 +67,24 @@ pub struct Coordinator {
 }
 
 impl Coordinator {
-    pub fn truth(&self) -> &Meta {
+    pub fn truth(&self) -> &ClusterMetadata {
         &self.truth
     }
 
     /// The running coordinator's own metadata; equal to `truth` once it has applied all durable entries.
-    pub fn knows(&self) -> Option<&Meta> {
-        self.core.as_ref().map(Core::meta)
+    pub fn knows(&self) -> Option<&ClusterMetadata> {
+        self.core.as_ref().map(LeaderCore::meta)
     }
 }
 
 impl World {
     pub fn start_coordinator(&mut self) {
-        let config = Config {
+        let config = LeaderConfig {
             heartbeat_interval_ms: HEARTBEAT_MS,
             heartbeat_timeout_ms: TIMEOUT_MS,
             skip_fence: self.options.bugs.skip_fence,
             reuse_epoch: self.options.bugs.reuse_epoch,
-            ..Config::new("state")
+            ..LeaderConfig::new("state")
         };
         let (now, seed) = (self.now, self.seed());
         let from_snapshot = self.chance(0.5);
@@ -92,16 +92,16 @@ impl World {
         coordinator.life += 1;
         coordinator.term += 1;
         (coordinator.up, coordinator.frozen) = (true, false);
-        let mut core = Core::new(config, SmallRng::seed_from_u64(seed), now);
+        let mut core = LeaderCore::new(config, SmallRng::seed_from_u64(seed), now);
         let mut from = 0;
         let mut silent = true;
         if let (true, Some((upto, bytes))) = (from_snapshot, &coordinator.snapshot) {
             from = *upto;
-            let meta = Meta::decode(bytes).expect("encoded by the same");
-            silent &= core.step(rules::Event::Restored(Box::new(meta)), now).is_empty();
+            let meta = ClusterMetadata::decode(bytes).expect("encoded by the same");
+            silent &= core.step(rules::LeaderEvent::Restored(Box::new(meta)), now).is_empty();
         }
         for command in &coordinator.log[from..] {
-            let event = rules::Event::Applied { id: ProposalId(0), command: command.clone() };
+            let event = rules::LeaderEvent::Applied { id: ProposalId(0), command: command.clone() };
             silent &= core.step(event, now).is_empty();
         }
         let same = core.meta() == &coordinator.truth;
@@ -128,7 +128,7 @@ impl World {
             let kept = self.coordinator.log.len().saturating_sub(lost);
             self.coordinator.log.truncate(kept);
             self.coordinator.snapshot = None;
-            self.coordinator.truth = Meta::default();
+            self.coordinator.truth = ClusterMetadata::default();
             for command in self.coordinator.log.clone() {
                 self.coordinator.truth.apply(command);
             }
@@ -160,7 +160,7 @@ impl World {
     pub fn coordinator_hears(&mut self, what: ToCoordinator) {
         match what {
             ToCoordinator::Tick => {
-                self.step_core(rules::Event::Tick);
+                self.step_core(rules::LeaderEvent::Tick);
                 let every = self.weather.tick_ms;
                 self.tell_coordinator(every, ToCoordinator::Tick);
             }
@@ -179,11 +179,11 @@ impl World {
                 self.write_soon();
             }
             ToCoordinator::Applied { id, command } => {
-                self.step_core(rules::Event::Applied { id, command: *command });
+                self.step_core(rules::LeaderEvent::Applied { id, command: *command });
             }
             ToCoordinator::Lead => {
                 let term = self.coordinator.term;
-                self.step_core(rules::Event::Leader { term });
+                self.step_core(rules::LeaderEvent::Leader { term });
             }
             ToCoordinator::Report { link, report } => self.hears_report(link, *report),
             ToCoordinator::Down { link } => {
@@ -191,13 +191,13 @@ impl World {
                 found.open = false;
                 if found.greeted && !std::mem::replace(&mut found.ended, true) {
                     let worker = self.workers[found.worker].id.clone();
-                    self.step_core(rules::Event::Disconnected { worker, session: SessionId(link) });
+                    self.step_core(rules::LeaderEvent::Disconnected { worker, session: SessionId(link) });
                 }
             }
             ToCoordinator::Answer { work, answered } => self.work(work, answered),
             ToCoordinator::Done(event) => self.step_core(*event),
             ToCoordinator::Ask { id, request } => {
-                self.step_core(rules::Event::Request { id, request: *request });
+                self.step_core(rules::LeaderEvent::Request { id, request: *request });
             }
         }
     }
@@ -208,11 +208,11 @@ impl World {
         match report {
             WorkerMessage::Hello(hello) => {
                 (link.open, link.greeted) = (true, true);
-                self.step_core(rules::Event::Connected { session, hello });
+                self.step_core(rules::LeaderEvent::Connected { session, hello });
             }
             report if link.open => {
                 let worker = self.workers[worker].id.clone();
-                self.step_core(rules::Event::Report { worker, session, report });
+                self.step_core(rules::LeaderEvent::Report { worker, session, report });
             }
             _ => {}
         }
@@ -229,7 +229,7 @@ impl World {
     }
 
     /// Makes the next proposed entry durable.
-    fn write_one(&mut self) -> Option<(ProposalId, Command)> {
+    fn write_one(&mut self) -> Option<(ProposalId, MetaCommand)> {
         let (id, command) = self.coordinator.proposed.pop_front()?;
         let command = if self.chance(0.1) {
             let json = serde_json::to_vec(&command).expect("plain data");
@@ -248,7 +248,7 @@ impl World {
         Some((id, command))
     }
 
-    pub fn step_core(&mut self, event: rules::Event) {
+    pub fn step_core(&mut self, event: rules::LeaderEvent) {
         let now = self.now;
         let Some(core) = self.coordinator.core.as_mut() else { return };
         for effect in core.step(event, now) {
@@ -256,37 +256,37 @@ impl World {
         }
     }
 
-    fn execute(&mut self, effect: Effect) {
+    fn execute(&mut self, effect: LeaderEffect) {
         match effect {
-            Effect::Propose { id, command } => {
+            LeaderEffect::Propose { id, command } => {
                 let retired = self.options.bugs.retire_the_way_back.then(|| self.way_back(&command)).flatten();
                 self.coordinator.proposed.push_back((id, command));
                 self.coordinator.proposed.extend(retired.map(|command| (ProposalId(0), command)));
                 self.write_soon();
             }
-            Effect::Send { session, order, .. } => {
+            LeaderEffect::Send { session, order, .. } => {
                 self.check_order(&order);
                 self.send_order(session, order);
             }
-            Effect::Close { session } => self.close_link(session),
-            Effect::Reply { id, result } => self.replied(id, result),
-            Effect::Put { .. }
-            | Effect::Load { .. }
-            | Effect::Sweep { .. }
-            | Effect::Copy { .. }
-            | Effect::Plan { .. }
-            | Effect::Replan { .. }
-            | Effect::Replace { .. } => self.begin_work(effect),
+            LeaderEffect::Close { session } => self.close_link(session),
+            LeaderEffect::Reply { id, result } => self.replied(id, result),
+            LeaderEffect::Put { .. }
+            | LeaderEffect::Load { .. }
+            | LeaderEffect::Sweep { .. }
+            | LeaderEffect::Copy { .. }
+            | LeaderEffect::Plan { .. }
+            | LeaderEffect::Replan { .. }
+            | LeaderEffect::Replace { .. } => self.begin_work(effect),
             // The simulated users never request these effects.
-            Effect::Dispose { .. } | Effect::Explain { .. } | Effect::Describe { .. } | Effect::Tell { .. } => {}
+            LeaderEffect::Dispose { .. } | LeaderEffect::Explain { .. } | LeaderEffect::Describe { .. } | LeaderEffect::Tell { .. } => {}
         }
     }
 
     /// If `command` deploys a revision on trial, returns the command that retires the checkpoint that it starts from.
-    fn way_back(&self, command: &Command) -> Option<Command> {
-        let Command::Deploy { job, restore: Some(epoch), .. } = command else { return None };
+    fn way_back(&self, command: &MetaCommand) -> Option<MetaCommand> {
+        let MetaCommand::Deploy { job, restore: Some(epoch), .. } = command else { return None };
         let on_trial = self.coordinator.truth.jobs.get(job)?.before.is_some();
-        on_trial.then(|| Command::Retire { job: job.clone(), epochs: vec![*epoch] })
+        on_trial.then(|| MetaCommand::Retire { job: job.clone(), epochs: vec![*epoch] })
     }
 
     /// Checks that each epoch is assigned once, by one leader, in ascending order.
@@ -329,14 +329,14 @@ impl World {
     }
 }
 
-fn shown(command: &Command) -> String {
+fn shown(command: &MetaCommand) -> String {
     match command {
-        Command::Submit(submitted) => format!("submit {}", submitted.job),
-        Command::Deploy { job, regions, restore, .. } => {
+        MetaCommand::Submit(submitted) => format!("submit {}", submitted.job),
+        MetaCommand::Deploy { job, regions, restore, .. } => {
             let regions: Vec<String> = regions.iter().map(|(r, d)| format!("{r}#{}", d.incarnation)).collect();
             format!("deploy {job} {} from {restore:?}", regions.join(", "))
         }
-        Command::Rescale { job, regions, message, .. } => format!("rescale {job} {regions:?}: {message}"),
+        MetaCommand::Rescale { job, regions, message, .. } => format!("rescale {job} {regions:?}: {message}"),
         command => format!("{command:?}"),
     }
 }

@@ -4,9 +4,9 @@
 use super::coordinator::ToCoordinator;
 use super::jobs::Row;
 use super::world::World;
-use ef_coordinator::leader::Request;
+use ef_coordinator::leader::LeaderRequest;
 use ef_coordinator::leader::rules::RequestId;
-use ef_coordinator::meta::{Assigned, Command};
+use ef_coordinator::meta::{ModelAssignmentChange, MetaCommand};
 use ef_proto::ids::{Epoch, JobId};
 use ef_proto::keys::hash_u64;
 use ef_proto::model::{ModelAssignment, PinnedVersion, ServedModel, bucket};
@@ -89,15 +89,15 @@ impl World {
         let live = self.coordinator.truth().jobs.values().filter(|job| !job.state.has_ended());
         for job in live.map(|job| job.id.clone()).collect::<Vec<JobId>>() {
             let request =
-                Box::new(Request::DesireModels { job, desired: [(REFERENCE.into(), Ok(served.clone()))].into() });
+                Box::new(LeaderRequest::DesireModels { job, desired: [(REFERENCE.into(), Ok(served.clone()))].into() });
             self.tell_coordinator(1, ToCoordinator::Ask { id: RequestId(0), request });
         }
         self.models.desired = Some(served);
     }
 
     /// Records the assignment that a log entry makes current for its job.
-    pub fn note_models(&mut self, command: &Command) {
-        let (Command::Complete { job, .. } | Command::Assign { job, assigned: Assigned::Start(_), .. }) = command
+    pub fn note_models(&mut self, command: &MetaCommand) {
+        let (MetaCommand::Complete { job, .. } | MetaCommand::Assign { job, assigned: ModelAssignmentChange::Start(_), .. }) = command
         else {
             return;
         };

@@ -7,8 +7,8 @@ use super::jobs::{BAD, PARTS, PIPELINES, SETTINGS, scored, sql};
 use super::world::{Event, World};
 use crate::note;
 use ef_coordinator::leader::rules::RequestId;
-use ef_coordinator::leader::{Request, Response};
-use ef_coordinator::meta::{Job, JobState, SavepointState};
+use ef_coordinator::leader::{LeaderRequest, LeaderResponse};
+use ef_coordinator::meta::{JobRecord, JobState, SavepointState};
 use ef_proto::checkpoint::path;
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::{JobId, WorkerId};
@@ -89,7 +89,7 @@ impl People {
 }
 
 impl World {
-    fn ask(&mut self, request: Request) -> RequestId {
+    fn ask(&mut self, request: LeaderRequest) -> RequestId {
         self.people.requests += 1;
         let id = RequestId(self.people.requests);
         let after = self.between(1, 20);
@@ -126,7 +126,7 @@ impl World {
     }
 
     /// The current job of a lineage.
-    fn job_of(&self, lineage: usize) -> Option<&Job> {
+    fn job_of(&self, lineage: usize) -> Option<&JobRecord> {
         let name = self.name(lineage);
         self.coordinator.truth().jobs.values().find(|job| job.name == name)
     }
@@ -185,13 +185,13 @@ impl World {
         let name = self.name(number);
         let request = SubmitRequest { sql, name, parallelism, from_savepoint: from, ..SubmitRequest::default() };
         note!(self, "people submit {} at {parallelism:?} from `{}`", request.name, request.from_savepoint);
-        let id = self.ask(Request::Submit(request));
+        let id = self.ask(LeaderRequest::Submit(request));
         self.people.lineages[number].asked = Some((life, id));
     }
 
     fn cordon(&mut self, worker: WorkerId, cordoned: bool) {
         let worker = worker.0;
-        self.ask(Request::CordonWorker(CordonWorkerRequest { worker, cordoned, dry_run: false }));
+        self.ask(LeaderRequest::CordonWorker(CordonWorkerRequest { worker, cordoned, dry_run: false }));
     }
 
     fn act(&mut self) {
@@ -204,7 +204,7 @@ impl World {
         let worker = self.workers[worker].id.clone();
         let dry_run = false;
         let request = match self.between(0, 12) {
-            0 | 1 => Request::RescaleJob(RescaleJobRequest {
+            0 | 1 => LeaderRequest::RescaleJob(RescaleJobRequest {
                 job: id,
                 parallelism: Some(parallelism),
                 operators: Default::default(),
@@ -215,30 +215,30 @@ impl World {
                 let operators: Vec<String> = plan.operators.iter().map(|op| op.id.to_string()).collect();
                 let at = self.between(0, operators.len() as u64 - 1) as usize;
                 let operators = [(operators[at].clone(), parallelism)].into();
-                Request::RescaleJob(RescaleJobRequest { job: id, parallelism: None, operators, dry_run })
+                LeaderRequest::RescaleJob(RescaleJobRequest { job: id, parallelism: None, operators, dry_run })
             }
-            3 => Request::CreateSavepoint(CreateSavepointRequest { job: id, directory: "sp".into(), dry_run }),
+            3 => LeaderRequest::CreateSavepoint(CreateSavepointRequest { job: id, directory: "sp".into(), dry_run }),
             4 if self.people.lineages[number].generation < 3 => {
                 let savepoint = self.chance(0.7).then(|| "sp".to_string());
-                Request::StopJob(StopJobRequest { job: id, savepoint, drain: self.chance(0.2), dry_run, force: false })
+                LeaderRequest::StopJob(StopJobRequest { job: id, savepoint, drain: self.chance(0.2), dry_run, force: false })
             }
-            5 => Request::DrainWorker(DrainWorkerRequest { worker: worker.0, dry_run }),
+            5 => LeaderRequest::DrainWorker(DrainWorkerRequest { worker: worker.0, dry_run }),
             6 => return self.cordon(worker, false),
-            7 if self.people.lineages[number].to_cancel => Request::CancelJob(CancelJobRequest { job: id, dry_run }),
-            8 => Request::TriggerCheckpoint(TriggerCheckpointRequest { job: id, dry_run }),
+            7 if self.people.lineages[number].to_cancel => LeaderRequest::CancelJob(CancelJobRequest { job: id, dry_run }),
+            8 => LeaderRequest::TriggerCheckpoint(TriggerCheckpointRequest { job: id, dry_run }),
             9..=11 => {
                 let sql = scored(&self.other_text(number, &scored(&job.sql, false)), self.options.models);
                 let parallelism = self.chance(0.5).then_some(parallelism);
                 let allow_non_restored_state = self.chance(0.9);
                 let others = SubmitRequest::default();
-                Request::Submit(SubmitRequest { sql, replace: id, parallelism, allow_non_restored_state, ..others })
+                LeaderRequest::Submit(SubmitRequest { sql, replace: id, parallelism, allow_non_restored_state, ..others })
             }
             _ => {
                 // Send read-only requests, which must have no effect.
-                self.ask(Request::ListJobs);
-                self.ask(Request::ListWorkers);
-                self.ask(Request::ListCheckpoints(JobRequest { job: id.clone() }));
-                Request::DescribeJob(JobRequest { job: id })
+                self.ask(LeaderRequest::ListJobs);
+                self.ask(LeaderRequest::ListWorkers);
+                self.ask(LeaderRequest::ListCheckpoints(JobRequest { job: id.clone() }));
+                LeaderRequest::DescribeJob(JobRequest { job: id })
             }
         };
         note!(self, "people ask: {request:?}");
@@ -261,7 +261,7 @@ impl World {
         format!("{bad}{}", sql(settings, &parts))
     }
 
-    pub fn replied(&mut self, id: RequestId, result: Result<Response, Error>) {
+    pub fn replied(&mut self, id: RequestId, result: Result<LeaderResponse, Error>) {
         match &result {
             Err(error) => {
                 note!(self, "request {}: {error}", id.0);
@@ -274,9 +274,9 @@ impl World {
                     }
                 }
             }
-            Ok(Response::RescaleJob(_)) => self.stats.rescales += 1,
-            Ok(Response::DrainWorker(_)) => self.stats.moves += 1,
-            Ok(Response::Submit(response)) if response.revision > 1 => self.stats.replaced += 1,
+            Ok(LeaderResponse::RescaleJob(_)) => self.stats.rescales += 1,
+            Ok(LeaderResponse::DrainWorker(_)) => self.stats.moves += 1,
+            Ok(LeaderResponse::Submit(response)) if response.revision > 1 => self.stats.replaced += 1,
             Ok(_) => {}
         }
     }

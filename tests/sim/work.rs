@@ -6,10 +6,10 @@ use super::jobs::{Planned, decode, plan};
 use super::store::{Answer, Answered, Asker, Object, Op, Trouble, root};
 use super::world::World;
 use crate::note;
-use ef_coordinator::leader::Response;
-use ef_coordinator::leader::rules::{self, Effect, RequestId};
+use ef_coordinator::leader::LeaderResponse;
+use ef_coordinator::leader::rules::{self, LeaderEffect, RequestId};
 use ef_coordinator::manifests::{gc, replacement};
-use ef_coordinator::meta::{Change, CheckpointRecord, Submitted, Text};
+use ef_coordinator::meta::{PlanChange, CheckpointRecord, SubmittedJob, JobRevision};
 use ef_proto::checkpoint::{Manifest, path};
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::{Epoch, JobId, OperatorId};
@@ -62,20 +62,20 @@ enum Whose {
 }
 
 impl World {
-    pub fn begin_work(&mut self, effect: Effect) {
+    pub fn begin_work(&mut self, effect: LeaderEffect) {
         let what = match effect {
-            Effect::Put { job, manifest } => What::Put { job, manifest },
-            Effect::Load { job, epoch } => What::Load { job, epoch },
-            Effect::Sweep { job, kept, last_completed } => {
+            LeaderEffect::Put { job, manifest } => What::Put { job, manifest },
+            LeaderEffect::Load { job, epoch } => What::Load { job, epoch },
+            LeaderEffect::Sweep { job, kept, last_completed } => {
                 if !self.coordinator.sweeping.insert(job.clone()) {
                     let result = Err(Error::new(ErrorCode::Conflict, "another sweep of the job is under way"));
-                    return self.step_core(rules::Event::Swept { job, result });
+                    return self.step_core(rules::LeaderEvent::Swept { job, result });
                 }
                 note!(self, "sweep of {job}: all but {kept:?}, {last_completed:?}");
                 let (to_read, retained) = (kept.into(), Vec::new());
                 What::Sweep { job, to_read, last: last_completed, retained, garbage: None, deleted: 0 }
             }
-            Effect::Copy { savepoint, job, epoch, path } => What::Copy(Box::new(Copy {
+            LeaderEffect::Copy { savepoint, job, epoch, path } => What::Copy(Box::new(Copy {
                 whose: Whose::Savepoint(savepoint),
                 from: root("state", &job),
                 to: format!("{path}/"),
@@ -83,9 +83,9 @@ impl World {
                 manifest: None,
                 files: VecDeque::new(),
             })),
-            Effect::Plan { id, request, job, from, .. } => return self.plan(id, request, job, from),
-            Effect::Replan { id, job, request, .. } => return self.replan(id, job, request),
-            Effect::Replace { id, job, request, manifest, .. } => return self.replace(id, job, request, manifest),
+            LeaderEffect::Plan { id, request, job, from, .. } => return self.plan(id, request, job, from),
+            LeaderEffect::Replan { id, job, request, .. } => return self.replan(id, job, request),
+            LeaderEffect::Replace { id, job, request, manifest, .. } => return self.replace(id, job, request, manifest),
             other => unreachable!("no work for {other:?}"),
         };
         self.go_on(Work { what, tries: 0 });
@@ -105,7 +105,7 @@ impl World {
                 (None, Some(garbage)) => match garbage.front() {
                     Some(name) => Op::Delete { path: format!("{}{name}", root("state", job)) },
                     None => {
-                        let swept = rules::Event::Swept { job: job.clone(), result: Ok(*deleted) };
+                        let swept = rules::LeaderEvent::Swept { job: job.clone(), result: Ok(*deleted) };
                         self.coordinator.sweeping.remove(job);
                         return self.step_core(swept);
                     }
@@ -144,7 +144,7 @@ impl World {
         match work.what {
             What::Put { job, manifest } => {
                 let result = answered.map(drop).map_err(|trouble| error(&trouble));
-                self.step_core(rules::Event::Stored { job, epoch: manifest.epoch, result });
+                self.step_core(rules::LeaderEvent::Stored { job, epoch: manifest.epoch, result });
             }
             What::Load { job, epoch } => {
                 if let Err(Trouble::Missing(path)) = &answered
@@ -153,7 +153,7 @@ impl World {
                     self.fail(format!("`{path}` is to be restored, and is gone"));
                 }
                 let result = answered.map(manifest).map(Arc::new).map_err(|trouble| error(&trouble));
-                self.step_core(rules::Event::Loaded { job, epoch, result });
+                self.step_core(rules::LeaderEvent::Loaded { job, epoch, result });
             }
             What::Sweep { job, to_read, last, retained, garbage, deleted } => {
                 let sweep = What::Sweep { job: job.clone(), to_read, last, retained, garbage, deleted };
@@ -164,7 +164,7 @@ impl World {
                     }
                     Err(trouble) => {
                         self.coordinator.sweeping.remove(&job);
-                        self.step_core(rules::Event::Swept { job, result: Err(error(&trouble)) });
+                        self.step_core(rules::LeaderEvent::Swept { job, result: Err(error(&trouble)) });
                     }
                 }
             }
@@ -236,7 +236,7 @@ impl World {
         match copy.whose {
             Whose::Savepoint(savepoint) => {
                 self.stats.savepoints += 1;
-                self.step_core(rules::Event::Copied { savepoint, result: Ok(1) });
+                self.step_core(rules::LeaderEvent::Copied { savepoint, result: Ok(1) });
             }
             Whose::Job { id, request, job, place, planned } => {
                 let record = CheckpointRecord {
@@ -262,7 +262,7 @@ impl World {
                 if let (Trouble::Missing(path), true) = (&trouble, in_progress) {
                     self.fail(format!("savepoint {savepoint} is to be copied from `{path}`, which is gone"));
                 }
-                self.step_core(rules::Event::Copied { savepoint, result: Err(error) });
+                self.step_core(rules::LeaderEvent::Copied { savepoint, result: Err(error) });
             }
             Whose::Job { id, place, .. } => {
                 if let Trouble::Missing(path) = &trouble {
@@ -298,9 +298,9 @@ impl World {
         job: JobId,
         planned: Arc<Planned>,
         restore: Option<(String, CheckpointRecord)>,
-    ) -> rules::Event {
+    ) -> rules::LeaderEvent {
         let response = SubmitResponse { job: job.0.clone(), name: request.name.clone(), ..SubmitResponse::default() };
-        let submitted = Submitted {
+        let submitted = SubmittedJob {
             job,
             at_ms: self.now,
             name: request.name,
@@ -313,8 +313,8 @@ impl World {
             restore,
             part: None,
         };
-        let (submitted, response) = (Box::new(submitted), Response::Submit(response));
-        rules::Event::Planned { id, dry_run: false, submitted, response }
+        let (submitted, response) = (Box::new(submitted), LeaderResponse::Submit(response));
+        rules::LeaderEvent::Planned { id, dry_run: false, submitted, response }
     }
 
     fn replan(&mut self, id: RequestId, job: JobId, request: RescaleJobRequest) {
@@ -328,8 +328,8 @@ impl World {
         let after = self.between(5, 150);
         match plan(&sql, parallelism.unwrap_or(1), &overrides) {
             Ok(planned) => {
-                let change = Box::new(Change { plan: planned.bytes.clone(), parallelism, overrides, text: None });
-                let event = rules::Event::Replanned { id, job, dry_run: false, change, response: None };
+                let change = Box::new(PlanChange { plan: planned.bytes.clone(), parallelism, overrides, text: None });
+                let event = rules::LeaderEvent::Replanned { id, job, dry_run: false, change, response: None };
                 self.tell_coordinator(after, ToCoordinator::Done(Box::new(event)));
             }
             Err(why) => {
@@ -355,11 +355,11 @@ impl World {
         if let Err(error) = checked {
             return self.replied(id, Err(error));
         }
-        let text = Text { sql: request.sql, lets_state_go, ..Text::default() };
+        let text = JobRevision { sql: request.sql, lets_state_go, ..JobRevision::default() };
         let (plan, overrides) = (planned.bytes.clone(), BTreeMap::new());
-        let change = Box::new(Change { plan, parallelism, overrides, text: Some(text) });
+        let change = Box::new(PlanChange { plan, parallelism, overrides, text: Some(text) });
         let response = Some(Box::new(SubmitResponse { job: job.0.clone(), ..SubmitResponse::default() }));
-        let event = rules::Event::Replanned { id, job, dry_run: false, change, response };
+        let event = rules::LeaderEvent::Replanned { id, job, dry_run: false, change, response };
         let after = self.between(5, 150);
         self.tell_coordinator(after, ToCoordinator::Done(Box::new(event)));
     }

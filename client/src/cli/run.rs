@@ -5,7 +5,7 @@ use crate::embedded::{Ended, Resume, RunOptions};
 use crate::output::tell;
 use crate::resources;
 use crate::service::{TEST_COMMIT_EARLY, is_planted};
-use ef_coordinator::flags::Labels;
+use ef_coordinator::flags::LabelFlags;
 use ef_proto::plan::Plan;
 use ef_worker::config;
 use std::collections::BTreeMap;
@@ -36,7 +36,7 @@ pub struct Flags {
     #[arg(long, value_name = "DIR")]
     pub secrets_dir: Option<PathBuf>,
     #[command(flatten)]
-    pub labels: Labels,
+    pub labels: LabelFlags,
     /// Do not show the live status line or the summary table
     #[arg(short, long)]
     pub quiet: bool,

@@ -2,7 +2,7 @@
 
 use crate::output::tell;
 use ef_coordinator::api;
-use ef_coordinator::leader::Handle;
+use ef_coordinator::leader::LeaderHandle;
 use ef_coordinator::security::machine_names;
 use ef_proto::error::Error;
 use std::net::SocketAddr;
@@ -36,15 +36,15 @@ impl Ports {
     /// Opens the ports, and serves them until `stop` resolves.
     pub(super) async fn serve(
         self,
-        handle: Handle,
-        models: Option<ef_coordinator::models::Models>,
+        handle: LeaderHandle,
+        models: Option<ef_coordinator::models::ModelCoordinator>,
         stop: impl Future<Output = ()> + Send + 'static,
     ) -> Result<(), Error> {
         api::check_address(self.grpc, self.insecure)?;
         self.http.map_or(Ok(()), |http| api::check_address(http, self.insecure))?;
         let listeners = api::bind(self.grpc, self.http).await?;
         tell(&listeners.ready);
-        let rim = api::Rim { hosts: (!self.insecure).then(machine_names), models, ..api::Rim::default() };
+        let rim = api::ApiConfig { hosts: (!self.insecure).then(machine_names), models, ..api::ApiConfig::default() };
         tokio::spawn(api::serve(listeners, rim, handle, stop));
         Ok(())
     }

@@ -3,7 +3,7 @@
 use super::View;
 use crate::output::tell_meanwhile;
 use crate::summary::{Checkpoints, Late, Summary, Table};
-use ef_coordinator::leader::Progress;
+use ef_coordinator::leader::JobProgress;
 use ef_proto::counters::{Counter, CounterValues, CounterKind};
 use ef_proto::ids::{DeploymentId, Incarnation, JobId};
 use ef_proto::losses;
@@ -43,7 +43,7 @@ impl Screen {
     }
 
     /// Prints new notices and converts the counters into rates.
-    pub fn look(&mut self, progress: &Progress) -> View {
+    pub fn look(&mut self, progress: &JobProgress) -> View {
         let metered = self.metered();
         self.tell(&metered, NOTICE_ROWS);
         let total = |wanted: fn(&OperatorRole) -> bool| -> u64 {
@@ -94,7 +94,7 @@ impl Screen {
     }
 
     /// The summary of the job at its end.
-    pub fn sum_up(&mut self, job: String, progress: &Progress) -> Summary {
+    pub fn sum_up(&mut self, job: String, progress: &JobProgress) -> Summary {
         let metered = self.metered();
         self.tell(&metered, 0);
         let mut summary = Summary { job, ..Summary::default() };

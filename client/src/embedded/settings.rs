@@ -1,6 +1,6 @@
 //! Defaults and checks of `efctl run` that differ from those of a cluster.
 
-use ef_coordinator::models::Settings;
+use ef_coordinator::models::ModelServiceSettings;
 use ef_proto::connector::{DeliveryGuarantee, SinkConnector, SourceConnector};
 use ef_proto::error::Error;
 use ef_proto::ids::Epoch;
@@ -36,10 +36,10 @@ pub fn defaults(plan: &mut Plan, durable: bool) {
 }
 
 /// Settings of the job's model registry: the location from `--registry`, or the state directory with the job's storage options.
-pub fn registry(plan: &Plan, state: &str, clock: Arc<ForwardOnlyClock>) -> Result<Settings, Error> {
+pub fn registry(plan: &Plan, state: &str, clock: Arc<ForwardOnlyClock>) -> Result<ModelServiceSettings, Error> {
     let registry = plan.config.get(REGISTRY).map_or(state, String::as_str);
     let options = if registry.starts_with(state) { StoreOptions::parse(&plan.config)? } else { StoreOptions::default() };
-    Ok(Settings { registry: registry.into(), options, clock: Arc::new(move || clock.now_ms() as u64), parent: None })
+    Ok(ModelServiceSettings { registry: registry.into(), options, clock: Arc::new(move || clock.now_ms() as u64), parent: None })
 }
 
 /// Rejects a restore from an older checkpoint if rows committed to Kafka since then would be written again. Must run

@@ -3,9 +3,9 @@
 use super::directories::{self, Directories};
 use super::{Resume, Version, settings};
 use crate::output::tell;
-use ef_coordinator::leader::alone::Job;
-use ef_coordinator::manifests::{Manifests, job};
-use ef_coordinator::meta::Submitted;
+use ef_coordinator::leader::single_job::SingleJob;
+use ef_coordinator::manifests::{ManifestStore, job};
+use ef_coordinator::meta::SubmittedJob;
 use ef_proto::checkpoint::Manifest;
 use ef_proto::error::Error;
 use ef_proto::ids::{Epoch, Incarnation};
@@ -14,7 +14,7 @@ use ef_store::{StoreOptions, RetryBudget, StoreRoot};
 use std::sync::Arc;
 
 pub struct Start {
-    pub manifests: Arc<Manifests>,
+    pub manifests: Arc<ManifestStore>,
     pub restore: Option<Manifest>,
     incarnation: Incarnation,
     /// Epochs of the checkpoints in the state directory, ascending.
@@ -40,8 +40,8 @@ impl Start {
         };
         state.is_temporary = directories.is_temporary;
         let id = directories::job_id(&state, &directories.state, &plan.name).await.map_err(Error::invalid)?;
-        let manifests = Manifests::open(&state, id.clone())?;
-        // Claim a new incarnation before reading any manifest: see `Manifests::put`.
+        let manifests = ManifestStore::open(&state, id.clone())?;
+        // Claim a new incarnation before reading any manifest: see `ManifestStore::put`.
         let incarnation = manifests.next_incarnation(nonce).await?;
         let mut restore = match resume {
             Resume::Last => manifests.latest().await?,
@@ -84,8 +84,8 @@ impl Start {
         }
     }
 
-    pub fn job(self, submitted: Submitted) -> Job {
+    pub fn job(self, submitted: SubmittedJob) -> SingleJob {
         let Start { manifests, restore: start, incarnation, completed, last_epoch } = self;
-        Job { submitted, manifests, incarnation, start, completed, last_epoch }
+        SingleJob { submitted, manifests, incarnation, start, completed, last_epoch }
     }
 }

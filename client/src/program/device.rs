@@ -6,10 +6,10 @@ use super::{Args, start_log};
 use crate::cli::exit::Exit;
 use crate::output::print;
 use crate::service::{self, Budget, Service};
-use ef_coordinator::device::Device;
+use ef_coordinator::device::DeviceCoordinator;
 use ef_coordinator::flags::state_place;
-use ef_coordinator::leader::Config;
-use ef_coordinator::uplink::{Given, Program};
+use ef_coordinator::leader::LeaderConfig;
+use ef_coordinator::uplink::{ParentFlags, DeviceEmbeddedJob};
 use ef_proto::error::Error;
 use ef_proto::placement::Tier;
 use ef_proto::wire::generated::control::SubmitRequest;
@@ -30,7 +30,7 @@ pub fn run(args: Args, job: Job, mut given: Values) -> Result<(), Exit> {
     start_log(if args.run.quiet { LevelFilter::WARN } else { LevelFilter::INFO }, Some(logs.clone()));
     let tier = Tier::parse(job.tier()).unwrap_or(Tier::Device);
     given.retain(|name, _| !job.text.vars.contains_key(name));
-    let program = Program {
+    let program = DeviceEmbeddedJob {
         defaults: in_literals(variables::defaults(&job)),
         values: in_literals(given),
         job: SubmitRequest { allow_non_restored_state: args.allow_non_restored_state, ..job.text },
@@ -64,14 +64,14 @@ async fn serve(
     args: Args,
     directory: &Path,
     tier: Tier,
-    program: Program,
+    program: DeviceEmbeddedJob,
     clock: Arc<ForwardOnlyClock>,
     logs: LogBufferLayer,
 ) -> Result<(), Error> {
     let Args { run, fleet, .. } = args;
     let budget = Budget { memory: run.memory.as_deref(), disk: fleet.disk.as_deref(), slots: None };
     let mut service = Service::open(directory, budget, clock, logs)?;
-    let given = Given {
+    let given = ParentFlags {
         parent: fleet.parent,
         join: fleet.join,
         site: fleet.site,
@@ -86,17 +86,17 @@ async fn serve(
     let line = format!("ready site={} job={}\n", parent.site, program.job.name);
     parent.run_program(program)?;
     service.watch_disk(Some(&parent));
-    let config = Config {
+    let config = LeaderConfig {
         tier: parent.tier,
         site: parent.site.clone(),
         rows_site: parent.site.clone(),
         labels: parent.labels.clone(),
-        ..Config::new(state_place(&directory.join("state"))?)
+        ..LeaderConfig::new(state_place(&directory.join("state"))?)
     };
     // The worker's bridges and the coordinator exchange rows in process, without a port.
     let (relay, within) = inside();
     let bridges = BridgeRegistry::new(Some((ClientTransport::Inside(relay), vec!["http://coordinator".into()])));
-    let mut device = Device::start(directory, config.clone(), parent, service.clocks(), service.nonce, within)?;
+    let mut device = DeviceCoordinator::start(directory, config.clone(), parent, service.clocks(), service.nonce, within)?;
     // Ignore write errors: the parent process may have closed the pipe, and the device must keep running.
     let mut ready = move || drop(print(&line));
     service.work((&config, device.handle.clone()), bridges, run.secrets_dir, &mut ready, device.ended()).await

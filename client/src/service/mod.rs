@@ -7,8 +7,8 @@ mod disk;
 use crate::cli::exit::Exit;
 use crate::embedded::here;
 use disk::Disk;
-use ef_coordinator::leader::{Config, Handle};
-use ef_coordinator::uplink::Parent;
+use ef_coordinator::leader::{LeaderConfig, LeaderHandle};
+use ef_coordinator::uplink::UplinkConfig;
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::rpc::WorkerHello;
 use ef_tls::member::RenewalClocks;
@@ -95,7 +95,7 @@ impl Service {
     }
 
     /// Starts monitoring the disk. A site also logs how long the free space for its rows will last.
-    pub fn watch_disk(&mut self, parent: Option<&Parent>) {
+    pub fn watch_disk(&mut self, parent: Option<&UplinkConfig>) {
         let Some(disk) = self.disk.take() else { return };
         if parent.is_some() {
             disk.tell();
@@ -112,7 +112,7 @@ impl Service {
     /// coordinator has failed.
     pub async fn work(
         self,
-        (config, handle): (&Config, Handle),
+        (config, handle): (&LeaderConfig, LeaderHandle),
         bridges: BridgeRegistry,
         secrets_dir: Option<PathBuf>,
         ready: &mut (dyn FnMut() + Send),

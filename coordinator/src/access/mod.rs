@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 /// A user's role. Each role includes the permissions of those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Level {
+pub enum UserRole {
     /// Can view jobs and workers.
     Viewer,
     /// Can submit, change and stop jobs. A job's SQL can read and write anything that the workers can reach.
@@ -22,34 +22,34 @@ pub enum Level {
     Admin,
 }
 
-impl Level {
+impl UserRole {
     pub fn name(self) -> &'static str {
         match self {
-            Level::Viewer => "viewer",
-            Level::Operator => "operator",
-            Level::Admin => "admin",
+            UserRole::Viewer => "viewer",
+            UserRole::Operator => "operator",
+            UserRole::Admin => "admin",
         }
     }
 
-    pub fn parse(text: &str) -> Option<Level> {
-        [Level::Viewer, Level::Operator, Level::Admin].into_iter().find(|level| level.name() == text)
+    pub fn parse(text: &str) -> Option<UserRole> {
+        [UserRole::Viewer, UserRole::Operator, UserRole::Admin].into_iter().find(|level| level.name() == text)
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Right {
+pub enum CallerRole {
     /// The caller is not authenticated.
     Nobody,
-    Person(Level),
+    Person(UserRole),
     Member(MemberRole),
     /// Full access: this process, the owner of its data directory, or any caller if no login is required.
     Local,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Caller {
+pub struct ApiCaller {
     pub name: String,
-    pub right: Right,
+    pub right: CallerRole,
     /// Name patterns of the jobs that the caller may see and change. Empty means all jobs.
     pub jobs: Vec<String>,
     /// The credential that authenticated the caller: its token's id, or the hash of its certificate's key.
@@ -66,9 +66,9 @@ pub const PARENT: &str = "the parent";
 
 /// The permission that a call requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Needs {
+pub enum RequiredPermission {
     Nothing,
-    Level(Level),
+    Level(UserRole),
     /// The operator role without job patterns, because the call affects all jobs.
     EveryJob,
     Member(MemberRole),
@@ -76,18 +76,18 @@ pub enum Needs {
     Machine,
 }
 
-impl Caller {
-    pub fn local(name: &str) -> Caller {
-        Caller { name: name.into(), right: Right::Local, jobs: Vec::new(), proof: String::new(), call: String::new() }
+impl ApiCaller {
+    pub fn local(name: &str) -> ApiCaller {
+        ApiCaller { name: name.into(), right: CallerRole::Local, jobs: Vec::new(), proof: String::new(), call: String::new() }
     }
 
     /// The name of the caller's role. None if the caller is not authenticated.
     pub fn role(&self) -> Option<&'static str> {
         match self.right {
-            Right::Nobody => None,
-            Right::Person(level) => Some(level.name()),
-            Right::Member(role) => Some(role.name()),
-            Right::Local => Some(Level::Admin.name()),
+            CallerRole::Nobody => None,
+            CallerRole::Person(level) => Some(level.name()),
+            CallerRole::Member(role) => Some(role.name()),
+            CallerRole::Local => Some(UserRole::Admin.name()),
         }
     }
 
@@ -96,33 +96,33 @@ impl Caller {
         self.jobs.is_empty() || self.jobs.iter().any(|pattern| fits(pattern, job))
     }
 
-    pub fn may(&self, needs: Needs) -> Result<(), Error> {
+    pub fn may(&self, needs: RequiredPermission) -> Result<(), Error> {
         let allowed = match (self.right, needs) {
-            (_, Needs::Nothing) | (Right::Local, _) => true,
-            (Right::Person(level), Needs::Level(least)) => level >= least,
-            (Right::Person(level), Needs::EveryJob) => level >= Level::Operator && self.jobs.is_empty(),
-            (Right::Member(role), Needs::Member(needed)) => role == needed,
-            (Right::Member(role), Needs::Machine) => role != MemberRole::Coordinator,
-            (Right::Nobody | Right::Member(_), _) | (Right::Person(_), Needs::Member(_) | Needs::Machine) => false,
+            (_, RequiredPermission::Nothing) | (CallerRole::Local, _) => true,
+            (CallerRole::Person(level), RequiredPermission::Level(least)) => level >= least,
+            (CallerRole::Person(level), RequiredPermission::EveryJob) => level >= UserRole::Operator && self.jobs.is_empty(),
+            (CallerRole::Member(role), RequiredPermission::Member(needed)) => role == needed,
+            (CallerRole::Member(role), RequiredPermission::Machine) => role != MemberRole::Coordinator,
+            (CallerRole::Nobody | CallerRole::Member(_), _) | (CallerRole::Person(_), RequiredPermission::Member(_) | RequiredPermission::Machine) => false,
         };
         if allowed {
             return Ok(());
         }
         let needed = match needs {
-            Needs::Nothing => return Ok(()),
-            Needs::Level(level) => format!("the role {}", level.name()),
-            Needs::EveryJob => "the role operator for all jobs".into(),
-            Needs::Member(role) => format!("the certificate of a {}", role.name()),
-            Needs::Machine => "the certificate of a worker or a site".into(),
+            RequiredPermission::Nothing => return Ok(()),
+            RequiredPermission::Level(level) => format!("the role {}", level.name()),
+            RequiredPermission::EveryJob => "the role operator for all jobs".into(),
+            RequiredPermission::Member(role) => format!("the certificate of a {}", role.name()),
+            RequiredPermission::Machine => "the certificate of a worker or a site".into(),
         };
         let who = match self.right {
-            Right::Nobody => UNKNOWN.to_string(),
-            Right::Person(level) if self.jobs.is_empty() => format!("`{}` is {}", self.name, level.name()),
-            Right::Person(level) => {
+            CallerRole::Nobody => UNKNOWN.to_string(),
+            CallerRole::Person(level) if self.jobs.is_empty() => format!("`{}` is {}", self.name, level.name()),
+            CallerRole::Person(level) => {
                 format!("`{}` is {} for jobs named {}", self.name, level.name(), self.jobs.join(", "))
             }
-            Right::Member(role) => format!("`{}` is a {}", self.name, role.name()),
-            Right::Local => return Ok(()),
+            CallerRole::Member(role) => format!("`{}` is a {}", self.name, role.name()),
+            CallerRole::Local => return Ok(()),
         };
         Err(Error::new(ErrorCode::Denied, format!("this needs {needed}: {who}")))
     }
@@ -132,19 +132,19 @@ impl Caller {
 mod tests {
     use super::*;
 
-    const NEEDS: [Needs; 8] = [
-        Needs::Nothing,
-        Needs::Level(Level::Viewer),
-        Needs::Level(Level::Operator),
-        Needs::EveryJob,
-        Needs::Level(Level::Admin),
-        Needs::Member(MemberRole::Worker),
-        Needs::Member(MemberRole::Site),
-        Needs::Machine,
+    const NEEDS: [RequiredPermission; 8] = [
+        RequiredPermission::Nothing,
+        RequiredPermission::Level(UserRole::Viewer),
+        RequiredPermission::Level(UserRole::Operator),
+        RequiredPermission::EveryJob,
+        RequiredPermission::Level(UserRole::Admin),
+        RequiredPermission::Member(MemberRole::Worker),
+        RequiredPermission::Member(MemberRole::Site),
+        RequiredPermission::Machine,
     ];
 
-    fn caller(right: Right, jobs: &[&str]) -> Caller {
-        Caller {
+    fn caller(right: CallerRole, jobs: &[&str]) -> ApiCaller {
+        ApiCaller {
             name: "anna".into(),
             right,
             jobs: jobs.iter().map(|job| job.to_string()).collect(),
@@ -156,14 +156,14 @@ mod tests {
     #[test]
     fn each_caller_has_exactly_the_permissions_of_its_role() {
         for (who, allowed) in [
-            (caller(Right::Nobody, &[]), "x......."),
-            (caller(Right::Person(Level::Viewer), &[]), "xx......"),
-            (caller(Right::Person(Level::Operator), &[]), "xxxx...."),
-            (caller(Right::Person(Level::Operator), &["a/*"]), "xxx....."),
-            (caller(Right::Person(Level::Admin), &[]), "xxxxx..."),
-            (caller(Right::Member(MemberRole::Worker), &[]), "x....x.x"),
-            (caller(Right::Member(MemberRole::Site), &[]), "x.....xx"),
-            (Caller::local("local"), "xxxxxxxx"),
+            (caller(CallerRole::Nobody, &[]), "x......."),
+            (caller(CallerRole::Person(UserRole::Viewer), &[]), "xx......"),
+            (caller(CallerRole::Person(UserRole::Operator), &[]), "xxxx...."),
+            (caller(CallerRole::Person(UserRole::Operator), &["a/*"]), "xxx....."),
+            (caller(CallerRole::Person(UserRole::Admin), &[]), "xxxxx..."),
+            (caller(CallerRole::Member(MemberRole::Worker), &[]), "x....x.x"),
+            (caller(CallerRole::Member(MemberRole::Site), &[]), "x.....xx"),
+            (ApiCaller::local("local"), "xxxxxxxx"),
         ] {
             let found: String = NEEDS.iter().map(|needs| if who.may(*needs).is_ok() { 'x' } else { '.' }).collect();
             assert_eq!(found, allowed, "{who:?}");
@@ -189,8 +189,8 @@ mod tests {
 
     #[test]
     fn job_patterns_limit_visible_jobs() {
-        let some = caller(Right::Person(Level::Operator), &["plant-a/*", "hot"]);
+        let some = caller(CallerRole::Person(UserRole::Operator), &["plant-a/*", "hot"]);
         assert!(some.sees("plant-a/pumps") && some.sees("hot") && !some.sees("plant-b/pumps") && !some.sees("hotter"));
-        assert!(caller(Right::Person(Level::Viewer), &[]).sees("anything"));
+        assert!(caller(CallerRole::Person(UserRole::Viewer), &[]).sees("anything"));
     }
 }

@@ -1,19 +1,19 @@
 //! The permission that each gRPC method requires. A method that is not listed is refused. HTTP routes list their
 //! permission next to their path, in `api/http/routes.rs`.
 
-use super::{Level, Needs};
+use super::{UserRole, RequiredPermission};
 use ef_tls::MemberRole;
 
-pub(super) const CALLS: &[(Needs, &[&str])] = &[
+pub(super) const CALLS: &[(RequiredPermission, &[&str])] = &[
     // These methods check the token, certificate or key themselves.
-    (Needs::Nothing, &["/edgeflow.access.v1.Access/Enrol", "/edgeflow.access.v1.Access/WhoAmI"]),
-    (Needs::Member(MemberRole::Worker), &["/edgeflow.agent.v1.Agents/Session"]),
-    (Needs::Member(MemberRole::Site), &["/edgeflow.control.v1.Sites/Link", "/edgeflow.control.v1.Sites/Plan"]),
-    (Needs::Member(MemberRole::Site), &["/edgeflow.control.v1.SiteModels/Follow", "/edgeflow.control.v1.SiteModels/Fetch"]),
+    (RequiredPermission::Nothing, &["/edgeflow.access.v1.Access/Enrol", "/edgeflow.access.v1.Access/WhoAmI"]),
+    (RequiredPermission::Member(MemberRole::Worker), &["/edgeflow.agent.v1.Agents/Session"]),
+    (RequiredPermission::Member(MemberRole::Site), &["/edgeflow.control.v1.Sites/Link", "/edgeflow.control.v1.Sites/Plan"]),
+    (RequiredPermission::Member(MemberRole::Site), &["/edgeflow.control.v1.SiteModels/Follow", "/edgeflow.control.v1.SiteModels/Fetch"]),
     // Carries rows from sites and from local workers to the next tier.
-    (Needs::Machine, &["/edgeflow.bridge.v1.Bridge/Link"]),
+    (RequiredPermission::Machine, &["/edgeflow.bridge.v1.Bridge/Link"]),
     (
-        Needs::Level(Level::Viewer),
+        RequiredPermission::Level(UserRole::Viewer),
         &[
             "/edgeflow.access.v1.Access/DescribeAuthority",
             "/edgeflow.control.v1.Control/ListJobs",
@@ -37,7 +37,7 @@ pub(super) const CALLS: &[(Needs, &[&str])] = &[
         ],
     ),
     (
-        Needs::Level(Level::Operator),
+        RequiredPermission::Level(UserRole::Operator),
         &[
             // Explain plans arbitrary SQL, which costs time and memory.
             "/edgeflow.control.v1.Control/Explain",
@@ -51,11 +51,11 @@ pub(super) const CALLS: &[(Needs, &[&str])] = &[
             "/edgeflow.control.v1.Models/Pull",
         ],
     ),
-    (Needs::EveryJob, &["/edgeflow.control.v1.Control/CordonWorker", "/edgeflow.control.v1.Control/DrainWorker"]),
+    (RequiredPermission::EveryJob, &["/edgeflow.control.v1.Control/CordonWorker", "/edgeflow.control.v1.Control/DrainWorker"]),
     // Any job may use a model, so changing one affects all jobs.
-    (Needs::EveryJob, &["/edgeflow.control.v1.Models/Register", "/edgeflow.control.v1.Models/ChangeModel"]),
+    (RequiredPermission::EveryJob, &["/edgeflow.control.v1.Models/Register", "/edgeflow.control.v1.Models/ChangeModel"]),
     (
-        Needs::Level(Level::Admin),
+        RequiredPermission::Level(UserRole::Admin),
         &[
             "/edgeflow.access.v1.Access/CreateToken",
             "/edgeflow.access.v1.Access/ListTokens",
@@ -71,6 +71,6 @@ pub(super) const CALLS: &[(Needs, &[&str])] = &[
 ];
 
 /// Returns the permission that a method requires. None if the method is not in the table and must be refused.
-pub fn needs(method: &str) -> Option<Needs> {
+pub fn needs(method: &str) -> Option<RequiredPermission> {
     CALLS.iter().find(|(_, calls)| calls.contains(&method)).map(|(needs, _)| *needs)
 }

@@ -2,11 +2,11 @@
 
 use super::ask::ask;
 use super::{guard, limits};
-use crate::access::{Level, Right, UNKNOWN};
+use crate::access::{UserRole, CallerRole, UNKNOWN};
 use crate::audit;
-use crate::leader::{Handle, Request as Ask, Response as Answer};
-use crate::meta::access::{Grants, Member};
-use crate::security::Security;
+use crate::leader::{LeaderHandle, LeaderRequest as Ask, LeaderResponse as Answer};
+use crate::meta::access::{TokenGrant, MemberRecord};
+use crate::security::CoordinatorCertificates;
 use crate::workers::check_name;
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::placement::{Tier, check_site};
@@ -25,20 +25,20 @@ type Result<T> = std::result::Result<Response<T>, Status>;
 const AHEAD: usize = 64;
 
 #[derive(Clone)]
-pub struct Access {
-    pub handle: Handle,
+pub struct AccessService {
+    pub handle: LeaderHandle,
     /// None if no listener uses TLS; then no machine can join and no token is required.
-    pub security: Option<Arc<Security>>,
+    pub security: Option<Arc<CoordinatorCertificates>>,
     /// Path of the audit log.
     pub audit: Option<PathBuf>,
 }
 
-impl Access {
-    fn open<T>(&self, request: Request<T>) -> (Handle, T) {
+impl AccessService {
+    fn open<T>(&self, request: Request<T>) -> (LeaderHandle, T) {
         (guard::by(&self.handle, request.extensions()), request.into_inner())
     }
 
-    fn security(&self) -> std::result::Result<&Arc<Security>, Error> {
+    fn security(&self) -> std::result::Result<&Arc<CoordinatorCertificates>, Error> {
         self.security.as_ref().ok_or_else(|| {
             let message = "this coordinator works without TLS, so there is no login and no joining; it uses TLS when \
              --listen is an address that other machines reach";
@@ -46,7 +46,7 @@ impl Access {
         })
     }
 
-    async fn describe(&self, handle: &Handle) -> std::result::Result<Authority, Error> {
+    async fn describe(&self, handle: &LeaderHandle) -> std::result::Result<Authority, Error> {
         let security = self.security()?;
         let old = security.old_root()?.map(|root| root.to_string()).unwrap_or_default();
         let at_ms = security.now_ms();
@@ -76,15 +76,15 @@ fn check_member(role: MemberRole, name: &str) -> std::result::Result<(), Error> 
 }
 
 /// Describes the caller of a request. Fails if the caller is not authenticated.
-pub(super) fn who(handle: &Handle, security: Option<&Security>) -> std::result::Result<Caller, Error> {
+pub(super) fn who(handle: &LeaderHandle, security: Option<&CoordinatorCertificates>) -> std::result::Result<Caller, Error> {
     let caller = handle.caller();
     let role = caller.role().ok_or_else(|| Error::new(ErrorCode::Denied, UNKNOWN))?.into();
-    let cluster = security.map(Security::cluster).unwrap_or_default();
+    let cluster = security.map(CoordinatorCertificates::cluster).unwrap_or_default();
     Ok(Caller { name: caller.name.clone(), role, jobs: caller.jobs.clone(), cluster })
 }
 
 #[tonic::async_trait]
-impl access_server::Access for Access {
+impl access_server::Access for AccessService {
     async fn enrol(&self, request: Request<EnrolRequest>) -> Result<Enrolled> {
         let (handle, request) = self.open(request);
         let security = self.security()?;
@@ -99,10 +99,10 @@ impl access_server::Access for Access {
             }
         };
         let caller = handle.caller();
-        let proven = caller.right == Right::Member(role) && caller.name == request.name;
+        let proven = caller.right == CallerRole::Member(role) && caller.name == request.name;
         let now = security.now_ms();
         let key = fingerprint(&request.public_key).to_string();
-        let member = Box::new(Member {
+        let member = Box::new(MemberRecord {
             role,
             name: request.name,
             tier: None,
@@ -132,7 +132,7 @@ impl access_server::Access for Access {
         let CreateTokenRequest { role: named, tier, site, uses, lifetime_ms, name, jobs } = request;
         limits::name("name", &name)?;
         limits::name("site", &site)?;
-        let grants = match (Level::parse(&named), MemberRole::parse(&named)) {
+        let grants = match (UserRole::parse(&named), MemberRole::parse(&named)) {
             (Some(level), _) => {
                 if name.is_empty() {
                     return Err(Error::invalid(
@@ -145,7 +145,7 @@ impl access_server::Access for Access {
                         Error::invalid("a person's token has no use limit; `uses` is for tokens of machines").into()
                     );
                 }
-                if level == Level::Admin && !jobs.is_empty() {
+                if level == UserRole::Admin && !jobs.is_empty() {
                     return Err(Error::invalid(
                         "an admin can grant access to others, so an admin token cannot be limited by job patterns",
                     )
@@ -154,7 +154,7 @@ impl access_server::Access for Access {
                 for pattern in &jobs {
                     limits::named("pattern of jobs", pattern)?;
                 }
-                Grants::Call { name, level, jobs }
+                TokenGrant::Call { name, level, jobs }
             }
             (None, Some(role @ (MemberRole::Worker | MemberRole::Site))) => {
                 // Fails with externally issued certificates: without the built-in authority, machines cannot join by token.
@@ -162,7 +162,7 @@ impl access_server::Access for Access {
                 let unknown =
                     || Error::invalid(format!("tier `{tier}`; device, gateway, regional and cloud are accepted"));
                 let tier = if tier.is_empty() { None } else { Some(Tier::parse(&tier).ok_or_else(unknown)?) };
-                Grants::Join { role, tier, site }
+                TokenGrant::Join { role, tier, site }
             }
             _ => {
                 let message = format!("role `{named}`; viewer, operator, admin, worker and site are accepted");

@@ -1,6 +1,6 @@
 //! Sends a request to the leader and checks that the response is of the matching kind. Used by both services.
 
-use crate::leader::Response;
+use crate::leader::LeaderResponse;
 use ef_proto::error::{ErrorCode, Error};
 
 /// `ask!(handle, Request::ListJobs, Response::Jobs(jobs) => jobs)` calls the leader and returns a `Result` of the
@@ -17,7 +17,7 @@ macro_rules! ask {
 pub(super) use ask;
 
 /// The error for a response of the wrong kind, which is a bug in the leader.
-pub(super) fn mismatch(answer: &Response) -> Error {
+pub(super) fn mismatch(answer: &LeaderResponse) -> Error {
     let answer = format!("{answer:?}");
     let kind: String = answer.chars().take_while(|c| c.is_alphanumeric()).collect();
     Error::new(ErrorCode::Internal, format!("the coordinator answered with `{kind}`, which is not what was asked for"))

@@ -1,7 +1,7 @@
 //! Request ids and statistics on refused calls, shared by all listeners.
 
 use super::{lock, now_ms};
-use crate::insight::cluster::Refused;
+use crate::insight::cluster::RefusedCalls;
 use ef_tls::PeerInfo;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Mutex;
@@ -13,19 +13,19 @@ pub const ID_HEADER: &str = "x-request-id";
 /// Maximum length of a stored refusal reason, which may quote the caller's input.
 const REASON_CHARS_MAX: usize = 200;
 
-pub struct Calls {
+pub struct CallTracker {
     /// The next request id. Starts at a random number, so that ids differ across restarts.
     next: AtomicU64,
-    refused: Mutex<Refused>,
+    refused: Mutex<RefusedCalls>,
 }
 
-impl Default for Calls {
-    fn default() -> Calls {
-        Calls { next: AtomicU64::new(RandomState::new().hash_one(0) >> 17), refused: Mutex::default() }
+impl Default for CallTracker {
+    fn default() -> CallTracker {
+        CallTracker { next: AtomicU64::new(RandomState::new().hash_one(0) >> 17), refused: Mutex::default() }
     }
 }
 
-impl Calls {
+impl CallTracker {
     pub fn next_id(&self) -> String {
         format!("{:012x}", self.next.fetch_add(1, Ordering::Relaxed))
     }
@@ -35,10 +35,10 @@ impl Calls {
         let from = peer.and_then(|peer| peer.address).map(|address| address.ip().to_string()).unwrap_or_default();
         let mut refused = lock(&self.refused);
         let reason = reason.chars().take(REASON_CHARS_MAX).collect();
-        *refused = Refused { calls: refused.calls + 1, at_ms: now_ms(), from, reason };
+        *refused = RefusedCalls { calls: refused.calls + 1, at_ms: now_ms(), from, reason };
     }
 
-    pub fn refused(&self) -> Refused {
+    pub fn refused(&self) -> RefusedCalls {
         lock(&self.refused).clone()
     }
 }

@@ -3,7 +3,7 @@
 
 use super::ask::ask;
 use super::{follow, guard, limits};
-use crate::leader::{Handle, Request as Ask, Response as Answer};
+use crate::leader::{LeaderHandle, LeaderRequest as Ask, LeaderResponse as Answer};
 use ef_proto::error::Error;
 use ef_proto::wire::generated::control::control_server;
 use ef_proto::wire::generated::control::*;
@@ -14,24 +14,24 @@ use tonic::{Request, Response, Status};
 type Result<T> = std::result::Result<Response<T>, Status>;
 
 #[derive(Clone, Debug)]
-pub struct Control {
-    handle: Handle,
+pub struct ControlService {
+    handle: LeaderHandle,
     closing: watch::Receiver<bool>,
 }
 
-impl Control {
+impl ControlService {
     /// Streams end when `closing` becomes true.
-    pub fn new(handle: Handle, closing: watch::Receiver<bool>) -> Control {
-        Control { handle, closing }
+    pub fn new(handle: LeaderHandle, closing: watch::Receiver<bool>) -> ControlService {
+        ControlService { handle, closing }
     }
 
     /// Splits a request into a leader handle with the caller's permissions, and the message.
-    fn open<T>(&self, request: Request<T>) -> (Handle, T) {
+    fn open<T>(&self, request: Request<T>) -> (LeaderHandle, T) {
         (guard::by(&self.handle, request.extensions()), request.into_inner())
     }
 
     /// Resolves a job to its id before following it, because the name may later refer to another job.
-    async fn job_id(handle: &Handle, job: String) -> std::result::Result<String, Error> {
+    async fn job_id(handle: &LeaderHandle, job: String) -> std::result::Result<String, Error> {
         let request = Ask::DescribeJob(JobRequest { job });
         let id = ask!(handle, request, Answer::Job(description) => description.job.map(|job| job.id))?;
         id.ok_or_else(|| Error::new(ef_proto::error::ErrorCode::Internal, "the coordinator described a job without its id"))
@@ -39,7 +39,7 @@ impl Control {
 }
 
 #[tonic::async_trait]
-impl control_server::Control for Control {
+impl control_server::Control for ControlService {
     async fn submit(&self, request: Request<SubmitRequest>) -> Result<SubmitResponse> {
         let (handle, request) = self.open(request);
         limits::submit(&request)?;
@@ -87,7 +87,7 @@ impl control_server::Control for Control {
     async fn watch_events(&self, request: Request<WatchEventsRequest>) -> Result<Self::WatchEventsStream> {
         let (handle, WatchEventsRequest { job, follow }) = self.open(request);
         limits::named("job", &job)?;
-        let job = Control::job_id(&handle, job).await?;
+        let job = ControlService::job_id(&handle, job).await?;
         Ok(Response::new(follow::events(handle, job, follow, self.closing.clone())))
     }
 
@@ -97,7 +97,7 @@ impl control_server::Control for Control {
         let (handle, LogsRequest { job, worker, follow }) = self.open(request);
         limits::named("job", &job)?;
         limits::name("worker", &worker)?;
-        let job = Control::job_id(&handle, job).await?;
+        let job = ControlService::job_id(&handle, job).await?;
         Ok(Response::new(follow::logs(handle, job, worker, follow, self.closing.clone())))
     }
 

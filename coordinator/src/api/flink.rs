@@ -7,10 +7,10 @@ mod jobs;
 mod tasks;
 
 use super::browser::OWN_HEADER;
-use super::http::answer::{By, PATIENCE, status, within};
-use super::http::{OPERATOR, Route, VIEWER};
+use super::http::responses::{CallerHandle, PATIENCE, status, within};
+use super::http::{OPERATOR, HttpRoute, VIEWER};
 use super::insight::{self, look};
-use crate::leader::{Handle, Look, Seen};
+use crate::leader::{LeaderHandle, InsightQuery, InsightResponse};
 use axum::Json;
 use axum::extract::{FromRequestParts, Path, Request};
 use axum::http::request::Parts;
@@ -25,7 +25,7 @@ use ef_proto::wire::generated::control::{GraphOperator, GraphTask, JobGraph, Job
 use serde_json::{Value, json};
 use std::collections::HashMap;
 
-pub fn routes() -> Vec<Route> {
+pub fn routes() -> Vec<HttpRoute> {
     vec![
         ("/config", VIEWER, get(cluster::config)),
         ("/overview", VIEWER, get(cluster::overview)),
@@ -83,53 +83,53 @@ fn bearer(basic: &str) -> Option<HeaderValue> {
 }
 
 /// An error response in the format of Flink's REST API.
-pub struct Errors(Error);
+pub struct FlinkError(Error);
 
-impl From<Error> for Errors {
-    fn from(error: Error) -> Errors {
-        Errors(error)
+impl From<Error> for FlinkError {
+    fn from(error: Error) -> FlinkError {
+        FlinkError(error)
     }
 }
 
-impl IntoResponse for Errors {
+impl IntoResponse for FlinkError {
     fn into_response(self) -> Page {
         (status(self.0.code), Json(json!({ "errors": [self.0.message] }))).into_response()
     }
 }
 
-type Answer = Result<Json<Value>, Errors>;
+type Answer = Result<Json<Value>, FlinkError>;
 
 /// Derives a Flink job id, which has 32 hexadecimal digits, from our job id.
 pub(super) fn job_id(id: &str) -> String {
     format!("{:016x}{:016x}", hash_bytes(id.as_bytes()), hash_bytes(format!("job {id}").as_bytes()))
 }
 
-async fn job_rows(handle: &Handle) -> Result<Vec<JobRow>, Error> {
-    Ok(within(PATIENCE, async { look!(handle, Look::Overview, Seen::Overview) }).await?.job_rows)
+async fn job_rows(handle: &LeaderHandle) -> Result<Vec<JobRow>, Error> {
+    Ok(within(PATIENCE, async { look!(handle, InsightQuery::Overview, InsightResponse::Overview) }).await?.job_rows)
 }
 
 /// Request extractor: the job that a Flink route's path refers to, and the other path parameters.
-pub struct Named {
-    handle: Handle,
+pub struct FlinkJobPath {
+    handle: LeaderHandle,
     row: JobRow,
     path: HashMap<String, String>,
 }
 
-impl FromRequestParts<Handle> for Named {
-    type Rejection = Errors;
+impl FromRequestParts<LeaderHandle> for FlinkJobPath {
+    type Rejection = FlinkError;
 
-    async fn from_request_parts(parts: &mut Parts, handle: &Handle) -> Result<Named, Errors> {
-        let Ok(By(handle)) = By::from_request_parts(parts, handle).await;
+    async fn from_request_parts(parts: &mut Parts, handle: &LeaderHandle) -> Result<FlinkJobPath, FlinkError> {
+        let Ok(CallerHandle(handle)) = CallerHandle::from_request_parts(parts, handle).await;
         let path = Path::<HashMap<String, String>>::from_request_parts(parts, &()).await;
         let Path(path) = path.map_err(|error| Error::invalid(error.body_text()))?;
         let id = path.get("job").map(|id| id.to_ascii_lowercase()).unwrap_or_default();
         let row = job_rows(&handle).await?.into_iter().find(|row| job_id(&row.id) == id);
         let missing = || Error::new(ErrorCode::NotFound, "there is no job with this id; /jobs lists the ids");
-        Ok(Named { handle, row: row.ok_or_else(missing)?, path })
+        Ok(FlinkJobPath { handle, row: row.ok_or_else(missing)?, path })
     }
 }
 
-impl Named {
+impl FlinkJobPath {
     async fn graph(&self) -> Result<JobGraph, Error> {
         insight::graph(&self.handle, self.row.id.clone()).await
     }
@@ -140,7 +140,7 @@ impl Named {
 }
 
 /// A task, presented as a Flink job vertex.
-pub(super) struct Vertex<'a> {
+pub(super) struct FlinkVertex<'a> {
     pub id: String,
     pub name: String,
     pub task: &'a GraphTask,
@@ -154,23 +154,23 @@ fn long_id(id: &str) -> String {
     format!("{id:0>32}")
 }
 
-pub(super) fn vertices(graph: &JobGraph) -> Vec<Vertex<'_>> {
+pub(super) fn vertices(graph: &JobGraph) -> Vec<FlinkVertex<'_>> {
     let vertices = graph.tasks.iter().filter_map(|task| {
         let GraphTask { id, operators: own, .. } = task;
         let operators: Vec<&GraphOperator> = graph.operators.iter().filter(|op| own.contains(&op.id)).collect();
         let name = operators.iter().map(|op| op.name.as_str()).collect::<Vec<_>>().join(" -> ");
-        Some(Vertex { id: long_id(id), name, task, first: operators.first()?, last: operators.last()?, operators })
+        Some(FlinkVertex { id: long_id(id), name, task, first: operators.first()?, last: operators.last()?, operators })
     });
     vertices.collect()
 }
 
 /// The `?get=a,b` query of a Flink metrics route.
 #[derive(serde::Deserialize)]
-pub struct Wanted {
+pub struct FlinkMetricsQuery {
     get: Option<String>,
 }
 
-impl Wanted {
+impl FlinkMetricsQuery {
     /// Returns the requested metrics with their values, or the names of all metrics if `get` is absent.
     fn of(&self, metrics: impl IntoIterator<Item = (String, Value)>) -> Json<Value> {
         let shown = metrics.into_iter().filter_map(|(id, mut value)| match &self.get {

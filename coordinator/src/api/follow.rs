@@ -5,7 +5,7 @@
 //! an error if the leader returns one, and silently if the client disconnects.
 
 use super::ask::ask;
-use crate::leader::{Handle, Request, Response};
+use crate::leader::{LeaderHandle, LeaderRequest, LeaderResponse};
 use crate::workers::closed;
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::wire::generated::control::{JobEvent, LogLine};
@@ -24,27 +24,27 @@ const AHEAD: usize = 64;
 type Items<T> = ReceiverStream<Result<T, Status>>;
 
 /// The leader's items after a given sequence number.
-struct News<T> {
+struct ItemPage<T> {
     items: Vec<T>,
     /// The sequence number after which to poll next.
     upto: u64,
     ended: bool,
 }
 
-pub(super) fn events(handle: Handle, job: String, follow: bool, closing: watch::Receiver<bool>) -> Items<JobEvent> {
+pub(super) fn events(handle: LeaderHandle, job: String, follow: bool, closing: watch::Receiver<bool>) -> Items<JobEvent> {
     stream(follow, closing, move |after| {
         let (handle, job) = (handle.clone(), job.clone());
         async move {
-            ask!(handle, Request::Events { job, after }, Response::Events { events, ended } => {
+            ask!(handle, LeaderRequest::Events { job, after }, LeaderResponse::Events { events, ended } => {
                 let upto = events.iter().map(|event| event.sequence).max().unwrap_or(after).max(after);
-                News { items: events, upto, ended }
+                ItemPage { items: events, upto, ended }
             })
         }
     })
 }
 
 pub(super) fn logs(
-    handle: Handle,
+    handle: LeaderHandle,
     job: String,
     worker: String,
     follow: bool,
@@ -53,8 +53,8 @@ pub(super) fn logs(
     stream(follow, closing, move |after| {
         let (handle, job, worker) = (handle.clone(), job.clone(), worker.clone());
         async move {
-            ask!(handle, Request::Logs { job, worker, after }, Response::Logs { lines, upto, ended } => {
-                News { items: lines, upto: upto.max(after), ended }
+            ask!(handle, LeaderRequest::Logs { job, worker, after }, LeaderResponse::Logs { lines, upto, ended } => {
+                ItemPage { items: lines, upto: upto.max(after), ended }
             })
         }
     })
@@ -64,7 +64,7 @@ fn stream<T, F, A>(follow: bool, closing: watch::Receiver<bool>, ask: F) -> Item
 where
     T: Send + 'static,
     F: Fn(u64) -> A + Send + Sync + 'static,
-    A: Future<Output = Result<News<T>, Error>> + Send,
+    A: Future<Output = Result<ItemPage<T>, Error>> + Send,
 {
     let (listener, items) = mpsc::channel(AHEAD);
     tokio::spawn(async move {
@@ -81,14 +81,14 @@ where
     ReceiverStream::new(items)
 }
 
-async fn tell<T, A: Future<Output = Result<News<T>, Error>>>(
+async fn tell<T, A: Future<Output = Result<ItemPage<T>, Error>>>(
     listener: &mpsc::Sender<Result<T, Status>>,
     follow: bool,
     ask: impl Fn(u64) -> A,
 ) -> Result<(), Error> {
     let mut after = 0;
     loop {
-        let News { items, upto, ended } = ask(after).await?;
+        let ItemPage { items, upto, ended } = ask(after).await?;
         after = upto;
         for item in items {
             if listener.send(Ok(item)).await.is_err() {

@@ -1,11 +1,11 @@
 //! Authentication and authorization middleware: identifies the caller and refuses calls that the permission table does
-//! not allow. Every request that passes carries its [`Caller`].
+//! not allow. Every request that passes carries its [`ApiCaller`].
 
-use super::calls::{Calls, ID_HEADER};
-use crate::access::{Caller, Needs, Right, needs};
-use crate::leader::{Handle, Request, Response};
+use super::calls::{CallTracker, ID_HEADER};
+use crate::access::{ApiCaller, RequiredPermission, CallerRole, needs};
+use crate::leader::{LeaderHandle, LeaderRequest, LeaderResponse};
 use crate::meta::access::member_id;
-use crate::security::Security;
+use crate::security::CoordinatorCertificates;
 use ef_proto::error::{ErrorCode, Error};
 use ef_tls::{Fingerprint, PeerTransport, MemberIdentity, PeerInfo, AccessToken};
 use std::pin::Pin;
@@ -18,51 +18,51 @@ use tower::{Layer, Service};
 
 /// Authenticates and authorizes the calls of one listener.
 #[derive(Clone)]
-pub struct Gate {
-    pub handle: Handle,
+pub struct AuthGuard {
+    pub handle: LeaderHandle,
     /// None if callers without TLS need no login, because the address is local to this machine or `--insecure` was given.
-    security: Option<Arc<Security>>,
+    security: Option<Arc<CoordinatorCertificates>>,
     /// The second in which a refusal was last logged. Limits these log lines to one per second.
     told: Arc<AtomicU64>,
-    pub calls: Arc<Calls>,
+    pub calls: Arc<CallTracker>,
 }
 
 /// The reason why a call failed authentication or authorization.
 #[derive(Debug)]
-pub struct Refused {
+pub struct AuthRejection {
     pub error: Error,
     /// The caller's credentials are missing or unknown, so it may log in and try again.
     pub is_stranger: bool,
 }
 
-impl From<Refused> for Status {
-    fn from(refused: Refused) -> Status {
+impl From<AuthRejection> for Status {
+    fn from(refused: AuthRejection) -> Status {
         refused.error.into()
     }
 }
 
-impl Gate {
-    pub fn new(handle: Handle, security: Option<Arc<Security>>, calls: Arc<Calls>) -> Gate {
-        Gate { handle, security, told: Arc::default(), calls }
+impl AuthGuard {
+    pub fn new(handle: LeaderHandle, security: Option<Arc<CoordinatorCertificates>>, calls: Arc<CallTracker>) -> AuthGuard {
+        AuthGuard { handle, security, told: Arc::default(), calls }
     }
 
     /// Identifies the caller and returns it if it has the required permission.
-    pub async fn admit(&self, peer: Option<&PeerInfo>, headers: &HeaderMap, needs: Needs) -> Result<Caller, Refused> {
+    pub async fn admit(&self, peer: Option<&PeerInfo>, headers: &HeaderMap, needs: RequiredPermission) -> Result<ApiCaller, AuthRejection> {
         let admitted = match self.identify(peer, headers, needs).await {
             Ok(caller) => match caller.may(needs) {
                 Ok(()) => Ok(caller),
-                Err(error) => Err(Refused { error, is_stranger: caller.right == Right::Nobody }),
+                Err(error) => Err(AuthRejection { error, is_stranger: caller.right == CallerRole::Nobody }),
             },
             Err(error) => {
                 let is_stranger = matches!(error.code, ErrorCode::Denied | ErrorCode::Invalid);
                 if is_stranger {
                     self.calls.refuse(peer, &error.message);
                 }
-                Err(Refused { error, is_stranger })
+                Err(AuthRejection { error, is_stranger })
             }
         };
         match admitted {
-            Ok(caller) => Ok(Caller { call: self.calls.next_id(), ..caller }),
+            Ok(caller) => Ok(ApiCaller { call: self.calls.next_id(), ..caller }),
             Err(refused) => {
                 let error = &refused.error;
                 let second = self.security.as_ref().map_or(0, |security| security.now_ms() / 1000);
@@ -75,10 +75,10 @@ impl Gate {
         }
     }
 
-    async fn identify(&self, peer: Option<&PeerInfo>, headers: &HeaderMap, needs: Needs) -> Result<Caller, Error> {
+    async fn identify(&self, peer: Option<&PeerInfo>, headers: &HeaderMap, needs: RequiredPermission) -> Result<ApiCaller, Error> {
         match peer.map(|peer| &peer.how) {
-            Some(PeerTransport::Socket) => return Ok(Caller::local("the owner of the data directory")),
-            None | Some(PeerTransport::Plain) if self.security.is_none() => return Ok(Caller::local("a local user")),
+            Some(PeerTransport::Socket) => return Ok(ApiCaller::local("the owner of the data directory")),
+            None | Some(PeerTransport::Plain) if self.security.is_none() => return Ok(ApiCaller::local("a local user")),
             _ => {}
         }
         if let Some(token) = headers.get(header::AUTHORIZATION) {
@@ -87,16 +87,16 @@ impl Gate {
             let wrong = || Error::new(ErrorCode::Denied, "the header `authorization` is not `Bearer TOKEN`");
             let AccessToken { id, secret, .. } = AccessToken::parse(token.ok_or_else(wrong)?)?;
             let at_ms = self.security.as_ref().map_or(0, |security| security.now_ms());
-            let request = Request::Authenticate { token: id, hash: secret.hash().to_string(), at_ms };
-            return super::ask::ask!(self.handle, request, Response::Caller(caller) => caller);
+            let request = LeaderRequest::Authenticate { token: id, hash: secret.hash().to_string(), at_ms };
+            return super::ask::ask!(self.handle, request, LeaderResponse::Caller(caller) => caller);
         }
         let address = peer.and_then(|peer| peer.address).map(|address| address.ip().to_string());
-        let unknown = Caller { name: address.unwrap_or_default(), right: Right::Nobody, ..Caller::local("") };
+        let unknown = ApiCaller { name: address.unwrap_or_default(), right: CallerRole::Nobody, ..ApiCaller::local("") };
         let Some(PeerInfo { how: PeerTransport::Tls(Some(member)), key, .. }) = peer else { return Ok(unknown) };
         match self.recognise(member, *key).await {
-            Ok(proof) => Ok(Caller { right: Right::Member(member.role), proof, ..Caller::local(&member.name) }),
+            Ok(proof) => Ok(ApiCaller { right: CallerRole::Member(member.role), proof, ..ApiCaller::local(&member.name) }),
             // An invalid certificate must not prevent a machine from joining with a token.
-            Err(_) if needs == Needs::Nothing => Ok(unknown),
+            Err(_) if needs == RequiredPermission::Nothing => Ok(unknown),
             Err(error) => Err(error),
         }
     }
@@ -111,27 +111,27 @@ impl Gate {
             return Err(Error::new(ErrorCode::Denied, message));
         }
         let key = security.root().is_some().then(|| proof.clone());
-        let request = Request::Recognise { id: member_id(member.role, &member.name), key };
-        super::ask::ask!(self.handle, request, Response::Done => proof)
+        let request = LeaderRequest::Recognise { id: member_id(member.role, &member.name), key };
+        super::ask::ask!(self.handle, request, LeaderResponse::Done => proof)
     }
 }
 
-impl<S> Layer<S> for Gate {
-    type Service = Guarded<S>;
+impl<S> Layer<S> for AuthGuard {
+    type Service = GuardedService<S>;
 
-    fn layer(&self, inner: S) -> Guarded<S> {
-        Guarded { gate: self.clone(), inner }
+    fn layer(&self, inner: S) -> GuardedService<S> {
+        GuardedService { gate: self.clone(), inner }
     }
 }
 
 /// A gRPC service whose calls are authenticated and authorized first.
 #[derive(Clone)]
-pub struct Guarded<S> {
-    gate: Gate,
+pub struct GuardedService<S> {
+    gate: AuthGuard,
     inner: S,
 }
 
-impl<S, B, R> Service<http::Request<B>> for Guarded<S>
+impl<S, B, R> Service<http::Request<B>> for GuardedService<S>
 where
     S: Service<http::Request<B>, Response = http::Response<R>> + Clone + Send + 'static,
     S::Future: Send,
@@ -186,8 +186,8 @@ where
 
 /// Returns a leader handle with the permissions of the request's caller. Without a guard, as in tests, the caller is
 /// this process.
-pub(super) fn by(handle: &Handle, extensions: &http::Extensions) -> Handle {
-    extensions.get::<Arc<Caller>>().map_or_else(|| handle.clone(), |caller| handle.by(caller.clone()))
+pub(super) fn by(handle: &LeaderHandle, extensions: &http::Extensions) -> LeaderHandle {
+    extensions.get::<Arc<ApiCaller>>().map_or_else(|| handle.clone(), |caller| handle.by(caller.clone()))
 }
 
 #[cfg(test)]

@@ -1,28 +1,28 @@
 //! The HTTP listener: the web UI, `/api/v1`, Prometheus metrics, Flink's routes and health checks. Each route has a
 //! guard that checks the permission it requires.
 
-pub(super) mod answer;
+pub(super) mod responses;
 mod control;
-mod door;
+mod http_listener;
 mod feeds;
-mod figures;
-mod looks;
-mod page;
+mod metrics_route;
+mod insight_routes;
+mod web_ui;
 mod patch;
 mod routes;
 mod stream;
 
-pub use door::{Door, Origin};
-pub use stream::Closing;
+pub use http_listener::{HttpListener, HttpPeer};
+pub use stream::ApiShutdownSignal;
 
 use super::ask::ask;
 use super::calls::ID_HEADER;
-use super::guard::Gate;
-use super::insight::Context;
-use super::{Rim, browser, flink};
-use crate::access::{Level, Needs, Right};
-use crate::leader::{Handle, Request, Response};
-use answer::{Answer, By, Refusal, within};
+use super::guard::AuthGuard;
+use super::insight::ApiContext;
+use super::{ApiConfig, browser, flink};
+use crate::access::{UserRole, RequiredPermission, CallerRole};
+use crate::leader::{LeaderHandle, LeaderRequest, LeaderResponse};
+use responses::{ApiResult, CallerHandle, ApiError, within};
 use axum::extract::{ConnectInfo, State};
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
@@ -38,24 +38,24 @@ use std::time::Duration;
 /// Timeout of health checks: a healthy leader responds immediately.
 const ALIVE: Duration = Duration::from_secs(1);
 
-pub(super) const VIEWER: Needs = Needs::Level(Level::Viewer);
-pub(super) const OPERATOR: Needs = Needs::Level(Level::Operator);
+pub(super) const VIEWER: RequiredPermission = RequiredPermission::Level(UserRole::Viewer);
+pub(super) const OPERATOR: RequiredPermission = RequiredPermission::Level(UserRole::Operator);
 
 /// An HTTP route: its path, the required permission and its handler.
-pub(super) type Route = (&'static str, Needs, MethodRouter<Handle>);
+pub(super) type HttpRoute = (&'static str, RequiredPermission, MethodRouter<LeaderHandle>);
 
 /// The state of one route's access check.
 #[derive(Clone)]
 struct Guard {
-    gate: Gate,
+    gate: AuthGuard,
     hosts: Option<Arc<[String]>>,
-    needs: Needs,
+    needs: RequiredPermission,
 }
 
-async fn admit(State(guard): State<Guard>, mut request: axum::extract::Request, next: Next) -> Result<Page, Refusal> {
+async fn admit(State(guard): State<Guard>, mut request: axum::extract::Request, next: Next) -> Result<Page, ApiError> {
     let headers = request.headers();
     browser::check(request.method(), request.uri(), headers, guard.hosts.as_deref())?;
-    let peer = request.extensions().get::<ConnectInfo<Origin>>().map(|from| &from.0.0);
+    let peer = request.extensions().get::<ConnectInfo<HttpPeer>>().map(|from| &from.0.0);
     let caller = match guard.gate.admit(peer, headers, guard.needs).await {
         Ok(caller) => Arc::new(caller),
         Err(refused) if refused.is_stranger => {
@@ -88,51 +88,51 @@ fn login(error: Error, has_token: bool) -> Page {
         true => "Bearer realm=\"EdgeFlow\", error=\"invalid_token\"",
         false => "Bearer realm=\"EdgeFlow\"",
     };
-    let mut page = Refusal(error).into_response();
+    let mut page = ApiError(error).into_response();
     *page.status_mut() = StatusCode::UNAUTHORIZED;
     page.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static(how));
     page
 }
 
-pub fn router(gate: Gate, rim: &Rim) -> Router {
-    let (hosts, context) = (rim.hosts.as_ref().map(|hosts| hosts.clone().into()), Context::new(&gate, rim));
-    let guarded = |routes: Vec<Route>| -> Router {
+pub fn router(gate: AuthGuard, rim: &ApiConfig) -> Router {
+    let (hosts, context) = (rim.hosts.as_ref().map(|hosts| hosts.clone().into()), ApiContext::new(&gate, rim));
+    let guarded = |routes: Vec<HttpRoute>| -> Router {
         let router = routes.into_iter().fold(Router::new(), |router, (path, needs, method)| {
             let guard = Guard { gate: gate.clone(), hosts: Option::clone(&hosts), needs };
             router.route(path, method.route_layer(from_fn_with_state(guard, admit)))
         });
         router.layer(Extension(context.clone())).with_state(gate.handle.clone())
     };
-    let missing = || async { Refusal(Error::new(ErrorCode::NotFound, "there is no such page")) };
-    let streams = Arc::new(stream::Streams::new(gate.clone(), guarded(routes::shared()).fallback(missing)));
+    let missing = || async { ApiError(Error::new(ErrorCode::NotFound, "there is no such page")) };
+    let streams = Arc::new(stream::EventStreams::new(gate.clone(), guarded(routes::shared()).fallback(missing)));
     let api = guarded(routes::all()).layer(Extension(streams));
     let flink = guarded(flink::routes()).layer(from_fn(flink::adapt));
     let own = vec![
-        ("/health", Needs::Nothing, get(health)),
-        ("/ready", Needs::Nothing, get(ready)),
-        ("/metrics", VIEWER, get(figures::page)),
+        ("/health", RequiredPermission::Nothing, get(health)),
+        ("/ready", RequiredPermission::Nothing, get(ready)),
+        ("/metrics", VIEWER, get(metrics_route::page)),
     ];
-    let router = guarded(own).merge(guarded(page::routes())).nest("/api/v1", api);
+    let router = guarded(own).merge(guarded(web_ui::routes())).nest("/api/v1", api);
     router.nest("/v1", flink.clone()).merge(flink).fallback(missing)
 }
 
-async fn cluster(handle: &Handle) -> Result<ClusterResponse, Error> {
-    within(ALIVE, async { ask!(handle, Request::Cluster, Response::Cluster(answer) => answer) }).await
+async fn cluster(handle: &LeaderHandle) -> Result<ClusterResponse, Error> {
+    within(ALIVE, async { ask!(handle, LeaderRequest::Cluster, LeaderResponse::Cluster(answer) => answer) }).await
 }
 
 /// Liveness check. A coordinator that responds that it is not the leader is still healthy.
-async fn health(By(handle): By) -> Answer<serde_json::Value> {
+async fn health(CallerHandle(handle): CallerHandle) -> ApiResult<serde_json::Value> {
     match cluster(&handle).await {
-        Err(error) if error.code != ErrorCode::NotLeader => Err(Refusal(error)),
+        Err(error) if error.code != ErrorCode::NotLeader => Err(ApiError(error)),
         _ => Ok(Json(json!({ "status": "ok" }))),
     }
 }
 
 /// Readiness check: whether requests should be routed to this coordinator.
-async fn ready(By(handle): By) -> Answer<ClusterResponse> {
+async fn ready(CallerHandle(handle): CallerHandle) -> ApiResult<ClusterResponse> {
     let cluster = cluster(&handle).await?;
     // Load balancers do not log in and only need the status code, so hide the details from anonymous callers.
-    let known = handle.caller().right != Right::Nobody;
+    let known = handle.caller().right != CallerRole::Nobody;
     Ok(Json(if known { cluster } else { ClusterResponse::default() }))
 }
 

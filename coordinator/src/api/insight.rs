@@ -1,12 +1,12 @@
 //! Combines the leader's findings with those that only the API layer knows, for the web UI, Prometheus and `efctl why`.
 
 use super::ask::mismatch;
-use super::calls::Calls;
-use super::guard::{self, Gate};
-use super::{Rim, limits, now_ms};
+use super::calls::CallTracker;
+use super::guard::{self, AuthGuard};
+use super::{ApiConfig, limits, now_ms};
 use crate::insight::cluster;
-use crate::insight::finding::{self, Subject};
-use crate::leader::{Handle, Look, Request, Response, Seen};
+use crate::insight::finding::{self, FindingSubject};
+use crate::leader::{LeaderHandle, InsightQuery, LeaderRequest, LeaderResponse, InsightResponse};
 use ef_proto::error::Error;
 use ef_proto::wire::generated::control::{Finding, Findings, JobGraph, Overview, WhyRequest, insight_server};
 use std::sync::Arc;
@@ -17,52 +17,52 @@ macro_rules! look {
     ($handle:expr, $look:expr, $seen:path) => {
         $crate::api::insight::seen(&$handle, $look).await.and_then(|seen| match seen {
             $seen(answer) => Ok(answer),
-            other => Err($crate::api::ask::mismatch(&$crate::leader::Response::Seen(Box::new(other)))),
+            other => Err($crate::api::ask::mismatch(&$crate::leader::LeaderResponse::Seen(Box::new(other)))),
         })
     };
 }
 pub(super) use look;
 
-pub(super) async fn seen(handle: &Handle, look: Look) -> Result<Seen, Error> {
-    match handle.call(Request::Look(look)).await? {
-        Response::Seen(seen) => Ok(*seen),
+pub(super) async fn seen(handle: &LeaderHandle, look: InsightQuery) -> Result<InsightResponse, Error> {
+    match handle.call(LeaderRequest::Look(look)).await? {
+        LeaderResponse::Seen(seen) => Ok(*seen),
         other => Err(mismatch(&other)),
     }
 }
 
-pub(super) async fn graph(handle: &Handle, job: String) -> Result<JobGraph, Error> {
+pub(super) async fn graph(handle: &LeaderHandle, job: String) -> Result<JobGraph, Error> {
     limits::named("job", &job)?;
-    look!(handle, Look::Graph { job }, Seen::Graph)
+    look!(handle, InsightQuery::Graph { job }, InsightResponse::Graph)
 }
 
 /// The data that a request handler can read without asking the leader.
-pub struct Context {
-    pub rim: Rim,
-    pub calls: Arc<Calls>,
+pub struct ApiContext {
+    pub rim: ApiConfig,
+    pub calls: Arc<CallTracker>,
 }
 
-impl Context {
-    pub fn new(gate: &Gate, rim: &Rim) -> Arc<Context> {
-        Arc::new(Context { rim: rim.clone(), calls: gate.calls.clone() })
+impl ApiContext {
+    pub fn new(gate: &AuthGuard, rim: &ApiConfig) -> Arc<ApiContext> {
+        Arc::new(ApiContext { rim: rim.clone(), calls: gate.calls.clone() })
     }
 
     /// Returns the overview with its findings removed, and the complete list of findings.
-    pub async fn survey(&self, handle: &Handle) -> Result<(Overview, Vec<Finding>), Error> {
-        let mut overview = look!(handle, Look::Overview, Seen::Overview)?;
+    pub async fn survey(&self, handle: &LeaderHandle) -> Result<(Overview, Vec<Finding>), Error> {
+        let mut overview = look!(handle, InsightQuery::Overview, InsightResponse::Overview)?;
         let (mut findings, now_ms) = (overview.findings.take().unwrap_or_default().findings, now_ms());
         let sees_all = handle.caller().jobs.is_empty();
         let directory = self.rim.data_dir.as_deref().filter(|_| sees_all).and_then(|it| std::path::absolute(it).ok());
         findings.extend(self.disk().and_then(|disk| cluster::disk(directory.as_deref(), disk.free, disk.total)));
         if let Some(security) = &self.rim.security {
             let own = &security.current.get().credentials;
-            findings.extend(cluster::certificate(Subject::COORDINATOR, own.issued_at_ms, own.expires_at_ms, now_ms));
+            findings.extend(cluster::certificate(FindingSubject::COORDINATOR, own.issued_at_ms, own.expires_at_ms, now_ms));
         }
         // The refusal reason may mention any job, so only callers who see all jobs get it.
         findings.extend(cluster::refused(&self.calls.refused(), now_ms).filter(|_| sees_all));
         Ok((overview, findings))
     }
 
-    pub async fn overview(&self, handle: &Handle) -> Result<Overview, Error> {
+    pub async fn overview(&self, handle: &LeaderHandle) -> Result<Overview, Error> {
         let (overview, findings) = self.survey(handle).await?;
         Ok(Overview { findings: Some(finding::listed(findings)), ..overview })
     }
@@ -72,13 +72,13 @@ impl Context {
     }
 }
 
-pub struct Service {
-    pub handle: Handle,
-    pub context: Arc<Context>,
+pub struct InsightService {
+    pub handle: LeaderHandle,
+    pub context: Arc<ApiContext>,
 }
 
 #[tonic::async_trait]
-impl insight_server::Insight for Service {
+impl insight_server::Insight for InsightService {
     async fn why(&self, request: tonic::Request<WhyRequest>) -> Result<tonic::Response<Findings>, tonic::Status> {
         let handle = guard::by(&self.handle, request.extensions());
         let findings = match request.into_inner().job {

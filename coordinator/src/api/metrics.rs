@@ -9,10 +9,10 @@ mod health;
 mod models;
 
 pub(super) use flink::{JOBS as FLINK_JOBS, SUBTASKS as FLINK_SUBTASKS, WORKERS as FLINK_WORKERS};
-pub use flink::{TaskFigures, render_as_flink};
-pub use health::Health;
+pub use flink::{FlinkTaskMetrics, render_as_flink};
+pub use health::HealthMetrics;
 
-use super::process::Process;
+use super::process::ProcessMetrics;
 use ef_proto::counters::{Counter, CounterValues, CounterKind, CounterUnit};
 use ef_proto::stall;
 use ef_proto::wire::generated::control::{
@@ -29,21 +29,21 @@ const JOB_STATES: [&str; 9] =
     ["PENDING", "DEPLOYING", "RUNNING", "RESTARTING", "STOPPING", "CANCELLING", "FINISHED", "CANCELLED", "FAILED"];
 
 #[derive(Clone, Debug, Default)]
-pub struct Figures {
+pub struct ClusterMetrics {
     pub cluster: ClusterResponse,
-    pub jobs: Vec<JobFigures>,
+    pub jobs: Vec<JobMetrics>,
     pub workers: Vec<Worker>,
     pub sites: Vec<Site>,
-    pub models: crate::models::View,
+    pub models: crate::models::ModelUsageSnapshot,
     /// Resource usage of the coordinator process.
-    pub process: Process,
+    pub process: ProcessMetrics,
     /// The coordinator's certificate. None without TLS.
-    pub certificate: Option<Certificate>,
-    pub health: Health,
+    pub certificate: Option<CertificateMetrics>,
+    pub health: HealthMetrics,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Certificate {
+pub struct CertificateMetrics {
     /// Expiry time of the certificate, or 0 if unknown.
     pub expires_at_ms: u64,
     /// Number of new certificates that could not be used.
@@ -51,7 +51,7 @@ pub struct Certificate {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct JobFigures {
+pub struct JobMetrics {
     pub job: Job,
     /// Checkpoint counts. None for a job that has ended.
     pub counts: Option<CheckpointCounts>,
@@ -61,11 +61,11 @@ pub struct JobFigures {
     pub slowest: Option<SlowestTask>,
     pub operators: Vec<OperatorStatus>,
     /// Only collected when Flink's metric names are requested.
-    pub tasks: Vec<TaskFigures>,
+    pub tasks: Vec<FlinkTaskMetrics>,
 }
 
-pub fn render(figures: &Figures, now_ms: u64) -> String {
-    let mut page = Page::default();
+pub fn render(figures: &ClusterMetrics, now_ms: u64) -> String {
+    let mut page = MetricsWriter::default();
     coordinator(&mut page, figures);
     jobs(&mut page, &figures.jobs, now_ms);
     workers(&mut page, &figures.workers);
@@ -75,8 +75,8 @@ pub fn render(figures: &Figures, now_ms: u64) -> String {
     page.text
 }
 
-fn coordinator(page: &mut Page, figures: &Figures) {
-    let Figures { cluster, process, certificate, .. } = figures;
+fn coordinator(page: &mut MetricsWriter, figures: &ClusterMetrics) {
+    let ClusterMetrics { cluster, process, certificate, .. } = figures;
     page.family("edgeflow_build_info", "gauge", "Always 1; the version is in the label.");
     page.sample("edgeflow_build_info", &[("version", &cluster.version)], 1);
     page.one("edgeflow_leader_term", "gauge", "Term of the leader.", cluster.term);
@@ -105,7 +105,7 @@ fn coordinator(page: &mut Page, figures: &Figures) {
     ];
     let help = "Whether connections from other machines have TLS.";
     page.one("edgeflow_coordinator_tls", "gauge", help, u64::from(certificate.is_some()));
-    if let Some(Certificate { expires_at_ms, failures }) = certificate {
+    if let Some(CertificateMetrics { expires_at_ms, failures }) = certificate {
         if *expires_at_ms > 0 {
             let help = "When the coordinator's certificate expires, in seconds since 1970. It is renewed halfway \
                  through its lifetime.";
@@ -121,7 +121,7 @@ fn coordinator(page: &mut Page, figures: &Figures) {
     }
 }
 
-fn jobs(page: &mut Page, jobs: &[JobFigures], now_ms: u64) {
+fn jobs(page: &mut MetricsWriter, jobs: &[JobMetrics], now_ms: u64) {
     let mut by_state: BTreeMap<&str, u64> = JOB_STATES.into_iter().map(|state| (state, 0)).collect();
     for job in jobs {
         *by_state.entry(&job.job.state).or_default() += 1;
@@ -130,7 +130,7 @@ fn jobs(page: &mut Page, jobs: &[JobFigures], now_ms: u64) {
     for (state, count) in by_state {
         page.sample("edgeflow_jobs", &[("state", state)], count);
     }
-    let mut family = |name: &str, kind: &str, help: &str, value: &dyn Fn(&JobFigures) -> Option<String>| {
+    let mut family = |name: &str, kind: &str, help: &str, value: &dyn Fn(&JobMetrics) -> Option<String>| {
         let name = format!("edgeflow_job_{name}");
         page.family(&name, kind, help);
         for job in jobs {
@@ -152,11 +152,11 @@ fn jobs(page: &mut Page, jobs: &[JobFigures], now_ms: u64) {
     family("checkpoints_in_flight", "gauge", "Checkpoints in flight.", &|j| {
         Some(j.counts.as_ref()?.in_flight.to_string())
     });
-    let last = |j: &JobFigures| (j.job.last_checkpoint > 0).then_some(j.job.last_checkpoint);
+    let last = |j: &JobMetrics| (j.job.last_checkpoint > 0).then_some(j.job.last_checkpoint);
     family("last_checkpoint_epoch", "gauge", "Epoch of the last completed checkpoint.", &|j| {
         Some(last(j)?.to_string())
     });
-    let age = |j: &JobFigures| {
+    let age = |j: &JobMetrics| {
         let last = last(j).filter(|_| j.job.ended_at_ms == 0);
         last.map(|_| seconds(now_ms.saturating_sub(j.job.last_checkpoint_at_ms)))
     };
@@ -182,14 +182,14 @@ fn jobs(page: &mut Page, jobs: &[JobFigures], now_ms: u64) {
 }
 
 /// Writes the duration of each phase of the latest checkpoint, in its slowest task.
-fn checkpoint_parts(page: &mut Page, jobs: &[JobFigures]) {
+fn checkpoint_parts(page: &mut MetricsWriter, jobs: &[JobMetrics]) {
     for part in Counter::of(CounterKind::Checkpoint).filter(|part| *part != Counter::Epoch) {
         page.family(
             &part.metric(),
             "gauge",
             &format!("Time of the newest checkpoint in its slowest task. {}", part.help()),
         );
-        for JobFigures { job, slowest, .. } in jobs {
+        for JobMetrics { job, slowest, .. } in jobs {
             let parts = slowest.iter().map(|task| CounterValues::from(&task.parts));
             parts.for_each(|parts| {
                 page.sample(&part.metric(), &[("job", &job.id), ("name", &job.name)], value(part, &parts));
@@ -206,10 +206,10 @@ fn value(counter: Counter, counts: &CounterValues) -> String {
 }
 
 /// Writes each operator's throughput and state size, and how task threads spend their time.
-fn operators(page: &mut Page, jobs: &[JobFigures], now_ms: u64) {
+fn operators(page: &mut MetricsWriter, jobs: &[JobMetrics], now_ms: u64) {
     let mut family = |name: &str, kind: &str, help: &str, value: &dyn Fn(&OperatorStatus) -> Option<String>| {
         page.family(name, kind, help);
-        for JobFigures { job, operators, .. } in jobs {
+        for JobMetrics { job, operators, .. } in jobs {
             for operator in operators {
                 let labels =
                     [("job", &*job.id), ("name", &*job.name), ("id", &*operator.id), ("operator", &*operator.name)];
@@ -240,10 +240,10 @@ fn operators(page: &mut Page, jobs: &[JobFigures], now_ms: u64) {
 }
 
 /// Writes a sample for every stall reason, including zeros, so that an alert resolves when the job resumes.
-fn standstills(page: &mut Page, jobs: &[JobFigures]) {
+fn standstills(page: &mut MetricsWriter, jobs: &[JobMetrics]) {
     let name = "edgeflow_job_waiting";
     page.family(name, "gauge", "1 while the job makes no progress for this reason, else 0.");
-    for JobFigures { job, .. } in jobs.iter().filter(|j| j.job.ended_at_ms == 0) {
+    for JobMetrics { job, .. } in jobs.iter().filter(|j| j.job.ended_at_ms == 0) {
         for kind in stall::StallKind::ALL.map(stall::StallKind::name) {
             page.sample(name, &[("job", &job.id), ("name", &job.name), ("for", kind)], u64::from(job.waits == kind));
         }
@@ -253,11 +253,11 @@ fn standstills(page: &mut Page, jobs: &[JobFigures]) {
 /// Writes the counters of lost rows. Local counts reset with each leader and the counts of sites do not, so each gets
 /// its own sample to stay a valid counter. No sample is written until all contributors have reported: a partial sum
 /// would look like a counter reset, and their later reports like new losses.
-fn losses(page: &mut Page, jobs: &[JobFigures]) {
+fn losses(page: &mut MetricsWriter, jobs: &[JobMetrics]) {
     for counter in Counter::ALL.into_iter().filter(|counter| counter.is_told()) {
         let name = counter.metric();
         page.family(&name, "counter", counter.help());
-        for JobFigures { job, .. } in jobs {
+        for JobMetrics { job, .. } in jobs {
             let (Some(all), Some(kept)) = (&job.losses, &job.kept_losses) else { continue };
             let (all, kept) = (all.counts()[counter], kept.counts()[counter]);
             for (at, rows) in [("here", all.saturating_sub(kept)), ("sites", kept)] {
@@ -267,7 +267,7 @@ fn losses(page: &mut Page, jobs: &[JobFigures]) {
     }
 }
 
-fn workers(page: &mut Page, workers: &[Worker]) {
+fn workers(page: &mut MetricsWriter, workers: &[Worker]) {
     let mut by_state: BTreeMap<(&str, &str), u64> = BTreeMap::new();
     let mut slots: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
     for worker in workers {
@@ -314,7 +314,7 @@ fn workers(page: &mut Page, workers: &[Worker]) {
     family("cpu_cores", "CPU cores that the worker keeps busy.", &|w| (f64::from(w.cpu_millis) / 1000.0).to_string());
 }
 
-fn sites(page: &mut Page, sites: &[Site], now_ms: u64) {
+fn sites(page: &mut MetricsWriter, sites: &[Site], now_ms: u64) {
     let mut family = |name: &str, help: &str, value: &dyn Fn(&Site) -> String| {
         let name = format!("edgeflow_site_{name}");
         page.family(&name, "gauge", help);
@@ -354,11 +354,11 @@ fn seconds(ms: u64) -> f64 {
 }
 
 #[derive(Debug, Default)]
-struct Page {
+struct MetricsWriter {
     text: String,
 }
 
-impl Page {
+impl MetricsWriter {
     fn family(&mut self, name: &str, kind: &str, help: &str) {
         self.line(format_args!("# HELP {name} {help}"));
         self.line(format_args!("# TYPE {name} {kind}"));

@@ -22,14 +22,14 @@ mod sites;
 #[cfg(test)]
 mod tests;
 
-pub use control::Control;
+pub use control::ControlService;
 
-use crate::insight::history::History;
-use crate::leader::Handle;
-use crate::models::Models;
-use crate::security::Security;
-use crate::workers::{Agents, REPORT_BYTES_MAX, closed};
-use access::Access;
+use crate::insight::history::MetricHistory;
+use crate::leader::LeaderHandle;
+use crate::models::ModelCoordinator;
+use crate::security::CoordinatorCertificates;
+use crate::workers::{AgentsService, REPORT_BYTES_MAX, closed};
+use access::AccessService;
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::wire::generated::access::access_server::AccessServer;
 use ef_proto::wire::generated::agent::agents_server::AgentsServer;
@@ -38,7 +38,7 @@ use ef_proto::wire::generated::control::insight_server::InsightServer;
 use ef_proto::wire::generated::control::models_server::ModelsServer;
 use ef_proto::wire::generated::control::site_models_server::SiteModelsServer;
 use ef_tls::{AlpnProtocol, AcceptedStream, accept};
-use guard::Gate;
+use guard::AuthGuard;
 use http::router;
 use std::future::{Future, IntoFuture};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -91,7 +91,7 @@ const SITE_STREAMS: u32 = 12;
 const STREAM_BYTES: u32 = 1 << 20;
 const CONNECTION_BYTES: u32 = (SITE_STREAMS + 4) * STREAM_BYTES;
 
-pub struct Listeners {
+pub struct ApiListeners {
     pub grpc: TcpListener,
     pub http: TcpListener,
     /// The Unix socket for the owner of the data directory.
@@ -102,9 +102,9 @@ pub struct Listeners {
 
 /// Security settings and shared resources of the API listeners.
 #[derive(Clone, Default)]
-pub struct Rim {
+pub struct ApiConfig {
     /// TLS and login for addresses that other machines can reach. None disables both on all listeners.
-    pub security: Option<Arc<Security>>,
+    pub security: Option<Arc<CoordinatorCertificates>>,
     /// Require TLS and a login on loopback addresses too.
     pub always: bool,
     /// Host names by which browsers may reach the HTTP API. None accepts any name (`--insecure`).
@@ -113,16 +113,16 @@ pub struct Rim {
     pub audit: Option<PathBuf>,
     /// The bridge service, which receives rows from sites.
     pub bridges: Option<Routes>,
-    pub models: Option<Models>,
+    pub models: Option<ModelCoordinator>,
     /// The coordinator's data directory. Without one, the chart history is lost when the process exits.
     pub data_dir: Option<PathBuf>,
-    pub log_writes: Option<LogWrites>,
+    pub log_writes: Option<LogWriteStatsFn>,
     /// The metrics of the last hour, for charts.
-    pub history: Arc<Mutex<History>>,
+    pub history: Arc<Mutex<MetricHistory>>,
 }
 
 /// Returns the number and total duration of the replicated log's synced writes.
-pub type LogWrites = Arc<dyn Fn() -> (u64, Duration) + Send + Sync>;
+pub type LogWriteStatsFn = Arc<dyn Fn() -> (u64, Duration) + Send + Sync>;
 
 /// Wall-clock time in ms since the Unix epoch.
 fn now_ms() -> u64 {
@@ -164,7 +164,7 @@ const HTTP_USUAL: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 
 
 /// Binds the gRPC and HTTP listeners. Port 0 picks a free port. Without an HTTP address it uses the default, or a free
 /// port if another coordinator on this machine already has that.
-pub async fn bind(grpc: SocketAddr, http: Option<SocketAddr>) -> Result<Listeners, Error> {
+pub async fn bind(grpc: SocketAddr, http: Option<SocketAddr>) -> Result<ApiListeners, Error> {
     let bind = |address: SocketAddr, whom: &str, flag: &str| {
         let listener = listen(address).and_then(|listener| Ok((listener.local_addr()?, listener)));
         let hint = format!("{flag} chooses another address, and port 0 a free one");
@@ -180,25 +180,25 @@ pub async fn bind(grpc: SocketAddr, http: Option<SocketAddr>) -> Result<Listener
         }
         bound => bound?,
     };
-    Ok(Listeners { grpc, http, socket: None, ready: format!("ready grpc={grpc_at} http={http_at}") })
+    Ok(ApiListeners { grpc, http, socket: None, ready: format!("ready grpc={grpc_at} http={http_at}") })
 }
 
 /// Runs the servers until `shutdown`, then stops them: new connections are refused, streams are notified, and in-flight
 /// requests get a few seconds to finish. Returns an error if a server ends unexpectedly.
 pub async fn serve(
-    listeners: Listeners,
-    rim: Rim,
-    handle: Handle,
+    listeners: ApiListeners,
+    rim: ApiConfig,
+    handle: LeaderHandle,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), Error> {
     let (close, closing) = watch::channel(false);
-    let Listeners { grpc: listen, http, socket, .. } = listeners;
-    let calls = Arc::new(calls::Calls::default());
+    let ApiListeners { grpc: listen, http, socket, .. } = listeners;
+    let calls = Arc::new(calls::CallTracker::default());
     // Use TLS unless the listener is on a loopback address.
     let guarded = |listener: &TcpListener, protocol| {
         let address = listener.local_addr().map_err(|e| gone("TCP", &e))?;
         let security = rim.security.as_ref().filter(|_| rim.always || !address.ip().is_loopback());
-        let gate = Gate::new(handle.clone(), security.cloned(), calls.clone());
+        let gate = AuthGuard::new(handle.clone(), security.cloned(), calls.clone());
         Ok::<_, Error>((address, gate, security.map(|security| (security.current.clone(), protocol))))
     };
     let (_, gate, tls) = guarded(&listen, AlpnProtocol::Grpc)?;
@@ -219,12 +219,12 @@ pub async fn serve(
     let mut beside = JoinSet::new();
     beside.spawn(recorder::record(handle.clone(), rim.history.clone(), rim.data_dir.clone()));
     #[cfg(feature = "otlp")]
-    if let Some(collector) = otlp::Collector::from_environment()? {
+    if let Some(collector) = otlp::OtlpExporter::from_environment()? {
         beside.spawn(collector.export(handle.clone()));
     }
-    let door = http::Door { accepted: accept(TcpIncoming::from(http), tls), address };
-    let pages = router(gate, &rim).layer(axum::Extension(http::Closing(closing.clone())));
-    let pages = pages.into_make_service_with_connect_info::<http::Origin>();
+    let door = http::HttpListener { accepted: accept(TcpIncoming::from(http), tls), address };
+    let pages = router(gate, &rim).layer(axum::Extension(http::ApiShutdownSignal(closing.clone())));
+    let pages = pages.into_make_service_with_connect_info::<http::HttpPeer>();
     let http = axum::serve(door, pages).with_graceful_shutdown(closed(closing)).into_future();
     servers.spawn(async move { http.await.map_err(|e| gone("HTTP", &e)) });
     let result = tokio::select! {
@@ -243,15 +243,15 @@ pub async fn serve(
     result
 }
 
-fn grpc(gate: Gate, rim: &Rim, closing: watch::Receiver<bool>, keepalive: Keepalive) -> Router<Stack<Gate, Identity>> {
+fn grpc(gate: AuthGuard, rim: &ApiConfig, closing: watch::Receiver<bool>, keepalive: Keepalive) -> Router<Stack<AuthGuard, Identity>> {
     let handle = gate.handle.clone();
-    let control = Control::new(handle.clone(), closing.clone());
-    let access = Access { handle: handle.clone(), security: rim.security.clone(), audit: rim.audit.clone() };
+    let control = ControlService::new(handle.clone(), closing.clone());
+    let access = AccessService { handle: handle.clone(), security: rim.security.clone(), audit: rim.audit.clone() };
     let signs = rim.security.as_ref().map_or_else(|| watch::channel(None).1, |security| security.signs());
-    let sites = sites::Sites { handle: handle.clone(), closing: closing.clone(), signs: signs.clone() };
-    let models = models::Service { handle: handle.clone(), models: rim.models.clone(), closing: closing.clone() };
-    let insight = insight::Service { handle: handle.clone(), context: insight::Context::new(&gate, rim) };
-    let agents = Agents::new(handle, closing, signs, keepalive.worker);
+    let sites = sites::SitesService { handle: handle.clone(), closing: closing.clone(), signs: signs.clone() };
+    let models = models::ModelsService { handle: handle.clone(), models: rim.models.clone(), closing: closing.clone() };
+    let insight = insight::InsightService { handle: handle.clone(), context: insight::ApiContext::new(&gate, rim) };
+    let agents = AgentsService::new(handle, closing, signs, keepalive.worker);
     Server::builder()
         .concurrency_limit_per_connection(REQUESTS_AT_ONCE)
         .max_concurrent_streams(STREAMS_MAX)

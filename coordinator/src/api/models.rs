@@ -1,9 +1,9 @@
 //! The gRPC services for models: the registry for users, and the distribution of versions to sites.
 
 use super::guard;
-use crate::access::{Caller, Right};
-use crate::leader::Handle;
-use crate::models::Models;
+use crate::access::{ApiCaller, CallerRole};
+use crate::leader::LeaderHandle;
+use crate::models::ModelCoordinator;
 use crate::workers::closed;
 use bytes::Bytes;
 use ef_proto::error::{ErrorCode, Error};
@@ -44,15 +44,15 @@ static SENT: Mutex<BTreeMap<String, Weak<Bytes>>> = Mutex::const_new(BTreeMap::n
 static STREAMS: AtomicU64 = AtomicU64::new(0);
 
 #[derive(Clone)]
-pub struct Service {
-    pub handle: Handle,
+pub struct ModelsService {
+    pub handle: LeaderHandle,
     /// None if this process has no model registry.
-    pub models: Option<Models>,
+    pub models: Option<ModelCoordinator>,
     pub closing: watch::Receiver<bool>,
 }
 
-impl Service {
-    fn open<T>(&self, request: Request<T>) -> std::result::Result<(Models, Caller, T), Error> {
+impl ModelsService {
+    fn open<T>(&self, request: Request<T>) -> std::result::Result<(ModelCoordinator, ApiCaller, T), Error> {
         let models = present(&self.models)?.clone();
         Ok((models, guard::by(&self.handle, request.extensions()).caller().clone(), request.into_inner()))
     }
@@ -73,7 +73,7 @@ impl Service {
 }
 
 /// Reads from the local registry. At a site, falls back to the mirror of the parent's registry if the item is not found.
-async fn read<'a, T, F>(models: &'a Models, read: impl Fn(&'a ModelRegistry) -> F) -> std::result::Result<T, Error>
+async fn read<'a, T, F>(models: &'a ModelCoordinator, read: impl Fn(&'a ModelRegistry) -> F) -> std::result::Result<T, Error>
 where
     F: Future<Output = std::result::Result<T, Error>>,
 {
@@ -84,7 +84,7 @@ where
 }
 
 /// Adds the model's uses by jobs that the caller may see.
-fn with_uses(models: &Models, caller: &Caller, mut model: ModelDescription) -> ModelDescription {
+fn with_uses(models: &ModelCoordinator, caller: &ApiCaller, mut model: ModelDescription) -> ModelDescription {
     let view = models.view();
     model.uses = view.uses.iter().filter(|used| used.model == model.name && caller.sees(&used.job)).cloned().collect();
     model.tallies = view.tallies.iter().filter(|tally| tally.model == model.name).cloned().collect();
@@ -92,11 +92,11 @@ fn with_uses(models: &Models, caller: &Caller, mut model: ModelDescription) -> M
     model
 }
 
-pub(super) fn present(models: &Option<Models>) -> std::result::Result<&Models, Error> {
+pub(super) fn present(models: &Option<ModelCoordinator>) -> std::result::Result<&ModelCoordinator, Error> {
     models.as_ref().ok_or_else(|| Error::invalid("this process has no registry of models"))
 }
 
-pub(super) async fn list(models: &Models, caller: &Caller) -> std::result::Result<ListModelsResponse, Error> {
+pub(super) async fn list(models: &ModelCoordinator, caller: &ApiCaller) -> std::result::Result<ListModelsResponse, Error> {
     let mut all = models.registry()?.list().await?;
     if let Some(mirror) = models.mirror()? {
         let mut mirrored = mirror.list().await?;
@@ -108,20 +108,20 @@ pub(super) async fn list(models: &Models, caller: &Caller) -> std::result::Resul
 }
 
 pub(super) async fn describe(
-    models: &Models,
-    caller: &Caller,
+    models: &ModelCoordinator,
+    caller: &ApiCaller,
     model: &str,
 ) -> std::result::Result<ModelDescription, Error> {
     Ok(with_uses(models, caller, read(models, |registry| registry.describe(model)).await?))
 }
 
-pub(super) async fn history(models: &Models, model: &str, most: u32) -> std::result::Result<HistoryResponse, Error> {
+pub(super) async fn history(models: &ModelCoordinator, model: &str, most: u32) -> std::result::Result<HistoryResponse, Error> {
     Ok(HistoryResponse { changes: read(models, |registry| registry.history(model, most)).await? })
 }
 
 pub(super) async fn change(
-    models: &Models,
-    caller: &Caller,
+    models: &ModelCoordinator,
+    caller: &ApiCaller,
     request: ChangeModelRequest,
 ) -> std::result::Result<ModelChange, Error> {
     let changed = models.registry()?.change(&request, &caller.name, models.now_ms()).await;
@@ -137,7 +137,7 @@ pub(super) async fn change(
 }
 
 async fn upload(
-    models: Models,
+    models: ModelCoordinator,
     by: String,
     mut parts: Streaming<RegisterPart>,
 ) -> std::result::Result<ModelVersion, Status> {
@@ -164,7 +164,7 @@ async fn upload(
 }
 
 #[tonic::async_trait]
-impl models_server::Models for Service {
+impl models_server::Models for ModelsService {
     type RegisterStream = ReceiverStream<std::result::Result<ModelVersion, Status>>;
     type PullStream = Parts;
 
@@ -208,8 +208,8 @@ impl models_server::Models for Service {
 
 /// Receives a site's reports, and sends it each model that it uses whenever the model or the site's references to it change.
 async fn follow(
-    models: &Models,
-    caller: &Caller,
+    models: &ModelCoordinator,
+    caller: &ApiCaller,
     (site, stream): (&mut String, u64),
     mut reports: Streaming<ModelReport>,
     out: &mpsc::Sender<std::result::Result<MirroredModel, Status>>,
@@ -221,7 +221,7 @@ async fn follow(
             report = reports.message() => {
                 let Some(mut report) = report? else { return Ok(()) };
                 if site.is_empty() {
-                    site.clone_from(if caller.right == Right::Member(MemberRole::Site) { &caller.name } else { &report.site });
+                    site.clone_from(if caller.right == CallerRole::Member(MemberRole::Site) { &caller.name } else { &report.site });
                     ef_proto::placement::check_site(site).map_err(Error::invalid)?;
                 }
                 report.site.clone_from(site);
@@ -247,7 +247,7 @@ async fn follow(
 }
 
 #[tonic::async_trait]
-impl site_models_server::SiteModels for Service {
+impl site_models_server::SiteModels for ModelsService {
     type FollowStream = ReceiverStream<std::result::Result<MirroredModel, Status>>;
     type FetchStream = Parts;
 

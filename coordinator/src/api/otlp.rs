@@ -3,7 +3,7 @@
 
 use super::insight::look;
 use super::now_ms;
-use crate::leader::{Handle, Look, Seen};
+use crate::leader::{LeaderHandle, InsightQuery, InsightResponse};
 use ef_proto::error::{Error, causes};
 use ef_proto::wire::generated::control::{Span, Trace};
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
@@ -19,15 +19,15 @@ const SETTLED_MS: u64 = 2_500;
 const PATIENCE: Duration = Duration::from_secs(10);
 const TRACES_IN_A_REQUEST: usize = 200;
 
-pub struct Collector {
+pub struct OtlpExporter {
     client: reqwest::Client,
     url: reqwest::Url,
     service: String,
 }
 
-impl Collector {
+impl OtlpExporter {
     /// Returns None if no collector is configured.
-    pub fn from_environment() -> Result<Option<Collector>, Error> {
+    pub fn from_environment() -> Result<Option<OtlpExporter>, Error> {
         let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
         let below = |base: String| format!("{}/v1/traces", base.trim_end_matches('/'));
         let url = variable("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT").or(variable("OTEL_EXPORTER_OTLP_ENDPOINT").map(below));
@@ -51,16 +51,16 @@ impl Collector {
         let client = reqwest::Client::builder().default_headers(headers).timeout(PATIENCE).build();
         let client = client
             .map_err(|error| Error::invalid(format!("cannot create the HTTP client for traces: {}", causes(&error))))?;
-        Ok(Some(Collector { client, url, service: variable("OTEL_SERVICE_NAME").unwrap_or_else(|| "edgeflow".into()) }))
+        Ok(Some(OtlpExporter { client, url, service: variable("OTEL_SERVICE_NAME").unwrap_or_else(|| "edgeflow".into()) }))
     }
 
     /// Exports traces periodically. Traces that the collector does not accept are retried as long as the leader retains them.
-    pub async fn export(self, handle: Handle) {
+    pub async fn export(self, handle: LeaderHandle) {
         let (mut from_ms, mut has_failed) = (1, false);
         loop {
             tokio::time::sleep(EVERY).await;
             let to_ms = now_ms().saturating_sub(SETTLED_MS);
-            let Ok(ended) = look!(handle, Look::EndedTraces(from_ms..to_ms), Seen::Traces) else { continue };
+            let Ok(ended) = look!(handle, InsightQuery::EndedTraces(from_ms..to_ms), InsightResponse::Traces) else { continue };
             match self.send(&ended.traces).await {
                 Ok(()) => (from_ms, has_failed) = (to_ms, has_failed && ended.traces.is_empty()),
                 Err(error) if !std::mem::replace(&mut has_failed, true) => {

@@ -2,7 +2,7 @@
 
 /// Resource usage of this process. A value is None if it is not available.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Process {
+pub struct ProcessMetrics {
     pub resident_bytes: Option<u64>,
     pub cpu_seconds: Option<f64>,
     pub threads: Option<u64>,
@@ -12,13 +12,13 @@ pub struct Process {
 /// The time unit of `/proc` (USER_HZ). It is 100 on all machines, regardless of the kernel's tick rate.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-impl Process {
+impl ProcessMetrics {
     /// Reads a few small in-memory files, so it never blocks on disk I/O.
-    pub fn read() -> Process {
+    pub fn read() -> ProcessMetrics {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
         let open_files = std::fs::read_dir("/proc/self/fd").ok().map(|files| files.count() as u64);
-        Process {
+        ProcessMetrics {
             resident_bytes: field(&status, "VmRSS:").map(|kib| kib * 1024),
             cpu_seconds: cpu_seconds(&stat),
             threads: field(&status, "Threads:"),

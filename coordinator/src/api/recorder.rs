@@ -5,8 +5,8 @@
 
 use super::insight::look;
 use super::{lock, now_ms};
-use crate::insight::history::{History, STEP_MS, write_line};
-use crate::leader::{Handle, Look, Seen};
+use crate::insight::history::{MetricHistory, STEP_MS, write_line};
+use crate::leader::{LeaderHandle, InsightQuery, InsightResponse};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
@@ -20,8 +20,8 @@ const FILE: &str = "charts.tsv";
 /// A file below this size is not rewritten.
 const SMALL_BYTES: usize = 64 << 10;
 
-pub async fn record(handle: Handle, history: Arc<Mutex<History>>, data_dir: Option<PathBuf>) {
-    let mut file = data_dir.map(|directory| Points { path: directory.join(FILE), room: 0, has_failed: false });
+pub async fn record(handle: LeaderHandle, history: Arc<Mutex<MetricHistory>>, data_dir: Option<PathBuf>) {
+    let mut file = data_dir.map(|directory| ChartFile { path: directory.join(FILE), room: 0, has_failed: false });
     if let Some(path) = file.as_ref().map(|file| file.path.clone()) {
         let read = spawn_blocking(move || read(&path)).await;
         *lock(&history) = read.unwrap_or_default();
@@ -31,7 +31,7 @@ pub async fn record(handle: Handle, history: Arc<Mutex<History>>, data_dir: Opti
     loop {
         ticks.tick().await;
         // The query fails while this process is not the leader yet.
-        let Ok(points) = look!(handle, Look::Pulse, Seen::Pulse) else { continue };
+        let Ok(points) = look!(handle, InsightQuery::Pulse, InsightResponse::Pulse) else { continue };
         let (at_ms, mut lines) = (now_ms(), String::new());
         {
             let mut history = lock(&history);
@@ -51,22 +51,22 @@ pub async fn record(handle: Handle, history: Arc<Mutex<History>>, data_dir: Opti
     }
 }
 
-fn read(path: &Path) -> History {
-    let mut history = History::default();
+fn read(path: &Path) -> MetricHistory {
+    let mut history = MetricHistory::default();
     let lines = File::open(path).into_iter().flat_map(|file| BufReader::new(file).split(b'\n').map_while(Result::ok));
     lines.for_each(|line| history.read_line(&String::from_utf8_lossy(&line)));
     history
 }
 
-struct Points {
+struct ChartFile {
     path: PathBuf,
     /// Bytes that may be appended before the file is rewritten.
     room: usize,
     has_failed: bool,
 }
 
-impl Points {
-    fn add(&mut self, lines: &str, history: &Mutex<History>) {
+impl ChartFile {
+    fn add(&mut self, lines: &str, history: &Mutex<MetricHistory>) {
         let written = match self.room.checked_sub(lines.len()) {
             Some(room) => {
                 self.room = room;

@@ -1,12 +1,12 @@
 //! The control streams of sites. Each site connects, identifies itself, reports which job revisions it has, and
 //! receives the list of jobs to run.
 //!
-//! The leader never waits for a site. It stores the latest list in the site's [`Link`], and this module fetches the SQL
+//! The leader never waits for a site. It stores the latest list in the site's [`SiteChannel`], and this module fetches the SQL
 //! of each job from the leader, one at a time, as fast as the site reads.
 
 use super::{guard, limits};
-use crate::access::Right;
-use crate::leader::{Handle, Link, Request as Ask, Response as Answer, Told, plan_here};
+use crate::access::CallerRole;
+use crate::leader::{LeaderHandle, SiteChannel, LeaderRequest as Ask, LeaderResponse as Answer, SiteJobListUpdate, plan_here};
 use crate::workers::closed;
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::wire::generated::control::site_order::Body as Order;
@@ -36,21 +36,21 @@ const REPORT_BYTES_MAX: usize = 16 << 20;
 /// SQL for devices is planned one request at a time, because a new revision reaches thousands of them at once.
 static PLANNING: Semaphore = Semaphore::const_new(1);
 
-pub struct Sites {
-    pub handle: Handle,
+pub struct SitesService {
+    pub handle: LeaderHandle,
     pub closing: watch::Receiver<bool>,
     /// The root that signs certificates. When it changes, sites are made to reconnect so that they learn the new one.
     pub signs: watch::Receiver<Option<Fingerprint>>,
 }
 
-impl Sites {
-    pub fn service(self) -> SitesServer<Sites> {
+impl SitesService {
+    pub fn service(self) -> SitesServer<SitesService> {
         SitesServer::new(self).max_decoding_message_size(REPORT_BYTES_MAX)
     }
 }
 
 #[tonic::async_trait]
-impl sites_server::Sites for Sites {
+impl sites_server::Sites for SitesService {
     type LinkStream = ReceiverStream<Result<SiteOrder, Status>>;
 
     async fn link(&self, request: Request<Streaming<SiteReport>>) -> Result<Response<Self::LinkStream>, Status> {
@@ -99,7 +99,7 @@ impl sites_server::Sites for Sites {
 }
 
 struct Session {
-    handle: Handle,
+    handle: LeaderHandle,
     out: mpsc::Sender<Result<SiteOrder, Status>>,
 }
 
@@ -122,7 +122,7 @@ impl Session {
             Err(end) => return end,
         };
         site.clone_from(&hello.site);
-        let (link, told) = Link::new();
+        let (link, told) = SiteChannel::new();
         if let Err(refused) = self.handle.call(Ask::SiteHello { hello, link: link.clone() }).await {
             return refused;
         }
@@ -142,7 +142,7 @@ impl Session {
             return Err(Error::invalid("the first report must be a Hello"));
         };
         let caller = self.handle.caller();
-        if caller.right == Right::Member(MemberRole::Site) {
+        if caller.right == CallerRole::Member(MemberRole::Site) {
             if !hello.site.is_empty() && hello.site != caller.name {
                 let message = format!("its certificate is for site `{}`, not for `{}`", caller.name, hello.site);
                 return Err(Error::new(ErrorCode::Denied, message));
@@ -156,8 +156,8 @@ impl Session {
         &self,
         mut reports: Streaming<SiteReport>,
         site: &str,
-        link: &Link,
-        told: watch::Receiver<Told>,
+        link: &SiteChannel,
+        told: watch::Receiver<SiteJobListUpdate>,
     ) -> Result<(), Error> {
         let welcome = SiteWelcome { report_interval_ms: REPORT_INTERVAL_MS, streams: super::SITE_STREAMS };
         self.send(Order::Welcome(welcome)).await?;
@@ -181,7 +181,7 @@ impl Session {
     }
 
     /// Sends the site its job list whenever that changes. `has` holds the revision of each job that the site already has.
-    async fn outbound(&self, mut told: watch::Receiver<Told>, mut has: BTreeMap<String, u32>) -> Result<(), Error> {
+    async fn outbound(&self, mut told: watch::Receiver<SiteJobListUpdate>, mut has: BTreeMap<String, u32>) -> Result<(), Error> {
         loop {
             let wanted = told.borrow_and_update().clone()?;
             if self.send_texts(&wanted, &mut has).await? {

@@ -3,7 +3,7 @@
 mod links;
 
 use super::*;
-use crate::leader::{Look, Message, Request, Response, Seen};
+use crate::leader::{InsightQuery, LeaderMessage, LeaderRequest, LeaderResponse, InsightResponse};
 use axum::body::Body;
 use axum::http::StatusCode;
 use ef_proto::wire::generated::control::control_client::ControlClient;
@@ -15,18 +15,18 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tower::ServiceExt;
 
-pub(super) type Asked = Arc<Mutex<Vec<Request>>>;
+pub(super) type RecordedRequests = Arc<Mutex<Vec<LeaderRequest>>>;
 
 /// A fake leader that responds immediately and records the requests.
-pub(super) fn leader(answer: impl Fn(Request) -> Result<Response, Error> + Send + 'static) -> (Handle, Asked) {
+pub(super) fn leader(answer: impl Fn(LeaderRequest) -> Result<LeaderResponse, Error> + Send + 'static) -> (LeaderHandle, RecordedRequests) {
     let (sender, mut mailbox) = mpsc::channel(4);
-    let asked = Asked::default();
+    let asked = RecordedRequests::default();
     let kept = asked.clone();
     tokio::spawn(async move {
         while let Some(message) = mailbox.recv().await {
             // Ignore the chart recorder, which polls on its own schedule.
-            if let Message::Request { request, reply, .. } = message
-                && request != Request::Look(Look::Pulse)
+            if let LeaderMessage::Request { request, reply, .. } = message
+                && request != LeaderRequest::Look(InsightQuery::Pulse)
             {
                 kept.lock().expect("no panics").push(request.clone());
                 // The caller may have disconnected.
@@ -34,114 +34,114 @@ pub(super) fn leader(answer: impl Fn(Request) -> Result<Response, Error> + Send 
             }
         }
     });
-    (Handle::new(sender), asked)
+    (LeaderHandle::new(sender), asked)
 }
 
-fn open(handle: &Handle) -> Gate {
-    Gate::new(handle.clone(), None, Arc::default())
+fn open(handle: &LeaderHandle) -> AuthGuard {
+    AuthGuard::new(handle.clone(), None, Arc::default())
 }
 
-pub(super) fn last(asked: &Asked) -> Option<Request> {
+pub(super) fn last(asked: &RecordedRequests) -> Option<LeaderRequest> {
     asked.lock().expect("no panics").last().cloned()
 }
 
 /// The API servers on free ports.
 struct Rig {
     client: ControlClient<Channel>,
-    asked: Asked,
+    asked: RecordedRequests,
     stop: oneshot::Sender<()>,
     served: tokio::task::JoinHandle<Result<(), Error>>,
 }
 
 impl Rig {
-    async fn new(answer: impl Fn(Request) -> Result<Response, Error> + Send + 'static) -> Rig {
+    async fn new(answer: impl Fn(LeaderRequest) -> Result<LeaderResponse, Error> + Send + 'static) -> Rig {
         let (handle, asked) = leader(answer);
         let listen = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let http = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = format!("http://{}", listen.local_addr().expect("bound"));
         let (stop, stopped) = oneshot::channel();
-        let listeners = Listeners { grpc: listen, http, socket: None, ready: String::new() };
+        let listeners = ApiListeners { grpc: listen, http, socket: None, ready: String::new() };
         let stopped = async move { stopped.await.unwrap_or(()) };
-        let served = tokio::spawn(serve(listeners, Rim::default(), handle, stopped));
+        let served = tokio::spawn(serve(listeners, ApiConfig::default(), handle, stopped));
         let client = ControlClient::connect(address).await.expect("connects");
         Rig { client, asked, stop, served }
     }
 }
 
 /// Returns a response of the request's kind that echoes part of the request.
-pub(super) fn echo(request: Request) -> Result<Response, Error> {
-    let savepoint = |id: String| Response::Savepoint(Savepoint { id, ..Savepoint::default() });
-    let state = |path: String| Response::State(StateDescription { path, ..StateDescription::default() });
+pub(super) fn echo(request: LeaderRequest) -> Result<LeaderResponse, Error> {
+    let savepoint = |id: String| LeaderResponse::Savepoint(Savepoint { id, ..Savepoint::default() });
+    let state = |path: String| LeaderResponse::State(StateDescription { path, ..StateDescription::default() });
     let job = |id: String| Job { id, ..Job::default() };
     let worker = |id: String| Worker { id, ..Worker::default() };
     Ok(match request {
-        Request::Submit(r) => Response::Submit(SubmitResponse { name: r.name, ..SubmitResponse::default() }),
-        Request::Explain(r) => Response::Explain(ExplainResponse { text: r.sql }),
-        Request::ListJobs => Response::Jobs(ListJobsResponse { jobs: vec![job("a".into())] }),
-        Request::DescribeJob(r) => {
-            Response::Job(Box::new(JobDescription { job: Some(job(r.job)), ..JobDescription::default() }))
+        LeaderRequest::Submit(r) => LeaderResponse::Submit(SubmitResponse { name: r.name, ..SubmitResponse::default() }),
+        LeaderRequest::Explain(r) => LeaderResponse::Explain(ExplainResponse { text: r.sql }),
+        LeaderRequest::ListJobs => LeaderResponse::Jobs(ListJobsResponse { jobs: vec![job("a".into())] }),
+        LeaderRequest::DescribeJob(r) => {
+            LeaderResponse::Job(Box::new(JobDescription { job: Some(job(r.job)), ..JobDescription::default() }))
         }
-        Request::StopJob(r) => Response::StopJob(StopJobResponse { job: r.job, savepoint: "s".into() }),
-        Request::CancelJob(r) => Response::CancelJob(CancelJobResponse { job: r.job, ..Default::default() }),
-        Request::RescaleJob(r) => Response::RescaleJob(RescaleJobResponse { job: r.job, ..Default::default() }),
-        Request::TriggerCheckpoint(r) => Response::TriggerCheckpoint(TriggerCheckpointResponse { job: r.job }),
-        Request::Suspend(r) => Response::TriggerCheckpoint(TriggerCheckpointResponse { job: r.job }),
-        Request::ListCheckpoints(r) => {
+        LeaderRequest::StopJob(r) => LeaderResponse::StopJob(StopJobResponse { job: r.job, savepoint: "s".into() }),
+        LeaderRequest::CancelJob(r) => LeaderResponse::CancelJob(CancelJobResponse { job: r.job, ..Default::default() }),
+        LeaderRequest::RescaleJob(r) => LeaderResponse::RescaleJob(RescaleJobResponse { job: r.job, ..Default::default() }),
+        LeaderRequest::TriggerCheckpoint(r) => LeaderResponse::TriggerCheckpoint(TriggerCheckpointResponse { job: r.job }),
+        LeaderRequest::Suspend(r) => LeaderResponse::TriggerCheckpoint(TriggerCheckpointResponse { job: r.job }),
+        LeaderRequest::ListCheckpoints(r) => {
             let checkpoint = Checkpoint { path: r.job, ..Checkpoint::default() };
-            Response::Checkpoints(ListCheckpointsResponse { checkpoints: vec![checkpoint] })
+            LeaderResponse::Checkpoints(ListCheckpointsResponse { checkpoints: vec![checkpoint] })
         }
-        Request::DescribeCheckpoint(r) => state(format!("{}/{}", r.job, r.epoch)),
-        Request::CreateSavepoint(r) => savepoint(r.directory),
-        Request::GetSavepoint(r) => savepoint(r.savepoint),
-        Request::DisposeSavepoint(r) => savepoint(r.savepoint),
-        Request::ListSavepoints(r) => {
+        LeaderRequest::DescribeCheckpoint(r) => state(format!("{}/{}", r.job, r.epoch)),
+        LeaderRequest::CreateSavepoint(r) => savepoint(r.directory),
+        LeaderRequest::GetSavepoint(r) => savepoint(r.savepoint),
+        LeaderRequest::DisposeSavepoint(r) => savepoint(r.savepoint),
+        LeaderRequest::ListSavepoints(r) => {
             let savepoint = Savepoint { job: r.job, ..Savepoint::default() };
-            Response::Savepoints(ListSavepointsResponse { savepoints: vec![savepoint] })
+            LeaderResponse::Savepoints(ListSavepointsResponse { savepoints: vec![savepoint] })
         }
-        Request::DescribeSavepoint(r) => state(r.savepoint),
-        Request::ListWorkers => Response::Workers(ListWorkersResponse { workers: vec![worker("w".into())] }),
-        Request::DescribeWorker(r) => {
-            Response::WorkerDescription(WorkerDescription { worker: Some(worker(r.worker)), tasks: Vec::new() })
+        LeaderRequest::DescribeSavepoint(r) => state(r.savepoint),
+        LeaderRequest::ListWorkers => LeaderResponse::Workers(ListWorkersResponse { workers: vec![worker("w".into())] }),
+        LeaderRequest::DescribeWorker(r) => {
+            LeaderResponse::WorkerDescription(WorkerDescription { worker: Some(worker(r.worker)), tasks: Vec::new() })
         }
-        Request::CordonWorker(r) => Response::Worker(worker(r.worker)),
-        Request::DrainWorker(r) => {
-            Response::DrainWorker(DrainWorkerResponse { worker: Some(worker(r.worker)), jobs: Vec::new() })
+        LeaderRequest::CordonWorker(r) => LeaderResponse::Worker(worker(r.worker)),
+        LeaderRequest::DrainWorker(r) => {
+            LeaderResponse::DrainWorker(DrainWorkerResponse { worker: Some(worker(r.worker)), jobs: Vec::new() })
         }
-        Request::Cluster => Response::Cluster(ClusterResponse { term: 7, ..ClusterResponse::default() }),
-        Request::DeleteSite(r) => Response::Site(Box::new(Site { name: r.site, ..Site::default() })),
-        Request::ListSites => Response::Sites(ListSitesResponse {
+        LeaderRequest::Cluster => LeaderResponse::Cluster(ClusterResponse { term: 7, ..ClusterResponse::default() }),
+        LeaderRequest::DeleteSite(r) => LeaderResponse::Site(Box::new(Site { name: r.site, ..Site::default() })),
+        LeaderRequest::ListSites => LeaderResponse::Sites(ListSitesResponse {
             sites: vec![Site { name: "s".into(), ..Site::default() }],
             ..ListSitesResponse::default()
         }),
-        Request::Look(Look::Overview) => Response::Seen(Box::new(Seen::Overview(Overview::default()))),
-        request @ (Request::Authenticate { .. }
-        | Request::Recognise { .. }
-        | Request::CreateToken { .. }
-        | Request::ListTokens { .. }
-        | Request::RevokeToken { .. }
-        | Request::Enrol { .. }
-        | Request::ListMembers { .. }
-        | Request::RevokeMember { .. }
-        | Request::NoteRoot { .. }
-        | Request::SourceOf { .. }
-        | Request::SiteHello { .. }
-        | Request::SiteState { .. }
-        | Request::SiteText(_)
-        | Request::SiteLost { .. }
-        | Request::Backlogs
-        | Request::Preview(_)
-        | Request::Look(_)
-        | Request::WatchModels { .. }
-        | Request::DesireModels { .. }
-        | Request::Hold { .. }
-        | Request::AuditHead) => return Err(Error::invalid(format!("{request:?}"))),
-        Request::Events { job, after } => {
+        LeaderRequest::Look(InsightQuery::Overview) => LeaderResponse::Seen(Box::new(InsightResponse::Overview(Overview::default()))),
+        request @ (LeaderRequest::Authenticate { .. }
+        | LeaderRequest::Recognise { .. }
+        | LeaderRequest::CreateToken { .. }
+        | LeaderRequest::ListTokens { .. }
+        | LeaderRequest::RevokeToken { .. }
+        | LeaderRequest::Enrol { .. }
+        | LeaderRequest::ListMembers { .. }
+        | LeaderRequest::RevokeMember { .. }
+        | LeaderRequest::NoteRoot { .. }
+        | LeaderRequest::SourceOf { .. }
+        | LeaderRequest::SiteHello { .. }
+        | LeaderRequest::SiteState { .. }
+        | LeaderRequest::SiteText(_)
+        | LeaderRequest::SiteLost { .. }
+        | LeaderRequest::Backlogs
+        | LeaderRequest::Preview(_)
+        | LeaderRequest::Look(_)
+        | LeaderRequest::WatchModels { .. }
+        | LeaderRequest::DesireModels { .. }
+        | LeaderRequest::Hold { .. }
+        | LeaderRequest::AuditHead) => return Err(Error::invalid(format!("{request:?}"))),
+        LeaderRequest::Events { job, after } => {
             let event = JobEvent { sequence: after + 1, message: job, ..JobEvent::default() };
-            Response::Events { events: vec![event], ended: false }
+            LeaderResponse::Events { events: vec![event], ended: false }
         }
-        Request::Logs { job, worker, after } => {
+        LeaderRequest::Logs { job, worker, after } => {
             let line = LogLine { message: job, worker, ..LogLine::default() };
-            Response::Logs { lines: vec![line], upto: after + 1, ended: false }
+            LeaderResponse::Logs { lines: vec![line], upto: after + 1, ended: false }
         }
     })
 }
@@ -159,42 +159,42 @@ async fn every_method_forwards_to_the_leader_and_returns_its_response() {
     let job = || JobRequest { job: "j".into() };
     let savepoint = || SavepointRequest { savepoint: "/p".into() };
     let r = SubmitRequest { sql: "SELECT 1".into(), name: "n".into(), dry_run: true, ..Default::default() };
-    maps!(submit(r.clone()) => Request::Submit(r), a if a.name == "n");
+    maps!(submit(r.clone()) => LeaderRequest::Submit(r), a if a.name == "n");
     let r = ExplainRequest { sql: "SELECT 1".into(), format: "dot".into(), ..Default::default() };
-    maps!(explain(r.clone()) => Request::Explain(r), a if a.text == "SELECT 1");
-    maps!(list_jobs(ListJobsRequest {}) => Request::ListJobs, a if a.jobs[0].id == "a");
-    maps!(describe_job(job()) => Request::DescribeJob(job()), a if a.job.as_ref().is_some_and(|job| job.id == "j"));
+    maps!(explain(r.clone()) => LeaderRequest::Explain(r), a if a.text == "SELECT 1");
+    maps!(list_jobs(ListJobsRequest {}) => LeaderRequest::ListJobs, a if a.jobs[0].id == "a");
+    maps!(describe_job(job()) => LeaderRequest::DescribeJob(job()), a if a.job.as_ref().is_some_and(|job| job.id == "j"));
     let r = StopJobRequest { job: "j".into(), savepoint: Some("/d".into()), drain: true, dry_run: false, force: false };
-    maps!(stop_job(r.clone()) => Request::StopJob(r), a if a.job == "j" && a.savepoint == "s");
+    maps!(stop_job(r.clone()) => LeaderRequest::StopJob(r), a if a.job == "j" && a.savepoint == "s");
     let r = CancelJobRequest { job: "j".into(), dry_run: true };
-    maps!(cancel_job(r.clone()) => Request::CancelJob(r), a if a.job == "j");
+    maps!(cancel_job(r.clone()) => LeaderRequest::CancelJob(r), a if a.job == "j");
     let operators = BTreeMap::from([("o".into(), 2)]);
     let r = RescaleJobRequest { job: "j".into(), parallelism: Some(3), operators, dry_run: false };
-    maps!(rescale_job(r.clone()) => Request::RescaleJob(r), a if a.job == "j");
+    maps!(rescale_job(r.clone()) => LeaderRequest::RescaleJob(r), a if a.job == "j");
     let r = TriggerCheckpointRequest { job: "j".into(), dry_run: false };
-    maps!(trigger_checkpoint(r.clone()) => Request::TriggerCheckpoint(r), a if a.job == "j");
-    maps!(list_checkpoints(job()) => Request::ListCheckpoints(job()), a if a.checkpoints[0].path == "j");
+    maps!(trigger_checkpoint(r.clone()) => LeaderRequest::TriggerCheckpoint(r), a if a.job == "j");
+    maps!(list_checkpoints(job()) => LeaderRequest::ListCheckpoints(job()), a if a.checkpoints[0].path == "j");
     let r = CheckpointRequest { job: "j".into(), epoch: 4 };
-    maps!(describe_checkpoint(r.clone()) => Request::DescribeCheckpoint(r), a if a.path == "j/4");
+    maps!(describe_checkpoint(r.clone()) => LeaderRequest::DescribeCheckpoint(r), a if a.path == "j/4");
     let r = CreateSavepointRequest { job: "j".into(), directory: "/d".into(), dry_run: false };
-    maps!(create_savepoint(r.clone()) => Request::CreateSavepoint(r), a if a.id == "/d");
-    maps!(get_savepoint(savepoint()) => Request::GetSavepoint(savepoint()), a if a.id == "/p");
+    maps!(create_savepoint(r.clone()) => LeaderRequest::CreateSavepoint(r), a if a.id == "/d");
+    maps!(get_savepoint(savepoint()) => LeaderRequest::GetSavepoint(savepoint()), a if a.id == "/p");
     let r = ListSavepointsRequest { job: "j".into() };
-    maps!(list_savepoints(r.clone()) => Request::ListSavepoints(r), a if a.savepoints[0].job == "j");
-    maps!(describe_savepoint(savepoint()) => Request::DescribeSavepoint(savepoint()), a if a.path == "/p");
+    maps!(list_savepoints(r.clone()) => LeaderRequest::ListSavepoints(r), a if a.savepoints[0].job == "j");
+    maps!(describe_savepoint(savepoint()) => LeaderRequest::DescribeSavepoint(savepoint()), a if a.path == "/p");
     let r = DisposeSavepointRequest { savepoint: "/p".into(), dry_run: true };
-    maps!(dispose_savepoint(r.clone()) => Request::DisposeSavepoint(r), a if a.id == "/p");
-    maps!(list_workers(ListWorkersRequest {}) => Request::ListWorkers, a if a.workers[0].id == "w");
+    maps!(dispose_savepoint(r.clone()) => LeaderRequest::DisposeSavepoint(r), a if a.id == "/p");
+    maps!(list_workers(ListWorkersRequest {}) => LeaderRequest::ListWorkers, a if a.workers[0].id == "w");
     let r = WorkerRequest { worker: "w".into() };
-    maps!(describe_worker(r.clone()) => Request::DescribeWorker(r), a if a.worker.is_some());
+    maps!(describe_worker(r.clone()) => LeaderRequest::DescribeWorker(r), a if a.worker.is_some());
     let r = CordonWorkerRequest { worker: "w".into(), cordoned: true, dry_run: false };
-    maps!(cordon_worker(r.clone()) => Request::CordonWorker(r), a if a.id == "w");
+    maps!(cordon_worker(r.clone()) => LeaderRequest::CordonWorker(r), a if a.id == "w");
     let r = DrainWorkerRequest { worker: "w".into(), dry_run: true };
-    maps!(drain_worker(r.clone()) => Request::DrainWorker(r), a if a.worker.is_some());
-    maps!(cluster(ClusterRequest {}) => Request::Cluster, a if a.term == 7);
+    maps!(drain_worker(r.clone()) => LeaderRequest::DrainWorker(r), a if a.worker.is_some());
+    maps!(cluster(ClusterRequest {}) => LeaderRequest::Cluster, a if a.term == 7);
     let r = DeleteSiteRequest { site: "s".into(), dry_run: true };
-    maps!(delete_site(r.clone()) => Request::DeleteSite(r), a if a.name == "s");
-    maps!(list_sites(ListSitesRequest {}) => Request::ListSites, a if a.sites[0].name == "s");
+    maps!(delete_site(r.clone()) => LeaderRequest::DeleteSite(r), a if a.name == "s");
+    maps!(list_sites(ListSitesRequest {}) => LeaderRequest::ListSites, a if a.sites[0].name == "s");
     rig.asked.lock().expect("no panics").clear();
     let r = WatchEventsRequest { job: "j".into(), follow: false };
     let mut events = rig.client.watch_events(r).await.expect("events").into_inner();
@@ -208,10 +208,10 @@ async fn every_method_forwards_to_the_leader_and_returns_its_response() {
     assert_eq!(lines.message().await.expect("no status"), None, "nobody follows");
     let (j, w) = ("j".to_string(), "w".to_string());
     let asked = [
-        Request::DescribeJob(job()),
-        Request::Events { job: j.clone(), after: 0 },
-        Request::DescribeJob(job()),
-        Request::Logs { job: j, worker: w, after: 0 },
+        LeaderRequest::DescribeJob(job()),
+        LeaderRequest::Events { job: j.clone(), after: 0 },
+        LeaderRequest::DescribeJob(job()),
+        LeaderRequest::Logs { job: j, worker: w, after: 0 },
     ];
     assert_eq!(*rig.asked.lock().expect("no panics"), asked);
 }
@@ -255,14 +255,14 @@ async fn requests_over_the_limits_are_refused_without_the_leader() {
 
 #[tokio::test]
 async fn wrong_response_kind_is_an_internal_error() {
-    let mut rig = Rig::new(|_| Ok(Response::Cluster(ClusterResponse::default()))).await;
+    let mut rig = Rig::new(|_| Ok(LeaderResponse::Cluster(ClusterResponse::default()))).await;
     let error = Error::from_status(&rig.client.list_jobs(ListJobsRequest {}).await.expect_err("not jobs"));
     assert!(error.code == ErrorCode::Internal && error.message.contains("`Cluster`"), "{error}");
 }
 
 /// Scripted responses: events 1 and 2, then none, then event 3 and the end of the job.
-fn history(polls: &Mutex<u32>, request: Request) -> Result<Response, Error> {
-    let Request::Events { job, after } = request else {
+fn history(polls: &Mutex<u32>, request: LeaderRequest) -> Result<LeaderResponse, Error> {
+    let LeaderRequest::Events { job, after } = request else {
         return echo(request).map(|response| renamed(response, "id-7"));
     };
     assert_eq!(job, "id-7", "the name may mean another job by now");
@@ -270,18 +270,18 @@ fn history(polls: &Mutex<u32>, request: Request) -> Result<Response, Error> {
     *polls += 1;
     let event = |sequence| JobEvent { sequence, ..JobEvent::default() };
     Ok(match (*polls, after) {
-        (1, 0) => Response::Events { events: vec![event(1), event(2)], ended: false },
-        (2, 2) => Response::Events { events: vec![], ended: false },
-        (3, 2) => Response::Events { events: vec![event(3)], ended: true },
+        (1, 0) => LeaderResponse::Events { events: vec![event(1), event(2)], ended: false },
+        (2, 2) => LeaderResponse::Events { events: vec![], ended: false },
+        (3, 2) => LeaderResponse::Events { events: vec![event(3)], ended: true },
         other => panic!("asked {other:?}"),
     })
 }
 
-fn renamed(response: Response, id: &str) -> Response {
+fn renamed(response: LeaderResponse, id: &str) -> LeaderResponse {
     match response {
-        Response::Job(mut description) => {
+        LeaderResponse::Job(mut description) => {
             description.job = description.job.map(|job| Job { id: id.into(), ..job });
-            Response::Job(description)
+            LeaderResponse::Job(description)
         }
         other => other,
     }
@@ -303,7 +303,7 @@ async fn followed_events_arrive_once_until_the_job_ends() {
 #[tokio::test]
 async fn stream_ends_with_its_error() {
     let mut rig = Rig::new(|request| match request {
-        Request::Logs { after: 1, .. } => Err(Error::new(ErrorCode::NotLeader, "ask node 2")),
+        LeaderRequest::Logs { after: 1, .. } => Err(Error::new(ErrorCode::NotLeader, "ask node 2")),
         request => echo(request),
     })
     .await;
@@ -318,9 +318,9 @@ async fn stream_ends_with_its_error() {
 async fn polling_stops_when_the_client_disconnects() {
     let (sender, mut mailbox) = mpsc::channel(4);
     let (_close, closing) = watch::channel(false);
-    let mut items = follow::events(Handle::new(sender), "j".into(), true, closing);
-    let answer = |message: Option<Message>| match message {
-        Some(Message::Request { request, reply, .. }) => drop(reply.send(echo(request))),
+    let mut items = follow::events(LeaderHandle::new(sender), "j".into(), true, closing);
+    let answer = |message: Option<LeaderMessage>| match message {
+        Some(LeaderMessage::Request { request, reply, .. }) => drop(reply.send(echo(request))),
         other => panic!("{other:?}"),
     };
     answer(mailbox.recv().await);
@@ -351,9 +351,9 @@ async fn shutdown_ends_servers_and_notifies_streams() {
     assert_eq!(rig.served.await.expect("no panics"), Ok(()));
 }
 
-async fn get(handle: &Handle, path: &str) -> (StatusCode, String, String) {
+async fn get(handle: &LeaderHandle, path: &str) -> (StatusCode, String, String) {
     let request = axum::http::Request::get(path).body(Body::empty()).expect("a request");
-    let response = router(open(handle), &Rim::default()).oneshot(request).await.expect("infallible");
+    let response = router(open(handle), &ApiConfig::default()).oneshot(request).await.expect("infallible");
     let kind =
         response.headers().get("content-type").and_then(|kind| kind.to_str().ok()).unwrap_or_default().to_string();
     let status = response.status();
@@ -365,19 +365,19 @@ async fn get(handle: &Handle, path: &str) -> (StatusCode, String, String) {
 async fn http_shows_the_control_messages_as_json() {
     let (handle, asked) = leader(echo);
     for (path, request, at) in [
-        ("/api/v1/jobs", Request::ListJobs, "/jobs/0/id"),
-        ("/api/v1/jobs/pumps%201", Request::DescribeJob(JobRequest { job: "pumps 1".into() }), "/job/id"),
-        ("/api/v1/jobs/j/checkpoints", Request::ListCheckpoints(JobRequest { job: "j".into() }), "/checkpoints/0/path"),
-        ("/api/v1/workers", Request::ListWorkers, "/workers/0/id"),
-        ("/api/v1/sites", Request::ListSites, "/sites/0/name"),
-        ("/api/v1/savepoints", Request::ListSavepoints(ListSavepointsRequest::default()), "/savepoints/0/id"),
+        ("/api/v1/jobs", LeaderRequest::ListJobs, "/jobs/0/id"),
+        ("/api/v1/jobs/pumps%201", LeaderRequest::DescribeJob(JobRequest { job: "pumps 1".into() }), "/job/id"),
+        ("/api/v1/jobs/j/checkpoints", LeaderRequest::ListCheckpoints(JobRequest { job: "j".into() }), "/checkpoints/0/path"),
+        ("/api/v1/workers", LeaderRequest::ListWorkers, "/workers/0/id"),
+        ("/api/v1/sites", LeaderRequest::ListSites, "/sites/0/name"),
+        ("/api/v1/savepoints", LeaderRequest::ListSavepoints(ListSavepointsRequest::default()), "/savepoints/0/id"),
         (
             "/api/v1/savepoints?job=j",
-            Request::ListSavepoints(ListSavepointsRequest { job: "j".into() }),
+            LeaderRequest::ListSavepoints(ListSavepointsRequest { job: "j".into() }),
             "/savepoints/0/job",
         ),
-        ("/ready", Request::Cluster, "/term"),
-        ("/health", Request::Cluster, "/status"),
+        ("/ready", LeaderRequest::Cluster, "/term"),
+        ("/health", LeaderRequest::Cluster, "/status"),
     ] {
         let (status, kind, body) = get(&handle, path).await;
         assert_eq!((status, kind.as_str()), (StatusCode::OK, "application/json"), "{path}");
@@ -424,7 +424,7 @@ async fn cross_origin_request_gets_no_cors_approval() {
         let request = axum::http::Request::options(path).header("host", "127.0.0.1:7071");
         let request = request.header("origin", "http://evil.example").header("access-control-request-method", "POST");
         let request = request.header("access-control-request-headers", "x-edgeflow").body(Body::empty());
-        let response = router(open(&handle), &Rim::default()).oneshot(request.expect("a request")).await;
+        let response = router(open(&handle), &ApiConfig::default()).oneshot(request.expect("a request")).await;
         let response = response.expect("infallible");
         let consent = response.headers().keys().any(|name| name.as_str().starts_with("access-control-"));
         assert!(response.status().is_client_error() && !consent, "{path}: {response:?}");
@@ -435,7 +435,7 @@ async fn cross_origin_request_gets_no_cors_approval() {
 #[tokio::test]
 async fn leader_that_does_not_answer_is_not_healthy() {
     let (sender, _mailbox) = mpsc::channel(4);
-    let handle = Handle::new(sender);
+    let handle = LeaderHandle::new(sender);
     for path in ["/health", "/ready"] {
         let (status, _, body) = get(&handle, path).await;
         assert!(status == StatusCode::SERVICE_UNAVAILABLE && body.contains("within 1 s"), "{body}");

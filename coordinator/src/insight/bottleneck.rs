@@ -1,9 +1,9 @@
 //! Finds the operator that limits a job's throughput. A backpressured task is only a symptom: the cause is the busy
 //! task downstream, and within that task the operator that takes most of the time.
 
-use super::finding::{Severity, Subject};
-use super::pace::{Fresh, Pace};
-use super::words::{counted, percent, quoted};
+use super::finding::{FindingSeverity, FindingSubject};
+use super::subtask_rates::{RecentRates, SubtaskRates};
+use super::formatting::{counted, percent, quoted};
 use ef_proto::ids::OperatorId;
 use ef_proto::plan::{PlanEdge, ExchangeStrategy, PlanOperator, OperatorKind, Plan, PlanTask, TaskGraph};
 use ef_proto::wire::generated::control::Finding;
@@ -22,24 +22,24 @@ const SKEW_ROWS_MIN: f64 = 5.0;
 
 /// The load of one task, across all of its subtasks.
 #[derive(Clone, Copy, Debug)]
-pub struct Load<'a> {
+pub struct TaskLoad<'a> {
     pub task: &'a PlanTask,
     /// Index of the most loaded subtask.
     pub index: u32,
-    pub pace: Pace,
+    pub pace: SubtaskRates,
     /// The subtask that gets the most rows, and its rows per second.
     hottest: (u32, f64),
     rows: f64,
     measured: u32,
 }
 
-impl<'a> Load<'a> {
+impl<'a> TaskLoad<'a> {
     /// Returns None if no subtask has been measured.
-    pub fn of(task: &'a PlanTask, paces: Fresh<'_>) -> Option<Load<'a>> {
-        let weight = |pace: &Pace| if pace.busy >= BUSY { 2.0 + pace.busy } else { pace.busy + pace.blocked };
+    pub fn of(task: &'a PlanTask, paces: RecentRates<'_>) -> Option<TaskLoad<'a>> {
+        let weight = |pace: &SubtaskRates| if pace.busy >= BUSY { 2.0 + pace.busy } else { pace.busy + pace.blocked };
         let mut subtasks = paces.of(task.root);
         let (index, pace) = subtasks.next()?;
-        let mut load = Load { task, index, pace, hottest: (index, pace.rows_in), rows: pace.rows_in, measured: 1 };
+        let mut load = TaskLoad { task, index, pace, hottest: (index, pace.rows_in), rows: pace.rows_in, measured: 1 };
         for (index, pace) in subtasks {
             if weight(&pace) > weight(&load.pace) {
                 (load.index, load.pace) = (index, pace);
@@ -64,8 +64,8 @@ impl<'a> Load<'a> {
     }
 
     /// Splits the busy time of the most loaded subtask among the task's operators.
-    pub fn shares(&self, plan: &Plan, paces: Fresh<'_>) -> Vec<(OperatorId, f64)> {
-        let Load { task, index, pace, .. } = *self;
+    pub fn shares(&self, plan: &Plan, paces: RecentRates<'_>) -> Vec<(OperatorId, f64)> {
+        let TaskLoad { task, index, pace, .. } = *self;
         let is_inside = |edge: &&PlanEdge| edge.to != task.root && task.operators.contains(&edge.to);
         let with_callees = |id: OperatorId| match id == task.root {
             true => pace.busy + pace.blocked,
@@ -92,17 +92,17 @@ impl<'a> Load<'a> {
 }
 
 /// The load of each measured task of a job.
-pub struct Loads<'a> {
+pub struct JobLoad<'a> {
     plan: &'a Plan,
     tasks: &'a TaskGraph,
-    paces: Fresh<'a>,
+    paces: RecentRates<'a>,
     /// In the plan's order, upstream first.
-    pub loads: Vec<Load<'a>>,
+    pub loads: Vec<TaskLoad<'a>>,
 }
 
-impl<'a> Loads<'a> {
-    pub fn new(plan: &'a Plan, tasks: &'a TaskGraph, paces: Fresh<'a>) -> Loads<'a> {
-        Loads { plan, tasks, paces, loads: tasks.tasks.iter().filter_map(|task| Load::of(task, paces)).collect() }
+impl<'a> JobLoad<'a> {
+    pub fn new(plan: &'a Plan, tasks: &'a TaskGraph, paces: RecentRates<'a>) -> JobLoad<'a> {
+        JobLoad { plan, tasks, paces, loads: tasks.tasks.iter().filter_map(|task| TaskLoad::of(task, paces)).collect() }
     }
 
     /// The busy ratio of the busiest task.
@@ -124,7 +124,7 @@ impl<'a> Loads<'a> {
     }
 
     /// Reports the bottleneck or, if there is none, a data skew that does not limit the job yet.
-    pub fn finding(&self, job: Subject<'_>) -> Option<Finding> {
+    pub fn finding(&self, job: FindingSubject<'_>) -> Option<Finding> {
         if let Some(load) = self.loads.iter().rfind(|load| load.pace.busy >= BUSY) {
             return self.busy(job, load);
         }
@@ -139,11 +139,11 @@ impl<'a> Loads<'a> {
         let load = self.loads.iter().rfind(|load| load.is_skewed() && self.key(load.task).is_some())?;
         let op = self.plan.operator(load.task.root)?;
         let text = format!("`{}` keeps up, but its keys are skewed: {}.", op.name, hot_subtask(load));
-        let finding = job.finds(Severity::Notice, "skew", text, &self.skew_mend(load.task), &[]);
+        let finding = job.finds(FindingSeverity::Notice, "skew", text, &self.skew_mend(load.task), &[]);
         Some(Finding { operator: op.id.to_string(), subtask: Some(load.hottest.0), ..finding })
     }
 
-    fn busy(&self, job: Subject<'_>, load: &Load<'_>) -> Option<Finding> {
+    fn busy(&self, job: FindingSubject<'_>, load: &TaskLoad<'_>) -> Option<Finding> {
         let shares = load.shares(self.plan, self.paces);
         let (id, share) = *shares.first()?;
         let op = self.plan.operator(id)?;
@@ -152,7 +152,7 @@ impl<'a> Loads<'a> {
             _ => format!("`{}` is the bottleneck: it takes {} of the time of its task", op.name, percent(share)),
         };
         let waits =
-            |other: &&Load<'_>| other.pace.blocked >= BLOCKED && self.downstream(other.task).contains(&load.task.root);
+            |other: &&TaskLoad<'_>| other.pace.blocked >= BLOCKED && self.downstream(other.task).contains(&load.task.root);
         text += &match self.loads.iter().filter(waits).count() {
             0 => ".".into(),
             1 => ", and a task upstream waits for it.".into(),
@@ -166,12 +166,12 @@ impl<'a> Loads<'a> {
                 let operator = quoted(&format!("{}={}", op.name, op.parallelism + 1));
                 commands.push(format!("efctl rescale {} --operator {operator}", job.id));
             }
-            let finding = job.finds(Severity::Warning, "skew", text, &mend, &commands);
+            let finding = job.finds(FindingSeverity::Warning, "skew", text, &mend, &commands);
             Finding { subtask: Some(load.index), ..finding }
         } else {
             let wider = (op.parallelism * 2).min(self.plan.max_parallelism.into());
             let rescale = (wider > op.parallelism).then(|| format!("efctl rescale {} -p {wider}", job.id));
-            job.finds(Severity::Warning, "bottleneck", text, mend(op), rescale.as_slice())
+            job.finds(FindingSeverity::Warning, "bottleneck", text, mend(op), rescale.as_slice())
         };
         if !finding.commands.is_empty() {
             finding.mend += " A rescale waits for a checkpoint, which can take minutes behind a bottleneck.";
@@ -180,7 +180,7 @@ impl<'a> Loads<'a> {
     }
 
     /// Builds the finding for a blocked task that has no busy task downstream.
-    fn blocked(&self, job: Subject<'_>, load: &Load<'_>, sends: bool) -> Option<Finding> {
+    fn blocked(&self, job: FindingSubject<'_>, load: &TaskLoad<'_>, sends: bool) -> Option<Finding> {
         let operators = || load.task.operators.iter().filter_map(|id| self.plan.operator(*id));
         let sink = operators().find(|op| matches!(op.kind, OperatorKind::Sink(_))).filter(|_| !sends);
         let (op, share) = (sink.or(operators().next_back())?, percent(load.pace.blocked));
@@ -198,7 +198,7 @@ impl<'a> Loads<'a> {
                 "Check the network between the workers, and whether checkpoint alignment takes long.",
             ),
         };
-        Some(Finding { operator: op.id.to_string(), ..job.finds(Severity::Warning, "bottleneck", text, mend, &[]) })
+        Some(Finding { operator: op.id.to_string(), ..job.finds(FindingSeverity::Warning, "bottleneck", text, mend, &[]) })
     }
 
     /// The head operators of all tasks downstream of this one.
@@ -231,7 +231,7 @@ impl<'a> Loads<'a> {
     }
 }
 
-fn hot_subtask(load: &Load<'_>) -> String {
+fn hot_subtask(load: &TaskLoad<'_>) -> String {
     let ((index, rows), all) = (load.hottest, counted(load.measured.into(), "subtask"));
     format!("subtask {index} gets {} of the rows of all {all}", percent(rows / load.rows))
 }

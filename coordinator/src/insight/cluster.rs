@@ -1,7 +1,7 @@
 //! Findings that do not concern a job: workers, versions, certificates, refused calls, and the coordinator's disk.
 
-use super::finding::{Severity, Subject};
-use super::words::{counted, quoted, size, span};
+use super::finding::{FindingSeverity, FindingSubject};
+use super::formatting::{counted, quoted, size, span};
 use ef_proto::wire::generated::control::Finding;
 use std::path::Path;
 
@@ -23,12 +23,12 @@ pub fn lost_worker(id: &str, silent_ms: u64) -> Finding {
     let text = format!("Worker `{id}` has not reported for {}.", span(silent_ms));
     let mend = "Check its machine and its log, and start it again. If it is gone for good, cordon it.";
     let commands = [format!("efctl describe worker {}", quoted(id)), format!("efctl cordon {}", quoted(id))];
-    Subject::named("worker", id).finds(Severity::Warning, "worker_lost", text, mend, &commands)
+    FindingSubject::named("worker", id).finds(FindingSeverity::Warning, "worker_lost", text, mend, &commands)
 }
 
 /// Reports machines whose version differs from the coordinator's. `machines` are the connected workers and sites with
 /// their versions.
-pub fn versions<'a>(own: &str, machines: impl Iterator<Item = (Subject<'a>, &'a str)>) -> Option<Finding> {
+pub fn versions<'a>(own: &str, machines: impl Iterator<Item = (FindingSubject<'a>, &'a str)>) -> Option<Finding> {
     let mut others = machines.filter(|(_, version)| !version.is_empty() && *version != own);
     let (first, version) = others.next()?;
     let more = match others.count() as u64 {
@@ -41,17 +41,17 @@ pub fn versions<'a>(own: &str, machines: impl Iterator<Item = (Subject<'a>, &'a 
     );
     let mend = "Install the same version everywhere and start the processes again. Drain a worker first.";
     let commands = ["efctl get workers -o wide".to_string(), "efctl get sites -o wide".into()];
-    Some(first.finds(Severity::Warning, "versions", text, mend, &commands))
+    Some(first.finds(FindingSeverity::Warning, "versions", text, mend, &commands))
 }
 
-pub fn certificate(holder: Subject<'_>, issued_at_ms: u64, expires_at_ms: u64, now_ms: u64) -> Option<Finding> {
+pub fn certificate(holder: FindingSubject<'_>, issued_at_ms: u64, expires_at_ms: u64, now_ms: u64) -> Option<Finding> {
     let left_ms = expires_at_ms.saturating_sub(now_ms);
     if expires_at_ms == 0 || left_ms as f64 >= expires_at_ms.saturating_sub(issued_at_ms) as f64 * LIFE_MIN {
         return None;
     }
     let (severity, when) = match left_ms {
-        0 => (Severity::Critical, format!("expired {} ago", span(now_ms - expires_at_ms))),
-        _ => (Severity::Warning, format!("expires in {}, and was not renewed", span(left_ms))),
+        0 => (FindingSeverity::Critical, format!("expired {} ago", span(now_ms - expires_at_ms))),
+        _ => (FindingSeverity::Warning, format!("expires in {}, and was not renewed", span(left_ms))),
     };
     if holder.name.is_empty() {
         let mend = "Put a new certificate into the file of --tls-cert; it is read without a restart.";
@@ -71,7 +71,7 @@ pub fn certificate(holder: Subject<'_>, issued_at_ms: u64, expires_at_ms: u64, n
 
 /// Statistics on calls that were refused for an invalid token or certificate.
 #[derive(Clone, Debug, Default)]
-pub struct Refused {
+pub struct RefusedCalls {
     pub calls: u64,
     /// Time of the last refused call.
     pub at_ms: u64,
@@ -79,12 +79,12 @@ pub struct Refused {
     pub reason: String,
 }
 
-pub fn refused(refused: &Refused, now_ms: u64) -> Option<Finding> {
+pub fn refused(refused: &RefusedCalls, now_ms: u64) -> Option<Finding> {
     let ago_ms = Some(now_ms.saturating_sub(refused.at_ms)).filter(|ms| refused.calls > 0 && *ms < REFUSED_MS)?;
     let text = format!("A caller at {} was refused {} ago: {}", refused.from, span(ago_ms), refused.reason);
     let mend = "Give that person, script or machine a valid token. If the address is unknown, block it.";
     let commands = ["efctl token list".to_string(), "efctl token create --role ROLE".into()];
-    Some(Subject::COORDINATOR.finds(Severity::Warning, "refused", text, mend, &commands))
+    Some(FindingSubject::COORDINATOR.finds(FindingSeverity::Warning, "refused", text, mend, &commands))
 }
 
 /// Reports low disk space. `directory` is the data directory, or None if the caller may not see paths.
@@ -97,6 +97,6 @@ pub fn disk(directory: Option<&Path>, free: u64, total: u64) -> Option<Finding> 
         );
         let mend = DISK_MEND;
         let commands = ["efctl savepoint list".to_string(), "efctl savepoint dispose ID".into()];
-        Subject::COORDINATOR.finds(Severity::Warning, "disk", text, mend, &commands)
+        FindingSubject::COORDINATOR.finds(FindingSeverity::Warning, "disk", text, mend, &commands)
     })
 }

@@ -1,11 +1,11 @@
 //! A job's failures and their causes, parsed from its events, which are in the replicated log and so survive a leader change.
 
-use crate::meta::{EventDetail, JobEvent};
+use crate::meta::{EventDetail, JobEventRecord};
 use ef_proto::failure::{FailureDetail, JobFailure};
 use ef_proto::wire::generated::control::Failure;
 
 /// Lists the failures, newest first. Consecutive identical failures are merged into one entry.
-pub fn failures<'a>(events: impl IntoIterator<Item = &'a JobEvent>) -> Vec<Failure> {
+pub fn failures<'a>(events: impl IntoIterator<Item = &'a JobEventRecord>) -> Vec<Failure> {
     let mut failures: Vec<Failure> = Vec::new();
     for event in events {
         let (JobFailure { message, detail }, is_final) = match event.detail() {

@@ -7,7 +7,7 @@ const LISTED_MAX: usize = 50;
 
 /// The severity of a finding, worst first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Severity {
+pub enum FindingSeverity {
     /// Results are missing now, or will be soon.
     Critical,
     Warning,
@@ -15,36 +15,36 @@ pub enum Severity {
     Ok,
 }
 
-impl Severity {
-    const ALL: [Severity; 4] = [Severity::Critical, Severity::Warning, Severity::Notice, Severity::Ok];
+impl FindingSeverity {
+    const ALL: [FindingSeverity; 4] = [FindingSeverity::Critical, FindingSeverity::Warning, FindingSeverity::Notice, FindingSeverity::Ok];
 
     pub const fn name(self) -> &'static str {
         match self {
-            Severity::Critical => "critical",
-            Severity::Warning => "warning",
-            Severity::Notice => "notice",
-            Severity::Ok => "ok",
+            FindingSeverity::Critical => "critical",
+            FindingSeverity::Warning => "warning",
+            FindingSeverity::Notice => "notice",
+            FindingSeverity::Ok => "ok",
         }
     }
 }
 
 /// The job, worker, site or coordinator that a finding concerns.
 #[derive(Clone, Copy, Debug)]
-pub struct Subject<'a> {
+pub struct FindingSubject<'a> {
     /// The kind of subject: `job`, `worker`, `site` or `coordinator`.
     pub about: &'static str,
     pub id: &'a str,
     pub name: &'a str,
 }
 
-impl<'a> Subject<'a> {
-    pub const COORDINATOR: Subject<'static> = Subject { about: "coordinator", id: "", name: "" };
+impl<'a> FindingSubject<'a> {
+    pub const COORDINATOR: FindingSubject<'static> = FindingSubject { about: "coordinator", id: "", name: "" };
 
-    pub fn named(about: &'static str, name: &'a str) -> Subject<'a> {
-        Subject { about, id: name, name }
+    pub fn named(about: &'static str, name: &'a str) -> FindingSubject<'a> {
+        FindingSubject { about, id: name, name }
     }
 
-    pub fn finds(self, severity: Severity, kind: &str, text: String, mend: &str, commands: &[String]) -> Finding {
+    pub fn finds(self, severity: FindingSeverity, kind: &str, text: String, mend: &str, commands: &[String]) -> Finding {
         Finding {
             kind: kind.into(),
             severity: severity.name().into(),
@@ -61,11 +61,11 @@ impl<'a> Subject<'a> {
 
 /// Sorts by severity, worst first. The sort is stable.
 pub fn sort(findings: &mut [Finding]) {
-    findings.sort_by_key(|finding| Severity::ALL.iter().position(|severity| severity.name() == finding.severity));
+    findings.sort_by_key(|finding| FindingSeverity::ALL.iter().position(|severity| severity.name() == finding.severity));
 }
 
 pub fn needs_attention(finding: &Finding) -> bool {
-    finding.severity != Severity::Ok.name()
+    finding.severity != FindingSeverity::Ok.name()
 }
 
 pub fn listed(mut findings: Vec<Finding>) -> Findings {

@@ -14,7 +14,7 @@ const KEPT_MS: u64 = 3_600_000;
 const SERIES_MAX: usize = 5_000;
 
 /// The metric values of one chart point. NaN means not measured.
-pub type Values = [f32; 8];
+pub type ChartValues = [f32; 8];
 
 pub const CLUSTER: &str = "cluster";
 pub const JOB: &str = "job/";
@@ -28,16 +28,16 @@ const NAMES: [(&str, &[&str]); 3] = [
 ];
 
 /// Builds a point from values in the order of [`NAMES`].
-pub fn values(known: &[Option<f64>]) -> Values {
+pub fn values(known: &[Option<f64>]) -> ChartValues {
     std::array::from_fn(|at| known.get(at).copied().flatten().map_or(f32::NAN, |value| value as f32))
 }
 
 #[derive(Debug, Default)]
 struct Series {
-    coarse: VecDeque<(u64, Values)>,
+    coarse: VecDeque<(u64, ChartValues)>,
     /// Number of fine points averaged into the last coarse point.
     merged: f32,
-    fine: VecDeque<(u64, Values)>,
+    fine: VecDeque<(u64, ChartValues)>,
 }
 
 impl Series {
@@ -59,16 +59,16 @@ impl Series {
         while self.coarse.pop_front_if(|(at_ms, _)| *at_ms + KEPT_MS < now_ms).is_some() {}
     }
 
-    fn points(&self) -> impl Iterator<Item = &(u64, Values)> {
+    fn points(&self) -> impl Iterator<Item = &(u64, ChartValues)> {
         self.coarse.iter().chain(&self.fine)
     }
 }
 
 #[derive(Debug, Default)]
-pub struct History(BTreeMap<String, Series>);
+pub struct MetricHistory(BTreeMap<String, Series>);
 
-impl History {
-    pub fn add(&mut self, key: &str, at_ms: u64, values: Values) {
+impl MetricHistory {
+    pub fn add(&mut self, key: &str, at_ms: u64, values: ChartValues) {
         if !self.0.contains_key(key) && self.0.len() < SERIES_MAX {
             self.0.insert(key.into(), Series::default());
         }
@@ -95,7 +95,7 @@ impl History {
             let points = self.0.get(key).into_iter().flat_map(Series::points);
             let known =
                 points.map(|(at_ms, values)| (*at_ms, f64::from(values[index]))).filter(|(_, value)| value.is_finite());
-            let (at_ms, values) = known.map(|(at_ms, value)| (at_ms, super::pace::rounded(value))).unzip();
+            let (at_ms, values) = known.map(|(at_ms, value)| (at_ms, super::subtask_rates::rounded(value))).unzip();
             Chart { name: name.to_string(), at_ms, values }
         };
         Charts { charts: names.iter().enumerate().map(chart).collect() }
@@ -123,7 +123,7 @@ impl History {
 }
 
 /// Appends a line with the time, the key and the values, separated by tabs.
-pub fn write_line(text: &mut String, key: &str, at_ms: u64, values: &Values) {
+pub fn write_line(text: &mut String, key: &str, at_ms: u64, values: &ChartValues) {
     // Writing to a String cannot fail.
     let _ = write!(text, "{at_ms}\t{key}");
     for value in values {

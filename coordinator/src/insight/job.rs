@@ -1,16 +1,16 @@
 //! Diagnoses one job: why it is not running or is stalled, what limits its throughput, and which rows it loses.
 
-use super::bottleneck::Loads;
-use super::finding::{self, Severity, Subject};
-use super::words::counted;
+use super::bottleneck::JobLoad;
+use super::finding::{self, FindingSeverity, FindingSubject};
+use super::formatting::counted;
 use ef_proto::counters::Counter;
 use ef_proto::error::ErrorKind;
 use ef_proto::job_state::JobState;
 use ef_proto::stall::StallKind;
 use ef_proto::wire::generated::control::Finding;
 
-pub struct Facts<'a> {
-    pub job: Subject<'a>,
+pub struct JobDiagnosisInput<'a> {
+    pub job: FindingSubject<'a>,
     pub state: JobState,
     /// This field and the next have the same meaning as `Job.reason` and `Job.waits`.
     pub reason: &'a str,
@@ -22,7 +22,7 @@ pub struct Facts<'a> {
     /// Whether a new revision or parallelism is waiting for a checkpoint.
     pub is_changing: bool,
     /// The load of the tasks. None if the job has not run under this leader.
-    pub loads: Option<&'a Loads<'a>>,
+    pub loads: Option<&'a JobLoad<'a>>,
     /// Loss counters that have grown recently, each with its total and the first bad row.
     pub losses: Vec<(Counter, u64, Option<&'a str>)>,
     /// The findings about the job's sites.
@@ -30,7 +30,7 @@ pub struct Facts<'a> {
 }
 
 /// Returns the job's findings, worst first. There is always at least one.
-pub fn findings(mut facts: Facts<'_>) -> Vec<Finding> {
+pub fn findings(mut facts: JobDiagnosisInput<'_>) -> Vec<Finding> {
     // A site's own finding is more specific than the job's stall reason, so report only the former.
     let is_told = facts.waits == Some(StallKind::Site) && !facts.sites.is_empty();
     let mut found = std::mem::take(&mut facts.sites);
@@ -45,7 +45,7 @@ pub fn findings(mut facts: Facts<'_>) -> Vec<Finding> {
             "A change of the job waits for a checkpoint, whose barrier waits behind the rows of the bottleneck.".into();
         let commands = [format!("efctl get checkpoints {}", facts.job.id)];
         found.push(facts.job.finds(
-            Severity::Notice,
+            FindingSeverity::Notice,
             "change",
             text,
             "Wait for it, or relieve the bottleneck.",
@@ -59,13 +59,13 @@ pub fn findings(mut facts: Facts<'_>) -> Vec<Finding> {
     found
 }
 
-fn failed(facts: &Facts<'_>) -> Option<Finding> {
+fn failed(facts: &JobDiagnosisInput<'_>) -> Option<Finding> {
     (facts.state == JobState::Failed).then(|| {
-        let from = facts.checkpoint.as_ref().map(|path| format!(" --from-savepoint {}", super::words::quoted(path)));
+        let from = facts.checkpoint.as_ref().map(|path| format!(" --from-savepoint {}", super::formatting::quoted(path)));
         let commands =
             [format!("efctl logs {}", facts.job.id), format!("efctl submit FILE{}", from.unwrap_or_default())];
         let mend = format!("{} Then submit the job again.", failure_mend(facts.cause));
-        facts.job.finds(Severity::Critical, "failed", format!("The job has failed: {}", facts.reason), &mend, &commands)
+        facts.job.finds(FindingSeverity::Critical, "failed", format!("The job has failed: {}", facts.reason), &mend, &commands)
     })
 }
 
@@ -101,8 +101,8 @@ fn failure_mend(cause: ErrorKind) -> &'static str {
     }
 }
 
-fn waits(facts: &Facts<'_>, kind: StallKind) -> Finding {
-    let Facts { job, reason, cause, .. } = *facts;
+fn waits(facts: &JobDiagnosisInput<'_>, kind: StallKind) -> Finding {
+    let JobDiagnosisInput { job, reason, cause, .. } = *facts;
     // A checkpoint that waits for tasks is a symptom of their load, not a store problem.
     let is_slow = kind == StallKind::Checkpoint && cause == ErrorKind::Backpressure;
     let with_job = |command: &str| command.replace("JOB", job.id);
@@ -154,12 +154,12 @@ fn waits(facts: &Facts<'_>, kind: StallKind) -> Finding {
         ),
     };
     let severity =
-        if is_slow || matches!(kind, StallKind::EventTime | StallKind::Site) { Severity::Warning } else { Severity::Critical };
+        if is_slow || matches!(kind, StallKind::EventTime | StallKind::Site) { FindingSeverity::Warning } else { FindingSeverity::Critical };
     let commands: Vec<String> = commands.iter().map(|command| with_job(command)).collect();
     job.finds(severity, kind.name(), format!("The job {lead}: {reason}"), mend, &commands)
 }
 
-fn loss(job: Subject<'_>, counter: Counter, sum: u64, first: Option<&str>) -> Finding {
+fn loss(job: FindingSubject<'_>, counter: Counter, sum: u64, first: Option<&str>) -> Finding {
     let first = first.map(|first| format!(" The first: {first}")).unwrap_or_default();
     let mend = match counter {
         Counter::BadRows | Counter::FailedFields => {
@@ -170,22 +170,22 @@ fn loss(job: Subject<'_>, counter: Counter, sum: u64, first: Option<&str>) -> Fi
         _ => "The job's events and log show which rows they are.",
     };
     let text = format!("The job leaves input out: {sum} {counter}. {}{first}", counter.help());
-    job.finds(Severity::Warning, "losses", text, mend, &[format!("efctl describe job {}", job.id)])
+    job.finds(FindingSeverity::Warning, "losses", text, mend, &[format!("efctl describe job {}", job.id)])
 }
 
-fn well(facts: &Facts<'_>) -> Finding {
+fn well(facts: &JobDiagnosisInput<'_>) -> Finding {
     let loads = facts.loads.filter(|_| facts.state == JobState::Running);
     let (kind, text) = match loads.map(|loads| (loads.busiest(), loads.rows().0, loads.loads.len())) {
         Some((Some(_), rows, _)) if rows.is_none_or(|rows| rows < 0.005) => {
             ("idle", "The job is idle: no rows come.".into())
         }
         Some((Some(busy), _, tasks)) => {
-            let (busy, tasks) = (super::words::percent(busy), counted(tasks as u64, "task"));
+            let (busy, tasks) = (super::formatting::percent(busy), counted(tasks as u64, "task"));
             ("keeps_up", format!("The job keeps up: it has {tasks}, busy for at most {busy} of the time."))
         }
         Some((None, ..)) => ("unmeasured", "The job runs; no load is measured here.".into()),
         None if facts.reason.is_empty() => ("state", format!("The job is {}.", facts.state.name().to_lowercase())),
         None => ("state", format!("The job is {}: {}.", facts.state.name().to_lowercase(), facts.reason)),
     };
-    facts.job.finds(Severity::Ok, kind, text, "", &[])
+    facts.job.finds(FindingSeverity::Ok, kind, text, "", &[])
 }

@@ -8,10 +8,10 @@ pub mod failures;
 pub mod finding;
 pub mod history;
 pub mod job;
-pub mod pace;
+pub mod subtask_rates;
 pub mod rows;
 pub mod sites;
 #[cfg(test)]
 mod tests;
 pub mod traces;
-mod words;
+mod formatting;

@@ -10,7 +10,7 @@ const BYTES_MAX: usize = 32 << 20;
 const TABLE_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Debug, Default)]
-pub struct Rows {
+pub struct SampledRows {
     pub rows: VecDeque<String>,
     bytes: usize,
     /// The sequence number of the oldest retained row.
@@ -20,7 +20,7 @@ pub struct Rows {
     pub asked_ms: u64,
 }
 
-impl Rows {
+impl SampledRows {
     /// Adds a sample. The memory limit is shared among `jobs` jobs. With `keeps_first`, the first rows are retained and
     /// later ones only counted.
     pub fn add(&mut self, sample: RowSample, jobs: usize, keeps_first: bool) {

@@ -1,7 +1,7 @@
 //! Builds the rows of the site list, and the findings about sites: offline, cloned, or running out of disk space.
 
-use super::finding::{Severity, Subject};
-use super::words::{percent, quoted, size, span};
+use super::finding::{FindingSeverity, FindingSubject};
+use super::formatting::{percent, quoted, size, span};
 use ef_proto::backlog::{BacklogAccuracy, by_now, full_in_ms};
 use ef_proto::stall::StallKind;
 use ef_proto::wire::generated::control::{Finding, Site, SiteJob, SiteRow};
@@ -54,14 +54,14 @@ pub fn rows(sites: &[Site], now_ms: u64) -> Vec<SiteRow> {
 
 /// Returns the most severe finding about a site, considering only the given jobs.
 pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
-    let (name, subject, is_away) = (&site.name, Subject::named("site", &site.name), site.state == "AWAY");
+    let (name, subject, is_away) = (&site.name, FindingSubject::named("site", &site.name), site.state == "AWAY");
     let describe = || format!("efctl describe site {}", quoted(name));
     let away = || format!("Site `{name}` has been offline for {}", span(now_ms.saturating_sub(site.seen_at_ms)));
     let room = "Free up space on its disk, or give the table a greater 'offline.max-size'.";
     let full = jobs.iter().find(|job| [StallKind::Disk, StallKind::Room].iter().any(|kind| job.waits == kind.name()));
     if let Some(job) = full.filter(|_| !is_away) {
         let text = format!("Site `{name}` is out of space: {}", job.reason);
-        return Some(subject.finds(Severity::Critical, "site_disk", text, room, &[describe()]));
+        return Some(subject.finds(FindingSeverity::Critical, "site_disk", text, room, &[describe()]));
     }
     if let Some(left_ms) = full_in_ms(site, jobs, now_ms).filter(|ms| *ms < SOON_MS) {
         let when = if left_ms == 0 { "by now".into() } else { format!("in {}", span(left_ms)) };
@@ -69,7 +69,7 @@ pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
         let text =
             format!("{}, and its disk fills: about {waiting} wait there, and it is out of space {when}.", away());
         return Some(subject.finds(
-            Severity::Critical,
+            FindingSeverity::Critical,
             "site_disk",
             text,
             &format!("Bring its link back. {room}"),
@@ -79,22 +79,22 @@ pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
     if is_away {
         let mend = "Check its link and its power; its rows wait there. Delete it only if it will not come back.";
         let commands = [describe(), format!("efctl delete site {}", quoted(name))];
-        return Some(subject.finds(Severity::Warning, "site_away", away() + ".", mend, &commands));
+        return Some(subject.finds(FindingSeverity::Warning, "site_away", away() + ".", mend, &commands));
     }
     let logs = jobs.iter().filter_map(|job| job.backlog).filter(|log| log.limit_bytes > 0);
     let filled = logs.map(|log| log.bytes as f64 / log.limit_bytes as f64).fold(0.0, f64::max);
     if filled >= FILLED {
         let text = format!("The disk of site `{name}` fills: its log of waiting rows is {} full.", percent(filled));
         let mend = format!("Its link is too slow, or the job here does not accept the rows. {room}");
-        return Some(subject.finds(Severity::Warning, "site_disk", text, &mend, &[describe()]));
+        return Some(subject.finds(FindingSeverity::Warning, "site_disk", text, &mend, &[describe()]));
     }
     if (1..FREE_BYTES_MIN).contains(&site.free_bytes) {
         let text = format!("The disk of site `{name}` fills: {} are free.", size(site.free_bytes));
-        return Some(subject.finds(Severity::Warning, "site_disk", text, "Free up space on its disk.", &[describe()]));
+        return Some(subject.finds(FindingSeverity::Warning, "site_disk", text, "Free up space on its disk.", &[describe()]));
     }
     (site.state == "CLONED").then(|| {
         let text = format!("Two machines dial as site `{name}`.");
         let mend = "Give one of them another --site and an empty data directory.";
-        subject.finds(Severity::Warning, "site_cloned", text, mend, &[describe()])
+        subject.finds(FindingSeverity::Warning, "site_cloned", text, mend, &[describe()])
     })
 }

@@ -1,12 +1,12 @@
 //! Tests of findings from synthetic loads, failures parsed from events, and the metric history over a simulated hour.
 
-use super::bottleneck::Loads;
+use super::bottleneck::JobLoad;
 use super::failures::failures;
-use super::finding::Subject;
-use super::history::{History, STEP_MS, values};
-use super::pace::Paces;
-use super::rows::{ROWS_MAX, Rows};
-use super::{sites, words};
+use super::finding::FindingSubject;
+use super::history::{MetricHistory, STEP_MS, values};
+use super::subtask_rates::RateTracker;
+use super::rows::{ROWS_MAX, SampledRows};
+use super::{sites, formatting};
 use ef_proto::connector::SinkConnector;
 use ef_proto::counters::Counter;
 use ef_proto::ids::{DeploymentId, Incarnation, JobId, OperatorId, SubtaskId};
@@ -65,7 +65,7 @@ type Second = [u64; 4];
 /// Simulates `seconds` seconds and returns the finding after each. `does` is called with the second, the operator and
 /// the subtask.
 fn watch(seconds: u64, does: impl Fn(u64, u64, u32) -> Second) -> Vec<Option<Finding>> {
-    let (plan, mut paces) = (plan(), Paces::default());
+    let (plan, mut paces) = (plan(), RateTracker::default());
     let deployment = DeploymentId { job: JobId("j".into()), region: 0, incarnation: Incarnation(1) };
     let after = |second: u64| {
         for (operator, index) in (0..5).flat_map(|operator| (0..4).map(move |index| (operator, index))) {
@@ -75,7 +75,7 @@ fn watch(seconds: u64, does: impl Fn(u64, u64, u32) -> Second) -> Vec<Option<Fin
             let load = load.with(Counter::RowsIn, rows).with(Counter::Busy, busy).with(Counter::Blocked, blocked);
             paces.hear(&SubtaskLoad { work_us: work * 1000, ..load }, second * 1000);
         }
-        Loads::new(&plan, &plan.tasks(), paces.since(0)).finding(Subject::named("job", "j"))
+        JobLoad::new(&plan, &plan.tasks(), paces.since(0)).finding(FindingSubject::named("job", "j"))
     };
     (0..=seconds).map(after).collect()
 }
@@ -141,7 +141,7 @@ fn failures_have_location_causes_and_outcome() {
         ("STATE", "RUNNING".into()),
         ("STATE", format!("FAILED: {row}")),
     ];
-    let event = |(at_ms, (kind, message)): (u64, (&str, String))| crate::meta::JobEvent {
+    let event = |(at_ms, (kind, message)): (u64, (&str, String))| crate::meta::JobEventRecord {
         at_ms,
         kind: kind.into(),
         message,
@@ -168,19 +168,19 @@ fn offline_site_gets_disk_finding_six_hours_before_it_is_full() {
     assert!(after(5).text.ends_with("about 5 kB wait there, and it is out of space in 5 h."), "{}", after(5).text);
     assert_eq!(after(5).commands, [r"efctl describe site 'a b'\''; reboot'"]);
     assert_eq!(sites::finding(&Site { state: "CONNECTED".into(), ..site }, &jobs, 9 * HOUR), None);
-    assert_eq!(words::quoted("plant-a/line-3"), "plant-a/line-3");
+    assert_eq!(formatting::quoted("plant-a/line-3"), "plant-a/line-3");
 }
 
 #[test]
 fn history_keeps_an_hour_in_few_points_and_reads_back_what_it_wrote() {
-    let (mut history, end_ms) = (History::default(), 3 * 3_600_000);
+    let (mut history, end_ms) = (MetricHistory::default(), 3 * 3_600_000);
     for at_ms in (0..=end_ms).step_by(STEP_MS as usize) {
         history.add("job/a", at_ms, values(&[Some((at_ms / STEP_MS % 2 * 10) as f64), None]));
     }
     let charts = history.charts("job/a").charts;
     assert!(charts[0].at_ms.len() <= 222 && end_ms - charts[0].at_ms[0] >= 3_570_000, "{:?}", charts[0].at_ms);
     assert_eq!((charts[0].values[1], charts[1].values.len()), (5.0, 0), "old points are means, and none is made up");
-    let mut read = History::default();
+    let mut read = MetricHistory::default();
     let lines = history.lines() + "10805000\tjob/a\t1\n\u{0}\u{0}\n99999999999999999999\tjob/a\t\t\t\t\t\t\t\t\n";
     lines.lines().for_each(|line| read.read_line(line));
     assert_eq!(read.charts("job/a"), history.charts("job/a"));
@@ -194,7 +194,7 @@ fn history_keeps_an_hour_in_few_points_and_reads_back_what_it_wrote() {
 fn rows_of_all_jobs_share_a_budget() {
     let sample = |length: usize| RowSample { rows: vec!["x".repeat(length); 1000], skipped: 0 };
     for (length, jobs, kept) in [(10, 1, ROWS_MAX), (2048, 1, 128), (2048, 1024, 16)] {
-        let mut rows = Rows::default();
+        let mut rows = SampledRows::default();
         rows.add(sample(length), jobs, false);
         assert_eq!((rows.rows.len(), rows.first as usize), (kept, 1000 - kept));
     }

@@ -20,7 +20,7 @@ const PARTS: [(Counter, &str); 4] = [
 
 /// A traced step of the coordinator. Each starts when the previous one ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Step {
+pub enum TraceStep {
     /// The steps of a checkpoint. They end when all tasks have acknowledged, the manifest is stored, the log has
     /// recorded it, and the sinks have committed.
     Tasks,
@@ -37,24 +37,24 @@ pub enum Step {
     FirstRow,
 }
 
-impl Step {
+impl TraceStep {
     fn name(self) -> &'static str {
         match self {
-            Step::Tasks => "tasks",
-            Step::Manifest => "manifest",
-            Step::Record | Step::Decide => "record",
-            Step::Commit => "commit",
-            Step::Plan => "plan",
-            Step::Checkpoint => "checkpoint",
-            Step::Place => "place",
-            Step::Start => "start",
-            Step::FirstRow => "first row",
+            TraceStep::Tasks => "tasks",
+            TraceStep::Manifest => "manifest",
+            TraceStep::Record | TraceStep::Decide => "record",
+            TraceStep::Commit => "commit",
+            TraceStep::Plan => "plan",
+            TraceStep::Checkpoint => "checkpoint",
+            TraceStep::Place => "place",
+            TraceStep::Start => "start",
+            TraceStep::FirstRow => "first row",
         }
     }
 }
 
 #[derive(Debug, Default)]
-pub struct Steps {
+pub struct RecordedTrace {
     kind: &'static str,
     epoch: u64,
     request: String,
@@ -62,25 +62,25 @@ pub struct Steps {
     /// 0 while the trace is in progress.
     end_ms: u64,
     error: String,
-    ended: Vec<(Step, u64)>,
+    ended: Vec<(TraceStep, u64)>,
     /// The slowest subtask of each task, with the duration in ms of each of its [`PARTS`].
     tasks: Vec<(SubtaskId, [u32; 4])>,
 }
 
-impl Steps {
+impl RecordedTrace {
     /// Starts the trace of a job change that has just been planned.
-    pub fn change(kind: &'static str, request: String, start_ms: u64, planned_ms: u64) -> Steps {
-        Steps { kind, request, start_ms, ended: vec![(Step::Plan, planned_ms)], ..Steps::default() }
+    pub fn change(kind: &'static str, request: String, start_ms: u64, planned_ms: u64) -> RecordedTrace {
+        RecordedTrace { kind, request, start_ms, ended: vec![(TraceStep::Plan, planned_ms)], ..RecordedTrace::default() }
     }
 
-    fn last(&self) -> Option<Step> {
+    fn last(&self) -> Option<TraceStep> {
         self.ended.last().map(|(step, _)| *step)
     }
 
-    fn pass(&mut self, step: Step, now_ms: u64) {
+    fn pass(&mut self, step: TraceStep, now_ms: u64) {
         if self.last() < Some(step) && self.error.is_empty() {
             self.ended.push((step, now_ms));
-            if matches!(step, Step::Record | Step::FirstRow) {
+            if matches!(step, TraceStep::Record | TraceStep::FirstRow) {
                 self.end_ms = now_ms;
             }
         }
@@ -103,7 +103,7 @@ impl Steps {
                 start_ms = end_ms;
             }
         }
-        let Steps { kind, epoch, start_ms, end_ms, .. } = *self;
+        let RecordedTrace { kind, epoch, start_ms, end_ms, .. } = *self;
         let half = |salt: u8| hash_bytes(format!("{salt} {job} {kind} {epoch} {start_ms}").as_bytes());
         Trace {
             id: format!("{:016x}{:016x}", half(0), half(1)),
@@ -121,22 +121,22 @@ impl Steps {
 }
 
 #[derive(Debug, Default)]
-pub struct Traces {
-    checkpoints: VecDeque<Steps>,
-    changes: VecDeque<Steps>,
+pub struct JobTraces {
+    checkpoints: VecDeque<RecordedTrace>,
+    changes: VecDeque<RecordedTrace>,
 }
 
-impl Traces {
+impl JobTraces {
     pub fn trigger(&mut self, epoch: Epoch, now_ms: u64) {
         self.checkpoints.drain(..self.checkpoints.len().saturating_sub(CHECKPOINTS_MAX - 1));
-        self.checkpoints.push_back(Steps { kind: "checkpoint", epoch: epoch.0, start_ms: now_ms, ..Steps::default() });
+        self.checkpoints.push_back(RecordedTrace { kind: "checkpoint", epoch: epoch.0, start_ms: now_ms, ..RecordedTrace::default() });
     }
 
-    fn checkpoint(&mut self, epoch: u64) -> Option<&mut Steps> {
+    fn checkpoint(&mut self, epoch: u64) -> Option<&mut RecordedTrace> {
         self.checkpoints.iter_mut().rfind(|steps| steps.epoch == epoch)
     }
 
-    pub fn checkpoint_passed(&mut self, epoch: Epoch, step: Step, now_ms: u64) {
+    pub fn checkpoint_passed(&mut self, epoch: Epoch, step: TraceStep, now_ms: u64) {
         self.checkpoint(epoch.0).into_iter().for_each(|steps| steps.pass(step, now_ms));
     }
 
@@ -158,23 +158,23 @@ impl Traces {
     }
 
     /// Adds the trace of a change that the log has just recorded.
-    pub fn change(&mut self, mut steps: Steps, now_ms: u64) {
+    pub fn change(&mut self, mut steps: RecordedTrace, now_ms: u64) {
         self.change_ended("", now_ms);
-        steps.pass(Step::Decide, now_ms);
+        steps.pass(TraceStep::Decide, now_ms);
         self.changes.drain(..self.changes.len().saturating_sub(CHANGES_MAX - 1));
         self.changes.push_back(steps);
     }
 
-    pub fn change_passed(&mut self, step: Step, now_ms: u64) {
+    pub fn change_passed(&mut self, step: TraceStep, now_ms: u64) {
         let Some(steps) = self.changes.back_mut().filter(|steps| steps.end_ms == 0) else { return };
         // Accept a step only right after its predecessor: the previous revision's tasks are still running and may
         // restart after a failure.
         let before = match step {
-            Step::Place if steps.kind == "submit" => Step::Decide,
-            Step::Place => Step::Checkpoint,
-            Step::Start => Step::Place,
-            Step::FirstRow => Step::Start,
-            _ => Step::Decide,
+            TraceStep::Place if steps.kind == "submit" => TraceStep::Decide,
+            TraceStep::Place => TraceStep::Checkpoint,
+            TraceStep::Start => TraceStep::Place,
+            TraceStep::FirstRow => TraceStep::Start,
+            _ => TraceStep::Decide,
         };
         if steps.last() == Some(before) {
             steps.pass(step, now_ms);

@@ -1,8 +1,8 @@
 //! The leader's typed interface to its log: decisions and snapshots as values. For a persistent log they are encoded as JSON.
 
-use crate::audit::Author;
-use crate::log::{Log, Output};
-use crate::meta::{Command, Meta};
+use crate::audit::AuditAuthor;
+use crate::log::{DecisionLog, LogOutput};
+use crate::meta::{MetaCommand, ClusterMetadata};
 use ef_proto::error::{ErrorCode, Error};
 use serde::{Deserialize, Serialize};
 use std::task::{Context, Poll};
@@ -10,36 +10,36 @@ use tokio::sync::mpsc;
 
 /// A log entry: a command, and the ids that match it to its waiting proposer.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Entry {
+pub(super) struct DecisionEntry {
     pub id: u64,
     /// The nonce of the process that proposed the entry. `id` is only meaningful in that process.
     pub by: u64,
     /// The caller whose request caused the command. None if the leader decided on its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub author: Option<Author>,
-    pub command: Command,
+    pub author: Option<AuditAuthor>,
+    pub command: MetaCommand,
 }
 
-pub(super) type Recorded = Output<Box<Entry>, Box<Meta>>;
+pub(super) type DecisionLogOutput = LogOutput<Box<DecisionEntry>, Box<ClusterMetadata>>;
 
-/// Like [`Log`], but with typed entries instead of bytes.
-pub(super) trait Decisions: Send + Sync {
+/// Like [`DecisionLog`], but with typed entries instead of bytes.
+pub(super) trait TypedDecisionLog: Send + Sync {
     /// Proposes an entry. Returns it as the error if the queue is full.
-    fn propose(&self, entry: Box<Entry>) -> Result<(), Box<Entry>>;
+    fn propose(&self, entry: Box<DecisionEntry>) -> Result<(), Box<DecisionEntry>>;
 
-    fn compact(&self, index: u64, state: &Meta);
+    fn compact(&self, index: u64, state: &ClusterMetadata);
 
     /// Polls the log's next output. None if the log has shut down.
-    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Recorded, Error>>>;
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<DecisionLogOutput, Error>>>;
 }
 
-pub(super) struct Stored<L> {
+pub(super) struct JsonDecisionLog<L> {
     pub log: L,
-    pub outputs: mpsc::Receiver<Output>,
+    pub outputs: mpsc::Receiver<LogOutput>,
 }
 
-impl<L: Log> Decisions for Stored<L> {
-    fn propose(&self, entry: Box<Entry>) -> Result<(), Box<Entry>> {
+impl<L: DecisionLog> TypedDecisionLog for JsonDecisionLog<L> {
+    fn propose(&self, entry: Box<DecisionEntry>) -> Result<(), Box<DecisionEntry>> {
         match self.log.propose(serde_json::to_vec(&entry).expect("plain data always serializes").into()) {
             Err(error) if error.code == ErrorCode::Unavailable => return Err(entry),
             Err(error) => tracing::error!(%error, "the log refuses a decision"),
@@ -48,25 +48,25 @@ impl<L: Log> Decisions for Stored<L> {
         Ok(())
     }
 
-    fn compact(&self, index: u64, state: &Meta) {
+    fn compact(&self, index: u64, state: &ClusterMetadata) {
         self.log.compact(index, state.encode().into());
     }
 
-    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Recorded, Error>>> {
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<DecisionLogOutput, Error>>> {
         self.outputs.poll_recv(context).map(|output| output.map(decode))
     }
 }
 
-fn decode(output: Output) -> Result<Recorded, Error> {
+fn decode(output: LogOutput) -> Result<DecisionLogOutput, Error> {
     Ok(match output {
-        Output::Leader { term } => Output::Leader { term },
-        Output::Follower { term } => Output::Follower { term },
-        Output::Full(is_full) => Output::Full(is_full),
-        Output::Restored { index, data } => Output::Restored { index, data: Box::new(Meta::decode(&data)?) },
-        Output::Applied { index, term, data } => {
+        LogOutput::Leader { term } => LogOutput::Leader { term },
+        LogOutput::Follower { term } => LogOutput::Follower { term },
+        LogOutput::Full(is_full) => LogOutput::Full(is_full),
+        LogOutput::Restored { index, data } => LogOutput::Restored { index, data: Box::new(ClusterMetadata::decode(&data)?) },
+        LogOutput::Applied { index, term, data } => {
             let data = serde_json::from_slice(&data)
                 .map_err(|e| Error::corrupt(format!("log entry {index} cannot be decoded: {e}")))?;
-            Output::Applied { index, term, data }
+            LogOutput::Applied { index, term, data }
         }
     })
 }

@@ -1,17 +1,17 @@
-//! The leader's event loop: feeds events one at a time into [`Core`], and executes its effects on the log, the workers,
+//! The leader's event loop: feeds events one at a time into [`LeaderCore`], and executes its effects on the log, the workers,
 //! the store and the callers. Slow work runs in background tasks and returns its result as an event.
 
-use super::core::{Config, Core, Effect, Event, Progress, ProposalId, RequestId};
-use super::decisions::{Decisions, Entry, Recorded, Stored};
-use super::mailbox::{Handle, Message, Response, SessionId};
-use super::planning::Planner;
-use super::slow::{self, Division};
-use super::stores::{Place, Stores};
-use crate::access::Caller;
-use crate::audit::{self, Audit, Author};
-use crate::log::{Log, Output};
-use crate::manifests::savepoint::About;
-use crate::meta::Command;
+use super::core::{LeaderConfig, LeaderCore, LeaderEffect, LeaderEvent, JobProgress, ProposalId, RequestId};
+use super::decisions::{TypedDecisionLog, DecisionEntry, DecisionLogOutput, JsonDecisionLog};
+use super::mailbox::{LeaderHandle, LeaderMessage, LeaderResponse, SessionId};
+use super::planning::PlannerBackend;
+use super::background::{self, TierSplitContext};
+use super::stores::{CheckpointLocation, CheckpointStores};
+use crate::access::ApiCaller;
+use crate::audit::{self, AuditLog, AuditAuthor};
+use crate::log::{DecisionLog, LogOutput};
+use crate::manifests::savepoint::SavepointMetadata;
+use crate::meta::MetaCommand;
 use crate::planner::JobPartSpec;
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::features::{CLUSTER, Feature};
@@ -38,13 +38,13 @@ const RESULTS: usize = 1024;
 const COMPACT_ENTRIES: u64 = 4096;
 
 /// A monotonic clock, in milliseconds since the Unix epoch.
-pub type Clock = Arc<dyn Fn() -> u64 + Send + Sync>;
+pub type LeaderClock = Arc<dyn Fn() -> u64 + Send + Sync>;
 
-pub struct Options {
-    pub config: Config,
+pub struct LeaderOptions {
+    pub config: LeaderConfig,
     /// Seed for random ids and jitter.
     pub seed: u64,
-    pub clock: Clock,
+    pub clock: LeaderClock,
     /// Identifies this process as the creator of objects in the store.
     pub nonce: u64,
 }
@@ -55,42 +55,42 @@ const LAST_SWEEP: Duration = Duration::from_secs(5);
 const SWEEP_PAUSE: Duration = Duration::from_millis(20);
 
 /// A call that has not been answered.
-struct Waiting {
-    caller: Arc<Caller>,
-    reply: oneshot::Sender<Result<Response, Error>>,
+struct PendingCall {
+    caller: Arc<ApiCaller>,
+    reply: oneshot::Sender<Result<LeaderResponse, Error>>,
 }
 
-pub struct Leader {
-    core: Core,
-    log: Box<dyn Decisions>,
-    mailbox: mpsc::Receiver<Message>,
-    results: (mpsc::Sender<Event>, mpsc::Receiver<Event>),
+pub struct LeaderLoop {
+    core: LeaderCore,
+    log: Box<dyn TypedDecisionLog>,
+    mailbox: mpsc::Receiver<LeaderMessage>,
+    results: (mpsc::Sender<LeaderEvent>, mpsc::Receiver<LeaderEvent>),
     sessions: HashMap<SessionId, mpsc::Sender<CoordinatorMessage>>,
-    replies: HashMap<RequestId, Waiting>,
+    replies: HashMap<RequestId, PendingCall>,
     requests: u64,
-    unproposed: VecDeque<Box<Entry>>,
-    stores: Arc<Stores>,
+    unproposed: VecDeque<Box<DecisionEntry>>,
+    stores: Arc<CheckpointStores>,
     /// The new location of jobs whose checkpoints have moved, until the log has recorded it.
     moved: HashMap<JobId, String>,
-    options: Options,
+    options: LeaderOptions,
     applied: u64,
     compacted: u64,
     /// In a single-job process: the job, and the channel that publishes its progress.
-    watched: Option<(JobId, watch::Sender<Progress>)>,
+    watched: Option<(JobId, watch::Sender<JobProgress>)>,
     /// The audit log, which records changes with their authors.
-    audit: Option<Audit>,
-    planner: Planner,
+    audit: Option<AuditLog>,
+    planner: PlannerBackend,
 }
 
-impl Leader {
-    pub fn new(log: impl Log + 'static, outputs: mpsc::Receiver<Output>, options: Options) -> (Leader, Handle) {
-        Leader::over(Box::new(Stored { log, outputs }), options)
+impl LeaderLoop {
+    pub fn new(log: impl DecisionLog + 'static, outputs: mpsc::Receiver<LogOutput>, options: LeaderOptions) -> (LeaderLoop, LeaderHandle) {
+        LeaderLoop::over(Box::new(JsonDecisionLog { log, outputs }), options)
     }
 
-    pub(super) fn over(log: Box<dyn Decisions>, options: Options) -> (Leader, Handle) {
+    pub(super) fn over(log: Box<dyn TypedDecisionLog>, options: LeaderOptions) -> (LeaderLoop, LeaderHandle) {
         let (messages, mailbox) = mpsc::channel(MAILBOX);
-        let core = Core::new(options.config.clone(), SmallRng::seed_from_u64(options.seed), (options.clock)());
-        let leader = Leader {
+        let core = LeaderCore::new(options.config.clone(), SmallRng::seed_from_u64(options.seed), (options.clock)());
+        let leader = LeaderLoop {
             core,
             log,
             mailbox,
@@ -99,30 +99,30 @@ impl Leader {
             replies: HashMap::new(),
             requests: 0,
             unproposed: VecDeque::new(),
-            stores: Arc::new(Stores::new(options.nonce)),
+            stores: Arc::new(CheckpointStores::new(options.nonce)),
             moved: HashMap::new(),
             options,
             applied: 0,
             compacted: 0,
             watched: None,
             audit: None,
-            planner: Planner::Here,
+            planner: PlannerBackend::Here,
         };
-        (leader, Handle::new(messages))
+        (leader, LeaderHandle::new(messages))
     }
 
-    pub fn record_in(&mut self, audit: Audit) {
+    pub fn record_in(&mut self, audit: AuditLog) {
         self.audit = Some(audit);
     }
 
-    pub fn plan_with(&mut self, planner: Planner) {
+    pub fn plan_with(&mut self, planner: PlannerBackend) {
         self.planner = planner;
     }
 
     /// Sets up a single-job process: returns a receiver of the job's progress, and makes the leader delete unretained
     /// checkpoints at exit.
-    pub(super) fn watch(&mut self, job: JobId, stores: Stores) -> watch::Receiver<Progress> {
-        let (sender, progress) = watch::channel(Progress::default());
+    pub(super) fn watch(&mut self, job: JobId, stores: CheckpointStores) -> watch::Receiver<JobProgress> {
+        let (sender, progress) = watch::channel(JobProgress::default());
         self.watched = Some((job, sender));
         self.stores = Arc::new(stores);
         progress
@@ -142,7 +142,7 @@ impl Leader {
                 },
                 Some(event) = self.results.1.recv() => Some(event),
                 Some(message) = self.mailbox.recv() => Some(self.message(message)),
-                _ = tick.tick() => Some(Event::Tick),
+                _ = tick.tick() => Some(LeaderEvent::Tick),
             };
             if let Some(event) = event {
                 self.step(event);
@@ -168,7 +168,7 @@ impl Leader {
         }
     }
 
-    fn step(&mut self, event: Event) {
+    fn step(&mut self, event: LeaderEvent) {
         self.hand_over();
         let now = (self.options.clock)();
         let caller = event.request().and_then(|id| self.replies.get(&id)).map(|waiting| waiting.caller.clone());
@@ -176,7 +176,7 @@ impl Leader {
             Some(caller) => self.core.step_for(caller, event, now),
             None => self.core.step(event, now),
         };
-        let author = caller.map(|by| Author { name: by.name.clone(), call: by.call.clone(), at_ms: now });
+        let author = caller.map(|by| AuditAuthor { name: by.name.clone(), call: by.call.clone(), at_ms: now });
         for effect in effects {
             self.execute(effect, author.as_ref());
         }
@@ -186,28 +186,28 @@ impl Leader {
         }
     }
 
-    fn output(&mut self, output: Recorded) -> Option<Event> {
+    fn output(&mut self, output: DecisionLogOutput) -> Option<LeaderEvent> {
         match output {
-            Output::Leader { term } => {
+            LogOutput::Leader { term } => {
                 tracing::info!(term, "this coordinator leads");
                 self.find_moved();
-                self.step(Event::Leader { term });
+                self.step(LeaderEvent::Leader { term });
                 for (job, state) in self.moved.clone() {
-                    self.step(Event::Moved { job, state });
+                    self.step(LeaderEvent::Moved { job, state });
                 }
                 None
             }
             // With one voter there is no other leader; with three, this process restarts as a follower.
-            Output::Follower { term } => {
+            LogOutput::Follower { term } => {
                 tracing::info!(term, "this coordinator follows");
                 None
             }
-            Output::Restored { index, data } => {
+            LogOutput::Restored { index, data } => {
                 (self.applied, self.compacted) = (index, index);
-                Some(Event::Restored(data))
+                Some(LeaderEvent::Restored(data))
             }
-            Output::Full(is_full) => Some(Event::Full(is_full)),
-            Output::Applied { index, data: entry, .. } => {
+            LogOutput::Full(is_full) => Some(LeaderEvent::Full(is_full)),
+            LogOutput::Applied { index, data: entry, .. } => {
                 self.applied = index;
                 if let Some(author) = entry.author.as_ref().filter(|_| Feature::Site.is_built()) {
                     let line = self.core.record(index, author, &entry.command);
@@ -221,8 +221,8 @@ impl Leader {
                     }
                 }
                 let id = if entry.by == self.options.nonce { entry.id } else { 0 };
-                self.step(Event::Applied { id: ProposalId(id), command: entry.command });
-                let recorded = |audit: &mut Option<Audit>| audit.as_mut().is_none_or(|audit| audit.sync().is_ok());
+                self.step(LeaderEvent::Applied { id: ProposalId(id), command: entry.command });
+                let recorded = |audit: &mut Option<AuditLog>| audit.as_mut().is_none_or(|audit| audit.sync().is_ok());
                 if self.applied - self.compacted >= COMPACT_ENTRIES && recorded(&mut self.audit) {
                     self.log.compact(index, self.core.meta());
                     self.compacted = index;
@@ -232,51 +232,51 @@ impl Leader {
         }
     }
 
-    fn message(&mut self, message: Message) -> Event {
+    fn message(&mut self, message: LeaderMessage) -> LeaderEvent {
         match message {
-            Message::Request { request, caller, reply } => {
+            LeaderMessage::Request { request, caller, reply } => {
                 self.requests += 1;
                 let id = RequestId(self.requests);
-                self.replies.insert(id, Waiting { caller, reply });
-                Event::Request { id, request }
+                self.replies.insert(id, PendingCall { caller, reply });
+                LeaderEvent::Request { id, request }
             }
-            Message::Connected { session, hello, orders } => {
+            LeaderMessage::Connected { session, hello, orders } => {
                 self.sessions.insert(session, orders);
-                Event::Connected { session, hello }
+                LeaderEvent::Connected { session, hello }
             }
-            Message::Report { worker, session, report } => Event::Report { worker, session, report },
-            Message::Disconnected { worker, session } => {
+            LeaderMessage::Report { worker, session, report } => LeaderEvent::Report { worker, session, report },
+            LeaderMessage::Disconnected { worker, session } => {
                 self.sessions.remove(&session);
-                Event::Disconnected { worker, session }
+                LeaderEvent::Disconnected { worker, session }
             }
         }
     }
 
-    fn execute(&mut self, effect: Effect, author: Option<&Author>) {
+    fn execute(&mut self, effect: LeaderEffect, author: Option<&AuditAuthor>) {
         match effect {
-            Effect::Propose { id, command } => {
+            LeaderEffect::Propose { id, command } => {
                 // The presence of a site or a worker is not a change by a user, so it is not audited.
                 let is_seen =
-                    matches!(command, Command::Site { .. } | Command::TermsAbove(_) | Command::WorkerTiers(_));
+                    matches!(command, MetaCommand::Site { .. } | MetaCommand::TermsAbove(_) | MetaCommand::WorkerTiers(_));
                 let author = author.filter(|_| !is_seen).map(|author| author_of(author, &command));
                 self.propose(id, command, author);
             }
-            Effect::Send { worker, session, order } => {
+            LeaderEffect::Send { worker, session, order } => {
                 let taken = self.sessions.get(&session).map(|orders| orders.try_send(order));
                 if let Some(Err(error)) = taken {
                     tracing::warn!(%worker, %error, "a command could not be sent; the stream is closed");
                     self.sessions.remove(&session);
                 }
             }
-            Effect::Close { session } => drop(self.sessions.remove(&session)),
-            Effect::Tell { link, told } => link.tell(told),
-            Effect::Reply { id, result } => {
+            LeaderEffect::Close { session } => drop(self.sessions.remove(&session)),
+            LeaderEffect::Tell { link, told } => link.tell(told),
+            LeaderEffect::Reply { id, result } => {
                 if let Some(waiting) = self.replies.remove(&id) {
                     // The caller may have disconnected.
                     let _ = waiting.reply.send(result);
                 }
             }
-            Effect::Put { job, manifest } => {
+            LeaderEffect::Put { job, manifest } => {
                 let (stores, place) = (self.stores.clone(), self.place(&job));
                 let linger = self.options.config.reuse_epoch;
                 self.beside(async move {
@@ -287,113 +287,113 @@ impl Leader {
                         // bug crashes there often enough.
                         tokio::time::sleep(std::time::Duration::from_millis(30)).await;
                     }
-                    Event::Stored { job, epoch, result }
+                    LeaderEvent::Stored { job, epoch, result }
                 });
             }
-            Effect::Load { job, epoch } => {
+            LeaderEffect::Load { job, epoch } => {
                 let (stores, place) = (self.stores.clone(), self.place(&job));
                 self.beside(async move {
                     let result = async { stores.manifest(&job, place?, epoch).await.map(Arc::new) }.await;
-                    Event::Loaded { job, epoch, result }
+                    LeaderEvent::Loaded { job, epoch, result }
                 });
             }
-            Effect::Sweep { job, kept, last_completed } => {
+            LeaderEffect::Sweep { job, kept, last_completed } => {
                 let (stores, place) = (self.stores.clone(), self.place(&job));
                 self.beside(async move {
                     let result = async { stores.sweep(&job, place?, &kept, last_completed).await }.await;
                     if let Err(error) = &result {
                         tracing::warn!(job = %job, %error, "old checkpoints are not cleaned up yet");
                     }
-                    Event::Swept { job, result }
+                    LeaderEvent::Swept { job, result }
                 });
             }
-            Effect::Copy { .. }
-            | Effect::Dispose { .. }
-            | Effect::Plan { .. }
-            | Effect::Replan { .. }
-            | Effect::Replace { .. }
-            | Effect::Explain { .. }
-            | Effect::Describe { .. }
+            LeaderEffect::Copy { .. }
+            | LeaderEffect::Dispose { .. }
+            | LeaderEffect::Plan { .. }
+            | LeaderEffect::Replan { .. }
+            | LeaderEffect::Replace { .. }
+            | LeaderEffect::Explain { .. }
+            | LeaderEffect::Describe { .. }
                 if !Feature::Site.is_built() =>
             {
                 unreachable!("no request has led to it")
             }
-            Effect::Copy { savepoint, job, epoch, path } => {
+            LeaderEffect::Copy { savepoint, job, epoch, path } => {
                 let (stores, place) = (self.stores.clone(), self.place(&job));
-                let about = self.core.meta().jobs.get(&job).map(|meta| About {
+                let about = self.core.meta().jobs.get(&job).map(|meta| SavepointMetadata {
                     job_name: meta.name.clone(),
                     sql: meta.sql.clone(),
                     created_at_ms: self.core.meta().savepoints.get(&savepoint).map_or(0, |s| s.created_at_ms),
                 });
                 self.beside(async move {
                     let result = async { stores.copy_savepoint(&job, place?, epoch, &path, about).await }.await;
-                    Event::Copied { savepoint, result }
+                    LeaderEvent::Copied { savepoint, result }
                 });
             }
-            Effect::Dispose { id, savepoint, path } => {
+            LeaderEffect::Dispose { id, savepoint, path } => {
                 let stores = self.stores.clone();
                 let job = self.core.meta().savepoints.get(&savepoint).map(|savepoint| savepoint.job.clone());
                 let options = job.and_then(|job| self.place(&job).ok()).map(|place| place.options().clone());
                 self.beside(async move {
                     let result = stores.dispose(&path, &options.unwrap_or_default()).await;
-                    Event::Disposed { id, savepoint, result }
+                    LeaderEvent::Disposed { id, savepoint, result }
                 });
             }
-            Effect::Plan { id, request, job, from, state, cut } => {
+            LeaderEffect::Plan { id, request, job, from, state, cut } => {
                 let (stores, now) = (self.stores.clone(), (self.options.clock)());
                 let Some(caller) = self.replies.get(&id).map(|waiting| waiting.caller.clone()) else { return };
                 let saved = from.as_ref().and_then(|from| self.core.job_of(&request.from_savepoint, from)).cloned();
                 let before = (self.division(cut), saved);
                 let request = SubmitRequest { from_savepoint: from.unwrap_or_default(), ..request };
-                let plan = slow::submit(id, stores, request, job, state, now, caller, before);
+                let plan = background::submit(id, stores, request, job, state, now, caller, before);
                 self.answer_or(id, plan);
             }
-            Effect::Replan { id, job, request, cut } => match self.core.meta().jobs.get(&job).cloned() {
-                Some(meta) => self.answer_or(id, async move { slow::replan(id, meta, request, cut).await }),
+            LeaderEffect::Replan { id, job, request, cut } => match self.core.meta().jobs.get(&job).cloned() {
+                Some(meta) => self.answer_or(id, async move { background::replan(id, meta, request, cut).await }),
                 None => {
                     let result = Err(Error::new(ErrorCode::NotFound, "the job no longer exists"));
-                    self.execute(Effect::Reply { id, result }, author);
+                    self.execute(LeaderEffect::Reply { id, result }, author);
                 }
             },
-            Effect::Replace { id, job, request, manifest, cut } => {
+            LeaderEffect::Replace { id, job, request, manifest, cut } => {
                 let (stores, place, division) = (self.stores.clone(), self.place(&job), self.division(cut));
                 let meta = self.core.meta().jobs.get(&job).cloned();
                 self.answer_or(id, async move {
                     let meta = meta.ok_or_else(|| Error::new(ErrorCode::NotFound, "the job no longer exists"))?;
-                    slow::replace(id, stores, place?, meta, request, manifest, division).await
+                    background::replace(id, stores, place?, meta, request, manifest, division).await
                 });
             }
-            Effect::Explain { id, request, cut } => {
+            LeaderEffect::Explain { id, request, cut } => {
                 let division = self.division(cut);
-                self.answer(id, async move { slow::explain(request, division).await });
+                self.answer(id, async move { background::explain(request, division).await });
             }
-            Effect::Describe { id, place } => {
+            LeaderEffect::Describe { id, place } => {
                 let stores = self.stores.clone();
                 let job = match &place {
-                    super::core::Described::Checkpoint(_, job) => Some(self.place(job)),
-                    super::core::Described::Savepoint(..) => None,
+                    super::core::DescribeTarget::Checkpoint(_, job) => Some(self.place(job)),
+                    super::core::DescribeTarget::Savepoint(..) => None,
                 };
                 let caller = self.replies.get(&id).map(|waiting| waiting.caller.clone());
                 let seen = |name: &str| caller.as_ref().is_some_and(|caller| caller.sees(name));
                 let jobs = self.core.meta().jobs.iter().filter(|(_, job)| seen(&job.name));
                 let names = jobs.map(|(id, job)| (id.clone(), job.name.clone())).collect();
-                self.answer(id, async move { slow::describe(stores, place, job, names).await });
+                self.answer(id, async move { background::describe(stores, place, job, names).await });
             }
         }
     }
 
-    fn division(&self, cut: Option<JobPartSpec>) -> Option<Division> {
+    fn division(&self, cut: Option<JobPartSpec>) -> Option<TierSplitContext> {
         let meta = self.core.meta();
         let before = |cut: &JobPartSpec| meta.held(&JobId(cut.job.clone())).cloned();
         let planner = self.planner.clone();
-        cut.map(|cut| Division { before: before(&cut), sites: self.core.known_sites(), cut, planner })
+        cut.map(|cut| TierSplitContext { before: before(&cut), sites: self.core.known_sites(), cut, planner })
     }
 
     /// The location of a job's checkpoints, with the options to open it.
-    fn place(&self, job: &JobId) -> Result<Place, Error> {
+    fn place(&self, job: &JobId) -> Result<CheckpointLocation, Error> {
         let meta = self.core.meta().jobs.get(job);
         let meta = meta.ok_or_else(|| Error::new(ErrorCode::NotFound, format!("there is no job `{job}`")))?;
-        Place::of(self.moved.get(job).unwrap_or(&meta.state_root), &meta.plan)
+        CheckpointLocation::of(self.moved.get(job).unwrap_or(&meta.state_root), &meta.plan)
     }
 
     /// Compares `--state` with the checkpoint location of existing jobs. A job keeps its old location unless its
@@ -405,7 +405,7 @@ impl Leader {
         let elsewhere = self.core.meta().jobs.values().filter(|job| job.state_root != *state);
         for job in elsewhere {
             let Some(newest) = job.newest() else { continue };
-            let (Ok(then), Ok(now)) = (Place::of(&job.state_root, &job.plan), Place::of(state, &job.plan)) else {
+            let (Ok(then), Ok(now)) = (CheckpointLocation::of(&job.state_root, &job.plan), CheckpointLocation::of(state, &job.plan)) else {
                 continue;
             };
             if then.moves_to(&now, &job.id, newest.epoch) {
@@ -416,8 +416,8 @@ impl Leader {
         }
     }
 
-    fn propose(&mut self, id: ProposalId, command: Command, author: Option<Author>) {
-        let entry = Entry { id: id.0, by: self.options.nonce, author, command };
+    fn propose(&mut self, id: ProposalId, command: MetaCommand, author: Option<AuditAuthor>) {
+        let entry = DecisionEntry { id: id.0, by: self.options.nonce, author, command };
         self.unproposed.push_back(Box::new(entry));
         self.hand_over();
     }
@@ -434,7 +434,7 @@ impl Leader {
     }
 
     /// Runs `work` in a background task and feeds its result back to the loop as an event.
-    fn beside(&self, work: impl Future<Output = Event> + Send + 'static) {
+    fn beside(&self, work: impl Future<Output = LeaderEvent> + Send + 'static) {
         let results = self.results.0.clone();
         tokio::spawn(async move {
             // A send error means that the loop has ended and the process is exiting.
@@ -443,7 +443,7 @@ impl Leader {
     }
 
     /// Runs `work` in a background task. Its event is fed back to the loop; an error is sent to the caller.
-    fn answer_or(&mut self, id: RequestId, work: impl Future<Output = Result<Event, Error>> + Send + 'static) {
+    fn answer_or(&mut self, id: RequestId, work: impl Future<Output = Result<LeaderEvent, Error>> + Send + 'static) {
         let results = self.results.0.clone();
         let (reply, answer) = oneshot::channel();
         if id == RequestId::INTERNAL {
@@ -473,7 +473,7 @@ impl Leader {
     }
 
     /// Runs `work` in a background task and sends its result to the caller.
-    fn answer(&mut self, id: RequestId, work: impl Future<Output = Result<Response, Error>> + Send + 'static) {
+    fn answer(&mut self, id: RequestId, work: impl Future<Output = Result<LeaderResponse, Error>> + Send + 'static) {
         let Some(waiting) = self.replies.remove(&id) else { return };
         tokio::spawn(async move {
             let _ = waiting.reply.send(work.await);
@@ -483,9 +483,9 @@ impl Leader {
 
 /// A new revision and a rescale are the same kind of command, so a replacement is marked by a suffix on the request id.
 /// Audit lines are regenerated from the log, even by older versions, which copy the id unchanged.
-fn author_of(author: &Author, command: &Command) -> Author {
+fn author_of(author: &AuditAuthor, command: &MetaCommand) -> AuditAuthor {
     let mut author = author.clone();
-    if let Command::Rescale { text: Some(_), .. } = command {
+    if let MetaCommand::Rescale { text: Some(_), .. } = command {
         author.call.push_str("/replace");
     }
     author
@@ -494,19 +494,19 @@ fn author_of(author: &Author, command: &Command) -> Author {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::audit::Head;
-    use crate::meta::Text;
+    use crate::audit::AuditChainHead;
+    use crate::meta::JobRevision;
     use std::collections::BTreeMap;
 
     #[test]
     fn audit_log_distinguishes_replace_from_rescale() {
-        let author = Author { name: "anna".into(), call: "3f".into(), at_ms: 1 };
-        for (text, call) in [(None, "3f"), (Some(Box::<Text>::default()), "3f/replace")] {
+        let author = AuditAuthor { name: "anna".into(), call: "3f".into(), at_ms: 1 };
+        for (text, call) in [(None, "3f"), (Some(Box::<JobRevision>::default()), "3f/replace")] {
             let (job, regions, overrides) = (JobId("hot".into()), vec![], BTreeMap::new());
             let (plan, message) = (vec![], String::new());
             let command =
-                Command::Rescale { job, at_ms: 1, plan, parallelism: None, overrides, text, regions, message };
-            let line = Head::default().extend(1, &author_of(&author, &command), &command);
+                MetaCommand::Rescale { job, at_ms: 1, plan, parallelism: None, overrides, text, regions, message };
+            let line = AuditChainHead::default().extend(1, &author_of(&author, &command), &command);
             assert!(line.contains(&format!("\"call\":\"{call}\",\"what\":\"rescale\"")), "{line}");
         }
     }

@@ -1,10 +1,10 @@
 //! The messages that the leader accepts, and the handle for sending them. The gRPC and HTTP services decode a request,
 //! make one call here, and encode the response.
 
-use crate::access::Caller;
-use crate::audit::Head;
-use crate::meta::Scoring;
-use crate::meta::access::{Grants, Member};
+use crate::access::ApiCaller;
+use crate::audit::AuditChainHead;
+use crate::meta::JobModelVersions;
+use crate::meta::access::{TokenGrant, MemberRecord};
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::{JobId, WorkerId};
 use ef_proto::model::{ModelReference, ServedModel};
@@ -22,31 +22,31 @@ pub struct SessionId(pub u64);
 
 /// The leader's channel to a site's stream. It holds the site's latest job list, or the error that ends the stream.
 #[derive(Clone, Debug)]
-pub struct Link(Arc<watch::Sender<Told>>);
+pub struct SiteChannel(Arc<watch::Sender<SiteJobListUpdate>>);
 
-pub type Told = Result<SiteWanted, Error>;
+pub type SiteJobListUpdate = Result<SiteWanted, Error>;
 
-impl Link {
-    pub fn new() -> (Link, watch::Receiver<Told>) {
+impl SiteChannel {
+    pub fn new() -> (SiteChannel, watch::Receiver<SiteJobListUpdate>) {
         let (sender, told) = watch::channel(Ok(SiteWanted::default()));
-        (Link(Arc::new(sender)), told)
+        (SiteChannel(Arc::new(sender)), told)
     }
 
     /// Publishes an update without blocking. A slow site reads only the latest list and skips earlier ones.
-    pub fn tell(&self, told: Told) {
+    pub fn tell(&self, told: SiteJobListUpdate) {
         drop(self.0.send_replace(told)); // discard the previous value
     }
 }
 
-impl PartialEq for Link {
-    fn eq(&self, other: &Link) -> bool {
+impl PartialEq for SiteChannel {
+    fn eq(&self, other: &SiteChannel) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 }
 
 /// A request to the leader from a user or a tool.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Request {
+pub enum LeaderRequest {
     Submit(SubmitRequest),
     Explain(ExplainRequest),
     ListJobs,
@@ -85,11 +85,11 @@ pub enum Request {
     /// A site's coordinator has connected. Its job list is sent through the link.
     SiteHello {
         hello: SiteHello,
-        link: Link,
+        link: SiteChannel,
     },
     SiteState {
         site: String,
-        link: Link,
+        link: SiteChannel,
         state: SiteState,
     },
     /// Asks for the SQL of a job revision that a site should run.
@@ -97,7 +97,7 @@ pub enum Request {
     /// The site's stream has ended.
     SiteLost {
         site: String,
-        link: Link,
+        link: SiteChannel,
     },
     /// Long-polls for the jobs that use registry models: replies once they have changed since the last reply, or
     /// immediately with `at_once`.
@@ -107,7 +107,7 @@ pub enum Request {
     /// Sets the model versions that a job should use.
     DesireModels {
         job: JobId,
-        desired: Desired,
+        desired: DesiredModelVersions,
     },
     /// Asks which caller a token belongs to.
     Authenticate {
@@ -124,7 +124,7 @@ pub enum Request {
         key: Option<String>,
     },
     CreateToken {
-        grants: Grants,
+        grants: TokenGrant,
         hash: String,
         uses: u32,
         lifetime_ms: u64,
@@ -140,7 +140,7 @@ pub enum Request {
     /// Asks to issue a certificate for `member`, either with a token whose secret has this hash, or as a renewal for an
     /// existing member.
     Enrol {
-        member: Box<Member>,
+        member: Box<MemberRecord>,
         hash: String,
         /// The caller has presented the member's current certificate, so it may switch to another key.
         proven: bool,
@@ -163,7 +163,7 @@ pub enum Request {
     AuditHead,
     /// Runs SQL as a temporary job without side effects, to show its first rows.
     Preview(SubmitRequest),
-    Look(Look),
+    Look(InsightQuery),
     /// Asks for a job's events after this sequence number. Answered immediately, even if there are none.
     Events {
         job: String,
@@ -179,7 +179,7 @@ pub enum Request {
 
 /// A read-only query from the web UI or `efctl why`. Jobs are identified by id or name, operators by id.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Look {
+pub enum InsightQuery {
     Overview,
     Graph {
         job: String,
@@ -209,9 +209,9 @@ pub enum Look {
     Pulse,
 }
 
-/// The response to the [`Look`] variant of the same name.
+/// The response to the [`InsightQuery`] variant of the same name.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Seen {
+pub enum InsightResponse {
     /// The cluster overview, with all findings, unsorted.
     Overview(Overview),
     Graph(JobGraph),
@@ -221,11 +221,11 @@ pub enum Seen {
     Logs(LogLines),
     Traces(Traces),
     Fleet(Fleet),
-    Pulse(Vec<(String, crate::insight::history::Values)>),
+    Pulse(Vec<(String, crate::insight::history::ChartValues)>),
 }
 
 /// The desired versions of each model reference, or the reason why there are none. A missing reference has not been resolved yet.
-pub type Desired = BTreeMap<String, Result<ServedModel, String>>;
+pub type DesiredModelVersions = BTreeMap<String, Result<ServedModel, String>>;
 
 /// A job that uses models from the registry.
 #[derive(Clone, Debug, PartialEq)]
@@ -235,16 +235,16 @@ pub struct ModelJob {
     pub is_from_above: bool,
     /// The models that the job references, each with true if the job runs inference with it.
     pub references: Vec<(ModelReference, bool)>,
-    pub desired: Desired,
-    pub scoring: Scoring,
-    pub refusals: Vec<Refusal>,
+    pub desired: DesiredModelVersions,
+    pub scoring: JobModelVersions,
+    pub refusals: Vec<RejectedModelVersions>,
     /// The rollout guards' counts in the job's latest checkpoint.
     pub tallies: Vec<Tally>,
 }
 
 /// Desired model versions that a worker could not load.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Refusal {
+pub struct RejectedModelVersions {
     pub served: ServedModel,
     /// The version that cannot be loaded. 0 if the worker has not reported it.
     pub version: u32,
@@ -255,7 +255,7 @@ pub struct Refusal {
 
 /// Where the source that reads a row stream from sites runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SourceAt {
+pub enum StreamSourceLocation {
     /// On a worker of this process, which has no address.
     Here,
     /// On the worker with this data address.
@@ -265,7 +265,7 @@ pub enum SourceAt {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum Response {
+pub enum LeaderResponse {
     Submit(SubmitResponse),
     Explain(ExplainResponse),
     Jobs(ListJobsResponse),
@@ -285,19 +285,19 @@ pub enum Response {
     Cluster(ClusterResponse),
     Sites(ListSitesResponse),
     Site(Box<Site>),
-    Source(SourceAt),
+    Source(StreamSourceLocation),
     Backlogs(BTreeMap<JobId, SinkBacklog>),
     SiteText(SiteText),
     ModelJobs(Vec<ModelJob>),
-    Caller(Caller),
+    Caller(ApiCaller),
     Token(Token),
     Tokens(Vec<Token>),
     /// The enrolled member, as recorded in the log.
-    Enrolled(Box<Member>),
+    Enrolled(Box<MemberRecord>),
     Member(access::Member),
     Members(Vec<access::Member>),
-    AuditHead(Head),
-    Seen(Box<Seen>),
+    AuditHead(AuditChainHead),
+    Seen(Box<InsightResponse>),
     Done,
     Events {
         events: Vec<JobEvent>,
@@ -313,11 +313,11 @@ pub enum Response {
 }
 
 #[derive(Debug)]
-pub enum Message {
+pub enum LeaderMessage {
     Request {
-        request: Request,
-        caller: Arc<Caller>,
-        reply: oneshot::Sender<Result<Response, Error>>,
+        request: LeaderRequest,
+        caller: Arc<ApiCaller>,
+        reply: oneshot::Sender<Result<LeaderResponse, Error>>,
     },
     /// A worker has connected and sent its Hello. Commands for it are sent to `orders`; dropping that ends its stream.
     Connected {
@@ -339,34 +339,34 @@ pub enum Message {
 
 /// A handle for sending requests to the leader on behalf of a caller.
 #[derive(Clone, Debug)]
-pub struct Handle {
-    mailbox: mpsc::Sender<Message>,
-    caller: Arc<Caller>,
+pub struct LeaderHandle {
+    mailbox: mpsc::Sender<LeaderMessage>,
+    caller: Arc<ApiCaller>,
 }
 
-impl Handle {
-    pub fn new(mailbox: mpsc::Sender<Message>) -> Handle {
-        Handle { mailbox, caller: Arc::new(Caller::local("the coordinator")) }
+impl LeaderHandle {
+    pub fn new(mailbox: mpsc::Sender<LeaderMessage>) -> LeaderHandle {
+        LeaderHandle { mailbox, caller: Arc::new(ApiCaller::local("the coordinator")) }
     }
 
     /// Returns a handle to the same leader that acts on behalf of another caller.
-    pub fn by(&self, caller: Arc<Caller>) -> Handle {
-        Handle { mailbox: self.mailbox.clone(), caller }
+    pub fn by(&self, caller: Arc<ApiCaller>) -> LeaderHandle {
+        LeaderHandle { mailbox: self.mailbox.clone(), caller }
     }
 
-    pub fn caller(&self) -> &Caller {
+    pub fn caller(&self) -> &ApiCaller {
         &self.caller
     }
 
-    pub async fn call(&self, request: Request) -> Result<Response, Error> {
+    pub async fn call(&self, request: LeaderRequest) -> Result<LeaderResponse, Error> {
         let gone = || Error::new(ErrorCode::Unavailable, "the coordinator is going down");
         let (reply, answer) = oneshot::channel();
-        self.send(Message::Request { request, caller: self.caller.clone(), reply }).await?;
+        self.send(LeaderMessage::Request { request, caller: self.caller.clone(), reply }).await?;
         answer.await.map_err(|_| gone())?
     }
 
     /// Sends a message, waiting while the mailbox is full.
-    pub async fn send(&self, message: Message) -> Result<(), Error> {
+    pub async fn send(&self, message: LeaderMessage) -> Result<(), Error> {
         let gone = |_| Error::new(ErrorCode::Unavailable, "the coordinator is going down");
         self.mailbox.send(message).await.map_err(gone)
     }

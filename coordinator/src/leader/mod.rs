@@ -1,21 +1,21 @@
 //! The leader, an actor with a single mailbox: messages from workers, users and the log go in, and effects come out.
-//! `core` is the state machine; [`Leader`] delivers messages to it and executes its effects.
+//! `core` is the state machine; [`LeaderLoop`] delivers messages to it and executes its effects.
 
-pub mod alone;
+pub mod single_job;
 mod core;
 mod decisions;
 mod driver;
 mod mailbox;
 mod planning;
-mod slow;
+mod background;
 mod stores;
 
-pub use self::core::{Config, Progress};
-pub use driver::{Clock, Leader, Options};
+pub use self::core::{LeaderConfig, JobProgress};
+pub use driver::{LeaderClock, LeaderLoop, LeaderOptions};
 pub use mailbox::{
-    Desired, Handle, Link, Look, Message, ModelJob, Refusal, Request, Response, Seen, SessionId, SourceAt, Told,
+    DesiredModelVersions, LeaderHandle, SiteChannel, InsightQuery, LeaderMessage, ModelJob, RejectedModelVersions, LeaderRequest, LeaderResponse, InsightResponse, SessionId, StreamSourceLocation, SiteJobListUpdate,
 };
-pub use planning::{Planner, plan_here};
+pub use planning::{PlannerBackend, plan_here};
 
 /// The leader's state machine, exported for the simulator.
 pub mod rules {
@@ -24,6 +24,6 @@ pub mod rules {
 
 /// The planning of submissions and replacements, exported for the simulator.
 pub mod texts {
-    pub use super::slow::{Division, replace, submit};
-    pub use super::stores::{Place, Stores};
+    pub use super::background::{TierSplitContext, replace, submit};
+    pub use super::stores::{CheckpointLocation, CheckpointStores};
 }

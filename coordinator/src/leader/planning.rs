@@ -8,34 +8,34 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 #[cfg(feature = "sql")]
-mod here;
+mod in_process;
 
 #[cfg(feature = "sql")]
-pub use here::plan_here;
+pub use in_process::plan_here;
 
 /// Asks the parent to plan SQL, waiting while the parent is unreachable. An error must come from the planner, because
 /// the leader treats it as a fault of the SQL.
-pub type Ask = Arc<dyn Fn(PlanRequest) -> Pin<Box<dyn Future<Output = Result<PlannedJob, Error>> + Send>> + Send + Sync>;
+pub type RemotePlanFn = Arc<dyn Fn(PlanRequest) -> Pin<Box<dyn Future<Output = Result<PlannedJob, Error>> + Send>> + Send + Sync>;
 
 #[derive(Clone, Default)]
-pub enum Planner {
+pub enum PlannerBackend {
     #[default]
     Here,
-    Above(Ask),
+    Above(RemotePlanFn),
 }
 
-impl Planner {
+impl PlannerBackend {
     pub(super) async fn plan(&self, request: PlanRequest) -> Result<PlannedJob, Error> {
         match self {
-            Planner::Here => plan_here(request).await,
-            Planner::Above(ask) => ask(request).await,
+            PlannerBackend::Here => plan_here(request).await,
+            PlannerBackend::Above(ask) => ask(request).await,
         }
     }
 }
 
-impl fmt::Debug for Planner {
+impl fmt::Debug for PlannerBackend {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if matches!(self, Planner::Here) { "Here" } else { "Above" })
+        f.write_str(if matches!(self, PlannerBackend::Here) { "Here" } else { "Above" })
     }
 }
 

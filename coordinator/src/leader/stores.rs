@@ -1,7 +1,7 @@
 //! The leader's access to the object store: manifests, garbage collection and savepoints. Keeps one open root per job.
 
-use crate::manifests::Manifests;
-use crate::manifests::savepoint::{self, About};
+use crate::manifests::ManifestStore;
+use crate::manifests::savepoint::{self, SavepointMetadata};
 use ef_proto::checkpoint::{Manifest, path};
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::{Epoch, JobId};
@@ -17,16 +17,16 @@ const OPEN_MAX: usize = 4096;
 
 /// The location of a job's checkpoints, with the options to open it.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct CheckpointLocation {
     location: StoreLocation,
     options: StoreOptions,
 }
 
-impl Place {
+impl CheckpointLocation {
     /// `plan` is the encoded plan, whose `SET` options configure access to the store.
-    pub fn of(state: &str, plan: &[u8]) -> Result<Place> {
+    pub fn of(state: &str, plan: &[u8]) -> Result<CheckpointLocation> {
         let plan = Plan::decode(plan)?;
-        Ok(Place { location: StoreLocation::parse(state)?, options: StoreOptions::parse(&plan.config)? })
+        Ok(CheckpointLocation { location: StoreLocation::parse(state)?, options: StoreOptions::parse(&plan.config)? })
     }
 
     /// Whether the job's objects may be at this location. Only a local directory is checked, because only it can vanish
@@ -49,7 +49,7 @@ impl Place {
     /// Whether a job whose latest checkpoint was in `self` continues in `now`, its coordinator's current directory. A
     /// copy of a data directory also contains that checkpoint, so it uses its own copy and leaves the original's
     /// untouched.
-    pub fn moves_to(&self, now: &Place, job: &JobId, newest: Epoch) -> bool {
+    pub fn moves_to(&self, now: &CheckpointLocation, job: &JobId, newest: Epoch) -> bool {
         now.has(job, newest) || !self.may_hold(job) && now.may_hold(job)
     }
 
@@ -77,38 +77,38 @@ impl Place {
     }
 }
 
-pub struct Stores {
+pub struct CheckpointStores {
     /// The nonce of this process.
     nonce: u64,
-    jobs: Mutex<HashMap<JobId, Arc<Manifests>>>,
+    jobs: Mutex<HashMap<JobId, Arc<ManifestStore>>>,
     /// Jobs with a sweep in progress.
     sweeping: Mutex<HashSet<JobId>>,
     /// Locations that have been verified to support create-only puts.
     checked: Mutex<HashSet<String>>,
     /// Set in a single-job process: how its job started.
-    own: Option<Own>,
+    own: Option<SingleJobStart>,
 }
 
-pub struct Own {
+pub struct SingleJobStart {
     /// The checkpoint that the job starts from, which may belong to another job.
     pub start: Option<Manifest>,
     /// The last epoch of earlier runs. Nothing is deleted until this run has completed a checkpoint.
     pub earlier: Epoch,
 }
 
-impl Stores {
-    pub fn new(nonce: u64) -> Stores {
+impl CheckpointStores {
+    pub fn new(nonce: u64) -> CheckpointStores {
         let (jobs, sweeping, checked) = Default::default();
-        Stores { nonce, jobs, sweeping, checked, own: None }
+        CheckpointStores { nonce, jobs, sweeping, checked, own: None }
     }
 
-    pub fn of_own(manifests: Arc<Manifests>, own: Own) -> Stores {
+    pub fn of_own(manifests: Arc<ManifestStore>, own: SingleJobStart) -> CheckpointStores {
         let jobs = Mutex::new(HashMap::from([(manifests.job().clone(), manifests)]));
-        Stores { jobs, own: Some(own), ..Stores::new(0) }
+        CheckpointStores { jobs, own: Some(own), ..CheckpointStores::new(0) }
     }
 
     /// Reads the manifest of a job's completed checkpoint.
-    pub async fn manifest(&self, job: &JobId, place: Place, epoch: Epoch) -> Result<Manifest> {
+    pub async fn manifest(&self, job: &JobId, place: CheckpointLocation, epoch: Epoch) -> Result<Manifest> {
         let start = self.own.as_ref().and_then(|own| own.start.as_ref());
         if let Some(start) = start.filter(|start| start.epoch == epoch) {
             return Ok(start.clone());
@@ -117,11 +117,11 @@ impl Stores {
         self.job(job, place).await?.get(epoch).await
     }
 
-    pub async fn job(&self, job: &JobId, place: Place) -> Result<Arc<Manifests>> {
+    pub async fn job(&self, job: &JobId, place: CheckpointLocation) -> Result<Arc<ManifestStore>> {
         if let Some(manifests) = lock(&self.jobs).get(job) {
             return Ok(manifests.clone());
         }
-        let manifests = Arc::new(Manifests::open_shared(&place.state()?, job.clone())?);
+        let manifests = Arc::new(ManifestStore::open_shared(&place.state()?, job.clone())?);
         let mut jobs = lock(&self.jobs);
         if jobs.len() >= OPEN_MAX {
             jobs.clear(); // roots are reopened on demand
@@ -131,7 +131,7 @@ impl Stores {
     }
 
     /// Fails if a location cannot store checkpoints safely. Each location is checked once.
-    pub async fn check(&self, place: &Place) -> Result<()> {
+    pub async fn check(&self, place: &CheckpointLocation) -> Result<()> {
         let shown = place.location.to_string();
         if lock(&self.checked).contains(&shown) {
             return Ok(());
@@ -146,7 +146,7 @@ impl Stores {
     pub async fn sweep(
         &self,
         job: &JobId,
-        place: Place,
+        place: CheckpointLocation,
         kept: &[Epoch],
         last_completed: Option<Epoch>,
     ) -> Result<usize> {
@@ -161,7 +161,7 @@ impl Stores {
     async fn sweep_now(
         &self,
         job: &JobId,
-        place: Place,
+        place: CheckpointLocation,
         kept: &[Epoch],
         last_completed: Option<Epoch>,
     ) -> Result<usize> {
@@ -185,15 +185,15 @@ impl Stores {
     pub async fn copy_savepoint(
         &self,
         job: &JobId,
-        place: Place,
+        place: CheckpointLocation,
         epoch: Epoch,
         path: &str,
-        about: Option<About>,
+        about: Option<SavepointMetadata>,
     ) -> Result<u64> {
         let to = StoreRoot::open(&StoreLocation::parse(path)?, &place.options, RetryBudget::Full)?;
         let manifests = self.job(job, place).await?;
         let manifest = manifests.get(epoch).await?;
-        let about = about.unwrap_or(About { job_name: String::new(), sql: String::new(), created_at_ms: 0 });
+        let about = about.unwrap_or(SavepointMetadata { job_name: String::new(), sql: String::new(), created_at_ms: 0 });
         savepoint::copy(manifests.root(), &manifest, &about, &to).await
     }
 
@@ -213,11 +213,11 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 mod tests {
     use super::*;
 
-    fn checkpoint(state: &std::path::Path, job: &JobId, epoch: Epoch) -> Place {
+    fn checkpoint(state: &std::path::Path, job: &JobId, epoch: Epoch) -> CheckpointLocation {
         let manifest = state.join("jobs").join(&job.0).join(path::manifest(epoch));
         std::fs::create_dir_all(manifest.parent().expect("a folder of its own")).expect("writable");
         std::fs::write(manifest, "").expect("writable");
-        Place { location: StoreLocation::Directory(state.into()), options: StoreOptions::default() }
+        CheckpointLocation { location: StoreLocation::Directory(state.into()), options: StoreOptions::default() }
     }
 
     #[test]

@@ -25,7 +25,7 @@ mod tests;
 
 /// The objects that may be deleted. Manifests are deleted first, so that none ever names a missing file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Garbage {
+pub struct CheckpointGarbage {
     pub manifests: Vec<Epoch>,
     /// Paths relative to the job's root.
     pub files: Vec<String>,
@@ -39,16 +39,16 @@ pub fn sweep(
     objects: Vec<String>,
     on_disk: Vec<Epoch>,
     last_completed: Option<Epoch>,
-) -> Garbage {
+) -> CheckpointGarbage {
     let epochs: BTreeSet<Epoch> = retained.iter().map(|manifest| manifest.epoch).collect();
     // Without the latest checkpoint's manifest it is unknown which files may be reused, so delete nothing.
     if last_completed.is_some_and(|last| !epochs.contains(&last)) {
-        return Garbage::default();
+        return CheckpointGarbage::default();
     }
     let named = named(retained);
     let past = |epoch: Epoch| last_completed.is_none_or(|last| epoch <= last);
     let old = |object: &String| path::state_file_origin(object).is_some_and(|(_, epoch)| past(epoch));
-    Garbage {
+    CheckpointGarbage {
         manifests: on_disk.into_iter().filter(|epoch| past(*epoch) && !epochs.contains(epoch)).collect(),
         files: objects.into_iter().filter(|object| old(object) && !named.contains(object.as_str())).collect(),
     }

@@ -1,6 +1,6 @@
 //! Checks whether a checkpoint is compatible with the job that resumes from it.
 
-use super::{Manifests, Result, fit};
+use super::{ManifestStore, Result, state_mapping};
 use ef_proto::checkpoint::Manifest;
 use ef_proto::error::Error;
 use ef_proto::plan::Plan;
@@ -14,8 +14,8 @@ pub fn check(manifest: &Manifest, plan: &Plan) -> Result<()> {
             "the checkpoint was taken with a maximum parallelism of {was}, and the job now has {is}; it cannot change"
         )));
     }
-    fit::check_updates(manifest, plan, "start without any state with --fresh")?;
-    let Some(lost) = fit::lost_names(manifest, plan) else { return Ok(()) };
+    state_mapping::check_updates(manifest, plan, "start without any state with --fresh")?;
+    let Some(lost) = state_mapping::lost_names(manifest, plan) else { return Ok(()) };
     Err(Error::invalid(format!(
         "checkpoint {} holds state of operators that the SQL no longer has: {}; run the SQL it was taken with, or start without it with --fresh",
         manifest.epoch, lost
@@ -25,7 +25,7 @@ pub fn check(manifest: &Manifest, plan: &Plan) -> Result<()> {
 /// Replaces the plan with that of an earlier planner edition, if only that has an operator for all of the checkpoint's
 /// state. Returns true if it did.
 pub fn date_back(plan: &mut Plan, manifest: &Manifest) -> bool {
-    let fits = |plan: &Plan| fit::lost(manifest, plan).next().is_none();
+    let fits = |plan: &Plan| state_mapping::lost(manifest, plan).next().is_none();
     let earlier = std::mem::take(&mut plan.earlier);
     if fits(plan) {
         return false;
@@ -36,7 +36,7 @@ pub fn date_back(plan: &mut Plan, manifest: &Manifest) -> bool {
     true
 }
 
-impl Manifests {
+impl ManifestStore {
     /// At the first start, records which job this directory belongs to. At later starts, checks that `restore` is
     /// compatible with `plan`.
     pub async fn check_or_create_job(&self, plan: &Plan, restore: Option<&Manifest>, now_ms: i64) -> Result<()> {

@@ -2,7 +2,7 @@
 //! sink stores data in files and at brokers under the job's id and the table's name, so a table that now refers to
 //! something else would take over data that is not its own. No I/O.
 
-use super::{Result, fit};
+use super::{Result, state_mapping};
 use ef_proto::checkpoint::Manifest;
 use ef_proto::connector::{ConnectorSpec, KafkaTopics, SinkConnector, SourceConnector};
 use ef_proto::error::{Error, ErrorKind};
@@ -13,8 +13,8 @@ pub fn check_state(manifest: &Manifest, plan: &Plan, lets_state_go: bool) -> Res
     if lets_state_go {
         return Ok(());
     }
-    fit::check_updates(manifest, plan, fit::ANEW)?;
-    let Some(lost) = fit::lost_names(manifest, plan) else { return Ok(()) };
+    state_mapping::check_updates(manifest, plan, state_mapping::ANEW)?;
+    let Some(lost) = state_mapping::lost_names(manifest, plan) else { return Ok(()) };
     Err(Error::invalid(format!(
         "checkpoint {} holds state of operators that the new revision does not have: {}; keep that part of \
          the SQL as it was, or leave that state behind with --allow-non-restored-state",

@@ -1,13 +1,13 @@
 //! Loads a checkpoint that the user specifies by path or URL, from this job's root or from another job's.
 
-use super::{Manifests, Result, decode};
+use super::{ManifestStore, Result, decode};
 use ef_proto::checkpoint::{Manifest, path};
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::Epoch;
 use ef_store::{StoreLocation, StoreOptions, RetryBudget, StoreRoot};
 use std::path::Path;
 
-impl Manifests {
+impl ManifestStore {
     /// Loads `.../chk/<epoch>` or `.../chk/<epoch>/manifest` from a directory or an object store. Files of another root
     /// are copied into this one, so that later checkpoints can reuse them. `state` is the location that contains this
     /// job's own root.

@@ -5,10 +5,10 @@
 //! order, so a savepoint that looks complete always is. The caller must pin the checkpoint while copying it from a
 //! job's root.
 
-pub use super::fit::{check, half_read, mapping, places};
+pub use super::state_mapping::{check, half_read, mapping, places};
 
 use super::restore::split;
-use super::{Manifests, Result, decode, describe};
+use super::{ManifestStore, Result, decode, describe};
 use ef_proto::checkpoint::{Manifest, path};
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::Epoch;
@@ -21,15 +21,15 @@ const MARK: &str = "savepoint.json";
 
 /// The descriptive metadata stored with a savepoint. It must be identical each time the same copy is retried.
 #[derive(Clone, Debug)]
-pub struct About {
+pub struct SavepointMetadata {
     pub job_name: String,
     pub sql: String,
     pub created_at_ms: u64,
 }
 
 /// Copies a checkpoint from its job's root to the unused location `to`. Returns the savepoint's size in bytes.
-pub async fn copy(from: &StoreRoot, manifest: &Manifest, about: &About, to: &StoreRoot) -> Result<u64> {
-    let place = Manifests { job: manifest.job.clone(), root: to.clone(), claim: None };
+pub async fn copy(from: &StoreRoot, manifest: &Manifest, about: &SavepointMetadata, to: &StoreRoot) -> Result<u64> {
+    let place = ManifestStore { job: manifest.job.clone(), root: to.clone(), claim: None };
     place.create(MARK, mark(manifest, about)).await?;
     ef_store::copy(from, to, manifest.files()).await?;
     let encoded = manifest.encode();
@@ -38,7 +38,7 @@ pub async fn copy(from: &StoreRoot, manifest: &Manifest, about: &About, to: &Sto
     Ok(bytes)
 }
 
-fn mark(manifest: &Manifest, about: &About) -> Vec<u8> {
+fn mark(manifest: &Manifest, about: &SavepointMetadata) -> Vec<u8> {
     let mut state = describe(manifest);
     state.job_name = about.job_name.clone();
     state.path = path::manifest(manifest.epoch);
@@ -128,7 +128,7 @@ fn remove_empty(directory: &Path) {
     let _ = std::fs::remove_dir(directory);
 }
 
-impl Manifests {
+impl ManifestStore {
     /// Copies the files of another job's savepoint into this job's root, so that the job restores from there and reuses
     /// them in its checkpoints. The job's own epochs must then be higher than the savepoint's, because file names
     /// contain the epoch and must not collide with the copied ones.
@@ -146,8 +146,8 @@ mod tests {
     use crate::manifests::tests::{file, job, manifest, upload};
     use ef_proto::ids::JobId;
 
-    fn about() -> About {
-        About { job_name: "pumps".into(), sql: "SELECT 1;\n".into(), created_at_ms: 7 }
+    fn about() -> SavepointMetadata {
+        SavepointMetadata { job_name: "pumps".into(), sql: "SELECT 1;\n".into(), created_at_ms: 7 }
     }
 
     fn directory(path: &Path) -> StoreRoot {
@@ -159,14 +159,14 @@ mod tests {
     }
 
     /// Counts how many of a manifest's files exist in a job's root.
-    async fn present(manifests: &Manifests, manifest: &Manifest) -> usize {
+    async fn present(manifests: &ManifestStore, manifest: &Manifest) -> usize {
         let names = manifests.root().names("shared").await.expect("lists");
         manifest.files().filter(|file| names.contains(&file.path)).count()
     }
 
     /// A job with a checkpoint whose files come from two epochs.
-    async fn checkpoint(state: &StoreRoot) -> (Manifests, Manifest) {
-        let manifests = Manifests::open_shared(state, job()).expect("opens");
+    async fn checkpoint(state: &StoreRoot) -> (ManifestStore, Manifest) {
+        let manifests = ManifestStore::open_shared(state, job()).expect("opens");
         let files = [file(1, 3, "a.sst"), file(1, 4, "b.sst")];
         for file in &files {
             upload(&manifests, file).await;
@@ -196,7 +196,7 @@ mod tests {
             {
                 let (root, loaded) = load(given, &StoreOptions::default()).await.expect(given);
                 assert_eq!(loaded, manifest);
-                let other = Manifests::open_shared(&memory(), JobId("other".into())).expect("opens");
+                let other = ManifestStore::open_shared(&memory(), JobId("other".into())).expect("opens");
                 assert_eq!(present(&other, &loaded).await, 0);
                 other.import(&root, &loaded).await.expect("imports");
                 other.import(&root, &loaded).await.expect("the same again");
@@ -261,7 +261,7 @@ mod tests {
         let damaged = manifest.files().next().expect("two files").path.clone();
         to.delete(&damaged).await.expect("deletes");
         to.create(&damaged, "xxx".into()).await.expect("creates");
-        let other = Manifests::open_shared(&memory(), JobId("other".into())).expect("opens");
+        let other = ManifestStore::open_shared(&memory(), JobId("other".into())).expect("opens");
         let error = other.import(&to, &manifest).await.expect_err("damaged");
         assert!(error.code == ErrorCode::Corrupt && error.message.contains(&damaged), "{error}");
     }

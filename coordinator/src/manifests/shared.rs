@@ -5,15 +5,15 @@
 //! is recorded, and that a retirement is recorded before its sweep. Then a deposed leader can neither replace a
 //! manifest nor delete anything that the new leader needs.
 
-use super::gc::{self, Garbage};
-use super::{Manifests, Result, job_root, unavailable};
+use super::gc::{self, CheckpointGarbage};
+use super::{ManifestStore, Result, job_root, unavailable};
 use ef_proto::checkpoint::{Manifest, path};
 use ef_proto::ids::{Epoch, JobId};
 use ef_store::StoreRoot;
 
-impl Manifests {
+impl ManifestStore {
     /// Opens `jobs/<job>` of a state directory without claiming it exclusively.
-    pub fn open_shared(state: &StoreRoot, job: JobId) -> Result<Manifests> {
+    pub fn open_shared(state: &StoreRoot, job: JobId) -> Result<ManifestStore> {
         let root = job_root(state, &job)?;
         if let Some(local) = &root.local {
             let failed = |e| unavailable(format!("cannot use the state directory `{}`", local.display()), e);
@@ -21,12 +21,12 @@ impl Manifests {
                 if root.is_temporary { std::fs::create_dir_all(local) } else { ef_store::create_directory(local) };
             created.map_err(failed)?;
         }
-        Ok(Manifests { job, root, claim: None })
+        Ok(ManifestStore { job, root, claim: None })
     }
 
     /// Deletes the garbage that [`gc::sweep`] finds, manifests first, and returns it. The next sweep completes an
     /// interrupted one.
-    pub async fn sweep(&self, retained: &[Manifest], last_completed: Option<Epoch>) -> Result<Garbage> {
+    pub async fn sweep(&self, retained: &[Manifest], last_completed: Option<Epoch>) -> Result<CheckpointGarbage> {
         // If another process has taken over the job, it may have restored from objects that this sweep would delete.
         self.check_claim().await?;
         let on_disk = self.list().await?;
@@ -61,7 +61,7 @@ mod tests {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         for location in [StoreLocation::Memory, StoreLocation::Directory(scratch.path().into())] {
             let state = state(&location).await;
-            let [old, new] = [(); 2].map(|()| Manifests::open_shared(&state, job()).expect("no lock"));
+            let [old, new] = [(); 2].map(|()| ManifestStore::open_shared(&state, job()).expect("no lock"));
             old.put(&manifest(1, 1, [])).await.expect("puts");
             new.put(&manifest(1, 1, [])).await.expect("the same again");
             let error = new.put(&manifest(1, 2, [])).await.expect_err("another content");
@@ -73,7 +73,7 @@ mod tests {
             assert_eq!(new.get(Epoch(2)).await, Ok(manifest(2, 1, [])));
         }
         assert_eq!(
-            Manifests::open_shared(&state(&StoreLocation::Memory).await, JobId("a/b".into())).err().map(|e| e.code),
+            ManifestStore::open_shared(&state(&StoreLocation::Memory).await, JobId("a/b".into())).err().map(|e| e.code),
             Some(ErrorCode::Invalid)
         );
     }
@@ -82,7 +82,7 @@ mod tests {
     async fn sweep_deletes_what_the_log_does_not_retain_and_returns_it() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         let state = state(&StoreLocation::Directory(scratch.path().into())).await;
-        let manifests = Manifests::open_shared(&state, job()).expect("no lock");
+        let manifests = ManifestStore::open_shared(&state, job()).expect("no lock");
         let files = [1, 2, 3, 4].map(|epoch| file(1, epoch, "a.sst"));
         for file in &files {
             upload(&manifests, file).await;
@@ -93,17 +93,17 @@ mod tests {
             manifests.put(manifest).await.expect("puts");
         }
         let gone = manifests.sweep(std::slice::from_ref(&third), Some(Epoch(3))).await.expect("sweeps");
-        assert_eq!(gone, Garbage { manifests: vec![Epoch(1), Epoch(2)], files: vec![files[1].path.clone()] });
+        assert_eq!(gone, CheckpointGarbage { manifests: vec![Epoch(1), Epoch(2)], files: vec![files[1].path.clone()] });
         assert_eq!(manifests.list().await, Ok(vec![Epoch(3), Epoch(4)]), "4 may be about to be recorded");
         assert!(!scratch.path().join("jobs/main/chk/00000000000000000001").exists());
-        assert_eq!(manifests.sweep(&[third], Some(Epoch(3))).await, Ok(Garbage::default()));
+        assert_eq!(manifests.sweep(&[third], Some(Epoch(3))).await, Ok(CheckpointGarbage::default()));
     }
 
     #[tokio::test]
     async fn partial_manifest_is_deleted_once_its_put_cannot_be_in_flight() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         let state = state(&StoreLocation::Directory(scratch.path().into())).await;
-        let manifests = Manifests::open_shared(&state, job()).expect("no lock");
+        let manifests = ManifestStore::open_shared(&state, job()).expect("no lock");
         let root = scratch.path().join("jobs/main");
         let newest = manifest(3, 1, []);
         manifests.put(&newest).await.expect("puts");

@@ -38,12 +38,12 @@ pub(super) fn file(incarnation: u64, epoch: u64, name: &str) -> StateFile {
 }
 
 /// Opens the test job's manifests in a state directory or in memory.
-async fn open(location: &str) -> Result<Manifests> {
+async fn open(location: &str) -> Result<ManifestStore> {
     let state = StoreRoot::open_checked(&StoreLocation::parse(location)?, &StoreOptions::default(), 1).await?;
-    Manifests::open(&state, job())
+    ManifestStore::open(&state, job())
 }
 
-pub(super) async fn upload(manifests: &Manifests, file: &StateFile) {
+pub(super) async fn upload(manifests: &ManifestStore, file: &StateFile) {
     manifests.create(&file.path, b"sst".to_vec()).await.expect("writes");
 }
 
@@ -96,17 +96,17 @@ async fn two_processes_do_not_use_one_directory() {
 #[tokio::test]
 async fn two_claims_never_get_one_incarnation() {
     let state = StoreRoot::open(&StoreLocation::Memory, &StoreOptions::default(), ef_store::RetryBudget::Full).expect("memory only");
-    let [one, two] = [(); 2].map(|()| Manifests::open(&state, job()).expect("no lock in memory"));
+    let [one, two] = [(); 2].map(|()| ManifestStore::open(&state, job()).expect("no lock in memory"));
     let (a, b) = tokio::join!(one.next_incarnation(1), two.next_incarnation(2));
     assert_ne!(a.expect("claims"), b.expect("claims"));
     assert_eq!(jobs(&state).await, Ok(vec![job()]));
-    assert_eq!(Manifests::open(&state, JobId("../x".into())).expect_err("leaves").code, ErrorCode::Invalid);
+    assert_eq!(ManifestStore::open(&state, JobId("../x".into())).expect_err("leaves").code, ErrorCode::Invalid);
 }
 
 #[tokio::test]
 async fn process_that_has_lost_its_job_writes_and_deletes_nothing_more() {
     let state = StoreRoot::open(&StoreLocation::Memory, &StoreOptions::default(), ef_store::RetryBudget::Full).expect("memory only");
-    let [old, new] = [(); 2].map(|()| Manifests::open(&state, job()).expect("no lock in memory"));
+    let [old, new] = [(); 2].map(|()| ManifestStore::open(&state, job()).expect("no lock in memory"));
     old.next_incarnation(1).await.expect("claims");
     for epoch in [1, 2] {
         old.put(&manifest(epoch, 1, [])).await.expect("puts");
@@ -147,7 +147,7 @@ async fn checkpoint_of_another_root_is_copied_with_its_files() {
     assert!(!scratch.path().join("nowhere").exists(), "a restore makes no directory");
 }
 
-async fn load(manifests: &Manifests, given: &str, state: &str) -> Result<Manifest> {
+async fn load(manifests: &ManifestStore, given: &str, state: &str) -> Result<Manifest> {
     manifests.load(given, &StoreLocation::parse(state)?, &StoreOptions::default()).await
 }
 

@@ -2,7 +2,7 @@
 //! here because they must hold in log order: if two machines race for a token's last use, the winner is decided when
 //! the commands are applied.
 
-use crate::access::Level;
+use crate::access::UserRole;
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::placement::{Tier, fits};
 use ef_tls::MemberRole;
@@ -17,18 +17,18 @@ const TOKEN_SHOWN_MS: u64 = 30 * 24 * 3_600_000;
 const KEPT_MAX: usize = 20_000;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Access {
-    pub tokens: BTreeMap<String, Token>,
+pub struct AccessState {
+    pub tokens: BTreeMap<String, TokenRecord>,
     /// Members, keyed by role and name, such as `worker/w1`.
-    pub members: BTreeMap<String, Member>,
+    pub members: BTreeMap<String, MemberRecord>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Token {
+pub struct TokenRecord {
     pub id: String,
     /// SHA-256 of the token's secret.
     pub hash: String,
-    pub grants: Grants,
+    pub grants: TokenGrant,
     pub created_by: String,
     pub created_at_ms: u64,
     /// Expiry time. 0 means that the token never expires.
@@ -43,7 +43,7 @@ pub struct Token {
 /// The permission that a token grants: joining as a machine, or calling the API as a user.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Grants {
+pub enum TokenGrant {
     Join {
         role: MemberRole,
         tier: Option<Tier>,
@@ -52,14 +52,14 @@ pub enum Grants {
     },
     Call {
         name: String,
-        level: Level,
+        level: UserRole,
         jobs: Vec<String>,
     },
 }
 
 /// A machine that has a certificate of the cluster.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Member {
+pub struct MemberRecord {
     pub role: MemberRole,
     pub name: String,
     pub tier: Option<Tier>,
@@ -81,28 +81,28 @@ pub struct Member {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Change {
-    CreateToken(Token),
+pub enum AccessChange {
+    CreateToken(TokenRecord),
     RevokeToken {
         id: String,
     },
     /// Records a member with its new certificate, either the first or a renewal.
-    Enrol(Member),
-    RevokeMember(Member),
+    Enrol(MemberRecord),
+    RevokeMember(MemberRecord),
     /// This root signs certificates from now on.
     Root {
         id: String,
     },
 }
 
-impl Member {
+impl MemberRecord {
     pub fn id(&self) -> String {
         member_id(self.role, &self.name)
     }
 
     /// A revoked member with an externally issued certificate, whose expiry is unknown.
-    pub fn revoked(role: MemberRole, name: String, now_ms: u64) -> Member {
-        Member {
+    pub fn revoked(role: MemberRole, name: String, now_ms: u64) -> MemberRecord {
+        MemberRecord {
             role,
             name,
             tier: None,
@@ -153,7 +153,7 @@ fn denied(message: String) -> Error {
     Error::new(ErrorCode::Denied, message)
 }
 
-impl Token {
+impl TokenRecord {
     /// Checks that the token is usable. A wrong secret gives the same error as an unknown id.
     pub fn check(&self, hash: &str, now_ms: u64) -> Result<(), Error> {
         if self.hash != hash {
@@ -161,8 +161,8 @@ impl Token {
         }
         if self.revoked {
             let holder = match &self.grants {
-                Grants::Call { name, .. } => format!("; it was that of `{name}`"),
-                Grants::Join { .. } => String::new(),
+                TokenGrant::Call { name, .. } => format!("; it was that of `{name}`"),
+                TokenGrant::Join { .. } => String::new(),
             };
             return Err(denied(format!("token `{}` has been revoked{holder}", self.id)));
         }
@@ -183,8 +183,8 @@ impl Token {
 
     pub fn state(&self, now_ms: u64) -> &'static str {
         match self {
-            Token { revoked: true, .. } => "REVOKED",
-            Token { expires_at_ms: 1.., .. } if self.expires_at_ms <= now_ms => "EXPIRED",
+            TokenRecord { revoked: true, .. } => "REVOKED",
+            TokenRecord { expires_at_ms: 1.., .. } if self.expires_at_ms <= now_ms => "EXPIRED",
             _ if self.is_used_up() => "USED",
             _ => "VALID",
         }
@@ -195,14 +195,14 @@ pub fn unknown_token() -> Error {
     denied("this token is not known here".into())
 }
 
-impl Access {
+impl AccessState {
     pub fn is_empty(&self) -> bool {
-        self == &Access::default()
+        self == &AccessState::default()
     }
 
     /// Checks whether a machine may get this certificate. A member may ask again with the same key, because the
     /// response may have been lost or it may have been given a new token.
-    pub fn check_enrol(&self, member: &Member) -> Result<(), Error> {
+    pub fn check_enrol(&self, member: &MemberRecord) -> Result<(), Error> {
         let id = member.id();
         let known = self.members.get(&id);
         if member.token.is_empty() {
@@ -241,28 +241,28 @@ impl Access {
         }
     }
 
-    pub fn apply(&mut self, change: Change) {
+    pub fn apply(&mut self, change: AccessChange) {
         match change {
-            Change::CreateToken(token) => {
+            AccessChange::CreateToken(token) => {
                 let now = token.created_at_ms;
                 self.tokens.retain(|_, old| !old.is_over(now));
                 self.tokens.insert(token.id.clone(), token);
             }
-            Change::RevokeToken { id } => {
+            AccessChange::RevokeToken { id } => {
                 if let Some(token) = self.tokens.get_mut(&id) {
                     token.revoked = true;
                 }
             }
-            Change::Enrol(member) => self.enrol(member),
-            Change::RevokeMember(member) => {
+            AccessChange::Enrol(member) => self.enrol(member),
+            AccessChange::RevokeMember(member) => {
                 let known = self.members.entry(member.id()).or_insert(member);
                 known.revoked = true;
             }
-            Change::Root { .. } => {}
+            AccessChange::Root { .. } => {}
         }
     }
 
-    fn enrol(&mut self, mut member: Member) {
+    fn enrol(&mut self, mut member: MemberRecord) {
         if self.check_enrol(&member).is_err() {
             return;
         }
@@ -291,11 +291,11 @@ mod tests {
 
     const DAY: u64 = 24 * 3_600_000;
 
-    fn token(id: &str, uses: u32) -> Token {
-        Token {
+    fn token(id: &str, uses: u32) -> TokenRecord {
+        TokenRecord {
             id: id.into(),
             hash: format!("hash of {id}"),
-            grants: Grants::Join { role: MemberRole::Worker, tier: None, site: String::new() },
+            grants: TokenGrant::Join { role: MemberRole::Worker, tier: None, site: String::new() },
             created_by: "anna".into(),
             created_at_ms: 0,
             expires_at_ms: DAY,
@@ -305,8 +305,8 @@ mod tests {
         }
     }
 
-    fn member(name: &str, key: &str, token: &str, now: u64) -> Member {
-        Member {
+    fn member(name: &str, key: &str, token: &str, now: u64) -> MemberRecord {
+        MemberRecord {
             role: MemberRole::Worker,
             name: name.into(),
             tier: Some(Tier::Gateway),
@@ -323,15 +323,15 @@ mod tests {
 
     #[test]
     fn single_use_token_admits_one_machine_however_often_it_asks() {
-        let mut access = Access::default();
-        access.apply(Change::CreateToken(token("t", 1)));
+        let mut access = AccessState::default();
+        access.apply(AccessChange::CreateToken(token("t", 1)));
         let first = member("w1", "k1", "t", 0);
         for _ in 0..3 {
             assert_eq!(access.check_enrol(&first), Ok(()));
-            access.apply(Change::Enrol(first.clone()));
+            access.apply(AccessChange::Enrol(first.clone()));
         }
         // The leader accepted both requests before either was applied.
-        access.apply(Change::Enrol(member("w2", "k2", "t", 0)));
+        access.apply(AccessChange::Enrol(member("w2", "k2", "t", 0)));
         assert_eq!((access.members.len(), access.tokens["t"].used, access.tokens["t"].state(0)), (1, 1, "USED"));
         assert!(access.check_enrol(&member("w1", "k2", "t", 0)).is_err(), "another machine of the same name");
     }
@@ -341,9 +341,9 @@ mod tests {
     fn last_use_of_a_token_admits_one_machine_across_leader_changes() {
         for seed in 0..1000 {
             let mut rng = SmallRng::seed_from_u64(seed);
-            let mut access = Access::default();
-            access.apply(Change::CreateToken(token("t", 1)));
-            let mut decided: VecDeque<Member> = VecDeque::new();
+            let mut access = AccessState::default();
+            access.apply(AccessChange::CreateToken(token("t", 1)));
+            let mut decided: VecDeque<MemberRecord> = VecDeque::new();
             let mut answered = BTreeSet::new();
             for _ in 0..40 {
                 match rng.random_range(0..10) {
@@ -359,7 +359,7 @@ mod tests {
                     _ => {
                         let Some(next) = decided.pop_front() else { continue };
                         let taken = access.check_enrol(&next).is_ok();
-                        access.apply(Change::Enrol(next.clone()));
+                        access.apply(AccessChange::Enrol(next.clone()));
                         if taken {
                             answered.insert(next.name);
                         }
@@ -373,24 +373,24 @@ mod tests {
 
     #[test]
     fn member_renews_for_half_a_year_after_its_certificate_has_ended_unless_revoked() {
-        let mut access = Access::default();
-        access.apply(Change::CreateToken(token("t", 0)));
-        access.apply(Change::Enrol(member("w1", "k1", "t", 0)));
+        let mut access = AccessState::default();
+        access.apply(AccessChange::CreateToken(token("t", 0)));
+        access.apply(AccessChange::Enrol(member("w1", "k1", "t", 0)));
         let late = member("w1", "k1", "", 67 * DAY);
         assert_eq!(access.check_enrol(&late), Ok(()));
-        access.apply(Change::Enrol(late.clone()));
+        access.apply(AccessChange::Enrol(late.clone()));
         assert_eq!(access.members["worker/w1"].token, "t");
-        access.apply(Change::RevokeMember(access.members["worker/w1"].clone()));
+        access.apply(AccessChange::RevokeMember(access.members["worker/w1"].clone()));
         let error = access.check_enrol(&late).expect_err("revoked");
         assert!(error.code == ErrorCode::Denied && error.message.contains("revoked"), "{error}");
-        access.apply(Change::Enrol(late));
+        access.apply(AccessChange::Enrol(late));
         assert!(access.members["worker/w1"].revoked);
         // The revoked member's name is free for another machine with a token.
-        access.apply(Change::Enrol(member("w1", "k9", "t", 70 * DAY)));
+        access.apply(AccessChange::Enrol(member("w1", "k9", "t", 70 * DAY)));
         assert!(!access.members["worker/w1"].has_key("k1"), "the old machine is not taken for the new one");
         assert!(!access.members["worker/w1"].revoked && access.tokens["t"].used == 2);
         // After the grace period the member is forgotten.
-        access.apply(Change::Enrol(member("w2", "k3", "t", 300 * DAY)));
+        access.apply(AccessChange::Enrol(member("w2", "k3", "t", 300 * DAY)));
         assert!(!access.members.contains_key("worker/w1"));
     }
 

@@ -1,9 +1,9 @@
 //! Applies a command to the replicated state. Commands about something that no longer exists have no effect: they were
 //! decided before it was removed.
 
-use super::job::{EventDetail, Job, Pending};
+use super::job::{EventDetail, JobRecord, PendingJobChange};
 use super::{
-    Change, Command, ENDED_MAX, ENDED_PREVIEWS_MAX, JobState, Meta, Parts, Savepoint, SavepointState, Submitted,
+    PlanChange, MetaCommand, ENDED_MAX, ENDED_PREVIEWS_MAX, JobState, ClusterMetadata, SitePartsMode, SavepointRecord, SavepointState, SubmittedJob,
 };
 use ef_proto::failure::{FailureDetail, JobFailure};
 use ef_proto::features::Feature;
@@ -11,39 +11,39 @@ use ef_proto::ids::{Epoch, Incarnation, JobId};
 use ef_proto::plan::Plan;
 use std::collections::{BTreeMap, VecDeque};
 
-impl Meta {
-    pub fn apply(&mut self, command: Command) {
+impl ClusterMetadata {
+    pub fn apply(&mut self, command: MetaCommand) {
         match command {
-            Command::Submit(submitted) => self.submit(*submitted),
-            Command::Cordon { worker, cordoned } => {
+            MetaCommand::Submit(submitted) => self.submit(*submitted),
+            MetaCommand::Cordon { worker, cordoned } => {
                 if cordoned {
                     self.cordoned.insert(worker);
                 } else {
                     self.cordoned.remove(&worker);
                 }
             }
-            Command::Access(change) => self.access.apply(*change),
-            Command::TermsAbove(term) => {
+            MetaCommand::Access(change) => self.access.apply(*change),
+            MetaCommand::TermsAbove(term) => {
                 self.terms_above = self.terms_above.max(term);
                 // A cancelled part may have been restarted since the backup, so its data must be kept.
                 self.jobs.values_mut().for_each(|job| job.abandoned = false);
             }
-            Command::WorkerTiers(tiers) => self.worker_tiers = tiers,
-            Command::Site { name, site } => self.set_site(name, site),
-            Command::DeleteSite { name, at_ms } => self.delete_site(name, at_ms),
-            Command::CreateSavepoint { id, job, path, at_ms } => self.create_savepoint(id, job, path, at_ms),
-            Command::SavepointEpoch { id, epoch } => {
+            MetaCommand::WorkerTiers(tiers) => self.worker_tiers = tiers,
+            MetaCommand::Site { name, site } => self.set_site(name, site),
+            MetaCommand::DeleteSite { name, at_ms } => self.delete_site(name, at_ms),
+            MetaCommand::CreateSavepoint { id, job, path, at_ms } => self.create_savepoint(id, job, path, at_ms),
+            MetaCommand::SavepointEpoch { id, epoch } => {
                 if let Some(savepoint) = self.savepoints.get_mut(&id) {
                     savepoint.epoch = Some(epoch);
                 }
             }
-            Command::SavepointDone { id, at_ms, bytes } => {
+            MetaCommand::SavepointDone { id, at_ms, bytes } => {
                 self.end_savepoint(&id, at_ms, SavepointState::Completed, bytes, String::new());
             }
-            Command::SavepointFailed { id, at_ms, reason } => {
+            MetaCommand::SavepointFailed { id, at_ms, reason } => {
                 self.end_savepoint(&id, at_ms, SavepointState::Failed, 0, reason);
             }
-            Command::SavepointDisposed { id, at_ms } => {
+            MetaCommand::SavepointDisposed { id, at_ms } => {
                 if let Some(savepoint) = self.savepoints.remove(&id) {
                     // Only a completed savepoint releases the site parts. Otherwise another job may still resume from
                     // the last checkpoint.
@@ -55,7 +55,7 @@ impl Meta {
                     self.event(&savepoint.job, at_ms, "SAVEPOINT", format!("savepoint {id} is disposed of"));
                 }
             }
-            Command::Deploy { job, at_ms, regions, restore } => {
+            MetaCommand::Deploy { job, at_ms, regions, restore } => {
                 let Some(job) = self.running(&job) else { return };
                 let numbers: Vec<String> = regions.keys().map(u32::to_string).collect();
                 for (region, deployed) in regions {
@@ -69,10 +69,10 @@ impl Meta {
                     set(job, at_ms, JobState::Deploying, String::new());
                 }
             }
-            Command::Note { job, at_ms, kind, message } => self.event(&job, at_ms, &kind, message),
-            Command::Relocate { job, at_ms, state } => self.relocate(&job, at_ms, state),
-            Command::State { job, at_ms, state, reason, detail } => self.set_state(&job, at_ms, state, reason, detail),
-            Command::Restart { job, at_ms, regions, cause, detail, delay_ms, back } => {
+            MetaCommand::Note { job, at_ms, kind, message } => self.event(&job, at_ms, &kind, message),
+            MetaCommand::Relocate { job, at_ms, state } => self.relocate(&job, at_ms, state),
+            MetaCommand::State { job, at_ms, state, reason, detail } => self.set_state(&job, at_ms, state, reason, detail),
+            MetaCommand::Restart { job, at_ms, regions, cause, detail, delay_ms, back } => {
                 let Some(job) = self.running(&job) else { return };
                 for region in &regions {
                     job.regions.remove(region);
@@ -96,12 +96,12 @@ impl Meta {
                     job.go_back(at_ms, &cause);
                 }
             }
-            Command::Reserve { job, upto } => {
+            MetaCommand::Reserve { job, upto } => {
                 if let Some(job) = self.jobs.get_mut(&job) {
                     job.reserved = job.reserved.max(upto);
                 }
             }
-            Command::Complete { job, at_ms, checkpoint } => {
+            MetaCommand::Complete { job, at_ms, checkpoint } => {
                 // Ignore this if the job has ended meanwhile: its files may already be deleted.
                 let Some(job) = self.running(&job) else { return };
                 let message = format!("checkpoint {} is complete: {} bytes", checkpoint.epoch, checkpoint.bytes);
@@ -115,22 +115,22 @@ impl Meta {
                     job.end_inheritance();
                 }
                 job.checkpoints.push(checkpoint);
-                if job.parts == Parts::Claimed && !job.awaits_sites() {
+                if job.parts == SitePartsMode::Claimed && !job.awaits_sites() {
                     job.event(at_ms, "SITE", "it has the parts at the sites from now on");
                     let line = job.part.as_ref().map(|part| part.job.clone());
                     line.iter().for_each(|line| self.release(line));
                 }
             }
-            Command::Assign { job, at_ms, assigned } => {
+            MetaCommand::Assign { job, at_ms, assigned } => {
                 let Some(job) = self.running(&job).filter(|_| Feature::Learning.is_built()) else { return };
                 job.assign(at_ms, assigned);
             }
-            Command::Retire { job, epochs } => {
+            MetaCommand::Retire { job, epochs } => {
                 if let Some(job) = self.jobs.get_mut(&job) {
                     job.checkpoints.retain(|record| !epochs.contains(&record.epoch));
                 }
             }
-            Command::Stop { job, at_ms, stopping, path } => {
+            MetaCommand::Stop { job, at_ms, stopping, path } => {
                 if let (Some(id), Some(path)) = (&stopping.savepoint, path) {
                     self.create_savepoint(id.clone(), job.clone(), path, at_ms);
                 }
@@ -145,39 +145,39 @@ impl Meta {
                 job.give_up(at_ms, "the job is to stop");
                 set(job, at_ms, JobState::Stopping, "takes its last checkpoint".into());
             }
-            Command::Cancel { job, at_ms } => {
-                let held = self.jobs.get(&job).filter(|job| job.state.has_ended() && job.parts == Parts::Held);
+            MetaCommand::Cancel { job, at_ms } => {
+                let held = self.jobs.get(&job).filter(|job| job.state.has_ended() && job.parts == SitePartsMode::Held);
                 if let Some(line) = held.and_then(|job| job.part.as_ref()).map(|part| part.job.clone()) {
                     self.release(&line);
                     return self.event(&job, at_ms, "SITE", "sites delete their parts of it".into());
                 }
                 self.set_state(&job, at_ms, JobState::Cancelled, "cancelled".into(), None);
             }
-            Command::Rescale { job, at_ms, plan, parallelism, overrides, text, regions, message } => {
+            MetaCommand::Rescale { job, at_ms, plan, parallelism, overrides, text, regions, message } => {
                 let Some(job) = self.running(&job) else { return };
-                let change = Change { plan, parallelism, overrides, text: text.map(|text| *text) };
-                job.pend(at_ms, Pending { regions, rescale: Some(change), message });
+                let change = PlanChange { plan, parallelism, overrides, text: text.map(|text| *text) };
+                job.pend(at_ms, PendingJobChange { regions, rescale: Some(change), message });
             }
-            Command::Move { job, at_ms, regions, reason } => {
+            MetaCommand::Move { job, at_ms, regions, reason } => {
                 let Some(job) = self.running(&job) else { return };
-                job.pend(at_ms, Pending { regions, rescale: None, message: reason });
+                job.pend(at_ms, PendingJobChange { regions, rescale: None, message: reason });
             }
-            Command::Hold { job, at_ms, regions } => {
+            MetaCommand::Hold { job, at_ms, regions } => {
                 let Some(job) = self.running(&job) else { return };
-                job.parts = Parts::Held;
+                job.parts = SitePartsMode::Held;
                 let message = "stopped with the parent's job, which has a savepoint".into();
-                job.pend(at_ms, Pending { regions, rescale: None, message });
+                job.pend(at_ms, PendingJobChange { regions, rescale: None, message });
             }
-            Command::Resume { job, at_ms } => {
+            MetaCommand::Resume { job, at_ms } => {
                 let Some(job) = self.running(&job) else { return };
-                job.parts = Parts::Follow;
+                job.parts = SitePartsMode::Follow;
                 job.event(at_ms, "STATE", "resumes with the parent's job");
             }
-            Command::GiveUp { job, at_ms, reason } => {
+            MetaCommand::GiveUp { job, at_ms, reason } => {
                 let Some(job) = self.running(&job) else { return };
                 job.give_up(at_ms, &reason);
             }
-            Command::Proceed { job, at_ms, epoch } => {
+            MetaCommand::Proceed { job, at_ms, epoch } => {
                 let Some(job) = self.running(&job) else { return };
                 job.proceed(at_ms, epoch);
                 if job.is_held() {
@@ -192,8 +192,8 @@ impl Meta {
         }
     }
 
-    fn submit(&mut self, submitted: Submitted) {
-        let Submitted { job: id, at_ms, name, sql, vars, models, parallelism, plan, state, restore, part } = submitted;
+    fn submit(&mut self, submitted: SubmittedJob) {
+        let SubmittedJob { job: id, at_ms, name, sql, vars, models, parallelism, plan, state, restore, part } = submitted;
         let inherited = part.as_ref().filter(|part| part.is_inherited(&id));
         let (incarnation, reserved, revision) = match (self.jobs.get(&id), inherited) {
             (Some(job), _) if !job.state.has_ended() => return,
@@ -207,7 +207,7 @@ impl Meta {
             },
             (None, None) => (Incarnation(0), Epoch(0), 1),
         };
-        let parts = if inherited.is_some() { Parts::Claimed } else { Parts::Follow };
+        let parts = if inherited.is_some() { SitePartsMode::Claimed } else { SitePartsMode::Follow };
         let (restored_from, checkpoints) = match (restore, self.jobs.get(&id)) {
             (Some((from, record)), _) => (from, vec![record]),
             // A parent's part that has read all its inputs keeps its checkpoints, so that a new revision does not read
@@ -215,7 +215,7 @@ impl Meta {
             (None, Some(job)) if job.state == JobState::Finished => (String::new(), job.checkpoints.clone()),
             (None, _) => (String::new(), Vec::new()),
         };
-        let mut job = Job {
+        let mut job = JobRecord {
             id: id.clone(),
             name,
             sql,
@@ -254,7 +254,7 @@ impl Meta {
         let from = if job.restored_from.is_empty() { String::new() } else { format!(" from {}", job.restored_from) };
         job.event(at_ms, "STATE", format!("submitted{from}"));
         // A job without operators here completes no checkpoint, so it takes over the site parts immediately.
-        let takes_over = job.parts == Parts::Claimed && Plan::decode(&job.plan).is_ok_and(|p| p.operators.is_empty());
+        let takes_over = job.parts == SitePartsMode::Claimed && Plan::decode(&job.plan).is_ok_and(|p| p.operators.is_empty());
         let line = job.part.as_ref().filter(|_| takes_over).map(|part| part.job.clone());
         self.jobs.insert(id, job);
         line.iter().for_each(|line| self.release(line));
@@ -262,7 +262,7 @@ impl Meta {
     }
 
     fn forget_old_jobs(&mut self) {
-        let is_over = |job: &&Job| job.state.has_ended() && job.parts != Parts::Held;
+        let is_over = |job: &&JobRecord| job.state.has_ended() && job.parts != SitePartsMode::Held;
         // Previews have their own limit, so that they do not displace jobs.
         for (is_preview, kept) in [(false, ENDED_MAX), (true, ENDED_PREVIEWS_MAX)] {
             let ended = self.jobs.values().filter(is_over).filter(|job| job.id.is_preview() == is_preview);
@@ -275,7 +275,7 @@ impl Meta {
     }
 
     /// Returns the job unless it has ended.
-    fn running(&mut self, job: &JobId) -> Option<&mut Job> {
+    fn running(&mut self, job: &JobId) -> Option<&mut JobRecord> {
         self.jobs.get_mut(job).filter(|job| !job.state.has_ended())
     }
 
@@ -302,9 +302,9 @@ impl Meta {
             job.abandoned = state == JobState::Cancelled && !is_saved;
             let is_continued = state == JobState::Finished && job.stopping.is_some() && !job.awaits_sites();
             // A successor may also continue a failed job, from its last checkpoint.
-            let has_failed = state == JobState::Failed && job.parts == Parts::Follow && job.newest().is_some();
+            let has_failed = state == JobState::Failed && job.parts == SitePartsMode::Follow && job.newest().is_some();
             let holds = (is_continued || has_failed) && job.part.is_some() && job.above().is_none();
-            job.parts = if holds { Parts::Held } else { Parts::Follow };
+            job.parts = if holds { SitePartsMode::Held } else { SitePartsMode::Follow };
             if holds && has_failed {
                 let kept = "sites keep what they have of it, for a job that starts from its last checkpoint; to delete it, cancel the job";
                 job.event(at_ms, "SITE", kept);
@@ -336,7 +336,7 @@ impl Meta {
     fn create_savepoint(&mut self, id: String, job: JobId, path: String, at_ms: u64) {
         let Some(of) = self.jobs.get_mut(&job) else { return };
         of.event(at_ms, "SAVEPOINT", format!("savepoint {id} is taken"));
-        let savepoint = Savepoint {
+        let savepoint = SavepointRecord {
             id: id.clone(),
             job_name: of.name.clone(),
             job,
@@ -366,7 +366,7 @@ impl Meta {
     }
 }
 
-fn set(job: &mut Job, at_ms: u64, state: JobState, reason: String) {
+fn set(job: &mut JobRecord, at_ms: u64, state: JobState, reason: String) {
     if job.state != state || job.reason != reason {
         let why = if reason.is_empty() { String::new() } else { format!(": {reason}") };
         job.event(at_ms, "STATE", format!("{}{why}", state.name()));

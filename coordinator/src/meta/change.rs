@@ -2,8 +2,8 @@
 //! checkpoint as `pending`. Until a new revision has completed its own checkpoint, the job keeps the previous one and
 //! can roll back to it.
 
-use super::job::{Job, Pending};
-use super::{Part, hex};
+use super::job::{JobRecord, PendingJobChange};
+use super::{TierSplit, hex};
 use ef_proto::ids::{Epoch, OperatorId};
 use ef_proto::plan::Plan;
 use serde::{Deserialize, Serialize};
@@ -11,18 +11,18 @@ use std::collections::BTreeMap;
 use std::mem::replace;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Change {
+pub struct PlanChange {
     #[serde(with = "hex")]
     pub plan: Vec<u8>,
     pub parallelism: Option<u32>,
     pub overrides: BTreeMap<OperatorId, u32>,
     /// The new revision. None if the SQL is unchanged.
     #[serde(default)]
-    pub text: Option<Text>,
+    pub text: Option<JobRevision>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Text {
+pub struct JobRevision {
     /// The revision number, counted over all SQL that the job was given. The first is 1.
     pub revision: u32,
     pub sql: String,
@@ -32,19 +32,19 @@ pub struct Text {
     #[serde(default)]
     pub lets_state_go: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub part: Option<Part>,
+    pub part: Option<TierSplit>,
 }
 
 /// The revision and progress of the latest replacement of a job's SQL.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Replacement {
+pub struct ReplacementStatus {
     pub revision: u32,
-    pub stage: Stage,
+    pub stage: ReplacementStage,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Stage {
+pub enum ReplacementStage {
     /// The revision waits for the checkpoint that it starts from.
     Waiting,
     /// The revision is on trial until it has completed a checkpoint.
@@ -54,42 +54,42 @@ pub enum Stage {
     GivenUp(String),
 }
 
-impl Stage {
+impl ReplacementStage {
     pub fn name(&self) -> &'static str {
         match self {
-            Stage::Waiting => "WAITING",
-            Stage::Starting => "STARTING",
-            Stage::Running => "RUNNING",
-            Stage::GivenUp(_) => "GIVEN_UP",
+            ReplacementStage::Waiting => "WAITING",
+            ReplacementStage::Starting => "STARTING",
+            ReplacementStage::Running => "RUNNING",
+            ReplacementStage::GivenUp(_) => "GIVEN_UP",
         }
     }
 }
 
-impl Pending {
+impl PendingJobChange {
     /// The new revision that will replace the job's current one, if any.
-    pub fn text(&self) -> Option<&Text> {
+    pub fn text(&self) -> Option<&JobRevision> {
         self.rescale.as_ref()?.text.as_ref()
     }
 
     fn kind(&self) -> &'static str {
         match &self.rescale {
-            Some(Change { text: Some(_), .. }) => "REPLACE",
+            Some(PlanChange { text: Some(_), .. }) => "REPLACE",
             Some(_) => "RESCALE",
             None => "MOVE",
         }
     }
 }
 
-impl Job {
+impl JobRecord {
     pub fn next_revision(&self) -> u32 {
         self.replacement.as_ref().map_or(0, |last| last.revision).max(self.revision) + 1
     }
 
     /// Adds a pending change, merged with any that is already pending: a job can be rescaled and moved at once. The
     /// later plan wins. A stopping job aborts all pending changes immediately.
-    pub fn pend(&mut self, at_ms: u64, more: Pending) {
+    pub fn pend(&mut self, at_ms: u64, more: PendingJobChange) {
         if let Some(text) = more.text() {
-            self.replacement = Some(Replacement { revision: text.revision, stage: Stage::Waiting });
+            self.replacement = Some(ReplacementStatus { revision: text.revision, stage: ReplacementStage::Waiting });
         }
         self.event(at_ms, more.kind(), format!("{}; after the next checkpoint", more.message));
         if let Some(pending) = &mut self.pending {
@@ -111,7 +111,7 @@ impl Job {
         let Some(pending) = self.pending.take() else { return };
         self.event(at_ms, pending.kind(), format!("aborted: {}: {reason}", pending.message));
         if let Some(text) = pending.text() {
-            self.settle(text.revision, Stage::GivenUp(reason.into()));
+            self.settle(text.revision, ReplacementStage::GivenUp(reason.into()));
         }
     }
 
@@ -128,11 +128,11 @@ impl Job {
             self.cause.clear(); // the cause belonged to the previous revision
             // Keep an existing rollback target: a revision that was itself on trial is skipped.
             self.before.get_or_insert_with(|| Box::new(before));
-            self.settle(revision, Stage::Starting);
+            self.settle(revision, ReplacementStage::Starting);
             // A plan without operators takes no checkpoint that could end the trial.
             if Plan::decode(&self.plan).is_ok_and(|plan| plan.operators.is_empty()) {
                 self.before = None;
-                self.settle(revision, Stage::Running);
+                self.settle(revision, ReplacementStage::Running);
             }
         }
     }
@@ -142,7 +142,7 @@ impl Job {
         if self.before.take().is_some() {
             let revision = self.revision;
             self.event(at_ms, "REPLACE", format!("revision {revision} runs: checkpoint {epoch} is its first"));
-            self.settle(revision, Stage::Running);
+            self.settle(revision, ReplacementStage::Running);
             self.end_inheritance();
         }
     }
@@ -173,27 +173,27 @@ impl Job {
             "REPLACE",
             format!("revision {failed} has failed before its first checkpoint: {cause}; {now}, {from}"),
         );
-        self.settle(failed, Stage::GivenUp(cause.into()));
+        self.settle(failed, ReplacementStage::GivenUp(cause.into()));
     }
 
     /// Aborts any pending change and any trial when the job ends.
     pub fn end_changes(&mut self, at_ms: u64, reason: &str) {
         self.give_up(at_ms, reason);
         if self.before.take().is_some() {
-            self.settle(self.revision, Stage::GivenUp(reason.into()));
+            self.settle(self.revision, ReplacementStage::GivenUp(reason.into()));
         }
     }
 
-    fn settle(&mut self, revision: u32, stage: Stage) {
+    fn settle(&mut self, revision: u32, stage: ReplacementStage) {
         if let Some(last) = self.replacement.as_mut().filter(|last| last.revision == revision) {
             last.stage = stage;
         }
     }
 
     /// Applies a change and returns the previous plan and revision.
-    fn change(&mut self, to: Change) -> Change {
+    fn change(&mut self, to: PlanChange) -> PlanChange {
         let text = to.text.unwrap_or_else(|| self.text());
-        let before = Text {
+        let before = JobRevision {
             revision: replace(&mut self.revision, text.revision),
             sql: replace(&mut self.sql, text.sql),
             vars: replace(&mut self.vars, text.vars),
@@ -201,7 +201,7 @@ impl Job {
             lets_state_go: true,
             part: replace(&mut self.part, text.part),
         };
-        Change {
+        PlanChange {
             plan: replace(&mut self.plan, to.plan),
             parallelism: replace(&mut self.parallelism, to.parallelism),
             overrides: replace(&mut self.overrides, to.overrides),
@@ -209,9 +209,9 @@ impl Job {
         }
     }
 
-    pub fn text(&self) -> Text {
+    pub fn text(&self) -> JobRevision {
         let (sql, vars, models) = (self.sql.clone(), self.vars.clone(), self.models.clone());
-        Text { revision: self.revision, sql, vars, models, lets_state_go: false, part: self.part.clone() }
+        JobRevision { revision: self.revision, sql, vars, models, lets_state_go: false, part: self.part.clone() }
     }
 }
 

@@ -1,9 +1,9 @@
 //! The replicated decisions. Each carries everything needed to apply it, including timestamps.
 
 use super::access;
-use super::change::Text;
-use super::job::{CheckpointRecord, Deployed, Stopping};
-use super::{Assigned, JobState, Part, Site, hex};
+use super::change::JobRevision;
+use super::job::{CheckpointRecord, DeployedRegion, StopParameters};
+use super::{ModelAssignmentChange, JobState, TierSplit, SiteRecord, hex};
 use ef_proto::failure::{FailureDetail, JobFailure};
 use ef_proto::ids::{Epoch, JobId, OperatorId, WorkerId};
 use ef_proto::placement::Tier;
@@ -12,13 +12,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Command {
-    Submit(Box<Submitted>),
+pub enum MetaCommand {
+    Submit(Box<SubmittedJob>),
     /// Deploys regions of a job with this placement, from checkpoint `restore` (None: with empty state).
     Deploy {
         job: JobId,
         at_ms: u64,
-        regions: BTreeMap<u32, Deployed>,
+        regions: BTreeMap<u32, DeployedRegion>,
         restore: Option<Epoch>,
     },
     /// The job has entered this state, for the given reason.
@@ -73,7 +73,7 @@ pub enum Command {
     Assign {
         job: JobId,
         at_ms: u64,
-        assigned: Assigned,
+        assigned: ModelAssignmentChange,
     },
     /// These checkpoints are no longer retained.
     Retire {
@@ -84,7 +84,7 @@ pub enum Command {
     Stop {
         job: JobId,
         at_ms: u64,
-        stopping: Stopping,
+        stopping: StopParameters,
         #[serde(default)]
         path: Option<String>,
     },
@@ -101,7 +101,7 @@ pub enum Command {
         parallelism: Option<u32>,
         overrides: BTreeMap<OperatorId, u32>,
         #[serde(default)]
-        text: Option<Box<Text>>,
+        text: Option<Box<JobRevision>>,
         regions: Vec<u32>,
         message: String,
     },
@@ -164,7 +164,7 @@ pub enum Command {
         worker: WorkerId,
         cordoned: bool,
     },
-    Access(Box<access::Change>),
+    Access(Box<access::AccessChange>),
     /// Raises the term sent to workers past this one, which workers remember but a log restored from a backup does not.
     TermsAbove(u64),
     /// Only in logs of older versions: the lower tiers in which this coordinator has workers.
@@ -172,7 +172,7 @@ pub enum Command {
     /// Stores the current record of a site.
     Site {
         name: String,
-        site: Site,
+        site: SiteRecord,
     },
     /// Deletes a site that will not reconnect.
     DeleteSite {
@@ -183,7 +183,7 @@ pub enum Command {
 
 /// A submitted job, after planning and validation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Submitted {
+pub struct SubmittedJob {
     pub job: JobId,
     pub at_ms: u64,
     pub name: String,
@@ -200,12 +200,12 @@ pub struct Submitted {
     pub restore: Option<(String, CheckpointRecord)>,
     /// How the job is split across tiers. None if it is not split.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub part: Option<Part>,
+    pub part: Option<TierSplit>,
 }
 
-impl Command {
+impl MetaCommand {
     /// Moves a job to `Failed` or `Restarting`.
-    pub fn failure(job: &JobId, at_ms: u64, state: JobState, failure: JobFailure) -> Command {
-        Command::State { job: job.clone(), at_ms, state, reason: failure.message, detail: Some(failure.detail) }
+    pub fn failure(job: &JobId, at_ms: u64, state: JobState, failure: JobFailure) -> MetaCommand {
+        MetaCommand::State { job: job.clone(), at_ms, state, reason: failure.message, detail: Some(failure.detail) }
     }
 }

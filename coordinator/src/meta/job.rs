@@ -1,7 +1,7 @@
 //! The replicated record of one job.
 
-use super::change::{Change, Replacement};
-use super::{Part, Parts, Scoring, hex};
+use super::change::{PlanChange, ReplacementStatus};
+use super::{TierSplit, SitePartsMode, JobModelVersions, hex};
 use ef_proto::error::ErrorKind;
 use ef_proto::failure::{FailureDetail, JobFailure};
 use ef_proto::ids::{Epoch, Incarnation, JobId, OperatorId, SubtaskId, WorkerId};
@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, VecDeque};
 pub const EVENTS_MAX: usize = 200;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Job {
+pub struct JobRecord {
     pub id: JobId,
     pub name: String,
     pub sql: String,
@@ -34,7 +34,7 @@ pub struct Job {
     pub submitted_at_ms: u64,
     pub since_ms: u64,
     /// The placement of each deployed region, by region number.
-    pub regions: BTreeMap<u32, Deployed>,
+    pub regions: BTreeMap<u32, DeployedRegion>,
     /// The last incarnation that was assigned.
     pub incarnation: Incarnation,
     /// Epochs up to this one may have been used.
@@ -50,41 +50,41 @@ pub struct Job {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause_kind: Option<ErrorKind>,
     #[serde(default)]
-    pub stopping: Option<Stopping>,
+    pub stopping: Option<StopParameters>,
     #[serde(default)]
-    pub pending: Option<Pending>,
+    pub pending: Option<PendingJobChange>,
     /// The current revision number of the job's SQL.
     #[serde(default = "first")]
     pub revision: u32,
     /// The status of the latest replacement of the job's SQL.
     #[serde(default)]
-    pub replacement: Option<Replacement>,
+    pub replacement: Option<ReplacementStatus>,
     /// The plan and revision to roll back to if the job fails before its new revision completes a checkpoint.
     #[serde(default)]
-    pub before: Option<Box<Change>>,
+    pub before: Option<Box<PlanChange>>,
     #[serde(default)]
     pub restored_from: String,
     /// How the job is split across tiers. None if it is not split.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub part: Option<Part>,
-    #[serde(default, skip_serializing_if = "Parts::follow")]
-    pub parts: Parts,
+    pub part: Option<TierSplit>,
+    #[serde(default, skip_serializing_if = "SitePartsMode::follow")]
+    pub parts: SitePartsMode,
     /// The rows lost at sites that have since been deleted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deleted_losses: Option<Losses>,
     /// The job was cancelled without a savepoint, so the data that workers store for it will never be used.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub abandoned: bool,
-    #[serde(default, skip_serializing_if = "Scoring::is_unused")]
-    pub scoring: Scoring,
-    pub events: VecDeque<JobEvent>,
+    #[serde(default, skip_serializing_if = "JobModelVersions::is_unused")]
+    pub scoring: JobModelVersions,
+    pub events: VecDeque<JobEventRecord>,
     /// The sequence number of the last event.
     pub sequence: u64,
 }
 
 /// The placement of a deployed region on workers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Deployed {
+pub struct DeployedRegion {
     pub incarnation: Incarnation,
     /// The worker of each subtask, keyed by the subtask of the task's head operator.
     #[serde(with = "placed")]
@@ -109,7 +109,7 @@ pub struct CheckpointRecord {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Stopping {
+pub struct StopParameters {
     pub drain: bool,
     /// The savepoint that is copied from the job's last checkpoint.
     pub savepoint: Option<String>,
@@ -123,16 +123,16 @@ pub struct Stopping {
 
 /// A job change that takes effect after the next checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pending {
+pub struct PendingJobChange {
     /// The regions to redeploy.
     pub regions: Vec<u32>,
     /// The new plan, possibly with a new revision. None if the regions keep their plan.
-    pub rescale: Option<Change>,
+    pub rescale: Option<PlanChange>,
     pub message: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct JobEvent {
+pub struct JobEventRecord {
     pub sequence: u64,
     pub at_ms: u64,
     pub kind: String,
@@ -151,7 +151,7 @@ pub enum EventDetail {
     Deployed { epoch: u64 },
 }
 
-impl JobEvent {
+impl JobEventRecord {
     /// The event's detail. That of an event of release 0.1.0 is parsed from its message.
     pub fn detail(&self) -> Option<EventDetail> {
         let failed = |message: &str, is_final| {
@@ -178,7 +178,7 @@ fn first() -> u32 {
     1
 }
 
-impl Job {
+impl JobRecord {
     /// The checkpoint that a restart restores.
     pub fn newest(&self) -> Option<&CheckpointRecord> {
         self.checkpoints.last()
@@ -195,7 +195,7 @@ impl Job {
             self.events.pop_front();
         }
         let (sequence, kind, message) = (self.sequence, kind.to_string(), message.into());
-        self.events.push_back(JobEvent { sequence, at_ms, kind, message, detail: None });
+        self.events.push_back(JobEventRecord { sequence, at_ms, kind, message, detail: None });
     }
 
     /// Attaches `detail` to the newest event.

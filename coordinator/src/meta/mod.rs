@@ -1,6 +1,6 @@
 //! The cluster's durable state: jobs, their placement and completed checkpoints, savepoints, cordoned workers, and sites.
 //!
-//! It is changed only by [`Command`]s, which are replicated first. `apply` merely records earlier decisions, so a
+//! It is changed only by [`MetaCommand`]s, which are replicated first. `apply` merely records earlier decisions, so a
 //! replay gives the same state. No clock, no randomness, no I/O. It is stored as JSON, so that any tool can read it
 //! during an incident; every new field needs a default.
 
@@ -15,12 +15,12 @@ mod sites;
 #[cfg(test)]
 mod tests;
 
-pub use change::{Change, Replacement, Stage, Text};
-pub use command::{Command, Submitted};
+pub use change::{PlanChange, ReplacementStatus, ReplacementStage, JobRevision};
+pub use command::{MetaCommand, SubmittedJob};
 pub use ef_proto::job_state::JobState;
-pub use job::{CheckpointRecord, Deployed, EventDetail, Job, JobEvent, Pending, Stopping};
-pub use scoring::{Assigned, Scoring};
-pub use sites::{Below, Part, Parts, Site, everywhere};
+pub use job::{CheckpointRecord, DeployedRegion, EventDetail, JobRecord, JobEventRecord, PendingJobChange, StopParameters};
+pub use scoring::{ModelAssignmentChange, JobModelVersions};
+pub use sites::{DescendantSite, TierSplit, SitePartsMode, SiteRecord, everywhere};
 
 use ef_proto::error::Error;
 use ef_proto::ids::{Epoch, JobId, WorkerId};
@@ -33,15 +33,15 @@ pub const ENDED_MAX: usize = 200;
 const ENDED_PREVIEWS_MAX: usize = 8;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Meta {
-    pub jobs: BTreeMap<JobId, Job>,
-    pub savepoints: BTreeMap<String, Savepoint>,
+pub struct ClusterMetadata {
+    pub jobs: BTreeMap<JobId, JobRecord>,
+    pub savepoints: BTreeMap<String, SavepointRecord>,
     /// Workers that accept no new tasks.
     #[serde(default)]
     pub cordoned: BTreeSet<WorkerId>,
     /// The child coordinators, by site name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub sites: BTreeMap<String, Site>,
+    pub sites: BTreeMap<String, SiteRecord>,
     /// Sites that users have deleted and that have not reconnected since. No job waits for them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub deleted_sites: BTreeSet<String>,
@@ -54,11 +54,11 @@ pub struct Meta {
     /// The offset added to the log's term in commands to workers.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub terms_above: u64,
-    #[serde(default, skip_serializing_if = "access::Access::is_empty")]
-    pub access: access::Access,
+    #[serde(default, skip_serializing_if = "access::AccessState::is_empty")]
+    pub access: access::AccessState,
     /// The head of the audit log's hash chain.
     #[serde(default)]
-    pub audit: crate::audit::Head,
+    pub audit: crate::audit::AuditChainHead,
 }
 
 fn is_zero(number: &u64) -> bool {
@@ -66,7 +66,7 @@ fn is_zero(number: &u64) -> bool {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Savepoint {
+pub struct SavepointRecord {
     pub id: String,
     pub job: JobId,
     pub job_name: String,
@@ -106,12 +106,12 @@ impl SavepointState {
     }
 }
 
-impl Meta {
+impl ClusterMetadata {
     pub fn encode(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("maps with string keys, numbers and strings")
     }
 
-    pub fn decode(bytes: &[u8]) -> Result<Meta, Error> {
+    pub fn decode(bytes: &[u8]) -> Result<ClusterMetadata, Error> {
         serde_json::from_slice(bytes)
             .map_err(|e| Error::corrupt(format!("the coordinator's state cannot be decoded: {e}")))
     }
@@ -126,7 +126,7 @@ impl Meta {
 
     /// Whether another job can resume where this one ended: from its savepoint, or from the savepoint that it started from.
     pub fn is_saved(&self, job: &JobId) -> bool {
-        let is_unused = |job: &Job| job.completed == 0 && !job.restored_from.is_empty();
+        let is_unused = |job: &JobRecord| job.completed == 0 && !job.restored_from.is_empty();
         self.has_savepoint(job) || self.jobs.get(job).is_some_and(is_unused)
     }
 
@@ -138,7 +138,7 @@ impl Meta {
 
     /// Checkpoints of a job that a savepoint is being copied from.
     pub fn copied_from(&self, job: &JobId) -> impl Iterator<Item = Epoch> {
-        let copying = |savepoint: &&Savepoint| savepoint.job == *job && savepoint.state == SavepointState::InProgress;
+        let copying = |savepoint: &&SavepointRecord| savepoint.job == *job && savepoint.state == SavepointState::InProgress;
         self.savepoints.values().filter(copying).filter_map(|savepoint| savepoint.epoch)
     }
 }

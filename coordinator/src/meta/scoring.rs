@@ -1,12 +1,12 @@
 //! The model versions that a job currently uses, and those that it will switch to.
 
-use super::Job;
+use super::JobRecord;
 use ef_proto::ids::Epoch;
 use ef_proto::model::ModelAssignment;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Scoring {
+pub struct JobModelVersions {
     /// The model versions used for the rows after the latest checkpoint.
     pub current: ModelAssignment,
     /// The checkpoint after which `current` applies. 0 means since the start of the job's revision.
@@ -19,7 +19,7 @@ pub struct Scoring {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Assigned {
+pub enum ModelAssignmentChange {
     /// Sets the initial versions, before the first deployment of a revision with different model references.
     Start(ModelAssignment),
     Next(ModelAssignment),
@@ -27,26 +27,26 @@ pub enum Assigned {
     Drop(String),
 }
 
-impl Scoring {
+impl JobModelVersions {
     pub fn is_unused(&self) -> bool {
         self.generation == 0
     }
 }
 
-impl Job {
-    pub(super) fn assign(&mut self, at_ms: u64, assigned: Assigned) {
+impl JobRecord {
+    pub(super) fn assign(&mut self, at_ms: u64, assigned: ModelAssignmentChange) {
         let scoring = &mut self.scoring;
         let message = match assigned {
-            Assigned::Start(current) => {
+            ModelAssignmentChange::Start(current) => {
                 let generation = scoring.generation.max(current.generation);
-                *scoring = Scoring { current, since: Epoch(0), next: None, generation };
+                *scoring = JobModelVersions { current, since: Epoch(0), next: None, generation };
                 (!scoring.current.is_empty()).then(|| format!("starts with: {}", scoring.current))
             }
-            Assigned::Next(next) => {
+            ModelAssignmentChange::Next(next) => {
                 (scoring.generation, scoring.next) = (next.generation, Some(next));
                 None
             }
-            Assigned::Drop(reason) => {
+            ModelAssignmentChange::Drop(reason) => {
                 scoring.next.take().map(|next| format!("generation {} is not used: {reason}", next.generation))
             }
         };

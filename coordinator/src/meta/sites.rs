@@ -1,7 +1,7 @@
 //! This coordinator's child sites, and which of them run parts of a job. No I/O.
 
 use super::access::member_id;
-use super::{Job, Meta, Text};
+use super::{JobRecord, ClusterMetadata, JobRevision};
 use ef_proto::ids::{JobId, OperatorId};
 use ef_proto::placement::{PlacementConstraint, Tier, is_within};
 use ef_proto::wire::generated::control::{SiteJob, SiteRevision, SiteWanted};
@@ -14,7 +14,7 @@ const FORGOTTEN_MAX: usize = 10_000;
 
 /// A child coordinator (site), as it last described itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Site {
+pub struct SiteRecord {
     pub tier: Tier,
     pub labels: BTreeMap<String, String>,
     pub version: String,
@@ -37,19 +37,19 @@ pub struct Site {
     pub free_bytes: u64,
     /// All known descendants of the site, at any depth.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub sites: BTreeMap<String, Below>,
+    pub sites: BTreeMap<String, DescendantSite>,
 }
 
 /// A site that is connected through another site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Below {
+pub struct DescendantSite {
     pub tier: Tier,
     pub labels: BTreeMap<String, String>,
 }
 
 /// How a job is split across tiers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Part {
+pub struct TierSplit {
     /// The job's id at the coordinator that it was submitted to. Jobs that start from its savepoint and take over its
     /// site parts keep this id, so their rows continue in the same streams.
     pub job: JobId,
@@ -82,7 +82,7 @@ pub struct Part {
 /// How a job's parts at sites relate to the job's lifecycle.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Parts {
+pub enum SitePartsMode {
     /// The parts run and end with the job.
     #[default]
     Follow,
@@ -94,13 +94,13 @@ pub enum Parts {
     Claimed,
 }
 
-impl Parts {
+impl SitePartsMode {
     pub(super) fn follow(&self) -> bool {
-        *self == Parts::Follow
+        *self == SitePartsMode::Follow
     }
 }
 
-impl Part {
+impl TierSplit {
     /// Whether the local job `id` is this site's part of a parent's job.
     fn is_from_above(&self, id: &JobId) -> bool {
         id.0.strip_prefix(&self.job.0).is_some_and(|rest| rest.starts_with('.'))
@@ -112,7 +112,7 @@ impl Part {
     }
 
     /// Whether a site runs a part of the job, or may have descendants that do.
-    pub fn concerns(&self, name: &str, site: &Site) -> bool {
+    pub fn concerns(&self, name: &str, site: &SiteRecord) -> bool {
         reach(&self.places, name, site.tier, &site.labels)
     }
 
@@ -128,15 +128,15 @@ impl Part {
     }
 }
 
-impl Job {
+impl JobRecord {
     /// The revision that sites should run. They get a new revision only after its first checkpoint here.
-    pub fn settled(&self) -> Text {
+    pub fn settled(&self) -> JobRevision {
         let before = self.before.as_ref().and_then(|before| before.text.clone());
         before.unwrap_or_else(|| self.text())
     }
 
     /// The revision number that sites should run, and its split across tiers.
-    fn divided(&self) -> Option<(u32, &Part)> {
+    fn divided(&self) -> Option<(u32, &TierSplit)> {
         let (revision, part) = match self.before.as_ref().and_then(|before| before.text.as_ref()) {
             Some(text) => (text.revision, &text.part),
             None => (self.revision, &self.part),
@@ -145,11 +145,11 @@ impl Job {
     }
 
     /// Like `divided`, but None if sites currently have no part in the job.
-    pub fn offered(&self) -> Option<(u32, &Part)> {
+    pub fn offered(&self) -> Option<(u32, &TierSplit)> {
         let is_offered = match self.parts {
-            Parts::Follow => !self.state.has_ended(),
-            Parts::Held => true,
-            Parts::Claimed => false,
+            SitePartsMode::Follow => !self.state.has_ended(),
+            SitePartsMode::Held => true,
+            SitePartsMode::Claimed => false,
         };
         self.divided().filter(|_| is_offered)
     }
@@ -157,7 +157,7 @@ impl Job {
     /// The job's entry in the job list of a site that runs a part of it.
     pub fn told(&self) -> Option<SiteRevision> {
         let (revision, part) = self.offered()?;
-        let (ends, hold) = (self.awaits_sites() && !self.state.has_ended(), self.parts == Parts::Held);
+        let (ends, hold) = (self.awaits_sites() && !self.state.has_ended(), self.parts == SitePartsMode::Held);
         let drain = ends && self.stopping.as_ref().is_some_and(|stopping| stopping.drain);
         Some(SiteRevision { job: part.job.0.clone(), revision, drain, stop: ends && !drain, hold })
     }
@@ -176,19 +176,19 @@ impl Job {
     /// Whether the job's site parts wait for a successor that starts from this savepoint.
     pub fn is_held_for(&self, savepoint: &str) -> bool {
         let of_stop = self.stopping.as_ref().and_then(|stopping| stopping.savepoint.as_deref());
-        self.parts == Parts::Held && self.state.has_ended() && of_stop == Some(savepoint)
+        self.parts == SitePartsMode::Held && self.state.has_ended() && of_stop == Some(savepoint)
     }
 
     /// Whether this is a part of a parent's job that is paused until that job resumes.
     pub fn is_held(&self) -> bool {
-        let is_held = self.parts == Parts::Held && !self.state.has_ended();
+        let is_held = self.parts == SitePartsMode::Held && !self.state.has_ended();
         is_held && self.regions.is_empty() && self.pending.is_none()
     }
 }
 
-impl Meta {
+impl ClusterMetadata {
     /// Stores a site. If it or an ancestor was deleted, it now counts as new.
-    pub(super) fn set_site(&mut self, name: String, site: Site) {
+    pub(super) fn set_site(&mut self, name: String, site: SiteRecord) {
         self.deleted_sites.retain(|deleted| !is_within(&name, deleted));
         self.sites.insert(name, site);
     }
@@ -215,30 +215,30 @@ impl Meta {
     }
 
     /// The jobs that a site should run.
-    pub fn wanted(&self, name: &str, site: &Site) -> SiteWanted {
-        let concerned = |job: &&Job| job.offered().is_some_and(|(_, part)| part.concerns(name, site));
-        SiteWanted { jobs: self.jobs.values().filter(concerned).filter_map(Job::told).collect(), ended: Vec::new() }
+    pub fn wanted(&self, name: &str, site: &SiteRecord) -> SiteWanted {
+        let concerned = |job: &&JobRecord| job.offered().is_some_and(|(_, part)| part.concerns(name, site));
+        SiteWanted { jobs: self.jobs.values().filter(concerned).filter_map(JobRecord::told).collect(), ended: Vec::new() }
     }
 
     /// The job whose site parts are waiting for a successor from its savepoint. None if another job has taken them over
     /// or is about to.
-    pub fn held(&self, line: &JobId) -> Option<&Job> {
+    pub fn held(&self, line: &JobId) -> Option<&JobRecord> {
         let mut jobs = self.jobs.values().filter(|job| job.part.as_ref().is_some_and(|part| part.job == *line));
         let is_claimed = jobs.clone().any(|job| !job.state.has_ended());
-        jobs.find(|job| job.parts == Parts::Held && !is_claimed)
+        jobs.find(|job| job.parts == SitePartsMode::Held && !is_claimed)
     }
 
     /// Releases the held site parts of a job, because another job has taken them over or none will.
     pub(super) fn release(&mut self, line: &JobId) {
         for job in self.jobs.values_mut().filter(|job| job.part.as_ref().is_some_and(|part| part.job == *line)) {
-            job.parts = Parts::Follow;
+            job.parts = SitePartsMode::Follow;
         }
     }
 
     /// The sites that windows over a bridge's rows wait for from the job's start, even while they are offline. If it is
     /// unknown which of several placements sends these rows, only sites that match all of them are awaited. A site that
     /// lacks a required label joins once it has it.
-    pub fn awaited(&self, job: &Job, bridge: OperatorId) -> Vec<String> {
+    pub fn awaited(&self, job: &JobRecord, bridge: OperatorId) -> Vec<String> {
         let Some(part) = &job.part else { return Vec::new() };
         let places = part.origins(bridge);
         let fits = |(name, tier, labels): &(&String, Tier, &BTreeMap<String, String>)| {
@@ -250,7 +250,7 @@ impl Meta {
     }
 
     /// The sites that do not send rows over a bridge in the job's current revision, but may have in an earlier one.
-    pub fn excluded(&self, job: &Job, bridge: OperatorId) -> Vec<String> {
+    pub fn excluded(&self, job: &JobRecord, bridge: OperatorId) -> Vec<String> {
         let Some(part) = job.part.as_ref().filter(|_| job.revision > 1) else { return Vec::new() };
         let places = part.origins(bridge);
         let concerned = everywhere(&self.sites).filter(|(name, tier, labels)| reach(places, name, *tier, labels));
@@ -266,7 +266,7 @@ impl Meta {
 
     /// Whether a job that a site runs, given by its root id, was ever submitted here or forwarded through here.
     pub fn knows(&self, job: &str) -> bool {
-        let has = |known: &Job| known.id.0 == job || known.part.as_ref().is_some_and(|part| part.job.0 == job);
+        let has = |known: &JobRecord| known.id.0 == job || known.part.as_ref().is_some_and(|part| part.job.0 == job);
         self.jobs.values().any(has) || self.forgotten.iter().any(|forgotten| forgotten.0 == job)
     }
 
@@ -282,7 +282,7 @@ impl Meta {
 }
 
 /// All known sites, including the descendants of direct child sites.
-pub fn everywhere(sites: &BTreeMap<String, Site>) -> impl Iterator<Item = (&String, Tier, &BTreeMap<String, String>)> {
+pub fn everywhere(sites: &BTreeMap<String, SiteRecord>) -> impl Iterator<Item = (&String, Tier, &BTreeMap<String, String>)> {
     let below = sites.values().flat_map(|site| &site.sites);
     let below = below.map(|(name, site)| (name, site.tier, &site.labels));
     sites.iter().map(|(name, site)| (name, site.tier, &site.labels)).chain(below)

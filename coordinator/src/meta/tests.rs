@@ -4,8 +4,8 @@ use super::*;
 use ef_proto::ids::Incarnation;
 use std::collections::BTreeMap;
 
-fn submitted(job: &str) -> Command {
-    Command::Submit(Box::new(Submitted {
+fn submitted(job: &str) -> MetaCommand {
+    MetaCommand::Submit(Box::new(SubmittedJob {
         job: JobId(job.into()),
         at_ms: 5,
         name: "orders".into(),
@@ -20,19 +20,19 @@ fn submitted(job: &str) -> Command {
     }))
 }
 
-fn deploy(job: &str, incarnation: u64) -> Command {
+fn deploy(job: &str, incarnation: u64) -> MetaCommand {
     let task = ef_proto::ids::SubtaskId { operator: ef_proto::ids::OperatorId(0xab), index: 3 };
     let worker = WorkerId("w1".into());
-    let deployed = Deployed {
+    let deployed = DeployedRegion {
         incarnation: Incarnation(incarnation),
         tasks: BTreeMap::from([(task, worker.clone())]),
         slots: BTreeMap::from([(worker, 1)]),
         restore: None,
     };
-    Command::Deploy { job: JobId(job.into()), at_ms: 6, regions: BTreeMap::from([(0, deployed)]), restore: None }
+    MetaCommand::Deploy { job: JobId(job.into()), at_ms: 6, regions: BTreeMap::from([(0, deployed)]), restore: None }
 }
 
-fn complete(job: &str, epoch: u64) -> Command {
+fn complete(job: &str, epoch: u64) -> MetaCommand {
     let checkpoint = CheckpointRecord {
         epoch: Epoch(epoch),
         cause: "periodic".into(),
@@ -42,18 +42,18 @@ fn complete(job: &str, epoch: u64) -> Command {
         new_bytes: 3,
         generation: 0,
     };
-    Command::Complete { job: JobId(job.into()), at_ms: 8, checkpoint }
+    MetaCommand::Complete { job: JobId(job.into()), at_ms: 8, checkpoint }
 }
 
-fn applied(commands: &[Command]) -> Meta {
-    let mut meta = Meta::default();
+fn applied(commands: &[MetaCommand]) -> ClusterMetadata {
+    let mut meta = ClusterMetadata::default();
     commands.iter().cloned().for_each(|command| meta.apply(command));
     meta
 }
 
 #[test]
 fn checkpoint_completed_after_the_end_of_its_job_is_ignored() {
-    let cancel = Command::Cancel { job: JobId("a".into()), at_ms: 5 };
+    let cancel = MetaCommand::Cancel { job: JobId("a".into()), at_ms: 5 };
     let meta = applied(&[submitted("a"), complete("a", 1), cancel, complete("a", 2)]);
     assert_eq!(meta.kept(&JobId("a".into())), [Epoch(1)].into(), "its objects may be swept already");
     assert_eq!(meta.jobs[&JobId("a".into())].completed, 1);
@@ -65,15 +65,15 @@ fn state_and_commands_read_back_from_json() {
         submitted("a"),
         deploy("a", 1),
         complete("a", 4),
-        Command::Reserve { job: JobId("a".into()), upto: Epoch(32) },
+        MetaCommand::Reserve { job: JobId("a".into()), upto: Epoch(32) },
     ];
     for command in &commands {
         let json = serde_json::to_string(command).expect("plain data");
-        assert_eq!(serde_json::from_str::<Command>(&json).expect("reads back"), *command, "{json}");
+        assert_eq!(serde_json::from_str::<MetaCommand>(&json).expect("reads back"), *command, "{json}");
     }
     let meta = applied(&commands);
-    assert_eq!(Meta::decode(&meta.encode()).expect("reads back"), meta);
-    assert!(Meta::decode(b"{").is_err());
+    assert_eq!(ClusterMetadata::decode(&meta.encode()).expect("reads back"), meta);
+    assert!(ClusterMetadata::decode(b"{").is_err());
 }
 
 #[test]
@@ -82,12 +82,12 @@ fn state_written_before_revisions_existed_is_readable() {
     let mut json: serde_json::Value = serde_json::from_slice(&meta.encode()).expect("JSON");
     let job = json["jobs"]["a"].as_object_mut().expect("a job");
     assert!(["revision", "replacement", "before"].iter().all(|new| job.remove(*new).is_some()));
-    assert_eq!(Meta::decode(json.to_string().as_bytes()), Ok(meta));
+    assert_eq!(ClusterMetadata::decode(json.to_string().as_bytes()), Ok(meta));
     for old in [
         r#"{"restart":{"job":"a","at_ms":1,"regions":[0],"cause":"x","delay_ms":1}}"#,
         r#"{"rescale":{"job":"a","at_ms":1,"plan":"00ff","parallelism":2,"overrides":{},"regions":[0],"message":"m"}}"#,
     ] {
-        serde_json::from_str::<Command>(old).expect(old);
+        serde_json::from_str::<MetaCommand>(old).expect(old);
     }
 }
 
@@ -96,7 +96,7 @@ fn snapshot_plus_tail_equals_full_replay() {
     let commands = [submitted("a"), deploy("a", 1), submitted("b"), complete("a", 1), deploy("b", 1), complete("a", 2)];
     let whole = applied(&commands);
     for cut in 0..=commands.len() {
-        let mut meta = Meta::decode(&applied(&commands[..cut]).encode()).expect("a snapshot");
+        let mut meta = ClusterMetadata::decode(&applied(&commands[..cut]).encode()).expect("a snapshot");
         commands[cut..].iter().cloned().for_each(|command| meta.apply(command));
         assert_eq!(meta, whole, "cut at {cut}");
     }
@@ -104,11 +104,11 @@ fn snapshot_plus_tail_equals_full_replay() {
 
 #[test]
 fn a_job_that_has_ended_stays_as_it_ended() {
-    let ended = [submitted("a"), deploy("a", 1), Command::Cancel { job: JobId("a".into()), at_ms: 9 }];
+    let ended = [submitted("a"), deploy("a", 1), MetaCommand::Cancel { job: JobId("a".into()), at_ms: 9 }];
     let meta = applied(&ended);
     let mut late = meta.clone();
     late.apply(deploy("a", 2));
-    late.apply(Command::State {
+    late.apply(MetaCommand::State {
         detail: None,
         job: JobId("a".into()),
         at_ms: 10,
@@ -122,11 +122,11 @@ fn a_job_that_has_ended_stays_as_it_ended() {
 
 #[test]
 fn ended_jobs_beyond_the_limit_are_forgotten_oldest_first() {
-    let mut meta = Meta::default();
+    let mut meta = ClusterMetadata::default();
     for n in 0..ENDED_MAX + 5 {
         let id = format!("{n:04}");
         meta.apply(submitted(&id));
-        meta.apply(Command::State {
+        meta.apply(MetaCommand::State {
             detail: None,
             job: JobId(id),
             at_ms: n as u64,
@@ -142,19 +142,19 @@ fn ended_jobs_beyond_the_limit_are_forgotten_oldest_first() {
 #[test]
 fn a_checkpoint_that_a_savepoint_is_copied_from_is_kept_until_the_copy_is_there() {
     let job = JobId("a".into());
-    let savepoint = Command::CreateSavepoint { id: "s".into(), job: job.clone(), path: "p".into(), at_ms: 1 };
-    let epoch = Command::SavepointEpoch { id: "s".into(), epoch: Epoch(1) };
-    let retire = Command::Retire { job: job.clone(), epochs: vec![Epoch(1)] };
+    let savepoint = MetaCommand::CreateSavepoint { id: "s".into(), job: job.clone(), path: "p".into(), at_ms: 1 };
+    let epoch = MetaCommand::SavepointEpoch { id: "s".into(), epoch: Epoch(1) };
+    let retire = MetaCommand::Retire { job: job.clone(), epochs: vec![Epoch(1)] };
     let mut meta = applied(&[submitted("a"), savepoint, complete("a", 1), epoch, complete("a", 2), retire]);
     assert_eq!(meta.kept(&job), BTreeSet::from([Epoch(1), Epoch(2)]));
-    meta.apply(Command::SavepointDone { id: "s".into(), at_ms: 3, bytes: 1 });
+    meta.apply(MetaCommand::SavepointDone { id: "s".into(), at_ms: 3, bytes: 1 });
     assert_eq!(meta.kept(&job), BTreeSet::from([Epoch(2)]));
 }
 
 #[test]
 fn failure_cause_is_cleared_when_a_job_runs_again_or_finishes() {
     let job = || JobId("a".into());
-    let restart = Command::Restart {
+    let restart = MetaCommand::Restart {
         detail: None,
         job: job(),
         at_ms: 2,
@@ -166,7 +166,7 @@ fn failure_cause_is_cleared_when_a_job_runs_again_or_finishes() {
     for state in [JobState::Running, JobState::Finished, JobState::Cancelled, JobState::Failed] {
         let mut meta = applied(&[submitted("a"), deploy("a", 1), restart.clone()]);
         assert_eq!((&*meta.jobs[&job()].cause, &*meta.jobs[&job()].reason), ("the disk is full", "the disk is full"));
-        meta.apply(Command::State { detail: None, job: job(), at_ms: 3, state, reason: "now".into() });
+        meta.apply(MetaCommand::State { detail: None, job: job(), at_ms: 3, state, reason: "now".into() });
         let kept = if state == JobState::Failed { "the disk is full" } else { "" };
         assert_eq!((&*meta.jobs[&job()].cause, &*meta.jobs[&job()].reason), (kept, "now"), "{state:?}");
     }
@@ -178,9 +178,9 @@ fn moved_checkpoints_update_the_paths_of_nested_savepoints() {
     let mut meta = applied(&[submitted("a")]);
     let old = meta.jobs[&job].state_root.clone();
     for (id, path) in [("in", format!("{old}/savepoints/in")), ("out", "/elsewhere/out".to_string())] {
-        meta.apply(Command::CreateSavepoint { id: id.into(), job: job.clone(), path, at_ms: 1 });
+        meta.apply(MetaCommand::CreateSavepoint { id: id.into(), job: job.clone(), path, at_ms: 1 });
     }
-    meta.apply(Command::Relocate { job: job.clone(), at_ms: 2, state: "/new".into() });
+    meta.apply(MetaCommand::Relocate { job: job.clone(), at_ms: 2, state: "/new".into() });
     assert_eq!(meta.jobs[&job].state_root, "/new");
     assert_eq!((&*meta.savepoints["in"].path, &*meta.savepoints["out"].path), ("/new/savepoints/in", "/elsewhere/out"));
     let event = &meta.jobs[&job].events.back().expect("an event").message;
@@ -190,7 +190,7 @@ fn moved_checkpoints_update_the_paths_of_nested_savepoints() {
 #[test]
 fn restart_blocker_replaces_the_earlier_failure_cause() {
     let job = JobId("a".into());
-    let restart = Command::Restart {
+    let restart = MetaCommand::Restart {
         detail: None,
         job: job.clone(),
         at_ms: 2,
@@ -200,7 +200,7 @@ fn restart_blocker_replaces_the_earlier_failure_cause() {
         back: false,
     };
     let reason = "checkpoint 4 cannot be read".to_string();
-    let state = Command::State {
+    let state = MetaCommand::State {
         detail: None,
         job: job.clone(),
         at_ms: 3,

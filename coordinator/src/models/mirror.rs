@@ -2,8 +2,8 @@
 //! stores what the parent sends. A change is appended to the mirror's log only after the files that it names, so the
 //! mirror is always consistent.
 
-use super::{Models, Origin, Upward};
-use crate::uplink::Above;
+use super::{ModelCoordinator, RegistryKind, ParentReport};
+use crate::uplink::ParentConnection;
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::model::ModelReference;
 use ef_proto::wire::generated::control::site_models_client::SiteModelsClient;
@@ -28,14 +28,14 @@ const COUNTS: Duration = Duration::from_secs(10);
 const KEPT: usize = 3;
 
 struct Mirror {
-    models: Models,
+    models: ModelCoordinator,
     /// The SHA-256 and the bytes received so far of an interrupted download.
     begun: (String, Vec<u8>),
     /// For each model, the versions that its latest change needs.
     needed: BTreeMap<String, BTreeSet<u32>>,
 }
 
-pub(super) async fn run(models: Models, mut up: watch::Receiver<Option<Above>>) {
+pub(super) async fn run(models: ModelCoordinator, mut up: watch::Receiver<Option<ParentConnection>>) {
     let mut upward = models.0.upward.subscribe();
     let mut mirror = Mirror { models, begun: Default::default(), needed: BTreeMap::new() };
     // A site without models never opens the stream.
@@ -66,7 +66,7 @@ fn failed(status: tonic::Status) -> Error {
 }
 
 /// Sends the site's model report, and resends it after each change.
-async fn report(models: &Models, reports: mpsc::Sender<ModelReport>) {
+async fn report(models: &ModelCoordinator, reports: mpsc::Sender<ModelReport>) {
     let site = models.0.settings.parent.as_ref().map(|(place, _)| place.site.clone()).unwrap_or_default();
     let mut upward = models.0.upward.subscribe();
     loop {
@@ -74,7 +74,7 @@ async fn report(models: &Models, reports: mpsc::Sender<ModelReport>) {
         if reports.send(ModelReport { site: site.clone(), ..sent.clone() }).await.is_err() {
             return;
         }
-        let is_urgent = |Upward { report, is_rolled_out, .. }: &Upward| match is_rolled_out {
+        let is_urgent = |ParentReport { report, is_rolled_out, .. }: &ParentReport| match is_rolled_out {
             true => *report != sent,
             false => (&report.references, &report.uses) != (&sent.references, &sent.uses),
         };
@@ -107,7 +107,7 @@ impl Mirror {
 
     async fn store(&mut self, mirrored: MirroredModel, parent: &mut SiteModelsClient<Channel>) -> Result<(), Error> {
         let MirroredModel { model, change, versions } = mirrored;
-        let (change, registry) = (change.unwrap_or_default(), self.models.open(Origin::Mirror)?.clone());
+        let (change, registry) = (change.unwrap_or_default(), self.models.open(RegistryKind::Mirror)?.clone());
         let state = change.state.clone().unwrap_or_default();
         let texts = self.models.0.upward.borrow().report.references.clone();
         let references: Vec<ModelReference> = texts.iter().filter_map(|text| ModelReference::parse(text)).collect();

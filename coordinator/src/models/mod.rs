@@ -5,11 +5,11 @@
 //! site is offline.
 
 mod mirror;
-mod steward;
+mod reconciler;
 mod uses;
 
-use crate::leader::{Clock, Handle};
-use crate::uplink::{Above, Parent};
+use crate::leader::{LeaderClock, LeaderHandle};
+use crate::uplink::{ParentConnection, UplinkConfig};
 use ef_proto::error::Error;
 use ef_proto::model::ABOVE;
 use ef_proto::wire::generated::control::{MirroredModel, ModelReport, ModelUse, Tally};
@@ -23,24 +23,24 @@ use tokio::task::JoinSet;
 
 /// Which registry a model is in: this coordinator's own, or the mirror of the parent's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Origin {
+enum RegistryKind {
     Own,
     Mirror,
 }
 
-pub struct Settings {
+pub struct ModelServiceSettings {
     /// The directory or URL of the registry. `options` configures access to it.
     pub registry: String,
     pub options: StoreOptions,
     /// The wall clock.
-    pub clock: Clock,
+    pub clock: LeaderClock,
     /// This site's identity, and its connection to the parent while that is up. None if there is no parent.
-    pub parent: Option<(ServingSite, watch::Receiver<Option<Above>>)>,
+    pub parent: Option<(ServingSite, watch::Receiver<Option<ParentConnection>>)>,
 }
 
 /// The use of models by jobs and sites, as of the model service's last reconciliation.
 #[derive(Clone, Debug, Default)]
-pub struct View {
+pub struct ModelUsageSnapshot {
     pub uses: Vec<ModelUse>,
     /// The rollout guards' counts, summed over all jobs and sites.
     pub tallies: Vec<Tally>,
@@ -49,7 +49,7 @@ pub struct View {
 }
 
 /// The last model report of a child site.
-struct Below {
+struct ChildSiteReport {
     report: ModelReport,
     /// Distinguishes the successive streams of a site.
     stream: u64,
@@ -59,7 +59,7 @@ struct Below {
 
 /// A site's model report for its parent, with the state needed to send and serve it.
 #[derive(Clone, Debug, Default, PartialEq)]
-struct Upward {
+struct ParentReport {
     report: ModelReport,
     /// A rollout is in progress, so new counts are sent immediately.
     is_rolled_out: bool,
@@ -68,30 +68,30 @@ struct Upward {
 }
 
 #[derive(Clone)]
-pub struct Models(Arc<Shared>);
+pub struct ModelCoordinator(Arc<Shared>);
 
 struct Shared {
-    settings: Settings,
+    settings: ModelServiceSettings,
     /// Opened lazily, so that a coordinator without models never accesses the store for them.
     registries: [OnceLock<ModelRegistry>; 2],
     /// Wakes the reconciler early.
     nudge: Notify,
-    below: Mutex<BTreeMap<String, Below>>,
-    view: Mutex<Arc<View>>,
+    below: Mutex<BTreeMap<String, ChildSiteReport>>,
+    view: Mutex<Arc<ModelUsageSnapshot>>,
     /// The models that child sites have requested.
     offers: watch::Sender<BTreeMap<String, Arc<MirroredModel>>>,
-    upward: watch::Sender<Upward>,
+    upward: watch::Sender<ParentReport>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Settings {
+impl ModelServiceSettings {
     /// The settings for a coordinator. The store's endpoint and credentials come from the environment.
-    pub fn of(registry: String, clock: Clock, parent: Option<(&Parent, &watch::Receiver<Option<Above>>)>) -> Settings {
-        let place = |parent: &Parent| ServingSite { site: parent.site.clone(), labels: parent.labels.clone() };
-        Settings {
+    pub fn of(registry: String, clock: LeaderClock, parent: Option<(&UplinkConfig, &watch::Receiver<Option<ParentConnection>>)>) -> ModelServiceSettings {
+        let place = |parent: &UplinkConfig| ServingSite { site: parent.site.clone(), labels: parent.labels.clone() };
+        ModelServiceSettings {
             registry,
             options: StoreOptions::default(),
             clock,
@@ -100,13 +100,13 @@ impl Settings {
     }
 }
 
-impl Models {
+impl ModelCoordinator {
     /// Starts the model service. It runs until the returned tasks are dropped.
-    pub fn start(settings: Settings, leader: Handle) -> (Models, JoinSet<()>) {
+    pub fn start(settings: ModelServiceSettings, leader: LeaderHandle) -> (ModelCoordinator, JoinSet<()>) {
         let (registries, nudge, below, view, offers, upward) = Default::default();
-        let models = Models(Arc::new(Shared { settings, registries, nudge, below, view, offers, upward }));
+        let models = ModelCoordinator(Arc::new(Shared { settings, registries, nudge, below, view, offers, upward }));
         let mut tasks = JoinSet::new();
-        tasks.spawn(steward::run(models.clone(), leader));
+        tasks.spawn(reconciler::run(models.clone(), leader));
         if ef_proto::features::Feature::Site.is_built()
             && let Some((_, up)) = &models.0.settings.parent
         {
@@ -115,26 +115,26 @@ impl Models {
         (models, tasks)
     }
 
-    fn open(&self, origin: Origin) -> Result<&ModelRegistry, Error> {
-        let (Settings { registry, options, .. }, opened) = (&self.0.settings, &self.0.registries[origin as usize]);
+    fn open(&self, origin: RegistryKind) -> Result<&ModelRegistry, Error> {
+        let (ModelServiceSettings { registry, options, .. }, opened) = (&self.0.settings, &self.0.registries[origin as usize]);
         if let Some(opened) = opened.get() {
             return Ok(opened);
         }
         let registry = match origin {
-            Origin::Own => ModelRegistry::open(registry, options)?,
-            Origin::Mirror => ModelRegistry::open(&format!("{}/{ABOVE}", registry.trim_end_matches('/')), options)?,
+            RegistryKind::Own => ModelRegistry::open(registry, options)?,
+            RegistryKind::Mirror => ModelRegistry::open(&format!("{}/{ABOVE}", registry.trim_end_matches('/')), options)?,
         };
         Ok(opened.get_or_init(|| registry))
     }
 
     /// This coordinator's own registry.
     pub fn registry(&self) -> Result<&ModelRegistry, Error> {
-        self.open(Origin::Own)
+        self.open(RegistryKind::Own)
     }
 
     /// The mirror of the parent's registry. None if there is no parent.
     pub fn mirror(&self) -> Result<Option<&ModelRegistry>, Error> {
-        self.0.settings.parent.as_ref().map(|_| self.open(Origin::Mirror)).transpose()
+        self.0.settings.parent.as_ref().map(|_| self.open(RegistryKind::Mirror)).transpose()
     }
 
     pub fn now_ms(&self) -> u64 {
@@ -146,7 +146,7 @@ impl Models {
         self.0.nudge.notify_one();
     }
 
-    pub fn view(&self) -> Arc<View> {
+    pub fn view(&self) -> Arc<ModelUsageSnapshot> {
         lock(&self.0.view).clone()
     }
 
@@ -156,7 +156,7 @@ impl Models {
 
     /// Stores the model report of a child site.
     pub fn hear(&self, report: ModelReport, stream: u64) {
-        lock(&self.0.below).insert(report.site.clone(), Below { report, stream, away_since_ms: None });
+        lock(&self.0.below).insert(report.site.clone(), ChildSiteReport { report, stream, away_since_ms: None });
         self.nudge();
     }
 

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A snapshot of the Raft log's write statistics since the node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct RaftWriteStats {
     /// Number of raft-rs `Ready` rounds. Each causes at most one synced write.
     pub readies: u64,
     /// Number of synced writes, including those of `compact`.
@@ -17,14 +17,14 @@ pub struct Counts {
 
 /// Write counters that the node's thread updates and other threads read.
 #[derive(Debug, Default)]
-pub struct Counters {
+pub struct RaftWriteCounters {
     readies: AtomicU64,
     synced_writes: AtomicU64,
     sync_us: AtomicU64,
     commit_writes: AtomicU64,
 }
 
-impl Counters {
+impl RaftWriteCounters {
     pub fn ready(&self) {
         self.readies.fetch_add(1, Ordering::Relaxed);
     }
@@ -40,8 +40,8 @@ impl Counters {
         written
     }
 
-    pub fn read(&self) -> Counts {
-        Counts {
+    pub fn read(&self) -> RaftWriteStats {
+        RaftWriteStats {
             readies: self.readies.load(Ordering::Relaxed),
             synced_writes: self.synced_writes.load(Ordering::Relaxed),
             sync_us: self.sync_us.load(Ordering::Relaxed),

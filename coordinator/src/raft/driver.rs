@@ -15,12 +15,12 @@
 //! A slow consumer blocks the whole loop, including ticks: a leader whose state does not advance should lose its
 //! leadership rather than keep it. A full disk also blocks it until there is free space.
 
-use super::Output;
-use super::counts::Counters;
-use super::inbox::Inbox;
-use super::log::{Change, Log};
+use super::LogOutput;
+use super::counts::RaftWriteCounters;
+use super::inbox::RaftInbox;
+use super::log::{RaftWrite, RaftStorage};
 use super::logger;
-use super::peers::Peers;
+use super::peers::RaftPeerTransport;
 use bytes::Bytes;
 use ef_proto::error::{ErrorCode, Error};
 use raft::StateRole;
@@ -44,12 +44,12 @@ const FREE_BYTES: u64 = 128 << 10;
 /// Polling interval while the disk is full.
 const LOOK: Duration = Duration::from_millis(100);
 
-pub struct Driver {
-    raft: RawNode<Log>,
-    peers: Peers,
-    inbox: Arc<Inbox>,
-    outputs: mpsc::Sender<Output>,
-    counters: Arc<Counters>,
+pub struct RaftDriver {
+    raft: RawNode<RaftStorage>,
+    peers: RaftPeerTransport,
+    inbox: Arc<RaftInbox>,
+    outputs: mpsc::Sender<LogOutput>,
+    counters: Arc<RaftWriteCounters>,
     /// Returns the free bytes on the log's disk.
     free: Box<dyn Fn() -> u64 + Send>,
     /// The term for which we have announced our leadership.
@@ -57,26 +57,26 @@ pub struct Driver {
 }
 
 /// Why the loop has ended.
-enum End {
+enum LoopExit {
     /// A stop was requested, or the consumer was dropped.
     Stopped,
     Failed(Error),
 }
 
-impl From<Error> for End {
-    fn from(error: Error) -> End {
-        End::Failed(error)
+impl From<Error> for LoopExit {
+    fn from(error: Error) -> LoopExit {
+        LoopExit::Failed(error)
     }
 }
 
-impl Driver {
+impl RaftDriver {
     pub fn new(
-        log: Log,
+        log: RaftStorage,
         id: u64,
-        inbox: Arc<Inbox>,
-        outputs: mpsc::Sender<Output>,
-        counters: Arc<Counters>,
-    ) -> Result<Driver, Error> {
+        inbox: Arc<RaftInbox>,
+        outputs: mpsc::Sender<LogOutput>,
+        counters: Arc<RaftWriteCounters>,
+    ) -> Result<RaftDriver, Error> {
         let config = raft::Config {
             id,
             heartbeat_tick: 2,
@@ -96,19 +96,19 @@ impl Driver {
         let free = Box::new(move || ef_store::writable(&directory).unwrap_or(u64::MAX));
         let raft = RawNode::new(&config, log, &logger::to_tracing())
             .map_err(|e| Error::invalid(format!("cannot start raft node {id}: {e}")))?;
-        Ok(Driver { raft, peers: Peers, inbox, outputs, counters, free, leads: None })
+        Ok(RaftDriver { raft, peers: RaftPeerTransport, inbox, outputs, counters, free, leads: None })
     }
 
     /// Runs until a stop is requested. An error means that the log may not be safely on disk.
     pub async fn run(mut self, tick: Duration) -> Result<(), Error> {
         match self.work(tick).await {
-            Err(End::Stopped) => Ok(()),
-            Err(End::Failed(error)) => Err(error),
+            Err(LoopExit::Stopped) => Ok(()),
+            Err(LoopExit::Failed(error)) => Err(error),
             Ok(never) => match never {},
         }
     }
 
-    async fn work(&mut self, tick: Duration) -> Result<Infallible, End> {
+    async fn work(&mut self, tick: Duration) -> Result<Infallible, LoopExit> {
         self.restore().await?;
         // First deliver all entries known to be committed, in bounded batches, because an election reads the remainder
         // all at once.
@@ -142,21 +142,21 @@ impl Driver {
     }
 
     /// Delivers the snapshot's state, if there is a snapshot.
-    async fn restore(&mut self) -> Result<(), End> {
+    async fn restore(&mut self) -> Result<(), LoopExit> {
         let index = self.raft.store().snapshot_index();
         if index == 0 {
             return Ok(());
         }
         let data = Bytes::from(self.raft.store().snapshot_data()?);
-        self.put_out(Output::Restored { index, data }).await
+        self.put_out(LogOutput::Restored { index, data }).await
     }
 
-    async fn take_work(&mut self) -> Result<(), End> {
+    async fn take_work(&mut self) -> Result<(), LoopExit> {
         // raft drops proposals beyond this limit, so never take more than fits.
         let room = UNCOMMITTED_BYTES.saturating_sub(self.raft.raft.uncommitted_size());
         let work = self.inbox.take(room.min(BATCH_BYTES));
         if work.stop {
-            return Err(End::Stopped);
+            return Err(LoopExit::Stopped);
         }
         for data in work.proposals {
             self.raft.propose(Vec::new(), Vec::from(data)).map_err(|e| internal("append a proposal", &e))?;
@@ -171,7 +171,7 @@ impl Driver {
     }
 
     /// Handles one `Ready`, in the order described at the top of this file.
-    async fn process_ready(&mut self) -> Result<(), End> {
+    async fn process_ready(&mut self) -> Result<(), LoopExit> {
         self.watch_leadership().await?;
         self.counters.ready();
         let mut ready = self.raft.ready();
@@ -181,13 +181,13 @@ impl Driver {
         let entries = ready.take_entries();
         let sizes = entries.iter().map(|entry| entry.data.len()).chain(snapshot.iter().map(|all| all.data.len()));
         self.await_room(sizes.sum()).await?;
-        let change = Change { snapshot: snapshot.as_ref(), entries: &entries, hard_state: ready.hs() };
+        let change = RaftWrite { snapshot: snapshot.as_ref(), entries: &entries, hard_state: ready.hs() };
         self.raft.mut_store().save(change, ready.must_sync())?;
         drop(entries);
 
         if let Some(Snapshot { data, metadata }) = snapshot {
             let index = metadata.unwrap_or_default().index;
-            self.put_out(Output::Restored { index, data: data.into() }).await?;
+            self.put_out(LogOutput::Restored { index, data: data.into() }).await?;
         }
         self.apply(ready.take_committed_entries()).await?;
         self.peers.send(ready.take_persisted_messages());
@@ -202,26 +202,26 @@ impl Driver {
         Ok(())
     }
 
-    async fn apply(&mut self, entries: Vec<Entry>) -> Result<(), End> {
+    async fn apply(&mut self, entries: Vec<Entry>) -> Result<(), LoopExit> {
         for Entry { entry_type, index, term, data, .. } in entries {
             // Other entry types are never proposed, and the log rejects them when it is opened.
             assert_eq!(entry_type, EntryType::EntryNormal as i32, "entry {index} changes the membership");
             if !data.is_empty() {
-                self.put_out(Output::Applied { index, term, data: data.into() }).await?;
+                self.put_out(LogOutput::Applied { index, term, data: data.into() }).await?;
             } else if term == self.raft.raft.term && self.raft.raft.state == StateRole::Leader {
                 // This is the leader's first entry. Only now is it certain that everything committed by earlier leaders
                 // has been delivered.
                 self.leads = Some(term);
                 self.inbox.lead();
                 tracing::info!(term, "leads the replicated log");
-                self.put_out(Output::Leader { term }).await?;
+                self.put_out(LogOutput::Leader { term }).await?;
             }
         }
         Ok(())
     }
 
     /// Notifies the consumer if leadership was lost.
-    async fn watch_leadership(&mut self) -> Result<(), End> {
+    async fn watch_leadership(&mut self) -> Result<(), LoopExit> {
         let (term, role) = (self.raft.raft.term, self.raft.raft.state);
         if self.leads.is_none_or(|led| led == term && role == StateRole::Leader) {
             return Ok(());
@@ -229,36 +229,36 @@ impl Driver {
         self.leads = None;
         let forgotten = self.inbox.follow();
         tracing::warn!(term, forgotten, "lost the leadership of the replicated log, and the proposals that waited");
-        self.put_out(Output::Follower { term }).await
+        self.put_out(LogOutput::Follower { term }).await
     }
 
     /// Waits until the disk has enough free space to write `bytes`.
-    async fn await_room(&mut self, bytes: usize) -> Result<(), End> {
+    async fn await_room(&mut self, bytes: usize) -> Result<(), LoopExit> {
         let mut waits = false;
         while (self.free)() < FREE_BYTES + bytes as u64 {
             if !std::mem::replace(&mut waits, true) {
                 tracing::warn!("the disk of the replicated log is full; decisions wait until there is free space");
-                self.put_out(Output::Full(true)).await?;
+                self.put_out(LogOutput::Full(true)).await?;
             }
             tokio::select! {
                 biased;
-                () = self.inbox.stopping() => return Err(End::Stopped),
+                () = self.inbox.stopping() => return Err(LoopExit::Stopped),
                 () = tokio::time::sleep(LOOK) => {}
             }
         }
         if waits {
             tracing::info!("the disk of the replicated log has free space again");
-            self.put_out(Output::Full(false)).await?;
+            self.put_out(LogOutput::Full(false)).await?;
         }
         Ok(())
     }
 
     /// Delivers an output, waiting while the consumer's queue is full, unless a stop is requested.
-    async fn put_out(&mut self, output: Output) -> Result<(), End> {
+    async fn put_out(&mut self, output: LogOutput) -> Result<(), LoopExit> {
         tokio::select! {
             biased;
-            () = self.inbox.stopping() => Err(End::Stopped),
-            sent = self.outputs.send(output) => sent.map_err(|_| End::Stopped),
+            () = self.inbox.stopping() => Err(LoopExit::Stopped),
+            sent = self.outputs.send(output) => sent.map_err(|_| LoopExit::Stopped),
         }
     }
 }
@@ -274,27 +274,27 @@ mod tests {
     use std::cell::Cell;
     use std::path::Path;
 
-    fn driver(directory: &Path) -> (Driver, mpsc::Receiver<Output>) {
-        let counters = Arc::new(Counters::default());
-        let log = Log::open(directory, 1, counters.clone()).expect("opens");
+    fn driver(directory: &Path) -> (RaftDriver, mpsc::Receiver<LogOutput>) {
+        let counters = Arc::new(RaftWriteCounters::default());
+        let log = RaftStorage::open(directory, 1, counters.clone()).expect("opens");
         let (sender, outputs) = mpsc::channel(64);
-        (Driver::new(log, 1, Arc::default(), sender, counters).expect("starts"), outputs)
+        (RaftDriver::new(log, 1, Arc::default(), sender, counters).expect("starts"), outputs)
     }
 
-    async fn settle(driver: &mut Driver) {
+    async fn settle(driver: &mut RaftDriver) {
         while driver.raft.has_ready() {
             assert!(driver.process_ready().await.is_ok());
         }
         assert!(driver.watch_leadership().await.is_ok());
     }
 
-    async fn elect(driver: &mut Driver) {
+    async fn elect(driver: &mut RaftDriver) {
         driver.raft.campaign().expect("may stand");
         settle(driver).await;
     }
 
     /// Steps a message from a node that is not in the single-node group. Replies are discarded.
-    async fn hear(driver: &mut Driver, message: Message, kind: MessageType) {
+    async fn hear(driver: &mut RaftDriver, message: Message, kind: MessageType) {
         driver.raft.raft.step(Message { from: 2, to: 1, msg_type: kind as i32, ..message }).expect("is heard");
         settle(driver).await;
     }
@@ -304,21 +304,21 @@ mod tests {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         let (mut driver, mut outputs) = driver(scratch.path());
         elect(&mut driver).await;
-        assert_eq!(outputs.try_recv(), Ok(Output::Leader { term: 1 }));
+        assert_eq!(outputs.try_recv(), Ok(LogOutput::Leader { term: 1 }));
         driver.inbox.propose(Bytes::from("waits")).expect("leads");
         hear(&mut driver, Message { term: 5, ..Message::default() }, MessageType::MsgRequestVoteResponse).await;
-        assert_eq!(outputs.try_recv(), Ok(Output::Follower { term: 5 }));
+        assert_eq!(outputs.try_recv(), Ok(LogOutput::Follower { term: 5 }));
         assert_eq!(driver.inbox.propose(Bytes::from("late")).map_err(|e| e.code), Err(ErrorCode::NotLeader));
 
         elect(&mut driver).await;
-        assert_eq!(outputs.try_recv(), Ok(Output::Leader { term: 6 }));
+        assert_eq!(outputs.try_recv(), Ok(LogOutput::Leader { term: 6 }));
         assert!(driver.take_work().await.is_ok());
         settle(&mut driver).await;
         assert!(outputs.try_recv().is_err(), "a proposal of the former leadership");
         driver.inbox.propose(Bytes::from("new")).expect("leads again");
         assert!(driver.take_work().await.is_ok());
         settle(&mut driver).await;
-        assert_eq!(outputs.try_recv(), Ok(Output::Applied { index: 3, term: 6, data: Bytes::from("new") }));
+        assert_eq!(outputs.try_recv(), Ok(LogOutput::Applied { index: 3, term: 6, data: Bytes::from("new") }));
     }
 
     #[tokio::test]
@@ -326,7 +326,7 @@ mod tests {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         let (mut driver, mut outputs) = driver(scratch.path());
         elect(&mut driver).await;
-        assert_eq!(outputs.try_recv(), Ok(Output::Leader { term: 1 }));
+        assert_eq!(outputs.try_recv(), Ok(LogOutput::Leader { term: 1 }));
         let (counters, looks) = (driver.counters.clone(), Cell::new(0));
         let written = counters.read().synced_writes;
         driver.free = Box::new(move || {
@@ -339,29 +339,29 @@ mod tests {
         driver.inbox.propose(Bytes::from("waits")).expect("leads");
         assert!(driver.take_work().await.is_ok());
         settle(&mut driver).await;
-        assert_eq!([outputs.try_recv(), outputs.try_recv()], [true, false].map(|full| Ok(Output::Full(full))));
-        assert_eq!(outputs.try_recv(), Ok(Output::Applied { index: 2, term: 1, data: Bytes::from("waits") }));
+        assert_eq!([outputs.try_recv(), outputs.try_recv()], [true, false].map(|full| Ok(LogOutput::Full(full))));
+        assert_eq!(outputs.try_recv(), Ok(LogOutput::Applied { index: 2, term: 1, data: Bytes::from("waits") }));
 
         driver.free = Box::new(|| 0);
         driver.inbox.propose(Bytes::from("never")).expect("leads");
         assert!(driver.take_work().await.is_ok());
         driver.inbox.stop();
-        assert!(matches!(driver.process_ready().await, Err(End::Stopped)), "it can be stopped while it waits");
+        assert!(matches!(driver.process_ready().await, Err(LoopExit::Stopped)), "it can be stopped while it waits");
     }
 
     #[tokio::test]
     async fn snapshot_of_a_leader_replaces_all_and_survives_a_restart() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
-        let restored = Output::Restored { index: 40, data: Bytes::from("forty") };
+        let restored = LogOutput::Restored { index: 40, data: Bytes::from("forty") };
         {
             let (mut driver, mut outputs) = driver(scratch.path());
             elect(&mut driver).await;
-            assert_eq!(outputs.try_recv(), Ok(Output::Leader { term: 1 }));
+            assert_eq!(outputs.try_recv(), Ok(LogOutput::Leader { term: 1 }));
             let conf_state = Some(ConfState { voters: vec![1], ..ConfState::default() });
             let metadata = Some(SnapshotMetadata { conf_state, index: 40, term: 7 });
             let snapshot = Some(Snapshot { data: b"forty".to_vec(), metadata });
             hear(&mut driver, Message { term: 7, snapshot, ..Message::default() }, MessageType::MsgSnapshot).await;
-            assert_eq!(outputs.try_recv(), Ok(Output::Follower { term: 7 }));
+            assert_eq!(outputs.try_recv(), Ok(LogOutput::Follower { term: 7 }));
             assert_eq!(outputs.try_recv(), Ok(restored.clone()));
         }
         let (mut driver, mut outputs) = driver(scratch.path());
@@ -371,7 +371,7 @@ mod tests {
         driver.inbox.propose(Bytes::from("more")).expect("leads");
         assert!(driver.take_work().await.is_ok());
         settle(&mut driver).await;
-        assert_eq!(outputs.try_recv(), Ok(Output::Leader { term: 8 }));
-        assert_eq!(outputs.try_recv(), Ok(Output::Applied { index: 42, term: 8, data: Bytes::from("more") }));
+        assert_eq!(outputs.try_recv(), Ok(LogOutput::Leader { term: 8 }));
+        assert_eq!(outputs.try_recv(), Ok(LogOutput::Applied { index: 42, term: 8, data: Bytes::from("more") }));
     }
 }

@@ -16,7 +16,7 @@ const QUEUE_BYTES_MAX: usize = 8 << 20;
 const PROPOSAL_OVERHEAD_BYTES: usize = 64;
 
 #[derive(Debug, Default)]
-pub struct Inbox {
+pub struct RaftInbox {
     state: Mutex<State>,
     changed: Notify,
     stopping: Notify,
@@ -34,7 +34,7 @@ struct State {
 
 /// The work taken from the Raft node's inbox in one call.
 #[derive(Debug, Default)]
-pub struct Work {
+pub struct InboxBatch {
     pub proposals: Vec<Bytes>,
     /// A compaction request: an index and the consumer's state as of that index.
     pub compaction: Option<(u64, Bytes)>,
@@ -45,7 +45,7 @@ fn cost(proposal: &Bytes) -> usize {
     proposal.len() + PROPOSAL_OVERHEAD_BYTES
 }
 
-impl Inbox {
+impl RaftInbox {
     pub fn propose(&self, data: Bytes) -> Result<(), Error> {
         if data.is_empty() || data.len() > PROPOSAL_BYTES_MAX {
             // Empty entries are reserved for raft, which appends one per election.
@@ -109,9 +109,9 @@ impl Inbox {
 
     /// Takes the queued work, with at most `bytes` of proposals. Signals `changed` again if proposals remain, unless
     /// none fit: then the caller must retry when it has capacity.
-    pub fn take(&self, bytes: usize) -> Work {
+    pub fn take(&self, bytes: usize) -> InboxBatch {
         let mut state = self.lock();
-        let mut work = Work { compaction: state.compaction.take(), stop: state.ended, ..Work::default() };
+        let mut work = InboxBatch { compaction: state.compaction.take(), stop: state.ended, ..InboxBatch::default() };
         let mut taken = 0;
         while let Some(next) = state.proposals.front()
             && taken + cost(next) <= bytes
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn proposals_are_taken_in_order_and_within_the_bytes() {
-        let inbox = Inbox::default();
+        let inbox = RaftInbox::default();
         inbox.lead();
         for data in ["a", "bb", "ccc"] {
             inbox.propose(Bytes::from(data)).expect("room");
@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn proposals_do_not_carry_over_to_the_next_leadership() {
-        let inbox = Inbox::default();
+        let inbox = RaftInbox::default();
         assert_eq!(inbox.propose(Bytes::from("early")).map_err(|e| e.code), Err(ErrorCode::NotLeader));
         inbox.lead();
         inbox.propose(Bytes::from("old")).expect("leads");
@@ -176,7 +176,7 @@ mod tests {
 
     #[test]
     fn only_the_newest_snapshot_waits() {
-        let inbox = Inbox::default();
+        let inbox = RaftInbox::default();
         for index in [3, 7, 5] {
             inbox.compact(index, Bytes::from(index.to_string()));
         }

@@ -7,7 +7,7 @@ use std::fmt::{self, Write};
 use std::panic::RefUnwindSafe;
 
 pub fn to_tracing() -> Logger {
-    Logger::root(Bridge(emit), slog::o!())
+    Logger::root(TracingDrain(emit), slog::o!())
 }
 
 fn emit(level: Level, line: &str) {
@@ -19,9 +19,9 @@ fn emit(level: Level, line: &str) {
     }
 }
 
-struct Bridge<F>(F);
+struct TracingDrain<F>(F);
 
-impl<F: Fn(Level, &str) + Send + Sync + RefUnwindSafe> Drain for Bridge<F> {
+impl<F: Fn(Level, &str) + Send + Sync + RefUnwindSafe> Drain for TracingDrain<F> {
     type Ok = ();
     type Err = Infallible;
 
@@ -55,7 +55,7 @@ mod tests {
         let lines: Arc<Mutex<Vec<(Level, String)>>> = Arc::default();
         let seen = lines.clone();
         let keep = move |level, line: &str| seen.lock().expect("not poisoned").push((level, line.to_string()));
-        let logger = Logger::root(Bridge(keep), slog::o!("raft_id" => 1));
+        let logger = Logger::root(TracingDrain(keep), slog::o!("raft_id" => 1));
         slog::warn!(logger, "became {}", "leader"; "term" => 7);
         assert_eq!(
             *lines.lock().expect("not poisoned"),

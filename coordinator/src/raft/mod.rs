@@ -14,8 +14,8 @@ mod peers;
 #[cfg(test)]
 mod tests;
 
-pub use counts::Counts;
+pub use counts::RaftWriteStats;
 pub use inbox::PROPOSAL_BYTES_MAX;
-pub use node::{Config, Node};
+pub use node::{RaftNodeConfig, RaftNode};
 
-pub use crate::log::Output;
+pub use crate::log::LogOutput;

@@ -4,11 +4,11 @@
 //! A panic in raft-rs (it has many, each for a broken invariant) or an unwritable log must not leave a coordinator that
 //! is alive but leads nothing.
 
-use super::Output;
-use super::counts::{Counters, Counts};
-use super::driver::Driver;
-use super::inbox::Inbox;
-use super::log::Log;
+use super::LogOutput;
+use super::counts::{RaftWriteCounters, RaftWriteStats};
+use super::driver::RaftDriver;
+use super::inbox::RaftInbox;
+use super::log::RaftStorage;
 use bytes::Bytes;
 use ef_proto::error::{ErrorCode, Error};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -23,43 +23,43 @@ use tokio::sync::mpsc;
 const OUTPUTS: usize = 16;
 
 #[derive(Clone, Debug)]
-pub struct Config {
+pub struct RaftNodeConfig {
     /// This node's id in its group. Must not be zero, and must never be reused once its directory is lost.
     pub id: u64,
     /// The tick interval. Heartbeats are sent every two ticks; followers start an election after 10 to 20 ticks without one.
     pub tick: Duration,
 }
 
-impl Default for Config {
-    fn default() -> Config {
-        Config { id: 1, tick: Duration::from_millis(100) }
+impl Default for RaftNodeConfig {
+    fn default() -> RaftNodeConfig {
+        RaftNodeConfig { id: 1, tick: Duration::from_millis(100) }
     }
 }
 
 /// One node of the replicated log. Dropping it stops it.
 #[derive(Debug)]
-pub struct Node {
-    inbox: Arc<Inbox>,
-    counters: Arc<Counters>,
+pub struct RaftNode {
+    inbox: Arc<RaftInbox>,
+    counters: Arc<RaftWriteCounters>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Node {
+impl RaftNode {
     /// Opens (or creates) the log in `directory` and starts the node's thread. The first outputs are the state of the
     /// last snapshot, if any, and the entries committed after it. Errors: Conflict if another process holds the
     /// directory, Corrupt if the log is damaged, Invalid if it belongs to another node or version.
-    pub fn start(directory: &Path, config: Config) -> Result<(Node, mpsc::Receiver<Output>), Error> {
+    pub fn start(directory: &Path, config: RaftNodeConfig) -> Result<(RaftNode, mpsc::Receiver<LogOutput>), Error> {
         if config.id == 0 || config.tick.is_zero() {
             return Err(Error::invalid(format!(
                 "a raft node needs an id and a tick above zero, not id {} and tick {:?}",
                 config.id, config.tick
             )));
         }
-        let counters = Arc::new(Counters::default());
-        let log = Log::open(directory, config.id, counters.clone())?;
-        let inbox = Arc::new(Inbox::default());
+        let counters = Arc::new(RaftWriteCounters::default());
+        let log = RaftStorage::open(directory, config.id, counters.clone())?;
+        let inbox = Arc::new(RaftInbox::default());
         let (sender, outputs) = mpsc::channel(OUTPUTS);
-        let driver = Driver::new(log, config.id, inbox.clone(), sender, counters.clone())?;
+        let driver = RaftDriver::new(log, config.id, inbox.clone(), sender, counters.clone())?;
         let failed = |e| Error::new(ErrorCode::Unavailable, format!("cannot start the raft thread: {e}"));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().map_err(failed)?;
         let ends = inbox.clone();
@@ -68,15 +68,15 @@ impl Node {
             ends.end();
         };
         let thread = std::thread::Builder::new().name("raft".into()).spawn(run).map_err(failed)?;
-        Ok((Node { inbox, counters, thread: Some(thread) }, outputs))
+        Ok((RaftNode { inbox, counters, thread: Some(thread) }, outputs))
     }
 
-    pub fn counts(&self) -> Counts {
+    pub fn counts(&self) -> RaftWriteStats {
         self.counters.read()
     }
 
     /// Returns a function that reads the write statistics, even after the node has been moved.
-    pub fn counter(&self) -> impl Fn() -> Counts + Send + Sync + use<> {
+    pub fn counter(&self) -> impl Fn() -> RaftWriteStats + Send + Sync + use<> {
         let counters = self.counters.clone();
         move || counters.read()
     }
@@ -88,7 +88,7 @@ impl Node {
     }
 }
 
-impl crate::log::Log for Node {
+impl crate::log::DecisionLog for RaftNode {
     /// Also fails with NotLeader, or with Invalid if `data` is empty or larger than [`super::PROPOSAL_BYTES_MAX`].
     fn propose(&self, data: Bytes) -> Result<(), Error> {
         self.inbox.propose(data)
@@ -100,7 +100,7 @@ impl crate::log::Log for Node {
     }
 }
 
-impl Drop for Node {
+impl Drop for RaftNode {
     fn drop(&mut self) {
         self.inbox.stop();
         if let Some(thread) = self.thread.take() {

@@ -8,9 +8,9 @@
 use raft::prelude::Message;
 
 #[derive(Debug, Default)]
-pub struct Peers;
+pub struct RaftPeerTransport;
 
-impl Peers {
+impl RaftPeerTransport {
     pub fn send(&mut self, messages: Vec<Message>) {
         for message in messages {
             let (to, kind) = (message.to, message.get_msg_type());

@@ -1,7 +1,7 @@
 //! Black-box tests of a single-voter node: its outputs, and what survives a restart, a crash and `kill -9`.
 
 use super::*;
-use crate::log::Log as _;
+use crate::log::DecisionLog as _;
 use bytes::Bytes;
 use ef_proto::error::{ErrorCode, Error};
 use std::ffi::OsStr;
@@ -18,28 +18,28 @@ const SIGABRT: i32 = 6;
 /// Timeout for a node that hangs. No test asserts on timing.
 const LIMIT: Duration = Duration::from_secs(60);
 
-fn start(directory: &Path) -> Result<(Node, Receiver<Output>), Error> {
-    Node::start(directory, Config::default())
+fn start(directory: &Path) -> Result<(RaftNode, Receiver<LogOutput>), Error> {
+    RaftNode::start(directory, RaftNodeConfig::default())
 }
 
 /// The next output.
-async fn next(outputs: &mut Receiver<Output>) -> Output {
+async fn next(outputs: &mut Receiver<LogOutput>) -> LogOutput {
     let output = tokio::time::timeout(LIMIT, outputs.recv()).await;
     output.expect("the node goes on").expect("the node runs")
 }
 
 /// Collects the outputs before this run's `Leader`, and returns them with its term.
-async fn until_leader(outputs: &mut Receiver<Output>) -> (Vec<Output>, u64) {
+async fn until_leader(outputs: &mut Receiver<LogOutput>) -> (Vec<LogOutput>, u64) {
     let mut before = Vec::new();
     loop {
         match next(outputs).await {
-            Output::Leader { term } => return (before, term),
+            LogOutput::Leader { term } => return (before, term),
             output => before.push(output),
         }
     }
 }
 
-async fn take(outputs: &mut Receiver<Output>, count: usize) -> Vec<Output> {
+async fn take(outputs: &mut Receiver<LogOutput>, count: usize) -> Vec<LogOutput> {
     let mut taken = Vec::new();
     while taken.len() < count {
         taken.push(next(outputs).await);
@@ -48,7 +48,7 @@ async fn take(outputs: &mut Receiver<Output>, count: usize) -> Vec<Output> {
 }
 
 /// Proposes each entry and waits until it is delivered.
-async fn append(node: &Node, outputs: &mut Receiver<Output>, data: impl IntoIterator<Item = String>) -> Vec<Output> {
+async fn append(node: &RaftNode, outputs: &mut Receiver<LogOutput>, data: impl IntoIterator<Item = String>) -> Vec<LogOutput> {
     let mut applied = Vec::new();
     for data in data {
         node.propose(Bytes::from(data.clone())).expect("leads");
@@ -62,17 +62,17 @@ fn numbered(from: u64, to: u64) -> impl Iterator<Item = String> {
     (from..to).map(|number| format!("entry {number}"))
 }
 
-fn texts(outputs: &[Output]) -> Vec<String> {
-    let text = |output: &Output| match output {
-        Output::Applied { data, .. } => String::from_utf8(data.to_vec()).expect("utf-8"),
+fn texts(outputs: &[LogOutput]) -> Vec<String> {
+    let text = |output: &LogOutput| match output {
+        LogOutput::Applied { data, .. } => String::from_utf8(data.to_vec()).expect("utf-8"),
         other => panic!("{other:?} instead of an entry"),
     };
     outputs.iter().map(text).collect()
 }
 
-fn index(output: &Output) -> u64 {
+fn index(output: &LogOutput) -> u64 {
     match output {
-        Output::Applied { index, .. } => *index,
+        LogOutput::Applied { index, .. } => *index,
         other => panic!("{other:?} instead of an entry"),
     }
 }
@@ -118,7 +118,7 @@ async fn indexes_rise_and_terms_are_those_of_the_proposer() {
         let (before, term) = until_leader(&mut outputs).await;
         assert_eq!(before, all);
         for output in append(&node, &mut outputs, numbered(0, 3)).await {
-            assert!(matches!(output, Output::Applied { term: proposed, .. } if proposed == term), "{output:?}");
+            assert!(matches!(output, LogOutput::Applied { term: proposed, .. } if proposed == term), "{output:?}");
             all.push(output);
         }
     }
@@ -150,7 +150,7 @@ async fn compacted_log_restarts_from_the_snapshot_and_the_tail() {
     for _ in 0..2 {
         let (node, mut outputs) = start(scratch.path()).expect("starts again");
         let (before, _) = until_leader(&mut outputs).await;
-        assert_eq!(before[0], Output::Restored { index: at, data: Bytes::from("state after 20") });
+        assert_eq!(before[0], LogOutput::Restored { index: at, data: Bytes::from("state after 20") });
         assert_eq!(before[1..], tail);
         drop((node, outputs));
     }
@@ -168,7 +168,7 @@ async fn log_continues_after_compacting_everything() {
         node.stop();
         match (round, &before[..]) {
             (0, []) => {}
-            (_, [Output::Restored { data, .. }, after]) => {
+            (_, [LogOutput::Restored { data, .. }, after]) => {
                 assert_eq!(*data, Bytes::from(format!("state {}", round - 1)));
                 assert_eq!(texts(std::slice::from_ref(after)), ["after"]);
             }
@@ -195,7 +195,7 @@ async fn copy_of_a_running_node_has_all_delivered_entries() {
         let (_copy, mut outputs) = start(&copied).expect("the copy starts");
         let (mut before, _) = until_leader(&mut outputs).await;
         let mut expected = &applied[..];
-        if let Output::Restored { index: at, data } = &before[0] {
+        if let LogOutput::Restored { index: at, data } = &before[0] {
             assert_eq!((*at, &data[..]), (index(&applied[29]), &b"thirty"[..]));
             expected = &applied[30..];
             before.remove(0);
@@ -216,7 +216,7 @@ async fn only_proposals_of_a_permitted_size_are_accepted() {
     }
     let largest = Bytes::from(vec![7; PROPOSAL_BYTES_MAX]);
     node.propose(largest.clone()).expect("permitted");
-    assert!(matches!(next(&mut outputs).await, Output::Applied { data, .. } if data == largest));
+    assert!(matches!(next(&mut outputs).await, LogOutput::Applied { data, .. } if data == largest));
 }
 
 #[tokio::test]
@@ -268,7 +268,7 @@ async fn full_queue_rejects_new_proposals_and_keeps_accepted_ones() {
     };
     assert_eq!(error.code, ErrorCode::Unavailable);
     for expected in taken {
-        assert!(matches!(next(&mut outputs).await, Output::Applied { data, .. } if data == expected));
+        assert!(matches!(next(&mut outputs).await, LogOutput::Applied { data, .. } if data == expected));
     }
     node.propose(Bytes::from("again")).expect("there is room again");
 }
@@ -303,8 +303,8 @@ async fn damaged_log_is_refused_at_the_start() {
 #[tokio::test]
 async fn config_that_cannot_work_is_refused() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
-    for config in [Config { id: 0, ..Config::default() }, Config { tick: Duration::ZERO, ..Config::default() }] {
-        assert_eq!(Node::start(scratch.path(), config).expect_err("refused").code, ErrorCode::Invalid);
+    for config in [RaftNodeConfig { id: 0, ..RaftNodeConfig::default() }, RaftNodeConfig { tick: Duration::ZERO, ..RaftNodeConfig::default() }] {
+        assert_eq!(RaftNode::start(scratch.path(), config).expect_err("refused").code, ErrorCode::Invalid);
     }
 }
 

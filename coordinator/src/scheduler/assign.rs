@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-pub struct Assignment {
+pub struct SlotMatching {
     groups: Vec<Group>,
     workers: Vec<Worker>,
 }
@@ -41,14 +41,14 @@ enum Movable {
     All,
 }
 
-impl Assignment {
+impl SlotMatching {
     /// `groups` has each group's slot count and which workers fit it. `workers` has each worker's total and available slots.
-    pub fn new(groups: Vec<(u32, Vec<bool>)>, workers: Vec<(u32, u32)>) -> Assignment {
+    pub fn new(groups: Vec<(u32, Vec<bool>)>, workers: Vec<(u32, u32)>) -> SlotMatching {
         let group = |(slots, fits): (u32, Vec<bool>)| {
             let slots = slots as usize;
             Group { fits, at: vec![None; slots], kept: vec![false; slots] }
         };
-        Assignment {
+        SlotMatching {
             groups: groups.into_iter().map(group).collect(),
             workers: workers.into_iter().map(|(slots, room)| Worker { slots, room, used: 0 }).collect(),
         }

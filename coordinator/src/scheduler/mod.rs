@@ -10,7 +10,7 @@ mod assign;
 #[cfg(test)]
 mod tests;
 
-use assign::Assignment;
+use assign::SlotMatching;
 use ef_proto::ids::{SubtaskId, WorkerId};
 use ef_proto::placement::{PlacementConstraint, Tier};
 use ef_proto::plan::PlanTask;
@@ -43,7 +43,7 @@ impl WorkerView {
 
 /// The placement of a region's tasks on workers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Placed {
+pub struct SchedulerPlacement {
     /// The worker of each subtask, keyed by the subtask of the task's head operator.
     pub tasks: BTreeMap<SubtaskId, WorkerId>,
     /// How many slots the region uses on each of its workers.
@@ -53,7 +53,7 @@ pub struct Placed {
 /// A human-readable reason why no placement exists.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct Unplaceable(pub String);
+pub struct PlacementError(pub String);
 
 /// Tasks with the same constraint, which share slots.
 struct Group<'a> {
@@ -81,17 +81,17 @@ impl Group<'_> {
     }
 }
 
-/// Assigns the tasks of one region to workers. `previous` is where its subtasks last ran, in the form of [`Placed::tasks`].
+/// Assigns the tasks of one region to workers. `previous` is where its subtasks last ran, in the form of [`SchedulerPlacement::tasks`].
 pub fn place(
     tasks: &[&PlanTask],
     workers: &[WorkerView],
     previous: &BTreeMap<SubtaskId, WorkerId>,
-) -> Result<Placed, Unplaceable> {
+) -> Result<SchedulerPlacement, PlacementError> {
     let mut workers: Vec<&WorkerView> = workers.iter().collect();
     workers.sort_by(|a, b| a.id.cmp(&b.id));
     let groups = groups(tasks);
     let fits = |group: &Group| workers.iter().map(|worker| worker.matches(group.constraint)).collect();
-    let mut assignment = Assignment::new(
+    let mut assignment = SlotMatching::new(
         groups.iter().map(|group| (group.slots, fits(group))).collect(),
         workers.iter().map(|worker| (worker.slots, worker.room())).collect(),
     );
@@ -104,7 +104,7 @@ pub fn place(
         }
     }
     assignment.complete().map_err(|short| unplaceable(&groups, &short, &workers))?;
-    let mut placed = Placed::default();
+    let mut placed = SchedulerPlacement::default();
     for (g, slot, at) in assignment.placed() {
         let worker = &workers[at].id;
         *placed.slots.entry(worker.clone()).or_default() += 1;
@@ -125,7 +125,7 @@ fn groups<'a>(tasks: &[&'a PlanTask]) -> Vec<Group<'a>> {
 }
 
 /// Builds the error message. `short` are the groups that together need more slots than all their matching workers have.
-fn unplaceable(groups: &[Group], short: &[usize], workers: &[&WorkerView]) -> Unplaceable {
+fn unplaceable(groups: &[Group], short: &[usize], workers: &[&WorkerView]) -> PlacementError {
     let short = || short.iter().map(|g| &groups[*g]);
     let needs: Vec<String> = short().map(|group| format!("{} in {}", slots(group.slots), group.constraint)).collect();
     let matching: Vec<&&WorkerView> =
@@ -137,7 +137,7 @@ fn unplaceable(groups: &[Group], short: &[usize], workers: &[&WorkerView]) -> Un
             1 => "the one worker does not match".to_string(),
             count => format!("none of the {count} workers matches"),
         };
-        return Unplaceable(format!("{needs}; {there}"));
+        return PlacementError(format!("{needs}; {there}"));
     }
     let free: u32 = matching.iter().map(|worker| worker.room()).sum();
     let with_room = matching.iter().filter(|worker| worker.room() > 0).count();
@@ -152,7 +152,7 @@ fn unplaceable(groups: &[Group], short: &[usize], workers: &[&WorkerView]) -> Un
             format!("{} ({rest} more {are} cordoned or full)", counted(open, "matching worker"))
         }
     };
-    Unplaceable(format!("{needs}; {free} {are} free on {workers}"))
+    PlacementError(format!("{needs}; {free} {are} free on {workers}"))
 }
 
 fn slots(count: u32) -> String {

@@ -36,17 +36,17 @@ fn anywhere() -> PlacementConstraint {
     PlacementConstraint::default()
 }
 
-fn placed(tasks: &[PlanTask], workers: &[WorkerView], previous: &Placed) -> Result<Placed, Unplaceable> {
+fn placed(tasks: &[PlanTask], workers: &[WorkerView], previous: &SchedulerPlacement) -> Result<SchedulerPlacement, PlacementError> {
     place(&tasks.iter().collect::<Vec<_>>(), workers, &previous.tasks)
 }
 
 #[track_caller]
-fn fresh(tasks: &[PlanTask], workers: &[WorkerView]) -> Placed {
-    placed(tasks, workers, &Placed::default()).expect("there is room")
+fn fresh(tasks: &[PlanTask], workers: &[WorkerView]) -> SchedulerPlacement {
+    placed(tasks, workers, &SchedulerPlacement::default()).expect("there is room")
 }
 
 /// The (worker, slot count) pairs of a placement.
-fn slots_of(placed: &Placed) -> Vec<(&str, u32)> {
+fn slots_of(placed: &SchedulerPlacement) -> Vec<(&str, u32)> {
     placed.slots.iter().map(|(worker, slots)| (worker.0.as_str(), *slots)).collect()
 }
 
@@ -118,7 +118,7 @@ fn running_subtasks_stay_despite_emptier_workers() {
 fn a_slot_stays_where_most_of_it_ran() {
     let tasks = [task(1, 1, &anywhere()), task(2, 1, &anywhere()), task(3, 1, &anywhere())];
     let on = |worker: &str, root: u64| (SubtaskId { operator: OperatorId(root), index: 0 }, WorkerId(worker.into()));
-    let before = Placed { tasks: [on("a", 1), on("b", 2), on("b", 3)].into(), slots: BTreeMap::new() };
+    let before = SchedulerPlacement { tasks: [on("a", 1), on("b", 2), on("b", 3)].into(), slots: BTreeMap::new() };
     let after = placed(&tasks, &[worker("a", 4), worker("b", 4)], &before).expect("there is room");
     assert_eq!(slots_of(&after), [("b", 1)]);
 }
@@ -175,7 +175,7 @@ fn placement_error_explains_what_does_not_fit() {
         ),
     ];
     for (tasks, workers, expected) in table {
-        let found = placed(tasks, workers, &Placed::default()).expect_err(expected);
+        let found = placed(tasks, workers, &SchedulerPlacement::default()).expect_err(expected);
         assert_eq!(found.to_string(), *expected);
     }
 }
@@ -240,7 +240,7 @@ fn room(workers: &[WorkerView]) -> Vec<(&WorkerView, u32)> {
 }
 
 /// Checks the invariants of every placement.
-fn check(tasks: &[PlanTask], workers: &[WorkerView], placed: &Placed) -> Result<(), TestCaseError> {
+fn check(tasks: &[PlanTask], workers: &[WorkerView], placed: &SchedulerPlacement) -> Result<(), TestCaseError> {
     let subtasks: Vec<SubtaskId> = placed.tasks.keys().copied().collect();
     let mut expected: Vec<SubtaskId> = tasks.iter().flat_map(PlanTask::subtasks).collect();
     expected.sort();
@@ -279,7 +279,7 @@ proptest! {
         // Start from an arbitrary previous placement, possibly with a different parallelism.
         let narrower: Vec<PlanTask> =
             tasks.iter().map(|t| PlanTask { parallelism: (t.parallelism + 1).saturating_sub(shift).max(1), ..t.clone() }).collect();
-        let previous = placed(&narrower, &earlier, &Placed::default()).unwrap_or_default();
+        let previous = placed(&narrower, &earlier, &SchedulerPlacement::default()).unwrap_or_default();
         let found = placed(&tasks, &workers, &previous);
         prop_assert_eq!(found.is_ok(), is_possible(&widths(&tasks), &room(&workers)), "{:?}", found);
         if let Ok(found) = found {
@@ -289,19 +289,19 @@ proptest! {
 
     #[test]
     fn nothing_moves_without_a_cause(tasks in any_tasks(), workers in any_workers(), order in any::<prop::sample::Index>()) {
-        let Ok(first) = placed(&tasks, &workers, &Placed::default()) else { return Ok(()) };
+        let Ok(first) = placed(&tasks, &workers, &SchedulerPlacement::default()) else { return Ok(()) };
         prop_assert_eq!(placed(&tasks, &workers, &first), Ok(first.clone()));
         // The order of the inputs does not matter either.
         let (mut tasks, mut workers) = (tasks, workers);
         let by = order.index(tasks.len());
         tasks.rotate_left(by);
         workers.reverse();
-        prop_assert_eq!(placed(&tasks, &workers, &Placed::default()), Ok(first));
+        prop_assert_eq!(placed(&tasks, &workers, &SchedulerPlacement::default()), Ok(first));
     }
 
     #[test]
     fn a_lost_worker_moves_only_what_was_on_it(tasks in any_tasks(), workers in any_workers(), lost in any::<prop::sample::Index>()) {
-        let Ok(before) = placed(&tasks, &workers, &Placed::default()) else { return Ok(()) };
+        let Ok(before) = placed(&tasks, &workers, &SchedulerPlacement::default()) else { return Ok(()) };
         let lost = workers[lost.index(workers.len())].id.clone();
         let workers: Vec<WorkerView> = workers.into_iter().filter(|worker| worker.id != lost).collect();
         // The slots that must be placed again, and the remaining free capacity.
@@ -334,7 +334,7 @@ proptest! {
         if second > 0 {
             tasks.push(task(2, second, &constraint(Some(Tier::Cloud), "")));
         }
-        let Ok(placed) = placed(&tasks, &workers, &Placed::default()) else {
+        let Ok(placed) = placed(&tasks, &workers, &SchedulerPlacement::default()) else {
             prop_assert!(wide + second > count as u32 * slots);
             return Ok(());
         };

@@ -1,11 +1,11 @@
-//! Executes the actions of the [`Steward`]: writes the desired jobs to disk, calls the leader, and passes reports to the link.
+//! Executes the actions of the [`SiteReconciler`]: writes the desired jobs to disk, calls the leader, and passes reports to the link.
 
-use super::link::Link;
-use super::parent::Parent;
-use super::relay::Above;
-use super::steward::{Action, Answer, Event, Standing, Steward, Wanted};
-use crate::access::{Caller, PARENT};
-use crate::leader::{Handle, Request, Response};
+use super::link::ParentLink;
+use super::parent::UplinkConfig;
+use super::relay::ParentConnection;
+use super::reconciler::{SiteReconcilerAction, SiteActionResult, SiteReconcilerEvent, SiteReportDetails, SiteReconciler, DesiredJobs};
+use crate::access::{ApiCaller, PARENT};
+use crate::leader::{LeaderHandle, LeaderRequest, LeaderResponse};
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::JobId;
 use ef_proto::wire::generated::control::{CancelJobRequest, Site, SiteBelow, StopJobRequest};
@@ -27,16 +27,16 @@ const EVENTS: usize = 16;
 
 /// Runs the jobs that the parent requests until the returned tasks are dropped. `up` holds the connection to the parent
 /// while that is reachable.
-pub fn start(parent: Parent, handle: &Handle, clocks: RenewalClocks, up: watch::Sender<Option<Above>>) -> JoinSet<()> {
+pub fn start(parent: UplinkConfig, handle: &LeaderHandle, clocks: RenewalClocks, up: watch::Sender<Option<ParentConnection>>) -> JoinSet<()> {
     let path = parent.directory.join(WANTED);
-    let steward = Steward::new(&parent.site, load(&path));
+    let steward = SiteReconciler::new(&parent.site, load(&path));
     let program = parent.program.clone();
     let (events, heard) = mpsc::channel(EVENTS);
     let (reports, reported) = watch::channel(None);
-    let handle = handle.by(Arc::new(Caller::local(PARENT)));
+    let handle = handle.by(Arc::new(ApiCaller::local(PARENT)));
     let steady = clocks.steady.clone();
     let mut tasks = JoinSet::new();
-    tasks.spawn(Link { parent, clocks, events, reports: reported, up }.run());
+    tasks.spawn(ParentLink { parent, clocks, events, reports: reported, up }.run());
     tasks.spawn(async move {
         let (mut steward, mut heard) = (steward, heard);
         let mut tick = interval(TICK);
@@ -47,15 +47,15 @@ pub fn start(parent: Parent, handle: &Handle, clocks: RenewalClocks, up: watch::
                 Some(event) = heard.recv() => event,
                 answer = async { asked.as_mut().expect("checked").await }, if asked.is_some() => {
                     asked = None;
-                    Event::Done(answer)
+                    SiteReconcilerEvent::Done(answer)
                 }
-                _ = tick.tick() => Event::Tick,
+                _ = tick.tick() => SiteReconcilerEvent::Tick,
             };
             for action in steward.step(event, steady()) {
                 match action {
-                    Action::Report(state) => drop(reports.send_replace(Some(state))),
+                    SiteReconcilerAction::Report(state) => drop(reports.send_replace(Some(state))),
                     mut question => {
-                        if let (Action::Submit(request), Some(program)) = (&mut question, &program) {
+                        if let (SiteReconcilerAction::Submit(request), Some(program)) = (&mut question, &program) {
                             program.give_values(request);
                         }
                         asked = Some(Box::pin(ask(question, handle.clone(), path.clone())));
@@ -73,7 +73,7 @@ pub(super) fn has_jobs(directory: &Path) -> bool {
 }
 
 /// Modifies the list of desired jobs on disk, before the reconciler reads it.
-pub(super) fn change_wanted(directory: &Path, change: impl FnOnce(&mut Wanted)) -> Result<(), Error> {
+pub(super) fn change_wanted(directory: &Path, change: impl FnOnce(&mut DesiredJobs)) -> Result<(), Error> {
     let path = directory.join(WANTED);
     let mut wanted = load(&path);
     change(&mut wanted);
@@ -81,10 +81,10 @@ pub(super) fn change_wanted(directory: &Path, change: impl FnOnce(&mut Wanted)) 
 }
 
 /// Loads the desired jobs. An unreadable list is treated as empty: jobs keep running, and the parent resends it.
-fn load(path: &Path) -> Wanted {
+fn load(path: &Path) -> DesiredJobs {
     let read = match std::fs::read(path) {
         Ok(text) => serde_json::from_slice(&text).map_err(|e| e.to_string()),
-        Err(e) if e.kind() == ErrorKind::NotFound => Ok(Wanted::default()),
+        Err(e) if e.kind() == ErrorKind::NotFound => Ok(DesiredJobs::default()),
         Err(e) => Err(e.to_string()),
     };
     read.unwrap_or_else(|error| {
@@ -93,57 +93,57 @@ fn load(path: &Path) -> Wanted {
             "{} cannot be read; the parent's jobs keep running until the parent has sent it again",
             path.display()
         );
-        Wanted::default()
+        DesiredJobs::default()
     })
 }
 
-async fn ask(action: Action, handle: Handle, path: PathBuf) -> Result<Answer, Error> {
+async fn ask(action: SiteReconcilerAction, handle: LeaderHandle, path: PathBuf) -> Result<SiteActionResult, Error> {
     let other = || Error::new(ErrorCode::Internal, "the leader has sent an unexpected response");
     match action {
-        Action::Keep(wanted) => {
+        SiteReconcilerAction::Keep(wanted) => {
             let text = serde_json::to_string(&wanted).expect("plain data always serializes");
             let written = tokio::task::spawn_blocking(move || write_private(&path, &text)).await;
             let kept = written.map_err(|e| Error::new(ErrorCode::Internal, e.to_string())).flatten();
             kept.inspect_err(
                 |error| tracing::error!(%error, "cannot store the parent's job list; it is applied once it is on disk"),
             )?;
-            Ok(Answer::Kept)
+            Ok(SiteActionResult::Kept)
         }
-        Action::ListJobs => {
-            let Response::Jobs(jobs) = handle.call(Request::ListJobs).await? else { return Err(other()) };
-            let Response::Backlogs(backlogs) = handle.call(Request::Backlogs).await? else { return Err(other()) };
-            let Response::Sites(sites) = handle.call(Request::ListSites).await? else { return Err(other()) };
+        SiteReconcilerAction::ListJobs => {
+            let LeaderResponse::Jobs(jobs) = handle.call(LeaderRequest::ListJobs).await? else { return Err(other()) };
+            let LeaderResponse::Backlogs(backlogs) = handle.call(LeaderRequest::Backlogs).await? else { return Err(other()) };
+            let LeaderResponse::Sites(sites) = handle.call(LeaderRequest::ListSites).await? else { return Err(other()) };
             let deleted = sites.deleted;
             let (mut tiers, mut below) = (BTreeSet::new(), Vec::new());
             for Site { name, tier, labels, tiers: more, below: deeper, .. } in sites.sites {
                 tiers.extend(more.into_iter().chain([tier.clone()]));
                 below.extend([SiteBelow { name, tier, labels }].into_iter().chain(deeper));
             }
-            Ok(Answer::Jobs(jobs.jobs, Standing { backlogs, tiers: tiers.into_iter().collect(), deleted, below }))
+            Ok(SiteActionResult::Jobs(jobs.jobs, SiteReportDetails { backlogs, tiers: tiers.into_iter().collect(), deleted, below }))
         }
-        Action::Submit(request) => {
-            let (name, submitted) = (request.name.clone(), handle.call(Request::Submit(request)).await);
+        SiteReconcilerAction::Submit(request) => {
+            let (name, submitted) = (request.name.clone(), handle.call(LeaderRequest::Submit(request)).await);
             match submitted
                 .inspect_err(|error| tracing::warn!(%error, "job `{name}` from the parent does not start"))?
             {
-                Response::Submit(taken) => Ok(Answer::Submitted(taken.job, taken.revision)),
+                LeaderResponse::Submit(taken) => Ok(SiteActionResult::Submitted(taken.job, taken.revision)),
                 _ => Err(other()),
             }
         }
-        Action::Cancel(job) => {
+        SiteReconcilerAction::Cancel(job) => {
             tracing::info!(job, "the parent no longer wants this job here");
             let request = CancelJobRequest { job, dry_run: false };
-            handle.call(Request::CancelJob(request)).await.map(|_| Answer::Taken)
+            handle.call(LeaderRequest::CancelJob(request)).await.map(|_| SiteActionResult::Taken)
         }
-        Action::Stop { job, drain } => {
+        SiteReconcilerAction::Stop { job, drain } => {
             tracing::info!(job, drain, "the parent stops this job");
             let request = StopJobRequest { job, drain, ..StopJobRequest::default() };
-            handle.call(Request::StopJob(request)).await.map(|_| Answer::Taken)
+            handle.call(LeaderRequest::StopJob(request)).await.map(|_| SiteActionResult::Taken)
         }
-        Action::Hold { job, hold } => {
+        SiteReconcilerAction::Hold { job, hold } => {
             tracing::info!(job, hold, "the parent has stopped this job with a savepoint, or resumes from that");
-            handle.call(Request::Hold { job: JobId(job), hold }).await.map(|_| Answer::Taken)
+            handle.call(LeaderRequest::Hold { job: JobId(job), hold }).await.map(|_| SiteActionResult::Taken)
         }
-        Action::Report(_) => unreachable!("a report has no response"),
+        SiteReconcilerAction::Report(_) => unreachable!("a report has no response"),
     }
 }

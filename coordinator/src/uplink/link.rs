@@ -4,9 +4,9 @@
 //! The link may be metered. While it is idle, the only traffic is the parent's occasional keepalive; the site just
 //! listens, and probes only if nothing arrives. Data in flight has a shorter timeout.
 
-use super::parent::Parent;
-use super::relay::Above;
-use super::steward::Event;
+use super::parent::UplinkConfig;
+use super::relay::ParentConnection;
+use super::reconciler::SiteReconcilerEvent;
 use ef_proto::error::{ErrorCode, Error, causes};
 use ef_proto::wire::generated::access::WhoAmIRequest;
 use ef_proto::wire::generated::access::access_client::AccessClient;
@@ -46,16 +46,16 @@ const REPORTS: usize = 1;
 /// Maximum size of a command: a job's SQL with the metadata of its model files. The parent accepts 16 MiB from users.
 const ORDER_BYTES_MAX: usize = 32 << 20;
 
-pub(super) struct Link {
-    pub parent: Parent,
+pub(super) struct ParentLink {
+    pub parent: UplinkConfig,
     pub clocks: RenewalClocks,
-    pub events: mpsc::Sender<Event>,
+    pub events: mpsc::Sender<SiteReconcilerEvent>,
     /// The site's state reports. Only the latest one is sent.
     pub reports: watch::Receiver<Option<SiteState>>,
-    pub up: watch::Sender<Option<Above>>,
+    pub up: watch::Sender<Option<ParentConnection>>,
 }
 
-impl Link {
+impl ParentLink {
     pub async fn run(mut self) {
         let member = match self.parent.member(&self.clocks).await {
             Ok(member) => member,
@@ -72,7 +72,7 @@ impl Link {
                 }
                 if welcomed {
                     self.up.send_replace(None);
-                    if self.events.send(Event::Lost).await.is_err() {
+                    if self.events.send(SiteReconcilerEvent::Lost).await.is_err() {
                         return;
                     }
                     (pause, told) = (PAUSE_MIN, BTreeMap::new());
@@ -139,17 +139,17 @@ impl Link {
         tracing::info!("connected with the parent at {url} as the site `{}`", self.parent.site);
         *welcomed = true;
         let room = Arc::new(Semaphore::new((welcome.streams as usize).min(Semaphore::MAX_PERMITS)));
-        self.up.send_replace(Some(Above { way, url: url.to_string(), channel: channel.clone(), room }));
+        self.up.send_replace(Some(ParentConnection { way, url: url.to_string(), channel: channel.clone(), room }));
         // Discard any report that was meant for an earlier connection.
         self.reports.mark_unchanged();
         let events = &self.events;
         let tell = |event| async { events.send(event).await.map_err(|_| unavailable("this site is shutting down")) };
-        tell(Event::Connected { report_interval_ms: welcome.report_interval_ms }).await?;
+        tell(SiteReconcilerEvent::Connected { report_interval_ms: welcome.report_interval_ms }).await?;
         let down = async {
             while let Some(order) = next(&mut orders).await? {
                 match order.body {
-                    Some(Order::Text(text)) => tell(Event::Text(Box::new(text))).await?,
-                    Some(Order::Wanted(wanted)) => tell(Event::Wanted(wanted)).await?,
+                    Some(Order::Text(text)) => tell(SiteReconcilerEvent::Text(Box::new(text))).await?,
+                    Some(Order::Wanted(wanted)) => tell(SiteReconcilerEvent::Wanted(wanted)).await?,
                     // Ignore messages that only a newer parent sends.
                     Some(Order::Welcome(_)) | None => {}
                 }
@@ -215,7 +215,7 @@ fn silent(after: Duration) -> Error {
     unavailable(&format!("no answer within {} s", after.as_secs()))
 }
 
-impl Parent {
+impl UplinkConfig {
     fn hello(&self) -> SiteHello {
         SiteHello {
             site: self.site.clone(),

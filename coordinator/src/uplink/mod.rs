@@ -6,14 +6,14 @@ mod driver;
 mod link;
 mod parent;
 mod planner;
-mod program;
+mod embedded_job;
 mod relay;
-mod steward;
+mod reconciler;
 #[cfg(test)]
 mod tests;
 
 pub use driver::start;
-pub use parent::{Given, Parent};
+pub use parent::{ParentFlags, UplinkConfig};
 pub use planner::planner;
-pub use program::Program;
-pub use relay::{Above, Relay};
+pub use embedded_job::DeviceEmbeddedJob;
+pub use relay::{ParentConnection, BridgeRelay};

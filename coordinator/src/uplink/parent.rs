@@ -2,7 +2,7 @@
 //! directory, so later starts need no flags.
 
 use super::driver::{change_wanted, has_jobs};
-use super::program::Program;
+use super::embedded_job::DeviceEmbeddedJob;
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::placement::{Tier, check_site};
 use ef_tls::member::{self, RenewalClocks, CertificateRenewer, StoredIdentity, MemberHandle, Enrolment, CoordinatorFlags, passes};
@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 /// The parent-related flags, as given on the command line.
 #[derive(Clone, Debug, Default)]
-pub struct Given {
+pub struct ParentFlags {
     /// The parent's URLs. If empty, the parent of the last start is used, if any.
     pub parent: Vec<String>,
     /// A token, or the path of a file that holds it.
@@ -29,7 +29,7 @@ pub struct Given {
 }
 
 /// The settings and credentials for connecting to the parent.
-pub struct Parent {
+pub struct UplinkConfig {
     pub site: String,
     pub tier: Tier,
     pub labels: BTreeMap<String, String>,
@@ -40,12 +40,12 @@ pub struct Parent {
     pub(super) boot: u64,
     pub(super) before: u64,
     /// The job embedded in a device's standalone binary. None if the site is not a device.
-    pub(super) program: Option<Program>,
-    access: Access,
+    pub(super) program: Option<DeviceEmbeddedJob>,
+    access: SiteCredentials,
 }
 
 /// How the site authenticates to the parent.
-enum Access {
+enum SiteCredentials {
     /// No TLS: the parent trusts the name that the site reports.
     Plain,
     /// A certificate from the parent's authority, which is renewed automatically.
@@ -59,17 +59,17 @@ enum Access {
 /// The contents of `site.json`: the site's identity at its last start.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-struct Site {
+struct StoredSiteIdentity {
     site: String,
     tier: Option<Tier>,
     labels: BTreeMap<String, String>,
     boot: u64,
 }
 
-impl Given {
+impl ParentFlags {
     /// Resolves the flags into connection settings, or None if there is no parent. Invalid flags or an invalid token
     /// fail immediately; an unreachable parent is not waited for.
-    pub async fn settle(self, data_dir: &Path, boot: u64) -> Result<Option<Parent>, Error> {
+    pub async fn settle(self, data_dir: &Path, boot: u64) -> Result<Option<UplinkConfig>, Error> {
         let directory = data_dir.join("parent");
         let mut kept = StoredIdentity::load(&directory)?;
         if self.parent.is_empty() && kept.coordinator.is_empty() {
@@ -78,7 +78,7 @@ impl Given {
                 None => Ok(None),
             };
         }
-        let known = Site::load(&directory)?;
+        let known = StoredSiteIdentity::load(&directory)?;
         let Some(site) = self.site.clone().or(Some(known.site.clone()).filter(|site| !site.is_empty())) else {
             return Err(Error::invalid(
                 "--parent needs --site NAME, which is unique among the parent's sites, like plant-a/line-3",
@@ -108,22 +108,22 @@ impl Given {
         std::fs::create_dir_all(&directory)
             .map_err(|e| Error::new(ErrorCode::Unavailable, format!("cannot create {}: {e}", directory.display())))?;
         let access = match files {
-            _ if urls[0].starts_with("http:") => Access::Plain,
+            _ if urls[0].starts_with("http:") => SiteCredentials::Plain,
             Some(files) => {
                 let current = ReloadableCredentials::new(files.read()?)?;
                 check_name(&member::identity(&current, MemberRole::Site)?.name, &site)?;
-                Access::Files(files, current)
+                SiteCredentials::Files(files, current)
             }
             None => join(&directory, &mut kept, &urls, &site, token).await?,
         };
         let tier = kept.tier(MemberRole::Site, self.tier)?.or(known.tier).unwrap_or(Tier::Gateway);
         let labels = if self.labels.is_empty() { known.labels } else { self.labels };
-        Site { site: site.clone(), tier: Some(tier), labels: labels.clone(), boot }.save(&directory)?;
+        StoredSiteIdentity { site: site.clone(), tier: Some(tier), labels: labels.clone(), boot }.save(&directory)?;
         if kept.coordinator != urls {
             kept.coordinator.clone_from(&urls);
             kept.save(&directory)?;
         }
-        Ok(Some(Parent { site, tier, labels, urls, directory, boot, before: known.boot, program: None, access }))
+        Ok(Some(UplinkConfig { site, tier, labels, urls, directory, boot, before: known.boot, program: None, access }))
     }
 }
 
@@ -133,7 +133,7 @@ async fn join(
     urls: &[String],
     site: &str,
     token: Option<AccessToken>,
-) -> Result<Access, Error> {
+) -> Result<SiteCredentials, Error> {
     if let Some(token) = token.filter(|token| !kept.is_member() || token.id != kept.token) {
         let newcomer = Enrolment { directory, role: MemberRole::Site, name: site, urls, token: &token };
         match newcomer.join_now(kept).await {
@@ -144,12 +144,12 @@ async fn join(
                     "the new token is not used: {error}; the site continues with the certificate that it has"
                 );
             }
-            Err(error) if passes(&error) => return Ok(Access::Joining(Box::new(kept.clone()), token)),
+            Err(error) if passes(&error) => return Ok(SiteCredentials::Joining(Box::new(kept.clone()), token)),
             Err(error) => return Err(error),
         }
     }
     check_name(&kept.identity(MemberRole::Site)?.name, site)?;
-    Ok(Access::Kept(Box::new(kept.clone())))
+    Ok(SiteCredentials::Kept(Box::new(kept.clone())))
 }
 
 /// Checks that the name in the certificate matches the site's name.
@@ -163,9 +163,9 @@ fn check_name(name: &str, site: &str) -> Result<(), Error> {
     }
 }
 
-impl Parent {
+impl UplinkConfig {
     /// Makes the site a device that runs this embedded job, which may differ from that of the last start.
-    pub fn run_program(&mut self, program: Program) -> Result<(), Error> {
+    pub fn run_program(&mut self, program: DeviceEmbeddedJob) -> Result<(), Error> {
         let directory = &self.directory;
         program.settle(directory, |change| change_wanted(directory, change))?;
         self.program = Some(program);
@@ -176,19 +176,19 @@ impl Parent {
     /// parent's rejection.
     pub(super) async fn member(&mut self, clocks: &RenewalClocks) -> Result<Option<MemberHandle>, Error> {
         let (directory, name) = (self.directory.clone(), self.site.clone());
-        let kept = match std::mem::replace(&mut self.access, Access::Plain) {
-            Access::Plain => return Ok(None),
-            Access::Files(files, current) => {
+        let kept = match std::mem::replace(&mut self.access, SiteCredentials::Plain) {
+            SiteCredentials::Plain => return Ok(None),
+            SiteCredentials::Files(files, current) => {
                 tokio::spawn(files.follow(current.clone(), member::is_same, Arc::default()));
                 return Ok(Some(MemberHandle::new(current)));
             }
-            Access::Joining(mut kept, token) => {
+            SiteCredentials::Joining(mut kept, token) => {
                 let newcomer =
                     Enrolment { directory: &directory, role: MemberRole::Site, name: &name, urls: &self.urls, token: &token };
                 newcomer.join(&mut kept, clocks).await?;
                 kept
             }
-            Access::Kept(kept) => kept,
+            SiteCredentials::Kept(kept) => kept,
         };
         let member = MemberHandle::new(ReloadableCredentials::new(kept.credentials.clone())?);
         let (role, clocks) = (MemberRole::Site, clocks.clone());
@@ -197,8 +197,8 @@ impl Parent {
     }
 }
 
-impl Site {
-    fn load(directory: &Path) -> Result<Site, Error> {
+impl StoredSiteIdentity {
+    fn load(directory: &Path) -> Result<StoredSiteIdentity, Error> {
         let path = directory.join("site.json");
         let damaged = |e: &dyn std::fmt::Display| {
             Error::corrupt(format!(
@@ -208,7 +208,7 @@ impl Site {
         };
         match std::fs::read_to_string(&path) {
             Ok(text) => serde_json::from_str(&text).map_err(|e| damaged(&e)),
-            Err(e) if e.kind() == ErrorKind::NotFound => Ok(Site::default()),
+            Err(e) if e.kind() == ErrorKind::NotFound => Ok(StoredSiteIdentity::default()),
             Err(e) => Err(damaged(&e)),
         }
     }

@@ -1,7 +1,7 @@
 //! Planning for a device, which delegates it to its parent.
 
-use super::relay::Above;
-use crate::leader::Planner;
+use super::relay::ParentConnection;
+use crate::leader::PlannerBackend;
 use crate::planner::PlannedJob;
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::wire::generated::control::PlanRequest;
@@ -16,11 +16,11 @@ const AGAIN: Duration = Duration::from_secs(1);
 const ANSWER_BYTES_MAX: usize = 32 << 20;
 
 /// A planner that calls the parent. `up` holds the connection to the parent while that is reachable.
-pub fn planner(up: watch::Receiver<Option<Above>>) -> Planner {
-    Planner::Above(Arc::new(move |request| Box::pin(ask(up.clone(), request))))
+pub fn planner(up: watch::Receiver<Option<ParentConnection>>) -> PlannerBackend {
+    PlannerBackend::Above(Arc::new(move |request| Box::pin(ask(up.clone(), request))))
 }
 
-async fn ask(mut up: watch::Receiver<Option<Above>>, request: PlanRequest) -> Result<PlannedJob, Error> {
+async fn ask(mut up: watch::Receiver<Option<ParentConnection>>, request: PlanRequest) -> Result<PlannedJob, Error> {
     loop {
         let channel = up.borrow_and_update().as_ref().map(|above| above.channel.clone());
         let call = async {

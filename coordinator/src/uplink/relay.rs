@@ -5,10 +5,10 @@
 //! Streams to the parent share the connection of the [`link`](super::link), because even an idle connection has a cost,
 //! and they end with it. Only streams beyond the parent's limit for that connection get their own.
 
-use crate::access::{Caller, Right};
-use crate::leader::{Handle, Request as Ask, Response as Answer, SourceAt};
+use crate::access::{ApiCaller, CallerRole};
+use crate::leader::{LeaderHandle, LeaderRequest as Ask, LeaderResponse as Answer, StreamSourceLocation};
 use crate::meta::access::member_id;
-use crate::security::Security;
+use crate::security::CoordinatorCertificates;
 use ef_proto::connector::BRIDGE_MESSAGE_BYTES_MAX;
 use ef_proto::error::{ErrorCode, Error, causes};
 use ef_proto::placement::is_within;
@@ -34,7 +34,7 @@ const KEEPALIVE_EVERY: Duration = Duration::from_secs(10);
 
 /// The current connection to the parent.
 #[derive(Clone)]
-pub struct Above {
+pub struct ParentConnection {
     pub way: ClientTransport,
     pub url: String,
     pub channel: Channel,
@@ -43,15 +43,15 @@ pub struct Above {
 }
 
 /// The next hop towards the worker that reads a stream.
-struct Next {
+struct NextHop {
     channel: Channel,
     /// Held for as long as the stream uses a shared connection.
     _room: Option<OwnedSemaphorePermit>,
     /// Changes when the connection to the parent ends. None if the next hop is not the parent.
-    up: Option<watch::Receiver<Option<Above>>>,
+    up: Option<watch::Receiver<Option<ParentConnection>>>,
 }
 
-impl Next {
+impl NextHop {
     async fn lost(&mut self) -> Status {
         if let Some(up) = &mut self.up
             && up.changed().await.is_ok()
@@ -67,27 +67,27 @@ type Answers = mpsc::Sender<Result<Down, Status>>;
 
 /// Relays bridge streams from sites to a worker or to the parent. There is one per coordinator.
 #[derive(Clone)]
-pub struct Relay {
-    handle: Handle,
+pub struct BridgeRelay {
+    handle: LeaderHandle,
     /// The connection to the sources of the worker in this process.
     local: Option<ClientTransport>,
     /// Provides the certificate for connecting to workers. None without TLS.
-    security: Option<Arc<Security>>,
+    security: Option<Arc<CoordinatorCertificates>>,
     /// The connection to the parent. None while the parent is unreachable.
-    up: watch::Receiver<Option<Above>>,
+    up: watch::Receiver<Option<ParentConnection>>,
 }
 
-impl Relay {
+impl BridgeRelay {
     pub fn new(
-        handle: Handle,
+        handle: LeaderHandle,
         local: Option<ClientTransport>,
-        security: Option<Arc<Security>>,
-        up: watch::Receiver<Option<Above>>,
-    ) -> Relay {
-        Relay { handle, local, security, up }
+        security: Option<Arc<CoordinatorCertificates>>,
+        up: watch::Receiver<Option<ParentConnection>>,
+    ) -> BridgeRelay {
+        BridgeRelay { handle, local, security, up }
     }
 
-    async fn pass(&self, caller: Option<Arc<Caller>>, mut ups: Streaming<Up>, out: &Answers) -> Result<(), Status> {
+    async fn pass(&self, caller: Option<Arc<ApiCaller>>, mut ups: Streaming<Up>, out: &Answers) -> Result<(), Status> {
         let silent = |_| Status::deadline_exceeded(format!("no Hello within {} s", PATIENCE.as_secs()));
         let Some(first) = timeout(PATIENCE, ups.message()).await.map_err(silent)?? else { return Ok(()) };
         let Some(Body::Hello(Hello { stream, .. })) = &first.body else {
@@ -128,8 +128,8 @@ impl Relay {
     }
 
     /// Waits until the calling site's certificate is revoked.
-    async fn revoked(&self, caller: Option<&Caller>) -> Status {
-        let Some(Caller { right: Right::Member(MemberRole::Site), name, .. }) = caller else {
+    async fn revoked(&self, caller: Option<&ApiCaller>) -> Status {
+        let Some(ApiCaller { right: CallerRole::Member(MemberRole::Site), name, .. }) = caller else {
             return std::future::pending().await;
         };
         loop {
@@ -143,23 +143,23 @@ impl Relay {
         }
     }
 
-    async fn source(&self, stream: &str) -> Result<Next, Status> {
+    async fn source(&self, stream: &str) -> Result<NextHop, Status> {
         let (way, url) = match self.handle.call(Ask::SourceOf { stream: stream.into() }).await? {
-            Answer::Source(SourceAt::Here) => {
+            Answer::Source(StreamSourceLocation::Here) => {
                 let none = || Status::unavailable("the worker in this process has no sources");
                 (self.local.clone().ok_or_else(none)?, "http://worker".into())
             }
-            Answer::Source(SourceAt::Worker(address)) => {
+            Answer::Source(StreamSourceLocation::Worker(address)) => {
                 let way = self.security.as_ref().map_or(ClientTransport::Plain, |security| security.current.way(MemberRole::Worker));
                 (way, format!("http://{address}"))
             }
-            Answer::Source(SourceAt::Above) => return self.above().await,
+            Answer::Source(StreamSourceLocation::Above) => return self.above().await,
             _ => return Err(Error::new(ErrorCode::Internal, "the leader has sent an unexpected response").into()),
         };
-        Ok(Next { channel: dial(&way, &url, Some(KEEPALIVE_EVERY)).await?, _room: None, up: None })
+        Ok(NextHop { channel: dial(&way, &url, Some(KEEPALIVE_EVERY)).await?, _room: None, up: None })
     }
 
-    async fn above(&self) -> Result<Next, Status> {
+    async fn above(&self) -> Result<NextHop, Status> {
         let mut up = self.up.clone();
         let none = "nothing here reads this stream, and no parent coordinator is connected";
         let above = up.borrow_and_update().clone().ok_or_else(|| Status::unavailable(none))?;
@@ -168,7 +168,7 @@ impl Relay {
             // No keepalive is needed: the parent sends its own, and the stream ends with the link.
             Err(_) => (dial(&above.way, &above.url, None).await?, None),
         };
-        Ok(Next { channel, _room: room, up: Some(up) })
+        Ok(NextHop { channel, _room: room, up: Some(up) })
     }
 }
 
@@ -184,12 +184,12 @@ async fn dial(way: &ClientTransport, url: &str, keepalive: Option<Duration>) -> 
 }
 
 /// Checks that a site sends only for itself and its descendants, and only one stream per call.
-fn check(message: &Up, stream: &str, caller: Option<&Caller>) -> Result<(), Status> {
+fn check(message: &Up, stream: &str, caller: Option<&ApiCaller>) -> Result<(), Status> {
     let Some(Body::Hello(hello)) = &message.body else { return Ok(()) };
     if hello.stream != stream {
         return Err(Status::invalid_argument("another stream needs another call"));
     }
-    let Some(Caller { right: Right::Member(MemberRole::Site), name, .. }) = caller else { return Ok(()) };
+    let Some(ApiCaller { right: CallerRole::Member(MemberRole::Site), name, .. }) = caller else { return Ok(()) };
     match is_within(&hello.site, name) {
         true => Ok(()),
         false => {
@@ -199,12 +199,12 @@ fn check(message: &Up, stream: &str, caller: Option<&Caller>) -> Result<(), Stat
 }
 
 #[tonic::async_trait]
-impl bridge_server::Bridge for Relay {
+impl bridge_server::Bridge for BridgeRelay {
     type LinkStream = ReceiverStream<Result<Down, Status>>;
 
     /// Opens the response stream immediately. The outcome of the Hello is reported on it.
     async fn link(&self, request: Request<Streaming<Up>>) -> Result<Response<Self::LinkStream>, Status> {
-        let caller = request.extensions().get::<Arc<Caller>>().cloned();
+        let caller = request.extensions().get::<Arc<ApiCaller>>().cloned();
         let (out, answers) = mpsc::channel(AHEAD);
         let relay = self.clone();
         tokio::spawn(async move {

@@ -5,8 +5,8 @@
 mod join;
 
 use super::*;
-use crate::access::{Caller, Right};
-use crate::leader::{Handle, Message, Request as Ask, Response as Answer, SourceAt};
+use crate::access::{ApiCaller, CallerRole};
+use crate::leader::{LeaderHandle, LeaderMessage, LeaderRequest as Ask, LeaderResponse as Answer, StreamSourceLocation};
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::wire::generated::bridge::bridge_client::BridgeClient;
 use ef_proto::wire::generated::bridge::bridge_server::{self, BridgeServer};
@@ -44,13 +44,13 @@ fn clocks() -> RenewalClocks {
 
 /// A fake leader that accepts every job. A stream's name determines where it is read, at the latest in the top tier.
 /// The receiver holds the submitted SQL.
-fn leader(top: bool) -> (Handle, watch::Receiver<Vec<String>>) {
+fn leader(top: bool) -> (LeaderHandle, watch::Receiver<Vec<String>>) {
     let (sender, mut mailbox) = mpsc::channel(4);
     let (texts, given) = watch::channel(Vec::new());
     tokio::spawn(async move {
         let mut jobs = BTreeMap::new();
         while let Some(message) = mailbox.recv().await {
-            let Message::Request { request, reply, .. } = message else { continue };
+            let LeaderMessage::Request { request, reply, .. } = message else { continue };
             let answer = match request {
                 Ask::ListJobs => Ok(Answer::Jobs(ListJobsResponse { jobs: jobs.values().cloned().collect() })),
                 Ask::ListSites => {
@@ -65,10 +65,10 @@ fn leader(top: bool) -> (Handle, watch::Receiver<Vec<String>>) {
                     Ok(Answer::Submit(SubmitResponse { job: id, ..SubmitResponse::default() }))
                 }
                 Ask::SourceOf { stream } => match stream.split_once('/') {
-                    Some(("here", _)) => Ok(Answer::Source(SourceAt::Here)),
-                    Some(("above", _)) if top => Ok(Answer::Source(SourceAt::Here)),
-                    Some(("above", _)) => Ok(Answer::Source(SourceAt::Above)),
-                    Some((address, _)) if address.contains(':') => Ok(Answer::Source(SourceAt::Worker(address.into()))),
+                    Some(("here", _)) => Ok(Answer::Source(StreamSourceLocation::Here)),
+                    Some(("above", _)) if top => Ok(Answer::Source(StreamSourceLocation::Here)),
+                    Some(("above", _)) => Ok(Answer::Source(StreamSourceLocation::Above)),
+                    Some((address, _)) if address.contains(':') => Ok(Answer::Source(StreamSourceLocation::Worker(address.into()))),
                     _ => Err(Error::new(ErrorCode::NotFound, "nothing reads this stream")),
                 },
                 other => Err(Error::invalid(format!("{other:?}"))),
@@ -77,7 +77,7 @@ fn leader(top: bool) -> (Handle, watch::Receiver<Vec<String>>) {
             let _ = reply.send(answer);
         }
     });
-    (Handle::new(sender), given)
+    (LeaderHandle::new(sender), given)
 }
 
 /// A fake parent that forwards reports to the test and commands to the site.
@@ -116,7 +116,7 @@ fn listen() -> (TcpIncoming, SocketAddr) {
     (incoming, address)
 }
 
-async fn settled(given: Given, directory: &Path) -> super::Parent {
+async fn settled(given: ParentFlags, directory: &Path) -> super::UplinkConfig {
     given.settle(directory, 7).await.expect("accepted").expect("it has a parent")
 }
 
@@ -133,11 +133,11 @@ async fn site_runs_the_jobs_of_its_parent_and_continues_without_it() {
     let parent = Parent { orders: Mutex::new(Some(sent)), reports };
     let serving = tokio::spawn(Server::builder().add_service(SitesServer::new(parent)).serve_with_incoming(incoming));
     let (handle, mut given) = leader(true);
-    let flags = Given {
+    let flags = ParentFlags {
         parent: vec![format!("http://{address}")],
         site: Some("plant-a/line-3".into()),
         labels: BTreeMap::from([("plant".into(), "a".into())]),
-        ..Given::default()
+        ..ParentFlags::default()
     };
     let (up, mut connected) = watch::channel(None);
     let _running = start(settled(flags, directory.path()).await, &handle, clocks(), up);
@@ -173,7 +173,7 @@ async fn site_runs_the_jobs_of_its_parent_and_continues_without_it() {
     let path = directory.path().join("parent/wanted.json");
     let kept = std::fs::read_to_string(&path).expect("it is there").replace("pumps.here", "");
     std::fs::write(&path, kept).expect("writable");
-    let again = settled(Given::default(), directory.path()).await;
+    let again = settled(ParentFlags::default(), directory.path()).await;
     assert_eq!((again.site.as_str(), again.labels["plant"].as_str()), ("plant-a/line-3", "a"));
     let (handle, mut given) = leader(true);
     let _running = start(again, &handle, clocks(), watch::channel(None).0);
@@ -183,11 +183,11 @@ async fn site_runs_the_jobs_of_its_parent_and_continues_without_it() {
 #[tokio::test]
 async fn invalid_flags_are_refused_with_the_accepted_values() {
     let directory = tempfile::tempdir().expect("a directory");
-    let parent = |url: &str| Given { parent: vec![url.into()], site: Some("a".into()), ..Given::default() };
+    let parent = |url: &str| ParentFlags { parent: vec![url.into()], site: Some("a".into()), ..ParentFlags::default() };
     for (given, expected) in [
-        (Given { join: Some("ef1".into()), ..Given::default() }, "--parent URL"),
-        (Given { site: None, ..parent("http://127.0.0.1:1") }, "--site NAME"),
-        (Given { site: Some("a//b".into()), ..parent("http://127.0.0.1:1") }, "plant-a/line-3"),
+        (ParentFlags { join: Some("ef1".into()), ..ParentFlags::default() }, "--parent URL"),
+        (ParentFlags { site: None, ..parent("http://127.0.0.1:1") }, "--site NAME"),
+        (ParentFlags { site: Some("a//b".into()), ..parent("http://127.0.0.1:1") }, "plant-a/line-3"),
         (parent("http://10.0.0.7:7070"), "efctl token create --role site"),
         (parent("https://10.0.0.7:7070"), "efctl token create --role site"),
     ] {
@@ -195,10 +195,10 @@ async fn invalid_flags_are_refused_with_the_accepted_values() {
         assert!(error.message.contains(expected), "{error}");
     }
     assert!(!directory.path().join("parent").exists());
-    assert!(Given::default().settle(directory.path(), 1).await.expect("fine").is_none());
-    let insecure = Given { insecure: true, ..parent("http://10.0.0.7:7070") };
+    assert!(ParentFlags::default().settle(directory.path(), 1).await.expect("fine").is_none());
+    let insecure = ParentFlags { insecure: true, ..parent("http://10.0.0.7:7070") };
     settled(insecure, directory.path()).await;
-    settled(Given::default(), directory.path()).await;
+    settled(ParentFlags::default(), directory.path()).await;
 }
 
 /// A fake source that answers each message with its size. The chunk `end` ends the stream.
@@ -229,10 +229,10 @@ impl bridge_server::Bridge for Source {
 }
 
 /// A coordinator's relay, reached within this process.
-async fn relay(local: Option<ClientTransport>, up: Option<relay::Above>, caller: Option<Caller>) -> BridgeClient<Channel> {
+async fn relay(local: Option<ClientTransport>, up: Option<relay::ParentConnection>, caller: Option<ApiCaller>) -> BridgeClient<Channel> {
     let (way, within) = inside();
     let (_, up) = watch::channel(up);
-    let relay = Relay::new(leader(false).0, local, None, up);
+    let relay = BridgeRelay::new(leader(false).0, local, None, up);
     let relay = BridgeServer::with_interceptor(relay, move |mut request: Request<()>| {
         if let Some(caller) = &caller {
             request.extensions_mut().insert(Arc::new(caller.clone()));
@@ -276,7 +276,7 @@ async fn next(answers: &mut Streaming<Down>) -> Result<Option<u64>, Status> {
 #[tokio::test]
 async fn rows_pass_from_site_to_site_up_to_the_worker_that_reads_them() {
     // The cloud has a worker in its process; the caller is a region with a certificate.
-    let region = Caller { right: Right::Member(MemberRole::Site), ..Caller::local("plant-a") };
+    let region = ApiCaller { right: CallerRole::Member(MemberRole::Site), ..ApiCaller::local("plant-a") };
     let mut cloud = relay(Some(source().await), None, Some(region)).await;
     let (ups, mut answers) = open(&mut cloud).await;
     ups.send(hello("here/1", "plant-a/line-3")).await.expect("it listens");
@@ -299,16 +299,16 @@ async fn rows_pass_from_site_to_site_up_to_the_worker_that_reads_them() {
 }
 
 /// A connection to a parent at this address that can carry `streams` streams.
-async fn connected(address: SocketAddr, streams: usize) -> relay::Above {
+async fn connected(address: SocketAddr, streams: usize) -> relay::ParentConnection {
     let url = format!("http://{address}");
     let channel = Endpoint::from_shared(url.clone()).expect("a URL").connect().await.expect("it is there");
-    relay::Above { way: ClientTransport::Plain, url, channel, room: Arc::new(Semaphore::new(streams)) }
+    relay::ParentConnection { way: ClientTransport::Plain, url, channel, room: Arc::new(Semaphore::new(streams)) }
 }
 
 #[tokio::test]
 async fn rows_go_up_to_the_parent_and_wait_while_there_is_none() {
     let (incoming, address) = listen();
-    let above = Relay::new(leader(true).0, Some(source().await), None, watch::channel(None).1);
+    let above = BridgeRelay::new(leader(true).0, Some(source().await), None, watch::channel(None).1);
     tokio::spawn(Server::builder().add_service(BridgeServer::new(above)).serve_with_incoming(incoming));
     let up = connected(address, 1).await;
     let (incoming, worker) = listen();
@@ -337,7 +337,7 @@ async fn rows_go_up_to_the_parent_and_wait_while_there_is_none() {
 
 /// A server that keeps its connections open and counts them.
 async fn counting(accepted: TcpIncoming, count: Arc<AtomicUsize>) {
-    let above = Relay::new(leader(true).0, Some(source().await), None, watch::channel(None).1);
+    let above = BridgeRelay::new(leader(true).0, Some(source().await), None, watch::channel(None).1);
     let counted = tokio_stream::StreamExt::map(accepted, move |stream| {
         count.fetch_add(1, Ordering::Relaxed);
         stream
@@ -352,7 +352,7 @@ async fn streams_share_the_connection_to_the_parent_and_end_with_it() {
     tokio::spawn(counting(incoming, connections.clone()));
     let (up, connected_up) = watch::channel(Some(connected(address, 2).await));
     let (way, within) = inside();
-    let relay = BridgeServer::new(Relay::new(leader(false).0, None, None, connected_up));
+    let relay = BridgeServer::new(BridgeRelay::new(leader(false).0, None, None, connected_up));
     tokio::spawn(Server::builder().add_service(relay).serve_with_incoming(within));
     let channel = ClientTransport::Inside(way).connect(&Endpoint::from_static("http://relay")).await.expect("it is there");
     let mut site = BridgeClient::new(channel);

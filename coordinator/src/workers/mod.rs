@@ -7,8 +7,8 @@ pub(crate) mod tests;
 
 pub use hello::check_name;
 
-use crate::access::{Caller, Right};
-use crate::leader::{Handle, Message, SessionId};
+use crate::access::{ApiCaller, CallerRole};
+use crate::leader::{LeaderHandle, LeaderMessage, SessionId};
 use ef_proto::rpc::{CoordinatorMessage, WorkerMessage};
 use ef_proto::wire::generated::agent::{self as wire, agents_server};
 use ef_tls::{Fingerprint, PeerInfo, ROOT_KEY};
@@ -25,8 +25,8 @@ use tonic::{Request, Response, Status, Streaming};
 pub const REPORT_BYTES_MAX: usize = 64 << 20;
 
 #[derive(Debug)]
-pub struct Agents {
-    handle: Handle,
+pub struct AgentsService {
+    handle: LeaderHandle,
     closing: watch::Receiver<bool>,
     /// The root that signs certificates. When it changes, sessions end, so that workers reconnect and learn the new one.
     signs: watch::Receiver<Option<Fingerprint>>,
@@ -36,20 +36,20 @@ pub struct Agents {
     sessions: AtomicU64,
 }
 
-impl Agents {
+impl AgentsService {
     /// Sessions end when `closing` becomes true.
     pub fn new(
-        handle: Handle,
+        handle: LeaderHandle,
         closing: watch::Receiver<bool>,
         signs: watch::Receiver<Option<Fingerprint>>,
         silence: Duration,
-    ) -> Agents {
-        Agents { handle, closing, signs, silence, sessions: AtomicU64::new(0) }
+    ) -> AgentsService {
+        AgentsService { handle, closing, signs, silence, sessions: AtomicU64::new(0) }
     }
 }
 
 #[tonic::async_trait]
-impl agents_server::Agents for Agents {
+impl agents_server::Agents for AgentsService {
     type SessionStream = ReceiverStream<Result<wire::Order, Status>>;
 
     /// Opens the response stream immediately. The outcome of the Hello is reported on it.
@@ -63,13 +63,13 @@ impl agents_server::Agents for Agents {
         let address = peer.and_then(|peer| peer.address);
         let from = address.map_or_else(|| "an unknown address".into(), |address| address.to_string());
         // A worker with a certificate may only use the name in that certificate.
-        let member = |caller: &Arc<Caller>| matches!(caller.right, Right::Member(_)).then(|| caller.name.clone());
+        let member = |caller: &Arc<ApiCaller>| matches!(caller.right, CallerRole::Member(_)).then(|| caller.name.clone());
         let name = request.extensions().get().and_then(member);
         // Capacity 1: a command here has already left the session's queue, and HTTP/2 has its own buffers.
         let (out, orders) = mpsc::channel(1);
         let (handle, closing, mut signs) = (self.handle.clone(), self.closing.clone(), self.signs.clone());
         let root = *signs.borrow_and_update();
-        let session = session::Session { id, from, name, handle, closing, signs, heard, silence, out };
+        let session = session::WorkerStreamSession { id, from, name, handle, closing, signs, heard, silence, out };
         // Use a separate task, so that the leader learns of the session's end even if the call is dropped.
         tokio::spawn(session.run(request.into_inner()));
         let mut response = Response::new(ReceiverStream::new(orders));
@@ -81,17 +81,17 @@ impl agents_server::Agents for Agents {
 }
 
 /// Runs a session of this process's own worker, like a control stream but over channels. `number` counts its sessions.
-pub async fn attach(handle: Handle, number: u64, mut reports: mpsc::Receiver<WorkerMessage>, orders: mpsc::Sender<CoordinatorMessage>) {
+pub async fn attach(handle: LeaderHandle, number: u64, mut reports: mpsc::Receiver<WorkerMessage>, orders: mpsc::Sender<CoordinatorMessage>) {
     // Count down from the maximum, since the sessions of control streams count up.
     let session = SessionId(u64::MAX - number);
     let Some(WorkerMessage::Hello(hello)) = reports.recv().await else { return };
     let worker = hello.worker.clone();
-    let mut taken = handle.send(Message::Connected { session, hello, orders }).await;
+    let mut taken = handle.send(LeaderMessage::Connected { session, hello, orders }).await;
     while let (Ok(()), Some(report)) = (&taken, reports.recv().await) {
-        taken = handle.send(Message::Report { worker: worker.clone(), session, report }).await;
+        taken = handle.send(LeaderMessage::Report { worker: worker.clone(), session, report }).await;
     }
     // An error means that the leader has stopped too.
-    let _ = handle.send(Message::Disconnected { worker, session }).await;
+    let _ = handle.send(LeaderMessage::Disconnected { worker, session }).await;
 }
 
 /// Waits until the coordinator shuts down.

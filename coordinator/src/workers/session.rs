@@ -11,7 +11,7 @@
 //! unless the worker does not read them.
 
 use super::{closed, hello};
-use crate::leader::{Handle, Message, SessionId};
+use crate::leader::{LeaderHandle, LeaderMessage, SessionId};
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::rpc::{WorkerHello, CoordinatorMessage, CoordinatorMessageBody, WorkerMessage};
 use ef_proto::wire::WireError;
@@ -34,13 +34,13 @@ const FAREWELL: Duration = Duration::from_secs(1);
 /// pending is not reading.
 pub(super) const ORDERS: usize = 1024;
 
-pub(super) struct Session {
+pub(super) struct WorkerStreamSession {
     pub id: SessionId,
     /// The worker's network address.
     pub from: String,
     /// The worker name in the peer's certificate, if it has one.
     pub name: Option<String>,
-    pub handle: Handle,
+    pub handle: LeaderHandle,
     pub closing: watch::Receiver<bool>,
     pub signs: watch::Receiver<Option<Fingerprint>>,
     /// Tracks incoming traffic on the worker's connection. None if it is not tracked.
@@ -51,7 +51,7 @@ pub(super) struct Session {
 }
 
 /// Why a worker's session ended.
-enum End {
+enum SessionEnd {
     /// The worker ended the stream, or the connection broke.
     Gone(String),
     /// The worker sent something invalid.
@@ -64,11 +64,11 @@ enum End {
     Replaced,
 }
 
-impl Session {
+impl WorkerStreamSession {
     pub async fn run(mut self, mut reports: Streaming<wire::Report>) {
         let hello = tokio::select! {
             hello = greeting(&mut reports) => hello,
-            () = closed(self.closing.clone()) => Err(End::Closing),
+            () = closed(self.closing.clone()) => Err(SessionEnd::Closing),
         };
         let hello = match hello {
             Ok(hello) => hello,
@@ -79,43 +79,43 @@ impl Session {
         let own = self.name.as_ref().is_none_or(|name| *name == worker.0);
         let mismatch = || Error::new(ErrorCode::Denied, format!("its certificate is for another worker than `{worker}`"));
         if let Err(error) = hello::check(&hello).and_then(|()| if own { Ok(()) } else { Err(mismatch()) }) {
-            return self.farewell(End::Refused(error), &format!("{:?}", worker.0), hello.term).await;
+            return self.farewell(SessionEnd::Refused(error), &format!("{:?}", worker.0), hello.term).await;
         }
         let (orders, queue) = mpsc::channel(ORDERS);
-        if self.handle.send(Message::Connected { session: self.id, hello, orders }).await.is_err() {
-            return self.farewell(End::Closing, &worker.0, term.into_inner()).await;
+        if self.handle.send(LeaderMessage::Connected { session: self.id, hello, orders }).await.is_err() {
+            return self.farewell(SessionEnd::Closing, &worker.0, term.into_inner()).await;
         }
         tracing::info!(%worker, session = self.id.0, from = self.from, "worker connected");
-        let forward = |report| self.handle.send(Message::Report { worker: worker.clone(), session: self.id, report });
+        let forward = |report| self.handle.send(LeaderMessage::Report { worker: worker.clone(), session: self.id, report });
         let end = tokio::select! {
             end = inbound(&mut reports, forward) => end,
             end = outbound(queue, &self.out, &term) => end,
-            () = self.out.closed() => End::Gone("it accepts no more commands".into()),
-            () = closed(self.closing.clone()) => End::Closing,
-            Ok(()) = self.signs.changed() => End::Replaced,
+            () = self.out.closed() => SessionEnd::Gone("it accepts no more commands".into()),
+            () = closed(self.closing.clone()) => SessionEnd::Closing,
+            Ok(()) = self.signs.changed() => SessionEnd::Replaced,
             () = silent(self.heard.as_ref(), self.silence) => {
-                End::Gone(format!("nothing has come from it for {} s", self.silence.as_secs()))
+                SessionEnd::Gone(format!("nothing has come from it for {} s", self.silence.as_secs()))
             }
         };
         // This is the only sender of `Disconnected`. If sending fails, the leader has stopped too.
-        let _ = self.handle.send(Message::Disconnected { worker: worker.clone(), session: self.id }).await;
+        let _ = self.handle.send(LeaderMessage::Disconnected { worker: worker.clone(), session: self.id }).await;
         self.farewell(end, &worker.0, term.into_inner()).await;
     }
 
-    async fn farewell(self, end: End, worker: &str, term: u64) {
+    async fn farewell(self, end: SessionEnd, worker: &str, term: u64) {
         let (session, from) = (self.id.0, &self.from);
         let last = match end {
-            End::Gone(why) => {
+            SessionEnd::Gone(why) => {
                 tracing::info!(worker, session, from, why, "worker disconnected");
                 return;
             }
-            End::Dismissed => {
+            SessionEnd::Dismissed => {
                 tracing::info!(worker, session, from, "worker dismissed");
                 return;
             }
-            End::Replaced => Err(Error::new(ErrorCode::Unavailable, "the coordinator has a new root; dial again").into()),
-            End::Closing => Err(Error::new(ErrorCode::Unavailable, "the coordinator is going down").into()),
-            End::Refused(error) => {
+            SessionEnd::Replaced => Err(Error::new(ErrorCode::Unavailable, "the coordinator has a new root; dial again").into()),
+            SessionEnd::Closing => Err(Error::new(ErrorCode::Unavailable, "the coordinator is going down").into()),
+            SessionEnd::Refused(error) => {
                 tracing::warn!(worker, session, from, %error, "worker refused");
                 Ok(wire::Order::from(&CoordinatorMessage { term, body: CoordinatorMessageBody::Refused(error) }))
             }
@@ -133,8 +133,8 @@ async fn silent(heard: Option<&ReceivedBytes>, silence: Duration) {
     }
 }
 
-async fn greeting(reports: &mut Streaming<wire::Report>) -> Result<WorkerHello, End> {
-    let refused = |what: &str| End::Refused(Error::invalid(format!("the first report must be a Hello, {what}")));
+async fn greeting(reports: &mut Streaming<wire::Report>) -> Result<WorkerHello, SessionEnd> {
+    let refused = |what: &str| SessionEnd::Refused(Error::invalid(format!("the first report must be a Hello, {what}")));
     let late = |_| refused(&format!("and none came within {} s", GREETING.as_secs()));
     match timeout(GREETING, next(reports)).await.map_err(late)?? {
         WorkerMessage::Hello(hello) => Ok(hello),
@@ -144,29 +144,29 @@ async fn greeting(reports: &mut Streaming<wire::Report>) -> Result<WorkerHello, 
     }
 }
 
-async fn next(reports: &mut Streaming<wire::Report>) -> Result<WorkerMessage, End> {
+async fn next(reports: &mut Streaming<wire::Report>) -> Result<WorkerMessage, SessionEnd> {
     let report = reports.message().await.map_err(|status| match status.source() {
-        Some(_) => End::Gone(Error::from_status(&status).message),
+        Some(_) => SessionEnd::Gone(Error::from_status(&status).message),
         // A status without a source is a decoding error, not a transport error.
-        None => End::Refused(Error::invalid(format!("a report does not decode: {}", status.message()))),
+        None => SessionEnd::Refused(Error::invalid(format!("a report does not decode: {}", status.message()))),
     })?;
-    let report = report.ok_or_else(|| End::Gone("it ended the stream".into()))?;
-    report.try_into().map_err(|fault: WireError| End::Refused(Error::invalid(format!("report.{fault}"))))
+    let report = report.ok_or_else(|| SessionEnd::Gone("it ended the stream".into()))?;
+    report.try_into().map_err(|fault: WireError| SessionEnd::Refused(Error::invalid(format!("report.{fault}"))))
 }
 
 /// Forwards reports to the leader. While the mailbox is full it waits, which backpressures only this worker's stream.
 async fn inbound<F: Future<Output = Result<(), Error>>>(
     reports: &mut Streaming<wire::Report>,
     forward: impl Fn(WorkerMessage) -> F,
-) -> End {
+) -> SessionEnd {
     loop {
         let report = match next(reports).await {
-            Ok(WorkerMessage::Hello(_)) => return End::Refused(Error::invalid("a second Hello on one stream")),
+            Ok(WorkerMessage::Hello(_)) => return SessionEnd::Refused(Error::invalid("a second Hello on one stream")),
             Ok(report) => report,
             Err(end) => return end,
         };
         if forward(report).await.is_err() {
-            return End::Closing;
+            return SessionEnd::Closing;
         }
     }
 }
@@ -177,19 +177,19 @@ async fn outbound(
     mut queue: mpsc::Receiver<CoordinatorMessage>,
     out: &mpsc::Sender<Result<wire::Order, Status>>,
     term: &AtomicU64,
-) -> End {
+) -> SessionEnd {
     while let Some(order) = queue.recv().await {
         term.fetch_max(order.term, Ordering::Relaxed);
         let mut sent = std::pin::pin!(out.send(Ok((&order).into())));
         loop {
             match timeout(FAREWELL, &mut sent).await {
                 Ok(Ok(())) => break,
-                Ok(Err(_)) => return End::Gone("it accepts no more commands".into()),
+                Ok(Err(_)) => return SessionEnd::Gone("it accepts no more commands".into()),
                 // A slow link may take longer, but do not wait for a worker whose session the leader has closed.
-                Err(_) if queue.sender_strong_count() == 0 => return End::Dismissed,
+                Err(_) if queue.sender_strong_count() == 0 => return SessionEnd::Dismissed,
                 Err(_) => {}
             }
         }
     }
-    End::Dismissed
+    SessionEnd::Dismissed
 }

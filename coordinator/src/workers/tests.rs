@@ -1,7 +1,7 @@
 //! Tests of worker sessions against a bare leader mailbox, over real connections.
 
 use super::*;
-use crate::leader::Message;
+use crate::leader::LeaderMessage;
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::{DeploymentId, Incarnation, JobId, WorkerId};
 use ef_proto::placement::Tier;
@@ -31,7 +31,7 @@ pub(crate) fn hello(worker: &str) -> WorkerHello {
 
 /// The worker service on a free port, and the mailbox that it sends to.
 struct Rig {
-    mailbox: mpsc::Receiver<Message>,
+    mailbox: mpsc::Receiver<LeaderMessage>,
     close: watch::Sender<bool>,
     address: String,
 }
@@ -43,13 +43,13 @@ impl Rig {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = format!("http://{}", listener.local_addr().expect("bound"));
         let agents =
-            AgentsServer::new(Agents::new(Handle::new(sender), closing, watch::channel(None).1, Duration::MAX));
+            AgentsServer::new(AgentsService::new(LeaderHandle::new(sender), closing, watch::channel(None).1, Duration::MAX));
         let server = Server::builder().add_service(agents.max_decoding_message_size(REPORT_BYTES_MAX));
         tokio::spawn(server.serve_with_incoming(TcpIncoming::from(listener)));
         Rig { mailbox, close, address }
     }
 
-    async fn next(&mut self) -> Message {
+    async fn next(&mut self) -> LeaderMessage {
         self.mailbox.recv().await.expect("the rim is there")
     }
 
@@ -58,7 +58,7 @@ impl Rig {
         let mut worker = Worker::dial(&self.address).await;
         worker.say(&WorkerMessage::Hello(hello(name))).await;
         match self.next().await {
-            Message::Connected { session, hello: said, orders } => {
+            LeaderMessage::Connected { session, hello: said, orders } => {
                 assert_eq!(said, hello(name));
                 (worker, orders, session)
             }
@@ -68,7 +68,7 @@ impl Rig {
 
     async fn expect_disconnected(&mut self, name: &str, id: SessionId) {
         match self.next().await {
-            Message::Disconnected { worker, session } => assert_eq!((worker.0.as_str(), session), (name, id)),
+            LeaderMessage::Disconnected { worker, session } => assert_eq!((worker.0.as_str(), session), (name, id)),
             other => panic!("{other:?}"),
         }
     }
@@ -136,7 +136,7 @@ async fn reports_and_commands_keep_their_order_and_disconnect_is_sent_once() {
     for load in 0..10 {
         worker.say(&heartbeat(load)).await;
         match rig.next().await {
-            Message::Report { worker, session, report } => {
+            LeaderMessage::Report { worker, session, report } => {
                 assert_eq!((worker.0.as_str(), session, report), ("w", first, heartbeat(load)));
             }
             other => panic!("{other:?}"),
@@ -266,10 +266,10 @@ async fn worker_that_reads_no_commands_blocks_no_other_and_can_be_dismissed() {
     quick_orders.try_send(trigger(3)).expect("room");
     assert_eq!(quick.order().await, Some(trigger(3)));
     quick.say(&heartbeat(1)).await;
-    assert!(matches!(rig.next().await, Message::Report { .. }));
+    assert!(matches!(rig.next().await, LeaderMessage::Report { .. }));
     // The blocked worker's reports still arrive.
     slow.reports.send((&heartbeat(2)).into()).await.expect("the stream is open");
-    assert!(matches!(rig.next().await, Message::Report { .. }));
+    assert!(matches!(rig.next().await, LeaderMessage::Report { .. }));
     drop(orders);
     rig.expect_disconnected("slow", id).await;
 }

@@ -1,9 +1,9 @@
 //! The cloud's coordinator: the real state machine and planner, with a log and a store that respond immediately.
 
 use super::texts;
-use ef_coordinator::leader::rules::{Config, Core, Effect, Event, RequestId};
-use ef_coordinator::leader::{Request, Response, SessionId};
-use ef_coordinator::meta::{Job, Meta};
+use ef_coordinator::leader::rules::{LeaderConfig, LeaderCore, LeaderEffect, LeaderEvent, RequestId};
+use ef_coordinator::leader::{LeaderRequest, LeaderResponse, SessionId};
+use ef_coordinator::meta::{JobRecord, ClusterMetadata};
 use ef_proto::checkpoint::Manifest;
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::{DeploymentId, Epoch, WorkerId};
@@ -26,14 +26,14 @@ pub struct Copy {
 }
 
 pub struct Cloud {
-    core: Core,
+    core: LeaderCore,
     term: u64,
     boot: u64,
     session: u64,
     /// Whether the worker's control stream is open.
     is_open: bool,
     requests: u64,
-    replies: BTreeMap<RequestId, Result<Response, Error>>,
+    replies: BTreeMap<RequestId, Result<LeaderResponse, Error>>,
     pub store: BTreeMap<Epoch, Arc<Manifest>>,
     /// Commands that the worker has not executed yet.
     pub orders: VecDeque<(DeploymentId, rpc::AgentCommand)>,
@@ -44,9 +44,9 @@ pub struct Cloud {
     pub tells: bool,
 }
 
-fn core(now: u64) -> Core {
+fn core(now: u64) -> LeaderCore {
     // A fixed seed gives the job the same id in every run, so that its plans are cached.
-    Core::new(Config::new(STATE), SmallRng::seed_from_u64(1), now)
+    LeaderCore::new(LeaderConfig::new(STATE), SmallRng::seed_from_u64(1), now)
 }
 
 impl Cloud {
@@ -71,7 +71,7 @@ impl Cloud {
 
     fn lead(&mut self, now: u64) {
         self.term += 1;
-        self.step(Event::Leader { term: self.term }, now);
+        self.step(LeaderEvent::Leader { term: self.term }, now);
         self.start_worker(now);
     }
 
@@ -80,7 +80,7 @@ impl Cloud {
         self.orders.clear();
         if std::mem::take(&mut self.is_open) {
             let session = SessionId(self.session);
-            self.step(Event::Disconnected { worker: worker(), session }, now);
+            self.step(LeaderEvent::Disconnected { worker: worker(), session }, now);
         }
         self.boot += 1;
         self.session += 1;
@@ -98,7 +98,7 @@ impl Cloud {
             term: self.term,
             deployments: Vec::new(),
         };
-        self.step(Event::Connected { session: SessionId(self.session), hello }, now);
+        self.step(LeaderEvent::Connected { session: SessionId(self.session), hello }, now);
     }
 
     pub fn copy(&self) -> Copy {
@@ -107,35 +107,35 @@ impl Cloud {
 
     /// Replaces the data directory with an older backup, and restarts the coordinator from it.
     pub fn restore(&mut self, copy: &Copy, now: u64) {
-        let meta = Meta::decode(&copy.meta).expect("encoded by the same");
+        let meta = ClusterMetadata::decode(&copy.meta).expect("encoded by the same");
         (self.core, self.store, self.term) = (core(now), copy.store.clone(), copy.term);
         (self.is_open, self.deleted, self.site_connected) = (false, BTreeSet::new(), false);
-        self.step(Event::Restored(Box::new(meta)), now);
+        self.step(LeaderEvent::Restored(Box::new(meta)), now);
         self.lead(now);
     }
 
-    pub fn meta(&self) -> &Meta {
+    pub fn meta(&self) -> &ClusterMetadata {
         self.core.meta()
     }
 
     /// The simulation's only job.
-    pub fn job(&self) -> Option<&Job> {
+    pub fn job(&self) -> Option<&JobRecord> {
         self.core.meta().jobs.values().next()
     }
 
-    pub fn ask(&mut self, request: Request, now: u64) -> Result<Response, Error> {
+    pub fn ask(&mut self, request: LeaderRequest, now: u64) -> Result<LeaderResponse, Error> {
         self.requests += 1;
         let id = RequestId(self.requests);
-        self.step(Event::Request { id, request }, now);
+        self.step(LeaderEvent::Request { id, request }, now);
         self.replies.remove(&id).unwrap_or_else(|| Err(Error::new(ErrorCode::Internal, "no answer")))
     }
 
     pub fn report(&mut self, report: WorkerMessage, now: u64) {
         let session = SessionId(self.session);
-        self.step(Event::Report { worker: worker(), session, report }, now);
+        self.step(LeaderEvent::Report { worker: worker(), session, report }, now);
     }
 
-    pub fn step(&mut self, event: Event, now: u64) {
+    pub fn step(&mut self, event: LeaderEvent, now: u64) {
         let mut events = VecDeque::from([event]);
         while let Some(event) = events.pop_front() {
             for effect in self.core.step(event, now) {
@@ -144,41 +144,41 @@ impl Cloud {
         }
     }
 
-    fn execute(&mut self, effect: Effect, now: u64) -> Option<Event> {
+    fn execute(&mut self, effect: LeaderEffect, now: u64) -> Option<LeaderEvent> {
         match effect {
-            Effect::Propose { id, command } => return Some(Event::Applied { id, command }),
-            Effect::Send { session, order, .. } if session.0 == self.session => match order.body {
+            LeaderEffect::Propose { id, command } => return Some(LeaderEvent::Applied { id, command }),
+            LeaderEffect::Send { session, order, .. } if session.0 == self.session => match order.body {
                 CoordinatorMessageBody::Welcome { deleted_sites, site_connected, .. } => {
                     (self.deleted, self.site_connected) = (deleted_sites.into_iter().collect(), site_connected);
                 }
                 CoordinatorMessageBody::Command { deployment, command } => self.orders.push_back((deployment, command)),
                 CoordinatorMessageBody::Refused(error) => panic!("the worker is refused: {error}"),
             },
-            Effect::Send { .. } | Effect::Close { .. } => {}
-            Effect::Tell { link, told } => {
+            LeaderEffect::Send { .. } | LeaderEffect::Close { .. } => {}
+            LeaderEffect::Tell { link, told } => {
                 self.tells = true;
                 link.tell(told);
             }
-            Effect::Reply { id, result } => drop(self.replies.insert(id, result)),
-            Effect::Put { job, manifest } => {
+            LeaderEffect::Reply { id, result } => drop(self.replies.insert(id, result)),
+            LeaderEffect::Put { job, manifest } => {
                 let epoch = manifest.epoch;
                 self.store.insert(epoch, manifest);
-                return Some(Event::Stored { job, epoch, result: Ok(()) });
+                return Some(LeaderEvent::Stored { job, epoch, result: Ok(()) });
             }
-            Effect::Load { job, epoch } => {
+            LeaderEffect::Load { job, epoch } => {
                 let missing = || Error::new(ErrorCode::NotFound, "no such manifest");
                 let result = self.store.get(&epoch).cloned().ok_or_else(missing);
-                return Some(Event::Loaded { job, epoch, result });
+                return Some(LeaderEvent::Loaded { job, epoch, result });
             }
-            Effect::Sweep { job, kept, last_completed } => {
+            LeaderEffect::Sweep { job, kept, last_completed } => {
                 self.store.retain(|epoch, _| kept.contains(epoch) || last_completed.is_some_and(|last| last < *epoch));
-                return Some(Event::Swept { job, result: Ok(0) });
+                return Some(LeaderEvent::Swept { job, result: Ok(0) });
             }
-            Effect::Plan { id, request, job, state, cut, .. } => {
+            LeaderEffect::Plan { id, request, job, state, cut, .. } => {
                 let planned = texts::submit(self.meta(), id, request, job, state, cut, now);
                 return self.answered(id, planned);
             }
-            Effect::Replace { id, job, request, manifest, cut } => {
+            LeaderEffect::Replace { id, job, request, manifest, cut } => {
                 let newest = || self.store.values().next_back().cloned();
                 let planned = texts::replace(self.meta(), id, &job, request, manifest.or_else(newest), cut);
                 return self.answered(id, planned);
@@ -188,7 +188,7 @@ impl Cloud {
         None
     }
 
-    fn answered(&mut self, id: RequestId, planned: Result<Event, Error>) -> Option<Event> {
+    fn answered(&mut self, id: RequestId, planned: Result<LeaderEvent, Error>) -> Option<LeaderEvent> {
         planned.map_err(|error| self.replies.insert(id, Err(error))).ok()
     }
 }

@@ -5,7 +5,7 @@ use super::cloud::Copy;
 use super::faults::{DAY_MS, Fault, What};
 use super::machine::Machine;
 use super::world::{CHANGES, Checked, SITES, START_MS, World};
-use ef_coordinator::leader::{Request, Response};
+use ef_coordinator::leader::{LeaderRequest, LeaderResponse};
 use ef_proto::wire::generated::control::DeleteSiteRequest;
 
 /// Size of a replacement disk.
@@ -155,8 +155,8 @@ impl World {
 
     fn delete(&mut self, site: usize) -> Checked {
         let request = DeleteSiteRequest { site: self.places[site].name.clone(), dry_run: false };
-        match self.cloud.ask(Request::DeleteSite(request), self.now) {
-            Ok(Response::Site(_)) => self.serve(),
+        match self.cloud.ask(LeaderRequest::DeleteSite(request), self.now) {
+            Ok(LeaderResponse::Site(_)) => self.serve(),
             other => Err(format!("plant-{site} cannot be deleted: {other:?}")),
         }
     }

@@ -2,7 +2,7 @@
 //! waits for.
 
 use super::world::{Checked, Place, World};
-use ef_coordinator::leader::{Request, Response};
+use ef_coordinator::leader::{LeaderRequest, LeaderResponse};
 use ef_coordinator::meta::JobState;
 use std::collections::BTreeMap;
 
@@ -73,8 +73,8 @@ impl World {
 
     /// The job's `reason`, as users see it in the job list.
     fn reason(&mut self) -> Result<String, String> {
-        match self.cloud.ask(Request::ListJobs, self.now) {
-            Ok(Response::Jobs(jobs)) => Ok(jobs.jobs.into_iter().next().map(|job| job.reason).unwrap_or_default()),
+        match self.cloud.ask(LeaderRequest::ListJobs, self.now) {
+            Ok(LeaderResponse::Jobs(jobs)) => Ok(jobs.jobs.into_iter().next().map(|job| job.reason).unwrap_or_default()),
             other => Err(format!("no list of jobs: {other:?}")),
         }
     }

@@ -3,7 +3,7 @@
 
 use super::texts;
 use super::world::{Checked, SITES, World};
-use ef_coordinator::leader::{Link, Request, Told};
+use ef_coordinator::leader::{SiteChannel, LeaderRequest, SiteJobListUpdate};
 use ef_proto::ids::SubtaskId;
 use ef_proto::rpc::{SubtaskStall, SubtaskStallKind, SubtaskLoad};
 use ef_proto::stall;
@@ -17,8 +17,8 @@ use tokio::sync::watch;
 
 /// A site's connection with the cloud.
 pub struct Linked {
-    link: Link,
-    told: watch::Receiver<Told>,
+    link: SiteChannel,
+    told: watch::Receiver<SiteJobListUpdate>,
     /// The open bridge connection: the index of the cloud's source, and the session number.
     call: Option<(usize, u64)>,
 }
@@ -42,7 +42,7 @@ impl World {
         if place.link.is_some() || place.cuts > 0 || place.is_gone {
             return Ok(());
         }
-        let (link, told) = Link::new();
+        let (link, told) = SiteChannel::new();
         let machine = &place.machines[place.at];
         let hello = SiteHello {
             site: place.name.clone(),
@@ -52,7 +52,7 @@ impl World {
             boot: machine.boot,
             before: machine.before,
         };
-        let asked = Request::SiteHello { hello, link: link.clone() };
+        let asked = LeaderRequest::SiteHello { hello, link: link.clone() };
         if let Err(error) = self.cloud.ask(asked, self.now) {
             self.note(Some(site), format!("is refused: {error}"));
             return Ok(());
@@ -109,7 +109,7 @@ impl World {
             ..SiteJob::default()
         };
         let state = SiteState { jobs: if place.revision > 0 { vec![said] } else { vec![] }, ..SiteState::default() };
-        let asked = Request::SiteState { site: place.name.clone(), link: linked.link.clone(), state };
+        let asked = LeaderRequest::SiteState { site: place.name.clone(), link: linked.link.clone(), state };
         if let Err(error) = self.cloud.ask(asked, self.now) {
             self.note(Some(site), format!("is not heard: {error}"));
         }
@@ -120,7 +120,7 @@ impl World {
         if let Some(Linked { link, .. }) = self.places[site].link.take() {
             let site = self.places[site].name.clone();
             // Ignore errors: the cloud may have noticed the disconnect first.
-            let _ = self.cloud.ask(Request::SiteLost { site, link }, self.now);
+            let _ = self.cloud.ask(LeaderRequest::SiteLost { site, link }, self.now);
         }
     }
 

@@ -1,10 +1,10 @@
 //! The SQL revisions of the fleet's job, planned by the real planner.
 
 use super::cloud::STATE;
-use ef_coordinator::access::Caller;
-use ef_coordinator::leader::rules::{Event, RequestId};
-use ef_coordinator::leader::texts::{self, Division, Place, Stores};
-use ef_coordinator::meta::Meta;
+use ef_coordinator::access::ApiCaller;
+use ef_coordinator::leader::rules::{LeaderEvent, RequestId};
+use ef_coordinator::leader::texts::{self, TierSplitContext, CheckpointLocation, CheckpointStores};
+use ef_coordinator::meta::ClusterMetadata;
 use ef_coordinator::planner::JobPartSpec;
 use ef_proto::checkpoint::Manifest;
 use ef_proto::error::{ErrorCode, Error};
@@ -75,8 +75,8 @@ fn wait<T>(work: impl Future<Output = T>) -> T {
     runtime.expect("a runtime without I/O").block_on(work)
 }
 
-fn division(meta: &Meta, cut: Option<JobPartSpec>) -> Option<Division> {
-    cut.map(|cut| Division {
+fn division(meta: &ClusterMetadata, cut: Option<JobPartSpec>) -> Option<TierSplitContext> {
+    cut.map(|cut| TierSplitContext {
         before: meta.held(&JobId(cut.job.clone())).cloned(),
         sites: meta.sites.clone(),
         cut,
@@ -85,28 +85,28 @@ fn division(meta: &Meta, cut: Option<JobPartSpec>) -> Option<Division> {
 }
 
 pub fn submit(
-    meta: &Meta,
+    meta: &ClusterMetadata,
     id: RequestId,
     request: SubmitRequest,
     job: JobId,
     state: String,
     cut: Option<JobPartSpec>,
     now: u64,
-) -> Result<Event, Error> {
-    let (stores, caller) = (Arc::new(Stores::new(1)), Arc::new(Caller::local("a person")));
+) -> Result<LeaderEvent, Error> {
+    let (stores, caller) = (Arc::new(CheckpointStores::new(1)), Arc::new(ApiCaller::local("a person")));
     wait(texts::submit(id, stores, request, job, state, now, caller, (division(meta, cut), None)))
 }
 
 pub fn replace(
-    meta: &Meta,
+    meta: &ClusterMetadata,
     id: RequestId,
     job: &JobId,
     request: SubmitRequest,
     manifest: Option<Arc<Manifest>>,
     cut: Option<JobPartSpec>,
-) -> Result<Event, Error> {
+) -> Result<LeaderEvent, Error> {
     let job = meta.jobs.get(job).cloned().ok_or_else(|| Error::new(ErrorCode::NotFound, "the job has gone"))?;
-    let (stores, place) = (Arc::new(Stores::new(1)), Place::of(STATE, &job.plan)?);
+    let (stores, place) = (Arc::new(CheckpointStores::new(1)), CheckpointLocation::of(STATE, &job.plan)?);
     wait(texts::replace(id, stores, place, job, request, manifest, division(meta, cut)))
 }
 

@@ -9,7 +9,7 @@ use super::links::{Linked, Mail};
 use super::machine::{Input, Machine};
 use super::texts::{self, REGIONS, region_of};
 use super::totals::{Fate, Totals};
-use ef_coordinator::leader::{Request, rules};
+use ef_coordinator::leader::{LeaderRequest, rules};
 use ef_proto::error::ErrorCode;
 use ef_proto::ids::{DeploymentId, Epoch};
 use ef_proto::placement::Tier;
@@ -237,7 +237,7 @@ impl World {
     pub fn run(&mut self) -> Checked {
         (0..SITES).try_for_each(|site| self.dial(site))?;
         let (name, sql) = ("totals".to_string(), texts::sql(0, self.holds));
-        let submitted = self.cloud.ask(Request::Submit(SubmitRequest { name, sql, ..Default::default() }), self.now);
+        let submitted = self.cloud.ask(LeaderRequest::Submit(SubmitRequest { name, sql, ..Default::default() }), self.now);
         submitted.map_err(|error| format!("the text is refused: {error}"))?;
         self.serve()?;
         let mut next = 0;
@@ -296,7 +296,7 @@ impl World {
     pub fn tick(&mut self) -> Checked {
         let load = self.above.as_ref().map(|above| above.load(self.now as i64)).unwrap_or_default();
         self.cloud.report(WorkerMessage::Heartbeat(load), self.now);
-        self.cloud.step(rules::Event::Tick, self.now);
+        self.cloud.step(rules::LeaderEvent::Tick, self.now);
         self.serve()
     }
 
@@ -402,7 +402,7 @@ impl World {
         let (windows, rows) = self.totals.held();
         let sql = texts::sql(text, self.holds);
         let request = SubmitRequest { sql, replace: job, allow_non_restored_state: true, ..Default::default() };
-        match self.cloud.ask(Request::Submit(request), self.now) {
+        match self.cloud.ask(LeaderRequest::Submit(request), self.now) {
             Ok(_) => {
                 self.note(
                     None,

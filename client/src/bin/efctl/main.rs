@@ -228,7 +228,7 @@ fn main() -> ExitCode {
     }
     #[cfg(feature = "embedded")]
     match std::env::args_os().next().as_deref().and_then(|path| std::path::Path::new(path).file_name()?.to_str()) {
-        Some("ef-coordinator") => return ef_coordinator::program::main(),
+        Some("ef-coordinator") => return ef_coordinator::cli::main(),
         Some("ef-worker") => return ef_worker::command_line::main(),
         _ => {}
     }

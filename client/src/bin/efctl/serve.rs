@@ -5,9 +5,9 @@
 use super::exit::Exit;
 use ef_client::output::print;
 use ef_client::service::{self, Budget, Service};
-use ef_coordinator::flags::{Place, Tls, state_place};
-use ef_coordinator::leader::Config;
-use ef_coordinator::process::{Coordinator, Options};
+use ef_coordinator::flags::{SiteFlags, TlsFlags, state_place};
+use ef_coordinator::leader::LeaderConfig;
+use ef_coordinator::process::{RunningCoordinator, CoordinatorOptions};
 use ef_logs::LogFlags;
 use ef_proto::error::Error;
 use ef_proto::placement::Tier;
@@ -46,7 +46,7 @@ pub struct Args {
     #[arg(long, value_name = "SIZE|SHARE")]
     disk: Option<String>,
     #[command(flatten)]
-    place: Place,
+    place: SiteFlags,
     /// Directory with one file per connector secret (default: EDGEFLOW_SECRETS_DIR); the variables
     /// `EDGEFLOW_SECRET_<NAME>` are the fallback
     #[arg(long, value_name = "DIR")]
@@ -55,7 +55,7 @@ pub struct Args {
     #[arg(long)]
     insecure: bool,
     #[command(flatten)]
-    tls: Tls,
+    tls: TlsFlags,
     #[command(flatten)]
     log: LogFlags,
 }
@@ -82,12 +82,12 @@ async fn serve(args: Args, clock: Arc<ForwardOnlyClock>, logs: LogBufferLayer) -
         Some(parent) => (parent.tier, parent.site.clone(), parent.labels.clone()),
         None => (args.place.tier.unwrap_or(Tier::Cloud), args.place.site.unwrap_or_default(), labels),
     };
-    let config = Config {
+    let config = LeaderConfig {
         tier,
         site: parent.as_ref().map(|parent| parent.site.clone()).unwrap_or_default(),
         rows_site: site,
         labels,
-        ..Config::new(state)
+        ..LeaderConfig::new(state)
     };
     // The worker's bridges and the coordinator exchange rows in process, without a port.
     let (sources, sources_within) = inside();
@@ -95,7 +95,7 @@ async fn serve(args: Args, clock: Arc<ForwardOnlyClock>, logs: LogBufferLayer) -
     let bridges = BridgeRegistry::new(Some((ClientTransport::Inside(relay), vec!["http://coordinator".into()])));
     tokio::spawn(Server::builder().add_service(bridges.service()).serve_with_incoming(sources_within));
     let clocks = service.clocks();
-    let mut coordinator = Coordinator::start(Options {
+    let mut coordinator = RunningCoordinator::start(CoordinatorOptions {
         listen: args.listen,
         http: args.http,
         insecure: args.insecure,

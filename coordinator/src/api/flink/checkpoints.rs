@@ -1,11 +1,11 @@
 //! Flink's routes for checkpoints and savepoints. A savepoint's trigger id is the savepoint's id padded with leading zeros.
 
 use super::jobs::describe;
-use super::{Answer, Errors, Named, long_id, vertices};
+use super::{Answer, FlinkError, FlinkJobPath, long_id, vertices};
 use crate::api::ask::ask;
 use crate::api::insight::look;
 use crate::api::limits;
-use crate::leader::{Look, Request, Response, Seen};
+use crate::leader::{InsightQuery, LeaderRequest, LeaderResponse, InsightResponse};
 use axum::Json;
 use axum::body::Bytes;
 use axum::http::StatusCode;
@@ -15,8 +15,8 @@ use ef_proto::wire::generated::control::*;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-pub(super) async fn all(Named { handle, row, .. }: &Named) -> Result<Vec<Checkpoint>, Error> {
-    ask!(handle, Request::ListCheckpoints(JobRequest { job: row.id.clone() }), Response::Checkpoints(all) => all.checkpoints)
+pub(super) async fn all(FlinkJobPath { handle, row, .. }: &FlinkJobPath) -> Result<Vec<Checkpoint>, Error> {
+    ask!(handle, LeaderRequest::ListCheckpoints(JobRequest { job: row.id.clone() }), LeaderResponse::Checkpoints(all) => all.checkpoints)
 }
 
 fn statistics(checkpoint: &Checkpoint, subtasks: u32) -> Value {
@@ -47,7 +47,7 @@ fn spread(mut values: Vec<u64>) -> Value {
     json!({ "min": at(0.0), "max": at(1.0), "avg": mean, "p50": at(0.5), "p90": at(0.9), "p95": at(0.95), "p99": at(0.99), "p999": at(0.999) })
 }
 
-pub async fn list(job: Named) -> Answer {
+pub async fn list(job: FlinkJobPath) -> Answer {
     let (checkpoints, counts) = (all(&job).await?, describe(&job).await?.checkpoints.unwrap_or_default());
     let shown = |checkpoint: &Checkpoint| statistics(checkpoint, job.row.subtasks);
     let latest = |is: fn(&Checkpoint) -> bool| checkpoints.iter().rfind(|checkpoint| is(checkpoint)).map(shown);
@@ -71,11 +71,11 @@ pub async fn list(job: Named) -> Answer {
     })))
 }
 
-pub async fn details(job: Named) -> Answer {
+pub async fn details(job: FlinkJobPath) -> Answer {
     let found = all(&job).await?.into_iter().find(|checkpoint| checkpoint.epoch.to_string() == job.part("epoch"));
     let checkpoint =
         found.ok_or_else(|| Error::new(ErrorCode::NotFound, "this checkpoint is not among the newest of the job"))?;
-    let traces = look!(job.handle, Look::Traces { job: job.row.id.clone() }, Seen::Traces)?.traces;
+    let traces = look!(job.handle, InsightQuery::Traces { job: job.row.id.clone() }, InsightResponse::Traces)?.traces;
     let spans = traces.iter().filter(|trace| trace.epoch == checkpoint.epoch).flat_map(|trace| &trace.spans);
     let mut shown = statistics(&checkpoint, job.row.subtasks);
     for vertex in vertices(&job.graph().await?) {
@@ -91,7 +91,7 @@ pub async fn details(job: Named) -> Answer {
     Ok(Json(shown))
 }
 
-pub async fn config(job: Named) -> Answer {
+pub async fn config(job: FlinkJobPath) -> Answer {
     let (options, interval_ms) = (describe(&job).await?.config, job.graph().await?.checkpoint_interval_ms);
     let config =
         JobConfig::parse(&options).map_err(|error| Error::invalid(error.to_string()))?.checkpoints.config(interval_ms);
@@ -114,9 +114,9 @@ struct Trigger {
     drain: Option<bool>,
 }
 
-type Triggered = Result<(StatusCode, Json<Value>), Errors>;
+type Triggered = Result<(StatusCode, Json<Value>), FlinkError>;
 
-async fn trigger(Named { handle, row, .. }: Named, body: &[u8], stops: bool) -> Triggered {
+async fn trigger(FlinkJobPath { handle, row, .. }: FlinkJobPath, body: &[u8], stops: bool) -> Triggered {
     let body = if body.is_empty() { b"{}" } else { body };
     let asked: Trigger =
         serde_json::from_slice(body).map_err(|error| Error::invalid(format!("the request's body: {error}")))?;
@@ -129,25 +129,25 @@ async fn trigger(Named { handle, row, .. }: Named, body: &[u8], stops: bool) -> 
             drain: asked.drain == Some(true),
             ..Default::default()
         };
-        ask!(handle, Request::StopJob(stop), Response::StopJob(stopped) => stopped.savepoint)?
+        ask!(handle, LeaderRequest::StopJob(stop), LeaderResponse::StopJob(stopped) => stopped.savepoint)?
     } else {
         let create = CreateSavepointRequest { job: row.id, directory, dry_run: false };
-        ask!(handle, Request::CreateSavepoint(create), Response::Savepoint(savepoint) => savepoint.id)?
+        ask!(handle, LeaderRequest::CreateSavepoint(create), LeaderResponse::Savepoint(savepoint) => savepoint.id)?
     };
     Ok((StatusCode::ACCEPTED, Json(json!({ "request-id": long_id(&id) }))))
 }
 
-pub async fn savepoint(job: Named, body: Bytes) -> Triggered {
+pub async fn savepoint(job: FlinkJobPath, body: Bytes) -> Triggered {
     trigger(job, &body, false).await
 }
 
-pub async fn stop(job: Named, body: Bytes) -> Triggered {
+pub async fn stop(job: FlinkJobPath, body: Bytes) -> Triggered {
     trigger(job, &body, true).await
 }
 
-pub async fn savepoint_status(job: Named) -> Answer {
-    let request = Request::ListSavepoints(ListSavepointsRequest { job: job.row.id.clone() });
-    let savepoints = ask!(job.handle, request, Response::Savepoints(all) => all.savepoints)?;
+pub async fn savepoint_status(job: FlinkJobPath) -> Answer {
+    let request = LeaderRequest::ListSavepoints(ListSavepointsRequest { job: job.row.id.clone() });
+    let savepoints = ask!(job.handle, request, LeaderResponse::Savepoints(all) => all.savepoints)?;
     let found = savepoints.into_iter().find(|savepoint| long_id(&savepoint.id) == job.part("trigger"));
     let savepoint = found.ok_or_else(|| Error::new(ErrorCode::NotFound, "the job has no savepoint with this trigger id"))?;
     let (status, operation) = match savepoint.state.as_str() {

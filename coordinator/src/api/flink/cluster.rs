@@ -1,11 +1,11 @@
 //! Flink's routes for the cluster and its TaskManagers.
 
-use super::{Answer, Errors, Wanted, metric};
+use super::{Answer, FlinkError, FlinkMetricsQuery, metric};
 use crate::api::ask::ask;
-use crate::api::http::answer::By;
+use crate::api::http::responses::CallerHandle;
 use crate::api::insight::look;
 use crate::api::limits;
-use crate::leader::{Handle, Look, Request, Response, Seen};
+use crate::leader::{LeaderHandle, InsightQuery, LeaderRequest, LeaderResponse, InsightResponse};
 use axum::Json;
 use axum::extract::{Path, Query};
 use ef_proto::error::Error;
@@ -24,8 +24,8 @@ pub async fn config() -> Json<Value> {
     }))
 }
 
-pub async fn overview(By(handle): By) -> Answer {
-    let all = look!(handle, Look::Overview, Seen::Overview)?;
+pub async fn overview(CallerHandle(handle): CallerHandle) -> Answer {
+    let all = look!(handle, InsightQuery::Overview, InsightResponse::Overview)?;
     let [finished, cancelled, failed] =
         ["FINISHED", "CANCELLED", "FAILED"].map(|state| all.jobs.get(state).copied().unwrap_or(0));
     Ok(Json(json!({
@@ -36,12 +36,12 @@ pub async fn overview(By(handle): By) -> Answer {
     })))
 }
 
-pub async fn settings(By(handle): By) -> Answer {
-    let cluster = ask!(handle, Request::Cluster, Response::Cluster(cluster) => cluster)?;
+pub async fn settings(CallerHandle(handle): CallerHandle) -> Answer {
+    let cluster = ask!(handle, LeaderRequest::Cluster, LeaderResponse::Cluster(cluster) => cluster)?;
     Ok(Json(json!([{ "key": "execution.checkpointing.dir", "value": cluster.state }])))
 }
 
-pub async fn jars() -> Errors {
+pub async fn jars() -> FlinkError {
     Error::invalid("EdgeFlow runs SQL and no jars; submit the SQL with `efctl submit FILE` or POST /api/v1/jobs").into()
 }
 
@@ -67,18 +67,18 @@ fn task_manager(worker: &Worker) -> Value {
     })
 }
 
-pub async fn workers(By(handle): By) -> Answer {
-    let workers = ask!(handle, Request::ListWorkers, Response::Workers(all) => all.workers)?;
+pub async fn workers(CallerHandle(handle): CallerHandle) -> Answer {
+    let workers = ask!(handle, LeaderRequest::ListWorkers, LeaderResponse::Workers(all) => all.workers)?;
     let ready = workers.iter().filter(|worker| worker.state == "READY");
     Ok(Json(json!({ "taskmanagers": ready.map(task_manager).collect::<Vec<_>>() })))
 }
 
-async fn find(handle: &Handle, worker: String) -> Result<Worker, Error> {
+async fn find(handle: &LeaderHandle, worker: String) -> Result<Worker, Error> {
     limits::named("worker", &worker)?;
-    ask!(handle, Request::DescribeWorker(WorkerRequest { worker }), Response::WorkerDescription(it) => it.worker.unwrap_or_default())
+    ask!(handle, LeaderRequest::DescribeWorker(WorkerRequest { worker }), LeaderResponse::WorkerDescription(it) => it.worker.unwrap_or_default())
 }
 
-pub async fn worker(By(handle): By, Path(id): Path<String>) -> Answer {
+pub async fn worker(CallerHandle(handle): CallerHandle, Path(id): Path<String>) -> Answer {
     let worker = find(&handle, id).await?;
     let mut shown = task_manager(&worker);
     shown["allocatedSlots"] = json!([]);
@@ -89,7 +89,7 @@ pub async fn worker(By(handle): By, Path(id): Path<String>) -> Answer {
     Ok(Json(shown))
 }
 
-pub async fn worker_metrics(By(handle): By, Path(id): Path<String>, Query(wanted): Query<Wanted>) -> Answer {
+pub async fn worker_metrics(CallerHandle(handle): CallerHandle, Path(id): Path<String>, Query(wanted): Query<FlinkMetricsQuery>) -> Answer {
     let worker = find(&handle, id).await?;
     Ok(wanted
         .of(crate::api::metrics::FLINK_WORKERS.map(|(name, value)| metric(name.replace('_', "."), value(&worker)))))

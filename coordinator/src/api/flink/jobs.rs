@@ -1,12 +1,12 @@
 //! Flink's routes for jobs.
 
-use super::{Answer, Errors, Named, Vertex, Wanted, job_id, job_rows, long_id, metric, vertices};
+use super::{Answer, FlinkError, FlinkJobPath, FlinkVertex, FlinkMetricsQuery, job_id, job_rows, long_id, metric, vertices};
 use crate::api::ask::ask;
-use crate::api::http::answer::By;
+use crate::api::http::responses::CallerHandle;
 use crate::api::insight::look;
-use crate::api::metrics::{FLINK_JOBS, JobFigures};
+use crate::api::metrics::{FLINK_JOBS, JobMetrics};
 use crate::api::now_ms;
-use crate::leader::{Look, Request, Response, Seen};
+use crate::leader::{InsightQuery, LeaderRequest, LeaderResponse, InsightResponse};
 use axum::Json;
 use axum::extract::Query;
 use axum::http::StatusCode;
@@ -70,13 +70,13 @@ fn summary(job: &JobRow) -> Value {
     timed(job, shown)
 }
 
-pub async fn ids(By(handle): By) -> Answer {
+pub async fn ids(CallerHandle(handle): CallerHandle) -> Answer {
     let jobs =
         job_rows(&handle).await?.into_iter().map(|job| json!({ "id": job_id(&job.id), "status": states(&job).0 }));
     Ok(Json(json!({ "jobs": jobs.collect::<Vec<_>>() })))
 }
 
-pub async fn overview(By(handle): By) -> Answer {
+pub async fn overview(CallerHandle(handle): CallerHandle) -> Answer {
     Ok(Json(json!({ "jobs": job_rows(&handle).await?.iter().map(summary).collect::<Vec<_>>() })))
 }
 
@@ -89,25 +89,25 @@ fn as_application(job: &JobRow, jobs: Value) -> Value {
     timed(job, json!({ "id": job_id(&job.id), "name": job.name, "status": status, "jobs": jobs }))
 }
 
-pub async fn applications(By(handle): By) -> Answer {
+pub async fn applications(CallerHandle(handle): CallerHandle) -> Answer {
     let jobs = job_rows(&handle).await?;
     let all = jobs.iter().map(|job| as_application(job, json!({ states(job).0: 1 })));
     Ok(Json(json!({ "applications": all.collect::<Vec<_>>() })))
 }
 
-pub async fn application(Named { row, .. }: Named) -> Json<Value> {
+pub async fn application(FlinkJobPath { row, .. }: FlinkJobPath) -> Json<Value> {
     let mut shown = as_application(&row, json!([summary(&row)]));
     shown["timestamps"] = json!({ "CREATED": row.submitted_at_ms });
     Json(shown)
 }
 
-pub async fn status(Named { row, .. }: Named) -> Json<Value> {
+pub async fn status(FlinkJobPath { row, .. }: FlinkJobPath) -> Json<Value> {
     Json(json!({ "status": states(&row).0 }))
 }
 
-pub async fn details(job: Named) -> Answer {
+pub async fn details(job: FlinkJobPath) -> Answer {
     let (graph, row) = (job.graph().await?, &job.row);
-    let vertex = |vertex: &Vertex<'_>| {
+    let vertex = |vertex: &FlinkVertex<'_>| {
         let (first, last) = (CounterValues::from(&vertex.first.counters), CounterValues::from(&vertex.last.counters));
         let shown = json!({
             "id": vertex.id, "slotSharingGroupId": long_id(""), "name": vertex.name, "maxParallelism": graph.max_parallelism,
@@ -142,7 +142,7 @@ pub(super) fn io(first: &CounterValues, last: &CounterValues) -> Value {
 
 fn show_plan(job: &JobRow, graph: &JobGraph) -> Value {
     let vertices = vertices(graph);
-    let node = |vertex: &Vertex<'_>| {
+    let node = |vertex: &FlinkVertex<'_>| {
         let input = |(number, edge): (usize, &GraphEdge)| {
             let from = vertices.iter().find(|other| other.task.operators.contains(&edge.from))?;
             let strategy = edge.exchange.replace("gather", "global").to_uppercase();
@@ -168,15 +168,15 @@ fn escaped(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
-pub async fn plan(job: Named) -> Answer {
+pub async fn plan(job: FlinkJobPath) -> Answer {
     Ok(Json(json!({ "plan": show_plan(&job.row, &job.graph().await?) })))
 }
 
-pub(super) async fn describe(Named { handle, row, .. }: &Named) -> Result<JobDescription, Error> {
-    ask!(handle, Request::DescribeJob(JobRequest { job: row.id.clone() }), Response::Job(job) => *job)
+pub(super) async fn describe(FlinkJobPath { handle, row, .. }: &FlinkJobPath) -> Result<JobDescription, Error> {
+    ask!(handle, LeaderRequest::DescribeJob(JobRequest { job: row.id.clone() }), LeaderResponse::Job(job) => *job)
 }
 
-pub async fn config(job: Named) -> Answer {
+pub async fn config(job: FlinkJobPath) -> Answer {
     let config = describe(&job).await?.config;
     let restarts = config.get("restart-strategy.type").map_or("exponential-delay", String::as_str);
     Ok(Json(json!({
@@ -187,8 +187,8 @@ pub async fn config(job: Named) -> Answer {
     })))
 }
 
-pub async fn exceptions(Named { handle, row, .. }: Named) -> Answer {
-    let failures = look!(handle, Look::Failures { job: row.id }, Seen::Failures)?.failures;
+pub async fn exceptions(FlinkJobPath { handle, row, .. }: FlinkJobPath) -> Answer {
+    let failures = look!(handle, InsightQuery::Failures { job: row.id }, InsightResponse::Failures)?.failures;
     let entry = |failure: &Failure| {
         json!({
             "exceptionName": failure.causes.last(), "stacktrace": failure.message, "timestamp": failure.at_ms, "failureLabels": {},
@@ -200,30 +200,30 @@ pub async fn exceptions(Named { handle, row, .. }: Named) -> Answer {
     ))
 }
 
-pub async fn metrics(job: Named, Query(wanted): Query<Wanted>) -> Answer {
+pub async fn metrics(job: FlinkJobPath, Query(wanted): Query<FlinkMetricsQuery>) -> Answer {
     let (described, checkpoints) = (describe(&job).await?, super::checkpoints::all(&job).await?);
     let last = checkpoints.into_iter().rfind(|checkpoint| checkpoint.state == "COMPLETED");
-    let figures = JobFigures {
+    let figures = JobMetrics {
         job: described.job.unwrap_or_default(),
         counts: described.checkpoints,
         last,
-        ..JobFigures::default()
+        ..JobMetrics::default()
     };
     Ok(wanted.of(FLINK_JOBS.iter().filter_map(|(name, value)| Some(metric(*name, value(&figures, now_ms())?)))))
 }
 
 #[derive(serde::Deserialize)]
-pub struct Mode {
+pub struct FlinkCancelQuery {
     mode: Option<String>,
 }
 
 pub async fn cancel(
-    Named { handle, row, .. }: Named,
-    Query(asked): Query<Mode>,
-) -> Result<(StatusCode, Json<Value>), Errors> {
+    FlinkJobPath { handle, row, .. }: FlinkJobPath,
+    Query(asked): Query<FlinkCancelQuery>,
+) -> Result<(StatusCode, Json<Value>), FlinkError> {
     if asked.mode.is_some_and(|mode| !mode.eq_ignore_ascii_case("cancel")) {
         return Err(Error::invalid("`mode` may only be `cancel`; POST /jobs/ID/stop stops a job").into());
     }
-    ask!(handle, Request::CancelJob(CancelJobRequest { job: row.id, dry_run: false }), Response::CancelJob(_) => ())?;
+    ask!(handle, LeaderRequest::CancelJob(CancelJobRequest { job: row.id, dry_run: false }), LeaderResponse::CancelJob(_) => ())?;
     Ok((StatusCode::ACCEPTED, Json(json!({}))))
 }

@@ -1,11 +1,11 @@
 //! Flink's routes for one vertex and its subtasks.
 
 use super::jobs::{io, states, timed};
-use super::{Answer, Named, Wanted, metric, vertices};
+use super::{Answer, FlinkJobPath, FlinkMetricsQuery, metric, vertices};
 use crate::api::insight::look;
 use crate::api::metrics::FLINK_SUBTASKS;
 use crate::api::now_ms;
-use crate::leader::{Look, Seen};
+use crate::leader::{InsightQuery, InsightResponse};
 use axum::Json;
 use axum::extract::Query;
 use ef_proto::counters::{Counter, CounterValues};
@@ -21,19 +21,19 @@ struct Task {
     subtasks: Vec<(SubtaskRow, SubtaskRow)>,
 }
 
-async fn find(job: &Named) -> Result<Task, Error> {
+async fn find(job: &FlinkJobPath) -> Result<Task, Error> {
     let graph = job.graph().await?;
     let vertex = vertices(&graph).into_iter().find(|vertex| vertex.id == job.part("vertex"));
     let vertex = vertex.ok_or_else(|| Error::new(ErrorCode::NotFound, "the job has no vertex with this id"))?;
     let of = async |operator: &str| {
-        look!(job.handle, Look::Subtasks { job: job.row.id.clone(), operator: operator.into() }, Seen::Subtasks)
+        look!(job.handle, InsightQuery::Subtasks { job: job.row.id.clone(), operator: operator.into() }, InsightResponse::Subtasks)
     };
     let (first, last) = (of(&vertex.first.id).await?.subtasks, of(&vertex.last.id).await?.subtasks);
     let subtasks = first.into_iter().zip(last).collect();
     Ok(Task { id: vertex.id, name: vertex.name, max_parallelism: graph.max_parallelism, subtasks })
 }
 
-pub async fn details(job: Named) -> Answer {
+pub async fn details(job: FlinkJobPath) -> Answer {
     let task = find(&job).await?;
     let subtask = |(first, last): &(SubtaskRow, SubtaskRow)| {
         let counts = CounterValues::from_iter([(Counter::RowsIn, first.rows_in), (Counter::RowsOut, last.rows_out)]);
@@ -49,7 +49,7 @@ pub async fn details(job: Named) -> Answer {
     })))
 }
 
-pub async fn times(job: Named) -> Answer {
+pub async fn times(job: FlinkJobPath) -> Answer {
     let task = find(&job).await?;
     let subtask = |(first, _): &(SubtaskRow, SubtaskRow)| {
         let mut timestamps = json!({ "CREATED": job.row.submitted_at_ms });
@@ -69,7 +69,7 @@ fn level(blocked_ms: u32) -> &'static str {
     }
 }
 
-pub async fn backpressure(job: Named) -> Answer {
+pub async fn backpressure(job: FlinkJobPath) -> Answer {
     let task = find(&job).await?;
     let measured = || task.subtasks.iter().filter_map(|(first, _)| Some((first.index, first.time?)));
     let Some(most) = measured().map(|(_, time)| time.blocked_ms).max() else {
@@ -89,7 +89,7 @@ pub async fn backpressure(job: Named) -> Answer {
     })))
 }
 
-pub async fn watermarks(job: Named) -> Answer {
+pub async fn watermarks(job: FlinkJobPath) -> Answer {
     let shown = |(first, _): &(SubtaskRow, SubtaskRow)| {
         Some(
             json!({ "id": format!("{}.currentInputWatermark", first.index), "value": first.watermark_ms?.to_string() }),
@@ -98,7 +98,7 @@ pub async fn watermarks(job: Named) -> Answer {
     Ok(Json(find(&job).await?.subtasks.iter().filter_map(shown).collect()))
 }
 
-pub async fn metrics(job: Named, Query(wanted): Query<Wanted>) -> Answer {
+pub async fn metrics(job: FlinkJobPath, Query(wanted): Query<FlinkMetricsQuery>) -> Answer {
     let task = find(&job).await?;
     Ok(wanted.of(task.subtasks.iter().flat_map(|(first, last)| {
         FLINK_SUBTASKS
@@ -107,7 +107,7 @@ pub async fn metrics(job: Named, Query(wanted): Query<Wanted>) -> Answer {
     })))
 }
 
-pub async fn aggregated_metrics(job: Named, Query(wanted): Query<Wanted>) -> Answer {
+pub async fn aggregated_metrics(job: FlinkJobPath, Query(wanted): Query<FlinkMetricsQuery>) -> Answer {
     let task = find(&job).await?;
     Ok(wanted.of(FLINK_SUBTASKS.iter().filter_map(|(name, value)| {
         let values: Vec<f64> = task.subtasks.iter().filter_map(|(first, last)| value(first, last)).collect();

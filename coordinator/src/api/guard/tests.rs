@@ -1,10 +1,10 @@
 //! Calls every method as every kind of caller, over real TLS connections, against a leader that knows three tokens.
 
-use super::super::{Listeners, Rim, bind, serve};
+use super::super::{ApiListeners, ApiConfig, bind, serve};
 use super::*;
-use crate::access::Level;
-use crate::leader::Message;
-use crate::security::{Lives, Security};
+use crate::access::UserRole;
+use crate::leader::LeaderMessage;
+use crate::security::{CertificateLifetimes, CoordinatorCertificates};
 use ef_proto::wire::METHODS;
 use ef_tls::{CertificateAuthority, TlsCredentials, ReloadableCredentials, MemberIdentity, MemberKeyPair, PinnedTransport, MemberRole, TokenSecret, ClientTransport};
 use std::net::SocketAddr;
@@ -23,31 +23,31 @@ fn now_ms() -> u64 {
 }
 
 /// A fake leader that authenticates tokens by id. It fails all other requests with an error other than a permission error.
-fn leader(tokens: Vec<(String, TokenSecret, Level)>) -> Handle {
+fn leader(tokens: Vec<(String, TokenSecret, UserRole)>) -> LeaderHandle {
     let (sender, mut mailbox) = mpsc::channel(16);
     tokio::spawn(async move {
         while let Some(message) = mailbox.recv().await {
-            let Message::Request { request, reply, .. } = message else { continue };
+            let LeaderMessage::Request { request, reply, .. } = message else { continue };
             let answer = match request {
-                Request::Authenticate { token, hash, .. } => {
+                LeaderRequest::Authenticate { token, hash, .. } => {
                     let known = tokens.iter().find(|(id, secret, _)| *id == token && secret.hash().to_string() == hash);
-                    let caller = known.map(|(id, _, level)| Caller {
+                    let caller = known.map(|(id, _, level)| ApiCaller {
                         name: id.clone(),
-                        right: Right::Person(*level),
+                        right: CallerRole::Person(*level),
                         jobs: Vec::new(),
                         proof: id.clone(),
                         call: String::new(),
                     });
-                    caller.map(Response::Caller).ok_or_else(crate::meta::access::unknown_token)
+                    caller.map(LeaderResponse::Caller).ok_or_else(crate::meta::access::unknown_token)
                 }
-                Request::Recognise { .. } => Ok(Response::Done),
+                LeaderRequest::Recognise { .. } => Ok(LeaderResponse::Done),
                 _ => Err(Error::invalid("let through")),
             };
             // The caller may have disconnected.
             let _ = reply.send(answer);
         }
     });
-    Handle::new(sender)
+    LeaderHandle::new(sender)
 }
 
 fn certificate(authority: &CertificateAuthority, role: MemberRole, from_ms: u64) -> TlsCredentials {
@@ -87,12 +87,12 @@ async fn each_caller_reaches_only_the_methods_of_its_role() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     // Backdate the authority, so that it is older than the expired certificate.
     let earlier = Arc::new(|| now_ms() - 4 * WEEK_MS);
-    drop(Security::own(directory.path(), Vec::new(), Lives::default(), earlier).expect("made"));
-    let security = Security::own(directory.path(), Vec::new(), Lives::default(), Arc::new(now_ms)).expect("made");
+    drop(CoordinatorCertificates::own(directory.path(), Vec::new(), CertificateLifetimes::default(), earlier).expect("made"));
+    let security = CoordinatorCertificates::own(directory.path(), Vec::new(), CertificateLifetimes::default(), Arc::new(now_ms)).expect("made");
     let stored = std::fs::read_to_string(directory.path().join("authority.json")).expect("written");
     let own: CertificateAuthority = serde_json::from_str(&stored).expect("as it was written");
     let foreign = CertificateAuthority::new("another".into(), now_ms()).expect("made");
-    let levels = [("v", Level::Viewer), ("o", Level::Operator), ("a", Level::Admin)];
+    let levels = [("v", UserRole::Viewer), ("o", UserRole::Operator), ("a", UserRole::Admin)];
     let tokens = levels.map(|(id, level)| (id.to_string(), TokenSecret::new().expect("random"), level));
     let root = security.root();
     let text = |number: usize| {
@@ -102,9 +102,9 @@ async fn each_caller_reaches_only_the_methods_of_its_role() {
     let (viewer, operator, admin) = (text(0), text(1), text(2));
     let wrong = AccessToken { root, id: "a".into(), secret: TokenSecret::new().expect("random") }.reveal();
     let any = "127.0.0.1:0".parse().expect("an address");
-    let listeners: Listeners = bind(any, Some(any)).await.expect("free ports");
+    let listeners: ApiListeners = bind(any, Some(any)).await.expect("free ports");
     let at = listeners.grpc.local_addr().expect("bound");
-    let rim = Rim { security: Some(Arc::new(security)), always: true, ..Rim::default() };
+    let rim = ApiConfig { security: Some(Arc::new(security)), always: true, ..ApiConfig::default() };
     tokio::spawn(serve(listeners, rim, leader(tokens.to_vec()), std::future::pending()));
 
     let known = PinnedTransport::new(root.expect("it has an authority")).expect("made").way;

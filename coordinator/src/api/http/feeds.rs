@@ -2,7 +2,7 @@
 //! load does not grow with the number of viewers.
 
 use super::patch::patch;
-use crate::access::Caller;
+use crate::access::ApiCaller;
 use crate::api::lock;
 use axum::Router;
 use axum::body::{Body, Bytes, to_bytes};
@@ -28,10 +28,10 @@ const ANSWER_BYTES_MAX: usize = 64 << 20;
 type Key = (String, Option<&'static str>, Vec<String>);
 
 #[derive(Default)]
-pub struct Feeds(Mutex<HashMap<Key, Weak<tokio::sync::Mutex<Feed>>>>);
+pub struct TopicFeeds(Mutex<HashMap<Key, Weak<tokio::sync::Mutex<TopicFeed>>>>);
 
-impl Feeds {
-    pub fn of(&self, topic: &str, caller: &Caller) -> Arc<tokio::sync::Mutex<Feed>> {
+impl TopicFeeds {
+    pub fn of(&self, topic: &str, caller: &ApiCaller) -> Arc<tokio::sync::Mutex<TopicFeed>> {
         let mut feeds = lock(&self.0);
         feeds.retain(|_, feed| feed.strong_count() > 0);
         let known = feeds.entry((topic.into(), caller.role(), caller.jobs.clone())).or_default();
@@ -44,7 +44,7 @@ impl Feeds {
 }
 
 #[derive(Default)]
-pub struct Feed {
+pub struct TopicFeed {
     /// Incremented whenever the response changes. 0 means that there is no response yet.
     version: u64,
     /// The route's response body, which may be an error.
@@ -58,11 +58,11 @@ pub struct Feed {
 }
 
 /// The caller's token is not valid any more.
-pub struct Expired;
+pub struct TokenExpired;
 
-impl Feed {
+impl TopicFeed {
     /// Fetches the topic's response again if a refresh is due.
-    pub async fn refresh(&mut self, routes: &Router, request: impl FnOnce() -> Request<Body>) -> Result<(), Expired> {
+    pub async fn refresh(&mut self, routes: &Router, request: impl FnOnce() -> Request<Body>) -> Result<(), TokenExpired> {
         let start = Instant::now();
         if self.due.is_some_and(|due| start + JITTER < due) {
             return Ok(());
@@ -70,7 +70,7 @@ impl Feed {
         let Ok(answer) = routes.clone().oneshot(request()).await;
         let status = answer.status();
         if status == StatusCode::UNAUTHORIZED {
-            return Err(Expired);
+            return Err(TokenExpired);
         }
         let body = to_bytes(answer.into_body(), ANSWER_BYTES_MAX).await.unwrap_or_default();
         if body != self.body || self.version == 0 {

@@ -1,43 +1,43 @@
 //! The routes under `/api/v1`. `ui/tools/routes.ts` describes them for the OpenAPI file, and a test compares the two.
 
-use super::{OPERATOR, Route, VIEWER, control, looks, page, stream};
-use crate::access::Needs;
+use super::{OPERATOR, HttpRoute, VIEWER, control, insight_routes, web_ui, stream};
+use crate::access::RequiredPermission;
 use axum::routing::{get, post};
 
 /// Routes whose response is the same for all callers with the same permissions. Each can be a topic of the event stream.
-pub fn shared() -> Vec<Route> {
+pub fn shared() -> Vec<HttpRoute> {
     vec![
-        ("/overview", VIEWER, get(looks::overview)),
-        ("/charts", VIEWER, get(looks::cluster_charts)),
+        ("/overview", VIEWER, get(insight_routes::overview)),
+        ("/charts", VIEWER, get(insight_routes::cluster_charts)),
         ("/jobs", VIEWER, get(control::jobs)),
         ("/jobs/{job}", VIEWER, get(control::job)),
-        ("/jobs/{job}/graph", VIEWER, get(looks::graph)),
-        ("/jobs/{job}/charts", VIEWER, get(looks::job_charts)),
+        ("/jobs/{job}/graph", VIEWER, get(insight_routes::graph)),
+        ("/jobs/{job}/charts", VIEWER, get(insight_routes::job_charts)),
         ("/jobs/{job}/checkpoints", VIEWER, get(control::checkpoints)),
-        ("/jobs/{job}/traces", VIEWER, get(looks::traces)),
-        ("/jobs/{job}/failures", VIEWER, get(looks::failures)),
+        ("/jobs/{job}/traces", VIEWER, get(insight_routes::traces)),
+        ("/jobs/{job}/failures", VIEWER, get(insight_routes::failures)),
         ("/jobs/{job}/events", VIEWER, get(control::events)),
-        ("/jobs/{job}/logs", VIEWER, get(looks::logs)),
-        ("/jobs/{job}/operators/{operator}/subtasks", VIEWER, get(looks::subtasks)),
+        ("/jobs/{job}/logs", VIEWER, get(insight_routes::logs)),
+        ("/jobs/{job}/operators/{operator}/subtasks", VIEWER, get(insight_routes::subtasks)),
         // Viewers may see metrics but not rows. Operators can read any table with SQL anyway.
-        ("/jobs/{job}/operators/{operator}/rows", OPERATOR, get(looks::rows)),
+        ("/jobs/{job}/operators/{operator}/rows", OPERATOR, get(insight_routes::rows)),
         ("/savepoints", VIEWER, get(control::savepoints)),
         ("/workers", VIEWER, get(control::workers)),
         ("/workers/{worker}", VIEWER, get(control::worker)),
-        ("/fleet", VIEWER, get(looks::fleet)),
+        ("/fleet", VIEWER, get(insight_routes::fleet)),
         ("/sites", VIEWER, get(control::sites)),
         ("/sites/{site}", VIEWER, get(control::site)),
-        ("/sites/{site}/charts", VIEWER, get(looks::site_charts)),
+        ("/sites/{site}/charts", VIEWER, get(insight_routes::site_charts)),
         ("/models", VIEWER, get(control::models)),
         ("/models/{model}", VIEWER, get(control::model)),
         ("/models/{model}/history", VIEWER, get(control::model_history)),
     ]
 }
 
-pub fn all() -> Vec<Route> {
+pub fn all() -> Vec<HttpRoute> {
     let mut routes = shared();
     routes.extend([
-        ("/openapi.json", Needs::Nothing, get(page::openapi)),
+        ("/openapi.json", RequiredPermission::Nothing, get(web_ui::openapi)),
         ("/whoami", VIEWER, get(control::who_am_i)),
         ("/stream", VIEWER, get(stream::open)),
         ("/jobs", OPERATOR, post(control::submit)),
@@ -48,9 +48,9 @@ pub fn all() -> Vec<Route> {
         ("/jobs/{job}/rescale", OPERATOR, post(control::rescale)),
         ("/jobs/{job}/checkpoints", OPERATOR, post(control::checkpoint)),
         ("/jobs/{job}/savepoints", OPERATOR, post(control::savepoint)),
-        ("/workers/{worker}/cordon", Needs::EveryJob, post(control::cordon)),
-        ("/workers/{worker}/drain", Needs::EveryJob, post(control::drain)),
-        ("/models/{model}/changes", Needs::EveryJob, post(control::change_model)),
+        ("/workers/{worker}/cordon", RequiredPermission::EveryJob, post(control::cordon)),
+        ("/workers/{worker}/drain", RequiredPermission::EveryJob, post(control::drain)),
+        ("/models/{model}/changes", RequiredPermission::EveryJob, post(control::change_model)),
     ]);
     routes
 }

@@ -4,11 +4,11 @@
 //! A browser opens at most six HTTP/1.1 connections per host, so only three streams per browser stay open. Any further
 //! stream ends after its first event, and its tab polls instead.
 
-use super::answer::Refusal;
-use super::feeds::{Expired, Feed, Feeds};
-use super::{Origin, VIEWER};
-use crate::access::Caller;
-use crate::api::guard::Gate;
+use super::responses::ApiError;
+use super::feeds::{TokenExpired, TopicFeed, TopicFeeds};
+use super::{HttpPeer, VIEWER};
+use crate::access::ApiCaller;
+use crate::api::guard::AuthGuard;
 use crate::api::{limits, lock, now_ms};
 use crate::workers::closed;
 use axum::body::{Body, Bytes};
@@ -38,38 +38,38 @@ const LINGER: Duration = Duration::from_secs(5);
 
 /// Becomes true when the coordinator shuts down.
 #[derive(Clone)]
-pub struct Closing(pub watch::Receiver<bool>);
+pub struct ApiShutdownSignal(pub watch::Receiver<bool>);
 
-pub struct Streams {
-    gate: Gate,
+pub struct EventStreams {
+    gate: AuthGuard,
     /// The routes that can be topics, each with its access check.
     routes: Router,
-    feeds: Feeds,
+    feeds: TopicFeeds,
     /// The browser id of each open stream.
     open: Mutex<Vec<String>>,
 }
 
-impl Streams {
-    pub fn new(gate: Gate, routes: Router) -> Streams {
-        Streams { gate, routes, feeds: Feeds::default(), open: Mutex::default() }
+impl EventStreams {
+    pub fn new(gate: AuthGuard, routes: Router) -> EventStreams {
+        EventStreams { gate, routes, feeds: TopicFeeds::default(), open: Mutex::default() }
     }
 }
 
 /// A permit to keep a stream open. Released on drop.
-struct Seat(Arc<Streams>, String);
+struct StreamPermit(Arc<EventStreams>, String);
 
-impl Seat {
-    fn take(streams: &Arc<Streams>, browser: &str) -> Option<Seat> {
+impl StreamPermit {
+    fn take(streams: &Arc<EventStreams>, browser: &str) -> Option<StreamPermit> {
         let mut open = lock(&streams.open);
         let own = open.iter().filter(|other| !browser.is_empty() && *other == browser).count();
         (own < STREAMS_OF_A_BROWSER && open.len() < STREAMS_MAX).then(|| {
             open.push(browser.into());
-            Seat(streams.clone(), browser.into())
+            StreamPermit(streams.clone(), browser.into())
         })
     }
 }
 
-impl Drop for Seat {
+impl Drop for StreamPermit {
     fn drop(&mut self) {
         let mut open = lock(&self.0.open);
         let at = open.iter().position(|browser| *browser == self.1);
@@ -80,24 +80,24 @@ impl Drop for Seat {
 struct Topic {
     name: String,
     uri: Uri,
-    feed: Arc<tokio::sync::Mutex<Feed>>,
+    feed: Arc<tokio::sync::Mutex<TopicFeed>>,
     version: u64,
 }
 
 struct Viewer {
-    streams: Arc<Streams>,
+    streams: Arc<EventStreams>,
     topics: Vec<Topic>,
     /// The headers that authenticate the caller.
     headers: HeaderMap,
-    origin: Option<ConnectInfo<Origin>>,
+    origin: Option<ConnectInfo<HttpPeer>>,
 }
 
 pub async fn open(
-    Extension(streams): Extension<Arc<Streams>>,
-    Extension(caller): Extension<Arc<Caller>>,
+    Extension(streams): Extension<Arc<EventStreams>>,
+    Extension(caller): Extension<Arc<ApiCaller>>,
     Query(query): Query<Vec<(String, String)>>,
     parts: Parts,
-) -> Result<Page, Refusal> {
+) -> Result<Page, ApiError> {
     let given = |name: &'static str| query.iter().filter(move |(key, _)| key == name).map(|(_, value)| value);
     if !(1..=TOPICS_MAX).contains(&given("topic").count()) {
         return Err(Error::invalid(format!(
@@ -120,11 +120,11 @@ pub async fn open(
     let topics = given("topic").map(topic).collect::<Result<_, Error>>()?;
     let browser = given("browser").next().map_or("", String::as_str);
     limits::name("browser's id", browser)?;
-    let seat = Seat::take(&streams, browser);
+    let seat = StreamPermit::take(&streams, browser);
     let headers = parts.headers.get(header::AUTHORIZATION).map(|token| (header::AUTHORIZATION, token.clone()));
     let mut viewer =
         Viewer { streams, topics, headers: headers.into_iter().collect(), origin: parts.extensions.get().cloned() };
-    let closing = parts.extensions.get::<Closing>().cloned();
+    let closing = parts.extensions.get::<ApiShutdownSignal>().cloned();
     let (out, events) = mpsc::channel(1);
     tokio::spawn(async move {
         tokio::select! {
@@ -140,15 +140,15 @@ pub async fn open(
     Ok((headers, Body::from_stream(ReceiverStream::new(events))).into_response())
 }
 
-async fn closes(closing: Option<Closing>) {
+async fn closes(closing: Option<ApiShutdownSignal>) {
     match closing {
-        Some(Closing(closing)) => closed(closing).await,
+        Some(ApiShutdownSignal(closing)) => closed(closing).await,
         None => std::future::pending().await,
     }
 }
 
 impl Viewer {
-    async fn follow(&mut self, out: &mpsc::Sender<Result<Bytes, Infallible>>, seat: Option<Seat>) {
+    async fn follow(&mut self, out: &mpsc::Sender<Result<Bytes, Infallible>>, seat: Option<StreamPermit>) {
         while let Ok(event) = self.event().await {
             if !matches!(timeout(SLOW, out.send(Ok(event))).await, Ok(Ok(()))) || seat.is_none() {
                 return;
@@ -167,7 +167,7 @@ impl Viewer {
         }
     }
 
-    async fn event(&mut self) -> Result<Bytes, Expired> {
+    async fn event(&mut self) -> Result<Bytes, TokenExpired> {
         let mut topics = Vec::new();
         for Topic { name, uri, feed, version } in &mut self.topics {
             let request = || {

@@ -1,18 +1,18 @@
 //! Status codes of the HTTP API: 401 for a caller without a valid token, 403 for a role that may not do it.
 
 use super::*;
-use crate::access::Caller;
+use crate::access::ApiCaller;
 use crate::api::tests::{echo, last, leader};
-use crate::security::Security;
+use crate::security::CoordinatorCertificates;
 use axum::body::Body;
 use ef_tls::{TokenSecret, AccessToken};
 use tower::ServiceExt;
 
 /// The guard of a listener that requires a login.
-fn guarded(handle: Handle) -> Gate {
+fn guarded(handle: LeaderHandle) -> AuthGuard {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let security = Security::own(directory.path(), Vec::new(), Default::default(), Arc::new(|| 1_800_000_000_000));
-    Gate::new(handle, Some(Arc::new(security.expect("made"))), Arc::default())
+    let security = CoordinatorCertificates::own(directory.path(), Vec::new(), Default::default(), Arc::new(|| 1_800_000_000_000));
+    AuthGuard::new(handle, Some(Arc::new(security.expect("made"))), Arc::default())
 }
 
 #[tokio::test]
@@ -22,16 +22,16 @@ async fn token_scheme_is_case_insensitive() {
         let (handle, asked) = leader(|_| Err(Error::new(ErrorCode::Denied, "revoked")));
         let request = axum::http::Request::get("/api/v1/jobs").header("authorization", format!("{header} {token}"));
         let request = request.body(Body::empty()).expect("a request");
-        let response = router(guarded(handle), &Rim::default()).oneshot(request).await;
+        let response = router(guarded(handle), &ApiConfig::default()).oneshot(request).await;
         assert_eq!(response.expect("infallible").status(), StatusCode::UNAUTHORIZED);
         let asked = last(&asked);
-        assert_eq!(matches!(&asked, Some(Request::Authenticate { token, .. }) if token == "t-1"), taken, "{header}");
+        assert_eq!(matches!(&asked, Some(LeaderRequest::Authenticate { token, .. }) if token == "t-1"), taken, "{header}");
     }
 }
 
 #[tokio::test]
 async fn unauthenticated_gets_401_and_unauthorized_gets_403() {
-    let viewer = Caller { right: Right::Person(Level::Viewer), ..Caller::local("anna") };
+    let viewer = ApiCaller { right: CallerRole::Person(UserRole::Viewer), ..ApiCaller::local("anna") };
     let token = AccessToken { root: None, id: "t-1".into(), secret: TokenSecret::new().expect("chance") }.reveal();
     for (method, path, shown, code, expected, asks) in [
         ("GET", "/api/v1/jobs", None, None, 401, Some("Bearer realm=\"EdgeFlow\"")),
@@ -58,7 +58,7 @@ async fn unauthenticated_gets_401_and_unauthorized_gets_403() {
         let viewer = viewer.clone();
         let (handle, _) = leader(move |request| match (request, code) {
             (_, Some(code)) => Err(Error::new(code, "because")),
-            (Request::Authenticate { .. }, None) => Ok(Response::Caller(viewer.clone())),
+            (LeaderRequest::Authenticate { .. }, None) => Ok(LeaderResponse::Caller(viewer.clone())),
             (request, None) => echo(request),
         });
         let mut request = axum::http::Request::builder().method(method).uri(path).header("x-edgeflow", "1");
@@ -66,7 +66,7 @@ async fn unauthenticated_gets_401_and_unauthorized_gets_403() {
             request = request.header("authorization", format!("Bearer {token}"));
         }
         let request = request.body(Body::empty()).expect("a request");
-        let response = router(guarded(handle), &Rim::default()).oneshot(request).await.expect("infallible");
+        let response = router(guarded(handle), &ApiConfig::default()).oneshot(request).await.expect("infallible");
         let found = response.headers().get("www-authenticate").map(|how| how.to_str().expect("text").to_string());
         assert_eq!((response.status().as_u16(), found.as_deref()), (expected, asks), "{path} with {shown:?}");
     }
@@ -81,8 +81,8 @@ async fn openapi_file_has_each_route_with_its_role() {
     let mut described: Vec<(&str, &str)> =
         operations.map(|(path, it)| (path.as_str(), it["x-role"].as_str().expect("a role"))).collect();
     let role = |needs| match needs {
-        Needs::Level(level) => Level::name(level),
-        Needs::EveryJob => "operator for all jobs",
+        RequiredPermission::Level(level) => UserRole::name(level),
+        RequiredPermission::EveryJob => "operator for all jobs",
         _ => "none",
     };
     let mut served: Vec<(&str, &str)> = routes::all().into_iter().map(|(path, needs, _)| (path, role(needs))).collect();

@@ -1,13 +1,13 @@
 //! Metrics with the names and labels of Flink's Prometheus reporter, for dashboards built for Flink. As in Flink,
 //! counters are exported as gauges.
 
-use super::{Figures, JobFigures, Page};
+use super::{ClusterMetrics, JobMetrics, MetricsWriter};
 use crate::api::flink::job_id;
 use ef_proto::wire::generated::control::{SubtaskRow, Worker};
 
 /// The metrics of one task, which Flink calls a vertex.
 #[derive(Clone, Debug, Default)]
-pub struct TaskFigures {
+pub struct FlinkTaskMetrics {
     pub id: String,
     pub name: String,
     /// For each subtask, the metrics of the task's first and last operator.
@@ -18,11 +18,11 @@ const HELP: &str = "As in Flink.";
 
 /// A Flink metric name and the function that reads its value, or None if it is not measured. Flink's REST routes use
 /// the same tables.
-type OfJob = (&'static str, fn(&JobFigures, u64) -> Option<u64>);
-type OfSubtask = (&'static str, fn(&SubtaskRow, &SubtaskRow) -> Option<f64>);
-type OfWorker = (&'static str, fn(&Worker) -> f64);
+type FlinkJobMetric = (&'static str, fn(&JobMetrics, u64) -> Option<u64>);
+type FlinkSubtaskMetric = (&'static str, fn(&SubtaskRow, &SubtaskRow) -> Option<f64>);
+type FlinkWorkerMetric = (&'static str, fn(&Worker) -> f64);
 
-pub(in crate::api) const JOBS: [OfJob; 11] = [
+pub(in crate::api) const JOBS: [FlinkJobMetric; 11] = [
     ("numRestarts", |it, _| Some(it.job.restarts.into())),
     ("fullRestarts", |it, _| Some(it.job.restarts.into())),
     ("uptime", |it, now_ms| Some(if it.job.state == "RUNNING" { now_ms.saturating_sub(it.job.since_ms) } else { 0 })),
@@ -38,7 +38,7 @@ pub(in crate::api) const JOBS: [OfJob; 11] = [
     ("totalNumberOfCheckpoints", |it, _| it.counts.map(|counts| counts.completed + counts.failed + counts.in_flight)),
 ];
 
-pub(in crate::api) const SUBTASKS: [OfSubtask; 9] = [
+pub(in crate::api) const SUBTASKS: [FlinkSubtaskMetric; 9] = [
     ("numRecordsIn", |first, _| Some(first.rows_in as f64)),
     ("numRecordsOut", |_, last| Some(last.rows_out as f64)),
     ("numRecordsInPerSecond", |first, _| first.rows_in_per_second),
@@ -51,16 +51,16 @@ pub(in crate::api) const SUBTASKS: [OfSubtask; 9] = [
 ];
 
 /// Flink's JVM metrics, filled with the values of the whole worker process.
-pub(in crate::api) const WORKERS: [OfWorker; 3] = [
+pub(in crate::api) const WORKERS: [FlinkWorkerMetric; 3] = [
     ("Status_JVM_CPU_Load", |worker| f64::from(worker.cpu_millis) / 1000.0),
     ("Status_JVM_Memory_Heap_Used", |worker| worker.resident_bytes as f64),
     ("Status_JVM_Memory_Heap_Max", |worker| worker.memory_bytes as f64),
 ];
 
-pub fn render_as_flink(figures: &Figures, now_ms: u64) -> String {
-    let mut page = Page::default();
+pub fn render_as_flink(figures: &ClusterMetrics, now_ms: u64) -> String {
+    let mut page = MetricsWriter::default();
     let ready = || figures.workers.iter().filter(|worker| worker.state == "READY");
-    let jobs: Vec<(String, &JobFigures)> =
+    let jobs: Vec<(String, &JobMetrics)> =
         figures.jobs.iter().filter(|it| it.job.ended_at_ms == 0).map(|it| (job_id(&it.job.id), it)).collect();
     for (name, value) in [
         ("numRegisteredTaskManagers", ready().count() as u32),

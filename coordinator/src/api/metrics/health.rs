@@ -1,13 +1,13 @@
 //! The metrics that alerts are based on: findings, certificates, refused calls, the disk and the replicated log.
 
-use super::{Figures, Page, seconds};
+use super::{ClusterMetrics, MetricsWriter, seconds};
 use ef_proto::wire::generated::access::Member;
 use ef_proto::wire::generated::control::{Finding, SiteRow};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 #[derive(Clone, Debug, Default)]
-pub struct Health {
+pub struct HealthMetrics {
     pub findings: Vec<Finding>,
     pub sites: Vec<SiteRow>,
     pub members: Vec<Member>,
@@ -18,8 +18,8 @@ pub struct Health {
     pub log_writes: Option<(u64, Duration)>,
 }
 
-pub(super) fn write(page: &mut Page, figures: &Figures, now_ms: u64) {
-    let Health { findings, sites, members, refused_calls, disk, log_writes } = &figures.health;
+pub(super) fn write(page: &mut MetricsWriter, figures: &ClusterMetrics, now_ms: u64) {
+    let HealthMetrics { findings, sites, members, refused_calls, disk, log_writes } = &figures.health;
     page.family("edgeflow_finding", "gauge", "1 for each finding that `efctl why` lists.");
     let distinct: BTreeSet<_> = findings.iter().map(|it| (&it.kind, &it.severity, &it.about, &it.name)).collect();
     for (kind, severity, about, name) in distinct {

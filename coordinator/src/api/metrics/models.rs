@@ -1,7 +1,7 @@
 //! Model metrics: the versions in use, and each rollout guard's counts per version.
 
-use super::Page;
-use crate::models::View;
+use super::MetricsWriter;
+use crate::models::ModelUsageSnapshot;
 use ef_proto::plan::Guard;
 use ef_proto::wire::generated::control::{ModelUse, Tally};
 use std::collections::BTreeMap;
@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 /// `bad_rows_total`.
 const TAKEN: [&str; 2] = ["judged_rows", "bad_rows"];
 
-pub(super) fn write(page: &mut Page, View { uses, tallies, .. }: &View) {
+pub(super) fn write(page: &mut MetricsWriter, ModelUsageSnapshot { uses, tallies, .. }: &ModelUsageSnapshot) {
     if uses.is_empty() {
         return;
     }

@@ -78,7 +78,7 @@ fn sample(line: &str) -> Option<Sample> {
     (is_name(name) && name.starts_with("edgeflow_")).then(|| (name.to_string(), labels, value))
 }
 
-fn figures() -> Figures {
+fn figures() -> ClusterMetrics {
     let job = |id: &str, name: &str, state: &str| Job {
         id: id.into(),
         name: name.into(),
@@ -119,19 +119,19 @@ fn figures() -> Figures {
     };
     let last = Checkpoint { epoch: 4, duration_ms: 1_250, bytes: 77, ..Checkpoint::default() };
     let counts = CheckpointCounts { completed: 3, failed: 1, in_flight: 0 };
-    Figures {
+    ClusterMetrics {
         certificate: None,
-        health: Health::default(),
+        health: HealthMetrics::default(),
         cluster: ClusterResponse { version: "0.1.0".into(), term: 6, ..ClusterResponse::default() },
         jobs: vec![
-            JobFigures {
+            JobMetrics {
                 job: job("a", "say \"hi\"\\\n{x=\"1\"} 2", "RUNNING"),
                 counts: Some(counts),
                 last: Some(last),
-                ..JobFigures::default()
+                ..JobMetrics::default()
             },
-            JobFigures { job: Job { ended_at_ms: 9_000, ..job("b", "done", "FINISHED") }, ..JobFigures::default() },
-            JobFigures {
+            JobMetrics { job: Job { ended_at_ms: 9_000, ..job("b", "done", "FINISHED") }, ..JobMetrics::default() },
+            JobMetrics {
                 job: Job {
                     id: "c".into(),
                     state: "RUNNING".into(),
@@ -141,7 +141,7 @@ fn figures() -> Figures {
                     kept_losses: Some(Losses { late_rows: 81, ..Losses::default() }),
                     ..Job::default()
                 },
-                ..JobFigures::default()
+                ..JobMetrics::default()
             },
         ],
         sites: vec![
@@ -150,7 +150,7 @@ fn figures() -> Figures {
             Site { jobs: vec![waits, restarts], free_bytes: 7, ..site("plant-c", "CONNECTED", &[]) },
         ],
         workers: vec![worker("w1", "cloud", "READY"), worker("w2", "cloud", "READY"), worker("w3", "gateway", "LOST")],
-        process: Process { resident_bytes: Some(1 << 20), cpu_seconds: Some(0.5), threads: None, open_files: Some(9) },
+        process: ProcessMetrics { resident_bytes: Some(1 << 20), cpu_seconds: Some(0.5), threads: None, open_files: Some(9) },
         models: Default::default(),
     }
 }
@@ -225,7 +225,7 @@ fn each_stall_reason_has_its_own_sample() {
 
 #[test]
 fn metrics_of_an_empty_cluster_are_valid() {
-    assert_eq!(parse(&render(&Figures::default(), 0)).map(|samples| samples.len() > 9), Ok(true));
+    assert_eq!(parse(&render(&ClusterMetrics::default(), 0)).map(|samples| samples.len() > 9), Ok(true));
 }
 
 /// Checks that the test parser detects the mistakes that `render` could make.

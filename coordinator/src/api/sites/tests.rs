@@ -1,6 +1,6 @@
 //! Tests of the site service against a scripted leader, over real connections.
 
-use super::super::tests::{Asked, leader};
+use super::super::tests::{RecordedRequests, leader};
 use super::*;
 use ef_proto::wire::generated::control::sites_client::SitesClient;
 use std::sync::{Arc, Mutex};
@@ -10,8 +10,8 @@ use tonic::transport::server::TcpIncoming;
 
 /// The service on a free port, and the link of the connected site.
 struct Rig {
-    asked: Asked,
-    link: Arc<Mutex<Option<Link>>>,
+    asked: RecordedRequests,
+    link: Arc<Mutex<Option<SiteChannel>>>,
     close: watch::Sender<bool>,
     address: String,
 }
@@ -36,12 +36,12 @@ impl Rig {
         let (close, closing) = watch::channel(false);
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = format!("http://{}", listener.local_addr().expect("bound"));
-        let service = Sites { handle, closing, signs: watch::channel(None).1 }.service();
+        let service = SitesService { handle, closing, signs: watch::channel(None).1 }.service();
         tokio::spawn(Server::builder().add_service(service).serve_with_incoming(TcpIncoming::from(listener)));
         Rig { asked, link, close, address }
     }
 
-    fn tell(&self, told: Told) {
+    fn tell(&self, told: SiteJobListUpdate) {
         self.link.lock().expect("no panics").as_ref().expect("a site has dialled").tell(told);
     }
 
@@ -92,7 +92,7 @@ impl Dialled {
     }
 }
 
-fn wanted(jobs: &[(&str, u32)]) -> Told {
+fn wanted(jobs: &[(&str, u32)]) -> SiteJobListUpdate {
     let revision = |(job, revision): &(&str, u32)| SiteRevision {
         job: job.to_string(),
         revision: *revision,

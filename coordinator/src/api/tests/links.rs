@@ -10,14 +10,14 @@ use tonic::transport::Endpoint;
 
 /// The traffic through a test proxy, in both directions.
 #[derive(Default)]
-struct Passed {
+struct ProxyTraffic {
     bytes: AtomicUsize,
     pieces: AtomicUsize,
 }
 
 /// A TCP proxy between a worker or site and the coordinator. When frozen, it keeps both connections open and forwards
 /// nothing, like a cut cable.
-fn cable(to: SocketAddr, frozen: Arc<AtomicBool>, passed: Arc<Passed>) -> SocketAddr {
+fn cable(to: SocketAddr, frozen: Arc<AtomicBool>, passed: Arc<ProxyTraffic>) -> SocketAddr {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("bound");
     std::thread::spawn(move || {
@@ -49,29 +49,29 @@ fn both<T>((a, b): (std::io::Result<T>, std::io::Result<T>)) -> (T, T) {
 const INTERVAL: Duration = Duration::from_millis(200);
 
 /// The API servers, reached through a test proxy.
-struct Behind {
+struct ProxiedApi {
     endpoint: Endpoint,
     frozen: Arc<AtomicBool>,
-    passed: Arc<Passed>,
+    passed: Arc<ProxyTraffic>,
     _close: watch::Sender<bool>,
 }
 
-async fn behind_a_cable(handle: &Handle, worker: Duration) -> Behind {
+async fn behind_a_cable(handle: &LeaderHandle, worker: Duration) -> ProxiedApi {
     let (close, closing) = watch::channel(false);
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("bound");
     let keepalive = Keepalive { interval: INTERVAL, timeout: Duration::from_secs(1), worker };
-    let server = grpc(open(handle), &Rim::default(), closing, keepalive);
+    let server = grpc(open(handle), &ApiConfig::default(), closing, keepalive);
     tokio::spawn(server.serve_with_incoming(accept(TcpIncoming::from(listener), None)));
-    let (frozen, passed) = (Arc::new(AtomicBool::new(false)), Arc::new(Passed::default()));
+    let (frozen, passed) = (Arc::new(AtomicBool::new(false)), Arc::new(ProxyTraffic::default()));
     let url = format!("http://{}", cable(address, frozen.clone(), passed.clone()));
-    Behind { endpoint: Endpoint::from_shared(url).expect("a URL"), frozen, passed, _close: close }
+    ProxiedApi { endpoint: Endpoint::from_shared(url).expect("a URL"), frozen, passed, _close: close }
 }
 
 #[tokio::test]
 async fn session_over_a_dead_link_ends_by_itself() {
     let (sender, mut mailbox) = mpsc::channel(4);
-    let behind = behind_a_cable(&Handle::new(sender), Duration::from_secs(1)).await;
+    let behind = behind_a_cable(&LeaderHandle::new(sender), Duration::from_secs(1)).await;
     // Send keepalive pings as real workers do, since this test has no heartbeats.
     let endpoint =
         behind.endpoint.clone().http2_keep_alive_interval(Duration::from_millis(50)).keep_alive_while_idle(true);
@@ -80,15 +80,15 @@ async fn session_over_a_dead_link_ends_by_itself() {
     let _orders = client.session(ReceiverStream::new(stream)).await.expect("the stream opens at once");
     let hello = WorkerMessage::Hello(crate::workers::tests::hello("w"));
     reports.send((&hello).into()).await.expect("the stream is open");
-    assert!(matches!(mailbox.recv().await, Some(Message::Connected { .. })));
+    assert!(matches!(mailbox.recv().await, Some(LeaderMessage::Connected { .. })));
     behind.frozen.store(true, Ordering::SeqCst);
-    assert!(matches!(mailbox.recv().await, Some(Message::Disconnected { .. })));
+    assert!(matches!(mailbox.recv().await, Some(LeaderMessage::Disconnected { .. })));
 }
 
 /// Connects a site without jobs. Also returns the requests that the leader receives.
-async fn idle_site() -> (Behind, Asked, mpsc::Sender<SiteReport>, tonic::Streaming<SiteOrder>) {
+async fn idle_site() -> (ProxiedApi, RecordedRequests, mpsc::Sender<SiteReport>, tonic::Streaming<SiteOrder>) {
     let (handle, asked) = leader(|request| match request {
-        Request::SiteHello { .. } | Request::SiteState { .. } | Request::SiteLost { .. } => Ok(Response::Done),
+        LeaderRequest::SiteHello { .. } | LeaderRequest::SiteState { .. } | LeaderRequest::SiteLost { .. } => Ok(LeaderResponse::Done),
         request => echo(request),
     });
     let behind = behind_a_cable(&handle, Duration::MAX).await;
@@ -100,7 +100,7 @@ async fn idle_site() -> (Behind, Asked, mpsc::Sender<SiteReport>, tonic::Streami
     reports.send(report(hello)).await.expect("the stream is open");
     assert!(orders.message().await.expect("no status").is_some(), "a Welcome");
     reports.send(report(site_report::Body::State(SiteState::default()))).await.expect("the stream is open");
-    while !matches!(last(&asked), Some(Request::SiteState { .. })) {
+    while !matches!(last(&asked), Some(LeaderRequest::SiteState { .. })) {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     (behind, asked, reports, orders)
@@ -110,7 +110,7 @@ async fn idle_site() -> (Behind, Asked, mpsc::Sender<SiteReport>, tonic::Streami
 async fn site_with_a_dead_link_goes_offline() {
     let (behind, asked, _reports, _orders) = idle_site().await;
     behind.frozen.store(true, Ordering::SeqCst);
-    while !matches!(last(&asked), Some(Request::SiteLost { .. })) {
+    while !matches!(last(&asked), Some(LeaderRequest::SiteLost { .. })) {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }

@@ -1,10 +1,10 @@
 //! The leader's handling of tokens, members and authentication.
 
-use super::{Core, Effect, RequestId};
-use crate::access::{Caller, Right};
-use crate::leader::mailbox::Response;
-use crate::meta::Command;
-use crate::meta::access::{self, Change, GRACE_MS, Grants, Member, Token, unknown_token};
+use super::{LeaderCore, LeaderEffect, RequestId};
+use crate::access::{ApiCaller, CallerRole};
+use crate::leader::mailbox::LeaderResponse;
+use crate::meta::MetaCommand;
+use crate::meta::access::{self, AccessChange, GRACE_MS, TokenGrant, MemberRecord, TokenRecord, unknown_token};
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::{DeploymentId, WorkerId};
 use ef_proto::placement::fits;
@@ -13,17 +13,17 @@ use ef_proto::rpc::{WorkerHello, CoordinatorMessageBody};
 use ef_proto::wire::generated::access as wire;
 use ef_tls::MemberRole;
 
-impl Core {
+impl LeaderCore {
     /// Verifies a token and returns the caller that it belongs to.
-    pub(super) fn authenticate(&self, id: &str, hash: &str, now: u64) -> Result<Caller, Error> {
+    pub(super) fn authenticate(&self, id: &str, hash: &str, now: u64) -> Result<ApiCaller, Error> {
         let token = self.meta.access.tokens.get(id).ok_or_else(unknown_token)?;
         token.check(hash, now)?;
         match &token.grants {
-            Grants::Call { name, level, jobs } => {
+            TokenGrant::Call { name, level, jobs } => {
                 let (name, jobs) = (name.clone(), jobs.clone());
-                Ok(Caller { name, right: Right::Person(*level), jobs, proof: id.into(), call: String::new() })
+                Ok(ApiCaller { name, right: CallerRole::Person(*level), jobs, proof: id.into(), call: String::new() })
             }
-            Grants::Join { role, .. } => {
+            TokenGrant::Join { role, .. } => {
                 let message = format!("token `{id}` lets a {} join, and is not for calls", role.name());
                 Err(Error::new(ErrorCode::Denied, message))
             }
@@ -33,7 +33,7 @@ impl Core {
     /// Checks the caller's token again. Needed for each request in a stream, because the token may have been revoked
     /// since the stream began.
     pub(super) fn check_caller(&self) -> Result<(), Error> {
-        let Right::Person(_) = self.caller.right else { return Ok(()) };
+        let CallerRole::Person(_) = self.caller.right else { return Ok(()) };
         match self.meta.access.tokens.get(&self.caller.proof) {
             Some(token) if !token.revoked => Ok(()),
             _ => Err(Error::new(ErrorCode::Denied, format!("token `{}` has been revoked", self.caller.proof))),
@@ -54,7 +54,7 @@ impl Core {
     pub(super) fn create_token(
         &mut self,
         id: RequestId,
-        grants: Grants,
+        grants: TokenGrant,
         hash: String,
         (uses, lifetime_ms): (u32, u64),
         now: u64,
@@ -64,7 +64,7 @@ impl Core {
         while self.meta.access.tokens.contains_key(&name) {
             name = self.new_id();
         }
-        let token = Token {
+        let token = TokenRecord {
             id: name,
             hash,
             grants,
@@ -75,13 +75,13 @@ impl Core {
             used: 0,
             revoked: false,
         };
-        let response = Response::Token(show_token(&token, now));
-        self.propose_and_reply(Command::Access(Box::new(Change::CreateToken(token))), id, response);
+        let response = LeaderResponse::Token(show_token(&token, now));
+        self.propose_and_reply(MetaCommand::Access(Box::new(AccessChange::CreateToken(token))), id, response);
         Ok(())
     }
 
     pub(super) fn list_tokens(&self, now: u64) -> Vec<wire::Token> {
-        let mut tokens: Vec<&Token> = self.meta.access.tokens.values().collect();
+        let mut tokens: Vec<&TokenRecord> = self.meta.access.tokens.values().collect();
         tokens.sort_by_key(|token| (token.created_at_ms, &token.id));
         tokens.into_iter().map(|token| show_token(token, now)).collect()
     }
@@ -89,15 +89,15 @@ impl Core {
     pub(super) fn revoke_token(&mut self, id: RequestId, token: &str, now: u64) -> Result<(), Error> {
         let found = self.meta.access.tokens.get(token);
         let found = found.ok_or_else(|| Error::new(ErrorCode::NotFound, format!("there is no token `{token}`")))?;
-        let shown = show_token(&Token { revoked: true, ..found.clone() }, now);
-        let change = Change::RevokeToken { id: token.into() };
-        self.propose_and_reply(Command::Access(Box::new(change)), id, Response::Token(shown));
+        let shown = show_token(&TokenRecord { revoked: true, ..found.clone() }, now);
+        let change = AccessChange::RevokeToken { id: token.into() };
+        self.propose_and_reply(MetaCommand::Access(Box::new(change)), id, LeaderResponse::Token(shown));
         Ok(())
     }
 
     /// Decides whether a machine gets a certificate. `member` is the machine's request; the tier and site that the
     /// token grants are filled in here.
-    pub(super) fn enrol(&mut self, id: RequestId, mut member: Member, hash: &str, proven: bool) -> Result<(), Error> {
+    pub(super) fn enrol(&mut self, id: RequestId, mut member: MemberRecord, hash: &str, proven: bool) -> Result<(), Error> {
         let now = member.issued_at_ms;
         if member.token.is_empty() {
             let name = member.id();
@@ -117,13 +117,13 @@ impl Core {
             let token = self.meta.access.tokens.get(&member.token).ok_or_else(unknown_token)?;
             token.check(hash, now)?;
             match &token.grants {
-                Grants::Join { site, .. }
+                TokenGrant::Join { site, .. }
                     if member.role == MemberRole::Site && !site.is_empty() && !fits(site, &member.name) =>
                 {
                     let message = format!("token `{}` is for the site `{site}`, not for `{}`", token.id, member.name);
                     return Err(Error::new(ErrorCode::Denied, message));
                 }
-                Grants::Join { role, tier, site } if *role == member.role => {
+                TokenGrant::Join { role, tier, site } if *role == member.role => {
                     (member.tier, member.site) = (*tier, site.clone());
                 }
                 _ => {
@@ -133,19 +133,19 @@ impl Core {
             }
         }
         self.meta.access.check_enrol(&member)?;
-        let response = Response::Enrolled(Box::new(member.clone()));
-        self.propose_and_reply(Command::Access(Box::new(Change::Enrol(member))), id, response);
+        let response = LeaderResponse::Enrolled(Box::new(member.clone()));
+        self.propose_and_reply(MetaCommand::Access(Box::new(AccessChange::Enrol(member))), id, response);
         Ok(())
     }
 
     /// Returns the error for a command that has no effect because an earlier log entry conflicts with it.
-    pub(super) fn refused(&self, command: &Command) -> Option<Error> {
+    pub(super) fn refused(&self, command: &MetaCommand) -> Option<Error> {
         match command {
-            Command::Access(change) => match &**change {
-                Change::Enrol(member) => self.meta.access.check_enrol(member).err(),
+            MetaCommand::Access(change) => match &**change {
+                AccessChange::Enrol(member) => self.meta.access.check_enrol(member).err(),
                 _ => None,
             },
-            Command::Submit(submitted) => {
+            MetaCommand::Submit(submitted) => {
                 let inherited = submitted.part.as_ref().filter(|part| part.is_inherited(&submitted.job));
                 if inherited.is_some_and(|part| self.meta.held(&part.job).is_none()) {
                     let message = "another job has started from this savepoint meanwhile, or it was disposed of";
@@ -158,8 +158,8 @@ impl Core {
         }
     }
 
-    pub(super) fn follow_access(&mut self, change: Change, now: u64) {
-        let Change::RevokeMember(member) = change else { return };
+    pub(super) fn follow_access(&mut self, change: AccessChange, now: u64) {
+        let AccessChange::RevokeMember(member) = change else { return };
         if member.role == MemberRole::Site {
             return self.shut_out(member.name, now);
         }
@@ -171,7 +171,7 @@ impl Core {
             let deployment = DeploymentId { job, region, incarnation };
             self.send(&worker, CoordinatorMessageBody::Command { deployment, command: Cancel });
         }
-        self.out.push(Effect::Close { session });
+        self.out.push(LeaderEffect::Close { session });
     }
 
     pub(super) fn list_members(&self, now: u64) -> Vec<wire::Member> {
@@ -188,12 +188,12 @@ impl Core {
         let key = access::member_id(role, &name);
         let missing = || Error::new(ErrorCode::NotFound, format!("there is no member `{key}`"));
         let member = match self.meta.access.members.get(&key) {
-            Some(known) => Member { revoked: true, ..known.clone() },
-            None if unknown => Member::revoked(role, name, now),
+            Some(known) => MemberRecord { revoked: true, ..known.clone() },
+            None if unknown => MemberRecord::revoked(role, name, now),
             None => return Err(missing()),
         };
         let shown = show_member(&member, now);
-        self.propose_and_reply(Command::Access(Box::new(Change::RevokeMember(member))), id, Response::Member(shown));
+        self.propose_and_reply(MetaCommand::Access(Box::new(AccessChange::RevokeMember(member))), id, LeaderResponse::Member(shown));
         Ok(())
     }
 
@@ -209,7 +209,7 @@ impl Core {
     }
 }
 
-fn show_token(token: &Token, now: u64) -> wire::Token {
+fn show_token(token: &TokenRecord, now: u64) -> wire::Token {
     let mut shown = wire::Token {
         id: token.id.clone(),
         uses_left: token.uses.saturating_sub(token.used),
@@ -221,19 +221,19 @@ fn show_token(token: &Token, now: u64) -> wire::Token {
         ..wire::Token::default()
     };
     match &token.grants {
-        Grants::Join { role, tier, site } => {
+        TokenGrant::Join { role, tier, site } => {
             shown.role = role.name().into();
             shown.tier = tier.map(|tier| tier.name().to_string()).unwrap_or_default();
             shown.site = site.clone();
         }
-        Grants::Call { name, level, jobs } => {
+        TokenGrant::Call { name, level, jobs } => {
             (shown.role, shown.name, shown.jobs) = (level.name().into(), name.clone(), jobs.clone());
         }
     }
     shown
 }
 
-fn show_member(member: &Member, now: u64) -> wire::Member {
+fn show_member(member: &MemberRecord, now: u64) -> wire::Member {
     let state = match member.revoked {
         true => "REVOKED",
         false if member.expires_at_ms <= now => "EXPIRED",

@@ -1,9 +1,9 @@
 //! The checkpoint lifecycle from trigger to deletion: steps the job's checkpoint state machine and executes its actions in order.
 
-use super::run::{ChangePhase, CheckpointPhase, CheckpointView, InFlight, Suspension, sinks};
-use super::{Core, Effect};
-use crate::insight::traces::Step as Traced;
-use crate::meta::{CheckpointRecord, Command, JobState};
+use super::run::{ChangePhase, CheckpointPhase, CheckpointView, PendingCheckpoint, SuspendPhase, sinks};
+use super::{LeaderCore, LeaderEffect};
+use crate::insight::traces::TraceStep as Traced;
+use crate::meta::{CheckpointRecord, MetaCommand, JobState};
 use ef_proto::checkpoint::{Manifest, OperatorState, StateFile};
 use ef_proto::error::{ErrorCode, Error, ErrorKind};
 use ef_proto::failure::JobFailure;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 /// this many epochs.
 const EPOCHS: u64 = 32;
 
-impl Core {
+impl LeaderCore {
     /// Steps the job's checkpoint machine and executes its actions.
     pub(super) fn step_machine(&mut self, job: &JobId, event: Step, now: u64) {
         let Some(run) = self.runs.get_mut(job) else { return };
@@ -32,7 +32,7 @@ impl Core {
                 Action::Complete(epoch) => self.broadcast(job, &rpc::AgentCommand::Complete { epoch }),
                 Action::Abort { epoch, reason } => self.aborted(job, epoch, self.by_name(job, reason), now),
                 Action::FailJob { reason } => self.checkpoints_failed(job, self.by_name(job, reason), now),
-                Action::Retire(epochs) => drop(self.propose(Command::Retire { job: job.clone(), epochs })),
+                Action::Retire(epochs) => drop(self.propose(MetaCommand::Retire { job: job.clone(), epochs })),
                 Action::Published(epoch) => self.published(job, epoch, now),
                 Action::Final(epoch) => self.finished(job, epoch, now),
                 Action::Ignore(event) => self.ignored(job, &event),
@@ -64,12 +64,12 @@ impl Core {
 
     fn triggered(&mut self, job: &JobId, epoch: Epoch, cause: CheckpointCause, now: u64) {
         let Some(run) = self.runs.get_mut(job) else { return };
-        if run.suspension != Suspension::None {
+        if run.suspension != SuspendPhase::None {
             run.machine.pause();
         }
         let savepoints = std::mem::take(&mut run.savepoints);
         let phase = CheckpointPhase::AwaitsEpoch;
-        let in_flight = InFlight { epoch, cause, triggered_at_ms: now, savepoints, phase, models: Default::default() };
+        let in_flight = PendingCheckpoint { epoch, cause, triggered_at_ms: now, savepoints, phase, models: Default::default() };
         run.remember(in_flight.view(now, None));
         run.in_flight = Some(in_flight);
         run.trace(|traces| traces.trigger(epoch, now));
@@ -83,7 +83,7 @@ impl Core {
         if epoch.0 + EPOCHS / 4 > run.reserving.0 {
             run.reserving = Epoch(epoch.0 + EPOCHS);
             let upto = run.reserving;
-            self.propose(Command::Reserve { job: job.clone(), upto });
+            self.propose(MetaCommand::Reserve { job: job.clone(), upto });
         }
         if epoch <= reserved {
             self.release_trigger(job);
@@ -94,7 +94,7 @@ impl Core {
     /// reuse the epoch.
     pub(super) fn release_trigger(&mut self, job: &JobId) {
         let Some(reserved) = self.meta.jobs.get(job).map(|job| job.reserved) else { return };
-        let is_due = |it: &InFlight| matches!(it.phase, CheckpointPhase::AwaitsEpoch) && it.epoch <= reserved;
+        let is_due = |it: &PendingCheckpoint| matches!(it.phase, CheckpointPhase::AwaitsEpoch) && it.epoch <= reserved;
         // Do not trigger after a failed model switch: the regions are about to restart.
         if !self.runs.get(job).is_some_and(|run| !run.switch.is_torn && run.in_flight.as_ref().is_some_and(is_due)) {
             return;
@@ -135,7 +135,7 @@ impl Core {
         if let Some(in_flight) = run.in_flight.as_mut().filter(|in_flight| in_flight.epoch == epoch) {
             in_flight.phase = CheckpointPhase::Stores(manifest.clone());
         }
-        self.out.push(Effect::Put { job: job.clone(), manifest });
+        self.out.push(LeaderEffect::Put { job: job.clone(), manifest });
     }
 
     pub(super) fn stored(&mut self, job: &JobId, epoch: Epoch, result: Result<(), Error>, now: u64) {
@@ -167,7 +167,7 @@ impl Core {
         run.trace(|traces| traces.checkpoint_passed(epoch, Traced::Manifest, now));
         // Record the dropped state before `Complete`, which ends a new revision's trial period.
         self.note_left(job, now);
-        self.propose(Command::Complete { job: job.clone(), at_ms: now, checkpoint });
+        self.propose(MetaCommand::Complete { job: job.clone(), at_ms: now, checkpoint });
     }
 
     /// Handles a checkpoint that the log has recorded. Sinks may now commit.
@@ -189,7 +189,7 @@ impl Core {
             });
         }
         for id in in_flight.savepoints {
-            self.propose(Command::SavepointEpoch { id, epoch });
+            self.propose(MetaCommand::SavepointEpoch { id, epoch });
         }
         let starts_change = self.starts_change(job, epoch, now);
         if starts_change {
@@ -201,7 +201,7 @@ impl Core {
         let proceeds = starts_change && self.runs.get(job).is_some_and(|run| run.change == ChangePhase::Proceeds);
         self.step_machine(job, Step::ManifestPut { epoch }, now);
         if proceeds {
-            self.propose(Command::Proceed { job: job.clone(), at_ms: now, epoch });
+            self.propose(MetaCommand::Proceed { job: job.clone(), at_ms: now, epoch });
         }
         self.steer(job, now);
         self.tell_models_of(job);
@@ -231,11 +231,11 @@ impl Core {
         }
         for id in in_flight.savepoints {
             let reason = format!("checkpoint {epoch} has failed: {reason}");
-            self.propose(Command::SavepointFailed { id, at_ms: now, reason });
+            self.propose(MetaCommand::SavepointFailed { id, at_ms: now, reason });
         }
         if gives_up {
             let reason = format!("checkpoint {epoch} has failed: {reason}");
-            self.propose(Command::GiveUp { job: job.clone(), at_ms: now, reason });
+            self.propose(MetaCommand::GiveUp { job: job.clone(), at_ms: now, reason });
         }
     }
 

@@ -1,25 +1,25 @@
 //! Ends a job: because all inputs have ended, it was stopped or cancelled, or it has failed.
 
-use super::Core;
-use super::run::{End, RegionPhase};
-use crate::meta::{Command, JobState, Stopping};
+use super::LeaderCore;
+use super::run::{JobEndPhase, RegionPhase};
+use crate::meta::{MetaCommand, JobState, StopParameters};
 use ef_proto::failure::JobFailure;
 use ef_proto::ids::{Epoch, JobId};
 use ef_proto::rpc;
 
-impl Core {
+impl LeaderCore {
     /// Proposes the job's final state, unless one was proposed already.
     pub(super) fn end(&mut self, job: &JobId, state: JobState, reason: String, now: u64) {
-        self.propose_end(job, Command::State { job: job.clone(), at_ms: now, state, reason, detail: None });
+        self.propose_end(job, MetaCommand::State { job: job.clone(), at_ms: now, state, reason, detail: None });
     }
 
     pub(super) fn fail(&mut self, job: &JobId, failure: JobFailure, now: u64) {
-        self.propose_end(job, Command::failure(job, now, JobState::Failed, failure));
+        self.propose_end(job, MetaCommand::failure(job, now, JobState::Failed, failure));
     }
 
-    fn propose_end(&mut self, job: &JobId, command: Command) {
+    fn propose_end(&mut self, job: &JobId, command: MetaCommand) {
         let Some(run) = self.runs.get_mut(job).filter(|run| !run.is_over()) else { return };
-        run.end = End::Decided;
+        run.end = JobEndPhase::Decided;
         self.propose(command);
     }
 
@@ -32,7 +32,7 @@ impl Core {
             Some(_) => format!("stopped, with checkpoint {epoch}"),
         };
         if let Some(id) = stopping.and_then(|stopping| stopping.savepoint) {
-            self.propose(Command::SavepointEpoch { id, epoch });
+            self.propose(MetaCommand::SavepointEpoch { id, epoch });
         }
         self.end(job, JobState::Finished, reason, now);
     }
@@ -48,7 +48,7 @@ impl Core {
         self.broadcast(job, &if goes_on { rpc::AgentCommand::Cancel } else { rpc::AgentCommand::End });
         if let Some(run) = self.runs.get_mut(job) {
             let is_elsewhere = run.regions.iter().any(|region| region.deployment.is_none());
-            run.end = End::Decided;
+            run.end = JobEndPhase::Decided;
             // Delay the cleanup of the store: late uploads may still arrive.
             (run.sweep.wanted, run.sweep.last_ms) = (true, now);
             for region in &mut run.regions {
@@ -69,7 +69,7 @@ impl Core {
         self.runs.retain(|id, _| meta.jobs.contains_key(id));
     }
 
-    pub(super) fn stop(&mut self, job: &JobId, stopping: Stopping, now: u64) {
+    pub(super) fn stop(&mut self, job: &JobId, stopping: StopParameters, now: u64) {
         self.stop_sources(job, now);
         // The savepoint is copied from the job's last checkpoint. It fails if the job has ended in the meantime.
         if let Some(savepoint) = stopping.savepoint {
@@ -89,7 +89,7 @@ impl Core {
     pub(super) fn stop_order(&self, job: &JobId) -> Option<rpc::AgentCommand> {
         let (meta, run) = (self.meta.jobs.get(job)?, self.runs.get(job)?);
         let drain = meta.stopping.as_ref()?.drain;
-        let stops = run.end == End::SitesAreDone || !meta.awaits_sites() || meta.offered().is_none();
+        let stops = run.end == JobEndPhase::SitesAreDone || !meta.awaits_sites() || meta.offered().is_none();
         stops.then_some(rpc::AgentCommand::Stop { drain })
     }
 }

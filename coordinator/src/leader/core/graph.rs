@@ -1,13 +1,13 @@
 //! One job as the web UI shows it: its findings, its graph with the load of each task, and the subtasks of an operator.
 
-use super::look::operator_of;
-use super::run::Run;
-use super::{Core, tasks, view};
-use crate::insight::bottleneck::{Load, Loads};
-use crate::insight::finding::Subject;
-use crate::insight::pace::{Fresh, Pace, rounded};
+use super::insight_queries::operator_of;
+use super::run::JobExecution;
+use super::{LeaderCore, tasks, view};
+use crate::insight::bottleneck::{TaskLoad, JobLoad};
+use crate::insight::finding::FindingSubject;
+use crate::insight::subtask_rates::{RecentRates, SubtaskRates, rounded};
 use crate::insight::{job, sites};
-use crate::meta::{Job, JobState};
+use crate::meta::{JobRecord, JobState};
 use ef_proto::counters::Counter;
 use ef_proto::error::Error;
 use ef_proto::ids::SubtaskId;
@@ -27,14 +27,14 @@ fn watermark(watermark_ms: Option<i64>) -> Option<i64> {
     watermark_ms.filter(|ms| !matches!(*ms, i64::MIN | i64::MAX))
 }
 
-impl Core {
+impl LeaderCore {
     /// The current rates of a running job's subtasks, for those whose workers have reported recently.
-    pub(super) fn paces<'a>(&self, job: &Job, run: &'a Run, now: u64) -> Fresh<'a> {
+    pub(super) fn paces<'a>(&self, job: &JobRecord, run: &'a JobExecution, now: u64) -> RecentRates<'a> {
         let runs = matches!(job.state, JobState::Running | JobState::Stopping);
         run.observed.paces.since(if runs { now.saturating_sub(self.config.heartbeat_timeout_ms) } else { u64::MAX })
     }
 
-    pub(super) fn findings(&self, job: &Job, loads: Option<&Loads<'_>>, sites: Vec<Finding>, now: u64) -> Vec<Finding> {
+    pub(super) fn findings(&self, job: &JobRecord, loads: Option<&JobLoad<'_>>, sites: Vec<Finding>, now: u64) -> Vec<Finding> {
         let run = self.runs.get(&job.id);
         let (reason, waits) = self.reason(job, run);
         let mut losses = Vec::new();
@@ -46,8 +46,8 @@ impl Core {
             }
         }
         let last = job.newest().filter(|_| job.state == JobState::Failed);
-        job::findings(job::Facts {
-            job: Subject { about: "job", id: &job.id.0, name: &job.name },
+        job::findings(job::JobDiagnosisInput {
+            job: FindingSubject { about: "job", id: &job.id.0, name: &job.name },
             state: job.state,
             reason: if reason.is_empty() { &job.cause } else { &reason },
             waits,
@@ -60,10 +60,10 @@ impl Core {
         })
     }
 
-    pub(super) fn graph(&self, job: &Job, now: u64) -> Result<JobGraph, Error> {
+    pub(super) fn graph(&self, job: &JobRecord, now: u64) -> Result<JobGraph, Error> {
         let (plan, run) = (self.plan_of(job)?, self.runs.get(&job.id));
         let (tasks, paces) = (plan.tasks(), run.map(|run| self.paces(job, run, now)));
-        let loads = paces.map(|paces| Loads::new(&plan, &tasks, paces));
+        let loads = paces.map(|paces| JobLoad::new(&plan, &tasks, paces));
         let (sites, at_sites) = self.job_sites(job, now);
         let mut graph = JobGraph {
             job: job.id.0.clone(),
@@ -85,7 +85,7 @@ impl Core {
                 parallelism: task.parallelism,
                 time: load.map(|load| load.pace.time()),
                 subtask: load.map_or(0, |load| load.index),
-                skew: load.and_then(Load::skew).map(rounded),
+                skew: load.and_then(TaskLoad::skew).map(rounded),
             });
         }
         let busy_ms = |op: &PlanOperator| shares.get(&op.id).map(|share| (share.min(1.0) * 1000.0).round() as u32);
@@ -94,7 +94,7 @@ impl Core {
     }
 
     /// Returns a job's sites with its backlog at each, and their most severe findings.
-    fn job_sites(&self, job: &Job, now: u64) -> (Vec<SiteRow>, Vec<Finding>) {
+    fn job_sites(&self, job: &JobRecord, now: u64) -> (Vec<SiteRow>, Vec<Finding>) {
         let (mut rows, mut findings) = (Vec::new(), Vec::new());
         let Some(part) = job.part.as_ref().filter(|_| !job.state.has_ended()) else { return (rows, findings) };
         for site in self.list_sites(now).sites {
@@ -109,7 +109,7 @@ impl Core {
     }
 
     /// For a pending job, the reason why each worker cannot run it.
-    fn refusals(&self, job: &Job, tasks: &[PlanTask]) -> BTreeMap<String, String> {
+    fn refusals(&self, job: &JobRecord, tasks: &[PlanTask]) -> BTreeMap<String, String> {
         if job.state != JobState::Pending || job.is_held() {
             return BTreeMap::new();
         }
@@ -131,7 +131,7 @@ impl Core {
         known.collect()
     }
 
-    pub(super) fn show_subtasks(&self, job: &Job, operator: &str, now: u64) -> Result<Subtasks, Error> {
+    pub(super) fn show_subtasks(&self, job: &JobRecord, operator: &str, now: u64) -> Result<Subtasks, Error> {
         let (plan, run) = (self.plan_of(job)?, self.runs.get(&job.id));
         let (op, tasks, paces) =
             (operator_of(&plan, operator)?, plan.tasks(), run.map(|run| self.paces(job, run, now)));
@@ -162,11 +162,11 @@ impl Core {
 fn show_operator(
     plan: &Plan,
     op: &PlanOperator,
-    run: Option<&Run>,
-    paces: Option<Fresh<'_>>,
+    run: Option<&JobExecution>,
+    paces: Option<RecentRates<'_>>,
     busy_ms: Option<u32>,
 ) -> GraphOperator {
-    let rate = |rate: fn(&Pace) -> f64| paces?.sum(op.id, rate).map(rounded);
+    let rate = |rate: fn(&SubtaskRates) -> f64| paces?.sum(op.id, rate).map(rounded);
     let loads = run.into_iter().flat_map(|run| run.loads_of(Some(op.id)));
     GraphOperator {
         id: op.id.to_string(),

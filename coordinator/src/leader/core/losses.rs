@@ -6,10 +6,10 @@
 //!
 //! State that a new revision drops is reported in the same way.
 
-use super::Core;
-use super::run::Run;
+use super::LeaderCore;
+use super::run::JobExecution;
 use crate::manifests::savepoint;
-use crate::meta::{Command, Job};
+use crate::meta::{MetaCommand, JobRecord};
 use ef_proto::counters::{Counter, CounterValues};
 use ef_proto::ids::{Epoch, JobId, SubtaskId};
 use ef_proto::state_loss::{StateLoss, left, summary};
@@ -31,7 +31,7 @@ const SITES_TOLD_MAX: usize = 20;
 const HOUR_MS: u64 = 3_600_000;
 const MORE_SITES: &str = "more sites have rows that reach no result: `efctl describe site` counts those of each";
 
-impl Run {
+impl JobExecution {
     /// Stores the latest metrics of a subtask.
     pub(super) fn hear(&mut self, load: &SubtaskLoad) {
         if self.loads.get(&load.subtask).is_some_and(|known| known.deployment != load.deployment) {
@@ -66,7 +66,7 @@ fn counts(losses: Option<&Losses>) -> CounterValues {
     losses.map(Losses::counts).unwrap_or_default()
 }
 
-impl Core {
+impl LeaderCore {
     /// Records losses as job events, once per kind, even across leader changes.
     pub(super) fn note_losses(&mut self, id: &JobId, now: u64) {
         let (Some(run), Some(job)) = (self.runs.get_mut(id), self.meta.jobs.get(id)) else { return };
@@ -75,7 +75,7 @@ impl Core {
         for LossNotice { key, message } in losses::notices(&run.plan, &loads, NOTICE_ROWS) {
             let known = job.events.iter().any(|event| event.kind == LOSS && event.message.starts_with(&key));
             if run.noted.insert(key) && !known {
-                commands.push(Command::Note { job: id.clone(), at_ms: now, kind: LOSS.into(), message });
+                commands.push(MetaCommand::Note { job: id.clone(), at_ms: now, kind: LOSS.into(), message });
             }
         }
         for command in commands {
@@ -87,7 +87,7 @@ impl Core {
     pub(super) fn note_losses_at(&mut self, site: &str, said: Vec<(String, String)>, now: u64) {
         for (line, text) in said {
             let has_part =
-                |job: &&Job| !job.state.has_ended() && job.offered().is_some_and(|(_, part)| part.job.0 == line);
+                |job: &&JobRecord| !job.state.has_ended() && job.offered().is_some_and(|(_, part)| part.job.0 == line);
             let Some(job) = self.meta.jobs.values().find(has_part) else { continue };
             let recent = job.events.iter().filter(|event| event.kind == LOSS && event.at_ms + HOUR_MS > now);
             let mut told = recent.map(|event| &event.message);
@@ -97,7 +97,7 @@ impl Core {
             // An earlier leader may have recorded this message already.
             if !told.any(|known| *known == message) {
                 let job = job.id.clone();
-                self.propose(Command::Note { job, at_ms: now, kind: LOSS.into(), message });
+                self.propose(MetaCommand::Note { job, at_ms: now, kind: LOSS.into(), message });
             }
         }
     }
@@ -120,26 +120,26 @@ impl Core {
             // An earlier leader may have recorded this event and then failed.
             let mut events = self.meta.jobs.get(id).into_iter().flat_map(|job| &job.events);
             if !events.any(|event| event.kind == kind && event.message == message) {
-                self.propose(Command::Note { job: id.clone(), at_ms: now, kind: kind.into(), message });
+                self.propose(MetaCommand::Note { job: id.clone(), at_ms: now, kind: kind.into(), message });
             }
         }
     }
 
     /// Returns all of a job's losses, and the subset that does not reset with this leader. The subset is None until
     /// every subtask and site has reported, because a total that drops would look like a counter reset.
-    pub(super) fn losses_of(&self, job: &Job, run: Option<&Run>) -> (Losses, Option<Losses>) {
+    pub(super) fn losses_of(&self, job: &JobRecord, run: Option<&JobExecution>) -> (Losses, Option<Losses>) {
         let mut kept = counts(job.deleted_losses.as_ref());
         let backlogs = run.into_iter().flat_map(|run| run.loads.values()).filter_map(|load| load.backlog);
         kept[Counter::DroppedRows] += backlogs.map(|backlog| backlog.dropped_rows).sum::<u64>();
         let parts = self.parts_at_sites(job);
         parts.iter().filter_map(|(_, said)| (*said)?.losses.as_ref()).for_each(|losses| kept.add(&losses.counts()));
-        let mut all = run.map(Run::lost).unwrap_or_default();
+        let mut all = run.map(JobExecution::lost).unwrap_or_default();
         all.add(&kept);
         let said = job.events.iter().filter(|event| event.kind == LOSS).map(|event| event.message.clone());
         let said: Vec<String> = said.collect();
         let said = said[said.len().saturating_sub(SAID_MAX)..].to_vec();
         let is_silent = |(name, _): &(&str, Option<&SiteJob>)| self.sites.reported(name).is_empty();
-        let is_known = run.is_some_and(Run::has_heard) && !(self.sites_may_dial() && parts.iter().any(is_silent));
+        let is_known = run.is_some_and(JobExecution::has_heard) && !(self.sites_may_dial() && parts.iter().any(is_silent));
         (Losses { said, ..Losses::new(&all) }, is_known.then(|| Losses::new(&kept)))
     }
 }

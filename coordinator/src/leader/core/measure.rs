@@ -1,8 +1,8 @@
 //! Evaluates a job's counters once a second: rows per second, and sites that have been offline for long.
 
-use super::Core;
-use super::run::Rates;
-use crate::meta::Command;
+use super::LeaderCore;
+use super::run::JobRowRates;
+use crate::meta::MetaCommand;
 use ef_proto::ids::JobId;
 use ef_proto::losses;
 use ef_proto::stall::waits_for_time;
@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The kind of job events that concern sites.
 const SITE: &str = "SITE";
 
-impl Core {
+impl LeaderCore {
     /// Computes a job's rows per second, and checks for losses, offline sites and stalls.
     pub(super) fn measure(&mut self, job: &JobId, now: u64) {
         let Some(run) = self.runs.get_mut(job) else { return };
@@ -25,7 +25,7 @@ impl Core {
             0 => (0, 0),
             _ => (rate(rows_in, run.rates.rows_in), rate(rows_out, run.rates.rows_out)),
         };
-        run.rates = Rates { at_ms: now, rows_in, rows_out, in_per_second, out_per_second };
+        run.rates = JobRowRates { at_ms: now, rows_in, rows_out, in_per_second, out_per_second };
         self.note_losses(job, now);
         self.note_absences(job, now);
         self.note_standstill(job, now);
@@ -71,7 +71,7 @@ impl Core {
             messages.difference(&run.absences_noted).filter(|message| !is_known(message)).cloned().collect();
         run.absences_noted = messages;
         for message in new {
-            self.propose(Command::Note { job: id.clone(), at_ms: now, kind: SITE.into(), message });
+            self.propose(MetaCommand::Note { job: id.clone(), at_ms: now, kind: SITE.into(), message });
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The leader's state machine, without I/O: `step(event, now) -> effects`. Covers job lifecycle, checkpoints, placement
 //! and recovery.
 //!
-//! Durable state is in [`Meta`] and changes only when a command is applied from the log. Everything else here may be
+//! Durable state is in [`ClusterMetadata`] and changes only when a command is applied from the log. Everything else here may be
 //! lost and is rebuilt from the workers' reports. So once all workers have sent Hello, a new leader knows as much as
 //! one that has led for a year.
 //!
@@ -11,19 +11,19 @@
 
 mod access;
 mod checkpoints;
-mod claims;
+mod site_validation;
 mod ending;
 mod graph;
-mod look;
+mod insight_queries;
 mod losses;
 mod measure;
 mod models;
 mod observe;
-mod orders;
+mod worker_commands;
 mod overview;
 mod parts;
 mod pending;
-mod place;
+mod scheduling;
 mod preview;
 mod regions;
 mod replace;
@@ -31,7 +31,7 @@ mod requests;
 mod run;
 mod savepoints;
 mod sites;
-mod standstill;
+mod stall_detection;
 mod sweep;
 mod tasks;
 #[cfg(test)]
@@ -40,12 +40,12 @@ mod view;
 mod workers;
 
 pub use run::CheckpointView;
-pub use view::Progress;
+pub use view::JobProgress;
 
-use super::mailbox::{Link, Request, Response, SessionId, Told};
-use crate::access::Caller;
-use crate::audit::Author;
-use crate::meta::{Change, Command, Meta, Submitted};
+use super::mailbox::{SiteChannel, LeaderRequest, LeaderResponse, SessionId, SiteJobListUpdate};
+use crate::access::ApiCaller;
+use crate::audit::AuditAuthor;
+use crate::meta::{PlanChange, MetaCommand, ClusterMetadata, SubmittedJob};
 use crate::planner::JobPartSpec;
 use ef_proto::checkpoint::Manifest;
 use ef_proto::error::{ErrorCode, Error};
@@ -58,11 +58,11 @@ use ef_proto::wire::generated::control::{
     CheckpointRequest, ExplainRequest, RescaleJobRequest, SavepointRequest, SubmitRequest, SubmitResponse,
 };
 use rand::rngs::SmallRng;
-use run::{Assignment, Region, RegionPhase, Run};
-use sites::Sites;
+use run::{WorkerDeployState, RegionExecution, RegionPhase, JobExecution};
+use sites::SiteConnections;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
-use workers::Workers;
+use workers::WorkerRegistry;
 
 /// Identifies an API request until it is answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -78,7 +78,7 @@ impl RequestId {
 pub struct ProposalId(pub u64);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Config {
+pub struct LeaderConfig {
     pub heartbeat_interval_ms: u64,
     /// A worker that reports nothing for this long counts as lost.
     pub heartbeat_timeout_ms: u64,
@@ -100,10 +100,10 @@ pub struct Config {
     pub reuse_epoch: bool,
 }
 
-impl Config {
+impl LeaderConfig {
     /// The settings of a coordinator in the cloud, which has no parent.
-    pub fn new(state: impl Into<String>) -> Config {
-        Config {
+    pub fn new(state: impl Into<String>) -> LeaderConfig {
+        LeaderConfig {
             heartbeat_interval_ms: 1_000,
             heartbeat_timeout_ms: 10_000,
             state: state.into(),
@@ -119,7 +119,7 @@ impl Config {
 }
 
 #[derive(Clone, Debug)]
-pub enum Event {
+pub enum LeaderEvent {
     /// A timer tick. Triggers and timeouts are late by at most the tick interval.
     Tick,
     /// This process has become the leader. All earlier decisions have been applied.
@@ -132,13 +132,13 @@ pub enum Event {
         state: String,
     },
     /// The snapshot restored at startup, which the following log entries build on.
-    Restored(Box<Meta>),
+    Restored(Box<ClusterMetadata>),
     /// Whether the log's disk is full. No decision can be recorded while it is.
     Full(bool),
     /// A command was committed to the log. Commands arrive in log order.
     Applied {
         id: ProposalId,
-        command: Command,
+        command: MetaCommand,
     },
     Connected {
         session: SessionId,
@@ -155,24 +155,24 @@ pub enum Event {
     },
     Request {
         id: RequestId,
-        request: Request,
+        request: LeaderRequest,
     },
     /// A submission has been planned and checked, and the checkpoint that it starts from was copied to the job's directory.
     Planned {
         id: RequestId,
         dry_run: bool,
-        submitted: Box<Submitted>,
-        response: Response,
+        submitted: Box<SubmittedJob>,
+        response: LeaderResponse,
     },
-    /// The result of [`Effect::Replan`], or of [`Effect::Replace`] if `response` is set.
+    /// The result of [`LeaderEffect::Replan`], or of [`LeaderEffect::Replace`] if `response` is set.
     Replanned {
         id: RequestId,
         job: JobId,
         dry_run: bool,
-        change: Box<Change>,
+        change: Box<PlanChange>,
         response: Option<Box<SubmitResponse>>,
     },
-    /// The result of [`Effect::Put`].
+    /// The result of [`LeaderEffect::Put`].
     Stored {
         job: JobId,
         epoch: Epoch,
@@ -200,10 +200,10 @@ pub enum Event {
 }
 
 #[derive(Clone, Debug)]
-pub enum Effect {
+pub enum LeaderEffect {
     Propose {
         id: ProposalId,
-        command: Command,
+        command: MetaCommand,
     },
     /// Sends a command on a worker's stream. If the stream is closed or full, the command is dropped and a
     /// `Disconnected` event follows.
@@ -218,12 +218,12 @@ pub enum Effect {
     },
     /// Sends a site its job list, or the error that ends its stream.
     Tell {
-        link: Link,
-        told: Told,
+        link: SiteChannel,
+        told: SiteJobListUpdate,
     },
     Reply {
         id: RequestId,
-        result: Result<Response, Error>,
+        result: Result<LeaderResponse, Error>,
     },
     /// Creates the manifest in the store, and never overwrites one; answered by `Stored`.
     Put {
@@ -291,32 +291,32 @@ pub enum Effect {
     /// Reads a savepoint or checkpoint, and replies to the caller with its content.
     Describe {
         id: RequestId,
-        place: Described,
+        place: DescribeTarget,
     },
 }
 
 #[derive(Clone, Debug)]
-pub enum Described {
+pub enum DescribeTarget {
     Savepoint(SavepointRequest, /* its path */ String),
     Checkpoint(CheckpointRequest, JobId),
 }
 
-pub struct Core {
-    config: Config,
+pub struct LeaderCore {
+    config: LeaderConfig,
     /// The Raft term. None if this process is not the leader.
     term: Option<u64>,
-    meta: Meta,
+    meta: ClusterMetadata,
     /// The in-memory state of every active job, and of those that ended under this leader.
-    runs: BTreeMap<JobId, Run>,
-    workers: Workers,
-    sites: Sites,
-    watcher: models::Watcher,
-    asked: observe::Asked,
+    runs: BTreeMap<JobId, JobExecution>,
+    workers: WorkerRegistry,
+    sites: SiteConnections,
+    watcher: models::ModelJobsWatcher,
+    asked: observe::PendingChangeTraces,
     /// The caller of the current request. Between requests it is the process itself.
-    caller: Arc<Caller>,
+    caller: Arc<ApiCaller>,
     proposals: u64,
     /// Replies to send once their proposal is committed to the log.
-    replies: HashMap<ProposalId, (RequestId, Response)>,
+    replies: HashMap<ProposalId, (RequestId, LeaderResponse)>,
     chance: SmallRng,
     started_at_ms: u64,
     ticked_ms: u64,
@@ -327,35 +327,35 @@ pub struct Core {
     swept_ms: u64,
     /// Failed savepoint copies that are being retried, by savepoint id.
     failed_copies: BTreeMap<String, savepoints::FailedCopy>,
-    out: Vec<Effect>,
+    out: Vec<LeaderEffect>,
 }
 
-impl Event {
+impl LeaderEvent {
     /// The API request that this event belongs to, if any.
     pub fn request(&self) -> Option<RequestId> {
         match self {
-            Event::Request { id, .. }
-            | Event::Planned { id, .. }
-            | Event::Replanned { id, .. }
-            | Event::Disposed { id, .. } => Some(*id),
+            LeaderEvent::Request { id, .. }
+            | LeaderEvent::Planned { id, .. }
+            | LeaderEvent::Replanned { id, .. }
+            | LeaderEvent::Disposed { id, .. } => Some(*id),
             _ => None,
         }
     }
 }
 
-impl Core {
+impl LeaderCore {
     /// `chance` generates ids and jitter.
-    pub fn new(config: Config, chance: SmallRng, now: u64) -> Core {
-        Core {
+    pub fn new(config: LeaderConfig, chance: SmallRng, now: u64) -> LeaderCore {
+        LeaderCore {
             config,
             term: None,
-            meta: Meta::default(),
+            meta: ClusterMetadata::default(),
             runs: BTreeMap::new(),
-            workers: Workers::default(),
-            sites: Sites::default(),
-            watcher: models::Watcher::default(),
-            asked: observe::Asked::default(),
-            caller: Arc::new(Caller::local("the coordinator")),
+            workers: WorkerRegistry::default(),
+            sites: SiteConnections::default(),
+            watcher: models::ModelJobsWatcher::default(),
+            asked: observe::PendingChangeTraces::default(),
+            caller: Arc::new(ApiCaller::local("the coordinator")),
             proposals: 0,
             replies: HashMap::new(),
             chance,
@@ -369,12 +369,12 @@ impl Core {
         }
     }
 
-    pub fn meta(&self) -> &Meta {
+    pub fn meta(&self) -> &ClusterMetadata {
         &self.meta
     }
 
     /// Handles one event on behalf of a caller. Jobs that the caller may not see are treated as nonexistent.
-    pub fn step_for(&mut self, caller: &Arc<Caller>, event: Event, now: u64) -> Vec<Effect> {
+    pub fn step_for(&mut self, caller: &Arc<ApiCaller>, event: LeaderEvent, now: u64) -> Vec<LeaderEffect> {
         let own = std::mem::replace(&mut self.caller, caller.clone());
         let effects = self.step(event, now);
         self.caller = own;
@@ -382,47 +382,47 @@ impl Core {
     }
 
     /// Builds the audit log line of a decision. Must be called for every decision that has an author, in log order.
-    pub fn record(&mut self, index: u64, author: &Author, command: &Command) -> String {
+    pub fn record(&mut self, index: u64, author: &AuditAuthor, command: &MetaCommand) -> String {
         self.meta.audit.extend(index, author, command)
     }
 
     /// Handles one event. The returned effects must be executed in order.
-    pub fn step(&mut self, event: Event, now: u64) -> Vec<Effect> {
+    pub fn step(&mut self, event: LeaderEvent, now: u64) -> Vec<LeaderEffect> {
         if CLUSTER {
             self.observe_request(&event, now);
         }
         match event {
-            Event::Restored(meta) => self.meta = *meta,
-            Event::Full(is_full) => self.full_ms = is_full.then_some(now),
-            Event::Applied { id, command } => self.applied(id, command, now),
-            Event::Leader { term } => self.lead(term, now),
-            Event::Moved { job, state } => drop(self.propose(Command::Relocate { job, at_ms: now, state })),
+            LeaderEvent::Restored(meta) => self.meta = *meta,
+            LeaderEvent::Full(is_full) => self.full_ms = is_full.then_some(now),
+            LeaderEvent::Applied { id, command } => self.applied(id, command, now),
+            LeaderEvent::Leader { term } => self.lead(term, now),
+            LeaderEvent::Moved { job, state } => drop(self.propose(MetaCommand::Relocate { job, at_ms: now, state })),
             // Until this process is the leader, disconnect workers so that they reconnect, and return an error to callers.
-            Event::Connected { session, .. } if self.term.is_none() => self.out.push(Effect::Close { session }),
-            Event::Request { id, .. } | Event::Planned { id, .. } | Event::Replanned { id, .. }
+            LeaderEvent::Connected { session, .. } if self.term.is_none() => self.out.push(LeaderEffect::Close { session }),
+            LeaderEvent::Request { id, .. } | LeaderEvent::Planned { id, .. } | LeaderEvent::Replanned { id, .. }
                 if self.term.is_none() =>
             {
                 self.reply(id, Err(Error::new(ErrorCode::Unavailable, "this coordinator does not lead yet; try again")));
             }
-            Event::Tick => self.tick(now),
-            Event::Connected { session, hello } => self.connected(session, hello, now),
-            Event::Report { worker, session, report } => self.report(worker, session, report, now),
-            Event::Disconnected { worker, session } => self.workers.disconnected(&worker, session, now),
-            Event::Request { id, request } => self.request(id, request, now),
-            Event::Planned { .. } | Event::Replanned { .. } | Event::Copied { .. } | Event::Disposed { .. }
+            LeaderEvent::Tick => self.tick(now),
+            LeaderEvent::Connected { session, hello } => self.connected(session, hello, now),
+            LeaderEvent::Report { worker, session, report } => self.report(worker, session, report, now),
+            LeaderEvent::Disconnected { worker, session } => self.workers.disconnected(&worker, session, now),
+            LeaderEvent::Request { id, request } => self.request(id, request, now),
+            LeaderEvent::Planned { .. } | LeaderEvent::Replanned { .. } | LeaderEvent::Copied { .. } | LeaderEvent::Disposed { .. }
                 if !Feature::Site.is_built() =>
             {
                 unreachable!("no request has led to it")
             }
-            Event::Planned { id, dry_run, submitted, response } => self.planned(id, dry_run, *submitted, response),
-            Event::Replanned { id, job, dry_run, change, response } => {
+            LeaderEvent::Planned { id, dry_run, submitted, response } => self.planned(id, dry_run, *submitted, response),
+            LeaderEvent::Replanned { id, job, dry_run, change, response } => {
                 self.replanned(id, &job, dry_run, *change, response, now);
             }
-            Event::Stored { job, epoch, result } => self.stored(&job, epoch, result, now),
-            Event::Loaded { job, epoch, result } => self.loaded(&job, epoch, result, now),
-            Event::Swept { job, result } => self.swept(job, &result, now),
-            Event::Copied { savepoint, result } => self.copied(savepoint, result, now),
-            Event::Disposed { id, savepoint, result } => self.disposed(id, savepoint, result, now),
+            LeaderEvent::Stored { job, epoch, result } => self.stored(&job, epoch, result, now),
+            LeaderEvent::Loaded { job, epoch, result } => self.loaded(&job, epoch, result, now),
+            LeaderEvent::Swept { job, result } => self.swept(job, &result, now),
+            LeaderEvent::Copied { savepoint, result } => self.copied(savepoint, result, now),
+            LeaderEvent::Disposed { id, savepoint, result } => self.disposed(id, savepoint, result, now),
         }
         std::mem::take(&mut self.out)
     }
@@ -470,10 +470,10 @@ impl Core {
     pub(super) fn tick_job(&mut self, job: &JobId, now: u64) {
         let Some(run) = self.runs.get(job) else { return };
         // Only disconnected workers time out: a connected one may take as long as it needs to restore a large state.
-        let away = |(worker, assignment): (&WorkerId, &Assignment)| {
+        let away = |(worker, assignment): (&WorkerId, &WorkerDeployState)| {
             (!assignment.running && self.workers.session(worker).is_none()).then(|| worker.clone())
         };
-        let overdue = |region: &Region| match region.phase {
+        let overdue = |region: &RegionExecution| match region.phase {
             RegionPhase::Deploying { by_ms } if by_ms <= now => region.workers.iter().find_map(away),
             _ => None,
         };
@@ -497,24 +497,24 @@ impl Core {
         }
     }
 
-    fn propose(&mut self, command: Command) -> ProposalId {
+    fn propose(&mut self, command: MetaCommand) -> ProposalId {
         self.proposals += 1;
         let id = ProposalId(self.proposals);
-        self.out.push(Effect::Propose { id, command });
+        self.out.push(LeaderEffect::Propose { id, command });
         id
     }
 
     /// Proposes a command and sends `response` once the log has applied it.
-    fn propose_and_reply(&mut self, command: Command, request: RequestId, response: Response) {
+    fn propose_and_reply(&mut self, command: MetaCommand, request: RequestId, response: LeaderResponse) {
         let id = self.propose(command);
         self.replies.insert(id, (request, response));
     }
 
-    fn reply(&mut self, id: RequestId, result: Result<Response, Error>) {
-        self.out.push(Effect::Reply { id, result });
+    fn reply(&mut self, id: RequestId, result: Result<LeaderResponse, Error>) {
+        self.out.push(LeaderEffect::Reply { id, result });
     }
 
-    fn applied(&mut self, id: ProposalId, command: Command, now: u64) {
+    fn applied(&mut self, id: ProposalId, command: MetaCommand, now: u64) {
         let refused = self.refused(&command);
         let seen = command.clone();
         self.meta.apply(command);
@@ -526,7 +526,7 @@ impl Core {
             self.reply(request, refused.map_or(Ok(response), Err));
         }
         if changes {
-            let change = if CLUSTER { observe::Change::of(&seen) } else { None };
+            let change = if CLUSTER { observe::TraceUpdate::of(&seen) } else { None };
             self.follow(seen, now);
             change.into_iter().for_each(|(job, change)| self.observe_change(&job, change, now));
             self.tell_sites();
@@ -534,56 +534,56 @@ impl Core {
     }
 
     /// Carries out a decision that the log has committed.
-    fn follow(&mut self, command: Command, now: u64) {
+    fn follow(&mut self, command: MetaCommand, now: u64) {
         match command {
-            Command::Submit(submitted) => {
+            MetaCommand::Submit(submitted) => {
                 self.runs.remove(&submitted.job); // left over if an ended job restarts under the same id
                 self.adopt(&submitted.job, now);
                 self.schedule(now);
             }
-            Command::Deploy { job, regions, .. } => self.deploy(&job, regions, now),
-            Command::State { job, state, .. } if state.has_ended() => self.ended(&job, now),
-            Command::Cancel { job, .. } => self.ended(&job, now),
-            Command::Reserve { job, .. } => self.release_trigger(&job),
-            Command::Complete { job, checkpoint, .. } => self.recorded(&job, checkpoint.epoch, now),
-            Command::Assign { job, assigned, .. } if Feature::Learning.is_built() => {
+            MetaCommand::Deploy { job, regions, .. } => self.deploy(&job, regions, now),
+            MetaCommand::State { job, state, .. } if state.has_ended() => self.ended(&job, now),
+            MetaCommand::Cancel { job, .. } => self.ended(&job, now),
+            MetaCommand::Reserve { job, .. } => self.release_trigger(&job),
+            MetaCommand::Complete { job, checkpoint, .. } => self.recorded(&job, checkpoint.epoch, now),
+            MetaCommand::Assign { job, assigned, .. } if Feature::Learning.is_built() => {
                 self.assigned(&job, &assigned, now)
             }
-            Command::Retire { job, .. } => self.sweep_soon(&job),
-            Command::Stop { job, stopping, .. } => self.stop(&job, stopping, now),
-            Command::Rescale { job, .. } | Command::Move { job, .. } | Command::Hold { job, .. } => {
+            MetaCommand::Retire { job, .. } => self.sweep_soon(&job),
+            MetaCommand::Stop { job, stopping, .. } => self.stop(&job, stopping, now),
+            MetaCommand::Rescale { job, .. } | MetaCommand::Move { job, .. } | MetaCommand::Hold { job, .. } => {
                 self.begin_pending(&job, now);
             }
-            Command::Resume { job, .. } => {
+            MetaCommand::Resume { job, .. } => {
                 if self.runs.get(&job).is_some_and(|run| run.plan.operators.is_empty()) {
                     self.run_elsewhere(&job, now);
                 }
                 self.schedule(now);
             }
-            Command::Proceed { job, .. } | Command::Restart { job, back: true, .. } => self.proceed(&job, now),
-            Command::Restart { job, .. } => self.replace_broken(&job, now),
-            Command::CreateSavepoint { id, job, .. } => self.savepoint_created(&id, &job, now),
-            Command::SavepointEpoch { id, .. } => self.copy_savepoint(&id),
-            Command::Access(change) => self.follow_access(*change, now),
-            Command::Site { .. } => {
+            MetaCommand::Proceed { job, .. } | MetaCommand::Restart { job, back: true, .. } => self.proceed(&job, now),
+            MetaCommand::Restart { job, .. } => self.replace_broken(&job, now),
+            MetaCommand::CreateSavepoint { id, job, .. } => self.savepoint_created(&id, &job, now),
+            MetaCommand::SavepointEpoch { id, .. } => self.copy_savepoint(&id),
+            MetaCommand::Access(change) => self.follow_access(*change, now),
+            MetaCommand::Site { .. } => {
                 self.tell_workers_of_sites();
                 self.divide_waiting();
             }
-            Command::DeleteSite { name, .. } => {
+            MetaCommand::DeleteSite { name, .. } => {
                 self.site_deleted(&name);
                 self.tell_workers_of_sites();
             }
-            Command::Cordon { .. }
-            | Command::Assign { .. }
-            | Command::TermsAbove(_)
-            | Command::WorkerTiers(_)
-            | Command::Note { .. }
-            | Command::Relocate { .. }
-            | Command::State { .. }
-            | Command::GiveUp { .. }
-            | Command::SavepointDone { .. }
-            | Command::SavepointFailed { .. }
-            | Command::SavepointDisposed { .. } => {}
+            MetaCommand::Cordon { .. }
+            | MetaCommand::Assign { .. }
+            | MetaCommand::TermsAbove(_)
+            | MetaCommand::WorkerTiers(_)
+            | MetaCommand::Note { .. }
+            | MetaCommand::Relocate { .. }
+            | MetaCommand::State { .. }
+            | MetaCommand::GiveUp { .. }
+            | MetaCommand::SavepointDone { .. }
+            | MetaCommand::SavepointFailed { .. }
+            | MetaCommand::SavepointDisposed { .. } => {}
         }
     }
 }

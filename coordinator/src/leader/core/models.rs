@@ -4,10 +4,10 @@
 //! current one; the next barrier carries it; and that barrier's checkpoint makes it current. If the checkpoint fails,
 //! some subtasks have switched without a checkpoint, so the regions that use models restart from the last one.
 
-use super::run::{CheckpointPhase, Run};
-use super::{Core, RequestId};
-use crate::leader::mailbox::{Desired, ModelJob, Refusal, Response};
-use crate::meta::{Assigned, Command, Job, JobState};
+use super::run::{CheckpointPhase, JobExecution};
+use super::{LeaderCore, RequestId};
+use crate::leader::mailbox::{DesiredModelVersions, ModelJob, RejectedModelVersions, LeaderResponse};
+use crate::meta::{ModelAssignmentChange, MetaCommand, JobRecord, JobState};
 use ef_proto::error::ErrorSubject;
 use ef_proto::error::{ErrorCode, Error, ErrorKind};
 use ef_proto::failure::JobFailure;
@@ -29,9 +29,9 @@ const TORN_MS: u64 = 200;
 
 /// The progress of one job's switch to new model versions.
 #[derive(Default)]
-pub struct Switch {
+pub struct ModelSwitch {
     pub references: Vec<ModelReference>,
-    desired: Desired,
+    desired: DesiredModelVersions,
     /// An `Assign` has been proposed.
     is_proposed: bool,
     /// The deployments that were asked to load the next generation, and whether each has loaded it.
@@ -39,22 +39,22 @@ pub struct Switch {
     /// A checkpoint has been requested for the switch.
     is_requested: bool,
     /// Versions that workers have rejected, each with the time until which it is not retried.
-    refusals: Vec<(Refusal, u64)>,
+    refusals: Vec<(RejectedModelVersions, u64)>,
     /// Set if a barrier may have carried the next generation but its checkpoint will not complete.
     pub is_torn: bool,
 }
 
 /// The model service's long-poll request, which waits until a job that uses models changes.
 #[derive(Default)]
-pub struct Watcher {
+pub struct ModelJobsWatcher {
     waiting: Option<RequestId>,
     /// A change has occurred that the model service has not been notified of.
     has_news: bool,
 }
 
-impl Switch {
-    pub fn new(references: Vec<ModelReference>) -> Switch {
-        Switch { references, ..Switch::default() }
+impl ModelSwitch {
+    pub fn new(references: Vec<ModelReference>) -> ModelSwitch {
+        ModelSwitch { references, ..ModelSwitch::default() }
     }
 
     /// The desired versions of a reference, unless they are unresolved or were rejected by a worker.
@@ -65,7 +65,7 @@ impl Switch {
     }
 }
 
-impl Run {
+impl JobExecution {
     /// Each pair of deployment and worker, and whether the deployment is running there.
     fn deployments(&self) -> impl Iterator<Item = ((DeploymentId, WorkerId), bool)> {
         self.regions.iter().flat_map(|region| {
@@ -85,15 +85,15 @@ impl Run {
     }
 
     /// Whether the barrier of the in-flight checkpoint carries the next model generation.
-    pub fn switches(&self, job: &Job) -> bool {
+    pub fn switches(&self, job: &JobRecord) -> bool {
         let sent = self.in_flight.iter().filter(|in_flight| !matches!(in_flight.phase, CheckpointPhase::AwaitsEpoch));
         sent.into_iter().any(|in_flight| in_flight.models.generation != job.scoring.current.generation)
     }
 }
 
-impl Core {
+impl LeaderCore {
     /// The directory or URL of the job's model registry. Empty if the job uses none.
-    pub(super) fn registry(&self, job: &Job, run: &Run) -> String {
+    pub(super) fn registry(&self, job: &JobRecord, run: &JobExecution) -> String {
         match run.plan.config.get(REGISTRY).filter(|_| self.config.alone) {
             _ if !run.plan.uses_registry() => String::new(),
             Some(given) => given.clone(),
@@ -142,23 +142,23 @@ impl Core {
                     0 if models == restored.models => restored.generation,
                     last => last.max(restored.generation) + 1,
                 };
-                self.assign(id, Assigned::Start(ModelAssignment { generation, models }), now);
+                self.assign(id, ModelAssignmentChange::Start(ModelAssignment { generation, models }), now);
             }
         }
         false
     }
 
-    fn assign(&mut self, job: &JobId, assigned: Assigned, now: u64) {
+    fn assign(&mut self, job: &JobId, assigned: ModelAssignmentChange, now: u64) {
         self.runs.entry(job.clone()).and_modify(|run| run.switch.is_proposed = true);
-        self.propose(Command::Assign { job: job.clone(), at_ms: now, assigned });
+        self.propose(MetaCommand::Assign { job: job.clone(), at_ms: now, assigned });
     }
 
     /// Handles an `Assign` that the log has committed.
-    pub(super) fn assigned(&mut self, id: &JobId, assigned: &Assigned, now: u64) {
+    pub(super) fn assigned(&mut self, id: &JobId, assigned: &ModelAssignmentChange, now: u64) {
         let (Some(job), Some(run)) = (self.meta.jobs.get(id), self.runs.get_mut(id)) else { return };
         (run.switch.is_proposed, run.switch.is_requested) = (false, false);
         run.switch.asked.clear();
-        if matches!(assigned, Assigned::Drop(_)) {
+        if matches!(assigned, ModelAssignmentChange::Drop(_)) {
             // Let workers free the versions that they loaded for the abandoned generation.
             self.broadcast(id, &rpc::AgentCommand::Prepare(job.scoring.current.clone()));
         }
@@ -167,7 +167,7 @@ impl Core {
         self.tell_models();
     }
 
-    pub(super) fn desire(&mut self, job: &JobId, desired: Desired, now: u64) {
+    pub(super) fn desire(&mut self, job: &JobId, desired: DesiredModelVersions, now: u64) {
         let Some(switch) = self.runs.get_mut(job).map(|run| &mut run.switch) else { return };
         switch
             .refusals
@@ -201,12 +201,12 @@ impl Core {
             Some(_) if models == scoring.current.models => {
                 let reason =
                     switch.refusals.last().map_or("its versions are no longer wanted", |(last, _)| &last.reason);
-                let dropped = Assigned::Drop(reason.into());
+                let dropped = ModelAssignmentChange::Drop(reason.into());
                 return self.assign(id, dropped, now);
             }
             Some(next) if next.models == models => next.clone(),
             _ => {
-                return self.assign(id, Assigned::Next(ModelAssignment { generation: scoring.generation + 1, models }), now);
+                return self.assign(id, ModelAssignmentChange::Next(ModelAssignment { generation: scoring.generation + 1, models }), now);
             }
         };
         let new: Vec<_> = run.deployments().filter(|(id, runs)| *runs && !switch.asked.contains_key(id)).collect();
@@ -255,7 +255,7 @@ impl Core {
             })
         };
         for served in new().filter(|served| is_named(served) || !new().any(|other| is_named(&other))) {
-            let refusal = Refusal { served: served.clone(), version, reason: reason.clone(), is_final };
+            let refusal = RejectedModelVersions { served: served.clone(), version, reason: reason.clone(), is_final };
             run.switch.refusals.retain(|(known, _)| known.served.reference != served.reference);
             run.switch.refusals.push((refusal, if is_final { u64::MAX } else { now + AGAIN_MS }));
         }
@@ -288,7 +288,7 @@ impl Core {
             job,
             &regions,
             JobFailure::new(ErrorKind::Other, cause),
-            super::regions::Restart::After(TORN_MS),
+            super::regions::RestartReason::After(TORN_MS),
             now,
         );
     }
@@ -317,11 +317,11 @@ impl Core {
         let Some(id) = self.watcher.waiting.take().filter(|_| Feature::Learning.is_built()) else { return };
         let runs = self.runs.iter().filter(|(_, run)| !run.is_over() && !run.switch.references.is_empty());
         let jobs = runs.filter_map(|(id, run)| Some(model_job(self.meta.jobs.get(id)?, run))).collect();
-        self.reply(id, Ok(Response::ModelJobs(jobs)));
+        self.reply(id, Ok(LeaderResponse::ModelJobs(jobs)));
     }
 }
 
-fn model_job(job: &Job, run: &Run) -> ModelJob {
+fn model_job(job: &JobRecord, run: &JobExecution) -> ModelJob {
     let kinds = || run.plan.operators.iter().map(|op| &op.kind);
     let scores = |reference: &ModelReference| {
         kinds().any(

@@ -1,13 +1,13 @@
 //! The cluster overview: a row for each job, all findings, and the current point of each chart.
 
-use super::run::Run;
-use super::{Core, view};
-use crate::insight::bottleneck::Loads;
-use crate::insight::finding::{Subject, needs_attention};
-use crate::insight::history::{self, Values, values};
-use crate::insight::pace::rounded;
+use super::run::JobExecution;
+use super::{LeaderCore, view};
+use crate::insight::bottleneck::JobLoad;
+use crate::insight::finding::{FindingSubject, needs_attention};
+use crate::insight::history::{self, ChartValues, values};
+use crate::insight::subtask_rates::rounded;
 use crate::insight::{cluster, sites};
-use crate::meta::{Job, JobState};
+use crate::meta::{JobRecord, JobState};
 use ef_proto::backlog::by_now;
 use ef_proto::counters::Counter;
 use ef_proto::stall::StallKind;
@@ -20,7 +20,7 @@ const FAILED_MS: u64 = 24 * 3_600_000;
 /// reconnects after a broken stream.
 const MOMENT_MS: u64 = 3_000;
 
-impl Core {
+impl LeaderCore {
     pub(super) fn cluster(&self) -> ClusterResponse {
         ClusterResponse {
             version: env!("CARGO_PKG_VERSION").into(),
@@ -30,8 +30,8 @@ impl Core {
         }
     }
 
-    fn loads<'a>(&self, job: &Job, run: &'a Run, now: u64) -> Loads<'a> {
-        Loads::new(&run.plan, &run.tasks, self.paces(job, run, now))
+    fn loads<'a>(&self, job: &JobRecord, run: &'a JobExecution, now: u64) -> JobLoad<'a> {
+        JobLoad::new(&run.plan, &run.tasks, self.paces(job, run, now))
     }
 
     pub(super) fn overview(&self, now: u64) -> Overview {
@@ -65,10 +65,10 @@ impl Core {
         }
     }
 
-    fn job_row(&self, job: &Job, now: u64) -> (JobRow, Vec<Finding>) {
+    fn job_row(&self, job: &JobRecord, now: u64) -> (JobRow, Vec<Finding>) {
         let run = self.runs.get(&job.id);
         let loads = run.map(|run| self.loads(job, run, now));
-        let (rows_in, rows_out) = loads.as_ref().map(Loads::rows).unwrap_or_default();
+        let (rows_in, rows_out) = loads.as_ref().map(JobLoad::rows).unwrap_or_default();
         let widths = || run.into_iter().flat_map(|run| &run.tasks.tasks).map(|task| task.parallelism);
         let found = self.findings(job, loads.as_ref(), Vec::new(), now);
         let row = JobRow {
@@ -85,13 +85,13 @@ impl Core {
             last_checkpoint_at_ms: job.newest().map_or(0, |record| record.completed_at_ms),
             rows_in_per_second: rows_in.map(rounded),
             rows_out_per_second: rows_out.map(rounded),
-            busy_ms: loads.as_ref().and_then(Loads::busiest).map(|busy| (busy * 100.0).round() as u32 * 10),
+            busy_ms: loads.as_ref().and_then(JobLoad::busiest).map(|busy| (busy * 100.0).round() as u32 * 10),
         };
         (row, found)
     }
 
     /// Whether a job's finding should appear in the cluster-wide list.
-    fn is_news(&self, job: &Job, finding: &Finding, now: u64) -> bool {
+    fn is_news(&self, job: &JobRecord, finding: &Finding, now: u64) -> bool {
         let is_replaced =
             || self.meta.jobs.values().any(|other| other.name == job.name && other.submitted_at_ms > job.since_ms);
         match job.state {
@@ -109,19 +109,19 @@ impl Core {
             lost.map(|(id, worker)| cluster::lost_worker(&id.0, now.saturating_sub(worker.seen_ms))).collect();
         found.extend(sites.iter().filter_map(|site| sites::finding(site, &site.jobs, now)));
         let ready = self.workers.known.iter().filter(|(_, worker)| worker.session.is_some());
-        let ready = ready.map(|(id, worker)| (Subject::named("worker", &id.0), worker.hello.version.as_str()));
+        let ready = ready.map(|(id, worker)| (FindingSubject::named("worker", &id.0), worker.hello.version.as_str()));
         let connected = sites.iter().filter(|site| site.state != "AWAY");
-        let connected = connected.map(|site| (Subject::named("site", &site.name), site.version.as_str()));
+        let connected = connected.map(|site| (FindingSubject::named("site", &site.name), site.version.as_str()));
         found.extend(cluster::versions(env!("CARGO_PKG_VERSION"), ready.chain(connected)));
         let members = self.meta.access.members.values().filter(|member| !member.revoked);
         found.extend(members.filter_map(|member| {
-            let holder = Subject::named(member.role.name(), &member.name);
+            let holder = FindingSubject::named(member.role.name(), &member.name);
             cluster::certificate(holder, member.issued_at_ms, member.expires_at_ms, now)
         }));
         found
     }
 
-    pub(super) fn pulse(&self, now: u64) -> Vec<(String, Values)> {
+    pub(super) fn pulse(&self, now: u64) -> Vec<(String, ChartValues)> {
         let (mut points, mut all_in, mut all_out, mut running) = (Vec::new(), 0.0, 0.0, 0u32);
         for job in self.meta.jobs.values().filter(|job| !job.state.has_ended() && !job.id.is_preview()) {
             let Some(run) = self.runs.get(&job.id) else { continue };

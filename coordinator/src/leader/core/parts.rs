@@ -1,9 +1,9 @@
 //! Jobs that are split across tiers: the part that runs here, and the row streams between the parts.
 
-use super::{Core, RequestId, view};
-use crate::access::Right;
-use crate::leader::mailbox::{Response, SourceAt};
-use crate::meta::{self, Command, Job, JobState};
+use super::{LeaderCore, RequestId, view};
+use crate::access::CallerRole;
+use crate::leader::mailbox::{LeaderResponse, StreamSourceLocation};
+use crate::meta::{self, MetaCommand, JobRecord, JobState};
 use crate::planner::JobPartSpec;
 use ef_proto::connector::SourceConnector;
 use ef_proto::error::{ErrorCode, Error};
@@ -20,12 +20,12 @@ type Result<T> = std::result::Result<T, Error>;
 /// Maximum number of characters of a site's name in the ids of its jobs.
 const SLUG_CHARS_MAX: usize = 40;
 
-impl Core {
+impl LeaderCore {
     /// Submits SQL received from the parent, or replaces the SQL of the existing job. A job that has ended is
     /// restarted, without state unless it had finished.
     pub(super) fn submit_part(&mut self, id: RequestId, mut request: SubmitRequest) -> Result<()> {
         let Some(part) = &request.part else { return Ok(()) };
-        if self.caller.right != Right::Local {
+        if self.caller.right != CallerRole::Local {
             return Err(Error::new(ErrorCode::Denied, "`part` is set by a site's own coordinator alone"));
         }
         let usable = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
@@ -42,7 +42,7 @@ impl Core {
 
     /// Decides how to split new SQL of `job` across tiers. None if there are no sites and everything runs here. `from`
     /// is the job whose state the new one starts with.
-    pub(super) fn cut(&self, job: &JobId, from: Option<&Job>, from_above: Option<&Part>) -> Result<Option<JobPartSpec>> {
+    pub(super) fn cut(&self, job: &JobId, from: Option<&JobRecord>, from_above: Option<&Part>) -> Result<Option<JobPartSpec>> {
         let here = self.config.tier;
         if let Some(Part { job, tiers, slices, continued, columns, .. }) = from_above {
             let unknown = |tier: &String| Error::invalid(format!("`part.tiers` has {tier:?}, which is not a tier"));
@@ -81,7 +81,7 @@ impl Core {
     }
 
     /// Returns the split across tiers that the job's current revision uses, for replanning.
-    pub(super) fn same_cut(&self, job: &Job) -> Option<JobPartSpec> {
+    pub(super) fn same_cut(&self, job: &JobRecord) -> Option<JobPartSpec> {
         let here = self.config.tier;
         let part = job.part.as_ref();
         let (job, tiers, slices) = match part {
@@ -95,7 +95,7 @@ impl Core {
     }
 
     /// Warnings about workers in a tier that is served by sites: they do not read that tier's tables.
-    pub(super) fn idle_workers(&self, part: Option<&meta::Part>) -> Vec<String> {
+    pub(super) fn idle_workers(&self, part: Option<&meta::TierSplit>) -> Vec<String> {
         let places = part.into_iter().flat_map(|part| &part.places);
         let tiers: BTreeSet<Tier> = places.filter_map(|place| place.tier).collect();
         let notice = |tier: Tier| {
@@ -112,21 +112,21 @@ impl Core {
     }
 
     /// The job that a savepoint or checkpoint belongs to, if it is still known. `from` is the savepoint's or checkpoint's path.
-    pub fn job_of(&self, named: &str, from: &str) -> Option<&Job> {
+    pub fn job_of(&self, named: &str, from: &str) -> Option<&JobRecord> {
         if let Ok(savepoint) = self.savepoint(named) {
             return self.meta.jobs.get(&savepoint.job);
         }
         // The directory identifies the job, even for a checkpoint that is no longer retained.
         let is_of =
-            |job: &&Job| from.starts_with(&format!("{}/jobs/{}/", job.state_root.trim_end_matches('/'), job.id));
+            |job: &&JobRecord| from.starts_with(&format!("{}/jobs/{}/", job.state_root.trim_end_matches('/'), job.id));
         self.meta.jobs.values().find(is_of)
     }
 
     /// The predecessor job whose site parts are taken over by a job that starts from this savepoint, or from the
     /// predecessor's last checkpoint. `from` is the savepoint's or checkpoint's path.
-    pub(super) fn job_before(&self, named: &str, from: &str) -> Option<&Job> {
+    pub(super) fn job_before(&self, named: &str, from: &str) -> Option<&JobRecord> {
         let savepoint = self.savepoint(named).ok();
-        let is_before = |job: &&Job| {
+        let is_before = |job: &&JobRecord| {
             job.newest().is_some_and(|newest| {
                 savepoint.is_some_and(|savepoint| savepoint.job == job.id && savepoint.epoch == Some(newest.epoch))
                     || directory(&view::checkpoint_path(job, newest.epoch)) == directory(from)
@@ -146,15 +146,15 @@ impl Core {
         let (job, at_ms) = (job.clone(), now);
         match hold {
             // Another change is pending and goes first. The site's reconciler will repeat this request.
-            true if self.meta.jobs[&job].pending.is_some() => self.reply(id, Ok(Response::Done)),
-            true => self.propose_and_reply(Command::Hold { job, at_ms, regions }, id, Response::Done),
-            false => self.propose_and_reply(Command::Resume { job, at_ms }, id, Response::Done),
+            true if self.meta.jobs[&job].pending.is_some() => self.reply(id, Ok(LeaderResponse::Done)),
+            true => self.propose_and_reply(MetaCommand::Hold { job, at_ms, regions }, id, LeaderResponse::Done),
+            false => self.propose_and_reply(MetaCommand::Resume { job, at_ms }, id, LeaderResponse::Done),
         }
         Ok(())
     }
 
     /// Rejects a change to a job that belongs to the parent coordinator.
-    pub(super) fn check_own(&self, job: &Job, what: &str) -> Result<()> {
+    pub(super) fn check_own(&self, job: &JobRecord, what: &str) -> Result<()> {
         let Some(above) = job.above() else { return Ok(()) };
         let message = format!(
             "cannot {what} job `{}` here: it is a part of job `{above}` of this site's parent coordinator; \
@@ -165,7 +165,7 @@ impl Core {
     }
 
     /// Rejects checkpoints and savepoints of a job that has no operators in this cluster.
-    pub(super) fn check_runs_here(&self, job: &Job, what: &str) -> Result<()> {
+    pub(super) fn check_runs_here(&self, job: &JobRecord, what: &str) -> Result<()> {
         match self.runs.get(&job.id).is_some_and(|run| run.plan.operators.is_empty()) {
             true => {
                 let message =
@@ -185,13 +185,13 @@ impl Core {
             JobState::Stopping => self.end(id, JobState::Finished, "stopped".into(), now),
             _ => {
                 let (state, reason) = (JobState::Running, String::new());
-                self.propose(Command::State { job: id.clone(), at_ms: now, state, reason, detail: None });
+                self.propose(MetaCommand::State { job: id.clone(), at_ms: now, state, reason, detail: None });
             }
         }
     }
 
     /// Finds the worker that runs the first subtask of the source that reads this stream from sites.
-    pub(super) fn source_of(&self, stream: &str) -> Result<SourceAt> {
+    pub(super) fn source_of(&self, stream: &str) -> Result<StreamSourceLocation> {
         let reads = |op: &&PlanOperator| match &op.kind {
             OperatorKind::Source(source) => matches!(&source.connector,
                 SourceConnector::Bridge(bridge) if bridge.stream == stream && bridge.listen.is_empty()),
@@ -199,7 +199,7 @@ impl Core {
         };
         let runs = self.runs.iter().filter(|(_, run)| !run.is_over());
         let found = runs.filter_map(|(id, run)| Some((id, run, run.plan.operators.iter().find(reads)?))).next();
-        let Some((id, run, op)) = found else { return Ok(SourceAt::Above) };
+        let Some((id, run, op)) = found else { return Ok(StreamSourceLocation::Above) };
         let deployed = || {
             let task = run.tasks.of(op.id)?;
             let region = self.meta.jobs.get(id)?.regions.get(&task.region)?;
@@ -208,7 +208,7 @@ impl Core {
         };
         let waits = || Error::new(ErrorCode::Unavailable, format!("the source of stream `{stream}` is not deployed yet"));
         let address = deployed().ok_or_else(waits)?;
-        Ok(if address.is_empty() { SourceAt::Here } else { SourceAt::Worker(address.clone()) })
+        Ok(if address.is_empty() { StreamSourceLocation::Here } else { StreamSourceLocation::Worker(address.clone()) })
     }
 
     /// Rows that wait here to be sent to the parent, by job.
@@ -223,14 +223,14 @@ fn directory(path: &str) -> &str {
 }
 
 /// The tiers of those operators of the job that have run on this cluster's workers.
-fn tiers_here(job: &Job) -> BTreeSet<Tier> {
+fn tiers_here(job: &JobRecord) -> BTreeSet<Tier> {
     let Some(plan) = job.has_run().then(|| Plan::decode(&job.plan).ok()).flatten() else { return BTreeSet::new() };
     let at_sites = |tier: &Tier| job.part.as_ref().is_some_and(|part| part.tiers.contains(tier));
     plan.operators.iter().filter_map(|op| op.constraint.tier).filter(|tier| !at_sites(tier)).collect()
 }
 
 /// The job's backlog of rows for the parent. None if the job sends no rows or is about to end.
-pub(super) fn backlog(run: &super::Run) -> Option<SinkBacklog> {
+pub(super) fn backlog(run: &super::JobExecution) -> Option<SinkBacklog> {
     let backlogs = run.loads.values().filter_map(|load| load.backlog);
     backlogs.reduce(add).filter(|_| !run.is_over())
 }

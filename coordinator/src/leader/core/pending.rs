@@ -1,16 +1,16 @@
 //! Job changes that take effect at a checkpoint: a new parallelism, a new revision, or other workers. The affected
 //! regions are redeployed. [`ChangePhase`] tracks the progress of such a change.
 
-use super::Core;
-use super::run::{ChangePhase, Region, RegionPhase, sinks, subtasks};
-use crate::meta::Command;
+use super::LeaderCore;
+use super::run::{ChangePhase, RegionExecution, RegionPhase, sinks, subtasks};
+use crate::meta::MetaCommand;
 use ef_proto::ids::{Epoch, JobId, SubtaskId};
 use ef_proto::machine::checkpoint::Event as Step;
 use ef_proto::plan::Plan;
 use ef_proto::rpc::{self, CoordinatorMessageBody};
 use std::sync::Arc;
 
-impl Core {
+impl LeaderCore {
     /// Starts a change that the log has committed. It waits for a checkpoint, unless none of its regions is running:
     /// then it starts immediately, because the job may only fit on the workers after the change. A new revision of a
     /// partly running job also starts immediately, because such a job takes no checkpoints.
@@ -33,7 +33,7 @@ impl Core {
         let at_rest = run.deploying.is_none() && run.change == ChangePhase::None && run.machine.in_flight().is_none();
         if at_rest && comes_now {
             run.change = ChangePhase::Proceeds;
-            self.propose(Command::Proceed { job: job.clone(), at_ms: now, epoch });
+            self.propose(MetaCommand::Proceed { job: job.clone(), at_ms: now, epoch });
         } else {
             self.request_checkpoint(job, now);
         }
@@ -52,7 +52,7 @@ impl Core {
         let tasks = plan.tasks();
         let mut orders = Vec::new();
         let old = std::mem::take(&mut run.regions).into_iter();
-        let regions: Vec<Region> = (0..)
+        let regions: Vec<RegionExecution> = (0..)
             .zip(old)
             .map(|(number, region)| {
                 if deployed.contains(&number) || matches!(region.phase, RegionPhase::Waiting { .. }) {
@@ -60,7 +60,7 @@ impl Core {
                 }
                 let workers = region.workers.into_keys();
                 orders.extend(workers.filter_map(|worker| Some((worker, region.deployment.clone()?))));
-                Region { previous: region.previous, ..Region::waiting() }
+                RegionExecution { previous: region.previous, ..RegionExecution::waiting() }
             })
             .collect();
         let restarting: Vec<u32> =

@@ -1,7 +1,7 @@
 //! A preview is a job that shows the first result rows of SQL before it is submitted. Its id marks it as a preview, so
-//! that any leader ends it. `slow/preview.rs` removes the side effects from its plan.
+//! that any leader ends it. `background/preview.rs` removes the side effects from its plan.
 
-use super::{Core, RequestId};
+use super::{LeaderCore, RequestId};
 use crate::meta::JobState;
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::JobId;
@@ -14,7 +14,7 @@ const PREVIEW_MS: u64 = 150_000;
 
 const PREVIEWS_MAX: usize = 8;
 
-impl Core {
+impl LeaderCore {
     pub(super) fn preview(&mut self, id: RequestId, request: SubmitRequest) -> Result<(), Error> {
         let running = self.meta.jobs.values().filter(|job| job.id.is_preview() && !job.state.has_ended());
         if running.count() >= PREVIEWS_MAX {
@@ -33,7 +33,7 @@ impl Core {
             return;
         };
         let mut sinks = run.plan.operators.iter().filter(|op| matches!(op.kind, OperatorKind::Sink(_)));
-        let has_rows = |rows: &crate::insight::rows::Rows| rows.skipped > 0 || rows.rows.len() >= RowSample::ROWS as usize;
+        let has_rows = |rows: &crate::insight::rows::SampledRows| rows.skipped > 0 || rows.rows.len() >= RowSample::ROWS as usize;
         let reason = match sinks.all(|op| run.observed.rows.get(&op.id).is_some_and(has_rows)) {
             true => "the preview has its first rows".to_string(),
             false if now >= job.submitted_at_ms + PREVIEW_MS => format!("a preview ends after {} s", PREVIEW_MS / 1000),

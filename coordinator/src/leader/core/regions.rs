@@ -1,12 +1,12 @@
 //! A job's regions: taking them over from an earlier leader, reconciling them with the deployments that workers report,
 //! and restarting them when a task or a worker is lost.
 
-use super::models::Switch;
+use super::models::ModelSwitch;
 use super::run::{
-    ChangePhase, CheckpointPhase, End, Rates, Region, RegionPhase, Run, Suspension, Sweep, sinks, subtasks,
+    ChangePhase, CheckpointPhase, JobEndPhase, JobRowRates, RegionExecution, RegionPhase, JobExecution, SuspendPhase, GcSchedule, sinks, subtasks,
 };
-use super::{Core, standstill};
-use crate::meta::{Command, JobState};
+use super::{LeaderCore, stall_detection};
+use crate::meta::{MetaCommand, JobState};
 use ef_proto::error::ErrorKind;
 use ef_proto::failure::JobFailure;
 use ef_proto::features::Feature;
@@ -25,14 +25,14 @@ const CHECKPOINT_INTERVAL_DEFAULT_MS: u64 = 10_000;
 
 /// The reason why regions are restarted.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Restart {
+pub(super) enum RestartReason {
     /// A failure, which counts towards the job's restart strategy. `blamed` means that the job's SQL may be the cause.
     Failure { blamed: bool },
     /// No task has failed; the regions restart after this many milliseconds.
     After(u64),
 }
 
-impl Core {
+impl LeaderCore {
     /// Builds a job's in-memory state: after its submission, after a new revision, or when this process becomes the leader.
     pub(super) fn adopt(&mut self, id: &JobId, now: u64) {
         let Some(job) = self.meta.jobs.get(id) else { return };
@@ -51,7 +51,7 @@ impl Core {
             // The plan was valid at submission, so a newer version of EdgeFlow must have written it.
             Err(error) => {
                 let reason = format!("its plan cannot be read: {error}");
-                self.propose(Command::failure(id, now, JobState::Failed, JobFailure::new(ErrorKind::Other, reason)));
+                self.propose(MetaCommand::failure(id, now, JobState::Failed, JobFailure::new(ErrorKind::Other, reason)));
                 return;
             }
         };
@@ -62,10 +62,10 @@ impl Core {
         // Workers connect to a new leader within seconds. Those that do not are given the heartbeat timeout.
         let by_ms = now + self.config.heartbeat_timeout_ms;
         let regions = (0..tasks.regions).map(|number| match job.regions.get(&number) {
-            Some(deployed) => Region::deployed(id, number, deployed, by_ms),
-            None => Region { previous: previous.clone(), ..Region::waiting() },
+            Some(deployed) => RegionExecution::deployed(id, number, deployed, by_ms),
+            None => RegionExecution { previous: previous.clone(), ..RegionExecution::waiting() },
         });
-        let regions: Vec<Region> = regions.collect();
+        let regions: Vec<RegionExecution> = regions.collect();
         let newest = job.newest().map_or(Epoch(0), |record| record.epoch);
         let last = match &old {
             Some(old) => old.machine.last(),
@@ -75,21 +75,21 @@ impl Core {
         };
         let machine = CheckpointMachine::new(config.clone(), subtasks(&plan, |_| true), sinks(&plan), Some(last));
         let machine = machine.retaining(job.checkpoints.iter().map(|record| record.epoch)).paused();
-        let run = Run {
+        let run = JobExecution {
             revision: job.revision,
             tasks,
             config,
             machine,
             restarts,
             regions,
-            switch: Switch::new(if Feature::Learning.is_built() { plan.references() } else { Vec::new() }),
+            switch: ModelSwitch::new(if Feature::Learning.is_built() { plan.references() } else { Vec::new() }),
             plan: Arc::new(plan),
             manifest: None,
             loading: false,
             load_at_ms: 0,
             change: ChangePhase::None,
-            end: End::None,
-            suspension: Suspension::None,
+            end: JobEndPhase::None,
+            suspension: SuspendPhase::None,
             deploying: None,
             rescaling: false,
             reported_reason: String::new(),
@@ -101,22 +101,22 @@ impl Core {
             failed: 0,
             checkpoint_error: ErrorKind::StateStore,
             loads: BTreeMap::new(),
-            past: old.as_ref().map(Run::lost).unwrap_or_default(),
+            past: old.as_ref().map(JobExecution::lost).unwrap_or_default(),
             times: BTreeMap::new(),
             slowest: None,
             noted: BTreeSet::new(),
             absences_noted: BTreeSet::new(),
             clocks: SourceWatermarks::default(),
-            watch: standstill::resumed(job, now),
+            watch: stall_detection::resumed(job, now),
             // Failures during the time without a leader do not count.
             obstacle_ms: now,
-            sweep: Sweep { wanted: newest > Epoch(0), ..Sweep::default() },
-            rates: Rates::default(),
+            sweep: GcSchedule { wanted: newest > Epoch(0), ..GcSchedule::default() },
+            rates: JobRowRates::default(),
             observed: Default::default(),
         };
         let run = match old {
             None => run,
-            Some(old) => Run {
+            Some(old) => JobExecution {
                 manifest: old.manifest,
                 loading: old.loading,
                 reserving: old.reserving,
@@ -210,7 +210,7 @@ impl Core {
             self.stop_sources(job, now);
         } else if meta.state != JobState::Running {
             let (state, reason) = (JobState::Running, String::new());
-            self.propose(Command::State { job: job.clone(), at_ms: now, state, reason, detail: None });
+            self.propose(MetaCommand::State { job: job.clone(), at_ms: now, state, reason, detail: None });
         }
         // No checkpoint may be in flight when the plan changes. For a revision on trial, `end_trial` requests the first
         // checkpoint.
@@ -227,11 +227,11 @@ impl Core {
     /// Restarts failed regions. `blamed` means that the job's SQL may be the cause; a revision on trial is then rolled
     /// back to the previous one.
     pub(super) fn regions_failed(&mut self, job: &JobId, numbers: &[u32], cause: JobFailure, blamed: bool, now: u64) {
-        self.restart(job, numbers, cause, Restart::Failure { blamed }, now);
+        self.restart(job, numbers, cause, RestartReason::Failure { blamed }, now);
     }
 
-    pub(super) fn restart(&mut self, job: &JobId, numbers: &[u32], cause: JobFailure, why: Restart, now: u64) {
-        let blamed = why == Restart::Failure { blamed: true };
+    pub(super) fn restart(&mut self, job: &JobId, numbers: &[u32], cause: JobFailure, why: RestartReason, now: u64) {
+        let blamed = why == RestartReason::Failure { blamed: true };
         let chance: f64 = self.chance.random();
         let on_trial = self.meta.jobs.get(job).is_some_and(|job| job.before.is_some());
         let Some(run) = self.runs.get_mut(job).filter(|run| !run.is_over()) else { return };
@@ -254,8 +254,8 @@ impl Core {
         };
         let delay = match why {
             _ if back => Some(0),
-            Restart::After(delay_ms) => Some(delay_ms),
-            Restart::Failure { .. } => run.restarts.next(now, chance),
+            RestartReason::After(delay_ms) => Some(delay_ms),
+            RestartReason::Failure { .. } => run.restarts.next(now, chance),
         };
         let from_ms = delay.map_or(u64::MAX, |delay_ms| now + delay_ms);
         let mut leaving = Vec::new();
@@ -279,7 +279,7 @@ impl Core {
         match delay {
             Some(delay_ms) => {
                 let (cause, detail) = (cause.message, Some(cause.detail));
-                self.propose(Command::Restart { job: job.clone(), at_ms: now, regions, cause, detail, delay_ms, back });
+                self.propose(MetaCommand::Restart { job: job.clone(), at_ms: now, regions, cause, detail, delay_ms, back });
             }
             None => self.fail(job, cause, now),
         }

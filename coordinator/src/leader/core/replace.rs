@@ -4,13 +4,13 @@
 //! report a failure, the job rolls back to the previous revision (`regions_failed`), from the checkpoint at which it
 //! was replaced, which is still the latest.
 
-use super::run::{ChangePhase, Suspension};
+use super::run::{ChangePhase, SuspendPhase};
 use super::sites::show_part;
-use super::{Core, Effect, RequestId};
-use crate::insight::traces::Step as Traced;
-use crate::leader::mailbox::Response;
+use super::{LeaderCore, LeaderEffect, RequestId};
+use crate::insight::traces::TraceStep as Traced;
+use crate::leader::mailbox::LeaderResponse;
 use crate::manifests::{replacement, savepoint};
-use crate::meta::{Change, Command, Job, JobState, Meta, Parts, Pending, hex};
+use crate::meta::{PlanChange, MetaCommand, JobRecord, JobState, ClusterMetadata, SitePartsMode, PendingJobChange, hex};
 use crate::planner::VERSION;
 use ef_proto::connector::SourceConnector;
 use ef_proto::error::{ErrorCode, Error};
@@ -32,8 +32,8 @@ const TRIAL_MS: u64 = 1_000;
 /// The states in which a job's SQL can be replaced.
 const REPLACEABLE: [JobState; 4] = [JobState::Running, JobState::Deploying, JobState::Restarting, JobState::Pending];
 
-impl Core {
-    fn replaceable(&self, named: &str) -> Result<&Job> {
+impl LeaderCore {
+    fn replaceable(&self, named: &str) -> Result<&JobRecord> {
         let job = self.in_state(named, &REPLACEABLE, "replace the SQL of")?;
         if self.runs.get(&job.id).is_some_and(|run| run.machine.is_ending()) {
             let message = format!("job `{}` is at its end: it has read all its inputs", job.name);
@@ -57,7 +57,7 @@ impl Core {
                 unchanged: true,
                 ..SubmitResponse::default()
             };
-            self.reply(id, Ok(Response::Submit(response)));
+            self.reply(id, Ok(LeaderResponse::Submit(response)));
             return Ok(());
         }
         self.check_not_changing(job)?;
@@ -65,7 +65,7 @@ impl Core {
         let known = self.runs.get(&job).and_then(|run| run.manifest.clone());
         let manifest = known.filter(|manifest| Some(manifest.epoch) == newest);
         let cut = self.cut(&job, self.meta.jobs.get(&job), request.part.as_ref())?;
-        self.out.push(Effect::Replace { id, job, request, manifest, cut });
+        self.out.push(LeaderEffect::Replace { id, job, request, manifest, cut });
         Ok(())
     }
 
@@ -75,7 +75,7 @@ impl Core {
         id: RequestId,
         job: &JobId,
         dry_run: bool,
-        mut change: Change,
+        mut change: PlanChange,
         mut response: SubmitResponse,
         now: u64,
     ) -> Result<()> {
@@ -90,13 +90,13 @@ impl Core {
         response.at_sites.iter_mut().for_each(|lost| lost.away = self.is_away(&lost.site));
         response.notices.extend(self.idle_workers(change.text.as_ref().and_then(|text| text.part.as_ref())));
         if dry_run {
-            self.reply(id, Ok(Response::Submit(response)));
+            self.reply(id, Ok(LeaderResponse::Submit(response)));
             return Ok(());
         }
         change.text.get_or_insert_default().revision = revision;
         let message = format!("revision {revision} takes the place of revision {old}");
-        let pending = Pending { regions, rescale: Some(change), message };
-        self.decide(id, job, pending, Response::Submit(response), now);
+        let pending = PendingJobChange { regions, rescale: Some(change), message };
+        self.decide(id, job, pending, LeaderResponse::Submit(response), now);
         Ok(())
     }
 
@@ -134,7 +134,7 @@ impl Core {
         let Some((change, text)) = pending.and_then(|pending| Some((pending.rescale.as_ref()?, pending.text()?)))
         else {
             // A held (paused) job may never resume, so its sinks commit first.
-            run.change = phase(meta.parts == Parts::Held);
+            run.change = phase(meta.parts == SitePartsMode::Held);
             return true;
         };
         let plan = Plan::decode(&change.plan).and_then(|plan| match &run.manifest {
@@ -156,7 +156,7 @@ impl Core {
             }
             Err(error) => {
                 run.change = ChangePhase::None;
-                self.propose(Command::GiveUp { job: job.clone(), at_ms: now, reason: error.message });
+                self.propose(MetaCommand::GiveUp { job: job.clone(), at_ms: now, reason: error.message });
                 false
             }
         }
@@ -168,7 +168,7 @@ impl Core {
         let is_due = now >= job.since_ms.max(run.trial_requested_ms) + TRIAL_MS;
         let runs = matches!(job.state, JobState::Running | JobState::Stopping);
         // A job that takes over the site parts of an earlier job gets them with its first checkpoint.
-        let waits = job.before.is_some() || job.parts == Parts::Claimed;
+        let waits = job.before.is_some() || job.parts == SitePartsMode::Claimed;
         if waits && runs && is_due && run.machine.in_flight().is_none() {
             run.trial_requested_ms = now;
             if job.before.is_some() && run.all_running() {
@@ -183,15 +183,15 @@ impl Core {
         let Some(run) = self.runs.get_mut(job) else { return };
         run.trace(|traces| traces.checkpoint_passed(upto, Traced::Commit, now));
         run.suspension = match run.suspension {
-            Suspension::None => Suspension::None,
-            _ if run.machine.in_flight().is_some() => Suspension::AwaitsCheckpoint,
-            _ => Suspension::Published,
+            SuspendPhase::None => SuspendPhase::None,
+            _ if run.machine.in_flight().is_some() => SuspendPhase::AwaitsCheckpoint,
+            _ => SuspendPhase::Published,
         };
         if let ChangePhase::Publishes { epoch, .. } = run.change
             && epoch <= upto
         {
             run.change = ChangePhase::Proceeds;
-            self.propose(Command::Proceed { job: job.clone(), at_ms: now, epoch });
+            self.propose(MetaCommand::Proceed { job: job.clone(), at_ms: now, epoch });
         }
     }
 
@@ -203,20 +203,20 @@ impl Core {
             return;
         }
         run.change = ChangePhase::Proceeds;
-        let is_held = self.meta.jobs.get(job).is_some_and(|job| job.parts == Parts::Held);
+        let is_held = self.meta.jobs.get(job).is_some_and(|job| job.parts == SitePartsMode::Held);
         let (which, then) = match is_held {
             true => ("sinks", "they do when the job resumes"),
             false => ("sinks that the new revision does not have", "the others are lost with them"),
         };
         let message =
             format!("{which} have not published all rows of checkpoint {epoch} within {PUBLISH_MS} ms; {then}");
-        self.propose(Command::Note { job: job.clone(), at_ms: now, kind: "REPLACE".into(), message });
-        self.propose(Command::Proceed { job: job.clone(), at_ms: now, epoch });
+        self.propose(MetaCommand::Note { job: job.clone(), at_ms: now, kind: "REPLACE".into(), message });
+        self.propose(MetaCommand::Proceed { job: job.clone(), at_ms: now, epoch });
     }
 }
 
 /// Builds the plan to send to workers: marked if the revision is on trial, and listing the sites whose rows its windows wait for.
-pub(super) fn plan_to_send(job: &Job, meta: &Meta) -> Vec<u8> {
+pub(super) fn plan_to_send(job: &JobRecord, meta: &ClusterMetadata) -> Vec<u8> {
     let on_trial = job.before.is_some();
     let Some(mut plan) = (on_trial || job.part.is_some()).then(|| Plan::decode(&job.plan).ok()).flatten() else {
         return job.plan.clone();
@@ -236,9 +236,9 @@ pub(super) fn plan_to_send(job: &Job, meta: &Meta) -> Vec<u8> {
 }
 
 /// Returns the revision number if the job already has this SQL, or is about to get it.
-fn already(job: &Job, request: &SubmitRequest) -> Option<u32> {
+fn already(job: &JobRecord, request: &SubmitRequest) -> Option<u32> {
     let pending = job.pending.as_ref();
-    let text = pending.and_then(Pending::text).cloned().unwrap_or_else(|| job.text());
+    let text = pending.and_then(PendingJobChange::text).cloned().unwrap_or_else(|| job.text());
     let (parallelism, overrides) = match pending.and_then(|pending| pending.rescale.as_ref()) {
         Some(change) => (change.parallelism, &change.overrides),
         None => (job.parallelism, &job.overrides),

@@ -1,10 +1,10 @@
 //! Handles API requests: finds the job, validates the request, and either replies or proposes a command.
 
-use super::run::Suspension;
-use super::{Core, Described, Effect, RequestId};
+use super::run::SuspendPhase;
+use super::{LeaderCore, DescribeTarget, LeaderEffect, RequestId};
 use crate::access::PARENT;
-use crate::leader::mailbox::{Request, Response};
-use crate::meta::{Change, Command, Job, JobState, Parts, Pending, Savepoint, Stopping, Submitted};
+use crate::leader::mailbox::{LeaderRequest, LeaderResponse};
+use crate::meta::{PlanChange, MetaCommand, JobRecord, JobState, SitePartsMode, PendingJobChange, SavepointRecord, StopParameters, SubmittedJob};
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::features::{CLUSTER, Feature};
 use ef_proto::ids::{JobId, WorkerId};
@@ -15,13 +15,13 @@ use std::collections::BTreeMap;
 
 type Result<T> = std::result::Result<T, Error>;
 
-impl Core {
-    pub(super) fn request(&mut self, id: RequestId, request: Request, now: u64) {
+impl LeaderCore {
+    pub(super) fn request(&mut self, id: RequestId, request: LeaderRequest, now: u64) {
         let answer = match request {
-            Request::WatchModels { at_once } if Feature::Learning.is_built() => return self.watch_models(id, at_once),
-            Request::DesireModels { job, desired } if Feature::Learning.is_built() => {
+            LeaderRequest::WatchModels { at_once } if Feature::Learning.is_built() => return self.watch_models(id, at_once),
+            LeaderRequest::DesireModels { job, desired } if Feature::Learning.is_built() => {
                 self.desire(&job, desired, now);
-                Ok(Response::Done)
+                Ok(LeaderResponse::Done)
             }
             _ if Feature::Site.is_built() => match self.try_request(id, request, now) {
                 Ok(()) => return,
@@ -29,49 +29,49 @@ impl Core {
             },
             // A standalone binary without a parent has no API. It only checks that its leader is ready, and requests a
             // final checkpoint.
-            Request::Suspend(request) => self.suspend(&request.job, now),
-            _ => Ok(Response::Done),
+            LeaderRequest::Suspend(request) => self.suspend(&request.job, now),
+            _ => Ok(LeaderResponse::Done),
         };
         self.reply(id, answer);
     }
 
-    fn suspend(&mut self, job: &str, now: u64) -> Result<Response> {
+    fn suspend(&mut self, job: &str, now: u64) -> Result<LeaderResponse> {
         let job = self.in_state(job, &[JobState::Running], "suspend")?.id.clone();
         if let Some(run) = self.runs.get_mut(&job) {
-            run.suspension = Suspension::AwaitsCheckpoint;
+            run.suspension = SuspendPhase::AwaitsCheckpoint;
         }
         self.request_checkpoint(&job, now);
-        Ok(Response::TriggerCheckpoint(TriggerCheckpointResponse { job: job.0 }))
+        Ok(LeaderResponse::TriggerCheckpoint(TriggerCheckpointResponse { job: job.0 }))
     }
 
-    fn try_request(&mut self, id: RequestId, request: Request, now: u64) -> Result<()> {
+    fn try_request(&mut self, id: RequestId, request: LeaderRequest, now: u64) -> Result<()> {
         self.check_caller()?;
         let response = match request {
             // `efctl run` accepts no other jobs, because its next start would not know about them.
-            Request::Submit(_) | Request::Preview(_) if self.config.alone => {
+            LeaderRequest::Submit(_) | LeaderRequest::Preview(_) if self.config.alone => {
                 let message =
                     "this is `efctl run`, which runs the job of its file; submit to a coordinator or to `efctl serve`";
                 return Err(Error::new(ErrorCode::Conflict, message));
             }
-            Request::Submit(request) if request.part.is_some() => return self.submit_part(id, request),
-            Request::Submit(request) if !request.replace.is_empty() => return self.replace_job(id, request),
-            Request::Submit(request) => return self.submit(id, request),
-            Request::Preview(request) if CLUSTER => return self.preview(id, request),
-            Request::Look(look) if CLUSTER => Response::Seen(Box::new(self.look(look, now)?)),
-            Request::Preview(_) | Request::Look(_) => return Err(Error::not_built("the web UI")),
-            Request::Explain(request) => {
+            LeaderRequest::Submit(request) if request.part.is_some() => return self.submit_part(id, request),
+            LeaderRequest::Submit(request) if !request.replace.is_empty() => return self.replace_job(id, request),
+            LeaderRequest::Submit(request) => return self.submit(id, request),
+            LeaderRequest::Preview(request) if CLUSTER => return self.preview(id, request),
+            LeaderRequest::Look(look) if CLUSTER => LeaderResponse::Seen(Box::new(self.look(look, now)?)),
+            LeaderRequest::Preview(_) | LeaderRequest::Look(_) => return Err(Error::not_built("the web UI")),
+            LeaderRequest::Explain(request) => {
                 let cut = self.cut(&JobId("JOB".into()), None, None)?;
-                self.out.push(Effect::Explain { id, request, cut });
+                self.out.push(LeaderEffect::Explain { id, request, cut });
                 return Ok(());
             }
-            Request::WatchModels { .. } | Request::DesireModels { .. } => return Err(Feature::Learning.missing()),
-            Request::ListJobs => Response::Jobs(self.list_jobs()),
-            Request::DescribeJob(request) => Response::Job(Box::new(self.describe_job(&request.job)?)),
-            Request::StopJob(request) => return self.stop_job(id, request, now),
-            Request::CancelJob(request) => {
+            LeaderRequest::WatchModels { .. } | LeaderRequest::DesireModels { .. } => return Err(Feature::Learning.missing()),
+            LeaderRequest::ListJobs => LeaderResponse::Jobs(self.list_jobs()),
+            LeaderRequest::DescribeJob(request) => LeaderResponse::Job(Box::new(self.describe_job(&request.job)?)),
+            LeaderRequest::StopJob(request) => return self.stop_job(id, request, now),
+            LeaderRequest::CancelJob(request) => {
                 let job = match self.job(&request.job)? {
                     // The job's site parts are retained for a successor job. Cancelling it deletes them.
-                    job if job.state.has_ended() && job.parts == Parts::Held => job,
+                    job if job.state.has_ended() && job.parts == SitePartsMode::Held => job,
                     _ => self.live(&request.job)?,
                 };
                 if !self.config.site.is_empty() && self.caller.name != PARENT {
@@ -79,27 +79,27 @@ impl Core {
                 }
                 let lost = self.unsent(job, false);
                 let job = job.id.clone();
-                let response = Response::CancelJob(CancelJobResponse { job: job.0.clone(), lost: lost.clone() });
+                let response = LeaderResponse::CancelJob(CancelJobResponse { job: job.0.clone(), lost: lost.clone() });
                 if !request.dry_run {
                     self.note_lost(&job, lost, now);
-                    self.propose_and_reply(Command::Cancel { job, at_ms: now }, id, response);
+                    self.propose_and_reply(MetaCommand::Cancel { job, at_ms: now }, id, response);
                     return Ok(());
                 }
                 response
             }
-            Request::RescaleJob(request) => return self.rescale_job(id, request),
-            Request::TriggerCheckpoint(request) => {
+            LeaderRequest::RescaleJob(request) => return self.rescale_job(id, request),
+            LeaderRequest::TriggerCheckpoint(request) => {
                 let job = self.in_state(&request.job, &[JobState::Running], "take a checkpoint of")?;
                 self.check_runs_here(job, "take a checkpoint of")?;
                 let job = job.id.clone();
                 if !request.dry_run {
                     self.request_checkpoint(&job, now);
                 }
-                Response::TriggerCheckpoint(TriggerCheckpointResponse { job: job.0 })
+                LeaderResponse::TriggerCheckpoint(TriggerCheckpointResponse { job: job.0 })
             }
-            Request::Suspend(request) => self.suspend(&request.job, now)?,
-            Request::ListCheckpoints(request) => Response::Checkpoints(self.list_checkpoints(&request.job)?),
-            Request::DescribeCheckpoint(request) => {
+            LeaderRequest::Suspend(request) => self.suspend(&request.job, now)?,
+            LeaderRequest::ListCheckpoints(request) => LeaderResponse::Checkpoints(self.list_checkpoints(&request.job)?),
+            LeaderRequest::DescribeCheckpoint(request) => {
                 let job = self.job(&request.job)?;
                 if !job.checkpoints.iter().any(|record| record.epoch.0 == request.epoch) {
                     let kept: Vec<String> = job.checkpoints.iter().map(|record| record.epoch.to_string()).collect();
@@ -111,67 +111,67 @@ impl Core {
                     );
                     return Err(Error::new(ErrorCode::NotFound, message));
                 }
-                let place = Described::Checkpoint(request, job.id.clone());
-                self.out.push(Effect::Describe { id, place });
+                let place = DescribeTarget::Checkpoint(request, job.id.clone());
+                self.out.push(LeaderEffect::Describe { id, place });
                 return Ok(());
             }
-            Request::CreateSavepoint(request) => return self.create_savepoint(id, request, now),
-            Request::GetSavepoint(request) => {
-                Response::Savepoint(super::view::savepoint(self.savepoint(&request.savepoint)?))
+            LeaderRequest::CreateSavepoint(request) => return self.create_savepoint(id, request, now),
+            LeaderRequest::GetSavepoint(request) => {
+                LeaderResponse::Savepoint(super::view::savepoint(self.savepoint(&request.savepoint)?))
             }
-            Request::ListSavepoints(request) => {
+            LeaderRequest::ListSavepoints(request) => {
                 let job = if request.job.is_empty() { None } else { Some(self.job(&request.job)?.id.clone()) };
-                let of = |savepoint: &&Savepoint| {
+                let of = |savepoint: &&SavepointRecord| {
                     self.caller.sees(&savepoint.job_name) && job.as_ref().is_none_or(|job| savepoint.job == *job)
                 };
                 let savepoints = self.meta.savepoints.values().filter(of).map(super::view::savepoint).collect();
-                Response::Savepoints(ListSavepointsResponse { savepoints })
+                LeaderResponse::Savepoints(ListSavepointsResponse { savepoints })
             }
-            Request::DescribeSavepoint(request) => {
+            LeaderRequest::DescribeSavepoint(request) => {
                 let path = self.savepoint_path(&request.savepoint)?;
-                self.out.push(Effect::Describe { id, place: Described::Savepoint(request, path) });
+                self.out.push(LeaderEffect::Describe { id, place: DescribeTarget::Savepoint(request, path) });
                 return Ok(());
             }
-            Request::DisposeSavepoint(request) => return self.dispose_savepoint(id, request),
-            Request::ListWorkers => Response::Workers(self.list_workers()),
-            Request::DescribeWorker(request) => Response::WorkerDescription(self.describe_worker(&request.worker)?),
-            Request::CordonWorker(request) => return self.cordon(id, request),
-            Request::DrainWorker(request) => return self.drain(id, request, now),
-            Request::Cluster => Response::Cluster(self.cluster()),
-            request @ (Request::ListSites
-            | Request::DeleteSite(_)
-            | Request::SiteHello { .. }
-            | Request::SiteState { .. }
-            | Request::SiteText(_)
-            | Request::SiteLost { .. }) => return self.site_request(id, request, now),
-            Request::SourceOf { stream } => Response::Source(self.source_of(&stream)?),
-            Request::Backlogs => Response::Backlogs(self.backlogs()),
-            Request::Hold { job, hold } => return self.hold(id, &job, hold, now),
-            Request::Authenticate { token, hash, at_ms } => Response::Caller(self.authenticate(&token, &hash, at_ms)?),
-            Request::Recognise { id: member, key } => {
+            LeaderRequest::DisposeSavepoint(request) => return self.dispose_savepoint(id, request),
+            LeaderRequest::ListWorkers => LeaderResponse::Workers(self.list_workers()),
+            LeaderRequest::DescribeWorker(request) => LeaderResponse::WorkerDescription(self.describe_worker(&request.worker)?),
+            LeaderRequest::CordonWorker(request) => return self.cordon(id, request),
+            LeaderRequest::DrainWorker(request) => return self.drain(id, request, now),
+            LeaderRequest::Cluster => LeaderResponse::Cluster(self.cluster()),
+            request @ (LeaderRequest::ListSites
+            | LeaderRequest::DeleteSite(_)
+            | LeaderRequest::SiteHello { .. }
+            | LeaderRequest::SiteState { .. }
+            | LeaderRequest::SiteText(_)
+            | LeaderRequest::SiteLost { .. }) => return self.site_request(id, request, now),
+            LeaderRequest::SourceOf { stream } => LeaderResponse::Source(self.source_of(&stream)?),
+            LeaderRequest::Backlogs => LeaderResponse::Backlogs(self.backlogs()),
+            LeaderRequest::Hold { job, hold } => return self.hold(id, &job, hold, now),
+            LeaderRequest::Authenticate { token, hash, at_ms } => LeaderResponse::Caller(self.authenticate(&token, &hash, at_ms)?),
+            LeaderRequest::Recognise { id: member, key } => {
                 self.recognise(&member, key.as_deref())?;
-                Response::Done
+                LeaderResponse::Done
             }
-            Request::CreateToken { grants, hash, uses, lifetime_ms, at_ms } => {
+            LeaderRequest::CreateToken { grants, hash, uses, lifetime_ms, at_ms } => {
                 return self.create_token(id, grants, hash, (uses, lifetime_ms), at_ms);
             }
-            Request::ListTokens { at_ms } => Response::Tokens(self.list_tokens(at_ms)),
-            Request::RevokeToken { id: token, at_ms } => return self.revoke_token(id, &token, at_ms),
-            Request::Enrol { member, hash, proven } => return self.enrol(id, *member, &hash, proven),
-            Request::ListMembers { at_ms } => Response::Members(self.list_members(at_ms)),
-            Request::RevokeMember { role, name, unknown, at_ms } => {
+            LeaderRequest::ListTokens { at_ms } => LeaderResponse::Tokens(self.list_tokens(at_ms)),
+            LeaderRequest::RevokeToken { id: token, at_ms } => return self.revoke_token(id, &token, at_ms),
+            LeaderRequest::Enrol { member, hash, proven } => return self.enrol(id, *member, &hash, proven),
+            LeaderRequest::ListMembers { at_ms } => LeaderResponse::Members(self.list_members(at_ms)),
+            LeaderRequest::RevokeMember { role, name, unknown, at_ms } => {
                 return self.revoke_member(id, (role, name), unknown, at_ms);
             }
-            Request::NoteRoot { id: root } => {
-                let change = crate::meta::access::Change::Root { id: root };
-                self.propose_and_reply(Command::Access(Box::new(change)), id, Response::Done);
+            LeaderRequest::NoteRoot { id: root } => {
+                let change = crate::meta::access::AccessChange::Root { id: root };
+                self.propose_and_reply(MetaCommand::Access(Box::new(change)), id, LeaderResponse::Done);
                 return Ok(());
             }
-            Request::AuditHead => Response::AuditHead(self.meta.audit.clone()),
-            Request::Events { job, after } => self.events(&job, after)?,
-            Request::Logs { job, worker, after } => {
+            LeaderRequest::AuditHead => LeaderResponse::AuditHead(self.meta.audit.clone()),
+            LeaderRequest::Events { job, after } => self.events(&job, after)?,
+            LeaderRequest::Logs { job, worker, after } => {
                 let (lines, ended) = (self.logs(&job, &worker, after, usize::MAX)?, self.job(&job)?.state.has_ended());
-                Response::Logs { lines, upto: self.workers.log_number, ended }
+                LeaderResponse::Logs { lines, upto: self.workers.log_number, ended }
             }
         };
         self.reply(id, Ok(response));
@@ -179,8 +179,8 @@ impl Core {
     }
 
     /// Finds a job by id or name. Among jobs with the same name it prefers the newest active one, and otherwise the newest.
-    pub(super) fn job(&self, named: &str) -> Result<&Job> {
-        let seen = |job: &&Job| self.caller.sees(&job.name);
+    pub(super) fn job(&self, named: &str) -> Result<&JobRecord> {
+        let seen = |job: &&JobRecord| self.caller.sees(&job.name);
         if let Some(job) = self.meta.jobs.get(&JobId(named.to_string())).filter(seen) {
             return Ok(job);
         }
@@ -189,7 +189,7 @@ impl Core {
         newest.ok_or_else(|| Error::new(ErrorCode::NotFound, format!("there is no job `{named}`")))
     }
 
-    fn live(&self, named: &str) -> Result<&Job> {
+    fn live(&self, named: &str) -> Result<&JobRecord> {
         let job = self.job(named)?;
         if job.state.has_ended() {
             let message = format!("job `{}` ({}) is {} already", job.name, job.id, job.state.name());
@@ -198,7 +198,7 @@ impl Core {
         Ok(job)
     }
 
-    pub(super) fn in_state(&self, named: &str, states: &[JobState], what: &str) -> Result<&Job> {
+    pub(super) fn in_state(&self, named: &str, states: &[JobState], what: &str) -> Result<&JobRecord> {
         let job = self.live(named)?;
         if states.contains(&job.state) {
             return Ok(job);
@@ -237,13 +237,13 @@ impl Core {
         let state_of = from.as_ref().and_then(|from| self.job_of(&request.from_savepoint, from));
         let cut = self.cut(before.map_or(&job, |before| &before.id), state_of, request.part.as_ref())?;
         let state = self.config.state.clone();
-        self.out.push(Effect::Plan { id, request, job, from, state, cut });
+        self.out.push(LeaderEffect::Plan { id, request, job, from, state, cut });
         Ok(())
     }
 
-    pub(super) fn planned(&mut self, id: RequestId, dry_run: bool, submitted: Submitted, mut response: Response) {
+    pub(super) fn planned(&mut self, id: RequestId, dry_run: bool, submitted: SubmittedJob, mut response: LeaderResponse) {
         let mut mapping = Vec::new();
-        if let Response::Submit(response) = &mut response {
+        if let LeaderResponse::Submit(response) = &mut response {
             response.at_sites.iter_mut().for_each(|lost| lost.away = self.is_away(&lost.site));
             response.notices.extend(self.idle_workers(submitted.part.as_ref()));
             mapping.clone_from(&response.mapping);
@@ -253,7 +253,7 @@ impl Core {
         }
         let restored = submitted.restore.as_ref().map(|(_, record)| record.epoch);
         let (job, at_ms) = (submitted.job.clone(), submitted.at_ms);
-        self.propose_and_reply(Command::Submit(Box::new(submitted)), id, response);
+        self.propose_and_reply(MetaCommand::Submit(Box::new(submitted)), id, response);
         if let Some(epoch) = restored {
             self.note_new_text(&job, epoch, &mapping, at_ms);
         }
@@ -291,15 +291,15 @@ impl Core {
         let savepoint = request.savepoint.as_ref().map(|_| self.new_id());
         let response = StopJobResponse { job: job.id.0.clone(), savepoint: savepoint.clone().unwrap_or_default() };
         if request.dry_run {
-            self.reply(id, Ok(Response::StopJob(response)));
+            self.reply(id, Ok(LeaderResponse::StopJob(response)));
             return Ok(());
         }
-        let stopping = Stopping { drain: request.drain, savepoint: savepoint.clone(), waits: !request.force, alone };
+        let stopping = StopParameters { drain: request.drain, savepoint: savepoint.clone(), waits: !request.force, alone };
         let place = savepoint.zip(request.savepoint);
         let path = place.map(|(name, directory)| self.savepoint_place(&job, &directory, &name));
         self.note_lost(&job.id, lost, now);
-        let stop = Command::Stop { job: job.id, at_ms: now, stopping, path };
-        self.propose_and_reply(stop, id, Response::StopJob(response));
+        let stop = MetaCommand::Stop { job: job.id, at_ms: now, stopping, path };
+        self.propose_and_reply(stop, id, LeaderResponse::StopJob(response));
         Ok(())
     }
 
@@ -333,13 +333,13 @@ impl Core {
         }
         request.operators = operators;
         let (job, cut) = (job.id.clone(), self.same_cut(job));
-        self.out.push(Effect::Replan { id, job, request, cut });
+        self.out.push(LeaderEffect::Replan { id, job, request, cut });
         Ok(())
     }
 
     /// Rejects a second change while one is pending, because the regions that a change affects are found by comparing
     /// its plan with the current one.
-    pub(super) fn check_not_changing(&self, job: &Job) -> Result<()> {
+    pub(super) fn check_not_changing(&self, job: &JobRecord) -> Result<()> {
         if job.id.is_preview() {
             return Err(Error::new(ErrorCode::Conflict, format!("job `{}` is a preview, which cannot be changed", job.id)));
         }
@@ -357,7 +357,7 @@ impl Core {
         id: RequestId,
         job: &JobId,
         dry_run: bool,
-        change: Change,
+        change: PlanChange,
         response: Option<Box<SubmitResponse>>,
         now: u64,
     ) {
@@ -371,18 +371,18 @@ impl Core {
     }
 
     /// Proposes a change that starts from the next checkpoint.
-    pub(super) fn decide(&mut self, id: RequestId, job: &JobId, pending: Pending, response: Response, now: u64) {
+    pub(super) fn decide(&mut self, id: RequestId, job: &JobId, pending: PendingJobChange, response: LeaderResponse, now: u64) {
         if let Some(run) = self.runs.get_mut(job) {
             run.rescaling = true;
         }
-        let Pending { regions, rescale: Some(change), message } = pending else { return };
-        let Change { plan, parallelism, overrides, text } = change;
+        let PendingJobChange { regions, rescale: Some(change), message } = pending else { return };
+        let PlanChange { plan, parallelism, overrides, text } = change;
         let (job, text) = (job.clone(), text.map(Box::new));
-        let command = Command::Rescale { job, at_ms: now, plan, parallelism, overrides, text, regions, message };
+        let command = MetaCommand::Rescale { job, at_ms: now, plan, parallelism, overrides, text, regions, message };
         self.propose_and_reply(command, id, response);
     }
 
-    fn rescale(&mut self, id: RequestId, job_id: &JobId, dry_run: bool, change: Change, now: u64) -> Result<()> {
+    fn rescale(&mut self, id: RequestId, job_id: &JobId, dry_run: bool, change: PlanChange, now: u64) -> Result<()> {
         let job = self.live(&job_id.0)?;
         self.check_not_changing(job)?;
         let (old, new) = (Plan::decode(&job.plan)?, Plan::decode(&change.plan)?);
@@ -418,15 +418,15 @@ impl Core {
             if !regions.is_empty() {
                 self.could_place(job_id, &tasks, &regions).map_err(|reason| Error::new(ErrorCode::Conflict, reason))?;
             }
-            self.reply(id, Ok(Response::RescaleJob(response)));
+            self.reply(id, Ok(LeaderResponse::RescaleJob(response)));
             return Ok(());
         }
         self.could_place(job_id, &tasks, &regions)
             .map_err(|reason| Error::new(ErrorCode::Conflict, format!("it would not fit: {reason}")))?;
         let widest = |plan: &Plan| plan.operators.iter().map(|op| op.parallelism).max().unwrap_or(0);
         let message = format!("rescaled from parallelism {} to {}", widest(&old), widest(&new));
-        let pending = Pending { regions, rescale: Some(change), message };
-        self.decide(id, job_id, pending, Response::RescaleJob(response), now);
+        let pending = PendingJobChange { regions, rescale: Some(change), message };
+        self.decide(id, job_id, pending, LeaderResponse::RescaleJob(response), now);
         Ok(())
     }
 
@@ -445,11 +445,11 @@ impl Core {
         let mut shown = self.show_worker(&worker);
         shown.cordoned = request.cordoned;
         if request.dry_run {
-            self.reply(id, Ok(Response::Worker(shown)));
+            self.reply(id, Ok(LeaderResponse::Worker(shown)));
             return Ok(());
         }
-        let command = Command::Cordon { worker, cordoned: request.cordoned };
-        self.propose_and_reply(command, id, Response::Worker(shown));
+        let command = MetaCommand::Cordon { worker, cordoned: request.cordoned };
+        self.propose_and_reply(command, id, LeaderResponse::Worker(shown));
         Ok(())
     }
 
@@ -466,7 +466,7 @@ impl Core {
             views.retain(|view| view.id != worker);
             for region in regions {
                 let tasks: Vec<_> = run.tasks.in_region(*region).collect();
-                if let Err(crate::scheduler::Unplaceable(reason)) =
+                if let Err(crate::scheduler::PlacementError(reason)) =
                     crate::scheduler::place(&tasks, &views, &BTreeMap::new())
                 {
                     let message = format!("job `{job}` would not fit on the other workers: {reason}");
@@ -477,23 +477,23 @@ impl Core {
         let mut shown = self.show_worker(&worker);
         shown.cordoned = true;
         let jobs = moves.keys().map(|job| job.0.clone()).collect();
-        let response = Response::DrainWorker(DrainWorkerResponse { worker: Some(shown), jobs });
+        let response = LeaderResponse::DrainWorker(DrainWorkerResponse { worker: Some(shown), jobs });
         if request.dry_run {
             self.reply(id, Ok(response));
             return Ok(());
         }
-        self.propose_and_reply(Command::Cordon { worker: worker.clone(), cordoned: true }, id, response);
+        self.propose_and_reply(MetaCommand::Cordon { worker: worker.clone(), cordoned: true }, id, response);
         for (job, regions) in moves {
             let reason = format!("worker `{worker}` is drained");
-            self.propose(Command::Move { job, at_ms: now, regions, reason });
+            self.propose(MetaCommand::Move { job, at_ms: now, regions, reason });
         }
         Ok(())
     }
 
-    fn events(&self, job: &str, after: u64) -> Result<Response> {
+    fn events(&self, job: &str, after: u64) -> Result<LeaderResponse> {
         let job = self.job(job)?;
         let events = job.events.iter().filter(|event| event.sequence > after).map(super::view::event).collect();
-        Ok(Response::Events { events, ended: job.state.has_ended() })
+        Ok(LeaderResponse::Events { events, ended: job.state.has_ended() })
     }
 
     /// Returns the newest `most` log lines after sequence number `after`, oldest first.

@@ -1,9 +1,9 @@
 //! The leader's in-memory state of one job: its regions, the in-flight checkpoint, and the progress of a change or of
 //! the job's end. A new leader rebuilds it from the log and from the workers' reports.
 
-use super::models::Switch;
-use super::observe::Observed;
-use crate::meta::Deployed;
+use super::models::ModelSwitch;
+use super::observe::JobDiagnostics;
+use crate::meta::DeployedRegion;
 use ef_proto::checkpoint::Manifest;
 use ef_proto::counters::{Counter, CounterValues};
 use ef_proto::error::ErrorKind;
@@ -20,7 +20,7 @@ use std::sync::Arc;
 /// Number of recent checkpoints that `efctl get checkpoints` shows in addition to the retained ones.
 pub const HISTORY_MAX: usize = 50;
 
-pub struct Run {
+pub struct JobExecution {
     /// The job revision that the plan was created from.
     pub revision: u32,
     pub plan: Arc<Plan>,
@@ -29,12 +29,12 @@ pub struct Run {
     pub machine: CheckpointMachine,
     pub restarts: RestartTracker,
     /// The regions, indexed by region number.
-    pub regions: Vec<Region>,
+    pub regions: Vec<RegionExecution>,
     /// The progress of the change that the log stores as [`Job::pending`](crate::meta::Job::pending).
     pub change: ChangePhase,
-    pub end: End,
-    pub suspension: Suspension,
-    pub switch: Switch,
+    pub end: JobEndPhase,
+    pub suspension: SuspendPhase,
+    pub switch: ModelSwitch,
     /// The manifest of the newest completed checkpoint.
     pub manifest: Option<Arc<Manifest>>,
     /// A `Load` of the manifest is in flight.
@@ -47,7 +47,7 @@ pub struct Run {
     pub rescaling: bool,
     /// The reason for waiting that was last written to the job's events.
     pub reported_reason: String,
-    pub in_flight: Option<InFlight>,
+    pub in_flight: Option<PendingCheckpoint>,
     /// The highest epoch that the log has been asked to reserve.
     pub reserving: Epoch,
     /// Savepoints that wait for a checkpoint to be triggered.
@@ -75,10 +75,10 @@ pub struct Run {
     pub watch: JobStallTracker,
     /// When a task last reported being blocked by a server, a disk or a log.
     pub obstacle_ms: u64,
-    pub sweep: Sweep,
+    pub sweep: GcSchedule,
     /// The row rates, and the counts and time that the next ones are computed from.
-    pub rates: Rates,
-    pub observed: Observed,
+    pub rates: JobRowRates,
+    pub observed: JobDiagnostics,
 }
 
 /// The progress of a job change: a new parallelism, a new revision, other workers, or a hold (pause).
@@ -107,7 +107,7 @@ impl ChangePhase {
 
 /// The progress of a job's end.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum End {
+pub enum JobEndPhase {
     #[default]
     None,
     /// The job is stopping, but its sites are still sending rows and need checkpoints here. The last one was requested
@@ -121,7 +121,7 @@ pub enum End {
 
 /// The progress of suspending `efctl run`: the process exits after one more checkpoint, from which the job can be resumed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Suspension {
+pub enum SuspendPhase {
     #[default]
     None,
     /// The next checkpoint that is triggered is the last.
@@ -131,7 +131,7 @@ pub enum Suspension {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Rates {
+pub struct JobRowRates {
     pub at_ms: u64,
     pub rows_in: u64,
     pub rows_out: u64,
@@ -141,14 +141,14 @@ pub struct Rates {
 
 /// The schedule of garbage collection for a job's checkpoint files.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Sweep {
+pub struct GcSchedule {
     pub wanted: bool,
     pub under_way: bool,
     pub last_ms: u64,
 }
 
 /// A checkpoint that has been triggered and has not completed yet.
-pub struct InFlight {
+pub struct PendingCheckpoint {
     pub epoch: Epoch,
     pub cause: CheckpointCause,
     pub triggered_at_ms: u64,
@@ -159,14 +159,14 @@ pub struct InFlight {
     pub models: ef_proto::model::ModelAssignment,
 }
 
-impl InFlight {
+impl PendingCheckpoint {
     pub fn trigger(&self) -> ef_proto::rpc::AgentCommand {
         ef_proto::rpc::AgentCommand::Trigger { epoch: self.epoch, generation: self.models.generation }
     }
 
     /// The checkpoint's history entry, with sizes of 0 because nothing is stored yet.
     pub fn view(&self, now: u64, result: Option<Result<(), String>>) -> CheckpointView {
-        let InFlight { epoch, cause, triggered_at_ms, .. } = *self;
+        let PendingCheckpoint { epoch, cause, triggered_at_ms, .. } = *self;
         let duration_ms = now.saturating_sub(triggered_at_ms);
         CheckpointView { epoch, cause, triggered_at_ms, duration_ms, bytes: 0, new_bytes: 0, result }
     }
@@ -195,11 +195,11 @@ pub struct CheckpointView {
     pub result: Option<Result<(), String>>,
 }
 
-pub struct Region {
+pub struct RegionExecution {
     pub phase: RegionPhase,
     pub deployment: Option<DeploymentId>,
     /// The deployment's progress on each of the region's workers.
-    pub workers: BTreeMap<WorkerId, Assignment>,
+    pub workers: BTreeMap<WorkerId, WorkerDeployState>,
     /// The workers on which the region's tasks last ran.
     pub previous: BTreeMap<SubtaskId, WorkerId>,
 }
@@ -218,15 +218,15 @@ pub enum RegionPhase {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Assignment {
+pub struct WorkerDeployState {
     /// The boot id of the worker process that received the Deploy. None if an earlier leader sent it.
     pub boot: Option<u64>,
     pub running: bool,
 }
 
-impl Region {
-    pub fn waiting() -> Region {
-        Region {
+impl RegionExecution {
+    pub fn waiting() -> RegionExecution {
+        RegionExecution {
             phase: RegionPhase::Waiting { from_ms: 0 },
             deployment: None,
             workers: BTreeMap::new(),
@@ -234,10 +234,10 @@ impl Region {
         }
     }
 
-    pub fn deployed(job: &JobId, region: u32, deployed: &Deployed, by_ms: u64) -> Region {
-        let assignment = Assignment { boot: None, running: false };
+    pub fn deployed(job: &JobId, region: u32, deployed: &DeployedRegion, by_ms: u64) -> RegionExecution {
+        let assignment = WorkerDeployState { boot: None, running: false };
         let deployment = DeploymentId { job: job.clone(), region, incarnation: deployed.incarnation };
-        Region {
+        RegionExecution {
             phase: RegionPhase::Deploying { by_ms },
             deployment: Some(deployment),
             workers: deployed.slots.keys().map(|worker| (worker.clone(), assignment)).collect(),
@@ -255,10 +255,10 @@ impl CheckpointPhase {
     }
 }
 
-impl Run {
+impl JobExecution {
     /// Whether the job's end has been proposed or committed.
     pub fn is_over(&self) -> bool {
-        self.end == End::Decided
+        self.end == JobEndPhase::Decided
     }
 
     pub fn all_running(&self) -> bool {

@@ -1,9 +1,9 @@
 //! Savepoints: a checkpoint is taken and retained until it has been copied to the user's directory. The copy is
 //! independent of the job.
 
-use super::{Core, Effect, RequestId};
-use crate::leader::mailbox::Response;
-use crate::meta::{Command, Job, JobState, Savepoint, SavepointState};
+use super::{LeaderCore, LeaderEffect, RequestId};
+use crate::leader::mailbox::LeaderResponse;
+use crate::meta::{MetaCommand, JobRecord, JobState, SavepointRecord, SavepointState};
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::JobId;
 use ef_proto::plan::Plan;
@@ -21,9 +21,9 @@ pub(super) struct FailedCopy {
     retry_ms: Option<u64>,
 }
 
-impl Core {
+impl LeaderCore {
     /// The path of a new savepoint: under the given directory, or else the job's savepoint directory, or else the cluster's.
-    pub(super) fn savepoint_place(&self, job: &Job, directory: &str, id: &str) -> String {
+    pub(super) fn savepoint_place(&self, job: &JobRecord, directory: &str, id: &str) -> String {
         let configured = || {
             let plan = Plan::decode(&job.plan).ok()?;
             plan.config.get("execution.checkpointing.savepoint-dir").cloned()
@@ -50,16 +50,16 @@ impl Core {
             ..Default::default()
         };
         if request.dry_run {
-            self.reply(id, Ok(Response::Savepoint(shown)));
+            self.reply(id, Ok(LeaderResponse::Savepoint(shown)));
             return Ok(());
         }
-        let command = Command::CreateSavepoint { id: name, job: job.id, path, at_ms: now };
-        self.propose_and_reply(command, id, Response::Savepoint(shown));
+        let command = MetaCommand::CreateSavepoint { id: name, job: job.id, path, at_ms: now };
+        self.propose_and_reply(command, id, LeaderResponse::Savepoint(shown));
         Ok(())
     }
 
-    pub(super) fn savepoint(&self, named: &str) -> Result<&Savepoint> {
-        let by_path = |savepoint: &&Savepoint| savepoint.path.trim_end_matches('/') == named.trim_end_matches('/');
+    pub(super) fn savepoint(&self, named: &str) -> Result<&SavepointRecord> {
+        let by_path = |savepoint: &&SavepointRecord| savepoint.path.trim_end_matches('/') == named.trim_end_matches('/');
         let found = self.meta.savepoints.get(named).or_else(|| self.meta.savepoints.values().find(by_path));
         let found = found.filter(|savepoint| self.caller.sees(&savepoint.job_name));
         found.ok_or_else(|| Error::new(ErrorCode::NotFound, format!("there is no savepoint `{named}`")))
@@ -91,9 +91,9 @@ impl Core {
             Err(error) => return Err(error),
         };
         if request.dry_run {
-            self.reply(id, Ok(Response::Savepoint(shown)));
+            self.reply(id, Ok(LeaderResponse::Savepoint(shown)));
         } else {
-            self.out.push(Effect::Dispose { id, savepoint: name, path });
+            self.out.push(LeaderEffect::Dispose { id, savepoint: name, path });
         }
         Ok(())
     }
@@ -121,7 +121,7 @@ impl Core {
     pub(super) fn savepoint_created(&mut self, id: &str, job: &JobId, now: u64) {
         let Some(meta) = self.meta.jobs.get(job).filter(|job| !job.state.has_ended()) else {
             let reason = "the job has ended".to_string();
-            self.propose(Command::SavepointFailed { id: id.to_string(), at_ms: now, reason });
+            self.propose(MetaCommand::SavepointFailed { id: id.to_string(), at_ms: now, reason });
             return;
         };
         if meta.stopping.as_ref().is_some_and(|stopping| stopping.savepoint.as_deref() == Some(id)) {
@@ -137,7 +137,7 @@ impl Core {
         let Some(savepoint) = self.meta.savepoints.get(id) else { return };
         let Some(epoch) = savepoint.epoch.filter(|_| savepoint.state == SavepointState::InProgress) else { return };
         let (savepoint, job, path) = (id.to_string(), savepoint.job.clone(), savepoint.path.clone());
-        self.out.push(Effect::Copy { savepoint, job, epoch, path });
+        self.out.push(LeaderEffect::Copy { savepoint, job, epoch, path });
     }
 
     pub(super) fn retry_copies(&mut self, now: u64) {
@@ -156,8 +156,8 @@ impl Core {
         let stopped = meta.filter(|meta| meta.stopping.is_some() || meta.state.has_ended()).map(|meta| meta.id.clone());
         let first_ms = self.failed_copies.remove(&id).map_or(now, |failed| failed.first_ms);
         match (result, stopped) {
-            (Ok(bytes), _) => self.propose(Command::SavepointDone { id, at_ms: now, bytes }),
-            (Err(error), None) => self.propose(Command::SavepointFailed { id, at_ms: now, reason: error.message }),
+            (Ok(bytes), _) => self.propose(MetaCommand::SavepointDone { id, at_ms: now, bytes }),
+            (Err(error), None) => self.propose(MetaCommand::SavepointFailed { id, at_ms: now, reason: error.message }),
             (Err(error), Some(_)) if error.code == ErrorCode::Unavailable && now < first_ms + COPY_PATIENCE_MS => {
                 self.failed_copies.insert(id, FailedCopy { first_ms, retry_ms: Some(now + COPY_PAUSE_MS) });
                 return;
@@ -165,7 +165,7 @@ impl Core {
             (Err(error), Some(job)) => {
                 let kept =
                     format!("a job can start from the last checkpoint, see `efctl get checkpoints {job} -o wide`");
-                self.propose(Command::SavepointFailed { id, at_ms: now, reason: format!("{}; {kept}", error.message) })
+                self.propose(MetaCommand::SavepointFailed { id, at_ms: now, reason: format!("{}; {kept}", error.message) })
             }
         };
         // The copied checkpoint may now be deleted if it is no longer retained.
@@ -176,7 +176,7 @@ impl Core {
 
     pub(super) fn disposed(&mut self, id: RequestId, savepoint: String, result: Result<()>, now: u64) {
         let Some(found) = self.meta.savepoints.get(&savepoint) else {
-            return self.reply(id, result.map(|()| Response::Savepoint(Default::default())));
+            return self.reply(id, result.map(|()| LeaderResponse::Savepoint(Default::default())));
         };
         match result {
             Ok(()) => {
@@ -186,8 +186,8 @@ impl Core {
                 if let Some((job, lost)) = held.map(|job| (job.id.clone(), self.unsent(job, false))) {
                     self.note_lost(&job, lost, now);
                 }
-                let command = Command::SavepointDisposed { id: savepoint, at_ms: now };
-                self.propose_and_reply(command, id, Response::Savepoint(shown));
+                let command = MetaCommand::SavepointDisposed { id: savepoint, at_ms: now };
+                self.propose_and_reply(command, id, LeaderResponse::Savepoint(shown));
             }
             Err(error) => self.reply(id, Err(error)),
         }
@@ -204,7 +204,7 @@ impl Core {
             .collect();
         for id in waiting {
             let reason = "the job has ended".to_string();
-            self.propose(Command::SavepointFailed { id, at_ms: now, reason });
+            self.propose(MetaCommand::SavepointFailed { id, at_ms: now, reason });
         }
     }
 }

@@ -1,17 +1,17 @@
 //! Sites: the child coordinators of this one. Each connects, receives the list of jobs to run, and reports their state.
 //! The list is derived from [`Meta`](crate::meta::Meta) alone.
 
-mod ends;
+mod job_end;
 mod links;
-mod wanted;
+mod job_lists;
 
-pub(super) use ends::reads_here;
-pub(super) use wanted::show_part;
+pub(super) use job_end::reads_here;
+pub(super) use job_lists::show_part;
 
-use super::claims::show_below;
-use super::{Core, RequestId};
-use crate::leader::mailbox::{Link, Request, Response};
-use crate::meta::{self, Command, Job};
+use super::site_validation::show_below;
+use super::{LeaderCore, RequestId};
+use crate::leader::mailbox::{SiteChannel, LeaderRequest, LeaderResponse};
+use crate::meta::{self, MetaCommand, JobRecord};
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::wire::generated::control::*;
 use std::collections::BTreeMap;
@@ -25,8 +25,8 @@ const CLONE_MS: u64 = 60_000;
 const DIAL_MS: u64 = 60_000;
 
 #[derive(Default)]
-pub struct Sites {
-    known: BTreeMap<String, Known>,
+pub struct SiteConnections {
+    known: BTreeMap<String, KnownSite>,
     /// When this process became the leader.
     pub since_ms: u64,
     /// The revisions of multi-tier jobs that were last sent to sites.
@@ -38,10 +38,10 @@ pub struct Sites {
 }
 
 /// A site that has connected to this leader.
-struct Known {
+struct KnownSite {
     /// The site's record, as committed or proposed to the log.
-    site: meta::Site,
-    link: Option<Link>,
+    site: meta::SiteRecord,
+    link: Option<SiteChannel>,
     /// When the site last connected.
     linked_ms: u64,
     seen_ms: u64,
@@ -53,9 +53,9 @@ struct Known {
     refused_ms: Option<u64>,
 }
 
-impl Sites {
+impl SiteConnections {
     /// The jobs in a site's last report, and its free disk space.
-    fn last_report<'a>(&'a self, name: &str, remembered: &'a meta::Site) -> (&'a [SiteJob], u64) {
+    fn last_report<'a>(&'a self, name: &str, remembered: &'a meta::SiteRecord) -> (&'a [SiteJob], u64) {
         match self.known.get(name).and_then(|known| known.state.as_ref()) {
             Some(state) => (&state.jobs, state.free_bytes),
             None => (&remembered.jobs, remembered.free_bytes),
@@ -68,23 +68,23 @@ impl Sites {
     }
 }
 
-impl Core {
-    pub(super) fn site_request(&mut self, id: RequestId, request: Request, now: u64) -> Result<()> {
+impl LeaderCore {
+    pub(super) fn site_request(&mut self, id: RequestId, request: LeaderRequest, now: u64) -> Result<()> {
         let response = match request {
-            Request::ListSites => Response::Sites(self.list_sites(now)),
-            Request::DeleteSite(request) => return self.delete_site(id, request, now),
-            Request::SiteHello { hello, link } => {
+            LeaderRequest::ListSites => LeaderResponse::Sites(self.list_sites(now)),
+            LeaderRequest::DeleteSite(request) => return self.delete_site(id, request, now),
+            LeaderRequest::SiteHello { hello, link } => {
                 self.site_connected(hello, link, now)?;
-                Response::Done
+                LeaderResponse::Done
             }
-            Request::SiteState { site, link, state } => {
+            LeaderRequest::SiteState { site, link, state } => {
                 self.site_reports(&site, &link, state, now)?;
-                Response::Done
+                LeaderResponse::Done
             }
-            Request::SiteText(wanted) => Response::SiteText(self.site_text(wanted)?),
-            Request::SiteLost { site, link } => {
+            LeaderRequest::SiteText(wanted) => LeaderResponse::SiteText(self.site_text(wanted)?),
+            LeaderRequest::SiteLost { site, link } => {
                 self.site_lost(site, &link, now);
-                Response::Done
+                LeaderResponse::Done
             }
             other => return Err(Error::new(ErrorCode::Internal, format!("{other:?} is not about sites"))),
         };
@@ -98,7 +98,7 @@ impl Core {
         let jobs = jobs.clone().chain(jobs.filter(|job| job.offered().is_some()));
         let names = jobs.filter_map(|job| Some((&job.part.as_ref()?.job.0, &job.name)));
         let names: BTreeMap<&String, &String> = names.collect();
-        let show = |(name, remembered): (&String, &meta::Site)| {
+        let show = |(name, remembered): (&String, &meta::SiteRecord)| {
             let known = self.sites.known.get(name);
             let site = known.map_or(remembered, |known| &known.site);
             let (reported, free_bytes) = self.sites.last_report(name, remembered);
@@ -112,12 +112,12 @@ impl Core {
                 name: names.get(&job.job).map_or_else(|| job.name.clone(), |name| name.to_string()),
                 ..job
             });
-            let is_cloned = |known: &Known| known.refused_ms.is_some_and(|refused_ms| now < refused_ms + CLONE_MS);
+            let is_cloned = |known: &KnownSite| known.refused_ms.is_some_and(|refused_ms| now < refused_ms + CLONE_MS);
             Site {
                 name: name.clone(),
                 state: match known {
                     Some(known) if is_cloned(known) => "CLONED",
-                    Some(Known { link: Some(_), .. }) => "CONNECTED",
+                    Some(KnownSite { link: Some(_), .. }) => "CONNECTED",
                     _ => "AWAY",
                 }
                 .into(),
@@ -126,7 +126,7 @@ impl Core {
                 version: site.version.clone(),
                 // A connected site counts as seen now, because it rarely reports while nothing changes.
                 seen_at_ms: match known {
-                    Some(Known { link: Some(_), .. }) => now,
+                    Some(KnownSite { link: Some(_), .. }) => now,
                     _ => self.seen_ms(name),
                 },
                 jobs: named.filter(|job| self.caller.sees(&job.name)).collect(),
@@ -157,19 +157,19 @@ impl Core {
             );
             return Err(Error::new(ErrorCode::Conflict, message));
         }
-        let response = Response::Site(Box::new(site));
+        let response = LeaderResponse::Site(Box::new(site));
         match dry_run {
             true => self.reply(id, Ok(response)),
-            false => self.propose_and_reply(Command::DeleteSite { name, at_ms: now }, id, response),
+            false => self.propose_and_reply(MetaCommand::DeleteSite { name, at_ms: now }, id, response),
         }
         Ok(())
     }
 
     /// All sites, each with its last report.
-    pub fn known_sites(&self) -> BTreeMap<String, meta::Site> {
-        let fresh = |(name, site): (&String, &meta::Site)| {
+    pub fn known_sites(&self) -> BTreeMap<String, meta::SiteRecord> {
+        let fresh = |(name, site): (&String, &meta::SiteRecord)| {
             let (jobs, free_bytes) = self.sites.last_report(name, site);
-            (name.clone(), meta::Site { jobs: jobs.to_vec(), free_bytes, ..site.clone() })
+            (name.clone(), meta::SiteRecord { jobs: jobs.to_vec(), free_bytes, ..site.clone() })
         };
         self.meta.sites.iter().map(fresh).collect()
     }
@@ -191,7 +191,7 @@ impl Core {
 
     /// The sites that run a part of this multi-tier job, directly or through their child sites, each with its last
     /// report on the part.
-    fn sites_with<'a>(&'a self, part: &meta::Part) -> impl Iterator<Item = (&'a str, Option<&'a SiteJob>)> {
+    fn sites_with<'a>(&'a self, part: &meta::TierSplit) -> impl Iterator<Item = (&'a str, Option<&'a SiteJob>)> {
         let concerned = self.meta.sites.iter().filter(|(name, site)| part.concerns(name, site));
         concerned.map(|(name, site)| {
             let (jobs, _) = self.sites.last_report(name, site);
@@ -200,13 +200,13 @@ impl Core {
     }
 
     /// The sites that should run parts of a job, each with its last report on the part.
-    pub(super) fn parts_at_sites(&self, job: &Job) -> Vec<(&str, Option<&SiteJob>)> {
+    pub(super) fn parts_at_sites(&self, job: &JobRecord) -> Vec<(&str, Option<&SiteJob>)> {
         let offered = job.offered().filter(|_| !job.state.has_ended());
         offered.map_or(Vec::new(), |(_, part)| self.sites_with(part).collect())
     }
 
     /// How many sites should run a job, and how many of them are connected and running it.
-    pub(super) fn sites_of(&self, job: &Job) -> (u32, u32) {
+    pub(super) fn sites_of(&self, job: &JobRecord) -> (u32, u32) {
         let parts = self.parts_at_sites(job);
         let runs = |(name, reported): &&(&str, Option<&SiteJob>)| {
             !self.is_away(name) && reported.is_some_and(|reported| reported.state == "RUNNING")

@@ -1,7 +1,7 @@
 //! Schedules garbage collection (a sweep) of a job's unused objects in the store: after old checkpoints are removed
 //! from the log, and after the job ends.
 
-use super::{Core, Effect};
+use super::{LeaderCore, LeaderEffect};
 use ef_proto::error::Error;
 use ef_proto::ids::JobId;
 
@@ -11,7 +11,7 @@ const SWEEP_ENDED_MS: u64 = 100;
 /// Minimum interval between two sweeps of a job, since each lists all of its objects.
 const SWEEP_MS: u64 = 5000;
 
-impl Core {
+impl LeaderCore {
     pub(super) fn sweep_soon(&mut self, job: &JobId) {
         if let Some(run) = self.runs.get_mut(job) {
             run.sweep.wanted = true;
@@ -48,7 +48,7 @@ impl Core {
         if let Some(run) = self.runs.get_mut(id) {
             run.sweep.under_way = true;
         }
-        self.out.push(Effect::Sweep { job: id.clone(), kept, last_completed });
+        self.out.push(LeaderEffect::Sweep { job: id.clone(), kept, last_completed });
     }
 
     /// Handles the result of a sweep. A failed sweep is retried. So is an ended job's sweep that deleted objects,

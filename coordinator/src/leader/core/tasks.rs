@@ -1,13 +1,13 @@
 //! Aggregates the counters of operators and task threads for display.
 
-use super::run::Run;
+use super::run::JobExecution;
 use ef_proto::checkpoint::Manifest;
 use ef_proto::counters::{Counter, CounterValues, CounterKind};
 use ef_proto::ids::{OperatorId, SubtaskId};
 use ef_proto::rpc::SubtaskLoad;
 use ef_proto::wire::generated::control::{SlowestTask, TaskTime};
 
-impl Run {
+impl JobExecution {
     /// Updates the task-level metrics from a heartbeat. They are reported by the task's head operator.
     pub(super) fn hear_task(&mut self, load: &SubtaskLoad) {
         let before = self.loads.get(&load.subtask).map(|known| known.counts).unwrap_or_default();

@@ -7,5 +7,5 @@ mod replace;
 mod requests;
 mod script;
 mod sites;
-mod standstill;
+mod stall_detection;
 mod tiers;

@@ -1,9 +1,9 @@
 //! Converts jobs, checkpoints, savepoints and workers to their API representation.
 
 use super::checkpoints::cause_name;
-use super::run::{CheckpointView, Run, Suspension};
+use super::run::{CheckpointView, JobExecution, SuspendPhase};
 use super::sites::show_part;
-use super::{Core, parts, tasks};
+use super::{LeaderCore, parts, tasks};
 use crate::manifests::contents;
 use crate::meta::{self, CheckpointRecord, JobState};
 use ef_proto::checkpoint::{Manifest, OperatorState, path};
@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The progress of a job, for `efctl run`.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Progress {
+pub struct JobProgress {
     /// The job's state. None if it has not been submitted yet.
     pub state: Option<JobState>,
     pub reason: String,
@@ -36,7 +36,7 @@ pub struct Progress {
 }
 
 /// The kind of reason why a job makes no progress.
-fn waits(job: &meta::Job, stands: Option<&StallReason>) -> Option<StallKind> {
+fn waits(job: &meta::JobRecord, stands: Option<&StallReason>) -> Option<StallKind> {
     match job.state {
         _ if job.is_held() => None,
         JobState::Pending => Some(StallKind::Workers),
@@ -47,14 +47,14 @@ fn waits(job: &meta::Job, stands: Option<&StallReason>) -> Option<StallKind> {
     }
 }
 
-pub fn state_name(job: &meta::Job) -> &'static str {
+pub fn state_name(job: &meta::JobRecord) -> &'static str {
     if job.is_held() { "STOPPED" } else { job.state.name() }
 }
 
 /// Number of recent events in a job's description. `efctl events` shows all retained events.
 const RECENT: usize = 20;
 
-pub fn savepoint(savepoint: &meta::Savepoint) -> Savepoint {
+pub fn savepoint(savepoint: &meta::SavepointRecord) -> Savepoint {
     Savepoint {
         id: savepoint.id.clone(),
         job: savepoint.job.0.clone(),
@@ -69,34 +69,34 @@ pub fn savepoint(savepoint: &meta::Savepoint) -> Savepoint {
     }
 }
 
-pub fn checkpoint_path(job: &meta::Job, epoch: Epoch) -> String {
+pub fn checkpoint_path(job: &meta::JobRecord, epoch: Epoch) -> String {
     format!("{}/jobs/{}/{}", job.state_root.trim_end_matches('/'), job.id, path::manifest(epoch))
 }
 
-pub fn event(event: &meta::JobEvent) -> JobEvent {
+pub fn event(event: &meta::JobEventRecord) -> JobEvent {
     JobEvent { at_ms: event.at_ms, sequence: event.sequence, kind: event.kind.clone(), message: event.message.clone() }
 }
 
-fn replacement(last: &meta::Replacement) -> Replacement {
+fn replacement(last: &meta::ReplacementStatus) -> Replacement {
     let reason = match &last.stage {
-        meta::Stage::GivenUp(reason) => reason.clone(),
+        meta::ReplacementStage::GivenUp(reason) => reason.clone(),
         _ => String::new(),
     };
     Replacement { revision: last.revision, state: last.stage.name().into(), reason }
 }
 
-impl Core {
-    pub fn progress(&self, id: &JobId) -> Progress {
-        let (Some(job), Some(run)) = (self.meta.jobs.get(id), self.runs.get(id)) else { return Progress::default() };
+impl LeaderCore {
+    pub fn progress(&self, id: &JobId) -> JobProgress {
+        let (Some(job), Some(run)) = (self.meta.jobs.get(id), self.runs.get(id)) else { return JobProgress::default() };
         let failure = run.history.iter().rev().find_map(|view| view.result.as_ref()?.as_ref().err());
-        Progress {
+        JobProgress {
             state: Some(job.state),
             reason: job.reason.clone(),
             restarts: job.restarts,
             completed: job.completed,
             failed: run.failed,
             last: job.newest().filter(|_| job.completed > 0).cloned(),
-            suspended: run.suspension == Suspension::Published,
+            suspended: run.suspension == SuspendPhase::Published,
             failure: failure.cloned().unwrap_or_default(),
             waits: run.watch.told().unwrap_or_default().into(),
         }
@@ -108,8 +108,8 @@ impl Core {
     }
 
     /// The jobs that the caller may see, without previews that have ended.
-    pub(super) fn listed_jobs(&self) -> impl Iterator<Item = &meta::Job> {
-        let is_over = |job: &meta::Job| job.id.is_preview() && job.state.has_ended();
+    pub(super) fn listed_jobs(&self) -> impl Iterator<Item = &meta::JobRecord> {
+        let is_over = |job: &meta::JobRecord| job.id.is_preview() && job.state.has_ended();
         self.meta.jobs.values().filter(move |job| self.caller.sees(&job.name) && !is_over(job))
     }
 
@@ -120,7 +120,7 @@ impl Core {
     }
 
     /// The reason for a job's state, and the kind of stall, if any.
-    pub(super) fn reason(&self, job: &meta::Job, run: Option<&Run>) -> (String, Option<StallKind>) {
+    pub(super) fn reason(&self, job: &meta::JobRecord, run: Option<&JobExecution>) -> (String, Option<StallKind>) {
         let (stands, full) = (run.and_then(|run| run.watch.now()), self.full_disk(job));
         let stands = stands.into_iter().chain(&full).min_by_key(|stands| stands.kind);
         let reason = match stands {
@@ -130,18 +130,18 @@ impl Core {
         (reason.clone(), waits(job, stands))
     }
 
-    /// The kind of error behind [`Core::reason`].
-    pub(super) fn reason_kind(&self, job: &meta::Job, run: Option<&Run>) -> ErrorKind {
+    /// The kind of error behind [`LeaderCore::reason`].
+    pub(super) fn reason_kind(&self, job: &meta::JobRecord, run: Option<&JobExecution>) -> ErrorKind {
         match job.state {
             JobState::Failed | JobState::Restarting | JobState::Deploying => job.failure_kind(),
             _ => run.and_then(|run| run.watch.now()).map_or(ErrorKind::Other, |stall| stall.cause),
         }
     }
 
-    fn show_job(&self, job: &meta::Job) -> Job {
+    fn show_job(&self, job: &meta::JobRecord) -> Job {
         let run = self.runs.get(&job.id);
         let newest = job.newest();
-        let (rows_in, rows_out) = run.map(Run::rows).unwrap_or_default();
+        let (rows_in, rows_out) = run.map(JobExecution::rows).unwrap_or_default();
         let rates = run.map(|run| run.rates).unwrap_or_default();
         let workers: BTreeSet<&WorkerId> = job.regions.values().flat_map(|region| region.slots.keys()).collect();
         let widest = |plan: &Plan| plan.operators.iter().map(|op| op.parallelism).max().unwrap_or(0);
@@ -211,7 +211,7 @@ impl Core {
         })
     }
 
-    fn show_operator(&self, job: &meta::Job, plan: &Plan, op: &plan::PlanOperator, run: Option<&Run>) -> OperatorStatus {
+    fn show_operator(&self, job: &meta::JobRecord, plan: &Plan, op: &plan::PlanOperator, run: Option<&JobExecution>) -> OperatorStatus {
         let tasks = run.map_or_else(|| plan.tasks(), |run| run.tasks.clone());
         let root = tasks.of(op.id).map_or(op.id, |task| task.root);
         let region = tasks.of(op.id).and_then(|task| job.regions.get(&task.region));

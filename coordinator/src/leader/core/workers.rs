@@ -1,6 +1,6 @@
 //! The workers that have connected to this leader: identity, connection, and load.
 
-use super::{Core, Effect};
+use super::{LeaderCore, LeaderEffect};
 use crate::leader::SessionId;
 use crate::scheduler::WorkerView;
 use ef_proto::counters::Counter;
@@ -27,13 +27,13 @@ const FORGET_MS: u64 = 24 * 3_600_000;
 const CAUSE_CHARS_MAX: usize = 600;
 
 #[derive(Default)]
-pub struct Workers {
-    pub known: BTreeMap<WorkerId, Worker>,
+pub struct WorkerRegistry {
+    pub known: BTreeMap<WorkerId, RegisteredWorker>,
     pub logs: VecDeque<(u64, WorkerId, LogLine)>,
     pub log_number: u64,
 }
 
-pub struct Worker {
+pub struct RegisteredWorker {
     pub hello: WorkerHello,
     /// The worker's control stream. None if it is not connected.
     pub session: Option<SessionId>,
@@ -47,7 +47,7 @@ pub struct Worker {
     pub rows_in_per_second: u64,
 }
 
-impl Workers {
+impl WorkerRegistry {
     pub fn session(&self, worker: &WorkerId) -> Option<SessionId> {
         self.known.get(worker)?.session
     }
@@ -62,9 +62,9 @@ impl Workers {
     }
 
     /// Closes all worker streams when a new leader starts.
-    pub fn forget_sessions(&mut self, out: &mut Vec<Effect>) {
+    pub fn forget_sessions(&mut self, out: &mut Vec<LeaderEffect>) {
         for worker in self.known.values_mut() {
-            out.extend(worker.session.take().map(|session| Effect::Close { session }));
+            out.extend(worker.session.take().map(|session| LeaderEffect::Close { session }));
         }
         self.known.clear();
     }
@@ -87,7 +87,7 @@ impl Workers {
     }
 }
 
-impl Core {
+impl LeaderCore {
     /// The connected workers, as the scheduler sees them. The slots of the regions in `free_of` count as free.
     pub(super) fn worker_views(&self, free_of: Option<(&JobId, &[u32])>) -> Vec<WorkerView> {
         let mut taken: BTreeMap<&WorkerId, u32> = BTreeMap::new();
@@ -105,7 +105,7 @@ impl Core {
             *taken.entry(worker).or_default() += slots;
         }
         let there = self.workers.known.iter().filter(|(_, worker)| worker.session.is_some());
-        let view = |(id, worker): (&WorkerId, &Worker)| WorkerView {
+        let view = |(id, worker): (&WorkerId, &RegisteredWorker)| WorkerView {
             id: id.clone(),
             tier: worker.hello.tier,
             site: worker.hello.site.clone(),
@@ -119,8 +119,8 @@ impl Core {
 
     fn turn_away(&mut self, worker: WorkerId, session: SessionId, term: u64, error: Error) {
         let order = ef_proto::rpc::CoordinatorMessage { term, body: CoordinatorMessageBody::Refused(error) };
-        self.out.push(Effect::Send { worker, session, order });
-        self.out.push(Effect::Close { session });
+        self.out.push(LeaderEffect::Send { worker, session, order });
+        self.out.push(LeaderEffect::Close { session });
     }
 
     pub(super) fn connected(&mut self, session: SessionId, hello: WorkerHello, now: u64) {
@@ -132,8 +132,8 @@ impl Core {
         if hello.term > term {
             // The worker's term is higher, so this coordinator was restored from a backup. Raise the term; the worker
             // gets it when it reconnects.
-            self.propose(crate::meta::Command::TermsAbove(hello.term));
-            self.out.push(Effect::Close { session });
+            self.propose(crate::meta::MetaCommand::TermsAbove(hello.term));
+            self.out.push(LeaderEffect::Close { session });
             return;
         }
         if let Some(worker) = self.workers.known.get_mut(&id)
@@ -147,12 +147,12 @@ impl Core {
                 return self.turn_away(id, session, term, Error::new(ErrorCode::Conflict, message));
             }
             // The same process has a new stream, so the old one is dead.
-            self.out.push(Effect::Close { session: old });
+            self.out.push(LeaderEffect::Close { session: old });
         }
         let held = hello.deployments.clone();
         let boot = hello.boot;
         let (load, rows_in_per_second) = (WorkerLoad::default(), 0);
-        let worker = Worker {
+        let worker = RegisteredWorker {
             hello,
             session: Some(session),
             seen_ms: now,
@@ -263,13 +263,13 @@ impl Core {
 
     pub(super) fn lose_silent_workers(&mut self, now: u64) {
         let timeout = self.config.heartbeat_timeout_ms;
-        let silent = |worker: &Worker| !worker.lost && now.saturating_sub(worker.seen_ms) >= timeout;
+        let silent = |worker: &RegisteredWorker| !worker.lost && now.saturating_sub(worker.seen_ms) >= timeout;
         let lost: Vec<WorkerId> =
             self.workers.known.iter().filter(|(_, worker)| silent(worker)).map(|(id, _)| id.clone()).collect();
         for id in lost {
             if let Some(worker) = self.workers.known.get_mut(&id) {
                 worker.lost = true;
-                self.out.extend(worker.session.take().map(|session| Effect::Close { session }));
+                self.out.extend(worker.session.take().map(|session| LeaderEffect::Close { session }));
             }
             self.worker_lost(&id, now);
         }
@@ -287,7 +287,7 @@ impl Core {
     /// Regions that are deployed on a worker.
     pub(super) fn regions_on(&self, worker: &WorkerId) -> Vec<(JobId, u32)> {
         let jobs = self.meta.jobs.values().filter(|job| !job.state.has_ended());
-        let on = |job: &crate::meta::Job| {
+        let on = |job: &crate::meta::JobRecord| {
             let regions = job.regions.iter().filter(|(_, deployed)| deployed.slots.contains_key(worker));
             regions.map(|(region, _)| (job.id.clone(), *region)).collect::<Vec<_>>()
         };

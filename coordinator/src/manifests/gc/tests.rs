@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 use std::collections::{BTreeMap, VecDeque};
 
-type Sweep = fn(&[Manifest], Vec<String>, Vec<Epoch>, Option<Epoch>) -> Garbage;
+type Sweep = fn(&[Manifest], Vec<String>, Vec<Epoch>, Option<Epoch>) -> CheckpointGarbage;
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -217,7 +217,7 @@ fn model_catches_sweeps_that_break_one_rule_each() {
     let forgets_in_flight: Sweep = |retained, objects, on_disk, last| {
         let named = named(retained);
         let files = objects.into_iter().filter(|object| !named.contains(object.as_str())).collect();
-        Garbage { files, ..sweep(retained, Vec::new(), on_disk, last) }
+        CheckpointGarbage { files, ..sweep(retained, Vec::new(), on_disk, last) }
     };
     let forgets_reuse: Sweep = |retained, objects, on_disk, last| {
         let of_its_own = |manifest: &Manifest| {
@@ -236,9 +236,9 @@ fn model_catches_sweeps_that_break_one_rule_each() {
     let forgets_unrecorded: Sweep = |retained, objects, on_disk, last| {
         let known: BTreeSet<Epoch> = retained.iter().map(|manifest| manifest.epoch).collect();
         let manifests = on_disk.into_iter().filter(|epoch| !known.contains(epoch)).collect();
-        Garbage { manifests, ..sweep(retained, objects, Vec::new(), last) }
+        CheckpointGarbage { manifests, ..sweep(retained, objects, Vec::new(), last) }
     };
-    let takes_nothing: Sweep = |_, _, _, _| Garbage::default();
+    let takes_nothing: Sweep = |_, _, _, _| CheckpointGarbage::default();
     let broken = [forgets_in_flight, forgets_reuse, forgets_pins, forgets_unrecorded, takes_nothing];
     for (i, broken) in broken.into_iter().enumerate() {
         let config =
@@ -254,8 +254,8 @@ fn model_catches_sweeps_that_break_one_rule_each() {
 #[test]
 fn nothing_is_deleted_while_the_latest_manifest_is_unknown() {
     let objects = vec![file(1, 1, "a").path];
-    assert_eq!(sweep(&[], objects.clone(), vec![Epoch(1)], Some(Epoch(2))), Garbage::default());
-    assert_eq!(sweep(&[manifest(1, 1, [])], objects, vec![Epoch(1)], Some(Epoch(2))), Garbage::default());
+    assert_eq!(sweep(&[], objects.clone(), vec![Epoch(1)], Some(Epoch(2))), CheckpointGarbage::default());
+    assert_eq!(sweep(&[manifest(1, 1, [])], objects, vec![Epoch(1)], Some(Epoch(2))), CheckpointGarbage::default());
 }
 
 #[test]

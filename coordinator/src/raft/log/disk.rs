@@ -37,7 +37,7 @@ const MANIFEST_BYTES: usize = 64 << 10;
 /// The file that holds the sequence number of the last synced write and its CRC-32, both big endian.
 const SYNCED: &str = "SYNCED";
 
-pub struct Disk {
+pub struct RaftDatabase {
     // Declared before the lock, so that it is closed first.
     db: DB,
     note: File,
@@ -47,9 +47,9 @@ pub struct Disk {
     _lock: FileLock,
 }
 
-impl Disk {
+impl RaftDatabase {
     /// Locks the directory and opens the database. A new database starts with `first` in its meta column family.
-    pub fn open(directory: &Path, first: &[(&[u8], Vec<u8>)]) -> Result<Disk, Error> {
+    pub fn open(directory: &Path, first: &[(&[u8], Vec<u8>)]) -> Result<RaftDatabase, Error> {
         let failed = |e: &dyn std::fmt::Display| {
             Error::new(ErrorCode::Unavailable, format!("cannot use the raft log in `{}`: {e}", directory.display()))
         };
@@ -79,7 +79,7 @@ impl Disk {
         let mut synced = WriteOptions::default();
         synced.set_sync(true);
         let unsynced = WriteOptions::default();
-        let disk = Disk { db, note, directory: directory.to_path_buf(), synced, unsynced, _lock: lock };
+        let disk = RaftDatabase { db, note, directory: directory.to_path_buf(), synced, unsynced, _lock: lock };
         disk.note_synced();
         Ok(disk)
     }

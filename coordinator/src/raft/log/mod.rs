@@ -16,7 +16,7 @@ mod terms;
 #[cfg(test)]
 mod tests;
 
-pub use store::{Change, Log};
+pub use store::{RaftWrite, RaftStorage};
 
 #[cfg(test)]
 pub use {disk::LOG, disk::META, seal::seal};

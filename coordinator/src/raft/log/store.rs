@@ -5,9 +5,9 @@
 //! index bounds and the hard state. Everything is read and verified once when the log is opened, so that corruption
 //! causes an error then rather than a panic later.
 
-use super::super::counts::Counters;
-use super::disk::Disk;
-use super::terms::Terms;
+use super::super::counts::RaftWriteCounters;
+use super::disk::RaftDatabase;
+use super::terms::TermRuns;
 use super::{entry, format, hard_state, snapshot};
 use ef_proto::error::Error;
 use raft::prelude::{ConfState, Entry, HardState, RaftState, Snapshot, SnapshotMetadata};
@@ -16,18 +16,18 @@ use rocksdb::WriteBatch;
 use std::path::Path;
 use std::sync::Arc;
 
-pub struct Log {
-    disk: Disk,
+pub struct RaftStorage {
+    disk: RaftDatabase,
     hard_state: HardState,
     /// The group's members as of the snapshot.
     members: ConfState,
-    terms: Terms,
-    counters: Arc<Counters>,
+    terms: TermRuns,
+    counters: Arc<RaftWriteCounters>,
 }
 
 /// The data of a `Ready` that must be written to disk.
 #[derive(Default)]
-pub struct Change<'a> {
+pub struct RaftWrite<'a> {
     /// A snapshot that replaces the whole log.
     pub snapshot: Option<&'a Snapshot>,
     /// Entries that replace the stored ones from their first index onwards.
@@ -35,12 +35,12 @@ pub struct Change<'a> {
     pub hard_state: Option<&'a HardState>,
 }
 
-impl Log {
+impl RaftStorage {
     /// Opens the log of node `id`. If the directory is empty, creates it with `id` as the only voter.
-    pub fn open(directory: &Path, id: u64, counters: Arc<Counters>) -> Result<Log, Error> {
+    pub fn open(directory: &Path, id: u64, counters: Arc<RaftWriteCounters>) -> Result<RaftStorage, Error> {
         let members = ConfState { voters: vec![id], ..ConfState::default() };
         let empty = SnapshotMetadata { conf_state: Some(members), ..SnapshotMetadata::default() };
-        let disk = Disk::open(
+        let disk = RaftDatabase::open(
             directory,
             &[
                 (format::KEY, format::encode(id)),
@@ -60,7 +60,7 @@ impl Log {
             let (start, last, commit) = (terms.start(), terms.last(), hard_state.commit);
             return Err(disk.damaged(format!("entry {commit} is committed, but the log is from {start} to {last}")));
         }
-        Ok(Log { disk, hard_state, members: metadata.conf_state.unwrap_or_default(), terms, counters })
+        Ok(RaftStorage { disk, hard_state, members: metadata.conf_state.unwrap_or_default(), terms, counters })
     }
 
     pub fn directory(&self) -> &Path {
@@ -71,7 +71,7 @@ impl Log {
         self.terms.start()
     }
 
-    /// The consumer's state as of [`Log::snapshot_index`].
+    /// The consumer's state as of [`RaftStorage::snapshot_index`].
     pub fn snapshot_data(&self) -> Result<Vec<u8>, Error> {
         Ok(self.read_snapshot()?.data)
     }
@@ -81,7 +81,7 @@ impl Log {
     }
 
     /// Writes the data of a `Ready`, if there is any. With `sync` it is durable on return.
-    pub fn save(&mut self, change: Change<'_>, sync: bool) -> Result<(), Error> {
+    pub fn save(&mut self, change: RaftWrite<'_>, sync: bool) -> Result<(), Error> {
         let mut batch = WriteBatch::default();
         let mut terms = self.terms.clone();
         let mut hard_state = change.hard_state.unwrap_or(&self.hard_state).clone();
@@ -90,7 +90,7 @@ impl Log {
             let metadata = metadata.as_ref().expect("a snapshot that is not empty has an index");
             batch.put_cf(self.disk.meta(), snapshot::KEY, snapshot::encode(metadata, data));
             self.delete_entries(&mut batch, terms.start(), terms.last());
-            terms = Terms::new(metadata.index, metadata.term);
+            terms = TermRuns::new(metadata.index, metadata.term);
             hard_state.commit = hard_state.commit.max(metadata.index);
             members = metadata.conf_state.clone();
         }
@@ -118,7 +118,7 @@ impl Log {
     /// Stores the commit index. Not synced, because after a power loss it is recovered from the entries.
     pub fn commit(&mut self, index: u64) -> Result<(), Error> {
         let hard_state = HardState { commit: index, ..self.hard_state.clone() };
-        self.save(Change { hard_state: Some(&hard_state), ..Change::default() }, false)
+        self.save(RaftWrite { hard_state: Some(&hard_state), ..RaftWrite::default() }, false)
     }
 
     /// Replaces the entries up to `index` with a snapshot of the consumer's state, in one synced batch.
@@ -180,8 +180,8 @@ impl Log {
 }
 
 /// Verifies every entry once: there are no gaps, terms never decrease, and no term is later than the node's own.
-fn check_entries(disk: &Disk, snapshot: &SnapshotMetadata, own_term: u64) -> Result<Terms, Error> {
-    let mut terms = Terms::new(snapshot.index, snapshot.term);
+fn check_entries(disk: &RaftDatabase, snapshot: &SnapshotMetadata, own_term: u64) -> Result<TermRuns, Error> {
+    let mut terms = TermRuns::new(snapshot.index, snapshot.term);
     let mut term = snapshot.term;
     disk.scan(&[], &mut |key, value| {
         let entry = entry::decode(key, value).map_err(|e| disk.locate(e))?;
@@ -206,7 +206,7 @@ fn other(error: Error) -> raft::Error {
     raft::Error::Store(StorageError::Other(Box::new(error)))
 }
 
-impl Storage for Log {
+impl Storage for RaftStorage {
     fn initial_state(&self) -> raft::Result<RaftState> {
         Ok(RaftState { hard_state: self.hard_state.clone(), conf_state: self.members.clone() })
     }

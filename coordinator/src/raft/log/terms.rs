@@ -3,16 +3,16 @@
 
 /// The run-length encoded terms of the entries, from the snapshot's entry, whose term is still needed, to the last entry.
 #[derive(Clone, Debug)]
-pub struct Terms {
+pub struct TermRuns {
     last: u64,
     /// The first index and the term of each run. The first run begins at the snapshot.
     runs: Vec<(u64, u64)>,
 }
 
-impl Terms {
+impl TermRuns {
     /// The terms of a log that has only a snapshot.
-    pub fn new(index: u64, term: u64) -> Terms {
-        Terms { last: index, runs: vec![(index, term)] }
+    pub fn new(index: u64, term: u64) -> TermRuns {
+        TermRuns { last: index, runs: vec![(index, term)] }
     }
 
     /// Index of the snapshot.
@@ -65,7 +65,7 @@ mod tests {
         fn terms_match_a_plain_map(
             steps in prop::collection::vec((any::<bool>(), any::<prop::sample::Index>(), 0..2u64), 0..60),
         ) {
-            let mut terms = Terms::new(5, 1);
+            let mut terms = TermRuns::new(5, 1);
             let mut plain = BTreeMap::from([(5, 1)]);
             let mut term = 1;
             for (append, at, later) in steps {
@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     fn long_log_of_one_term_is_one_run() {
-        let mut terms = Terms::new(0, 0);
+        let mut terms = TermRuns::new(0, 0);
         (1..=10_000).for_each(|index| terms.append(index, 3));
         assert_eq!(terms.runs, [(0, 0), (1, 3)]);
     }

@@ -1,7 +1,7 @@
 //! Tests of the on-disk log against a simple model, and of the logs that it refuses to open.
 
 use super::*;
-use crate::raft::counts::Counters;
+use crate::raft::counts::RaftWriteCounters;
 use ef_proto::error::{ErrorCode, Error};
 use proptest::prelude::*;
 use raft::prelude::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
@@ -11,25 +11,25 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-fn open(directory: &Path) -> Result<Log, Error> {
-    Log::open(directory, 1, Arc::new(Counters::default()))
+fn open(directory: &Path) -> Result<RaftStorage, Error> {
+    RaftStorage::open(directory, 1, Arc::new(RaftWriteCounters::default()))
 }
 
 fn entry(index: u64, term: u64, data: &str) -> Entry {
     Entry { index, term, data: data.into(), ..Entry::default() }
 }
 
-fn save(log: &mut Log, entries: &[Entry], term: u64, commit: u64) {
+fn save(log: &mut RaftStorage, entries: &[Entry], term: u64, commit: u64) {
     let hard_state = HardState { term, vote: 1, commit };
-    log.save(Change { entries, hard_state: Some(&hard_state), ..Change::default() }, true).expect("writes");
+    log.save(RaftWrite { entries, hard_state: Some(&hard_state), ..RaftWrite::default() }, true).expect("writes");
 }
 
-fn read(log: &Log, low: u64, high: u64, bytes_max: Option<u64>) -> raft::Result<Vec<Entry>> {
+fn read(log: &RaftStorage, low: u64, high: u64, bytes_max: Option<u64>) -> raft::Result<Vec<Entry>> {
     log.entries(low, high, bytes_max, GetEntriesContext::empty(false))
 }
 
 /// A log with entries 1 to 5 in terms 1 and 2, four of them committed.
-fn five(directory: &Path) -> Log {
+fn five(directory: &Path) -> RaftStorage {
     let mut log = open(directory).expect("opens");
     let terms = [1, 1, 1, 2, 2];
     let entries: Vec<Entry> =
@@ -108,7 +108,7 @@ proptest! {
                     let snapshot = Snapshot { data: data.clone().into_bytes(), metadata };
                     let hard_state = HardState { term, vote: 1, commit: index };
                     let (snapshot, hard_state) = (Some(&snapshot), Some(&hard_state));
-                    log.save(Change { snapshot, hard_state, entries: &[] }, true).expect("writes");
+                    log.save(RaftWrite { snapshot, hard_state, entries: &[] }, true).expect("writes");
                     (start, start_term, state) = (index, term, data);
                     plain.clear();
                 }
@@ -185,9 +185,9 @@ fn empty_log_takes_little_of_a_small_disk() {
 #[test]
 fn empty_change_writes_nothing() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
-    let counters = Arc::new(Counters::default());
-    let mut log = Log::open(scratch.path(), 1, counters.clone()).expect("opens");
-    log.save(Change::default(), true).expect("nothing to do");
+    let counters = Arc::new(RaftWriteCounters::default());
+    let mut log = RaftStorage::open(scratch.path(), 1, counters.clone()).expect("opens");
+    log.save(RaftWrite::default(), true).expect("nothing to do");
     assert_eq!(counters.read().synced_writes, 0);
     save(&mut log, &[entry(1, 1, "a"), entry(2, 1, "b")], 1, 0);
     assert_eq!((counters.read().synced_writes, counters.read().commit_writes), (1, 0));
@@ -252,7 +252,7 @@ fn damage_is_refused_and_named() {
 fn log_of_another_node_or_version_is_refused_as_such() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     drop(five(scratch.path()));
-    let error = Log::open(scratch.path(), 2, Arc::default()).err().expect("is that of node 1");
+    let error = RaftStorage::open(scratch.path(), 2, Arc::default()).err().expect("is that of node 1");
     assert_eq!(error.code, ErrorCode::Invalid);
     assert!(error.message.ends_with("it is that of node 1, not of node 2"), "{error}");
 

@@ -1,8 +1,8 @@
 //! A site joins a real coordinator, over TLS.
 
 use super::*;
-use crate::process::{Coordinator, Options};
-use crate::security::Lives;
+use crate::process::{RunningCoordinator, CoordinatorOptions};
+use crate::security::CertificateLifetimes;
 use ef_proto::placement::Tier;
 use ef_proto::wire::generated::access::CreateTokenRequest;
 use ef_proto::wire::generated::access::access_client::AccessClient;
@@ -10,18 +10,18 @@ use ef_tls::member::StoredIdentity;
 use ef_tls::{CertificateAuthority, TlsFiles, MemberIdentity, MemberKeyPair};
 
 /// A coordinator with TLS and a login, as on an address that other machines reach.
-async fn coordinator(directory: &Path) -> Coordinator {
+async fn coordinator(directory: &Path) -> RunningCoordinator {
     let any = ([127, 0, 0, 1], 0).into();
-    let options = Options {
+    let options = CoordinatorOptions {
         listen: any,
         http: Some(any),
         insecure: false,
         tls: true,
         certificates: None,
         names: Vec::new(),
-        lives: Lives::default(),
+        lives: CertificateLifetimes::default(),
         data_dir: directory.into(),
-        config: crate::leader::Config::new(directory.join("state").display().to_string()),
+        config: crate::leader::LeaderConfig::new(directory.join("state").display().to_string()),
         clock: Arc::new(now_ms),
         wall: Arc::new(now_ms),
         nonce: 1,
@@ -29,7 +29,7 @@ async fn coordinator(directory: &Path) -> Coordinator {
         local: None,
         inside: None,
     };
-    Coordinator::start(options).await.expect("it starts")
+    RunningCoordinator::start(options).await.expect("it starts")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -56,11 +56,11 @@ async fn site_joins_by_a_token_that_is_for_its_name() {
     });
     let token = token.await.expect("in time");
     let address = above.ready.split(['=', ' ']).nth(2).expect("ready grpc=ADDRESS").to_string();
-    let given = |site: &str| Given {
+    let given = |site: &str| ParentFlags {
         parent: vec![address.clone()],
         join: Some(token.clone()),
         site: Some(site.into()),
-        ..Given::default()
+        ..ParentFlags::default()
     };
     let (one, other) = (scratch.path().join("one"), scratch.path().join("other"));
     let refused = given("plant-b").settle(&other, 1).await.err().expect("another plant");
@@ -71,8 +71,8 @@ async fn site_joins_by_a_token_that_is_for_its_name() {
     assert_eq!(kept.identity(MemberRole::Site).expect("a site").name, "plant-a/line 3");
     // Start again without flags, and without the parent.
     above.stop().await;
-    assert_eq!(settled(Given::default(), &one).await.site, "plant-a/line 3");
-    let renamed = Given { site: Some("plant-a/line 4".into()), ..Given::default() };
+    assert_eq!(settled(ParentFlags::default(), &one).await.site, "plant-a/line 3");
+    let renamed = ParentFlags { site: Some("plant-a/line 4".into()), ..ParentFlags::default() };
     let refused = renamed.settle(&one, 1).await.err().expect("another name");
     assert!(refused.message.contains("names it `plant-a/line 3`"), "{refused}");
     // A first start does not wait for the parent either.
@@ -96,11 +96,11 @@ async fn site_with_a_certificate_from_outside_needs_no_token() {
         key: write("key", &key.pem()),
         roots: write("ca", &authority.trusted()),
     };
-    let given = |parent: &[&str], site: Option<&str>| Given {
+    let given = |parent: &[&str], site: Option<&str>| ParentFlags {
         parent: parent.iter().map(|url| url.to_string()).collect(),
         site: site.map(String::from),
         files: Some(files.clone()),
-        ..Given::default()
+        ..ParentFlags::default()
     };
     let wrong = given(&["cloud"], Some("plant-b")).settle(scratch.path(), 1).await.err().expect("another name");
     assert!(wrong.message.contains("names it `plant-a`"), "{wrong}");

@@ -4,12 +4,12 @@
 //! known start, the site is another machine: a copy of the disk, or a duplicate name. It is refused while the original
 //! is connected, because their reports and rows would get mixed up.
 
-use super::super::claims::sites_below;
+use super::super::site_validation::sites_below;
 use super::super::losses::{add_up, are_news, said_anew};
-use super::super::{Core, Effect};
-use super::{Known, Result, Sites};
-use crate::leader::mailbox::Link;
-use crate::meta::{self, Command};
+use super::super::{LeaderCore, LeaderEffect};
+use super::{KnownSite, Result, SiteConnections};
+use crate::leader::mailbox::SiteChannel;
+use crate::meta::{self, MetaCommand};
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::placement::{Tier, is_within};
 use ef_proto::wire::generated::control::{SiteHello, SiteJob, SiteState};
@@ -17,9 +17,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const HOUR_MS: u64 = 3_600_000;
 
-impl Known {
+impl KnownSite {
     /// Copies the parts of the last report that must survive a restart into `site`.
-    fn remember(&self, site: &mut meta::Site, seen_ms: u64) {
+    fn remember(&self, site: &mut meta::SiteRecord, seen_ms: u64) {
         site.seen_ms = site.seen_ms.max(seen_ms);
         if let Some(state) = &self.state {
             (site.jobs, site.free_bytes) = (state.jobs.clone(), state.free_bytes);
@@ -27,13 +27,13 @@ impl Known {
     }
 }
 
-impl Core {
-    pub(super) fn site_connected(&mut self, hello: SiteHello, link: Link, now: u64) -> Result<()> {
+impl LeaderCore {
+    pub(super) fn site_connected(&mut self, hello: SiteHello, link: SiteChannel, now: u64) -> Result<()> {
         let tier = self.check_site(&hello)?;
         let SiteHello { site: name, labels, version, boot, before, .. } = hello;
         let remembered = self.sites.known.get(&name).map(|known| &known.site).or_else(|| self.meta.sites.get(&name));
         let hour_ms = now - now % HOUR_MS;
-        let site = meta::Site {
+        let site = meta::SiteRecord {
             tier,
             labels,
             version,
@@ -49,7 +49,7 @@ impl Core {
         };
         // True for the known process, or for the next start on the same machine.
         let follows = remembered.is_none_or(|site| site.boot == boot || site.boot == before);
-        let known = self.sites.known.entry(name.clone()).or_insert_with(|| Known {
+        let known = self.sites.known.entry(name.clone()).or_insert_with(|| KnownSite {
             site: site.clone(),
             link: None,
             linked_ms: now,
@@ -70,17 +70,17 @@ impl Core {
         (known.site, known.linked_ms, known.seen_ms, known.sent) = (site.clone(), now, now, None);
         if let Some(old) = known.link.replace(link) {
             let told = Err(Error::new(ErrorCode::Unavailable, "the site has dialled again"));
-            self.out.push(Effect::Tell { link: old, told });
+            self.out.push(LeaderEffect::Tell { link: old, told });
         }
         if self.meta.sites.get(&name) != Some(&site) {
-            self.propose(Command::Site { name: name.clone(), site });
+            self.propose(MetaCommand::Site { name: name.clone(), site });
         }
         self.tell_site(&name);
         self.tell_workers_of_sites();
         Ok(())
     }
 
-    pub(super) fn site_reports(&mut self, name: &str, link: &Link, mut state: SiteState, now: u64) -> Result<()> {
+    pub(super) fn site_reports(&mut self, name: &str, link: &SiteChannel, mut state: SiteState, now: u64) -> Result<()> {
         let known = self.sites.known.get_mut(name).filter(|known| known.link.as_ref() == Some(link));
         let known = known.ok_or_else(|| Error::new(ErrorCode::Conflict, "the site has dialled again"))?;
         let below: BTreeSet<Tier> = state.tiers.iter().filter_map(|tier| Tier::parse(tier)).collect();
@@ -90,7 +90,7 @@ impl Core {
             None => known.site.sites.clone(),
         };
         let is_below = |deleted: &&String| *deleted != name && is_within(deleted, name);
-        let mut site = meta::Site {
+        let mut site = meta::SiteRecord {
             below: below.into_iter().filter(|tier| *tier < known.site.tier).collect(),
             deleted: state.deleted.iter().filter(is_below).cloned().collect(),
             sites,
@@ -109,7 +109,7 @@ impl Core {
         }
         if known.site != site {
             known.site = site.clone();
-            self.propose(Command::Site { name: name.into(), site });
+            self.propose(MetaCommand::Site { name: name.into(), site });
         }
         self.note_losses_at(name, new_losses, now);
         // Update the site's job list: its report may name a job that has ended here.
@@ -117,14 +117,14 @@ impl Core {
         Ok(())
     }
 
-    pub(super) fn site_lost(&mut self, name: String, link: &Link, now: u64) {
+    pub(super) fn site_lost(&mut self, name: String, link: &SiteChannel, now: u64) {
         let known = self.sites.known.get_mut(&name).filter(|known| known.link.as_ref() == Some(link));
         let Some(known) = known else { return };
         (known.link, known.seen_ms) = (None, now);
         let mut site = known.site.clone();
         known.remember(&mut site, now);
         known.site = site.clone();
-        self.propose(Command::Site { name, site });
+        self.propose(MetaCommand::Site { name, site });
         self.tell_workers_of_sites();
     }
 
@@ -132,7 +132,7 @@ impl Core {
     pub(in super::super) fn shut_out(&mut self, name: String, now: u64) {
         let Some(link) = self.sites.known.get(&name).and_then(|known| known.link.clone()) else { return };
         let told = Err(Error::new(ErrorCode::Denied, "this site has been revoked"));
-        self.out.push(Effect::Tell { link: link.clone(), told });
+        self.out.push(LeaderEffect::Tell { link: link.clone(), told });
         self.site_lost(name, &link, now);
     }
 
@@ -142,12 +142,12 @@ impl Core {
         for name in names {
             self.end_link(&name, Error::new(ErrorCode::Unavailable, "the coordinator has restarted"));
         }
-        self.sites = Sites::default();
+        self.sites = SiteConnections::default();
     }
 
     fn end_link(&mut self, name: &str, reason: Error) {
         let Some(known) = self.sites.known.get_mut(name) else { return };
-        self.out.extend(known.link.take().map(|link| Effect::Tell { link, told: Err(reason) }));
+        self.out.extend(known.link.take().map(|link| LeaderEffect::Tell { link, told: Err(reason) }));
     }
 
     /// Forgets a deleted site. If it has connected since the deletion was proposed, it reconnects as a new site.

@@ -1,7 +1,7 @@
 //! Tests of checkpoints: their order, failure handling, and savepoints.
 
-use super::script::{COPIES, COUNTS, Cluster, SQL, plan_of};
-use crate::leader::mailbox::{Request, Response};
+use super::script::{COPIES, COUNTS, ScriptedCluster, SQL, plan_of};
+use crate::leader::mailbox::{LeaderRequest, LeaderResponse};
 use crate::meta::{JobState, SavepointState};
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::Epoch;
@@ -11,15 +11,15 @@ use ef_proto::wire::generated::control::{CreateSavepointRequest, StopJobRequest}
 const EVERY_SECOND: &str = "SET 'execution.checkpointing.interval' = '1 s';
 SET 'execution.checkpointing.timeout' = '5 s';";
 
-fn two_workers() -> Cluster {
-    Cluster::running(EVERY_SECOND, 2, &[("w1", 2), ("w2", 2)])
+fn two_workers() -> ScriptedCluster {
+    ScriptedCluster::running(EVERY_SECOND, 2, &[("w1", 2), ("w2", 2)])
 }
 
-fn savepoint(cluster: &mut Cluster) -> String {
+fn savepoint(cluster: &mut ScriptedCluster) -> String {
     let request = CreateSavepointRequest { job: "j".into(), directory: "place".into(), dry_run: false };
-    let id = cluster.ask(Request::CreateSavepoint(request));
+    let id = cluster.ask(LeaderRequest::CreateSavepoint(request));
     match cluster.replies.remove(&id) {
-        Some(Ok(Response::Savepoint(savepoint))) => savepoint.id,
+        Some(Ok(LeaderResponse::Savepoint(savepoint))) => savepoint.id,
         other => panic!("{other:?}"),
     }
 }
@@ -69,7 +69,7 @@ fn trigger_is_sent_only_after_its_epoch_is_reserved() {
 #[test]
 fn failed_checkpoint_is_aborted_everywhere_and_its_epoch_not_reused() {
     let settings = format!("{EVERY_SECOND} SET 'execution.checkpointing.tolerable-failed-checkpoints' = '3';");
-    let mut cluster = Cluster::running(&settings, 2, &[("w1", 2), ("w2", 2)]);
+    let mut cluster = ScriptedCluster::running(&settings, 2, &[("w1", 2), ("w2", 2)]);
     cluster.worker("w2").acks = false;
     cluster.pass(1_000);
     let subtask = cluster.core.runs.values().next().expect("one job").machine.missing()[0];
@@ -108,7 +108,7 @@ fn too_many_failed_checkpoints_restart_the_job_from_the_newest() {
 #[test]
 fn manifest_that_cannot_be_written_fails_its_checkpoint_only() {
     let settings = format!("{EVERY_SECOND} SET 'execution.checkpointing.tolerable-failed-checkpoints' = '3';");
-    let mut cluster = Cluster::running(&settings, 1, &[("w1", 2)]);
+    let mut cluster = ScriptedCluster::running(&settings, 1, &[("w1", 2)]);
     cluster.stop_store();
     cluster.pass(1_000);
     cluster.start_store(Err(Error::new(ErrorCode::Unavailable, "no answer")));
@@ -168,7 +168,7 @@ fn savepoint_outlives_a_restart_of_its_job_and_of_the_leader() {
 #[test]
 fn savepoint_fails_with_its_checkpoint_and_with_its_job() {
     let settings = format!("{EVERY_SECOND} SET 'execution.checkpointing.tolerable-failed-checkpoints' = '3';");
-    let mut cluster = Cluster::running(&settings, 1, &[("w1", 2)]);
+    let mut cluster = ScriptedCluster::running(&settings, 1, &[("w1", 2)]);
     cluster.worker("w1").acks = false;
     let id = savepoint(&mut cluster);
     cluster.pass(5_000);
@@ -177,7 +177,7 @@ fn savepoint_fails_with_its_checkpoint_and_with_its_job() {
     assert!(failed.reason.contains("checkpoint 1 has failed"), "{}", failed.reason);
     let id = savepoint(&mut cluster);
     let cancel = ef_proto::wire::generated::control::CancelJobRequest { job: "j".into(), dry_run: false };
-    cluster.ask(Request::CancelJob(cancel));
+    cluster.ask(LeaderRequest::CancelJob(cancel));
     assert_eq!(cluster.core.meta().savepoints[&id].state, SavepointState::Failed);
 }
 
@@ -187,14 +187,14 @@ fn stop_ends_the_sources_takes_the_last_checkpoint_and_keeps_it_as_a_savepoint()
         let mut cluster = two_workers();
         cluster.pass(1_000);
         let savepoint = Some("place".to_string());
-        let id = cluster.ask(Request::StopJob(StopJobRequest {
+        let id = cluster.ask(LeaderRequest::StopJob(StopJobRequest {
             job: "j".into(),
             savepoint,
             drain,
             dry_run: false,
             force: false,
         }));
-        let Some(Ok(Response::StopJob(stopping))) = cluster.replies.get(&id) else { panic!("{:?}", cluster.replies) };
+        let Some(Ok(LeaderResponse::StopJob(stopping))) = cluster.replies.get(&id) else { panic!("{:?}", cluster.replies) };
         let id = stopping.savepoint.clone();
         assert_eq!(cluster.lines(&format!("stop, drain {drain}")).len(), 4, "{:#?}", cluster.transcript);
         assert_eq!(cluster.job("j").state, JobState::Stopping);
@@ -220,8 +220,8 @@ fn savepoint_of_a_stop_waits_a_minute_for_its_store() {
         cluster.pass(100);
         assert_eq!(cluster.core.meta().savepoints[&of_running].state, SavepointState::Failed, "it can be taken again");
         let stop = StopJobRequest { job: "j".into(), savepoint: Some("place".into()), ..Default::default() };
-        let id = cluster.ask(Request::StopJob(stop));
-        let Some(Ok(Response::StopJob(stopping))) = cluster.replies.get(&id) else { panic!("{:?}", cluster.replies) };
+        let id = cluster.ask(LeaderRequest::StopJob(stop));
+        let Some(Ok(LeaderResponse::StopJob(stopping))) = cluster.replies.get(&id) else { panic!("{:?}", cluster.replies) };
         let id = stopping.savepoint.clone();
         cluster.ends(COUNTS);
         cluster.ends(COPIES);
@@ -247,8 +247,8 @@ fn first_of_two_stops_wins_and_both_get_their_savepoint() {
         dry_run: false,
         force: false,
     };
-    cluster.ask(Request::StopJob(stop(false)));
-    cluster.ask(Request::StopJob(stop(true)));
+    cluster.ask(LeaderRequest::StopJob(stop(false)));
+    cluster.ask(LeaderRequest::StopJob(stop(true)));
     cluster.start_log();
     assert!(cluster.lines("drain true").is_empty(), "sources have ended by the first: {:#?}", cluster.transcript);
     cluster.ends(COUNTS);
@@ -262,7 +262,7 @@ fn first_of_two_stops_wins_and_both_get_their_savepoint() {
 #[test]
 fn region_that_restarts_while_the_job_stops_is_stopped_again() {
     let mut cluster = two_workers();
-    cluster.ask(Request::StopJob(StopJobRequest {
+    cluster.ask(LeaderRequest::StopJob(StopJobRequest {
         job: "j".into(),
         savepoint: None,
         drain: true,
@@ -303,7 +303,7 @@ fn job_has_finished_only_when_every_sink_has_published_its_last_checkpoint() {
 
 #[test]
 fn restarted_region_counts_as_committed_only_when_its_sinks_report_it() {
-    let mut cluster = Cluster::running(EVERY_SECOND, 1, &[("w1", 4)]);
+    let mut cluster = ScriptedCluster::running(EVERY_SECOND, 1, &[("w1", 4)]);
     cluster.worker("w1").commits = false;
     cluster.ends(COUNTS);
     cluster.ends(COPIES);
@@ -342,7 +342,7 @@ fn ended_job_is_swept_until_empty_even_after_a_store_outage() {
     let mut cluster = two_workers();
     cluster.pass(1_000);
     let cancel = ef_proto::wire::generated::control::CancelJobRequest { job: "j".into(), dry_run: false };
-    cluster.ask(Request::CancelJob(cancel));
+    cluster.ask(LeaderRequest::CancelJob(cancel));
     cluster.forget();
     cluster.sweeps = [None, Some(3), Some(0)].into();
     cluster.pass(60_000);
@@ -380,7 +380,7 @@ CREATE TABLE a (k BIGINT) WITH ('connector' = 'bridge', 'stream' = 'pumps', 'lis
 CREATE TABLE copies (k BIGINT) WITH ('connector' = 'blackhole');
 INSERT INTO copies SELECT k FROM a;";
     for (sql, expected) in [(bridge, 6), (SQL, 0)] {
-        let mut cluster = Cluster::new();
+        let mut cluster = ScriptedCluster::new();
         cluster.start("w1", 4);
         cluster.submit("j", &plan_of(&format!("{none}{sql}"), 1, &[]));
         cluster.pass(61_000);

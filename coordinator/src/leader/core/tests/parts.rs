@@ -1,23 +1,23 @@
 //! Tests of what happens to a job's parts at sites when it is stopped, cancelled, or resumed from its savepoint.
 
 use super::super::view::checkpoint_path;
-use super::script::{COPIES, Cluster, SQL, plan};
-use super::sites::{EVERY_SECOND, Machine, OTHER, answer, divided, from_above, nothing, submit, text};
-use crate::access::{Caller, PARENT};
-use crate::leader::mailbox::{Request, Response};
-use crate::meta::{JobState, Stage};
+use super::script::{COPIES, ScriptedCluster, SQL, plan};
+use super::sites::{EVERY_SECOND, ScriptedSite, OTHER, answer, divided, from_above, nothing, submit, text};
+use crate::access::{ApiCaller, PARENT};
+use crate::leader::mailbox::{LeaderRequest, LeaderResponse};
+use crate::meta::{JobState, ReplacementStage};
 use ef_proto::ids::JobId;
 use ef_proto::placement::Tier;
 use ef_proto::wire::generated::control::*;
 use std::sync::Arc;
 
 /// The job of [`divided`], stopped with a savepoint while its site is offline.
-fn saved() -> (Cluster, Machine, String, String) {
+fn saved() -> (ScriptedCluster, ScriptedSite, String, String) {
     let (mut cluster, mut gateway, job) = divided();
     cluster.pass(1_000);
     gateway.hang_up(&mut cluster);
     let stop = StopJobRequest { job: job.clone(), savepoint: Some(String::new()), ..StopJobRequest::default() };
-    let Ok(Response::StopJob(stopped)) = answer(&mut cluster, Request::StopJob(stop)) else {
+    let Ok(LeaderResponse::StopJob(stopped)) = answer(&mut cluster, LeaderRequest::StopJob(stop)) else {
         panic!("no site is needed")
     };
     [0, 1].into_iter().for_each(|region| cluster.ends(region));
@@ -31,7 +31,7 @@ fn saved() -> (Cluster, Machine, String, String) {
 }
 
 /// The site's job list: job, revision, and whether the part is held (paused).
-fn held(gateway: &Machine) -> Vec<(String, u32, bool)> {
+fn held(gateway: &ScriptedSite) -> Vec<(String, u32, bool)> {
     let list = gateway.told.borrow().clone().expect("the stream goes on");
     list.jobs.into_iter().map(|told| (told.job, told.revision, told.hold)).collect()
 }
@@ -42,12 +42,12 @@ fn job_that_ends_waits_for_what_its_sites_have_read() {
         let stopped = |force| {
             let (mut cluster, gateway, job) = divided();
             let stop = StopJobRequest { job: job.clone(), drain, force, ..StopJobRequest::default() };
-            answer(&mut cluster, Request::StopJob(stop)).expect("it is to stop");
+            answer(&mut cluster, LeaderRequest::StopJob(stop)).expect("it is to stop");
             let told = gateway.told.borrow().clone().expect("the stream goes on").jobs.remove(0);
             assert_eq!((told.drain, told.stop, told.hold), (drain, !drain, false));
             (cluster, gateway, job)
         };
-        let stops = |cluster: &Cluster| !cluster.lines(&format!("stop, drain {drain}")).is_empty();
+        let stops = |cluster: &ScriptedCluster| !cluster.lines(&format!("stop, drain {drain}")).is_empty();
         let (mut cluster, gateway, job) = stopped(false);
         for (state, pause_ms, over) in
             [("RUNNING", 5_000, false), ("STOPPING", 60_000, false), ("FINISHED", 1_000, true)]
@@ -72,7 +72,7 @@ fn job_that_ends_waits_for_what_its_sites_have_read() {
                 cluster.pass(60_000);
                 assert!(!stops(&cluster), "sites dial again later than the coordinator starts");
                 let stop = StopJobRequest { job, force: true, ..StopJobRequest::default() };
-                answer(&mut cluster, Request::StopJob(stop)).expect("it waits no more");
+                answer(&mut cluster, LeaderRequest::StopJob(stop)).expect("it waits no more");
                 cluster.pass(1_000);
                 assert!(stops(&cluster), "{:#?}", cluster.transcript);
             }
@@ -96,8 +96,8 @@ fn site_parts_resume_in_the_first_job_started_from_the_savepoint() {
     submit(&mut cluster, again()).expect("it starts beside the other");
     let own = cluster.cut.take().expect("divided").job;
     assert!(own != job && own != first, "{own} begins anew at the sites");
-    answer(&mut cluster, Request::CancelJob(CancelJobRequest { job: own, dry_run: false })).expect("cancelled");
-    answer(&mut cluster, Request::CancelJob(CancelJobRequest { job: first, dry_run: false })).expect("cancelled");
+    answer(&mut cluster, LeaderRequest::CancelJob(CancelJobRequest { job: own, dry_run: false })).expect("cancelled");
+    answer(&mut cluster, LeaderRequest::CancelJob(CancelJobRequest { job: first, dry_run: false })).expect("cancelled");
     assert_eq!(held(&gateway), [(job.clone(), 1, true)]);
 
     // The job's last checkpoint works as well as the savepoint.
@@ -126,7 +126,7 @@ fn held_parts_end_when_their_savepoint_is_disposed() {
     let said = SiteJob { job: job.clone(), revision: 1, state: "STOPPED".into(), backlog, ..SiteJob::default() };
     gateway.says(&mut cluster, SiteState { jobs: vec![said], ..SiteState::default() }).expect("heard");
     let dispose = DisposeSavepointRequest { savepoint, dry_run: false };
-    answer(&mut cluster, Request::DisposeSavepoint(dispose)).expect("it has gone");
+    answer(&mut cluster, LeaderRequest::DisposeSavepoint(dispose)).expect("it has gone");
     let told = gateway.told.borrow().clone().expect("the stream goes on");
     assert_eq!((told.jobs, told.ended), (Vec::new(), vec![job.clone()]));
     let events = &cluster.job(&job).events;
@@ -136,9 +136,9 @@ fn held_parts_end_when_their_savepoint_is_disposed() {
 #[test]
 fn cancel_reports_unsent_rows_of_sites() {
     let (mut cluster, gateway, job) = divided();
-    let cancel = |dry_run| Request::CancelJob(CancelJobRequest { job: job.clone(), dry_run });
-    let lost = |cluster: &mut Cluster, dry_run| match answer(cluster, cancel(dry_run)) {
-        Ok(Response::CancelJob(response)) => response.lost,
+    let cancel = |dry_run| LeaderRequest::CancelJob(CancelJobRequest { job: job.clone(), dry_run });
+    let lost = |cluster: &mut ScriptedCluster, dry_run| match answer(cluster, cancel(dry_run)) {
+        Ok(LeaderResponse::CancelJob(response)) => response.lost,
         other => panic!("{other:?}"),
     };
     assert_eq!(lost(&mut cluster, true), "");
@@ -154,14 +154,14 @@ fn cancel_reports_unsent_rows_of_sites() {
 
 #[test]
 fn held_part_keeps_its_state_and_resumes_with_a_new_revision() {
-    let mut cluster = Cluster::site("plant-a", Tier::Gateway);
+    let mut cluster = ScriptedCluster::site("plant-a", Tier::Gateway);
     cluster.start("w1", 4);
     cluster.replan = Some(plan(EVERY_SECOND, 1, &[]));
     let job = submit(&mut cluster, from_above(SQL)).expect("new").job;
     cluster.pass(1_000);
-    let hold = |hold| Request::Hold { job: JobId(job.clone()), hold };
-    let state = |cluster: &mut Cluster| match answer(cluster, Request::ListJobs) {
-        Ok(Response::Jobs(jobs)) => jobs.jobs[0].state.clone(),
+    let hold = |hold| LeaderRequest::Hold { job: JobId(job.clone()), hold };
+    let state = |cluster: &mut ScriptedCluster| match answer(cluster, LeaderRequest::ListJobs) {
+        Ok(LeaderResponse::Jobs(jobs)) => jobs.jobs[0].state.clone(),
         other => panic!("{other:?}"),
     };
     answer(&mut cluster, hold(true)).expect("it is to stop");
@@ -187,17 +187,17 @@ fn held_part_keeps_its_state_and_resumes_with_a_new_revision() {
     // Workers that run none of the job's tasks are notified of its end too.
     answer(&mut cluster, hold(true)).expect("it is to stop");
     cluster.pass(20);
-    cluster.core.caller = Arc::new(Caller::local(PARENT));
+    cluster.core.caller = Arc::new(ApiCaller::local(PARENT));
     cluster.forget();
-    answer(&mut cluster, Request::CancelJob(CancelJobRequest { job: job.clone(), dry_run: false })).expect("ended");
+    answer(&mut cluster, LeaderRequest::CancelJob(CancelJobRequest { job: job.clone(), dry_run: false })).expect("ended");
     assert_eq!(cluster.lines("welcome"), [format!("w1: welcome, without {job}")]);
 }
 
 #[test]
 fn reconnected_worker_learns_of_jobs_cancelled_without_a_savepoint() {
-    let mut cluster = Cluster::running("", 1, &[("w1", 4)]);
+    let mut cluster = ScriptedCluster::running("", 1, &[("w1", 4)]);
     cluster.kill("w1");
-    answer(&mut cluster, Request::CancelJob(CancelJobRequest { job: "j".into(), dry_run: false })).expect("cancelled");
+    answer(&mut cluster, LeaderRequest::CancelJob(CancelJobRequest { job: "j".into(), dry_run: false })).expect("cancelled");
     cluster.forget();
     cluster.dial("w1");
     assert_eq!(cluster.lines("welcome"), ["w1: welcome, without j"]);
@@ -211,7 +211,7 @@ fn reconnected_worker_learns_of_jobs_cancelled_without_a_savepoint() {
 
 #[test]
 fn finished_part_does_not_reread_its_inputs_for_a_new_revision() {
-    let mut cluster = Cluster::site("plant-a", Tier::Gateway);
+    let mut cluster = ScriptedCluster::site("plant-a", Tier::Gateway);
     cluster.start("w1", 4);
     cluster.replan = Some(plan(EVERY_SECOND, 1, &[]));
     let job = submit(&mut cluster, from_above(SQL)).expect("new").job;
@@ -234,7 +234,7 @@ fn finished_part_does_not_reread_its_inputs_for_a_new_revision() {
 #[test]
 fn parts_of_a_failed_job_wait_for_a_successor_from_its_last_checkpoint() {
     let (mut cluster, gateway, first) = divided();
-    answer(&mut cluster, Request::CancelJob(CancelJobRequest { job: first, dry_run: false })).expect("cancelled");
+    answer(&mut cluster, LeaderRequest::CancelJob(CancelJobRequest { job: first, dry_run: false })).expect("cancelled");
     let settings = format!("{EVERY_SECOND} SET 'restart-strategy.type' = 'none';");
     cluster.replan = Some(plan(&settings, 1, &[]));
     let job = submit(&mut cluster, text(SQL)).expect("it is planned").job;
@@ -245,10 +245,10 @@ fn parts_of_a_failed_job_wait_for_a_successor_from_its_last_checkpoint() {
     submit(&mut cluster, SubmitRequest { from_savepoint, dry_run: true, ..text(OTHER) }).expect("it could start");
     assert_eq!(cluster.cut.take().expect("divided").job, job);
     // Cancelling the failed job deletes the parts that the site holds.
-    answer(&mut cluster, Request::CancelJob(CancelJobRequest { job: job.clone(), dry_run: false })).expect("ended");
+    answer(&mut cluster, LeaderRequest::CancelJob(CancelJobRequest { job: job.clone(), dry_run: false })).expect("ended");
     assert_eq!((cluster.job(&job).state, held(&gateway)), (JobState::Failed, vec![]));
     let again = CancelJobRequest { job, dry_run: false };
-    assert!(answer(&mut cluster, Request::CancelJob(again)).expect_err("again").message.contains("FAILED already"));
+    assert!(answer(&mut cluster, LeaderRequest::CancelJob(again)).expect_err("again").message.contains("FAILED already"));
 }
 
 #[test]
@@ -258,7 +258,7 @@ fn second_force_ends_a_job_without_connected_sites() {
     gateway.says(&mut cluster, SiteState { jobs: vec![said], ..SiteState::default() }).expect("heard");
     for (force, over) in [(false, false), (true, false), (true, true)] {
         let stop = StopJobRequest { job: job.clone(), force, ..StopJobRequest::default() };
-        answer(&mut cluster, Request::StopJob(stop)).expect("it is to stop");
+        answer(&mut cluster, LeaderRequest::StopJob(stop)).expect("it is to stop");
         cluster.pass(60_000);
         assert_eq!(!cluster.lines("stop, drain").is_empty(), over, "force {force}: {:#?}", cluster.transcript);
     }
@@ -266,7 +266,7 @@ fn second_force_ends_a_job_without_connected_sites() {
 
 #[test]
 fn job_that_runs_at_sites_only_runs_until_it_is_ended() {
-    let mut cluster = Cluster::new();
+    let mut cluster = ScriptedCluster::new();
     cluster.replan = Some(nothing());
     let job = submit(&mut cluster, text(SQL)).expect("planned").job;
     assert_eq!(cluster.job(&job).state, JobState::Running);
@@ -275,13 +275,13 @@ fn job_that_runs_at_sites_only_runs_until_it_is_ended() {
     assert_eq!((cluster.job(&job).state, cluster.lines("trigger").len()), (JobState::Running, 0));
     let savepoint = CreateSavepointRequest { job: job.clone(), ..CreateSavepointRequest::default() };
     let stop = |savepoint: Option<&str>| {
-        Request::StopJob(StopJobRequest {
+        LeaderRequest::StopJob(StopJobRequest {
             job: job.clone(),
             savepoint: savepoint.map(String::from),
             ..Default::default()
         })
     };
-    for request in [Request::CreateSavepoint(savepoint), stop(Some(""))] {
+    for request in [LeaderRequest::CreateSavepoint(savepoint), stop(Some(""))] {
         let error = answer(&mut cluster, request).expect_err("there is nothing to save");
         assert!(error.message.contains("no operators here"), "{error}");
     }
@@ -290,12 +290,12 @@ fn job_that_runs_at_sites_only_runs_until_it_is_ended() {
     cluster.replan = Some(plan(EVERY_SECOND, 1, &[]));
     submit(&mut cluster, SubmitRequest { replace: job.clone(), ..text("a") }).expect("it fits");
     cluster.pass(3_000);
-    let stage = |cluster: &Cluster| cluster.job(&job).replacement.clone().expect("replaced").stage;
-    assert_eq!((cluster.worker("w1").held.len(), stage(&cluster)), (2, Stage::Running), "{:#?}", cluster.transcript);
+    let stage = |cluster: &ScriptedCluster| cluster.job(&job).replacement.clone().expect("replaced").stage;
+    assert_eq!((cluster.worker("w1").held.len(), stage(&cluster)), (2, ReplacementStage::Running), "{:#?}", cluster.transcript);
     cluster.replan = Some(nothing());
     submit(&mut cluster, SubmitRequest { replace: job.clone(), ..text("b") }).expect("it fits");
     cluster.pass(3_000);
-    assert_eq!((cluster.worker("w1").held.len(), stage(&cluster)), (0, Stage::Running), "{:#?}", cluster.transcript);
+    assert_eq!((cluster.worker("w1").held.len(), stage(&cluster)), (0, ReplacementStage::Running), "{:#?}", cluster.transcript);
     assert_eq!(cluster.job(&job).state, JobState::Running);
     answer(&mut cluster, stop(None)).expect("stopped");
     assert_eq!(cluster.job(&job).state, JobState::Finished);
@@ -304,9 +304,9 @@ fn job_that_runs_at_sites_only_runs_until_it_is_ended() {
 #[test]
 fn job_that_reads_only_sites_ends_when_the_inputs_of_all_have_ended() {
     for (plan, then) in [(nothing(), JobState::Finished), (plan(EVERY_SECOND, 1, &[]), JobState::Running)] {
-        let mut cluster = Cluster::new();
+        let mut cluster = ScriptedCluster::new();
         cluster.start("w1", 4);
-        let mut gateways = ["plant-a", "plant-b"].map(|site| Machine::new(site, "gateway", 1, 0));
+        let mut gateways = ["plant-a", "plant-b"].map(|site| ScriptedSite::new(site, "gateway", 1, 0));
         gateways.iter_mut().for_each(|gateway| gateway.dial(&mut cluster).expect("welcome"));
         cluster.replan = Some(plan);
         let job = submit(&mut cluster, text(SQL)).expect("it is planned").job;
@@ -323,7 +323,7 @@ fn job_that_reads_only_sites_ends_when_the_inputs_of_all_have_ended() {
 fn part_removed_from_a_site_drains_first() {
     let (mut cluster, gateway, job) = divided();
     gateway.hang_up(&mut cluster);
-    let mut device = Machine::new("plant-a", "device", 2, 1);
+    let mut device = ScriptedSite::new("plant-a", "device", 2, 1);
     device.dial(&mut cluster).expect("welcome");
     assert_eq!(device.wanted(), []);
     for (state, told, ended) in
@@ -342,12 +342,12 @@ fn trial_revision_completes_its_first_checkpoint_while_waiting_for_sites() {
     let (mut cluster, gateway, job) = divided();
     cluster.pass(1_000);
     submit(&mut cluster, SubmitRequest { replace: job.clone(), ..text(OTHER) }).expect("it fits");
-    let stage = |cluster: &Cluster| cluster.job(&job).replacement.clone().expect("replaced").stage;
-    assert_eq!(stage(&cluster), Stage::Starting);
+    let stage = |cluster: &ScriptedCluster| cluster.job(&job).replacement.clone().expect("replaced").stage;
+    assert_eq!(stage(&cluster), ReplacementStage::Starting);
     let stop = StopJobRequest { job: job.clone(), ..StopJobRequest::default() };
-    answer(&mut cluster, Request::StopJob(stop)).expect("it is to stop");
+    answer(&mut cluster, LeaderRequest::StopJob(stop)).expect("it is to stop");
     let said = SiteJob { job: job.clone(), revision: 1, state: "STOPPING".into(), ..SiteJob::default() };
     gateway.says(&mut cluster, SiteState { jobs: vec![said], ..SiteState::default() }).expect("heard");
     cluster.pass(5_000);
-    assert_eq!(stage(&cluster), Stage::Running, "{:#?}", cluster.transcript);
+    assert_eq!(stage(&cluster), ReplacementStage::Running, "{:#?}", cluster.transcript);
 }

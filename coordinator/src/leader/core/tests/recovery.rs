@@ -1,19 +1,19 @@
 //! Tests of recovery after the loss of a task, a worker, a stream or the leader.
 
-use super::script::{COPIES, COUNTS, Cluster, plan};
+use super::script::{COPIES, COUNTS, ScriptedCluster, plan};
 use crate::meta::JobState;
 use ef_proto::ids::{DeploymentId, Epoch, Incarnation, JobId};
 use ef_proto::rpc::{DeploymentReport, DeploymentPhase};
 
 const EVERY_SECOND: &str = "SET 'execution.checkpointing.interval' = '1 s';";
 
-fn two_workers() -> Cluster {
-    Cluster::running(EVERY_SECOND, 2, &[("w1", 2), ("w2", 2)])
+fn two_workers() -> ScriptedCluster {
+    ScriptedCluster::running(EVERY_SECOND, 2, &[("w1", 2), ("w2", 2)])
 }
 
 /// A cluster in which each region runs on its own worker.
-fn apart() -> Cluster {
-    let mut cluster = Cluster::running(EVERY_SECOND, 1, &[("w1", 1), ("w2", 1)]);
+fn apart() -> ScriptedCluster {
+    let mut cluster = ScriptedCluster::running(EVERY_SECOND, 1, &[("w1", 1), ("w2", 1)]);
     assert_ne!(cluster.places(COUNTS), cluster.places(COPIES));
     cluster.forget();
     cluster
@@ -21,7 +21,7 @@ fn apart() -> Cluster {
 
 #[test]
 fn job_is_pending_with_a_reason_until_a_worker_connects() {
-    let mut cluster = Cluster::new();
+    let mut cluster = ScriptedCluster::new();
     cluster.submit("j", &plan("", 2, &[]));
     cluster.pass(20);
     let job = cluster.job("j");
@@ -40,7 +40,7 @@ fn job_is_pending_with_a_reason_until_a_worker_connects() {
 
 #[test]
 fn job_is_running_once_all_its_workers_report_running() {
-    let mut cluster = Cluster::new();
+    let mut cluster = ScriptedCluster::new();
     cluster.start("w1", 2);
     cluster.start("w2", 2);
     cluster.worker("w2").runs = false;
@@ -54,7 +54,7 @@ fn job_is_running_once_all_its_workers_report_running() {
 
 #[test]
 fn two_jobs_that_are_placed_at_once_do_not_get_the_same_slots() {
-    let mut cluster = Cluster::new();
+    let mut cluster = ScriptedCluster::new();
     cluster.start("w1", 3);
     cluster.stop_log();
     cluster.submit("j", &plan("", 1, &[]));
@@ -70,7 +70,7 @@ fn two_jobs_that_are_placed_at_once_do_not_get_the_same_slots() {
 
 #[test]
 fn region_restarts_if_its_worker_is_lost_during_placement() {
-    let mut cluster = Cluster::new();
+    let mut cluster = ScriptedCluster::new();
     cluster.start("w1", 2);
     cluster.stop_log();
     cluster.submit("j", &plan("", 1, &[]));
@@ -126,7 +126,7 @@ fn first_cause_is_kept_until_the_job_runs_again() {
 
 #[test]
 fn job_without_restarts_fails_with_its_cause_and_frees_its_slots() {
-    let mut cluster = Cluster::running("SET 'restart-strategy.type' = 'none';", 2, &[("w1", 2), ("w2", 2)]);
+    let mut cluster = ScriptedCluster::running("SET 'restart-strategy.type' = 'none';", 2, &[("w1", 2), ("w2", 2)]);
     cluster.forget();
     cluster.fails("w1", COPIES, "the disk is full");
     let job = cluster.job("j");
@@ -264,7 +264,7 @@ fn worker_that_comes_back_in_time_keeps_its_tasks_and_learns_what_it_has_missed(
 #[test]
 fn reconnected_worker_is_notified_of_a_failed_checkpoint() {
     let settings = format!("{EVERY_SECOND} SET 'execution.checkpointing.tolerable-failed-checkpoints' = '3';");
-    let mut cluster = Cluster::running(&settings, 2, &[("w1", 2), ("w2", 2)]);
+    let mut cluster = ScriptedCluster::running(&settings, 2, &[("w1", 2), ("w2", 2)]);
     cluster.hang_up("w2");
     cluster.pass(1_000);
     let subtask = cluster.core.runs[&JobId("j".into())].machine.missing()[0];
@@ -277,7 +277,7 @@ fn reconnected_worker_is_notified_of_a_failed_checkpoint() {
 
 #[test]
 fn deploy_that_was_lost_with_its_stream_is_sent_again() {
-    let mut cluster = Cluster::new();
+    let mut cluster = ScriptedCluster::new();
     cluster.start("w1", 2);
     cluster.stop_log();
     cluster.submit("j", &plan("", 1, &[]));
@@ -326,7 +326,7 @@ fn duplicate_worker_id_is_refused_while_the_first_is_connected() {
 
 #[test]
 fn coordinator_that_is_restored_from_a_backup_leads_workers_that_remember_higher_terms() {
-    let mut cluster = Cluster::running(EVERY_SECOND, 1, &[("w1", 2)]);
+    let mut cluster = ScriptedCluster::running(EVERY_SECOND, 1, &[("w1", 2)]);
     // Create history that the backup lacks: later leaders, and newer deployments of the job.
     let worker = cluster.worker("w1");
     worker.term = 9;

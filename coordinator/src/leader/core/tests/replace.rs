@@ -1,9 +1,9 @@
 //! Tests of replacing a job's SQL in place: the checks, the start of the new revision, and rollback.
 
 use super::super::RequestId;
-use super::script::{COPIES, COUNTS, Cluster, SQL, plan_of};
-use crate::leader::mailbox::{Request, Response};
-use crate::meta::{JobState, Stage};
+use super::script::{COPIES, COUNTS, ScriptedCluster, SQL, plan_of};
+use crate::leader::mailbox::{LeaderRequest, LeaderResponse};
+use crate::meta::{JobState, ReplacementStage};
 use ef_proto::checkpoint::StateSummary;
 use ef_proto::error::ErrorCode;
 use ef_proto::ids::{Epoch, JobId};
@@ -30,8 +30,8 @@ CREATE TABLE copies (k BIGINT, v BIGINT) WITH ('connector' = 'blackhole');
 INSERT INTO copies SELECT k, v FROM b;
 ";
 
-fn running(workers: &[(&'static str, u32)]) -> Cluster {
-    let mut cluster = Cluster::running(EVERY_SECOND, 1, workers);
+fn running(workers: &[(&'static str, u32)]) -> ScriptedCluster {
+    let mut cluster = ScriptedCluster::running(EVERY_SECOND, 1, workers);
     cluster.pass(1_000);
     cluster.forget();
     cluster
@@ -41,29 +41,29 @@ fn request(sql: &str) -> SubmitRequest {
     SubmitRequest { sql: sql.into(), replace: "j".into(), ..SubmitRequest::default() }
 }
 
-fn ask(cluster: &mut Cluster, request: SubmitRequest) -> RequestId {
+fn ask(cluster: &mut ScriptedCluster, request: SubmitRequest) -> RequestId {
     cluster.replan = Some(plan_of(&format!("{EVERY_SECOND}{}", request.sql), 1, &[]));
-    cluster.ask(Request::Submit(request))
+    cluster.ask(LeaderRequest::Submit(request))
 }
 
-fn replace(cluster: &mut Cluster, sql: &str) -> SubmitResponse {
+fn replace(cluster: &mut ScriptedCluster, sql: &str) -> SubmitResponse {
     let id = ask(cluster, request(sql));
     match cluster.replies.get(&id) {
-        Some(Ok(Response::Submit(response))) => response.clone(),
+        Some(Ok(LeaderResponse::Submit(response))) => response.clone(),
         other => panic!("{other:?}"),
     }
 }
 
 /// The job's revision, and the revision and outcome of its last replacement.
-fn stands(cluster: &Cluster) -> (u32, u32, Stage) {
+fn stands(cluster: &ScriptedCluster) -> (u32, u32, ReplacementStage) {
     let job = cluster.job("j");
     let last = job.replacement.clone().expect("one was asked for");
     (job.revision, last.revision, last.stage)
 }
 
-fn given_up(cluster: &Cluster) -> String {
+fn given_up(cluster: &ScriptedCluster) -> String {
     match stands(cluster).2 {
-        Stage::GivenUp(reason) => reason,
+        ReplacementStage::GivenUp(reason) => reason,
         other => panic!("{other:?}"),
     }
 }
@@ -77,7 +77,7 @@ fn same_sql_changes_nothing() {
     assert_eq!((cluster.core.meta(), cluster.transcript.len()), (&before, 0));
     // A different parallelism counts as a change.
     let id = ask(&mut cluster, SubmitRequest { parallelism: Some(2), ..request(SQL) });
-    assert!(matches!(&cluster.replies[&id], Ok(Response::Submit(response)) if !response.unchanged));
+    assert!(matches!(&cluster.replies[&id], Ok(LeaderResponse::Submit(response)) if !response.unchanged));
 }
 
 #[test]
@@ -91,9 +91,9 @@ fn new_revision_starts_from_a_checkpoint_and_is_final_after_its_first() {
     }
     let job = cluster.job("j");
     assert_eq!((job.sql.as_str(), job.state, job.restarts), (OTHER, JobState::Running, 0));
-    assert_eq!(stands(&cluster), (2, 2, Stage::Starting));
+    assert_eq!(stands(&cluster), (2, 2, ReplacementStage::Starting));
     cluster.pass(1_000);
-    assert_eq!(stands(&cluster), (2, 2, Stage::Running));
+    assert_eq!(stands(&cluster), (2, 2, ReplacementStage::Running));
     assert!(cluster.job("j").before.is_none());
     cluster.blames("w1", COUNTS, "a bad row");
     cluster.pass(2_000);
@@ -146,7 +146,7 @@ fn lost_worker_does_not_cause_a_rollback() {
     assert_eq!(cluster.job("j").state, JobState::Restarting);
     cluster.pass(3_000);
     assert_eq!(cluster.job("j").state, JobState::Running);
-    assert_eq!(stands(&cluster), (2, 2, Stage::Running), "{:#?}", cluster.job("j").events);
+    assert_eq!(stands(&cluster), (2, 2, ReplacementStage::Running), "{:#?}", cluster.job("j").events);
 }
 
 #[test]
@@ -154,7 +154,7 @@ fn regions_that_fail_together_cause_one_rollback() {
     let mut cluster = running(&[("w1", 1), ("w2", 1)]);
     replace(&mut cluster, OTHER);
     cluster.stop_log();
-    let at = |cluster: &Cluster, region| if cluster.places(region).contains("w1") { "w1" } else { "w2" };
+    let at = |cluster: &ScriptedCluster, region| if cluster.places(region).contains("w1") { "w1" } else { "w2" };
     let (first, second) = (at(&cluster, 0), at(&cluster, 1));
     let held = cluster.workers[second].held.keys().next().expect("one").clone();
     cluster.blames(first, 0, "one");
@@ -181,7 +181,7 @@ fn failure_after_the_last_ack_does_not_roll_back_a_checkpointed_revision() {
         cluster.start_store(if complete { Ok(()) } else { Err(away) });
         cluster.pass(500);
         // Once the new revision has completed a checkpoint, the job is not rolled back.
-        let expected = if complete { (2, 2, Stage::Running) } else { (1, 2, Stage::GivenUp(String::new())) };
+        let expected = if complete { (2, 2, ReplacementStage::Running) } else { (1, 2, ReplacementStage::GivenUp(String::new())) };
         match complete {
             true => assert_eq!(stands(&cluster), expected),
             false => assert_eq!((stands(&cluster).0, given_up(&cluster).is_empty()), (expected.0, false)),
@@ -194,11 +194,11 @@ fn replacement_and_rollback_survive_a_leader_change() {
     let mut cluster = running(&[("w1", 4)]);
     cluster.worker("w1").acks = false;
     replace(&mut cluster, OTHER);
-    assert_eq!(stands(&cluster), (1, 2, Stage::Waiting));
+    assert_eq!(stands(&cluster), (1, 2, ReplacementStage::Waiting));
     cluster.restart_leader();
     cluster.worker("w1").acks = true;
     cluster.dial("w1");
-    assert_eq!(stands(&cluster), (2, 2, Stage::Starting), "{:#?}", cluster.transcript);
+    assert_eq!(stands(&cluster), (2, 2, ReplacementStage::Starting), "{:#?}", cluster.transcript);
     cluster.restart_leader();
     cluster.dial("w1");
     cluster.blames("w1", 0, "a bad row");
@@ -211,11 +211,11 @@ fn replacement_and_rollback_survive_a_leader_change() {
 fn revision_without_periodic_checkpoints_still_takes_its_first() {
     let mut cluster = running(&[("w1", 4)]);
     cluster.replan = Some(plan_of(&format!("SET 'execution.checkpointing.interval' = '0 s'; {OTHER}"), 1, &[]));
-    cluster.ask(Request::Submit(request(OTHER)));
+    cluster.ask(LeaderRequest::Submit(request(OTHER)));
     cluster.pass(750);
-    assert_eq!(stands(&cluster), (2, 2, Stage::Starting));
+    assert_eq!(stands(&cluster), (2, 2, ReplacementStage::Starting));
     cluster.pass(1_000);
-    assert_eq!(stands(&cluster), (2, 2, Stage::Running));
+    assert_eq!(stands(&cluster), (2, 2, ReplacementStage::Running));
     cluster.pass(60_000);
     assert_eq!(cluster.lines("complete 4").len(), 0, "{:#?}", cluster.transcript);
 }
@@ -235,27 +235,27 @@ fn failing_job_is_replaced_without_a_checkpoint() {
     cluster.pass(2_000);
     assert_eq!(cluster.job("j").state, JobState::Deploying);
     replace(&mut cluster, LESS);
-    assert_eq!(stands(&cluster), (2, 3, Stage::Waiting));
+    assert_eq!(stands(&cluster), (2, 3, ReplacementStage::Waiting));
     cluster.worker("w1").runs = true;
     cluster.blames("w1", COPIES, "and again");
-    assert_eq!(stands(&cluster), (3, 3, Stage::Starting), "{:#?}", cluster.job("j").events);
+    assert_eq!(stands(&cluster), (3, 3, ReplacementStage::Starting), "{:#?}", cluster.job("j").events);
 }
 
 #[test]
 fn workers_know_whether_a_revision_is_on_trial() {
-    let on_trial = |cluster: &Cluster| -> BTreeSet<bool> {
+    let on_trial = |cluster: &ScriptedCluster| -> BTreeSet<bool> {
         let plans = cluster.workers["w1"].held.values().map(|(_, deploy)| Plan::decode(&deploy.plan).expect("a plan"));
         plans.map(|plan| plan.config.contains_key(ON_TRIAL)).collect()
     };
     let mut cluster = running(&[("w1", 4)]);
     assert_eq!(on_trial(&cluster), [false].into(), "a job that starts waits for its servers");
     replace(&mut cluster, OTHER);
-    assert_eq!((stands(&cluster), on_trial(&cluster)), ((2, 2, Stage::Starting), [true].into()));
+    assert_eq!((stands(&cluster), on_trial(&cluster)), ((2, 2, ReplacementStage::Starting), [true].into()));
     cluster.blames("w1", COPIES, "no broker");
     assert_eq!((stands(&cluster).0, on_trial(&cluster)), (1, [false].into()), "{:#?}", cluster.transcript);
     replace(&mut cluster, OTHER);
     cluster.pass(2_000);
-    assert_eq!(stands(&cluster), (3, 3, Stage::Running));
+    assert_eq!(stands(&cluster), (3, 3, ReplacementStage::Running));
     cluster.blames("w1", COPIES, "the broker went away later");
     cluster.blames("w1", COUNTS, "the broker went away later");
     cluster.pass(5_000);
@@ -264,7 +264,7 @@ fn workers_know_whether_a_revision_is_on_trial() {
 
 #[test]
 fn unscheduled_job_is_replaced_immediately() {
-    let mut cluster = Cluster::new();
+    let mut cluster = ScriptedCluster::new();
     cluster.start("w1", 1);
     cluster.submit("j", &plan_of(SQL, 1, &[]));
     cluster.pass(20);
@@ -281,7 +281,7 @@ fn dry_run_is_checked_and_changes_nothing() {
     let mut cluster = running(&[("w1", 4)]);
     let before = cluster.core.meta().clone();
     let id = ask(&mut cluster, SubmitRequest { dry_run: true, ..request(OTHER) });
-    assert!(matches!(&cluster.replies[&id], Ok(Response::Submit(response)) if response.revision == 2));
+    assert!(matches!(&cluster.replies[&id], Ok(LeaderResponse::Submit(response)) if response.revision == 2));
     assert_eq!((cluster.core.meta(), cluster.transcript.len()), (&before, 0));
 }
 
@@ -292,7 +292,7 @@ fn state_created_since_the_submission_is_not_lost_silently() {
         cluster.worker("w1").state = vec![1];
         ask(&mut cluster, SubmitRequest { allow_non_restored_state: lets_state_go, ..request(LESS) });
         if lets_state_go {
-            assert_eq!(stands(&cluster), (2, 2, Stage::Starting), "{:#?}", cluster.transcript);
+            assert_eq!(stands(&cluster), (2, 2, ReplacementStage::Starting), "{:#?}", cluster.transcript);
         } else {
             assert!(given_up(&cluster).contains("`GroupAggregate("), "{:?}", stands(&cluster));
             assert!(cluster.lines("cancel").is_empty() && cluster.job("j").sql == SQL, "{:#?}", cluster.transcript);
@@ -304,7 +304,7 @@ fn state_created_since_the_submission_is_not_lost_silently() {
 
 #[test]
 fn dropped_state_is_an_event_once_rollback_is_impossible() {
-    let losses = |cluster: &Cluster| -> Vec<String> {
+    let losses = |cluster: &ScriptedCluster| -> Vec<String> {
         let events = cluster.job("j").events.iter().filter(|event| event.kind == "LOSS");
         events.map(|event| event.message.clone()).collect()
     };
@@ -313,7 +313,7 @@ fn dropped_state_is_an_event_once_rollback_is_impossible() {
         cluster.worker("w1").state = vec![1];
         cluster.worker("w1").contents = Some(StateSummary { windows: 34, keys: 3, ..StateSummary::default() });
         ask(&mut cluster, SubmitRequest { allow_non_restored_state: true, ..request(LESS) });
-        assert_eq!((stands(&cluster), losses(&cluster).len()), ((2, 2, Stage::Starting), 0));
+        assert_eq!((stands(&cluster), losses(&cluster).len()), ((2, 2, ReplacementStage::Starting), 0));
         if fails {
             cluster.blames("w1", 0, "a bad row");
         }
@@ -336,7 +336,7 @@ fn removed_sinks_commit_their_last_rows_first() {
         cluster.pass(1_000);
         assert_eq!(
             (stands(&cluster).2, cluster.lines("cancel").len()),
-            (Stage::Waiting, 0),
+            (ReplacementStage::Waiting, 0),
             "{:#?}",
             cluster.transcript
         );
@@ -363,7 +363,7 @@ fn removed_sinks_commit_their_last_rows_first() {
         }
         assert_eq!(stands(&cluster).0, 2, "{how}: {:#?}", cluster.transcript);
         cluster.pass(1_000);
-        assert_eq!(stands(&cluster), (2, 2, Stage::Running), "{how}: {:#?}", cluster.transcript);
+        assert_eq!(stands(&cluster), (2, 2, ReplacementStage::Running), "{how}: {:#?}", cluster.transcript);
     }
 }
 
@@ -379,12 +379,12 @@ fn one_change_at_a_time_but_a_trial_revision_can_be_replaced() {
     assert!(error.code == ErrorCode::Conflict && error.message.contains("revision 2 takes the place"), "{error}");
     cluster.worker("w1").acks = true;
     cluster.fails("w1", COPIES, "so that it starts at once");
-    assert_eq!(stands(&cluster), (2, 2, Stage::Starting), "{:#?}", cluster.transcript);
+    assert_eq!(stands(&cluster), (2, 2, ReplacementStage::Starting), "{:#?}", cluster.transcript);
     cluster.worker("w1").acks = false;
     replace(&mut cluster, LESS);
-    assert_eq!(stands(&cluster), (2, 3, Stage::Waiting));
+    assert_eq!(stands(&cluster), (2, 3, ReplacementStage::Waiting));
     cluster.blames("w1", 0, "a bad row");
-    assert_eq!(stands(&cluster), (3, 3, Stage::Starting), "the next one need not wait: {:#?}", cluster.transcript);
+    assert_eq!(stands(&cluster), (3, 3, ReplacementStage::Starting), "the next one need not wait: {:#?}", cluster.transcript);
     cluster.blames("w1", 0, "another");
     assert_eq!((stands(&cluster).0, cluster.job("j").sql.as_str()), (1, SQL), "the last that has worked");
 }
@@ -396,8 +396,8 @@ fn stop_and_cancel_overtake_a_replacement() {
         cluster.worker("w1").acks = false;
         replace(&mut cluster, OTHER);
         cluster.ask(match stops {
-            true => Request::StopJob(StopJobRequest { job: "j".into(), ..StopJobRequest::default() }),
-            false => Request::CancelJob(CancelJobRequest { job: "j".into(), dry_run: false }),
+            true => LeaderRequest::StopJob(StopJobRequest { job: "j".into(), ..StopJobRequest::default() }),
+            false => LeaderRequest::CancelJob(CancelJobRequest { job: "j".into(), dry_run: false }),
         });
         assert_eq!(given_up(&cluster), if stops { "the job is to stop" } else { "the job is CANCELLED" });
         let id = ask(&mut cluster, request(LESS));
@@ -406,7 +406,7 @@ fn stop_and_cancel_overtake_a_replacement() {
     // During the trial, the previous revision finishes the job if the new one cannot.
     let mut cluster = running(&[("w1", 4)]);
     replace(&mut cluster, OTHER);
-    cluster.ask(Request::StopJob(StopJobRequest { job: "j".into(), ..StopJobRequest::default() }));
+    cluster.ask(LeaderRequest::StopJob(StopJobRequest { job: "j".into(), ..StopJobRequest::default() }));
     cluster.blames("w1", 0, "a bad row");
     cluster.pass(20);
     assert_eq!((cluster.job("j").state, cluster.job("j").sql.as_str()), (JobState::Stopping, SQL));
@@ -451,7 +451,7 @@ fn removed_sinks_commit_first_after_losing_a_worker_with_several_regions() {
     cluster.worker("w1").commits = false;
     replace(&mut cluster, LESS);
     cluster.pass(1_000);
-    assert_eq!(stands(&cluster).2, Stage::Waiting);
+    assert_eq!(stands(&cluster).2, ReplacementStage::Waiting);
     cluster.kill("w1");
     cluster.worker("w1").commits = true;
     cluster.forget();
@@ -459,5 +459,5 @@ fn removed_sinks_commit_first_after_losing_a_worker_with_several_regions() {
     cluster.pass(5_000);
     // The previous revision starts once more and commits, then the new one starts from the next checkpoint.
     assert_eq!(cluster.lines("w1: deploy from 2").len(), 2, "{:#?}", cluster.transcript);
-    assert_eq!(stands(&cluster), (2, 2, Stage::Running), "{:#?}", cluster.transcript);
+    assert_eq!(stands(&cluster), (2, 2, ReplacementStage::Running), "{:#?}", cluster.transcript);
 }

@@ -1,7 +1,7 @@
 //! Tests of user requests (rescale, drain, cancel, stop) and of races between them.
 
-use super::script::{COPIES, COUNTS, Cluster, plan};
-use crate::leader::mailbox::{Request, Response};
+use super::script::{COPIES, COUNTS, ScriptedCluster, plan};
+use crate::leader::mailbox::{LeaderRequest, LeaderResponse};
 use crate::meta::JobState;
 use ef_proto::error::ErrorCode;
 use ef_proto::ids::{Incarnation, WorkerId};
@@ -13,9 +13,9 @@ const EVERY_SECOND: &str = "SET 'execution.checkpointing.interval' = '1 s';";
 const TOLERANT: &str = "SET 'execution.checkpointing.interval' = '1 s';
 SET 'execution.checkpointing.tolerable-failed-checkpoints' = '9';";
 
-fn rescale(parallelism: u32) -> Request {
+fn rescale(parallelism: u32) -> LeaderRequest {
     let operators = Default::default();
-    Request::RescaleJob(RescaleJobRequest {
+    LeaderRequest::RescaleJob(RescaleJobRequest {
         job: "j".into(),
         parallelism: Some(parallelism),
         operators,
@@ -23,26 +23,26 @@ fn rescale(parallelism: u32) -> Request {
     })
 }
 
-fn drain(worker: &str) -> Request {
-    Request::DrainWorker(DrainWorkerRequest { worker: worker.into(), dry_run: false })
+fn drain(worker: &str) -> LeaderRequest {
+    LeaderRequest::DrainWorker(DrainWorkerRequest { worker: worker.into(), dry_run: false })
 }
 
-fn stop() -> Request {
-    Request::StopJob(StopJobRequest { job: "j".into(), savepoint: None, drain: false, dry_run: false, force: false })
+fn stop() -> LeaderRequest {
+    LeaderRequest::StopJob(StopJobRequest { job: "j".into(), savepoint: None, drain: false, dry_run: false, force: false })
 }
 
 /// The number of subtasks of a region's tasks.
-fn width(cluster: &Cluster, region: u32) -> usize {
+fn width(cluster: &ScriptedCluster, region: u32) -> usize {
     let operators = cluster.job("j").regions[&region].tasks.keys().map(|task| task.index);
     operators.max().map_or(0, |index| index as usize + 1)
 }
 
 #[test]
 fn single_job_process_accepts_no_other_job_and_no_new_revision() {
-    let mut cluster = Cluster::alone();
+    let mut cluster = ScriptedCluster::alone();
     for replace in ["", "j"] {
         let request = SubmitRequest { replace: replace.into(), ..SubmitRequest::default() };
-        let id = cluster.ask(Request::Submit(request));
+        let id = cluster.ask(LeaderRequest::Submit(request));
         let refused = cluster.replies[&id].as_ref().expect_err("it would be gone with the process");
         assert!(refused.code == ErrorCode::Conflict && refused.message.contains("efctl serve"), "{refused}");
     }
@@ -50,12 +50,12 @@ fn single_job_process_accepts_no_other_job_and_no_new_revision() {
 
 #[test]
 fn rescale_restarts_only_what_changes_and_from_a_checkpoint_of_its_own() {
-    let mut cluster = Cluster::running(EVERY_SECOND, 1, &[("w1", 4)]);
+    let mut cluster = ScriptedCluster::running(EVERY_SECOND, 1, &[("w1", 4)]);
     cluster.replan = Some(plan(EVERY_SECOND, 1, &[("GroupAggregate", 2)]));
     cluster.pass(1_000);
     cluster.forget();
     let id = cluster.ask(rescale(2));
-    let Some(Ok(Response::RescaleJob(response))) = cluster.replies.get(&id) else { panic!("{:?}", cluster.replies) };
+    let Some(Ok(LeaderResponse::RescaleJob(response))) = cluster.replies.get(&id) else { panic!("{:?}", cluster.replies) };
     assert!(response.restarting > 0 && response.untouched > 0, "{response:?}");
     // The scripted cluster responds instantly, so the checkpoint and the deployment are already done.
     assert!(cluster.at("record 2") < cluster.at("w1: deploy from 2 0#3"), "{:#?}", cluster.transcript);
@@ -69,7 +69,7 @@ fn rescale_restarts_only_what_changes_and_from_a_checkpoint_of_its_own() {
 
 #[test]
 fn rescale_that_would_not_fit_is_refused() {
-    let mut cluster = Cluster::running(EVERY_SECOND, 1, &[("w1", 4)]);
+    let mut cluster = ScriptedCluster::running(EVERY_SECOND, 1, &[("w1", 4)]);
     cluster.replan = Some(plan(EVERY_SECOND, 3, &[]));
     let id = cluster.ask(rescale(3));
     let Some(Err(error)) = cluster.replies.get(&id) else { panic!("{:?}", cluster.replies) };
@@ -79,7 +79,7 @@ fn rescale_that_would_not_fit_is_refused() {
 
 #[test]
 fn one_rescale_at_a_time() {
-    let mut cluster = Cluster::running(EVERY_SECOND, 1, &[("w1", 8)]);
+    let mut cluster = ScriptedCluster::running(EVERY_SECOND, 1, &[("w1", 8)]);
     cluster.worker("w1").acks = false;
     cluster.replan = Some(plan(EVERY_SECOND, 2, &[]));
     cluster.stop_log();
@@ -95,7 +95,7 @@ fn one_rescale_at_a_time() {
 
 #[test]
 fn rescale_is_aborted_if_its_checkpoint_fails_but_not_if_interrupted() {
-    let mut cluster = Cluster::running(TOLERANT, 1, &[("w1", 4)]);
+    let mut cluster = ScriptedCluster::running(TOLERANT, 1, &[("w1", 4)]);
     cluster.replan = Some(plan(TOLERANT, 2, &[]));
     cluster.worker("w1").acks = false;
     cluster.ask(rescale(2));
@@ -118,7 +118,7 @@ fn rescale_is_aborted_if_its_checkpoint_fails_but_not_if_interrupted() {
 
 #[test]
 fn rescale_survives_a_leader_change() {
-    let mut cluster = Cluster::running(EVERY_SECOND, 1, &[("w1", 4)]);
+    let mut cluster = ScriptedCluster::running(EVERY_SECOND, 1, &[("w1", 4)]);
     cluster.replan = Some(plan(EVERY_SECOND, 2, &[]));
     cluster.worker("w1").acks = false;
     cluster.ask(rescale(2));
@@ -131,7 +131,7 @@ fn rescale_survives_a_leader_change() {
 
 #[test]
 fn job_that_does_not_fit_is_made_to_fit_by_a_rescale() {
-    let mut cluster = Cluster::new();
+    let mut cluster = ScriptedCluster::new();
     cluster.start("w1", 2);
     cluster.submit("j", &plan("", 2, &[]));
     cluster.pass(20);
@@ -144,7 +144,7 @@ fn job_that_does_not_fit_is_made_to_fit_by_a_rescale() {
 #[test]
 fn stop_overtakes_a_pending_rescale() {
     for recorded in [false, true] {
-        let mut cluster = Cluster::running(EVERY_SECOND, 1, &[("w1", 4)]);
+        let mut cluster = ScriptedCluster::running(EVERY_SECOND, 1, &[("w1", 4)]);
         cluster.replan = Some(plan(EVERY_SECOND, 2, &[]));
         cluster.stop_store();
         cluster.ask(rescale(2));
@@ -169,7 +169,7 @@ fn stop_overtakes_a_pending_rescale() {
 
 #[test]
 fn rescale_during_the_final_checkpoint_is_dropped() {
-    let mut cluster = Cluster::running(EVERY_SECOND, 1, &[("w1", 4)]);
+    let mut cluster = ScriptedCluster::running(EVERY_SECOND, 1, &[("w1", 4)]);
     cluster.replan = Some(plan(EVERY_SECOND, 2, &[]));
     cluster.worker("w1").commits = false;
     cluster.ends(COUNTS);
@@ -189,7 +189,7 @@ fn rescale_during_the_final_checkpoint_is_dropped() {
 
 #[test]
 fn drained_worker_gives_its_regions_to_others_and_gets_nothing_until_it_is_uncordoned() {
-    let mut cluster = Cluster::running(EVERY_SECOND, 1, &[("w1", 2), ("w2", 2)]);
+    let mut cluster = ScriptedCluster::running(EVERY_SECOND, 1, &[("w1", 2), ("w2", 2)]);
     let drained = if cluster.places(COUNTS).contains("w1") { "w1" } else { "w2" };
     let rest = if drained == "w1" { "w2" } else { "w1" };
     cluster.ask(drain(drained));
@@ -200,7 +200,7 @@ fn drained_worker_gives_its_regions_to_others_and_gets_nothing_until_it_is_uncor
     let refused = cluster.ask(drain(rest));
     assert_eq!(cluster.replies[&refused].as_ref().expect_err("nowhere to go").code, ErrorCode::Conflict);
     let uncordon = CordonWorkerRequest { worker: drained.into(), cordoned: false, dry_run: false };
-    cluster.ask(Request::CordonWorker(uncordon));
+    cluster.ask(LeaderRequest::CordonWorker(uncordon));
     assert!(!cluster.core.meta().cordoned.contains(&WorkerId(drained.into())));
     cluster.ask(drain(rest));
     assert_eq!(cluster.places(COUNTS), [drained.to_string()].into(), "{:#?}", cluster.transcript);
@@ -208,7 +208,7 @@ fn drained_worker_gives_its_regions_to_others_and_gets_nothing_until_it_is_uncor
 
 #[test]
 fn drain_does_not_forget_the_rescale_that_waits() {
-    let mut cluster = Cluster::running(EVERY_SECOND, 1, &[("w1", 4), ("w2", 4)]);
+    let mut cluster = ScriptedCluster::running(EVERY_SECOND, 1, &[("w1", 4), ("w2", 4)]);
     cluster.replan = Some(plan(EVERY_SECOND, 1, &[("GroupAggregate", 2)]));
     cluster.worker("w1").acks = false;
     cluster.worker("w2").acks = false;
@@ -225,27 +225,27 @@ fn drain_does_not_forget_the_rescale_that_waits() {
 
 #[test]
 fn cancelled_job_ends_immediately_and_frees_its_slots() {
-    let mut cluster = Cluster::running(EVERY_SECOND, 2, &[("w1", 2), ("w2", 2)]);
+    let mut cluster = ScriptedCluster::running(EVERY_SECOND, 2, &[("w1", 2), ("w2", 2)]);
     cluster.submit("k", &plan("", 2, &[]));
     cluster.pass(20);
     assert_eq!(cluster.job("k").state, JobState::Pending);
     cluster.worker("w1").acks = false;
     cluster.pass(1_000);
-    cluster.ask(Request::CancelJob(CancelJobRequest { job: "j".into(), dry_run: false }));
+    cluster.ask(LeaderRequest::CancelJob(CancelJobRequest { job: "j".into(), dry_run: false }));
     assert_eq!(cluster.job("j").state, JobState::Cancelled);
     assert_eq!(cluster.job("k").state, JobState::Running, "{:#?}", cluster.transcript);
-    let again = cluster.ask(Request::CancelJob(CancelJobRequest { job: "j".into(), dry_run: false }));
+    let again = cluster.ask(LeaderRequest::CancelJob(CancelJobRequest { job: "j".into(), dry_run: false }));
     assert_eq!(cluster.replies[&again].as_ref().expect_err("ended").code, ErrorCode::Conflict);
 }
 
 #[test]
 fn rescale_whose_checkpoint_comes_after_the_cancel_is_forgotten() {
-    let mut cluster = Cluster::running(EVERY_SECOND, 1, &[("w1", 4)]);
+    let mut cluster = ScriptedCluster::running(EVERY_SECOND, 1, &[("w1", 4)]);
     cluster.replan = Some(plan(EVERY_SECOND, 2, &[]));
     cluster.stop_store();
     cluster.ask(rescale(2));
     cluster.stop_log();
-    cluster.ask(Request::CancelJob(CancelJobRequest { job: "j".into(), dry_run: false }));
+    cluster.ask(LeaderRequest::CancelJob(CancelJobRequest { job: "j".into(), dry_run: false }));
     cluster.start_store(Ok(()));
     cluster.start_log();
     assert_eq!(cluster.job("j").state, JobState::Cancelled);
@@ -258,9 +258,9 @@ fn rescale_whose_checkpoint_comes_after_the_cancel_is_forgotten() {
 
 #[test]
 fn reconnected_worker_learns_that_its_job_was_cancelled() {
-    let mut cluster = Cluster::running(EVERY_SECOND, 2, &[("w1", 2), ("w2", 2)]);
+    let mut cluster = ScriptedCluster::running(EVERY_SECOND, 2, &[("w1", 2), ("w2", 2)]);
     cluster.hang_up("w2");
-    cluster.ask(Request::CancelJob(CancelJobRequest { job: "j".into(), dry_run: false }));
+    cluster.ask(LeaderRequest::CancelJob(CancelJobRequest { job: "j".into(), dry_run: false }));
     assert_eq!(cluster.worker("w2").held.len(), 2);
     cluster.restart_leader();
     cluster.dial("w2");

@@ -2,10 +2,10 @@
 //! pauses them, workers do what the test specifies, and time only advances explicitly. Everything that happens is
 //! recorded in order, as lines of text.
 
-use super::super::{Config, Core, Effect, Event, ProposalId, RequestId};
+use super::super::{LeaderConfig, LeaderCore, LeaderEffect, LeaderEvent, ProposalId, RequestId};
 use crate::leader::SessionId;
-use crate::leader::mailbox::{Request, Response};
-use crate::meta::{Change, Command, Job, JobState, Part, Submitted, Text};
+use crate::leader::mailbox::{LeaderRequest, LeaderResponse};
+use crate::meta::{PlanChange, MetaCommand, JobRecord, JobState, TierSplit, SubmittedJob, JobRevision};
 use crate::planner::{self, JobPartSpec, ModelInspector, PlanOptions, VERSION};
 use ef_proto::checkpoint::{StateSummary, Manifest, SubtaskState};
 use ef_proto::error::{ErrorCode, Error};
@@ -58,7 +58,7 @@ pub fn plan_of(sql: &str, parallelism: u32, overrides: &[(&str, u32)]) -> Plan {
 }
 
 #[derive(Default)]
-pub struct Worker {
+pub struct ScriptedWorker {
     pub session: Option<SessionId>,
     /// The highest term that the worker has seen.
     pub term: u64,
@@ -78,22 +78,22 @@ pub struct Worker {
 
 const STEP_MS: u64 = 250;
 
-pub struct Cluster {
-    pub core: Core,
+pub struct ScriptedCluster {
+    pub core: LeaderCore,
     pub now: u64,
-    config: Config,
+    config: LeaderConfig,
     term: u64,
-    pub log: Vec<Command>,
+    pub log: Vec<MetaCommand>,
     log_stands_still: bool,
-    proposed: VecDeque<(ProposalId, Command)>,
+    proposed: VecDeque<(ProposalId, MetaCommand)>,
     store_stands_still: bool,
     /// The results of the next sweeps: the number of deleted objects, or None if the store is unreachable. Once it is
     /// empty, sweeps delete nothing.
     pub sweeps: VecDeque<Option<usize>>,
     puts: VecDeque<(JobId, Arc<Manifest>)>,
     pub store: BTreeMap<(JobId, Epoch), Arc<Manifest>>,
-    pub workers: BTreeMap<&'static str, Worker>,
-    pub replies: BTreeMap<RequestId, Result<Response, Error>>,
+    pub workers: BTreeMap<&'static str, ScriptedWorker>,
+    pub replies: BTreeMap<RequestId, Result<LeaderResponse, Error>>,
     /// A line of text for every effect that the leader has emitted.
     pub transcript: Vec<String>,
     pub copies: Vec<(String, Epoch)>,
@@ -107,25 +107,25 @@ pub struct Cluster {
     requests: u64,
 }
 
-impl Cluster {
-    pub fn new() -> Cluster {
-        Cluster::with(Config::new("state"))
+impl ScriptedCluster {
+    pub fn new() -> ScriptedCluster {
+        ScriptedCluster::with(LeaderConfig::new("state"))
     }
 
     /// A cluster configured like `efctl run`, for a single job.
-    pub fn alone() -> Cluster {
-        Cluster::with(Config { alone: true, ..Config::new("state") })
+    pub fn alone() -> ScriptedCluster {
+        ScriptedCluster::with(LeaderConfig { alone: true, ..LeaderConfig::new("state") })
     }
 
     /// A cluster whose coordinator is a site with a parent.
-    pub fn site(name: &str, tier: Tier) -> Cluster {
-        Cluster::with(Config { tier, site: name.into(), ..Config::new("state") })
+    pub fn site(name: &str, tier: Tier) -> ScriptedCluster {
+        ScriptedCluster::with(LeaderConfig { tier, site: name.into(), ..LeaderConfig::new("state") })
     }
 
-    fn with(config: Config) -> Cluster {
+    fn with(config: LeaderConfig) -> ScriptedCluster {
         let now = 1_000_000;
-        let mut cluster = Cluster {
-            core: Core::new(config.clone(), SmallRng::seed_from_u64(1), now),
+        let mut cluster = ScriptedCluster {
+            core: LeaderCore::new(config.clone(), SmallRng::seed_from_u64(1), now),
             now,
             config,
             term: 1,
@@ -146,13 +146,13 @@ impl Cluster {
             sessions: 0,
             requests: 0,
         };
-        cluster.step(Event::Leader { term: 1 });
+        cluster.step(LeaderEvent::Leader { term: 1 });
         cluster
     }
 
     /// A cluster with the given workers and slot counts, and the job `j` running on them.
-    pub fn running(settings: &str, parallelism: u32, workers: &[(&'static str, u32)]) -> Cluster {
-        let mut cluster = Cluster::new();
+    pub fn running(settings: &str, parallelism: u32, workers: &[(&'static str, u32)]) -> ScriptedCluster {
+        let mut cluster = ScriptedCluster::new();
         for (worker, slots) in workers {
             cluster.start(worker, *slots);
         }
@@ -161,7 +161,7 @@ impl Cluster {
         cluster
     }
 
-    pub fn step(&mut self, event: Event) {
+    pub fn step(&mut self, event: LeaderEvent) {
         let mut events = VecDeque::from([event]);
         while let Some(event) = events.pop_front() {
             for effect in self.core.step(event, self.now) {
@@ -185,64 +185,64 @@ impl Cluster {
         let alive: Vec<_> = self.workers.iter().filter_map(|(id, worker)| Some((*id, worker.session?))).collect();
         for (id, session) in alive {
             let report = WorkerMessage::Heartbeat(rpc::WorkerLoad::default());
-            self.step(Event::Report { worker: WorkerId(id.into()), session, report });
+            self.step(LeaderEvent::Report { worker: WorkerId(id.into()), session, report });
         }
-        self.step(Event::Tick);
+        self.step(LeaderEvent::Tick);
     }
 
-    fn execute(&mut self, effect: Effect, events: &mut VecDeque<Event>) {
+    fn execute(&mut self, effect: LeaderEffect, events: &mut VecDeque<LeaderEvent>) {
         match effect {
-            Effect::Propose { id, command } if self.log_stands_still => self.proposed.push_back((id, command)),
-            Effect::Propose { id, command } => self.decide(id, command, events),
-            Effect::Send { worker, session, order } => self.order(worker, session, order, events),
-            Effect::Close { session } => {
+            LeaderEffect::Propose { id, command } if self.log_stands_still => self.proposed.push_back((id, command)),
+            LeaderEffect::Propose { id, command } => self.decide(id, command, events),
+            LeaderEffect::Send { worker, session, order } => self.order(worker, session, order, events),
+            LeaderEffect::Close { session } => {
                 self.transcript.push(format!("close {}", session.0));
                 for worker in self.workers.values_mut().filter(|worker| worker.session == Some(session)) {
                     worker.session = None;
                 }
             }
-            Effect::Reply { id, result } => drop(self.replies.insert(id, result)),
-            Effect::Put { job, manifest } if self.store_stands_still => self.puts.push_back((job, manifest)),
-            Effect::Put { job, manifest } => events.push_back(self.put(job, manifest)),
-            Effect::Load { job, epoch } => {
+            LeaderEffect::Reply { id, result } => drop(self.replies.insert(id, result)),
+            LeaderEffect::Put { job, manifest } if self.store_stands_still => self.puts.push_back((job, manifest)),
+            LeaderEffect::Put { job, manifest } => events.push_back(self.put(job, manifest)),
+            LeaderEffect::Load { job, epoch } => {
                 let found = self.store.get(&(job.clone(), epoch)).cloned();
                 let result = found.ok_or_else(|| Error::new(ErrorCode::NotFound, "no such manifest"));
-                events.push_back(Event::Loaded { job, epoch, result });
+                events.push_back(LeaderEvent::Loaded { job, epoch, result });
             }
-            Effect::Sweep { job, kept, last_completed } => {
+            LeaderEffect::Sweep { job, kept, last_completed } => {
                 let kept: Vec<u64> = kept.iter().map(|epoch| epoch.0).collect();
                 let last = last_completed.map_or("the end".to_string(), |epoch| epoch.to_string());
                 self.transcript.push(format!("sweep all but {kept:?} up to {last}"));
                 let away = || Err(Error::new(ErrorCode::Unavailable, "the store is away"));
                 let result = self.sweeps.pop_front().unwrap_or(Some(0)).map_or_else(away, Ok);
-                events.push_back(Event::Swept { job, result });
+                events.push_back(LeaderEvent::Swept { job, result });
             }
-            Effect::Copy { savepoint, epoch, .. } => {
+            LeaderEffect::Copy { savepoint, epoch, .. } => {
                 self.copies.push((savepoint.clone(), epoch));
                 let result = self.copy_error.clone().map_or(Ok(7), Err);
-                events.push_back(Event::Copied { savepoint, result });
+                events.push_back(LeaderEvent::Copied { savepoint, result });
             }
-            Effect::Dispose { id, savepoint, .. } => {
-                events.push_back(Event::Disposed { id, savepoint, result: Ok(()) })
+            LeaderEffect::Dispose { id, savepoint, .. } => {
+                events.push_back(LeaderEvent::Disposed { id, savepoint, result: Ok(()) })
             }
-            Effect::Replan { id, job, request, .. } => {
+            LeaderEffect::Replan { id, job, request, .. } => {
                 let plan = self.replan.as_ref().expect("a test that rescales says to what").encode();
-                let change = Change { plan, parallelism: request.parallelism, overrides: BTreeMap::new(), text: None };
+                let change = PlanChange { plan, parallelism: request.parallelism, overrides: BTreeMap::new(), text: None };
                 let (dry_run, change) = (request.dry_run, Box::new(change));
-                events.push_back(Event::Replanned { id, job, dry_run, change, response: None });
+                events.push_back(LeaderEvent::Replanned { id, job, dry_run, change, response: None });
             }
-            Effect::Replace { id, job, request, cut, .. } => {
+            LeaderEffect::Replace { id, job, request, cut, .. } => {
                 let part = cut.as_ref().map(part);
                 self.cut = cut;
                 let plan = self.replan.as_ref().expect("a test that replaces a text says by what").encode();
                 let response = SubmitResponse { job: job.0.clone(), ..SubmitResponse::default() };
                 let lets_state_go = request.allow_non_restored_state;
-                let text = Text { sql: request.sql, lets_state_go, part, ..Text::default() };
-                let change = Change { plan, parallelism: None, overrides: BTreeMap::new(), text: Some(text) };
+                let text = JobRevision { sql: request.sql, lets_state_go, part, ..JobRevision::default() };
+                let change = PlanChange { plan, parallelism: None, overrides: BTreeMap::new(), text: Some(text) };
                 let (dry_run, change, response) = (request.dry_run, Box::new(change), Some(Box::new(response)));
-                events.push_back(Event::Replanned { id, job, dry_run, change, response });
+                events.push_back(LeaderEvent::Replanned { id, job, dry_run, change, response });
             }
-            Effect::Plan { id, request, job, cut, state, .. } => {
+            LeaderEffect::Plan { id, request, job, cut, state, .. } => {
                 let Some(plan) = &self.replan else { return };
                 let part = cut.as_ref().map(part);
                 self.cut = cut;
@@ -251,34 +251,34 @@ impl Cluster {
                 let response = SubmitResponse { job: job.0.clone(), ..SubmitResponse::default() };
                 let plan = plan.encode();
                 let submitted =
-                    Submitted { job, at_ms, name, sql, vars, models, parallelism, plan, state, restore, part };
-                let (submitted, response) = (Box::new(submitted), Response::Submit(response));
-                events.push_back(Event::Planned { id, dry_run: request.dry_run, submitted, response });
+                    SubmittedJob { job, at_ms, name, sql, vars, models, parallelism, plan, state, restore, part };
+                let (submitted, response) = (Box::new(submitted), LeaderResponse::Submit(response));
+                events.push_back(LeaderEvent::Planned { id, dry_run: request.dry_run, submitted, response });
             }
-            Effect::Tell { link, told } => link.tell(told),
-            Effect::Explain { .. } | Effect::Describe { .. } => {}
+            LeaderEffect::Tell { link, told } => link.tell(told),
+            LeaderEffect::Explain { .. } | LeaderEffect::Describe { .. } => {}
         }
     }
 
-    fn decide(&mut self, id: ProposalId, command: Command, events: &mut VecDeque<Event>) {
+    fn decide(&mut self, id: ProposalId, command: MetaCommand, events: &mut VecDeque<LeaderEvent>) {
         self.log.push(command.clone());
         self.transcript.push(match &command {
-            Command::Complete { checkpoint, .. } => format!("record {}", checkpoint.epoch),
-            Command::Reserve { upto, .. } => format!("reserve {upto}"),
-            Command::Deploy { regions, .. } => format!("decide to deploy {:?}", regions.keys().collect::<Vec<_>>()),
-            Command::Restart { regions, cause, .. } => format!("decide to restart {regions:?}: {cause}"),
-            Command::Retire { epochs, .. } => format!("retire {:?}", epochs.iter().map(|e| e.0).collect::<Vec<_>>()),
-            Command::State { state, .. } => format!("state {}", state.name()),
+            MetaCommand::Complete { checkpoint, .. } => format!("record {}", checkpoint.epoch),
+            MetaCommand::Reserve { upto, .. } => format!("reserve {upto}"),
+            MetaCommand::Deploy { regions, .. } => format!("decide to deploy {:?}", regions.keys().collect::<Vec<_>>()),
+            MetaCommand::Restart { regions, cause, .. } => format!("decide to restart {regions:?}: {cause}"),
+            MetaCommand::Retire { epochs, .. } => format!("retire {:?}", epochs.iter().map(|e| e.0).collect::<Vec<_>>()),
+            MetaCommand::State { state, .. } => format!("state {}", state.name()),
             _ => "decide".into(),
         });
-        events.push_back(Event::Applied { id, command });
+        events.push_back(LeaderEvent::Applied { id, command });
     }
 
-    fn put(&mut self, job: JobId, manifest: Arc<Manifest>) -> Event {
+    fn put(&mut self, job: JobId, manifest: Arc<Manifest>) -> LeaderEvent {
         let epoch = manifest.epoch;
         self.transcript.push(format!("put {epoch}"));
         self.store.insert((job.clone(), epoch), manifest);
-        Event::Stored { job, epoch, result: Ok(()) }
+        LeaderEvent::Stored { job, epoch, result: Ok(()) }
     }
 
     pub fn stop_log(&mut self) {
@@ -310,13 +310,13 @@ impl Cluster {
         for (job, manifest) in std::mem::take(&mut self.puts) {
             let event = match &result {
                 Ok(()) => self.put(job, manifest),
-                Err(error) => Event::Stored { job, epoch: manifest.epoch, result: Err(error.clone()) },
+                Err(error) => LeaderEvent::Stored { job, epoch: manifest.epoch, result: Err(error.clone()) },
             };
             self.step(event);
         }
     }
 
-    fn order(&mut self, id: WorkerId, session: SessionId, order: CoordinatorMessage, events: &mut VecDeque<Event>) {
+    fn order(&mut self, id: WorkerId, session: SessionId, order: CoordinatorMessage, events: &mut VecDeque<LeaderEvent>) {
         assert_eq!(order.term, self.term + self.core.meta().terms_above, "orders carry the leader's term");
         let to = id.0.clone();
         let (deployment, command) = match order.body {
@@ -349,7 +349,7 @@ impl Cluster {
         }
         for event in worker.obey(&deployment, command) {
             let report = WorkerMessage::Event { deployment: deployment.clone(), event };
-            events.push_back(Event::Report { worker: id.clone(), session, report });
+            events.push_back(LeaderEvent::Report { worker: id.clone(), session, report });
         }
     }
 
@@ -360,7 +360,7 @@ impl Cluster {
 
     pub fn start_in(&mut self, id: &'static str, slots: u32, tier: Tier) {
         let tier = Some(tier);
-        let worker = Worker { boot: 1, slots, tier, runs: true, acks: true, commits: true, ..Worker::default() };
+        let worker = ScriptedWorker { boot: 1, slots, tier, runs: true, acks: true, commits: true, ..ScriptedWorker::default() };
         self.workers.insert(id, worker);
         self.dial(id);
     }
@@ -391,7 +391,7 @@ impl Cluster {
         let hello = self.hello(id);
         let running: Vec<DeploymentId> =
             hello.deployments.iter().filter(|h| h.phase == DeploymentPhase::Running).map(|h| h.deployment.clone()).collect();
-        self.step(Event::Connected { session, hello });
+        self.step(LeaderEvent::Connected { session, hello });
         for deployment in running {
             self.says_of(id, deployment, rpc::DeploymentReport::Running);
         }
@@ -400,7 +400,7 @@ impl Cluster {
     /// Breaks a worker's stream and notifies the leader.
     pub fn hang_up(&mut self, id: &'static str) {
         if let Some(session) = self.worker(id).session.take() {
-            self.step(Event::Disconnected { worker: WorkerId(id.into()), session });
+            self.step(LeaderEvent::Disconnected { worker: WorkerId(id.into()), session });
         }
     }
 
@@ -412,7 +412,7 @@ impl Cluster {
         worker.boot += 1;
     }
 
-    pub fn worker(&mut self, id: &'static str) -> &mut Worker {
+    pub fn worker(&mut self, id: &'static str) -> &mut ScriptedWorker {
         self.workers.get_mut(id).expect("a worker of the test")
     }
 
@@ -426,7 +426,7 @@ impl Cluster {
     pub fn says_of(&mut self, id: &'static str, deployment: DeploymentId, event: rpc::DeploymentReport) {
         let Some(session) = self.workers[id].session else { return };
         let report = WorkerMessage::Event { deployment, event };
-        self.step(Event::Report { worker: WorkerId(id.into()), session, report });
+        self.step(LeaderEvent::Report { worker: WorkerId(id.into()), session, report });
     }
 
     pub fn fails(&mut self, id: &'static str, region: u32, message: &str) {
@@ -454,7 +454,7 @@ impl Cluster {
     }
 
     pub fn submit(&mut self, id: &str, plan: &Plan) {
-        let submitted = Submitted {
+        let submitted = SubmittedJob {
             job: JobId(id.into()),
             at_ms: self.now,
             name: id.into(),
@@ -469,14 +469,14 @@ impl Cluster {
         };
         self.requests += 1;
         let (id, submitted) = (RequestId(self.requests), Box::new(submitted));
-        let response = Response::Submit(SubmitResponse::default());
-        self.step(Event::Planned { id, dry_run: false, submitted, response });
+        let response = LeaderResponse::Submit(SubmitResponse::default());
+        self.step(LeaderEvent::Planned { id, dry_run: false, submitted, response });
     }
 
-    pub fn ask(&mut self, request: Request) -> RequestId {
+    pub fn ask(&mut self, request: LeaderRequest) -> RequestId {
         self.requests += 1;
         let id = RequestId(self.requests);
-        self.step(Event::Request { id, request });
+        self.step(LeaderEvent::Request { id, request });
         id
     }
 
@@ -485,16 +485,16 @@ impl Cluster {
         self.proposed.clear();
         self.puts.clear();
         self.workers.values_mut().for_each(|worker| worker.session = None);
-        self.core = Core::new(self.config.clone(), SmallRng::seed_from_u64(self.term), self.now);
+        self.core = LeaderCore::new(self.config.clone(), SmallRng::seed_from_u64(self.term), self.now);
         for command in &self.log {
-            let effects = self.core.step(Event::Applied { id: ProposalId(0), command: command.clone() }, self.now);
+            let effects = self.core.step(LeaderEvent::Applied { id: ProposalId(0), command: command.clone() }, self.now);
             assert!(effects.is_empty(), "a replay has no effects: {effects:?}");
         }
         self.term += 1;
-        self.step(Event::Leader { term: self.term });
+        self.step(LeaderEvent::Leader { term: self.term });
     }
 
-    pub fn job(&self, id: &str) -> &Job {
+    pub fn job(&self, id: &str) -> &JobRecord {
         &self.core.meta().jobs[&JobId(id.into())]
     }
 
@@ -524,7 +524,7 @@ impl Cluster {
     }
 }
 
-impl Worker {
+impl ScriptedWorker {
     fn obey(&mut self, id: &DeploymentId, command: rpc::AgentCommand) -> Vec<rpc::DeploymentReport> {
         match command {
             rpc::AgentCommand::Deploy(deploy) => {
@@ -560,14 +560,14 @@ impl Worker {
 }
 
 /// The tier split of a job that has a table in the lowest available tier.
-fn part(cut: &JobPartSpec) -> Part {
+fn part(cut: &JobPartSpec) -> TierSplit {
     let place =
         PlacementConstraint { tier: cut.tiers.first().copied().filter(|tier| *tier < cut.here), ..PlacementConstraint::default() };
     let places = Some(place).filter(|place| !place.is_any()).into_iter().collect();
     let version = if cut.is_top() { VERSION.into() } else { String::new() };
     let (job, continued) = (JobId(cut.job.clone()), cut.continued.clone());
     let (tiers, origins, labels) = (cut.tiers.clone(), BTreeMap::new(), BTreeMap::new());
-    Part {
+    TierSplit {
         job,
         tiers,
         places,

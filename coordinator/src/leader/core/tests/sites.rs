@@ -1,12 +1,12 @@
 //! Fixtures for tests with child sites: a scripted site that connects and reports, and a job that is split across tiers.
 
-mod above;
+mod with_parent;
 mod links;
-mod wanted;
+mod job_lists;
 
-use super::script::{Cluster, SQL, plan};
+use super::script::{ScriptedCluster, SQL, plan};
 use crate::leader::core::RequestId;
-use crate::leader::mailbox::{Link, Request, Response, Told};
+use crate::leader::mailbox::{SiteChannel, LeaderRequest, LeaderResponse, SiteJobListUpdate};
 use crate::meta::JobState;
 use ef_proto::error::Error;
 use ef_proto::plan::Plan;
@@ -17,33 +17,33 @@ pub(super) const EVERY_SECOND: &str = "SET 'execution.checkpointing.interval' = 
 pub(super) const OTHER: &str = "another text";
 
 /// One machine of a site, with its control stream.
-pub(super) struct Machine {
+pub(super) struct ScriptedSite {
     hello: SiteHello,
-    link: Link,
-    pub(super) told: watch::Receiver<Told>,
+    link: SiteChannel,
+    pub(super) told: watch::Receiver<SiteJobListUpdate>,
 }
 
-impl Machine {
-    pub(super) fn new(site: &str, tier: &str, boot: u64, before: u64) -> Machine {
+impl ScriptedSite {
+    pub(super) fn new(site: &str, tier: &str, boot: u64, before: u64) -> ScriptedSite {
         let (site, tier, version) = (site.into(), tier.into(), "1".into());
-        let (link, told) = Link::new();
-        Machine { hello: SiteHello { site, tier, version, boot, before, ..SiteHello::default() }, link, told }
+        let (link, told) = SiteChannel::new();
+        ScriptedSite { hello: SiteHello { site, tier, version, boot, before, ..SiteHello::default() }, link, told }
     }
 
-    pub(super) fn dial(&mut self, cluster: &mut Cluster) -> Result<(), Error> {
-        (self.link, self.told) = Link::new();
+    pub(super) fn dial(&mut self, cluster: &mut ScriptedCluster) -> Result<(), Error> {
+        (self.link, self.told) = SiteChannel::new();
         let (hello, link) = (self.hello.clone(), self.link.clone());
-        answer(cluster, Request::SiteHello { hello, link }).map(drop)
+        answer(cluster, LeaderRequest::SiteHello { hello, link }).map(drop)
     }
 
-    pub(super) fn says(&self, cluster: &mut Cluster, state: SiteState) -> Result<(), Error> {
+    pub(super) fn says(&self, cluster: &mut ScriptedCluster, state: SiteState) -> Result<(), Error> {
         let (site, link) = (self.hello.site.clone(), self.link.clone());
-        answer(cluster, Request::SiteState { site, link, state }).map(drop)
+        answer(cluster, LeaderRequest::SiteState { site, link, state }).map(drop)
     }
 
-    pub(super) fn hang_up(&self, cluster: &mut Cluster) {
+    pub(super) fn hang_up(&self, cluster: &mut ScriptedCluster) {
         let (site, link) = (self.hello.site.clone(), self.link.clone());
-        answer(cluster, Request::SiteLost { site, link }).expect("always");
+        answer(cluster, LeaderRequest::SiteLost { site, link }).expect("always");
     }
 
     /// The jobs and revisions that the site was asked to run.
@@ -53,21 +53,21 @@ impl Machine {
     }
 }
 
-pub(super) fn answer(cluster: &mut Cluster, request: Request) -> Result<Response, Error> {
+pub(super) fn answer(cluster: &mut ScriptedCluster, request: LeaderRequest) -> Result<LeaderResponse, Error> {
     let id: RequestId = cluster.ask(request);
     cluster.replies.remove(&id).expect("answered at once")
 }
 
-pub(super) fn submit(cluster: &mut Cluster, request: SubmitRequest) -> Result<SubmitResponse, Error> {
-    match answer(cluster, Request::Submit(request))? {
-        Response::Submit(response) => Ok(response),
+pub(super) fn submit(cluster: &mut ScriptedCluster, request: SubmitRequest) -> Result<SubmitResponse, Error> {
+    match answer(cluster, LeaderRequest::Submit(request))? {
+        LeaderResponse::Submit(response) => Ok(response),
         other => panic!("{other:?}"),
     }
 }
 
-pub(super) fn sites(cluster: &mut Cluster) -> Vec<Site> {
-    match answer(cluster, Request::ListSites) {
-        Ok(Response::Sites(response)) => response.sites,
+pub(super) fn sites(cluster: &mut ScriptedCluster) -> Vec<Site> {
+    match answer(cluster, LeaderRequest::ListSites) {
+        Ok(LeaderResponse::Sites(response)) => response.sites,
         other => panic!("{other:?}"),
     }
 }
@@ -94,10 +94,10 @@ pub(super) fn nothing() -> Plan {
 }
 
 /// A cloud with one worker, a gateway, and a job that is split between them.
-pub(super) fn divided() -> (Cluster, Machine, String) {
-    let mut cluster = Cluster::new();
+pub(super) fn divided() -> (ScriptedCluster, ScriptedSite, String) {
+    let mut cluster = ScriptedCluster::new();
     cluster.start("w1", 4);
-    let mut gateway = Machine::new("plant-a", "gateway", 1, 0);
+    let mut gateway = ScriptedSite::new("plant-a", "gateway", 1, 0);
     gateway.dial(&mut cluster).expect("welcome");
     cluster.replan = Some(plan(EVERY_SECOND, 1, &[]));
     let job = submit(&mut cluster, text(SQL)).expect("it is planned").job;

@@ -1,19 +1,19 @@
 //! Tests that the tables of a tier with sites run at the sites, even if this cluster has workers in the same tier.
 
 use super::super::view::checkpoint_path;
-use super::script::{Cluster, SQL, plan, plan_of};
-use super::sites::{EVERY_SECOND, Machine, OTHER, answer, submit, text};
-use crate::leader::mailbox::{Request, Response};
+use super::script::{ScriptedCluster, SQL, plan, plan_of};
+use super::sites::{EVERY_SECOND, ScriptedSite, OTHER, answer, submit, text};
+use crate::leader::mailbox::{LeaderRequest, LeaderResponse};
 use crate::meta::JobState;
 use ef_proto::placement::Tier;
 use ef_proto::wire::generated::control::*;
 
 #[test]
 fn tier_with_a_site_runs_at_sites_regardless_of_workers() {
-    let mut cluster = Cluster::new();
+    let mut cluster = ScriptedCluster::new();
     cluster.start("w1", 4);
     cluster.start_in("w2", 4, Tier::Gateway);
-    let mut regional = Machine::new("north", "regional", 1, 0);
+    let mut regional = ScriptedSite::new("north", "regional", 1, 0);
     regional.dial(&mut cluster).expect("welcome");
     cluster.replan = Some(plan("", 1, &[]));
     submit(&mut cluster, text(SQL)).expect("planned");
@@ -36,8 +36,8 @@ fn tier_with_a_site_runs_at_sites_regardless_of_workers() {
 }
 
 /// A job with a gateway-tier table runs on one of this cluster's gateway workers, and then the first site connects.
-fn before_the_first_site() -> (Cluster, Machine, String) {
-    let mut cluster = Cluster::new();
+fn before_the_first_site() -> (ScriptedCluster, ScriptedSite, String) {
+    let mut cluster = ScriptedCluster::new();
     cluster.start("w1", 4);
     cluster.start_in("w2", 4, Tier::Gateway);
     let at_gateways = SQL.replace("'datagen'", "'datagen', 'tier' = 'gateway'");
@@ -45,7 +45,7 @@ fn before_the_first_site() -> (Cluster, Machine, String) {
     let job = submit(&mut cluster, text(SQL)).expect("planned").job;
     assert_eq!((cluster.job(&job).state, cluster.cut.take()), (JobState::Running, None));
     cluster.pass(2_000);
-    let mut gateway = Machine::new("plant-a", "gateway", 1, 0);
+    let mut gateway = ScriptedSite::new("plant-a", "gateway", 1, 0);
     gateway.dial(&mut cluster).expect("welcome");
     (cluster, gateway, job)
 }
@@ -74,7 +74,7 @@ fn job_from_a_savepoint_stays_on_the_gateway_worker() {
     let (mut cluster, _gateway, job) = before_the_first_site();
     let newest = checkpoint_path(cluster.job(&job), cluster.job(&job).newest().expect("one a second").epoch);
     let create = CreateSavepointRequest { job, ..CreateSavepointRequest::default() };
-    let Ok(Response::Savepoint(savepoint)) = answer(&mut cluster, Request::CreateSavepoint(create)) else {
+    let Ok(LeaderResponse::Savepoint(savepoint)) = answer(&mut cluster, LeaderRequest::CreateSavepoint(create)) else {
         panic!("it runs")
     };
     cluster.pass(2_000);

@@ -1,9 +1,9 @@
 //! Tests of site connections: who may connect, what is stored about an offline site, and what workers learn of it.
 
-use super::super::script::{Cluster, plan_of};
-use super::{Machine, answer, divided, sites};
-use crate::leader::core::Event;
-use crate::leader::mailbox::{Request, Response};
+use super::super::script::{ScriptedCluster, plan_of};
+use super::{ScriptedSite, answer, divided, sites};
+use crate::leader::core::LeaderEvent;
+use crate::leader::mailbox::{LeaderRequest, LeaderResponse};
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::{OperatorId, WorkerId};
 use ef_proto::placement::{PlacementConstraint, SiteSelector, Tier};
@@ -13,7 +13,7 @@ use ef_tls::MemberRole;
 
 #[test]
 fn site_that_cannot_be_a_child_is_refused_with_a_reason() {
-    let mut cluster = Cluster::site("plant-a", Tier::Regional);
+    let mut cluster = ScriptedCluster::site("plant-a", Tier::Regional);
     for (site, tier, expected) in [
         ("plant-a/line-3", "fog", "device, gateway are accepted"),
         ("plant-a/line-3", "regional", "must be higher"),
@@ -22,20 +22,20 @@ fn site_that_cannot_be_a_child_is_refused_with_a_reason() {
         ("plant-a", "gateway", "must begin with `plant-a/`"),
         ("plant-a//3", "gateway", "not a site name"),
     ] {
-        let error = Machine::new(site, tier, 1, 0).dial(&mut cluster).expect_err(expected);
+        let error = ScriptedSite::new(site, tier, 1, 0).dial(&mut cluster).expect_err(expected);
         assert!(error.code == ErrorCode::Invalid && error.message.contains(expected), "{error}");
     }
     assert_eq!(sites(&mut cluster), []);
-    Machine::new("plant-a/line-3", "gateway", 1, 0).dial(&mut cluster).expect("welcome");
+    ScriptedSite::new("plant-a/line-3", "gateway", 1, 0).dial(&mut cluster).expect("welcome");
 }
 
 #[test]
 fn site_is_remembered_and_a_newer_stream_replaces_the_older() {
-    let mut cluster = Cluster::new();
+    let mut cluster = ScriptedCluster::new();
     cluster.now = 5_000_000;
-    let mut old = Machine::new("plant-a", "gateway", 1, 0);
+    let mut old = ScriptedSite::new("plant-a", "gateway", 1, 0);
     old.dial(&mut cluster).expect("welcome");
-    let mut new = Machine::new("plant-a", "gateway", 2, 1);
+    let mut new = ScriptedSite::new("plant-a", "gateway", 2, 1);
     new.dial(&mut cluster).expect("it has begun anew");
     assert!(old.told.borrow().as_ref().is_err_and(|error| error.message.contains("dialled again")));
     assert_eq!(old.says(&mut cluster, SiteState::default()).expect_err("replaced").code, ErrorCode::Conflict);
@@ -51,7 +51,7 @@ fn site_is_remembered_and_a_newer_stream_replaces_the_older() {
 #[test]
 fn backlog_of_an_offline_site_survives_a_restart() {
     let (mut cluster, gateway, job) = divided();
-    let says = |cluster: &mut Cluster, rows| {
+    let says = |cluster: &mut ScriptedCluster, rows| {
         let backlog = Some(Backlog { rows, ..Backlog::default() });
         let said = SiteJob { job: job.clone(), revision: 1, state: "RUNNING".into(), backlog, ..SiteJob::default() };
         gateway.says(cluster, SiteState { jobs: vec![said], free_bytes: 9, ..SiteState::default() }).expect("heard");
@@ -65,7 +65,7 @@ fn backlog_of_an_offline_site_survives_a_restart() {
     let shown = sites(&mut cluster).remove(0);
     let backlog = shown.jobs[0].backlog.map(|backlog| backlog.rows);
     assert_eq!((shown.state.as_str(), shown.jobs[0].wanted, backlog, shown.free_bytes), ("AWAY", 1, Some(8), 9));
-    let Ok(Response::Jobs(jobs)) = answer(&mut cluster, Request::ListJobs) else { panic!() };
+    let Ok(LeaderResponse::Jobs(jobs)) = answer(&mut cluster, LeaderRequest::ListJobs) else { panic!() };
     assert_eq!((jobs.jobs[0].sites, jobs.jobs[0].sites_running), (1, 0), "nobody knows whether it runs there");
 }
 
@@ -73,9 +73,9 @@ fn backlog_of_an_offline_site_survives_a_restart() {
 fn another_machine_under_the_name_of_a_connected_site_is_refused() {
     // A disk copy from before the last start, a much older copy, and a new machine with a duplicate name.
     for (boot, before) in [(9, 1), (9, 5), (9, 0)] {
-        let mut cluster = Cluster::new();
-        let mut first = Machine::new("plant-a", "gateway", 2, 1);
-        let mut second = Machine::new("plant-a", "gateway", boot, before);
+        let mut cluster = ScriptedCluster::new();
+        let mut first = ScriptedSite::new("plant-a", "gateway", 2, 1);
+        let mut second = ScriptedSite::new("plant-a", "gateway", boot, before);
         first.dial(&mut cluster).expect("alone");
         let told = second.dial(&mut cluster).expect_err("both are there");
         assert!(told.message.contains("another machine"), "{told}");
@@ -89,9 +89,9 @@ fn another_machine_under_the_name_of_a_connected_site_is_refused() {
     }
 }
 
-fn delete(cluster: &mut Cluster, site: &str, dry_run: bool) -> Result<Site, Error> {
-    match answer(cluster, Request::DeleteSite(DeleteSiteRequest { site: site.into(), dry_run }))? {
-        Response::Site(site) => Ok(*site),
+fn delete(cluster: &mut ScriptedCluster, site: &str, dry_run: bool) -> Result<Site, Error> {
+    match answer(cluster, LeaderRequest::DeleteSite(DeleteSiteRequest { site: site.into(), dry_run }))? {
+        LeaderResponse::Site(site) => Ok(*site),
         other => panic!("{other:?}"),
     }
 }
@@ -112,7 +112,7 @@ fn offline_site_can_be_deleted_and_reconnects_as_new() {
         (0, "decide; w1: welcome".into()),
         "workers hear of it"
     );
-    let events = |cluster: &Cluster| {
+    let events = |cluster: &ScriptedCluster| {
         let job = cluster.job(&job);
         job.events.iter().filter(|event| event.kind == "SITE").map(|event| event.message.clone()).collect::<Vec<_>>()
     };
@@ -130,7 +130,7 @@ fn offline_site_can_be_deleted_and_reconnects_as_new() {
 #[test]
 fn site_that_moves_to_another_table_is_left_out_of_the_first_and_awaited_by_the_second() {
     let (mut cluster, _gateway, id) = divided();
-    Machine::new("plant-b", "gateway", 1, 0).dial(&mut cluster).expect("welcome");
+    ScriptedSite::new("plant-b", "gateway", 1, 0).dial(&mut cluster).expect("welcome");
     let mut job = cluster.job(&id).clone();
     let place = |site: &str| {
         let selector = SiteSelector::parse(&format!("site={site}")).expect("a selector");
@@ -156,14 +156,14 @@ fn site_that_moves_to_another_table_is_left_out_of_the_first_and_awaited_by_the_
 #[test]
 fn child_sites_of_a_site_are_awaited_and_excluded_like_others() {
     let (mut cluster, _gateway, id) = divided();
-    let mut north = Machine::new("north", "regional", 1, 0);
+    let mut north = ScriptedSite::new("north", "regional", 1, 0);
     north.dial(&mut cluster).expect("welcome");
     let below = |name: &str, plant: &str| SiteBelow {
         name: name.into(),
         tier: "gateway".into(),
         labels: [("plant".to_string(), plant.to_string())].into(),
     };
-    let says = |cluster: &mut Cluster, tiers: &[&str], below: Option<Vec<SiteBelow>>| {
+    let says = |cluster: &mut ScriptedCluster, tiers: &[&str], below: Option<Vec<SiteBelow>>| {
         let (tiers, below) =
             (tiers.iter().map(|tier| tier.to_string()).collect(), below.map(|sites| SitesBelow { sites }));
         north.says(cluster, SiteState { tiers, below, ..SiteState::default() }).expect("heard");
@@ -176,7 +176,7 @@ fn child_sites_of_a_site_are_awaited_and_excluded_like_others() {
     job.part.as_mut().expect("it is divided").places = vec![PlacementConstraint { tier: Some(Tier::Gateway), selector }];
     job.revision = 2;
     let bridge = OperatorId(1);
-    let named = |cluster: &Cluster| {
+    let named = |cluster: &ScriptedCluster| {
         let meta = cluster.core.meta();
         [meta.awaited(&job, bridge).join(" "), meta.excluded(&job, bridge).join(" ")]
     };
@@ -191,11 +191,11 @@ fn child_sites_of_a_site_are_awaited_and_excluded_like_others() {
 
 #[test]
 fn workers_are_notified_once_when_all_sites_go_offline_and_when_one_returns() {
-    let mut cluster = Cluster::new();
+    let mut cluster = ScriptedCluster::new();
     cluster.start("w1", 4);
-    let mut sites = ["plant-a", "plant-b"].map(|site| Machine::new(site, "gateway", 1, 0));
+    let mut sites = ["plant-a", "plant-b"].map(|site| ScriptedSite::new(site, "gateway", 1, 0));
     sites.iter_mut().for_each(|site| site.dial(&mut cluster).expect("welcome"));
-    let welcomes = |cluster: &mut Cluster, act: &mut dyn FnMut(&mut Cluster)| {
+    let welcomes = |cluster: &mut ScriptedCluster, act: &mut dyn FnMut(&mut ScriptedCluster)| {
         cluster.forget();
         act(cluster);
         cluster.lines("w1: welcome").len()
@@ -207,8 +207,8 @@ fn workers_are_notified_once_when_all_sites_go_offline_and_when_one_returns() {
     assert_eq!(welcomes(&mut cluster, &mut |cluster| b.dial(cluster).expect("welcome")), 0);
     b.hang_up(&mut cluster);
     let (role, name) = (MemberRole::Site, "plant-a".to_string());
-    let revoke = |cluster: &mut Cluster| {
-        let request = Request::RevokeMember { role, name: name.clone(), unknown: true, at_ms: cluster.now };
+    let revoke = |cluster: &mut ScriptedCluster| {
+        let request = LeaderRequest::RevokeMember { role, name: name.clone(), unknown: true, at_ms: cluster.now };
         answer(cluster, request).expect("nobody is asked");
     };
     assert_eq!(welcomes(&mut cluster, &mut |cluster| revoke(cluster)), 1, "a site that is shut out is away");
@@ -221,7 +221,7 @@ fn long_site_outage_is_one_event_per_outage() {
         CREATE TABLE o (k BIGINT, n BIGINT) WITH ('connector' = 'blackhole');
         INSERT INTO o SELECT k, COUNT(*) FROM TABLE(TUMBLE(TABLE a, DESCRIPTOR(ts), INTERVAL '1' MINUTE))
           GROUP BY k, window_start, window_end;";
-    let mut cluster = Cluster::new();
+    let mut cluster = ScriptedCluster::new();
     cluster.start("w1", 4);
     cluster.submit("j", &plan_of(windows, 1, &[]));
     let (deployment, subtask) = {
@@ -236,7 +236,7 @@ fn long_site_outage_is_one_event_per_outage() {
         };
         let session = cluster.worker("w1").session.expect("connected");
         let report = WorkerMessage::Heartbeat(WorkerLoad { subtasks: vec![load], ..WorkerLoad::default() });
-        cluster.step(Event::Report { worker: WorkerId("w1".into()), session, report });
+        cluster.step(LeaderEvent::Report { worker: WorkerId("w1".into()), session, report });
         cluster.pass(2_000);
         cluster.job("j").events.iter().filter(|event| event.message.contains("`plant-a`, offline since")).count()
     };
@@ -250,7 +250,7 @@ fn long_site_outage_is_one_event_per_outage() {
     let load = SubtaskLoad { absent: vec![late(3), late(7)], ..SubtaskLoad::new(deployment.clone(), subtask) };
     let session = cluster.worker("w1").session.expect("connected");
     let report = WorkerMessage::Heartbeat(WorkerLoad { subtasks: vec![load], ..WorkerLoad::default() });
-    cluster.step(Event::Report { worker: WorkerId("w1".into()), session, report });
+    cluster.step(LeaderEvent::Report { worker: WorkerId("w1".into()), session, report });
     cluster.pass(2_000);
     let events = cluster.job("j").events.iter().filter(|event| event.message.contains("`plant-a` is back"));
     let events: Vec<&str> = events.map(|event| event.message.as_str()).collect();

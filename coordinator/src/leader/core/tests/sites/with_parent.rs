@@ -1,10 +1,10 @@
 //! Tests of a coordinator that is itself a site: jobs from its parent, and the rows that it sends there.
 
-use super::super::script::{Cluster, SQL, plan, plan_of};
+use super::super::script::{ScriptedCluster, SQL, plan, plan_of};
 use super::{ABOVE, EVERY_SECOND, OTHER, answer, from_above, submit, text};
-use crate::access::{Caller, PARENT};
-use crate::leader::core::Event;
-use crate::leader::mailbox::{Request, Response, SourceAt};
+use crate::access::{ApiCaller, PARENT};
+use crate::leader::core::LeaderEvent;
+use crate::leader::mailbox::{LeaderRequest, LeaderResponse, StreamSourceLocation};
 use crate::meta::JobState;
 use ef_proto::error::ErrorCode;
 use ef_proto::ids::{Epoch, JobId, WorkerId};
@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 #[test]
 fn sql_from_the_parent_is_submitted_once_then_replaced() {
-    let mut cluster = Cluster::site("plant-a/line-3", Tier::Gateway);
+    let mut cluster = ScriptedCluster::site("plant-a/line-3", Tier::Gateway);
     cluster.start("w1", 4);
     cluster.replan = Some(plan(EVERY_SECOND, 1, &[]));
     let job = submit(&mut cluster, from_above(SQL)).expect("new").job;
@@ -31,15 +31,15 @@ fn sql_from_the_parent_is_submitted_once_then_replaced() {
     let by_hand = SubmitRequest { replace: job.clone(), ..text(SQL) };
     let rescale = RescaleJobRequest { job: job.clone(), parallelism: Some(2), ..RescaleJobRequest::default() };
     let cancel = CancelJobRequest { job: job.clone(), dry_run: false };
-    for request in [Request::Submit(by_hand), Request::RescaleJob(rescale), Request::CancelJob(cancel.clone())] {
+    for request in [LeaderRequest::Submit(by_hand), LeaderRequest::RescaleJob(rescale), LeaderRequest::CancelJob(cancel.clone())] {
         let error = answer(&mut cluster, request).expect_err("decided above");
         assert!(
             error.code == ErrorCode::Conflict && error.message.contains("`pumps-1` of this site's parent coordinator"),
             "{error}"
         );
     }
-    cluster.core.caller = Arc::new(Caller::local(PARENT));
-    answer(&mut cluster, Request::CancelJob(cancel)).expect("ended");
+    cluster.core.caller = Arc::new(ApiCaller::local(PARENT));
+    answer(&mut cluster, LeaderRequest::CancelJob(cancel)).expect("ended");
     let (reserved, incarnation) = (cluster.job(&job).reserved, cluster.job(&job).incarnation);
     assert_eq!(submit(&mut cluster, from_above(SQL)).expect("anew").job, job);
     let begun = cluster.job(&job);
@@ -51,11 +51,11 @@ fn sql_from_the_parent_is_submitted_once_then_replaced() {
 
 #[test]
 fn two_submissions_of_one_part_make_one_job() {
-    let mut cluster = Cluster::site("plant-a", Tier::Gateway);
+    let mut cluster = ScriptedCluster::site("plant-a", Tier::Gateway);
     cluster.start("w1", 4);
     cluster.replan = Some(plan("", 1, &[]));
     cluster.stop_log();
-    let ids = [SQL, OTHER].map(|sql| cluster.ask(Request::Submit(from_above(sql))));
+    let ids = [SQL, OTHER].map(|sql| cluster.ask(LeaderRequest::Submit(from_above(sql))));
     cluster.start_log();
     let answers = ids.map(|id| cluster.replies[&id].as_ref().map_err(|error| error.code).map(drop));
     assert_eq!(answers, [Ok(()), Err(ErrorCode::Conflict)]);
@@ -67,7 +67,7 @@ fn two_submissions_of_one_part_make_one_job() {
 
 #[test]
 fn bad_parts_are_refused() {
-    let mut cluster = Cluster::site("plant-a", Tier::Gateway);
+    let mut cluster = ScriptedCluster::site("plant-a", Tier::Gateway);
     for (job, tiers, expected) in [
         ("", vec!["gateway", "cloud"], "not the id of a job"),
         ("a/../b", vec!["gateway", "cloud"], "not the id of a job"),
@@ -90,10 +90,10 @@ fn bad_parts_are_refused() {
 fn source_of_a_stream_is_where_it_is_deployed() {
     use ef_proto::connector::SourceConnector::Bridge;
     let mut plan = plan_of(ABOVE, 1, &[]);
-    let source = |cluster: &mut Cluster| answer(cluster, Request::SourceOf { stream: "pumps-1/00ab".into() });
-    let mut cluster = Cluster::new();
+    let source = |cluster: &mut ScriptedCluster| answer(cluster, LeaderRequest::SourceOf { stream: "pumps-1/00ab".into() });
+    let mut cluster = ScriptedCluster::new();
     cluster.submit("by-hand", &plan);
-    assert_eq!(source(&mut cluster), Ok(Response::Source(SourceAt::Above)), "it has an address of its own");
+    assert_eq!(source(&mut cluster), Ok(LeaderResponse::Source(StreamSourceLocation::Above)), "it has an address of its own");
     for op in &mut plan.operators {
         if let ef_proto::plan::OperatorKind::Source(source) = &mut op.kind
             && let Bridge(bridge) = &mut source.connector
@@ -104,12 +104,12 @@ fn source_of_a_stream_is_where_it_is_deployed() {
     cluster.submit("j", &plan);
     assert_eq!(source(&mut cluster).expect_err("no worker is there").code, ErrorCode::Unavailable);
     cluster.start("w1", 4);
-    assert_eq!(source(&mut cluster), Ok(Response::Source(SourceAt::Worker("w1:1".into()))));
+    assert_eq!(source(&mut cluster), Ok(LeaderResponse::Source(StreamSourceLocation::Worker("w1:1".into()))));
 }
 
 #[test]
 fn backlogs_are_summed_by_job() {
-    let mut cluster = Cluster::running("", 1, &[("w1", 4)]);
+    let mut cluster = ScriptedCluster::running("", 1, &[("w1", 4)]);
     let (deployment, subtasks) = {
         let run = cluster.core.runs.values().next().expect("one job");
         (run.regions[0].deployment.clone().expect("deployed"), run.subtasks(Some(0)))
@@ -129,7 +129,7 @@ fn backlogs_are_summed_by_job() {
     let subtasks = subtasks.into_iter().zip([backlog(1, 0), backlog(2, 7)]).map(load).collect();
     let session = cluster.worker("w1").session.expect("connected");
     let report = WorkerMessage::Heartbeat(WorkerLoad { subtasks, ..WorkerLoad::default() });
-    cluster.step(Event::Report { worker: WorkerId("w1".into()), session, report });
+    cluster.step(LeaderEvent::Report { worker: WorkerId("w1".into()), session, report });
     let expected = rpc::SinkBacklog {
         rows: 3,
         bytes: 20,
@@ -140,6 +140,6 @@ fn backlogs_are_summed_by_job() {
         rows_per_hour: 10,
         bytes_per_hour: 12,
     };
-    let found = answer(&mut cluster, Request::Backlogs);
-    assert_eq!(found, Ok(Response::Backlogs([(JobId("j".into()), expected)].into())));
+    let found = answer(&mut cluster, LeaderRequest::Backlogs);
+    assert_eq!(found, Ok(LeaderResponse::Backlogs([(JobId("j".into()), expected)].into())));
 }

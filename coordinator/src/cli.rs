@@ -1,8 +1,8 @@
 //! The `ef-coordinator` command: validates the flags, then runs `process` until a signal ends it.
 
-use crate::flags::{Place, Tls};
-use crate::leader::Config;
-use crate::process::{Coordinator, Options, state_place};
+use crate::flags::{SiteFlags, TlsFlags};
+use crate::leader::LeaderConfig;
+use crate::process::{RunningCoordinator, CoordinatorOptions, state_place};
 use anyhow::{Context, bail};
 use clap::Parser;
 use ef_logs::LogFlags;
@@ -45,9 +45,9 @@ struct Args {
     #[arg(long)]
     insecure: bool,
     #[command(flatten)]
-    place: Place,
+    place: SiteFlags,
     #[command(flatten)]
-    tls: Tls,
+    tls: TlsFlags,
     #[command(flatten)]
     log: LogFlags,
     /// For the project's own tests: do not cancel the deployment that a new one replaces
@@ -105,7 +105,7 @@ async fn run(args: Args) -> anyhow::Result<()> {
         bail!("--site and --label are for a coordinator that has a parent; name the parent with --parent URL");
     }
     let (site, labels) = parent.as_ref().map(|parent| (parent.site.clone(), parent.labels.clone())).unwrap_or_default();
-    let config = Config {
+    let config = LeaderConfig {
         heartbeat_interval_ms: args.heartbeat_interval,
         heartbeat_timeout_ms: args.heartbeat_timeout,
         tier: parent.as_ref().map(|parent| parent.tier).or(tier).unwrap_or(Tier::Cloud),
@@ -114,9 +114,9 @@ async fn run(args: Args) -> anyhow::Result<()> {
         labels,
         skip_fence: args.test_skip_fence,
         reuse_epoch: args.test_reuse_epoch,
-        ..Config::new(state_place(&args.state)?)
+        ..LeaderConfig::new(state_place(&args.state)?)
     };
-    let mut coordinator = Coordinator::start(Options {
+    let mut coordinator = RunningCoordinator::start(CoordinatorOptions {
         listen: args.listen,
         http: args.http,
         insecure: args.insecure,

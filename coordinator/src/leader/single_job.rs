@@ -5,14 +5,14 @@
 //! that ran the job earlier learns that it has been replaced. The end of the job is recorded, so that the next start
 //! has nothing to do.
 
-use super::core::{Config, Progress};
-use super::decisions::{Decisions, Entry, Recorded};
-use super::driver::{Clock, Leader, Options};
-use super::mailbox::Handle;
-use super::stores::{Own, Stores};
-use crate::log::Output;
-use crate::manifests::Manifests;
-use crate::meta::{CheckpointRecord, Command, JobState, Meta, Submitted};
+use super::core::{LeaderConfig, JobProgress};
+use super::decisions::{TypedDecisionLog, DecisionEntry, DecisionLogOutput};
+use super::driver::{LeaderClock, LeaderLoop, LeaderOptions};
+use super::mailbox::LeaderHandle;
+use super::stores::{SingleJobStart, CheckpointStores};
+use crate::log::LogOutput;
+use crate::manifests::ManifestStore;
+use crate::meta::{CheckpointRecord, MetaCommand, JobState, ClusterMetadata, SubmittedJob};
 use ef_proto::checkpoint::Manifest;
 use ef_proto::error::{Error, ErrorKind};
 use ef_proto::failure::JobFailure;
@@ -36,9 +36,9 @@ const AGAIN: Duration = Duration::from_secs(1);
 const NOTE: Duration = Duration::from_secs(5);
 
 /// A job to run in this process, with what was found in its state directory.
-pub struct Job {
-    pub submitted: Submitted,
-    pub manifests: Arc<Manifests>,
+pub struct SingleJob {
+    pub submitted: SubmittedJob,
+    pub manifests: Arc<ManifestStore>,
     /// The incarnation that this process has claimed for the first deployment.
     pub incarnation: Incarnation,
     /// The checkpoint to restore from. None starts with empty state.
@@ -50,12 +50,12 @@ pub struct Job {
 }
 
 /// Creates the leader for a single job. Returns it with its handle and a receiver of the job's progress.
-pub fn lead(job: Job, config: Config, clock: Clock, nonce: u64) -> (Leader, Handle, watch::Receiver<Progress>) {
-    let Job { submitted, manifests, incarnation, start, completed, last_epoch } = job;
+pub fn lead(job: SingleJob, config: LeaderConfig, clock: LeaderClock, nonce: u64) -> (LeaderLoop, LeaderHandle, watch::Receiver<JobProgress>) {
+    let SingleJob { submitted, manifests, incarnation, start, completed, last_epoch } = job;
     let id = submitted.job.clone();
     let epoch = start.as_ref().map(|start| start.epoch);
-    let mut meta = Meta::default();
-    meta.apply(Command::Submit(Box::new(submitted)));
+    let mut meta = ClusterMetadata::default();
+    meta.apply(MetaCommand::Submit(Box::new(submitted)));
     let known = meta.jobs.get_mut(&id).expect("just submitted");
     known.incarnation = Incarnation(incarnation.0 - 1);
     known.reserved = last_epoch;
@@ -65,14 +65,14 @@ pub fn lead(job: Job, config: Config, clock: Clock, nonce: u64) -> (Leader, Hand
     let (proposals, proposed) = mpsc::channel(QUEUE);
     let (outputs, log) = mpsc::channel(QUEUE);
     let state = Box::new(meta);
-    let record = Record { manifests: manifests.clone(), nonce, incarnation, newest: epoch };
+    let record = DecisionRecorder { manifests: manifests.clone(), nonce, incarnation, newest: epoch };
     tokio::spawn(async move {
         // A send error means that the leader has stopped and the process is exiting.
         let _ = record.run(state, proposed, outputs).await;
     });
-    let options = Options { config, seed: nonce, clock, nonce };
-    let (mut leader, handle) = Leader::over(Box::new(Alone { proposals, outputs: log }), options);
-    let progress = leader.watch(id, Stores::of_own(manifests, Own { start, earlier: last_epoch }));
+    let options = LeaderOptions { config, seed: nonce, clock, nonce };
+    let (mut leader, handle) = LeaderLoop::over(Box::new(SingleJobLog { proposals, outputs: log }), options);
+    let progress = leader.watch(id, CheckpointStores::of_own(manifests, SingleJobStart { start, earlier: last_epoch }));
     (leader, handle, progress)
 }
 
@@ -89,55 +89,55 @@ fn restored(epoch: Epoch) -> CheckpointRecord {
     }
 }
 
-struct Alone {
-    proposals: mpsc::Sender<Box<Entry>>,
-    outputs: mpsc::Receiver<Recorded>,
+struct SingleJobLog {
+    proposals: mpsc::Sender<Box<DecisionEntry>>,
+    outputs: mpsc::Receiver<DecisionLogOutput>,
 }
 
-impl Decisions for Alone {
-    fn propose(&self, entry: Box<Entry>) -> Result<(), Box<Entry>> {
+impl TypedDecisionLog for SingleJobLog {
+    fn propose(&self, entry: Box<DecisionEntry>) -> Result<(), Box<DecisionEntry>> {
         self.proposals.try_send(entry).map_err(|refused| refused.into_inner())
     }
 
     /// Does nothing: this log stores no entries.
-    fn compact(&self, _index: u64, _state: &Meta) {}
+    fn compact(&self, _index: u64, _state: &ClusterMetadata) {}
 
-    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Recorded, Error>>> {
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<DecisionLogOutput, Error>>> {
         self.outputs.poll_recv(context).map(|output| output.map(Ok))
     }
 }
 
 /// The task that records decisions in order.
-struct Record {
-    manifests: Arc<Manifests>,
+struct DecisionRecorder {
+    manifests: Arc<ManifestStore>,
     nonce: u64,
     /// The last incarnation that was claimed.
     incarnation: Incarnation,
     newest: Option<Epoch>,
 }
 
-impl Record {
+impl DecisionRecorder {
     async fn run(
         mut self,
-        state: Box<Meta>,
-        mut proposed: mpsc::Receiver<Box<Entry>>,
-        outputs: mpsc::Sender<Recorded>,
-    ) -> Result<(), mpsc::error::SendError<Recorded>> {
-        outputs.send(Output::Restored { index: 0, data: state }).await?;
-        outputs.send(Output::Leader { term: TERM }).await?;
+        state: Box<ClusterMetadata>,
+        mut proposed: mpsc::Receiver<Box<DecisionEntry>>,
+        outputs: mpsc::Sender<DecisionLogOutput>,
+    ) -> Result<(), mpsc::error::SendError<DecisionLogOutput>> {
+        outputs.send(LogOutput::Restored { index: 0, data: state }).await?;
+        outputs.send(LogOutput::Leader { term: TERM }).await?;
         let mut index = 0;
         while let Some(mut data) = proposed.recv().await {
             index += 1;
             self.record(&mut data.command).await;
-            outputs.send(Output::Applied { index, term: TERM, data }).await?;
+            outputs.send(LogOutput::Applied { index, term: TERM, data }).await?;
         }
         Ok(())
     }
 
     /// Writes what a command needs to the state directory. May replace the command with a job failure.
-    async fn record(&mut self, command: &mut Command) {
+    async fn record(&mut self, command: &mut MetaCommand) {
         match command {
-            Command::Deploy { job, at_ms, regions, .. } => {
+            MetaCommand::Deploy { job, at_ms, regions, .. } => {
                 let wanted = regions.values().map(|region| region.incarnation).max().unwrap_or_default();
                 while self.incarnation < wanted {
                     let next = Incarnation(self.incarnation.0 + 1);
@@ -145,7 +145,7 @@ impl Record {
                         Ok(claimed) if claimed == next => self.incarnation = next,
                         Ok(_) => {
                             let reason = "another process runs this job now".to_string();
-                            *command = Command::failure(
+                            *command = MetaCommand::failure(
                                 job,
                                 *at_ms,
                                 JobState::Failed,
@@ -160,8 +160,8 @@ impl Record {
                     }
                 }
             }
-            Command::Complete { checkpoint, .. } => self.newest = Some(checkpoint.epoch),
-            Command::State { state: JobState::Finished, .. } => self.note_end().await,
+            MetaCommand::Complete { checkpoint, .. } => self.newest = Some(checkpoint.epoch),
+            MetaCommand::State { state: JobState::Finished, .. } => self.note_end().await,
             _ => {}
         }
     }

@@ -1,7 +1,7 @@
 //! Tests of replacing a job's SQL: what the job keeps, and what is rejected before anything stops.
 
 use super::*;
-use crate::meta::{Below, Command, Meta, Site};
+use crate::meta::{DescendantSite, MetaCommand, ClusterMetadata, SiteRecord};
 use crate::planner;
 use ef_proto::checkpoint::{StateSummary, OperatorState, SubtaskState};
 use ef_proto::ids::Incarnation;
@@ -16,17 +16,17 @@ INSERT INTO counts SELECT k, COUNT(*) FROM a GROUP BY k;
 ";
 
 /// A submitted job with parallelism 2, and 3 for the counting operator.
-async fn job() -> Job {
+async fn job() -> JobRecord {
     let plan = async |overrides| {
         let options = PlanOptions { name: "pumps".into(), parallelism: Some(2), overrides, ..PlanOptions::default() };
-        let text = Source { sql: SQL.into(), ..Source::default() };
+        let text = PlanInput { sql: SQL.into(), ..PlanInput::default() };
         text.plan(options).await.expect("it plans").plan
     };
     let plain = plan(BTreeMap::new()).await;
     let counts = plain.operators.iter().find(|op| op.name.starts_with("GroupAggregate")).expect("it counts").id;
     let overrides = BTreeMap::from([(counts, 3)]);
-    let mut meta = Meta::default();
-    meta.apply(Command::Submit(Box::new(Submitted {
+    let mut meta = ClusterMetadata::default();
+    meta.apply(MetaCommand::Submit(Box::new(SubmittedJob {
         job: JobId("pumps-1".into()),
         at_ms: 1,
         name: "pumps".into(),
@@ -39,11 +39,11 @@ async fn job() -> Job {
         restore: None,
         part: None,
     })));
-    Job { overrides, ..meta.jobs.into_values().next().expect("submitted") }
+    JobRecord { overrides, ..meta.jobs.into_values().next().expect("submitted") }
 }
 
 /// A checkpoint in which every operator has state.
-fn checkpoint(job: &Job) -> Arc<Manifest> {
+fn checkpoint(job: &JobRecord) -> Arc<Manifest> {
     let plan = Plan::decode(&job.plan).expect("it was encoded");
     let state = |op: &plan::PlanOperator| OperatorState {
         id: op.id,
@@ -63,19 +63,19 @@ fn checkpoint(job: &Job) -> Arc<Manifest> {
     })
 }
 
-async fn replaced(request: SubmitRequest) -> Result<(Change, SubmitResponse)> {
+async fn replaced(request: SubmitRequest) -> Result<(PlanChange, SubmitResponse)> {
     replaced_with(request, None).await
 }
 
-async fn replaced_with(request: SubmitRequest, division: Option<Division>) -> Result<(Change, SubmitResponse)> {
+async fn replaced_with(request: SubmitRequest, division: Option<TierSplitContext>) -> Result<(PlanChange, SubmitResponse)> {
     replaced_in(job().await, request, division).await
 }
 
-async fn replaced_in(job: Job, request: SubmitRequest, division: Option<Division>) -> Result<(Change, SubmitResponse)> {
-    let place = Place::of(&job.state_root, &job.plan)?;
+async fn replaced_in(job: JobRecord, request: SubmitRequest, division: Option<TierSplitContext>) -> Result<(PlanChange, SubmitResponse)> {
+    let place = CheckpointLocation::of(&job.state_root, &job.plan)?;
     let manifest = Some(checkpoint(&job));
-    match replace(RequestId(1), Arc::new(Stores::new(1)), place, job, request, manifest, division).await? {
-        Event::Replanned { change, response: Some(response), .. } => Ok((*change, *response)),
+    match replace(RequestId(1), Arc::new(CheckpointStores::new(1)), place, job, request, manifest, division).await? {
+        LeaderEvent::Replanned { change, response: Some(response), .. } => Ok((*change, *response)),
         other => panic!("{other:?}"),
     }
 }
@@ -84,7 +84,7 @@ fn text(sql: String) -> SubmitRequest {
     SubmitRequest { sql, ..SubmitRequest::default() }
 }
 
-fn widths(change: &Change) -> Vec<u32> {
+fn widths(change: &PlanChange) -> Vec<u32> {
     Plan::decode(&change.plan).expect("it was encoded").operators.iter().map(|op| op.parallelism).collect()
 }
 
@@ -103,16 +103,16 @@ async fn job_keeps_its_name_and_its_parallelism_unless_another_is_given() {
 async fn job_of_an_earlier_edition_keeps_its_operators() {
     let sql = SQL.replace("COUNT(*)", "COUNT(NULLIF(v, 1.5))");
     let plan = async |edition| {
-        let text = Source { sql: sql.clone(), edition, ..Source::default() };
+        let text = PlanInput { sql: sql.clone(), edition, ..PlanInput::default() };
         text.plan(PlanOptions { name: "pumps".into(), ..PlanOptions::default() }).await.expect("it plans").plan
     };
     let counts = |plan: &Plan| plan.operators.iter().find(|op| op.name.starts_with("GroupAggregate")).map(|op| op.id);
     let (first, newest) = (plan(PlannerEdition::First).await, plan(PlannerEdition::default()).await);
     assert_ne!(counts(&first), counts(&newest));
-    let job = Job { sql: sql.clone(), plan: first.encode(), overrides: BTreeMap::new(), ..job().await };
+    let job = JobRecord { sql: sql.clone(), plan: first.encode(), overrides: BTreeMap::new(), ..job().await };
     let rescale = RescaleJobRequest { parallelism: Some(4), ..RescaleJobRequest::default() };
     let change = match replan(RequestId(1), job.clone(), rescale, None).await.expect("it plans") {
-        Event::Replanned { change, .. } => change,
+        LeaderEvent::Replanned { change, .. } => change,
         other => panic!("{other:?}"),
     };
     assert_eq!(counts(&Plan::decode(&change.plan).expect("it was encoded")), counts(&first));
@@ -156,8 +156,8 @@ INSERT INTO counts SELECT k, COUNT(*) FROM (SELECT k FROM a WHERE v > 3 UNION AL
 ";
 
 /// A cloud with one gateway site for each of these plants.
-fn division(plants: &[&str]) -> Option<Division> {
-    let site = |plant: &&str| Site {
+fn division(plants: &[&str]) -> Option<TierSplitContext> {
+    let site = |plant: &&str| SiteRecord {
         tier: Tier::Gateway,
         labels: [("plant".to_string(), plant.to_string())].into(),
         version: "1".into(),
@@ -183,7 +183,7 @@ fn division(plants: &[&str]) -> Option<Division> {
         continued: BTreeMap::new(),
         columns: BTreeMap::new(),
     };
-    Some(Division { cut, sites, before: None, planner: Planner::Here })
+    Some(TierSplitContext { cut, sites, before: None, planner: PlannerBackend::Here })
 }
 
 #[tokio::test]
@@ -191,7 +191,7 @@ async fn plan_of_each_location_is_shown_lowest_tier_first() {
     let explained = async |sql: &str, format: &str| {
         let request = ExplainRequest { sql: sql.into(), format: format.into(), ..ExplainRequest::default() };
         match explain(request, division(&["a", "a", "b", "c"])).await {
-            Ok(Response::Explain(answer)) => answer.text,
+            Ok(LeaderResponse::Explain(answer)) => answer.text,
             other => panic!("{other:?}"),
         }
     };
@@ -201,13 +201,13 @@ async fn plan_of_each_location_is_shown_lowest_tier_first() {
     let (below, here) = text.split_once("-- cloud").expect("a heading");
     assert!(!below.contains("GroupAggregate") && here.contains("GroupAggregate"), "{text}");
     let request = ExplainRequest { sql: DIVIDED.into(), ..ExplainRequest::default() };
-    let Ok(Response::Explain(few)) = explain(request, division(&["a"])).await else { panic!() };
+    let Ok(LeaderResponse::Explain(few)) = explain(request, division(&["a"])).await else { panic!() };
     assert!(few.text.starts_with("-- tier gateway, sites plant=b\n"), "it is yet to come: {}", few.text);
     let json: serde_json::Value = serde_json::from_str(&explained(DIVIDED, "json").await).expect("JSON");
     assert_eq!((json[0]["place"].as_str(), json.as_array().map(Vec::len)), (Some("gateway: a/1, a/2"), Some(3)));
     assert_eq!(explained(DIVIDED, "dot").await.matches("digraph").count(), 3);
     // A job without site parts is explained as usual.
-    let Ok(Response::Explain(alone)) = explain(ExplainRequest { sql: SQL.into(), ..Default::default() }, None).await
+    let Ok(LeaderResponse::Explain(alone)) = explain(ExplainRequest { sql: SQL.into(), ..Default::default() }, None).await
     else {
         panic!()
     };
@@ -288,8 +288,8 @@ async fn added_table_gets_buffered_site_rows_and_no_table_loses_them() {
     let first = SubmitRequest { allow_non_restored_state: true, ..text(old.clone()) };
     let (change, _) = replaced_with(first, division(&["a"])).await.expect("it fits");
     let part = change.text.and_then(|text| text.part);
-    let mut job = Job { sql: old, plan: change.plan, part, overrides: BTreeMap::new(), ..job().await };
-    let bridge = |job: &Job| {
+    let mut job = JobRecord { sql: old, plan: change.plan, part, overrides: BTreeMap::new(), ..job().await };
+    let bridge = |job: &JobRecord| {
         let plan = Plan::decode(&job.plan).expect("it was encoded");
         plan.operators.into_iter().find(|op| op.name.starts_with("Source")).expect("rows of sites").id
     };
@@ -325,7 +325,7 @@ async fn not_null_column_missing_from_buffered_rows_is_refused_by_name() {
             replaced_with(SubmitRequest { allow_non_restored_state: true, ..text(old.clone()) }, division.clone())
                 .await?;
         let (plan, part) = (change.plan, change.text.and_then(|text| text.part));
-        let job = Job { sql: old, plan, part, overrides: BTreeMap::new(), ..job().await };
+        let job = JobRecord { sql: old, plan, part, overrides: BTreeMap::new(), ..job().await };
         replaced_in(job, text(new), division).await.map(drop)
     };
     let old = || sql("k BIGINT, f INT NOT NULL", "k, v * 2");
@@ -347,15 +347,15 @@ async fn not_null_column_missing_from_buffered_rows_is_refused_by_name() {
 
 #[tokio::test]
 async fn revision_that_drops_site_state_is_refused() {
-    let source = |sql: &str| Source { sql: sql.into(), ..Source::default() };
+    let source = |sql: &str| PlanInput { sql: sql.into(), ..PlanInput::default() };
     let (old, division) = (source(DIVIDED), division(&["a"]));
     let mut planned = old.plan(PlanOptions::default()).await.expect("it plans");
     planned.tiers = vec![Tier::Gateway, Tier::Cloud];
     let part =
-        places::part(&old, division.as_ref(), None, &mut planned).await.expect("it plans").expect("it is divided");
+        tier_split::part(&old, division.as_ref(), None, &mut planned).await.expect("it plans").expect("it is divided");
     let cut = division.expect("one").cut;
     let check = async |sql: String| {
-        places::check_state(&places::left(&old, &source(&sql), &part, &cut).await.expect("it plans"))
+        tier_split::check_state(&tier_split::left(&old, &source(&sql), &part, &cut).await.expect("it plans"))
     };
     assert_eq!(check(DIVIDED.replace("v > 3", "v > 4")).await, Ok(()));
     let without_b = DIVIDED.replace(" UNION ALL SELECT k FROM b", "");
@@ -368,13 +368,13 @@ async fn revision_that_drops_site_state_is_refused() {
 
 #[tokio::test]
 async fn state_dropped_at_sites_is_counted_from_their_last_report() {
-    let source = |sql: &str| Source { sql: sql.into(), ..Source::default() };
+    let source = |sql: &str| PlanInput { sql: sql.into(), ..PlanInput::default() };
     let (old, mut division) = (source(DIVIDED), division(&["a", "b", "b", "b"]).expect("one"));
     let mut planned = old.plan(PlanOptions::default()).await.expect("it plans");
     planned.tiers = vec![Tier::Gateway, Tier::Cloud];
-    let part = places::part(&old, Some(&division), None, &mut planned).await.expect("it plans").expect("it is divided");
+    let part = tier_split::part(&old, Some(&division), None, &mut planned).await.expect("it plans").expect("it is divided");
     let new = source(&DIVIDED.replace(" UNION ALL SELECT k FROM b", ""));
-    let left = places::left(&old, &new, &part, &division.cut).await.expect("it plans");
+    let left = tier_split::left(&old, &new, &part, &division.cut).await.expect("it plans");
     let mut changed = left.iter().flat_map(|(_, changed)| changed).map(|(op, _)| op);
     let sink = changed.find(|op| op.name.starts_with("Sink")).expect("it sends rows up");
     let counted = |rows| {
@@ -390,7 +390,7 @@ async fn state_dropped_at_sites_is_counted_from_their_last_report() {
     for (site, said) in division.sites.values_mut().zip([counted(5), counted(3120), older, nothing]) {
         site.jobs = vec![control::SiteJob { job: "pumps-1".into(), ..said }];
     }
-    let lost = places::at_sites(&left, &division);
+    let lost = tier_split::at_sites(&left, &division);
     let told: Vec<(&str, u64)> =
         lost.iter().map(|one| (one.site.as_str(), one.holds.expect("it is counted").rows)).collect();
     assert_eq!(told, [("b/2", 3120), ("b/3", 7)], "plant a goes on");
@@ -399,19 +399,19 @@ async fn state_dropped_at_sites_is_counted_from_their_last_report() {
 #[tokio::test]
 async fn sites_without_a_label_that_a_table_needs_are_named() {
     let sql = DIVIDED.replace("'connector' = 'datagen'", "'connector' = 'datagen', 'rows-per-second' = '${site:rate}'");
-    let text = Source { sql, ..Source::default() };
+    let text = PlanInput { sql, ..PlanInput::default() };
     let mut division = division(&["a", "b"]);
     let sites = &mut division.as_mut().expect("one").sites;
     sites.values_mut().next().expect("the first").labels.insert("rate".into(), "1".into());
     let mut lacking: Vec<String> = sites.keys().skip(1).cloned().collect();
     // A child of another site lacks the label too.
-    let below = Below { tier: Tier::Gateway, labels: [("plant".to_string(), "b".to_string())].into() };
-    let north = Site { tier: Tier::Regional, sites: [("north/1".into(), below)].into(), ..sites["b/2"].clone() };
+    let below = DescendantSite { tier: Tier::Gateway, labels: [("plant".to_string(), "b".to_string())].into() };
+    let north = SiteRecord { tier: Tier::Regional, sites: [("north/1".into(), below)].into(), ..sites["b/2"].clone() };
     sites.insert("north".into(), north);
     lacking.push("north/1".into());
     let mut planned = text.plan(PlanOptions::default()).await.expect("it plans");
     planned.tiers = vec![Tier::Gateway, Tier::Cloud];
-    let part = places::part(&text, division.as_ref(), None, &mut planned).await.expect("it plans").expect("divided");
+    let part = tier_split::part(&text, division.as_ref(), None, &mut planned).await.expect("it plans").expect("divided");
     assert_eq!(
         part.labels.into_iter().map(|(label, places)| (label, places.len())).collect::<Vec<_>>(),
         [("rate".to_string(), 2)]
@@ -428,7 +428,7 @@ async fn sites_without_a_label_that_a_table_needs_are_named() {
 /// Late rows cannot be recovered from partial aggregates, so with a `late.table` sites send raw rows.
 #[tokio::test]
 async fn switch_between_rows_and_partial_results_is_refused_where_state_exists() {
-    let text = |late: &str| Source {
+    let text = |late: &str| PlanInput {
         sql: format!(
             "CREATE TABLE a (k BIGINT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts)
                WITH ('connector' = 'datagen', 'tier' = 'gateway'{late});
@@ -437,26 +437,26 @@ async fn switch_between_rows_and_partial_results_is_refused_where_state_exists()
              INSERT INTO counts SELECT k, COUNT(*) FROM TABLE(TUMBLE(TABLE a, DESCRIPTOR(ts), INTERVAL '1' MINUTE))
              GROUP BY k, window_start, window_end;"
         ),
-        ..Source::default()
+        ..PlanInput::default()
     };
     let (slices, rows, division) = (text(""), text(", 'late.table' = 'late'"), division(&["a"]));
     let mut planned = slices.plan(PlanOptions::default()).await.expect("it plans");
     planned.tiers = vec![Tier::Gateway, Tier::Cloud];
     let part =
-        places::part(&slices, division.as_ref(), None, &mut planned).await.expect("it plans").expect("it is divided");
+        tier_split::part(&slices, division.as_ref(), None, &mut planned).await.expect("it plans").expect("it is divided");
     let cut = division.expect("one").cut;
-    let left = places::left(&slices, &rows, &part, &cut).await.expect("it plans");
-    let error = places::check_state(&left).expect_err("slices of the sites");
+    let left = tier_split::left(&slices, &rows, &part, &cut).await.expect("it plans");
+    let error = tier_split::check_state(&left).expect_err("slices of the sites");
     assert!(error.message.contains("`SliceWindowAggregate(TUMBLE(1 min) by k)`"), "{error}");
     // At the parent, the affected state is the read position in the sites' streams.
-    let above = async |text: &Source| {
+    let above = async |text: &PlanInput| {
         let options = PlanOptions { cut: Some(cut.clone()), ..PlanOptions::default() };
         text.plan(options).await.expect("it plans").plan
     };
     for (old, new, lost) in
         [(&rows, &slices, "`Source(a from gateway)`"), (&slices, &rows, "`Source(slices of a from gateway)`")]
     {
-        let held = checkpoint(&Job { plan: above(old).await.encode(), ..job().await });
+        let held = checkpoint(&JobRecord { plan: above(old).await.encode(), ..job().await });
         let error = crate::manifests::replacement::check_state(&held, &above(new).await, false).expect_err(lost);
         assert!(error.message.contains(lost), "{error}");
     }
@@ -472,16 +472,16 @@ async fn compatible_state_carries_over_to_a_new_revision() {
     let first = text(more("COUNT(*), SUM(v)"));
     let (change, response) = replaced(first.clone()).await.expect("it fits");
     assert!(response.mapping.iter().all(|operator| !operator.starts_empty && operator.new_parallelism > 0));
-    let heirs = |change: &Change| Plan::decode(&change.plan).expect("it was encoded").heirs;
+    let heirs = |change: &PlanChange| Plan::decode(&change.plan).expect("it was encoded").heirs;
     let [heir] = &heirs(&change)[..] else { panic!("one operator counts") };
     assert_eq!((heir.kept.len(), heir.fresh.len(), heir.refiltered), (1, 1, true));
     // The next revision arrives before this one has completed a checkpoint, so the state is still that of the first.
     let old = job().await;
-    let on_trial = Job { sql: first.sql, plan: change.plan, overrides: BTreeMap::new(), ..old.clone() };
-    let place = Place::of(&old.state_root, &old.plan).expect("a directory");
+    let on_trial = JobRecord { sql: first.sql, plan: change.plan, overrides: BTreeMap::new(), ..old.clone() };
+    let place = CheckpointLocation::of(&old.state_root, &old.plan).expect("a directory");
     let (request, manifest) = (text(more("MAX(v), COUNT(*)")), Some(checkpoint(&old)));
-    let next = replace(RequestId(1), Arc::new(Stores::new(1)), place, on_trial, request, manifest, None).await;
-    let Ok(Event::Replanned { change, .. }) = next else { panic!("{next:?}") };
+    let next = replace(RequestId(1), Arc::new(CheckpointStores::new(1)), place, on_trial, request, manifest, None).await;
+    let Ok(LeaderEvent::Replanned { change, .. }) = next else { panic!("{next:?}") };
     let of_first: Vec<_> = heirs(&change).into_iter().filter(|next| next.old == heir.old).collect();
     assert_eq!(of_first.iter().map(|heir| heir.from.clone()).collect::<Vec<_>>(), [[0, 1]], "COUNT(*) alone goes on");
 }
@@ -509,10 +509,10 @@ async fn new_count_of_an_updating_table_gets_a_notice_of_missing_rows() {
             .replace("SELECT k, COUNT(*) FROM a GROUP BY k", select)
     };
     let copy = sql("SELECT k, v FROM a");
-    let source = Source { sql: copy.clone(), ..Source::default() };
+    let source = PlanInput { sql: copy.clone(), ..PlanInput::default() };
     let plan =
         source.plan(PlanOptions { name: "pumps".into(), ..PlanOptions::default() }).await.expect("it plans").plan;
-    let job = Job { sql: copy, plan: plan.encode(), overrides: BTreeMap::new(), ..job().await };
+    let job = JobRecord { sql: copy, plan: plan.encode(), overrides: BTreeMap::new(), ..job().await };
     let counts = text(sql("SELECT k, COUNT(*) FROM a GROUP BY k"));
     let error = replaced_in(job.clone(), counts.clone(), None).await.expect_err("it would count what is taken back");
     assert!(error.message.starts_with("`GroupAggregate(by k)` is new, and `Source(a)` would retract"), "{error}");
@@ -540,8 +540,8 @@ async fn slices_buffered_at_sites_reach_the_windows_of_later_revisions() {
     let first = SubmitRequest { allow_non_restored_state: true, ..text(old.clone()) };
     let (change, _) = replaced_with(first, division(&["a"])).await.expect("it fits");
     let part = change.text.and_then(|text| text.part);
-    let mut job = Job { sql: old, plan: change.plan, part, overrides: BTreeMap::new(), ..job().await };
-    let arrives = |job: &Job| {
+    let mut job = JobRecord { sql: old, plan: change.plan, part, overrides: BTreeMap::new(), ..job().await };
+    let arrives = |job: &JobRecord| {
         let plan = Plan::decode(&job.plan).expect("it was encoded");
         let source = |op: plan::PlanOperator| match op.kind {
             plan::OperatorKind::Source(source) => Some((op.id, source.physical)),

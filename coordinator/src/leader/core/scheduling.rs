@@ -1,10 +1,10 @@
 //! Assigns waiting regions to workers and deploys them.
 
-use super::run::{Assignment, ChangePhase, Region, RegionPhase};
-use super::{Core, replace};
+use super::run::{WorkerDeployState, ChangePhase, RegionExecution, RegionPhase};
+use super::{LeaderCore, replace};
 use crate::manifests::savepoint;
-use crate::meta::{Command, Deployed, JobState};
-use crate::scheduler::{Placed, Unplaceable, WorkerView, place};
+use crate::meta::{MetaCommand, DeployedRegion, JobState};
+use crate::scheduler::{SchedulerPlacement, PlacementError, WorkerView, place};
 use ef_proto::checkpoint::Manifest;
 use ef_proto::error::{Error, ErrorKind};
 use ef_proto::failure::JobFailure;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 /// Delay before a failed `Load` of a manifest is retried.
 const LOAD_AGAIN_MS: u64 = 1000;
 
-impl Core {
+impl LeaderCore {
     /// Assigns workers to every waiting region that may start now, in the order in which the jobs were submitted.
     pub(super) fn schedule(&mut self, now: u64) {
         let mut jobs: Vec<(u64, JobId)> = self
@@ -37,7 +37,7 @@ impl Core {
             let views = views.get_or_insert_with(|| self.worker_views(None));
             match self.place_job(&job, views, now) {
                 Ok(command) => drop(self.propose(command)),
-                Err(Unplaceable(reason)) => self.pend(&job, reason, now),
+                Err(PlacementError(reason)) => self.pend(&job, reason, now),
             }
         }
     }
@@ -48,7 +48,7 @@ impl Core {
             return false;
         };
         let Some(run) = self.runs.get_mut(job) else { return false };
-        let too_early = |region: &Region| matches!(region.phase, RegionPhase::Waiting { from_ms } if from_ms > now);
+        let too_early = |region: &RegionExecution| matches!(region.phase, RegionPhase::Waiting { from_ms } if from_ms > now);
         // Wait while a manifest is being written: its checkpoint may complete, and a region must not start from an older one.
         let busy = run.deploying.is_some() || run.change.is_decided() || run.is_over();
         if busy || run.machine.is_publishing() || run.regions.iter().any(too_early) {
@@ -60,15 +60,15 @@ impl Core {
         }
         if !run.loading && run.load_at_ms <= now {
             run.loading = true;
-            self.out.push(super::Effect::Load { job: job.clone(), epoch: newest });
+            self.out.push(super::LeaderEffect::Load { job: job.clone(), epoch: newest });
         }
         false
     }
 
     /// Builds the Deploy command for the job's waiting regions, and marks their slots as taken in `views`.
-    fn place_job(&mut self, id: &JobId, views: &mut [WorkerView], now: u64) -> Result<Command, Unplaceable> {
+    fn place_job(&mut self, id: &JobId, views: &mut [WorkerView], now: u64) -> Result<MetaCommand, PlacementError> {
         let (Some(run), Some(job)) = (self.runs.get_mut(id), self.meta.jobs.get(id)) else {
-            return Err(Unplaceable("the job no longer exists".into()));
+            return Err(PlacementError("the job no longer exists".into()));
         };
         let mut taken = views.to_vec();
         let mut regions = BTreeMap::new();
@@ -88,11 +88,11 @@ impl Core {
             for (worker, taken) in &placed.slots {
                 *slots.entry(worker.clone()).or_default() += taken;
             }
-            regions.insert(number, Deployed { incarnation, tasks: placed.tasks, slots: placed.slots, restore });
+            regions.insert(number, DeployedRegion { incarnation, tasks: placed.tasks, slots: placed.slots, restore });
         }
         views.clone_from_slice(&taken);
         run.deploying = Some(slots);
-        Ok(Command::Deploy { job: id.clone(), at_ms: now, regions, restore })
+        Ok(MetaCommand::Deploy { job: id.clone(), at_ms: now, regions, restore })
     }
 
     /// Marks a job as PENDING and records the reason in its events, once per reason.
@@ -103,11 +103,11 @@ impl Core {
         let Some(run) = self.runs.get_mut(job).filter(|run| !known && run.reported_reason != reason) else { return };
         run.reported_reason.clone_from(&reason);
         let state = JobState::Pending;
-        self.propose(Command::State { job: job.clone(), at_ms: now, state, reason, detail: None });
+        self.propose(MetaCommand::State { job: job.clone(), at_ms: now, state, reason, detail: None });
     }
 
     /// Deploys regions once the log has committed their placement.
-    pub(super) fn deploy(&mut self, job: &JobId, regions: BTreeMap<u32, Deployed>, now: u64) {
+    pub(super) fn deploy(&mut self, job: &JobId, regions: BTreeMap<u32, DeployedRegion>, now: u64) {
         let Some(run) = self.runs.get_mut(job) else { return };
         run.deploying = None;
         if run.is_over() {
@@ -121,7 +121,7 @@ impl Core {
         let by_ms = now + self.config.heartbeat_timeout_ms;
         for (number, deployed) in &regions {
             if let Some(region) = run.regions.get_mut(*number as usize) {
-                *region = Region::deployed(job, *number, deployed, by_ms);
+                *region = RegionExecution::deployed(job, *number, deployed, by_ms);
             }
         }
         for (number, deployed) in regions {
@@ -171,7 +171,7 @@ impl Core {
         };
         let boot = Some(known.hello.boot);
         let Some(region) = run.regions.get_mut(number as usize) else { return };
-        region.workers.insert(worker.clone(), Assignment { boot, running: false });
+        region.workers.insert(worker.clone(), WorkerDeployState { boot, running: false });
         let Some(deployment) = region.deployment.clone() else { return };
         self.send(worker, CoordinatorMessageBody::Command { deployment, command: rpc::AgentCommand::Deploy(Box::new(deploy)) });
     }
@@ -181,7 +181,7 @@ impl Core {
     pub(super) fn could_place(&self, job: &JobId, tasks: &TaskGraph, regions: &[u32]) -> Result<(), String> {
         let mut views = self.worker_views(Some((job, regions)));
         for region in regions {
-            place_region(tasks, *region, &mut views, &BTreeMap::new()).map_err(|Unplaceable(reason)| reason)?;
+            place_region(tasks, *region, &mut views, &BTreeMap::new()).map_err(|PlacementError(reason)| reason)?;
         }
         Ok(())
     }
@@ -203,7 +203,7 @@ impl Core {
                     self.meta.jobs.get(job).is_none_or(|job| job.reason == reason || job.state == JobState::Stopping);
                 if !known {
                     let failure = JobFailure::new(error.kind.unwrap_or(ErrorKind::StateStore), reason);
-                    self.propose(Command::failure(job, now, JobState::Restarting, failure));
+                    self.propose(MetaCommand::failure(job, now, JobState::Restarting, failure));
                 }
             }
         }
@@ -215,7 +215,7 @@ fn place_region(
     region: u32,
     views: &mut [WorkerView],
     previous: &BTreeMap<ef_proto::ids::SubtaskId, WorkerId>,
-) -> Result<Placed, Unplaceable> {
+) -> Result<SchedulerPlacement, PlacementError> {
     let tasks: Vec<&PlanTask> = tasks.in_region(region).collect();
     let placed = place(&tasks, views, previous)?;
     for view in views {

@@ -1,8 +1,8 @@
 //! The model reconciler: the task that examines the registry, the leader's jobs and the sites' reports whenever one of
 //! them may have changed.
 
-use super::{Models, Origin, Upward, View, lock, uses};
-use crate::leader::{Desired, Handle, ModelJob, Request, Response};
+use super::{ModelCoordinator, RegistryKind, ParentReport, ModelUsageSnapshot, lock, uses};
+use crate::leader::{DesiredModelVersions, LeaderHandle, ModelJob, LeaderRequest, LeaderResponse};
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::model::{ModelReference, ServedModel};
 use ef_proto::wire::generated::control::{MirroredModel, ModelChange, ModelState, ModelUse, ModelVersion, Tally};
@@ -29,11 +29,11 @@ const AWAY_MS_MAX: u64 = 30 * 24 * 3600 * 1000;
 /// The author name of registry log entries created by rollout guards.
 const GUARDS: &str = "the guards";
 
-type Key = (Origin, String);
+type Key = (RegistryKind, String);
 
 /// The cached state of one model in one registry.
 #[derive(Default)]
-struct Known {
+struct CachedModel {
     /// The last entry of the model's log.
     change: ModelChange,
     /// The versions that have been fetched since that entry.
@@ -44,7 +44,7 @@ struct Known {
 
 /// The jobs and sites that use one model.
 #[derive(Default)]
-struct Users {
+struct ModelConsumers {
     uses: Vec<ModelUse>,
     tallies: Vec<Tally>,
     references: BTreeSet<ModelReference>,
@@ -52,14 +52,14 @@ struct Users {
     below: BTreeSet<ModelReference>,
 }
 
-struct Steward {
-    models: Models,
-    known: BTreeMap<Key, Known>,
+struct ModelReconciler {
+    models: ModelCoordinator,
+    known: BTreeMap<Key, CachedModel>,
 }
 
-pub(super) async fn run(models: Models, leader: Handle) {
-    let mut steward = Steward { models: models.clone(), known: BTreeMap::new() };
-    let watch = |at_once| Box::pin(leader.call(Request::WatchModels { at_once }));
+pub(super) async fn run(models: ModelCoordinator, leader: LeaderHandle) {
+    let mut steward = ModelReconciler { models: models.clone(), known: BTreeMap::new() };
+    let watch = |at_once| Box::pin(leader.call(LeaderRequest::WatchModels { at_once }));
     let (mut jobs, mut watching) = (Vec::new(), watch(true));
     loop {
         let is_local = || models.registry().is_ok_and(ModelRegistry::is_local);
@@ -67,7 +67,7 @@ pub(super) async fn run(models: Models, leader: Handle) {
         tokio::select! {
             biased;
             answer = &mut watching => match answer {
-                Ok(Response::ModelJobs(found)) => (jobs, watching) = (found, watch(false)),
+                Ok(LeaderResponse::ModelJobs(found)) => (jobs, watching) = (found, watch(false)),
                 // This process is not the leader yet; retry shortly.
                 _ => {
                     sleep(Duration::from_millis(20)).await;
@@ -80,7 +80,7 @@ pub(super) async fn run(models: Models, leader: Handle) {
         }
         for (job, desired) in steward.look(&mut jobs).await {
             // An error means that the leader has stopped.
-            let _ = leader.call(Request::DesireModels { job, desired }).await;
+            let _ = leader.call(LeaderRequest::DesireModels { job, desired }).await;
         }
         let sites = lock(&models.0.below).len();
         if sites > 0 {
@@ -89,20 +89,20 @@ pub(super) async fn run(models: Models, leader: Handle) {
     }
 }
 
-fn origin(job: &ModelJob) -> Origin {
-    if job.is_from_above { Origin::Mirror } else { Origin::Own }
+fn origin(job: &ModelJob) -> RegistryKind {
+    if job.is_from_above { RegistryKind::Mirror } else { RegistryKind::Own }
 }
 
 fn state(change: &ModelChange) -> ModelState {
     change.state.clone().unwrap_or_default()
 }
 
-impl Steward {
+impl ModelReconciler {
     /// Runs one reconciliation pass. Returns the jobs whose desired versions have changed.
-    async fn look(&mut self, jobs: &mut [ModelJob]) -> Vec<(ef_proto::ids::JobId, Desired)> {
+    async fn look(&mut self, jobs: &mut [ModelJob]) -> Vec<(ef_proto::ids::JobId, DesiredModelVersions)> {
         let (mut read, mut changed) = (BTreeSet::new(), Vec::new());
         for job in jobs.iter_mut() {
-            let mut desired = Desired::new();
+            let mut desired = DesiredModelVersions::new();
             for (reference, _) in &job.references {
                 let key = (origin(job), reference.model.clone());
                 self.read(&key, &mut read).await;
@@ -115,14 +115,14 @@ impl Steward {
         }
         let users = self.users(jobs, &mut read).await;
         self.known.retain(|key, _| read.contains(key));
-        let (mut view, mut offers, mut upward) = (View::default(), BTreeMap::new(), Upward::default());
+        let (mut view, mut offers, mut upward) = (ModelUsageSnapshot::default(), BTreeMap::new(), ParentReport::default());
         for (key, mut users) in users {
             users.tallies = guard::sum(&users.tallies);
             let evidence = RolloutEvidence { tallies: &users.tallies, uses: &users.uses };
             let waits = self.judge(&key, evidence).await.unwrap_or_else(|error| Some(error.message));
             view.waits.extend(waits.map(|waits| (key.1.clone(), waits)));
             offers.extend(self.offer(&key, &users.below).await.map(|offer| (key.1.clone(), Arc::new(offer))));
-            if key.0 == Origin::Mirror {
+            if key.0 == RegistryKind::Mirror {
                 self.add_upward(&key, &mut users, &mut upward);
             }
             view.uses.extend(users.uses);
@@ -176,7 +176,7 @@ impl Steward {
 
     /// Resolves a reference to its versions, or to the reason why it has none. None while the parent's answer is pending.
     async fn resolve(&mut self, key: &Key, reference: &ModelReference) -> Option<Result<ServedModel, String>> {
-        let (known, model, is_mirror) = (self.known.get(key)?, &reference.model, key.0 == Origin::Mirror);
+        let (known, model, is_mirror) = (self.known.get(key)?, &reference.model, key.0 == RegistryKind::Mirror);
         match (known.change.number, &known.trouble) {
             (0, Some(trouble)) => return Some(Err(trouble.clone())),
             (0, None) if is_mirror && self.is_connected() => return None,
@@ -212,8 +212,8 @@ impl Steward {
 
     /// Groups the local jobs and the jobs at sites by model. For sites, a model in this coordinator's own registry
     /// takes precedence over the parent's.
-    async fn users(&mut self, jobs: &[ModelJob], read: &mut BTreeSet<Key>) -> BTreeMap<Key, Users> {
-        let mut all: BTreeMap<Key, Users> = BTreeMap::new();
+    async fn users(&mut self, jobs: &[ModelJob], read: &mut BTreeSet<Key>) -> BTreeMap<Key, ModelConsumers> {
+        let mut all: BTreeMap<Key, ModelConsumers> = BTreeMap::new();
         for job in jobs {
             for (reference, scores) in &job.references {
                 let users = all.entry((origin(job), reference.model.clone())).or_default();
@@ -224,7 +224,7 @@ impl Steward {
                 all.entry((origin(job), tally.model.clone())).and_modify(|users| users.tallies.push(tally.clone()));
             }
         }
-        let mut below: BTreeMap<String, Users> = BTreeMap::new();
+        let mut below: BTreeMap<String, ModelConsumers> = BTreeMap::new();
         let now_ms = self.models.now_ms();
         lock(&self.models.0.below).retain(|_, site| {
             let (report, away_ms) = (&site.report, site.away_since_ms.map(|since| now_ms.saturating_sub(since)));
@@ -240,10 +240,10 @@ impl Steward {
             away_ms.is_none_or(|away_ms| away_ms < AWAY_MS_MAX && !report.references.is_empty())
         });
         for (model, of_sites) in below {
-            let mut key = (Origin::Own, model);
+            let mut key = (RegistryKind::Own, model);
             self.read(&key, read).await;
             if self.models.0.settings.parent.is_some() && self.known[&key].change.number == 0 {
-                key.0 = Origin::Mirror;
+                key.0 = RegistryKind::Mirror;
                 self.read(&key, read).await;
             }
             let users = all.entry(key).or_default();
@@ -259,9 +259,9 @@ impl Steward {
     async fn judge(&self, key: &Key, evidence: RolloutEvidence<'_>) -> Result<Option<String>, Error> {
         let ((origin, model), change, at_ms) = (key, &self.known[key].change, self.models.now_ms());
         let step = |next: ModelChangeBuilder| match origin {
-            Origin::Own => rollout::step(next, evidence),
-            Origin::Mirror if self.is_connected() => None,
-            Origin::Mirror => withdrawal(next, evidence),
+            RegistryKind::Own => rollout::step(next, evidence),
+            RegistryKind::Mirror if self.is_connected() => None,
+            RegistryKind::Mirror => withdrawal(next, evidence),
         };
         match step(ModelChangeBuilder { model: model.clone(), number: change.number + 1, at_ms, state: state(change) }) {
             None => return Ok(None),
@@ -279,8 +279,8 @@ impl Steward {
     /// The model data to send to sites with these references. None if no site has asked, or this site does not have the
     /// model yet.
     async fn offer(&mut self, key: &Key, references: &BTreeSet<ModelReference>) -> Option<MirroredModel> {
-        let Known { change, trouble, .. } = self.known.get(key).filter(|_| !references.is_empty())?;
-        if change.number == 0 && (key.0 == Origin::Mirror || trouble.is_some()) {
+        let CachedModel { change, trouble, .. } = self.known.get(key).filter(|_| !references.is_empty())?;
+        if change.number == 0 && (key.0 == RegistryKind::Mirror || trouble.is_some()) {
             return None;
         }
         let (change, state, mut versions) = (change.clone(), state(change), Vec::new());
@@ -293,7 +293,7 @@ impl Steward {
         Some(MirroredModel { model: key.1.clone(), change: Some(change), versions })
     }
 
-    fn add_upward(&self, key: &Key, users: &mut Users, upward: &mut Upward) {
+    fn add_upward(&self, key: &Key, users: &mut ModelConsumers, upward: &mut ParentReport) {
         let change = &self.known[key].change;
         let ModelState { rollout, withdrawn, .. } = state(change);
         upward.is_rolled_out |= rollout.is_some();

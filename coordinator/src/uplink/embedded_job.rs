@@ -4,7 +4,7 @@
 //! replaces it, until the parent sends a new revision. Variable values that the binary is started with apply to every
 //! revision.
 
-use super::steward::{Text, Wanted};
+use super::reconciler::{DesiredRevision, DesiredJobs};
 use ef_proto::error::Error;
 use ef_proto::keys::hash_bytes;
 use ef_proto::wire::generated::control::SubmitRequest;
@@ -16,7 +16,7 @@ use std::path::Path;
 const SEEN: &str = "program.json";
 
 #[derive(Clone, Debug, Default)]
-pub struct Program {
+pub struct DeviceEmbeddedJob {
     /// The job's name, SQL, models and fixed variables, and whether it may drop state.
     pub job: SubmitRequest,
     /// Defaults for variables that have no value in the parent's revision.
@@ -27,7 +27,7 @@ pub struct Program {
 
 /// Hashes of the embedded job and of the variable values at the last start.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-struct Seen {
+struct LastStartHashes {
     job: u64,
     values: u64,
 }
@@ -40,7 +40,7 @@ fn text_hash(request: &SubmitRequest) -> u64 {
     hash(&(&request.sql, &request.vars, &request.models))
 }
 
-impl Program {
+impl DeviceEmbeddedJob {
     pub(super) fn give_values(&self, request: &mut SubmitRequest) {
         if request.name == self.job.name {
             request.vars.extend(self.values.clone());
@@ -52,10 +52,10 @@ impl Program {
     pub(super) fn settle(
         &self,
         directory: &Path,
-        change_wanted: impl FnOnce(&dyn Fn(&mut Wanted)) -> Result<(), Error>,
+        change_wanted: impl FnOnce(&dyn Fn(&mut DesiredJobs)) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let path = directory.join(SEEN);
-        let before: Option<Seen> = std::fs::read(&path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        let before: Option<LastStartHashes> = std::fs::read(&path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
         let now = self.seen();
         match before {
             Some(before) if before == now => return Ok(()),
@@ -65,12 +65,12 @@ impl Program {
         write_private(&path, &serde_json::to_string(&now).expect("plain data always serializes"))
     }
 
-    fn seen(&self) -> Seen {
-        Seen { job: hash(&self.job), values: hash(&self.values) }
+    fn seen(&self) -> LastStartHashes {
+        LastStartHashes { job: hash(&self.job), values: hash(&self.values) }
     }
 
     /// Makes the reconciler submit the job again.
-    fn change(&self, before: Seen, wanted: &mut Wanted) {
+    fn change(&self, before: LastStartHashes, wanted: &mut DesiredJobs) {
         for text in wanted.jobs.values_mut().filter(|text| text.request.name == self.job.name) {
             if before.job != self.seen().job {
                 self.replace(text);
@@ -80,7 +80,7 @@ impl Program {
         }
     }
 
-    fn replace(&self, text: &mut Text) {
+    fn replace(&self, text: &mut DesiredRevision) {
         let request = &mut text.request;
         let above = text.replaced.unwrap_or_else(|| text_hash(request));
         request.sql.clone_from(&self.job.sql);
@@ -98,24 +98,24 @@ impl Program {
 mod tests {
     use super::*;
 
-    fn program(sql: &str, url: &str) -> Program {
+    fn program(sql: &str, url: &str) -> DeviceEmbeddedJob {
         let job = SubmitRequest { name: "pumps".into(), sql: sql.into(), ..SubmitRequest::default() };
-        Program { job, values: [("url".into(), url.into())].into(), ..Program::default() }
+        DeviceEmbeddedJob { job, values: [("url".into(), url.into())].into(), ..DeviceEmbeddedJob::default() }
     }
 
-    fn running(name: &str) -> Text {
+    fn running(name: &str) -> DesiredRevision {
         let request = SubmitRequest { name: name.into(), sql: "above".into(), ..SubmitRequest::default() };
-        Text { revision: 3, request, here: "j".into(), ..Text::default() }
+        DesiredRevision { revision: 3, request, here: "j".into(), ..DesiredRevision::default() }
     }
 
     /// The job `pumps` after starting each binary in turn, with a leader that accepts every revision.
-    fn after(programs: &[Program]) -> Text {
+    fn after(programs: &[DeviceEmbeddedJob]) -> DesiredRevision {
         let directory = tempfile::tempdir().expect("a directory");
         let jobs = [("a".into(), running("pumps")), ("b".into(), running("other"))].into();
-        let mut wanted = Wanted { jobs, ..Wanted::default() };
+        let mut wanted = DesiredJobs { jobs, ..DesiredJobs::default() };
         for program in programs {
             wanted.jobs.values_mut().for_each(|text| text.here = "j".into());
-            let change_wanted = |change: &dyn Fn(&mut Wanted)| {
+            let change_wanted = |change: &dyn Fn(&mut DesiredJobs)| {
                 change(&mut wanted);
                 Ok(())
             };
@@ -133,7 +133,7 @@ mod tests {
     #[test]
     fn changed_values_resubmit_the_sql_of_the_parent() {
         let text = after(&[program("one", "x"), program("one", "y")]);
-        assert_eq!(text, Text { here: String::new(), before: 3, ..running("pumps") });
+        assert_eq!(text, DesiredRevision { here: String::new(), before: 3, ..running("pumps") });
     }
 
     #[test]

@@ -14,7 +14,7 @@ const MEASURED_MS: f64 = 500.0;
 
 /// A subtask's rows per second, and the shares of its time, from 0 to 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Pace {
+pub struct SubtaskRates {
     pub rows_in: f64,
     pub rows_out: f64,
     /// `busy` and `blocked` are only set for the head operator of a task.
@@ -24,7 +24,7 @@ pub struct Pace {
     pub work: f64,
 }
 
-impl Pace {
+impl SubtaskRates {
     pub fn time(&self) -> TaskTime {
         let busy_ms = (self.busy * 1000.0).round().min(1000.0) as u32;
         let blocked_ms = ((self.blocked * 1000.0).round() as u32).min(1000 - busy_ms);
@@ -36,7 +36,7 @@ impl Pace {
 type Amounts = [f64; 5];
 
 #[derive(Debug)]
-struct Track {
+struct MovingAverages {
     incarnation: Incarnation,
     at_ms: u64,
     counted: Amounts,
@@ -46,16 +46,16 @@ struct Track {
 }
 
 #[derive(Debug, Default)]
-pub struct Paces(BTreeMap<SubtaskId, Track>);
+pub struct RateTracker(BTreeMap<SubtaskId, MovingAverages>);
 
-impl Paces {
+impl RateTracker {
     pub fn hear(&mut self, load: &SubtaskLoad, now_ms: u64) {
         let [rows_in, rows_out, busy, blocked] =
             [Counter::RowsIn, Counter::RowsOut, Counter::Busy, Counter::Blocked].map(|name| load.counts[name] as f64);
         let counted = [rows_in, rows_out, busy, blocked, load.work_us as f64 / 1000.0];
         let incarnation = load.deployment.incarnation;
         let Some(track) = self.0.get_mut(&load.subtask).filter(|track| track.incarnation == incarnation) else {
-            self.0.insert(load.subtask, Track { incarnation, at_ms: now_ms, counted, sums: [0.0; 5], elapsed_ms: 0.0 });
+            self.0.insert(load.subtask, MovingAverages { incarnation, at_ms: now_ms, counted, sums: [0.0; 5], elapsed_ms: 0.0 });
             return;
         };
         let elapsed_ms = now_ms.saturating_sub(track.at_ms) as f64;
@@ -67,36 +67,36 @@ impl Paces {
     }
 
     /// Returns a view of the rates of the subtasks that have reported since `since_ms`.
-    pub fn since(&self, since_ms: u64) -> Fresh<'_> {
-        Fresh { paces: self, since_ms }
+    pub fn since(&self, since_ms: u64) -> RecentRates<'_> {
+        RecentRates { paces: self, since_ms }
     }
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Fresh<'a> {
-    paces: &'a Paces,
+pub struct RecentRates<'a> {
+    paces: &'a RateTracker,
     since_ms: u64,
 }
 
-impl<'a> Fresh<'a> {
-    fn pace(self, track: &Track) -> Option<Pace> {
+impl<'a> RecentRates<'a> {
+    fn pace(self, track: &MovingAverages) -> Option<SubtaskRates> {
         let [rows_in, rows_out, busy, blocked, work] = track.sums.map(|sum| sum / track.elapsed_ms);
-        let pace = Pace { rows_in: rows_in * 1000.0, rows_out: rows_out * 1000.0, busy, blocked, work };
+        let pace = SubtaskRates { rows_in: rows_in * 1000.0, rows_out: rows_out * 1000.0, busy, blocked, work };
         (track.at_ms >= self.since_ms && track.elapsed_ms >= MEASURED_MS).then_some(pace)
     }
 
-    pub fn get(self, operator: OperatorId, index: u32) -> Option<Pace> {
+    pub fn get(self, operator: OperatorId, index: u32) -> Option<SubtaskRates> {
         self.pace(self.paces.0.get(&SubtaskId { operator, index })?)
     }
 
     /// The measured subtasks of an operator, by index.
-    pub fn of(self, operator: OperatorId) -> impl Iterator<Item = (u32, Pace)> + 'a {
+    pub fn of(self, operator: OperatorId) -> impl Iterator<Item = (u32, SubtaskRates)> + 'a {
         let all = SubtaskId { operator, index: 0 }..=SubtaskId { operator, index: u32::MAX };
         self.paces.0.range(all).filter_map(move |(subtask, track)| Some((subtask.index, self.pace(track)?)))
     }
 
     /// Sums a rate over an operator's subtasks. None if no subtask has been measured.
-    pub fn sum(self, operator: OperatorId, rate: fn(&Pace) -> f64) -> Option<f64> {
+    pub fn sum(self, operator: OperatorId, rate: fn(&SubtaskRates) -> f64) -> Option<f64> {
         self.of(operator).map(|(_, pace)| rate(&pace)).reduce(|a, b| a + b)
     }
 }

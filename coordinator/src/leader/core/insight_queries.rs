@@ -1,10 +1,10 @@
 //! Answers the read-only queries of the web UI and `efctl why`.
 
-use super::run::Run;
-use super::{Core, view};
+use super::run::JobExecution;
+use super::{LeaderCore, view};
 use crate::insight::{failures, sites};
-use crate::leader::mailbox::{Look, Seen};
-use crate::meta::Job;
+use crate::leader::mailbox::{InsightQuery, InsightResponse};
+use crate::meta::JobRecord;
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::SubtaskId;
 use ef_proto::plan::{PlanOperator, Plan};
@@ -15,33 +15,33 @@ use std::sync::Arc;
 
 const LOG_LINES: usize = 500;
 
-impl Core {
-    pub(super) fn look(&mut self, look: Look, now: u64) -> Result<Seen, Error> {
+impl LeaderCore {
+    pub(super) fn look(&mut self, look: InsightQuery, now: u64) -> Result<InsightResponse, Error> {
         Ok(match look {
-            Look::Overview => Seen::Overview(self.overview(now)),
-            Look::Pulse => Seen::Pulse(self.pulse(now)),
-            Look::Graph { job } => Seen::Graph(self.graph(self.job(&job)?, now)?),
-            Look::Subtasks { job, operator } => Seen::Subtasks(self.show_subtasks(self.job(&job)?, &operator, now)?),
-            Look::Rows { job, operator } => Seen::Rows(self.table_rows(&job, &operator, now)?),
-            Look::Failures { job } => {
-                Seen::Failures(Failures { failures: failures::failures(&self.job(&job)?.events) })
+            InsightQuery::Overview => InsightResponse::Overview(self.overview(now)),
+            InsightQuery::Pulse => InsightResponse::Pulse(self.pulse(now)),
+            InsightQuery::Graph { job } => InsightResponse::Graph(self.graph(self.job(&job)?, now)?),
+            InsightQuery::Subtasks { job, operator } => InsightResponse::Subtasks(self.show_subtasks(self.job(&job)?, &operator, now)?),
+            InsightQuery::Rows { job, operator } => InsightResponse::Rows(self.table_rows(&job, &operator, now)?),
+            InsightQuery::Failures { job } => {
+                InsightResponse::Failures(Failures { failures: failures::failures(&self.job(&job)?.events) })
             }
-            Look::Logs { job } => Seen::Logs(LogLines { lines: self.logs(&job, "", 0, LOG_LINES)? }),
-            Look::Traces { job } => Seen::Traces(self.traces(std::iter::once(self.job(&job)?), |_| true)),
-            Look::EndedTraces(within) => {
-                Seen::Traces(self.traces(self.listed_jobs(), |end_ms| within.contains(&end_ms)))
+            InsightQuery::Logs { job } => InsightResponse::Logs(LogLines { lines: self.logs(&job, "", 0, LOG_LINES)? }),
+            InsightQuery::Traces { job } => InsightResponse::Traces(self.traces(std::iter::once(self.job(&job)?), |_| true)),
+            InsightQuery::EndedTraces(within) => {
+                InsightResponse::Traces(self.traces(self.listed_jobs(), |end_ms| within.contains(&end_ms)))
             }
-            Look::Fleet => Seen::Fleet(Fleet { sites: sites::rows(&self.list_sites(now).sites, now) }),
+            InsightQuery::Fleet => InsightResponse::Fleet(Fleet { sites: sites::rows(&self.list_sites(now).sites, now) }),
         })
     }
 
     /// Returns a job's plan, even if the job ended under an earlier leader.
-    pub(super) fn plan_of(&self, job: &Job) -> Result<Arc<Plan>, Error> {
+    pub(super) fn plan_of(&self, job: &JobRecord) -> Result<Arc<Plan>, Error> {
         self.runs.get(&job.id).map_or_else(|| Plan::decode(&job.plan).map(Arc::new), |run| Ok(run.plan.clone()))
     }
 
-    fn traces<'a>(&self, jobs: impl Iterator<Item = &'a Job>, wanted: impl Fn(u64) -> bool) -> Traces {
-        let of = |job: &Job| {
+    fn traces<'a>(&self, jobs: impl Iterator<Item = &'a JobRecord>, wanted: impl Fn(u64) -> bool) -> Traces {
+        let of = |job: &JobRecord| {
             self.runs.get(&job.id).map(|run| run.observed.traces.show(&job.id, &job.name, &run.plan, &wanted))
         };
         Traces { traces: jobs.filter_map(of).flatten().collect() }
@@ -65,7 +65,7 @@ impl Core {
             ..TableRows::default()
         };
         let id = job.id.clone();
-        let Some(Run { observed, loads, .. }) = self.runs.get_mut(&id) else { return Ok(shown) };
+        let Some(JobExecution { observed, loads, .. }) = self.runs.get_mut(&id) else { return Ok(shown) };
         let regions = &self.meta.jobs[&id].regions;
         let rows = observed.rows.entry(op.id).or_default();
         (shown.rows, shown.first, shown.skipped) = (rows.rows.iter().cloned().collect(), rows.first, rows.skipped);

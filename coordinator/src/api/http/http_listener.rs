@@ -8,12 +8,12 @@ use std::time::Duration;
 use tokio_stream::StreamExt;
 
 /// The HTTP listener, with or without TLS.
-pub struct Door {
+pub struct HttpListener {
     pub accepted: AcceptedConnections,
     pub address: SocketAddr,
 }
 
-impl axum::serve::Listener for Door {
+impl axum::serve::Listener for HttpListener {
     type Io = AcceptedStream;
     type Addr = PeerInfo;
 
@@ -41,10 +41,10 @@ impl axum::serve::Listener for Door {
 
 /// The remote peer of a request's connection.
 #[derive(Clone)]
-pub struct Origin(pub(super) PeerInfo);
+pub struct HttpPeer(pub(super) PeerInfo);
 
-impl Connected<IncomingStream<'_, Door>> for Origin {
-    fn connect_info(stream: IncomingStream<'_, Door>) -> Origin {
-        Origin(stream.remote_addr().clone())
+impl Connected<IncomingStream<'_, HttpListener>> for HttpPeer {
+    fn connect_info(stream: IncomingStream<'_, HttpListener>) -> HttpPeer {
+        HttpPeer(stream.remote_addr().clone())
     }
 }

@@ -1,13 +1,13 @@
 //! Requests that need the planner or the store. They run in background tasks, outside the leader's loop, on copies of
 //! the data they need.
 
-use super::core::{Described, Event, RequestId};
-use super::mailbox::Response;
-use super::planning::Planner;
-use super::stores::{Place, Stores};
-use crate::access::Caller;
+use super::core::{DescribeTarget, LeaderEvent, RequestId};
+use super::mailbox::LeaderResponse;
+use super::planning::PlannerBackend;
+use super::stores::{CheckpointLocation, CheckpointStores};
+use crate::access::ApiCaller;
 use crate::manifests::{replacement, savepoint};
-use crate::meta::{Change, CheckpointRecord, Job, Part, Submitted, Text, hex};
+use crate::meta::{PlanChange, CheckpointRecord, JobRecord, TierSplit, SubmittedJob, JobRevision, hex};
 use crate::planner::{PlannedBridges, JobPartSpec, PlannerEdition, PlanOptions, PlannedJob, bridges};
 use ef_proto::checkpoint::Manifest;
 use ef_proto::error::{ErrorCode, Error, ErrorKind};
@@ -21,13 +21,13 @@ use ef_store::StoreOptions;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-mod heirs;
-mod places;
+mod state_transfer;
+mod tier_split;
 mod preview;
 #[cfg(test)]
 mod tests;
 
-pub use places::Division;
+pub use tier_split::TierSplitContext;
 
 type Result<T> = std::result::Result<T, Error>;
 
@@ -39,25 +39,25 @@ const PLAN_BYTES_MAX: usize = 384 << 10;
 
 /// The inputs of planning: SQL, variables, model files and planner edition.
 #[derive(Default)]
-struct Source {
+struct PlanInput {
     sql: String,
     vars: BTreeMap<String, String>,
     models: BTreeMap<String, Vec<u8>>,
     edition: PlannerEdition,
-    planner: Planner,
+    planner: PlannerBackend,
 }
 
-impl Source {
-    fn of(job: &Job, planner: Planner) -> Result<Source> {
+impl PlanInput {
+    fn of(job: &JobRecord, planner: PlannerBackend) -> Result<PlanInput> {
         let damaged = || Error::corrupt("a model in the coordinator's state cannot be decoded");
         let read = |(path, model): (&String, &String)| Ok((path.clone(), hex::decode(model).ok_or_else(damaged)?));
         let models = job.models.iter().map(read).collect::<Result<_>>()?;
-        Ok(Source { sql: job.sql.clone(), vars: job.vars.clone(), models, edition: PlannerEdition::default(), planner })
+        Ok(PlanInput { sql: job.sql.clone(), vars: job.vars.clone(), models, edition: PlannerEdition::default(), planner })
     }
 
     /// A job's planning input, with the planner edition that reproduces the job's current operators and streams.
-    async fn dated(job: &Job, cut: Option<JobPartSpec>, planner: Planner) -> Result<Source> {
-        let mut text = Source::of(job, planner)?;
+    async fn dated(job: &JobRecord, cut: Option<JobPartSpec>, planner: PlannerBackend) -> Result<PlanInput> {
+        let mut text = PlanInput::of(job, planner)?;
         let Ok(plan) = Plan::decode(&job.plan) else { return Ok(text) };
         let streams = job.part.as_ref().map_or(0, |part| part.bridges);
         let fits = |planned: &PlannedJob| {
@@ -94,7 +94,7 @@ impl Source {
 }
 
 /// The planner that this coordinator uses.
-fn planner_of(division: Option<&Division>) -> Planner {
+fn planner_of(division: Option<&TierSplitContext>) -> PlannerBackend {
     division.map(|division| division.planner.clone()).unwrap_or_default()
 }
 
@@ -102,24 +102,24 @@ fn planner_of(division: Option<&Division>) -> Planner {
 /// is a path here, and `saved` is the job that the state belongs to, if it is still known.
 pub async fn submit(
     id: RequestId,
-    stores: Arc<Stores>,
+    stores: Arc<CheckpointStores>,
     request: SubmitRequest,
     job: JobId,
     state: String,
     now: u64,
-    caller: Arc<Caller>,
-    (mut division, saved): (Option<Division>, Option<Job>),
-) -> Result<Event> {
+    caller: Arc<ApiCaller>,
+    (mut division, saved): (Option<TierSplitContext>, Option<JobRecord>),
+) -> Result<LeaderEvent> {
     let SubmitRequest { sql, name, vars, parallelism, allow_non_restored_state, dry_run, models, .. } = request;
     let from = Some(request.from_savepoint).filter(|path| !path.is_empty());
     check_length("SQL", sql.len(), SQL_BYTES_MAX)?;
     let name = if name.is_empty() { "job".to_string() } else { name };
     let planner = planner_of(division.as_ref());
-    let mut text = Source { sql, vars, models, edition: PlannerEdition::default(), planner: planner.clone() };
+    let mut text = PlanInput { sql, vars, models, edition: PlannerEdition::default(), planner: planner.clone() };
     let cut = division.as_ref().map(|division| division.cut.clone());
     let mut options = PlanOptions { name, parallelism, cut, ..PlanOptions::default() };
     let old = match division.as_ref().and_then(|division| division.before.as_ref()) {
-        Some(before) => Some(Source::dated(before, options.cut.clone(), planner.clone()).await?),
+        Some(before) => Some(PlanInput::dated(before, options.cut.clone(), planner.clone()).await?),
         None => None,
     };
     match (&old, &request.part) {
@@ -130,7 +130,7 @@ pub async fn submit(
         _ => {}
     }
     let waiting = match (&mut division, &old) {
-        (Some(Division { cut, .. }), Some(old)) if cut.is_top() => places::go_on(old, &text, cut).await?,
+        (Some(TierSplitContext { cut, .. }), Some(old)) if cut.is_top() => tier_split::go_on(old, &text, cut).await?,
         _ => PlannedBridges::new(),
     };
     options.cut = division.as_ref().map(|division| division.cut.clone());
@@ -145,7 +145,7 @@ pub async fn submit(
     }
     let config = JobConfig::parse(&made.plan.config).map_err(|error| Error::invalid(error.to_string()))?;
     let state = config.checkpoints.dir.unwrap_or(state);
-    let place = Place::of(&state, &made.plan.encode())?;
+    let place = CheckpointLocation::of(&state, &made.plan.encode())?;
     stores.check(&place).await?;
     let restored = match &from {
         None => None,
@@ -155,25 +155,25 @@ pub async fn submit(
         text.date(&options, |planned| savepoint::check(manifest, &planned.plan, false).is_ok()).await?;
         made = text.plan(options.clone()).await?;
     }
-    let part = places::part(&text, division.as_ref(), request.part.as_ref(), &mut made).await?;
+    let part = tier_split::part(&text, division.as_ref(), request.part.as_ref(), &mut made).await?;
     if CLUSTER && job.is_preview() && part.is_some() {
         return Err(preview::at_sites());
     }
     let saved = match saved.filter(|_| old.is_none() && restored.is_some()) {
-        Some(saved) => Source::dated(&saved, options.cut.clone(), planner).await.ok(),
+        Some(saved) => PlanInput::dated(&saved, options.cut.clone(), planner).await.ok(),
         None => None,
     };
     if let (Some(old), Some(_)) = (old.as_ref().or(saved.as_ref()), &restored) {
-        made.plan.heirs = heirs::heirs(old, None, &options, &made).await;
+        made.plan.heirs = state_transfer::heirs(old, None, &options, &made).await;
     }
     let PlannedJob { plan: planned, mut notices, bridges, .. } = made;
     let encoded = planned.encode();
     check_length("plan", encoded.len(), PLAN_BYTES_MAX)?;
-    let mut lost = Lost::default();
+    let mut lost = StateLossReport::default();
     if let Some((_, manifest)) = &restored {
         lost.mapping = savepoint::mapping(manifest, &planned);
     }
-    if let (Some(old), Some(division @ Division { before: Some(Job { part: Some(part), .. }), .. })) = (&old, &division)
+    if let (Some(old), Some(division @ TierSplitContext { before: Some(JobRecord { part: Some(part), .. }), .. })) = (&old, &division)
     {
         lost.look_at_sites(old, &text, part, division).await?;
     }
@@ -181,11 +181,11 @@ pub async fn submit(
         savepoint::check(manifest, &planned, allow_non_restored_state).map_err(|error| lost.tell(error))?;
         notices.extend(savepoint::half_read(manifest, &planned));
     }
-    if let (Some(_), Some(Division { before: Some(before), .. })) = (&old, &division) {
+    if let (Some(_), Some(TierSplitContext { before: Some(before), .. })) = (&old, &division) {
         if before.part.is_some() && !allow_non_restored_state {
             lost.check(&waiting, &bridges)?;
         }
-        places::check_columns(&waiting, &bridges)?;
+        tier_split::check_columns(&waiting, &bridges)?;
     } else if restored.is_some() && part.is_some() {
         notices.push(
             "the part at the sites starts from scratch, and reads its tables from their beginning: sites \
@@ -194,14 +194,14 @@ pub async fn submit(
                 .into(),
         );
     }
-    let Lost { mapping, at_sites, .. } = lost;
+    let StateLossReport { mapping, at_sites, .. } = lost;
     let shown = if dry_run { String::new() } else { job.0.clone() };
     // A dry run shows the plans of the sites, too.
     let shown_part = part.as_ref().filter(|_| dry_run);
-    let response = Response::Submit(SubmitResponse {
+    let response = LeaderResponse::Submit(SubmitResponse {
         job: shown,
         name: planned.name.clone(),
-        plan: places::show(&text, &options, &planned, shown_part, division.as_ref(), "text").await?,
+        plan: tier_split::show(&text, &options, &planned, shown_part, division.as_ref(), "text").await?,
         mapping,
         at_sites,
         notices,
@@ -219,30 +219,30 @@ pub async fn submit(
         restore = Some((from.unwrap_or_default(), record(&manifest, now)));
     }
     let name = planned.name;
-    let (Source { sql, vars, models, .. }, plan) = (text, encoded);
+    let (PlanInput { sql, vars, models, .. }, plan) = (text, encoded);
     let models = written(&models);
-    let submitted = Submitted { job, at_ms: now, name, sql, vars, models, parallelism, plan, state, restore, part };
-    Ok(Event::Planned { id, dry_run, submitted: Box::new(submitted), response })
+    let submitted = SubmittedJob { job, at_ms: now, name, sql, vars, models, parallelism, plan, state, restore, part };
+    Ok(LeaderEvent::Planned { id, dry_run, submitted: Box::new(submitted), response })
 }
 
 /// The effect of a new revision on the previous revision's state.
 #[derive(Default)]
-struct Lost {
+struct StateLossReport {
     mapping: Vec<StateMapping>,
-    left: places::Left,
+    left: tier_split::ChangedSiteOperators,
     at_sites: Vec<StateMapping>,
 }
 
-impl Lost {
-    async fn look_at_sites(&mut self, old: &Source, new: &Source, part: &Part, division: &Division) -> Result<()> {
-        self.left = places::left(old, new, part, &division.cut).await?;
-        self.at_sites = places::at_sites(&self.left, division);
+impl StateLossReport {
+    async fn look_at_sites(&mut self, old: &PlanInput, new: &PlanInput, part: &TierSplit, division: &TierSplitContext) -> Result<()> {
+        self.left = tier_split::left(old, new, part, &division.cut).await?;
+        self.at_sites = tier_split::at_sites(&self.left, division);
         Ok(())
     }
 
     /// Rejects a revision that would drop state or rows held at sites.
     fn check(&self, old: &PlannedBridges, new: &PlannedBridges) -> Result<()> {
-        let checked = places::check_state(&self.left).and_then(|()| places::check_tables(old, new));
+        let checked = tier_split::check_state(&self.left).and_then(|()| tier_split::check_tables(old, new));
         checked.map_err(|error| self.tell(error))
     }
 
@@ -281,7 +281,7 @@ fn record(manifest: &Manifest, now: u64) -> CheckpointRecord {
 }
 
 /// Plans a job's current SQL with a new parallelism.
-pub async fn replan(id: RequestId, job: Job, request: RescaleJobRequest, cut: Option<JobPartSpec>) -> Result<Event> {
+pub async fn replan(id: RequestId, job: JobRecord, request: RescaleJobRequest, cut: Option<JobPartSpec>) -> Result<LeaderEvent> {
     let mut overrides = job.overrides.clone();
     if request.parallelism.is_some() {
         overrides.clear(); // the new parallelism applies to all operators except those named
@@ -293,7 +293,7 @@ pub async fn replan(id: RequestId, job: Job, request: RescaleJobRequest, cut: Op
     }
     let parallelism = request.parallelism.or(job.parallelism);
     let old = Plan::decode(&job.plan)?;
-    let text = Source::dated(&job, cut.clone(), Planner::default()).await?;
+    let text = PlanInput::dated(&job, cut.clone(), PlannerBackend::default()).await?;
     let options = PlanOptions {
         name: job.name.clone(),
         parallelism,
@@ -307,40 +307,40 @@ pub async fn replan(id: RequestId, job: Job, request: RescaleJobRequest, cut: Op
         return Err(Error::new(ErrorCode::Internal, "the number of key groups has changed; it cannot"));
     }
     let plan = planned.encode();
-    let change = Box::new(Change { plan, parallelism, overrides, text: None });
-    Ok(Event::Replanned { id, job: job.id, dry_run: request.dry_run, change, response: None })
+    let change = Box::new(PlanChange { plan, parallelism, overrides, text: None });
+    Ok(LeaderEvent::Replanned { id, job: job.id, dry_run: request.dry_run, change, response: None })
 }
 
 /// Plans new SQL for a job and compares it with the job's latest checkpoint, which is read from the store unless
 /// `manifest` is given.
 pub async fn replace(
     id: RequestId,
-    stores: Arc<Stores>,
-    place: Place,
-    job: Job,
+    stores: Arc<CheckpointStores>,
+    place: CheckpointLocation,
+    job: JobRecord,
     mut request: SubmitRequest,
     manifest: Option<Arc<Manifest>>,
-    mut division: Option<Division>,
-) -> Result<Event> {
+    mut division: Option<TierSplitContext>,
+) -> Result<LeaderEvent> {
     let SubmitRequest { sql, vars, allow_non_restored_state: lets_state_go, dry_run, models, .. } = request;
     check_length("SQL", sql.len(), SQL_BYTES_MAX)?;
     let parallelism = request.parallelism.or(job.parallelism);
     let planner = planner_of(division.as_ref());
-    let before = Source::dated(&job, division.as_ref().map(|division| division.cut.clone()), planner.clone()).await?;
-    let text = Source { sql, vars, models, edition: before.edition, planner };
+    let before = PlanInput::dated(&job, division.as_ref().map(|division| division.cut.clone()), planner.clone()).await?;
+    let text = PlanInput { sql, vars, models, edition: before.edition, planner };
     let waiting = match &mut division {
-        Some(Division { cut, .. }) if cut.is_top() && job.part.is_some() => places::go_on(&before, &text, cut).await?,
-        Some(Division { cut, planner: Planner::Above(_), .. }) => {
-            places::keep_streams(&before, &text, (job.part.as_ref(), request.part.as_mut()), cut).await?
+        Some(TierSplitContext { cut, .. }) if cut.is_top() && job.part.is_some() => tier_split::go_on(&before, &text, cut).await?,
+        Some(TierSplitContext { cut, planner: PlannerBackend::Above(_), .. }) => {
+            tier_split::keep_streams(&before, &text, (job.part.as_ref(), request.part.as_mut()), cut).await?
         }
         _ => PlannedBridges::new(),
     };
     let cut = division.as_ref().map(|division| division.cut.clone());
     let mut options = PlanOptions { name: job.name.clone(), parallelism, cut, ..PlanOptions::default() };
     let mut made = text.plan(options.clone()).await?;
-    let part = places::part(&text, division.as_ref(), request.part.as_ref(), &mut made).await?;
+    let part = tier_split::part(&text, division.as_ref(), request.part.as_ref(), &mut made).await?;
     let old = Plan::decode(&job.plan)?;
-    let heirs = heirs::heirs(&before, Some(&old), &options, &made).await;
+    let heirs = state_transfer::heirs(&before, Some(&old), &options, &made).await;
     let PlannedJob { mut plan, mut notices, bridges, .. } = made;
     if request.parallelism.is_none() {
         // Keep the per-operator parallelism of operators that still exist.
@@ -364,7 +364,7 @@ pub async fn replace(
         (None, Some(newest)) => Some(Arc::new(stores.manifest(&job.id, place, newest.epoch).await?)),
         (manifest, _) => manifest,
     };
-    let mut lost = Lost::default();
+    let mut lost = StateLossReport::default();
     if let Some(manifest) = &manifest {
         lost.mapping = savepoint::mapping(manifest, &plan);
     }
@@ -374,7 +374,7 @@ pub async fn replace(
             lost.check(&waiting, &bridges)?;
         }
     }
-    places::check_columns(&waiting, &bridges)?;
+    tier_split::check_columns(&waiting, &bridges)?;
     if let Some(manifest) = &manifest {
         replacement::check_state(manifest, &plan, lets_state_go).map_err(|error| lost.tell(error))?;
         notices.extend(savepoint::half_read(manifest, &plan));
@@ -382,37 +382,37 @@ pub async fn replace(
     let encoded = plan.encode();
     check_length("plan", encoded.len(), PLAN_BYTES_MAX)?;
     let shown_part = part.as_ref().filter(|_| dry_run);
-    let shown = places::show(&text, &options, &plan, shown_part, division.as_ref(), "text").await?;
-    let (name, overrides, Source { sql, vars, models, .. }) = (job.name, options.overrides, text);
-    let Lost { mapping, at_sites, .. } = lost;
+    let shown = tier_split::show(&text, &options, &plan, shown_part, division.as_ref(), "text").await?;
+    let (name, overrides, PlanInput { sql, vars, models, .. }) = (job.name, options.overrides, text);
+    let StateLossReport { mapping, at_sites, .. } = lost;
     let job_id = job.id.0.clone();
     let response =
         SubmitResponse { job: job_id, name, plan: shown, mapping, at_sites, notices, ..SubmitResponse::default() };
-    let text = Text { revision: 0, models: written(&models), sql, vars, lets_state_go, part };
-    let change = Box::new(Change { plan: encoded, parallelism, overrides, text: Some(text) });
-    Ok(Event::Replanned { id, job: job.id, dry_run, change, response: Some(Box::new(response)) })
+    let text = JobRevision { revision: 0, models: written(&models), sql, vars, lets_state_go, part };
+    let change = Box::new(PlanChange { plan: encoded, parallelism, overrides, text: Some(text) });
+    Ok(LeaderEvent::Replanned { id, job: job.id, dry_run, change, response: Some(Box::new(response)) })
 }
 
-pub async fn explain(request: ExplainRequest, division: Option<Division>) -> Result<Response> {
+pub async fn explain(request: ExplainRequest, division: Option<TierSplitContext>) -> Result<LeaderResponse> {
     let ExplainRequest { sql, name, vars, parallelism, format, models } = request;
     let cut = division.as_ref().map(|division| division.cut.clone());
     let options = PlanOptions { name, parallelism, cut, ..PlanOptions::default() };
-    let source = Source { sql, vars, models, edition: PlannerEdition::default(), planner: planner_of(division.as_ref()) };
+    let source = PlanInput { sql, vars, models, edition: PlannerEdition::default(), planner: planner_of(division.as_ref()) };
     let mut made = source.plan(options.clone()).await?;
-    let part = places::part(&source, division.as_ref(), None, &mut made).await?;
-    let text = places::show(&source, &options, &made.plan, part.as_ref(), division.as_ref(), &format).await?;
-    Ok(Response::Explain(ExplainResponse { text }))
+    let part = tier_split::part(&source, division.as_ref(), None, &mut made).await?;
+    let text = tier_split::show(&source, &options, &made.plan, part.as_ref(), division.as_ref(), &format).await?;
+    Ok(LeaderResponse::Explain(ExplainResponse { text }))
 }
 
 pub async fn describe(
-    stores: Arc<Stores>,
-    what: Described,
-    place: Option<Result<Place>>,
+    stores: Arc<CheckpointStores>,
+    what: DescribeTarget,
+    place: Option<Result<CheckpointLocation>>,
     names: BTreeMap<JobId, String>,
-) -> Result<Response> {
+) -> Result<LeaderResponse> {
     let (manifest, path) = match what {
-        Described::Savepoint(_, path) => (savepoint::load(&path, &StoreOptions::default()).await?.1, path),
-        Described::Checkpoint(request, job) => {
+        DescribeTarget::Savepoint(_, path) => (savepoint::load(&path, &StoreOptions::default()).await?.1, path),
+        DescribeTarget::Checkpoint(request, job) => {
             let place = place.unwrap_or_else(|| Err(Error::new(ErrorCode::NotFound, "the job no longer exists")))?;
             let manifests = stores.job(&job, place).await?;
             let epoch = Epoch(request.epoch);
@@ -423,5 +423,5 @@ pub async fn describe(
     let mut described = crate::manifests::describe(&manifest);
     described.path = path;
     described.job_name = names.get(&manifest.job).cloned().unwrap_or_default();
-    Ok(Response::State(described))
+    Ok(LeaderResponse::State(described))
 }

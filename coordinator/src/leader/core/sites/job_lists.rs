@@ -1,8 +1,8 @@
 //! The jobs that sites should run: the job lists sent to sites, and the SQL that they fetch.
 
-use super::super::{Core, Effect, RequestId};
+use super::super::{LeaderCore, LeaderEffect, RequestId};
 use super::Result;
-use crate::meta::{self, Job, JobState, Text, hex};
+use crate::meta::{self, JobRecord, JobState, JobRevision, hex};
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::job_state::has_ended;
 use ef_proto::placement::Tier;
@@ -10,13 +10,13 @@ use ef_proto::plan::Plan;
 use ef_proto::wire::generated::control::{Part, SiteJob, SiteRevision, SiteText, SubmitRequest};
 use std::collections::{BTreeMap, BTreeSet};
 
-impl Core {
+impl LeaderCore {
     /// Sends sites new job lists if the jobs that they should run have changed. Called after each decision.
     pub(in super::super) fn tell_sites(&mut self) {
         if self.sites.known.is_empty() {
             return;
         }
-        let offered: Vec<SiteRevision> = self.meta.jobs.values().filter_map(Job::told).collect();
+        let offered: Vec<SiteRevision> = self.meta.jobs.values().filter_map(JobRecord::told).collect();
         if offered != self.sites.offered {
             self.sites.offered = offered;
             let names: Vec<String> = self.sites.known.keys().cloned().collect();
@@ -32,7 +32,7 @@ impl Core {
         let reported = known.state.iter().flat_map(|state| &state.jobs);
         let unwanted = reported.filter(|reported| !is_wanted(&reported.job) && self.meta.knows(&reported.job));
         let leaves = |reported: &SiteJob| {
-            let told = self.meta.jobs.values().filter_map(Job::told).find(|told| told.job == reported.job)?;
+            let told = self.meta.jobs.values().filter_map(JobRecord::told).find(|told| told.job == reported.job)?;
             let is_same = told.revision == reported.revision && !has_ended(&reported.state);
             is_same.then_some(SiteRevision { drain: !told.stop && !told.hold, ..told })
         };
@@ -48,14 +48,14 @@ impl Core {
         wanted.jobs.extend(left.into_values());
         if known.sent.as_ref() != Some(&wanted) {
             known.sent = Some(wanted.clone());
-            self.out.push(Effect::Tell { link, told: Ok(wanted) });
+            self.out.push(LeaderEffect::Tell { link, told: Ok(wanted) });
         }
     }
 
     /// Returns the SQL of a job revision for a site. It omits the parallelism used here: each site uses what the SQL sets, or 1.
     pub(super) fn site_text(&self, wanted: SiteRevision) -> Result<SiteText> {
         let SiteRevision { job: id, revision, .. } = wanted;
-        let of = |job: &&Job| job.offered().is_some_and(|(number, part)| number == revision && part.job.0 == id);
+        let of = |job: &&JobRecord| job.offered().is_some_and(|(number, part)| number == revision && part.job.0 == id);
         let missing = || Error::new(ErrorCode::NotFound, format!("job `{id}` no longer has revision {revision}"));
         let job = self.meta.jobs.values().find(of).ok_or_else(missing)?;
         // The coordinator that received the SQL from its author has already checked state compatibility.
@@ -66,10 +66,10 @@ impl Core {
     /// Replans pending jobs that wait for workers in a tier that now has sites, splitting them across tiers. Only for
     /// jobs that have never run.
     pub(in super::super) fn divide_waiting(&mut self) {
-        let waits = |job: &&Job| {
+        let waits = |job: &&JobRecord| {
             job.state == JobState::Pending && job.part.is_none() && job.pending.is_none() && !job.has_run()
         };
-        let waiting: Vec<Job> = self.meta.jobs.values().filter(waits).cloned().collect();
+        let waiting: Vec<JobRecord> = self.meta.jobs.values().filter(waits).cloned().collect();
         for job in waiting {
             let (Ok(Some(cut)), Ok(plan)) = (self.cut(&job.id, None, None), Plan::decode(&job.plan)) else { continue };
             let below = |tier: Tier| tier != cut.here && cut.tiers.contains(&tier);
@@ -78,7 +78,7 @@ impl Core {
             {
                 let request = SubmitRequest { parallelism: job.parallelism, ..request };
                 let (id, job, cut) = (RequestId::INTERNAL, job.id, Some(cut));
-                self.out.push(Effect::Replace { id, job, request, manifest: None, cut });
+                self.out.push(LeaderEffect::Replace { id, job, request, manifest: None, cut });
             }
         }
     }
@@ -86,14 +86,14 @@ impl Core {
     /// The highest revision of a job at any site. It can exceed the highest one here if this coordinator was restored
     /// from a backup. A new revision needs a higher number, because a site assumes that a known number means the SQL
     /// that it already has.
-    pub(in super::super) fn revision_at_sites(&self, job: &Job) -> u32 {
+    pub(in super::super) fn revision_at_sites(&self, job: &JobRecord) -> u32 {
         let id = job.part.as_ref().map_or(&job.id, |part| &part.job);
         let reported = self.sites.known.values().filter_map(|known| known.state.as_ref()).flat_map(|state| &state.jobs);
         reported.filter(|reported| reported.job == id.0).map(|reported| reported.revision).max().unwrap_or_default()
     }
 }
 
-fn request_of(job: &Job, text: Text) -> Result<SubmitRequest> {
+fn request_of(job: &JobRecord, text: JobRevision) -> Result<SubmitRequest> {
     let damaged = || Error::corrupt(format!("a model of job `{}` cannot be decoded", job.id));
     let read = |(path, model): (&String, &String)| Ok((path.clone(), hex::decode(model).ok_or_else(damaged)?));
     Ok(SubmitRequest {
@@ -106,7 +106,7 @@ fn request_of(job: &Job, text: Text) -> Result<SubmitRequest> {
     })
 }
 
-pub(in super::super) fn show_part(part: &meta::Part) -> Part {
+pub(in super::super) fn show_part(part: &meta::TierSplit) -> Part {
     let tiers = part.tiers.iter().map(|tier| tier.name().into()).collect();
     let (slices, bridges, version) = (part.slices, part.bridges, part.version.clone());
     let continued = part.continued.iter().map(|(new, old)| (new.0, old.0)).collect();

@@ -1,10 +1,10 @@
 //! Checks once a second why a running job is stalled: blocked tasks, checkpoints that do not complete, event time, and
 //! the reports of sites on their parts. Only the resulting events are written to the log; a new leader checks again.
 
-use super::Core;
-use super::run::{CheckpointPhase, End, InFlight, Run};
+use super::LeaderCore;
+use super::run::{CheckpointPhase, JobEndPhase, PendingCheckpoint, JobExecution};
 use super::sites::reads_here;
-use crate::meta::{Command, Job, JobState};
+use crate::meta::{MetaCommand, JobRecord, JobState};
 use ef_proto::error::ErrorKind;
 use ef_proto::ids::{JobId, OperatorId};
 use ef_proto::rpc::SubtaskLoad;
@@ -30,7 +30,7 @@ const AGAIN_MS: u64 = 3_000;
 /// At most this many characters of a checkpoint's error are shown.
 const FAILURE_CHARS_MAX: usize = 300;
 
-impl Core {
+impl LeaderCore {
     pub(super) fn note_standstill(&mut self, id: &JobId, now: u64) {
         let Some(job) = self.meta.jobs.get(id) else { return };
         let sites = self.reasons_at_sites(job);
@@ -66,32 +66,32 @@ impl Core {
         // An earlier leader may have recorded this event already.
         let last = job.events.iter().rfind(|event| event.kind == WAIT);
         if last.is_none_or(|last| last.message != message) {
-            self.propose(Command::Note { job: id.clone(), at_ms: now, kind: WAIT.into(), message });
+            self.propose(MetaCommand::Note { job: id.clone(), at_ms: now, kind: WAIT.into(), message });
         }
     }
 
     /// The stall caused by a full disk: no job can complete a checkpoint while the log cannot be written.
-    pub(super) fn full_disk(&self, job: &Job) -> Option<StallReason> {
+    pub(super) fn full_disk(&self, job: &JobRecord) -> Option<StallReason> {
         let since_ms = self.full_ms.filter(|_| !job.is_held() && !job.state.has_ended())?;
         let text = format!("the disk of the data directory is full, since {}", since(since_ms));
         Some(StallReason::new(StallKind::Disk, "log", text))
     }
 
     /// The stall reason of the job's part at each connected site.
-    fn reasons_at_sites(&self, job: &Job) -> BTreeMap<String, String> {
+    fn reasons_at_sites(&self, job: &JobRecord) -> BTreeMap<String, String> {
         let said = self.parts_at_sites(job).into_iter().filter(|(name, _)| !self.is_away(name));
         said.filter_map(|(name, said)| Some((name.to_string(), why(said?)?))).collect()
     }
 
     /// The stall of a stopping job that waits for offline sites that still hold its rows.
-    fn sites_hold_rows(&self, job: &Job, now: u64) -> Option<StallReason> {
-        let waits = self.runs.get(&job.id).is_some_and(|run| matches!(run.end, End::AwaitsSites { .. }));
+    fn sites_hold_rows(&self, job: &JobRecord, now: u64) -> Option<StallReason> {
+        let waits = self.runs.get(&job.id).is_some_and(|run| matches!(run.end, JobEndPhase::AwaitsSites { .. }));
         let is_away = waits && self.sending(job, now).iter().any(|(_, is_away)| *is_away);
         is_away.then(|| StallReason::new(StallKind::Site, "unsent", job.reason.clone()))
     }
 
     /// The stall of a job that reads only from sites while all of them are offline.
-    fn all_sites_are_away(&self, job: &Job, now: u64) -> Option<StallReason> {
+    fn all_sites_are_away(&self, job: &JobRecord, now: u64) -> Option<StallReason> {
         let run = self.runs.get(&job.id).filter(|run| !run.plan.operators.is_empty())?;
         if self.sites_may_dial() || run.plan.operators.iter().any(reads_here) {
             return None;
@@ -112,7 +112,7 @@ impl Core {
 }
 
 /// Restores a job's stall state under a new leader: an earlier leader may have recorded the start of a stall but not its end.
-pub(super) fn resumed(job: &Job, now: u64) -> JobStallTracker {
+pub(super) fn resumed(job: &JobRecord, now: u64) -> JobStallTracker {
     // Ignore stalls from before the job entered its current state: they may have ended with the previous state.
     let last = job.events.iter().rfind(|event| event.kind == WAIT && event.at_ms >= job.since_ms);
     JobStallTracker::resumed(last.map(|event| (event.message.as_str(), event.at_ms)), now)
@@ -128,11 +128,11 @@ fn why(said: &SiteJob) -> Option<String> {
 }
 
 /// The stall caused by checkpoints that fail or take too long.
-fn checkpoints(run: &Run, job: &Job, now: u64) -> Option<StallReason> {
+fn checkpoints(run: &JobExecution, job: &JobRecord, now: u64) -> Option<StallReason> {
     fail(run, job, now).or_else(|| takes_long(run, job, now))
 }
 
-fn fail(run: &Run, job: &Job, now: u64) -> Option<StallReason> {
+fn fail(run: &JobExecution, job: &JobRecord, now: u64) -> Option<StallReason> {
     let interval_ms = run.config.interval_ms.filter(|ms| *ms > 0)?.max(run.config.min_pause_ms);
     let last_ms = job.newest().map_or(0, |record| record.completed_at_ms).max(job.since_ms);
     if now.saturating_sub(last_ms.max(run.obstacle_ms)) < PATIENCE_MS.max(3 * interval_ms) {
@@ -145,8 +145,8 @@ fn fail(run: &Run, job: &Job, now: u64) -> Option<StallReason> {
     Some(StallReason::new(StallKind::Checkpoint, "", text).caused_by(run.checkpoint_error))
 }
 
-fn takes_long(run: &Run, job: &Job, now: u64) -> Option<StallReason> {
-    let InFlight { epoch, triggered_at_ms, phase, .. } = run.in_flight.as_ref()?;
+fn takes_long(run: &JobExecution, job: &JobRecord, now: u64) -> Option<StallReason> {
+    let PendingCheckpoint { epoch, triggered_at_ms, phase, .. } = run.in_flight.as_ref()?;
     let completed = run.history.iter().filter(|view| view.result == Some(Ok(()))).map(|view| view.duration_ms);
     // A new leader knows only the duration of the latest checkpoint.
     let newest = job.newest().map(|record| record.completed_at_ms.saturating_sub(record.triggered_at_ms));

@@ -1,14 +1,14 @@
 //! Sends commands to workers.
 
-use super::{Core, Effect};
+use super::{LeaderCore, LeaderEffect};
 use ef_proto::ids::{DeploymentId, JobId, WorkerId};
 use ef_proto::rpc::{self, CoordinatorMessage, CoordinatorMessageBody};
 
-impl Core {
+impl LeaderCore {
     /// Sends a command to a worker, if it is connected.
     pub(super) fn send(&mut self, worker: &WorkerId, body: CoordinatorMessageBody) {
         let (Some(term), Some(session)) = (self.term(), self.workers.session(worker)) else { return };
-        self.out.push(Effect::Send { worker: worker.clone(), session, order: CoordinatorMessage { term, body } });
+        self.out.push(LeaderEffect::Send { worker: worker.clone(), session, order: CoordinatorMessage { term, body } });
     }
 
     /// Sends a command to all workers of a job, once for each deployment.

@@ -1,9 +1,9 @@
 //! Ending a job that has parts at sites: which sites to wait for, and which rows are lost without them.
 
-use super::super::Core;
-use super::super::run::End;
+use super::super::LeaderCore;
+use super::super::run::JobEndPhase;
 use super::Result;
-use crate::meta::{Command, Job, JobState, Stopping};
+use crate::meta::{MetaCommand, JobRecord, JobState, StopParameters};
 use ef_proto::connector::SourceConnector;
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::ids::JobId;
@@ -17,9 +17,9 @@ const HEED_MS: u64 = 30_000;
 /// Minimum interval between the checkpoints that stopping sites wait for.
 const CHECKPOINT_PAUSE_MS: u64 = 200;
 
-impl Core {
+impl LeaderCore {
     /// Refuses to stop a job while sites that may hold its rows are offline.
-    pub(in super::super) fn check_sites_are_there(&self, job: &Job) -> Result<()> {
+    pub(in super::super) fn check_sites_are_there(&self, job: &JobRecord) -> Result<()> {
         let Some((_, part)) = job.offered().filter(|_| job.above().is_none()) else { return Ok(()) };
         let away: Vec<&str> = self.sites_with(part).map(|(name, _)| name).filter(|name| self.is_away(name)).collect();
         if away.is_empty() {
@@ -36,7 +36,7 @@ impl Core {
 
     /// Describes the rows that are known to be lost if sites end their parts of a job now. With `away`, counts only
     /// offline sites.
-    pub(in super::super) fn unsent(&self, job: &Job, away: bool) -> String {
+    pub(in super::super) fn unsent(&self, job: &JobRecord, away: bool) -> String {
         let Some((_, part)) = job.offered().filter(|_| job.above().is_none()) else { return String::new() };
         let (mut rows, mut with_rows, mut unheard) = (0, 0, 0);
         for (name, reported) in self.sites_with(part).filter(|(name, _)| !away || self.is_away(name)) {
@@ -55,14 +55,14 @@ impl Core {
 
     pub(in super::super) fn note_lost(&mut self, job: &JobId, lost: String, now: u64) {
         if !lost.is_empty() {
-            self.propose(Command::Note { job: job.clone(), at_ms: now, kind: "SITE".into(), message: lost });
+            self.propose(MetaCommand::Note { job: job.clone(), at_ms: now, kind: "SITE".into(), message: lost });
         }
     }
 
     /// The sites that are still sending rows of a stopping job, and whether each is offline. A connected site whose
     /// part keeps running, or that has no part, is only awaited for [`HEED_MS`], because older versions do not support
     /// this way of stopping.
-    pub(in super::super) fn sending(&self, job: &Job, now: u64) -> Vec<(&str, bool)> {
+    pub(in super::super) fn sending(&self, job: &JobRecord, now: u64) -> Vec<(&str, bool)> {
         let (Some((_, part)), Some(stopping)) = (job.offered(), &job.stopping) else { return Vec::new() };
         if stopping.alone {
             return Vec::new();
@@ -84,9 +84,9 @@ impl Core {
     pub(in super::super) fn await_sites(&mut self, job: &JobId, now: u64) {
         let Some(meta) = self.meta.jobs.get(job).filter(|meta| meta.awaits_sites()) else { return };
         let requested_ms = match self.runs.get(job).map(|run| run.end) {
-            Some(End::None) => 0,
-            Some(End::AwaitsSites { requested_ms }) => requested_ms,
-            Some(End::SitesAreDone | End::Decided) | None => return,
+            Some(JobEndPhase::None) => 0,
+            Some(JobEndPhase::AwaitsSites { requested_ms }) => requested_ms,
+            Some(JobEndPhase::SitesAreDone | JobEndPhase::Decided) | None => return,
         };
         let sending = self.sending(meta, now);
         let away: Vec<&str> = sending.iter().filter(|(_, away)| *away).map(|(name, _)| *name).collect();
@@ -97,15 +97,15 @@ impl Core {
         };
         let Some(run) = self.runs.get_mut(job) else { return };
         if !waits {
-            run.end = End::SitesAreDone;
+            run.end = JobEndPhase::SitesAreDone;
             return self.stop_sources(job, now);
         }
         // A site only finishes once checkpoints here contain all the rows that it has sent.
         let requests = is_sent && now >= requested_ms + CHECKPOINT_PAUSE_MS && run.machine.in_flight().is_none();
-        run.end = End::AwaitsSites { requested_ms: if requests { now } else { requested_ms } };
+        run.end = JobEndPhase::AwaitsSites { requested_ms: if requests { now } else { requested_ms } };
         if run.reported_reason != reason {
             run.reported_reason.clone_from(&reason);
-            self.propose(Command::State {
+            self.propose(MetaCommand::State {
                 job: job.clone(),
                 at_ms: now,
                 state: JobState::Stopping,
@@ -124,7 +124,7 @@ impl Core {
         let (Some(run), Some(job)) = (self.runs.get(id), self.meta.jobs.get(id)) else { return };
         // Sites get a new revision only after its first checkpoint.
         let runs = job.state == JobState::Running && job.before.is_none() && job.pending.is_none();
-        let Some((revision, _)) = job.offered().filter(|_| runs && run.end == End::None) else { return };
+        let Some((revision, _)) = job.offered().filter(|_| runs && run.end == JobEndPhase::None) else { return };
         let has_finished = |(_, reported): &(&str, Option<&SiteJob>)| {
             reported.is_some_and(|reported| reported.revision == revision && reported.state == "FINISHED")
         };
@@ -133,12 +133,12 @@ impl Core {
             return;
         }
         if let Some(run) = self.runs.get_mut(id) {
-            run.end = End::SitesAreDone;
+            run.end = JobEndPhase::SitesAreDone;
         }
         let message = "the inputs of all sites have ended".to_string();
-        self.propose(Command::Note { job: id.clone(), at_ms: now, kind: "SITE".into(), message });
-        let stopping = Stopping { drain: true, savepoint: None, waits: true, alone: false };
-        self.propose(Command::Stop { job: id.clone(), at_ms: now, stopping, path: None });
+        self.propose(MetaCommand::Note { job: id.clone(), at_ms: now, kind: "SITE".into(), message });
+        let stopping = StopParameters { drain: true, savepoint: None, waits: true, alone: false };
+        self.propose(MetaCommand::Stop { job: id.clone(), at_ms: now, stopping, path: None });
     }
 }
 

@@ -1,7 +1,7 @@
 //! Building blocks of the HTTP routes: the caller's leader handle, timeouts, and errors as JSON.
 
 use crate::api::guard;
-use crate::leader::Handle;
+use crate::leader::LeaderHandle;
 use axum::Json;
 use axum::extract::FromRequestParts;
 use axum::http::StatusCode;
@@ -21,23 +21,23 @@ pub const PATIENCE: Duration = Duration::from_secs(10);
 pub const PLANNING: Duration = Duration::from_secs(60);
 
 /// Request extractor: a leader handle with the caller's permissions.
-pub struct By(pub Handle);
+pub struct CallerHandle(pub LeaderHandle);
 
-impl FromRequestParts<Handle> for By {
+impl FromRequestParts<LeaderHandle> for CallerHandle {
     type Rejection = Infallible;
 
-    async fn from_request_parts(parts: &mut Parts, handle: &Handle) -> Result<By, Infallible> {
-        Ok(By(guard::by(handle, &parts.extensions)))
+    async fn from_request_parts(parts: &mut Parts, handle: &LeaderHandle) -> Result<CallerHandle, Infallible> {
+        Ok(CallerHandle(guard::by(handle, &parts.extensions)))
     }
 }
 
 /// An error as an HTTP response.
 #[derive(Debug)]
-pub struct Refusal(pub Error);
+pub struct ApiError(pub Error);
 
-impl From<Error> for Refusal {
-    fn from(error: Error) -> Refusal {
-        Refusal(error)
+impl From<Error> for ApiError {
+    fn from(error: Error) -> ApiError {
+        ApiError(error)
     }
 }
 
@@ -52,7 +52,7 @@ pub fn status(code: ErrorCode) -> StatusCode {
     }
 }
 
-impl IntoResponse for Refusal {
+impl IntoResponse for ApiError {
     fn into_response(self) -> Page {
         let mut body = json!({ "code": code_name(self.0.code), "message": self.0.message });
         if let Some(ErrorSubject::Sql { line, column, width }) = self.0.subject.as_deref() {
@@ -62,7 +62,7 @@ impl IntoResponse for Refusal {
     }
 }
 
-pub type Answer<T> = Result<Json<T>, Refusal>;
+pub type ApiResult<T> = Result<Json<T>, ApiError>;
 
 pub async fn within<T>(limit: Duration, answer: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
     let late = || Error::new(ErrorCode::Unavailable, format!("the coordinator did not answer within {} s", limit.as_secs()));
@@ -70,6 +70,6 @@ pub async fn within<T>(limit: Duration, answer: impl Future<Output = Result<T, E
 }
 
 /// Awaits a result for at most [`PATIENCE`] and returns it as JSON.
-pub async fn answer<T>(answer: impl Future<Output = Result<T, Error>>) -> Answer<T> {
+pub async fn answer<T>(answer: impl Future<Output = Result<T, Error>>) -> ApiResult<T> {
     Ok(Json(within(PATIENCE, answer).await?))
 }

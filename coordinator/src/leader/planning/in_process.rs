@@ -10,14 +10,14 @@ use std::collections::BTreeMap;
 /// Plans on a blocking thread, because the planner is slow and deeply recursive.
 pub async fn plan_here(PlanRequest { sql, vars, models, options }: PlanRequest) -> Result<PlannedJob, Error> {
     let options = serde_json::from_str(&options).map_err(|e| Error::invalid(format!("the planner's options: {e}")))?;
-    let work = move || planner::plan_part(&sql, &vars, options, &Models(models)).map_err(Error::from);
+    let work = move || planner::plan_part(&sql, &vars, options, &SubmittedFiles(models)).map_err(Error::from);
     tokio::task::spawn_blocking(work).await.map_err(|e| Error::new(ErrorCode::Internal, format!("planning: {e}")))?
 }
 
 /// The model metadata and descriptor contents that the submitter sent along, since this process has no access to the files.
-struct Models(BTreeMap<String, Vec<u8>>);
+struct SubmittedFiles(BTreeMap<String, Vec<u8>>);
 
-impl ModelInspector for Models {
+impl ModelInspector for SubmittedFiles {
     fn inspect(
         &self,
         path: &str,

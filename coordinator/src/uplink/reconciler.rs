@@ -30,18 +30,18 @@ const OWN_TEXT: &str = "runs the SQL of its binary, which is not the one submitt
 /// The jobs that the parent wants this site to run, as stored on disk.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Wanted {
+pub struct DesiredJobs {
     /// The site name under which the jobs were submitted. Empty if the parent has not sent a list yet.
     pub site: String,
     /// The desired jobs, keyed by their id at the coordinator that they were submitted to.
-    pub jobs: BTreeMap<String, Text>,
+    pub jobs: BTreeMap<String, DesiredRevision>,
     /// Jobs that the parent has ended and that may still be running here.
     pub ended: BTreeSet<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Text {
+pub struct DesiredRevision {
     pub revision: u32,
     pub request: SubmitRequest,
     /// The local id of the job that runs this revision. Empty if the leader has not accepted it yet.
@@ -62,7 +62,7 @@ pub struct Text {
 }
 
 #[derive(Clone, Debug)]
-pub enum Event {
+pub enum SiteReconcilerEvent {
     /// The parent has sent its Welcome, and wants updated counters at this interval.
     Connected {
         report_interval_ms: u64,
@@ -73,13 +73,13 @@ pub enum Event {
     /// A timer tick, once per second.
     Tick,
     /// The result of the last action. A report has no result.
-    Done(Result<Answer, Error>),
+    Done(Result<SiteActionResult, Error>),
 }
 
 #[derive(Clone, Debug)]
-pub enum Answer {
+pub enum SiteActionResult {
     Kept,
-    Jobs(Vec<Job>, Standing),
+    Jobs(Vec<Job>, SiteReportDetails),
     /// The local job id and the local revision number.
     Submitted(String, u32),
     /// The leader has accepted the change.
@@ -88,7 +88,7 @@ pub enum Answer {
 
 /// The contents of a site's report other than the states of its jobs.
 #[derive(Clone, Debug, Default)]
-pub struct Standing {
+pub struct SiteReportDetails {
     /// Each job's backlog of rows for the parent.
     pub backlogs: BTreeMap<JobId, rpc::SinkBacklog>,
     /// The tiers of this site's descendants.
@@ -100,8 +100,8 @@ pub struct Standing {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum Action {
-    Keep(Wanted),
+pub enum SiteReconcilerAction {
+    Keep(DesiredJobs),
     ListJobs,
     Submit(SubmitRequest),
     /// Cancels the job with this local id.
@@ -120,15 +120,15 @@ pub enum Action {
 }
 
 /// The action whose result is still pending, from the leader or the disk.
-enum Asked {
-    Keep(Wanted),
+enum PendingAction {
+    Keep(DesiredJobs),
     ListJobs,
     Submit { job: String, revision: u32 },
     Change,
 }
 
 /// Why a revision is not running, and when to retry it.
-struct Trouble {
+struct SubmitFailure {
     revision: u32,
     reason: String,
     /// When to retry. None if the revision was rejected permanently.
@@ -136,33 +136,33 @@ struct Trouble {
     pause_ms: u64,
 }
 
-struct Link {
+struct ReportSchedule {
     interval_ms: u64,
     /// The last report, and when it was sent.
     told: Option<(u64, SiteState)>,
 }
 
-pub struct Steward {
+pub struct SiteReconciler {
     site: String,
     /// The desired jobs as currently stored on disk.
-    kept: Wanted,
+    kept: DesiredJobs,
     /// The desired jobs as they should be stored next.
-    next: Wanted,
+    next: DesiredJobs,
     /// When to retry after a failed write.
     keep_again_at_ms: u64,
     /// Revisions received from the parent that no job list has named yet.
-    texts: BTreeMap<String, Text>,
+    texts: BTreeMap<String, DesiredRevision>,
     /// The leader's jobs that come from the parent. None until it has listed them.
     jobs: Option<Vec<Job>>,
-    standing: Standing,
+    standing: SiteReportDetails,
     /// Set when the job list may be out of date.
     look: bool,
-    asked: Option<Asked>,
-    troubles: BTreeMap<String, Trouble>,
-    link: Option<Link>,
+    asked: Option<PendingAction>,
+    troubles: BTreeMap<String, SubmitFailure>,
+    link: Option<ReportSchedule>,
 }
 
-impl Text {
+impl DesiredRevision {
     /// The revision that is currently running.
     pub(super) fn runs(&self) -> u32 {
         if self.here.is_empty() { self.before } else { self.revision }
@@ -185,21 +185,21 @@ fn leaves(job: &Job) -> bool {
     matches!(job.state.as_str(), "CANCELLING" | "STOPPING")
 }
 
-impl Steward {
+impl SiteReconciler {
     /// `kept` is the list stored on disk. A site that was renamed submits its jobs again, because their ids change.
-    pub fn new(site: &str, kept: Wanted) -> Steward {
+    pub fn new(site: &str, kept: DesiredJobs) -> SiteReconciler {
         let mut next = kept.clone();
         if next.site != site {
             next.jobs.values_mut().for_each(|text| text.here.clear());
         }
-        Steward {
+        SiteReconciler {
             site: site.into(),
             kept,
             next,
             keep_again_at_ms: 0,
             texts: BTreeMap::new(),
             jobs: None,
-            standing: Standing::default(),
+            standing: SiteReportDetails::default(),
             look: true,
             asked: None,
             troubles: BTreeMap::new(),
@@ -209,26 +209,26 @@ impl Steward {
 
     /// Handles one event. The actions must be executed in order. Every action but a report is answered by `Done`, and
     /// only one such action is pending at a time.
-    pub fn step(&mut self, event: Event, now_ms: u64) -> Vec<Action> {
+    pub fn step(&mut self, event: SiteReconcilerEvent, now_ms: u64) -> Vec<SiteReconcilerAction> {
         match event {
-            Event::Connected { report_interval_ms } => {
+            SiteReconcilerEvent::Connected { report_interval_ms } => {
                 let interval_ms = report_interval_ms.max(REPORT_MS_MIN);
-                self.link = Some(Link { interval_ms, told: None });
+                self.link = Some(ReportSchedule { interval_ms, told: None });
                 // Refresh the job list, so that the first report has the current backlog, which may be gone by the next one.
                 self.look = true;
             }
-            Event::Lost => {
+            SiteReconcilerEvent::Lost => {
                 self.link = None;
                 self.texts.clear();
             }
-            Event::Text(text) => {
+            SiteReconcilerEvent::Text(text) => {
                 let SiteText { job, revision, request } = *text;
-                let text = Text { revision, request: request.unwrap_or_default(), ..Text::default() };
+                let text = DesiredRevision { revision, request: request.unwrap_or_default(), ..DesiredRevision::default() };
                 self.texts.insert(job, text);
             }
-            Event::Wanted(list) => self.want(list),
-            Event::Tick => self.look = true,
-            Event::Done(answer) => self.done(answer, now_ms),
+            SiteReconcilerEvent::Wanted(list) => self.want(list),
+            SiteReconcilerEvent::Tick => self.look = true,
+            SiteReconcilerEvent::Done(answer) => self.done(answer, now_ms),
         }
         let mut actions = Vec::new();
         if self.asked.is_none()
@@ -237,7 +237,7 @@ impl Steward {
             self.asked = Some(asked);
             actions.push(action);
         }
-        actions.extend(self.report(now_ms).map(Action::Report));
+        actions.extend(self.report(now_ms).map(SiteReconcilerAction::Report));
         actions
     }
 
@@ -255,45 +255,45 @@ impl Steward {
                 continue;
             }
             if let Some(text) = self.texts.remove(&job).filter(|text| text.revision == revision) {
-                self.next.jobs.insert(job, Text { before, drain, stop, hold, ..text });
+                self.next.jobs.insert(job, DesiredRevision { before, drain, stop, hold, ..text });
             }
         }
         self.next.ended.extend(ended);
         for job in &self.next.ended {
             // Keep the SQL: the parent may request the job again before it learns that the site has dropped it.
-            if let Some(Text { revision, request, .. }) = self.next.jobs.remove(job) {
-                self.texts.entry(job.clone()).or_insert(Text { revision, request, ..Text::default() });
+            if let Some(DesiredRevision { revision, request, .. }) = self.next.jobs.remove(job) {
+                self.texts.entry(job.clone()).or_insert(DesiredRevision { revision, request, ..DesiredRevision::default() });
             }
         }
         let next = &self.next.jobs;
         self.troubles.retain(|job, trouble| next.get(job).is_some_and(|text| text.revision == trouble.revision));
     }
 
-    fn done(&mut self, answer: Result<Answer, Error>, now_ms: u64) {
+    fn done(&mut self, answer: Result<SiteActionResult, Error>, now_ms: u64) {
         match (self.asked.take().expect("a result belongs to a pending action"), answer) {
-            (Asked::Keep(written), Ok(_)) => self.kept = written,
-            (Asked::Keep(_), Err(_)) => self.keep_again_at_ms = now_ms + PAUSE_MS_MIN,
-            (Asked::ListJobs, Ok(Answer::Jobs(mut jobs, standing))) => {
+            (PendingAction::Keep(written), Ok(_)) => self.kept = written,
+            (PendingAction::Keep(_), Err(_)) => self.keep_again_at_ms = now_ms + PAUSE_MS_MIN,
+            (PendingAction::ListJobs, Ok(SiteActionResult::Jobs(mut jobs, standing))) => {
                 jobs.retain(|job| !above(job).is_empty());
                 jobs.iter().for_each(|job| self.look_for_return(job, now_ms));
                 self.next.ended.retain(|ended| jobs.iter().any(|job| above(job) == ended && !has_ended(job)));
                 (self.jobs, self.standing) = (Some(jobs), standing);
             }
-            (Asked::Submit { job, revision }, Ok(Answer::Submitted(here, number))) => {
+            (PendingAction::Submit { job, revision }, Ok(SiteActionResult::Submitted(here, number))) => {
                 // A newer revision may have arrived in the meantime.
                 if let Some(text) = self.next.jobs.get_mut(&job).filter(|text| text.revision == revision) {
                     (text.here, text.number) = (here, number);
                 }
                 self.look = true;
             }
-            (Asked::Submit { job, revision }, Err(error)) => {
+            (PendingAction::Submit { job, revision }, Err(error)) => {
                 // These errors are transient, such as another change of the job or a worker that has not reconnected yet.
                 let passes =
                     matches!(error.code, ErrorCode::Unavailable | ErrorCode::NotLeader | ErrorCode::Conflict | ErrorCode::Internal);
                 self.trouble(&job, revision, error.message, passes, now_ms);
             }
             // The next job list shows the outcome.
-            (Asked::ListJobs | Asked::Change | Asked::Submit { .. }, _) => {}
+            (PendingAction::ListJobs | PendingAction::Change | PendingAction::Submit { .. }, _) => {}
         }
     }
 
@@ -317,17 +317,17 @@ impl Steward {
         let last = self.troubles.get(job).map_or(0, |trouble| trouble.pause_ms);
         let pause_ms = (2 * last).clamp(PAUSE_MS_MIN, PAUSE_MS_MAX);
         let again_at_ms = passes.then_some(now_ms + pause_ms);
-        self.troubles.insert(job.into(), Trouble { revision, reason, again_at_ms, pause_ms });
+        self.troubles.insert(job.into(), SubmitFailure { revision, reason, again_at_ms, pause_ms });
     }
 
     /// The next action to request, if any.
-    fn decide(&mut self, now_ms: u64) -> Option<(Action, Asked)> {
+    fn decide(&mut self, now_ms: u64) -> Option<(SiteReconcilerAction, PendingAction)> {
         let is_kept = self.next == self.kept;
         if !is_kept && now_ms >= self.keep_again_at_ms {
-            return Some((Action::Keep(self.next.clone()), Asked::Keep(self.next.clone())));
+            return Some((SiteReconcilerAction::Keep(self.next.clone()), PendingAction::Keep(self.next.clone())));
         }
         if std::mem::take(&mut self.look) {
-            return Some((Action::ListJobs, Asked::ListJobs));
+            return Some((SiteReconcilerAction::ListJobs, PendingAction::ListJobs));
         }
         if !is_kept || self.kept.site.is_empty() {
             return None;
@@ -342,7 +342,7 @@ impl Steward {
         let runs = |job: &Job| !has_ended(job) && job.state != "CANCELLING";
         if let Some(job) = jobs.iter_mut().find(|job| runs(job) && unwanted(job)) {
             job.state = "CANCELLING".into();
-            return Some((Action::Cancel(job.id.clone()), Asked::Change));
+            return Some((SiteReconcilerAction::Cancel(job.id.clone()), PendingAction::Change));
         }
         let submitted = wanted.iter().find(|(job, text)| {
             let waits = self.troubles.get(*job).is_some_and(|trouble| trouble.again_at_ms.is_none_or(|at| now_ms < at));
@@ -353,8 +353,8 @@ impl Steward {
                 && !jobs.iter().any(|here| above(here) == *job && leaves(here))
         });
         if let Some((job, text)) = submitted {
-            let asked = Asked::Submit { job: job.clone(), revision: text.revision };
-            return Some((Action::Submit(text.request.clone()), asked));
+            let asked = PendingAction::Submit { job: job.clone(), revision: text.revision };
+            return Some((SiteReconcilerAction::Submit(text.request.clone()), asked));
         }
         for here in jobs.iter_mut().filter(|here| !has_ended(here) && !leaves(here)) {
             let Some(text) = wanted.get(above(here)) else { continue };
@@ -363,15 +363,15 @@ impl Steward {
             let goes_on = !text.hold && (!text.here.is_empty() || text.ends() || is_refused);
             let (state, job) = (here.state.as_str(), here.id.clone());
             let (next, action) = match state {
-                "STOPPED" if goes_on => ("PENDING", Action::Hold { job, hold: false }),
+                "STOPPED" if goes_on => ("PENDING", SiteReconcilerAction::Hold { job, hold: false }),
                 "STOPPED" => continue,
-                _ if text.hold => ("STOPPING", Action::Hold { job, hold: true }),
-                "RUNNING" if text.ends() => ("STOPPING", Action::Stop { job, drain: text.drain }),
+                _ if text.hold => ("STOPPING", SiteReconcilerAction::Hold { job, hold: true }),
+                "RUNNING" if text.ends() => ("STOPPING", SiteReconcilerAction::Stop { job, drain: text.drain }),
                 _ => continue,
             };
             // Assume this state until the next job list arrives.
             here.state = next.into();
-            return Some((action, Asked::Change));
+            return Some((action, PendingAction::Change));
         }
         None
     }
@@ -380,7 +380,7 @@ impl Steward {
     /// backlog is empty again, a counter changed a while ago, or nothing has been sent for a long time.
     fn report(&mut self, now_ms: u64) -> Option<SiteState> {
         // Wait: the last job list may lack a job that was just accepted.
-        if matches!(self.asked, Some(Asked::Keep(_) | Asked::ListJobs)) {
+        if matches!(self.asked, Some(PendingAction::Keep(_) | PendingAction::ListJobs)) {
             return None;
         }
         let (link, jobs) = (self.link.as_ref()?, self.jobs.as_ref()?);
@@ -410,14 +410,14 @@ impl Steward {
             self.describe(job, text, runs.last().copied())
         });
         let leaving = jobs.iter().filter(|here| !has_ended(here) && !self.kept.jobs.contains_key(above(here)));
-        let leaving = leaving.map(|here| self.describe(above(here), &Text::default(), Some(here)));
+        let leaving = leaving.map(|here| self.describe(above(here), &DesiredRevision::default(), Some(here)));
         let free_bytes = self.standing.backlogs.values().map(|backlog| backlog.free_bytes).min().unwrap_or_default();
-        let Standing { tiers, deleted, below, .. } = self.standing.clone();
+        let SiteReportDetails { tiers, deleted, below, .. } = self.standing.clone();
         let below = (!below.is_empty()).then_some(SitesBelow { sites: below });
         SiteState { jobs: wanted.chain(leaving).collect(), free_bytes, tiers, deleted, below }
     }
 
-    fn describe(&self, job: &str, text: &Text, here: Option<&Job>) -> SiteJob {
+    fn describe(&self, job: &str, text: &DesiredRevision, here: Option<&Job>) -> SiteJob {
         let trouble = self.troubles.get(job);
         let refused = trouble.is_some_and(|trouble| trouble.again_at_ms.is_none());
         let state = match here {

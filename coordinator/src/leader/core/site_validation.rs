@@ -1,6 +1,6 @@
 //! Validates what a site reports about itself and its child sites: it must be consistent, and small enough for the log.
 
-use super::Core;
+use super::LeaderCore;
 use crate::meta;
 use crate::meta::access::member_id;
 use ef_proto::error::{ErrorCode, Error};
@@ -17,7 +17,7 @@ const SITES_BELOW_MAX: usize = 10_000;
 /// Longest accepted label or version.
 const TEXT_CHARS_MAX: usize = 253;
 
-impl Core {
+impl LeaderCore {
     /// Checks whether the site that sent this Hello may be a child of this coordinator. Returns its tier.
     pub(super) fn check_site(&self, hello: &SiteHello) -> Result<Tier> {
         let name = &hello.site;
@@ -54,18 +54,18 @@ impl Core {
 }
 
 /// Converts the child sites that a site reports, skipping invalid ones.
-pub(super) fn sites_below(name: &str, at: Tier, said: SitesBelow) -> BTreeMap<String, meta::Below> {
+pub(super) fn sites_below(name: &str, at: Tier, said: SitesBelow) -> BTreeMap<String, meta::DescendantSite> {
     let read = |site: SiteBelow| {
         let tier = Tier::parse(&site.tier).filter(|tier| *tier < at)?;
         let is_below = site.name != name && is_within(&site.name, name) && check_site(&site.name).is_ok();
         let fits = |text: &String| text.len() <= 4 * TEXT_CHARS_MAX;
         let is_short =
             site.labels.len() <= LABELS_MAX && site.labels.iter().all(|(key, value)| fits(key) && fits(value));
-        (is_below && is_short).then_some((site.name, meta::Below { tier, labels: site.labels }))
+        (is_below && is_short).then_some((site.name, meta::DescendantSite { tier, labels: site.labels }))
     };
     said.sites.into_iter().take(SITES_BELOW_MAX).filter_map(read).collect()
 }
 
-pub(super) fn show_below((name, site): (&String, &meta::Below)) -> SiteBelow {
+pub(super) fn show_below((name, site): (&String, &meta::DescendantSite)) -> SiteBelow {
     SiteBelow { name: name.clone(), tier: site.tier.name().into(), labels: site.labels.clone() }
 }

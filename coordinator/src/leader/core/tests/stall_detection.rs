@@ -1,9 +1,9 @@
 //! Tests of stalled jobs and of lost rows, in this cluster and at sites.
 
-use super::super::Event;
-use super::script::{COPIES, COUNTS, Cluster, SQL, plan};
-use super::sites::{ABOVE, EVERY_SECOND, Machine, answer, divided, sites, submit, text};
-use crate::leader::mailbox::{Request, Response};
+use super::super::LeaderEvent;
+use super::script::{COPIES, COUNTS, ScriptedCluster, SQL, plan};
+use super::sites::{ABOVE, EVERY_SECOND, ScriptedSite, answer, divided, sites, submit, text};
+use crate::leader::mailbox::{LeaderRequest, LeaderResponse};
 use crate::meta::JobState;
 use ef_proto::counters::Counter;
 use ef_proto::ids::{SubtaskId, WorkerId};
@@ -11,25 +11,25 @@ use ef_proto::plan::OperatorKind;
 use ef_proto::rpc::{self, WorkerLoad, SubtaskStall, SubtaskStallKind, WorkerMessage, SubtaskLoad};
 use ef_proto::wire::generated::control::*;
 
-fn job(cluster: &mut Cluster) -> Job {
-    match answer(cluster, Request::ListJobs) {
-        Ok(Response::Jobs(mut jobs)) => jobs.jobs.remove(0),
+fn job(cluster: &mut ScriptedCluster) -> Job {
+    match answer(cluster, LeaderRequest::ListJobs) {
+        Ok(LeaderResponse::Jobs(mut jobs)) => jobs.jobs.remove(0),
         other => panic!("{other:?}"),
     }
 }
 
-fn reason(cluster: &mut Cluster) -> (String, String) {
+fn reason(cluster: &mut ScriptedCluster) -> (String, String) {
     let job = job(cluster);
     (job.waits, job.reason)
 }
 
-fn events(cluster: &Cluster, id: &str, kind: &str) -> Vec<String> {
+fn events(cluster: &ScriptedCluster, id: &str, kind: &str) -> Vec<String> {
     let events = cluster.job(id).events.iter().filter(|event| event.kind == kind);
     events.map(|event| event.message.clone()).collect()
 }
 
 /// Makes all subtasks report their counters. `change` gets the table name for a source, and "" for other operators.
-fn all_say(cluster: &mut Cluster, change: impl Fn(&str, &mut SubtaskLoad)) {
+fn all_say(cluster: &mut ScriptedCluster, change: impl Fn(&str, &mut SubtaskLoad)) {
     let run = cluster.core.runs.values().next().expect("one job");
     let load = |subtask: SubtaskId| {
         let region = run.tasks.of(subtask.operator).expect("in a task").region;
@@ -44,11 +44,11 @@ fn all_say(cluster: &mut Cluster, change: impl Fn(&str, &mut SubtaskLoad)) {
     let subtasks = run.subtasks(None).into_iter().filter_map(load).collect();
     let session = cluster.worker("w1").session.expect("connected");
     let report = WorkerMessage::Heartbeat(WorkerLoad { subtasks, ..WorkerLoad::default() });
-    cluster.step(Event::Report { worker: WorkerId("w1".into()), session, report });
+    cluster.step(LeaderEvent::Report { worker: WorkerId("w1".into()), session, report });
 }
 
 /// Makes the source of table `a` report the metrics that `change` sets.
-fn reads(cluster: &mut Cluster, change: impl Fn(&mut SubtaskLoad)) {
+fn reads(cluster: &mut ScriptedCluster, change: impl Fn(&mut SubtaskLoad)) {
     all_say(cluster, |table, load| {
         if table == "a" {
             change(load);
@@ -58,7 +58,7 @@ fn reads(cluster: &mut Cluster, change: impl Fn(&mut SubtaskLoad)) {
 
 #[test]
 fn unreachable_server_is_the_stall_reason_until_it_returns() {
-    let mut cluster = Cluster::running(EVERY_SECOND, 1, &[("w1", 4)]);
+    let mut cluster = ScriptedCluster::running(EVERY_SECOND, 1, &[("w1", 4)]);
     cluster.pass(3_000);
     assert_eq!(reason(&mut cluster), (String::new(), String::new()));
     let since_ms = cluster.now;
@@ -84,7 +84,7 @@ fn unreachable_server_is_the_stall_reason_until_it_returns() {
 fn failing_checkpoints_are_a_stall_reason() {
     let tolerant = "SET 'execution.checkpointing.interval' = '1 s'; SET 'execution.checkpointing.timeout' = '2 s';
         SET 'execution.checkpointing.tolerable-failed-checkpoints' = '1000';";
-    let mut cluster = Cluster::running(tolerant, 1, &[("w1", 4)]);
+    let mut cluster = ScriptedCluster::running(tolerant, 1, &[("w1", 4)]);
     cluster.pass(3_000);
     cluster.worker("w1").acks = false;
     cluster.pass(9_000);
@@ -99,7 +99,7 @@ fn failing_checkpoints_are_a_stall_reason() {
 
 #[test]
 fn slow_checkpoint_names_the_operators_it_waits_for() {
-    let mut cluster = Cluster::running(EVERY_SECOND, 1, &[("w1", 4)]);
+    let mut cluster = ScriptedCluster::running(EVERY_SECOND, 1, &[("w1", 4)]);
     cluster.pass(3_000);
     cluster.stop_store();
     cluster.pass(7_000);
@@ -119,7 +119,7 @@ fn slow_checkpoint_names_the_operators_it_waits_for() {
 
 #[test]
 fn checkpoint_that_waits_for_the_log_blames_neither_tasks_nor_the_store() {
-    let mut cluster = Cluster::running(EVERY_SECOND, 1, &[("w1", 4)]);
+    let mut cluster = ScriptedCluster::running(EVERY_SECOND, 1, &[("w1", 4)]);
     cluster.pass(3_000);
     cluster.stop_log();
     cluster.pass(12_000);
@@ -132,7 +132,7 @@ fn checkpoint_that_waits_for_the_log_blames_neither_tasks_nor_the_store() {
 
 #[test]
 fn new_leader_reports_the_end_of_a_stall_from_an_earlier_leader() {
-    let mut cluster = Cluster::running(EVERY_SECOND, 1, &[("w1", 4)]);
+    let mut cluster = ScriptedCluster::running(EVERY_SECOND, 1, &[("w1", 4)]);
     let since_ms = cluster.now;
     let refused = Some(SubtaskStall { kind: SubtaskStallKind::Server, what: "no broker".into(), since_ms });
     reads(&mut cluster, |load| load.obstacle.clone_from(&refused));
@@ -148,7 +148,7 @@ fn new_leader_reports_the_end_of_a_stall_from_an_earlier_leader() {
 
 #[test]
 fn job_without_free_slots_has_a_stall_metric() {
-    let mut cluster = Cluster::running(EVERY_SECOND, 1, &[("w1", 4)]);
+    let mut cluster = ScriptedCluster::running(EVERY_SECOND, 1, &[("w1", 4)]);
     cluster.kill("w1");
     cluster.pass(11_000);
     assert_eq!(reason(&mut cluster).0, "failure");
@@ -163,12 +163,12 @@ fn job_without_free_slots_has_a_stall_metric() {
 
 #[test]
 fn job_that_cannot_start_on_a_full_disk_reports_it() {
-    let mut cluster = Cluster::new();
+    let mut cluster = ScriptedCluster::new();
     cluster.start("w1", 4);
     cluster.worker("w1").runs = false;
     cluster.submit("j", &plan(EVERY_SECOND, 1, &[]));
     cluster.stop_log();
-    cluster.step(Event::Full(true));
+    cluster.step(LeaderEvent::Full(true));
     for region in [COUNTS, COPIES] {
         cluster.says("w1", region, rpc::DeploymentReport::Running);
     }
@@ -176,13 +176,13 @@ fn job_that_cannot_start_on_a_full_disk_reports_it() {
     assert_eq!(job(&mut cluster).state, "DEPLOYING");
     let expected = "the disk of the data directory is full, since 1970-01-01 00:16:40";
     assert_eq!(reason(&mut cluster), ("disk".into(), expected.into()));
-    cluster.step(Event::Full(false));
+    cluster.step(LeaderEvent::Full(false));
     cluster.start_log();
     assert_eq!(job(&mut cluster).state, "RUNNING");
     assert_eq!(reason(&mut cluster), (String::new(), String::new()));
 }
 
-fn says(cluster: &mut Cluster, site: &Machine, job: &str, part: SiteJob) {
+fn says(cluster: &mut ScriptedCluster, site: &ScriptedSite, job: &str, part: SiteJob) {
     let said = SiteJob { job: job.into(), revision: 1, state: "RUNNING".into(), ..part };
     site.says(cluster, SiteState { jobs: vec![said], ..SiteState::default() }).expect("heard");
 }
@@ -204,7 +204,7 @@ fn stall_reason_of_a_site_propagates_to_the_parent_job() {
 #[test]
 fn offline_sites_do_not_count_as_running() {
     let (mut cluster, gateway, job_id) = divided();
-    let mut second = Machine::new("plant-b", "gateway", 1, 0);
+    let mut second = ScriptedSite::new("plant-b", "gateway", 1, 0);
     second.dial(&mut cluster).expect("welcome");
     for site in [&gateway, &second] {
         says(&mut cluster, site, &job_id, SiteJob::default());
@@ -221,7 +221,7 @@ fn stopping_job_reports_the_site_it_waits_for() {
     let (mut cluster, gateway, id) = divided();
     says(&mut cluster, &gateway, &id, SiteJob::default());
     let stop = StopJobRequest { job: id, ..StopJobRequest::default() };
-    answer(&mut cluster, Request::StopJob(stop)).expect("all are there");
+    answer(&mut cluster, LeaderRequest::StopJob(stop)).expect("all are there");
     gateway.hang_up(&mut cluster);
     cluster.pass(2_000);
     let why = "waits for sites that are offline: plant-a; `efctl stop --force` does not";
@@ -230,9 +230,9 @@ fn stopping_job_reports_the_site_it_waits_for() {
 
 #[test]
 fn job_reports_when_all_its_sites_are_offline() {
-    let mut cluster = Cluster::new();
+    let mut cluster = ScriptedCluster::new();
     cluster.start("w1", 4);
-    let mut gateway = Machine::new("plant-a", "gateway", 1, 0);
+    let mut gateway = ScriptedSite::new("plant-a", "gateway", 1, 0);
     gateway.dial(&mut cluster).expect("welcome");
     let mut above = super::script::plan_of(ABOVE, 1, &[]);
     for op in &mut above.operators {
@@ -263,7 +263,7 @@ fn late_rows_of_a_site_are_added_up_over_restarts_of_site_cloud_and_leader() {
         let said = vec!["late rows of table `a`: 81 of 500".to_string()];
         SiteJob { counted: Some(Losses { late_rows, said, ..Losses::default() }), ..SiteJob::default() }
     };
-    let late = |cluster: &mut Cluster| {
+    let late = |cluster: &mut ScriptedCluster| {
         let losses = |losses: Option<Losses>| losses.unwrap_or_default().late_rows;
         let (job, site) = (job(cluster), sites(cluster).remove(0));
         (losses(job.losses), losses(site.jobs[0].losses.clone()))
@@ -288,8 +288,8 @@ fn late_rows_of_a_site_are_added_up_over_restarts_of_site_cloud_and_leader() {
 
 #[test]
 fn losses_of_one_part_are_not_recounted_when_another_restarts() {
-    let mut cluster = Cluster::running(EVERY_SECOND, 1, &[("w1", 4)]);
-    let counts = |cluster: &mut Cluster, a: u64, b: u64| {
+    let mut cluster = ScriptedCluster::running(EVERY_SECOND, 1, &[("w1", 4)]);
+    let counts = |cluster: &mut ScriptedCluster, a: u64, b: u64| {
         all_say(cluster, |table, load| {
             load.counts[Counter::BadRows] = match table {
                 "a" => a,
@@ -298,7 +298,7 @@ fn losses_of_one_part_are_not_recounted_when_another_restarts() {
             }
         });
     };
-    let lost = |cluster: &mut Cluster| {
+    let lost = |cluster: &mut ScriptedCluster| {
         let job = job(cluster);
         (job.losses.expect("counted").bad_rows, job.kept_losses.is_some())
     };
@@ -319,7 +319,7 @@ fn losses_of_a_deleted_site_stay_with_the_job() {
     says(&mut cluster, &gateway, &id, SiteJob { counted, ..SiteJob::default() });
     gateway.hang_up(&mut cluster);
     let delete = DeleteSiteRequest { site: "plant-a".into(), dry_run: false };
-    answer(&mut cluster, Request::DeleteSite(delete)).expect("it is away");
+    answer(&mut cluster, LeaderRequest::DeleteSite(delete)).expect("it is away");
     assert_eq!(job(&mut cluster).losses.expect("counted").late_rows, 81);
 }
 
@@ -327,7 +327,7 @@ fn losses_of_a_deleted_site_stay_with_the_job() {
 fn loss_events_of_a_large_fleet_do_not_displace_other_events() {
     let (mut cluster, _gateway, id) = divided();
     for number in 1..300 {
-        let mut site = Machine::new(&format!("shop-{number}"), "gateway", number, 0);
+        let mut site = ScriptedSite::new(&format!("shop-{number}"), "gateway", number, 0);
         site.dial(&mut cluster).expect("welcome");
         let counted = Some(Losses { said: vec!["late rows of table `a`".into()], ..Losses::default() });
         says(&mut cluster, &site, &id, SiteJob { counted, ..SiteJob::default() });

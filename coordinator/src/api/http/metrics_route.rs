@@ -1,13 +1,13 @@
 //! The `/metrics` route: collects the data that the `metrics` module renders.
 
-use super::answer::{By, PATIENCE, Refusal, within};
+use super::responses::{CallerHandle, PATIENCE, ApiError, within};
 use crate::api::ask::ask;
-use crate::api::insight::{self, Context, look};
-use crate::api::metrics::{self, Certificate, Figures, Health, JobFigures, TaskFigures};
+use crate::api::insight::{self, ApiContext, look};
+use crate::api::metrics::{self, CertificateMetrics, ClusterMetrics, HealthMetrics, JobMetrics, FlinkTaskMetrics};
 use crate::api::now_ms;
-use crate::api::process::Process;
+use crate::api::process::ProcessMetrics;
 use crate::insight::sites;
-use crate::leader::{Handle, Look, Request, Response, Seen};
+use crate::leader::{LeaderHandle, InsightQuery, LeaderRequest, LeaderResponse, InsightResponse};
 use axum::Extension;
 use axum::extract::Query;
 use axum::http::header;
@@ -19,16 +19,16 @@ use serde::Deserialize;
 use std::sync::Arc;
 
 #[derive(Debug, Deserialize)]
-pub struct Names {
+pub struct MetricNamesQuery {
     /// The naming scheme: `edgeflow`, `flink`, or both separated by a comma.
     names: Option<String>,
 }
 
 pub async fn page(
-    By(handle): By,
-    Extension(context): Extension<Arc<Context>>,
-    Query(asked): Query<Names>,
-) -> Result<Page, Refusal> {
+    CallerHandle(handle): CallerHandle,
+    Extension(context): Extension<Arc<ApiContext>>,
+    Query(asked): Query<MetricNamesQuery>,
+) -> Result<Page, ApiError> {
     let names: Vec<&str> = asked.names.as_deref().unwrap_or("edgeflow").split(',').collect();
     if let Some(other) = names.iter().find(|name| !["edgeflow", "flink"].contains(name)) {
         return Err(Error::invalid(format!("`names` has {other:?}; edgeflow and flink are accepted")).into());
@@ -40,20 +40,20 @@ pub async fn page(
     Ok(([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], text).into_response())
 }
 
-async fn gather(handle: &Handle, context: &Context, with_subtasks: bool) -> Result<Figures, Error> {
-    let cluster = ask!(handle, Request::Cluster, Response::Cluster(answer) => answer)?;
-    let workers = ask!(handle, Request::ListWorkers, Response::Workers(answer) => answer.workers)?;
-    let sites = ask!(handle, Request::ListSites, Response::Sites(answer) => answer.sites)?;
-    let listed = ask!(handle, Request::ListJobs, Response::Jobs(answer) => answer.jobs)?;
+async fn gather(handle: &LeaderHandle, context: &ApiContext, with_subtasks: bool) -> Result<ClusterMetrics, Error> {
+    let cluster = ask!(handle, LeaderRequest::Cluster, LeaderResponse::Cluster(answer) => answer)?;
+    let workers = ask!(handle, LeaderRequest::ListWorkers, LeaderResponse::Workers(answer) => answer.workers)?;
+    let sites = ask!(handle, LeaderRequest::ListSites, LeaderResponse::Sites(answer) => answer.sites)?;
+    let listed = ask!(handle, LeaderRequest::ListJobs, LeaderResponse::Jobs(answer) => answer.jobs)?;
     let mut jobs = Vec::new();
     for job in listed.into_iter().filter(|job| !JobId(job.id.clone()).is_preview()) {
         jobs.push(match job.ended_at_ms {
             0 => match running(handle, &job, with_subtasks).await {
                 // The job was removed or replanned since it was listed.
-                Err(error) if error.code == ErrorCode::NotFound => JobFigures { job, ..JobFigures::default() },
+                Err(error) if error.code == ErrorCode::NotFound => JobMetrics { job, ..JobMetrics::default() },
                 found => found?,
             },
-            _ => JobFigures { job, ..JobFigures::default() },
+            _ => JobMetrics { job, ..JobMetrics::default() },
         });
     }
     let rim = &context.rim;
@@ -61,13 +61,13 @@ async fn gather(handle: &Handle, context: &Context, with_subtasks: bool) -> Resu
     models.uses.retain(|used| handle.caller().sees(&used.job));
     let certificate = rim.security.as_ref().map(|security| {
         let expires_at_ms = security.current.get().credentials.expires_at_ms;
-        Certificate { expires_at_ms, failures: security.failures() }
+        CertificateMetrics { expires_at_ms, failures: security.failures() }
     });
     let members = match rim.security {
-        Some(_) => ask!(handle, Request::ListMembers { at_ms: now_ms() }, Response::Members(members) => members)?,
+        Some(_) => ask!(handle, LeaderRequest::ListMembers { at_ms: now_ms() }, LeaderResponse::Members(members) => members)?,
         None => Vec::new(),
     };
-    let health = Health {
+    let health = HealthMetrics {
         findings: context.survey(handle).await?.1,
         sites: sites.iter().map(|site| sites::row(site, &site.jobs, now_ms())).collect(),
         members,
@@ -75,15 +75,15 @@ async fn gather(handle: &Handle, context: &Context, with_subtasks: bool) -> Resu
         disk: context.disk(),
         log_writes: rim.log_writes.as_ref().map(|read| read()),
     };
-    Ok(Figures { cluster, jobs, workers, sites, models, process: Process::read(), certificate, health })
+    Ok(ClusterMetrics { cluster, jobs, workers, sites, models, process: ProcessMetrics::read(), certificate, health })
 }
 
-async fn running(handle: &Handle, job: &Job, with_subtasks: bool) -> Result<JobFigures, Error> {
+async fn running(handle: &LeaderHandle, job: &Job, with_subtasks: bool) -> Result<JobMetrics, Error> {
     let named = || JobRequest { job: job.id.clone() };
     let JobDescription { checkpoints: counts, slowest, operators, .. } =
-        ask!(handle, Request::DescribeJob(named()), Response::Job(answer) => *answer)?;
+        ask!(handle, LeaderRequest::DescribeJob(named()), LeaderResponse::Job(answer) => *answer)?;
     let checkpoints =
-        ask!(handle, Request::ListCheckpoints(named()), Response::Checkpoints(answer) => answer.checkpoints)?;
+        ask!(handle, LeaderRequest::ListCheckpoints(named()), LeaderResponse::Checkpoints(answer) => answer.checkpoints)?;
     let last = checkpoints
         .into_iter()
         .filter(|checkpoint| checkpoint.state == "COMPLETED")
@@ -93,11 +93,11 @@ async fn running(handle: &Handle, job: &Job, with_subtasks: bool) -> Result<JobF
         let graph = insight::graph(handle, job.id.clone()).await?;
         for task in crate::api::flink::vertices(&graph) {
             let of = async |operator: &str| {
-                look!(handle, Look::Subtasks { job: job.id.clone(), operator: operator.into() }, Seen::Subtasks)
+                look!(handle, InsightQuery::Subtasks { job: job.id.clone(), operator: operator.into() }, InsightResponse::Subtasks)
             };
             let (first, last) = (of(&task.first.id).await?.subtasks, of(&task.last.id).await?.subtasks);
-            tasks.push(TaskFigures { id: task.id, name: task.name, subtasks: first.into_iter().zip(last).collect() });
+            tasks.push(FlinkTaskMetrics { id: task.id, name: task.name, subtasks: first.into_iter().zip(last).collect() });
         }
     }
-    Ok(JobFigures { job: job.clone(), counts, last, slowest, operators, tasks })
+    Ok(JobMetrics { job: job.clone(), counts, last, slowest, operators, tasks })
 }

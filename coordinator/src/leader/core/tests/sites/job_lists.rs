@@ -2,7 +2,7 @@
 
 use super::super::script::{COUNTS, SQL};
 use super::{OTHER, answer, divided, sites, submit, text};
-use crate::leader::mailbox::{Request, Response};
+use crate::leader::mailbox::{LeaderRequest, LeaderResponse};
 use crate::meta::JobState;
 use ef_proto::error::ErrorCode;
 use ef_proto::placement::Tier;
@@ -15,7 +15,7 @@ fn site_is_notified_of_its_jobs_and_of_their_end() {
     assert_eq!((cut.job.as_str(), cut.here, cut.tiers), (job.as_str(), Tier::Cloud, vec![Tier::Gateway, Tier::Cloud]));
     assert_eq!(gateway.wanted(), [(job.clone(), 1)]);
     let wanted = SiteRevision { job: job.clone(), revision: 1, ..SiteRevision::default() };
-    let Ok(Response::SiteText(text)) = answer(&mut cluster, Request::SiteText(wanted.clone())) else { panic!() };
+    let Ok(LeaderResponse::SiteText(text)) = answer(&mut cluster, LeaderRequest::SiteText(wanted.clone())) else { panic!() };
     let request = text.request.expect("a text");
     assert_eq!((request.sql.as_str(), request.name.as_str(), request.parallelism), (SQL, "pumps", None));
     let (tiers, version) = (vec!["gateway".into(), "cloud".into()], crate::planner::VERSION.into());
@@ -26,7 +26,7 @@ fn site_is_notified_of_its_jobs_and_of_their_end() {
     gateway.says(&mut cluster, SiteState { jobs: vec![said], ..SiteState::default() }).expect("heard");
     let shown = sites(&mut cluster).remove(0);
     assert_eq!((shown.state.as_str(), shown.jobs[0].wanted, shown.jobs[0].name.as_str()), ("CONNECTED", 1, "pumps"));
-    let Ok(Response::Jobs(jobs)) = answer(&mut cluster, Request::ListJobs) else { panic!() };
+    let Ok(LeaderResponse::Jobs(jobs)) = answer(&mut cluster, LeaderRequest::ListJobs) else { panic!() };
     assert_eq!((jobs.jobs[0].sites, jobs.jobs[0].sites_running, jobs.jobs[0].part.as_ref()), (1, 1, Some(&part)));
     // A restart of the job at the parent does not affect the site.
     let mut told = gateway.told.clone();
@@ -36,9 +36,9 @@ fn site_is_notified_of_its_jobs_and_of_their_end() {
     cluster.pass(2_000);
     assert_eq!((cluster.job(&job).state, cluster.job(&job).restarts), (JobState::Running, 2));
     assert!(!told.has_changed().expect("the stream goes on"));
-    answer(&mut cluster, Request::CancelJob(CancelJobRequest { job, dry_run: false })).expect("cancelled");
+    answer(&mut cluster, LeaderRequest::CancelJob(CancelJobRequest { job, dry_run: false })).expect("cancelled");
     assert_eq!(gateway.wanted(), []);
-    assert_eq!(answer(&mut cluster, Request::SiteText(wanted)).expect_err("gone").code, ErrorCode::NotFound);
+    assert_eq!(answer(&mut cluster, LeaderRequest::SiteText(wanted)).expect_err("gone").code, ErrorCode::NotFound);
 }
 
 #[test]
@@ -80,6 +80,6 @@ fn job_that_fails_at_one_site_fails_only_there() {
     assert_eq!((cluster.job(&job).state, cluster.job(&job).restarts), (JobState::Running, 0));
     let shown = &sites(&mut cluster)[0].jobs[0];
     assert_eq!((shown.state.as_str(), shown.reason.as_str()), ("FAILED", "no such broker"));
-    let Ok(Response::Jobs(jobs)) = answer(&mut cluster, Request::ListJobs) else { panic!() };
+    let Ok(LeaderResponse::Jobs(jobs)) = answer(&mut cluster, LeaderRequest::ListJobs) else { panic!() };
     assert_eq!((jobs.jobs[0].sites, jobs.jobs[0].sites_running), (1, 0));
 }

@@ -1,8 +1,8 @@
 //! The static files of the web UI. They are built from `ui/src` and committed, so that cargo does not need Node.js.
 //! They contain no data and so need no login.
 
-use super::Route;
-use crate::access::Needs;
+use super::HttpRoute;
+use crate::access::RequiredPermission;
 use axum::http::{HeaderMap, HeaderName, StatusCode, header};
 use axum::response::{IntoResponse, Response as Page};
 use axum::routing::get;
@@ -38,7 +38,7 @@ files! {
     OPENAPI "openapi.json" "application/json";
 }
 
-pub fn routes() -> Vec<Route> {
+pub fn routes() -> Vec<HttpRoute> {
     let files = [
         ("/", &INDEX),
         ("/ui/app.js", &SCRIPT),
@@ -47,7 +47,7 @@ pub fn routes() -> Vec<Route> {
         ("/ui/licenses.txt", &LICENSES),
     ];
     files
-        .map(|(path, file)| (path, Needs::Nothing, get(move |asked: HeaderMap| async move { file.page(&asked) })))
+        .map(|(path, file)| (path, RequiredPermission::Nothing, get(move |asked: HeaderMap| async move { file.page(&asked) })))
         .into()
 }
 

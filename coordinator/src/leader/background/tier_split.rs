@@ -1,8 +1,8 @@
 //! Splits a job between this coordinator and its sites: what is stored about the split, and each location's plan for display.
 
-use super::{Result, Source};
-use crate::leader::planning::Planner;
-use crate::meta::{Job, Part, Site, everywhere};
+use super::{Result, PlanInput};
+use crate::leader::planning::PlannerBackend;
+use crate::meta::{JobRecord, TierSplit, SiteRecord, everywhere};
 use crate::planner::bridges::{self, PlannedBridge, PlannedBridges};
 use crate::planner::{self, JobPartSpec, PlanOptions, PlannedJob, VERSION};
 use ef_proto::checkpoint::StateSummary;
@@ -19,23 +19,23 @@ use std::collections::{BTreeMap, BTreeSet};
 const NAMED_MAX: usize = 3;
 
 #[derive(Clone, Debug)]
-pub struct Division {
+pub struct TierSplitContext {
     pub cut: JobPartSpec,
-    pub sites: BTreeMap<String, Site>,
+    pub sites: BTreeMap<String, SiteRecord>,
     /// The predecessor job whose site parts are taken over.
-    pub before: Option<Job>,
-    pub planner: Planner,
+    pub before: Option<JobRecord>,
+    pub planner: PlannerBackend,
 }
 
 /// Builds the record of how a job is split. None if all of it runs here. `given` is the split sent by the parent
 /// coordinator, which reads this site's rows.
 pub async fn part(
-    text: &Source,
-    division: Option<&Division>,
+    text: &PlanInput,
+    division: Option<&TierSplitContext>,
     given: Option<&control::Part>,
     planned: &mut PlannedJob,
-) -> Result<Option<Part>> {
-    let Some(Division { cut, sites, .. }) = division else { return Ok(None) };
+) -> Result<Option<TierSplit>> {
+    let Some(TierSplitContext { cut, sites, .. }) = division else { return Ok(None) };
     let from_above = !cut.is_top();
     let mut tiers = if from_above { cut.tiers.clone() } else { std::mem::take(&mut planned.tiers) };
     if !from_above {
@@ -62,12 +62,12 @@ pub async fn part(
     let origins = planned.bridges.iter().map(|(id, bridge)| (*id, bridge.place.clone())).collect();
     let (job, slices) = (JobId(cut.job.clone()), cut.slices);
     let mut labels: BTreeMap<String, BTreeSet<PlacementConstraint>> = BTreeMap::new();
-    for Want { place, label, .. } in &wants {
+    for RequiredLabel { place, label, .. } in &wants {
         labels.entry(label.clone()).or_default().insert(place.clone());
     }
-    let part = Part { job, tiers, places, slices, bridges, version, continued, columns, origins, labels };
+    let part = TierSplit { job, tiers, places, slices, bridges, version, continued, columns, origins, labels };
     for place in &part.places {
-        let alone = Part { places: vec![place.clone()], ..part.clone() };
+        let alone = TierSplit { places: vec![place.clone()], ..part.clone() };
         if !sites.iter().any(|(name, site)| alone.concerns(name, site)) {
             planned.notices.push(format!("no site is in {place} yet; its part of the job waits for one"));
         }
@@ -77,17 +77,17 @@ pub async fn part(
 }
 
 /// A site label that a table option refers to.
-struct Want {
+struct RequiredLabel {
     place: PlacementConstraint,
     table: String,
     option: String,
     label: String,
 }
 
-impl Want {
+impl RequiredLabel {
     /// Returns a notice that names the table's sites that lack the label, if any do.
-    fn lacking(&self, sites: &BTreeMap<String, Site>) -> Option<String> {
-        let Want { place, table, option, label } = self;
+    fn lacking(&self, sites: &BTreeMap<String, SiteRecord>) -> Option<String> {
+        let RequiredLabel { place, table, option, label } = self;
         let lacks = |(name, tier, labels): &(&String, Tier, &BTreeMap<String, String>)| {
             place.matches(*tier, name, labels) && !labels.contains_key(label)
         };
@@ -109,7 +109,7 @@ fn few(names: &[&str]) -> String {
 }
 
 /// Returns the locations in lower tiers where parts of the job run, and the labels that their tables refer to.
-async fn places(text: &Source, cut: &JobPartSpec, tiers: &[Tier]) -> Result<(Vec<PlacementConstraint>, Vec<Want>)> {
+async fn places(text: &PlanInput, cut: &JobPartSpec, tiers: &[Tier]) -> Result<(Vec<PlacementConstraint>, Vec<RequiredLabel>)> {
     let mut places = Vec::new();
     if tiers.first().is_none_or(|lowest| *lowest >= cut.here) {
         return Ok((places, Vec::new()));
@@ -123,7 +123,7 @@ async fn places(text: &Source, cut: &JobPartSpec, tiers: &[Tier]) -> Result<(Vec
         }
         // Skip the site name, which every site has.
         let labels = given.labels().into_iter().filter(|(label, _)| *label != SITE);
-        wants.extend(labels.map(|(label, option)| Want {
+        wants.extend(labels.map(|(label, option)| RequiredLabel {
             place: op.constraint.clone(),
             table: given.table.clone(),
             option: option.to_owned(),
@@ -140,11 +140,11 @@ async fn places(text: &Source, cut: &JobPartSpec, tiers: &[Tier]) -> Result<(Vec
 }
 
 /// The plan of a site that matches this placement constraint.
-async fn plan_at(text: &Source, place: &PlacementConstraint, cut: &JobPartSpec) -> Result<Plan> {
+async fn plan_at(text: &PlanInput, place: &PlacementConstraint, cut: &JobPartSpec) -> Result<Plan> {
     Ok(planned_at(text, place, cut).await?.plan)
 }
 
-async fn planned_at(text: &Source, place: &PlacementConstraint, cut: &JobPartSpec) -> Result<PlannedJob> {
+async fn planned_at(text: &PlanInput, place: &PlacementConstraint, cut: &JobPartSpec) -> Result<PlannedJob> {
     let labels = place.selector.0.iter().map(|(label, pattern)| (label.clone(), pattern.replace('*', ""))).collect();
     let here = place.tier.unwrap_or(cut.here);
     let cut = Some(JobPartSpec { here, site: "any".into(), labels, ..cut.clone() });
@@ -153,14 +153,14 @@ async fn planned_at(text: &Source, place: &PlacementConstraint, cut: &JobPartSpe
 
 /// For each placement constraint, the previous revision's site operators that change, each with the operator that takes
 /// over its state, if any. Unchanged operators are omitted.
-pub type Left = Vec<(PlacementConstraint, Vec<(PlanOperator, Option<StateInheritance>)>)>;
+pub type ChangedSiteOperators = Vec<(PlacementConstraint, Vec<(PlanOperator, Option<StateInheritance>)>)>;
 
 /// Finds the site operators that a new revision changes. Compares plans instead of asking the sites, which may be offline.
-pub async fn left(old: &Source, new: &Source, part: &Part, cut: &JobPartSpec) -> Result<Left> {
-    let mut left = Left::new();
+pub async fn left(old: &PlanInput, new: &PlanInput, part: &TierSplit, cut: &JobPartSpec) -> Result<ChangedSiteOperators> {
+    let mut left = ChangedSiteOperators::new();
     for place in &part.places {
         // This version may no longer accept the old SQL, which must not prevent replacing it.
-        let Ok(before) = planned_at(old, place, cut).await else { return Ok(Left::new()) };
+        let Ok(before) = planned_at(old, place, cut).await else { return Ok(ChangedSiteOperators::new()) };
         let after = planned_at(new, place, cut).await?;
         let heirs = planner::heirs(&before, &after);
         let ids = before.plan.operators.iter().map(|op| op.id);
@@ -180,7 +180,7 @@ fn sends_up(op: &PlanOperator) -> bool {
 }
 
 /// Rejects a revision that would drop operator state at sites.
-pub fn check_state(left: &Left) -> Result<()> {
+pub fn check_state(left: &ChangedSiteOperators) -> Result<()> {
     // Buffered rows are checked separately, by `check_tables`.
     let lost = left.iter().flat_map(|(_, left)| left).filter(|(op, heir)| heir.is_none() && !sends_up(op));
     let lost: BTreeSet<String> = lost.map(|(op, _)| format!("`{}` ({})", op.name, op.id)).collect();
@@ -197,8 +197,8 @@ pub fn check_state(left: &Left) -> Result<()> {
 }
 
 /// The state that each site would lose or hand over to another operator, according to its last report.
-pub fn at_sites(left: &Left, division: &Division) -> Vec<StateMapping> {
-    let Division { cut, sites, .. } = division;
+pub fn at_sites(left: &ChangedSiteOperators, division: &TierSplitContext) -> Vec<StateMapping> {
+    let TierSplitContext { cut, sites, .. } = division;
     let mut lost: BTreeMap<(&str, OperatorId), StateMapping> = BTreeMap::new();
     for (name, site) in sites {
         let Some(said) = site.jobs.iter().find(|said| said.job == cut.job) else { continue };
@@ -238,7 +238,7 @@ fn held(said: &SiteJob, op: &PlanOperator) -> Option<StateSummary> {
 
 /// Maps a new revision's bridges to those of the old one, so that rows buffered at sites still arrive. Returns the old
 /// revision's bridges.
-pub async fn go_on(old: &Source, new: &Source, cut: &mut JobPartSpec) -> Result<PlannedBridges> {
+pub async fn go_on(old: &PlanInput, new: &PlanInput, cut: &mut JobPartSpec) -> Result<PlannedBridges> {
     let options = PlanOptions { cut: Some(cut.clone()), ..PlanOptions::default() };
     // This version may no longer accept the old SQL, which must not prevent replacing it.
     let Ok(old) = old.plan(options.clone()).await else { return Ok(PlannedBridges::new()) };
@@ -254,9 +254,9 @@ pub async fn go_on(old: &Source, new: &Source, cut: &mut JobPartSpec) -> Result<
 /// rows of an older revision, so it must send the same streams, with a value for each column. `runs` is the old
 /// revision's part. `wanted` is the parent's part; its fingerprint is cleared for such SQL.
 pub async fn keep_streams(
-    old: &Source,
-    new: &Source,
-    (runs, wanted): (Option<&Part>, Option<&mut control::Part>),
+    old: &PlanInput,
+    new: &PlanInput,
+    (runs, wanted): (Option<&TierSplit>, Option<&mut control::Part>),
     cut: &mut JobPartSpec,
 ) -> Result<PlannedBridges> {
     let (Some(runs), Some(wanted)) = (runs, wanted) else { return Ok(PlannedBridges::new()) };
@@ -316,15 +316,15 @@ pub fn check_columns(old: &PlannedBridges, new: &PlannedBridges) -> Result<()> {
 
 /// Renders the plan of each location, lowest tier first. Sites that match the same tables share one plan.
 pub async fn show(
-    text: &Source,
+    text: &PlanInput,
     options: &PlanOptions,
     here: &Plan,
-    part: Option<&Part>,
-    division: Option<&Division>,
+    part: Option<&TierSplit>,
+    division: Option<&TierSplitContext>,
     format: &str,
 ) -> Result<String> {
-    let (Some(part), Some(Division { cut, sites, .. })) = (part, division) else { return write(here, format) };
-    let mut groups: BTreeMap<(Tier, Vec<&PlacementConstraint>), Vec<(&String, &Site)>> = BTreeMap::new();
+    let (Some(part), Some(TierSplitContext { cut, sites, .. })) = (part, division) else { return write(here, format) };
+    let mut groups: BTreeMap<(Tier, Vec<&PlacementConstraint>), Vec<(&String, &SiteRecord)>> = BTreeMap::new();
     for (name, site) in sites {
         let places =
             part.places.iter().filter(|place| place.matches(site.tier, name, &site.labels)).collect::<Vec<_>>();
