@@ -237,7 +237,7 @@ async fn run_async(
     #[expect(clippy::disallowed_methods, reason = "elapsed time for the person who runs the job")]
     let started = Instant::now();
     let mut screen = Screen::new(plan, seen, clock);
-    let mut job = Running { id, handle, progress, leading, requests: requests_rx, last: Last::default() };
+    let mut job = RunningEmbeddedJob { id, handle, progress, leading, requests: requests_rx, last: FinalCheckpoint::default() };
     let outcome = job.watch(&mut |progress| show(&screen.look(progress))).await;
     drop(leave);
     match working.await {
@@ -282,16 +282,16 @@ fn identity(plan: &Plan, boot: u64, memory_bytes: u64) -> WorkerHello {
 }
 
 /// The running job, with the channels to watch and stop it.
-struct Running {
+struct RunningEmbeddedJob {
     id: JobId,
     handle: leader::LeaderHandle,
     progress: watch::Receiver<JobProgress>,
     leading: JoinHandle<Result<(), Error>>,
-    requests: mpsc::Receiver<Request>,
-    last: Last,
+    requests: mpsc::Receiver<StopRequest>,
+    last: FinalCheckpoint,
 }
 
-impl Running {
+impl RunningEmbeddedJob {
     /// Waits until the job has ended or is stopped, calling `look` periodically.
     async fn watch(&mut self, look: &mut dyn FnMut(&JobProgress)) -> Outcome {
         let mut tick = tokio::time::interval(VIEW);
@@ -328,8 +328,8 @@ impl Running {
                     return Outcome::Failed("the leader has stopped".into());
                 },
                 Some(request) = self.requests.recv() => match request {
-                    Request::StopWithCheckpoint => self.last.wanted = true,
-                    Request::Cancel => return Outcome::Stopped(Err("cancelled without a checkpoint".into())),
+                    StopRequest::StopWithCheckpoint => self.last.wanted = true,
+                    StopRequest::Cancel => return Outcome::Stopped(Err("cancelled without a checkpoint".into())),
                 },
                 _ = tick.tick() => look(&now),
             }
@@ -376,7 +376,7 @@ enum Outcome {
 
 /// A user's request to stop the running job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Request {
+enum StopRequest {
     /// Take a final checkpoint, from which the job can be resumed, then exit. Sent on the first Ctrl-C.
     StopWithCheckpoint,
     /// Exit immediately.
@@ -385,13 +385,13 @@ enum Request {
 
 /// Tracks the final checkpoint of a job that is being stopped.
 #[derive(Default)]
-struct Last {
+struct FinalCheckpoint {
     wanted: bool,
     /// The number of failed checkpoints when the final one was requested. None before the request.
     asked: Option<u64>,
 }
 
-impl Last {
+impl FinalCheckpoint {
     /// Whether to request the final checkpoint now. This is possible only while the job is running.
     fn is_to_be_asked_for(&self, now: &JobProgress) -> bool {
         self.wanted && self.asked.is_none() && now.state == Some(JobState::Running)
@@ -416,7 +416,7 @@ impl Last {
 
 /// The first Ctrl-C, SIGTERM or SIGHUP requests a final checkpoint; the second exits immediately. The signal handlers
 /// are installed when this returns.
-fn interrupts(requests: mpsc::Sender<Request>) -> Result<impl Future<Output = ()>, String> {
+fn interrupts(requests: mpsc::Sender<StopRequest>) -> Result<impl Future<Output = ()>, String> {
     let handler = |kind| signal(kind).map_err(|e| format!("cannot handle signals: {e}"));
     let (mut interrupt, mut terminate) = (handler(SignalKind::interrupt())?, handler(SignalKind::terminate())?);
     // If SIGHUP is ignored, as under `nohup`, the job outlives its terminal.
@@ -424,7 +424,7 @@ fn interrupts(requests: mpsc::Sender<Request>) -> Result<impl Future<Output = ()
     // With a SIGXFSZ handler, exceeding the file size limit fails the write instead of killing the process.
     drop(handler(SignalKind::from_raw(libc::SIGXFSZ))?);
     Ok(async move {
-        let mut request = Request::StopWithCheckpoint;
+        let mut request = StopRequest::StopWithCheckpoint;
         loop {
             tokio::select! {
                 _ = interrupt.recv() => {}
@@ -434,10 +434,10 @@ fn interrupts(requests: mpsc::Sender<Request>) -> Result<impl Future<Output = ()
             if requests.send(request).await.is_err() {
                 return;
             }
-            if request == Request::StopWithCheckpoint {
+            if request == StopRequest::StopWithCheckpoint {
                 tell("\nstopping after a last checkpoint; once more to leave without");
             }
-            request = Request::Cancel;
+            request = StopRequest::Cancel;
         }
     })
 }

@@ -12,7 +12,7 @@ use crate::remote::Client;
 use crate::show::tiers::is_ready;
 use ef_proto::wire::generated::control::ListWorkersRequest;
 use ef_store::FileLock;
-use process::Process;
+use process::ClusterProcess;
 use std::ops::ControlFlow::{Break, Continue};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -41,7 +41,7 @@ pub struct Options {
 
 pub struct Cluster {
     /// The coordinator, then the workers. Declared before the directories, so that it is dropped first.
-    processes: Vec<Process>,
+    processes: Vec<ClusterProcess>,
     pub url: String,
     /// URL of the web UI and the metrics.
     pub http: String,
@@ -94,7 +94,7 @@ impl Cluster {
             ("--data-dir", text(&data_dir.join("coordinator"))),
             ("--state", text(&data_dir.join("state"))),
         ];
-        let mut first = Process::start("coordinator", &coordinator, &args, &logs)?;
+        let mut first = ClusterProcess::start("coordinator", &coordinator, &args, &logs)?;
         let ready = first.ready(START_LIMIT).await?;
         let address = |key: &str| {
             let found = ready.get(key).map(|address| format!("http://{address}"));
@@ -119,7 +119,7 @@ impl Cluster {
                 ("--tier", tier),
             ];
             args.extend(site.map(|site| ("--site", site)));
-            processes.push(Process::start(&name, &worker, &args, &logs)?);
+            processes.push(ClusterProcess::start(&name, &worker, &args, &logs)?);
         }
         let mut ids = vec![];
         for process in &mut processes[1..] {

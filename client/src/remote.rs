@@ -24,7 +24,7 @@ pub use models::Models;
 pub use peer::{Options, SOCKET};
 pub use wait::Waited;
 
-use address::Address;
+use address::CoordinatorAddress;
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::job_state::JobState;
 use ef_proto::wire::generated::access::access_client::AccessClient;
@@ -32,9 +32,9 @@ use ef_proto::wire::generated::control::control_client::ControlClient;
 use ef_proto::wire::generated::control::insight_client::InsightClient;
 use ef_proto::wire::generated::{access, control::*};
 use ef_tls::Fingerprint;
-use fault::Fault;
+use fault::CallFailure;
 use models::service as models;
-use peer::{Connection, Known, Peer};
+use peer::{Connection, ServerVerification, CoordinatorPeer};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -61,7 +61,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// Whether a call only reads, and so may be retried when its outcome is unknown.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum CallKind {
     Read,
     Change,
 }
@@ -69,8 +69,8 @@ enum Kind {
 /// A client for a cluster's coordinators. Cheap to clone; clones share the connections.
 #[derive(Clone)]
 pub struct Client {
-    peers: Arc<[Peer]>,
-    known: Known,
+    peers: Arc<[CoordinatorPeer]>,
+    known: ServerVerification,
     /// The peer that answered last.
     current: Arc<AtomicUsize>,
 }
@@ -91,7 +91,7 @@ fn access(connection: Connection) -> AccessClient<Connection> {
 
 /// Normalizes coordinator addresses to URLs with scheme and port. Those with `https` require a login.
 pub fn urls(text: &str, insecure: bool) -> Result<String, Error> {
-    Ok(joined(Address::parse_all(text, insecure, &Path::exists)?.iter()))
+    Ok(joined(CoordinatorAddress::parse_all(text, insecure, &Path::exists)?.iter()))
 }
 
 fn joined(items: impl Iterator<Item: ToString>) -> String {
@@ -137,14 +137,14 @@ impl Client {
         self.known.newer_root()
     }
 
-    async fn call<T, F>(&self, kind: Kind, call: impl Fn(Connection) -> F) -> Result<T, Error>
+    async fn call<T, F>(&self, kind: CallKind, call: impl Fn(Connection) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
         let deadline = Instant::now() + ELECTION;
         let mut pause = PAUSE_MIN;
         // A connection may have gone stale since the last call, so a read is retried once.
-        let mut once_more = kind == Kind::Read;
+        let mut once_more = kind == CallKind::Read;
         loop {
             let first = self.current.load(Ordering::Relaxed);
             let mut faults = vec![];
@@ -156,14 +156,14 @@ impl Client {
                         return Ok(response.into_inner());
                     }
                     Ok(Err(status)) => peer.fault(&status).await,
-                    Err(_) => Fault::Lost(format!("no answer within {} s", CALL_TIMEOUT.as_secs())),
+                    Err(_) => CallFailure::Lost(format!("no answer within {} s", CALL_TIMEOUT.as_secs())),
                 };
                 match found {
-                    Fault::Answer(error) => {
+                    CallFailure::Answer(error) => {
                         self.current.store(index, Ordering::Relaxed);
                         return Err(error);
                     }
-                    Fault::Lost(reason) if kind == Kind::Change => {
+                    CallFailure::Lost(reason) if kind == CallKind::Change => {
                         let what = "the connection to the coordinator at";
                         let then = "it may or may not have done what was asked";
                         return Err(Error::new(
@@ -174,8 +174,8 @@ impl Client {
                     found => faults.push((peer.url.as_str(), found)),
                 }
             }
-            let electing = faults.iter().any(|(_, fault)| matches!(fault, Fault::NotLeader(_)));
-            let lost = faults.iter().any(|(_, fault)| matches!(fault, Fault::Lost(_)));
+            let electing = faults.iter().any(|(_, fault)| matches!(fault, CallFailure::NotLeader(_)));
+            let lost = faults.iter().any(|(_, fault)| matches!(fault, CallFailure::Lost(_)));
             if electing && Instant::now() < deadline {
                 sleep(pause).await;
                 pause = longer(pause);
@@ -194,7 +194,7 @@ macro_rules! calls {
         impl Client {
             $($(#[$doc])*
             pub async fn $name(&self, request: $request) -> Result<$response, Error> {
-                self.call(Kind::$kind, |connection| {
+                self.call(CallKind::$kind, |connection| {
                     let request = request.clone();
                     async move { $service(connection).$name(request).await }
                 })

@@ -73,13 +73,13 @@ pub fn plan_editions(
     parallelism: Option<u32>,
 ) -> Result<(Vec<PlannedJob>, Files), String> {
     let options = PlanOptions { name: name.to_string(), parallelism, ..PlanOptions::default() };
-    let models = Models::default();
+    let models = RecordingInspector::default();
     let newest = planner::plan_part(sql, vars, options.clone(), &models).map_err(|e| e.to_string())?;
     let (is_corrected, notices) = (newest.is_corrected, newest.notices.clone());
     let in_edition = |edition| {
         let options = PlanOptions { edition, ..options.clone() };
         // If an earlier edition rejects the SQL, no state from that edition can exist.
-        planner::plan_part(sql, vars, options, &Models::default()).ok()
+        planner::plan_part(sql, vars, options, &RecordingInspector::default()).ok()
     };
     let earlier = PlannerEdition::EARLIER.into_iter().filter(|_| is_corrected).filter_map(in_edition);
     Ok(([newest].into_iter().chain(earlier).collect(), Files { notices, ..unpoisoned(models.0.into_inner()) }))
@@ -87,9 +87,9 @@ pub fn plan_editions(
 
 /// Inspects models and reads files for the planner, and records the results.
 #[derive(Default)]
-struct Models(Mutex<Files>);
+struct RecordingInspector(Mutex<Files>);
 
-impl planner::ModelInspector for Models {
+impl planner::ModelInspector for RecordingInspector {
     fn inspect(
         &self,
         path: &str,

@@ -14,7 +14,7 @@ use std::time::Duration;
 const LOG_LINES_SHOWN: usize = 10;
 const LOG_BYTES_READ: u64 = 16 << 10;
 
-pub(super) struct Process {
+pub(super) struct ClusterProcess {
     pub(super) name: String,
     child: Child,
     /// The file that receives standard error.
@@ -27,9 +27,9 @@ pub(super) struct Process {
     reported: bool,
 }
 
-impl Process {
+impl ClusterProcess {
     /// Must be called on a thread that lives as long as the process should: see `PR_SET_PDEATHSIG` in prctl(2).
-    pub(super) fn start(name: &str, program: &Path, args: &[(&str, String)], logs: &Path) -> Result<Process, String> {
+    pub(super) fn start(name: &str, program: &Path, args: &[(&str, String)], logs: &Path) -> Result<ClusterProcess, String> {
         let (log, out) = (logs.join(format!("{name}.log")), logs.join(format!("{name}.out")));
         let (log_file, log_before) = append(&log)?;
         let (out_file, out_before) = append(&out)?;
@@ -43,7 +43,7 @@ impl Process {
         // memory; making an io::Error of a number allocates nothing.
         unsafe { command.pre_exec(move || die_with(parent)) };
         let child = command.spawn().map_err(|e| format!("cannot start {}: {e}", program.display()))?;
-        Ok(Process { name: name.into(), child, log, out, out_before, log_before, reported: false })
+        Ok(ClusterProcess { name: name.into(), child, log, out, out_before, log_before, reported: false })
     }
 
     pub(super) fn id(&self) -> u32 {
@@ -109,7 +109,7 @@ impl Process {
     }
 }
 
-impl Drop for Process {
+impl Drop for ClusterProcess {
     fn drop(&mut self) {
         if self.runs() {
             // Both calls fail only if the process has already exited.

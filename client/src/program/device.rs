@@ -2,7 +2,7 @@
 
 use super::file::Job;
 use super::variables::{self, Values};
-use super::{Args, start_log};
+use super::{StandaloneArgs, start_log};
 use crate::cli::exit::Exit;
 use crate::output::print;
 use crate::service::{self, Budget, Service};
@@ -22,7 +22,7 @@ use std::sync::Arc;
 use tracing_subscriber::filter::LevelFilter;
 
 /// `given` holds the variables from the command line.
-pub fn run(args: Args, job: Job, mut given: Values) -> Result<(), Exit> {
+pub fn run(args: StandaloneArgs, job: Job, mut given: Values) -> Result<(), Exit> {
     let directory = args.run.state_dir.clone().unwrap_or_default();
     check(&args, &directory).map_err(Exit::Usage)?;
     let clock = Arc::new(ForwardOnlyClock::new());
@@ -45,7 +45,7 @@ fn in_literals(values: Values) -> Values {
 }
 
 /// Rejects flags that apply only outside a fleet, and state directories whose data a device cannot use.
-fn check(args: &Args, directory: &str) -> Result<(), String> {
+fn check(args: &StandaloneArgs, directory: &str) -> Result<(), String> {
     let has = |name: &str| Path::new(directory).join(name).exists();
     if args.run.fresh || args.run.restore.is_some() || args.run.summary_json.is_some() {
         Err("--fresh, --restore and --summary-json are not for a device of a fleet: its parent starts and ends its jobs".into())
@@ -61,14 +61,14 @@ fn check(args: &Args, directory: &str) -> Result<(), String> {
 }
 
 async fn serve(
-    args: Args,
+    args: StandaloneArgs,
     directory: &Path,
     tier: Tier,
     program: DeviceEmbeddedJob,
     clock: Arc<ForwardOnlyClock>,
     logs: LogBufferLayer,
 ) -> Result<(), Error> {
-    let Args { run, fleet, .. } = args;
+    let StandaloneArgs { run, fleet, .. } = args;
     let budget = Budget { memory: run.memory.as_deref(), disk: fleet.disk.as_deref(), slots: None };
     let mut service = Service::open(directory, budget, clock, logs)?;
     let given = ParentFlags {

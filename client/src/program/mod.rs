@@ -24,7 +24,7 @@ use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::prelude::*;
 
 #[derive(Parser)]
-struct Args {
+struct StandaloneArgs {
     /// Set one of the variables listed below; may be given several times
     #[arg(short = 'D', value_name = "KEY=VALUE", value_parser = key_value)]
     define: Vec<(String, String)>,
@@ -37,12 +37,12 @@ struct Args {
     #[arg(long)]
     explain: bool,
     #[command(flatten)]
-    fleet: Fleet,
+    fleet: FleetArgs,
 }
 
 #[derive(clap::Args)]
 #[command(next_help_heading = "In a fleet")]
-struct Fleet {
+struct FleetArgs {
     /// Run as a child site of this coordinator: HOST:PORT or a URL; several are tried in turn. This and the next two
     /// flags are saved in the state directory
     #[arg(long, value_name = "URL", value_delimiter = ',', requires = "state_dir", hide = !Feature::Site.is_built())]
@@ -61,10 +61,10 @@ struct Fleet {
     insecure: bool,
 }
 
-impl Args {
+impl StandaloneArgs {
     /// Whether the flags or the state directory make this a device of a fleet.
     fn is_in_fleet(&self) -> bool {
-        let Fleet { parent, join, site, disk, insecure } = &self.fleet;
+        let FleetArgs { parent, join, site, disk, insecure } = &self.fleet;
         let was = |directory: &String| Path::new(directory).join("parent/site.json").exists();
         !parent.is_empty()
             || join.is_some()
@@ -120,14 +120,14 @@ fn start(job: Job) -> Result<(), Exit> {
 }
 
 /// Parses the command line. Exits the process on `--help`, `--version` and invalid flags.
-fn parse(job: &Job, plan: &Plan) -> Args {
+fn parse(job: &Job, plan: &Plan) -> StandaloneArgs {
     let keep = |text: String| -> &'static str { text.leak() };
-    let command = Args::command()
+    let command = StandaloneArgs::command()
         .name(keep(plan.name.clone()))
         .about(format!("The EdgeFlow job `{}`", plan.name))
         .version(keep(about::version(job)))
         .after_help(about::tables_and_variables(job, plan, &variables::defaults(job)));
-    Args::from_arg_matches(&command.get_matches()).unwrap_or_else(|error| error.exit())
+    StandaloneArgs::from_arg_matches(&command.get_matches()).unwrap_or_else(|error| error.exit())
 }
 
 /// `RUST_LOG` may set a global level and levels per module. The full filter syntax of `efctl` would need a regex library.

@@ -10,23 +10,23 @@ use tonic::transport::Uri;
 const PORT_DEFAULT: u16 = 7070;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Address {
+pub(super) enum CoordinatorAddress {
     Network { tls: bool, host: String, port: u16 },
     Path(PathBuf),
 }
 
-impl Address {
+impl CoordinatorAddress {
     /// Parses comma-separated addresses. Without a scheme, connections to other machines use TLS unless `insecure`.
     /// `exists` checks whether a path exists.
-    pub(super) fn parse_all(text: &str, insecure: bool, exists: &dyn Fn(&Path) -> bool) -> Result<Vec<Address>, Error> {
+    pub(super) fn parse_all(text: &str, insecure: bool, exists: &dyn Fn(&Path) -> bool) -> Result<Vec<CoordinatorAddress>, Error> {
         let text = text.trim();
         // Detect paths before splitting: no host name starts like this, and a path may contain commas.
         let is_path = text.contains('/') && !text.contains("://") && exists(Path::new(text));
         if text.starts_with(['/', '.']) || is_path {
-            return Ok(vec![Address::Path(text.into())]);
+            return Ok(vec![CoordinatorAddress::Path(text.into())]);
         }
         let each = text.split(',').map(str::trim).filter(|text| !text.is_empty());
-        let found: Vec<Address> = each.map(|text| Address::parse(text, insecure)).collect::<Result<_, _>>()?;
+        let found: Vec<CoordinatorAddress> = each.map(|text| CoordinatorAddress::parse(text, insecure)).collect::<Result<_, _>>()?;
         if found.is_empty() {
             let accepted = super::URL_DEFAULT;
             return Err(Error::invalid(format!("no URL of a coordinator; one such as {accepted} would be accepted")));
@@ -34,7 +34,7 @@ impl Address {
         Ok(found)
     }
 
-    fn parse(text: &str, insecure: bool) -> Result<Address, Error> {
+    fn parse(text: &str, insecure: bool) -> Result<CoordinatorAddress, Error> {
         let wrong = |what: &dyn fmt::Display| {
             let accepted = "one such as http://127.0.0.1:7070 would be accepted";
             Error::invalid(format!("`{text}` is not a coordinator URL: {what}; {accepted}"))
@@ -72,18 +72,18 @@ impl Address {
             }
             scheme => return Err(wrong(&format_args!("the scheme `{}` is not known", scheme.unwrap_or_default()))),
         };
-        Ok(Address::Network { tls, host, port })
+        Ok(CoordinatorAddress::Network { tls, host, port })
     }
 
     /// Whether a token is needed and sent.
     pub(super) fn is_encrypted(&self) -> bool {
-        matches!(self, Address::Network { tls: true, .. })
+        matches!(self, CoordinatorAddress::Network { tls: true, .. })
     }
 
     /// `HOST:PORT` for use on other machines. None for a loopback address or a path.
     pub(super) fn for_others(&self) -> Option<String> {
         match self {
-            Address::Network { host, port, .. } if !is_loopback(host) => Some(format!("{host}:{port}")),
+            CoordinatorAddress::Network { host, port, .. } if !is_loopback(host) => Some(format!("{host}:{port}")),
             _ => None,
         }
     }
@@ -91,13 +91,13 @@ impl Address {
     /// The URL of the same host and port, with or without TLS.
     pub(super) fn with_tls(&self, tls: bool) -> String {
         match self {
-            Address::Network { host, port, .. } => format!("{}://{host}:{port}", if tls { "https" } else { "http" }),
-            Address::Path(path) => path.display().to_string(),
+            CoordinatorAddress::Network { host, port, .. } => format!("{}://{host}:{port}", if tls { "https" } else { "http" }),
+            CoordinatorAddress::Path(path) => path.display().to_string(),
         }
     }
 }
 
-impl fmt::Display for Address {
+impl fmt::Display for CoordinatorAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.with_tls(self.is_encrypted()))
     }
@@ -138,8 +138,8 @@ mod tests {
             (" a:1 , localhost:2,", false, "https://a:1,http://localhost:2"),
         ];
         for (text, insecure, expected) in cases {
-            let found = Address::parse_all(text, insecure, &is_data).unwrap_or_else(|e| panic!("{text}: {e}"));
-            assert_eq!(found.iter().map(Address::to_string).collect::<Vec<_>>().join(","), expected, "{text}");
+            let found = CoordinatorAddress::parse_all(text, insecure, &is_data).unwrap_or_else(|e| panic!("{text}: {e}"));
+            assert_eq!(found.iter().map(CoordinatorAddress::to_string).collect::<Vec<_>>().join(","), expected, "{text}");
         }
     }
 
@@ -158,7 +158,7 @@ mod tests {
             (" , ", "http://127.0.0.1:7070 would be accepted"),
         ];
         for (text, part) in cases {
-            let error = Address::parse_all(text, false, &is_data).expect_err(text);
+            let error = CoordinatorAddress::parse_all(text, false, &is_data).expect_err(text);
             assert!(error.message.contains(part), "{text}: {error}");
         }
     }

@@ -5,7 +5,7 @@ use ef_proto::error::{ErrorCode, Error, ErrorKind, ErrorSubject};
 use tonic::{ConnectError, Status};
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Fault {
+pub(super) enum CallFailure {
     /// The coordinator rejected the call; any other coordinator would too.
     Answer(Error),
     NotLeader(String),
@@ -17,7 +17,7 @@ pub(super) enum Fault {
     Lost(String),
 }
 
-pub(super) fn fault(status: &Status) -> Fault {
+pub(super) fn fault(status: &Status) -> CallFailure {
     // Only a status created on the client side has a source error.
     if let Some(source) = std::error::Error::source(status) {
         let mut chain = vec![];
@@ -33,12 +33,12 @@ pub(super) fn fault(status: &Status) -> Fault {
             next = error.source();
         }
         let reason = chain.join(": ");
-        return if unreached { Fault::Unreached(reason) } else { Fault::Lost(reason) };
+        return if unreached { CallFailure::Unreached(reason) } else { CallFailure::Lost(reason) };
     }
     let error = error_of(status);
     match error.code {
-        ErrorCode::NotLeader => Fault::NotLeader(error.message),
-        _ => Fault::Answer(error),
+        ErrorCode::NotLeader => CallFailure::NotLeader(error.message),
+        _ => CallFailure::Answer(error),
     }
 }
 
@@ -56,18 +56,18 @@ pub fn error_of(status: &Status) -> Error {
 }
 
 /// The error for a call that no coordinator answered as leader.
-pub(super) fn all_failed(faults: &[(&str, Fault)]) -> Error {
-    let each = |(url, fault): &(&str, Fault)| match fault {
-        Fault::Answer(error) => format!("{url}: {error}"),
-        Fault::NotLeader(reason) | Fault::Unreached(reason) | Fault::Misdirected(reason) | Fault::Lost(reason) => {
+pub(super) fn all_failed(faults: &[(&str, CallFailure)]) -> Error {
+    let each = |(url, fault): &(&str, CallFailure)| match fault {
+        CallFailure::Answer(error) => format!("{url}: {error}"),
+        CallFailure::NotLeader(reason) | CallFailure::Unreached(reason) | CallFailure::Misdirected(reason) | CallFailure::Lost(reason) => {
             format!("{url}: {reason}")
         }
     };
     let text = faults.iter().map(each).collect::<Vec<_>>().join("; ");
-    if faults.iter().any(|(_, fault)| matches!(fault, Fault::NotLeader(_))) {
+    if faults.iter().any(|(_, fault)| matches!(fault, CallFailure::NotLeader(_))) {
         return Error::new(ErrorCode::NotLeader, format!("no coordinator leads: {text}"));
     }
-    let misdirected = faults.iter().all(|(_, fault)| matches!(fault, Fault::Misdirected(_)));
+    let misdirected = faults.iter().all(|(_, fault)| matches!(fault, CallFailure::Misdirected(_)));
     let code = if misdirected { ErrorCode::Invalid } else { ErrorCode::Unavailable };
     let urls = faults.iter().map(|(url, _)| url.to_string()).collect();
     let error = Error::new(code, format!("cannot reach the coordinator at {text}"));
@@ -99,11 +99,11 @@ mod tests {
         ];
         for (grpc, code) in cases {
             let found = fault(&Status::new(grpc, "job `a` is busy"));
-            assert_eq!(found, Fault::Answer(Error::new(code, "job `a` is busy")), "{grpc:?}");
+            assert_eq!(found, CallFailure::Answer(Error::new(code, "job `a` is busy")), "{grpc:?}");
         }
         let mut status = Status::unavailable("the leader is c2");
         status.metadata_mut().insert("ef-code", "not-leader".parse().expect("ASCII"));
-        assert_eq!(fault(&status), Fault::NotLeader("the leader is c2".into()));
+        assert_eq!(fault(&status), CallFailure::NotLeader("the leader is c2".into()));
         assert!(error_of(&Status::new(Grpc::Unimplemented, "")).message.contains("another version"));
         assert!(error_of(&Status::new(Grpc::Internal, "")).message.contains("no reason"));
     }
@@ -112,23 +112,23 @@ mod tests {
     fn only_what_was_never_sent_counts_as_unreached() {
         let refused = std::io::Error::from(std::io::ErrorKind::ConnectionRefused);
         let status = Status::from_error(Box::new(ConnectError(Box::new(refused))));
-        let Fault::Unreached(reason) = fault(&status) else { panic!("{status:?}") };
+        let CallFailure::Unreached(reason) = fault(&status) else { panic!("{status:?}") };
         assert!(reason.contains("refused"), "{reason}");
         let reset = std::io::Error::from(std::io::ErrorKind::ConnectionReset);
         let status = Status::from_error(Box::new(reset));
-        assert!(matches!(fault(&status), Fault::Lost(reason) if reason.contains("reset")), "{status:?}");
+        assert!(matches!(fault(&status), CallFailure::Lost(reason) if reason.contains("reset")), "{status:?}");
     }
 
     #[test]
     fn unreachable_cluster_is_distinguished_from_busy_coordinator() {
         let error = all_failed(&[
-            ("http://a:1", Fault::Unreached("refused".into())),
-            ("http://b:1", Fault::Lost("cut".into())),
+            ("http://a:1", CallFailure::Unreached("refused".into())),
+            ("http://b:1", CallFailure::Lost("cut".into())),
         ]);
         assert_eq!(error.message, "cannot reach the coordinator at http://a:1: refused; http://b:1: cut");
         assert!(is_unreachable(&error));
         assert!(!is_unreachable(&Error::new(ErrorCode::Unavailable, "no slots")));
-        let error = all_failed(&[("a", Fault::NotLeader("b leads".into())), ("b", Fault::Unreached("refused".into()))]);
+        let error = all_failed(&[("a", CallFailure::NotLeader("b leads".into())), ("b", CallFailure::Unreached("refused".into()))]);
         assert_eq!(error.code, ErrorCode::NotLeader);
     }
 }

@@ -2,10 +2,10 @@
 //! items that were already returned are skipped. No item is duplicated, and none that the coordinator has retained is
 //! lost.
 
-use super::fault::{Fault, fault};
+use super::fault::{CallFailure, fault};
 use super::peer::Connection;
-use super::seen::Seen;
-use super::{Client, Kind, PAUSE_MIN, access, control, longer, wait};
+use super::seen::ReplayFilter;
+use super::{Client, CallKind, PAUSE_MIN, access, control, longer, wait};
 use ef_proto::error::{ErrorCode, Error};
 use ef_proto::wire::generated::access::{AuditLine, AuditRequest};
 use ef_proto::wire::generated::control::{JobEvent, LogLine, LogsRequest, WatchEventsRequest};
@@ -67,7 +67,7 @@ pub struct Follow<T: Item> {
     client: Client,
     request: T::Request,
     stream: Option<Streaming<T>>,
-    seen: Seen,
+    seen: ReplayFilter,
     /// Whether the stream was ever open. Only then is a failure to open it retried for long.
     opened: bool,
 }
@@ -105,7 +105,7 @@ impl Client {
     }
 
     fn follow<T: Item>(&self, request: T::Request) -> Follow<T> {
-        Follow { client: self.clone(), request, stream: None, seen: Seen::default(), opened: false }
+        Follow { client: self.clone(), request, stream: None, seen: ReplayFilter::default(), opened: false }
     }
 }
 
@@ -139,7 +139,7 @@ impl<T: Item> Follow<T> {
                 Err(status) => {
                     self.stream = None;
                     match fault(&status) {
-                        Fault::Answer(error) if error.code != ErrorCode::Unavailable => return Err(error),
+                        CallFailure::Answer(error) if error.code != ErrorCode::Unavailable => return Err(error),
                         // Pause, to avoid a busy loop if the coordinator breaks every stream immediately.
                         _ => sleep(PAUSE_MIN).await,
                     }
@@ -154,7 +154,7 @@ impl<T: Item> Follow<T> {
         let mut pause = PAUSE_MIN;
         loop {
             let request = &self.request;
-            match self.client.call(Kind::Read, |connection| T::open(connection, request.clone())).await {
+            match self.client.call(CallKind::Read, |connection| T::open(connection, request.clone())).await {
                 Ok(stream) => {
                     self.opened = true;
                     return Ok(stream);

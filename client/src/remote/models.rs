@@ -1,6 +1,6 @@
 //! Access to a model registry, either through a coordinator or directly in a directory or bucket.
 
-use super::{Client, Kind, MESSAGE_BYTES_MAX, error_of};
+use super::{Client, CallKind, MESSAGE_BYTES_MAX, error_of};
 use crate::remote::peer::Connection;
 use ef_proto::error::Error;
 use ef_proto::wire::generated::control::models_client::ModelsClient;
@@ -42,7 +42,7 @@ impl Models {
             let parts = std::iter::once(first).chain(data.map(|data| RegisterPart { request: None, data }));
             async move { service(connection).register(tokio_stream::iter(parts)).await }
         };
-        let answer = client.call(Kind::Change, upload).await?.message().await.map_err(|status| error_of(&status))?;
+        let answer = client.call(CallKind::Change, upload).await?.message().await.map_err(|status| error_of(&status))?;
         answer.ok_or_else(|| Error::corrupt("the coordinator did not return the version of the file"))
     }
 
@@ -56,7 +56,7 @@ impl Models {
             let request = PullRequest { sha256: version.sha256.clone(), offset: 0 };
             async move { service(connection).pull(request).await }
         };
-        let (mut parts, mut file) = (client.call(Kind::Read, pull).await?, Vec::new());
+        let (mut parts, mut file) = (client.call(CallKind::Read, pull).await?, Vec::new());
         while let Some(part) = parts.message().await.map_err(|status| error_of(&status))? {
             file.extend(part.data);
         }

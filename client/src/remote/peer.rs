@@ -1,7 +1,7 @@
 //! The connection to one coordinator: transport, certificate verification, login, and diagnosis of connection failures.
 
-use super::address::Address;
-use super::fault::{Fault, fault};
+use super::address::CoordinatorAddress;
+use super::fault::{CallFailure, fault};
 use super::{CONNECT_TIMEOUT, KEEP_ALIVE};
 use ef_proto::error::{ErrorCode, Error};
 use ef_tls::{Fingerprint, OTHER_ROOT, RootPin, PinnedTransport, AccessToken, ClientTransport, speaks_tls};
@@ -45,44 +45,44 @@ impl Interceptor for Login {
     }
 }
 
-pub(super) struct Peer {
+pub(super) struct CoordinatorPeer {
     pub url: String,
     pub connection: Connection,
-    pub address: Address,
-    known: Known,
+    pub address: CoordinatorAddress,
+    known: ServerVerification,
 }
 
 /// How the server certificate of an encrypted connection is verified.
 #[derive(Clone)]
-pub(super) enum Known {
+pub(super) enum ServerVerification {
     /// Against the root certificate that the token names.
     Root(RootPin),
     /// By host name. `token` is whether the client has a token.
     Host { token: bool },
 }
 
-impl Known {
+impl ServerVerification {
     /// The root certificate that has replaced the one that the token names.
     pub(super) fn newer_root(&self) -> Option<Fingerprint> {
         match self {
-            Known::Root(pin) => Some(pin.newest()).filter(|newest| *newest != pin.root),
-            Known::Host { .. } => None,
+            ServerVerification::Root(pin) => Some(pin.newest()).filter(|newest| *newest != pin.root),
+            ServerVerification::Host { .. } => None,
         }
     }
 }
 
-pub(super) fn peers(urls: &str, options: Options) -> Result<(Vec<Peer>, Known), Error> {
+pub(super) fn peers(urls: &str, options: Options) -> Result<(Vec<CoordinatorPeer>, ServerVerification), Error> {
     let Options { insecure, token, roots } = options;
-    let addresses = Address::parse_all(urls, insecure, &Path::exists)?;
+    let addresses = CoordinatorAddress::parse_all(urls, insecure, &Path::exists)?;
     let (way, known) = match token.as_ref().and_then(|token| token.root) {
         Some(root) if roots.is_none() => {
             let PinnedTransport { way, pin } = PinnedTransport::new(root)?;
-            (way, Known::Root(pin))
+            (way, ServerVerification::Root(pin))
         }
-        _ if addresses.iter().any(Address::is_encrypted) => {
-            (ClientTransport::by_host(roots.as_deref())?, Known::Host { token: token.is_some() })
+        _ if addresses.iter().any(CoordinatorAddress::is_encrypted) => {
+            (ClientTransport::by_host(roots.as_deref())?, ServerVerification::Host { token: token.is_some() })
         }
-        _ => (ClientTransport::Plain, Known::Host { token: false }),
+        _ => (ClientTransport::Plain, ServerVerification::Host { token: false }),
     };
     let bearer = match token {
         Some(token) => {
@@ -94,13 +94,13 @@ pub(super) fn peers(urls: &str, options: Options) -> Result<(Vec<Peer>, Known), 
         }
         None => None,
     };
-    let peer = |address: Address| -> Result<Peer, Error> {
+    let peer = |address: CoordinatorAddress| -> Result<CoordinatorPeer, Error> {
         let url = address.to_string();
         // The connector adds TLS itself, so the URL is always http. For a Unix socket the URL is ignored.
         let (way, dialled) = match &address {
-            Address::Network { tls: true, .. } => (way.clone(), address.with_tls(false)),
-            Address::Network { tls: false, .. } => (ClientTransport::Plain, address.with_tls(false)),
-            Address::Path(path) => (ClientTransport::Socket(socket(path).into()), "http://localhost".into()),
+            CoordinatorAddress::Network { tls: true, .. } => (way.clone(), address.with_tls(false)),
+            CoordinatorAddress::Network { tls: false, .. } => (ClientTransport::Plain, address.with_tls(false)),
+            CoordinatorAddress::Path(path) => (ClientTransport::Socket(socket(path).into()), "http://localhost".into()),
         };
         let endpoint = Endpoint::from_shared(dialled)
             .map_err(|e| Error::invalid(format!("`{url}` is not a coordinator URL: {e}")))?
@@ -110,7 +110,7 @@ pub(super) fn peers(urls: &str, options: Options) -> Result<(Vec<Peer>, Known), 
             .keep_alive_timeout(KEEP_ALIVE);
         let login = Login(bearer.clone().filter(|_| address.is_encrypted()));
         let connection = InterceptedService::new(way.connect_lazy(&endpoint), login);
-        Ok(Peer { url, connection, address, known: known.clone() })
+        Ok(CoordinatorPeer { url, connection, address, known: known.clone() })
     };
     Ok((addresses.into_iter().map(peer).collect::<Result<_, _>>()?, known))
 }
@@ -119,12 +119,12 @@ fn socket(path: &Path) -> std::path::PathBuf {
     if path.is_dir() { path.join(SOCKET) } else { path.into() }
 }
 
-impl Peer {
+impl CoordinatorPeer {
     /// Classifies a failed call and adds advice to its message.
-    pub(super) async fn fault(&self, status: &Status) -> Fault {
-        let stranger = self.address.is_encrypted() && matches!(self.known, Known::Host { token: false });
+    pub(super) async fn fault(&self, status: &Status) -> CallFailure {
+        let stranger = self.address.is_encrypted() && matches!(self.known, ServerVerification::Host { token: false });
         match fault(status) {
-            Fault::Answer(Error { code: ErrorCode::Denied, message, .. }) => {
+            CallFailure::Answer(Error { code: ErrorCode::Denied, message, .. }) => {
                 let command = format!("efctl login {}", self.url);
                 let message = match message.contains(LOGIN) {
                     true => message.replace(LOGIN, &command),
@@ -133,20 +133,20 @@ impl Peer {
                     }
                     false => message,
                 };
-                Fault::Answer(Error::new(ErrorCode::Denied, message))
+                CallFailure::Answer(Error::new(ErrorCode::Denied, message))
             }
             // `UnknownIssuer` is rustls's name for a certificate that does not chain to a trusted root.
-            Fault::Unreached(reason) if reason.contains("UnknownIssuer") || reason.contains(OTHER_ROOT) => {
-                Fault::Misdirected(match self.known {
-                    Known::Root(_) => {
+            CallFailure::Unreached(reason) if reason.contains("UnknownIssuer") || reason.contains(OTHER_ROOT) => {
+                CallFailure::Misdirected(match self.known {
+                    ServerVerification::Root(_) => {
                         let either =
                             "it is not of the cluster that the token is for, or the cluster has a new root since";
                         format!("{either}; log in with efctl login {} and a new token", self.url)
                     }
-                    Known::Host { token: true } => {
+                    ServerVerification::Host { token: true } => {
                         "its certificate leads to no root that is trusted; --ca FILE names one".into()
                     }
-                    Known::Host { token: false } => {
+                    ServerVerification::Host { token: false } => {
                         format!(
                             "its certificate leads to no root that is trusted; log in with efctl login {}",
                             self.url
@@ -154,15 +154,15 @@ impl Peer {
                     }
                 })
             }
-            Fault::Unreached(reason) => self.misdirected().await.map_or(Fault::Unreached(reason), Fault::Misdirected),
-            Fault::Lost(reason) => self.misdirected().await.map_or(Fault::Lost(reason), Fault::Misdirected),
+            CallFailure::Unreached(reason) => self.misdirected().await.map_or(CallFailure::Unreached(reason), CallFailure::Misdirected),
+            CallFailure::Lost(reason) => self.misdirected().await.map_or(CallFailure::Lost(reason), CallFailure::Misdirected),
             fault => fault,
         }
     }
 
     /// Returns advice if the port uses TLS although the URL has http, or the reverse.
     async fn misdirected(&self) -> Option<String> {
-        let Address::Network { tls, host, port } = &self.address else { return None };
+        let CoordinatorAddress::Network { tls, host, port } = &self.address else { return None };
         let spoken = speaks_tls(host, *port).await?;
         let other = self.address.with_tls(spoken);
         match spoken {

@@ -7,14 +7,14 @@ use std::collections::{HashMap, VecDeque};
 const REMEMBERED_MAX: usize = 1 << 16;
 
 #[derive(Debug, Default)]
-pub(super) struct Seen {
+pub(super) struct ReplayFilter {
     /// Ids of the items returned so far, oldest first.
     handed_out: VecDeque<u64>,
     /// How many times each id may still be replayed in this stream.
     expected: HashMap<u64, u32>,
 }
 
-impl Seen {
+impl ReplayFilter {
     /// Called when the stream is reopened: every item returned so far may be replayed once.
     pub(super) fn restart(&mut self) {
         self.expected.clear();
@@ -44,13 +44,13 @@ impl Seen {
 mod tests {
     use super::*;
 
-    fn handed_out(seen: &mut Seen, ids: &[u64]) -> Vec<u64> {
+    fn handed_out(seen: &mut ReplayFilter, ids: &[u64]) -> Vec<u64> {
         ids.iter().copied().filter(|id| seen.is_new(*id)).collect()
     }
 
     #[test]
     fn only_replayed_items_are_skipped() {
-        let mut seen = Seen::default();
+        let mut seen = ReplayFilter::default();
         // Two equal items in one stream are both new.
         assert_eq!(handed_out(&mut seen, &[1, 2, 2, 3]), [1, 2, 2, 3]);
         seen.restart();
@@ -67,7 +67,7 @@ mod tests {
 
     #[test]
     fn memory_is_bounded() {
-        let mut seen = Seen::default();
+        let mut seen = ReplayFilter::default();
         for id in 0..2 * REMEMBERED_MAX as u64 {
             assert!(seen.is_new(id));
         }

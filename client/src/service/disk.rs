@@ -37,7 +37,7 @@ const DAY_MS: u64 = 86_400_000;
 
 /// How fast rows for the cloud are written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-struct Rate {
+struct UplinkWriteRate {
     bytes_per_hour: f64,
     /// The number of hours that the average covers.
     hours: f64,
@@ -46,7 +46,7 @@ struct Rate {
     log_lasts_ms: Option<u64>,
 }
 
-impl Rate {
+impl UplinkWriteRate {
     fn add(&mut self, bytes: u64, hours: f64) {
         self.hours = (self.hours + hours).min(RATE_HOURS);
         if self.hours > 0.0 {
@@ -85,7 +85,7 @@ pub struct Disk {
     data_dir: PathBuf,
     pub room: DiskBudget,
     reserve_bytes: u64,
-    rate: Rate,
+    rate: UplinkWriteRate,
     /// Bytes already included in the rate.
     counted: u64,
 }
@@ -219,7 +219,7 @@ mod tests {
 
     #[test]
     fn start_logs_how_long_the_disk_lasts() {
-        let mut rate = Rate::default();
+        let mut rate = UplinkWriteRate::default();
         let (said, is_warning) = rate.says(17_200_000_000);
         let guess = "17.2 GB of rows that wait for the cloud: 4h46m at 1 MB a second, 19d at 10 kB; each output keeps";
         assert!(said.contains(guess) && !is_warning, "{said}");
@@ -239,7 +239,7 @@ mod tests {
             is_warning && said.ends_with("at the recent rate; a table reaches its 'offline.max-size' after 17h"),
             "{said}"
         );
-        let (said, is_warning) = Rate { hours: 24.0, ..Rate::default() }.says(1 << 30);
+        let (said, is_warning) = UplinkWriteRate { hours: 24.0, ..UplinkWriteRate::default() }.says(1 << 30);
         assert!(!is_warning && said.ends_with("none arrived recently"), "{said}");
     }
 

@@ -1,6 +1,6 @@
 //! Formats tokens, members, the audit log and the cluster's certificate authority.
 
-use super::describe::Page;
+use super::describe::DescriptionBuilder;
 use super::human::{self, NOTHING, age, or_nothing, since, timestamp};
 use super::table::{Cell, Table, fixed, moving};
 use ef_proto::wire::generated::access::{Authority, Caller, Member, Token};
@@ -89,7 +89,7 @@ pub fn audit(lines: &[(u64, String)], wide: bool) -> Table {
 
 pub fn authority(authority: &Authority, now_ms: u64) -> String {
     let Authority { cluster, root, old_root, waiting_for, .. } = authority;
-    let mut page = Page::default();
+    let mut page = DescriptionBuilder::default();
     page.fields([
         ("Cluster", human::line(cluster)),
         ("Root", or_nothing(root)),

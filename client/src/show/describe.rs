@@ -25,15 +25,15 @@ const EVENTS_SHOWN: usize = 20;
 
 /// Builds the text of a description, section by section.
 #[derive(Default)]
-pub(super) struct Page(String);
+pub(super) struct DescriptionBuilder(String);
 
-impl From<Page> for String {
-    fn from(page: Page) -> String {
+impl From<DescriptionBuilder> for String {
+    fn from(page: DescriptionBuilder) -> String {
         page.0
     }
 }
 
-impl Page {
+impl DescriptionBuilder {
     /// Appends `Name:   value` lines with aligned values.
     pub(super) fn fields<const N: usize>(&mut self, fields: [(&str, String); N]) {
         let width = fields.iter().map(|(name, _)| name.len() + 1).max().unwrap_or(0) + 2;
@@ -78,7 +78,7 @@ pub fn job(description: &JobDescription, now_ms: u64) -> String {
         description;
     let job = &job.clone().unwrap_or_default();
     let Job { id, name, state, reason, cause, .. } = job;
-    let mut page = Page::default();
+    let mut page = DescriptionBuilder::default();
     let counts = checkpoints.unwrap_or_default();
     let last = match job.last_checkpoint {
         0 => "no last one".into(),
@@ -162,7 +162,7 @@ fn revision(job: &Job) -> String {
 
 pub fn worker(description: &WorkerDescription, now_ms: u64) -> String {
     let worker = &description.worker.clone().unwrap_or_default();
-    let mut page = Page::default();
+    let mut page = DescriptionBuilder::default();
     page.fields([
         ("Id", worker.id.clone()),
         ("State", views::worker_state(worker)),
@@ -183,7 +183,7 @@ pub fn worker(description: &WorkerDescription, now_ms: u64) -> String {
 
 /// Describes the state stored in a checkpoint or savepoint.
 pub fn state(state: &StateDescription, now_ms: u64) -> String {
-    let mut page = Page::default();
+    let mut page = DescriptionBuilder::default();
     page.fields([
         ("Path", or_nothing(&state.path)),
         ("Job", format!("{} ({})", state.job, state.job_name)),
@@ -209,7 +209,7 @@ pub fn state(state: &StateDescription, now_ms: u64) -> String {
 
 /// Describes a savepoint's metadata. [`state`] describes its contents.
 pub fn savepoint(savepoint: &Savepoint, now_ms: u64) -> String {
-    let mut page = Page::default();
+    let mut page = DescriptionBuilder::default();
     let took = match savepoint.completed_at_ms {
         0 => or_nothing(""),
         at => duration(at.saturating_sub(savepoint.created_at_ms)),
@@ -233,7 +233,7 @@ mod tests {
 
     #[test]
     fn values_are_aligned_even_if_multi_line() {
-        let mut page = Page::default();
+        let mut page = DescriptionBuilder::default();
         page.fields([("Id", "a".into()), ("Reason", "first\nsecond\n".into())]);
         page.section("Plan", "tree\n\n  leaf\n");
         page.table("Tasks", &Table::plain(&["JOB"]));

@@ -1,6 +1,6 @@
 //! Formats models, their versions and their history.
 
-use super::describe::Page;
+use super::describe::DescriptionBuilder;
 use super::human::{self, or_nothing, since, timestamp};
 use super::table::{Table, fixed};
 use ef_proto::model::{CHAMPION, shown_share};
@@ -49,7 +49,7 @@ pub fn user(used: &ModelUse) -> String {
 }
 
 pub fn describe(model: &ModelDescription, now_ms: u64) -> String {
-    let (mut page, ModelState { aliases, rollout, .. }) = (Page::default(), state(model));
+    let (mut page, ModelState { aliases, rollout, .. }) = (DescriptionBuilder::default(), state(model));
     let text = |text: &str| or_nothing(&human::line(text));
     page.fields([
         ("Name", text(&model.name)),

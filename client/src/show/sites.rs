@@ -1,7 +1,7 @@
 //! Formats sites: the table of `efctl get sites`, and the description of a site and its jobs. A site's backlog is its
 //! last reported value; while the site is offline, it is extrapolated at the rate of the site's last hour of activity.
 
-use super::describe::{Page, moment};
+use super::describe::{DescriptionBuilder, moment};
 use super::human::{age, count, or_nothing, since, size};
 use super::table::{Cell, Table, fixed, moving};
 use super::views;
@@ -114,7 +114,7 @@ fn reason(job: &SiteJob) -> Option<String> {
 
 /// Describes a site and each of its jobs.
 pub fn site(site: &Site, now_ms: u64) -> String {
-    let mut page = Page::default();
+    let mut page = DescriptionBuilder::default();
     page.fields([
         ("Name", site.name.clone()),
         ("State", site.state.clone()),

@@ -1,8 +1,8 @@
 //! `efctl audit`: prints the audit log. Each line contains the hash of the previous line, so tampering can be detected.
 
 use super::exit::Exit;
-use super::get::Format;
-use super::session::Session;
+use super::get::ListFormat;
+use super::session::CliSession;
 use ef_client::show::table::Watched;
 use ef_client::show::{access, human, yaml};
 use ef_proto::wire::generated::access::AuditLine;
@@ -12,7 +12,7 @@ use serde_json::Value;
 const LINES: usize = 256;
 
 #[derive(clap::Args)]
-pub struct Args {
+pub struct AuditArgs {
     /// Check the hash chain, and fail with the number of the first line that does not match
     #[arg(long)]
     verify: bool,
@@ -21,16 +21,16 @@ pub struct Args {
     since_line: u64,
     /// Output format; json prints the lines as they are stored
     #[arg(short, long, value_enum, default_value = "table")]
-    output: Format,
+    output: ListFormat,
 }
 
-pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
+pub async fn run(args: AuditArgs, session: &mut CliSession) -> Result<(), Exit> {
     let mut number = args.since_line.saturating_sub(1);
     let mut lines = session.client.audit(number);
     let mut fault = None;
     let mut ready = vec![];
     let mut shown = Watched::default();
-    let wide = args.output == Format::Wide;
+    let wide = args.output == ListFormat::Wide;
     while let Some(AuditLine { text, fault: found }) = lines.next().await? {
         number += 1;
         if !found.is_empty() && fault.is_none() {
@@ -41,13 +41,13 @@ pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
             continue;
         }
         match args.output {
-            Format::Json if session.terminal => session.line(human::line(&text))?,
-            Format::Json => session.line(&text)?,
-            Format::Yaml => {
+            ListFormat::Json if session.terminal => session.line(human::line(&text))?,
+            ListFormat::Json => session.line(&text)?,
+            ListFormat::Yaml => {
                 let value: Value = serde_json::from_str(&text).unwrap_or_else(|_| text.into());
                 session.print(&format!("---\n{}", yaml::write(&value)))?;
             }
-            Format::Table | Format::Wide => {
+            ListFormat::Table | ListFormat::Wide => {
                 ready.push((number, text));
                 if ready.len() == LINES {
                     session.print(&shown.append(&access::audit(&ready, wide)))?;

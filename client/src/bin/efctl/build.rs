@@ -2,12 +2,12 @@
 //! into one standalone binary.
 
 mod elf;
-mod needs;
+mod required_features;
 mod runtimes;
 mod variables;
 
 use super::exit::Exit;
-use super::job::{JobArgs, Read};
+use super::job::{JobArgs, SqlFile};
 use ef_client::output::tell;
 use ef_client::program::file::{self, Job};
 use ef_client::program::runtime::{FEATURES, Runtime};
@@ -22,7 +22,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 #[derive(clap::Args)]
-pub struct Args {
+pub struct BuildArgs {
     #[command(flatten)]
     job: JobArgs,
     /// The binary to write (default: the SQL file's name without .sql)
@@ -57,22 +57,22 @@ fn feature(text: &str) -> Result<String, String> {
     if all.contains(&text) { Ok(text.into()) } else { Err(format!("accepted: {}", all.join(", "))) }
 }
 
-pub fn run(args: Args) -> Result<(), Exit> {
-    let Read { sql, name } = args.job.read().map_err(Exit::Usage)?;
+pub fn run(args: BuildArgs) -> Result<(), Exit> {
+    let SqlFile { sql, name } = args.job.read().map_err(Exit::Usage)?;
     let output = args.output.clone().unwrap_or_else(|| name.clone().into());
     if args.job.is_file(&output) {
         return Err(Exit::Usage(format!("{} is the job's file; name another one with -o", output.display())));
     }
     let planned = variables::plan(&sql, &name, &args.job.vars(), args.job.parallelism).map_err(Exit::Usage)?;
-    let variables::Plans { editions, files, with_defaults, free, fixed } = planned;
+    let variables::BuildPlans { editions, files, with_defaults, free, fixed } = planned;
     files.notices.iter().map(|notice| ef_client::program::variables::as_written(notice)).for_each(tell);
-    let operators = needs::operators(&with_defaults, args.tier).map_err(Exit::Usage)?;
+    let operators = required_features::operators(&with_defaults, args.tier).map_err(Exit::Usage)?;
     let mut models = BTreeMap::new();
-    for model in needs::models(&operators) {
+    for model in required_features::models(&operators) {
         let bytes = std::fs::read(&model.path).map_err(|e| Exit::Failed(format!("cannot read {}: {e}", model.path)))?;
         models.insert(model.digest.clone(), bytes);
     }
-    let mut needs = needs::of(&with_defaults, &operators, &models);
+    let mut needs = required_features::of(&with_defaults, &operators, &models);
     needs.extend(args.with.iter().map(|feature| (feature.clone(), "--with".to_string())));
     needs.extend(args.tier.map(|_| ("site".to_string(), "--tier".to_string())));
     let processor = args.processor.clone().unwrap_or(Runtime::own().processor);

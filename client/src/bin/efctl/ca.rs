@@ -1,10 +1,10 @@
 //! `efctl ca status|replace|export`: manages the cluster's certificate authority. A new root signs immediately; the old
 //! root is dropped once every member has a certificate from the new one.
 
-use super::describe::{Output, shown};
+use super::describe::{DescribeFormat, shown};
 use super::exit::Exit;
-use super::session::Session;
-use super::wait::{self, Wait, dry};
+use super::session::CliSession;
+use super::wait::{self, WaitArgs, dry};
 use clap::Subcommand;
 use ef_client::show::{access, human};
 use ef_proto::error::ErrorCode;
@@ -12,17 +12,17 @@ use ef_proto::wire::generated::access::*;
 use std::ops::ControlFlow::{Break, Continue};
 
 #[derive(clap::Args)]
-pub struct Args {
+pub struct CaArgs {
     #[command(subcommand)]
-    what: What,
+    what: CaCommand,
 }
 
 #[derive(Subcommand)]
-enum What {
+enum CaCommand {
     /// Show the current root certificate and, during a replacement, the members that have not renewed yet
     Status {
         #[arg(short, long, value_enum, default_value = "text")]
-        output: Output,
+        output: DescribeFormat,
     },
     /// Start replacing the root certificate or, once all members have renewed, finish by dropping the old root
     Replace {
@@ -33,27 +33,27 @@ enum What {
         #[arg(long, conflicts_with = "wait")]
         dry_run: bool,
         #[command(flatten)]
-        wait: Wait,
+        wait: WaitArgs,
     },
     /// Print the root certificates as PEM, for browsers and other tools
     Export,
 }
 
-impl Args {
+impl CaArgs {
     pub fn changes(&self) -> bool {
-        matches!(self.what, What::Replace { .. })
+        matches!(self.what, CaCommand::Replace { .. })
     }
 }
 
-pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
+pub async fn run(args: CaArgs, session: &mut CliSession) -> Result<(), Exit> {
     let authority = session.client.describe_authority(DescribeAuthorityRequest {}).await?;
     match args.what {
-        What::Status { output } => {
+        CaCommand::Status { output } => {
             let now_ms = session.now_ms();
             session.print(&shown(&authority, output, |authority| access::authority(authority, now_ms)))
         }
-        What::Replace { force, dry_run, wait } => replace(authority, force, dry_run, wait, session).await,
-        What::Export => session.print(&authority.roots),
+        CaCommand::Replace { force, dry_run, wait } => replace(authority, force, dry_run, wait, session).await,
+        CaCommand::Export => session.print(&authority.roots),
     }
 }
 
@@ -62,7 +62,7 @@ fn waiting(authority: &Authority) -> String {
     names.join(", ")
 }
 
-async fn replace(before: Authority, force: bool, dry_run: bool, wait: Wait, session: &mut Session) -> Result<(), Exit> {
+async fn replace(before: Authority, force: bool, dry_run: bool, wait: WaitArgs, session: &mut CliSession) -> Result<(), Exit> {
     let begins = before.old_root.is_empty();
     if dry_run {
         let what = match () {

@@ -2,24 +2,24 @@
 //! are lost unless the job is resubmitted from that checkpoint. Rows that sites have not sent yet are lost and counted.
 
 use super::exit::Exit;
-use super::session::Session;
-use super::wait::{self, Wait};
+use super::session::CliSession;
+use super::wait::{self, WaitArgs};
 use ef_client::show::human;
 use ef_proto::wire::generated::control::{CancelJobRequest, CancelJobResponse};
 
 #[derive(clap::Args)]
-pub struct Args {
+pub struct CancelArgs {
     /// Job id or name
     job: String,
     /// Check whether the job can be cancelled without cancelling it
     #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
     #[command(flatten)]
-    wait: Wait,
+    wait: WaitArgs,
 }
 
-pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
-    let Args { job, dry_run, wait } = args;
+pub async fn run(args: CancelArgs, session: &mut CliSession) -> Result<(), Exit> {
+    let CancelArgs { job, dry_run, wait } = args;
     let events = if wait.is_wanted() { Some(wait::events_to_come(session, &job).await?) } else { None };
     let CancelJobResponse { job, lost } = session.client.cancel_job(CancelJobRequest { job, dry_run }).await?;
     if !lost.is_empty() {

@@ -1,8 +1,8 @@
 //! `efctl checkpoint JOB`: triggers a checkpoint in addition to the periodic ones.
 
 use super::exit::Exit;
-use super::session::Session;
-use super::wait::{self, Wait};
+use super::session::CliSession;
+use super::wait::{self, WaitArgs};
 use ef_client::remote::{Client, ENDED};
 use ef_client::show::human;
 use ef_proto::error::Error;
@@ -10,18 +10,18 @@ use ef_proto::wire::generated::control::{Checkpoint, JobRequest, TriggerCheckpoi
 use std::ops::ControlFlow::{self, Break, Continue};
 
 #[derive(clap::Args)]
-pub struct Args {
+pub struct CheckpointArgs {
     /// Job id or name
     job: String,
     /// Check whether a checkpoint can be taken without taking one
     #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
     #[command(flatten)]
-    wait: Wait,
+    wait: WaitArgs,
 }
 
-pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
-    let Args { job, dry_run, wait } = args;
+pub async fn run(args: CheckpointArgs, session: &mut CliSession) -> Result<(), Exit> {
+    let CheckpointArgs { job, dry_run, wait } = args;
     // Read the highest epoch before triggering: the requested checkpoint will have a higher one.
     let before = if wait.is_wanted() { highest(&session.client, &job).await? } else { 0 };
     let job = session.client.trigger_checkpoint(TriggerCheckpointRequest { job, dry_run }).await?.job;

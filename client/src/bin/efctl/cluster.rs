@@ -20,19 +20,19 @@ const MEMORY_BYTES_MIN: u64 = 16 << 20;
 const MEMORY_BYTES_MAX_DEFAULT: u64 = 4 << 30;
 
 #[derive(clap::Args)]
-pub struct Args {
+pub struct ClusterArgs {
     #[command(subcommand)]
-    what: What,
+    what: ClusterCommand,
 }
 
 #[derive(Subcommand)]
-enum What {
+enum ClusterCommand {
     /// Start a coordinator and workers on this machine; Ctrl-C stops them
-    Start(Start),
+    Start(ClusterStartArgs),
 }
 
 #[derive(clap::Args)]
-struct Start {
+struct ClusterStartArgs {
     #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u16).range(0..=64))]
     workers: u16,
     /// Slots per worker
@@ -66,8 +66,8 @@ fn tier(text: &str) -> Result<(String, Option<String>), String> {
     Ok((name, site.map(str::to_string)))
 }
 
-pub async fn run(args: Args) -> Result<(), Exit> {
-    let What::Start(start) = args.what;
+pub async fn run(args: ClusterArgs) -> Result<(), Exit> {
+    let ClusterCommand::Start(start) = args.what;
     let workers = u64::from(start.workers).max(1);
     let half = resources::machine_memory_bytes() / 2 / workers;
     let each = start.memory.unwrap_or_else(|| half.clamp(MEMORY_BYTES_MIN, MEMORY_BYTES_MAX_DEFAULT));
@@ -80,7 +80,7 @@ pub async fn run(args: Args) -> Result<(), Exit> {
         data_dir: start.data_dir,
         tiers: start.tier,
     };
-    let mut asked = Asked::new().map_err(Exit::Failed)?;
+    let mut asked = ShutdownSignals::new().map_err(Exit::Failed)?;
     let slots = u64::from(start.slots) * u64::from(start.workers);
     let mut cluster = tokio::select! {
         started = Cluster::start(options) => started.map_err(Exit::Failed)?,
@@ -143,18 +143,18 @@ fn greeting(cluster: &Cluster, workers: u16, slots: u64) -> String {
 }
 
 /// The signals that stop the cluster: Ctrl-C, SIGTERM, and SIGHUP from a closed terminal.
-struct Asked {
+struct ShutdownSignals {
     interrupt: Signal,
     terminate: Signal,
     /// None if SIGHUP is ignored, as under `nohup`: the cluster then outlives its terminal.
     hangup: Option<Signal>,
 }
 
-impl Asked {
-    fn new() -> Result<Asked, String> {
+impl ShutdownSignals {
+    fn new() -> Result<ShutdownSignals, String> {
         let handler = |kind| signal(kind).map_err(|e| format!("cannot handle signals: {e}"));
         let ignored = resources::ignores(libc::SIGHUP);
-        Ok(Asked {
+        Ok(ShutdownSignals {
             interrupt: handler(SignalKind::interrupt())?,
             terminate: handler(SignalKind::terminate())?,
             hangup: if ignored { None } else { Some(handler(SignalKind::hangup())?) },

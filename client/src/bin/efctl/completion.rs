@@ -6,11 +6,11 @@ use clap::CommandFactory;
 use clap_complete::Shell;
 
 #[derive(clap::Args)]
-pub struct Args {
+pub struct CompletionArgs {
     shell: Shell,
 }
 
-pub fn run(args: Args) -> Result<(), Exit> {
+pub fn run(args: CompletionArgs) -> Result<(), Exit> {
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut Cli::command(), "efctl", &mut script);
     exit::print(&String::from_utf8_lossy(&script))

@@ -8,7 +8,7 @@ use ef_tls::AccessToken;
 use std::path::{Path, PathBuf};
 
 #[derive(clap::Args)]
-pub struct Connection {
+pub struct ConnectionArgs {
     /// Coordinator URL; several comma-separated URLs are tried in turn [default: $EFCTL_COORDINATOR, the current
     /// context, or `http://127.0.0.1:7070`]
     #[arg(long, global = true, value_name = "URL")]
@@ -27,16 +27,16 @@ pub struct Connection {
 
 /// The environment variables and saved contexts that select a coordinator.
 #[derive(Default)]
-pub struct Environment {
+pub struct CliEnvironment {
     pub coordinator: Option<String>,
     pub token: Option<String>,
     pub store: Option<Store>,
 }
 
-impl Environment {
-    pub fn of_process() -> Environment {
+impl CliEnvironment {
+    pub fn of_process() -> CliEnvironment {
         let variable = |name| std::env::var(name).ok().filter(|text| !text.trim().is_empty());
-        Environment {
+        CliEnvironment {
             coordinator: variable("EFCTL_COORDINATOR"),
             token: variable("EFCTL_TOKEN"),
             store: Store::of_user(),
@@ -44,7 +44,7 @@ impl Environment {
     }
 }
 
-pub struct Target {
+pub struct CoordinatorTarget {
     pub urls: String,
     pub options: Options,
     /// The context that supplied the coordinator's address.
@@ -53,12 +53,12 @@ pub struct Target {
     pub login: Option<(Store, String)>,
 }
 
-impl Connection {
-    pub fn target(&self, environment: Environment) -> Result<Target, Error> {
+impl ConnectionArgs {
+    pub fn target(&self, environment: CliEnvironment) -> Result<CoordinatorTarget, Error> {
         if self.coordinator.is_some() && self.context.is_some() {
             return Err(Error::invalid("--coordinator and --context both select a coordinator; only one is accepted"));
         }
-        let Environment { coordinator, token, store } = environment;
+        let CliEnvironment { coordinator, token, store } = environment;
         let read = || store.as_ref().map_or_else(|| Ok(Contexts::default()), Store::read);
         let urls = self.coordinator.clone().or(coordinator.filter(|_| self.context.is_none()));
         let context = match (&self.context, &urls) {
@@ -82,7 +82,7 @@ impl Connection {
             AccessToken::parse(&token).map_err(|e| Error::invalid(format!("EFCTL_TOKEN: {e}")))?;
             found.token = Some(token);
         }
-        Ok(Target {
+        Ok(CoordinatorTarget {
             options: options(&found)?,
             urls: urls.unwrap_or(found.coordinator),
             context: named,

@@ -1,7 +1,7 @@
 //! `efctl connectors [NAME]`: lists the connectors and formats, or the options of one of them.
 
 use super::exit::{self, Exit};
-use super::get::{Format, document};
+use super::get::{ListFormat, document};
 use clap::builder::PossibleValuesParser;
 use ef_client::show::human::or_nothing;
 use ef_client::show::table::Table;
@@ -11,21 +11,21 @@ use ef_worker::connector::{ConnectorInfo, TableUse, all};
 use serde_json::{Value, json};
 
 #[derive(clap::Args)]
-pub struct Args {
+pub struct ConnectorsArgs {
     /// Show the options of this connector or format, with their defaults
     #[arg(value_parser = PossibleValuesParser::new(all().chain(FORMATS).map(|about| about.name)))]
     name: Option<String>,
     #[arg(short, long, value_enum, default_value = "table")]
-    output: Format,
+    output: ListFormat,
 }
 
-pub fn run(args: Args) -> Result<(), Exit> {
-    let Args { name, output } = args;
-    let wide = output == Format::Wide;
+pub fn run(args: ConnectorsArgs) -> Result<(), Exit> {
+    let ConnectorsArgs { name, output } = args;
+    let wide = output == ListFormat::Wide;
     let found = name.and_then(|name| all().chain(FORMATS).find(|about| about.name == name));
     let text = match (output, found) {
-        (Format::Table | Format::Wide, Some(about)) => describe(about, wide),
-        (Format::Table | Format::Wide, None) => {
+        (ListFormat::Table | ListFormat::Wide, Some(about)) => describe(about, wide),
+        (ListFormat::Table | ListFormat::Wide, None) => {
             format!("{}\n{}", list("CONNECTOR", all(), wide), list("FORMAT", FORMATS, wide))
         }
         (_, Some(about)) => document(&value(about), output),

@@ -1,7 +1,7 @@
 //! `efctl context list|use|show|delete`: manages the coordinators that the user has logged in to.
 
-use super::connection::Connection;
-use super::get::{Format, document};
+use super::connection::ConnectionArgs;
+use super::get::{ListFormat, document};
 use clap::Subcommand;
 use ef_client::contexts::{Context, Contexts, Store};
 use ef_client::show::human::or_nothing;
@@ -10,25 +10,25 @@ use ef_proto::error::{ErrorCode, Error};
 use serde_json::{Value, json};
 
 #[derive(clap::Args)]
-pub struct Args {
+pub struct ContextArgs {
     #[command(subcommand)]
-    what: What,
+    what: ContextCommand,
 }
 
 #[derive(Subcommand)]
-enum What {
+enum ContextCommand {
     /// List all contexts
     #[command(visible_alias = "ls")]
     List {
         #[arg(short, long, value_enum, default_value = "table")]
-        output: Format,
+        output: ListFormat,
     },
     /// Make this the current context for later commands
     Use { name: String },
     /// Show the current context, or the one named by --context
     Show {
         #[arg(short, long, value_enum, default_value = "table")]
-        output: Format,
+        output: ListFormat,
     },
     /// Delete a context and its saved token; the token stays valid until it is revoked
     #[command(visible_alias = "rm")]
@@ -36,14 +36,14 @@ enum What {
 }
 
 /// Runs the subcommand and returns its output.
-pub fn run(args: Args, connection: &Connection, store: &Store) -> Result<String, Error> {
+pub fn run(args: ContextArgs, connection: &ConnectionArgs, store: &Store) -> Result<String, Error> {
     match args.what {
-        What::List { output } => {
+        ContextCommand::List { output } => {
             let contexts = store.read()?;
             let all: Vec<&Context> = contexts.contexts.iter().collect();
             Ok(shown(&all, &contexts, output))
         }
-        What::Show { output } => {
+        ContextCommand::Show { output } => {
             let contexts = store.read()?;
             let none = || Error::new(ErrorCode::NotFound, "no context is in use; `efctl context use NAME` chooses one");
             let found = match &connection.context {
@@ -52,12 +52,12 @@ pub fn run(args: Args, connection: &Connection, store: &Store) -> Result<String,
             };
             Ok(shown(&[found], &contexts, output))
         }
-        What::Use { name } => store.change(|contexts| {
+        ContextCommand::Use { name } => store.change(|contexts| {
             contexts.find(&name)?;
             contexts.current = Some(name.clone());
             Ok(format!("context {name} is in use\n"))
         }),
-        What::Delete { name } => {
+        ContextCommand::Delete { name } => {
             store.change(|contexts| contexts.delete(&name))?;
             Ok(format!("context {name} deleted\n"))
         }
@@ -65,11 +65,11 @@ pub fn run(args: Args, connection: &Connection, store: &Store) -> Result<String,
 }
 
 /// Formats contexts. Only the id of a token is shown, never its secret.
-fn shown(found: &[&Context], contexts: &Contexts, output: Format) -> String {
+fn shown(found: &[&Context], contexts: &Contexts, output: ListFormat) -> String {
     let token = |context: &Context| context.token().ok().flatten().map(|token| token.id);
     let ca = |context: &Context| context.ca.as_ref().map(|path| path.display().to_string());
     let in_use = |context: &Context| contexts.current.as_ref() == Some(&context.name);
-    if matches!(output, Format::Json | Format::Yaml) {
+    if matches!(output, ListFormat::Json | ListFormat::Yaml) {
         let all = found.iter().map(|context| {
             json!({
                 "name": context.name, "current": in_use(context), "coordinator": context.coordinator,
@@ -78,7 +78,7 @@ fn shown(found: &[&Context], contexts: &Contexts, output: Format) -> String {
         });
         return document(&Value::Array(all.collect()), output);
     }
-    let wide = output == Format::Wide;
+    let wide = output == ListFormat::Wide;
     let names = ["CURRENT", "NAME", "COORDINATOR", "TOKEN", "CA"].into_iter().take(if wide { 5 } else { 3 });
     let mut table = Table::new(names.map(Column::new).collect());
     for context in found {

@@ -14,7 +14,7 @@ const SQL: &str = include_str!("../../../demo/pumps.sql");
 const MODEL: &[u8] = include_bytes!("../../../demo/pumps.onnx");
 
 #[derive(clap::Args)]
-pub struct Args {
+pub struct DemoArgs {
     /// Number of readings to simulate
     #[arg(long, default_value_t = 400_000)]
     rows: u64,
@@ -31,7 +31,7 @@ pub struct Args {
     explain: bool,
 }
 
-pub fn run(args: Args) -> Result<(), Exit> {
+pub fn run(args: DemoArgs) -> Result<(), Exit> {
     if args.print_sql {
         print!("{SQL}");
         return Ok(());

@@ -1,8 +1,8 @@
 //! `efctl describe job|worker|site|checkpoint|savepoint`: shows the details of one resource.
 
 use super::exit::Exit;
-use super::get::{self, Format, document, value};
-use super::session::Session;
+use super::get::{self, ListFormat, document, value};
+use super::session::CliSession;
 use super::submit::absolute;
 use clap::{Subcommand, ValueEnum};
 use ef_client::show::{describe, sites};
@@ -11,22 +11,22 @@ use ef_proto::wire::generated::control::*;
 use serde::Serialize;
 
 #[derive(clap::Args)]
-pub struct Args {
+pub struct DescribeArgs {
     #[command(subcommand)]
-    what: What,
+    what: DescribeCommand,
     #[arg(short, long, global = true, value_enum, default_value = "text")]
-    output: Output,
+    output: DescribeFormat,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Output {
+pub enum DescribeFormat {
     Text,
     Json,
     Yaml,
 }
 
 #[derive(Subcommand)]
-enum What {
+enum DescribeCommand {
     /// A job: its state, operators, checkpoints, plan and latest events
     #[command(visible_aliases = ["jobs", "j"])]
     Job { job: String },
@@ -47,35 +47,35 @@ enum What {
     },
 }
 
-pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
+pub async fn run(args: DescribeArgs, session: &mut CliSession) -> Result<(), Exit> {
     let now_ms = session.now_ms();
     let text = match args.what {
-        What::Job { job } => {
+        DescribeCommand::Job { job } => {
             let found = session.client.describe_job(JobRequest { job }).await?;
             shown(&found, args.output, |found| describe::job(found, now_ms))
         }
-        What::Worker { worker } => {
+        DescribeCommand::Worker { worker } => {
             let found = session.client.describe_worker(WorkerRequest { worker }).await?;
             shown(&found, args.output, |found| describe::worker(found, now_ms))
         }
-        What::Site { site } => {
+        DescribeCommand::Site { site } => {
             let found = get::site(&session.client, &site).await?;
             shown(&found, args.output, |found| sites::site(found, now_ms))
         }
-        What::Checkpoint { job, epoch } => {
+        DescribeCommand::Checkpoint { job, epoch } => {
             let found = session.client.describe_checkpoint(CheckpointRequest { job, epoch }).await?;
             shown(&found, args.output, |found| describe::state(found, now_ms))
         }
-        What::Savepoint { savepoint } => return self::savepoint(&savepoint, args.output, session).await,
+        DescribeCommand::Savepoint { savepoint } => return self::savepoint(&savepoint, args.output, session).await,
     };
     session.print(&text)
 }
 
-pub fn shown<T: Serialize>(found: &T, output: Output, text: impl FnOnce(&T) -> String) -> String {
+pub fn shown<T: Serialize>(found: &T, output: DescribeFormat, text: impl FnOnce(&T) -> String) -> String {
     match output {
-        Output::Text => text(found),
-        Output::Json => document(&value(found), Format::Json),
-        Output::Yaml => document(&value(found), Format::Yaml),
+        DescribeFormat::Text => text(found),
+        DescribeFormat::Json => document(&value(found), ListFormat::Json),
+        DescribeFormat::Yaml => document(&value(found), ListFormat::Yaml),
     }
 }
 
@@ -87,7 +87,7 @@ struct SavepointDescription {
 }
 
 /// Prints the cluster's record of a savepoint, if there is one, and the state in the savepoint's directory.
-pub async fn savepoint(id: &str, output: Output, session: &mut Session) -> Result<(), Exit> {
+pub async fn savepoint(id: &str, output: DescribeFormat, session: &mut CliSession) -> Result<(), Exit> {
     let request = SavepointRequest { savepoint: absolute(id) };
     let record = match session.client.get_savepoint(request.clone()).await {
         Ok(record) => Some(record),

@@ -1,11 +1,11 @@
 //! `efctl events JOB [-f]`: one line for each event, oldest first.
 
 use super::exit::Exit;
-use super::session::Session;
+use super::session::CliSession;
 use ef_client::show::describe;
 
 #[derive(clap::Args)]
-pub struct Args {
+pub struct EventsArgs {
     /// Job id or name
     job: String,
     /// Keep printing new events until the job has ended
@@ -13,7 +13,7 @@ pub struct Args {
     follow: bool,
 }
 
-pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
+pub async fn run(args: EventsArgs, session: &mut CliSession) -> Result<(), Exit> {
     let mut events = session.client.watch_events(&args.job, args.follow);
     while let Some(event) = events.next().await? {
         session.line(describe::event(&event))?;

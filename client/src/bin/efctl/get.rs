@@ -1,7 +1,7 @@
 //! `efctl get jobs|workers|tiers|sites|checkpoints|savepoints|members`: lists as tables, JSON or YAML, once or as they change.
 
 use super::exit::Exit;
-use super::session::Session;
+use super::session::CliSession;
 use clap::{Subcommand, ValueEnum};
 use ef_client::remote::Client;
 use ef_client::show::table::{Table, Watched};
@@ -14,18 +14,18 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 
 #[derive(clap::Args)]
-pub struct Args {
+pub struct GetArgs {
     #[command(subcommand)]
-    what: What,
+    what: GetCommand,
     #[arg(short, long, global = true, value_enum, default_value = "table")]
-    output: Format,
+    output: ListFormat,
     /// Keep running and print changes as they happen
     #[arg(short, long, global = true)]
     watch: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Format {
+pub enum ListFormat {
     Table,
     /// A table with more columns
     Wide,
@@ -34,7 +34,7 @@ pub enum Format {
 }
 
 #[derive(Subcommand)]
-enum What {
+enum GetCommand {
     /// Jobs: their state and metrics
     #[command(visible_aliases = ["job", "j"])]
     Jobs {
@@ -68,7 +68,7 @@ enum What {
 }
 
 /// The resources returned by the coordinator.
-enum Found {
+enum ResourceList {
     Jobs(Vec<Job>),
     Workers(Vec<Worker>),
     Tiers(Vec<tiers::Tier>),
@@ -78,15 +78,15 @@ enum Found {
     Members(Vec<Member>),
 }
 
-pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
-    let Args { what, output, watch } = args;
+pub async fn run(args: GetArgs, session: &mut CliSession) -> Result<(), Exit> {
+    let GetArgs { what, output, watch } = args;
     let found = what.ask(&session.client).await?;
     if watch {
         return follow(&what, found, output, session).await;
     }
     match output {
-        Format::Table | Format::Wide => {
-            let table = found.table(session.now_ms(), output == Format::Wide);
+        ListFormat::Table | ListFormat::Wide => {
+            let table = found.table(session.now_ms(), output == ListFormat::Wide);
             if table.rows.is_empty() {
                 // On stderr, as kubectl does it, so that a script sees no rows.
                 session.tell(format_args!("no {} found", what.name()));
@@ -94,7 +94,7 @@ pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
             }
             session.print(&table.to_string())
         }
-        Format::Json | Format::Yaml => {
+        ListFormat::Json | ListFormat::Yaml => {
             let mut documents = found.documents();
             let value = match what.is_one() {
                 true => documents.pop().map_or(Value::Null, |(_, value)| value),
@@ -109,46 +109,46 @@ pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
 pub fn list<T: Serialize>(
     name: &str,
     items: &[T],
-    output: Format,
+    output: ListFormat,
     table: impl FnOnce(bool) -> Table,
-    session: &mut Session,
+    session: &mut CliSession,
 ) -> Result<(), Exit> {
     match output {
-        Format::Json | Format::Yaml => session.print(&document(&value(&items), output)),
-        Format::Table | Format::Wide if items.is_empty() => {
+        ListFormat::Json | ListFormat::Yaml => session.print(&document(&value(&items), output)),
+        ListFormat::Table | ListFormat::Wide if items.is_empty() => {
             session.tell(format_args!("no {name} found"));
             Ok(())
         }
-        Format::Table | Format::Wide => session.print(&table(output == Format::Wide).to_string()),
+        ListFormat::Table | ListFormat::Wide => session.print(&table(output == ListFormat::Wide).to_string()),
     }
 }
 
 /// A value as JSON or YAML.
-pub fn document(value: &Value, format: Format) -> String {
+pub fn document(value: &Value, format: ListFormat) -> String {
     match format {
-        Format::Yaml => yaml::write(value),
+        ListFormat::Yaml => yaml::write(value),
         _ => format!("{value:#}\n"),
     }
 }
 
 /// Prints changes until stdout is closed. If the coordinator is unreachable, reports that once and keeps retrying.
-async fn follow(what: &What, mut found: Found, format: Format, session: &mut Session) -> Result<(), Exit> {
+async fn follow(what: &GetCommand, mut found: ResourceList, format: ListFormat, session: &mut CliSession) -> Result<(), Exit> {
     let mut watched = Watched::default();
     let mut shown: BTreeMap<String, Value> = BTreeMap::new();
     let mut away = false;
     loop {
         match format {
-            Format::Table | Format::Wide => {
-                let text = watched.update(&found.table(session.now_ms(), format == Format::Wide));
+            ListFormat::Table | ListFormat::Wide => {
+                let text = watched.update(&found.table(session.now_ms(), format == ListFormat::Wide));
                 if !text.is_empty() {
                     session.print(&text)?;
                 }
             }
-            Format::Json | Format::Yaml => {
+            ListFormat::Json | ListFormat::Yaml => {
                 for (key, value) in found.documents() {
                     if shown.get(&key) != Some(&value) {
                         let text = match format {
-                            Format::Yaml => format!("---\n{}", yaml::write(&value)),
+                            ListFormat::Yaml => format!("---\n{}", yaml::write(&value)),
                             // One JSON document per line, so that readers can split the stream.
                             _ => format!("{value}\n"),
                         };
@@ -176,47 +176,47 @@ async fn follow(what: &What, mut found: Found, format: Format, session: &mut Ses
     }
 }
 
-impl What {
+impl GetCommand {
     fn name(&self) -> &'static str {
         match self {
-            What::Jobs { .. } => "jobs",
-            What::Workers { .. } => "workers",
-            What::Tiers => "tiers",
-            What::Sites { .. } => "sites",
-            What::Checkpoints { .. } => "checkpoints",
-            What::Savepoints { .. } => "savepoints",
-            What::Members => "members",
+            GetCommand::Jobs { .. } => "jobs",
+            GetCommand::Workers { .. } => "workers",
+            GetCommand::Tiers => "tiers",
+            GetCommand::Sites { .. } => "sites",
+            GetCommand::Checkpoints { .. } => "checkpoints",
+            GetCommand::Savepoints { .. } => "savepoints",
+            GetCommand::Members => "members",
         }
     }
 
     /// Whether a single resource was requested by name.
     fn is_one(&self) -> bool {
-        matches!(self, What::Jobs { job: Some(_) } | What::Workers { worker: Some(_) } | What::Sites { site: Some(_) })
+        matches!(self, GetCommand::Jobs { job: Some(_) } | GetCommand::Workers { worker: Some(_) } | GetCommand::Sites { site: Some(_) })
     }
 
-    async fn ask(&self, client: &Client) -> Result<Found, Error> {
+    async fn ask(&self, client: &Client) -> Result<ResourceList, Error> {
         Ok(match self {
-            What::Jobs { job: None } => Found::Jobs(client.list_jobs(ListJobsRequest {}).await?.jobs),
-            What::Jobs { job: Some(job) } => {
+            GetCommand::Jobs { job: None } => ResourceList::Jobs(client.list_jobs(ListJobsRequest {}).await?.jobs),
+            GetCommand::Jobs { job: Some(job) } => {
                 let description = client.describe_job(JobRequest { job: job.clone() }).await?;
-                Found::Jobs(description.job.into_iter().collect())
+                ResourceList::Jobs(description.job.into_iter().collect())
             }
-            What::Workers { worker: None } => Found::Workers(client.list_workers(ListWorkersRequest {}).await?.workers),
-            What::Workers { worker: Some(worker) } => {
+            GetCommand::Workers { worker: None } => ResourceList::Workers(client.list_workers(ListWorkersRequest {}).await?.workers),
+            GetCommand::Workers { worker: Some(worker) } => {
                 let description = client.describe_worker(WorkerRequest { worker: worker.clone() }).await?;
-                Found::Workers(description.worker.into_iter().collect())
+                ResourceList::Workers(description.worker.into_iter().collect())
             }
-            What::Tiers => Found::Tiers(fleet(client).await?),
-            What::Sites { site: None } => Found::Sites(client.list_sites(ListSitesRequest {}).await?.sites),
-            What::Sites { site: Some(name) } => Found::Sites(vec![site(client, name).await?]),
-            What::Checkpoints { job } => {
-                Found::Checkpoints(client.list_checkpoints(JobRequest { job: job.clone() }).await?.checkpoints)
+            GetCommand::Tiers => ResourceList::Tiers(fleet(client).await?),
+            GetCommand::Sites { site: None } => ResourceList::Sites(client.list_sites(ListSitesRequest {}).await?.sites),
+            GetCommand::Sites { site: Some(name) } => ResourceList::Sites(vec![site(client, name).await?]),
+            GetCommand::Checkpoints { job } => {
+                ResourceList::Checkpoints(client.list_checkpoints(JobRequest { job: job.clone() }).await?.checkpoints)
             }
-            What::Savepoints { job } => {
+            GetCommand::Savepoints { job } => {
                 let request = ListSavepointsRequest { job: job.clone().unwrap_or_default() };
-                Found::Savepoints(client.list_savepoints(request).await?.savepoints)
+                ResourceList::Savepoints(client.list_savepoints(request).await?.savepoints)
             }
-            What::Members => Found::Members(client.list_members(ListMembersRequest {}).await?.members),
+            GetCommand::Members => ResourceList::Members(client.list_members(ListMembersRequest {}).await?.members),
         })
     }
 }
@@ -242,16 +242,16 @@ async fn fleet(client: &Client) -> Result<Vec<tiers::Tier>, Error> {
     Ok(tiers::tiers(&descriptions))
 }
 
-impl Found {
+impl ResourceList {
     fn table(&self, now_ms: u64, wide: bool) -> Table {
         match self {
-            Found::Jobs(jobs) => views::jobs(jobs, now_ms, wide),
-            Found::Workers(workers) => views::workers(workers, now_ms, wide),
-            Found::Tiers(tiers) => views::tiers(tiers, wide),
-            Found::Sites(sites) => sites::sites(sites, now_ms, wide),
-            Found::Checkpoints(checkpoints) => views::checkpoints(checkpoints, now_ms, wide),
-            Found::Savepoints(savepoints) => views::savepoints(savepoints, now_ms, wide),
-            Found::Members(members) => access::members(members, now_ms, wide),
+            ResourceList::Jobs(jobs) => views::jobs(jobs, now_ms, wide),
+            ResourceList::Workers(workers) => views::workers(workers, now_ms, wide),
+            ResourceList::Tiers(tiers) => views::tiers(tiers, wide),
+            ResourceList::Sites(sites) => sites::sites(sites, now_ms, wide),
+            ResourceList::Checkpoints(checkpoints) => views::checkpoints(checkpoints, now_ms, wide),
+            ResourceList::Savepoints(savepoints) => views::savepoints(savepoints, now_ms, wide),
+            ResourceList::Members(members) => access::members(members, now_ms, wide),
         }
     }
 
@@ -261,13 +261,13 @@ impl Found {
             items.iter().map(|item| (key(item), value(item))).collect()
         }
         match self {
-            Found::Jobs(jobs) => all(jobs, |job| job.id.clone()),
-            Found::Workers(workers) => all(workers, |worker| worker.id.clone()),
-            Found::Tiers(tiers) => all(tiers, |tier| tier.tier.clone()),
-            Found::Sites(sites) => all(sites, |site| site.name.clone()),
-            Found::Checkpoints(checkpoints) => all(checkpoints, |checkpoint| checkpoint.epoch.to_string()),
-            Found::Savepoints(savepoints) => all(savepoints, |savepoint| savepoint.id.clone()),
-            Found::Members(members) => all(members, |member| format!("{}/{}", member.role, member.name)),
+            ResourceList::Jobs(jobs) => all(jobs, |job| job.id.clone()),
+            ResourceList::Workers(workers) => all(workers, |worker| worker.id.clone()),
+            ResourceList::Tiers(tiers) => all(tiers, |tier| tier.tier.clone()),
+            ResourceList::Sites(sites) => all(sites, |site| site.name.clone()),
+            ResourceList::Checkpoints(checkpoints) => all(checkpoints, |checkpoint| checkpoint.epoch.to_string()),
+            ResourceList::Savepoints(savepoints) => all(savepoints, |savepoint| savepoint.id.clone()),
+            ResourceList::Members(members) => all(members, |member| format!("{}/{}", member.role, member.name)),
         }
     }
 }

@@ -16,22 +16,22 @@ pub struct JobArgs {
     pub parallelism: Option<u32>,
 }
 
-pub struct Read {
+pub struct SqlFile {
     pub sql: String,
     pub name: String,
 }
 
 impl JobArgs {
-    pub fn read(&self) -> Result<Read, String> {
+    pub fn read(&self) -> Result<SqlFile, String> {
         let path = self.file.display();
         if self.file.as_os_str() == "-" {
             let sql =
                 std::io::read_to_string(std::io::stdin()).map_err(|e| format!("cannot read standard input: {e}"))?;
-            return Ok(Read { sql, name: "stdin".into() });
+            return Ok(SqlFile { sql, name: "stdin".into() });
         }
         let sql = std::fs::read_to_string(&self.file).map_err(|e| format!("cannot read {path}: {e}"))?;
         let name = self.file.file_stem().map_or_else(|| "job".into(), |stem| stem.to_string_lossy().into_owned());
-        Ok(Read { sql, name })
+        Ok(SqlFile { sql, name })
     }
 
     /// Whether `path` is the job's file.

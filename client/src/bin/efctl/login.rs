@@ -1,9 +1,9 @@
 //! `efctl login URL`: saves a coordinator's address and token, so that later commands need neither. The token is typed
 //! in or read from a file, because an argument would be visible to all users of the machine.
 
-use super::connection::{Connection, options};
+use super::connection::{ConnectionArgs, options};
 use super::exit::Exit;
-use super::session::Session;
+use super::session::CliSession;
 use clap::ValueHint;
 use ef_client::contexts::{Context, Store};
 use ef_client::remote::{self, Client};
@@ -16,7 +16,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 
 #[derive(clap::Args)]
-pub struct Args {
+pub struct LoginArgs {
     /// `https://HOST:PORT`, or the data directory of a local coordinator (its owner needs no token)
     #[arg(value_name = "URL|DIR")]
     url: String,
@@ -31,7 +31,7 @@ pub fn store() -> Result<Store, Exit> {
 }
 
 /// Ctrl-C is handled from the start; otherwise it could leave the terminal with echo turned off.
-pub async fn run(args: Args, connection: &Connection) -> Result<(), Exit> {
+pub async fn run(args: LoginArgs, connection: &ConnectionArgs) -> Result<(), Exit> {
     let mut interrupt =
         signal(SignalKind::interrupt()).map_err(|e| Exit::Failed(format!("cannot handle signals: {e}")))?;
     tokio::select! {
@@ -40,7 +40,7 @@ pub async fn run(args: Args, connection: &Connection) -> Result<(), Exit> {
     }
 }
 
-async fn log_in(args: Args, connection: &Connection) -> Result<(), Exit> {
+async fn log_in(args: LoginArgs, connection: &ConnectionArgs) -> Result<(), Exit> {
     if connection.coordinator.is_some() {
         return Err(Exit::Usage("`efctl login` takes the URL without --coordinator".into()));
     }
@@ -69,7 +69,7 @@ async fn log_in(args: Args, connection: &Connection) -> Result<(), Exit> {
         insecure: connection.insecure,
     };
     let client = Client::open(&context.coordinator, options(&context)?)?;
-    keep(context, &store, &mut Session::of(client)).await
+    keep(context, &store, &mut CliSession::of(client)).await
 }
 
 /// Default context name: the first coordinator's host, with its port unless that is 7070. A path is used unchanged.
@@ -92,7 +92,7 @@ async fn typed() -> Result<String, Exit> {
 }
 
 /// Saves the context if the coordinator authenticates the caller.
-pub async fn keep(mut context: Context, store: &Store, session: &mut Session) -> Result<(), Exit> {
+pub async fn keep(mut context: Context, store: &Store, session: &mut CliSession) -> Result<(), Exit> {
     let caller = session.client.who_am_i(WhoAmIRequest {}).await?;
     if let Some(root) = session.client.newer_root() {
         context.follow(root)?;

@@ -1,13 +1,13 @@
 //! `efctl logs JOB`: prints the log lines of a job's workers that the coordinator has retained, and optionally follows new ones.
 
 use super::exit::Exit;
-use super::session::Session;
+use super::session::CliSession;
 use ef_client::show::human::timestamp;
 use ef_proto::wire::generated::control::{LogLine, LogsRequest};
 use std::collections::VecDeque;
 
 #[derive(clap::Args)]
-pub struct Args {
+pub struct LogsArgs {
     /// Job id or name
     job: String,
     /// Show only the lines of this worker
@@ -21,8 +21,8 @@ pub struct Args {
     tail: Option<usize>,
 }
 
-pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
-    let Args { job, worker, follow, tail } = args;
+pub async fn run(args: LogsArgs, session: &mut CliSession) -> Result<(), Exit> {
+    let LogsArgs { job, worker, follow, tail } = args;
     let worker = worker.unwrap_or_default();
     let mut lines = session.client.logs(&job, &worker, follow && tail.is_none());
     if let Some(tail) = tail {

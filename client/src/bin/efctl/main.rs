@@ -50,9 +50,9 @@ mod why;
 mod worker;
 
 use clap::{Parser, Subcommand};
-use connection::Connection;
+use connection::ConnectionArgs;
 use ef_client::cli::exit::{self, Exit};
-use session::Session;
+use session::CliSession;
 use std::process::ExitCode;
 
 /// A batch is a few large buffers that live for a millisecond. glibc's allocator returns them to the kernel and
@@ -64,7 +64,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 #[command(name = "efctl", version, about = "EdgeFlow: stream processing from the edge to the cloud")]
 struct Cli {
     #[command(flatten)]
-    connection: Connection,
+    connection: ConnectionArgs,
     #[command(subcommand)]
     command: Command,
 }
@@ -73,150 +73,150 @@ struct Cli {
 enum Command {
     /// Run a SQL file in this process: coordinator and worker included
     #[cfg(feature = "small")]
-    Run(run::Args),
+    Run(run::RunArgs),
     #[cfg(not(feature = "small"))]
     #[command(hide = true)]
-    Run(missing::Args),
+    Run(missing::MissingCommandArgs),
     /// Build a small standalone binary from a SQL file; it runs without efctl
     #[cfg(feature = "small")]
-    Build(build::Args),
+    Build(build::BuildArgs),
     #[cfg(not(feature = "small"))]
     #[command(hide = true)]
-    Build(missing::Args),
+    Build(missing::MissingCommandArgs),
     /// Show the operator graph of a SQL file without running it
     #[cfg(feature = "small")]
-    Explain(explain::Args),
+    Explain(explain::ExplainArgs),
     #[cfg(not(feature = "small"))]
     #[command(hide = true)]
-    Explain(missing::Args),
+    Explain(missing::MissingCommandArgs),
     /// List the connectors and formats of tables, or all options of one
     #[cfg(feature = "small")]
     #[command(visible_alias = "connector")]
-    Connectors(connectors::Args),
+    Connectors(connectors::ConnectorsArgs),
     #[cfg(not(feature = "small"))]
     #[command(hide = true)]
-    Connectors(missing::Args),
+    Connectors(missing::MissingCommandArgs),
     /// Run a demo job on simulated pumps: cleaning, windows, a model, alerts
     #[cfg(feature = "small")]
-    Demo(demo::Args),
+    Demo(demo::DemoArgs),
     #[cfg(not(feature = "small"))]
     #[command(hide = true)]
-    Demo(missing::Args),
+    Demo(missing::MissingCommandArgs),
     /// Start a cluster on this machine
     #[cfg(feature = "small")]
-    Cluster(cluster::Args),
+    Cluster(cluster::ClusterArgs),
     #[cfg(not(feature = "small"))]
     #[command(hide = true)]
-    Cluster(missing::Args),
+    Cluster(missing::MissingCommandArgs),
     /// Run a whole cluster in this process, for a machine at the edge or a small server
     #[cfg(feature = "embedded")]
-    Serve(serve::Args),
+    Serve(serve::ServeArgs),
     #[cfg(not(feature = "embedded"))]
     #[command(hide = true)]
-    Serve(missing::Args),
+    Serve(missing::MissingCommandArgs),
     /// Save a coordinator's address and your token for later commands
-    Login(login::Args),
+    Login(login::LoginArgs),
     /// Choose among the coordinators that you have logged in to
-    Context(context::Args),
+    Context(context::ContextArgs),
     #[command(flatten)]
-    Remote(Remote),
+    Remote(RemoteCommand),
     /// Print the version and the features of this build
     Version,
     /// Print a completion script for your shell
-    Completion(completion::Args),
+    Completion(completion::CompletionArgs),
 }
 
 /// Commands that send requests to a coordinator.
 #[derive(Subcommand)]
-enum Remote {
+enum RemoteCommand {
     /// Submit a SQL file as a new job, or as a new revision of a running job
-    Submit(submit::Args),
+    Submit(submit::SubmitArgs),
     /// List jobs, workers, tiers, checkpoints or savepoints
-    Get(get::Args),
+    Get(get::GetArgs),
     /// Show the details of a job, worker, site, checkpoint or savepoint
-    Describe(describe::Args),
+    Describe(describe::DescribeArgs),
     /// Show what needs attention in the cluster or limits a job, and how to fix it
-    Why(why::Args),
+    Why(why::WhyArgs),
     /// Show the events of a job
-    Events(events::Args),
+    Events(events::EventsArgs),
     /// Show the log lines of a job's workers
-    Logs(logs::Args),
+    Logs(logs::LogsArgs),
     /// Show the activity of jobs and workers, refreshed every second
-    Top(top::Args),
+    Top(top::TopArgs),
     /// Take a checkpoint of a job now
-    Checkpoint(checkpoint::Args),
+    Checkpoint(checkpoint::CheckpointArgs),
     /// Create, list, describe or dispose of savepoints
     #[command(visible_alias = "sp")]
-    Savepoint(savepoint::Args),
+    Savepoint(savepoint::SavepointArgs),
     /// Register model versions, and promote, roll out or roll back a version
     #[command(visible_alias = "models")]
-    Model(model::Args),
+    Model(model::ModelArgs),
     /// Change the parallelism of a running job
-    Rescale(rescale::Args),
+    Rescale(rescale::RescaleArgs),
     /// Stop a job gracefully after a final checkpoint, optionally with a savepoint
-    Stop(stop::Args),
+    Stop(stop::StopArgs),
     /// Cancel a job immediately, without a final checkpoint
-    Cancel(cancel::Args),
+    Cancel(cancel::CancelArgs),
     /// Stop scheduling tasks on a worker; its current tasks keep running
-    Cordon(worker::Args),
+    Cordon(worker::CordonArgs),
     /// Allow scheduling tasks on a cordoned worker again
-    Uncordon(worker::Args),
+    Uncordon(worker::CordonArgs),
     /// Cordon a worker and move its tasks to other workers
     Drain(worker::DrainArgs),
     /// Create, list or revoke join tokens for machines and login tokens for users
-    Token(token::Args),
+    Token(token::TokenArgs),
     /// Delete a site that will not reconnect
-    Delete(delete::Args),
+    Delete(delete::DeleteArgs),
     /// Revoke the membership of a lost or stolen machine
-    Revoke(revoke::Args),
+    Revoke(revoke::RevokeArgs),
     /// Show or replace the cluster's root certificate
-    Ca(ca::Args),
+    Ca(ca::CaArgs),
     /// Show the audit log, and check that it was not altered
-    Audit(audit::Args),
+    Audit(audit::AuditArgs),
 }
 
-impl Remote {
+impl RemoteCommand {
     fn changes(&self) -> bool {
         match self {
-            Remote::Get(_) | Remote::Describe(_) | Remote::Events(_) | Remote::Logs(_) | Remote::Top(_) => false,
-            Remote::Audit(_) | Remote::Why(_) => false,
-            Remote::Savepoint(args) => args.changes(),
-            Remote::Model(args) => args.changes(),
-            Remote::Token(args) => args.changes(),
-            Remote::Ca(args) => args.changes(),
-            Remote::Submit(_) | Remote::Checkpoint(_) | Remote::Rescale(_) | Remote::Stop(_) | Remote::Cancel(_) => {
+            RemoteCommand::Get(_) | RemoteCommand::Describe(_) | RemoteCommand::Events(_) | RemoteCommand::Logs(_) | RemoteCommand::Top(_) => false,
+            RemoteCommand::Audit(_) | RemoteCommand::Why(_) => false,
+            RemoteCommand::Savepoint(args) => args.changes(),
+            RemoteCommand::Model(args) => args.changes(),
+            RemoteCommand::Token(args) => args.changes(),
+            RemoteCommand::Ca(args) => args.changes(),
+            RemoteCommand::Submit(_) | RemoteCommand::Checkpoint(_) | RemoteCommand::Rescale(_) | RemoteCommand::Stop(_) | RemoteCommand::Cancel(_) => {
                 true
             }
-            Remote::Cordon(_) | Remote::Uncordon(_) | Remote::Drain(_) | Remote::Delete(_) | Remote::Revoke(_) => true,
+            RemoteCommand::Cordon(_) | RemoteCommand::Uncordon(_) | RemoteCommand::Drain(_) | RemoteCommand::Delete(_) | RemoteCommand::Revoke(_) => true,
         }
     }
 
-    async fn run(self, session: &mut Session) -> Result<(), Exit> {
+    async fn run(self, session: &mut CliSession) -> Result<(), Exit> {
         if let Some(context) = session.context.clone().filter(|_| self.changes()) {
             session.tell(format_args!("context {context}: {}", session.client.urls()));
         }
         match self {
-            Remote::Submit(args) => submit::run(args, session).await,
-            Remote::Get(args) => get::run(args, session).await,
-            Remote::Describe(args) => describe::run(args, session).await,
-            Remote::Why(args) => why::run(args, session).await,
-            Remote::Events(args) => events::run(args, session).await,
-            Remote::Logs(args) => logs::run(args, session).await,
-            Remote::Top(args) => top::run(args, session).await,
-            Remote::Checkpoint(args) => checkpoint::run(args, session).await,
-            Remote::Savepoint(args) => savepoint::run(args, session).await,
-            Remote::Model(args) => model::run(args, session).await,
-            Remote::Rescale(args) => rescale::run(args, session).await,
-            Remote::Stop(args) => stop::run(args, session).await,
-            Remote::Cancel(args) => cancel::run(args, session).await,
-            Remote::Cordon(args) => worker::cordon(args, true, session).await,
-            Remote::Uncordon(args) => worker::cordon(args, false, session).await,
-            Remote::Drain(args) => worker::drain(args, session).await,
-            Remote::Token(args) => token::run(args, session).await,
-            Remote::Delete(args) => delete::run(args, session).await,
-            Remote::Revoke(args) => revoke::run(args, session).await,
-            Remote::Ca(args) => ca::run(args, session).await,
-            Remote::Audit(args) => audit::run(args, session).await,
+            RemoteCommand::Submit(args) => submit::run(args, session).await,
+            RemoteCommand::Get(args) => get::run(args, session).await,
+            RemoteCommand::Describe(args) => describe::run(args, session).await,
+            RemoteCommand::Why(args) => why::run(args, session).await,
+            RemoteCommand::Events(args) => events::run(args, session).await,
+            RemoteCommand::Logs(args) => logs::run(args, session).await,
+            RemoteCommand::Top(args) => top::run(args, session).await,
+            RemoteCommand::Checkpoint(args) => checkpoint::run(args, session).await,
+            RemoteCommand::Savepoint(args) => savepoint::run(args, session).await,
+            RemoteCommand::Model(args) => model::run(args, session).await,
+            RemoteCommand::Rescale(args) => rescale::run(args, session).await,
+            RemoteCommand::Stop(args) => stop::run(args, session).await,
+            RemoteCommand::Cancel(args) => cancel::run(args, session).await,
+            RemoteCommand::Cordon(args) => worker::cordon(args, true, session).await,
+            RemoteCommand::Uncordon(args) => worker::cordon(args, false, session).await,
+            RemoteCommand::Drain(args) => worker::drain(args, session).await,
+            RemoteCommand::Token(args) => token::run(args, session).await,
+            RemoteCommand::Delete(args) => delete::run(args, session).await,
+            RemoteCommand::Revoke(args) => revoke::run(args, session).await,
+            RemoteCommand::Ca(args) => ca::run(args, session).await,
+            RemoteCommand::Audit(args) => audit::run(args, session).await,
         }
     }
 }
@@ -242,7 +242,7 @@ fn main() -> ExitCode {
         Command::Run(args) => run::run(args),
         #[cfg(feature = "small")]
         Command::Explain(args) if args.places => block_on(async {
-            let mut session = Session::open(&cli.connection)?;
+            let mut session = CliSession::open(&cli.connection)?;
             explain::ask(args, &mut session).await
         }),
         #[cfg(feature = "small")]
@@ -270,7 +270,7 @@ fn main() -> ExitCode {
         Command::Login(args) => block_on(login::run(args, &cli.connection)),
         Command::Context(args) => contexts(args, &cli.connection),
         Command::Remote(command) => block_on(async {
-            let mut session = Session::open(&cli.connection)?;
+            let mut session = CliSession::open(&cli.connection)?;
             let ended = command.run(&mut session).await;
             session.follow_root();
             ended
@@ -288,6 +288,6 @@ fn block_on(work: impl Future<Output = Result<(), Exit>>) -> Result<(), Exit> {
     runtime.map_err(|error| Exit::Failed(format!("cannot start the runtime: {error}")))?.block_on(work)
 }
 
-fn contexts(args: context::Args, connection: &Connection) -> Result<(), Exit> {
+fn contexts(args: context::ContextArgs, connection: &ConnectionArgs) -> Result<(), Exit> {
     exit::print(&context::run(args, connection, &login::store()?)?)
 }

@@ -6,7 +6,7 @@ use ef_proto::error::Error;
 /// The arguments of a command that this build lacks: all are accepted, and none is read.
 #[derive(clap::Args)]
 #[command(disable_help_flag = true)]
-pub struct Args {
+pub struct MissingCommandArgs {
     #[arg(hide = true, trailing_var_arg = true, allow_hyphen_values = true)]
     _rest: Vec<String>,
 }

@@ -6,10 +6,10 @@ mod files;
 #[cfg(feature = "small")]
 mod samples;
 
-use super::describe::{self, Output};
+use super::describe::{self, DescribeFormat};
 use super::exit::Exit;
 use super::get;
-use super::session::Session;
+use super::session::CliSession;
 use clap::Subcommand;
 use ef_client::remote::Models;
 use ef_client::show::models;
@@ -18,30 +18,30 @@ use ef_registry::ModelRegistry;
 use std::path::PathBuf;
 
 #[derive(clap::Args)]
-pub struct Args {
+pub struct ModelArgs {
     /// Use the registry in this directory or bucket directly, as `efctl run` does, instead of a coordinator
     #[arg(long, global = true, value_name = "DIR|URL")]
     registry: Option<String>,
     #[command(subcommand)]
-    what: What,
+    what: ModelSubcommand,
 }
 
 #[derive(Subcommand)]
-enum What {
+enum ModelSubcommand {
     /// Store an ONNX file as the next version; the first one becomes the champion
     #[cfg(feature = "small")]
-    Register(files::Register),
+    Register(files::RegisterModelArgs),
     /// List the models
     #[command(visible_alias = "ls")]
     List {
         #[arg(short, long, value_enum, default_value = "table")]
-        output: get::Format,
+        output: get::ListFormat,
     },
     /// Show a model's versions, which version each job uses, and the counts of the guards
     Describe {
         model: String,
         #[arg(short, long, value_enum, default_value = "text")]
-        output: Output,
+        output: DescribeFormat,
     },
     /// Show what was changed, when, by whom and why
     History {
@@ -50,14 +50,14 @@ enum What {
         #[arg(long, value_name = "N", default_value_t = 50)]
         last: u32,
         #[arg(short, long, value_enum, default_value = "table")]
-        output: get::Format,
+        output: get::ListFormat,
     },
     /// Make a version the champion: jobs switch at their next barrier
-    Promote(change::Promote),
+    Promote(change::PromoteArgs),
     /// Roll out a version in steps; guards promote it or roll it back
-    Rollout(Box<change::Rollout>),
+    Rollout(Box<change::RolloutArgs>),
     /// Abort the rollout, or return to the previous champion
-    Rollback(change::Common),
+    Rollback(change::ModelChangeArgs),
     /// Download the ONNX file of a version
     Pull {
         model: String,
@@ -70,21 +70,21 @@ enum What {
     },
     /// Run a version on the rows of a CSV file and print one JSON object per row
     #[cfg(feature = "small")]
-    Test(files::Test),
+    Test(files::TestModelArgs),
 }
 
-impl Args {
+impl ModelArgs {
     pub fn changes(&self) -> bool {
         let reads =
-            matches!(self.what, What::List { .. } | What::Describe { .. } | What::History { .. } | What::Pull { .. });
+            matches!(self.what, ModelSubcommand::List { .. } | ModelSubcommand::Describe { .. } | ModelSubcommand::History { .. } | ModelSubcommand::Pull { .. });
         !reads && self.registry.is_none()
     }
 }
 
-fn open(args: &Args, session: &Session) -> Result<Models, Exit> {
+fn open(args: &ModelArgs, session: &CliSession) -> Result<Models, Exit> {
     let Some(location) = &args.registry else { return Ok(Models::Cluster(session.client.clone())) };
     #[cfg(feature = "small")]
-    let creates = matches!(args.what, What::Register(_));
+    let creates = matches!(args.what, ModelSubcommand::Register(_));
     #[cfg(not(feature = "small"))]
     let creates = false;
     if !creates && !location.contains("://") && !std::path::Path::new(location).is_dir() {
@@ -94,29 +94,29 @@ fn open(args: &Args, session: &Session) -> Result<Models, Exit> {
     Ok(Models::Own { registry, by, now_ms: session.now_ms() })
 }
 
-pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
+pub async fn run(args: ModelArgs, session: &mut CliSession) -> Result<(), Exit> {
     let (registry, now_ms) = (open(&args, session)?, session.now_ms());
     match args.what {
         #[cfg(feature = "small")]
-        What::Register(args) => files::register(args, &registry, session).await,
+        ModelSubcommand::Register(args) => files::register(args, &registry, session).await,
         #[cfg(feature = "small")]
-        What::Test(args) => files::test(args, &registry, session).await,
-        What::List { output } => {
+        ModelSubcommand::Test(args) => files::test(args, &registry, session).await,
+        ModelSubcommand::List { output } => {
             let all = registry.list().await?;
             get::list("models", &all, output, |_| models::list(&all, now_ms), session)
         }
-        What::Describe { model, output } => {
+        ModelSubcommand::Describe { model, output } => {
             let found = registry.describe(&model).await?;
             session.print(&describe::shown(&found, output, |found| models::describe(found, now_ms)))
         }
-        What::History { model, last, output } => {
+        ModelSubcommand::History { model, last, output } => {
             let changes = registry.history(&model, last).await?;
             get::list("changes", &changes, output, |_| models::history(&changes), session)
         }
-        What::Promote(args) => change::promote(args, &registry, session).await,
-        What::Rollout(args) => change::roll_out(*args, &registry, session).await,
-        What::Rollback(args) => change::roll_back(args, &registry, session).await,
-        What::Pull { model, version, output } => {
+        ModelSubcommand::Promote(args) => change::promote(args, &registry, session).await,
+        ModelSubcommand::Rollout(args) => change::roll_out(*args, &registry, session).await,
+        ModelSubcommand::Rollback(args) => change::roll_back(args, &registry, session).await,
+        ModelSubcommand::Pull { model, version, output } => {
             let version = registry.version(&model, &version).await?;
             let path = output.unwrap_or_else(|| format!("{model}-{}.onnx", version.number).into());
             let written = std::fs::write(&path, registry.file(&version).await?);

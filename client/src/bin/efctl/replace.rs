@@ -2,14 +2,14 @@
 //! revision has completed its first checkpoint, or when the job has rolled back to the previous one.
 
 use super::exit::Exit;
-use super::session::Session;
-use super::wait::{self, Wait};
+use super::session::CliSession;
+use super::wait::{self, WaitArgs};
 use ef_client::remote::ENDED;
 use ef_proto::wire::generated::control::{Job, JobRequest, SubmitResponse};
 use std::ops::ControlFlow::{Break, Continue};
 
 /// Looks up the job to replace. Fails on an older coordinator, which would run the SQL as a new job.
-pub async fn find(job: &str, session: &Session) -> Result<Job, Exit> {
+pub async fn find(job: &str, session: &CliSession) -> Result<Job, Exit> {
     let found = session.client.describe_job(JobRequest { job: job.into() }).await?.job.unwrap_or_default();
     match found.revision {
         0 => Err(Exit::Failed(
@@ -20,7 +20,7 @@ pub async fn find(job: &str, session: &Session) -> Result<Job, Exit> {
 }
 
 /// Waits for the outcome of the replacement. If `wait` is None, only reports that it has started.
-pub async fn outcome(response: &SubmitResponse, wait: Option<Wait>, session: &mut Session) -> Result<(), Exit> {
+pub async fn outcome(response: &SubmitResponse, wait: Option<WaitArgs>, session: &mut CliSession) -> Result<(), Exit> {
     let SubmitResponse { job: id, name, revision, unchanged, .. } = response;
     if !unchanged {
         session.line(format_args!("job {id} ({name}) replacing with revision {revision}"))?;
@@ -35,7 +35,7 @@ pub async fn outcome(response: &SubmitResponse, wait: Option<Wait>, session: &mu
     }
 }
 
-async fn settled(id: &str, revision: u32, wait: Wait, session: &mut Session) -> Result<(), Exit> {
+async fn settled(id: &str, revision: u32, wait: WaitArgs, session: &mut CliSession) -> Result<(), Exit> {
     let client = session.client.clone();
     let ended = |job: &Job| ENDED.contains(&job.state.as_str());
     let look = client.until(wait.limit(), async |client| {

@@ -1,8 +1,8 @@
 //! `efctl rescale JOB`: changes the parallelism of operators by restarting them from a checkpoint.
 
 use super::exit::Exit;
-use super::session::Session;
-use super::wait::{self, Wait};
+use super::session::CliSession;
+use super::wait::{self, WaitArgs};
 use clap::ArgGroup;
 use ef_client::remote::ENDED;
 use ef_client::show::views;
@@ -12,7 +12,7 @@ use std::ops::ControlFlow::{Break, Continue};
 
 #[derive(clap::Args)]
 #[command(group(ArgGroup::new("what").required(true).multiple(true).args(["parallelism", "operator"])))]
-pub struct Args {
+pub struct RescaleArgs {
     /// Job id or name
     job: String,
     /// Parallelism of all operators not named with --operator
@@ -25,7 +25,7 @@ pub struct Args {
     #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
     #[command(flatten)]
-    wait: Wait,
+    wait: WaitArgs,
 }
 
 /// Parses `NAME=N` at the last equals sign, because operator names may contain one.
@@ -36,8 +36,8 @@ fn operator(text: &str) -> Result<(String, u32), String> {
         .ok_or_else(|| format!("`{text}` is not NAME=N with N from 1 to 1024"))
 }
 
-pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
-    let Args { job, parallelism, operator, dry_run, wait } = args;
+pub async fn run(args: RescaleArgs, session: &mut CliSession) -> Result<(), Exit> {
+    let RescaleArgs { job, parallelism, operator, dry_run, wait } = args;
     let mut operators = BTreeMap::new();
     for (name, n) in operator {
         if operators.insert(name.clone(), n).is_some() {
@@ -57,7 +57,7 @@ pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
 }
 
 /// Waits until the job runs with its new parallelisms.
-async fn rescaled(response: &RescaleJobResponse, wait: Wait, session: &mut Session) -> Result<(), Exit> {
+async fn rescaled(response: &RescaleJobResponse, wait: WaitArgs, session: &mut CliSession) -> Result<(), Exit> {
     let id = &response.job;
     let client = session.client.clone();
     let done = client.until(wait.limit(), async |client| {

@@ -1,7 +1,7 @@
 //! `efctl revoke worker|site NAME`: revokes the cluster membership of a lost or stolen machine.
 
 use super::exit::Exit;
-use super::session::Session;
+use super::session::CliSession;
 use super::wait::dry;
 use clap::ValueEnum;
 use ef_client::show::human;
@@ -9,7 +9,7 @@ use ef_proto::error::{ErrorCode, Error};
 use ef_proto::wire::generated::access::*;
 
 #[derive(clap::Args)]
-pub struct Args {
+pub struct RevokeArgs {
     role: Role,
     name: String,
     /// Check that the member exists without revoking it
@@ -23,8 +23,8 @@ enum Role {
     Site,
 }
 
-pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
-    let Args { role, name, dry_run } = args;
+pub async fn run(args: RevokeArgs, session: &mut CliSession) -> Result<(), Exit> {
+    let RevokeArgs { role, name, dry_run } = args;
     let role = role.to_possible_value().expect("no role is hidden").get_name().to_string();
     let member = if dry_run {
         let members = session.client.list_members(ListMembersRequest {}).await?.members;

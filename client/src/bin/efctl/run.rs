@@ -13,7 +13,7 @@ use tracing_subscriber::prelude::*;
 
 #[derive(clap::Args)]
 #[command(group(clap::ArgGroup::new("ports").args(["listen", "http"]).multiple(true)))]
-pub struct Args {
+pub struct RunArgs {
     #[command(flatten)]
     job: JobArgs,
     #[command(flatten)]
@@ -31,7 +31,7 @@ pub struct Args {
     log: LogFlags,
 }
 
-pub fn run(args: Args) -> Result<(), Exit> {
+pub fn run(args: RunArgs) -> Result<(), Exit> {
     let (sql, plan) = explain::plan(&args.job)?;
     let (options, labels) = args.run.options(plan)?;
     start_log(args.log);

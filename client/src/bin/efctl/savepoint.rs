@@ -1,38 +1,38 @@
 //! `efctl savepoint create|list|describe|dispose`. Savepoints are checkpoints that the user owns and deletes.
 
-use super::describe::{self, Output};
+use super::describe::{self, DescribeFormat};
 use super::exit::Exit;
 use super::get;
-use super::session::Session;
+use super::session::CliSession;
 use super::submit::{absolute, absolute_directory};
-use super::wait::{self, Wait};
+use super::wait::{self, WaitArgs};
 use clap::Subcommand;
 use ef_client::show::{human, views};
 use ef_proto::wire::generated::control::*;
 
 #[derive(clap::Args)]
-pub struct Args {
+pub struct SavepointArgs {
     #[command(subcommand)]
-    what: What,
+    what: SavepointCommand,
 }
 
 #[derive(Subcommand)]
-enum What {
+enum SavepointCommand {
     /// Create a savepoint of a running job; it is retained until you dispose of it
-    Create(Create),
+    Create(CreateSavepointArgs),
     /// List savepoints, of all jobs or of one
     #[command(visible_alias = "ls")]
     List {
         job: Option<String>,
         #[arg(short, long, value_enum, default_value = "table")]
-        output: get::Format,
+        output: get::ListFormat,
     },
     /// Show the contents of a savepoint
     Describe {
         #[arg(value_name = "ID|PATH")]
         savepoint: String,
         #[arg(short, long, value_enum, default_value = "text")]
-        output: Output,
+        output: DescribeFormat,
     },
     /// Delete a savepoint and its files
     #[command(visible_aliases = ["delete", "rm"])]
@@ -46,7 +46,7 @@ enum What {
 }
 
 #[derive(clap::Args)]
-struct Create {
+struct CreateSavepointArgs {
     /// Job id or name
     job: String,
     /// Directory or URL to create the savepoint in (default: next to the cluster's state)
@@ -56,21 +56,21 @@ struct Create {
     #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
     #[command(flatten)]
-    wait: Wait,
+    wait: WaitArgs,
 }
 
-impl Args {
+impl SavepointArgs {
     pub fn changes(&self) -> bool {
-        matches!(self.what, What::Create(_) | What::Dispose { .. })
+        matches!(self.what, SavepointCommand::Create(_) | SavepointCommand::Dispose { .. })
     }
 }
 
-pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
+pub async fn run(args: SavepointArgs, session: &mut CliSession) -> Result<(), Exit> {
     match args.what {
-        What::Create(args) => create(args, session).await,
-        What::List { job, output } => list(job, output, session).await,
-        What::Describe { savepoint, output } => describe::savepoint(&savepoint, output, session).await,
-        What::Dispose { savepoint, dry_run } => {
+        SavepointCommand::Create(args) => create(args, session).await,
+        SavepointCommand::List { job, output } => list(job, output, session).await,
+        SavepointCommand::Describe { savepoint, output } => describe::savepoint(&savepoint, output, session).await,
+        SavepointCommand::Dispose { savepoint, dry_run } => {
             let request = DisposeSavepointRequest { savepoint: absolute(&savepoint), dry_run };
             let disposed = session.client.dispose_savepoint(request).await?;
             let name = if disposed.id.is_empty() { savepoint } else { disposed.id };
@@ -79,8 +79,8 @@ pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
     }
 }
 
-async fn create(args: Create, session: &mut Session) -> Result<(), Exit> {
-    let Create { job, directory, dry_run, wait } = args;
+async fn create(args: CreateSavepointArgs, session: &mut CliSession) -> Result<(), Exit> {
+    let CreateSavepointArgs { job, directory, dry_run, wait } = args;
     let directory = directory.as_deref().map_or_else(String::new, absolute_directory);
     let savepoint = session.client.create_savepoint(CreateSavepointRequest { job, directory, dry_run }).await?;
     let Savepoint { id, job, job_name, .. } = &savepoint;
@@ -95,7 +95,7 @@ async fn create(args: Create, session: &mut Session) -> Result<(), Exit> {
 }
 
 /// Waits until the savepoint is complete and prints its path.
-pub async fn complete(id: &str, wait: Wait, session: &mut Session) -> Result<(), Exit> {
+pub async fn complete(id: &str, wait: WaitArgs, session: &mut CliSession) -> Result<(), Exit> {
     let client = session.client.clone();
     let goes_on = format!("savepoint {id} continues; `efctl savepoint describe {id}` shows it");
     let waited = session.unless_interrupted(goes_on, client.wait_savepoint(id, wait.limit())).await?;
@@ -110,7 +110,7 @@ pub async fn complete(id: &str, wait: Wait, session: &mut Session) -> Result<(),
     }
 }
 
-async fn list(job: Option<String>, output: get::Format, session: &mut Session) -> Result<(), Exit> {
+async fn list(job: Option<String>, output: get::ListFormat, session: &mut CliSession) -> Result<(), Exit> {
     let request = ListSavepointsRequest { job: job.unwrap_or_default() };
     let savepoints = session.client.list_savepoints(request).await?.savepoints;
     let now_ms = session.now_ms();

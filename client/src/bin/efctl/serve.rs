@@ -23,7 +23,7 @@ use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::prelude::*;
 
 #[derive(clap::Args)]
-pub struct Args {
+pub struct ServeArgs {
     /// Directory for this machine's jobs, checkpoints and working state; created if missing
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
@@ -60,7 +60,7 @@ pub struct Args {
     log: LogFlags,
 }
 
-pub fn run(args: Args) -> Result<(), Exit> {
+pub fn run(args: ServeArgs) -> Result<(), Exit> {
     let clock = Arc::new(ForwardOnlyClock::new());
     let logs = LogBufferLayer::new(clock.clone());
     let stderr = args.log.layer("info");
@@ -68,7 +68,7 @@ pub fn run(args: Args) -> Result<(), Exit> {
     service::run(tokio::runtime::Builder::new_multi_thread().worker_threads(2), serve(args, clock, logs))
 }
 
-async fn serve(args: Args, clock: Arc<ForwardOnlyClock>, logs: LogBufferLayer) -> Result<(), Error> {
+async fn serve(args: ServeArgs, clock: Arc<ForwardOnlyClock>, logs: LogBufferLayer) -> Result<(), Error> {
     let budget = Budget { memory: args.memory.as_deref(), disk: args.disk.as_deref(), slots: args.slots };
     let mut service = Service::open(&args.data_dir, budget, clock, logs)?;
     let state = state_place(&args.state.map_or_else(|| args.data_dir.join("state"), PathBuf::from))?;

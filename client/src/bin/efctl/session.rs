@@ -1,7 +1,7 @@
 //! The environment of a command that talks to a coordinator: client, output streams, clock and Ctrl-C handling. Tests
 //! replace each of them.
 
-use super::connection::{Connection, Environment, Target};
+use super::connection::{ConnectionArgs, CliEnvironment, CoordinatorTarget};
 use super::exit::Exit;
 use ef_client::contexts::Store;
 use ef_client::output;
@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 /// Refresh interval of watched tables.
 const REFRESH: Duration = Duration::from_secs(1);
 
-pub struct Session {
+pub struct CliSession {
     pub client: Client,
     /// The current context's name, printed by commands that change something.
     pub context: Option<String>,
@@ -26,29 +26,29 @@ pub struct Session {
     /// Whether stdout is a terminal.
     pub terminal: bool,
     pub refresh: Duration,
-    pub interrupt: Interrupt,
+    pub interrupt: InterruptSource,
     /// Input for interactive prompts. None if stdin or stderr is not a terminal.
     pub person: Option<Box<dyn BufRead>>,
     out: Box<dyn Write>,
     err: Box<dyn Write>,
 }
 
-impl Session {
-    pub fn open(connection: &Connection) -> Result<Session, Exit> {
-        let Target { urls, options, context, login } = connection.target(Environment::of_process())?;
+impl CliSession {
+    pub fn open(connection: &ConnectionArgs) -> Result<CliSession, Exit> {
+        let CoordinatorTarget { urls, options, context, login } = connection.target(CliEnvironment::of_process())?;
         let context = context.filter(|_| std::io::stderr().is_terminal());
-        Ok(Session { context, login, ..Session::of(Client::open(&urls, options)?) })
+        Ok(CliSession { context, login, ..CliSession::of(Client::open(&urls, options)?) })
     }
 
-    pub fn of(client: Client) -> Session {
-        Session {
+    pub fn of(client: Client) -> CliSession {
+        CliSession {
             client,
             context: None,
             login: None,
             now: wall_ms,
             terminal: std::io::stdout().is_terminal(),
             refresh: REFRESH,
-            interrupt: Interrupt::Keyboard,
+            interrupt: InterruptSource::Keyboard,
             person: asks_person().then(|| Box::new(BufReader::new(std::io::stdin())) as Box<dyn BufRead>),
             out: Box::new(std::io::stdout()),
             err: Box::new(std::io::stderr()),
@@ -57,16 +57,16 @@ impl Session {
 
     /// A session that captures its output, for tests.
     #[cfg(test)]
-    pub fn with(client: Client, out: Box<dyn Write>, err: Box<dyn Write>, interrupt: Arc<Notify>) -> Session {
-        Session {
+    pub fn with(client: Client, out: Box<dyn Write>, err: Box<dyn Write>, interrupt: Arc<Notify>) -> CliSession {
+        CliSession {
             now: || 10_000,
             terminal: false,
             refresh: Duration::from_millis(5),
-            interrupt: Interrupt::Test(interrupt),
+            interrupt: InterruptSource::Test(interrupt),
             person: None,
             out,
             err,
-            ..Session::of(client)
+            ..CliSession::of(client)
         }
     }
 
@@ -138,20 +138,20 @@ impl Session {
 }
 
 #[derive(Clone)]
-pub enum Interrupt {
+pub enum InterruptSource {
     Keyboard,
     /// Simulated Ctrl-C, because the test process must not receive real signals.
     #[cfg_attr(not(test), expect(dead_code, reason = "made by tests only"))]
     Test(Arc<Notify>),
 }
 
-impl Interrupt {
+impl InterruptSource {
     pub async fn happens(&self) {
         match self {
             // If no handler can be installed, Ctrl-C simply ends the process.
-            Interrupt::Keyboard if tokio::signal::ctrl_c().await.is_err() => std::future::pending().await,
-            Interrupt::Keyboard => {}
-            Interrupt::Test(notify) => notify.notified().await,
+            InterruptSource::Keyboard if tokio::signal::ctrl_c().await.is_err() => std::future::pending().await,
+            InterruptSource::Keyboard => {}
+            InterruptSource::Test(notify) => notify.notified().await,
         }
     }
 }

@@ -2,13 +2,13 @@
 
 use super::exit::Exit;
 use super::savepoint;
-use super::session::Session;
+use super::session::CliSession;
 use super::submit::absolute_directory;
-use super::wait::{self, Wait};
+use super::wait::{self, WaitArgs};
 use ef_proto::wire::generated::control::{StopJobRequest, StopJobResponse};
 
 #[derive(clap::Args)]
-pub struct Args {
+pub struct StopArgs {
     /// Job id or name
     job: String,
     /// Take a savepoint, in DIR or next to the cluster's state. Sites retain their parts for the first job that starts from it
@@ -24,11 +24,11 @@ pub struct Args {
     #[arg(long)]
     force: bool,
     #[command(flatten)]
-    wait: Wait,
+    wait: WaitArgs,
 }
 
-pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
-    let Args { job, savepoint, drain, dry_run, force, wait } = args;
+pub async fn run(args: StopArgs, session: &mut CliSession) -> Result<(), Exit> {
+    let StopArgs { job, savepoint, drain, dry_run, force, wait } = args;
     let savepoint = savepoint.as_deref().map(absolute_directory);
     let events = if wait.is_wanted() { Some(wait::events_to_come(session, &job).await?) } else { None };
     let request = StopJobRequest { job, savepoint, drain, dry_run, force };

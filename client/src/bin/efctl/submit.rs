@@ -1,12 +1,12 @@
 //! `efctl submit FILE`: plans the file locally first, so that errors have a line and column and model files can be
 //! inspected. The coordinator then plans it again and runs it.
 
-use super::describe::{Output, shown};
+use super::describe::{DescribeFormat, shown};
 use super::exit::Exit;
-use super::job::{JobArgs, Read};
+use super::job::{JobArgs, SqlFile};
 use super::replace;
-use super::session::Session;
-use super::wait::{self, Wait};
+use super::session::CliSession;
+use super::wait::{self, WaitArgs};
 use ef_client::show::views;
 use ef_proto::state_loss::{StateLoss, left};
 use ef_proto::wire::generated::control::{SubmitRequest, SubmitResponse};
@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 #[derive(clap::Args)]
 #[command(group(clap::ArgGroup::new("state").args(["from_savepoint", "replace"])))]
-pub struct Args {
+pub struct SubmitArgs {
     #[command(flatten)]
     job: JobArgs,
     /// The job's name (default: SET 'pipeline.name', or the file's name)
@@ -37,22 +37,22 @@ pub struct Args {
     dry_run: bool,
     /// Output format of a dry run
     #[arg(short, long, value_enum, default_value = "text", requires = "dry_run")]
-    output: Output,
+    output: DescribeFormat,
     /// Do not ask for confirmation on a terminal before state is lost
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
-    wait: Wait,
+    wait: WaitArgs,
 }
 
-pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
-    let Read { sql, name } = args.job.read().map_err(Exit::Usage)?;
+pub async fn run(args: SubmitArgs, session: &mut CliSession) -> Result<(), Exit> {
+    let SqlFile { sql, name } = args.job.read().map_err(Exit::Usage)?;
     let replaced = match &args.replace {
         Some(job) => Some(replace::find(job, session).await?),
         None => None,
     };
     let given = args.name.clone().or_else(|| Some(replaced.as_ref()?.name.clone()));
-    let Planned { sql, name, models, told } = plan(sql, name, given, &args.job)?;
+    let PreparedSubmission { sql, name, models, told } = plan(sql, name, given, &args.job)?;
     let request = SubmitRequest {
         sql,
         name,
@@ -104,7 +104,7 @@ pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
 }
 
 /// A job's SQL and files, ready to be sent to a coordinator.
-pub struct Planned {
+pub struct PreparedSubmission {
     pub sql: String,
     pub name: String,
     /// Maps a path to a `plan.v1.Model`, a `planner::descriptor_key` to a descriptor, and a `planner::module_key` to a module.
@@ -114,7 +114,7 @@ pub struct Planned {
 }
 
 #[cfg(feature = "small")]
-pub fn plan(mut sql: String, file: String, named: Option<String>, job: &JobArgs) -> Result<Planned, Exit> {
+pub fn plan(mut sql: String, file: String, named: Option<String>, job: &JobArgs) -> Result<PreparedSubmission, Exit> {
     let is_named = named.is_some();
     let given = named.unwrap_or(file);
     let planned = ef_client::embedded::plan_with_models(&sql, &job.vars(), &given, job.parallelism);
@@ -127,13 +127,13 @@ pub fn plan(mut sql: String, file: String, named: Option<String>, job: &JobArgs)
         name = given;
     }
     let models = files.for_submission().map_err(Exit::Usage)?;
-    Ok(Planned { sql, name, models, told: files.notices })
+    Ok(PreparedSubmission { sql, name, models, told: files.notices })
 }
 
 /// Without a planner of its own `efctl` leaves all checks to the coordinator, and can submit no models.
 #[cfg(not(feature = "small"))]
-fn plan(sql: String, file: String, named: Option<String>, _: &JobArgs) -> Result<Planned, Exit> {
-    Ok(Planned { sql, name: named.unwrap_or(file), models: BTreeMap::new(), told: Vec::new() })
+fn plan(sql: String, file: String, named: Option<String>, _: &JobArgs) -> Result<PreparedSubmission, Exit> {
+    Ok(PreparedSubmission { sql, name: named.unwrap_or(file), models: BTreeMap::new(), told: Vec::new() })
 }
 
 /// Makes a path absolute for the coordinator. An id (which has no slash) or a URL is returned unchanged.

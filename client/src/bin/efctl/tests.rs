@@ -9,9 +9,9 @@ mod workers;
 #[path = "../../remote/fake.rs"]
 mod fake;
 
-use super::connection::Connection;
+use super::connection::ConnectionArgs;
 use super::exit::Exit;
-use super::session::Session;
+use super::session::CliSession;
 use super::{Cli, Command};
 use clap::{CommandFactory, Parser};
 use ef_client::remote::Client;
@@ -26,9 +26,9 @@ use tonic::Status;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Default)]
-struct Page(Arc<Mutex<Vec<u8>>>);
+struct CapturedOutput(Arc<Mutex<Vec<u8>>>);
 
-impl Page {
+impl CapturedOutput {
     fn text(&self) -> String {
         String::from_utf8(self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()).expect("text")
     }
@@ -45,7 +45,7 @@ impl Page {
     }
 }
 
-impl Write for Page {
+impl Write for CapturedOutput {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).extend_from_slice(bytes);
         Ok(bytes.len())
@@ -58,8 +58,8 @@ impl Write for Page {
 
 /// One invocation of `efctl` in this process.
 struct Efctl {
-    out: Page,
-    err: Page,
+    out: CapturedOutput,
+    err: CapturedOutput,
     interrupt: Arc<Notify>,
     /// Simulated terminal input. None: the command is not interactive.
     types: Option<&'static str>,
@@ -67,7 +67,7 @@ struct Efctl {
 
 impl Efctl {
     fn new() -> Efctl {
-        Efctl { out: Page::default(), err: Page::default(), interrupt: Arc::new(Notify::new()), types: None }
+        Efctl { out: CapturedOutput::default(), err: CapturedOutput::default(), interrupt: Arc::new(Notify::new()), types: None }
     }
 
     async fn run(&self, url: &str, args: &[&str]) -> Exit {
@@ -75,7 +75,7 @@ impl Efctl {
         let Command::Remote(command) = cli.command else { panic!("{args:?} asks no coordinator") };
         let client = Client::connect(url, false).expect("a URL");
         let (out, err) = (Box::new(self.out.clone()), Box::new(self.err.clone()));
-        let mut session = Session::with(client, out, err, self.interrupt.clone());
+        let mut session = CliSession::with(client, out, err, self.interrupt.clone());
         session.person = self.types.map(|text| Box::new(text.as_bytes()) as Box<dyn std::io::BufRead>);
         let ended = tokio::time::timeout(PATIENCE, command.run(&mut session)).await;
         match ended.unwrap_or_else(|_| panic!("{args:?} hangs; it said {} {}", self.out.text(), self.err.text())) {
@@ -87,19 +87,19 @@ impl Efctl {
 
 /// The exit status and output of an invocation.
 #[derive(Debug)]
-struct Ran {
+struct CommandResult {
     exit: Exit,
     out: String,
     err: String,
 }
 
-async fn efctl(fake: &Fake, args: &[&str]) -> Ran {
+async fn efctl(fake: &Fake, args: &[&str]) -> CommandResult {
     let efctl = Efctl::new();
     let exit = efctl.run(&fake.url, args).await;
-    Ran { exit, out: efctl.out.text(), err: efctl.err.text() }
+    CommandResult { exit, out: efctl.out.text(), err: efctl.err.text() }
 }
 
-impl Ran {
+impl CommandResult {
     /// Asserts success and returns stdout.
     #[track_caller]
     fn done(self) -> String {
@@ -310,12 +310,12 @@ fn the_command_line_is_consistent_and_completion_knows_all_of_it() {
 fn an_address_on_another_machine_is_refused() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
-        let connection = |args: &[&str]| -> Connection {
+        let connection = |args: &[&str]| -> ConnectionArgs {
             let cli = Cli::try_parse_from([&["efctl", "version"], args].concat()).expect("right");
             cli.connection
         };
-        let refused = Session::open(&connection(&["--coordinator", "http://10.0.0.1:7070"])).map(|_| ());
+        let refused = CliSession::open(&connection(&["--coordinator", "http://10.0.0.1:7070"])).map(|_| ());
         assert!(matches!(refused, Err(Exit::Usage(message)) if message.contains("--insecure")));
-        assert!(Session::open(&connection(&["--coordinator", "http://10.0.0.1:7070", "--insecure"])).is_ok());
+        assert!(CliSession::open(&connection(&["--coordinator", "http://10.0.0.1:7070", "--insecure"])).is_ok());
     });
 }

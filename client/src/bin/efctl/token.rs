@@ -1,8 +1,8 @@
 //! `efctl token create|list|revoke`: manages join tokens for machines and login tokens for users and tools.
 
 use super::exit::Exit;
-use super::get::{self, Format};
-use super::session::Session;
+use super::get::{self, ListFormat};
+use super::session::CliSession;
 use super::wait::{self, dry};
 use clap::{Subcommand, ValueEnum};
 use ef_client::show::{access, human};
@@ -15,20 +15,20 @@ use std::time::Duration;
 const MACHINE: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(clap::Args)]
-pub struct Args {
+pub struct TokenArgs {
     #[command(subcommand)]
-    what: What,
+    what: TokenCommand,
 }
 
 #[derive(Subcommand)]
-enum What {
+enum TokenCommand {
     /// Create a token and print it; it cannot be shown again
-    Create(Create),
+    Create(CreateTokenArgs),
     /// List tokens, without their secrets
     #[command(visible_alias = "ls")]
     List {
         #[arg(short, long, value_enum, default_value = "table")]
-        output: Format,
+        output: ListFormat,
     },
     /// Revoke a token; machines that have already joined with it remain members
     Revoke {
@@ -40,7 +40,7 @@ enum What {
 }
 
 #[derive(clap::Args)]
-struct Create {
+struct CreateTokenArgs {
     /// Machines join as worker or site; users and tools can read (viewer), run jobs (operator), or do everything (admin)
     #[arg(long, value_enum)]
     role: Role,
@@ -93,21 +93,21 @@ fn lifetime(text: &str) -> Result<Duration, String> {
     wait::limit(text).ok().filter(|lifetime| !lifetime.is_zero()).ok_or_else(wrong)
 }
 
-impl Args {
+impl TokenArgs {
     pub fn changes(&self) -> bool {
-        !matches!(self.what, What::List { .. })
+        !matches!(self.what, TokenCommand::List { .. })
     }
 }
 
-pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
+pub async fn run(args: TokenArgs, session: &mut CliSession) -> Result<(), Exit> {
     match args.what {
-        What::Create(args) => create(args, session).await,
-        What::List { output } => {
+        TokenCommand::Create(args) => create(args, session).await,
+        TokenCommand::List { output } => {
             let tokens = session.client.list_tokens(ListTokensRequest {}).await?.tokens;
             let now_ms = session.now_ms();
             get::list("tokens", &tokens, output, |wide| access::tokens(&tokens, now_ms, wide), session)
         }
-        What::Revoke { id, dry_run } => {
+        TokenCommand::Revoke { id, dry_run } => {
             let token = if dry_run {
                 let tokens = session.client.list_tokens(ListTokensRequest {}).await?.tokens;
                 let none = || Error::new(ErrorCode::NotFound, format!("there is no token `{id}`"));
@@ -120,8 +120,8 @@ pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
     }
 }
 
-async fn create(args: Create, session: &mut Session) -> Result<(), Exit> {
-    let Create { role, tier, site, uses, expires, name, jobs, dry_run } = args;
+async fn create(args: CreateTokenArgs, session: &mut CliSession) -> Result<(), Exit> {
+    let CreateTokenArgs { role, tier, site, uses, expires, name, jobs, dry_run } = args;
     let machine = matches!(role, Role::Worker | Role::Site);
     let role_name = role.to_possible_value().expect("no role is hidden").get_name().to_string();
     if machine && (name.is_some() || !jobs.is_empty()) {

@@ -1,7 +1,7 @@
 //! `efctl top`: shows cluster activity. Refreshes every second on a terminal, and prints once otherwise.
 
 use super::exit::Exit;
-use super::session::Session;
+use super::session::CliSession;
 use clap::ValueEnum;
 use ef_client::show::human::{count, cpu, or_nothing, since, size};
 use ef_client::show::table::{Table, fixed};
@@ -17,24 +17,24 @@ const CLEAR_LINE: &str = "\x1b[K\n";
 const CLEAR_BELOW: &str = "\x1b[J";
 
 #[derive(clap::Args)]
-pub struct Args {
+pub struct TopArgs {
     /// Show only jobs or only workers
     #[arg(value_enum)]
-    what: Option<What>,
+    what: Option<TopView>,
     /// Print once and exit
     #[arg(long)]
     once: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum What {
+enum TopView {
     #[value(alias = "job", alias = "j")]
     Jobs,
     #[value(alias = "worker", alias = "w")]
     Workers,
 }
 
-pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
+pub async fn run(args: TopArgs, session: &mut CliSession) -> Result<(), Exit> {
     if args.once || !session.terminal {
         let text = page(args.what, session).await?;
         return session.print(&text);
@@ -60,17 +60,17 @@ fn fit(text: &str, size: Option<(usize, usize)>) -> String {
     lines.map(|line| line.chars().take(columns).chain(['\n']).collect::<String>()).collect()
 }
 
-async fn page(what: Option<What>, session: &Session) -> Result<String, Error> {
+async fn page(what: Option<TopView>, session: &CliSession) -> Result<String, Error> {
     let (client, now_ms) = (&session.client, session.now_ms());
     let mut parts = vec![];
     let cluster = client.cluster(ClusterRequest {}).await?;
     let workers = client.list_workers(ListWorkersRequest {}).await?.workers;
     let jobs = client.list_jobs(ListJobsRequest {}).await?.jobs;
     parts.push(summary(&cluster, &workers, &jobs, now_ms));
-    if what != Some(What::Workers) {
+    if what != Some(TopView::Workers) {
         parts.push(top::jobs(&jobs, now_ms));
     }
-    if what != Some(What::Jobs) {
+    if what != Some(TopView::Jobs) {
         parts.push(busy_workers(&workers, now_ms).to_string());
     }
     Ok(parts.join("\n"))

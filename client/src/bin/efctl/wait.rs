@@ -1,7 +1,7 @@
 //! The `--wait[=LIMIT]` flag of many commands: follows a job until it ends, and maps its final state to an exit code.
 
 use super::exit::Exit;
-use super::session::Session;
+use super::session::CliSession;
 use ef_client::remote::{ENDED, Follow, Waited};
 use ef_client::show::{describe, human, views};
 use ef_proto::connector::parse_duration_ms;
@@ -14,7 +14,7 @@ use std::time::Duration;
 const LAST_EVENTS: Duration = Duration::from_secs(1);
 
 #[derive(clap::Args, Clone, Copy, Default)]
-pub struct Wait {
+pub struct WaitArgs {
     /// Wait for completion, for at most LIMIT, such as 30s or 5min
     #[arg(long, value_name = "LIMIT", num_args = 0..=1, require_equals = true, value_parser = limit)]
     wait: Option<Option<Duration>>,
@@ -27,7 +27,7 @@ pub fn limit(text: &str) -> Result<Duration, String> {
     limit.ok_or_else(|| "a duration with its unit, such as 30s or 5min, is accepted".to_string())
 }
 
-impl Wait {
+impl WaitArgs {
     pub fn is_wanted(self) -> bool {
         self.wait.is_some()
     }
@@ -39,7 +39,7 @@ impl Wait {
 }
 
 /// Returns the awaited result or, on timeout, exit code 4 with a description of the current state.
-pub fn reached<T>(waited: Waited<T>, wait: Wait, goes_on: impl FnOnce(&T) -> String) -> Result<T, Exit> {
+pub fn reached<T>(waited: Waited<T>, wait: WaitArgs, goes_on: impl FnOnce(&T) -> String) -> Result<T, Exit> {
     match waited {
         Waited::Done(done) => Ok(done),
         Waited::Limit(last) => {
@@ -50,14 +50,14 @@ pub fn reached<T>(waited: Waited<T>, wait: Wait, goes_on: impl FnOnce(&T) -> Str
 }
 
 /// A stream of a job's events that skips the existing ones, so that stopping a long-running job does not print its history.
-pub async fn events_to_come(session: &Session, job: &str) -> Result<Follow<JobEvent>, Exit> {
+pub async fn events_to_come(session: &CliSession, job: &str) -> Result<Follow<JobEvent>, Exit> {
     let mut events = session.client.watch_events(job, false);
     while events.next().await?.is_some() {}
     Ok(events)
 }
 
 /// Prints the job's events to stderr until the job has ended. `events` may have been opened by the job's name.
-pub async fn job_end(session: &mut Session, job: &str, wait: Wait, events: Follow<JobEvent>) -> Result<Job, Exit> {
+pub async fn job_end(session: &mut CliSession, job: &str, wait: WaitArgs, events: Follow<JobEvent>) -> Result<Job, Exit> {
     let client = session.client.clone();
     let interrupt = session.interrupt.clone();
     let mut interrupted = pin!(interrupt.happens());

@@ -1,20 +1,20 @@
 //! `efctl why [JOB]`: prints the findings that the web UI shows first, each with its fix.
 
-use super::describe::{Output, shown};
+use super::describe::{DescribeFormat, shown};
 use super::exit::Exit;
-use super::session::Session;
+use super::session::CliSession;
 use ef_client::show::human::line;
 use ef_proto::wire::generated::control::{Finding, Findings, WhyRequest};
 
 #[derive(clap::Args)]
-pub struct Args {
+pub struct WhyArgs {
     /// Id or name of a job (default: the whole cluster)
     job: Option<String>,
     #[arg(short, long, value_enum, default_value = "text")]
-    output: Output,
+    output: DescribeFormat,
 }
 
-pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
+pub async fn run(args: WhyArgs, session: &mut CliSession) -> Result<(), Exit> {
     let findings = session.client.why(WhyRequest { job: args.job.unwrap_or_default() }).await?;
     session.print(&shown(&findings, args.output, text))
 }

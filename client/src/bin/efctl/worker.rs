@@ -1,13 +1,13 @@
 //! `efctl cordon|uncordon|drain WORKER`: prepares a worker for removal, or returns it to service.
 
 use super::exit::Exit;
-use super::session::Session;
-use super::wait::{self, Wait};
+use super::session::CliSession;
+use super::wait::{self, WaitArgs};
 use ef_proto::wire::generated::control::*;
 use std::ops::ControlFlow::{Break, Continue};
 
 #[derive(clap::Args)]
-pub struct Args {
+pub struct CordonArgs {
     worker: String,
     /// Check whether the change is possible without making it
     #[arg(long)]
@@ -21,17 +21,17 @@ pub struct DrainArgs {
     #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
     #[command(flatten)]
-    wait: Wait,
+    wait: WaitArgs,
 }
 
-pub async fn cordon(args: Args, cordoned: bool, session: &mut Session) -> Result<(), Exit> {
-    let Args { worker, dry_run } = args;
+pub async fn cordon(args: CordonArgs, cordoned: bool, session: &mut CliSession) -> Result<(), Exit> {
+    let CordonArgs { worker, dry_run } = args;
     let worker = session.client.cordon_worker(CordonWorkerRequest { worker, cordoned, dry_run }).await?;
     let verb = if cordoned { "cordoned" } else { "uncordoned" };
     session.line(format_args!("worker {} {verb}{}", worker.id, wait::dry(dry_run)))
 }
 
-pub async fn drain(args: DrainArgs, session: &mut Session) -> Result<(), Exit> {
+pub async fn drain(args: DrainArgs, session: &mut CliSession) -> Result<(), Exit> {
     let DrainArgs { worker, dry_run, wait } = args;
     let response = session.client.drain_worker(DrainWorkerRequest { worker: worker.clone(), dry_run }).await?;
     let id = response.worker.map_or(worker, |worker| worker.id);

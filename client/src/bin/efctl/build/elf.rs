@@ -1,7 +1,7 @@
 //! Extracts the part of an ELF executable that the kernel loads. Symbols, debug information and an appended job follow that part.
 
 /// Offsets of fields in the ELF header and in a segment header.
-struct Layout {
+struct ElfLayout {
     word: usize,
     segments: usize,
     sections: usize,
@@ -10,8 +10,8 @@ struct Layout {
     length: usize,
 }
 
-const ELF32: Layout = Layout { word: 4, segments: 28, sections: 32, segment_size: 42, offset: 4, length: 16 };
-const ELF64: Layout = Layout { word: 8, segments: 32, sections: 40, segment_size: 54, offset: 8, length: 32 };
+const ELF32: ElfLayout = ElfLayout { word: 4, segments: 28, sections: 32, segment_size: 42, offset: 4, length: 16 };
+const ELF64: ElfLayout = ElfLayout { word: 8, segments: 32, sections: 40, segment_size: 54, offset: 8, length: 32 };
 
 /// Truncates the file after its last segment. Returns None if it is not a complete little-endian ELF file.
 pub fn loaded(mut file: Vec<u8>) -> Option<Vec<u8>> {

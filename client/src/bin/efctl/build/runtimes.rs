@@ -1,21 +1,21 @@
 //! Chooses the runtime for a standalone binary: the smallest one for the CPU architecture that has all features the job needs.
 
 use super::elf;
-use super::needs::Needs;
+use super::required_features::RequiredFeatures;
 use ef_client::program::runtime::Runtime;
 use std::path::{Path, PathBuf};
 
 /// Name of the runtime that cargo builds with the workspace, and prefix of the names of the small runtimes.
 pub const NAME: &str = "ef-runtime";
 
-struct Found {
+struct RuntimeFile {
     path: PathBuf,
     runtime: Runtime,
     bytes: Vec<u8>,
 }
 
-impl Found {
-    fn read(path: PathBuf) -> Result<Found, String> {
+impl RuntimeFile {
+    fn read(path: PathBuf) -> Result<RuntimeFile, String> {
         let shown = path.display();
         if path.metadata().is_ok_and(|file| !file.is_file()) {
             return Err(format!("--runtime {shown}: it is not a regular file"));
@@ -25,24 +25,24 @@ impl Found {
         let (runtime, bytes) = found.ok_or_else(|| format!("{shown} is not a complete EdgeFlow runtime"))?;
         let (has, own) = (&runtime.version, Runtime::own().version);
         match *has == own {
-            true => Ok(Found { path, runtime, bytes }),
+            true => Ok(RuntimeFile { path, runtime, bytes }),
             false => Err(format!("the runtime {shown} is from EdgeFlow {has}, but this efctl is from {own}")),
         }
     }
 }
 
 /// The features that a runtime lacks, each with the reason why the job needs it.
-fn lacking(runtime: &Runtime, needs: &Needs) -> Vec<String> {
+fn lacking(runtime: &Runtime, needs: &RequiredFeatures) -> Vec<String> {
     let lacking = needs.iter().filter(|(feature, _)| !runtime.features.contains(*feature));
     lacking.map(|(feature, reason)| format!("`{feature}` (for {reason})")).collect()
 }
 
 /// The runtime's path and bytes. `named`: the value of `--runtime`.
-pub fn choose(named: Option<&Path>, processor: &str, needs: &Needs) -> Result<(PathBuf, Vec<u8>), String> {
+pub fn choose(named: Option<&Path>, processor: &str, needs: &RequiredFeatures) -> Result<(PathBuf, Vec<u8>), String> {
     let efctl = std::env::current_exe().map_err(|error| format!("cannot find the file of efctl: {error}"))?;
     let found = match named {
-        Some(path) if path == "full" => vec![Found::read(efctl)?],
-        Some(path) => vec![Found::read(path.into())?],
+        Some(path) if path == "full" => vec![RuntimeFile::read(efctl)?],
+        Some(path) => vec![RuntimeFile::read(path.into())?],
         None => installed(&efctl, processor),
     };
     if let (Some(_), [one]) = (named, &found[..])
@@ -55,7 +55,7 @@ pub fn choose(named: Option<&Path>, processor: &str, needs: &Needs) -> Result<(P
         ));
     }
     match found.into_iter().min_by_key(|found| (lacking(&found.runtime, needs).len(), found.bytes.len())) {
-        Some(Found { path, runtime, bytes }) => match &lacking(&runtime, needs)[..] {
+        Some(RuntimeFile { path, runtime, bytes }) => match &lacking(&runtime, needs)[..] {
             [] => Ok((path, bytes)),
             lacking => Err(format!(
                 "the runtime {} lacks {}\n{}",
@@ -70,18 +70,18 @@ pub fn choose(named: Option<&Path>, processor: &str, needs: &Needs) -> Result<(P
 
 /// Finds the small runtimes next to `efctl` (after a build) and in `lib/edgeflow` (from a package). If there are none,
 /// falls back to the runtime that cargo builds with the workspace.
-fn installed(efctl: &Path, processor: &str) -> Vec<Found> {
+fn installed(efctl: &Path, processor: &str) -> Vec<RuntimeFile> {
     let beside = efctl.parent().unwrap_or(Path::new("."));
     let packaged = beside.parent().unwrap_or(beside).join("lib/edgeflow");
     // Skip unusable files: runtimes of other versions have the same names.
-    let read = |path| Found::read(path).ok().filter(|found| found.runtime.processor == processor);
+    let read = |path| RuntimeFile::read(path).ok().filter(|found| found.runtime.processor == processor);
     let files = [beside, &packaged].into_iter().flat_map(std::fs::read_dir).flatten().flatten();
     let small = files.filter(|file| file.file_name().to_string_lossy().starts_with(&format!("{NAME}-")));
-    let small: Vec<Found> = small.filter_map(|file| read(file.path())).collect();
+    let small: Vec<RuntimeFile> = small.filter_map(|file| read(file.path())).collect();
     if small.is_empty() { read(beside.join(NAME)).into_iter().collect() } else { small }
 }
 
-fn remedy(processor: &str, needs: &Needs) -> String {
+fn remedy(processor: &str, needs: &RequiredFeatures) -> String {
     let own = Runtime::own();
     let features = needs.keys().cloned().collect::<Vec<_>>().join(",");
     let target = if own.processor == processor { String::new() } else { format!(" FOR={processor}") };

@@ -10,7 +10,7 @@ use ef_coordinator::planner::{self, PlannedJob, VariableUse};
 use ef_proto::plan::{PlanOperator, Plan};
 use std::collections::BTreeSet;
 
-pub struct Plans {
+pub struct BuildPlans {
     pub editions: Vec<PlannedJob>,
     pub files: Files,
     /// The newest edition's plan with default values, as when the binary starts without `-D`.
@@ -19,17 +19,17 @@ pub struct Plans {
     pub fixed: Values,
 }
 
-pub fn plan(sql: &str, name: &str, given: &Values, parallelism: Option<u32>) -> Result<Plans, String> {
+pub fn plan(sql: &str, name: &str, given: &Values, parallelism: Option<u32>) -> Result<BuildPlans, String> {
     let uses = planner::uses(sql).map_err(|error| error.to_string())?;
     let given: Values = given.clone().into_iter().filter(|(name, _)| uses.contains_key(name)).collect();
-    let with = |free: &BTreeSet<&String>| -> Result<Plans, String> {
+    let with = |free: &BTreeSet<&String>| -> Result<BuildPlans, String> {
         let (defaults, fixed): (Values, Values) = given.clone().into_iter().partition(|(name, _)| free.contains(name));
         let mut vars = fixed.clone();
         vars.extend(free.iter().map(|name| (name.to_string(), placeholder(name))));
         let (editions, files) = plan_editions(sql, &vars, name, parallelism)?;
         let with_defaults = bind(editions[0].plan.clone(), &defaults)?;
         let free = free.iter().map(|name| Variable { name: name.to_string(), default: defaults.get(*name).cloned() });
-        Ok(Plans { editions, files, with_defaults, free: free.collect(), fixed })
+        Ok(BuildPlans { editions, files, with_defaults, free: free.collect(), fixed })
     };
     let candidates = uses.iter().filter(|(_, used)| **used == VariableUse::TableOption).map(|(name, _)| name);
     let (mut free, optional): (BTreeSet<_>, BTreeSet<_>) = candidates.partition(|name| !given.contains_key(*name));

@@ -1,9 +1,9 @@
 //! `efctl model promote|rollout|rollback`, and waiting for these changes to take effect.
 
-use crate::describe::{Output, shown};
+use crate::describe::{DescribeFormat, shown};
 use crate::exit::Exit;
-use crate::session::Session;
-use crate::wait::{self, Wait};
+use crate::session::CliSession;
+use crate::wait::{self, WaitArgs};
 use ef_client::remote::{Client, Models};
 use ef_client::show::{human, models};
 use ef_proto::model::CHAMPION;
@@ -12,7 +12,7 @@ use ef_registry::changes::champion;
 use std::ops::ControlFlow::{Break, Continue};
 
 #[derive(clap::Args)]
-pub struct Common {
+pub struct ModelChangeArgs {
     model: String,
     /// Reason to record in the model's history
     #[arg(long, value_name = "TEXT")]
@@ -21,15 +21,15 @@ pub struct Common {
     #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
     #[command(flatten)]
-    wait: Wait,
+    wait: WaitArgs,
     #[arg(short, long, value_enum, default_value = "text")]
-    output: Output,
+    output: DescribeFormat,
 }
 
 #[derive(clap::Args)]
-pub struct Promote {
+pub struct PromoteArgs {
     #[command(flatten)]
-    common: Common,
+    common: ModelChangeArgs,
     /// Version number or alias
     version: String,
     /// The alias to point at the version
@@ -38,9 +38,9 @@ pub struct Promote {
 }
 
 #[derive(clap::Args)]
-pub struct Rollout {
+pub struct RolloutArgs {
     #[command(flatten)]
-    common: Common,
+    common: ModelChangeArgs,
     /// Version number or alias
     version: String,
     /// canary (default) ends automatically; ab and shadow last until you promote or roll back
@@ -66,21 +66,21 @@ pub struct Rollout {
     harm: Option<String>,
 }
 
-pub async fn promote(args: Promote, registry: &Models, session: &mut Session) -> Result<(), Exit> {
-    let Promote { common, version, alias } = args;
+pub async fn promote(args: PromoteArgs, registry: &Models, session: &mut CliSession) -> Result<(), Exit> {
+    let PromoteArgs { common, version, alias } = args;
     let version = registry.version(&common.model, &version).await?.number;
     let request = ChangeModelRequest { action: "promote".into(), version, alias: alias.clone(), ..Default::default() };
     change(&common, request, registry, session).await?;
     switched(&common, &alias, registry, session).await
 }
 
-pub async fn roll_back(args: Common, registry: &Models, session: &mut Session) -> Result<(), Exit> {
+pub async fn roll_back(args: ModelChangeArgs, registry: &Models, session: &mut CliSession) -> Result<(), Exit> {
     change(&args, ChangeModelRequest { action: "rollback".into(), ..Default::default() }, registry, session).await?;
     switched(&args, CHAMPION, registry, session).await
 }
 
-pub async fn roll_out(args: Rollout, registry: &Models, session: &mut Session) -> Result<(), Exit> {
-    let Rollout { common, version, mode, steps, sites, every, min_rows, guard, harm } = args;
+pub async fn roll_out(args: RolloutArgs, registry: &Models, session: &mut CliSession) -> Result<(), Exit> {
+    let RolloutArgs { common, version, mode, steps, sites, every, min_rows, guard, harm } = args;
     let given = ef_registry::rollout::OPTIONS.into_iter().zip([mode, steps, sites, every, min_rows, guard, harm]);
     let options = given.filter_map(|(name, value)| Some((name.to_string(), value?))).collect();
     let version = registry.version(&common.model, &version).await?.number;
@@ -101,12 +101,12 @@ pub async fn roll_out(args: Rollout, registry: &Models, session: &mut Session) -
 }
 
 async fn change(
-    args: &Common,
+    args: &ModelChangeArgs,
     request: ChangeModelRequest,
     registry: &Models,
-    session: &mut Session,
+    session: &mut CliSession,
 ) -> Result<ModelChange, Exit> {
-    let Common { model, reason, dry_run, wait, output } = args;
+    let ModelChangeArgs { model, reason, dry_run, wait, output } = args;
     if wait.is_wanted() && matches!(registry, Models::Own { .. }) {
         return Err(Exit::Usage(
             "--wait needs a coordinator, which knows the jobs; `efctl run --listen` is one".into(),
@@ -122,9 +122,9 @@ async fn change(
 
 /// With `--wait`, polls the model until `is_done` and returns it. Otherwise returns None.
 async fn until(
-    args: &Common,
+    args: &ModelChangeArgs,
     registry: &Models,
-    session: &mut Session,
+    session: &mut CliSession,
     is_done: impl Fn(&ModelDescription) -> bool,
     goes_on: impl FnOnce(&ModelDescription) -> String,
 ) -> Result<Option<ModelDescription>, Exit> {
@@ -139,7 +139,7 @@ async fn until(
 }
 
 /// With `--wait`, waits until every job that follows the alias uses the new version, has refused it, or is at an offline site.
-async fn switched(args: &Common, alias: &str, registry: &Models, session: &mut Session) -> Result<(), Exit> {
+async fn switched(args: &ModelChangeArgs, alias: &str, registry: &Models, session: &mut CliSession) -> Result<(), Exit> {
     let reference = format!("{}@{alias}", args.model);
     let open = |model: &ModelDescription| -> Vec<ModelUse> {
         let state = models::state(model);

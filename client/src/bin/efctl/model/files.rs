@@ -1,9 +1,9 @@
 //! `efctl model register|test`, which open a model's file in this process.
 
-use super::samples::{self, Columns};
-use crate::describe::{Output, shown};
+use super::samples::{self, NumericCsvRows};
+use crate::describe::{DescribeFormat, shown};
 use crate::exit::Exit;
-use crate::session::Session;
+use crate::session::CliSession;
 use crate::wait;
 use ef_client::remote::Models;
 use ef_proto::error::Error;
@@ -15,7 +15,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 #[derive(clap::Args)]
-pub struct Register {
+pub struct RegisterModelArgs {
     model: String,
     /// The ONNX file
     file: PathBuf,
@@ -35,11 +35,11 @@ pub struct Register {
     #[arg(long)]
     dry_run: bool,
     #[arg(short, long, value_enum, default_value = "text")]
-    output: Output,
+    output: DescribeFormat,
 }
 
 #[derive(clap::Args)]
-pub struct Test {
+pub struct TestModelArgs {
     model: String,
     /// Version number or alias
     version: String,
@@ -67,8 +67,8 @@ fn read(path: &Path) -> Result<Vec<u8>, Exit> {
     Ok(bytes)
 }
 
-pub async fn register(args: Register, registry: &Models, session: &mut Session) -> Result<(), Exit> {
-    let Register { model, file: path, profile, columns, like, tolerance, dry_run, output } = args;
+pub async fn register(args: RegisterModelArgs, registry: &Models, session: &mut CliSession) -> Result<(), Exit> {
+    let RegisterModelArgs { model, file: path, profile, columns, like, tolerance, dry_run, output } = args;
     ef_proto::model::check_name("model", &model).map_err(Exit::Usage)?;
     let file = read(&path)?;
     let unfit = |error: Error| Exit::from(error.with_message(format!("{}: {error}", path.display())));
@@ -100,7 +100,7 @@ pub async fn register(args: Register, registry: &Models, session: &mut Session) 
 }
 
 /// The largest difference between the scores of two versions. Labels are ignored, because a tiny difference can flip them.
-fn difference(new: &ModelRunner, old: &ModelRunner, rows: &Columns) -> Result<f64, Exit> {
+fn difference(new: &ModelRunner, old: &ModelRunner, rows: &NumericCsvRows) -> Result<f64, Exit> {
     let scores = |runner: &ModelRunner, row: &[f64]| -> Result<Vec<f64>, Error> {
         let outputs = runner.outputs_of(row)?.into_iter().flat_map(|(_, values)| values);
         // JSON has null for a score that is not finite.
@@ -124,8 +124,8 @@ fn difference(new: &ModelRunner, old: &ModelRunner, rows: &Columns) -> Result<f6
     most.ok_or_else(|| Exit::Usage("--like: no row of the profile has all its columns".into()))
 }
 
-pub async fn test(args: Test, registry: &Models, session: &mut Session) -> Result<(), Exit> {
-    let Test { model, version, rows, mut columns } = args;
+pub async fn test(args: TestModelArgs, registry: &Models, session: &mut CliSession) -> Result<(), Exit> {
+    let TestModelArgs { model, version, rows, mut columns } = args;
     let version = registry.version(&model, &version).await?;
     if columns.is_empty() {
         columns.extend(version.profile.iter().map(|feature| feature.name.clone()));

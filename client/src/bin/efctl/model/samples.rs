@@ -10,9 +10,9 @@ use std::path::Path;
 const FILE_BYTES_MAX: u64 = 64 << 20;
 
 /// The rows, with None for an empty field.
-pub type Columns = Vec<Vec<Option<f64>>>;
+pub type NumericCsvRows = Vec<Vec<Option<f64>>>;
 
-pub fn read(path: &Path, names: &[String]) -> Result<Columns, Exit> {
+pub fn read(path: &Path, names: &[String]) -> Result<NumericCsvRows, Exit> {
     let wrong = |what: String| Exit::Usage(format!("{}: {what}", path.display()));
     let found = std::fs::metadata(path).map_err(|error| wrong(error.to_string()))?;
     if !found.is_file() || found.len() > FILE_BYTES_MAX {
@@ -46,7 +46,7 @@ pub fn read(path: &Path, names: &[String]) -> Result<Columns, Exit> {
         None if summary.status != "finished" => return Err(Exit::Interrupted),
         None => {}
     }
-    let written = || -> std::io::Result<Columns> {
+    let written = || -> std::io::Result<NumericCsvRows> {
         let mut parts =
             std::fs::read_dir(work.path())?.map(|entry| Ok(entry?.path())).collect::<std::io::Result<Vec<_>>>()?;
         parts.retain(|part| {

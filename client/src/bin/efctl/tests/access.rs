@@ -2,7 +2,7 @@
 
 use super::fake::access::{coordinator, now_ms};
 use super::*;
-use crate::connection::{Environment, options};
+use crate::connection::{CliEnvironment, options};
 use crate::{context, login};
 use ef_client::contexts::{Context, Store};
 use ef_proto::wire::generated::access::{Authority, Caller, Member};
@@ -47,8 +47,8 @@ async fn login_keeps_a_context_that_later_commands_use_and_follows_the_root() {
     let mut kept = Context { name: "hall".into(), coordinator: fake.url.clone(), ..Context::default() };
     kept.token = Some(token.reveal());
     let client = Client::open(&fake.url, options(&kept).expect("usable")).expect("a URL");
-    let out = Page::default();
-    let mut session = Session::with(client, Box::new(out.clone()), Box::new(Page::default()), Arc::default());
+    let out = CapturedOutput::default();
+    let mut session = CliSession::with(client, Box::new(out.clone()), Box::new(CapturedOutput::default()), Arc::default());
     login::keep(kept, &store, &mut session).await.expect("known");
     let expected = format!(
         "logged in to {}: ada (operator) may look at, run and change jobs named line-1/*\ncontext hall is in use\n",
@@ -57,7 +57,7 @@ async fn login_keeps_a_context_that_later_commands_use_and_follows_the_root() {
     assert_eq!(out.text(), expected);
 
     // Later commands need no arguments, and the token names the newest root.
-    let around = || Environment { store: Some(store.clone()), ..Environment::default() };
+    let around = || CliEnvironment { store: Some(store.clone()), ..CliEnvironment::default() };
     let target = cli(&["get", "jobs"]).connection.target(around()).expect("one is in use");
     assert_eq!((&target.urls, target.context.as_deref()), (&fake.url, Some("hall")));
     assert_eq!(target.options.token.expect("kept").root, authority.root().ok());
@@ -67,7 +67,7 @@ async fn login_keeps_a_context_that_later_commands_use_and_follows_the_root() {
     let target = cli(&["get", "jobs", "--coordinator", "https://other"]).connection.target(around()).expect("another");
     assert!(target.options.token.is_none());
     // Arguments override the environment, which overrides the current context.
-    let around = || Environment { coordinator: Some("https://other".into()), token: Some(token.reveal()), ..around() };
+    let around = || CliEnvironment { coordinator: Some("https://other".into()), token: Some(token.reveal()), ..around() };
     let target = cli(&["get", "jobs"]).connection.target(around()).expect("another");
     assert!(target.urls == "https://other" && target.options.token.expect("given") == token && target.login.is_none());
     let target = cli(&["get", "jobs", "--context", "hall"]).connection.target(around()).expect("there");
@@ -84,7 +84,7 @@ async fn login_keeps_a_context_that_later_commands_use_and_follows_the_root() {
     assert_eq!(context(&store, &["use", "other"]).expect_err("there is none").code, ef_proto::error::ErrorCode::NotFound);
     assert_eq!(context(&store, &["delete", "hall"]), Ok("context hall deleted\n".into()));
     assert!(context(&store, &["show"]).expect_err("none is left").message.contains("efctl context use"));
-    let target = cli(&["get", "jobs"]).connection.target(Environment::default()).expect("as ever");
+    let target = cli(&["get", "jobs"]).connection.target(CliEnvironment::default()).expect("as ever");
     assert_eq!(target.urls, "http://127.0.0.1:7070");
 }
 
@@ -109,9 +109,9 @@ async fn mutating_commands_print_their_context() {
         (&["token", "list"], false),
         (&["get", "jobs"], false),
     ] {
-        let err = Page::default();
+        let err = CapturedOutput::default();
         let client = Client::connect(&fake.url, false).expect("a URL");
-        let mut session = Session::with(client, Box::new(Page::default()), Box::new(err.clone()), Arc::default());
+        let mut session = CliSession::with(client, Box::new(CapturedOutput::default()), Box::new(err.clone()), Arc::default());
         session.context = Some("hall".into());
         let Command::Remote(command) = cli(args).command else { panic!("{args:?}") };
         let _ = command.run(&mut session).await;

@@ -12,7 +12,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 
 /// Maps each required feature to one part of the job that needs it.
-pub type Needs = BTreeMap<String, String>;
+pub type RequiredFeatures = BTreeMap<String, String>;
 
 /// The operators that the binary may have to run: all of them, or those that can be placed in `tier`.
 pub fn operators(plan: &Plan, tier: Option<Tier>) -> Result<Vec<&PlanOperator>, String> {
@@ -34,8 +34,8 @@ pub fn models<'a>(operators: &[&'a PlanOperator]) -> Vec<&'a ModelSpec> {
 }
 
 /// The features that `operators` need. `models` maps digests to model files.
-pub fn of(plan: &Plan, operators: &[&PlanOperator], models: &BTreeMap<String, Vec<u8>>) -> Needs {
-    let mut needs = Needs::new();
+pub fn of(plan: &Plan, operators: &[&PlanOperator], models: &BTreeMap<String, Vec<u8>>) -> RequiredFeatures {
+    let mut needs = RequiredFeatures::new();
     let mut need = |feature: &str, reason: &str| {
         needs.entry(feature.into()).or_insert_with(|| reason.into());
     };
