@@ -5,15 +5,15 @@ mod jobs;
 mod machines;
 mod watch;
 
-use ef_tests::Run;
+use ef_tests::EfctlRun;
 use ef_tests::missing::missing;
-use ef_tests::servers::programs;
+use ef_tests::servers::executables;
 use std::process::Command;
 use watch::{RULES, deploy};
 
 #[test]
 fn alert_rules_pass_unit_tests_and_each_has_a_fault_test() {
-    let promtool = match programs::find("promtool", "prometheus") {
+    let promtool = match executables::find("promtool", "prometheus") {
         Ok(promtool) => promtool,
         Err(lack) => return missing("the tests of the alerts", &lack),
     };
@@ -49,6 +49,6 @@ fn commands_in_the_alerts_are_commands_of_efctl() {
     assert!(commands.len() > 10, "{commands:?}");
     for words in commands {
         // The arguments before `--help` are parsed first, so wrong ones still fail.
-        Run::new(work.path(), &words[1..]).arg("--help").done().success();
+        EfctlRun::new(work.path(), &words[1..]).arg("--help").done().success();
     }
 }

@@ -1,7 +1,7 @@
 //! Bad input produces one clear message and the right exit code: 2 for errors in the SQL or the command line, 1 for
 //! errors in the data or the machine. The table below specifies the expected behaviour.
 
-use ef_tests::Run;
+use ef_tests::EfctlRun;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use std::io::Write;
@@ -136,7 +136,7 @@ fn each_bad_input_gets_one_clear_message_and_its_exit_code() {
     for Case { name, sql, args, code, says } in &cases {
         let work = tempfile::tempdir().expect("a temporary directory");
         inputs(work.path());
-        let done = Run::sql(work.path(), sql).args(args).done();
+        let done = EfctlRun::sql(work.path(), sql).args(args).done();
         let mut complaints = Vec::new();
         if done.code != Some(*code) {
             complaints.push(format!("exit code {:?}, {code} expected", done.code));
@@ -171,7 +171,7 @@ fn skipped_rows_are_counted_and_stored() {
          CREATE TABLE sensor (device_id STRING, ts TIMESTAMP(3), v DOUBLE)
            WITH ('connector' = 'filesystem', 'path' = 'wrong-type.ndjson', 'format' = 'json', 'error.table' = 'dead');
          SELECT device_id, v FROM sensor;";
-    let done = Run::sql(work.path(), sql).args(&["--summary-json", "summary.json"]).done().success();
+    let done = EfctlRun::sql(work.path(), sql).args(&["--summary-json", "summary.json"]).done().success();
     assert_eq!(done.stdout.lines().count(), 1, "{}", done.stdout);
     let summary = std::fs::read_to_string(work.path().join("summary.json")).expect("written");
     let summary: serde_json::Value = serde_json::from_str(&summary).expect("JSON");

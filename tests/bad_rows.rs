@@ -2,8 +2,8 @@
 //! with the same details; `ignore-parse-errors` sets bad fields to NULL, skips lines that are not records, and counts
 //! both. All other rows arrive.
 
-use ef_tests::Run;
-use ef_tests::rows::{Row, assert_same, directory, ndjson};
+use ef_tests::EfctlRun;
+use ef_tests::rows::{StringRow, assert_same, directory, ndjson};
 use ef_tests::seed::seed;
 use ef_tests::table::{json, objects};
 use flate2::write::GzEncoder;
@@ -16,9 +16,9 @@ use std::path::Path;
 const ROWS: usize = 20_000;
 
 /// A bad line: its 1-based number, its content without the newline, and a fragment of the expected reason.
-type Bad = (usize, String, &'static str);
+type BadLine = (usize, String, &'static str);
 
-fn stream(seed: u64) -> (String, Vec<Row>, Vec<Bad>) {
+fn stream(seed: u64) -> (String, Vec<StringRow>, Vec<BadLine>) {
     let mut rng = SmallRng::seed_from_u64(seed);
     let (mut text, mut good, mut bad) = (String::new(), Vec::new(), Vec::new());
     for line in 1..=ROWS {
@@ -74,7 +74,7 @@ fn the_error_table_gets_each_bad_row_with_file_line_and_reason() {
     for (path, parallelism) in [("sensor.ndjson", "1"), ("sensor.ndjson", "4"), ("sensor.ndjson.gz", "2")] {
         let what = format!("EDGEFLOW_SEED={seed}, {path} at parallelism {parallelism}");
         let sql = job(path, ", 'error.table' = 'dead'");
-        let done = Run::sql(work, &sql).args(&["-p", parallelism, "--summary-json", "summary.json"]).done().success();
+        let done = EfctlRun::sql(work, &sql).args(&["-p", parallelism, "--summary-json", "summary.json"]).done().success();
         assert_same(&what, ndjson(&done.stdout, &columns()), good.clone(), 0.0);
         let dead = objects(&directory(&work.join("dead")));
         assert_eq!(dead.len(), bad.len(), "{what}");
@@ -106,7 +106,7 @@ fn ignored_parse_errors_are_null_fields_or_skipped_rows_and_counted() {
     let work = work.path();
     plain_and_packed(work, &text);
     let sql = job("sensor.ndjson", ", 'json.ignore-parse-errors' = 'true'");
-    let done = Run::sql(work, &sql).args(&["-p", "4", "--summary-json", "summary.json"]).done().success();
+    let done = EfctlRun::sql(work, &sql).args(&["-p", "4", "--summary-json", "summary.json"]).done().success();
     let what = format!("EDGEFLOW_SEED={seed}");
     assert_same(&what, ndjson(&done.stdout, &columns()), good.clone(), 0.0);
     let summary = json(&work.join("summary.json"));
@@ -129,7 +129,7 @@ fn by_default_a_bad_row_fails_the_job_with_file_and_line() {
     for (path, parallelism) in [("sensor.ndjson", "1"), ("sensor.ndjson", "4"), ("sensor.ndjson.gz", "1")] {
         let what = format!("EDGEFLOW_SEED={seed}, {path} at parallelism {parallelism}");
         let args = ["-p", parallelism, "--summary-json", "summary.json"];
-        let done = Run::sql(work, &job(path, "")).args(&args).done();
+        let done = EfctlRun::sql(work, &job(path, "")).args(&args).done();
         assert_eq!(done.code, Some(1), "{what}: {}", done.stderr);
         let error = done.stderr.lines().find(|line| line.starts_with("error:")).unwrap_or_default();
         for word in ["sensor", path, &format!("line {line}"), "v"] {
@@ -150,7 +150,7 @@ fn csv_counts_lines_over_quoted_newlines() {
                  'csv.header' = 'true', 'error.table' = 'dead');
                CREATE TABLE result (id BIGINT, note STRING) WITH ('connector' = 'filesystem', 'path' = 'result', 'format' = 'json');
                INSERT INTO result SELECT * FROM t;";
-    let done = Run::sql(work.path(), sql).done().success();
+    let done = EfctlRun::sql(work.path(), sql).done().success();
     let columns = ["id", "note"].map(String::from);
     let expected = [["1", "two\nlines"], ["2", "good"]].map(|row| row.map(String::from).to_vec());
     assert_same("good rows", ndjson(&directory(&work.path().join("result")), &columns), expected.to_vec(), 0.0);

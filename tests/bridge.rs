@@ -1,14 +1,14 @@
 //! The `bridge` connector between real processes: a sending and a receiving job produce the same result as one process,
 //! whichever is killed, and a disconnected site keeps running.
 
-use ef_tests::disk::Disk;
+use ef_tests::disk::TmpfsDisk;
 use ef_tests::missing::missing;
-use ef_tests::proxy::Proxy;
+use ef_tests::proxy::LinkProxy;
 use ef_tests::rows::directory;
 use ef_tests::seed::seed;
 use ef_tests::servers::ports;
 use ef_tests::wait::{self, PATIENCE};
-use ef_tests::{Run, Running};
+use ef_tests::{EfctlRun, RunningEfctl};
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
@@ -55,8 +55,8 @@ fn below(input: &str, site: &str, address: &str) -> String {
 }
 
 /// Starts a job with one subtask: several sending subtasks would reorder rows more than the receiving table's watermark allows.
-fn start(work: &Path, sql: &str) -> Running {
-    Run::sql(work, sql).args(&["--state-dir", "state", "-p", "1"]).start().expect("efctl starts")
+fn start(work: &Path, sql: &str) -> RunningEfctl {
+    EfctlRun::sql(work, sql).args(&["--state-dir", "state", "-p", "1"]).start().expect("efctl starts")
 }
 
 /// Lists the checkpoints in the job's state directory.
@@ -82,7 +82,7 @@ fn bridged_jobs_match_single_job_despite_kills_and_link_cuts() {
     let mut rng = SmallRng::seed_from_u64(seed);
     let [one, low, high] = [(); 3].map(|()| tempfile::tempdir().expect("a temporary directory"));
     let port = ports::free(1)[0];
-    let proxy = Proxy::start(([127, 0, 0, 1], port).into(), seed);
+    let proxy = LinkProxy::start(([127, 0, 0, 1], port).into(), seed);
     let upper = above(&format!("'connector' = 'bridge', 'stream' = 'readings', 'listen' = '127.0.0.1:{port}'"));
     let lower = below(&datagen(ROWS, seed, Some(5_000)), "plant-a/line-3", &proxy.address().to_string());
     let (mut site, mut cloud) = (start(low.path(), &lower), start(high.path(), &upper));
@@ -114,7 +114,7 @@ fn bridged_jobs_match_single_job_despite_kills_and_link_cuts() {
     let done = site.wait().unwrap_or_else(|error| panic!("{what}: {error}\nabove:\n{}", said(high.path())));
     assert_eq!(done.code, Some(0), "{what}: {}", done.stderr);
 
-    Run::sql(one.path(), &above(&datagen(ROWS, seed, None))).done().success();
+    EfctlRun::sql(one.path(), &above(&datagen(ROWS, seed, None))).done().success();
     let expected = sorted(&one.path().join("kept"));
     assert_eq!(expected.len() as u64, ROWS);
     let mut sums = sorted(&one.path().join("sums"));
@@ -181,7 +181,7 @@ fn sites_run_without_their_parent_and_rows_arrive_in_order() {
 fn site_with_externally_filled_disk_waits_and_loses_nothing() {
     const ROWS: u64 = 20_000;
     let [low, high] = [(); 2].map(|()| tempfile::tempdir().expect("a temporary directory"));
-    let disk = match Disk::new(&low.path().join("state"), 64) {
+    let disk = match TmpfsDisk::new(&low.path().join("state"), 64) {
         Ok(disk) => disk,
         Err(lack) => return missing("a site's full disk", &lack),
     };

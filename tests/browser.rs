@@ -2,10 +2,10 @@
 //! read from it or probe its contents, either by its address or by a host name that resolves to it; a same-origin page
 //! can.
 
-use ef_tests::chromium::Chromium;
-use ef_tests::cluster::{Cluster, Options};
+use ef_tests::chromium::HeadlessChromium;
+use ef_tests::cluster::{TestCluster, TestClusterOptions};
 use ef_tests::rebinding;
-use ef_tests::servers::http::{Answer, Http};
+use ef_tests::servers::http::{MockHttpResponse, MockHttpServer};
 use ef_tests::wait::PATIENCE;
 use serde_json::Value;
 
@@ -19,36 +19,36 @@ INSERT INTO result SELECT n FROM numbers;";
 
 /// One request of the test page: what it requested, the outcome, and the body that it could read.
 #[derive(Debug)]
-struct Finding {
+struct PageRequestOutcome {
     what: String,
     came: String,
     text: String,
 }
 
 /// Returns the outcomes that the page has posted to its web server.
-fn findings(site: &Http) -> Option<Vec<Finding>> {
+fn findings(site: &MockHttpServer) -> Option<Vec<PageRequestOutcome>> {
     let requests = site.requests();
     let told = requests.iter().find(|request| request.target == "/findings")?;
     let told: Vec<Value> = serde_json::from_str(&told.body).expect("the page sends JSON");
     let text = |finding: &Value, key: &str| finding[key].as_str().expect("text").to_string();
-    let finding = |f| Finding { what: text(f, "what"), came: text(f, "came"), text: text(f, "text") };
+    let finding = |f| PageRequestOutcome { what: text(f, "what"), came: text(f, "came"), text: text(f, "text") };
     Some(told.iter().map(finding).collect())
 }
 
-fn site() -> Http {
-    Http::start(|_, request| {
+fn site() -> MockHttpServer {
+    MockHttpServer::start(|_, request| {
         Some(match request.target.split('?').next() {
             // Close the connection, so that the page's later requests to the same host name open a new one.
-            Some("/") => Answer::new(200, PAGE).header("content-type", "text/html").header("connection", "close"),
-            Some("/findings") => Answer::new(200, ""),
-            _ => Answer::new(404, ""),
+            Some("/") => MockHttpResponse::new(200, PAGE).header("content-type", "text/html").header("connection", "close"),
+            Some("/findings") => MockHttpResponse::new(200, ""),
+            _ => MockHttpResponse::new(404, ""),
         })
     })
 }
 
 /// Asserts that the jobs are still running and that no other job exists.
 #[track_caller]
-fn assert_unharmed(cluster: &Cluster, jobs: &[String]) {
+fn assert_unharmed(cluster: &TestCluster, jobs: &[String]) {
     let listed = cluster.jobs().expect("the coordinator answers");
     let running = |job: &String| listed.iter().any(|row| row["id"] == job.as_str() && row["state"] == "RUNNING");
     assert!(listed.len() == jobs.len() && jobs.iter().all(running), "{listed:#?}");
@@ -60,12 +60,12 @@ fn assert_unharmed(cluster: &Cluster, jobs: &[String]) {
 
 #[test]
 fn local_coordinator_accepts_only_same_origin_pages() {
-    let Some(browser) = Chromium::find("web pages against a coordinator") else { return };
+    let Some(browser) = HeadlessChromium::find("web pages against a coordinator") else { return };
     let work = tempfile::tempdir().expect("a temporary directory");
-    let cluster = Cluster::start(work.path(), Options::patient(2));
+    let cluster = TestCluster::start(work.path(), TestClusterOptions::patient(2));
     let jobs = ["first", "second"].map(|name| cluster.submit(name, ENDLESS, &["-p", "1"]));
     jobs.iter().for_each(|job| drop(cluster.wait_checkpoint(job, 0)));
-    let visit = |origin: &str, site: &Http, http: &str| {
+    let visit = |origin: &str, site: &MockHttpServer, http: &str| {
         let [stop, cancel] = &jobs;
         let (tell, grpc) = (site.url(), cluster.url());
         let url = format!("{origin}/?site={tell}&http={http}&grpc={grpc}&stop={stop}&cancel={cancel}");
@@ -76,7 +76,7 @@ fn local_coordinator_accepts_only_same_origin_pages() {
 
     // A cross-origin page uses the coordinator's address.
     let other = site();
-    for Finding { what, came, text } in visit(&other.url(), &other, &format!("http://{}", cluster.http())) {
+    for PageRequestOutcome { what, came, text } in visit(&other.url(), &other, &format!("http://{}", cluster.http())) {
         // The browser reports `opaque` for a response that the page may not read: the coordinator was reached.
         let expected = match what.split(' ').next() {
             _ if what.contains("edgeflow.control") => "failed",
@@ -92,7 +92,7 @@ fn local_coordinator_accepts_only_same_origin_pages() {
     // DNS rebinding: the page uses its own host name, which resolves to the coordinator once the page has loaded.
     let other = site();
     let port = rebinding::start(other.address(), cluster.http());
-    for Finding { what, came, text } in visit(&format!("http://evil.example:{port}"), &other, "") {
+    for PageRequestOutcome { what, came, text } in visit(&format!("http://evil.example:{port}"), &other, "") {
         if what.contains("edgeflow.control") {
             assert_eq!((came.as_str(), text.as_str()), ("failed", ""), "{what}");
             continue;
@@ -111,7 +111,7 @@ fn local_coordinator_accepts_only_same_origin_pages() {
     // Control: the same page and route, with a host name that the coordinator accepts.
     let own = site();
     let port = rebinding::start(own.address(), cluster.http());
-    for Finding { what, came, text } in visit(&format!("http://127.0.0.1:{port}"), &own, "") {
+    for PageRequestOutcome { what, came, text } in visit(&format!("http://127.0.0.1:{port}"), &own, "") {
         let expected = match what.split(' ').collect::<Vec<_>>()[..] {
             _ if what.contains("edgeflow.control") => "failed",
             ["cors", .., "x-edgeflow"] | [_, "GET" | "HEAD", ..] => "200",

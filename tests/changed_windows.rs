@@ -1,9 +1,9 @@
 //! A job keeps its aggregation state when its SQL changes, even if processes are killed between two revisions or a site
 //! is offline. Only the parts that a revision adds start counting at the change.
 
-use ef_tests::cluster::{Cluster, Options, Who};
+use ef_tests::cluster::{TestCluster, TestClusterOptions, ClusterProcessId};
 use ef_tests::events::{BASE_MS, timestamp};
-use ef_tests::fleet::Fleet;
+use ef_tests::fleet::TestFleet;
 use ef_tests::fleet::jobs::{FOLLOW, await_rows, await_site, input, submit};
 use ef_tests::rows::directory;
 use ef_tests::seed::seed;
@@ -62,24 +62,24 @@ fn write(directory: &Path, table: &str, file: &str) {
 
 fn goes_on_over_three_texts(backend: &str) {
     let work = tempfile::tempdir().expect("a temporary directory");
-    let mut options = Options::patient(1);
+    let mut options = TestClusterOptions::patient(1);
     options.workers[0].slots = 8;
-    let mut cluster = Cluster::start(work.path(), options);
+    let mut cluster = TestCluster::start(work.path(), options);
     let mut rows = 0;
     let mut seen = |more: usize| {
         rows += more;
         await_rows("all tables", &work.path().join("seen"), rows);
     };
     let write = |table: &str, file: &str| write(work.path(), table, file);
-    let restart = |cluster: &mut Cluster| {
-        cluster.kill(Who::Worker(0));
-        cluster.restart(Who::Worker(0));
+    let restart = |cluster: &mut TestCluster| {
+        cluster.kill(ClusterProcessId::Worker(0));
+        cluster.restart(ClusterProcessId::Worker(0));
     };
     ["a", "b", "c"].iter().for_each(|table| write(table, "1"));
     let job = cluster.submit(NAME, &text(backend, &["a", "b"], "v > 0", "MIN(v)"), &[]);
     seen(2 * 27);
 
-    let replace = |cluster: &Cluster, sql: String| {
+    let replace = |cluster: &TestCluster, sql: String| {
         let file = cluster.write_sql(NAME, &sql);
         cluster.efctl(&["submit", &file, "--replace", &job]).success();
     };
@@ -154,7 +154,7 @@ fn new_count_over_running_count_is_refused_or_both_are_reset() {
         rows += keys.len();
         await_rows("the table", &work.path().join("seen"), rows);
     };
-    let cluster = Cluster::start(work.path(), Options::patient(1));
+    let cluster = TestCluster::start(work.path(), TestClusterOptions::patient(1));
     let job = cluster.submit(NAME, &first, &["-p", "1"]);
     come(&["x", "y", "y"]);
     cluster.wait_checkpoint(&job, 1);
@@ -183,7 +183,7 @@ fn new_count_over_running_count_is_refused_or_both_are_reset() {
 #[test]
 fn fleet_windows_survive_sql_change_while_a_site_is_offline() {
     let seed = seed();
-    let mut fleet = Fleet::start(seed, &["plant-a", "plant-b"]);
+    let mut fleet = TestFleet::start(seed, &["plant-a", "plant-b"]);
     let text = |more: &str| {
         input(FOLLOW)
             + &format!(
@@ -198,7 +198,7 @@ fn fleet_windows_survive_sql_change_while_a_site_is_offline() {
             )
     };
     let job = submit(&mut fleet, &text("CAST(NULL AS BIGINT)"));
-    let feed = |fleet: &mut Fleet| {
+    let feed = |fleet: &mut TestFleet| {
         fleet.feed(2);
         for site in &fleet.sites {
             await_rows(&site.name, &site.place.ctl.directory().join("seen"), site.feeder.fed.len());

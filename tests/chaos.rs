@@ -2,9 +2,9 @@
 //! version; `EDGEFLOW_SEED` reproduces a failure. Further tests each enable one deliberate bug, which the checker must
 //! detect.
 
-use ef_tests::faults::{Failure, Kind, Plan, Report, run, run_over};
+use ef_tests::faults::{FaultRunFailure, FaultKind, FaultPlan, FaultRunReport, run, run_over};
 use ef_tests::seed::seed;
-use ef_tests::servers::kafka::{self, Kafka};
+use ef_tests::servers::kafka::{self, KafkaServer};
 use ef_tests::shared::say;
 use std::path::Path;
 use std::time::Duration;
@@ -12,11 +12,11 @@ use std::time::Duration;
 /// Default number of faults, also used in CI.
 const FAULTS_SHORT: usize = 20;
 
-fn plan(seed: u64) -> Plan {
-    Plan {
+fn plan(seed: u64) -> FaultPlan {
+    FaultPlan {
         seed,
         faults: FAULTS_SHORT,
-        kinds: Kind::ALL.to_vec(),
+        kinds: FaultKind::ALL.to_vec(),
         workers: 3,
         parallelism: 3,
         // The heartbeat timeout is 2 s.
@@ -40,7 +40,7 @@ fn faults() -> usize {
 #[test]
 fn whatever_fails_every_row_counts_once() {
     let (seed, faults) = (seed(), faults());
-    let mut plan = Plan { faults, ..plan(seed) };
+    let mut plan = FaultPlan { faults, ..plan(seed) };
     if faults > FAULTS_SHORT {
         plan.freeze_ms = 3000..=30_000;
         // Feed less often: the source rescans every file that it has ever read.
@@ -51,27 +51,27 @@ fn whatever_fails_every_row_counts_once() {
 }
 
 /// A fault plan for a Kafka-to-Kafka job: adds broker faults and omits faults that are unrelated to Kafka.
-fn plan_over_kafka(seed: u64) -> Plan {
+fn plan_over_kafka(seed: u64) -> FaultPlan {
     let kinds = [
-        Kind::KillWorker,
-        Kind::KillCoordinator,
-        Kind::FreezeWorker,
-        Kind::CutControl,
-        Kind::DiskFull,
-        Kind::Rescale,
-        Kind::Upgrade,
-        Kind::KillBroker,
-        Kind::FreezeBroker,
+        FaultKind::KillWorker,
+        FaultKind::KillCoordinator,
+        FaultKind::FreezeWorker,
+        FaultKind::CutControl,
+        FaultKind::DiskFull,
+        FaultKind::Rescale,
+        FaultKind::Upgrade,
+        FaultKind::KillBroker,
+        FaultKind::FreezeBroker,
     ];
-    Plan { kinds: kinds.to_vec(), ..plan(seed) }
+    FaultPlan { kinds: kinds.to_vec(), ..plan(seed) }
 }
 
 #[test]
 fn whatever_fails_every_row_comes_from_kafka_and_goes_to_kafka_once() {
-    let Some(kafka) = Kafka::start("chaos over Kafka", kafka::Options::default()) else { return };
+    let Some(kafka) = KafkaServer::start("chaos over Kafka", kafka::KafkaServerOptions::default()) else { return };
     let (seed, faults) = (seed(), faults());
     // Drop commit responses on purpose: commits with an unknown outcome are otherwise rare.
-    let plan = Plan { faults, worker_flags: flag("--test-kafka-lose-answers"), ..plan_over_kafka(seed) };
+    let plan = FaultPlan { faults, worker_flags: flag("--test-kafka-lose-answers"), ..plan_over_kafka(seed) };
     let work = tempfile::tempdir().expect("a temporary directory");
     assert_exact("chaos over Kafka", &plan, run_over(kafka, work.path(), &plan));
 }
@@ -80,22 +80,22 @@ fn whatever_fails_every_row_comes_from_kafka_and_goes_to_kafka_once() {
 fn certificates_and_roots_rotate_during_faults() {
     let (seed, faults) = (seed(), faults());
     let kinds = [
-        Kind::ReplaceRoot,
-        Kind::KillWorker,
-        Kind::KillCoordinator,
-        Kind::FreezeWorker,
-        Kind::CutData,
-        Kind::CutControl,
-        Kind::ReplaceRoot,
-        Kind::Rescale,
+        FaultKind::ReplaceRoot,
+        FaultKind::KillWorker,
+        FaultKind::KillCoordinator,
+        FaultKind::FreezeWorker,
+        FaultKind::CutData,
+        FaultKind::CutControl,
+        FaultKind::ReplaceRoot,
+        FaultKind::Rescale,
     ];
-    let plan = Plan { faults, kinds: kinds.to_vec(), tls: true, ..plan(seed) };
+    let plan = FaultPlan { faults, kinds: kinds.to_vec(), tls: true, ..plan(seed) };
     let work = tempfile::tempdir().expect("a temporary directory");
     assert_exact("chaos over TLS", &plan, run(work.path(), &plan));
 }
 
 #[track_caller]
-fn assert_exact(what: &str, plan: &Plan, ended: Result<Report, Failure>) {
+fn assert_exact(what: &str, plan: &FaultPlan, ended: Result<FaultRunReport, FaultRunFailure>) {
     let seed = plan.seed;
     match ended {
         Ok(report) => {
@@ -110,7 +110,7 @@ fn assert_exact(what: &str, plan: &Plan, ended: Result<Report, Failure>) {
                 report.log
             );
         }
-        Err(Failure::Output(what) | Failure::Job(what)) => panic!("{what}"),
+        Err(FaultRunFailure::Output(what) | FaultRunFailure::Job(what)) => panic!("{what}"),
     }
 }
 
@@ -119,36 +119,36 @@ const SERIES: u64 = 12;
 
 /// The symptoms that count as detecting a deliberate bug.
 #[derive(PartialEq)]
-enum Shows {
+enum BugSymptom {
     InTheOutput,
     /// A job that fails or stalls also counts: another safeguard has stopped the bug from corrupting the output.
     SomehowLoudly,
 }
 
 /// Runs fault series with a deliberate bug enabled until one detects it. If none does, the error has their logs.
-fn caught(shows: Shows, kinds: &[Kind], change: impl Fn(&mut Plan)) -> Result<(), String> {
+fn caught(shows: BugSymptom, kinds: &[FaultKind], change: impl Fn(&mut FaultPlan)) -> Result<(), String> {
     caught_by(shows, kinds, change, |directory, plan| Some(run(directory, plan)))
 }
 
 /// Like `caught`, with a new Kafka broker for each series. Does nothing if Kafka is not available.
-fn caught_over_kafka(shows: Shows, kinds: &[Kind], change: impl Fn(&mut Plan)) -> Result<(), String> {
+fn caught_over_kafka(shows: BugSymptom, kinds: &[FaultKind], change: impl Fn(&mut FaultPlan)) -> Result<(), String> {
     caught_by(shows, kinds, change, |directory, plan| {
-        let kafka = Kafka::start("bugs in a Kafka sink are seen", kafka::Options::default())?;
+        let kafka = KafkaServer::start("bugs in a Kafka sink are seen", kafka::KafkaServerOptions::default())?;
         Some(run_over(kafka, directory, plan))
     })
 }
 
 fn caught_by(
-    shows: Shows,
-    kinds: &[Kind],
-    change: impl Fn(&mut Plan),
-    run: impl Fn(&Path, &Plan) -> Option<Result<Report, Failure>>,
+    shows: BugSymptom,
+    kinds: &[FaultKind],
+    change: impl Fn(&mut FaultPlan),
+    run: impl Fn(&Path, &FaultPlan) -> Option<Result<FaultRunReport, FaultRunFailure>>,
 ) -> Result<(), String> {
     let seed = seed();
     let mut told = format!("EDGEFLOW_SEED={seed}: {SERIES} series of faults were survived");
     for series in 0..SERIES {
         // Keep state in a directory: these tests do not look for bugs of the object store.
-        let mut plan = Plan {
+        let mut plan = FaultPlan {
             faults: 6,
             kinds: kinds.to_vec(),
             workers: 2,
@@ -163,16 +163,16 @@ fn caught_by(
         let work = tempfile::tempdir().expect("a temporary directory");
         let Some(ended) = run(work.path(), &plan) else { return Ok(()) };
         match ended {
-            Err(Failure::Output(what)) => {
+            Err(FaultRunFailure::Output(what)) => {
                 println!("caught: {what}");
                 return Ok(());
             }
-            Err(Failure::Job(what)) if shows == Shows::SomehowLoudly => {
+            Err(FaultRunFailure::Job(what)) if shows == BugSymptom::SomehowLoudly => {
                 println!("caught: {what}");
                 return Ok(());
             }
             // A stalled job has lost nothing silently, but this test expects wrong output.
-            Err(Failure::Job(what)) => told += &format!("\nseries {series}: the job did not go on: {what}"),
+            Err(FaultRunFailure::Job(what)) => told += &format!("\nseries {series}: the job did not go on: {what}"),
             Ok(report) => told += &format!("\nseries {series}: exact\n{}", report.log),
         }
     }
@@ -186,72 +186,72 @@ fn flag(flag: &str) -> Vec<String> {
 #[test]
 fn sinks_that_publish_before_completion_are_caught() {
     // While the store is down no checkpoint completes, so rows published at a barrier are read again after a kill.
-    let change = |plan: &mut Plan| plan.worker_flags = flag("--test-commit-before-completion");
-    let kinds = [Kind::StoreDown, Kind::KillWorker];
-    caught(Shows::InTheOutput, &kinds, change).unwrap_or_else(|told| panic!("{told}"));
+    let change = |plan: &mut FaultPlan| plan.worker_flags = flag("--test-commit-before-completion");
+    let kinds = [FaultKind::StoreDown, FaultKind::KillWorker];
+    caught(BugSymptom::InTheOutput, &kinds, change).unwrap_or_else(|told| panic!("{told}"));
 }
 
 #[test]
 fn sources_that_do_not_replay_are_caught() {
-    let change = |plan: &mut Plan| {
+    let change = |plan: &mut FaultPlan| {
         plan.worker_flags = flag("--test-skip-replay");
         // Ensure that there are always rows to replay, and by a surviving worker: the bug is in its in-memory state.
         plan.checkpoint_interval = "1 s".into();
         plan.pause_ms = 1000..=2500;
         (plan.workers, plan.parallelism) = (3, 3);
     };
-    caught(Shows::InTheOutput, &[Kind::KillWorker], change).unwrap_or_else(|told| panic!("{told}"));
+    caught(BugSymptom::InTheOutput, &[FaultKind::KillWorker], change).unwrap_or_else(|told| panic!("{told}"));
 }
 
 #[test]
 fn zombies_that_are_not_fenced_are_caught() {
-    let change = |plan: &mut Plan| {
+    let change = |plan: &mut FaultPlan| {
         plan.coordinator_flags = flag("--test-skip-fence");
         // Run all tasks on one worker: with channels to other workers, which have moved on, the zombie's tasks would fail.
         plan.parallelism = 1;
     };
-    caught(Shows::InTheOutput, &[Kind::FreezeWorker], change).unwrap_or_else(|told| panic!("{told}"));
+    caught(BugSymptom::InTheOutput, &[FaultKind::FreezeWorker], change).unwrap_or_else(|told| panic!("{told}"));
 }
 
 #[test]
 fn epochs_that_are_used_twice_are_caught() {
-    let change = |plan: &mut Plan| plan.coordinator_flags = flag("--test-reuse-epoch");
+    let change = |plan: &mut FaultPlan| plan.coordinator_flags = flag("--test-reuse-epoch");
     // Create-only puts reject a second manifest for an epoch, which stops the job before anything is lost.
-    caught(Shows::SomehowLoudly, &[Kind::KillWorker, Kind::KillCoordinator], change)
+    caught(BugSymptom::SomehowLoudly, &[FaultKind::KillWorker, FaultKind::KillCoordinator], change)
         .unwrap_or_else(|told| panic!("{told}"));
 }
 
 #[test]
 fn ignored_epoch_markers_are_caught() {
-    let change = |plan: &mut Plan| plan.worker_flags = flag("--test-kafka-no-marker");
-    caught_over_kafka(Shows::InTheOutput, &[Kind::KillWorker, Kind::FreezeBroker], change)
+    let change = |plan: &mut FaultPlan| plan.worker_flags = flag("--test-kafka-no-marker");
+    caught_over_kafka(BugSymptom::InTheOutput, &[FaultKind::KillWorker, FaultKind::FreezeBroker], change)
         .unwrap_or_else(|told| panic!("{told}"));
 }
 
 #[test]
 fn unknown_commit_outcomes_treated_as_failures_are_caught() {
-    let change = |plan: &mut Plan| {
+    let change = |plan: &mut FaultPlan| {
         plan.worker_flags = ["--test-kafka-blind-retry", "--test-kafka-lose-answers"].map(String::from).to_vec();
         // Time between the starts of two faults: long enough for commits to complete in between.
         plan.pause_ms = 5000..=8000;
     };
-    caught_over_kafka(Shows::InTheOutput, &[Kind::FreezeBroker], change).unwrap_or_else(|told| panic!("{told}"));
+    caught_over_kafka(BugSymptom::InTheOutput, &[FaultKind::FreezeBroker], change).unwrap_or_else(|told| panic!("{told}"));
 }
 
 #[test]
 fn slots_left_unfenced_after_scaling_in_are_caught() {
-    let change = |plan: &mut Plan| {
+    let change = |plan: &mut FaultPlan| {
         plan.worker_flags = flag("--test-kafka-no-fence");
         // Short pauses leave rows that their subtask has not yet been able to send.
         plan.pause_ms = 200..=600;
     };
-    caught_over_kafka(Shows::InTheOutput, &[Kind::FreezeBroker, Kind::Rescale, Kind::KillWorker], change)
+    caught_over_kafka(BugSymptom::InTheOutput, &[FaultKind::FreezeBroker, FaultKind::Rescale, FaultKind::KillWorker], change)
         .unwrap_or_else(|told| panic!("{told}"));
 }
 
 #[test]
 fn epochs_that_are_used_twice_are_caught_over_kafka() {
-    let change = |plan: &mut Plan| plan.coordinator_flags = flag("--test-reuse-epoch");
-    caught_over_kafka(Shows::SomehowLoudly, &[Kind::KillWorker, Kind::KillCoordinator], change)
+    let change = |plan: &mut FaultPlan| plan.coordinator_flags = flag("--test-reuse-epoch");
+    caught_over_kafka(BugSymptom::SomehowLoudly, &[FaultKind::KillWorker, FaultKind::KillCoordinator], change)
         .unwrap_or_else(|told| panic!("{told}"));
 }

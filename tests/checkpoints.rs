@@ -3,7 +3,7 @@
 
 use ef_tests::events::{readings, readings_ndjson};
 use ef_tests::rows::directory;
-use ef_tests::{Done, Run};
+use ef_tests::{FinishedRun, EfctlRun};
 use std::path::{Path, PathBuf};
 
 const JOB: &str = "
@@ -38,8 +38,8 @@ fn lines(path: &Path) -> usize {
 }
 
 /// Runs the job, which monitors a directory, until `enough` returns true, then interrupts it.
-fn follow(work: &Path, args: &[&str], enough: impl Fn() -> bool) -> Done {
-    let mut running = Run::sql(work, JOB).args(&["--state-dir", "state"]).args(args).start().expect("efctl starts");
+fn follow(work: &Path, args: &[&str], enough: impl Fn() -> bool) -> FinishedRun {
+    let mut running = EfctlRun::sql(work, JOB).args(&["--state-dir", "state"]).args(args).start().expect("efctl starts");
     running.until(enough).expect("the job gets that far");
     running.signal(libc::SIGINT);
     running.wait().expect("it stops")
@@ -110,7 +110,7 @@ fn finished_job_has_nothing_left_to_do() {
     std::fs::create_dir(work.join("sensor")).expect("writable");
     std::fs::write(work.join("sensor/a.ndjson"), readings_ndjson(&readings(43, 5000, 10, 1, 500))).expect("writable");
     let job = JOB.replace(", 'source.monitor-interval' = '20 ms'", "");
-    let run = || Run::sql(work, &job).args(&["--state-dir", "state"]).done().success();
+    let run = || EfctlRun::sql(work, &job).args(&["--state-dir", "state"]).done().success();
     run();
     let first = lines(&work.join("result"));
     assert!(first > 0);
@@ -125,11 +125,11 @@ fn two_runs_do_not_share_a_state_directory() {
     let work = work.path();
     std::fs::create_dir(work.join("sensor")).expect("writable");
     std::fs::write(work.join("sensor/a.ndjson"), readings_ndjson(&readings(44, 30_000, 10, 1, 500))).expect("writable");
-    let mut first = Run::sql(work, JOB).args(&["--state-dir", "state"]).start().expect("efctl starts");
+    let mut first = EfctlRun::sql(work, JOB).args(&["--state-dir", "state"]).start().expect("efctl starts");
     first.until(|| !manifests(&work.join("state")).is_empty()).expect("a checkpoint comes");
     // The second run has its own directory for its output, but the same state directory.
     std::fs::create_dir(work.join("second")).expect("writable");
-    let second = Run::sql(&work.join("second"), JOB).args(&["--state-dir", "../state"]).done();
+    let second = EfctlRun::sql(&work.join("second"), JOB).args(&["--state-dir", "../state"]).done();
     assert_eq!(second.code, Some(1), "{}", second.stderr);
     assert!(second.stderr.contains("state"), "{}", second.stderr);
     first.signal(libc::SIGINT);

@@ -2,9 +2,9 @@
 //! for workers, and placement respects table options, cordons and drains; commands accept names and ids, dry runs
 //! change nothing, and exit codes report the outcome.
 
-use ef_tests::checker::Checked;
-use ef_tests::cluster::{Cluster, Options, Who, WorkerOptions};
-use ef_tests::following::{Following, placement};
+use ef_tests::checker::CheckedCounts;
+use ef_tests::cluster::{TestCluster, TestClusterOptions, ClusterProcessId, WorkerOptions};
+use ef_tests::workload_fixture::{WorkloadFixture, placement};
 use ef_tests::rows::{assert_same, csv, directory, ndjson};
 use ef_tests::seed::seed;
 use ef_tests::shared;
@@ -22,7 +22,7 @@ INSERT INTO result SELECT n FROM numbers;";
 
 /// The worker's line in `efctl get workers`.
 #[track_caller]
-fn worker(cluster: &Cluster, id: &str) -> Value {
+fn worker(cluster: &TestCluster, id: &str) -> Value {
     let workers = wait::found(PATIENCE, || cluster.workers_listed()).expect("the coordinator answers");
     workers.into_iter().find(|row| row["id"] == id).unwrap_or_else(|| panic!("no worker {id}"))
 }
@@ -42,7 +42,7 @@ fn hot_items_on_two_workers_match_recorded_output() {
     std::fs::write(work.path().join("events.ndjson"), events).expect("writable");
     let (columns, expected) = csv(&shared::text(&shared::either(&nexmark, "expected/q5.csv")));
     let (ddl, query) = (shared::text(&nexmark.join("queries/ddl.sql")), shared::text(&nexmark.join("queries/q5.sql")));
-    let cluster = Cluster::start(work.path(), Options::workers(2));
+    let cluster = TestCluster::start(work.path(), TestClusterOptions::workers(2));
     let mut ran = 0;
     for backend in ["memory", "rocksdb"] {
         let _ = std::fs::remove_dir_all(work.path().join("out"));
@@ -68,17 +68,17 @@ fn hot_items_on_two_workers_match_recorded_output() {
 #[test]
 fn undisturbed_job_over_two_workers_counts_every_row_once_and_leaves_nothing_behind() {
     let seed = seed();
-    let mut following = Following::start_with(seed, Options::patient(2), 4, |job| job.backend = "rocksdb".into());
+    let mut following = WorkloadFixture::start_with(seed, TestClusterOptions::patient(2), 4, |job| job.backend = "rocksdb".into());
     following.feed(10);
     assert_eq!(workers_of(&following.placement()).len(), 2);
     let rows = following.feeder.fed.len() + 2 * 200;
-    let Checked { rows: found, leftovers, .. } = following.finish();
+    let CheckedCounts { rows: found, leftovers, .. } = following.finish();
     assert_eq!((found, leftovers), (rows, 0), "EDGEFLOW_SEED={seed}");
 }
 
 /// Waits until the job is PENDING with `reason`. A job starts as PENDING; the reason appears only after placement has failed.
 #[track_caller]
-fn wait_pending(cluster: &Cluster, job: &str, reason: &str) {
+fn wait_pending(cluster: &TestCluster, job: &str, reason: &str) {
     let is_it = |row: &Value| row["state"] == "PENDING" && row["reason"].as_str().is_some_and(|r| r.contains(reason));
     cluster.wait_job(job, &format!("PENDING for \"{reason}\""), PATIENCE, is_it);
 }
@@ -86,12 +86,12 @@ fn wait_pending(cluster: &Cluster, job: &str, reason: &str) {
 #[test]
 fn job_waits_with_a_reason_until_there_are_slots_for_it() {
     let work = tempfile::tempdir().expect("a temporary directory");
-    let mut cluster = Cluster::start(work.path(), Options::workers(0));
+    let mut cluster = TestCluster::start(work.path(), TestClusterOptions::workers(0));
     let job = cluster.submit("waiting", ENDLESS, &["-p", "3"]);
     wait_pending(&cluster, &job, "slot");
     // Two slots are not enough for three subtasks.
     cluster.add_worker(WorkerOptions::new("w1"));
-    cluster.await_ready(Who::Worker(0));
+    cluster.await_ready(ClusterProcessId::Worker(0));
     assert_eq!(cluster.job_state(&job).as_deref(), Some("PENDING"));
     cluster.add_worker(WorkerOptions::new("w2"));
     cluster.wait_state(&job, "RUNNING", PATIENCE);
@@ -108,11 +108,11 @@ fn job_waits_with_a_reason_until_there_are_slots_for_it() {
 #[test]
 fn terminated_worker_exits_with_0_and_its_tasks_go_elsewhere() {
     let seed = seed();
-    let mut following = Following::start(seed, Options::workers(2), 2);
+    let mut following = WorkloadFixture::start(seed, TestClusterOptions::workers(2), 2);
     following.feed(2);
     let used = workers_of(&following.placement());
     let leaving = (0..2).find(|n| used.contains(following.cluster.worker_id(*n))).expect("one of them runs it");
-    assert_eq!(following.cluster.terminate(Who::Worker(leaving)), Some(0));
+    assert_eq!(following.cluster.terminate(ClusterProcessId::Worker(leaving)), Some(0));
     following.feed(4);
     following.finish();
 }
@@ -120,11 +120,11 @@ fn terminated_worker_exits_with_0_and_its_tasks_go_elsewhere() {
 #[test]
 fn table_options_select_tier_and_site_of_tasks() {
     let work = tempfile::tempdir().expect("a temporary directory");
-    let mut options = Options::workers(2);
+    let mut options = TestClusterOptions::workers(2);
     let gateway = &mut options.workers[1];
     (gateway.tier, gateway.site) = ("gateway".into(), "plant-a/line-1".into());
     gateway.labels = vec![("plant".into(), "a".into()), ("line".into(), "1".into())];
-    let mut cluster = Cluster::start(work.path(), options);
+    let mut cluster = TestCluster::start(work.path(), options);
     let sql = |selector: &str| {
         format!(
             "SET 'execution.checkpointing.interval' = '200 ms';
@@ -161,7 +161,7 @@ fn table_options_select_tier_and_site_of_tasks() {
 #[test]
 fn drained_worker_has_no_tasks_and_cordoned_ones_get_none() {
     let seed = seed();
-    let mut following = Following::start(seed, Options::workers(2), 2);
+    let mut following = WorkloadFixture::start(seed, TestClusterOptions::workers(2), 2);
     following.feed(2);
     let used = workers_of(&following.placement());
     let (drained, other) = if used.contains("w1") { ("w1", "w2") } else { ("w2", "w1") };
@@ -184,10 +184,10 @@ fn drained_worker_has_no_tasks_and_cordoned_ones_get_none() {
 #[test]
 fn cancelled_job_has_no_tasks_after_a_second() {
     let work = tempfile::tempdir().expect("a temporary directory");
-    let cluster = Cluster::start(work.path(), Options::workers(2));
+    let cluster = TestCluster::start(work.path(), TestClusterOptions::workers(2));
     // Count the actual task threads, not the state that the coordinator reports.
     let tasks = || {
-        let threads = (0..2).flat_map(|n| cluster.threads(Who::Worker(n)));
+        let threads = (0..2).flat_map(|n| cluster.threads(ClusterProcessId::Worker(n)));
         threads.filter(|name| name.starts_with("Source(numb")).count()
     };
     let mut took = Vec::new();
@@ -210,7 +210,7 @@ fn drain_fires_the_windows_that_are_open_and_a_plain_stop_does_not() {
     let seed = seed();
     let mut windows = Vec::new();
     for drain in [false, true] {
-        let mut following = Following::start(seed, Options::workers(1), 2);
+        let mut following = WorkloadFixture::start(seed, TestClusterOptions::workers(1), 2);
         following.feed(4);
         let args: &[&str] = if drain { &["--drain", "--wait"] } else { &["--wait"] };
         following.cluster.efctl(&[&["stop", following.id.as_str()], args].concat()).success();
@@ -235,7 +235,7 @@ fn drain_fires_the_windows_that_are_open_and_a_plain_stop_does_not() {
 #[test]
 fn commands_accept_names_and_ids_and_set_exit_codes() {
     let work = tempfile::tempdir().expect("a temporary directory");
-    let cluster = Cluster::start(work.path(), Options::workers(1));
+    let cluster = TestCluster::start(work.path(), TestClusterOptions::workers(1));
     let id = cluster.submit("endless", ENDLESS, &[]);
     cluster.wait_checkpoint(&id, 0);
     for name in [id.as_str(), "endless"] {
@@ -270,7 +270,7 @@ fn commands_accept_names_and_ids_and_set_exit_codes() {
 #[test]
 fn dry_runs_change_nothing() {
     let seed = seed();
-    let mut following = Following::start(seed, Options::patient(2), 2);
+    let mut following = WorkloadFixture::start(seed, TestClusterOptions::patient(2), 2);
     following.feed(2);
     let file = following.cluster.write_sql("second", ENDLESS);
     let cluster = &following.cluster;
@@ -308,7 +308,7 @@ fn dry_runs_change_nothing() {
 fn after_hundreds_of_checkpoints_the_store_holds_what_the_last_one_needs() {
     const CHECKPOINTS: u64 = 500;
     let seed = seed();
-    let mut following = Following::start_with(seed, Options::workers(2), 2, |job| {
+    let mut following = WorkloadFixture::start_with(seed, TestClusterOptions::workers(2), 2, |job| {
         (job.backend, job.checkpoint_interval) = ("rocksdb".into(), "20 ms".into());
     });
     // Keep feeding rows, so that every checkpoint has new state.

@@ -1,8 +1,8 @@
 //! `efctl` as a command-line tool: standard output, the summary for scripts, `explain`, `version` and `completion`;
 //! SET, `${name}` and several INSERTs in one file.
 
-use ef_tests::Run;
-use ef_tests::rows::{Row, assert_same, directory, ndjson};
+use ef_tests::EfctlRun;
+use ef_tests::rows::{StringRow, assert_same, directory, ndjson};
 use ef_tests::table::{json, objects};
 use std::path::Path;
 use std::process::Command;
@@ -22,7 +22,7 @@ fn numbers(work: &Path) -> String {
     text
 }
 
-fn rows(keep: impl Fn(usize) -> bool) -> Vec<Row> {
+fn rows(keep: impl Fn(usize) -> bool) -> Vec<StringRow> {
     (0..ROWS).filter(|n| keep(*n)).map(|n| vec![n.to_string()]).collect()
 }
 
@@ -41,7 +41,7 @@ fn several_inserts_of_one_file_are_one_job_that_reads_its_source_once() {
         sink("few"),
     );
     let args = ["-D", "input=numbers.ndjson", "-D", "few=10", "--summary-json", "summary.json"];
-    let done = Run::sql(work, &sql).args(&args).done().success();
+    let done = EfctlRun::sql(work, &sql).args(&args).done().success();
     let n = ["n".to_string()];
     assert_same("even", ndjson(&directory(&work.join("even")), &n), rows(|n| n % 2 == 0), 0.0);
     let few = |n: usize| n < 10 || n >= 4000 && n.is_multiple_of(7);
@@ -88,9 +88,9 @@ fn the_summary_table_goes_to_standard_error_unless_quiet() {
     let work = tempfile::tempdir().expect("a temporary directory");
     numbers(work.path());
     let sql = format!("{NUMBERS} SELECT n FROM numbers;");
-    let quiet = Run::sql(work.path(), &sql).args(&["-D", "input=numbers.ndjson"]).done().success();
+    let quiet = EfctlRun::sql(work.path(), &sql).args(&["-D", "input=numbers.ndjson"]).done().success();
     assert_eq!(quiet.stderr, "");
-    let loud = Run::new(work.path(), &["run", "job.sql", "-D", "input=numbers.ndjson"]).done().success();
+    let loud = EfctlRun::new(work.path(), &["run", "job.sql", "-D", "input=numbers.ndjson"]).done().success();
     for word in ["job finished", "numbers", "5000", "checkpoints", "peak memory"] {
         assert!(loud.stderr.contains(word), "`{word}` is not in {}", loud.stderr);
     }
@@ -105,7 +105,7 @@ fn command_line_parallelism_overrides_the_sql_file() {
     std::fs::write(work.path().join("job.sql"), sql).expect("writable");
     let explain = |args: &[&str]| {
         let all = [&["explain", "job.sql", "-D", "input=x"], args].concat();
-        Run::new(work.path(), &all).done().success().stdout
+        EfctlRun::new(work.path(), &all).done().success().stdout
     };
     assert!(explain(&[]).contains("p=3"), "{}", explain(&[]));
     let given = explain(&["-p", "2"]);
@@ -122,7 +122,7 @@ fn explain_writes_text_json_and_dot() {
                WHERE `de\"vice` <> 'a\\b' GROUP BY `de\"vice`, window_start, window_end;";
     std::fs::write(work.path().join("job.sql"), sql).expect("writable");
     let explain = |format: &str| {
-        Run::new(work.path(), &["explain", "job.sql", "-p", "2", "--format", format]).done().success().stdout
+        EfctlRun::new(work.path(), &["explain", "job.sql", "-p", "2", "--format", format]).done().success().stdout
     };
     let text = explain("text");
     for word in ["Sink(result", "WindowAggregate", "Source(sensor", "hash("] {
@@ -198,9 +198,9 @@ fn sql_comes_from_standard_input_too() {
 #[test]
 fn version_and_completion_describe_this_build() {
     let work = tempfile::tempdir().expect("a temporary directory");
-    let version = Run::new(work.path(), &["version"]).done().success().stdout;
+    let version = EfctlRun::new(work.path(), &["version"]).done().success().stdout;
     assert!(version.starts_with(&format!("efctl {} (", env!("CARGO_PKG_VERSION"))), "{version}");
-    let script = Run::new(work.path(), &["completion", "bash"]).done().success().stdout;
+    let script = EfctlRun::new(work.path(), &["completion", "bash"]).done().success().stdout;
     for word in ["efctl", "explain", "upsert-kafka", "--state-dir", "--summary-json"] {
         assert!(script.contains(word), "`{word}` is not in the script");
     }

@@ -2,13 +2,13 @@
 //! cluster's data, its savepoint, and the data of a cloud and its site. The samples are in `../shared/compat`, one
 //! folder per release, and in `released/`.
 
-use ef_tests::cluster::{Cluster, Options};
-use ef_tests::ctl::{Ctl, newest_savepoint};
-use ef_tests::process::{Host, Process, binary};
+use ef_tests::cluster::{TestCluster, TestClusterOptions};
+use ef_tests::ctl::{EfctlClient, newest_savepoint};
+use ef_tests::process::{TestHost, TestProcess, binary};
 use ef_tests::servers::ports;
-use ef_tests::table::{Object, add_up, json, objects};
+use ef_tests::table::{JsonRow, add_up, json, objects};
 use ef_tests::wait::PATIENCE;
-use ef_tests::{Run, program, shared};
+use ef_tests::{EfctlRun, program, shared};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -63,7 +63,7 @@ fn format_1_state_directories_resume_with_recorded_output() {
         let (out, state) = (format!("out-{backend}"), format!("state-{backend}"));
         let before = rows(&work.path().join(&out)).len();
         assert!(before > 0 && before < expected.len(), "the sample was cut in the middle: {before} rows");
-        let run = Run::new(work.path(), &["run", "job.sql", "--quiet", "--state-dir", &state]);
+        let run = EfctlRun::new(work.path(), &["run", "job.sql", "--quiet", "--state-dir", &state]);
         run.args(&["-D", &format!("backend={backend}"), "-D", &format!("out={out}")]).done().success();
         assert_whole(backend, &rows(&work.path().join(&out)), &expected);
     }
@@ -87,7 +87,7 @@ fn state_of_every_operator_resumes_with_recorded_output() {
     const TABLES: [&str; 7] = ["interval", "over", "pattern", "session", "top", "version", "window"];
     let expected = lines(&shared::text(&samples.join("expected.ndjson.gz")));
     let counts = |text: &str| -> BTreeMap<u64, (u64, u64)> {
-        let number = |row: &Object, column: &str| row[column].as_u64().expect("a number");
+        let number = |row: &JsonRow, column: &str| row[column].as_u64().expect("a number");
         let mut counts = BTreeMap::new();
         for row in objects(text) {
             let row = row.get("data").and_then(|data| data.as_object()).unwrap_or(&row);
@@ -104,7 +104,7 @@ fn state_of_every_operator_resumes_with_recorded_output() {
         let (out, state) = (format!("out-{backend}"), format!("state-{backend}"));
         let before = rows_of(&work.path().join(&out), &TABLES).len();
         assert!(before > 0 && before < expected.len(), "the sample was cut in the middle: {before} rows");
-        let run = Run::new(work.path(), &["run", "job.sql", "--quiet", "--state-dir", &state]);
+        let run = EfctlRun::new(work.path(), &["run", "job.sql", "--quiet", "--state-dir", &state]);
         run.args(&["-D", &format!("backend={backend}"), "-D", &format!("out={out}")]).done().success();
         let out = work.path().join(&out);
         assert_whole(backend, &rows_of(&out, &TABLES), &expected);
@@ -113,8 +113,8 @@ fn state_of_every_operator_resumes_with_recorded_output() {
 }
 
 /// Materializes the changelog in a directory. Files of different runs are unordered, so insertions are applied first.
-fn added_up(directory: &Path) -> Vec<Object> {
-    let change = |line: Object| {
+fn added_up(directory: &Path) -> Vec<JsonRow> {
+    let change = |line: JsonRow| {
         let (kind, row) = (line["op"].as_str().expect("a kind"), line["data"].as_object().expect("a row"));
         (kind.to_owned(), row.clone())
     };
@@ -142,7 +142,7 @@ fn assert_goes_on(sample: &str, tables: &[&str]) {
     std::fs::copy(released.join(format!("{sample}.sql")), work.join("job.sql")).expect("writable");
     for (backend, parallelism) in [("memory", "2"), ("rocksdb", "3")] {
         let (out, state) = (format!("out-{backend}"), format!("state-{backend}"));
-        let run = Run::new(work, &["run", "job.sql", "--state-dir", &state, "-p", parallelism]);
+        let run = EfctlRun::new(work, &["run", "job.sql", "--state-dir", &state, "-p", parallelism]);
         let run = run.args(&["--summary-json", "summary.json", "-D", &format!("backend={backend}")]);
         run.args(&["-D", &format!("out={out}")]).done().success();
         assert!(json(&work.join("summary.json"))["restored_epoch"].is_u64(), "{backend}: the job has begun anew");
@@ -162,7 +162,7 @@ fn job_resumes_with_the_planner_edition_of_its_state() {
     unpack(&sample, work.path());
     let more = r#"{"k":"a","m":3.00,"day":"2026-03-14"}"#;
     std::fs::write(work.path().join("in/2.json"), format!("{more}\n")).expect("writable");
-    let run = Run::new(work.path(), &["run", "job.sql", "--quiet", "--state-dir", "state"]);
+    let run = EfctlRun::new(work.path(), &["run", "job.sql", "--quiet", "--state-dir", "state"]);
     let mut running = run.start().expect("it starts");
     let has = |table: &str, row: &str| rows(&work.path().join(table)).iter().any(|found| found.contains(row));
     let is_whole = || {
@@ -189,13 +189,13 @@ fn cloud_and_site_resume_with_their_backlog() {
         let mut command = Command::new(binary("efctl"));
         command.args(["serve", "--data-dir", &format!("fleet/{name}"), "--listen", grpc, "--http", http]);
         command.current_dir(&home);
-        let mut process = Process::start(name, command, &home).expect("it starts");
+        let mut process = TestProcess::start(name, command, &home).expect("it starts");
         process.ready(PATIENCE).unwrap_or_else(|e| panic!("{e:#}"));
         process
     };
     let cloud = "127.0.0.1:18070";
     let running = [serve("cloud", cloud, "127.0.0.1:18071"), serve("site", "127.0.0.1:18080", "127.0.0.1:18081")];
-    Ctl::new(&home, Host::loopback(), cloud).wait_state("fleet", "FINISHED", PATIENCE);
+    EfctlClient::new(&home, TestHost::loopback(), cloud).wait_state("fleet", "FINISHED", PATIENCE);
     assert_whole("the fleet", &rows_of(&home.join("fleet"), &["alarms", "hot", "totals"]), &expected);
     drop(running);
     std::fs::remove_dir_all(home).expect("ours");
@@ -228,7 +228,7 @@ fn format_1_cluster_resumes_and_its_savepoint_starts_a_job() {
         std::os::unix::fs::symlink(stored.join(folder), home.join(name)).expect("ours");
     }
     // Run in the directory where the sample was created: its sink has a relative path.
-    let cluster = Cluster::start(&home, Options::patient(1));
+    let cluster = TestCluster::start(&home, TestClusterOptions::patient(1));
     let savepoint = newest_savepoint(&cluster.savepoints("pumps").expect("the coordinator answers"));
     let savepoint = savepoint.expect("the sample has one");
     cluster.wait_state("pumps", "FINISHED", PATIENCE);
@@ -272,11 +272,11 @@ fn unpack_third(archive: &str, expected: &str, outputs: &[&str], work: &Path) ->
 }
 
 /// Starts `efctl serve` over a data directory in `work`.
-fn serve(work: &Path, data_dir: &str) -> (Process, String) {
+fn serve(work: &Path, data_dir: &str) -> (TestProcess, String) {
     let address = format!("127.0.0.1:{}", ports::free(1)[0]);
     let mut command = Command::new(binary("efctl"));
     command.args(["serve", "--data-dir", data_dir, "--listen", &address, "--http", "127.0.0.1:0"]).current_dir(work);
-    let mut process = Process::start("serve", command, work).expect("it starts");
+    let mut process = TestProcess::start("serve", command, work).expect("it starts");
     process.ready(PATIENCE).unwrap_or_else(|e| panic!("{e:#}"));
     (process, address)
 }
@@ -290,7 +290,7 @@ fn state_of_time_series_aggregates_and_learners_resumes() {
     std::fs::write(work.join("job.sql"), shared::text(&samples(THIRD).join("job.sql"))).expect("writable");
     for backend in ["memory", "rocksdb"] {
         let (out, state) = (format!("out-{backend}"), format!("state-{backend}"));
-        let run = Run::new(work, &["run", "job.sql", "--quiet", "--state-dir", &state]);
+        let run = EfctlRun::new(work, &["run", "job.sql", "--quiet", "--state-dir", &state]);
         run.args(&["-D", &format!("backend={backend}"), "-D", &format!("out={out}")]).done().success();
         assert_whole(backend, &rows_of_all(&work.join(&out)), &expected);
     }
@@ -303,7 +303,7 @@ fn service_with_a_model_registry_resumes() {
     let work = work.path();
     let expected = unpack_third("serve.tar.gz", "serve-expected.ndjson.gz", &["out"], work);
     let (_service, address) = serve(work, "data");
-    let ctl = Ctl::new(work, Host::loopback(), &address);
+    let ctl = EfctlClient::new(work, TestHost::loopback(), &address);
     ctl.wait_state("score", "FINISHED", PATIENCE);
     assert_whole("the service", &rows_of_all(&work.join("out")), &expected);
     let history = ctl.efctl(&["model", "history", "wear"]).success().stdout;
@@ -316,12 +316,12 @@ fn device_resumes_with_a_new_binary_and_sends_its_backlog() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let work = work.path();
     let expected = unpack_third("device.tar.gz", "device-expected.ndjson.gz", &["out"], work);
-    let build = Run::new(work, &["build", "motor.sql", "--tier", "device", "-o", "motor", "--runtime"]);
+    let build = EfctlRun::new(work, &["build", "motor.sql", "--tier", "device", "-o", "motor", "--runtime"]);
     build.arg(program::runtime()).done().success();
     let (_parent, address) = serve(work, "parent");
     let mut command = Command::new(work.join("motor"));
     command.args(["--state-dir", "device", "--parent", &address, "--site", "hall/motor-1"]).current_dir(work);
-    let _device = Process::start("device", command, work).expect("it starts");
-    Ctl::new(work, Host::loopback(), &address).wait_state("motor", "FINISHED", PATIENCE);
+    let _device = TestProcess::start("device", command, work).expect("it starts");
+    EfctlClient::new(work, TestHost::loopback(), &address).wait_state("motor", "FINISHED", PATIENCE);
     assert_whole("the device and its parent", &rows_of_all(&work.join("out")), &expected);
 }

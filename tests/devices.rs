@@ -1,16 +1,16 @@
 //! Standalone binaries as devices of a fleet: they join a gateway with a token, keep running without it, and get new
 //! versions from their parent or as files. Each row reaches the cloud once.
 
-use ef_tests::ctl::Ctl;
-use ef_tests::fleet::Place;
+use ef_tests::ctl::EfctlClient;
+use ef_tests::fleet::ServeProcess;
 use ef_tests::fleet::jobs::{FOLLOW, assert_same, await_rows, await_site, input, sorted};
-use ef_tests::process::Process;
+use ef_tests::process::TestProcess;
 use ef_tests::program;
-use ef_tests::proxy::Proxy;
+use ef_tests::proxy::LinkProxy;
 use ef_tests::rows::directory;
 use ef_tests::seed::seed;
 use ef_tests::wait::{self, PATIENCE};
-use ef_tests::workload::{Feeder, Job, Workload};
+use ef_tests::workload::{WorkloadFeeder, WorkloadJob, WorkloadGenerator};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -34,9 +34,9 @@ const SEEN: &str = "it's seen";
 struct Device {
     name: String,
     directory: PathBuf,
-    link: Proxy,
-    feeder: Feeder,
-    process: Option<Process>,
+    link: LinkProxy,
+    feeder: WorkloadFeeder,
+    process: Option<TestProcess>,
     /// The rows that the cloud must receive from this device.
     expected: Vec<String>,
 }
@@ -47,7 +47,7 @@ impl Device {
         self.process = None;
         let mut command = Command::new(program);
         command.args(["--state-dir", "data", "-D", &format!("seen={SEEN}")]).args(args).current_dir(&self.directory);
-        let mut process = Process::start("pump", command, &self.directory).unwrap_or_else(|e| panic!("{e:#}"));
+        let mut process = TestProcess::start("pump", command, &self.directory).unwrap_or_else(|e| panic!("{e:#}"));
         process.ready(PATIENCE).unwrap_or_else(|e| panic!("{e:#}"));
         self.process = Some(process);
     }
@@ -65,7 +65,7 @@ impl Device {
 
     /// Waits until the device's job, as the gateway lists it, satisfies `is_it`.
     #[track_caller]
-    fn await_job(&self, gateway: &Ctl, is_it: impl Fn(&Value) -> bool) {
+    fn await_job(&self, gateway: &EfctlClient, is_it: impl Fn(&Value) -> bool) {
         let mut last = None;
         let came = wait::until(PATIENCE, || {
             last = gateway.try_json(&["get", "sites", &self.name]);
@@ -88,9 +88,9 @@ fn devices_lose_no_row_across_outages_kills_and_upgrades() {
     let seed = seed();
     let work = tempfile::tempdir().expect("a temporary directory");
     let work = work.path();
-    let cloud = Place::start(&work.join("cloud"), &[]);
-    let mut place = Place::start(&work.join("gateway"), &["--tls", "--site", "hall", "--parent", cloud.ctl.url()]);
-    let gateway = Ctl::owner(&work.join("owner"), &work.join("gateway/data"));
+    let cloud = ServeProcess::start(&work.join("cloud"), &[]);
+    let mut place = ServeProcess::start(&work.join("gateway"), &["--tls", "--site", "hall", "--parent", cloud.ctl.url()]);
+    let gateway = EfctlClient::owner(&work.join("owner"), &work.join("gateway/data"));
     let token = ["token", "create", "--role", "site", "--site", "hall/*", "--tier", "device", "--uses", "3"];
     let token = gateway.efctl(&token).success().stdout;
     let first = program::build(work, &text("amount * 2", ""), &["--tier", "device"]);
@@ -100,8 +100,8 @@ fn devices_lose_no_row_across_outages_kills_and_upgrades() {
     let mut devices = [1, 2, 3].map(|number| {
         let (name, directory) = (format!("hall/pump-{number}"), work.join(number.to_string()));
         std::fs::create_dir_all(directory.join("in")).expect("writable");
-        let workload = Workload { source: format!("pump-{number}"), ..Workload::new(seed.wrapping_add(number)) };
-        let (link, feeder) = (Proxy::start(place.address, seed), Feeder::new(workload, &Job::new(&directory)));
+        let workload = WorkloadGenerator { source: format!("pump-{number}"), ..WorkloadGenerator::new(seed.wrapping_add(number)) };
+        let (link, feeder) = (LinkProxy::start(place.address, seed), WorkloadFeeder::new(workload, &WorkloadJob::new(&directory)));
         let parent = link.address().to_string();
         let mut device = Device { name: name.clone(), directory, link, feeder, process: None, expected: Vec::new() };
         device.start(&first, &["--parent", &parent, "--join", token.trim(), "--site", &name]);

@@ -1,9 +1,9 @@
 //! The Elasticsearch sink against a real OpenSearch: despite failures, an index equals the query's materialized changelog.
 
 use crate::{example, manual};
-use ef_tests::Run;
+use ef_tests::EfctlRun;
 use ef_tests::seed::seed;
-use ef_tests::servers::http::{Answer, Http, Request};
+use ef_tests::servers::http::{MockHttpResponse, MockHttpServer, RecordedHttpRequest};
 use ef_tests::servers::opensearch::OpenSearch;
 use ef_tests::web::ask;
 use rand::Rng;
@@ -27,7 +27,7 @@ fn an_index_is_the_table_of_the_query() {
     let address = server.address();
     let partial = Arc::new(AtomicUsize::new(0));
     let count = partial.clone();
-    let hook = Http::unreliable(address.clone(), seed, move |rng, request| {
+    let hook = MockHttpServer::unreliable(address.clone(), seed, move |rng, request| {
         let answer = busy(&address, rng, request)?;
         count.fetch_add(1, Ordering::Relaxed);
         Some(answer)
@@ -42,7 +42,7 @@ fn an_index_is_the_table_of_the_query() {
 }
 
 /// Accepts only some items of a bulk request, and returns a response with errors for the others.
-fn busy(address: &str, rng: &mut SmallRng, request: &Request) -> Option<Answer> {
+fn busy(address: &str, rng: &mut SmallRng, request: &RecordedHttpRequest) -> Option<MockHttpResponse> {
     if rng.random_range(0..4) > 0 {
         return None;
     }
@@ -65,7 +65,7 @@ fn busy(address: &str, rng: &mut SmallRng, request: &Request) -> Option<Answer> 
         json!({"index": {"status": 429, "error": {"type": "rejected_execution_exception", "reason": "queue"}}});
     let items: Vec<Value> =
         taken.iter().map(|taken| if *taken { said.next().expect("an item") } else { rejected.clone() }).collect();
-    Some(Answer::new(200, json!({"errors": true, "items": items}).to_string()))
+    Some(MockHttpResponse::new(200, json!({"errors": true, "items": items}).to_string()))
 }
 
 fn numbers(pace: &str) -> String {
@@ -77,7 +77,7 @@ fn numbers(pace: &str) -> String {
 }
 
 /// Injects rejected, interrupted and partially accepted requests, and kills the job with kill -9.
-fn updated_rows_survive_50_failures(hook: &Http, partial: &AtomicUsize, server: &OpenSearch, work: &Path) {
+fn updated_rows_survive_50_failures(hook: &MockHttpServer, partial: &AtomicUsize, server: &OpenSearch, work: &Path) {
     let sql = format!(
         "{} CREATE TABLE totals (device BIGINT, n BIGINT, latest BIGINT, PRIMARY KEY (device) NOT ENFORCED) WITH (
              'connector' = 'elasticsearch', 'hosts' = '{}', 'index' = 'totals-2026', 'sink.bulk-flush.max-actions' = '50',
@@ -90,7 +90,7 @@ fn updated_rows_survive_50_failures(hook: &Http, partial: &AtomicUsize, server: 
     let failed = || refused() + partial.load(Ordering::Relaxed);
     let mut kills = 0;
     loop {
-        let mut running = Run::sql(work, &sql).args(&["--state-dir", "state"]).start().expect("efctl starts");
+        let mut running = EfctlRun::sql(work, &sql).args(&["--state-dir", "state"]).start().expect("efctl starts");
         let before = hook.requests().len();
         running.until(|| kills < 12 && hook.requests().len() >= before + 10).expect("it runs");
         if running.ended() {
@@ -111,7 +111,7 @@ fn updated_rows_survive_50_failures(hook: &Http, partial: &AtomicUsize, server: 
 }
 
 /// Counts the devices that have each count: a count's document is deleted when no device has that count any more.
-fn deleted_rows_are_gone(hook: &Http, server: &OpenSearch, work: &Path) {
+fn deleted_rows_are_gone(hook: &MockHttpServer, server: &OpenSearch, work: &Path) {
     let sql = format!(
         "{} CREATE TABLE sizes (n BIGINT, devices BIGINT, PRIMARY KEY (n) NOT ENFORCED) WITH (
              'connector' = 'elasticsearch', 'hosts' = '{}', 'index' = 'sizes', 'sink.bulk-flush.interval' = '20 ms');
@@ -120,7 +120,7 @@ fn deleted_rows_are_gone(hook: &Http, server: &OpenSearch, work: &Path) {
         hook.url()
     );
     let before = hook.requests().len();
-    Run::sql(work, &sql).done().success();
+    EfctlRun::sql(work, &sql).done().success();
     assert!(hook.requests()[before..].iter().any(|request| request.body.contains("{\"delete\"")));
     let mut sizes: BTreeMap<u64, u64> = BTreeMap::new();
     (0..DEVICES)
@@ -151,7 +151,7 @@ fn values_read_back_equal(server: &OpenSearch, work: &Path) {
          INSERT INTO odd SELECT * FROM source;",
         server.address()
     );
-    Run::sql(work, &sql).done().success();
+    EfctlRun::sql(work, &sql).done().success();
     let found = server.documents("odd-2026-03").expect("it answers");
     let mut found: Vec<Value> = found.into_values().collect();
     found.sort_by_key(|row| row["id"].as_u64());

@@ -1,12 +1,12 @@
 //! Event time in real-world conditions: a clock in 2036, readings that stop, days of 23 and 25 hours, unknown options;
 //! and a coordinator whose jobs have their checkpoints in another location.
 
-use ef_tests::cluster::{Cluster, Options, StateAt, Who};
+use ef_tests::cluster::{TestCluster, TestClusterOptions, StateLocation, ClusterProcessId};
 use ef_tests::events::{BASE_MS, timestamp};
 use ef_tests::rows::directory;
 use ef_tests::table::{json, objects};
 use ef_tests::wait::PATIENCE;
-use ef_tests::{Done, Run};
+use ef_tests::{FinishedRun, EfctlRun};
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -30,7 +30,7 @@ fn windows(text: &str) -> BTreeMap<String, u64> {
 }
 
 /// Runs a job over one message per second from three devices. Message 5000 has a wrong timestamp.
-fn boards(work: &Path, options: &str) -> Done {
+fn boards(work: &Path, options: &str) -> FinishedRun {
     let time = |i: i64| if i == 5_000 { WRONG[0].to_string() } else { timestamp(START + i * 1_000) };
     let rows: String = (0..30_000).map(|i| format!("{{\"ts\":\"{}\"}}\n", time(i))).collect();
     std::fs::write(work.join("in.ndjson"), rows).expect("writable");
@@ -41,7 +41,7 @@ fn boards(work: &Path, options: &str) -> Done {
          SELECT window_start AS `start`, COUNT(*) AS n FROM TABLE(TUMBLE(TABLE boards, DESCRIPTOR(ts), INTERVAL '1' HOUR))
          GROUP BY window_start, window_end;"
     );
-    Run::sql(work, &sql).args(&["--summary-json", "summary.json"]).done().success()
+    EfctlRun::sql(work, &sql).args(&["--summary-json", "summary.json"]).done().success()
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn write_reports(work: &Path, reports: &[(i64, i64, i64)]) {
 fn numbers(work: &Path, table: &str, columns: &[&str]) -> Vec<Vec<i64>> {
     let rows = objects(&directory(&work.join(table)));
     let row =
-        |row: &ef_tests::table::Object| columns.iter().map(|column| row[*column].as_i64().unwrap_or(-1)).collect();
+        |row: &ef_tests::table::JsonRow| columns.iter().map(|column| row[*column].as_i64().unwrap_or(-1)).collect();
     let mut rows: Vec<Vec<i64>> = rows.iter().map(row).collect();
     rows.sort();
     rows
@@ -123,7 +123,7 @@ fn row_with_the_max_timestamp_is_never_late() {
         // Streaming mode checks lateness row by row, as for a live source.
         let sql = format!("SET 'execution.runtime-mode' = 'streaming'; {sql}");
         let args = ["-p", parallelism, "--summary-json", "summary.json"];
-        Run::sql(work, &sql).args(&args).done().success();
+        EfctlRun::sql(work, &sql).args(&args).done().success();
         let what = format!("-p {parallelism}");
         assert_eq!(json(&work.join("summary.json"))["late_rows"], 0, "{what}");
         for table in ["ordered", "matched", "versions"] {
@@ -162,7 +162,7 @@ fn newest_row_of_a_live_source_does_not_wait_for_the_next_one() {
         let _ = std::fs::remove_dir_all(work.join("sums"));
         write_reports(work, &[(1, 1, 0), (1, 2, 5)]);
         let mut running =
-            Run::sql(work, &sql.replace("IDLE", idle)).args(&["-p", parallelism]).start().expect("efctl starts");
+            EfctlRun::sql(work, &sql.replace("IDLE", idle)).args(&["-p", parallelism]).start().expect("efctl starts");
         let sums = || numbers(work, "sums", &["v", "total"]);
         running.until(|| sums().len() >= 2).expect("it runs");
         // Add a row with the same timestamp, and a row with another key.
@@ -193,10 +193,10 @@ fn last_window_fires_when_input_stops_and_later_rows_are_not_lost() {
         CREATE TABLE result (`start` TIMESTAMP(3), n BIGINT) WITH ('connector' = 'filesystem', 'path' = 'out', 'format' = 'json');
         INSERT INTO result SELECT window_start, COUNT(*)
         FROM TABLE(TUMBLE(TABLE shift, DESCRIPTOR(ts), INTERVAL '5' SECOND)) GROUP BY window_start, window_end;";
-    let mut running = Run::sql(work, sql).start().expect("efctl starts");
+    let mut running = EfctlRun::sql(work, sql).start().expect("efctl starts");
     let counts = || -> Vec<(String, u64)> {
         let rows = objects(&directory(&work.join("out")));
-        let row = |row: &ef_tests::table::Object| {
+        let row = |row: &ef_tests::table::JsonRow| {
             (row["start"].as_str().unwrap_or("").to_string(), row["n"].as_u64().unwrap_or(0))
         };
         let mut counts: Vec<(String, u64)> = rows.iter().map(row).collect();
@@ -218,7 +218,7 @@ fn last_window_fires_when_input_stops_and_later_rows_are_not_lost() {
 }
 
 /// Runs `query` over half-hourly readings from the two weekends on which Oslo's clocks change.
-fn in_oslo(query: &str) -> Vec<ef_tests::table::Object> {
+fn in_oslo(query: &str) -> Vec<ef_tests::table::JsonRow> {
     let work = tempfile::tempdir().expect("a temporary directory");
     // Two periods of two days from local midnight. The second day has 23 hours in one period and 25 in the other.
     let days = [(1_743_202_800_000i64, 94), (1_761_343_200_000, 98)];
@@ -231,7 +231,7 @@ fn in_oslo(query: &str) -> Vec<ef_tests::table::Object> {
          WITH ('connector' = 'filesystem', 'path' = 'in.ndjson', 'format' = 'json');
          {query}"
     );
-    objects(&Run::sql(work.path(), &sql).done().success().stdout)
+    objects(&EfctlRun::sql(work.path(), &sql).done().success().stdout)
 }
 
 #[test]
@@ -263,7 +263,7 @@ fn functions_of_instants_return_local_time() {
            CAST(CAST(CAST(ts AS TIMESTAMP(3)) AS TIMESTAMP_LTZ(3)) AS STRING) AS back
          FROM t WHERE ts >= TIMESTAMP '2025-10-26 02:30:00' AND ts < TIMESTAMP '2025-10-26 03:30:00';",
     );
-    let text = |row: &ef_tests::table::Object, key: &str| row[key].as_str().expect("a text").to_string();
+    let text = |row: &ef_tests::table::JsonRow, key: &str| row[key].as_str().expect("a text").to_string();
     let found: Vec<(String, Option<u64>, String, String)> =
         found.iter().map(|row| (text(row, "f"), row["h"].as_u64(), text(row, "d"), text(row, "back"))).collect();
     // The hour occurs twice. Converting the local time back picks the first occurrence, which prints the same.
@@ -279,8 +279,8 @@ fn unknown_options_are_ignored_with_a_notice() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let sql = "SET 'sql-client.execution.result-mode' = 'tableau'; SET 'state.backnd' = 'rocksdb';
         CREATE TABLE t (id INT) WITH ('connector' = 'datagen', 'number-of-rows' = '3'); SELECT COUNT(*) AS n FROM t;";
-    let run = Run::sql(work.path(), sql).done().success();
-    let explain = Run::new(work.path(), &["explain", "job.sql"]).done().success();
+    let run = EfctlRun::sql(work.path(), sql).done().success();
+    let explain = EfctlRun::new(work.path(), &["explain", "job.sql"]).done().success();
     for said in [run.stderr, explain.stderr] {
         assert!(said.contains("SET 'sql-client.execution.result-mode' is not known"), "{said}");
         assert!(said.contains("did you mean 'state.backend'?"), "{said}");
@@ -290,14 +290,14 @@ fn unknown_options_are_ignored_with_a_notice() {
 #[test]
 fn coordinator_with_new_state_location_finds_existing_checkpoints() {
     let work = tempfile::tempdir().expect("a temporary directory");
-    let mut cluster = Cluster::start(work.path(), Options::workers(1));
+    let mut cluster = TestCluster::start(work.path(), TestClusterOptions::workers(1));
     let sql = "
         SET 'execution.checkpointing.interval' = '100 ms';
         CREATE TABLE numbers (n BIGINT) WITH ('connector' = 'datagen', 'rows-per-second' = '100');
         CREATE TABLE result (n BIGINT) WITH ('connector' = 'blackhole');
         INSERT INTO result SELECT n FROM numbers;";
     let job = cluster.submit("endless", sql, &[]);
-    let goes_on = |cluster: &Cluster| {
+    let goes_on = |cluster: &TestCluster| {
         cluster.wait_state(&job, "RUNNING", PATIENCE);
         let newest = cluster.checkpoints(&job).and_then(|all| all.last()?["epoch"].as_u64()).unwrap_or(0);
         cluster.wait_checkpoint(&job, newest + 1);
@@ -306,10 +306,10 @@ fn coordinator_with_new_state_location_finds_existing_checkpoints() {
     // A new state location applies to new jobs: this job's checkpoints stay where they are.
     let at = |name: &str| {
         let files = work.path().join(name);
-        StateAt::S3 { url: files.display().to_string(), environment: vec![], files }
+        StateLocation::S3 { url: files.display().to_string(), environment: vec![], files }
     };
-    let all = [Who::Worker(0), Who::Coordinator];
-    let restart = |cluster: &mut Cluster, state: StateAt| {
+    let all = [ClusterProcessId::Worker(0), ClusterProcessId::Coordinator];
+    let restart = |cluster: &mut TestCluster, state: StateLocation| {
         cluster.set_state(state);
         for who in all.iter().rev() {
             cluster.restart(*who);

@@ -4,7 +4,7 @@
 
 use ef_tests::events::{readings, readings_ndjson};
 use ef_tests::rows::directory;
-use ef_tests::{Run, Running};
+use ef_tests::{EfctlRun, RunningEfctl};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::path::Path;
@@ -38,10 +38,10 @@ fn sorted(path: &Path) -> Vec<String> {
 /// The environment variable that enables the deliberate bug of committing early.
 const EARLY: (&str, &str) = ("EDGEFLOW_TEST_COMMIT_BEFORE_COMPLETION", "1");
 
-fn start(work: &Path, backend: &str, out: &str, bug: Option<(&str, &str)>) -> Running {
+fn start(work: &Path, backend: &str, out: &str, bug: Option<(&str, &str)>) -> RunningEfctl {
     let define = format!("out={out}");
     let state = format!("state-{out}");
-    let run = Run::sql(work, &job(backend)).args(&["-D", &define, "--state-dir", &state, "-p", "2"]);
+    let run = EfctlRun::sql(work, &job(backend)).args(&["-D", &define, "--state-dir", &state, "-p", "2"]);
     bug.into_iter().fold(run, |run, (key, value)| run.env(key, value)).start().expect("efctl starts")
 }
 

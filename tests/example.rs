@@ -1,8 +1,8 @@
 //! Runs the scripts of the examples in `deploy/examples`: each must report the anomalies that its simulated sensors injected.
 
 use ef_tests::missing::missing;
-use ef_tests::servers::programs;
-use ef_tests::table::{Object, objects};
+use ef_tests::servers::executables;
+use ef_tests::table::{JsonRow, objects};
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -28,7 +28,7 @@ fn printed(script: &str, args: &[&str]) -> String {
 }
 
 /// The rows that an example prints.
-fn rows(name: &str) -> Vec<Object> {
+fn rows(name: &str) -> Vec<JsonRow> {
     objects(&printed(&format!("{name}/run.sh"), &[]))
 }
 
@@ -73,7 +73,7 @@ fn footfall_shows_the_busiest_three_of_each_hour_beside_the_day_before() {
     }
     let found = rows("footfall");
     assert_eq!(found.len(), expected.len());
-    let number = |row: &Object, column: &str| row[column].as_u64().expect("a number");
+    let number = |row: &JsonRow, column: &str| row[column].as_u64().expect("a number");
     let found = found.iter().map(|row| {
         let hour = row["hour"].as_str().unwrap_or_default().to_string();
         (hour, number(row, "place"), number(row, "people"), number(row, "day_before"))
@@ -84,7 +84,7 @@ fn footfall_shows_the_busiest_three_of_each_hour_beside_the_day_before() {
 #[test]
 fn energy_example_matches_daily_meter_and_finds_broken_heat_pump() {
     for program in ["mosquitto", "python3"] {
-        if let Err(lack) = programs::find(program, program) {
+        if let Err(lack) = executables::find(program, program) {
             return missing("the example of energy", &lack);
         }
     }
@@ -97,7 +97,7 @@ fn energy_example_matches_daily_meter_and_finds_broken_heat_pump() {
 
 #[test]
 fn fleet_ends_with_equal_results_and_leaves_nothing() {
-    if let Err(lack) = programs::find("perl", "perl") {
+    if let Err(lack) = executables::find("perl", "perl") {
         return missing("the example of a fleet", &lack);
     }
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/examples/fleet/run.sh");
@@ -134,7 +134,7 @@ fn predictive_maintenance_finds_the_planted_pumps_and_no_others() {
         ("redis-cli", "redis-tools"),
     ];
     for (program, package) in programs {
-        if let Err(lack) = programs::find(program, package) {
+        if let Err(lack) = executables::find(program, package) {
             return missing(what, &lack);
         }
     }

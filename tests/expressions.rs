@@ -1,7 +1,7 @@
 //! An expression's value does not depend on where it appears: a cast behaves the same in WHERE, on a constant and on a
 //! column. NOT NULL constraints of tables are enforced.
 
-use ef_tests::Run;
+use ef_tests::EfctlRun;
 use ef_tests::rows::directory;
 use ef_tests::table::{json, objects};
 use serde_json::{Value, json};
@@ -23,7 +23,7 @@ fn work() -> tempfile::TempDir {
 }
 
 fn rows(work: &Path, query: &str) -> Vec<serde_json::Map<String, Value>> {
-    let done = Run::sql(work, &format!("{TABLE}{query};")).done().success();
+    let done = EfctlRun::sql(work, &format!("{TABLE}{query};")).done().success();
     objects(&done.stdout)
 }
 
@@ -79,7 +79,7 @@ fn integer_average_is_truncated_towards_zero() {
         let sql = format!(
             "SELECT AVG({arg}) AS a FROM TABLE(TUMBLE(TABLE t, DESCRIPTOR(ts), INTERVAL '1' HOUR)) GROUP BY window_start, window_end"
         );
-        let done = Run::sql(work.path(), &format!("{TABLE}{sql};")).args(&["-p", "2"]).done().success();
+        let done = EfctlRun::sql(work.path(), &format!("{TABLE}{sql};")).args(&["-p", "2"]).done().success();
         objects(&done.stdout)[0]["a"].clone()
     };
     for ty in ["TINYINT", "SMALLINT", "INT", "BIGINT"] {
@@ -98,11 +98,11 @@ fn null_in_not_null_column_fails_or_is_dropped_as_configured() {
              INSERT INTO o SELECT i, k FROM t;"
         )
     };
-    let done = Run::sql(work, &sql("")).done();
+    let done = EfctlRun::sql(work, &sql("")).done();
     assert_eq!(done.code, Some(1), "{}", done.stderr);
     assert!(done.stderr.contains("column `k` of table `o` is NOT NULL"), "{}", done.stderr);
     let drop = sql("SET 'table.exec.sink.not-null-enforcer' = 'DROP';\n");
-    Run::sql(work, &drop).args(&["--summary-json", "summary.json"]).done().success();
+    EfctlRun::sql(work, &drop).args(&["--summary-json", "summary.json"]).done().success();
     assert_eq!(objects(&directory(&work.join("o"))).len(), 2);
     assert_eq!(json(&work.join("summary.json"))["dropped_rows"], 1);
 }

@@ -1,8 +1,8 @@
 //! Every row counts exactly once when a worker or the coordinator is lost, or the parallelism or the SQL changes, while
 //! a job runs.
 
-use ef_tests::cluster::{Options, Who};
-use ef_tests::following::Following;
+use ef_tests::cluster::{TestClusterOptions, ClusterProcessId};
+use ef_tests::workload_fixture::WorkloadFixture;
 use ef_tests::rows::directory;
 use ef_tests::seed::seed;
 use ef_tests::table::objects;
@@ -10,7 +10,7 @@ use ef_tests::wait::PATIENCE;
 use std::collections::BTreeMap;
 
 /// The index of a worker that runs tasks of the job.
-fn busy_worker(following: &Following) -> usize {
+fn busy_worker(following: &WorkloadFixture) -> usize {
     following.cluster.busy_worker(&following.id).expect("somebody runs it")
 }
 
@@ -18,12 +18,12 @@ fn busy_worker(following: &Following) -> usize {
 fn job_of_killed_worker_resumes_from_last_checkpoint() {
     let seed = seed();
     for backend in ["memory", "rocksdb"] {
-        let mut following = Following::start_with(seed, Options::workers(2), 2, |job| job.backend = backend.into());
+        let mut following = WorkloadFixture::start_with(seed, TestClusterOptions::workers(2), 2, |job| job.backend = backend.into());
         following.feed(4);
         let killed = busy_worker(&following);
         // Kill the worker while it has rows that are not checkpointed yet.
         following.feeder.feed(4);
-        following.cluster.kill(Who::Worker(killed));
+        following.cluster.kill(ClusterProcessId::Worker(killed));
         following.feed(4);
         let row = following.row();
         assert!(row["restarts"].as_u64() >= Some(1), "EDGEFLOW_SEED={seed} on {backend}: {row:#}");
@@ -35,11 +35,11 @@ fn job_of_killed_worker_resumes_from_last_checkpoint() {
 #[test]
 fn worker_that_rejoins_under_its_name_starts_without_tasks() {
     let seed = seed();
-    let mut following = Following::start(seed, Options::workers(1), 2);
+    let mut following = WorkloadFixture::start(seed, TestClusterOptions::workers(1), 2);
     following.feed(4);
-    following.cluster.kill(Who::Worker(0));
+    following.cluster.kill(ClusterProcessId::Worker(0));
     // Restart the worker before its heartbeat times out.
-    following.cluster.restart(Who::Worker(0));
+    following.cluster.restart(ClusterProcessId::Worker(0));
     following.feed(4);
     assert!(following.row()["restarts"].as_u64() >= Some(1));
     following.finish();
@@ -48,13 +48,13 @@ fn worker_that_rejoins_under_its_name_starts_without_tasks() {
 #[test]
 fn tasks_keep_running_without_coordinator_and_are_not_redeployed() {
     let seed = seed();
-    let mut following = Following::start(seed, Options::patient(2), 4);
+    let mut following = WorkloadFixture::start(seed, TestClusterOptions::patient(2), 4);
     following.feed(4);
     let before = following.row();
-    following.cluster.kill(Who::Coordinator);
+    following.cluster.kill(ClusterProcessId::Coordinator);
     following.feeder.feed(4);
-    following.cluster.restart(Who::Coordinator);
-    following.cluster.await_ready(Who::Coordinator);
+    following.cluster.restart(ClusterProcessId::Coordinator);
+    following.cluster.await_ready(ClusterProcessId::Coordinator);
     following.cluster.wait_checkpoint(&following.id, before["last_checkpoint"].as_u64().expect("it had some"));
     following.feed(4);
     let after = following.row();
@@ -69,14 +69,14 @@ fn tasks_keep_running_without_coordinator_and_are_not_redeployed() {
 #[test]
 fn frozen_worker_that_wakes_up_publishes_nothing_twice() {
     let seed = seed();
-    let mut following = Following::start(seed, Options::workers(2), 2);
+    let mut following = WorkloadFixture::start(seed, TestClusterOptions::workers(2), 2);
     following.feed(4);
     let frozen = busy_worker(&following);
     following.feeder.feed(4);
-    following.cluster.freeze(Who::Worker(frozen));
+    following.cluster.freeze(ClusterProcessId::Worker(frozen));
     // The other worker has taken over, and has published the rows that the frozen worker had read.
     following.feed(4);
-    following.cluster.thaw(Who::Worker(frozen));
+    following.cluster.thaw(ClusterProcessId::Worker(frozen));
     following.feed(4);
     let id = following.cluster.worker_id(frozen).to_string();
     let placed = following.placement();
@@ -87,9 +87,9 @@ fn frozen_worker_that_wakes_up_publishes_nothing_twice() {
 #[test]
 fn rescaled_job_counts_every_row_once() {
     let seed = seed();
-    let mut options = Options::workers(2);
+    let mut options = TestClusterOptions::workers(2);
     options.workers.iter_mut().for_each(|worker| worker.slots = 3);
-    let mut following = Following::start_with(seed, options, 2, |job| job.backend = "rocksdb".into());
+    let mut following = WorkloadFixture::start_with(seed, options, 2, |job| job.backend = "rocksdb".into());
     for parallelism in [5, 3] {
         following.feed(4);
         following.feeder.feed(2);
@@ -110,7 +110,7 @@ fn rescaled_job_counts_every_row_once() {
 #[test]
 fn new_sql_resumes_from_savepoint_at_another_parallelism() {
     let seed = seed();
-    let mut following = Following::start(seed, Options::workers(2), 2);
+    let mut following = WorkloadFixture::start(seed, TestClusterOptions::workers(2), 2);
     following.feed(6);
     let savepoint = following.cluster.stop_with_savepoint(&following.id);
     let rows_before = following.feeder.fed.len();
@@ -149,7 +149,7 @@ fn new_sql_resumes_from_savepoint_at_another_parallelism() {
 #[test]
 fn savepoint_outlives_its_job_and_starts_it_again() {
     let seed = seed();
-    let mut following = Following::start(seed, Options::workers(1), 2);
+    let mut following = WorkloadFixture::start(seed, TestClusterOptions::workers(1), 2);
     following.feed(4);
     let cluster = &following.cluster;
     let savepoint = cluster.stop_with_savepoint(&following.id);

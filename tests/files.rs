@@ -1,8 +1,8 @@
 //! Files as sources and sinks: CSV, compressed files, globs and directories, metadata and computed columns, and large
 //! files that several subtasks read in splits.
 
-use ef_tests::Run;
-use ef_tests::rows::{Row, assert_same, directory, ndjson};
+use ef_tests::EfctlRun;
+use ef_tests::rows::{StringRow, assert_same, directory, ndjson};
 use ef_tests::seed::seed;
 use ef_tests::table::{json, objects};
 use flate2::read::MultiGzDecoder;
@@ -105,7 +105,7 @@ fn csv_keeps_quotes_newlines_and_the_difference_of_empty_and_null() {
          INSERT INTO copy SELECT * FROM original;
          SELECT * FROM original;"
     );
-    let done = Run::sql(work.path(), &sql).args(&["-p", "2"]).done().success();
+    let done = EfctlRun::sql(work.path(), &sql).args(&["-p", "2"]).done().success();
     let what = format!("EDGEFLOW_SEED={seed}");
     let found = objects(&done.stdout);
     assert_eq!(found.len(), rows.len(), "{what}");
@@ -160,7 +160,7 @@ fn gzip_zstd_globs_and_directories_are_read_whole() {
             let sql = format!(
                 "CREATE TABLE t (id BIGINT) WITH ('connector' = 'filesystem', 'path' = '{path}', 'format' = 'json'); SELECT id FROM t;"
             );
-            let done = Run::sql(work.path(), &sql).args(&["-p", parallelism]).done().success();
+            let done = EfctlRun::sql(work.path(), &sql).args(&["-p", parallelism]).done().success();
             let expected = parts.iter().flat_map(|n| n * 1000..(n + 1) * 1000).map(|id| vec![id.to_string()]).collect();
             assert_same(path, ndjson(&done.stdout, &["id".into()]), expected, 0.0);
         }
@@ -182,7 +182,7 @@ fn compressed_sinks_write_what_their_standard_tools_read() {
         table("zst", ", 'compression' = 'zstd', 'sink.rolling-policy.file-size' = '64kb'"),
         "INSERT INTO gz SELECT * FROM source; INSERT INTO zst SELECT * FROM source;".into(),
     ];
-    Run::sql(work.path(), &sql.concat()).done().success();
+    EfctlRun::sql(work.path(), &sql.concat()).done().success();
     let mut texts = BTreeMap::from([("gz", String::new()), ("zst", String::new())]);
     for (folder, text) in &mut texts {
         let files = parts(&work.path().join(folder));
@@ -223,7 +223,7 @@ fn a_large_file_gives_the_same_rows_to_any_number_of_subtasks() {
     let work = tempfile::tempdir().expect("a temporary directory");
     write(&work.path().join("in.ndjson"), ndjson_text.trim_end().as_bytes());
     write(&work.path().join("in.csv"), csv_text.as_bytes());
-    let expected: Vec<Row> = lengths.iter().enumerate().map(|(id, n)| vec![id.to_string(), n.to_string()]).collect();
+    let expected: Vec<StringRow> = lengths.iter().enumerate().map(|(id, n)| vec![id.to_string(), n.to_string()]).collect();
     let csv = "'csv', 'csv.field-delimiter' = ';', 'csv.disable-quote-character' = 'true'";
     for (file, format) in [("in.ndjson", "'json'"), ("in.csv", csv)] {
         for (parallelism, split) in [("1", "16mb"), ("1", "5kb"), ("4", "100kb"), ("4", "5kb")] {
@@ -234,7 +234,7 @@ fn a_large_file_gives_the_same_rows_to_any_number_of_subtasks() {
                  INSERT INTO result SELECT id, CHAR_LENGTH(text) FROM t;"
             );
             let what = format!("EDGEFLOW_SEED={seed}, {file} at parallelism {parallelism} with splits of {split}");
-            let done = Run::sql(work.path(), &sql).args(&["-p", parallelism, "--summary-json", "summary.json"]).done();
+            let done = EfctlRun::sql(work.path(), &sql).args(&["-p", parallelism, "--summary-json", "summary.json"]).done();
             assert_eq!(done.code, Some(0), "{what}: {}", done.stderr);
             let found = directory(&work.path().join(format!("result-{parallelism}-{split}-{file}")));
             assert_same(&what, ndjson(&found, &["id".into(), "n".into()]), expected.clone(), 0.0);
@@ -261,7 +261,7 @@ fn metadata_and_computed_columns_show_row_origin() {
                  label AS UPPER(`file.name`) || '-' || CAST(id AS STRING)
                ) WITH ('connector' = 'filesystem', 'path' = 'data', 'format' = 'json');
                SELECT id, twice, `path`, `file.name`, bytes, label, changed > TIMESTAMP '2026-01-01 00:00:00' AS recent FROM t;";
-    let done = Run::sql(work.path(), sql).done().success();
+    let done = EfctlRun::sql(work.path(), sql).done().success();
     let mut expected = Vec::new();
     for (path, rows) in files {
         let name = path.rsplit('/').next().expect("a name");

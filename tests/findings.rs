@@ -1,13 +1,13 @@
 //! `efctl why` chooses its remedy by the kind of an error, never by words that happen to be in its message.
 
-use ef_tests::fleet::Fleet;
+use ef_tests::fleet::TestFleet;
 use ef_tests::seed::seed;
 use ef_tests::wait::PATIENCE;
 use ef_tests::web::page;
 
 #[test]
 fn remedy_for_a_bad_row_does_not_depend_on_its_path_or_content() {
-    let fleet = Fleet::start(seed(), &[]);
+    let fleet = TestFleet::start(seed(), &[]);
     let ctl = &fleet.cloud.ctl;
     let cases = [("north-gate", "x"), ("checkpoint-gate", "x"), ("state file", "No space left on device")];
     for (index, (folder, value)) in cases.into_iter().enumerate() {

@@ -1,13 +1,13 @@
 //! One SQL job over a cloud and its sites produces the same result as one process over all the data, despite kills and
 //! link cuts. A site keeps running without the cloud, and later receives the decisions that the cloud made meanwhile.
 
-use ef_tests::Run;
+use ef_tests::EfctlRun;
 use ef_tests::events::{BASE_MS, timestamp};
 use ef_tests::fleet::jobs::*;
-use ef_tests::fleet::{Fleet, Place};
+use ef_tests::fleet::{TestFleet, ServeProcess};
 use ef_tests::missing::missing;
-use ef_tests::netns::Net;
-use ef_tests::process::{Process, binary};
+use ef_tests::netns::NamespaceNetwork;
+use ef_tests::process::{TestProcess, binary};
 use ef_tests::rows::directory;
 use ef_tests::seed::seed;
 use ef_tests::table::objects;
@@ -26,7 +26,7 @@ use tempfile::TempDir;
 fn three_sites_match_one_process_despite_kills_and_link_cuts() {
     let seed = seed();
     let mut rng = SmallRng::seed_from_u64(seed);
-    let mut fleet = Fleet::start(seed, &["plant-a/line-1", "plant-a/line-2", "plant-b"]);
+    let mut fleet = TestFleet::start(seed, &["plant-a/line-1", "plant-a/line-2", "plant-b"]);
     let job = submit(&mut fleet, &totals(FOLLOW));
     // Each fault hits the cloud, a site, or a site's link.
     let mut faults: Vec<(&str, usize)> =
@@ -51,7 +51,7 @@ fn three_sites_match_one_process_despite_kills_and_link_cuts() {
     let what = format!("EDGEFLOW_SEED={seed}, after {faults:?}");
     let one = tempfile::tempdir().expect("a temporary directory");
     fleet.collect(one.path());
-    Run::sql(one.path(), &totals("")).done().success();
+    EfctlRun::sql(one.path(), &totals("")).done().success();
     let above = fleet.cloud.ctl.directory();
     let expected = sorted(&one.path().join("kept"));
     await_rows(&what, &above.join("kept"), expected.len());
@@ -83,7 +83,7 @@ fn merged(options: &str) -> String {
 #[test]
 fn partial_aggregates_of_killed_sites_match_one_process() {
     let seed = seed();
-    let mut fleet = Fleet::start(seed, &["plant-a", "plant-b"]);
+    let mut fleet = TestFleet::start(seed, &["plant-a", "plant-b"]);
     let job = submit(&mut fleet, &merged(FOLLOW));
     for site in [0, 1, 0] {
         fleet.feed(3);
@@ -92,7 +92,7 @@ fn partial_aggregates_of_killed_sites_match_one_process() {
     fleet.feed(2);
     let one = tempfile::tempdir().expect("a temporary directory");
     fleet.collect(one.path());
-    Run::sql(one.path(), &merged("")).done().success();
+    EfctlRun::sql(one.path(), &merged("")).done().success();
     let above = fleet.cloud.ctl.directory();
     await_rows("all rows", &above.join("kept"), sorted(&one.path().join("kept")).len());
     // The last slices are still open at the sites.
@@ -106,7 +106,7 @@ fn partial_aggregates_of_killed_sites_match_one_process() {
 #[test]
 fn site_runs_and_restarts_without_cloud_and_alerts_once() {
     let seed = seed();
-    let mut fleet = Fleet::start(seed, &["plant-a/line-1"]);
+    let mut fleet = TestFleet::start(seed, &["plant-a/line-1"]);
     let job = submit(&mut fleet, &alerts(FOLLOW));
     let local = fleet.sites[0].place.ctl.directory().join("alerts");
     let alerts_seen = || directory(&local).lines().count();
@@ -137,7 +137,7 @@ fn site_runs_and_restarts_without_cloud_and_alerts_once() {
 
     let one = tempfile::tempdir().expect("a temporary directory");
     fleet.collect(one.path());
-    Run::sql(one.path(), &alerts("")).done().success();
+    EfctlRun::sql(one.path(), &alerts("")).done().success();
     assert_same("above", &sorted(&above), &sorted(&one.path().join("kept")));
     // The site's input is unbounded, so its last windows are still open.
     let end = timestamp(BASE_MS + 1000 * i64::from(fleet.sites[0].feeder.partitions() - 7));
@@ -165,7 +165,7 @@ fn mount_elsewhere(data: &Path) -> TempDir {
 #[test]
 fn new_and_reconnected_sites_converge_to_desired_state() {
     let seed = seed();
-    let mut fleet = Fleet::start(seed, &["plant-a"]);
+    let mut fleet = TestFleet::start(seed, &["plant-a"]);
     let version = |columns: &str, also: &str| {
         input(FOLLOW)
             + &format!(
@@ -209,7 +209,7 @@ fn new_and_reconnected_sites_converge_to_desired_state() {
     assert_same("both revisions", &found, &expected);
     for row in &rows {
         let site = fleet.sites.iter().position(|site| row["source"] == *site.name).expect("a site's row");
-        let same = |fed: &&&ef_tests::workload::Row| {
+        let same = |fed: &&&ef_tests::workload::WorkloadRow| {
             row["source"] == *fed.source && row["partition"] == fed.partition && row["seq"] == fed.seq
         };
         let is_new = row["partition"].as_u64() >= Some(before[site].into());
@@ -232,7 +232,7 @@ fn new_and_reconnected_sites_converge_to_desired_state() {
 fn windows_close_without_long_offline_site_and_its_rows_are_late() {
     let seed = seed();
     let what = format!("EDGEFLOW_SEED={seed}");
-    let mut fleet = Fleet::start(seed, &["plant-a", "plant-b", "plant-c"]);
+    let mut fleet = TestFleet::start(seed, &["plant-a", "plant-b", "plant-c"]);
     let late = "CREATE TABLE late (source STRING, `partition` INT, seq INT)
                   WITH ('connector' = 'filesystem', 'path' = 'late', 'format' = 'json');";
     let job =
@@ -242,7 +242,7 @@ fn windows_close_without_long_offline_site_and_its_rows_are_late() {
     fleet.feed(10);
     assert!(wait::until(PATIENCE, || has_closed(&fleet, 4000)), "{what}: windows wait for a site that is away");
     let event = "site `plant-a`, offline since";
-    let told = |fleet: &Fleet| fleet.cloud.ctl.efctl(&["events", &job]).success().stdout.matches(event).count();
+    let told = |fleet: &TestFleet| fleet.cloud.ctl.efctl(&["events", &job]).success().stdout.matches(event).count();
     assert!(wait::until(PATIENCE, || told(&fleet) == 1), "{what}: {}", told(&fleet));
     let late = fleet.cloud.ctl.directory().join("late");
     assert_eq!(directory(&late), "", "{what}: rows of sites that are connected");
@@ -267,9 +267,9 @@ fn windows_close_without_long_offline_site_and_its_rows_are_late() {
 fn windows_close_without_deleted_site_across_restart_and_it_can_rejoin() {
     let seed = seed();
     let what = format!("EDGEFLOW_SEED={seed}");
-    let mut fleet = Fleet::start(seed, &["plant-a", "plant-b"]);
+    let mut fleet = TestFleet::start(seed, &["plant-a", "plant-b"]);
     let job = submit(&mut fleet, &totals(FOLLOW));
-    let delete = |fleet: &Fleet, args: &[&str]| fleet.cloud.ctl.efctl(&[&["delete", "site"], args].concat());
+    let delete = |fleet: &TestFleet, args: &[&str]| fleet.cloud.ctl.efctl(&[&["delete", "site"], args].concat());
     let refused = delete(&fleet, &["plant-a"]);
     assert!(refused.code == Some(1) && refused.stderr.contains("is connected"), "{}", refused.stderr);
     fleet.sites[0].link.cut();
@@ -294,7 +294,7 @@ fn windows_close_without_deleted_site_across_restart_and_it_can_rejoin() {
 
 #[test]
 fn sites_are_listed_with_their_backlog() {
-    let mut fleet = Fleet::start(seed(), &["plant-a"]);
+    let mut fleet = TestFleet::start(seed(), &["plant-a"]);
     // Rows stay in the backlog for two checkpoints of the cloud, long enough to be observed.
     let job = submit(&mut fleet, &totals(FOLLOW).replace("'200 ms'", "'3 s'"));
     let rows = |site: &Value| site["jobs"][0]["backlog"]["rows"].as_u64().unwrap_or(0);
@@ -320,7 +320,7 @@ fn sites_are_listed_with_their_backlog() {
 }
 
 /// Feeds a site rows with these sequence numbers, each about 2 KiB on the link.
-fn feed_padded(site: &Place, rng: &mut SmallRng, numbers: std::ops::Range<u32>) {
+fn feed_padded(site: &ServeProcess, rng: &mut SmallRng, numbers: std::ops::Range<u32>) {
     let mut lines = String::new();
     for n in numbers.clone() {
         let pad: String = (0..256).map(|_| format!("{:016x}", rng.random::<u64>())).collect();
@@ -335,7 +335,7 @@ fn feed_padded(site: &Place, rng: &mut SmallRng, numbers: std::ops::Range<u32>) 
 fn alarms_overtake_backlog_and_full_log_drops_and_counts_oldest_rows() {
     let seed = seed();
     let mut rng = SmallRng::seed_from_u64(seed);
-    let fleet = Fleet::start(seed, &["plant-a"]);
+    let fleet = TestFleet::start(seed, &["plant-a"]);
     let table = |name: &str, columns: &str, options: &str| {
         format!(
             "CREATE TABLE {name} ({columns}) WITH ('connector' = 'filesystem', 'path' = '{name}', 'format' = 'json'{options});"
@@ -403,7 +403,7 @@ fn alarms_overtake_backlog_and_full_log_drops_and_counts_oldest_rows() {
 
 #[test]
 fn columns_that_must_stay_at_a_site_do_and_results_name_the_site() {
-    let mut fleet = Fleet::start(seed(), &["plant-a"]);
+    let mut fleet = TestFleet::start(seed(), &["plant-a"]);
     let text = |query: &str| {
         input(&format!("{FOLLOW} 'residency.columns' = 'k',"))
             .replace("k STRING", "k STRING, site STRING METADATA VIRTUAL")
@@ -431,7 +431,7 @@ fn columns_that_must_stay_at_a_site_do_and_results_name_the_site() {
 
 #[test]
 fn one_command_joins_a_site_over_a_network() {
-    let net = match Net::new(2) {
+    let net = match NamespaceNetwork::new(2) {
         Ok(net) => net,
         Err(lack) => return missing("sites that join over a network", &lack),
     };
@@ -441,7 +441,7 @@ fn one_command_joins_a_site_over_a_network() {
         let mut command = hosts[host].command(&binary("efctl"));
         command.args(["serve", "--data-dir", data, "--slots", "4", "--memory", "128mb"]).args(args);
         command.current_dir(homes[host].path()).env("HOME", homes[host].path());
-        let mut process = Process::start(data, command, homes[host].path()).unwrap_or_else(|e| panic!("{e:#}"));
+        let mut process = TestProcess::start(data, command, homes[host].path()).unwrap_or_else(|e| panic!("{e:#}"));
         process.ready(PATIENCE).unwrap_or_else(|e| panic!("{e:#}"));
         process
     };
@@ -449,7 +449,7 @@ fn one_command_joins_a_site_over_a_network() {
     let _cloud = serve(0, "data", &["--listen", &coordinator, "--http", &format!("{}:7071", hosts[0].ip)]);
     let owner = homes[0].path().join("data").display().to_string();
     let efctl =
-        |host: usize, args: &[&str]| Run::on(&hosts[host], homes[host].path(), args).env("HOME", homes[host].path());
+        |host: usize, args: &[&str]| EfctlRun::on(&hosts[host], homes[host].path(), args).env("HOME", homes[host].path());
     let above = |args: &[&str]| efctl(0, args).env("EFCTL_COORDINATOR", &owner).done().success().stdout;
     let token =
         above(&["token", "create", "--role", "site", "--site", "plant-a/*", "--tier", "gateway", "--uses", "2"]);

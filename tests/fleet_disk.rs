@@ -1,13 +1,13 @@
 //! A site with a small disk: the backlog for the cloud is the first to be limited, and everything recovers automatically.
 
 use crate::mqtt::{start_broker, subscribed, url};
-use ef_tests::disk::Disk;
+use ef_tests::disk::TmpfsDisk;
 use ef_tests::fleet::jobs::{await_site, await_sites};
-use ef_tests::fleet::{Fleet, Place};
+use ef_tests::fleet::{TestFleet, ServeProcess};
 use ef_tests::missing::missing;
 use ef_tests::rows::directory;
 use ef_tests::seed::seed;
-use ef_tests::servers::mosquitto::{Login, Mosquitto, Options};
+use ef_tests::servers::mosquitto::{TestMqttLogin, MosquittoServer, MosquittoOptions};
 use ef_tests::table::objects;
 use ef_tests::wait::{self, PATIENCE};
 use rand::rngs::SmallRng;
@@ -23,7 +23,7 @@ const ROWS: u64 = 60_000;
 const ALARM: u64 = 100;
 
 /// SQL that sends all rows to the cloud and writes alarms at the site.
-fn job(broker: &Mosquitto, on_full: &str) -> String {
+fn job(broker: &MosquittoServer, on_full: &str) -> String {
     format!(
         "SET 'execution.checkpointing.interval' = '1 s';
          CREATE TABLE message (id BIGINT, pad STRING)
@@ -40,9 +40,9 @@ fn job(broker: &Mosquitto, on_full: &str) -> String {
 }
 
 /// Publishes rows at QoS 1. Each payload is different, so that compression cannot save its disk space.
-fn publish(broker: &Mosquitto, ids: Range<u64>) {
+fn publish(broker: &MosquittoServer, ids: Range<u64>) {
     let mut random = SmallRng::seed_from_u64(ids.start);
-    let mut session = broker.session(&Login::new("publisher")).expect("it connects");
+    let mut session = broker.session(&TestMqttLogin::new("publisher")).expect("it connects");
     let mut text = || (0..1000).map(|_| char::from(random.random_range(b'a'..=b'z'))).collect::<String>();
     let ids: Vec<u64> = ids.collect();
     for ids in ids.chunks(100) {
@@ -51,12 +51,12 @@ fn publish(broker: &Mosquitto, ids: Range<u64>) {
     }
 }
 
-fn rows(place: &Place, table: &str) -> u64 {
+fn rows(place: &ServeProcess, table: &str) -> u64 {
     directory(&place.ctl.directory().join(table)).lines().count() as u64
 }
 
 /// Counts how often each id occurs in a table's files.
-fn ids(place: &Place, table: &str) -> BTreeMap<u64, usize> {
+fn ids(place: &ServeProcess, table: &str) -> BTreeMap<u64, usize> {
     let mut ids = BTreeMap::new();
     for row in objects(&directory(&place.ctl.directory().join(table))) {
         *ids.entry(row["id"].as_u64().expect("an id")).or_default() += 1;
@@ -66,7 +66,7 @@ fn ids(place: &Place, table: &str) -> BTreeMap<u64, usize> {
 
 /// Waits until each expected id is in the table exactly once, or panics with the ids that are not.
 #[track_caller]
-fn await_once(what: &str, fleet: &Fleet, place: &Place, table: &str, expected: impl Iterator<Item = u64> + Clone) {
+fn await_once(what: &str, fleet: &TestFleet, place: &ServeProcess, table: &str, expected: impl Iterator<Item = u64> + Clone) {
     let count = expected.clone().count();
     let came = wait::until(PATIENCE, || rows(place, table) >= count as u64);
     assert!(came, "{what}: {} of {count} rows are in `{table}`\n{}", rows(place, table), fleet.tails());
@@ -76,11 +76,11 @@ fn await_once(what: &str, fleet: &Fleet, place: &Place, table: &str, expected: i
 }
 
 /// Starts the site on its small disk, and waits until rows reach the cloud.
-fn start(on_full: &str) -> Option<(Fleet, Mosquitto)> {
-    let broker = start_broker(Options::default())?;
-    let mut fleet = Fleet::start(seed(), &[]);
+fn start(on_full: &str) -> Option<(TestFleet, MosquittoServer)> {
+    let broker = start_broker(MosquittoOptions::default())?;
+    let mut fleet = TestFleet::start(seed(), &[]);
     let mut lack = None;
-    fleet.add_on("plant", |directory| Disk::new(directory, MEGABYTES).map_err(|error| lack = Some(error)).ok());
+    fleet.add_on("plant", |directory| TmpfsDisk::new(directory, MEGABYTES).map_err(|error| lack = Some(error)).ok());
     if let Some(lack) = lack {
         missing("a site on a small disk", &lack);
         return None;
@@ -126,7 +126,7 @@ fn blocked_job_recovers_from_full_disk() {
     let Some((mut fleet, broker)) = start("wait") else { return };
     fleet.sites[0].link.cut();
     publish(&broker, ROWS / 20..ROWS);
-    let waits = |fleet: &Fleet| fleet.sites[0].place.tail().contains("the job waits until there is free space");
+    let waits = |fleet: &TestFleet| fleet.sites[0].place.tail().contains("the job waits until there is free space");
     assert!(wait::until(PATIENCE, || waits(&fleet)), "{}", fleet.tails());
     let seen = ids(&fleet.sites[0].place, "alarms").len() as u64;
     assert!(seen * ALARM > ROWS / 5, "{seen} alarms came before the job waited");

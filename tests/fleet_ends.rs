@@ -1,8 +1,8 @@
 //! Sites that join a running job, and jobs with bounded inputs at sites.
 
-use ef_tests::Run;
+use ef_tests::EfctlRun;
 use ef_tests::fleet::jobs::{FOLLOW, assert_same, await_sites, has_closed, sorted, submit, totals};
-use ef_tests::fleet::{Fleet, clock};
+use ef_tests::fleet::{TestFleet, clock};
 use ef_tests::missing::missing;
 use ef_tests::rows::directory;
 use ef_tests::seed::seed;
@@ -21,7 +21,7 @@ fn site_joining_with_old_rows_blocks_no_window_and_late_rows_are_reported() {
         Ok(clock) => clock,
         Err(lack) => return missing("a site that joins a running job", &lack),
     };
-    let mut fleet = Fleet::start(seed, &["plant-a"]);
+    let mut fleet = TestFleet::start(seed, &["plant-a"]);
     fleet.cloud.environment = clock::behind(&clock, FIRST_S);
     fleet.cloud.restart();
     let late = "CREATE TABLE late (source STRING, `partition` INT, seq INT)
@@ -35,7 +35,7 @@ fn site_joining_with_old_rows_blocks_no_window_and_late_rows_are_reported() {
     fleet.add("plant-b");
     await_sites(&fleet, &job, 2);
     fleet.sites[1].feeder.feed(5);
-    let told = |fleet: &Fleet| {
+    let told = |fleet: &TestFleet| {
         fleet
             .cloud
             .ctl
@@ -58,7 +58,7 @@ fn site_joining_with_old_rows_blocks_no_window_and_late_rows_are_reported() {
 fn windows_do_not_wait_for_site_that_new_revision_excludes() {
     let seed = seed();
     let what = format!("EDGEFLOW_SEED={seed}");
-    let mut fleet = Fleet::start(seed, &["plant-a", "plant-b"]);
+    let mut fleet = TestFleet::start(seed, &["plant-a", "plant-b"]);
     let job = submit(&mut fleet, &totals(FOLLOW));
     let one = totals(&format!("{FOLLOW} 'site.selector' = 'site=plant-b',"));
     let file = fleet.cloud.ctl.write_sql("second", &one);
@@ -71,13 +71,13 @@ fn windows_do_not_wait_for_site_that_new_revision_excludes() {
 #[test]
 fn job_ends_like_one_process_when_the_files_of_all_sites_are_read() {
     let seed = seed();
-    let mut fleet = Fleet::start(seed, &["plant-a", "plant-b"]);
+    let mut fleet = TestFleet::start(seed, &["plant-a", "plant-b"]);
     fleet.feed(8);
     let job = fleet.cloud.ctl.submit("fleet", &totals(""), &[]);
     fleet.cloud.ctl.wait_job(&job, "its end", PATIENCE, |row| row["state"] == "FINISHED");
     let one = tempfile::tempdir().expect("a temporary directory");
     fleet.collect(one.path());
-    Run::sql(one.path(), &totals("")).done().success();
+    EfctlRun::sql(one.path(), &totals("")).done().success();
     for table in ["kept", "sums"] {
         let found = sorted(&fleet.cloud.ctl.directory().join(table));
         assert_same(&format!("EDGEFLOW_SEED={seed}: {table}"), &found, &sorted(&one.path().join(table)));

@@ -1,15 +1,15 @@
 //! Despite any fault in a fleet, the cloud has all rows that its sites have committed, and each alert at a site is emitted once.
 
 use ef_tests::events::timestamp;
-use ef_tests::fleet::faults::{self, Report};
+use ef_tests::fleet::faults::{self, FleetFaultReport};
 use ef_tests::fleet::jobs::{FOLLOW, alerts, await_site, submit};
-use ef_tests::fleet::{Fleet, Site};
+use ef_tests::fleet::{TestFleet, TestSite};
 use ef_tests::rows::directory;
 use ef_tests::seed::seed;
 use ef_tests::shared::say;
 use ef_tests::table::objects;
 use ef_tests::wait::{self, PATIENCE};
-use ef_tests::workload::{Row, WINDOW_MS, key_text};
+use ef_tests::workload::{WorkloadRow, WINDOW_MS, key_text};
 use serde_json::Value;
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,14 +30,14 @@ fn text(number: u32) -> String {
 }
 
 /// Identifies a row by source, partition and sequence number.
-type Place = (String, u32, u32);
+type RowPosition = (String, u32, u32);
 
-fn place(row: &Row) -> Place {
+fn place(row: &WorkloadRow) -> RowPosition {
     (row.source.clone(), row.partition, row.seq)
 }
 
 /// Counts how often each row was stored.
-fn kept(path: &Path) -> BTreeMap<Place, usize> {
+fn kept(path: &Path) -> BTreeMap<RowPosition, usize> {
     let mut times = BTreeMap::new();
     for row in objects(&directory(path)) {
         let number = |name: &str| row[name].as_u64().expect("a number") as u32;
@@ -48,10 +48,10 @@ fn kept(path: &Path) -> BTreeMap<Place, usize> {
 }
 
 /// Row count and sum by window and key.
-type Sums = BTreeMap<(String, String), (u64, i64)>;
+type WindowSums = BTreeMap<(String, String), (u64, i64)>;
 
-fn sums<'a>(rows: impl IntoIterator<Item = &'a Row>) -> Sums {
-    let mut sums = Sums::new();
+fn sums<'a>(rows: impl IntoIterator<Item = &'a WorkloadRow>) -> WindowSums {
+    let mut sums = WindowSums::new();
     for row in rows {
         let (n, total) = sums.entry((timestamp(row.window()), key_text(row.key))).or_default();
         (*n, *total) = (*n + 1, *total + row.amount);
@@ -63,11 +63,11 @@ fn sums<'a>(rows: impl IntoIterator<Item = &'a Row>) -> Sums {
 fn whatever_fails_every_row_counts_once_also_over_a_fleet() {
     let seed = seed();
     let count = std::env::var("EDGEFLOW_CHAOS_FAULTS").map_or(FAULTS, |text| text.parse().expect("a number of faults"));
-    let mut fleet = Fleet::start(seed, &[]);
+    let mut fleet = TestFleet::start(seed, &[]);
     ["plant-a/line-1", "plant-a/line-2", "plant-b"].iter().for_each(|site| faults::add_with_disk(&mut fleet, site));
     let job = submit(&mut fleet, &text(0));
     let number = Cell::new(0);
-    let replace = |fleet: &Fleet| {
+    let replace = |fleet: &TestFleet| {
         number.set(number.get() + 1);
         let file = fleet.cloud.ctl.write_sql(&format!("text-{}", number.get()), &text(number.get()));
         let mut said = String::new();
@@ -80,7 +80,7 @@ fn whatever_fails_every_row_counts_once_also_over_a_fleet() {
         assert!(taken, "the text is not replaced: {said}");
     };
     let above = fleet.cloud.ctl.directory().join("kept");
-    let has_all = |site: &Site| {
+    let has_all = |site: &TestSite| {
         let kept = kept(&above);
         site.feeder.fed.iter().all(|row| kept.contains_key(&place(row)))
     };
@@ -102,10 +102,10 @@ fn whatever_fails_every_row_counts_once_also_over_a_fleet() {
     ));
 }
 
-fn check(fleet: &Fleet, job: &str, seed: u64, report: &Report) {
+fn check(fleet: &TestFleet, job: &str, seed: u64, report: &FleetFaultReport) {
     let what = format!("EDGEFLOW_SEED={seed}\n{}", report.log);
     let above = fleet.cloud.ctl.directory();
-    let fed: Vec<&Row> = fleet.sites.iter().flat_map(|site| &site.feeder.fed).collect();
+    let fed: Vec<&WorkloadRow> = fleet.sites.iter().flat_map(|site| &site.feeder.fed).collect();
     let mut missing = Vec::new();
     let all = wait::until(PATIENCE, || {
         let kept = kept(&above.join("kept"));
@@ -122,14 +122,14 @@ fn check(fleet: &Fleet, job: &str, seed: u64, report: &Report) {
     for row in &fed {
         assert_eq!(kept.remove(&place(row)), Some(1), "{what}{row:?}");
     }
-    let lost: BTreeSet<Place> = report.lost.iter().map(place).collect();
+    let lost: BTreeSet<RowPosition> = report.lost.iter().map(place).collect();
     let odd: Vec<_> = kept.iter().filter(|(row, times)| **times != 1 || !lost.contains(row)).take(5).collect();
     assert!(odd.is_empty(), "{what}rows that were not there once: {odd:?}");
 
     // A window may count any of the rows that were lost with a disk. It also counts the slices that a site sends again from
     // an old image, if another site has held the window open.
     let (least, lost) = (sums(fed.iter().copied()), sums(report.lost.iter().chain(&report.repeated)));
-    let mut found = Sums::new();
+    let mut found = WindowSums::new();
     for row in objects(&directory(&above.join("sums"))) {
         let text = |name: &str| row[name].as_str().expect("a text").to_owned();
         let value = (row["n"].as_u64().expect("a number"), row["total"].as_i64().expect("a number"));
@@ -147,7 +147,7 @@ fn check(fleet: &Fleet, job: &str, seed: u64, report: &Report) {
 }
 
 /// Waits until the alerts of all closed windows have been emitted, and checks that there are no others and no duplicates.
-fn alerts_are_exact(site: &Site) -> bool {
+fn alerts_are_exact(site: &TestSite) -> bool {
     let mut highest: BTreeMap<(String, String), (i64, i64)> = BTreeMap::new();
     for row in &site.feeder.fed {
         let entry = highest.entry((timestamp(row.window()), key_text(row.key))).or_insert((row.window(), i64::MIN));

@@ -2,7 +2,7 @@
 //! gone or do not exist yet, and no row of the other tables is lost.
 
 use ef_tests::events::{BASE_MS, timestamp};
-use ef_tests::fleet::Fleet;
+use ef_tests::fleet::TestFleet;
 use ef_tests::fleet::jobs::{await_kept, await_site, has_closed, submit};
 use ef_tests::rows::directory;
 use ef_tests::seed::seed;
@@ -45,7 +45,7 @@ fn tables(sites: &[&str], options: &str) -> String {
 }
 
 /// Whether the windows over all tables and both joins have emitted results for `from_ms` after the first rows.
-fn have_come(fleet: &Fleet, from_ms: i64) -> bool {
+fn have_come(fleet: &TestFleet, from_ms: i64) -> bool {
     let from = timestamp(BASE_MS + from_ms);
     let has = |table: &str| {
         let rows = objects(&directory(&fleet.cloud.ctl.directory().join(table)));
@@ -58,7 +58,7 @@ fn have_come(fleet: &Fleet, from_ms: i64) -> bool {
 fn event_time_advances_without_table_whose_site_is_deleted_or_missing() {
     let seed = seed();
     let what = format!("EDGEFLOW_SEED={seed}");
-    let mut fleet = Fleet::start(seed, &["plant-a", "plant-b"]);
+    let mut fleet = TestFleet::start(seed, &["plant-a", "plant-b"]);
     // The site of the third table does not exist.
     submit(&mut fleet, &tables(&["plant-a", "plant-b", "plant-c"], ""));
     fleet.feed(10);
@@ -86,7 +86,7 @@ fn event_time_advances_without_table_whose_site_is_deleted_or_missing() {
 fn event_time_advances_without_table_whose_only_site_is_long_offline() {
     let seed = seed();
     let what = format!("EDGEFLOW_SEED={seed}");
-    let mut fleet = Fleet::start(seed, &["plant-a", "plant-b"]);
+    let mut fleet = TestFleet::start(seed, &["plant-a", "plant-b"]);
     let job = submit(&mut fleet, &tables(&["plant-a", "plant-b"], "'offline.max-hold' = '5 s',"));
     fleet.sites[1].link.cut();
     fleet.feed(10);

@@ -1,10 +1,10 @@
 //! Soak test: factories run for EDGEFLOW_SOAK seconds with a fault every minute. Totals and alarms must stay correct,
 //! and no process may use more memory, open files or disk over time. `make soak` takes an hour.
 
-use ef_tests::disk::Disk;
-use ef_tests::fleet::Place;
-use ef_tests::fleet::factories::{Factories, text};
-use ef_tests::fleet::figures::{Figures, Sample};
+use ef_tests::disk::TmpfsDisk;
+use ef_tests::fleet::ServeProcess;
+use ef_tests::fleet::factories::{FactoryFleet, text};
+use ef_tests::fleet::resource_usage::{ResourceUsageHistory, ResourceSample};
 use ef_tests::missing::missing;
 use ef_tests::seed::seed;
 use ef_tests::shared::say;
@@ -23,7 +23,7 @@ const SAMPLE_EVERY: Duration = Duration::from_secs(5);
 /// A fault of the soak test, with the index of the factory. The first factory is never killed, nor is the cloud after a
 /// third of the run: restarts would hide leaks.
 #[derive(Clone, Copy, Debug)]
-enum Fault {
+enum SoakFault {
     KillSite(usize),
     KillCloud,
     CutLink(usize),
@@ -32,28 +32,28 @@ enum Fault {
     NewText,
 }
 
-fn draw(kind: usize, factories: usize, rng: &mut SmallRng) -> Fault {
+fn draw(kind: usize, factories: usize, rng: &mut SmallRng) -> SoakFault {
     let factory = rng.random_range(0..factories);
     match kind {
-        0 => Fault::KillSite(factory.max(1)),
-        1 => Fault::KillCloud,
-        2 => Fault::CutLink(factory),
-        3 => Fault::StopBroker(factory),
-        4 => Fault::FillDisk(factory),
-        _ => Fault::NewText,
+        0 => SoakFault::KillSite(factory.max(1)),
+        1 => SoakFault::KillCloud,
+        2 => SoakFault::CutLink(factory),
+        3 => SoakFault::StopBroker(factory),
+        4 => SoakFault::FillDisk(factory),
+        _ => SoakFault::NewText,
     }
 }
 const KINDS: usize = 6;
 
-struct Soak {
-    fleet: Factories,
+struct SoakRun {
+    fleet: FactoryFleet,
     began: Instant,
     texts: u64,
-    figures: Figures,
+    figures: ResourceUsageHistory,
     sampled: Instant,
 }
 
-impl Soak {
+impl SoakRun {
     fn say(&self, what: &str) {
         say(&format!("soak {:5} s: {what}", self.began.elapsed().as_secs()));
     }
@@ -67,7 +67,7 @@ impl Soak {
                 self.sampled = Instant::now();
                 let places =
                     std::iter::once(&self.fleet.cloud).chain(self.fleet.all.iter().map(|factory| &factory.site));
-                let samples = places.map(Sample::of).collect();
+                let samples = places.map(ResourceSample::of).collect();
                 self.figures.add(self.began.elapsed(), samples);
             }
             wait::lasting(next.saturating_duration_since(Instant::now()));
@@ -75,23 +75,23 @@ impl Soak {
     }
 
     /// Injects the fault for `seconds`, then heals it.
-    fn suffer(&mut self, fault: Fault, seconds: u64) {
+    fn suffer(&mut self, fault: SoakFault, seconds: u64) {
         match fault {
-            Fault::KillSite(factory) => self.fleet.all[factory].site.restart(),
-            Fault::KillCloud => self.fleet.cloud.restart(),
-            Fault::CutLink(factory) => {
+            SoakFault::KillSite(factory) => self.fleet.all[factory].site.restart(),
+            SoakFault::KillCloud => self.fleet.cloud.restart(),
+            SoakFault::CutLink(factory) => {
                 self.fleet.all[factory].link.cut();
                 self.work(seconds);
                 self.fleet.all[factory].link.heal();
             }
-            Fault::StopBroker(factory) => {
+            SoakFault::StopBroker(factory) => {
                 self.fleet.all[factory].is_silent = true;
                 self.fleet.all[factory].broker.stop().expect("it ends");
                 self.work(seconds);
                 self.fleet.all[factory].broker.start_again().expect("it starts");
                 self.fleet.all[factory].is_silent = false;
             }
-            Fault::FillDisk(factory) => {
+            SoakFault::FillDisk(factory) => {
                 if let Some(disk) = &self.fleet.all[factory].disk {
                     disk.fill();
                 }
@@ -101,7 +101,7 @@ impl Soak {
                 }
                 self.revive(factory);
             }
-            Fault::NewText => {
+            SoakFault::NewText => {
                 self.texts += 1;
                 let (columns, values) =
                     if self.texts % 2 == 1 { (", least BIGINT", ", MIN(temperature)") } else { ("", "") };
@@ -123,7 +123,7 @@ impl Soak {
         assert!(is_up, "a site does not come back when its disk has room\n{}", site.tail());
     }
 
-    fn places(&mut self) -> impl Iterator<Item = &mut Place> {
+    fn places(&mut self) -> impl Iterator<Item = &mut ServeProcess> {
         std::iter::once(&mut self.fleet.cloud).chain(self.fleet.all.iter_mut().map(|factory| &mut factory.site))
     }
 }
@@ -135,10 +135,10 @@ fn factories_with_a_fault_every_minute_need_no_more_as_time_goes_on() {
     let seconds: u64 = seconds.parse().expect("EDGEFLOW_SOAK is a number of seconds");
     let seed = seed();
     let mut rng = SmallRng::seed_from_u64(seed);
-    let mut fleet = Factories::start(seed);
+    let mut fleet = FactoryFleet::start(seed);
     let names = ["plant-oslo", "plant-bergen", "plant-trondheim"];
     for name in names {
-        let disk = |directory: &Path| match Disk::new(directory, DISK_MEGABYTES) {
+        let disk = |directory: &Path| match TmpfsDisk::new(directory, DISK_MEGABYTES) {
             Ok(disk) => Some(disk),
             Err(lack) => {
                 missing("soak: full disks", &lack);
@@ -152,9 +152,9 @@ fn factories_with_a_fault_every_minute_need_no_more_as_time_goes_on() {
     fleet.cloud.ctl.submit("fleet", &text("", "", "", ""), &[]);
     fleet.await_sites("fleet");
 
-    let figures = Figures::new(["cloud"].iter().chain(&names).map(|name| name.to_string()).collect());
+    let figures = ResourceUsageHistory::new(["cloud"].iter().chain(&names).map(|name| name.to_string()).collect());
     let now = Instant::now();
-    let mut soak = Soak { fleet, began: now, texts: 0, figures, sampled: now };
+    let mut soak = SoakRun { fleet, began: now, texts: 0, figures, sampled: now };
     let every_s = FAULT_EVERY_S.min(seconds / 12).max(5);
     let mut kinds = Vec::new();
     while soak.began.elapsed().as_secs() < seconds {
@@ -165,14 +165,14 @@ fn factories_with_a_fault_every_minute_need_no_more_as_time_goes_on() {
         }
         let kind = kinds.pop().expect("it was filled");
         let fault = match draw(kind, names.len(), &mut rng) {
-            Fault::KillCloud if soak.began.elapsed().as_secs() > seconds / 3 => Fault::CutLink(0),
+            SoakFault::KillCloud if soak.began.elapsed().as_secs() > seconds / 3 => SoakFault::CutLink(0),
             fault => fault,
         };
         soak.say(&format!("{fault:?}"));
         soak.suffer(fault, rng.random_range(1..=every_s / 2));
         soak.work(next.saturating_duration_since(Instant::now()).as_secs().max(1));
         soak.fleet.await_totals(&format!("EDGEFLOW_SEED={seed}, after {fault:?}"));
-        assert!(!soak.places().any(Place::has_failed), "a process has ended by itself\n{}", soak.fleet.tails());
+        assert!(!soak.places().any(ServeProcess::has_failed), "a process has ended by itself\n{}", soak.fleet.tails());
     }
     soak.fleet.cloud.ctl.drain("fleet");
     let missing = soak.fleet.missing("in the end");

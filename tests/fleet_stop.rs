@@ -2,9 +2,9 @@
 //! the next job; without one they send the rows that they have read; and the rows that a cancelled job loses are
 //! counted.
 
-use ef_tests::Run;
+use ef_tests::EfctlRun;
 use ef_tests::fleet::jobs::{FOLLOW, assert_same, await_kept, await_rows, await_site, input, sorted, submit, totals};
-use ef_tests::fleet::{Fleet, Place};
+use ef_tests::fleet::{TestFleet, ServeProcess};
 use ef_tests::rows::directory;
 use ef_tests::seed::seed;
 use ef_tests::table::objects;
@@ -14,7 +14,7 @@ use std::time::Duration;
 
 /// Waits until the only job of a site is in this state.
 #[track_caller]
-fn await_part(site: &Place, state: &str) {
+fn await_part(site: &ServeProcess, state: &str) {
     let mut last = None;
     let came = wait::until(PATIENCE, || {
         last = site.ctl.jobs();
@@ -27,7 +27,7 @@ fn await_part(site: &Place, state: &str) {
 fn job_from_savepoint_has_each_row_once_including_offline_site() {
     let seed = seed();
     let what = format!("EDGEFLOW_SEED={seed}");
-    let mut fleet = Fleet::start(seed, &["plant-a", "plant-b", "plant-c"]);
+    let mut fleet = TestFleet::start(seed, &["plant-a", "plant-b", "plant-c"]);
     let job = submit(&mut fleet, &totals(FOLLOW));
     fleet.feed(3);
     fleet.sites[0].link.cut();
@@ -59,7 +59,7 @@ fn job_from_savepoint_has_each_row_once_including_offline_site() {
     fleet.cloud.ctl.drain(&next);
     let one = tempfile::tempdir().expect("a temporary directory");
     fleet.collect(one.path());
-    Run::sql(one.path(), &totals("")).done().success();
+    EfctlRun::sql(one.path(), &totals("")).done().success();
     for table in ["kept", "sums"] {
         assert_same(&format!("{what}: {table}"), &sorted(&above.join(table)), &sorted(&one.path().join(table)));
     }
@@ -70,7 +70,7 @@ fn job_from_savepoint_has_each_row_once_including_offline_site() {
 
 #[test]
 fn job_that_is_stopped_has_all_that_its_sites_have_read() {
-    let mut fleet = Fleet::start(seed(), &["plant-a", "plant-b"]);
+    let mut fleet = TestFleet::start(seed(), &["plant-a", "plant-b"]);
     let table = |name: &str, options: &str| {
         format!(
             "CREATE TABLE {name} (source STRING, `partition` INT, seq INT)
@@ -106,11 +106,11 @@ fn job_that_is_stopped_has_all_that_its_sites_have_read() {
 
 #[test]
 fn cancelled_job_reports_lost_rows() {
-    let mut fleet = Fleet::start(seed(), &["plant-a"]);
+    let mut fleet = TestFleet::start(seed(), &["plant-a"]);
     // Rows stay in the backlog for two checkpoints of the cloud.
     let job = submit(&mut fleet, &totals(FOLLOW).replace("'200 ms'", "'3 s'"));
     let rows = |site: &Value| site["jobs"][0]["backlog"]["rows"].as_u64().unwrap_or(0);
-    let state = |fleet: &Fleet, state: &str| {
+    let state = |fleet: &TestFleet, state: &str| {
         await_site(&fleet.cloud, "plant-a", state, |site| site["state"] == state);
     };
     let waits = wait::found(PATIENCE, || {

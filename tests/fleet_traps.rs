@@ -1,16 +1,16 @@
 //! Effects of operator actions on a fleet that are not faults, including restoring from a backup.
 
-use ef_tests::Run;
-use ef_tests::cluster::{Cluster, Options, Who, WorkerOptions};
+use ef_tests::EfctlRun;
+use ef_tests::cluster::{TestCluster, TestClusterOptions, ClusterProcessId, WorkerOptions};
 use ef_tests::ctl::newest_savepoint;
-use ef_tests::fleet::Fleet;
+use ef_tests::fleet::TestFleet;
 use ef_tests::fleet::factories::put;
 use ef_tests::fleet::jobs::{FOLLOW, assert_same, await_rows, await_sites, input, sorted, submit, totals};
 use ef_tests::rows::directory;
 use ef_tests::seed::seed;
 use ef_tests::table::objects;
 use ef_tests::wait::{self, PATIENCE};
-use ef_tests::workload::Row;
+use ef_tests::workload::WorkloadRow;
 
 /// SQL that sends all rows to the cloud unchanged.
 fn rows_up() -> String {
@@ -20,7 +20,7 @@ fn rows_up() -> String {
            INSERT INTO kept SELECT source, `partition`, seq FROM input;"
 }
 
-fn kept(fleet: &Fleet) -> Vec<String> {
+fn kept(fleet: &TestFleet) -> Vec<String> {
     let rows = objects(&directory(&fleet.cloud.ctl.directory().join("kept")));
     let mut rows: Vec<String> =
         rows.iter().map(|row| format!("{} {} {}", row["source"], row["partition"], row["seq"])).collect();
@@ -28,20 +28,20 @@ fn kept(fleet: &Fleet) -> Vec<String> {
     rows
 }
 
-fn expected<'a>(rows: impl IntoIterator<Item = &'a Row>) -> Vec<String> {
+fn expected<'a>(rows: impl IntoIterator<Item = &'a WorkloadRow>) -> Vec<String> {
     let mut rows: Vec<String> =
         rows.into_iter().map(|row| format!("{:?} {} {}", row.source, row.partition, row.seq)).collect();
     rows.sort();
     rows
 }
 
-fn fed(fleet: &Fleet) -> Vec<String> {
+fn fed(fleet: &TestFleet) -> Vec<String> {
     expected(fleet.sites.iter().flat_map(|site| &site.feeder.fed))
 }
 
 #[test]
 fn rescaled_cloud_job_resumes_with_rows_of_each_site() {
-    let mut fleet = Fleet::start(seed(), &["plant-a", "plant-b"]);
+    let mut fleet = TestFleet::start(seed(), &["plant-a", "plant-b"]);
     let job = submit(&mut fleet, &totals(FOLLOW));
     for parallelism in ["3", "2"] {
         fleet.feed(2);
@@ -53,7 +53,7 @@ fn rescaled_cloud_job_resumes_with_rows_of_each_site() {
     fleet.feed(2);
     let (one, above) = (tempfile::tempdir().expect("a directory"), fleet.cloud.ctl.directory());
     fleet.collect(one.path());
-    Run::sql(one.path(), &totals("")).done().success();
+    EfctlRun::sql(one.path(), &totals("")).done().success();
     await_rows("after two rescales", &above.join("kept"), sorted(&one.path().join("kept")).len());
     fleet.cloud.ctl.drain(&job);
     for table in ["kept", "sums"] {
@@ -63,7 +63,7 @@ fn rescaled_cloud_job_resumes_with_rows_of_each_site() {
 
 #[test]
 fn savepoint_of_job_that_kept_running_starts_job_with_new_streams() {
-    let mut fleet = Fleet::start(seed(), &["plant-a", "plant-b"]);
+    let mut fleet = TestFleet::start(seed(), &["plant-a", "plant-b"]);
     let job = submit(&mut fleet, &rows_up());
     fleet.sites[0].link.cut();
     let is_away = || fleet.cloud.ctl.try_json(&["get", "sites", "plant-a"]).is_some_and(|site| site["state"] == "AWAY");
@@ -93,7 +93,7 @@ fn savepoint_of_job_that_kept_running_starts_job_with_new_streams() {
 
 #[test]
 fn cloud_restored_from_backup_counts_all_missing_rows() {
-    let mut fleet = Fleet::start(seed(), &["plant-a", "plant-b"]);
+    let mut fleet = TestFleet::start(seed(), &["plant-a", "plant-b"]);
     let job = submit(&mut fleet, &rows_up());
     await_rows("before the backup", &fleet.cloud.ctl.directory().join("kept"), fed(&fleet).len());
     fleet.cloud.kill();
@@ -142,22 +142,22 @@ fn counted(said: &str) -> u64 {
 #[test]
 fn coordinator_that_is_restored_from_a_backup_gets_its_workers_back() {
     let work = tempfile::tempdir().expect("a temporary directory");
-    let options = Options { workers: vec![WorkerOptions::new("w1")], ..Options::workers(0) };
-    let mut cluster = Cluster::start(work.path(), options);
-    cluster.await_ready(Who::Worker(0));
-    cluster.kill(Who::Coordinator);
+    let options = TestClusterOptions { workers: vec![WorkerOptions::new("w1")], ..TestClusterOptions::workers(0) };
+    let mut cluster = TestCluster::start(work.path(), options);
+    cluster.await_ready(ClusterProcessId::Worker(0));
+    cluster.kill(ClusterProcessId::Coordinator);
     let (data, backup) = (work.path().join("data-coordinator"), work.path().join("backup"));
     put(&data, &backup);
     // Each restart increments the Raft term.
     for _ in 0..3 {
-        cluster.restart(Who::Coordinator);
-        cluster.await_ready(Who::Coordinator);
+        cluster.restart(ClusterProcessId::Coordinator);
+        cluster.await_ready(ClusterProcessId::Coordinator);
         assert!(wait::until(PATIENCE, || cluster.workers_listed().is_some_and(|workers| workers.len() == 1)));
-        cluster.kill(Who::Coordinator);
+        cluster.kill(ClusterProcessId::Coordinator);
     }
     put(&backup, &data);
-    cluster.restart(Who::Coordinator);
-    cluster.await_ready(Who::Coordinator);
+    cluster.restart(ClusterProcessId::Coordinator);
+    cluster.await_ready(ClusterProcessId::Coordinator);
     let job = cluster.submit(
         "after",
         "CREATE TABLE a (n BIGINT) WITH ('connector' = 'datagen', 'rows-per-second' = '10');

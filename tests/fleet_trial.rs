@@ -2,9 +2,9 @@
 //! weekend of faults, totals and alarms cover all rows except those reported as late or lost, and each stall has a
 //! stall reason.
 
-use ef_tests::disk::Disk;
-use ef_tests::fleet::Place;
-use ef_tests::fleet::factories::{Factories, text};
+use ef_tests::disk::TmpfsDisk;
+use ef_tests::fleet::ServeProcess;
+use ef_tests::fleet::factories::{FactoryFleet, text};
 use ef_tests::missing::missing;
 use ef_tests::seed::seed;
 use ef_tests::wait::PATIENCE;
@@ -22,7 +22,7 @@ const MEAN: (&str, &str) = (", mean DOUBLE", ", AVG(CAST(temperature AS DOUBLE))
 
 /// Waits until the job's stall reason contains `words`.
 #[track_caller]
-fn await_reason(fleet: &Factories, place: &Place, words: &[&str]) {
+fn await_reason(fleet: &FactoryFleet, place: &ServeProcess, words: &[&str]) {
     let row = place.ctl.wait_job("fleet", &format!("a reason with {words:?}"), PATIENCE, |row| {
         row["reason"].as_str().is_some_and(|reason| words.iter().all(|word| reason.contains(word)))
     });
@@ -30,14 +30,14 @@ fn await_reason(fleet: &Factories, place: &Place, words: &[&str]) {
 }
 
 #[track_caller]
-fn replace(fleet: &Factories, sql: &str) {
+fn replace(fleet: &FactoryFleet, sql: &str) {
     let file = fleet.cloud.ctl.write_sql("next", sql);
     fleet.cloud.ctl.efctl(&["submit", &file, "--replace", "fleet"]).success();
 }
 
 #[test]
 fn three_factories_are_left_alone_over_a_weekend() {
-    let mut fleet = Factories::start(seed());
+    let mut fleet = FactoryFleet::start(seed());
     if ["plant-oslo", "plant-bergen"].iter().any(|name| fleet.join(name, |_| None).is_none()) {
         return;
     }
@@ -49,7 +49,7 @@ fn three_factories_are_left_alone_over_a_weekend() {
 
     // A third factory joins without a change of the SQL. It has a small disk.
     let mut lack = None;
-    let disk = |directory: &Path| Disk::new(directory, DISK_MEGABYTES).map_err(|error| lack = Some(error)).ok();
+    let disk = |directory: &Path| TmpfsDisk::new(directory, DISK_MEGABYTES).map_err(|error| lack = Some(error)).ok();
     fleet.join("plant-trondheim", disk).expect("there was a broker before");
     if let Some(lack) = lack {
         missing("a factory with a small disk", &lack);

@@ -1,10 +1,10 @@
 //! Recorded jobs produce the same rows as Flink, at parallelism 1 and 4, in memory and on RocksDB. So do random
 //! queries, and random expressions have the same values as in Flink.
 
-use ef_tests::recorded::{Case, cases, difference, left, same};
+use ef_tests::recorded::{RecordedQuery, cases, difference, left, same};
 use ef_tests::rows::directory;
-use ef_tests::table::Object;
-use ef_tests::{Run, shared};
+use ef_tests::table::JsonRow;
+use ef_tests::{EfctlRun, shared};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
@@ -56,7 +56,7 @@ fn check(case: &Path, parallelism: &str, backend: &str) -> Result<(), String> {
     let output = work.path().join("output");
     std::fs::create_dir(&output).expect("writable");
     let sql = format!("SET 'state.backend' = '{backend}';\n{}", shared::text(&case.join("job.sql")));
-    let run = Run::sql(work.path(), &sql).args(&["-p", parallelism]).env("TZ", "UTC");
+    let run = EfctlRun::sql(work.path(), &sql).args(&["-p", parallelism]).env("TZ", "UTC");
     let run =
         run.arg("-D").arg(format!("input={}", input.display())).arg("-D").arg(format!("output={}", output.display()));
     let done = run.done();
@@ -77,7 +77,7 @@ fn all(folder: &Path) -> String {
     directory(folder) + &below
 }
 
-fn table(text: &str) -> Vec<Object> {
+fn table(text: &str) -> Vec<JsonRow> {
     left(text).unwrap_or_else(|e| panic!("{e}"))
 }
 
@@ -116,7 +116,7 @@ fn expressions_have_the_values_that_flink_gave() {
         let (cases, behind) = rest.split_at(until);
         rest = behind;
         let columns: String = cases.iter().enumerate().map(|(i, (text, _))| format!(", {text} AS c{i}")).collect();
-        let run = Run::sql(work.path(), &format!("{option}{declared}SELECT id{columns} FROM t;"));
+        let run = EfctlRun::sql(work.path(), &format!("{option}{declared}SELECT id{columns} FROM t;"));
         let mut rows = table(&run.arg("-D").arg(&input).done().success().stdout);
         rows.sort_by_key(|row| row["id"].as_i64());
         for (i, (text, expected)) in cases.iter().enumerate() {
@@ -152,7 +152,7 @@ fn random_queries_match_flink_results() {
     let mut files: Vec<PathBuf> = below(&recorded).iter().flat_map(|folder| below(folder)).collect();
     files.retain(|file| file.extension().is_some_and(|ending| ending == "txt"));
     files.sort();
-    let runs: Vec<Case> = files.iter().flat_map(|file| cases(file)).collect();
+    let runs: Vec<RecordedQuery> = files.iter().flat_map(|file| cases(file)).collect();
     let (next, wrong) = (AtomicUsize::new(0), Mutex::new(String::new()));
     std::thread::scope(|scope| {
         for _ in 0..AT_ONCE {
@@ -179,8 +179,8 @@ fn random_queries_match_flink_results() {
     assert!(!runs.is_empty() && wrong.is_empty(), "{wrong}");
 }
 
-fn leaves(work: &Path, case: &Case, parallelism: &str, backend: &str) -> Result<(), String> {
-    let run = Run::sql(work, &format!("SET 'state.backend' = '{backend}';\n{}", case.sql)).args(&["-p", parallelism]);
+fn leaves(work: &Path, case: &RecordedQuery, parallelism: &str, backend: &str) -> Result<(), String> {
+    let run = EfctlRun::sql(work, &format!("SET 'state.backend' = '{backend}';\n{}", case.sql)).args(&["-p", parallelism]);
     let done = run.arg("-D").arg(format!("dir={}", case.folder.display())).done();
     if done.code != Some(0) {
         return Err(format!("ended with {:?}: {}", done.code, done.stderr));

@@ -1,7 +1,7 @@
 //! Flink's own dashboard and command line work against the coordinator's HTTP port.
 
-use ef_tests::cluster::{Cluster, Options};
-use ef_tests::scene::Scenes;
+use ef_tests::cluster::{TestCluster, TestClusterOptions};
+use ef_tests::scene::UiSceneRunner;
 use ef_tests::servers::flink::FlinkClients;
 use ef_tests::wait::PATIENCE;
 use ef_tests::web::{ask, page};
@@ -15,12 +15,12 @@ const SQL: &str = "SET 'execution.checkpointing.interval' = '1 s';
 
 #[test]
 fn dashboard_shows_jobs_and_command_line_saves_stops_and_cancels_them() {
-    let (Some(scenes), Some(flink)) = (Scenes::find("Flink's dashboard"), FlinkClients::find("Flink's dashboard"))
+    let (Some(scenes), Some(flink)) = (UiSceneRunner::find("Flink's dashboard"), FlinkClients::find("Flink's dashboard"))
     else {
         return;
     };
     let work = tempfile::tempdir().expect("a temporary directory");
-    let cluster = Cluster::start(work.path(), Options::patient(2));
+    let cluster = TestCluster::start(work.path(), TestClusterOptions::patient(2));
     let address = cluster.http().to_string();
     let [rooms, halls] = ["rooms", "halls"].map(|name| cluster.submit(name, SQL, &["-p", "2"]));
     [&rooms, &halls].iter().for_each(|job| drop(cluster.wait_checkpoint(job, 1)));

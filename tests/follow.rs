@@ -4,7 +4,7 @@
 use ef_tests::events::timestamp;
 use ef_tests::rows::directory;
 use ef_tests::table::objects;
-use ef_tests::{Run, Running};
+use ef_tests::{EfctlRun, RunningEfctl};
 use flate2::write::GzEncoder;
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -33,7 +33,7 @@ fn append(work: &Path, name: &str, text: &str) {
 }
 
 #[track_caller]
-fn await_rows(running: &mut Running, work: &Path, count: usize) {
+fn await_rows(running: &mut RunningEfctl, work: &Path, count: usize) {
     running.until(|| ids(work).len() >= count).expect("rows come");
     assert!(!running.ended(), "the job ended: {}", std::fs::read_to_string(work.join(".stderr")).unwrap_or_default());
 }
@@ -45,7 +45,7 @@ fn new_files_and_appended_lines_come_once_across_ctrl_c() {
         let work = work.path();
         std::fs::create_dir_all(work.join("in/below")).expect("writable");
         let args = ["--state-dir", "state", "-p", parallelism];
-        let start = || Run::sql(work, JOB).args(&args).start().expect("efctl starts");
+        let start = || EfctlRun::sql(work, JOB).args(&args).start().expect("efctl starts");
         let mut running = start();
         append(work, "a", &lines(0..1000));
         await_rows(&mut running, work, 1000);
@@ -84,7 +84,7 @@ fn rotated_copied_and_compressed_logs_come_once_across_kill_9() {
         let log = |name: &str| work.join("in").join(name);
         std::fs::create_dir(work.join("in")).expect("writable");
         let args = ["--state-dir", "state", "-p", parallelism];
-        let start = || Run::sql(work, JOB).args(&args).start().expect("efctl starts");
+        let start = || EfctlRun::sql(work, JOB).args(&args).start().expect("efctl starts");
         let copy_and_empty = |to: &str| {
             std::fs::copy(log("a.log"), log(to)).expect("writable");
             std::fs::File::create(log("a.log")).expect("writable");
@@ -145,7 +145,7 @@ fn subtasks_without_files_hold_back_no_window() {
         CREATE TABLE result (id BIGINT) WITH ('connector' = 'filesystem', 'path' = 'result', 'format' = 'json');
         INSERT INTO result SELECT COUNT(*) FROM TABLE(TUMBLE(TABLE lines, DESCRIPTOR(ts), INTERVAL '1' SECOND))
         GROUP BY window_start, window_end;";
-    let mut running = Run::sql(work, sql).args(&["-p", "3"]).start().expect("efctl starts");
+    let mut running = EfctlRun::sql(work, sql).args(&["-p", "3"]).start().expect("efctl starts");
     // The watermark is at 9.9 s: nine windows are closed.
     let deadline = std::time::Instant::now() + std::time::Duration::from_secs(10);
     running.until(|| ids(work).len() >= 9 || std::time::Instant::now() > deadline).expect("it runs");

@@ -1,10 +1,10 @@
 //! Message formats in files: filters and aggregates over a database's CDC stream give the same result as a naive fold
 //! of the changes. Also covers the `raw` format.
 
-use ef_tests::Run;
-use ef_tests::rows::{Row, assert_same, directory};
+use ef_tests::EfctlRun;
+use ef_tests::rows::{StringRow, assert_same, directory};
 use ef_tests::seed::seed;
-use ef_tests::table::{Object, add_up, changes, objects};
+use ef_tests::table::{JsonRow, add_up, changes, objects};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
@@ -61,12 +61,12 @@ fn text(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), String::from)
 }
 
-fn rows(objects: Vec<Object>, columns: &[&str]) -> Vec<Row> {
+fn rows(objects: Vec<JsonRow>, columns: &[&str]) -> Vec<StringRow> {
     objects.iter().map(|object| columns.iter().map(|column| text(&object[*column])).collect()).collect()
 }
 
 /// Per region: row count, sum and maximum of the amounts, over rows with a positive amount.
-fn by_region(table: &Table) -> Vec<Row> {
+fn by_region(table: &Table) -> Vec<StringRow> {
     let mut regions: BTreeMap<u32, (u64, i64, i64)> = BTreeMap::new();
     for account in table.values().filter(|account| account.amount > 0) {
         let (n, sum, most) = regions.entry(account.region).or_insert((0, 0, i64::MIN));
@@ -89,7 +89,7 @@ fn an_aggregate_over_a_databases_changes_is_that_of_its_table() {
             "SET 'state.backend' = '{backend}';{CDC}
              SELECT region, COUNT(*) AS n, SUM(amount) AS total, MAX(amount) AS most FROM cdc WHERE amount > 0 GROUP BY region;"
         );
-        let done = Run::sql(work.path(), &sql).args(&["-p", parallelism]).done().success();
+        let done = EfctlRun::sql(work.path(), &sql).args(&["-p", parallelism]).done().success();
         let table = add_up(changes(&done.stdout)).unwrap_or_else(|e| panic!("{what}: {e}"));
         assert_same(&what, rows(table, &["region", "n", "total", "most"]), expected.clone(), 0.0);
     }
@@ -106,7 +106,7 @@ fn changes_that_pass_through_are_written_as_debezium_and_read_again() {
          CREATE TABLE copy (id BIGINT, twice BIGINT, note STRING) WITH ('connector' = 'filesystem', 'path' = 'copy', 'format' = 'debezium-json');
          INSERT INTO copy SELECT id, amount * 2, note FROM cdc WHERE region <> 'r3';"
     );
-    Run::sql(work.path(), &sql).done().success();
+    EfctlRun::sql(work.path(), &sql).done().success();
     let written = objects(&directory(&work.path().join("copy")));
     assert!(
         written.iter().all(|change| change["op"] == "c" && change["before"].is_null()
@@ -114,7 +114,7 @@ fn changes_that_pass_through_are_written_as_debezium_and_read_again() {
     );
     let sql = "CREATE TABLE copy (id BIGINT, twice BIGINT, note STRING) WITH ('connector' = 'filesystem', 'path' = 'copy', 'format' = 'debezium-json');
                SELECT * FROM copy;";
-    let done = Run::sql(work.path(), sql).done().success();
+    let done = EfctlRun::sql(work.path(), sql).done().success();
     let found = add_up(changes(&done.stdout)).unwrap_or_else(|e| panic!("{what}: {e}"));
     let expected = table.iter().filter(|(_, account)| account.region != 3);
     let expected =
@@ -127,7 +127,7 @@ fn a_bad_change_stops_the_job_with_its_line_or_goes_to_the_error_table() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let lines = "{\"op\":\"c\",\"after\":{\"id\":1}}\n{\"op\":\"u\",\"before\":null,\"after\":{\"id\":1}}\n{\"op\":\"d\",\"before\":{\"id\":1}}\n";
     std::fs::write(work.path().join("cdc.ndjson"), lines).expect("writable");
-    let done = Run::sql(work.path(), &format!("{CDC} SELECT id FROM cdc;")).done();
+    let done = EfctlRun::sql(work.path(), &format!("{CDC} SELECT id FROM cdc;")).done();
     assert!(
         done.code == Some(1)
             && done.stderr.contains("line 2: column \"before\"")
@@ -139,7 +139,7 @@ fn a_bad_change_stops_the_job_with_its_line_or_goes_to_the_error_table() {
          SELECT id FROM cdc;",
         CDC.replace("'debezium-json',", "'debezium-json', 'error.table' = 'dead',")
     );
-    let done = Run::sql(work.path(), &sql).done().success();
+    let done = EfctlRun::sql(work.path(), &sql).done().success();
     assert_eq!(add_up(changes(&done.stdout)), Ok(vec![]));
     let dead = objects(&directory(&work.path().join("dead")));
     assert_eq!((dead.len(), &dead[0]["line"]), (1, &json!(2)));
@@ -152,6 +152,6 @@ fn raw_lines_are_values_of_one_column() {
     let sql = "CREATE TABLE lines (line STRING) WITH ('connector' = 'filesystem', 'path' = 'in.txt', 'format' = 'raw');
                CREATE TABLE o (line STRING) WITH ('connector' = 'filesystem', 'path' = 'out', 'format' = 'raw');
                INSERT INTO o SELECT UPPER(line) FROM lines;";
-    Run::sql(work.path(), sql).done().success();
+    EfctlRun::sql(work.path(), sql).done().success();
     assert_eq!(directory(&work.path().join("out")), "ONE\n\nTWO, \"2\"\nLAST\n");
 }

@@ -1,13 +1,13 @@
 //! Built-in functions return the same values as in Flink. User-defined functions: the template projects build and pass
 //! their own tests, on one machine and on a cluster.
 
-use ef_tests::cluster::{Cluster, Options};
+use ef_tests::cluster::{TestCluster, TestClusterOptions};
 use ef_tests::missing::missing;
 use ef_tests::modules::{of_c, project};
 use ef_tests::rows::directory;
-use ef_tests::servers::programs;
+use ef_tests::servers::executables;
 use ef_tests::table::{add_up, changes, objects};
-use ef_tests::{Run, efctl};
+use ef_tests::{EfctlRun, efctl};
 use serde_json::Value;
 use std::process::Command;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use std::time::Duration;
 fn projects_for_functions_build_and_pass_their_tests() {
     let work = tempfile::tempdir().expect("a temporary directory");
     for (language, program, package) in [("c", "clang", "clang lld"), ("rust", "rustup", "rustup")] {
-        if let Err(lack) = programs::find(program, package) {
+        if let Err(lack) = executables::find(program, package) {
             missing(&format!("the project for functions in {language}"), &lack);
             continue;
         }
@@ -45,7 +45,7 @@ fn a_cluster_gets_the_module_with_the_job() {
         at("in.json"),
         at("bits")
     );
-    let cluster = Cluster::start(work.path(), Options::workers(2));
+    let cluster = TestCluster::start(work.path(), TestClusterOptions::workers(2));
     let job = cluster.submit("functions", &sql, &["-p", "3"]);
     // The workers have already received the module, so the file is no longer needed.
     std::fs::remove_file(&module).expect("it was there");
@@ -68,7 +68,7 @@ fn a_cluster_gets_the_module_with_the_job() {
 #[test]
 fn a_module_that_is_missing_or_fails_is_named() {
     let work = tempfile::tempdir().expect("a temporary directory");
-    let done = Run::sql(work.path(), "CREATE FUNCTION f AS 'f.wasm'; SELECT f(1);").done();
+    let done = EfctlRun::sql(work.path(), "CREATE FUNCTION f AS 'f.wasm'; SELECT f(1);").done();
     assert_eq!(done.code, Some(2), "{}", done.stderr);
     assert!(done.stderr.contains("'f.wasm': No such file") && done.stderr.contains("line 1"), "{}", done.stderr);
 }
@@ -98,7 +98,7 @@ fn functions_give_what_flink_gave() {
     let calls: Vec<(&str, &str)> = lines.map(|line| line.split_once('\t').expect("a call, a tab, a value")).collect();
     assert!(calls.len() > 200);
     let columns: Vec<String> = calls.iter().enumerate().map(|(i, (call, _))| format!("{call} AS c{i}")).collect();
-    let done = Run::sql(work.path(), &format!("SELECT {};", columns.join(",\n"))).done().success();
+    let done = EfctlRun::sql(work.path(), &format!("SELECT {};", columns.join(",\n"))).done().success();
     let [row] = objects(&done.stdout).try_into().expect("one row");
     let differs = |(i, (call, wanted)): (usize, &(&str, &str))| {
         let wanted: Value = serde_json::from_str(wanted).expect("JSON");
@@ -122,7 +122,7 @@ fn read(work: &std::path::Path, query: &str) -> Vec<String> {
     std::fs::write(work.join("t.json"), READINGS).expect("writable");
     let table = "CREATE TABLE t (k INT, s STRING, x DOUBLE, n INT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts) \
                  WITH ('connector' = 'filesystem', 'path' = 't.json', 'format' = 'json');";
-    let done = Run::sql(work, &format!("{table} {query};")).done().success();
+    let done = EfctlRun::sql(work, &format!("{table} {query};")).done().success();
     let is_changelog = done.stdout.contains("\"_op\"");
     let rows = if is_changelog { add_up(changes(&done.stdout)).expect("it adds up") } else { objects(&done.stdout) };
     let mut rows: Vec<String> =
@@ -187,7 +187,7 @@ fn aggregates_give_what_flink_gave() {
 fn maps_with_keys_of_any_type_are_written() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let sql = "SELECT MAP[ARRAY[1, 2], 'a'] AS a, MAP[ROW('x', 2), 'b'] AS b, MAP_FROM_ARRAYS(ARRAY[ARRAY[1]], ARRAY[3]) AS c;";
-    let done = Run::sql(work.path(), sql).done().success();
+    let done = EfctlRun::sql(work.path(), sql).done().success();
     let expected = r#"{"a":{"[1,2]":"a"},"b":{"{\"EXPR$0\":\"x\",\"EXPR$1\":2}":"b"},"c":{"[1]":3}}"#;
     assert_eq!(done.stdout.trim(), expected);
 }
@@ -210,7 +210,7 @@ fn wrong_calls_are_refused_with_what_is_accepted() {
         ("PERCENTILE(1, 1.5)", "from 0 to 1"),
         ("STR_TO_MAP('a', '(', '=')", "regular expression '('"),
     ] {
-        let done = Run::sql(work.path(), &format!("SELECT {call};")).done();
+        let done = EfctlRun::sql(work.path(), &format!("SELECT {call};")).done();
         assert!(done.code != Some(0) && done.stderr.contains(expected), "{call}: {}", done.stderr);
     }
 }

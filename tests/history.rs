@@ -1,9 +1,9 @@
 //! Bounded inputs: every window is complete, whatever the order of rows, files and splits, unless the job is configured
 //! to treat rows as late as it would in a stream.
 
-use ef_tests::Run;
-use ef_tests::events::{BASE_MS, Reading, readings, timestamp};
-use ef_tests::rows::{Row, assert_same, directory, ndjson};
+use ef_tests::EfctlRun;
+use ef_tests::events::{BASE_MS, SensorReading, readings, timestamp};
+use ef_tests::rows::{StringRow, assert_same, directory, ndjson};
 use ef_tests::seed::seed;
 use ef_tests::table::{json, objects};
 use flate2::write::GzEncoder;
@@ -21,7 +21,7 @@ const MINUTE: i64 = 60_000;
 /// Row orders that occur in users' files.
 const ORDERS: [&str; 6] = ["by time", "newest first", "by device", "days 1, 10, 2", "none", "kept and sent later"];
 
-fn order(readings: &mut [Reading], order: &str, rng: &mut SmallRng) {
+fn order(readings: &mut [SensorReading], order: &str, rng: &mut SmallRng) {
     match order {
         "by time" => readings.sort_by_key(|r| r.ts),
         "newest first" => readings.sort_by_key(|r| -r.ts),
@@ -37,9 +37,9 @@ fn order(readings: &mut [Reading], order: &str, rng: &mut SmallRng) {
     }
 }
 
-fn lines(readings: &[Reading], format: &str) -> String {
+fn lines(readings: &[SensorReading], format: &str) -> String {
     let mut text = String::new();
-    for Reading { device, ts, value } in readings {
+    for SensorReading { device, ts, value } in readings {
         let ts = timestamp(*ts);
         match format {
             "csv" => writeln!(text, "dev-{device},{ts},{value}"),
@@ -51,7 +51,7 @@ fn lines(readings: &[Reading], format: &str) -> String {
 }
 
 /// Writes the readings to files whose names are unrelated to the order of their rows.
-fn write_files(work: &Path, readings: &[Reading], files: usize, format: &str, packed: bool, rng: &mut SmallRng) {
+fn write_files(work: &Path, readings: &[SensorReading], files: usize, format: &str, packed: bool, rng: &mut SmallRng) {
     std::fs::create_dir_all(work.join("in")).expect("writable");
     let mut names: Vec<usize> = (1..=files).collect();
     names.shuffle(rng);
@@ -86,7 +86,7 @@ const HOP: &str = "HOP(TABLE sensor, DESCRIPTOR(ts), INTERVAL '1' MINUTE, INTERV
 const SESSION: &str = "SESSION(TABLE sensor PARTITION BY device_id, DESCRIPTOR(ts), INTERVAL '4' SECOND)";
 
 /// Computes the expected result of each window from all rows at once.
-fn expected(readings: &[Reading], window: &str) -> Vec<Row> {
+fn expected(readings: &[SensorReading], window: &str) -> Vec<StringRow> {
     let mut windows: BTreeMap<(u32, i64), (u64, i64)> = BTreeMap::new();
     let mut add = |device: u32, start: i64, value: f64| {
         let window = windows.entry((device, start)).or_default();
@@ -95,7 +95,7 @@ fn expected(readings: &[Reading], window: &str) -> Vec<Row> {
     let mut sorted = readings.to_vec();
     sorted.sort_by_key(|r| (r.device, r.ts));
     let mut session = (u32::MAX, 0, 0);
-    for Reading { device, ts, value } in sorted {
+    for SensorReading { device, ts, value } in sorted {
         let start = ts.div_euclid(MINUTE) * MINUTE;
         match window {
             TUMBLE => add(device, start, value),
@@ -115,7 +115,7 @@ fn expected(readings: &[Reading], window: &str) -> Vec<Row> {
     windows.into_iter().map(row).collect()
 }
 
-fn found(work: &Path) -> Vec<Row> {
+fn found(work: &Path) -> Vec<StringRow> {
     let columns: Vec<String> = ["device_id", "window_start", "n", "total"].map(String::from).into();
     ndjson(&directory(&work.join("result")), &columns)
 }
@@ -138,7 +138,7 @@ fn every_window_is_complete_whatever_the_order_of_rows_and_files() {
         let work = work.path();
         write_files(work, &rows, files, format, packed, &mut rng);
         let sql = job(&format!("SET 'state.backend' = '{backend}'; {mode}"), format, split, window);
-        Run::sql(work, &sql).args(&["-p", parallelism, "--summary-json", "summary.json"]).done().success();
+        EfctlRun::sql(work, &sql).args(&["-p", parallelism, "--summary-json", "summary.json"]).done().success();
         let what = format!(
             "EDGEFLOW_SEED={seed} case {case}: order {name}, {files} files of {format}, packed {packed}, split {split}, \
              {parallelism} subtasks on {backend}, {window} {mode}"
@@ -162,7 +162,7 @@ fn every_window_of_a_long_history_is_complete() {
         let work = work.path();
         write_files(work, &rows, files, format, packed, &mut rng);
         let sql = job("", format, 4_000_000, TUMBLE);
-        Run::sql(work, &sql).args(&["-p", parallelism, "--summary-json", "summary.json"]).done().success();
+        EfctlRun::sql(work, &sql).args(&["-p", parallelism, "--summary-json", "summary.json"]).done().success();
         let what = format!(
             "EDGEFLOW_SEED={seed}: order {name}, {files} files of {format}, packed {packed}, {parallelism} subtasks"
         );
@@ -186,7 +186,7 @@ fn windows_are_complete_after_kills_in_the_middle() {
         loop {
             let parallelism = ["1", "2", "3"][rng.random_range(0..3)];
             let args = ["-p", parallelism, "--state-dir", "state", "--summary-json", "summary.json"];
-            let mut running = Run::sql(work, &sql).args(&args).start().expect("efctl starts");
+            let mut running = EfctlRun::sql(work, &sql).args(&args).start().expect("efctl starts");
             let until = Instant::now() + Duration::from_millis(rng.random_range(100..1500));
             running.until(|| kills < 6 && Instant::now() >= until).expect("it runs or ends");
             if running.ended() {
@@ -223,7 +223,7 @@ fn streaming_mode_or_late_table_makes_bounded_rows_late() {
              SELECT window_start, COUNT(*) AS n FROM TABLE(TUMBLE(TABLE s, DESCRIPTOR(ts), INTERVAL '1' MINUTE))
              GROUP BY window_start, window_end;"
         );
-        let done = Run::sql(work, &sql).args(&["--summary-json", "summary.json"]).done().success();
+        let done = EfctlRun::sql(work, &sql).args(&["--summary-json", "summary.json"]).done().success();
         let counts: Vec<u64> = objects(&done.stdout).iter().map(|row| row["n"].as_u64().expect("a count")).collect();
         assert_eq!(counts, expected, "{mode}{option}");
         let missing = 5 - counts.iter().sum::<u64>();

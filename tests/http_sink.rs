@@ -1,23 +1,23 @@
 //! The HTTP sink against a service that is slow, rejects requests, drops connections or is down: each row arrives at
 //! least once, in batches that the service can deduplicate by their key.
 
-use ef_tests::Run;
-use ef_tests::servers::http::{Answer, Http, Request};
+use ef_tests::EfctlRun;
+use ef_tests::servers::http::{MockHttpResponse, MockHttpServer, RecordedHttpRequest};
 use ef_tests::table::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 /// Starts a service and returns its address and handle. `status` maps a request's index and body to a status code; 0
 /// closes the connection.
-fn service(status: impl Fn(usize, &str) -> u16 + Send + Sync + 'static) -> (String, Http) {
-    let http = Http::start(move |before, request| match status(before.len(), &request.body) {
+fn service(status: impl Fn(usize, &str) -> u16 + Send + Sync + 'static) -> (String, MockHttpServer) {
+    let http = MockHttpServer::start(move |before, request| match status(before.len(), &request.body) {
         0 => None,
-        status => Some(Answer::new(status, "").header("retry-after", "0")),
+        status => Some(MockHttpResponse::new(status, "").header("retry-after", "0")),
     });
     (format!("{}/rows", http.url()), http)
 }
 
-fn key(request: &Request) -> &str {
+fn key(request: &RecordedHttpRequest) -> &str {
     request.header("idempotency-key")
 }
 
@@ -39,15 +39,15 @@ fn numbers(body: &str) -> Vec<u64> {
 }
 
 /// The rows that remain when the service deduplicates requests by key.
-fn kept(service: &Http) -> Vec<u64> {
+fn kept(service: &MockHttpServer) -> Vec<u64> {
     let mut keys = BTreeSet::new();
     let came = service.requests();
     let taken = came.iter().filter(|request| request.status == Some(200) && keys.insert(key(request).to_string()));
     taken.flat_map(|request| numbers(&request.body)).collect()
 }
 
-fn run(work: &Path, sql: &str) -> ef_tests::Done {
-    Run::sql(work, sql).args(&["--summary-json", "summary.json"]).done()
+fn run(work: &Path, sql: &str) -> ef_tests::FinishedRun {
+    EfctlRun::sql(work, sql).args(&["--summary-json", "summary.json"]).done()
 }
 
 #[test]
@@ -70,10 +70,10 @@ fn service_that_is_busy_with_the_first_attempt_gets_its_rows_once() {
     let work = tempfile::tempdir().expect("a temporary directory");
     // For each key, the first request gets no response and the retry gets 409 (still in progress). Treating 409 as a
     // rejection would drop the rows.
-    let hook = Http::start(|before, request| match before.iter().filter(|one| key(one) == key(request)).count() {
+    let hook = MockHttpServer::start(|before, request| match before.iter().filter(|one| key(one) == key(request)).count() {
         0 => None,
-        1 => Some(Answer::new(409, "the first one is being processed")),
-        _ => Some(Answer::new(200, "")),
+        1 => Some(MockHttpResponse::new(409, "the first one is being processed")),
+        _ => Some(MockHttpResponse::new(200, "")),
     });
     let options = ", 'sink.batch.max-rows' = '50', 'sink.on-client-error' = 'drop'";
     run(work.path(), &job(&format!("{}/rows", hook.url()), 200, None, options)).success();
@@ -88,7 +88,7 @@ fn every_row_arrives_though_the_job_is_killed() {
     let sql = job(&url, 3_000, Some(1_000), ", 'sink.batch.interval' = '20 ms'");
     let mut kills = 0;
     loop {
-        let mut running = Run::sql(work.path(), &sql).args(&["--state-dir", "state"]).start().expect("efctl starts");
+        let mut running = EfctlRun::sql(work.path(), &sql).args(&["--state-dir", "state"]).start().expect("efctl starts");
         let before = hook.requests().len();
         // Kill the job when some requests have arrived and more are pending.
         running.until(|| kills < 4 && hook.requests().len() >= before + 10).expect("it runs");
@@ -129,11 +129,11 @@ fn secrets_go_to_the_service_and_nowhere_else() {
     let (url, hook) = service(|_, _| 401);
     let options = ", 'headers.Authorization' = 'Bearer ${secret:hook}'";
     let sql = job(&format!("{url}/${{secret:hook}}"), 5, None, options);
-    let done = Run::sql(work.path(), &sql).env("EDGEFLOW_SECRET_HOOK", "t0p-secret").env("RUST_LOG", "debug").done();
+    let done = EfctlRun::sql(work.path(), &sql).env("EDGEFLOW_SECRET_HOOK", "t0p-secret").env("RUST_LOG", "debug").done();
     assert_ne!(done.code, Some(0));
     assert_eq!(hook.requests().len(), 1, "a refusal is not tried again");
     assert!(done.stderr.contains("401 Unauthorized"), "{}", done.stderr);
     assert!(!done.stderr.contains("t0p-secret"), "{}", done.stderr);
-    let denied = Run::sql(work.path(), &job(&url, 5, None, "")).env("EDGEFLOW_DENY_PRIVATE_ADDRESSES", "1").done();
+    let denied = EfctlRun::sql(work.path(), &job(&url, 5, None, "")).env("EDGEFLOW_DENY_PRIVATE_ADDRESSES", "1").done();
     assert!(denied.stderr.contains("which this worker does not speak to"), "{}", denied.stderr);
 }

@@ -2,10 +2,10 @@
 //! failures, with the values that were written.
 
 use crate::{example, manual};
-use ef_tests::Run;
+use ef_tests::EfctlRun;
 use ef_tests::seed::seed;
-use ef_tests::servers::http::Http;
-use ef_tests::servers::influxdb::InfluxDb;
+use ef_tests::servers::http::MockHttpServer;
+use ef_tests::servers::influxdb::InfluxDbServer;
 use ef_tests::servers::questdb::QuestDb;
 use ef_tests::servers::victoriametrics::VictoriaMetrics;
 use ef_tests::table::json;
@@ -39,7 +39,7 @@ fn points_are_there_once_and_as_they_were_written() {
     values_read_back_equal(&db, work.path());
     refused_row_is_named_or_left_out(&db, work.path());
     table(&db, "texts (a SYMBOL, b SYMBOL, s VARCHAR, n LONG, ts TIMESTAMP)", "ts, a, b");
-    let texts = Texts::write("questdb", &db.address(), "");
+    let texts = SpecialCharacterRows::write("questdb", &db.address(), "");
     texts.assert_stored(&rows(&db, "SELECT n, a, b, s FROM texts"));
     let name = example::fifty_kills("influxdb", &["questdb", &format!("http://{}", db.address())]);
     assert_eq!(rows(&db, &format!("SELECT count_distinct(n) FROM {name}")), [[json!(60_000)]]);
@@ -49,8 +49,8 @@ fn points_are_there_once_and_as_they_were_written() {
 
 #[test]
 fn influxdb_has_each_point_once_and_as_it_was_written() {
-    let Some(db) = InfluxDb::start("points in InfluxDB") else { return };
-    let texts = Texts::write("influxdb", &db.address(), ", 'database' = 'test'");
+    let Some(db) = InfluxDbServer::start("points in InfluxDB") else { return };
+    let texts = SpecialCharacterRows::write("influxdb", &db.address(), ", 'database' = 'test'");
     let found = db.query("SELECT n, a, b, s FROM texts").expect("it answers");
     texts.assert_stored(&found.iter().map(|row| row[1..].to_vec()).collect::<Vec<_>>());
     assert_eq!(db.query("SHOW MEASUREMENTS").expect("it answers"), [[json!("texts")]], "a text has become a line");
@@ -60,7 +60,7 @@ fn influxdb_has_each_point_once_and_as_it_was_written() {
 #[test]
 fn victoriametrics_has_each_point_once_and_as_it_was_written() {
     let Some(db) = VictoriaMetrics::start("points in VictoriaMetrics") else { return };
-    let texts = Texts::write("victoriametrics", &db.address(), "");
+    let texts = SpecialCharacterRows::write("victoriametrics", &db.address(), "");
     let stored = || -> Vec<Vec<Value>> {
         let mut rows = Vec::new();
         for series in db.series("texts_n").expect("it answers") {
@@ -76,16 +76,16 @@ fn victoriametrics_has_each_point_once_and_as_it_was_written() {
 }
 
 /// Rows with random strings of the protocol's special characters: `n`, the tags `a` and `b`, and the field `s`.
-struct Texts {
+struct SpecialCharacterRows {
     seed: u64,
     rows: Vec<[Value; 4]>,
     /// The number of rows that the job has counted as dropped.
     refused: usize,
 }
 
-impl Texts {
+impl SpecialCharacterRows {
     /// Writes the rows to the measurement `texts`. `more`: extra table options.
-    fn write(server: &str, address: &str, more: &str) -> Texts {
+    fn write(server: &str, address: &str, more: &str) -> SpecialCharacterRows {
         let (seed, work) = (seed(), tempfile::tempdir().expect("a temporary directory"));
         let mut rng = SmallRng::seed_from_u64(seed);
         let mut text = |from: &str| -> Value {
@@ -107,14 +107,14 @@ impl Texts {
                  'server' = '{server}', 'tags' = 'a, b', 'sink.on-client-error' = 'drop'{more});
              INSERT INTO texts SELECT n, a, b, s, TO_TIMESTAMP_LTZ(1773446400000 + n, 3) FROM source;"
         );
-        Run::sql(work.path(), &sql).args(&["--summary-json", "summary.json"]).done().success();
+        EfctlRun::sql(work.path(), &sql).args(&["--summary-json", "summary.json"]).done().success();
         let refused = json(&work.path().join("summary.json"))["dropped_rows"].as_u64().expect("a number") as usize;
-        Texts { seed, rows, refused }
+        SpecialCharacterRows { seed, rows, refused }
     }
 
     /// Asserts that each row is stored as written, or counted as dropped. `stored`: the first columns of the server's rows.
     fn assert_stored(&self, stored: &[Vec<Value>]) {
-        let Texts { seed, rows, refused } = self;
+        let SpecialCharacterRows { seed, rows, refused } = self;
         let mut missing: Vec<Option<&[Value; 4]>> = rows.iter().map(Some).collect();
         for row in stored {
             let written = row[0].as_u64().and_then(|n| missing.get_mut(n as usize)?.take());
@@ -132,7 +132,7 @@ impl Texts {
 fn each_row_is_there_once_after_50_failures(db: &QuestDb, work: &Path) {
     table(db, "numbers (device SYMBOL, n LONG, ts TIMESTAMP)", "ts, device");
     let seed = seed();
-    let server = Http::unreliable(db.address(), seed, |_, _| None);
+    let server = MockHttpServer::unreliable(db.address(), seed, |_, _| None);
     let sql = format!(
         "SET 'execution.checkpointing.interval' = '50 ms';
          CREATE TABLE source (n BIGINT, ts TIMESTAMP(3)) WITH ('connector' = 'datagen', 'rows-per-second' = '1000',
@@ -146,7 +146,7 @@ fn each_row_is_there_once_after_50_failures(db: &QuestDb, work: &Path) {
     let failed = || server.requests().iter().filter(|request| request.status != Some(204)).count();
     let mut kills = 0;
     loop {
-        let mut running = Run::sql(work, &sql).args(&["--state-dir", "state"]).start().expect("efctl starts");
+        let mut running = EfctlRun::sql(work, &sql).args(&["--state-dir", "state"]).start().expect("efctl starts");
         let before = server.requests().len();
         let hit = || kills < 12 && server.requests().len() >= before + 10;
         running.until(hit).expect("it runs");
@@ -205,7 +205,7 @@ fn values_read_back_equal(db: &QuestDb, work: &Path) {
          INSERT INTO odd SELECT * FROM source;",
         db.address()
     );
-    Run::sql(work, &sql).done().success();
+    EfctlRun::sql(work, &sql).done().success();
     let found = rows(db, "SELECT tag, s, n, d, b FROM odd ORDER BY ts");
     let expected: Vec<Value> = expected.into_iter().map(|(values, _)| values).collect();
     assert_eq!(found.into_iter().map(Value::from).collect::<Vec<_>>(), expected);
@@ -224,10 +224,10 @@ fn refused_row_is_named_or_left_out(db: &QuestDb, work: &Path) {
             db.address()
         )
     };
-    let done = Run::sql(work, &sql("fail")).done();
+    let done = EfctlRun::sql(work, &sql("fail")).done();
     assert_ne!(done.code, Some(0));
     assert!(done.stderr.contains("400 Bad Request") && done.stderr.contains("the row is taken,id="), "{}", done.stderr);
-    Run::sql(work, &sql("drop")).args(&["--summary-json", "summary.json"]).done().success();
+    EfctlRun::sql(work, &sql("drop")).args(&["--summary-json", "summary.json"]).done().success();
     let dropped = json(&work.join("summary.json"))["dropped_rows"].as_u64().expect("a number");
     assert_eq!(rows(db, "SELECT count() FROM taken"), [[json!(3 - dropped)]]);
     assert!(dropped > 0);

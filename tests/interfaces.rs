@@ -1,13 +1,13 @@
 //! Scripts written against release 1729d1c9 keep working: every flag, option, route and metric that it had still exists. The
 //! lists are in `../shared/compat`.
 
-use ef_tests::cluster::{Cluster, Options};
-use ef_tests::fleet::Fleet;
+use ef_tests::cluster::{TestCluster, TestClusterOptions};
+use ef_tests::fleet::TestFleet;
 use ef_tests::fleet::jobs::await_sites;
-use ef_tests::process::{Host, binary};
+use ef_tests::process::{TestHost, binary};
 use ef_tests::seed::seed;
 use ef_tests::web::{ask, page};
-use ef_tests::{Run, program, shared};
+use ef_tests::{EfctlRun, program, shared};
 use std::collections::{BTreeMap, BTreeSet};
 
 fn list(name: &str) -> String {
@@ -29,7 +29,7 @@ fn released_flags_exist() {
         let help = helps.entry(command).or_insert_with(|| {
             let words: Vec<&str> = command.split(' ').collect();
             let file = if words[0] == "motor" { standalone.clone() } else { binary(words[0]) };
-            Run::file(&file, &Host::loopback(), work, &words[1..]).arg("--help").done().success().stdout
+            EfctlRun::file(&file, &TestHost::loopback(), work, &words[1..]).arg("--help").done().success().stdout
         });
         if !help.split(|c: char| !c.is_alphanumeric() && c != '-').any(|word| word == flag) {
             missing.push(line);
@@ -57,7 +57,7 @@ fn released_connector_options_exist_with_their_defaults() {
     let mut compared = 0;
     for section in list("options.txt").split("$ efctl connectors ").skip(1) {
         let (name, released) = section.split_once('\n').expect("a name and its options");
-        let output = Run::new(work.path(), &["connectors", name]).done().success().stdout;
+        let output = EfctlRun::new(work.path(), &["connectors", name]).done().success().stdout;
         let (released, current) = (options(released), options(&output));
         assert!(released.is_subset(&current), "{name} lacks {:?}", released.difference(&current));
         compared += released.len();
@@ -68,7 +68,7 @@ fn released_connector_options_exist_with_their_defaults() {
 #[test]
 #[ignore = "needs ../shared"]
 fn released_routes_exist() {
-    let fleet = Fleet::start(seed(), &[]);
+    let fleet = TestFleet::start(seed(), &[]);
     let address = fleet.cloud.http();
     // A route answers 404 for an unknown job too, but not with the response of the router's fallback.
     let response = |method: &str, path: &str| {
@@ -94,7 +94,7 @@ fn released_routes_exist() {
 #[test]
 #[ignore = "needs ../shared"]
 fn released_metrics_exist_with_their_types() {
-    let fleet = Fleet::start(seed(), &["plant-a"]);
+    let fleet = TestFleet::start(seed(), &["plant-a"]);
     let job = fleet.cloud.ctl.submit("numbers", &crate::upkeep::numbers("'tier' = 'gateway',"), &[]);
     await_sites(&fleet, &job, 1);
     fleet.cloud.ctl.wait_checkpoint(&job, 1);
@@ -103,7 +103,7 @@ fn released_metrics_exist_with_their_types() {
 
     // Only a cluster with TLS has the metrics of certificates.
     let work = tempfile::tempdir().expect("a temporary directory");
-    let cluster = Cluster::start(work.path(), Options { tls: true, ..Options::patient(1) });
+    let cluster = TestCluster::start(work.path(), TestClusterOptions { tls: true, ..TestClusterOptions::patient(1) });
     let token = cluster.efctl(&["token", "create", "--role", "viewer", "--name", "scraper"]).success().stdout;
     let mut curl = std::process::Command::new("curl");
     curl.args(["--silent", "--fail", "--noproxy", "*", "--oauth2-bearer", token.trim(), "--cacert"]);

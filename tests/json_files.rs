@@ -2,7 +2,7 @@
 //! nested in an envelope, words in place of numbers, and timestamps in any format. Either the rows are read, or the
 //! error suggests a fix.
 
-use ef_tests::Run;
+use ef_tests::EfctlRun;
 use ef_tests::table::objects;
 use serde_json::{Value, json};
 use std::fmt::Write;
@@ -16,7 +16,7 @@ fn read(work: &Path, text: &str, columns: &str, options: &str) -> Result<Vec<Val
            WITH ('connector' = 'filesystem', 'path' = 'input.json', 'format' = 'json' {options});
          SELECT * FROM t;"
     );
-    let done = Run::sql(work, &sql).args(&["-p", "3"]).done();
+    let done = EfctlRun::sql(work, &sql).args(&["-p", "3"]).done();
     match done.code {
         Some(0) => Ok(objects(&done.stdout).into_iter().map(Value::Object).collect()),
         _ => Err(done.stderr),

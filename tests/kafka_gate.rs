@@ -1,7 +1,7 @@
 //! Verifies against a real Apache Kafka what the exactly-once sink relies on: transactions, the epoch marker in them,
 //! fencing, and what consumers see; also after kill -9 of the broker, and for users with restricted permissions.
 
-use ef_tests::servers::kafka::{ADMIN, Isolation, Kafka, Options, Resource, Right, Row, Transactions, unique};
+use ef_tests::servers::kafka::{ADMIN, ConsumerIsolation, KafkaServer, KafkaServerOptions, AclResource, AclPermission, TestProducerRecord, TestTransactionalProducer, unique};
 use ef_tests::wait;
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
 use std::time::Duration;
@@ -9,13 +9,13 @@ use std::time::Duration;
 /// Marker metadata in the format that the sink writes.
 const METADATA: &str = "v1 lineage=5d1c9a rows=3 crc=0a1b2c3d";
 
-fn texts(kafka: &Kafka, topic: &str, isolation: Isolation) -> Vec<String> {
+fn texts(kafka: &KafkaServer, topic: &str, isolation: ConsumerIsolation) -> Vec<String> {
     let records = kafka.client().read_all(topic, isolation).expect("the topic is read");
     records.iter().map(|record| record.text().to_string()).collect()
 }
 
 /// The epoch and the metadata of a slot's marker.
-fn marker(kafka: &Kafka, group: &str, topic: &str) -> Option<(i64, String)> {
+fn marker(kafka: &KafkaServer, group: &str, topic: &str) -> Option<(i64, String)> {
     let committed = kafka.client().committed(group, topic).expect("offsets are read");
     assert!(committed.keys().all(|partition| *partition == 0), "{committed:?}");
     committed.into_values().next().map(|marker| (marker.offset, marker.metadata))
@@ -26,11 +26,11 @@ fn code(error: &anyhow::Error) -> Option<RDKafkaErrorCode> {
 }
 
 /// Sends the rows and the marker of an epoch to the broker, leaving the transaction open.
-fn prepare(transactions: &Transactions, topic: &str, epoch: i64, rows: &[&str]) {
+fn prepare(transactions: &TestTransactionalProducer, topic: &str, epoch: i64, rows: &[&str]) {
     let prepare = || -> KafkaResult<()> {
         transactions.begin()?;
         for (partition, row) in rows.iter().enumerate() {
-            transactions.send(topic, &Row::new(*row).partition(partition as i32 % 2))?;
+            transactions.send(topic, &TestProducerRecord::new(*row).partition(partition as i32 % 2))?;
         }
         transactions.flush()?;
         transactions.mark(topic, 0, epoch, METADATA)
@@ -40,40 +40,40 @@ fn prepare(transactions: &Transactions, topic: &str, epoch: i64, rows: &[&str]) 
 
 #[test]
 fn committed_rows_and_their_marker_are_seen_and_aborted_ones_are_not() {
-    let Some(kafka) = Kafka::shared("transactions with a marker") else { return };
+    let Some(kafka) = KafkaServer::shared("transactions with a marker") else { return };
     let (topic, id) = (unique("gate"), unique("slot"));
     kafka.client().create_topic(&topic, 2, &[]).expect("a topic is made");
     let slot = kafka.client().transactions(&id, &id).expect("it is initialised");
     assert_eq!(marker(kafka, &id, &topic), None);
 
     prepare(&slot, &topic, 7, &["a", "b", "c"]);
-    assert_eq!(texts(kafka, &topic, Isolation::Committed), Vec::<String>::new(), "nothing is committed");
-    assert_eq!(texts(kafka, &topic, Isolation::Raw), ["a", "c", "b"]);
+    assert_eq!(texts(kafka, &topic, ConsumerIsolation::Committed), Vec::<String>::new(), "nothing is committed");
+    assert_eq!(texts(kafka, &topic, ConsumerIsolation::Raw), ["a", "c", "b"]);
     assert!(!kafka.client().lso_is_hw(&topic).expect("ends are read"), "a transaction is open");
     slot.commit().expect("it commits");
     kafka.client().wait_closed(&topic).expect("it is seen");
-    assert_eq!(texts(kafka, &topic, Isolation::Committed), ["a", "c", "b"]);
+    assert_eq!(texts(kafka, &topic, ConsumerIsolation::Committed), ["a", "c", "b"]);
     assert_eq!(marker(kafka, &id, &topic), Some((7, METADATA.to_string())));
     assert!(kafka.client().lso_is_hw(&topic).expect("ends are read"), "no transaction is open");
 
     prepare(&slot, &topic, 8, &["not", "this"]);
     slot.abort().expect("it aborts");
     kafka.client().wait_closed(&topic).expect("it is seen");
-    assert_eq!(texts(kafka, &topic, Isolation::Committed), ["a", "c", "b"]);
-    assert_eq!(texts(kafka, &topic, Isolation::Raw).len(), 5, "what was aborted stays in the log");
+    assert_eq!(texts(kafka, &topic, ConsumerIsolation::Committed), ["a", "c", "b"]);
+    assert_eq!(texts(kafka, &topic, ConsumerIsolation::Raw).len(), 5, "what was aborted stays in the log");
     assert_eq!(marker(kafka, &id, &topic), Some((7, METADATA.to_string())), "the marker was aborted with its rows");
 
     prepare(&slot, &topic, 9, &["d"]);
     slot.commit().expect("it commits");
     kafka.client().wait_closed(&topic).expect("it is seen");
-    assert_eq!(texts(kafka, &topic, Isolation::Committed), ["a", "c", "d", "b"]);
+    assert_eq!(texts(kafka, &topic, ConsumerIsolation::Committed), ["a", "c", "d", "b"]);
     assert_eq!(marker(kafka, &id, &topic).map(|(epoch, _)| epoch), Some(9));
     assert!(kafka.client().lso_is_hw(&topic).expect("ends are read"), "no transaction is open");
 }
 
 #[test]
 fn fenced_producer_commits_nothing() {
-    let Some(kafka) = Kafka::shared("fencing") else { return };
+    let Some(kafka) = KafkaServer::shared("fencing") else { return };
     let (topic, id) = (unique("fence"), unique("slot"));
     kafka.client().create_topic(&topic, 2, &[]).expect("a topic is made");
     let zombie = kafka.client().transactions(&id, &id).expect("it is initialised");
@@ -90,25 +90,25 @@ fn fenced_producer_commits_nothing() {
     prepare(&owner, &topic, 1, &["once"]);
     owner.commit().expect("it commits");
     kafka.client().wait_closed(&topic).expect("it is seen");
-    assert_eq!(texts(kafka, &topic, Isolation::Committed), ["once"]);
+    assert_eq!(texts(kafka, &topic, ConsumerIsolation::Committed), ["once"]);
     assert_eq!(marker(kafka, &id, &topic).map(|(epoch, _)| epoch), Some(1));
     assert!(zombie.begin().is_err(), "it never comes back");
 }
 
 #[test]
 fn rows_come_back_as_they_were_written() {
-    let Some(kafka) = Kafka::shared("rows of a topic") else { return };
+    let Some(kafka) = KafkaServer::shared("rows of a topic") else { return };
     let (client, topic) = (kafka.client(), unique("rows"));
     client.create_topic(&topic, 1, &[("cleanup.policy", "compact")]).expect("a topic is made");
     client.add_partitions(&topic, 3).expect("there are more partitions");
-    let full = Row::new("v").key("k").partition(2).timestamp(1_773_446_400_123).header("trace", "7f");
-    let tombstone = Row::tombstone("k").partition(0).timestamp(5);
+    let full = TestProducerRecord::new("v").key("k").partition(2).timestamp(1_773_446_400_123).header("trace", "7f");
+    let tombstone = TestProducerRecord::tombstone("k").partition(0).timestamp(5);
     client.produce(&topic, &[full.clone(), tombstone.clone()]).expect("rows are written");
-    client.produce_committed(&unique("tx"), &topic, &[Row::new("w").key("q").partition(1)]).expect("it commits");
-    let found = client.read_all(&topic, Isolation::Committed).expect("the topic is read");
-    let back: Vec<Row> = found
+    client.produce_committed(&unique("tx"), &topic, &[TestProducerRecord::new("w").key("q").partition(1)]).expect("it commits");
+    let found = client.read_all(&topic, ConsumerIsolation::Committed).expect("the topic is read");
+    let back: Vec<TestProducerRecord> = found
         .into_iter()
-        .map(|r| Row {
+        .map(|r| TestProducerRecord {
             key: r.key,
             value: r.value,
             partition: Some(r.partition),
@@ -116,32 +116,32 @@ fn rows_come_back_as_they_were_written() {
             headers: r.headers,
         })
         .collect();
-    assert_eq!(back, [tombstone, Row::new("w").key("q").partition(1), full]);
+    assert_eq!(back, [tombstone, TestProducerRecord::new("w").key("q").partition(1), full]);
     client.delete_topic(&topic).expect("it is deleted");
-    assert!(client.read_all(&topic, Isolation::Raw).is_err());
+    assert!(client.read_all(&topic, ConsumerIsolation::Raw).is_err());
 }
 
 #[test]
 fn broker_kill_loses_no_committed_rows_and_acls_are_enforced() {
     let user = ("ef", "ef-pw-77");
-    let options = Options { users: vec![user], tls: true, message_bytes_max: Some(20_000), ..Options::default() };
-    let Some(mut kafka) = Kafka::start("a broker that is killed, with users and TLS", options) else { return };
+    let options = KafkaServerOptions { users: vec![user], tls: true, message_bytes_max: Some(20_000), ..KafkaServerOptions::default() };
+    let Some(mut kafka) = KafkaServer::start("a broker that is killed, with users and TLS", options) else { return };
     let (topic, id) = ("orders", "slot-0");
     kafka.client().create_topic(topic, 2, &[]).expect("a topic is made");
     let patient = kafka.client().clone().login(user.0, user.1);
-    let rows = [Row::new("by ef")];
+    let rows = [TestProducerRecord::new("by ef")];
 
     let error = patient.produce(topic, &rows).expect_err("the user may not write");
     assert_eq!(code(&error), Some(RDKafkaErrorCode::TopicAuthorizationFailed), "{error:#}");
-    assert!(patient.read_all(topic, Isolation::Raw).is_err(), "the user may not read");
+    assert!(patient.read_all(topic, ConsumerIsolation::Raw).is_err(), "the user may not read");
     let stranger = kafka.client().clone().login(ADMIN, "guessed");
     assert!(!stranger.answers(Duration::from_secs(2)), "the password is wrong");
-    kafka.client().allow(user.0, Resource::Topic("ord*"), Right::Write).expect("a right is given");
+    kafka.client().allow(user.0, AclResource::Topic("ord*"), AclPermission::Write).expect("a right is given");
     assert!(wait::until(wait::PATIENCE, || patient.produce(topic, &rows).is_ok()), "the user may write now");
-    assert!(patient.read_all(topic, Isolation::Raw).is_err(), "but not read");
+    assert!(patient.read_all(topic, ConsumerIsolation::Raw).is_err(), "but not read");
     let scram = patient.clone().set("sasl.mechanism", "SCRAM-SHA-256");
     scram.produce(topic, &rows).expect("the other mechanism knows the user, too");
-    let large = [Row::new(vec![b'x'; 30_000])];
+    let large = [TestProducerRecord::new(vec![b'x'; 30_000])];
     let error = kafka.client().produce(topic, &large).expect_err("it is too large");
     assert_eq!(code(&error), Some(RDKafkaErrorCode::MessageSizeTooLarge), "{error:#}");
 
@@ -150,7 +150,7 @@ fn broker_kill_loses_no_committed_rows_and_acls_are_enforced() {
     slot.commit().expect("it commits");
     kafka.client().wait_closed(topic).expect("it is seen");
     prepare(&slot, topic, 2, &["open"]);
-    let before = texts(&kafka, topic, Isolation::Committed);
+    let before = texts(&kafka, topic, ConsumerIsolation::Committed);
     assert!(before.contains(&"kept".to_string()) && !before.contains(&"open".to_string()), "{before:?}");
     kafka.kill();
     assert!(!kafka.client().answers(Duration::from_secs(1)), "it is dead");
@@ -159,13 +159,13 @@ fn broker_kill_loses_no_committed_rows_and_acls_are_enforced() {
     // Simulate another process that takes over the slot.
     let next = kafka.client().transactions(id, id).expect("it fences the other");
     assert_eq!(marker(&kafka, id, topic), Some((1, METADATA.to_string())));
-    assert_eq!(texts(&kafka, topic, Isolation::Committed), before);
+    assert_eq!(texts(&kafka, topic, ConsumerIsolation::Committed), before);
     kafka.client().wait_closed(topic).expect("what was open was aborted");
     assert!(slot.commit().is_err(), "the first owner was fenced");
     prepare(&next, topic, 2, &["redone"]);
     next.commit().expect("it commits");
     kafka.client().wait_closed(topic).expect("it is seen");
-    assert_eq!(texts(&kafka, topic, Isolation::Committed).len(), before.len() + 1);
+    assert_eq!(texts(&kafka, topic, ConsumerIsolation::Committed).len(), before.len() + 1);
     assert_eq!(marker(&kafka, id, topic).map(|(epoch, _)| epoch), Some(2));
 
     kafka.freeze();

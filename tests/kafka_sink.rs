@@ -1,8 +1,8 @@
 //! `'connector' = 'kafka'` and `'upsert-kafka'` as sinks, against a real Apache Kafka: a `read_committed` consumer sees
 //! every row once and in order, despite kill -9 of the job or the broker, rescaling, and broker outages.
 
-use ef_tests::servers::kafka::{Client, Isolation, Kafka, Options, Record, Resource, Right, Row, unique};
-use ef_tests::{Done, Run, wait};
+use ef_tests::servers::kafka::{TestKafkaClient, ConsumerIsolation, KafkaServer, KafkaServerOptions, TestConsumerRecord, AclResource, AclPermission, TestProducerRecord, unique};
+use ef_tests::{FinishedRun, EfctlRun, wait};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use serde_json::Value;
@@ -16,9 +16,9 @@ fn work() -> TempDir {
 }
 
 /// SQL that copies one topic to another. `with`: extra sink options.
-pub fn copy(client: &Client, topics: &Topics, source: &str, with: &str) -> String {
+pub fn copy(client: &TestKafkaClient, topics: &SinkTestTopics, source: &str, with: &str) -> String {
     let at = format!("'connector' = 'kafka', 'properties.bootstrap.servers' = '{}'", client.bootstrap());
-    let Topics { input, output } = topics;
+    let SinkTestTopics { input, output } = topics;
     format!(
         "SET 'execution.checkpointing.interval' = '50 ms';
          CREATE TABLE source (n BIGINT, k STRING) WITH ({at}, 'topic' = '{input}', 'properties.group.id' = '{input}',
@@ -39,15 +39,15 @@ const BOUNDED: &str = "'scan.bounded.mode' = 'latest-offset'";
 pub const FOLLOW: &str = "'scan.topic-partition-discovery.interval' = '10 s'";
 pub const EXACTLY_ONCE: &str = "'sink.delivery-guarantee' = 'exactly-once'";
 
-pub struct Topics {
+pub struct SinkTestTopics {
     pub input: String,
     pub output: String,
 }
 
 /// Creates an input and an output topic with three partitions each.
-pub fn topics(client: &Client) -> Topics {
+pub fn topics(client: &TestKafkaClient) -> SinkTestTopics {
     let name = unique("sink");
-    let topics = Topics { input: format!("{name}-in"), output: format!("{name}-out") };
+    let topics = SinkTestTopics { input: format!("{name}-in"), output: format!("{name}-out") };
     for topic in [&topics.input, &topics.output] {
         client.create_topic(topic, 3, &[]).expect("a topic is made");
     }
@@ -57,15 +57,15 @@ pub fn topics(client: &Client) -> Topics {
 const KEYS: i64 = 50;
 
 /// Generates numbered rows. The rows of one key are in one partition, in order.
-pub fn numbers(numbers: std::ops::Range<i64>) -> Vec<Row> {
+pub fn numbers(numbers: std::ops::Range<i64>) -> Vec<TestProducerRecord> {
     let row = |n: i64| {
         let key = n % KEYS;
-        Row::new(format!("{{\"n\": {n}, \"k\": \"key-{key}\"}}")).partition((key % 3) as i32)
+        TestProducerRecord::new(format!("{{\"n\": {n}, \"k\": \"key-{key}\"}}")).partition((key % 3) as i32)
     };
     numbers.map(row).collect()
 }
 
-fn number(record: &Record) -> i64 {
+fn number(record: &TestConsumerRecord) -> i64 {
     let row: Value = serde_json::from_str(record.text()).expect("it is JSON");
     row["n"].as_i64().expect("a number")
 }
@@ -73,9 +73,9 @@ fn number(record: &Record) -> i64 {
 /// Asserts that the topic has each number once, that those of a key are in order and in one partition, and that no
 /// transaction is open.
 #[track_caller]
-pub fn assert_exact(client: &Client, topic: &str, expected: std::ops::Range<i64>) {
+pub fn assert_exact(client: &TestKafkaClient, topic: &str, expected: std::ops::Range<i64>) {
     client.wait_closed(topic).expect("no transaction is open");
-    let records = client.read_all(topic, Isolation::Committed).expect("it can be read");
+    let records = client.read_all(topic, ConsumerIsolation::Committed).expect("it can be read");
     let mut reached: BTreeMap<String, (i32, i64)> = BTreeMap::new();
     for record in &records {
         let n = number(record);
@@ -94,7 +94,7 @@ pub fn assert_exact(client: &Client, topic: &str, expected: std::ops::Range<i64>
     assert_eq!((lost, twice), (0, 0));
 }
 
-fn error(done: Done) -> String {
+fn error(done: FinishedRun) -> String {
     assert_eq!(done.code, Some(1), "it must fail\n{}\n{}", done.stdout, done.stderr);
     done.stderr
 }
@@ -124,20 +124,20 @@ fn newest_manifest(state: &Path) -> u64 {
 
 #[test]
 fn rows_of_a_bounded_job_are_all_committed_at_any_parallelism() {
-    let Some(kafka) = Kafka::shared("a bounded job into Kafka") else { return };
+    let Some(kafka) = KafkaServer::shared("a bounded job into Kafka") else { return };
     for parallelism in ["1", "2", "5"] {
         let (client, topics, work) = (kafka.client(), topics(kafka.client()), work());
         client.produce(&topics.input, &numbers(0..5000)).expect("rows are written");
         let sql = copy(client, &topics, BOUNDED, EXACTLY_ONCE);
-        Run::sql(work.path(), &sql).args(&["-p", parallelism]).done().success();
+        EfctlRun::sql(work.path(), &sql).args(&["-p", parallelism]).done().success();
         assert_exact(client, &topics.output, 0..5000);
         // The sink must choose the same partition for a key as other Kafka clients.
         let murmur = client.clone().set("partitioner", "murmur2_random");
-        let keys: Vec<Row> = (0..KEYS).map(|key| Row::new("{}").key(format!("key-{key}"))).collect();
-        let records = client.read_all(&topics.output, Isolation::Committed).expect("it can be read");
+        let keys: Vec<TestProducerRecord> = (0..KEYS).map(|key| TestProducerRecord::new("{}").key(format!("key-{key}"))).collect();
+        let records = client.read_all(&topics.output, ConsumerIsolation::Committed).expect("it can be read");
         murmur.produce(&topics.output, &keys).expect("rows are written");
-        let after = client.read_all(&topics.output, Isolation::Committed).expect("it can be read");
-        let place = |record: &Record| (record.key.clone(), record.partition);
+        let after = client.read_all(&topics.output, ConsumerIsolation::Committed).expect("it can be read");
+        let place = |record: &TestConsumerRecord| (record.key.clone(), record.partition);
         let ours: std::collections::BTreeSet<_> = records.iter().map(place).collect();
         let theirs = after.iter().filter(|record| record.text() == "{}").map(place).collect();
         assert_eq!(ours, theirs);
@@ -146,11 +146,11 @@ fn rows_of_a_bounded_job_are_all_committed_at_any_parallelism() {
 
 #[test]
 fn checkpointed_rows_uncommitted_at_crash_arrive_once_after_restart() {
-    let Some(kafka) = Kafka::start("a crash before the commit", Options::default()) else { return };
+    let Some(kafka) = KafkaServer::start("a crash before the commit", KafkaServerOptions::default()) else { return };
     let (client, topics, work) = (kafka.client().clone(), topics(kafka.client()), work());
     let sql = copy(&client, &topics, FOLLOW, EXACTLY_ONCE);
     let start = |parallelism: &str| {
-        let run = Run::sql(work.path(), &sql).args(&["--state-dir", "state", "-p", parallelism]);
+        let run = EfctlRun::sql(work.path(), &sql).args(&["--state-dir", "state", "-p", parallelism]);
         run.start().expect("efctl starts")
     };
     let mut all = 0;
@@ -158,7 +158,7 @@ fn checkpointed_rows_uncommitted_at_crash_arrive_once_after_restart() {
         client.produce(&topics.input, &numbers(all..all + 2000)).expect("rows are written");
         all += 2000;
         let mut running = start(parallelism);
-        let mut visible = client.counter(&topics.output, Isolation::Committed).expect("it can be read");
+        let mut visible = client.counter(&topics.output, ConsumerIsolation::Committed).expect("it can be read");
         running.until(|| visible.records() as i64 >= all).expect("rows come");
         let state = work.path().join("state");
         let before = newest_manifest(&state);
@@ -178,7 +178,7 @@ fn checkpointed_rows_uncommitted_at_crash_arrive_once_after_restart() {
         kafka.thaw();
     }
     let mut running = start("2");
-    let mut visible = client.counter(&topics.output, Isolation::Committed).expect("it can be read");
+    let mut visible = client.counter(&topics.output, ConsumerIsolation::Committed).expect("it can be read");
     running.until(|| visible.records() as i64 >= all).expect("all rows come");
     running.signal(libc::SIGINT);
     running.wait().expect("it stops");
@@ -187,22 +187,22 @@ fn checkpointed_rows_uncommitted_at_crash_arrive_once_after_restart() {
 
 #[test]
 fn checkpoints_continue_during_broker_outage_until_spool_is_full() {
-    let Some(mut kafka) = Kafka::start("a broker that is away from a sink", Options::default()) else { return };
+    let Some(mut kafka) = KafkaServer::start("a broker that is away from a sink", KafkaServerOptions::default()) else { return };
     let (client, topics, work) = (kafka.client().clone(), topics(kafka.client()), work());
     // Warm up: the broker's first transaction takes seconds, which must not delay the rows under test.
     let warm_up = self::topics(&client);
     client.produce(&warm_up.input, &numbers(0..10)).expect("rows are written");
-    Run::sql(work.path(), &copy(&client, &warm_up, BOUNDED, EXACTLY_ONCE)).done().success();
+    EfctlRun::sql(work.path(), &copy(&client, &warm_up, BOUNDED, EXACTLY_ONCE)).done().success();
     // A source that does not need the broker.
     let sql = copy(&client, &topics, FOLLOW, &format!("{EXACTLY_ONCE}, 'sink.spool.max-size' = '8 mb'"));
     let generated = "CREATE TABLE source (n BIGINT, k AS CONCAT('key-', CAST(n % 50 AS STRING)))
         WITH ('connector' = 'datagen', 'fields.n.kind' = 'sequence', 'fields.n.start' = '0', 'fields.n.end' = '479999',
               'rows-per-second' = '20000');";
-    let mut running = Run::sql(work.path(), &with_source(&sql, generated))
+    let mut running = EfctlRun::sql(work.path(), &with_source(&sql, generated))
         .args(&["--state-dir", "state", "--summary-json", "summary.json"])
         .start()
         .expect("efctl starts");
-    let mut visible = client.counter(&topics.output, Isolation::Committed).expect("it can be read");
+    let mut visible = client.counter(&topics.output, ConsumerIsolation::Committed).expect("it can be read");
     running.until(|| visible.records() > 1000).expect("rows come");
     kafka.kill();
     let state = work.path().join("state");
@@ -218,10 +218,10 @@ fn checkpoints_continue_during_broker_outage_until_spool_is_full() {
 
 #[test]
 fn changes_of_a_key_come_as_its_last_row_or_as_a_tombstone() {
-    let Some(kafka) = Kafka::shared("tables in compacted topics") else { return };
+    let Some(kafka) = KafkaServer::shared("tables in compacted topics") else { return };
     let (client, topics, work) = (kafka.client(), topics(kafka.client()), work());
     let at = format!("'properties.bootstrap.servers' = '{}'", client.bootstrap());
-    let Topics { input, output } = &topics;
+    let SinkTestTopics { input, output } = &topics;
     // Keys appear and disappear: a key is in the result while its count is not a multiple of seven.
     let sql = format!(
         "SET 'execution.checkpointing.interval' = '50 ms';
@@ -233,11 +233,11 @@ fn changes_of_a_key_come_as_its_last_row_or_as_a_tombstone() {
          INSERT INTO result SELECT k, COUNT(*) AS c, SUM(n) FROM source GROUP BY k HAVING MOD(COUNT(*), 7) <> 0;"
     );
     let mut running =
-        Run::sql(work.path(), &sql).args(&["-p", "2", "--state-dir", "state"]).start().expect("it starts");
+        EfctlRun::sql(work.path(), &sql).args(&["-p", "2", "--state-dir", "state"]).start().expect("it starts");
     // The latest count of each key that is not deleted.
     let counts = || {
         let mut newest = BTreeMap::new();
-        for record in client.read_all(output, Isolation::Committed).expect("it can be read") {
+        for record in client.read_all(output, ConsumerIsolation::Committed).expect("it can be read") {
             let row = record.value.as_ref().map(|_| serde_json::from_str::<Value>(record.text()).expect("it is JSON"));
             newest.insert(record.key, row.and_then(|row| row["c"].as_i64()));
         }
@@ -258,7 +258,7 @@ fn changes_of_a_key_come_as_its_last_row_or_as_a_tombstone() {
     running.wait().expect("it stops");
     let mut table: BTreeMap<String, Option<(i64, i64)>> = BTreeMap::new();
     let mut tombstones = 0;
-    for record in client.read_all(output, Isolation::Committed).expect("it can be read") {
+    for record in client.read_all(output, ConsumerIsolation::Committed).expect("it can be read") {
         let json = |text: &[u8]| serde_json::from_slice::<Value>(text).expect("it is JSON");
         let key = json(record.key.as_deref().expect("a key"))["k"].as_str().expect("text").to_string();
         let row = record.value.as_deref().map(json);
@@ -275,12 +275,12 @@ fn changes_of_a_key_come_as_its_last_row_or_as_a_tombstone() {
 
 #[test]
 fn at_least_once_rows_arrive_without_waiting_for_checkpoints() {
-    let Some(kafka) = Kafka::shared("weaker guarantees of a Kafka sink") else { return };
+    let Some(kafka) = KafkaServer::shared("weaker guarantees of a Kafka sink") else { return };
     for guarantee in ["at-least-once", "none"] {
         let (client, topics, work) = (kafka.client(), topics(kafka.client()), work());
         client.produce(&topics.input, &numbers(0..5000)).expect("rows are written");
         let sql = copy(client, &topics, BOUNDED, &format!("'sink.delivery-guarantee' = '{guarantee}'"));
-        Run::sql(work.path(), &sql).args(&["-p", "2"]).done().success();
+        EfctlRun::sql(work.path(), &sql).args(&["-p", "2"]).done().success();
         // Nothing failed, so there are no duplicates.
         assert_exact(client, &topics.output, 0..5000);
     }
@@ -290,7 +290,7 @@ fn at_least_once_rows_arrive_without_waiting_for_checkpoints() {
 const FILES: &str = "CREATE TABLE source (n BIGINT, k STRING) WITH ('connector' = 'filesystem', 'path' = 'input',
     'format' = 'json', 'source.monitor-interval' = '20 ms');";
 
-fn put(work: &Path, name: &str, rows: &[Row]) {
+fn put(work: &Path, name: &str, rows: &[TestProducerRecord]) {
     let lines = rows.iter().flat_map(|row| [row.value.as_deref().unwrap_or_default(), b"\n"].concat());
     std::fs::create_dir_all(work.join("input")).expect("writable");
     std::fs::write(work.join(name), lines.collect::<Vec<u8>>()).expect("writable");
@@ -299,20 +299,20 @@ fn put(work: &Path, name: &str, rows: &[Row]) {
 
 #[test]
 fn spooled_rows_reach_their_original_target_after_table_change() {
-    let Some(kafka) = Kafka::start("a Kafka sink that is changed", Options::default()) else { return };
+    let Some(kafka) = KafkaServer::start("a Kafka sink that is changed", KafkaServerOptions::default()) else { return };
     let (client, first, work) = (kafka.client().clone(), topics(kafka.client()), work());
     let second = topics(&client);
     let state = work.path().join("state");
-    let start = |to: &Topics, with: &str| {
+    let start = |to: &SinkTestTopics, with: &str| {
         let sql = with_source(&copy(&client, to, FOLLOW, with), FILES);
-        Run::sql(work.path(), &sql).args(&["--state-dir", "state"]).start().expect("efctl starts")
+        EfctlRun::sql(work.path(), &sql).args(&["--state-dir", "state"]).start().expect("efctl starts")
     };
-    let visible = |topics: &Topics, rows: usize| {
-        let mut counter = client.counter(&topics.output, Isolation::Committed).expect("it can be read");
+    let visible = |topics: &SinkTestTopics, rows: usize| {
+        let mut counter = client.counter(&topics.output, ConsumerIsolation::Committed).expect("it can be read");
         move || counter.records() >= rows
     };
     // Completes checkpoints with rows that the frozen broker does not accept, then kills the job.
-    let hold = |mut running: ef_tests::Running, name: &str, rows: std::ops::Range<i64>| {
+    let hold = |mut running: ef_tests::RunningEfctl, name: &str, rows: std::ops::Range<i64>| {
         kafka.freeze();
         put(work.path(), name, &numbers(rows));
         let before = newest_manifest(&state);
@@ -341,29 +341,29 @@ fn spooled_rows_reach_their_original_target_after_table_change() {
 
 #[test]
 fn rows_are_committed_with_default_checkpoint_settings() {
-    let Some(kafka) = Kafka::shared("a Kafka sink without settings") else { return };
+    let Some(kafka) = KafkaServer::shared("a Kafka sink without settings") else { return };
     let (client, topics, work) = (kafka.client(), topics(kafka.client()), work());
     client.produce(&topics.input, &numbers(0..1000)).expect("rows are written");
     let sql = copy(client, &topics, FOLLOW, EXACTLY_ONCE);
     let sql = sql.replace("SET 'execution.checkpointing.interval' = '50 ms';", "");
-    let mut running = Run::sql(work.path(), &sql).start().expect("efctl starts");
-    let mut visible = client.counter(&topics.output, Isolation::Committed).expect("it can be read");
+    let mut running = EfctlRun::sql(work.path(), &sql).start().expect("efctl starts");
+    let mut visible = client.counter(&topics.output, ConsumerIsolation::Committed).expect("it can be read");
     running.until(|| visible.records() >= 1000).expect("rows come");
     assert!(!running.ended(), "it follows the topic");
 }
 
 #[test]
 fn expired_marker_stops_the_job_until_the_user_decides() {
-    let Some(kafka) = Kafka::start("a lost marker", Options::default()) else { return };
+    let Some(kafka) = KafkaServer::start("a lost marker", KafkaServerOptions::default()) else { return };
     let (client, topics, work) = (kafka.client().clone(), topics(kafka.client()), work());
-    let put = |name: &str, rows: &[Row]| put(work.path(), name, rows);
+    let put = |name: &str, rows: &[TestProducerRecord]| put(work.path(), name, rows);
     let run = |with: &str| {
         let sql = with_source(&copy(&client, &topics, FOLLOW, &format!("{EXACTLY_ONCE}{with}")), FILES);
-        Run::sql(work.path(), &sql).args(&["--state-dir", "state"])
+        EfctlRun::sql(work.path(), &sql).args(&["--state-dir", "state"])
     };
     put("a.ndjson", &numbers(0..1000));
     let mut running = run("").start().expect("efctl starts");
-    let mut visible = client.counter(&topics.output, Isolation::Committed).expect("it can be read");
+    let mut visible = client.counter(&topics.output, ConsumerIsolation::Committed).expect("it can be read");
     let state = work.path().join("state");
     running.until(|| visible.records() >= 1000).expect("rows come");
     // Wait for a checkpoint that records what has been committed.
@@ -394,14 +394,14 @@ fn expired_marker_stops_the_job_until_the_user_decides() {
 
 #[test]
 fn restore_older_than_committed_output_is_refused_unless_allowed() {
-    let Some(kafka) = Kafka::shared("a start from an old checkpoint") else { return };
+    let Some(kafka) = KafkaServer::shared("a start from an old checkpoint") else { return };
     let (client, topics, work) = (kafka.client(), topics(kafka.client()), work());
     let run = |with: &str, args: &[&str]| {
         let sql = copy(client, &topics, FOLLOW, &format!("{EXACTLY_ONCE}{with}"));
         let sql = format!("SET 'execution.checkpointing.num-retained' = '10000'; {sql}");
-        Run::sql(work.path(), &sql).args(&["-p", "2"]).args(args)
+        EfctlRun::sql(work.path(), &sql).args(&["-p", "2"]).args(args)
     };
-    let mut visible = client.counter(&topics.output, Isolation::Committed).expect("it can be read");
+    let mut visible = client.counter(&topics.output, ConsumerIsolation::Committed).expect("it can be read");
     client.produce(&topics.input, &numbers(0..1000)).expect("rows are written");
     let mut running = run("", &["--state-dir", "state"]).start().expect("efctl starts");
     running.until(|| visible.records() >= 1000).expect("rows come");
@@ -436,11 +436,11 @@ fn restore_older_than_committed_output_is_refused_unless_allowed() {
 
 #[test]
 fn sink_mistakes_are_reported_before_any_row_is_read() {
-    let Some(kafka) = Kafka::shared("mistakes with a Kafka sink") else { return };
+    let Some(kafka) = KafkaServer::shared("mistakes with a Kafka sink") else { return };
     let (client, topics, work) = (kafka.client(), topics(kafka.client()), work());
     client.produce(&topics.input, &numbers(0..10)).expect("rows are written");
     let run = |sql: &str| {
-        let done = Run::sql(work.path(), sql).done();
+        let done = EfctlRun::sql(work.path(), sql).done();
         assert!(matches!(done.code, Some(1 | 2)), "it must fail\n{}\n{}", done.stdout, done.stderr);
         done.stderr
     };
@@ -460,18 +460,18 @@ fn sink_mistakes_are_reported_before_any_row_is_read() {
 
 #[test]
 fn missing_write_or_transactional_id_permission_is_reported() {
-    let options = Options { users: vec![("writer", "t0p-secret")], ..Options::default() };
-    let Some(kafka) = Kafka::start("rights of a Kafka sink", options) else { return };
+    let options = KafkaServerOptions { users: vec![("writer", "t0p-secret")], ..KafkaServerOptions::default() };
+    let Some(kafka) = KafkaServer::start("rights of a Kafka sink", options) else { return };
     let (client, topics, work) = (kafka.client(), topics(kafka.client()), work());
     client.produce(&topics.input, &numbers(0..10)).expect("rows are written");
     let login = "'properties.security.protocol' = 'SASL_PLAINTEXT', 'properties.sasl.mechanism' = 'PLAIN',
                  'properties.sasl.username' = 'writer', 'properties.sasl.password' = '${secret:kafka}'";
     let sql = copy(client, &topics, &format!("{BOUNDED}, {login}"), &format!("{EXACTLY_ONCE}, {login}"));
-    let run = || Run::sql(work.path(), &sql).env("EDGEFLOW_SECRET_KAFKA", "t0p-secret").done();
-    let allow = |resource: Resource, right| client.allow("writer", resource, right).expect("a right is given");
-    allow(Resource::Topic(&topics.input), Right::Read);
-    allow(Resource::Group(&topics.input), Right::Read);
-    allow(Resource::Topic(&topics.output), Right::Describe);
+    let run = || EfctlRun::sql(work.path(), &sql).env("EDGEFLOW_SECRET_KAFKA", "t0p-secret").done();
+    let allow = |resource: AclResource, right| client.allow("writer", resource, right).expect("a right is given");
+    allow(AclResource::Topic(&topics.input), AclPermission::Read);
+    allow(AclResource::Group(&topics.input), AclPermission::Read);
+    allow(AclResource::Topic(&topics.output), AclPermission::Describe);
     let names = |what: &str| {
         let mut last = String::new();
         // The broker may take a moment to enforce a permission.
@@ -484,12 +484,12 @@ fn missing_write_or_transactional_id_permission_is_reported() {
     };
     names(&format!("transactional id \"{}-", topics.output));
     let ids = format!("{}*", topics.output);
-    allow(Resource::TransactionalId(&ids), Right::All);
+    allow(AclResource::TransactionalId(&ids), AclPermission::All);
     names(&format!("group \"{}-", topics.output));
-    allow(Resource::Group(&ids), Right::All);
+    allow(AclResource::Group(&ids), AclPermission::All);
     names(&format!("topic \"{}\": not authorised", topics.output));
-    allow(Resource::Topic(&topics.output), Right::Write);
-    allow(Resource::Topic(&topics.output), Right::Read);
+    allow(AclResource::Topic(&topics.output), AclPermission::Write);
+    allow(AclResource::Topic(&topics.output), AclPermission::Read);
     let mut last = String::new();
     let ran = wait::until(wait::PATIENCE, || {
         let done = run();
@@ -501,19 +501,19 @@ fn missing_write_or_transactional_id_permission_is_reported() {
 }
 
 /// Like [`numbers`], with a kilobyte of incompressible text per row.
-fn random_rows(numbers: std::ops::Range<i64>) -> Vec<Row> {
+fn random_rows(numbers: std::ops::Range<i64>) -> Vec<TestProducerRecord> {
     let mut chance = SmallRng::seed_from_u64(3);
     let mut text = || (0..1000).map(|_| chance.random_range(b'a'..=b'z') as char).collect::<String>();
     let row = |n: i64| {
         let key = n % KEYS;
-        let row = Row::new(format!("{{\"n\": {n}, \"k\": \"key-{key}\", \"text\": \"{}\"}}", text()));
+        let row = TestProducerRecord::new(format!("{{\"n\": {n}, \"k\": \"key-{key}\", \"text\": \"{}\"}}", text()));
         row.partition((key % 3) as i32)
     };
     numbers.map(row).collect()
 }
 
 /// Like [`copy`], for rows with a text column that all fall into one checkpoint.
-fn copy_texts(client: &Client, topics: &Topics, with: &str) -> String {
+fn copy_texts(client: &TestKafkaClient, topics: &SinkTestTopics, with: &str) -> String {
     copy(client, topics, BOUNDED, &format!("'properties.compression.type' = 'none', {with}"))
         .replace("(n BIGINT, k STRING)", "(n BIGINT, k STRING, text STRING)")
         .replace("SELECT n, k FROM", "SELECT n, k, text FROM")
@@ -522,27 +522,27 @@ fn copy_texts(client: &Client, topics: &Topics, with: &str) -> String {
 
 #[test]
 fn epoch_slower_than_the_transaction_timeout_arrives_once() {
-    let Some(kafka) = Kafka::start("a thin link to Kafka", Options::default()) else { return };
+    let Some(kafka) = KafkaServer::start("a thin link to Kafka", KafkaServerOptions::default()) else { return };
     let (client, topics, work) = (kafka.client(), topics(kafka.client()), work());
     client.produce(&topics.input, &random_rows(0..24_000)).expect("rows are written");
     kafka.limit_writes(2_000_000).expect("the broker slows writers down");
     let sql = copy_texts(client, &topics, &format!("{EXACTLY_ONCE}, 'properties.transaction.timeout.ms' = '5 s'"));
-    Run::sql(work.path(), &sql).done().success();
+    EfctlRun::sql(work.path(), &sql).done().success();
     assert_exact(client, &topics.output, 0..24_000);
 }
 
 #[test]
 fn small_rows_arrive_in_a_topic_that_takes_no_large_batches() {
-    let Some(kafka) = Kafka::shared("a topic with a low limit") else { return };
+    let Some(kafka) = KafkaServer::shared("a topic with a low limit") else { return };
     let client = kafka.client();
     for guarantee in ["exactly-once", "at-least-once"] {
         let (topics, work) = (topics(client), work());
-        let low = Topics { output: format!("{}-low", topics.output), ..topics };
+        let low = SinkTestTopics { output: format!("{}-low", topics.output), ..topics };
         client.create_topic(&low.output, 1, &[("max.message.bytes", "20000")]).expect("a topic is made");
         client.produce(&low.input, &random_rows(0..5000)).expect("rows are written");
         let sql = copy_texts(client, &low, &format!("'sink.delivery-guarantee' = '{guarantee}'"));
-        Run::sql(work.path(), &sql).done().success();
-        let records = client.read_all(&low.output, Isolation::Committed).expect("it can be read");
+        EfctlRun::sql(work.path(), &sql).done().success();
+        let records = client.read_all(&low.output, ConsumerIsolation::Committed).expect("it can be read");
         let mut found: Vec<i64> = records.iter().map(number).collect();
         assert!(guarantee == "at-least-once" || found.len() == 5000, "{} rows", found.len());
         found.sort();
@@ -550,19 +550,19 @@ fn small_rows_arrive_in_a_topic_that_takes_no_large_batches() {
         assert_eq!(found, (0..5000).collect::<Vec<_>>());
         // A single row that is too large is reported with its size.
         let large = sql.replace("SELECT n, k, text FROM", "SELECT n, k, REPEAT(text, 30) FROM");
-        let failed = error(Run::sql(work.path(), &large).done());
+        let failed = error(EfctlRun::sql(work.path(), &large).done());
         assert!(failed.contains("'max.message.bytes' does not allow a batch with a record of"), "{failed}");
     }
 }
 
 #[test]
 fn a_row_that_is_too_large_for_a_record_fails_the_job_by_name() {
-    let Some(kafka) = Kafka::shared("large rows into Kafka") else { return };
+    let Some(kafka) = KafkaServer::shared("large rows into Kafka") else { return };
     let (client, topics, work) = (kafka.client(), topics(kafka.client()), work());
     client.produce(&topics.input, &numbers(0..10)).expect("rows are written");
     let sql = copy(client, &topics, BOUNDED, EXACTLY_ONCE)
         .replace("SELECT n, k FROM", "SELECT n, CASE WHEN n = 7 THEN REPEAT('x', 2000000) ELSE k END FROM");
-    let failed = error(Run::sql(work.path(), &sql).done());
+    let failed = error(EfctlRun::sql(work.path(), &sql).done());
     assert!(
         failed.contains("table `result`: a row with the key xxx") && failed.contains("'properties.max.request.size'"),
         "{failed}"

@@ -2,20 +2,20 @@
 //! despite transactions, kill -9, rescaling and new partitions; and errors have clear messages.
 
 use ef_tests::rows::directory;
-use ef_tests::servers::kafka::{Committed, Kafka, Options, Resource, Right, Row, unique};
+use ef_tests::servers::kafka::{GroupOffset, KafkaServer, KafkaServerOptions, AclResource, AclPermission, TestProducerRecord, unique};
 use ef_tests::table::{json, objects};
-use ef_tests::{Done, Run, wait};
+use ef_tests::{FinishedRun, EfctlRun, wait};
 use std::path::Path;
 use tempfile::TempDir;
 
-fn numbers(numbers: std::ops::Range<i64>, partitions: i32) -> Vec<Row> {
+fn numbers(numbers: std::ops::Range<i64>, partitions: i32) -> Vec<TestProducerRecord> {
     numbers
-        .map(|n| Row::new(format!("{{\"n\": {n}}}")).key(format!("k{n}")).partition((n % partitions as i64) as i32))
+        .map(|n| TestProducerRecord::new(format!("{{\"n\": {n}}}")).key(format!("k{n}")).partition((n % partitions as i64) as i32))
         .collect()
 }
 
 /// SQL that copies `topic` to files. `with`: extra source options.
-fn copy(kafka: &Kafka, topic: &str, with: &str, select: &str) -> String {
+fn copy(kafka: &KafkaServer, topic: &str, with: &str, select: &str) -> String {
     format!(
         "SET 'execution.checkpointing.interval' = '100 ms';
          CREATE TABLE source (n BIGINT, at BIGINT METADATA FROM 'offset', `partition` INT METADATA)
@@ -56,14 +56,14 @@ fn assert_numbers(work: &Path, expected: std::ops::Range<i64>) {
     );
 }
 
-fn error(done: Done) -> String {
+fn error(done: FinishedRun) -> String {
     assert_eq!(done.code, Some(1), "it must fail\n{}\n{}", done.stdout, done.stderr);
     done.stderr
 }
 
 #[test]
 fn a_bounded_source_reads_what_is_committed_and_ends_behind_aborted_records() {
-    let Some(kafka) = Kafka::shared("a bounded Kafka source") else { return };
+    let Some(kafka) = KafkaServer::shared("a bounded Kafka source") else { return };
     let topic = unique("source");
     kafka.client().create_topic(&topic, 3, &[]).expect("a topic is made");
     kafka.client().produce(&topic, &numbers(0..3000, 3)).expect("rows are written");
@@ -80,12 +80,12 @@ fn a_bounded_source_reads_what_is_committed_and_ends_behind_aborted_records() {
     slot.abort().expect("aborts");
     for parallelism in ["1", "2", "5"] {
         let work = work();
-        Run::sql(work.path(), &copy(kafka, &topic, BOUNDED, ALL)).args(&["-p", parallelism]).done().success();
+        EfctlRun::sql(work.path(), &copy(kafka, &topic, BOUNDED, ALL)).args(&["-p", parallelism]).done().success();
         assert_numbers(work.path(), 0..4000);
     }
     // The last checkpoint has committed the end offsets to the group, but the job did not wait for the broker's response.
-    let ends = kafka.client().ends(&topic, ef_tests::servers::kafka::Isolation::Raw).expect("ends are read");
-    let is_end = |(partition, at): (&i32, &Committed)| (1301..=ends[*partition as usize]).contains(&at.offset);
+    let ends = kafka.client().ends(&topic, ef_tests::servers::kafka::ConsumerIsolation::Raw).expect("ends are read");
+    let is_end = |(partition, at): (&i32, &GroupOffset)| (1301..=ends[*partition as usize]).contains(&at.offset);
     let told = || kafka.client().committed(&topic, &topic);
     let all = || told().is_ok_and(|committed| committed.len() == 3 && committed.iter().all(is_end));
     assert!(wait::until(wait::PATIENCE, all), "{:?}, ends {ends:?}", told());
@@ -93,7 +93,7 @@ fn a_bounded_source_reads_what_is_committed_and_ends_behind_aborted_records() {
 
 #[test]
 fn after_kill_and_rescale_every_record_counts_once_new_partitions_included() {
-    let Some(kafka) = Kafka::shared("a Kafka source that is killed") else { return };
+    let Some(kafka) = KafkaServer::shared("a Kafka source that is killed") else { return };
     let topic = unique("killed");
     kafka.client().create_topic(&topic, 3, &[]).expect("a topic is made");
     let work = work();
@@ -103,15 +103,15 @@ fn after_kill_and_rescale_every_record_counts_once_new_partitions_included() {
     let mut feed = |rows: i64, partitions: std::ops::Range<i32>| {
         let there = all..all + rows;
         all = there.end;
-        let placed = |row: Row| Row { partition: row.partition.map(|p| p + partitions.start), ..row };
-        let rows: Vec<Row> = numbers(there, partitions.len() as i32).into_iter().map(placed).collect();
+        let placed = |row: TestProducerRecord| TestProducerRecord { partition: row.partition.map(|p| p + partitions.start), ..row };
+        let rows: Vec<TestProducerRecord> = numbers(there, partitions.len() as i32).into_iter().map(placed).collect();
         kafka.client().produce(&topic, &rows).expect("rows are written");
     };
     for (round, parallelism) in ["2", "3", "1", "4"].into_iter().enumerate() {
         // Feed enough rows to interrupt the job midway, however much the earlier rounds have read.
         feed(25_000, 0..3);
         let before = written(work.path()).len();
-        let mut running = Run::sql(work.path(), &sql)
+        let mut running = EfctlRun::sql(work.path(), &sql)
             .args(&["--state-dir", "state", "-p", parallelism])
             .start()
             .expect("efctl starts");
@@ -124,7 +124,7 @@ fn after_kill_and_rescale_every_record_counts_once_new_partitions_included() {
         running.wait().expect("it has ended");
     }
     let mut running =
-        Run::sql(work.path(), &sql).args(&["--state-dir", "state", "-p", "2"]).start().expect("efctl starts");
+        EfctlRun::sql(work.path(), &sql).args(&["--state-dir", "state", "-p", "2"]).start().expect("efctl starts");
     running.until(|| written(work.path()).len() >= all as usize).expect("all rows come");
     running.signal(libc::SIGINT);
     running.wait().expect("it stops");
@@ -133,18 +133,18 @@ fn after_kill_and_rescale_every_record_counts_once_new_partitions_included() {
 
 #[test]
 fn pretty_json_tombstones_and_bad_records_are_handled() {
-    let Some(kafka) = Kafka::shared("odd records in Kafka") else { return };
+    let Some(kafka) = KafkaServer::shared("odd records in Kafka") else { return };
     let topic = unique("odd");
     kafka.client().create_topic(&topic, 1, &[]).expect("a topic is made");
     let rows = ["{\n  \"n\": 0\n}\n", "{\"n\": 1}", "{\"n\": 1}{\"n\": 9}", "{\"n\": \"x\"}", "{\"n\": 2}"];
-    kafka.client().produce(&topic, &rows.map(Row::new)).expect("rows are written");
-    kafka.client().produce(&topic, &[Row::tombstone("gone"), Row::new("{\"n\": 3}")]).expect("rows are written");
+    kafka.client().produce(&topic, &rows.map(TestProducerRecord::new)).expect("rows are written");
+    kafka.client().produce(&topic, &[TestProducerRecord::tombstone("gone"), TestProducerRecord::new("{\"n\": 3}")]).expect("rows are written");
     let work = work();
     let dead = "CREATE TABLE dead (`table` STRING, file STRING, line BIGINT, raw STRING, error STRING)
                 WITH ('connector' = 'filesystem', 'path' = 'dead', 'format' = 'json');";
     let sql = copy(kafka, &topic, &format!("{BOUNDED}, 'error.table' = 'dead'"), ALL);
     let sql = sql.replacen("CREATE TABLE source", &format!("{dead} CREATE TABLE source"), 1);
-    Run::sql(work.path(), &sql).args(&["--summary-json", "summary.json"]).done().success();
+    EfctlRun::sql(work.path(), &sql).args(&["--summary-json", "summary.json"]).done().success();
     assert_numbers(work.path(), 0..4);
     let dead = objects(&directory(&work.path().join("dead")));
     let places: Vec<_> = dead.iter().map(|row| (row["file"].as_str(), row["line"].as_i64())).collect();
@@ -152,7 +152,7 @@ fn pretty_json_tombstones_and_bad_records_are_handled() {
     assert_eq!(places, [(Some(file.as_str()), Some(2)), (Some(file.as_str()), Some(3))], "{dead:?}");
     let summary = json(&work.path().join("summary.json"));
     assert_eq!((summary["tombstones"].as_u64(), summary["failed_rows"].as_u64()), (Some(1), Some(2)), "{summary}");
-    let failed = error(Run::sql(work.path(), &copy(kafka, &topic, BOUNDED, ALL)).done());
+    let failed = error(EfctlRun::sql(work.path(), &copy(kafka, &topic, BOUNDED, ALL)).done());
     assert!(
         failed.contains(&format!("topic {topic} partition 0 offset 2: expected nothing after the JSON object")),
         "{failed}"
@@ -161,10 +161,10 @@ fn pretty_json_tombstones_and_bad_records_are_handled() {
 
 #[test]
 fn columns_of_a_key_come_in_the_order_of_key_fields() {
-    let Some(kafka) = Kafka::shared("keys of several columns in Kafka") else { return };
+    let Some(kafka) = KafkaServer::shared("keys of several columns in Kafka") else { return };
     let topic = unique("keys");
     kafka.client().create_topic(&topic, 1, &[]).expect("a topic is made");
-    kafka.client().produce(&topic, &[Row::new("{\"n\": 7}").key("second,first")]).expect("a row is written");
+    kafka.client().produce(&topic, &[TestProducerRecord::new("{\"n\": 7}").key("second,first")]).expect("a row is written");
     let work = work();
     let sql = format!(
         "CREATE TABLE source (a STRING, b STRING, n BIGINT) WITH ('connector' = 'kafka', 'topic' = '{topic}',
@@ -174,7 +174,7 @@ fn columns_of_a_key_come_in_the_order_of_key_fields() {
          INSERT INTO result SELECT a, b, n FROM source;",
         kafka.bootstrap()
     );
-    Run::sql(work.path(), &sql).done().success();
+    EfctlRun::sql(work.path(), &sql).done().success();
     let rows = objects(&directory(&work.path().join("result")));
     let found: Vec<_> = rows.iter().map(|row| (row["a"].as_str(), row["b"].as_str(), row["n"].as_i64())).collect();
     assert_eq!(found, [(Some("first"), Some("second"), Some(7))]);
@@ -182,12 +182,12 @@ fn columns_of_a_key_come_in_the_order_of_key_fields() {
 
 #[test]
 fn source_errors_name_the_topic_or_broker() {
-    let Some(kafka) = Kafka::shared("mistakes with a Kafka source") else { return };
+    let Some(kafka) = KafkaServer::shared("mistakes with a Kafka source") else { return };
     let topic = unique("short");
     kafka.client().create_topic(&topic, 1, &[]).expect("a topic is made");
     kafka.client().produce(&topic, &numbers(0..10, 1)).expect("rows are written");
     let work = work();
-    let run = |topic: &str, with: &str| error(Run::sql(work.path(), &copy(kafka, topic, with, ALL)).done());
+    let run = |topic: &str, with: &str| error(EfctlRun::sql(work.path(), &copy(kafka, topic, with, ALL)).done());
     let absent = unique("absent");
     let failed = run(&absent, BOUNDED);
     assert!(
@@ -205,14 +205,14 @@ fn source_errors_name_the_topic_or_broker() {
     assert!(failed.contains("has committed no offset of topic"), "{failed}");
     let nowhere = copy(kafka, &topic, &format!("{BOUNDED}, 'properties.default.api.timeout.ms' = '2 s'"), ALL)
         .replace(kafka.bootstrap(), "127.0.0.1:1");
-    let failed = error(Run::sql(work.path(), &nowhere).done());
+    let failed = error(EfctlRun::sql(work.path(), &nowhere).done());
     assert!(failed.contains("no broker of 127.0.0.1:1 answered: "), "{failed}");
 }
 
 #[test]
 fn missing_read_permission_and_wrong_password_are_reported() {
-    let options = Options { users: vec![("reader", "t0p-secret")], ..Options::default() };
-    let Some(kafka) = Kafka::start("rights of a Kafka source", options) else { return };
+    let options = KafkaServerOptions { users: vec![("reader", "t0p-secret")], ..KafkaServerOptions::default() };
+    let Some(kafka) = KafkaServer::start("rights of a Kafka source", options) else { return };
     let topic = unique("guarded");
     kafka.client().create_topic(&topic, 1, &[]).expect("a topic is made");
     kafka.client().produce(&topic, &numbers(0..10, 1)).expect("rows are written");
@@ -220,13 +220,13 @@ fn missing_read_permission_and_wrong_password_are_reported() {
     let login = "'properties.security.protocol' = 'SASL_PLAINTEXT', 'properties.sasl.mechanism' = 'PLAIN',
                  'properties.sasl.username' = 'reader', 'properties.sasl.password' = '${secret:kafka}'";
     let sql = copy(&kafka, &topic, &format!("{BOUNDED}, {login}"), ALL);
-    let run = |password: &str| Run::sql(work.path(), &sql).env("EDGEFLOW_SECRET_KAFKA", password).done();
+    let run = |password: &str| EfctlRun::sql(work.path(), &sql).env("EDGEFLOW_SECRET_KAFKA", password).done();
     let failed = error(run("wrong-canary"));
     assert!(failed.contains("authentication failed at") && !failed.contains("wrong-canary"), "{failed}");
     let failed = error(run("t0p-secret"));
     assert!(failed.contains(&format!("topic \"{topic}\": not authorised at")), "{failed}");
-    kafka.client().allow("reader", Resource::Topic(&topic), Right::Read).expect("a right is given");
-    kafka.client().allow("reader", Resource::Group(&topic), Right::Read).expect("a right is given");
+    kafka.client().allow("reader", AclResource::Topic(&topic), AclPermission::Read).expect("a right is given");
+    kafka.client().allow("reader", AclResource::Group(&topic), AclPermission::Read).expect("a right is given");
     let mut last = String::new();
     let read = wait::until(wait::PATIENCE, || {
         let done = run("t0p-secret");
@@ -239,7 +239,7 @@ fn missing_read_permission_and_wrong_password_are_reported() {
 
 #[test]
 fn recreated_topic_is_read_from_the_start_if_configured() {
-    let Some(kafka) = Kafka::shared("a topic that is made again") else { return };
+    let Some(kafka) = KafkaServer::shared("a topic that is made again") else { return };
     let (topic, work) = (unique("again"), work());
     let make = |rows: std::ops::Range<i64>| {
         kafka.client().create_topic(&topic, 2, &[]).expect("a topic is made");
@@ -248,7 +248,7 @@ fn recreated_topic_is_read_from_the_start_if_configured() {
     make(0..1000);
     let start = |with: &str| {
         let sql = copy(kafka, &topic, &format!("{EARLIEST}{with}"), ALL);
-        Run::sql(work.path(), &sql).args(&["--state-dir", "state"])
+        EfctlRun::sql(work.path(), &sql).args(&["--state-dir", "state"])
     };
     let mut running = start("").start().expect("efctl starts");
     running.until(|| written(work.path()).len() == 1000).expect("rows come");
@@ -268,7 +268,7 @@ fn recreated_topic_is_read_from_the_start_if_configured() {
 
 #[test]
 fn a_topic_that_is_made_again_while_it_is_read_is_read_from_its_beginning() {
-    let Some(kafka) = Kafka::shared("a topic that is made again meanwhile") else { return };
+    let Some(kafka) = KafkaServer::shared("a topic that is made again meanwhile") else { return };
     let (topic, work) = (unique("meanwhile"), work());
     let make = |rows: std::ops::Range<i64>| {
         kafka.client().create_topic(&topic, 2, &[]).expect("a topic is made");
@@ -277,7 +277,7 @@ fn a_topic_that_is_made_again_while_it_is_read_is_read_from_its_beginning() {
     make(0..1000);
     let with = "'properties.auto.offset.reset' = 'earliest', 'scan.topic-partition-discovery.interval' = '200 ms'";
     let sql = copy(kafka, &topic, &format!("{EARLIEST}, {with}"), ALL);
-    let mut running = Run::sql(work.path(), &sql).args(&["--state-dir", "state"]).start().expect("efctl starts");
+    let mut running = EfctlRun::sql(work.path(), &sql).args(&["--state-dir", "state"]).start().expect("efctl starts");
     running.until(|| written(work.path()).len() == 1000).expect("rows come");
     kafka.client().delete_topic(&topic).expect("it is deleted");
     make(1000..1500);
@@ -289,12 +289,12 @@ fn a_topic_that_is_made_again_while_it_is_read_is_read_from_its_beginning() {
 
 #[test]
 fn source_waits_during_broker_outage() {
-    let Some(mut kafka) = Kafka::start("a broker that goes away", Options::default()) else { return };
+    let Some(mut kafka) = KafkaServer::start("a broker that goes away", KafkaServerOptions::default()) else { return };
     let topic = unique("away");
     kafka.client().create_topic(&topic, 2, &[]).expect("a topic is made");
     kafka.client().produce(&topic, &numbers(0..1000, 2)).expect("rows are written");
     let work = work();
-    let mut running = Run::sql(work.path(), &copy(&kafka, &topic, EARLIEST, ALL))
+    let mut running = EfctlRun::sql(work.path(), &copy(&kafka, &topic, EARLIEST, ALL))
         .args(&["--state-dir", "state"])
         .start()
         .expect("efctl starts");
@@ -311,7 +311,7 @@ fn source_waits_during_broker_outage() {
 
 #[test]
 fn a_rule_whose_record_was_deleted_is_no_longer_in_force_also_after_a_restart() {
-    let Some(kafka) = Kafka::shared("rules in Kafka") else { return };
+    let Some(kafka) = KafkaServer::shared("rules in Kafka") else { return };
     let (rules, readings) = (unique("rules"), unique("readings"));
     for topic in [&rules, &readings] {
         kafka.client().create_topic(topic, 1, &[]).expect("a topic is made");
@@ -331,10 +331,10 @@ fn a_rule_whose_record_was_deleted_is_no_longer_in_force_also_after_a_restart() 
         table(&rules),
         table(&readings)
     );
-    let rule = |id: i32| Row::new(format!("{{\"id\":{id},\"most\":0}}")).key(format!("{{\"id\":{id}}}"));
+    let rule = |id: i32| TestProducerRecord::new(format!("{{\"id\":{id},\"most\":0}}")).key(format!("{{\"id\":{id}}}"));
     let work = work();
     let start =
-        || Run::sql(work.path(), &sql).args(&["--state-dir", "state", "-p", "2"]).start().expect("efctl starts");
+        || EfctlRun::sql(work.path(), &sql).args(&["--state-dir", "state", "-p", "2"]).start().expect("efctl starts");
     let has_alarm = |n: i32, id: i32| {
         let printed = std::fs::read_to_string(work.path().join(".stdout")).unwrap_or_default();
         printed.contains(&format!("+I[{n}, {id}]"))
@@ -343,7 +343,7 @@ fn a_rule_whose_record_was_deleted_is_no_longer_in_force_also_after_a_restart() 
     // Publishes readings until the rule `id` matches one, and returns that reading's number.
     let mut found_by = |id: i32| loop {
         n += 1;
-        kafka.client().produce(&readings, &[Row::new(format!("{{\"n\":{n}}}"))]).expect("rows are written");
+        kafka.client().produce(&readings, &[TestProducerRecord::new(format!("{{\"n\":{n}}}"))]).expect("rows are written");
         if wait::until(std::time::Duration::from_millis(300), || has_alarm(n, id)) {
             return n;
         }
@@ -353,7 +353,7 @@ fn a_rule_whose_record_was_deleted_is_no_longer_in_force_also_after_a_restart() 
     let running = start();
     found_by(1);
     // The next rule follows the deletion, so it takes effect at the same moment or later.
-    let deleted = [Row::tombstone("{\"id\":1}"), rule(2)];
+    let deleted = [TestProducerRecord::tombstone("{\"id\":1}"), rule(2)];
     kafka.client().produce(&rules, &deleted).expect("rows are written");
     found_by(2);
     let last = found_by(2);

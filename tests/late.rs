@@ -1,10 +1,10 @@
 //! Late rows: the late table receives exactly the rows behind the watermark, they are counted, and they are in no window.
 
-use ef_tests::Run;
-use ef_tests::events::{BASE_MS, Reading, readings, timestamp};
-use ef_tests::rows::{Row, assert_same, directory, ndjson};
+use ef_tests::EfctlRun;
+use ef_tests::events::{BASE_MS, SensorReading, readings, timestamp};
+use ef_tests::rows::{StringRow, assert_same, directory, ndjson};
 use ef_tests::seed::seed;
-use ef_tests::table::{Object, json, objects};
+use ef_tests::table::{JsonRow, json, objects};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
@@ -12,7 +12,7 @@ use std::path::Path;
 const ROWS: usize = 40_000;
 
 /// A stream that is out of order by less than the watermark's delay. In its second half, every tenth row is a minute late.
-fn stream(seed: u64) -> (Vec<Reading>, Vec<bool>) {
+fn stream(seed: u64) -> (Vec<SensorReading>, Vec<bool>) {
     let mut all = readings(seed, ROWS, 7, 5, 2000);
     let late: Vec<bool> = (0..ROWS).map(|i| i > ROWS / 2 && i % 10 == 0).collect();
     for (reading, _) in all.iter_mut().zip(&late).filter(|(_, late)| **late) {
@@ -21,7 +21,7 @@ fn stream(seed: u64) -> (Vec<Reading>, Vec<bool>) {
     (all, late)
 }
 
-fn write_rows(work: &Path, rows: &[Reading]) {
+fn write_rows(work: &Path, rows: &[SensorReading]) {
     let mut text = String::new();
     for (id, r) in rows.iter().enumerate() {
         let (device, ts, value) = (r.device, timestamp(r.ts), r.value);
@@ -45,7 +45,7 @@ fn job(backend: &str, window: &str, late: &str) -> String {
 }
 
 /// The expected windows over the rows that are not late. `starts` returns the starts of the windows that contain a timestamp.
-fn expected(rows: &[Reading], late: &[bool], starts: &dyn Fn(i64) -> Vec<i64>) -> Vec<Row> {
+fn expected(rows: &[SensorReading], late: &[bool], starts: &dyn Fn(i64) -> Vec<i64>) -> Vec<StringRow> {
     let mut windows: BTreeMap<(u32, i64), (u64, usize)> = BTreeMap::new();
     for (id, row) in rows.iter().enumerate().filter(|(id, _)| !late[*id]) {
         for start in starts(row.ts) {
@@ -63,10 +63,10 @@ fn columns() -> Vec<String> {
     ["device_id", "window_start", "n", "ids"].map(String::from).into()
 }
 
-fn late_table(work: &Path) -> BTreeMap<usize, Object> {
+fn late_table(work: &Path) -> BTreeMap<usize, JsonRow> {
     let rows = objects(&directory(&work.join("late")));
     let count = rows.len();
-    let by_id: BTreeMap<usize, Object> =
+    let by_id: BTreeMap<usize, JsonRow> =
         rows.into_iter().map(|row| (row["id"].as_u64().expect("an id") as usize, row)).collect();
     assert_eq!(by_id.len(), count, "a late row came twice");
     by_id
@@ -92,7 +92,7 @@ fn exactly_the_rows_behind_the_watermark_go_to_the_late_table() {
         let work = work.path();
         write_rows(work, &rows);
         let sql = job(backend, window, ", 'late.table' = 'late'");
-        let done = Run::sql(work, &sql).args(&["--summary-json", "summary.json"]).done().success();
+        let done = EfctlRun::sql(work, &sql).args(&["--summary-json", "summary.json"]).done().success();
         assert_same(&what, ndjson(&done.stdout, &columns()), expected(&rows, &late, starts), 0.0);
         let found = late_table(work);
         let ids: Vec<usize> = (0..ROWS).filter(|id| late[*id]).collect();
@@ -116,7 +116,7 @@ fn late_rows_without_a_late_table_are_counted() {
     write_rows(work, &rows);
     let sql = job("memory", "TUMBLE(TABLE sensor, DESCRIPTOR(ts), INTERVAL '5' SECOND)", "");
     let sql = format!("SET 'execution.runtime-mode' = 'streaming'; {sql}");
-    let done = Run::sql(work, &sql).args(&["--summary-json", "summary.json"]).done().success();
+    let done = EfctlRun::sql(work, &sql).args(&["--summary-json", "summary.json"]).done().success();
     let starts = |ts: i64| vec![ts.div_euclid(5000) * 5000];
     let what = format!("EDGEFLOW_SEED={seed}");
     assert_same(&what, ndjson(&done.stdout, &columns()), expected(&rows, &late, &starts), 0.0);
@@ -140,7 +140,7 @@ fn each_row_is_in_its_window_or_in_the_late_table_at_any_parallelism() {
     let window = "TUMBLE(TABLE sensor, DESCRIPTOR(ts), INTERVAL '5' SECOND)";
     for late_option in [", 'late.table' = 'late'", ""] {
         let sql = job("memory", window, late_option);
-        let done = Run::sql(work, &sql).args(&["-p", "4", "--summary-json", "summary.json"]).done().success();
+        let done = EfctlRun::sql(work, &sql).args(&["-p", "4", "--summary-json", "summary.json"]).done().success();
         let summary = json(&work.join("summary.json"));
         let what = format!("EDGEFLOW_SEED={seed}{late_option}");
         if late_option.is_empty() {
@@ -171,7 +171,7 @@ fn rows_without_a_time_are_in_no_window_and_are_counted() {
         for parallelism in ["1", "3"] {
             let sql = job("memory", window, "");
             let args = ["-p", parallelism, "--summary-json", "summary.json"];
-            let done = Run::sql(work, &sql).args(&args).done().success();
+            let done = EfctlRun::sql(work, &sql).args(&args).done().success();
             let found = objects(&done.stdout);
             assert_eq!((found.len(), &found[0]["n"]), (1, &6000.into()), "{window} at {parallelism}");
             let summary = json(&work.join("summary.json"));

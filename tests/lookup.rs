@@ -1,9 +1,9 @@
 //! Lookup joins of the real `efctl` against a real Redis and a web service: their results, their behaviour when the
 //! server is slow, wrong or unreachable, and that no secret is printed.
 
-use ef_tests::Run;
-use ef_tests::servers::http::{Answer, Http};
-use ef_tests::servers::redis::{Options, Redis};
+use ef_tests::EfctlRun;
+use ef_tests::servers::http::{MockHttpResponse, MockHttpServer};
+use ef_tests::servers::redis::{TestRedisOptions, TestRedisServer};
 use ef_tests::table::objects;
 use ef_tests::wait::until;
 use serde_json::{Value, json};
@@ -15,13 +15,13 @@ const PASSWORD: &str = "pa55-of-the-test";
 
 /// Starts Redis. If it is not installed, reports that and returns None.
 #[track_caller]
-fn redis() -> Option<Redis> {
-    Redis::start("lookups in Redis", Options { password: Some(PASSWORD), ..Options::default() })
+fn redis() -> Option<TestRedisServer> {
+    TestRedisServer::start("lookups in Redis", TestRedisOptions { password: Some(PASSWORD), ..TestRedisOptions::default() })
 }
 
 /// Runs each of `commands` on the server.
 #[track_caller]
-fn tell(redis: &Redis, commands: &[&[&str]]) {
+fn tell(redis: &TestRedisServer, commands: &[&[&str]]) {
     for words in commands {
         redis.ask(words).expect("it answers");
     }
@@ -42,7 +42,7 @@ fn work() -> tempfile::TempDir {
     work
 }
 
-fn redis_table(redis: &Redis, columns: &str, more: &str) -> String {
+fn redis_table(redis: &TestRedisServer, columns: &str, more: &str) -> String {
     format!(
         "{ORDERS}CREATE TABLE devices ({columns}, PRIMARY KEY (id) NOT ENFORCED)
          WITH ('connector' = 'redis', 'url' = 'redis://127.0.0.1:{}/0', 'password' = '${{secret:redis-password}}',
@@ -51,12 +51,12 @@ fn redis_table(redis: &Redis, columns: &str, more: &str) -> String {
     )
 }
 
-fn run(work: &Path, sql: &str) -> Run {
-    Run::sql(work, sql).env("EDGEFLOW_SECRET_REDIS_PASSWORD", PASSWORD)
+fn run(work: &Path, sql: &str) -> EfctlRun {
+    EfctlRun::sql(work, sql).env("EDGEFLOW_SECRET_REDIS_PASSWORD", PASSWORD)
 }
 
 /// Runs the job and returns its rows, sorted by `id`.
-fn rows(run: Run) -> Vec<Value> {
+fn rows(run: EfctlRun) -> Vec<Value> {
     let done = run.done().success();
     let mut rows: Vec<Value> = objects(&done.stdout).into_iter().map(Value::Object).collect();
     rows.sort_by_key(|row| row["id"].as_i64());
@@ -167,7 +167,7 @@ fn a_redis_that_fails_fails_the_job_with_the_key_and_without_the_password() {
         JOIN devices FOR SYSTEM_TIME AS OF o.proc_time AS d ON o.device_id = d.id WHERE o.id = 2;";
     let sql =
         format!("SET 'restart-strategy.type' = 'none';\n{}{query}", redis_table(&redis, "id INT, room STRING", more));
-    let fails = |run: Run, words: &[&str]| {
+    let fails = |run: EfctlRun, words: &[&str]| {
         let done = run.done();
         assert_eq!(done.code, Some(1), "{}", done.stderr);
         for word in words {
@@ -184,29 +184,29 @@ fn a_redis_that_fails_fails_the_job_with_the_key_and_without_the_password() {
     let hash = sql.replace(more, ", 'mode' = 'hash', 'lookup.max-retries' = '1'");
     tell(&redis, &[&["DEL", "device:3"], &["SET", "device:3", "text"]]);
     fails(run(work.path(), &hash), &[key, "WRONGTYPE"]);
-    fails(Run::sql(work.path(), &sql).env("EDGEFLOW_SECRET_REDIS_PASSWORD", "wrong-one"), &[key, "redis"]);
-    fails(Run::sql(work.path(), &sql), &["secret 'redis-password'"]);
+    fails(EfctlRun::sql(work.path(), &sql).env("EDGEFLOW_SECRET_REDIS_PASSWORD", "wrong-one"), &[key, "redis"]);
+    fails(EfctlRun::sql(work.path(), &sql), &["secret 'redis-password'"]);
     redis.kill();
     fails(run(work.path(), &sql), &[key, "after 2 attempts"]);
 }
 
 /// The successive responses for each path and query string. The last response is repeated forever.
-type Answers = BTreeMap<&'static str, Vec<(u16, String)>>;
+type ResponsesByPath = BTreeMap<&'static str, Vec<(u16, String)>>;
 
 /// Starts a service with these responses. Other paths are not found, and redirects lead to `/rooms/2`.
-fn service(answers: Answers) -> Http {
-    Http::start(move |before, request| {
+fn service(answers: ResponsesByPath) -> MockHttpServer {
+    MockHttpServer::start(move |before, request| {
         let turn = before.iter().filter(|other| other.target == request.target).count();
         let (status, body) = match answers.get(request.target.as_str()) {
             Some(list) => list[turn.min(list.len() - 1)].clone(),
             None => (404, "no such thing".into()),
         };
-        let answer = Answer::new(status, body);
+        let answer = MockHttpResponse::new(status, body);
         Some(if (300..400).contains(&status) { answer.header("location", "/rooms/2") } else { answer })
     })
 }
 
-fn http_table(service: &Http, path: &str, more: &str) -> String {
+fn http_table(service: &MockHttpServer, path: &str, more: &str) -> String {
     format!(
         "SET 'restart-strategy.type' = 'none';
          {ORDERS}CREATE TABLE rooms (device_id INT, site STRING, room STRING, area DOUBLE)
@@ -221,7 +221,7 @@ const JOIN: &str = "SELECT o.id, r.room, r.area FROM orders AS o
 
 #[test]
 fn rows_of_a_web_service_join_the_stream() {
-    let answers = Answers::from([
+    let answers = ResponsesByPath::from([
         // Status 203 means that a proxy has modified the response.
         ("/rooms/1", vec![(203, "{\n  \"room\": \"kitchen\",\n  \"area\": 12.5\n}\n".into())]),
         ("/rooms/2", vec![(503, "busy".into()), (202, "soon".into()), (200, r#"{"room":"attic"}"#.into())]),
@@ -250,7 +250,7 @@ fn rows_of_a_web_service_join_the_stream() {
 fn a_row_that_is_missing_is_asked_for_again() {
     let again = ", 'lookup.missing.max-retries' = '2', 'lookup.missing.retry-delay' = '100 ms'";
     let late = vec![(404, String::new()), (404, String::new()), (200, r#"{"room":"kitchen"}"#.into())];
-    let (service, work) = (service(Answers::from([("/rooms/1", late)])), work());
+    let (service, work) = (service(ResponsesByPath::from([("/rooms/1", late)])), work());
     let table = http_table(&service, "/rooms/{device_id}", again);
     let found = rows(run(work.path(), &format!("{table}{JOIN} WHERE o.id < 2;")));
     assert_eq!(found.iter().map(|row| &row["room"]).collect::<Vec<_>>(), [&json!("kitchen"), &Value::Null]);
@@ -276,7 +276,7 @@ fn a_row_that_is_missing_is_asked_for_again() {
 
 #[test]
 fn keys_are_encoded_and_those_without_placeholder_become_parameters() {
-    let answers = Answers::from([
+    let answers = ResponsesByPath::from([
         ("/d/a%2Fb?device_id=1", vec![(200, r#"{"room":"one"}"#.into())]),
         ("/q?lang=en&device_id=1&site=a%2Fb", vec![(200, r#"{"room":"two"}"#.into())]),
     ]);
@@ -292,7 +292,7 @@ fn keys_are_encoded_and_those_without_placeholder_become_parameters() {
 #[test]
 fn a_web_service_that_answers_wrongly_fails_the_job_with_the_key() {
     let big = format!("{{\"room\":\"{}\"}}", "x".repeat(5_000));
-    let answers = Answers::from([
+    let answers = ResponsesByPath::from([
         ("/gone/1", vec![(500, "no".into())]),
         ("/forbidden/1", vec![(403, "no".into())]),
         ("/elsewhere/1", vec![(302, "no".into())]),
@@ -329,7 +329,7 @@ fn a_web_service_that_answers_wrongly_fails_the_job_with_the_key() {
 
 #[test]
 fn a_cached_answer_is_not_asked_for_again() {
-    let answers = Answers::from([("/rooms/1", vec![(200, r#"{"room":"kitchen"}"#.into())])]);
+    let answers = ResponsesByPath::from([("/rooms/1", vec![(200, r#"{"room":"kitchen"}"#.into())])]);
     let (service, work) = (service(answers), work());
     // Rows that come in many batches: from files that follow each other.
     let more = ", 'lookup.cache' = 'PARTIAL', 'lookup.partial-cache.max-rows' = '100'";

@@ -6,7 +6,7 @@ mod pages;
 use crate::upkeep::{numbers, written};
 use ef_tests::efctl;
 use ef_tests::missing::{is_root, missing};
-use pages::{Page, pages, root};
+use pages::{ManualPage, pages, root};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -133,7 +133,7 @@ fn with_tables(declared: &BTreeMap<String, String>, text: &str) -> String {
 
 /// Runs a query, and returns a failure if its rows differ from those that the page shows, ignoring order.
 fn other_rows(query: &str, shown: &str, work: &Path) -> Option<String> {
-    let printed = ef_tests::Run::sql(work, query).done();
+    let printed = ef_tests::EfctlRun::sql(work, query).done();
     let sorted = |text: &str| {
         let mut lines: Vec<&str> = text.lines().filter(|line| !line.is_empty()).collect();
         lines.sort_unstable();
@@ -214,7 +214,7 @@ pub fn printed(page: &str, address: &str, server: &str) -> String {
 }
 
 /// Whether the example is skipped. Examples that begin with a prompt only show a command's output.
-fn needs(page: &Page, text: &str) -> bool {
+fn needs(page: &ManualPage, text: &str) -> bool {
     let listed = |(name, start, _): &&(&str, &str, &str)| *name == page.name && text.starts_with(start);
     text.starts_with("$ ") || NEEDS.iter().any(|need| listed(&need))
 }
@@ -455,7 +455,7 @@ fn tables_of_options_have_the_options_and_defaults_of_connectors_and_formats() {
         }
     }
     for (options, names) in &topics {
-        let of_topic: Vec<&Page> = pages.iter().filter(|page| names.contains(&page.name)).collect();
+        let of_topic: Vec<&ManualPage> = pages.iter().filter(|page| names.contains(&page.name)).collect();
         for (name, default) in options {
             // An option without a default may be explained in prose rather than in a table.
             let is_there = of_topic.iter().any(|page| {
@@ -503,7 +503,7 @@ fn function_examples_return_documented_values() {
     let (plain, aggregates) = page.text.split_once("## Aggregates").expect("a section of their own");
     let work = clone();
     for (text, from) in [(plain, String::new()), (aggregates, format!(" FROM {rows}"))] {
-        let section = Page { name: page.name.clone(), text: text.into() };
+        let section = ManualPage { name: page.name.clone(), text: text.into() };
         let code = |cell: &String| cell.trim_matches('`').to_string();
         let examples: Vec<(String, String)> = section
             .rows()

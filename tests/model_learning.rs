@@ -1,8 +1,8 @@
 //! `ML_LEARN` and the model metrics match the results of River and scikit-learn, and the published model is the trained
 //! one. `benches/models/reference.py` compares with these libraries row by row.
 
-use ef_tests::table::{Object, objects};
-use ef_tests::{Run, onnx, shared};
+use ef_tests::table::{JsonRow, objects};
+use ef_tests::{EfctlRun, onnx, shared};
 use std::path::Path;
 
 const INPUTS: &str = "air DOUBLE, process DOUBLE, rpm DOUBLE, torque DOUBLE, wear DOUBLE, kind DOUBLE";
@@ -20,8 +20,8 @@ fn ai4i() -> String {
     )
 }
 
-fn rows(work: &Path, sql: &str) -> Vec<Object> {
-    objects(&Run::sql(work, sql).args(&["-p", "1", "--registry", "registry"]).done().success().stdout)
+fn rows(work: &Path, sql: &str) -> Vec<JsonRow> {
+    objects(&EfctlRun::sql(work, sql).args(&["-p", "1", "--registry", "registry"]).done().success().stdout)
 }
 
 /// Runs the query and returns these columns of its last row, which is the aggregate over all rows.
@@ -107,7 +107,7 @@ fn each_key_has_its_own_model_and_its_own_detector() {
 fn registered_file_is_compared_with_its_profile_and_its_parent() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let efctl = |args: &str| {
-        Run::new(work.path(), &format!("model --registry registry {args}").split(' ').collect::<Vec<_>>()).done()
+        EfctlRun::new(work.path(), &format!("model --registry registry {args}").split(' ').collect::<Vec<_>>()).done()
     };
     let lines: String = (0..100).map(|x| format!("{x},0;Öl\r\n")).collect();
     std::fs::write(work.path().join("it's.csv"), format!("\u{feff}X;Fluid\r\n{lines}")).expect("writable");
@@ -151,7 +151,7 @@ fn killed_learner_publishes_each_version_once_and_matches_uninterrupted_run() {
            SELECT said FROM ML_LEARN(TABLE t, MODEL m, DESCRIPTOR(n), DESCRIPTOR(x));";
     let versions = |kills: usize| {
         let work = tempfile::tempdir().expect("a temporary directory");
-        let run = || Run::sql(work.path(), &sql).args(&["--state-dir", "state"]);
+        let run = || EfctlRun::sql(work.path(), &sql).args(&["--state-dir", "state"]);
         let folder = work.path().join("state/models/m/v");
         let count = || std::fs::read_dir(&folder).map_or(0, Iterator::count);
         for _ in 0..kills {

@@ -3,9 +3,9 @@
 //!
 //! `EDGEFLOW_KILLS` sets the number of kills.
 
-use ef_tests::cluster::{Cluster, Options, Who};
-use ef_tests::ctl::Ctl;
-use ef_tests::onnx::{self, Graph};
+use ef_tests::cluster::{TestCluster, TestClusterOptions, ClusterProcessId};
+use ef_tests::ctl::EfctlClient;
+use ef_tests::onnx::{self, OnnxGraphBuilder};
 use ef_tests::seed::seed;
 use ef_tests::table::objects;
 use ef_tests::wait::{self, PATIENCE};
@@ -38,22 +38,22 @@ fn job(directory: &Path) -> String {
     )
 }
 
-fn register(ctl: &Ctl, file: &[u8]) {
+fn register(ctl: &EfctlClient, file: &[u8]) {
     std::fs::write(ctl.directory().join("m.onnx"), file).expect("the test's own directory is writable");
     ctl.efctl(&["model", "register", "m", "m.onnx"]).success();
 }
 
 /// Starts the cluster and the job. Version v of the model predicts 1000 v + x.
-fn start(directory: &Path, options: Options) -> (Cluster, String) {
-    let cluster = Cluster::start(directory, options);
+fn start(directory: &Path, options: TestClusterOptions) -> (TestCluster, String) {
+    let cluster = TestCluster::start(directory, options);
     (1..=VERSIONS).for_each(|version| register(&cluster, &onnx::linear(&[1.0], 1000.0 * version as f32)));
     let id = cluster.submit("scores", &job(directory), &["-p", "8"]);
     cluster.wait_checkpoint(&id, 1);
     (cluster, id)
 }
 
-fn workers(flags: &[&str]) -> Options {
-    let mut options = Options::patient(2);
+fn workers(flags: &[&str]) -> TestClusterOptions {
+    let mut options = TestClusterOptions::patient(2);
     for worker in &mut options.workers {
         (worker.slots, worker.flags) = (4, flags.iter().map(|flag| flag.to_string()).collect());
     }
@@ -91,7 +91,7 @@ fn check(directory: &Path) -> Result<usize, String> {
 }
 
 /// Requests a random change of the model. The registry may reject it, for example a second concurrent rollout.
-fn change(ctl: &Ctl, chance: &mut SmallRng) {
+fn change(ctl: &EfctlClient, chance: &mut SmallRng) {
     let version = chance.random_range(1..=VERSIONS).to_string();
     let rollout = ["rollout", "m", &version, "--steps", "shadow,30%,100%", "--every", "1ms", "--min-rows", "200"];
     let args: &[&str] = match chance.random_range(0..5) {
@@ -111,7 +111,7 @@ fn versions_switch_at_barriers_despite_kills_during_rollouts() {
         change(&cluster, &mut chance);
         // A switch takes some tens of milliseconds, and a rollout causes three more within a second.
         wait::nap(Duration::from_secs_f64(0.6 * chance.random::<f64>().powi(4)));
-        let who = [Who::Coordinator, Who::Worker(0), Who::Worker(1)][chance.random_range(0..3)];
+        let who = [ClusterProcessId::Coordinator, ClusterProcessId::Worker(0), ClusterProcessId::Worker(1)][chance.random_range(0..3)];
         cluster.kill(who);
         cluster.restart(who);
         cluster.await_ready(who);
@@ -147,7 +147,7 @@ fn files_that_cannot_be_loaded_are_refused_and_the_job_scores_on() {
     let good = onnx::linear(&[1.0], 0.0);
     // This model would allocate terabytes for one row.
     let greedy =
-        Graph::default().integers("shape", &[100_000, 100_000, 100, 1]).node("Expand", &["x", "shape"], "y").file(1);
+        OnnxGraphBuilder::default().integers("shape", &[100_000, 100_000, 100, 1]).node("Expand", &["x", "shape"], "y").file(1);
     for (file, says) in [(&b"no model"[..], "ONNX"), (&good[..good.len() / 2], "ONNX"), (&greedy, "m.onnx")] {
         std::fs::write(cluster.directory().join("m.onnx"), file).expect("writable");
         let done = cluster.efctl(&["model", "register", "m", "m.onnx"]);
@@ -170,6 +170,6 @@ fn files_that_cannot_be_loaded_are_refused_and_the_job_scores_on() {
     cluster.wait_job(&second, "a failure", PATIENCE, |row| row["restarts"].as_u64() > Some(0));
     cluster.efctl(&["model", "rollback", "m", "--wait=60s"]).success();
     cluster.wait_checkpoint(&second, 1);
-    assert!((0..2).all(|worker| cluster.is_up(Who::Worker(worker))));
+    assert!((0..2).all(|worker| cluster.is_up(ClusterProcessId::Worker(worker))));
     assert_eq!(check(work.path()), Ok(0));
 }

@@ -1,7 +1,7 @@
 //! `ML_PREDICT` matches the recorded output of onnxruntime for the same model and rows, within 1e-5.
 
 use ef_tests::rows::{csv, ndjson};
-use ef_tests::{Run, shared};
+use ef_tests::{EfctlRun, shared};
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -13,7 +13,7 @@ const AI4I_COLUMNS: &str =
 /// Runs `select` over `<input>` and compares each row with `<expected>`, by its first column.
 fn check(models: &Path, ddl: &str, select: &str, expected: &str) -> usize {
     let work = tempfile::tempdir().expect("a temporary directory");
-    let done = Run::sql(work.path(), &format!("{ddl}\n{select};")).args(&["-p", "2"]).done().success();
+    let done = EfctlRun::sql(work.path(), &format!("{ddl}\n{select};")).args(&["-p", "2"]).done().success();
     let (columns, expected) = csv(&shared::text(&models.join(expected)));
     let found: BTreeMap<String, Vec<String>> =
         ndjson(&done.stdout, &columns).into_iter().map(|row| (row[0].clone(), row)).collect();

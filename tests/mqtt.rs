@@ -1,18 +1,18 @@
 //! The `mqtt` connector against a real Mosquitto: no acknowledged message is lost despite kills and link cuts, and with
 //! a key no message is read twice.
 
-mod odd;
+mod bad_messages;
 pub mod publisher;
 mod sessions;
 
-use ef_tests::proxy::Proxy;
+use ef_tests::proxy::LinkProxy;
 use ef_tests::rows::directory;
 use ef_tests::seed::seed;
-use ef_tests::servers::mosquitto::{Login, Mosquitto, Options, Tls};
+use ef_tests::servers::mosquitto::{TestMqttLogin, MosquittoServer, MosquittoOptions, MosquittoTls};
 use ef_tests::shared::say;
 use ef_tests::wait::{self, PATIENCE};
-use ef_tests::{Run, Running};
-use publisher::Publisher;
+use ef_tests::{EfctlRun, RunningEfctl};
+use publisher::SequencePublisher;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::collections::BTreeMap;
@@ -21,16 +21,16 @@ use std::time::Duration;
 
 /// Starts a broker whose sessions survive a restart. If Mosquitto is not installed, reports that and returns None.
 #[track_caller]
-pub fn start_broker(options: Options) -> Option<Mosquitto> {
-    Mosquitto::start("MQTT jobs", Options { stores_at_end_only: true, ..options })
+pub fn start_broker(options: MosquittoOptions) -> Option<MosquittoServer> {
+    MosquittoServer::start("MQTT jobs", MosquittoOptions { stores_at_end_only: true, ..options })
 }
 
-pub fn url(broker: &Mosquitto) -> String {
+pub fn url(broker: &MosquittoServer) -> String {
     format!("mqtt://127.0.0.1:{}", broker.port())
 }
 
 /// Waits until the broker has confirmed `count` subscriptions since its last start.
-pub fn subscribed(broker: &Mosquitto, count: usize) -> bool {
+pub fn subscribed(broker: &MosquittoServer, count: usize) -> bool {
     wait::until(PATIENCE, || broker.said().matches("Sending SUBACK").count() >= count)
 }
 
@@ -45,8 +45,8 @@ fn job(url: &str, options: &str) -> String {
     )
 }
 
-fn start(work: &Path, sql: &str, args: &[&str]) -> Running {
-    Run::sql(work, sql).args(&["--state-dir", "state"]).args(args).start().expect("efctl starts")
+fn start(work: &Path, sql: &str, args: &[&str]) -> RunningEfctl {
+    EfctlRun::sql(work, sql).args(&["--state-dir", "state"]).args(args).start().expect("efctl starts")
 }
 
 /// Counts how often each id occurs in the output.
@@ -77,14 +77,14 @@ const PER_FAULT: u64 = PER_SECOND;
 fn nothing_acknowledged_is_lost_or_read_twice_whatever_is_killed_or_cut() {
     // Mosquitto persists its state every two seconds. A kill -9 loses what it accepted since then, including
     // subscriptions; a device whose connection broke sends those messages again.
-    let options = Options {
+    let options = MosquittoOptions {
         stores_at_end_only: true,
         lines: ["autosave_interval 1", "autosave_on_changes false"].map(String::from).to_vec(),
-        ..Options::default()
+        ..MosquittoOptions::default()
     };
     let Some(mut broker) = start_broker(options) else { return };
     let work = tempfile::tempdir().expect("a temporary directory");
-    let proxy = Proxy::start(([127, 0, 0, 1], broker.port()).into(), 7);
+    let proxy = LinkProxy::start(([127, 0, 0, 1], broker.port()).into(), 7);
     let url = format!("mqtt://{}", proxy.address());
     let sql = job(&url, ", 'topic' = 'sensors/#', 'mqtt.dedup.key' = 'id'");
     let mut running = start(work.path(), &sql, &[]);
@@ -96,7 +96,7 @@ fn nothing_acknowledged_is_lost_or_read_twice_whatever_is_killed_or_cut() {
     let seed = seed();
     let mut rng = SmallRng::seed_from_u64(seed);
     let count = wanted * PER_FAULT;
-    let publisher = Publisher::start(broker.port(), "sensors/a", count, PER_SECOND, 6 * PER_SECOND);
+    let publisher = SequencePublisher::start(broker.port(), "sensors/a", count, PER_SECOND, 6 * PER_SECOND);
     let mut faults = Vec::new();
     while faults.len() < wanted as usize {
         wait::nap(Duration::from_millis(rng.random_range(150..650)));
@@ -145,7 +145,7 @@ fn nothing_acknowledged_is_lost_or_read_twice_whatever_is_killed_or_cut() {
 
 #[test]
 fn job_waits_for_broker_that_is_down_at_start() {
-    let Some(mut broker) = start_broker(Options::default()) else { return };
+    let Some(mut broker) = start_broker(MosquittoOptions::default()) else { return };
     let work = tempfile::tempdir().expect("a temporary directory");
     broker.stop().expect("it ends");
     let sql = job(&url(&broker), ", 'topic' = 'a/+/c;b', 'protocol.version' = '3.1.1', 'qos' = '2'");
@@ -154,7 +154,7 @@ fn job_waits_for_broker_that_is_down_at_start() {
     assert!(!running.ended(), "{}", errors(work.path()));
     broker.start_again().expect("it starts again");
     assert!(subscribed(&broker, 1));
-    let mut publisher = broker.session(&Login::new("publisher")).expect("it connects");
+    let mut publisher = broker.session(&TestMqttLogin::new("publisher")).expect("it connects");
     for (topic, id) in [("a/x/c", 1), ("a/x/d", 2), ("b", 3), ("a/y/c", 4)] {
         publisher.publish_once(topic, &format!("{{\"id\":{id}}}")).expect("it is taken");
     }
@@ -169,11 +169,11 @@ fn job_waits_for_broker_that_is_down_at_start() {
 #[test]
 fn wrong_password_is_an_error_and_the_right_one_is_found_by_its_name() {
     let users = vec![("me", "s3cret")];
-    let Some(broker) = start_broker(Options { users, ..Options::default() }) else { return };
+    let Some(broker) = start_broker(MosquittoOptions { users, ..MosquittoOptions::default() }) else { return };
     let options = ", 'topic' = 'a', 'username' = 'me', 'password' = '${secret:broker}'";
     let sql = job(&url(&broker), options);
     let work = tempfile::tempdir().expect("a temporary directory");
-    let done = Run::sql(work.path(), &sql).env("EDGEFLOW_SECRET_BROKER", "wrong-w0rd").done();
+    let done = EfctlRun::sql(work.path(), &sql).env("EDGEFLOW_SECRET_BROKER", "wrong-w0rd").done();
     assert_eq!(done.code, Some(1), "{}", done.stderr);
     assert!(
         done.stderr.contains("refused the connection") && done.stderr.contains("not authorized"),
@@ -182,19 +182,19 @@ fn wrong_password_is_an_error_and_the_right_one_is_found_by_its_name() {
     );
     assert!(!done.stderr.contains("wrong-w0rd"), "{}", done.stderr);
     let mut running =
-        Run::sql(work.path(), &sql).env("EDGEFLOW_SECRET_BROKER", "s3cret").start().expect("efctl starts");
+        EfctlRun::sql(work.path(), &sql).env("EDGEFLOW_SECRET_BROKER", "s3cret").start().expect("efctl starts");
     assert!(subscribed(&broker, 1), "{}", errors(work.path()));
     assert!(!running.ended());
 }
 
 #[test]
 fn subtasks_share_the_messages_of_a_group() {
-    let Some(broker) = start_broker(Options::default()) else { return };
+    let Some(broker) = start_broker(MosquittoOptions::default()) else { return };
     let work = tempfile::tempdir().expect("a temporary directory");
     let sql = job(&url(&broker), ", 'topic' = 'sensors/#', 'shared.group' = 'g', 'mqtt.dedup.key' = 'id'");
     let running = start(work.path(), &sql, &["-p", "2"]);
     assert!(subscribed(&broker, 2), "{}", broker.log_tail(30));
-    let publisher = Publisher::start(broker.port(), "sensors/a", 10_000, 20_000, 0);
+    let publisher = SequencePublisher::start(broker.port(), "sensors/a", 10_000, 20_000, 0);
     assert_eq!(publisher.finish(), 10_000);
     assert!(wait_for(work.path(), 10_000), "{} came\n{}", ids(work.path()).len(), errors(work.path()));
     running.signal(libc::SIGINT);
@@ -206,7 +206,7 @@ fn subtasks_share_the_messages_of_a_group() {
 
 #[test]
 fn what_a_sink_writes_is_taken_by_the_broker_before_the_job_ends() {
-    let Some(broker) = start_broker(Options::default()) else { return };
+    let Some(broker) = start_broker(MosquittoOptions::default()) else { return };
     let work = tempfile::tempdir().expect("a temporary directory");
     let mut listener = broker.listen("plants/#").expect("it subscribes");
     let sql = format!(
@@ -217,7 +217,7 @@ fn what_a_sink_writes_is_taken_by_the_broker_before_the_job_ends() {
          INSERT INTO o SELECT i % 3, i FROM n;",
         url(&broker)
     );
-    Run::sql(work.path(), &sql).done().success();
+    EfctlRun::sql(work.path(), &sql).done().success();
     let heard = listener.receive(1000).expect("all come");
     let mut lines: Vec<String> = heard
         .into_iter()
@@ -235,18 +235,18 @@ fn what_a_sink_writes_is_taken_by_the_broker_before_the_job_ends() {
 
 #[test]
 fn tls_broker_is_trusted_only_by_its_certificate() {
-    let Some(broker) = start_broker(Options { tls: Tls::OfServer, ..Options::default() }) else { return };
+    let Some(broker) = start_broker(MosquittoOptions { tls: MosquittoTls::OfServer, ..MosquittoOptions::default() }) else { return };
     let url = format!("mqtts://127.0.0.1:{}", broker.tls_port());
     let work = tempfile::tempdir().expect("a temporary directory");
-    let done = Run::sql(work.path(), &job(&url, ", 'topic' = 'a'")).done();
+    let done = EfctlRun::sql(work.path(), &job(&url, ", 'topic' = 'a'")).done();
     assert_eq!(done.code, Some(1), "{}", done.stderr);
     assert!(done.stderr.contains("invalid peer certificate"), "{}", done.stderr);
     let authority = broker.certificates().expect("it has TLS").authority();
     let pem = std::fs::read_to_string(authority).expect("readable");
     let sql = job(&url, ", 'topic' = 'a', 'tls.ca.pem' = '${secret:ca}'");
-    let running = Run::sql(work.path(), &sql).env("EDGEFLOW_SECRET_CA", &pem).start().expect("efctl starts");
+    let running = EfctlRun::sql(work.path(), &sql).env("EDGEFLOW_SECRET_CA", &pem).start().expect("efctl starts");
     assert!(subscribed(&broker, 1), "{}", errors(work.path()));
-    let mut publisher = broker.session(&Login::new("publisher")).expect("it connects");
+    let mut publisher = broker.session(&TestMqttLogin::new("publisher")).expect("it connects");
     publisher.publish("a", &[b"{\"id\":7}".to_vec()]).expect("it is taken");
     assert!(wait_for(work.path(), 1), "{}", errors(work.path()));
     running.signal(libc::SIGINT);

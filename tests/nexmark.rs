@@ -1,10 +1,10 @@
 //! The Nexmark queries return the expected rows at parallelism 1 and 4, in memory and on RocksDB: on recorded data if
 //! available, and always on generated data, compared with a naive recomputation.
 
-use ef_tests::events::{Event, auction, auction_ndjson, timestamp};
-use ef_tests::rows::{Row, assert_same, csv, directory, ndjson};
+use ef_tests::events::{AuctionEvent, auction, auction_ndjson, timestamp};
+use ef_tests::rows::{StringRow, assert_same, csv, directory, ndjson};
 use ef_tests::seed::seed;
-use ef_tests::{Run, shared};
+use ef_tests::{EfctlRun, shared};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,7 +32,7 @@ fn recorded_queries_give_their_rows_over_kills() {
         let interval = "SET 'execution.checkpointing.interval' = '20 ms';";
         let sql = format!("SET 'state.backend' = '{backend}';\n{interval}\n{ddl}\n{text}");
         let state = format!("state-{query}");
-        let run = || Run::sql(work.path(), &sql).args(&["-p", parallelism, "--state-dir", &state]);
+        let run = || EfctlRun::sql(work.path(), &sql).args(&["-p", parallelism, "--state-dir", &state]);
         for _ in 0..3 {
             let after = Duration::from_millis(chance.random_range(50..500));
             // The job is killed unless it has finished by then.
@@ -64,7 +64,7 @@ fn recorded_queries_give_their_expected_rows() {
             let what = format!("{query} at parallelism {parallelism} on {backend}");
             let _ = std::fs::remove_dir_all(work.path().join("out"));
             let sql = format!("SET 'state.backend' = '{backend}';\n{ddl}\n{text}");
-            Run::sql(work.path(), &sql).args(&["-p", parallelism]).done().success();
+            EfctlRun::sql(work.path(), &sql).args(&["-p", parallelism]).done().success();
             let found = ndjson(&directory(&work.path().join("out").join(query)), &columns);
             assert_same(&what, found, expected.clone(), 1e-9);
             ran += 1;
@@ -87,22 +87,22 @@ CREATE VIEW auction AS SELECT auction.id, auction.seller, ts FROM events WHERE e
 CREATE VIEW bid AS SELECT bid.auction, bid.bidder, bid.price, ts FROM events WHERE event_type = 2;
 ";
 
-fn check(name: &str, events: &[Event], columns: &[&str], query: &str, expected: &[Row]) {
+fn check(name: &str, events: &[AuctionEvent], columns: &[&str], query: &str, expected: &[StringRow]) {
     assert!(!expected.is_empty(), "{name}: an oracle that expects nothing proves nothing");
     let work = tempfile::tempdir().expect("a temporary directory");
     std::fs::write(work.path().join("events.ndjson"), auction_ndjson(events)).expect("writable");
     let columns: Vec<String> = columns.iter().map(|c| c.to_string()).collect();
     for (parallelism, backend) in SETTINGS {
         let sql = format!("SET 'state.backend' = '{backend}';\n{DDL}\n{query};");
-        let done = Run::sql(work.path(), &sql).args(&["-p", parallelism]).done().success();
+        let done = EfctlRun::sql(work.path(), &sql).args(&["-p", parallelism]).done().success();
         let found = ndjson(&done.stdout, &columns);
         assert_same(&format!("{name} at parallelism {parallelism} on {backend}"), found, expected.to_vec(), 1e-9);
     }
 }
 
-fn bids(events: &[Event]) -> impl Iterator<Item = (i64, i64, i64, i64)> {
+fn bids(events: &[AuctionEvent]) -> impl Iterator<Item = (i64, i64, i64, i64)> {
     events.iter().filter_map(|event| match event {
-        Event::Bid { auction, bidder, price, ts } => Some((*auction, *bidder, *price, *ts)),
+        AuctionEvent::Bid { auction, bidder, price, ts } => Some((*auction, *bidder, *price, *ts)),
         _ => None,
     })
 }
@@ -116,7 +116,7 @@ fn windows(ts: i64, size: i64, slide: i64) -> impl Iterator<Item = i64> {
 #[test]
 fn projection_and_filter_keep_exactly_the_matching_bids() {
     let events = auction(11, 20_000);
-    let expected: Vec<Row> = bids(&events)
+    let expected: Vec<StringRow> = bids(&events)
         .filter(|(auction, ..)| auction % 7 == 0)
         .map(|(auction, _, price, _)| {
             vec![auction.to_string(), format!("{}.{:03}", price * 908 / 1000, price * 908 % 1000)]
@@ -140,7 +140,7 @@ fn hopping_counts_joined_with_their_maximum_are_the_hot_items() {
         let most = top.entry(*start).or_default();
         *most = (*most).max(*n);
     }
-    let expected: Vec<Row> = counts
+    let expected: Vec<StringRow> = counts
         .iter()
         .filter(|((start, _), n)| top[start] == **n)
         .map(|((start, auction), n)| {
@@ -169,16 +169,16 @@ fn window_join_finds_persons_who_sold_in_the_window_they_came_in() {
     let mut sold: BTreeSet<(i64, i64)> = BTreeSet::new();
     for event in &events {
         match event {
-            Event::Person { id, name, ts, .. } => {
+            AuctionEvent::Person { id, name, ts, .. } => {
                 came.insert((ts.div_euclid(10_000) * 10_000, *id, name.clone()));
             }
-            Event::Auction { seller, ts, .. } => {
+            AuctionEvent::Auction { seller, ts, .. } => {
                 sold.insert((ts.div_euclid(10_000) * 10_000, *seller));
             }
-            Event::Bid { .. } => {}
+            AuctionEvent::Bid { .. } => {}
         }
     }
-    let rows = |keep: bool| -> Vec<Row> {
+    let rows = |keep: bool| -> Vec<StringRow> {
         came.iter()
             .filter(|(start, id, _)| sold.contains(&(*start, *id)) == keep)
             .map(|(start, id, name)| vec![id.to_string(), name.clone(), timestamp(*start)])
@@ -214,7 +214,7 @@ fn changelog_folds_to_the_totals_of_each_key() {
     for (parallelism, backend) in SETTINGS {
         let query = "SELECT bidder, COUNT(*) AS n, SUM(price) AS total FROM bid GROUP BY bidder";
         let sql = format!("SET 'state.backend' = '{backend}';\n{DDL}\n{query};");
-        let done = Run::sql(work.path(), &sql).args(&["-p", parallelism]).done().success();
+        let done = EfctlRun::sql(work.path(), &sql).args(&["-p", parallelism]).done().success();
         let columns = ["_op", "bidder", "n", "total"].map(String::from);
         let mut rows: BTreeMap<i64, (i64, i64)> = BTreeMap::new();
         for row in ndjson(&done.stdout, &columns) {
@@ -259,7 +259,7 @@ fn bids_meet_the_rows_of_a_file_without_a_key() {
             .into_iter()
             .map(move |value| vec![auction.to_string(), bidder.to_string(), price.to_string(), value.into()])
     };
-    let expected: Vec<Row> = bids(&events).flat_map(row).collect();
+    let expected: Vec<StringRow> = bids(&events).flat_map(row).collect();
     let columns = ["auction", "bidder", "price", "value"].map(String::from);
     for (parallelism, backend) in SETTINGS {
         let sql = format!(
@@ -269,7 +269,7 @@ fn bids_meet_the_rows_of_a_file_without_a_key() {
              SELECT B.auction, B.bidder, B.price, S.`value` FROM (SELECT *, PROCTIME() AS p_time FROM bid) B
              JOIN side_input FOR SYSTEM_TIME AS OF B.p_time AS S ON MOD(B.auction, 100) = S.key;"
         );
-        let done = Run::sql(work.path(), &sql).args(&["-p", parallelism]).done().success();
+        let done = EfctlRun::sql(work.path(), &sql).args(&["-p", parallelism]).done().success();
         let found = ndjson(&done.stdout, &columns);
         assert_same(&format!("q13 at parallelism {parallelism} on {backend}"), found, expected.clone(), 1e-9);
     }

@@ -2,11 +2,11 @@
 //! loses no rows; an unsafe or unreachable store is refused at the start, without printing the secret.
 
 use ef_tests::events::{readings, readings_ndjson};
-use ef_tests::proxy::{Direction, Line, Proxy};
+use ef_tests::proxy::{ProxyDirection, LinkConditions, LinkProxy};
 use ef_tests::rows::directory;
-use ef_tests::s3::{BUCKET, SECRET_KEY, Server};
+use ef_tests::s3::{BUCKET, SECRET_KEY, TestS3Server};
 use ef_tests::seed::seed;
-use ef_tests::{Run, Running};
+use ef_tests::{EfctlRun, RunningEfctl};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::net::SocketAddr;
@@ -59,17 +59,17 @@ fn sorted(path: &Path) -> Vec<String> {
     lines
 }
 
-fn at(server: &Server, work: &Path, sql: &str, prefix: &str) -> Run {
+fn at(server: &TestS3Server, work: &Path, sql: &str, prefix: &str) -> EfctlRun {
     by(server, server.address(), work, sql, prefix)
 }
 
-fn by(server: &Server, proxy: SocketAddr, work: &Path, sql: &str, prefix: &str) -> Run {
+fn by(server: &TestS3Server, proxy: SocketAddr, work: &Path, sql: &str, prefix: &str) -> EfctlRun {
     let url = format!("s3://{BUCKET}/{prefix}");
-    let run = Run::sql(work, &format!("{}{sql}", server.options_by(proxy))).args(&["--state-dir", &url]);
+    let run = EfctlRun::sql(work, &format!("{}{sql}", server.options_by(proxy))).args(&["--state-dir", &url]);
     server.environment().iter().fold(run, |run, (key, value)| run.env(key, value))
 }
 
-fn start(server: &Server, work: &Path, backend: &str, out: &str, patience: &str) -> Running {
+fn start(server: &TestS3Server, work: &Path, backend: &str, out: &str, patience: &str) -> RunningEfctl {
     let defines = [("backend", backend), ("out", out), ("patience", patience), ("speed", "60000")];
     let defines = defines.map(|(key, value)| format!("{key}={value}"));
     let run = at(server, work, JOB, &format!("edge/{out}")).args(&["-p", "2", "--summary-json", "summary.json"]);
@@ -79,14 +79,14 @@ fn start(server: &Server, work: &Path, backend: &str, out: &str, patience: &str)
 /// The output of a run that nothing disturbs.
 fn undisturbed(work: &Path) -> Vec<String> {
     let args = ["-D", "backend=memory", "-D", "out=undisturbed", "-D", "patience=1 s", "-D", "speed=100000000"];
-    Run::sql(work, JOB).args(&args).done().success();
+    EfctlRun::sql(work, JOB).args(&args).done().success();
     let expected = sorted(&work.join("undisturbed"));
     assert!(expected.len() > 10_000, "the job must write enough to lose some");
     expected
 }
 
 /// The objects under this prefix that no retained manifest references, except those that are never deleted.
-fn unreachable(server: &Server, prefix: &str) -> Vec<String> {
+fn unreachable(server: &TestS3Server, prefix: &str) -> Vec<String> {
     let below: Vec<String> = server.objects().into_iter().filter(|key| key.starts_with(prefix)).collect();
     let manifests: Vec<Vec<u8>> = below
         .iter()
@@ -116,13 +116,13 @@ fn killed_job_resumes_from_s3_and_leaves_only_referenced_objects() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let work = work.path();
     let expected = undisturbed(work);
-    let server = Server::start();
+    let server = TestS3Server::start();
     for backend in ["memory", "rocksdb"] {
         let mut kills = 0;
         while kills < 5 {
             let mut running = start(&server, work, backend, backend, "30 s");
             // A kill before the first checkpoint of a run would test nothing.
-            let newest = |server: &Server| server.objects().into_iter().rfind(|key| key.ends_with("/manifest"));
+            let newest = |server: &TestS3Server| server.objects().into_iter().rfind(|key| key.ends_with("/manifest"));
             let before = newest(&server);
             running.until(|| newest(&server) > before).expect("a checkpoint comes, or the job ends");
             let until = Instant::now() + Duration::from_millis(rng.random_range(0..400));
@@ -154,11 +154,11 @@ fn state_slower_than_request_timeout_is_uploaded_and_restored() {
         .map(|_| format!("{{\"name\":\"{:032x}\",\"ts\":\"2026-03-14 07:00:00\"}}\n", rng.random::<u128>()))
         .collect();
     std::fs::write(work.join("names/a.ndjson"), rows).expect("writable");
-    let server = Server::start();
-    let proxy = Proxy::start(server.address(), seed);
-    let slow = Line { bytes_per_second: Some(1 << 20), ..Line::default() };
-    proxy.set(Direction::ToServer, slow);
-    proxy.set(Direction::ToClient, slow);
+    let server = TestS3Server::start();
+    let proxy = LinkProxy::start(server.address(), seed);
+    let slow = LinkConditions { bytes_per_second: Some(1 << 20), ..LinkConditions::default() };
+    proxy.set(ProxyDirection::ToServer, slow);
+    proxy.set(ProxyDirection::ToClient, slow);
     for backend in ["memory", "rocksdb"] {
         let sql = format!("SET 'state.backend' = '{backend}';{NAMES}");
         let newest =
@@ -182,7 +182,7 @@ fn outage_of_the_store_costs_checkpoints_and_no_rows() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let work = work.path();
     let expected = undisturbed(work);
-    let mut server = Server::start();
+    let mut server = TestS3Server::start();
     let mut running = start(&server, work, "rocksdb", "out", "500 ms");
     running.until(|| server.objects().iter().any(|key| key.ends_with("/manifest"))).expect("a checkpoint comes");
     assert!(!running.ended(), "the outage must come before the end");
@@ -205,8 +205,8 @@ fn second_process_takes_the_job_over_and_the_first_leaves() {
     std::fs::create_dir(work.join("sensor")).expect("writable");
     std::fs::write(work.join("sensor/a.ndjson"), readings_ndjson(&readings(52, 5000, 10, 1, 500))).expect("writable");
     std::fs::create_dir(work.join("out")).expect("writable");
-    let server = Server::start();
-    let newest = |server: &Server| server.objects().into_iter().rfind(|key| key.ends_with("/manifest"));
+    let server = TestS3Server::start();
+    let newest = |server: &TestS3Server| server.objects().into_iter().rfind(|key| key.ends_with("/manifest"));
     let mut first = at(&server, work, FOLLOW, "edge").start().expect("efctl starts");
     first.until(|| newest(&server).is_some()).expect("a checkpoint comes");
     // The second process has the same state, input and output, but its own directory for standard output.
@@ -229,7 +229,7 @@ fn second_process_takes_the_job_over_and_the_first_leaves() {
 #[test]
 fn server_that_ignores_conditions_is_refused() {
     let work = tempfile::tempdir().expect("a temporary directory");
-    let server = Server::start_ignoring_conditions();
+    let server = TestS3Server::start_ignoring_conditions();
     let done = at(&server, work.path(), ONE_ROW, "edge").done();
     assert_eq!(done.code, Some(1), "{}", done.stderr);
     assert!(done.stderr.contains("If-None-Match") && done.stderr.contains("s3://states/edge"), "{}", done.stderr);
@@ -239,7 +239,7 @@ fn server_that_ignores_conditions_is_refused() {
 #[test]
 fn wrong_credentials_are_reported_in_one_line_without_the_secret() {
     let work = tempfile::tempdir().expect("a temporary directory");
-    let mut server = Server::start();
+    let mut server = TestS3Server::start();
     let sql = ONE_ROW;
     let endpoint = server.options();
     let plain = format!("SET 'state.store.secret-key' = '{SECRET_KEY}';{sql}");
@@ -252,7 +252,7 @@ fn wrong_credentials_are_reported_in_one_line_without_the_secret() {
         std::fs::create_dir(&folder).expect("writable");
         folder
     };
-    let run = |name: &str, sql: &str, url: &str| Run::sql(&folder(name), sql).args(&["--state-dir", url]);
+    let run = |name: &str, sql: &str, url: &str| EfctlRun::sql(&folder(name), sql).args(&["--state-dir", url]);
     let with_keys = |name: &str, url: &str| {
         let run = run(name, &format!("{endpoint}{sql}"), url);
         server.environment().iter().fold(run, |run, (key, value)| run.env(key, value))
@@ -267,7 +267,7 @@ fn wrong_credentials_are_reported_in_one_line_without_the_secret() {
         ("missing bucket", with_keys("bucket", "s3://no-such-bucket/x"), 1, "NoSuchBucket"),
     ];
     let down = with_keys("down", &url);
-    let check = |name: &str, run: Run, code: i32, says: &str| {
+    let check = |name: &str, run: EfctlRun, code: i32, says: &str| {
         let done = run.done();
         assert_eq!(done.code, Some(code), "{name}: {}", done.stderr);
         assert!(done.stderr.contains(says), "{name}: `{says}` expected in\n{}", done.stderr);
@@ -288,7 +288,7 @@ fn wrong_credentials_are_reported_in_one_line_without_the_secret() {
 fn checkpoint_in_s3_is_restored_by_its_url() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let work = work.path();
-    let server = Server::start();
+    let server = TestS3Server::start();
     let define = ["-D", "backend=rocksdb", "-D", "patience=10 s", "-D", "speed=100000000", "-D"];
     at(&server, work, JOB, "old").args(&define).arg("out=out").done().success();
     assert_eq!(unreachable(&server, "old/"), Vec::<String>::new());
@@ -306,7 +306,7 @@ fn checkpoint_in_s3_is_restored_by_its_url() {
     let url = format!("s3://{BUCKET}/{manifest}");
     at(&server, work, JOB, "new").args(&define).args(&["out=out", "--restore", &url]).done().success();
     let sql = format!("{}{JOB}", server.options());
-    let run = Run::sql(work, &sql).args(&define).args(&["out=out", "--restore", &url, "--state-dir", "state"]);
+    let run = EfctlRun::sql(work, &sql).args(&define).args(&["out=out", "--restore", &url, "--state-dir", "state"]);
     server.environment().iter().fold(run, |run, (key, value)| run.env(key, value)).done().success();
     assert_eq!(sorted(&work.join("out")), first);
 }

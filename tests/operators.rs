@@ -1,14 +1,14 @@
 //! Each stateful operator resumes from savepoints at other parallelisms, and after kill -9, with the same results as
 //! one run over the whole input.
 
-use ef_tests::Run;
-use ef_tests::cluster::{Options, Who};
-use ef_tests::following::Following;
+use ef_tests::EfctlRun;
+use ef_tests::cluster::{TestClusterOptions, ClusterProcessId};
+use ef_tests::workload_fixture::WorkloadFixture;
 use ef_tests::modules::of_c;
 use ef_tests::rows::directory;
 use ef_tests::seed::seed;
 use ef_tests::table::objects;
-use ef_tests::workload::Job;
+use ef_tests::workload::WorkloadJob;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
@@ -241,7 +241,7 @@ fn over_by_a_value_is_updated_by_later_rows() {
         WITH ('connector' = 'filesystem', 'path' = 'places', 'format' = 'changelog-json');
         INSERT INTO sums SELECT k, v, SUM(v) OVER (PARTITION BY k ORDER BY v), COUNT(*) OVER (PARTITION BY k ORDER BY v) FROM t;
         INSERT INTO places SELECT k, n, SUM(n) OVER (ORDER BY n) FROM (SELECT k, COUNT(*) AS n FROM t GROUP BY k);";
-    Run::sql(work.path(), sql).done().success();
+    EfctlRun::sql(work.path(), sql).done().success();
     let expected = |rows: &[(&str, i64)]| {
         let row = |row: &str| serde_json::from_str::<serde_json::Value>(row).expect("a row").to_string();
         rows.iter().map(|(text, count)| (row(text), *count)).collect::<BTreeMap<_, _>>()
@@ -267,9 +267,9 @@ fn operators_resume_from_savepoints_at_other_parallelisms() {
     let module = of_c(project.path());
     let module = module.as_deref();
     for backend in ["memory", "rocksdb"] {
-        let mut options = Options::workers(2);
+        let mut options = TestClusterOptions::workers(2);
         options.workers.iter_mut().for_each(|worker| worker.slots = 3);
-        let mut following = Following::start_with(seed, options, 2, |job| {
+        let mut following = WorkloadFixture::start_with(seed, options, 2, |job| {
             job.backend = backend.into();
             job.more = statements(&job.directory, module);
         });
@@ -282,16 +282,16 @@ fn operators_resume_from_savepoints_at_other_parallelisms() {
             following.feed(2);
             following.feeder.feed(2);
             let killed = following.cluster.busy_worker(&following.id).expect("somebody runs it");
-            following.cluster.kill(Who::Worker(killed));
-            following.cluster.restart(Who::Worker(killed));
+            following.cluster.kill(ClusterProcessId::Worker(killed));
+            following.cluster.restart(ClusterProcessId::Worker(killed));
         }
         following.end();
         let work = tempfile::tempdir().expect("a temporary directory");
-        let whole = Job { directory: work.path().to_path_buf(), ..following.job.clone() };
+        let whole = WorkloadJob { directory: work.path().to_path_buf(), ..following.job.clone() };
         std::os::unix::fs::symlink(following.job.input(), whole.input()).expect("a link");
-        let whole = Job { more: statements(work.path(), module), ..whole };
+        let whole = WorkloadJob { more: statements(work.path(), module), ..whole };
         let sql = whole.sql().replace(", 'source.monitor-interval' = '100 ms'", "");
-        Run::sql(work.path(), &sql).done().success();
+        EfctlRun::sql(work.path(), &sql).done().success();
         for (name, ..) in QUERIES.into_iter().filter(|query| query.0 != OWN || module.is_some()) {
             let (found, expected) = (table(&following.job.directory.join(name)), table(&work.path().join(name)));
             assert!(!expected.is_empty(), "{name} has no rows");

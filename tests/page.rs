@@ -1,13 +1,13 @@
 //! The web UI in Chromium, against real clusters. The scenes are in `coordinator/ui/tests`; with
 //! `EDGEFLOW_SCREENSHOTS=DIR` they save a screenshot of each view.
 
-use ef_tests::Run;
-use ef_tests::cluster::{Cluster, Options, Who};
-use ef_tests::fleet::Fleet;
+use ef_tests::EfctlRun;
+use ef_tests::cluster::{TestCluster, TestClusterOptions, ClusterProcessId};
+use ef_tests::fleet::TestFleet;
 use ef_tests::fleet::jobs::await_sites;
 use ef_tests::onnx;
 use ef_tests::process::ready_line;
-use ef_tests::scene::Scenes;
+use ef_tests::scene::UiSceneRunner;
 use ef_tests::seed::seed;
 use ef_tests::wait::{self, PATIENCE};
 use ef_tests::web::page;
@@ -20,17 +20,17 @@ fn nothing_asked(what: &str) {
     panic!("the scene asks for {what}");
 }
 
-fn workers(slots: u32) -> Options {
-    let mut options = Options { heartbeat_interval: "1s".into(), ..Options::patient(2) };
+fn workers(slots: u32) -> TestClusterOptions {
+    let mut options = TestClusterOptions { heartbeat_interval: "1s".into(), ..TestClusterOptions::patient(2) };
     options.workers.iter_mut().for_each(|worker| worker.slots = slots);
     options
 }
 
 #[test]
 fn user_writes_previews_submits_and_replaces_a_job_by_keyboard() {
-    let Some(scenes) = Scenes::find("the editor") else { return };
+    let Some(scenes) = UiSceneRunner::find("the editor") else { return };
     let work = tempfile::tempdir().expect("a temporary directory");
-    let cluster = Cluster::start(work.path(), workers(4));
+    let cluster = TestCluster::start(work.path(), workers(4));
     scenes.play("editor", json!({ "url": format!("http://{}/", cluster.http()) }), nothing_asked);
     let job = cluster.job("rooms").expect("it was submitted");
     assert_eq!((&job["state"], &job["revision"]), (&json!("CANCELLED"), &json!(2)), "{job:#}");
@@ -38,9 +38,9 @@ fn user_writes_previews_submits_and_replaces_a_job_by_keyboard() {
 
 #[test]
 fn page_names_the_slow_operator_and_the_skewed_subtask() {
-    let Some(scenes) = Scenes::find("the bottleneck") else { return };
+    let Some(scenes) = UiSceneRunner::find("the bottleneck") else { return };
     let work = tempfile::tempdir().expect("a temporary directory");
-    let cluster = Cluster::start(work.path(), workers(4));
+    let cluster = TestCluster::start(work.path(), workers(4));
     scenes.play("bottleneck", json!({ "url": format!("http://{}/", cluster.http()) }), |job| {
         let why = cluster.efctl(&["why", job]).success().stdout;
         assert!(why.contains("LookupJoin") && why.contains("is the bottleneck") && why.contains("Fix: "), "{why}");
@@ -49,8 +49,8 @@ fn page_names_the_slow_operator_and_the_skewed_subtask() {
 
 #[test]
 fn page_names_the_site_whose_disk_fills_and_keeps_markup_text() {
-    let Some(scenes) = Scenes::find("the sites") else { return };
-    let fleet = Fleet::start(seed(), &["plant-a", MARKUP]);
+    let Some(scenes) = UiSceneRunner::find("the sites") else { return };
+    let fleet = TestFleet::start(seed(), &["plant-a", MARKUP]);
     let cloud = &fleet.cloud.ctl;
     for version in [1.0, 2.0] {
         std::fs::write(cloud.directory().join("wear.onnx"), onnx::linear(&[0.5], version)).expect("it is ours");
@@ -75,24 +75,24 @@ fn page_names_the_site_whose_disk_fills_and_keeps_markup_text() {
 
 #[test]
 fn seven_tabs_stay_alive_and_outlive_the_leader() {
-    let Some(scenes) = Scenes::find("seven tabs") else { return };
+    let Some(scenes) = UiSceneRunner::find("seven tabs") else { return };
     let work = tempfile::tempdir().expect("a temporary directory");
-    let mut cluster = Cluster::start(work.path(), workers(2));
+    let mut cluster = TestCluster::start(work.path(), workers(2));
     let sql =
         "CREATE TABLE ticks (n BIGINT) WITH ('connector' = 'datagen', 'rows-per-second' = '20'); SELECT n FROM ticks;";
     cluster.submit("ticks", sql, &[]);
     scenes.play("tabs", json!({ "url": format!("http://{}/", cluster.http()) }), |what| match what {
-        "kill" => cluster.kill(Who::Coordinator),
-        "start" => cluster.restart(Who::Coordinator),
+        "kill" => cluster.kill(ClusterProcessId::Coordinator),
+        "start" => cluster.restart(ClusterProcessId::Coordinator),
         other => nothing_asked(other),
     });
 }
 
 #[test]
 fn page_has_the_login_and_the_roles_of_the_api() {
-    let Some(scenes) = Scenes::find("the login") else { return };
+    let Some(scenes) = UiSceneRunner::find("the login") else { return };
     let work = tempfile::tempdir().expect("a temporary directory");
-    let cluster = Cluster::start(work.path(), Options { tls: true, ..workers(2) });
+    let cluster = TestCluster::start(work.path(), TestClusterOptions { tls: true, ..workers(2) });
     let sql =
         "CREATE TABLE ticks (n BIGINT) WITH ('connector' = 'datagen', 'rows-per-second' = '5'); SELECT n FROM ticks;";
     ["open", "secret"].iter().for_each(|name| drop(cluster.submit(name, sql, &[])));
@@ -116,7 +116,7 @@ fn job_of_efctl_run_has_the_page_and_its_rows() {
         'fields.n.start' = '7', 'fields.n.end' = '1000000'); SELECT n FROM ticks;";
     let said = work.path().join("said");
     let run =
-        Run::sql(work.path(), sql).args(&["--http", "127.0.0.1:0"]).output(work.path().join("rows"), said.clone());
+        EfctlRun::sql(work.path(), sql).args(&["--http", "127.0.0.1:0"]).output(work.path().join("rows"), said.clone());
     let _running = run.start().expect("efctl starts");
     let ready =
         wait::found(PATIENCE, || ready_line(&std::fs::read_to_string(&said).ok()?)).expect("it says where it listens");

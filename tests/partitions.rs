@@ -1,10 +1,10 @@
 //! A cluster on separate hosts (network namespaces): despite any network fault, every row counts once and the job
 //! resumes when the network is healed.
 
-use ef_tests::cluster::{Options, Who};
-use ef_tests::following::Following;
+use ef_tests::cluster::{TestClusterOptions, ClusterProcessId};
+use ef_tests::workload_fixture::WorkloadFixture;
 use ef_tests::missing::missing;
-use ef_tests::netns::Net;
+use ef_tests::netns::NamespaceNetwork;
 use ef_tests::seed::seed;
 use ef_tests::wait::{self, PATIENCE};
 use std::time::Duration;
@@ -14,16 +14,16 @@ const COORDINATOR: usize = 0;
 const W1: usize = 1;
 const W2: usize = 2;
 
-fn options(net: &Net) -> Options {
-    let mut options = Options::workers(2);
+fn options(net: &NamespaceNetwork) -> TestClusterOptions {
+    let mut options = TestClusterOptions::workers(2);
     options.host = net.host(COORDINATOR);
     options.workers[0].host = net.host(W1);
     options.workers[1].host = net.host(W2);
     options
 }
 
-fn net(what: &str) -> Option<Net> {
-    Net::new(3).map_err(|lack| missing(what, &lack)).ok()
+fn net(what: &str) -> Option<NamespaceNetwork> {
+    NamespaceNetwork::new(3).map_err(|lack| missing(what, &lack)).ok()
 }
 
 #[test]
@@ -31,9 +31,9 @@ fn job_survives_every_kind_of_broken_network() {
     let Some(net) = net("a cluster over a broken network") else { return };
     let seed = seed();
     // Four subtasks span both workers, which have two slots each.
-    let mut following = Following::start(seed, options(&net), 4);
+    let mut following = WorkloadFixture::start(seed, options(&net), 4);
     following.feed(4);
-    type Break = fn(&Net);
+    type Break = fn(&NamespaceNetwork);
     let breaks: [(&str, Break); 6] = [
         ("workers cut from each other", |net| net.cut(W1, W2)),
         ("worker hears the other and is not heard", |net| net.cut_one_way(W1, W2)),
@@ -61,7 +61,7 @@ fn job_survives_every_kind_of_broken_network() {
 fn job_fails_over_from_worker_that_coordinator_cannot_reach() {
     let Some(net) = net("a job that moves away from a lost host") else { return };
     let seed = seed();
-    let mut following = Following::start(seed, options(&net), 2);
+    let mut following = WorkloadFixture::start(seed, options(&net), 2);
     following.feed(4);
     let placed = following.placement();
     let runs = |id: &str| placed.iter().any(|(_, workers)| workers.iter().any(|worker| worker == id));
@@ -79,7 +79,7 @@ fn job_fails_over_from_worker_that_coordinator_cannot_reach() {
         let workers = following.cluster.workers_listed().unwrap_or_default();
         workers.iter().any(|row| row["id"] == lost_id && row["state"] == "READY" && row["tasks"] == 0)
     }));
-    assert!(following.cluster.is_up(Who::Worker(lost - 1)), "it has survived");
+    assert!(following.cluster.is_up(ClusterProcessId::Worker(lost - 1)), "it has survived");
     following.feed(2);
     following.finish();
 }

@@ -6,17 +6,17 @@ use ef_tests::missing::{is_root, missing};
 use ef_tests::process::search_path;
 use ef_tests::rows::directory;
 use ef_tests::seed::seed;
-use ef_tests::servers::Certificates;
-use ef_tests::servers::postgres::{GUARDED, Postgres};
+use ef_tests::servers::TestCertificates;
+use ef_tests::servers::postgres::{GUARDED, PostgresServer};
 use ef_tests::table::objects;
-use ef_tests::{Run, efctl};
+use ef_tests::{EfctlRun, efctl};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::collections::BTreeMap;
 use std::path::Path;
 
 /// DDL of an EdgeFlow table for the server's table `name`, with the extra options `more`.
-fn table(postgres: &Postgres, name: &str, columns: &str, more: &str) -> String {
+fn table(postgres: &PostgresServer, name: &str, columns: &str, more: &str) -> String {
     let url = postgres.url();
     format!(
         "CREATE TABLE {name} ({columns}) WITH ('connector' = 'postgres', 'url' = '{url}', 'username' = 'postgres', \
@@ -26,7 +26,7 @@ fn table(postgres: &Postgres, name: &str, columns: &str, more: &str) -> String {
 
 #[test]
 fn each_row_is_there_once_after_fifty_kills() {
-    let Some(postgres) = Postgres::shared("the script with fifty kills") else { return };
+    let Some(postgres) = PostgresServer::shared("the script with fifty kills") else { return };
     let table = example::fifty_kills("postgres", &[&postgres.url(), "postgres"]);
     assert_eq!(postgres.ask(&format!("SELECT count(*), count(DISTINCT n) FROM {table}")), "60000|60000");
 }
@@ -34,7 +34,7 @@ fn each_row_is_there_once_after_fifty_kills() {
 #[test]
 fn rows_and_changes_are_there_once_after_kills_of_the_job_and_of_its_connections() {
     const KILLS: u32 = 50;
-    let Some(postgres) = Postgres::shared("tables in PostgreSQL") else { return };
+    let Some(postgres) = PostgresServer::shared("tables in PostgreSQL") else { return };
     let (seed, work) = (seed(), tempfile::tempdir().expect("a temporary directory"));
     let (mut rng, work) = (SmallRng::seed_from_u64(seed), work.path());
     // The source is rate-limited, so that the job takes the same time on every machine.
@@ -64,7 +64,7 @@ fn rows_and_changes_are_there_once_after_kills_of_the_job_and_of_its_connections
         table(postgres, "sizes", "n BIGINT, devices BIGINT, PRIMARY KEY (n) NOT ENFORCED", once),
     );
     let begin = |parallelism: u32| {
-        let run = Run::sql(work, &sql).args(&["--state-dir", "state", "-p", &parallelism.to_string()]);
+        let run = EfctlRun::sql(work, &sql).args(&["--state-dir", "state", "-p", &parallelism.to_string()]);
         run.start().expect("efctl starts")
     };
     let (mut programs, mut connections) = (0, 0);
@@ -106,7 +106,7 @@ fn rows_and_changes_are_there_once_after_kills_of_the_job_and_of_its_connections
 #[test]
 fn job_waits_for_a_server_that_stalls_while_more_rows_come_than_a_sink_may_hold() {
     const ROWS: u32 = 650_000;
-    let Some(postgres) = Postgres::shared("a stalled PostgreSQL") else { return };
+    let Some(postgres) = PostgresServer::shared("a stalled PostgreSQL") else { return };
     let work = tempfile::tempdir().expect("a temporary directory");
     postgres.ask(
         "CREATE UNLOGGED TABLE bulky (id int, payload text, n bigint);
@@ -125,7 +125,7 @@ fn job_waits_for_a_server_that_stalls_while_more_rows_come_than_a_sink_may_hold(
         table(postgres, "bulky", "id INT, payload STRING, n BIGINT", ", 'sink.delivery-guarantee' = 'exactly-once'"),
     );
     let mut running =
-        Run::sql(work.path(), &sql).args(&["--state-dir", "state", "-p", "2"]).start().expect("efctl starts");
+        EfctlRun::sql(work.path(), &sql).args(&["--state-dir", "state", "-p", "2"]).start().expect("efctl starts");
     let stalls = || postgres.ask("SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'COPY %bulky%'") != "0";
     running.until(stalls).expect("the first rows are on their way");
     running.until_idle().expect("the job waits");
@@ -140,12 +140,12 @@ fn job_waits_for_a_server_that_stalls_while_more_rows_come_than_a_sink_may_hold(
 
 #[test]
 fn server_is_checked_by_its_certificate_and_the_role_by_its_password() {
-    let Some(postgres) = Postgres::shared("TLS to PostgreSQL") else { return };
+    let Some(postgres) = PostgresServer::shared("TLS to PostgreSQL") else { return };
     let work = tempfile::tempdir().expect("a temporary directory");
     postgres.ask(&format!(
         "CREATE ROLE {GUARDED} LOGIN PASSWORD 'sésame ouvre'; CREATE TABLE secured (id int); GRANT ALL ON secured TO {GUARDED}"
     ));
-    let write = |authority: Option<&Certificates>, password: &str| {
+    let write = |authority: Option<&TestCertificates>, password: &str| {
         let (mode, pem) = match authority {
             Some(made) => {
                 let pem = std::fs::read_to_string(made.authority()).expect("readable");
@@ -161,9 +161,9 @@ fn server_is_checked_by_its_certificate_and_the_role_by_its_password() {
              INSERT INTO secured VALUES (1);",
             postgres.url()
         );
-        Run::sql(work.path(), &sql).env("EDGEFLOW_SECRET_ROLE", password).done()
+        EfctlRun::sql(work.path(), &sql).env("EDGEFLOW_SECRET_ROLE", password).done()
     };
-    let (ours, other) = (postgres.certificates(), Certificates::make().expect("openssl makes certificates"));
+    let (ours, other) = (postgres.certificates(), TestCertificates::make().expect("openssl makes certificates"));
     for (authority, password, cause) in [
         (Some(&other), "sésame ouvre", "certificate"),
         (Some(ours), "not the word", "password authentication failed"),
@@ -184,7 +184,7 @@ const TYPES: &str = "id INT, b BOOLEAN, i1 TINYINT, i2 SMALLINT, i8 BIGINT, f4 F
 
 #[test]
 fn values_of_all_types_come_back_as_they_went() {
-    let Some(postgres) = Postgres::shared("types of PostgreSQL") else { return };
+    let Some(postgres) = PostgresServer::shared("types of PostgreSQL") else { return };
     let work = tempfile::tempdir().expect("a temporary directory");
     let work = work.path();
     postgres.ask(
@@ -209,10 +209,10 @@ fn values_of_all_types_come_back_as_they_went() {
     let types = table(postgres, "types", &format!("{TYPES}, PRIMARY KEY (id) NOT ENFORCED"), "");
     let (from, plain) = (files("src", "in.ndjson"), files("plain", "plain"));
     let sql = format!("{from}{plain}{types} INSERT INTO plain SELECT * FROM src; INSERT INTO types SELECT * FROM src;");
-    Run::sql(work, &sql).done().success();
+    EfctlRun::sql(work, &sql).done().success();
     assert_eq!(postgres.ask("SELECT count(*) FROM other; SELECT s FROM types WHERE id = 4"), "0\n\\N");
     let back = files("back", "back");
-    Run::sql(work, &format!("{types}{back} INSERT INTO back SELECT * FROM types;")).done().success();
+    EfctlRun::sql(work, &format!("{types}{back} INSERT INTO back SELECT * FROM types;")).done().success();
     let lines = |path: &str| {
         let mut lines: Vec<String> = directory(&work.join(path)).lines().map(str::to_owned).collect();
         lines.sort();
@@ -224,7 +224,7 @@ fn values_of_all_types_come_back_as_they_went() {
 
 #[test]
 fn value_that_does_not_fit_is_reported_with_table_and_column() {
-    let Some(postgres) = Postgres::shared("errors of PostgreSQL") else { return };
+    let Some(postgres) = PostgresServer::shared("errors of PostgreSQL") else { return };
     let work = tempfile::tempdir().expect("a temporary directory");
     postgres.ask(
         "CREATE TABLE narrow (id int, v numeric(4,1));
@@ -252,7 +252,7 @@ fn value_that_does_not_fit_is_reported_with_table_and_column() {
         (table(postgres, "absent", "id INT, v STRING", ""), "id, v", vec!["\"absent\" does not exist"]),
     ] {
         let name = table.split(' ').nth(2).expect("a name").to_owned();
-        let done = Run::sql(work.path(), &format!("{table} INSERT INTO {name} SELECT {select} FROM {rows};")).done();
+        let done = EfctlRun::sql(work.path(), &format!("{table} INSERT INTO {name} SELECT {select} FROM {rows};")).done();
         assert_ne!(done.code, Some(0), "{name}");
         for part in expected {
             assert!(done.stderr.contains(part), "{name}: expected {part} in {}", done.stderr);
@@ -263,7 +263,7 @@ fn value_that_does_not_fit_is_reported_with_table_and_column() {
 
 #[test]
 fn rows_that_are_committed_late_are_read_and_none_twice() {
-    let Some(postgres) = Postgres::shared("followed tables of PostgreSQL") else { return };
+    let Some(postgres) = PostgresServer::shared("followed tables of PostgreSQL") else { return };
     let work = tempfile::tempdir().expect("a temporary directory");
     let work = work.path();
     postgres.ask(
@@ -284,7 +284,7 @@ fn rows_that_are_committed_late_are_read_and_none_twice() {
         ids.sort();
         ids
     };
-    let begin = || Run::sql(work, &sql).args(&["--state-dir", "state", "-p", "2"]).start().expect("efctl starts");
+    let begin = || EfctlRun::sql(work, &sql).args(&["--state-dir", "state", "-p", "2"]).start().expect("efctl starts");
     let mut running = begin();
     std::thread::scope(|scope| {
         // Each transaction draws its ids long before it commits, while others commit larger ids.
@@ -317,7 +317,7 @@ fn rows_that_are_committed_late_are_read_and_none_twice() {
 
 #[test]
 fn rows_are_looked_up_by_any_columns() {
-    let Some(postgres) = Postgres::shared("look-ups in PostgreSQL") else { return };
+    let Some(postgres) = PostgresServer::shared("look-ups in PostgreSQL") else { return };
     let work = tempfile::tempdir().expect("a temporary directory");
     postgres.ask(
         "CREATE TABLE parts (machine text, slot int, part text, since timestamptz, tags text[]);
@@ -338,7 +338,7 @@ fn rows_are_looked_up_by_any_columns() {
          LEFT JOIN parts FOR SYSTEM_TIME AS OF s.at AS p ON s.machine = p.machine AND s.slot = p.slot;",
         table(postgres, "parts", columns, ", 'lookup.cache' = 'PARTIAL'")
     );
-    let done = Run::sql(work.path(), &sql).done().success();
+    let done = EfctlRun::sql(work.path(), &sql).done().success();
     let mut found: Vec<&str> = done.stdout.lines().collect();
     found.sort();
     let expected = [
@@ -355,7 +355,7 @@ fn script_of_the_manual_runs_as_it_stands() {
     if !is_root() {
         return missing("the script in docs/postgres.md", "a network of its own needs root");
     }
-    if !Postgres::is_installed("the script in docs/postgres.md") {
+    if !PostgresServer::is_installed("the script in docs/postgres.md") {
         return;
     }
     let page =

@@ -2,24 +2,24 @@
 //! job that reads the same table.
 
 use crate::mqtt::{start_broker, subscribed, url};
-use ef_tests::cluster::{Cluster, Options};
+use ef_tests::cluster::{TestCluster, TestClusterOptions};
 use ef_tests::servers::mosquitto;
 use ef_tests::wait::{self, PATIENCE};
-use ef_tests::web::{Page, ask, page};
+use ef_tests::web::{TestHttpResponse, ask, page};
 use serde_json::{Value, json};
 
-fn post(cluster: &Cluster, path: &str, body: Value) -> Page {
+fn post(cluster: &TestCluster, path: &str, body: Value) -> TestHttpResponse {
     let headers = [("x-edgeflow", "1"), ("content-type", "application/json")];
     ask(&cluster.http().to_string(), "POST", &format!("/api/v1/{path}"), &headers, &body.to_string())
         .expect("it answers")
 }
 
-fn get(cluster: &Cluster, path: &str) -> Value {
+fn get(cluster: &TestCluster, path: &str) -> Value {
     page(&cluster.http().to_string(), &format!("/api/v1/{path}")).expect("it answers").json()
 }
 
 #[track_caller]
-fn preview(cluster: &Cluster, sql: &str) -> String {
+fn preview(cluster: &TestCluster, sql: &str) -> String {
     let started = post(cluster, "previews", json!({ "sql": sql, "name": "copy" }));
     assert_eq!(started.status, 200, "{}", started.body);
     started.json()["job"].as_str().expect("an id").to_string()
@@ -27,7 +27,7 @@ fn preview(cluster: &Cluster, sql: &str) -> String {
 
 /// Column `n` of the first `count` rows that the job's last operator receives.
 #[track_caller]
-fn first_rows(cluster: &Cluster, job: &str, count: usize) -> Vec<u64> {
+fn first_rows(cluster: &TestCluster, job: &str, count: usize) -> Vec<u64> {
     let graph = get(cluster, &format!("jobs/{job}/graph"));
     let sink = graph["operators"].as_array().and_then(|all| all.last()).expect("it has operators")["id"].clone();
     let path = format!("jobs/{job}/operators/{}/rows", sink.as_str().expect("an id"));
@@ -41,7 +41,7 @@ fn first_rows(cluster: &Cluster, job: &str, count: usize) -> Vec<u64> {
 #[test]
 fn preview_has_the_first_rows_writes_nothing_and_ends_by_itself() {
     let work = tempfile::tempdir().expect("a temporary directory");
-    let cluster = Cluster::start(work.path(), Options::patient(1));
+    let cluster = TestCluster::start(work.path(), TestClusterOptions::patient(1));
     for end in [20, 1_000_000_000_000u64] {
         let sql = format!(
             "CREATE TABLE numbers (n BIGINT) WITH ('connector' = 'datagen', 'rows-per-second' = '20000',
@@ -70,9 +70,9 @@ fn files(directory: &std::path::Path) -> usize {
 
 #[test]
 fn preview_leaves_the_session_and_the_group_of_a_running_job_alone() {
-    let Some(broker) = start_broker(mosquitto::Options::default()) else { return };
+    let Some(broker) = start_broker(mosquitto::MosquittoOptions::default()) else { return };
     let work = tempfile::tempdir().expect("a temporary directory");
-    let cluster = Cluster::start(work.path(), Options::patient(2));
+    let cluster = TestCluster::start(work.path(), TestClusterOptions::patient(2));
     let table = |more: &str| {
         format!(
             "CREATE TABLE message (n BIGINT) WITH ('connector' = 'mqtt', 'url' = '{}', 'topic' = 'a', 'format' = 'json'{more});",

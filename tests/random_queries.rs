@@ -1,12 +1,12 @@
 //! Random queries return the same rows as DuckDB: nested joins, aggregations, set operations, subqueries, Top-N and OVER.
 
 use ef_tests::missing::missing;
-use ef_tests::queries::{COLUMNS, Generator, Row};
+use ef_tests::queries::{COLUMNS, RandomQueryGenerator, RandomTableRow};
 use ef_tests::rows::directory;
 use ef_tests::seed::seed;
 use ef_tests::servers::duckdb::DuckDb;
-use ef_tests::table::{Object, add_up, objects};
-use ef_tests::{Run, shared};
+use ef_tests::table::{JsonRow, add_up, objects};
+use ef_tests::{EfctlRun, shared};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -39,7 +39,7 @@ fn random_queries_match_duckdb() {
 }
 
 fn compare(seed: u64, duckdb: &DuckDb) -> Result<(), String> {
-    let mut generator = Generator::new(seed);
+    let mut generator = RandomQueryGenerator::new(seed);
     let work = tempfile::tempdir().expect("a temporary directory");
     let (mut ours, mut theirs) = (String::new(), String::new());
     for table in ["a", "b"] {
@@ -70,7 +70,7 @@ fn compare(seed: u64, duckdb: &DuckDb) -> Result<(), String> {
         let _ = writeln!(theirs, "SELECT {q} AS q, {query};");
     }
     let parallelism = if seed.is_multiple_of(2) { "1" } else { "3" };
-    let done = Run::sql(work.path(), &ours).args(&["-p", parallelism]).done();
+    let done = EfctlRun::sql(work.path(), &ours).args(&["-p", parallelism]).done();
     if done.code != Some(0) {
         return Err(format!("{}\n{ours}", done.stderr));
     }
@@ -93,7 +93,7 @@ fn timestamp(second: i32) -> String {
     format!("2026-01-01 00:{:02}:{:02}", second / 60, second % 60)
 }
 
-fn ndjson(rows: &[Row]) -> String {
+fn ndjson(rows: &[RandomTableRow]) -> String {
     let mut text = String::new();
     for (id, k, x, s, time) in rows {
         let row = serde_json::json!({ "id": id, "k": k, "x": x, "s": s, "ts": timestamp(*time) });
@@ -103,18 +103,18 @@ fn ndjson(rows: &[Row]) -> String {
 }
 
 /// Parses `changelog-json`. Changes of different subtasks are unordered, so insertions are applied first.
-fn changes(text: &str) -> Vec<(String, Object)> {
-    let change = |mut line: Object| {
+fn changes(text: &str) -> Vec<(String, JsonRow)> {
+    let change = |mut line: JsonRow| {
         let data = line.remove("data").and_then(|data| data.as_object().cloned()).expect("every change has its row");
         (line["op"].as_str().unwrap_or_default().to_string(), data)
     };
-    let mut changes: Vec<(String, Object)> = objects(text).into_iter().map(change).collect();
+    let mut changes: Vec<(String, JsonRow)> = objects(text).into_iter().map(change).collect();
     changes.sort_by_key(|(kind, _)| !kind.starts_with('+'));
     changes
 }
 
 /// Groups the rows by query, normalized and sorted.
-fn by_query(rows: Vec<Object>) -> BTreeMap<i64, Vec<String>> {
+fn by_query(rows: Vec<JsonRow>) -> BTreeMap<i64, Vec<String>> {
     let mut all: BTreeMap<i64, Vec<String>> = BTreeMap::new();
     for row in rows {
         let q = row.get("q").and_then(Value::as_i64).expect("every row has its query");

@@ -3,12 +3,12 @@
 
 mod edges;
 
-use ef_tests::Run;
+use ef_tests::EfctlRun;
 use ef_tests::fleet::jobs::{FOLLOW, await_sites};
-use ef_tests::fleet::{Fleet, Place};
+use ef_tests::fleet::{TestFleet, ServeProcess};
 use ef_tests::missing::missing;
 use ef_tests::seed::seed;
-use ef_tests::servers::programs;
+use ef_tests::servers::executables;
 use ef_tests::wait::{self, PATIENCE};
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -29,7 +29,7 @@ fn job(options: &str) -> String {
 /// Runs the Python recomputation; None if Python is not installed.
 #[track_caller]
 fn recompute(args: &[&str], files: &[PathBuf]) -> Option<()> {
-    let python = programs::find("python3", "python3").map_err(|lack| missing("the recomputation", &lack)).ok()?;
+    let python = executables::find("python3", "python3").map_err(|lack| missing("the recomputation", &lack)).ok()?;
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("readings/recompute.py");
     let done = Command::new(python).arg(script).args(args).args(files).output().expect("python starts");
     println!("{}", String::from_utf8_lossy(&done.stdout));
@@ -42,12 +42,12 @@ fn time_series_aggregates_of_a_file_match_recomputation() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let files = [work.path().join("in")];
     let Some(()) = recompute(&["make", &seed().to_string(), STREAMS], &files) else { return };
-    Run::sql(work.path(), &job("")).args(&["-p", "1"]).done().success();
+    EfctlRun::sql(work.path(), &job("")).args(&["-p", "1"]).done().success();
     recompute(&["check", &work.path().display().to_string()], &files);
 }
 
 /// Waits for a checkpoint that is triggered after this call.
-fn await_checkpoint(place: &Place) {
+fn await_checkpoint(place: &ServeProcess) {
     let job = wait::found(PATIENCE, || place.ctl.jobs()?.pop()).expect("the place has the job");
     let epoch = job["last_checkpoint"].as_u64().unwrap_or(0);
     place.ctl.wait_checkpoint(job["id"].as_str().expect("an id"), epoch + 2);
@@ -59,7 +59,7 @@ fn time_series_aggregates_of_three_killed_sites_match_recomputation() {
     let (seed, work) = (seed(), tempfile::tempdir().expect("a temporary directory"));
     let files = ["a", "b", "c"].map(|name| work.path().join(name));
     let Some(()) = recompute(&["make", &seed.to_string(), STREAMS], &files) else { return };
-    let mut fleet = Fleet::start(seed, &["a", "b", "c"]);
+    let mut fleet = TestFleet::start(seed, &["a", "b", "c"]);
     let sql = job(&format!("{FOLLOW} 'tier' = 'gateway', 'site.key' = 'sensor',"));
     let job = fleet.cloud.ctl.submit("figures", &format!("SET 'state.backend' = 'rocksdb'; {sql}"), &[]);
     await_sites(&fleet, &job, 3);

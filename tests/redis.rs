@@ -1,10 +1,10 @@
 //! The Redis sink against a real server: after kills of the job and of the server, its tables equal the query's
 //! materialized changelog.
 
-use ef_tests::Run;
-use ef_tests::events::{Reading, readings, readings_ndjson};
+use ef_tests::EfctlRun;
+use ef_tests::events::{SensorReading, readings, readings_ndjson};
 use ef_tests::seed::seed;
-use ef_tests::servers::redis::{Options, Redis, Reply};
+use ef_tests::servers::redis::{TestRedisOptions, TestRedisServer, RespReply};
 use ef_tests::wait;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -14,28 +14,28 @@ use std::time::{Duration, Instant};
 
 /// Starts a Redis that syncs every write before replying. If it is not installed, reports that and returns None.
 #[track_caller]
-fn start(password: Option<&'static str>) -> Option<Redis> {
-    Redis::start("tables in Redis", Options { password, durable: true, ..Options::default() })
+fn start(password: Option<&'static str>) -> Option<TestRedisServer> {
+    TestRedisServer::start("tables in Redis", TestRedisOptions { password, durable: true, ..TestRedisOptions::default() })
 }
 
 /// Runs one command; the server must be up.
 #[track_caller]
-fn ask(redis: &Redis, words: &[&str]) -> Reply {
+fn ask(redis: &TestRedisServer, words: &[&str]) -> RespReply {
     redis.ask(words).expect("it answers")
 }
 
 /// The keys that start with `prefix`, without the prefix.
-fn keys(redis: &Redis, prefix: &str) -> Vec<String> {
+fn keys(redis: &TestRedisServer, prefix: &str) -> Vec<String> {
     let keys = ask(redis, &["KEYS", &format!("{prefix}*")]).list();
     keys.into_iter().map(|key| key.text()[prefix.len()..].to_owned()).collect()
 }
 
-fn strings(redis: &Redis, prefix: &str) -> BTreeMap<String, String> {
+fn strings(redis: &TestRedisServer, prefix: &str) -> BTreeMap<String, String> {
     let value = |key: String| (key.clone(), ask(redis, &["GET", &format!("{prefix}{key}")]).text());
     keys(redis, prefix).into_iter().map(value).collect()
 }
 
-fn hashes(redis: &Redis, prefix: &str) -> BTreeMap<String, BTreeMap<String, String>> {
+fn hashes(redis: &TestRedisServer, prefix: &str) -> BTreeMap<String, BTreeMap<String, String>> {
     let fields = |key: &str| -> BTreeMap<String, String> {
         let flat = ask(redis, &["HGETALL", &format!("{prefix}{key}")]).list();
         flat.chunks(2).map(|pair| (pair[0].clone().text(), pair[1].clone().text())).collect()
@@ -47,12 +47,12 @@ const SENSOR: &str = "
 CREATE TABLE sensor (device_id STRING, ts TIMESTAMP(3), `value` DOUBLE)
 WITH ('connector' = 'filesystem', 'path' = 'sensor.ndjson', 'format' = 'json', 'source.split-size' = '100kb');";
 
-fn input(work: &Path, readings: &[Reading]) {
+fn input(work: &Path, readings: &[SensorReading]) {
     std::fs::write(work.join("sensor.ndjson"), readings_ndjson(readings)).expect("writable");
 }
 
 /// DDL of a table in `redis`, with the extra options `more`.
-fn table(redis: &Redis, name: &str, columns: &str, more: &str) -> String {
+fn table(redis: &TestRedisServer, name: &str, columns: &str, more: &str) -> String {
     format!(
         "CREATE TABLE {name} ({columns}) WITH ('connector' = 'redis', 'url' = 'redis://127.0.0.1:{}', {more});",
         redis.port()
@@ -62,7 +62,7 @@ fn table(redis: &Redis, name: &str, columns: &str, more: &str) -> String {
 /// SQL that counts rows by device, and devices by count. The second table loses a row whenever the last device leaves a
 /// count, and a replay may never produce that count again, so it is written on checkpoints. A long checksum per row
 /// makes the job slow enough for faults to hit it.
-fn totals(redis: &Redis) -> String {
+fn totals(redis: &TestRedisServer) -> String {
     let counts = table(
         redis,
         "counts",
@@ -85,7 +85,7 @@ fn totals(redis: &Redis) -> String {
 }
 
 /// Asserts that Redis holds the expected result of `totals`.
-fn assert_totals(what: &str, redis: &Redis, readings: &[Reading]) {
+fn assert_totals(what: &str, redis: &TestRedisServer, readings: &[SensorReading]) {
     let mut devices: BTreeMap<String, (u64, f64)> = BTreeMap::new();
     for r in readings {
         let (count, most) = devices.entry(format!("dev-{}", r.device)).or_insert((0, f64::MIN));
@@ -111,7 +111,7 @@ fn updates_and_deletes_materialize_the_query_result() {
     input(work.path(), &readings);
     for parallelism in ["1", "3"] {
         ask(&redis, &["FLUSHALL"]);
-        Run::sql(work.path(), &totals(&redis)).args(&["-p", parallelism]).done().success();
+        EfctlRun::sql(work.path(), &totals(&redis)).args(&["-p", parallelism]).done().success();
         assert_totals(&format!("EDGEFLOW_SEED={seed} at {parallelism}"), &redis, &readings);
     }
 }
@@ -127,7 +127,7 @@ fn whatever_is_killed_the_tables_are_those_of_an_uncut_run() {
     let sql = totals(&redis);
     let (mut job_kills, mut server_kills) = (0, 0);
     let begin = || {
-        let run = Run::sql(work.path(), &sql).args(&["-p", "2", "--state-dir", "state"]);
+        let run = EfctlRun::sql(work.path(), &sql).args(&["-p", "2", "--state-dir", "state"]);
         run.start().expect("efctl starts")
     };
     let mut running = begin();
@@ -166,7 +166,7 @@ fn job_waits_for_server_that_is_down_at_start() {
     let readings = readings(seed(), 2_000, 20, 1, 500);
     let work = tempfile::tempdir().expect("a temporary directory");
     input(work.path(), &readings);
-    let mut running = Run::sql(work.path(), &totals(&redis)).env("RUST_LOG", "warn").start().expect("efctl starts");
+    let mut running = EfctlRun::sql(work.path(), &totals(&redis)).env("RUST_LOG", "warn").start().expect("efctl starts");
     let said = || std::fs::read_to_string(work.path().join(".stderr")).unwrap_or_default();
     running.until(|| said().contains("attempts have failed")).expect("it says that it waits");
     assert!(!running.ended(), "a server that is away is no failure: {}", said());
@@ -193,21 +193,21 @@ fn streams_and_channels_get_every_row() {
     );
     let mut listener = redis.connect().expect("it is there");
     listener.ask(&["SUBSCRIBE", "ch"]).expect("it answers");
-    let done = Run::sql(work.path(), &sql).env("EDGEFLOW_SECRET_REDIS_PW", "t0p-secret").done().success();
+    let done = EfctlRun::sql(work.path(), &sql).env("EDGEFLOW_SECRET_REDIS_PW", "t0p-secret").done().success();
     assert!(!done.stderr.contains("t0p-secret"), "{}", done.stderr);
     let pair = |device: String, value: String| (device, value);
     let mut expected: Vec<_> =
         readings.iter().map(|r| pair(format!("dev-{}", r.device), format!("{:?}", r.value))).collect();
     expected.sort();
-    let entry = |entry: Reply| {
-        let words: Vec<String> = entry.list().swap_remove(1).list().into_iter().map(Reply::text).collect();
+    let entry = |entry: RespReply| {
+        let words: Vec<String> = entry.list().swap_remove(1).list().into_iter().map(RespReply::text).collect();
         assert_eq!((words[0].as_str(), words[2].as_str()), ("device", "v"), "{words:?}");
         pair(words[1].clone(), words[3].clone())
     };
     let mut found: Vec<_> = ask(&redis, &["XRANGE", "all", "-", "+"]).list().into_iter().map(entry).collect();
     found.sort();
     assert_eq!(found, expected, "EDGEFLOW_SEED={seed}");
-    let Reply::Number(kept) = ask(&redis, &["XLEN", "few"]) else { panic!("a length") };
+    let RespReply::Number(kept) = ask(&redis, &["XLEN", "few"]) else { panic!("a length") };
     assert!((100..400).contains(&kept), "about a hundred of {} are kept, not {kept}", readings.len());
     let mut heard: Vec<_> = (0..readings.len())
         .map(|_| {
@@ -240,7 +240,7 @@ fn what_the_server_refuses_for_good_fails_the_job_with_key_and_reason() {
         let sql = format!(
             "SET 'restart-strategy.type' = 'none'; {SENSOR} {taken} INSERT INTO taken SELECT device_id, `value` FROM sensor;"
         );
-        let run = Run::sql(work.path(), &sql);
+        let run = EfctlRun::sql(work.path(), &sql);
         let run = if password.is_empty() { run } else { run.env("EDGEFLOW_SECRET_REDIS_PW", password) };
         let done = run.done();
         assert_ne!(done.code, Some(0), "{expected}");

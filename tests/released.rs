@@ -22,9 +22,9 @@
 mod commands;
 mod options;
 
-use ef_tests::Run;
+use ef_tests::EfctlRun;
 use ef_tests::rows::directory;
-use ef_tests::servers::http::{Answer, Http};
+use ef_tests::servers::http::{MockHttpResponse, MockHttpServer};
 use ef_tests::table::{json, objects};
 use serde_json::Value;
 use std::path::Path;
@@ -66,7 +66,7 @@ fn state_memory_flag_overrides_the_sql_file() {
         (little, &["--memory", "1gb"], 0),
         (on_disk, &["--memory", "4mb"], 0),
     ] {
-        let done = Run::sql(work.path(), &sql(set)).args(args).done();
+        let done = EfctlRun::sql(work.path(), &sql(set)).args(args).done();
         assert_eq!(done.code, Some(code), "{set} {args:?}: {}", done.stderr);
         if code == 1 {
             assert_has(&done.stderr, &["more than its share of worker.memory", "SET 'state.backend' = 'rocksdb'"]);
@@ -77,7 +77,7 @@ fn state_memory_flag_overrides_the_sql_file() {
 #[test]
 fn secrets_are_in_a_directory_or_in_the_environment() {
     let work = tempfile::tempdir().expect("a temporary directory");
-    let service = Http::start(|_, _| Some(Answer::new(200, "")));
+    let service = MockHttpServer::start(|_, _| Some(MockHttpResponse::new(200, "")));
     let sql = format!(
         "CREATE TABLE one (n BIGINT) WITH ('connector' = 'datagen', 'number-of-rows' = '1');
          CREATE TABLE hook (n BIGINT) WITH ('connector' = 'http', 'url' = '{}', 'format' = 'json',
@@ -89,7 +89,7 @@ fn secrets_are_in_a_directory_or_in_the_environment() {
         std::fs::create_dir(work.path().join(folder)).expect("writable");
         std::fs::write(work.path().join(folder).join("hook"), secret).expect("writable");
     }
-    let run = || Run::sql(work.path(), &sql).env("EDGEFLOW_SECRET_HOOK", "by-variable");
+    let run = || EfctlRun::sql(work.path(), &sql).env("EDGEFLOW_SECRET_HOOK", "by-variable");
     run().done().success();
     run().env("EDGEFLOW_SECRETS_DIR", "known").done().success();
     run().env("EDGEFLOW_SECRETS_DIR", "known").args(&["--secrets-dir", "given"]).done().success();
@@ -101,7 +101,7 @@ fn secrets_are_in_a_directory_or_in_the_environment() {
 #[test]
 fn demo_counts_the_faults_that_it_found() {
     let work = tempfile::tempdir().expect("a temporary directory");
-    let demo = |args: &[&str]| Run::new(work.path(), &[&["demo"], args].concat()).done().success();
+    let demo = |args: &[&str]| EfctlRun::new(work.path(), &[&["demo"], args].concat()).done().success();
     let done = demo(&["--rows", "40000", "--rows-per-second", "0", "-p", "2"]);
     let last = done.stdout.lines().last().unwrap_or_default();
     let counts: Vec<u64> = last.split_whitespace().filter_map(|word| word.parse().ok()).collect();
@@ -168,7 +168,7 @@ fn each_set_option_is_known_and_reaches_the_job() {
         let set: String = options.iter().map(|(key, value)| format!("SET '{key}' = '{value}';\n")).collect();
         let sql = format!("{set} CREATE TABLE one (n BIGINT) WITH ('connector' = 'datagen'); SELECT n FROM one;");
         std::fs::write(work.path().join("job.sql"), sql).expect("writable");
-        Run::new(work.path(), &["explain", "job.sql", "--format", "json"]).done().success()
+        EfctlRun::new(work.path(), &["explain", "job.sql", "--format", "json"]).done().success()
     };
     for options in [SET, EXPONENTIAL] {
         let done = explain(options);
@@ -191,7 +191,7 @@ fn checkpoint_interval_follows_the_sql_file() {
              CREATE TABLE result (n BIGINT) WITH ('connector' = 'blackhole'); INSERT INTO result SELECT n FROM numbers;"
         );
         let args = ["--state-dir", "state", "--fresh", "--summary-json", "summary.json"];
-        Run::sql(work.path(), &sql).args(&args).done().success();
+        EfctlRun::sql(work.path(), &sql).args(&args).done().success();
         json(&work.path().join("summary.json"))["checkpoints"]["completed"].as_u64().expect("a number")
     };
     let often = "SET 'execution.checkpointing.interval' = '20 ms';";
@@ -205,9 +205,9 @@ fn checkpoint_interval_follows_the_sql_file() {
 fn checkpoint_that_takes_too_long_fails_the_job_unless_the_file_tolerates_it() {
     let refuses = Arc::new(AtomicBool::new(true));
     let asked = refuses.clone();
-    let service = Http::start(move |_, _| {
+    let service = MockHttpServer::start(move |_, _| {
         let status = if asked.load(Ordering::Relaxed) { 503 } else { 200 };
-        Some(Answer::new(status, "").header("retry-after", "0"))
+        Some(MockHttpResponse::new(status, "").header("retry-after", "0"))
     });
     // A checkpoint waits until the service has accepted the preceding rows.
     let sql = |tolerable: u32| {
@@ -222,9 +222,9 @@ fn checkpoint_that_takes_too_long_fails_the_job_unless_the_file_tolerates_it() {
     };
     let work = tempfile::tempdir().expect("a temporary directory");
     let work = work.path();
-    let done = Run::sql(work, &sql(0)).done();
+    let done = EfctlRun::sql(work, &sql(0)).done();
     assert!(done.code == Some(1) && done.stderr.contains("checkpoint"), "{done:?}");
-    let tolerant = Run::sql(work, &sql(1_000_000)).args(&["--summary-json", "summary.json"]);
+    let tolerant = EfctlRun::sql(work, &sql(1_000_000)).args(&["--summary-json", "summary.json"]);
     let mut running = tolerant.start().expect("efctl starts");
     let failed = || std::fs::read_to_string(work.join(".stderr")).is_ok_and(|text| text.contains("checkpoint failed"));
     running.until(failed).expect("a checkpoint fails");
@@ -246,7 +246,7 @@ fn windows_of_sources_that_fall_silent_come_out_after_the_idle_timeout_of_the_fi
         CREATE TABLE result (n BIGINT) WITH ('connector' = 'filesystem', 'path' = 'out', 'format' = 'json');
         INSERT INTO result SELECT COUNT(*) FROM TABLE(TUMBLE(TABLE silent, DESCRIPTOR(ts), INTERVAL '1' SECOND))
         GROUP BY window_start, window_end;";
-    let mut running = Run::sql(work, sql).start().expect("efctl starts");
+    let mut running = EfctlRun::sql(work, sql).start().expect("efctl starts");
     running.until(|| !directory(&work.join("out")).is_empty()).expect("a window comes");
     assert_eq!(directory(&work.join("out")), "{\"n\":1}\n");
     running.signal(libc::SIGINT);
@@ -254,7 +254,7 @@ fn windows_of_sources_that_fall_silent_come_out_after_the_idle_timeout_of_the_fi
 }
 
 /// Runs a lookup join of one row against `service`.
-fn look_up(work: &Path, set: &str, service: &Http, options: &str) -> ef_tests::Done {
+fn look_up(work: &Path, set: &str, service: &MockHttpServer, options: &str) -> ef_tests::FinishedRun {
     let sql = format!(
         "{set} CREATE TABLE one (n BIGINT, at AS PROCTIME()) WITH ('connector' = 'datagen', 'number-of-rows' = '1',
              'fields.n.kind' = 'sequence', 'fields.n.start' = '7', 'fields.n.end' = '7');
@@ -263,18 +263,18 @@ fn look_up(work: &Path, set: &str, service: &Http, options: &str) -> ef_tests::D
          SELECT one.n, room.name FROM one LEFT JOIN room FOR SYSTEM_TIME AS OF one.at ON one.n = room.n;",
         service.url()
     );
-    Run::sql(work, &sql).done()
+    EfctlRun::sql(work, &sql).done()
 }
 
 #[test]
 fn lookup_timeout_follows_the_sql_file() {
     let work = tempfile::tempdir().expect("a temporary directory");
-    let service = Http::start(|_, _| Some(Answer::new(200, "{\"n\":7,\"name\":\"hall\"}")));
+    let service = MockHttpServer::start(|_, _| Some(MockHttpResponse::new(200, "{\"n\":7,\"name\":\"hall\"}")));
     let set = "SET 'table.exec.async-lookup.timeout' = '300 ms';";
     let found = look_up(work.path(), set, &service, "").success();
     assert_eq!(objects(&found.stdout), objects("{\"n\":7,\"name\":\"hall\"}"));
     // Without the timeout, this lookup would be retried for minutes.
-    let away = Http::start(|_, _| Some(Answer::new(503, "").header("retry-after", "0")));
+    let away = MockHttpServer::start(|_, _| Some(MockHttpResponse::new(503, "").header("retry-after", "0")));
     let done = look_up(work.path(), set, &away, ", 'lookup.max-retries' = '100000000'");
     assert!(done.code == Some(1) && done.stderr.contains("300 ms"), "{done:?}");
 }
@@ -283,7 +283,7 @@ fn lookup_timeout_follows_the_sql_file() {
 fn summary_has_the_fields_that_scripts_read() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let sql = "CREATE TABLE one (n BIGINT) WITH ('connector' = 'datagen', 'number-of-rows' = '1'); SELECT n FROM one;";
-    Run::sql(work.path(), sql).args(&["--summary-json", "summary.json"]).done().success();
+    EfctlRun::sql(work.path(), sql).args(&["--summary-json", "summary.json"]).done().success();
     let summary = json(&work.path().join("summary.json"));
     assert_fields(
         &summary,

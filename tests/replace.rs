@@ -2,11 +2,11 @@
 //! row is lost or duplicated; a revision that cannot start leaves the previous one running.
 
 use super::kafka_sink::{self, EXACTLY_ONCE, FOLLOW};
-use super::mqtt::{self, publisher::Publisher};
-use ef_tests::checker::{Files, Output};
-use ef_tests::cluster::{Cluster, Options};
-use ef_tests::servers::http::Http;
-use ef_tests::servers::kafka::{Client, Isolation, Kafka};
+use super::mqtt::{self, publisher::SequencePublisher};
+use ef_tests::checker::{FileOutput, SinkOutput};
+use ef_tests::cluster::{TestCluster, TestClusterOptions};
+use ef_tests::servers::http::MockHttpServer;
+use ef_tests::servers::kafka::{TestKafkaClient, ConsumerIsolation, KafkaServer};
 use ef_tests::servers::mosquitto;
 use ef_tests::wait::{self, PATIENCE};
 use std::ops::RangeInclusive;
@@ -21,7 +21,7 @@ const NAME: &str = "load";
 
 /// The expected outcome of submitting a new revision.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Ends {
+enum ExpectedReplaceOutcome {
     Replaces,
     /// The SQL is the same as that of the running revision.
     Unchanged,
@@ -31,34 +31,34 @@ enum Ends {
 
 /// Builds the sequence of revisions. `text` generates SQL from one number for its projection and one for its source.
 /// `wrong`: sinks with which the job cannot start, each with a fragment of the expected error.
-fn revisions(text: impl Fn(usize, usize) -> String, wrong: [(String, &'static str); 3]) -> Vec<(String, Ends)> {
+fn revisions(text: impl Fn(usize, usize) -> String, wrong: [(String, &'static str); 3]) -> Vec<(String, ExpectedReplaceOutcome)> {
     let (mut projection, mut source, mut wrong) = (0, 0, wrong.into_iter());
     let revision = |number| {
         match number {
             4 | 11 | 17 => {
                 let (output, says) = wrong.next().expect("three of them");
-                return (text(projection, source) + &output, Ends::Refused(says));
+                return (text(projection, source) + &output, ExpectedReplaceOutcome::Refused(says));
             }
-            8 => return (text(projection, source), Ends::Unchanged),
+            8 => return (text(projection, source), ExpectedReplaceOutcome::Unchanged),
             6 | 14 | 19 => source += 1,
             _ => projection += 1,
         }
-        (text(projection, source), Ends::Replaces)
+        (text(projection, source), ExpectedReplaceOutcome::Replaces)
     };
     REVISIONS.map(revision).collect()
 }
 
 /// One worker with enough slots to run a revision beside the one that it replaces.
-fn options() -> Options {
-    let mut options = Options::patient(1);
+fn options() -> TestClusterOptions {
+    let mut options = TestClusterOptions::patient(1);
     options.workers[0].slots = 4;
     options
 }
 
 /// Submits the revisions one after the other. `written`: number of input rows so far; `visible`: number of them in the output.
 fn replace(
-    cluster: &Cluster,
-    revisions: Vec<(String, Ends)>,
+    cluster: &TestCluster,
+    revisions: Vec<(String, ExpectedReplaceOutcome)>,
     written: impl Fn() -> usize,
     mut visible: impl FnMut() -> usize,
 ) {
@@ -70,13 +70,13 @@ fn replace(
         let done = cluster.efctl(&["submit", &file, "--replace", NAME]);
         let told = format!("revision {}, {ends:?}: {:?}\n{}\n{}", number + 1, done.code, done.stdout, done.stderr);
         let (code, says) = match ends {
-            Ends::Replaces => (0, ["runs revision", "replacing with revision"]),
-            Ends::Unchanged => (0, ["unchanged", NAME]),
-            Ends::Refused(why) => (1, [why, "keeps running"]),
+            ExpectedReplaceOutcome::Replaces => (0, ["runs revision", "replacing with revision"]),
+            ExpectedReplaceOutcome::Unchanged => (0, ["unchanged", NAME]),
+            ExpectedReplaceOutcome::Refused(why) => (1, [why, "keeps running"]),
         };
         let is_said = |text: &&str| done.stdout.contains(*text) || done.stderr.contains(*text);
         assert!(done.code == Some(code) && says.iter().all(is_said), "{told}");
-        if ends == Ends::Replaces {
+        if ends == ExpectedReplaceOutcome::Replaces {
             running = sql.into();
         }
         let due = written();
@@ -88,7 +88,7 @@ fn replace(
         );
         let after = describe();
         assert_eq!((&after["sql"], &after["job"]["state"]), (&running, &"RUNNING".into()), "{told}");
-        if ends == Ends::Unchanged {
+        if ends == ExpectedReplaceOutcome::Unchanged {
             assert_eq!(after["job"]["since_ms"], before["job"]["since_ms"], "it goes on undisturbed: {told}");
         }
     }
@@ -96,7 +96,7 @@ fn replace(
 
 #[test]
 fn job_over_mqtt_is_replaced_twenty_times_and_no_message_is_lost_or_doubled() {
-    let Some(broker) = mqtt::start_broker(mosquitto::Options::default()) else { return };
+    let Some(broker) = mqtt::start_broker(mosquitto::MosquittoOptions::default()) else { return };
     let work = tempfile::tempdir().expect("a temporary directory");
     let text = |projection: usize, source: usize| {
         // All these topic filters match the published messages.
@@ -110,7 +110,7 @@ fn job_over_mqtt_is_replaced_twenty_times_and_no_message_is_lost_or_doubled() {
             mqtt::url(&broker)
         )
     };
-    let service = Http::start(|_, _| None);
+    let service = MockHttpServer::start(|_, _| None);
     let output =
         |with: String| format!("CREATE TABLE more (id BIGINT) WITH ({with}); INSERT INTO more SELECT id FROM message;");
     let wrong = [
@@ -126,11 +126,11 @@ fn job_over_mqtt_is_replaced_twenty_times_and_no_message_is_lost_or_doubled() {
         // The parent of this path is a file.
         (output(format!("'connector' = 'filesystem', 'path' = '{NAME}.sql/more', 'format' = 'json'")), "more"),
     ];
-    let cluster = Cluster::start(work.path(), options());
+    let cluster = TestCluster::start(work.path(), options());
     cluster.submit(NAME, &text(0, 0), &[]);
     assert!(mqtt::subscribed(&broker, 1), "{}", broker.log_tail(30));
-    let publisher = Publisher::start(broker.port(), "sensors/a", u64::MAX, 2000, 0);
-    let mut kept = Output::Files(Files::at(work.path().join("kept")));
+    let publisher = SequencePublisher::start(broker.port(), "sensors/a", u64::MAX, 2000, 0);
+    let mut kept = SinkOutput::Files(FileOutput::at(work.path().join("kept")));
     replace(&cluster, revisions(text, wrong), || publisher.taken() as usize, || kept.rows_visible());
     let taken = publisher.stop();
     let all = wait::until(PATIENCE, || kept.rows_visible() as u64 >= taken);
@@ -153,7 +153,7 @@ struct Load {
 }
 
 impl Load {
-    fn start(client: &Client, topic: &str) -> Load {
+    fn start(client: &TestKafkaClient, topic: &str) -> Load {
         let writer = client.writer(topic).expect("the settings are right");
         let (written, stopped) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
         let (count, end) = (written.clone(), stopped.clone());
@@ -178,7 +178,7 @@ impl Load {
 
 #[test]
 fn job_over_kafka_is_replaced_twenty_times_and_every_row_arrives_once() {
-    let Some(kafka) = Kafka::shared("a job over Kafka is replaced") else { return };
+    let Some(kafka) = KafkaServer::shared("a job over Kafka is replaced") else { return };
     let (client, topics) = (kafka.client(), kafka_sink::topics(kafka.client()));
     let work = tempfile::tempdir().expect("a temporary directory");
     let text = |projection: usize, source: usize| {
@@ -205,10 +205,10 @@ fn job_over_kafka_is_replaced_twenty_times_and_every_row_arrives_once() {
         (output(&topics.output, client.bootstrap(), login), "nobodys"),
         (nowhere("more"), "more"),
     ];
-    let cluster = Cluster::start(work.path(), options());
+    let cluster = TestCluster::start(work.path(), options());
     cluster.submit(NAME, &text(0, 0), &["-p", "2"]);
     let load = Load::start(client, &topics.input);
-    let mut arrived = client.counter(&topics.output, Isolation::Committed).expect("it can be read");
+    let mut arrived = client.counter(&topics.output, ConsumerIsolation::Committed).expect("it can be read");
     let written = || load.written.load(Ordering::Relaxed);
     replace(&cluster, revisions(text, wrong), written, || arrived.records());
     let written = load.stop();
@@ -232,7 +232,7 @@ fn revision_with_unreachable_sink_is_rolled_back_even_without_rows() {
     };
     // No broker listens on this port.
     let away = text("'connector' = 'mqtt', 'url' = 'mqtt://127.0.0.1:1', 'topic' = 'a', 'format' = 'json'");
-    let cluster = Cluster::start(work.path(), options());
+    let cluster = TestCluster::start(work.path(), options());
     cluster.submit(NAME, &text("'connector' = 'blackhole'"), &[]);
     let done = cluster.efctl(&["submit", &cluster.write_sql(NAME, &away), "--replace", NAME]);
     let told = format!("{:?}\n{}\n{}", done.code, done.stdout, done.stderr);

@@ -1,11 +1,11 @@
 //! A job resumes from a checkpoint at another parallelism, in another state directory, or on another state backend: its
 //! total output equals that of an uninterrupted run.
 
-use ef_tests::events::{Reading, readings, readings_ndjson, timestamp};
-use ef_tests::rows::{Row, assert_same, directory, ndjson};
+use ef_tests::events::{SensorReading, readings, readings_ndjson, timestamp};
+use ef_tests::rows::{StringRow, assert_same, directory, ndjson};
 use ef_tests::seed::seed;
 use ef_tests::table::{json, objects};
-use ef_tests::{Done, Run};
+use ef_tests::{FinishedRun, EfctlRun};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
@@ -59,7 +59,7 @@ fn newest_checkpoint(state: &Path) -> Option<PathBuf> {
 }
 
 /// Runs the job over two files, interrupts it with Ctrl-C after its first checkpoints, and returns its directory.
-fn cut(readings: &[Reading], backend: &str, parallelism: &str) -> TempDir {
+fn cut(readings: &[SensorReading], backend: &str, parallelism: &str) -> TempDir {
     for _ in 0..10 {
         let work = tempfile::tempdir().expect("a temporary directory");
         let done = try_cut(work.path(), readings, backend, parallelism);
@@ -73,9 +73,9 @@ fn cut(readings: &[Reading], backend: &str, parallelism: &str) -> TempDir {
     panic!("no run was cut in ten attempts");
 }
 
-fn try_cut(work: &Path, readings: &[Reading], backend: &str, parallelism: &str) -> Done {
+fn try_cut(work: &Path, readings: &[SensorReading], backend: &str, parallelism: &str) -> FinishedRun {
     std::fs::create_dir(work.join("sensor")).expect("writable");
-    let half: [Vec<Reading>; 2] =
+    let half: [Vec<SensorReading>; 2] =
         [0, 1].map(|n| readings.iter().enumerate().filter(|(i, _)| i % 2 == n).map(|(_, r)| r.clone()).collect());
     for (name, rows) in ["a", "b"].iter().zip(half) {
         std::fs::write(work.join(format!("sensor/{name}.ndjson")), readings_ndjson(&rows)).expect("writable");
@@ -85,16 +85,16 @@ fn try_cut(work: &Path, readings: &[Reading], backend: &str, parallelism: &str) 
     std::fs::create_dir(work.join("rooms")).expect("writable");
     std::fs::write(work.join("rooms/rooms.ndjson"), rooms).expect("writable");
     let args = ["--state-dir", "state", "-p", parallelism];
-    let mut running = Run::sql(work, &job(backend)).args(&args).start().expect("efctl starts");
+    let mut running = EfctlRun::sql(work, &job(backend)).args(&args).start().expect("efctl starts");
     let written = || !directory(&work.join("kept")).is_empty();
     running.until(|| newest_checkpoint(&work.join("state")).is_some() && written()).expect("a checkpoint comes");
     running.signal(libc::SIGINT);
     running.wait().expect("it stops")
 }
 
-fn assert_complete(what: &str, work: &Path, readings: &[Reading]) {
+fn assert_complete(what: &str, work: &Path, readings: &[SensorReading]) {
     let columns = |names: &[&str]| names.iter().map(|name| name.to_string()).collect::<Vec<_>>();
-    let kept: Vec<Row> =
+    let kept: Vec<StringRow> =
         readings.iter().map(|r| vec![format!("dev-{}", r.device), timestamp(r.ts), format!("{:?}", r.value)]).collect();
     let found = ndjson(&directory(&work.join("kept")), &columns(&["device_id", "ts", "value"]));
     assert_same(&format!("{what}, rows"), found, kept, 0.0);
@@ -102,7 +102,7 @@ fn assert_complete(what: &str, work: &Path, readings: &[Reading]) {
     for r in readings {
         windows.entry((r.device, r.ts.div_euclid(1000) * 1000)).or_default().push(r.value);
     }
-    let expected: Vec<Row> = windows
+    let expected: Vec<StringRow> = windows
         .into_iter()
         .map(|((device, start), values)| {
             let mean = values.iter().sum::<f64>() / values.len() as f64;
@@ -132,7 +132,7 @@ fn best(changes: &str) -> BTreeMap<(String, String), i64> {
 }
 
 /// The three highest values of each device.
-fn first(readings: &[Reading]) -> BTreeMap<(String, String), i64> {
+fn first(readings: &[SensorReading]) -> BTreeMap<(String, String), i64> {
     let mut devices: BTreeMap<u32, Vec<f64>> = BTreeMap::new();
     readings.iter().for_each(|r| devices.entry(r.device).or_default().push(r.value));
     let mut rows = BTreeMap::new();
@@ -145,8 +145,8 @@ fn first(readings: &[Reading]) -> BTreeMap<(String, String), i64> {
     rows
 }
 
-fn resume(what: &str, work: &Path, readings: &[Reading], backend: &str, args: &[&str]) {
-    let done = Run::sql(work, &job(backend)).args(args).args(&["--summary-json", "summary.json"]).done();
+fn resume(what: &str, work: &Path, readings: &[SensorReading], backend: &str, args: &[&str]) {
+    let done = EfctlRun::sql(work, &job(backend)).args(args).args(&["--summary-json", "summary.json"]).done();
     assert_eq!(done.code, Some(0), "{what}: {}", done.stderr);
     let summary = json(&work.join("summary.json"));
     assert!(summary["restored_epoch"].as_u64().is_some(), "{what}: {summary}");
@@ -198,7 +198,7 @@ fn names(folder: &Path) -> Vec<String> {
 fn job_that_died_between_its_last_checkpoint_and_publishing_publishes_at_the_next_start() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let work = work.path();
-    let run = || Run::sql(work, BOUNDED).args(&["--state-dir", "state"]).done().success();
+    let run = || EfctlRun::sql(work, BOUNDED).args(&["--state-dir", "state"]).done().success();
     run();
     let result = work.join("result");
     let expected = directory(&result);
@@ -234,7 +234,7 @@ fn state_directory_may_contain_unrelated_files() {
     }
     // A work directory left by a killed run.
     std::fs::create_dir(work.join(".edgeflow-work-left")).expect("writable");
-    Run::sql(work, BOUNDED).args(&["--state-dir", "."]).done().success();
+    EfctlRun::sql(work, BOUNDED).args(&["--state-dir", "."]).done().success();
     assert_eq!(std::fs::read_to_string(work.join("work-projects/kept")).expect("still there"), "kept");
     assert_eq!(std::fs::read_to_string(work.join("jobs/.trash/kept")).expect("still there"), "kept");
     let left: Vec<String> = names(work).into_iter().filter(|name| name.starts_with(".edgeflow-work-")).collect();
@@ -249,7 +249,7 @@ fn job_can_be_stopped_when_stderr_is_closed() {
         BOUNDED.replace("'fields.n.end' = '1000'", "'fields.n.end' = '100000000', 'rows-per-second' = '1000'");
     for (signal, state) in [(libc::SIGTERM, "terminated"), (libc::SIGHUP, "hung-up")] {
         // Use verbose logging, whose writes all fail too.
-        let run = Run::sql(work, &endless).args(&["--state-dir", state]).env("RUST_LOG", "trace");
+        let run = EfctlRun::sql(work, &endless).args(&["--state-dir", state]).env("RUST_LOG", "trace");
         let mut running = run.unheard().start().expect("efctl starts");
         // The signal handlers are installed before the state directory is created.
         running.until(|| work.join(state).exists()).expect("it starts");

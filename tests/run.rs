@@ -1,51 +1,51 @@
 //! `efctl run` manages its job with the same rules as a cluster: while it runs it serves the coordinator's API, and
 //! with a restart strategy the job resumes after a failure. Without one, a failure ends the run.
 
-use ef_tests::checker::Outputs;
-use ef_tests::ctl::Ctl;
-use ef_tests::process::{Host, ready_line};
+use ef_tests::checker::WorkloadOutputs;
+use ef_tests::ctl::EfctlClient;
+use ef_tests::process::{TestHost, ready_line};
 use ef_tests::rows::directory;
 use ef_tests::seed::seed;
-use ef_tests::servers::http::{Answer, Http};
+use ef_tests::servers::http::{MockHttpResponse, MockHttpServer};
 use ef_tests::wait::{self, PATIENCE};
 use ef_tests::web::{page, page_of};
-use ef_tests::workload::{Feeder, Hook, Job, Workload};
-use ef_tests::{Run, Running};
+use ef_tests::workload::{WorkloadFeeder, FailingWebhook, WorkloadJob, WorkloadGenerator};
+use ef_tests::{EfctlRun, RunningEfctl};
 use std::path::Path;
 
 /// A running `efctl run` whose coordinator API can be queried.
-struct Leading {
-    running: Running,
-    ctl: Ctl,
+struct RunWithApi {
+    running: RunningEfctl,
+    ctl: EfctlClient,
     http: String,
 }
 
 /// Starts `efctl run` with this SQL in `work`, on free ports. The job's name is `job`.
-fn lead(work: &Path, sql: &str, args: &[&str]) -> Leading {
+fn lead(work: &Path, sql: &str, args: &[&str]) -> RunWithApi {
     lead_at(work, sql, &[&["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"], args].concat())
 }
 
-fn lead_at(work: &Path, sql: &str, args: &[&str]) -> Leading {
+fn lead_at(work: &Path, sql: &str, args: &[&str]) -> RunWithApi {
     std::fs::write(work.join("job.sql"), sql).expect("the test's own directory is writable");
-    let run = Run::new(work, &["run", "job.sql"]);
+    let run = EfctlRun::new(work, &["run", "job.sql"]);
     let mut running = run.args(args).start().expect("efctl starts");
     let said = || std::fs::read_to_string(work.join(".stderr")).unwrap_or_default();
     running.until(|| ready_line(&said()).is_some()).expect("it is ready");
     let ready = ready_line(&said()).unwrap_or_else(|| panic!("it ended before it was ready: {}", said()));
-    Leading { running, ctl: Ctl::new(work, Host::loopback(), &ready["grpc"]), http: ready["http"].clone() }
+    RunWithApi { running, ctl: EfctlClient::new(work, TestHost::loopback(), &ready["grpc"]), http: ready["http"].clone() }
 }
 
 #[test]
 fn run_serves_cluster_api_and_restarts_its_job_after_failure() {
-    let (seed, hook) = (seed(), Hook::default());
+    let (seed, hook) = (seed(), FailingWebhook::default());
     for backend in ["memory", "rocksdb"] {
         let work = tempfile::tempdir().expect("a temporary directory");
-        let mut job = Job::new(work.path());
+        let mut job = WorkloadJob::new(work.path());
         (job.backend, job.more) = (backend.into(), hook.sql());
-        let mut feeder = Feeder::new(Workload::new(seed), &job);
-        let mut outputs = Outputs::of(&job);
+        let mut feeder = WorkloadFeeder::new(WorkloadGenerator::new(seed), &job);
+        let mut outputs = WorkloadOutputs::of(&job);
         feeder.feed(4);
-        let Leading { running, ctl, http } = lead(work.path(), &job.sql(), &["-p", "2", "--state-dir", "state"]);
+        let RunWithApi { running, ctl, http } = lead(work.path(), &job.sql(), &["-p", "2", "--state-dir", "state"]);
         ctl.wait_state("job", "RUNNING", PATIENCE);
         let id = ctl.wait_checkpoint("job", 0)["id"].as_str().expect("text").to_string();
         let description = ctl.json(&["describe", "job", &id]);
@@ -102,7 +102,7 @@ fn file_that_appears_after_the_first_attempts_is_read_once() {
         CREATE TABLE late (n BIGINT) WITH ('connector' = 'filesystem', 'path' = 'late.ndjson', 'format' = 'json');
         CREATE TABLE kept (n BIGINT) WITH ('connector' = 'filesystem', 'path' = 'kept', 'format' = 'json');
         INSERT INTO kept SELECT n FROM late;";
-    let Leading { running, ctl, .. } = lead(work, sql, &[]);
+    let RunWithApi { running, ctl, .. } = lead(work, sql, &[]);
     ctl.wait_job("job", "a second restart", PATIENCE, |row| row["restarts"].as_u64() >= Some(2));
     let rows: String = (0..1000).map(|n| format!("{{\"n\":{n}}}\n")).collect();
     std::fs::write(work.join("whole"), &rows).expect("writable");
@@ -117,7 +117,7 @@ fn run_fails_when_its_restart_strategy_allows_no_more() {
         SET 'restart-strategy.fixed-delay.attempts' = '2';";
     for (strategy, attempts) in [("", 1), ("SET 'restart-strategy.type' = 'none';", 1), (twice, 3)] {
         let work = tempfile::tempdir().expect("a temporary directory");
-        let service = Http::start(|_, _| Some(Answer::new(503, "")));
+        let service = MockHttpServer::start(|_, _| Some(MockHttpResponse::new(503, "")));
         let sql = format!(
             "{strategy}
              CREATE TABLE one (n BIGINT) WITH ('connector' = 'datagen', 'number-of-rows' = '1');
@@ -125,7 +125,7 @@ fn run_fails_when_its_restart_strategy_allows_no_more() {
              INSERT INTO hook SELECT n FROM one;",
             service.url()
         );
-        let done = Run::sql(work.path(), &sql).done();
+        let done = EfctlRun::sql(work.path(), &sql).done();
         assert_eq!(done.code, Some(1), "{strategy}: {}", done.stderr);
         assert!(done.stderr.contains("503"), "{strategy}: {}", done.stderr);
         assert_eq!(service.requests().len(), attempts, "{strategy}: {}", done.stderr);

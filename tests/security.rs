@@ -1,55 +1,55 @@
 //! TLS, joining and logins with real processes: two commands turn a bare machine into a worker; a worker that was off
 //! for a long time rejoins by itself, but a revoked one does not; and no secret is stored where it does not belong.
 
-use ef_tests::Run;
-use ef_tests::cluster::{Cluster, Options, Who, WorkerOptions};
-use ef_tests::ctl::Ctl;
-use ef_tests::following::Following;
+use ef_tests::EfctlRun;
+use ef_tests::cluster::{TestCluster, TestClusterOptions, ClusterProcessId, WorkerOptions};
+use ef_tests::ctl::EfctlClient;
+use ef_tests::workload_fixture::WorkloadFixture;
 use ef_tests::missing::missing;
-use ef_tests::netns::Net;
-use ef_tests::process::{Host, Process, binary};
+use ef_tests::netns::NamespaceNetwork;
+use ef_tests::process::{TestHost, TestProcess, binary};
 use ef_tests::seed::seed;
 use ef_tests::wait::{self, PATIENCE};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-fn secure(workers: usize) -> Options {
-    Options { tls: true, ..Options::workers(workers) }
+fn secure(workers: usize) -> TestClusterOptions {
+    TestClusterOptions { tls: true, ..TestClusterOptions::workers(workers) }
 }
 
 /// Options with certificates that expire during the test.
-fn short_lived(workers: usize) -> Options {
-    Options { certificate_life: Some("3s".into()), ..secure(workers) }
+fn short_lived(workers: usize) -> TestClusterOptions {
+    TestClusterOptions { certificate_life: Some("3s".into()), ..secure(workers) }
 }
 
 #[track_caller]
 fn started(
-    host: &Host,
+    host: &TestHost,
     work: &Path,
     program: &str,
     args: &[&str],
-) -> (Process, std::collections::BTreeMap<String, String>) {
+) -> (TestProcess, std::collections::BTreeMap<String, String>) {
     let mut command = host.command(&binary(program));
     command.args(args).current_dir(work).env("HOME", work).env_remove("XDG_STATE_HOME").env_remove("XDG_CONFIG_HOME");
-    let mut process = Process::start(program, command, work).unwrap_or_else(|e| panic!("{e:#}"));
+    let mut process = TestProcess::start(program, command, work).unwrap_or_else(|e| panic!("{e:#}"));
     let ready = process.ready(PATIENCE).unwrap_or_else(|e| panic!("{e:#}"));
     (process, ready.into_iter().collect())
 }
 
 #[test]
 fn two_commands_make_a_worker_of_a_bare_machine() {
-    let net = match Net::new(3) {
+    let net = match NamespaceNetwork::new(3) {
         Ok(net) => net,
         Err(lack) => return missing("machines that join over a network", &lack),
     };
-    let hosts: Vec<Host> = (0..3).map(|host| net.host(host)).collect();
+    let hosts: Vec<TestHost> = (0..3).map(|host| net.host(host)).collect();
     let homes: Vec<_> = hosts.iter().map(|_| tempfile::tempdir().expect("a temporary directory")).collect();
     let home = |host: usize| homes[host].path();
     let coordinator = format!("{}:7070", hosts[0].ip);
     let http = format!("{}:7071", hosts[0].ip);
     let args = ["--data-dir", "data", "--state", "state", "--listen", &coordinator, "--http", &http];
     let (_coordinator, _) = started(&hosts[0], home(0), "ef-coordinator", &args);
-    let efctl = |host: usize, args: &[&str]| Run::on(&hosts[host], home(host), args).env("HOME", home(host)).done();
+    let efctl = |host: usize, args: &[&str]| EfctlRun::on(&hosts[host], home(host), args).env("HOME", home(host)).done();
     let owner = home(0).join("data").display().to_string();
     // The first command runs on the coordinator's machine, the second on each new machine.
     let created = efctl(0, &["--coordinator", &owner, "token", "create", "--role", "worker", "--uses", "2"]).success();
@@ -63,7 +63,7 @@ fn two_commands_make_a_worker_of_a_bare_machine() {
     let _again =
         [1, 2].map(|host| started(&hosts[host], home(host), "ef-worker", &["--data-dir", "data", "--slots", "2"]));
     let late =
-        Run::program("ef-worker", &hosts[1], home(1), &["--join", token, &coordinator, "--data-dir", "other"]).done();
+        EfctlRun::program("ef-worker", &hosts[1], home(1), &["--join", token, &coordinator, "--data-dir", "other"]).done();
     assert!(late.code != Some(0) && late.stderr.contains("used up"), "{}", late.stderr);
     // This job exchanges rows between the workers, over TLS.
     let sql = "CREATE TABLE n (n BIGINT) WITH ('connector' = 'datagen', 'number-of-rows' = '1000',
@@ -75,7 +75,7 @@ fn two_commands_make_a_worker_of_a_bare_machine() {
         efctl(0, &["--coordinator", &owner, "token", "create", "--role", "operator", "--name", "anna"]).success();
     let url = format!("https://{coordinator}");
     let anna = |args: &[&str]| {
-        let run = Run::on(&hosts[1], home(1), args).env("HOME", home(1));
+        let run = EfctlRun::on(&hosts[1], home(1), args).env("HOME", home(1));
         run.env("EFCTL_COORDINATOR", &url).env("EFCTL_TOKEN", person.stdout.trim()).done()
     };
     anna(&["submit", "counts.sql", "-p", "4", "--wait"]).success();
@@ -88,12 +88,12 @@ fn two_commands_make_a_worker_of_a_bare_machine() {
 #[test]
 fn login_that_was_asked_for_is_there_at_later_starts_without_the_flag() {
     let work = tempfile::tempdir().expect("a temporary directory");
-    let host = Host::loopback();
+    let host = TestHost::loopback();
     let args = ["--data-dir", "data", "--state", "state", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"];
     let lets_in = |more: &[&str]| {
         let (_coordinator, ready) = started(&host, work.path(), "ef-coordinator", &[&args[..], more].concat());
         let url = format!("http://{}", ready["grpc"]);
-        Run::on(&host, work.path(), &["--coordinator", &url, "get", "jobs"]).done().code == Some(0)
+        EfctlRun::on(&host, work.path(), &["--coordinator", &url, "get", "jobs"]).done().code == Some(0)
     };
     assert!(!lets_in(&["--tls"]));
     assert!(!lets_in(&[]), "the data directory remembers it");
@@ -104,52 +104,52 @@ fn login_that_was_asked_for_is_there_at_later_starts_without_the_flag() {
 #[test]
 fn worker_that_was_off_for_long_comes_back_and_a_revoked_one_does_not() {
     let work = tempfile::tempdir().expect("a temporary directory");
-    let mut cluster = Cluster::start(work.path(), short_lived(2));
-    let state = |cluster: &Cluster, name: &str| {
+    let mut cluster = TestCluster::start(work.path(), short_lived(2));
+    let state = |cluster: &TestCluster, name: &str| {
         let members = cluster.try_json(&["get", "members"])?;
         let found = members.as_array()?.iter().find(|member| member["name"] == name)?;
         Some(found["state"].as_str()?.to_string())
     };
-    cluster.kill(Who::Worker(0));
+    cluster.kill(ClusterProcessId::Worker(0));
     let expired = wait::until(PATIENCE, || state(&cluster, "w1").as_deref() == Some("EXPIRED"));
     assert!(expired, "{:?}", state(&cluster, "w1"));
-    cluster.restart(Who::Worker(0));
-    cluster.await_ready(Who::Worker(0));
-    cluster.kill(Who::Worker(1));
+    cluster.restart(ClusterProcessId::Worker(0));
+    cluster.await_ready(ClusterProcessId::Worker(0));
+    cluster.kill(ClusterProcessId::Worker(1));
     cluster.efctl(&["revoke", "worker", "w2"]).success();
-    cluster.restart(Who::Worker(1));
+    cluster.restart(ClusterProcessId::Worker(1));
     wait::lasting(Duration::from_secs(3));
-    assert!(!cluster.is_ready(Who::Worker(1)), "a revoked worker was taken: {}", cluster.tails());
+    assert!(!cluster.is_ready(ClusterProcessId::Worker(1)), "a revoked worker was taken: {}", cluster.tails());
     // A revoked worker is no longer listed once its certificate has expired.
     assert!(matches!(state(&cluster, "w2").as_deref(), Some("REVOKED") | None), "{:?}", state(&cluster, "w2"));
     // The revoked worker's name can be reused by a new machine.
-    cluster.kill(Who::Worker(1));
+    cluster.kill(ClusterProcessId::Worker(1));
     std::fs::remove_dir_all(cluster.worker_data_dir(1)).expect("it was there");
     let token = cluster.efctl(&["token", "create", "--role", "worker"]).success();
     std::fs::write(work.path().join("token-w2"), token.stdout).expect("writable");
-    cluster.restart(Who::Worker(1));
-    cluster.await_ready(Who::Worker(1));
+    cluster.restart(ClusterProcessId::Worker(1));
+    cluster.await_ready(ClusterProcessId::Worker(1));
 }
 
 #[test]
 fn token_for_one_machine_lets_one_in_while_the_coordinator_is_killed() {
     let work = tempfile::tempdir().expect("a temporary directory");
-    let mut cluster = Cluster::start(work.path(), secure(0));
+    let mut cluster = TestCluster::start(work.path(), secure(0));
     let token = cluster.efctl(&["token", "create", "--role", "worker"]).success();
     std::fs::write(work.path().join("token"), token.stdout).expect("writable");
     let address = cluster.url().trim_start_matches("http://").to_string();
-    let racers: Vec<Process> = (0..4)
+    let racers: Vec<TestProcess> = (0..4)
         .map(|n| {
-            let mut command = Host::loopback().command(&binary("ef-worker"));
+            let mut command = TestHost::loopback().command(&binary("ef-worker"));
             command.args(["--join", "token", &address, "--data-dir", &format!("racer-{n}"), "--id", &format!("r{n}")]);
             command.args(["--data-listen", "127.0.0.1:0"]).current_dir(work.path());
-            Process::start(&format!("racer-{n}"), command, work.path()).expect("it starts")
+            TestProcess::start(&format!("racer-{n}"), command, work.path()).expect("it starts")
         })
         .collect();
     for _ in 0..3 {
-        cluster.kill(Who::Coordinator);
-        cluster.restart(Who::Coordinator);
-        cluster.await_ready(Who::Coordinator);
+        cluster.kill(ClusterProcessId::Coordinator);
+        cluster.restart(ClusterProcessId::Coordinator);
+        cluster.await_ready(ClusterProcessId::Coordinator);
     }
     let ready = || racers.iter().filter(|racer| racer.is_ready()).count();
     assert!(wait::until(PATIENCE, || ready() == 1), "{} of them are in", ready());
@@ -179,7 +179,7 @@ fn holding(directory: &Path, texts: &[String]) -> Vec<(PathBuf, usize)> {
 
 #[test]
 fn secrets_are_only_where_they_belong() {
-    let mut following = Following::start(seed(), secure(2), 2);
+    let mut following = WorkloadFixture::start(seed(), secure(2), 2);
     following.feed(4);
     let cluster = &following.cluster;
     let created = cluster.efctl(&["token", "create", "--role", "viewer", "--name", "canary"]).success();
@@ -189,7 +189,7 @@ fn secrets_are_only_where_they_belong() {
     let answers = [
         cluster.efctl(&["token", "list", "-o", "json"]).success().stdout,
         cluster.efctl(&["audit", "-o", "json"]).success().stdout,
-        Run::new(cluster.directory(), &["get", "jobs"])
+        EfctlRun::new(cluster.directory(), &["get", "jobs"])
             .env("EFCTL_COORDINATOR", &url)
             .env("EFCTL_TOKEN", &whole)
             .done()
@@ -220,7 +220,7 @@ fn secrets_are_only_where_they_belong() {
 
 #[test]
 fn root_is_replaced_while_rows_flow() {
-    let mut following = Following::start(seed(), secure(2), 2);
+    let mut following = WorkloadFixture::start(seed(), secure(2), 2);
     for _ in 0..3 {
         following.feed(2);
         following.cluster.efctl(&["ca", "replace", "--wait"]).success();
@@ -233,8 +233,8 @@ fn root_is_replaced_while_rows_flow() {
 #[test]
 fn new_certificate_files_are_used_and_broken_ones_are_not() {
     let work = tempfile::tempdir().expect("a temporary directory");
-    let made = match ef_tests::servers::certificates::Certificates::lack() {
-        None => ef_tests::servers::certificates::Certificates::make().expect("made"),
+    let made = match ef_tests::servers::certificates::TestCertificates::lack() {
+        None => ef_tests::servers::certificates::TestCertificates::make().expect("made"),
         Some(lack) => return missing("certificates from files", &lack),
     };
     let files = ["server.crt", "server.key", "ca.crt"].map(|name| work.path().join(name));
@@ -243,8 +243,8 @@ fn new_certificate_files_are_used_and_broken_ones_are_not() {
     }
     let args = ["--data-dir", "data", "--state", "state", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"];
     let tls = ["--tls-cert", "server.crt", "--tls-key", "server.key", "--tls-ca", "ca.crt"];
-    let (process, _) = started(&Host::loopback(), work.path(), "ef-coordinator", &[args.as_slice(), &tls].concat());
-    let owner = Ctl::owner(work.path(), &work.path().join("data"));
+    let (process, _) = started(&TestHost::loopback(), work.path(), "ef-coordinator", &[args.as_slice(), &tls].concat());
+    let owner = EfctlClient::owner(work.path(), &work.path().join("data"));
     assert!(owner.workers_listed().is_some(), "the owner of the data directory is let in");
     std::fs::write(&files[0], "no certificate").expect("writable");
     let told = || process.tail(50).contains("the old ones stay in force");
@@ -257,16 +257,16 @@ fn new_certificate_files_are_used_and_broken_ones_are_not() {
 #[test]
 fn worker_stays_in_the_tier_that_its_token_names() {
     let work = tempfile::tempdir().expect("a temporary directory");
-    let mut cluster = Cluster::start(work.path(), secure(0));
+    let mut cluster = TestCluster::start(work.path(), secure(0));
     let create = ["token", "create", "--role", "worker", "--tier", "gateway", "--site", "plant-a/*"];
     let token = cluster.efctl(&create).success();
     let address = cluster.url().trim_start_matches("http://").to_string();
     let join = |args: &[&str]| {
         let base = ["--join", token.stdout.trim(), &address, "--data-dir", "g1", "--data-listen", "127.0.0.1:0"];
-        Run::program("ef-worker", &Host::loopback(), work.path(), &[base.as_slice(), args].concat())
+        EfctlRun::program("ef-worker", &TestHost::loopback(), work.path(), &[base.as_slice(), args].concat())
     };
     let wrong = join(&["--tier", "cloud"]).done();
     assert!(wrong.code != Some(0) && wrong.stderr.contains("gateway"), "{}", wrong.stderr);
     cluster.add_worker(WorkerOptions::new("w1"));
-    cluster.await_ready(Who::Worker(0));
+    cluster.await_ready(ClusterProcessId::Worker(0));
 }

@@ -1,8 +1,8 @@
 //! Windows over real sensor series match the recorded results, and over generated series match a naive recomputation.
 
-use ef_tests::events::{Reading, readings, readings_ndjson, timestamp};
-use ef_tests::rows::{Row, assert_same, csv, ndjson};
-use ef_tests::{Run, shared};
+use ef_tests::events::{SensorReading, readings, readings_ndjson, timestamp};
+use ef_tests::rows::{StringRow, assert_same, csv, ndjson};
+use ef_tests::{EfctlRun, shared};
 use std::collections::BTreeMap;
 
 const SETTINGS: [(&str, &str); 4] = [("1", "memory"), ("4", "memory"), ("1", "rocksdb"), ("4", "rocksdb")];
@@ -22,7 +22,7 @@ fn recorded_series_give_their_expected_windows() {
         let (columns, expected) = csv(&shared::text(&shared::either(&sensor, &format!("expected/{query}.csv"))));
         for (parallelism, backend) in SETTINGS {
             let sql = format!("SET 'state.backend' = '{backend}';\n{text}");
-            let done = Run::sql(work.path(), &sql).args(&["-p", parallelism]).done().success();
+            let done = EfctlRun::sql(work.path(), &sql).args(&["-p", parallelism]).done().success();
             let what = format!("{query} at parallelism {parallelism} on {backend}");
             assert_same(&what, ndjson(&done.stdout, &columns), expected.clone(), 1e-9);
             ran += 1;
@@ -41,11 +41,11 @@ CREATE TABLE sensor (
 /// (device, window start, window end) → the values of the window.
 type Windows = BTreeMap<(u32, i64, i64), Vec<f64>>;
 
-fn check(name: &str, query_window: &str, windows: &Windows, readings: &[Reading]) {
+fn check(name: &str, query_window: &str, windows: &Windows, readings: &[SensorReading]) {
     let work = tempfile::tempdir().expect("a temporary directory");
     std::fs::write(work.path().join("sensor.ndjson"), readings_ndjson(readings)).expect("writable");
     let columns = ["device_id", "window_start", "window_end", "n", "mean", "sd", "lo", "hi"].map(String::from);
-    let expected: Vec<Row> = windows
+    let expected: Vec<StringRow> = windows
         .iter()
         .map(|((device, start, end), values)| {
             let n = values.len() as f64;
@@ -71,7 +71,7 @@ fn check(name: &str, query_window: &str, windows: &Windows, readings: &[Reading]
              AVG(`value`) AS mean, STDDEV_POP(`value`) AS sd, MIN(`value`) AS lo, MAX(`value`) AS hi FROM TABLE({query_window}) \
              GROUP BY device_id, window_start, window_end;"
         );
-        let done = Run::sql(work.path(), &sql).args(&["-p", parallelism]).done().success();
+        let done = EfctlRun::sql(work.path(), &sql).args(&["-p", parallelism]).done().success();
         let what = format!("{name} at parallelism {parallelism} on {backend}");
         assert_same(&what, ndjson(&done.stdout, &columns), expected.clone(), 1e-9);
     }

@@ -1,21 +1,21 @@
 //! `efctl serve`: one process that is a whole cluster. Its jobs survive kill -9, SIGTERM and a reboot; every row counts
 //! once whatever stops it, including a full disk; and it uses little memory when idle.
 
-use ef_tests::Run;
-use ef_tests::cluster::{Options, Who};
-use ef_tests::ctl::Ctl;
-use ef_tests::disk::Disk;
-use ef_tests::faults::{Failure, Kind, Plan, Store, run};
-use ef_tests::following::Following;
+use ef_tests::EfctlRun;
+use ef_tests::cluster::{TestClusterOptions, ClusterProcessId};
+use ef_tests::ctl::EfctlClient;
+use ef_tests::disk::TmpfsDisk;
+use ef_tests::faults::{FaultRunFailure, FaultKind, FaultPlan, UnreliableStateStore, run};
+use ef_tests::workload_fixture::WorkloadFixture;
 use ef_tests::missing::missing;
-use ef_tests::process::{Host, Process, binary};
+use ef_tests::process::{TestHost, TestProcess, binary};
 use ef_tests::rows::directory;
 use ef_tests::seed::seed;
 use ef_tests::shared::say;
 use ef_tests::table::objects;
 use ef_tests::wait::{self, PATIENCE};
 use ef_tests::web::page;
-use ef_tests::workload::Hook;
+use ef_tests::workload::FailingWebhook;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
@@ -39,7 +39,7 @@ INSERT INTO kept SELECT n FROM numbers;";
 const FLAGS: [&str; 7] = ["serve", "--data-dir", "data", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"];
 
 /// Starts `efctl serve` in `work`, with an empty temporary directory, as after a reboot.
-fn serve(work: &Path) -> (Process, Ctl, String) {
+fn serve(work: &Path) -> (TestProcess, EfctlClient, String) {
     let temporary = work.join("tmp");
     let _ = std::fs::remove_dir_all(&temporary);
     std::fs::create_dir(&temporary).expect("the test's own directory is writable");
@@ -47,9 +47,9 @@ fn serve(work: &Path) -> (Process, Ctl, String) {
     let mut command = Command::new("sh");
     command.args(["-c", "ulimit -Sn 256 && exec \"$0\" \"$@\""]).arg(binary("efctl"));
     command.args(FLAGS).args(["--slots", "3", "--memory", "128mb"]).current_dir(work).env("TMPDIR", temporary);
-    let mut process = Process::start("serve", command, work).unwrap_or_else(|e| panic!("{e:#}"));
+    let mut process = TestProcess::start("serve", command, work).unwrap_or_else(|e| panic!("{e:#}"));
     let ready = process.ready(PATIENCE).unwrap_or_else(|e| panic!("{e:#}"));
-    (process, Ctl::new(work, Host::loopback(), &ready["grpc"]), ready["http"].clone())
+    (process, EfctlClient::new(work, TestHost::loopback(), &ready["grpc"]), ready["http"].clone())
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn one_process_takes_jobs_and_keeps_them_over_kill_sigterm_and_a_reboot() {
             let page = page(&http, path).expect("it answers");
             assert!(page.status == 200 && page.body.contains(says), "{path}: {page:?}");
         }
-        let second = Run::new(work, &FLAGS).done();
+        let second = EfctlRun::new(work, &FLAGS).done();
         assert_eq!(second.code, Some(1), "one process uses a data directory: {}", second.stderr);
         process.signal(signal);
         let ended = wait::found(PATIENCE, || process.ended()).expect("it ends");
@@ -128,10 +128,10 @@ fn idle_serve_uses_little_memory() {
 fn killed_and_frozen_at_any_moment_it_counts_every_row_once() {
     let seed = seed();
     let faults = std::env::var("EDGEFLOW_CHAOS_FAULTS");
-    let plan = Plan {
+    let plan = FaultPlan {
         seed,
         faults: faults.map_or(FAULTS_SHORT, |text| text.parse().expect("EDGEFLOW_CHAOS_FAULTS is a number")),
-        kinds: vec![Kind::KillCoordinator, Kind::FreezeCoordinator],
+        kinds: vec![FaultKind::KillCoordinator, FaultKind::FreezeCoordinator],
         workers: 0,
         parallelism: 2,
         freeze_ms: 0..=0,
@@ -150,7 +150,7 @@ fn killed_and_frozen_at_any_moment_it_counts_every_row_once() {
             let rows = report.checked.rows;
             say(&format!("efctl serve: EDGEFLOW_SEED={seed}, {} faults, {rows} rows: exact", report.faults));
         }
-        Err(Failure::Output(what) | Failure::Job(what)) => panic!("{what}"),
+        Err(FaultRunFailure::Output(what) | FaultRunFailure::Job(what)) => panic!("{what}"),
     }
 }
 
@@ -159,9 +159,9 @@ fn serve_waits_for_free_space_on_full_disk_and_loses_nothing() {
     const MEGABYTES: u32 = 96;
     let seed = seed();
     let mut disk = Err("not mounted".to_string());
-    let mut following = Following::start_with(seed, Options::one_process(), 2, |job| {
+    let mut following = WorkloadFixture::start_with(seed, TestClusterOptions::one_process(), 2, |job| {
         job.backend = "rocksdb".into();
-        disk = Disk::new(&job.directory.join("disk"), MEGABYTES);
+        disk = TmpfsDisk::new(&job.directory.join("disk"), MEGABYTES);
         if let Ok(disk) = &disk {
             // Put everything that the process stores on the small disk: its log, live state and checkpoints.
             for name in ["data-coordinator", "state"] {
@@ -179,7 +179,7 @@ fn serve_waits_for_free_space_on_full_disk_and_loses_nothing() {
         disk.fill();
         following.feeder.feed(4);
         wait::lasting(Duration::from_secs(3));
-        assert!(following.cluster.is_up(Who::Coordinator), "EDGEFLOW_SEED={seed}: it ended on a full disk");
+        assert!(following.cluster.is_up(ClusterProcessId::Coordinator), "EDGEFLOW_SEED={seed}: it ended on a full disk");
         disk.free();
         following.feed(2);
     }
@@ -188,10 +188,10 @@ fn serve_waits_for_free_space_on_full_disk_and_loses_nothing() {
 
 /// Runs a job that fails midway and is restarted by the same process, and returns the checker's verdict.
 fn after_a_failure(flags: &[&str]) -> Result<(), String> {
-    let (seed, hook) = (seed(), Hook::default());
+    let (seed, hook) = (seed(), FailingWebhook::default());
     let flags = flags.iter().map(|flag| flag.to_string()).collect();
-    let options = Options { flags, ..Options::one_process() };
-    let mut following = Following::start_with(seed, options, 2, |job| job.more = hook.sql());
+    let options = TestClusterOptions { flags, ..TestClusterOptions::one_process() };
+    let mut following = WorkloadFixture::start_with(seed, options, 2, |job| job.more = hook.sql());
     following.feed(4);
     hook.refuse(true);
     following.feeder.feed(4);
@@ -216,17 +216,17 @@ fn failed_job_resumes_from_checkpoint_and_source_that_does_not_is_caught() {
 #[test]
 fn sink_that_publishes_before_completion_is_caught() {
     let (seed, mut store) = (seed(), None);
-    let options = Options { flags: vec!["--test-commit-before-completion".into()], ..Options::one_process() };
-    let mut following = Following::start_with(seed, options, 2, |job| store = Some(Store::directory(&job.directory)));
+    let options = TestClusterOptions { flags: vec!["--test-commit-before-completion".into()], ..TestClusterOptions::one_process() };
+    let mut following = WorkloadFixture::start_with(seed, options, 2, |job| store = Some(UnreliableStateStore::directory(&job.directory)));
     let mut store = store.expect("made before the start");
     following.feed(4);
     // Now no checkpoint completes, but the deliberate bug publishes rows anyway.
     store.down();
     following.feed(4);
-    following.cluster.kill(Who::Coordinator);
+    following.cluster.kill(ClusterProcessId::Coordinator);
     store.up();
-    following.cluster.restart(Who::Coordinator);
-    following.cluster.await_ready(Who::Coordinator);
+    following.cluster.restart(ClusterProcessId::Coordinator);
+    following.cluster.await_ready(ClusterProcessId::Coordinator);
     let fed = following.feeder.fed.len();
     assert!(wait::until(PATIENCE, || following.outputs.rows_visible() > fed), "EDGEFLOW_SEED={seed}: read once only");
     following.cluster.drain(&following.id);

@@ -1,10 +1,10 @@
 //! One table definition serves all sites: each site fills in its own values, and a new site needs no change of the SQL.
 
 use ef_tests::ctl::submitted_job;
-use ef_tests::fleet::Fleet;
+use ef_tests::fleet::TestFleet;
 use ef_tests::fleet::jobs::{assert_same, await_rows, await_site, await_sites, listed, sorted};
 use ef_tests::seed::seed;
-use ef_tests::servers::mosquitto::{Login, Mosquitto, Options};
+use ef_tests::servers::mosquitto::{TestMqttLogin, MosquittoServer, MosquittoOptions};
 use ef_tests::wait::{self, PATIENCE};
 use std::path::PathBuf;
 
@@ -15,25 +15,25 @@ WITH ('connector' = 'mqtt', 'url' = 'mqtt://${site:broker}', 'topic' = '${site:a
 CREATE TABLE kept (id BIGINT, site STRING) WITH ('connector' = 'filesystem', 'path' = 'kept', 'format' = 'json');
 INSERT INTO kept SELECT id, site FROM message;";
 
-fn broker() -> Option<Mosquitto> {
-    Mosquitto::start("values of a site", Options { stores_at_end_only: true, ..Options::default() })
+fn broker() -> Option<MosquittoServer> {
+    MosquittoServer::start("values of a site", MosquittoOptions { stores_at_end_only: true, ..MosquittoOptions::default() })
 }
 
 /// Restarts the site with labels for this broker and area.
-fn label(fleet: &mut Fleet, site: usize, broker: &Mosquitto, area: &str) {
+fn label(fleet: &mut TestFleet, site: usize, broker: &MosquittoServer, area: &str) {
     let labels = format!("broker=127.0.0.1:{};area={area}", broker.port());
     fleet.sites[site].place.environment = vec![("EDGEFLOW_LABELS".into(), labels)];
     fleet.sites[site].place.restart();
 }
 
 /// Waits until the job has subscribed at this broker.
-fn subscribed(broker: &Mosquitto) {
+fn subscribed(broker: &MosquittoServer) {
     assert!(wait::until(PATIENCE, || broker.said().contains("Sending SUBACK")), "{}", broker.log_tail(20));
 }
 
-fn publish(broker: &Mosquitto, area: &str, ids: std::ops::Range<u32>) {
+fn publish(broker: &MosquittoServer, area: &str, ids: std::ops::Range<u32>) {
     let payloads: Vec<Vec<u8>> = ids.map(|id| format!("{{\"id\":{id}}}").into_bytes()).collect();
-    let mut session = broker.session(&Login::new("test")).expect("the broker answers");
+    let mut session = broker.session(&TestMqttLogin::new("test")).expect("the broker answers");
     session.publish(&format!("{area}/reading"), &payloads).expect("the broker takes them");
 }
 
@@ -45,7 +45,7 @@ fn one_table_reads_the_broker_of_each_site_also_of_those_that_come_later_or_get_
         brokers.push(broker);
     }
     let names = ["plant-a", "plant-b", "plant-c"];
-    let mut fleet = Fleet::start(seed(), &names);
+    let mut fleet = TestFleet::start(seed(), &names);
     label(&mut fleet, 0, &brokers[0], "hall-0");
     label(&mut fleet, 1, &brokers[1], "hall-1");
     let file = fleet.cloud.ctl.write_sql("fleet", TEXT);

@@ -1,8 +1,8 @@
 //! Real-world text files: exports of loggers and spreadsheets are read correctly at any parallelism and across
 //! restarts. The detected dialect is reported once, and an ambiguous file is refused with the option that resolves it.
 
-use ef_tests::Run;
-use ef_tests::rows::{Row, assert_same, directory, ndjson};
+use ef_tests::EfctlRun;
+use ef_tests::rows::{StringRow, assert_same, directory, ndjson};
 use std::fmt::Write as _;
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -16,7 +16,7 @@ fn columns(names: &[&str]) -> Vec<String> {
     names.iter().map(|name| name.to_string()).collect()
 }
 
-fn rows(rows: &[&[&str]]) -> Vec<Row> {
+fn rows(rows: &[&[&str]]) -> Vec<StringRow> {
     rows.iter().map(|row| columns(row)).collect()
 }
 
@@ -39,7 +39,7 @@ fn exports_of_different_tools_form_one_table_with_each_notice_once() {
         &["2026-03-14 08:00:00.000", "1021.25"],
     ];
     for parallelism in ["1", "3"] {
-        let done = Run::sql(work.path(), sql).args(&["-p", parallelism]).done().success();
+        let done = EfctlRun::sql(work.path(), sql).args(&["-p", parallelism]).done().success();
         assert_same(parallelism, ndjson(&done.stdout, &columns(&["t", "temp"])), rows(&expected), 0.0);
         for said in ["read as UTF-16", "separated by ';'", "decimal comma", "a line above the header"] {
             assert_eq!(done.stderr.matches(said).count(), 1, "`{said}` in {}", done.stderr);
@@ -62,7 +62,7 @@ fn splits_of_a_file_use_its_header() {
                'csv.header' = 'true', 'csv.disable-quote-character' = '{no_quotes}', 'source.split-size' = '{split}');
              SELECT id, `value` FROM t;"
         );
-        let done = Run::sql(work.path(), &sql).args(&["-p", "4"]).done().success();
+        let done = EfctlRun::sql(work.path(), &sql).args(&["-p", "4"]).done().success();
         assert_same(&sql, ndjson(&done.stdout, &columns(&["id", "value"])), expected, 0.0);
     }
 }
@@ -101,7 +101,7 @@ fn tables_of_one_file_are_read_by_their_own_headers_and_none_is_late() {
              SELECT CAST(window_start AS STRING) AS since, host, COUNT(*) AS n, MAX(_value) AS most
              FROM TABLE(TUMBLE(TABLE t, DESCRIPTOR(_time), INTERVAL '20' MINUTE)) GROUP BY window_start, window_end, host;"
         );
-        let done = Run::sql(work.path(), &sql).args(&["-p", parallelism]).done().success();
+        let done = EfctlRun::sql(work.path(), &sql).args(&["-p", parallelism]).done().success();
         let window = |at: usize| (0..3).map(move |host| (at, host));
         let expected = (0..3).flat_map(window).map(|(at, host)| {
             vec![
@@ -139,7 +139,7 @@ fn followed_utf_16_log_resumes_after_restart() {
         utf16(&(from..to).map(|n| format!("Größe;2026-03-14 06:59:00;{n},5\r\n")).collect::<String>())
     };
     append(&log, &utf16("\u{feff}Art;TS;Pressure [bar]\r\n"));
-    let start = || Run::sql(work, sql).args(&["--state-dir", "state"]).start().expect("efctl starts");
+    let start = || EfctlRun::sql(work, sql).args(&["--state-dir", "state"]).start().expect("efctl starts");
     let mut running = start();
     append(&log, &lines(0, 500));
     // End in the middle of a character: the incomplete line is not a row yet.
@@ -170,8 +170,8 @@ fn rows_without_any_value_come_back_from_written_files() {
             )
         };
         let (json, csv) = ("'path' = 'in.json', 'format' = 'json'", "'path' = 'copy', 'format' = 'csv'");
-        Run::sql(work.path(), &sql(json, csv)).done().success();
-        Run::sql(work.path(), &sql(csv, "'path' = 'back', 'format' = 'json'")).done().success();
+        EfctlRun::sql(work.path(), &sql(json, csv)).done().success();
+        EfctlRun::sql(work.path(), &sql(csv, "'path' = 'back', 'format' = 'json'")).done().success();
         let found = ndjson(&directory(&work.path().join("back")), &columns(names));
         let expected = ["1", "", "3", ""].map(|n| [&[n][..], &vec![""; names.len() - 1]].concat());
         assert_same(columns_sql, found, expected.iter().map(|row| columns(row)).collect(), 0.0);
@@ -191,7 +191,7 @@ fn ambiguous_file_is_refused_with_the_option_that_resolves_it() {
                WITH ('connector' = 'filesystem', 'path' = 'in.csv', 'format' = 'csv', 'csv.header' = 'true' {more});
              SELECT id, `value` FROM t;"
         );
-        Run::sql(work.path(), &sql).done()
+        EfctlRun::sql(work.path(), &sql).done()
     };
     let refused = run("");
     assert_eq!(refused.code, Some(1), "{}", refused.stderr);

@@ -1,7 +1,7 @@
 //! One request id links an API response to the audit log, the JSON log, and the trace that a collector receives.
 
-use ef_tests::fleet::Place;
-use ef_tests::servers::http::{Answer, Http};
+use ef_tests::fleet::ServeProcess;
+use ef_tests::servers::http::{MockHttpResponse, MockHttpServer};
 use ef_tests::wait::{self, PATIENCE};
 use serde_json::{Value, json};
 use std::io::{Read, Write};
@@ -19,7 +19,7 @@ fn submit(address: &str, sql: &str) -> String {
 }
 
 /// The spans of the first trace of this kind that has a step with this name, the root span first.
-fn trace(collector: &Http, kind: &str, step: &str) -> Vec<Value> {
+fn trace(collector: &MockHttpServer, kind: &str, step: &str) -> Vec<Value> {
     let found = wait::found(PATIENCE, || {
         let requests = collector.requests();
         let bodies = requests.iter().filter(|request| request.status == Some(200));
@@ -38,9 +38,9 @@ fn trace(collector: &Http, kind: &str, step: &str) -> Vec<Value> {
 #[test]
 fn request_id_is_in_answer_audit_log_and_trace() {
     // The collector fails the first request, so its traces must be sent again.
-    let collector = Http::start(|before, _| Some(Answer::new(if before.is_empty() { 503 } else { 200 }, "{}")));
+    let collector = MockHttpServer::start(|before, _| Some(MockHttpResponse::new(if before.is_empty() { 503 } else { 200 }, "{}")));
     let work = tempfile::tempdir().expect("a temporary directory");
-    let mut place = Place::start(work.path(), &["--log-format", "json"]);
+    let mut place = ServeProcess::start(work.path(), &["--log-format", "json"]);
     place.environment.push(("OTEL_EXPORTER_OTLP_ENDPOINT".into(), collector.url()));
     place.environment.push(("OTEL_EXPORTER_OTLP_HEADERS".into(), "x-key=a%20b+c".into()));
     place.restart();

@@ -1,8 +1,8 @@
 //! The steps of docs/upgrade.md with real processes: a service and a fleet are upgraded and rolled back, and a backup
 //! is restored, moved to another directory, and inspected beside the original.
 
-use ef_tests::ctl::Ctl;
-use ef_tests::process::{Host, Process, binary};
+use ef_tests::ctl::EfctlClient;
+use ef_tests::process::{TestHost, TestProcess, binary};
 use ef_tests::rows::directory;
 use ef_tests::servers::ports;
 use ef_tests::table::objects;
@@ -13,15 +13,15 @@ use std::process::Command;
 
 /// An `efctl serve` that keeps its address across restarts, with its paths under `work`.
 struct Service {
-    ctl: Ctl,
+    ctl: EfctlClient,
     address: String,
-    process: Option<Process>,
+    process: Option<TestProcess>,
 }
 
 impl Service {
     fn new(work: &Path) -> Service {
         let address = format!("127.0.0.1:{}", ports::free(1)[0]);
-        Service { ctl: Ctl::new(work, Host::loopback(), &address), address, process: None }
+        Service { ctl: EfctlClient::new(work, TestHost::loopback(), &address), address, process: None }
     }
 
     /// Stops the service as systemd does, if it is running, and starts `program` on the data directory `data`.
@@ -41,7 +41,7 @@ impl Service {
             "128mb",
         ]);
         command.args(flags).current_dir(self.ctl.directory());
-        let mut process = Process::start("serve", command, self.ctl.directory()).unwrap_or_else(|e| panic!("{e:#}"));
+        let mut process = TestProcess::start("serve", command, self.ctl.directory()).unwrap_or_else(|e| panic!("{e:#}"));
         process.ready(PATIENCE).unwrap_or_else(|e| panic!("{e:#}"));
         self.process = Some(process);
     }

@@ -1,9 +1,9 @@
 //! Window queries beyond plain counts, against a naive recomputation: UNION ALL, windows over windows, the aggregate
 //! functions, joins of windows, and processing-time windows.
 
-use ef_tests::Run;
+use ef_tests::EfctlRun;
 use ef_tests::events::{BASE_MS, timestamp};
-use ef_tests::rows::{Row, assert_same, ndjson};
+use ef_tests::rows::{StringRow, assert_same, ndjson};
 use ef_tests::seed::seed;
 use ef_tests::table::{json, objects};
 use rand::rngs::SmallRng;
@@ -69,7 +69,7 @@ fn text(value: Option<impl std::fmt::Display>) -> String {
 }
 
 /// Runs a query over both tables in all settings.
-fn check(query: &str, seed: u64, inputs: [&[Event]; 2], columns: &[&str], expected: &[Row]) {
+fn check(query: &str, seed: u64, inputs: [&[Event]; 2], columns: &[&str], expected: &[StringRow]) {
     assert!(!expected.is_empty());
     let work = tempfile::tempdir().expect("a temporary directory");
     for (name, events) in ["a", "b"].into_iter().zip(inputs) {
@@ -80,7 +80,7 @@ fn check(query: &str, seed: u64, inputs: [&[Event]; 2], columns: &[&str], expect
         let what = format!("EDGEFLOW_SEED={seed} at parallelism {parallelism} on {backend}: {query}");
         let sql = format!("SET 'state.backend' = '{backend}';{}{query}", ddl());
         let done =
-            Run::sql(work.path(), &sql).args(&["-p", parallelism, "--summary-json", "summary.json"]).done().success();
+            EfctlRun::sql(work.path(), &sql).args(&["-p", parallelism, "--summary-json", "summary.json"]).done().success();
         assert_same(&what, ndjson(&done.stdout, &columns), expected.to_vec(), 1e-9);
         assert_eq!(json(&work.path().join("summary.json"))["late_rows"], 0, "{what}");
     }
@@ -100,7 +100,7 @@ fn union_all_of_two_files_holds_the_rows_of_both() {
             *count = (count.0 + 1, count.1 + at);
         }
     }
-    let expected: Vec<Row> = windows
+    let expected: Vec<StringRow> = windows
         .into_iter()
         .map(|((key, start, end), (n, of_b))| {
             vec![format!("k{key}"), timestamp(start), timestamp(end), n.to_string(), of_b.to_string()]
@@ -129,7 +129,7 @@ fn a_window_over_the_rows_of_a_window_adds_them_up() {
         window.1 = window.1.max(n);
         window.2.insert(key);
     }
-    let expected: Vec<Row> = large
+    let expected: Vec<StringRow> = large
         .into_iter()
         .map(|(start, (n, most, keys))| vec![timestamp(start), n.to_string(), most.to_string(), keys.len().to_string()])
         .collect();
@@ -148,7 +148,7 @@ fn aggregate_functions_agree_with_their_definitions() {
     for e in &a {
         windows.entry((e.key, start(e.ts, 2000))).or_default().push(e);
     }
-    let expected: Vec<Row> = windows
+    let expected: Vec<StringRow> = windows
         .into_iter()
         .map(|((key, start), events)| {
             let values: Vec<i64> = events.iter().filter_map(|e| e.value).collect();
@@ -218,9 +218,9 @@ fn window_joins_pair_the_rows_of_equal_windows() {
         |l: &Event, r: &Event| window(l) == window(r) && l.key == r.key && l.value.is_some() && l.value == r.value;
     let kept = |l: &Event, r: &Event| equal(l, r) && l.word < r.word;
     let side = |e: Option<&Event>| [text(e.map(|e| e.id)), text(e.map(|e| e.word))];
-    let row = |l: Option<&Event>, r: Option<&Event>| -> Row { [side(l), side(r)].concat() };
+    let row = |l: Option<&Event>, r: Option<&Event>| -> StringRow { [side(l), side(r)].concat() };
     let pairs = |outer_left: bool, outer_right: bool| {
-        let mut rows: Vec<Row> = Vec::new();
+        let mut rows: Vec<StringRow> = Vec::new();
         for l in &a {
             let matched: Vec<_> = b.iter().filter(|r| kept(l, r)).collect();
             rows.extend(matched.iter().map(|r| row(Some(l), Some(r))));
@@ -248,7 +248,7 @@ fn window_joins_pair_the_rows_of_equal_windows() {
         );
         check(&query, seed, [&a, &b], &columns, &pairs(left, right));
     }
-    let ids = |keep: &dyn Fn(&Event) -> bool| -> Vec<Row> {
+    let ids = |keep: &dyn Fn(&Event) -> bool| -> Vec<StringRow> {
         a.iter().filter(|l| keep(l)).map(|l| vec![l.id.to_string(), timestamp(window(l))]).collect()
     };
     let semi = ids(&|l| b.iter().any(|r| equal(l, r)));
@@ -282,7 +282,7 @@ fn processing_time_windows_hold_each_row_once() {
              SELECT device, window_start, window_end, COUNT(*) AS n, SUM(id) AS ids
              FROM TABLE(TUMBLE(TABLE events, DESCRIPTOR(at), INTERVAL '0.2' SECOND)) GROUP BY device, window_start, window_end;"
         );
-        let done = Run::sql(work.path(), &sql).args(&["-p", parallelism]).done().success();
+        let done = EfctlRun::sql(work.path(), &sql).args(&["-p", parallelism]).done().success();
         let found = objects(&done.stdout);
         let total = |column: &str| found.iter().map(|row| row[column].as_u64().expect("a number")).sum::<u64>();
         assert_eq!(total("n"), rows);

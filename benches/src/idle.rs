@@ -3,8 +3,8 @@
 
 use crate::serve::program;
 use anyhow::{Context, Result, anyhow, ensure};
-use ef_tests::netns::Net;
-use ef_tests::process::{Host, Process};
+use ef_tests::netns::NamespaceNetwork;
+use ef_tests::process::{TestHost, TestProcess};
 use serde_json::Value;
 use std::fmt::Write;
 use std::path::Path;
@@ -18,7 +18,7 @@ const MONTH_SECONDS: f64 = 30.0 * 86_400.0;
 /// Returns the bytes that cross the link in `seconds`. `outputs` is the number of cloud tables that the site's job
 /// writes; 0 means no job.
 pub fn measure(scratch: &Path, outputs: usize, seconds: u64) -> Result<u64> {
-    let net = Net::new(2).map_err(|lack| anyhow!(lack))?;
+    let net = NamespaceNetwork::new(2).map_err(|lack| anyhow!(lack))?;
     let [cloud, site] = [0, 1].map(|host| net.host(host));
     let homes = [scratch.join("cloud"), scratch.join("site")];
     for home in &homes {
@@ -61,11 +61,11 @@ pub fn megabytes_a_month(bytes: u64, seconds: u64) -> f64 {
     bytes as f64 / seconds as f64 * MONTH_SECONDS / 1e6
 }
 
-fn serve(host: &Host, home: &Path, flags: &[&str]) -> Result<Process> {
+fn serve(host: &TestHost, home: &Path, flags: &[&str]) -> Result<TestProcess> {
     let mut command = host.command(&program()?);
     command.args(["serve", "--data-dir", "data", "--slots", "16", "--memory", "128mb"]).args(flags);
     command.current_dir(home).env("HOME", home);
-    let mut process = Process::start("serve", command, home)?;
+    let mut process = TestProcess::start("serve", command, home)?;
     process.ready(PATIENCE)?;
     Ok(process)
 }
@@ -89,7 +89,7 @@ fn silent_job(input: &Path, outputs: usize) -> Result<String> {
 }
 
 /// Bytes sent and received, as counted by the host's IP layer. The interface counters would also include ARP traffic.
-fn passed(host: &Host) -> Result<u64> {
+fn passed(host: &TestHost) -> Result<u64> {
     let shown = host.command(Path::new("cat")).arg("/proc/net/netstat").output()?;
     let text = String::from_utf8(shown.stdout)?;
     let mut lines = text.lines().filter_map(|line| line.strip_prefix("IpExt:"));

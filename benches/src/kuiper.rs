@@ -5,7 +5,7 @@
 
 use crate::mqtt::free_port;
 use anyhow::{Context, Result, ensure};
-use ef_tests::process::Process;
+use ef_tests::process::TestProcess;
 use ef_tests::wait;
 use serde_json::{Value, json};
 use std::io::{Read, Write};
@@ -17,7 +17,7 @@ use std::time::Duration;
 const PATIENCE: Duration = Duration::from_secs(30);
 
 pub struct Kuiper {
-    pub process: Process,
+    pub process: TestProcess,
     /// Size of `kuiperd`.
     pub program_bytes: u64,
     port: u16,
@@ -50,7 +50,7 @@ impl Kuiper {
         ] {
             command.env(key, value);
         }
-        let kuiper = Kuiper { process: Process::start("kuiperd", command, home)?, program_bytes, port };
+        let kuiper = Kuiper { process: TestProcess::start("kuiperd", command, home)?, program_bytes, port };
         let answers = wait::until(PATIENCE, || kuiper.ask("GET /rules", &Value::Null).is_ok());
         ensure!(answers, "eKuiper does not answer\n{}", kuiper.process.tail(10));
         let stream = r#"CREATE STREAM sensor (device_id STRING, ts BIGINT, temperature FLOAT, vibration FLOAT, pressure FLOAT)

@@ -4,7 +4,7 @@
 #![expect(clippy::disallowed_methods, reason = "a bench reads the clock")]
 
 use anyhow::{Context, Result, ensure};
-use ef_tests::process::{Process, search_path};
+use ef_tests::process::{TestProcess, search_path};
 use ef_tests::wait;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -90,7 +90,7 @@ impl Subscriber {
 /// A Mosquitto broker on loopback, configured to drop no messages.
 pub struct Mosquitto {
     pub port: u16,
-    _process: Process,
+    _process: TestProcess,
 }
 
 impl Mosquitto {
@@ -101,7 +101,7 @@ impl Mosquitto {
         std::fs::write(&file, format!("listener {port} 127.0.0.1\nallow_anonymous true\nuser root\n{limits}\n"))?;
         let mut command = Command::new("mosquitto");
         command.env("PATH", search_path()).arg("-c").arg(file);
-        let process = Process::start("mosquitto", command, directory)?;
+        let process = TestProcess::start("mosquitto", command, directory)?;
         let listens = wait::until(PATIENCE, || TcpStream::connect(("127.0.0.1", port)).is_ok());
         ensure!(listens, "Mosquitto does not listen\n{}", process.tail(10));
         Ok(Mosquitto { port, _process: process })

@@ -1,7 +1,7 @@
 //! Starts `efctl serve` processes as clouds and sites, and submits jobs to them.
 
 use anyhow::{Context, Result, bail};
-use ef_tests::process::Process;
+use ef_tests::process::TestProcess;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use std::time::Duration;
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// Starts `efctl serve` with its data in `directory`. Returns the process and its address.
-pub fn serve(directory: &Path, name: &str, flags: &[&str]) -> Result<(Process, String)> {
+pub fn serve(directory: &Path, name: &str, flags: &[&str]) -> Result<(TestProcess, String)> {
     let mut command = efctl()?;
     command.args([
         "serve",
@@ -23,7 +23,7 @@ pub fn serve(directory: &Path, name: &str, flags: &[&str]) -> Result<(Process, S
         name,
     ]);
     command.args(flags).current_dir(directory);
-    let mut process = Process::start(name, command, directory)?;
+    let mut process = TestProcess::start(name, command, directory)?;
     let address = process.ready(PATIENCE)?.remove("grpc").context("no address")?;
     Ok((process, address))
 }

@@ -1,9 +1,9 @@
 //! Alerts for faults of jobs, of the servers that they connect to, and of the state store.
 
-use super::watch::{Watch, is_mended, mend, says};
-use ef_tests::fleet::Place;
+use super::watch::{AlertWatcher, is_mended, mend, says};
+use ef_tests::fleet::ServeProcess;
 use ef_tests::s3::{self, BUCKET};
-use ef_tests::servers::http::{Answer, Http};
+use ef_tests::servers::http::{MockHttpResponse, MockHttpServer};
 use ef_tests::wait::{self, PATIENCE};
 use ef_tests::web::page;
 use serde_json::json;
@@ -13,9 +13,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-fn watch(place: &Place) -> Option<Watch> {
+fn watch(place: &ServeProcess) -> Option<AlertWatcher> {
     let targets = json!([{ "targets": [place.http()] }]);
-    Watch::start(
+    AlertWatcher::start(
         json!([{ "job_name": "edgeflow", "params": { "names": ["edgeflow,flink"] }, "static_configs": targets }]),
     )
 }
@@ -37,15 +37,15 @@ const WINDOWS: &str = "SET 'execution.checkpointing.interval' = '1 s'; SET 'stat
     GROUP BY n, window_start, window_end;";
 
 /// A service that takes 25 ms for each request while the flag is set.
-fn slow_service(is_slow: &Arc<AtomicBool>) -> Http {
+fn slow_service(is_slow: &Arc<AtomicBool>) -> MockHttpServer {
     let is_slow = is_slow.clone();
-    Http::start(move |_, _| {
+    MockHttpServer::start(move |_, _| {
         std::thread::sleep(Duration::from_millis(if is_slow.load(Ordering::Relaxed) { 25 } else { 0 }));
-        Some(Answer::new(200, "{}"))
+        Some(MockHttpResponse::new(200, "{}"))
     })
 }
 
-fn hook(service: &Http) -> String {
+fn hook(service: &MockHttpServer) -> String {
     format!(
         "CREATE TABLE hook (n BIGINT, pad STRING) WITH ('connector' = 'http', 'url' = '{}', 'format' = 'json', 'sink.batch.max-rows' = '1');",
         service.url()
@@ -55,7 +55,7 @@ fn hook(service: &Http) -> String {
 #[test]
 fn job_faults_fire_alerts_and_fixes_resolve_them() {
     let work = tempfile::tempdir().expect("a temporary directory");
-    let place = Place::start(work.path(), &[]);
+    let place = ServeProcess::start(work.path(), &[]);
     let (Some(watch), ctl) = (watch(&place), &place.ctl) else { return };
     ctl.submit("well", &[READINGS, WINDOWS].concat(), &["-p", "2"]);
     watch.answers("job.json", "well", |_| true);
@@ -123,7 +123,7 @@ fn job_faults_fire_alerts_and_fixes_resolve_them() {
 }
 
 /// Checks that Prometheus's own linter accepts the metrics endpoint's output.
-fn check_metrics(place: &Place) {
+fn check_metrics(place: &ServeProcess) {
     let mut promtool = Command::new("promtool")
         .args(["check", "metrics"])
         .stdin(Stdio::piped())
@@ -138,8 +138,8 @@ fn check_metrics(place: &Place) {
 
 #[test]
 fn lost_store_and_deleted_bucket_fire_alerts_and_fixes_resolve_them() {
-    let (work, mut store) = (tempfile::tempdir().expect("a temporary directory"), s3::Server::start());
-    let mut place = Place::start(work.path(), &[]);
+    let (work, mut store) = (tempfile::tempdir().expect("a temporary directory"), s3::TestS3Server::start());
+    let mut place = ServeProcess::start(work.path(), &[]);
     place.environment.extend(store.environment().map(|(key, value)| (key.to_string(), value.to_string())));
     place.restart();
     let (Some(watch), ctl) = (watch(&place), &place.ctl) else { return };

@@ -1,36 +1,36 @@
 //! Alerts for faults of workers, sites, certificates, tokens and disks.
 
-use super::watch::{Watch, is_mended, mend, says};
-use ef_tests::Run;
-use ef_tests::cluster::{Cluster, Options, Who};
-use ef_tests::disk::Disk;
+use super::watch::{AlertWatcher, is_mended, mend, says};
+use ef_tests::EfctlRun;
+use ef_tests::cluster::{TestCluster, TestClusterOptions, ClusterProcessId};
+use ef_tests::disk::TmpfsDisk;
 use ef_tests::fleet::jobs::await_sites;
-use ef_tests::fleet::{Fleet, Place};
+use ef_tests::fleet::{TestFleet, ServeProcess};
 use ef_tests::missing::missing;
-use ef_tests::process::Host;
+use ef_tests::process::TestHost;
 use ef_tests::seed::seed;
 use serde_json::json;
 
 #[test]
 fn member_faults_fire_alerts_and_fixes_resolve_them() {
     let work = tempfile::tempdir().expect("a temporary directory");
-    let mut options = Options { tls: true, certificate_life: Some("20s".into()), ..Options::patient(2) };
+    let mut options = TestClusterOptions { tls: true, certificate_life: Some("20s".into()), ..TestClusterOptions::patient(2) };
     options.workers[1].flags = vec!["--test-version".into(), "0.0.9".into()];
-    let mut cluster = Cluster::start(work.path(), options);
+    let mut cluster = TestCluster::start(work.path(), options);
     let token = cluster.efctl(&["token", "create", "--role", "viewer", "--name", "prometheus"]).success().stdout;
     let scrapes = json!([{
         "job_name": "edgeflow", "scheme": "https", "authorization": { "credentials": token.trim() },
         "tls_config": { "ca_file": work.path().join("data-coordinator/roots.pem") },
         "static_configs": [{ "targets": [cluster.http().to_string()] }],
     }]);
-    let Some(watch) = Watch::start(scrapes) else { return };
-    cluster.kill(Who::Worker(0));
+    let Some(watch) = AlertWatcher::start(scrapes) else { return };
+    cluster.kill(ClusterProcessId::Worker(0));
 
     watch.fires("VersionsDiffer", "w2");
     says(&cluster, "w2", &["runs 0.0.9", "same version"]);
-    cluster.kill(Who::Worker(1));
+    cluster.kill(ClusterProcessId::Worker(1));
     cluster.set_flags(1, &[]);
-    cluster.restart(Who::Worker(1));
+    cluster.restart(ClusterProcessId::Worker(1));
     is_mended(&cluster, "w2", &["0.0.9"]);
 
     // The join token of w1 has already been used.
@@ -38,7 +38,7 @@ fn member_faults_fire_alerts_and_fixes_resolve_them() {
     let stranger = ["--join", &token, &address, "--id", "w3", "--data-dir", "data-w3"];
     let calls = std::thread::scope(|scope| {
         let fired = scope.spawn(|| watch.fires("CallsRefused", ""));
-        let call = |_| Run::program("ef-worker", &Host::loopback(), work.path(), &stranger).done();
+        let call = |_| EfctlRun::program("ef-worker", &TestHost::loopback(), work.path(), &stranger).done();
         (0..)
             .take_while(|_| !fired.is_finished())
             .map(call)
@@ -53,18 +53,18 @@ fn member_faults_fire_alerts_and_fixes_resolve_them() {
     watch.answers("cluster.json", "", |query| query.contains("certificate") || query.contains("finding"));
     says(&cluster, "w1", &["certificate", "expired", "renewed"]);
     mend(&cluster, &says(&cluster, "w1", &["has not reported", "start it again"]), "describe", "");
-    cluster.restart(Who::Worker(0));
+    cluster.restart(ClusterProcessId::Worker(0));
     is_mended(&cluster, "w1", &[]);
 
-    cluster.kill(Who::Coordinator);
+    cluster.kill(ClusterProcessId::Coordinator);
     watch.fires("EdgeFlowDown", "");
 }
 
 #[test]
 fn disconnected_site_fires_alerts_until_link_is_restored() {
-    let fleet = Fleet::start(seed(), &["plant-a"]);
+    let fleet = TestFleet::start(seed(), &["plant-a"]);
     let Some(watch) =
-        Watch::start(json!([{ "job_name": "edgeflow", "static_configs": [{ "targets": [fleet.cloud.http()] }] }]))
+        AlertWatcher::start(json!([{ "job_name": "edgeflow", "static_configs": [{ "targets": [fleet.cloud.http()] }] }]))
     else {
         return;
     };
@@ -89,13 +89,13 @@ fn disconnected_site_fires_alerts_until_link_is_restored() {
 #[test]
 fn full_disk_fires_alerts_until_space_is_freed() {
     let work = tempfile::tempdir().expect("a temporary directory");
-    let disk = match Disk::new(&work.path().join("data"), 256) {
+    let disk = match TmpfsDisk::new(&work.path().join("data"), 256) {
         Ok(disk) => disk,
         Err(lack) => return missing("the alerts of a full disk", &lack),
     };
-    let place = Place::start(work.path(), &[]);
+    let place = ServeProcess::start(work.path(), &[]);
     let Some(watch) =
-        Watch::start(json!([{ "job_name": "edgeflow", "static_configs": [{ "targets": [place.http()] }] }]))
+        AlertWatcher::start(json!([{ "job_name": "edgeflow", "static_configs": [{ "targets": [place.http()] }] }]))
     else {
         return;
     };

@@ -1,7 +1,7 @@
 //! Runs Prometheus with the shipped alert rules, with minutes shortened to seconds, and checks alerts and findings.
 
-use ef_tests::ctl::Ctl;
-use ef_tests::servers::prometheus::Prometheus;
+use ef_tests::ctl::EfctlClient;
+use ef_tests::servers::prometheus::PrometheusServer;
 use ef_tests::wait::{self, PATIENCE};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ pub fn deploy(folder: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy").join(folder)
 }
 
-pub struct Watch(pub Prometheus);
+pub struct AlertWatcher(pub PrometheusServer);
 
 /// Like [`wait::found`], but polls less often: each poll starts a process or runs a query.
 fn slowly<T>(mut look: impl FnMut() -> Option<T>) -> Option<T> {
@@ -24,13 +24,13 @@ fn slowly<T>(mut look: impl FnMut() -> Option<T>) -> Option<T> {
     })
 }
 
-impl Watch {
-    pub fn start(scrapes: Value) -> Option<Watch> {
+impl AlertWatcher {
+    pub fn start(scrapes: Value) -> Option<AlertWatcher> {
         let quick = |line: &str| match line.split_once("  for: ") {
             Some((indent, _)) => format!("{indent}  for: 2s\n"),
             None => line.replace("[15m]", "[30s]").replace("[10m]", "[30s]") + "\n",
         };
-        Prometheus::start("the alerts", scrapes, &RULES.lines().map(quick).collect::<String>()).map(Watch)
+        PrometheusServer::start("the alerts", scrapes, &RULES.lines().map(quick).collect::<String>()).map(AlertWatcher)
     }
 
     /// The labels of the alerts that fire.
@@ -66,7 +66,7 @@ impl Watch {
 }
 
 /// Returns the finding of `efctl why` for `name` that contains `words`. The web UI shows the same list.
-fn finding(ctl: &Ctl, name: &str, words: &[&str]) -> Option<Option<Value>> {
+fn finding(ctl: &EfctlClient, name: &str, words: &[&str]) -> Option<Option<Value>> {
     let found = ctl.try_json(&["why"])?;
     let says =
         |finding: &&Value| finding["name"] == name && words.iter().all(|word| finding.to_string().contains(word));
@@ -75,7 +75,7 @@ fn finding(ctl: &Ctl, name: &str, words: &[&str]) -> Option<Option<Value>> {
 
 /// Waits for a finding, and returns its commands.
 #[track_caller]
-pub fn says(ctl: &Ctl, name: &str, words: &[&str]) -> Vec<String> {
+pub fn says(ctl: &EfctlClient, name: &str, words: &[&str]) -> Vec<String> {
     let found = slowly(|| finding(ctl, name, words).flatten());
     let found =
         found.unwrap_or_else(|| panic!("no finding about `{name}` with {words:?}:\n{}", ctl.efctl(&["why"]).stdout));
@@ -86,7 +86,7 @@ pub fn says(ctl: &Ctl, name: &str, words: &[&str]) -> Vec<String> {
 
 /// Runs the suggested command that contains `word`.
 #[track_caller]
-pub fn mend(ctl: &Ctl, commands: &[String], word: &str, file: &str) {
+pub fn mend(ctl: &EfctlClient, commands: &[String], word: &str, file: &str) {
     let command =
         commands.iter().find(|command| command.contains(word)).unwrap_or_else(|| panic!("no `{word}` in {commands:?}"));
     ctl.efctl(&command.replace("FILE", file).split(' ').skip(1).collect::<Vec<_>>()).success();
@@ -94,7 +94,7 @@ pub fn mend(ctl: &Ctl, commands: &[String], word: &str, file: &str) {
 
 /// Waits until no finding for `name` contains `words`.
 #[track_caller]
-pub fn is_mended(ctl: &Ctl, name: &str, words: &[&str]) {
+pub fn is_mended(ctl: &EfctlClient, name: &str, words: &[&str]) {
     let gone = slowly(|| finding(ctl, name, words)?.is_none().then_some(()));
     assert!(gone.is_some(), "`{name}` is not mended:\n{}", ctl.efctl(&["why"]).stdout);
 }

@@ -12,25 +12,25 @@ pub mod store;
 mod tests;
 mod topic;
 
-pub use findings::Findings;
-pub use output::{Files, Output, Part};
+pub use findings::CheckFindings;
+pub use output::{FileOutput, SinkOutput, OutputPart};
 pub use topic::check_markers;
 
 use crate::events::timestamp;
-use crate::workload::{Job, Medium, Row, key_text};
+use crate::workload::{WorkloadJob, WorkloadConnector, WorkloadRow, key_text};
 use serde_json::Value;
 use std::collections::{BTreeMap, HashMap};
 
-/// The three outputs of [`Job`].
-pub struct Outputs {
-    pub echo: Output,
-    pub sums: Output,
-    pub windows: Output,
+/// The three outputs of [`WorkloadJob`].
+pub struct WorkloadOutputs {
+    pub echo: SinkOutput,
+    pub sums: SinkOutput,
+    pub windows: SinkOutput,
 }
 
 /// The amounts of output that were checked.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Checked {
+pub struct CheckedCounts {
     pub rows: usize,
     pub changes: usize,
     pub windows: usize,
@@ -38,23 +38,23 @@ pub struct Checked {
     pub leftovers: usize,
 }
 
-impl Outputs {
-    pub fn of(job: &Job) -> Outputs {
+impl WorkloadOutputs {
+    pub fn of(job: &WorkloadJob) -> WorkloadOutputs {
         let of = |table: &str, directory: std::path::PathBuf| match &job.medium {
-            Medium::Files => Output::Files(Files::at(directory)),
-            Medium::Kafka(topics) => Output::Topic(topic::Topic::of(topics, table)),
+            WorkloadConnector::Files => SinkOutput::Files(FileOutput::at(directory)),
+            WorkloadConnector::Kafka(topics) => SinkOutput::Topic(topic::TopicOutput::of(topics, table)),
         };
-        Outputs { echo: of("echo", job.echo()), sums: of("sums", job.sums()), windows: of("windows", job.windows()) }
+        WorkloadOutputs { echo: of("echo", job.echo()), sums: of("sums", job.sums()), windows: of("windows", job.windows()) }
     }
 
-    fn all_mut(&mut self) -> [&mut Output; 3] {
+    fn all_mut(&mut self) -> [&mut SinkOutput; 3] {
         [&mut self.echo, &mut self.sums, &mut self.windows]
     }
 
     /// Call this after one job has ended and before another resumes from its savepoint: later output is ordered after
     /// the existing output.
     pub fn next_generation(&mut self) {
-        self.all_mut().into_iter().for_each(Output::next_generation);
+        self.all_mut().into_iter().for_each(SinkOutput::next_generation);
     }
 
     /// Number of rows of `echo` that are visible so far. Files that were already counted are not read again.
@@ -63,11 +63,11 @@ impl Outputs {
     }
 
     /// Checks all output against the input, once the job has ended. The error has the first differences and the seed.
-    pub fn check(&mut self, seed: u64, input: &[Row]) -> Result<Checked, String> {
-        let mut findings = Findings::default();
-        let mut read = |output: &mut Output| output.read(&mut findings);
+    pub fn check(&mut self, seed: u64, input: &[WorkloadRow]) -> Result<CheckedCounts, String> {
+        let mut findings = CheckFindings::default();
+        let mut read = |output: &mut SinkOutput| output.read(&mut findings);
         let (echo, sums, windows) = (read(&mut self.echo), read(&mut self.sums), read(&mut self.windows));
-        let checked = Checked {
+        let checked = CheckedCounts {
             rows: check_echo(input, &echo, &mut findings),
             changes: check_sums(input, &sums, &mut findings),
             windows: check_windows(input, &windows, &mut findings),
@@ -83,9 +83,9 @@ fn id(source: &str, partition: u64, seq: u64) -> String {
 }
 
 /// Checks (a) and (b): every row appears once, unchanged, in the order of its partition.
-pub fn check_echo(input: &[Row], parts: &[Part], findings: &mut Findings) -> usize {
+pub fn check_echo(input: &[WorkloadRow], parts: &[OutputPart], findings: &mut CheckFindings) -> usize {
     struct Expected<'a> {
-        row: &'a Row,
+        row: &'a WorkloadRow,
         found: u32,
     }
     let all = objects(parts, findings);
@@ -97,7 +97,7 @@ pub fn check_echo(input: &[Row], parts: &[Part], findings: &mut Findings) -> usi
         })
         .collect();
     // Per partition: the last `seq`, and the output part that contained it.
-    let mut reached: HashMap<(String, u64), (u64, &Part)> = HashMap::new();
+    let mut reached: HashMap<(String, u64), (u64, &OutputPart)> = HashMap::new();
     for (part, line, row) in &all {
         let text = |key: &str| row[key].as_str().unwrap_or_default();
         let number = |key: &str| row[key].as_u64().unwrap_or(u64::MAX);
@@ -112,7 +112,7 @@ pub fn check_echo(input: &[Row], parts: &[Part], findings: &mut Findings) -> usi
             findings.add("row came again", at());
             continue;
         }
-        let Row { key, amount, .. } = expected.row;
+        let WorkloadRow { key, amount, .. } = expected.row;
         if text("k") != key_text(*key) || row["amount"].as_i64() != Some(*amount) {
             findings.add("row with other values", format!("{}: {row}, expected {:?}", at(), expected.row));
         }
@@ -126,7 +126,7 @@ pub fn check_echo(input: &[Row], parts: &[Part], findings: &mut Findings) -> usi
             }
         }
     }
-    let mut missing: Vec<&Row> = expected.values().filter(|e| e.found == 0).map(|e| e.row).collect();
+    let mut missing: Vec<&WorkloadRow> = expected.values().filter(|e| e.found == 0).map(|e| e.row).collect();
     missing.sort_by_key(|row| (&row.source, row.partition, row.seq));
     for row in missing {
         findings.add("row lost", id(&row.source, row.partition.into(), row.seq.into()));
@@ -135,7 +135,7 @@ pub fn check_echo(input: &[Row], parts: &[Part], findings: &mut Findings) -> usi
 }
 
 /// Checks the first half of (c): the changes of each key form a consistent changelog that ends at its count and sum.
-pub fn check_sums(input: &[Row], parts: &[Part], findings: &mut Findings) -> usize {
+pub fn check_sums(input: &[WorkloadRow], parts: &[OutputPart], findings: &mut CheckFindings) -> usize {
     let mut expected: BTreeMap<String, (i64, i64)> = BTreeMap::new();
     for row in input {
         let sum = expected.entry(key_text(row.key)).or_default();
@@ -175,17 +175,17 @@ pub fn check_sums(input: &[Row], parts: &[Part], findings: &mut Findings) -> usi
 }
 
 /// Count, sum, minimum and maximum amount of one window of one key.
-type Window = (i64, i64, i64, i64);
+type WindowTotals = (i64, i64, i64, i64);
 
 /// Checks the second half of (c), and (d): every window appears once, with the values of a naive recomputation.
-pub fn check_windows(input: &[Row], parts: &[Part], findings: &mut Findings) -> usize {
-    let mut expected: BTreeMap<(String, String), Window> = BTreeMap::new();
+pub fn check_windows(input: &[WorkloadRow], parts: &[OutputPart], findings: &mut CheckFindings) -> usize {
+    let mut expected: BTreeMap<(String, String), WindowTotals> = BTreeMap::new();
     for row in input {
         let window = expected.entry((key_text(row.key), timestamp(row.window()))).or_insert((0, 0, i64::MAX, i64::MIN));
         let (n, total, lo, hi) = *window;
         *window = (n + 1, total + row.amount, lo.min(row.amount), hi.max(row.amount));
     }
-    let mut found: BTreeMap<(String, String), Window> = BTreeMap::new();
+    let mut found: BTreeMap<(String, String), WindowTotals> = BTreeMap::new();
     let all = objects(parts, findings);
     for (part, line, row) in &all {
         let at = || format!("{row} in {} line {line}", part.name);
@@ -210,7 +210,7 @@ fn compare<K: Ord + std::fmt::Debug, V: PartialEq + std::fmt::Debug>(
     what: &str,
     expected: &BTreeMap<K, V>,
     found: &BTreeMap<K, V>,
-    findings: &mut Findings,
+    findings: &mut CheckFindings,
 ) {
     for (key, value) in expected {
         match found.get(key) {
@@ -227,7 +227,7 @@ fn compare<K: Ord + std::fmt::Debug, V: PartialEq + std::fmt::Debug>(
 }
 
 /// Parses every line of all parts as JSON, and returns it with its part and 1-based line number.
-fn objects<'a>(parts: &'a [Part], findings: &mut Findings) -> Vec<(&'a Part, usize, Value)> {
+fn objects<'a>(parts: &'a [OutputPart], findings: &mut CheckFindings) -> Vec<(&'a OutputPart, usize, Value)> {
     let mut all = Vec::new();
     for part in parts {
         for (index, line) in part.text.lines().enumerate() {

@@ -1,8 +1,8 @@
 //! Headless Chromium that opens a page as a user would. It can reach only this machine, and starts with a new profile each time.
 
 use crate::missing::missing;
-use crate::process::Process;
-use crate::servers::programs;
+use crate::process::TestProcess;
+use crate::servers::executables;
 use crate::wait::{self, PATIENCE};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -24,16 +24,16 @@ const FLAGS: [&str; 12] = [
     "--host-resolver-rules=MAP evil.example 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost",
 ];
 
-pub struct Chromium {
+pub struct HeadlessChromium {
     program: PathBuf,
 }
 
-impl Chromium {
+impl HeadlessChromium {
     /// Finds Chromium. If it is not installed, reports the test `what` as skipped and returns None.
     #[track_caller]
-    pub fn find(what: &str) -> Option<Chromium> {
-        let program = programs::find("chromium", "chromium").map_err(|lack| missing(what, &lack)).ok()?;
-        Some(Chromium { program })
+    pub fn find(what: &str) -> Option<HeadlessChromium> {
+        let program = executables::find("chromium", "chromium").map_err(|lack| missing(what, &lack)).ok()?;
+        Some(HeadlessChromium { program })
     }
 
     /// The executable and its flags, for a script that drives the browser.
@@ -48,7 +48,7 @@ impl Chromium {
         let mut command = Command::new(&self.program);
         command.args(FLAGS).arg(format!("--user-data-dir={}", profile.path().display())).arg(url);
         command.env("HOME", profile.path());
-        let mut browser = Process::start("chromium", command, home).unwrap_or_else(|e| panic!("{e:#}"));
+        let mut browser = TestProcess::start("chromium", command, home).unwrap_or_else(|e| panic!("{e:#}"));
         let found = wait::found(PATIENCE, || look().map(Some).or_else(|| browser.ended().map(|_| None))).flatten();
         if browser.ended().is_none() {
             // On SIGTERM the browser also stops its child processes.

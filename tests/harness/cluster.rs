@@ -5,12 +5,12 @@
 //! test's directory, so that relative paths in SQL mean the same to each. When the test fails, the end of their logs is
 //! printed.
 
-use crate::ctl::Ctl;
-use crate::following::placement;
-use crate::gate::Permit;
-use crate::process::{Host, Process, binary};
-use crate::proxy::Proxy;
-use crate::s3::{BUCKET, Server};
+use crate::ctl::EfctlClient;
+use crate::workload_fixture::placement;
+use crate::cluster_limit::ClusterPermit;
+use crate::process::{TestHost, TestProcess, binary};
+use crate::proxy::LinkProxy;
+use crate::s3::{BUCKET, TestS3Server};
 use crate::servers::ports;
 use crate::wait::PATIENCE;
 use std::net::SocketAddr;
@@ -26,7 +26,7 @@ const TAIL_LINES: usize = 40;
 
 /// Where the cluster stores checkpoints.
 #[derive(Clone, Debug)]
-pub enum StateAt {
+pub enum StateLocation {
     /// `state` in the test's directory.
     Directory,
     S3 {
@@ -38,17 +38,17 @@ pub enum StateAt {
     },
 }
 
-impl StateAt {
-    /// Stores state under `prefix` in the server's bucket. The job's SQL also needs [`Server::options`].
-    pub fn in_s3(server: &Server, prefix: &str) -> StateAt {
+impl StateLocation {
+    /// Stores state under `prefix` in the server's bucket. The job's SQL also needs [`TestS3Server::options`].
+    pub fn in_s3(server: &TestS3Server, prefix: &str) -> StateLocation {
         let environment = server.environment().map(|(key, value)| (key.to_string(), value.to_string())).to_vec();
-        StateAt::S3 { url: format!("s3://{BUCKET}/{prefix}"), environment, files: server.file(prefix) }
+        StateLocation::S3 { url: format!("s3://{BUCKET}/{prefix}"), environment, files: server.file(prefix) }
     }
 
     fn environment(&self) -> &[(String, String)] {
         match self {
-            StateAt::Directory => &[],
-            StateAt::S3 { environment, .. } => environment,
+            StateLocation::Directory => &[],
+            StateLocation::S3 { environment, .. } => environment,
         }
     }
 }
@@ -61,7 +61,7 @@ pub struct WorkerOptions {
     pub labels: Vec<(String, String)>,
     pub slots: u32,
     pub memory: String,
-    pub host: Host,
+    pub host: TestHost,
     /// Whether to put proxies in front of the worker's data port and on its connection to the coordinator. Only on loopback.
     pub linked: bool,
     /// The worker's data directory. None: a subdirectory of the test's directory.
@@ -79,7 +79,7 @@ impl WorkerOptions {
             labels: Vec::new(),
             slots: 2,
             memory: "256MiB".into(),
-            host: Host::loopback(),
+            host: TestHost::loopback(),
             linked: false,
             data_dir: None,
             flags: Vec::new(),
@@ -88,13 +88,13 @@ impl WorkerOptions {
 }
 
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct TestClusterOptions {
     pub workers: Vec<WorkerOptions>,
-    pub state: StateAt,
+    pub state: StateLocation,
     pub heartbeat_interval: String,
     pub heartbeat_timeout: String,
     /// The coordinator's host.
-    pub host: Host,
+    pub host: TestHost,
     pub flags: Vec<String>,
     /// If set, the coordinator is `efctl serve` and this is its built-in worker. Only slots and memory are used.
     pub serve: Option<WorkerOptions>,
@@ -107,15 +107,15 @@ pub struct Options {
     pub seed: u64,
 }
 
-impl Options {
+impl TestClusterOptions {
     /// `count` workers of two slots: `w1`, `w2`, …
-    pub fn workers(count: usize) -> Options {
-        Options {
+    pub fn workers(count: usize) -> TestClusterOptions {
+        TestClusterOptions {
             workers: (1..=count).map(|n| WorkerOptions::new(&format!("w{n}"))).collect(),
-            state: StateAt::Directory,
+            state: StateLocation::Directory,
             heartbeat_interval: "200ms".into(),
             heartbeat_timeout: "2s".into(),
-            host: Host::loopback(),
+            host: TestHost::loopback(),
             flags: Vec::new(),
             serve: None,
             tls: false,
@@ -125,53 +125,53 @@ impl Options {
     }
 
     /// One process with two slots.
-    pub fn one_process() -> Options {
-        Options { serve: Some(WorkerOptions::new("own")), ..Options::workers(0) }
+    pub fn one_process() -> TestClusterOptions {
+        TestClusterOptions { serve: Some(WorkerOptions::new("own")), ..TestClusterOptions::workers(0) }
     }
 
     /// Like `workers`, with a long heartbeat timeout, so that a worker that is starved of CPU is not declared lost.
-    pub fn patient(count: usize) -> Options {
-        Options { heartbeat_timeout: "20s".into(), ..Options::workers(count) }
+    pub fn patient(count: usize) -> TestClusterOptions {
+        TestClusterOptions { heartbeat_timeout: "20s".into(), ..TestClusterOptions::workers(count) }
     }
 }
 
 /// Identifies one process of the cluster. Workers are numbered in the order they were added.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Who {
+pub enum ClusterProcessId {
     Coordinator,
     Worker(usize),
 }
 
 /// The proxies of a linked worker.
-pub struct Links {
+pub struct WorkerProxies {
     /// Proxy for the connection from this worker to the coordinator.
-    pub control: Proxy,
+    pub control: LinkProxy,
     /// Proxy for the connections from other workers to this worker.
-    pub data: Proxy,
+    pub data: LinkProxy,
 }
 
 struct Worker {
     options: WorkerOptions,
     /// None while the worker is down.
-    process: Option<Process>,
+    process: Option<TestProcess>,
     port: u16,
-    links: Option<Links>,
+    links: Option<WorkerProxies>,
 }
 
-pub struct Cluster {
-    ctl: Ctl,
-    options: Options,
-    coordinator: Option<Process>,
+pub struct TestCluster {
+    ctl: EfctlClient,
+    options: TestClusterOptions,
+    coordinator: Option<TestProcess>,
     ports: Ports,
     workers: Vec<Worker>,
-    _permit: Permit,
+    _permit: ClusterPermit,
 }
 
-/// Makes all `efctl` calls of `Ctl` available on the cluster.
-impl Deref for Cluster {
-    type Target = Ctl;
+/// Makes all `efctl` calls of `EfctlClient` available on the cluster.
+impl Deref for TestCluster {
+    type Target = EfctlClient;
 
-    fn deref(&self) -> &Ctl {
+    fn deref(&self) -> &EfctlClient {
         &self.ctl
     }
 }
@@ -182,19 +182,19 @@ struct Ports {
     http: u16,
 }
 
-impl Cluster {
+impl TestCluster {
     /// Starts all processes and waits until each is ready.
     #[track_caller]
-    pub fn start(directory: &Path, options: Options) -> Cluster {
-        let mut cluster = Cluster::start_without_waiting(directory, options);
-        cluster.await_ready(Who::Coordinator);
-        (0..cluster.workers.len()).for_each(|n| cluster.await_ready(Who::Worker(n)));
+    pub fn start(directory: &Path, options: TestClusterOptions) -> TestCluster {
+        let mut cluster = TestCluster::start_without_waiting(directory, options);
+        cluster.await_ready(ClusterProcessId::Coordinator);
+        (0..cluster.workers.len()).for_each(|n| cluster.await_ready(ClusterProcessId::Worker(n)));
         cluster
     }
 
     #[track_caller]
-    fn start_without_waiting(directory: &Path, mut options: Options) -> Cluster {
-        let permit = Permit::take();
+    fn start_without_waiting(directory: &Path, mut options: TestClusterOptions) -> TestCluster {
+        let permit = ClusterPermit::take();
         std::fs::create_dir_all(directory.join("logs")).expect("the test's own directory is writable");
         let ports = match options.host.ip.is_loopback() {
             true => Ports { grpc: free_port(), http: free_port() },
@@ -202,17 +202,17 @@ impl Cluster {
             false => Ports { grpc: 7070, http: 7071 },
         };
         let workers = std::mem::take(&mut options.workers);
-        let mut ctl = Ctl::new(directory, options.host.clone(), &format!("{}:{}", options.host.ip, ports.grpc));
+        let mut ctl = EfctlClient::new(directory, options.host.clone(), &format!("{}:{}", options.host.ip, ports.grpc));
         ctl.environment = options.state.environment().to_vec();
         let tls = options.tls;
         if tls {
             ctl.coordinator = directory.join(COORDINATOR_DATA).display().to_string();
         }
-        let mut cluster = Cluster { ctl, options, coordinator: None, ports, workers: Vec::new(), _permit: permit };
-        cluster.restart(Who::Coordinator);
+        let mut cluster = TestCluster { ctl, options, coordinator: None, ports, workers: Vec::new(), _permit: permit };
+        cluster.restart(ClusterProcessId::Coordinator);
         if tls {
             // The coordinator must be ready to create the workers' join tokens.
-            cluster.await_ready(Who::Coordinator);
+            cluster.await_ready(ClusterProcessId::Coordinator);
         }
         for options in workers {
             cluster.add_worker(options);
@@ -227,13 +227,13 @@ impl Cluster {
     /// The local directory that contains all checkpoints; for S3, the folder that backs the URL.
     pub fn state_files(&self) -> PathBuf {
         match &self.options.state {
-            StateAt::Directory => self.directory.join("state"),
-            StateAt::S3 { files, .. } => files.clone(),
+            StateLocation::Directory => self.directory.join("state"),
+            StateLocation::S3 { files, .. } => files.clone(),
         }
     }
 
     /// Sets where the coordinator stores checkpoints from its next start.
-    pub fn set_state(&mut self, state: StateAt) {
+    pub fn set_state(&mut self, state: StateLocation) {
         self.ctl.environment = state.environment().to_vec();
         self.options.state = state;
     }
@@ -258,7 +258,7 @@ impl Cluster {
 
     /// Panics unless the worker is `linked`.
     #[track_caller]
-    pub fn links(&self, worker: usize) -> &Links {
+    pub fn links(&self, worker: usize) -> &WorkerProxies {
         self.workers[worker].links.as_ref().expect("the worker was started with `linked`")
     }
 
@@ -272,9 +272,9 @@ impl Cluster {
         let links = options.linked.then(|| {
             assert!(loopback, "in a namespace there are better ways to cut a link");
             let seed = self.options.seed.wrapping_add(2 * number as u64);
-            Links {
-                control: Proxy::start(SocketAddr::from((self.options.host.ip, self.ports.grpc)), seed),
-                data: Proxy::start(SocketAddr::from((options.host.ip, port)), seed.wrapping_add(1)),
+            WorkerProxies {
+                control: LinkProxy::start(SocketAddr::from((self.options.host.ip, self.ports.grpc)), seed),
+                data: LinkProxy::start(SocketAddr::from((options.host.ip, port)), seed.wrapping_add(1)),
             }
         });
         if self.options.tls {
@@ -282,7 +282,7 @@ impl Cluster {
             std::fs::write(self.token_file(&options.id), token.stdout).expect("the test's own directory is writable");
         }
         self.workers.push(Worker { options, process: None, port, links });
-        self.restart(Who::Worker(number));
+        self.restart(ClusterProcessId::Worker(number));
         number
     }
 
@@ -292,23 +292,23 @@ impl Cluster {
 
     /// Starts or restarts the process with the same port and data directory. Does not wait until it is ready.
     #[track_caller]
-    pub fn restart(&mut self, who: Who) {
+    pub fn restart(&mut self, who: ClusterProcessId) {
         assert!(!self.is_up(who), "{who:?} is running");
         // A process that has already exited must still be reaped.
         self.kill(who);
         let (name, command) = match who {
-            Who::Coordinator => ("coordinator", self.coordinator_command()),
-            Who::Worker(n) => (self.workers[n].options.id.as_str(), self.worker_command(n)),
+            ClusterProcessId::Coordinator => ("coordinator", self.coordinator_command()),
+            ClusterProcessId::Worker(n) => (self.workers[n].options.id.as_str(), self.worker_command(n)),
         };
-        let process = Process::start(name, command, &self.directory.join("logs")).unwrap_or_else(|e| panic!("{e:#}"));
+        let process = TestProcess::start(name, command, &self.directory.join("logs")).unwrap_or_else(|e| panic!("{e:#}"));
         match who {
-            Who::Coordinator => self.coordinator = Some(process),
-            Who::Worker(n) => self.workers[n].process = Some(process),
+            ClusterProcessId::Coordinator => self.coordinator = Some(process),
+            ClusterProcessId::Worker(n) => self.workers[n].process = Some(process),
         }
     }
 
     fn coordinator_command(&self) -> Command {
-        let Options { host, state, heartbeat_interval, heartbeat_timeout, flags, serve, .. } = &self.options;
+        let TestClusterOptions { host, state, heartbeat_interval, heartbeat_timeout, flags, serve, .. } = &self.options;
         let mut command = host.command(&binary(if serve.is_some() { "efctl" } else { "ef-coordinator" }));
         if serve.is_some() {
             command.arg("serve");
@@ -323,8 +323,8 @@ impl Cluster {
             command.envs(life.map(|life| ("EDGEFLOW_TEST_CERTIFICATE_LIFE", life)));
         }
         match state {
-            StateAt::Directory => command.arg("--state").arg(self.state_files()),
-            StateAt::S3 { url, .. } => command.args(["--state", url]),
+            StateLocation::Directory => command.arg("--state").arg(self.state_files()),
+            StateLocation::S3 { url, .. } => command.args(["--state", url]),
         };
         match serve {
             None => {
@@ -383,71 +383,71 @@ impl Cluster {
 
     /// Waits for the process's `ready` line: the coordinator then accepts requests, and a worker is registered.
     #[track_caller]
-    pub fn await_ready(&mut self, who: Who) {
+    pub fn await_ready(&mut self, who: ClusterProcessId) {
         let ports = self.ports;
         let process = self.process_mut(who).unwrap_or_else(|| panic!("{who:?} is not running"));
         let ready = process.ready(PATIENCE).unwrap_or_else(|e| panic!("{e:#}"));
         let says = |key: &str| ready.get(key).unwrap_or_else(|| panic!("{who:?} is ready without `{key}`: {ready:?}"));
         match who {
-            Who::Coordinator => {
+            ClusterProcessId::Coordinator => {
                 let port = |key: &str| says(key).rsplit(':').next().and_then(|port| port.parse::<u16>().ok());
                 assert_eq!((port("grpc"), port("http")), (Some(ports.grpc), Some(ports.http)), "{ready:?}");
             }
-            Who::Worker(n) => assert_eq!(says("worker"), &self.workers[n].options.id),
+            ClusterProcessId::Worker(n) => assert_eq!(says("worker"), &self.workers[n].options.id),
         }
     }
 
-    fn process_mut(&mut self, who: Who) -> Option<&mut Process> {
+    fn process_mut(&mut self, who: ClusterProcessId) -> Option<&mut TestProcess> {
         match who {
-            Who::Coordinator => self.coordinator.as_mut(),
-            Who::Worker(n) => self.workers[n].process.as_mut(),
+            ClusterProcessId::Coordinator => self.coordinator.as_mut(),
+            ClusterProcessId::Worker(n) => self.workers[n].process.as_mut(),
         }
     }
 
-    fn process(&self, who: Who) -> Option<&Process> {
+    fn process(&self, who: ClusterProcessId) -> Option<&TestProcess> {
         match who {
-            Who::Coordinator => self.coordinator.as_ref(),
-            Who::Worker(n) => self.workers[n].process.as_ref(),
+            ClusterProcessId::Coordinator => self.coordinator.as_ref(),
+            ClusterProcessId::Worker(n) => self.workers[n].process.as_ref(),
         }
     }
 
     /// Whether the process was started and has neither been killed nor exited.
-    pub fn is_up(&mut self, who: Who) -> bool {
+    pub fn is_up(&mut self, who: ClusterProcessId) -> bool {
         self.process_mut(who).is_some_and(|process| process.ended().is_none())
     }
 
     /// Whether the process has printed its `ready` line since its last start. Does not wait.
-    pub fn is_ready(&self, who: Who) -> bool {
+    pub fn is_ready(&self, who: ClusterProcessId) -> bool {
         self.process(who).is_some_and(|process| process.is_ready())
     }
 
     /// Kills the process with SIGKILL.
-    pub fn kill(&mut self, who: Who) {
+    pub fn kill(&mut self, who: ClusterProcessId) {
         match who {
-            Who::Coordinator => drop(self.coordinator.take()),
-            Who::Worker(n) => drop(self.workers[n].process.take()),
+            ClusterProcessId::Coordinator => drop(self.coordinator.take()),
+            ClusterProcessId::Worker(n) => drop(self.workers[n].process.take()),
         }
     }
 
     #[track_caller]
-    pub fn signal(&self, who: Who, signal: i32) {
+    pub fn signal(&self, who: ClusterProcessId, signal: i32) {
         self.process(who).unwrap_or_else(|| panic!("{who:?} is not running")).signal(signal);
     }
 
     /// Suspends the process with SIGSTOP. Its connections stay open, and it does not notice the pause.
     #[track_caller]
-    pub fn freeze(&self, who: Who) {
+    pub fn freeze(&self, who: ClusterProcessId) {
         self.signal(who, libc::SIGSTOP);
     }
 
     #[track_caller]
-    pub fn thaw(&self, who: Who) {
+    pub fn thaw(&self, who: ClusterProcessId) {
         self.signal(who, libc::SIGCONT);
     }
 
     /// Sends SIGTERM and returns the exit code. None if the process did not exit in time, or was killed by a signal.
     #[track_caller]
-    pub fn terminate(&mut self, who: Who) -> Option<i32> {
+    pub fn terminate(&mut self, who: ClusterProcessId) -> Option<i32> {
         self.signal(who, libc::SIGTERM);
         let process = self.process_mut(who).expect("it was there for the signal");
         let code = crate::wait::found(PATIENCE, || process.ended()).and_then(|status| status.code());
@@ -463,8 +463,8 @@ impl Cluster {
     }
 
     /// Names of the process's threads. A task thread's name begins with the name of its first operator.
-    pub fn threads(&self, who: Who) -> Vec<String> {
-        self.process(who).map(Process::threads).unwrap_or_default()
+    pub fn threads(&self, who: ClusterProcessId) -> Vec<String> {
+        self.process(who).map(TestProcess::threads).unwrap_or_default()
     }
 
     /// The last log lines of all processes.
@@ -474,7 +474,7 @@ impl Cluster {
     }
 }
 
-impl Drop for Cluster {
+impl Drop for TestCluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
             println!("{}", self.tails());

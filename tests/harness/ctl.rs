@@ -1,8 +1,8 @@
 //! Runs `efctl` against a coordinator: every call starts a process, as for a user, and its JSON output is parsed.
 
-use crate::process::Host;
+use crate::process::TestHost;
 use crate::wait::{self, PATIENCE};
-use crate::{Done, Run, Running};
+use crate::{FinishedRun, EfctlRun, RunningEfctl};
 use serde_json::Value;
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
@@ -15,30 +15,30 @@ const QUERY_LIMIT: Duration = Duration::from_secs(10);
 const ENDED: [&str; 3] = ["FINISHED", "CANCELLED", "FAILED"];
 
 /// Runs `efctl` commands in one working directory against one coordinator, whichever binary hosts it.
-pub struct Ctl {
+pub struct EfctlClient {
     pub(crate) directory: PathBuf,
     url: String,
     /// The coordinator address that is passed to `efctl`.
     pub(crate) coordinator: String,
-    host: Host,
+    host: TestHost,
     /// Environment variables of each call.
     pub(crate) environment: Vec<(String, String)>,
     /// Number of calls so far; each call has its own output files.
     calls: Cell<u64>,
 }
 
-impl Ctl {
+impl EfctlClient {
     /// `address`: as in the line `ready grpc=ADDRESS …`.
-    pub fn new(directory: &Path, host: Host, address: &str) -> Ctl {
+    pub fn new(directory: &Path, host: TestHost, address: &str) -> EfctlClient {
         std::fs::create_dir_all(directory.join("calls")).expect("the test's own directory is writable");
         let url = format!("http://{address}");
         let (directory, coordinator) = (directory.to_path_buf(), url.clone());
-        Ctl { directory, url, coordinator, host, environment: Vec::new(), calls: Cell::new(0) }
+        EfctlClient { directory, url, coordinator, host, environment: Vec::new(), calls: Cell::new(0) }
     }
 
     /// Connects as the owner of a coordinator's data directory, through the Unix socket in that directory.
-    pub fn owner(directory: &Path, data_dir: &Path) -> Ctl {
-        Ctl { coordinator: data_dir.display().to_string(), ..Ctl::new(directory, Host::loopback(), "") }
+    pub fn owner(directory: &Path, data_dir: &Path) -> EfctlClient {
+        EfctlClient { coordinator: data_dir.display().to_string(), ..EfctlClient::new(directory, TestHost::loopback(), "") }
     }
 
     pub fn directory(&self) -> &Path {
@@ -50,11 +50,11 @@ impl Ctl {
         &self.url
     }
 
-    fn call(&self, args: &[&str]) -> Run {
+    fn call(&self, args: &[&str]) -> EfctlRun {
         let number = self.calls.get();
         self.calls.set(number + 1);
         let file = |kind: &str| self.directory.join(format!("calls/{number:06}.{kind}"));
-        let run = Run::on(&self.host, &self.directory, args)
+        let run = EfctlRun::on(&self.host, &self.directory, args)
             .env("EFCTL_COORDINATOR", &self.coordinator)
             .output(file("out"), file("err"));
         // `efctl` connects to other machines without encryption only with `--insecure`.
@@ -64,13 +64,13 @@ impl Ctl {
 
     /// Runs `efctl ARGS…` to completion.
     #[track_caller]
-    pub fn efctl(&self, args: &[&str]) -> Done {
+    pub fn efctl(&self, args: &[&str]) -> FinishedRun {
         self.call(args).done()
     }
 
     /// Starts `efctl ARGS…` without waiting for it.
     #[track_caller]
-    pub fn efctl_started(&self, args: &[&str]) -> Running {
+    pub fn efctl_started(&self, args: &[&str]) -> RunningEfctl {
         self.call(args).start().expect("efctl starts")
     }
 

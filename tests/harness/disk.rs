@@ -1,4 +1,4 @@
-//! A small tmpfs for one worker, so that a test can fill it. Needs root; [`Disk::new`] returns an error if it cannot be
+//! A small tmpfs for one worker, so that a test can fill it. Needs root; [`TmpfsDisk::new`] returns an error if it cannot be
 //! mounted. Mounts left by a killed run are removed by the next run, which finds them by the pid in the device name.
 
 use crate::missing::is_root;
@@ -12,13 +12,13 @@ const DEVICE: &str = "ef-test-disk-";
 /// Name of the file that fills the disk.
 pub(crate) const FILL: &str = "fill";
 
-pub struct Disk {
+pub struct TmpfsDisk {
     directory: PathBuf,
 }
 
-impl Disk {
+impl TmpfsDisk {
     /// Creates `directory` and mounts a tmpfs of `megabytes` there, or returns why that failed.
-    pub fn new(directory: &Path, megabytes: u32) -> Result<Disk, String> {
+    pub fn new(directory: &Path, megabytes: u32) -> Result<TmpfsDisk, String> {
         if !is_root() {
             return Err("a disk of its own needs root: run the tests as root".into());
         }
@@ -38,7 +38,7 @@ impl Disk {
             )
         };
         match mounted {
-            0 => Ok(Disk { directory: directory.to_path_buf() }),
+            0 => Ok(TmpfsDisk { directory: directory.to_path_buf() }),
             _ => Err(format!("a tmpfs cannot be mounted here: {}", std::io::Error::last_os_error())),
         }
     }
@@ -70,7 +70,7 @@ impl Disk {
     }
 }
 
-impl Drop for Disk {
+impl Drop for TmpfsDisk {
     fn drop(&mut self) {
         unmount(&self.directory);
     }
@@ -115,7 +115,7 @@ mod tests {
     #[test]
     fn full_disk_rejects_writes_until_freed_and_is_unmounted_on_drop() {
         let work = tempfile::tempdir().expect("a temporary directory");
-        let disk = match Disk::new(&work.path().join("disk"), 2) {
+        let disk = match TmpfsDisk::new(&work.path().join("disk"), 2) {
             Ok(disk) => disk,
             Err(lack) => return missing("a full disk", &lack),
         };

@@ -13,6 +13,6 @@ mod schedule;
 mod store;
 
 pub use driver::apply;
-pub use plan::{Failure, Plan, Report, run, run_over};
-pub use schedule::{Cut, Fault, Kind, Menu, Step, schedule};
-pub use store::Store;
+pub use plan::{FaultRunFailure, FaultPlan, FaultRunReport, run, run_over};
+pub use schedule::{LinkCut, ClusterFault, FaultKind, FaultScheduleOptions, ScheduledFault, schedule};
+pub use store::UnreliableStateStore;

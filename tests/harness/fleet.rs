@@ -4,17 +4,17 @@
 pub mod clock;
 pub mod factories;
 pub mod faults;
-pub mod figures;
+pub mod resource_usage;
 mod image;
 pub mod jobs;
 
-use crate::ctl::Ctl;
-use crate::disk::Disk;
-use crate::process::{Host, Process, binary, ready_line};
-use crate::proxy::Proxy;
+use crate::ctl::EfctlClient;
+use crate::disk::TmpfsDisk;
+use crate::process::{TestHost, TestProcess, binary, ready_line};
+use crate::proxy::LinkProxy;
 use crate::servers::ports;
 use crate::wait::PATIENCE;
-use crate::workload::{Feeder, Job, Workload};
+use crate::workload::{WorkloadFeeder, WorkloadJob, WorkloadGenerator};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::process::Command;
@@ -24,24 +24,24 @@ use tempfile::TempDir;
 const TAIL_LINES: usize = 40;
 
 /// One `efctl serve` process of a fleet. It keeps its address across restarts.
-pub struct Place {
-    pub ctl: Ctl,
+pub struct ServeProcess {
+    pub ctl: EfctlClient,
     pub address: SocketAddr,
     flags: Vec<String>,
     /// Environment variables for the next start.
     pub environment: Vec<(String, String)>,
-    process: Option<Process>,
+    process: Option<TestProcess>,
 }
 
-impl Place {
+impl ServeProcess {
     /// Starts the process with `directory` as its working directory.
     #[track_caller]
-    pub fn start(directory: &Path, flags: &[&str]) -> Place {
+    pub fn start(directory: &Path, flags: &[&str]) -> ServeProcess {
         std::fs::create_dir_all(directory.join("in")).expect("the test's own directory is writable");
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, ports::free(1)[0]));
-        let ctl = Ctl::new(directory, Host::loopback(), &address.to_string());
+        let ctl = EfctlClient::new(directory, TestHost::loopback(), &address.to_string());
         let flags = flags.iter().map(|flag| flag.to_string()).collect();
-        let mut place = Place { ctl, address, flags, environment: Vec::new(), process: None };
+        let mut place = ServeProcess { ctl, address, flags, environment: Vec::new(), process: None };
         place.restart();
         place
     }
@@ -62,7 +62,7 @@ impl Place {
         command.args(["serve", "--data-dir", "data", "--http", "127.0.0.1:0", "--slots", "16", "--memory", "128mb"]);
         command.args(["--listen", &self.address.to_string()]).args(&self.flags).current_dir(directory);
         command.envs(self.environment.iter().cloned());
-        self.process = Some(Process::start("serve", command, directory).unwrap_or_else(|e| panic!("{e:#}")));
+        self.process = Some(TestProcess::start("serve", command, directory).unwrap_or_else(|e| panic!("{e:#}")));
     }
 
     /// Whether the process has exited without being killed by the test.
@@ -71,7 +71,7 @@ impl Place {
     }
 
     pub fn is_ready(&self) -> bool {
-        self.process.as_ref().is_some_and(Process::is_ready)
+        self.process.as_ref().is_some_and(TestProcess::is_ready)
     }
 
     /// The HTTP address of the process since its last start.
@@ -92,31 +92,31 @@ impl Place {
     }
 }
 
-pub struct Site {
+pub struct TestSite {
     pub name: String,
-    pub place: Place,
+    pub place: ServeProcess,
     /// The small disk with the data directory, if any. Declared after the process that uses it, so that it is dropped later.
-    pub disk: Option<Disk>,
+    pub disk: Option<TmpfsDisk>,
     /// The proxy on the link to the cloud.
-    pub link: Proxy,
+    pub link: LinkProxy,
     /// Generates the site's input rows; their `source` is the site's name.
-    pub feeder: Feeder,
+    pub feeder: WorkloadFeeder,
 }
 
-pub struct Fleet {
-    pub cloud: Place,
-    pub sites: Vec<Site>,
+pub struct TestFleet {
+    pub cloud: ServeProcess,
+    pub sites: Vec<TestSite>,
     seed: u64,
     // Declared last, so that it is dropped after the processes that use it.
     work: TempDir,
 }
 
-impl Fleet {
+impl TestFleet {
     #[track_caller]
-    pub fn start(seed: u64, sites: &[&str]) -> Fleet {
+    pub fn start(seed: u64, sites: &[&str]) -> TestFleet {
         let work = tempfile::tempdir().expect("a temporary directory");
-        let cloud = Place::start(&work.path().join("cloud"), &[]);
-        let mut fleet = Fleet { cloud, sites: Vec::new(), seed, work };
+        let cloud = ServeProcess::start(&work.path().join("cloud"), &[]);
+        let mut fleet = TestFleet { cloud, sites: Vec::new(), seed, work };
         for site in sites {
             fleet.add(site);
         }
@@ -131,16 +131,16 @@ impl Fleet {
 
     /// Starts another site. `disk` may mount a small disk for its data directory.
     #[track_caller]
-    pub fn add_on(&mut self, name: &str, disk: impl FnOnce(&Path) -> Option<Disk>) {
+    pub fn add_on(&mut self, name: &str, disk: impl FnOnce(&Path) -> Option<TmpfsDisk>) {
         let seed = self.seed.wrapping_add(self.sites.len() as u64);
-        let link = Proxy::start(self.cloud.address, seed);
+        let link = LinkProxy::start(self.cloud.address, seed);
         let directory = self.work.path().join(name);
         let disk = disk(&directory.join("data"));
         let parent = format!("http://{}", link.address());
-        let place = Place::start(&directory, &["--tier", "gateway", "--site", name, "--parent", &parent]);
-        let workload = Workload { source: name.into(), ..Workload::new(seed) };
-        let feeder = Feeder::new(workload, &Job::new(&directory));
-        self.sites.push(Site { name: name.into(), place, disk, link, feeder });
+        let place = ServeProcess::start(&directory, &["--tier", "gateway", "--site", name, "--parent", &parent]);
+        let workload = WorkloadGenerator { source: name.into(), ..WorkloadGenerator::new(seed) };
+        let feeder = WorkloadFeeder::new(workload, &WorkloadJob::new(&directory));
+        self.sites.push(TestSite { name: name.into(), place, disk, link, feeder });
     }
 
     /// Feeds each site `partitions` more input partitions.
@@ -163,11 +163,11 @@ impl Fleet {
 
     pub fn tails(&self) -> String {
         let places = std::iter::once(&self.cloud).chain(self.sites.iter().map(|site| &site.place));
-        places.map(Place::tail).collect()
+        places.map(ServeProcess::tail).collect()
     }
 }
 
-impl Drop for Fleet {
+impl Drop for TestFleet {
     fn drop(&mut self) {
         if std::thread::panicking() {
             println!("{}", self.tails());

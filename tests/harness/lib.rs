@@ -13,8 +13,8 @@ pub mod disk;
 pub mod events;
 pub mod faults;
 pub mod fleet;
-pub mod following;
-pub mod gate;
+pub mod workload_fixture;
+pub mod cluster_limit;
 pub mod missing;
 pub mod modules;
 pub mod netns;
@@ -37,7 +37,7 @@ pub mod web;
 pub mod workload;
 
 use anyhow::{Context, Result, bail};
-use process::Host;
+use process::TestHost;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -49,7 +49,7 @@ pub fn efctl() -> PathBuf {
 }
 
 /// One invocation of `efctl`, in a directory of its own.
-pub struct Run {
+pub struct EfctlRun {
     command: Command,
     out: PathBuf,
     err: PathBuf,
@@ -58,17 +58,17 @@ pub struct Run {
 
 /// Exit code and output of a finished process.
 #[derive(Debug)]
-pub struct Done {
+pub struct FinishedRun {
     /// None: killed by a signal.
     pub code: Option<i32>,
     pub stdout: String,
     pub stderr: String,
 }
 
-impl Done {
+impl FinishedRun {
     /// Panics with the process's output unless it exited with 0.
     #[track_caller]
-    pub fn success(self) -> Done {
+    pub fn success(self) -> FinishedRun {
         assert_eq!(self.code, Some(0), "efctl failed\n--- stdout\n{}\n--- stderr\n{}", head(&self.stdout), self.stderr);
         self
     }
@@ -78,88 +78,88 @@ fn head(text: &str) -> &str {
     text.get(..2000).unwrap_or(text)
 }
 
-impl Run {
+impl EfctlRun {
     /// `efctl ARGS…` with `directory` as its working directory.
-    pub fn new(directory: &Path, args: &[&str]) -> Run {
-        Run::on(&Host::loopback(), directory, args)
+    pub fn new(directory: &Path, args: &[&str]) -> EfctlRun {
+        EfctlRun::on(&TestHost::loopback(), directory, args)
     }
 
     /// Like `new`, on another host.
-    pub fn on(host: &Host, directory: &Path, args: &[&str]) -> Run {
-        Run::program("efctl", host, directory, args)
+    pub fn on(host: &TestHost, directory: &Path, args: &[&str]) -> EfctlRun {
+        EfctlRun::program("efctl", host, directory, args)
     }
 
     /// Like `on`, for another binary that is beside the tests.
-    pub fn program(name: &str, host: &Host, directory: &Path, args: &[&str]) -> Run {
-        Run::file(&process::binary(name), host, directory, args)
+    pub fn program(name: &str, host: &TestHost, directory: &Path, args: &[&str]) -> EfctlRun {
+        EfctlRun::file(&process::binary(name), host, directory, args)
     }
 
     /// Like `on`, for a binary at any path.
-    pub fn file(program: &Path, host: &Host, directory: &Path, args: &[&str]) -> Run {
+    pub fn file(program: &Path, host: &TestHost, directory: &Path, args: &[&str]) -> EfctlRun {
         let mut command = host.command(program);
         command.args(args).current_dir(directory).stdin(Stdio::null()).env_remove("RUST_LOG");
         process::dies_with_us(&mut command);
-        Run { command, out: directory.join(".stdout"), err: directory.join(".stderr"), unheard: false }
+        EfctlRun { command, out: directory.join(".stdout"), err: directory.join(".stderr"), unheard: false }
     }
 
     /// Redirects standard output and standard error to these files. Several runs in one directory each need their own.
-    pub fn output(mut self, out: PathBuf, err: PathBuf) -> Run {
+    pub fn output(mut self, out: PathBuf, err: PathBuf) -> EfctlRun {
         (self.out, self.err) = (out, err);
         self
     }
 
     /// `efctl run` of this SQL, which is written to a file in `directory`.
-    pub fn sql(directory: &Path, sql: &str) -> Run {
+    pub fn sql(directory: &Path, sql: &str) -> EfctlRun {
         let file = directory.join("job.sql");
         std::fs::write(&file, sql).expect("the test's own directory is writable");
-        Run::new(directory, &["run", "job.sql", "--quiet"])
+        EfctlRun::new(directory, &["run", "job.sql", "--quiet"])
     }
 
-    pub fn arg(mut self, arg: impl AsRef<std::ffi::OsStr>) -> Run {
+    pub fn arg(mut self, arg: impl AsRef<std::ffi::OsStr>) -> EfctlRun {
         self.command.arg(arg);
         self
     }
 
-    pub fn args(mut self, args: &[&str]) -> Run {
+    pub fn args(mut self, args: &[&str]) -> EfctlRun {
         self.command.args(args);
         self
     }
 
-    pub fn env(mut self, key: &str, value: impl AsRef<std::ffi::OsStr>) -> Run {
+    pub fn env(mut self, key: &str, value: impl AsRef<std::ffi::OsStr>) -> EfctlRun {
         self.command.env(key, value);
         self
     }
 
     /// Makes each write of the process to its standard error fail, as when the reader has gone.
-    pub fn unheard(mut self) -> Run {
+    pub fn unheard(mut self) -> EfctlRun {
         self.unheard = true;
         self
     }
 
-    pub fn start(mut self) -> Result<Running> {
+    pub fn start(mut self) -> Result<RunningEfctl> {
         // Use files rather than pipes: the output of a killed process is preserved, and no thread has to drain it.
-        let Run { out, err, .. } = self;
+        let EfctlRun { out, err, .. } = self;
         self.command.stdout(std::fs::File::create(&out)?).stderr(std::fs::File::create(&err)?);
         if self.unheard {
             self.command.stderr(std::fs::File::options().write(true).open("/dev/full")?);
         }
         let child = self.command.spawn().context("cannot start efctl")?;
-        Ok(Running { child, out, err })
+        Ok(RunningEfctl { child, out, err })
     }
 
-    pub fn done(self) -> Done {
-        self.start().and_then(Running::wait).expect("efctl runs")
+    pub fn done(self) -> FinishedRun {
+        self.start().and_then(RunningEfctl::wait).expect("efctl runs")
     }
 }
 
 /// A started `efctl`, killed when the value is dropped.
-pub struct Running {
+pub struct RunningEfctl {
     child: Child,
     out: PathBuf,
     err: PathBuf,
 }
 
-impl Drop for Running {
+impl Drop for RunningEfctl {
     fn drop(&mut self) {
         // The process may have exited already.
         let _ = self.child.kill();
@@ -167,7 +167,7 @@ impl Drop for Running {
     }
 }
 
-impl Running {
+impl RunningEfctl {
     pub fn signal(&self, signal: i32) {
         // SAFETY: a signal to our own child, which we have not reaped.
         unsafe { libc::kill(self.child.id() as i32, signal) };
@@ -221,21 +221,21 @@ impl Running {
         })
     }
 
-    pub fn wait(mut self) -> Result<Done> {
+    pub fn wait(mut self) -> Result<FinishedRun> {
         self.until(|| false)?;
         self.done()
     }
 
     /// Waits for the process to exit. If it is still running after `limit`, kills it and returns None.
-    pub fn wait_at_most(mut self, limit: Duration) -> Result<Option<Done>> {
+    pub fn wait_at_most(mut self, limit: Duration) -> Result<Option<FinishedRun>> {
         let deadline = Instant::now() + limit;
         self.until(|| Instant::now() >= deadline)?;
         if self.ended() { self.done().map(Some) } else { Ok(None) }
     }
 
-    fn done(&mut self) -> Result<Done> {
+    fn done(&mut self) -> Result<FinishedRun> {
         let status = self.child.wait()?;
-        Ok(Done {
+        Ok(FinishedRun {
             code: status.code(),
             stdout: std::fs::read_to_string(&self.out)?,
             stderr: std::fs::read_to_string(&self.err)?,

@@ -1,7 +1,7 @@
 //! WebAssembly modules with user-defined functions, built from the projects in `deploy/functions`.
 
 use crate::missing::missing;
-use crate::servers::programs;
+use crate::servers::executables;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -16,7 +16,7 @@ pub fn project(language: &str, into: &Path) -> PathBuf {
 
 /// Builds the module of the C project; None if this machine cannot build it.
 pub fn of_c(into: &Path) -> Option<PathBuf> {
-    if let Err(lack) = programs::find("clang", "clang").and_then(|_| programs::find("wasm-ld", "lld")) {
+    if let Err(lack) = executables::find("clang", "clang").and_then(|_| executables::find("wasm-ld", "lld")) {
         missing("functions of one's own", &lack);
         return None;
     }

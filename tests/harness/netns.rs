@@ -2,10 +2,10 @@
 //!
 //! Nothing is visible outside: addresses, interfaces and rules are in the namespaces, which are removed on drop.
 //! Namespaces left by a killed run are removed by the next run, which finds them by the pid in their names. Needs root,
-//! `ip` and `nft`; without them [`Net::new`] returns an error (see `missing`).
+//! `ip` and `nft`; without them [`NamespaceNetwork::new`] returns an error (see `missing`).
 
 use crate::missing::is_root;
-use crate::process::{Host, search_path};
+use crate::process::{TestHost, search_path};
 use std::fs::File;
 use std::io::Write;
 use std::net::Ipv4Addr;
@@ -19,7 +19,7 @@ const PREFIX: &str = "ef-test-";
 
 /// A fault that affects the packets from one host to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fault {
+enum PacketFault {
     Drop,
     /// This share of the packets, in percent, is dropped.
     Loss(u8),
@@ -31,7 +31,7 @@ enum Fault {
 struct Rule {
     from: usize,
     to: usize,
-    fault: Fault,
+    fault: PacketFault,
 }
 
 impl Rule {
@@ -39,10 +39,10 @@ impl Rule {
     fn text(&self) -> String {
         let from = address(self.from);
         match self.fault {
-            Fault::Drop => format!("ip saddr {from} drop"),
-            Fault::Loss(percent) => format!("ip saddr {from} numgen random mod 100 < {percent} drop"),
+            PacketFault::Drop => format!("ip saddr {from} drop"),
+            PacketFault::Loss(percent) => format!("ip saddr {from} numgen random mod 100 < {percent} drop"),
             // Let RST packets through: the other host answers our packets with resets too, and those must arrive.
-            Fault::Reset => format!("ip saddr {from} tcp flags & rst == 0 reject with tcp reset"),
+            PacketFault::Reset => format!("ip saddr {from} tcp flags & rst == 0 reject with tcp reset"),
         }
     }
 }
@@ -51,23 +51,23 @@ fn address(host: usize) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, 0, host as u8 + 1)
 }
 
-pub struct Net {
+pub struct NamespaceNetwork {
     /// Prefix of all namespace names: `ef-test-<pid>-<number>-`.
     prefix: String,
     hosts: usize,
     rules: Mutex<Vec<Rule>>,
 }
 
-impl Net {
+impl NamespaceNetwork {
     /// Creates `hosts` fully connected hosts (200 at most). The error names the missing prerequisite and how to get it.
-    pub fn new(hosts: usize) -> Result<Net, String> {
+    pub fn new(hosts: usize) -> Result<NamespaceNetwork, String> {
         assert!(hosts <= 200, "one address a host");
         available()?;
         sweep();
         static NUMBER: AtomicU32 = AtomicU32::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let prefix = format!("{PREFIX}{}-{number}-", std::process::id());
-        let net = Net { prefix, hosts, rules: Mutex::new(Vec::new()) };
+        let net = NamespaceNetwork { prefix, hosts, rules: Mutex::new(Vec::new()) };
         // From here on a failure drops `net`, which removes the namespaces created so far.
         net.make().map_err(|e| format!("network namespaces cannot be used here: {e}"))?;
         Ok(net)
@@ -100,29 +100,29 @@ impl Net {
         format!("{}{host}", self.prefix)
     }
 
-    pub fn host(&self, host: usize) -> Host {
+    pub fn host(&self, host: usize) -> TestHost {
         let prefix = ["ip", "netns", "exec", &self.name(host)].map(String::from).to_vec();
-        Host { prefix, ip: address(host) }
+        TestHost { prefix, ip: address(host) }
     }
 
     /// Drops all packets between two hosts.
     pub fn cut(&self, a: usize, b: usize) {
-        self.put(&[(a, b), (b, a)], Fault::Drop);
+        self.put(&[(a, b), (b, a)], PacketFault::Drop);
     }
 
     /// Drops all packets from one host to another; the opposite direction stays open.
     pub fn cut_one_way(&self, from: usize, to: usize) {
-        self.put(&[(from, to)], Fault::Drop);
+        self.put(&[(from, to)], PacketFault::Drop);
     }
 
     /// Drops `percent` of the packets in both directions.
     pub fn lose(&self, a: usize, b: usize, percent: u8) {
-        self.put(&[(a, b), (b, a)], Fault::Loss(percent));
+        self.put(&[(a, b), (b, a)], PacketFault::Loss(percent));
     }
 
     /// Every TCP packet between two hosts is answered with a reset.
     pub fn reset(&self, a: usize, b: usize) {
-        self.put(&[(a, b), (b, a)], Fault::Reset);
+        self.put(&[(a, b), (b, a)], PacketFault::Reset);
     }
 
     /// Removes all faults between two hosts.
@@ -135,7 +135,7 @@ impl Net {
     }
 
     /// Sets the fault of each direction in `ways`, replacing any previous one.
-    fn put(&self, ways: &[(usize, usize)], fault: Fault) {
+    fn put(&self, ways: &[(usize, usize)], fault: PacketFault) {
         self.change(|rules| {
             rules.retain(|rule| !ways.contains(&(rule.from, rule.to)));
             rules.extend(ways.iter().map(|(from, to)| Rule { from: *from, to: *to, fault }));
@@ -189,7 +189,7 @@ impl Net {
     }
 }
 
-impl Drop for Net {
+impl Drop for NamespaceNetwork {
     fn drop(&mut self) {
         remove(|name| name.starts_with(&self.prefix));
     }

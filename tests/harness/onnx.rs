@@ -22,27 +22,27 @@ fn bytes(field: usize, value: impl AsRef<[u8]>) -> Vec<u8> {
 
 /// A graph from the matrix `x` of floats to the output `y`.
 #[derive(Default)]
-pub struct Graph(Vec<u8>);
+pub struct OnnxGraphBuilder(Vec<u8>);
 
-impl Graph {
-    pub fn node(mut self, operator: &str, inputs: &[&str], output: &str) -> Graph {
+impl OnnxGraphBuilder {
+    pub fn node(mut self, operator: &str, inputs: &[&str], output: &str) -> OnnxGraphBuilder {
         let inputs = inputs.iter().flat_map(|input| bytes(1, input));
         self.0.extend(bytes(1, inputs.chain(bytes(2, output)).chain(bytes(4, operator)).collect::<Vec<u8>>()));
         self
     }
 
     /// Adds a constant tensor. `kind`: 1 for floats, 7 for 64-bit integers.
-    fn constant(mut self, name: &str, shape: &[usize], kind: usize, raw: Vec<u8>) -> Graph {
+    fn constant(mut self, name: &str, shape: &[usize], kind: usize, raw: Vec<u8>) -> OnnxGraphBuilder {
         let dims: Vec<u8> = shape.iter().flat_map(|dim| number(1, *dim)).collect();
         self.0.extend(bytes(5, [dims, number(2, kind), bytes(8, name), bytes(9, raw)].concat()));
         self
     }
 
-    pub fn floats(self, name: &str, shape: &[usize], values: &[f32]) -> Graph {
+    pub fn floats(self, name: &str, shape: &[usize], values: &[f32]) -> OnnxGraphBuilder {
         self.constant(name, shape, 1, values.iter().flat_map(|value| value.to_le_bytes()).collect())
     }
 
-    pub fn integers(self, name: &str, values: &[i64]) -> Graph {
+    pub fn integers(self, name: &str, values: &[i64]) -> OnnxGraphBuilder {
         self.constant(name, &[values.len()], 7, values.iter().flat_map(|value| value.to_le_bytes()).collect())
     }
 
@@ -56,8 +56,8 @@ impl Graph {
     }
 }
 
-fn affine(weights: &[f32], bias: f32, output: &str) -> Graph {
-    let graph = Graph::default().floats("w", &[weights.len(), 1], weights).floats("b", &[1], &[bias]);
+fn affine(weights: &[f32], bias: f32, output: &str) -> OnnxGraphBuilder {
+    let graph = OnnxGraphBuilder::default().floats("w", &[weights.len(), 1], weights).floats("b", &[1], &[bias]);
     graph.node("MatMul", &["x", "w"], "sum").node("Add", &["sum", "b"], output)
 }
 

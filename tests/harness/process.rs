@@ -23,15 +23,15 @@ pub fn binary(name: &str) -> PathBuf {
 
 /// The host on which a process runs, and the address at which other hosts reach it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Host {
+pub struct TestHost {
     /// The command prefix that runs a binary on this host, such as `ip netns exec NAME`.
     pub prefix: Vec<String>,
     pub ip: Ipv4Addr,
 }
 
-impl Host {
-    pub fn loopback() -> Host {
-        Host { prefix: Vec::new(), ip: Ipv4Addr::LOCALHOST }
+impl TestHost {
+    pub fn loopback() -> TestHost {
+        TestHost { prefix: Vec::new(), ip: Ipv4Addr::LOCALHOST }
     }
 
     pub fn command(&self, program: &Path) -> Command {
@@ -75,7 +75,7 @@ pub fn dies_with_us(command: &mut Command) {
 }
 
 /// A started process, killed when the value is dropped.
-pub struct Process {
+pub struct TestProcess {
     name: String,
     child: Child,
     out: PathBuf,
@@ -84,15 +84,15 @@ pub struct Process {
     out_from: u64,
 }
 
-impl Drop for Process {
+impl Drop for TestProcess {
     fn drop(&mut self) {
         self.kill();
     }
 }
 
-impl Process {
+impl TestProcess {
     /// Starts the process, and appends its output to `<logs>/<name>.out` and `.err`.
-    pub fn start(name: &str, mut command: Command, logs: &Path) -> Result<Process> {
+    pub fn start(name: &str, mut command: Command, logs: &Path) -> Result<TestProcess> {
         let (out, err) = (logs.join(format!("{name}.out")), logs.join(format!("{name}.err")));
         let open = |path: &Path| OpenOptions::new().create(true).append(true).open(path);
         let to_out = open(&out)?;
@@ -100,7 +100,7 @@ impl Process {
         command.stdin(Stdio::null()).stdout(to_out).stderr(open(&err)?);
         dies_with_us(&mut command);
         let child = command.spawn().with_context(|| format!("cannot start {name}: {command:?}"))?;
-        Ok(Process { name: name.to_string(), child, out, err, out_from })
+        Ok(TestProcess { name: name.to_string(), child, out, err, out_from })
     }
 
     pub fn pid(&self) -> u32 {
@@ -205,7 +205,7 @@ mod tests {
         let logs = tempfile::tempdir().expect("a temporary directory");
         for port in ["1", "2"] {
             let command = shell(&format!("echo ready data=x:{port}; exec cat /dev/zero >/dev/null"));
-            let mut process = Process::start("p", command, logs.path()).expect("sh starts");
+            let mut process = TestProcess::start("p", command, logs.path()).expect("sh starts");
             assert_eq!(process.ready(wait::PATIENCE).expect("it says so")["data"], format!("x:{port}"));
         }
     }
@@ -213,7 +213,7 @@ mod tests {
     #[test]
     fn exit_before_ready_is_reported_with_the_output() {
         let logs = tempfile::tempdir().expect("a temporary directory");
-        let mut process = Process::start("p", shell("echo no such flag >&2; exit 2"), logs.path()).expect("sh starts");
+        let mut process = TestProcess::start("p", shell("echo no such flag >&2; exit 2"), logs.path()).expect("sh starts");
         let error = process.ready(wait::PATIENCE).expect_err("it ended").to_string();
         assert!(error.contains("no such flag") && error.contains("exit status: 2"), "{error}");
     }
@@ -221,7 +221,7 @@ mod tests {
     #[test]
     fn stopped_process_is_killed_and_gone_when_dropped() {
         let logs = tempfile::tempdir().expect("a temporary directory");
-        let process = Process::start("p", shell("exec cat /dev/zero >/dev/null"), logs.path()).expect("sh starts");
+        let process = TestProcess::start("p", shell("exec cat /dev/zero >/dev/null"), logs.path()).expect("sh starts");
         let folder = PathBuf::from(format!("/proc/{}", process.pid()));
         process.signal(libc::SIGSTOP);
         assert!(folder.exists());
@@ -233,7 +233,7 @@ mod tests {
     fn child_dies_with_the_thread_that_started_it() {
         let logs = tempfile::tempdir().expect("a temporary directory");
         let logs = logs.path().to_path_buf();
-        let start = move || Process::start("p", shell("exec cat /dev/zero >/dev/null"), &logs).expect("sh starts");
+        let start = move || TestProcess::start("p", shell("exec cat /dev/zero >/dev/null"), &logs).expect("sh starts");
         let mut process = std::thread::spawn(start).join().expect("no panic");
         assert!(wait::until(wait::PATIENCE, || process.ended().is_some()), "the kernel kills it");
     }

@@ -1,8 +1,8 @@
 //! Standalone binaries built with `efctl build`. They use the `ef-runtime` beside the tests, or the file that
 //! `EDGEFLOW_RUNTIME` names.
 
-use crate::process::{Host, binary};
-use crate::{Done, Run};
+use crate::process::{TestHost, binary};
+use crate::{FinishedRun, EfctlRun};
 use std::path::{Path, PathBuf};
 
 pub fn runtime() -> PathBuf {
@@ -10,9 +10,9 @@ pub fn runtime() -> PathBuf {
 }
 
 /// Runs `efctl build` on this SQL as the job `pump`, writing the file `pump` in `directory`.
-pub fn try_build(directory: &Path, sql: &str, args: &[&str]) -> Done {
+pub fn try_build(directory: &Path, sql: &str, args: &[&str]) -> FinishedRun {
     std::fs::write(directory.join("pump.sql"), sql).expect("the test's own directory is writable");
-    let build = Run::new(directory, &["build", "pump.sql"]).args(args);
+    let build = EfctlRun::new(directory, &["build", "pump.sql"]).args(args);
     if args.contains(&"--runtime") { build } else { build.arg("--runtime").arg(runtime()) }.done()
 }
 
@@ -24,6 +24,6 @@ pub fn build(directory: &Path, sql: &str, args: &[&str]) -> PathBuf {
 }
 
 /// A run of the standalone binary in `directory`, which is also its working directory.
-pub fn run(directory: &Path, args: &[&str]) -> Run {
-    Run::file(&directory.join("pump"), &Host::loopback(), directory, args)
+pub fn run(directory: &Path, args: &[&str]) -> EfctlRun {
+    EfctlRun::file(&directory.join("pump"), &TestHost::loopback(), directory, args)
 }

@@ -22,7 +22,7 @@ const HELD_BYTES: usize = 256 << 10;
 const CHUNK_BYTES: usize = 16 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Direction {
+pub enum ProxyDirection {
     /// From the client that connected to the proxy.
     ToServer,
     ToClient,
@@ -30,7 +30,7 @@ pub enum Direction {
 
 /// Delay, bandwidth and faults of one direction of a link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Line {
+pub struct LinkConditions {
     pub delay: Duration,
     /// Maximum extra delay, drawn for each chunk. Chunks are never reordered.
     pub jitter: Duration,
@@ -41,8 +41,8 @@ pub struct Line {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct State {
-    to_server: Line,
-    to_client: Line,
+    to_server: LinkConditions,
+    to_client: LinkConditions,
     /// Whether new connections are reset immediately.
     cut: bool,
     /// Number of cuts so far. A connection is reset when this number grows.
@@ -50,17 +50,17 @@ struct State {
 }
 
 impl State {
-    fn line(&self, direction: Direction) -> Line {
+    fn line(&self, direction: ProxyDirection) -> LinkConditions {
         match direction {
-            Direction::ToServer => self.to_server,
-            Direction::ToClient => self.to_client,
+            ProxyDirection::ToServer => self.to_server,
+            ProxyDirection::ToClient => self.to_client,
         }
     }
 
-    fn line_mut(&mut self, direction: Direction) -> &mut Line {
+    fn line_mut(&mut self, direction: ProxyDirection) -> &mut LinkConditions {
         match direction {
-            Direction::ToServer => &mut self.to_server,
-            Direction::ToClient => &mut self.to_client,
+            ProxyDirection::ToServer => &mut self.to_server,
+            ProxyDirection::ToClient => &mut self.to_client,
         }
     }
 }
@@ -73,7 +73,7 @@ struct Counts {
     to_client_bytes: AtomicU64,
 }
 
-pub struct Proxy {
+pub struct LinkProxy {
     address: SocketAddr,
     state: watch::Sender<State>,
     counts: Arc<Counts>,
@@ -81,9 +81,9 @@ pub struct Proxy {
     _runtime: Runtime,
 }
 
-impl Proxy {
+impl LinkProxy {
     /// Listens on a free loopback port and connects to `server` for each accepted connection.
-    pub fn start(server: SocketAddr, seed: u64) -> Proxy {
+    pub fn start(server: SocketAddr, seed: u64) -> LinkProxy {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = runtime.expect("a runtime starts");
         let listener = runtime.block_on(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).expect("a port is free");
@@ -91,26 +91,26 @@ impl Proxy {
         let (state, _) = watch::channel(State::default());
         let counts = Arc::new(Counts::default());
         runtime.spawn(accept(listener, server, seed, state.subscribe(), counts.clone()));
-        Proxy { address, state, counts, _runtime: runtime }
+        LinkProxy { address, state, counts, _runtime: runtime }
     }
 
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    pub fn set(&self, direction: Direction, line: Line) {
+    pub fn set(&self, direction: ProxyDirection, line: LinkConditions) {
         self.state.send_modify(|state| *state.line_mut(direction) = line);
     }
 
     /// Makes the link half-open: this direction goes silent, and the other keeps working.
-    pub fn silence(&self, direction: Direction) {
+    pub fn silence(&self, direction: ProxyDirection) {
         self.state.send_modify(|state| state.line_mut(direction).silent = true);
     }
 
     /// Makes both directions silent.
     pub fn stall(&self) {
-        self.silence(Direction::ToServer);
-        self.silence(Direction::ToClient);
+        self.silence(ProxyDirection::ToServer);
+        self.silence(ProxyDirection::ToClient);
     }
 
     /// Resets all connections, and every new one until the link is healed.
@@ -146,20 +146,20 @@ impl Proxy {
 
     /// Bytes forwarded so far, in both directions.
     pub fn bytes(&self) -> u64 {
-        self.passed(Direction::ToServer) + self.passed(Direction::ToClient)
+        self.passed(ProxyDirection::ToServer) + self.passed(ProxyDirection::ToClient)
     }
 
     /// Bytes forwarded so far in one direction.
-    pub fn passed(&self, direction: Direction) -> u64 {
+    pub fn passed(&self, direction: ProxyDirection) -> u64 {
         self.counts.bytes(direction).load(Ordering::Relaxed)
     }
 }
 
 impl Counts {
-    fn bytes(&self, direction: Direction) -> &AtomicU64 {
+    fn bytes(&self, direction: ProxyDirection) -> &AtomicU64 {
         match direction {
-            Direction::ToServer => &self.to_server_bytes,
-            Direction::ToClient => &self.to_client_bytes,
+            ProxyDirection::ToServer => &self.to_server_bytes,
+            ProxyDirection::ToClient => &self.to_client_bytes,
         }
     }
 }
@@ -201,8 +201,8 @@ async fn connection(
 ) {
     let mut cuts = state.clone();
     let both = async {
-        let to_server = pump(&client, &server, Direction::ToServer, state.clone(), seed, counts);
-        let to_client = pump(&server, &client, Direction::ToClient, state.clone(), seed ^ 1, counts);
+        let to_server = pump(&client, &server, ProxyDirection::ToServer, state.clone(), seed, counts);
+        let to_client = pump(&server, &client, ProxyDirection::ToClient, state.clone(), seed ^ 1, counts);
         // When one end is lost, close the other too.
         tokio::try_join!(to_server, to_client)
     };
@@ -218,7 +218,7 @@ async fn connection(
 }
 
 /// The bytes that one direction has read and not yet forwarded.
-struct Held {
+struct DelayBuffer {
     pieces: VecDeque<(Instant, Vec<u8>)>,
     bytes: usize,
     /// When the last chunk will have been transmitted at the configured bandwidth.
@@ -228,8 +228,8 @@ struct Held {
     rng: SmallRng,
 }
 
-impl Held {
-    fn push(&mut self, piece: Vec<u8>, line: &Line, now: Instant) {
+impl DelayBuffer {
+    fn push(&mut self, piece: Vec<u8>, line: &LinkConditions, now: Instant) {
         let jitter = line.jitter.mul_f64(self.rng.random_range(0.0..=1.0));
         let on_the_line = match line.bytes_per_second {
             Some(rate) => Duration::from_secs_f64(piece.len() as f64 / rate.max(1) as f64),
@@ -246,14 +246,14 @@ impl Held {
 async fn pump(
     from: &TcpStream,
     to: &TcpStream,
-    direction: Direction,
+    direction: ProxyDirection,
     mut state: watch::Receiver<State>,
     seed: u64,
     counts: &Counts,
 ) -> std::io::Result<()> {
     let now = Instant::now();
     let rng = SmallRng::seed_from_u64(seed);
-    let mut held = Held { pieces: VecDeque::new(), bytes: 0, line_free_at: now, last_due: now, rng };
+    let mut held = DelayBuffer { pieces: VecDeque::new(), bytes: 0, line_free_at: now, last_due: now, rng };
     let mut ended = false;
     let mut buffer = vec![0; CHUNK_BYTES];
     loop {

@@ -23,16 +23,16 @@ struct Relation {
     types: Vec<Type>,
 }
 
-pub struct Generator {
+pub struct RandomQueryGenerator {
     chance: SmallRng,
 }
 
 /// A row of a table: id, k, x, s, and a unique time in seconds.
-pub type Row = (i32, Option<i32>, Option<i32>, Option<&'static str>, i32);
+pub type RandomTableRow = (i32, Option<i32>, Option<i32>, Option<&'static str>, i32);
 
-impl Generator {
-    pub fn new(seed: u64) -> Generator {
-        Generator { chance: SmallRng::seed_from_u64(seed) }
+impl RandomQueryGenerator {
+    pub fn new(seed: u64) -> RandomQueryGenerator {
+        RandomQueryGenerator { chance: SmallRng::seed_from_u64(seed) }
     }
 
     fn below(&mut self, bound: usize) -> usize {
@@ -43,7 +43,7 @@ impl Generator {
         of[self.below(of.len())]
     }
 
-    pub fn rows(&mut self) -> Vec<Row> {
+    pub fn rows(&mut self) -> Vec<RandomTableRow> {
         let mut time = 0;
         let rows = self.below(40);
         let row = |id: i32| {
@@ -172,7 +172,7 @@ impl Generator {
     fn set(&mut self, depth: usize) -> Relation {
         let (left, right) = (self.relation(depth - 1), self.relation(depth - 1));
         let types = vec![Type::Int, Type::Text];
-        let side = |of: &Relation, generator: &mut Generator| {
+        let side = |of: &Relation, generator: &mut RandomQueryGenerator| {
             let (int, text) =
                 (generator.column("r", &of.types, Type::Int), generator.column("r", &of.types, Type::Text));
             format!("SELECT {int} AS c0, {text} AS c1 FROM ({}) AS r", of.sql)

@@ -1,11 +1,11 @@
 //! Loads the recorded results of Flink's jobs and queries, and compares EdgeFlow's results with them.
 
-use crate::table::{Object, add_up, objects};
+use crate::table::{JsonRow, add_up, objects};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 
 /// A query that `flink/random/compare.py` recorded.
-pub struct Case {
+pub struct RecordedQuery {
     /// The query's file and its position in that file.
     pub name: String,
     /// The value of `${dir}`.
@@ -13,12 +13,12 @@ pub struct Case {
     pub query: String,
     /// The whole job: options, tables, query.
     pub sql: String,
-    pub rows: Vec<Object>,
+    pub rows: Vec<JsonRow>,
 }
 
 /// Parses the queries of a file, which are separated by empty lines: options, the query, and one line per row. Their
 /// tables are defined in `tables.sql` in the same folder.
-pub fn cases(file: &Path) -> Vec<Case> {
+pub fn cases(file: &Path) -> Vec<RecordedQuery> {
     let text = |path: &Path| std::fs::read_to_string(path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
     let (tables, queries) = (text(&file.with_file_name("tables.sql")), text(file));
     let folder = file.parent().expect("it is in one");
@@ -30,14 +30,14 @@ pub fn cases(file: &Path) -> Vec<Case> {
             case.lines().filter(|line| !is_row(line)).partition(|line| line.starts_with("SET "));
         let query = query.join("\n");
         let sql = format!("{}\n{tables}\n{query}", options.join("\n"));
-        Case { name: format!("{grammar} {}", i + 1), folder: folder.into(), query, sql, rows: objects(&rows) }
+        RecordedQuery { name: format!("{grammar} {}", i + 1), folder: folder.into(), query, sql, rows: objects(&rows) }
     };
     queries.split("\n\n").filter(|case| !case.trim().is_empty()).enumerate().map(case).collect()
 }
 
 /// Parses the result that a query printed on standard output. A changelog is materialized.
-pub fn left(printed: &str) -> Result<Vec<Object>, String> {
-    let kind = |mut row: Object| {
+pub fn left(printed: &str) -> Result<Vec<JsonRow>, String> {
+    let kind = |mut row: JsonRow| {
         let kind = row.remove("_op").and_then(|kind| Some(kind.as_str()?.to_string()));
         (kind.unwrap_or_else(|| "+I".into()), row)
     };
@@ -45,7 +45,7 @@ pub fn left(printed: &str) -> Result<Vec<Object>, String> {
 }
 
 /// Returns an error with the first row that only one side has.
-pub fn difference(found: Vec<Object>, mut expected: Vec<Object>) -> Result<(), String> {
+pub fn difference(found: Vec<JsonRow>, mut expected: Vec<JsonRow>) -> Result<(), String> {
     for row in found {
         match expected.iter().position(|other| same_row(&row, other)) {
             Some(at) => drop(expected.swap_remove(at)),
@@ -55,7 +55,7 @@ pub fn difference(found: Vec<Object>, mut expected: Vec<Object>) -> Result<(), S
     expected.pop().map_or(Ok(()), |row| Err(format!("{} is missing", Value::Object(row))))
 }
 
-pub fn same_row(a: &Object, b: &Object) -> bool {
+pub fn same_row(a: &JsonRow, b: &JsonRow) -> bool {
     a.len() == b.len() && a.iter().all(|(name, value)| b.get(name).is_some_and(|other| same(value, other)))
 }
 

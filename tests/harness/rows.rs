@@ -4,16 +4,16 @@ use serde_json::Value;
 use std::path::Path;
 
 /// One row, in the order of the expected columns. NULL is the empty string.
-pub type Row = Vec<String>;
+pub type StringRow = Vec<String>;
 
 /// Parses CSV that has a header line and no embedded newlines.
-pub fn csv(text: &str) -> (Vec<String>, Vec<Row>) {
+pub fn csv(text: &str) -> (Vec<String>, Vec<StringRow>) {
     let mut lines = text.lines().map(split_csv);
     let header = lines.next().expect("a header line");
     (header, lines.collect())
 }
 
-fn split_csv(line: &str) -> Row {
+fn split_csv(line: &str) -> StringRow {
     let mut fields = vec![String::new()];
     let mut quoted = false;
     let mut chars = line.chars().peekable();
@@ -33,7 +33,7 @@ fn split_csv(line: &str) -> Row {
 }
 
 /// Parses NDJSON into rows with the values of `columns`.
-pub fn ndjson(text: &str, columns: &[String]) -> Vec<Row> {
+pub fn ndjson(text: &str, columns: &[String]) -> Vec<StringRow> {
     text.lines()
         .filter(|line| !line.is_empty())
         .map(|line| {
@@ -83,21 +83,21 @@ fn same(a: &str, b: &str, tolerance: f64) -> bool {
 /// Panics with the first difference. Rows are paired by their `exact` leading columns in sorted order, then compared
 /// column by column.
 #[track_caller]
-pub fn assert_same(what: &str, mut found: Vec<Row>, mut expected: Vec<Row>, tolerance: f64) {
+pub fn assert_same(what: &str, mut found: Vec<StringRow>, mut expected: Vec<StringRow>, tolerance: f64) {
     if let Err(difference) = compare(&mut found, &mut expected, tolerance) {
         panic!("{what}: {difference}");
     }
 }
 
 /// Returns a description of the first difference, if there is one.
-pub fn compare(found: &mut [Row], expected: &mut [Row], tolerance: f64) -> Result<(), String> {
+pub fn compare(found: &mut [StringRow], expected: &mut [StringRow], tolerance: f64) -> Result<(), String> {
     // Sort without doubles: a difference in their last digits must not change a row's position.
-    let key = |row: &Row| -> Row {
+    let key = |row: &StringRow| -> StringRow {
         row.iter().map(|v| if v.contains('.') && number(v).is_some() { String::new() } else { v.clone() }).collect()
     };
-    let order = |a: &Row, b: &Row| {
+    let order = |a: &StringRow, b: &StringRow| {
         key(a).cmp(&key(b)).then_with(|| {
-            let numbers = |r: &Row| r.iter().filter_map(|v| number(v)).collect::<Vec<_>>();
+            let numbers = |r: &StringRow| r.iter().filter_map(|v| number(v)).collect::<Vec<_>>();
             numbers(a).partial_cmp(&numbers(b)).unwrap_or(std::cmp::Ordering::Equal)
         })
     };
@@ -118,7 +118,7 @@ pub fn compare(found: &mut [Row], expected: &mut [Row], tolerance: f64) -> Resul
 mod tests {
     use super::*;
 
-    fn rows(text: &[&str]) -> Vec<Row> {
+    fn rows(text: &[&str]) -> Vec<StringRow> {
         text.iter().map(|line| split_csv(line)).collect()
     }
 

@@ -18,7 +18,7 @@ pub const BUCKET: &str = "states";
 pub const ACCESS_KEY: &str = "ef-test-access";
 pub const SECRET_KEY: &str = "ef-test-secret-6f1d0c";
 
-pub struct Server {
+pub struct TestS3Server {
     directory: tempfile::TempDir,
     service: S3Service,
     address: SocketAddr,
@@ -26,17 +26,17 @@ pub struct Server {
     runtime: Option<Runtime>,
 }
 
-impl Server {
-    pub fn start() -> Server {
-        Server::with(false)
+impl TestS3Server {
+    pub fn start() -> TestS3Server {
+        TestS3Server::with(false)
     }
 
     /// Starts a server that ignores the conditions of requests and always overwrites objects.
-    pub fn start_ignoring_conditions() -> Server {
-        Server::with(true)
+    pub fn start_ignoring_conditions() -> TestS3Server {
+        TestS3Server::with(true)
     }
 
-    fn with(ignores_conditions: bool) -> Server {
+    fn with(ignores_conditions: bool) -> TestS3Server {
         let directory = tempfile::tempdir().expect("a temporary directory");
         std::fs::create_dir(directory.path().join(BUCKET)).expect("it is ours");
         let files = FileSystem::new(directory.path()).expect("a directory");
@@ -45,7 +45,7 @@ impl Server {
         let mut builder = S3ServiceBuilder::new(store);
         builder.set_auth(SimpleAuth::from_single(ACCESS_KEY, SECRET_KEY));
         let [port] = crate::servers::ports::free(1)[..] else { unreachable!("one was asked for") };
-        let mut server = Server {
+        let mut server = TestS3Server {
             directory,
             service: builder.build(),
             address: SocketAddr::from(([127, 0, 0, 1], port)),
@@ -83,7 +83,7 @@ impl Server {
         self.address
     }
 
-    /// SET statements that point a job to this server. The credentials are in the variables of [`Server::environment`].
+    /// SET statements that point a job to this server. The credentials are in the variables of [`TestS3Server::environment`].
     pub fn options(&self) -> String {
         self.options_by(self.address)
     }
@@ -128,7 +128,7 @@ fn files(folder: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
-impl Drop for Server {
+impl Drop for TestS3Server {
     fn drop(&mut self) {
         self.down();
     }

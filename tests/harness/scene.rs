@@ -1,19 +1,19 @@
 //! Runs scenes: scripts in `coordinator/ui/tests` that operate the web UI in Chromium as a user does. A scene asks the
 //! test to perform actions outside the browser, such as killing a process.
 
-use crate::chromium::Chromium;
+use crate::chromium::HeadlessChromium;
 use crate::missing::missing;
 use crate::process::dies_with_us;
-use crate::servers::programs;
+use crate::servers::executables;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
-pub struct Scenes {
+pub struct UiSceneRunner {
     node: PathBuf,
-    chromium: Chromium,
+    chromium: HeadlessChromium,
 }
 
 fn folder() -> PathBuf {
@@ -22,7 +22,7 @@ fn folder() -> PathBuf {
 
 /// Bundles all scenes into one script, and returns the path of `node`.
 fn bundle() -> Result<PathBuf, String> {
-    let (node, npm) = (programs::find("node", "nodejs")?, programs::find("npm", "npm")?);
+    let (node, npm) = (executables::find("node", "nodejs")?, executables::find("npm", "npm")?);
     if !folder().join("node_modules").is_dir() {
         return Err("the packages of coordinator/ui are not installed: `sh deploy/setup.sh test` installs them".into());
     }
@@ -32,13 +32,13 @@ fn bundle() -> Result<PathBuf, String> {
     Ok(node)
 }
 
-impl Scenes {
+impl UiSceneRunner {
     /// Finds Chromium and Node.js. If either is missing, reports the test `what` as skipped and returns None.
     #[track_caller]
-    pub fn find(what: &str) -> Option<Scenes> {
+    pub fn find(what: &str) -> Option<UiSceneRunner> {
         static BUNDLED: OnceLock<Result<PathBuf, String>> = OnceLock::new();
-        let chromium = Chromium::find(what)?;
-        Some(Scenes { node: BUNDLED.get_or_init(bundle).clone().map_err(|lack| missing(what, &lack)).ok()?, chromium })
+        let chromium = HeadlessChromium::find(what)?;
+        Some(UiSceneRunner { node: BUNDLED.get_or_init(bundle).clone().map_err(|lack| missing(what, &lack)).ok()?, chromium })
     }
 
     /// Runs a scene to its end and returns its notes. `given` must contain `url`. `act` performs the actions that the

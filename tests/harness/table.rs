@@ -4,11 +4,11 @@ use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-pub type Object = Map<String, Value>;
+pub type JsonRow = Map<String, Value>;
 
 /// Parses NDJSON into objects.
 #[track_caller]
-pub fn objects(text: &str) -> Vec<Object> {
+pub fn objects(text: &str) -> Vec<JsonRow> {
     text.lines()
         .map(|line| serde_json::from_str(line).unwrap_or_else(|e| panic!("{e}: `{line}` is not one JSON object")))
         .collect()
@@ -22,8 +22,8 @@ pub fn json(path: &Path) -> Value {
 }
 
 /// Parses the changelog printed on standard output into (kind, row) pairs.
-pub fn changes(text: &str) -> Vec<(String, Object)> {
-    let split = |mut object: Object| {
+pub fn changes(text: &str) -> Vec<(String, JsonRow)> {
+    let split = |mut object: JsonRow| {
         let kind = object.remove("_op").and_then(|op| Some(op.as_str()?.to_string())).expect("every change has `_op`");
         (kind, object)
     };
@@ -32,8 +32,8 @@ pub fn changes(text: &str) -> Vec<(String, Object)> {
 
 /// Materializes a changelog by applying its changes in order. The error names the first change that is inconsistent
 /// with the earlier ones.
-pub fn add_up(changes: Vec<(String, Object)>) -> Result<Vec<Object>, String> {
-    let mut table: BTreeMap<String, (u64, Object)> = BTreeMap::new();
+pub fn add_up(changes: Vec<(String, JsonRow)>) -> Result<Vec<JsonRow>, String> {
+    let mut table: BTreeMap<String, (u64, JsonRow)> = BTreeMap::new();
     for (kind, row) in changes {
         let text = serde_json::to_string(&row).expect("it was JSON before");
         let (count, _) = table.entry(text.clone()).or_insert((0, row));

@@ -7,12 +7,12 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 #[derive(Debug)]
-pub struct Page {
+pub struct TestHttpResponse {
     pub status: u16,
     pub body: String,
 }
 
-impl Page {
+impl TestHttpResponse {
     #[track_caller]
     pub fn json(&self) -> Value {
         serde_json::from_str(&self.body).unwrap_or_else(|e| panic!("{e}: no JSON in {self:?}"))
@@ -25,12 +25,12 @@ pub fn encoded(value: &str) -> String {
 }
 
 /// Sends a GET request. `address`: as in the line `ready … http=ADDRESS`.
-pub fn page(address: &str, path: &str) -> Result<Page> {
+pub fn page(address: &str, path: &str) -> Result<TestHttpResponse> {
     page_of(address, address, path)
 }
 
 /// Like `page`, with `host` as the Host header.
-pub fn page_of(host: &str, address: &str, path: &str) -> Result<Page> {
+pub fn page_of(host: &str, address: &str, path: &str) -> Result<TestHttpResponse> {
     let mut socket = TcpStream::connect(address).with_context(|| format!("nobody listens at {address}"))?;
     socket.set_read_timeout(Some(Duration::from_secs(60)))?;
     // With HTTP/1.0 the server closes the connection after the response.
@@ -39,11 +39,11 @@ pub fn page_of(host: &str, address: &str, path: &str) -> Result<Page> {
     socket.read_to_string(&mut text)?;
     let (head, body) = text.split_once("\r\n\r\n").with_context(|| format!("no page: {text}"))?;
     let status = head.split(' ').nth(1).and_then(|status| status.parse().ok());
-    Ok(Page { status: status.with_context(|| format!("no status: {head}"))?, body: body.into() })
+    Ok(TestHttpResponse { status: status.with_context(|| format!("no status: {head}"))?, body: body.into() })
 }
 
 /// Sends one HTTP/1.1 request on a new connection.
-pub fn ask(address: &str, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> Result<Page> {
+pub fn ask(address: &str, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> Result<TestHttpResponse> {
     let mut socket = TcpStream::connect(address).with_context(|| format!("nobody listens at {address}"))?;
     socket.set_read_timeout(Some(Duration::from_secs(60)))?;
     let headers: String = headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
@@ -80,5 +80,5 @@ pub fn ask(address: &str, method: &str, path: &str, headers: &[(&str, &str)], bo
         line(&mut answer)?;
         chunked = length > 0;
     }
-    Ok(Page { status, body: String::from_utf8(body)? })
+    Ok(TestHttpResponse { status, body: String::from_utf8(body)? })
 }

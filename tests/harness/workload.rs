@@ -2,17 +2,17 @@
 //!
 //! A partition is one file, moved atomically into the monitored directory. Its rows are out of order by less than the
 //! watermark's delay, and partitions follow each other in event time. So no row is ever late, whatever fails, and each
-//! window has exactly one correct result. With Kafka as source and sink ([`Medium`]), each partition is written to one
+//! window has exactly one correct result. With Kafka as source and sink ([`WorkloadConnector`]), each partition is written to one
 //! partition of the input topic.
 
 mod hook;
 mod kafka;
 
-pub use hook::Hook;
-pub use kafka::{PARTITIONS, Topics};
+pub use hook::FailingWebhook;
+pub use kafka::{PARTITIONS, WorkloadTopics};
 
 use crate::events::{BASE_MS, timestamp};
-use crate::servers::kafka::Writer;
+use crate::servers::kafka::IdempotentTopicWriter;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::fmt::Write;
@@ -26,7 +26,7 @@ const JITTER_MS: i64 = 900;
 pub const WINDOW_MS: i64 = 2000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Row {
+pub struct WorkloadRow {
     pub source: String,
     pub partition: u32,
     pub seq: u32,
@@ -35,7 +35,7 @@ pub struct Row {
     pub ts: i64,
 }
 
-impl Row {
+impl WorkloadRow {
     pub fn window(&self) -> i64 {
         self.ts.div_euclid(WINDOW_MS) * WINDOW_MS
     }
@@ -47,24 +47,24 @@ pub fn key_text(key: u32) -> String {
 }
 
 #[derive(Clone, Debug)]
-pub struct Workload {
+pub struct WorkloadGenerator {
     pub seed: u64,
     pub source: String,
     pub rows_per_partition: u32,
     pub keys: u32,
 }
 
-impl Workload {
-    pub fn new(seed: u64) -> Workload {
-        Workload { seed, source: "a".into(), rows_per_partition: 200, keys: 40 }
+impl WorkloadGenerator {
+    pub fn new(seed: u64) -> WorkloadGenerator {
+        WorkloadGenerator { seed, source: "a".into(), rows_per_partition: 200, keys: 40 }
     }
 
     /// Generates one partition. The rows depend only on the seed and `number`.
-    pub fn partition(&self, number: u32) -> Vec<Row> {
+    pub fn partition(&self, number: u32) -> Vec<WorkloadRow> {
         let mut rng = SmallRng::seed_from_u64(self.seed ^ (u64::from(number) << 32 | 0x5eed));
         let start = BASE_MS + i64::from(number) * PARTITION_MS;
         (0..self.rows_per_partition)
-            .map(|seq| Row {
+            .map(|seq| WorkloadRow {
                 source: self.source.clone(),
                 partition: number,
                 seq,
@@ -76,14 +76,14 @@ impl Workload {
             .collect()
     }
 
-    pub fn partitions(&self, count: u32) -> Vec<Row> {
+    pub fn partitions(&self, count: u32) -> Vec<WorkloadRow> {
         (0..count).flat_map(|number| self.partition(number)).collect()
     }
 }
 
-pub fn ndjson(rows: &[Row]) -> String {
+pub fn ndjson(rows: &[WorkloadRow]) -> String {
     let mut text = String::new();
-    for Row { source, partition, seq, key, amount, ts } in rows {
+    for WorkloadRow { source, partition, seq, key, amount, ts } in rows {
         let (key, ts) = (key_text(*key), timestamp(*ts));
         writeln!(
             text,
@@ -96,37 +96,37 @@ pub fn ndjson(rows: &[Row]) -> String {
 
 /// Where the job reads from and writes to.
 #[derive(Clone, Debug)]
-pub enum Medium {
+pub enum WorkloadConnector {
     /// Subdirectories of the job's directory.
     Files,
-    Kafka(Topics),
+    Kafka(WorkloadTopics),
 }
 
 /// Feeds input partitions to a running job, one after the other.
-pub struct Feeder {
-    workload: Workload,
-    to: To,
+pub struct WorkloadFeeder {
+    workload: WorkloadGenerator,
+    to: FeedTarget,
     /// All rows fed so far.
-    pub fed: Vec<Row>,
+    pub fed: Vec<WorkloadRow>,
     next: u32,
 }
 
-enum To {
+enum FeedTarget {
     Directory(PathBuf),
-    Topic(Writer),
+    Topic(IdempotentTopicWriter),
 }
 
-impl Feeder {
-    /// Creates a feeder that writes to the directory [`Job::input`], or to the input topic.
-    pub fn new(workload: Workload, job: &Job) -> Feeder {
+impl WorkloadFeeder {
+    /// Creates a feeder that writes to the directory [`WorkloadJob::input`], or to the input topic.
+    pub fn new(workload: WorkloadGenerator, job: &WorkloadJob) -> WorkloadFeeder {
         let to = match &job.medium {
-            Medium::Files => {
+            WorkloadConnector::Files => {
                 std::fs::create_dir_all(job.input()).expect("the test's own directory is writable");
-                To::Directory(job.input())
+                FeedTarget::Directory(job.input())
             }
-            Medium::Kafka(topics) => To::Topic(topics.writer()),
+            WorkloadConnector::Kafka(topics) => FeedTarget::Topic(topics.writer()),
         };
-        Feeder { workload, to, fed: Vec::new(), next: 0 }
+        WorkloadFeeder { workload, to, fed: Vec::new(), next: 0 }
     }
 
     /// Feeds more partitions. Does not wait for a broker that is down: the rows arrive when it is back.
@@ -134,14 +134,14 @@ impl Feeder {
         for _ in 0..partitions {
             let rows = self.workload.partition(self.next);
             match &self.to {
-                To::Directory(directory) => {
+                FeedTarget::Directory(directory) => {
                     let name = format!("{:06}.ndjson", self.next);
                     // The source ignores names that start with a dot, and the rename makes the complete file appear atomically.
                     let hidden = directory.join(format!(".{name}"));
                     std::fs::write(&hidden, ndjson(&rows)).expect("the test's own directory is writable");
                     std::fs::rename(hidden, directory.join(name)).expect("same directory");
                 }
-                To::Topic(writer) => kafka::write(writer, self.next, &ndjson(&rows)),
+                FeedTarget::Topic(writer) => kafka::write(writer, self.next, &ndjson(&rows)),
             }
             self.fed.extend(rows);
             self.next += 1;
@@ -149,7 +149,7 @@ impl Feeder {
     }
 
     /// Marks the partitions starting at `from` as lost with their disk: removes their rows from `fed` and returns them.
-    pub fn lose(&mut self, from: u32) -> Vec<Row> {
+    pub fn lose(&mut self, from: u32) -> Vec<WorkloadRow> {
         let (lost, fed) = std::mem::take(&mut self.fed).into_iter().partition(|row| row.partition >= from);
         self.fed = fed;
         lost
@@ -163,10 +163,10 @@ impl Feeder {
 
 /// The job of the exactly-once tests: one monitored input and three outputs.
 #[derive(Clone, Debug)]
-pub struct Job {
+pub struct WorkloadJob {
     /// Contains the input and output directories: `in`, `echo`, `sums` and `windows`.
     pub directory: PathBuf,
-    pub medium: Medium,
+    pub medium: WorkloadConnector,
     pub backend: String,
     pub checkpoint_interval: String,
     /// Extra SET statements.
@@ -175,11 +175,11 @@ pub struct Job {
     pub more: String,
 }
 
-impl Job {
-    pub fn new(directory: &Path) -> Job {
-        Job {
+impl WorkloadJob {
+    pub fn new(directory: &Path) -> WorkloadJob {
+        WorkloadJob {
             directory: directory.to_path_buf(),
-            medium: Medium::Files,
+            medium: WorkloadConnector::Files,
             backend: "memory".into(),
             checkpoint_interval: "200 ms".into(),
             settings: String::new(),
@@ -210,13 +210,13 @@ impl Job {
 
     /// The start of the job's SQL. Neither restarts nor failed checkpoints fail the job, since they are what is tested.
     fn head(&self) -> String {
-        let Job { backend, checkpoint_interval, settings, .. } = self;
+        let WorkloadJob { backend, checkpoint_interval, settings, .. } = self;
         let input = match &self.medium {
-            Medium::Files => format!(
+            WorkloadConnector::Files => format!(
                 "'connector' = 'filesystem', 'path' = '{}', 'format' = 'json', 'source.monitor-interval' = '100 ms'",
                 self.input().display()
             ),
-            Medium::Kafka(topics) => topics.input(),
+            WorkloadConnector::Kafka(topics) => topics.input(),
         };
         format!(
             "{settings}
@@ -239,10 +239,10 @@ CREATE TABLE input (
     fn table(&self, path: &Path, columns: &str, key: &str, format: &str) -> String {
         let name = path.file_name().and_then(|name| name.to_str()).expect("outputs have plain names");
         let with = match &self.medium {
-            Medium::Files => {
+            WorkloadConnector::Files => {
                 format!("'connector' = 'filesystem', 'path' = '{}', 'format' = '{format}'", path.display())
             }
-            Medium::Kafka(topics) => topics.output(name, key, format),
+            WorkloadConnector::Kafka(topics) => topics.output(name, key, format),
         };
         format!("CREATE TABLE {name} ({columns}) WITH ({with});\n")
     }
@@ -286,9 +286,9 @@ mod tests {
 
     #[test]
     fn same_seed_gives_the_same_rows_and_no_row_is_late() {
-        let workload = Workload::new(3);
+        let workload = WorkloadGenerator::new(3);
         assert_eq!(workload.partitions(5), workload.partitions(5));
-        assert_ne!(workload.partitions(5), Workload::new(4).partitions(5));
+        assert_ne!(workload.partitions(5), WorkloadGenerator::new(4).partitions(5));
         // Check in file order: the watermark lags the maximum timestamp so far by 3 s.
         let mut greatest = i64::MIN;
         for row in workload.partitions(30) {
@@ -300,11 +300,11 @@ mod tests {
     #[test]
     fn fed_files_appear_whole_and_hold_the_rows_that_are_expected() {
         let work = tempfile::tempdir().expect("a temporary directory");
-        let job = Job::new(work.path());
-        let mut feeder = Feeder::new(Workload::new(5), &job);
+        let job = WorkloadJob::new(work.path());
+        let mut feeder = WorkloadFeeder::new(WorkloadGenerator::new(5), &job);
         feeder.feed(2);
         feeder.feed(1);
-        assert_eq!(feeder.fed, Workload::new(5).partitions(3));
+        assert_eq!(feeder.fed, WorkloadGenerator::new(5).partitions(3));
         assert_eq!(crate::rows::directory(&job.input()), ndjson(&feeder.fed));
         let names: Vec<_> =
             std::fs::read_dir(job.input()).expect("there").map(|e| e.expect("there").file_name()).collect();

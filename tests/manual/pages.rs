@@ -6,34 +6,34 @@ pub fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize().expect("the repository")
 }
 
-pub struct Page {
+pub struct ManualPage {
     /// The page's path, such as `docs/run.md`.
     pub name: String,
     pub text: String,
 }
 
 /// README.md, then the pages of docs/ by name.
-pub fn pages() -> Vec<Page> {
+pub fn pages() -> Vec<ManualPage> {
     let entries = std::fs::read_dir(root().join("docs")).expect("the manual");
     let names = entries.map(|entry| format!("docs/{}", entry.expect("readable").file_name().display()));
     let mut names: Vec<String> = names.filter(|name| name.ends_with(".md")).collect();
     names.sort();
     names.insert(0, "README.md".into());
     let read = |name: &String| std::fs::read_to_string(root().join(name)).expect("UTF-8");
-    names.iter().map(|name| Page { name: name.clone(), text: read(name) }).collect()
+    names.iter().map(|name| ManualPage { name: name.clone(), text: read(name) }).collect()
 }
 
 /// A code block of a page.
 #[derive(Debug)]
-pub struct Example {
+pub struct ManualCodeBlock {
     pub line: usize,
     pub text: String,
 }
 
-impl Page {
+impl ManualPage {
     /// The page's code blocks: fenced, or indented after an empty line.
-    pub fn examples(&self) -> Vec<Example> {
-        let mut examples: Vec<Example> = Vec::new();
+    pub fn examples(&self) -> Vec<ManualCodeBlock> {
+        let mut examples: Vec<ManualCodeBlock> = Vec::new();
         let (mut fenced, mut open, mut before) = (false, false, "");
         for (at, line) in self.text.lines().enumerate() {
             let is_fence = line.starts_with("```");
@@ -44,7 +44,7 @@ impl Page {
                 open = false;
             } else if fenced || code.is_some() || open && line.is_empty() {
                 if !open {
-                    examples.push(Example { line: at + 1, text: String::new() });
+                    examples.push(ManualCodeBlock { line: at + 1, text: String::new() });
                     open = true;
                 }
                 let example = examples.last_mut().expect("one has begun");

@@ -1,7 +1,7 @@
 //! An MQTT publisher that tracks which of its messages the broker has acknowledged.
 
 use anyhow::Result;
-use ef_tests::servers::mosquitto::{Login, Session};
+use ef_tests::servers::mosquitto::{TestMqttLogin, TestMqttSession};
 use ef_tests::wait;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,7 +13,7 @@ const BURST: u64 = 100;
 
 /// Publishes `{"id":n}` at QoS 1, with n from 0. After a lost connection it rewinds to the first unacknowledged
 /// message, and further to cover acknowledged messages that a killed broker may have lost.
-pub struct Publisher {
+pub struct SequencePublisher {
     messages: Arc<Messages>,
     thread: Option<JoinHandle<()>>,
 }
@@ -29,9 +29,9 @@ struct Messages {
     stopped: AtomicBool,
 }
 
-impl Publisher {
+impl SequencePublisher {
     /// Publishes `per_second` messages per second, `count` in total. `back` messages are resent after each lost connection.
-    pub fn start(port: u16, topic: &'static str, count: u64, per_second: u64, back: u64) -> Publisher {
+    pub fn start(port: u16, topic: &'static str, count: u64, per_second: u64, back: u64) -> SequencePublisher {
         let (taken, stopped) = (AtomicU64::new(0), AtomicBool::new(false));
         let messages = Arc::new(Messages { port, topic, count, per_second, back, taken, stopped });
         let shared = messages.clone();
@@ -44,7 +44,7 @@ impl Publisher {
                 }
             }
         };
-        Publisher { messages, thread: Some(std::thread::spawn(run)) }
+        SequencePublisher { messages, thread: Some(std::thread::spawn(run)) }
     }
 
     /// Number of messages that the broker has acknowledged.
@@ -65,7 +65,7 @@ impl Publisher {
     }
 }
 
-impl Drop for Publisher {
+impl Drop for SequencePublisher {
     fn drop(&mut self) {
         self.messages.stopped.store(true, Ordering::Relaxed);
     }
@@ -78,7 +78,7 @@ impl Messages {
 
     /// Publishes until the connection is lost or no messages are left.
     fn publish(&self) -> Result<()> {
-        let mut session = Session::open(self.port, &Login::new("publisher"))?;
+        let mut session = TestMqttSession::open(self.port, &TestMqttLogin::new("publisher"))?;
         let (since, first) = (Instant::now(), self.taken.load(Ordering::Relaxed));
         let mut next = first;
         while self.left() {

@@ -2,7 +2,7 @@
 //! broker's limit.
 
 use super::*;
-use ef_tests::cluster::{self, Cluster};
+use ef_tests::cluster::{self, TestCluster};
 
 /// SQL that prints each message on arrival, and takes checkpoints only on demand.
 fn printing(url: &str, options: &str) -> String {
@@ -23,8 +23,8 @@ const KEPT: usize = 1_000;
 
 /// Publishes messages 0 to `count`, never more at once than the broker queues, and waits until the job has printed them.
 #[track_caller]
-fn all_come(broker: &Mosquitto, work: &Path, count: usize) {
-    let mut session = broker.session(&Login::new("publisher")).expect("it connects");
+fn all_come(broker: &MosquittoServer, work: &Path, count: usize) {
+    let mut session = broker.session(&TestMqttLogin::new("publisher")).expect("it connects");
     let payloads: Vec<Vec<u8>> = (0..count).map(|id| format!("{{\"id\":{id}}}").into_bytes()).collect();
     let mut published = 0;
     for payloads in payloads.chunks(KEPT) {
@@ -39,12 +39,12 @@ fn all_come(broker: &Mosquitto, work: &Path, count: usize) {
 #[test]
 fn non_resumable_job_keeps_no_share_of_the_messages() {
     for version in ["5", "3.1.1"] {
-        let Some(broker) = start_broker(Options::default()) else { return };
+        let Some(broker) = start_broker(MosquittoOptions::default()) else { return };
         let work = tempfile::tempdir().expect("a temporary directory");
         let more = format!(", 'topic' = 'sensors/#', 'shared.group' = 'g', 'protocol.version' = '{version}'");
         let sql = printing(&url(&broker), &more);
         for start in 1..=3 {
-            let running = Run::sql(work.path(), &sql).args(&["-p", "2"]).start().expect("efctl starts");
+            let running = EfctlRun::sql(work.path(), &sql).args(&["-p", "2"]).start().expect("efctl starts");
             assert!(subscribed(&broker, 2 * start), "{}", errors(work.path()));
             if start == 3 {
                 all_come(&broker, work.path(), 400);
@@ -64,10 +64,10 @@ fn broker_with_limits_of_its_own_drops_nothing_for_want_of_a_checkpoint() {
         (", 'client.id' = 'me'", 5_000),
         (", 'client.id' = 'me', 'protocol.version' = '3.1.1'", 400),
     ] {
-        let Some(broker) = start_broker(Options { drops: true, ..Options::default() }) else { return };
+        let Some(broker) = start_broker(MosquittoOptions { drops: true, ..MosquittoOptions::default() }) else { return };
         let work = tempfile::tempdir().expect("a temporary directory");
         let sql = printing(&url(&broker), &format!(", 'topic' = 'sensors/#'{options}"));
-        let running = Run::sql(work.path(), &sql).start().expect("efctl starts");
+        let running = EfctlRun::sql(work.path(), &sql).start().expect("efctl starts");
         assert!(subscribed(&broker, 1), "{}", errors(work.path()));
         all_come(&broker, work.path(), count);
         running.signal(libc::SIGINT);
@@ -78,10 +78,10 @@ fn broker_with_limits_of_its_own_drops_nothing_for_want_of_a_checkpoint() {
 #[test]
 fn message_that_several_filters_match_comes_once() {
     for topic in ["sensors/#;sensors/+", "sensors/+;+/a"] {
-        let Some(broker) = start_broker(Options::default()) else { return };
+        let Some(broker) = start_broker(MosquittoOptions::default()) else { return };
         let work = tempfile::tempdir().expect("a temporary directory");
         let sql = printing(&url(&broker), &format!(", 'topic' = '{topic}', 'qos' = '2'"));
-        let running = Run::sql(work.path(), &sql).start().expect("efctl starts");
+        let running = EfctlRun::sql(work.path(), &sql).start().expect("efctl starts");
         assert!(subscribed(&broker, if topic.contains('#') { 1 } else { 2 }), "{}", errors(work.path()));
         all_come(&broker, work.path(), 100);
         running.signal(libc::SIGINT);
@@ -91,14 +91,14 @@ fn message_that_several_filters_match_comes_once() {
 
 #[test]
 fn sink_with_the_client_id_of_a_source_leaves_it_its_messages() {
-    let Some(broker) = start_broker(Options::default()) else { return };
+    let Some(broker) = start_broker(MosquittoOptions::default()) else { return };
     let work = tempfile::tempdir().expect("a temporary directory");
     let reads = job(&url(&broker), ", 'topic' = 'sensors/a', 'client.id' = 'gateway'");
     let running = start(work.path(), &reads, &[]);
     assert!(subscribed(&broker, 1), "{}", errors(work.path()));
     running.signal(libc::SIGINT);
     running.wait().expect("it stops");
-    let mut session = broker.session(&Login::new("publisher")).expect("it connects");
+    let mut session = broker.session(&TestMqttLogin::new("publisher")).expect("it connects");
     session.publish("sensors/a", &[b"{\"id\":1}".to_vec()]).expect("it is taken");
     // Another job uses the same DDL as a sink.
     let writes = format!(
@@ -110,7 +110,7 @@ fn sink_with_the_client_id_of_a_source_leaves_it_its_messages() {
         url(&broker)
     );
     let elsewhere = tempfile::tempdir().expect("a temporary directory");
-    Run::sql(elsewhere.path(), &writes).done().success();
+    EfctlRun::sql(elsewhere.path(), &writes).done().success();
     let running = start(work.path(), &reads, &[]);
     assert!(wait_for(work.path(), 2), "{}", errors(work.path()));
     running.signal(libc::SIGINT);
@@ -119,15 +119,15 @@ fn sink_with_the_client_id_of_a_source_leaves_it_its_messages() {
 
 #[test]
 fn savepoint_takes_the_session_and_the_log_to_the_next_job() {
-    let Some(broker) = start_broker(Options::default()) else { return };
+    let Some(broker) = start_broker(MosquittoOptions::default()) else { return };
     let work = tempfile::tempdir().expect("a temporary directory");
-    let cluster = Cluster::start(work.path(), cluster::Options::workers(2));
+    let cluster = TestCluster::start(work.path(), cluster::TestClusterOptions::workers(2));
     let sql = job(&url(&broker), ", 'topic' = 'sensors/#'")
         .replace("'path' = 'kept'", &format!("'path' = '{}'", work.path().join("kept").display()));
     let first = cluster.submit("first", &sql, &["-p", "1"]);
     assert!(subscribed(&broker, 1), "{}", cluster.tails());
     let publish = |from: u64, to: u64| {
-        let mut session = broker.session(&Login::new("publisher")).expect("it connects");
+        let mut session = broker.session(&TestMqttLogin::new("publisher")).expect("it connects");
         let payloads: Vec<Vec<u8>> = (from..to).map(|id| format!("{{\"id\":{id}}}").into_bytes()).collect();
         session.publish("sensors/a", &payloads).expect("they are taken");
     };
@@ -144,7 +144,7 @@ fn savepoint_takes_the_session_and_the_log_to_the_next_job() {
     cluster.drain(&second);
     assert!(ids(work.path()).values().all(|times| *times == 1), "some came twice");
     // The second job ended without a savepoint, so its session is no longer needed and must be deleted.
-    let login = Login::new(&format!("edgeflow-{client}"));
+    let login = TestMqttLogin::new(&format!("edgeflow-{client}"));
     let gone = || broker.session(&login).is_ok_and(|session| !session.was_there);
     assert!(wait::until(PATIENCE, gone), "{}", broker.log_tail(30));
 }

@@ -1,6 +1,6 @@
 //! Edge cases of time-series aggregates: daylight saving changes, idle tables, rows unnested from arrays, and invalid calls.
 
-use ef_tests::Run;
+use ef_tests::EfctlRun;
 use ef_tests::table::objects;
 use ef_tests::wait::{self, PATIENCE};
 use serde_json::{Value, json};
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 fn rows(input: &str, sql: &str, columns: &[&str]) -> Value {
     let work = tempfile::tempdir().expect("a temporary directory");
     std::fs::write(work.path().join("in"), input).expect("it is ours");
-    let printed = objects(&Run::sql(work.path(), sql).args(&["-p", "2"]).done().success().stdout);
+    let printed = objects(&EfctlRun::sql(work.path(), sql).args(&["-p", "2"]).done().success().stdout);
     let mut rows: Vec<Value> =
         printed.iter().map(|row| columns.iter().map(|name| row[*name].clone()).collect()).collect();
     rows.sort_by_key(Value::to_string);
@@ -58,7 +58,7 @@ fn silent_table_gets_its_windows_and_points_by_the_clock() {
         + "SELECT 'mean' AS what, window_start AS ts, TIME_WEIGHTED_AVG(v, ts) AS v
            FROM TUMBLE(TABLE t, DESCRIPTOR(ts), INTERVAL '1' SECOND) GROUP BY window_start, window_end
            UNION ALL SELECT 'point', ts, v FROM RESAMPLE(TABLE t, DESCRIPTOR(ts), INTERVAL '1' SECOND, INTERVAL '1' SECOND);";
-    let running = Run::sql(work.path(), &sql).start().expect("efctl starts");
+    let running = EfctlRun::sql(work.path(), &sql).start().expect("efctl starts");
     let expected = [("mean", 2, "4.0"), ("point", 1, "4.0"), ("point", 2, "null")]
         .map(|(what, second, v)| format!(r#"{{"what":"{what}","ts":"2026-03-14 07:00:0{second}.000","v":{v}}}"#));
     let has_all = || expected.iter().all(|row| running.printed().contains(row));
@@ -126,7 +126,7 @@ fn wrong_calls_are_refused_with_what_is_accepted() {
         ("READ_INT(x'01', 0, 65) FROM t".into(), "65 bits, expected 1 to 64"),
         ("READ_FLOAT(x'01', 0, 32, 'middle') FROM t".into(), "expected 'big', 'little'"),
     ] {
-        let done = Run::sql(work.path(), &format!("{tables} SELECT {query};")).done();
+        let done = EfctlRun::sql(work.path(), &format!("{tables} SELECT {query};")).done();
         assert!(done.code != Some(0) && done.stderr.contains(message), "{query}: {}", done.stderr);
     }
 }

@@ -1,13 +1,13 @@
 //! The cluster commands, each with every flag that the manual names, and their human-readable and JSON output.
 
 use super::{assert_fields, assert_has};
-use ef_tests::Run;
-use ef_tests::cluster::{Cluster, Options, Who};
-use ef_tests::ctl::Ctl;
-use ef_tests::following::placement;
-use ef_tests::gate::Permit;
-use ef_tests::process::{Host, Process, binary};
-use ef_tests::servers::http::{Answer, Http};
+use ef_tests::EfctlRun;
+use ef_tests::cluster::{TestCluster, TestClusterOptions, ClusterProcessId};
+use ef_tests::ctl::EfctlClient;
+use ef_tests::workload_fixture::placement;
+use ef_tests::cluster_limit::ClusterPermit;
+use ef_tests::process::{TestHost, TestProcess, binary};
+use ef_tests::servers::http::{MockHttpResponse, MockHttpServer};
 use ef_tests::wait::{self, PATIENCE};
 use ef_tests::web::page;
 use serde_json::Value;
@@ -36,17 +36,17 @@ const WORKER: &str = "id state tier site labels slots slots_free memory_bytes re
 
 /// Runs a command that must succeed, and returns its output.
 #[track_caller]
-fn said(ctl: &Ctl, args: &[&str]) -> String {
+fn said(ctl: &EfctlClient, args: &[&str]) -> String {
     ctl.efctl(args).success().stdout
 }
 
 /// Starts a cluster with two tiers, and a job named `digits` on both workers. Returns the cluster and the job's id.
-fn start(work: &Path) -> (Cluster, String) {
-    let mut options = Options::patient(2);
+fn start(work: &Path) -> (TestCluster, String) {
+    let mut options = TestClusterOptions::patient(2);
     options.workers.iter_mut().for_each(|worker| worker.slots = 1);
     let gateway = &mut options.workers[1];
     (gateway.tier, gateway.site) = ("gateway".into(), "plant-a/line-3".into());
-    let cluster = Cluster::start(work, options);
+    let cluster = TestCluster::start(work, options);
     let file = cluster.write_sql("sums", SUMS);
     let dir = format!("dir={}", work.display());
     said(&cluster, &["submit", &file, "--name", "digits", "-D", &dir, "-D", "speed=500", "-p", "2"]);
@@ -133,7 +133,7 @@ fn command_output_has_documented_json_fields_and_columns() {
 fn job_and_worker_commands_work_as_documented() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let (mut cluster, id) = start(work.path());
-    let by_flag = Run::new(work.path(), &["--coordinator", cluster.url(), "get", "jobs"]).done().success();
+    let by_flag = EfctlRun::new(work.path(), &["--coordinator", cluster.url(), "get", "jobs"]).done().success();
     assert_has(&by_flag.stdout, &[&id]);
     // These commands keep running until the job ends, or forever.
     let events = cluster.efctl_started(&["events", "digits", "-f"]);
@@ -220,13 +220,13 @@ fn job_and_worker_commands_work_as_documented() {
     said(&cluster, &[submit.as_slice(), &["--allow-non-restored-state"]].concat());
     cluster.wait_checkpoint("less", 0);
     assert_has(&said(&cluster, &["cancel", "less", "--wait"]), &["cancelled"]);
-    assert_eq!(cluster.terminate(Who::Coordinator), Some(0));
+    assert_eq!(cluster.terminate(ClusterProcessId::Coordinator), Some(0));
 }
 
 #[test]
 fn restart_strategy_follows_the_sql_file() {
     let work = tempfile::tempdir().expect("a temporary directory");
-    let cluster = Cluster::start(work.path(), Options::patient(1));
+    let cluster = TestCluster::start(work.path(), TestClusterOptions::patient(1));
     let kind = |kind: &str, options: &[(&str, &str)]| {
         let set = |(key, value): &(&str, &str)| format!("SET 'restart-strategy.{kind}.{key}' = '{value}';");
         format!("SET 'restart-strategy.type' = '{kind}';{}", options.iter().map(set).collect::<String>())
@@ -237,7 +237,7 @@ fn restart_strategy_follows_the_sql_file() {
         ("fixed", kind("fixed-delay", &[("attempts", "2"), ("delay", "10 ms")]), 3),
         ("growing", kind("exponential-delay", &grows), 4),
     ] {
-        let away = Http::start(|_, _| Some(Answer::new(503, "")));
+        let away = MockHttpServer::start(|_, _| Some(MockHttpResponse::new(503, "")));
         let sql = format!(
             "{set} CREATE TABLE one (n BIGINT) WITH ('connector' = 'datagen', 'number-of-rows' = '1');
              CREATE TABLE hook (n BIGINT) WITH ('connector' = 'http', 'url' = '{}', 'format' = 'json', 'sink.max-retries' = '0');
@@ -255,9 +255,9 @@ fn restart_strategy_follows_the_sql_file() {
 #[test]
 fn job_runs_on_configured_tier_and_reports_bad_rows() {
     let work = tempfile::tempdir().expect("a temporary directory");
-    let mut options = Options::patient(2);
+    let mut options = TestClusterOptions::patient(2);
     options.workers[1].tier = "gateway".into();
-    let cluster = Cluster::start(work.path(), options);
+    let cluster = TestCluster::start(work.path(), options);
     std::fs::create_dir(work.path().join("in")).expect("writable");
     let rows: String =
         (0..1000).map(|n| if n % 10 == 0 { "{\"n\":[]}\n".into() } else { format!("{{\"n\":{n}}}\n") }).collect();
@@ -278,11 +278,11 @@ fn job_runs_on_configured_tier_and_reports_bad_rows() {
 #[test]
 fn worker_without_an_id_keeps_the_one_that_it_made() {
     let work = tempfile::tempdir().expect("a temporary directory");
-    let cluster = Cluster::start(work.path(), Options::patient(0));
+    let cluster = TestCluster::start(work.path(), TestClusterOptions::patient(0));
     let start = || {
         let mut command = Command::new(binary("ef-worker"));
         command.args(["--coordinator", cluster.url(), "--data-dir", "data", "--memory", "5%"]).current_dir(work.path());
-        let mut process = Process::start("nameless", command, work.path()).expect("it starts");
+        let mut process = TestProcess::start("nameless", command, work.path()).expect("it starts");
         let ready = process.ready(PATIENCE).unwrap_or_else(|e| panic!("{e:#}"));
         (process, ready["worker"].clone())
     };
@@ -297,7 +297,7 @@ fn worker_without_an_id_keeps_the_one_that_it_made() {
 
 #[test]
 fn local_cluster_starts_with_one_command_and_resumes_from_its_directory() {
-    let _permit = Permit::take();
+    let _permit = ClusterPermit::take();
     let work = tempfile::tempdir().expect("a temporary directory");
     let work = work.path();
     let args =
@@ -306,11 +306,11 @@ fn local_cluster_starts_with_one_command_and_resumes_from_its_directory() {
     let greeting = || std::fs::read_to_string(work.join(".stdout")).unwrap_or_default();
     let mut before = 0;
     for _ in 0..2 {
-        let mut running = Run::new(work, &args).start().expect("efctl starts");
+        let mut running = EfctlRun::new(work, &args).start().expect("efctl starts");
         running.until(|| greeting().contains("Ctrl-C")).expect("it is ready");
         let greeting = greeting();
         let address = greeting.split_whitespace().find_map(|word| word.strip_prefix("http://"));
-        let ctl = Ctl::new(work, Host::loopback(), address.unwrap_or_else(|| panic!("no address in {greeting}")));
+        let ctl = EfctlClient::new(work, TestHost::loopback(), address.unwrap_or_else(|| panic!("no address in {greeting}")));
         let mut workers = ctl.workers_listed().expect("it answers");
         workers.sort_by_key(|row| row["tier"].to_string());
         for (row, place) in workers.iter().zip([("cloud", ""), ("gateway", "hall-1")]) {

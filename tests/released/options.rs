@@ -1,22 +1,22 @@
 //! Every table option that the manual names is accepted, and changes the plan that workers run. The tests of each
 //! connector cover the options' behaviour.
 
-use ef_tests::Run;
+use ef_tests::EfctlRun;
 use serde_json::Value;
 
 /// How a query uses the table.
 #[derive(Clone, Copy)]
-enum Used {
+enum TableRoleInQuery {
     Read,
     Written,
     LookedUp,
 }
 
 /// A group of tables that differ in only one option.
-struct Family {
+struct OptionVariants {
     columns: &'static str,
     with: &'static str,
-    used: Used,
+    used: TableRoleInQuery,
     /// Each entry must produce a different plan than the first.
     options: &'static [&'static str],
 }
@@ -25,11 +25,11 @@ const COLUMNS: &str = "a STRING, n BIGINT";
 const TIMED: &str = "a STRING, n BIGINT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts";
 const KEYED: &str = "a STRING, n BIGINT, PRIMARY KEY (a) NOT ENFORCED";
 
-const FAMILIES: &[Family] = &[
-    Family {
+const FAMILIES: &[OptionVariants] = &[
+    OptionVariants {
         columns: TIMED,
         with: "'connector' = 'filesystem', 'path' = 'in', 'format' = 'json'",
-        used: Used::Read,
+        used: TableRoleInQuery::Read,
         options: &[
             "",
             "'source.monitor-interval' = '5 s'",
@@ -51,10 +51,10 @@ const FAMILIES: &[Family] = &[
             "'json.timestamp-format.standard' = 'ISO-8601'",
         ],
     },
-    Family {
+    OptionVariants {
         columns: TIMED,
         with: "'connector' = 'filesystem', 'path' = 'in', 'format' = 'csv'",
-        used: Used::Read,
+        used: TableRoleInQuery::Read,
         options: &[
             "",
             "'csv.header' = 'true'",
@@ -74,10 +74,10 @@ const FAMILIES: &[Family] = &[
             "'csv.ignore-parse-errors' = 'true'",
         ],
     },
-    Family {
+    OptionVariants {
         columns: COLUMNS,
         with: "'connector' = 'filesystem', 'path' = 'out', 'format' = 'csv'",
-        used: Used::Written,
+        used: TableRoleInQuery::Written,
         options: &[
             "",
             "'compression' = 'gzip'",
@@ -88,17 +88,17 @@ const FAMILIES: &[Family] = &[
             "'tier' = 'cloud'",
         ],
     },
-    Family {
+    OptionVariants {
         columns: COLUMNS,
         with: "'connector' = 'kafka', 'properties.bootstrap.servers' = 'b:9092', 'format' = 'json',
                'scan.startup.mode' = 'earliest-offset'",
-        used: Used::Read,
+        used: TableRoleInQuery::Read,
         options: &["'topic' = 't'", "'topic' = 't;u'", "'topic-pattern' = 't-.*'"],
     },
-    Family {
+    OptionVariants {
         columns: TIMED,
         with: "'connector' = 'kafka', 'topic' = 't', 'properties.bootstrap.servers' = 'b:9092', 'value.format' = 'json'",
-        used: Used::Read,
+        used: TableRoleInQuery::Read,
         options: &[
             "'scan.startup.mode' = 'earliest-offset'",
             "'scan.startup.mode' = 'latest-offset'",
@@ -107,11 +107,11 @@ const FAMILIES: &[Family] = &[
             "'scan.startup.mode' = 'specific-offsets', 'scan.startup.specific-offsets' = 'partition:0,offset:42'",
         ],
     },
-    Family {
+    OptionVariants {
         columns: TIMED,
         with: "'connector' = 'kafka', 'topic' = 't', 'properties.bootstrap.servers' = 'b:9092', 'value.format' = 'json',
                'scan.startup.mode' = 'earliest-offset'",
-        used: Used::Read,
+        used: TableRoleInQuery::Read,
         options: &[
             "",
             "'key.format' = 'json', 'key.fields' = 'a', 'value.fields-include' = 'EXCEPT_KEY'",
@@ -153,20 +153,20 @@ const FAMILIES: &[Family] = &[
             "'properties.queued.max.messages.kbytes' = '100'",
         ],
     },
-    Family {
+    OptionVariants {
         columns: "k_a STRING, n BIGINT",
         with: "'connector' = 'kafka', 'topic' = 't', 'properties.bootstrap.servers' = 'b:9092', 'value.format' = 'json',
                'key.format' = 'json', 'key.fields' = 'k_a', 'value.fields-include' = 'EXCEPT_KEY',
                'scan.startup.mode' = 'earliest-offset'",
-        used: Used::Read,
+        used: TableRoleInQuery::Read,
         options: &["", "'key.fields-prefix' = 'k_'"],
     },
-    Family {
+    OptionVariants {
         columns: COLUMNS,
         with: "'connector' = 'kafka', 'topic' = 't', 'properties.bootstrap.servers' = 'b:9092', 'format' = 'json',
                'properties.security.protocol' = 'SSL',
                'scan.startup.mode' = 'earliest-offset'",
-        used: Used::Read,
+        used: TableRoleInQuery::Read,
         options: &[
             "",
             "'properties.ssl.truststore.certificates' = 'PEM'",
@@ -181,21 +181,21 @@ const FAMILIES: &[Family] = &[
             "'properties.enable.ssl.certificate.verification' = 'false'",
         ],
     },
-    Family {
+    OptionVariants {
         columns: COLUMNS,
         with: "'connector' = 'kafka', 'topic' = 't', 'properties.bootstrap.servers' = 'b:9092', 'format' = 'json',
                'properties.security.protocol' = 'SASL_SSL'",
-        used: Used::Written,
+        used: TableRoleInQuery::Written,
         options: &[
             "'properties.sasl.mechanism' = 'PLAIN', 'properties.sasl.username' = 'u', 'properties.sasl.password' = '${secret:p}'",
             "'properties.sasl.mechanism' = 'SCRAM-SHA-256', 'properties.sasl.username' = 'u', 'properties.sasl.password' = '${secret:p}'",
             "'properties.sasl.mechanism' = 'SCRAM-SHA-512', 'properties.sasl.jaas.config' = '${secret:jaas}'",
         ],
     },
-    Family {
+    OptionVariants {
         columns: COLUMNS,
         with: "'connector' = 'kafka', 'topic' = 't', 'properties.bootstrap.servers' = 'b:9092', 'value.format' = 'json'",
-        used: Used::Written,
+        used: TableRoleInQuery::Written,
         options: &[
             "",
             "'key.format' = 'raw', 'key.fields' = 'a'",
@@ -224,24 +224,24 @@ const FAMILIES: &[Family] = &[
             "'properties.queue.buffering.max.messages' = '1000'",
         ],
     },
-    Family {
+    OptionVariants {
         columns: KEYED,
         with: "'connector' = 'upsert-kafka', 'topic' = 't', 'properties.bootstrap.servers' = 'b:9092', 'key.format' = 'json'",
-        used: Used::Written,
+        used: TableRoleInQuery::Written,
         options: &["'value.format' = 'json'", "'value.format' = 'json', 'value.fields-include' = 'EXCEPT_KEY'"],
     },
-    Family {
+    OptionVariants {
         columns: "n BIGINT",
         with: "'connector' = 'kafka', 'topic' = 't', 'properties.bootstrap.servers' = 'b:9092', 'format' = 'raw',
                'scan.startup.mode' = 'earliest-offset'",
-        used: Used::Read,
+        used: TableRoleInQuery::Read,
         options: &["", "'raw.encoding' = 'text'", "'raw.endianness' = 'little-endian'"],
     },
-    Family {
+    OptionVariants {
         columns: "a STRING, n BIGINT, ts TIMESTAMP(3)",
         with: "'connector' = 'kafka', 'topic' = 't', 'properties.bootstrap.servers' = 'b:9092', 'format' = 'debezium-json',
                'scan.startup.mode' = 'earliest-offset'",
-        used: Used::Read,
+        used: TableRoleInQuery::Read,
         options: &[
             "",
             "'debezium-json.schema-include' = 'true'",
@@ -251,28 +251,28 @@ const FAMILIES: &[Family] = &[
             "'debezium-json.epoch-unit' = 'us'",
         ],
     },
-    Family {
+    OptionVariants {
         columns: "a STRING, ts TIMESTAMP(3)",
         with: "'connector' = 'kafka', 'topic' = 't', 'properties.bootstrap.servers' = 'b:9092', 'format' = 'avro',
                'scan.startup.mode' = 'earliest-offset'",
-        used: Used::Read,
+        used: TableRoleInQuery::Read,
         options: &["", "'avro.timestamp_mapping.legacy' = 'false'"],
     },
-    Family {
+    OptionVariants {
         columns: COLUMNS,
         with: "'connector' = 'kafka', 'topic' = 't', 'properties.bootstrap.servers' = 'b:9092', 'format' = 'avro-confluent',
                'avro-confluent.url' = 'http://registry:8081'",
-        used: Used::Written,
+        used: TableRoleInQuery::Written,
         options: &[
             "'avro-confluent.subject' = 's'",
             "'avro-confluent.subject' = 's', 'avro-confluent.basic-auth.user-info' = '${secret:registry}'",
             "'avro-confluent.subject' = 's', 'avro-confluent.bearer-auth.token' = '${secret:registry}'",
         ],
     },
-    Family {
+    OptionVariants {
         columns: COLUMNS,
         with: "'connector' = 'mqtt', 'url' = 'mqtts://b:8883', 'topic' = 't', 'format' = 'json'",
-        used: Used::Read,
+        used: TableRoleInQuery::Read,
         options: &[
             "",
             "'qos' = '2'",
@@ -295,10 +295,10 @@ const FAMILIES: &[Family] = &[
             "'mqtt.dedup.key' = 'n', 'mqtt.dedup.max-size' = '2 mb'",
         ],
     },
-    Family {
+    OptionVariants {
         columns: COLUMNS,
         with: "'connector' = 'mqtt', 'url' = 'mqtt://b:1883;mqtt://c:1883', 'topic' = 't/{a}', 'format' = 'json'",
-        used: Used::Written,
+        used: TableRoleInQuery::Written,
         options: &[
             "",
             "'sink.retain' = 'true'",
@@ -308,10 +308,10 @@ const FAMILIES: &[Family] = &[
             "'sink.flush-timeout' = '10 s'",
         ],
     },
-    Family {
+    OptionVariants {
         columns: KEYED,
         with: "'connector' = 'redis', 'url' = 'redis://r:6379/0'",
-        used: Used::Written,
+        used: TableRoleInQuery::Written,
         options: &[
             "'mode' = 'hash'",
             "'mode' = 'string', 'format' = 'json'",
@@ -330,16 +330,16 @@ const FAMILIES: &[Family] = &[
             "'mode' = 'hash', 'command.timeout' = '3 s'",
         ],
     },
-    Family {
+    OptionVariants {
         columns: COLUMNS,
         with: "'connector' = 'redis', 'url' = 'redis://r:6379', 'format' = 'json', 'key' = 'one'",
-        used: Used::Written,
+        used: TableRoleInQuery::Written,
         options: &["'mode' = 'stream'", "'mode' = 'pubsub'"],
     },
-    Family {
+    OptionVariants {
         columns: COLUMNS,
         with: "'connector' = 'http', 'url' = 'https://h/x', 'format' = 'json'",
-        used: Used::Written,
+        used: TableRoleInQuery::Written,
         options: &[
             "",
             "'method' = 'PUT'",
@@ -355,10 +355,10 @@ const FAMILIES: &[Family] = &[
             "'request.timeout' = '3 s'",
         ],
     },
-    Family {
+    OptionVariants {
         columns: KEYED,
         with: "'connector' = 'http', 'url' = 'https://h/{a}', 'format' = 'json'",
-        used: Used::LookedUp,
+        used: TableRoleInQuery::LookedUp,
         options: &[
             "",
             "'lookup.cache' = 'PARTIAL'",
@@ -374,10 +374,10 @@ const FAMILIES: &[Family] = &[
             "'lookup.response.max-bytes' = '4 kb'",
         ],
     },
-    Family {
+    OptionVariants {
         columns: KEYED,
         with: "'connector' = 'redis', 'url' = 'redis://r:6379'",
-        used: Used::LookedUp,
+        used: TableRoleInQuery::LookedUp,
         options: &[
             "",
             "'mode' = 'hash'",
@@ -388,7 +388,7 @@ const FAMILIES: &[Family] = &[
     },
 ];
 
-impl Family {
+impl OptionVariants {
     /// SQL with one table per option, named `t0`, `t1` and so on, each used in its own query.
     fn sql(&self) -> String {
         let mut sql =
@@ -400,9 +400,9 @@ impl Family {
             let separator = if option.is_empty() { "" } else { ", " };
             sql += &format!("CREATE TABLE t{n} ({}) WITH ({}{separator}{option});\n", self.columns, self.with);
             sql += &match self.used {
-                Used::Read => format!("INSERT INTO nothing SELECT CAST({first} AS STRING) FROM t{n};\n"),
-                Used::Written => format!("INSERT INTO t{n} SELECT a, n FROM numbers;\n"),
-                Used::LookedUp => format!(
+                TableRoleInQuery::Read => format!("INSERT INTO nothing SELECT CAST({first} AS STRING) FROM t{n};\n"),
+                TableRoleInQuery::Written => format!("INSERT INTO t{n} SELECT a, n FROM numbers;\n"),
+                TableRoleInQuery::LookedUp => format!(
                     "INSERT INTO nothing SELECT CAST(d.n AS STRING) FROM numbers AS o
                      LEFT JOIN t{n} FOR SYSTEM_TIME AS OF o.proc_time AS d ON o.a = d.a;\n"
                 ),
@@ -426,7 +426,7 @@ fn each_option_of_a_table_is_taken_and_changes_the_plan() {
     let mut wrong = Vec::new();
     for family in FAMILIES {
         std::fs::write(work.path().join("job.sql"), family.sql()).expect("writable");
-        let done = Run::new(work.path(), &["explain", "job.sql", "--format", "json"]).done();
+        let done = EfctlRun::new(work.path(), &["explain", "job.sql", "--format", "json"]).done();
         if done.code != Some(0) {
             wrong.push(format!("{}: {}", family.with, done.stderr));
             continue;

@@ -1,12 +1,12 @@
 //! Simulates the agent of one deployment on one worker, without threads: fetches state, builds tasks, forwards commands
 //! to them and their events to the session, and uploads snapshots.
 
-use super::jobs::{Planned, decode};
-use super::models::{Offered, refusal};
-use super::state::Staged;
-use super::store::{Answer, Answered, Asker, Entries, Object, Op, Trouble, root};
-use super::task::{Control, Frame, NodeSnapshot, Task, TaskEvent};
-use super::world::World;
+use super::jobs::{SimPlan, decode};
+use super::models::{SimLoadedAssignment, refusal};
+use super::state::SimStagedSnapshot;
+use super::store::{SimStoreResponse, SimStoreResult, SimStoreRequester, SimStateFileEntries, SimStoreObject, SimStoreRequest, SimStoreError, root};
+use super::task::{SimTaskCommand, SimFrame, SimOperatorSnapshot, SimTask, SimTaskEvent};
+use super::world::SimCluster;
 use crate::note;
 use ef_proto::checkpoint::{KeyedStateLayout, StateFile, SubtaskState, path};
 use ef_proto::error::{ErrorCode, Error};
@@ -20,11 +20,11 @@ use std::sync::Arc;
 /// Number of retries when the store is unavailable.
 const PATIENCE: u32 = 4;
 
-pub enum ToAgent {
+pub enum SimAgentEvent {
     /// The store has responded.
     Answer {
         work: u64,
-        answered: Answered,
+        answered: SimStoreResult,
     },
     /// All state has been fetched: build the tasks.
     Build,
@@ -35,7 +35,7 @@ pub enum ToAgent {
     Frame {
         task: SubtaskId,
         channel: usize,
-        frame: Frame,
+        frame: SimFrame,
     },
     Connect {
         wire: u64,
@@ -51,13 +51,13 @@ pub enum ToAgent {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Stage {
+enum SimAgentStage {
     Restoring,
     Running,
     Leaving,
 }
 
-enum Work {
+enum AgentStoreRequest {
     Read { file: String, tries: u32 },
     Upload(Box<Upload>),
 }
@@ -68,30 +68,30 @@ struct Upload {
     epoch: Epoch,
     sequence: u64,
     /// Files that are not uploaded yet.
-    files: VecDeque<(String, Object)>,
+    files: VecDeque<(String, SimStoreObject)>,
     state: SubtaskState,
     tries: u32,
 }
 
-pub struct Agent {
+pub struct SimAgent {
     pub id: DeploymentId,
-    pub planned: Arc<Planned>,
+    pub planned: Arc<SimPlan>,
     pub deploy: DeployRequest,
-    pub offered: Offered,
+    pub offered: SimLoadedAssignment,
     preparing: Option<ef_proto::model::ModelAssignment>,
-    stage: Stage,
+    stage: SimAgentStage,
     /// Tasks by position. An entry is None while its task is being stepped.
-    pub tasks: Vec<Option<Task>>,
+    pub tasks: Vec<Option<SimTask>>,
     pub index: BTreeMap<SubtaskId, usize>,
     left: BTreeSet<usize>,
-    works: BTreeMap<u64, Work>,
+    works: BTreeMap<u64, AgentStoreRequest>,
     to_read: VecDeque<String>,
-    pub read: BTreeMap<String, Arc<Entries>>,
+    pub read: BTreeMap<String, Arc<SimStateFileEntries>>,
 }
 
-impl Agent {
+impl SimAgent {
     pub fn is_leaving(&self) -> bool {
-        self.stage == Stage::Leaving
+        self.stage == SimAgentStage::Leaving
     }
 
     /// The restored subtask states whose key groups overlap those of `subtask`.
@@ -114,18 +114,18 @@ impl Agent {
     }
 }
 
-impl World {
+impl SimCluster {
     pub fn start_agent(&mut self, worker: usize, id: DeploymentId, deploy: DeployRequest) {
         self.stats.deployments += 1;
         let number = self.number();
         let planned = decode(&deploy.plan);
-        let mut agent = Agent {
+        let mut agent = SimAgent {
             id: id.clone(),
             planned: planned.clone(),
-            offered: Offered::new(deploy.models.clone().into()),
+            offered: SimLoadedAssignment::new(deploy.models.clone().into()),
             preparing: None,
             deploy,
-            stage: Stage::Restoring,
+            stage: SimAgentStage::Restoring,
             tasks: Vec::new(),
             index: BTreeMap::new(),
             left: BTreeSet::new(),
@@ -139,7 +139,7 @@ impl World {
             for subtask in here {
                 let position = agent.tasks.len();
                 agent.index.insert(subtask, position);
-                agent.tasks.push(Some(Task::gates(subtask, &planned.plan)));
+                agent.tasks.push(Some(SimTask::gates(subtask, &planned.plan)));
                 for operator in &task.operators {
                     let parents = agent.parents(SubtaskId { operator: *operator, index: subtask.index });
                     files.extend(parents.into_iter().flat_map(|parent| parent.keyed).map(|file| file.path));
@@ -153,16 +153,16 @@ impl World {
         self.read_next(worker, number);
     }
 
-    fn agent(&mut self, worker: usize, number: u64) -> Option<&mut Agent> {
+    fn agent(&mut self, worker: usize, number: u64) -> Option<&mut SimAgent> {
         self.workers[worker].agents.get_mut(&number)
     }
 
-    fn ask_for(&mut self, worker: usize, number: u64, op: Op, work: Work) {
+    fn ask_for(&mut self, worker: usize, number: u64, op: SimStoreRequest, work: AgentStoreRequest) {
         let id = self.number();
         let boot = self.workers[worker].boot;
         if let Some(agent) = self.agent(worker, number) {
             agent.works.insert(id, work);
-            self.ask_store(op, Asker::Agent { worker, boot, agent: number, work: id });
+            self.ask_store(op, SimStoreRequester::Agent { worker, boot, agent: number, work: id });
         }
     }
 
@@ -171,24 +171,24 @@ impl World {
         let Some(file) = agent.to_read.pop_front() else {
             let slow = self.workers[worker].slowness;
             let after = self.between(5, 60) * slow;
-            return self.tell_agent(worker, number, after, ToAgent::Build);
+            return self.tell_agent(worker, number, after, SimAgentEvent::Build);
         };
         let path = format!("{}{file}", root(&agent.deploy.state, &agent.id.job));
-        self.ask_for(worker, number, Op::Get { path }, Work::Read { file, tries: 0 });
+        self.ask_for(worker, number, SimStoreRequest::Get { path }, AgentStoreRequest::Read { file, tries: 0 });
     }
 
-    pub fn agent_hears(&mut self, worker: usize, number: u64, what: ToAgent) {
+    pub fn agent_hears(&mut self, worker: usize, number: u64, what: SimAgentEvent) {
         let Some(agent) = self.workers[worker].agents.get_mut(&number) else { return };
         match what {
-            ToAgent::Answer { work, answered } => match agent.works.remove(&work) {
-                Some(Work::Read { file, tries }) => self.has_read(worker, number, file, tries, answered),
-                Some(Work::Upload(upload)) => self.has_put(worker, number, *upload, answered),
+            SimAgentEvent::Answer { work, answered } => match agent.works.remove(&work) {
+                Some(AgentStoreRequest::Read { file, tries }) => self.has_read(worker, number, file, tries, answered),
+                Some(AgentStoreRequest::Upload(upload)) => self.has_put(worker, number, *upload, answered),
                 None => {}
             },
-            ToAgent::Build if agent.stage == Stage::Restoring => self.build_agent(worker, number),
-            ToAgent::Build => {}
-            ToAgent::Loaded(generation) => {
-                let is_due = agent.stage == Stage::Running;
+            SimAgentEvent::Build if agent.stage == SimAgentStage::Restoring => self.build_agent(worker, number),
+            SimAgentEvent::Build => {}
+            SimAgentEvent::Loaded(generation) => {
+                let is_due = agent.stage == SimAgentStage::Running;
                 let Some(loaded) = agent.preparing.take_if(|it| is_due && it.generation == generation) else { return };
                 let (deployment, refusal) = (agent.id.clone(), refusal(&loaded).map(Error::invalid));
                 if refusal.is_none() {
@@ -199,27 +199,27 @@ impl World {
                     Step::Agent { deployment, event: rpc::DeploymentReport::Prepared { generation, refusal } },
                 );
             }
-            ToAgent::Task(task) => self.step_task(worker, number, task),
-            ToAgent::Frame { task, channel, frame } => {
+            SimAgentEvent::Task(task) => self.step_task(worker, number, task),
+            SimAgentEvent::Frame { task, channel, frame } => {
                 if let Some(task) = agent.index.get(&task).copied() {
                     let found = agent.tasks[task].as_mut().expect("not in a step");
                     found.take(channel, frame);
                     self.wake_task(worker, number, task);
                 }
             }
-            ToAgent::Connect { wire } => self.connect(wire),
-            ToAgent::Broken { peer } => {
+            SimAgentEvent::Connect { wire } => self.connect(wire),
+            SimAgentEvent::Broken { peer } => {
                 if agent.tasks.iter().flatten().any(|task| !task.has_ended()) {
                     self.fail_agent(worker, number, format!("a channel with w{peer} broke"));
                 }
             }
-            ToAgent::Left(task) => {
+            SimAgentEvent::Left(task) => {
                 agent.left.insert(task);
                 if agent.left.len() == agent.tasks.len() {
                     self.agent_gone(worker, number);
                 }
             }
-            ToAgent::Gone => self.agent_gone(worker, number),
+            SimAgentEvent::Gone => self.agent_gone(worker, number),
         }
     }
 
@@ -230,19 +230,19 @@ impl World {
         self.step_session(worker, Step::Agent { deployment: id, event: rpc::DeploymentReport::Stopped });
     }
 
-    fn has_read(&mut self, worker: usize, number: u64, file: String, tries: u32, answered: Answered) {
-        let Some(agent) = self.agent(worker, number).filter(|agent| agent.stage == Stage::Restoring) else { return };
+    fn has_read(&mut self, worker: usize, number: u64, file: String, tries: u32, answered: SimStoreResult) {
+        let Some(agent) = self.agent(worker, number).filter(|agent| agent.stage == SimAgentStage::Restoring) else { return };
         let id = agent.id.clone();
         match answered {
-            Ok(Answer::Object(Object::State(entries))) => {
+            Ok(SimStoreResponse::Object(SimStoreObject::State(entries))) => {
                 agent.read.insert(file, entries);
                 self.read_next(worker, number);
             }
-            Err(Trouble::Unavailable) if tries < PATIENCE => {
+            Err(SimStoreError::Unavailable) if tries < PATIENCE => {
                 let path = format!("{}{file}", root(&agent.deploy.state, &agent.id.job));
-                self.ask_for(worker, number, Op::Get { path }, Work::Read { file, tries: tries + 1 });
+                self.ask_for(worker, number, SimStoreRequest::Get { path }, AgentStoreRequest::Read { file, tries: tries + 1 });
             }
-            Err(Trouble::Missing(path)) => {
+            Err(SimStoreError::Missing(path)) => {
                 if self.is_current(&id) {
                     self.fail(format!("{id} on w{worker} restores from `{path}`, which is gone"));
                 }
@@ -270,7 +270,7 @@ impl World {
             }
         }
         let Some(agent) = self.agent(worker, number) else { return };
-        agent.stage = Stage::Running;
+        agent.stage = SimAgentStage::Running;
         agent.read.clear();
         let tasks = agent.tasks.len();
         let restored = agent.deploy.restore.as_ref().map(|manifest| manifest.epoch);
@@ -290,19 +290,19 @@ impl World {
             AgentCommand::Deploy(_) | AgentCommand::Sample { .. } => return,
             AgentCommand::Cancel | AgentCommand::End => return self.leave(worker, number),
             AgentCommand::Prepare(assignment) => {
-                let (loaded, after) = (ToAgent::Loaded(assignment.generation), self.between(1, 150));
+                let (loaded, after) = (SimAgentEvent::Loaded(assignment.generation), self.between(1, 150));
                 self.agent(worker, number).into_iter().for_each(|agent| agent.preparing = Some(assignment.clone()));
                 return self.tell_agent(worker, number, after, loaded);
             }
-            AgentCommand::Trigger { epoch, generation } => Control::Trigger(epoch, generation),
-            AgentCommand::Complete { epoch } => Control::Complete(epoch),
+            AgentCommand::Trigger { epoch, generation } => SimTaskCommand::Trigger(epoch, generation),
+            AgentCommand::Complete { epoch } => SimTaskCommand::Complete(epoch),
             AgentCommand::Abort { epoch } => {
                 self.abandon(worker, number, epoch);
-                Control::Abort(epoch)
+                SimTaskCommand::Abort(epoch)
             }
-            AgentCommand::Stop { drain } => Control::Stop { drain },
+            AgentCommand::Stop { drain } => SimTaskCommand::Stop { drain },
         };
-        let Some(agent) = self.agent(worker, number).filter(|agent| agent.stage == Stage::Running) else { return };
+        let Some(agent) = self.agent(worker, number).filter(|agent| agent.stage == SimAgentStage::Running) else { return };
         let tasks = agent.tasks.len();
         for task in agent.tasks.iter_mut().flatten() {
             task.controls.push_back(control.clone());
@@ -313,32 +313,32 @@ impl World {
     /// Cancels the uploads of epochs up to `upto`, which are no longer needed.
     fn abandon(&mut self, worker: usize, number: u64, upto: Epoch) {
         let Some(agent) = self.agent(worker, number) else { return };
-        agent.works.retain(|_, work| !matches!(work, Work::Upload(upload) if upload.epoch <= upto));
+        agent.works.retain(|_, work| !matches!(work, AgentStoreRequest::Upload(upload) if upload.epoch <= upto));
     }
 
     /// Cancels all tasks; each exits when it notices.
     pub fn leave(&mut self, worker: usize, number: u64) {
-        let Some(agent) = self.agent(worker, number).filter(|agent| agent.stage != Stage::Leaving) else { return };
-        let was = std::mem::replace(&mut agent.stage, Stage::Leaving);
+        let Some(agent) = self.agent(worker, number).filter(|agent| agent.stage != SimAgentStage::Leaving) else { return };
+        let was = std::mem::replace(&mut agent.stage, SimAgentStage::Leaving);
         agent.works.clear();
         let tasks = agent.tasks.len();
-        if was == Stage::Restoring || tasks == 0 {
+        if was == SimAgentStage::Restoring || tasks == 0 {
             let after = self.between(1, 200);
-            return self.tell_agent(worker, number, after, ToAgent::Gone);
+            return self.tell_agent(worker, number, after, SimAgentEvent::Gone);
         }
         for task in 0..tasks {
             // Occasionally a task hangs in a call beyond the cancellation timeout, and may still finish the work that
             // it had started.
             let after = if self.chance(0.05) { self.between(500, 3_000) } else { self.between(1, 80) };
             if self.chance(0.2) {
-                self.tell_agent(worker, number, after, ToAgent::Task(task));
+                self.tell_agent(worker, number, after, SimAgentEvent::Task(task));
             }
-            self.tell_agent(worker, number, after, ToAgent::Left(task));
+            self.tell_agent(worker, number, after, SimAgentEvent::Left(task));
         }
     }
 
     pub fn fail_agent(&mut self, worker: usize, number: u64, why: String) {
-        let Some(agent) = self.agent(worker, number).filter(|agent| agent.stage != Stage::Leaving) else { return };
+        let Some(agent) = self.agent(worker, number).filter(|agent| agent.stage != SimAgentStage::Leaving) else { return };
         // A broken channel is not attributed to any operator.
         let operator = if why.contains("channel") { OperatorId(0) } else { agent.planned.plan.operators[0].id };
         let id = agent.id.clone();
@@ -349,7 +349,7 @@ impl World {
     }
 
     /// Handles an event from a task.
-    pub fn task_says(&mut self, worker: usize, number: u64, task: usize, event: TaskEvent) {
+    pub fn task_says(&mut self, worker: usize, number: u64, task: usize, event: SimTaskEvent) {
         let Some(agent) = self.agent(worker, number) else { return };
         let (id, leaving) = (agent.id.clone(), agent.is_leaving());
         if leaving {
@@ -357,10 +357,10 @@ impl World {
         }
         let mut say = |event: rpc::DeploymentReport| self.step_session(worker, Step::Agent { deployment: id.clone(), event });
         match event {
-            TaskEvent::Failed(why) => self.fail_agent(worker, number, why),
-            TaskEvent::Committed { epoch, subtask } => say(rpc::DeploymentReport::Committed { epoch, subtask }),
-            TaskEvent::Ended(subtasks) => subtasks.into_iter().for_each(|subtask| say(rpc::DeploymentReport::Ended { subtask })),
-            TaskEvent::Snapshot { epoch, nodes } => {
+            SimTaskEvent::Failed(why) => self.fail_agent(worker, number, why),
+            SimTaskEvent::Committed { epoch, subtask } => say(rpc::DeploymentReport::Committed { epoch, subtask }),
+            SimTaskEvent::Ended(subtasks) => subtasks.into_iter().for_each(|subtask| say(rpc::DeploymentReport::Ended { subtask })),
+            SimTaskEvent::Snapshot { epoch, nodes } => {
                 for node in nodes {
                     self.acknowledge(worker, number, task, epoch, node);
                 }
@@ -368,13 +368,13 @@ impl World {
         }
     }
 
-    fn acknowledge(&mut self, worker: usize, number: u64, task: usize, epoch: Epoch, node: NodeSnapshot) {
+    fn acknowledge(&mut self, worker: usize, number: u64, task: usize, epoch: Epoch, node: SimOperatorSnapshot) {
         let ahead = self.options.bugs.ack_before_upload;
         let Some(agent) = self.agent(worker, number) else { return };
         let (id, state_root) = (agent.id.clone(), agent.deploy.state.clone());
-        let NodeSnapshot { subtask, blob, staged } = node;
+        let SimOperatorSnapshot { subtask, blob, staged } = node;
         let mut state = SubtaskState { index: subtask.index, blob, ..SubtaskState::default() };
-        let Some(Staged { sequence, db_uid, key_groups, files }) = staged else {
+        let Some(SimStagedSnapshot { sequence, db_uid, key_groups, files }) = staged else {
             let event = rpc::DeploymentReport::Acked { epoch, subtask, state };
             return self.step_session(worker, Step::Agent { deployment: id, event });
         };
@@ -387,7 +387,7 @@ impl World {
                     let path = path::state_file(subtask.operator, subtask.index, &db_uid, id.incarnation, epoch, &name);
                     let put = format!("{}{path}", root(&state_root, &id.job));
                     let bytes = entries.len() as u64 * 20;
-                    puts.push_back((put, Object::State(entries)));
+                    puts.push_back((put, SimStoreObject::State(entries)));
                     StateFile { path, name, bytes, crc32: 0 }
                 }
             });
@@ -395,7 +395,7 @@ impl World {
         if self.options.bugs.reuse_unconfirmed
             && let Some(task) = self.agent(worker, number).and_then(|agent| agent.tasks[task].as_mut())
         {
-            task.controls.push_back(Control::Uploaded { subtask, sequence, files: state.keyed.clone() });
+            task.controls.push_back(SimTaskCommand::Uploaded { subtask, sequence, files: state.keyed.clone() });
         }
         if ahead {
             let event = rpc::DeploymentReport::Acked { epoch, subtask, state: state.clone() };
@@ -407,31 +407,31 @@ impl World {
 
     fn put_next(&mut self, worker: usize, number: u64, upload: Upload) {
         if let Some((path, object)) = upload.files.front().cloned() {
-            return self.ask_for(worker, number, Op::Put { path, object }, Work::Upload(Box::new(upload)));
+            return self.ask_for(worker, number, SimStoreRequest::Put { path, object }, AgentStoreRequest::Upload(Box::new(upload)));
         }
         let Upload { task, subtask, epoch, sequence, state, .. } = upload;
         let Some(agent) = self.agent(worker, number) else { return };
         let id = agent.id.clone();
         if let Some(task) = agent.tasks[task].as_mut() {
             // Notify the task before the ack: its keyed store must know the file names when the checkpoint completes.
-            task.controls.push_back(Control::Uploaded { subtask, sequence, files: state.keyed.clone() });
+            task.controls.push_back(SimTaskCommand::Uploaded { subtask, sequence, files: state.keyed.clone() });
         }
         self.wake_task(worker, number, task);
         self.step_session(worker, Step::Agent { deployment: id, event: rpc::DeploymentReport::Acked { epoch, subtask, state } });
     }
 
-    fn has_put(&mut self, worker: usize, number: u64, mut upload: Upload, answered: Answered) {
+    fn has_put(&mut self, worker: usize, number: u64, mut upload: Upload, answered: SimStoreResult) {
         match answered {
             Ok(_) => {
                 upload.files.pop_front();
                 upload.tries = 0;
                 self.put_next(worker, number, upload);
             }
-            Err(Trouble::Unavailable) if upload.tries < PATIENCE => {
+            Err(SimStoreError::Unavailable) if upload.tries < PATIENCE => {
                 upload.tries += 1;
                 self.put_next(worker, number, upload);
             }
-            Err(Trouble::Conflict(path)) => self.fail(format!("two writers of `{path}`")),
+            Err(SimStoreError::Conflict(path)) => self.fail(format!("two writers of `{path}`")),
             Err(trouble) => {
                 let Some(agent) = self.agent(worker, number) else { return };
                 let (id, Upload { subtask, epoch, .. }) = (agent.id.clone(), upload);

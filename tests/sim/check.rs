@@ -1,9 +1,9 @@
 //! Invariants of the simulation, checked at every step and at the end.
 
-use super::jobs::{PARTS, Row, SPLITS, decode, expected, plan};
-use super::people::{End, lineage_of};
-use super::store::{Object, root};
-use super::world::World;
+use super::jobs::{PARTS, SimRow, SPLITS, decode, expected, plan};
+use super::users::{SimJobOutcome, lineage_of};
+use super::store::{SimStoreObject, root};
+use super::world::SimCluster;
 use ef_coordinator::manifests::gc;
 use ef_coordinator::meta::MetaCommand;
 use ef_proto::checkpoint::{Manifest, path};
@@ -11,7 +11,7 @@ use ef_proto::ids::{DeploymentId, Epoch, JobId, WorkerId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-impl World {
+impl SimCluster {
     /// Checks the invariants after a log entry has become durable.
     pub fn check_applied(&mut self, command: &MetaCommand) {
         if self.options.models {
@@ -46,7 +46,7 @@ impl World {
         let files: BTreeSet<String> = manifest.files().map(|file| file.path.clone()).collect();
         let gone = files.iter().find(|file| {
             let path = format!("{}{file}", root("state", job));
-            !matches!(self.store.objects.get(&path), Some(Object::State(_)))
+            !matches!(self.store.objects.get(&path), Some(SimStoreObject::State(_)))
         });
         if let Some(gone) = gone {
             self.fail(format!("checkpoint {epoch} of {job} names `{gone}`, which is not there"));
@@ -112,10 +112,10 @@ impl World {
         let Some(job) = jobs.rfind(|job| lineage_of(&job.id.0) == number) else { return };
         let planned = decode(&job.plan);
         let drained = match &end {
-            End::Drained(job) | End::Cancelled(Some(job)) => Some(self.drained_at(job)),
-            End::Natural | End::Cancelled(None) => None,
+            SimJobOutcome::Drained(job) | SimJobOutcome::Cancelled(Some(job)) => Some(self.drained_at(job)),
+            SimJobOutcome::Natural | SimJobOutcome::Cancelled(None) => None,
         };
-        let whole = !matches!(end, End::Cancelled(_));
+        let whole = !matches!(end, SimJobOutcome::Cancelled(_));
         let all = vec![self.people.rows; SPLITS as usize];
         for region in 0..planned.tasks.regions {
             let (table, shape, filters) = planned.pipeline(region);
@@ -173,8 +173,8 @@ impl World {
 }
 
 /// Describes the difference between two sorted lists of rows. `whole`: missing rows also count as a difference.
-fn difference(expected: &[Row], found: &[Row], whole: bool) -> Option<String> {
-    let (mut missing, mut extra): (Vec<&Row>, Vec<&Row>) = Default::default();
+fn difference(expected: &[SimRow], found: &[SimRow], whole: bool) -> Option<String> {
+    let (mut missing, mut extra): (Vec<&SimRow>, Vec<&SimRow>) = Default::default();
     let (mut e, mut f) = (expected.iter().peekable(), found.iter().peekable());
     loop {
         match (e.peek(), f.peek()) {
@@ -206,7 +206,7 @@ mod tests {
 
     #[test]
     fn difference_sees_a_lost_and_a_repeated_row() {
-        let row = |seq| Row { seq, ..Row::default() };
+        let row = |seq| SimRow { seq, ..SimRow::default() };
         let all = [row(1), row(2), row(3)];
         assert_eq!(difference(&all, &all, true), None);
         assert!(difference(&all, &[row(1), row(3)], true).is_some());

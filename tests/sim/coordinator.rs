@@ -3,8 +3,8 @@
 //! pending.
 
 use super::net::worker_number;
-use super::store::Answered;
-use super::world::{Event, HEARTBEAT_MS, TIMEOUT_MS, World};
+use super::store::SimStoreResult;
+use super::world::{SimEvent, HEARTBEAT_MS, TIMEOUT_MS, SimCluster};
 use crate::note;
 use ef_coordinator::leader::rules::{self, LeaderConfig, LeaderCore, LeaderEffect, ProposalId, RequestId};
 use ef_coordinator::leader::{LeaderRequest, SessionId};
@@ -15,7 +15,7 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-pub enum ToCoordinator {
+pub enum SimCoordinatorEvent {
     Tick,
     /// The disk has written some log entries.
     Written,
@@ -33,7 +33,7 @@ pub enum ToCoordinator {
     },
     Answer {
         work: u64,
-        answered: Answered,
+        answered: SimStoreResult,
     },
     /// Background work has finished.
     Done(Box<rules::LeaderEvent>),
@@ -44,11 +44,11 @@ pub enum ToCoordinator {
 }
 
 #[derive(Default)]
-pub struct Coordinator {
+pub struct SimCoordinator {
     pub up: bool,
     pub life: u64,
     pub frozen: bool,
-    pub stash: VecDeque<Event>,
+    pub stash: VecDeque<SimEvent>,
     core: Option<LeaderCore>,
     term: u64,
     /// The durable log entries, including those not yet acknowledged to the state machine.
@@ -60,13 +60,13 @@ pub struct Coordinator {
     proposed: VecDeque<(ProposalId, MetaCommand)>,
     writing: bool,
     applied_ms: u64,
-    pub works: BTreeMap<u64, super::work::Work>,
+    pub works: BTreeMap<u64, super::work::SimBackgroundWork>,
     pub sweeping: BTreeSet<JobId>,
     /// For each job: the highest triggered epoch, and the coordinator incarnation (`life`) that triggered it.
     triggered: BTreeMap<JobId, (Epoch, u64)>,
 }
 
-impl Coordinator {
+impl SimCoordinator {
     pub fn truth(&self) -> &ClusterMetadata {
         &self.truth
     }
@@ -77,7 +77,7 @@ impl Coordinator {
     }
 }
 
-impl World {
+impl SimCluster {
     pub fn start_coordinator(&mut self) {
         let config = LeaderConfig {
             heartbeat_interval_ms: HEARTBEAT_MS,
@@ -111,8 +111,8 @@ impl World {
             self.fail("a replay has effects, or gives another state");
         }
         let after = self.between(20, 400);
-        self.tell_coordinator(after, ToCoordinator::Lead);
-        self.tell_coordinator(1, ToCoordinator::Tick);
+        self.tell_coordinator(after, SimCoordinatorEvent::Lead);
+        self.tell_coordinator(1, SimCoordinatorEvent::Tick);
     }
 
     pub fn kill_coordinator(&mut self) {
@@ -157,14 +157,14 @@ impl World {
         }
     }
 
-    pub fn coordinator_hears(&mut self, what: ToCoordinator) {
+    pub fn coordinator_hears(&mut self, what: SimCoordinatorEvent) {
         match what {
-            ToCoordinator::Tick => {
+            SimCoordinatorEvent::Tick => {
                 self.step_core(rules::LeaderEvent::Tick);
                 let every = self.weather.tick_ms;
-                self.tell_coordinator(every, ToCoordinator::Tick);
+                self.tell_coordinator(every, SimCoordinatorEvent::Tick);
             }
-            ToCoordinator::Written => {
+            SimCoordinatorEvent::Written => {
                 self.coordinator.writing = false;
                 let waiting = self.coordinator.proposed.len() as u64;
                 let written = self.between(1, waiting);
@@ -174,19 +174,19 @@ impl World {
                     let at = self.now + self.between(0, delay);
                     self.coordinator.applied_ms = self.coordinator.applied_ms.max(at);
                     let after = self.coordinator.applied_ms - self.now;
-                    self.tell_coordinator(after, ToCoordinator::Applied { id, command: Box::new(command) });
+                    self.tell_coordinator(after, SimCoordinatorEvent::Applied { id, command: Box::new(command) });
                 }
                 self.write_soon();
             }
-            ToCoordinator::Applied { id, command } => {
+            SimCoordinatorEvent::Applied { id, command } => {
                 self.step_core(rules::LeaderEvent::Applied { id, command: *command });
             }
-            ToCoordinator::Lead => {
+            SimCoordinatorEvent::Lead => {
                 let term = self.coordinator.term;
                 self.step_core(rules::LeaderEvent::Leader { term });
             }
-            ToCoordinator::Report { link, report } => self.hears_report(link, *report),
-            ToCoordinator::Down { link } => {
+            SimCoordinatorEvent::Report { link, report } => self.hears_report(link, *report),
+            SimCoordinatorEvent::Down { link } => {
                 let Some(found) = self.links.get_mut(&link) else { return };
                 found.open = false;
                 if found.greeted && !std::mem::replace(&mut found.ended, true) {
@@ -194,9 +194,9 @@ impl World {
                     self.step_core(rules::LeaderEvent::Disconnected { worker, session: SessionId(link) });
                 }
             }
-            ToCoordinator::Answer { work, answered } => self.work(work, answered),
-            ToCoordinator::Done(event) => self.step_core(*event),
-            ToCoordinator::Ask { id, request } => {
+            SimCoordinatorEvent::Answer { work, answered } => self.work(work, answered),
+            SimCoordinatorEvent::Done(event) => self.step_core(*event),
+            SimCoordinatorEvent::Ask { id, request } => {
                 self.step_core(rules::LeaderEvent::Request { id, request: *request });
             }
         }
@@ -225,7 +225,7 @@ impl World {
         self.coordinator.writing = true;
         let (usual, stalls) = (self.weather.log_ms, self.weather.log_stalls);
         let after = if self.chance(stalls) { self.between(100, 1_500) } else { self.between(1, usual) };
-        self.tell_coordinator(after, ToCoordinator::Written);
+        self.tell_coordinator(after, SimCoordinatorEvent::Written);
     }
 
     /// Makes the next proposed entry durable.

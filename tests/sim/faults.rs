@@ -2,14 +2,14 @@
 //! combination occurs.
 
 use super::net::COORDINATOR;
-use super::world::{Event, TIMEOUT_MS, World};
+use super::world::{SimEvent, TIMEOUT_MS, SimCluster};
 use crate::note;
 use rand::Rng;
 use rand::rngs::SmallRng;
 
 /// The latencies and error rates of one simulation run.
 #[derive(Clone, Copy, Debug)]
-pub struct Weather {
+pub struct SimFaultProfile {
     pub message_ms: u64,
     pub frame_ms: u64,
     pub store_ms: u64,
@@ -30,7 +30,7 @@ pub struct Weather {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub enum Fault {
+pub enum SimFault {
     CoordinatorKilled,
     CoordinatorFrozen,
     WorkerKilled(usize),
@@ -42,10 +42,10 @@ pub enum Fault {
 
 const KINDS: u64 = 10;
 
-impl Weather {
-    pub fn draw(chance: &mut SmallRng) -> Weather {
+impl SimFaultProfile {
+    pub fn draw(chance: &mut SmallRng) -> SimFaultProfile {
         let bad = chance.random_bool(0.5);
-        Weather {
+        SimFaultProfile {
             message_ms: if chance.random_bool(0.3) { 60 } else { 8 },
             frame_ms: if chance.random_bool(0.3) { 40 } else { 5 },
             store_ms: if chance.random_bool(0.3) { 250 } else { 20 },
@@ -62,7 +62,7 @@ impl Weather {
     }
 }
 
-impl World {
+impl SimCluster {
     /// Injects a random fault and schedules the next one.
     pub fn fault(&mut self) {
         if self.calm_at_ms.is_some() {
@@ -70,7 +70,7 @@ impl World {
         }
         let every = self.weather.every_ms;
         let after = self.between(every / 4, every * 2);
-        self.later(after, Event::Fault);
+        self.later(after, SimEvent::Fault);
         let kind = self.between(0, KINDS - 1);
         if self.weather.kinds & (1 << kind) == 0 {
             return;
@@ -83,22 +83,22 @@ impl World {
             0 if self.coordinator.up => {
                 self.kill_coordinator();
                 let most = if self.chance(0.3) { 3 * TIMEOUT_MS } else { 500 };
-                self.heal_later(most, Fault::CoordinatorKilled);
+                self.heal_later(most, SimFault::CoordinatorKilled);
             }
             1 if self.coordinator.up && !self.coordinator.frozen => {
                 note!(self, "the coordinator freezes");
                 self.coordinator.frozen = true;
-                self.heal_later(2 * TIMEOUT_MS, Fault::CoordinatorFrozen);
+                self.heal_later(2 * TIMEOUT_MS, SimFault::CoordinatorFrozen);
             }
             2 | 3 if up => {
                 self.kill_worker(worker);
                 let most = if self.chance(0.4) { 3 * TIMEOUT_MS } else { 300 };
-                self.heal_later(most, Fault::WorkerKilled(worker));
+                self.heal_later(most, SimFault::WorkerKilled(worker));
             }
             4 if up => {
                 note!(self, "w{worker} freezes");
                 self.workers[worker].frozen = true;
-                self.heal_later(3 * TIMEOUT_MS, Fault::WorkerFrozen(worker));
+                self.heal_later(3 * TIMEOUT_MS, SimFault::WorkerFrozen(worker));
             }
             5 => {
                 if let Some(link) = self.links_of(worker).pop() {
@@ -112,7 +112,7 @@ impl World {
                 for link in self.links_of(worker) {
                     self.cut_link(link, false);
                 }
-                self.heal_later(2 * TIMEOUT_MS, Fault::Partition(worker, COORDINATOR));
+                self.heal_later(2 * TIMEOUT_MS, SimFault::Partition(worker, COORDINATOR));
             }
             7 if worker != other => {
                 note!(self, "w{worker} and w{other} do not reach each other");
@@ -120,7 +120,7 @@ impl World {
                 for wire in self.wires_of(worker, Some(other)) {
                     self.cut_wire(wire, 5_000);
                 }
-                self.heal_later(2 * TIMEOUT_MS, Fault::Partition(worker.min(other), worker.max(other)));
+                self.heal_later(2 * TIMEOUT_MS, SimFault::Partition(worker.min(other), worker.max(other)));
             }
             8 => {
                 let lasts = self.between(200, 6_000);
@@ -129,7 +129,7 @@ impl World {
             }
             9 if up && self.chance(0.5) => {
                 self.workers[worker].slowness = 20;
-                self.heal_later(TIMEOUT_MS, Fault::WorkerSlow(worker));
+                self.heal_later(TIMEOUT_MS, SimFault::WorkerSlow(worker));
             }
             9 if up => {
                 let agents: Vec<u64> = self.workers[worker].agents.keys().copied().collect();
@@ -141,30 +141,30 @@ impl World {
         }
     }
 
-    fn heal_later(&mut self, most_ms: u64, fault: Fault) {
+    fn heal_later(&mut self, most_ms: u64, fault: SimFault) {
         let after = self.between(20, most_ms);
-        self.later(after, Event::Heal(fault));
+        self.later(after, SimEvent::Heal(fault));
     }
 
-    pub fn heal(&mut self, fault: Fault) {
+    pub fn heal(&mut self, fault: SimFault) {
         match fault {
-            Fault::CoordinatorKilled => {
+            SimFault::CoordinatorKilled => {
                 if !self.coordinator.up {
                     self.start_coordinator();
                 }
             }
-            Fault::CoordinatorFrozen => self.thaw_coordinator(),
-            Fault::WorkerKilled(worker) => {
+            SimFault::CoordinatorFrozen => self.thaw_coordinator(),
+            SimFault::WorkerKilled(worker) => {
                 if !self.workers[worker].up {
                     self.start_worker(worker);
                 }
             }
-            Fault::WorkerFrozen(worker) => self.thaw_worker(worker),
-            Fault::WorkerSlow(worker) => self.workers[worker].slowness = 1,
-            Fault::Partition(a, b) => {
+            SimFault::WorkerFrozen(worker) => self.thaw_worker(worker),
+            SimFault::WorkerSlow(worker) => self.workers[worker].slowness = 1,
+            SimFault::Partition(a, b) => {
                 self.partitions.remove(&(a, b));
             }
-            Fault::Outage => self.store.outage_until_ms = self.now,
+            SimFault::Outage => self.store.outage_until_ms = self.now,
         }
     }
 
@@ -175,14 +175,14 @@ impl World {
         let weather = &mut self.weather;
         (weather.store_errors, weather.log_stalls, weather.stuck) = (0.0, 0.0, 0.0);
         weather.pace_ms = weather.pace_ms.min(80);
-        self.heal(Fault::Outage);
+        self.heal(SimFault::Outage);
         self.partitions.clear();
-        self.heal(Fault::CoordinatorKilled);
-        self.heal(Fault::CoordinatorFrozen);
+        self.heal(SimFault::CoordinatorKilled);
+        self.heal(SimFault::CoordinatorFrozen);
         for worker in 0..self.workers.len() {
-            self.heal(Fault::WorkerKilled(worker));
-            self.heal(Fault::WorkerFrozen(worker));
-            self.heal(Fault::WorkerSlow(worker));
+            self.heal(SimFault::WorkerKilled(worker));
+            self.heal(SimFault::WorkerFrozen(worker));
+            self.heal(SimFault::WorkerSlow(worker));
         }
     }
 }

@@ -20,7 +20,7 @@ pub const WINDOW_MS: i64 = 1_000;
 pub const END_OF_TIME: i64 = i64::MAX;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Row {
+pub struct SimRow {
     pub key: u32,
     pub split: u32,
     pub seq: u32,
@@ -32,13 +32,13 @@ pub struct Row {
     pub version: u32,
 }
 
-pub fn row(split: u32, seq: u32) -> Row {
+pub fn row(split: u32, seq: u32) -> SimRow {
     let hash = hash_u64((u64::from(split) << 32) | u64::from(seq));
     let time = i64::from(seq) * ROW_MS + i64::from(split) * 7;
-    Row { key: (hash % KEYS) as u32, split, seq, count: 1, time, sum: hash >> 40, version: 0 }
+    SimRow { key: (hash % KEYS) as u32, split, seq, count: 1, time, sum: hash >> 40, version: 0 }
 }
 
-pub fn keeps(row: &Row) -> bool {
+pub fn keeps(row: &SimRow) -> bool {
     !row.sum.is_multiple_of(3)
 }
 
@@ -48,7 +48,7 @@ pub fn group_of(key: u32, max_parallelism: u16) -> u16 {
 
 /// The kind of computation that a region performs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shape {
+pub enum SimPipelineKind {
     /// Forwards rows unchanged.
     Copies,
     /// Counts by key: emits the key's new count for each row, and each key's sum at the end.
@@ -59,15 +59,15 @@ pub enum Shape {
 
 /// A plan with its tasks and its encoded form.
 #[derive(Debug)]
-pub struct Planned {
+pub struct SimPlan {
     pub plan: Plan,
     pub tasks: TaskGraph,
     pub bytes: Vec<u8>,
 }
 
-impl Planned {
-    fn new(plan: Plan) -> Planned {
-        Planned { tasks: plan.tasks(), bytes: plan.encode(), plan }
+impl SimPlan {
+    fn new(plan: Plan) -> SimPlan {
+        SimPlan { tasks: plan.tasks(), bytes: plan.encode(), plan }
     }
 
     pub fn region_of(&self, operator: OperatorId) -> u32 {
@@ -79,13 +79,13 @@ impl Planned {
     }
 
     /// A region's sink table, its shape, and whether it has a filter.
-    pub fn pipeline(&self, region: u32) -> (&str, Shape, bool) {
-        let (mut table, mut shape, mut filters) = ("", Shape::Copies, false);
+    pub fn pipeline(&self, region: u32) -> (&str, SimPipelineKind, bool) {
+        let (mut table, mut shape, mut filters) = ("", SimPipelineKind::Copies, false);
         for kind in self.kinds(region) {
             match kind {
                 OperatorKind::Sink(sink) => table = &sink.table,
-                OperatorKind::GroupAggregate(_) => shape = Shape::Counts,
-                OperatorKind::WindowAggregate(_) => shape = Shape::Windows,
+                OperatorKind::GroupAggregate(_) => shape = SimPipelineKind::Counts,
+                OperatorKind::WindowAggregate(_) => shape = SimPipelineKind::Windows,
                 OperatorKind::Calc(calc) => filters |= calc.filter.is_some(),
                 _ => {}
             }
@@ -105,29 +105,29 @@ impl Planned {
 }
 
 /// The expected contents of a region's sink once its source has ended after `upto` rows of each split.
-pub fn expected(shape: Shape, filters: bool, upto: &[u32]) -> Vec<Row> {
+pub fn expected(shape: SimPipelineKind, filters: bool, upto: &[u32]) -> Vec<SimRow> {
     let rows = (0..).zip(upto).flat_map(|(split, upto)| (0..*upto).map(move |seq| row(split, seq)));
     let rows = rows.filter(|row| !filters || keeps(row));
     let mut out = Vec::new();
     match shape {
-        Shape::Copies => out.extend(rows),
-        Shape::Counts => {
+        SimPipelineKind::Copies => out.extend(rows),
+        SimPipelineKind::Counts => {
             let mut counts: BTreeMap<u32, (u32, u64)> = BTreeMap::new();
             for row in rows {
                 let (count, sum) = counts.entry(row.key).or_default();
                 (*count, *sum) = (*count + 1, *sum + row.sum);
-                out.push(Row { key: row.key, count: *count, ..Row::default() });
+                out.push(SimRow { key: row.key, count: *count, ..SimRow::default() });
             }
-            let total = |(key, (count, sum))| Row { key, count, sum, time: END_OF_TIME, ..Row::default() };
+            let total = |(key, (count, sum))| SimRow { key, count, sum, time: END_OF_TIME, ..SimRow::default() };
             out.extend(counts.into_iter().map(total));
         }
-        Shape::Windows => {
+        SimPipelineKind::Windows => {
             let mut windows: BTreeMap<(u32, i64), (u32, u64)> = BTreeMap::new();
             for row in rows {
                 let (count, sum) = windows.entry((row.key, row.time / WINDOW_MS)).or_default();
                 (*count, *sum) = (*count + 1, *sum + row.sum);
             }
-            let fired = |((key, time), (count, sum))| Row { key, count, sum, time, ..Row::default() };
+            let fired = |((key, time), (count, sum))| SimRow { key, count, sum, time, ..SimRow::default() };
             out.extend(windows.into_iter().map(fired));
         }
     }
@@ -209,14 +209,14 @@ impl ModelInspector for NoModels {
     }
 }
 
-type Known = BTreeMap<(String, u32, BTreeMap<OperatorId, u32>), Arc<Planned>>;
+type SimPlanCache = BTreeMap<(String, u32, BTreeMap<OperatorId, u32>), Arc<SimPlan>>;
 
 /// Caches plans per process, because planning takes longer than a whole simulated minute. Planning is a pure function,
 /// so seeds cannot affect each other.
-static PLANS: Mutex<Known> = Mutex::new(BTreeMap::new());
-static DECODED: Mutex<BTreeMap<Vec<u8>, Arc<Planned>>> = Mutex::new(BTreeMap::new());
+static PLANS: Mutex<SimPlanCache> = Mutex::new(BTreeMap::new());
+static DECODED: Mutex<BTreeMap<Vec<u8>, Arc<SimPlan>>> = Mutex::new(BTreeMap::new());
 
-pub fn plan(sql: &str, parallelism: u32, overrides: &BTreeMap<OperatorId, u32>) -> Result<Arc<Planned>, String> {
+pub fn plan(sql: &str, parallelism: u32, overrides: &BTreeMap<OperatorId, u32>) -> Result<Arc<SimPlan>, String> {
     let key = (sql.to_string(), parallelism, overrides.clone());
     let mut plans = PLANS.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(planned) = plans.get(&key) {
@@ -229,18 +229,18 @@ pub fn plan(sql: &str, parallelism: u32, overrides: &BTreeMap<OperatorId, u32>) 
         ..PlanOptions::default()
     };
     let plan = planner::plan(sql, &BTreeMap::new(), options, &NoModels).map_err(|e| e.to_string())?;
-    let planned = Arc::new(Planned::new(plan));
+    let planned = Arc::new(SimPlan::new(plan));
     plans.insert(key, planned.clone());
     Ok(planned)
 }
 
 /// Decodes a plan in the form in which it is sent to a worker.
-pub fn decode(bytes: &[u8]) -> Arc<Planned> {
+pub fn decode(bytes: &[u8]) -> Arc<SimPlan> {
     let mut decoded = DECODED.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(planned) = decoded.get(bytes) {
         return planned.clone();
     }
-    let planned = Arc::new(Planned::new(Plan::decode(bytes).expect("the planner made it")));
+    let planned = Arc::new(SimPlan::new(Plan::decode(bytes).expect("the planner made it")));
     decoded.insert(bytes.to_vec(), planned.clone());
     planned
 }

@@ -13,7 +13,7 @@ mod jobs;
 mod models;
 mod net;
 mod nodes;
-mod people;
+mod users;
 mod sink;
 mod state;
 mod store;
@@ -24,7 +24,7 @@ mod world;
 mod year;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use world::{Bugs, Options, Stats, World, trace};
+use world::{SimInjectedBugs, SimOptions, SimStats, SimCluster, trace};
 
 /// Default number of seeds: about half a minute on one core.
 const SEEDS: u64 = 1_500;
@@ -37,8 +37,8 @@ fn number(name: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|_| panic!("{name}: found `{text}`, expected a number")))
 }
 
-fn run(options: Options) -> Result<Stats, String> {
-    catch_unwind(AssertUnwindSafe(|| World::new(options).run())).unwrap_or_else(|panic| {
+fn run(options: SimOptions) -> Result<SimStats, String> {
+    catch_unwind(AssertUnwindSafe(|| SimCluster::new(options).run())).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
         let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| text.to_string()));
         Err(format!("a panic: {}", text.unwrap_or_default()))
@@ -46,8 +46,8 @@ fn run(options: Options) -> Result<Stats, String> {
 }
 
 /// Repeats a failed run with tracing, and returns its last events and the failure.
-fn explained(options: Options) -> String {
-    match run(Options { trace: true, ..options }) {
+fn explained(options: SimOptions) -> String {
+    match run(SimOptions { trace: true, ..options }) {
         Ok(_) => "when it was repeated, nothing was wrong: the simulator is not deterministic".into(),
         Err(message) => format!("{}{message}", trace()),
     }
@@ -56,7 +56,7 @@ fn explained(options: Options) -> String {
 #[test]
 fn every_seed_keeps_all_promises() {
     if let Some(seed) = number("EDGEFLOW_SEED") {
-        let result = run(Options { seed, trace: true, whole_trace: true, ..Options::default() });
+        let result = run(SimOptions { seed, trace: true, whole_trace: true, ..SimOptions::default() });
         println!("{}", trace());
         match result {
             Ok(stats) => return println!("seed {seed}: nothing is wrong: {stats:?}"),
@@ -66,9 +66,9 @@ fn every_seed_keeps_all_promises() {
     let (from, seeds) = (number("EDGEFLOW_SIM_FROM").unwrap_or(1), number("EDGEFLOW_SIM_SEEDS").unwrap_or(SEEDS));
     #[expect(clippy::disallowed_methods, reason = "how many seeds a minute is told; nothing simulated looks at it")]
     let began = std::time::Instant::now();
-    let mut total = Stats::default();
+    let mut total = SimStats::default();
     for seed in from..from + seeds {
-        let options = Options { seed, ..Options::default() };
+        let options = SimOptions { seed, ..SimOptions::default() };
         match run(options) {
             Ok(stats) => total.add(stats),
             Err(message) => {
@@ -87,36 +87,36 @@ fn every_seed_keeps_all_promises() {
 /// The jobs score rows with a model whose version keeps changing.
 #[test]
 fn versions_of_models_change_at_checkpoints_only() {
-    let mut total = Stats::default();
+    let mut total = SimStats::default();
     for seed in 1..=number("EDGEFLOW_SIM_SEEDS").unwrap_or(300) {
-        let options = Options { seed, models: true, ..Options::default() };
+        let options = SimOptions { seed, models: true, ..SimOptions::default() };
         total.add(run(options).unwrap_or_else(|message| panic!("seed {seed}: {message}\n{}", explained(options))));
     }
     println!("{total:?}");
     assert!(total.switches * 20 > total.checkpoints, "too little happens: {total:?}");
-    let bugs = Bugs { switch_at_once: true, ..Bugs::default() };
+    let bugs = SimInjectedBugs { switch_at_once: true, ..SimInjectedBugs::default() };
     is_found("switch at once", bugs, true, &["another version"]);
 }
 
 #[test]
 fn same_seed_gives_the_same_history() {
     for seed in [3, 17] {
-        let options = Options { seed, trace: true, ..Options::default() };
+        let options = SimOptions { seed, trace: true, ..SimOptions::default() };
         let histories = [(run(options), trace()), (run(options), trace())];
         assert_eq!(histories[0], histories[1], "seed {seed}");
     }
 }
 
 /// The first seed that exposes the bug, and its failure message.
-fn found(bugs: Bugs, outside_only: bool) -> Option<(u64, String)> {
+fn found(bugs: SimInjectedBugs, outside_only: bool) -> Option<(u64, String)> {
     (1..=SEEDS_TO_FIND).find_map(|seed| {
-        let options = Options { seed, bugs, outside_only, models: bugs.switch_at_once, ..Options::default() };
+        let options = SimOptions { seed, bugs, outside_only, models: bugs.switch_at_once, ..SimOptions::default() };
         run(options).err().map(|message| (seed, message))
     })
 }
 
 /// Asserts that the bug is found. The failure must contain one of `symptoms`, to show that this bug caused it.
-fn is_found(what: &str, bugs: Bugs, outside_only: bool, symptoms: &[&str]) {
+fn is_found(what: &str, bugs: SimInjectedBugs, outside_only: bool, symptoms: &[&str]) {
     let (seed, message) = found(bugs, outside_only).unwrap_or_else(|| panic!("{what}: not in {SEEDS_TO_FIND} seeds"));
     println!("{what}: seed {seed}: {message}");
     assert!(symptoms.iter().any(|symptom| message.contains(symptom)), "{what}, seed {seed}: {message}");
@@ -127,49 +127,49 @@ const GONE: &[&str] = &["is gone", "not there", "needs it"];
 
 #[test]
 fn sinks_that_publish_at_the_barrier_are_found() {
-    is_found("publish at the barrier", Bugs { publish_at_barrier: true, ..Bugs::default() }, true, WRONG_ROWS);
+    is_found("publish at the barrier", SimInjectedBugs { publish_at_barrier: true, ..SimInjectedBugs::default() }, true, WRONG_ROWS);
 }
 
 #[test]
 fn sources_that_do_not_rewind_are_found() {
-    is_found("no rewind", Bugs { no_rewind: true, ..Bugs::default() }, true, WRONG_ROWS);
+    is_found("no rewind", SimInjectedBugs { no_rewind: true, ..SimInjectedBugs::default() }, true, WRONG_ROWS);
 }
 
 #[test]
 fn stores_that_reuse_what_is_not_confirmed_are_found() {
-    is_found("reuse of unconfirmed files", Bugs { reuse_unconfirmed: true, ..Bugs::default() }, false, GONE);
+    is_found("reuse of unconfirmed files", SimInjectedBugs { reuse_unconfirmed: true, ..SimInjectedBugs::default() }, false, GONE);
 }
 
 #[test]
 fn sweeps_that_forget_the_checkpoint_in_flight_are_found() {
-    is_found("sweep of files in flight", Bugs { gc_ignores_in_flight: true, ..Bugs::default() }, false, GONE);
+    is_found("sweep of files in flight", SimInjectedBugs { gc_ignores_in_flight: true, ..SimInjectedBugs::default() }, false, GONE);
 }
 
 #[test]
 fn trial_revision_without_rollback_checkpoint_is_found() {
-    is_found("no way back", Bugs { retire_the_way_back: true, ..Bugs::default() }, true, WRONG_ROWS);
+    is_found("no way back", SimInjectedBugs { retire_the_way_back: true, ..SimInjectedBugs::default() }, true, WRONG_ROWS);
 }
 
 #[test]
 fn acks_that_come_before_the_upload_are_found() {
-    is_found("ack before the upload", Bugs { ack_before_upload: true, ..Bugs::default() }, false, GONE);
+    is_found("ack before the upload", SimInjectedBugs { ack_before_upload: true, ..SimInjectedBugs::default() }, false, GONE);
 }
 
 #[test]
 fn disk_that_lies_to_the_log_is_found() {
-    is_found("lying log", Bugs { lying_log: true, ..Bugs::default() }, false, &["second time", "are missing", "knows"]);
+    is_found("lying log", SimInjectedBugs { lying_log: true, ..SimInjectedBugs::default() }, false, &["second time", "are missing", "knows"]);
 }
 
 #[test]
 fn event_time_that_passes_a_stopped_source_is_found() {
-    is_found("stopped channels", Bugs { stopped_channels_close: true, ..Bugs::default() }, true, WRONG_ROWS);
+    is_found("stopped channels", SimInjectedBugs { stopped_channels_close: true, ..SimInjectedBugs::default() }, true, WRONG_ROWS);
 }
 
 /// A worker cancels an older deployment of a region by itself when it receives a newer one, so only a task whose
 /// placement has changed survives: it publishes alongside the new task, or its end finishes the job prematurely.
 #[test]
 fn missing_fence_is_found() {
-    let bugs = Bugs { skip_fence: true, ..Bugs::default() };
+    let bugs = SimInjectedBugs { skip_fence: true, ..SimInjectedBugs::default() };
     is_found("no fence", bugs, false, &["publishes after", "holds", "are missing"]);
     is_found("no fence, from outside", bugs, true, WRONG_ROWS);
 }
@@ -178,7 +178,7 @@ fn missing_fence_is_found() {
 /// which is the second line of defence.
 #[test]
 fn epochs_that_are_given_out_twice_are_found() {
-    let bugs = Bugs { reuse_epoch: true, ..Bugs::default() };
+    let bugs = SimInjectedBugs { reuse_epoch: true, ..SimInjectedBugs::default() };
     is_found("epoch reuse", bugs, false, &["second time"]);
     is_found("epoch reuse, from outside", bugs, true, &["another content", "nothing names", "are missing"]);
 }

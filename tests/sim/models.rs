@@ -1,9 +1,9 @@
 //! Model versions that change during the simulation. The model reconciler is simulated by its desired state. Each row
 //! carries the version that scored it, which must be the one that the preceding checkpoint assigns to its key.
 
-use super::coordinator::ToCoordinator;
-use super::jobs::Row;
-use super::world::World;
+use super::coordinator::SimCoordinatorEvent;
+use super::jobs::SimRow;
+use super::world::SimCluster;
 use ef_coordinator::leader::LeaderRequest;
 use ef_coordinator::leader::rules::RequestId;
 use ef_coordinator::meta::{ModelAssignmentChange, MetaCommand};
@@ -17,7 +17,7 @@ use std::rc::Rc;
 const REFERENCE: &str = "m@champion";
 
 #[derive(Default)]
-pub struct Models {
+pub struct SimModelRegistry {
     desired: Option<ServedModel>,
     versions: u32,
     /// For each job number: its assignments, each with the checkpoint after which it applies.
@@ -25,10 +25,10 @@ pub struct Models {
 }
 
 /// The model assignment that an agent has loaded most recently.
-pub type Offered = Rc<RefCell<ModelAssignment>>;
+pub type SimLoadedAssignment = Rc<RefCell<ModelAssignment>>;
 
-pub struct Score {
-    offered: Offered,
+pub struct SimScoreOperator {
+    offered: SimLoadedAssignment,
     own: ModelAssignment,
 }
 
@@ -44,19 +44,19 @@ fn version(assignment: &ModelAssignment, key: u32) -> u32 {
     candidate.or(served.champion.as_ref()).map_or(0, |pinned| pinned.number)
 }
 
-impl Score {
-    pub fn new(offered: &Offered) -> Score {
-        Score { offered: offered.clone(), own: offered.borrow().clone() }
+impl SimScoreOperator {
+    pub fn new(offered: &SimLoadedAssignment) -> SimScoreOperator {
+        SimScoreOperator { offered: offered.clone(), own: offered.borrow().clone() }
     }
 
-    pub fn rows(&mut self, rows: &[Row], switches_at_once: bool) -> Vec<Row> {
+    pub fn rows(&mut self, rows: &[SimRow], switches_at_once: bool) -> Vec<SimRow> {
         if switches_at_once {
             self.own = self.offered.borrow().clone();
         }
-        rows.iter().map(|row| Row { version: version(&self.own, row.key), ..*row }).collect()
+        rows.iter().map(|row| SimRow { version: version(&self.own, row.key), ..*row }).collect()
     }
 
-    pub fn barrier(&mut self, generation: u32, world: &mut World) {
+    pub fn barrier(&mut self, generation: u32, world: &mut SimCluster) {
         if generation != self.own.generation {
             self.own = self.offered.borrow().clone();
         }
@@ -66,15 +66,15 @@ impl Score {
     }
 }
 
-impl World {
+impl SimCluster {
     /// Randomly promotes a version, advances a rollout or rolls it back, and sends the desired state to the leader.
     pub fn desire_models(&mut self) {
-        let next = |models: &mut Models| {
+        let next = |models: &mut SimModelRegistry| {
             models.versions += 1;
             Some(PinnedVersion { number: models.versions, sha256: String::new() })
         };
         let first =
-            |models: &mut Models| ServedModel { reference: REFERENCE.into(), champion: next(models), ..ServedModel::default() };
+            |models: &mut SimModelRegistry| ServedModel { reference: REFERENCE.into(), champion: next(models), ..ServedModel::default() };
         let mut served = self.models.desired.take().unwrap_or_else(|| first(&mut self.models));
         let is_stuck = refusal(&ModelAssignment { generation: 0, models: vec![served.clone()] }).is_some();
         match if self.calm_at_ms.is_none() { self.between(0, 9) } else { u64::from(!is_stuck) * 9 } {
@@ -90,7 +90,7 @@ impl World {
         for job in live.map(|job| job.id.clone()).collect::<Vec<JobId>>() {
             let request =
                 Box::new(LeaderRequest::DesireModels { job, desired: [(REFERENCE.into(), Ok(served.clone()))].into() });
-            self.tell_coordinator(1, ToCoordinator::Ask { id: RequestId(0), request });
+            self.tell_coordinator(1, SimCoordinatorEvent::Ask { id: RequestId(0), request });
         }
         self.models.desired = Some(served);
     }
@@ -114,7 +114,7 @@ impl World {
     }
 
     /// Checks the model versions of the rows that a sink received before the barrier of `epoch`, and clears them.
-    pub fn check_versions(&mut self, job: u64, epoch: Epoch, rows: &mut [Row]) {
+    pub fn check_versions(&mut self, job: u64, epoch: Epoch, rows: &mut [SimRow]) {
         let history = self.models.history.get(&job).into_iter().flatten();
         let assignment = history.rev().find(|(after, _)| *after < epoch).map(|(_, it)| it.clone()).unwrap_or_default();
         if let Some(row) = rows.iter().find(|row| row.version != 0 && row.version != version(&assignment, row.key)) {

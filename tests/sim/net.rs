@@ -2,11 +2,11 @@
 //! Messages arrive in order, with delays. A connection may break at any moment; its two ends notice at different times,
 //! some only by a timeout.
 
-use super::agent::ToAgent;
-use super::coordinator::ToCoordinator;
-use super::task::Frame;
-use super::worker::ToWorker;
-use super::world::World;
+use super::agent::SimAgentEvent;
+use super::coordinator::SimCoordinatorEvent;
+use super::task::SimFrame;
+use super::worker::SimWorkerEvent;
+use super::world::SimCluster;
 use crate::note;
 use ef_coordinator::leader::SessionId;
 use ef_proto::ids::{DeploymentId, SubtaskId, WorkerId};
@@ -20,7 +20,7 @@ pub const COORDINATOR: usize = usize::MAX;
 const CONNECT_MS: u64 = 6_000;
 
 /// One control stream, from the worker's connect until it is closed.
-pub struct Link {
+pub struct SimControlStream {
     pub worker: usize,
     /// The coordinator has received the stream's Hello, and has not yet noticed its end.
     pub open: bool,
@@ -34,7 +34,7 @@ pub struct Link {
 }
 
 /// One channel from a task to a task on another worker.
-pub struct Wire {
+pub struct SimDataChannel {
     pub from: (usize, u64, u64),
     pub to: usize,
     /// The boot number of the worker process whose address the sender was given.
@@ -44,12 +44,12 @@ pub struct Wire {
     pub channel: usize,
     connected: bool,
     pub cut: bool,
-    waiting: VecDeque<Frame>,
+    waiting: VecDeque<SimFrame>,
     arrives_ms: u64,
     since_ms: u64,
 }
 
-impl World {
+impl SimCluster {
     pub fn reaches(&self, a: usize, b: usize) -> bool {
         !self.partitions.contains(&(a.min(b), a.max(b)))
     }
@@ -60,7 +60,7 @@ impl World {
             return None;
         }
         let id = self.number();
-        let link = Link {
+        let link = SimControlStream {
             worker,
             open: false,
             greeted: false,
@@ -79,7 +79,7 @@ impl World {
         let Some(link) = self.links.get_mut(&id).filter(|link| !link.cut) else { return };
         link.to_coordinator_ms = link.to_coordinator_ms.max(at);
         let after = link.to_coordinator_ms - self.now;
-        self.tell_coordinator(after, ToCoordinator::Report { link: id, report: Box::new(report) });
+        self.tell_coordinator(after, SimCoordinatorEvent::Report { link: id, report: Box::new(report) });
     }
 
     pub fn send_order(&mut self, session: SessionId, order: CoordinatorMessage) {
@@ -88,7 +88,7 @@ impl World {
         let Some(link) = self.links.get_mut(&session.0).filter(|link| link.open && !link.cut) else { return };
         link.to_worker_ms = link.to_worker_ms.max(at);
         let (worker, after) = (link.worker, link.to_worker_ms - self.now);
-        self.tell_worker(worker, after, ToWorker::Order { link: session.0, order: Box::new(order) });
+        self.tell_worker(worker, after, SimWorkerEvent::Order { link: session.0, order: Box::new(order) });
     }
 
     /// The coordinator closes the stream; messages that were already sent still arrive.
@@ -97,8 +97,8 @@ impl World {
         link.open = false;
         let (worker, cut, at) = (link.worker, link.cut, link.to_worker_ms.max(self.now));
         if !cut {
-            self.tell_worker(worker, at - self.now + 1, ToWorker::Down { link: session.0 });
-            self.tell_coordinator(1, ToCoordinator::Down { link: session.0 });
+            self.tell_worker(worker, at - self.now + 1, SimWorkerEvent::Down { link: session.0 });
+            self.tell_coordinator(1, SimCoordinatorEvent::Down { link: session.0 });
         }
     }
 
@@ -108,13 +108,13 @@ impl World {
         link.cut = true;
         let worker = link.worker;
         note!(self, "stream {id} of w{worker} is cut");
-        let slow = |world: &mut World| if quick { 200 } else { world.between(100, 6_000) };
+        let slow = |world: &mut SimCluster| if quick { 200 } else { world.between(100, 6_000) };
         let (first, second) = (slow(self), slow(self));
         let first = self.between(1, first);
-        self.tell_worker(worker, first, ToWorker::Down { link: id });
+        self.tell_worker(worker, first, SimWorkerEvent::Down { link: id });
         if !self.chance(0.2) {
             let second = self.between(1, second);
-            self.tell_coordinator(second, ToCoordinator::Down { link: id });
+            self.tell_coordinator(second, SimCoordinatorEvent::Down { link: id });
         }
     }
 
@@ -122,7 +122,7 @@ impl World {
     pub fn hang_up(&mut self, id: u64) {
         if let Some(link) = self.links.get_mut(&id).filter(|link| !link.cut) {
             link.cut = true;
-            self.tell_coordinator(5, ToCoordinator::Down { link: id });
+            self.tell_coordinator(5, SimCoordinatorEvent::Down { link: id });
         }
     }
 
@@ -141,7 +141,7 @@ impl World {
     ) -> u64 {
         let (to, to_boot) = parse_address(address);
         let id = self.number();
-        let wire = Wire {
+        let wire = SimDataChannel {
             from: (worker, self.workers[worker].boot, agent),
             to,
             to_boot,
@@ -156,7 +156,7 @@ impl World {
         };
         self.wires.insert(id, wire);
         let after = self.between(0, 5);
-        self.tell_agent(worker, agent, after, ToAgent::Connect { wire: id });
+        self.tell_agent(worker, agent, after, SimAgentEvent::Connect { wire: id });
         id
     }
 
@@ -180,10 +180,10 @@ impl World {
             return self.fail_agent(worker, agent, format!("no channel to the tasks of {name}"));
         }
         let after = self.between(10, 120);
-        self.tell_agent(worker, agent, after, ToAgent::Connect { wire: id });
+        self.tell_agent(worker, agent, after, SimAgentEvent::Connect { wire: id });
     }
 
-    pub fn send_frame(&mut self, id: u64, frame: Frame) {
+    pub fn send_frame(&mut self, id: u64, frame: SimFrame) {
         let delay = self.weather.frame_ms;
         let at = self.now + self.between(0, delay);
         let Some(wire) = self.wires.get_mut(&id).filter(|wire| !wire.cut) else { return };
@@ -193,7 +193,7 @@ impl World {
         wire.arrives_ms = wire.arrives_ms.max(at);
         let (worker, boot, after) = (wire.to, wire.to_boot, wire.arrives_ms - self.now);
         // Address the frame to the process; the receiving agent is looked up on arrival.
-        let event = super::world::Event::Worker { worker, boot, what: ToWorker::Frame { wire: id, frame } };
+        let event = super::world::SimEvent::Worker { worker, boot, what: SimWorkerEvent::Frame { wire: id, frame } };
         self.later(after, event);
     }
 
@@ -204,10 +204,10 @@ impl World {
         let (from, to, to_boot, deployment) = (wire.from, wire.to, wire.to_boot, wire.deployment.clone());
         let (first, second) = (self.between(1, within_ms), self.between(1, within_ms));
         let (worker, boot, agent) = from;
-        let what = ToAgent::Broken { peer: to };
-        self.later(first, super::world::Event::Agent { worker, boot, agent, what });
-        let what = ToWorker::Broken { deployment, peer: worker };
-        self.later(second, super::world::Event::Worker { worker: to, boot: to_boot, what });
+        let what = SimAgentEvent::Broken { peer: to };
+        self.later(first, super::world::SimEvent::Agent { worker, boot, agent, what });
+        let what = SimWorkerEvent::Broken { deployment, peer: worker };
+        self.later(second, super::world::SimEvent::Worker { worker: to, boot: to_boot, what });
     }
 
     /// Removes the channels of an agent that has exited cleanly, without failing any task.
@@ -221,7 +221,7 @@ impl World {
 
     /// All channels from and to a worker, or between two.
     pub fn wires_of(&self, worker: usize, other: Option<usize>) -> Vec<u64> {
-        let of = |wire: &Wire| {
+        let of = |wire: &SimDataChannel| {
             let (from, to) = (wire.from.0, wire.to);
             (from == worker && other.is_none_or(|other| to == other))
                 || (to == worker && other.is_none_or(|other| from == other))

@@ -1,14 +1,14 @@
 //! The simulated operators: sources of numbered rows, filters, counters by key and by window, sinks. Each snapshots what
 //! its real counterpart would.
 
-use super::jobs::{END_OF_TIME, Row, SPLITS, WINDOW_MS, group_of, keeps, row};
+use super::jobs::{END_OF_TIME, SimRow, SPLITS, WINDOW_MS, group_of, keeps, row};
 use super::net::address;
-use super::people::lineage_of;
-use super::sink::Sink;
-use super::state::Keyed;
-use super::store::Entries;
-use super::task::{Control, Frame, NodeSnapshot, Task, channels};
-use super::world::World;
+use super::users::lineage_of;
+use super::sink::SimSink;
+use super::state::SimKeyedState;
+use super::store::SimStateFileEntries;
+use super::task::{SimTaskCommand, SimFrame, SimOperatorSnapshot, SimTask, channels};
+use super::world::SimCluster;
 use ef_proto::checkpoint::StateFile;
 use ef_proto::ids::{Epoch, OperatorId, SubtaskId};
 use ef_proto::keys::{owner_of, range_of};
@@ -16,46 +16,46 @@ use ef_proto::plan::{ExchangeStrategy, OperatorKind, AggregationPhase};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub struct Node {
+pub struct SimOperator {
     pub subtask: SubtaskId,
-    pub body: Body,
-    pub outs: Vec<Out>,
+    pub body: SimOperatorKind,
+    pub outs: Vec<SimOperatorOutput>,
     max_parallelism: u16,
     watermark: i64,
     /// The final watermark has passed and all inputs have ended, so the state is no longer needed.
     over: bool,
 }
 
-pub enum Body {
-    Source(Source),
+pub enum SimOperatorKind {
+    Source(SimSource),
     Filter(bool),
-    Score(super::models::Score),
-    Count(Keyed),
-    Window(AggregationPhase, Keyed),
+    Score(super::models::SimScoreOperator),
+    Count(SimKeyedState),
+    Window(AggregationPhase, SimKeyedState),
     /// Partial aggregates by (key, window), buffered until the next watermark or barrier.
     Local(BTreeMap<(u32, i64), (u32, u64)>),
-    Sink(Sink),
+    Sink(SimSink),
 }
 
-pub enum Out {
+pub enum SimOperatorOutput {
     Node(usize),
-    Exchange(Route),
+    Exchange(SimExchangeRouter),
 }
 
-pub struct Route {
+pub struct SimExchangeRouter {
     exchange: ExchangeStrategy,
     max_parallelism: u16,
-    targets: Vec<Target>,
+    targets: Vec<SimExchangeTarget>,
     next: usize,
 }
 
 #[derive(Clone, Copy)]
-pub enum Target {
+pub enum SimExchangeTarget {
     Wire(u64),
     Local { task: usize, channel: usize },
 }
 
-pub struct Source {
+pub struct SimSource {
     lineage: usize,
     operator: OperatorId,
     splits: Vec<Split>,
@@ -69,21 +69,21 @@ struct Split {
     at: Option<i64>,
 }
 
-impl Route {
+impl SimExchangeRouter {
     /// Routes a frame to its targets. Control frames are broadcast.
-    pub fn route(&mut self, frame: &Frame) -> Vec<(Target, Frame)> {
-        let Frame::Rows(rows) = frame else {
+    pub fn route(&mut self, frame: &SimFrame) -> Vec<(SimExchangeTarget, SimFrame)> {
+        let SimFrame::Rows(rows) = frame else {
             return self.targets.iter().map(|target| (*target, frame.clone())).collect();
         };
         match self.exchange {
             ExchangeStrategy::Hash(_) if self.targets.len() > 1 => {
-                let mut parts: Vec<Vec<Row>> = vec![Vec::new(); self.targets.len()];
+                let mut parts: Vec<Vec<SimRow>> = vec![Vec::new(); self.targets.len()];
                 for row in rows {
                     let group = group_of(row.key, self.max_parallelism);
                     parts[owner_of(group, self.targets.len() as u32, self.max_parallelism) as usize].push(*row);
                 }
                 let parts = self.targets.iter().copied().zip(parts).filter(|(_, rows)| !rows.is_empty());
-                parts.map(|(target, rows)| (target, Frame::Rows(rows))).collect()
+                parts.map(|(target, rows)| (target, SimFrame::Rows(rows))).collect()
             }
             _ => {
                 self.next = (self.next + 1) % self.targets.len();
@@ -93,9 +93,9 @@ impl Route {
     }
 }
 
-impl Source {
+impl SimSource {
     /// Returns some rows, and the watermark if it has advanced. `END_OF_TIME` means that all rows have been read.
-    pub fn poll(&mut self, world: &mut World) -> (Vec<Row>, Option<i64>) {
+    pub fn poll(&mut self, world: &mut SimCluster) -> (Vec<SimRow>, Option<i64>) {
         let upto = world.people.rows;
         let count = world.between(1, 4) as u32;
         let mut rows = Vec::new();
@@ -129,18 +129,18 @@ pub fn positions(blob: &[u8]) -> Vec<(u32, u32)> {
     numbers.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect()
 }
 
-impl Node {
+impl SimOperator {
     /// Processes one frame and returns the output frames; for a barrier, also the node's snapshot.
-    pub fn process(&mut self, frame: Frame, world: &mut World) -> Result<(Vec<Frame>, Option<NodeSnapshot>), String> {
+    pub fn process(&mut self, frame: SimFrame, world: &mut SimCluster) -> Result<(Vec<SimFrame>, Option<SimOperatorSnapshot>), String> {
         let mut out = Vec::new();
         match &frame {
-            Frame::Rows(rows) => return Ok((self.rows(rows, world.options.bugs.switch_at_once), None)),
-            Frame::Mark(mark) => {
+            SimFrame::Rows(rows) => return Ok((self.rows(rows, world.options.bugs.switch_at_once), None)),
+            SimFrame::Mark(mark) => {
                 self.fire(*mark, &mut out);
                 self.watermark = *mark;
             }
-            Frame::Barrier(epoch, completed, generation) => {
-                if let Body::Score(score) = &mut self.body {
+            SimFrame::Barrier(epoch, completed, generation) => {
+                if let SimOperatorKind::Score(score) = &mut self.body {
                     score.barrier(*generation, world);
                 }
                 self.confirm(*completed);
@@ -149,7 +149,7 @@ impl Node {
                 out.push(frame);
                 return Ok((out, Some(snapshot)));
             }
-            Frame::End => {
+            SimFrame::End => {
                 self.flush(&mut out);
                 self.over = self.watermark == END_OF_TIME;
             }
@@ -158,77 +158,77 @@ impl Node {
         Ok((out, None))
     }
 
-    fn rows(&mut self, rows: &[Row], switches_at_once: bool) -> Vec<Frame> {
+    fn rows(&mut self, rows: &[SimRow], switches_at_once: bool) -> Vec<SimFrame> {
         let max = self.max_parallelism;
-        let out: Vec<Row> = match &mut self.body {
-            Body::Source(_) => rows.to_vec(),
-            Body::Score(score) => score.rows(rows, switches_at_once),
-            Body::Filter(filters) => rows.iter().filter(|row| !*filters || keeps(row)).copied().collect(),
-            Body::Count(keyed) => {
+        let out: Vec<SimRow> = match &mut self.body {
+            SimOperatorKind::Source(_) => rows.to_vec(),
+            SimOperatorKind::Score(score) => score.rows(rows, switches_at_once),
+            SimOperatorKind::Filter(filters) => rows.iter().filter(|row| !*filters || keeps(row)).copied().collect(),
+            SimOperatorKind::Count(keyed) => {
                 let mut out = Vec::new();
                 for row in rows {
                     let key = (group_of(row.key, max), row.key, 0);
                     let old = keyed.get(&key).unwrap_or_default();
                     let (count, sum) = (old.count + row.count, old.sum + row.sum);
-                    keyed.put(key, Row { key: row.key, count, sum, ..Row::default() });
-                    out.push(Row { key: row.key, count, ..Row::default() });
+                    keyed.put(key, SimRow { key: row.key, count, sum, ..SimRow::default() });
+                    out.push(SimRow { key: row.key, count, ..SimRow::default() });
                 }
                 out
             }
-            Body::Window(phase, keyed) => {
+            SimOperatorKind::Window(phase, keyed) => {
                 for row in rows {
                     let window = if *phase == AggregationPhase::Global { row.time } else { row.time / WINDOW_MS };
                     let key = (group_of(row.key, max), row.key, window);
                     let old = keyed.get(&key).unwrap_or_default();
                     let (count, sum) = (old.count + row.count, old.sum + row.sum);
-                    keyed.put(key, Row { key: row.key, count, sum, time: window, ..Row::default() });
+                    keyed.put(key, SimRow { key: row.key, count, sum, time: window, ..SimRow::default() });
                 }
                 Vec::new()
             }
-            Body::Local(partial) => {
+            SimOperatorKind::Local(partial) => {
                 for row in rows {
                     let (count, sum) = partial.entry((row.key, row.time / WINDOW_MS)).or_default();
                     (*count, *sum) = (*count + row.count, *sum + row.sum);
                 }
                 Vec::new()
             }
-            Body::Sink(sink) => {
+            SimOperatorKind::Sink(sink) => {
                 sink.write(rows.to_vec());
                 Vec::new()
             }
         };
-        if out.is_empty() { Vec::new() } else { vec![Frame::Rows(out)] }
+        if out.is_empty() { Vec::new() } else { vec![SimFrame::Rows(out)] }
     }
 
     /// Emits a local phase's partial aggregates, which must precede any watermark, barrier or end of input.
-    fn flush(&mut self, out: &mut Vec<Frame>) {
-        let Body::Local(partial) = &mut self.body else { return };
+    fn flush(&mut self, out: &mut Vec<SimFrame>) {
+        let SimOperatorKind::Local(partial) = &mut self.body else { return };
         let partial = std::mem::take(partial).into_iter();
-        let rows: Vec<Row> =
-            partial.map(|((key, time), (count, sum))| Row { key, count, sum, time, ..Row::default() }).collect();
+        let rows: Vec<SimRow> =
+            partial.map(|((key, time), (count, sum))| SimRow { key, count, sum, time, ..SimRow::default() }).collect();
         if !rows.is_empty() {
-            out.push(Frame::Rows(rows));
+            out.push(SimFrame::Rows(rows));
         }
     }
 
-    fn fire(&mut self, mark: i64, out: &mut Vec<Frame>) {
+    fn fire(&mut self, mark: i64, out: &mut Vec<SimFrame>) {
         self.flush(out);
         let fired: Vec<_> = match &self.body {
-            Body::Window(_, keyed) => {
+            SimOperatorKind::Window(_, keyed) => {
                 let over = |window: i64| mark == END_OF_TIME || mark >= (window + 1) * WINDOW_MS - 1;
                 keyed.iter().filter(|((.., window), _)| over(*window)).map(|(key, row)| (*key, *row)).collect()
             }
-            Body::Count(keyed) if mark == END_OF_TIME => keyed.iter().map(|(key, row)| (*key, *row)).collect(),
+            SimOperatorKind::Count(keyed) if mark == END_OF_TIME => keyed.iter().map(|(key, row)| (*key, *row)).collect(),
             _ => return,
         };
         let mut rows = Vec::new();
         for (key, row) in fired {
             match &mut self.body {
-                Body::Count(keyed) => {
+                SimOperatorKind::Count(keyed) => {
                     keyed.delete(key);
-                    rows.push(Row { time: END_OF_TIME, ..row });
+                    rows.push(SimRow { time: END_OF_TIME, ..row });
                 }
-                Body::Window(_, keyed) => {
+                SimOperatorKind::Window(_, keyed) => {
                     keyed.delete(key);
                     rows.push(row);
                 }
@@ -236,68 +236,68 @@ impl Node {
             }
         }
         if !rows.is_empty() {
-            out.push(Frame::Rows(rows));
+            out.push(SimFrame::Rows(rows));
         }
     }
 
-    pub fn snapshot(&mut self, epoch: Epoch, world: &mut World) -> Result<NodeSnapshot, String> {
+    pub fn snapshot(&mut self, epoch: Epoch, world: &mut SimCluster) -> Result<SimOperatorSnapshot, String> {
         let (mut blob, mut staged) = (Vec::new(), None);
         match &mut self.body {
-            Body::Source(source) => blob = source.position(),
-            Body::Sink(sink) => blob = world.prepare(sink, epoch)?,
-            Body::Count(keyed) | Body::Window(_, keyed) if !self.over => staged = Some(keyed.snapshot(epoch)),
-            Body::Count(_) | Body::Window(..) | Body::Filter(_) | Body::Score(_) | Body::Local(_) => {}
+            SimOperatorKind::Source(source) => blob = source.position(),
+            SimOperatorKind::Sink(sink) => blob = world.prepare(sink, epoch)?,
+            SimOperatorKind::Count(keyed) | SimOperatorKind::Window(_, keyed) if !self.over => staged = Some(keyed.snapshot(epoch)),
+            SimOperatorKind::Count(_) | SimOperatorKind::Window(..) | SimOperatorKind::Filter(_) | SimOperatorKind::Score(_) | SimOperatorKind::Local(_) => {}
         }
-        Ok(NodeSnapshot { subtask: self.subtask, blob, staged })
+        Ok(SimOperatorSnapshot { subtask: self.subtask, blob, staged })
     }
 
     /// Notifies the node's keyed state, if any, that the checkpoint `epoch` has completed.
     fn confirm(&mut self, epoch: Epoch) {
-        if let Body::Count(keyed) | Body::Window(_, keyed) = &mut self.body {
+        if let SimOperatorKind::Count(keyed) | SimOperatorKind::Window(_, keyed) = &mut self.body {
             keyed.complete(epoch);
         }
     }
 
-    pub fn complete(&mut self, epoch: Epoch, world: &mut World) -> Result<bool, String> {
+    pub fn complete(&mut self, epoch: Epoch, world: &mut SimCluster) -> Result<bool, String> {
         self.confirm(epoch);
         match &mut self.body {
-            Body::Sink(sink) => {
+            SimOperatorKind::Sink(sink) => {
                 world.commit(sink, epoch)?;
                 return Ok(true);
             }
-            Body::Source(_) | Body::Filter(_) | Body::Score(_) | Body::Local(_) | Body::Count(_) | Body::Window(..) => {
+            SimOperatorKind::Source(_) | SimOperatorKind::Filter(_) | SimOperatorKind::Score(_) | SimOperatorKind::Local(_) | SimOperatorKind::Count(_) | SimOperatorKind::Window(..) => {
             }
         }
         Ok(false)
     }
 
     pub fn abort(&mut self, epoch: Epoch) {
-        if let Body::Count(keyed) | Body::Window(_, keyed) = &mut self.body {
+        if let SimOperatorKind::Count(keyed) | SimOperatorKind::Window(_, keyed) = &mut self.body {
             keyed.abort(epoch);
         }
     }
 
     pub fn uploaded(&mut self, sequence: u64, files: Vec<StateFile>, hasty: bool) {
-        if let Body::Count(keyed) | Body::Window(_, keyed) = &mut self.body {
+        if let SimOperatorKind::Count(keyed) | SimOperatorKind::Window(_, keyed) = &mut self.body {
             keyed.uploaded(sequence, files, hasty);
         }
     }
 }
 
-impl World {
+impl SimCluster {
     /// Builds a task's tree of operators and its outgoing routes.
     pub fn build_nodes(
         &mut self,
         worker: usize,
         number: u64,
-        task: &mut Task,
-        read: &BTreeMap<String, Arc<Entries>>,
+        task: &mut SimTask,
+        read: &BTreeMap<String, Arc<SimStateFileEntries>>,
     ) -> Result<(), String> {
         let agent = self.workers[worker].agents.get(&number).ok_or("the agent has gone")?;
         let planned = agent.planned.clone();
         let plan = &planned.plan;
         // If the job has already been stopped, its sources must read nothing more.
-        task.controls.extend(agent.deploy.stop.map(|drain| Control::Stop { drain }));
+        task.controls.extend(agent.deploy.stop.map(|drain| SimTaskCommand::Stop { drain }));
         let operators = planned.tasks.of(task.root.operator).ok_or("not of this plan")?.operators.clone();
         let placed: BTreeMap<OperatorId, usize> = operators.iter().copied().zip(0..).collect();
         for operator in &operators {
@@ -306,12 +306,12 @@ impl World {
             let mut outs = Vec::new();
             for (position, edge) in plan.edges.iter().enumerate().filter(|(_, edge)| edge.from == *operator) {
                 outs.push(match placed.get(&edge.to) {
-                    Some(below) if plan.is_fused(edge) => Out::Node(*below),
-                    _ => Out::Exchange(self.build_route(worker, number, position, task.root.index)?),
+                    Some(below) if plan.is_fused(edge) => SimOperatorOutput::Node(*below),
+                    _ => SimOperatorOutput::Exchange(self.build_route(worker, number, position, task.root.index)?),
                 });
             }
             let max_parallelism = plan.max_parallelism;
-            task.nodes.push(Node { subtask, body, outs, max_parallelism, watermark: i64::MIN, over: false });
+            task.nodes.push(SimOperator { subtask, body, outs, max_parallelism, watermark: i64::MIN, over: false });
         }
         Ok(())
     }
@@ -321,8 +321,8 @@ impl World {
         worker: usize,
         number: u64,
         subtask: SubtaskId,
-        read: &BTreeMap<String, Arc<Entries>>,
-    ) -> Result<Body, String> {
+        read: &BTreeMap<String, Arc<SimStateFileEntries>>,
+    ) -> Result<SimOperatorKind, String> {
         let db_uid = format!("db{}", self.number());
         let agent = self.workers[worker].agents.get(&number).ok_or("the agent has gone")?;
         let (plan, id) = (&agent.planned.plan, agent.id.clone());
@@ -330,7 +330,7 @@ impl World {
         let blobs = agent.blobs(subtask.operator);
         let keyed = || {
             let range = range_of(subtask.index, op.parallelism, plan.max_parallelism);
-            Keyed::restore(range, db_uid.clone(), &agent.parents(subtask), read)
+            SimKeyedState::restore(range, db_uid.clone(), &agent.parents(subtask), read)
         };
         Ok(match &op.kind {
             OperatorKind::Source(_) => {
@@ -345,25 +345,25 @@ impl World {
                     }
                     Split { number, next, at: None }
                 };
-                Body::Source(Source { lineage, operator: op.id, splits: mine.map(split).collect(), marked: None })
+                SimOperatorKind::Source(SimSource { lineage, operator: op.id, splits: mine.map(split).collect(), marked: None })
             }
-            OperatorKind::Calc(calc) => Body::Filter(calc.filter.is_some()),
-            OperatorKind::GroupAggregate(_) => Body::Count(keyed()),
+            OperatorKind::Calc(calc) => SimOperatorKind::Filter(calc.filter.is_some()),
+            OperatorKind::GroupAggregate(_) => SimOperatorKind::Count(keyed()),
             OperatorKind::WindowAggregate(window) => match window.phase {
-                AggregationPhase::Local => Body::Local(BTreeMap::new()),
-                phase => Body::Window(phase, keyed()),
+                AggregationPhase::Local => SimOperatorKind::Local(BTreeMap::new()),
+                phase => SimOperatorKind::Window(phase, keyed()),
             },
             OperatorKind::Sink(sink) => {
                 let restored = agent.deploy.restore.as_ref().map(|manifest| manifest.epoch);
                 let parallelism = op.parallelism;
-                Body::Sink(self.open_sink(&id, subtask, parallelism, &sink.table, &blobs, restored)?)
+                SimOperatorKind::Sink(self.open_sink(&id, subtask, parallelism, &sink.table, &blobs, restored)?)
             }
-            OperatorKind::Score(_) => Body::Score(super::models::Score::new(&agent.offered)),
+            OperatorKind::Score(_) => SimOperatorKind::Score(super::models::SimScoreOperator::new(&agent.offered)),
             other => return Err(format!("no simulated operator for {other:?}")),
         })
     }
 
-    fn build_route(&mut self, worker: usize, number: u64, position: usize, index: u32) -> Result<Route, String> {
+    fn build_route(&mut self, worker: usize, number: u64, position: usize, index: u32) -> Result<SimExchangeRouter, String> {
         let agent = self.workers[worker].agents.get(&number).ok_or("the agent has gone")?;
         let (planned, id) = (agent.planned.clone(), agent.id.clone());
         let edge = &planned.plan.edges[position];
@@ -380,7 +380,7 @@ impl World {
             let channel = channel.ok_or("the receiver knows no such channel")?;
             let agent = self.workers[worker].agents.get(&number).ok_or("the agent has gone")?;
             targets.push(match agent.index.get(&task) {
-                Some(task) => Target::Local { task: *task, channel },
+                Some(task) => SimExchangeTarget::Local { task: *task, channel },
                 None => {
                     let placement = &agent.deploy.placement;
                     let there = placement.tasks.get(&task).ok_or("a task without a place")?;
@@ -388,11 +388,11 @@ impl World {
                     if given.is_empty() || given == address(worker, self.workers[worker].boot) {
                         return Err(format!("no address of {there}"));
                     }
-                    Target::Wire(self.open_wire((worker, number), &given, &id, task, channel))
+                    SimExchangeTarget::Wire(self.open_wire((worker, number), &given, &id, task, channel))
                 }
             });
         }
         let (exchange, max_parallelism) = (edge.exchange.clone(), planned.plan.max_parallelism);
-        Ok(Route { exchange, max_parallelism, targets, next: index as usize })
+        Ok(SimExchangeRouter { exchange, max_parallelism, targets, next: index as usize })
     }
 }

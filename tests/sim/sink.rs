@@ -2,17 +2,17 @@
 //! published atomically and exactly once when its checkpoint is recorded or restored, as the file sink does by
 //! renaming.
 
-use super::jobs::Row;
-use super::people::lineage_of;
-use super::world::World;
+use super::jobs::SimRow;
+use super::users::lineage_of;
+use super::world::SimCluster;
 use ef_proto::ids::{DeploymentId, Epoch, JobId, OperatorId, SubtaskId};
 use std::collections::BTreeMap;
 
 /// Identifies a batch: (job, operator, writing incarnation, writing subtask, sequence number).
-pub type Batch = (u64, OperatorId, u64, u32, u64);
+pub type SimBatchId = (u64, OperatorId, u64, u32, u64);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Standing {
+enum SimBatchStatus {
     Hidden,
     Published,
     /// Deleted by the next incarnation, because its checkpoint never completed.
@@ -20,12 +20,12 @@ enum Standing {
 }
 
 /// Identifies an output table: (lineage, table name).
-pub type Table = (usize, String);
+pub type SimTableId = (usize, String);
 
 #[derive(Default)]
-pub struct Outside {
-    batches: BTreeMap<Batch, (Standing, Vec<Row>, Table)>,
-    pub tables: BTreeMap<Table, Vec<Row>>,
+pub struct SimExternalSystem {
+    batches: BTreeMap<SimBatchId, (SimBatchStatus, Vec<SimRow>, SimTableId)>,
+    pub tables: BTreeMap<SimTableId, Vec<SimRow>>,
     pub jobs: BTreeMap<JobId, u64>,
     /// For each sink subtask, the latest incarnation that took over its output.
     taken_over: BTreeMap<(u64, OperatorId, u32), u64>,
@@ -33,17 +33,17 @@ pub struct Outside {
     pub furthest: BTreeMap<(usize, OperatorId, u32), u32>,
 }
 
-pub struct Sink {
+pub struct SimSink {
     job: u64,
     deployment: DeploymentId,
     subtask: SubtaskId,
-    table: Table,
-    rows: Vec<Row>,
+    table: SimTableId,
+    rows: Vec<SimRow>,
     written: u64,
-    pending: Vec<(Epoch, Batch)>,
+    pending: Vec<(Epoch, SimBatchId)>,
 }
 
-impl World {
+impl SimCluster {
     pub fn job_number(&mut self, job: &JobId) -> u64 {
         let next = self.outside.jobs.len() as u64 + 1;
         *self.outside.jobs.entry(job.clone()).or_insert(next)
@@ -59,18 +59,18 @@ impl World {
         table: &str,
         blobs: &[Vec<u8>],
         restored: Option<Epoch>,
-    ) -> Result<Sink, String> {
+    ) -> Result<SimSink, String> {
         let job = self.job_number(&deployment.job);
         let lineage = lineage_of(&deployment.job.0);
         let mine = |writer: u32| writer % parallelism == subtask.index;
-        let restored_batches: Vec<(Epoch, Batch)> = blobs.iter().flat_map(|blob| decode(blob)).collect();
+        let restored_batches: Vec<(Epoch, SimBatchId)> = blobs.iter().flat_map(|blob| decode(blob)).collect();
         let incarnation = deployment.incarnation.0;
         // Delete the hidden batches of earlier incarnations that are in no checkpoint.
         let of_sink = (job, subtask.operator, 0, 0, 0)..(job, subtask.operator, incarnation, 0, 0);
         for (batch, (standing, ..)) in self.outside.batches.range_mut(of_sink) {
             let kept = restored_batches.iter().any(|(_, kept)| kept == batch);
-            if mine(batch.3) && *standing == Standing::Hidden && !kept {
-                *standing = Standing::Deleted;
+            if mine(batch.3) && *standing == SimBatchStatus::Hidden && !kept {
+                *standing = SimBatchStatus::Deleted;
             }
         }
         for writer in (0..16).filter(|writer| mine(*writer)) {
@@ -80,7 +80,7 @@ impl World {
         let pending = restored_batches.into_iter().filter(|(_, batch)| mine(batch.3)).collect();
         let table = (lineage, table.to_string());
         let (rows, deployment) = (Vec::new(), deployment.clone());
-        let mut sink = Sink { job, deployment, subtask, table, rows, written: 0, pending };
+        let mut sink = SimSink { job, deployment, subtask, table, rows, written: 0, pending };
         if let Some(epoch) = restored {
             self.commit(&mut sink, epoch)?;
         }
@@ -88,7 +88,7 @@ impl World {
     }
 
     /// Publishes the pending batches up to `epoch`.
-    pub fn commit(&mut self, sink: &mut Sink, epoch: Epoch) -> Result<(), String> {
+    pub fn commit(&mut self, sink: &mut SimSink, epoch: Epoch) -> Result<(), String> {
         let (now, later): (Vec<_>, Vec<_>) = std::mem::take(&mut sink.pending).into_iter().partition(|p| p.0 <= epoch);
         sink.pending = later;
         for (barrier, batch) in now {
@@ -96,9 +96,9 @@ impl World {
                 return Err(format!("the hidden batch {batch:?} is gone"));
             };
             match standing {
-                Standing::Published => continue,
-                Standing::Deleted => return Err(format!("the hidden batch {batch:?} was deleted")),
-                Standing::Hidden => *standing = Standing::Published,
+                SimBatchStatus::Published => continue,
+                SimBatchStatus::Deleted => return Err(format!("the hidden batch {batch:?} was deleted")),
+                SimBatchStatus::Hidden => *standing = SimBatchStatus::Published,
             }
             let (mut rows, table) = (rows.clone(), table.clone());
             self.check_versions(batch.0, barrier, &mut rows);
@@ -112,12 +112,12 @@ impl World {
     }
 
     /// Handles a barrier: stages the rows written so far as a hidden batch. Returns the state needed to publish it.
-    pub fn prepare(&mut self, sink: &mut Sink, epoch: Epoch) -> Result<Vec<u8>, String> {
+    pub fn prepare(&mut self, sink: &mut SimSink, epoch: Epoch) -> Result<Vec<u8>, String> {
         if !sink.rows.is_empty() {
             sink.written += 1;
             let by = sink.deployment.incarnation.0;
             let batch = (sink.job, sink.subtask.operator, by, sink.subtask.index, sink.written);
-            let hidden = (Standing::Hidden, std::mem::take(&mut sink.rows), sink.table.clone());
+            let hidden = (SimBatchStatus::Hidden, std::mem::take(&mut sink.rows), sink.table.clone());
             self.outside.batches.insert(batch, hidden);
             sink.pending.push((epoch, batch));
         }
@@ -129,20 +129,20 @@ impl World {
     }
 }
 
-impl Sink {
-    pub fn write(&mut self, rows: Vec<Row>) {
+impl SimSink {
+    pub fn write(&mut self, rows: Vec<SimRow>) {
         self.rows.extend(rows);
     }
 }
 
-fn encode(pending: &[(Epoch, Batch)]) -> Vec<u8> {
+fn encode(pending: &[(Epoch, SimBatchId)]) -> Vec<u8> {
     let numbers = pending.iter().flat_map(|(epoch, (job, operator, incarnation, subtask, number))| {
         [epoch.0, *job, operator.0, *incarnation, u64::from(*subtask), *number]
     });
     numbers.flat_map(u64::to_le_bytes).collect()
 }
 
-fn decode(blob: &[u8]) -> Vec<(Epoch, Batch)> {
+fn decode(blob: &[u8]) -> Vec<(Epoch, SimBatchId)> {
     let numbers: Vec<u64> =
         blob.chunks_exact(8).map(|bytes| u64::from_le_bytes(bytes.try_into().expect("8 bytes"))).collect();
     let batch = |n: &[u64]| (Epoch(n[0]), (n[1], OperatorId(n[2]), n[3], n[4] as u32, n[5]));

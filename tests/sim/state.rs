@@ -1,8 +1,8 @@
 //! Simulates keyed state as RocksDB stores it: a memtable, immutable files, and incremental snapshots that upload new
 //! files and reuse those of the newest snapshot that is known to be complete.
 
-use super::jobs::Row;
-use super::store::{Entries, Key};
+use super::jobs::SimRow;
+use super::store::{SimStateFileEntries, SimStateKey};
 use ef_proto::checkpoint::{StateFile, SubtaskState};
 use ef_proto::ids::Epoch;
 use std::collections::{BTreeMap, VecDeque};
@@ -13,20 +13,20 @@ use std::sync::Arc;
 const FILES_MAX: usize = 4;
 
 /// A snapshot that awaits upload. Each file is a name with either an already uploaded file or the entries to upload.
-pub struct Staged {
+pub struct SimStagedSnapshot {
     pub sequence: u64,
     pub db_uid: String,
     pub key_groups: Range<u16>,
-    pub files: Vec<(String, Result<StateFile, Arc<Entries>>)>,
+    pub files: Vec<(String, Result<StateFile, Arc<SimStateFileEntries>>)>,
 }
 
-pub struct Keyed {
+pub struct SimKeyedState {
     key_groups: Range<u16>,
     db_uid: String,
-    live: BTreeMap<Key, Row>,
+    live: BTreeMap<SimStateKey, SimRow>,
     /// Entries changed since the last snapshot.
-    changed: BTreeMap<Key, Option<Row>>,
-    files: Vec<(String, Arc<Entries>)>,
+    changed: BTreeMap<SimStateKey, Option<SimRow>>,
+    files: Vec<(String, Arc<SimStateFileEntries>)>,
     next_file: u64,
     sequence: u64,
     confirmed: BTreeMap<String, StateFile>,
@@ -34,16 +34,16 @@ pub struct Keyed {
     unconfirmed: VecDeque<(Epoch, u64)>,
 }
 
-impl Keyed {
+impl SimKeyedState {
     /// Restores the state under a new `db_uid`. `parents`: the old subtasks that hold some of the key groups;
     /// `content`: the entries of their files.
     pub fn restore(
         key_groups: Range<u16>,
         db_uid: String,
         parents: &[SubtaskState],
-        content: &BTreeMap<String, Arc<Entries>>,
-    ) -> Keyed {
-        let mut keyed = Keyed {
+        content: &BTreeMap<String, Arc<SimStateFileEntries>>,
+    ) -> SimKeyedState {
+        let mut keyed = SimKeyedState {
             key_groups: key_groups.clone(),
             db_uid,
             live: BTreeMap::new(),
@@ -57,7 +57,7 @@ impl Keyed {
         };
         let parents: Vec<&SubtaskState> = parents.iter().filter(|parent| !parent.keyed.is_empty()).collect();
         for parent in &parents {
-            let mut live: BTreeMap<Key, Row> = BTreeMap::new();
+            let mut live: BTreeMap<SimStateKey, SimRow> = BTreeMap::new();
             for file in &parent.keyed {
                 apply(&mut live, &content[&file.path]);
             }
@@ -77,26 +77,26 @@ impl Keyed {
         keyed
     }
 
-    pub fn get(&self, key: &Key) -> Option<Row> {
+    pub fn get(&self, key: &SimStateKey) -> Option<SimRow> {
         self.live.get(key).copied()
     }
 
-    pub fn put(&mut self, key: Key, row: Row) {
+    pub fn put(&mut self, key: SimStateKey, row: SimRow) {
         assert!(self.key_groups.contains(&key.0), "a row of another subtask's key group");
         self.live.insert(key, row);
         self.changed.insert(key, Some(row));
     }
 
-    pub fn delete(&mut self, key: Key) {
+    pub fn delete(&mut self, key: SimStateKey) {
         self.live.remove(&key);
         self.changed.insert(key, None);
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (&Key, &Row)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&SimStateKey, &SimRow)> {
         self.live.iter()
     }
 
-    pub fn snapshot(&mut self, epoch: Epoch) -> Staged {
+    pub fn snapshot(&mut self, epoch: Epoch) -> SimStagedSnapshot {
         self.sequence += 1;
         self.unconfirmed.push_back((epoch, self.sequence));
         if !self.changed.is_empty() {
@@ -113,10 +113,10 @@ impl Keyed {
             .iter()
             .map(|(name, entries)| (name.clone(), self.confirmed.get(name).cloned().ok_or_else(|| entries.clone())));
         let files = files.collect();
-        Staged { sequence: self.sequence, db_uid: self.db_uid.clone(), key_groups: self.key_groups.clone(), files }
+        SimStagedSnapshot { sequence: self.sequence, db_uid: self.db_uid.clone(), key_groups: self.key_groups.clone(), files }
     }
 
-    fn add(&mut self, entries: Entries) {
+    fn add(&mut self, entries: SimStateFileEntries) {
         self.files.push((format!("{:06}.sst", self.next_file), Arc::new(entries)));
         self.next_file += 1;
     }
@@ -153,7 +153,7 @@ fn by_name(files: Vec<StateFile>) -> BTreeMap<String, StateFile> {
     files.into_iter().map(|file| (file.name.clone(), file)).collect()
 }
 
-fn apply(live: &mut BTreeMap<Key, Row>, entries: &Entries) {
+fn apply(live: &mut BTreeMap<SimStateKey, SimRow>, entries: &SimStateFileEntries) {
     for (key, row) in entries {
         match row {
             Some(row) => drop(live.insert(*key, *row)),

@@ -1,28 +1,28 @@
 //! The simulated object store: create-only puts, delays, errors with unknown outcome, and outages. A request may or may
 //! not be executed after the requesting process has died.
 
-use super::jobs::Row;
-use super::world::{Event, World};
+use super::jobs::SimRow;
+use super::world::{SimEvent, SimCluster};
 use ef_proto::checkpoint::{Manifest, path};
 use ef_proto::ids::{Epoch, JobId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// (key group, key, window); for a counter the window is 0.
-pub type Key = (u16, u32, i64);
+pub type SimStateKey = (u16, u32, i64);
 /// The contents of a state file: each key with its new value, or None if it was deleted.
-pub type Entries = Vec<(Key, Option<Row>)>;
+pub type SimStateFileEntries = Vec<(SimStateKey, Option<SimRow>)>;
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum Object {
+pub enum SimStoreObject {
     /// An encoded manifest.
     Manifest(Vec<u8>),
-    State(Arc<Entries>),
+    State(Arc<SimStateFileEntries>),
 }
 
 #[derive(Clone, Debug)]
-pub enum Op {
-    Put { path: String, object: Object },
+pub enum SimStoreRequest {
+    Put { path: String, object: SimStoreObject },
     Get { path: String },
     List { prefix: String },
     Delete { path: String },
@@ -30,14 +30,14 @@ pub enum Op {
 }
 
 #[derive(Clone, Debug)]
-pub enum Answer {
+pub enum SimStoreResponse {
     Done,
-    Object(Object),
+    Object(SimStoreObject),
     Names(Vec<String>),
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum Trouble {
+pub enum SimStoreError {
     /// The request failed, and it is unknown whether it was executed.
     Unavailable,
     Missing(String),
@@ -45,18 +45,18 @@ pub enum Trouble {
     Conflict(String),
 }
 
-pub type Answered = Result<Answer, Trouble>;
+pub type SimStoreResult = Result<SimStoreResponse, SimStoreError>;
 
 /// The process and work item that sent a store request.
 #[derive(Clone, Copy, Debug)]
-pub enum Asker {
+pub enum SimStoreRequester {
     Coordinator { life: u64, work: u64 },
     Agent { worker: usize, boot: u64, agent: u64, work: u64 },
 }
 
 #[derive(Default)]
-pub struct Store {
-    pub objects: BTreeMap<String, Object>,
+pub struct SimObjectStore {
+    pub objects: BTreeMap<String, SimStoreObject>,
     pub outage_until_ms: u64,
     /// The files referenced by each manifest that was ever recorded.
     pub files: BTreeMap<(JobId, Epoch), Arc<BTreeSet<String>>>,
@@ -66,14 +66,14 @@ pub fn root(state: &str, job: &JobId) -> String {
     format!("{state}/jobs/{job}/")
 }
 
-impl World {
-    pub fn ask_store(&mut self, op: Op, asker: Asker) {
+impl SimCluster {
+    pub fn ask_store(&mut self, op: SimStoreRequest, asker: SimStoreRequester) {
         let delay = self.weather.store_ms;
         let after = self.between(1, delay);
-        self.later(after, Event::Store { op, asker });
+        self.later(after, SimEvent::Store { op, asker });
     }
 
-    pub fn store(&mut self, op: Op, asker: Asker) {
+    pub fn store(&mut self, op: SimStoreRequest, asker: SimStoreRequester) {
         let there = self.is_there(asker);
         if !there && self.chance(0.5) {
             return; // the request had not been sent when the process died
@@ -82,9 +82,9 @@ impl World {
         if self.now < until {
             if self.chance(0.5) {
                 let after = until - self.now + self.between(1, 300);
-                return self.later(after, Event::Store { op, asker });
+                return self.later(after, SimEvent::Store { op, asker });
             }
-            return self.answer(asker, Err(Trouble::Unavailable));
+            return self.answer(asker, Err(SimStoreError::Unavailable));
         }
         let troubled = self.weather.store_errors;
         if self.chance(troubled) {
@@ -92,49 +92,49 @@ impl World {
             if self.chance(0.5) {
                 drop(self.carry_out(op));
             }
-            return self.answer(asker, Err(Trouble::Unavailable));
+            return self.answer(asker, Err(SimStoreError::Unavailable));
         }
         let answered = self.carry_out(op);
         self.answer(asker, answered);
     }
 
-    fn answer(&mut self, asker: Asker, answered: Answered) {
+    fn answer(&mut self, asker: SimStoreRequester, answered: SimStoreResult) {
         let delay = self.weather.store_ms;
         let after = self.between(0, delay / 2);
-        self.later(after, Event::Answer { asker, answered });
+        self.later(after, SimEvent::Answer { asker, answered });
     }
 
-    fn carry_out(&mut self, op: Op) -> Answered {
-        let missing = |path: &str| Trouble::Missing(path.to_string());
+    fn carry_out(&mut self, op: SimStoreRequest) -> SimStoreResult {
+        let missing = |path: &str| SimStoreError::Missing(path.to_string());
         match op {
-            Op::Put { path, object } => self.create(path, object),
-            Op::Get { path } => {
-                self.store.objects.get(&path).cloned().map(Answer::Object).ok_or_else(|| missing(&path))
+            SimStoreRequest::Put { path, object } => self.create(path, object),
+            SimStoreRequest::Get { path } => {
+                self.store.objects.get(&path).cloned().map(SimStoreResponse::Object).ok_or_else(|| missing(&path))
             }
-            Op::List { prefix } => {
+            SimStoreRequest::List { prefix } => {
                 let below = self.store.objects.range(prefix.clone()..).map(|(path, _)| path);
                 let names = below.take_while(|path| path.starts_with(&prefix));
-                Ok(Answer::Names(names.map(|path| path[prefix.len()..].to_string()).collect()))
+                Ok(SimStoreResponse::Names(names.map(|path| path[prefix.len()..].to_string()).collect()))
             }
-            Op::Delete { path } => {
+            SimStoreRequest::Delete { path } => {
                 self.check_delete(&path);
                 self.store.objects.remove(&path);
-                Ok(Answer::Done)
+                Ok(SimStoreResponse::Done)
             }
-            Op::Copy { from, to } => match self.store.objects.get(&from).cloned() {
+            SimStoreRequest::Copy { from, to } => match self.store.objects.get(&from).cloned() {
                 Some(object) => self.create(to, object),
                 None => Err(missing(&from)),
             },
         }
     }
 
-    fn create(&mut self, path: String, object: Object) -> Answered {
+    fn create(&mut self, path: String, object: SimStoreObject) -> SimStoreResult {
         match self.store.objects.get(&path) {
-            Some(there) if *there == object => Ok(Answer::Done),
-            Some(_) => Err(Trouble::Conflict(path)),
+            Some(there) if *there == object => Ok(SimStoreResponse::Done),
+            Some(_) => Err(SimStoreError::Conflict(path)),
             None => {
                 self.store.objects.insert(path, object);
-                Ok(Answer::Done)
+                Ok(SimStoreResponse::Done)
             }
         }
     }
@@ -145,8 +145,8 @@ impl World {
 
     pub fn manifest_at(&self, path: &str) -> Option<Manifest> {
         match self.store.objects.get(path)? {
-            Object::Manifest(bytes) => Manifest::decode(bytes).ok(),
-            Object::State(_) => None,
+            SimStoreObject::Manifest(bytes) => Manifest::decode(bytes).ok(),
+            SimStoreObject::State(_) => None,
         }
     }
 }

@@ -1,11 +1,11 @@
 //! A simulated task: a tree of simulated operators fed by input channels. It uses the worker's real `BarrierAlignment` for
 //! barriers and `WatermarkMerger` for watermarks, and mirrors the worker's loop around them.
 
-use super::jobs::{END_OF_TIME, Row};
-use super::nodes::{Body, Node, Out, Target};
-use super::state::Staged;
-use super::store::Entries;
-use super::world::World;
+use super::jobs::{END_OF_TIME, SimRow};
+use super::nodes::{SimOperatorKind, SimOperator, SimOperatorOutput, SimExchangeTarget};
+use super::state::SimStagedSnapshot;
+use super::store::SimStateFileEntries;
+use super::world::SimCluster;
 use crate::note;
 use ef_proto::checkpoint::StateFile;
 use ef_proto::ids::{Epoch, SubtaskId};
@@ -16,8 +16,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 #[derive(Clone, Debug)]
-pub enum Frame {
-    Rows(Vec<Row>),
+pub enum SimFrame {
+    Rows(Vec<SimRow>),
     Mark(i64),
     /// A barrier: its epoch, the last checkpoint that the source knew to be complete, and the model generation.
     Barrier(Epoch, Epoch, u32),
@@ -25,7 +25,7 @@ pub enum Frame {
 }
 
 #[derive(Clone, Debug)]
-pub enum Control {
+pub enum SimTaskCommand {
     Trigger(Epoch, u32),
     Complete(Epoch),
     Abort(Epoch),
@@ -33,27 +33,27 @@ pub enum Control {
     Uploaded { subtask: SubtaskId, sequence: u64, files: Vec<StateFile> },
 }
 
-pub struct NodeSnapshot {
+pub struct SimOperatorSnapshot {
     pub subtask: SubtaskId,
     pub blob: Vec<u8>,
-    pub staged: Option<Staged>,
+    pub staged: Option<SimStagedSnapshot>,
 }
 
-pub enum TaskEvent {
-    Snapshot { epoch: Epoch, nodes: Vec<NodeSnapshot> },
+pub enum SimTaskEvent {
+    Snapshot { epoch: Epoch, nodes: Vec<SimOperatorSnapshot> },
     Committed { epoch: Epoch, subtask: SubtaskId },
     Ended(Vec<SubtaskId>),
     Failed(String),
 }
 
-pub struct Task {
+pub struct SimTask {
     pub root: SubtaskId,
     /// The task's operators, the root first. Empty until the state has been fetched.
-    pub nodes: Vec<Node>,
-    channels: Vec<VecDeque<Frame>>,
+    pub nodes: Vec<SimOperator>,
+    channels: Vec<VecDeque<SimFrame>>,
     alignment: BarrierAlignment,
     merge: WatermarkMerger,
-    pub controls: VecDeque<Control>,
+    pub controls: VecDeque<SimTaskCommand>,
     triggered: Epoch,
     snapshotted: Epoch,
     completed: Epoch,
@@ -66,14 +66,14 @@ pub struct Task {
 }
 
 /// The context in which a simulated task is stepped.
-pub struct Place<'a> {
-    pub world: &'a mut World,
+pub struct SimTaskContext<'a> {
+    pub world: &'a mut SimCluster,
     pub worker: usize,
     pub agent: u64,
-    pub said: Vec<TaskEvent>,
+    pub said: Vec<SimTaskEvent>,
 }
 
-type Run = Result<(), String>;
+type SimStepResult = Result<(), String>;
 
 /// The input channels of a task: (position of the edge in the plan, index of the sender).
 pub fn channels(plan: &Plan, to: SubtaskId) -> Vec<(usize, u32)> {
@@ -90,11 +90,11 @@ pub fn channels(plan: &Plan, to: SubtaskId) -> Vec<(usize, u32)> {
     into.flat_map(from).collect()
 }
 
-impl Task {
+impl SimTask {
     /// Creates a task with only its input gates, so that other workers can already send to it.
-    pub fn gates(root: SubtaskId, plan: &Plan) -> Task {
+    pub fn gates(root: SubtaskId, plan: &Plan) -> SimTask {
         let count = channels(plan, root).len();
-        Task {
+        SimTask {
             root,
             nodes: Vec::new(),
             channels: vec![VecDeque::new(); count],
@@ -112,7 +112,7 @@ impl Task {
         }
     }
 
-    pub fn take(&mut self, channel: usize, frame: Frame) {
+    pub fn take(&mut self, channel: usize, frame: SimFrame) {
         self.channels[channel].push_back(frame);
     }
 
@@ -121,11 +121,11 @@ impl Task {
     }
 
     pub fn sinks(&self) -> impl Iterator<Item = SubtaskId> {
-        self.nodes.iter().filter(|node| matches!(node.body, Body::Sink(_))).map(|node| node.subtask)
+        self.nodes.iter().filter(|node| matches!(node.body, SimOperatorKind::Sink(_))).map(|node| node.subtask)
     }
 
     fn is_source(&self) -> bool {
-        matches!(self.nodes.first().map(|node| &node.body), Some(Body::Source(_)))
+        matches!(self.nodes.first().map(|node| &node.body), Some(SimOperatorKind::Source(_)))
     }
 
     fn has_frames(&self) -> bool {
@@ -136,7 +136,7 @@ impl Task {
         !self.channels[channel].is_empty() && !self.alignment.is_blocked(channel)
     }
 
-    fn step(&mut self, place: &mut Place<'_>) -> Run {
+    fn step(&mut self, place: &mut SimTaskContext<'_>) -> SimStepResult {
         while let Some(control) = self.controls.pop_front() {
             self.control(control, place)?;
         }
@@ -158,9 +158,9 @@ impl Task {
         Ok(())
     }
 
-    fn control(&mut self, control: Control, place: &mut Place<'_>) -> Run {
+    fn control(&mut self, control: SimTaskCommand, place: &mut SimTaskContext<'_>) -> SimStepResult {
         match control {
-            Control::Trigger(epoch, generation) => {
+            SimTaskCommand::Trigger(epoch, generation) => {
                 self.triggered = epoch;
                 if self.is_source() && !self.ended {
                     (self.snapshotted, self.generation) = (epoch, generation);
@@ -168,68 +168,68 @@ impl Task {
                 }
                 Ok(())
             }
-            Control::Abort(epoch) => {
+            SimTaskCommand::Abort(epoch) => {
                 self.alignment.on_abort(epoch);
                 self.snapshotted = self.snapshotted.max(epoch);
                 self.nodes.iter_mut().for_each(|node| node.abort(epoch));
                 Ok(())
             }
-            Control::Complete(epoch) => {
+            SimTaskCommand::Complete(epoch) => {
                 if self.is_source() {
                     self.completed = epoch;
                 }
                 for node in &mut self.nodes {
                     if node.complete(epoch, place.world)? {
-                        place.said.push(TaskEvent::Committed { epoch, subtask: node.subtask });
+                        place.said.push(SimTaskEvent::Committed { epoch, subtask: node.subtask });
                     }
                 }
                 Ok(())
             }
-            Control::Uploaded { subtask, sequence, files } => {
+            SimTaskCommand::Uploaded { subtask, sequence, files } => {
                 let hasty = place.world.options.bugs.reuse_unconfirmed;
                 let node = self.nodes.iter_mut().find(|node| node.subtask == subtask);
                 node.into_iter().for_each(|node| node.uploaded(sequence, files.clone(), hasty));
                 Ok(())
             }
-            Control::Stop { drain } if self.is_source() && !self.ended => {
+            SimTaskCommand::Stop { drain } if self.is_source() && !self.ended => {
                 if drain {
-                    self.flow(0, Frame::Mark(END_OF_TIME), place, &mut Vec::new())?;
+                    self.flow(0, SimFrame::Mark(END_OF_TIME), place, &mut Vec::new())?;
                 }
                 self.finish(place)
             }
-            Control::Stop { .. } => Ok(()),
+            SimTaskCommand::Stop { .. } => Ok(()),
         }
     }
 
     /// Runs one step of a source task.
-    fn read(&mut self, place: &mut Place<'_>) -> Run {
+    fn read(&mut self, place: &mut SimTaskContext<'_>) -> SimStepResult {
         if place.world.now < self.next_batch_ms {
             return Ok(());
         }
         let pace = place.world.weather.pace_ms;
         self.next_batch_ms = place.world.now + place.world.between(pace / 2, pace * 3 / 2);
-        let Some(Body::Source(source)) = self.nodes.first_mut().map(|node| &mut node.body) else { return Ok(()) };
+        let Some(SimOperatorKind::Source(source)) = self.nodes.first_mut().map(|node| &mut node.body) else { return Ok(()) };
         let (rows, mark) = source.poll(place.world);
         if !rows.is_empty() {
-            self.flow(0, Frame::Rows(rows), place, &mut Vec::new())?;
+            self.flow(0, SimFrame::Rows(rows), place, &mut Vec::new())?;
         }
         if let Some(mark) = mark {
-            self.flow(0, Frame::Mark(mark), place, &mut Vec::new())?;
+            self.flow(0, SimFrame::Mark(mark), place, &mut Vec::new())?;
         }
         if mark == Some(END_OF_TIME) { self.finish(place) } else { Ok(()) }
     }
 
-    fn frame(&mut self, channel: usize, frame: Frame, place: &mut Place<'_>) -> Run {
+    fn frame(&mut self, channel: usize, frame: SimFrame, place: &mut SimTaskContext<'_>) -> SimStepResult {
         let change = match frame {
-            Frame::Rows(rows) => return self.flow(0, Frame::Rows(rows), place, &mut Vec::new()),
-            Frame::Mark(mark) => self.merge.advance(channel, mark),
-            Frame::Barrier(epoch, completed, generation) => {
+            SimFrame::Rows(rows) => return self.flow(0, SimFrame::Rows(rows), place, &mut Vec::new()),
+            SimFrame::Mark(mark) => self.merge.advance(channel, mark),
+            SimFrame::Barrier(epoch, completed, generation) => {
                 self.generation = self.generation.max(generation);
                 self.completed = self.completed.max(completed);
                 let step = self.alignment.on_barrier(channel, epoch);
                 return self.aligned(step, place);
             }
-            Frame::End => {
+            SimFrame::End => {
                 let step = self.alignment.on_end(channel);
                 self.aligned(step, place)?;
                 // A stopped channel keeps holding back the watermark: a later run resumes from there.
@@ -240,33 +240,33 @@ impl Task {
             }
         };
         match change {
-            WatermarkChange::Advanced(mark) => self.flow(0, Frame::Mark(mark), place, &mut Vec::new()),
+            WatermarkChange::Advanced(mark) => self.flow(0, SimFrame::Mark(mark), place, &mut Vec::new()),
             WatermarkChange::None | WatermarkChange::Idle(_) => Ok(()),
         }
     }
 
-    fn aligned(&mut self, step: AlignmentStep, place: &mut Place<'_>) -> Run {
+    fn aligned(&mut self, step: AlignmentStep, place: &mut SimTaskContext<'_>) -> SimStepResult {
         let AlignmentStep::Snapshot(epoch) = step else { return Ok(()) };
         self.snapshotted = epoch;
         self.barrier(epoch, place)
     }
 
-    fn barrier(&mut self, epoch: Epoch, place: &mut Place<'_>) -> Run {
+    fn barrier(&mut self, epoch: Epoch, place: &mut SimTaskContext<'_>) -> SimStepResult {
         let mut nodes = Vec::new();
-        self.flow(0, Frame::Barrier(epoch, self.completed, self.generation), place, &mut nodes)?;
-        place.said.push(TaskEvent::Snapshot { epoch, nodes });
+        self.flow(0, SimFrame::Barrier(epoch, self.completed, self.generation), place, &mut nodes)?;
+        place.said.push(SimTaskEvent::Snapshot { epoch, nodes });
         Ok(())
     }
 
     /// Handles the end of all input. Checkpoints triggered from now on are snapshotted immediately.
-    fn finish(&mut self, place: &mut Place<'_>) -> Run {
-        self.flow(0, Frame::End, place, &mut Vec::new())?;
+    fn finish(&mut self, place: &mut SimTaskContext<'_>) -> SimStepResult {
+        self.flow(0, SimFrame::End, place, &mut Vec::new())?;
         self.ended = true;
-        place.said.push(TaskEvent::Ended(self.nodes.iter().map(|node| node.subtask).collect()));
+        place.said.push(SimTaskEvent::Ended(self.nodes.iter().map(|node| node.subtask).collect()));
         self.answer(place)
     }
 
-    fn answer(&mut self, place: &mut Place<'_>) -> Run {
+    fn answer(&mut self, place: &mut SimTaskContext<'_>) -> SimStepResult {
         if self.triggered <= self.snapshotted {
             return Ok(());
         }
@@ -276,19 +276,19 @@ impl Task {
         for node in &mut self.nodes {
             nodes.push(node.snapshot(epoch, place.world)?);
         }
-        place.said.push(TaskEvent::Snapshot { epoch, nodes });
+        place.said.push(SimTaskEvent::Snapshot { epoch, nodes });
         Ok(())
     }
 
     /// Passes a frame through a node, and the node's output to its downstream nodes.
-    fn flow(&mut self, at: usize, frame: Frame, place: &mut Place<'_>, snapshots: &mut Vec<NodeSnapshot>) -> Run {
+    fn flow(&mut self, at: usize, frame: SimFrame, place: &mut SimTaskContext<'_>, snapshots: &mut Vec<SimOperatorSnapshot>) -> SimStepResult {
         let (frames, snapshot) = self.nodes[at].process(frame, place.world)?;
         snapshots.extend(snapshot);
         for frame in frames {
             for out in 0..self.nodes[at].outs.len() {
-                if let Out::Node(below) = self.nodes[at].outs[out] {
+                if let SimOperatorOutput::Node(below) = self.nodes[at].outs[out] {
                     self.flow(below, frame.clone(), place, snapshots)?;
-                } else if let Out::Exchange(exchange) = &mut self.nodes[at].outs[out] {
+                } else if let SimOperatorOutput::Exchange(exchange) = &mut self.nodes[at].outs[out] {
                     for (target, part) in exchange.route(&frame) {
                         deliver(target, part, place);
                     }
@@ -299,10 +299,10 @@ impl Task {
     }
 }
 
-fn deliver(target: Target, frame: Frame, place: &mut Place<'_>) {
+fn deliver(target: SimExchangeTarget, frame: SimFrame, place: &mut SimTaskContext<'_>) {
     match target {
-        Target::Wire(wire) => place.world.send_frame(wire, frame),
-        Target::Local { task, channel } => {
+        SimExchangeTarget::Wire(wire) => place.world.send_frame(wire, frame),
+        SimExchangeTarget::Local { task, channel } => {
             let agents = &mut place.world.workers[place.worker].agents;
             let found = agents.get_mut(&place.agent).and_then(|agent| agent.tasks[task].as_mut());
             if let Some(found) = found {
@@ -313,7 +313,7 @@ fn deliver(target: Target, frame: Frame, place: &mut Place<'_>) {
     }
 }
 
-impl World {
+impl SimCluster {
     pub fn wake_task(&mut self, worker: usize, agent: u64, task: usize) {
         let slow = self.workers[worker].slowness;
         let after = self.between(0, 6) * slow;
@@ -324,7 +324,7 @@ impl World {
         let found = self.workers[worker].agents.get_mut(&agent).and_then(|agent| agent.tasks[task].as_mut());
         let Some(found) = found.filter(|task| task.wakes_at.is_none_or(|known| at_ms < known)) else { return };
         found.wakes_at = Some(at_ms);
-        self.tell_agent(worker, agent, at_ms - self.now, super::agent::ToAgent::Task(task));
+        self.tell_agent(worker, agent, at_ms - self.now, super::agent::SimAgentEvent::Task(task));
     }
 
     pub fn step_task(&mut self, worker: usize, agent: u64, position: usize) {
@@ -339,10 +339,10 @@ impl World {
         }
         let mut said = Vec::new();
         if busy {
-            let mut place = Place { world: self, worker, agent, said: Vec::new() };
+            let mut place = SimTaskContext { world: self, worker, agent, said: Vec::new() };
             let ran = task.step(&mut place);
             said = place.said;
-            said.extend(ran.err().map(TaskEvent::Failed));
+            said.extend(ran.err().map(SimTaskEvent::Failed));
         }
         let (again, source_at) = (task.has_frames(), task.next_batch_ms);
         let reads = task.is_source() && !task.ended;
@@ -350,7 +350,7 @@ impl World {
             found.tasks[position] = Some(task);
         }
         for event in said {
-            if let TaskEvent::Failed(why) = &event {
+            if let SimTaskEvent::Failed(why) = &event {
                 note!(self, "w{worker}: a task fails: {why}");
             }
             self.task_says(worker, agent, position, event);
@@ -364,10 +364,10 @@ impl World {
     }
 
     /// Builds a task's operators from the fetched state.
-    pub fn build_task(&mut self, worker: usize, agent: u64, position: usize) -> Run {
+    pub fn build_task(&mut self, worker: usize, agent: u64, position: usize) -> SimStepResult {
         let found = self.workers[worker].agents.get_mut(&agent).ok_or("the agent has gone")?;
         let mut task = found.tasks[position].take().expect("not in a step");
-        let read: BTreeMap<String, Arc<Entries>> = found.read.clone();
+        let read: BTreeMap<String, Arc<SimStateFileEntries>> = found.read.clone();
         let built = self.build_nodes(worker, agent, &mut task, &read);
         if let Some(found) = self.workers[worker].agents.get_mut(&agent) {
             found.tasks[position] = Some(task);

@@ -1,10 +1,10 @@
 //! The coordinator's background work: writing and reading manifests, garbage collection, copying savepoints, and
 //! planning. Each work item is a sequence of store requests, each retried a few times.
 
-use super::coordinator::ToCoordinator;
-use super::jobs::{Planned, decode, plan};
-use super::store::{Answer, Answered, Asker, Object, Op, Trouble, root};
-use super::world::World;
+use super::coordinator::SimCoordinatorEvent;
+use super::jobs::{SimPlan, decode, plan};
+use super::store::{SimStoreResponse, SimStoreResult, SimStoreRequester, SimStoreObject, SimStoreRequest, SimStoreError, root};
+use super::world::SimCluster;
 use crate::note;
 use ef_coordinator::leader::LeaderResponse;
 use ef_coordinator::leader::rules::{self, LeaderEffect, RequestId};
@@ -19,12 +19,12 @@ use std::sync::Arc;
 
 const PATIENCE: u32 = 4;
 
-pub struct Work {
-    what: What,
+pub struct SimBackgroundWork {
+    what: SimWorkKind,
     tries: u32,
 }
 
-enum What {
+enum SimWorkKind {
     Put {
         job: JobId,
         manifest: Arc<Manifest>,
@@ -41,12 +41,12 @@ enum What {
         garbage: Option<VecDeque<String>>,
         deleted: usize,
     },
-    Copy(Box<Copy>),
+    Copy(Box<SimCheckpointCopy>),
 }
 
 /// A checkpoint that is being copied: to a savepoint, or into the directory of a job that starts from it.
-struct Copy {
-    whose: Whose,
+struct SimCheckpointCopy {
+    whose: SimCopyPurpose,
     /// The source location. Both locations end with a slash.
     from: String,
     to: String,
@@ -56,16 +56,16 @@ struct Copy {
     files: VecDeque<String>,
 }
 
-enum Whose {
+enum SimCopyPurpose {
     Savepoint(String),
-    Job { id: RequestId, request: Box<SubmitRequest>, job: JobId, place: String, planned: Arc<Planned> },
+    Job { id: RequestId, request: Box<SubmitRequest>, job: JobId, place: String, planned: Arc<SimPlan> },
 }
 
-impl World {
+impl SimCluster {
     pub fn begin_work(&mut self, effect: LeaderEffect) {
         let what = match effect {
-            LeaderEffect::Put { job, manifest } => What::Put { job, manifest },
-            LeaderEffect::Load { job, epoch } => What::Load { job, epoch },
+            LeaderEffect::Put { job, manifest } => SimWorkKind::Put { job, manifest },
+            LeaderEffect::Load { job, epoch } => SimWorkKind::Load { job, epoch },
             LeaderEffect::Sweep { job, kept, last_completed } => {
                 if !self.coordinator.sweeping.insert(job.clone()) {
                     let result = Err(Error::new(ErrorCode::Conflict, "another sweep of the job is under way"));
@@ -73,10 +73,10 @@ impl World {
                 }
                 note!(self, "sweep of {job}: all but {kept:?}, {last_completed:?}");
                 let (to_read, retained) = (kept.into(), Vec::new());
-                What::Sweep { job, to_read, last: last_completed, retained, garbage: None, deleted: 0 }
+                SimWorkKind::Sweep { job, to_read, last: last_completed, retained, garbage: None, deleted: 0 }
             }
-            LeaderEffect::Copy { savepoint, job, epoch, path } => What::Copy(Box::new(Copy {
-                whose: Whose::Savepoint(savepoint),
+            LeaderEffect::Copy { savepoint, job, epoch, path } => SimWorkKind::Copy(Box::new(SimCheckpointCopy {
+                whose: SimCopyPurpose::Savepoint(savepoint),
                 from: root("state", &job),
                 to: format!("{path}/"),
                 epoch: Some(epoch),
@@ -88,22 +88,22 @@ impl World {
             LeaderEffect::Replace { id, job, request, manifest, .. } => return self.replace(id, job, request, manifest),
             other => unreachable!("no work for {other:?}"),
         };
-        self.go_on(Work { what, tries: 0 });
+        self.go_on(SimBackgroundWork { what, tries: 0 });
     }
 
     /// Sends the work item's next request to the store.
-    fn go_on(&mut self, work: Work) {
+    fn go_on(&mut self, work: SimBackgroundWork) {
         let op = match &work.what {
-            What::Put { job, manifest } => Op::Put {
+            SimWorkKind::Put { job, manifest } => SimStoreRequest::Put {
                 path: format!("{}{}", root("state", job), path::manifest(manifest.epoch)),
-                object: Object::Manifest(manifest.encode()),
+                object: SimStoreObject::Manifest(manifest.encode()),
             },
-            What::Load { job, epoch } => Op::Get { path: format!("{}{}", root("state", job), path::manifest(*epoch)) },
-            What::Sweep { job, to_read, garbage, deleted, .. } => match (to_read.front(), garbage) {
-                (Some(epoch), _) => Op::Get { path: format!("{}{}", root("state", job), path::manifest(*epoch)) },
-                (None, None) => Op::List { prefix: root("state", job) },
+            SimWorkKind::Load { job, epoch } => SimStoreRequest::Get { path: format!("{}{}", root("state", job), path::manifest(*epoch)) },
+            SimWorkKind::Sweep { job, to_read, garbage, deleted, .. } => match (to_read.front(), garbage) {
+                (Some(epoch), _) => SimStoreRequest::Get { path: format!("{}{}", root("state", job), path::manifest(*epoch)) },
+                (None, None) => SimStoreRequest::List { prefix: root("state", job) },
                 (None, Some(garbage)) => match garbage.front() {
-                    Some(name) => Op::Delete { path: format!("{}{name}", root("state", job)) },
+                    Some(name) => SimStoreRequest::Delete { path: format!("{}{name}", root("state", job)) },
                     None => {
                         let swept = rules::LeaderEvent::Swept { job: job.clone(), result: Ok(*deleted) };
                         self.coordinator.sweeping.remove(job);
@@ -111,43 +111,43 @@ impl World {
                     }
                 },
             },
-            What::Copy(copy) => match (&copy.manifest, copy.epoch, copy.files.front()) {
-                (None, None, _) => Op::List { prefix: format!("{}chk/", copy.from) },
-                (None, Some(epoch), _) => Op::Get { path: format!("{}{}", copy.from, path::manifest(epoch)) },
+            SimWorkKind::Copy(copy) => match (&copy.manifest, copy.epoch, copy.files.front()) {
+                (None, None, _) => SimStoreRequest::List { prefix: format!("{}chk/", copy.from) },
+                (None, Some(epoch), _) => SimStoreRequest::Get { path: format!("{}{}", copy.from, path::manifest(epoch)) },
                 (Some(_), _, Some(file)) => {
-                    Op::Copy { from: format!("{}{file}", copy.from), to: format!("{}{file}", copy.to) }
+                    SimStoreRequest::Copy { from: format!("{}{file}", copy.from), to: format!("{}{file}", copy.to) }
                 }
-                (Some(manifest), _, None) => Op::Put {
+                (Some(manifest), _, None) => SimStoreRequest::Put {
                     path: format!("{}{}", copy.to, path::manifest(manifest.epoch)),
-                    object: Object::Manifest(manifest.encode()),
+                    object: SimStoreObject::Manifest(manifest.encode()),
                 },
             },
         };
         let id = self.number();
         let life = self.coordinator.life;
         self.coordinator.works.insert(id, work);
-        self.ask_store(op, Asker::Coordinator { life, work: id });
+        self.ask_store(op, SimStoreRequester::Coordinator { life, work: id });
     }
 
-    pub fn work(&mut self, id: u64, answered: Answered) {
+    pub fn work(&mut self, id: u64, answered: SimStoreResult) {
         let Some(mut work) = self.coordinator.works.remove(&id) else { return };
-        let patient = !matches!(work.what, What::Put { .. }) || self.chance(0.5);
-        if answered.as_ref().err() == Some(&Trouble::Unavailable) && work.tries < PATIENCE && patient {
+        let patient = !matches!(work.what, SimWorkKind::Put { .. }) || self.chance(0.5);
+        if answered.as_ref().err() == Some(&SimStoreError::Unavailable) && work.tries < PATIENCE && patient {
             work.tries += 1;
             return self.go_on(work);
         }
-        let error = |trouble: &Trouble| match trouble {
-            Trouble::Unavailable => Error::new(ErrorCode::Unavailable, "the store does not answer"),
-            Trouble::Missing(path) => Error::new(ErrorCode::NotFound, format!("`{path}` is gone")),
-            Trouble::Conflict(path) => Error::new(ErrorCode::Conflict, format!("`{path}` is there with another content")),
+        let error = |trouble: &SimStoreError| match trouble {
+            SimStoreError::Unavailable => Error::new(ErrorCode::Unavailable, "the store does not answer"),
+            SimStoreError::Missing(path) => Error::new(ErrorCode::NotFound, format!("`{path}` is gone")),
+            SimStoreError::Conflict(path) => Error::new(ErrorCode::Conflict, format!("`{path}` is there with another content")),
         };
         match work.what {
-            What::Put { job, manifest } => {
+            SimWorkKind::Put { job, manifest } => {
                 let result = answered.map(drop).map_err(|trouble| error(&trouble));
                 self.step_core(rules::LeaderEvent::Stored { job, epoch: manifest.epoch, result });
             }
-            What::Load { job, epoch } => {
-                if let Err(Trouble::Missing(path)) = &answered
+            SimWorkKind::Load { job, epoch } => {
+                if let Err(SimStoreError::Missing(path)) = &answered
                     && self.coordinator.truth().kept(&job).contains(&epoch)
                 {
                     self.fail(format!("`{path}` is to be restored, and is gone"));
@@ -155,12 +155,12 @@ impl World {
                 let result = answered.map(manifest).map(Arc::new).map_err(|trouble| error(&trouble));
                 self.step_core(rules::LeaderEvent::Loaded { job, epoch, result });
             }
-            What::Sweep { job, to_read, last, retained, garbage, deleted } => {
-                let sweep = What::Sweep { job: job.clone(), to_read, last, retained, garbage, deleted };
+            SimWorkKind::Sweep { job, to_read, last, retained, garbage, deleted } => {
+                let sweep = SimWorkKind::Sweep { job: job.clone(), to_read, last, retained, garbage, deleted };
                 match answered {
                     Ok(answer) => {
                         let what = self.swept(sweep, answer);
-                        self.go_on(Work { what, tries: 0 });
+                        self.go_on(SimBackgroundWork { what, tries: 0 });
                     }
                     Err(trouble) => {
                         self.coordinator.sweeping.remove(&job);
@@ -168,26 +168,26 @@ impl World {
                     }
                 }
             }
-            What::Copy(copy) => self.copied(*copy, answered.map_err(|trouble| (error(&trouble), trouble))),
+            SimWorkKind::Copy(copy) => self.copied(*copy, answered.map_err(|trouble| (error(&trouble), trouble))),
         }
     }
 
-    fn swept(&mut self, sweep: What, answer: Answer) -> What {
-        let What::Sweep { job, mut to_read, last, mut retained, mut garbage, mut deleted } = sweep else {
+    fn swept(&mut self, sweep: SimWorkKind, answer: SimStoreResponse) -> SimWorkKind {
+        let SimWorkKind::Sweep { job, mut to_read, last, mut retained, mut garbage, mut deleted } = sweep else {
             return sweep;
         };
         match answer {
-            Answer::Object(_) => {
+            SimStoreResponse::Object(_) => {
                 retained.push(manifest(answer));
                 to_read.pop_front();
             }
-            Answer::Names(names) => garbage = Some(self.garbage(&retained, names, last)),
-            Answer::Done => {
+            SimStoreResponse::Names(names) => garbage = Some(self.garbage(&retained, names, last)),
+            SimStoreResponse::Done => {
                 garbage.as_mut().and_then(VecDeque::pop_front);
                 deleted += 1;
             }
         }
-        What::Sweep { job, to_read, last, retained, garbage, deleted }
+        SimWorkKind::Sweep { job, to_read, last, retained, garbage, deleted }
     }
 
     fn garbage(&mut self, retained: &[Manifest], names: Vec<String>, last: Option<Epoch>) -> VecDeque<String> {
@@ -202,24 +202,24 @@ impl World {
         garbage.manifests.into_iter().map(path::manifest).chain(garbage.files).collect()
     }
 
-    fn copied(&mut self, mut copy: Copy, answered: Result<Answer, (Error, Trouble)>) {
+    fn copied(&mut self, mut copy: SimCheckpointCopy, answered: Result<SimStoreResponse, (Error, SimStoreError)>) {
         let answer = match answered {
             Ok(answer) => answer,
             Err((error, trouble)) => return self.copy_failed(copy, error, trouble),
         };
         match (&copy.manifest, copy.files.is_empty(), answer) {
-            (None, _, Answer::Names(names)) => {
+            (None, _, SimStoreResponse::Names(names)) => {
                 let epochs = names.iter().filter_map(|name| path::manifest_epoch(&format!("chk/{name}")));
                 copy.epoch = epochs.max();
                 if copy.epoch.is_none() {
                     let error = Error::new(ErrorCode::NotFound, format!("no checkpoint below `{}`", copy.from));
-                    let trouble = Trouble::Missing(copy.from.clone());
+                    let trouble = SimStoreError::Missing(copy.from.clone());
                     return self.copy_failed(copy, error, trouble);
                 }
             }
             (None, _, answer) => {
                 let mut read = manifest(answer);
-                if matches!(copy.whose, Whose::Job { .. }) {
+                if matches!(copy.whose, SimCopyPurpose::Job { .. }) {
                     read.terminal = false;
                 }
                 copy.files = read.files().map(|file| file.path.clone()).collect();
@@ -228,17 +228,17 @@ impl World {
             (Some(_), false, _) => drop(copy.files.pop_front()),
             (Some(_), true, _) => return self.copy_done(copy),
         }
-        self.go_on(Work { what: What::Copy(Box::new(copy)), tries: 0 });
+        self.go_on(SimBackgroundWork { what: SimWorkKind::Copy(Box::new(copy)), tries: 0 });
     }
 
-    fn copy_done(&mut self, copy: Copy) {
+    fn copy_done(&mut self, copy: SimCheckpointCopy) {
         let manifest = copy.manifest.expect("it was put");
         match copy.whose {
-            Whose::Savepoint(savepoint) => {
+            SimCopyPurpose::Savepoint(savepoint) => {
                 self.stats.savepoints += 1;
                 self.step_core(rules::LeaderEvent::Copied { savepoint, result: Ok(1) });
             }
-            Whose::Job { id, request, job, place, planned } => {
+            SimCopyPurpose::Job { id, request, job, place, planned } => {
                 let record = CheckpointRecord {
                     epoch: manifest.epoch,
                     generation: manifest.models.generation,
@@ -254,18 +254,18 @@ impl World {
         }
     }
 
-    fn copy_failed(&mut self, copy: Copy, error: Error, trouble: Trouble) {
+    fn copy_failed(&mut self, copy: SimCheckpointCopy, error: Error, trouble: SimStoreError) {
         match copy.whose {
-            Whose::Savepoint(savepoint) => {
+            SimCopyPurpose::Savepoint(savepoint) => {
                 let pinned = self.coordinator.truth().savepoints.get(&savepoint);
                 let in_progress = pinned.is_some_and(|s| s.completed_at_ms == 0 && s.epoch == copy.epoch);
-                if let (Trouble::Missing(path), true) = (&trouble, in_progress) {
+                if let (SimStoreError::Missing(path), true) = (&trouble, in_progress) {
                     self.fail(format!("savepoint {savepoint} is to be copied from `{path}`, which is gone"));
                 }
                 self.step_core(rules::LeaderEvent::Copied { savepoint, result: Err(error) });
             }
-            Whose::Job { id, place, .. } => {
-                if let Trouble::Missing(path) = &trouble {
+            SimCopyPurpose::Job { id, place, .. } => {
+                if let SimStoreError::Missing(path) = &trouble {
                     self.fail(format!("a job is to start from `{place}`, and `{path}` is gone"));
                 }
                 self.replied(id, Err(error));
@@ -278,7 +278,7 @@ impl World {
         let Some(place) = from else {
             let event = self.planned(id, request, job, planned, None);
             let after = self.between(5, 100);
-            return self.tell_coordinator(after, ToCoordinator::Done(Box::new(event)));
+            return self.tell_coordinator(after, SimCoordinatorEvent::Done(Box::new(event)));
         };
         // The location is `…/chk/<epoch>` of a job, or a savepoint's directory.
         let (from, epoch) = match place.split_once("chk/") {
@@ -286,9 +286,9 @@ impl World {
             None => (format!("{place}/"), None),
         };
         let to = root("state", &job);
-        let whose = Whose::Job { id, request: Box::new(request), job, place, planned };
-        let copy = Copy { whose, from, to, epoch, manifest: None, files: VecDeque::new() };
-        self.go_on(Work { what: What::Copy(Box::new(copy)), tries: 0 });
+        let whose = SimCopyPurpose::Job { id, request: Box::new(request), job, place, planned };
+        let copy = SimCheckpointCopy { whose, from, to, epoch, manifest: None, files: VecDeque::new() };
+        self.go_on(SimBackgroundWork { what: SimWorkKind::Copy(Box::new(copy)), tries: 0 });
     }
 
     fn planned(
@@ -296,7 +296,7 @@ impl World {
         id: RequestId,
         request: SubmitRequest,
         job: JobId,
-        planned: Arc<Planned>,
+        planned: Arc<SimPlan>,
         restore: Option<(String, CheckpointRecord)>,
     ) -> rules::LeaderEvent {
         let response = SubmitResponse { job: job.0.clone(), name: request.name.clone(), ..SubmitResponse::default() };
@@ -330,7 +330,7 @@ impl World {
             Ok(planned) => {
                 let change = Box::new(PlanChange { plan: planned.bytes.clone(), parallelism, overrides, text: None });
                 let event = rules::LeaderEvent::Replanned { id, job, dry_run: false, change, response: None };
-                self.tell_coordinator(after, ToCoordinator::Done(Box::new(event)));
+                self.tell_coordinator(after, SimCoordinatorEvent::Done(Box::new(event)));
             }
             Err(why) => {
                 note!(self, "no such plan: {why}");
@@ -340,7 +340,7 @@ impl World {
     }
 }
 
-impl World {
+impl SimCluster {
     fn replace(&mut self, id: RequestId, job: JobId, request: SubmitRequest, manifest: Option<Arc<Manifest>>) {
         let Some(meta) = self.coordinator.knows().and_then(|meta| meta.jobs.get(&job)).cloned() else { return };
         let parallelism = request.parallelism.or(meta.parallelism);
@@ -361,13 +361,13 @@ impl World {
         let response = Some(Box::new(SubmitResponse { job: job.0.clone(), ..SubmitResponse::default() }));
         let event = rules::LeaderEvent::Replanned { id, job, dry_run: false, change, response };
         let after = self.between(5, 150);
-        self.tell_coordinator(after, ToCoordinator::Done(Box::new(event)));
+        self.tell_coordinator(after, SimCoordinatorEvent::Done(Box::new(event)));
     }
 }
 
-fn manifest(answer: Answer) -> Manifest {
+fn manifest(answer: SimStoreResponse) -> Manifest {
     match answer {
-        Answer::Object(Object::Manifest(bytes)) => Manifest::decode(&bytes).expect("it was encoded"),
+        SimStoreResponse::Object(SimStoreObject::Manifest(bytes)) => Manifest::decode(&bytes).expect("it was encoded"),
         other => unreachable!("a manifest's name, and {other:?} under it"),
     }
 }

@@ -1,10 +1,10 @@
 //! Simulates a worker's process: the real session state machine with simulated agents. The last seen term is persisted
 //! on its disk.
 
-use super::agent::{Agent, ToAgent};
+use super::agent::{SimAgent, SimAgentEvent};
 use super::net;
-use super::task::Frame;
-use super::world::{Event, HEARTBEAT_MS, World};
+use super::task::SimFrame;
+use super::world::{SimEvent, HEARTBEAT_MS, SimCluster};
 use crate::note;
 use ef_proto::ids::{DeploymentId, WorkerId};
 use ef_proto::placement::Tier;
@@ -12,7 +12,7 @@ use ef_proto::rpc::{self, WorkerHello, WorkerLoad, CoordinatorMessage, WorkerMes
 use ef_worker::agent::rules::{Action, Event as Step, CoordinatorSession};
 use std::collections::{BTreeMap, VecDeque};
 
-pub enum ToWorker {
+pub enum SimWorkerEvent {
     Dial,
     Order {
         link: u64,
@@ -32,7 +32,7 @@ pub enum ToWorker {
     Wake,
     Frame {
         wire: u64,
-        frame: Frame,
+        frame: SimFrame,
     },
     /// A channel to a deployment on this worker has broken.
     Broken {
@@ -41,13 +41,13 @@ pub enum ToWorker {
     },
 }
 
-pub struct Worker {
+pub struct SimWorker {
     pub id: WorkerId,
     pub slots: u32,
     pub up: bool,
     pub boot: u64,
     pub frozen: bool,
-    pub stash: VecDeque<Event>,
+    pub stash: VecDeque<SimEvent>,
     /// Factor by which the events of this worker's tasks are delayed.
     pub slowness: u64,
     disk_term: u64,
@@ -55,15 +55,15 @@ pub struct Worker {
     pub link: Option<u64>,
     pulling: bool,
     backoff_ms: u64,
-    pub agents: BTreeMap<u64, Agent>,
+    pub agents: BTreeMap<u64, SimAgent>,
     pub numbers: BTreeMap<DeploymentId, u64>,
     woken_at: Option<u64>,
 }
 
-impl Worker {
-    pub fn new(number: usize, slots: u32) -> Worker {
+impl SimWorker {
+    pub fn new(number: usize, slots: u32) -> SimWorker {
         let id = WorkerId(format!("w{number}"));
-        Worker {
+        SimWorker {
             session: CoordinatorSession::new(hello(&id, number, 0, slots, 0)),
             id,
             slots,
@@ -115,7 +115,7 @@ fn hello(id: &WorkerId, number: usize, boot: u64, slots: u32, term: u64) -> Work
     }
 }
 
-impl World {
+impl SimCluster {
     pub fn start_worker(&mut self, worker: usize) {
         let process = &mut self.workers[worker];
         process.boot += 1;
@@ -125,7 +125,7 @@ impl World {
         (process.backoff_ms, process.woken_at) = (50, None);
         note!(self, "w{worker} starts, boot {boot}");
         let after = self.between(1, 300);
-        self.tell_worker(worker, after, ToWorker::Dial);
+        self.tell_worker(worker, after, SimWorkerEvent::Dial);
     }
 
     /// Simulates kill -9: all tasks of the worker are lost.
@@ -159,42 +159,42 @@ impl World {
         }
     }
 
-    pub fn worker_hears(&mut self, worker: usize, what: ToWorker) {
+    pub fn worker_hears(&mut self, worker: usize, what: SimWorkerEvent) {
         match what {
-            ToWorker::Dial => self.dial(worker),
-            ToWorker::Order { link, order } => {
+            SimWorkerEvent::Dial => self.dial(worker),
+            SimWorkerEvent::Order { link, order } => {
                 if self.workers[worker].link == Some(link) && self.links.get(&link).is_some_and(|link| !link.cut) {
                     note!(self, "w{worker} <- {}", words(&order));
                     self.step_session(worker, Step::Order(*order));
                 }
             }
-            ToWorker::Down { link } => {
+            SimWorkerEvent::Down { link } => {
                 if self.workers[worker].link == Some(link) {
                     self.stream_ends(worker);
                     self.step_session(worker, Step::Disconnected);
                 }
             }
-            ToWorker::Pull { link } => self.pull(worker, link),
-            ToWorker::Heartbeat { link } => {
+            SimWorkerEvent::Pull { link } => self.pull(worker, link),
+            SimWorkerEvent::Heartbeat { link } => {
                 if self.workers[worker].link == Some(link) {
                     self.send_report(link, WorkerMessage::Heartbeat(WorkerLoad::default()));
-                    self.tell_worker(worker, HEARTBEAT_MS, ToWorker::Heartbeat { link });
+                    self.tell_worker(worker, HEARTBEAT_MS, SimWorkerEvent::Heartbeat { link });
                 }
             }
-            ToWorker::Wake => {
+            SimWorkerEvent::Wake => {
                 self.workers[worker].woken_at = None;
                 self.step_session(worker, Step::Tick);
             }
-            ToWorker::Frame { wire, frame } => {
+            SimWorkerEvent::Frame { wire, frame } => {
                 let Some(found) = self.wires.get(&wire).filter(|wire| !wire.cut) else { return };
                 let (task, channel) = (found.task, found.channel);
                 if let Some(agent) = self.workers[worker].agent_of(&found.deployment) {
-                    self.agent_hears(worker, agent, ToAgent::Frame { task, channel, frame });
+                    self.agent_hears(worker, agent, SimAgentEvent::Frame { task, channel, frame });
                 }
             }
-            ToWorker::Broken { deployment, peer } => {
+            SimWorkerEvent::Broken { deployment, peer } => {
                 if let Some(agent) = self.workers[worker].agent_of(&deployment) {
-                    self.agent_hears(worker, agent, ToAgent::Broken { peer });
+                    self.agent_hears(worker, agent, SimAgentEvent::Broken { peer });
                 }
             }
         }
@@ -217,7 +217,7 @@ impl World {
         let backoff = self.workers[worker].backoff_ms;
         self.workers[worker].backoff_ms = (backoff * 2).min(2_000);
         let after = self.between(backoff / 2, backoff);
-        self.tell_worker(worker, after, ToWorker::Dial);
+        self.tell_worker(worker, after, SimWorkerEvent::Dial);
     }
 
     fn stream_ends(&mut self, worker: usize) {
@@ -246,7 +246,7 @@ impl World {
         // A full stream accepts nothing for a while.
         let stuck = self.weather.stuck;
         let after = if self.chance(stuck) { self.between(100, 1_500) } else { self.between(0, 5) };
-        self.tell_worker(worker, after, ToWorker::Pull { link });
+        self.tell_worker(worker, after, SimWorkerEvent::Pull { link });
     }
 
     /// Steps the session and executes its actions, as the worker's host does.
@@ -267,7 +267,7 @@ impl World {
                 Action::Welcomed { .. } => {
                     self.workers[worker].backoff_ms = 50;
                     let link = self.workers[worker].link.expect("a Welcome comes on a stream");
-                    self.tell_worker(worker, 0, ToWorker::Heartbeat { link });
+                    self.tell_worker(worker, 0, SimWorkerEvent::Heartbeat { link });
                     None
                 }
                 Action::Sites { .. } | Action::DeleteJobs(_) => None,
@@ -306,7 +306,7 @@ impl World {
             && process.woken_at.is_none_or(|known| at < known)
         {
             process.woken_at = Some(at);
-            self.tell_worker(worker, at.saturating_sub(now), ToWorker::Wake);
+            self.tell_worker(worker, at.saturating_sub(now), SimWorkerEvent::Wake);
         }
     }
 

@@ -3,14 +3,14 @@
 //! Each process (the coordinator, a worker) has an incarnation number, and events for an earlier incarnation are
 //! dropped. A frozen process handles no events until it is resumed, and then all at once.
 
-use super::agent::ToAgent;
-use super::coordinator::{Coordinator, ToCoordinator};
-use super::faults::{Fault, Weather};
-use super::net::{Link, Wire};
-use super::people::People;
-use super::sink::Outside;
-use super::store::{Answered, Asker, Op, Store};
-use super::worker::{ToWorker, Worker};
+use super::agent::SimAgentEvent;
+use super::coordinator::{SimCoordinator, SimCoordinatorEvent};
+use super::faults::{SimFault, SimFaultProfile};
+use super::net::{SimControlStream, SimDataChannel};
+use super::users::SimUsers;
+use super::sink::SimExternalSystem;
+use super::store::{SimStoreResult, SimStoreRequester, SimStoreRequest, SimObjectStore};
+use super::worker::{SimWorkerEvent, SimWorker};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::cell::RefCell;
@@ -28,7 +28,7 @@ const TRACE_LINES: usize = 120;
 
 /// Deliberate bugs that can be enabled. The simulator must detect each of them.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Bugs {
+pub struct SimInjectedBugs {
     /// A bug in the coordinator: it accepts events of replaced deployments, and does not cancel them.
     pub skip_fence: bool,
     /// A bug in the coordinator: a new leader assigns epochs a second time.
@@ -54,9 +54,9 @@ pub struct Bugs {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Options {
+pub struct SimOptions {
     pub seed: u64,
-    pub bugs: Bugs,
+    pub bugs: SimInjectedBugs,
     /// Whether to record a trace of events: the last lines, or all with `whole_trace`.
     pub trace: bool,
     pub whole_trace: bool,
@@ -67,7 +67,7 @@ pub struct Options {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Stats {
+pub struct SimStats {
     pub events: u64,
     pub faults: u64,
     pub checkpoints: u64,
@@ -84,8 +84,8 @@ pub struct Stats {
     pub virtual_ms: u64,
 }
 
-impl Stats {
-    pub fn add(&mut self, other: Stats) {
+impl SimStats {
+    pub fn add(&mut self, other: SimStats) {
         self.events += other.events;
         self.faults += other.faults;
         self.checkpoints += other.checkpoints;
@@ -103,7 +103,7 @@ impl Stats {
 }
 
 thread_local! {
-    /// The most recent trace lines. They are stored outside the `World`, which a panic would drop.
+    /// The most recent trace lines. They are stored outside the `SimCluster`, which a panic would drop.
     static TRACE: RefCell<VecDeque<String>> = const { RefCell::new(VecDeque::new()) };
 }
 
@@ -112,82 +112,82 @@ pub fn trace() -> String {
     TRACE.with_borrow(|trace| trace.iter().map(|line| format!("{line}\n")).collect())
 }
 
-pub enum Event {
+pub enum SimEvent {
     Coordinator {
         life: u64,
-        what: ToCoordinator,
+        what: SimCoordinatorEvent,
     },
     Worker {
         worker: usize,
         boot: u64,
-        what: ToWorker,
+        what: SimWorkerEvent,
     },
     Agent {
         worker: usize,
         boot: u64,
         agent: u64,
-        what: ToAgent,
+        what: SimAgentEvent,
     },
     Store {
-        op: Op,
-        asker: Asker,
+        op: SimStoreRequest,
+        asker: SimStoreRequester,
     },
     Answer {
-        asker: Asker,
-        answered: Answered,
+        asker: SimStoreRequester,
+        answered: SimStoreResult,
     },
     Fault,
-    Heal(Fault),
+    Heal(SimFault),
     /// No more faults from here on.
     Calm,
     /// The simulated users check the cluster and may act.
     Look,
 }
 
-struct Entry {
+struct QueuedSimEvent {
     at: Reverse<(u64, u64)>,
-    event: Event,
+    event: SimEvent,
 }
 
-impl PartialEq for Entry {
-    fn eq(&self, other: &Entry) -> bool {
+impl PartialEq for QueuedSimEvent {
+    fn eq(&self, other: &QueuedSimEvent) -> bool {
         self.at == other.at
     }
 }
 
-impl Eq for Entry {}
+impl Eq for QueuedSimEvent {}
 
-impl PartialOrd for Entry {
-    fn partial_cmp(&self, other: &Entry) -> Option<std::cmp::Ordering> {
+impl PartialOrd for QueuedSimEvent {
+    fn partial_cmp(&self, other: &QueuedSimEvent) -> Option<std::cmp::Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Ord for Entry {
-    fn cmp(&self, other: &Entry) -> std::cmp::Ordering {
+impl Ord for QueuedSimEvent {
+    fn cmp(&self, other: &QueuedSimEvent) -> std::cmp::Ordering {
         self.at.cmp(&other.at)
     }
 }
 
-pub struct World {
+pub struct SimCluster {
     pub now: u64,
-    pub options: Options,
-    pub weather: Weather,
-    pub coordinator: Coordinator,
-    pub workers: Vec<Worker>,
-    pub links: BTreeMap<u64, Link>,
-    pub wires: BTreeMap<u64, Wire>,
+    pub options: SimOptions,
+    pub weather: SimFaultProfile,
+    pub coordinator: SimCoordinator,
+    pub workers: Vec<SimWorker>,
+    pub links: BTreeMap<u64, SimControlStream>,
+    pub wires: BTreeMap<u64, SimDataChannel>,
     /// Pairs of nodes that cannot reach each other, the smaller number first.
     pub partitions: BTreeSet<(usize, usize)>,
-    pub store: Store,
-    pub outside: Outside,
-    pub people: People,
-    pub models: super::models::Models,
-    pub stats: Stats,
+    pub store: SimObjectStore,
+    pub outside: SimExternalSystem,
+    pub people: SimUsers,
+    pub models: super::models::SimModelRegistry,
+    pub stats: SimStats,
     pub calm_at_ms: Option<u64>,
     numbers: u64,
     chance: SmallRng,
-    queue: BinaryHeap<Entry>,
+    queue: BinaryHeap<QueuedSimEvent>,
     sequence: u64,
     failure: Option<String>,
 }
@@ -203,27 +203,27 @@ macro_rules! note {
     };
 }
 
-impl World {
-    pub fn new(options: Options) -> World {
+impl SimCluster {
+    pub fn new(options: SimOptions) -> SimCluster {
         TRACE.with_borrow_mut(VecDeque::clear);
         let mut chance = SmallRng::seed_from_u64(options.seed);
-        let weather = Weather::draw(&mut chance);
-        let people = People::draw(&mut chance);
+        let weather = SimFaultProfile::draw(&mut chance);
+        let people = SimUsers::draw(&mut chance);
         let workers = chance.random_range(3..=5);
-        let mut world = World {
+        let mut world = SimCluster {
             now: START_MS,
             options,
             weather,
-            coordinator: Coordinator::default(),
+            coordinator: SimCoordinator::default(),
             workers: Vec::new(),
             links: BTreeMap::new(),
             wires: BTreeMap::new(),
             partitions: BTreeSet::new(),
-            store: Store::default(),
-            outside: Outside::default(),
+            store: SimObjectStore::default(),
+            outside: SimExternalSystem::default(),
             people,
             models: Default::default(),
-            stats: Stats::default(),
+            stats: SimStats::default(),
             calm_at_ms: None,
             numbers: 0,
             chance,
@@ -232,20 +232,20 @@ impl World {
             failure: None,
         };
         let slots = world.people.slots_needed().div_ceil(workers) + world.between(0, 1) as u32;
-        world.workers = (0..workers as usize).map(|number| Worker::new(number, slots)).collect();
+        world.workers = (0..workers as usize).map(|number| SimWorker::new(number, slots)).collect();
         world.start_coordinator();
         (0..workers as usize).for_each(|worker| world.start_worker(worker));
-        world.later(50, Event::Look);
+        world.later(50, SimEvent::Look);
         let (first, last) = (world.between(500, 3_000), world.weather.lasts_ms);
-        world.later(first, Event::Fault);
-        world.later(last, Event::Calm);
+        world.later(first, SimEvent::Fault);
+        world.later(last, SimEvent::Calm);
         world
     }
 
     /// Runs until all jobs have ended, or a check fails.
-    pub fn run(mut self) -> Result<Stats, String> {
+    pub fn run(mut self) -> Result<SimStats, String> {
         while self.failure.is_none() {
-            let Some(Entry { at: Reverse((at, _)), event }) = self.queue.pop() else {
+            let Some(QueuedSimEvent { at: Reverse((at, _)), event }) = self.queue.pop() else {
                 self.fail("nothing happens any more");
                 break;
             };
@@ -265,82 +265,82 @@ impl World {
         self.failure.map_or(Ok(self.stats), Err)
     }
 
-    pub fn handle(&mut self, event: Event) {
+    pub fn handle(&mut self, event: SimEvent) {
         match event {
-            Event::Coordinator { life, what } => {
+            SimEvent::Coordinator { life, what } => {
                 if life == self.coordinator.life {
                     if self.coordinator.frozen {
-                        self.coordinator.stash.push_back(Event::Coordinator { life, what });
+                        self.coordinator.stash.push_back(SimEvent::Coordinator { life, what });
                     } else {
                         self.coordinator_hears(what);
                     }
                 }
             }
-            Event::Worker { worker, boot, what } => {
+            SimEvent::Worker { worker, boot, what } => {
                 let process = &mut self.workers[worker];
                 if process.up && process.boot == boot {
                     if process.frozen {
-                        process.stash.push_back(Event::Worker { worker, boot, what });
+                        process.stash.push_back(SimEvent::Worker { worker, boot, what });
                     } else {
                         self.worker_hears(worker, what);
                     }
                 }
             }
-            Event::Agent { worker, boot, agent, what } => {
+            SimEvent::Agent { worker, boot, agent, what } => {
                 let process = &mut self.workers[worker];
                 if process.up && process.boot == boot {
                     if process.frozen {
-                        process.stash.push_back(Event::Agent { worker, boot, agent, what });
+                        process.stash.push_back(SimEvent::Agent { worker, boot, agent, what });
                     } else {
                         self.agent_hears(worker, agent, what);
                     }
                 }
             }
-            Event::Store { op, asker } => self.store(op, asker),
-            Event::Answer { asker, answered } => match asker {
-                Asker::Coordinator { life, work } => {
-                    self.handle(Event::Coordinator { life, what: ToCoordinator::Answer { work, answered } });
+            SimEvent::Store { op, asker } => self.store(op, asker),
+            SimEvent::Answer { asker, answered } => match asker {
+                SimStoreRequester::Coordinator { life, work } => {
+                    self.handle(SimEvent::Coordinator { life, what: SimCoordinatorEvent::Answer { work, answered } });
                 }
-                Asker::Agent { worker, boot, agent, work } => {
-                    self.handle(Event::Agent { worker, boot, agent, what: ToAgent::Answer { work, answered } });
+                SimStoreRequester::Agent { worker, boot, agent, work } => {
+                    self.handle(SimEvent::Agent { worker, boot, agent, what: SimAgentEvent::Answer { work, answered } });
                 }
             },
-            Event::Fault => self.fault(),
-            Event::Heal(fault) => self.heal(fault),
-            Event::Calm => self.calm(),
-            Event::Look => self.look(),
+            SimEvent::Fault => self.fault(),
+            SimEvent::Heal(fault) => self.heal(fault),
+            SimEvent::Calm => self.calm(),
+            SimEvent::Look => self.look(),
         }
     }
 
-    pub fn later(&mut self, after_ms: u64, event: Event) {
+    pub fn later(&mut self, after_ms: u64, event: SimEvent) {
         self.at(self.now + after_ms, event);
     }
 
-    pub fn at(&mut self, at_ms: u64, event: Event) {
+    pub fn at(&mut self, at_ms: u64, event: SimEvent) {
         self.sequence += 1;
-        self.queue.push(Entry { at: Reverse((at_ms, self.sequence)), event });
+        self.queue.push(QueuedSimEvent { at: Reverse((at_ms, self.sequence)), event });
     }
 
-    pub fn tell_coordinator(&mut self, after_ms: u64, what: ToCoordinator) {
+    pub fn tell_coordinator(&mut self, after_ms: u64, what: SimCoordinatorEvent) {
         let life = self.coordinator.life;
-        self.later(after_ms, Event::Coordinator { life, what });
+        self.later(after_ms, SimEvent::Coordinator { life, what });
     }
 
-    pub fn tell_worker(&mut self, worker: usize, after_ms: u64, what: ToWorker) {
+    pub fn tell_worker(&mut self, worker: usize, after_ms: u64, what: SimWorkerEvent) {
         let boot = self.workers[worker].boot;
-        self.later(after_ms, Event::Worker { worker, boot, what });
+        self.later(after_ms, SimEvent::Worker { worker, boot, what });
     }
 
-    pub fn tell_agent(&mut self, worker: usize, agent: u64, after_ms: u64, what: ToAgent) {
+    pub fn tell_agent(&mut self, worker: usize, agent: u64, after_ms: u64, what: SimAgentEvent) {
         let boot = self.workers[worker].boot;
-        self.later(after_ms, Event::Agent { worker, boot, agent, what });
+        self.later(after_ms, SimEvent::Agent { worker, boot, agent, what });
     }
 
     /// Whether the process that sent a store request is still alive.
-    pub fn is_there(&self, asker: Asker) -> bool {
+    pub fn is_there(&self, asker: SimStoreRequester) -> bool {
         match asker {
-            Asker::Coordinator { life, .. } => self.coordinator.life == life,
-            Asker::Agent { worker, boot, .. } => self.workers[worker].up && self.workers[worker].boot == boot,
+            SimStoreRequester::Coordinator { life, .. } => self.coordinator.life == life,
+            SimStoreRequester::Agent { worker, boot, .. } => self.workers[worker].up && self.workers[worker].boot == boot,
         }
     }
 

@@ -14,7 +14,7 @@ use ef_benches::{sensor, sql};
 use ef_client::resources::usage;
 use ef_proto::ids::Epoch;
 use ef_proto::plan::{OperatorKind, Plan};
-use ef_tests::proxy::{Direction, Line, Proxy};
+use ef_tests::proxy::{ProxyDirection, LinkConditions, LinkProxy};
 use ef_tests::servers::ports;
 use ef_worker::config::PlantedWorkerBugs;
 use ef_worker::connector::{self, CommitPermit, SinkRequirements, SubtaskContext, PollResult, PublishProgress, SinkRestore};
@@ -72,11 +72,11 @@ fn both(args: &Args) -> Result<()> {
     let directory = args.directory.as_deref().unwrap_or(own.path());
     let listen = SocketAddr::from((Ipv4Addr::LOCALHOST, ports::free(1)[0]));
     let link = args.link.map(|mbit| {
-        let link = Proxy::start(listen, 0);
-        link.set(Direction::ToServer, Line { bytes_per_second: Some(mbit * 125_000), ..Line::default() });
+        let link = LinkProxy::start(listen, 0);
+        link.set(ProxyDirection::ToServer, LinkConditions { bytes_per_second: Some(mbit * 125_000), ..LinkConditions::default() });
         link
     });
-    let address = link.as_ref().map_or(listen, Proxy::address);
+    let address = link.as_ref().map_or(listen, LinkProxy::address);
     let file = sensor::file(own.path(), POOL)?;
     let lower = format!("'bridge', 'stream' = 's', 'site' = 'a', 'address' = '{address}', 'log.max-size' = '4 gb'");
     let lower =

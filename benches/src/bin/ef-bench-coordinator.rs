@@ -21,7 +21,7 @@ use ef_proto::wire::generated::control::sites_client::SitesClient;
 use ef_proto::wire::generated::control::{
     ListJobsRequest, SiteHello, SiteReport, SiteState, SubmitRequest, site_report,
 };
-use ef_tests::scene::Scenes;
+use ef_tests::scene::UiSceneRunner;
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Shutdown, TcpStream};
@@ -131,7 +131,7 @@ async fn bench(args: Args) -> Result<()> {
         |all: &[f64]| (!all.is_empty()).then(|| (all.iter().sum::<f64>() * 10.0 / all.len() as f64).round() / 10.0);
     let (alone, watched) = (mean(&alone), mean(&watched));
     if args.browser {
-        let scenes = Scenes::find("the page").context("no browser")?;
+        let scenes = UiSceneRunner::find("the page").context("no browser")?;
         scenes.play("scale", serde_json::json!({ "url": format!("http://{http}/") }), |_| {});
     }
     let jobs = client.list_jobs(ListJobsRequest {}).await?.jobs;

@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
 use ef_benches::flink;
 use ef_benches::process::{self, Figures};
-use ef_tests::servers::kafka::{Client, Isolation, Kafka, Options, Row, unique};
+use ef_tests::servers::kafka::{TestKafkaClient, ConsumerIsolation, KafkaServer, KafkaServerOptions, TestProducerRecord, unique};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -49,7 +49,7 @@ fn main() -> Result<()> {
     let args = Args::parse();
     let java = vec!["-Xms1g", "-Xmx1g", "-XX:TieredStopAtLevel=4", "-XX:-UseSerialGC", "-XX:+UseParallelGC"];
     let kafka =
-        Kafka::start("ef-bench-kafka", Options { java, ..Options::default() }).context("no Kafka can be started")?;
+        KafkaServer::start("ef-bench-kafka", KafkaServerOptions { java, ..KafkaServerOptions::default() }).context("no Kafka can be started")?;
     let client = kafka.client();
     if let Some(seconds) = args.latency {
         println!("{}", latency(client, Duration::from_secs(seconds), args.rate)?);
@@ -78,7 +78,7 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-fn topic(client: &Client, name: &str) -> Result<String> {
+fn topic(client: &TestKafkaClient, name: &str) -> Result<String> {
     let topic = unique(name);
     client.create_topic(&topic, PARTITIONS as i32, &[])?;
     Ok(topic)
@@ -86,7 +86,7 @@ fn topic(client: &Client, name: &str) -> Result<String> {
 
 /// Generates rows deterministically from their numbers. One value in ten is out of range; timestamps are out of order
 /// by less than a second.
-fn rows(numbers: std::ops::Range<u64>) -> Vec<Row> {
+fn rows(numbers: std::ops::Range<u64>) -> Vec<TestProducerRecord> {
     let row = |n: u64| {
         let mut random = (n + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         random = (random ^ random >> 29).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -96,7 +96,7 @@ fn rows(numbers: std::ops::Range<u64>) -> Vec<Row> {
         let late = (random >> 30) % JITTER_MS;
         let ts = ef_tests::events::timestamp(BASE_MS + (n * 1000 / ROWS_A_SECOND) as i64 - late as i64);
         let text = format!(r#"{{"device_id":"dev-{device}","ts":"{ts}","value":{value}}}"#);
-        Row::new(text).partition((device % u64::from(PARTITIONS)) as i32)
+        TestProducerRecord::new(text).partition((device % u64::from(PARTITIONS)) as i32)
     };
     numbers.map(row).collect()
 }
@@ -109,7 +109,7 @@ fn sql() -> Result<String> {
     Ok(sql.lines().filter(ours).collect::<Vec<_>>().join("\n"))
 }
 
-fn start(client: &Client, work: &Path, sql: &str, input: &str, output: &str) -> Result<Child> {
+fn start(client: &TestKafkaClient, work: &Path, sql: &str, input: &str, output: &str) -> Result<Child> {
     let efctl = std::env::current_exe()?.with_file_name("efctl");
     std::fs::write(work.join("job.sql"), sql)?;
     let mut command = Command::new(&efctl);
@@ -120,7 +120,7 @@ fn start(client: &Client, work: &Path, sql: &str, input: &str, output: &str) -> 
     command.stdin(Stdio::null()).spawn().with_context(|| efctl.display().to_string())
 }
 
-fn edgeflow(client: &Client, input: &str, output: &str, rows: u64) -> Result<Value> {
+fn edgeflow(client: &TestKafkaClient, input: &str, output: &str, rows: u64) -> Result<Value> {
     let work = tempfile::tempdir()?;
     let sql = format!("SET 'execution.checkpointing.interval' = '1 s';\n{}", sql()?);
     let Figures { cpu, elapsed, rss_mb, .. } = process::wait(start(client, work.path(), &sql, input, output)?)?;
@@ -139,7 +139,7 @@ fn line(engine: &str, rows: u64, cpu: f64, elapsed: f64, rss_mb: u64) -> Value {
     })
 }
 
-fn of_flink(client: &Client, input: &str, output: &str) -> Result<Value> {
+fn of_flink(client: &TestKafkaClient, input: &str, output: &str) -> Result<Value> {
     let job = Path::new(env!("CARGO_MANIFEST_DIR")).join("flink/job.sql");
     let variables = [("BOOTSTRAP", client.bootstrap()), ("IN_TOPIC", input), ("OUT_TOPIC", output)];
     let Figures { rows, cpu, elapsed, rss_mb } =
@@ -148,9 +148,9 @@ fn of_flink(client: &Client, input: &str, output: &str) -> Result<Value> {
 }
 
 /// Reads the result of every device and window: count, mean and standard deviation, the last two to nine decimal places.
-fn windows(client: &Client, topic: &str) -> Result<BTreeMap<(String, String), (i64, String, String)>> {
+fn windows(client: &TestKafkaClient, topic: &str) -> Result<BTreeMap<(String, String), (i64, String, String)>> {
     let mut windows = BTreeMap::new();
-    for record in client.read_all(topic, Isolation::Committed)? {
+    for record in client.read_all(topic, ConsumerIsolation::Committed)? {
         let row: Value = serde_json::from_str(record.text())?;
         let text = |name: &str| row[name].as_str().unwrap_or_default().trim_end_matches(".000").to_string();
         let number = |name: &str| format!("{:.9}", row[name].as_f64().unwrap_or(f64::NAN));
@@ -167,7 +167,7 @@ const LOOK: Duration = Duration::from_millis(1);
 
 /// Measures the commit latency of each checkpoint: from the time its manifest was written until the last record seen
 /// before the next checkpoint.
-fn latency(client: &Client, seconds: Duration, rate: u64) -> Result<Value> {
+fn latency(client: &TestKafkaClient, seconds: Duration, rate: u64) -> Result<Value> {
     let (input, output) = (topic(client, "input")?, topic(client, "edgeflow")?);
     let work = tempfile::tempdir()?;
     // Use 1 s windows, so that every checkpoint has output rows.
@@ -183,7 +183,7 @@ fn latency(client: &Client, seconds: Duration, rate: u64) -> Result<Value> {
         let (feeding, input) = (feeding.clone(), input.clone());
         std::thread::spawn(move || feed(&feeder, &input, rate, &feeding))
     };
-    let mut visible = client.counter(&output, Isolation::Committed)?;
+    let mut visible = client.counter(&output, ConsumerIsolation::Committed)?;
     let (started, mut records) = (Instant::now(), 0);
     let mut seen: Vec<SystemTime> = Vec::new();
     while started.elapsed() < seconds {
@@ -219,7 +219,7 @@ fn latency(client: &Client, seconds: Duration, rate: u64) -> Result<Value> {
 }
 
 /// Writes `rate` rows per second, in bursts every 10 ms.
-fn feed(client: &Client, input: &str, rate: u64, feeding: &std::sync::atomic::AtomicBool) -> Result<()> {
+fn feed(client: &TestKafkaClient, input: &str, rate: u64, feeding: &std::sync::atomic::AtomicBool) -> Result<()> {
     let (started, writer, mut next) = (Instant::now(), client.writer(input)?, 0);
     while feeding.load(std::sync::atomic::Ordering::Relaxed) {
         let due = started.elapsed().as_millis() as u64 * rate / 1000;

@@ -21,7 +21,7 @@ use ef_benches::mqtt::{Mosquitto, Subscriber};
 use ef_benches::process::{Memory, cpu_seconds, pin};
 use ef_benches::sensor::{self, Messages};
 use ef_benches::{serve, sql};
-use ef_tests::process::Process;
+use ef_tests::process::TestProcess;
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
@@ -202,7 +202,7 @@ impl Bench<'_> {
     }
 
     /// Starts a job that subscribes to this process as its MQTT broker and writes to files.
-    fn subscribed(&self, one_core: bool) -> Result<(Process, Subscriber)> {
+    fn subscribed(&self, one_core: bool) -> Result<(TestProcess, Subscriber)> {
         let listener = TcpListener::bind(("127.0.0.1", 0))?;
         let source = sql::topic(listener.local_addr()?.port(), "sensors/#");
         let job = self.spawn(&self.prepare(&sql::pump(&source, "MAX", &self.output()))?, one_core)?;
@@ -240,7 +240,7 @@ impl Bench<'_> {
         command
     }
 
-    fn spawn(&self, program: &Path, one_core: bool) -> Result<Process> {
+    fn spawn(&self, program: &Path, one_core: bool) -> Result<TestProcess> {
         let mut command = self.command(program);
         command.args(["--state-dir", "state", "--summary-json", "summary.json"]);
         if one_core {
@@ -252,11 +252,11 @@ impl Bench<'_> {
                 });
             }
         }
-        Process::start("job", command, self.home)
+        TestProcess::start("job", command, self.home)
     }
 
     /// Waits for the job to exit successfully and returns its summary.
-    fn summary(&self, job: &mut Process) -> Result<Value> {
+    fn summary(&self, job: &mut TestProcess) -> Result<Value> {
         // Poll more often than `wait` does, because the `backlog` measurement times the exit.
         let (started, mut status) = (Instant::now(), job.ended());
         while status.is_none() && started.elapsed() < PATIENCE {

@@ -10,7 +10,7 @@ use ef_benches::idle;
 use ef_benches::serve::{serve, submit};
 use ef_client::remote::Client;
 use ef_proto::wire::generated::control::ListJobsRequest;
-use ef_tests::proxy::{Direction, Proxy};
+use ef_tests::proxy::{ProxyDirection, LinkProxy};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use serde_json::json;
@@ -73,7 +73,7 @@ fn main() -> Result<()> {
         return Ok(());
     }
     let (_cloud, address) = serve(scratch.path(), "cloud", &[])?;
-    let proxy = Proxy::start(address.parse()?, 1);
+    let proxy = LinkProxy::start(address.parse()?, 1);
     let parent = format!("http://{}", proxy.address());
     let (_site, _) = serve(scratch.path(), "site", &["--parent", &parent, "--site", "plant"])?;
     let readings = scratch.path().join("readings");
@@ -87,14 +87,14 @@ fn main() -> Result<()> {
     )?;
     tokio::runtime::Runtime::new()?.block_on(until_the_site_runs(&address))?;
     std::thread::sleep(3 * SECOND);
-    let (before, mut rng, mut json_bytes) = (proxy.passed(Direction::ToServer), SmallRng::seed_from_u64(1), 0);
+    let (before, mut rng, mut json_bytes) = (proxy.passed(ProxyDirection::ToServer), SmallRng::seed_from_u64(1), 0);
     for second in 0..args.seconds {
         json_bytes += write(&readings, second, args.digits, &mut rng)?;
         std::thread::sleep(SECOND);
     }
     // Wait for the last checkpoint and for its rows to be sent.
     std::thread::sleep(3 * SECOND);
-    let sent = proxy.passed(Direction::ToServer) - before;
+    let sent = proxy.passed(ProxyDirection::ToServer) - before;
     let line = json!({
         "bench": "uplink", "partial": args.partial, "digits": args.digits, "json_bytes": json_bytes, "sent_bytes": sent,
         "percent": (sent as f64 / json_bytes as f64 * 1000.0).round() / 10.0,

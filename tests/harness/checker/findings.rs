@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 const TOLD: usize = 5;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Findings {
-    kinds: BTreeMap<String, Kind>,
+pub struct CheckFindings {
+    kinds: BTreeMap<String, FindingsOfKind>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Kind {
+struct FindingsOfKind {
     count: usize,
     first: Vec<String>,
 }
 
-impl Findings {
+impl CheckFindings {
     pub fn add(&mut self, kind: &str, what: String) {
         let kind = self.kinds.entry(kind.to_string()).or_default();
         kind.count += 1;
@@ -39,7 +39,7 @@ impl Findings {
             return Ok(());
         }
         let mut text = format!("EDGEFLOW_SEED={seed}: what was written is not what was to be written");
-        for (name, Kind { count, first }) in &self.kinds {
+        for (name, FindingsOfKind { count, first }) in &self.kinds {
             text += &format!("\n  {name}: {count}");
             first.iter().for_each(|what| text += &format!("\n    {what}"));
             if *count > first.len() {

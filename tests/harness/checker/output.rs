@@ -1,13 +1,13 @@
 //! Reads a sink's published output: visible files in write order, or the committed records of a topic.
 
-use super::Findings;
-use super::topic::Topic;
+use super::CheckFindings;
+use super::topic::TopicOutput;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 /// One visible file `part-<writer>-<incarnation>-<subtask>-<counter>.json`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Part {
+pub struct OutputPart {
     /// Index of the job that wrote this part, in a chain of jobs that each resumed from the previous job's savepoint.
     pub generation: u32,
     pub incarnation: u64,
@@ -18,55 +18,55 @@ pub struct Part {
 }
 
 /// The published output of one sink.
-pub enum Output {
-    Files(Files),
-    Topic(Topic),
+pub enum SinkOutput {
+    Files(FileOutput),
+    Topic(TopicOutput),
 }
 
-impl Output {
-    /// See [`super::Outputs::next_generation`].
+impl SinkOutput {
+    /// See [`super::WorkloadOutputs::next_generation`].
     pub fn next_generation(&mut self) {
         match self {
-            Output::Files(files) => files.next_generation(),
+            SinkOutput::Files(files) => files.next_generation(),
             // The broker already orders a topic's records.
-            Output::Topic(_) => {}
+            SinkOutput::Topic(_) => {}
         }
     }
 
     pub fn rows_visible(&mut self) -> usize {
         match self {
-            Output::Files(files) => files.rows_visible(),
-            Output::Topic(topic) => topic.rows_visible(),
+            SinkOutput::Files(files) => files.rows_visible(),
+            SinkOutput::Topic(topic) => topic.rows_visible(),
         }
     }
 
     /// Reads all parts in order. A visible file that is not a complete part violates (h) and is recorded as a finding.
-    pub fn read(&mut self, findings: &mut Findings) -> Vec<Part> {
+    pub fn read(&mut self, findings: &mut CheckFindings) -> Vec<OutputPart> {
         match self {
-            Output::Files(files) => files.read(findings),
-            Output::Topic(topic) => topic.read(findings),
+            SinkOutput::Files(files) => files.read(findings),
+            SinkOutput::Topic(topic) => topic.read(findings),
         }
     }
 
     /// Hidden files with rows that were not published.
     pub fn leftovers(&self) -> Vec<String> {
         match self {
-            Output::Files(files) => files.leftovers(),
-            Output::Topic(_) => Vec::new(),
+            SinkOutput::Files(files) => files.leftovers(),
+            SinkOutput::Topic(_) => Vec::new(),
         }
     }
 
     /// The incarnations whose rows were published. Only for file output.
     pub fn incarnations(&self) -> BTreeSet<u64> {
         match self {
-            Output::Files(files) => files.incarnations(),
-            Output::Topic(_) => BTreeSet::new(),
+            SinkOutput::Files(files) => files.incarnations(),
+            SinkOutput::Topic(_) => BTreeSet::new(),
         }
     }
 }
 
 /// The directory of one sink.
-pub struct Files {
+pub struct FileOutput {
     directory: PathBuf,
     /// The generation in which each writer was first seen. A writer is a digest of job and operator.
     pub(super) writers: BTreeMap<String, u32>,
@@ -76,9 +76,9 @@ pub struct Files {
     rows: usize,
 }
 
-impl Files {
-    pub fn at(directory: PathBuf) -> Files {
-        Files { directory, writers: BTreeMap::new(), generation: 0, counted: BTreeSet::new(), rows: 0 }
+impl FileOutput {
+    pub fn at(directory: PathBuf) -> FileOutput {
+        FileOutput { directory, writers: BTreeMap::new(), generation: 0, counted: BTreeSet::new(), rows: 0 }
     }
 
     fn next_generation(&mut self) {
@@ -110,7 +110,7 @@ impl Files {
         self.rows
     }
 
-    fn read(&mut self, findings: &mut Findings) -> Vec<Part> {
+    fn read(&mut self, findings: &mut CheckFindings) -> Vec<OutputPart> {
         self.observe();
         let mut parts = Vec::new();
         for name in self.visible() {
@@ -130,7 +130,7 @@ impl Files {
             if !text.ends_with('\n') {
                 findings.add("visible file without an end", path.display().to_string());
             }
-            parts.push(Part { generation, incarnation, subtask, counter, name, text });
+            parts.push(OutputPart { generation, incarnation, subtask, counter, name, text });
         }
         parts.sort_by_key(|part| (part.generation, part.incarnation, part.subtask, part.counter));
         parts

@@ -3,7 +3,7 @@
 //! A file that no retained manifest references has leaked; a referenced file that is missing or incomplete cannot be
 //! restored. Only manifests and state files are checked: the small metadata files beside them are retained on purpose.
 
-use super::Findings;
+use super::CheckFindings;
 use ef_proto::checkpoint::{Manifest, StateFile, path};
 use ef_proto::ids::Epoch;
 use serde_json::Value;
@@ -17,7 +17,7 @@ pub fn retained(checkpoints: &[Value]) -> BTreeSet<u64> {
 }
 
 /// Checks the job's files. `root` is the local directory of `<state>/jobs/<job>`, and must not be written to meanwhile.
-pub fn check(root: &Path, retained: &BTreeSet<u64>, findings: &mut Findings) {
+pub fn check(root: &Path, retained: &BTreeSet<u64>, findings: &mut CheckFindings) {
     let mut objects = Vec::new();
     walk(root, &mut objects);
     let name = |path: &PathBuf| path.strip_prefix(root).expect("it was found below").to_string_lossy().into_owned();

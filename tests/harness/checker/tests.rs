@@ -2,7 +2,7 @@
 
 use super::store;
 use super::*;
-use crate::workload::{Workload, ndjson};
+use crate::workload::{WorkloadGenerator, ndjson};
 use ef_proto::checkpoint::{KeyedStateLayout, Manifest, OperatorState, StateFile, SubtaskState, path};
 use ef_proto::ids::{Epoch, Incarnation, JobId, OperatorId};
 use std::collections::BTreeSet;
@@ -12,20 +12,20 @@ use tempfile::TempDir;
 const SEED: u64 = 4711;
 
 /// Simulated output of a job with two subtasks that was restarted once and resumed from a savepoint once.
-struct Model {
+struct SimulatedOutput {
     work: TempDir,
-    job: Job,
-    input: Vec<Row>,
+    job: WorkloadJob,
+    input: Vec<WorkloadRow>,
 }
 
 /// For each deployment: writer, incarnation, and the number of partitions that it read.
 const DEPLOYMENTS: [(&str, u64, u32); 3] = [("aaaa", 1, 4), ("aaaa", 3, 4), ("bbbb", 1, 4)];
 
-impl Model {
-    fn new() -> Model {
+impl SimulatedOutput {
+    fn new() -> SimulatedOutput {
         let work = tempfile::tempdir().expect("a temporary directory");
-        let job = Job::new(work.path());
-        let model = Model { input: Workload::new(SEED).partitions(12), job, work };
+        let job = WorkloadJob::new(work.path());
+        let model = SimulatedOutput { input: WorkloadGenerator::new(SEED).partitions(12), job, work };
         for folder in [model.job.echo(), model.job.sums(), model.job.windows()] {
             std::fs::create_dir(folder).expect("writable");
         }
@@ -38,10 +38,10 @@ impl Model {
         let mut from = 0;
         for (number, (writer, incarnation, partitions)) in DEPLOYMENTS.into_iter().enumerate() {
             for (counter, partition) in (from..from + partitions).enumerate() {
-                let rows: Vec<&Row> = self.input.iter().filter(|row| row.partition == partition).collect();
+                let rows: Vec<&WorkloadRow> = self.input.iter().filter(|row| row.partition == partition).collect();
                 let (mut echo, mut changes) = (String::new(), [String::new(), String::new()]);
                 for row in rows {
-                    let Row { source, partition, seq, key, amount, .. } = row;
+                    let WorkloadRow { source, partition, seq, key, amount, .. } = row;
                     let k = key_text(*key);
                     echo += &format!(
                         r#"{{"source":"{source}","partition":{partition},"seq":{seq},"k":"{k}","amount":{amount}}}"#
@@ -93,11 +93,11 @@ impl Model {
         windows.iter().filter(|((start, _), _)| (*start < takeover) == before).map(line).collect()
     }
 
-    fn check(&self) -> Result<Checked, String> {
-        let mut outputs = Outputs::of(&self.job);
+    fn check(&self) -> Result<CheckedCounts, String> {
+        let mut outputs = WorkloadOutputs::of(&self.job);
         // Simulate that the generation changed when only the first writer's files existed.
         for output in outputs.all_mut() {
-            let Output::Files(output) = output else { unreachable!("the model writes files") };
+            let SinkOutput::Files(output) = output else { unreachable!("the model writes files") };
             output.writers = BTreeMap::from([("aaaa".to_string(), 0)]);
             output.generation = 1;
         }
@@ -107,7 +107,7 @@ impl Model {
     /// Corrupts one file by changing its lines, and asserts that the checker reports `fault`.
     #[track_caller]
     fn caught(file: &str, fault: &str, change: impl FnOnce(&mut Vec<String>)) {
-        let model = Model::new();
+        let model = SimulatedOutput::new();
         let path = model.work.path().join(file);
         let mut lines: Vec<String> = std::fs::read_to_string(&path).expect("there").lines().map(String::from).collect();
         change(&mut lines);
@@ -129,9 +129,9 @@ fn put(path: &Path, text: &str) {
 
 #[test]
 fn what_the_model_writes_passes() {
-    let model = Model::new();
+    let model = SimulatedOutput::new();
     let checked = model.check().expect("nothing is wrong");
-    let Checked { rows, changes, windows, leftovers } = checked;
+    let CheckedCounts { rows, changes, windows, leftovers } = checked;
     assert_eq!((rows, leftovers), (2400, 0));
     assert!(changes > 4000 && windows > 200, "{checked:?}");
     // A leftover of a failed attempt is reported, but is not a violation.
@@ -141,18 +141,18 @@ fn what_the_model_writes_passes() {
 
 #[test]
 fn lost_row_is_caught() {
-    Model::caught("echo/part-aaaa-3-1-1.json", "row lost", |lines| drop(lines.remove(17)));
-    Model::caught("echo/part-bbbb-1-1-3.json", "row lost", |lines| drop(lines.pop()));
+    SimulatedOutput::caught("echo/part-aaaa-3-1-1.json", "row lost", |lines| drop(lines.remove(17)));
+    SimulatedOutput::caught("echo/part-bbbb-1-1-3.json", "row lost", |lines| drop(lines.pop()));
 }
 
 #[test]
 fn doubled_row_is_caught() {
-    Model::caught("echo/part-aaaa-1-0-0.json", "row came again", |lines| lines.push(lines[3].clone()));
+    SimulatedOutput::caught("echo/part-aaaa-1-0-0.json", "row came again", |lines| lines.push(lines[3].clone()));
 }
 
 #[test]
 fn files_of_a_whole_epoch_that_came_twice_are_caught() {
-    let model = Model::new();
+    let model = SimulatedOutput::new();
     let text = std::fs::read_to_string(model.job.echo().join("part-aaaa-1-0-2.json")).expect("there");
     put(&model.job.echo().join("part-aaaa-3-0-7.json"), &text);
     model.is_caught("row came again: 200");
@@ -161,10 +161,10 @@ fn files_of_a_whole_epoch_that_came_twice_are_caught() {
 #[test]
 fn unexpected_and_altered_rows_are_caught() {
     let file = "echo/part-aaaa-1-1-1.json";
-    Model::caught(file, "row that was never sent", |lines| {
+    SimulatedOutput::caught(file, "row that was never sent", |lines| {
         lines.push(r#"{"source":"a","partition":1,"seq":4000,"k":"key-1","amount":1}"#.into());
     });
-    Model::caught(file, "row with other values", |lines| {
+    SimulatedOutput::caught(file, "row with other values", |lines| {
         let at = lines[0].find("\"amount\":").expect("a column");
         lines[0].replace_range(at.., "\"amount\":10001}");
     });
@@ -172,9 +172,9 @@ fn unexpected_and_altered_rows_are_caught() {
 
 #[test]
 fn rows_out_of_order_are_caught() {
-    Model::caught("echo/part-bbbb-1-0-0.json", "row out of order", |lines| lines.swap(5, 6));
+    SimulatedOutput::caught("echo/part-bbbb-1-0-0.json", "row out of order", |lines| lines.swap(5, 6));
     // Across deployments: the second deployment's rows come before those of the first.
-    let model = Model::new();
+    let model = SimulatedOutput::new();
     let echo = model.job.echo();
     let (early, late) = (echo.join("part-aaaa-1-0-2.json"), echo.join("part-aaaa-3-0-2.json"));
     let text = std::fs::read_to_string(&early).expect("there");
@@ -186,7 +186,7 @@ fn rows_out_of_order_are_caught() {
 
 #[test]
 fn partition_that_two_subtasks_read_is_caught() {
-    let model = Model::new();
+    let model = SimulatedOutput::new();
     let echo = model.job.echo();
     let text = std::fs::read_to_string(echo.join("part-aaaa-1-0-2.json")).expect("there");
     let (first, second) =
@@ -199,9 +199,9 @@ fn partition_that_two_subtasks_read_is_caught() {
 #[test]
 fn wrong_sum_is_caught() {
     // A missing change breaks the changelog's sequence; a missing last change also alters the final sum.
-    Model::caught("sums/part-aaaa-1-0-1.json", "change that does not fit", |lines| drop(lines.remove(40)));
-    Model::caught("sums/part-bbbb-1-1-3.json", "sum lost", |lines| drop(lines.pop()));
-    Model::caught("sums/part-bbbb-1-1-3.json", "wrong sum", |lines| {
+    SimulatedOutput::caught("sums/part-aaaa-1-0-1.json", "change that does not fit", |lines| drop(lines.remove(40)));
+    SimulatedOutput::caught("sums/part-bbbb-1-1-3.json", "sum lost", |lines| drop(lines.pop()));
+    SimulatedOutput::caught("sums/part-bbbb-1-1-3.json", "wrong sum", |lines| {
         let last = lines.last_mut().expect("changes");
         let at = last.rfind("\"total\":").expect("a column");
         last.replace_range(at.., "\"total\":0}}");
@@ -210,7 +210,7 @@ fn wrong_sum_is_caught() {
 
 #[test]
 fn sums_that_were_counted_again_from_an_older_state_are_caught() {
-    let model = Model::new();
+    let model = SimulatedOutput::new();
     let sums = model.job.sums();
     let text = std::fs::read_to_string(sums.join("part-aaaa-1-0-1.json")).expect("there");
     put(&sums.join("part-aaaa-2-0-0.json"), &text);
@@ -220,29 +220,29 @@ fn sums_that_were_counted_again_from_an_older_state_are_caught() {
 #[test]
 fn duplicate_lost_wrong_and_spurious_windows_are_caught() {
     let file = "windows/part-aaaa-3-0-0.json";
-    Model::caught(file, "window came again", |lines| lines.push(lines[9].clone()));
-    Model::caught(file, "window lost", |lines| drop(lines.remove(9)));
-    Model::caught(file, "wrong window", |lines| lines[9] = lines[9].replace("\"n\":", "\"n\":1"));
-    Model::caught(file, "window of nothing", |lines| lines[9] = lines[9].replace("key-", "key-9"));
-    Model::caught(file, "window that is none", |lines| lines[9] = "{}".into());
+    SimulatedOutput::caught(file, "window came again", |lines| lines.push(lines[9].clone()));
+    SimulatedOutput::caught(file, "window lost", |lines| drop(lines.remove(9)));
+    SimulatedOutput::caught(file, "wrong window", |lines| lines[9] = lines[9].replace("\"n\":", "\"n\":1"));
+    SimulatedOutput::caught(file, "window of nothing", |lines| lines[9] = lines[9].replace("key-", "key-9"));
+    SimulatedOutput::caught(file, "window that is none", |lines| lines[9] = "{}".into());
 }
 
 #[test]
 fn visible_uncommitted_output_is_caught() {
-    Model::caught("echo/part-aaaa-1-0-0.json", "line that is no JSON", |lines| lines[2].truncate(20));
-    let model = Model::new();
+    SimulatedOutput::caught("echo/part-aaaa-1-0-0.json", "line that is no JSON", |lines| lines[2].truncate(20));
+    let model = SimulatedOutput::new();
     let path = model.job.echo().join("part-aaaa-1-0-0.json");
     let text = std::fs::read_to_string(&path).expect("there");
     put(&path, text.trim_end());
     model.is_caught("visible file without an end");
-    let model = Model::new();
+    let model = SimulatedOutput::new();
     put(&model.job.sums().join("part-aaaa-1-0-1.inprogress"), "x\n");
     model.is_caught("visible file that is no part");
 }
 
 #[test]
 fn only_the_first_few_findings_of_a_kind_are_described() {
-    let model = Model::new();
+    let model = SimulatedOutput::new();
     put(&model.job.echo().join("part-aaaa-1-0-0.json"), &ndjson(&[]));
     let text = model.check().expect_err("200 rows are lost");
     assert!(text.contains("row lost: 200\n    a/0/0\n    a/0/1\n"), "{text}");
@@ -251,8 +251,8 @@ fn only_the_first_few_findings_of_a_kind_are_described() {
 
 #[test]
 fn visible_rows_are_counted_once_as_they_come() {
-    let model = Model::new();
-    let mut outputs = Outputs::of(&model.job);
+    let model = SimulatedOutput::new();
+    let mut outputs = WorkloadOutputs::of(&model.job);
     assert_eq!((outputs.rows_visible(), outputs.rows_visible()), (2400, 2400));
     put(&model.job.echo().join("part-cccc-1-0-0.json"), "{}\n");
     put(&model.job.echo().join(".part-cccc-1-0-1.inprogress"), "{}\n");
@@ -310,8 +310,8 @@ impl StoreModel {
         std::fs::write(at, manifest.encode()).expect("writable");
     }
 
-    fn findings(&self, retained: &[u64]) -> Findings {
-        let mut findings = Findings::default();
+    fn findings(&self, retained: &[u64]) -> CheckFindings {
+        let mut findings = CheckFindings::default();
         store::check(self.work.path(), &BTreeSet::from_iter(retained.iter().copied()), &mut findings);
         findings
     }

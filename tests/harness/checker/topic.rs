@@ -1,24 +1,24 @@
 //! Reads a Kafka sink's output as a `read_committed` consumer, and checks that no transaction is left open.
 
-use super::Findings;
-use super::output::Part;
-use crate::servers::kafka::{Counter, Isolation};
-use crate::workload::Topics;
+use super::CheckFindings;
+use super::output::OutputPart;
+use crate::servers::kafka::{TopicRecordCounter, ConsumerIsolation};
+use crate::workload::WorkloadTopics;
 use std::collections::BTreeMap;
 
 /// The topic of one sink.
-pub struct Topic {
-    topics: Topics,
+pub struct TopicOutput {
+    topics: WorkloadTopics,
     name: String,
-    counter: Counter,
+    counter: TopicRecordCounter,
 }
 
-impl Topic {
+impl TopicOutput {
     /// Opens the topic of `table`. The broker must be running.
-    pub fn of(topics: &Topics, table: &str) -> Topic {
+    pub fn of(topics: &WorkloadTopics, table: &str) -> TopicOutput {
         let name = topics.of(table);
-        let counter = topics.client().counter(&name, Isolation::Committed).expect("the topic was made for this test");
-        Topic { topics: topics.clone(), name, counter }
+        let counter = topics.client().counter(&name, ConsumerIsolation::Committed).expect("the topic was made for this test");
+        TopicOutput { topics: topics.clone(), name, counter }
     }
 
     pub fn rows_visible(&mut self) -> usize {
@@ -26,12 +26,12 @@ impl Topic {
     }
 
     /// Returns one part per partition. Call this after the job has ended: an open transaction is recorded as a finding.
-    pub fn read(&mut self, findings: &mut Findings) -> Vec<Part> {
+    pub fn read(&mut self, findings: &mut CheckFindings) -> Vec<OutputPart> {
         let client = self.topics.client();
         if let Err(e) = client.wait_closed(&self.name) {
             findings.add("transaction left open", format!("{e:#}"));
         }
-        let records = client.read_all(&self.name, Isolation::Committed).unwrap_or_else(|e| {
+        let records = client.read_all(&self.name, ConsumerIsolation::Committed).unwrap_or_else(|e| {
             findings.add("topic that cannot be read", format!("{e:#}"));
             Vec::new()
         });
@@ -41,7 +41,7 @@ impl Topic {
             *text += record.text();
             text.push('\n');
         }
-        let part = |(partition, text)| Part {
+        let part = |(partition, text)| OutputPart {
             generation: 0,
             incarnation: 0,
             subtask: 0,
@@ -55,7 +55,7 @@ impl Topic {
 
 /// Checks the epoch markers of all writers after a job was drained: none is beyond `last_epoch`, and the windows fired
 /// by the drain have advanced their markers past `before`, the last checkpoint before the drain.
-pub fn check_markers(topics: &Topics, before: u64, last_epoch: u64, findings: &mut Findings) {
+pub fn check_markers(topics: &WorkloadTopics, before: u64, last_epoch: u64, findings: &mut CheckFindings) {
     let client = topics.client();
     let groups = client.groups().unwrap_or_else(|e| {
         findings.add("markers cannot be read", format!("{e:#}"));

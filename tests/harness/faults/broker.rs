@@ -1,20 +1,20 @@
 //! The Kafka broker of a fault run, which can be killed, frozen and restarted without blocking the caller.
 
-use crate::servers::kafka::Kafka;
+use crate::servers::kafka::KafkaServer;
 use std::thread::JoinHandle;
 
-pub struct Broker {
+pub struct RestartableBroker {
     /// None while the broker is starting.
-    kafka: Option<Kafka>,
-    starting: Option<JoinHandle<Result<Kafka, String>>>,
+    kafka: Option<KafkaServer>,
+    starting: Option<JoinHandle<Result<KafkaServer, String>>>,
 }
 
-impl Broker {
-    pub fn new(kafka: Kafka) -> Broker {
-        Broker { kafka: Some(kafka), starting: None }
+impl RestartableBroker {
+    pub fn new(kafka: KafkaServer) -> RestartableBroker {
+        RestartableBroker { kafka: Some(kafka), starting: None }
     }
 
-    fn kafka(&mut self) -> &mut Kafka {
+    fn kafka(&mut self) -> &mut KafkaServer {
         self.kafka.as_mut().expect("one fault at a time is about the broker")
     }
 

@@ -1,8 +1,8 @@
 //! An `efctl` command that is retried until it succeeds, without blocking the caller: the coordinator may be down, and
 //! the calling fault driver is what has to restart it.
 
-use crate::cluster::Cluster;
-use crate::{Done, Running};
+use crate::cluster::TestCluster;
+use crate::{FinishedRun, RunningEfctl};
 use std::time::{Duration, Instant};
 
 /// Timeout of one attempt; the next attempt may find the cluster in a better state.
@@ -11,31 +11,31 @@ const BETWEEN_TRIES: Duration = Duration::from_millis(500);
 /// Timeout of all attempts. Every fault ends much sooner, so a command that still fails has another cause.
 const LIMIT: Duration = Duration::from_secs(240);
 
-pub struct Call {
+pub struct RetriedCommand {
     args: Vec<String>,
-    running: Option<(Running, Instant)>,
+    running: Option<(RunningEfctl, Instant)>,
     next_try: Instant,
     deadline: Instant,
     last: String,
 }
 
 /// The status of a retried command.
-pub enum Progress {
+pub enum RetriedCommandStatus {
     /// The command is running, or will be retried.
     Waiting,
     /// An attempt failed; the caller may check whether it took effect nevertheless.
-    TryFailed(Done),
-    Succeeded(Done),
+    TryFailed(FinishedRun),
+    Succeeded(FinishedRun),
 }
 
-impl Call {
-    pub fn new(args: &[&str], now: Instant) -> Call {
+impl RetriedCommand {
+    pub fn new(args: &[&str], now: Instant) -> RetriedCommand {
         let args = args.iter().map(|arg| arg.to_string()).collect();
-        Call { args, running: None, next_try: now, deadline: now + LIMIT, last: String::new() }
+        RetriedCommand { args, running: None, next_try: now, deadline: now + LIMIT, last: String::new() }
     }
 
     /// Advances the command without blocking. Returns an error if it has not succeeded within `LIMIT`.
-    pub fn poll(&mut self, cluster: &Cluster, now: Instant) -> Result<Progress, String> {
+    pub fn poll(&mut self, cluster: &TestCluster, now: Instant) -> Result<RetriedCommandStatus, String> {
         let Some((running, since)) = &mut self.running else {
             if now >= self.deadline {
                 return Err(format!("efctl {} failed for {LIMIT:?}, at last: {}", self.args.join(" "), self.last));
@@ -44,7 +44,7 @@ impl Call {
                 let args: Vec<&str> = self.args.iter().map(String::as_str).collect();
                 self.running = Some((cluster.efctl_started(&args), now));
             }
-            return Ok(Progress::Waiting);
+            return Ok(RetriedCommandStatus::Waiting);
         };
         if !running.ended() {
             if now - *since >= TRY_LIMIT {
@@ -52,15 +52,15 @@ impl Call {
                 self.next_try = now + BETWEEN_TRIES;
                 self.last = format!("no answer in {TRY_LIMIT:?}");
             }
-            return Ok(Progress::Waiting);
+            return Ok(RetriedCommandStatus::Waiting);
         }
         let (running, _) = self.running.take().expect("it was there");
         let done = running.wait().map_err(|e| format!("efctl {}: {e:#}", self.args.join(" ")))?;
         if done.code == Some(0) {
-            return Ok(Progress::Succeeded(done));
+            return Ok(RetriedCommandStatus::Succeeded(done));
         }
         self.next_try = now + BETWEEN_TRIES;
         self.last = done.stderr.trim().to_string();
-        Ok(Progress::TryFailed(done))
+        Ok(RetriedCommandStatus::TryFailed(done))
     }
 }

@@ -1,23 +1,23 @@
 //! Injects and heals the faults of a schedule while feeding the job. The loop blocks only on the clock, because it is
 //! also what restores the cluster.
 
-mod doing;
+mod injection;
 mod finish;
 
-pub use doing::apply;
+pub use injection::apply;
 
-use super::broker::Broker;
-use super::plan::{Failure, Plan, Report};
-use super::schedule::{Fault, Kind, Menu, Step, Target, schedule};
-use super::store::Store;
-use crate::checker::{Checked, Outputs};
-use crate::cluster::{Cluster, Options, Who, WorkerOptions};
-use crate::disk::Disk;
+use super::broker::RestartableBroker;
+use super::plan::{FaultRunFailure, FaultPlan, FaultRunReport};
+use super::schedule::{ClusterFault, FaultKind, FaultScheduleOptions, ScheduledFault, FaultTarget, schedule};
+use super::store::UnreliableStateStore;
+use crate::checker::{CheckedCounts, WorkloadOutputs};
+use crate::cluster::{TestCluster, TestClusterOptions, ClusterProcessId, WorkerOptions};
+use crate::disk::TmpfsDisk;
 use crate::missing::missing;
-use crate::servers::kafka::Kafka;
+use crate::servers::kafka::KafkaServer;
 use crate::wait::{self, PATIENCE};
-use crate::workload::{Feeder, Job, Medium, Topics, Workload};
-use doing::Active;
+use crate::workload::{WorkloadFeeder, WorkloadJob, WorkloadConnector, WorkloadTopics, WorkloadGenerator};
+use injection::ActiveFault;
 use std::fmt::Write;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -33,43 +33,43 @@ const LOOK_EVERY: Duration = Duration::from_secs(2);
 /// The job counts as stuck if no new output appears for this long after all faults are healed.
 const STUCK_AFTER: Duration = PATIENCE;
 
-pub fn run_on(directory: &Path, plan: &Plan, kafka: Option<Kafka>) -> Result<Report, Failure> {
-    let mut driver = Driver::start(directory, plan, kafka);
+pub fn run_on(directory: &Path, plan: &FaultPlan, kafka: Option<KafkaServer>) -> Result<FaultRunReport, FaultRunFailure> {
+    let mut driver = FaultDriver::start(directory, plan, kafka);
     let ended = driver.run();
     // Collect the logs before the processes are dropped.
     let log = std::mem::take(&mut driver.log);
     let told = |what: String| format!("{what}\n--- faults\n{log}{}", driver.cluster.tails());
     match ended {
-        Ok((checked, restarts)) => Ok(Report { checked, faults: plan.faults, restarts, log }),
-        Err(Failure::Output(what)) => Err(Failure::Output(told(what))),
-        Err(Failure::Job(what)) => Err(Failure::Job(told(format!("EDGEFLOW_SEED={}: {what}", plan.seed)))),
+        Ok((checked, restarts)) => Ok(FaultRunReport { checked, faults: plan.faults, restarts, log }),
+        Err(FaultRunFailure::Output(what)) => Err(FaultRunFailure::Output(told(what))),
+        Err(FaultRunFailure::Job(what)) => Err(FaultRunFailure::Job(told(format!("EDGEFLOW_SEED={}: {what}", plan.seed)))),
     }
 }
 
-struct Driver<'a> {
-    plan: &'a Plan,
+struct FaultDriver<'a> {
+    plan: &'a FaultPlan,
     began: Instant,
     log: String,
     // Declared before the disks, so that the processes are dropped first.
-    cluster: Cluster,
-    disks: Vec<Disk>,
-    store: Store,
+    cluster: TestCluster,
+    disks: Vec<TmpfsDisk>,
+    store: UnreliableStateStore,
     /// None: the job reads and writes files.
-    broker: Option<Broker>,
-    job: Job,
+    broker: Option<RestartableBroker>,
+    job: WorkloadJob,
     /// Job ids of all submissions, the newest last.
     submitted: Vec<String>,
-    feeder: Feeder,
+    feeder: WorkloadFeeder,
     next_feed: Instant,
     next_look: Instant,
-    outputs: Outputs,
-    active: Vec<Active>,
-    kinds: Vec<Kind>,
+    outputs: WorkloadOutputs,
+    active: Vec<ActiveFault>,
+    kinds: Vec<FaultKind>,
 }
 
-impl Driver<'_> {
-    fn start<'a>(directory: &Path, plan: &'a Plan, kafka: Option<Kafka>) -> Driver<'a> {
-        let store = if plan.in_s3 { Store::s3() } else { Store::directory(directory) };
+impl FaultDriver<'_> {
+    fn start<'a>(directory: &Path, plan: &'a FaultPlan, kafka: Option<KafkaServer>) -> FaultDriver<'a> {
+        let store = if plan.in_s3 { UnreliableStateStore::s3() } else { UnreliableStateStore::directory(directory) };
         let mut kinds = plan.kinds.clone();
         let mut disks = Vec::new();
         let mut workers: Vec<WorkerOptions> = Vec::new();
@@ -77,30 +77,30 @@ impl Driver<'_> {
             let mut worker = WorkerOptions::new(&format!("w{}", n + 1));
             worker.linked = true;
             worker.flags = plan.worker_flags.clone();
-            if kinds.contains(&Kind::DiskFull) {
-                match Disk::new(&directory.join(format!("disk-{}", worker.id)), DISK_MEGABYTES) {
+            if kinds.contains(&FaultKind::DiskFull) {
+                match TmpfsDisk::new(&directory.join(format!("disk-{}", worker.id)), DISK_MEGABYTES) {
                     Ok(disk) => {
                         worker.data_dir = Some(disk.directory().join("data"));
                         disks.push(disk);
                     }
                     Err(lack) => {
                         missing("faults: full disks", &lack);
-                        kinds.retain(|kind| *kind != Kind::DiskFull);
+                        kinds.retain(|kind| *kind != FaultKind::DiskFull);
                     }
                 }
             }
             workers.push(worker);
         }
-        let mut job = Job::new(directory);
+        let mut job = WorkloadJob::new(directory);
         job.backend = plan.backend.clone();
         job.checkpoint_interval = plan.checkpoint_interval.clone();
         job.settings = store.settings();
         if let Some(kafka) = &kafka {
-            job.medium = Medium::Kafka(Topics::create(kafka.client()).expect("the broker makes topics"));
+            job.medium = WorkloadConnector::Kafka(WorkloadTopics::create(kafka.client()).expect("the broker makes topics"));
         }
-        let feeder = Feeder::new(Workload::new(plan.seed), &job);
-        let base = if plan.workers == 0 { Options::one_process() } else { Options::workers(0) };
-        let options = Options {
+        let feeder = WorkloadFeeder::new(WorkloadGenerator::new(plan.seed), &job);
+        let base = if plan.workers == 0 { TestClusterOptions::one_process() } else { TestClusterOptions::workers(0) };
+        let options = TestClusterOptions {
             workers,
             state: store.state(),
             flags: plan.coordinator_flags.clone(),
@@ -109,17 +109,17 @@ impl Driver<'_> {
             seed: plan.seed,
             ..base
         };
-        let cluster = Cluster::start(directory, options);
+        let cluster = TestCluster::start(directory, options);
         let now = Instant::now();
-        Driver {
+        FaultDriver {
             plan,
             began: now,
             log: String::new(),
             cluster,
             disks,
             store,
-            broker: kafka.map(Broker::new),
-            outputs: Outputs::of(&job),
+            broker: kafka.map(RestartableBroker::new),
+            outputs: WorkloadOutputs::of(&job),
             job,
             submitted: Vec::new(),
             feeder,
@@ -131,13 +131,13 @@ impl Driver<'_> {
     }
 
     /// Returns the amounts of output checked, and the number of job restarts.
-    fn run(&mut self) -> Result<(Checked, u64), Failure> {
+    fn run(&mut self) -> Result<(CheckedCounts, u64), FaultRunFailure> {
         self.feeder.feed(BEFORE_AND_AFTER);
         let parallelism = self.plan.parallelism.to_string();
         let job = self.cluster.submit("chaos", &self.job.sql(), &["-p", &parallelism]);
         self.submitted.push(job.clone());
         self.await_rows()?;
-        let menu = Menu {
+        let menu = FaultScheduleOptions {
             workers: self.plan.workers,
             kinds: self.kinds.clone(),
             parallelism: 1..=(2 * self.plan.workers as u32).saturating_sub(2).max(1),
@@ -154,10 +154,10 @@ impl Driver<'_> {
             self.begin(step, last)?;
         }
         self.outlast()?;
-        if self.kinds.contains(&Kind::KillWorker) {
+        if self.kinds.contains(&FaultKind::KillWorker) {
             // Earlier faults may have hit only idle workers, so kill one that runs tasks.
             let busy = self.busy_worker()?;
-            let step = Step { pause: Duration::ZERO, fault: Fault::KillWorker(busy), lasts: Duration::from_secs(1) };
+            let step = ScheduledFault { pause: Duration::ZERO, fault: ClusterFault::KillWorker(busy), lasts: Duration::from_secs(1) };
             self.begin(step, Instant::now())?;
             self.outlast()?;
         }
@@ -165,7 +165,7 @@ impl Driver<'_> {
         self.finish()
     }
 
-    fn outlast(&mut self) -> Result<(), Failure> {
+    fn outlast(&mut self) -> Result<(), FaultRunFailure> {
         while !self.active.is_empty() {
             self.tick()?;
         }
@@ -173,7 +173,7 @@ impl Driver<'_> {
     }
 
     /// Waits until the job runs, and returns a worker that runs some of its tasks.
-    fn busy_worker(&mut self) -> Result<usize, Failure> {
+    fn busy_worker(&mut self) -> Result<usize, FaultRunFailure> {
         let limit = Instant::now() + STUCK_AFTER;
         loop {
             self.tick()?;
@@ -181,7 +181,7 @@ impl Driver<'_> {
             let running = self.cluster.job(&job).is_some_and(|row| row["state"] == "RUNNING");
             match running.then(|| self.cluster.busy_worker(&job)).flatten() {
                 Some(n) => return Ok(n),
-                None if Instant::now() > limit => return Err(Failure::Job("the job runs nowhere".into())),
+                None if Instant::now() > limit => return Err(FaultRunFailure::Job("the job runs nowhere".into())),
                 None => {}
             }
         }
@@ -193,7 +193,7 @@ impl Driver<'_> {
         let _ = writeln!(self.log, "{line}");
     }
 
-    fn broker(&mut self) -> &mut Broker {
+    fn broker(&mut self) -> &mut RestartableBroker {
         self.broker.as_mut().expect("only over Kafka are brokers broken")
     }
 
@@ -201,16 +201,16 @@ impl Driver<'_> {
         self.submitted.last().expect("submitted before the first fault").clone()
     }
 
-    fn is_hit(&self, target: Target) -> bool {
+    fn is_hit(&self, target: FaultTarget) -> bool {
         self.active.iter().any(|active| active.fault.targets().contains(&target))
     }
 
-    fn is_free(&self, fault: &Fault) -> bool {
+    fn is_free(&self, fault: &ClusterFault) -> bool {
         !fault.targets().into_iter().any(|target| self.is_hit(target))
     }
 
     /// Runs one iteration of the driver's loop.
-    fn tick(&mut self) -> Result<(), Failure> {
+    fn tick(&mut self) -> Result<(), FaultRunFailure> {
         let now = Instant::now();
         if now >= self.next_feed {
             self.feeder.feed(1);
@@ -232,23 +232,23 @@ impl Driver<'_> {
     }
 
     /// Fails the run as soon as a process has exited unexpectedly or the job has failed.
-    fn look(&mut self, now: Instant) -> Result<(), Failure> {
+    fn look(&mut self, now: Instant) -> Result<(), FaultRunFailure> {
         for n in 0..self.plan.workers {
-            let expected = !self.active.iter().any(|active| active.fault == Fault::KillWorker(n));
-            if expected && !self.cluster.is_up(Who::Worker(n)) {
-                return Err(Failure::Job(format!("worker {} ended by itself", n + 1)));
+            let expected = !self.active.iter().any(|active| active.fault == ClusterFault::KillWorker(n));
+            if expected && !self.cluster.is_up(ClusterProcessId::Worker(n)) {
+                return Err(FaultRunFailure::Job(format!("worker {} ended by itself", n + 1)));
             }
         }
-        let away = self.is_hit(Target::Coordinator);
-        if !away && !self.cluster.is_up(Who::Coordinator) {
-            return Err(Failure::Job("the coordinator ended by itself".into()));
+        let away = self.is_hit(FaultTarget::Coordinator);
+        if !away && !self.cluster.is_up(ClusterProcessId::Coordinator) {
+            return Err(FaultRunFailure::Job("the coordinator ended by itself".into()));
         }
         if away || now < self.next_look {
             return Ok(());
         }
         self.next_look = now + LOOK_EVERY;
         match self.cluster.job(&self.newest_job()) {
-            Some(row) if row["state"] == "FAILED" => Err(Failure::Job(format!("the job has failed: {row:#}"))),
+            Some(row) if row["state"] == "FAILED" => Err(FaultRunFailure::Job(format!("the job has failed: {row:#}"))),
             _ => Ok(()),
         }
     }

@@ -1,19 +1,19 @@
 //! The configuration and the outcome of one fault-injection run.
 
 use super::driver::run_on;
-use super::schedule::Kind;
-use crate::checker::Checked;
-use crate::servers::kafka::Kafka;
+use super::schedule::FaultKind;
+use crate::checker::CheckedCounts;
+use crate::servers::kafka::KafkaServer;
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::time::Duration;
 
 /// The configuration of one fault-injection run.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub struct FaultPlan {
     pub seed: u64,
     pub faults: usize,
-    pub kinds: Vec<Kind>,
+    pub kinds: Vec<FaultKind>,
     /// Number of workers. With 0, one `efctl serve` is the whole cluster and gets the coordinator's faults.
     pub workers: usize,
     /// Initial parallelism. Rescaling stays within `1..=2 * workers - 2`, so that one worker may be down.
@@ -31,7 +31,7 @@ pub struct Plan {
 }
 
 #[derive(Debug)]
-pub enum Failure {
+pub enum FaultRunFailure {
     /// The job has ended with wrong output.
     Output(String),
     /// The job failed or stalled, or a process exited unexpectedly.
@@ -40,8 +40,8 @@ pub enum Failure {
 
 /// The summary of a fault-injection run that passed.
 #[derive(Clone, Debug)]
-pub struct Report {
-    pub checked: Checked,
+pub struct FaultRunReport {
+    pub checked: CheckedCounts,
     pub faults: usize,
     /// Number of job restarts, over all submissions.
     pub restarts: u64,
@@ -49,11 +49,11 @@ pub struct Report {
 }
 
 /// Runs the plan in `directory`, which no other run may use.
-pub fn run(directory: &Path, plan: &Plan) -> Result<Report, Failure> {
+pub fn run(directory: &Path, plan: &FaultPlan) -> Result<FaultRunReport, FaultRunFailure> {
     run_on(directory, plan, None)
 }
 
 /// Like `run`, with Kafka as the job's source and sinks. Faults may also hit this broker.
-pub fn run_over(kafka: Kafka, directory: &Path, plan: &Plan) -> Result<Report, Failure> {
+pub fn run_over(kafka: KafkaServer, directory: &Path, plan: &FaultPlan) -> Result<FaultRunReport, FaultRunFailure> {
     run_on(directory, plan, Some(kafka))
 }

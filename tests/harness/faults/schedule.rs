@@ -1,6 +1,6 @@
 //! The order and timing of faults, as a pure function of the seed.
 
-use crate::proxy::Direction;
+use crate::proxy::ProxyDirection;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// The kinds of fault that a schedule can contain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum FaultKind {
     KillWorker,
     KillCoordinator,
     FreezeWorker,
@@ -29,39 +29,39 @@ pub enum Kind {
     ReplaceRoot,
 }
 
-impl Kind {
-    pub const BROKER: [Kind; 2] = [Kind::KillBroker, Kind::FreezeBroker];
+impl FaultKind {
+    pub const BROKER: [FaultKind; 2] = [FaultKind::KillBroker, FaultKind::FreezeBroker];
 
     /// The fault kinds that apply to any cluster.
-    pub const ALL: [Kind; 11] = [
-        Kind::KillWorker,
-        Kind::KillCoordinator,
-        Kind::FreezeWorker,
-        Kind::FreezeCoordinator,
-        Kind::CutData,
-        Kind::CutControl,
-        Kind::StoreDown,
-        Kind::DiskFull,
-        Kind::Rescale,
-        Kind::Upgrade,
-        Kind::Drain,
+    pub const ALL: [FaultKind; 11] = [
+        FaultKind::KillWorker,
+        FaultKind::KillCoordinator,
+        FaultKind::FreezeWorker,
+        FaultKind::FreezeCoordinator,
+        FaultKind::CutData,
+        FaultKind::CutControl,
+        FaultKind::StoreDown,
+        FaultKind::DiskFull,
+        FaultKind::Rescale,
+        FaultKind::Upgrade,
+        FaultKind::Drain,
     ];
 }
 
 /// How a link is cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cut {
+pub enum LinkCut {
     /// Existing and new connections are reset.
     Reset,
     /// Nothing gets through, and neither end is notified.
     Silent,
     /// Nothing gets through in one direction.
-    HalfOpen(Direction),
+    HalfOpen(ProxyDirection),
 }
 
 /// A fault to inject into a cluster. Workers are identified by index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub enum ClusterFault {
     /// kill -9, and a restart after the fault's duration.
     KillWorker(usize),
     KillCoordinator,
@@ -69,9 +69,9 @@ pub enum Fault {
     FreezeWorker(usize),
     FreezeCoordinator,
     /// Cuts the connections from the other workers to this worker.
-    CutData(usize, Cut),
+    CutData(usize, LinkCut),
     /// Cuts the connection between this worker and the coordinator.
-    CutControl(usize, Cut),
+    CutControl(usize, LinkCut),
     StoreDown,
     DiskFull(usize),
     /// Rescales the running job to this parallelism.
@@ -89,7 +89,7 @@ pub enum Fault {
 
 /// A component that only one fault may affect at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Target {
+pub enum FaultTarget {
     Coordinator,
     Worker(usize),
     Store,
@@ -98,44 +98,44 @@ pub enum Target {
     Root,
 }
 
-impl Fault {
-    pub fn targets(&self) -> Vec<Target> {
+impl ClusterFault {
+    pub fn targets(&self) -> Vec<FaultTarget> {
         match self {
-            Fault::KillWorker(n)
-            | Fault::FreezeWorker(n)
-            | Fault::CutData(n, _)
-            | Fault::CutControl(n, _)
-            | Fault::DiskFull(n)
-            | Fault::Drain(n) => vec![Target::Worker(*n)],
-            Fault::KillCoordinator | Fault::FreezeCoordinator => vec![Target::Coordinator],
-            Fault::StoreDown => vec![Target::Store],
-            Fault::Rescale(_) => vec![Target::Job],
-            Fault::KillBroker | Fault::FreezeBroker => vec![Target::Broker],
-            Fault::ReplaceRoot => vec![Target::Root],
+            ClusterFault::KillWorker(n)
+            | ClusterFault::FreezeWorker(n)
+            | ClusterFault::CutData(n, _)
+            | ClusterFault::CutControl(n, _)
+            | ClusterFault::DiskFull(n)
+            | ClusterFault::Drain(n) => vec![FaultTarget::Worker(*n)],
+            ClusterFault::KillCoordinator | ClusterFault::FreezeCoordinator => vec![FaultTarget::Coordinator],
+            ClusterFault::StoreDown => vec![FaultTarget::Store],
+            ClusterFault::Rescale(_) => vec![FaultTarget::Job],
+            ClusterFault::KillBroker | ClusterFault::FreezeBroker => vec![FaultTarget::Broker],
+            ClusterFault::ReplaceRoot => vec![FaultTarget::Root],
             // Keep the coordinator up: a submission whose response is lost looks the same as one that failed.
-            Fault::Upgrade(_) => vec![Target::Job, Target::Coordinator],
+            ClusterFault::Upgrade(_) => vec![FaultTarget::Job, FaultTarget::Coordinator],
         }
     }
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for ClusterFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let worker = |n: &usize| n + 1;
         match self {
-            Fault::KillWorker(n) => write!(f, "kill -9 worker {}", worker(n)),
-            Fault::KillCoordinator => write!(f, "kill -9 coordinator"),
-            Fault::FreezeWorker(n) => write!(f, "SIGSTOP worker {}", worker(n)),
-            Fault::FreezeCoordinator => write!(f, "SIGSTOP coordinator"),
-            Fault::CutData(n, cut) => write!(f, "cut the others from worker {} ({cut:?})", worker(n)),
-            Fault::CutControl(n, cut) => write!(f, "cut worker {} from the coordinator ({cut:?})", worker(n)),
-            Fault::StoreDown => write!(f, "store down"),
-            Fault::DiskFull(n) => write!(f, "disk full at worker {}", worker(n)),
-            Fault::Rescale(to) => write!(f, "rescale to {to}"),
-            Fault::Upgrade(to) => write!(f, "savepoint, stop, submit again at {to}"),
-            Fault::Drain(n) => write!(f, "drain worker {}", worker(n)),
-            Fault::KillBroker => write!(f, "kill -9 broker"),
-            Fault::FreezeBroker => write!(f, "SIGSTOP broker"),
-            Fault::ReplaceRoot => write!(f, "replace the root"),
+            ClusterFault::KillWorker(n) => write!(f, "kill -9 worker {}", worker(n)),
+            ClusterFault::KillCoordinator => write!(f, "kill -9 coordinator"),
+            ClusterFault::FreezeWorker(n) => write!(f, "SIGSTOP worker {}", worker(n)),
+            ClusterFault::FreezeCoordinator => write!(f, "SIGSTOP coordinator"),
+            ClusterFault::CutData(n, cut) => write!(f, "cut the others from worker {} ({cut:?})", worker(n)),
+            ClusterFault::CutControl(n, cut) => write!(f, "cut worker {} from the coordinator ({cut:?})", worker(n)),
+            ClusterFault::StoreDown => write!(f, "store down"),
+            ClusterFault::DiskFull(n) => write!(f, "disk full at worker {}", worker(n)),
+            ClusterFault::Rescale(to) => write!(f, "rescale to {to}"),
+            ClusterFault::Upgrade(to) => write!(f, "savepoint, stop, submit again at {to}"),
+            ClusterFault::Drain(n) => write!(f, "drain worker {}", worker(n)),
+            ClusterFault::KillBroker => write!(f, "kill -9 broker"),
+            ClusterFault::FreezeBroker => write!(f, "SIGSTOP broker"),
+            ClusterFault::ReplaceRoot => write!(f, "replace the root"),
         }
     }
 }
@@ -143,16 +143,16 @@ impl fmt::Display for Fault {
 /// One entry of a schedule: `fault` begins `pause` after the previous fault began, or once its targets are free, and
 /// ends after `lasts`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Step {
+pub struct ScheduledFault {
     pub pause: Duration,
-    pub fault: Fault,
+    pub fault: ClusterFault,
     pub lasts: Duration,
 }
 
 #[derive(Clone, Debug)]
-pub struct Menu {
+pub struct FaultScheduleOptions {
     pub workers: usize,
-    pub kinds: Vec<Kind>,
+    pub kinds: Vec<FaultKind>,
     pub parallelism: RangeInclusive<u32>,
     /// How long a worker stays frozen.
     pub freeze_ms: RangeInclusive<u64>,
@@ -160,10 +160,10 @@ pub struct Menu {
 }
 
 /// Draws `count` faults in rounds that contain each kind once, so that even a short schedule covers all kinds.
-pub fn schedule(seed: u64, count: usize, menu: &Menu) -> Vec<Step> {
+pub fn schedule(seed: u64, count: usize, menu: &FaultScheduleOptions) -> Vec<ScheduledFault> {
     assert!(!menu.kinds.is_empty(), "nothing to draw from");
     let mut rng = SmallRng::seed_from_u64(seed);
-    let mut round: Vec<Kind> = Vec::new();
+    let mut round: Vec<FaultKind> = Vec::new();
     let mut parallelism = 0;
     (0..count)
         .map(|_| {
@@ -177,14 +177,14 @@ pub fn schedule(seed: u64, count: usize, menu: &Menu) -> Vec<Step> {
         .collect()
 }
 
-fn draw(kind: Kind, menu: &Menu, parallelism: &mut u32, rng: &mut SmallRng) -> Step {
+fn draw(kind: FaultKind, menu: &FaultScheduleOptions, parallelism: &mut u32, rng: &mut SmallRng) -> ScheduledFault {
     // Without workers, no worker faults are drawn and this index is unused.
     let worker = rng.random_range(0..menu.workers.max(1));
     let cut = match rng.random_range(0..4) {
-        0 => Cut::Reset,
-        1 => Cut::Silent,
-        2 => Cut::HalfOpen(Direction::ToServer),
-        _ => Cut::HalfOpen(Direction::ToClient),
+        0 => LinkCut::Reset,
+        1 => LinkCut::Silent,
+        2 => LinkCut::HalfOpen(ProxyDirection::ToServer),
+        _ => LinkCut::HalfOpen(ProxyDirection::ToClient),
     };
     // Rescaling to the current parallelism would change nothing.
     let mut other = rng.random_range(menu.parallelism.clone());
@@ -192,36 +192,36 @@ fn draw(kind: Kind, menu: &Menu, parallelism: &mut u32, rng: &mut SmallRng) -> S
         other = if other == *menu.parallelism.end() { *menu.parallelism.start() } else { other + 1 };
     }
     let (fault, lasts) = match kind {
-        Kind::KillWorker => (Fault::KillWorker(worker), 200..=3000),
-        Kind::KillCoordinator => (Fault::KillCoordinator, 100..=2000),
-        Kind::FreezeWorker => (Fault::FreezeWorker(worker), menu.freeze_ms.clone()),
-        Kind::FreezeCoordinator => (Fault::FreezeCoordinator, 500..=4000),
-        Kind::CutData => (Fault::CutData(worker, cut), 500..=5000),
-        Kind::CutControl => (Fault::CutControl(worker, cut), 500..=5000),
-        Kind::StoreDown => (Fault::StoreDown, 500..=4000),
-        Kind::DiskFull => (Fault::DiskFull(worker), 500..=3000),
-        Kind::Rescale => (Fault::Rescale(other), 0..=0),
-        Kind::Upgrade => (Fault::Upgrade(other), 0..=0),
-        Kind::Drain => (Fault::Drain(worker), 500..=3000),
-        Kind::KillBroker => (Fault::KillBroker, 200..=3000),
-        Kind::FreezeBroker => (Fault::FreezeBroker, 500..=6000),
-        Kind::ReplaceRoot => (Fault::ReplaceRoot, 0..=0),
+        FaultKind::KillWorker => (ClusterFault::KillWorker(worker), 200..=3000),
+        FaultKind::KillCoordinator => (ClusterFault::KillCoordinator, 100..=2000),
+        FaultKind::FreezeWorker => (ClusterFault::FreezeWorker(worker), menu.freeze_ms.clone()),
+        FaultKind::FreezeCoordinator => (ClusterFault::FreezeCoordinator, 500..=4000),
+        FaultKind::CutData => (ClusterFault::CutData(worker, cut), 500..=5000),
+        FaultKind::CutControl => (ClusterFault::CutControl(worker, cut), 500..=5000),
+        FaultKind::StoreDown => (ClusterFault::StoreDown, 500..=4000),
+        FaultKind::DiskFull => (ClusterFault::DiskFull(worker), 500..=3000),
+        FaultKind::Rescale => (ClusterFault::Rescale(other), 0..=0),
+        FaultKind::Upgrade => (ClusterFault::Upgrade(other), 0..=0),
+        FaultKind::Drain => (ClusterFault::Drain(worker), 500..=3000),
+        FaultKind::KillBroker => (ClusterFault::KillBroker, 200..=3000),
+        FaultKind::FreezeBroker => (ClusterFault::FreezeBroker, 500..=6000),
+        FaultKind::ReplaceRoot => (ClusterFault::ReplaceRoot, 0..=0),
     };
-    if matches!(kind, Kind::Rescale | Kind::Upgrade) {
+    if matches!(kind, FaultKind::Rescale | FaultKind::Upgrade) {
         *parallelism = other;
     }
     let pause = Duration::from_millis(rng.random_range(menu.pause_ms.clone()));
-    Step { pause, fault, lasts: Duration::from_millis(rng.random_range(lasts)) }
+    ScheduledFault { pause, fault, lasts: Duration::from_millis(rng.random_range(lasts)) }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn menu() -> Menu {
-        Menu {
+    fn menu() -> FaultScheduleOptions {
+        FaultScheduleOptions {
             workers: 3,
-            kinds: Kind::ALL.to_vec(),
+            kinds: FaultKind::ALL.to_vec(),
             parallelism: 1..=4,
             freeze_ms: 3000..=30_000,
             pause_ms: 200..=2000,
@@ -239,12 +239,12 @@ mod tests {
     #[test]
     fn each_round_has_every_kind() {
         for seed in 0..20 {
-            let steps = schedule(seed, Kind::ALL.len(), &menu());
-            let count = |is_it: fn(&Fault) -> bool| steps.iter().filter(|step| is_it(&step.fault)).count();
-            assert_eq!(count(|f| matches!(f, Fault::KillWorker(_))), 1);
-            assert_eq!(count(|f| matches!(f, Fault::KillCoordinator | Fault::FreezeCoordinator)), 2);
-            assert_eq!(count(|f| matches!(f, Fault::CutData(..) | Fault::CutControl(..))), 2);
-            assert_eq!(count(|f| matches!(f, Fault::Upgrade(_) | Fault::Rescale(_) | Fault::StoreDown)), 3);
+            let steps = schedule(seed, FaultKind::ALL.len(), &menu());
+            let count = |is_it: fn(&ClusterFault) -> bool| steps.iter().filter(|step| is_it(&step.fault)).count();
+            assert_eq!(count(|f| matches!(f, ClusterFault::KillWorker(_))), 1);
+            assert_eq!(count(|f| matches!(f, ClusterFault::KillCoordinator | ClusterFault::FreezeCoordinator)), 2);
+            assert_eq!(count(|f| matches!(f, ClusterFault::CutData(..) | ClusterFault::CutControl(..))), 2);
+            assert_eq!(count(|f| matches!(f, ClusterFault::Upgrade(_) | ClusterFault::Rescale(_) | ClusterFault::StoreDown)), 3);
         }
     }
 
@@ -252,11 +252,11 @@ mod tests {
     fn parallelism_always_changes_and_stays_in_its_range() {
         let mut last = 0;
         for step in schedule(5, 500, &menu()) {
-            if let Fault::Rescale(to) | Fault::Upgrade(to) = step.fault {
+            if let ClusterFault::Rescale(to) | ClusterFault::Upgrade(to) = step.fault {
                 assert!((1..=4).contains(&to) && to != last, "{last} to {to}");
                 last = to;
             }
-            if let Fault::FreezeWorker(_) = step.fault {
+            if let ClusterFault::FreezeWorker(_) = step.fault {
                 assert!((3000..=30_000).contains(&step.lasts.as_millis()));
             }
         }

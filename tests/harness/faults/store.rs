@@ -1,7 +1,7 @@
 //! A state store that a test can make unreachable for a while.
 
-use crate::cluster::StateAt;
-use crate::s3::Server;
+use crate::cluster::StateLocation;
+use crate::s3::TestS3Server;
 use std::ffi::CString;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -9,55 +9,55 @@ use std::path::{Path, PathBuf};
 /// Prefix of everything in the bucket.
 const PREFIX: &str = "chaos";
 
-pub enum Store {
+pub enum UnreliableStateStore {
     /// `state` in the test's directory. During an outage a file replaces it: a directory that is merely missing would
     /// be recreated by any process that needs it.
     Directory {
         state: PathBuf,
         other: PathBuf,
     },
-    S3(Box<Server>),
+    S3(Box<TestS3Server>),
 }
 
-impl Store {
-    pub fn directory(test: &Path) -> Store {
+impl UnreliableStateStore {
+    pub fn directory(test: &Path) -> UnreliableStateStore {
         let (state, other) = (test.join("state"), test.join("state-away"));
         std::fs::create_dir(&state).expect("the test's own directory is writable");
         std::fs::write(&other, "").expect("the test's own directory is writable");
-        Store::Directory { state, other }
+        UnreliableStateStore::Directory { state, other }
     }
 
-    pub fn s3() -> Store {
-        Store::S3(Box::new(Server::start()))
+    pub fn s3() -> UnreliableStateStore {
+        UnreliableStateStore::S3(Box::new(TestS3Server::start()))
     }
 
-    pub fn state(&self) -> StateAt {
+    pub fn state(&self) -> StateLocation {
         match self {
-            Store::Directory { .. } => StateAt::Directory,
-            Store::S3(server) => StateAt::in_s3(server, PREFIX),
+            UnreliableStateStore::Directory { .. } => StateLocation::Directory,
+            UnreliableStateStore::S3(server) => StateLocation::in_s3(server, PREFIX),
         }
     }
 
     /// SET statements that the job needs.
     pub fn settings(&self) -> String {
         match self {
-            Store::Directory { .. } => String::new(),
+            UnreliableStateStore::Directory { .. } => String::new(),
             // Shorter than an outage can be, so that checkpoints fail rather than just take long.
-            Store::S3(server) => server.options() + "SET 'state.store.retry-timeout' = '1 s';\n",
+            UnreliableStateStore::S3(server) => server.options() + "SET 'state.store.retry-timeout' = '1 s';\n",
         }
     }
 
     pub fn down(&mut self) {
         match self {
-            Store::Directory { state, other } => swap(state, other),
-            Store::S3(server) => server.down(),
+            UnreliableStateStore::Directory { state, other } => swap(state, other),
+            UnreliableStateStore::S3(server) => server.down(),
         }
     }
 
     pub fn up(&mut self) {
         match self {
-            Store::Directory { state, other } => swap(state, other),
-            Store::S3(server) => server.up(),
+            UnreliableStateStore::Directory { state, other } => swap(state, other),
+            UnreliableStateStore::S3(server) => server.up(),
         }
     }
 }
@@ -79,7 +79,7 @@ mod tests {
     #[test]
     fn directory_that_is_down_can_be_neither_read_nor_made() {
         let work = tempfile::tempdir().expect("a temporary directory");
-        let mut store = Store::directory(work.path());
+        let mut store = UnreliableStateStore::directory(work.path());
         let file = work.path().join("state/jobs/file");
         let put = || std::fs::create_dir_all(file.parent().expect("below")).and_then(|()| std::fs::write(&file, "x"));
         put().expect("it is up");

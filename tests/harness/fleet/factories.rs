@@ -2,14 +2,14 @@
 //! which its presses publish. Each site has joined with a token and configures the broker's address itself, so all run
 //! the same SQL.
 
-use super::Place;
-use crate::ctl::Ctl;
-use crate::disk::Disk;
+use super::ServeProcess;
+use crate::ctl::EfctlClient;
+use crate::disk::TmpfsDisk;
 use crate::events::{BASE_MS, timestamp};
-use crate::proxy::Proxy;
+use crate::proxy::LinkProxy;
 use crate::rows::directory;
-use crate::servers::mosquitto::{Login, Mosquitto, Options};
-use crate::table::{Object, objects};
+use crate::servers::mosquitto::{TestMqttLogin, MosquittoServer, MosquittoOptions};
+use crate::table::{JsonRow, objects};
 use crate::wait::{self, PATIENCE};
 use rand::rngs::SmallRng;
 use rand::{Rng, RngCore, SeedableRng};
@@ -56,7 +56,7 @@ pub fn text(settings: &str, options: &str, columns: &str, values: &str) -> Strin
 }
 
 /// One reading of a press. Its timestamp follows from `seq`, so readings are the same in every run.
-struct Reading {
+struct PressReading {
     seq: u64,
     press: String,
     temperature: u64,
@@ -64,11 +64,11 @@ struct Reading {
     has_picture: bool,
 }
 
-impl Reading {
-    fn new(factory: &str, seq: u64, has_picture: bool) -> Reading {
+impl PressReading {
+    fn new(factory: &str, seq: u64, has_picture: bool) -> PressReading {
         let drawn: u64 = SmallRng::seed_from_u64(seq).random_range(0..1000);
         let temperature = if drawn < 20 { HOT + 1 + drawn } else { drawn % HOT };
-        Reading { seq, press: format!("{factory}-{}", seq % PRESSES), temperature, parts: drawn % 7, has_picture }
+        PressReading { seq, press: format!("{factory}-{}", seq % PRESSES), temperature, parts: drawn % 7, has_picture }
     }
 
     fn window(&self) -> String {
@@ -84,7 +84,7 @@ impl Reading {
         // Use the characters `#` to `[`, which need no escaping in JSON.
         let picture: String = picture.iter().map(|byte| char::from(b'#' + byte % 57)).collect();
         let picture = if self.has_picture { format!(r#","picture":"{picture}""#) } else { String::new() };
-        let Reading { seq, press, temperature, parts, .. } = self;
+        let PressReading { seq, press, temperature, parts, .. } = self;
         format!(r#"{{"press":"{press}","seq":{seq},"ts":"{ts}","temperature":{temperature},"parts":{parts}{picture}}}"#)
             .into_bytes()
     }
@@ -92,20 +92,20 @@ impl Reading {
 
 /// The aggregates of one press in one window.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Total {
+struct PressTotals {
     n: u64,
     parts: u64,
     highest: u64,
 }
 
-pub struct Factory {
+pub struct SimulatedFactory {
     pub name: String,
-    pub site: Place,
+    pub site: ServeProcess,
     /// The small disk with the data directory, if any. Declared after the process that uses it, so that it is dropped later.
-    pub disk: Option<Disk>,
+    pub disk: Option<TmpfsDisk>,
     /// The proxy on the link to the cloud.
-    pub link: Proxy,
-    pub broker: Mosquitto,
+    pub link: LinkProxy,
+    pub broker: MosquittoServer,
     /// Whether the presses buffer their readings instead of publishing them, as during a broker outage.
     pub is_silent: bool,
     /// Whether totals are emitted without this factory: its site is deleted, or has been offline for too long.
@@ -114,16 +114,16 @@ pub struct Factory {
     pub picture_bytes: usize,
     /// The second of event time up to which the presses have published.
     told_s: u64,
-    sent: Vec<Reading>,
+    sent: Vec<PressReading>,
 }
 
-impl Factory {
+impl SimulatedFactory {
     /// Publishes all readings up to `until_s` to the broker.
     #[track_caller]
     fn tell(&mut self, until_s: u64) {
         let numbers = READINGS_PER_SECOND * self.told_s..READINGS_PER_SECOND * until_s;
-        let readings: Vec<Reading> = numbers.map(|seq| Reading::new(&self.name, seq, self.picture_bytes > 0)).collect();
-        let mut session = self.broker.session(&Login::new("presses")).expect("the broker answers");
+        let readings: Vec<PressReading> = numbers.map(|seq| PressReading::new(&self.name, seq, self.picture_bytes > 0)).collect();
+        let mut session = self.broker.session(&TestMqttLogin::new("presses")).expect("the broker answers");
         // Publish in chunks: the pictures take up memory here, too.
         for readings in readings.chunks(100) {
             let payloads: Vec<Vec<u8>> = readings.iter().map(|reading| reading.json(self.picture_bytes)).collect();
@@ -163,9 +163,9 @@ fn first_open(told_s: u64) -> String {
     timestamp(BASE_MS + 1000 * (watermark_s - watermark_s % WINDOW_S) as i64)
 }
 
-pub struct Factories {
-    pub cloud: Place,
-    pub all: Vec<Factory>,
+pub struct FactoryFleet {
+    pub cloud: ServeProcess,
+    pub all: Vec<SimulatedFactory>,
     seed: u64,
     /// The join token for sites.
     token: String,
@@ -176,34 +176,34 @@ pub struct Factories {
     work: TempDir,
 }
 
-impl Factories {
+impl FactoryFleet {
     /// Starts the cloud, without factories.
     #[track_caller]
-    pub fn start(seed: u64) -> Factories {
+    pub fn start(seed: u64) -> FactoryFleet {
         let work = tempfile::tempdir().expect("a temporary directory");
-        let mut cloud = Place::start(&work.path().join("cloud"), &["--tls"]);
-        let owner = Ctl::owner(&work.path().join("owner"), &cloud.ctl.directory().join("data"));
+        let mut cloud = ServeProcess::start(&work.path().join("cloud"), &["--tls"]);
+        let owner = EfctlClient::owner(&work.path().join("owner"), &cloud.ctl.directory().join("data"));
         let create =
             |args: &[&str]| owner.efctl(&[&["token", "create"], args].concat()).success().stdout.trim().to_string();
         let token = create(&["--role", "site", "--site", "plant-*", "--tier", "gateway", "--uses", "20"]);
         cloud.ctl.coordinator = cloud.ctl.url().replace("http://", "https://");
         cloud.ctl.environment = vec![("EFCTL_TOKEN".into(), create(&["--role", "admin", "--name", "anna"]))];
-        Factories { cloud, all: Vec::new(), seed, token, now_s: 0, began: Instant::now(), work }
+        FactoryFleet { cloud, all: Vec::new(), seed, token, now_s: 0, began: Instant::now(), work }
     }
 
     /// Adds a factory. `disk` may mount a small disk for its data directory. If no MQTT broker is installed, reports
     /// that and returns None.
     #[track_caller]
-    pub fn join(&mut self, name: &str, disk: impl FnOnce(&Path) -> Option<Disk>) -> Option<()> {
-        let broker = Mosquitto::start("factories", Options { stores_at_end_only: true, ..Options::default() })?;
-        let link = Proxy::start(self.cloud.address, self.seed.wrapping_add(self.all.len() as u64));
+    pub fn join(&mut self, name: &str, disk: impl FnOnce(&Path) -> Option<TmpfsDisk>) -> Option<()> {
+        let broker = MosquittoServer::start("factories", MosquittoOptions { stores_at_end_only: true, ..MosquittoOptions::default() })?;
+        let link = LinkProxy::start(self.cloud.address, self.seed.wrapping_add(self.all.len() as u64));
         let directory = self.work.path().join(name);
         let disk = disk(&directory.join("data"));
         let (parent, label) = (link.address().to_string(), format!("broker=127.0.0.1:{}", broker.port()));
         let flags = ["--parent", &parent, "--join", &self.token, "--site", name, "--label", &label];
-        let site = Place::start(&directory, &flags);
+        let site = ServeProcess::start(&directory, &flags);
         let (name, told_s) = (name.into(), self.now_s);
-        let factory = Factory {
+        let factory = SimulatedFactory {
             name,
             site,
             disk,
@@ -241,11 +241,11 @@ impl Factories {
 
     /// The totals that the cloud has emitted. Asserts that no window appears twice.
     #[track_caller]
-    fn found(&self, what: &str) -> BTreeMap<(String, String), Total> {
+    fn found(&self, what: &str) -> BTreeMap<(String, String), PressTotals> {
         let mut found = BTreeMap::new();
         for row in objects(&directory(&self.cloud.ctl.directory().join("totals"))) {
             let text = |name: &str| row[name].as_str().expect("a text").to_string();
-            let total = Total { n: number(&row, "n"), parts: number(&row, "parts"), highest: number(&row, "highest") };
+            let total = PressTotals { n: number(&row, "n"), parts: number(&row, "parts"), highest: number(&row, "highest") };
             let before = found.insert((text("press"), text("window_start")), total);
             assert_eq!(before, None, "{what}: a window came twice: {row:?}");
         }
@@ -253,8 +253,8 @@ impl Factories {
     }
 
     /// The totals that the cloud must emit, by factory, press and window.
-    fn expected(&self) -> BTreeMap<(&str, String, String), Total> {
-        let mut expected: BTreeMap<_, Total> = BTreeMap::new();
+    fn expected(&self) -> BTreeMap<(&str, String, String), PressTotals> {
+        let mut expected: BTreeMap<_, PressTotals> = BTreeMap::new();
         for factory in &self.all {
             for reading in &factory.sent {
                 let key = (factory.name.as_str(), reading.press.clone(), reading.window());
@@ -353,11 +353,11 @@ impl Factories {
 
     pub fn tails(&self) -> String {
         let places = std::iter::once(&self.cloud).chain(self.all.iter().map(|factory| &factory.site));
-        places.map(Place::tail).collect()
+        places.map(ServeProcess::tail).collect()
     }
 }
 
-impl Drop for Factories {
+impl Drop for FactoryFleet {
     fn drop(&mut self) {
         if std::thread::panicking() {
             println!("{}", self.tails());
@@ -366,7 +366,7 @@ impl Drop for Factories {
 }
 
 #[track_caller]
-fn number(row: &Object, name: &str) -> u64 {
+fn number(row: &JsonRow, name: &str) -> u64 {
     row.get(name).and_then(Value::as_u64).unwrap_or_else(|| panic!("no number `{name}` in {row:?}"))
 }
 

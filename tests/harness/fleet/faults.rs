@@ -1,14 +1,14 @@
 //! Injects seeded faults into a fleet that runs a job: killed processes, failing links, disks and clocks, sites
 //! restored from an old disk image, and replaced SQL. Links and disks stay broken while further faults are injected.
 
-use super::image::Image;
-use super::{Fleet, Site, clock};
-use crate::disk::Disk;
-use crate::faults::{Cut, apply};
+use super::image::SiteDiskImage;
+use super::{TestFleet, TestSite, clock};
+use crate::disk::TmpfsDisk;
+use crate::faults::{LinkCut, apply};
 use crate::missing::missing;
-use crate::proxy::Direction;
+use crate::proxy::ProxyDirection;
 use crate::wait::{self, PATIENCE};
-use crate::workload::{Row, WINDOW_MS};
+use crate::workload::{WorkloadRow, WINDOW_MS};
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
@@ -23,12 +23,12 @@ const YEAR_S: u64 = 365 * 86_400;
 
 /// A fault to inject into a fleet. Sites are identified by index.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Fault {
+pub enum FleetFault {
     KillSite(usize),
     KillCloud,
     /// Kills the site and the cloud; the site restarts first.
     KillBoth(usize),
-    CutLink(usize, Cut),
+    CutLink(usize, LinkCut),
     FillDisk(usize),
     /// Restarts the site with its clock set back by this many seconds.
     WrongClock(usize, u64),
@@ -38,59 +38,59 @@ pub enum Fault {
 }
 
 /// Draws a random fault of the kind with index `kind`.
-fn draw(kind: usize, sites: usize, rng: &mut SmallRng) -> Fault {
+fn draw(kind: usize, sites: usize, rng: &mut SmallRng) -> FleetFault {
     let site = rng.random_range(0..sites);
     let cut = match rng.random_range(0..4) {
-        0 => Cut::Reset,
-        1 => Cut::Silent,
-        2 => Cut::HalfOpen(Direction::ToServer),
-        _ => Cut::HalfOpen(Direction::ToClient),
+        0 => LinkCut::Reset,
+        1 => LinkCut::Silent,
+        2 => LinkCut::HalfOpen(ProxyDirection::ToServer),
+        _ => LinkCut::HalfOpen(ProxyDirection::ToClient),
     };
     match kind {
-        0 => Fault::KillSite(site),
-        1 => Fault::KillCloud,
-        2 => Fault::KillBoth(site),
-        3 => Fault::CutLink(site, Cut::Reset),
-        4 => Fault::CutLink(site, cut),
-        5 => Fault::FillDisk(site),
-        6 => Fault::WrongClock(site, rng.random_range(0..YEAR_S)),
-        7 => Fault::ReplaceText,
-        _ => Fault::OldImage(site),
+        0 => FleetFault::KillSite(site),
+        1 => FleetFault::KillCloud,
+        2 => FleetFault::KillBoth(site),
+        3 => FleetFault::CutLink(site, LinkCut::Reset),
+        4 => FleetFault::CutLink(site, cut),
+        5 => FleetFault::FillDisk(site),
+        6 => FleetFault::WrongClock(site, rng.random_range(0..YEAR_S)),
+        7 => FleetFault::ReplaceText,
+        _ => FleetFault::OldImage(site),
     }
 }
 const KINDS: usize = 9;
 
 /// The faults that a run over a fleet injected, and their effects.
 #[derive(Default)]
-pub struct Report {
+pub struct FleetFaultReport {
     pub log: String,
     /// Rows that were lost with a disk, whether or not the cloud had received them.
-    pub lost: Vec<Row>,
+    pub lost: Vec<WorkloadRow>,
     /// Rows of slices that were open on an old image. The site sends them again if it had sent them after the image was taken.
-    pub repeated: Vec<Row>,
+    pub repeated: Vec<WorkloadRow>,
     /// Number of injected faults by kind.
     pub faults: BTreeMap<String, usize>,
 }
 
-pub struct Faults<'a> {
-    fleet: &'a mut Fleet,
+pub struct FleetFaultInjector<'a> {
+    fleet: &'a mut TestFleet,
     seed: u64,
     rng: SmallRng,
     /// Replaces the job's SQL with the next revision.
-    replace: &'a dyn Fn(&Fleet),
+    replace: &'a dyn Fn(&TestFleet),
     /// Returns whether the cloud has all rows that were fed to the site.
-    has_all: &'a dyn Fn(&Site) -> bool,
+    has_all: &'a dyn Fn(&TestSite) -> bool,
     clock: Option<PathBuf>,
-    images: BTreeMap<usize, Image>,
+    images: BTreeMap<usize, SiteDiskImage>,
     /// Broken links and disks, each with the number of further faults after which it is healed.
-    lasting: Vec<(Fault, u32)>,
+    lasting: Vec<(FleetFault, u32)>,
     began: Instant,
-    report: Report,
+    report: FleetFaultReport,
 }
 
 /// Adds a site with a small disk that can be filled, if the machine allows mounting one.
-pub fn add_with_disk(fleet: &mut Fleet, name: &str) {
-    fleet.add_on(name, |directory| match Disk::new(directory, DISK_MEGABYTES) {
+pub fn add_with_disk(fleet: &mut TestFleet, name: &str) {
+    fleet.add_on(name, |directory| match TmpfsDisk::new(directory, DISK_MEGABYTES) {
         Ok(disk) => Some(disk),
         Err(lack) => {
             missing("faults: sites with full disks", &lack);
@@ -101,14 +101,14 @@ pub fn add_with_disk(fleet: &mut Fleet, name: &str) {
 
 /// Injects `count` faults, equally many of each kind. Afterwards all faults are healed and all processes run.
 pub fn run(
-    fleet: &mut Fleet,
+    fleet: &mut TestFleet,
     seed: u64,
     count: usize,
-    replace: &dyn Fn(&Fleet),
-    has_all: &dyn Fn(&Site) -> bool,
-) -> Report {
+    replace: &dyn Fn(&TestFleet),
+    has_all: &dyn Fn(&TestSite) -> bool,
+) -> FleetFaultReport {
     let clock = clock::build(fleet.work.path()).map_err(|lack| missing("faults: wrong clocks", &lack)).ok();
-    let mut faults = Faults {
+    let mut faults = FleetFaultInjector {
         fleet,
         seed,
         rng: SmallRng::seed_from_u64(seed),
@@ -118,7 +118,7 @@ pub fn run(
         images: BTreeMap::new(),
         lasting: Vec::new(),
         began: Instant::now(),
-        report: Report::default(),
+        report: FleetFaultReport::default(),
     };
     let mut round = Vec::new();
     for _ in 0..count {
@@ -139,14 +139,14 @@ pub fn run(
     faults.report
 }
 
-impl Faults<'_> {
+impl FleetFaultInjector<'_> {
     fn say(&mut self, what: &str) {
         let line = format!("EDGEFLOW_SEED={} {:8.3} s {what}", self.seed, self.began.elapsed().as_secs_f64());
         println!("{line}");
         let _ = writeln!(self.report.log, "{line}");
     }
 
-    fn site(&mut self, site: usize) -> &mut Site {
+    fn site(&mut self, site: usize) -> &mut TestSite {
         &mut self.fleet.sites[site]
     }
 
@@ -164,7 +164,7 @@ impl Faults<'_> {
         assert!(!self.fleet.cloud.has_failed(), "the cloud has ended by itself\n{}", self.report.log);
         for site in 0..self.fleet.sites.len() {
             if self.site(site).place.has_failed() {
-                let full = self.lasting.iter().any(|(fault, _)| *fault == Fault::FillDisk(site));
+                let full = self.lasting.iter().any(|(fault, _)| *fault == FleetFault::FillDisk(site));
                 assert!(full, "site {site} has ended by itself\n{}", self.report.log);
                 self.say(&format!("  site {site} has ended on its full disk; again"));
                 self.site(site).place.begin();
@@ -174,7 +174,7 @@ impl Faults<'_> {
 
     /// Waits until the site accepts requests, unless its disk is full.
     fn await_ready(&mut self, site: usize) {
-        let is_full = |(fault, _): &(Fault, u32)| *fault == Fault::FillDisk(site);
+        let is_full = |(fault, _): &(FleetFault, u32)| *fault == FleetFault::FillDisk(site);
         let limit = Instant::now() + PATIENCE;
         while !self.site(site).place.is_ready() && !self.lasting.iter().any(is_full) {
             self.supervise();
@@ -188,8 +188,8 @@ impl Faults<'_> {
         for (fault, left) in lasting {
             match fault {
                 _ if left > 0 => self.lasting.push((fault, left - 1)),
-                Fault::CutLink(site, _) => self.site(site).link.heal(),
-                Fault::FillDisk(site) => {
+                FleetFault::CutLink(site, _) => self.site(site).link.heal(),
+                FleetFault::FillDisk(site) => {
                     self.site(site).disk.as_ref().expect("it was full").free();
                     // The site may have just exited because its disk was full.
                     let is_up = wait::until(PATIENCE, || {
@@ -211,25 +211,25 @@ impl Faults<'_> {
 
     fn heal_site(&mut self, site: usize) {
         for (fault, left) in &mut self.lasting {
-            if matches!(fault, Fault::CutLink(at, _) | Fault::FillDisk(at) if *at == site) {
+            if matches!(fault, FleetFault::CutLink(at, _) | FleetFault::FillDisk(at) if *at == site) {
                 *left = 0;
             }
         }
         self.heal_some();
     }
 
-    fn bring_about(&mut self, fault: Fault) {
+    fn bring_about(&mut self, fault: FleetFault) {
         self.say(&format!("{fault:?}"));
         let kind = format!("{fault:?}");
         let kind = kind.split('(').next().unwrap_or_default().to_owned();
         *self.report.faults.entry(kind).or_default() += 1;
         match fault {
-            Fault::KillSite(site) => {
+            FleetFault::KillSite(site) => {
                 self.site(site).place.begin();
                 self.await_ready(site);
             }
-            Fault::KillCloud => self.fleet.cloud.restart(),
-            Fault::KillBoth(site) => {
+            FleetFault::KillCloud => self.fleet.cloud.restart(),
+            FleetFault::KillBoth(site) => {
                 self.fleet.cloud.kill();
                 self.site(site).place.begin();
                 self.await_ready(site);
@@ -237,13 +237,13 @@ impl Faults<'_> {
                 self.pass();
                 self.fleet.cloud.restart();
             }
-            Fault::CutLink(site, cut) => {
+            FleetFault::CutLink(site, cut) => {
                 self.heal_site(site);
                 apply(&self.site(site).link, cut);
                 let left = self.rng.random_range(0..3);
                 self.lasting.push((fault, left));
             }
-            Fault::FillDisk(site) => {
+            FleetFault::FillDisk(site) => {
                 self.heal_site(site);
                 if let Some(disk) = &self.site(site).disk {
                     disk.fill();
@@ -251,7 +251,7 @@ impl Faults<'_> {
                     self.lasting.push((fault, left));
                 }
             }
-            Fault::WrongClock(site, behind) => {
+            FleetFault::WrongClock(site, behind) => {
                 if let Some(library) = &self.clock {
                     let environment = clock::behind(library, behind);
                     self.site(site).place.environment = environment;
@@ -259,8 +259,8 @@ impl Faults<'_> {
                 self.site(site).place.begin();
                 self.await_ready(site);
             }
-            Fault::ReplaceText => (self.replace)(self.fleet),
-            Fault::OldImage(site) => {
+            FleetFault::ReplaceText => (self.replace)(self.fleet),
+            FleetFault::OldImage(site) => {
                 // Heal the link first: the cloud rejects a new machine as a clone while it is still connected to the old one.
                 self.heal_site(site);
                 if !self.images.contains_key(&site) {
@@ -292,7 +292,7 @@ impl Faults<'_> {
         assert!(all, "rows of site {site} do not come\n{}", self.report.log);
         self.site(site).place.kill();
         let directory = self.fleet.work.path().join(format!("image-{site}"));
-        let image = Image::take(&self.fleet.sites[site], &directory);
+        let image = SiteDiskImage::take(&self.fleet.sites[site], &directory);
         self.images.insert(site, image);
         self.site(site).place.restart();
     }

@@ -1,28 +1,28 @@
 //! A disk image of a stopped site, such as an operator would restore onto a new SD card.
 
-use super::Site;
+use super::TestSite;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The site's input, data and output directories.
 const PARTS: [&str; 3] = ["in", "data", "alerts"];
 
-pub struct Image {
+pub struct SiteDiskImage {
     directory: PathBuf,
     /// Number of input partitions in the image.
     partitions: u32,
 }
 
-impl Image {
+impl SiteDiskImage {
     /// Takes an image of the site, replacing any previous image in `directory`.
-    pub fn take(site: &Site, directory: &Path) -> Image {
+    pub fn take(site: &TestSite, directory: &Path) -> SiteDiskImage {
         let partitions = site.feeder.partitions();
         copy(site.place.ctl.directory(), directory);
-        Image { directory: directory.to_path_buf(), partitions }
+        SiteDiskImage { directory: directory.to_path_buf(), partitions }
     }
 
     /// Restores the site from the image. Returns the rows that were fed after the image was taken, which are lost.
-    pub fn put_back(&self, site: &mut Site) -> Vec<crate::workload::Row> {
+    pub fn put_back(&self, site: &mut TestSite) -> Vec<crate::workload::WorkloadRow> {
         copy(&self.directory, site.place.ctl.directory());
         site.feeder.lose(self.partitions)
     }

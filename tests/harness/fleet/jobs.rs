@@ -1,7 +1,7 @@
 //! SQL of jobs that run on a fleet, and functions that wait for their results.
 
-use super::{Fleet, Place};
-use crate::Run;
+use super::{TestFleet, ServeProcess};
+use crate::EfctlRun;
 use crate::events::{BASE_MS, timestamp};
 use crate::rows::directory;
 use crate::table::objects;
@@ -80,12 +80,12 @@ pub fn await_rows(what: &str, path: &Path, rows: usize) {
 }
 
 /// The site's row in `efctl get sites`.
-pub fn listed(cloud: &Place, site: &str) -> Option<Value> {
+pub fn listed(cloud: &ServeProcess, site: &str) -> Option<Value> {
     cloud.ctl.try_json(&["get", "sites", site])
 }
 
 #[track_caller]
-pub fn await_site(cloud: &Place, site: &str, what: &str, is_it: impl Fn(&Value) -> bool) {
+pub fn await_site(cloud: &ServeProcess, site: &str, what: &str, is_it: impl Fn(&Value) -> bool) {
     let mut last = None;
     let came = wait::until(PATIENCE, || {
         last = listed(cloud, site);
@@ -96,7 +96,7 @@ pub fn await_site(cloud: &Place, site: &str, what: &str, is_it: impl Fn(&Value) 
 
 /// Waits until `sites` sites run their part of the job.
 #[track_caller]
-pub fn await_sites(fleet: &Fleet, job: &str, sites: u64) {
+pub fn await_sites(fleet: &TestFleet, job: &str, sites: u64) {
     fleet.cloud.ctl.wait_job(job, &format!("{sites} sites"), PATIENCE, |row| {
         row["state"] == "RUNNING" && row["sites_running"] == sites && row["sites"] == sites
     });
@@ -105,7 +105,7 @@ pub fn await_sites(fleet: &Fleet, job: &str, sites: u64) {
 /// Submits a job and waits until each site has connected to the cloud: rows of a site that the cloud does not know yet
 /// would be late.
 #[track_caller]
-pub fn submit(fleet: &mut Fleet, sql: &str) -> String {
+pub fn submit(fleet: &mut TestFleet, sql: &str) -> String {
     let job = fleet.cloud.ctl.submit("fleet", sql, &[]);
     await_sites(fleet, &job, fleet.sites.len() as u64);
     fleet.feed(1);
@@ -120,7 +120,7 @@ pub fn submit(fleet: &mut Fleet, sql: &str) -> String {
 }
 
 /// Whether the cloud has closed a window that starts `from_ms` after the first rows.
-pub fn has_closed(fleet: &Fleet, from_ms: i64) -> bool {
+pub fn has_closed(fleet: &TestFleet, from_ms: i64) -> bool {
     let from = timestamp(BASE_MS + from_ms);
     let sums = objects(&directory(&fleet.cloud.ctl.directory().join("sums")));
     sums.iter().any(|row| row["window_start"].as_str().is_some_and(|start| start >= from.as_str()))
@@ -128,11 +128,11 @@ pub fn has_closed(fleet: &Fleet, from_ms: i64) -> bool {
 
 /// Waits until the cloud has stored each expected row exactly once.
 #[track_caller]
-pub fn await_kept(what: &str, fleet: &Fleet) {
+pub fn await_kept(what: &str, fleet: &TestFleet) {
     let kept = fleet.cloud.ctl.directory().join("kept");
     let one = tempfile::tempdir().expect("a temporary directory");
     fleet.collect(one.path());
-    Run::sql(one.path(), &totals("")).done().success();
+    EfctlRun::sql(one.path(), &totals("")).done().success();
     let expected = sorted(&one.path().join("kept"));
     await_rows(what, &kept, expected.len());
     assert_same(what, &sorted(&kept), &expected);

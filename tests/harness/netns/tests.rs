@@ -12,15 +12,15 @@ const SOON: Duration = Duration::from_secs(10);
 const NEVER: Duration = Duration::from_millis(700);
 
 /// A network of two hosts; None if this machine cannot create namespaces.
-fn two(what: &str) -> Option<Net> {
-    Net::new(2).map_err(|lack| missing(what, &lack)).ok()
+fn two(what: &str) -> Option<NamespaceNetwork> {
+    NamespaceNetwork::new(2).map_err(|lack| missing(what, &lack)).ok()
 }
 
-fn listen(net: &Net, host: usize) -> TcpListener {
+fn listen(net: &NamespaceNetwork, host: usize) -> TcpListener {
     net.inside(host, || TcpListener::bind((address(host), 7072)).expect("nobody else is there"))
 }
 
-fn dial(net: &Net, from: usize, to: usize, limit: Duration) -> std::io::Result<TcpStream> {
+fn dial(net: &NamespaceNetwork, from: usize, to: usize, limit: Duration) -> std::io::Result<TcpStream> {
     net.inside(from, || TcpStream::connect_timeout(&(address(to), 7072).into(), limit))
 }
 

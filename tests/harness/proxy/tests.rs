@@ -12,16 +12,16 @@ const SOON: Duration = Duration::from_secs(10);
 const A_WHILE: Duration = Duration::from_millis(200);
 
 /// A proxy with one connection through it. When destructuring, bind every field: dropping one closes the link.
-struct Pair {
-    proxy: Proxy,
+struct ProxiedConnection {
+    proxy: LinkProxy,
     client: StdStream,
     server: StdStream,
     listener: StdListener,
 }
 
-fn pair(before: impl FnOnce(&Proxy)) -> Pair {
+fn pair(before: impl FnOnce(&LinkProxy)) -> ProxiedConnection {
     let listener = StdListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port is free");
-    let proxy = Proxy::start(listener.local_addr().expect("it is bound"), 7);
+    let proxy = LinkProxy::start(listener.local_addr().expect("it is bound"), 7);
     before(&proxy);
     let client = StdStream::connect(proxy.address()).expect("it listens");
     let (server, _) = listener.accept().expect("the proxy dials");
@@ -29,7 +29,7 @@ fn pair(before: impl FnOnce(&Proxy)) -> Pair {
         socket.set_read_timeout(Some(SOON)).expect("not zero");
         socket.set_nodelay(true).expect("a TCP socket");
     }
-    Pair { proxy, client, server, listener }
+    ProxiedConnection { proxy, client, server, listener }
 }
 
 fn receive(socket: &mut StdStream, length: usize) -> Vec<u8> {
@@ -47,7 +47,7 @@ fn nothing_comes(socket: &mut StdStream) {
 }
 
 /// Whether a new connection is reset. The reset may arrive before `connect` returns.
-fn is_reset(proxy: &Proxy) -> bool {
+fn is_reset(proxy: &LinkProxy) -> bool {
     let read = StdStream::connect(proxy.address()).and_then(|mut socket| {
         socket.set_read_timeout(Some(SOON))?;
         socket.read(&mut [0])
@@ -67,7 +67,7 @@ fn pattern(length: usize) -> Vec<u8> {
 
 #[test]
 fn bytes_and_their_end_get_through_both_ways() {
-    let Pair { proxy, mut client, mut server, .. } = pair(|_| {});
+    let ProxiedConnection { proxy, mut client, mut server, .. } = pair(|_| {});
     let sent = pattern(3 << 20);
     let sending = [send(&client, sent.clone()), send(&server, sent.clone())];
     assert!(receive(&mut server, sent.len()) == sent && receive(&mut client, sent.len()) == sent);
@@ -84,8 +84,8 @@ fn bytes_and_their_end_get_through_both_ways() {
 
 #[test]
 fn delay_counts_per_piece_and_not_per_byte() {
-    let line = Line { delay: Duration::from_millis(1500), jitter: Duration::from_millis(50), ..Line::default() };
-    let Pair { proxy: _link, mut client, mut server, .. } = pair(|proxy| proxy.set(Direction::ToServer, line));
+    let line = LinkConditions { delay: Duration::from_millis(1500), jitter: Duration::from_millis(50), ..LinkConditions::default() };
+    let ProxiedConnection { proxy: _link, mut client, mut server, .. } = pair(|proxy| proxy.set(ProxyDirection::ToServer, line));
     let began = Instant::now();
     let sent = pattern(200 << 10);
     let sending = send(&client, sent.clone());
@@ -103,11 +103,11 @@ fn delay_counts_per_piece_and_not_per_byte() {
 
 #[test]
 fn jitter_is_the_same_for_the_same_seed() {
-    let line = Line { jitter: Duration::from_millis(80), ..Line::default() };
+    let line = LinkConditions { jitter: Duration::from_millis(80), ..LinkConditions::default() };
     let now = Instant::now();
     let dues = |seed: u64| -> Vec<Duration> {
         let rng = SmallRng::seed_from_u64(seed);
-        let mut held = Held { pieces: VecDeque::new(), bytes: 0, line_free_at: now, last_due: now, rng };
+        let mut held = DelayBuffer { pieces: VecDeque::new(), bytes: 0, line_free_at: now, last_due: now, rng };
         (0..50).for_each(|i| held.push(vec![0; 10], &line, now + Duration::from_millis(10 * i)));
         held.pieces.iter().map(|(due, _)| *due - now).collect()
     };
@@ -118,8 +118,8 @@ fn jitter_is_the_same_for_the_same_seed() {
 
 #[test]
 fn bandwidth_is_shared_by_what_is_sent() {
-    let line = Line { bytes_per_second: Some(200 << 10), ..Line::default() };
-    let Pair { proxy: _link, client, mut server, .. } = pair(|proxy| proxy.set(Direction::ToServer, line));
+    let line = LinkConditions { bytes_per_second: Some(200 << 10), ..LinkConditions::default() };
+    let ProxiedConnection { proxy: _link, client, mut server, .. } = pair(|proxy| proxy.set(ProxyDirection::ToServer, line));
     let began = Instant::now();
     let sending = send(&client, pattern(100 << 10));
     receive(&mut server, 100 << 10);
@@ -129,8 +129,8 @@ fn bandwidth_is_shared_by_what_is_sent() {
 
 #[test]
 fn silent_direction_keeps_both_ends_and_all_bytes() {
-    let Pair { proxy, mut client, mut server, .. } = pair(|_| {});
-    proxy.silence(Direction::ToServer);
+    let ProxiedConnection { proxy, mut client, mut server, .. } = pair(|_| {});
+    proxy.silence(ProxyDirection::ToServer);
     client.write_all(b"held").expect("the socket takes it");
     nothing_comes(&mut server);
     server.write_all(b"answer").expect("open");
@@ -141,7 +141,7 @@ fn silent_direction_keeps_both_ends_and_all_bytes() {
 
 #[test]
 fn end_of_one_side_is_hidden_while_the_link_is_silent() {
-    let Pair { proxy, mut client, server, .. } = pair(|_| {});
+    let ProxiedConnection { proxy, mut client, server, .. } = pair(|_| {});
     proxy.stall();
     drop(server);
     nothing_comes(&mut client);
@@ -151,7 +151,7 @@ fn end_of_one_side_is_hidden_while_the_link_is_silent() {
 
 #[test]
 fn stalled_sender_blocks_and_then_resumes() {
-    let Pair { proxy, client, mut server, .. } = pair(|proxy| proxy.stall());
+    let ProxiedConnection { proxy, client, mut server, .. } = pair(|proxy| proxy.stall());
     let sent = pattern(16 << 20);
     let sending = send(&client, sent.clone());
     nothing_comes(&mut server);
@@ -163,7 +163,7 @@ fn stalled_sender_blocks_and_then_resumes() {
 
 #[test]
 fn cut_resets_both_ends_and_those_who_dial_again_until_it_is_healed() {
-    let Pair { proxy, mut client, mut server, listener } = pair(|_| {});
+    let ProxiedConnection { proxy, mut client, mut server, listener } = pair(|_| {});
     proxy.cut();
     for socket in [&mut client, &mut server] {
         assert_eq!(socket.read(&mut [0]).expect_err("a reset, not an end").kind(), ErrorKind::ConnectionReset);
@@ -180,7 +180,7 @@ fn cut_resets_both_ends_and_those_who_dial_again_until_it_is_healed() {
 #[test]
 fn server_that_is_down_is_a_reset() {
     let listener = StdListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port is free");
-    let proxy = Proxy::start(listener.local_addr().expect("it is bound"), 7);
+    let proxy = LinkProxy::start(listener.local_addr().expect("it is bound"), 7);
     drop(listener);
     assert!(is_reset(&proxy));
 }

@@ -1,27 +1,27 @@
 //! Certificates generated for one test: a private certificate authority, a local server, and a client.
 
-use super::programs;
+use super::executables;
 use anyhow::{Context, Result, ensure};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use tempfile::TempDir;
 
 /// Temporary PEM files, deleted on drop. Keys are PKCS #8.
-pub struct Certificates {
+pub struct TestCertificates {
     folder: TempDir,
 }
 
 /// A minimal OpenSSL configuration: the system's default would add extensions of its own.
 const DEFAULTS: &str = "[req]\ndistinguished_name = name\n[name]\n";
 
-impl Certificates {
+impl TestCertificates {
     /// Returns a message if `openssl` is not installed.
     pub fn lack() -> Option<String> {
-        programs::find("openssl", "openssl").err()
+        executables::find("openssl", "openssl").err()
     }
 
-    pub fn make() -> Result<Certificates> {
-        let made = Certificates { folder: tempfile::tempdir()? };
+    pub fn make() -> Result<TestCertificates> {
+        let made = TestCertificates { folder: tempfile::tempdir()? };
         std::fs::write(made.file("defaults"), DEFAULTS)?;
         made.certificate("ca", &["basicConstraints=critical,CA:TRUE", "keyUsage=critical,keyCertSign"], false)?;
         let names = "subjectAltName=IP:127.0.0.1,DNS:localhost";
@@ -64,7 +64,7 @@ impl Certificates {
 
     fn certificate(&self, name: &str, extensions: &[&str], by_authority: bool) -> Result<()> {
         let folder: &Path = self.folder.path();
-        let program = programs::find("openssl", "openssl").map_err(anyhow::Error::msg)?;
+        let program = executables::find("openssl", "openssl").map_err(anyhow::Error::msg)?;
         let mut command = Command::new(program);
         command.current_dir(folder).stdin(Stdio::null()).args(["req", "-x509", "-config", "defaults", "-days", "2"]);
         command.args(["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes"]);

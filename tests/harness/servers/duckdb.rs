@@ -1,6 +1,6 @@
 //! DuckDB, as the reference for the results of queries over small tables.
 
-use super::programs;
+use super::executables;
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -14,7 +14,7 @@ impl DuckDb {
     pub fn find() -> Option<DuckDb> {
         let cache =
             std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".cache/edgeflow/duckdb/duckdb_cli/duckdb"));
-        let program = cache.filter(|program| program.is_file()).or_else(|| programs::find("duckdb", "none").ok())?;
+        let program = cache.filter(|program| program.is_file()).or_else(|| executables::find("duckdb", "none").ok())?;
         Some(DuckDb { program })
     }
 

@@ -1,6 +1,6 @@
 //! Flink's own REST clients: the dashboard and the command line. They are downloaded for the tests, and never shipped.
 
-use super::{maven, programs};
+use super::{maven, executables};
 use crate::missing::missing;
 use crate::process::dies_with_us;
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ impl FlinkClients {
         let found = || {
             Ok::<_, String>(FlinkClients {
                 java: maven::java()?,
-                jar: programs::find("jar", "default-jdk-headless")?,
+                jar: executables::find("jar", "default-jdk-headless")?,
                 jars: maven::jars("flink", POM)?,
             })
         };

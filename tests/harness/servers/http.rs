@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 /// A received request, and the status of its response.
 #[derive(Debug)]
-pub struct Request {
+pub struct RecordedHttpRequest {
     /// The path and query string, as received.
     pub target: String,
     /// Headers by lower-case name.
@@ -20,7 +20,7 @@ pub struct Request {
     pub status: Option<u16>,
 }
 
-impl Request {
+impl RecordedHttpRequest {
     /// The value of the header with the lower-case `name`; empty if it is absent.
     pub fn header(&self, name: &str) -> &str {
         self.headers.get(name).map_or("", String::as_str)
@@ -28,18 +28,18 @@ impl Request {
 }
 
 #[derive(Debug)]
-pub struct Answer {
+pub struct MockHttpResponse {
     status: u16,
     headers: Vec<(&'static str, &'static str)>,
     body: String,
 }
 
-impl Answer {
-    pub fn new(status: u16, body: impl Into<String>) -> Answer {
-        Answer { status, headers: Vec::new(), body: body.into() }
+impl MockHttpResponse {
+    pub fn new(status: u16, body: impl Into<String>) -> MockHttpResponse {
+        MockHttpResponse { status, headers: Vec::new(), body: body.into() }
     }
 
-    pub fn header(mut self, name: &'static str, value: &'static str) -> Answer {
+    pub fn header(mut self, name: &'static str, value: &'static str) -> MockHttpResponse {
         self.headers.push((name, value));
         self
     }
@@ -51,24 +51,24 @@ impl Answer {
     }
 }
 
-/// The request handler that is passed to [`Http::start`].
-type Service = dyn Fn(&[Request], &Request) -> Option<Answer> + Send + Sync;
+/// The request handler that is passed to [`MockHttpServer::start`].
+type MockHandler = dyn Fn(&[RecordedHttpRequest], &RecordedHttpRequest) -> Option<MockHttpResponse> + Send + Sync;
 
 /// A mock HTTP server that runs until the tests end.
-pub struct Http {
+pub struct MockHttpServer {
     address: SocketAddr,
-    requests: Arc<Mutex<Vec<Request>>>,
+    requests: Arc<Mutex<Vec<RecordedHttpRequest>>>,
 }
 
-impl Http {
+impl MockHttpServer {
     /// Starts the server. `answer` is called for one request at a time, with all earlier requests and the current one,
     /// which has no status yet. If it returns None, the server closes the connection.
-    pub fn start(answer: impl Fn(&[Request], &Request) -> Option<Answer> + Send + Sync + 'static) -> Http {
+    pub fn start(answer: impl Fn(&[RecordedHttpRequest], &RecordedHttpRequest) -> Option<MockHttpResponse> + Send + Sync + 'static) -> MockHttpServer {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
         let address = listener.local_addr().expect("it is bound");
-        let service: Arc<Service> = Arc::new(answer);
-        let requests: Arc<Mutex<Vec<Request>>> = Arc::default();
-        let http = Http { address, requests: requests.clone() };
+        let service: Arc<MockHandler> = Arc::new(answer);
+        let requests: Arc<Mutex<Vec<RecordedHttpRequest>>> = Arc::default();
+        let http = MockHttpServer { address, requests: requests.clone() };
         std::thread::spawn(move || {
             for socket in listener.incoming() {
                 let socket = BufReader::new(socket.expect("a connection"));
@@ -84,21 +84,21 @@ impl Http {
     pub fn unreliable(
         server: String,
         seed: u64,
-        partly: impl Fn(&mut SmallRng, &Request) -> Option<Answer> + Send + Sync + 'static,
-    ) -> Http {
+        partly: impl Fn(&mut SmallRng, &RecordedHttpRequest) -> Option<MockHttpResponse> + Send + Sync + 'static,
+    ) -> MockHttpServer {
         let rng = Mutex::new(SmallRng::seed_from_u64(seed));
-        Http::start(move |_, request| {
+        MockHttpServer::start(move |_, request| {
             let mut rng = rng.lock().expect("no answer panicked");
             let fate = rng.random_range(0..12);
             if fate < 2 {
-                return (fate == 0).then(|| Answer::new(503, "busy").header("retry-after", "0"));
+                return (fate == 0).then(|| MockHttpResponse::new(503, "busy").header("retry-after", "0"));
             }
             if let Some(answer) = partly(&mut rng, request) {
                 return Some(answer);
             }
             let content = [("content-type", request.header("content-type"))];
             let page = ask(&server, "POST", &request.target, &content, &request.body).expect("the server is there");
-            (fate > 3).then(|| Answer::new(page.status, page.body))
+            (fate > 3).then(|| MockHttpResponse::new(page.status, page.body))
         })
     }
 
@@ -112,13 +112,13 @@ impl Http {
     }
 
     /// All requests so far, in order. The server does not respond while the caller holds the guard.
-    pub fn requests(&self) -> MutexGuard<'_, Vec<Request>> {
+    pub fn requests(&self) -> MutexGuard<'_, Vec<RecordedHttpRequest>> {
         self.requests.lock().expect("no answer panicked")
     }
 }
 
 /// Serves the requests of one connection.
-fn serve(mut socket: BufReader<TcpStream>, requests: &Mutex<Vec<Request>>, service: &Service) {
+fn serve(mut socket: BufReader<TcpStream>, requests: &Mutex<Vec<RecordedHttpRequest>>, service: &MockHandler) {
     while let Some(mut request) = take(&mut socket) {
         let answer = {
             let mut requests = requests.lock().expect("no answer panicked");
@@ -135,7 +135,7 @@ fn serve(mut socket: BufReader<TcpStream>, requests: &Mutex<Vec<Request>>, servi
 }
 
 /// Reads the next request; None when the client has disconnected.
-fn take(socket: &mut BufReader<TcpStream>) -> Option<Request> {
+fn take(socket: &mut BufReader<TcpStream>) -> Option<RecordedHttpRequest> {
     let target = line(socket)?.split(' ').nth(1)?.to_string();
     let mut headers = BTreeMap::new();
     while let Some((name, value)) = line(socket)?.split_once(':') {
@@ -144,7 +144,7 @@ fn take(socket: &mut BufReader<TcpStream>) -> Option<Request> {
     let length = headers.get("content-length").map_or(Ok(0), |value| value.parse::<usize>()).ok()?;
     let mut body = vec![0; length];
     socket.read_exact(&mut body).ok()?;
-    Some(Request { target, headers, body: String::from_utf8(body).ok()?, status: None })
+    Some(RecordedHttpRequest { target, headers, body: String::from_utf8(body).ok()?, status: None })
 }
 
 /// Reads a line without its terminator.

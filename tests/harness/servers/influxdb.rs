@@ -1,25 +1,25 @@
 //! A real InfluxDB 1, with the database `test`.
 
-use super::programs;
-use super::server::{Program, Server};
+use super::executables;
+use super::server::{ServerBinary, ExternalServer};
 use crate::missing::missing;
-use crate::process::Process;
+use crate::process::TestProcess;
 use crate::web::{ask, encoded};
 use anyhow::{Result, ensure};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-pub struct InfluxDb {
-    server: Server<Daemon>,
+pub struct InfluxDbServer {
+    server: ExternalServer<Daemon>,
 }
 
-impl InfluxDb {
+impl InfluxDbServer {
     /// Starts the server. If it is not installed, reports the test `what` as skipped and returns None.
     #[track_caller]
-    pub fn start(what: &str) -> Option<InfluxDb> {
-        let program = programs::find("influxd", "influxdb").map_err(|lack| missing(what, &lack)).ok()?;
-        Some(InfluxDb { server: Server::start(Daemon { program }).unwrap_or_else(|e| panic!("{e:#}")) })
+    pub fn start(what: &str) -> Option<InfluxDbServer> {
+        let program = executables::find("influxd", "influxdb").map_err(|lack| missing(what, &lack)).ok()?;
+        Some(InfluxDbServer { server: ExternalServer::start(Daemon { program }).unwrap_or_else(|e| panic!("{e:#}")) })
     }
 
     /// The server's address, such as `127.0.0.1:8086`.
@@ -46,7 +46,7 @@ struct Daemon {
     program: PathBuf,
 }
 
-impl Program for Daemon {
+impl ServerBinary for Daemon {
     const NAME: &'static str = "influxd";
     const PORTS: usize = 2;
 
@@ -69,7 +69,7 @@ impl Program for Daemon {
         command
     }
 
-    fn ready(&self, _: &Process, ports: &[u16]) -> bool {
+    fn ready(&self, _: &TestProcess, ports: &[u16]) -> bool {
         query(&format!("127.0.0.1:{}", ports[0]), "CREATE DATABASE test").is_ok()
     }
 }

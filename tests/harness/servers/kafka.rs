@@ -1,5 +1,5 @@
 //! A real Apache Kafka: one node that is broker and controller, with transactions. Tests that do not disturb the broker
-//! use [`Kafka::shared`]; a test that injects faults starts its own. If the machine cannot run Kafka, a test reports
+//! use [`KafkaServer::shared`]; a test that injects faults starts its own. If the machine cannot run Kafka, a test reports
 //! that and passes, except in CI. `EDGEFLOW_TEST_KAFKA=host:port` names an external broker to use as the shared one.
 
 mod acl;
@@ -10,18 +10,18 @@ mod properties;
 mod transactions;
 mod writer;
 
-pub use acl::{Resource, Right};
-pub use client::{Client, Committed, Counter, Isolation, Record, Row};
-pub use properties::{ADMIN, ADMIN_PASSWORD, Options};
-pub use transactions::Transactions;
-pub use writer::Writer;
+pub use acl::{AclResource, AclPermission};
+pub use client::{TestKafkaClient, GroupOffset, TopicRecordCounter, ConsumerIsolation, TestConsumerRecord, TestProducerRecord};
+pub use properties::{ADMIN, ADMIN_PASSWORD, KafkaServerOptions};
+pub use transactions::TestTransactionalProducer;
+pub use writer::IdempotentTopicWriter;
 
-use super::server::{Program, Server};
-use super::{Certificates, maven};
+use super::server::{ServerBinary, ExternalServer};
+use super::{TestCertificates, maven};
 use crate::missing::missing;
-use crate::process::{Process, dies_with_us};
+use crate::process::{TestProcess, dies_with_us};
 use anyhow::{Result, bail};
-use jars::Installation;
+use jars::KafkaInstallation;
 use rand::Rng;
 use std::net::TcpStream;
 use std::path::Path;
@@ -34,22 +34,22 @@ const CLUSTER: &str = "RWRnZUZsb3dUZXN0cy4wMQ";
 /// Class names of the storage tool; its package depends on the Kafka version.
 const STORAGE_TOOLS: [&str; 2] = ["kafka.tools.StorageTool", "org.apache.kafka.tools.StorageTool"];
 
-static SHARED: OnceLock<Result<Kafka, String>> = OnceLock::new();
+static SHARED: OnceLock<Result<KafkaServer, String>> = OnceLock::new();
 
-pub struct Kafka {
-    client: Client,
+pub struct KafkaServer {
+    client: TestKafkaClient,
     /// None for an external broker.
-    server: Option<Server<Broker>>,
+    server: Option<ExternalServer<Broker>>,
 }
 
-impl Kafka {
+impl KafkaServer {
     /// The broker shared by all tests of this process, started on first use. If Kafka is not available, reports the
     /// test `what` as skipped and returns None.
     #[track_caller]
-    pub fn shared(what: &str) -> Option<&'static Kafka> {
+    pub fn shared(what: &str) -> Option<&'static KafkaServer> {
         let shared = SHARED.get_or_init(|| match std::env::var("EDGEFLOW_TEST_KAFKA") {
-            Ok(bootstrap) => Ok(Kafka { client: Client::new(&bootstrap), server: None }),
-            Err(_) => Kafka::new(Options::default()).inspect(|_| {
+            Ok(bootstrap) => Ok(KafkaServer { client: TestKafkaClient::new(&bootstrap), server: None }),
+            Err(_) => KafkaServer::new(KafkaServerOptions::default()).inspect(|_| {
                 // Statics are never dropped, so stop the broker at exit.
                 // SAFETY: the function takes no argument, returns nothing and does not unwind.
                 unsafe { libc::atexit(end_shared) };
@@ -58,9 +58,9 @@ impl Kafka {
         shared.as_ref().map_err(|lack| missing(what, lack)).ok()
     }
 
-    /// Starts a private broker, which the caller may disturb. Returns None as [`Kafka::shared`] does.
+    /// Starts a private broker, which the caller may disturb. Returns None as [`KafkaServer::shared`] does.
     #[track_caller]
-    pub fn start(what: &str, options: Options) -> Option<Kafka> {
+    pub fn start(what: &str, options: KafkaServerOptions) -> Option<KafkaServer> {
         if std::env::var_os("EDGEFLOW_TEST_KAFKA").is_some() {
             missing(
                 what,
@@ -68,18 +68,18 @@ impl Kafka {
             );
             return None;
         }
-        Kafka::new(options).map_err(|lack| missing(what, &lack)).ok()
+        KafkaServer::new(options).map_err(|lack| missing(what, &lack)).ok()
     }
 
     /// Returns an error if a prerequisite is missing, and panics if the broker fails to start for another reason.
-    fn new(options: Options) -> Result<Kafka, String> {
+    fn new(options: KafkaServerOptions) -> Result<KafkaServer, String> {
         let installation = jars::installation()?;
-        let certificates = match (options.tls, Certificates::lack()) {
+        let certificates = match (options.tls, TestCertificates::lack()) {
             (false, _) => None,
             (true, Some(lack)) => return Err(lack),
-            (true, None) => Some(Certificates::make().expect("openssl makes certificates")),
+            (true, None) => Some(TestCertificates::make().expect("openssl makes certificates")),
         };
-        let server = Server::start(Broker { installation, options, certificates }).map_err(|e| format!("{e:#}"));
+        let server = ExternalServer::start(Broker { installation, options, certificates }).map_err(|e| format!("{e:#}"));
         let server = match server {
             Err(e) if e.contains("UnsupportedClassVersionError") => {
                 return Err(format!("Java is too old, Kafka 4 needs 17: {e}"));
@@ -87,7 +87,7 @@ impl Kafka {
             server => server.unwrap_or_else(|e| panic!("{e}")),
         };
         let client = server.program().client(server.port(0));
-        Ok(Kafka { client, server: Some(server) })
+        Ok(KafkaServer { client, server: Some(server) })
     }
 
     /// The value for a table's `properties.bootstrap.servers`.
@@ -96,12 +96,12 @@ impl Kafka {
     }
 
     /// A client with admin rights.
-    pub fn client(&self) -> &Client {
+    pub fn client(&self) -> &TestKafkaClient {
         &self.client
     }
 
     /// The broker's certificates and their authority, if it uses TLS.
-    pub fn certificates(&self) -> Option<&Certificates> {
+    pub fn certificates(&self) -> Option<&TestCertificates> {
         self.server.as_ref().and_then(|server| server.program().certificates.as_ref())
     }
 
@@ -148,11 +148,11 @@ impl Kafka {
         self.server.as_ref().map(|server| server.log_tail(lines)).unwrap_or_default()
     }
 
-    fn own(&self) -> &Server<Broker> {
+    fn own(&self) -> &ExternalServer<Broker> {
         self.server.as_ref().expect("only a broker that Kafka::start returned is broken")
     }
 
-    fn own_mut(&mut self) -> &mut Server<Broker> {
+    fn own_mut(&mut self) -> &mut ExternalServer<Broker> {
         self.server.as_mut().expect("only a broker that Kafka::start returned is broken")
     }
 }
@@ -163,19 +163,19 @@ pub fn unique(name: &str) -> String {
 }
 
 extern "C" fn end_shared() {
-    if let Some(Ok(Kafka { server: Some(server), .. })) = SHARED.get() {
+    if let Some(Ok(KafkaServer { server: Some(server), .. })) = SHARED.get() {
         server.end_for_good();
     }
 }
 
 struct Broker {
-    installation: Installation,
-    options: Options,
-    certificates: Option<Certificates>,
+    installation: KafkaInstallation,
+    options: KafkaServerOptions,
+    certificates: Option<TestCertificates>,
 }
 
 impl Broker {
-    fn client(&self, port: u16) -> Client {
+    fn client(&self, port: u16) -> TestKafkaClient {
         self.options.client(&format!("127.0.0.1:{port}"), self.certificates.as_ref())
     }
 
@@ -189,7 +189,7 @@ impl Broker {
     }
 }
 
-impl Program for Broker {
+impl ServerBinary for Broker {
     const NAME: &'static str = "kafka";
     const PORTS: usize = 2;
 
@@ -222,7 +222,7 @@ impl Program for Broker {
         command
     }
 
-    fn ready(&self, _: &Process, ports: &[u16]) -> bool {
+    fn ready(&self, _: &TestProcess, ports: &[u16]) -> bool {
         // The broker listens long before it responds. Probe the port first: until it listens, a client would only log errors.
         TcpStream::connect(("127.0.0.1", ports[0])).is_ok() && self.client(ports[0]).answers(Duration::from_secs(3))
     }

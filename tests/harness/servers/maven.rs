@@ -1,7 +1,7 @@
 //! Finds Java, and downloads servers' jars from Maven Central into the build directory. A folder of jars is created
 //! atomically, so two processes may request it at once; its name contains the digest of the POM.
 
-use super::programs;
+use super::executables;
 use anyhow::{Context, Result};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 pub fn java() -> Result<PathBuf, String> {
     match std::env::var_os("JAVA_HOME") {
         Some(home) => Ok(PathBuf::from(home).join("bin/java")),
-        None => programs::find("java", "default-jre-headless"),
+        None => executables::find("java", "default-jre-headless"),
     }
 }
 
@@ -32,7 +32,7 @@ pub fn jars(name: &str, pom: &str) -> Result<PathBuf, String> {
     if jars.is_dir() {
         return Ok(jars);
     }
-    let maven = programs::find("mvn", "maven")?;
+    let maven = executables::find("mvn", "maven")?;
     fetch(&maven, pom, &jars)
         .map_err(|e| format!("Maven could not fetch {name}: {e:#}; try again with access to Maven Central"))?;
     Ok(jars)

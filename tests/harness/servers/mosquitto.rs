@@ -1,17 +1,17 @@
 //! A real Mosquitto broker. It persists sessions and their messages in a file after each change, but only shortly after
-//! it has acknowledged the message. So before killing it, a test checks with [`Mosquitto::has_stored`] that the
+//! it has acknowledged the message. So before killing it, a test checks with [`MosquittoServer::has_stored`] that the
 //! messages that must survive are in the file; stopping it gracefully loses nothing.
 
 mod client;
 mod listener;
 
-pub use client::{Login, Session};
-pub use listener::{Listener, Message};
+pub use client::{TestMqttLogin, TestMqttSession};
+pub use listener::{TestMqttSubscriber, ReceivedMqttMessage};
 
-use super::server::{Program, Server};
-use super::{Certificates, programs};
+use super::server::{ServerBinary, ExternalServer};
+use super::{TestCertificates, executables};
 use crate::missing::missing;
-use crate::process::{Process, dies_with_us};
+use crate::process::{TestProcess, dies_with_us};
 use anyhow::{Context, Result, ensure};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
@@ -21,11 +21,11 @@ const STORE: &str = "mosquitto.db";
 
 /// Options of a test broker. The default allows anonymous clients, has no TLS, and persists undelivered messages without limit.
 #[derive(Default)]
-pub struct Options {
+pub struct MosquittoOptions {
     /// User names and passwords. If there are any, only these users may connect.
     pub users: Vec<(&'static str, &'static str)>,
-    /// The TLS mode of a second port, [`Mosquitto::tls_port`].
-    pub tls: Tls,
+    /// The TLS mode of a second port, [`MosquittoServer::tls_port`].
+    pub tls: MosquittoTls,
     /// Whether to write the persistence file only at shutdown, for high message rates.
     pub stores_at_end_only: bool,
     /// Whether to keep Mosquitto's default limits on in-flight and queued messages, beyond which it drops messages.
@@ -35,7 +35,7 @@ pub struct Options {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Tls {
+pub enum MosquittoTls {
     #[default]
     No,
     /// The client verifies the server's certificate.
@@ -44,17 +44,17 @@ pub enum Tls {
     OfBoth,
 }
 
-pub struct Mosquitto {
-    server: Server<Broker>,
+pub struct MosquittoServer {
+    server: ExternalServer<Broker>,
 }
 
-impl Mosquitto {
+impl MosquittoServer {
     /// Starts the broker. If it is not installed, reports the test `what` as skipped and returns None.
     #[track_caller]
-    pub fn start(what: &str, options: Options) -> Option<Mosquitto> {
+    pub fn start(what: &str, options: MosquittoOptions) -> Option<MosquittoServer> {
         Broker::find(options).map_err(|lack| missing(what, &lack)).ok().map(|broker| {
-            let server = Server::start(broker).unwrap_or_else(|e| panic!("{e:#}"));
-            Mosquitto { server }
+            let server = ExternalServer::start(broker).unwrap_or_else(|e| panic!("{e:#}"));
+            MosquittoServer { server }
         })
     }
 
@@ -63,12 +63,12 @@ impl Mosquitto {
         self.server.port(0)
     }
 
-    /// The TLS port. The broker listens on it only if [`Options::tls`] is set.
+    /// The TLS port. The broker listens on it only if [`MosquittoOptions::tls`] is set.
     pub fn tls_port(&self) -> u16 {
         self.server.port(1)
     }
 
-    pub fn certificates(&self) -> Option<&Certificates> {
+    pub fn certificates(&self) -> Option<&TestCertificates> {
         self.server.program().certificates.as_ref()
     }
 
@@ -114,18 +114,18 @@ impl Mosquitto {
 struct Broker {
     program: PathBuf,
     passwords: PathBuf,
-    options: Options,
-    certificates: Option<Certificates>,
+    options: MosquittoOptions,
+    certificates: Option<TestCertificates>,
 }
 
 impl Broker {
-    fn find(options: Options) -> Result<Broker, String> {
-        let program = programs::find("mosquitto", "mosquitto")?;
-        let passwords = programs::find("mosquitto_passwd", "mosquitto")?;
-        let certificates = match (options.tls, Certificates::lack()) {
-            (Tls::No, _) => None,
+    fn find(options: MosquittoOptions) -> Result<Broker, String> {
+        let program = executables::find("mosquitto", "mosquitto")?;
+        let passwords = executables::find("mosquitto_passwd", "mosquitto")?;
+        let certificates = match (options.tls, TestCertificates::lack()) {
+            (MosquittoTls::No, _) => None,
             (_, Some(lack)) => return Err(lack),
-            (_, None) => Some(Certificates::make().expect("openssl makes certificates")),
+            (_, None) => Some(TestCertificates::make().expect("openssl makes certificates")),
         };
         Ok(Broker { program, passwords, options, certificates })
     }
@@ -159,14 +159,14 @@ impl Broker {
             lines.push(format!("cafile {}", made.authority().display()));
             lines.push(format!("certfile {}", made.server().display()));
             lines.push(format!("keyfile {}", made.server_key().display()));
-            lines.push(format!("require_certificate {}", self.options.tls == Tls::OfBoth));
+            lines.push(format!("require_certificate {}", self.options.tls == MosquittoTls::OfBoth));
         }
         lines.extend(self.options.lines.iter().cloned());
         lines.join("\n") + "\n"
     }
 }
 
-impl Program for Broker {
+impl ServerBinary for Broker {
     const NAME: &'static str = "mosquitto";
     const PORTS: usize = 2;
 
@@ -192,7 +192,7 @@ impl Program for Broker {
         command
     }
 
-    fn ready(&self, process: &Process, ports: &[u16]) -> bool {
+    fn ready(&self, process: &TestProcess, ports: &[u16]) -> bool {
         process.said().contains(" running") && TcpStream::connect(("127.0.0.1", ports[0])).is_ok()
     }
 }

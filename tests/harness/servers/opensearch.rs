@@ -1,10 +1,10 @@
 //! A real OpenSearch: one node in a process of its own.
 
-use super::server::{Program, Server};
-use super::{maven, programs};
+use super::server::{ServerBinary, ExternalServer};
+use super::{maven, executables};
 use crate::missing::missing;
-use crate::process::Process;
-use crate::web::{Page, ask};
+use crate::process::TestProcess;
+use crate::web::{TestHttpResponse, ask};
 use anyhow::{Result, ensure};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ const POM: &str = include_str!("opensearch/pom.xml");
 const NODE: &str = include_str!("opensearch/Node.java");
 
 pub struct OpenSearch {
-    server: Server<Engine>,
+    server: ExternalServer<Engine>,
 }
 
 impl OpenSearch {
@@ -23,11 +23,11 @@ impl OpenSearch {
     #[track_caller]
     pub fn start(what: &str) -> Option<OpenSearch> {
         // A JDK is needed, because `java` compiles the source file that starts the node.
-        let compiler = programs::find("javac", "default-jdk-headless");
+        let compiler = executables::find("javac", "default-jdk-headless");
         let found = compiler.and_then(|_| maven::java());
         let found = found.and_then(|java| Ok(Engine { java, jars: maven::jars("opensearch", POM)? }));
         let engine = found.map_err(|lack| missing(what, &lack)).ok()?;
-        Some(OpenSearch { server: Server::start(engine).unwrap_or_else(|e| panic!("{e:#}")) })
+        Some(OpenSearch { server: ExternalServer::start(engine).unwrap_or_else(|e| panic!("{e:#}")) })
     }
 
     /// The server's address, such as `127.0.0.1:9200`.
@@ -35,7 +35,7 @@ impl OpenSearch {
         format!("127.0.0.1:{}", self.server.port(0))
     }
 
-    pub fn ask(&self, method: &str, path: &str, body: &str) -> Result<Page> {
+    pub fn ask(&self, method: &str, path: &str, body: &str) -> Result<TestHttpResponse> {
         ask(&self.address(), method, path, &[("content-type", "application/json")], body)
     }
 
@@ -58,7 +58,7 @@ struct Engine {
     jars: PathBuf,
 }
 
-impl Program for Engine {
+impl ServerBinary for Engine {
     const NAME: &'static str = "opensearch";
     const PORTS: usize = 2;
 
@@ -74,7 +74,7 @@ impl Program for Engine {
         command
     }
 
-    fn ready(&self, _: &Process, ports: &[u16]) -> bool {
+    fn ready(&self, _: &TestProcess, ports: &[u16]) -> bool {
         let page = ask(&format!("127.0.0.1:{}", ports[0]), "GET", "/_cluster/health", &[], "");
         page.is_ok_and(|page| page.status == 200)
     }

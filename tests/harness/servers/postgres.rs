@@ -1,9 +1,9 @@
 //! A real PostgreSQL server, queried with `psql` as a user would.
 
-use super::server::{Program, Server};
-use super::{Certificates, programs};
+use super::server::{ServerBinary, ExternalServer};
+use super::{TestCertificates, executables};
 use crate::missing::{is_root, missing};
-use crate::process::Process;
+use crate::process::TestProcess;
 use crate::wait;
 use anyhow::{Context, Result, ensure};
 use std::os::unix::fs::{PermissionsExt, chown};
@@ -19,14 +19,14 @@ const NOBODY: u32 = 65_534;
 /// The role that may log in only over TLS and with a password. A test has to create it.
 pub const GUARDED: &str = "guarded";
 
-static SHARED: OnceLock<Result<Postgres, String>> = OnceLock::new();
+static SHARED: OnceLock<Result<PostgresServer, String>> = OnceLock::new();
 
-pub struct Postgres {
-    server: Server<Cluster>,
+pub struct PostgresServer {
+    server: ExternalServer<PostgresBinary>,
 }
 
 extern "C" fn end_shared() {
-    if let Some(Ok(Postgres { server })) = SHARED.get() {
+    if let Some(Ok(PostgresServer { server })) = SHARED.get() {
         // SIGQUIT lets the server release its shared memory, which would outlive a killed process.
         server.signal(libc::SIGQUIT);
         let lock = server.home().join("data/postmaster.pid");
@@ -35,17 +35,17 @@ extern "C" fn end_shared() {
     }
 }
 
-impl Postgres {
+impl PostgresServer {
     /// The server shared by all tests of this process, each with its own tables. If PostgreSQL is not installed,
     /// reports the test `what` as skipped and returns None.
     #[track_caller]
-    pub fn shared(what: &str) -> Option<&'static Postgres> {
+    pub fn shared(what: &str) -> Option<&'static PostgresServer> {
         let shared = SHARED.get_or_init(|| {
-            let server = Server::start(Cluster::find()?).unwrap_or_else(|e| panic!("{e:#}"));
+            let server = ExternalServer::start(PostgresBinary::find()?).unwrap_or_else(|e| panic!("{e:#}"));
             // Statics are never dropped, so stop the server at exit.
             // SAFETY: the function takes no argument, returns nothing and does not unwind.
             unsafe { libc::atexit(end_shared) };
-            Ok(Postgres { server })
+            Ok(PostgresServer { server })
         });
         shared.as_ref().map_err(|lack| missing(what, lack)).ok()
     }
@@ -53,7 +53,7 @@ impl Postgres {
     /// Whether PostgreSQL is installed. If not, reports the test `what` as skipped.
     #[track_caller]
     pub fn is_installed(what: &str) -> bool {
-        Cluster::find().map_err(|lack| missing(what, &lack)).is_ok()
+        PostgresBinary::find().map_err(|lack| missing(what, &lack)).is_ok()
     }
 
     /// The server's port on 127.0.0.1.
@@ -66,7 +66,7 @@ impl Postgres {
         format!("postgresql://127.0.0.1:{}/postgres", self.port())
     }
 
-    pub fn certificates(&self) -> &Certificates {
+    pub fn certificates(&self) -> &TestCertificates {
         &self.server.program().certificates
     }
 
@@ -110,26 +110,26 @@ impl Postgres {
     }
 }
 
-struct Cluster {
+struct PostgresBinary {
     /// The directory that has `postgres` and `initdb`.
     programs: PathBuf,
     psql: PathBuf,
-    certificates: Certificates,
+    certificates: TestCertificates,
 }
 
-impl Cluster {
-    fn find() -> Result<Cluster, String> {
-        let psql = programs::find("psql", "postgresql")?;
+impl PostgresBinary {
+    fn find() -> Result<PostgresBinary, String> {
+        let psql = executables::find("psql", "postgresql")?;
         // Debian installs each version in a folder that is not on the PATH.
         let versions = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
         let newest =
             versions.map(|version| version.path().join("bin")).filter(|bin| bin.join("initdb").is_file()).max();
         let programs = match newest {
             Some(programs) => programs,
-            None => programs::find("initdb", "postgresql")?.parent().expect("a file has a folder").to_owned(),
+            None => executables::find("initdb", "postgresql")?.parent().expect("a file has a folder").to_owned(),
         };
-        let certificates = Certificates::make().map_err(|error| format!("{error:#}"))?;
-        Ok(Cluster { programs, psql, certificates })
+        let certificates = TestCertificates::make().map_err(|error| format!("{error:#}"))?;
+        Ok(PostgresBinary { programs, psql, certificates })
     }
 
     fn command(&self, program: &str, home: &Path) -> Command {
@@ -142,7 +142,7 @@ impl Cluster {
     }
 }
 
-impl Program for Cluster {
+impl ServerBinary for PostgresBinary {
     const NAME: &'static str = "postgres";
     const PORTS: usize = 1;
 
@@ -169,7 +169,7 @@ impl Program for Cluster {
     }
 
     fn command(&self, home: &Path, ports: &[u16]) -> Command {
-        let mut command = Cluster::command(self, "postgres", home);
+        let mut command = PostgresBinary::command(self, "postgres", home);
         // `fsync` is not needed: written data survives a process crash, and no test simulates a power cut.
         for setting in ["fsync=off", "ssl=on", "listen_addresses=127.0.0.1", "unix_socket_directories="] {
             command.args(["-c", setting]);
@@ -178,7 +178,7 @@ impl Program for Cluster {
         command
     }
 
-    fn ready(&self, _: &Process, ports: &[u16]) -> bool {
+    fn ready(&self, _: &TestProcess, ports: &[u16]) -> bool {
         let mut command = Command::new(&self.psql);
         command.args(["-X", "-h", "127.0.0.1", "-p", &ports[0].to_string(), "-U", "postgres", "-c", "SELECT 1"]);
         command.output().is_ok_and(|done| done.status.success())

@@ -1,27 +1,27 @@
 //! A real Prometheus that scrapes coordinators every second and evaluates rules.
 
-use super::programs;
-use super::server::{Program, Server};
+use super::executables;
+use super::server::{ServerBinary, ExternalServer};
 use crate::missing::missing;
-use crate::process::Process;
+use crate::process::TestProcess;
 use crate::web::{encoded, page};
 use anyhow::Result;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-pub struct Prometheus {
-    server: Server<Daemon>,
+pub struct PrometheusServer {
+    server: ExternalServer<Daemon>,
 }
 
-impl Prometheus {
+impl PrometheusServer {
     /// Starts Prometheus with `scrapes` as its `scrape_configs`. If it is not installed, reports the test `what` as
     /// skipped and returns None.
     #[track_caller]
-    pub fn start(what: &str, scrapes: Value, rules: &str) -> Option<Prometheus> {
-        let program = programs::find("prometheus", "prometheus").map_err(|lack| missing(what, &lack)).ok()?;
+    pub fn start(what: &str, scrapes: Value, rules: &str) -> Option<PrometheusServer> {
+        let program = executables::find("prometheus", "prometheus").map_err(|lack| missing(what, &lack)).ok()?;
         let daemon = Daemon { program, scrapes, rules: rules.into() };
-        Some(Prometheus { server: Server::start(daemon).unwrap_or_else(|e| panic!("{e:#}")) })
+        Some(PrometheusServer { server: ExternalServer::start(daemon).unwrap_or_else(|e| panic!("{e:#}")) })
     }
 
     /// Runs an instant query and returns its series, each with `metric` and `value`.
@@ -40,7 +40,7 @@ struct Daemon {
     rules: String,
 }
 
-impl Program for Daemon {
+impl ServerBinary for Daemon {
     const NAME: &'static str = "prometheus";
     const PORTS: usize = 1;
 
@@ -59,7 +59,7 @@ impl Program for Daemon {
         command
     }
 
-    fn ready(&self, _: &Process, ports: &[u16]) -> bool {
+    fn ready(&self, _: &TestProcess, ports: &[u16]) -> bool {
         page(&format!("127.0.0.1:{}", ports[0]), "/-/ready").is_ok_and(|page| page.status == 200)
     }
 }

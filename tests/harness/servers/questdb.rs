@@ -1,9 +1,9 @@
 //! A real QuestDB, which accepts the line protocol over HTTP and can be queried with SQL.
 
 use super::maven;
-use super::server::{Program, Server};
+use super::server::{ServerBinary, ExternalServer};
 use crate::missing::missing;
-use crate::process::Process;
+use crate::process::TestProcess;
 use crate::web::{ask, encoded};
 use anyhow::{Result, ensure};
 use serde_json::Value;
@@ -13,7 +13,7 @@ use std::process::Command;
 const POM: &str = include_str!("questdb/pom.xml");
 
 pub struct QuestDb {
-    server: Server<Database>,
+    server: ExternalServer<Database>,
 }
 
 impl QuestDb {
@@ -22,7 +22,7 @@ impl QuestDb {
     pub fn start(what: &str) -> Option<QuestDb> {
         let found = maven::java().and_then(|java| Ok(Database { java, jars: maven::jars("questdb", POM)? }));
         let database = found.map_err(|lack| missing(what, &lack)).ok()?;
-        Some(QuestDb { server: Server::start(database).unwrap_or_else(|e| panic!("{e:#}")) })
+        Some(QuestDb { server: ExternalServer::start(database).unwrap_or_else(|e| panic!("{e:#}")) })
     }
 
     /// The server's address, such as `127.0.0.1:9000`.
@@ -48,7 +48,7 @@ struct Database {
     jars: PathBuf,
 }
 
-impl Program for Database {
+impl ServerBinary for Database {
     const NAME: &'static str = "questdb";
     const PORTS: usize = 1;
 
@@ -73,7 +73,7 @@ impl Program for Database {
         command
     }
 
-    fn ready(&self, _: &Process, ports: &[u16]) -> bool {
+    fn ready(&self, _: &TestProcess, ports: &[u16]) -> bool {
         query(&format!("127.0.0.1:{}", ports[0]), "SELECT 1").is_ok()
     }
 }

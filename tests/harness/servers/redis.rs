@@ -1,9 +1,9 @@
 //! A real Redis, and a minimal client for checks.
 
-use super::server::{Program, Server};
-use super::{Certificates, programs};
+use super::server::{ServerBinary, ExternalServer};
+use super::{TestCertificates, executables};
 use crate::missing::missing;
-use crate::process::Process;
+use crate::process::TestProcess;
 use anyhow::{Context, Result, bail};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -13,9 +13,9 @@ use std::time::Duration;
 
 /// Options of a test server. The default has no password, no TLS and no persistence.
 #[derive(Default)]
-pub struct Options {
+pub struct TestRedisOptions {
     pub password: Option<&'static str>,
-    /// Whether to listen with TLS on a second port, [`Redis::tls_port`].
+    /// Whether to listen with TLS on a second port, [`TestRedisServer::tls_port`].
     pub tls: bool,
     /// Whether each write is synced to disk before its reply (`appendonly`, `appendfsync always`), so that it survives a kill.
     pub durable: bool,
@@ -23,17 +23,17 @@ pub struct Options {
     pub lines: Vec<String>,
 }
 
-pub struct Redis {
-    server: Server<Store>,
+pub struct TestRedisServer {
+    server: ExternalServer<RedisBinary>,
 }
 
-impl Redis {
+impl TestRedisServer {
     /// Starts the server. If it is not installed, reports the test `what` as skipped and returns None.
     #[track_caller]
-    pub fn start(what: &str, options: Options) -> Option<Redis> {
-        Store::find(options).map_err(|lack| missing(what, &lack)).ok().map(|store| {
-            let server = Server::start(store).unwrap_or_else(|e| panic!("{e:#}"));
-            Redis { server }
+    pub fn start(what: &str, options: TestRedisOptions) -> Option<TestRedisServer> {
+        RedisBinary::find(options).map_err(|lack| missing(what, &lack)).ok().map(|store| {
+            let server = ExternalServer::start(store).unwrap_or_else(|e| panic!("{e:#}"));
+            TestRedisServer { server }
         })
     }
 
@@ -42,18 +42,18 @@ impl Redis {
         self.server.port(0)
     }
 
-    /// The TLS port. The server listens on it only if [`Options::tls`] is set.
+    /// The TLS port. The server listens on it only if [`TestRedisOptions::tls`] is set.
     pub fn tls_port(&self) -> u16 {
         self.server.port(1)
     }
 
-    pub fn certificates(&self) -> Option<&Certificates> {
+    pub fn certificates(&self) -> Option<&TestCertificates> {
         self.server.program().certificates.as_ref()
     }
 
     /// Opens an authenticated connection.
-    pub fn connect(&self) -> Result<Connection> {
-        let mut connection = Connection::open(self.port())?;
+    pub fn connect(&self) -> Result<TestRedisConnection> {
+        let mut connection = TestRedisConnection::open(self.port())?;
         if let Some(password) = self.server.program().options.password {
             connection.ask(&["AUTH", password])?;
         }
@@ -61,7 +61,7 @@ impl Redis {
     }
 
     /// Runs one command on a new connection.
-    pub fn ask(&self, words: &[&str]) -> Result<Reply> {
+    pub fn ask(&self, words: &[&str]) -> Result<RespReply> {
         self.connect()?.ask(words)
     }
 
@@ -95,45 +95,45 @@ impl Redis {
 
 /// A reply of the Redis server (RESP 2).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reply {
+pub enum RespReply {
     /// A simple string, such as `OK`.
     Status(String),
     Number(i64),
     /// A bulk string, which is UTF-8 in all tests.
     Text(String),
     Nil,
-    List(Vec<Reply>),
+    List(Vec<RespReply>),
 }
 
-impl Reply {
+impl RespReply {
     #[track_caller]
     pub fn text(self) -> String {
         match self {
-            Reply::Text(text) => text,
+            RespReply::Text(text) => text,
             other => panic!("{other:?} is no text"),
         }
     }
 
     #[track_caller]
-    pub fn list(self) -> Vec<Reply> {
+    pub fn list(self) -> Vec<RespReply> {
         match self {
-            Reply::List(items) => items,
+            RespReply::List(items) => items,
             other => panic!("{other:?} is no list"),
         }
     }
 }
 
-pub struct Connection(BufReader<TcpStream>);
+pub struct TestRedisConnection(BufReader<TcpStream>);
 
-impl Connection {
-    fn open(port: u16) -> Result<Connection> {
+impl TestRedisConnection {
+    fn open(port: u16) -> Result<TestRedisConnection> {
         let socket = TcpStream::connect(("127.0.0.1", port))?;
         socket.set_read_timeout(Some(Duration::from_secs(60)))?;
-        Ok(Connection(BufReader::new(socket)))
+        Ok(TestRedisConnection(BufReader::new(socket)))
     }
 
     /// Runs one command, such as `["SET", "key", "value"]`. An error reply is returned as an error.
-    pub fn ask(&mut self, words: &[&str]) -> Result<Reply> {
+    pub fn ask(&mut self, words: &[&str]) -> Result<RespReply> {
         let mut request = format!("*{}\r\n", words.len());
         words.iter().for_each(|word| request += &format!("${}\r\n{word}\r\n", word.len()));
         self.0.get_mut().write_all(request.as_bytes())?;
@@ -141,43 +141,43 @@ impl Connection {
     }
 
     /// Reads the next reply; for a subscriber, the next message.
-    pub fn hear(&mut self) -> Result<Reply> {
+    pub fn hear(&mut self) -> Result<RespReply> {
         let mut line = String::new();
         self.0.read_line(&mut line)?;
         let Some(rest) = line.strip_suffix("\r\n").and_then(|line| line.get(1..)) else { bail!("it hung up") };
         Ok(match line.as_bytes()[0] {
-            b'+' => Reply::Status(rest.to_string()),
+            b'+' => RespReply::Status(rest.to_string()),
             b'-' => bail!("{rest}"),
-            b':' => Reply::Number(rest.parse()?),
-            b'$' | b'*' if rest == "-1" => Reply::Nil,
+            b':' => RespReply::Number(rest.parse()?),
+            b'$' | b'*' if rest == "-1" => RespReply::Nil,
             b'$' => {
                 // Read the string and its CRLF.
                 let mut bytes = vec![0; rest.parse::<usize>()? + 2];
                 self.0.read_exact(&mut bytes)?;
                 bytes.truncate(bytes.len() - 2);
-                Reply::Text(String::from_utf8(bytes)?)
+                RespReply::Text(String::from_utf8(bytes)?)
             }
-            b'*' => Reply::List((0..rest.parse()?).map(|_| self.hear()).collect::<Result<_>>()?),
+            b'*' => RespReply::List((0..rest.parse()?).map(|_| self.hear()).collect::<Result<_>>()?),
             _ => bail!("no answer of RESP 2: {line}"),
         })
     }
 }
 
-struct Store {
+struct RedisBinary {
     program: PathBuf,
-    options: Options,
-    certificates: Option<Certificates>,
+    options: TestRedisOptions,
+    certificates: Option<TestCertificates>,
 }
 
-impl Store {
-    fn find(options: Options) -> Result<Store, String> {
-        let program = programs::find("redis-server", "redis-server")?;
-        let certificates = match (options.tls, Certificates::lack()) {
+impl RedisBinary {
+    fn find(options: TestRedisOptions) -> Result<RedisBinary, String> {
+        let program = executables::find("redis-server", "redis-server")?;
+        let certificates = match (options.tls, TestCertificates::lack()) {
             (false, _) => None,
             (true, Some(lack)) => return Err(lack),
-            (true, None) => Some(Certificates::make().expect("openssl makes certificates")),
+            (true, None) => Some(TestCertificates::make().expect("openssl makes certificates")),
         };
-        Ok(Store { program, options, certificates })
+        Ok(RedisBinary { program, options, certificates })
     }
 
     fn configuration(&self, home: &Path, ports: &[u16]) -> String {
@@ -206,7 +206,7 @@ impl Store {
     }
 }
 
-impl Program for Store {
+impl ServerBinary for RedisBinary {
     const NAME: &'static str = "redis";
     const PORTS: usize = 2;
 
@@ -220,7 +220,7 @@ impl Program for Store {
         command
     }
 
-    fn ready(&self, process: &Process, _: &[u16]) -> bool {
+    fn ready(&self, process: &TestProcess, _: &[u16]) -> bool {
         process.said().contains("Ready to accept connections")
     }
 }

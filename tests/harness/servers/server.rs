@@ -1,8 +1,8 @@
 //! A generic server process: started on free ports with its own data directory, it can be killed, stopped, frozen, and
 //! restarted with the same ports and data. It is killed on drop, or when the tests end.
 
-use super::{keeper, ports};
-use crate::process::Process;
+use super::{spawner, ports};
+use crate::process::TestProcess;
 use crate::wait;
 use anyhow::{Context, Result, bail, ensure};
 use std::path::Path;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 /// How to prepare, start and probe one kind of server.
-pub trait Program: Send + Sync + 'static {
+pub trait ServerBinary: Send + Sync + 'static {
     const NAME: &'static str;
     /// Number of ports that the server listens on.
     const PORTS: usize;
@@ -22,7 +22,7 @@ pub trait Program: Send + Sync + 'static {
     fn command(&self, home: &Path, ports: &[u16]) -> Command;
 
     /// Whether the server is ready. Polled during startup.
-    fn ready(&self, process: &Process, ports: &[u16]) -> bool;
+    fn ready(&self, process: &TestProcess, ports: &[u16]) -> bool;
 }
 
 /// Startup timeout. A Kafka broker takes 5 s on an idle machine, but the machine may be compiling and running other tests.
@@ -30,22 +30,22 @@ const START_MAX: Duration = Duration::from_secs(180);
 /// Number of start attempts: another process may take a free port before the server binds it.
 const TRIES: usize = 5;
 
-pub struct Server<P: Program> {
+pub struct ExternalServer<P: ServerBinary> {
     program: P,
     home: TempDir,
     ports: Vec<u16>,
     /// The most recent process; None before the first start.
-    process: Option<Process>,
+    process: Option<TestProcess>,
     up: bool,
 }
 
-impl<P: Program> Server<P> {
-    pub fn start(mut program: P) -> Result<Server<P>> {
+impl<P: ServerBinary> ExternalServer<P> {
+    pub fn start(mut program: P) -> Result<ExternalServer<P>> {
         let mut tries = 0;
         loop {
             let (home, ports) = (tempfile::tempdir()?, ports::free(P::PORTS));
             program.prepare(home.path(), &ports).with_context(|| format!("{} cannot be prepared", P::NAME))?;
-            let mut server = Server { program, home, ports, process: None, up: false };
+            let mut server = ExternalServer { program, home, ports, process: None, up: false };
             tries += 1;
             match server.start_again() {
                 Err(_) if tries < TRIES && server.lacked_a_port() => program = server.program,
@@ -58,7 +58,7 @@ impl<P: Program> Server<P> {
     pub fn start_again(&mut self) -> Result<()> {
         ensure!(!self.up, "{} runs already", P::NAME);
         let command = self.program.command(self.home.path(), &self.ports);
-        let process = self.process.insert(keeper::start(P::NAME, command, self.home.path().to_path_buf())?);
+        let process = self.process.insert(spawner::start(P::NAME, command, self.home.path().to_path_buf())?);
         let serves = wait::found(START_MAX, || match process.ended() {
             Some(status) => Some(Err(status)),
             None => self.program.ready(process, &self.ports).then_some(Ok(())),
@@ -96,7 +96,7 @@ impl<P: Program> Server<P> {
     /// Kills the server with SIGKILL, without notice to its clients, and waits until it is gone.
     pub fn kill(&mut self) {
         self.up = false;
-        self.process.iter_mut().for_each(Process::kill);
+        self.process.iter_mut().for_each(TestProcess::kill);
     }
 
     /// Sends SIGTERM and waits until the server has exited.
@@ -114,7 +114,7 @@ impl<P: Program> Server<P> {
         Ok(())
     }
 
-    /// Suspends the server with SIGSTOP: its connections stay open, but it does not respond until [`Server::thaw`].
+    /// Suspends the server with SIGSTOP: its connections stay open, but it does not respond until [`ExternalServer::thaw`].
     pub fn freeze(&self) {
         self.signal(libc::SIGSTOP);
     }
@@ -132,7 +132,7 @@ impl<P: Program> Server<P> {
 
     /// The server's standard output since its last start.
     pub fn said(&self) -> String {
-        self.process.as_ref().map(Process::said).unwrap_or_default()
+        self.process.as_ref().map(TestProcess::said).unwrap_or_default()
     }
 
     /// The last lines of the server's output, over all starts.

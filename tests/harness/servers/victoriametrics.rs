@@ -1,26 +1,26 @@
 //! A real VictoriaMetrics that stores one sample per series and timestamp.
 
-use super::programs;
-use super::server::{Program, Server};
+use super::executables;
+use super::server::{ServerBinary, ExternalServer};
 use crate::missing::missing;
-use crate::process::Process;
-use crate::table::{Object, objects};
+use crate::process::TestProcess;
+use crate::table::{JsonRow, objects};
 use crate::web::{encoded, page};
 use anyhow::{Result, ensure};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 pub struct VictoriaMetrics {
-    server: Server<Daemon>,
+    server: ExternalServer<Daemon>,
 }
 
 impl VictoriaMetrics {
     /// Starts the server. If it is not installed, reports the test `what` as skipped and returns None.
     #[track_caller]
     pub fn start(what: &str) -> Option<VictoriaMetrics> {
-        let found = programs::find("victoria-metrics", "victoria-metrics");
+        let found = executables::find("victoria-metrics", "victoria-metrics");
         let program = found.map_err(|lack| missing(what, &lack)).ok()?;
-        Some(VictoriaMetrics { server: Server::start(Daemon { program }).unwrap_or_else(|e| panic!("{e:#}")) })
+        Some(VictoriaMetrics { server: ExternalServer::start(Daemon { program }).unwrap_or_else(|e| panic!("{e:#}")) })
     }
 
     /// The server's address, such as `127.0.0.1:8428`.
@@ -29,7 +29,7 @@ impl VictoriaMetrics {
     }
 
     /// The series that a selector matches, each with `metric`, `values` and `timestamps`.
-    pub fn series(&self, selector: &str) -> Result<Vec<Object>> {
+    pub fn series(&self, selector: &str) -> Result<Vec<JsonRow>> {
         page(&self.address(), "/internal/force_flush")?;
         let page = page(&self.address(), &format!("/api/v1/export?match[]={}", encoded(selector)))?;
         ensure!(page.status == 200, "{selector}: {}", page.body);
@@ -41,7 +41,7 @@ struct Daemon {
     program: PathBuf,
 }
 
-impl Program for Daemon {
+impl ServerBinary for Daemon {
     const NAME: &'static str = "victoria-metrics";
     const PORTS: usize = 1;
 
@@ -57,7 +57,7 @@ impl Program for Daemon {
         command
     }
 
-    fn ready(&self, _: &Process, ports: &[u16]) -> bool {
+    fn ready(&self, _: &TestProcess, ports: &[u16]) -> bool {
         page(&format!("127.0.0.1:{}", ports[0]), "/health").is_ok_and(|page| page.status == 200)
     }
 }

@@ -1,27 +1,27 @@
 //! An HTTP sink as an extra output of the job, used to inject a transient failure. While it rejects rows, the job fails
 //! on each write to it; once it accepts rows again, the job must replay its input since the last checkpoint.
 
-use super::Workload;
-use crate::servers::http::{Answer, Http};
+use super::WorkloadGenerator;
+use crate::servers::http::{MockHttpResponse, MockHttpServer};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-pub struct Hook {
-    service: Http,
+pub struct FailingWebhook {
+    service: MockHttpServer,
     refuses: Arc<AtomicBool>,
 }
 
-impl Default for Hook {
-    fn default() -> Hook {
+impl Default for FailingWebhook {
+    fn default() -> FailingWebhook {
         let refuses = Arc::new(AtomicBool::new(false));
         let asked = refuses.clone();
         let status = move || if asked.load(Ordering::Relaxed) { 503 } else { 200 };
-        Hook { service: Http::start(move |_, _| Some(Answer::new(status(), ""))), refuses }
+        FailingWebhook { service: MockHttpServer::start(move |_, _| Some(MockHttpResponse::new(status(), ""))), refuses }
     }
 }
 
-impl Hook {
-    /// Statements for [`super::Job::more`]: the last row of each partition is sent to the service, without retries.
+impl FailingWebhook {
+    /// Statements for [`super::WorkloadJob::more`]: the last row of each partition is sent to the service, without retries.
     pub fn sql(&self) -> String {
         format!(
             "CREATE TABLE hook (`partition` INT) WITH ('connector' = 'http', 'url' = '{}/rows', 'format' = 'json',
@@ -29,7 +29,7 @@ impl Hook {
 INSERT INTO hook SELECT `partition` FROM input WHERE seq = {};
 ",
             self.service.url(),
-            Workload::new(0).rows_per_partition - 1
+            WorkloadGenerator::new(0).rows_per_partition - 1
         )
     }
 

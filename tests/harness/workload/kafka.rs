@@ -1,7 +1,7 @@
 //! The topics of the exactly-once tests: one with three partitions for the input, and one for each output, partitioned
 //! by the rows' keys. Input rows are written once and in order, even if the broker fails.
 
-use crate::servers::kafka::{Client, Row, Writer, unique};
+use crate::servers::kafka::{TestKafkaClient, TestProducerRecord, IdempotentTopicWriter, unique};
 use anyhow::Result;
 
 /// Number of partitions of each topic.
@@ -11,23 +11,23 @@ pub const OUTPUTS: [&str; 3] = ["echo", "sums", "windows"];
 
 /// The topics of one run, on a broker that other tests may share.
 #[derive(Clone, Debug)]
-pub struct Topics {
+pub struct WorkloadTopics {
     bootstrap: String,
     /// Prefix of all names, including transactional ids.
     pub prefix: String,
 }
 
-impl Topics {
-    pub fn create(client: &Client) -> Result<Topics> {
-        let topics = Topics { bootstrap: client.bootstrap().into(), prefix: unique("exact") };
+impl WorkloadTopics {
+    pub fn create(client: &TestKafkaClient) -> Result<WorkloadTopics> {
+        let topics = WorkloadTopics { bootstrap: client.bootstrap().into(), prefix: unique("exact") };
         for of in OUTPUTS.iter().chain(&["input"]) {
             client.create_topic(&topics.of(of), PARTITIONS as i32, &[])?;
         }
         Ok(topics)
     }
 
-    pub fn client(&self) -> Client {
-        Client::new(&self.bootstrap)
+    pub fn client(&self) -> TestKafkaClient {
+        TestKafkaClient::new(&self.bootstrap)
     }
 
     /// The topic of the table with this name.
@@ -61,15 +61,15 @@ impl Topics {
         )
     }
 
-    pub(super) fn writer(&self) -> Writer {
+    pub(super) fn writer(&self) -> IdempotentTopicWriter {
         self.client().writer(&self.of("input")).expect("the settings are right")
     }
 }
 
 /// Queues the rows for the input topic, without waiting for the broker.
-pub(super) fn write(to: &Writer, partition: u32, ndjson: &str) {
+pub(super) fn write(to: &IdempotentTopicWriter, partition: u32, ndjson: &str) {
     for line in ndjson.lines() {
-        let row = Row::new(line).partition((partition % PARTITIONS) as i32);
+        let row = TestProducerRecord::new(line).partition((partition % PARTITIONS) as i32);
         to.write(&row).unwrap_or_else(|e| panic!("the input takes no row: {e:#}"));
     }
 }

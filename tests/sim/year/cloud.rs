@@ -1,6 +1,6 @@
 //! The cloud's coordinator: the real state machine and planner, with a log and a store that respond immediately.
 
-use super::texts;
+use super::revisions;
 use ef_coordinator::leader::rules::{LeaderConfig, LeaderCore, LeaderEffect, LeaderEvent, RequestId};
 use ef_coordinator::leader::{LeaderRequest, LeaderResponse, SessionId};
 use ef_coordinator::meta::{JobRecord, ClusterMetadata};
@@ -19,13 +19,13 @@ pub const STATE: &str = "memory://";
 
 /// The coordinator's part of a backup of the cloud's data directory.
 #[derive(Clone)]
-pub struct Copy {
+pub struct SimCoordinatorBackup {
     meta: Vec<u8>,
     store: BTreeMap<Epoch, Arc<Manifest>>,
     term: u64,
 }
 
-pub struct Cloud {
+pub struct SimCloudCoordinator {
     core: LeaderCore,
     term: u64,
     boot: u64,
@@ -49,9 +49,9 @@ fn core(now: u64) -> LeaderCore {
     LeaderCore::new(LeaderConfig::new(STATE), SmallRng::seed_from_u64(1), now)
 }
 
-impl Cloud {
-    pub fn new(now: u64) -> Cloud {
-        let mut cloud = Cloud {
+impl SimCloudCoordinator {
+    pub fn new(now: u64) -> SimCloudCoordinator {
+        let mut cloud = SimCloudCoordinator {
             core: core(now),
             term: 0,
             boot: 0,
@@ -101,12 +101,12 @@ impl Cloud {
         self.step(LeaderEvent::Connected { session: SessionId(self.session), hello }, now);
     }
 
-    pub fn copy(&self) -> Copy {
-        Copy { meta: self.core.meta().encode(), store: self.store.clone(), term: self.term }
+    pub fn copy(&self) -> SimCoordinatorBackup {
+        SimCoordinatorBackup { meta: self.core.meta().encode(), store: self.store.clone(), term: self.term }
     }
 
     /// Replaces the data directory with an older backup, and restarts the coordinator from it.
-    pub fn restore(&mut self, copy: &Copy, now: u64) {
+    pub fn restore(&mut self, copy: &SimCoordinatorBackup, now: u64) {
         let meta = ClusterMetadata::decode(&copy.meta).expect("encoded by the same");
         (self.core, self.store, self.term) = (core(now), copy.store.clone(), copy.term);
         (self.is_open, self.deleted, self.site_connected) = (false, BTreeSet::new(), false);
@@ -175,12 +175,12 @@ impl Cloud {
                 return Some(LeaderEvent::Swept { job, result: Ok(0) });
             }
             LeaderEffect::Plan { id, request, job, state, cut, .. } => {
-                let planned = texts::submit(self.meta(), id, request, job, state, cut, now);
+                let planned = revisions::submit(self.meta(), id, request, job, state, cut, now);
                 return self.answered(id, planned);
             }
             LeaderEffect::Replace { id, job, request, manifest, cut } => {
                 let newest = || self.store.values().next_back().cloned();
-                let planned = texts::replace(self.meta(), id, &job, request, manifest.or_else(newest), cut);
+                let planned = revisions::replace(self.meta(), id, &job, request, manifest.or_else(newest), cut);
                 return self.answered(id, planned);
             }
             other => panic!("nobody asks for {other:?}"),

@@ -1,10 +1,10 @@
 //! Applies the start and the end of each fault to the simulated fleet.
 
-use super::above::Snapshots;
-use super::cloud::Copy;
-use super::faults::{DAY_MS, Fault, What};
-use super::machine::Machine;
-use super::world::{CHANGES, Checked, SITES, START_MS, World};
+use super::cloud_worker::CloudSnapshotsByEpoch;
+use super::cloud::SimCoordinatorBackup;
+use super::faults::{DAY_MS, YearFault, YearFaultKind};
+use super::machine::SimSiteMachine;
+use super::world::{CHANGES, YearCheckResult, SITES, START_MS, SimFleet};
 use ef_coordinator::leader::{LeaderRequest, LeaderResponse};
 use ef_proto::wire::generated::control::DeleteSiteRequest;
 
@@ -12,51 +12,51 @@ use ef_proto::wire::generated::control::DeleteSiteRequest;
 const DISK_BYTES: u64 = 32 << 20;
 
 /// A backup of the cloud, as an operator would take it.
-pub struct Backup {
+pub struct SimCloudBackup {
     at_ms: u64,
-    cloud: Copy,
-    snapshots: Snapshots,
+    cloud: SimCoordinatorBackup,
+    snapshots: CloudSnapshotsByEpoch,
     text: usize,
 }
 
-impl World {
-    pub fn begin(&mut self, number: usize, fault: Fault) -> Checked {
-        let Fault { site, what, lasts_ms, .. } = fault;
-        let is_of_site = !matches!(what, What::NewText | What::OldCloud | What::Restart);
+impl SimFleet {
+    pub fn begin(&mut self, number: usize, fault: YearFault) -> YearCheckResult {
+        let YearFault { site, what, lasts_ms, .. } = fault;
+        let is_of_site = !matches!(what, YearFaultKind::NewText | YearFaultKind::OldCloud | YearFaultKind::Restart);
         if is_of_site && self.places[site].is_gone {
             return Ok(());
         }
         self.stats.faults += 1;
         self.note(is_of_site.then_some(site), format!("{what:?}, for {:.1} days", lasts_ms as f64 / DAY_MS as f64));
         match what {
-            What::Away => {
+            YearFaultKind::Away => {
                 self.places[site].cuts += 1;
                 self.hang_up(site);
             }
-            What::Gone => {
+            YearFaultKind::Gone => {
                 self.places[site].is_gone = true;
                 self.hang_up(site);
             }
-            What::FullDisk => {
-                self.places[site].machines.iter_mut().for_each(Machine::fill);
+            YearFaultKind::FullDisk => {
+                self.places[site].machines.iter_mut().for_each(SimSiteMachine::fill);
                 self.work(site)?;
             }
-            What::NewDisk => {
+            YearFaultKind::NewDisk => {
                 self.hang_up(site);
                 let (boot, bug, place) = (self.unique(), self.bug, &mut self.places[site]);
                 let machine = &mut place.machines[place.at];
-                *machine = Machine::new(DISK_BYTES, machine.drops(), bug);
+                *machine = SimSiteMachine::new(DISK_BYTES, machine.drops(), bug);
                 machine.boot(boot);
                 // The site gets the job again with the cloud's next list of desired jobs.
                 place.revision = 0;
                 return Ok(());
             }
-            What::OldDisk => {
+            YearFaultKind::OldDisk => {
                 let place = &mut self.places[site];
                 place.image = Some(place.machines[place.at].copy());
             }
             // Clone a machine that has just started; both copies keep running.
-            What::TwoDisks if self.places[site].machines.len() == 1 && self.places[site].revision > 0 => {
+            YearFaultKind::TwoDisks if self.places[site].machines.len() == 1 && self.places[site].revision > 0 => {
                 self.hang_up(site);
                 self.start_machine(site, 0);
                 let machines = &mut self.places[site].machines;
@@ -64,17 +64,17 @@ impl World {
                 self.start_machine(site, 0);
                 self.start_machine(site, 1);
             }
-            What::TwoDisks => return Ok(()),
-            What::WrongClock(ms) => self.places[site].clock_ms = ms,
-            What::NewText => {
+            YearFaultKind::TwoDisks => return Ok(()),
+            YearFaultKind::WrongClock(ms) => self.places[site].clock_ms = ms,
+            YearFaultKind::NewText => {
                 self.wants_text = true;
                 return Ok(());
             }
-            What::OldCloud => {
+            YearFaultKind::OldCloud => {
                 let (cloud, snapshots, text) = (self.cloud.copy(), self.snapshots.clone(), self.text);
-                self.backups.insert(number, Backup { at_ms: self.now, cloud, snapshots, text });
+                self.backups.insert(number, SimCloudBackup { at_ms: self.now, cloud, snapshots, text });
             }
-            What::Restart => return self.restart(),
+            YearFaultKind::Restart => return self.restart(),
         }
         self.ends.push((START_MS + fault.at_ms + lasts_ms, number));
         Ok(())
@@ -88,7 +88,7 @@ impl World {
     }
 
     /// Kills the cloud's worker and lets its job restart.
-    pub fn restart(&mut self) -> Checked {
+    pub fn restart(&mut self) -> YearCheckResult {
         self.end_calls();
         self.above = None;
         self.cloud.start_worker(self.now);
@@ -104,37 +104,37 @@ impl World {
         Ok(())
     }
 
-    pub fn end_faults(&mut self, until_ms: u64) -> Checked {
+    pub fn end_faults(&mut self, until_ms: u64) -> YearCheckResult {
         let mut due: Vec<(u64, usize)> = self.ends.extract_if(.., |(at_ms, _)| *at_ms <= until_ms).collect();
         due.sort_unstable();
         due.into_iter().try_for_each(|(_, number)| self.end(number))
     }
 
-    fn end(&mut self, number: usize) -> Checked {
-        let Fault { site, what, .. } = self.year.faults[number];
-        self.note((what != What::OldCloud).then_some(site), format!("end of {what:?}"));
+    fn end(&mut self, number: usize) -> YearCheckResult {
+        let YearFault { site, what, .. } = self.year.faults[number];
+        self.note((what != YearFaultKind::OldCloud).then_some(site), format!("end of {what:?}"));
         let place = &mut self.places[site];
         match what {
-            What::Away => {
+            YearFaultKind::Away => {
                 place.cuts -= 1;
                 self.dial(site)
             }
-            What::Gone => {
+            YearFaultKind::Gone => {
                 place.is_deleted = true;
                 self.delete(site)
             }
-            What::FullDisk => {
-                place.machines.iter_mut().for_each(Machine::clean);
+            YearFaultKind::FullDisk => {
+                place.machines.iter_mut().for_each(SimSiteMachine::clean);
                 Ok(())
             }
-            What::OldDisk => {
+            YearFaultKind::OldDisk => {
                 let Some(image) = place.image.take().filter(|_| place.machines.len() == 1) else { return Ok(()) };
                 self.hang_up(site);
                 self.places[site].machines[0] = image;
                 self.start_machine(site, 0);
                 Ok(())
             }
-            What::TwoDisks => {
+            YearFaultKind::TwoDisks => {
                 self.hang_up(site);
                 let place = &mut self.places[site];
                 let kept = std::mem::take(&mut place.at);
@@ -144,16 +144,16 @@ impl World {
                 place.broker.iter_mut().for_each(|(of, _)| *of = 0);
                 Ok(())
             }
-            What::WrongClock(_) => {
+            YearFaultKind::WrongClock(_) => {
                 place.clock_ms = 0;
                 Ok(())
             }
-            What::OldCloud => self.restore(number),
-            What::NewDisk | What::NewText | What::Restart => Ok(()),
+            YearFaultKind::OldCloud => self.restore(number),
+            YearFaultKind::NewDisk | YearFaultKind::NewText | YearFaultKind::Restart => Ok(()),
         }
     }
 
-    fn delete(&mut self, site: usize) -> Checked {
+    fn delete(&mut self, site: usize) -> YearCheckResult {
         let request = DeleteSiteRequest { site: self.places[site].name.clone(), dry_run: false };
         match self.cloud.ask(LeaderRequest::DeleteSite(request), self.now) {
             Ok(LeaderResponse::Site(_)) => self.serve(),
@@ -162,8 +162,8 @@ impl World {
     }
 
     /// Restores the cloud from a backup.
-    fn restore(&mut self, number: usize) -> Checked {
-        let Some(Backup { at_ms, cloud, snapshots, text }) = self.backups.remove(&number) else { return Ok(()) };
+    fn restore(&mut self, number: usize) -> YearCheckResult {
+        let Some(SimCloudBackup { at_ms, cloud, snapshots, text }) = self.backups.remove(&number) else { return Ok(()) };
         // Discard later backups: they belong to the history that the restore undoes.
         self.backups.retain(|_, other| other.at_ms <= at_ms);
         self.end_calls();

@@ -1,7 +1,7 @@
 //! The faults of a simulated year, drawn from its seed in advance. They form a list, so that a failed year can be
 //! shrunk to the few entries that cause the failure.
 
-use super::texts::{REGIONS, region_of};
+use super::revisions::{REGIONS, region_of};
 use super::world::SITES;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -11,7 +11,7 @@ pub const DAY_MS: u64 = 24 * 60 * MINUTE_MS;
 const YEAR_DAYS: u64 = 365;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum What {
+pub enum YearFaultKind {
     /// The site's link is cut.
     Away,
     /// The site never comes back. At the end of the fault a user deletes it.
@@ -35,23 +35,23 @@ pub enum What {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Fault {
+pub struct YearFault {
     pub at_ms: u64,
     pub site: usize,
-    pub what: What,
+    pub what: YearFaultKind,
     pub lasts_ms: u64,
 }
 
 /// The scenario to simulate: a year, or a part of one.
 #[derive(Clone, Debug)]
-pub struct Year {
+pub struct YearScenario {
     pub seed: u64,
     pub days: u64,
     /// The faults, ordered by start time.
-    pub faults: Vec<Fault>,
+    pub faults: Vec<YearFault>,
 }
 
-impl Year {
+impl YearScenario {
     /// Whether the watermark waits for every site that is not deleted, even while it is offline.
     pub fn holds(&self) -> bool {
         self.seed.is_multiple_of(2)
@@ -64,31 +64,31 @@ fn while_(chance: &mut SmallRng, most_days: u64) -> u64 {
     (least * (most / least).powf(chance.random())) as u64
 }
 
-pub fn draw(seed: u64) -> Year {
+pub fn draw(seed: u64) -> YearScenario {
     let chance = &mut SmallRng::seed_from_u64(seed);
     // Use fewer outages if the watermark waits for every site: with one site always offline there would be no results.
     let aways = if seed.is_multiple_of(2) { 25 } else { 250 };
     let kinds = [
-        (What::Away, aways, 42),
-        (What::Gone, 4, 20),
-        (What::FullDisk, 12, 20),
-        (What::NewDisk, 8, 1),
-        (What::OldDisk, 6, 60),
-        (What::TwoDisks, 4, 10),
-        (What::WrongClock(0), 8, 10),
-        (What::NewText, 3, 1),
-        (What::OldCloud, 2, 10),
-        (What::Restart, 8, 1),
+        (YearFaultKind::Away, aways, 42),
+        (YearFaultKind::Gone, 4, 20),
+        (YearFaultKind::FullDisk, 12, 20),
+        (YearFaultKind::NewDisk, 8, 1),
+        (YearFaultKind::OldDisk, 6, 60),
+        (YearFaultKind::TwoDisks, 4, 10),
+        (YearFaultKind::WrongClock(0), 8, 10),
+        (YearFaultKind::NewText, 3, 1),
+        (YearFaultKind::OldCloud, 2, 10),
+        (YearFaultKind::Restart, 8, 1),
     ];
     let mut faults = Vec::new();
     for (what, most, days) in kinds {
         for _ in 0..chance.random_range(most / 2..=most) {
             let what = match what {
-                What::WrongClock(_) => What::WrongClock(chance.random_range(-(DAY_MS as i64)..DAY_MS as i64 / 2)),
+                YearFaultKind::WrongClock(_) => YearFaultKind::WrongClock(chance.random_range(-(DAY_MS as i64)..DAY_MS as i64 / 2)),
                 what => what,
             };
             let (at_ms, site) = (chance.random_range(DAY_MS..YEAR_DAYS * DAY_MS), chance.random_range(0..SITES));
-            faults.push(Fault { at_ms, site, what, lasts_ms: while_(chance, days) });
+            faults.push(YearFault { at_ms, site, what, lasts_ms: while_(chance, days) });
         }
     }
     // In some years a whole region shuts down.
@@ -96,9 +96,9 @@ pub fn draw(seed: u64) -> Year {
         let at_ms = chance.random_range(DAY_MS..YEAR_DAYS / 2 * DAY_MS);
         for site in (0..SITES).filter(|site| region_of(*site) == REGIONS.len() - 2) {
             let lasts_ms = while_(chance, 5);
-            faults.push(Fault { at_ms: at_ms + while_(chance, 5), site, what: What::Gone, lasts_ms });
+            faults.push(YearFault { at_ms: at_ms + while_(chance, 5), site, what: YearFaultKind::Gone, lasts_ms });
         }
     }
     faults.sort_by_key(|fault| fault.at_ms);
-    Year { seed, days: YEAR_DAYS, faults }
+    YearScenario { seed, days: YEAR_DAYS, faults }
 }

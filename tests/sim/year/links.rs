@@ -1,8 +1,8 @@
 //! Sites connect to the cloud, receive their desired jobs, and send their rows. Both ends of each bridge are the
 //! worker's real state machines; messages between them are delivered immediately.
 
-use super::texts;
-use super::world::{Checked, SITES, World};
+use super::revisions;
+use super::world::{YearCheckResult, SITES, SimFleet};
 use ef_coordinator::leader::{SiteChannel, LeaderRequest, SiteJobListUpdate};
 use ef_proto::ids::SubtaskId;
 use ef_proto::rpc::{SubtaskStall, SubtaskStallKind, SubtaskLoad};
@@ -16,14 +16,14 @@ use std::ops::Range;
 use tokio::sync::watch;
 
 /// A site's connection with the cloud.
-pub struct Linked {
+pub struct SimSiteConnection {
     link: SiteChannel,
     told: watch::Receiver<SiteJobListUpdate>,
     /// The open bridge connection: the index of the cloud's source, and the session number.
     call: Option<(usize, u64)>,
 }
 
-impl Linked {
+impl SimSiteConnection {
     /// Whether the cloud has sent an update that the site has not read yet.
     pub fn has_news(&self) -> bool {
         self.told.has_changed().unwrap_or(true)
@@ -31,13 +31,13 @@ impl Linked {
 }
 
 /// A message between the two ends of a bridge.
-pub enum Mail {
+pub enum SimBridgeMessage {
     Up { source: usize, event: above::Event },
     Down { call: u64, answer: Answer },
 }
 
-impl World {
-    pub fn dial(&mut self, site: usize) -> Checked {
+impl SimFleet {
+    pub fn dial(&mut self, site: usize) -> YearCheckResult {
         let place = &mut self.places[site];
         if place.link.is_some() || place.cuts > 0 || place.is_gone {
             return Ok(());
@@ -47,7 +47,7 @@ impl World {
         let hello = SiteHello {
             site: place.name.clone(),
             tier: "gateway".into(),
-            labels: texts::labels(place.region),
+            labels: revisions::labels(place.region),
             version: "1".into(),
             boot: machine.boot,
             before: machine.before,
@@ -57,13 +57,13 @@ impl World {
             self.note(Some(site), format!("is refused: {error}"));
             return Ok(());
         }
-        self.places[site].link = Some(Linked { link, told, call: None });
+        self.places[site].link = Some(SimSiteConnection { link, told, call: None });
         self.hear(site)?;
         self.call(site)
     }
 
     /// The site applies the latest desired state from the cloud, and reports its status.
-    pub fn hear(&mut self, site: usize) -> Checked {
+    pub fn hear(&mut self, site: usize) -> YearCheckResult {
         let place = &mut self.places[site];
         let Some(linked) = &mut place.link else { return Ok(()) };
         let told = linked.told.borrow_and_update().clone();
@@ -117,7 +117,7 @@ impl World {
 
     pub fn hang_up(&mut self, site: usize) {
         self.end_call(site);
-        if let Some(Linked { link, .. }) = self.places[site].link.take() {
+        if let Some(SimSiteConnection { link, .. }) = self.places[site].link.take() {
             let site = self.places[site].name.clone();
             // Ignore errors: the cloud may have noticed the disconnect first.
             let _ = self.cloud.ask(LeaderRequest::SiteLost { site, link }, self.now);
@@ -125,16 +125,16 @@ impl World {
     }
 
     /// Connects each site whose job runs to the cloud source that reads it.
-    pub fn call_all(&mut self) -> Checked {
+    pub fn call_all(&mut self) -> YearCheckResult {
         (0..SITES).try_for_each(|site| self.call(site))
     }
 
-    pub fn call(&mut self, site: usize) -> Checked {
+    pub fn call(&mut self, site: usize) -> YearCheckResult {
         let place = &mut self.places[site];
         let Some(source) = self.streams.get(&place.region).copied().filter(|_| self.above.is_some()) else {
             return Ok(());
         };
-        let is_free = |linked: &&mut Linked| linked.call.is_none();
+        let is_free = |linked: &&mut SimSiteConnection| linked.call.is_none();
         let Some(linked) = place.link.as_mut().filter(is_free).filter(|_| place.revision > 0) else { return Ok(()) };
         self.last_call += 1;
         linked.call = Some((source, self.last_call));
@@ -162,7 +162,7 @@ impl World {
     }
 
     /// Steps the site's end of the bridge with an event, and executes the resulting actions.
-    pub fn tell(&mut self, site: usize, event: below::Event) -> Checked {
+    pub fn tell(&mut self, site: usize, event: below::Event) -> YearCheckResult {
         let mut events = VecDeque::from([event]);
         while let Some(event) = events.pop_front() {
             let place = &mut self.places[site];
@@ -172,7 +172,7 @@ impl World {
                 match (action, call) {
                     (below::Action::Say(mut hello), Some((source, session))) => {
                         hello.silent = machine.silent_spans();
-                        self.mail.push_back(Mail::Up { source, event: above::Event::Hello { session, hello } });
+                        self.mail.push_back(SimBridgeMessage::Up { source, event: above::Event::Hello { session, hello } });
                     }
                     (below::Action::Send(next), Some((source, session))) => {
                         let Some(record) = machine.log.get(next as usize).filter(|_| next >= machine.first()) else {
@@ -181,7 +181,7 @@ impl World {
                         let bytes = (*record as u64).to_le_bytes().to_vec();
                         events.push_back(below::Event::Sent { end: next + 1, bytes: bytes.len() as u64 });
                         let chunk = ReceivedChunk { first: next, end: next + 1, bytes: bytes.into() };
-                        self.mail.push_back(Mail::Up { source, event: above::Event::Chunk { session, chunk } });
+                        self.mail.push_back(SimBridgeMessage::Up { source, event: above::Event::Chunk { session, chunk } });
                     }
                     (below::Action::Keep { generation, starts }, _) => {
                         (machine.generation, machine.starts) = (generation, starts);
@@ -198,10 +198,10 @@ impl World {
         Ok(())
     }
 
-    pub fn deliver(&mut self) -> Checked {
+    pub fn deliver(&mut self) -> YearCheckResult {
         while let Some(mail) = self.mail.pop_front() {
             match mail {
-                Mail::Up { source, event } => {
+                SimBridgeMessage::Up { source, event } => {
                     let Some(above) = &mut self.above else { continue };
                     let is_hello = matches!(event, above::Event::Hello { .. });
                     let actions = above.sources[source].receiver.step(event);
@@ -210,7 +210,7 @@ impl World {
                     }
                     self.answer(actions)?;
                 }
-                Mail::Down { call, answer } => {
+                SimBridgeMessage::Down { call, answer } => {
                     if let Some(site) = self.calls.get(&call).copied() {
                         self.tell(site, below::Event::Answered(answer))?;
                     }
@@ -220,10 +220,10 @@ impl World {
         Ok(())
     }
 
-    pub fn answer(&mut self, actions: impl IntoIterator<Item = Action>) -> Checked {
+    pub fn answer(&mut self, actions: impl IntoIterator<Item = Action>) -> YearCheckResult {
         for action in actions {
             match action {
-                Action::Say { session, answer } => self.mail.push_back(Mail::Down { call: session, answer }),
+                Action::Say { session, answer } => self.mail.push_back(SimBridgeMessage::Down { call: session, answer }),
                 Action::Close { session, .. } => {
                     if let Some(site) = self.calls.get(&session).copied() {
                         self.end_call(site);
@@ -236,7 +236,7 @@ impl World {
     }
 
     /// Handles rows that are reported as lost: the site had them, but no longer does.
-    fn lose(&mut self, site: &str, numbers: Range<u64>, rows: u64) -> Checked {
+    fn lose(&mut self, site: &str, numbers: Range<u64>, rows: u64) -> YearCheckResult {
         let site = self.places.iter().position(|place| place.name == site).expect("a site of ours");
         let place = &self.places[site];
         let records = numbers.clone().filter_map(|number| place.machines[place.at].log.get(number as usize).copied());

@@ -1,7 +1,7 @@
 //! A site's machine: its disk, the log of rows that wait for the cloud, and the sending end of the bridge. The disk
 //! budget is shared as in the real worker: between source input, rows for the cloud, and checkpoints.
 
-use super::world::Bug;
+use super::world::YearInjectedBug;
 use ef_proto::wire::generated::bridge::{Span, Start};
 use ef_worker::connector::bridge_rules::below::{ExhaustedSpace, ShortageRemedy, BridgeSender, LogShortage, begin};
 use ef_worker::journal::rules::{Action, SegmentIndex, Event};
@@ -16,18 +16,18 @@ const MB: u64 = 1 << 20;
 const CHECKPOINT_BYTES: u64 = MB / 2;
 /// The default of `'offline.max-size'`.
 const LOG_BYTES: u64 = 1 << 30;
-/// The fixed amount of disk space that logs leave free under `Bug::LogsFillTheDisk`.
+/// The fixed amount of disk space that logs leave free under `YearInjectedBug::LogsFillTheDisk`.
 const LEFT_BEFORE: u64 = 32 * MB;
 
 /// One unit of input at a site: the rows of a few minutes.
 #[derive(Clone, Copy, Debug)]
-pub struct Input {
+pub struct SimSiteInput {
     /// The index of its record, unique across all sites.
     pub record: usize,
     pub bytes: u64,
 }
 
-pub struct Machine {
+pub struct SimSiteMachine {
     /// Id of the current start of the site's coordinator; `before` is that of the previous start.
     pub boot: u64,
     pub before: u64,
@@ -50,7 +50,7 @@ pub struct Machine {
     /// The site's watermark.
     pub watermark: i64,
     /// Input that the source has accepted, and that the job has not read or not checkpointed yet.
-    inbox: VecDeque<Input>,
+    inbox: VecDeque<SimSiteInput>,
     read_bytes: u64,
     total: u64,
     /// Bytes used by unrelated files.
@@ -59,15 +59,15 @@ pub struct Machine {
     room: DiskBudget,
     /// Whether the table drops the oldest rows when the disk is full. Otherwise the job waits.
     drops: bool,
-    bug: Bug,
+    bug: YearInjectedBug,
 }
 
-impl Machine {
+impl SimSiteMachine {
     /// Creates a machine with an empty disk, which has never booted.
-    pub fn new(total: u64, drops: bool, bug: Bug) -> Machine {
+    pub fn new(total: u64, drops: bool, bug: YearInjectedBug) -> SimSiteMachine {
         let (free, room) = disk(total);
         let size = JournalLimits { limit: LOG_BYTES, file_bytes: room.file_bytes(LOG_BYTES) };
-        Machine {
+        SimSiteMachine {
             boot: 0,
             before: 0,
             generation: 0,
@@ -95,9 +95,9 @@ impl Machine {
 
     /// Creates a stopped machine with a copy of the disk. Input accepted by its sources is omitted, because it would be
     /// counted twice.
-    pub fn copy(&self) -> Machine {
+    pub fn copy(&self) -> SimSiteMachine {
         let (free, room) = disk(self.total);
-        let mut machine = Machine {
+        let mut machine = SimSiteMachine {
             sender: nobody(),
             starts: self.starts.clone(),
             log: self.log.clone(),
@@ -140,7 +140,7 @@ impl Machine {
         let (records, sizes) = (self.log.split_off(end as usize), self.sizes.split_off(end as usize));
         for (at, (record, bytes)) in records.into_iter().zip(sizes).enumerate().rev() {
             if !self.silent.contains(&(end + at as u64)) {
-                self.inbox.push_front(Input { record, bytes });
+                self.inbox.push_front(SimSiteInput { record, bytes });
             }
         }
         self.silent.retain(|record| *record < end);
@@ -167,9 +167,9 @@ impl Machine {
 
     fn left(&self, need: DiskUse, held: u64) -> u64 {
         match (self.bug, need) {
-            (Bug::LogsFillTheDisk, DiskUse::Input) => self.free(),
-            (Bug::LogsFillTheDisk, DiskUse::Uplink) if self.free() < LEFT_BEFORE => 0,
-            (Bug::LogsFillTheDisk, DiskUse::Uplink) => u64::MAX,
+            (YearInjectedBug::LogsFillTheDisk, DiskUse::Input) => self.free(),
+            (YearInjectedBug::LogsFillTheDisk, DiskUse::Uplink) if self.free() < LEFT_BEFORE => 0,
+            (YearInjectedBug::LogsFillTheDisk, DiskUse::Uplink) => u64::MAX,
             _ => self.room.left(need, held),
         }
     }
@@ -196,10 +196,10 @@ impl Machine {
     }
 
     /// Accepts input from the broker. Returns false if there is no space; the broker then retains it.
-    pub fn take_in(&mut self, input: Input) -> bool {
+    pub fn take_in(&mut self, input: SimSiteInput) -> bool {
         let unread = self.inbox_bytes() - self.read_bytes;
         let left = match self.bug {
-            Bug::LogsFillTheDisk => self.free(),
+            YearInjectedBug::LogsFillTheDisk => self.free(),
             _ => self.room.intake(self.inbox_bytes(), unread),
         };
         let fits = left >= input.bytes && self.free() >= input.bytes;
@@ -211,7 +211,7 @@ impl Machine {
     }
 
     /// The job reads the accepted input and appends it to the log. Returns false if it has to wait for disk space.
-    pub fn work(&mut self, read: &mut Vec<Input>) -> bool {
+    pub fn work(&mut self, read: &mut Vec<SimSiteInput>) -> bool {
         while let Some(input) = self.inbox.front().copied() {
             if !self.write(input, false) {
                 return false;
@@ -230,7 +230,7 @@ impl Machine {
     }
 
     /// Appends a record to the log. Returns false if it has to wait for disk space.
-    fn write(&mut self, Input { record, bytes }: Input, at_barrier: bool) -> bool {
+    fn write(&mut self, SimSiteInput { record, bytes }: SimSiteInput, at_barrier: bool) -> bool {
         let mut takes_kept = false;
         loop {
             let lack = if !takes_kept && self.left(DiskUse::Uplink, self.book.bytes()) < bytes {
@@ -266,7 +266,7 @@ impl Machine {
     /// Appends a watermark-only record to the log.
     pub fn write_time(&mut self, record: usize) -> bool {
         let number = self.book.next();
-        let is_written = self.write(Input { record, bytes: 64 }, true);
+        let is_written = self.write(SimSiteInput { record, bytes: 64 }, true);
         self.silent.extend(is_written.then_some(number));
         is_written
     }
@@ -317,7 +317,7 @@ impl Machine {
     }
 
     /// The accepted input that would be lost with the disk.
-    pub fn inbox(&self) -> impl Iterator<Item = &Input> {
+    pub fn inbox(&self) -> impl Iterator<Item = &SimSiteInput> {
         self.inbox.iter()
     }
 }

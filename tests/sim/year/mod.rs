@@ -8,22 +8,22 @@
 //! `EDGEFLOW_SIM_YEARS` years are run, starting at `EDGEFLOW_SIM_FROM`; `EDGEFLOW_YEAR` runs one year to its end and
 //! prints its whole trace. A failing year is shrunk to a few faults, and the trace of the shrunk year is printed.
 
-mod above;
+mod cloud_worker;
 mod cloud;
 mod events;
 mod faults;
-mod judge;
+mod invariants;
 mod links;
 mod machine;
-mod shifts;
-mod texts;
+mod site_work;
+mod revisions;
 mod totals;
 mod world;
 
 use super::number;
-use faults::{DAY_MS, Fault, What, Year, draw};
+use faults::{DAY_MS, YearFault, YearFaultKind, YearScenario, draw};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use world::{Bug, Line, Stats, World};
+use world::{YearInjectedBug, YearTraceLine, YearStats, SimFleet};
 
 /// Default number of years: one in which the watermark waits for every site, and one in which it does not.
 const YEARS: u64 = 2;
@@ -34,14 +34,14 @@ const LINES: usize = 40;
 
 struct Failure {
     message: String,
-    lines: Vec<Line>,
+    lines: Vec<YearTraceLine>,
 }
 
-fn run(year: Year, bug: Bug) -> Result<Stats, Failure> {
-    played(&mut World::new(year, bug))
+fn run(year: YearScenario, bug: YearInjectedBug) -> Result<YearStats, Failure> {
+    played(&mut SimFleet::new(year, bug))
 }
 
-fn played(world: &mut World) -> Result<Stats, Failure> {
+fn played(world: &mut SimFleet) -> Result<YearStats, Failure> {
     let checked = catch_unwind(AssertUnwindSafe(|| world.run())).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
         let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| text.to_string()));
@@ -59,7 +59,7 @@ fn kind(message: &str) -> String {
 }
 
 /// Shrinks a year to as few faults as possible within `REPEATS` runs, while keeping the same failure.
-fn shortened(mut year: Year, mut failure: Failure) -> Failure {
+fn shortened(mut year: YearScenario, mut failure: Failure) -> Failure {
     let mut part = year.faults.len().div_ceil(2);
     let mut repeats = 0;
     while part > 0 && repeats < REPEATS {
@@ -68,7 +68,7 @@ fn shortened(mut year: Year, mut failure: Failure) -> Failure {
             let mut fewer = year.clone();
             fewer.faults.drain(from..(from + part).min(year.faults.len()));
             repeats += 1;
-            match run(fewer.clone(), Bug::None) {
+            match run(fewer.clone(), YearInjectedBug::None) {
                 Err(other) if kind(&other.message) == kind(&failure.message) => (year, failure) = (fewer, other),
                 _ => from += part,
             }
@@ -83,12 +83,12 @@ fn told(Failure { message, lines }: &Failure) -> String {
     let words: Vec<&str> = message.split(|letter: char| !letter.is_alphanumeric() && letter != '-').collect();
     let is_named = |site: usize| words.contains(&format!("plant-{site}").as_str());
     let is_about_some = lines.iter().filter_map(|line| line.site).any(is_named);
-    let matters = |line: &&Line| line.site.is_none_or(|site| !is_about_some || is_named(site));
+    let matters = |line: &&YearTraceLine| line.site.is_none_or(|site| !is_about_some || is_named(site));
     let lines: Vec<String> = lines.iter().filter(matters).map(shown).collect();
     format!("{message}\n{}", lines[lines.len().saturating_sub(LINES)..].join("\n"))
 }
 
-fn shown(Line { at_ms, site, words }: &Line) -> String {
+fn shown(YearTraceLine { at_ms, site, words }: &YearTraceLine) -> String {
     let day = *at_ms as f64 / DAY_MS as f64;
     let site = site.map_or("all".to_string(), |site| format!("plant-{site}"));
     format!("day {day:>6.2} {site:<10} {words}")
@@ -97,7 +97,7 @@ fn shown(Line { at_ms, site, words }: &Line) -> String {
 #[test]
 fn fleet_that_is_left_alone_loses_nothing_and_waits_for_nobody_who_is_gone() {
     if let Some(seed) = number("EDGEFLOW_YEAR") {
-        let mut world = World::new(draw(seed), Bug::None);
+        let mut world = SimFleet::new(draw(seed), YearInjectedBug::None);
         world.goes_on = true;
         let end = played(&mut world);
         world.lines.iter().for_each(|line| println!("{}", shown(line)));
@@ -109,7 +109,7 @@ fn fleet_that_is_left_alone_loses_nothing_and_waits_for_nobody_who_is_gone() {
     }
     let (from, years) = (number("EDGEFLOW_SIM_FROM").unwrap_or(1), number("EDGEFLOW_SIM_YEARS").unwrap_or(YEARS));
     for seed in from..from + years {
-        match run(draw(seed), Bug::None) {
+        match run(draw(seed), YearInjectedBug::None) {
             Ok(stats) => println!("year {seed}: {stats:?}"),
             Err(failure) => {
                 let failure = shortened(draw(seed), failure);
@@ -120,20 +120,20 @@ fn fleet_that_is_left_alone_loses_nothing_and_waits_for_nobody_who_is_gone() {
 }
 
 /// A scenario of `days` days with these faults, each given as (start day, site, kind, duration in days).
-fn days(seed: u64, days: u64, faults: &[(u64, usize, What, u64)]) -> Year {
-    let fault = |(at, site, what, lasts): &(u64, usize, What, u64)| Fault {
+fn days(seed: u64, days: u64, faults: &[(u64, usize, YearFaultKind, u64)]) -> YearScenario {
+    let fault = |(at, site, what, lasts): &(u64, usize, YearFaultKind, u64)| YearFault {
         at_ms: at * DAY_MS,
         site: *site,
         what: *what,
         lasts_ms: lasts * DAY_MS,
     };
-    Year { seed, days, faults: faults.iter().map(fault).collect() }
+    YearScenario { seed, days, faults: faults.iter().map(fault).collect() }
 }
 
 /// Asserts that two months with these faults pass without `bug`, and with it fail with a message that contains `expected`.
-fn is_found(bug: Bug, faults: &[(u64, usize, What, u64)], expected: &str) {
+fn is_found(bug: YearInjectedBug, faults: &[(u64, usize, YearFaultKind, u64)], expected: &str) {
     let year = days(2, 60, faults);
-    if let Err(failure) = run(year.clone(), Bug::None) {
+    if let Err(failure) = run(year.clone(), YearInjectedBug::None) {
         panic!("without {bug:?}: {}", told(&failure));
     }
     let failure = run(year, bug).err().unwrap_or_else(|| panic!("{bug:?} is not found"));
@@ -142,32 +142,32 @@ fn is_found(bug: Bug, faults: &[(u64, usize, What, u64)], expected: &str) {
 
 #[test]
 fn table_without_sites_that_holds_back_the_others_is_found() {
-    let region_is_closed = [(2, 196, What::Gone, 1), (2, 197, What::Gone, 1), (2, 198, What::Gone, 1)];
-    is_found(Bug::EmptyTableHolds, &region_is_closed, "and nobody is away");
+    let region_is_closed = [(2, 196, YearFaultKind::Gone, 1), (2, 197, YearFaultKind::Gone, 1), (2, 198, YearFaultKind::Gone, 1)];
+    is_found(YearInjectedBug::EmptyTableHolds, &region_is_closed, "and nobody is away");
 }
 
 /// The backlog at the site's broker is larger than its disk.
 #[test]
 fn long_offline_site_resumes_soon() {
-    if let Err(failure) = run(days(101, 80, &[(9, 0, What::Away, 35)]), Bug::None) {
+    if let Err(failure) = run(days(101, 80, &[(9, 0, YearFaultKind::Away, 35)]), YearInjectedBug::None) {
         panic!("{}", told(&failure));
     }
 }
 
 #[test]
 fn open_windows_lost_by_a_new_revision_are_found() {
-    let text_while_one_is_away = [(2, 3, What::Away, 10), (6, 0, What::NewText, 0)];
-    is_found(Bug::StateByIdAlone, &text_while_one_is_away, "rows of open windows, and nobody is told");
+    let text_while_one_is_away = [(2, 3, YearFaultKind::Away, 10), (6, 0, YearFaultKind::NewText, 0)];
+    is_found(YearInjectedBug::StateByIdAlone, &text_while_one_is_away, "rows of open windows, and nobody is told");
 }
 
 /// Uses the first site, which almost always has rows.
 #[test]
 fn logs_that_fill_a_small_disk_are_found() {
-    is_found(Bug::LogsFillTheDisk, &[(2, 0, What::Away, 25)], "stands still");
+    is_found(YearInjectedBug::LogsFillTheDisk, &[(2, 0, YearFaultKind::Away, 25)], "stands still");
 }
 
 /// Each copy of the disk has deleted the rows that the cloud already had.
 #[test]
 fn rows_of_copied_disks_that_are_asked_for_again_are_found() {
-    is_found(Bug::ForgetsCopies, &[(3, 0, What::TwoDisks, 10)], "rows that have come are declared lost");
+    is_found(YearInjectedBug::ForgetsCopies, &[(3, 0, YearFaultKind::TwoDisks, 10)], "rows that have come are declared lost");
 }

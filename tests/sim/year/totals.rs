@@ -1,11 +1,11 @@
 //! Tracks the single outcome of each row in the cloud: counted in its window, late, or reported as lost. All of it can
 //! be rolled back to an earlier checkpoint.
 
-use super::texts::WINDOW_MS;
+use super::revisions::WINDOW_MS;
 use std::collections::BTreeMap;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum SimRowOutcome {
     /// Counted in the window with this end time.
     Counted(i64),
     /// The row's window had already closed.
@@ -16,7 +16,7 @@ pub enum Fate {
     Dropped,
 }
 
-enum Entry {
+enum TotalsHistoryEntry {
     Row(usize),
     Fired(i64, Vec<usize>),
     /// Open windows whose state was not restored.
@@ -26,17 +26,17 @@ enum Entry {
 }
 
 #[derive(Default)]
-pub struct Totals {
-    history: Vec<Entry>,
+pub struct SimWindowTotals {
+    history: Vec<TotalsHistoryEntry>,
     /// The outcome of each record, by index.
-    pub fates: Vec<Option<Fate>>,
+    pub fates: Vec<Option<SimRowOutcome>>,
     open: BTreeMap<i64, Vec<usize>>,
     reached: Option<i64>,
 }
 
-impl Totals {
+impl SimWindowTotals {
     /// Sets a record's outcome. Fails with the previous outcome if it already has one.
-    fn put(&mut self, record: usize, fate: Fate) -> Result<(), Fate> {
+    fn put(&mut self, record: usize, fate: SimRowOutcome) -> Result<(), SimRowOutcome> {
         if self.fates.len() <= record {
             self.fates.resize(record + 1, None);
         }
@@ -44,23 +44,23 @@ impl Totals {
             return Err(before);
         }
         self.fates[record] = Some(fate);
-        self.history.push(Entry::Row(record));
+        self.history.push(TotalsHistoryEntry::Row(record));
         Ok(())
     }
 
     /// Adds a row with this event time.
-    pub fn add(&mut self, record: usize, time_ms: i64) -> Result<Fate, Fate> {
+    pub fn add(&mut self, record: usize, time_ms: i64) -> Result<SimRowOutcome, SimRowOutcome> {
         let end = (time_ms.div_euclid(WINDOW_MS) + 1) * WINDOW_MS;
         if self.reached.is_some_and(|reached| reached >= end - 1) {
-            return self.put(record, Fate::Late).map(|()| Fate::Late);
+            return self.put(record, SimRowOutcome::Late).map(|()| SimRowOutcome::Late);
         }
-        self.put(record, Fate::Counted(end))?;
+        self.put(record, SimRowOutcome::Counted(end))?;
         self.open.entry(end).or_default().push(record);
-        Ok(Fate::Counted(end))
+        Ok(SimRowOutcome::Counted(end))
     }
 
-    pub fn lose(&mut self, record: usize) -> Result<(), Fate> {
-        self.put(record, Fate::Lost)
+    pub fn lose(&mut self, record: usize) -> Result<(), SimRowOutcome> {
+        self.put(record, SimRowOutcome::Lost)
     }
 
     /// Advances the watermark and fires the windows that it closes.
@@ -69,10 +69,10 @@ impl Totals {
             return;
         }
         let before = self.reached.replace(watermark);
-        self.history.push(Entry::Reached(before.unwrap_or(i64::MIN)));
+        self.history.push(TotalsHistoryEntry::Reached(before.unwrap_or(i64::MIN)));
         while let Some(window) = self.open.first_entry().filter(|window| *window.key() - 1 <= watermark) {
             let (end, rows) = window.remove_entry();
-            self.history.push(Entry::Fired(end, rows));
+            self.history.push(TotalsHistoryEntry::Fired(end, rows));
         }
     }
 
@@ -94,8 +94,8 @@ impl Totals {
     pub fn drop_open(&mut self) -> usize {
         let open = std::mem::take(&mut self.open);
         let rows: Vec<usize> = open.values().flatten().copied().collect();
-        rows.iter().for_each(|record| self.fates[*record] = Some(Fate::Dropped));
-        self.history.push(Entry::Dropped(open));
+        rows.iter().for_each(|record| self.fates[*record] = Some(SimRowOutcome::Dropped));
+        self.history.push(TotalsHistoryEntry::Dropped(open));
         rows.len()
     }
 
@@ -108,8 +108,8 @@ impl Totals {
     pub fn go_back(&mut self, length: usize) {
         while self.history.len() > length {
             match self.history.pop().expect("it is longer") {
-                Entry::Row(record) => {
-                    if let Some(Fate::Counted(end)) = self.fates[record].take()
+                TotalsHistoryEntry::Row(record) => {
+                    if let Some(SimRowOutcome::Counted(end)) = self.fates[record].take()
                         && let Some(rows) = self.open.get_mut(&end)
                     {
                         // Rows are undone in reverse order of arrival.
@@ -119,13 +119,13 @@ impl Totals {
                         }
                     }
                 }
-                Entry::Fired(end, rows) => drop(self.open.insert(end, rows)),
-                Entry::Dropped(open) => {
+                TotalsHistoryEntry::Fired(end, rows) => drop(self.open.insert(end, rows)),
+                TotalsHistoryEntry::Dropped(open) => {
                     let rows = open.iter().flat_map(|(end, rows)| rows.iter().map(|record| (*record, *end)));
-                    rows.for_each(|(record, end)| self.fates[record] = Some(Fate::Counted(end)));
+                    rows.for_each(|(record, end)| self.fates[record] = Some(SimRowOutcome::Counted(end)));
                     self.open = open;
                 }
-                Entry::Reached(before) => self.reached = Some(before).filter(|before| *before != i64::MIN),
+                TotalsHistoryEntry::Reached(before) => self.reached = Some(before).filter(|before| *before != i64::MIN),
             }
         }
     }

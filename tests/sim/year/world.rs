@@ -1,14 +1,14 @@
 //! Simulates two hundred sites and a cloud for a year. Each day is one scene: faults begin and end, some sites get
 //! rows, links carry them, and the cloud runs for half a minute. Nothing happens between two scenes.
 
-use super::above::{Above, Snapshots, Source};
-use super::cloud::Cloud;
-use super::events::Backup;
-use super::faults::{DAY_MS, Year};
-use super::links::{Linked, Mail};
-use super::machine::{Input, Machine};
-use super::texts::{self, REGIONS, region_of};
-use super::totals::{Fate, Totals};
+use super::cloud_worker::{SimCloudDeployment, CloudSnapshotsByEpoch, SimBridgeSource};
+use super::cloud::SimCloudCoordinator;
+use super::events::SimCloudBackup;
+use super::faults::{DAY_MS, YearScenario};
+use super::links::{SimSiteConnection, SimBridgeMessage};
+use super::machine::{SimSiteInput, SimSiteMachine};
+use super::revisions::{self, REGIONS, region_of};
+use super::totals::{SimRowOutcome, SimWindowTotals};
 use ef_coordinator::leader::{LeaderRequest, rules};
 use ef_proto::error::ErrorCode;
 use ef_proto::ids::{DeploymentId, Epoch};
@@ -38,11 +38,11 @@ const LAST_SCENES: u64 = 20;
 /// Number of scenes after a change of the whole job during which no invariants are checked.
 pub const CHANGES: u64 = 3;
 
-pub type Checked = Result<(), String>;
+pub type YearCheckResult = Result<(), String>;
 
 /// A deliberate bug that the year simulation must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Bug {
+pub enum YearInjectedBug {
     None,
     /// A table without sites holds back the watermark forever.
     EmptyTableHolds,
@@ -56,7 +56,7 @@ pub enum Bug {
 
 /// A record in a site's log: a row, or only a watermark.
 #[derive(Clone, Copy, Debug)]
-pub struct Record {
+pub struct SimSiteRecord {
     pub is_row: bool,
     pub time_ms: i64,
     pub says: SiteEventTime,
@@ -67,13 +67,13 @@ pub struct Record {
     pub may_be_late: bool,
 }
 
-pub struct Place {
+pub struct SimSite {
     pub name: String,
     pub region: usize,
     /// The site's machines. If there are several, they are clones that take turns on the link.
-    pub machines: Vec<Machine>,
+    pub machines: Vec<SimSiteMachine>,
     pub at: usize,
-    pub link: Option<Linked>,
+    pub link: Option<SimSiteConnection>,
     /// Number of active faults that cut the site's link.
     pub cuts: u32,
     pub is_gone: bool,
@@ -82,29 +82,29 @@ pub struct Place {
     /// The job revision that the site runs.
     pub revision: u32,
     /// Generated input that is still at the broker, with the index of its machine.
-    pub broker: VecDeque<(usize, Input)>,
+    pub broker: VecDeque<(usize, SimSiteInput)>,
     /// If the site is stalled: since when, and why.
     pub trouble: Option<(u64, String)>,
     /// Number of scenes for which the site has stayed stalled although nothing blocks it.
     pub recovers: u64,
-    pub image: Option<Machine>,
+    pub image: Option<SimSiteMachine>,
 }
 
-impl Place {
+impl SimSite {
     pub fn is_connected(&self) -> bool {
         self.link.is_some()
     }
 }
 
 /// One line of the human-readable trace. `site` is None if it concerns all sites.
-pub struct Line {
+pub struct YearTraceLine {
     pub at_ms: u64,
     pub site: Option<usize>,
     pub words: String,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Stats {
+pub struct YearStats {
     pub rows: u64,
     pub late: u64,
     pub lost: u64,
@@ -116,27 +116,27 @@ pub struct Stats {
     pub wrong: u64,
 }
 
-pub struct World {
+pub struct SimFleet {
     pub now: u64,
-    pub year: Year,
+    pub year: YearScenario,
     /// Whether the watermark waits for every site that is not deleted.
     pub holds: bool,
-    pub bug: Bug,
-    pub cloud: Cloud,
-    pub above: Option<Above>,
+    pub bug: YearInjectedBug,
+    pub cloud: SimCloudCoordinator,
+    pub above: Option<SimCloudDeployment>,
     /// For each region, the index of the cloud's source that reads it.
     pub streams: BTreeMap<usize, usize>,
-    pub snapshots: Snapshots,
-    pub places: Vec<Place>,
-    pub records: Vec<Record>,
-    pub totals: Totals,
+    pub snapshots: CloudSnapshotsByEpoch,
+    pub places: Vec<SimSite>,
+    pub records: Vec<SimSiteRecord>,
+    pub totals: SimWindowTotals,
     pub calls: BTreeMap<u64, usize>,
     pub last_call: u64,
     pub starts: u64,
-    pub mail: VecDeque<Mail>,
+    pub mail: VecDeque<SimBridgeMessage>,
     /// The active faults, each as its end time and index.
     pub ends: Vec<(u64, usize)>,
-    pub backups: BTreeMap<usize, Backup>,
+    pub backups: BTreeMap<usize, SimCloudBackup>,
     pub text: usize,
     pub wants_text: bool,
     /// When a new revision dropped open windows, and how many rows they had, until the loss is reported.
@@ -147,21 +147,21 @@ pub struct World {
     pub calm_from: u64,
     /// The latest time shown by any clock that was ahead.
     pub ahead_ms: i64,
-    pub lines: Vec<Line>,
+    pub lines: Vec<YearTraceLine>,
     /// Whether to run to the end despite failed checks.
     pub goes_on: bool,
-    pub stats: Stats,
+    pub stats: YearStats,
 }
 
-impl World {
-    pub fn new(year: Year, bug: Bug) -> World {
+impl SimFleet {
+    pub fn new(year: YearScenario, bug: YearInjectedBug) -> SimFleet {
         let place = |site: usize| {
             let total = [24, 32, 48, 300][site % 4] * MB;
             let region = region_of(site);
-            Place {
+            SimSite {
                 name: format!("plant-{site}"),
                 region,
-                machines: vec![Machine::new(total, region == 1, bug)],
+                machines: vec![SimSiteMachine::new(total, region == 1, bug)],
                 at: 0,
                 link: None,
                 cuts: 0,
@@ -176,18 +176,18 @@ impl World {
             }
         };
         let places = (0..SITES).map(place).collect();
-        let mut world = World {
+        let mut world = SimFleet {
             now: START_MS,
             holds: year.holds(),
             year,
             bug,
-            cloud: Cloud::new(START_MS),
+            cloud: SimCloudCoordinator::new(START_MS),
             above: None,
             streams: BTreeMap::new(),
-            snapshots: Snapshots::new(),
+            snapshots: CloudSnapshotsByEpoch::new(),
             places,
             records: Vec::new(),
-            totals: Totals::default(),
+            totals: SimWindowTotals::default(),
             calls: BTreeMap::new(),
             last_call: 0,
             starts: 0,
@@ -203,7 +203,7 @@ impl World {
             ahead_ms: i64::MIN,
             lines: Vec::new(),
             goes_on: false,
-            stats: Stats::default(),
+            stats: YearStats::default(),
         };
         for site in 0..SITES {
             let boot = world.unique();
@@ -213,11 +213,11 @@ impl World {
     }
 
     pub fn note(&mut self, site: Option<usize>, words: impl Into<String>) {
-        self.lines.push(Line { at_ms: self.now - START_MS, site, words: words.into() });
+        self.lines.push(YearTraceLine { at_ms: self.now - START_MS, site, words: words.into() });
     }
 
     /// Records a failed check, and returns an error unless the run is to continue regardless.
-    pub fn wrong(&mut self, site: Option<usize>, what: String) -> Checked {
+    pub fn wrong(&mut self, site: Option<usize>, what: String) -> YearCheckResult {
         self.stats.wrong += 1;
         self.note(site, format!("WRONG: {what}"));
         if self.goes_on { Ok(()) } else { Err(what) }
@@ -234,9 +234,9 @@ impl World {
         self.chance(self.starts << 32).random()
     }
 
-    pub fn run(&mut self) -> Checked {
+    pub fn run(&mut self) -> YearCheckResult {
         (0..SITES).try_for_each(|site| self.dial(site))?;
-        let (name, sql) = ("totals".to_string(), texts::sql(0, self.holds));
+        let (name, sql) = ("totals".to_string(), revisions::sql(0, self.holds));
         let submitted = self.cloud.ask(LeaderRequest::Submit(SubmitRequest { name, sql, ..Default::default() }), self.now);
         submitted.map_err(|error| format!("the text is refused: {error}"))?;
         self.serve()?;
@@ -265,7 +265,7 @@ impl World {
         START_MS + (self.scene + 1) * SCENE_MS
     }
 
-    fn play(&mut self, at_ms: u64) -> Checked {
+    fn play(&mut self, at_ms: u64) -> YearCheckResult {
         (self.now, self.scene) = (at_ms, self.scene + 1);
         self.stats.scenes += 1;
         self.take_turns()?;
@@ -293,7 +293,7 @@ impl World {
         }
     }
 
-    pub fn tick(&mut self) -> Checked {
+    pub fn tick(&mut self) -> YearCheckResult {
         let load = self.above.as_ref().map(|above| above.load(self.now as i64)).unwrap_or_default();
         self.cloud.report(WorkerMessage::Heartbeat(load), self.now);
         self.cloud.step(rules::LeaderEvent::Tick, self.now);
@@ -301,7 +301,7 @@ impl World {
     }
 
     /// The cloud's worker executes its pending commands, and sites receive their updates.
-    pub fn serve(&mut self) -> Checked {
+    pub fn serve(&mut self) -> YearCheckResult {
         let mut is_new = false;
         while let Some((deployment, command)) = self.cloud.orders.pop_front() {
             let is_here = self.above.as_ref().is_some_and(|above| above.deployment == deployment);
@@ -332,7 +332,7 @@ impl World {
         if std::mem::take(&mut self.cloud.tells) {
             is_new = true;
             for site in 0..SITES {
-                if self.places[site].link.as_ref().is_some_and(Linked::has_news) {
+                if self.places[site].link.as_ref().is_some_and(SimSiteConnection::has_news) {
                     self.hear(site)?;
                 }
             }
@@ -342,7 +342,7 @@ impl World {
 
     fn deploy(&mut self, deployment: &DeploymentId, deploy: &DeployRequest) -> Result<Vec<DeploymentReport>, String> {
         self.end_calls();
-        let (above, started) = Above::deploy((deployment.clone(), deploy), &self.snapshots, self.now as i64, self.bug);
+        let (above, started) = SimCloudDeployment::deploy((deployment.clone(), deploy), &self.snapshots, self.now as i64, self.bug);
         let length = match started.from {
             Some(epoch) => self.snapshots.get(&epoch).ok_or_else(|| format!("checkpoint {epoch} is gone"))?.totals,
             None => 0,
@@ -374,7 +374,7 @@ impl World {
     fn complete(&mut self, epoch: Epoch) -> Result<Vec<DeploymentReport>, String> {
         let Some(above) = &self.above else { return Ok(Vec::new()) };
         let said = above.committed(epoch).collect();
-        let completed = |source| Mail::Up { source, event: above::Event::Completed(epoch) };
+        let completed = |source| SimBridgeMessage::Up { source, event: above::Event::Completed(epoch) };
         self.mail.extend((0..above.sources.len()).map(completed));
         self.deliver()?;
         Ok(said)
@@ -386,9 +386,9 @@ impl World {
         let (Some(above), Some(job)) = (&self.above, self.cloud.job()) else { return };
         let Some(part) = &job.part else { return };
         for region in 0..REGIONS.len() {
-            let reads = |source: &Source| {
+            let reads = |source: &SimBridgeSource| {
                 let origin = part.origins.get(&source.operator);
-                origin.is_some_and(|origin| origin.matches(Tier::Gateway, "", &texts::labels(region)))
+                origin.is_some_and(|origin| origin.matches(Tier::Gateway, "", &revisions::labels(region)))
             };
             if let Some(at) = above.sources.iter().position(reads) {
                 self.streams.insert(region, at);
@@ -396,11 +396,11 @@ impl World {
         }
     }
 
-    fn replace_text(&mut self) -> Checked {
-        let text = (self.text + 1) % texts::TEXTS;
+    fn replace_text(&mut self) -> YearCheckResult {
+        let text = (self.text + 1) % revisions::TEXTS;
         let Some(job) = self.cloud.job().map(|job| job.id.0.clone()) else { return Ok(()) };
         let (windows, rows) = self.totals.held();
-        let sql = texts::sql(text, self.holds);
+        let sql = revisions::sql(text, self.holds);
         let request = SubmitRequest { sql, replace: job, allow_non_restored_state: true, ..Default::default() };
         match self.cloud.ask(LeaderRequest::Submit(request), self.now) {
             Ok(_) => {
@@ -418,7 +418,7 @@ impl World {
     }
 
     /// The cloud reads all records that have arrived.
-    fn read(&mut self) -> Checked {
+    fn read(&mut self) -> YearCheckResult {
         let now = self.now as i64;
         for at in 0..self.above.as_ref().map_or(0, |above| above.sources.len()) {
             while let Some(above) = &mut self.above
@@ -428,7 +428,7 @@ impl World {
                 let number = u64::from_le_bytes(chunk.bytes[..].try_into().expect("eight bytes")) as usize;
                 let record = self.records[number];
                 let fate = record.is_row.then(|| self.totals.add(number, record.time_ms));
-                above.late += u64::from(fate == Some(Ok(Fate::Late)));
+                above.late += u64::from(fate == Some(Ok(SimRowOutcome::Late)));
                 above.hear(at, &site, (u64::from(record.is_row), record.says), now, &mut self.totals);
                 self.answer([taken])?;
                 self.deliver()?;
@@ -440,14 +440,14 @@ impl World {
         Ok(())
     }
 
-    fn check_fate(&mut self, site: &str, record: &Record, fate: Result<Fate, Fate>) -> Checked {
+    fn check_fate(&mut self, site: &str, record: &SimSiteRecord, fate: Result<SimRowOutcome, SimRowOutcome>) -> YearCheckResult {
         self.stats.rows += 1;
         let waits = self.holds && !record.may_be_late && record.time_ms > self.ahead_ms;
         let what = match fate {
             Err(before) => format!("{site}: a row comes again, which was {before:?}"),
-            Ok(Fate::Late) if waits => format!("{site}: a row is late, though event time waits for every site"),
+            Ok(SimRowOutcome::Late) if waits => format!("{site}: a row is late, though event time waits for every site"),
             Ok(fate) => {
-                self.stats.late += u64::from(fate == Fate::Late);
+                self.stats.late += u64::from(fate == SimRowOutcome::Late);
                 return Ok(());
             }
         };

@@ -1,20 +1,20 @@
 //! Kafka ACLs. The Rust binding has no API for them, so this calls librdkafka directly.
 
-use super::client::{CALL_MAX, Client};
+use super::client::{CALL_MAX, TestKafkaClient};
 use anyhow::{Context, Result, bail};
 use rdkafka::bindings as c;
 use std::ffi::{CStr, CString};
 
 /// The resource of an ACL: a name, or a prefix if it ends with `*`.
 #[derive(Clone, Copy, Debug)]
-pub enum Resource<'a> {
+pub enum AclResource<'a> {
     Topic(&'a str),
     Group(&'a str),
     TransactionalId(&'a str),
 }
 
 #[derive(Clone, Copy, Debug)]
-pub enum Right {
+pub enum AclPermission {
     All,
     Read,
     Write,
@@ -22,27 +22,27 @@ pub enum Right {
     Describe,
 }
 
-impl Client {
+impl TestKafkaClient {
     /// Grants `user` a permission. The broker may take a moment to enforce it.
-    pub fn allow(&self, user: &str, resource: Resource, right: Right) -> Result<()> {
+    pub fn allow(&self, user: &str, resource: AclResource, right: AclPermission) -> Result<()> {
         use c::rd_kafka_AclOperation_t as Operation;
         use c::rd_kafka_ResourcePatternType_t as Pattern;
         use c::rd_kafka_ResourceType_t as Type;
         let (kind, name) = match resource {
-            Resource::Topic(name) => (Type::RD_KAFKA_RESOURCE_TOPIC, name),
-            Resource::Group(name) => (Type::RD_KAFKA_RESOURCE_GROUP, name),
-            Resource::TransactionalId(name) => (Type::RD_KAFKA_RESOURCE_TRANSACTIONAL_ID, name),
+            AclResource::Topic(name) => (Type::RD_KAFKA_RESOURCE_TOPIC, name),
+            AclResource::Group(name) => (Type::RD_KAFKA_RESOURCE_GROUP, name),
+            AclResource::TransactionalId(name) => (Type::RD_KAFKA_RESOURCE_TRANSACTIONAL_ID, name),
         };
         let (name, pattern) = match name.strip_suffix('*') {
             Some("") | None => (name, Pattern::RD_KAFKA_RESOURCE_PATTERN_LITERAL),
             Some(prefix) => (prefix, Pattern::RD_KAFKA_RESOURCE_PATTERN_PREFIXED),
         };
         let operation = match right {
-            Right::All => Operation::RD_KAFKA_ACL_OPERATION_ALL,
-            Right::Read => Operation::RD_KAFKA_ACL_OPERATION_READ,
-            Right::Write => Operation::RD_KAFKA_ACL_OPERATION_WRITE,
-            Right::Create => Operation::RD_KAFKA_ACL_OPERATION_CREATE,
-            Right::Describe => Operation::RD_KAFKA_ACL_OPERATION_DESCRIBE,
+            AclPermission::All => Operation::RD_KAFKA_ACL_OPERATION_ALL,
+            AclPermission::Read => Operation::RD_KAFKA_ACL_OPERATION_READ,
+            AclPermission::Write => Operation::RD_KAFKA_ACL_OPERATION_WRITE,
+            AclPermission::Create => Operation::RD_KAFKA_ACL_OPERATION_CREATE,
+            AclPermission::Describe => Operation::RD_KAFKA_ACL_OPERATION_DESCRIBE,
         };
         let (name, user) = (CString::new(name)?, CString::new(format!("User:{user}"))?);
         let mut error = [0; 256];

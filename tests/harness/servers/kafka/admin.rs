@@ -1,6 +1,6 @@
 //! Creates and deletes topics, and adds partitions. Each call returns once the broker's metadata shows the change.
 
-use super::client::{CALL_MAX, Client};
+use super::client::{CALL_MAX, TestKafkaClient};
 use crate::wait;
 use anyhow::{Context, Result, anyhow, ensure};
 use rdkafka::admin::{AdminClient, AdminOptions, NewPartitions, NewTopic, TopicReplication, TopicResult};
@@ -8,7 +8,7 @@ use rdkafka::client::DefaultClientContext;
 use rdkafka::error::KafkaResult;
 use std::future::Future;
 
-impl Client {
+impl TestKafkaClient {
     /// Creates a topic. `settings` are topic configs, such as `("cleanup.policy", "compact")`.
     pub fn create_topic(&self, name: &str, partitions: i32, settings: &[(&str, &str)]) -> Result<()> {
         let topic = NewTopic::new(name, partitions, TopicReplication::Fixed(1));
@@ -47,7 +47,7 @@ impl Client {
     }
 
     fn shown(&self, topic: &str, partitions: usize) -> Result<()> {
-        let looker = self.looker(super::Isolation::Raw)?;
+        let looker = self.looker(super::ConsumerIsolation::Raw)?;
         let shown = wait::until(wait::PATIENCE, || super::client::led(&looker, topic).is_ok_and(|n| n == partitions));
         ensure!(shown, "topic `{topic}` does not get to {partitions} partitions with leaders");
         Ok(())

@@ -19,7 +19,7 @@ const SETTLES: Duration = Duration::from_secs(30);
 
 /// A record to produce to a topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Row {
+pub struct TestProducerRecord {
     pub key: Option<Vec<u8>>,
     /// None is a tombstone.
     pub value: Option<Vec<u8>>,
@@ -30,25 +30,25 @@ pub struct Row {
     pub headers: Vec<(String, Option<Vec<u8>>)>,
 }
 
-impl Row {
-    pub fn new(value: impl Into<Vec<u8>>) -> Row {
-        Row { value: Some(value.into()), ..Row::default() }
+impl TestProducerRecord {
+    pub fn new(value: impl Into<Vec<u8>>) -> TestProducerRecord {
+        TestProducerRecord { value: Some(value.into()), ..TestProducerRecord::default() }
     }
 
-    pub fn tombstone(key: impl Into<Vec<u8>>) -> Row {
-        Row { key: Some(key.into()), ..Row::default() }
+    pub fn tombstone(key: impl Into<Vec<u8>>) -> TestProducerRecord {
+        TestProducerRecord { key: Some(key.into()), ..TestProducerRecord::default() }
     }
 
-    pub fn key(self, key: impl Into<Vec<u8>>) -> Row {
-        Row { key: Some(key.into()), ..self }
+    pub fn key(self, key: impl Into<Vec<u8>>) -> TestProducerRecord {
+        TestProducerRecord { key: Some(key.into()), ..self }
     }
 
-    pub fn partition(self, partition: i32) -> Row {
-        Row { partition: Some(partition), ..self }
+    pub fn partition(self, partition: i32) -> TestProducerRecord {
+        TestProducerRecord { partition: Some(partition), ..self }
     }
 
-    pub fn timestamp(self, timestamp: i64) -> Row {
-        Row { timestamp: Some(timestamp), ..self }
+    pub fn timestamp(self, timestamp: i64) -> TestProducerRecord {
+        TestProducerRecord { timestamp: Some(timestamp), ..self }
     }
 
     /// Converts the row to a producer record, without its headers.
@@ -61,7 +61,7 @@ impl Row {
         record
     }
 
-    pub fn header(mut self, key: &str, value: impl Into<Vec<u8>>) -> Row {
+    pub fn header(mut self, key: &str, value: impl Into<Vec<u8>>) -> TestProducerRecord {
         self.headers.push((key.to_string(), Some(value.into())));
         self
     }
@@ -69,7 +69,7 @@ impl Row {
 
 /// A record read from a topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Record {
+pub struct TestConsumerRecord {
     pub partition: i32,
     pub offset: i64,
     pub timestamp: Option<i64>,
@@ -78,7 +78,7 @@ pub struct Record {
     pub headers: Vec<(String, Option<Vec<u8>>)>,
 }
 
-impl Record {
+impl TestConsumerRecord {
     /// The value as a string; empty for a tombstone.
     pub fn text(&self) -> &str {
         std::str::from_utf8(self.value.as_deref().unwrap_or_default()).expect("the test wrote text")
@@ -87,7 +87,7 @@ impl Record {
 
 /// A consumer's `isolation.level`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Isolation {
+pub enum ConsumerIsolation {
     /// `read_committed`: records up to the first open transaction, without aborted ones.
     Committed,
     /// `read_uncommitted`: all records that were ever written.
@@ -96,34 +96,34 @@ pub enum Isolation {
 
 /// The offset and metadata that a group has committed for a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Committed {
+pub struct GroupOffset {
     pub offset: i64,
     pub metadata: String,
 }
 
 /// A client of one broker, authenticated as one user.
 #[derive(Clone)]
-pub struct Client {
+pub struct TestKafkaClient {
     config: ClientConfig,
 }
 
-impl Client {
+impl TestKafkaClient {
     /// A client without authentication or TLS.
-    pub fn new(bootstrap: &str) -> Client {
+    pub fn new(bootstrap: &str) -> TestKafkaClient {
         let config = ClientConfig::new();
         // Use short backoffs, to reconnect quickly after a broker restart.
         let quick = [("reconnect.backoff.ms", "50"), ("reconnect.backoff.max.ms", "500")];
-        let client = Client { config }.set("bootstrap.servers", bootstrap);
+        let client = TestKafkaClient { config }.set("bootstrap.servers", bootstrap);
         quick.iter().fold(client, |client, (key, value)| client.set(key, value))
     }
 
     /// Sets a librdkafka property.
-    pub fn set(mut self, key: &str, value: &str) -> Client {
+    pub fn set(mut self, key: &str, value: &str) -> TestKafkaClient {
         self.config.set(key, value);
         self
     }
 
-    pub fn login(self, user: &str, password: &str) -> Client {
+    pub fn login(self, user: &str, password: &str) -> TestKafkaClient {
         self.set("sasl.mechanism", "PLAIN").set("sasl.username", user).set("sasl.password", password)
     }
 
@@ -138,13 +138,13 @@ impl Client {
 
     /// Whether a broker responds to a metadata request within `limit`.
     pub fn answers(&self, limit: Duration) -> bool {
-        let looker = self.looker(Isolation::Raw);
+        let looker = self.looker(ConsumerIsolation::Raw);
         looker.is_ok_and(|looker| looker.fetch_metadata(None, limit).is_ok_and(|found| !found.brokers().is_empty()))
     }
 
     /// Produces the rows and waits until the broker has acknowledged them all.
-    pub fn produce(&self, topic: &str, rows: &[Row]) -> Result<()> {
-        let producer: BaseProducer<Deliveries> = self.config.create_with_context(Deliveries::default())?;
+    pub fn produce(&self, topic: &str, rows: &[TestProducerRecord]) -> Result<()> {
+        let producer: BaseProducer<DeliveryErrorRecorder> = self.config.create_with_context(DeliveryErrorRecorder::default())?;
         for row in rows {
             send(&producer, topic, row).with_context(|| format!("cannot write to `{topic}`"))?;
         }
@@ -153,7 +153,7 @@ impl Client {
     }
 
     /// Like `produce`, in a transaction that is then committed.
-    pub fn produce_committed(&self, id: &str, topic: &str, rows: &[Row]) -> Result<()> {
+    pub fn produce_committed(&self, id: &str, topic: &str, rows: &[TestProducerRecord]) -> Result<()> {
         let transactions = self.transactions(id, id)?;
         transactions.begin()?;
         rows.iter().try_for_each(|row| transactions.send(topic, row))?;
@@ -171,7 +171,7 @@ impl Client {
     }
 
     /// Reads all records up to the topic's current end, ordered by partition and offset.
-    pub fn read_all(&self, topic: &str, isolation: Isolation) -> Result<Vec<Record>> {
+    pub fn read_all(&self, topic: &str, isolation: ConsumerIsolation) -> Result<Vec<TestConsumerRecord>> {
         let reader = self.looker(isolation)?;
         let mut left: BTreeMap<i32, i64> = BTreeMap::new();
         let mut assignment = TopicPartitionList::new();
@@ -211,7 +211,7 @@ impl Client {
     }
 
     /// Counts the records of a topic, from its beginning, as they become visible.
-    pub fn counter(&self, topic: &str, isolation: Isolation) -> Result<Counter> {
+    pub fn counter(&self, topic: &str, isolation: ConsumerIsolation) -> Result<TopicRecordCounter> {
         let reader = self.looker(isolation)?;
         let mut assignment = TopicPartitionList::new();
         // After a broker restart, partitions briefly have no leader.
@@ -220,17 +220,17 @@ impl Client {
             assignment.add_partition_offset(topic, partition, Offset::Beginning)?;
         }
         reader.assign(&assignment)?;
-        Ok(Counter { reader, records: 0 })
+        Ok(TopicRecordCounter { reader, records: 0 })
     }
 
     /// Names of the groups that the broker knows.
     pub fn groups(&self) -> Result<Vec<String>> {
-        let found = self.looker(Isolation::Raw)?.fetch_group_list(None, CALL_MAX)?;
+        let found = self.looker(ConsumerIsolation::Raw)?.fetch_group_list(None, CALL_MAX)?;
         Ok(found.groups().iter().map(|group| group.name().to_string()).collect())
     }
 
     /// The end offset of each partition at this isolation level.
-    pub fn ends(&self, topic: &str, isolation: Isolation) -> Result<Vec<i64>> {
+    pub fn ends(&self, topic: &str, isolation: ConsumerIsolation) -> Result<Vec<i64>> {
         let ends = watermarks(&self.looker(isolation)?, topic)?;
         Ok(ends.into_values().map(|(_, high)| high).collect())
     }
@@ -238,13 +238,13 @@ impl Client {
     /// Whether no transaction is open in this topic: each partition's last stable offset equals its high watermark.
     /// Valid only while the topic is not being written to, because the two offsets are fetched separately.
     pub fn lso_is_hw(&self, topic: &str) -> Result<bool> {
-        Ok(self.ends(topic, Isolation::Committed)? == self.ends(topic, Isolation::Raw)?)
+        Ok(self.ends(topic, ConsumerIsolation::Committed)? == self.ends(topic, ConsumerIsolation::Raw)?)
     }
 
     /// A group's committed offsets by partition. Blocks while an open transaction has pending offsets, because the
     /// broker does not return them until it ends.
-    pub fn committed(&self, group: &str, topic: &str) -> Result<BTreeMap<i32, Committed>> {
-        let mut config = self.config_of(Isolation::Committed);
+    pub fn committed(&self, group: &str, topic: &str) -> Result<BTreeMap<i32, GroupOffset>> {
+        let mut config = self.config_of(ConsumerIsolation::Committed);
         let looker: BaseConsumer = config.set("group.id", group).create()?;
         let mut asked = TopicPartitionList::new();
         for partition in 0..led(&looker, topic)? as i32 {
@@ -257,25 +257,25 @@ impl Client {
             element.error().with_context(|| format!("`{topic}` {}", element.partition()))?;
             if let Offset::Offset(offset) = element.offset() {
                 let metadata = element.metadata().to_string();
-                committed.insert(element.partition(), Committed { offset, metadata });
+                committed.insert(element.partition(), GroupOffset { offset, metadata });
             }
         }
         Ok(committed)
     }
 
-    pub(super) fn looker(&self, isolation: Isolation) -> Result<BaseConsumer> {
+    pub(super) fn looker(&self, isolation: ConsumerIsolation) -> Result<BaseConsumer> {
         self.config_of(isolation).create().context("no consumer")
     }
 
-    fn config_of(&self, isolation: Isolation) -> ClientConfig {
+    fn config_of(&self, isolation: ConsumerIsolation) -> ClientConfig {
         let mut config = self.config();
         // A group id is required, although no offsets are committed.
         config.set("group.id", "ef-tests").set("enable.auto.commit", "false").set("enable.partition.eof", "true");
         config.set(
             "isolation.level",
             match isolation {
-                Isolation::Committed => "read_committed",
-                Isolation::Raw => "read_uncommitted",
+                ConsumerIsolation::Committed => "read_committed",
+                ConsumerIsolation::Raw => "read_uncommitted",
             },
         );
         config
@@ -283,12 +283,12 @@ impl Client {
 }
 
 /// Counts a topic's records. It prefetches in the background and survives broker restarts.
-pub struct Counter {
+pub struct TopicRecordCounter {
     reader: BaseConsumer,
     records: usize,
 }
 
-impl Counter {
+impl TopicRecordCounter {
     /// Number of records so far. Does not block.
     pub fn records(&mut self) -> usize {
         while let Some(polled) = self.reader.poll(Duration::ZERO) {
@@ -328,9 +328,9 @@ fn watermarks(looker: &BaseConsumer, topic: &str) -> Result<BTreeMap<i32, (i64, 
     (0..partitions).map(of).collect()
 }
 
-fn record(message: &rdkafka::message::BorrowedMessage) -> Record {
+fn record(message: &rdkafka::message::BorrowedMessage) -> TestConsumerRecord {
     let headers = message.headers().into_iter().flat_map(|headers| headers.iter());
-    Record {
+    TestConsumerRecord {
         partition: message.partition(),
         offset: message.offset(),
         timestamp: message.timestamp().to_millis(),
@@ -341,7 +341,7 @@ fn record(message: &rdkafka::message::BorrowedMessage) -> Record {
 }
 
 /// Queues a record, blocking while the producer's queue is full.
-pub(super) fn send(producer: &BaseProducer<Deliveries>, topic: &str, row: &Row) -> KafkaResult<()> {
+pub(super) fn send(producer: &BaseProducer<DeliveryErrorRecorder>, topic: &str, row: &TestProducerRecord) -> KafkaResult<()> {
     let mut headers = OwnedHeaders::new_with_capacity(row.headers.len());
     for (key, value) in &row.headers {
         headers = headers.insert(Header { key, value: value.as_ref() });
@@ -362,19 +362,19 @@ pub(super) fn send(producer: &BaseProducer<Deliveries>, topic: &str, row: &Row) 
 
 /// A producer context that stores the first delivery error.
 #[derive(Default)]
-pub struct Deliveries {
+pub struct DeliveryErrorRecorder {
     failed: Mutex<Option<KafkaError>>,
 }
 
-impl Deliveries {
+impl DeliveryErrorRecorder {
     pub fn failure(&self) -> Option<KafkaError> {
         self.failed.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
-impl ClientContext for Deliveries {}
+impl ClientContext for DeliveryErrorRecorder {}
 
-impl ProducerContext for Deliveries {
+impl ProducerContext for DeliveryErrorRecorder {
     type DeliveryOpaque = ();
 
     fn delivery(&self, result: &DeliveryResult<'_>, (): ()) {

@@ -8,26 +8,26 @@ const POM: &str = include_str!("pom.xml");
 
 /// The Java executable and class path that run a broker.
 #[derive(Clone)]
-pub struct Installation {
+pub struct KafkaInstallation {
     pub java: PathBuf,
     /// For `java -cp`.
     pub classpath: String,
 }
 
 /// Finds Java and Kafka's jars. The error names the missing prerequisite and how to get it.
-pub fn installation() -> Result<Installation, String> {
-    static FOUND: OnceLock<Result<Installation, String>> = OnceLock::new();
+pub fn installation() -> Result<KafkaInstallation, String> {
+    static FOUND: OnceLock<Result<KafkaInstallation, String>> = OnceLock::new();
     FOUND.get_or_init(find).clone()
 }
 
-fn find() -> Result<Installation, String> {
+fn find() -> Result<KafkaInstallation, String> {
     let java = maven::java()?;
     let jars = match std::env::var_os("KAFKA_HOME") {
         Some(home) => of_home(Path::new(&home))?,
         None => maven::jars("kafka", POM).map_err(|e| format!("{e}, or set KAFKA_HOME to an unpacked Kafka 4"))?,
     };
     // Java expands `*` to all jars in the folder.
-    Ok(Installation { java, classpath: format!("{}/*", jars.display()) })
+    Ok(KafkaInstallation { java, classpath: format!("{}/*", jars.display()) })
 }
 
 fn of_home(home: &Path) -> Result<PathBuf, String> {

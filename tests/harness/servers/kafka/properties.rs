@@ -1,7 +1,7 @@
 //! Options of a test's private broker, and the `server.properties` generated from them.
 
-use super::client::Client;
-use crate::servers::Certificates;
+use super::client::TestKafkaClient;
+use crate::servers::TestCertificates;
 use std::fmt::Write;
 use std::path::Path;
 
@@ -11,9 +11,9 @@ pub const ADMIN_PASSWORD: &str = "admin-pw-5f2c";
 
 /// Options of a test broker. The default has no users, no TLS, and Kafka's default limits.
 #[derive(Default)]
-pub struct Options {
+pub struct KafkaServerOptions {
     /// User names and passwords for SASL PLAIN and SCRAM-SHA-256. If there are any, authentication is required, and
-    /// users have only the permissions that [`Client::allow`] grants.
+    /// users have only the permissions that [`TestKafkaClient::allow`] grants.
     pub users: Vec<(&'static str, &'static str)>,
     pub tls: bool,
     /// The broker's `message.max.bytes`.
@@ -25,7 +25,7 @@ pub struct Options {
     pub java: Vec<&'static str>,
 }
 
-impl Options {
+impl KafkaServerOptions {
     pub fn has_users(&self) -> bool {
         !self.users.is_empty()
     }
@@ -46,8 +46,8 @@ impl Options {
     }
 
     /// A client for this broker; it logs in as the admin if the broker has users.
-    pub fn client(&self, bootstrap: &str, certificates: Option<&Certificates>) -> Client {
-        let client = Client::new(bootstrap).set("security.protocol", self.protocol());
+    pub fn client(&self, bootstrap: &str, certificates: Option<&TestCertificates>) -> TestKafkaClient {
+        let client = TestKafkaClient::new(bootstrap).set("security.protocol", self.protocol());
         let client = match certificates {
             Some(made) => client.set("ssl.ca.location", &made.authority().to_string_lossy()),
             None => client,
@@ -58,8 +58,8 @@ impl Options {
 
 /// Generates the `server.properties` of a small, fast broker that is its own controller.
 pub fn server_properties(
-    options: &Options,
-    certificates: Option<&Certificates>,
+    options: &KafkaServerOptions,
+    certificates: Option<&TestCertificates>,
     home: &Path,
     [port, controller]: [u16; 2],
 ) -> String {

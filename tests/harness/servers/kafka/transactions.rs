@@ -1,7 +1,7 @@
 //! A transactional producer that tests drive step by step. It can write the epoch marker of an exactly-once sink: an
 //! offset that is committed for a group without members, in the same transaction as the rows.
 
-use super::client::{CALL_MAX, Client, Deliveries, Row, send};
+use super::client::{CALL_MAX, TestKafkaClient, DeliveryErrorRecorder, TestProducerRecord, send};
 use anyhow::{Context, Result};
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerGroupMetadata};
 use rdkafka::error::KafkaResult;
@@ -9,34 +9,34 @@ use rdkafka::producer::{BaseProducer, Producer};
 use rdkafka::util::Timeout;
 use rdkafka::{Offset, TopicPartitionList};
 
-pub struct Transactions {
-    producer: BaseProducer<Deliveries>,
+pub struct TestTransactionalProducer {
+    producer: BaseProducer<DeliveryErrorRecorder>,
     /// Generation -1 and no member id, as for a consumer that never subscribes. It is created without contacting the broker.
     group: ConsumerGroupMetadata,
 }
 
-impl Client {
+impl TestKafkaClient {
     /// Creates an initialized producer: earlier producers with this id are fenced, and their open transactions aborted.
     /// Markers are committed to `group`.
-    pub fn transactions(&self, id: &str, group: &str) -> Result<Transactions> {
+    pub fn transactions(&self, id: &str, group: &str) -> Result<TestTransactionalProducer> {
         let mut config = self.config();
         config.set("transactional.id", id);
-        let producer: BaseProducer<Deliveries> = config.create_with_context(Deliveries::default())?;
+        let producer: BaseProducer<DeliveryErrorRecorder> = config.create_with_context(DeliveryErrorRecorder::default())?;
         producer.init_transactions(CALL_MAX).with_context(|| format!("`{id}` cannot be initialised"))?;
         let idle: BaseConsumer = self.config().set("group.id", group).create()?;
         let group = idle.group_metadata().context("a consumer with a group has its metadata")?;
-        Ok(Transactions { producer, group })
+        Ok(TestTransactionalProducer { producer, group })
     }
 }
 
 /// These methods return rdkafka's own results, because tests inspect the kind of error.
-impl Transactions {
+impl TestTransactionalProducer {
     pub fn begin(&self) -> KafkaResult<()> {
         self.producer.begin_transaction()
     }
 
-    /// Queues a row; [`Transactions::flush`] and [`Transactions::commit`] send it to the broker.
-    pub fn send(&self, topic: &str, row: &Row) -> KafkaResult<()> {
+    /// Queues a row; [`TestTransactionalProducer::flush`] and [`TestTransactionalProducer::commit`] send it to the broker.
+    pub fn send(&self, topic: &str, row: &TestProducerRecord) -> KafkaResult<()> {
         send(&self.producer, topic, row)
     }
 

@@ -1,6 +1,6 @@
 //! A long-running producer that survives broker restarts: each row is written once and in order.
 
-use super::client::{CALL_MAX, Client, Deliveries, Row};
+use super::client::{CALL_MAX, TestKafkaClient, DeliveryErrorRecorder, TestProducerRecord};
 use anyhow::{Context, Result};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::producer::{Producer, ThreadedProducer};
@@ -10,24 +10,24 @@ use std::time::Duration;
 const QUEUE: &str = "1000000";
 
 /// An idempotent producer that retries unacknowledged rows indefinitely; the broker discards duplicates.
-pub struct Writer {
-    producer: ThreadedProducer<Deliveries>,
+pub struct IdempotentTopicWriter {
+    producer: ThreadedProducer<DeliveryErrorRecorder>,
     topic: String,
 }
 
-impl Client {
-    pub fn writer(&self, topic: &str) -> Result<Writer> {
+impl TestKafkaClient {
+    pub fn writer(&self, topic: &str) -> Result<IdempotentTopicWriter> {
         let mut config = self.config();
         config.set("enable.idempotence", "true").set("message.timeout.ms", "0").set("linger.ms", "5");
         config.set("queue.buffering.max.messages", QUEUE);
-        let producer = config.create_with_context(Deliveries::default()).context("no producer")?;
-        Ok(Writer { producer, topic: topic.into() })
+        let producer = config.create_with_context(DeliveryErrorRecorder::default()).context("no producer")?;
+        Ok(IdempotentTopicWriter { producer, topic: topic.into() })
     }
 }
 
-impl Writer {
+impl IdempotentTopicWriter {
     /// Queues a row, blocking only while the queue is full. Fails if an earlier row was rejected.
-    pub fn write(&self, row: &Row) -> Result<()> {
+    pub fn write(&self, row: &TestProducerRecord) -> Result<()> {
         let mut record = row.record(&self.topic);
         loop {
             record = match self.producer.send(record) {
@@ -42,7 +42,7 @@ impl Writer {
     }
 }
 
-impl Drop for Writer {
+impl Drop for IdempotentTopicWriter {
     fn drop(&mut self) {
         if !std::thread::panicking() {
             // Rows that are not delivered within the timeout are abandoned.

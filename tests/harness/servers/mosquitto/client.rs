@@ -1,6 +1,6 @@
 //! An MQTT 3.1.1 client for tests: acknowledged messages, and persistent sessions that queue messages while disconnected.
 
-use super::Mosquitto;
+use super::MosquittoServer;
 use anyhow::{Context, Result, bail, ensure};
 use rumqttc::{Client, Connection, Event, MqttOptions, Packet, QoS};
 use std::time::Duration;
@@ -14,39 +14,39 @@ const PACKET_BYTES_MAX: usize = 1 << 20;
 
 /// A client's id and credentials.
 #[derive(Clone)]
-pub struct Login {
+pub struct TestMqttLogin {
     pub id: String,
     pub user: Option<(String, String)>,
 }
 
-impl Login {
-    pub fn new(id: &str) -> Login {
-        Login { id: id.to_string(), user: None }
+impl TestMqttLogin {
+    pub fn new(id: &str) -> TestMqttLogin {
+        TestMqttLogin { id: id.to_string(), user: None }
     }
 
-    pub fn user(self, name: &str, password: &str) -> Login {
-        Login { user: Some((name.to_string(), password.to_string())), ..self }
+    pub fn user(self, name: &str, password: &str) -> TestMqttLogin {
+        TestMqttLogin { user: Some((name.to_string(), password.to_string())), ..self }
     }
 }
 
 /// One MQTT connection. It does not reconnect: once it breaks, its calls fail.
-pub struct Session {
+pub struct TestMqttSession {
     client: Client,
     connection: Connection,
     /// Whether the broker already had a session for this client id.
     pub was_there: bool,
 }
 
-impl Mosquitto {
+impl MosquittoServer {
     /// Opens a persistent session: the broker queues its messages until a client reconnects with the same id.
-    pub fn session(&self, login: &Login) -> Result<Session> {
-        Session::open(self.port(), login)
+    pub fn session(&self, login: &TestMqttLogin) -> Result<TestMqttSession> {
+        TestMqttSession::open(self.port(), login)
     }
 }
 
-impl Session {
-    /// Like [`Mosquitto::session`], for use on another thread while the test stops and starts the broker.
-    pub fn open(port: u16, login: &Login) -> Result<Session> {
+impl TestMqttSession {
+    /// Like [`MosquittoServer::session`], for use on another thread while the test stops and starts the broker.
+    pub fn open(port: u16, login: &TestMqttLogin) -> Result<TestMqttSession> {
         let mut options = MqttOptions::new(&login.id, "127.0.0.1", port);
         options.set_clean_session(false).set_keep_alive(Duration::from_secs(30)).set_inflight(1000);
         options.set_max_packet_size(PACKET_BYTES_MAX, PACKET_BYTES_MAX);
@@ -54,7 +54,7 @@ impl Session {
             options.set_credentials(name, password);
         }
         let (client, connection) = Client::new(options, QUEUED_MAX);
-        let mut session = Session { client, connection, was_there: false };
+        let mut session = TestMqttSession { client, connection, was_there: false };
         match session.next()? {
             Event::Incoming(Packet::ConnAck(greeting)) => session.was_there = greeting.session_present,
             other => bail!("{other:?} instead of a greeting"),

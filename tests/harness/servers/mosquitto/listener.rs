@@ -1,6 +1,6 @@
 //! An MQTT 5 subscriber that sees the properties of messages as well as their payloads. Its session is not persistent.
 
-use super::Mosquitto;
+use super::MosquittoServer;
 use anyhow::{Context, Result, bail, ensure};
 use rumqttc::v5::mqttbytes::QoS;
 use rumqttc::v5::mqttbytes::v5::{Packet, Publish, SubscribeReasonCode};
@@ -14,18 +14,18 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 const KEEP_ALIVE: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Message {
+pub struct ReceivedMqttMessage {
     pub topic: String,
     pub payload: String,
     pub user_properties: Vec<(String, String)>,
 }
 
 /// An MQTT 5 subscriber that receives messages on a background thread.
-pub struct Listener(Receiver<Message>);
+pub struct TestMqttSubscriber(Receiver<ReceivedMqttMessage>);
 
-impl Mosquitto {
+impl MosquittoServer {
     /// Subscribes with QoS 1, and waits for the broker's confirmation.
-    pub fn listen(&self, filter: &str) -> Result<Listener> {
+    pub fn listen(&self, filter: &str) -> Result<TestMqttSubscriber> {
         let mut options = MqttOptions::new("listener", "127.0.0.1", self.port());
         options.set_keep_alive(KEEP_ALIVE);
         let (client, mut connection) = Client::new(options, 1);
@@ -43,13 +43,13 @@ impl Mosquitto {
             let _client = client;
             while let Ok(packet) = next(&mut connection) {
                 if let Packet::Publish(message) = packet
-                    && say.send(Message::of(message)).is_err()
+                    && say.send(ReceivedMqttMessage::of(message)).is_err()
                 {
                     return;
                 }
             }
         });
-        Ok(Listener(said))
+        Ok(TestMqttSubscriber(said))
     }
 }
 
@@ -65,9 +65,9 @@ fn next(connection: &mut Connection) -> Result<Packet> {
     }
 }
 
-impl Message {
-    fn of(message: Publish) -> Message {
-        Message {
+impl ReceivedMqttMessage {
+    fn of(message: Publish) -> ReceivedMqttMessage {
+        ReceivedMqttMessage {
             topic: String::from_utf8_lossy(&message.topic).into_owned(),
             payload: String::from_utf8_lossy(&message.payload).into_owned(),
             user_properties: message.properties.map(|about| about.user_properties).unwrap_or_default(),
@@ -75,9 +75,9 @@ impl Message {
     }
 }
 
-impl Listener {
+impl TestMqttSubscriber {
     /// Waits for the next `count` messages.
-    pub fn receive(&mut self, count: usize) -> Result<Vec<Message>> {
+    pub fn receive(&mut self, count: usize) -> Result<Vec<ReceivedMqttMessage>> {
         let mut messages = Vec::with_capacity(count);
         while messages.len() < count {
             let message = self.0.recv_timeout(SILENCE_MAX);

@@ -1,13 +1,13 @@
 //! A job as a standalone binary: it produces the same rows as `efctl run` without `efctl` or its source files, accepts
 //! variables at startup, counts each row once despite crashes, and passes its state to its next version.
 
-use ef_tests::disk::Disk;
+use ef_tests::disk::TmpfsDisk;
 use ef_tests::fleet::jobs::{assert_same, await_rows, sorted};
 use ef_tests::missing::missing;
-use ef_tests::process::{Host, binary};
+use ef_tests::process::{TestHost, binary};
 use ef_tests::program::{build, run, try_build};
 use ef_tests::seed::seed;
-use ef_tests::{Done, Run, wait};
+use ef_tests::{FinishedRun, EfctlRun, wait};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::fs;
@@ -21,7 +21,7 @@ CREATE TABLE hot (pump STRING) WITH ('connector' = 'filesystem', 'path' = 'to/${
 INSERT INTO hot SELECT UPPER(pump) FROM readings WHERE celsius > ${limit};";
 
 #[track_caller]
-fn refused(done: Done, parts: &[&str]) {
+fn refused(done: FinishedRun, parts: &[&str]) {
     assert!(done.code == Some(2) && parts.iter().all(|part| done.stderr.contains(part)), "{parts:?}: {done:?}");
 }
 
@@ -65,7 +65,7 @@ fn standalone_binary_embeds_its_model_also_with_efctl_as_runtime() {
     );
     for runtime in [&[][..], &["--runtime", "full"]] {
         fs::copy(demo.join("pumps.onnx"), work.join("model.onnx")).expect("writable");
-        let expected = Run::sql(work, sql).done().success().stdout;
+        let expected = EfctlRun::sql(work, sql).done().success().stdout;
         build(work, sql, runtime);
         fs::remove_file(work.join("model.onnx")).expect("it is there");
         assert_eq!(expected.lines().count(), 500);
@@ -106,7 +106,7 @@ fn efctl_build_names_missing_feature_and_runtime_that_has_it() {
     refused(try_build(work, &fits, &["--runtime", "lean", "-o", "pump.sql"]), &["the job's file"]);
     assert!(!work.join("pump").exists());
     build(work, &fits, &["--runtime", "lean"]);
-    refused(Run::program("ef-runtime", &Host::loopback(), work, &[]).done(), &["no job"]);
+    refused(EfctlRun::program("ef-runtime", &TestHost::loopback(), work, &[]).done(), &["no job"]);
 }
 
 const FAULTS: usize = 50;
@@ -130,11 +130,11 @@ fn every_row_counts_once_over_kills_power_cuts_and_a_full_disk() {
     let mut random = SmallRng::seed_from_u64(seed);
     let work = tempfile::tempdir().expect("a temporary directory");
     let work = work.path();
-    let disk = match Disk::new(&work.join("disk"), 32) {
+    let disk = match TmpfsDisk::new(&work.join("disk"), 32) {
         Ok(disk) => disk,
         Err(lack) => return missing("a program with a full disk", &lack),
     };
-    Run::sql(work, WINDOWS).args(&["-D", "disk=uncut", "-D", "rate=10000000"]).done().success();
+    EfctlRun::sql(work, WINDOWS).args(&["-D", "disk=uncut", "-D", "rate=10000000"]).done().success();
     build(work, WINDOWS, &["-D", "disk=disk/all"]);
     let start = |rate: &str| run(work, &["-q", "--state-dir", "disk/all/state", "-D", rate]);
     let shell = |line: &str| {
@@ -199,7 +199,7 @@ fn new_version_keeps_open_windows_or_reports_state_loss() {
     let windows = |unit: &str| format!("FROM TABLE(TUMBLE(TABLE readings, DESCRIPTOR(ts), INTERVAL '1' {unit}))");
     let start = || run(work, &["-q", "--state-dir", "state", "-D", "input=in"]);
     let mut rows = 0;
-    let mut read = |start: Run, lines: &str| {
+    let mut read = |start: EfctlRun, lines: &str| {
         rows += lines.lines().count();
         fs::write(work.join("next"), lines)
             .and_then(|()| fs::rename(work.join("next"), work.join(format!("in/{rows}.csv"))))
@@ -238,7 +238,7 @@ fn efctl_is_the_coordinator_and_the_worker_under_their_names() {
         let link = work.path().join(name);
         std::os::unix::fs::symlink(binary("efctl"), &link).expect("writable");
         let help =
-            |program: &Path| Run::file(program, &Host::loopback(), work.path(), &["--help"]).done().success().stdout;
+            |program: &Path| EfctlRun::file(program, &TestHost::loopback(), work.path(), &["--help"]).done().success().stdout;
         assert_eq!(help(&link), help(&binary(name)));
     }
 }

@@ -1,9 +1,9 @@
 //! The life cycle of a model: sites send rows, the cloud trains the model and rolls its versions out to the sites, and
 //! labels that arrive days later evaluate them.
 
-use ef_tests::cluster::{Cluster, Options, Who};
-use ef_tests::ctl::Ctl;
-use ef_tests::fleet::Fleet;
+use ef_tests::cluster::{TestCluster, TestClusterOptions, ClusterProcessId};
+use ef_tests::ctl::EfctlClient;
+use ef_tests::fleet::TestFleet;
 use ef_tests::rows::directory;
 use ef_tests::seed::seed;
 use ef_tests::table::objects;
@@ -104,7 +104,7 @@ impl Plant {
     }
 }
 
-fn register(ctl: &Ctl, file: &[u8]) {
+fn register(ctl: &EfctlClient, file: &[u8]) {
     std::fs::write(ctl.directory().join("m.onnx"), file).expect("writable");
     ctl.efctl(&["model", "register", "failure", "m.onnx"]).success();
 }
@@ -119,10 +119,10 @@ fn figure(http: &str, name: &str, version: u32, guard: &str) -> Option<f64> {
 fn delayed_labels_match_recomputation_despite_kills() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let (mut cluster, mut plant) =
-        (Cluster::start(work.path(), Options::patient(2)), Plant::new("a", work.path(), seed()));
+        (TestCluster::start(work.path(), TestClusterOptions::patient(2)), Plant::new("a", work.path(), seed()));
     register(&cluster, &onnx::logistic(&[1.0], -75.0));
     let id = cluster.submit("judge", &judged("", "'provider' = 'registry'", work.path()), &["-p", "1"]);
-    for who in [Who::Worker(0), Who::Coordinator, Who::Worker(1), Who::Worker(0)] {
+    for who in [ClusterProcessId::Worker(0), ClusterProcessId::Coordinator, ClusterProcessId::Worker(1), ClusterProcessId::Worker(0)] {
         cluster.wait_state(&id, "RUNNING", PATIENCE);
         for _ in 0..10 {
             plant.feed();
@@ -145,12 +145,12 @@ fn delayed_labels_match_recomputation_despite_kills() {
     assert_eq!(found("accuracy", "wrong"), Some(1.0 - wrong / all));
 }
 
-struct Circle {
-    fleet: Fleet,
+struct LifecycleFixture {
+    fleet: TestFleet,
     plants: Vec<Plant>,
 }
 
-impl Circle {
+impl LifecycleFixture {
     /// Feeds all sites until the model's description, at the cloud or at `site`, satisfies `is_it`.
     #[track_caller]
     fn until(&mut self, what: &str, site: Option<usize>, is_it: impl Fn(&Value) -> bool) -> Value {
@@ -184,10 +184,10 @@ fn sites_with(model: &Value, version: u64, candidate: u64) -> Vec<&str> {
 
 #[test]
 fn model_is_trained_in_cloud_rolled_out_evaluated_and_rolled_back() {
-    let fleet = Fleet::start(seed(), &["a", "b", "c"]);
+    let fleet = TestFleet::start(seed(), &["a", "b", "c"]);
     let plants =
         (0..).zip(&fleet.sites).map(|(at, site)| Plant::new(&site.name, site.place.ctl.directory(), seed() ^ at));
-    let mut circle = Circle { plants: plants.collect(), fleet };
+    let mut circle = LifecycleFixture { plants: plants.collect(), fleet };
     let model =
         "'provider' = 'learn', 'algorithm' = 'naive-bayes', 'publish.interval' = '0 s', 'publish.min-rows' = '400'";
     let sql = judged("'tier' = 'gateway', 'site.key' = 'machine',", model, Path::new(""))

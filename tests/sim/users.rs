@@ -2,9 +2,9 @@
 //! them, drain workers, and change their minds. They read the log's state directly, as if they had queried it;
 //! responses to their requests may be lost.
 
-use super::coordinator::ToCoordinator;
+use super::coordinator::SimCoordinatorEvent;
 use super::jobs::{BAD, PARTS, PIPELINES, SETTINGS, scored, sql};
-use super::world::{Event, World};
+use super::world::{SimEvent, SimCluster};
 use crate::note;
 use ef_coordinator::leader::rules::RequestId;
 use ef_coordinator::leader::{LeaderRequest, LeaderResponse};
@@ -21,8 +21,8 @@ use std::collections::BTreeMap;
 /// Time that the cluster gets to settle after the last job has ended.
 const SETTLE_MS: u64 = 12_000;
 
-pub struct People {
-    pub lineages: Vec<Lineage>,
+pub struct SimUsers {
+    pub lineages: Vec<SimJobLineage>,
     /// Number of rows in each split.
     pub rows: u32,
     /// The time at which the cluster has settled and the run ends.
@@ -33,7 +33,7 @@ pub struct People {
 }
 
 /// A job and the jobs that resume from its savepoints.
-pub struct Lineage {
+pub struct SimJobLineage {
     sql: String,
     /// Pipelines that earlier revisions removed. They are not added again, because they would start from scratch.
     gone: Vec<&'static str>,
@@ -43,11 +43,11 @@ pub struct Lineage {
     /// The submission in flight: the coordinator incarnation that it was sent to, and its request id.
     asked: Option<(u64, RequestId)>,
     to_cancel: bool,
-    pub end: Option<End>,
+    pub end: Option<SimJobOutcome>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum End {
+pub enum SimJobOutcome {
     /// All rows have been read.
     Natural,
     /// The job was stopped with a drain, which fired all windows.
@@ -61,12 +61,12 @@ pub fn lineage_of(job: &str) -> usize {
     job.split('-').next().and_then(|number| number.parse().ok()).expect("a job of ours")
 }
 
-impl People {
-    pub fn draw(chance: &mut SmallRng) -> People {
+impl SimUsers {
+    pub fn draw(chance: &mut SmallRng) -> SimUsers {
         let count = if chance.random_bool(0.4) { 2 } else { 1 };
         let mut lineage = |number: usize| {
             let pipelines = chance.random_range(0..PIPELINES.len());
-            Lineage {
+            SimJobLineage {
                 sql: sql(chance.random_range(0..SETTINGS.len()), PIPELINES[pipelines]),
                 gone: Vec::new(),
                 parallelism_max: if number == 0 { 4 } else { 2 },
@@ -79,7 +79,7 @@ impl People {
         };
         let lineages = (0..count).map(&mut lineage).collect();
         let (rows, busy) = (chance.random_range(12..=40), chance.random_range(0.0..0.25));
-        People { lineages, rows, done_at_ms: None, busy, requests: 0 }
+        SimUsers { lineages, rows, done_at_ms: None, busy, requests: 0 }
     }
 
     /// Number of slots needed to run all jobs at their maximum parallelism.
@@ -88,12 +88,12 @@ impl People {
     }
 }
 
-impl World {
+impl SimCluster {
     fn ask(&mut self, request: LeaderRequest) -> RequestId {
         self.people.requests += 1;
         let id = RequestId(self.people.requests);
         let after = self.between(1, 20);
-        self.tell_coordinator(after, ToCoordinator::Ask { id, request: Box::new(request) });
+        self.tell_coordinator(after, SimCoordinatorEvent::Ask { id, request: Box::new(request) });
         id
     }
 
@@ -118,7 +118,7 @@ impl World {
             }
         }
         let after = self.between(100, 400);
-        self.later(after, Event::Look);
+        self.later(after, SimEvent::Look);
     }
 
     fn name(&self, lineage: usize) -> String {
@@ -142,11 +142,11 @@ impl World {
             (JobState::Failed, _) => self.fail(format!("job {id} has failed: {reason}")),
             (JobState::Cancelled, stopping) => {
                 let draining = stopping.is_some_and(|stopping| stopping.drain);
-                self.people.lineages[number].end = Some(End::Cancelled(draining.then_some(id)));
+                self.people.lineages[number].end = Some(SimJobOutcome::Cancelled(draining.then_some(id)));
             }
-            (JobState::Finished, None) => self.people.lineages[number].end = Some(End::Natural),
+            (JobState::Finished, None) => self.people.lineages[number].end = Some(SimJobOutcome::Natural),
             (JobState::Finished, Some(stopping)) if stopping.drain => {
-                self.people.lineages[number].end = Some(End::Drained(id));
+                self.people.lineages[number].end = Some(SimJobOutcome::Drained(id));
             }
             (JobState::Finished, Some(stopping)) => {
                 let Some(newest) = newest else { return self.fail(format!("{id} stopped without a checkpoint")) };

@@ -3,14 +3,14 @@
 
 use crate::mqtt::{start_broker, subscribed, url};
 use ef_tests::fleet::jobs::{await_sites, submit};
-use ef_tests::fleet::{Fleet, Place};
+use ef_tests::fleet::{TestFleet, ServeProcess};
 use ef_tests::seed::seed;
-use ef_tests::servers::mosquitto::Options;
+use ef_tests::servers::mosquitto::MosquittoOptions;
 use ef_tests::wait::{self, PATIENCE};
 use ef_tests::web::page;
 
 /// Whether the metrics show a job with a stall reason of this kind, and no other.
-fn figures_say(place: &Place, kind: &str) -> bool {
+fn figures_say(place: &ServeProcess, kind: &str) -> bool {
     let page = page(&place.http(), "/metrics").expect("it is served").body;
     let waits: Vec<&str> =
         page.lines().filter(|line| line.starts_with("edgeflow_job_waiting{") && line.ends_with(" 1")).collect();
@@ -20,14 +20,14 @@ fn figures_say(place: &Place, kind: &str) -> bool {
     }
 }
 
-fn events(place: &Place, job: &str) -> String {
+fn events(place: &ServeProcess, job: &str) -> String {
     let events = place.ctl.efctl(&["events", job]).success().stdout;
     events.lines().filter(|line| line.contains("  WAIT  ")).collect::<Vec<_>>().join("\n")
 }
 
 /// Waits until the job shows this stall reason everywhere.
 #[track_caller]
-fn await_reason(place: &Place, job: &str, kind: &str, words: &[&str]) {
+fn await_reason(place: &ServeProcess, job: &str, kind: &str, words: &[&str]) {
     let row = place.ctl.wait_job(job, &format!("a reason `{kind}`"), PATIENCE, |row| row["waits"] == kind);
     let reason = row["reason"].as_str().expect("a text");
     assert!(words.iter().all(|word| reason.contains(word)), "{words:?} are not in {reason}");
@@ -39,7 +39,7 @@ fn await_reason(place: &Place, job: &str, kind: &str, words: &[&str]) {
 }
 
 #[track_caller]
-fn await_progress(place: &Place, job: &str) {
+fn await_progress(place: &ServeProcess, job: &str) {
     place.ctl.wait_job(job, "no reason", PATIENCE, |row| row["waits"] == "" && row["reason"] == "");
     assert!(wait::until(PATIENCE, || figures_say(place, "")), "the figures still have a reason");
     let goes_on = || events(place, job).lines().last().is_some_and(|last| last.contains("resumed after"));
@@ -48,8 +48,8 @@ fn await_progress(place: &Place, job: &str) {
 
 #[test]
 fn unreachable_broker_is_the_stall_reason_at_site_and_cloud() {
-    let Some(mut broker) = start_broker(Options::default()) else { return };
-    let fleet = Fleet::start(seed(), &["plant-a"]);
+    let Some(mut broker) = start_broker(MosquittoOptions::default()) else { return };
+    let fleet = TestFleet::start(seed(), &["plant-a"]);
     let sql = format!(
         "SET 'execution.checkpointing.interval' = '1 s';
          CREATE TABLE message (id BIGINT)
@@ -98,7 +98,7 @@ fn union() -> String {
 
 #[test]
 fn windows_that_wait_name_the_table_and_its_site() {
-    let mut fleet = Fleet::start(seed(), &["plant-a", "plant-b"]);
+    let mut fleet = TestFleet::start(seed(), &["plant-a", "plant-b"]);
     let job = submit(&mut fleet, &union());
     fleet.feed(3);
     assert_eq!(events(&fleet.cloud, &job), "", "all is well");

@@ -1,8 +1,8 @@
 //! The cloud's worker: a source for each region's rows, and a window over all of them. The worker's real state machines
 //! decide which sites the watermark waits for, whose rows are read next, and what sites may delete.
 
-use super::totals::Totals;
-use super::world::Bug;
+use super::totals::SimWindowTotals;
+use super::world::YearInjectedBug;
 use ef_proto::connector::SourceConnector;
 use ef_proto::counters::Counter;
 use ef_proto::ids::{DeploymentId, Epoch, OperatorId, SubtaskId};
@@ -19,7 +19,7 @@ const END_OF_TIME: i64 = i64::MAX;
 
 /// The checkpointed state of a source.
 #[derive(Clone)]
-struct Position {
+struct CloudSourceState {
     cursors: BTreeMap<String, SiteCursor>,
     lanes: BTreeMap<String, SiteTimeSnapshot>,
     settles_ms: Option<i64>,
@@ -27,14 +27,14 @@ struct Position {
 
 /// The contents of a checkpoint. Operator state refers to it, so that it is found whatever id the operator has later.
 #[derive(Clone)]
-pub struct Snapshot {
-    sources: BTreeMap<OperatorId, Position>,
+pub struct CloudSnapshot {
+    sources: BTreeMap<OperatorId, CloudSourceState>,
     pub totals: usize,
 }
 
-pub type Snapshots = BTreeMap<Epoch, Snapshot>;
+pub type CloudSnapshotsByEpoch = BTreeMap<Epoch, CloudSnapshot>;
 
-pub struct Source {
+pub struct SimBridgeSource {
     pub operator: OperatorId,
     pub receiver: BridgeReceiver,
     pub lanes: SiteWatermarks,
@@ -49,21 +49,21 @@ pub struct Source {
     rows: u64,
 }
 
-pub struct Above {
+pub struct SimCloudDeployment {
     pub deployment: DeploymentId,
     pub plan: Plan,
     subtasks: Vec<SubtaskId>,
     sinks: Vec<SubtaskId>,
     windows: Option<OperatorId>,
-    pub sources: Vec<Source>,
+    pub sources: Vec<SimBridgeSource>,
     /// Combines the sources' watermarks upstream of the window.
     merge: WatermarkMerger,
     pub late: u64,
-    bug: Bug,
+    bug: YearInjectedBug,
 }
 
 /// The state from which a deployment has started.
-pub struct Started {
+pub struct CloudRestoreInfo {
     /// Whether the windows' state was restored.
     pub has_windows: bool,
     pub from: Option<Epoch>,
@@ -75,17 +75,17 @@ fn read(blob: &[u8]) -> Option<(Epoch, OperatorId)> {
     Some((Epoch(epoch.parse().ok()?), OperatorId(operator.parse().ok()?)))
 }
 
-impl Above {
+impl SimCloudDeployment {
     pub fn deploy(
         (deployment, deploy): (DeploymentId, &DeployRequest),
-        snapshots: &Snapshots,
+        snapshots: &CloudSnapshotsByEpoch,
         now: i64,
-        bug: Bug,
-    ) -> (Above, Started) {
+        bug: YearInjectedBug,
+    ) -> (SimCloudDeployment, CloudRestoreInfo) {
         let plan = Plan::decode(&deploy.plan).expect("the leader's");
         let mut restore = deploy.restore.clone();
         // The deliberate bug skips this step, so that state is found by operator id alone.
-        if let Some(manifest) = restore.as_mut().filter(|_| bug != Bug::StateByIdAlone) {
+        if let Some(manifest) = restore.as_mut().filter(|_| bug != YearInjectedBug::StateByIdAlone) {
             manifest.inherit(&plan);
         }
         let tasks = plan.tasks();
@@ -111,7 +111,7 @@ impl Above {
             let SourceConnector::Bridge(options) = &source.connector else { continue };
             let position = blob(op.id).and_then(|(epoch, id)| snapshots.get(&epoch)?.sources.get(&id)).cloned();
             let (cursors, kept, settles_ms) = match position {
-                Some(Position { cursors, lanes, settles_ms }) => (cursors, Some(lanes), settles_ms),
+                Some(CloudSourceState { cursors, lanes, settles_ms }) => (cursors, Some(lanes), settles_ms),
                 None => Default::default(),
             };
             let receiver = BridgeReceiver::new(cursors, options.on_gap, deployment.incarnation.0);
@@ -119,7 +119,7 @@ impl Above {
             if let Some(settles_ms) = settles_ms {
                 lanes.settle_at(settles_ms, now);
             }
-            sources.push(Source {
+            sources.push(SimBridgeSource {
                 operator: op.id,
                 receiver,
                 lanes,
@@ -135,8 +135,8 @@ impl Above {
         let has_windows = windows.is_some_and(|id| blob(id).is_some());
         let from = restore.as_ref().map(|manifest| manifest.epoch);
         let merge = WatermarkMerger::new(sources.len());
-        let above = Above { deployment, plan, subtasks, sinks, windows, sources, merge, late: 0, bug };
-        (above, Started { has_windows, from })
+        let above = SimCloudDeployment { deployment, plan, subtasks, sinks, windows, sources, merge, late: 0, bug };
+        (above, CloudRestoreInfo { has_windows, from })
     }
 
     pub fn committed(&self, epoch: Epoch) -> impl Iterator<Item = rpc::DeploymentReport> + '_ {
@@ -144,17 +144,17 @@ impl Above {
     }
 
     /// Takes a snapshot of all tasks, and returns it with their acks.
-    pub fn snapshot(&mut self, epoch: Epoch, totals: usize, now: i64) -> (Snapshot, Vec<rpc::DeploymentReport>) {
+    pub fn snapshot(&mut self, epoch: Epoch, totals: usize, now: i64) -> (CloudSnapshot, Vec<rpc::DeploymentReport>) {
         let bug = self.bug;
-        let position = |source: &mut Source| {
+        let position = |source: &mut SimBridgeSource| {
             source.meet(now);
             let mut cursors: BTreeMap<String, SiteCursor> =
                 source.receiver.cursors().map(|(site, cursor)| (site.clone(), cursor.clone())).collect();
-            if bug == Bug::ForgetsCopies {
+            if bug == YearInjectedBug::ForgetsCopies {
                 cursors.values_mut().for_each(|cursor| cursor.given_up.retain(|read| read.next > cursor.read.next));
             }
             let lanes = source.lanes.kept().map(|(site, lane)| (site.clone(), lane)).collect();
-            let position = Position { cursors, lanes, settles_ms: source.lanes.settles_ms(now) };
+            let position = CloudSourceState { cursors, lanes, settles_ms: source.lanes.settles_ms(now) };
             (source.operator, position)
         };
         let sources = self.sources.iter_mut().map(position).collect();
@@ -169,7 +169,7 @@ impl Above {
             let state = ef_proto::checkpoint::SubtaskState { index: subtask.index, blob, ..Default::default() };
             rpc::DeploymentReport::Acked { epoch, subtask: *subtask, state }
         };
-        (Snapshot { sources, totals }, self.subtasks.iter().map(ack).collect())
+        (CloudSnapshot { sources, totals }, self.subtasks.iter().map(ack).collect())
     }
 
     /// The highest watermark of the other sources.
@@ -179,9 +179,9 @@ impl Above {
     }
 
     /// Re-evaluates, after time has passed, which sites the watermark no longer waits for.
-    pub fn look(&mut self, now: i64, site_connected: bool, deleted: &BTreeSet<String>, totals: &mut Totals) {
+    pub fn look(&mut self, now: i64, site_connected: bool, deleted: &BTreeSet<String>, totals: &mut SimWindowTotals) {
         for at in 0..self.sources.len() {
-            let Source { receiver, lanes, excluded, .. } = &mut self.sources[at];
+            let SimBridgeSource { receiver, lanes, excluded, .. } = &mut self.sources[at];
             lanes.look(now, site_connected, |site| SiteLinkStatus {
                 is_connected: receiver.is_connected(site),
                 has_backlog: receiver.has_backlog(site),
@@ -192,7 +192,7 @@ impl Above {
     }
 
     /// Selects the site whose rows a source reads next, and opens its partition if needed.
-    pub fn turn(&mut self, at: usize, now: i64, totals: &mut Totals) -> Option<String> {
+    pub fn turn(&mut self, at: usize, now: i64, totals: &mut SimWindowTotals) -> Option<String> {
         let source = &mut self.sources[at];
         let site = next(&source.receiver, &source.lanes, &source.marks, &source.last)?.clone();
         source.last.clone_from(&site);
@@ -205,7 +205,7 @@ impl Above {
     }
 
     /// Records that rows of a site were read, and the event time that the site reported after them.
-    pub fn hear(&mut self, at: usize, site: &str, (rows, time): (u64, SiteEventTime), now: i64, totals: &mut Totals) {
+    pub fn hear(&mut self, at: usize, site: &str, (rows, time): (u64, SiteEventTime), now: i64, totals: &mut SimWindowTotals) {
         let others_ms = self.others_ms(at);
         let source = &mut self.sources[at];
         let has_backlog = source.receiver.has_backlog(site);
@@ -216,7 +216,7 @@ impl Above {
     }
 
     /// Forwards the partitions' watermark events to the window, as the real task does.
-    pub fn listen(&mut self, at: usize, totals: &mut Totals) {
+    pub fn listen(&mut self, at: usize, totals: &mut SimWindowTotals) {
         while let Some(said) = self.sources[at].lanes.next_event() {
             let source = &mut self.sources[at];
             let change = match said {
@@ -236,7 +236,7 @@ impl Above {
                     source.mark(lane, i64::MIN);
                     source.merge.close(lane)
                 }
-                PollResult::Idle if self.bug == Bug::EmptyTableHolds => WatermarkChange::None,
+                PollResult::Idle if self.bug == YearInjectedBug::EmptyTableHolds => WatermarkChange::None,
                 PollResult::Idle | PollResult::Apart => source.merge.rest(),
                 other => panic!("lanes do not say {other:?}"),
             };
@@ -280,7 +280,7 @@ impl Above {
     }
 }
 
-impl Source {
+impl SimBridgeSource {
     /// Opens partitions for sites that have connected for the first time.
     pub fn meet(&mut self, now: i64) {
         for (site, _) in self.receiver.cursors() {

@@ -1,7 +1,7 @@
 //! Replaces a job's SQL while sites have a backlog and open windows: rows in the backlog arrive as the old revision
 //! computed them, and state that the new revision cannot use is counted and reported.
 
-use ef_tests::fleet::Fleet;
+use ef_tests::fleet::TestFleet;
 use ef_tests::fleet::jobs::{FOLLOW, assert_same, await_rows, await_site, input, submit};
 use ef_tests::rows::directory;
 use ef_tests::seed::seed;
@@ -24,9 +24,9 @@ fn text(value: &str, column: &str, also: &str) -> String {
 
 /// Feeds rows to each site and waits until its job has read them. Returns each site's current number of partitions.
 #[track_caller]
-fn feed(fleet: &mut Fleet) -> Vec<u32> {
+fn feed(fleet: &mut TestFleet) -> Vec<u32> {
     fleet.feed(2);
-    let read = |site: &ef_tests::fleet::Site| {
+    let read = |site: &ef_tests::fleet::TestSite| {
         await_rows(&site.name, &site.place.ctl.directory().join("seen"), site.feeder.fed.len());
         site.feeder.partitions()
     };
@@ -36,13 +36,13 @@ fn feed(fleet: &mut Fleet) -> Vec<u32> {
 #[test]
 fn backlog_rows_keep_computed_columns_of_their_revision() {
     let seed = seed();
-    let mut fleet = Fleet::start(seed, &["plant-a", "plant-b", "plant-c"]);
+    let mut fleet = TestFleet::start(seed, &["plant-a", "plant-b", "plant-c"]);
     let job = submit(&mut fleet, &text("amount * 2", "", ""));
     fleet.sites[0].link.cut();
     await_site(&fleet.cloud, "plant-a", "AWAY", |site| site["state"] == "AWAY");
     let mut by_old = feed(&mut fleet);
 
-    let replace = |fleet: &Fleet, sql: &str| {
+    let replace = |fleet: &TestFleet, sql: &str| {
         let file = fleet.cloud.ctl.write_sql("new", sql);
         fleet.cloud.ctl.efctl(&["submit", &file, "--replace", &job])
     };
@@ -53,7 +53,7 @@ fn backlog_rows_keep_computed_columns_of_their_revision() {
                     WITH ('connector' = 'filesystem', 'path' = 'copies', 'format' = 'json');
                   INSERT INTO copies SELECT source, `partition`, seq, amount * 3, amount * 5 FROM input;";
     replace(&fleet, &(text("amount * 3", ", extra BIGINT", ", amount * 5") + copies)).success();
-    let runs_new = |fleet: &Fleet, site: &str| {
+    let runs_new = |fleet: &TestFleet, site: &str| {
         await_site(&fleet.cloud, site, "the new text", |site| {
             site["jobs"][0]["revision"] == 2 && site["jobs"][0]["state"] == "RUNNING"
         });
@@ -120,7 +120,7 @@ fn days(number: u32) -> String {
 
 #[test]
 fn windows_dropped_by_new_revision_are_counted_before_and_reported_after() {
-    let mut fleet = Fleet::start(seed(), &["plant-a", "plant-b"]);
+    let mut fleet = TestFleet::start(seed(), &["plant-a", "plant-b"]);
     let job = submit(&mut fleet, &days(10));
     let keys: BTreeSet<u32> = fleet.sites.iter().flat_map(|site| site.feeder.fed.iter().map(|row| row.key)).collect();
     let count = keys.len();

@@ -1,42 +1,42 @@
 //! Fixture for tests that disturb a running job: the `workload` job on its own cluster, with its input and output.
 
-use crate::checker::{Checked, Findings, Outputs, store};
-use crate::cluster::{Cluster, Options};
+use crate::checker::{CheckedCounts, CheckFindings, WorkloadOutputs, store};
+use crate::cluster::{TestCluster, TestClusterOptions};
 use crate::wait::{self, PATIENCE};
-use crate::workload::{Feeder, Job, Workload};
+use crate::workload::{WorkloadFeeder, WorkloadJob, WorkloadGenerator};
 use serde_json::Value;
 use tempfile::TempDir;
 
-pub struct Following {
+pub struct WorkloadFixture {
     pub seed: u64,
     // Declared before its working directory, so that it is dropped first.
-    pub cluster: Cluster,
-    pub job: Job,
+    pub cluster: TestCluster,
+    pub job: WorkloadJob,
     /// Job id of the newest submission.
     pub id: String,
-    pub feeder: Feeder,
-    pub outputs: Outputs,
+    pub feeder: WorkloadFeeder,
+    pub outputs: WorkloadOutputs,
     _work: TempDir,
 }
 
-impl Following {
+impl WorkloadFixture {
     /// Starts the cluster and submits the job with some input, without waiting until it runs.
     #[track_caller]
-    pub fn start(seed: u64, options: Options, parallelism: u32) -> Following {
-        Following::start_with(seed, options, parallelism, |_| {})
+    pub fn start(seed: u64, options: TestClusterOptions, parallelism: u32) -> WorkloadFixture {
+        WorkloadFixture::start_with(seed, options, parallelism, |_| {})
     }
 
     /// Like `start`, but `change` modifies the job first.
     #[track_caller]
-    pub fn start_with(seed: u64, options: Options, parallelism: u32, change: impl FnOnce(&mut Job)) -> Following {
+    pub fn start_with(seed: u64, options: TestClusterOptions, parallelism: u32, change: impl FnOnce(&mut WorkloadJob)) -> WorkloadFixture {
         let work = tempfile::tempdir().expect("a temporary directory");
-        let mut job = Job::new(work.path());
+        let mut job = WorkloadJob::new(work.path());
         change(&mut job);
-        let mut feeder = Feeder::new(Workload::new(seed), &job);
+        let mut feeder = WorkloadFeeder::new(WorkloadGenerator::new(seed), &job);
         feeder.feed(6);
-        let cluster = Cluster::start(work.path(), options);
+        let cluster = TestCluster::start(work.path(), options);
         let id = cluster.submit("following", &job.sql(), &["-p", &parallelism.to_string()]);
-        Following { seed, cluster, outputs: Outputs::of(&job), job, id, feeder, _work: work }
+        WorkloadFixture { seed, cluster, outputs: WorkloadOutputs::of(&job), job, id, feeder, _work: work }
     }
 
     /// Feeds `partitions` more input partitions and waits until all rows so far are visible.
@@ -71,13 +71,13 @@ impl Following {
 
     /// Drains the job, then checks its output and the files that it left in the state store.
     #[track_caller]
-    pub fn finish(mut self) -> Checked {
+    pub fn finish(mut self) -> CheckedCounts {
         self.end()
     }
 
     /// Like `finish`, but keeps the fixture, so that the test can inspect the output.
     #[track_caller]
-    pub fn end(&mut self) -> Checked {
+    pub fn end(&mut self) -> CheckedCounts {
         self.feed(2);
         self.cluster.drain(&self.id);
         let checked = self.outputs.check(self.seed, &self.feeder.fed).unwrap_or_else(|wrong| panic!("{wrong}"));
@@ -89,9 +89,9 @@ impl Following {
     #[track_caller]
     pub fn check_store(&self) {
         let root = self.cluster.job_files(&self.id);
-        let mut findings = Findings::default();
+        let mut findings = CheckFindings::default();
         let clean = wait::until(PATIENCE, || {
-            findings = Findings::default();
+            findings = CheckFindings::default();
             match self.cluster.checkpoints(&self.id) {
                 Some(rows) => store::check(&root, &store::retained(&rows), &mut findings),
                 None => findings.add("checkpoints cannot be listed", self.id.clone()),

@@ -2,20 +2,20 @@
 
 use super::*;
 
-fn publish(broker: &Mosquitto, payloads: &[&str]) {
-    let mut session = broker.session(&Login::new("publisher")).expect("it connects");
+fn publish(broker: &MosquittoServer, payloads: &[&str]) {
+    let mut session = broker.session(&TestMqttLogin::new("publisher")).expect("it connects");
     let payloads: Vec<Vec<u8>> = payloads.iter().map(|payload| payload.as_bytes().to_vec()).collect();
     session.publish("sensors/a", &payloads).expect("they are taken");
 }
 
 #[test]
 fn text_and_a_retained_message_that_is_removed_stop_neither_a_job_nor_its_next_start() {
-    let Some(broker) = start_broker(Options::default()) else { return };
+    let Some(broker) = start_broker(MosquittoOptions::default()) else { return };
     let work = tempfile::tempdir().expect("a temporary directory");
     let sql = job(&url(&broker), ", 'topic' = 'sensors/#'");
     let running = start(work.path(), &sql, &["--summary-json", "summary"]);
     assert!(subscribed(&broker, 1), "{}", errors(work.path()));
-    let mut session = broker.session(&Login::new("person")).expect("it connects");
+    let mut session = broker.session(&TestMqttLogin::new("person")).expect("it connects");
     session.retain("sensors/a", "{\"id\":0}").expect("it is taken");
     session.retain("sensors/a", "").expect("it is taken");
     publish(&broker, &["offline", "{\"id\":1}"]);
@@ -38,7 +38,7 @@ fn text_and_a_retained_message_that_is_removed_stop_neither_a_job_nor_its_next_s
 
 #[test]
 fn job_failed_by_a_message_resumes_after_it() {
-    let Some(broker) = start_broker(Options::default()) else { return };
+    let Some(broker) = start_broker(MosquittoOptions::default()) else { return };
     let work = tempfile::tempdir().expect("a temporary directory");
     let sql = job(&url(&broker), ", 'topic' = 'sensors/#', 'on-error' = 'fail'");
     let running = start(work.path(), &sql, &[]);
@@ -56,7 +56,7 @@ fn job_failed_by_a_message_resumes_after_it() {
 
 #[test]
 fn bare_numbers_and_booleans_are_valid_messages() {
-    let Some(broker) = start_broker(Options::default()) else { return };
+    let Some(broker) = start_broker(MosquittoOptions::default()) else { return };
     let work = tempfile::tempdir().expect("a temporary directory");
     let sql = format!(
         "SET 'execution.checkpointing.interval' = '200 ms';

@@ -1,7 +1,7 @@
 //! Invariants checked after each scene: nothing waits for a site that is gone, and a stalled job names the site that it
 //! waits for.
 
-use super::world::{Checked, Place, World};
+use super::world::{YearCheckResult, SimSite, SimFleet};
 use ef_coordinator::leader::{LeaderRequest, LeaderResponse};
 use ef_coordinator::meta::JobState;
 use std::collections::BTreeMap;
@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 /// Maximum number of scenes for a site to resume once it has a link and free disk space.
 const RECOVERS: u64 = 20;
 
-impl World {
-    pub fn judge(&mut self) -> Checked {
+impl SimFleet {
+    pub fn judge(&mut self) -> YearCheckResult {
         let excuses = self.excuses();
         self.check_sites()?;
         if self.scene < self.calm_from {
@@ -58,7 +58,7 @@ impl World {
 
     /// The sites that may legitimately hold back the watermark, each with the reason.
     fn excuses(&self) -> BTreeMap<String, &'static str> {
-        let why = |place: &Place| {
+        let why = |place: &SimSite| {
             if place.is_deleted || !self.streams.contains_key(&place.region) {
                 return None;
             }
@@ -80,7 +80,7 @@ impl World {
     }
 
     /// Checks that a site stalls only for lack of disk space, and never forever.
-    fn check_sites(&mut self) -> Checked {
+    fn check_sites(&mut self) -> YearCheckResult {
         for site in 0..self.places.len() {
             let place = &mut self.places[site];
             let (machine, is_connected) = (&place.machines[place.at], place.is_connected());
@@ -101,7 +101,7 @@ impl World {
     }
 
     /// Checks that every row that a site still has, and has had time to send, is in a total or was reported as late or lost.
-    pub fn check_all(&mut self) -> Checked {
+    pub fn check_all(&mut self) -> YearCheckResult {
         for site in 0..self.places.len() {
             let place = &self.places[site];
             if !self.is_asked(place) {
@@ -120,7 +120,7 @@ impl World {
     }
 
     /// Whether the site's rows are expected to arrive.
-    fn is_asked(&self, place: &Place) -> bool {
+    fn is_asked(&self, place: &SimSite) -> bool {
         !place.is_gone && place.revision > 0 && self.streams.contains_key(&place.region)
     }
 

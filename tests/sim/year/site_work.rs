@@ -1,22 +1,22 @@
 //! The work at the sites: rows are generated, accepted, and forwarded as far as disk space allows.
 
-use super::machine::{Input, Machine};
-use super::texts::WINDOW_MS;
-use super::world::{Bug, Checked, Record, SITES, World};
+use super::machine::{SimSiteInput, SimSiteMachine};
+use super::revisions::WINDOW_MS;
+use super::world::{YearInjectedBug, YearCheckResult, SimSiteRecord, SITES, SimFleet};
 use ef_worker::connector::bridge_rules::below::{self, SiteEventTime};
 use rand::Rng;
 use std::collections::VecDeque;
 
 const MB: u64 = 1 << 20;
 
-impl World {
+impl SimFleet {
     /// Switches between cloned machines, and restarts jobs that were fenced.
-    pub fn take_turns(&mut self) -> Checked {
+    pub fn take_turns(&mut self) -> YearCheckResult {
         for site in (0..SITES).filter(|site| !self.places[*site].is_gone).collect::<Vec<_>>() {
             if self.places[site].machines.len() > 1 {
                 self.hang_up(site);
                 self.places[site].at ^= 1;
-                if self.bug == Bug::ForgetsCopies {
+                if self.bug == YearInjectedBug::ForgetsCopies {
                     self.restart()?;
                 }
             }
@@ -33,7 +33,7 @@ impl World {
     }
 
     /// Generates rows at some sites. Five sites almost always get some.
-    pub fn produce(&mut self) -> Checked {
+    pub fn produce(&mut self) -> YearCheckResult {
         let mut chance = self.chance(self.scene);
         let busy = (0..SITES).step_by(SITES / 5);
         let mut sites: Vec<usize> = busy.filter(|_| chance.random_bool(0.8)).collect();
@@ -51,11 +51,11 @@ impl World {
     }
 
     /// Runs the sites that have input to read or a stall to recover from.
-    pub fn work_on(&mut self) -> Checked {
+    pub fn work_on(&mut self) -> YearCheckResult {
         for site in 0..SITES {
             let place = &self.places[site];
             let waits =
-                !place.broker.is_empty() || place.machines.iter().any(Machine::waits) || place.trouble.is_some();
+                !place.broker.is_empty() || place.machines.iter().any(SimSiteMachine::waits) || place.trouble.is_some();
             if waits && !place.is_gone {
                 self.work(site)?;
             }
@@ -76,15 +76,15 @@ impl World {
             for row in 0..rows as i64 {
                 let time_ms = clock_ms + row * 600_000;
                 let says = SiteEventTime { watermark: Some(time_ms), idle: false };
-                self.records.push(Record { is_row: true, time_ms, says, scene: self.scene, may_be_late });
-                let input = Input { record: self.records.len() - 1, bytes: MB };
+                self.records.push(SimSiteRecord { is_row: true, time_ms, says, scene: self.scene, may_be_late });
+                let input = SimSiteInput { record: self.records.len() - 1, bytes: MB };
                 place.broker.push_back((machine, input));
             }
         }
     }
 
     /// The site's job accepts the broker's rows, reads them, and forwards them, as far as disk space allows.
-    pub fn work(&mut self, site: usize) -> Checked {
+    pub fn work(&mut self, site: usize) -> YearCheckResult {
         let place = &mut self.places[site];
         if place.revision == 0 {
             return Ok(()); // the site has no job yet
@@ -93,7 +93,7 @@ impl World {
         for (at, machine) in place.machines.iter_mut().enumerate() {
             let (mine, others) = place.broker.drain(..).partition(|(of, _)| *of == at);
             place.broker = others;
-            let mut waiting: VecDeque<(usize, Input)> = mine;
+            let mut waiting: VecDeque<(usize, SimSiteInput)> = mine;
             let mut read = Vec::new();
             stands |= loop {
                 while waiting.front().is_some_and(|(_, input)| machine.take_in(*input)) {
@@ -111,7 +111,7 @@ impl World {
                     let watermark = Some(machine.watermark).filter(|watermark| *watermark != i64::MIN);
                     let says = SiteEventTime { watermark, idle: true };
                     let (time_ms, scene) = (machine.watermark, self.scene);
-                    self.records.push(Record { is_row: false, time_ms, says, scene, may_be_late: false });
+                    self.records.push(SimSiteRecord { is_row: false, time_ms, says, scene, may_be_late: false });
                     is_done = machine.write_time(self.records.len() - 1);
                 }
                 let has_room = machine.checkpoint();

@@ -8,20 +8,20 @@ static TAKEN: Mutex<usize> = Mutex::new(0);
 static FREED: Condvar = Condvar::new();
 
 /// The right to run one cluster, for as long as the value lives.
-pub struct Permit(());
+pub struct ClusterPermit(());
 
-impl Permit {
+impl ClusterPermit {
     /// Blocks until a permit is free.
-    pub fn take() -> Permit {
+    pub fn take() -> ClusterPermit {
         // Ignore poisoning: the count stays valid when another test panics.
         let taken = TAKEN.lock().unwrap_or_else(PoisonError::into_inner);
         let mut taken = FREED.wait_while(taken, |taken| *taken >= CLUSTERS_MAX).unwrap_or_else(PoisonError::into_inner);
         *taken += 1;
-        Permit(())
+        ClusterPermit(())
     }
 }
 
-impl Drop for Permit {
+impl Drop for ClusterPermit {
     fn drop(&mut self) {
         *TAKEN.lock().unwrap_or_else(PoisonError::into_inner) -= 1;
         FREED.notify_one();

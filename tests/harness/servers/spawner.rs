@@ -1,7 +1,7 @@
 //! A thread that lives as long as the tests and spawns the servers: the kernel kills a child when the thread that
 //! spawned it exits, and a shared server must outlive the test that first needed it.
 
-use crate::process::Process;
+use crate::process::TestProcess;
 use anyhow::Result;
 use std::path::PathBuf;
 use std::process::Command;
@@ -12,8 +12,8 @@ type Job = Box<dyn FnOnce() + Send>;
 
 static KEEPER: OnceLock<SyncSender<Job>> = OnceLock::new();
 
-/// [`Process::start`], with a child that ends with this process and not with the calling thread.
-pub fn start(name: &'static str, command: Command, logs: PathBuf) -> Result<Process> {
+/// [`TestProcess::start`], with a child that ends with this process and not with the calling thread.
+pub fn start(name: &'static str, command: Command, logs: PathBuf) -> Result<TestProcess> {
     // Spawning takes milliseconds, so concurrent callers simply wait their turn.
     let keeper = KEEPER.get_or_init(|| {
         let (jobs, todo) = sync_channel::<Job>(0);
@@ -22,7 +22,7 @@ pub fn start(name: &'static str, command: Command, logs: PathBuf) -> Result<Proc
         jobs
     });
     let (answer, started) = sync_channel(1);
-    let job = move || answer.send(Process::start(name, command, &logs)).expect("the caller waits");
+    let job = move || answer.send(TestProcess::start(name, command, &logs)).expect("the caller waits");
     keeper.send(Box::new(job)).expect("the keeper never ends");
     started.recv().expect("the keeper answers")
 }

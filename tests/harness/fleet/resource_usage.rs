@@ -1,7 +1,7 @@
 //! Samples the resource usage of processes: memory, open files, and the size of their data directories. Prints it as a
 //! table and detects leaks: usage that is higher in the last third of a run than ever before.
 
-use super::Place;
+use super::ServeProcess;
 use crate::disk::FILL;
 use std::fmt::Write;
 use std::os::unix::fs::MetadataExt;
@@ -13,19 +13,19 @@ const MIB: u64 = 1 << 20;
 const LINES: usize = 30;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Sample {
+pub struct ResourceSample {
     pub memory_bytes: u64,
     pub files: u64,
     pub disk_bytes: u64,
 }
 
-impl Sample {
+impl ResourceSample {
     /// Samples the process; None if it is not running.
-    pub fn of(place: &Place) -> Option<Sample> {
+    pub fn of(place: &ServeProcess) -> Option<ResourceSample> {
         let process = place.process.as_ref()?;
         let files = std::fs::read_dir(format!("/proc/{}/fd", process.pid())).ok()?.count() as u64;
         let disk_bytes = disk_bytes(&place.ctl.directory().join("data"));
-        Some(Sample { memory_bytes: process.resident_bytes()?, files, disk_bytes })
+        Some(ResourceSample { memory_bytes: process.resident_bytes()?, files, disk_bytes })
     }
 }
 
@@ -43,17 +43,17 @@ fn disk_bytes(directory: &Path) -> u64 {
 }
 
 /// Resource usage samples of named processes over time.
-pub struct Figures {
+pub struct ResourceUsageHistory {
     names: Vec<String>,
-    samples: Vec<(Duration, Vec<Option<Sample>>)>,
+    samples: Vec<(Duration, Vec<Option<ResourceSample>>)>,
 }
 
-impl Figures {
-    pub fn new(names: Vec<String>) -> Figures {
-        Figures { names, samples: Vec::new() }
+impl ResourceUsageHistory {
+    pub fn new(names: Vec<String>) -> ResourceUsageHistory {
+        ResourceUsageHistory { names, samples: Vec::new() }
     }
 
-    pub fn add(&mut self, at: Duration, samples: Vec<Option<Sample>>) {
+    pub fn add(&mut self, at: Duration, samples: Vec<Option<ResourceSample>>) {
         self.samples.push((at, samples));
     }
 
@@ -66,7 +66,7 @@ impl Figures {
             let _ = write!(text, "\n{:>5}s", at.as_secs());
             for sample in samples {
                 let shown = match sample {
-                    Some(Sample { memory_bytes, files, disk_bytes }) => {
+                    Some(ResourceSample { memory_bytes, files, disk_bytes }) => {
                         format!("{} / {files} / {:.1}", memory_bytes / MIB, *disk_bytes as f64 / MIB as f64)
                     }
                     None => "-".into(),
@@ -81,7 +81,7 @@ impl Figures {
     pub fn growth(&self) -> String {
         let mut text = String::new();
         for (process, name) in self.names.iter().enumerate() {
-            let values = |figure: fn(&Sample) -> u64| -> Vec<u64> {
+            let values = |figure: fn(&ResourceSample) -> u64| -> Vec<u64> {
                 self.samples.iter().filter_map(|(_, samples)| samples[process].as_ref().map(figure)).collect()
             };
             let figures = [
@@ -126,9 +126,9 @@ mod tests {
 
     #[test]
     fn table_and_growth_name_the_processes() {
-        let mut figures = Figures::new(vec!["cloud".into(), "plant-oslo".into()]);
+        let mut figures = ResourceUsageHistory::new(vec!["cloud".into(), "plant-oslo".into()]);
         for n in 0..30 {
-            let cloud = Sample { memory_bytes: 50 * MIB, files: 40 + 2 * n, disk_bytes: MIB };
+            let cloud = ResourceSample { memory_bytes: 50 * MIB, files: 40 + 2 * n, disk_bytes: MIB };
             figures.add(Duration::from_secs(n), vec![Some(cloud), None]);
         }
         let table = figures.table();
