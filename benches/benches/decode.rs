@@ -2,7 +2,7 @@
 
 use arrow_array::RecordBatch;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use ef_benches::stage::{Stage, count, deliver};
+use ef_benches::stage::{OperatorHarness, count, deliver};
 use ef_benches::{sensor, sql};
 use ef_proto::connector::{AvroOptions, CsvOptions, DebeziumJsonOptions, TableFormat, OnError, ProtobufOptions, protobuf};
 use ef_proto::plan::Source;
@@ -84,12 +84,12 @@ fn benches(c: &mut Criterion) {
     let path = sensor::file(folder.path(), ROWS).expect("a sensor file");
     let lines = std::fs::read(&path).expect("just written");
     let source = |query: &str| -> Source {
-        Stage::source(&sql::sensor(&path.to_string_lossy(), query).expect("a query of the workload")).0
+        OperatorHarness::source(&sql::sensor(&path.to_string_lossy(), query).expect("a query of the workload")).0
     };
     // One source with all columns, and one with only the three that the window query reads.
     let (all, pruned) = (source("filter"), source("tumble"));
     let readings = deliver(&all);
-    let (auctions, _) = Stage::source(&sql::nexmark(ROWS, "q0").expect("a query of the workload"));
+    let (auctions, _) = OperatorHarness::source(&sql::nexmark(ROWS, "q0").expect("a query of the workload"));
     let events = deliver(&auctions);
     let json = all.format.clone().expect("the sensor file is JSON");
     let csv = TableFormat::Csv(CsvOptions::default());

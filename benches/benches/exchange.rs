@@ -2,7 +2,7 @@
 
 use arrow_array::RecordBatch;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use ef_benches::stage::{Stage, count, deliver};
+use ef_benches::stage::{OperatorHarness, count, deliver};
 use ef_benches::{sensor, sql};
 use ef_worker::config::CHANNEL_CREDIT_BYTES;
 use ef_worker::exchange::{InputGate, KeyGroupPartitioner, GateInput, gate};
@@ -41,7 +41,7 @@ fn benches(c: &mut Criterion) {
     let folder = tempfile::tempdir().expect("a temporary directory");
     let path = sensor::file(folder.path(), ROWS).expect("a sensor file");
     let text = sql::sensor(&path.to_string_lossy(), "filter").expect("a query of the workload");
-    let batches = deliver(&Stage::source(&text).0);
+    let batches = deliver(&OperatorHarness::source(&text).0);
     let mut partitioner = KeyGroupPartitioner::new(vec![0], TARGETS as u32, 128);
 
     let mut group = c.benchmark_group("exchange");

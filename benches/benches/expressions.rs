@@ -3,7 +3,7 @@
 use arrow_array::{RecordBatch, StringArray};
 use criterion::measurement::WallTime;
 use criterion::{BenchmarkGroup, Criterion, Throughput, criterion_group, criterion_main};
-use ef_benches::stage::{Count, Stage, count, scope, store};
+use ef_benches::stage::{CountingEmitter, OperatorHarness, count, scope, store};
 use ef_benches::{sensor, sql};
 use ef_proto::plan::OperatorKind;
 use ef_worker::config::StateBackendKind;
@@ -13,17 +13,17 @@ use std::time::Duration;
 
 const ROWS: u64 = 100_000;
 
-fn calc(sql: &str) -> Stage {
-    Stage::new(sql, |kind| matches!(kind, OperatorKind::Calc(_)))
+fn calc(sql: &str) -> OperatorHarness {
+    OperatorHarness::new(sql, |kind| matches!(kind, OperatorKind::Calc(_)))
 }
 
-fn bench(group: &mut BenchmarkGroup<'_, WallTime>, name: &str, stage: &Stage, batches: &[RecordBatch]) {
+fn bench(group: &mut BenchmarkGroup<'_, WallTime>, name: &str, stage: &OperatorHarness, batches: &[RecordBatch]) {
     let mut operator = stage.operator();
     let mut store = store(StateBackendKind::Memory, Path::new(""));
     group.throughput(Throughput::Elements(count(batches)));
     group.bench_function(name, |b| {
         b.iter(|| {
-            let mut out = Count::default();
+            let mut out = CountingEmitter::default();
             for batch in batches {
                 operator.on_batch(0, batch.clone(), &mut scope(&mut out, store.as_mut())).expect("values that fit");
             }

@@ -3,7 +3,7 @@
 
 use arrow_array::RecordBatch;
 use criterion::{Criterion, SamplingMode, Throughput, criterion_group, criterion_main};
-use ef_benches::stage::{Count, Stage, count, scope, store, stream};
+use ef_benches::stage::{CountingEmitter, OperatorHarness, count, scope, store, stream};
 use ef_benches::{sensor, sql};
 use ef_proto::plan::{OperatorKind, TimeDomain};
 use ef_worker::config::StateBackendKind;
@@ -23,7 +23,7 @@ fn windows(c: &mut Criterion) {
     for (name, query) in [("tumble 5 s", "tumble"), ("hop 1 min by 5 s", "hop"), ("session 10 s of silence", "session")]
     {
         let text = sql::sensor(&path.to_string_lossy(), query).expect("a query of the workload");
-        let stage = Stage::new(&text, |kind| matches!(kind, OperatorKind::WindowAggregate(_)));
+        let stage = OperatorHarness::new(&text, |kind| matches!(kind, OperatorKind::WindowAggregate(_)));
         let OperatorKind::WindowAggregate(spec) = stage.kind() else { unreachable!("picked above") };
         let TimeDomain::Event { column } = spec.time else { panic!("the workload runs by event time") };
         let rows = stage.rows();
@@ -37,7 +37,7 @@ fn windows(c: &mut Criterion) {
 
 /// Feeds the next [`BATCHES`] batches of `rows` to the operator, wrapping around at the end.
 fn feed(operator: &mut dyn StreamOperator, rows: &[RecordBatch], next: &mut usize, store: &mut dyn KeyedStateStore) -> usize {
-    let mut out = Count::default();
+    let mut out = CountingEmitter::default();
     for _ in 0..BATCHES {
         let batch = rows[*next % rows.len()].clone();
         *next += 1;
@@ -67,7 +67,7 @@ fn groups(c: &mut Criterion) {
     ] {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let stage =
-            Stage::new(&sql::keys(2 * keys.max(200_000), keys), |kind| matches!(kind, OperatorKind::GroupAggregate(_)));
+            OperatorHarness::new(&sql::keys(2 * keys.max(200_000), keys), |kind| matches!(kind, OperatorKind::GroupAggregate(_)));
         let rows = stage.rows();
         let mut store = store(backend, &folder.path().join("db"));
         let mut operator = stage.operator();

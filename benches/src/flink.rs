@@ -1,13 +1,13 @@
 //! Runs a job in Apache Flink, which `benches/flink/run.sh` fetches and starts.
 
-use crate::process::Figures;
+use crate::process::JobResourceUsage;
 use anyhow::{Context, Result, ensure};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
 /// Runs the SQL file in Flink. `variables` are the values of `${NAME}` in the file. The result excludes Flink's startup.
-pub fn run(sql: &Path, variables: &[(&str, String)]) -> Result<Figures> {
+pub fn run(sql: &Path, variables: &[(&str, String)]) -> Result<JobResourceUsage> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("flink/run.sh");
     let mut command = Command::new("sh");
     command.arg(&script).arg(sql).args(variables.iter().map(|(name, value)| format!("{name}={value}")));
@@ -21,5 +21,5 @@ pub fn run(sql: &Path, variables: &[(&str, String)]) -> Result<Figures> {
         .collect();
     let of = |name: &str| figures.get(name).copied().with_context(|| format!("Flink's output has no {name}: {said}"));
     let (rows, rss_mb) = (of("rows")? as u64, of("peak_rss_mb")? as u64);
-    Ok(Figures { rows, cpu: of("cpu_s")?, elapsed: of("wall_s")?, rss_mb })
+    Ok(JobResourceUsage { rows, cpu: of("cpu_s")?, elapsed: of("wall_s")?, rss_mb })
 }

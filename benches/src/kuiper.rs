@@ -16,16 +16,16 @@ use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
-pub struct Kuiper {
+pub struct KuiperProcess {
     pub process: TestProcess,
     /// Size of `kuiperd`.
     pub program_bytes: u64,
     port: u16,
 }
 
-impl Kuiper {
+impl KuiperProcess {
     /// Starts eKuiper. `built` contains `kuiperd` and `etc`, like its source tree after a build; both are copied to `home`.
-    pub fn start(built: &Path, home: &Path, broker_port: u16) -> Result<Kuiper> {
+    pub fn start(built: &Path, home: &Path, broker_port: u16) -> Result<KuiperProcess> {
         for folder in ["bin", "data", "log", "plugins"] {
             std::fs::create_dir_all(home.join(folder))?;
         }
@@ -50,7 +50,7 @@ impl Kuiper {
         ] {
             command.env(key, value);
         }
-        let kuiper = Kuiper { process: TestProcess::start("kuiperd", command, home)?, program_bytes, port };
+        let kuiper = KuiperProcess { process: TestProcess::start("kuiperd", command, home)?, program_bytes, port };
         let answers = wait::until(PATIENCE, || kuiper.ask("GET /rules", &Value::Null).is_ok());
         ensure!(answers, "eKuiper does not answer\n{}", kuiper.process.tail(10));
         let stream = r#"CREATE STREAM sensor (device_id STRING, ts BIGINT, temperature FLOAT, vibration FLOAT, pressure FLOAT)

@@ -19,17 +19,17 @@ const PATIENCE: Duration = Duration::from_secs(30);
 const TICK: Duration = Duration::from_micros(50);
 
 /// Callback that appends a PUBLISH packet to a buffer, given the message number and the packet id.
-pub type Message<'a> = &'a mut dyn FnMut(&mut Vec<u8>, u64, u16);
+pub type PublishWriter<'a> = &'a mut dyn FnMut(&mut Vec<u8>, u64, u16);
 
 /// The broker's end of a connection whose client has subscribed.
-pub struct Subscriber {
+pub struct SubscriberConnection {
     stream: TcpStream,
     /// The client's Receive Maximum: how many messages may be unacknowledged.
     window: u64,
 }
 
-impl Subscriber {
-    pub fn accept(listener: &TcpListener) -> Result<Subscriber> {
+impl SubscriberConnection {
+    pub fn accept(listener: &TcpListener) -> Result<SubscriberConnection> {
         listener.set_nonblocking(true)?;
         let (mut stream, _) = wait::found(PATIENCE, || listener.accept().ok()).context("no client connects")?;
         stream.set_nodelay(true)?;
@@ -42,11 +42,11 @@ impl Subscriber {
         stream.write_all(&[0x20, 3, 0, 0, 0])?;
         let subscribe = packet(&mut stream)?;
         stream.write_all(&[0x90, 4, subscribe[0], subscribe[1], 0, 1])?;
-        Ok(Subscriber { stream, window })
+        Ok(SubscriberConnection { stream, window })
     }
 
     /// Sends messages and returns when all are acknowledged. Without `per_second` they are sent as fast as possible.
-    pub fn send(&mut self, messages: u64, per_second: Option<u64>, message: Message) -> Result<()> {
+    pub fn send(&mut self, messages: u64, per_second: Option<u64>, message: PublishWriter) -> Result<()> {
         let (started, mut sent, mut taken) = (Instant::now(), 0, 0);
         let (mut out, mut input, mut held) = (Vec::new(), vec![0; 256 << 10], 0);
         while taken < messages {
@@ -88,14 +88,14 @@ impl Subscriber {
 }
 
 /// A Mosquitto broker on loopback, configured to drop no messages.
-pub struct Mosquitto {
+pub struct MosquittoProcess {
     pub port: u16,
     _process: TestProcess,
 }
 
-impl Mosquitto {
+impl MosquittoProcess {
     /// `inflight` is the maximum number of in-flight messages to an MQTT 3.1.1 client.
-    pub fn start(directory: &Path, inflight: u16) -> Result<Mosquitto> {
+    pub fn start(directory: &Path, inflight: u16) -> Result<MosquittoProcess> {
         let (port, file) = (free_port()?, directory.join("mosquitto.conf"));
         let limits = format!("max_queued_messages 10000000\nmax_inflight_messages {inflight}");
         std::fs::write(&file, format!("listener {port} 127.0.0.1\nallow_anonymous true\nuser root\n{limits}\n"))?;
@@ -104,11 +104,11 @@ impl Mosquitto {
         let process = TestProcess::start("mosquitto", command, directory)?;
         let listens = wait::until(PATIENCE, || TcpStream::connect(("127.0.0.1", port)).is_ok());
         ensure!(listens, "Mosquitto does not listen\n{}", process.tail(10));
-        Ok(Mosquitto { port, _process: process })
+        Ok(MosquittoProcess { port, _process: process })
     }
 
     /// Publishes at a constant rate and returns when the broker has received all messages.
-    pub fn publish(&self, messages: u64, per_second: u64, message: Message) -> Result<()> {
+    pub fn publish(&self, messages: u64, per_second: u64, message: PublishWriter) -> Result<()> {
         let mut stream = TcpStream::connect(("127.0.0.1", self.port))?;
         stream.set_nodelay(true)?;
         stream.write_all(b"\x10\x12\0\x04MQTT\x05\x02\0\0\0\0\x05bench")?;

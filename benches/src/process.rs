@@ -6,7 +6,7 @@ use std::time::Instant;
 
 /// The resources that a finished job has used.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Figures {
+pub struct JobResourceUsage {
     pub rows: u64,
     /// CPU time in seconds.
     pub cpu: f64,
@@ -16,7 +16,7 @@ pub struct Figures {
 
 /// Waits for a process that was just started and returns its resource usage. Fails unless it exits successfully.
 #[expect(clippy::disallowed_methods, reason = "a bench reads the clock")]
-pub fn wait(child: Child) -> Result<Figures> {
+pub fn wait(child: Child) -> Result<JobResourceUsage> {
     let (started, mut status, pid) = (Instant::now(), 0, child.id() as i32);
     // SAFETY: this is our own child and nothing else waits for it; both out-pointers are valid until the call returns.
     let (waited, usage) = unsafe {
@@ -26,7 +26,7 @@ pub fn wait(child: Child) -> Result<Figures> {
     ensure!(waited == pid, "the engine cannot be waited for: {}", std::io::Error::last_os_error());
     ensure!(status == 0, "the engine has failed: wait status {status}");
     let seconds = |time: libc::timeval| time.tv_sec as f64 + time.tv_usec as f64 / 1e6;
-    Ok(Figures {
+    Ok(JobResourceUsage {
         rows: 0,
         cpu: seconds(usage.ru_utime) + seconds(usage.ru_stime),
         elapsed: started.elapsed().as_secs_f64(),
@@ -56,7 +56,7 @@ fn memory_mb(pid: u32, field: &str) -> Result<u64> {
 
 /// The maximum memory use and thread count of a process over several samples.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Memory {
+pub struct MemorySamples {
     pub resident_bytes: u64,
     /// The peak recorded by the kernel (VmHWM), which includes startup.
     pub peak_bytes: u64,
@@ -65,7 +65,7 @@ pub struct Memory {
     pub threads: u64,
 }
 
-impl Memory {
+impl MemorySamples {
     /// Takes one sample. Fails if the process has exited.
     pub fn sample(&mut self, pid: u32) -> Result<()> {
         let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;

@@ -41,23 +41,23 @@ fn values(rng: &mut SmallRng) -> String {
 
 /// Generates sensor rows as MQTT messages from 100 devices, in timestamp order. Everything but the timestamp is
 /// formatted in advance, so that the publisher is faster than any engine.
-pub struct Messages {
+pub struct SensorMessages {
     /// The topic, and the parts of the payload before and after the timestamp.
     parts: Vec<(String, String, String)>,
     per_second: u64,
     payload: Vec<u8>,
 }
 
-impl Messages {
+impl SensorMessages {
     /// `per_second` is the number of messages per second of event time.
-    pub fn new(per_second: u64) -> Messages {
+    pub fn new(per_second: u64) -> SensorMessages {
         let mut rng = SmallRng::seed_from_u64(42);
         let part = |_| {
             let device = rng.random_range(0..100);
             let front = format!(r#"{{"device_id":"dev-{device}","ts":"#);
             (format!("sensors/dev-{device}"), front, format!(",{}}}", values(&mut rng)))
         };
-        Messages { parts: (0..10_007).map(part).collect(), per_second, payload: Vec::new() }
+        SensorMessages { parts: (0..10_007).map(part).collect(), per_second, payload: Vec::new() }
     }
 
     /// Appends the PUBLISH of message `number`.

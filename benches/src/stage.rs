@@ -21,9 +21,9 @@ use std::path::Path;
 
 /// Collects the batches that an operator emits.
 #[derive(Default)]
-pub struct Rows(pub Vec<RecordBatch>);
+pub struct CollectingEmitter(pub Vec<RecordBatch>);
 
-impl OutputCollector for Rows {
+impl OutputCollector for CollectingEmitter {
     fn emit_to(&mut self, _output: EdgeOutput, batch: RecordBatch) -> Result<()> {
         self.0.push(batch);
         Ok(())
@@ -32,9 +32,9 @@ impl OutputCollector for Rows {
 
 /// Counts emitted rows and discards them.
 #[derive(Default)]
-pub struct Count(pub usize);
+pub struct CountingEmitter(pub usize);
 
-impl OutputCollector for Count {
+impl OutputCollector for CountingEmitter {
     fn emit_to(&mut self, _output: EdgeOutput, batch: RecordBatch) -> Result<()> {
         self.0 += batch.num_rows();
         Ok(())
@@ -42,28 +42,28 @@ impl OutputCollector for Count {
 }
 
 /// One operator to benchmark, in a job planned with parallelism 1.
-pub struct Stage {
+pub struct OperatorHarness {
     plan: Plan,
     at: usize,
     /// Keeps the plan's user-defined functions loaded for its operators.
     _modules: LoadedModules,
 }
 
-impl Stage {
+impl OperatorHarness {
     /// Plans `sql` and selects the first operator that matches `wanted`. Panics if there is none, since benchmark SQL is fixed.
-    pub fn new(sql: &str, wanted: fn(&OperatorKind) -> bool) -> Stage {
-        Stage::of(embedded::plan(sql, &BTreeMap::new(), "bench", Some(1)).unwrap_or_else(|e| panic!("{e}")), wanted)
+    pub fn new(sql: &str, wanted: fn(&OperatorKind) -> bool) -> OperatorHarness {
+        OperatorHarness::of(embedded::plan(sql, &BTreeMap::new(), "bench", Some(1)).unwrap_or_else(|e| panic!("{e}")), wanted)
     }
 
-    pub fn of(plan: Plan, wanted: fn(&OperatorKind) -> bool) -> Stage {
+    pub fn of(plan: Plan, wanted: fn(&OperatorKind) -> bool) -> OperatorHarness {
         let at = plan.operators.iter().position(|op| wanted(&op.kind)).expect("the plan has such an operator");
         let modules = LoadedModules::load(&plan.modules).unwrap_or_else(|e| panic!("{e}"));
-        Stage { plan, at, _modules: modules }
+        OperatorHarness { plan, at, _modules: modules }
     }
 
     /// The job's source.
     pub fn source(sql: &str) -> (plan::Source, Schema) {
-        let stage = Stage::new(sql, |kind| matches!(kind, OperatorKind::Source(_)));
+        let stage = OperatorHarness::new(sql, |kind| matches!(kind, OperatorKind::Source(_)));
         let operator = &stage.plan.operators[stage.at];
         let OperatorKind::Source(source) = &operator.kind else { unreachable!("picked above") };
         (source.clone(), operator.schema.clone())
@@ -112,7 +112,7 @@ impl Stage {
         if let OperatorKind::Source(source) = &feeder.kind {
             return read(source, &feeder.schema);
         }
-        let mut rows = Rows::default();
+        let mut rows = CollectingEmitter::default();
         let mut operator = self.build(from);
         let mut store = store(StateBackendKind::Memory, Path::new(""));
         for batch in self.rows_into(from) {
@@ -184,7 +184,7 @@ pub fn count(batches: &[RecordBatch]) -> u64 {
 /// Runs all batches through the operator. After each batch it sends a watermark that lags the largest timestamp by
 /// `delay_ms`. Returns the number of emitted rows.
 pub fn stream(operator: &mut dyn StreamOperator, batches: &[RecordBatch], time: usize, delay_ms: i64) -> usize {
-    let mut out = Count::default();
+    let mut out = CountingEmitter::default();
     let mut store = store(StateBackendKind::Memory, Path::new(""));
     let mut watermark = i64::MIN;
     for batch in batches {

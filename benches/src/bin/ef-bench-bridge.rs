@@ -9,7 +9,7 @@ use arrow_array::types::TimestampMillisecondType as Timestamp;
 use arrow_array::{Array, RecordBatch};
 use clap::Parser;
 use ef_benches::process::{peak_rss_mb, pin, rss_mb};
-use ef_benches::stage::{Stage, place};
+use ef_benches::stage::{OperatorHarness, place};
 use ef_benches::{sensor, sql};
 use ef_client::resources::usage;
 use ef_proto::ids::Epoch;
@@ -83,9 +83,9 @@ fn both(args: &Args) -> Result<()> {
         sql::over_sensor(&file.to_string_lossy(), COLUMNS, "SELECT * FROM sensor").replace("'blackhole'", &lower);
     let upper = format!("'connector' = 'bridge', 'stream' = 's', 'listen' = '{listen}'");
     let upper = format!("CREATE TABLE up ({COLUMNS}) WITH ({upper}); SELECT * FROM up;");
-    let start = |role: &str, sql: &str| -> Result<End> {
+    let start = |role: &str, sql: &str| -> Result<BridgeEndProcess> {
         let plan = own.path().join(role);
-        std::fs::write(&plan, Stage::new(sql, |_| true).plan().encode())?;
+        std::fs::write(&plan, OperatorHarness::new(sql, |_| true).plan().encode())?;
         let mut command = Command::new(std::env::current_exe()?);
         command
             .args(["--rows", &args.rows.to_string(), &format!("--{role}")])
@@ -94,7 +94,7 @@ fn both(args: &Args) -> Result<()> {
             .arg(directory);
         let mut child = command.stdout(Stdio::piped()).spawn()?;
         let lines = BufReader::new(child.stdout.take().context("it is piped")?).lines();
-        Ok(End { child, lines })
+        Ok(BridgeEndProcess { child, lines })
     };
     let mut lower = start("below", &lower)?;
     let written = lower.line()?;
@@ -109,18 +109,18 @@ fn both(args: &Args) -> Result<()> {
 }
 
 /// The process of one end of the bridge. Killed on drop.
-struct End {
+struct BridgeEndProcess {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
 }
 
-impl End {
+impl BridgeEndProcess {
     fn line(&mut self) -> Result<Value> {
         Ok(serde_json::from_str(&self.lines.next().context("one end has failed")??)?)
     }
 }
 
-impl Drop for End {
+impl Drop for BridgeEndProcess {
     fn drop(&mut self) {
         // The process may have exited already.
         let _ = self.child.kill();
@@ -130,7 +130,7 @@ impl Drop for End {
 
 fn below(args: &Args, plan: &Path) -> Result<()> {
     pin(0);
-    let stage = Stage::of(Plan::decode(&std::fs::read(plan)?)?, |kind| matches!(kind, OperatorKind::Sink(_)));
+    let stage = OperatorHarness::of(Plan::decode(&std::fs::read(plan)?)?, |kind| matches!(kind, OperatorKind::Sink(_)));
     let OperatorKind::Sink(spec) = stage.kind() else { bail!("no sink") };
     let pool = stage.rows();
     let durable = args.directory.as_ref().map(|directory| directory.join("site"));
@@ -176,7 +176,7 @@ fn later(batch: &RecordBatch, by_ms: i64) -> Result<RecordBatch> {
 
 fn above(args: &Args, plan: &Path) -> Result<()> {
     pin(1);
-    let stage = Stage::of(Plan::decode(&std::fs::read(plan)?)?, |kind| matches!(kind, OperatorKind::Source(_)));
+    let stage = OperatorHarness::of(Plan::decode(&std::fs::read(plan)?)?, |kind| matches!(kind, OperatorKind::Source(_)));
     let OperatorKind::Source(spec) = stage.kind() else { bail!("no source") };
     let mut source = connector::source(spec, &place(), &[], Box::new(|| 0))?;
     let (mut began, mut before) = (now(), usage());

@@ -211,7 +211,7 @@ fn now() -> Instant {
 }
 
 /// The subtasks of one deployment that a simulated worker runs.
-struct Held {
+struct SimulatedDeployment {
     subtasks: Vec<SubtaskId>,
     sinks: Vec<SubtaskId>,
 }
@@ -235,7 +235,7 @@ async fn worker(url: String, number: u32, slots: u32) -> Result<()> {
     reports.send((&WorkerMessage::Hello(hello)).into()).await?;
     let mut client = AgentsClient::new(channel).max_decoding_message_size(64 << 20);
     let mut orders = client.session(ReceiverStream::new(outgoing)).await?.into_inner();
-    let mut held: BTreeMap<DeploymentId, Held> = BTreeMap::new();
+    let mut held: BTreeMap<DeploymentId, SimulatedDeployment> = BTreeMap::new();
     let mut heartbeat = tokio::time::interval(Duration::from_secs(1));
     let mut rows = 0;
     loop {
@@ -255,8 +255,8 @@ async fn worker(url: String, number: u32, slots: u32) -> Result<()> {
     }
 }
 
-fn load(held: &BTreeMap<DeploymentId, Held>, rows: u64) -> WorkerLoad {
-    let of = |(deployment, held): (&DeploymentId, &Held)| {
+fn load(held: &BTreeMap<DeploymentId, SimulatedDeployment>, rows: u64) -> WorkerLoad {
+    let of = |(deployment, held): (&DeploymentId, &SimulatedDeployment)| {
         let subtask = |subtask: &SubtaskId| {
             let load = SubtaskLoad::new(deployment.clone(), *subtask);
             let time = [(Counter::Busy, rows * 10), (Counter::Idle, rows * 90)];
@@ -269,13 +269,13 @@ fn load(held: &BTreeMap<DeploymentId, Held>, rows: u64) -> WorkerLoad {
     WorkerLoad { cpu_millis: 100, resident_bytes: 64 << 20, subtasks: held.iter().flat_map(of).collect() }
 }
 
-fn obey(order: CoordinatorMessage, held: &mut BTreeMap<DeploymentId, Held>) -> Result<Vec<WorkerMessage>> {
+fn obey(order: CoordinatorMessage, held: &mut BTreeMap<DeploymentId, SimulatedDeployment>) -> Result<Vec<WorkerMessage>> {
     let CoordinatorMessageBody::Command { deployment, command } = order.body else { return Ok(Vec::new()) };
     let say = |event| WorkerMessage::Event { deployment: deployment.clone(), event };
     Ok(match command {
         AgentCommand::Deploy(deploy) => {
             let plan = Plan::decode(&deploy.plan).map_err(|e| anyhow::anyhow!("{e}"))?;
-            let mut here = Held { subtasks: Vec::new(), sinks: Vec::new() };
+            let mut here = SimulatedDeployment { subtasks: Vec::new(), sinks: Vec::new() };
             for task in plan.tasks().tasks {
                 for root in task.subtasks().filter(|root| deploy.placement.is_here(*root)) {
                     for operator in &task.operators {

@@ -10,7 +10,7 @@
 use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
 use ef_benches::flink;
-use ef_benches::process::{self, Figures};
+use ef_benches::process::{self, JobResourceUsage};
 use ef_tests::servers::kafka::{TestKafkaClient, ConsumerIsolation, KafkaServer, KafkaServerOptions, TestProducerRecord, unique};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -123,7 +123,7 @@ fn start(client: &TestKafkaClient, work: &Path, sql: &str, input: &str, output: 
 fn edgeflow(client: &TestKafkaClient, input: &str, output: &str, rows: u64) -> Result<Value> {
     let work = tempfile::tempdir()?;
     let sql = format!("SET 'execution.checkpointing.interval' = '1 s';\n{}", sql()?);
-    let Figures { cpu, elapsed, rss_mb, .. } = process::wait(start(client, work.path(), &sql, input, output)?)?;
+    let JobResourceUsage { cpu, elapsed, rss_mb, .. } = process::wait(start(client, work.path(), &sql, input, output)?)?;
     Ok(line("edgeflow", rows, cpu, elapsed, rss_mb))
 }
 
@@ -142,7 +142,7 @@ fn line(engine: &str, rows: u64, cpu: f64, elapsed: f64, rss_mb: u64) -> Value {
 fn of_flink(client: &TestKafkaClient, input: &str, output: &str) -> Result<Value> {
     let job = Path::new(env!("CARGO_MANIFEST_DIR")).join("flink/job.sql");
     let variables = [("BOOTSTRAP", client.bootstrap()), ("IN_TOPIC", input), ("OUT_TOPIC", output)];
-    let Figures { rows, cpu, elapsed, rss_mb } =
+    let JobResourceUsage { rows, cpu, elapsed, rss_mb } =
         flink::run(&job, &variables.map(|(name, value)| (name, value.into())))?;
     Ok(line("flink", rows, cpu, elapsed, rss_mb))
 }

@@ -7,9 +7,9 @@
 
 use anyhow::{Context, Result, bail};
 use clap::Parser;
-use ef_benches::mqtt::{self, Subscriber};
+use ef_benches::mqtt::{self, SubscriberConnection};
 use ef_benches::process::pin;
-use ef_benches::stage::{Stage, place};
+use ef_benches::stage::{OperatorHarness, place};
 use ef_client::resources::usage;
 use ef_proto::ids::Epoch;
 use ef_worker::connector::{self, SubtaskContext, PollResult};
@@ -78,7 +78,7 @@ fn plan(args: &Args) -> Result<()> {
          SELECT device, seq, ts, temperature, topic FROM t;",
         args.inflight
     );
-    let (source, _) = Stage::source(&sql);
+    let (source, _) = OperatorHarness::source(&sql);
     let mut ingest = std::process::Command::new(&own);
     ingest.args(&numbers).args(["--inflight", &args.inflight.to_string(), "--one-core", &args.one_core.to_string()]);
     ingest.args(args.dedup.then_some("--dedup")).arg("--source").arg(serde_json::to_string(&source)?);
@@ -150,7 +150,7 @@ fn publish(args: &Args) -> Result<()> {
     pin(1);
     let listener = TcpListener::bind(("127.0.0.1", 0))?;
     println!("{}", listener.local_addr()?.port());
-    let mut subscriber = Subscriber::accept(&listener)?;
+    let mut subscriber = SubscriberConnection::accept(&listener)?;
     subscriber.send(args.messages, None, &mut |out, number, pkid| message(out, number, pkid, args.payload))?;
     subscriber.wait_for_end()
 }

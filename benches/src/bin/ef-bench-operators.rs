@@ -6,7 +6,7 @@
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
 use ef_benches::flink;
-use ef_benches::process::{self, Figures};
+use ef_benches::process::{self, JobResourceUsage};
 use ef_benches::sensor;
 use serde_json::json;
 use std::fs::File;
@@ -92,7 +92,7 @@ const QUERIES: &[(&str, &str, &str)] = &[
     ),
 ];
 
-fn efctl(work: &Path, sql: &str) -> Result<Figures> {
+fn efctl(work: &Path, sql: &str) -> Result<JobResourceUsage> {
     let efctl = std::env::current_exe()?.with_file_name("efctl");
     std::fs::write(work.join("job.sql"), sql)?;
     let mut command = Command::new(&efctl);
@@ -131,7 +131,7 @@ fn main() -> Result<()> {
         );
     }
     efctl(work.path(), &made).context("cannot generate the input")?;
-    let line = |query: &str, engine: &str, figures: Figures| {
+    let line = |query: &str, engine: &str, figures: JobResourceUsage| {
         let million = args.events as f64 / 1e6;
         json!({
             "workload": query,

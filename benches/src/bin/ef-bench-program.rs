@@ -16,10 +16,10 @@
 
 use anyhow::{Context, Result, ensure};
 use clap::{Parser, ValueEnum};
-use ef_benches::kuiper::Kuiper;
-use ef_benches::mqtt::{Mosquitto, Subscriber};
-use ef_benches::process::{Memory, cpu_seconds, pin};
-use ef_benches::sensor::{self, Messages};
+use ef_benches::kuiper::KuiperProcess;
+use ef_benches::mqtt::{MosquittoProcess, SubscriberConnection};
+use ef_benches::process::{MemorySamples, cpu_seconds, pin};
+use ef_benches::sensor::{self, SensorMessages};
 use ef_benches::{serve, sql};
 use ef_tests::process::TestProcess;
 use serde_json::Value;
@@ -49,7 +49,7 @@ struct Args {
     #[arg(long)]
     runtime: Option<PathBuf>,
     #[arg(long)]
-    only: Option<Way>,
+    only: Option<RunMode>,
     /// A directory with eKuiper's `kuiperd` and `etc`
     #[arg(long)]
     ekuiper: Option<PathBuf>,
@@ -70,7 +70,7 @@ struct Args {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Way {
+enum RunMode {
     Program,
     Run,
 }
@@ -86,17 +86,17 @@ enum Measure {
 }
 
 /// One column of the result table: the label and the value of each row.
-type Figures = Vec<(String, String)>;
+type ResultColumn = Vec<(String, String)>;
 
 fn main() -> Result<()> {
     let args = Args::parse();
     let efctl = std::path::absolute(args.efctl.clone().map_or_else(serve::program, Ok)?)?;
     let mut columns = Vec::new();
-    for (way, name) in [(Way::Program, "program"), (Way::Run, "efctl run")] {
+    for (way, name) in [(RunMode::Program, "program"), (RunMode::Run, "efctl run")] {
         if args.only.is_some_and(|only| only != way) {
             continue;
         }
-        let mut figures = Figures::new();
+        let mut figures = ResultColumn::new();
         for measure in &args.measure {
             let home = tempfile::tempdir()?;
             let bench = Bench { args: &args, efctl: &efctl, way, home: home.path() };
@@ -122,26 +122,26 @@ fn main() -> Result<()> {
 struct Bench<'a> {
     args: &'a Args,
     efctl: &'a Path,
-    way: Way,
+    way: RunMode,
     home: &'a Path,
 }
 
 impl Bench<'_> {
-    fn live(&self) -> Result<Figures> {
-        let broker = Mosquitto::start(self.home, self.args.window.unwrap_or(4_096))?;
+    fn live(&self) -> Result<ResultColumn> {
+        let broker = MosquittoProcess::start(self.home, self.args.window.unwrap_or(4_096))?;
         let version = if self.args.window.is_some() { ", 'protocol.version' = '3.1.1'" } else { "" };
         let source = sql::topic(broker.port, "sensors/#") + version;
         let program = self.prepare(&sql::pump(&source, "MAX", &sql::topic(broker.port, "results")))?;
         let mut job = self.spawn(&program, false)?;
-        let live = Live::measure(self.args, &broker, job.pid())?;
+        let live = LiveMeasurement::measure(self.args, &broker, job.pid())?;
         job.signal(libc::SIGTERM);
         let summary = self.summary(&mut job)?;
         live.figures(std::fs::metadata(program)?.len(), (rows(&summary, "sources"), rows(&summary, "sinks")))
     }
 
-    fn busy(&self) -> Result<Figures> {
+    fn busy(&self) -> Result<ResultColumn> {
         let (mut job, mut subscriber) = self.subscribed(false)?;
-        let (count, mut messages) = (self.args.seconds * BUSY_PER_SECOND, Messages::new(BUSY_PER_SECOND));
+        let (count, mut messages) = (self.args.seconds * BUSY_PER_SECOND, SensorMessages::new(BUSY_PER_SECOND));
         let (started, before) = (Instant::now(), cpu_seconds(job.pid())?);
         let memory = sampled(job.pid(), || {
             subscriber.send(count, Some(BUSY_PER_SECOND), &mut |out, number, pkid| messages.write(out, number, pkid))
@@ -155,9 +155,9 @@ impl Bench<'_> {
         Ok(figures)
     }
 
-    fn backlog(&self) -> Result<Figures> {
+    fn backlog(&self) -> Result<ResultColumn> {
         let (mut job, mut subscriber) = self.subscribed(true)?;
-        let (mut messages, started) = (Messages::new(BUSY_PER_SECOND), Instant::now());
+        let (mut messages, started) = (SensorMessages::new(BUSY_PER_SECOND), Instant::now());
         let memory = sampled(job.pid(), move || {
             pin(1);
             subscriber.send(BACKLOG_MESSAGES, None, &mut |out, number, pkid| messages.write(out, number, pkid))
@@ -167,13 +167,13 @@ impl Bench<'_> {
         speed_figures("backlog: messages", &summary, started.elapsed(), &memory)
     }
 
-    fn file(&self, what: &str, sink: &str) -> Result<Figures> {
+    fn file(&self, what: &str, sink: &str) -> Result<ResultColumn> {
         let data = self.args.data.clone().unwrap_or_else(|| std::env::temp_dir().join("ef-bench"));
         let input = std::path::absolute(sensor::file(&data, FILE_ROWS)?)?;
         // Read the file once to load it into the page cache.
         std::io::copy(&mut std::fs::File::open(&input)?, &mut std::io::sink())?;
         let program = self.prepare(&sql::pump(&sql::files(&input.to_string_lossy()), "STDDEV_POP", sink))?;
-        let (started, mut memory) = (Instant::now(), Memory::default());
+        let (started, mut memory) = (Instant::now(), MemorySamples::default());
         let mut job = self.spawn(&program, true)?;
         while memory.sample(job.pid()).is_ok() {
             std::thread::sleep(SAMPLE / 4);
@@ -182,7 +182,7 @@ impl Bench<'_> {
         speed_figures(what, &self.summary(&mut job)?, elapsed, &memory)
     }
 
-    fn start(&self) -> Result<Figures> {
+    fn start(&self) -> Result<ResultColumn> {
         let input = sensor::file(self.home, 1_000)?;
         let program =
             self.prepare(&sql::pump(&sql::files(&input.to_string_lossy()), "MAX", "'connector' = 'print'"))?;
@@ -202,11 +202,11 @@ impl Bench<'_> {
     }
 
     /// Starts a job that subscribes to this process as its MQTT broker and writes to files.
-    fn subscribed(&self, one_core: bool) -> Result<(TestProcess, Subscriber)> {
+    fn subscribed(&self, one_core: bool) -> Result<(TestProcess, SubscriberConnection)> {
         let listener = TcpListener::bind(("127.0.0.1", 0))?;
         let source = sql::topic(listener.local_addr()?.port(), "sensors/#");
         let job = self.spawn(&self.prepare(&sql::pump(&source, "MAX", &self.output()))?, one_core)?;
-        let subscriber = Subscriber::accept(&listener).with_context(|| job.tail(10))?;
+        let subscriber = SubscriberConnection::accept(&listener).with_context(|| job.tail(10))?;
         Ok((job, subscriber))
     }
 
@@ -218,7 +218,7 @@ impl Bench<'_> {
     fn prepare(&self, text: &str) -> Result<PathBuf> {
         let (file, program) = (self.home.join("job.sql"), self.home.join("pump"));
         std::fs::write(&file, text)?;
-        if self.way == Way::Run {
+        if self.way == RunMode::Run {
             return Ok(self.efctl.to_owned());
         }
         let mut build = Command::new(self.efctl);
@@ -233,7 +233,7 @@ impl Bench<'_> {
 
     fn command(&self, program: &Path) -> Command {
         let mut command = Command::new(program);
-        if self.way == Way::Run {
+        if self.way == RunMode::Run {
             command.args(["run", "job.sql"]);
         }
         command.arg("-q").current_dir(self.home);
@@ -269,27 +269,27 @@ impl Bench<'_> {
     }
 }
 
-fn kuiper(args: &Args, built: &Path) -> Result<Figures> {
+fn kuiper(args: &Args, built: &Path) -> Result<ResultColumn> {
     let home = tempfile::tempdir()?;
-    let broker = Mosquitto::start(home.path(), args.window.unwrap_or(4_096))?;
-    let kuiper = Kuiper::start(built, home.path(), broker.port)?;
-    Live::measure(args, &broker, kuiper.process.pid())?.figures(kuiper.program_bytes, kuiper.rows()?)
+    let broker = MosquittoProcess::start(home.path(), args.window.unwrap_or(4_096))?;
+    let kuiper = KuiperProcess::start(built, home.path(), broker.port)?;
+    LiveMeasurement::measure(args, &broker, kuiper.process.pid())?.figures(kuiper.program_bytes, kuiper.rows()?)
 }
 
 /// The resources that an engine uses to process messages from Mosquitto.
-struct Live {
+struct LiveMeasurement {
     messages: u64,
-    idle: Memory,
-    busy: Memory,
+    idle: MemorySamples,
+    busy: MemorySamples,
     cpu_seconds: f64,
     /// Time from the first message until the engine is idle again.
     elapsed: Duration,
 }
 
-impl Live {
-    fn measure(args: &Args, broker: &Mosquitto, pid: u32) -> Result<Live> {
+impl LiveMeasurement {
+    fn measure(args: &Args, broker: &MosquittoProcess, pid: u32) -> Result<LiveMeasurement> {
         std::thread::sleep(SETTLES);
-        let (mut idle, mut messages, count) = (Memory::default(), Messages::new(args.rate), args.seconds * args.rate);
+        let (mut idle, mut messages, count) = (MemorySamples::default(), SensorMessages::new(args.rate), args.seconds * args.rate);
         idle.sample(pid)?;
         let (started, before) = (Instant::now(), cpu_seconds(pid)?);
         let busy = sampled(pid, || {
@@ -303,10 +303,10 @@ impl Live {
                 }
             }
         })?;
-        Ok(Live { messages: count, idle, busy, cpu_seconds: cpu_seconds(pid)? - before, elapsed: started.elapsed() })
+        Ok(LiveMeasurement { messages: count, idle, busy, cpu_seconds: cpu_seconds(pid)? - before, elapsed: started.elapsed() })
     }
 
-    fn figures(&self, program_bytes: u64, (read, written): (u64, u64)) -> Result<Figures> {
+    fn figures(&self, program_bytes: u64, (read, written): (u64, u64)) -> Result<ResultColumn> {
         ensure!(read == self.messages, "the engine has read {read} of {} messages", self.messages);
         Ok(vec![
             ("size of the binary, MB".into(), megabytes(program_bytes)),
@@ -320,9 +320,9 @@ impl Live {
 }
 
 /// Samples the memory use of a process while `work` runs on another thread.
-fn sampled(pid: u32, work: impl FnOnce() -> Result<()> + Send) -> Result<Memory> {
+fn sampled(pid: u32, work: impl FnOnce() -> Result<()> + Send) -> Result<MemorySamples> {
     std::thread::scope(|scope| {
-        let (working, mut memory) = (scope.spawn(work), Memory::default());
+        let (working, mut memory) = (scope.spawn(work), MemorySamples::default());
         while !working.is_finished() {
             memory.sample(pid).context("the job has ended")?;
             std::thread::sleep(SAMPLE);
@@ -335,7 +335,7 @@ fn rows(summary: &Value, tables: &str) -> u64 {
     summary[tables].as_array().into_iter().flatten().filter_map(|table| table["rows"].as_u64()).sum()
 }
 
-fn memory_figures(what: &str, memory: &Memory) -> Figures {
+fn memory_figures(what: &str, memory: &MemorySamples) -> ResultColumn {
     vec![
         (format!("{what}: memory (highest VmRSS), MB"), megabytes(memory.resident_bytes)),
         (format!("{what}: peak since the start (VmHWM), MB"), megabytes(memory.peak_bytes)),
@@ -344,7 +344,7 @@ fn memory_figures(what: &str, memory: &Memory) -> Figures {
     ]
 }
 
-fn speed_figures(what: &str, summary: &Value, elapsed: Duration, memory: &Memory) -> Result<Figures> {
+fn speed_figures(what: &str, summary: &Value, elapsed: Duration, memory: &MemorySamples) -> Result<ResultColumn> {
     let (rows, cpu) =
         (rows(summary, "sources") as f64, summary["cpu_seconds"].as_f64().context("the summary has no CPU time")?);
     let name = what.split(':').next().unwrap_or(what);
@@ -361,11 +361,11 @@ fn megabytes(bytes: u64) -> String {
 }
 
 /// Prints a Markdown table. The first column determines the rows.
-fn print(columns: &[(&str, Figures)]) {
+fn print(columns: &[(&str, ResultColumn)]) {
     let names: Vec<&str> = columns.iter().map(|(name, _)| *name).collect();
     println!("| | {} |\n|---|{}", names.join(" | "), "---|".repeat(names.len()));
     for (label, _) in columns.first().into_iter().flat_map(|(_, figures)| figures) {
-        let of = |figures: &Figures| figures.iter().find(|(of, _)| of == label).map(|(_, figure)| figure.clone());
+        let of = |figures: &ResultColumn| figures.iter().find(|(of, _)| of == label).map(|(_, figure)| figure.clone());
         let cells: Vec<String> = columns.iter().map(|(_, figures)| of(figures).unwrap_or("–".into())).collect();
         println!("| {label} | {} |", cells.join(" | "));
     }

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail};
 use clap::Parser;
 use ef_benches::process::{cpu_seconds, peak_rss_mb, rss_mb};
 use ef_benches::serve::{serve, submit};
-use ef_benches::stage::{Stage, place};
+use ef_benches::stage::{OperatorHarness, place};
 use ef_benches::{sensor, sql};
 use ef_client::remote::Client;
 use ef_coordinator::planner::{JobPartSpec, ModelInspector, PlanOptions, plan_part};
@@ -91,7 +91,7 @@ fn gateway(args: &Args, scratch: &Path) -> Result<()> {
 
 /// The messages that the simulated sites have received from the cloud.
 #[derive(Default)]
-struct Heard {
+struct ReceivedBySites {
     welcomes: AtomicUsize,
     texts: AtomicUsize,
     text: OnceLock<SubmitRequest>,
@@ -99,7 +99,7 @@ struct Heard {
 
 async fn sites(args: &Args, scratch: &Path) -> Result<()> {
     let (cloud, address) = serve(scratch, "cloud", &[])?;
-    let (heard, url) = (Arc::new(Heard::default()), format!("http://{address}"));
+    let (heard, url) = (Arc::new(ReceivedBySites::default()), format!("http://{address}"));
     let mut streams = Vec::new();
     for number in 0..args.sites {
         streams.push(tokio::spawn(site(url.clone(), number, heard.clone())));
@@ -165,7 +165,7 @@ fn name(number: usize) -> String {
 }
 
 /// The control stream of a site.
-async fn site(url: String, number: usize, heard: Arc<Heard>) -> Result<()> {
+async fn site(url: String, number: usize, heard: Arc<ReceivedBySites>) -> Result<()> {
     // Stagger the connections: real sites that lose their parent reconnect over several seconds, not all at once.
     tokio::time::sleep(Duration::from_millis(number as u64)).await;
     let (reports, sent) = mpsc::channel(4);
@@ -220,7 +220,7 @@ impl ModelInspector for NoModels {
 }
 
 /// Runs the bridge senders of all sites, each with a checkpoint every second.
-fn send(sites: usize, rate: u64, heard: &Heard, address: &str, directory: &Path) -> Result<()> {
+fn send(sites: usize, rate: u64, heard: &ReceivedBySites, address: &str, directory: &Path) -> Result<()> {
     let request = heard.text.get().context("the sites have not received the SQL")?;
     let part = request.part.clone().context("the request has no site part")?;
     let tiers = part.tiers.iter().filter_map(|tier| Tier::parse(tier)).collect();
@@ -236,7 +236,7 @@ fn send(sites: usize, rate: u64, heard: &Heard, address: &str, directory: &Path)
     };
     let options = PlanOptions { cut: Some(cut), ..PlanOptions::default() };
     let planned = plan_part(&request.sql, &request.vars, options, &NoModels)?;
-    let stage = Stage::of(planned.plan, |kind| matches!(kind, OperatorKind::Sink(_)));
+    let stage = OperatorHarness::of(planned.plan, |kind| matches!(kind, OperatorKind::Sink(_)));
     let OperatorKind::Sink(plan::Sink { connector: SinkConnector::Bridge(bridge), .. }) = stage.kind() else {
         bail!("the sites send nothing");
     };
