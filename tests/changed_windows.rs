@@ -60,7 +60,7 @@ fn write(directory: &Path, table: &str, file: &str) {
     std::fs::rename(whole, directory.join(table).join(file)).expect("writable");
 }
 
-fn goes_on_over_three_texts(backend: &str) {
+fn survives_three_revisions(backend: &str) {
     let work = tempfile::tempdir().expect("a temporary directory");
     let mut options = TestClusterOptions::patient(1);
     options.workers[0].slots = 8;
@@ -116,12 +116,12 @@ fn goes_on_over_three_texts(backend: &str) {
 
 #[test]
 fn open_windows_survive_sql_changes_in_memory() {
-    goes_on_over_three_texts("memory");
+    survives_three_revisions("memory");
 }
 
 #[test]
 fn open_windows_survive_sql_changes_in_rocksdb() {
-    goes_on_over_three_texts("rocksdb");
+    survives_three_revisions("rocksdb");
 }
 
 /// Counts how many keys have each count: a second aggregation consumes the updates of the first.

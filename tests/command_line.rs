@@ -71,9 +71,9 @@ fn several_inserts_of_one_file_are_one_job_that_reads_its_source_once() {
     }
     assert_eq!((&summary["late_rows"], &summary["failed_rows"]), (&0.into(), &0.into()));
     assert_eq!(summary["late"].as_array().map(Vec::len), Some(0));
-    let figure = |name: &str| summary[name].as_f64().unwrap_or_else(|| panic!("no `{name}` in {summary}"));
-    assert!(figure("elapsed_seconds") > 0.0 && figure("cpu_seconds") > 0.0);
-    assert!(figure("peak_rss_bytes") > 1e6, "more than a megabyte");
+    let metric = |name: &str| summary[name].as_f64().unwrap_or_else(|| panic!("no `{name}` in {summary}"));
+    assert!(metric("elapsed_seconds") > 0.0 && metric("cpu_seconds") > 0.0);
+    assert!(metric("peak_rss_bytes") > 1e6, "more than a megabyte");
     let checkpoints = &summary["checkpoints"];
     // Checkpoints publish the output files, so at least one has completed.
     assert!(checkpoints["completed"].as_u64() >= Some(1), "{summary}");

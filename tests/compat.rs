@@ -125,16 +125,16 @@ fn added_up(directory: &Path) -> Vec<JsonRow> {
 
 #[test]
 fn updating_query_state_resumes_and_matches_full_run() {
-    assert_goes_on("changing-results", &["join", "top", "last", "sizes", "windows", "halls"]);
+    assert_resumes("changing-results", &["join", "top", "last", "sizes", "windows", "halls"]);
 }
 
 #[test]
 fn time_series_aggregate_state_resumes_and_matches_full_run() {
-    assert_goes_on("figures", &["windows", "totals", "even", "timed"]);
+    assert_resumes("figures", &["windows", "totals", "even", "timed"]);
 }
 
 /// Runs a sample of `released/` to completion with both state backends, once with a different parallelism.
-fn assert_goes_on(sample: &str, tables: &[&str]) {
+fn assert_resumes(sample: &str, tables: &[&str]) {
     let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("released");
     let work = tempfile::tempdir().expect("a temporary directory");
     let work = work.path();

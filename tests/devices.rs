@@ -114,10 +114,10 @@ fn devices_lose_no_row_across_outages_kills_and_upgrades() {
     devices.iter_mut().for_each(|device| device.feed(2));
 
     // A device starts and runs without its parent, and keeps its revision until it reconnects.
-    let [away, swapped, killed] = &mut devices;
-    away.link.cut();
-    away.start(&first, &[]);
-    away.feed(2);
+    let [offline, swapped, killed] = &mut devices;
+    offline.link.cut();
+    offline.start(&first, &[]);
+    offline.feed(2);
     let file = cloud.ctl.write_sql("new", &text("amount * 3", ""));
     cloud.ctl.efctl(&["submit", &file, "--replace", &job, "-D", "seen=nowhere"]).success();
     killed.start(&first, &[]);
@@ -125,11 +125,11 @@ fn devices_lose_no_row_across_outages_kills_and_upgrades() {
         device.await_job(&gateway, runs(2));
         device.feed(3);
     }
-    away.feed(2);
+    offline.feed(2);
     place.restart();
-    away.link.heal();
-    away.await_job(&gateway, runs(2));
-    away.feed(3);
+    offline.link.heal();
+    offline.await_job(&gateway, runs(2));
+    offline.feed(3);
 
     // A new binary replaces the SQL on one device, unless the cloud could not read its rows.
     let says =

@@ -30,7 +30,7 @@ fn windows(text: &str) -> BTreeMap<String, u64> {
 }
 
 /// Runs a job over one message per second from three devices. Message 5000 has a wrong timestamp.
-fn boards(work: &Path, options: &str) -> FinishedRun {
+fn run_devices(work: &Path, options: &str) -> FinishedRun {
     let time = |i: i64| if i == 5_000 { WRONG[0].to_string() } else { timestamp(START + i * 1_000) };
     let rows: String = (0..30_000).map(|i| format!("{{\"ts\":\"{}\"}}\n", time(i))).collect();
     std::fs::write(work.join("in.ndjson"), rows).expect("writable");
@@ -47,7 +47,7 @@ fn boards(work: &Path, options: &str) -> FinishedRun {
 #[test]
 fn one_clock_in_2036_makes_no_other_device_late() {
     let work = tempfile::tempdir().expect("a temporary directory");
-    let done = boards(work.path(), "");
+    let done = run_devices(work.path(), "");
     let mut expected: BTreeMap<String, u64> = BTreeMap::new();
     for i in (0..30_000).filter(|i| *i != 5_000) {
         *expected.entry(timestamp((START + i * 1_000).div_euclid(HOUR) * HOUR)).or_default() += 1;
@@ -62,7 +62,7 @@ fn one_clock_in_2036_makes_no_other_device_late() {
 #[test]
 fn disabled_rule_lets_one_wrong_clock_close_the_window_with_a_warning() {
     let work = tempfile::tempdir().expect("a temporary directory");
-    let done = boards(work.path(), ", 'watermark.max-ahead' = '0 s'");
+    let done = run_devices(work.path(), ", 'watermark.max-ahead' = '0 s'");
     assert!(json(&work.path().join("summary.json"))["late_rows"].as_u64() > Some(20_000));
     let told: Vec<&str> = done.stderr.lines().filter(|line| line.contains("late rows of table `boards`")).collect();
     assert!(told.len() == 1 && told[0].contains("event time was at 2036-02-07 06:28:06"), "{}", done.stderr);
@@ -297,12 +297,12 @@ fn coordinator_with_new_state_location_finds_existing_checkpoints() {
         CREATE TABLE result (n BIGINT) WITH ('connector' = 'blackhole');
         INSERT INTO result SELECT n FROM numbers;";
     let job = cluster.submit("endless", sql, &[]);
-    let goes_on = |cluster: &TestCluster| {
+    let await_progress = |cluster: &TestCluster| {
         cluster.wait_state(&job, "RUNNING", PATIENCE);
         let newest = cluster.checkpoints(&job).and_then(|all| all.last()?["epoch"].as_u64()).unwrap_or(0);
         cluster.wait_checkpoint(&job, newest + 1);
     };
-    goes_on(&cluster);
+    await_progress(&cluster);
     // A new state location applies to new jobs: this job's checkpoints stay where they are.
     let at = |name: &str| {
         let files = work.path().join(name);
@@ -318,12 +318,12 @@ fn coordinator_with_new_state_location_finds_existing_checkpoints() {
     };
     all.iter().for_each(|who| cluster.kill(*who));
     restart(&mut cluster, at("other"));
-    goes_on(&cluster);
+    await_progress(&cluster);
     assert!(!cluster.job_files(&job).exists());
     // Now move the old state directory.
     all.iter().for_each(|who| cluster.kill(*who));
     std::fs::rename(work.path().join("state"), work.path().join("moved")).expect("it may be moved");
     restart(&mut cluster, at("moved"));
-    goes_on(&cluster);
+    await_progress(&cluster);
     assert!(cluster.job_files(&job).exists() && !work.path().join("state").exists());
 }

@@ -111,8 +111,8 @@ fn fleet_ends_with_equal_results_and_leaves_nothing() {
         assert!(stdout.contains(part), "`{part}` is not in\n{stdout}\n{stderr}");
     }
     // The cloud must not show an empty backlog for an offline site.
-    let away = stdout.lines().find(|line| line.contains(" AWAY ")).expect("checked above");
-    assert_ne!(away.split_whitespace().nth(5), Some("0"), "{stdout}");
+    let offline = stdout.lines().find(|line| line.contains(" AWAY ")).expect("checked above");
+    assert_ne!(offline.split_whitespace().nth(5), Some("0"), "{stdout}");
     assert_eq!(std::fs::read_dir(temporary.path()).expect("it is there").count(), 0, "{stdout}");
     let processes = std::fs::read_dir("/proc").expect("Linux").flatten();
     let works_there = |process: &std::fs::DirEntry| {

@@ -101,8 +101,8 @@ fn expected(readings: &[SensorReading], window: &str) -> Vec<StringRow> {
             TUMBLE => add(device, start, value),
             HOP => (0..3).for_each(|back| add(device, start - back * MINUTE, value)),
             _ => {
-                let goes_on = session.0 == device && ts <= session.2 + 4_000;
-                session = (device, if goes_on { session.1 } else { ts }, ts);
+                let continues = session.0 == device && ts <= session.2 + 4_000;
+                session = (device, if continues { session.1 } else { ts }, ts);
                 add(device, session.1, value);
             }
         }

@@ -21,7 +21,7 @@ fn redis() -> Option<TestRedisServer> {
 
 /// Runs each of `commands` on the server.
 #[track_caller]
-fn tell(redis: &TestRedisServer, commands: &[&[&str]]) {
+fn run_commands(redis: &TestRedisServer, commands: &[&[&str]]) {
     for words in commands {
         redis.ask(words).expect("it answers");
     }
@@ -66,7 +66,7 @@ fn rows(run: EfctlRun) -> Vec<Value> {
 #[test]
 fn rows_of_redis_strings_join_the_stream() {
     let (Some(redis), work) = (redis(), work()) else { return };
-    tell(
+    run_commands(
         &redis,
         &[
             &["SET", "device:1", r#"{"room":"kitchen","floor_no":1}"#],
@@ -99,7 +99,7 @@ fn rows_of_redis_strings_join_the_stream() {
 #[test]
 fn key_of_another_type_is_an_error_and_no_missing_row() {
     let (Some(redis), work) = (redis(), work()) else { return };
-    tell(&redis, &[&["SET", "device:1", r#"{"room":"kitchen"}"#], &["HSET", "device:3", "room", "attic"]]);
+    run_commands(&redis, &[&["SET", "device:1", r#"{"room":"kitchen"}"#], &["HSET", "device:3", "room", "attic"]]);
     let table = redis_table(&redis, "id INT, room STRING", ", 'format' = 'json'");
     for join in ["JOIN", "LEFT JOIN"] {
         let sql = format!(
@@ -119,7 +119,7 @@ fn key_of_another_type_is_an_error_and_no_missing_row() {
 #[test]
 fn rows_of_redis_hashes_and_plain_values_join_the_stream() {
     let (Some(redis), work) = (redis(), work()) else { return };
-    tell(
+    run_commands(
         &redis,
         &[
             &["HSET", "device:1", "room", "kitchen", "area", "12.5", "seen", "2026-03-14 06:59:00.273"],
@@ -176,13 +176,13 @@ fn a_redis_that_fails_fails_the_job_with_the_key_and_without_the_password() {
         assert!(!done.stderr.contains(PASSWORD), "{}", done.stderr);
     };
     let key = "lookup of table `devices`, id = '3'";
-    tell(&redis, &[&["SET", "device:3", "{\"room\": 5"]]);
+    run_commands(&redis, &[&["SET", "device:3", "{\"room\": 5"]]);
     fails(run(work.path(), &sql), &[key]);
-    tell(&redis, &[&["DEL", "device:3"], &["HSET", "device:3", "a", "b"]]);
+    run_commands(&redis, &[&["DEL", "device:3"], &["HSET", "device:3", "a", "b"]]);
     // MGET returns nil for a key that is not a string, which must not be mistaken for a missing row.
     fails(run(work.path(), &sql), &[key, "is a hash, not a string"]);
     let hash = sql.replace(more, ", 'mode' = 'hash', 'lookup.max-retries' = '1'");
-    tell(&redis, &[&["DEL", "device:3"], &["SET", "device:3", "text"]]);
+    run_commands(&redis, &[&["DEL", "device:3"], &["SET", "device:3", "text"]]);
     fails(run(work.path(), &hash), &[key, "WRONGTYPE"]);
     fails(EfctlRun::sql(work.path(), &sql).env("EDGEFLOW_SECRET_REDIS_PASSWORD", "wrong-one"), &[key, "redis"]);
     fails(EfctlRun::sql(work.path(), &sql), &["secret 'redis-password'"]);
@@ -268,7 +268,7 @@ fn a_row_that_is_missing_is_asked_for_again() {
         scope.spawn(|| {
             let stats = || format!("{:?}", redis.ask(&["INFO", "commandstats"]).expect("it answers"));
             assert!(until(Duration::from_secs(60), || stats().contains("cmdstat_mget")), "nobody has asked");
-            tell(&redis, &[&["SET", "device:1", "attic"]]);
+            run_commands(&redis, &[&["SET", "device:1", "attic"]]);
         });
         assert_eq!(rows(run(work.path(), &format!("{table}{join}"))), [json!({"id": 0, "room": "attic"})]);
     });
@@ -352,7 +352,7 @@ fn a_lookup_passes_each_row_on_once_while_checkpoints_are_taken() {
     let Some(redis) = redis() else { return };
     let work = tempfile::tempdir().expect("a temporary directory");
     for device in 1..=4 {
-        tell(&redis, &[&["SET", &format!("device:{device}"), &format!("{{\"room\":\"room {device}\"}}")]]);
+        run_commands(&redis, &[&["SET", &format!("device:{device}"), &format!("{{\"room\":\"room {device}\"}}")]]);
     }
     let sql = format!(
         "SET 'execution.checkpointing.interval' = '50 ms';

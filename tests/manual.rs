@@ -358,8 +358,8 @@ fn help(words: &[String], work: &Path) -> (Vec<Vec<String>>, Vec<String>) {
 /// Whether `text` contains `word` as a whole word.
 fn has(text: &str, word: &str) -> bool {
     text.match_indices(word).any(|(at, _)| {
-        let goes_on = text[at + word.len()..].starts_with(|c: char| c.is_alphanumeric() || c == '-');
-        !goes_on && text[..at].ends_with([' ', '`', '('])
+        let continues = text[at + word.len()..].starts_with(|c: char| c.is_alphanumeric() || c == '-');
+        !continues && text[..at].ends_with([' ', '`', '('])
     })
 }
 

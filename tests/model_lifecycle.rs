@@ -54,7 +54,7 @@ fn judged(at: &str, model: &str, below: &Path) -> String {
 struct Plant {
     name: String,
     directory: PathBuf,
-    chance: SmallRng,
+    rng: SmallRng,
     round: i64,
     /// For each reading so far: whether it was hot, and whether its machine failed within the week.
     truth: Vec<(bool, bool)>,
@@ -68,7 +68,7 @@ impl Plant {
         Plant {
             name: name.into(),
             directory: directory.into(),
-            chance: SmallRng::seed_from_u64(seed),
+            rng: SmallRng::seed_from_u64(seed),
             round: 0,
             truth: vec![],
         }
@@ -79,17 +79,17 @@ impl Plant {
         // This machine has no readings; its row only advances the watermark of the failures.
         let (mut readings, mut failures) = (vec![], vec![json!({"machine": self.name, "ms": timestamp(at)})]);
         for machine in (0..MACHINES).map(|number| format!("{}-{number}", self.name)) {
-            let is_hot = self.chance.random_bool(0.2);
-            let heat = self.chance.random_range(0.0..10.0) + if is_hot { 90.0 } else { 50.0 };
-            let fails = self.chance.random_bool(if is_hot { 0.9 } else { 0.02 });
+            let is_hot = self.rng.random_bool(0.2);
+            let heat = self.rng.random_range(0.0..10.0) + if is_hot { 90.0 } else { 50.0 };
+            let fails = self.rng.random_bool(if is_hot { 0.9 } else { 0.02 });
             // The failure is at the last moment of the horizon, the first moment after it, or a random time within it.
-            let after = [7 * DAY_MS, 7 * DAY_MS + 1, self.chance.random_range(0..7 * DAY_MS)]
-                [self.chance.random_range(0..9).min(2)];
+            let after = [7 * DAY_MS, 7 * DAY_MS + 1, self.rng.random_range(0..7 * DAY_MS)]
+                [self.rng.random_range(0..9).min(2)];
             readings.push(json!({"machine": machine, "heat": heat, "ms": timestamp(at)}));
             failures.extend(fails.then(|| json!({"machine": machine, "ms": timestamp(at + after)})));
             self.truth.push((is_hot, fails && after <= 7 * DAY_MS));
         }
-        failures.shuffle(&mut self.chance);
+        failures.shuffle(&mut self.rng);
         self.write(readings, failures);
     }
 
@@ -110,7 +110,7 @@ fn register(ctl: &EfctlClient, file: &[u8]) {
 }
 
 /// The value of a model metric for a version and a guard.
-fn figure(http: &str, name: &str, version: u32, guard: &str) -> Option<f64> {
+fn metric(http: &str, name: &str, version: u32, guard: &str) -> Option<f64> {
     let sample = format!("edgeflow_model_{name}{{model=\"failure\",version=\"{version}\",guard=\"{guard}\"}} ");
     web::page(http, "/metrics").ok()?.body.lines().find_map(|line| line.strip_prefix(&sample)?.parse().ok())
 }
@@ -137,7 +137,7 @@ fn delayed_labels_match_recomputation_despite_kills() {
     plant.write(end("one"), end("another"));
     let count = |is_it: fn(&&(bool, bool)) -> bool| plant.truth.iter().filter(is_it).count() as f64;
     let (all, false_alerts, wrong) = (count(|_| true), count(|it| it.0 && !it.1), count(|it| it.0 != it.1));
-    let found = |name: &str, guard: &str| figure(&cluster.http().to_string(), name, 1, guard);
+    let found = |name: &str, guard: &str| metric(&cluster.http().to_string(), name, 1, guard);
     assert!(wait::until(PATIENCE, || found("judged_rows_total", "wrong") >= Some(all)), "{}", cluster.tails());
     println!("{all} predictions, {false_alerts} false alerts, {wrong} wrong");
     assert_eq!(found("judged_rows_total", "wrong"), Some(all));
@@ -206,7 +206,7 @@ fn model_is_trained_in_cloud_rolled_out_evaluated_and_rolled_back() {
     let model =
         circle.until("taken back", None, |it| it["change"]["kind"] == "ROLLBACK" && sites_with(it, 1, 0).len() == 3);
     assert!(model["change"]["message"].as_str().is_some_and(|text| text.contains("guard `false_alerts`")), "{model}");
-    assert!(figure(&circle.fleet.cloud.http(), "false_alerts_total", 2, "false_alerts") > Some(10.0));
+    assert!(metric(&circle.fleet.cloud.http(), "false_alerts_total", 2, "false_alerts") > Some(10.0));
 
     // A good version is rolled out in steps. The offline site restarts with its current version, and catches up when it
     // reconnects.

@@ -91,10 +91,10 @@ fn check(directory: &Path) -> Result<usize, String> {
 }
 
 /// Requests a random change of the model. The registry may reject it, for example a second concurrent rollout.
-fn change(ctl: &EfctlClient, chance: &mut SmallRng) {
-    let version = chance.random_range(1..=VERSIONS).to_string();
+fn change(ctl: &EfctlClient, rng: &mut SmallRng) {
+    let version = rng.random_range(1..=VERSIONS).to_string();
     let rollout = ["rollout", "m", &version, "--steps", "shadow,30%,100%", "--every", "1ms", "--min-rows", "200"];
-    let args: &[&str] = match chance.random_range(0..5) {
+    let args: &[&str] = match rng.random_range(0..5) {
         0 | 1 => &["promote", "m", &version],
         2 | 3 => &rollout,
         _ => &["rollback", "m"],
@@ -105,13 +105,13 @@ fn change(ctl: &EfctlClient, chance: &mut SmallRng) {
 #[test]
 fn versions_switch_at_barriers_despite_kills_during_rollouts() {
     let kills: usize = std::env::var("EDGEFLOW_KILLS").map_or(8, |text| text.parse().expect("a number"));
-    let (work, mut chance) = (tempfile::tempdir().expect("a temporary directory"), SmallRng::seed_from_u64(seed()));
+    let (work, mut rng) = (tempfile::tempdir().expect("a temporary directory"), SmallRng::seed_from_u64(seed()));
     let (mut cluster, id) = start(work.path(), workers(&[]));
     for _ in 0..kills {
-        change(&cluster, &mut chance);
+        change(&cluster, &mut rng);
         // A switch takes some tens of milliseconds, and a rollout causes three more within a second.
-        wait::nap(Duration::from_secs_f64(0.6 * chance.random::<f64>().powi(4)));
-        let who = [ClusterProcessId::Coordinator, ClusterProcessId::Worker(0), ClusterProcessId::Worker(1)][chance.random_range(0..3)];
+        wait::nap(Duration::from_secs_f64(0.6 * rng.random::<f64>().powi(4)));
+        let who = [ClusterProcessId::Coordinator, ClusterProcessId::Worker(0), ClusterProcessId::Worker(1)][rng.random_range(0..3)];
         cluster.kill(who);
         cluster.restart(who);
         cluster.await_ready(who);

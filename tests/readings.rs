@@ -16,14 +16,14 @@ use std::process::Command;
 
 const STREAMS: &str = "1000";
 
-const FIGURES: &str = "COUNTER_INCREASE(`short`, ts, rollover => 65536) AS increase, COUNTER_INCREASE(`short`, ts, max_step => 3000) AS believed,
+const AGGREGATES: &str = "COUNTER_INCREASE(`short`, ts, rollover => 65536) AS increase, COUNTER_INCREASE(`short`, ts, max_step => 3000) AS believed,
   COUNTER_RATE(`long`, ts, 4294967296) AS rate, TIME_WEIGHTED_AVG(level, ts) AS mean,
   TIME_INTEGRAL(level, ts, INTERVAL '1' HOUR, max_age => INTERVAL '90' SECOND) AS integral,
   TIME_IN_STATE(state = 'on', ts, INTERVAL '90' SECOND) AS seconds_on, COUNT_CHANGES(state, ts) AS changes";
 
 /// The job's SQL, with extra `options` for the source table.
 fn job(options: &str) -> String {
-    include_str!("readings/job.sql").replace("OPTIONS", options).replace("ALL_FIGURES", FIGURES)
+    include_str!("readings/job.sql").replace("OPTIONS", options).replace("ALL_FIGURES", AGGREGATES)
 }
 
 /// Runs the Python recomputation; None if Python is not installed.

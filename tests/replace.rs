@@ -231,15 +231,15 @@ fn revision_with_unreachable_sink_is_rolled_back_even_without_rows() {
         )
     };
     // No broker listens on this port.
-    let away = text("'connector' = 'mqtt', 'url' = 'mqtt://127.0.0.1:1', 'topic' = 'a', 'format' = 'json'");
+    let unavailable = text("'connector' = 'mqtt', 'url' = 'mqtt://127.0.0.1:1', 'topic' = 'a', 'format' = 'json'");
     let cluster = TestCluster::start(work.path(), options());
     cluster.submit(NAME, &text("'connector' = 'blackhole'"), &[]);
-    let done = cluster.efctl(&["submit", &cluster.write_sql(NAME, &away), "--replace", NAME]);
+    let done = cluster.efctl(&["submit", &cluster.write_sql(NAME, &unavailable), "--replace", NAME]);
     let told = format!("{:?}\n{}\n{}", done.code, done.stdout, done.stderr);
     assert!(done.code == Some(1) && done.stderr.contains("127.0.0.1:1") && told.contains("keeps running"), "{told}");
     let state = |job: &str| cluster.json(&["describe", "job", job])["job"]["state"].clone();
     assert!(wait::until(PATIENCE, || state(NAME) == "RUNNING"));
     // A new job with the same SQL does run, and waits for its broker.
-    cluster.submit("waits", &away, &[]);
+    cluster.submit("waits", &unavailable, &[]);
     assert!(wait::until(PATIENCE, || state("waits") == "RUNNING"));
 }

@@ -51,8 +51,8 @@ fn run_serves_cluster_api_and_restarts_its_job_after_failure() {
         let description = ctl.json(&["describe", "job", &id]);
         assert!(description["operators"].as_array().is_some_and(|operators| operators.len() > 3), "{description:#}");
         assert!(!ctl.efctl(&["events", "job"]).success().stdout.is_empty());
-        let figures = page(&http, "/metrics").expect("it answers").body;
-        assert!(figures.contains(&format!("edgeflow_job_rows_in_total{{job=\"{id}\"")), "{figures}");
+        let metrics_text = page(&http, "/metrics").expect("it answers").body;
+        assert!(metrics_text.contains(&format!("edgeflow_job_rows_in_total{{job=\"{id}\"")), "{metrics_text}");
         let machine = std::fs::read_to_string("/proc/sys/kernel/hostname").expect("it has a name");
         for (host, status) in [(machine.trim(), 200), ("localhost", 200), ("evil.example", 403)] {
             assert_eq!(page_of(host, &http, "/health").expect("it answers").status, status, "{host}");

@@ -10,7 +10,7 @@ use ef_tests::wait::{self, PATIENCE};
 use ef_tests::web::page;
 
 /// Whether the metrics show a job with a stall reason of this kind, and no other.
-fn figures_say(place: &ServeProcess, kind: &str) -> bool {
+fn metrics_show(place: &ServeProcess, kind: &str) -> bool {
     let page = page(&place.http(), "/metrics").expect("it is served").body;
     let waits: Vec<&str> =
         page.lines().filter(|line| line.starts_with("edgeflow_job_waiting{") && line.ends_with(" 1")).collect();
@@ -31,7 +31,7 @@ fn await_reason(place: &ServeProcess, job: &str, kind: &str, words: &[&str]) {
     let row = place.ctl.wait_job(job, &format!("a reason `{kind}`"), PATIENCE, |row| row["waits"] == kind);
     let reason = row["reason"].as_str().expect("a text");
     assert!(words.iter().all(|word| reason.contains(word)), "{words:?} are not in {reason}");
-    assert!(wait::until(PATIENCE, || figures_say(place, kind)), "the figures do not say `{kind}`");
+    assert!(wait::until(PATIENCE, || metrics_show(place, kind)), "the figures do not say `{kind}`");
     let has_said = || words.iter().all(|word| events(place, job).contains(word));
     assert!(wait::until(PATIENCE, has_said), "{words:?} are in no event: {}", events(place, job));
     let table = place.ctl.efctl(&["get", "jobs"]).success().stdout;
@@ -41,9 +41,9 @@ fn await_reason(place: &ServeProcess, job: &str, kind: &str, words: &[&str]) {
 #[track_caller]
 fn await_progress(place: &ServeProcess, job: &str) {
     place.ctl.wait_job(job, "no reason", PATIENCE, |row| row["waits"] == "" && row["reason"] == "");
-    assert!(wait::until(PATIENCE, || figures_say(place, "")), "the figures still have a reason");
-    let goes_on = || events(place, job).lines().last().is_some_and(|last| last.contains("resumed after"));
-    assert!(wait::until(PATIENCE, goes_on), "no event that it goes on: {}", events(place, job));
+    assert!(wait::until(PATIENCE, || metrics_show(place, "")), "the figures still have a reason");
+    let continues = || events(place, job).lines().last().is_some_and(|last| last.contains("resumed after"));
+    assert!(wait::until(PATIENCE, continues), "no event that it goes on: {}", events(place, job));
 }
 
 #[test]

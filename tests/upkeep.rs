@@ -56,7 +56,7 @@ impl Service {
 
     /// Waits until the job has completed another checkpoint.
     #[track_caller]
-    fn goes_on(&self, job: &str) {
+    fn await_progress(&self, job: &str) {
         let last = self.ctl.wait_state(job, "RUNNING", PATIENCE)["last_checkpoint"].as_u64().expect("a number");
         self.ctl.wait_checkpoint(job, last);
     }
@@ -98,12 +98,12 @@ fn backup_is_restored_and_moved_and_leaves_the_original_alone() {
     let mut service = Service::new(work);
     service.start(&program, "data", &[]);
     let job = service.ctl.submit("numbers", &numbers(""), &["-p", "1"]);
-    service.goes_on(&job);
+    service.await_progress(&job);
     service.stop();
     copy(work, "data", "backup");
     copy(work, "kept", "kept-then");
     service.start(&program, "data", &[]);
-    service.goes_on(&job);
+    service.await_progress(&job);
 
     // Inspect the backup beside the running original: each writes its own checkpoints.
     let beside = work.join("beside");
@@ -112,10 +112,10 @@ fn backup_is_restored_and_moved_and_leaves_the_original_alone() {
     copy(work, "kept-then", "beside/kept");
     let mut other = Service::new(&beside);
     other.start(&program, "data", &[]);
-    (0..3).for_each(|_| other.goes_on(&job));
+    (0..3).for_each(|_| other.await_progress(&job));
     other.stop();
     service.start(&program, "data", &[]);
-    service.goes_on(&job);
+    service.await_progress(&job);
     service.stop();
     assert!(written(&work.join("kept")).values().all(|times| *times == 1), "nothing has come twice so far");
 
@@ -123,7 +123,7 @@ fn backup_is_restored_and_moved_and_leaves_the_original_alone() {
     std::fs::remove_dir_all(work.join("data")).expect("writable");
     std::fs::rename(work.join("backup"), work.join("moved")).expect("writable");
     service.start(&program, "moved", &[]);
-    service.goes_on(&job);
+    service.await_progress(&job);
     service.ctl.efctl(&["stop", &job, "--wait"]).success();
     let times = written(&work.join("kept"));
     assert!(times.values().all(|times| *times <= 2) && times[&1] == 1, "{times:?}");

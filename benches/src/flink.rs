@@ -14,12 +14,12 @@ pub fn run(sql: &Path, variables: &[(&str, String)]) -> Result<JobResourceUsage>
     let done = command.stderr(Stdio::inherit()).output()?;
     let said = String::from_utf8_lossy(&done.stdout);
     ensure!(done.status.success(), "{} has failed: {said}", script.display());
-    let figures: BTreeMap<&str, f64> = said
+    let measurements: BTreeMap<&str, f64> = said
         .split_whitespace()
         .filter_map(|pair| pair.split_once('='))
         .filter_map(|(name, value)| Some((name, value.parse().ok()?)))
         .collect();
-    let of = |name: &str| figures.get(name).copied().with_context(|| format!("Flink's output has no {name}: {said}"));
+    let of = |name: &str| measurements.get(name).copied().with_context(|| format!("Flink's output has no {name}: {said}"));
     let (rows, rss_mb) = (of("rows")? as u64, of("peak_rss_mb")? as u64);
     Ok(JobResourceUsage { rows, cpu: of("cpu_s")?, elapsed: of("wall_s")?, rss_mb })
 }

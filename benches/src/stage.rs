@@ -148,7 +148,7 @@ pub fn place() -> SubtaskContext {
         keeps_errors: false,
         retained: 1,
         bridges: Default::default(),
-        obstacles: Default::default(),
+        stall_reasons: Default::default(),
     }
 }
 

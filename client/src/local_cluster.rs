@@ -22,7 +22,7 @@ const START_LIMIT: Duration = Duration::from_secs(60);
 /// How long processes may take to exit after SIGTERM.
 const END_LIMIT: Duration = Duration::from_secs(5);
 /// Interval at which the processes are polled.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub struct Options {
     /// The directory that contains `ef-coordinator` and `ef-worker`.
@@ -153,7 +153,7 @@ impl Cluster {
         }
         let all_ended = async {
             while self.processes.iter_mut().any(|process| process.runs()) {
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         // Remaining processes are killed on drop.

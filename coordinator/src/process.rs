@@ -27,7 +27,7 @@ use tonic::service::Routes;
 use tonic::transport::Server;
 
 /// Grace period for open streams at shutdown. Anything still running is abandoned.
-const FAREWELL: Duration = Duration::from_secs(2);
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
 
 pub struct CoordinatorOptions {
     pub listen: SocketAddr,
@@ -135,7 +135,7 @@ impl RunningCoordinator {
         let uplink = parent.map(|parent| uplink::start(parent, &handle, clocks, up));
         let (bridges, models) = (Some(Routes::new(bridges)), Some(models));
         let (audit, data_dir, log_writes) = (Some(record), Some(data_dir), Some(log_writes));
-        let rim =
+        let api_config =
             api::ApiConfig { security, always, hosts, audit, bridges, models, data_dir, log_writes, ..api::ApiConfig::default() };
         let (stop, stopped) = watch::channel(false);
         let until = |mut stopped: watch::Receiver<bool>| async move {
@@ -143,7 +143,7 @@ impl RunningCoordinator {
             let _ = stopped.wait_for(|stopped| *stopped).await;
         };
         let leading = tokio::spawn(leader.run(until(stopped.clone())));
-        let serving = tokio::spawn(api::serve(listeners, rim, handle.clone(), until(stopped)));
+        let serving = tokio::spawn(api::serve(listeners, api_config, handle.clone(), until(stopped)));
         Ok(RunningCoordinator { handle, ready, stop, leading, serving, _uplink: uplink, _models })
     }
 
@@ -162,7 +162,7 @@ impl RunningCoordinator {
 
     pub async fn stop(self) {
         self.stop.send_replace(true);
-        let _ = tokio::time::timeout(FAREWELL, async {
+        let _ = tokio::time::timeout(SHUTDOWN_GRACE, async {
             finished(self.leading).await;
             finished(self.serving).await;
         })

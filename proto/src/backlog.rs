@@ -11,7 +11,7 @@ const HOUR_MS: f64 = 3_600_000.0;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BacklogAccuracy {
     /// As reported by the site.
-    Said,
+    Reported,
     /// Estimated: includes the rows that must have been buffered since the last report.
     About,
     /// Unknown: more rows may have been buffered since the last report.
@@ -20,7 +20,7 @@ pub enum BacklogAccuracy {
 
 /// Estimates a site's current backlog. While the site is offline, a job keeps buffering rows until its log is full.
 pub fn by_now(site: &Site, jobs: &[SiteJob], now_ms: u64) -> (Backlog, BacklogAccuracy) {
-    let mut known = BacklogAccuracy::Said;
+    let mut known = BacklogAccuracy::Reported;
     let hours = now_ms.saturating_sub(site.seen_at_ms) as f64 / HOUR_MS;
     let grown = jobs.iter().map(|job| {
         let Some(mut log) = job.backlog.filter(|_| site.state == "AWAY" && job.state == "RUNNING") else {
@@ -34,11 +34,11 @@ pub fn by_now(site: &Site, jobs: &[SiteJob], now_ms: u64) -> (Backlog, BacklogAc
             (0, _) | (_, 0) => {}
             (rows, bytes) => {
                 let more = bytes as f64 * hours;
-                let room = if log.limit_bytes == 0 { more } else { log.limit_bytes.saturating_sub(log.bytes) as f64 };
-                let part = if more > room { room / more } else { 1.0 };
+                let free = if log.limit_bytes == 0 { more } else { log.limit_bytes.saturating_sub(log.bytes) as f64 };
+                let part = if more > free { free / more } else { 1.0 };
                 log.rows += (rows as f64 * hours * part).round() as u64;
                 log.bytes += (more * part).round() as u64;
-                if known == BacklogAccuracy::Said {
+                if known == BacklogAccuracy::Reported {
                     known = BacklogAccuracy::About;
                 }
             }

@@ -38,10 +38,10 @@ pub fn notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<LossNo
             .map(|load| load.counts[Counter::RowsIn] + load.counts[Counter::BadRows])
             .sum();
         let dropped = mine.iter().filter_map(|load| load.backlog).map(|backlog| backlog.dropped_rows).sum();
-        let no_room =
+        let buffer_full =
             " were deleted before they were sent, because the buffer was full; 'offline.max-size' sets its size";
         let gone = " were gone before they could be read";
-        for (what, count, why) in [("dropped rows", dropped, no_room), ("lost rows", sum(Counter::LostRows), gone)] {
+        for (what, count, why) in [("dropped rows", dropped, buffer_full), ("lost rows", sum(Counter::LostRows), gone)] {
             if count > 0 {
                 let key = format!("{what} of table {}", tables.join(", "));
                 let message = format!("{key}: {count}{why}");
@@ -131,7 +131,7 @@ mod tests {
         testing::load(operator).with(Counter::RowsIn, rows_in)
     }
 
-    fn said(loads: &[SubtaskLoad], rows_min: u64) -> Vec<String> {
+    fn messages(loads: &[SubtaskLoad], rows_min: u64) -> Vec<String> {
         let notices = notices(&plan(), &loads.iter().collect::<Vec<_>>(), rows_min);
         assert!(notices.iter().all(|notice| notice.message.starts_with(&notice.key)));
         notices.into_iter().map(|notice| notice.message).collect()
@@ -142,12 +142,12 @@ mod tests {
         let mut plan = plan();
         let OperatorKind::WindowAggregate(window) = &mut plan.operators[4].kind else { panic!("a window") };
         window.phase = AggregationPhase::Global;
-        let said = |late_rows| -> Vec<String> {
+        let messages = |late_rows| -> Vec<String> {
             let loads = [load(2, 10), load(5, 0).with(Counter::LateRows, late_rows)];
             notices(&plan, &loads.iter().collect::<Vec<_>>(), 100).into_iter().map(|notice| notice.message).collect()
         };
-        assert_eq!(said(4), Vec::<String>::new());
-        assert_eq!(said(540), ["late rows of table `b`: 540 are in no window (op 5)"]);
+        assert_eq!(messages(4), Vec::<String>::new());
+        assert_eq!(messages(540), ["late rows of table `b`: 540 are in no window (op 5)"]);
     }
 
     #[test]
@@ -172,7 +172,7 @@ mod tests {
             SubtaskLoad { first_late: Some(first), ..load(operator, 0).with(Counter::LateRows, late_rows) }
         };
         let sources = [load(1, 900), load(2, 100)];
-        let with = |more: SubtaskLoad| said(&[&sources[..], &[more]].concat(), 0);
+        let with = |more: SubtaskLoad| messages(&[&sources[..], &[more]].concat(), 0);
         assert_eq!(with(late(4, 50)), Vec::<String>::new(), "a twentieth is not more than that");
         let text = with(late(4, 51)).join("\n");
         for part in ["late rows of table `a`, `b`: 51 of 1000", "op 4", "2024-10-30 09:00:00", "2036-02-07 06:28:06.5"]
@@ -180,15 +180,15 @@ mod tests {
             assert!(text.contains(part), "`{part}` is not in {text}");
         }
         assert!(with(late(5, 6))[0].starts_with("late rows of table `b`: 6 of 100"));
-        assert_eq!(said(&[&sources[..], &[late(5, 6)]].concat(), 101), Vec::<String>::new(), "too few to tell");
+        assert_eq!(messages(&[&sources[..], &[late(5, 6)]].concat(), 101), Vec::<String>::new(), "too few to tell");
     }
 
     #[test]
     fn rows_dropped_at_a_full_site_are_always_reported_at_both_ends() {
-        let above = said(&[load(1, 1000).with(Counter::LostRows, 3)], 100);
+        let above = messages(&[load(1, 1000).with(Counter::LostRows, 3)], 100);
         assert!(above.len() == 1 && above[0].starts_with("lost rows of table `a`: 3 were gone"), "{above:?}");
         let backlog = Some(SinkBacklog { dropped_rows: 7, ..SinkBacklog::default() });
-        let below = said(&[SubtaskLoad { backlog, ..load(3, 0) }], 100);
+        let below = messages(&[SubtaskLoad { backlog, ..load(3, 0) }], 100);
         assert!(below.len() == 1 && below[0].starts_with("dropped rows of table `a`: 7 were deleted"), "{below:?}");
     }
 
@@ -196,6 +196,6 @@ mod tests {
     fn bad_row_notice_includes_the_first_row() {
         let first_bad = Some("in.csv:7: `x` is no INT".into());
         let bad = SubtaskLoad { first_bad, ..load(1, 90).with(Counter::BadRows, 10) };
-        assert_eq!(said(&[bad], 0), ["bad rows of table `a`: 10 of 100; the first: in.csv:7: `x` is no INT"]);
+        assert_eq!(messages(&[bad], 0), ["bad rows of table `a`: 10 of 100; the first: in.csv:7: `x` is no INT"]);
     }
 }

@@ -20,7 +20,7 @@ pub const TALLIES: &[u8] = b"EFTALLY1";
 pub const REGISTRY: &str = "job.registry";
 
 /// The subdirectory of a site's state that holds the mirror of its parent's registry.
-pub const ABOVE: &str = "above";
+pub const PARENT_MIRROR: &str = "above";
 
 const NAME_BYTES_MAX: usize = 100;
 

@@ -65,19 +65,19 @@ pub fn labels(
     if let Some((path, text)) = file {
         let wrong = |what: String| format!("--label-file {}: {what}", path.display());
         let text = text.map_err(|error| wrong(error.to_string()))?;
-        for (number, line) in (1..).zip(text.lines()).filter(|(_, line)| says_something(line)) {
+        for (number, line) in (1..).zip(text.lines()).filter(|(_, line)| affects_plan(line)) {
             labels.extend([label(line.trim()).map_err(|error| wrong(format!("line {number}: {error}")))?]);
         }
     }
     // Also split at `;`, because a service's environment file has only one line per variable.
-    for text in variable.unwrap_or_default().split([';', '\n']).filter(|text| says_something(text)) {
+    for text in variable.unwrap_or_default().split([';', '\n']).filter(|text| affects_plan(text)) {
         labels.extend([label(text.trim()).map_err(|error| format!("{LABELS}: {error}"))?]);
     }
     labels.extend(flags.iter().cloned());
     Ok(labels)
 }
 
-fn says_something(line: &str) -> bool {
+fn affects_plan(line: &str) -> bool {
     !line.trim().is_empty() && !line.trim_start().starts_with('#')
 }
 

@@ -207,10 +207,10 @@ pub fn event_time(
         let holding = || hands().filter_map(|(id, hand)| Some((hand.at?, id, hand)));
         let least = holding().map(|(at, ..)| at).min()?;
         let site = |id| of(loads, id).find_map(|load| load.waits_for.as_ref());
-        let is_away = |id| site(id).is_some_and(|site| site.away_since_ms.is_some());
+        let is_offline = |id| site(id).is_some_and(|site| site.away_since_ms.is_some());
         // Among sources with similar watermarks, prefer one whose site is offline: the others can still advance.
         let are_last = holding().filter(|(at, ..)| at.saturating_sub(least) <= SITES_APART_MS as i64);
-        let (at, source, hand) = are_last.min_by_key(|(at, id, _)| (!is_away(**id), *at, **id))?;
+        let (at, source, hand) = are_last.min_by_key(|(at, id, _)| (!is_offline(**id), *at, **id))?;
         let waits_for = site(*source);
         // Rows from sites arrive only with their checkpoints.
         let by_checkpoints_ms = plan.operator(*source).filter(|op| is_of_sites(op)).map_or(0, |_| interval_ms);
@@ -225,14 +225,14 @@ pub fn event_time(
             format!("{who} since {since}; 'scan.watermark.idle-timeout' lets event time advance")
         };
         // Rows may arrive through an ancestor of their site, which reports for both.
-        let said = |site: &str| sites.iter().find(|(name, _)| is_within(site, name));
+        let reported = |site: &str| sites.iter().find(|(name, _)| is_within(site, name));
         let why = match waits_for {
-            Some(LaggingSite { site, away_since_ms: Some(away_ms), .. }) => {
-                let lasts = now_ms.abs_diff(*away_ms) >= LASTS_MS;
-                lasts.then(|| format!("site `{site}` is offline since {}", since(*away_ms)))?
+            Some(LaggingSite { site, away_since_ms: Some(offline_ms), .. }) => {
+                let lasts = now_ms.abs_diff(*offline_ms) >= LASTS_MS;
+                lasts.then(|| format!("site `{site}` is offline since {}", since(*offline_ms)))?
             }
             _ if !is_silent => return None,
-            Some(LaggingSite { site, .. }) if let Some((name, why)) = said(site) => format!("site `{name}`: {why}"),
+            Some(LaggingSite { site, .. }) if let Some((name, why)) = reported(site) => format!("site `{name}`: {why}"),
             _ if !is_behind => return None,
             Some(LaggingSite { site, .. }) => silent(&format!("site `{site}` has sent no newer rows")),
             None if at == i64::MIN && hand.rows > 0 => silent("a part of it, such as a partition, has had no rows"),

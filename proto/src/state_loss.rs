@@ -60,7 +60,7 @@ pub fn left(mapping: &[StateMapping]) -> StateLoss {
         group.away.extend(Some(one.site.as_str()).filter(|_| one.away));
     }
     let mut left = StateLoss::default();
-    groups.iter().for_each(|group| group.tell(&mut left));
+    groups.iter().for_each(|group| group.describe_into(&mut left));
     left
 }
 
@@ -73,7 +73,7 @@ pub fn summary(mut lines: Vec<String>) -> Option<String> {
 }
 
 impl OperatorGroup<'_> {
-    fn tell(&self, left: &mut StateLoss) {
+    fn describe_into(&self, left: &mut StateLoss) {
         let OperatorGroup { name, holds, gone, fresh, .. } = self;
         let (of, places) = (format!("{holds} of `{name}`"), self.places());
         let counted = holds.windows.saturating_add(holds.rows);

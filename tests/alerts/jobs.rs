@@ -1,6 +1,6 @@
 //! Alerts for faults of jobs, of the servers that they connect to, and of the state store.
 
-use super::watch::{AlertWatcher, is_mended, mend, says};
+use super::watch::{AlertWatcher, await_fixed, apply_fix, says};
 use ef_tests::fleet::ServeProcess;
 use ef_tests::s3::{self, BUCKET};
 use ef_tests::servers::http::{MockHttpResponse, MockHttpServer};
@@ -94,21 +94,21 @@ fn job_faults_fire_alerts_and_fixes_resolve_them() {
     ctl.submit("skewed", &[READINGS, &hook(&slow_service(&is_slow)), hot].concat(), &["-p", "4"]);
 
     watch.fires("JobRestarts", "poisoned");
-    mend(
+    apply_fix(
         ctl,
         &says(ctl, "poisoned", &["seven", "a.json", "ignore-parse-errors"]),
         "--replace",
         &ctl.write_sql("skips", &skips),
     );
-    is_mended(ctl, "poisoned", &["starts again"]);
+    await_fixed(ctl, "poisoned", &["starts again"]);
     watch.fires("RowsAreLost", "poisoned");
     says(ctl, "poisoned", &["leaves input out", "seven"]);
     watch.fires("JobFailed", "fails");
-    mend(ctl, &says(ctl, "fails", &["has failed", "seven"]), "submit", &ctl.write_sql("fails", &skips));
-    is_mended(ctl, "fails", &["has failed"]);
+    apply_fix(ctl, &says(ctl, "fails", &["has failed", "seven"]), "submit", &ctl.write_sql("fails", &skips));
+    await_fixed(ctl, "fails", &["has failed"]);
     watch.fires("JobWaitsForSlots", "wide");
-    mend(ctl, &says(ctl, "wide", &["needs 64 slots"]), "rescale", "");
-    is_mended(ctl, "wide", &["slots"]);
+    apply_fix(ctl, &says(ctl, "wide", &["needs 64 slots"]), "rescale", "");
+    await_fixed(ctl, "wide", &["slots"]);
     watch.fires("EventTimeStands", "held");
     says(ctl, "held", &["`silent`", "idle-timeout"]);
     watch.fires("JobHasBottleneck", "slow");
@@ -119,7 +119,7 @@ fn job_faults_fire_alerts_and_fixes_resolve_them() {
     watch.fires("CheckpointsStale", "skewed");
     watch.fires("CheckpointsFail", "skewed");
     is_slow.store(false, Ordering::Relaxed);
-    is_mended(ctl, "slow", &["bottleneck"]);
+    await_fixed(ctl, "slow", &["bottleneck"]);
 }
 
 /// Checks that Prometheus's own linter accepts the metrics endpoint's output.
@@ -130,8 +130,8 @@ fn check_metrics(place: &ServeProcess) {
         .stderr(Stdio::piped())
         .spawn()
         .expect("it comes with Prometheus");
-    let figures = page(&place.http(), "/metrics").expect("it answers").body;
-    promtool.stdin.take().expect("piped").write_all(figures.as_bytes()).expect("it reads");
+    let metrics_text = page(&place.http(), "/metrics").expect("it answers").body;
+    promtool.stdin.take().expect("piped").write_all(metrics_text.as_bytes()).expect("it reads");
     let done = promtool.wait_with_output().expect("it is our child");
     assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
 }
@@ -145,23 +145,23 @@ fn lost_store_and_deleted_bucket_fire_alerts_and_fixes_resolve_them() {
     let (Some(watch), ctl) = (watch(&place), &place.ctl) else { return };
     let state = format!("{} SET 'execution.checkpointing.dir' = 's3://{BUCKET}/jobs';", store.options());
     let job = ctl.submit("sums", &[&state, READINGS, WINDOWS].concat(), &[]);
-    let goes_on = || {
+    let await_progress = || {
         let epoch = ctl.job(&job).expect("it is listed")["last_checkpoint"].as_u64().expect("a number");
         ctl.wait_checkpoint(&job, epoch + 1);
-        is_mended(ctl, "sums", &["critical"]);
+        await_fixed(ctl, "sums", &["critical"]);
     };
-    goes_on();
+    await_progress();
 
     store.down();
     watch.fires("JobWaitsForServer", "sums");
     says(ctl, "sums", &["Start the state store", "keeps its state"]);
     store.up();
-    goes_on();
+    await_progress();
 
     let (bucket, backup) = (store.file(""), store.file("").with_file_name("backup"));
     std::fs::rename(&bucket, &backup).expect("it is ours");
     watch.fires("JobRestarts", "sums");
     says(ctl, "sums", &["restore it from a backup"]);
     std::fs::rename(&backup, &bucket).expect("nothing has made the bucket again");
-    goes_on();
+    await_progress();
 }

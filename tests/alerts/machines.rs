@@ -1,6 +1,6 @@
 //! Alerts for faults of workers, sites, certificates, tokens and disks.
 
-use super::watch::{AlertWatcher, is_mended, mend, says};
+use super::watch::{AlertWatcher, await_fixed, apply_fix, says};
 use ef_tests::EfctlRun;
 use ef_tests::cluster::{TestCluster, TestClusterOptions, ClusterProcessId};
 use ef_tests::disk::TmpfsDisk;
@@ -31,7 +31,7 @@ fn member_faults_fire_alerts_and_fixes_resolve_them() {
     cluster.kill(ClusterProcessId::Worker(1));
     cluster.set_flags(1, &[]);
     cluster.restart(ClusterProcessId::Worker(1));
-    is_mended(&cluster, "w2", &["0.0.9"]);
+    await_fixed(&cluster, "w2", &["0.0.9"]);
 
     // The join token of w1 has already been used.
     let (token, address) = (work.path().join("token-w1").display().to_string(), cluster.url().replace("http://", ""));
@@ -52,9 +52,9 @@ fn member_faults_fire_alerts_and_fixes_resolve_them() {
     watch.fires("CertificateEnds", "w1");
     watch.answers("cluster.json", "", |query| query.contains("certificate") || query.contains("finding"));
     says(&cluster, "w1", &["certificate", "expired", "renewed"]);
-    mend(&cluster, &says(&cluster, "w1", &["has not reported", "start it again"]), "describe", "");
+    apply_fix(&cluster, &says(&cluster, "w1", &["has not reported", "start it again"]), "describe", "");
     cluster.restart(ClusterProcessId::Worker(0));
-    is_mended(&cluster, "w1", &[]);
+    await_fixed(&cluster, "w1", &[]);
 
     cluster.kill(ClusterProcessId::Coordinator);
     watch.fires("EdgeFlowDown", "");
@@ -81,9 +81,9 @@ fn disconnected_site_fires_alerts_until_link_is_restored() {
     fleet.sites[0].link.cut();
     watch.fires("SiteAway", "plant-a");
     watch.fires("SiteDiskFills", "plant-a");
-    mend(ctl, &says(ctl, "plant-a", &["has been offline", "disk fills", "link back"]), "describe", "");
+    apply_fix(ctl, &says(ctl, "plant-a", &["has been offline", "disk fills", "link back"]), "describe", "");
     fleet.sites[0].link.heal();
-    is_mended(ctl, "plant-a", &[]);
+    await_fixed(ctl, "plant-a", &[]);
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn full_disk_fires_alerts_until_space_is_freed() {
     disk.fill();
     watch.fires("CoordinatorDiskFills", "");
     watch.fires("JobWaitsForDisk", "pumps");
-    mend(&place.ctl, &says(&place.ctl, "pumps", &["disk", "Free up space"]), "savepoint list", "");
+    apply_fix(&place.ctl, &says(&place.ctl, "pumps", &["disk", "Free up space"]), "savepoint list", "");
     disk.free();
-    ["pumps", ""].iter().for_each(|name| is_mended(&place.ctl, name, &[]));
+    ["pumps", ""].iter().for_each(|name| await_fixed(&place.ctl, name, &[]));
 }

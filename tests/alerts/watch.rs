@@ -50,10 +50,10 @@ impl AlertWatcher {
 
     /// Waits until each query of a dashboard returns data.
     #[track_caller]
-    pub fn answers(&self, board: &str, job: &str, is_wanted: impl Fn(&str) -> bool) {
-        let board: Value =
-            serde_json::from_slice(&std::fs::read(deploy("grafana").join(board)).expect("it is there")).expect("JSON");
-        let targets = board["panels"]
+    pub fn answers(&self, dashboard: &str, job: &str, is_wanted: impl Fn(&str) -> bool) {
+        let dashboard: Value =
+            serde_json::from_slice(&std::fs::read(deploy("grafana").join(dashboard)).expect("it is there")).expect("JSON");
+        let targets = dashboard["panels"]
             .as_array()
             .expect("panels")
             .iter()
@@ -86,7 +86,7 @@ pub fn says(ctl: &EfctlClient, name: &str, words: &[&str]) -> Vec<String> {
 
 /// Runs the suggested command that contains `word`.
 #[track_caller]
-pub fn mend(ctl: &EfctlClient, commands: &[String], word: &str, file: &str) {
+pub fn apply_fix(ctl: &EfctlClient, commands: &[String], word: &str, file: &str) {
     let command =
         commands.iter().find(|command| command.contains(word)).unwrap_or_else(|| panic!("no `{word}` in {commands:?}"));
     ctl.efctl(&command.replace("FILE", file).split(' ').skip(1).collect::<Vec<_>>()).success();
@@ -94,7 +94,7 @@ pub fn mend(ctl: &EfctlClient, commands: &[String], word: &str, file: &str) {
 
 /// Waits until no finding for `name` contains `words`.
 #[track_caller]
-pub fn is_mended(ctl: &EfctlClient, name: &str, words: &[&str]) {
+pub fn await_fixed(ctl: &EfctlClient, name: &str, words: &[&str]) {
     let gone = slowly(|| finding(ctl, name, words)?.is_none().then_some(()));
     assert!(gone.is_some(), "`{name}` is not mended:\n{}", ctl.efctl(&["why"]).stdout);
 }

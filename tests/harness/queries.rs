@@ -24,7 +24,7 @@ struct Relation {
 }
 
 pub struct RandomQueryGenerator {
-    chance: SmallRng,
+    rng: SmallRng,
 }
 
 /// A row of a table: id, k, x, s, and a unique time in seconds.
@@ -32,11 +32,11 @@ pub type RandomTableRow = (i32, Option<i32>, Option<i32>, Option<&'static str>, 
 
 impl RandomQueryGenerator {
     pub fn new(seed: u64) -> RandomQueryGenerator {
-        RandomQueryGenerator { chance: SmallRng::seed_from_u64(seed) }
+        RandomQueryGenerator { rng: SmallRng::seed_from_u64(seed) }
     }
 
     fn below(&mut self, bound: usize) -> usize {
-        self.chance.random_range(0..bound)
+        self.rng.random_range(0..bound)
     }
 
     fn one<T: Copy>(&mut self, of: &[T]) -> T {

@@ -111,7 +111,7 @@ fn command_output_has_documented_json_fields_and_columns() {
     assert_fields(&get("/api/v1/workers").json()["workers"][0], WORKER);
     assert_fields(&get("/api/v1/savepoints?job=digits").json()["savepoints"][0], SAVEPOINT);
     assert_eq!(get("/api/v1/jobs/nobody").status, 404);
-    let figures = get("/metrics").body;
+    let metrics_text = get("/metrics").body;
     for name in [
         "edgeflow_build_info",
         "edgeflow_jobs{state=\"RUNNING\"} 1",
@@ -119,13 +119,13 @@ fn command_output_has_documented_json_fields_and_columns() {
         "edgeflow_slots{tier=\"cloud\"} 1",
         "edgeflow_worker_up{worker=\"w1\"",
     ] {
-        assert_has(&figures, &[name]);
+        assert_has(&metrics_text, &[name]);
     }
     let of_job = "rows_in_total rows_out_total restarts_total parallelism checkpoints_completed_total
         checkpoints_failed_total checkpoints_in_flight last_checkpoint_epoch last_checkpoint_age_seconds last_checkpoint_duration_seconds
         last_checkpoint_size_bytes last_checkpoint_new_bytes";
     for name in of_job.split_whitespace() {
-        assert_has(&figures, &[&format!("edgeflow_job_{name}{{job=\"{id}\",name=\"digits\"}} ")]);
+        assert_has(&metrics_text, &[&format!("edgeflow_job_{name}{{job=\"{id}\",name=\"digits\"}} ")]);
     }
 }
 
@@ -237,16 +237,16 @@ fn restart_strategy_follows_the_sql_file() {
         ("fixed", kind("fixed-delay", &[("attempts", "2"), ("delay", "10 ms")]), 3),
         ("growing", kind("exponential-delay", &grows), 4),
     ] {
-        let away = MockHttpServer::start(|_, _| Some(MockHttpResponse::new(503, "")));
+        let unavailable = MockHttpServer::start(|_, _| Some(MockHttpResponse::new(503, "")));
         let sql = format!(
             "{set} CREATE TABLE one (n BIGINT) WITH ('connector' = 'datagen', 'number-of-rows' = '1');
              CREATE TABLE hook (n BIGINT) WITH ('connector' = 'http', 'url' = '{}', 'format' = 'json', 'sink.max-retries' = '0');
              INSERT INTO hook SELECT n FROM one;",
-            away.url()
+            unavailable.url()
         );
         let job = cluster.submit(name, &sql, &[]);
         let row = cluster.wait_state(&job, "FAILED", PATIENCE);
-        assert_eq!(away.requests().len(), attempts, "{name}: {row:#}");
+        assert_eq!(unavailable.requests().len(), attempts, "{name}: {row:#}");
         assert_eq!(row["restarts"].as_u64(), Some(attempts as u64 - 1), "{name}");
         assert!(row["reason"].as_str().is_some_and(|reason| reason.contains("503")), "{row:#}");
     }

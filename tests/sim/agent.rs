@@ -171,7 +171,7 @@ impl SimCluster {
         let Some(file) = agent.to_read.pop_front() else {
             let slow = self.workers[worker].slowness;
             let after = self.between(5, 60) * slow;
-            return self.tell_agent(worker, number, after, SimAgentEvent::Build);
+            return self.send_to_agent(worker, number, after, SimAgentEvent::Build);
         };
         let path = format!("{}{file}", root(&agent.deploy.state, &agent.id.job));
         self.ask_for(worker, number, SimStoreRequest::Get { path }, AgentStoreRequest::Read { file, tries: 0 });
@@ -292,7 +292,7 @@ impl SimCluster {
             AgentCommand::Prepare(assignment) => {
                 let (loaded, after) = (SimAgentEvent::Loaded(assignment.generation), self.between(1, 150));
                 self.agent(worker, number).into_iter().for_each(|agent| agent.preparing = Some(assignment.clone()));
-                return self.tell_agent(worker, number, after, loaded);
+                return self.send_to_agent(worker, number, after, loaded);
             }
             AgentCommand::Trigger { epoch, generation } => SimTaskCommand::Trigger(epoch, generation),
             AgentCommand::Complete { epoch } => SimTaskCommand::Complete(epoch),
@@ -324,16 +324,16 @@ impl SimCluster {
         let tasks = agent.tasks.len();
         if was == SimAgentStage::Restoring || tasks == 0 {
             let after = self.between(1, 200);
-            return self.tell_agent(worker, number, after, SimAgentEvent::Gone);
+            return self.send_to_agent(worker, number, after, SimAgentEvent::Gone);
         }
         for task in 0..tasks {
             // Occasionally a task hangs in a call beyond the cancellation timeout, and may still finish the work that
             // it had started.
             let after = if self.chance(0.05) { self.between(500, 3_000) } else { self.between(1, 80) };
             if self.chance(0.2) {
-                self.tell_agent(worker, number, after, SimAgentEvent::Task(task));
+                self.send_to_agent(worker, number, after, SimAgentEvent::Task(task));
             }
-            self.tell_agent(worker, number, after, SimAgentEvent::Left(task));
+            self.send_to_agent(worker, number, after, SimAgentEvent::Left(task));
         }
     }
 
@@ -349,7 +349,7 @@ impl SimCluster {
     }
 
     /// Handles an event from a task.
-    pub fn task_says(&mut self, worker: usize, number: u64, task: usize, event: SimTaskEvent) {
+    pub fn on_task_event(&mut self, worker: usize, number: u64, task: usize, event: SimTaskEvent) {
         let Some(agent) = self.agent(worker, number) else { return };
         let (id, leaving) = (agent.id.clone(), agent.is_leaving());
         if leaving {
@@ -432,10 +432,10 @@ impl SimCluster {
                 self.put_next(worker, number, upload);
             }
             Err(SimStoreError::Conflict(path)) => self.fail(format!("two writers of `{path}`")),
-            Err(trouble) => {
+            Err(store_error) => {
                 let Some(agent) = self.agent(worker, number) else { return };
                 let (id, Upload { subtask, epoch, .. }) = (agent.id.clone(), upload);
-                let event = rpc::DeploymentReport::Declined { epoch, subtask, reason: format!("{trouble:?}"), kind: None };
+                let event = rpc::DeploymentReport::Declined { epoch, subtask, reason: format!("{store_error:?}"), kind: None };
                 self.step_session(worker, Step::Agent { deployment: id, event });
             }
         }

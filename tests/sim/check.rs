@@ -96,7 +96,7 @@ impl SimCluster {
                 self.fail(format!("w{worker} holds {held:?}, and all jobs have ended"));
             }
         }
-        for lineage in 0..self.people.lineages.len() {
+        for lineage in 0..self.users.lineages.len() {
             self.check_output(lineage);
         }
         let jobs: Vec<JobId> = self.coordinator.truth().jobs.keys().cloned().collect();
@@ -107,7 +107,7 @@ impl SimCluster {
 
     /// Checks that the sinks hold the result of a naive computation, each row once.
     fn check_output(&mut self, number: usize) {
-        let Some(end) = self.people.lineages[number].end.clone() else { return };
+        let Some(end) = self.users.lineages[number].end.clone() else { return };
         let mut jobs = self.coordinator.truth().jobs.values();
         let Some(job) = jobs.rfind(|job| lineage_of(&job.id.0) == number) else { return };
         let planned = decode(&job.plan);
@@ -116,7 +116,7 @@ impl SimCluster {
             SimJobOutcome::Natural | SimJobOutcome::Cancelled(None) => None,
         };
         let whole = !matches!(end, SimJobOutcome::Cancelled(_));
-        let all = vec![self.people.rows; SPLITS as usize];
+        let all = vec![self.users.rows; SPLITS as usize];
         for region in 0..planned.tasks.regions {
             let (table, shape, filters) = planned.pipeline(region);
             let upto = drained.as_ref().map(|at| at.get(&region).cloned().unwrap_or_default());

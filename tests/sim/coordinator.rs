@@ -111,8 +111,8 @@ impl SimCluster {
             self.fail("a replay has effects, or gives another state");
         }
         let after = self.between(20, 400);
-        self.tell_coordinator(after, SimCoordinatorEvent::Lead);
-        self.tell_coordinator(1, SimCoordinatorEvent::Tick);
+        self.send_to_coordinator(after, SimCoordinatorEvent::Lead);
+        self.send_to_coordinator(1, SimCoordinatorEvent::Tick);
     }
 
     pub fn kill_coordinator(&mut self) {
@@ -162,7 +162,7 @@ impl SimCluster {
             SimCoordinatorEvent::Tick => {
                 self.step_core(rules::LeaderEvent::Tick);
                 let every = self.weather.tick_ms;
-                self.tell_coordinator(every, SimCoordinatorEvent::Tick);
+                self.send_to_coordinator(every, SimCoordinatorEvent::Tick);
             }
             SimCoordinatorEvent::Written => {
                 self.coordinator.writing = false;
@@ -174,7 +174,7 @@ impl SimCluster {
                     let at = self.now + self.between(0, delay);
                     self.coordinator.applied_ms = self.coordinator.applied_ms.max(at);
                     let after = self.coordinator.applied_ms - self.now;
-                    self.tell_coordinator(after, SimCoordinatorEvent::Applied { id, command: Box::new(command) });
+                    self.send_to_coordinator(after, SimCoordinatorEvent::Applied { id, command: Box::new(command) });
                 }
                 self.write_soon();
             }
@@ -225,7 +225,7 @@ impl SimCluster {
         self.coordinator.writing = true;
         let (usual, stalls) = (self.weather.log_ms, self.weather.log_stalls);
         let after = if self.chance(stalls) { self.between(100, 1_500) } else { self.between(1, usual) };
-        self.tell_coordinator(after, SimCoordinatorEvent::Written);
+        self.send_to_coordinator(after, SimCoordinatorEvent::Written);
     }
 
     /// Makes the next proposed entry durable.

@@ -90,7 +90,7 @@ impl SimCluster {
         for job in live.map(|job| job.id.clone()).collect::<Vec<JobId>>() {
             let request =
                 Box::new(LeaderRequest::DesireModels { job, desired: [(REFERENCE.into(), Ok(served.clone()))].into() });
-            self.tell_coordinator(1, SimCoordinatorEvent::Ask { id: RequestId(0), request });
+            self.send_to_coordinator(1, SimCoordinatorEvent::Ask { id: RequestId(0), request });
         }
         self.models.desired = Some(served);
     }

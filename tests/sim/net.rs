@@ -79,7 +79,7 @@ impl SimCluster {
         let Some(link) = self.links.get_mut(&id).filter(|link| !link.cut) else { return };
         link.to_coordinator_ms = link.to_coordinator_ms.max(at);
         let after = link.to_coordinator_ms - self.now;
-        self.tell_coordinator(after, SimCoordinatorEvent::Report { link: id, report: Box::new(report) });
+        self.send_to_coordinator(after, SimCoordinatorEvent::Report { link: id, report: Box::new(report) });
     }
 
     pub fn send_order(&mut self, session: SessionId, order: CoordinatorMessage) {
@@ -88,7 +88,7 @@ impl SimCluster {
         let Some(link) = self.links.get_mut(&session.0).filter(|link| link.open && !link.cut) else { return };
         link.to_worker_ms = link.to_worker_ms.max(at);
         let (worker, after) = (link.worker, link.to_worker_ms - self.now);
-        self.tell_worker(worker, after, SimWorkerEvent::Order { link: session.0, order: Box::new(order) });
+        self.send_to_worker(worker, after, SimWorkerEvent::Order { link: session.0, order: Box::new(order) });
     }
 
     /// The coordinator closes the stream; messages that were already sent still arrive.
@@ -97,8 +97,8 @@ impl SimCluster {
         link.open = false;
         let (worker, cut, at) = (link.worker, link.cut, link.to_worker_ms.max(self.now));
         if !cut {
-            self.tell_worker(worker, at - self.now + 1, SimWorkerEvent::Down { link: session.0 });
-            self.tell_coordinator(1, SimCoordinatorEvent::Down { link: session.0 });
+            self.send_to_worker(worker, at - self.now + 1, SimWorkerEvent::Down { link: session.0 });
+            self.send_to_coordinator(1, SimCoordinatorEvent::Down { link: session.0 });
         }
     }
 
@@ -111,10 +111,10 @@ impl SimCluster {
         let slow = |world: &mut SimCluster| if quick { 200 } else { world.between(100, 6_000) };
         let (first, second) = (slow(self), slow(self));
         let first = self.between(1, first);
-        self.tell_worker(worker, first, SimWorkerEvent::Down { link: id });
+        self.send_to_worker(worker, first, SimWorkerEvent::Down { link: id });
         if !self.chance(0.2) {
             let second = self.between(1, second);
-            self.tell_coordinator(second, SimCoordinatorEvent::Down { link: id });
+            self.send_to_coordinator(second, SimCoordinatorEvent::Down { link: id });
         }
     }
 
@@ -122,7 +122,7 @@ impl SimCluster {
     pub fn hang_up(&mut self, id: u64) {
         if let Some(link) = self.links.get_mut(&id).filter(|link| !link.cut) {
             link.cut = true;
-            self.tell_coordinator(5, SimCoordinatorEvent::Down { link: id });
+            self.send_to_coordinator(5, SimCoordinatorEvent::Down { link: id });
         }
     }
 
@@ -156,7 +156,7 @@ impl SimCluster {
         };
         self.wires.insert(id, wire);
         let after = self.between(0, 5);
-        self.tell_agent(worker, agent, after, SimAgentEvent::Connect { wire: id });
+        self.send_to_agent(worker, agent, after, SimAgentEvent::Connect { wire: id });
         id
     }
 
@@ -180,7 +180,7 @@ impl SimCluster {
             return self.fail_agent(worker, agent, format!("no channel to the tasks of {name}"));
         }
         let after = self.between(10, 120);
-        self.tell_agent(worker, agent, after, SimAgentEvent::Connect { wire: id });
+        self.send_to_agent(worker, agent, after, SimAgentEvent::Connect { wire: id });
     }
 
     pub fn send_frame(&mut self, id: u64, frame: SimFrame) {

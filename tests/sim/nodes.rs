@@ -96,7 +96,7 @@ impl SimExchangeRouter {
 impl SimSource {
     /// Returns some rows, and the watermark if it has advanced. `END_OF_TIME` means that all rows have been read.
     pub fn poll(&mut self, world: &mut SimCluster) -> (Vec<SimRow>, Option<i64>) {
-        let upto = world.people.rows;
+        let upto = world.users.rows;
         let count = world.between(1, 4) as u32;
         let mut rows = Vec::new();
         // Read the split that is furthest behind, so that no split makes another's rows late.

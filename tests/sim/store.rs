@@ -86,8 +86,8 @@ impl SimCluster {
             }
             return self.answer(asker, Err(SimStoreError::Unavailable));
         }
-        let troubled = self.weather.store_errors;
-        if self.chance(troubled) {
+        let error_rate = self.weather.store_errors;
+        if self.chance(error_rate) {
             self.stats.faults += 1;
             if self.chance(0.5) {
                 drop(self.carry_out(op));

@@ -324,7 +324,7 @@ impl SimCluster {
         let found = self.workers[worker].agents.get_mut(&agent).and_then(|agent| agent.tasks[task].as_mut());
         let Some(found) = found.filter(|task| task.wakes_at.is_none_or(|known| at_ms < known)) else { return };
         found.wakes_at = Some(at_ms);
-        self.tell_agent(worker, agent, at_ms - self.now, super::agent::SimAgentEvent::Task(task));
+        self.send_to_agent(worker, agent, at_ms - self.now, super::agent::SimAgentEvent::Task(task));
     }
 
     pub fn step_task(&mut self, worker: usize, agent: u64, position: usize) {
@@ -353,7 +353,7 @@ impl SimCluster {
             if let SimTaskEvent::Failed(why) = &event {
                 note!(self, "w{worker}: a task fails: {why}");
             }
-            self.task_says(worker, agent, position, event);
+            self.on_task_event(worker, agent, position, event);
         }
         if busy && again {
             self.wake_task(worker, agent, position);

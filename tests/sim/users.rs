@@ -90,31 +90,31 @@ impl SimUsers {
 
 impl SimCluster {
     fn ask(&mut self, request: LeaderRequest) -> RequestId {
-        self.people.requests += 1;
-        let id = RequestId(self.people.requests);
+        self.users.requests += 1;
+        let id = RequestId(self.users.requests);
         let after = self.between(1, 20);
-        self.tell_coordinator(after, SimCoordinatorEvent::Ask { id, request: Box::new(request) });
+        self.send_to_coordinator(after, SimCoordinatorEvent::Ask { id, request: Box::new(request) });
         id
     }
 
     /// The users check the state of their jobs, and occasionally act.
     pub fn look(&mut self) {
-        for lineage in 0..self.people.lineages.len() {
+        for lineage in 0..self.users.lineages.len() {
             self.attend(lineage);
         }
         if self.options.models {
             self.desire_models();
         }
-        let busy = self.people.busy;
+        let busy = self.users.busy;
         if self.calm_at_ms.is_none() && self.chance(busy) {
             self.act();
         }
         if self.calm_at_ms.is_some() {
             let cordoned = self.coordinator.truth().cordoned.iter().next().cloned();
             cordoned.into_iter().for_each(|worker| self.cordon(worker, false));
-            if self.people.done_at_ms.is_none() && self.people.lineages.iter().all(|lineage| lineage.end.is_some()) {
+            if self.users.done_at_ms.is_none() && self.users.lineages.iter().all(|lineage| lineage.end.is_some()) {
                 note!(self, "all jobs have ended");
-                self.people.done_at_ms = Some(self.now + SETTLE_MS);
+                self.users.done_at_ms = Some(self.now + SETTLE_MS);
             }
         }
         let after = self.between(100, 400);
@@ -122,7 +122,7 @@ impl SimCluster {
     }
 
     fn name(&self, lineage: usize) -> String {
-        format!("{lineage}-{}", self.people.lineages[lineage].generation)
+        format!("{lineage}-{}", self.users.lineages[lineage].generation)
     }
 
     /// The current job of a lineage.
@@ -132,7 +132,7 @@ impl SimCluster {
     }
 
     fn attend(&mut self, number: usize) {
-        if self.people.lineages[number].end.is_some() {
+        if self.users.lineages[number].end.is_some() {
             return;
         }
         let Some(job) = self.job_of(number) else { return self.submit(number) };
@@ -142,11 +142,11 @@ impl SimCluster {
             (JobState::Failed, _) => self.fail(format!("job {id} has failed: {reason}")),
             (JobState::Cancelled, stopping) => {
                 let draining = stopping.is_some_and(|stopping| stopping.drain);
-                self.people.lineages[number].end = Some(SimJobOutcome::Cancelled(draining.then_some(id)));
+                self.users.lineages[number].end = Some(SimJobOutcome::Cancelled(draining.then_some(id)));
             }
-            (JobState::Finished, None) => self.people.lineages[number].end = Some(SimJobOutcome::Natural),
+            (JobState::Finished, None) => self.users.lineages[number].end = Some(SimJobOutcome::Natural),
             (JobState::Finished, Some(stopping)) if stopping.drain => {
-                self.people.lineages[number].end = Some(SimJobOutcome::Drained(id));
+                self.users.lineages[number].end = Some(SimJobOutcome::Drained(id));
             }
             (JobState::Finished, Some(stopping)) => {
                 let Some(newest) = newest else { return self.fail(format!("{id} stopped without a checkpoint")) };
@@ -163,7 +163,7 @@ impl SimCluster {
                     },
                 };
                 self.stats.resumed += 1;
-                let lineage = &mut self.people.lineages[number];
+                let lineage = &mut self.users.lineages[number];
                 lineage.generation += 1;
                 (lineage.from, lineage.sql) = (from, sql);
                 lineage.asked = None;
@@ -174,7 +174,7 @@ impl SimCluster {
 
     fn submit(&mut self, number: usize) {
         let life = self.coordinator.life;
-        let lineage = &self.people.lineages[number];
+        let lineage = &self.users.lineages[number];
         // Submit only once, unless the coordinator has restarted and the submission is not in the log.
         if !self.coordinator.up || lineage.asked.is_some_and(|(by, _)| by == life) {
             return;
@@ -186,7 +186,7 @@ impl SimCluster {
         let request = SubmitRequest { sql, name, parallelism, from_savepoint: from, ..SubmitRequest::default() };
         note!(self, "people submit {} at {parallelism:?} from `{}`", request.name, request.from_savepoint);
         let id = self.ask(LeaderRequest::Submit(request));
-        self.people.lineages[number].asked = Some((life, id));
+        self.users.lineages[number].asked = Some((life, id));
     }
 
     fn cordon(&mut self, worker: WorkerId, cordoned: bool) {
@@ -195,10 +195,10 @@ impl SimCluster {
     }
 
     fn act(&mut self) {
-        let number = self.between(0, self.people.lineages.len() as u64 - 1) as usize;
+        let number = self.between(0, self.users.lineages.len() as u64 - 1) as usize;
         let Some(job) = self.job_of(number) else { return };
         let (job, id) = (job.clone(), job.id.0.clone());
-        let most = u64::from(self.people.lineages[number].parallelism_max);
+        let most = u64::from(self.users.lineages[number].parallelism_max);
         let parallelism = self.between(1, most) as u32;
         let worker = self.between(0, self.workers.len() as u64 - 1) as usize;
         let worker = self.workers[worker].id.clone();
@@ -218,13 +218,13 @@ impl SimCluster {
                 LeaderRequest::RescaleJob(RescaleJobRequest { job: id, parallelism: None, operators, dry_run })
             }
             3 => LeaderRequest::CreateSavepoint(CreateSavepointRequest { job: id, directory: "sp".into(), dry_run }),
-            4 if self.people.lineages[number].generation < 3 => {
+            4 if self.users.lineages[number].generation < 3 => {
                 let savepoint = self.chance(0.7).then(|| "sp".to_string());
                 LeaderRequest::StopJob(StopJobRequest { job: id, savepoint, drain: self.chance(0.2), dry_run, force: false })
             }
             5 => LeaderRequest::DrainWorker(DrainWorkerRequest { worker: worker.0, dry_run }),
             6 => return self.cordon(worker, false),
-            7 if self.people.lineages[number].to_cancel => LeaderRequest::CancelJob(CancelJobRequest { job: id, dry_run }),
+            7 if self.users.lineages[number].to_cancel => LeaderRequest::CancelJob(CancelJobRequest { job: id, dry_run }),
             8 => LeaderRequest::TriggerCheckpoint(TriggerCheckpointRequest { job: id, dry_run }),
             9..=11 => {
                 let sql = scored(&self.other_text(number, &scored(&job.sql, false)), self.options.models);
@@ -251,7 +251,7 @@ impl SimCluster {
         let first = self.between(0, parts.len() as u64 - 1) as usize;
         parts.rotate_left(first);
         let (change, settings) = (self.between(0, 3), self.between(0, SETTINGS.len() as u64 - 1) as usize);
-        let gone = &mut self.people.lineages[number].gone;
+        let gone = &mut self.users.lineages[number].gone;
         match change {
             0 => parts.extend(PARTS.into_iter().find(|part| !of.contains(part) && !gone.contains(part))),
             1 if parts.len() > 1 => gone.extend(parts.pop()),
@@ -268,7 +268,7 @@ impl SimCluster {
                 if matches!(error.code, ErrorCode::Internal | ErrorCode::Corrupt) {
                     self.fail(format!("request {} is answered by {:?}: {error}", id.0, error.code));
                 }
-                for lineage in &mut self.people.lineages {
+                for lineage in &mut self.users.lineages {
                     if lineage.asked.is_some_and(|(_, asked)| asked == id) {
                         lineage.asked = None; // submit again
                     }

@@ -88,11 +88,11 @@ impl SimCluster {
             LeaderEffect::Replace { id, job, request, manifest, .. } => return self.replace(id, job, request, manifest),
             other => unreachable!("no work for {other:?}"),
         };
-        self.go_on(SimBackgroundWork { what, tries: 0 });
+        self.next_request(SimBackgroundWork { what, tries: 0 });
     }
 
     /// Sends the work item's next request to the store.
-    fn go_on(&mut self, work: SimBackgroundWork) {
+    fn next_request(&mut self, work: SimBackgroundWork) {
         let op = match &work.what {
             SimWorkKind::Put { job, manifest } => SimStoreRequest::Put {
                 path: format!("{}{}", root("state", job), path::manifest(manifest.epoch)),
@@ -134,16 +134,16 @@ impl SimCluster {
         let patient = !matches!(work.what, SimWorkKind::Put { .. }) || self.chance(0.5);
         if answered.as_ref().err() == Some(&SimStoreError::Unavailable) && work.tries < PATIENCE && patient {
             work.tries += 1;
-            return self.go_on(work);
+            return self.next_request(work);
         }
-        let error = |trouble: &SimStoreError| match trouble {
+        let error = |store_error: &SimStoreError| match store_error {
             SimStoreError::Unavailable => Error::new(ErrorCode::Unavailable, "the store does not answer"),
             SimStoreError::Missing(path) => Error::new(ErrorCode::NotFound, format!("`{path}` is gone")),
             SimStoreError::Conflict(path) => Error::new(ErrorCode::Conflict, format!("`{path}` is there with another content")),
         };
         match work.what {
             SimWorkKind::Put { job, manifest } => {
-                let result = answered.map(drop).map_err(|trouble| error(&trouble));
+                let result = answered.map(drop).map_err(|store_error| error(&store_error));
                 self.step_core(rules::LeaderEvent::Stored { job, epoch: manifest.epoch, result });
             }
             SimWorkKind::Load { job, epoch } => {
@@ -152,7 +152,7 @@ impl SimCluster {
                 {
                     self.fail(format!("`{path}` is to be restored, and is gone"));
                 }
-                let result = answered.map(manifest).map(Arc::new).map_err(|trouble| error(&trouble));
+                let result = answered.map(manifest).map(Arc::new).map_err(|store_error| error(&store_error));
                 self.step_core(rules::LeaderEvent::Loaded { job, epoch, result });
             }
             SimWorkKind::Sweep { job, to_read, last, retained, garbage, deleted } => {
@@ -160,15 +160,15 @@ impl SimCluster {
                 match answered {
                     Ok(answer) => {
                         let what = self.swept(sweep, answer);
-                        self.go_on(SimBackgroundWork { what, tries: 0 });
+                        self.next_request(SimBackgroundWork { what, tries: 0 });
                     }
-                    Err(trouble) => {
+                    Err(store_error) => {
                         self.coordinator.sweeping.remove(&job);
-                        self.step_core(rules::LeaderEvent::Swept { job, result: Err(error(&trouble)) });
+                        self.step_core(rules::LeaderEvent::Swept { job, result: Err(error(&store_error)) });
                     }
                 }
             }
-            SimWorkKind::Copy(copy) => self.copied(*copy, answered.map_err(|trouble| (error(&trouble), trouble))),
+            SimWorkKind::Copy(copy) => self.copied(*copy, answered.map_err(|store_error| (error(&store_error), store_error))),
         }
     }
 
@@ -205,7 +205,7 @@ impl SimCluster {
     fn copied(&mut self, mut copy: SimCheckpointCopy, answered: Result<SimStoreResponse, (Error, SimStoreError)>) {
         let answer = match answered {
             Ok(answer) => answer,
-            Err((error, trouble)) => return self.copy_failed(copy, error, trouble),
+            Err((error, store_error)) => return self.copy_failed(copy, error, store_error),
         };
         match (&copy.manifest, copy.files.is_empty(), answer) {
             (None, _, SimStoreResponse::Names(names)) => {
@@ -213,8 +213,8 @@ impl SimCluster {
                 copy.epoch = epochs.max();
                 if copy.epoch.is_none() {
                     let error = Error::new(ErrorCode::NotFound, format!("no checkpoint below `{}`", copy.from));
-                    let trouble = SimStoreError::Missing(copy.from.clone());
-                    return self.copy_failed(copy, error, trouble);
+                    let store_error = SimStoreError::Missing(copy.from.clone());
+                    return self.copy_failed(copy, error, store_error);
                 }
             }
             (None, _, answer) => {
@@ -228,7 +228,7 @@ impl SimCluster {
             (Some(_), false, _) => drop(copy.files.pop_front()),
             (Some(_), true, _) => return self.copy_done(copy),
         }
-        self.go_on(SimBackgroundWork { what: SimWorkKind::Copy(Box::new(copy)), tries: 0 });
+        self.next_request(SimBackgroundWork { what: SimWorkKind::Copy(Box::new(copy)), tries: 0 });
     }
 
     fn copy_done(&mut self, copy: SimCheckpointCopy) {
@@ -254,18 +254,18 @@ impl SimCluster {
         }
     }
 
-    fn copy_failed(&mut self, copy: SimCheckpointCopy, error: Error, trouble: SimStoreError) {
+    fn copy_failed(&mut self, copy: SimCheckpointCopy, error: Error, store_error: SimStoreError) {
         match copy.whose {
             SimCopyPurpose::Savepoint(savepoint) => {
                 let pinned = self.coordinator.truth().savepoints.get(&savepoint);
                 let in_progress = pinned.is_some_and(|s| s.completed_at_ms == 0 && s.epoch == copy.epoch);
-                if let (SimStoreError::Missing(path), true) = (&trouble, in_progress) {
+                if let (SimStoreError::Missing(path), true) = (&store_error, in_progress) {
                     self.fail(format!("savepoint {savepoint} is to be copied from `{path}`, which is gone"));
                 }
                 self.step_core(rules::LeaderEvent::Copied { savepoint, result: Err(error) });
             }
             SimCopyPurpose::Job { id, place, .. } => {
-                if let SimStoreError::Missing(path) = &trouble {
+                if let SimStoreError::Missing(path) = &store_error {
                     self.fail(format!("a job is to start from `{place}`, and `{path}` is gone"));
                 }
                 self.replied(id, Err(error));
@@ -278,7 +278,7 @@ impl SimCluster {
         let Some(place) = from else {
             let event = self.planned(id, request, job, planned, None);
             let after = self.between(5, 100);
-            return self.tell_coordinator(after, SimCoordinatorEvent::Done(Box::new(event)));
+            return self.send_to_coordinator(after, SimCoordinatorEvent::Done(Box::new(event)));
         };
         // The location is `…/chk/<epoch>` of a job, or a savepoint's directory.
         let (from, epoch) = match place.split_once("chk/") {
@@ -288,7 +288,7 @@ impl SimCluster {
         let to = root("state", &job);
         let whose = SimCopyPurpose::Job { id, request: Box::new(request), job, place, planned };
         let copy = SimCheckpointCopy { whose, from, to, epoch, manifest: None, files: VecDeque::new() };
-        self.go_on(SimBackgroundWork { what: SimWorkKind::Copy(Box::new(copy)), tries: 0 });
+        self.next_request(SimBackgroundWork { what: SimWorkKind::Copy(Box::new(copy)), tries: 0 });
     }
 
     fn planned(
@@ -330,7 +330,7 @@ impl SimCluster {
             Ok(planned) => {
                 let change = Box::new(PlanChange { plan: planned.bytes.clone(), parallelism, overrides, text: None });
                 let event = rules::LeaderEvent::Replanned { id, job, dry_run: false, change, response: None };
-                self.tell_coordinator(after, SimCoordinatorEvent::Done(Box::new(event)));
+                self.send_to_coordinator(after, SimCoordinatorEvent::Done(Box::new(event)));
             }
             Err(why) => {
                 note!(self, "no such plan: {why}");
@@ -361,7 +361,7 @@ impl SimCluster {
         let response = Some(Box::new(SubmitResponse { job: job.0.clone(), ..SubmitResponse::default() }));
         let event = rules::LeaderEvent::Replanned { id, job, dry_run: false, change, response };
         let after = self.between(5, 150);
-        self.tell_coordinator(after, SimCoordinatorEvent::Done(Box::new(event)));
+        self.send_to_coordinator(after, SimCoordinatorEvent::Done(Box::new(event)));
     }
 }
 

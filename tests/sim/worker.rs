@@ -125,7 +125,7 @@ impl SimCluster {
         (process.backoff_ms, process.woken_at) = (50, None);
         note!(self, "w{worker} starts, boot {boot}");
         let after = self.between(1, 300);
-        self.tell_worker(worker, after, SimWorkerEvent::Dial);
+        self.send_to_worker(worker, after, SimWorkerEvent::Dial);
     }
 
     /// Simulates kill -9: all tasks of the worker are lost.
@@ -178,7 +178,7 @@ impl SimCluster {
             SimWorkerEvent::Heartbeat { link } => {
                 if self.workers[worker].link == Some(link) {
                     self.send_report(link, WorkerMessage::Heartbeat(WorkerLoad::default()));
-                    self.tell_worker(worker, HEARTBEAT_MS, SimWorkerEvent::Heartbeat { link });
+                    self.send_to_worker(worker, HEARTBEAT_MS, SimWorkerEvent::Heartbeat { link });
                 }
             }
             SimWorkerEvent::Wake => {
@@ -217,7 +217,7 @@ impl SimCluster {
         let backoff = self.workers[worker].backoff_ms;
         self.workers[worker].backoff_ms = (backoff * 2).min(2_000);
         let after = self.between(backoff / 2, backoff);
-        self.tell_worker(worker, after, SimWorkerEvent::Dial);
+        self.send_to_worker(worker, after, SimWorkerEvent::Dial);
     }
 
     fn stream_ends(&mut self, worker: usize) {
@@ -246,7 +246,7 @@ impl SimCluster {
         // A full stream accepts nothing for a while.
         let stuck = self.weather.stuck;
         let after = if self.chance(stuck) { self.between(100, 1_500) } else { self.between(0, 5) };
-        self.tell_worker(worker, after, SimWorkerEvent::Pull { link });
+        self.send_to_worker(worker, after, SimWorkerEvent::Pull { link });
     }
 
     /// Steps the session and executes its actions, as the worker's host does.
@@ -267,7 +267,7 @@ impl SimCluster {
                 Action::Welcomed { .. } => {
                     self.workers[worker].backoff_ms = 50;
                     let link = self.workers[worker].link.expect("a Welcome comes on a stream");
-                    self.tell_worker(worker, 0, SimWorkerEvent::Heartbeat { link });
+                    self.send_to_worker(worker, 0, SimWorkerEvent::Heartbeat { link });
                     None
                 }
                 Action::Sites { .. } | Action::DeleteJobs(_) => None,
@@ -306,7 +306,7 @@ impl SimCluster {
             && process.woken_at.is_none_or(|known| at < known)
         {
             process.woken_at = Some(at);
-            self.tell_worker(worker, at.saturating_sub(now), SimWorkerEvent::Wake);
+            self.send_to_worker(worker, at.saturating_sub(now), SimWorkerEvent::Wake);
         }
     }
 

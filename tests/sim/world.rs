@@ -181,7 +181,7 @@ pub struct SimCluster {
     pub partitions: BTreeSet<(usize, usize)>,
     pub store: SimObjectStore,
     pub outside: SimExternalSystem,
-    pub people: SimUsers,
+    pub users: SimUsers,
     pub models: super::models::SimModelRegistry,
     pub stats: SimStats,
     pub calm_at_ms: Option<u64>,
@@ -208,7 +208,7 @@ impl SimCluster {
         TRACE.with_borrow_mut(VecDeque::clear);
         let mut chance = SmallRng::seed_from_u64(options.seed);
         let weather = SimFaultProfile::draw(&mut chance);
-        let people = SimUsers::draw(&mut chance);
+        let users = SimUsers::draw(&mut chance);
         let workers = chance.random_range(3..=5);
         let mut world = SimCluster {
             now: START_MS,
@@ -221,7 +221,7 @@ impl SimCluster {
             partitions: BTreeSet::new(),
             store: SimObjectStore::default(),
             outside: SimExternalSystem::default(),
-            people,
+            users,
             models: Default::default(),
             stats: SimStats::default(),
             calm_at_ms: None,
@@ -231,7 +231,7 @@ impl SimCluster {
             sequence: 0,
             failure: None,
         };
-        let slots = world.people.slots_needed().div_ceil(workers) + world.between(0, 1) as u32;
+        let slots = world.users.slots_needed().div_ceil(workers) + world.between(0, 1) as u32;
         world.workers = (0..workers as usize).map(|number| SimWorker::new(number, slots)).collect();
         world.start_coordinator();
         (0..workers as usize).for_each(|worker| world.start_worker(worker));
@@ -252,7 +252,7 @@ impl SimCluster {
             self.now = at;
             self.stats.events += 1;
             self.handle(event);
-            if self.people.done_at_ms.is_some_and(|done| self.now >= done) {
+            if self.users.done_at_ms.is_some_and(|done| self.now >= done) {
                 self.check_end();
                 break;
             }
@@ -321,17 +321,17 @@ impl SimCluster {
         self.queue.push(QueuedSimEvent { at: Reverse((at_ms, self.sequence)), event });
     }
 
-    pub fn tell_coordinator(&mut self, after_ms: u64, what: SimCoordinatorEvent) {
+    pub fn send_to_coordinator(&mut self, after_ms: u64, what: SimCoordinatorEvent) {
         let life = self.coordinator.life;
         self.later(after_ms, SimEvent::Coordinator { life, what });
     }
 
-    pub fn tell_worker(&mut self, worker: usize, after_ms: u64, what: SimWorkerEvent) {
+    pub fn send_to_worker(&mut self, worker: usize, after_ms: u64, what: SimWorkerEvent) {
         let boot = self.workers[worker].boot;
         self.later(after_ms, SimEvent::Worker { worker, boot, what });
     }
 
-    pub fn tell_agent(&mut self, worker: usize, agent: u64, after_ms: u64, what: SimAgentEvent) {
+    pub fn send_to_agent(&mut self, worker: usize, agent: u64, after_ms: u64, what: SimAgentEvent) {
         let boot = self.workers[worker].boot;
         self.later(after_ms, SimEvent::Agent { worker, boot, agent, what });
     }

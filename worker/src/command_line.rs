@@ -200,7 +200,7 @@ fn run(args: Args, clock: Arc<ForwardOnlyClock>, logs: LogBufferLayer) -> Result
             seen,
             bugs,
         };
-        host.run(&mut || say(&line), shutdown).await
+        host.run(&mut || print_line(&line), shutdown).await
     })?;
     // Do not wait long for abandoned uploads and downloads.
     runtime.shutdown_timeout(LEAVE);
@@ -208,7 +208,7 @@ fn run(args: Args, clock: Arc<ForwardOnlyClock>, logs: LogBufferLayer) -> Result
 }
 
 /// Prints a line to standard output, ignoring errors: the parent process may have closed the pipe.
-fn say(line: &str) {
+fn print_line(line: &str) {
     let mut out = std::io::stdout();
     let _ = writeln!(out, "{line}").and_then(|()| out.flush());
 }

@@ -154,7 +154,7 @@ fn below(args: &Args, plan: &Path) -> Result<()> {
     }
     checkpoint(sink.as_mut())?;
     let bytes = sink.bytes_written();
-    println!("{}", figures(args.rows, began, before.cpu_seconds, json!({ "bytes_per_row": bytes / args.rows }))?);
+    println!("{}", measurements(args.rows, began, before.cpu_seconds, json!({ "bytes_per_row": bytes / args.rows }))?);
     sink.ended()?;
     checkpoint(sink.as_mut())?;
     while sink.published()? != PublishProgress::All {
@@ -201,7 +201,7 @@ fn above(args: &Args, plan: &Path) -> Result<()> {
             PollResult::Wait(ms) => std::thread::sleep(Duration::from_millis(ms)),
             PollResult::Closed(_) => {
                 ensure!(rows == args.rows, "received {rows} of {} rows", args.rows);
-                println!("{}", figures(rows, began, before.cpu_seconds, json!({ "rss_mb": memory }))?);
+                println!("{}", measurements(rows, began, before.cpu_seconds, json!({ "rss_mb": memory }))?);
             }
             _ => {}
         }
@@ -213,7 +213,7 @@ fn above(args: &Args, plan: &Path) -> Result<()> {
     }
 }
 
-fn figures(rows: u64, began: Instant, cpu_before: f64, mut more: Value) -> Result<Value> {
+fn measurements(rows: u64, began: Instant, cpu_before: f64, mut more: Value) -> Result<Value> {
     let (seconds, after) = (began.elapsed().as_secs_f64(), usage());
     let cpu = after.cpu_seconds - cpu_before;
     more["rows_per_second"] = ((rows as f64 / seconds) as u64).into();

@@ -67,8 +67,8 @@ fn plan(args: &Args) -> Result<()> {
         .stdout(std::process::Stdio::piped())
         .spawn()?;
     let mut line = String::new();
-    let mut said = std::io::BufReader::new(publisher.stdout.take().context("it is piped")?);
-    std::io::BufRead::read_line(&mut said, &mut line)?;
+    let mut publisher_output = std::io::BufReader::new(publisher.stdout.take().context("it is piped")?);
+    std::io::BufRead::read_line(&mut publisher_output, &mut line)?;
     let port: u16 = line.trim().parse().context("the publisher did not print its port")?;
     let dedup = if args.dedup { ", 'mqtt.dedup.key' = 'seq'" } else { "" };
     let sql = format!(

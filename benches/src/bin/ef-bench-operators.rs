@@ -131,15 +131,15 @@ fn main() -> Result<()> {
         );
     }
     efctl(work.path(), &made).context("cannot generate the input")?;
-    let line = |query: &str, engine: &str, figures: JobResourceUsage| {
+    let line = |query: &str, engine: &str, measurements: JobResourceUsage| {
         let million = args.events as f64 / 1e6;
         json!({
             "workload": query,
             "engine": engine,
             "events": args.events,
-            "cpu_seconds_per_million_events": (figures.cpu / million * 1e3).round() / 1e3,
-            "elapsed_seconds": (figures.elapsed * 1e2).round() / 1e2,
-            "peak_rss_mb": figures.rss_mb,
+            "cpu_seconds_per_million_events": (measurements.cpu / million * 1e3).round() / 1e3,
+            "elapsed_seconds": (measurements.elapsed * 1e2).round() / 1e2,
+            "peak_rss_mb": measurements.rss_mb,
         })
     };
     let wanted = |name: &str| args.queries.is_empty() || args.queries.iter().any(|wanted| wanted == name);

@@ -149,7 +149,7 @@ impl Bench<'_> {
         let (elapsed, cpu) = (started.elapsed().as_secs_f64(), cpu_seconds(job.pid())? - before);
         job.signal(libc::SIGTERM);
         self.summary(&mut job)?;
-        let mut figures = memory_figures("busy", &memory);
+        let mut figures = memory_results("busy", &memory);
         figures.push(("busy: messages a second".into(), format!("{:.0}", count as f64 / elapsed)));
         figures.push(("busy: CPU time per message, µs".into(), format!("{:.2}", cpu * 1e6 / count as f64)));
         Ok(figures)
@@ -164,7 +164,7 @@ impl Bench<'_> {
         })?;
         job.signal(libc::SIGTERM);
         let summary = self.summary(&mut job)?;
-        speed_figures("backlog: messages", &summary, started.elapsed(), &memory)
+        speed_results("backlog: messages", &summary, started.elapsed(), &memory)
     }
 
     fn file(&self, what: &str, sink: &str) -> Result<ResultColumn> {
@@ -179,7 +179,7 @@ impl Bench<'_> {
             std::thread::sleep(SAMPLE / 4);
         }
         let elapsed = started.elapsed();
-        speed_figures(what, &self.summary(&mut job)?, elapsed, &memory)
+        speed_results(what, &self.summary(&mut job)?, elapsed, &memory)
     }
 
     fn start(&self) -> Result<ResultColumn> {
@@ -335,7 +335,7 @@ fn rows(summary: &Value, tables: &str) -> u64 {
     summary[tables].as_array().into_iter().flatten().filter_map(|table| table["rows"].as_u64()).sum()
 }
 
-fn memory_figures(what: &str, memory: &MemorySamples) -> ResultColumn {
+fn memory_results(what: &str, memory: &MemorySamples) -> ResultColumn {
     vec![
         (format!("{what}: memory (highest VmRSS), MB"), megabytes(memory.resident_bytes)),
         (format!("{what}: peak since the start (VmHWM), MB"), megabytes(memory.peak_bytes)),
@@ -344,7 +344,7 @@ fn memory_figures(what: &str, memory: &MemorySamples) -> ResultColumn {
     ]
 }
 
-fn speed_figures(what: &str, summary: &Value, elapsed: Duration, memory: &MemorySamples) -> Result<ResultColumn> {
+fn speed_results(what: &str, summary: &Value, elapsed: Duration, memory: &MemorySamples) -> Result<ResultColumn> {
     let (rows, cpu) =
         (rows(summary, "sources") as f64, summary["cpu_seconds"].as_f64().context("the summary has no CPU time")?);
     let name = what.split(':').next().unwrap_or(what);

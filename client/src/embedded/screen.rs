@@ -28,13 +28,13 @@ pub struct Screen {
     /// Time of the previous sample, and the rows in and rows out at that time.
     last: (u64, u64, u64),
     /// Keys of the notices that have already been printed.
-    told: BTreeSet<String>,
+    printed_notices: BTreeSet<String>,
 }
 
 impl Screen {
     pub fn new(plan: Plan, seen: SharedTaskMetrics, clock: Arc<ForwardOnlyClock>) -> Screen {
         let last = (clock.steady_ms(), 0, 0);
-        Screen { plan, seen, clock, last, told: BTreeSet::new() }
+        Screen { plan, seen, clock, last, printed_notices: BTreeSet::new() }
     }
 
     fn metered(&self) -> Vec<LabelledMetrics> {
@@ -87,7 +87,7 @@ impl Screen {
         let notices = losses::notices(&self.plan, &loads.iter().collect::<Vec<_>>(), rows_min);
         lines.extend(notices.into_iter().map(|notice| (notice.key, notice.message)));
         for (key, line) in lines {
-            if self.told.insert(key) {
+            if self.printed_notices.insert(key) {
                 tell_meanwhile(line);
             }
         }

@@ -62,10 +62,10 @@ async fn look(seen: &SharedTaskMetrics, grpc: SocketAddr, http: SocketAddr) -> [
         }
         pause().await;
     };
-    let figures = get(http, "/metrics").await;
+    let metrics_text = get(http, "/metrics").await;
     // Cancel, so that the operators do not update their counters again as they would when finishing.
     client.cancel_job(CancelJobRequest { job: job.id.clone(), dry_run: false }).await.expect("it runs");
-    [top::jobs(&[job], 0), describe::job(&description, 0), figures]
+    [top::jobs(&[job], 0), describe::job(&description, 0), metrics_text]
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -82,17 +82,17 @@ async fn each_counter_is_on_all_four_screens() {
     let mut show = |_: &View| {};
     let serve = async |handle, models, stopped| ports.serve(handle, models, until(stopped)).await;
     let running = run_async(options, BTreeMap::new(), serve, (&sql, None), seen.clone(), &mut show);
-    let (ended, [top, description, figures]) = tokio::join!(running, look(&seen, grpc, http));
+    let (ended, [top, description, metrics_text]) = tokio::join!(running, look(&seen, grpc, http));
     let summary = ended.expect("it ran").summary;
     let (json, summary) = (serde_json::to_value(&summary).expect("plain data"), summary.to_string());
     for counter in Counter::ALL {
         let (name, value) = (counter.name(), raised(counter));
         let amount = counters::amount(counter, value);
         let has = |page: &str, words: &str| assert!(page.contains(words), "{name}: `{words}` is not in\n{page}");
-        let figure = figures.lines().filter_map(|line| line.strip_prefix(&counter.metric())?.split_once("} "));
+        let figure = metrics_text.lines().filter_map(|line| line.strip_prefix(&counter.metric())?.split_once("} "));
         let figure: f64 = figure.map(|(_, value)| value.parse::<f64>().expect("a number")).sum();
         let least = if counter.metric().contains("_seconds") { value as f64 / 1000.0 } else { value as f64 };
-        assert!(counter == Counter::Epoch || figure >= least, "{name}: {figure} in\n{figures}");
+        assert!(counter == Counter::Epoch || figure >= least, "{name}: {figure} in\n{metrics_text}");
         match counter.kind() {
             CounterKind::Loss | CounterKind::Notice => {
                 let words = format!("{counter} {amount}");

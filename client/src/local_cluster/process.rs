@@ -1,7 +1,7 @@
 //! One process of a local cluster. It runs in its own process group, so that Ctrl-C reaches only `efctl`, which then
 //! stops it. The kernel kills it when the thread that started it ends. Its stdout and stderr are written to two files.
 
-use super::LOOK;
+use super::POLL_INTERVAL;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
@@ -62,11 +62,11 @@ impl ClusterProcess {
                 if !runs {
                     return Err(self.died().unwrap_or_else(|| format!("{} has ended", self.name)));
                 }
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         });
         found.await.unwrap_or_else(|_| {
-            Err(format!("{} was not ready after {} s{}", self.name, limit.as_secs(), self.last_words()))
+            Err(format!("{} was not ready after {} s{}", self.name, limit.as_secs(), self.log_tail()))
         })
     }
 
@@ -80,7 +80,7 @@ impl ClusterProcess {
         if std::mem::replace(&mut self.reported, true) {
             return None;
         }
-        Some(format!("{} (process {}) {}{}", self.name, self.child.id(), how(status), self.last_words()))
+        Some(format!("{} (process {}) {}{}", self.name, self.child.id(), how(status), self.log_tail()))
     }
 
     pub(super) fn runs(&mut self) -> bool {
@@ -88,7 +88,7 @@ impl ClusterProcess {
     }
 
     /// The last lines of the log and its path, for an error message.
-    fn last_words(&self) -> String {
+    fn log_tail(&self) -> String {
         let length = std::fs::metadata(&self.log).map_or(0, |file| file.len());
         let from = self.log_before.max(length.saturating_sub(LOG_BYTES_READ));
         let text = read_from(&self.log, from).unwrap_or_default();

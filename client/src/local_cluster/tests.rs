@@ -101,7 +101,7 @@ async fn a_process_that_dies_is_reported_once_with_the_end_of_its_log() {
     let death = loop {
         match cluster.deaths().pop() {
             Some(death) => break death,
-            None => tokio::time::sleep(LOOK).await,
+            None => tokio::time::sleep(POLL_INTERVAL).await,
         }
     };
     assert!(!death.is_coordinator);

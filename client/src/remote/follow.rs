@@ -159,7 +159,7 @@ impl<T: Item> Follow<T> {
                     self.opened = true;
                     return Ok(stream);
                 }
-                Err(error) if self.opened && wait::passes(&error) && Instant::now() < deadline => {
+                Err(error) if self.opened && wait::is_transient(&error) && Instant::now() < deadline => {
                     sleep(pause).await;
                     pause = longer(pause);
                 }

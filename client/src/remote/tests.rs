@@ -30,7 +30,7 @@ fn submit() -> SubmitRequest {
 }
 
 /// A URL where nothing listens: the port belongs to an obsolete service and is never assigned by the system.
-const NOBODY: &str = "http://127.0.0.1:1";
+const UNUSED_URL: &str = "http://127.0.0.1:1";
 
 /// How often each method was called.
 fn counts(world: &World) -> BTreeMap<&'static str, usize> {
@@ -62,15 +62,15 @@ async fn errors_of_the_coordinator_arrive_as_they_were_made() {
 
 #[tokio::test]
 async fn a_coordinator_that_is_not_there_is_named() {
-    let error = Client::connect(NOBODY, false).expect("a URL").submit(submit()).await.expect_err("nobody listens");
-    assert!(is_unreachable(&error) && error.message.contains(NOBODY) && error.message.contains("refused"), "{error}");
+    let error = Client::connect(UNUSED_URL, false).expect("a URL").submit(submit()).await.expect_err("nobody listens");
+    assert!(is_unreachable(&error) && error.message.contains(UNUSED_URL) && error.message.contains("refused"), "{error}");
 }
 
 #[tokio::test]
 async fn calls_go_to_the_coordinator_that_is_there_and_leads() {
     let (follower, leader) = (Fake::start(pumps), Fake::start(pumps));
     follower.change(|world| world.failures.push_back(not_leader()));
-    let urls = format!("{},{},{}", NOBODY, follower.url, leader.url);
+    let urls = format!("{},{},{}", UNUSED_URL, follower.url, leader.url);
     let client = Client::connect(&urls, false).expect("URLs");
     client.submit(submit()).await.expect("the third leads");
     assert_eq!(counts(&follower.world())["submit"], 1);
@@ -216,7 +216,7 @@ async fn events_of_an_unknown_job_or_an_absent_coordinator_are_an_error_at_once(
     let fake = Fake::start(pumps);
     let error = client(&fake).watch_events("nobody", true).next().await.expect_err("not there");
     assert_eq!(error.code, ErrorCode::NotFound);
-    let absent = Client::connect(NOBODY, false).expect("a URL");
+    let absent = Client::connect(UNUSED_URL, false).expect("a URL");
     let error = absent.watch_events("pumps", true).next().await.expect_err("nobody listens");
     assert!(is_unreachable(&error), "{error}");
 }

@@ -22,7 +22,7 @@ pub enum Waited<T> {
 }
 
 /// Whether an error is transient.
-pub(super) fn passes(error: &Error) -> bool {
+pub(super) fn is_transient(error: &Error) -> bool {
     matches!(error.code, ErrorCode::Unavailable | ErrorCode::NotLeader)
 }
 
@@ -43,7 +43,7 @@ impl Client {
             let found = match last {
                 None => look(self).await,
                 Some(last) => match timeout_at(deadline, look(self)).await {
-                    Ok(Err(error)) if passes(&error) && answered.elapsed() < PATIENCE => Ok(Continue(last)),
+                    Ok(Err(error)) if is_transient(&error) && answered.elapsed() < PATIENCE => Ok(Continue(last)),
                     Ok(found) => {
                         answered = Instant::now();
                         found

@@ -25,7 +25,7 @@ const RESERVE_MAX: u64 = 4 << 20;
 const LIMIT_MIN: u64 = 32 << 20;
 
 /// Interval between checks of the free space.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of checks between measurements of the directory size (`MEASURE`) and between updates of the write rate (`NOTE`).
 const MEASURE: u32 = 10;
 const NOTE: u32 = 60;
@@ -55,7 +55,7 @@ impl UplinkWriteRate {
     }
 
     /// Returns a log message on how long `left` bytes will last, and whether it is a warning (less than a day).
-    fn says(&self, left: u64) -> (String, bool) {
+    fn describe(&self, left: u64) -> (String, bool) {
         let lasts_ms = |per_hour: f64| (left as f64 / per_hour * 3.6e6) as u64;
         let room = format!("the disk has space for {} of rows that wait for the cloud", summary::bytes(left));
         if left == 0 {
@@ -71,11 +71,11 @@ impl UplinkWriteRate {
             return (format!("{room}; none arrived recently"), false);
         }
         let disk_ms = lasts_ms(self.bytes_per_hour);
-        let said = format!("{room}: {} at the recent rate", age(disk_ms));
+        let estimate = format!("{room}: {} at the recent rate", age(disk_ms));
         match self.log_lasts_ms.filter(|log_ms| *log_ms < disk_ms) {
-            None => (said, disk_ms < DAY_MS),
+            None => (estimate, disk_ms < DAY_MS),
             Some(log_ms) => {
-                (format!("{said}; a table reaches its 'offline.max-size' after {}", age(log_ms)), log_ms < DAY_MS)
+                (format!("{estimate}; a table reaches its 'offline.max-size' after {}", age(log_ms)), log_ms < DAY_MS)
             }
         }
     }
@@ -133,7 +133,7 @@ impl Disk {
 
     /// Logs how long the free space will last.
     pub fn tell(&self) {
-        match self.rate.says(self.room.left(DiskUse::Uplink, u64::MAX)) {
+        match self.rate.describe(self.room.left(DiskUse::Uplink, u64::MAX)) {
             (what, true) => tracing::warn!("{what}"),
             (what, false) => tracing::info!("{what}"),
         }
@@ -142,7 +142,7 @@ impl Disk {
     /// Monitors the disk for the lifetime of the process.
     pub async fn watch(mut self) {
         for looks in 1u32.. {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             self.yield_reserve();
             if !looks.is_multiple_of(MEASURE) {
                 continue;
@@ -150,7 +150,7 @@ impl Disk {
             let measured = tokio::task::spawn_blocking(move || {
                 self.measure();
                 if looks.is_multiple_of(NOTE) {
-                    self.note(LOOK * NOTE);
+                    self.note(POLL_INTERVAL * NOTE);
                 }
                 self
             });
@@ -220,27 +220,27 @@ mod tests {
     #[test]
     fn start_logs_how_long_the_disk_lasts() {
         let mut rate = UplinkWriteRate::default();
-        let (said, is_warning) = rate.says(17_200_000_000);
+        let (estimate, is_warning) = rate.describe(17_200_000_000);
         let guess = "17.2 GB of rows that wait for the cloud: 4h46m at 1 MB a second, 19d at 10 kB; each output keeps";
-        assert!(said.contains(guess) && !is_warning, "{said}");
-        assert!(rate.says(172_000_000).0.ends_with(": 2m52s at 1 MB a second, 4h46m at 10 kB"));
+        assert!(estimate.contains(guess) && !is_warning, "{estimate}");
+        assert!(rate.describe(172_000_000).0.ends_with(": 2m52s at 1 MB a second, 4h46m at 10 kB"));
         // 60 MB per hour, then a day at twice that rate.
         (0..60).for_each(|_| rate.add(1_000_000, 1.0 / 60.0));
         assert!((rate.bytes_per_hour - 60e6).abs() < 1.0 && (rate.hours - 1.0).abs() < 1e-9, "{rate:?}");
-        assert_eq!(rate.says(17_300_000_000).0.rsplit(": ").next(), Some("12d at the recent rate"));
+        assert_eq!(rate.describe(17_300_000_000).0.rsplit(": ").next(), Some("12d at the recent rate"));
         (0..48).for_each(|_| rate.add(120_000_000, 1.0));
         assert!((110e6..120e6).contains(&rate.bytes_per_hour), "{rate:?}");
-        let (said, is_warning) = rate.says(240_000_000);
-        assert!(is_warning && said.ends_with("at the recent rate"), "{said}");
+        let (estimate, is_warning) = rate.describe(240_000_000);
+        assert!(is_warning && estimate.ends_with("at the recent rate"), "{estimate}");
         // A table's limit may be lower than the free disk space.
         rate.log_lasts_ms = Some(17 * 3_600_000);
-        let (said, is_warning) = rate.says(17_300_000_000);
+        let (estimate, is_warning) = rate.describe(17_300_000_000);
         assert!(
-            is_warning && said.ends_with("at the recent rate; a table reaches its 'offline.max-size' after 17h"),
-            "{said}"
+            is_warning && estimate.ends_with("at the recent rate; a table reaches its 'offline.max-size' after 17h"),
+            "{estimate}"
         );
-        let (said, is_warning) = UplinkWriteRate { hours: 24.0, ..UplinkWriteRate::default() }.says(1 << 30);
-        assert!(!is_warning && said.ends_with("none arrived recently"), "{said}");
+        let (estimate, is_warning) = UplinkWriteRate { hours: 24.0, ..UplinkWriteRate::default() }.describe(1 << 30);
+        assert!(!is_warning && estimate.ends_with("none arrived recently"), "{estimate}");
     }
 
     #[test]

@@ -101,8 +101,8 @@ pub fn job(description: &JobDescription, now_ms: u64) -> String {
         ("Revision", revision(job)),
         ("Rows in", format!("{} ({}/s)", job.rows_in, job.rows_in_per_second)),
         ("Rows out", format!("{} ({}/s)", job.rows_out, job.rows_out_per_second)),
-        ("Losses", told(job, CounterKind::Loss)),
-        ("Notices", told(job, CounterKind::Notice)),
+        ("Losses", format_counters(job, CounterKind::Loss)),
+        ("Notices", format_counters(job, CounterKind::Notice)),
         (
             "Checkpoints",
             format!(
@@ -139,7 +139,7 @@ pub fn job(description: &JobDescription, now_ms: u64) -> String {
 }
 
 /// Formats the job's counters of this kind, including those of its sites.
-fn told(job: &Job, kind: CounterKind) -> String {
+fn format_counters(job: &Job, kind: CounterKind) -> String {
     let counts = job.losses.as_ref().map(Losses::counts).unwrap_or_default();
     or_nothing(&shown(&counts, |counter| counter.kind() == kind))
 }

@@ -37,7 +37,7 @@ pub fn sites(sites: &[Site], now_ms: u64, wide: bool) -> Table {
 fn backlog(site: &Site, jobs: &[SiteJob], now_ms: u64) -> [Cell; 5] {
     let (waits, known) = by_now(site, jobs, now_ms);
     let shown = |text: String| match known {
-        BacklogAccuracy::Said => text,
+        BacklogAccuracy::Reported => text,
         BacklogAccuracy::About => format!("~{text}"),
         BacklogAccuracy::Nothing => "?".into(),
     };

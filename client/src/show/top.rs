@@ -33,11 +33,11 @@ pub fn jobs(jobs: &[Job], now_ms: u64) -> String {
             fixed("MEMORY", size(counts[Counter::MemoryBytes])),
         ]
     });
-    let stand = jobs.iter().filter(|job| !job.waits.is_empty());
-    let stand = stand.map(|job| format!("{} is stalled: {}\n", job.name, why(job)));
+    let stalled = jobs.iter().filter(|job| !job.waits.is_empty());
+    let stalled = stalled.map(|job| format!("{} is stalled: {}\n", job.name, why(job)));
     let counted = jobs.iter().map(|job| (&job.name, others(job))).filter(|(_, counted)| !counted.is_empty());
     let counted = counted.map(|(name, counted)| format!("{name}: {counted}\n"));
-    table.to_string() + &stand.chain(counted).collect::<String>()
+    table.to_string() + &stalled.chain(counted).collect::<String>()
 }
 
 /// Formats the counts of lost, late, duplicate and rejected rows, including those at sites, and the unread input.

@@ -22,7 +22,7 @@ pub fn sites_running(job: &Job) -> String {
 pub fn jobs(jobs: &[Job], now_ms: u64, wide: bool) -> Table {
     let divided = jobs.iter().any(|job| job.sites > 0);
     // Show the REASON column even without `-o wide` if a job is stalled or has failed.
-    let tells = jobs.iter().any(|job| !job.waits.is_empty() || job.state == "FAILED");
+    let shows_reason = jobs.iter().any(|job| !job.waits.is_empty() || job.state == "FAILED");
     Table::of(jobs, |job| {
         let mut cells = vec![
             fixed("ID", &job.id),
@@ -38,7 +38,7 @@ pub fn jobs(jobs: &[Job], now_ms: u64, wide: bool) -> Table {
             cells.push(fixed("SITES", sites_running(job)));
         }
         let reason = fixed("REASON", or_nothing(why(job)));
-        if tells {
+        if shows_reason {
             cells.push(reason.clone());
         }
         if wide {
@@ -50,7 +50,7 @@ pub fn jobs(jobs: &[Job], now_ms: u64, wide: bool) -> Table {
                 moving("CHECKPOINTED", since(now_ms, job.last_checkpoint_at_ms)),
                 moving("SINCE", since(now_ms, job.since_ms)),
             ]);
-            cells.extend(Some(reason).filter(|_| !tells));
+            cells.extend(Some(reason).filter(|_| !shows_reason));
             cells.push(fixed("REVISION", job.revision));
         }
         cells

@@ -27,20 +27,20 @@ fn node(value: &Value, indent: usize, out: &mut String) {
 fn mapping(map: &Map<String, Value>, indent: usize, out: &mut String) {
     for (i, (key, value)) in map.iter().enumerate() {
         if i > 0 {
-            blanks(indent, out);
+            spaces(indent, out);
         }
         out.push_str(&string(key));
         out.push(':');
         match value {
             Value::Object(inner) if !inner.is_empty() => {
                 out.push('\n');
-                blanks(indent + 2, out);
+                spaces(indent + 2, out);
                 mapping(inner, indent + 2, out);
             }
             Value::Array(list) if !list.is_empty() => {
                 out.push('\n');
                 // List dashes are aligned with their key, as in kubectl's output.
-                blanks(indent, out);
+                spaces(indent, out);
                 sequence(list, indent, out);
             }
             _ => {
@@ -54,14 +54,14 @@ fn mapping(map: &Map<String, Value>, indent: usize, out: &mut String) {
 fn sequence(list: &[Value], indent: usize, out: &mut String) {
     for (i, item) in list.iter().enumerate() {
         if i > 0 {
-            blanks(indent, out);
+            spaces(indent, out);
         }
         out.push_str("- ");
         node(item, indent + 2, out);
     }
 }
 
-fn blanks(count: usize, out: &mut String) {
+fn spaces(count: usize, out: &mut String) {
     out.extend(std::iter::repeat_n(' ', count));
 }
 

@@ -35,7 +35,7 @@ pub use logical::catalog::{SqlCatalog, CatalogColumn, ColumnKind, PlannerTable, 
 #[cfg(feature = "sql")]
 pub use logical::nodes::{TimeAttribute, WindowTvf};
 pub use replace::bridges::{self, PlannedBridges};
-pub use replace::meaning::{ColumnNames, StateMeaning, StateMeanings, go_on};
+pub use replace::meaning::{ColumnNames, StateMeaning, StateMeanings, inherit_state};
 #[cfg(feature = "sql")]
 pub use run::{plan, plan_part, plan_with_notices};
 #[cfg(feature = "sql")]

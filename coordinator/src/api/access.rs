@@ -228,13 +228,13 @@ impl access_server::Access for AccessService {
         if let Some(oldest) = self.security()?.oldest_root()?.filter(|_| !ends && !force) {
             let at_ms = self.security()?.now_ms();
             let members = ask!(handle, Ask::ListMembers { at_ms }, Answer::Members(members) => members)?;
-            let away = members.iter().filter(|member| member.root == oldest.to_string() && member.state != "REVOKED");
-            let away: Vec<&str> = away.map(|member| member.name.as_str()).collect();
-            if !away.is_empty() {
+            let offline = members.iter().filter(|member| member.root == oldest.to_string() && member.state != "REVOKED");
+            let offline: Vec<&str> = offline.map(|member| member.name.as_str()).collect();
+            if !offline.is_empty() {
                 let message = format!(
                     "the root was replaced several times while these members were offline, and the next \
                      replacement locks them out: {}; revoke them, or use --force",
-                    away.join(", ")
+                    offline.join(", ")
                 );
                 return Err(Error::new(ErrorCode::Conflict, message).into());
             }

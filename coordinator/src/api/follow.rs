@@ -69,7 +69,7 @@ where
     let (listener, items) = mpsc::channel(AHEAD);
     tokio::spawn(async move {
         let end = tokio::select! {
-            end = tell(&listener, follow, ask) => end,
+            end = forward_items(&listener, follow, ask) => end,
             () = listener.closed() => Ok(()),
             () = closed(closing) => Err(Error::new(ErrorCode::Unavailable, "the coordinator is going down")),
         };
@@ -81,7 +81,7 @@ where
     ReceiverStream::new(items)
 }
 
-async fn tell<T, A: Future<Output = Result<ItemPage<T>, Error>>>(
+async fn forward_items<T, A: Future<Output = Result<ItemPage<T>, Error>>>(
     listener: &mpsc::Sender<Result<T, Status>>,
     follow: bool,
     ask: impl Fn(u64) -> A,

@@ -23,7 +23,7 @@ pub struct AuthGuard {
     /// None if callers without TLS need no login, because the address is local to this machine or `--insecure` was given.
     security: Option<Arc<CoordinatorCertificates>>,
     /// The second in which a refusal was last logged. Limits these log lines to one per second.
-    told: Arc<AtomicU64>,
+    last_logged_second: Arc<AtomicU64>,
     pub calls: Arc<CallTracker>,
 }
 
@@ -43,7 +43,7 @@ impl From<AuthRejection> for Status {
 
 impl AuthGuard {
     pub fn new(handle: LeaderHandle, security: Option<Arc<CoordinatorCertificates>>, calls: Arc<CallTracker>) -> AuthGuard {
-        AuthGuard { handle, security, told: Arc::default(), calls }
+        AuthGuard { handle, security, last_logged_second: Arc::default(), calls }
     }
 
     /// Identifies the caller and returns it if it has the required permission.
@@ -66,7 +66,7 @@ impl AuthGuard {
             Err(refused) => {
                 let error = &refused.error;
                 let second = self.security.as_ref().map_or(0, |security| security.now_ms() / 1000);
-                if error.code == ErrorCode::Denied && self.told.swap(second, Ordering::Relaxed) != second {
+                if error.code == ErrorCode::Denied && self.last_logged_second.swap(second, Ordering::Relaxed) != second {
                     let from = peer.and_then(|peer| peer.address).map(|address| address.ip().to_string());
                     tracing::warn!(from, %error, "a call was refused");
                 }

@@ -94,8 +94,8 @@ fn login(error: Error, has_token: bool) -> Page {
     page
 }
 
-pub fn router(gate: AuthGuard, rim: &ApiConfig) -> Router {
-    let (hosts, context) = (rim.hosts.as_ref().map(|hosts| hosts.clone().into()), ApiContext::new(&gate, rim));
+pub fn router(gate: AuthGuard, api_config: &ApiConfig) -> Router {
+    let (hosts, context) = (api_config.hosts.as_ref().map(|hosts| hosts.clone().into()), ApiContext::new(&gate, api_config));
     let guarded = |routes: Vec<HttpRoute>| -> Router {
         let router = routes.into_iter().fold(Router::new(), |router, (path, needs, method)| {
             let guard = Guard { gate: gate.clone(), hosts: Option::clone(&hosts), needs };

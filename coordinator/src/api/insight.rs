@@ -37,13 +37,13 @@ pub(super) async fn graph(handle: &LeaderHandle, job: String) -> Result<JobGraph
 
 /// The data that a request handler can read without asking the leader.
 pub struct ApiContext {
-    pub rim: ApiConfig,
+    pub api_config: ApiConfig,
     pub calls: Arc<CallTracker>,
 }
 
 impl ApiContext {
-    pub fn new(gate: &AuthGuard, rim: &ApiConfig) -> Arc<ApiContext> {
-        Arc::new(ApiContext { rim: rim.clone(), calls: gate.calls.clone() })
+    pub fn new(gate: &AuthGuard, api_config: &ApiConfig) -> Arc<ApiContext> {
+        Arc::new(ApiContext { api_config: api_config.clone(), calls: gate.calls.clone() })
     }
 
     /// Returns the overview with its findings removed, and the complete list of findings.
@@ -51,9 +51,9 @@ impl ApiContext {
         let mut overview = look!(handle, InsightQuery::Overview, InsightResponse::Overview)?;
         let (mut findings, now_ms) = (overview.findings.take().unwrap_or_default().findings, now_ms());
         let sees_all = handle.caller().jobs.is_empty();
-        let directory = self.rim.data_dir.as_deref().filter(|_| sees_all).and_then(|it| std::path::absolute(it).ok());
+        let directory = self.api_config.data_dir.as_deref().filter(|_| sees_all).and_then(|it| std::path::absolute(it).ok());
         findings.extend(self.disk().and_then(|disk| cluster::disk(directory.as_deref(), disk.free, disk.total)));
-        if let Some(security) = &self.rim.security {
+        if let Some(security) = &self.api_config.security {
             let own = &security.current.get().credentials;
             findings.extend(cluster::certificate(FindingSubject::COORDINATOR, own.issued_at_ms, own.expires_at_ms, now_ms));
         }
@@ -68,7 +68,7 @@ impl ApiContext {
     }
 
     pub fn disk(&self) -> Option<ef_store::DiskSpace> {
-        ef_store::space(self.rim.data_dir.as_deref()?)
+        ef_store::space(self.api_config.data_dir.as_deref()?)
     }
 }
 

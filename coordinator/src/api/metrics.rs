@@ -64,25 +64,25 @@ pub struct JobMetrics {
     pub tasks: Vec<FlinkTaskMetrics>,
 }
 
-pub fn render(figures: &ClusterMetrics, now_ms: u64) -> String {
+pub fn render(metric_values: &ClusterMetrics, now_ms: u64) -> String {
     let mut page = MetricsWriter::default();
-    coordinator(&mut page, figures);
-    jobs(&mut page, &figures.jobs, now_ms);
-    workers(&mut page, &figures.workers);
-    sites(&mut page, &figures.sites, now_ms);
-    models::write(&mut page, &figures.models);
-    health::write(&mut page, figures, now_ms);
+    coordinator(&mut page, metric_values);
+    jobs(&mut page, &metric_values.jobs, now_ms);
+    workers(&mut page, &metric_values.workers);
+    sites(&mut page, &metric_values.sites, now_ms);
+    models::write(&mut page, &metric_values.models);
+    health::write(&mut page, metric_values, now_ms);
     page.text
 }
 
-fn coordinator(page: &mut MetricsWriter, figures: &ClusterMetrics) {
-    let ClusterMetrics { cluster, process, certificate, .. } = figures;
+fn coordinator(page: &mut MetricsWriter, metric_values: &ClusterMetrics) {
+    let ClusterMetrics { cluster, process, certificate, .. } = metric_values;
     page.family("edgeflow_build_info", "gauge", "Always 1; the version is in the label.");
     page.sample("edgeflow_build_info", &[("version", &cluster.version)], 1);
     page.one("edgeflow_leader_term", "gauge", "Term of the leader.", cluster.term);
     let help = "When the coordinator started, in seconds since 1970.";
     page.one("edgeflow_coordinator_start_time_seconds", "gauge", help, seconds(cluster.started_at_ms));
-    let figures = [
+    let metric_values = [
         (
             "resident_memory_bytes",
             "gauge",
@@ -114,7 +114,7 @@ fn coordinator(page: &mut MetricsWriter, figures: &ClusterMetrics) {
         let help = "New certificates that could not be used; the old ones stayed in force.";
         page.one("edgeflow_coordinator_certificate_failures_total", "counter", help, *failures);
     }
-    for (name, kind, help, value) in figures {
+    for (name, kind, help, value) in metric_values {
         if let Some(value) = value {
             page.one(&format!("edgeflow_coordinator_{name}"), kind, help, value);
         }
@@ -176,7 +176,7 @@ fn jobs(page: &mut MetricsWriter, jobs: &[JobMetrics], now_ms: u64) {
         Some(seconds(lag_ms.max(0) as u64).to_string())
     });
     checkpoint_parts(page, jobs);
-    standstills(page, jobs);
+    stalls(page, jobs);
     losses(page, jobs);
     operators(page, jobs, now_ms);
 }
@@ -240,7 +240,7 @@ fn operators(page: &mut MetricsWriter, jobs: &[JobMetrics], now_ms: u64) {
 }
 
 /// Writes a sample for every stall reason, including zeros, so that an alert resolves when the job resumes.
-fn standstills(page: &mut MetricsWriter, jobs: &[JobMetrics]) {
+fn stalls(page: &mut MetricsWriter, jobs: &[JobMetrics]) {
     let name = "edgeflow_job_waiting";
     page.family(name, "gauge", "1 while the job makes no progress for this reason, else 0.");
     for JobMetrics { job, .. } in jobs.iter().filter(|j| j.job.ended_at_ms == 0) {

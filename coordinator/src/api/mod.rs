@@ -65,7 +65,7 @@ const STREAMS_MAX: u32 = 512;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Grace period for in-flight requests at shutdown.
-const FAREWELL: Duration = Duration::from_secs(5);
+const CLOSE_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// Timeouts for detecting broken connections. Sites may have metered links, so pings are rare enough that an idle site
 /// costs little, but frequent enough that routers do not drop the connection.
@@ -187,7 +187,7 @@ pub async fn bind(grpc: SocketAddr, http: Option<SocketAddr>) -> Result<ApiListe
 /// requests get a few seconds to finish. Returns an error if a server ends unexpectedly.
 pub async fn serve(
     listeners: ApiListeners,
-    rim: ApiConfig,
+    api_config: ApiConfig,
     handle: LeaderHandle,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), Error> {
@@ -197,19 +197,19 @@ pub async fn serve(
     // Use TLS unless the listener is on a loopback address.
     let guarded = |listener: &TcpListener, protocol| {
         let address = listener.local_addr().map_err(|e| gone("TCP", &e))?;
-        let security = rim.security.as_ref().filter(|_| rim.always || !address.ip().is_loopback());
+        let security = api_config.security.as_ref().filter(|_| api_config.always || !address.ip().is_loopback());
         let gate = AuthGuard::new(handle.clone(), security.cloned(), calls.clone());
         Ok::<_, Error>((address, gate, security.map(|security| (security.current.clone(), protocol))))
     };
     let (_, gate, tls) = guarded(&listen, AlpnProtocol::Grpc)?;
     let incoming = TcpIncoming::from(listen).with_nodelay(Some(true));
-    let services = grpc(gate.clone(), &rim, closing.clone(), KEEPALIVE);
+    let services = grpc(gate.clone(), &api_config, closing.clone(), KEEPALIVE);
     let grpc_server = services.serve_with_incoming_shutdown(accept(incoming, tls), closed(closing.clone()));
     let mut servers: JoinSet<Result<(), Error>> = JoinSet::new();
     servers.spawn(async move { grpc_server.await.map_err(|e| gone("gRPC", &e)) });
     if let Some(socket) = socket {
         let incoming = UnixListenerStream::new(socket).map(|stream| stream.map(AcceptedStream::from));
-        let services = grpc(gate, &rim, closing.clone(), KEEPALIVE);
+        let services = grpc(gate, &api_config, closing.clone(), KEEPALIVE);
         let server = services.serve_with_incoming_shutdown(incoming, closed(closing.clone()));
         servers.spawn(async move { server.await.map_err(|e| gone("local", &e)) });
     }
@@ -217,13 +217,13 @@ pub async fn serve(
     tracing::info!("the web UI is at http{}://{address}/", if tls.is_some() { "s" } else { "" });
     // These background tasks are aborted when the set is dropped.
     let mut beside = JoinSet::new();
-    beside.spawn(recorder::record(handle.clone(), rim.history.clone(), rim.data_dir.clone()));
+    beside.spawn(recorder::record(handle.clone(), api_config.history.clone(), api_config.data_dir.clone()));
     #[cfg(feature = "otlp")]
     if let Some(collector) = otlp::OtlpExporter::from_environment()? {
         beside.spawn(collector.export(handle.clone()));
     }
     let door = http::HttpListener { accepted: accept(TcpIncoming::from(http), tls), address };
-    let pages = router(gate, &rim).layer(axum::Extension(http::ApiShutdownSignal(closing.clone())));
+    let pages = router(gate, &api_config).layer(axum::Extension(http::ApiShutdownSignal(closing.clone())));
     let pages = pages.into_make_service_with_connect_info::<http::HttpPeer>();
     let http = axum::serve(door, pages).with_graceful_shutdown(closed(closing)).into_future();
     servers.spawn(async move { http.await.map_err(|e| gone("HTTP", &e)) });
@@ -237,20 +237,20 @@ pub async fn serve(
     };
     close.send_replace(true);
     let rest = async { while servers.join_next().await.is_some() {} };
-    if tokio::time::timeout(FAREWELL, rest).await.is_err() {
+    if tokio::time::timeout(CLOSE_GRACE_PERIOD, rest).await.is_err() {
         tracing::warn!("some requests were still in flight when the servers ended");
     }
     result
 }
 
-fn grpc(gate: AuthGuard, rim: &ApiConfig, closing: watch::Receiver<bool>, keepalive: Keepalive) -> Router<Stack<AuthGuard, Identity>> {
+fn grpc(gate: AuthGuard, api_config: &ApiConfig, closing: watch::Receiver<bool>, keepalive: Keepalive) -> Router<Stack<AuthGuard, Identity>> {
     let handle = gate.handle.clone();
     let control = ControlService::new(handle.clone(), closing.clone());
-    let access = AccessService { handle: handle.clone(), security: rim.security.clone(), audit: rim.audit.clone() };
-    let signs = rim.security.as_ref().map_or_else(|| watch::channel(None).1, |security| security.signs());
+    let access = AccessService { handle: handle.clone(), security: api_config.security.clone(), audit: api_config.audit.clone() };
+    let signs = api_config.security.as_ref().map_or_else(|| watch::channel(None).1, |security| security.signs());
     let sites = sites::SitesService { handle: handle.clone(), closing: closing.clone(), signs: signs.clone() };
-    let models = models::ModelsService { handle: handle.clone(), models: rim.models.clone(), closing: closing.clone() };
-    let insight = insight::InsightService { handle: handle.clone(), context: insight::ApiContext::new(&gate, rim) };
+    let models = models::ModelsService { handle: handle.clone(), models: api_config.models.clone(), closing: closing.clone() };
+    let insight = insight::InsightService { handle: handle.clone(), context: insight::ApiContext::new(&gate, api_config) };
     let agents = AgentsService::new(handle, closing, signs, keepalive.worker);
     Server::builder()
         .concurrency_limit_per_connection(REQUESTS_AT_ONCE)
@@ -261,7 +261,7 @@ fn grpc(gate: AuthGuard, rim: &ApiConfig, closing: watch::Receiver<bool>, keepal
         .initial_stream_window_size(STREAM_BYTES)
         .initial_connection_window_size(CONNECTION_BYTES)
         .layer(gate)
-        .add_routes(rim.bridges.clone().unwrap_or_default())
+        .add_routes(api_config.bridges.clone().unwrap_or_default())
         .add_service(ControlServer::new(control).max_decoding_message_size(limits::REQUEST_BYTES_MAX))
         .add_service(AccessServer::new(access))
         .add_service(AgentsServer::new(agents).max_decoding_message_size(REPORT_BYTES_MAX))

@@ -21,7 +21,7 @@ const FILE: &str = "charts.tsv";
 const SMALL_BYTES: usize = 64 << 10;
 
 pub async fn record(handle: LeaderHandle, history: Arc<Mutex<MetricHistory>>, data_dir: Option<PathBuf>) {
-    let mut file = data_dir.map(|directory| ChartFile { path: directory.join(FILE), room: 0, has_failed: false });
+    let mut file = data_dir.map(|directory| ChartFile { path: directory.join(FILE), append_budget: 0, has_failed: false });
     if let Some(path) = file.as_ref().map(|file| file.path.clone()) {
         let read = spawn_blocking(move || read(&path)).await;
         *lock(&history) = read.unwrap_or_default();
@@ -61,20 +61,20 @@ fn read(path: &Path) -> MetricHistory {
 struct ChartFile {
     path: PathBuf,
     /// Bytes that may be appended before the file is rewritten.
-    room: usize,
+    append_budget: usize,
     has_failed: bool,
 }
 
 impl ChartFile {
     fn add(&mut self, lines: &str, history: &Mutex<MetricHistory>) {
-        let written = match self.room.checked_sub(lines.len()) {
-            Some(room) => {
-                self.room = room;
+        let written = match self.append_budget.checked_sub(lines.len()) {
+            Some(append_budget) => {
+                self.append_budget = append_budget;
                 File::options().append(true).open(&self.path).and_then(|mut file| file.write_all(lines.as_bytes()))
             }
             None => {
                 let all = lock(history).lines();
-                self.room = all.len().max(SMALL_BYTES);
+                self.append_budget = all.len().max(SMALL_BYTES);
                 self.replace(&all)
             }
         };
@@ -84,7 +84,7 @@ impl ChartFile {
         }
         self.has_failed = written.is_err();
         if self.has_failed {
-            self.room = 0;
+            self.append_budget = 0;
         }
     }
 

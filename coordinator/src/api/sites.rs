@@ -25,7 +25,7 @@ use tonic::{Request, Response, Status, Streaming};
 const GREETING: Duration = Duration::from_secs(10);
 
 /// How long a site has to read the error that ends its stream.
-const FAREWELL: Duration = Duration::from_secs(1);
+const CLOSE_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Maximum interval between a site's reports while its state changes. The link may be slow and metered.
 const REPORT_INTERVAL_MS: u64 = 10_000;
@@ -74,7 +74,7 @@ impl sites_server::Sites for SitesService {
             let end = session.run(request.into_inner(), &mut site, stop).await;
             tracing::info!(site, from, %end, "a site's stream has ended");
             // Best effort: a site that does not read the error in time just sees the stream end.
-            let _ = timeout(FAREWELL, session.out.send(Err(end.into()))).await;
+            let _ = timeout(CLOSE_GRACE_PERIOD, session.out.send(Err(end.into()))).await;
         });
         let mut response = Response::new(ReceiverStream::new(orders));
         if let Some(root) = root.and_then(|root| root.to_string().parse().ok()) {
@@ -122,13 +122,13 @@ impl Session {
             Err(end) => return end,
         };
         site.clone_from(&hello.site);
-        let (link, told) = SiteChannel::new();
+        let (link, wanted_updates) = SiteChannel::new();
         if let Err(refused) = self.handle.call(Ask::SiteHello { hello, link: link.clone() }).await {
             return refused;
         }
         tracing::info!(site, "a site has dialled in");
         let end = tokio::select! {
-            end = self.serve(reports, site, &link, told) => end.err(),
+            end = self.serve(reports, site, &link, wanted_updates) => end.err(),
             end = &mut stop => Some(end),
         };
         // This fails only when the leader has ended too.
@@ -157,38 +157,38 @@ impl Session {
         mut reports: Streaming<SiteReport>,
         site: &str,
         link: &SiteChannel,
-        told: watch::Receiver<SiteJobListUpdate>,
+        wanted_updates: watch::Receiver<SiteJobListUpdate>,
     ) -> Result<(), Error> {
         let welcome = SiteWelcome { report_interval_ms: REPORT_INTERVAL_MS, streams: super::SITE_STREAMS };
         self.send(Order::Welcome(welcome)).await?;
-        let tell = |state| self.handle.call(Ask::SiteState { site: site.into(), link: link.clone(), state });
+        let publish_state = |state| self.handle.call(Ask::SiteState { site: site.into(), link: link.clone(), state });
         let Some(Report::State(first)) = next(&mut reports).await? else {
             return Err(Error::invalid("a site answers the Welcome with its state"));
         };
         let has = first.jobs.iter().map(|job| (job.job.clone(), job.revision)).collect();
-        tell(first).await?;
+        publish_state(first).await?;
         let inbound = async {
             while let Some(report) = next(&mut reports).await? {
                 let Report::State(state) = report else { return Err(Error::invalid("a second Hello on one stream")) };
-                tell(state).await?;
+                publish_state(state).await?;
             }
             Ok(())
         };
         tokio::select! {
             end = inbound => end,
-            end = self.outbound(told, has) => end,
+            end = self.outbound(wanted_updates, has) => end,
         }
     }
 
     /// Sends the site its job list whenever that changes. `has` holds the revision of each job that the site already has.
-    async fn outbound(&self, mut told: watch::Receiver<SiteJobListUpdate>, mut has: BTreeMap<String, u32>) -> Result<(), Error> {
+    async fn outbound(&self, mut wanted_updates: watch::Receiver<SiteJobListUpdate>, mut has: BTreeMap<String, u32>) -> Result<(), Error> {
         loop {
-            let wanted = told.borrow_and_update().clone()?;
+            let wanted = wanted_updates.borrow_and_update().clone()?;
             if self.send_texts(&wanted, &mut has).await? {
                 has.retain(|job, _| wanted.jobs.iter().any(|wanted| wanted.job == *job));
                 self.send(Order::Wanted(wanted)).await?;
             }
-            told.changed().await.map_err(|_| Error::new(ErrorCode::Unavailable, "the coordinator is going down"))?;
+            wanted_updates.changed().await.map_err(|_| Error::new(ErrorCode::Unavailable, "the coordinator is going down"))?;
         }
     }
 

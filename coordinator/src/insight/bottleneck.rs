@@ -139,7 +139,7 @@ impl<'a> JobLoad<'a> {
         let load = self.loads.iter().rfind(|load| load.is_skewed() && self.key(load.task).is_some())?;
         let op = self.plan.operator(load.task.root)?;
         let text = format!("`{}` keeps up, but its keys are skewed: {}.", op.name, hot_subtask(load));
-        let finding = job.finds(FindingSeverity::Notice, "skew", text, &self.skew_mend(load.task), &[]);
+        let finding = job.finds(FindingSeverity::Notice, "skew", text, &self.skew_remedy(load.task), &[]);
         Some(Finding { operator: op.id.to_string(), subtask: Some(load.hottest.0), ..finding })
     }
 
@@ -160,7 +160,7 @@ impl<'a> JobLoad<'a> {
         };
         let mut finding = if load.is_skewed() && load.hottest.0 == load.index {
             let text = format!("{text} Its rows are skewed: {}.", hot_subtask(load));
-            let (mut mend, mut commands) = (self.skew_mend(load.task), Vec::new());
+            let (mut mend, mut commands) = (self.skew_remedy(load.task), Vec::new());
             if matches!(op.kind, OperatorKind::Sink(_)) && op.id != load.task.root {
                 mend += " Or give the sink a parallelism of its own, which spreads its rows; those of one key may lose their order.";
                 let operator = quoted(&format!("{}={}", op.name, op.parallelism + 1));
@@ -219,7 +219,7 @@ impl<'a> JobLoad<'a> {
         Some(ef_proto::plan::edge_text(self.plan, edge).split(", changelog").next()?.to_string())
     }
 
-    fn skew_mend(&self, task: &PlanTask) -> String {
+    fn skew_remedy(&self, task: &PlanTask) -> String {
         match self.key(task) {
             Some(key) => format!(
                 "Rows are partitioned by `{key}`, and all rows of one key go to one subtask, so more \

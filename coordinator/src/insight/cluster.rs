@@ -8,7 +8,7 @@ use std::path::Path;
 /// Certificates are renewed halfway through their lifetime. One with less than this share left has missed its renewal.
 const LIFE_MIN: f64 = 0.2;
 
-pub const DISK_MEND: &str = "Free up space on the disk of --data-dir; `du` shows what fills it. Move files that are not EdgeFlow's and \
+pub const DISK_REMEDY: &str = "Free up space on the disk of --data-dir; `du` shows what fills it. Move files that are not EdgeFlow's and \
  finished files of tables elsewhere, or dispose of old savepoints. Delete nothing else in the data \
  directory. Jobs resume automatically.";
 
@@ -95,7 +95,7 @@ pub fn disk(directory: Option<&Path>, free: u64, total: u64) -> Option<Finding> 
             "The disk of the coordinator's data directory{path} has only {} free. When it is full, all jobs wait.",
             size(free)
         );
-        let mend = DISK_MEND;
+        let mend = DISK_REMEDY;
         let commands = ["efctl savepoint list".to_string(), "efctl savepoint dispose ID".into()];
         FindingSubject::COORDINATOR.finds(FindingSeverity::Warning, "disk", text, mend, &commands)
     })

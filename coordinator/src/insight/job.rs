@@ -32,13 +32,13 @@ pub struct JobDiagnosisInput<'a> {
 /// Returns the job's findings, worst first. There is always at least one.
 pub fn findings(mut facts: JobDiagnosisInput<'_>) -> Vec<Finding> {
     // A site's own finding is more specific than the job's stall reason, so report only the former.
-    let is_told = facts.waits == Some(StallKind::Site) && !facts.sites.is_empty();
+    let is_explained = facts.waits == Some(StallKind::Site) && !facts.sites.is_empty();
     let mut found = std::mem::take(&mut facts.sites);
     found.extend(failed(&facts));
     // A task that waits for a server counts as busy, so look for a bottleneck only if rows are flowing.
     let is_moving = facts.state == JobState::Running && facts.waits.is_none_or(|kind| kind >= StallKind::Checkpoint);
     found.extend(facts.loads.filter(|_| is_moving).and_then(|loads| loads.finding(facts.job)));
-    found.extend(facts.waits.filter(|_| !is_told).map(|kind| waits(&facts, kind)));
+    found.extend(facts.waits.filter(|_| !is_explained).map(|kind| waits(&facts, kind)));
     found.extend(facts.losses.iter().map(|(counter, sum, first)| loss(facts.job, *counter, *sum, *first)));
     if facts.is_changing && found.iter().any(|found| matches!(found.kind.as_str(), "bottleneck" | "skew")) {
         let text =
@@ -64,31 +64,31 @@ fn failed(facts: &JobDiagnosisInput<'_>) -> Option<Finding> {
         let from = facts.checkpoint.as_ref().map(|path| format!(" --from-savepoint {}", super::formatting::quoted(path)));
         let commands =
             [format!("efctl logs {}", facts.job.id), format!("efctl submit FILE{}", from.unwrap_or_default())];
-        let mend = format!("{} Then submit the job again.", failure_mend(facts.cause));
+        let mend = format!("{} Then submit the job again.", failure_remedy(facts.cause));
         facts.job.finds(FindingSeverity::Critical, "failed", format!("The job has failed: {}", facts.reason), &mend, &commands)
     })
 }
 
-const STORE_MEND: &str = "Make the state store reachable and writable again; the job then resumes automatically. If its bucket or \
+const STORE_REMEDY: &str = "Make the state store reachable and writable again; the job then resumes automatically. If its bucket or \
  directory was deleted, restore it from a backup. Without one, create it again and submit the job from \
  scratch: its old state is gone.";
 
 /// An unreachable store has lost no data, so this advice does not suggest starting from scratch.
-const STORE_AWAY_MEND: &str =
+const STORE_UNREACHABLE_REMEDY: &str =
     "Start the state store, or fix the connection to it. The job keeps its state and resumes automatically.";
 
-fn store_mend(cause: ErrorKind) -> &'static str {
-    if cause == ErrorKind::StateStoreUnreachable { STORE_AWAY_MEND } else { STORE_MEND }
+fn store_remedy(cause: ErrorKind) -> &'static str {
+    if cause == ErrorKind::StateStoreUnreachable { STORE_UNREACHABLE_REMEDY } else { STORE_REMEDY }
 }
 
 fn is_of_store(cause: ErrorKind) -> bool {
     matches!(cause, ErrorKind::StateStore | ErrorKind::StateStoreUnreachable)
 }
 
-fn failure_mend(cause: ErrorKind) -> &'static str {
+fn failure_remedy(cause: ErrorKind) -> &'static str {
     match cause {
-        ErrorKind::StateStore | ErrorKind::StateStoreUnreachable => STORE_MEND,
-        ErrorKind::DiskFull => super::cluster::DISK_MEND,
+        ErrorKind::StateStore | ErrorKind::StateStoreUnreachable => STORE_REMEDY,
+        ErrorKind::DiskFull => super::cluster::DISK_REMEDY,
         ErrorKind::WorkerLost | ErrorKind::BrokenChannel => "Start the worker again, or another one.",
         ErrorKind::Input => {
             "If a row cannot be read, fix it in the source, or give the table an 'error.table' for such \
@@ -109,10 +109,10 @@ fn waits(facts: &JobDiagnosisInput<'_>, kind: StallKind) -> Finding {
     let (lead, mend, commands): (&str, &str, &[&str]) = match kind {
         StallKind::Disk => (
             "waits for free space on a disk",
-            super::cluster::DISK_MEND,
+            super::cluster::DISK_REMEDY,
             &["efctl savepoint list", "efctl savepoint dispose ID"],
         ),
-        StallKind::Server if is_of_store(cause) => ("waits for a server", store_mend(cause), &["efctl logs JOB"]),
+        StallKind::Server if is_of_store(cause) => ("waits for a server", store_remedy(cause), &["efctl logs JOB"]),
         StallKind::Server => (
             "waits for a server",
             "Start that server, or fix its address or password in the table; the job then resumes automatically.",
@@ -129,11 +129,11 @@ fn waits(facts: &JobDiagnosisInput<'_>, kind: StallKind) -> Finding {
             &["efctl get workers", "efctl rescale JOB -p 1"],
         ),
         StallKind::Failure if is_of_store(cause) => {
-            ("has failed, and starts again", store_mend(cause), &["efctl events JOB"])
+            ("has failed, and starts again", store_remedy(cause), &["efctl events JOB"])
         }
         StallKind::Failure => (
             "has failed, and starts again",
-            failure_mend(cause),
+            failure_remedy(cause),
             &["efctl logs JOB", "efctl submit FILE --replace JOB"],
         ),
         StallKind::Checkpoint if is_slow => (
@@ -141,7 +141,7 @@ fn waits(facts: &JobDiagnosisInput<'_>, kind: StallKind) -> Finding {
             "A barrier waits behind the rows of a slow operator, or a snapshot is slow. Fix the bottleneck first.",
             &["efctl describe job JOB"],
         ),
-        StallKind::Checkpoint => ("completes no checkpoint", store_mend(cause), &["efctl get checkpoints JOB"]),
+        StallKind::Checkpoint => ("completes no checkpoint", store_remedy(cause), &["efctl get checkpoints JOB"]),
         StallKind::EventTime => (
             "holds results back",
             "Bring back the silent source or site, or give the table a 'scan.watermark.idle-timeout'.",

@@ -18,7 +18,7 @@ pub fn row(site: &Site, jobs: &[SiteJob], now_ms: u64) -> SiteRow {
     let (backlog, known) = by_now(site, jobs, now_ms);
     let wanted = || jobs.iter().filter(|job| job.wanted > 0);
     let reason = |job: &SiteJob| (!job.reason.is_empty()).then(|| format!("{}: {}", job.name, job.reason));
-    let is_away = site.state == "AWAY";
+    let is_offline = site.state == "AWAY";
     SiteRow {
         name: site.name.clone(),
         tier: site.tier.clone(),
@@ -26,7 +26,7 @@ pub fn row(site: &Site, jobs: &[SiteJob], now_ms: u64) -> SiteRow {
         parent: String::new(),
         labels: site.labels.clone(),
         version: site.version.clone(),
-        away_since_ms: if is_away { site.seen_at_ms } else { 0 },
+        away_since_ms: if is_offline { site.seen_at_ms } else { 0 },
         jobs: wanted().count() as u32,
         jobs_running: wanted().filter(|job| job.state == "RUNNING").count() as u32,
         backlog: (known != BacklogAccuracy::Nothing && jobs.iter().any(|job| job.backlog.is_some())).then_some(backlog),
@@ -54,38 +54,38 @@ pub fn rows(sites: &[Site], now_ms: u64) -> Vec<SiteRow> {
 
 /// Returns the most severe finding about a site, considering only the given jobs.
 pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
-    let (name, subject, is_away) = (&site.name, FindingSubject::named("site", &site.name), site.state == "AWAY");
+    let (name, subject, is_offline) = (&site.name, FindingSubject::named("site", &site.name), site.state == "AWAY");
     let describe = || format!("efctl describe site {}", quoted(name));
-    let away = || format!("Site `{name}` has been offline for {}", span(now_ms.saturating_sub(site.seen_at_ms)));
-    let room = "Free up space on its disk, or give the table a greater 'offline.max-size'.";
+    let offline_for = || format!("Site `{name}` has been offline for {}", span(now_ms.saturating_sub(site.seen_at_ms)));
+    let disk_remedy = "Free up space on its disk, or give the table a greater 'offline.max-size'.";
     let full = jobs.iter().find(|job| [StallKind::Disk, StallKind::Room].iter().any(|kind| job.waits == kind.name()));
-    if let Some(job) = full.filter(|_| !is_away) {
+    if let Some(job) = full.filter(|_| !is_offline) {
         let text = format!("Site `{name}` is out of space: {}", job.reason);
-        return Some(subject.finds(FindingSeverity::Critical, "site_disk", text, room, &[describe()]));
+        return Some(subject.finds(FindingSeverity::Critical, "site_disk", text, disk_remedy, &[describe()]));
     }
     if let Some(left_ms) = full_in_ms(site, jobs, now_ms).filter(|ms| *ms < SOON_MS) {
         let when = if left_ms == 0 { "by now".into() } else { format!("in {}", span(left_ms)) };
         let waiting = size(by_now(site, jobs, now_ms).0.bytes);
         let text =
-            format!("{}, and its disk fills: about {waiting} wait there, and it is out of space {when}.", away());
+            format!("{}, and its disk fills: about {waiting} wait there, and it is out of space {when}.", offline_for());
         return Some(subject.finds(
             FindingSeverity::Critical,
             "site_disk",
             text,
-            &format!("Bring its link back. {room}"),
+            &format!("Bring its link back. {disk_remedy}"),
             &[describe()],
         ));
     }
-    if is_away {
+    if is_offline {
         let mend = "Check its link and its power; its rows wait there. Delete it only if it will not come back.";
         let commands = [describe(), format!("efctl delete site {}", quoted(name))];
-        return Some(subject.finds(FindingSeverity::Warning, "site_away", away() + ".", mend, &commands));
+        return Some(subject.finds(FindingSeverity::Warning, "site_away", offline_for() + ".", mend, &commands));
     }
     let logs = jobs.iter().filter_map(|job| job.backlog).filter(|log| log.limit_bytes > 0);
     let filled = logs.map(|log| log.bytes as f64 / log.limit_bytes as f64).fold(0.0, f64::max);
     if filled >= FILLED {
         let text = format!("The disk of site `{name}` fills: its log of waiting rows is {} full.", percent(filled));
-        let mend = format!("Its link is too slow, or the job here does not accept the rows. {room}");
+        let mend = format!("Its link is too slow, or the job here does not accept the rows. {disk_remedy}");
         return Some(subject.finds(FindingSeverity::Warning, "site_disk", text, &mend, &[describe()]));
     }
     if (1..FREE_BYTES_MIN).contains(&site.free_bytes) {

@@ -130,7 +130,7 @@ pub async fn submit(
         _ => {}
     }
     let waiting = match (&mut division, &old) {
-        (Some(TierSplitContext { cut, .. }), Some(old)) if cut.is_top() => tier_split::go_on(old, &text, cut).await?,
+        (Some(TierSplitContext { cut, .. }), Some(old)) if cut.is_top() => tier_split::inherit_state(old, &text, cut).await?,
         _ => PlannedBridges::new(),
     };
     options.cut = division.as_ref().map(|division| division.cut.clone());
@@ -178,7 +178,7 @@ pub async fn submit(
         lost.look_at_sites(old, &text, part, division).await?;
     }
     if let Some((_, manifest)) = &restored {
-        savepoint::check(manifest, &planned, allow_non_restored_state).map_err(|error| lost.tell(error))?;
+        savepoint::check(manifest, &planned, allow_non_restored_state).map_err(|error| lost.with_loss_details(error))?;
         notices.extend(savepoint::half_read(manifest, &planned));
     }
     if let (Some(_), Some(TierSplitContext { before: Some(before), .. })) = (&old, &division) {
@@ -243,11 +243,11 @@ impl StateLossReport {
     /// Rejects a revision that would drop state or rows held at sites.
     fn check(&self, old: &PlannedBridges, new: &PlannedBridges) -> Result<()> {
         let checked = tier_split::check_state(&self.left).and_then(|()| tier_split::check_tables(old, new));
-        checked.map_err(|error| self.tell(error))
+        checked.map_err(|error| self.with_loss_details(error))
     }
 
     /// Appends to an error about dropping state what would be lost with `--allow-non-restored-state`.
-    fn tell(&self, error: Error) -> Error {
+    fn with_loss_details(&self, error: Error) -> Error {
         let all = [&self.mapping[..], &self.at_sites].concat();
         match summary(left(&all).lost).filter(|_| error.kind == Some(ErrorKind::StateLoss)) {
             Some(lost) => error.with_message(format!("{}: then {lost}", error.message)),
@@ -329,7 +329,7 @@ pub async fn replace(
     let before = PlanInput::dated(&job, division.as_ref().map(|division| division.cut.clone()), planner.clone()).await?;
     let text = PlanInput { sql, vars, models, edition: before.edition, planner };
     let waiting = match &mut division {
-        Some(TierSplitContext { cut, .. }) if cut.is_top() && job.part.is_some() => tier_split::go_on(&before, &text, cut).await?,
+        Some(TierSplitContext { cut, .. }) if cut.is_top() && job.part.is_some() => tier_split::inherit_state(&before, &text, cut).await?,
         Some(TierSplitContext { cut, planner: PlannerBackend::Above(_), .. }) => {
             tier_split::keep_streams(&before, &text, (job.part.as_ref(), request.part.as_mut()), cut).await?
         }
@@ -376,7 +376,7 @@ pub async fn replace(
     }
     tier_split::check_columns(&waiting, &bridges)?;
     if let Some(manifest) = &manifest {
-        replacement::check_state(manifest, &plan, lets_state_go).map_err(|error| lost.tell(error))?;
+        replacement::check_state(manifest, &plan, lets_state_go).map_err(|error| lost.with_loss_details(error))?;
         notices.extend(savepoint::half_read(manifest, &plan));
     }
     let encoded = plan.encode();

@@ -13,7 +13,7 @@ pub fn check_state(manifest: &Manifest, plan: &Plan, lets_state_go: bool) -> Res
     if lets_state_go {
         return Ok(());
     }
-    state_mapping::check_updates(manifest, plan, state_mapping::ANEW)?;
+    state_mapping::check_updates(manifest, plan, state_mapping::FRESH_START_HINT)?;
     let Some(lost) = state_mapping::lost_names(manifest, plan) else { return Ok(()) };
     Err(Error::invalid(format!(
         "checkpoint {} holds state of operators that the new revision does not have: {}; keep that part of \
@@ -37,8 +37,8 @@ pub fn check_plans(old: &Plan, new: &Plan) -> Result<Vec<String>> {
     for operator in &new.operators {
         match (old.operator(operator.id).map(|old| &old.kind), &operator.kind) {
             (Some(OperatorKind::Source(old)), OperatorKind::Source(new)) => {
-                let said = source(&old.connector, &new.connector).map_err(|what| other_table(&new.table, &what))?;
-                notices.extend(said.into_iter().map(|what| format!("table `{}`: {what}", new.table)));
+                let source_notices = source(&old.connector, &new.connector).map_err(|what| other_table(&new.table, &what))?;
+                notices.extend(source_notices.into_iter().map(|what| format!("table `{}`: {what}", new.table)));
             }
             (Some(OperatorKind::Sink(old)), OperatorKind::Sink(new)) => {
                 sink(&old.connector, &new.connector).map_err(|what| other_table(&new.table, &what))?;
@@ -214,10 +214,10 @@ mod tests {
         let print = "'connector' = 'print'";
         let kafka = |topic: &str| format!("{KAFKA}'properties.bootstrap.servers' = 'h:1', 'topic' = '{topic}'");
         let mqtt = |url: &str, topic: &str| format!("{MQTT}'topic' = '{topic}', 'url' = 'mqtt://{url}'");
-        let said = |old: &str, new: &str| check_plans(&plan(old, print), &plan(new, print)).expect("it goes on");
-        let [notice] = &said(&kafka("x"), &kafka("y"))[..] else { panic!("one line") };
+        let source_notices = |old: &str, new: &str| check_plans(&plan(old, print), &plan(new, print)).expect("it goes on");
+        let [notice] = &source_notices(&kafka("x"), &kafka("y"))[..] else { panic!("one line") };
         assert!(notice.starts_with("table `a`: reads `y`, and no longer `x`;"), "{notice}");
-        assert_eq!(said(&mqtt("h", "x"), &mqtt("h", "y")), Vec::<String>::new(), "the session has both for a while");
-        assert!(said(&mqtt("h", "x"), &mqtt("i", "x"))[0].contains("another 'url'"));
+        assert_eq!(source_notices(&mqtt("h", "x"), &mqtt("h", "y")), Vec::<String>::new(), "the session has both for a while");
+        assert!(source_notices(&mqtt("h", "x"), &mqtt("i", "x"))[0].contains("another 'url'"));
     }
 }

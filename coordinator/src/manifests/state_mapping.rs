@@ -9,7 +9,7 @@ use ef_proto::wire::generated::control::StateMapping;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The hint on how to start operators without state in a resumed job.
-pub(super) const ANEW: &str = "let it start from scratch with --allow-non-restored-state";
+pub(super) const FRESH_START_HINT: &str = "let it start from scratch with --allow-non-restored-state";
 
 /// One entry for every operator that has or may have state: first those of the plan, in order, then those whose state
 /// is not restored.
@@ -61,7 +61,7 @@ pub fn check(manifest: &Manifest, plan: &Plan, allow_non_restored: bool) -> Resu
     if allow_non_restored {
         return Ok(());
     }
-    check_updates(manifest, plan, ANEW)?;
+    check_updates(manifest, plan, FRESH_START_HINT)?;
     let Some(lost) = lost_names(manifest, plan) else { return Ok(()) };
     Err(Error::invalid(format!(
         "the savepoint of epoch {} holds state of operators that the job does not have: {}; submit the SQL it was \
@@ -97,12 +97,12 @@ fn unprepared<'a>(manifest: &Manifest, plan: &'a Plan) -> impl Iterator<Item = (
     pairs.filter_map(move |(from, to)| Some((plan.operator(to)?, plan.operator(from)?)))
 }
 
-/// Rejects a new operator that would receive retractions for rows it never saw. `anew` is the hint on how to start without state.
-pub(super) fn check_updates(manifest: &Manifest, plan: &Plan, anew: &str) -> Result<()> {
+/// Rejects a new operator that would receive retractions for rows it never saw. `fresh_start_hint` is the hint on how to start without state.
+pub(super) fn check_updates(manifest: &Manifest, plan: &Plan, fresh_start_hint: &str) -> Result<()> {
     let Some((new, from)) = unprepared(manifest, plan).next() else { return Ok(()) };
     Err(Error::invalid(format!(
         "`{}` is new, and `{}` would retract rows from it that it has never counted; put what is new into a \
-         job of its own, or {anew}",
+         job of its own, or {fresh_start_hint}",
         new.name, from.name
     ))
     .or_kind(ErrorKind::StateLoss))

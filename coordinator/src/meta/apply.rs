@@ -356,13 +356,13 @@ impl ClusterMetadata {
         if savepoint.state != SavepointState::InProgress {
             return;
         }
-        let said = match state {
+        let outcome = match state {
             SavepointState::Completed => format!("savepoint {id} is complete: `{}`, {bytes} bytes", savepoint.path),
             _ => format!("savepoint {id} has failed: {reason}"),
         };
         (savepoint.state, savepoint.bytes, savepoint.completed_at_ms, savepoint.reason) = (state, bytes, at_ms, reason);
         let job = savepoint.job.clone();
-        self.event(&job, at_ms, "SAVEPOINT", said);
+        self.event(&job, at_ms, "SAVEPOINT", outcome);
     }
 }
 

@@ -200,8 +200,8 @@ impl ClusterMetadata {
         }
         for job in self.jobs.values_mut() {
             let Some((_, part)) = job.offered().filter(|(_, part)| part.concerns(&name, &site)) else { continue };
-            let said = site.jobs.iter().find(|said| said.job == part.job.0);
-            if let Some(losses) = said.and_then(|said| said.losses.as_ref()) {
+            let site_report = site.jobs.iter().find(|site_report| site_report.job == part.job.0);
+            if let Some(losses) = site_report.and_then(|site_report| site_report.losses.as_ref()) {
                 job.deleted_losses.get_or_insert_default().add(losses);
             }
             job.event(at_ms, "SITE", format!("site `{name}` was deleted; event time does not wait for it"));

@@ -42,7 +42,7 @@ pub(super) async fn run(models: ModelCoordinator, mut up: watch::Receiver<Option
     if upward.wait_for(|upward| !upward.report.references.is_empty()).await.is_err() {
         return;
     }
-    let mut told = String::new();
+    let mut last_error = String::new();
     loop {
         let channel = up.borrow_and_update().as_ref().map(|above| above.channel.clone());
         mirror.models.nudge();
@@ -50,8 +50,8 @@ pub(super) async fn run(models: ModelCoordinator, mut up: watch::Receiver<Option
             let Some(channel) = channel else { return std::future::pending().await };
             let Err(error) = mirror.follow(SiteModelsClient::new(channel)).await;
             sleep(AGAIN).await;
-            if std::mem::replace(&mut told, error.message) != told {
-                tracing::warn!("no models arrive from the parent: {told}; jobs keep their versions");
+            if std::mem::replace(&mut last_error, error.message) != last_error {
+                tracing::warn!("no models arrive from the parent: {last_error}; jobs keep their versions");
             }
         };
         tokio::select! {
@@ -109,8 +109,8 @@ impl Mirror {
         let MirroredModel { model, change, versions } = mirrored;
         let (change, registry) = (change.unwrap_or_default(), self.models.open(RegistryKind::Mirror)?.clone());
         let state = change.state.clone().unwrap_or_default();
-        let texts = self.models.0.upward.borrow().report.references.clone();
-        let references: Vec<ModelReference> = texts.iter().filter_map(|text| ModelReference::parse(text)).collect();
+        let reference_strings = self.models.0.upward.borrow().report.references.clone();
+        let references: Vec<ModelReference> = reference_strings.iter().filter_map(|text| ModelReference::parse(text)).collect();
         let of_model = references.iter().filter(|reference| reference.model == model);
         let needed: BTreeSet<u32> = of_model.flat_map(|it| ServingVersions::of(it, &state, None).versions()).collect();
         for version in versions.iter().filter(|version| version.model == model && needed.contains(&version.number)) {

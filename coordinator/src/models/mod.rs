@@ -11,7 +11,7 @@ mod uses;
 use crate::leader::{LeaderClock, LeaderHandle};
 use crate::uplink::{ParentConnection, UplinkConfig};
 use ef_proto::error::Error;
-use ef_proto::model::ABOVE;
+use ef_proto::model::PARENT_MIRROR;
 use ef_proto::wire::generated::control::{MirroredModel, ModelReport, ModelUse, Tally};
 use ef_registry::ModelRegistry;
 use ef_registry::serving::ServingSite;
@@ -122,7 +122,7 @@ impl ModelCoordinator {
         }
         let registry = match origin {
             RegistryKind::Own => ModelRegistry::open(registry, options)?,
-            RegistryKind::Mirror => ModelRegistry::open(&format!("{}/{ABOVE}", registry.trim_end_matches('/')), options)?,
+            RegistryKind::Mirror => ModelRegistry::open(&format!("{}/{PARENT_MIRROR}", registry.trim_end_matches('/')), options)?,
         };
         Ok(opened.get_or_init(|| registry))
     }

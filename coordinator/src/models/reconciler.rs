@@ -24,7 +24,7 @@ const REMOTE: Duration = Duration::from_secs(2);
 const PAUSE_FOR_SITE: Duration = Duration::from_micros(500);
 
 /// The counts of a site that is offline for longer than this are dropped.
-const AWAY_MS_MAX: u64 = 30 * 24 * 3600 * 1000;
+const OFFLINE_MS_MAX: u64 = 30 * 24 * 3600 * 1000;
 
 /// The author name of registry log entries created by rollout guards.
 const GUARDS: &str = "the guards";
@@ -39,7 +39,7 @@ struct CachedModel {
     /// The versions that have been fetched since that entry.
     versions: BTreeMap<u32, ModelVersion>,
     /// The error from the last attempt to read the model's log.
-    trouble: Option<String>,
+    read_error: Option<String>,
 }
 
 /// The jobs and sites that use one model.
@@ -58,12 +58,12 @@ struct ModelReconciler {
 }
 
 pub(super) async fn run(models: ModelCoordinator, leader: LeaderHandle) {
-    let mut steward = ModelReconciler { models: models.clone(), known: BTreeMap::new() };
+    let mut reconciler = ModelReconciler { models: models.clone(), known: BTreeMap::new() };
     let watch = |at_once| Box::pin(leader.call(LeaderRequest::WatchModels { at_once }));
     let (mut jobs, mut watching) = (Vec::new(), watch(true));
     loop {
         let is_local = || models.registry().is_ok_and(ModelRegistry::is_local);
-        let pause = (!steward.known.is_empty()).then(|| if is_local() { LOCAL } else { REMOTE });
+        let pause = (!reconciler.known.is_empty()).then(|| if is_local() { LOCAL } else { REMOTE });
         tokio::select! {
             biased;
             answer = &mut watching => match answer {
@@ -78,7 +78,7 @@ pub(super) async fn run(models: ModelCoordinator, leader: LeaderHandle) {
             () = models.0.nudge.notified() => {}
             () = sleep(pause.unwrap_or_default()), if pause.is_some() => {}
         }
-        for (job, desired) in steward.look(&mut jobs).await {
+        for (job, desired) in reconciler.look(&mut jobs).await {
             // An error means that the leader has stopped.
             let _ = leader.call(LeaderRequest::DesireModels { job, desired }).await;
         }
@@ -151,11 +151,11 @@ impl ModelReconciler {
         }
         let known = self.known.entry(key.clone()).or_default();
         let before = known.change.number;
-        let trouble = async { self.models.open(key.0)?.refresh(&key.1, &mut known.change).await }.await.err();
-        if let Some(error) = trouble.as_ref().filter(|_| known.trouble.is_none()) {
+        let read_error = async { self.models.open(key.0)?.refresh(&key.1, &mut known.change).await }.await.err();
+        if let Some(error) = read_error.as_ref().filter(|_| known.read_error.is_none()) {
             tracing::warn!(%error, "the log of model `{}` cannot be read; jobs keep their versions", key.1);
         }
-        known.trouble = trouble.map(|error| error.message);
+        known.read_error = read_error.map(|error| error.message);
         if known.change.number != before {
             known.versions.clear();
         }
@@ -177,8 +177,8 @@ impl ModelReconciler {
     /// Resolves a reference to its versions, or to the reason why it has none. None while the parent's answer is pending.
     async fn resolve(&mut self, key: &Key, reference: &ModelReference) -> Option<Result<ServedModel, String>> {
         let (known, model, is_mirror) = (self.known.get(key)?, &reference.model, key.0 == RegistryKind::Mirror);
-        match (known.change.number, &known.trouble) {
-            (0, Some(trouble)) => return Some(Err(trouble.clone())),
+        match (known.change.number, &known.read_error) {
+            (0, Some(read_error)) => return Some(Err(read_error.clone())),
             (0, None) if is_mirror && self.is_connected() => return None,
             _ => {}
         }
@@ -227,17 +227,17 @@ impl ModelReconciler {
         let mut below: BTreeMap<String, ModelConsumers> = BTreeMap::new();
         let now_ms = self.models.now_ms();
         lock(&self.models.0.below).retain(|_, site| {
-            let (report, away_ms) = (&site.report, site.away_since_ms.map(|since| now_ms.saturating_sub(since)));
+            let (report, offline_ms) = (&site.report, site.away_since_ms.map(|since| now_ms.saturating_sub(since)));
             for reference in report.references.iter().filter_map(|text| ModelReference::parse(text)) {
                 below.entry(reference.model.clone()).or_default().below.insert(reference);
             }
-            for used in uses::of_site(report, away_ms.is_some()) {
+            for used in uses::of_site(report, offline_ms.is_some()) {
                 below.entry(used.model.clone()).and_modify(|users| users.uses.push(used));
             }
             for tally in &report.tallies {
                 below.entry(tally.model.clone()).and_modify(|users| users.tallies.push(tally.clone()));
             }
-            away_ms.is_none_or(|away_ms| away_ms < AWAY_MS_MAX && !report.references.is_empty())
+            offline_ms.is_none_or(|offline_ms| offline_ms < OFFLINE_MS_MAX && !report.references.is_empty())
         });
         for (model, of_sites) in below {
             let mut key = (RegistryKind::Own, model);
@@ -279,8 +279,8 @@ impl ModelReconciler {
     /// The model data to send to sites with these references. None if no site has asked, or this site does not have the
     /// model yet.
     async fn offer(&mut self, key: &Key, references: &BTreeSet<ModelReference>) -> Option<MirroredModel> {
-        let CachedModel { change, trouble, .. } = self.known.get(key).filter(|_| !references.is_empty())?;
-        if change.number == 0 && (key.0 == RegistryKind::Mirror || trouble.is_some()) {
+        let CachedModel { change, read_error, .. } = self.known.get(key).filter(|_| !references.is_empty())?;
+        if change.number == 0 && (key.0 == RegistryKind::Mirror || read_error.is_some()) {
             return None;
         }
         let (change, state, mut versions) = (change.clone(), state(change), Vec::new());
@@ -311,9 +311,9 @@ impl ModelReconciler {
 
 /// Rolls back a rollout at this site, based on its own counts.
 fn withdrawal(mut next: ModelChangeBuilder, evidence: RolloutEvidence<'_>) -> Option<RolloutStep> {
-    let under_way = next.state.rollout.clone().filter(|rollout| rollout.id != next.state.withdrawn)?;
-    let why = rollout::harm(&under_way, champion(&next.state)?, evidence)?;
-    next.state.withdrawn = under_way.id;
-    let message = format!("version {} is rolled back at this site: {why}", under_way.candidate);
+    let active_rollout = next.state.rollout.clone().filter(|rollout| rollout.id != next.state.withdrawn)?;
+    let why = rollout::harm(&active_rollout, champion(&next.state)?, evidence)?;
+    next.state.withdrawn = active_rollout.id;
+    let message = format!("version {} is rolled back at this site: {why}", active_rollout.candidate);
     Some(RolloutStep::Append(Box::new(next.entry("ROLLBACK", message))))
 }

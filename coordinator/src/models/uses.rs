@@ -34,10 +34,10 @@ pub fn of_job(job: &ModelJob, reference: &ModelReference, scores: bool) -> Model
 }
 
 /// The model uses in a site's report, with the site's name filled in where it is missing.
-pub fn of_site(report: &ModelReport, is_away: bool) -> impl Iterator<Item = ModelUse> {
+pub fn of_site(report: &ModelReport, is_offline: bool) -> impl Iterator<Item = ModelUse> {
     report.uses.iter().cloned().map(move |used| ModelUse {
         site: if used.site.is_empty() { report.site.clone() } else { used.site },
-        state: if is_away { "AWAY".into() } else { used.state },
+        state: if is_offline { "AWAY".into() } else { used.state },
         ..used
     })
 }

@@ -153,8 +153,8 @@ impl RaftDriver {
 
     async fn take_work(&mut self) -> Result<(), LoopExit> {
         // raft drops proposals beyond this limit, so never take more than fits.
-        let room = UNCOMMITTED_BYTES.saturating_sub(self.raft.raft.uncommitted_size());
-        let work = self.inbox.take(room.min(BATCH_BYTES));
+        let allowance = UNCOMMITTED_BYTES.saturating_sub(self.raft.raft.uncommitted_size());
+        let work = self.inbox.take(allowance.min(BATCH_BYTES));
         if work.stop {
             return Err(LoopExit::Stopped);
         }
@@ -164,7 +164,7 @@ impl RaftDriver {
         if let Some((index, state)) = work.compaction {
             let applied = self.raft.raft.raft_log.applied;
             assert!(index <= applied, "a state as of index {index}, but only {applied} has been put out");
-            self.await_room(state.len()).await?;
+            self.await_disk_space(state.len()).await?;
             self.raft.mut_store().compact(index, &state)?;
         }
         Ok(())
@@ -180,7 +180,7 @@ impl RaftDriver {
         let snapshot = Some(ready.snapshot().clone()).filter(|snapshot| !snapshot.is_empty());
         let entries = ready.take_entries();
         let sizes = entries.iter().map(|entry| entry.data.len()).chain(snapshot.iter().map(|all| all.data.len()));
-        self.await_room(sizes.sum()).await?;
+        self.await_disk_space(sizes.sum()).await?;
         let change = RaftWrite { snapshot: snapshot.as_ref(), entries: &entries, hard_state: ready.hs() };
         self.raft.mut_store().save(change, ready.must_sync())?;
         drop(entries);
@@ -233,7 +233,7 @@ impl RaftDriver {
     }
 
     /// Waits until the disk has enough free space to write `bytes`.
-    async fn await_room(&mut self, bytes: usize) -> Result<(), LoopExit> {
+    async fn await_disk_space(&mut self, bytes: usize) -> Result<(), LoopExit> {
         let mut waits = false;
         while (self.free)() < FREE_BYTES + bytes as u64 {
             if !std::mem::replace(&mut waits, true) {

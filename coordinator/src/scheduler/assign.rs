@@ -24,13 +24,13 @@ struct Group {
 struct Worker {
     slots: u32,
     /// The number of slots available to this region.
-    room: u32,
+    available: u32,
     used: u32,
 }
 
 impl Worker {
     fn free(&self) -> u32 {
-        self.room - self.used
+        self.available - self.used
     }
 }
 
@@ -50,7 +50,7 @@ impl SlotMatching {
         };
         SlotMatching {
             groups: groups.into_iter().map(group).collect(),
-            workers: workers.into_iter().map(|(slots, room)| Worker { slots, room, used: 0 }).collect(),
+            workers: workers.into_iter().map(|(slots, available)| Worker { slots, available, used: 0 }).collect(),
         }
     }
 
@@ -65,7 +65,7 @@ impl SlotMatching {
     /// Assigns all unassigned slots. Fails with the groups that together need more slots than all their matching workers have.
     pub fn complete(&mut self) -> Result<(), Vec<usize>> {
         let count = |group: &Group| {
-            group.fits.iter().zip(&self.workers).filter(|(fits, worker)| **fits && worker.room > 0).count()
+            group.fits.iter().zip(&self.workers).filter(|(fits, worker)| **fits && worker.available > 0).count()
         };
         // Place the groups with the fewest matching workers first.
         let mut order: Vec<(usize, usize)> = self.groups.iter().map(count).zip(0..).collect();
@@ -76,7 +76,7 @@ impl SlotMatching {
                 if self.groups[group].at[slot].is_some() {
                     continue;
                 }
-                match self.roomiest(group) {
+                match self.least_loaded(group) {
                     Some(worker) => self.put(group, slot, worker),
                     None => left.push((group, slot)),
                 }
@@ -85,7 +85,7 @@ impl SlotMatching {
         for movable in [Movable::New, Movable::All] {
             let mut still = Vec::new();
             for (group, slot) in left {
-                match self.make_room(group, movable) {
+                match self.free_a_slot(group, movable) {
                     Ok(worker) => self.put(group, slot, worker),
                     Err(short) if movable == Movable::All => return Err(short),
                     Err(_) => still.push((group, slot)),
@@ -112,13 +112,13 @@ impl SlotMatching {
         }
         self.workers[worker].used += 1;
         assert!(
-            self.workers[worker].used <= self.workers[worker].room,
+            self.workers[worker].used <= self.workers[worker].available,
             "a slot is only assigned to a worker with free capacity"
         );
     }
 
     /// The worker with the largest share of free slots. Ties go to the one with the fewest slots of this region.
-    fn roomiest(&self, group: usize) -> Option<usize> {
+    fn least_loaded(&self, group: usize) -> Option<usize> {
         let open = (0..self.workers.len()).filter(|w| self.groups[group].fits[*w] && self.workers[*w].free() > 0);
         open.reduce(|best, other| {
             let (a, b) = (&self.workers[best], &self.workers[other]);
@@ -130,13 +130,13 @@ impl SlotMatching {
 
     /// Moves slots along the shortest chain so that a worker that fits the group has a free slot. Fails with the groups
     /// that such a chain could pass through; their slots fill all workers that fit any of them.
-    fn make_room(&mut self, group: usize, movable: Movable) -> Result<usize, Vec<usize>> {
+    fn free_a_slot(&mut self, group: usize, movable: Movable) -> Result<usize, Vec<usize>> {
         // How the search reached each group: the previous group, and the worker that it needs from this one.
         let mut from: Vec<Option<(usize, usize)>> = vec![None; self.groups.len()];
         let mut seen = BTreeSet::from([group]);
         let mut queue = VecDeque::from([group]);
         while let Some(here) = queue.pop_front() {
-            if let Some(free) = self.roomiest(here) {
+            if let Some(free) = self.least_loaded(here) {
                 return Ok(self.shift(here, free, &from, movable));
             }
             for worker in (0..self.workers.len()).filter(|w| self.groups[here].fits[*w]) {

@@ -32,7 +32,7 @@ pub struct WorkerView {
 
 impl WorkerView {
     /// The number of slots available to this region.
-    fn room(&self) -> u32 {
+    fn available(&self) -> u32 {
         if self.cordoned { 0 } else { self.slots.saturating_sub(self.taken) }
     }
 
@@ -93,7 +93,7 @@ pub fn place(
     let fits = |group: &Group| workers.iter().map(|worker| worker.matches(group.constraint)).collect();
     let mut assignment = SlotMatching::new(
         groups.iter().map(|group| (group.slots, fits(group))).collect(),
-        workers.iter().map(|worker| (worker.slots, worker.room())).collect(),
+        workers.iter().map(|worker| (worker.slots, worker.available())).collect(),
     );
     for (g, group) in groups.iter().enumerate() {
         for slot in 0..group.slots {
@@ -139,11 +139,11 @@ fn unplaceable(groups: &[Group], short: &[usize], workers: &[&WorkerView]) -> Pl
         };
         return PlacementError(format!("{needs}; {there}"));
     }
-    let free: u32 = matching.iter().map(|worker| worker.room()).sum();
-    let with_room = matching.iter().filter(|worker| worker.room() > 0).count();
-    let rest = matching.len() - with_room;
+    let free: u32 = matching.iter().map(|worker| worker.available()).sum();
+    let with_free_slots = matching.iter().filter(|worker| worker.available() > 0).count();
+    let rest = matching.len() - with_free_slots;
     let are = if free == 1 { "is" } else { "are" };
-    let workers = match (with_room, rest) {
+    let workers = match (with_free_slots, rest) {
         (0, 1) => "the one matching worker, which is cordoned or full".to_string(),
         (0, rest) => format!("{rest} matching workers, which are cordoned or full"),
         (open, 0) => counted(open, "matching worker"),

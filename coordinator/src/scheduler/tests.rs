@@ -225,18 +225,18 @@ fn widths(tasks: &[PlanTask]) -> Vec<(PlacementConstraint, u32)> {
 }
 
 /// Hall's condition: an assignment exists if and only if no set of groups needs more slots than its matching workers have.
-fn is_possible(needs: &[(PlacementConstraint, u32)], room: &[(&WorkerView, u32)]) -> bool {
+fn is_possible(needs: &[(PlacementConstraint, u32)], available: &[(&WorkerView, u32)]) -> bool {
     (0..1usize << needs.len()).all(|set| {
         let chosen: Vec<_> = (0..needs.len()).filter(|i| set >> i & 1 == 1).map(|i| &needs[i]).collect();
         let fit = |w: &WorkerView| chosen.iter().any(|(constraint, _)| constraint.matches(w.tier, &w.site, &w.labels));
-        let there: u32 = room.iter().filter(|(worker, _)| fit(worker)).map(|(_, room)| *room).sum();
+        let there: u32 = available.iter().filter(|(worker, _)| fit(worker)).map(|(_, available)| *available).sum();
         chosen.iter().map(|(_, slots)| *slots).sum::<u32>() <= there
     })
 }
 
-fn room(workers: &[WorkerView]) -> Vec<(&WorkerView, u32)> {
-    let room = |w: &WorkerView| if w.cordoned { 0 } else { w.slots.saturating_sub(w.taken) };
-    workers.iter().map(|worker| (worker, room(worker))).collect()
+fn available(workers: &[WorkerView]) -> Vec<(&WorkerView, u32)> {
+    let available = |w: &WorkerView| if w.cordoned { 0 } else { w.slots.saturating_sub(w.taken) };
+    workers.iter().map(|worker| (worker, available(worker))).collect()
 }
 
 /// Checks the invariants of every placement.
@@ -281,7 +281,7 @@ proptest! {
             tasks.iter().map(|t| PlanTask { parallelism: (t.parallelism + 1).saturating_sub(shift).max(1), ..t.clone() }).collect();
         let previous = placed(&narrower, &earlier, &SchedulerPlacement::default()).unwrap_or_default();
         let found = placed(&tasks, &workers, &previous);
-        prop_assert_eq!(found.is_ok(), is_possible(&widths(&tasks), &room(&workers)), "{:?}", found);
+        prop_assert_eq!(found.is_ok(), is_possible(&widths(&tasks), &available(&workers)), "{:?}", found);
         if let Ok(found) = found {
             check(&tasks, &workers, &found)?;
         }
@@ -311,9 +311,9 @@ proptest! {
             let moved = widest.subtasks().filter(|subtask| before.tasks[subtask] == lost).count();
             needs.push((constraint, moved as u32));
         }
-        let left: Vec<(&WorkerView, u32)> = room(&workers)
+        let left: Vec<(&WorkerView, u32)> = available(&workers)
             .into_iter()
-            .map(|(worker, room)| (worker, room - before.slots.get(&worker.id).copied().unwrap_or(0)))
+            .map(|(worker, available)| (worker, available - before.slots.get(&worker.id).copied().unwrap_or(0)))
             .collect();
         let after = placed(&tasks, &workers, &before);
         if is_possible(&needs, &left) {
@@ -323,7 +323,7 @@ proptest! {
                 prop_assert!(*worker == lost || after.tasks[subtask] == *worker, "{} was moved", subtask);
             }
         } else {
-            prop_assert_eq!(after.is_ok(), is_possible(&widths(&tasks), &room(&workers)));
+            prop_assert_eq!(after.is_ok(), is_possible(&widths(&tasks), &available(&workers)));
         }
     }
 

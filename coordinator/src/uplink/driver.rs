@@ -29,7 +29,7 @@ const EVENTS: usize = 16;
 /// while that is reachable.
 pub fn start(parent: UplinkConfig, handle: &LeaderHandle, clocks: RenewalClocks, up: watch::Sender<Option<ParentConnection>>) -> JoinSet<()> {
     let path = parent.directory.join(WANTED);
-    let steward = SiteReconciler::new(&parent.site, load(&path));
+    let reconciler = SiteReconciler::new(&parent.site, load(&path));
     let program = parent.program.clone();
     let (events, heard) = mpsc::channel(EVENTS);
     let (reports, reported) = watch::channel(None);
@@ -38,7 +38,7 @@ pub fn start(parent: UplinkConfig, handle: &LeaderHandle, clocks: RenewalClocks,
     let mut tasks = JoinSet::new();
     tasks.spawn(ParentLink { parent, clocks, events, reports: reported, up }.run());
     tasks.spawn(async move {
-        let (mut steward, mut heard) = (steward, heard);
+        let (mut reconciler, mut heard) = (reconciler, heard);
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut asked = None;
@@ -51,7 +51,7 @@ pub fn start(parent: UplinkConfig, handle: &LeaderHandle, clocks: RenewalClocks,
                 }
                 _ = tick.tick() => SiteReconcilerEvent::Tick,
             };
-            for action in steward.step(event, steady()) {
+            for action in reconciler.step(event, steady()) {
                 match action {
                     SiteReconcilerAction::Report(state) => drop(reports.send_replace(Some(state))),
                     mut question => {

@@ -62,7 +62,7 @@ impl ParentLink {
             Err(error) => return tracing::error!(%error, "this site continues without its parent until the next start"),
         };
         let mut random = SmallRng::seed_from_u64(self.parent.boot);
-        let (mut pause, mut told) = (PAUSE_MIN, BTreeMap::new());
+        let (mut pause, mut logged_reasons) = (PAUSE_MIN, BTreeMap::new());
         loop {
             for url in self.parent.urls.clone() {
                 let mut welcomed = false;
@@ -75,16 +75,16 @@ impl ParentLink {
                     if self.events.send(SiteReconcilerEvent::Lost).await.is_err() {
                         return;
                     }
-                    (pause, told) = (PAUSE_MIN, BTreeMap::new());
+                    (pause, logged_reasons) = (PAUSE_MIN, BTreeMap::new());
                 }
                 // Log each reason only once, until the parent has been reached again.
                 let reason = ended.message;
-                if told.get(&url) != Some(&reason) {
+                if logged_reasons.get(&url) != Some(&reason) {
                     tracing::warn!(
                         "not connected with the parent at {url}: {reason}; this site keeps running and tries \
                          again"
                     );
-                    told.insert(url, reason);
+                    logged_reasons.insert(url, reason);
                 }
             }
             // Add jitter, so that the many sites that lose their parent at once do not all reconnect at once.
@@ -138,18 +138,18 @@ impl ParentLink {
         };
         tracing::info!("connected with the parent at {url} as the site `{}`", self.parent.site);
         *welcomed = true;
-        let room = Arc::new(Semaphore::new((welcome.streams as usize).min(Semaphore::MAX_PERMITS)));
-        self.up.send_replace(Some(ParentConnection { way, url: url.to_string(), channel: channel.clone(), room }));
+        let stream_permits = Arc::new(Semaphore::new((welcome.streams as usize).min(Semaphore::MAX_PERMITS)));
+        self.up.send_replace(Some(ParentConnection { way, url: url.to_string(), channel: channel.clone(), stream_permits }));
         // Discard any report that was meant for an earlier connection.
         self.reports.mark_unchanged();
         let events = &self.events;
-        let tell = |event| async { events.send(event).await.map_err(|_| unavailable("this site is shutting down")) };
-        tell(SiteReconcilerEvent::Connected { report_interval_ms: welcome.report_interval_ms }).await?;
+        let send_event = |event| async { events.send(event).await.map_err(|_| unavailable("this site is shutting down")) };
+        send_event(SiteReconcilerEvent::Connected { report_interval_ms: welcome.report_interval_ms }).await?;
         let down = async {
             while let Some(order) = next(&mut orders).await? {
                 match order.body {
-                    Some(Order::Text(text)) => tell(SiteReconcilerEvent::Text(Box::new(text))).await?,
-                    Some(Order::Wanted(wanted)) => tell(SiteReconcilerEvent::Wanted(wanted)).await?,
+                    Some(Order::Text(text)) => send_event(SiteReconcilerEvent::Text(Box::new(text))).await?,
+                    Some(Order::Wanted(wanted)) => send_event(SiteReconcilerEvent::Wanted(wanted)).await?,
                     // Ignore messages that only a newer parent sends.
                     Some(Order::Welcome(_)) | None => {}
                 }

@@ -139,7 +139,7 @@ struct SubmitFailure {
 struct ReportSchedule {
     interval_ms: u64,
     /// The last report, and when it was sent.
-    told: Option<(u64, SiteState)>,
+    last_sent: Option<(u64, SiteState)>,
 }
 
 pub struct SiteReconciler {
@@ -151,14 +151,14 @@ pub struct SiteReconciler {
     /// When to retry after a failed write.
     keep_again_at_ms: u64,
     /// Revisions received from the parent that no job list has named yet.
-    texts: BTreeMap<String, DesiredRevision>,
+    unlisted_revisions: BTreeMap<String, DesiredRevision>,
     /// The leader's jobs that come from the parent. None until it has listed them.
     jobs: Option<Vec<Job>>,
     standing: SiteReportDetails,
     /// Set when the job list may be out of date.
     look: bool,
     asked: Option<PendingAction>,
-    troubles: BTreeMap<String, SubmitFailure>,
+    submit_failures: BTreeMap<String, SubmitFailure>,
     link: Option<ReportSchedule>,
 }
 
@@ -197,12 +197,12 @@ impl SiteReconciler {
             kept,
             next,
             keep_again_at_ms: 0,
-            texts: BTreeMap::new(),
+            unlisted_revisions: BTreeMap::new(),
             jobs: None,
             standing: SiteReportDetails::default(),
             look: true,
             asked: None,
-            troubles: BTreeMap::new(),
+            submit_failures: BTreeMap::new(),
             link: None,
         }
     }
@@ -213,18 +213,18 @@ impl SiteReconciler {
         match event {
             SiteReconcilerEvent::Connected { report_interval_ms } => {
                 let interval_ms = report_interval_ms.max(REPORT_MS_MIN);
-                self.link = Some(ReportSchedule { interval_ms, told: None });
+                self.link = Some(ReportSchedule { interval_ms, last_sent: None });
                 // Refresh the job list, so that the first report has the current backlog, which may be gone by the next one.
                 self.look = true;
             }
             SiteReconcilerEvent::Lost => {
                 self.link = None;
-                self.texts.clear();
+                self.unlisted_revisions.clear();
             }
             SiteReconcilerEvent::Text(text) => {
                 let SiteText { job, revision, request } = *text;
                 let text = DesiredRevision { revision, request: request.unwrap_or_default(), ..DesiredRevision::default() };
-                self.texts.insert(job, text);
+                self.unlisted_revisions.insert(job, text);
             }
             SiteReconcilerEvent::Wanted(list) => self.want(list),
             SiteReconcilerEvent::Tick => self.look = true,
@@ -254,7 +254,7 @@ impl SiteReconciler {
             if has {
                 continue;
             }
-            if let Some(text) = self.texts.remove(&job).filter(|text| text.revision == revision) {
+            if let Some(text) = self.unlisted_revisions.remove(&job).filter(|text| text.revision == revision) {
                 self.next.jobs.insert(job, DesiredRevision { before, drain, stop, hold, ..text });
             }
         }
@@ -262,11 +262,11 @@ impl SiteReconciler {
         for job in &self.next.ended {
             // Keep the SQL: the parent may request the job again before it learns that the site has dropped it.
             if let Some(DesiredRevision { revision, request, .. }) = self.next.jobs.remove(job) {
-                self.texts.entry(job.clone()).or_insert(DesiredRevision { revision, request, ..DesiredRevision::default() });
+                self.unlisted_revisions.entry(job.clone()).or_insert(DesiredRevision { revision, request, ..DesiredRevision::default() });
             }
         }
         let next = &self.next.jobs;
-        self.troubles.retain(|job, trouble| next.get(job).is_some_and(|text| text.revision == trouble.revision));
+        self.submit_failures.retain(|job, failure| next.get(job).is_some_and(|text| text.revision == failure.revision));
     }
 
     fn done(&mut self, answer: Result<SiteActionResult, Error>, now_ms: u64) {
@@ -290,7 +290,7 @@ impl SiteReconciler {
                 // These errors are transient, such as another change of the job or a worker that has not reconnected yet.
                 let passes =
                     matches!(error.code, ErrorCode::Unavailable | ErrorCode::NotLeader | ErrorCode::Conflict | ErrorCode::Internal);
-                self.trouble(&job, revision, error.message, passes, now_ms);
+                self.failure(&job, revision, error.message, passes, now_ms);
             }
             // The next job list shows the outcome.
             (PendingAction::ListJobs | PendingAction::Change | PendingAction::Submit { .. }, _) => {}
@@ -300,24 +300,24 @@ impl SiteReconciler {
     /// Retries a revision that failed to start here and was rolled back, since the cause may be gone. A revision that
     /// was aborted because the job ended is not retried.
     fn look_for_return(&mut self, job: &Job, now_ms: u64) {
-        let given_up = |new: &&Replacement| new.state == "GIVEN_UP" && !has_ended(job);
-        let Some(new) = job.replacement.as_ref().filter(given_up) else { return };
+        let is_rolled_back = |new: &&Replacement| new.state == "GIVEN_UP" && !has_ended(job);
+        let Some(new) = job.replacement.as_ref().filter(is_rolled_back) else { return };
         let text = self.next.jobs.get_mut(above(job));
         if let Some(text) = text.filter(|text| text.here == job.id && text.number == new.revision) {
             text.here.clear();
             let revision = text.revision;
-            self.trouble(above(job), revision, new.reason.clone(), true, now_ms);
+            self.failure(above(job), revision, new.reason.clone(), true, now_ms);
         }
     }
 
-    fn trouble(&mut self, job: &str, revision: u32, reason: String, passes: bool, now_ms: u64) {
+    fn failure(&mut self, job: &str, revision: u32, reason: String, passes: bool, now_ms: u64) {
         if self.next.jobs.get(job).is_none_or(|text| text.revision != revision) {
             return;
         }
-        let last = self.troubles.get(job).map_or(0, |trouble| trouble.pause_ms);
+        let last = self.submit_failures.get(job).map_or(0, |failure| failure.pause_ms);
         let pause_ms = (2 * last).clamp(PAUSE_MS_MIN, PAUSE_MS_MAX);
         let again_at_ms = passes.then_some(now_ms + pause_ms);
-        self.troubles.insert(job.into(), SubmitFailure { revision, reason, again_at_ms, pause_ms });
+        self.submit_failures.insert(job.into(), SubmitFailure { revision, reason, again_at_ms, pause_ms });
     }
 
     /// The next action to request, if any.
@@ -345,7 +345,7 @@ impl SiteReconciler {
             return Some((SiteReconcilerAction::Cancel(job.id.clone()), PendingAction::Change));
         }
         let submitted = wanted.iter().find(|(job, text)| {
-            let waits = self.troubles.get(*job).is_some_and(|trouble| trouble.again_at_ms.is_none_or(|at| now_ms < at));
+            let waits = self.submit_failures.get(*job).is_some_and(|failure| failure.again_at_ms.is_none_or(|at| now_ms < at));
             text.here.is_empty()
                 && !text.ends()
                 && !text.hold
@@ -358,12 +358,12 @@ impl SiteReconciler {
         }
         for here in jobs.iter_mut().filter(|here| !has_ended(here) && !leaves(here)) {
             let Some(text) = wanted.get(above(here)) else { continue };
-            let is_refused = self.troubles.get(above(here)).is_some_and(|trouble| trouble.again_at_ms.is_none());
+            let is_refused = self.submit_failures.get(above(here)).is_some_and(|failure| failure.again_at_ms.is_none());
             // A held (paused) job resumes with its new revision, if it has one that can run here.
-            let goes_on = !text.hold && (!text.here.is_empty() || text.ends() || is_refused);
+            let resumes = !text.hold && (!text.here.is_empty() || text.ends() || is_refused);
             let (state, job) = (here.state.as_str(), here.id.clone());
             let (next, action) = match state {
-                "STOPPED" if goes_on => ("PENDING", SiteReconcilerAction::Hold { job, hold: false }),
+                "STOPPED" if resumes => ("PENDING", SiteReconcilerAction::Hold { job, hold: false }),
                 "STOPPED" => continue,
                 _ if text.hold => ("STOPPING", SiteReconcilerAction::Hold { job, hold: true }),
                 "RUNNING" if text.ends() => ("STOPPING", SiteReconcilerAction::Stop { job, drain: text.drain }),
@@ -384,22 +384,22 @@ impl SiteReconciler {
             return None;
         }
         let (link, jobs) = (self.link.as_ref()?, self.jobs.as_ref()?);
-        let due = link.told.as_ref().map_or(0, |(at_ms, _)| at_ms + REPORT_MS_MIN);
+        let due = link.last_sent.as_ref().map_or(0, |(at_ms, _)| at_ms + REPORT_MS_MIN);
         if now_ms < due {
             return None;
         }
         let state = self.state(jobs);
-        let fresh = link.told.as_ref().is_none_or(|(at_ms, told)| {
-            let is_same = without_drift(told) == without_drift(&state);
+        let fresh = link.last_sent.as_ref().is_none_or(|(at_ms, last_sent)| {
+            let is_same = without_drift(last_sent) == without_drift(&state);
             now_ms >= at_ms + if is_same { REPORT_MS_MAX.max(link.interval_ms) } else { link.interval_ms }
-                || waits(told) && !waits(&state)
-                || known(told) < known(&state)
-                || without_numbers(told) != without_numbers(&state)
+                || waits(last_sent) && !waits(&state)
+                || known(last_sent) < known(&state)
+                || without_numbers(last_sent) != without_numbers(&state)
         });
         if !fresh {
             return None;
         }
-        self.link.as_mut()?.told = Some((now_ms, state.clone()));
+        self.link.as_mut()?.last_sent = Some((now_ms, state.clone()));
         Some(state)
     }
 
@@ -418,8 +418,8 @@ impl SiteReconciler {
     }
 
     fn describe(&self, job: &str, text: &DesiredRevision, here: Option<&Job>) -> SiteJob {
-        let trouble = self.troubles.get(job);
-        let refused = trouble.is_some_and(|trouble| trouble.again_at_ms.is_none());
+        let failure = self.submit_failures.get(job);
+        let refused = failure.is_some_and(|failure| failure.again_at_ms.is_none());
         let state = match here {
             // The previous revision is still running, or has ended.
             Some(here) if !(text.here.is_empty() && has_ended(here)) => here.state.as_str(),
@@ -429,8 +429,8 @@ impl SiteReconciler {
             // The leader forgets jobs that ended long ago.
             _ => "FINISHED",
         };
-        let reason = match (trouble, here) {
-            (Some(trouble), _) if text.here.is_empty() => trouble.reason.clone(),
+        let reason = match (failure, here) {
+            (Some(failure), _) if text.here.is_empty() => failure.reason.clone(),
             (_, Some(here)) if text.replaced.is_some() && !text.here.is_empty() && here.reason.is_empty() => {
                 OWN_TEXT.into()
             }

@@ -39,14 +39,14 @@ pub struct ParentConnection {
     pub url: String,
     pub channel: Channel,
     /// One permit for each stream that the channel may carry in addition to the control link.
-    pub room: Arc<Semaphore>,
+    pub stream_permits: Arc<Semaphore>,
 }
 
 /// The next hop towards the worker that reads a stream.
 struct NextHop {
     channel: Channel,
     /// Held for as long as the stream uses a shared connection.
-    _room: Option<OwnedSemaphorePermit>,
+    _permit: Option<OwnedSemaphorePermit>,
     /// Changes when the connection to the parent ends. None if the next hop is not the parent.
     up: Option<watch::Receiver<Option<ParentConnection>>>,
 }
@@ -156,19 +156,19 @@ impl BridgeRelay {
             Answer::Source(StreamSourceLocation::Above) => return self.above().await,
             _ => return Err(Error::new(ErrorCode::Internal, "the leader has sent an unexpected response").into()),
         };
-        Ok(NextHop { channel: dial(&way, &url, Some(KEEPALIVE_EVERY)).await?, _room: None, up: None })
+        Ok(NextHop { channel: dial(&way, &url, Some(KEEPALIVE_EVERY)).await?, _permit: None, up: None })
     }
 
     async fn above(&self) -> Result<NextHop, Status> {
         let mut up = self.up.clone();
         let none = "nothing here reads this stream, and no parent coordinator is connected";
         let above = up.borrow_and_update().clone().ok_or_else(|| Status::unavailable(none))?;
-        let (channel, room) = match above.room.clone().try_acquire_owned() {
-            Ok(room) => (above.channel, Some(room)),
+        let (channel, stream_permits) = match above.stream_permits.clone().try_acquire_owned() {
+            Ok(stream_permits) => (above.channel, Some(stream_permits)),
             // No keepalive is needed: the parent sends its own, and the stream ends with the link.
             Err(_) => (dial(&above.way, &above.url, None).await?, None),
         };
-        Ok(NextHop { channel, _room: room, up: Some(up) })
+        Ok(NextHop { channel, _permit: stream_permits, up: Some(up) })
     }
 }
 

@@ -302,7 +302,7 @@ async fn rows_pass_from_site_to_site_up_to_the_worker_that_reads_them() {
 async fn connected(address: SocketAddr, streams: usize) -> relay::ParentConnection {
     let url = format!("http://{address}");
     let channel = Endpoint::from_shared(url.clone()).expect("a URL").connect().await.expect("it is there");
-    relay::ParentConnection { way: ClientTransport::Plain, url, channel, room: Arc::new(Semaphore::new(streams)) }
+    relay::ParentConnection { way: ClientTransport::Plain, url, channel, stream_permits: Arc::new(Semaphore::new(streams)) }
 }
 
 #[tokio::test]

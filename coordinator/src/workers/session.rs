@@ -28,7 +28,7 @@ use tonic::{Status, Streaming};
 const GREETING: Duration = Duration::from_secs(5);
 
 /// How long a worker has to read a command once its session is ending.
-const FAREWELL: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Capacity of a worker's command queue: several commands for each deployment that it may hold. A worker with more
 /// pending is not reading.
@@ -121,7 +121,7 @@ impl WorkerStreamSession {
             }
         };
         // Best effort: a worker that does not read this in time just sees the stream end.
-        let _ = timeout(FAREWELL, self.out.send(last)).await;
+        let _ = timeout(CLOSE_TIMEOUT, self.out.send(last)).await;
     }
 }
 
@@ -182,7 +182,7 @@ async fn outbound(
         term.fetch_max(order.term, Ordering::Relaxed);
         let mut sent = std::pin::pin!(out.send(Ok((&order).into())));
         loop {
-            match timeout(FAREWELL, &mut sent).await {
+            match timeout(CLOSE_TIMEOUT, &mut sent).await {
                 Ok(Ok(())) => break,
                 Ok(Err(_)) => return SessionEnd::Gone("it accepts no more commands".into()),
                 // A slow link may take longer, but do not wait for a worker whose session the leader has closed.

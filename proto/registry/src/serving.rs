@@ -28,16 +28,16 @@ impl ServingVersions {
             0 => state.aliases.get(&reference.alias).copied(),
             version => Some(version),
         };
-        let Some(under_way) = state.rollout.as_ref().filter(|_| reference.alias == CHAMPION) else {
+        let Some(active) = state.rollout.as_ref().filter(|_| reference.alias == CHAMPION) else {
             return ServingVersions { champion, ..ServingVersions::default() };
         };
-        let takes_part = state.withdrawn != under_way.id
-            && place.is_none_or(|place| rollout::includes(under_way, &place.site, &place.labels));
+        let takes_part = state.withdrawn != active.id
+            && place.is_none_or(|place| rollout::includes(active, &place.site, &place.labels));
         ServingVersions {
             champion,
-            candidate: takes_part.then_some(under_way.candidate),
-            share: rollout::stage(under_way).filter(|_| takes_part).map_or(0, |stage| stage.share),
-            rollout: under_way.id,
+            candidate: takes_part.then_some(active.candidate),
+            share: rollout::stage(active).filter(|_| takes_part).map_or(0, |stage| stage.share),
+            rollout: active.id,
         }
     }
 

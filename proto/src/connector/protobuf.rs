@@ -175,7 +175,7 @@ fn shape(pool: &DescriptorIndex, field: &FieldDescriptor, syntax: ProtobufSyntax
     }
     let kind = kind(pool, field, ty)?;
     let message = matches!(kind, ProtobufType::Message(_) | ProtobufType::Timestamp);
-    let presence = syntax.tells_presence() || message || field.oneof_index.is_some() || field.proto3_optional();
+    let presence = syntax.tracks_presence() || message || field.oneof_index.is_some() || field.proto3_optional();
     let default = match field.default_value.as_deref() {
         Some(text) => default::parse(&kind, text).ok_or_else(|| format!("its default '{text}' cannot be read"))?,
         None => match &kind {

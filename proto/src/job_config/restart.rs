@@ -167,11 +167,11 @@ impl RestartTracker {
         RestartTracker { strategy, attempts: 0, restart_at_ms: None }
     }
 
-    /// Records a failure. Returns the delay before the restart, or `None` if the job must not restart. `chance`, a
+    /// Records a failure. Returns the delay before the restart, or `None` if the job must not restart. `random`, a
     /// random number in `[0, 1)`, spreads the delays of jobs that fail together.
     ///
     /// With exponential delay, a failure while the job waits for its restart counts as part of the previous failure.
-    pub fn next(&mut self, now_ms: u64, chance: f64) -> Option<u64> {
+    pub fn next(&mut self, now_ms: u64, random: f64) -> Option<u64> {
         match self.strategy {
             RestartStrategy::None => None,
             RestartStrategy::FixedDelay { attempts, delay_ms } => {
@@ -191,7 +191,7 @@ impl RestartTracker {
                 }
                 // Beyond this exponent the power is infinite for any f64, which gives the maximum delay.
                 let backoff = initial_ms as f64 * multiplier.powi(self.attempts.min(1 << 20) as i32);
-                let spread = backoff + backoff * jitter * (2.0 * chance - 1.0);
+                let spread = backoff + backoff * jitter * (2.0 * random - 1.0);
                 let delay_ms = if spread < max_ms as f64 { (spread as u64).max(initial_ms) } else { max_ms };
                 self.attempts = self.attempts.saturating_add(1);
                 self.restart_at_ms = Some(now_ms.saturating_add(delay_ms));

@@ -21,7 +21,7 @@ impl Calc {
     }
 
     /// For changelog input: whether `_op` is turned into an ordinary column, so that the output is insert-only.
-    pub(super) fn tells_kinds(&self, input: &Schema) -> bool {
+    pub(super) fn exposes_kinds(&self, input: &Schema) -> bool {
         let Some(op) = input.len().checked_sub(1) else { return false };
         self.project.iter().any(|expr| expr.columns().contains(&op)) && !passes(&self.project, op)
     }

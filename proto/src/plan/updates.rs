@@ -13,8 +13,8 @@ impl Plan {
         let is_updated = |edge: &&PlanEdge| edge.changelog && !inserting.contains(&edge.from);
         let (mut pairs, mut behind) = (Vec::new(), BTreeMap::<OperatorId, BTreeSet<OperatorId>>::new());
         for op in &self.operators {
-            let takes_back = self.inputs_of(op.id).any(|edge| is_updated(&edge));
-            let edges = self.inputs_of(op.id).filter(|edge| !takes_back || is_updated(edge));
+            let has_retractions = self.inputs_of(op.id).any(|edge| is_updated(&edge));
+            let edges = self.inputs_of(op.id).filter(|edge| !has_retractions || is_updated(edge));
             let from: BTreeSet<OperatorId> =
                 edges.filter_map(|edge| behind.get(&edge.from)).flatten().copied().collect();
             let counts = match &op.kind {
@@ -23,7 +23,7 @@ impl Plan {
                 OperatorKind::TopN(top) => top.time != Some(TimeDomain::Processing),
                 kind => kind.has_state(),
             };
-            if takes_back && counts {
+            if has_retractions && counts {
                 pairs.extend(from.iter().map(|from| (*from, op.id)));
             }
             let keeps = op.kind.has_state() || matches!(op.kind, OperatorKind::Source(_));
@@ -37,11 +37,11 @@ impl Plan {
     pub fn severed(&self, held: &BTreeSet<OperatorId>) -> BTreeSet<OperatorId> {
         let has_state = |id: OperatorId| self.operator(id).is_some_and(|op| op.kind.has_state());
         let pairs: Vec<_> = self.updates().into_iter().filter(|(from, _)| has_state(*from)).collect();
-        let mut goes_on = held.clone();
-        while let Some((from, to)) = pairs.iter().find(|(from, to)| goes_on.contains(from) != goes_on.contains(to)) {
-            goes_on.remove(from);
-            goes_on.remove(to);
+        let mut restorable = held.clone();
+        while let Some((from, to)) = pairs.iter().find(|(from, to)| restorable.contains(from) != restorable.contains(to)) {
+            restorable.remove(from);
+            restorable.remove(to);
         }
-        held - &goes_on
+        held - &restorable
     }
 }

@@ -82,7 +82,7 @@ impl Plan {
     /// input never retracts.
     fn passes_updates(&self, id: OperatorId, calc: &Calc, inserting: &HashSet<OperatorId>) -> Result<bool, String> {
         let is_plain = self.is_plain(id) || inserting.contains(&id);
-        Ok(!is_plain && !calc.tells_kinds(&self.input_schema(id, 0)?.0))
+        Ok(!is_plain && !calc.exposes_kinds(&self.input_schema(id, 0)?.0))
     }
 
     fn check_edge(

@@ -4,7 +4,7 @@ use super::StallReason;
 use std::collections::BTreeMap;
 
 /// Shorter stalls are not reported.
-const TOLD_AFTER_MS: u64 = 5_000;
+const REPORT_AFTER_MS: u64 = 5_000;
 
 /// The same cause is reported at most once in this period, so that a flapping server does not flood the events.
 const AGAIN_MS: u64 = 600_000;
@@ -39,8 +39,8 @@ pub struct JobStallTracker {
 
 impl JobStallTracker {
     /// Resumes tracking a job after a leader change, from the last stall event and its time.
-    pub fn resumed(said: Option<(&str, u64)>, now_ms: u64) -> JobStallTracker {
-        let stands = said.filter(|(text, _)| !text.starts_with(RESUMED) && !text.starts_with(LEGACY_RESUMED));
+    pub fn resumed(last_event: Option<(&str, u64)>, now_ms: u64) -> JobStallTracker {
+        let stands = last_event.filter(|(text, _)| !text.starts_with(RESUMED) && !text.starts_with(LEGACY_RESUMED));
         let Some((text, at_ms)) = stands else { return JobStallTracker::default() };
         let (told, unsure_until_ms) = (Some(text.into()), now_ms + FOUND_WITHIN_MS);
         JobStallTracker { told, stands_ms: at_ms, unsure_until_ms, ..JobStallTracker::default() }
@@ -70,7 +70,7 @@ impl JobStallTracker {
         if self.matters.contains_key(&matter) {
             return None;
         }
-        self.since_ms.take_if(|since_ms| now_ms.saturating_sub(*since_ms) >= TOLD_AFTER_MS)?;
+        self.since_ms.take_if(|since_ms| now_ms.saturating_sub(*since_ms) >= REPORT_AFTER_MS)?;
         self.matters.insert(matter, now_ms);
         self.told = Some(text.clone());
         Some(text)

@@ -51,8 +51,8 @@ impl SourceProgress {
     pub fn has_left(&self, other: &SourceProgress, for_ms: u64) -> bool {
         let (Some(at), Some(behind)) = (self.at, other.at) else { return false };
         let ahead_ms = at.saturating_sub(behind);
-        let went_on = ahead_ms >= LONGER_MS as i64 && self.since_ms >= other.since_ms + for_ms;
-        self.rows > 0 && (went_on || ahead_ms >= APART_MS)
+        let advanced = ahead_ms >= LONGER_MS as i64 && self.since_ms >= other.since_ms + for_ms;
+        self.rows > 0 && (advanced || ahead_ms >= APART_MS)
     }
 }
 
@@ -70,8 +70,8 @@ impl SourceWatermarks {
             let rows = of(loads, op.id).map(|load| load.counts[Counter::RowsIn]).sum();
             let hand = SourceProgress::next(self.0.get(&op.id), at, rows, now_ms);
             // Restart the timer while the site is offline, so that it has time to send its backlog after reconnecting.
-            let is_away = |load: &SubtaskLoad| load.waits_for.as_ref().is_some_and(|site| site.away_since_ms.is_some());
-            let since_ms = if of(loads, op.id).any(is_away) { now_ms } else { hand.since_ms };
+            let is_offline = |load: &SubtaskLoad| load.waits_for.as_ref().is_some_and(|site| site.away_since_ms.is_some());
+            let since_ms = if of(loads, op.id).any(is_offline) { now_ms } else { hand.since_ms };
             (op.id, SourceProgress { since_ms, ..hand })
         };
         self.0 = sources.map(hand).collect();

@@ -32,10 +32,10 @@ proptest! {
     /// The CRC is valid, as if the sender had a bug rather than the transport.
     #[test]
     fn a_damaged_plan_is_refused_or_is_another_plan_and_never_panics(seed in any::<u64>()) {
-        let mut chance = RandomPlanGenerator::new(seed);
+        let mut random = RandomPlanGenerator::new(seed);
         let mut bytes = valid::plan().encode();
-        damage(&mut bytes, &mut chance);
-        bytes.truncate(if chance.below(3) == 0 { chance.below(bytes.len()).max(4) } else { bytes.len() });
+        damage(&mut bytes, &mut random);
+        bytes.truncate(if random.below(3) == 0 { random.below(bytes.len()).max(4) } else { bytes.len() });
         seal(&mut bytes);
         if let Ok(plan) = Plan::decode(&bytes) {
             prop_assert_eq!(plan.encode(), bytes);
@@ -44,17 +44,17 @@ proptest! {
 
     #[test]
     fn damaged_content_never_panics(seed in any::<u64>()) {
-        let mut chance = RandomPlanGenerator::new(seed);
-        let mut bytes = chance.plan().encode();
-        damage(&mut bytes, &mut chance);
+        let mut random = RandomPlanGenerator::new(seed);
+        let mut bytes = random.plan().encode();
+        damage(&mut bytes, &mut random);
         seal(&mut bytes);
         let _ = Plan::decode(&bytes);
     }
 }
 
-fn damage(bytes: &mut [u8], chance: &mut RandomPlanGenerator) {
-    for _ in 0..=chance.below(3) {
-        bytes[chance.below(bytes.len())] ^= 1 << chance.below(8);
+fn damage(bytes: &mut [u8], random: &mut RandomPlanGenerator) {
+    for _ in 0..=random.below(3) {
+        bytes[random.below(bytes.len())] ^= 1 << random.below(8);
     }
 }
 

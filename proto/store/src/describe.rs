@@ -22,8 +22,8 @@ fn readable(text: &str) -> String {
         let (_, rest) = text.split_once(&format!("<{name}>"))?;
         rest.split_once(&format!("</{name}>")).map(|(value, _)| value)
     };
-    let said: Vec<&str> = [element("Code"), element("Message")].into_iter().flatten().collect();
-    one_line(&format!("{}{}", &text[..start], said.join(": ")))
+    let parts: Vec<&str> = [element("Code"), element("Message")].into_iter().flatten().collect();
+    one_line(&format!("{}{}", &text[..start], parts.join(": ")))
 }
 
 fn one_line(text: &str) -> String {

@@ -22,25 +22,25 @@ const SLOW: Duration = Duration::from_secs(10);
 /// The congestion window: the current limit and the bytes in flight. It has no clock.
 struct CongestionWindow {
     bytes_max: usize,
-    under_way: usize,
+    in_flight: usize,
 }
 
 impl CongestionWindow {
     const fn new() -> CongestionWindow {
-        CongestionWindow { bytes_max: PART_BYTES, under_way: 0 }
+        CongestionWindow { bytes_max: PART_BYTES, in_flight: 0 }
     }
 
     /// Admits a chunk if it fits, and counts it as in flight. A chunk is always admitted if no other is in flight.
     fn depart(&mut self, bytes: usize) -> bool {
-        let room = self.under_way == 0 || self.under_way + bytes <= self.bytes_max;
-        if room {
-            self.under_way += bytes;
+        let permit = self.in_flight == 0 || self.in_flight + bytes <= self.bytes_max;
+        if permit {
+            self.in_flight += bytes;
         }
-        room
+        permit
     }
 
     fn arrive(&mut self, bytes: usize, took: Duration) {
-        self.under_way -= bytes;
+        self.in_flight -= bytes;
         if took < QUICK {
             self.bytes_max = (self.bytes_max + bytes).min(BYTES_MAX);
         } else if took > SLOW {
@@ -65,7 +65,7 @@ pub struct TransferPermit {
 }
 
 /// Waits for a permit to transfer `bytes`.
-pub async fn room(bytes: usize) -> TransferPermit {
+pub async fn permit(bytes: usize) -> TransferPermit {
     if bytes < SMALL_BYTES {
         return TransferPermit { bytes: 0, since: Instant::now() };
     }
@@ -124,15 +124,15 @@ mod tests {
         let (mut rooms, mut most) = (tokio::task::JoinSet::new(), 0);
         for _ in 0..50 {
             rooms.spawn(async {
-                let _room = room(PART_BYTES).await;
+                let _permit = permit(PART_BYTES).await;
                 tokio::task::yield_now().await;
-                window().under_way
+                window().in_flight
             });
         }
-        while let Some(under_way) = rooms.join_next().await {
-            most = most.max(under_way.expect("no panic"));
+        while let Some(in_flight) = rooms.join_next().await {
+            most = most.max(in_flight.expect("no panic"));
         }
         assert!((PART_BYTES..=BYTES_MAX).contains(&most), "{most}");
-        assert_eq!(room(1).await.bytes, 0);
+        assert_eq!(permit(1).await.bytes, 0);
     }
 }

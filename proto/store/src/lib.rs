@@ -80,7 +80,7 @@ pub struct StoreRoot {
     pub is_temporary: bool,
     /// How long a put waits for a concurrent put of the same object.
     retry_timeout: Duration,
-    trouble: LastStoreError,
+    last_error: LastStoreError,
 }
 
 /// How long to retry requests to the store.
@@ -128,7 +128,7 @@ impl StoreRoot {
             keeps_directories: false,
             is_temporary: false,
             retry_timeout,
-            trouble: LastStoreError::default(),
+            last_error: LastStoreError::default(),
         }
     }
 
@@ -153,11 +153,11 @@ impl StoreRoot {
             }
             #[cfg(feature = "remote-stores")]
             StoreLocation::Remote(remote) => {
-                let trouble = LastStoreError::default();
-                let root = StoreRoot::new(remote::client(remote, options, patience, &trouble)?, remote.prefix.clone());
+                let last_error = LastStoreError::default();
+                let root = StoreRoot::new(remote::client(remote, options, patience, &last_error)?, remote.prefix.clone());
                 // Azure has real directories with a hierarchical namespace; without one, listings simply find none.
                 let keeps_directories = remote.cloud == location::CloudProvider::Azure;
-                Ok(StoreRoot { keeps_directories, retry_timeout: patience.retry_timeout(options), trouble, ..root })
+                Ok(StoreRoot { keeps_directories, retry_timeout: patience.retry_timeout(options), last_error, ..root })
             }
             #[cfg(not(feature = "remote-stores"))]
             StoreLocation::Remote(_) => {
@@ -210,8 +210,8 @@ impl StoreRoot {
     }
 
     /// The store's last transient error, while the request is being retried.
-    pub fn trouble(&self) -> Option<String> {
-        self.trouble.now()
+    pub fn last_error(&self) -> Option<String> {
+        self.last_error.now()
     }
 
     /// Returns the root of a subdirectory.
@@ -249,7 +249,7 @@ impl StoreRoot {
             return created.map_err(failed);
         }
         if bytes.len() <= 2 * PART_BYTES {
-            let _room = flight::room(bytes.len()).await;
+            let _permit = flight::permit(bytes.len()).await;
             return self.put_whole(path, bytes).await;
         }
         let crc32 = crc32fast::hash(&bytes);

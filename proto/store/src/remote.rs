@@ -23,18 +23,18 @@ use url::{Host, Url};
 /// Timeout of one connection attempt.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Creates the client. It records the store's transient errors in `trouble`.
+/// Creates the client. It records the store's transient errors in `last_error`.
 pub fn client(
     remote: &RemoteLocation,
     options: &StoreOptions,
     patience: RetryBudget,
-    trouble: &LastStoreError,
+    last_error: &LastStoreError,
 ) -> Result<Arc<dyn ObjectStore>, Error> {
     let failed = |e: object_store::Error| {
         let bucket = &remote.bucket;
         Error::invalid(format!("cannot set up the state store `{bucket}`: {}", describe(&e)))
     };
-    let patient = IdleTimeoutConnector { silence: request_timeout(options, patience), trouble: trouble.clone() };
+    let patient = IdleTimeoutConnector { silence: request_timeout(options, patience), last_error: last_error.clone() };
     match remote.cloud {
         CloudProvider::S3 => {
             let mut builder = AmazonS3Builder::from_env().with_url(&remote.bucket).with_retry(retry(options, patience));

@@ -35,7 +35,7 @@ pub async fn find(root: &StoreRoot, file: &StateFile) -> Result<Option<CreateOut
     }
     let mut there = StateFileReader::new(ContentOrigin::Object(root.clone()), file);
     loop {
-        let _room = flight::room(there.next_bytes()).await;
+        let _permit = flight::permit(there.next_bytes()).await;
         match there.next().await {
             Ok(Some(_)) => {}
             Ok(None) => return Ok(Some(CreateOutcome::Ours)),
@@ -53,7 +53,7 @@ pub async fn put(origin: ContentOrigin, to: &StoreRoot, file: &StateFile) -> Res
     if file.bytes > 2 * PART_BYTES as u64 {
         return put_in_parts(origin, to, file).await;
     }
-    let _room = flight::room(file.bytes as usize).await;
+    let _permit = flight::permit(file.bytes as usize).await;
     let content = StateFileReader::new(origin, file).rest().await?;
     to.put_whole(&file.path, content).await
 }
@@ -81,7 +81,7 @@ async fn write<W: Write + Send + 'static>(
     failed: impl Fn(std::io::Error) -> Error,
 ) -> Result<W> {
     loop {
-        let _room = flight::room(source.next_bytes()).await;
+        let _permit = flight::permit(source.next_bytes()).await;
         let Some(piece) = source.next().await? else { return Ok(out) };
         out = blocking(move || out.write_all(&piece).map(|()| out)).await.map_err(&failed)?;
     }
@@ -128,11 +128,11 @@ async fn upload(mut source: StateFileReader, to: &StoreRoot, file: &StateFile) -
     let mut parts = JoinSet::new();
     let uploaded = async {
         loop {
-            let room = flight::room(source.next_bytes()).await;
+            let permit = flight::permit(source.next_bytes()).await;
             let Some(piece) = source.next().await.map_err(Failed::Source)? else { break };
             let part = upload.put_part(piece.into());
             parts.spawn(async move {
-                let _room = room;
+                let _permit = permit;
                 part.await
             });
             while let Some(part) = parts.try_join_next() {

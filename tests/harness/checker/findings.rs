@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-const TOLD: usize = 5;
+const DESCRIBED_MAX: usize = 5;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CheckFindings {
@@ -19,7 +19,7 @@ impl CheckFindings {
     pub fn add(&mut self, kind: &str, what: String) {
         let kind = self.kinds.entry(kind.to_string()).or_default();
         kind.count += 1;
-        if kind.first.len() < TOLD {
+        if kind.first.len() < DESCRIBED_MAX {
             kind.first.push(what);
         }
     }

@@ -219,7 +219,7 @@ impl FaultDriver<'_> {
         let mut at = 0;
         while at < self.active.len() {
             let mut active = self.active.remove(at);
-            if self.goes_on(&mut active, now)? {
+            if self.advance_fault(&mut active, now)? {
                 self.active.insert(at, active);
                 at += 1;
             } else {
@@ -239,11 +239,11 @@ impl FaultDriver<'_> {
                 return Err(FaultRunFailure::Job(format!("worker {} ended by itself", n + 1)));
             }
         }
-        let away = self.is_hit(FaultTarget::Coordinator);
-        if !away && !self.cluster.is_up(ClusterProcessId::Coordinator) {
+        let unavailable = self.is_hit(FaultTarget::Coordinator);
+        if !unavailable && !self.cluster.is_up(ClusterProcessId::Coordinator) {
             return Err(FaultRunFailure::Job("the coordinator ended by itself".into()));
         }
-        if away || now < self.next_look {
+        if unavailable || now < self.next_look {
             return Ok(());
         }
         self.next_look = now + LOOK_EVERY;

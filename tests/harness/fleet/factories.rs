@@ -113,15 +113,15 @@ pub struct SimulatedFactory {
     /// Size of the picture in each reading; 0 for no pictures.
     pub picture_bytes: usize,
     /// The second of event time up to which the presses have published.
-    told_s: u64,
+    published_s: u64,
     sent: Vec<PressReading>,
 }
 
 impl SimulatedFactory {
     /// Publishes all readings up to `until_s` to the broker.
     #[track_caller]
-    fn tell(&mut self, until_s: u64) {
-        let numbers = READINGS_PER_SECOND * self.told_s..READINGS_PER_SECOND * until_s;
+    fn publish_until(&mut self, until_s: u64) {
+        let numbers = READINGS_PER_SECOND * self.published_s..READINGS_PER_SECOND * until_s;
         let readings: Vec<PressReading> = numbers.map(|seq| PressReading::new(&self.name, seq, self.picture_bytes > 0)).collect();
         let mut session = self.broker.session(&TestMqttLogin::new("presses")).expect("the broker answers");
         // Publish in chunks: the pictures take up memory here, too.
@@ -131,12 +131,12 @@ impl SimulatedFactory {
         }
         session.leave().expect("the broker hangs up");
         self.sent.extend(readings);
-        self.told_s = until_s;
+        self.published_s = until_s;
     }
 
     /// Number of readings in windows that are still open at the site. They are lost if the site is lost.
     pub fn open(&self) -> u64 {
-        let open = first_open(self.told_s);
+        let open = first_open(self.published_s);
         self.sent.iter().filter(|reading| reading.window() >= open).count() as u64
     }
 
@@ -158,8 +158,8 @@ impl SimulatedFactory {
 }
 
 /// The first window that is still open after the readings up to this second.
-fn first_open(told_s: u64) -> String {
-    let watermark_s = told_s.saturating_sub(DELAY_S + 1);
+fn first_open(published_s: u64) -> String {
+    let watermark_s = published_s.saturating_sub(DELAY_S + 1);
     timestamp(BASE_MS + 1000 * (watermark_s - watermark_s % WINDOW_S) as i64)
 }
 
@@ -202,7 +202,7 @@ impl FactoryFleet {
         let (parent, label) = (link.address().to_string(), format!("broker=127.0.0.1:{}", broker.port()));
         let flags = ["--parent", &parent, "--join", &self.token, "--site", name, "--label", &label];
         let site = ServeProcess::start(&directory, &flags);
-        let (name, told_s) = (name.into(), self.now_s);
+        let (name, published_s) = (name.into(), self.now_s);
         let factory = SimulatedFactory {
             name,
             site,
@@ -212,7 +212,7 @@ impl FactoryFleet {
             is_silent: false,
             is_gone: false,
             picture_bytes: 0,
-            told_s,
+            published_s,
             sent: Vec::new(),
         };
         self.all.push(factory);
@@ -236,7 +236,7 @@ impl FactoryFleet {
     #[track_caller]
     pub fn work(&mut self, seconds: u64) {
         self.now_s += seconds;
-        self.all.iter_mut().filter(|factory| !factory.is_silent).for_each(|factory| factory.tell(self.now_s));
+        self.all.iter_mut().filter(|factory| !factory.is_silent).for_each(|factory| factory.publish_until(self.now_s));
     }
 
     /// The totals that the cloud has emitted. Asserts that no window appears twice.
@@ -275,7 +275,7 @@ impl FactoryFleet {
     #[track_caller]
     pub fn await_totals(&self, what: &str) {
         let there = self.all.iter().filter(|factory| !factory.is_gone);
-        let open = there.clone().map(|factory| first_open(factory.told_s)).min().expect("not all are gone");
+        let open = there.clone().map(|factory| first_open(factory.published_s)).min().expect("not all are gone");
         let names: Vec<&str> = there.map(|factory| factory.name.as_str()).collect();
         let mut expected = self.expected();
         expected.retain(|(factory, _, window), _| names.contains(factory) && *window < open);

@@ -81,8 +81,8 @@ impl ResourceUsageHistory {
     pub fn growth(&self) -> String {
         let mut text = String::new();
         for (process, name) in self.names.iter().enumerate() {
-            let values = |figure: fn(&ResourceSample) -> u64| -> Vec<u64> {
-                self.samples.iter().filter_map(|(_, samples)| samples[process].as_ref().map(figure)).collect()
+            let values = |metric: fn(&ResourceSample) -> u64| -> Vec<u64> {
+                self.samples.iter().filter_map(|(_, samples)| samples[process].as_ref().map(metric)).collect()
             };
             let figures = [
                 ("bytes of memory", values(|sample| sample.memory_bytes), 4 * MIB),

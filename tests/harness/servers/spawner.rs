@@ -10,12 +10,12 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 
 type Job = Box<dyn FnOnce() + Send>;
 
-static KEEPER: OnceLock<SyncSender<Job>> = OnceLock::new();
+static SPAWNER: OnceLock<SyncSender<Job>> = OnceLock::new();
 
 /// [`TestProcess::start`], with a child that ends with this process and not with the calling thread.
 pub fn start(name: &'static str, command: Command, logs: PathBuf) -> Result<TestProcess> {
     // Spawning takes milliseconds, so concurrent callers simply wait their turn.
-    let keeper = KEEPER.get_or_init(|| {
+    let keeper = SPAWNER.get_or_init(|| {
         let (jobs, todo) = sync_channel::<Job>(0);
         let run = move || todo.into_iter().for_each(|job| job());
         std::thread::Builder::new().name("server-keeper".into()).spawn(run).expect("a thread starts");

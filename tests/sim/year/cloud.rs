@@ -41,7 +41,7 @@ pub struct SimCloudCoordinator {
     pub deleted: BTreeSet<String>,
     pub site_connected: bool,
     /// Whether the coordinator has sent an update to sites.
-    pub tells: bool,
+    pub notified_sites: bool,
 }
 
 fn core(now: u64) -> LeaderCore {
@@ -63,7 +63,7 @@ impl SimCloudCoordinator {
             orders: VecDeque::new(),
             deleted: BTreeSet::new(),
             site_connected: false,
-            tells: false,
+            notified_sites: false,
         };
         cloud.lead(now);
         cloud
@@ -156,7 +156,7 @@ impl SimCloudCoordinator {
             },
             LeaderEffect::Send { .. } | LeaderEffect::Close { .. } => {}
             LeaderEffect::Tell { link, told } => {
-                self.tells = true;
+                self.notified_sites = true;
                 link.tell(told);
             }
             LeaderEffect::Reply { id, result } => drop(self.replies.insert(id, result)),

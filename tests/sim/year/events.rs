@@ -29,7 +29,7 @@ impl SimFleet {
         self.stats.faults += 1;
         self.note(is_of_site.then_some(site), format!("{what:?}, for {:.1} days", lasts_ms as f64 / DAY_MS as f64));
         match what {
-            YearFaultKind::Away => {
+            YearFaultKind::Offline => {
                 self.places[site].cuts += 1;
                 self.hang_up(site);
             }
@@ -115,7 +115,7 @@ impl SimFleet {
         self.note((what != YearFaultKind::OldCloud).then_some(site), format!("end of {what:?}"));
         let place = &mut self.places[site];
         match what {
-            YearFaultKind::Away => {
+            YearFaultKind::Offline => {
                 place.cuts -= 1;
                 self.dial(site)
             }

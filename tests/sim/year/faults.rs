@@ -13,7 +13,7 @@ const YEAR_DAYS: u64 = 365;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum YearFaultKind {
     /// The site's link is cut.
-    Away,
+    Offline,
     /// The site never comes back. At the end of the fault a user deletes it.
     Gone,
     /// Unrelated files fill the site's disk.
@@ -67,9 +67,9 @@ fn while_(chance: &mut SmallRng, most_days: u64) -> u64 {
 pub fn draw(seed: u64) -> YearScenario {
     let chance = &mut SmallRng::seed_from_u64(seed);
     // Use fewer outages if the watermark waits for every site: with one site always offline there would be no results.
-    let aways = if seed.is_multiple_of(2) { 25 } else { 250 };
+    let outages = if seed.is_multiple_of(2) { 25 } else { 250 };
     let kinds = [
-        (YearFaultKind::Away, aways, 42),
+        (YearFaultKind::Offline, outages, 42),
         (YearFaultKind::Gone, 4, 20),
         (YearFaultKind::FullDisk, 12, 20),
         (YearFaultKind::NewDisk, 8, 1),

@@ -16,8 +16,8 @@ impl SimFleet {
         if self.scene < self.calm_from {
             return Ok(());
         }
-        if let Some((at_ms, rows)) = self.untold.take()
-            && !self.is_told(at_ms)
+        if let Some((at_ms, rows)) = self.unreported_loss.take()
+            && !self.is_loss_reported(at_ms)
         {
             self.wrong(None, format!("another text costs {rows} rows of open windows, and nobody is told"))?;
         }
@@ -51,7 +51,7 @@ impl SimFleet {
     }
 
     /// Whether the job has reported a loss to users since `since_ms`.
-    fn is_told(&self, since_ms: u64) -> bool {
+    fn is_loss_reported(&self, since_ms: u64) -> bool {
         let mut events = self.cloud.job().into_iter().flat_map(|job| &job.events);
         events.any(|event| event.kind == "LOSS" && event.at_ms >= since_ms)
     }
@@ -63,7 +63,7 @@ impl SimFleet {
                 return None;
             }
             match place.is_connected() {
-                true => place.trouble.as_ref().map(|_| "has no room"),
+                true => place.stall.as_ref().map(|_| "has no room"),
                 // Otherwise the cloud stops waiting for the site within the scene.
                 false => self.holds.then_some("is away"),
             }
@@ -84,7 +84,7 @@ impl SimFleet {
         for site in 0..self.places.len() {
             let place = &mut self.places[site];
             let (machine, is_connected) = (&place.machines[place.at], place.is_connected());
-            let Some((_, why)) = place.trouble.as_ref().filter(|_| !place.is_gone && machine.is_its_own()) else {
+            let Some((_, why)) = place.stall.as_ref().filter(|_| !place.is_gone && machine.is_its_own()) else {
                 place.recovers = 0;
                 continue;
             };

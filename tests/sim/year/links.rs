@@ -91,7 +91,7 @@ impl SimFleet {
     pub fn say(&mut self, site: usize) {
         let place = &self.places[site];
         let (Some(linked), Some(job)) = (&place.link, self.cloud.job()) else { return };
-        let reason = place.trouble.as_ref().and_then(|(since_ms, what)| {
+        let reason = place.stall.as_ref().and_then(|(since_ms, what)| {
             let above = self.above.as_ref()?;
             let operator = above.sources.first()?.operator;
             let subtask = SubtaskId { operator, index: 0 };

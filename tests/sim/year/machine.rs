@@ -37,7 +37,7 @@ pub struct SimSiteMachine {
     /// The record at each sequence number of the log.
     pub log: Vec<usize>,
     sizes: Vec<u64>,
-    book: SegmentIndex,
+    index: SegmentIndex,
     /// Sequence numbers below this are covered by a completed checkpoint of the site.
     pub committed: u64,
     released: u64,
@@ -56,7 +56,7 @@ pub struct SimSiteMachine {
     /// Bytes used by unrelated files.
     pub others: u64,
     free: Arc<AtomicU64>,
-    room: DiskBudget,
+    budget: DiskBudget,
     /// Whether the table drops the oldest rows when the disk is full. Otherwise the job waits.
     drops: bool,
     bug: YearInjectedBug,
@@ -65,17 +65,17 @@ pub struct SimSiteMachine {
 impl SimSiteMachine {
     /// Creates a machine with an empty disk, which has never booted.
     pub fn new(total: u64, drops: bool, bug: YearInjectedBug) -> SimSiteMachine {
-        let (free, room) = disk(total);
-        let size = JournalLimits { limit: LOG_BYTES, file_bytes: room.file_bytes(LOG_BYTES) };
+        let (free, budget) = disk(total);
+        let size = JournalLimits { limit: LOG_BYTES, file_bytes: budget.file_bytes(LOG_BYTES) };
         SimSiteMachine {
             boot: 0,
             before: 0,
             generation: 0,
-            sender: nobody(),
+            sender: placeholder_sender(),
             starts: Vec::new(),
             log: Vec::new(),
             sizes: Vec::new(),
-            book: SegmentIndex::new(Vec::new(), size, JournalSyncMode::Many),
+            index: SegmentIndex::new(Vec::new(), size, JournalSyncMode::Many),
             committed: 0,
             released: 0,
             dropped: 0,
@@ -87,7 +87,7 @@ impl SimSiteMachine {
             total,
             others: 0,
             free,
-            room,
+            budget,
             drops,
             bug,
         }
@@ -96,18 +96,18 @@ impl SimSiteMachine {
     /// Creates a stopped machine with a copy of the disk. Input accepted by its sources is omitted, because it would be
     /// counted twice.
     pub fn copy(&self) -> SimSiteMachine {
-        let (free, room) = disk(self.total);
+        let (free, budget) = disk(self.total);
         let mut machine = SimSiteMachine {
-            sender: nobody(),
+            sender: placeholder_sender(),
             starts: self.starts.clone(),
             log: self.log.clone(),
             sizes: self.sizes.clone(),
-            book: self.book.clone(),
+            index: self.index.clone(),
             silent: self.silent.clone(),
             inbox: VecDeque::new(),
             others: 0,
             free,
-            room,
+            budget,
             ..*self
         };
         machine.go_back();
@@ -133,10 +133,10 @@ impl SimSiteMachine {
     fn go_back(&mut self) {
         self.read_bytes = 0;
         let end = self.committed;
-        let Some(first) = self.book.holder(end).filter(|_| self.book.next() > end) else { return };
+        let Some(first) = self.index.holder(end).filter(|_| self.index.next() > end) else { return };
         let at = self.sizes[first as usize..end as usize].iter().sum();
-        self.book.step(Event::Rewind { to: end, at });
-        self.book.step(Event::Rewound { to: end, at });
+        self.index.step(Event::Rewind { to: end, at });
+        self.index.step(Event::Rewound { to: end, at });
         let (records, sizes) = (self.log.split_off(end as usize), self.sizes.split_off(end as usize));
         for (at, (record, bytes)) in records.into_iter().zip(sizes).enumerate().rev() {
             if !self.silent.contains(&(end + at as u64)) {
@@ -148,13 +148,13 @@ impl SimSiteMachine {
 
     /// The sequence number of the log's oldest record.
     pub fn first(&self) -> u64 {
-        self.book.first()
+        self.index.first()
     }
 
     fn measure(&self) {
-        let taken = self.others + self.book.bytes() + self.inbox_bytes() + CHECKPOINT_BYTES;
+        let taken = self.others + self.index.bytes() + self.inbox_bytes() + CHECKPOINT_BYTES;
         self.free.store(self.total.saturating_sub(taken), Ordering::Relaxed);
-        self.room.measured(taken, CHECKPOINT_BYTES);
+        self.budget.measured(taken, CHECKPOINT_BYTES);
     }
 
     fn inbox_bytes(&self) -> u64 {
@@ -170,7 +170,7 @@ impl SimSiteMachine {
             (YearInjectedBug::LogsFillTheDisk, DiskUse::Input) => self.free(),
             (YearInjectedBug::LogsFillTheDisk, DiskUse::Uplink) if self.free() < LEFT_BEFORE => 0,
             (YearInjectedBug::LogsFillTheDisk, DiskUse::Uplink) => u64::MAX,
-            _ => self.room.left(need, held),
+            _ => self.budget.left(need, held),
         }
     }
 
@@ -200,7 +200,7 @@ impl SimSiteMachine {
         let unread = self.inbox_bytes() - self.read_bytes;
         let left = match self.bug {
             YearInjectedBug::LogsFillTheDisk => self.free(),
-            _ => self.room.intake(self.inbox_bytes(), unread),
+            _ => self.budget.intake(self.inbox_bytes(), unread),
         };
         let fits = left >= input.bytes && self.free() >= input.bytes;
         if fits {
@@ -222,7 +222,7 @@ impl SimSiteMachine {
             read.push(input);
             self.measure();
             // Take a checkpoint when more was read than the budget allows between two checkpoints.
-            if self.read_bytes > self.room.between_checkpoints() && !self.checkpoint() {
+            if self.read_bytes > self.budget.between_checkpoints() && !self.checkpoint() {
                 return false;
             }
         }
@@ -233,19 +233,19 @@ impl SimSiteMachine {
     fn write(&mut self, SimSiteInput { record, bytes }: SimSiteInput, at_barrier: bool) -> bool {
         let mut takes_kept = false;
         loop {
-            let lack = if !takes_kept && self.left(DiskUse::Uplink, self.book.bytes()) < bytes {
+            let lack = if !takes_kept && self.left(DiskUse::Uplink, self.index.bytes()) < bytes {
                 ExhaustedSpace::Share
-            } else if self.book.step(Event::Chunk { bytes }).contains(&Action::Full) {
+            } else if self.index.step(Event::Chunk { bytes }).contains(&Action::Full) {
                 ExhaustedSpace::Log
             } else if self.free() < bytes {
-                self.book.step(Event::Failed);
+                self.index.step(Event::Failed);
                 ExhaustedSpace::Disk
             } else {
                 break;
             };
             let shortage = LogShortage {
                 drops: self.drops,
-                has_old: self.book.old(self.committed).is_some(),
+                has_old: self.index.old(self.committed).is_some(),
                 sends: self.released < self.committed,
                 is_kept: at_barrier && self.left(DiskUse::Input, 0) >= bytes,
             };
@@ -255,8 +255,8 @@ impl SimSiteMachine {
                 ShortageRemedy::Wait | ShortageRemedy::Fail => return false,
             }
         }
-        self.book.step(Event::Written { count: 1, bytes });
-        self.book.step(Event::Synced);
+        self.index.step(Event::Written { count: 1, bytes });
+        self.index.step(Event::Synced);
         self.log.push(record);
         self.sizes.push(bytes);
         self.measure();
@@ -265,7 +265,7 @@ impl SimSiteMachine {
 
     /// Appends a watermark-only record to the log.
     pub fn write_time(&mut self, record: usize) -> bool {
-        let number = self.book.next();
+        let number = self.index.next();
         let is_written = self.write(SimSiteInput { record, bytes: 64 }, true);
         self.silent.extend(is_written.then_some(number));
         is_written
@@ -276,7 +276,7 @@ impl SimSiteMachine {
         if self.free() < CHECKPOINT_BYTES {
             return false;
         }
-        (self.committed, self.read_bytes) = (self.book.next(), 0);
+        (self.committed, self.read_bytes) = (self.index.next(), 0);
         self.measure();
         true
     }
@@ -288,15 +288,15 @@ impl SimSiteMachine {
     }
 
     fn floor(&mut self, next: u64) {
-        while !self.book.step(Event::Floor(next)).is_empty() {
-            self.book.step(Event::Deleted);
+        while !self.index.step(Event::Floor(next)).is_empty() {
+            self.index.step(Event::Deleted);
         }
         self.measure();
     }
 
     fn drop_oldest(&mut self) {
-        let end = self.book.old(self.committed).expect("the remedy of a log that has such a file");
-        self.dropped = self.dropped.max(end).max(self.book.first());
+        let end = self.index.old(self.committed).expect("the remedy of a log that has such a file");
+        self.dropped = self.dropped.max(end).max(self.index.first());
         self.floor(end);
     }
 
@@ -308,7 +308,7 @@ impl SimSiteMachine {
 
     /// Describes the lack of disk space, in the real worker's words.
     pub fn shortage(&self) -> String {
-        self.room.shortage()
+        self.budget.shortage()
     }
 
     /// Whether there is accepted input that the job has not read.
@@ -323,7 +323,7 @@ impl SimSiteMachine {
 }
 
 /// A placeholder sender, used until the job starts.
-fn nobody() -> BridgeSender {
+fn placeholder_sender() -> BridgeSender {
     BridgeSender::new("", "", 0, vec![Start { id: 0, from: 0 }], 0)
 }
 

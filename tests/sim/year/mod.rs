@@ -98,7 +98,7 @@ fn shown(YearTraceLine { at_ms, site, words }: &YearTraceLine) -> String {
 fn fleet_that_is_left_alone_loses_nothing_and_waits_for_nobody_who_is_gone() {
     if let Some(seed) = number("EDGEFLOW_YEAR") {
         let mut world = SimFleet::new(draw(seed), YearInjectedBug::None);
-        world.goes_on = true;
+        world.ignores_failures = true;
         let end = played(&mut world);
         world.lines.iter().for_each(|line| println!("{}", shown(line)));
         match end {
@@ -149,21 +149,21 @@ fn table_without_sites_that_holds_back_the_others_is_found() {
 /// The backlog at the site's broker is larger than its disk.
 #[test]
 fn long_offline_site_resumes_soon() {
-    if let Err(failure) = run(days(101, 80, &[(9, 0, YearFaultKind::Away, 35)]), YearInjectedBug::None) {
+    if let Err(failure) = run(days(101, 80, &[(9, 0, YearFaultKind::Offline, 35)]), YearInjectedBug::None) {
         panic!("{}", told(&failure));
     }
 }
 
 #[test]
 fn open_windows_lost_by_a_new_revision_are_found() {
-    let text_while_one_is_away = [(2, 3, YearFaultKind::Away, 10), (6, 0, YearFaultKind::NewText, 0)];
+    let text_while_one_is_away = [(2, 3, YearFaultKind::Offline, 10), (6, 0, YearFaultKind::NewText, 0)];
     is_found(YearInjectedBug::StateByIdAlone, &text_while_one_is_away, "rows of open windows, and nobody is told");
 }
 
 /// Uses the first site, which almost always has rows.
 #[test]
 fn logs_that_fill_a_small_disk_are_found() {
-    is_found(YearInjectedBug::LogsFillTheDisk, &[(2, 0, YearFaultKind::Away, 25)], "stands still");
+    is_found(YearInjectedBug::LogsFillTheDisk, &[(2, 0, YearFaultKind::Offline, 25)], "stands still");
 }
 
 /// Each copy of the disk has deleted the rows that the cloud already had.

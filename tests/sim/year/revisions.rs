@@ -29,7 +29,7 @@ pub fn region_of(site: usize) -> usize {
 pub const WINDOW_MS: i64 = 3_600_000;
 
 /// Number of revisions. After the first they add an aggregate, a filter, and a region.
-pub const TEXTS: usize = 4;
+pub const REVISIONS: usize = 4;
 
 /// Whether a revision reads a region. Only the last revision reads the last region.
 pub fn reads(text: usize, region: usize) -> bool {

@@ -55,7 +55,7 @@ impl SimFleet {
         for site in 0..SITES {
             let place = &self.places[site];
             let waits =
-                !place.broker.is_empty() || place.machines.iter().any(SimSiteMachine::waits) || place.trouble.is_some();
+                !place.broker.is_empty() || place.machines.iter().any(SimSiteMachine::waits) || place.stall.is_some();
             if waits && !place.is_gone {
                 self.work(site)?;
             }
@@ -123,9 +123,9 @@ impl SimFleet {
         }
         let machine = &place.machines[place.at];
         let (committed, first) = (machine.committed, machine.first());
-        let was_standing = place.trouble.is_some();
+        let was_standing = place.stall.is_some();
         if stands != was_standing {
-            place.trouble = stands.then(|| (self.now, machine.shortage()));
+            place.stall = stands.then(|| (self.now, machine.shortage()));
             self.note(Some(site), if stands { "its job waits for room on the disk" } else { "its job goes on" });
         }
         if stands || was_standing {

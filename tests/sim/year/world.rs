@@ -84,7 +84,7 @@ pub struct SimSite {
     /// Generated input that is still at the broker, with the index of its machine.
     pub broker: VecDeque<(usize, SimSiteInput)>,
     /// If the site is stalled: since when, and why.
-    pub trouble: Option<(u64, String)>,
+    pub stall: Option<(u64, String)>,
     /// Number of scenes for which the site has stayed stalled although nothing blocks it.
     pub recovers: u64,
     pub image: Option<SimSiteMachine>,
@@ -140,7 +140,7 @@ pub struct SimFleet {
     pub text: usize,
     pub wants_text: bool,
     /// When a new revision dropped open windows, and how many rows they had, until the loss is reported.
-    pub untold: Option<(u64, usize)>,
+    pub unreported_loss: Option<(u64, usize)>,
     /// Whether the year has ended, so that no new rows are generated.
     pub is_over: bool,
     pub scene: u64,
@@ -149,7 +149,7 @@ pub struct SimFleet {
     pub ahead_ms: i64,
     pub lines: Vec<YearTraceLine>,
     /// Whether to run to the end despite failed checks.
-    pub goes_on: bool,
+    pub ignores_failures: bool,
     pub stats: YearStats,
 }
 
@@ -170,7 +170,7 @@ impl SimFleet {
                 clock_ms: 0,
                 revision: 0,
                 broker: VecDeque::new(),
-                trouble: None,
+                stall: None,
                 recovers: 0,
                 image: None,
             }
@@ -196,13 +196,13 @@ impl SimFleet {
             backups: BTreeMap::new(),
             text: 0,
             wants_text: false,
-            untold: None,
+            unreported_loss: None,
             is_over: false,
             scene: 0,
             calm_from: CHANGES,
             ahead_ms: i64::MIN,
             lines: Vec::new(),
-            goes_on: false,
+            ignores_failures: false,
             stats: YearStats::default(),
         };
         for site in 0..SITES {
@@ -220,7 +220,7 @@ impl SimFleet {
     pub fn wrong(&mut self, site: Option<usize>, what: String) -> YearCheckResult {
         self.stats.wrong += 1;
         self.note(site, format!("WRONG: {what}"));
-        if self.goes_on { Ok(()) } else { Err(what) }
+        if self.ignores_failures { Ok(()) } else { Err(what) }
     }
 
     /// A random number generator that is independent of the other faults, so that shrinking does not change it.
@@ -329,7 +329,7 @@ impl SimFleet {
                 self.cloud.report(WorkerMessage::Event { deployment: deployment.clone(), event }, self.now);
             }
         }
-        if std::mem::take(&mut self.cloud.tells) {
+        if std::mem::take(&mut self.cloud.notified_sites) {
             is_new = true;
             for site in 0..SITES {
                 if self.places[site].link.as_ref().is_some_and(SimSiteConnection::has_news) {
@@ -351,7 +351,7 @@ impl SimFleet {
         if !started.has_windows && self.totals.held().1 > 0 {
             let rows = self.totals.drop_open();
             self.stats.dropped += rows as u64;
-            self.untold = Some((self.now, rows));
+            self.unreported_loss = Some((self.now, rows));
             self.note(None, format!("the new text has no state of {rows} rows in open windows"));
         }
         let committed = started.from.into_iter().flat_map(|epoch| above.committed(epoch));
@@ -397,7 +397,7 @@ impl SimFleet {
     }
 
     fn replace_text(&mut self) -> YearCheckResult {
-        let text = (self.text + 1) % revisions::TEXTS;
+        let text = (self.text + 1) % revisions::REVISIONS;
         let Some(job) = self.cloud.job().map(|job| job.id.0.clone()) else { return Ok(()) };
         let (windows, rows) = self.totals.held();
         let sql = revisions::sql(text, self.holds);

@@ -235,7 +235,7 @@ pub(super) mod tests {
             keeps_errors: false,
             retained: 1,
             bridges: Default::default(),
-            obstacles: Default::default(),
+            stall_reasons: Default::default(),
         }
     }
 

@@ -40,7 +40,7 @@ pub struct OperatorMetrics {
     /// The site whose rows a source's event time waits for.
     waits_for: Mutex<Option<LaggingSite>>,
     /// Stall reasons, reported by the operator's connector and by the upload of its state, not by the task.
-    pub obstacles: StallReasons,
+    pub stall_reasons: StallReasons,
     /// The current watermark; `i64::MIN` before the first one.
     pub watermark_ms: AtomicI64,
     /// The operator is idle: downstream operators do not wait for its event time until its next watermark.
@@ -91,9 +91,9 @@ impl OperatorMetrics {
         OperatorMetrics::with(StallReasons::default())
     }
 
-    /// `obstacles`: the stall reasons that the subtask's connector reports to.
-    pub fn with(obstacles: StallReasons) -> Arc<OperatorMetrics> {
-        let metrics = OperatorMetrics { obstacles, ..OperatorMetrics::default() };
+    /// `stall_reasons`: the stall reasons that the subtask's connector reports to.
+    pub fn with(stall_reasons: StallReasons) -> Arc<OperatorMetrics> {
+        let metrics = OperatorMetrics { stall_reasons, ..OperatorMetrics::default() };
         metrics.watermark_ms.store(i64::MIN, Ordering::Relaxed);
         Arc::new(metrics)
     }
@@ -157,7 +157,7 @@ impl LabelledMetrics {
             first_late: self.metrics.first_late.get().copied(),
             backlog: *lock(&self.metrics.backlog),
             absent: lock(&self.metrics.absent).clone(),
-            obstacle: self.metrics.obstacles.worst(),
+            obstacle: self.metrics.stall_reasons.worst(),
             idle: self.metrics.is_idle.load(Ordering::Relaxed),
             waits_for: lock(&self.metrics.waits_for).clone(),
             work_us: self.metrics.work.micros(),

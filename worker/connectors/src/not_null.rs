@@ -108,8 +108,8 @@ impl Sink for NotNullSink {
         self.sink.wants_checkpoint()
     }
 
-    fn lacks_room(&mut self) -> Result<bool> {
-        self.sink.lacks_room()
+    fn lacks_space(&mut self) -> Result<bool> {
+        self.sink.lacks_space()
     }
 
     fn interrupt(&self) -> Option<Box<dyn FnOnce() + Send>> {

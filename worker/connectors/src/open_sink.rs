@@ -97,8 +97,8 @@ pub fn sink(
         }
     };
     if enforcer.answers {
-        let away = |e: Error| e.with_message(format!("the server of the sink is not reached: {e}"));
-        sink.reach(ANSWER).map_err(away)?;
+        let unreached = |e: Error| e.with_message(format!("the server of the sink is not reached: {e}"));
+        sink.reach(ANSWER).map_err(unreached)?;
     }
     Ok(enforced(sink, &spec.table, schema, enforcer.nulls))
 }

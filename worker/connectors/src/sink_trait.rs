@@ -111,7 +111,7 @@ pub trait Sink: Send {
 
     /// Whether `write` would block for lack of space. The source then reads no rows, but still handles checkpoints.
     /// Called about every 10 ms.
-    fn lacks_room(&mut self) -> Result<bool> {
+    fn lacks_space(&mut self) -> Result<bool> {
         Ok(false)
     }
 

@@ -154,14 +154,14 @@ fn width(ty: &DataType) -> usize {
 
 fn pad(out: &mut Vec<u8>, text: &[u8], width: usize, right: bool) {
     let characters = text.iter().filter(|b| (**b & 0xc0) != 0x80).count();
-    let blanks = std::iter::repeat_n(b' ', width.saturating_sub(characters));
+    let spaces = std::iter::repeat_n(b' ', width.saturating_sub(characters));
     out.push(b' ');
     if right {
-        out.extend(blanks.clone());
+        out.extend(spaces.clone());
     }
     out.extend_from_slice(text);
     if !right {
-        out.extend(blanks);
+        out.extend(spaces);
     }
     out.push(b' ');
 }
@@ -219,7 +219,7 @@ pub(super) mod tests {
             keeps_errors: false,
             retained: 1,
             bridges: Default::default(),
-            obstacles: Default::default(),
+            stall_reasons: Default::default(),
         }
     }
 

@@ -43,7 +43,7 @@ pub struct SubtaskContext {
     pub retained: usize,
     pub bridges: BridgeRegistry,
     /// Where the connector and its threads report why the subtask is stalled.
-    pub obstacles: StallReasons,
+    pub stall_reasons: StallReasons,
 }
 
 impl SubtaskContext {

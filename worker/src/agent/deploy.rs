@@ -79,7 +79,7 @@ pub(super) async fn deploy(
 ) -> std::result::Result<(Vec<StartedTask>, Vec<LabelledMetrics>, Option<DeploymentModels>), OperatorFailure> {
     let nowhere = |e: Error| (OperatorId(0), e);
     let plan = Plan::decode(&command.plan).map_err(nowhere)?;
-    if let (None, Some(what)) = (&command.restore, full_disk_notice::told(&plan)) {
+    if let (None, Some(what)) = (&command.restore, full_disk_notice::startup_notice(&plan)) {
         tracing::info!("{what}");
     }
     // Register the channels first: other workers may connect long before the state is downloaded.
@@ -149,10 +149,10 @@ fn overlaps(a: &Range<u16>, b: &Range<u16>) -> bool {
 }
 
 /// Whether all sources upstream of an operator are bounded.
-fn comes_to_an_end(plan: &Plan, op: &PlanOperator) -> bool {
+fn has_bounded_input(plan: &Plan, op: &PlanOperator) -> bool {
     match &op.kind {
         OperatorKind::Source(source) => source.connector.is_bounded(),
-        _ => plan.inputs_of(op.id).filter_map(|edge| plan.operator(edge.from)).all(|op| comes_to_an_end(plan, op)),
+        _ => plan.inputs_of(op.id).filter_map(|edge| plan.operator(edge.from)).all(|op| has_bounded_input(plan, op)),
     }
 }
 
@@ -172,7 +172,7 @@ struct Builder<'a> {
     retained: usize,
     metered: Vec<LabelledMetrics>,
     /// Stall reasons of subtasks whose connector is open but whose metrics are not created yet.
-    obstacles: HashMap<SubtaskId, StallReasons>,
+    stall_reasons: HashMap<SubtaskId, StallReasons>,
     /// The remote output channels of the task that is being built.
     outlets: Vec<Arc<RemoteSendQueue>>,
 }
@@ -197,7 +197,7 @@ impl<'a> Builder<'a> {
         let stores = StateStoreFactory::open(backend, held.scratch.path(), memory_bytes, with.id.incarnation);
         let memory_share =
             stores.hot_bytes(memory_bytes) as usize / keyed_here(plan, |subtask| wiring.is_here(subtask)).max(1);
-        let (metered, obstacles, outlets) = Default::default();
+        let (metered, stall_reasons, outlets) = Default::default();
         let options = JobConfig::parse(&plan.config).map_err(|e| (OperatorId(0), Error::invalid(e.to_string())))?;
         let retained = options.checkpoints.config(None).retained;
         Ok(Builder {
@@ -213,7 +213,7 @@ impl<'a> Builder<'a> {
             memory_share,
             retained,
             metered,
-            obstacles,
+            stall_reasons,
             outlets,
         })
     }
@@ -276,7 +276,7 @@ impl<'a> Builder<'a> {
             let node = self.node(op, root.index, &mut subtasks)?;
             let (gate, inputs) = self.wiring.take_gate(root);
             let (clock, events) = (self.with.clock.clone(), self.with.events.clone());
-            let waits = comes_to_an_end(self.plan, op);
+            let waits = has_bounded_input(self.plan, op);
             // The broadcast input does not contribute to the watermark.
             let timeless = op.kind.shared_input();
             Task::Gated(Box::new(InputGateTask { root: node, gate, inputs, timeless, waits, clock, events }))
@@ -307,8 +307,8 @@ impl<'a> Builder<'a> {
     }
 
     fn place(&mut self, table: &str, op: &PlanOperator, index: u32) -> SubtaskContext {
-        let obstacles = self.no_obstacles();
-        self.obstacles.insert(SubtaskId { operator: op.id, index }, obstacles.clone());
+        let stall_reasons = self.no_stall_reasons();
+        self.stall_reasons.insert(SubtaskId { operator: op.id, index }, stall_reasons.clone());
         SubtaskContext {
             table: table.to_string(),
             index,
@@ -328,19 +328,19 @@ impl<'a> Builder<'a> {
             keeps_errors: self.plan.edges.iter().any(|edge| edge.from == op.id && edge.output == EdgeOutput::Errors),
             retained: self.retained,
             bridges: self.with.bridges.clone(),
-            obstacles,
+            stall_reasons,
         }
     }
 
     /// Creates an empty set of stall reasons for a subtask.
-    fn no_obstacles(&self) -> StallReasons {
+    fn no_stall_reasons(&self) -> StallReasons {
         StallReasons::new(self.with.clock.clone(), self.values.hidden())
     }
 
     fn meter(&mut self, op: &PlanOperator, subtask: SubtaskId) -> Arc<OperatorMetrics> {
         // A subtask without a connector can stall too, when its state is uploaded.
-        let obstacles = self.obstacles.remove(&subtask).unwrap_or_else(|| self.no_obstacles());
-        let metrics = OperatorMetrics::with(obstacles);
+        let stall_reasons = self.stall_reasons.remove(&subtask).unwrap_or_else(|| self.no_stall_reasons());
+        let metrics = OperatorMetrics::with(stall_reasons);
         let role = match &op.kind {
             OperatorKind::Source(source) => OperatorRole::Source { table: source.table.clone() },
             OperatorKind::Sink(sink) => OperatorRole::Sink { table: sink.table.clone() },
@@ -433,10 +433,10 @@ impl<'a> Builder<'a> {
                     && kind.uses_registry()
                     && let Some(models) = &self.held.models =>
                 {
-                    let obstacles = self.no_obstacles();
+                    let stall_reasons = self.no_stall_reasons();
                     let (job, bug) = ((self.plan, &self.with.id.job), self.with.config.bugs.switch_at_once);
-                    let operator = models.operator(job, (op, index), &inputs[0], obstacles.reporter(), bug);
-                    self.obstacles.insert(subtask, obstacles);
+                    let operator = models.operator(job, (op, index), &inputs[0], stall_reasons.reporter(), bug);
+                    self.stall_reasons.insert(subtask, stall_reasons);
                     operator
                 }
                 kind => operator::build(kind, &inputs, &op.schema, self.plan.max_parallelism, key_groups.clone()),

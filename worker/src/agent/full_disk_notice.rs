@@ -5,7 +5,7 @@ use ef_proto::connector::SinkConnector;
 use ef_proto::plan::{OperatorKind, Plan, Sink};
 
 /// Returns the notice to log. None if a full buffer does not block any sink at the site.
-pub fn told(plan: &Plan) -> Option<String> {
+pub fn startup_notice(plan: &Plan) -> Option<String> {
     let sinks = plan.operators.iter().filter_map(|op| match &op.kind {
         OperatorKind::Sink(sink) => Some(sink),
         _ => None,
@@ -30,7 +30,7 @@ mod tests {
     #[test]
     fn full_buffer_blocks_site_table_unless_oldest_rows_are_dropped() {
         let mut plan = testing::plan(SinkConnector::Blackhole);
-        assert_eq!(told(&plan), None, "nothing goes up");
+        assert_eq!(startup_notice(&plan), None, "nothing goes up");
         let bridge = |drops_oldest| {
             SinkConnector::Bridge(BridgeSinkOptions {
                 stream: "s".into(),
@@ -44,9 +44,9 @@ mod tests {
         };
         let up = |connector| testing::plan(connector).operators.pop().expect("its sink");
         plan.operators.push(up(bridge(true)));
-        assert_eq!(told(&plan), None);
+        assert_eq!(startup_notice(&plan), None);
         plan.operators.push(up(bridge(false)));
-        assert!(told(&plan).expect("it waits").contains("the job waits, including table `out`"));
-        assert_eq!(told(&testing::plan(bridge(false))), None, "nothing is written here");
+        assert!(startup_notice(&plan).expect("it waits").contains("the job waits, including table `out`"));
+        assert_eq!(startup_notice(&testing::plan(bridge(false))), None, "nothing is written here");
     }
 }

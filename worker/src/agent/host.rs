@@ -49,7 +49,7 @@ const SAMPLE_BYTES_MAX: usize = 1 << 20;
 const SAMPLES_USUAL: usize = 8;
 
 /// Each distinct connection error is logged once until the coordinator is back. At most this many are remembered.
-const TROUBLES: usize = 64;
+const LOGGED_ERRORS_MAX: usize = 64;
 
 /// A worker's identity and resources, from which its main loop is started.
 pub struct WorkerHost {
@@ -160,7 +160,7 @@ type AgentEvent = (u64, DeploymentId, Option<rpc::DeploymentReport>);
 struct HostLoop<'a> {
     home: Arc<WorkerDataDir>,
     /// The resources that each agent gets.
-    means: AgentContext,
+    agent_context: AgentContext,
     clock: Arc<ForwardOnlyClock>,
     logs: LogBufferLayer,
     session: CoordinatorSession,
@@ -176,7 +176,7 @@ struct HostLoop<'a> {
     heartbeat_at: Option<Instant>,
     /// CPU seconds, and when they were read.
     used: (f64, u64),
-    troubles: BTreeSet<String>,
+    logged_errors: BTreeSet<String>,
     seen: Option<SharedTaskMetrics>,
     ready: Option<&'a mut (dyn FnMut() + Send)>,
 }
@@ -201,7 +201,7 @@ impl<'a> HostLoop<'a> {
         };
         let run = HostLoop {
             home: Arc::new(host.home),
-            means: AgentContext { config, clock: host.task_clock, exchange: host.exchange, bridges: host.bridges },
+            agent_context: AgentContext { config, clock: host.task_clock, exchange: host.exchange, bridges: host.bridges },
             session: CoordinatorSession::new(host.identity),
             used: (resources::usage().cpu_seconds, host.clock.steady_ms()),
             clock: host.clock,
@@ -213,7 +213,7 @@ impl<'a> HostLoop<'a> {
             hung_up: false,
             heartbeat: Duration::from_secs(1),
             heartbeat_at: None,
-            troubles: BTreeSet::new(),
+            logged_errors: BTreeSet::new(),
             seen: host.seen,
             ready: Some(ready),
         };
@@ -231,7 +231,7 @@ impl<'a> HostLoop<'a> {
                     None
                 }
                 Action::Sites { deleted, connected } => {
-                    self.means.bridges.hear_of_sites(deleted, connected);
+                    self.agent_context.bridges.hear_of_sites(deleted, connected);
                     None
                 }
                 Action::DeleteJobs(jobs) => {
@@ -239,7 +239,7 @@ impl<'a> HostLoop<'a> {
                     None
                 }
                 Action::Hangup(reason) => {
-                    self.trouble(reason);
+                    self.log_connection_error(reason);
                     Some(self.hang_up())
                 }
                 Action::StartAgent { deployment, deploy } => self.start(deployment, deploy),
@@ -270,7 +270,7 @@ impl<'a> HostLoop<'a> {
         match kept {
             Ok(()) => session::Event::TermKept,
             Err(error) => {
-                self.trouble(format!("the coordinator's term {term} cannot be stored: {error}"));
+                self.log_connection_error(format!("the coordinator's term {term} cannot be stored: {error}"));
                 self.hang_up()
             }
         }
@@ -280,7 +280,7 @@ impl<'a> HostLoop<'a> {
         if self.heartbeat_at.is_none() {
             tracing::info!("the coordinator has accepted this worker");
         }
-        self.troubles.clear();
+        self.logged_errors.clear();
         self.heartbeat = Duration::from_millis(heartbeat_interval_ms.max(HEARTBEAT_MIN_MS));
         self.heartbeat_at = Some(Instant::now());
         if let Some(line) = &self.line {
@@ -292,13 +292,13 @@ impl<'a> HostLoop<'a> {
     }
 
     /// Logs a connection error, unless it was already logged.
-    fn trouble(&mut self, what: String) {
-        if self.troubles.len() >= TROUBLES {
-            self.troubles.clear();
+    fn log_connection_error(&mut self, what: String) {
+        if self.logged_errors.len() >= LOGGED_ERRORS_MAX {
+            self.logged_errors.clear();
         }
-        if !self.troubles.contains(&what) {
+        if !self.logged_errors.contains(&what) {
             tracing::warn!("{what}; retrying");
-            self.troubles.insert(what);
+            self.logged_errors.insert(what);
         }
     }
 
@@ -330,7 +330,7 @@ impl<'a> HostLoop<'a> {
                 if !self.hung_up {
                     let was_there = self.heartbeat_at.is_some();
                     let what = if was_there { "the connection to the coordinator" } else { "no connection to" };
-                    self.trouble(format!("{what} {url}: {reason}"));
+                    self.log_connection_error(format!("{what} {url}: {reason}"));
                 }
                 let event = self.disconnected();
                 self.step(event).await;
@@ -412,7 +412,7 @@ impl<'a> HostLoop<'a> {
         let number = self.started;
         let (region, incarnation) = (id.region, id.incarnation);
         tracing::info!(job = %id.job, region, %incarnation, slots = deploy.slots, "a deployment starts");
-        let mut agent = DeploymentAgent::start(id.clone(), self.means.clone());
+        let mut agent = DeploymentAgent::start(id.clone(), self.agent_context.clone());
         let (events, of) = (self.events.clone(), id.clone());
         tokio::spawn(async move {
             while let Some(event) = agent.events.recv().await {

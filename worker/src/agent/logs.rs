@@ -142,9 +142,9 @@ mod tests {
     use super::*;
     use tracing_subscriber::prelude::*;
 
-    fn logged(say: impl FnOnce()) -> (Vec<LogLine>, u64) {
+    fn logged(log_lines: impl FnOnce()) -> (Vec<LogLine>, u64) {
         let logs = LogBufferLayer::new(Arc::new(ForwardOnlyClock::new()));
-        tracing::subscriber::with_default(tracing_subscriber::registry().with(logs.clone()), say);
+        tracing::subscriber::with_default(tracing_subscriber::registry().with(logs.clone()), log_lines);
         let taken = logs.take().unwrap_or_default();
         assert_eq!(logs.take(), None, "taken once");
         taken

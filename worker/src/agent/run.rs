@@ -57,7 +57,7 @@ pub struct AgentContext {
 
 pub struct DeploymentAgent {
     id: DeploymentId,
-    means: AgentContext,
+    agent_context: AgentContext,
     events: mpsc::Sender<DeploymentReport>,
     /// The sender for task events. It is moved to the deployment's tasks, so the channel closes when the last task has exited.
     tasks: Option<mpsc::Sender<TaskToAgentEvent>>,
@@ -95,16 +95,16 @@ struct DeployedTasks {
 
 impl DeploymentAgent {
     /// Starts the agent of one deployment on the current tokio runtime.
-    pub fn start(id: DeploymentId, means: AgentContext) -> AgentHandle {
+    pub fn start(id: DeploymentId, agent_context: AgentContext) -> AgentHandle {
         let (commands, commands_rx) = mpsc::channel(MAILBOX);
         let (events, events_rx) = mpsc::channel(MAILBOX);
         let (tasks, tasks_rx) = mpsc::channel(MAILBOX);
         let metered = Arc::new(Mutex::new(Vec::new()));
         let span = tracing::info_span!("deployment", job = %id.job, region = id.region, incarnation = %id.incarnation);
         let counters = metered.clone();
-        let last = Arc::new(AtomicBool::new(!means.config.resumable));
+        let last = Arc::new(AtomicBool::new(!agent_context.config.resumable));
         let (tasks, stage, leaving) = (Some(tasks), AgentStage::Idle, false);
-        let agent = DeploymentAgent { id, means, events, tasks, metered: counters, last, stage, preparing: None, leaving };
+        let agent = DeploymentAgent { id, agent_context, events, tasks, metered: counters, last, stage, preparing: None, leaving };
         tokio::spawn(agent.run(commands_rx, tasks_rx).instrument(span));
         AgentHandle { commands, events: events_rx, metered }
     }
@@ -226,7 +226,7 @@ impl DeploymentAgent {
         // A duplicate `DeployRequest` is ignored.
         let Some(tasks) = self.tasks.take() else { return };
         let (id, last) = (self.id.clone(), self.last.clone());
-        let AgentContext { config, clock, exchange, bridges } = self.means.clone();
+        let AgentContext { config, clock, exchange, bridges } = self.agent_context.clone();
         self.stage = AgentStage::Starting(tokio::spawn(async move {
             let root =
                 open(&command, &id).await.map_err(|error| (OperatorId(0), error.or_kind(ErrorKind::StateStore)))?;
@@ -285,14 +285,14 @@ impl DeploymentAgent {
         let task = job.started.iter().find(|started| started.subtasks.contains(&subtask));
         let task = task.map(|task| (task.control.clone(), task.metrics.clone()));
         let metrics = job.metered.iter().find(|of| of.subtask == subtask).map(|of| of.metrics.clone());
-        let server = metrics.map(|metrics| metrics.obstacles.state_store_reporter()).unwrap_or_default();
+        let server = metrics.map(|metrics| metrics.stall_reasons.state_store_reporter()).unwrap_or_default();
         let (root, events) = (job.root.clone(), self.events.clone());
         let origin =
             UploadOrigin { operator: subtask.operator, subtask: subtask.index, incarnation: self.id.incarnation, epoch };
         let upload = tokio::spawn(async move {
             let sequence = staged.sequence;
             let upload = upload_boxed(root.clone(), staged, origin);
-            let event = match telling(upload, || root.trouble(), &server).await {
+            let event = match reporting_stalls(upload, || root.last_error(), &server).await {
                 Ok(mut state) => {
                     // Send this before the ack: the state store must know the file names when the checkpoint completes.
                     if let Some((control, metrics)) = task {
@@ -351,15 +351,15 @@ impl Drop for StartedTask {
 }
 
 /// How often the store's error status is checked and reported during an upload.
-const LOOK: Duration = Duration::from_secs(1);
+const STORE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Awaits a store operation, and meanwhile reports the store's errors to `server` as a stall reason.
-async fn telling<T>(work: impl Future<Output = T>, trouble: impl Fn() -> Option<String>, server: &StallReporter) -> T {
+async fn reporting_stalls<T>(work: impl Future<Output = T>, last_error: impl Fn() -> Option<String>, server: &StallReporter) -> T {
     let mut work = pin!(work);
     loop {
-        match tokio::time::timeout(LOOK, &mut work).await {
+        match tokio::time::timeout(STORE_CHECK_INTERVAL, &mut work).await {
             Ok(done) => return done,
-            Err(_) => match trouble() {
+            Err(_) => match last_error() {
                 Some(why) => {
                     server.meets(SubtaskStallKind::Server, format!("the state store does not accept the checkpoint: {why}"))
                 }

@@ -247,7 +247,7 @@ impl CoordinatorSession {
     }
 
     /// Queues a report, unless the stream is down: the next stream gets all reports anyway.
-    fn say(&mut self, item: QueuedReport) {
+    fn queue_report(&mut self, item: QueuedReport) {
         if self.stream != HandshakeState::Down && self.queued.insert(item.clone()) {
             self.outbox.push_back(item);
         }
@@ -289,7 +289,7 @@ impl CoordinatorSession {
         match body {
             CoordinatorMessageBody::Welcome { heartbeat_interval_ms, deleted_sites, mut ended_jobs, site_connected, .. } => {
                 self.stream = HandshakeState::Welcomed;
-                self.say_everything();
+                self.queue_all_reports();
                 out.push(Action::Welcomed { heartbeat_interval_ms });
                 let sites = (deleted_sites, site_connected);
                 if self.sites != sites {
@@ -316,9 +316,9 @@ impl CoordinatorSession {
         }
     }
 
-    fn say_everything(&mut self) {
+    fn queue_all_reports(&mut self) {
         let items: Vec<QueuedReport> = self.deployments.iter().flat_map(|(id, held)| held.items(id)).collect();
-        items.into_iter().for_each(|item| self.say(item));
+        items.into_iter().for_each(|item| self.queue_report(item));
     }
 
     fn deploy(&mut self, id: DeploymentId, deploy: Box<DeployRequest>, now_ms: u64, out: &mut Vec<Action>) {
@@ -358,7 +358,7 @@ impl CoordinatorSession {
     }
 
     fn cancel_by(&mut self, command: AgentCommand, id: &DeploymentId, now_ms: u64, out: &mut Vec<Action>) {
-        let Some(held) = self.deployments.get_mut(id) else { return self.say(QueuedReport::Stopped(id.clone())) };
+        let Some(held) = self.deployments.get_mut(id) else { return self.queue_report(QueuedReport::Stopped(id.clone())) };
         let running = matches!(held.stage, DeploymentStage::Starting | DeploymentStage::Running);
         held.cancel(now_ms);
         if running {
@@ -370,7 +370,7 @@ impl CoordinatorSession {
 
     fn forget(&mut self, id: &DeploymentId, now_ms: u64, out: &mut Vec<Action>) {
         self.deployments.remove(id);
-        self.say(QueuedReport::Stopped(id.clone()));
+        self.queue_report(QueuedReport::Stopped(id.clone()));
         self.start_if_free(&id.job, now_ms, out);
     }
 
@@ -385,12 +385,12 @@ impl CoordinatorSession {
                 return self.forget(id, now_ms, out);
             }
             held.stage = DeploymentStage::Gone;
-            self.say(QueuedReport::Stopped(id.clone()));
+            self.queue_report(QueuedReport::Stopped(id.clone()));
             return self.start_if_free(&id.job, now_ms, out);
         }
         let started = held.stage == DeploymentStage::Starting && event == rpc::DeploymentReport::Running;
         if let Some(item) = held.event(id, event, now_ms) {
-            self.say(item);
+            self.queue_report(item);
         }
         if started {
             let commands = self.deployments.get_mut(id).map(TrackedDeployment::take_later).unwrap_or_default();
@@ -408,7 +408,7 @@ impl CoordinatorSession {
         let Some(held) = self.deployments.get_mut(id) else { return };
         let failed = rpc::DeploymentReport::Failed { operator: OperatorId(0), error };
         if let Some(item) = held.event(id, failed, now_ms) {
-            self.say(item);
+            self.queue_report(item);
         }
     }
 
@@ -424,7 +424,7 @@ impl CoordinatorSession {
             if running {
                 out.push(Action::Command { deployment: id, command: AgentCommand::Cancel });
             } else if !self.deployments[&id].has_agent() {
-                self.say(QueuedReport::Stopped(id));
+                self.queue_report(QueuedReport::Stopped(id));
             }
         }
     }
@@ -433,7 +433,7 @@ impl CoordinatorSession {
         let mut waiting = Vec::new();
         for (id, held) in &mut self.deployments {
             if held.late_at().is_some_and(|at| at <= now_ms) {
-                held.told_late = true;
+                held.warned_late = true;
                 let message = format!("tasks of {id} have not stopped {LEAVE_MS} ms after they were cancelled");
                 out.push(Action::Warn { job: Some(id.job.clone()), message });
                 waiting.push(id.clone());

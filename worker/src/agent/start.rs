@@ -22,7 +22,7 @@ use tokio::net::{UdpSocket, lookup_host};
 use tonic::transport::Uri;
 
 /// Retry interval for finding a route to the coordinator: the network may not be up yet.
-const LOOK: Duration = Duration::from_secs(1);
+const ROUTE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The worker's command-line flags for identity and connection, not yet validated.
 #[derive(Clone, Debug, Default)]
@@ -182,17 +182,17 @@ impl WorkerStartFlags {
 
 /// Returns this machine's local address on the route to the coordinator. No packet is sent.
 async fn own_address(urls: &[String]) -> IpAddr {
-    let mut told = false;
+    let mut warned = false;
     loop {
         for url in urls {
             match route(url).await {
                 Ok(address) => return address,
-                Err(e) if !told => tracing::warn!("there is no route to {url} yet: {e}; retrying"),
+                Err(e) if !warned => tracing::warn!("there is no route to {url} yet: {e}; retrying"),
                 Err(_) => {}
             }
         }
-        told = true;
-        tokio::time::sleep(LOOK).await;
+        warned = true;
+        tokio::time::sleep(ROUTE_RETRY_INTERVAL).await;
     }
 }
 

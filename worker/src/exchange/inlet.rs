@@ -30,7 +30,7 @@ pub enum CreditFeedback {
 
 /// An input gate as the network code sees it, with the control message type erased.
 pub trait GateInlet: Send + Sync {
-    /// Opens a channel: from now on `poll_word` reports how much the task consumes from it.
+    /// Opens a channel: from now on `poll_feedback` reports how much the task consumes from it.
     fn open(&self, channel: usize);
 
     /// Never blocks. A watermark replaces a watermark at the end of the queue, so watermarks cannot fill a queue that
@@ -43,7 +43,7 @@ pub trait GateInlet: Send + Sync {
     /// The channel broke, and the task fails with this error.
     fn fail(&self, channel: usize, error: Error);
 
-    fn poll_word(&self, channel: usize, context: &mut Context<'_>) -> Poll<CreditFeedback>;
+    fn poll_feedback(&self, channel: usize, context: &mut Context<'_>) -> Poll<CreditFeedback>;
 }
 
 impl<C: Send + 'static> InputGate<C> {
@@ -54,7 +54,7 @@ impl<C: Send + 'static> InputGate<C> {
 
 impl<C: Send> SharedGate<C> {
     /// Updates the feedback for a remote sender and wakes the connection that delivers it.
-    fn tell(&self, channel: usize, change: impl FnOnce(&mut RemoteSenderState)) {
+    fn notify_sender(&self, channel: usize, change: impl FnOnce(&mut RemoteSenderState)) {
         let mut state = self.lock();
         let line = state.queues[channel].line.get_or_insert_default();
         change(line);
@@ -66,7 +66,7 @@ impl<C: Send> SharedGate<C> {
 
 impl<C: Send> GateInlet for SharedGate<C> {
     fn open(&self, channel: usize) {
-        self.tell(channel, |_| ());
+        self.notify_sender(channel, |_| ());
     }
 
     fn push(&self, channel: usize, frame: StreamElement, bytes: usize) -> Result<(), GatePushError> {
@@ -91,13 +91,13 @@ impl<C: Send> GateInlet for SharedGate<C> {
         self.wake(&mut state);
         drop(state);
         if ends {
-            self.tell(channel, |line| line.done = true);
+            self.notify_sender(channel, |line| line.done = true);
         }
         Ok(())
     }
 
     fn left(&self, channel: usize) {
-        self.tell(channel, |line| line.done = true);
+        self.notify_sender(channel, |line| line.done = true);
     }
 
     fn fail(&self, channel: usize, error: Error) {
@@ -107,10 +107,10 @@ impl<C: Send> GateInlet for SharedGate<C> {
         state.failed.get_or_insert(error);
         self.wake(&mut state);
         drop(state);
-        self.tell(channel, |line| line.broken = Some(message));
+        self.notify_sender(channel, |line| line.broken = Some(message));
     }
 
-    fn poll_word(&self, channel: usize, context: &mut Context<'_>) -> Poll<CreditFeedback> {
+    fn poll_feedback(&self, channel: usize, context: &mut Context<'_>) -> Poll<CreditFeedback> {
         let mut state = self.lock();
         let closed = state.closed;
         let queue = &mut state.queues[channel];
@@ -126,7 +126,7 @@ impl<C: Send> GateInlet for SharedGate<C> {
             return Poll::Ready(CreditFeedback::Closed);
         }
         if due {
-            line.told = line.taken;
+            line.reported = line.taken;
             return Poll::Ready(CreditFeedback::Taken(line.taken));
         }
         line.waker = Some(context.waker().clone());
@@ -142,7 +142,7 @@ mod tests {
     use std::time::Duration;
 
     fn word(inlet: &dyn GateInlet) -> Poll<CreditFeedback> {
-        inlet.poll_word(0, &mut Context::from_waker(Waker::noop()))
+        inlet.poll_feedback(0, &mut Context::from_waker(Waker::noop()))
     }
 
     fn take(gate: &InputGate<()>) -> GateInput<()> {
@@ -226,8 +226,8 @@ mod tests {
         inlet.push(0, StreamElement::End, 0).expect("open");
         inlet.left(1);
         let context = &mut Context::from_waker(Waker::noop());
-        assert_eq!(inlet.poll_word(0, context), Poll::Ready(CreditFeedback::Done));
-        assert_eq!(inlet.poll_word(1, context), Poll::Ready(CreditFeedback::Done));
+        assert_eq!(inlet.poll_feedback(0, context), Poll::Ready(CreditFeedback::Done));
+        assert_eq!(inlet.poll_feedback(1, context), Poll::Ready(CreditFeedback::Done));
         assert!(matches!(take(&ended), GateInput::Frame(0, StreamElement::End)));
         assert!(matches!(take(&ended), GateInput::Timeout), "a sender that left in order is no failure");
 

@@ -47,7 +47,7 @@ type Interrupt = Box<dyn FnOnce() + Send>;
 pub(super) struct RemoteSenderState {
     /// The total bytes that the task has consumed, and how many of them were reported to the sender.
     pub taken: u64,
-    pub told: u64,
+    pub reported: u64,
     /// The last frame has arrived: no further message to the sender is needed.
     pub done: bool,
     /// Why the channel broke.
@@ -113,8 +113,8 @@ impl ChannelQueue {
     /// queue is empty, because a frame larger than the remaining credit waits for an empty queue.
     pub fn is_credit_due(&self, credit_bytes: usize) -> bool {
         let Some(line) = &self.line else { return false };
-        let untold = line.taken - line.told;
-        untold > 0 && (self.bytes == 0 || untold >= credit_bytes as u64 / 4)
+        let unreported = line.taken - line.reported;
+        unreported > 0 && (self.bytes == 0 || unreported >= credit_bytes as u64 / 4)
     }
 
     /// Records that `bytes` were consumed from the queue. Returns the waker of the remote sender's connection if credit is due.

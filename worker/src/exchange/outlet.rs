@@ -226,8 +226,8 @@ impl RemoteSendQueue {
     }
 
     /// Sets the callback for a channel that breaks after the task's `End`. Must be called before the task runs.
-    pub fn on_break(&self, tell: OnBreak) {
-        let first = self.on_break.set(tell).is_ok();
+    pub fn on_break(&self, callback: OnBreak) {
+        let first = self.on_break.set(callback).is_ok();
         debug_assert!(first, "one task sends");
     }
 

@@ -83,7 +83,7 @@ impl WorkerConnection {
             .http2_keep_alive_interval(keepalive_interval)
             .keep_alive_timeout(keepalive_timeout)
             .keep_alive_while_idle(true);
-        let mut given_up = std::pin::pin!(tokio::time::sleep(connect));
+        let mut deadline = std::pin::pin!(tokio::time::sleep(connect));
         let mut pause = PAUSE_MIN;
         let mut reason = "no answer".to_string();
         loop {
@@ -93,11 +93,11 @@ impl WorkerConnection {
                     Ok(connection) => return Ok(connection),
                     Err(e) => reason = causes(&e),
                 },
-                () = &mut given_up => break,
+                () = &mut deadline => break,
             }
             tokio::select! {
                 () = tokio::time::sleep(pause) => pause = (pause * 2).min(PAUSE_MAX),
-                () = &mut given_up => break,
+                () = &mut deadline => break,
             }
         }
         let message = format!("cannot connect to {} within {} s: {reason}", self.address, connect.as_secs_f32());

@@ -104,7 +104,7 @@ impl Stream for CreditStream {
         if self.over {
             return Poll::Ready(None);
         }
-        let word = ready!(self.inlet.poll_word(self.channel, context));
+        let word = ready!(self.inlet.poll_feedback(self.channel, context));
         self.over = !matches!(word, CreditFeedback::Taken(_));
         Poll::Ready(match word {
             CreditFeedback::Taken(taken_bytes) => Some(Ok(wire::Credit { taken_bytes })),

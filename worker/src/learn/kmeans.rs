@@ -28,7 +28,7 @@ pub fn learn(clusters: &mut [f64], row: &[f64], rate: f64, scores: &mut [f64]) {
     let chosen = match empty {
         Some(empty) if scores[nearest] < 0.0 => empty,
         Some(_) => nearest,
-        None => make_room(clusters, length, -scores[nearest]).unwrap_or(nearest),
+        None => merge_closest(clusters, length, -scores[nearest]).unwrap_or(nearest),
     };
     let cluster = &mut clusters[chosen * length..][..length];
     cluster[0] += 1.0;
@@ -37,11 +37,11 @@ pub fn learn(clusters: &mut [f64], row: &[f64], rate: f64, scores: &mut [f64]) {
 }
 
 /// If a row at this squared distance counts as far, merges the two closest clusters and returns the index of the freed one.
-fn make_room(clusters: &mut [f64], length: usize, away: f64) -> Option<usize> {
+fn merge_closest(clusters: &mut [f64], length: usize, row_distance: f64) -> Option<usize> {
     let centre = |at: usize| &clusters[at * length + 1..][..length - 1];
     let pairs = (1..clusters.len() / length).flat_map(|second| (0..second).map(move |first| (first, second)));
     let apart = pairs.map(|(first, second)| (distance(centre(first), centre(second)), first, second));
-    let (_, first, second) = apart.min_by(|a, b| a.0.total_cmp(&b.0)).filter(|(apart, ..)| away > FAR * apart)?;
+    let (_, first, second) = apart.min_by(|a, b| a.0.total_cmp(&b.0)).filter(|(apart, ..)| row_distance > FAR * apart)?;
     let (before, freed) = clusters.split_at_mut(second * length);
     let (kept, freed) = (&mut before[first * length..][..length], &mut freed[..length]);
     kept[0] += freed[0];

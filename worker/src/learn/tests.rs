@@ -4,14 +4,14 @@ use super::*;
 use crate::model::{ModelRunner, Tensor};
 use ef_proto::keys::hash_u64;
 
-fn chance(seed: usize) -> f64 {
+fn pseudo_random(seed: usize) -> f64 {
     (hash_u64(seed as u64 + 1) >> 11) as f64 / (1u64 << 53) as f64
 }
 
 /// Three inputs of very different scale, around a centre for each class.
 fn sample(at: usize, classes: usize) -> ([f64; 3], f64) {
-    let class = (chance(4 * at) * classes as f64).floor();
-    let near = |input: usize| class + 0.8 * chance(4 * at + input);
+    let class = (pseudo_random(4 * at) * classes as f64).floor();
+    let near = |input: usize| class + 0.8 * pseudo_random(4 * at + input);
     ([300.0 + near(1), 1500.0 - 200.0 * near(2), near(3) / 100.0].map(|value| f64::from(value as f32)), class)
 }
 
@@ -73,7 +73,7 @@ fn naive_bayes_is_the_same_for_parts_in_any_order() {
 #[test]
 fn detectors_find_one_change_soon_after_it() {
     let (mut adwin, mut page_hinkley) = (detect::AdwinDetector::default(), detect::PageHinkley::default());
-    let value = |at: usize| if at < 1000 { (2.0 * chance(at)).floor() } else { 4.0 + (4.0 * chance(at)).floor() };
+    let value = |at: usize| if at < 1000 { (2.0 * pseudo_random(at)).floor() } else { 4.0 + (4.0 * pseudo_random(at)).floor() };
     // ADWIN checks only every 32 values.
     assert_eq!((0..2000).filter(|at| adwin.update(value(*at), detect::AdwinDetector::DELTA)).collect::<Vec<_>>(), [1023]);
     assert!(matches!((0..2000).find(|at| page_hinkley.update(value(*at), 0.005, 50.0)), Some(1000..1020)));
@@ -96,7 +96,7 @@ fn window_has_the_newest_rows_also_after_its_size_has_changed() {
 fn published_trees_predict_like_the_library_for_every_row() {
     for classes in [0, 2] {
         let learner = learner(LearningAlgorithm::BoostedTrees, classes);
-        let noisy = |at: usize| (sample(at, 2).0, f64::from(chance(at + 99_999) < 0.1 + 0.7 * sample(at, 2).1));
+        let noisy = |at: usize| (sample(at, 2).0, f64::from(pseudo_random(at + 99_999) < 0.1 + 0.7 * sample(at, 2).1));
         let rows: Vec<([f64; 3], f64)> = (0..1500).map(noisy).collect();
         let flat: Vec<f32> =
             rows.iter().flat_map(|(row, label)| row.iter().chain([label])).map(|it| *it as f32).collect();
@@ -127,7 +127,7 @@ fn version_is_due_after_min_rows_and_an_interval_drift_or_loss_change() {
         (0.5, 0.1, 120, Some("`x` has drifted")),
         (0.5, 0.9, 130, Some("its loss has changed")),
     ] {
-        rows.by_ref().take(3000).for_each(|at| watch.learned(&publish, &[offset + chance(at)], Some(loss)));
+        rows.by_ref().take(3000).for_each(|at| watch.learned(&publish, &[offset + pseudo_random(at)], Some(loss)));
         assert_eq!(watch.due(&publish, now_ms), why);
         if why.is_some() {
             watch.make(&["x"], now_ms);

@@ -140,7 +140,7 @@ impl DenseNetwork {
         let (mut from, mut to) = (vec![[0.0; ROWS]; self.widest], vec![[0.0; ROWS]; self.widest]);
         for (block, out) in values.chunks(ROWS * self.inputs).zip(out.chunks_mut(ROWS * self.outputs)) {
             for (at, row) in block.chunks_exact(self.inputs).enumerate() {
-                from.iter_mut().zip(row).for_each(|(lane, value)| lane[at] = *value);
+                from.iter_mut().zip(row).for_each(|(simd, value)| simd[at] = *value);
             }
             let mut width = self.inputs;
             for layer in &self.layers {
@@ -151,7 +151,7 @@ impl DenseNetwork {
                 change(layer, &mut from[..width]);
             }
             for (at, row) in out.chunks_exact_mut(self.outputs).enumerate() {
-                row.iter_mut().zip(&from).for_each(|(value, lane)| *value = lane[at]);
+                row.iter_mut().zip(&from).for_each(|(value, simd)| *value = simd[at]);
             }
         }
     }
@@ -176,8 +176,8 @@ impl DenseNetwork {
 fn dense<const FUSED: bool>(from: &[SimdBlock], weights: &[f32], biases: &[f32], to: &mut [SimdBlock]) {
     for ((weights, bias), to) in weights.chunks_exact(from.len()).zip(biases).zip(to) {
         let mut sums = [*bias; ROWS];
-        for (lane, weight) in from.iter().zip(weights) {
-            for (sum, value) in sums.iter_mut().zip(lane) {
+        for (simd, weight) in from.iter().zip(weights) {
+            for (sum, value) in sums.iter_mut().zip(simd) {
                 *sum = if FUSED { value.mul_add(*weight, *sum) } else { value * weight + *sum };
             }
         }
@@ -187,24 +187,24 @@ fn dense<const FUSED: bool>(from: &[SimdBlock], weights: &[f32], biases: &[f32],
 
 /// Applies an element-wise layer.
 #[inline(always)]
-fn change(layer: &Layer, lanes: &mut [SimdBlock]) {
+fn change(layer: &Layer, simd_blocks: &mut [SimdBlock]) {
     match layer {
         Layer::Dense { .. } => {}
         Layer::By(arithmetic, constants) => {
-            for (lane, by) in lanes.iter_mut().zip(constants.iter().cycle()) {
+            for (simd, by) in simd_blocks.iter_mut().zip(constants.iter().cycle()) {
                 match arithmetic {
-                    Arithmetic::Add => lane.iter_mut().for_each(|value| *value += by),
-                    Arithmetic::Sub => lane.iter_mut().for_each(|value| *value -= by),
-                    Arithmetic::Mul => lane.iter_mut().for_each(|value| *value *= by),
-                    Arithmetic::Div => lane.iter_mut().for_each(|value| *value /= by),
+                    Arithmetic::Add => simd.iter_mut().for_each(|value| *value += by),
+                    Arithmetic::Sub => simd.iter_mut().for_each(|value| *value -= by),
+                    Arithmetic::Mul => simd.iter_mut().for_each(|value| *value *= by),
+                    Arithmetic::Div => simd.iter_mut().for_each(|value| *value /= by),
                 }
             }
         }
         // Not `max`, so that NaN stays NaN.
         Layer::Relu => {
-            lanes.as_flattened_mut().iter_mut().for_each(|value| *value = if *value < 0.0 { 0.0 } else { *value })
+            simd_blocks.as_flattened_mut().iter_mut().for_each(|value| *value = if *value < 0.0 { 0.0 } else { *value })
         }
-        Layer::Each(function) => lanes.as_flattened_mut().iter_mut().for_each(|value| *value = function(*value)),
+        Layer::Each(function) => simd_blocks.as_flattened_mut().iter_mut().for_each(|value| *value = function(*value)),
     }
 }
 

@@ -24,7 +24,7 @@ const MEMORY_FILES: u64 = 10;
 const SECONDS: u64 = 60;
 
 /// The interval at which the child's memory use is checked.
-const LOOK: Duration = Duration::from_millis(2);
+const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The child's output must fit into a pipe buffer, because it is read only after the child exits.
 const ANSWER_CHARS_MAX: usize = 900;
@@ -117,6 +117,6 @@ fn wait(child: &mut Child, most_bytes: u64) -> std::io::Result<Option<ExitStatus
             child.kill()?;
             return child.wait().map(|_| None);
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(MEMORY_CHECK_INTERVAL);
     }
 }

@@ -142,7 +142,7 @@ impl LearnOperator {
     /// version makes one due.
     fn make_version(&mut self, is_last: bool, scope: &mut OperatorContext<'_>) -> Result<()> {
         let LearnOperator { plan, online, trees, models, publisher: Some(publisher), .. } = self else { return Ok(()) };
-        let Some(publish) = plan.publish.as_ref().filter(|_| is_last || publisher.has_room()) else { return Ok(()) };
+        let Some(publish) = plan.publish.as_ref().filter(|_| is_last || publisher.has_capacity()) else { return Ok(()) };
         models.tick(scope.now_ms);
         let slot = models.find(&[], RowSelection::All(1), scope.store)?[0];
         let is_due =

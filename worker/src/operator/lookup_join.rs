@@ -40,7 +40,7 @@ const ASKED_MAX: usize = BATCH_ROWS;
 const NEAR: Duration = Duration::from_millis(2);
 
 /// How often a waiting task checks whether it is cancelled.
-const LOOK: Duration = Duration::from_millis(50);
+const CANCEL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 pub struct LookupJoinOperator {
     table: String,
@@ -253,7 +253,7 @@ impl LookupJoinOperator {
             if self.cancelled.load(Ordering::Relaxed) {
                 return Err(Error::new(ErrorCode::Unavailable, "the task was cancelled"));
             }
-            if self.poll(LOOK, scope.now_ms)? {
+            if self.poll(CANCEL_CHECK_INTERVAL, scope.now_ms)? {
                 self.release(scope)?;
             }
         }

@@ -49,10 +49,10 @@ impl TimeSeriesOperator {
             None => TimeSeriesPeriods::Whole,
         };
         let grid = plan.window.as_ref().and_then(WindowKind::grid);
-        for figure in &mut figures {
-            figure.max_age_ms = figure.max_age_ms.or(grid.map(|grid| grid.step_ms.saturating_mul(SILENT_STEPS_MAX)));
+        for aggregate in &mut figures {
+            aggregate.max_age_ms = aggregate.max_age_ms.or(grid.map(|grid| grid.step_ms.saturating_mul(SILENT_STEPS_MAX)));
         }
-        let delay_ms = i64::from(grid.is_some() && figures.iter().any(|figure| figure.measure.is_counter()));
+        let delay_ms = i64::from(grid.is_some() && figures.iter().any(|aggregate| aggregate.measure.is_counter()));
         Ok(TimeSeriesOperator {
             rules: TimeSeriesSettings { figures, periods, delay_ms },
             input: input.clone(),
@@ -107,8 +107,8 @@ impl TimeSeriesOperator {
         if !self.plan.keys.contains(&self.plan.time) {
             columns[self.plan.time] = timestamps(times.into_iter(), fields[self.plan.time].data_type());
         }
-        for (at, figure) in figures.iter().enumerate() {
-            for part in figure.measure.parts() {
+        for (at, aggregate) in figures.iter().enumerate() {
+            for part in aggregate.measure.parts() {
                 let of_keys = tallies.chunks(figures.len()).map(|of_key| of_key[at].part(*part));
                 columns.push(Arc::new(of_keys.collect::<Float64Array>()));
             }
@@ -143,7 +143,7 @@ impl StreamOperator for TimeSeriesOperator {
         let rows = batch.num_rows();
         let mut times = Vec::new();
         times_ms(batch.column(self.plan.time), &mut times)?;
-        let of = |figure: &plan::TimeSeriesCall| numbers(batch.column(figure.value), &self.input.fields[figure.value]);
+        let of = |aggregate: &plan::TimeSeriesCall| numbers(batch.column(aggregate.value), &self.input.fields[aggregate.value]);
         let values = self.rules.figures.iter().map(of).collect::<Result<Vec<_>>>()?;
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
         self.series.tick(scope.now_ms);

@@ -17,10 +17,10 @@ pub fn entries(parent: &DownloadedState, key_groups: &Range<u16>, visit: StoreVi
             for file in &parent.state.keyed {
                 let path = parent.directory.path().join(&file.name);
                 let opened = File::open(&path).unavailable(|| format!("cannot open `{}`", path.display()))?;
-                let go_on = snapshot::read(BufReader::new(opened), &file.path, &mut |key, value| {
+                let keep_reading = snapshot::read(BufReader::new(opened), &file.path, &mut |key, value| {
                     if contains(key_groups, key) { visit(key, value) } else { Ok(true) }
                 })?;
-                if !go_on {
+                if !keep_reading {
                     break;
                 }
             }

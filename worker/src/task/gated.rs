@@ -1,7 +1,7 @@
 //! A task that reads from other tasks: it merges their watermarks, aligns barriers, and runs its operators.
 
 use super::broadcast_preload::BroadcastPreload;
-use super::linger::{TaskCheckpointProgress, FinishedTaskEvent, control, linger, send, snapshot_into, tell_ended, tell_published};
+use super::linger::{TaskCheckpointProgress, FinishedTaskEvent, control, linger, send, snapshot_into, report_ended, report_published};
 use super::node::{TaskNode, failed};
 use super::{ProcessingTimeClock, TaskControlMessage, TaskEventSender, TaskExit, TaskResult, TaskToAgentEvent};
 use crate::barrier::{BarrierAlignment, AlignmentStep};
@@ -97,7 +97,7 @@ impl InputGateTask {
             }
         }
         self.root.on_end((self.clock)())?;
-        tell_ended(&self.events, vec![], |each| self.root.visit(each))?;
+        report_ended(&self.events, vec![], |each| self.root.visit(each))?;
         Ok(answered)
     }
 
@@ -108,7 +108,7 @@ impl InputGateTask {
         linger(&gate, answered, &mut |act| match act {
             FinishedTaskEvent::Control(message) => root.visit(&mut |node| control(node, &message, &events)),
             FinishedTaskEvent::Failed(error) => Err(failed(root.subtask, &root.name, error)),
-            FinishedTaskEvent::Clock => root.visit(&mut |node| tell_published(node, &events)),
+            FinishedTaskEvent::Clock => root.visit(&mut |node| report_published(node, &events)),
             FinishedTaskEvent::Snapshot(epoch) => {
                 let mut nodes = Vec::new();
                 root.visit(&mut |node| snapshot_into(node, epoch, &mut nodes))?;
@@ -200,7 +200,7 @@ impl InputGateTask {
         let events = &self.events;
         self.root.visit(&mut |node| {
             node.on_clock(now_ms)?;
-            tell_published(node, events)
+            report_published(node, events)
         })
     }
 }
@@ -285,13 +285,13 @@ mod tests {
         let store = Box::new(MemoryStore::new(String::new(), 0..0));
         let body = OperatorOrSink::Operator(Box::new(WatermarkRecorder(times.clone())));
         let root = TaskNode::new(subtask, "hears".into(), body, store, outputs, 1 << 20);
-        let (events, mut said) = tokio::sync::mpsc::channel(16);
+        let (events, mut task_events) = tokio::sync::mpsc::channel(16);
         let task = InputGateTask { root, gate, inputs: vec![0, 0], timeless: None, waits, clock: Arc::new(|| 0), events };
         let running = std::thread::spawn(move || task.run());
         for (channel, frame) in frames {
             senders[*channel].send(frame.clone()).expect("the task is there");
         }
-        while !matches!(said.blocking_recv().expect("the task is there"), TaskToAgentEvent::Ended { .. }) {}
+        while !matches!(task_events.blocking_recv().expect("the task is there"), TaskToAgentEvent::Ended { .. }) {}
         senders[0].control(TaskControlMessage::Cancel);
         assert!(matches!(running.join().expect("no panic"), TaskExit::Cancelled));
         Arc::into_inner(times).expect("the task has gone").into_inner().expect("no panic")

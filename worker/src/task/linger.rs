@@ -34,7 +34,7 @@ pub(super) fn control(node: &mut TaskNode, message: &TaskControlMessage, events:
     match message {
         TaskControlMessage::Complete(epoch) => {
             node.complete(*epoch)?;
-            tell_published(node, events)?;
+            report_published(node, events)?;
         }
         TaskControlMessage::Abort(epoch) => node.abort(*epoch),
         TaskControlMessage::Uploaded { subtask, sequence, files } if node.subtask == *subtask => {
@@ -47,7 +47,7 @@ pub(super) fn control(node: &mut TaskNode, message: &TaskControlMessage, events:
 }
 
 /// Reports to the agent what a sink has published, and whether it needs a checkpoint.
-pub(super) fn tell_published(node: &mut TaskNode, events: &TaskEventSender) -> TaskResult {
+pub(super) fn report_published(node: &mut TaskNode, events: &TaskEventSender) -> TaskResult {
     if node.wants_checkpoint() {
         send(events, TaskToAgentEvent::CheckpointWanted)?;
     }
@@ -63,7 +63,7 @@ pub(super) fn snapshot_into(node: &mut TaskNode, epoch: Epoch, nodes: &mut Vec<S
 }
 
 /// Reports to the agent that all inputs of these operators have ended. `visit` calls its argument for each operator.
-pub(super) fn tell_ended(
+pub(super) fn report_ended(
     events: &TaskEventSender,
     mut subtasks: Vec<SubtaskId>,
     visit: impl FnOnce(&mut dyn FnMut(&mut TaskNode) -> TaskResult) -> TaskResult,

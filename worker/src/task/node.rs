@@ -34,7 +34,7 @@ pub struct TaskNode {
     /// The operator's memory limit in bytes. Above it, the operator spills (disk store) or fails (memory store).
     pub memory_share: usize,
     /// Bytes that new rows may add to the state before it is measured again.
-    room: usize,
+    growth_allowance: usize,
     /// Whether the operator has keyed state in `store` ([`ef_proto::plan::OperatorKind::has_state`]).
     keyed: bool,
     /// Whether all inputs have ended at the end of time, so that the state is no longer needed.
@@ -63,7 +63,7 @@ impl TaskNode {
             store,
             outputs,
             memory_share,
-            room: 0,
+            growth_allowance: 0,
             keyed: false,
             over: false,
             cancelled: Arc::default(),
@@ -321,10 +321,10 @@ impl TaskNode {
         }
     }
 
-    /// Whether the sink is out of space; see [`Sink::lacks_room`](crate::connector::Sink::lacks_room).
-    pub fn lacks_room(&mut self) -> TaskResult<bool> {
+    /// Whether the sink is out of space; see [`Sink::lacks_space`](crate::connector::Sink::lacks_room).
+    pub fn lacks_space(&mut self) -> TaskResult<bool> {
         match &mut self.body {
-            OperatorOrSink::Sink(sink) => sink.lacks_room().map_err(|e| self.sink_failed(e)),
+            OperatorOrSink::Sink(sink) => sink.lacks_space().map_err(|e| self.sink_failed(e)),
             OperatorOrSink::Operator(_) => Ok(false),
         }
     }
@@ -381,12 +381,12 @@ impl TaskNode {
         if !self.keyed {
             return Ok(());
         }
-        self.room = self.room.saturating_sub(growth);
-        if self.room > 0 {
+        self.growth_allowance = self.growth_allowance.saturating_sub(growth);
+        if self.growth_allowance > 0 {
             return Ok(());
         }
         let bytes = operator.memory_bytes();
-        self.room = self.memory_share.saturating_sub(bytes).min(bytes).max(self.memory_share / 16);
+        self.growth_allowance = self.memory_share.saturating_sub(bytes).min(bytes).max(self.memory_share / 16);
         self.outputs.metrics.set(Counter::MemoryBytes, bytes as u64);
         if bytes <= self.memory_share {
             return Ok(());

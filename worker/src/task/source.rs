@@ -1,6 +1,6 @@
 //! A source task: it polls the source, computes the table's columns, and emits rows and event-time watermarks.
 
-use super::linger::{self, TaskCheckpointProgress, FinishedTaskEvent, linger, send, snapshot_into, tell_ended, tell_published};
+use super::linger::{self, TaskCheckpointProgress, FinishedTaskEvent, linger, send, snapshot_into, report_ended, report_published};
 use super::node::{failed, named};
 use super::outputs::OperatorOutputs;
 use super::{ProcessingTimeClock, TaskControlMessage, SourceEventTime, TaskEventSender, TaskExit, SubtaskSnapshot, TaskResult, TaskToAgentEvent};
@@ -135,8 +135,8 @@ impl SourceTask {
                 is_full = false;
                 self.outputs.visit(&mut |node| {
                     node.on_clock(now_ms)?;
-                    is_full |= node.lacks_room()?;
-                    tell_published(node, events)
+                    is_full |= node.lacks_space()?;
+                    report_published(node, events)
                 })?;
             }
             match next {
@@ -247,7 +247,7 @@ impl SourceTask {
         }
         self.count();
         self.outputs.end()?;
-        tell_ended(&self.events, vec![self.subtask], |each| self.outputs.visit(each))
+        report_ended(&self.events, vec![self.subtask], |each| self.outputs.visit(each))
     }
 
     /// Takes part in checkpoints after the input has ended, until the task is cancelled.
@@ -261,7 +261,7 @@ impl SourceTask {
                 below(&mut outputs, &message, &events)
             }
             FinishedTaskEvent::Failed(error) => Err(failed(subtask, &name, error)),
-            FinishedTaskEvent::Clock => outputs.visit(&mut |node| tell_published(node, &events)),
+            FinishedTaskEvent::Clock => outputs.visit(&mut |node| report_published(node, &events)),
             FinishedTaskEvent::Snapshot(epoch) => {
                 let position = snapshot(subtask, source.as_mut(), &event_time, epoch);
                 let mut nodes = vec![position.map_err(|e| failed(subtask, &name, e))?];

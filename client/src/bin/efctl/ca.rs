@@ -85,7 +85,7 @@ async fn replace(before: Authority, force: bool, dry_run: bool, wait: WaitArgs, 
     }
     if wait.is_wanted() {
         let client = session.client.clone();
-        let goes_on = "members continue to renew; `efctl ca replace` drops the old root when all have renewed";
+        let pending_message = "members continue to renew; `efctl ca replace` drops the old root when all have renewed";
         let done = client.until(wait.limit(), async |client| {
             let authority = client.describe_authority(DescribeAuthorityRequest {}).await?;
             if authority.old_root.is_empty() {
@@ -102,7 +102,7 @@ async fn replace(before: Authority, force: bool, dry_run: bool, wait: WaitArgs, 
                 Err(error) => Err(error),
             }
         });
-        let waited = session.unless_interrupted(goes_on, done).await?;
+        let waited = session.unless_interrupted(pending_message, done).await?;
         authority = wait::reached(waited, wait, |last| format!("the old root still waits for {}", waiting(last)))?;
     }
     match (authority.old_root.as_str(), authority.waiting_for.len()) {

@@ -20,7 +20,7 @@ pub struct CancelArgs {
 
 pub async fn run(args: CancelArgs, session: &mut CliSession) -> Result<(), Exit> {
     let CancelArgs { job, dry_run, wait } = args;
-    let events = if wait.is_wanted() { Some(wait::events_to_come(session, &job).await?) } else { None };
+    let events = if wait.is_wanted() { Some(wait::future_events(session, &job).await?) } else { None };
     let CancelJobResponse { job, lost } = session.client.cancel_job(CancelJobRequest { job, dry_run }).await?;
     if !lost.is_empty() {
         session.tell(format_args!("{}", human::line(&lost)));

@@ -31,8 +31,8 @@ pub async fn run(args: CheckpointArgs, session: &mut CliSession) -> Result<(), E
     }
     let client = session.client.clone();
     let done = client.until(wait.limit(), async |client| look(client, &job, before).await);
-    let goes_on = format!("the checkpoint of job {job} continues");
-    let waited = session.unless_interrupted(goes_on, done).await?;
+    let pending_message = format!("the checkpoint of job {job} continues");
+    let waited = session.unless_interrupted(pending_message, done).await?;
     let checkpoint = wait::reached(waited, wait, |_| format!("the checkpoint of job {job} is not complete"))?;
     let checkpoint = checkpoint.ok_or_else(|| Exit::Failed(format!("job {job} has ended without the checkpoint")))?;
     let Checkpoint { epoch, duration_ms, bytes, new_bytes, reason, .. } = &checkpoint;

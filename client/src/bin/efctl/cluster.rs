@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Interval between checks that all processes are still running.
-const LOOK: Duration = Duration::from_millis(200);
+const LIVENESS_INTERVAL: Duration = Duration::from_millis(200);
 /// Minimum memory of a worker.
 const MEMORY_BYTES_MIN: u64 = 16 << 20;
 /// Upper limit of a worker's memory when `--memory` is not given.
@@ -90,7 +90,7 @@ pub async fn run(args: ClusterArgs) -> Result<(), Exit> {
     let coordinator_died = loop {
         tokio::select! {
             () = asked.until_ended() => break None,
-            () = tokio::time::sleep(LOOK) => {}
+            () = tokio::time::sleep(LIVENESS_INTERVAL) => {}
         }
         let mut died = None;
         for death in cluster.deaths() {

@@ -135,7 +135,7 @@ pub fn document(value: &Value, format: ListFormat) -> String {
 async fn follow(what: &GetCommand, mut found: ResourceList, format: ListFormat, session: &mut CliSession) -> Result<(), Exit> {
     let mut watched = Watched::default();
     let mut shown: BTreeMap<String, Value> = BTreeMap::new();
-    let mut away = false;
+    let mut disconnected = false;
     loop {
         match format {
             ListFormat::Table | ListFormat::Wide => {
@@ -163,14 +163,14 @@ async fn follow(what: &GetCommand, mut found: ResourceList, format: ListFormat, 
             match what.ask(&session.client).await {
                 Ok(found) => break found,
                 Err(error) if matches!(error.code, ErrorCode::Unavailable | ErrorCode::NotLeader) => {
-                    if !std::mem::replace(&mut away, true) {
+                    if !std::mem::replace(&mut disconnected, true) {
                         session.tell(format_args!("{error}; trying again"));
                     }
                 }
                 Err(error) => return Err(error.into()),
             }
         };
-        if std::mem::take(&mut away) {
+        if std::mem::take(&mut disconnected) {
             session.tell("the coordinator is back");
         }
     }

@@ -41,8 +41,8 @@ async fn settled(id: &str, revision: u32, wait: WaitArgs, session: &mut CliSessi
     let look = client.until(wait.limit(), async |client| {
         let job = client.describe_job(JobRequest { job: id.into() }).await?.job.unwrap_or_default();
         let last = job.replacement.clone().unwrap_or_default();
-        let under_way = last.revision == revision && ["WAITING", "STARTING"].contains(&last.state.as_str());
-        Ok(if under_way && !ended(&job) { Continue(job) } else { Break(job) })
+        let in_progress = last.revision == revision && ["WAITING", "STARTING"].contains(&last.state.as_str());
+        Ok(if in_progress && !ended(&job) { Continue(job) } else { Break(job) })
     });
     let waited = session.unless_interrupted(format!("the replacement of job {id} continues"), look).await?;
     let job = wait::reached(waited, wait, |job| {
@@ -50,11 +50,11 @@ async fn settled(id: &str, revision: u32, wait: WaitArgs, session: &mut CliSessi
         format!("job {} is {}, and its revision {revision} {stage}", wait::named(job), job.state)
     })?;
     let last = job.replacement.clone().unwrap_or_default();
-    let given_up = last.revision == revision && last.state != "RUNNING";
-    if job.revision == revision && !given_up {
+    let aborted = last.revision == revision && last.state != "RUNNING";
+    if job.revision == revision && !aborted {
         return Ok(());
     }
-    let why = if given_up { last.reason } else { format!("revision {} has superseded it", job.revision) };
+    let why = if aborted { last.reason } else { format!("revision {} has superseded it", job.revision) };
     let then = if ended(&job) { String::new() } else { format!("; revision {} keeps running", job.revision) };
     Err(Exit::Failed(format!("job {} does not run revision {revision}: {why}{then}", wait::named(&job))))
 }

@@ -120,7 +120,7 @@ impl CliSession {
     /// Awaits `work`. On Ctrl-C, prints the given message instead, which explains what is still running and how to stop it.
     pub async fn unless_interrupted<T, E>(
         &mut self,
-        goes_on: impl Display,
+        pending_message: impl Display,
         work: impl Future<Output = Result<T, E>>,
     ) -> Result<T, Exit>
     where
@@ -130,7 +130,7 @@ impl CliSession {
         tokio::select! {
             done = work => Ok(done?),
             () = interrupt.happens() => {
-                self.tell(format_args!("\n{goes_on}"));
+                self.tell(format_args!("\n{pending_message}"));
                 Err(Exit::Interrupted)
             }
         }

@@ -30,7 +30,7 @@ pub struct StopArgs {
 pub async fn run(args: StopArgs, session: &mut CliSession) -> Result<(), Exit> {
     let StopArgs { job, savepoint, drain, dry_run, force, wait } = args;
     let savepoint = savepoint.as_deref().map(absolute_directory);
-    let events = if wait.is_wanted() { Some(wait::events_to_come(session, &job).await?) } else { None };
+    let events = if wait.is_wanted() { Some(wait::future_events(session, &job).await?) } else { None };
     let request = StopJobRequest { job, savepoint, drain, dry_run, force };
     let StopJobResponse { job, savepoint } = session.client.stop_job(request).await?;
     let with = if savepoint.is_empty() { String::new() } else { format!(" with savepoint {savepoint}") };

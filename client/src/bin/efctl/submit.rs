@@ -52,7 +52,7 @@ pub async fn run(args: SubmitArgs, session: &mut CliSession) -> Result<(), Exit>
         None => None,
     };
     let given = args.name.clone().or_else(|| Some(replaced.as_ref()?.name.clone()));
-    let PreparedSubmission { sql, name, models, told } = plan(sql, name, given, &args.job)?;
+    let PreparedSubmission { sql, name, models, printed_notices } = plan(sql, name, given, &args.job)?;
     let request = SubmitRequest {
         sql,
         name,
@@ -67,23 +67,23 @@ pub async fn run(args: SubmitArgs, session: &mut CliSession) -> Result<(), Exit>
         part: None,
     };
     let replaces = !request.replace.is_empty();
-    let goes_on = replaces || !request.from_savepoint.is_empty();
-    let asks = goes_on && !args.dry_run && !args.yes && session.person.is_some();
+    let restores_state = replaces || !request.from_savepoint.is_empty();
+    let asks = restores_state && !args.dry_run && !args.yes && session.person.is_some();
     if asks {
         let planned = session.client.submit(SubmitRequest { dry_run: true, ..request.clone() }).await?;
-        let StateLoss { lost, changed } = left_by(&planned);
+        let StateLoss { lost, changed } = state_loss_of(&planned);
         lost.iter().chain(&changed).for_each(|line| session.tell(line));
         if !lost.is_empty() && !session.agrees("Continue?") {
             return Err(Exit::Failed("nothing has changed".into()));
         }
     }
     let response = session.client.submit(request).await?;
-    response.notices.iter().filter(|notice| !told.contains(notice)).for_each(ef_client::output::tell);
+    response.notices.iter().filter(|notice| !printed_notices.contains(notice)).for_each(ef_client::output::tell);
     if args.dry_run && !response.unchanged {
         return session.print(&shown(&response, args.output, |found| dry_run(found, args.from_savepoint.as_deref())));
     }
     if !asks {
-        let StateLoss { lost, changed } = left_by(&response);
+        let StateLoss { lost, changed } = state_loss_of(&response);
         lost.iter().chain(&changed).for_each(|line| session.tell(line));
     }
     if replaces {
@@ -110,7 +110,7 @@ pub struct PreparedSubmission {
     /// Maps a path to a `plan.v1.Model`, a `planner::descriptor_key` to a descriptor, and a `planner::module_key` to a module.
     pub models: BTreeMap<String, Vec<u8>>,
     /// Notices that have already been printed.
-    told: Vec<String>,
+    printed_notices: Vec<String>,
 }
 
 #[cfg(feature = "small")]
@@ -127,13 +127,13 @@ pub fn plan(mut sql: String, file: String, named: Option<String>, job: &JobArgs)
         name = given;
     }
     let models = files.for_submission().map_err(Exit::Usage)?;
-    Ok(PreparedSubmission { sql, name, models, told: files.notices })
+    Ok(PreparedSubmission { sql, name, models, printed_notices: files.notices })
 }
 
 /// Without a planner of its own `efctl` leaves all checks to the coordinator, and can submit no models.
 #[cfg(not(feature = "small"))]
 fn plan(sql: String, file: String, named: Option<String>, _: &JobArgs) -> Result<PreparedSubmission, Exit> {
-    Ok(PreparedSubmission { sql, name: named.unwrap_or(file), models: BTreeMap::new(), told: Vec::new() })
+    Ok(PreparedSubmission { sql, name: named.unwrap_or(file), models: BTreeMap::new(), printed_notices: Vec::new() })
 }
 
 /// Makes a path absolute for the coordinator. An id (which has no slash) or a URL is returned unchanged.
@@ -154,7 +154,7 @@ pub fn absolute_directory(place: &str) -> String {
 }
 
 /// The state that the new revision drops or changes, here and at sites.
-fn left_by(response: &SubmitResponse) -> StateLoss {
+fn state_loss_of(response: &SubmitResponse) -> StateLoss {
     left(&[&response.mapping[..], &response.at_sites].concat())
 }
 
@@ -171,7 +171,7 @@ fn dry_run(response: &SubmitResponse, savepoint: Option<&str>) -> String {
         let empty = count(|operator| operator.starts_empty);
         let restored = response.mapping.len() - left - empty;
         text.push_str(&format!("{restored} restored, {left} left behind, {empty} start empty\n"));
-        let StateLoss { lost, changed } = left_by(response);
+        let StateLoss { lost, changed } = state_loss_of(response);
         lost.iter().chain(&changed).for_each(|line| text.push_str(&format!("{line}\n")));
     }
     let name = &response.name;

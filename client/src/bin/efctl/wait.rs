@@ -39,18 +39,18 @@ impl WaitArgs {
 }
 
 /// Returns the awaited result or, on timeout, exit code 4 with a description of the current state.
-pub fn reached<T>(waited: Waited<T>, wait: WaitArgs, goes_on: impl FnOnce(&T) -> String) -> Result<T, Exit> {
+pub fn reached<T>(waited: Waited<T>, wait: WaitArgs, pending_message: impl FnOnce(&T) -> String) -> Result<T, Exit> {
     match waited {
         Waited::Done(done) => Ok(done),
         Waited::Limit(last) => {
             let limit = wait.limit().unwrap_or_default().as_millis() as u64;
-            Err(Exit::GoesOn(format!("{} after {}", goes_on(&last), human::duration(limit))))
+            Err(Exit::GoesOn(format!("{} after {}", pending_message(&last), human::duration(limit))))
         }
     }
 }
 
 /// A stream of a job's events that skips the existing ones, so that stopping a long-running job does not print its history.
-pub async fn events_to_come(session: &CliSession, job: &str) -> Result<Follow<JobEvent>, Exit> {
+pub async fn future_events(session: &CliSession, job: &str) -> Result<Follow<JobEvent>, Exit> {
     let mut events = session.client.watch_events(job, false);
     while events.next().await?.is_some() {}
     Ok(events)

@@ -49,7 +49,7 @@ impl JobPartSpec {
     }
 
     /// Whether the plan may differ from that of an undivided job.
-    pub fn says_something(&self) -> bool {
+    pub fn affects_plan(&self) -> bool {
         self.tiers.len() > 1 || !self.site.is_empty()
     }
 }

@@ -53,7 +53,7 @@ pub static LIBRARY: LazyLock<FunctionLibrary> = LazyLock::new(|| {
         let aggregate = Arc::new(AggregateUDF::from(FlinkAggregate::new(*function)));
         aggregates.extend(function.sql_names().iter().map(|name| (name.to_lowercase(), aggregate.clone())));
     }
-    aggregates.insert(time_series::FIGURE.into(), Arc::new(AggregateUDF::from(time_series::TimeSeriesUdaf::default())));
+    aggregates.insert(time_series::TIME_SERIES_UDAF.into(), Arc::new(AggregateUDF::from(time_series::TimeSeriesUdaf::default())));
     FunctionLibrary { scalars, aggregates }
 });
 

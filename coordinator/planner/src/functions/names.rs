@@ -1,6 +1,6 @@
 //! Flink's names of functions, and the names that are translated to other functions.
 
-use super::time_series::FIGURE;
+use super::time_series::TIME_SERIES_UDAF;
 use ef_proto::function::Builtin;
 use ef_proto::function::marks::LATER;
 use ef_proto::plan::{AggregateFunction, TimeSeriesFunction};
@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 /// Flink functions that DataFusion has with the same semantics, and their DataFusion names. A query can call only these
 /// DataFusion functions, so that it does not depend on DataFusion's types and string formats.
-const THEIRS: &[(&str, &str)] = &[
+const DATAFUSION_FUNCTIONS: &[(&str, &str)] = &[
     ("UPPER", "upper"),
     ("UCASE", "upper"),
     ("LOWER", "lower"),
@@ -82,7 +82,7 @@ const REWRITTEN: &[&str] = &[
 ];
 
 pub fn theirs_by_flink_name(name: &str) -> Option<&'static str> {
-    THEIRS.iter().find(|(flink, _)| *flink == name).map(|(_, theirs)| *theirs)
+    DATAFUSION_FUNCTIONS.iter().find(|(flink, _)| *flink == name).map(|(_, theirs)| *theirs)
 }
 
 /// Aggregates that are composed of others, with the names of their calls in the syntax tree.
@@ -110,8 +110,8 @@ const COMPOSED: &[&str] = &[
 /// Whether a function of this name aggregates rows.
 pub fn is_aggregate(name: &str) -> bool {
     let name = name.to_uppercase();
-    let is_figure = TimeSeriesFunction::by_sql(&name).is_some() || name.eq_ignore_ascii_case(FIGURE);
-    AggregateFunction::by_sql(&name).is_some() || COMPOSED.contains(&name.as_str()) || is_figure
+    let is_time_series = TimeSeriesFunction::by_sql(&name).is_some() || name.eq_ignore_ascii_case(TIME_SERIES_UDAF);
+    AggregateFunction::by_sql(&name).is_some() || COMPOSED.contains(&name.as_str()) || is_time_series
 }
 
 /// Whether a user-defined function may shadow the built-in function of this name. This is allowed for built-ins that
@@ -127,7 +127,7 @@ pub fn yields(name: &str) -> bool {
 pub fn known_names() -> BTreeSet<String> {
     let core = Builtin::ALL.iter().flat_map(|function| function.sql_names());
     let aggregates = AggregateFunction::ALL.iter().flat_map(|function| function.sql_names());
-    let theirs = THEIRS.iter().map(|(name, _)| name);
+    let theirs = DATAFUSION_FUNCTIONS.iter().map(|(name, _)| name);
     let composed = COMPOSED.iter().filter(|name| !name.contains(' '));
     let names = core.chain(aggregates).chain(theirs).chain(REWRITTEN).chain(composed).copied();
     names.chain(TimeSeriesFunction::ALL.map(TimeSeriesFunction::sql)).map(str::to_string).collect()

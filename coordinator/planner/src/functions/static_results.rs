@@ -28,8 +28,8 @@ pub fn marked(result: Field, has: impl Fn(u32) -> bool) -> Field {
         (marks::VARIANT, (FLINK_TYPE, "VARIANT")),
         (marks::BITMAP, (FLINK_TYPE, "BITMAP")),
     ];
-    let said: Vec<_> = marks.into_iter().filter(|(mark, _)| has(*mark)).map(|(_, said)| said).collect();
-    mark(result, &said)
+    let entries: Vec<_> = marks.into_iter().filter(|(mark, _)| has(*mark)).map(|(_, entries)| entries).collect();
+    mark(result, &entries)
 }
 
 /// The result field if it depends on more than the types of the arguments. None for all other functions.

@@ -9,7 +9,7 @@ use ef_proto::plan::TimeSeriesCall;
 
 /// The aggregate's name. Its arguments are the value, the time, and a [`TimeSeriesCall`] as a JSON string. It returns a DOUBLE,
 /// with milliseconds as the unit of time.
-pub const FIGURE: &str = "ef_figure";
+pub const TIME_SERIES_UDAF: &str = "ef_figure";
 
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub struct TimeSeriesUdaf(Signature);
@@ -22,7 +22,7 @@ impl Default for TimeSeriesUdaf {
 
 impl AggregateUDFImpl for TimeSeriesUdaf {
     fn name(&self) -> &str {
-        FIGURE
+        TIME_SERIES_UDAF
     }
 
     fn signature(&self) -> &Signature {
@@ -34,15 +34,15 @@ impl AggregateUDFImpl for TimeSeriesUdaf {
     }
 
     fn accumulator(&self, _args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        Err(DataFusionError::NotImplemented(format!("{FIGURE} is evaluated by the worker")))
+        Err(DataFusionError::NotImplemented(format!("{TIME_SERIES_UDAF} is evaluated by the worker")))
     }
 }
 
 /// The time-series aggregate that a call represents, and the call's arguments.
-pub fn figure_of(call: &Expr) -> Option<(TimeSeriesCall, &AggregateFunctionParams)> {
+pub fn time_series_call(call: &Expr) -> Option<(TimeSeriesCall, &AggregateFunctionParams)> {
     match call {
-        Expr::Alias(alias) => figure_of(&alias.expr),
-        Expr::AggregateFunction(call) if call.func.name() == FIGURE => {
+        Expr::Alias(alias) => time_series_call(&alias.expr),
+        Expr::AggregateFunction(call) if call.func.name() == TIME_SERIES_UDAF => {
             let text = call.params.args.get(2)?.as_literal()?.try_as_str()??;
             Some((serde_json::from_str(text).ok()?, &call.params))
         }

@@ -33,7 +33,7 @@ pub fn fingerprint(bridges: &PlannedBridges) -> u64 {
 
 /// Whether a new bridge continues an old one: it feeds all remaining tables of the old one, and no other old bridge
 /// feeds them. Adding or removing a table makes no difference.
-pub fn goes_on(old: (&PlannedBridges, &PlannedBridge), new: (&PlannedBridges, &PlannedBridge)) -> bool {
+pub fn is_continued_by(old: (&PlannedBridges, &PlannedBridge), new: (&PlannedBridges, &PlannedBridge)) -> bool {
     let ((all_old, old), (all_new, new)) = (old, new);
     let meets = |a: &PlannedBridge, b: &PlannedBridge| a.from == b.from && !a.tables.is_disjoint(&b.tables);
     let alone = |all: &PlannedBridges, one: &PlannedBridge| all.values().filter(|other| meets(other, one)).count() == 1;
@@ -67,7 +67,7 @@ pub fn continued(old: &PlannedBridges, new: &PlannedBridges) -> BTreeMap<Operato
             return Some((*id, old_id));
         }
         let mut others = old.iter().filter(|(_, other)| other.tables != bridge.tables);
-        let (old_id, _) = others.find(|(_, other)| goes_on((old, other), (new, bridge)))?;
+        let (old_id, _) = others.find(|(_, other)| is_continued_by((old, other), (new, bridge)))?;
         (old_id != id).then_some((*id, *old_id))
     };
     new.iter().filter_map(before).collect()

@@ -87,7 +87,7 @@ pub fn heirs(old: (&Plan, &StateMeanings), new: (&Plan, &StateMeanings)) -> Vec<
 /// The operators of all parts that inherit state, and the names under which their columns cross bridges. Rows of the
 /// old revision may still be buffered at a bridge, so an inherited column keeps its name, and a new one gets a name
 /// that was never used. `names` are the old revision's names.
-pub fn go_on(old: &StateMeanings, new: &StateMeanings, names: &ColumnNames) -> (Vec<StateInheritance>, ColumnNames) {
+pub fn inherit_state(old: &StateMeanings, new: &StateMeanings, names: &ColumnNames) -> (Vec<StateInheritance>, ColumnNames) {
     let mut all: ColumnNames = names.clone();
     all.retain(|id, _| new.contains_key(id));
     let heirs = pairs(old, new);
@@ -184,7 +184,7 @@ fn fit((old, was): (OperatorId, &StateMeaning), (new, is): (OperatorId, &StateMe
     let mut left: Vec<usize> = (0..was.parts.len()).collect();
     let (mut from, mut kept, mut fresh) = (Vec::new(), Vec::new(), Vec::new());
     for part in &is.parts {
-        let found = left.iter().position(|at| goes_on(&was.parts[*at], part)).map(|at| left.remove(at));
+        let found = left.iter().position(|at| is_same_aggregate(&was.parts[*at], part)).map(|at| left.remove(at));
         from.push(found.map_or(0, |at| at + 1));
         let names = if found.is_some() { &mut kept } else { &mut fresh };
         names.push(part.name.clone());
@@ -202,7 +202,7 @@ fn fit((old, was): (OperatorId, &StateMeaning), (new, is): (OperatorId, &StateMe
 }
 
 /// Whether a new aggregate computes the same as an old one.
-fn goes_on(was: &AggregateMeaning, is: &AggregateMeaning) -> bool {
+fn is_same_aggregate(was: &AggregateMeaning, is: &AggregateMeaning) -> bool {
     let mut both = is.of.iter().filter_map(|(from, now)| Some((now, was.of.get(from)?)));
     alike(&was.call, &is.call) && both.all(|(now, then)| now == then)
 }

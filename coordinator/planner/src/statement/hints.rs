@@ -51,7 +51,7 @@ impl SqlHints {
                 self.ttls.entry((place.line, place.column)).or_default().extend(ttls);
             } else if word(&mut parser, LOOKUP) {
                 let given = options(&mut parser).map_err(wrong)?;
-                let select = select.ok_or_else(|| lookup_hint::behind_no_select(at))?;
+                let select = select.ok_or_else(|| lookup_hint::misplaced_hint(at))?;
                 self.lookups.push(LookupHint::parse(given, select, at)?);
             } else {
                 let name = parser.next_token().token.to_string();

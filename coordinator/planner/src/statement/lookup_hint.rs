@@ -117,6 +117,6 @@ fn alias(tokens: &[TokenWithSpan]) -> Option<&str> {
 }
 
 /// The error for a hint that does not follow a SELECT.
-pub fn behind_no_select(at: SqlSpan) -> PlannerError {
+pub fn misplaced_hint(at: SqlSpan) -> PlannerError {
     PlannerError::new("the hint LOOKUP does not follow a SELECT", at).hint(ACCEPTED)
 }

@@ -127,8 +127,8 @@ impl fmt::Display for PlannerError {
             let (shown, at) = self.shown();
             // Tabs are kept, so that the caret is below its character.
             let before: String = shown.chars().take(at).map(|c| if c == '\t' { c } else { ' ' }).collect();
-            let room = shown.chars().count().saturating_sub(at).max(1);
-            write!(f, "\n  {shown}\n  {before}{}", "^".repeat(self.width.clamp(1, room)))?;
+            let available = shown.chars().count().saturating_sub(at).max(1);
+            write!(f, "\n  {shown}\n  {before}{}", "^".repeat(self.width.clamp(1, available)))?;
         }
         if let Some(hint) = &self.hint {
             write!(f, "\n  {hint}")?;

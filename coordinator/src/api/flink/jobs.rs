@@ -203,13 +203,13 @@ pub async fn exceptions(FlinkJobPath { handle, row, .. }: FlinkJobPath) -> Answe
 pub async fn metrics(job: FlinkJobPath, Query(wanted): Query<FlinkMetricsQuery>) -> Answer {
     let (described, checkpoints) = (describe(&job).await?, super::checkpoints::all(&job).await?);
     let last = checkpoints.into_iter().rfind(|checkpoint| checkpoint.state == "COMPLETED");
-    let figures = JobMetrics {
+    let metric_values = JobMetrics {
         job: described.job.unwrap_or_default(),
         counts: described.checkpoints,
         last,
         ..JobMetrics::default()
     };
-    Ok(wanted.of(FLINK_JOBS.iter().filter_map(|(name, value)| Some(metric(*name, value(&figures, now_ms())?)))))
+    Ok(wanted.of(FLINK_JOBS.iter().filter_map(|(name, value)| Some(metric(*name, value(&metric_values, now_ms())?)))))
 }
 
 #[derive(serde::Deserialize)]

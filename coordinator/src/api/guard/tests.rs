@@ -104,8 +104,8 @@ async fn each_caller_reaches_only_the_methods_of_its_role() {
     let any = "127.0.0.1:0".parse().expect("an address");
     let listeners: ApiListeners = bind(any, Some(any)).await.expect("free ports");
     let at = listeners.grpc.local_addr().expect("bound");
-    let rim = ApiConfig { security: Some(Arc::new(security)), always: true, ..ApiConfig::default() };
-    tokio::spawn(serve(listeners, rim, leader(tokens.to_vec()), std::future::pending()));
+    let api_config = ApiConfig { security: Some(Arc::new(security)), always: true, ..ApiConfig::default() };
+    tokio::spawn(serve(listeners, api_config, leader(tokens.to_vec()), std::future::pending()));
 
     let known = PinnedTransport::new(root.expect("it has an authority")).expect("made").way;
     let member = |credentials| ReloadableCredentials::new(credentials).expect("usable").way(MemberRole::Coordinator);

@@ -17,7 +17,7 @@ use std::sync::Arc;
 const MODEL_CHANGES: u32 = 100;
 
 pub async fn who_am_i(CallerHandle(handle): CallerHandle, Extension(context): Extension<Arc<ApiContext>>) -> ApiResult<Caller> {
-    Ok(Json(access::who(&handle, context.rim.security.as_deref())?))
+    Ok(Json(access::who(&handle, context.api_config.security.as_deref())?))
 }
 
 pub async fn jobs(CallerHandle(handle): CallerHandle) -> ApiResult<ListJobsResponse> {
@@ -156,7 +156,7 @@ pub async fn site(by: CallerHandle, Path(name): Path<String>) -> ApiResult<Site>
 }
 
 pub async fn models(CallerHandle(handle): CallerHandle, Extension(context): Extension<Arc<ApiContext>>) -> ApiResult<ListModelsResponse> {
-    answer(models::list(models::present(&context.rim.models)?, handle.caller())).await
+    answer(models::list(models::present(&context.api_config.models)?, handle.caller())).await
 }
 
 pub async fn model(
@@ -164,14 +164,14 @@ pub async fn model(
     Extension(context): Extension<Arc<ApiContext>>,
     Path(model): Path<String>,
 ) -> ApiResult<ModelDescription> {
-    answer(models::describe(models::present(&context.rim.models)?, handle.caller(), &model)).await
+    answer(models::describe(models::present(&context.api_config.models)?, handle.caller(), &model)).await
 }
 
 pub async fn model_history(
     Extension(context): Extension<Arc<ApiContext>>,
     Path(model): Path<String>,
 ) -> ApiResult<HistoryResponse> {
-    answer(models::history(models::present(&context.rim.models)?, &model, MODEL_CHANGES)).await
+    answer(models::history(models::present(&context.api_config.models)?, &model, MODEL_CHANGES)).await
 }
 
 pub async fn change_model(
@@ -181,7 +181,7 @@ pub async fn change_model(
     Json(request): Json<ChangeModelRequest>,
 ) -> ApiResult<ModelChange> {
     answer(models::change(
-        models::present(&context.rim.models)?,
+        models::present(&context.api_config.models)?,
         handle.caller(),
         ChangeModelRequest { model, ..request },
     ))

@@ -54,7 +54,7 @@ pub async fn job_charts(
 ) -> ApiResult<Charts> {
     // Ask the leader to resolve the job's id and to check that the caller may see it.
     let id = answer(insight::graph(&handle, job)).await?.0.job;
-    Ok(Json(lock(&context.rim.history).charts(&format!("{}{id}", history::JOB))))
+    Ok(Json(lock(&context.api_config.history).charts(&format!("{}{id}", history::JOB))))
 }
 
 pub async fn cluster_charts(CallerHandle(handle): CallerHandle, Extension(context): Extension<Arc<ApiContext>>) -> Json<Charts> {
@@ -71,5 +71,5 @@ pub async fn site_charts(
 
 /// Returns charts of totals over all jobs. They are empty for a caller who may see only some jobs.
 fn sums(handle: &LeaderHandle, context: &ApiContext, key: &str) -> Json<Charts> {
-    Json(if handle.caller().jobs.is_empty() { lock(&context.rim.history).charts(key) } else { Charts::default() })
+    Json(if handle.caller().jobs.is_empty() { lock(&context.api_config.history).charts(key) } else { Charts::default() })
 }

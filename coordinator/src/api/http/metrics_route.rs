@@ -56,14 +56,14 @@ async fn gather(handle: &LeaderHandle, context: &ApiContext, with_subtasks: bool
             _ => JobMetrics { job, ..JobMetrics::default() },
         });
     }
-    let rim = &context.rim;
-    let mut models = rim.models.as_ref().map(|models| models.view().as_ref().clone()).unwrap_or_default();
+    let api_config = &context.api_config;
+    let mut models = api_config.models.as_ref().map(|models| models.view().as_ref().clone()).unwrap_or_default();
     models.uses.retain(|used| handle.caller().sees(&used.job));
-    let certificate = rim.security.as_ref().map(|security| {
+    let certificate = api_config.security.as_ref().map(|security| {
         let expires_at_ms = security.current.get().credentials.expires_at_ms;
         CertificateMetrics { expires_at_ms, failures: security.failures() }
     });
-    let members = match rim.security {
+    let members = match api_config.security {
         Some(_) => ask!(handle, LeaderRequest::ListMembers { at_ms: now_ms() }, LeaderResponse::Members(members) => members)?,
         None => Vec::new(),
     };
@@ -73,7 +73,7 @@ async fn gather(handle: &LeaderHandle, context: &ApiContext, with_subtasks: bool
         members,
         refused_calls: context.calls.refused().calls,
         disk: context.disk(),
-        log_writes: rim.log_writes.as_ref().map(|read| read()),
+        log_writes: api_config.log_writes.as_ref().map(|read| read()),
     };
     Ok(ClusterMetrics { cluster, jobs, workers, sites, models, process: ProcessMetrics::read(), certificate, health })
 }

@@ -57,11 +57,11 @@ pub(in crate::api) const WORKERS: [FlinkWorkerMetric; 3] = [
     ("Status_JVM_Memory_Heap_Max", |worker| worker.memory_bytes as f64),
 ];
 
-pub fn render_as_flink(figures: &ClusterMetrics, now_ms: u64) -> String {
+pub fn render_as_flink(metric_values: &ClusterMetrics, now_ms: u64) -> String {
     let mut page = MetricsWriter::default();
-    let ready = || figures.workers.iter().filter(|worker| worker.state == "READY");
+    let ready = || metric_values.workers.iter().filter(|worker| worker.state == "READY");
     let jobs: Vec<(String, &JobMetrics)> =
-        figures.jobs.iter().filter(|it| it.job.ended_at_ms == 0).map(|it| (job_id(&it.job.id), it)).collect();
+        metric_values.jobs.iter().filter(|it| it.job.ended_at_ms == 0).map(|it| (job_id(&it.job.id), it)).collect();
     for (name, value) in [
         ("numRegisteredTaskManagers", ready().count() as u32),
         ("numRunningJobs", jobs.len() as u32),

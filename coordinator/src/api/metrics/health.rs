@@ -18,8 +18,8 @@ pub struct HealthMetrics {
     pub log_writes: Option<(u64, Duration)>,
 }
 
-pub(super) fn write(page: &mut MetricsWriter, figures: &ClusterMetrics, now_ms: u64) {
-    let HealthMetrics { findings, sites, members, refused_calls, disk, log_writes } = &figures.health;
+pub(super) fn write(page: &mut MetricsWriter, metric_values: &ClusterMetrics, now_ms: u64) {
+    let HealthMetrics { findings, sites, members, refused_calls, disk, log_writes } = &metric_values.health;
     page.family("edgeflow_finding", "gauge", "1 for each finding that `efctl why` lists.");
     let distinct: BTreeSet<_> = findings.iter().map(|it| (&it.kind, &it.severity, &it.about, &it.name)).collect();
     for (kind, severity, about, name) in distinct {
@@ -33,7 +33,7 @@ pub(super) fn write(page: &mut MetricsWriter, figures: &ClusterMetrics, now_ms: 
     }
     let name = "edgeflow_worker_info";
     page.family(name, "gauge", "Always 1; the worker's version is in the label.");
-    figures
+    metric_values
         .workers
         .iter()
         .for_each(|worker| page.sample(name, &[("worker", &worker.id), ("version", &worker.version)], 1));

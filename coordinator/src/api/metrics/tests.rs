@@ -78,7 +78,7 @@ fn sample(line: &str) -> Option<Sample> {
     (is_name(name) && name.starts_with("edgeflow_")).then(|| (name.to_string(), labels, value))
 }
 
-fn figures() -> ClusterMetrics {
+fn metric_values() -> ClusterMetrics {
     let job = |id: &str, name: &str, state: &str| Job {
         id: id.into(),
         name: name.into(),
@@ -157,7 +157,7 @@ fn figures() -> ClusterMetrics {
 
 #[test]
 fn output_is_valid_prometheus_format_and_labels_round_trip() {
-    let page = render(&figures(), 10_000);
+    let page = render(&metric_values(), 10_000);
     let samples = parse(&page).expect("a valid page");
     let of = |name: &str, labels: &[(&str, &str)]| {
         let fits = |sample: &&Sample| {
@@ -207,7 +207,7 @@ fn output_is_valid_prometheus_format_and_labels_round_trip() {
 
 #[test]
 fn each_stall_reason_has_its_own_sample() {
-    let samples = parse(&render(&figures(), 10_000)).expect("a valid page");
+    let samples = parse(&render(&metric_values(), 10_000)).expect("a valid page");
     let waiting = |name: &str, label: &str, of: &str| {
         let mine = samples.iter().filter(|(family, labels, _)| {
             family == name && labels.iter().any(|(name, value)| name == label && value == of)
@@ -245,15 +245,15 @@ fn parser_rejects_what_prometheus_rejects() {
 
 #[test]
 fn manual_lists_every_metric_and_alerts_use_only_those() {
-    let page = render(&figures(), 10_000);
+    let page = render(&metric_values(), 10_000);
     let families: BTreeSet<&str> =
         page.lines().filter_map(|line| line.strip_prefix("# HELP ")?.split(' ').next()).collect();
     let manual =
         std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/metrics.md")).expect("the manual");
     let listed = |family: &str| {
         let mut rows = manual.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` | "));
-        rows.any(|(begin, figures)| {
-            family.strip_prefix(begin).is_some_and(|rest| figures.contains(&format!("`{rest}`")))
+        rows.any(|(begin, metric_values)| {
+            family.strip_prefix(begin).is_some_and(|rest| metric_values.contains(&format!("`{rest}`")))
         })
     };
     // The manual's counter table has the full names; the per-site metrics have no suffix.

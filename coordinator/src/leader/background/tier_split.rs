@@ -201,10 +201,10 @@ pub fn at_sites(left: &ChangedSiteOperators, division: &TierSplitContext) -> Vec
     let TierSplitContext { cut, sites, .. } = division;
     let mut lost: BTreeMap<(&str, OperatorId), StateMapping> = BTreeMap::new();
     for (name, site) in sites {
-        let Some(said) = site.jobs.iter().find(|said| said.job == cut.job) else { continue };
+        let Some(site_report) = site.jobs.iter().find(|site_report| site_report.job == cut.job) else { continue };
         let here = left.iter().filter(|(place, _)| place.matches(site.tier, name, &site.labels));
         for (op, heir) in here.flat_map(|(_, left)| left) {
-            let Some(holds) = held(said, op) else { continue };
+            let Some(holds) = held(site_report, op) else { continue };
             let heir = heir.clone().unwrap_or_default();
             let one = StateMapping {
                 operator: op.id.to_string(),
@@ -225,10 +225,10 @@ pub fn at_sites(left: &ChangedSiteOperators, division: &TierSplitContext) -> Vec
 }
 
 /// The state that an operator holds at a site. None if there is nothing that users would miss.
-fn held(said: &SiteJob, op: &PlanOperator) -> Option<StateSummary> {
-    let Some(holdings) = &said.holdings else {
+fn held(site_report: &SiteJob, op: &PlanOperator) -> Option<StateSummary> {
+    let Some(holdings) = &site_report.holdings else {
         // A site with an older version reports only its buffered rows.
-        let rows = said.backlog.filter(|_| sends_up(op)).map_or(0, |backlog| backlog.rows);
+        let rows = site_report.backlog.filter(|_| sends_up(op)).map_or(0, |backlog| backlog.rows);
         let contents = StateSummary { rows, at_least: op.kind.has_state(), ..StateSummary::default() };
         return Some(contents).filter(|contents| !contents.is_empty());
     };
@@ -238,19 +238,19 @@ fn held(said: &SiteJob, op: &PlanOperator) -> Option<StateSummary> {
 
 /// Maps a new revision's bridges to those of the old one, so that rows buffered at sites still arrive. Returns the old
 /// revision's bridges.
-pub async fn go_on(old: &PlanInput, new: &PlanInput, cut: &mut JobPartSpec) -> Result<PlannedBridges> {
+pub async fn inherit_state(old: &PlanInput, new: &PlanInput, cut: &mut JobPartSpec) -> Result<PlannedBridges> {
     let options = PlanOptions { cut: Some(cut.clone()), ..PlanOptions::default() };
     // This version may no longer accept the old SQL, which must not prevent replacing it.
     let Ok(old) = old.plan(options.clone()).await else { return Ok(PlannedBridges::new()) };
     let new = new.plan(options).await?;
-    let (heirs, columns) = planner::go_on(&old.meanings, &new.meanings, &cut.columns);
+    let (heirs, columns) = planner::inherit_state(&old.meanings, &new.meanings, &cut.columns);
     let old = bridges::inherited(old.bridges, &heirs);
     cut.continued.extend(bridges::continued(&old, &new.bridges));
     cut.columns = columns;
     Ok(old)
 }
 
-/// Like [`go_on`], but on a device, whose binary may bring SQL that its ancestors do not have. They read its rows as
+/// Like [`inherit_state`], but on a device, whose binary may bring SQL that its ancestors do not have. They read its rows as
 /// rows of an older revision, so it must send the same streams, with a value for each column. `runs` is the old
 /// revision's part. `wanted` is the parent's part; its fingerprint is cleared for such SQL.
 pub async fn keep_streams(
@@ -267,7 +267,7 @@ pub async fn keep_streams(
         return Ok(PlannedBridges::new());
     }
     (cut.continued, cut.columns) = (runs.continued.clone(), runs.columns.clone());
-    let before = go_on(old, new, cut).await?;
+    let before = inherit_state(old, new, cut).await?;
     let now = sent(cut).await?;
     let has_all = |of: &Schema, within: &Schema| of.fields.iter().all(|column| sent_as(column, within).is_some());
     let alike =
@@ -285,7 +285,7 @@ pub async fn keep_streams(
 /// Rejects a revision that would deliver rows buffered at sites to only some of their target tables.
 pub fn check_tables(old: &PlannedBridges, new: &PlannedBridges) -> Result<()> {
     let both = old.iter().filter_map(|(id, bridge)| Some((bridge, new.get(id)?)));
-    let Some((split, _)) = both.into_iter().find(|(one, other)| !bridges::goes_on((old, one), (new, other))) else {
+    let Some((split, _)) = both.into_iter().find(|(one, other)| !bridges::is_continued_by((old, one), (new, other))) else {
         return Ok(());
     };
     let tables = split.tables.iter().map(|table| format!("`{table}`")).collect::<Vec<_>>().join(", ");

@@ -161,7 +161,7 @@ impl LeaderCore {
     pub(super) fn follow_access(&mut self, change: AccessChange, now: u64) {
         let AccessChange::RevokeMember(member) = change else { return };
         if member.role == MemberRole::Site {
-            return self.shut_out(member.name, now);
+            return self.disconnect_revoked_site(member.name, now);
         }
         let worker = WorkerId(member.name);
         let Some(session) = self.workers.session(&worker).filter(|_| member.role == MemberRole::Worker) else { return };

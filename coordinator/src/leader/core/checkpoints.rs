@@ -38,7 +38,7 @@ impl LeaderCore {
                 Action::Ignore(event) => self.ignored(job, &event),
             }
         }
-        self.mend_switch(job, now);
+        self.repair_switch(job, now);
     }
 
     /// Replaces operator ids in a message with operator names, which include table names.
@@ -166,7 +166,7 @@ impl LeaderCore {
         };
         run.trace(|traces| traces.checkpoint_passed(epoch, Traced::Manifest, now));
         // Record the dropped state before `Complete`, which ends a new revision's trial period.
-        self.note_left(job, now);
+        self.note_dropped_state(job, now);
         self.propose(MetaCommand::Complete { job: job.clone(), at_ms: now, checkpoint });
     }
 
@@ -204,7 +204,7 @@ impl LeaderCore {
             self.propose(MetaCommand::Proceed { job: job.clone(), at_ms: now, epoch });
         }
         self.steer(job, now);
-        self.tell_models_of(job);
+        self.publish_model_uses_of(job);
     }
 
     fn aborted(&mut self, job: &JobId, epoch: Epoch, reason: String, now: u64) {

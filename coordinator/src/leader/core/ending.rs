@@ -43,9 +43,9 @@ impl LeaderCore {
         // failed job's state is retained for its author.
         let meta = self.meta.jobs.get(job);
         let failed = meta.is_none_or(|meta| meta.state == JobState::Failed);
-        let goes_on = self.meta.is_saved(job) || failed || self.config.alone;
+        let may_resume = self.meta.is_saved(job) || failed || self.config.alone;
         let abandoned = meta.is_some_and(|meta| meta.abandoned) && !self.config.alone;
-        self.broadcast(job, &if goes_on { rpc::AgentCommand::Cancel } else { rpc::AgentCommand::End });
+        self.broadcast(job, &if may_resume { rpc::AgentCommand::Cancel } else { rpc::AgentCommand::End });
         if let Some(run) = self.runs.get_mut(job) {
             let is_elsewhere = run.regions.iter().any(|region| region.deployment.is_none());
             run.end = JobEndPhase::Decided;
@@ -61,7 +61,7 @@ impl LeaderCore {
                 self.welcome_all();
             }
         }
-        self.tell_models_of(job);
+        self.publish_model_uses_of(job);
         self.savepoints_of_ended(job, now);
         // The freed slots may let other jobs start.
         self.schedule(now);

@@ -22,12 +22,12 @@ const LOSS: &str = "LOSS";
 const NOTICE_ROWS: u64 = 100;
 
 /// Maximum number of loss events that are forwarded to the parent coordinator.
-const SAID_MAX: usize = 4;
+const FORWARDED_EVENTS_MAX: usize = 4;
 
 /// The prefix of a loss event about a site, and the maximum number of such events per job and hour. Without the limit,
 /// a large fleet would push out all other events.
 const AT_SITE: &str = "site `";
-const SITES_TOLD_MAX: usize = 20;
+const SITE_EVENTS_MAX: usize = 20;
 const HOUR_MS: u64 = 3_600_000;
 const MORE_SITES: &str = "more sites have rows that reach no result: `efctl describe site` counts those of each";
 
@@ -57,7 +57,7 @@ impl JobExecution {
     }
 
     /// Whether every subtask has reported its counters since it last started.
-    fn has_heard(&self) -> bool {
+    fn all_have_reported(&self) -> bool {
         self.subtasks(None).iter().all(|subtask| self.loads.contains_key(subtask))
     }
 }
@@ -93,7 +93,7 @@ impl LeaderCore {
             let mut told = recent.map(|event| &event.message);
             let sites = told.clone().filter(|message| message.starts_with(AT_SITE)).count();
             let message =
-                if sites < SITES_TOLD_MAX { format!("{AT_SITE}{site}`: {text}") } else { MORE_SITES.to_string() };
+                if sites < SITE_EVENTS_MAX { format!("{AT_SITE}{site}`: {text}") } else { MORE_SITES.to_string() };
             // An earlier leader may have recorded this message already.
             if !told.any(|known| *known == message) {
                 let job = job.id.clone();
@@ -104,15 +104,15 @@ impl LeaderCore {
 
     /// Records the state that a new revision drops. Called just before its first checkpoint completes, which makes the
     /// loss final.
-    pub(super) fn note_left(&mut self, id: &JobId, now: u64) {
+    pub(super) fn note_dropped_state(&mut self, id: &JobId, now: u64) {
         let (Some(run), Some(job)) = (self.runs.get(id), self.meta.jobs.get(id)) else { return };
         if let Some(manifest) = run.manifest.as_ref().filter(|_| job.before.is_some()) {
             let (epoch, mapping) = (manifest.epoch, savepoint::mapping(manifest, &run.plan));
-            self.note_new_text(id, epoch, &mapping, now);
+            self.note_new_revision(id, epoch, &mapping, now);
         }
     }
 
-    pub(super) fn note_new_text(&mut self, id: &JobId, epoch: Epoch, mapping: &[StateMapping], now: u64) {
+    pub(super) fn note_new_revision(&mut self, id: &JobId, epoch: Epoch, mapping: &[StateMapping], now: u64) {
         let StateLoss { lost, changed } = left(mapping);
         for (kind, lines) in [(LOSS, lost), ("REPLACE", changed)] {
             let Some(said) = summary(lines) else { continue };
@@ -137,9 +137,9 @@ impl LeaderCore {
         all.add(&kept);
         let said = job.events.iter().filter(|event| event.kind == LOSS).map(|event| event.message.clone());
         let said: Vec<String> = said.collect();
-        let said = said[said.len().saturating_sub(SAID_MAX)..].to_vec();
+        let said = said[said.len().saturating_sub(FORWARDED_EVENTS_MAX)..].to_vec();
         let is_silent = |(name, _): &(&str, Option<&SiteJob>)| self.sites.reported(name).is_empty();
-        let is_known = run.is_some_and(JobExecution::has_heard) && !(self.sites_may_dial() && parts.iter().any(is_silent));
+        let is_known = run.is_some_and(JobExecution::all_have_reported) && !(self.sites_may_dial() && parts.iter().any(is_silent));
         (Losses { said, ..Losses::new(&all) }, is_known.then(|| Losses::new(&kept)))
     }
 }
@@ -169,7 +169,7 @@ fn said(job: &SiteJob) -> &[String] {
 }
 
 /// Returns the site's loss messages that are not in `before`, each with the root job's id.
-pub(super) fn said_anew(before: &[SiteJob], now: &[SiteJob]) -> Vec<(String, String)> {
+pub(super) fn new_loss_messages(before: &[SiteJob], now: &[SiteJob]) -> Vec<(String, String)> {
     let mut fresh = Vec::new();
     for job in now {
         let known = before.iter().find(|old| old.job == job.job).map_or(&[][..], said);
@@ -181,7 +181,7 @@ pub(super) fn said_anew(before: &[SiteJob], now: &[SiteJob]) -> Vec<(String, Str
 /// Whether the totals must be written to the log now: one has doubled, there is a new loss message, or a counter has
 /// reset, which could not be detected later. Writing only then stops a site that constantly loses rows from filling the
 /// log.
-pub(super) fn are_news(remembered: &[SiteJob], now: &[SiteJob]) -> bool {
+pub(super) fn must_be_logged(remembered: &[SiteJob], now: &[SiteJob]) -> bool {
     let size = |job: &SiteJob| {
         let sums = counts(job.losses.as_ref());
         Counter::ALL.map(|counter| sums[counter].leading_zeros())
@@ -240,7 +240,7 @@ mod tests {
         for late in (1..10_000).chain(1..100) {
             let mut now = vec![said(late, 0)];
             add_up(&known, &mut now);
-            if are_news(&remembered, &now) {
+            if must_be_logged(&remembered, &now) {
                 (remembered, written) = (now.clone(), written + 1);
             }
             known = now;

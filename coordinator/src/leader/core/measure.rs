@@ -28,7 +28,7 @@ impl LeaderCore {
         run.rates = JobRowRates { at_ms: now, rows_in, rows_out, in_per_second, out_per_second };
         self.note_losses(job, now);
         self.note_absences(job, now);
-        self.note_standstill(job, now);
+        self.note_stall(job, now);
     }
 
     /// Records events about long-offline sites for a job that depends on event time: once per outage, once when event

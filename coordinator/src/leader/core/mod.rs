@@ -445,7 +445,7 @@ impl LeaderCore {
             // The previous leader may have sent a barrier with the next model generation.
             let switched = self.meta.jobs.get(&job).is_some_and(|job| job.scoring.next.is_some());
             self.runs.entry(job.clone()).and_modify(|run| run.switch.is_torn = switched);
-            self.mend_switch(&job, now);
+            self.repair_switch(&job, now);
         }
         self.adopt_savepoints(now);
         let ended = self.meta.jobs.values().filter(|job| job.state.has_ended());
@@ -529,7 +529,7 @@ impl LeaderCore {
             let change = if CLUSTER { observe::TraceUpdate::of(&seen) } else { None };
             self.follow(seen, now);
             change.into_iter().for_each(|(job, change)| self.observe_change(&job, change, now));
-            self.tell_sites();
+            self.notify_sites();
         }
     }
 
@@ -566,12 +566,12 @@ impl LeaderCore {
             MetaCommand::SavepointEpoch { id, .. } => self.copy_savepoint(&id),
             MetaCommand::Access(change) => self.follow_access(*change, now),
             MetaCommand::Site { .. } => {
-                self.tell_workers_of_sites();
+                self.notify_workers_of_sites();
                 self.divide_waiting();
             }
             MetaCommand::DeleteSite { name, .. } => {
                 self.site_deleted(&name);
-                self.tell_workers_of_sites();
+                self.notify_workers_of_sites();
             }
             MetaCommand::Cordon { .. }
             | MetaCommand::Assign { .. }

@@ -14,7 +14,7 @@ use ef_proto::failure::JobFailure;
 use ef_proto::features::Feature;
 use ef_proto::ids::{DeploymentId, JobId, WorkerId};
 use ef_proto::machine::checkpoint::CheckpointCause;
-use ef_proto::model::{ABOVE, ModelAssignment, REGISTRY, ModelReference, ServedModel, TALLIES};
+use ef_proto::model::{PARENT_MIRROR, ModelAssignment, REGISTRY, ModelReference, ServedModel, TALLIES};
 use ef_proto::plan::OperatorKind;
 use ef_proto::rpc::{self, CoordinatorMessageBody};
 use ef_proto::wire::generated::control::{Tallies, Tally};
@@ -49,7 +49,7 @@ pub struct ModelSwitch {
 pub struct ModelJobsWatcher {
     waiting: Option<RequestId>,
     /// A change has occurred that the model service has not been notified of.
-    has_news: bool,
+    has_changes: bool,
 }
 
 impl ModelSwitch {
@@ -97,7 +97,7 @@ impl LeaderCore {
         match run.plan.config.get(REGISTRY).filter(|_| self.config.alone) {
             _ if !run.plan.uses_registry() => String::new(),
             Some(given) => given.clone(),
-            None if job.above().is_some() => format!("{}/{ABOVE}", self.config.state.trim_end_matches('/')),
+            None if job.above().is_some() => format!("{}/{PARENT_MIRROR}", self.config.state.trim_end_matches('/')),
             None => self.config.state.clone(),
         }
     }
@@ -164,7 +164,7 @@ impl LeaderCore {
         }
         self.schedule(now);
         self.steer(id, now);
-        self.tell_models();
+        self.publish_model_uses();
     }
 
     pub(super) fn desire(&mut self, job: &JobId, desired: DesiredModelVersions, now: u64) {
@@ -175,7 +175,7 @@ impl LeaderCore {
         switch.desired = desired;
         self.schedule(now);
         self.steer(job, now);
-        self.tell_models();
+        self.publish_model_uses();
     }
 
     /// Takes the next step towards the desired model versions.
@@ -262,7 +262,7 @@ impl LeaderCore {
         // Ask this worker again if the generation is not dropped.
         run.switch.asked.remove(&by);
         self.steer(&id, now);
-        self.tell_models();
+        self.publish_model_uses();
     }
 
     /// The model versions for the rows after the barrier that is about to be sent.
@@ -277,7 +277,7 @@ impl LeaderCore {
     }
 
     /// Restarts the regions whose operators may have switched models at a barrier whose checkpoint did not complete.
-    pub(super) fn mend_switch(&mut self, job: &JobId, now: u64) {
+    pub(super) fn repair_switch(&mut self, job: &JobId, now: u64) {
         let Some(run) = self.runs.get_mut(job).filter(|run| Feature::Learning.is_built() && run.switch.is_torn) else {
             return;
         };
@@ -299,21 +299,21 @@ impl LeaderCore {
         if let Some(earlier) = self.watcher.waiting.replace(id) {
             self.reply(earlier, Err(Error::new(ErrorCode::Conflict, "another call waits for the jobs with models")));
         }
-        if at_once || self.watcher.has_news {
-            self.tell_models();
+        if at_once || self.watcher.has_changes {
+            self.publish_model_uses();
         }
     }
 
     /// Notifies the model service of a change to this job, if the job uses or has used the registry.
-    pub(super) fn tell_models_of(&mut self, job: &JobId) {
+    pub(super) fn publish_model_uses_of(&mut self, job: &JobId) {
         let has_used = self.meta.jobs.get(job).is_some_and(|job| !job.scoring.is_unused());
         if has_used || self.runs.get(job).is_some_and(|run| !run.switch.references.is_empty()) {
-            self.tell_models();
+            self.publish_model_uses();
         }
     }
 
-    fn tell_models(&mut self) {
-        self.watcher.has_news = self.watcher.waiting.is_none();
+    fn publish_model_uses(&mut self) {
+        self.watcher.has_changes = self.watcher.waiting.is_none();
         let Some(id) = self.watcher.waiting.take().filter(|_| Feature::Learning.is_built()) else { return };
         let runs = self.runs.iter().filter(|(_, run)| !run.is_over() && !run.switch.references.is_empty());
         let jobs = runs.filter_map(|(id, run)| Some(model_job(self.meta.jobs.get(id)?, run))).collect();

@@ -77,7 +77,7 @@ impl LeaderCore {
             continued: part.map(|part| part.continued.clone()).unwrap_or_default(),
             columns: part.map(|part| part.columns.clone()).unwrap_or_default(),
         };
-        Ok(Some(cut).filter(JobPartSpec::says_something))
+        Ok(Some(cut).filter(JobPartSpec::affects_plan))
     }
 
     /// Returns the split across tiers that the job's current revision uses, for replanning.
@@ -91,7 +91,7 @@ impl LeaderCore {
         let (continued, columns) = part.map(|part| (part.continued.clone(), part.columns.clone())).unwrap_or_default();
         let (site, labels) = (self.config.rows_site.clone(), self.config.labels.clone());
         Some(JobPartSpec { job: job.0.clone(), tiers, here, site, labels, slices, continued, columns })
-            .filter(JobPartSpec::says_something)
+            .filter(JobPartSpec::affects_plan)
     }
 
     /// Warnings about workers in a tier that is served by sites: they do not read that tier's tables.

@@ -43,7 +43,7 @@ impl LeaderCore {
     pub(super) fn proceed(&mut self, id: &JobId, now: u64) {
         let Some(job) = self.meta.jobs.get(id) else { return };
         if self.runs.get(id).is_some_and(|run| !run.is_over() && run.revision != job.revision) {
-            return self.start_anew(id, now);
+            return self.start_new_revision(id, now);
         }
         let Ok(plan) = Plan::decode(&job.plan) else { return };
         let deployed: Vec<u32> = job.regions.keys().copied().collect();

@@ -109,7 +109,7 @@ impl LeaderCore {
             clocks: SourceWatermarks::default(),
             watch: stall_detection::resumed(job, now),
             // Failures during the time without a leader do not count.
-            obstacle_ms: now,
+            last_blocked_ms: now,
             sweep: GcSchedule { wanted: newest > Epoch(0), ..GcSchedule::default() },
             rates: JobRowRates::default(),
             observed: Default::default(),
@@ -135,7 +135,7 @@ impl LeaderCore {
             self.run_elsewhere(id, now);
         }
         self.begin_pending(id, now);
-        self.tell_models_of(id);
+        self.publish_model_uses_of(id);
     }
 
     /// Compares a worker's deployments with those that it should have. A missing deployment is resent if its Deploy was
@@ -177,12 +177,12 @@ impl LeaderCore {
         let Some(run) = self.runs.get(job) else { return };
         let newest = self.meta.jobs.get(job).and_then(|job| job.newest()).map(|record| record.epoch);
         // Abort every epoch before the in-flight one, or every epoch so far if none is in flight.
-        let given_up = match run.machine.in_flight() {
+        let aborted_upto = match run.machine.in_flight() {
             Some(epoch) => Epoch(epoch.0 - 1),
             None => run.machine.last(),
         };
         let complete = newest.map(|epoch| rpc::AgentCommand::Complete { epoch });
-        let abort = (given_up > newest.unwrap_or_default()).then_some(rpc::AgentCommand::Abort { epoch: given_up });
+        let abort = (aborted_upto > newest.unwrap_or_default()).then_some(rpc::AgentCommand::Abort { epoch: aborted_upto });
         let collects = run.in_flight.as_ref().filter(|in_flight| matches!(in_flight.phase, CheckpointPhase::Collects));
         let trigger = collects.map(|in_flight| in_flight.trigger());
         for command in complete.into_iter().chain(abort).chain(trigger).chain(self.stop_order(job)) {

@@ -87,7 +87,7 @@ impl LeaderCore {
         self.could_place(job, &tasks, &regions)
             .map_err(|reason| Error::new(ErrorCode::Conflict, format!("it would not fit: {reason}")))?;
         response.revision = revision;
-        response.at_sites.iter_mut().for_each(|lost| lost.away = self.is_away(&lost.site));
+        response.at_sites.iter_mut().for_each(|lost| lost.away = self.is_offline(&lost.site));
         response.notices.extend(self.idle_workers(change.text.as_ref().and_then(|text| text.part.as_ref())));
         if dry_run {
             self.reply(id, Ok(LeaderResponse::Submit(response)));
@@ -101,7 +101,7 @@ impl LeaderCore {
     }
 
     /// Cancels all tasks and restarts the job from the latest checkpoint, after a new revision or a rollback.
-    pub(super) fn start_anew(&mut self, job: &JobId, now: u64) {
+    pub(super) fn start_new_revision(&mut self, job: &JobId, now: u64) {
         self.broadcast(job, &rpc::AgentCommand::Cancel);
         self.adopt(job, now);
         if self.runs.get(job).is_some_and(|run| !run.savepoints.is_empty()) {
@@ -150,7 +150,7 @@ impl LeaderCore {
                 run.change = phase(run.plan.operators.iter().any(goes));
                 if let Some(manifest) = manifest.filter(|_| plan.operators.is_empty()) {
                     // A job without operators in this cluster takes no checkpoints, so the revision has no trial period.
-                    self.note_new_text(job, epoch, &savepoint::mapping(&manifest, &plan), now);
+                    self.note_new_revision(job, epoch, &savepoint::mapping(&manifest, &plan), now);
                 }
                 true
             }

@@ -244,7 +244,7 @@ impl LeaderCore {
     pub(super) fn planned(&mut self, id: RequestId, dry_run: bool, submitted: SubmittedJob, mut response: LeaderResponse) {
         let mut mapping = Vec::new();
         if let LeaderResponse::Submit(response) = &mut response {
-            response.at_sites.iter_mut().for_each(|lost| lost.away = self.is_away(&lost.site));
+            response.at_sites.iter_mut().for_each(|lost| lost.away = self.is_offline(&lost.site));
             response.notices.extend(self.idle_workers(submitted.part.as_ref()));
             mapping.clone_from(&response.mapping);
         }
@@ -255,7 +255,7 @@ impl LeaderCore {
         let (job, at_ms) = (submitted.job.clone(), submitted.at_ms);
         self.propose_and_reply(MetaCommand::Submit(Box::new(submitted)), id, response);
         if let Some(epoch) = restored {
-            self.note_new_text(&job, epoch, &mapping, at_ms);
+            self.note_new_revision(&job, epoch, &mapping, at_ms);
         }
     }
 

@@ -74,7 +74,7 @@ pub struct JobExecution {
     pub clocks: SourceWatermarks,
     pub watch: JobStallTracker,
     /// When a task last reported being blocked by a server, a disk or a log.
-    pub obstacle_ms: u64,
+    pub last_blocked_ms: u64,
     pub sweep: GcSchedule,
     /// The row rates, and the counts and time that the next ones are computed from.
     pub rates: JobRowRates,
@@ -143,7 +143,7 @@ pub struct JobRowRates {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct GcSchedule {
     pub wanted: bool,
-    pub under_way: bool,
+    pub in_progress: bool,
     pub last_ms: u64,
 }
 

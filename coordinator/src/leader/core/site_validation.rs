@@ -54,7 +54,7 @@ impl LeaderCore {
 }
 
 /// Converts the child sites that a site reports, skipping invalid ones.
-pub(super) fn sites_below(name: &str, at: Tier, said: SitesBelow) -> BTreeMap<String, meta::DescendantSite> {
+pub(super) fn sites_below(name: &str, at: Tier, reported: SitesBelow) -> BTreeMap<String, meta::DescendantSite> {
     let read = |site: SiteBelow| {
         let tier = Tier::parse(&site.tier).filter(|tier| *tier < at)?;
         let is_below = site.name != name && is_within(&site.name, name) && check_site(&site.name).is_ok();
@@ -63,7 +63,7 @@ pub(super) fn sites_below(name: &str, at: Tier, said: SitesBelow) -> BTreeMap<St
             site.labels.len() <= LABELS_MAX && site.labels.iter().all(|(key, value)| fits(key) && fits(value));
         (is_below && is_short).then_some((site.name, meta::DescendantSite { tier, labels: site.labels }))
     };
-    said.sites.into_iter().take(SITES_BELOW_MAX).filter_map(read).collect()
+    reported.sites.into_iter().take(SITES_BELOW_MAX).filter_map(read).collect()
 }
 
 pub(super) fn show_below((name, site): (&String, &meta::DescendantSite)) -> SiteBelow {

@@ -34,7 +34,7 @@ pub struct SiteConnections {
     /// The list of deleted sites that was last sent to workers.
     deleted: Vec<String>,
     /// Whether workers were last notified that all sites are offline.
-    all_away: bool,
+    all_offline: bool,
 }
 
 /// A site that has connected to this leader.
@@ -174,7 +174,7 @@ impl LeaderCore {
         self.meta.sites.iter().map(fresh).collect()
     }
 
-    pub(super) fn is_away(&self, name: &str) -> bool {
+    pub(super) fn is_offline(&self, name: &str) -> bool {
         self.sites.known.get(name).is_none_or(|known| known.link.is_none())
     }
 
@@ -209,7 +209,7 @@ impl LeaderCore {
     pub(super) fn sites_of(&self, job: &JobRecord) -> (u32, u32) {
         let parts = self.parts_at_sites(job);
         let runs = |(name, reported): &&(&str, Option<&SiteJob>)| {
-            !self.is_away(name) && reported.is_some_and(|reported| reported.state == "RUNNING")
+            !self.is_offline(name) && reported.is_some_and(|reported| reported.state == "RUNNING")
         };
         (parts.len() as u32, parts.iter().filter(runs).count() as u32)
     }

@@ -31,10 +31,10 @@ const AGAIN_MS: u64 = 3_000;
 const FAILURE_CHARS_MAX: usize = 300;
 
 impl LeaderCore {
-    pub(super) fn note_standstill(&mut self, id: &JobId, now: u64) {
+    pub(super) fn note_stall(&mut self, id: &JobId, now: u64) {
         let Some(job) = self.meta.jobs.get(id) else { return };
         let sites = self.reasons_at_sites(job);
-        let (away, unsent) = (self.all_sites_are_away(job, now), self.sites_hold_rows(job, now));
+        let (away, unsent) = (self.all_sites_offline(job, now), self.sites_hold_rows(job, now));
         let Some(run) = self.runs.get_mut(id) else { return };
         if job.is_held() || job.state.has_ended() {
             return run.watch.forget();
@@ -49,7 +49,7 @@ impl LeaderCore {
         let interval_ms = run.config.interval_ms.unwrap_or_default();
         let met = obstacle(&run.plan, &loads, now);
         if met.is_some() {
-            run.obstacle_ms = now;
+            run.last_blocked_ms = now;
             clocks.rest(now);
         }
         let here = || met.or_else(|| checkpoints(run, job, now));
@@ -79,26 +79,26 @@ impl LeaderCore {
 
     /// The stall reason of the job's part at each connected site.
     fn reasons_at_sites(&self, job: &JobRecord) -> BTreeMap<String, String> {
-        let said = self.parts_at_sites(job).into_iter().filter(|(name, _)| !self.is_away(name));
-        said.filter_map(|(name, said)| Some((name.to_string(), why(said?)?))).collect()
+        let site_report = self.parts_at_sites(job).into_iter().filter(|(name, _)| !self.is_offline(name));
+        site_report.filter_map(|(name, site_report)| Some((name.to_string(), why(site_report?)?))).collect()
     }
 
     /// The stall of a stopping job that waits for offline sites that still hold its rows.
     fn sites_hold_rows(&self, job: &JobRecord, now: u64) -> Option<StallReason> {
         let waits = self.runs.get(&job.id).is_some_and(|run| matches!(run.end, JobEndPhase::AwaitsSites { .. }));
-        let is_away = waits && self.sending(job, now).iter().any(|(_, is_away)| *is_away);
-        is_away.then(|| StallReason::new(StallKind::Site, "unsent", job.reason.clone()))
+        let is_offline = waits && self.sending(job, now).iter().any(|(_, is_offline)| *is_offline);
+        is_offline.then(|| StallReason::new(StallKind::Site, "unsent", job.reason.clone()))
     }
 
     /// The stall of a job that reads only from sites while all of them are offline.
-    fn all_sites_are_away(&self, job: &JobRecord, now: u64) -> Option<StallReason> {
+    fn all_sites_offline(&self, job: &JobRecord, now: u64) -> Option<StallReason> {
         let run = self.runs.get(&job.id).filter(|run| !run.plan.operators.is_empty())?;
         if self.sites_may_dial() || run.plan.operators.iter().any(reads_here) {
             return None;
         }
         let sites = self.parts_at_sites(job);
         let (first, _) = sites.first()?;
-        if !sites.iter().all(|(name, _)| self.is_away(name)) {
+        if !sites.iter().all(|(name, _)| self.is_offline(name)) {
             return None;
         }
         let seen_ms = sites.iter().map(|(name, _)| self.seen_ms(name)).max()?;
@@ -119,11 +119,11 @@ pub(super) fn resumed(job: &JobRecord, now: u64) -> JobStallTracker {
 }
 
 /// The stall reason of a job's part at a site.
-fn why(said: &SiteJob) -> Option<String> {
-    match said.state.as_str() {
-        "FAILED" => Some(format!("its part has failed: {}", said.reason)),
+fn why(site_report: &SiteJob) -> Option<String> {
+    match site_report.state.as_str() {
+        "FAILED" => Some(format!("its part has failed: {}", site_report.reason)),
         "STOPPING" | "CANCELLING" | "STOPPED" | "FINISHED" | "CANCELLED" => None,
-        _ => Some(said.reason.clone()).filter(|reason| !reason.is_empty()),
+        _ => Some(site_report.reason.clone()).filter(|reason| !reason.is_empty()),
     }
 }
 
@@ -135,7 +135,7 @@ fn checkpoints(run: &JobExecution, job: &JobRecord, now: u64) -> Option<StallRea
 fn fail(run: &JobExecution, job: &JobRecord, now: u64) -> Option<StallReason> {
     let interval_ms = run.config.interval_ms.filter(|ms| *ms > 0)?.max(run.config.min_pause_ms);
     let last_ms = job.newest().map_or(0, |record| record.completed_at_ms).max(job.since_ms);
-    if now.saturating_sub(last_ms.max(run.obstacle_ms)) < PATIENCE_MS.max(3 * interval_ms) {
+    if now.saturating_sub(last_ms.max(run.last_blocked_ms)) < PATIENCE_MS.max(3 * interval_ms) {
         return None;
     }
     let mut tried = run.history.iter().rev().take_while(|view| view.triggered_at_ms >= last_ms);
@@ -151,7 +151,7 @@ fn takes_long(run: &JobExecution, job: &JobRecord, now: u64) -> Option<StallReas
     // A new leader knows only the duration of the latest checkpoint.
     let newest = job.newest().map(|record| record.completed_at_ms.saturating_sub(record.triggered_at_ms));
     let usual_ms = completed.chain(newest).max().unwrap_or(0);
-    if now.saturating_sub(run.obstacle_ms.max(*triggered_at_ms)) < SLOW_MS.max(3 * usual_ms) {
+    if now.saturating_sub(run.last_blocked_ms.max(*triggered_at_ms)) < SLOW_MS.max(3 * usual_ms) {
         return None;
     }
     let missing: BTreeSet<OperatorId> = run.machine.missing().iter().map(|subtask| subtask.operator).collect();

@@ -20,7 +20,7 @@ impl LeaderCore {
 
     pub(super) fn sweep_if_due(&mut self, job: &JobId, now: u64) {
         let Some(run) = self.runs.get_mut(job) else { return };
-        if !run.sweep.wanted || run.sweep.under_way || now.saturating_sub(run.sweep.last_ms) < SWEEP_MS {
+        if !run.sweep.wanted || run.sweep.in_progress || now.saturating_sub(run.sweep.last_ms) < SWEEP_MS {
             return;
         }
         run.sweep.wanted = false;
@@ -46,7 +46,7 @@ impl LeaderCore {
         }
         let kept = self.meta.kept(id).into_iter().collect();
         if let Some(run) = self.runs.get_mut(id) {
-            run.sweep.under_way = true;
+            run.sweep.in_progress = true;
         }
         self.out.push(LeaderEffect::Sweep { job: id.clone(), kept, last_completed });
     }
@@ -61,7 +61,7 @@ impl LeaderCore {
         };
         match self.runs.get_mut(&job) {
             Some(run) => {
-                run.sweep.under_way = false;
+                run.sweep.in_progress = false;
                 run.sweep.wanted |= again;
             }
             None if ended && again => {

@@ -117,7 +117,7 @@ impl LeaderCore {
         there.map(view).collect()
     }
 
-    fn turn_away(&mut self, worker: WorkerId, session: SessionId, term: u64, error: Error) {
+    fn reject_worker(&mut self, worker: WorkerId, session: SessionId, term: u64, error: Error) {
         let order = ef_proto::rpc::CoordinatorMessage { term, body: CoordinatorMessageBody::Refused(error) };
         self.out.push(LeaderEffect::Send { worker, session, order });
         self.out.push(LeaderEffect::Close { session });
@@ -127,7 +127,7 @@ impl LeaderCore {
         let id = hello.worker.clone();
         let Some(term) = self.term() else { return };
         if let Err(error) = self.check_member(&hello) {
-            return self.turn_away(id, session, term, error);
+            return self.reject_worker(id, session, term, error);
         }
         if hello.term > term {
             // The worker's term is higher, so this coordinator was restored from a backup. Raise the term; the worker
@@ -144,7 +144,7 @@ impl LeaderCore {
                 && now < worker.seen_ms + self.config.heartbeat_timeout_ms
             {
                 let message = format!("another worker with the id `{id}` is connected; each needs an id of its own");
-                return self.turn_away(id, session, term, Error::new(ErrorCode::Conflict, message));
+                return self.reject_worker(id, session, term, Error::new(ErrorCode::Conflict, message));
             }
             // The same process has a new stream, so the old one is dead.
             self.out.push(LeaderEffect::Close { session: old });
@@ -172,7 +172,7 @@ impl LeaderCore {
     }
 
     pub(super) fn welcome(&mut self, worker: &WorkerId) {
-        let site_connected = self.hears_of_sites();
+        let site_connected = self.any_site_connected();
         let abandoned = self.meta.jobs.values().filter(|job| job.abandoned && !self.config.alone);
         let welcome = CoordinatorMessageBody::Welcome {
             heartbeat_interval_ms: self.config.heartbeat_interval_ms,

@@ -76,7 +76,7 @@ struct World {
     now_ms: u64,
     disk: String,
     leader: Leader,
-    steward: SiteReconciler,
+    reconciler: SiteReconciler,
     /// The action whose result the reconciler is waiting for.
     question: Option<SiteReconcilerAction>,
     /// The last report over this connection.
@@ -101,7 +101,7 @@ impl World {
             now_ms: 1_000,
             disk: "{}".into(),
             leader: Leader::default(),
-            steward: SiteReconciler::new("s", DesiredJobs::default()),
+            reconciler: SiteReconciler::new("s", DesiredJobs::default()),
             question: None,
             said: None,
             connected: false,
@@ -116,8 +116,8 @@ impl World {
         serde_json::from_str(&self.disk).expect("it reads back")
     }
 
-    fn tell(&mut self, event: SiteReconcilerEvent) {
-        for action in self.steward.step(event, self.now_ms) {
+    fn send_event(&mut self, event: SiteReconcilerEvent) {
+        for action in self.reconciler.step(event, self.now_ms) {
             match action {
                 SiteReconcilerAction::Report(state) => self.said = Some(state),
                 question => assert_eq!(self.question.replace(question), None, "seed {}: one at a time", self.seed),
@@ -166,19 +166,19 @@ impl World {
             texts.reverse();
         }
         for (job, revision) in texts {
-            self.tell(text(&job, revision));
+            self.send_event(text(&job, revision));
         }
         let list: Vec<(&str, u32)> = JOBS.iter().filter_map(|job| Some((*job, *self.wants.get(*job)?))).collect();
         let mut event = wanted(&list);
         if let SiteReconcilerEvent::Wanted(SiteWanted { jobs, .. }) = &mut event {
             jobs.iter_mut().for_each(|job| job.hold = self.held.contains(&job.job));
         }
-        self.tell(event);
+        self.send_event(event);
     }
 
     fn connect(&mut self) {
         (self.connected, self.said) = (true, None);
-        self.tell(SiteReconcilerEvent::Connected { report_interval_ms: 5_000 });
+        self.send_event(SiteReconcilerEvent::Connected { report_interval_ms: 5_000 });
     }
 
     fn pass_time(&mut self) {
@@ -186,7 +186,7 @@ impl World {
         for (job, _) in self.leader.jobs.values_mut().filter(|(job, _)| leaves(job)) {
             job.state = "CANCELLED".into();
         }
-        self.tell(SiteReconcilerEvent::Tick);
+        self.send_event(SiteReconcilerEvent::Tick);
     }
 
     fn act(&mut self) {
@@ -214,7 +214,7 @@ impl World {
             }
             2 if self.connected => {
                 self.connected = false;
-                self.tell(SiteReconcilerEvent::Lost);
+                self.send_event(SiteReconcilerEvent::Lost);
             }
             2 => self.connect(),
             3 if self.connected => self.send_wanted(),
@@ -224,14 +224,14 @@ impl World {
                     self.carry_out();
                 }
                 (self.question, self.connected, self.said) = (None, false, None);
-                self.steward = SiteReconciler::new("s", self.on_disk());
+                self.reconciler = SiteReconciler::new("s", self.on_disk());
             }
             5 => {
                 // Pick a job on which the parent, the site and its disk agree.
                 let disk = self.on_disk().jobs;
                 let taken = disk.into_iter().find(|(job, text)| {
                     let wanted = self.wants.get(job) == Some(&text.revision);
-                    wanted && !text.here.is_empty() && self.steward.next.jobs.get(job) == Some(text)
+                    wanted && !text.here.is_empty() && self.reconciler.next.jobs.get(job) == Some(text)
                 });
                 if let Some((_, text)) = taken.filter(|(_, text)| !has_ended(&self.leader.jobs[&text.here].0)) {
                     self.leader.set(&text.here, "CANCELLED");
@@ -241,7 +241,7 @@ impl World {
             6 | 7 => self.pass_time(),
             _ => {
                 if let Some(answer) = self.carry_out() {
-                    self.tell(SiteReconcilerEvent::Done(answer));
+                    self.send_event(SiteReconcilerEvent::Done(answer));
                 }
             }
         }
@@ -253,7 +253,7 @@ impl World {
         for _ in 0..200 {
             self.pass_time();
             while let Some(answer) = self.carry_out() {
-                self.tell(SiteReconcilerEvent::Done(answer));
+                self.send_event(SiteReconcilerEvent::Done(answer));
             }
             self.send_wanted();
         }
@@ -292,10 +292,10 @@ fn site_converges_to_the_last_desired_state_despite_failures() {
 }
 
 /// Answers every action immediately, until there are no more.
-fn settle(steward: &mut SiteReconciler, leader: &mut Leader, first: SiteReconcilerEvent, now_ms: u64) -> Vec<SiteReconcilerAction> {
+fn settle(reconciler: &mut SiteReconciler, leader: &mut Leader, first: SiteReconcilerEvent, now_ms: u64) -> Vec<SiteReconcilerAction> {
     let (mut event, mut all) = (first, Vec::new());
     loop {
-        let actions = steward.step(event, now_ms);
+        let actions = reconciler.step(event, now_ms);
         let question = actions.iter().find(|action| !matches!(action, SiteReconcilerAction::Report(_))).cloned();
         all.extend(actions);
         event = SiteReconcilerEvent::Done(match question {
@@ -331,27 +331,27 @@ fn reports(actions: &[SiteReconcilerAction]) -> Vec<&SiteState> {
 
 #[test]
 fn cancelled_or_rejected_job_waits_for_a_new_revision() {
-    let (mut steward, mut leader) = (SiteReconciler::new("s", DesiredJobs::default()), Leader::default());
-    settle(&mut steward, &mut leader, SiteReconcilerEvent::Connected { report_interval_ms: 60_000 }, 0);
-    settle(&mut steward, &mut leader, text("a", 1), 0);
-    assert_eq!(submits(&settle(&mut steward, &mut leader, wanted(&[("a", 1)]), 0)), 1);
+    let (mut reconciler, mut leader) = (SiteReconciler::new("s", DesiredJobs::default()), Leader::default());
+    settle(&mut reconciler, &mut leader, SiteReconcilerEvent::Connected { report_interval_ms: 60_000 }, 0);
+    settle(&mut reconciler, &mut leader, text("a", 1), 0);
+    assert_eq!(submits(&settle(&mut reconciler, &mut leader, wanted(&[("a", 1)]), 0)), 1);
     leader.set("a.s", "CANCELLED");
-    let actions = settle(&mut steward, &mut leader, SiteReconcilerEvent::Tick, 2_000);
+    let actions = settle(&mut reconciler, &mut leader, SiteReconcilerEvent::Tick, 2_000);
     assert_eq!((submits(&actions), reports(&actions)[0].jobs[0].state.as_str()), (0, "CANCELLED"));
-    let mut again = SiteReconciler::new("s", steward.kept.clone());
+    let mut again = SiteReconciler::new("s", reconciler.kept.clone());
     assert_eq!(submits(&settle(&mut again, &mut leader, SiteReconcilerEvent::Tick, 4_000)), 0, "nor after a restart");
-    settle(&mut steward, &mut leader, text("a", 2), 4_000);
-    assert_eq!(submits(&settle(&mut steward, &mut leader, wanted(&[("a", 2)]), 4_000)), 1);
-    settle(&mut steward, &mut leader, text("a", 13), 6_000);
-    assert_eq!(submits(&settle(&mut steward, &mut leader, wanted(&[("a", 13)]), 6_000)), 1);
-    let actions = settle(&mut steward, &mut leader, SiteReconcilerEvent::Tick, 8_000);
+    settle(&mut reconciler, &mut leader, text("a", 2), 4_000);
+    assert_eq!(submits(&settle(&mut reconciler, &mut leader, wanted(&[("a", 2)]), 4_000)), 1);
+    settle(&mut reconciler, &mut leader, text("a", 13), 6_000);
+    assert_eq!(submits(&settle(&mut reconciler, &mut leader, wanted(&[("a", 13)]), 6_000)), 1);
+    let actions = settle(&mut reconciler, &mut leader, SiteReconcilerEvent::Tick, 8_000);
     let job = &reports(&actions)[0].jobs[0];
     assert_eq!((submits(&actions), job.state.as_str(), job.reason.as_str()), (0, "RUNNING", "no such column"));
     assert_eq!(leader.running(), ["a 2"], "the old text runs on");
-    assert_eq!(submits(&settle(&mut steward, &mut leader, SiteReconcilerEvent::Tick, 100_000)), 0);
-    settle(&mut steward, &mut leader, text("b", 13), 100_000);
-    settle(&mut steward, &mut leader, wanted(&[("b", 13)]), 100_000);
-    let actions = settle(&mut steward, &mut leader, SiteReconcilerEvent::Tick, 102_000);
+    assert_eq!(submits(&settle(&mut reconciler, &mut leader, SiteReconcilerEvent::Tick, 100_000)), 0);
+    settle(&mut reconciler, &mut leader, text("b", 13), 100_000);
+    settle(&mut reconciler, &mut leader, wanted(&[("b", 13)]), 100_000);
+    let actions = settle(&mut reconciler, &mut leader, SiteReconcilerEvent::Tick, 102_000);
     let job = &reports(&actions)[0].jobs[0];
     assert_eq!((job.job.as_str(), job.state.as_str(), job.reason.as_str()), ("b", "FAILED", "no such column"));
     assert_eq!(leader.running(), [""; 0]);
@@ -359,11 +359,11 @@ fn cancelled_or_rejected_job_waits_for_a_new_revision() {
 
 #[test]
 fn ended_job_stays_ended_after_the_parent_loses_its_state() {
-    let (mut steward, mut leader) = (SiteReconciler::new("s", DesiredJobs::default()), Leader::default());
-    settle(&mut steward, &mut leader, text("a", 1), 0);
-    settle(&mut steward, &mut leader, wanted(&[("a", 1)]), 0);
+    let (mut reconciler, mut leader) = (SiteReconciler::new("s", DesiredJobs::default()), Leader::default());
+    settle(&mut reconciler, &mut leader, text("a", 1), 0);
+    settle(&mut reconciler, &mut leader, wanted(&[("a", 1)]), 0);
     // The site is killed before it has cancelled the job.
-    let actions = steward.step(wanted(&[]), 0);
+    let actions = reconciler.step(wanted(&[]), 0);
     let Some(SiteReconcilerAction::Keep(kept)) = actions.into_iter().next() else { panic!("it is written down first") };
     let mut again = SiteReconciler::new("s", kept);
     settle(&mut again, &mut leader, SiteReconcilerEvent::Wanted(SiteWanted::default()), 1_000);
@@ -374,76 +374,76 @@ fn ended_job_stays_ended_after_the_parent_loses_its_state() {
 
 #[test]
 fn held_job_resumes_with_the_old_revision_if_the_new_one_is_rejected() {
-    let (mut steward, mut leader) = (SiteReconciler::new("s", DesiredJobs::default()), Leader::default());
+    let (mut reconciler, mut leader) = (SiteReconciler::new("s", DesiredJobs::default()), Leader::default());
     let list = |revision, hold| {
         let told = SiteRevision { job: "a".into(), revision, hold, ..SiteRevision::default() };
         SiteReconcilerEvent::Wanted(SiteWanted { jobs: vec![told], ended: Vec::new() })
     };
-    settle(&mut steward, &mut leader, text("a", 1), 0);
+    settle(&mut reconciler, &mut leader, text("a", 1), 0);
     // A job that never ran here is not started just to be held.
-    settle(&mut steward, &mut leader, list(1, true), 0);
+    settle(&mut reconciler, &mut leader, list(1, true), 0);
     assert!(leader.jobs.is_empty());
-    settle(&mut steward, &mut leader, list(1, false), 0);
-    settle(&mut steward, &mut leader, list(1, true), 0);
+    settle(&mut reconciler, &mut leader, list(1, false), 0);
+    settle(&mut reconciler, &mut leader, list(1, true), 0);
     assert_eq!((leader.running(), leader.jobs["a.s"].0.state.as_str()), (vec![], "STOPPED"));
     for revision in [2, 13] {
-        settle(&mut steward, &mut leader, text("a", revision), 0);
-        settle(&mut steward, &mut leader, list(revision, false), 0);
-        settle(&mut steward, &mut leader, SiteReconcilerEvent::Tick, 1_000);
+        settle(&mut reconciler, &mut leader, text("a", revision), 0);
+        settle(&mut reconciler, &mut leader, list(revision, false), 0);
+        settle(&mut reconciler, &mut leader, SiteReconcilerEvent::Tick, 1_000);
         assert_eq!(leader.running(), ["a 2"], "13 is refused");
-        settle(&mut steward, &mut leader, list(revision, true), 0);
+        settle(&mut reconciler, &mut leader, list(revision, true), 0);
         assert_eq!(leader.running(), [""; 0]);
     }
 }
 
 #[test]
 fn drained_job_is_stopped_once_and_cancelled_when_the_parent_has_ended_it() {
-    let (mut steward, mut leader) = (SiteReconciler::new("s", DesiredJobs::default()), Leader::default());
+    let (mut reconciler, mut leader) = (SiteReconciler::new("s", DesiredJobs::default()), Leader::default());
     let list = |jobs| SiteReconcilerEvent::Wanted(SiteWanted { jobs, ended: Vec::new() });
     let drained = |drain| list(vec![SiteRevision { job: "a".into(), revision: 1, drain, ..SiteRevision::default() }]);
     let ends = |actions: &[SiteReconcilerAction]| -> Vec<SiteReconcilerAction> {
         actions.iter().filter(|action| matches!(action, SiteReconcilerAction::Stop { .. } | SiteReconcilerAction::Cancel(_))).cloned().collect()
     };
-    settle(&mut steward, &mut leader, text("a", 1), 0);
-    assert_eq!(ends(&settle(&mut steward, &mut leader, drained(false), 0)), []);
+    settle(&mut reconciler, &mut leader, text("a", 1), 0);
+    assert_eq!(ends(&settle(&mut reconciler, &mut leader, drained(false), 0)), []);
     assert_eq!(
-        ends(&settle(&mut steward, &mut leader, drained(true), 0)),
+        ends(&settle(&mut reconciler, &mut leader, drained(true), 0)),
         [SiteReconcilerAction::Stop { job: "a.s".into(), drain: true }]
     );
-    let mut again = SiteReconciler::new("s", steward.kept.clone());
+    let mut again = SiteReconciler::new("s", reconciler.kept.clone());
     assert_eq!(ends(&settle(&mut again, &mut leader, SiteReconcilerEvent::Tick, 1_000)), [], "it stops already");
     leader.set("a.s", "FINISHED");
-    let actions = settle(&mut steward, &mut leader, SiteReconcilerEvent::Connected { report_interval_ms: 1_000 }, 2_000);
+    let actions = settle(&mut reconciler, &mut leader, SiteReconcilerEvent::Connected { report_interval_ms: 1_000 }, 2_000);
     assert_eq!((submits(&actions), reports(&actions)[0].jobs[0].state.as_str()), (0, "FINISHED"), "as it is now");
-    assert_eq!(submits(&settle(&mut steward, &mut leader, SiteReconcilerEvent::Tick, 4_000)), 0);
+    assert_eq!(submits(&settle(&mut reconciler, &mut leader, SiteReconcilerEvent::Tick, 4_000)), 0);
     // The parent has continued without this site, and no longer accepts the job's rows.
     leader.set("a.s", "STOPPING");
-    settle(&mut steward, &mut leader, SiteReconcilerEvent::Tick, 6_000);
-    assert_eq!(ends(&settle(&mut steward, &mut leader, wanted(&[]), 6_000)), [SiteReconcilerAction::Cancel("a.s".into())]);
+    settle(&mut reconciler, &mut leader, SiteReconcilerEvent::Tick, 6_000);
+    assert_eq!(ends(&settle(&mut reconciler, &mut leader, wanted(&[]), 6_000)), [SiteReconcilerAction::Cancel("a.s".into())]);
     // A job that never ran here is not started just to be drained.
-    settle(&mut steward, &mut leader, text("b", 1), 8_000);
+    settle(&mut reconciler, &mut leader, text("b", 1), 8_000);
     let drained = list(vec![SiteRevision { job: "b".into(), revision: 1, drain: true, ..SiteRevision::default() }]);
-    assert_eq!(submits(&settle(&mut steward, &mut leader, drained, 8_000)), 0);
-    let actions = settle(&mut steward, &mut leader, SiteReconcilerEvent::Tick, 10_000);
+    assert_eq!(submits(&settle(&mut reconciler, &mut leader, drained, 8_000)), 0);
+    let actions = settle(&mut reconciler, &mut leader, SiteReconcilerEvent::Tick, 10_000);
     assert_eq!(reports(&actions)[0].jobs[0].state, "FINISHED");
 }
 
 #[test]
 fn changes_are_reported_at_most_once_per_second() {
-    let (mut steward, mut leader) = (SiteReconciler::new("s", DesiredJobs::default()), Leader::default());
-    assert!(reports(&settle(&mut steward, &mut leader, SiteReconcilerEvent::Tick, 0)).is_empty(), "nobody listens");
-    let first = settle(&mut steward, &mut leader, SiteReconcilerEvent::Connected { report_interval_ms: 10_000 }, 0);
+    let (mut reconciler, mut leader) = (SiteReconciler::new("s", DesiredJobs::default()), Leader::default());
+    assert!(reports(&settle(&mut reconciler, &mut leader, SiteReconcilerEvent::Tick, 0)).is_empty(), "nobody listens");
+    let first = settle(&mut reconciler, &mut leader, SiteReconcilerEvent::Connected { report_interval_ms: 10_000 }, 0);
     assert_eq!(reports(&first), [&SiteState::default()]);
-    settle(&mut steward, &mut leader, text("a", 1), 0);
-    let soon = settle(&mut steward, &mut leader, wanted(&[("a", 1)]), 500);
+    settle(&mut reconciler, &mut leader, text("a", 1), 0);
+    let soon = settle(&mut reconciler, &mut leader, wanted(&[("a", 1)]), 500);
     assert!(reports(&soon).is_empty());
-    assert_eq!(reports(&settle(&mut steward, &mut leader, SiteReconcilerEvent::Tick, 1_000)).len(), 1);
+    assert_eq!(reports(&settle(&mut reconciler, &mut leader, SiteReconcilerEvent::Tick, 1_000)).len(), 1);
     let mut ticks = |seconds: std::ops::Range<u64>, rows: u64, free_bytes: u64| {
         leader.standing.backlogs.clear();
         // The hourly rate falls while no rows arrive.
         let backlog = rpc::SinkBacklog { rows, free_bytes, rows_per_hour: free_bytes, ..rpc::SinkBacklog::default() };
         leader.standing.backlogs.insert(JobId("a.s".into()), backlog);
-        let actions = seconds.flat_map(|second| settle(&mut steward, &mut leader, SiteReconcilerEvent::Tick, second * 1_000));
+        let actions = seconds.flat_map(|second| settle(&mut reconciler, &mut leader, SiteReconcilerEvent::Tick, second * 1_000));
         reports(&actions.collect::<Vec<_>>()).len()
     };
     assert_eq!(ticks(2..3, 0, 1), 1, "it is known what waits");
@@ -456,14 +456,14 @@ fn changes_are_reported_at_most_once_per_second() {
 
 #[test]
 fn lost_list_cancels_nothing_and_a_new_site_name_starts_new_jobs() {
-    let (mut steward, mut leader) = (SiteReconciler::new("s", DesiredJobs::default()), Leader::default());
+    let (mut reconciler, mut leader) = (SiteReconciler::new("s", DesiredJobs::default()), Leader::default());
     leader.submit("s", &request("a", 1));
     leader
         .jobs
         .insert("own".into(), (Job { id: "own".into(), state: "RUNNING".into(), ..Job::default() }, "own".into()));
-    settle(&mut steward, &mut leader, SiteReconcilerEvent::Tick, 0);
+    settle(&mut reconciler, &mut leader, SiteReconcilerEvent::Tick, 0);
     assert_eq!(leader.running(), ["a 1", "own"]);
-    settle(&mut steward, &mut leader, wanted(&[]), 0);
+    settle(&mut reconciler, &mut leader, wanted(&[]), 0);
     assert_eq!(leader.running(), ["own"], "now it is known what is wanted");
     let text =
         DesiredRevision { revision: 1, request: request("a", 1), here: leader.submit("old", &request("a", 1)), ..DesiredRevision::default() };
@@ -476,15 +476,15 @@ fn lost_list_cancels_nothing_and_a_new_site_name_starts_new_jobs() {
 
 #[test]
 fn revision_that_did_not_start_is_retried() {
-    let (mut steward, mut leader) = (SiteReconciler::new("s", DesiredJobs::default()), Leader::default());
-    settle(&mut steward, &mut leader, SiteReconcilerEvent::Connected { report_interval_ms: 1_000 }, 0);
+    let (mut reconciler, mut leader) = (SiteReconciler::new("s", DesiredJobs::default()), Leader::default());
+    settle(&mut reconciler, &mut leader, SiteReconcilerEvent::Connected { report_interval_ms: 1_000 }, 0);
     for revision in [1, 2] {
-        settle(&mut steward, &mut leader, text("a", revision), 0);
-        settle(&mut steward, &mut leader, wanted(&[("a", revision)]), 0);
+        settle(&mut reconciler, &mut leader, text("a", revision), 0);
+        settle(&mut reconciler, &mut leader, wanted(&[("a", revision)]), 0);
     }
     let given_up = Replacement { revision: 0, state: "GIVEN_UP".into(), reason: "no server".into() };
     leader.jobs.get_mut("a.s").expect("it runs").0.replacement = Some(given_up);
-    let actions = settle(&mut steward, &mut leader, SiteReconcilerEvent::Tick, 1_000);
+    let actions = settle(&mut reconciler, &mut leader, SiteReconcilerEvent::Tick, 1_000);
     let job = &reports(&actions)[0].jobs[0];
     assert_eq!(
         (job.revision, job.state.as_str(), job.reason.as_str()),
@@ -492,32 +492,32 @@ fn revision_that_did_not_start_is_retried() {
         "the old text runs"
     );
     assert_eq!(submits(&actions), 0, "there is a pause");
-    let actions = settle(&mut steward, &mut leader, SiteReconcilerEvent::Tick, 3_000);
+    let actions = settle(&mut reconciler, &mut leader, SiteReconcilerEvent::Tick, 3_000);
     assert_eq!(submits(&actions), 1);
     assert_eq!(reports(&actions).last().expect("the state has changed").jobs[0].revision, 2);
 }
 
 #[test]
 fn parent_cannot_end_a_job_that_it_does_not_know() {
-    let (mut steward, mut leader) = (SiteReconciler::new("s", DesiredJobs::default()), Leader::default());
-    settle(&mut steward, &mut leader, text("a", 1), 0);
-    settle(&mut steward, &mut leader, wanted(&[("a", 1)]), 0);
-    settle(&mut steward, &mut leader, SiteReconcilerEvent::Wanted(SiteWanted::default()), 1_000);
-    settle(&mut SiteReconciler::new("s", steward.kept.clone()), &mut leader, SiteReconcilerEvent::Tick, 2_000);
+    let (mut reconciler, mut leader) = (SiteReconciler::new("s", DesiredJobs::default()), Leader::default());
+    settle(&mut reconciler, &mut leader, text("a", 1), 0);
+    settle(&mut reconciler, &mut leader, wanted(&[("a", 1)]), 0);
+    settle(&mut reconciler, &mut leader, SiteReconcilerEvent::Wanted(SiteWanted::default()), 1_000);
+    settle(&mut SiteReconciler::new("s", reconciler.kept.clone()), &mut leader, SiteReconcilerEvent::Tick, 2_000);
     assert_eq!(leader.running(), ["a 1"]);
-    settle(&mut steward, &mut leader, wanted(&[]), 3_000);
+    settle(&mut reconciler, &mut leader, wanted(&[]), 3_000);
     assert_eq!(leader.running(), [""; 0]);
 }
 
 #[test]
 fn old_site_that_cannot_plan_a_revision_runs_the_previous_and_reports_why() {
-    let (mut steward, mut leader) = (SiteReconciler::new("s", DesiredJobs::default()), Leader::default());
-    settle(&mut steward, &mut leader, SiteReconcilerEvent::Connected { report_interval_ms: 1_000 }, 0);
-    settle(&mut steward, &mut leader, text("a", 1), 0);
-    settle(&mut steward, &mut leader, wanted(&[("a", 1)]), 0);
-    settle(&mut steward, &mut leader, text("a", 13), 2_000);
-    settle(&mut steward, &mut leader, wanted(&[("a", 13)]), 2_000);
-    let actions = settle(&mut steward, &mut leader, SiteReconcilerEvent::Tick, 4_000);
+    let (mut reconciler, mut leader) = (SiteReconciler::new("s", DesiredJobs::default()), Leader::default());
+    settle(&mut reconciler, &mut leader, SiteReconcilerEvent::Connected { report_interval_ms: 1_000 }, 0);
+    settle(&mut reconciler, &mut leader, text("a", 1), 0);
+    settle(&mut reconciler, &mut leader, wanted(&[("a", 1)]), 0);
+    settle(&mut reconciler, &mut leader, text("a", 13), 2_000);
+    settle(&mut reconciler, &mut leader, wanted(&[("a", 13)]), 2_000);
+    let actions = settle(&mut reconciler, &mut leader, SiteReconcilerEvent::Tick, 4_000);
     let job = &reports(&actions)[0].jobs[0];
     assert_eq!((job.state.as_str(), job.reason.as_str()), ("RUNNING", "no such column"));
     assert_eq!(leader.running(), ["a 1"]);
@@ -525,10 +525,10 @@ fn old_site_that_cannot_plan_a_revision_runs_the_previous_and_reports_why() {
 
 #[test]
 fn reasons_and_losses_are_reported_immediately_and_counters_when_due() {
-    let (mut steward, mut leader) = (SiteReconciler::new("s", DesiredJobs::default()), Leader::default());
-    settle(&mut steward, &mut leader, SiteReconcilerEvent::Connected { report_interval_ms: 10_000 }, 0);
-    settle(&mut steward, &mut leader, text("a", 1), 0);
-    settle(&mut steward, &mut leader, wanted(&[("a", 1)]), 1_000);
+    let (mut reconciler, mut leader) = (SiteReconciler::new("s", DesiredJobs::default()), Leader::default());
+    settle(&mut reconciler, &mut leader, SiteReconcilerEvent::Connected { report_interval_ms: 10_000 }, 0);
+    settle(&mut reconciler, &mut leader, text("a", 1), 0);
+    settle(&mut reconciler, &mut leader, wanted(&[("a", 1)]), 1_000);
     let mut told = |second: u64, waits: &str, late_rows: u64, said: &[&str]| {
         let job = &mut leader.jobs.get_mut("a.s").expect("it runs").0;
         (job.waits, job.reason) = (waits.into(), waits.into());
@@ -536,7 +536,7 @@ fn reasons_and_losses_are_reported_immediately_and_counters_when_due() {
         // Five of these rows were lost at this site's child sites.
         job.losses = Some(Losses { late_rows: late_rows + 5, said, ..Losses::default() });
         job.kept_losses = Some(Losses { late_rows: 5, ..Losses::default() });
-        let actions = settle(&mut steward, &mut leader, SiteReconcilerEvent::Tick, second * 1_000);
+        let actions = settle(&mut reconciler, &mut leader, SiteReconcilerEvent::Tick, second * 1_000);
         let reports = reports(&actions);
         let job = reports.first().map(|report| report.jobs[0].clone());
         job.map(|job| {
@@ -554,7 +554,7 @@ fn reasons_and_losses_are_reported_immediately_and_counters_when_due() {
     // The job restarts, and its log's backlog is not known yet.
     let job = &mut leader.jobs.get_mut("a.s").expect("it runs").0;
     (job.state, job.kept_losses) = ("RESTARTING".into(), None);
-    let actions = settle(&mut steward, &mut leader, SiteReconcilerEvent::Tick, 41_000);
+    let actions = settle(&mut reconciler, &mut leader, SiteReconcilerEvent::Tick, 41_000);
     let said = &reports(&actions)[0].jobs[0];
     assert_eq!((said.state.as_str(), &said.counted, &said.kept), ("RESTARTING", &None, &None));
 }

@@ -152,7 +152,7 @@ pub enum ProtobufSyntax {
 
 impl ProtobufSyntax {
     /// Whether a plain field set to its default is distinguishable from an unset field.
-    pub fn tells_presence(self) -> bool {
+    pub fn tracks_presence(self) -> bool {
         self != ProtobufSyntax::Proto3
     }
 

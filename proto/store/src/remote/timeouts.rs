@@ -25,13 +25,13 @@ const BYTES_PER_MS: u64 = 64;
 #[derive(Debug)]
 pub struct IdleTimeoutConnector {
     pub silence: Duration,
-    pub trouble: LastStoreError,
+    pub last_error: LastStoreError,
 }
 
 impl HttpConnector for IdleTimeoutConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let client = ReqwestConnector::default().connect(options)?;
-        Ok(HttpClient::new(IdleTimeoutService { client, silence: self.silence, trouble: self.trouble.clone() }))
+        Ok(HttpClient::new(IdleTimeoutService { client, silence: self.silence, last_error: self.last_error.clone() }))
     }
 }
 
@@ -39,7 +39,7 @@ impl HttpConnector for IdleTimeoutConnector {
 struct IdleTimeoutService {
     client: HttpClient,
     silence: Duration,
-    trouble: LastStoreError,
+    last_error: LastStoreError,
 }
 
 fn limit(silence: Duration, bytes: usize) -> Duration {
@@ -62,7 +62,7 @@ impl HttpService for IdleTimeoutService {
         let limit = limit(self.silence, request.body().content_length());
         let answer = tokio::time::timeout(limit, self.client.execute(request)).await;
         let answer = answer.map_err(|_| HttpError::from(IdleTimeoutError(limit))).flatten();
-        self.trouble.hear(match &answer {
+        self.last_error.hear(match &answer {
             Ok(answer) if is_for_now(answer.status().as_u16()) => Some(answer.status().to_string()),
             Ok(_) => None,
             Err(error) => Some(innermost(error)),
@@ -146,19 +146,19 @@ mod tests {
                 Ok(answer)
             }
         }
-        let trouble = LastStoreError::default();
+        let last_error = LastStoreError::default();
         let ask = async |says: Option<u16>, silence: Duration| {
-            let service = IdleTimeoutService { client: HttpClient::new(Says(says)), silence, trouble: trouble.clone() };
+            let service = IdleTimeoutService { client: HttpClient::new(Says(says)), silence, last_error: last_error.clone() };
             let answer = service.call(HttpRequest::new(object_store::client::HttpRequestBody::empty())).await?;
             answer.into_body().bytes().await
         };
         assert_eq!(ask(Some(200), Duration::from_secs(600)).await.expect("answers").as_ref(), b"whole");
         let error = ask(None, Duration::ZERO).await.expect_err("nobody answers");
         assert_eq!(error.kind(), HttpErrorKind::Timeout, "which is tried again");
-        assert_eq!(trouble.now().as_deref(), Some("no answer within 0 s"));
+        assert_eq!(last_error.now().as_deref(), Some("no answer within 0 s"));
         for (status, told) in [(200, None), (429, Some("429 Too Many Requests")), (404, None)] {
             ask(Some(status), Duration::from_secs(600)).await.expect("answers");
-            assert_eq!(trouble.now().as_deref(), told);
+            assert_eq!(last_error.now().as_deref(), told);
         }
     }
 }

@@ -70,14 +70,14 @@ impl Enrolment<'_> {
     /// Joins the cluster and updates `kept`. Retries until a coordinator responds; an error is that coordinator's rejection.
     pub async fn join(&self, kept: &mut StoredIdentity, clocks: &RenewalClocks) -> Result<()> {
         let (way, key) = self.prepare(kept)?;
-        let (mut pauses, mut told) = (RenewalBackoff::default(), String::new());
+        let (mut pauses, mut logged) = (RenewalBackoff::default(), String::new());
         loop {
             pauses.begin((clocks.steady)());
             match self.ask(&way, &key).await {
                 Err(error) if passes(&error) => {
-                    if told != error.message {
+                    if logged != error.message {
                         tracing::warn!("cannot join the cluster yet: {error}; retrying");
-                        told = error.message;
+                        logged = error.message;
                     }
                 }
                 decided => return self.keep(kept, &key, &decided?),

@@ -96,7 +96,7 @@ impl CertificateRenewer {
     /// Runs for the life of the process. An error is logged only if it differs from the previous one.
     pub async fn run(mut self) {
         let mut signs = self.member.signs.subscribe();
-        let (mut pauses, mut told) = (RenewalBackoff::default(), String::new());
+        let (mut pauses, mut logged) = (RenewalBackoff::default(), String::new());
         loop {
             let (now_ms, steady_ms) = ((self.clocks.wall)(), (self.clocks.steady)());
             let due = due(&self.kept.credentials, now_ms, &signs.borrow_and_update());
@@ -113,11 +113,11 @@ impl CertificateRenewer {
                 Ok(()) => {
                     pauses.succeeded();
                     tracing::info!("the {}'s certificate has been renewed", self.role.name());
-                    told.clear();
+                    logged.clear();
                 }
-                Err(error) if error.message != told => {
+                Err(error) if error.message != logged => {
                     tracing::warn!("the {}'s certificate cannot be renewed: {error}; retrying", self.role.name());
-                    told = error.message;
+                    logged = error.message;
                 }
                 Err(_) => {}
             }

@@ -91,7 +91,7 @@ impl FaultDriver<'_> {
     }
 
     /// Advances an active fault. Returns false once the fault is over.
-    pub(super) fn goes_on(&mut self, active: &mut ActiveFault, now: Instant) -> Result<bool, FaultRunFailure> {
+    pub(super) fn advance_fault(&mut self, active: &mut ActiveFault, now: Instant) -> Result<bool, FaultRunFailure> {
         let fault = active.fault;
         let call = match &mut active.doing {
             FaultPhase::Until(end) if now < *end => return Ok(true),

@@ -41,8 +41,8 @@ fn divide_half_up(a: i256, b: i256) -> i256 {
     let (quotient, rest) = (a.wrapping_div(b), a.wrapping_rem(b).wrapping_abs());
     // Avoid doubling the remainder, which could overflow 256 bits.
     if rest >= b.wrapping_abs().wrapping_sub(rest) {
-        let away = if a.is_negative() == b.is_negative() { i256::ONE } else { i256::MINUS_ONE };
-        quotient.wrapping_add(away)
+        let increment = if a.is_negative() == b.is_negative() { i256::ONE } else { i256::MINUS_ONE };
+        quotient.wrapping_add(increment)
     } else {
         quotient
     }

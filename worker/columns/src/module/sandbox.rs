@@ -154,8 +154,8 @@ impl Instance {
         let wanted = u32::try_from(bytes).map_err(|_| "a batch of more than 4 GiB")?;
         let mut at = self.reserve.call(&mut self.store, wanted).map_err(|error| reason(&error))?;
         let memory = self.memory.data_mut(&mut self.store);
-        let room = memory.len().checked_sub(at as usize);
-        if room.is_none_or(|room| room < bytes) || !at.is_multiple_of(8) {
+        let available = memory.len().checked_sub(at as usize);
+        if available.is_none_or(|available| available < bytes) || !at.is_multiple_of(8) {
             return Err(format!(
                 "`edgeflow_reserve` answered {at} for {bytes} bytes; expected: free space at a multiple of 8"
             ));

@@ -3,7 +3,7 @@
 
 use super::bucket::FairRateLimiter;
 use super::listener::{BridgeAnswerStream, ReceiverHub, SharedReceiverHub, attend};
-use super::{KEEPALIVE, KEEPALIVE_BELOW};
+use super::{KEEPALIVE, KEEPALIVE_SENDER};
 use crate::sync::lock;
 use ef_proto::connector::BRIDGE_MESSAGE_BYTES_MAX;
 use ef_proto::wire::generated::bridge::Up;
@@ -90,7 +90,7 @@ enum EndpointSecurity {
 impl ParentEndpoint {
     /// The endpoint of a bridge source that listens on this address.
     pub fn at(address: &str) -> ParentEndpoint {
-        ParentEndpoint { by: EndpointSecurity::Way(ClientTransport::Plain), urls: vec![format!("http://{address}")], keepalive: KEEPALIVE_BELOW }
+        ParentEndpoint { by: EndpointSecurity::Way(ClientTransport::Plain), urls: vec![format!("http://{address}")], keepalive: KEEPALIVE_SENDER }
     }
 
     pub fn way(&self) -> ClientTransport {
@@ -137,13 +137,13 @@ impl BridgeRegistry {
     pub fn hear_of_sites(&self, deleted: Vec<String>, connected: bool) {
         let mut sources = lock(&self.sources.0);
         (sources.deleted, sources.connected) = (Arc::new(deleted.into_iter().collect()), connected);
-        sources.hubs.values().for_each(|hub| sources.tell(hub));
+        sources.hubs.values().for_each(|hub| sources.share_site_status(hub));
     }
 
     /// Routes the calls of this stream to this hub, replacing any hub that was registered before.
     pub(super) fn register(&self, stream: &str, hub: SharedReceiverHub) -> SourceRegistration {
         let mut sources = lock(&self.sources.0);
-        sources.tell(&hub);
+        sources.share_site_status(&hub);
         let before = sources.hubs.insert(stream.to_owned(), hub.clone());
         drop(sources);
         if let Some(before) = before {
@@ -167,7 +167,7 @@ struct RegisteredSources {
 }
 
 impl RegisteredSources {
-    fn tell(&self, hub: &SharedReceiverHub) {
+    fn share_site_status(&self, hub: &SharedReceiverHub) {
         let mut hub = lock(hub);
         (hub.deleted, hub.others_connected) = (self.deleted.clone(), self.connected);
     }
@@ -185,8 +185,8 @@ impl bridge_server::Bridge for BridgeSourceService {
             return Err(Status::invalid_argument("the first message of a call is its Hello"));
         };
         let hub = lock(&self.0).hubs.get(&hello.stream).cloned();
-        let nobody = || Status::unavailable(format!("no job reads stream '{}' here now", hello.stream));
-        let hub = hub.ok_or_else(nobody)?;
+        let no_reader = || Status::unavailable(format!("no job reads stream '{}' here now", hello.stream));
+        let hub = hub.ok_or_else(no_reader)?;
         Ok(Response::new(attend(hub, first, messages)))
     }
 }

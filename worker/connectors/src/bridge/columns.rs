@@ -56,7 +56,7 @@ pub fn write(batch: &RecordBatch, into: &mut Vec<u8>) -> Result<()> {
 
 /// Decodes what [`write`] has written with this schema.
 pub fn read(schema: &SchemaRef, bytes: &[u8]) -> Result<RecordBatch> {
-    let mut input = Input { bytes, room: DECODED_BYTES_MAX };
+    let mut input = Input { bytes, budget_bytes: DECODED_BYTES_MAX };
     let rows = input.count(1)?;
     if rows > ROWS_MAX {
         return Err(damaged());
@@ -124,7 +124,7 @@ fn write_values(column: &ArrayRef, into: &mut Vec<u8>) -> Result<()> {
                 None => write_bytes(values.inner().as_slice(), into),
             }
         }
-        DataType::Binary => write_texts(column.as_binary(), into),
+        DataType::Binary => write_strings(column.as_binary(), into),
         _ => write_other(column, into),
     }
 }
@@ -152,7 +152,7 @@ fn read_values(ty: &DataType, count: usize, input: &mut Input<'_>) -> Result<Arr
             };
             Arc::new(Decimal128Array::new(values, None).with_data_type(ty.clone()))
         }
-        DataType::Binary => read_texts(count, input)?,
+        DataType::Binary => read_strings(count, input)?,
         other => read_other(&other, input)?,
     };
     if values.len() != count {
@@ -194,27 +194,27 @@ fn write_numbers<T: Number>(values: &[T], into: &mut Vec<u8>) -> Result<()> {
 }
 
 /// Writes each distinct string once, and its index for each row; or all strings, if few are repeated.
-fn write_texts(texts: &BinaryArray, into: &mut Vec<u8>) -> Result<()> {
+fn write_strings(strings: &BinaryArray, into: &mut Vec<u8>) -> Result<()> {
     let mut known: HashMap<&[u8], i64, foldhash::fast::FixedState> = HashMap::default();
-    let (mut different, mut which) = (Vec::new(), Vec::with_capacity(texts.len()));
-    for text in texts.iter().flatten() {
+    let (mut different, mut which) = (Vec::new(), Vec::with_capacity(strings.len()));
+    for text in strings.iter().flatten() {
         which.push(*known.entry(text).or_insert_with(|| {
             different.push(text);
             different.len() as i64 - 1
         }));
-        if different.len() > texts.len() / 2 {
+        if different.len() > strings.len() / 2 {
             break;
         }
     }
-    let all = || texts.iter().flatten().collect();
-    let (texts, which) = if which.len() < texts.len() { (all(), Vec::new()) } else { (different, which) };
-    encode_varint(if which.is_empty() { 0 } else { texts.len() as u64 }, into);
-    write_numbers(&texts.iter().map(|text| text.len() as i64).collect::<Vec<_>>(), into)?;
-    write_bytes(&texts.concat(), into)?;
+    let all = || strings.iter().flatten().collect();
+    let (strings, which) = if which.len() < strings.len() { (all(), Vec::new()) } else { (different, which) };
+    encode_varint(if which.is_empty() { 0 } else { strings.len() as u64 }, into);
+    write_numbers(&strings.iter().map(|text| text.len() as i64).collect::<Vec<_>>(), into)?;
+    write_bytes(&strings.concat(), into)?;
     write_numbers(&which, into)
 }
 
-fn read_texts(count: usize, input: &mut Input<'_>) -> Result<ArrayRef> {
+fn read_strings(count: usize, input: &mut Input<'_>) -> Result<ArrayRef> {
     let different = input.count(1)?;
     let lengths = input.numbers::<i64>(if different == 0 { count } else { different })?;
     let mut offsets = vec![0];
@@ -225,16 +225,16 @@ fn read_texts(count: usize, input: &mut Input<'_>) -> Result<ArrayRef> {
     }
     let bytes = input.buffer(offsets.last().copied().unwrap_or_default() as usize)?;
     let offsets = arrow_buffer::OffsetBuffer::new(offsets.into());
-    let texts: ArrayRef = Arc::new(BinaryArray::try_new(offsets, bytes, None).corrupt(|| "its strings".into())?);
+    let strings: ArrayRef = Arc::new(BinaryArray::try_new(offsets, bytes, None).corrupt(|| "its strings".into())?);
     if different == 0 {
-        return Ok(texts);
+        return Ok(strings);
     }
     let which = input.numbers::<i64>(count)?.into_iter().map(|at| u32::try_from(at).ok());
     let which: Vec<u32> = which.collect::<Option<_>>().ok_or_else(damaged)?;
-    let lengths = texts.as_binary::<i32>().offsets().inner();
+    let lengths = strings.as_binary::<i32>().offsets().inner();
     let length = |at: &u32| Some((lengths.get(*at as usize + 1)? - lengths[*at as usize]) as u64);
     input.reserve(which.iter().map(length).sum::<Option<u64>>().ok_or_else(damaged)?)?;
-    take(&texts, &UInt32Array::from(which), None).corrupt(|| "its strings".into())
+    take(&strings, &UInt32Array::from(which), None).corrupt(|| "its strings".into())
 }
 
 /// Writes nested types.
@@ -276,12 +276,12 @@ fn write_bytes(bytes: &[u8], into: &mut Vec<u8>) -> Result<()> {
 struct Input<'a> {
     bytes: &'a [u8],
     /// Number of bytes that may still be allocated.
-    room: u64,
+    budget_bytes: u64,
 }
 
 impl<'a> Input<'a> {
     fn reserve(&mut self, bytes: u64) -> Result<()> {
-        self.room = self.room.checked_sub(bytes).ok_or_else(damaged)?;
+        self.budget_bytes = self.budget_bytes.checked_sub(bytes).ok_or_else(damaged)?;
         Ok(())
     }
 
@@ -292,7 +292,7 @@ impl<'a> Input<'a> {
     /// Reads the number of items, each of which takes `size` bytes.
     fn count(&mut self, size: u64) -> Result<usize> {
         let count = decode_varint(&mut self.bytes).map_err(|_| damaged())?;
-        match count.checked_mul(size).is_some_and(|bytes| bytes <= self.room) {
+        match count.checked_mul(size).is_some_and(|bytes| bytes <= self.budget_bytes) {
             true => Ok(count as usize),
             false => Err(damaged()),
         }

@@ -40,10 +40,10 @@ const FAMILY: u64 = !0 << 32;
 /// Adds a start of the job, which rewrites the log from record `from` on. If several starts in a row begin at the same
 /// record, the last one is enough for [`agreed`] and replaces its predecessor: a job that fails repeatedly keeps a
 /// short history.
-pub fn begin(starts: &mut Vec<Start>, chance: u64, from: u64) {
+pub fn begin(starts: &mut Vec<Start>, random_id: u64, from: u64) {
     let id = match starts.pop_if(|last| last.from == from) {
-        Some(last) => last.id & FAMILY | chance & !FAMILY,
-        None => chance,
+        Some(last) => last.id & FAMILY | random_id & !FAMILY,
+        None => random_id,
     };
     starts.push(Start { id, from });
 }
@@ -124,7 +124,7 @@ mod tests {
     fn starts_at_one_record_share_an_entry_but_stay_distinguishable() {
         let mut own = history(&[(1, 0), (2, 50)]);
         let known = own.clone();
-        (0..100).for_each(|chance| begin(&mut own, chance, 50));
+        (0..100).for_each(|random_id| begin(&mut own, random_id, 50));
         assert_eq!(own.len(), 2);
         assert!(follows(&own, &known));
         assert_eq!(agreed(&own, &known, 70), 50, "records from 50 on were read of another start");

@@ -2,7 +2,7 @@
 //! table has a port.
 
 use super::receiver::{Action, ReceivedChunk, Event, BridgeReceiver};
-use super::{KEEPALIVE_ABOVE, KEEPALIVE_TIMEOUT, WINDOW_BYTES};
+use super::{KEEPALIVE_RECEIVER, KEEPALIVE_TIMEOUT, WINDOW_BYTES};
 use crate::error::{ErrorCode, ErrorContext as _, Error, Result, causes};
 use crate::journal;
 use crate::sync::lock;
@@ -207,7 +207,7 @@ async fn serve(at: SocketAddr, hub: SharedReceiverHub) -> Result<()> {
         // The receiver limits the unread data, so HTTP/2 flow control need not.
         .initial_stream_window_size(2 * WINDOW_BYTES as u32)
         .initial_connection_window_size(2 * WINDOW_BYTES as u32)
-        .http2_keepalive_interval(Some(KEEPALIVE_ABOVE))
+        .http2_keepalive_interval(Some(KEEPALIVE_RECEIVER))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
         .add_service(service)
         .serve_with_incoming(incoming.with_nodelay(Some(true)));

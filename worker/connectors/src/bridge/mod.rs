@@ -74,5 +74,5 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Keepalive intervals for two jobs without a coordinator between them: their tunnel may use a metered link. The
 /// receiving end pings first.
-const KEEPALIVE_ABOVE: Duration = Duration::from_secs(45);
-const KEEPALIVE_BELOW: Duration = Duration::from_secs(120);
+const KEEPALIVE_RECEIVER: Duration = Duration::from_secs(45);
+const KEEPALIVE_SENDER: Duration = Duration::from_secs(120);

@@ -10,7 +10,7 @@ pub fn go_back(name: &str, log: &Path, size: JournalLimits, known: Option<u64>, 
     let failed = |error: Error| error.with_message(format!("{name}: {error}"));
     let open = || -> Result<DurableLog<JournalDirectory>> {
         let directory = JournalDirectory::open(log).unavailable(|| format!("log `{}`", log.display()))?;
-        Ok(DurableLog::open(directory, chance(), size)?.0)
+        Ok(DurableLog::open(directory, random_id(), size)?.0)
     };
     let mut journal = open().map_err(failed)?;
     if known.is_none() && journal.next() > journal.first() {
@@ -39,7 +39,7 @@ pub fn go_back(name: &str, log: &Path, size: JournalLimits, known: Option<u64>, 
 }
 
 /// A random number that identifies a start.
-pub fn chance() -> u64 {
+pub fn random_id() -> u64 {
     RandomState::new().hash_one(std::process::id())
 }
 

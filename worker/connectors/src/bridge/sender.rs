@@ -48,7 +48,7 @@ pub enum Action {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Phase {
-    Away,
+    Offline,
     Greeting,
     Sending { next: u64, sent_bytes: u64, taken_bytes: u64, busy: bool },
     Fenced,
@@ -73,7 +73,7 @@ impl BridgeSender {
     pub fn new(stream: &str, site: &str, generation: u64, starts: Vec<Start>, end: u64) -> BridgeSender {
         assert!(!starts.is_empty(), "a log begins with a start");
         let (stream, site) = (stream.to_owned(), site.to_owned());
-        BridgeSender { stream, site, generation, starts, first: 0, end, said: end, released: 0, phase: Phase::Away }
+        BridgeSender { stream, site, generation, starts, first: 0, end, said: end, released: 0, phase: Phase::Offline }
     }
 
     pub fn step(&mut self, event: Event) -> Vec<Action> {
@@ -85,7 +85,7 @@ impl BridgeSender {
                 self.first = first;
                 actions.push(self.hello());
             }
-            (Event::Lost, phase) => *phase = Phase::Away,
+            (Event::Lost, phase) => *phase = Phase::Offline,
             (Event::Begins(first), phase) => {
                 self.first = first;
                 // A new Hello reports the missing records to the parent site, which answers where to continue.
@@ -99,7 +99,7 @@ impl BridgeSender {
             }
             (Event::Answered(answer), _) => self.answered(answer, &mut actions),
             // The chunk was being sent when the connection was lost.
-            (Event::Sent { .. }, Phase::Away | Phase::Greeting) => {}
+            (Event::Sent { .. }, Phase::Offline | Phase::Greeting) => {}
         }
         if let Phase::Sending { next, sent_bytes, taken_bytes, busy: busy @ false } = &mut self.phase
             && *next < self.end

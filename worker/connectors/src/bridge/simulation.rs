@@ -145,8 +145,8 @@ impl World {
             84..90 => self.publish()?,
             90 if self.drops => self.drop_oldest(at)?,
             90..95 => self.connect(at)?,
-            95 if self.one_in(2) => self.crash_below(at)?,
-            96 if self.one_in(2) => self.crash_above()?,
+            95 if self.one_in(2) => self.crash_site(at)?,
+            96 if self.one_in(2) => self.crash_parent()?,
             97 if self.one_in(3) => self.sites[at].link = None,
             98 if self.one_in(40) => self.new_disk(),
             99 if self.one_in(3) => self.put_back_image()?,
@@ -168,7 +168,7 @@ impl World {
         let end = site.rows.len() as u64;
         site.ends.push(end);
         match self.bug {
-            Bug::SendsUncommitted => self.tell(at, sender::Event::Committed(end)),
+            Bug::SendsUncommitted => self.notify_sender(at, sender::Event::Committed(end)),
             _ => Ok(()),
         }
     }
@@ -184,7 +184,7 @@ impl World {
         self.record(at, end);
         // An offline site completes checkpoints without waiting.
         self.alone += u64::from(self.sites[at].link.is_none());
-        self.tell(at, sender::Event::Committed(end))
+        self.notify_sender(at, sender::Event::Committed(end))
     }
 
     /// Only rows that a checkpoint of the site covers may be dropped.
@@ -192,7 +192,7 @@ impl World {
         let site = &mut self.sites[at];
         let end = if self.bug == Bug::DropsUncommitted { site.synced } else { site.committed() };
         match site.drop_oldest(end) {
-            Some(first) if self.bug != Bug::DropsSilently => self.tell(at, sender::Event::Begins(first)),
+            Some(first) if self.bug != Bug::DropsSilently => self.notify_sender(at, sender::Event::Begins(first)),
             _ => Ok(()),
         }
     }
@@ -205,7 +205,7 @@ impl World {
 
     /// The disk keeps what was synced, and any part of the rest. The job resumes from its newest checkpoint, or from an
     /// older one that the user has chosen.
-    fn crash_below(&mut self, at: usize) -> Checked {
+    fn crash_site(&mut self, at: usize) -> Checked {
         if self.rng.random_bool(0.3)
             && let Some(end) = self.sites[at].prepared.take()
         {
@@ -213,7 +213,7 @@ impl World {
             self.record(at, end);
         }
         let (older, copies) = (self.rng.random_ratio(1, 4), self.rng.random_ratio(1, 4));
-        let chance = self.rng.random();
+        let random_id = self.rng.random();
         let is_newest = at + 1 == self.sites.len();
         let site = &mut self.sites[at];
         let left = self.rng.random_range(site.synced..=site.rows.len() as u64);
@@ -224,7 +224,7 @@ impl World {
         if older && site.completed.len() > 1 {
             site.completed.pop();
         }
-        site.start(chance);
+        site.start(random_id);
         Ok(())
     }
 
@@ -235,7 +235,7 @@ impl World {
         site.start(self.rng.random());
         *self.sites.last_mut().expect("there is one") = site;
         self.restored_images += 1;
-        if self.bug == Bug::ForgetsGivenUp { self.crash_above() } else { Ok(()) }
+        if self.bug == Bug::ForgetsGivenUp { self.crash_parent() } else { Ok(()) }
     }
 
     /// The site starts from scratch while the old disk keeps running. Without generations the two would be indistinguishable.
@@ -255,18 +255,18 @@ impl World {
         // The job fails and restarts once the parent has noticed that the last connection is lost.
         if at + 1 == self.sites.len() && std::mem::take(&mut self.sites[at].fenced) {
             (1..=self.sessions).for_each(|session| drop(self.receiver.step(receiver::Event::Lost { session })));
-            let (site, chance) = (&mut self.sites[at], self.rng.random());
+            let (site, random_id) = (&mut self.sites[at], self.rng.random());
             site.stop(site.rows.len() as u64);
-            site.start(chance);
+            site.start(random_id);
         }
         self.sessions += 1;
         let (up, down) = (VecDeque::new(), VecDeque::new());
         self.sites[at].link = Some(SimulatedBridgeLink { session: self.sessions, up, down });
         let first = self.sites[at].first;
-        self.tell(at, sender::Event::Connected { first })
+        self.notify_sender(at, sender::Event::Connected { first })
     }
 
-    fn tell(&mut self, at: usize, mut event: sender::Event) -> Checked {
+    fn notify_sender(&mut self, at: usize, mut event: sender::Event) -> Checked {
         if let (Bug::DedupsByTime, sender::Event::Answered(Answer::Resume(next))) = (self.bug, &mut event) {
             *next = self.sites[at].first;
         }
@@ -335,7 +335,7 @@ impl World {
         } else {
             let Some(answer) = link.down.pop_front() else { return Ok(()) };
             for _ in 0..if loses { 0 } else { 1 + u32::from(repeats) } {
-                self.tell(at, sender::Event::Answered(answer))?;
+                self.notify_sender(at, sender::Event::Answered(answer))?;
             }
         }
         Ok(())
@@ -366,7 +366,7 @@ impl World {
         }
         self.answer(actions)?;
         if let (Some(next), Some(start)) = (received, self.sites[at].starts.last().copied()) {
-            self.tell(at, sender::Event::Answered(Answer::Acked(Acked { start: start.id, next })))?;
+            self.notify_sender(at, sender::Event::Answered(Answer::Acked(Acked { start: start.id, next })))?;
         }
         Ok(())
     }
@@ -459,7 +459,7 @@ impl World {
         self.answer(actions)
     }
 
-    fn crash_above(&mut self) -> Checked {
+    fn crash_parent(&mut self) -> Checked {
         self.incarnation += 1;
         // A job that restores a checkpoint from before it knew a site cannot determine what the site has dropped since.
         let knows = !self.drops || self.kept.front().is_some_and(|kept| kept.cursors.contains_key("a"));

@@ -6,7 +6,7 @@ use super::columns::ROWS_MAX;
 use super::dropped::DroppedRecords;
 use super::history::begin;
 use super::identity::StreamIdentity;
-use super::open_log::{chance, go_back};
+use super::open_log::{random_id, go_back};
 use super::rate::HourlyWriteRate;
 use super::rows::{ChunkEncoding, ChunkEncoder, SiteEventTime};
 use super::sender::BridgeSender;
@@ -90,7 +90,7 @@ pub struct BridgeSink {
     time: SiteEventTime,
     sealed: SiteEventTime,
     bytes: u64,
-    waiting_above: BacklogTracker,
+    unacknowledged: BacklogTracker,
     rate: HourlyWriteRate,
     /// Counts dropped rows. None: the job waits when there is no space.
     dropped: Option<DroppedRecords>,
@@ -159,18 +159,18 @@ impl BridgeSink {
         let released = released.min(end);
         // Detects that the job ran on another machine since it last ran here, and continued its log there. Even a start
         // at the same record counts as a different start.
-        let went_on = |own: &StreamIdentity, position: &Position| {
+        let continued_elsewhere = |own: &StreamIdentity, position: &Position| {
             let there = &position.identity;
             there.check(options).is_ok() && there.starts.last().is_some_and(|last| !own.starts.contains(last))
         };
         let is_elsewhere = matches!(adopted, Some(LogTakeover::Missing));
-        let own = own.filter(|own| !(is_elsewhere && position.as_ref().is_some_and(|position| went_on(own, position))));
+        let own = own.filter(|own| !(is_elsewhere && position.as_ref().is_some_and(|position| continued_elsewhere(own, position))));
         let mut identity = own
             .or(position.map(|position| position.identity))
             .unwrap_or_else(|| StreamIdentity::new(&options.stream, &options.site));
         let size = JournalLimits { limit: options.log_bytes, file_bytes: place.room.file_bytes(options.log_bytes) };
         let journal = go_back(&name, &log, size, known, end)?;
-        begin(&mut identity.starts, chance(), end);
+        begin(&mut identity.starts, random_id(), end);
         // The identity must be durable before record numbers are reused.
         identity.write(directory)?;
         let sender = BridgeSender::new(&options.stream, &options.site, identity.generation, identity.starts.clone(), end);
@@ -179,17 +179,17 @@ impl BridgeSink {
         // All parts of a job run compatible versions. The other end of a manual bridge may be older.
         let form = if options.address.is_empty() { ChunkEncoding::Columns } else { ChunkEncoding::Message };
         let now_ms = place.now_ms.max(0) as u64;
-        let (first, mut waiting_above) = (released.max(journal.first()), BacklogTracker::default());
+        let (first, mut unacknowledged) = (released.max(journal.first()), BacklogTracker::default());
         if first < end {
             let since_ms = if since_ms == 0 { now_ms } else { since_ms };
-            waiting_above.written(first, end - first, journal.bytes(), since_ms);
+            unacknowledged.written(first, end - first, journal.bytes(), since_ms);
         }
         let uplink = BridgeUplink {
             name: name.clone(),
             above,
             share: place.bridges.share(options.rate_limit, options.urgent),
             progress: progress.clone(),
-            server: place.obstacles.reporter(),
+            server: place.stall_reasons.reporter(),
             sender,
             reader: JournalReader::new(log),
             directory: directory.clone(),
@@ -209,7 +209,7 @@ impl BridgeSink {
             time: SiteEventTime::default(),
             sealed: SiteEventTime::default(),
             bytes: 0,
-            waiting_above,
+            unacknowledged,
             rate: HourlyWriteRate::new(now_ms),
             dropped: options.drops_oldest.then_some(dropped),
             limit_bytes: options.log_bytes,
@@ -221,7 +221,7 @@ impl BridgeSink {
             asked: false,
             short_ms: None,
             at_barrier: false,
-            shortage: place.obstacles.reporter(),
+            shortage: place.stall_reasons.reporter(),
             now_ms,
             looked_ms: now_ms,
             progress,
@@ -288,7 +288,7 @@ impl BridgeSink {
     }
 
     /// Reports a shortage. It is logged once, even if space becomes free in between.
-    fn tell_shortage(&mut self, lack: ExhaustedSpace) {
+    fn report_shortage(&mut self, lack: ExhaustedSpace) {
         let (kind, what) = match (lack, self.is_part) {
             (ExhaustedSpace::Share | ExhaustedSpace::Disk, _) => (SubtaskStallKind::Disk, self.room.shortage()),
             (ExhaustedSpace::Log, true) => (SubtaskStallKind::Room, "its log is full ('offline.max-size')".into()),
@@ -344,7 +344,7 @@ impl BridgeSink {
                     takes_kept = true;
                 }
                 ShortageRemedy::Wait => {
-                    self.tell_shortage(lack);
+                    self.report_shortage(lack);
                     self.progress.wait(released)?;
                 }
                 ShortageRemedy::Fail => {
@@ -362,7 +362,7 @@ impl BridgeSink {
         self.fresh_bytes += bytes;
         self.room.uplink(bytes);
         self.room.changed(&mut self.held_bytes, self.journal.bytes());
-        self.waiting_above.written(first, rows, bytes, self.now_ms);
+        self.unacknowledged.written(first, rows, bytes, self.now_ms);
         self.rate.written(rows, bytes, self.now_ms);
         Ok(())
     }
@@ -374,7 +374,7 @@ impl BridgeSink {
         }
         self.room.changed(&mut self.held_bytes, self.journal.bytes());
         self.progress.begins_at(self.journal.first());
-        self.waiting_above.released(released);
+        self.unacknowledged.released(released);
     }
 }
 
@@ -382,7 +382,7 @@ impl BridgeSink {
     /// Cleans up when no job will continue the log. If the job has finished, unsent rows are retained; if it was
     /// cancelled, they are deleted.
     fn clear(&self) {
-        let (rows, ..) = self.waiting_above.since(self.progress.released(), self.journal.next());
+        let (rows, ..) = self.unacknowledged.since(self.progress.released(), self.journal.next());
         if rows > 0 && self.ended != BridgeInputEnd::No {
             let place = self.directory.display();
             return tracing::warn!(
@@ -439,7 +439,7 @@ impl Sink for BridgeSink {
         self.prepared.push_back((epoch, end));
         (self.fresh_bytes, self.asked) = (0, false);
         let (log, identity, released) = (self.journal.id(), self.progress.identity(), self.progress.released());
-        let (_, _, since_ms) = self.waiting_above.since(released, end);
+        let (_, _, since_ms) = self.unacknowledged.since(released, end);
         let position = Position { version: VERSION, log, end, identity, released, since_ms };
         serde_json::to_vec(&position).internal(|| "position of a bridge's sink".into())
     }
@@ -498,7 +498,7 @@ impl Sink for BridgeSink {
 
     /// If the task waits because of this method, and not in `write`, checkpoints continue. They allow rows to be sent
     /// or deleted, and other sinks to publish.
-    fn lacks_room(&mut self) -> Result<bool> {
+    fn lacks_space(&mut self) -> Result<bool> {
         let next_bytes = (self.waiting_bytes + CHUNK_BYTES / 2) as u64;
         loop {
             let lack = if self.room.left(DiskUse::Uplink, self.held_bytes) < next_bytes {
@@ -516,7 +516,7 @@ impl Sink for BridgeSink {
                     continue;
                 }
                 ShortageRemedy::Wait => {
-                    self.tell_shortage(lack);
+                    self.report_shortage(lack);
                     self.floor(released);
                     return Ok(true);
                 }
@@ -540,7 +540,7 @@ impl Sink for BridgeSink {
     }
 
     fn backlog(&self) -> Option<SinkBacklog> {
-        let (rows, bytes, since_ms) = self.waiting_above.since(self.progress.released(), self.journal.next());
+        let (rows, bytes, since_ms) = self.unacknowledged.since(self.progress.released(), self.journal.next());
         let dropped_rows = self.dropped.as_ref().map_or(0, |dropped| dropped.rows);
         let (rows_per_hour, bytes_per_hour) = self.rate.per_hour(self.now_ms);
         Some(SinkBacklog {

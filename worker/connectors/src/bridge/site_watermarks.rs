@@ -26,7 +26,7 @@ const NEAR_MS: i64 = 60_000;
 const LONG_MS: i64 = 600_000;
 
 /// Largest number of sites in a report.
-const TOLD_MAX: usize = 100;
+const REPORTED_MAX: usize = 100;
 
 /// The checkpointed event-time state of one site.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,7 +78,7 @@ struct SitePartition {
     /// An earlier measurement of the site's lag: when it was taken, and the lag.
     lag: Option<(i64, i64)>,
     /// The state last reported to the task: the watermark, and whether the partition is idle.
-    told: (Option<i64>, bool),
+    reported: (Option<i64>, bool),
     /// Rows that were read since the site's last report of event time.
     fresh: u64,
     /// Event time has passed the site, which has not caught up since.
@@ -114,14 +114,14 @@ impl SitePartition {
         self.is_new = false;
         if is_there {
             (self.returns, self.passed_ms) = (false, None);
-            self.tell_late(now_ms);
+            self.report_late(now_ms);
         }
     }
 
-    fn tell_late(&mut self, now_ms: i64) {
+    fn report_late(&mut self, now_ms: i64) {
         if self.overdue > 0 {
-            let told = self.came_late.filter(|(at_ms, _)| is_recent(*at_ms, now_ms)).map_or(0, |(_, rows)| rows);
-            self.came_late = Some((now_ms, told + std::mem::take(&mut self.overdue)));
+            let reported = self.came_late.filter(|(at_ms, _)| is_recent(*at_ms, now_ms)).map_or(0, |(_, rows)| rows);
+            self.came_late = Some((now_ms, reported + std::mem::take(&mut self.overdue)));
         }
     }
 
@@ -137,7 +137,7 @@ impl SitePartition {
 }
 
 pub struct SiteWatermarks {
-    lanes: BTreeMap<String, SitePartition>,
+    partitions: BTreeMap<String, SitePartition>,
     /// The sites' watermarks are used, because the table declares none.
     hears: bool,
     /// Events that the task has not polled yet.
@@ -166,8 +166,8 @@ impl SiteWatermarks {
         let settled_ms = if kept.is_some() { now_ms } else { now_ms.saturating_add(NEAR_MS) };
         let kept = kept.unwrap_or_else(|| awaited.iter().map(|site| (site.clone(), SiteTimeSnapshot::default())).collect());
         let away = kept.iter().filter_map(|(site, kept)| Some((site.clone(), kept.away?))).collect();
-        let mut lanes = SiteWatermarks {
-            lanes: BTreeMap::new(),
+        let mut partitions = SiteWatermarks {
+            partitions: BTreeMap::new(),
             hears,
             said: VecDeque::new(),
             reached: WatermarkMerger::default(),
@@ -179,15 +179,15 @@ impl SiteWatermarks {
         for (site, mut kept) in kept {
             let joined_ms = (kept.behind && kept.watermark.is_none()).then_some(now_ms);
             kept.behind &= !kept.joins;
-            lanes.lanes.insert(site.clone(), SitePartition { kept, joined_ms, ..SitePartition::default() });
+            partitions.partitions.insert(site.clone(), SitePartition { kept, joined_ms, ..SitePartition::default() });
             if !kept.ended {
-                lanes.open(&site);
+                partitions.open(&site);
             }
         }
         // Emit watermarks only after all partitions are open, so that event time does not pass the slowest partition.
-        let sites: Vec<String> = lanes.lanes.keys().cloned().collect();
-        sites.iter().for_each(|site| lanes.tell(site));
-        lanes
+        let sites: Vec<String> = partitions.partitions.keys().cloned().collect();
+        sites.iter().for_each(|site| partitions.report(site));
+        partitions
     }
 
     /// Restores the deadline until which a job waits for sites that are still starting. Applies to a restart soon after
@@ -207,37 +207,37 @@ impl SiteWatermarks {
     }
 
     pub fn knows(&self, site: &str) -> bool {
-        self.lanes.contains_key(site)
+        self.partitions.contains_key(site)
     }
 
     /// The number of the site's partition, if it is open.
     pub fn number(&self, site: &str) -> Option<usize> {
-        self.lanes.get(site)?.number
+        self.partitions.get(site)?.number
     }
 
     pub fn is_behind(&self, site: &str) -> bool {
-        self.lanes.get(site).is_some_and(|lane| lane.kept.behind)
+        self.partitions.get(site).is_some_and(|partition| partition.kept.behind)
     }
 
     /// Registers a site that has connected for the first time, or again after its input had ended.
     pub fn meet(&mut self, site: &str, now_ms: i64) {
         let joins = self.hears && now_ms >= self.settled_ms;
-        let (is_new, before) = (!self.knows(site), self.lanes.get(site).copied().unwrap_or_default());
+        let (is_new, before) = (!self.knows(site), self.partitions.get(site).copied().unwrap_or_default());
         let SitePartition { overdue, came_late, .. } = before;
         let joined_ms = joins.then_some(now_ms);
-        let lane = SitePartition { joined_ms, returns: !is_new, is_new, overdue, came_late, ..SitePartition::default() };
-        self.lanes.insert(site.to_owned(), lane);
+        let partition = SitePartition { joined_ms, returns: !is_new, is_new, overdue, came_late, ..SitePartition::default() };
+        self.partitions.insert(site.to_owned(), partition);
         self.open(site);
     }
 
     /// Opens a partition for the site, with the lowest free number.
     fn open(&mut self, site: &str) {
-        let taken: BTreeSet<usize> = self.lanes.values().filter_map(|lane| lane.number).collect();
+        let taken: BTreeSet<usize> = self.partitions.values().filter_map(|partition| partition.number).collect();
         let number = (0..).find(|number| !taken.contains(number)).unwrap_or_default();
-        let Some(lane) = self.lanes.get_mut(site) else { return };
-        lane.number = Some(number);
+        let Some(partition) = self.partitions.get_mut(site) else { return };
+        partition.number = Some(number);
         self.said.push_back(PollResult::Opened(number));
-        self.reached.open_at(number, lane.kept.watermark.unwrap_or(i64::MIN));
+        self.reached.open_at(number, partition.kept.watermark.unwrap_or(i64::MIN));
         // The input stops being idle now, not only when its first rows arrive.
         if std::mem::take(&mut self.rests) {
             self.said.push_back(PollResult::Watermark(number, i64::MIN));
@@ -247,9 +247,9 @@ impl SiteWatermarks {
 
     /// Closes the site's partition: its input has ended, or the site will not return.
     pub fn end(&mut self, site: &str) {
-        let Some(lane) = self.lanes.get_mut(site) else { return };
-        let SitePartition { number, overdue, came_late, .. } = *lane;
-        *lane = SitePartition { kept: SiteTimeSnapshot { ended: true, ..SiteTimeSnapshot::default() }, overdue, came_late, ..SitePartition::default() };
+        let Some(partition) = self.partitions.get_mut(site) else { return };
+        let SitePartition { number, overdue, came_late, .. } = *partition;
+        *partition = SitePartition { kept: SiteTimeSnapshot { ended: true, ..SiteTimeSnapshot::default() }, overdue, came_late, ..SitePartition::default() };
         if let Some(number) = number {
             self.said.push_back(PollResult::Closed(number));
             self.reached.close(number);
@@ -258,8 +258,8 @@ impl SiteWatermarks {
 
     /// Counts rows that were read from a site. [`SiteWatermarks::hear`] is called next.
     pub fn read(&mut self, site: &str, rows: u64) {
-        if let Some(lane) = self.lanes.get_mut(site) {
-            lane.fresh += rows;
+        if let Some(partition) = self.partitions.get_mut(site) {
+            partition.fresh += rows;
         }
     }
 
@@ -267,54 +267,54 @@ impl SiteWatermarks {
     /// job's other inputs.
     pub fn hear(&mut self, site: &str, time: SiteEventTime, has_backlog: bool, now_ms: i64, others_ms: Option<i64>) {
         let reached = self.reached.current();
-        let returns = self.lanes.get(site).is_some_and(|lane| lane.kept.behind || lane.joined_ms.is_some());
-        let holds = |(name, lane): (&String, &SitePartition)| name != site && lane.number.is_some() && !lane.told.1;
-        let is_alone = !self.lanes.iter().any(holds);
-        let Some(lane) = self.lanes.get_mut(site).filter(|_| self.hears && time != SiteEventTime::default()) else { return };
-        lane.returns |= returns;
-        (lane.kept.watermark, lane.kept.idle) = (lane.kept.watermark.max(time.watermark), time.idle);
-        lane.is_read = !has_backlog;
-        if let Some(watermark) = lane.kept.watermark {
+        let returns = self.partitions.get(site).is_some_and(|partition| partition.kept.behind || partition.joined_ms.is_some());
+        let holds = |(name, partition): (&String, &SitePartition)| name != site && partition.number.is_some() && !partition.reported.1;
+        let is_alone = !self.partitions.iter().any(holds);
+        let Some(partition) = self.partitions.get_mut(site).filter(|_| self.hears && time != SiteEventTime::default()) else { return };
+        partition.returns |= returns;
+        (partition.kept.watermark, partition.kept.idle) = (partition.kept.watermark.max(time.watermark), time.idle);
+        partition.is_read = !has_backlog;
+        if let Some(watermark) = partition.kept.watermark {
             let lag_ms = reached.map_or(0, |reached| reached.saturating_sub(watermark));
             let is_near = lag_ms <= NEAR_MS;
-            if lane.joined_ms.take().is_some() && !is_near {
-                (lane.kept.behind, lane.late) = (true, reached.map(|reached| (now_ms, reached)));
+            if partition.joined_ms.take().is_some() && !is_near {
+                (partition.kept.behind, partition.late) = (true, reached.map(|reached| (now_ms, reached)));
             }
-            let (since_ms, before_ms) = *lane.lag.get_or_insert((now_ms, lag_ms));
+            let (since_ms, before_ms) = *partition.lag.get_or_insert((now_ms, lag_ms));
             let is_time = now_ms.saturating_sub(since_ms) >= LONG_MS;
             // The site does not catch up, because its clock is wrong or its rows always arrive late.
             let stays = is_time && lag_ms >= before_ms && self.absences.may_wait(lag_ms);
             if is_time {
-                lane.lag = Some((now_ms, lag_ms));
+                partition.lag = Some((now_ms, lag_ms));
             }
-            lane.kept.behind &= !is_near && !stays;
-            self.apart |= returns && is_alone && !lane.kept.behind && lane.is_old(others_ms);
+            partition.kept.behind &= !is_near && !stays;
+            self.apart |= returns && is_alone && !partition.kept.behind && partition.is_old(others_ms);
             // If this input was idle, the other inputs did not wait for it.
-            let rested = self.apart || is_alone && lane.passed_ms.is_none();
-            lane.count(if rested { reached.max(others_ms) } else { reached }, now_ms);
+            let rested = self.apart || is_alone && partition.passed_ms.is_none();
+            partition.count(if rested { reached.max(others_ms) } else { reached }, now_ms);
         }
-        let is_near = lane.counts() && lane.lag_ms(others_ms).is_some_and(|lag_ms| lag_ms <= NEAR_MS);
+        let is_near = partition.counts() && partition.lag_ms(others_ms).is_some_and(|lag_ms| lag_ms <= NEAR_MS);
         self.catch_up(is_near, others_ms);
-        self.tell(site);
+        self.report(site);
     }
 
     /// A detached input holds back event time again when one of its sites is near the other inputs, or when no old rows
     /// are left. Sites that still lag far behind then have to catch up on their own.
     fn catch_up(&mut self, is_near: bool, others_ms: Option<i64>) {
-        let is_read = || self.lanes.values().filter(|lane| lane.counts()).all(|lane| lane.is_read);
+        let is_read = || self.partitions.values().filter(|partition| partition.counts()).all(|partition| partition.is_read);
         if !self.apart || !is_near && !is_read() {
             return;
         }
         self.apart = false;
-        let counted = self.lanes.iter().filter(|(_, lane)| lane.counts());
+        let counted = self.partitions.iter().filter(|(_, partition)| partition.counts());
         for site in counted.map(|(site, _)| site.clone()).collect::<Vec<_>>() {
-            let Some(lane) = self.lanes.get_mut(&site) else { continue };
-            if is_near && lane.is_old(others_ms) {
-                (lane.kept.behind, lane.lag) = (true, None);
+            let Some(partition) = self.partitions.get_mut(&site) else { continue };
+            if is_near && partition.is_old(others_ms) {
+                (partition.kept.behind, partition.lag) = (true, None);
             }
             // Repeats the watermark, because only a watermark makes the task wait for this input again.
-            lane.told = (None, false);
-            self.tell(&site);
+            partition.reported = (None, false);
+            self.report(&site);
         }
     }
 
@@ -325,34 +325,34 @@ impl SiteWatermarks {
             return;
         }
         let open: Vec<(String, SiteLinkStatus)> = self
-            .lanes
+            .partitions
             .iter()
-            .filter(|(_, lane)| lane.number.is_some())
+            .filter(|(_, partition)| partition.number.is_some())
             .map(|(site, _)| (site.clone(), link(site)))
             .collect();
         self.absences.step(now_ms, open.iter().map(|(site, link)| (site, link.is_connected)), others_connected);
         for (site, link) in &open {
-            let Some(lane) = self.lanes.get_mut(site) else { continue };
-            let is_silent = lane.joined_ms.is_some_and(|joined_ms| now_ms.saturating_sub(joined_ms) >= NEAR_MS);
+            let Some(partition) = self.partitions.get_mut(site) else { continue };
+            let is_silent = partition.joined_ms.is_some_and(|joined_ms| now_ms.saturating_sub(joined_ms) >= NEAR_MS);
             if is_silent || self.absences.is_over(site) {
-                (lane.kept.behind, lane.lag) = (true, None);
+                (partition.kept.behind, partition.lag) = (true, None);
             }
-            lane.is_read = link.is_connected && !link.has_backlog;
+            partition.is_read = link.is_connected && !link.has_backlog;
             match link.is_gone {
                 true => self.end(site),
-                false => self.tell(site),
+                false => self.report(site),
             }
         }
-        for lane in self.lanes.values_mut().filter(|lane| lane.is_read || lane.number.is_none()) {
+        for partition in self.partitions.values_mut().filter(|partition| partition.is_read || partition.number.is_none()) {
             // The site has no more old rows, but may never catch up with the others.
-            if !lane.came_late.is_some_and(|(at_ms, _)| is_recent(at_ms, now_ms)) {
-                lane.tell_late(now_ms);
+            if !partition.came_late.is_some_and(|(at_ms, _)| is_recent(at_ms, now_ms)) {
+                partition.report_late(now_ms);
             }
         }
         self.catch_up(false, None);
-        if self.hears && !self.rests && self.lanes.values().all(|lane| lane.number.is_none()) {
+        if self.hears && !self.rests && self.partitions.values().all(|partition| partition.number.is_none()) {
             // If all known sites were deleted, there is no need to wait for sites that are still starting.
-            let are_gone = !self.lanes.is_empty() && self.lanes.keys().all(|site| link(site).is_gone);
+            let are_gone = !self.partitions.is_empty() && self.partitions.keys().all(|site| link(site).is_gone);
             if are_gone || now_ms >= self.settled_ms {
                 self.rests = true;
                 self.said.push_back(PollResult::Idle);
@@ -362,13 +362,13 @@ impl SiteWatermarks {
     }
 
     /// Reports the partition's watermark and idleness to the task, if either has changed.
-    fn tell(&mut self, site: &str) {
-        let Some(lane) = self.lanes.get_mut(site).filter(|_| self.hears) else { return };
-        let Some(number) = lane.number else { return };
-        let SiteTimeSnapshot { watermark, idle, behind, .. } = lane.kept;
-        let rests = behind || idle && lane.is_read;
+    fn report(&mut self, site: &str) {
+        let Some(partition) = self.partitions.get_mut(site).filter(|_| self.hears) else { return };
+        let Some(number) = partition.number else { return };
+        let SiteTimeSnapshot { watermark, idle, behind, .. } = partition.kept;
+        let rests = behind || idle && partition.is_read;
         let is = (watermark.filter(|_| !behind), rests);
-        if std::mem::replace(&mut lane.told, is) == is {
+        if std::mem::replace(&mut partition.reported, is) == is {
             return;
         }
         if is.0.is_some() || !rests {
@@ -389,51 +389,51 @@ impl SiteWatermarks {
     /// Saves the watermarks of the partitions, if the task computes them. The task may not have opened the newest partitions yet.
     pub fn save_watermarks(&mut self, watermarks: &[i64]) {
         let is_time = |watermark: &i64| (i64::MIN + 1..END_OF_TIME).contains(watermark);
-        for lane in self.lanes.values_mut().filter(|_| !self.hears) {
-            let reached = lane.number.and_then(|number| watermarks.get(number).copied());
-            lane.kept.watermark = reached.filter(is_time).max(lane.kept.watermark);
+        for partition in self.partitions.values_mut().filter(|_| !self.hears) {
+            let reached = partition.number.and_then(|number| watermarks.get(number).copied());
+            partition.kept.watermark = reached.filter(is_time).max(partition.kept.watermark);
         }
     }
 
     /// The restored watermark with which a partition opens.
     pub fn restored_watermark(&self, number: usize) -> Option<i64> {
-        self.lanes.values().find(|lane| lane.number == Some(number))?.kept.watermark
+        self.partitions.values().find(|partition| partition.number == Some(number))?.kept.watermark
     }
 
     /// The state for a checkpoint.
     pub fn kept(&self) -> impl Iterator<Item = (&String, SiteTimeSnapshot)> {
-        self.lanes.iter().map(|(site, lane)| {
-            let joins = lane.joined_ms.is_some() && !lane.kept.behind;
-            let (behind, apart) = (lane.kept.behind || joins, self.apart && lane.counts());
-            (site, SiteTimeSnapshot { away: self.absences.of(site), behind, joins, apart, ..lane.kept })
+        self.partitions.iter().map(|(site, partition)| {
+            let joins = partition.joined_ms.is_some() && !partition.kept.behind;
+            let (behind, apart) = (partition.kept.behind || joins, self.apart && partition.counts());
+            (site, SiteTimeSnapshot { away: self.absences.of(site), behind, joins, apart, ..partition.kept })
         })
     }
 
     /// Sites to report to the user: they are disconnected, have joined with old rows, or have sent rows too late.
     pub fn absent(&self, now_ms: i64) -> Vec<SiteAbsence> {
-        let absence = |(site, lane): (&String, &SitePartition)| {
-            let let_go = lane.kept.behind;
-            let joined = lane.late.filter(|(at_ms, _)| is_recent(*at_ms, now_ms));
+        let absence = |(site, partition): (&String, &SitePartition)| {
+            let let_go = partition.kept.behind;
+            let joined = partition.late.filter(|(at_ms, _)| is_recent(*at_ms, now_ms));
             let away = self.absences.of(site).filter(|away| let_go || away.waited_ms >= LONG_MS as u64);
             let since_ms = joined.map(|(_, reached)| reached).or(away.map(|away| away.since_ms))?;
             Some(SiteAbsence { site: site.clone(), since_ms, let_go, joined: joined.is_some(), late_rows: 0 })
         };
-        let came_late = |(site, lane): (&String, &SitePartition)| {
-            let (since_ms, late_rows) = lane.came_late.filter(|(at_ms, _)| is_recent(*at_ms, now_ms))?;
+        let came_late = |(site, partition): (&String, &SitePartition)| {
+            let (since_ms, late_rows) = partition.came_late.filter(|(at_ms, _)| is_recent(*at_ms, now_ms))?;
             Some(SiteAbsence { site: site.clone(), since_ms, let_go: false, joined: false, late_rows })
         };
-        let absent = self.lanes.iter().filter_map(absence).take(TOLD_MAX);
-        absent.chain(self.lanes.iter().filter_map(came_late).take(TOLD_MAX)).collect()
+        let absent = self.partitions.iter().filter_map(absence).take(REPORTED_MAX);
+        absent.chain(self.partitions.iter().filter_map(came_late).take(REPORTED_MAX)).collect()
     }
 
     /// The site that holds back event time: the one that is furthest behind.
     pub fn waits_for(&self) -> Option<LaggingSite> {
-        let holds = |(_, lane): &(&String, &SitePartition)| lane.counts() && !(lane.kept.idle && lane.is_read);
+        let holds = |(_, partition): &(&String, &SitePartition)| partition.counts() && !(partition.kept.idle && partition.is_read);
         let away = |site: &str| self.absences.of(site).map(|away| away.since_ms.max(0) as u64);
         // On equal watermarks a disconnected site ranks first, because the others can still advance.
-        let rank = |(site, lane): &(&String, &SitePartition)| (lane.kept.watermark, away(site).is_none());
-        let (site, last) = self.lanes.iter().filter(holds).min_by_key(rank)?;
-        let first = self.lanes.values().filter_map(|lane| lane.kept.watermark).max();
+        let rank = |(site, partition): &(&String, &SitePartition)| (partition.kept.watermark, away(site).is_none());
+        let (site, last) = self.partitions.iter().filter(holds).min_by_key(rank)?;
+        let first = self.partitions.values().filter_map(|partition| partition.kept.watermark).max();
         let behind_ms = first.zip(last.kept.watermark).map_or(0, |(first, last)| first.abs_diff(last));
         Some(LaggingSite { site: site.clone(), away_since_ms: away(site), behind_ms })
     }

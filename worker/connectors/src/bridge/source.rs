@@ -53,7 +53,7 @@ pub struct BridgeSource {
     table: String,
     stream: String,
     rows: ChunkDecoder,
-    lanes: SiteWatermarks,
+    partitions: SiteWatermarks,
     /// The site that was read last. Sites with the same watermark are read round-robin after it.
     last: String,
     notes: Vec<SourceNotice>,
@@ -96,10 +96,10 @@ impl BridgeSource {
             }
             settled_ms = position.settled_ms;
             let unmet = || options.sites.iter().map(|site| (site.clone(), SiteTimeSnapshot::default())).collect();
-            let lanes = kept.get_or_insert_with(BTreeMap::new);
-            lanes.extend(position.unmet.unwrap_or_else(unmet));
+            let partitions = kept.get_or_insert_with(BTreeMap::new);
+            partitions.extend(position.unmet.unwrap_or_else(unmet));
             for (site, SitePosition { cursor, lane }) in position.sites {
-                lanes.insert(site.clone(), lane);
+                partitions.insert(site.clone(), lane);
                 cursors.insert(site, cursor);
             }
         }
@@ -111,15 +111,15 @@ impl BridgeSource {
             address => (Some(BridgeListener::start(address, hub.clone())?), None),
         };
         let now_ms = clock();
-        let mut lanes = SiteWatermarks::new(source.watermark.is_none(), options.max_hold_ms, kept, &options.sites, now_ms);
+        let mut partitions = SiteWatermarks::new(source.watermark.is_none(), options.max_hold_ms, kept, &options.sites, now_ms);
         if let Some(settled_ms) = settled_ms {
-            lanes.settle_at(settled_ms, now_ms);
+            partitions.settle_at(settled_ms, now_ms);
         }
         Ok(BridgeSource {
             table: source.table.clone(),
             stream: options.stream.clone(),
             rows: ChunkDecoder::new(source),
-            lanes,
+            partitions,
             last: String::new(),
             notes: Vec::new(),
             others: Vec::new(),
@@ -133,21 +133,21 @@ impl BridgeSource {
     /// Opens partitions for sites that have connected for the first time.
     fn meet(&mut self, receiver: &BridgeReceiver) {
         for (site, _) in receiver.cursors() {
-            if !self.lanes.knows(site) {
-                self.lanes.meet(site, (self.clock)());
+            if !self.partitions.knows(site) {
+                self.partitions.meet(site, (self.clock)());
             }
         }
     }
 
     fn position_at(&self, receiver: &BridgeReceiver) -> Result<Vec<u8>> {
-        let mut lanes: BTreeMap<String, SiteTimeSnapshot> = self.lanes.kept().map(|(site, lane)| (site.clone(), lane)).collect();
+        let mut partitions: BTreeMap<String, SiteTimeSnapshot> = self.partitions.kept().map(|(site, lane)| (site.clone(), lane)).collect();
         let site = |(site, cursor): (&String, &SiteCursor)| {
-            (site.clone(), SitePosition { cursor: cursor.clone(), lane: lanes.remove(site).unwrap_or_default() })
+            (site.clone(), SitePosition { cursor: cursor.clone(), lane: partitions.remove(site).unwrap_or_default() })
         };
         let sites = receiver.cursors().map(site).collect();
-        let settled_ms = self.lanes.settles_ms((self.clock)());
+        let settled_ms = self.partitions.settles_ms((self.clock)());
         let position =
-            Position { version: VERSION, stream: self.stream.clone(), sites, unmet: Some(lanes), settled_ms };
+            Position { version: VERSION, stream: self.stream.clone(), sites, unmet: Some(partitions), settled_ms };
         serde_json::to_vec(&position).internal(|| "position of a bridge".into())
     }
 
@@ -168,11 +168,11 @@ impl BridgeSource {
 
 impl PartitionTimes for BridgeSource {
     fn save_watermarks(&mut self, watermarks: &[i64]) {
-        self.lanes.save_watermarks(watermarks);
+        self.partitions.save_watermarks(watermarks);
     }
 
     fn restored_watermark(&self, lane: usize) -> Option<i64> {
-        self.lanes.restored_watermark(lane)
+        self.partitions.restored_watermark(lane)
     }
 }
 
@@ -193,21 +193,21 @@ impl Source for BridgeSource {
         }
         self.meet(&hub.receiver);
         let now_ms = (self.clock)();
-        self.lanes.look(now_ms, hub.others_connected, |site| SiteLinkStatus {
+        self.partitions.look(now_ms, hub.others_connected, |site| SiteLinkStatus {
             is_connected: hub.receiver.is_connected(site),
             has_backlog: hub.receiver.has_backlog(site),
             is_gone: hub.is_gone(site),
         });
-        if let Some(said) = self.lanes.next_event() {
-            return Ok(said);
+        if let Some(event) = self.partitions.next_event() {
+            return Ok(event);
         }
-        let site = read_order::next(&hub.receiver, &self.lanes, watermarks, &self.last).cloned();
+        let site = read_order::next(&hub.receiver, &self.partitions, watermarks, &self.last).cloned();
         let Some(site) = site else { return Ok(PollResult::Wait(WAIT_MS)) };
         self.last.clone_from(&site);
-        let Some(number) = self.lanes.number(&site) else {
+        let Some(number) = self.partitions.number(&site) else {
             // The site was deleted, or its input had ended.
-            self.lanes.meet(&site, now_ms);
-            return Ok(self.lanes.next_event().unwrap_or(PollResult::Wait(WAIT_MS)));
+            self.partitions.meet(&site, now_ms);
+            return Ok(self.partitions.next_event().unwrap_or(PollResult::Wait(WAIT_MS)));
         };
         let Some((chunk, from, taken)) = hub.receiver.take(&site) else { return Ok(PollResult::Wait(WAIT_MS)) };
         hub.carry_out([taken]);
@@ -216,8 +216,8 @@ impl Source for BridgeSource {
         let bytes = chunk.bytes.len() as u64;
         let body = chunk.bytes.slice(CHUNK_HEAD..);
         if body.is_empty() {
-            self.lanes.end(&site);
-            return Ok(self.lanes.next_event().unwrap_or(PollResult::Wait(WAIT_MS)));
+            self.partitions.end(&site);
+            return Ok(self.partitions.next_event().unwrap_or(PollResult::Wait(WAIT_MS)));
         }
         let skip = from.saturating_sub(chunk.first) as usize;
         let (batch, time) = match self.rows.unpack(&site, body, skip) {
@@ -227,8 +227,8 @@ impl Source for BridgeSource {
                 return Ok(PollResult::Wait(WAIT_MS));
             }
         };
-        self.lanes.read(&site, batch.num_rows() as u64);
-        self.lanes.hear(&site, time, has_backlog, now_ms, self.others_ms());
+        self.partitions.read(&site, batch.num_rows() as u64);
+        self.partitions.hear(&site, time, has_backlog, now_ms, self.others_ms());
         Ok(PollResult::Batch(SourceBatch { lane: number, batch, errors: None, field_errors: 0, field_error: None, bytes }))
     }
 
@@ -267,11 +267,11 @@ impl Source for BridgeSource {
     }
 
     fn absent(&self) -> Vec<SiteAbsence> {
-        self.lanes.absent((self.clock)())
+        self.partitions.absent((self.clock)())
     }
 
     fn waits_for(&self) -> Option<LaggingSite> {
-        self.lanes.waits_for()
+        self.partitions.waits_for()
     }
 
     fn count(&self, to: &OperatorMetrics) {

@@ -186,20 +186,20 @@ impl Above {
                 PollResult::Batch(batch) => {
                     self.rows.extend(batch.batch.column(0).as_primitive::<Int64Type>().values());
                 }
-                PollResult::Watermark(lane, watermark) => {
-                    self.watermarks[lane] = watermark;
+                PollResult::Watermark(partition, watermark) => {
+                    self.watermarks[partition] = watermark;
                     self.times.push(Some(watermark));
                 }
                 PollResult::Quiet(_) => self.times.push(None),
-                PollResult::Closed(lane) => (self.closed, self.watermarks[lane]) = (true, i64::MAX),
+                PollResult::Closed(partition) => (self.closed, self.watermarks[partition]) = (true, i64::MAX),
                 PollResult::Wait(_) => {
                     self.checkpoint();
                     std::thread::park_timeout(Duration::from_millis(2));
                 }
-                PollResult::Opened(lane) => {
+                PollResult::Opened(partition) => {
                     self.opened += 1;
-                    self.watermarks.resize(self.watermarks.len().max(lane + 1), i64::MIN);
-                    self.watermarks[lane] = self.source.restored_watermark(lane).unwrap_or(i64::MIN);
+                    self.watermarks.resize(self.watermarks.len().max(partition + 1), i64::MIN);
+                    self.watermarks[partition] = self.source.restored_watermark(partition).unwrap_or(i64::MIN);
                 }
                 PollResult::Idle | PollResult::Apart | PollResult::End => {}
             }

@@ -59,7 +59,7 @@ struct State {
 
 impl State {
     /// Fails if the sink must stop waiting: the sender has failed, or the task was cancelled.
-    fn go_on(&self) -> Result<()> {
+    fn check_running(&self) -> Result<()> {
         match &self.failed {
             Some(error) => Err(error.clone()),
             None if self.left => Err(Error::new(ErrorCode::Unavailable, "the task was cancelled")),
@@ -84,7 +84,7 @@ impl SharedProgress {
     pub fn wait(&self, released: u64) -> Result<()> {
         let waits = |state: &mut State| state.released <= released && !state.left && state.failed.is_none();
         let waited = self.released.wait_timeout_while(lock(&self.state), LOOK, waits);
-        unpoisoned(waited).0.go_on()
+        unpoisoned(waited).0.check_running()
     }
 
     pub fn identity(&self) -> StreamIdentity {
@@ -192,7 +192,7 @@ impl BridgeUplink {
     }
 
     async fn run(&mut self) {
-        let (mut pause, mut told) = (PAUSE_MIN, BTreeSet::new());
+        let (mut pause, mut logged) = (PAUSE_MIN, BTreeSet::new());
         for attempt in 0.. {
             let url = self.above.urls[attempt % self.above.urls.len()].clone();
             let mut resumed = false;
@@ -208,11 +208,11 @@ impl BridgeUplink {
                 self.server.meets(SubtaskStallKind::Server, format!("the parent site refuses its rows: {why}"));
             }
             // Each reason is logged once, until the connection has worked again.
-            if (resumed && !is_refused) || told.len() == REASONS {
-                told.clear();
+            if (resumed && !is_refused) || logged.len() == REASONS {
+                logged.clear();
             }
             let what = if is_refused { "refused by" } else { "not connected with" };
-            if told.insert(format!("{url}: {why}")) {
+            if logged.insert(format!("{url}: {why}")) {
                 tracing::warn!("{}: {what} {url}: {why}; its rows wait on the disk", self.name);
             }
             pause = match resumed {

@@ -87,8 +87,8 @@ impl<G: PayloadBuilder> Sink for BatchSink<G> {
     fn on_clock(&mut self, now_ms: i64) -> Result<()> {
         self.now_ms = now_ms;
         let waited = self.since_ms.is_some_and(|since| now_ms - since >= self.interval_ms as i64);
-        let has_room = self.outbox.has_room(self.gather.waiting().unwrap_or(0))?;
-        if self.interval_ms > 0 && waited && has_room { self.flush() } else { Ok(()) }
+        let has_capacity = self.outbox.has_capacity(self.gather.waiting().unwrap_or(0))?;
+        if self.interval_ms > 0 && waited && has_capacity { self.flush() } else { Ok(()) }
     }
 
     fn interrupt(&self) -> Option<Box<dyn FnOnce() + Send>> {

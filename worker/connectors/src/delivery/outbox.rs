@@ -4,7 +4,7 @@ use super::{DeliveryClient, DeliveryOutcome, DeliveryPayload};
 use crate::SubtaskContext;
 use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::metrics::StallReporter;
-use crate::net::retry::{RetryAttempts, RetryPolicy, chance};
+use crate::net::retry::{RetryAttempts, RetryPolicy, jitter};
 use crate::sync::{lock, unpoisoned};
 use ef_proto::rpc::SubtaskStallKind;
 use rand::Rng;
@@ -26,7 +26,7 @@ struct State<P> {
     /// The error that has stopped delivery permanently.
     failed: Option<Error>,
     /// Why the last attempt has failed. None: the server has answered.
-    trouble: Option<String>,
+    last_error: Option<String>,
     /// The task has ended or was cancelled: no call blocks any more.
     left: bool,
     rows_dropped: u64,
@@ -56,14 +56,14 @@ pub(crate) struct DeliveryQueue<P> {
 
 /// Starts the delivery thread.
 pub(crate) fn start<C: DeliveryClient>(carrier: C, policy: RetryPolicy, place: &SubtaskContext, what: &str) -> Result<DeliveryQueue<C::Parcel>> {
-    let state = State { trouble: Some("no answer".into()), ..State::default() };
+    let state = State { last_error: Some("no answer".into()), ..State::default() };
     let shared = Arc::new(Shared { state: Mutex::new(state), delivered: Condvar::new(), filled: Condvar::new() });
     let courier = DeliveryThread {
         shared: shared.clone(),
         carrier,
         policy,
-        chance: chance(place),
-        server: place.obstacles.reporter(),
+        jitter: jitter(place),
+        server: place.stall_reasons.reporter(),
         name: format!("table `{}`, subtask {}", place.table, place.index),
     };
     let thread = std::thread::Builder::new().name(format!("{what}/{}", place.index));
@@ -71,7 +71,7 @@ pub(crate) fn start<C: DeliveryClient>(carrier: C, policy: RetryPolicy, place: &
     Ok(DeliveryQueue { shared })
 }
 
-fn told_to_leave() -> Error {
+fn cancelled() -> Error {
     Error::new(ErrorCode::Unavailable, "the task was cancelled while it waited for its server")
 }
 
@@ -83,7 +83,7 @@ impl<P: DeliveryPayload> DeliveryQueue<P> {
                 return Err(error.clone());
             }
             if state.left {
-                return Err(told_to_leave());
+                return Err(cancelled());
             }
             if until(&state) {
                 return Ok(state);
@@ -118,11 +118,11 @@ impl<P: DeliveryPayload> DeliveryQueue<P> {
     /// Waits until the server has answered, for at most `within`.
     pub fn reach(&self, within: Duration) -> Result<()> {
         self.push(P::default())?;
-        let waits = |state: &mut State<P>| state.trouble.is_some() && state.failed.is_none() && !state.left;
+        let waits = |state: &mut State<P>| state.last_error.is_some() && state.failed.is_none() && !state.left;
         let waited = self.shared.delivered.wait_timeout_while(lock(&self.shared.state), within, waits);
         let state = unpoisoned(waited).0;
-        let away = state.trouble.iter().map(|why| Error::new(ErrorCode::Unavailable, why));
-        state.failed.iter().cloned().chain(away).next().map_or(Ok(()), Err)
+        let unreached = state.last_error.iter().map(|why| Error::new(ErrorCode::Unavailable, why));
+        state.failed.iter().cloned().chain(unreached).next().map_or(Ok(()), Err)
     }
 
     /// Waits until everything is delivered.
@@ -131,7 +131,7 @@ impl<P: DeliveryPayload> DeliveryQueue<P> {
     }
 
     /// Whether a payload of this size can be queued without blocking. Err: delivery has stopped permanently.
-    pub fn has_room(&self, bytes: usize) -> Result<bool> {
+    pub fn has_capacity(&self, bytes: usize) -> Result<bool> {
         let state = self.wait(|_| true)?;
         Ok(state.bytes == 0 || state.bytes + bytes <= WAITING_BYTES_MAX)
     }
@@ -163,7 +163,7 @@ struct DeliveryThread<C: DeliveryClient> {
     shared: Arc<Shared<C::Parcel>>,
     carrier: C,
     policy: RetryPolicy,
-    chance: SmallRng,
+    jitter: SmallRng,
     server: StallReporter,
     /// The table and subtask, for log messages.
     name: String,
@@ -181,7 +181,7 @@ impl<C: DeliveryClient> DeliveryThread<C> {
             }
             self.server.clear();
             let mut state = lock(&self.shared.state);
-            state.trouble = None;
+            state.last_error = None;
             state.open -= 1;
             state.bytes -= bytes;
             drop(state);
@@ -224,18 +224,18 @@ impl<C: DeliveryClient> DeliveryThread<C> {
                 DeliveryOutcome::Retry { why, after_ms } => (why, after_ms),
             };
             self.server.meets(SubtaskStallKind::Server, why.as_str());
-            lock(&self.shared.state).trouble = Some(why.clone());
-            let wait_ms = attempts.failed(after_ms, self.chance.random());
+            lock(&self.shared.state).last_error = Some(why.clone());
+            let wait_ms = attempts.failed(after_ms, self.jitter.random());
             let failures = attempts.failures;
             let Some(wait_ms) = wait_ms else {
                 let what = format!("{why}; giving up after {failures} attempts ('sink.max-retries')");
                 return Err(Error::new(ErrorCode::Unavailable, what));
             };
-            if attempts.is_told() {
+            if attempts.should_log() {
                 tracing::warn!("{}: {why}; {failures} attempts have failed, the next is in {wait_ms} ms", self.name);
             }
             if !self.pause(wait_ms) {
-                return Err(told_to_leave());
+                return Err(cancelled());
             }
         }
     }
@@ -297,9 +297,9 @@ mod tests {
         }
     }
 
-    fn told(retries_max: Option<u32>) -> (DeliveryQueue<Box10>, Receiver<u32>, SyncSender<DeliveryOutcome>) {
-        let ((say, said), (tell, told)) = (sync_channel(16), sync_channel(16));
-        let outbox = start(ScriptedClient(say, told), RetryPolicy { retries_max }, &place(), "test").expect("a thread");
+    fn scripted(retries_max: Option<u32>) -> (DeliveryQueue<Box10>, Receiver<u32>, SyncSender<DeliveryOutcome>) {
+        let ((say, said), (tell, scripted)) = (sync_channel(16), sync_channel(16));
+        let outbox = start(ScriptedClient(say, scripted), RetryPolicy { retries_max }, &place(), "test").expect("a thread");
         (outbox, said, tell)
     }
 
@@ -309,22 +309,22 @@ mod tests {
 
     #[test]
     fn payloads_are_delivered_in_order_with_retries() {
-        let (outbox, said, tell) = told(None);
+        let (outbox, said, tell) = scripted(None);
         outbox.push(Box10(1)).expect("room");
         outbox.push(Box10(2)).expect("room");
-        assert!(!outbox.has_room(1).expect("it works"));
+        assert!(!outbox.has_capacity(1).expect("it works"));
         for outcome in [retry(), retry(), DeliveryOutcome::Delivered, DeliveryOutcome::Delivered] {
             tell.send(outcome).expect("it listens");
         }
         outbox.settle().expect("delivered");
         assert_eq!(said.try_iter().collect::<Vec<_>>(), [1, 1, 1, 2]);
         assert_eq!((outbox.retries(), outbox.rows_dropped()), (2, 0));
-        assert!(outbox.has_room(1).expect("it works"));
+        assert!(outbox.has_capacity(1).expect("it works"));
     }
 
     #[test]
     fn refused_rows_are_counted_and_the_others_delivered() {
-        let (outbox, said, tell) = told(None);
+        let (outbox, said, tell) = scripted(None);
         outbox.push(Box10(1)).expect("room");
         outbox.push(Box10(2)).expect("room");
         let refused = |rows| DeliveryOutcome::Refused { rows, why: "400".into() };
@@ -338,7 +338,7 @@ mod tests {
 
     #[test]
     fn permanent_failure_reaches_blocked_and_later_callers() {
-        let (outbox, _said, tell) = told(Some(1));
+        let (outbox, _said, tell) = scripted(Some(1));
         outbox.push(Box10(1)).expect("room");
         outbox.push(Box10(2)).expect("room");
         tell.send(retry()).expect("it listens");
@@ -350,7 +350,7 @@ mod tests {
 
     #[test]
     fn cancelled_task_stops_waiting_for_capacity() {
-        let (outbox, said, _tell) = told(None);
+        let (outbox, said, _tell) = scripted(None);
         outbox.push(Box10(1)).expect("room");
         outbox.push(Box10(2)).expect("room");
         assert_eq!(said.recv(), Ok(1), "the first is under way and stays there");
@@ -363,7 +363,7 @@ mod tests {
 
     #[test]
     fn reach_returns_last_error_until_server_answers() {
-        let (outbox, said, tell) = told(None);
+        let (outbox, said, tell) = scripted(None);
         let error = outbox.reach(Duration::ZERO).expect_err("it is silent");
         assert_eq!(error.message, "no answer");
         tell.send(retry()).expect("it listens");
@@ -376,15 +376,15 @@ mod tests {
 
     #[test]
     fn unreachable_server_is_reported() {
-        let ((say, said), (tell, told), place) = (sync_channel(16), sync_channel(16), place());
-        let outbox = start(ScriptedClient(say, told), RetryPolicy { retries_max: None }, &place, "test").expect("a thread");
+        let ((say, said), (tell, scripted), place) = (sync_channel(16), sync_channel(16), place());
+        let outbox = start(ScriptedClient(say, scripted), RetryPolicy { retries_max: None }, &place, "test").expect("a thread");
         outbox.push(Box10(1)).expect("room");
         tell.send(retry()).expect("it listens");
         assert_eq!([said.recv(), said.recv()], [Ok(1), Ok(1)], "it is tried again");
-        assert_eq!(place.obstacles.worst().expect("it is away").what, "away");
+        assert_eq!(place.stall_reasons.worst().expect("it is away").what, "away");
         tell.send(DeliveryOutcome::Delivered).expect("it listens");
         outbox.settle().expect("delivered");
-        assert_eq!(place.obstacles.worst(), None);
+        assert_eq!(place.stall_reasons.worst(), None);
     }
 
     struct Panics;

@@ -103,21 +103,21 @@ impl WebResponse {
     }
 
     /// A message for users with the request, the status and `words`.
-    pub fn tell(&self, words: &str) -> String {
+    pub fn describe(&self, words: &str) -> String {
         let colon = if words.is_empty() { "" } else { ": " };
         format!("{}: {}{colon}{words}", self.at, self.status)
     }
 
     pub fn again(&self, words: &str) -> DeliveryOutcome {
-        DeliveryOutcome::Retry { why: self.tell(words), after_ms: self.after_ms }
+        DeliveryOutcome::Retry { why: self.describe(words), after_ms: self.after_ms }
     }
 
     /// The outcome when the service permanently rejects `rows` rows: the table's option decides whether the job
     /// continues without them.
     pub fn refused(&self, rows: u64, words: &str, rule: OnClientError) -> DeliveryOutcome {
         match rule {
-            OnClientError::Fail => DeliveryOutcome::Failed(Error::invalid(self.tell(words))),
-            OnClientError::Drop => DeliveryOutcome::Refused { rows, why: self.tell(words) },
+            OnClientError::Fail => DeliveryOutcome::Failed(Error::invalid(self.describe(words))),
+            OnClientError::Drop => DeliveryOutcome::Refused { rows, why: self.describe(words) },
         }
     }
 
@@ -129,7 +129,7 @@ impl WebResponse {
             StatusClass::Again => self.again(&words),
             StatusClass::Elsewhere => DeliveryOutcome::Failed(Error::invalid(format!(
                 "{}; redirects are not followed, expected the final address",
-                self.tell(&words)
+                self.describe(&words)
             ))),
             StatusClass::Refused => {
                 let outcome = self.refused(parcel.rows(), &words, rule);
@@ -236,9 +236,9 @@ impl<S: WebService> WebClient<S> {
         if parcel.rows() == 0 {
             let limit = Duration::from_millis(self.target.connect_ms);
             let reached = tokio::time::timeout(limit, http::reach(&url, self.guard)).await;
-            let away = |error: std::io::Error| format!("{}: {}", self.at(), masks.hide(&error.to_string()));
+            let unreached = |error: std::io::Error| format!("{}: {}", self.at(), masks.hide(&error.to_string()));
             let reached = reached.unwrap_or_else(|late| Err(late.into()));
-            return Err(reached.map_or_else(|error| again(away(error)), |()| DeliveryOutcome::Delivered));
+            return Err(reached.map_or_else(|error| again(unreached(error)), |()| DeliveryOutcome::Delivered));
         }
         let body = self.service.body(parcel, &mut headers);
         let sent = self.client.request(self.target.method.clone(), url).headers(headers).body(body).send().await;
@@ -270,8 +270,8 @@ impl<S: WebService> DeliveryClient for WebClient<S> {
 async fn read(mut response: Response, limit: usize) -> Vec<u8> {
     let mut body = Vec::new();
     while let Ok(Some(chunk)) = response.chunk().await {
-        let room = limit - body.len();
-        body.extend_from_slice(&chunk[..chunk.len().min(room)]);
+        let remaining = limit - body.len();
+        body.extend_from_slice(&chunk[..chunk.len().min(remaining)]);
         if body.len() == limit {
             break;
         }

@@ -47,11 +47,11 @@ impl WebService for Bulk {
         if StatusClass::of(answer.status) != StatusClass::Delivered {
             return answer.judge(rows, self.on_refusal);
         }
-        let said: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
-        if said["errors"] == Value::Bool(false) {
+        let parsed_body: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
+        if parsed_body["errors"] == Value::Bool(false) {
             return DeliveryOutcome::Delivered;
         }
-        let Some(items) = said["items"].as_array().filter(|items| items.len() as u64 == rows.rows()) else {
+        let Some(items) = parsed_body["items"].as_array().filter(|items| items.len() as u64 == rows.rows()) else {
             return answer.again("the answer is not a bulk response");
         };
         let verdicts: Vec<StatusClass> = items.iter().map(verdict).collect();
@@ -75,8 +75,8 @@ impl WebService for Bulk {
 /// Classifies an item like `{"index":{"status":201}}`. Deleting a missing document counts as success.
 fn verdict(item: &Value) -> StatusClass {
     let action = item.as_object().and_then(|item| item.iter().next());
-    let Some((name, said)) = action else { return StatusClass::Again };
-    let status = said["status"].as_u64().and_then(|status| StatusCode::from_u16(status as u16).ok());
+    let Some((name, parsed_body)) = action else { return StatusClass::Again };
+    let status = parsed_body["status"].as_u64().and_then(|status| StatusCode::from_u16(status as u16).ok());
     match status {
         Some(StatusCode::NOT_FOUND) if name == "delete" => StatusClass::Delivered,
         Some(status) => StatusClass::of(status),
@@ -85,9 +85,9 @@ fn verdict(item: &Value) -> StatusClass {
 }
 
 fn reason(item: &Value) -> String {
-    let said = item.as_object().and_then(|item| item.values().next()).unwrap_or(&Value::Null);
-    let error = &said["error"];
-    let words = [&said["status"], &error["type"], &error["reason"], &error["caused_by"]["reason"]];
+    let parsed_body = item.as_object().and_then(|item| item.values().next()).unwrap_or(&Value::Null);
+    let error = &parsed_body["error"];
+    let words = [&parsed_body["status"], &error["type"], &error["reason"], &error["caused_by"]["reason"]];
     let words = words.into_iter().filter(|word| !word.is_null());
     words.map(|word| word.as_str().map_or_else(|| word.to_string(), str::to_owned)).collect::<Vec<_>>().join(": ")
 }

@@ -10,7 +10,7 @@ use crate::format::decode::LINE_BYTES;
 impl FilesystemSource {
     /// Decompresses and skips the part that was already read before the file was reopened. Returns false if there is
     /// nothing more to do for now.
-    pub(super) fn catch_up(&mut self, index: usize, passed_over: &mut u64) -> Result<bool> {
+    pub(super) fn catch_up(&mut self, index: usize, skipped_bytes: &mut u64) -> Result<bool> {
         let following = self.monitor.is_some();
         let input = &mut self.inputs[index];
         let read_to = input.read_to();
@@ -19,7 +19,7 @@ impl FilesystemSource {
         let from = reader.offset;
         let filled = reader.fill()?;
         let behind = reader.catch_up();
-        *passed_over += reader.offset - from;
+        *skipped_bytes += reader.offset - from;
         match filled {
             BufferFillResult::Cut(error) => self.cut(index, error).map(|()| false),
             // This compressed copy of a followed file may have been created before the original was read to its end.
@@ -38,12 +38,12 @@ impl FilesystemSource {
                         input.file.path,
                         tail.from + tail.length
                     );
-                    input.begin_anew();
+                    input.reset();
                 }
                 Ok(true)
             }
             filled => {
-                partition.rests = *passed_over > LINE_BYTES as u64 || matches!(filled, BufferFillResult::Later);
+                partition.rests = *skipped_bytes > LINE_BYTES as u64 || matches!(filled, BufferFillResult::Later);
                 Ok(!partition.rests)
             }
         }
@@ -60,7 +60,7 @@ impl FilesystemSource {
         if self.monitor.is_some() {
             let now = (self.clock)();
             let before = input.cut.take().filter(|_| input.seen == seen);
-            input.cut = before.or(Some(TruncatedArchive { error, since: now, told: false }));
+            input.cut = before.or(Some(TruncatedArchive { error, since: now, reported: false }));
             input.seen = seen;
             partition.quiet_since = Some(now);
             return Ok(());

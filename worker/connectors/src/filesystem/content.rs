@@ -124,25 +124,25 @@ pub(super) fn unpacks_to(file: &ListedFile, (length, crc32): (u64, u32)) -> Opti
 
 /// Whether a file's size, gzip trailer or zstd header shows that its content has `length` bytes. Files with several
 /// members do not record the total.
-pub(super) fn says_length(file: &ListedFile, length: u64) -> bool {
-    let said = || -> io::Result<bool> {
+pub(super) fn has_content_length(file: &ListedFile, length: u64) -> bool {
+    let recorded = || -> io::Result<bool> {
         let mut handle = listing::open(&file.path)?;
         match file.codec {
             FileCodec::Plain => Ok(file.size == length),
             // The last four bytes are the length, modulo 2^32.
             FileCodec::Gzip => {
-                let mut said = [0; 4];
-                handle.read_exact_at(&mut said, file.size.saturating_sub(4))?;
-                Ok(u32::from_le_bytes(said) == length as u32)
+                let mut recorded = [0; 4];
+                handle.read_exact_at(&mut recorded, file.size.saturating_sub(4))?;
+                Ok(u32::from_le_bytes(recorded) == length as u32)
             }
             FileCodec::Zstd => {
                 let mut header = Vec::new();
                 handle.by_ref().take(18).read_to_end(&mut header)?;
-                Ok(zstd::zstd_safe::get_frame_content_size(&header).is_ok_and(|said| said == Some(length)))
+                Ok(zstd::zstd_safe::get_frame_content_size(&header).is_ok_and(|recorded| recorded == Some(length)))
             }
         }
     };
-    said().unwrap_or(false)
+    recorded().unwrap_or(false)
 }
 
 /// Detects the compression from the file's magic bytes, for a compressed file that was renamed.

@@ -5,7 +5,7 @@
 //! Restoring a checkpoint also starts with a scan, so all these changes may happen while the job is stopped. Each file
 //! is assigned to a subtask by its first row, so a copy goes to the subtask that knows the original.
 
-use super::identity::{self, CHANCE_BYTES, KnownFileOutcome, ScannedFile, ScannedFileKind, KnownFile};
+use super::identity::{self, DISTINCTIVE_BYTES, KnownFileOutcome, ScannedFile, ScannedFileKind, KnownFile};
 use super::input::InputFile;
 use super::listing::{self, FileCodec, ListedFile, MissingFilePolicy, InodeId};
 use super::position::FilePosition;
@@ -21,7 +21,7 @@ const MISSES: u32 = 2;
 
 /// A file that was moved out of the followed path is read until it has not grown for this time: its writer may still
 /// have it open.
-const AWAY_MS: i64 = 600_000;
+const MOVED_OUT_MS: i64 = 600_000;
 
 /// Largest number of files that are gone and still remembered, because a copy of them may appear.
 const GONE_MAX: usize = 256;
@@ -66,7 +66,7 @@ impl FilesystemSource {
         self.constants = None;
         for (index, fate) in decisions.fates.iter().enumerate() {
             match *fate {
-                KnownFileOutcome::GoesOn(f) => self.inputs[index].goes_on(&found[f], now),
+                KnownFileOutcome::ContinuesIn(f) => self.inputs[index].continue_in(&found[f], now),
                 // Close the handle: it has no more data than the file at the path.
                 KnownFileOutcome::Waits => self.inputs[index].close(),
                 KnownFileOutcome::Refused(f) => return Err(refused(&self.inputs[index], &found[f].file)),
@@ -83,7 +83,7 @@ impl FilesystemSource {
                 KnownFileOutcome::Gone => self.gone(index, &found, monitor, now),
             }
         }
-        self.tell(monitor, &found, &decisions.kinds, now)?;
+        self.report_once(monitor, &found, &decisions.kinds, now)?;
         let mut fates = decisions.fates;
         if std::mem::take(&mut monitor.restored) {
             let place = &self.place;
@@ -103,11 +103,11 @@ impl FilesystemSource {
                 let mut input = InputFile::new(found.file.clone(), (0, 0), vec![FileChunk::new(0, OPEN_END)]);
                 (input.row, input.grown_at, input.away) = (found.row, now, !found.followed);
                 self.inputs.push(input);
-                fates.push(KnownFileOutcome::GoesOn(usize::MAX));
+                fates.push(KnownFileOutcome::ContinuesIn(usize::MAX));
             }
         }
         for (index, fate) in fates.into_iter().enumerate() {
-            self.wake(index, matches!(fate, KnownFileOutcome::GoesOn(_)), monitor, now);
+            self.wake(index, matches!(fate, KnownFileOutcome::ContinuesIn(_)), monitor, now);
         }
         self.forget(monitor, now);
         Ok(())
@@ -144,8 +144,8 @@ impl FilesystemSource {
     fn look_beside(&mut self, survey: &mut FileScanCache, found: &mut Vec<ScannedFile>, fates: &[KnownFileOutcome], now: i64) -> bool {
         let mut paths: HashSet<String> = found.iter().map(|found| found.file.path.clone()).collect();
         let is_astray = |(input, fate): &(&InputFile, &KnownFileOutcome)| {
-            let is_at_home = |f: usize| found[f].file.id == input.file.id || input.read_to() >= CHANCE_BYTES;
-            let is_placed = matches!(fate, KnownFileOutcome::GoesOn(f) if is_at_home(*f));
+            let is_at_home = |f: usize| found[f].file.id == input.file.id || input.read_to() >= DISTINCTIVE_BYTES;
+            let is_placed = matches!(fate, KnownFileOutcome::ContinuesIn(f) if is_at_home(*f));
             !is_placed && input.file.regular && input.missing <= MISSES
         };
         let astray = self.inputs.iter().zip(fates).filter(is_astray).map(|(input, _)| &input.file);
@@ -184,7 +184,7 @@ impl FilesystemSource {
     }
 
     /// Reports files whose rows are not read: copies, and truncated archives.
-    fn tell(&mut self, monitor: &mut PathMonitor, found: &[ScannedFile], kinds: &[ScannedFileKind], now: i64) -> Result<()> {
+    fn report_once(&mut self, monitor: &mut PathMonitor, found: &[ScannedFile], kinds: &[ScannedFileKind], now: i64) -> Result<()> {
         let survey = &mut monitor.survey;
         for (found, kind) in found.iter().zip(kinds) {
             let path = &found.file.path;
@@ -193,7 +193,7 @@ impl FilesystemSource {
                     // The original is remembered as long as its copy exists.
                     let original = &mut self.inputs[k];
                     original.missing = original.missing.min(MISSES);
-                    if found.settled && !monitor.restored && survey.tell(path) {
+                    if found.settled && !monitor.restored && survey.report_once(path) {
                         tracing::warn!(
                             "table \"{}\": file \"{path}\" is a copy of \"{}\" and is not read again",
                             self.table,
@@ -207,7 +207,7 @@ impl FilesystemSource {
                         && found.file.size > 0
                         && self.place.index == 0
                         && survey.unchanged_ms(path, now) >= CUT_OFF_MS
-                        && survey.tell(path) =>
+                        && survey.report_once(path) =>
                 {
                     let what =
                         format!("file \"{path}\": the compressed data is cut off before the end of its first row");
@@ -218,8 +218,8 @@ impl FilesystemSource {
         }
         let mut errors = Vec::new();
         for cut in self.inputs.iter_mut().filter_map(|input| input.cut.as_mut()) {
-            if !cut.told && now - cut.since >= CUT_OFF_MS {
-                cut.told = true;
+            if !cut.reported && now - cut.since >= CUT_OFF_MS {
+                cut.reported = true;
                 errors.push(cut.error.clone());
             }
         }
@@ -245,12 +245,12 @@ impl FilesystemSource {
         }
         let is_lost = !is_there && input.handle.is_none();
         match &mut input.partition {
-            None if more => self.open_lane(index),
+            None if more => self.open_partition(index),
             None => {}
             Some(partition) if more => partition.quiet_since = None,
-            Some(_) if is_lost => self.close_lane(index),
+            Some(_) if is_lost => self.close_partition(index),
             Some(partition) if partition.quiet_since.is_some_and(|since| now - since >= monitor.interval_ms) => {
-                self.close_lane(index)
+                self.close_partition(index)
             }
             Some(_) => {}
         }
@@ -265,7 +265,7 @@ impl FilesystemSource {
             if input.partition.is_some() || !(is_gone || input.away) {
                 return true;
             }
-            if now - input.grown_at < AWAY_MS && (input.away || has_name(input)) {
+            if now - input.grown_at < MOVED_OUT_MS && (input.away || has_name(input)) {
                 return true;
             }
             // A deleted file occupies its disk space until it is closed.

@@ -56,7 +56,7 @@ impl World {
         self.directory.path().join(name)
     }
 
-    fn tell(&mut self, what: impl Into<String>) {
+    fn log_step(&mut self, what: impl Into<String>) {
         self.story.push(what.into());
     }
 
@@ -75,7 +75,7 @@ impl World {
 
     fn append(&mut self, name: &str) {
         let (path, lines) = (self.path(name), self.lines());
-        self.tell(format!("append to {name} up to {}", self.next));
+        self.log_step(format!("append to {name} up to {}", self.next));
         let mut file = fs::OpenOptions::new().create(true).append(true).open(&path).unwrap();
         let half = self.rng.random_range(0..lines.len());
         file.write_all(&lines.as_bytes()[..half]).unwrap();
@@ -93,7 +93,7 @@ impl World {
     }
 
     fn scan(&mut self) {
-        self.tell("scan");
+        self.log_step("scan");
         self.setup.clock.fetch_add(INTERVAL, Ordering::Relaxed);
         for source in &mut self.sources {
             let (rows, end) = run(source, usize::MAX);
@@ -109,7 +109,7 @@ impl World {
     }
 
     fn take_checkpoint(&mut self) {
-        self.tell("checkpoint");
+        self.log_step("checkpoint");
         let positions = self.sources.iter().map(|source| source.position().unwrap()).collect();
         self.checkpoint = (positions, self.rows.len());
     }
@@ -118,7 +118,7 @@ impl World {
     fn crash(&mut self) {
         self.rows.truncate(self.checkpoint.1);
         let parallelism = self.rng.random_range(1..4);
-        self.tell(format!("restart with {} rows at parallelism {parallelism}", self.rows.len()));
+        self.log_step(format!("restart with {} rows at parallelism {parallelism}", self.rows.len()));
         let open = |index| self.setup.open(index, parallelism, &self.checkpoint.0);
         self.sources = (0..parallelism).map(|index| open(index).unwrap()).collect();
     }
@@ -134,7 +134,7 @@ impl World {
     }
 
     fn rename(&mut self, from: &str, to: &str) {
-        self.tell(format!("{from} -> {to}"));
+        self.log_step(format!("{from} -> {to}"));
         fs::rename(self.path(from), self.path(to)).unwrap();
         self.pause();
     }
@@ -150,7 +150,7 @@ impl World {
             false => ("zst", zstd::encode_all(&*text, 1).unwrap()),
         };
         let to = format!("{name}.{ending}");
-        self.tell(format!("{name} => {to}"));
+        self.log_step(format!("{name} => {to}"));
         let path = self.path(&to);
         let half = self.rng.random_range(0..packed.len());
         fs::write(&path, &packed[..half]).unwrap();
@@ -163,7 +163,7 @@ impl World {
     }
 
     /// Frees the name for a log's newest rotated file by renumbering the older ones, and returns it.
-    fn make_room(&mut self, log: &str, rotation: Rotation) -> String {
+    fn free_rotated_name(&mut self, log: &str, rotation: Rotation) -> String {
         if rotation == Rotation::Dates {
             self.day += 1;
             return format!("{log}-202612{:02}", self.day);
@@ -176,7 +176,7 @@ impl World {
                 }
                 if number == 4 {
                     self.settle();
-                    self.tell(format!("delete {from}"));
+                    self.log_step(format!("delete {from}"));
                     fs::remove_file(self.path(&from)).unwrap();
                 } else {
                     self.rename(&from, &format!("{log}.{}{ending}", number + 1));
@@ -187,9 +187,9 @@ impl World {
     }
 
     fn rotate(&mut self, log: &str, rotation: Rotation) {
-        let to = self.make_room(log, rotation);
+        let to = self.free_rotated_name(log, rotation);
         if self.rng.random_bool(0.5) {
-            self.tell(format!("copy {log} to {to} and truncate it"));
+            self.log_step(format!("copy {log} to {to} and truncate it"));
             fs::copy(self.path(log), self.path(&to)).unwrap();
             let copy = self.path(&to);
             self.touch(&copy);
@@ -209,7 +209,7 @@ impl World {
     /// Replaces a file by a copy that has more rows, as rsync and editors do.
     fn replace(&mut self, log: &str) {
         let in_place = self.rng.random_bool(0.3);
-        self.tell(format!("replace {log} by a longer copy, in place: {in_place}"));
+        self.log_step(format!("replace {log} by a longer copy, in place: {in_place}"));
         let text = fs::read(self.path(log)).unwrap();
         let more = self.lines();
         let text = [&text, more.as_bytes()].concat();
@@ -247,7 +247,7 @@ impl World {
             8 if exists => self.replace(log),
             9 if exists => {
                 self.settle();
-                self.tell(format!("delete {log}"));
+                self.log_step(format!("delete {log}"));
                 fs::remove_file(self.path(log)).unwrap();
             }
             10 => self.take_checkpoint(),

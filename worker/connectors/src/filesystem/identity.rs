@@ -24,7 +24,7 @@ use super::names;
 use std::collections::{HashMap, HashSet};
 
 /// Two different files are assumed never to begin with this many equal bytes by coincidence.
-pub(super) const CHANCE_BYTES: u64 = 64;
+pub(super) const DISTINCTIVE_BYTES: u64 = 64;
 
 /// A file whose content the source knows.
 #[derive(Clone, Debug)]
@@ -81,7 +81,7 @@ pub(super) enum ContentMatch {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum KnownFileOutcome {
     /// The known file continues in this found file.
-    GoesOn(usize),
+    ContinuesIn(usize),
     /// The file at its path is shorter than what was read, and is still being written: a new copy may be in progress.
     Waits,
     /// The found file at its path was truncated or changed.
@@ -141,11 +141,11 @@ pub(super) fn decide(known: &[KnownFile], found: &[ScannedFile], content: &mut d
     place(&mut |k, _, taken| replaced.get(&k).copied().filter(|f| !taken.contains(f)));
     place(&mut |k, it, taken| {
         let home = at_home(it).filter(|f| !taken.contains(f))?;
-        let likely = found[home].file.id == it.id || it.read >= CHANCE_BYTES;
+        let likely = found[home].file.id == it.id || it.read >= DISTINCTIVE_BYTES;
         (likely && content(k, home) == ContentMatch::Continues).then_some(home)
     });
     // The inode of a file that was gone for a while may have been given to another file.
-    let is_weak = |it: &KnownFile| it.left.is_some() && it.read < CHANCE_BYTES;
+    let is_weak = |it: &KnownFile| it.left.is_some() && it.read < DISTINCTIVE_BYTES;
     place(&mut |k, it, taken| {
         if is_weak(it) {
             return None;
@@ -175,7 +175,7 @@ pub(super) fn decide(known: &[KnownFile], found: &[ScannedFile], content: &mut d
     });
     let fate = |(k, it): (usize, &KnownFile)| {
         if let Some(f) = places[k] {
-            return KnownFileOutcome::GoesOn(f);
+            return KnownFileOutcome::ContinuesIn(f);
         }
         let Some(home) = by_path.get(it.path).copied().filter(|f| !taken.contains(f)) else { return KnownFileOutcome::Gone };
         match content(k, home) {
@@ -204,7 +204,7 @@ fn replacements(
     for (f, it) in found.iter().enumerate().filter(|(_, it)| it.followed && !is_known(&it.file)) {
         let is_original = |k: &usize| {
             let backup = &known[*k];
-            let is_backup = backup.row == it.row && backup.read >= CHANCE_BYTES && backup.left.is_none();
+            let is_backup = backup.row == it.row && backup.read >= DISTINCTIVE_BYTES && backup.left.is_none();
             is_backup && it.length().is_some() && names::is_copy(backup.path, &it.file.path)
         };
         let mut backups = (0..known.len()).filter(is_original);
@@ -228,7 +228,7 @@ fn kinds(
     for (k, fate) in fates.iter().enumerate() {
         by_row.entry(known[k].row).or_default().push(k);
         match fate {
-            KnownFileOutcome::GoesOn(f) => {
+            KnownFileOutcome::ContinuesIn(f) => {
                 kinds[*f] = ScannedFileKind::Known;
                 ids.insert(found[*f].file.id);
             }
@@ -254,7 +254,7 @@ fn kinds(
         let mut copy = None;
         for k in [it.row, None].iter().filter_map(|row| by_row.get(row)).flatten().copied() {
             let original = match fates[k] {
-                KnownFileOutcome::GoesOn(g) => Some(&found[g]),
+                KnownFileOutcome::ContinuesIn(g) => Some(&found[g]),
                 _ => None,
             };
             let is_named = names::is_copy(path, known[k].path)
@@ -289,7 +289,7 @@ fn kinds(
         };
     }
     for (it, fate) in known.iter().zip(fates).filter(|(it, _)| it.resumed) {
-        let KnownFileOutcome::GoesOn(g) = *fate else { continue };
+        let KnownFileOutcome::ContinuesIn(g) = *fate else { continue };
         if found[g].followed || found[g].file.path == it.path {
             continue;
         }

@@ -27,19 +27,19 @@ fn check(known: KnownFile, there: Vec<(ScannedFile, ContentMatch)>, fate: KnownF
 #[test]
 fn known_file_continues_where_its_content_is() {
     let log = || known("d/x.log", 1);
-    check(log(), vec![found("d/x.log", 1, Continues)], KnownFileOutcome::GoesOn(0), &[ScannedFileKind::Known]);
+    check(log(), vec![found("d/x.log", 1, Continues)], KnownFileOutcome::ContinuesIn(0), &[ScannedFileKind::Known]);
     // The file was renamed, and a new file has its name.
     let rotated = || vec![found("d/x.log", 2, Other), found("d/x.log.1", 1, Continues)];
-    check(log(), rotated(), KnownFileOutcome::GoesOn(1), &[ScannedFileKind::New, ScannedFileKind::Known]);
+    check(log(), rotated(), KnownFileOutcome::ContinuesIn(1), &[ScannedFileKind::New, ScannedFileKind::Known]);
     // The file was replaced by a longer copy, with or without a backup of the old one.
-    check(log(), vec![found("d/x.log", 2, Continues)], KnownFileOutcome::GoesOn(0), &[ScannedFileKind::Known]);
+    check(log(), vec![found("d/x.log", 2, Continues)], KnownFileOutcome::ContinuesIn(0), &[ScannedFileKind::Known]);
     let saved = vec![found("d/x.log", 2, Continues), found("d/x.log~", 1, Continues)];
-    check(log(), saved, KnownFileOutcome::GoesOn(0), &[ScannedFileKind::Known, ScannedFileKind::Copy(0)]);
+    check(log(), saved, KnownFileOutcome::ContinuesIn(0), &[ScannedFileKind::Known, ScannedFileKind::Copy(0)]);
     // The file was copied and truncated; the copy may be compressed.
     for copy in ["d/x.log.1", "d/x.log.1.gz", "d/x-20261220.log"] {
         let there = vec![found("d/x.log", 1, Other), found(copy, 3, Continues)];
-        check(log(), there, KnownFileOutcome::GoesOn(1), &[ScannedFileKind::New, ScannedFileKind::Known]);
-        check(log(), vec![found(copy, 3, Continues)], KnownFileOutcome::GoesOn(0), &[ScannedFileKind::Known]);
+        check(log(), there, KnownFileOutcome::ContinuesIn(1), &[ScannedFileKind::New, ScannedFileKind::Known]);
+        check(log(), vec![found(copy, 3, Continues)], KnownFileOutcome::ContinuesIn(0), &[ScannedFileKind::Known]);
     }
     // A file with an unrelated name is a new file, whatever its content.
     check(log(), vec![found("d/y.log", 3, Continues)], KnownFileOutcome::Gone, &[ScannedFileKind::New]);
@@ -64,7 +64,7 @@ fn what_was_rotated_in_between_while_the_job_was_stopped_is_new() {
         ];
         let between = if resumed { ScannedFileKind::New } else { ScannedFileKind::Later };
         let log = KnownFile { resumed, ..known("d/x.log", 1) };
-        check(log, there, KnownFileOutcome::GoesOn(2), &[ScannedFileKind::New, between, ScannedFileKind::Known, ScannedFileKind::Later]);
+        check(log, there, KnownFileOutcome::ContinuesIn(2), &[ScannedFileKind::New, between, ScannedFileKind::Known, ScannedFileKind::Later]);
     }
 }
 
@@ -74,18 +74,18 @@ fn a_copy_of_a_known_file_is_not_read() {
     let home = || found("d/x.log", 1, Continues);
     for (copy, content) in [("d/x.log.1", Continues), ("d/x.log.1", Shorter { much: true }), ("d/x.log.gz", Continues)]
     {
-        check(log(), vec![home(), found(copy, 3, content)], KnownFileOutcome::GoesOn(0), &[ScannedFileKind::Known, ScannedFileKind::Copy(0)]);
+        check(log(), vec![home(), found(copy, 3, content)], KnownFileOutcome::ContinuesIn(0), &[ScannedFileKind::Known, ScannedFileKind::Copy(0)]);
     }
     let differs = vec![home(), found("d/x.log.1", 3, Changed { much: true })];
-    check(log(), differs, KnownFileOutcome::GoesOn(0), &[ScannedFileKind::Known, ScannedFileKind::New]);
+    check(log(), differs, KnownFileOutcome::ContinuesIn(0), &[ScannedFileKind::Known, ScannedFileKind::New]);
     // A longer file is not a copy, unless the original was listed before both grew.
     for (paused, kind) in [(false, ScannedFileKind::Later), (true, ScannedFileKind::New)] {
         let (mut longer, content) = found("d/x.log.1", 3, Continues);
         (longer.file.size, longer.paused) = (2000, paused);
-        check(log(), vec![home(), (longer, content)], KnownFileOutcome::GoesOn(0), &[ScannedFileKind::Known, kind]);
+        check(log(), vec![home(), (longer, content)], KnownFileOutcome::ContinuesIn(0), &[ScannedFileKind::Known, kind]);
     }
     // A link to the same file.
-    check(log(), vec![home(), found("d/current", 1, Continues)], KnownFileOutcome::GoesOn(0), &[ScannedFileKind::Known, ScannedFileKind::Link]);
+    check(log(), vec![home(), found("d/current", 1, Continues)], KnownFileOutcome::ContinuesIn(0), &[ScannedFileKind::Known, ScannedFileKind::Link]);
     // When two new files begin with the same row, the copy is deferred until the original is known.
     let there = vec![found("d/z.log.1.gz", 4, Other), found("d/z.log.1", 3, Other)];
     check(log(), there, KnownFileOutcome::Gone, &[ScannedFileKind::Later, ScannedFileKind::New]);
@@ -109,6 +109,6 @@ fn ambiguous_file_waits_and_is_refused_or_reported() {
     check(left.clone(), vec![found("d/x.log", 2, Continues)], KnownFileOutcome::Gone, &[ScannedFileKind::New]);
     check(left.clone(), settled(Shorter { much: true }), KnownFileOutcome::Gone, &[ScannedFileKind::New]);
     // With the same modification time, the file was only unavailable, for example with its disk.
-    let away = KnownFile { left: Some((1000, 5)), ..log() };
-    check(away, vec![found("d/x.log", 2, Continues)], KnownFileOutcome::GoesOn(0), &[ScannedFileKind::Known]);
+    let unavailable = KnownFile { left: Some((1000, 5)), ..log() };
+    check(unavailable, vec![found("d/x.log", 2, Continues)], KnownFileOutcome::ContinuesIn(0), &[ScannedFileKind::Known]);
 }

@@ -58,7 +58,7 @@ pub(super) struct InputFile {
 pub(super) struct TruncatedArchive {
     pub error: Error,
     pub since: i64,
-    pub told: bool,
+    pub reported: bool,
 }
 
 /// The open source partition of one file, which has its own watermark.
@@ -237,7 +237,7 @@ impl InputFile {
     }
 
     /// The file continues in `found`: it has grown, was renamed, or was copied.
-    pub fn goes_on(&mut self, found: &ScannedFile, now: i64) {
+    pub fn continue_in(&mut self, found: &ScannedFile, now: i64) {
         let file = &found.file;
         if (file.id, file.size) != (self.file.id, self.file.size) {
             self.grown_at = now;
@@ -255,7 +255,7 @@ impl InputFile {
         // If the file was deleted meanwhile, the next scan looks for it again.
         let Ok(head) = file.head(Some(length.min(HEAD_BYTES))) else { return };
         self.close();
-        let is_whole = file.codec != FileCodec::Plain && content::says_length(file, at);
+        let is_whole = file.codec != FileCodec::Plain && content::has_content_length(file, at);
         (self.seen, self.chunks[0].end) = match file.codec {
             FileCodec::Plain => (at, OPEN_END),
             _ if is_whole => (file.size, at),
@@ -265,7 +265,7 @@ impl InputFile {
     }
 
     /// Resets the file to be read from its start, because the rows read so far belong to another file.
-    pub fn begin_anew(&mut self) {
+    pub fn reset(&mut self) {
         self.close();
         (self.seen, self.head, self.tail) = (0, (0, 0), None);
         self.chunks = [FileChunk::new(0, OPEN_END)].into();

@@ -83,7 +83,7 @@ impl FilePrescanner {
             }
         };
         let Some(found) = found else { return Ok(None) };
-        self.source.end_scouting(file);
+        self.source.end_prescan(file);
         self.scan = None;
         self.file += 1;
         Ok(Some((file, found)))
@@ -98,9 +98,9 @@ impl FilePrescanner {
         let places = places(chunks);
         let count = places.len();
         let mut rows = Vec::new();
-        self.source.begin_scouting(file, places, Some(PLACE_BYTES as usize * 4));
+        self.source.begin_prescan(file, places, Some(PLACE_BYTES as usize * 4));
         loop {
-            match self.source.scouted(file) {
+            match self.source.next_prescan_batch(file) {
                 Ok(Some(batch)) => match times.of(&batch) {
                     Ok(times) => rows.extend(times.into_iter().flatten()),
                     Err(_) => return false,
@@ -125,26 +125,26 @@ impl FilePrescanner {
 
 impl FilesystemSource {
     /// Starts to pre-scan these chunks of a file. `buffer_bytes`: the read size; None for the default.
-    fn begin_scouting(&mut self, file: usize, chunks: Vec<FileChunk>, buffer_bytes: Option<usize>) {
-        self.end_scouting(file);
-        self.scouting = Some(buffer_bytes.unwrap_or(SCAN_BUFFER_BYTES));
+    fn begin_prescan(&mut self, file: usize, chunks: Vec<FileChunk>, buffer_bytes: Option<usize>) {
+        self.end_prescan(file);
+        self.prescan_read_bytes = Some(buffer_bytes.unwrap_or(SCAN_BUFFER_BYTES));
         self.inputs[file].chunks = chunks.into();
-        self.open_lane(file);
+        self.open_partition(file);
     }
 
     /// Whether only samples of a file are read.
     pub(super) fn takes_samples(&self) -> bool {
-        self.scouting.is_some_and(|bytes| bytes < SCAN_BUFFER_BYTES)
+        self.prescan_read_bytes.is_some_and(|bytes| bytes < SCAN_BUFFER_BYTES)
     }
 
-    fn end_scouting(&mut self, file: usize) {
-        self.close_lane(file);
+    fn end_prescan(&mut self, file: usize) {
+        self.close_partition(file);
         self.inputs[file].handle = None;
         self.events.clear();
     }
 
     /// The next batch of the file that is being pre-scanned; None at its end.
-    fn scouted(&mut self, file: usize) -> Result<Option<RecordBatch>> {
+    fn next_prescan_batch(&mut self, file: usize) -> Result<Option<RecordBatch>> {
         while self.inputs[file].partition.as_ref().is_some_and(|partition| !partition.done) {
             self.polls += 1;
             self.read(file, &mut 0)?;
@@ -156,7 +156,7 @@ impl FilesystemSource {
     }
 
     /// The current chunk, positioned at the next row, and whether a line begins there. None if the chunks have no more rows.
-    fn scouted_to(&self, file: usize) -> Option<(&FileChunk, bool)> {
+    fn prescan_position(&self, file: usize) -> Option<(&FileChunk, bool)> {
         let input = &self.inputs[file];
         let reader = input.partition.as_ref()?.reader.as_ref()?;
         Some((input.chunks.front().filter(|chunk| chunk.at.is_some())?, reader.behind_line()))
@@ -215,11 +215,11 @@ impl FullPrescan {
                 let splits = input.form.as_ref().is_some_and(|form| form.splits());
                 return Ok(Some(self.found(splits && input.file.codec == FileCodec::Plain)));
             };
-            source.begin_scouting(file, vec![chunk.clone()], None);
+            source.begin_prescan(file, vec![chunk.clone()], None);
             self.parts.push(FileChunk { least: Some(i64::MAX), ..chunk });
             self.inside = true;
         }
-        let least = match source.scouted(file) {
+        let least = match source.next_prescan_batch(file) {
             Ok(None) => {
                 self.inside = false;
                 return Ok(None);
@@ -233,7 +233,7 @@ impl FullPrescan {
         };
         let part = self.parts.last_mut().expect("begun above");
         part.least = part.least.min(Some(least));
-        if let Some((behind, behind_line)) = source.scouted_to(file)
+        if let Some((behind, behind_line)) = source.prescan_position(file)
             && let Some(at) = behind.at
             && at - part.at.unwrap_or(part.start) >= self.part_bytes
         {

@@ -44,7 +44,7 @@ pub(super) struct FileChunkReader {
     end: u64,
     pub ended: bool,
     /// Compressed bytes that `take_bytes` has already returned.
-    told: u64,
+    reported: u64,
     /// The beginning of a row that is too long and is being skipped.
     discarded: Option<Vec<u8>>,
     /// Compressed data is decompressed up to this offset before rows are read.
@@ -68,7 +68,7 @@ impl FileChunkReader {
             offset: if file.codec == FileCodec::Plain { from } else { 0 },
             end: chunk.end,
             ended: false,
-            told: 0,
+            reported: 0,
             discarded: None,
             from,
         };
@@ -170,7 +170,7 @@ impl FileChunkReader {
     }
 
     /// Continues with the next chunk, up to `end`.
-    pub fn go_on_to(&mut self, end: u64) -> Result<()> {
+    pub fn extend_to(&mut self, end: u64) -> Result<()> {
         self.end = end;
         self.check_end()
     }
@@ -272,7 +272,7 @@ impl FileChunkReader {
 
     /// Skips the buffered bytes up to the end of the discarded row. Once that is reached, returns the row's beginning
     /// and whether a newline ended it. `at_once`: return without waiting for the row's end.
-    pub fn pass_over(&mut self, grows: bool, at_once: bool) -> Option<(Vec<u8>, bool)> {
+    pub fn skip_long_row(&mut self, grows: bool, at_once: bool) -> Option<(Vec<u8>, bool)> {
         let have = &self.buffer[self.head..self.tail];
         let line_end = memchr::memchr(b'\n', have);
         self.consume(line_end.map_or(have.len(), |at| at + 1));
@@ -290,7 +290,7 @@ impl FileChunkReader {
     /// Compressed bytes read since the last call.
     pub fn take_bytes(&mut self) -> u64 {
         let bytes = self.input.count();
-        bytes - std::mem::replace(&mut self.told, bytes)
+        bytes - std::mem::replace(&mut self.reported, bytes)
     }
 }
 

@@ -52,17 +52,17 @@ pub struct FilesystemSource {
     metadata: Vec<(usize, Field, String)>,
     pub(super) decoder: Box<dyn RowDecoder>,
     pub(super) inputs: Vec<InputFile>,
-    /// Number of partition numbers allocated so far. `closed_lanes` has those that are free for reuse.
-    lanes: usize,
-    closed_lanes: BTreeSet<usize>,
+    /// Number of partition numbers allocated so far. `closed_partitions` has those that are free for reuse.
+    partition_count: usize,
+    closed_partitions: BTreeSet<usize>,
     pub(super) polls: u64,
     pub(super) events: VecDeque<PollResult>,
     errors: ErrorRows,
     /// Fields of the open batch that could not be read and are NULL.
     field_errors: u64,
-    /// The first field error; `field_error_told` is set once one has been returned.
+    /// The first field error; `field_error_reported` is set once one has been returned.
     field_error: Option<String>,
-    field_error_told: bool,
+    field_error_reported: bool,
     notes: Vec<SourceNotice>,
     /// An error that the next poll returns, after the rows before it.
     failed: Option<Error>,
@@ -72,9 +72,9 @@ pub struct FilesystemSource {
     pub(super) gone: MissingFilePolicy,
     pub(super) clock: FileSourceClock,
     /// Pre-scans the files before the first row is read.
-    scout: Option<Box<FilePrescanner>>,
+    prescanner: Option<Box<FilePrescanner>>,
     /// The read size, set only in the pre-scan's own source. That source ignores undecodable rows.
-    pub(super) scouting: Option<usize>,
+    pub(super) prescan_read_bytes: Option<usize>,
 }
 
 impl FilesystemSource {
@@ -123,7 +123,7 @@ impl FilesystemSource {
         if monitoring {
             this.scan()?;
         } else {
-            (0..this.inputs.len()).for_each(|index| this.open_lane(index));
+            (0..this.inputs.len()).for_each(|index| this.open_partition(index));
         }
         Ok(this)
     }
@@ -145,22 +145,22 @@ impl FilesystemSource {
             decoder: decoder(&format.0, &format.1)?,
             format,
             inputs: Vec::new(),
-            lanes: 0,
-            closed_lanes: BTreeSet::new(),
+            partition_count: 0,
+            closed_partitions: BTreeSet::new(),
             polls: 0,
             events: VecDeque::new(),
             errors: ErrorRows::default(),
             field_errors: 0,
             field_error: None,
-            field_error_told: false,
+            field_error_reported: false,
             notes: Vec::new(),
             failed: None,
             constants: None,
             gone: MissingFilePolicy::Refused,
             monitor: None,
             clock,
-            scout: None,
-            scouting: None,
+            prescanner: None,
+            prescan_read_bytes: None,
         })
     }
 
@@ -229,16 +229,16 @@ impl FilesystemSource {
 
 impl PartitionTimes for FilesystemSource {
     fn look_ahead(&mut self, times: &mut dyn EventTimeExtractor) -> Result<bool> {
-        let scout = match self.scout.take() {
-            Some(scout) => Some(scout),
+        let prescanner = match self.prescanner.take() {
+            Some(prescanner) => Some(prescanner),
             None => FilePrescanner::new(self)?.map(Box::new),
         };
-        let Some(mut scout) = scout else { return Ok(true) };
-        if let Some((file, found)) = scout.step(times)? {
+        let Some(mut prescanner) = prescanner else { return Ok(true) };
+        if let Some((file, found)) = prescanner.step(times)? {
             self.inputs[file].expect(found);
         }
-        let done = scout.is_done();
-        self.scout = Some(scout).filter(|_| !done);
+        let done = prescanner.is_done();
+        self.prescanner = Some(prescanner).filter(|_| !done);
         Ok(done)
     }
 
@@ -247,7 +247,7 @@ impl PartitionTimes for FilesystemSource {
     }
 
     fn least_ahead(&self, partition: usize) -> Option<i64> {
-        self.of_lane(partition).and_then(InputFile::least_ahead)
+        self.of_partition(partition).and_then(InputFile::least_ahead)
     }
 
     fn save_watermarks(&mut self, watermarks: &[i64]) {
@@ -263,7 +263,7 @@ impl PartitionTimes for FilesystemSource {
     }
 
     fn restored_watermark(&self, partition: usize) -> Option<i64> {
-        self.of_lane(partition)?.reached
+        self.of_partition(partition)?.reached
     }
 }
 
@@ -307,7 +307,7 @@ impl Source for FilesystemSource {
             let partition = self.inputs[index].partition.as_mut().expect("only open partitions are read");
             let number = partition.number;
             if partition.done {
-                self.close_lane(index);
+                self.close_partition(index);
             }
             self.failed = result.err();
             if self.decoder.rows() == 0 && self.errors.is_empty() {

@@ -79,7 +79,7 @@ impl FileSourceFixture {
             keeps_errors: false,
             retained: 1,
             bridges: Default::default(),
-            obstacles: Default::default(),
+            stall_reasons: Default::default(),
         };
         let clock = self.clock.clone();
         FilesystemSource::new(&source, &options, &place, restored, Box::new(move || clock.load(Ordering::Relaxed)))

@@ -26,7 +26,7 @@ struct CachedFileInfo {
     row: Option<u32>,
     since: i64,
     scan: u64,
-    told: bool,
+    reported: bool,
 }
 
 impl FileScanCache {
@@ -60,7 +60,7 @@ impl FileScanCache {
                     true => content::first_row(&file, &self.top),
                     false => Some(of_inode(file.id.1)),
                 };
-                let look = CachedFileInfo { state, codec: file.codec, row, since: now, scan, told: false };
+                let look = CachedFileInfo { state, codec: file.codec, row, since: now, scan, reported: false };
                 self.looks.entry(file.path.clone()).insert_entry(look).into_mut()
             }
         };
@@ -98,8 +98,8 @@ impl FileScanCache {
     }
 
     /// Whether to log a message about this file. Returns true only once until the file changes.
-    pub fn tell(&mut self, path: &str) -> bool {
-        self.looks.get_mut(path).is_some_and(|look| !std::mem::replace(&mut look.told, true))
+    pub fn report_once(&mut self, path: &str) -> bool {
+        self.looks.get_mut(path).is_some_and(|look| !std::mem::replace(&mut look.reported, true))
     }
 }
 

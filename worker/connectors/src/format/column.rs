@@ -409,8 +409,8 @@ fn take_offsets(offsets: &mut Vec<i32>) -> OffsetBuffer<i32> {
 }
 
 fn take<T: ArrowPrimitiveType>(values: &mut Vec<T::Native>, nulls: Option<NullBuffer>) -> PrimitiveArray<T> {
-    let room = next_capacity(values);
-    let full = std::mem::replace(values, Vec::with_capacity(room));
+    let reserved = next_capacity(values);
+    let full = std::mem::replace(values, Vec::with_capacity(reserved));
     PrimitiveArray::new(ScalarBuffer::from(full), nulls)
 }
 

@@ -28,7 +28,7 @@ pub(crate) use scalar::expected;
 
 /// Parses strings into a column; None is NULL. The inner error is the index of the first string that is not a valid
 /// value of the type.
-pub(crate) fn of_texts(field: &Field, texts: &[Option<&[u8]>]) -> Result<std::result::Result<ArrayRef, usize>> {
+pub(crate) fn parse_column(field: &Field, texts: &[Option<&[u8]>]) -> Result<std::result::Result<ArrayRef, usize>> {
     let mut column = column::DecoderColumn::new(field)?;
     for (at, text) in texts.iter().enumerate() {
         match text {

@@ -10,7 +10,7 @@ use crate::error::{ErrorCode, Error, Result};
 use crate::format::{RegistryError, SchemaRegistry};
 use crate::net::guard::AddressGuard;
 use crate::net::http;
-use crate::net::retry::{RetryAttempts, RetryPolicy, chance};
+use crate::net::retry::{RetryAttempts, RetryPolicy, jitter};
 use ef_proto::connector::{AvroConfluentOptions, SchemaRegistryAuth};
 use ef_proto::secret::SecretString;
 use rand::Rng;
@@ -39,7 +39,7 @@ const ANSWER_BYTES_MAX: usize = 4 << 20;
 pub struct HttpSchemaRegistry {
     client: Client,
     runtime: Runtime,
-    chance: SmallRng,
+    jitter: SmallRng,
     url: String,
     auth: Option<(SecretString, bool)>,
     refused: HashMap<u32, (Instant, String)>,
@@ -75,7 +75,7 @@ impl HttpSchemaRegistry {
             // The Tokio runtime only runs during a request, so idle connections cannot be kept.
             client: http::client(guard, 0, TIMEOUT, TIMEOUT, table)?,
             runtime,
-            chance: chance(place),
+            jitter: jitter(place),
             url: options.url.clone(),
             auth,
             refused: HashMap::new(),
@@ -94,12 +94,12 @@ impl HttpSchemaRegistry {
 
     /// Sends a request, and repeats it if there is no response or a server error.
     fn ask(&mut self, method: Method, path: &str, body: Option<&Value>) -> RegistryHttpResult {
-        let chance: f64 = self.chance.random();
+        let jitter: f64 = self.jitter.random();
         let registry = &*self;
         let work = async {
             let mut attempts = RetryAttempts::new(RetryPolicy { retries_max: Some(TRIES - 1) });
             loop {
-                let trouble = match registry.request(method.clone(), path, body).await {
+                let last_error = match registry.request(method.clone(), path, body).await {
                     Ok((status, body)) if http::passes(status) => {
                         Error::new(ErrorCode::Unavailable, format!("it answers {status}: {}", message(&body)))
                     }
@@ -107,7 +107,7 @@ impl HttpSchemaRegistry {
                     answer => return answer,
                 };
                 // The pause that the server asks for is ignored, because the task is blocked meanwhile.
-                let Some(wait_ms) = attempts.failed(None, chance) else { return Err(trouble) };
+                let Some(wait_ms) = attempts.failed(None, jitter) else { return Err(last_error) };
                 tokio::time::sleep(Duration::from_millis(wait_ms)).await;
             }
         };
@@ -147,7 +147,7 @@ impl HttpSchemaRegistry {
             if answer.0 != StatusCode::NOT_FOUND {
                 return Ok(answer);
             }
-            let Some(wait_ms) = attempts.failed(None, self.chance.random()) else {
+            let Some(wait_ms) = attempts.failed(None, self.jitter.random()) else {
                 if waits {
                     self.waited = Some(now);
                 }

@@ -23,7 +23,7 @@ pub struct ReceivedRequest {
 #[derive(Clone, Debug)]
 pub enum MockResponse {
     /// Responds with this status, extra headers and body.
-    Says(u16, &'static str, String),
+    Responds(u16, &'static str, String),
     /// Closes the connection without a response, or in the middle of the response.
     HangsUp,
     BreaksOff,
@@ -32,7 +32,7 @@ pub enum MockResponse {
 }
 
 pub fn ok() -> MockResponse {
-    MockResponse::Says(200, "", String::new())
+    MockResponse::Responds(200, "", String::new())
 }
 
 /// Starts the service. Returns its address and the requests that it receives. `does` gets the number of the request.
@@ -51,7 +51,7 @@ pub fn service(does: impl Fn(usize, &ReceivedRequest) -> MockResponse + Send + S
                 let _ = say.send(got);
                 let mut answer = |text: String| socket.get_mut().write_all(text.as_bytes()).is_ok();
                 let goes_on = match does {
-                    MockResponse::Says(status, headers, body) => {
+                    MockResponse::Responds(status, headers, body) => {
                         let length = body.len();
                         answer(format!("HTTP/1.1 {status} x\r\ncontent-length: {length}\r\n{headers}\r\n{body}"))
                     }

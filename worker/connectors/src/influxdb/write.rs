@@ -82,9 +82,9 @@ enum RejectedRows {
 /// Finds the rejected rows. QuestDB and InfluxDB 2 answer `{"line":3}`, InfluxDB 3 `{"data":[{"line_number":3}]}`, and
 /// all versions of InfluxDB `partial write: … dropped=2`.
 fn blame(rows: &EncodedRows, body: &[u8]) -> RejectedRows {
-    let said: Value = serde_json::from_slice(body).unwrap_or_default();
+    let parsed_body: Value = serde_json::from_slice(body).unwrap_or_default();
     // Line numbers do not count line breaks inside strings.
-    let line = said["line"].as_u64().or_else(|| said["data"][0]["line_number"].as_u64()).unwrap_or_default();
+    let line = parsed_body["line"].as_u64().or_else(|| parsed_body["data"][0]["line_number"].as_u64()).unwrap_or_default();
     if (1..=rows.rows()).contains(&line) {
         return RejectedRows::Row(line as usize - 1);
     }

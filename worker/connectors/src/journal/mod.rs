@@ -36,7 +36,7 @@ pub use segment::id_of;
 
 pub struct DurableLog<D> {
     disk: D,
-    book: SegmentIndex,
+    index: SegmentIndex,
     id: u64,
 }
 
@@ -66,7 +66,7 @@ impl<D: JournalStorage> DurableLog<D> {
         found: &mut dyn FnMut(RecoveredItem),
     ) -> Result<(DurableLog<D>, JournalOpenReport)> {
         let (segments, known, opened) = open::open(&mut disk, syncs, found)?;
-        Ok((DurableLog { disk, book: SegmentIndex::new(segments, size, syncs), id: known.unwrap_or(id) }, opened))
+        Ok((DurableLog { disk, index: SegmentIndex::new(segments, size, syncs), id: known.unwrap_or(id) }, opened))
     }
 
     /// The id stored in the log's files, or the id given to `open` if there were no files.
@@ -76,27 +76,27 @@ impl<D: JournalStorage> DurableLog<D> {
 
     /// The oldest record, or the next one if there is none.
     pub fn first(&self) -> u64 {
-        self.book.first()
+        self.index.first()
     }
 
     /// The end of the oldest file, if all its records are below `upto` and there is another file.
     pub fn old(&self, upto: u64) -> Option<u64> {
-        self.book.old(upto)
+        self.index.old(upto)
     }
 
     /// The number after the last written record.
     pub fn next(&self) -> u64 {
-        self.book.next()
+        self.index.next()
     }
 
     /// The number after the last durable record.
     pub fn durable(&self) -> u64 {
-        self.book.durable()
+        self.index.durable()
     }
 
     /// Size of the log's files.
     pub fn bytes(&self) -> u64 {
-        self.book.bytes()
+        self.index.bytes()
     }
 
     /// Writes a sealed `chunk` that begins with record [`Self::next`].
@@ -111,17 +111,17 @@ impl<D: JournalStorage> DurableLog<D> {
         let head = head.expect("the owner seals its chunks, and each has a record");
         assert_eq!(head.first, self.next(), "records are numbered without holes");
         let event = Event::Chunk { bytes: chunk.len() as u64 };
-        let mut actions = self.book.step(event);
+        let mut actions = self.index.step(event);
         if actions == [Action::Sync] {
             if let Err(error) = self.sync() {
                 return JournalWriteResult::Failed(error);
             }
-            actions = self.book.step(event);
+            actions = self.index.step(event);
         }
         match self.append(&actions, chunk, owner) {
             Ok(None) => JournalWriteResult::Full,
             Ok(Some(bytes)) => {
-                self.book.step(Event::Written { count: head.count.into(), bytes });
+                self.index.step(Event::Written { count: head.count.into(), bytes });
                 JournalWriteResult::Ok
             }
             Err(error) => {
@@ -163,7 +163,7 @@ impl<D: JournalStorage> DurableLog<D> {
                 self.fall_back();
                 return Err(error);
             }
-            self.book.step(Event::Synced);
+            self.index.step(Event::Synced);
         }
         Ok(self.durable())
     }
@@ -171,7 +171,7 @@ impl<D: JournalStorage> DurableLog<D> {
     /// Removes the chunks of a failed write. If this fails as well, the next file begins with their number and
     /// replaces them.
     fn fall_back(&mut self) {
-        for action in self.book.step(Event::Failed) {
+        for action in self.index.step(Event::Failed) {
             let _ = self.shorten(action);
         }
     }
@@ -210,12 +210,12 @@ impl<D: JournalStorage> DurableLog<D> {
             let what = format!("log: it has records {} to {}; cannot rewind to {to}", self.first(), self.next());
             return Err(Error::corrupt(what));
         }
-        let Some(segment) = self.book.holder(to) else { return self.delete_behind(None).unavailable(failed) };
+        let Some(segment) = self.index.holder(to) else { return self.delete_behind(None).unavailable(failed) };
         let at = self.place(segment, to)?;
-        for action in self.book.step(Event::Rewind { to, at }) {
+        for action in self.index.step(Event::Rewind { to, at }) {
             self.shorten(action).unavailable(failed)?;
         }
-        self.book.step(Event::Rewound { to, at });
+        self.index.step(Event::Rewound { to, at });
         Ok(())
     }
 
@@ -238,15 +238,15 @@ impl<D: JournalStorage> DurableLog<D> {
 
     /// Raises the floor: durable records before this number can be deleted. A failed deletion is retried on the next call.
     pub fn floor(&mut self, floor: u64) -> io::Result<()> {
-        while let [Action::Delete { segment }] = self.book.step(Event::Floor(floor))[..] {
+        while let [Action::Delete { segment }] = self.index.step(Event::Floor(floor))[..] {
             self.disk.delete(&name_of(segment))?;
-            self.book.step(Event::Deleted);
+            self.index.step(Event::Deleted);
         }
         Ok(())
     }
 
     /// Continues at this number, because the disk has lost records that the owner has read.
     pub fn skip_to(&mut self, next: u64) {
-        self.book.step(Event::Skip(next));
+        self.index.step(Event::Skip(next));
     }
 }

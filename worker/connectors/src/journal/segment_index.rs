@@ -249,118 +249,118 @@ mod tests {
     const LIMIT: u64 = 4 << 20;
     const CHUNK: u64 = 512 << 10;
 
-    fn book(segments: &[JournalSegment], limit: u64) -> SegmentIndex {
+    fn index(segments: &[JournalSegment], limit: u64) -> SegmentIndex {
         SegmentIndex::new(segments.to_vec(), limit.into(), JournalSyncMode::Each)
     }
 
-    fn ask(book: &mut SegmentIndex) -> Vec<Action> {
-        book.step(Event::Chunk { bytes: CHUNK })
+    fn ask(index: &mut SegmentIndex) -> Vec<Action> {
+        index.step(Event::Chunk { bytes: CHUNK })
     }
 
     /// Writes ten records; a new file adds a header of 30 bytes.
-    fn write(book: &mut SegmentIndex) -> Vec<Action> {
-        let actions = ask(book);
+    fn write(index: &mut SegmentIndex) -> Vec<Action> {
+        let actions = ask(index);
         let head = if matches!(actions[0], Action::Begin { .. }) { 30 } else { 0 };
         if actions.last() == Some(&Action::Write) {
-            book.step(Event::Written { count: 10, bytes: CHUNK + head });
+            index.step(Event::Written { count: 10, bytes: CHUNK + head });
         }
         actions
     }
 
     #[test]
     fn records_are_durable_after_their_sync_and_not_before() {
-        let mut book = book(&[JournalSegment { first: 0, end: 5, bytes: 100 }], LIMIT);
-        assert_eq!(write(&mut book), [Action::Begin { first: 5 }, Action::Write]);
-        assert_eq!((book.next(), book.durable()), (15, 5));
+        let mut index = index(&[JournalSegment { first: 0, end: 5, bytes: 100 }], LIMIT);
+        assert_eq!(write(&mut index), [Action::Begin { first: 5 }, Action::Write]);
+        assert_eq!((index.next(), index.durable()), (15, 5));
         // 512 KiB are a segment's size at this limit, and only the newest file may be unsynced.
-        assert_eq!(ask(&mut book), [Action::Sync]);
-        book.step(Event::Synced);
-        assert_eq!((book.next(), book.durable()), (15, 15));
-        assert_eq!(ask(&mut book), [Action::Begin { first: 15 }, Action::Write]);
+        assert_eq!(ask(&mut index), [Action::Sync]);
+        index.step(Event::Synced);
+        assert_eq!((index.next(), index.durable()), (15, 15));
+        assert_eq!(ask(&mut index), [Action::Begin { first: 15 }, Action::Write]);
     }
 
     #[test]
     fn first_chunk_after_a_batched_sync_gets_a_mark() {
-        let mut book = SegmentIndex::new(vec![], (LIMIT * 64).into(), JournalSyncMode::Many);
-        assert_eq!(write(&mut book), [Action::Begin { first: 0 }, Action::Write]);
-        assert_eq!(write(&mut book), [Action::Write]);
-        book.step(Event::Synced);
-        assert_eq!(write(&mut book), [Action::Mark { durable: 20 }, Action::Write]);
-        assert_eq!(write(&mut book), [Action::Write]);
+        let mut index = SegmentIndex::new(vec![], (LIMIT * 64).into(), JournalSyncMode::Many);
+        assert_eq!(write(&mut index), [Action::Begin { first: 0 }, Action::Write]);
+        assert_eq!(write(&mut index), [Action::Write]);
+        index.step(Event::Synced);
+        assert_eq!(write(&mut index), [Action::Mark { durable: 20 }, Action::Write]);
+        assert_eq!(write(&mut index), [Action::Write]);
     }
 
     #[test]
     fn failed_file_is_cut_and_never_written_again() {
-        let mut book = book(&[], LIMIT * 64);
-        write(&mut book);
-        book.step(Event::Synced);
-        assert_eq!((write(&mut book), write(&mut book)), (vec![Action::Write], vec![Action::Write]));
-        assert_eq!(book.step(Event::Failed), [Action::Cut { segment: 0, bytes: CHUNK + 30 }], "both chunks are lost");
-        assert_eq!(book.next(), 10);
-        assert_eq!(write(&mut book), [Action::Begin { first: 10 }, Action::Write]);
-        assert_eq!(book.step(Event::Failed), [Action::Delete { segment: 10 }], "nothing in it is durable");
-        assert_eq!((book.next(), book.first()), (10, 0));
+        let mut index = index(&[], LIMIT * 64);
+        write(&mut index);
+        index.step(Event::Synced);
+        assert_eq!((write(&mut index), write(&mut index)), (vec![Action::Write], vec![Action::Write]));
+        assert_eq!(index.step(Event::Failed), [Action::Cut { segment: 0, bytes: CHUNK + 30 }], "both chunks are lost");
+        assert_eq!(index.next(), 10);
+        assert_eq!(write(&mut index), [Action::Begin { first: 10 }, Action::Write]);
+        assert_eq!(index.step(Event::Failed), [Action::Delete { segment: 10 }], "nothing in it is durable");
+        assert_eq!((index.next(), index.first()), (10, 0));
     }
 
     #[test]
     fn full_log_accepts_chunks_after_the_floor_frees_space() {
-        let mut book = book(&[], LIMIT);
+        let mut index = index(&[], LIMIT);
         let mut written = 0;
-        while write(&mut book) != [Action::Full] {
-            book.step(Event::Synced);
+        while write(&mut index) != [Action::Full] {
+            index.step(Event::Synced);
             written += 10;
         }
         assert_eq!(written, 70, "seven chunks and their heads fit into 4 MiB");
-        assert_eq!(book.step(Event::Floor(5)), [], "the first segment holds records up to 10");
-        assert_eq!(ask(&mut book), [Action::Full]);
-        assert_eq!(book.step(Event::Floor(10)), [Action::Delete { segment: 0 }]);
-        assert_eq!(ask(&mut book), [Action::Full], "the disk has it yet");
-        book.step(Event::Deleted);
-        assert_eq!(ask(&mut book), [Action::Begin { first: 70 }, Action::Write]);
+        assert_eq!(index.step(Event::Floor(5)), [], "the first segment holds records up to 10");
+        assert_eq!(ask(&mut index), [Action::Full]);
+        assert_eq!(index.step(Event::Floor(10)), [Action::Delete { segment: 0 }]);
+        assert_eq!(ask(&mut index), [Action::Full], "the disk has it yet");
+        index.step(Event::Deleted);
+        assert_eq!(ask(&mut index), [Action::Begin { first: 70 }, Action::Write]);
     }
 
     #[test]
     fn empty_file_is_replaced_without_deleting_its_successor() {
         for older in [vec![], vec![JournalSegment { first: 3, end: 9, bytes: 100 }]] {
             let empty = JournalSegment { first: 9, end: 9, bytes: 30 };
-            let mut book = book(&[&older[..], &[empty]].concat(), LIMIT);
-            assert_eq!(write(&mut book), [Action::Begin { first: 9 }, Action::Write]);
-            assert_eq!(book.step(Event::Failed), [], "it keeps the number until then");
-            assert_eq!(write(&mut book), [Action::Begin { first: 9 }, Action::Write]);
-            book.step(Event::Synced);
+            let mut index = index(&[&older[..], &[empty]].concat(), LIMIT);
+            assert_eq!(write(&mut index), [Action::Begin { first: 9 }, Action::Write]);
+            assert_eq!(index.step(Event::Failed), [], "it keeps the number until then");
+            assert_eq!(write(&mut index), [Action::Begin { first: 9 }, Action::Write]);
+            index.step(Event::Synced);
             let gone: Vec<Action> = older.iter().map(|older| Action::Delete { segment: older.first }).collect();
-            assert_eq!(book.step(Event::Floor(9)), gone);
+            assert_eq!(index.step(Event::Floor(9)), gone);
         }
     }
 
     #[test]
     fn last_segment_stays_for_its_number() {
-        let mut book = book(&[JournalSegment { first: 3, end: 9, bytes: 100 }], LIMIT);
-        assert_eq!(book.step(Event::Floor(9)), []);
-        assert_eq!((book.first(), book.next()), (3, 9));
-        write(&mut book);
-        assert_eq!(book.step(Event::Floor(9)), [], "the next one may get lost");
-        book.step(Event::Synced);
-        assert_eq!(book.step(Event::Floor(9)), [Action::Delete { segment: 3 }]);
+        let mut index = index(&[JournalSegment { first: 3, end: 9, bytes: 100 }], LIMIT);
+        assert_eq!(index.step(Event::Floor(9)), []);
+        assert_eq!((index.first(), index.next()), (3, 9));
+        write(&mut index);
+        assert_eq!(index.step(Event::Floor(9)), [], "the next one may get lost");
+        index.step(Event::Synced);
+        assert_eq!(index.step(Event::Floor(9)), [Action::Delete { segment: 3 }]);
     }
 
     #[test]
     fn rewound_log_accepts_chunks_after_truncation_and_retains_them() {
         let segments = [0, 10, 20].map(|first| JournalSegment { first, end: first + 10, bytes: 100 });
-        let mut book = book(&segments, LIMIT);
-        assert_eq!(book.step(Event::Floor(15)), [Action::Delete { segment: 0 }]);
-        book.step(Event::Deleted);
-        assert_eq!(book.step(Event::Rewind { to: 12, at: 50 }), [Action::Cut { segment: 10, bytes: 50 }]);
-        assert_eq!(ask(&mut book), [Action::Refuse]);
-        assert_eq!(book.step(Event::Failed), [], "that costs no file");
-        book.step(Event::Rewound { to: 12, at: 50 });
-        assert_eq!((book.first(), book.next(), book.durable()), (10, 12, 12));
-        assert_eq!(write(&mut book), [Action::Begin { first: 12 }, Action::Write]);
-        book.step(Event::Synced);
-        write(&mut book);
-        book.step(Event::Synced);
-        assert_eq!(book.step(Event::Floor(0)), [Action::Delete { segment: 10 }]);
-        book.step(Event::Deleted);
-        assert_eq!(book.step(Event::Floor(0)), [], "the floor went back too");
+        let mut index = index(&segments, LIMIT);
+        assert_eq!(index.step(Event::Floor(15)), [Action::Delete { segment: 0 }]);
+        index.step(Event::Deleted);
+        assert_eq!(index.step(Event::Rewind { to: 12, at: 50 }), [Action::Cut { segment: 10, bytes: 50 }]);
+        assert_eq!(ask(&mut index), [Action::Refuse]);
+        assert_eq!(index.step(Event::Failed), [], "that costs no file");
+        index.step(Event::Rewound { to: 12, at: 50 });
+        assert_eq!((index.first(), index.next(), index.durable()), (10, 12, 12));
+        assert_eq!(write(&mut index), [Action::Begin { first: 12 }, Action::Write]);
+        index.step(Event::Synced);
+        write(&mut index);
+        index.step(Event::Synced);
+        assert_eq!(index.step(Event::Floor(0)), [Action::Delete { segment: 10 }]);
+        index.step(Event::Deleted);
+        assert_eq!(index.step(Event::Floor(0)), [], "the floor went back too");
     }
 }

@@ -40,8 +40,8 @@ struct SimDiskState {
 impl SimDiskState {
     /// Decides whether a call takes effect, and what it returns.
     fn fate(&mut self) -> (bool, io::Result<()>) {
-        let Some(chance) = &mut self.flaky else { return (true, Ok(())) };
-        if chance.random_bool(0.9) { (true, Ok(())) } else { (chance.random(), Err(io::Error::other("EIO"))) }
+        let Some(rng) = &mut self.flaky else { return (true, Ok(())) };
+        if rng.random_bool(0.9) { (true, Ok(())) } else { (rng.random(), Err(io::Error::other("EIO"))) }
     }
 }
 
@@ -176,19 +176,19 @@ impl JournalStorage for SimDisk {
         let taken = platter.files.values().chain(&platter.begun).map(|file| file.bytes.len()).sum::<usize>();
         let full =
             std::mem::take(&mut platter.fail_next) || platter.size.is_some_and(|size| taken + bytes.len() > size);
-        let (whole, told) = platter.fate();
+        let (whole, returned) = platter.fate();
         let SimDiskState { files, begun, .. } = &mut *platter;
         let file = begun.as_mut().or_else(|| files.get_mut(&name)).ok_or(io::ErrorKind::NotFound)?;
         // The disk is full: only a part was written.
         file.bytes.extend_from_slice(if full || !whole { &bytes[..bytes.len() / 2] } else { bytes });
-        if full { Err(io::ErrorKind::StorageFull.into()) } else { told }
+        if full { Err(io::ErrorKind::StorageFull.into()) } else { returned }
     }
 
     fn sync(&mut self) -> io::Result<()> {
         let mut platter = self.0.borrow_mut();
         let name = platter.open.clone().ok_or(io::ErrorKind::NotConnected)?;
         platter.syncs += 1;
-        let (whole, told) = platter.fate();
+        let (whole, returned) = platter.fate();
         if std::mem::take(&mut platter.fail_next) || !whole {
             platter.poisoned.insert(name);
             return Err(io::Error::other("EIO"));
@@ -202,20 +202,20 @@ impl JournalStorage for SimDisk {
         if !lies {
             file.synced = file.bytes.len();
         }
-        told
+        returned
     }
 
     fn cut(&mut self, name: &str, bytes: u64) -> io::Result<()> {
         let mut platter = self.0.borrow_mut();
         (platter.open, platter.begun) = (None, None);
-        let (whole, told) = platter.fate();
+        let (whole, returned) = platter.fate();
         let lies = platter.lying || platter.poisoned.contains(name);
         let file = platter.files.get_mut(name).ok_or(io::ErrorKind::NotFound)?;
         if whole {
             file.bytes.resize(bytes as usize, 0);
             file.synced = if lies { file.synced.min(file.bytes.len()) } else { file.bytes.len() };
         }
-        told
+        returned
     }
 
     fn delete(&mut self, name: &str) -> io::Result<()> {
@@ -223,10 +223,10 @@ impl JournalStorage for SimDisk {
         if platter.begun.is_some() && platter.open.as_deref() == Some(name) {
             (platter.open, platter.begun) = (None, None);
         }
-        let (whole, told) = platter.fate();
+        let (whole, returned) = platter.fate();
         if whole {
             platter.files.remove(name);
         }
-        told
+        returned
     }
 }

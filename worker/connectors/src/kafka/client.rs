@@ -188,7 +188,7 @@ impl KafkaClientContext {
         ));
     }
 
-    pub fn trouble(&self, code: RDKafkaErrorCode, reason: &str) {
+    pub fn record_error(&self, code: RDKafkaErrorCode, reason: &str) {
         self.errors.fetch_add(1, Ordering::Relaxed);
         let report = KafkaErrorReport { code, reason: reason.to_owned() };
         let mut last = lock(&self.last);
@@ -213,7 +213,7 @@ impl ClientContext for KafkaClientContext {
         if code == RDKafkaErrorCode::PartitionEOF {
             return;
         }
-        self.trouble(code, reason);
+        self.record_error(code, reason);
         self.warn(reason);
     }
 }

@@ -34,7 +34,7 @@ impl PartitionPace {
 
 /// The current state of an open partition, as a candidate for the next read.
 pub struct PartitionCandidate<'a> {
-    pub lane: usize,
+    pub split: usize,
     pub pace: &'a mut PartitionPace,
     /// Number of records that can be read now.
     pub ready: usize,
@@ -48,12 +48,12 @@ pub enum PartitionChoice {
     Wait(i64),
 }
 
-pub fn choose<'a>(lanes: impl Iterator<Item = PartitionCandidate<'a>>, now_ms: i64) -> PartitionChoice {
+pub fn choose<'a>(assigned: impl Iterator<Item = PartitionCandidate<'a>>, now_ms: i64) -> PartitionChoice {
     let mut best: Option<(i64, u64, usize)> = None;
     let mut wait = WAIT_MS;
     // The lowest watermark of a partition whose records are being fetched.
     let mut missed = i64::MAX;
-    for PartitionCandidate { lane, pace, ready, watermark } in lanes {
+    for PartitionCandidate { split, pace, ready, watermark } in assigned {
         if ready == 0 {
             let since = *pace.dry_since.get_or_insert(now_ms);
             if !pace.at_end && now_ms - since < PATIENCE_MS {
@@ -67,13 +67,13 @@ pub fn choose<'a>(lanes: impl Iterator<Item = PartitionCandidate<'a>>, now_ms: i
             wait = wait.min(rests);
             continue;
         }
-        let candidate = (watermark, pace.turn, lane);
+        let candidate = (watermark, pace.turn, split);
         if best.is_none_or(|best| candidate < best) {
             best = Some(candidate);
         }
     }
     match best {
-        Some((watermark, _, lane)) if watermark <= missed => PartitionChoice::Read(lane),
+        Some((watermark, _, split)) if watermark <= missed => PartitionChoice::Read(split),
         Some(_) => PartitionChoice::Wait(1),
         None => PartitionChoice::Wait(wait.clamp(1, WAIT_MS)),
     }
@@ -86,9 +86,9 @@ mod tests {
     use rand::{Rng, SeedableRng};
 
     /// Calls `choose` with the (ready, watermark) pair of each partition.
-    fn choice(paces: &mut [PartitionPace], lanes: &[(usize, i64)], now_ms: i64) -> PartitionChoice {
-        let lanes = lanes.iter().zip(paces).enumerate();
-        choose(lanes.map(|(lane, (&(ready, watermark), pace))| PartitionCandidate { lane, pace, ready, watermark }), now_ms)
+    fn choice(paces: &mut [PartitionPace], assigned: &[(usize, i64)], now_ms: i64) -> PartitionChoice {
+        let assigned = assigned.iter().zip(paces).enumerate();
+        choose(assigned.map(|(split, (&(ready, watermark), pace))| PartitionCandidate { split, pace, ready, watermark }), now_ms)
     }
 
     fn paces(count: usize) -> Vec<PartitionPace> {
@@ -122,9 +122,9 @@ mod tests {
     fn partitions_with_equal_watermarks_take_turns() {
         let mut three = paces(3);
         for turn in 1..=9 {
-            let PartitionChoice::Read(lane) = choice(&mut three, &[(5000, i64::MIN); 3], 1000) else { panic!("all are full") };
-            assert_eq!(lane as u64, (turn - 1) % 3);
-            three[lane].read(turn, 1000);
+            let PartitionChoice::Read(split) = choice(&mut three, &[(5000, i64::MIN); 3], 1000) else { panic!("all are full") };
+            assert_eq!(split as u64, (turn - 1) % 3);
+            three[split].read(turn, 1000);
         }
     }
 
@@ -134,42 +134,42 @@ mod tests {
         let count = rng.random_range(1..6);
         let mut paces = paces(count);
         let mut coming: Vec<usize> = (0..count).map(|_| rng.random_range(0..30_000)).collect();
-        let (mut lanes, mut dry) = (vec![(0, i64::MIN); count], vec![None; count]);
+        let (mut assigned, mut dry) = (vec![(0, i64::MIN); count], vec![None; count]);
         let (mut turn, mut now) = (0, 1000);
         for _ in 0..100_000 {
-            if coming.iter().all(|records| *records == 0) && lanes.iter().all(|(ready, _)| *ready == 0) {
+            if coming.iter().all(|records| *records == 0) && assigned.iter().all(|(ready, _)| *ready == 0) {
                 return Ok(());
             }
-            for lane in 0..count {
-                let fetched = if rng.random_bool(0.1) { rng.random_range(0..=coming[lane].min(4000)) } else { 0 };
-                coming[lane] -= fetched;
-                lanes[lane].0 += fetched;
-                dry[lane] = if lanes[lane].0 > 0 { None } else { dry[lane].or(Some(now)) };
+            for split in 0..count {
+                let fetched = if rng.random_bool(0.1) { rng.random_range(0..=coming[split].min(4000)) } else { 0 };
+                coming[split] -= fetched;
+                assigned[split].0 += fetched;
+                dry[split] = if assigned[split].0 > 0 { None } else { dry[split].or(Some(now)) };
             }
-            match choose(&mut paces, &lanes, now) {
+            match choose(&mut paces, &assigned, now) {
                 PartitionChoice::Read(chosen) => {
-                    let (ready, mine) = lanes[chosen];
+                    let (ready, mine) = assigned[chosen];
                     if ready == 0 {
                         return Err(format!("seed {seed}: lane {chosen} has nothing"));
                     }
-                    for (lane, &(ready, watermark)) in lanes.iter().enumerate().filter(|lane| lane.1.1 < mine) {
-                        let dry_shortly = dry[lane].is_some_and(|since| now - since < PATIENCE_MS);
-                        if ready >= RUSH || dry_shortly && !paces[lane].at_end {
-                            return Err(format!("seed {seed}: {chosen} at {mine} before {lane} at {watermark}"));
+                    for (split, &(ready, watermark)) in assigned.iter().enumerate().filter(|split| split.1.1 < mine) {
+                        let dry_shortly = dry[split].is_some_and(|since| now - since < PATIENCE_MS);
+                        if ready >= RUSH || dry_shortly && !paces[split].at_end {
+                            return Err(format!("seed {seed}: {chosen} at {mine} before {split} at {watermark}"));
                         }
                     }
                     let taken = ready.min(8192);
                     turn += 1;
                     paces[chosen].read(turn, now);
                     paces[chosen].at_end = taken == ready && coming[chosen] == 0;
-                    lanes[chosen] = (ready - taken, mine.max(0) + rng.random_range(0..=taken as i64));
+                    assigned[chosen] = (ready - taken, mine.max(0) + rng.random_range(0..=taken as i64));
                 }
                 PartitionChoice::Wait(ms) if (1..=WAIT_MS).contains(&ms) => now += ms,
                 PartitionChoice::Wait(ms) => return Err(format!("seed {seed}: a wait of {ms} ms")),
             }
             now += rng.random_range(0..3);
         }
-        Err(format!("seed {seed}: {coming:?} and {lanes:?} are left at {now}"))
+        Err(format!("seed {seed}: {coming:?} and {assigned:?} are left at {now}"))
     }
 
     #[test]
@@ -179,12 +179,12 @@ mod tests {
 
     #[test]
     fn choices_that_ignore_the_order_or_a_partition_are_caught() {
-        let first_come = |_: &mut [PartitionPace], lanes: &[(usize, i64)], _| {
-            lanes.iter().position(|(ready, _)| *ready > 0).map_or(PartitionChoice::Wait(1), PartitionChoice::Read)
+        let first_come = |_: &mut [PartitionPace], assigned: &[(usize, i64)], _| {
+            assigned.iter().position(|(ready, _)| *ready > 0).map_or(PartitionChoice::Wait(1), PartitionChoice::Read)
         };
         assert!((0..300).try_for_each(|seed| drive(seed, first_come)).is_err());
-        let never_few = |paces: &mut [PartitionPace], lanes: &[(usize, i64)], now| {
-            let many: Vec<_> = lanes.iter().map(|&(ready, at)| (if ready < RUSH { 0 } else { ready }, at)).collect();
+        let never_few = |paces: &mut [PartitionPace], assigned: &[(usize, i64)], now| {
+            let many: Vec<_> = assigned.iter().map(|&(ready, at)| (if ready < RUSH { 0 } else { ready }, at)).collect();
             choice(paces, &many, now)
         };
         let error = (0..300).try_for_each(|seed| drive(seed, never_few)).expect_err("few are left for ever");

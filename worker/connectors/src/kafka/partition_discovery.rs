@@ -33,14 +33,14 @@ const TRIES: usize = 4;
 const TRY_AGAIN: Duration = Duration::from_millis(500);
 
 /// Pause before brokers that did not respond are asked again.
-const AWAY: Duration = Duration::from_secs(2);
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A result of partition discovery, sent to the source.
 pub enum DiscoveryResult {
     /// New partitions of this subtask. The first report, which may be empty, completes the start.
     Found(BTreeMap<KafkaTopicPartition, PartitionOffsets>),
     /// Partitions that are being read, but whose topics were deleted and recreated, with their new start offsets.
-    Anew(BTreeMap<KafkaTopicPartition, PartitionOffsets>),
+    Recreated(BTreeMap<KafkaTopicPartition, PartitionOffsets>),
     /// The first discovery failed, or a topic was replaced. No further report follows.
     Failed(Error),
 }
@@ -103,23 +103,23 @@ impl PartitionDiscovery {
         };
         let interval = self.options.discovery_ms.map(Duration::from_millis);
         loop {
-            let are_away = self.server.is_met();
-            let woken = match if are_away { Some(AWAY) } else { interval } {
+            let are_unreachable = self.server.is_met();
+            let woken = match if are_unreachable { Some(PROBE_INTERVAL) } else { interval } {
                 Some(pause) => gone.recv_timeout(pause),
                 None => gone.recv().map_err(|_| RecvTimeoutError::Disconnected),
             };
             if woken == Err(RecvTimeoutError::Disconnected) {
                 return;
             }
-            let has_trouble = are_away || woken.is_ok();
-            if has_trouble && !self.finds_brokers() {
+            let has_error = are_unreachable || woken.is_ok();
+            if has_error && !self.finds_brokers() {
                 continue;
             }
             if interval.is_none() {
                 continue;
             }
             match self.again(&mut known) {
-                Ok([found, anew]) => {
+                Ok([found, recreated]) => {
                     for (of, progress) in &found {
                         tracing::info!(
                             "{}: new partition {} of topic {}, from {}",
@@ -133,7 +133,7 @@ impl PartitionDiscovery {
                     if !found.is_empty() && answers.send(DiscoveryResult::Found(found)).is_err() {
                         return;
                     }
-                    if !anew.is_empty() && answers.send(DiscoveryResult::Anew(anew)).is_err() {
+                    if !recreated.is_empty() && answers.send(DiscoveryResult::Recreated(recreated)).is_err() {
                         return;
                     }
                 }
@@ -229,11 +229,11 @@ impl PartitionDiscovery {
         let mut found: BTreeMap<KafkaTopicPartition, PartitionOffsets> =
             new.into_iter().zip(starts).map(|(of, next)| (of, PartitionOffsets::at(next))).collect();
         found.extend(known.iter().map(|(of, topic)| (of.clone(), PartitionOffsets { topic: *topic, ..PartitionOffsets::at(0) })));
-        let anew = self.recognise(&ask, &listed, &mut found)?;
+        let recreated = self.recognise(&ask, &listed, &mut found)?;
         known.iter_mut().for_each(|(of, topic)| *topic = found.get(of).and_then(|progress| progress.topic));
-        let anew = anew.into_iter().filter_map(|of| found.remove_entry(&of)).collect();
+        let recreated = recreated.into_iter().filter_map(|of| found.remove_entry(&of)).collect();
         found.retain(|of, _| !known.contains_key(of));
-        Ok([found, anew])
+        Ok([found, recreated])
     }
 
     /// Sets the topic ids of partitions. Returns the partitions of replaced topics, which start again.
@@ -244,15 +244,15 @@ impl PartitionDiscovery {
         found: &mut BTreeMap<KafkaTopicPartition, PartitionOffsets>,
     ) -> Result<Vec<KafkaTopicPartition>> {
         let ids = ask.ids(&found.keys().map(|of| of.topic.as_str()).collect())?;
-        let mut anew = Vec::new();
+        let mut recreated = Vec::new();
         for (of, progress) in found.iter_mut() {
             // A missing topic may reappear.
             let Some(id) = ids.get(&of.topic).copied() else { continue };
             if progress.topic.replace(id).is_some_and(|before| before != id) {
-                anew.push(of.clone());
+                recreated.push(of.clone());
             }
         }
-        let Some(first) = anew.first() else { return Ok(anew) };
+        let Some(first) = recreated.first() else { return Ok(recreated) };
         let Some(reset) = self.options.reset else {
             let what = format!(
                 "topic {} has been deleted and made again: what was read of its partition {} is not in it; to read the new \
@@ -263,7 +263,7 @@ impl PartitionDiscovery {
         };
         tracing::warn!("{}: topic {} has been deleted and made again; its offsets are reset", self.name, first.topic);
         // The new topic may have fewer partitions.
-        let (there, gone): (Vec<_>, Vec<_>) = anew.into_iter().partition(|of| listed.contains(of));
+        let (there, gone): (Vec<_>, Vec<_>) = recreated.into_iter().partition(|of| listed.contains(of));
         found.retain(|of, _| !gone.contains(of));
         for (of, next) in there.iter().zip(ask.offsets(&there, at(reset))?) {
             let progress = found.get_mut(of).expect("taken from it");

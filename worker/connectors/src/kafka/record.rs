@@ -52,7 +52,7 @@ pub struct KafkaRecordDecoder {
     errors: ErrorRows,
     nulled: NulledFieldErrors,
     field_error: Option<String>,
-    field_error_told: bool,
+    field_error_reported: bool,
     /// Bytes of keys and values in the open batch.
     bytes: u64,
     tombstones: u64,
@@ -126,7 +126,7 @@ impl KafkaRecordDecoder {
             errors: ErrorRows::default(),
             nulled: NulledFieldErrors::default(),
             field_error: None,
-            field_error_told: false,
+            field_error_reported: false,
             bytes: 0,
             tombstones: 0,
             passed: 0,
@@ -267,7 +267,7 @@ impl KafkaRecordDecoder {
     #[cold]
     fn note_nulled(&mut self, topic: &str, partition: i32, record: &KafkaConsumerRecord<'_>) {
         let Some(first) = self.nulled.first.take() else { return };
-        if !std::mem::replace(&mut self.field_error_told, true) {
+        if !std::mem::replace(&mut self.field_error_reported, true) {
             let offset = record.offset();
             self.field_error = Some(format!("topic {topic} partition {partition} offset {offset}: {first}"));
         }

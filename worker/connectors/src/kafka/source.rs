@@ -74,8 +74,8 @@ struct KafkaSourceReader {
     rows: KafkaRecordDecoder,
     /// Without watermarks a batch may have rows of several partitions.
     mixes: bool,
-    lanes: Vec<AssignedPartition>,
-    /// Created when the partitions are known. Dropped after `lanes`, whose queues belong to this client.
+    assigned: Vec<AssignedPartition>,
+    /// Created when the partitions are known. Dropped after `assigned`, whose queues belong to this client.
     client: Option<Arc<KafkaConsumerClient>>,
     /// Partitions of the checkpoint, until the first discovery has succeeded.
     waiting: BTreeMap<KafkaTopicPartition, PartitionOffsets>,
@@ -128,7 +128,7 @@ impl KafkaSourceReader {
             parallelism: place.parallelism,
             restored,
             now_ms,
-            server: place.obstacles.reporter(),
+            server: place.stall_reasons.reporter(),
         };
         let (answer, answers) = sync_channel(1);
         let (errors_to_finder, gone) = sync_channel(1);
@@ -142,7 +142,7 @@ impl KafkaSourceReader {
             place: place.clone(),
             rows: KafkaRecordDecoder::new(source, options, place)?,
             mixes: source.watermark.is_none(),
-            lanes: Vec::new(),
+            assigned: Vec::new(),
             client: None,
             waiting,
             origin,
@@ -163,13 +163,13 @@ impl KafkaSourceReader {
     fn open(&mut self, found: BTreeMap<KafkaTopicPartition, PartitionOffsets>, now_ms: i64) -> Result<()> {
         let is_first = !std::mem::replace(&mut self.found, true);
         self.waiting.clear();
-        let (partitions, lanes_before) = (found.len(), self.lanes.len());
+        let (partitions, assigned_before) = (found.len(), self.assigned.len());
         for (of, progress) in found {
             let done = progress.end.is_some_and(|end| progress.next >= end);
             let mut queue = None;
             // The number reported to the task is the index among opened partitions: an unbounded source never closes a
             // partition, and a bounded source gets no new ones.
-            let number = self.lanes.iter().filter(|lane| lane.number != usize::MAX).count();
+            let number = self.assigned.iter().filter(|split| split.number != usize::MAX).count();
             if !done {
                 if self.client.is_none() {
                     let client = consumer::connect(&self.options, &self.place, &self.name, partitions, now_ms)?;
@@ -187,11 +187,11 @@ impl KafkaSourceReader {
             }
             let number = if done { usize::MAX } else { number };
             let is_confirmed = progress.end == Some(progress.next);
-            let lane = AssignedPartition { of, progress, number, queue, pace: PartitionPace::default(), is_confirmed };
-            self.lanes.push(lane);
+            let split = AssignedPartition { of, progress, number, queue, pace: PartitionPace::default(), is_confirmed };
+            self.assigned.push(split);
         }
-        let begun = self.lanes[lanes_before..].iter().filter(|lane| lane.queue.is_some());
-        let begun: Vec<_> = begun.map(|lane| (&lane.of, lane.progress)).collect();
+        let begun = self.assigned[assigned_before..].iter().filter(|split| split.queue.is_some());
+        let begun: Vec<_> = begun.map(|split| (&split.of, split.progress)).collect();
         if !begun.is_empty() {
             let client = self.client.as_ref().expect("made for the first of them");
             consumer::assign(client, &begun, self.options.reset)?;
@@ -203,20 +203,20 @@ impl KafkaSourceReader {
     }
 
     /// Seeks these partitions to the given offsets, because their topics were replaced.
-    fn begin_anew(&mut self, anew: &BTreeMap<KafkaTopicPartition, PartitionOffsets>) -> Result<()> {
+    fn reset_recreated(&mut self, recreated: &BTreeMap<KafkaTopicPartition, PartitionOffsets>) -> Result<()> {
         let mut changed = Vec::new();
-        for lane in &mut self.lanes {
-            let Some(begin) = anew.get(&lane.of) else { continue };
+        for split in &mut self.assigned {
+            let Some(begin) = recreated.get(&split.of) else { continue };
             // Without a topic id, librdkafka has already noticed that the new topic is shorter, and has reset the offset itself.
-            if lane.progress.topic.is_some()
-                && let Some(queue) = &mut lane.queue
+            if split.progress.topic.is_some()
+                && let Some(queue) = &mut split.queue
             {
                 queue.forget();
-                (lane.progress.next, lane.progress.leader_epoch) = (begin.next, None);
-                lane.is_confirmed = false;
-                changed.push((&lane.of, *begin));
+                (split.progress.next, split.progress.leader_epoch) = (begin.next, None);
+                split.is_confirmed = false;
+                changed.push((&split.of, *begin));
             }
-            lane.progress.topic = begin.topic;
+            split.progress.topic = begin.topic;
         }
         match &self.client {
             Some(client) if !changed.is_empty() => consumer::seek(client, &changed),
@@ -266,36 +266,36 @@ impl KafkaSourceReader {
 
     /// Chooses the partition that is furthest behind and has records.
     fn choose(&mut self, watermarks: &[i64], now_ms: i64) -> PartitionChoice {
-        let standings = self.lanes.iter_mut().enumerate().filter_map(|(lane, AssignedPartition { number, queue, pace, .. })| {
+        let standings = self.assigned.iter_mut().enumerate().filter_map(|(split, AssignedPartition { number, queue, pace, .. })| {
             let ready = queue.as_ref()?.ready();
-            Some(PartitionCandidate { lane, pace, ready, watermark: watermarks.get(*number).copied().unwrap_or(i64::MIN) })
+            Some(PartitionCandidate { split, pace, ready, watermark: watermarks.get(*number).copied().unwrap_or(i64::MIN) })
         });
         pace::choose(standings, now_ms)
     }
 
     /// Decodes records from a partition's queue until the batch is full.
     fn read(&mut self, index: usize, now_ms: i64) {
-        let lane = &mut self.lanes[index];
+        let split = &mut self.assigned[index];
         self.turns += 1;
-        lane.pace.read(self.turns, now_ms);
-        let Some(queue) = &mut lane.queue else { return };
-        let PartitionOffsets { next, end, topic, leader_epoch } = &mut lane.progress;
+        split.pace.read(self.turns, now_ms);
+        let Some(queue) = &mut split.queue else { return };
+        let PartitionOffsets { next, end, topic, leader_epoch } = &mut split.progress;
         let end = end.unwrap_or(i64::MAX);
         // Only with a reset policy may librdkafka continue at another offset by itself.
         let may_go_back = self.options.reset.is_some();
         let mut partition_error = None;
-        let is_confirmed = &mut lane.is_confirmed;
+        let is_confirmed = &mut split.is_confirmed;
         while !self.rows.is_full() && *next < end {
             let Some(record) = queue.pop() else { break };
             match record.error() {
                 None if record.offset() >= end => (*next, *is_confirmed) = (end, true),
                 None => {
-                    (lane.pace.at_end, *is_confirmed) = (false, true);
+                    (split.pace.at_end, *is_confirmed) = (false, true);
                     if record.offset() < *next {
                         // The offset went backwards, perhaps because the topic was replaced. Discovery will find its new id.
                         *topic = None;
                     }
-                    let pushed = self.rows.push(&lane.of.topic, lane.of.number, &record);
+                    let pushed = self.rows.push(&split.of.topic, split.of.number, &record);
                     *leader_epoch = record.leader_epoch();
                     *next = record.offset() + 1;
                     if let Err(error) = pushed {
@@ -309,7 +309,7 @@ impl KafkaSourceReader {
                     }
                     // After the last record there may be control records of transactions, and records of aborted ones.
                     *next = (*next).max(record.offset());
-                    (lane.pace.at_end, *is_confirmed) = (true, true);
+                    (split.pace.at_end, *is_confirmed) = (true, true);
                 }
                 Some(code) => {
                     partition_error = Some((code, record.offset(), record.reason()));
@@ -327,29 +327,29 @@ impl KafkaSourceReader {
 
     /// Closes a partition that was read to its end.
     fn close(&mut self, index: usize) {
-        let lane = &mut self.lanes[index];
-        lane.queue = None;
-        self.events.push_back(PollResult::Closed(lane.number));
+        let split = &mut self.assigned[index];
+        split.queue = None;
+        self.events.push_back(PollResult::Closed(split.number));
         let mut list = TopicPartitionList::with_capacity(1);
-        list.add_partition(&lane.of.topic, lane.of.number);
+        list.add_partition(&split.of.topic, split.of.number);
         if let Some(client) = &self.client
             && let Err(error) = client.incremental_unassign(&list)
         {
             // The client keeps fetching until its buffer is full, which does no harm.
-            client.context().warn(&format!("topic {} partition {}: {error}", lane.of.topic, lane.of.number));
+            client.context().warn(&format!("topic {} partition {}: {error}", split.of.topic, split.of.number));
         }
     }
 
     /// Handles an error event of a partition. Fails if waiting does not help.
     fn handle_error(&mut self, index: usize, code: RDKafkaErrorCode, offset: i64, reason: &str) -> Result<()> {
         use RDKafkaErrorCode as E;
-        let lane = &self.lanes[index];
-        let what = format!("topic {} partition {}", lane.of.topic, lane.of.number);
+        let split = &self.assigned[index];
+        let what = format!("topic {} partition {}", split.of.topic, split.of.number);
         let client = self.client.as_ref().expect("its queue had an event");
         match code {
             E::AutoOffsetReset | E::OffsetOutOfRange => {
-                let wanted = if offset >= 0 { offset } else { lane.progress.next };
-                let range = client.fetch_watermarks(&lane.of.topic, lane.of.number, RANGE);
+                let wanted = if offset >= 0 { offset } else { split.progress.next };
+                let range = client.fetch_watermarks(&split.of.topic, split.of.number, RANGE);
                 let why = match range {
                     // The offset exists, but records that were read before it are lost.
                     Ok((low, high)) if (low..=high).contains(&wanted) => {
@@ -367,11 +367,11 @@ impl KafkaSourceReader {
                 )))
             }
             E::BadMessage | E::BadCompression | E::InvalidMessage => {
-                Err(Error::corrupt(format!("{what} offset {}: {reason}", lane.progress.next)))
+                Err(Error::corrupt(format!("{what} offset {}: {reason}", split.progress.next)))
             }
             E::TopicAuthorizationFailed => Err(client::explain_code(code, &what, &self.options.client.bootstrap, None)),
             _ => {
-                client.context().trouble(code, reason);
+                client.context().record_error(code, reason);
                 client.context().warn(&format!("{what}: {reason}; it is tried again"));
                 Ok(())
             }
@@ -390,7 +390,7 @@ impl Source for KafkaSourceReader {
         if let Some(error) = &self.failed {
             return Err(within(&self.name, error.clone()));
         }
-        let read = self.lanes.iter().map(|lane| (&lane.of, lane.progress));
+        let read = self.assigned.iter().map(|split| (&split.of, split.progress));
         let waiting = self.waiting.iter().map(|(of, progress)| (of, *progress));
         let subtask = (self.place.index, self.place.parallelism);
         position::write(subtask, self.found, &self.origin, read.chain(waiting))
@@ -405,8 +405,8 @@ impl Source for KafkaSourceReader {
             if self.snapshots.len() >= SNAPSHOTS_MAX {
                 self.snapshots.pop_front();
             }
-            let confirmed = self.lanes.iter().filter(|lane| lane.is_confirmed);
-            let offsets = confirmed.map(|lane| (lane.of.clone(), lane.progress.next)).collect();
+            let confirmed = self.assigned.iter().filter(|split| split.is_confirmed);
+            let offsets = confirmed.map(|split| (split.of.clone(), split.progress.next)).collect();
             self.snapshots.push_back((epoch, offsets));
         }
         self.position()
@@ -438,8 +438,8 @@ impl Source for KafkaSourceReader {
             to.set(Counter::ConnectionErrors, client.context().errors());
             to.set(Counter::CommitFailures, client.context().commit_failures());
         }
-        let behind = |lane: &AssignedPartition| Some(lane.queue.as_ref()?.end()?.saturating_sub(lane.progress.next).max(0) as u64);
-        to.set(Counter::WaitingRows, self.lanes.iter().filter_map(behind).sum());
+        let behind = |split: &AssignedPartition| Some(split.queue.as_ref()?.end()?.saturating_sub(split.progress.next).max(0) as u64);
+        to.set(Counter::WaitingRows, self.assigned.iter().filter_map(behind).sum());
     }
 }
 
@@ -459,8 +459,8 @@ impl KafkaSourceReader {
                     self.open(found, now_ms)?;
                     continue;
                 }
-                Ok(DiscoveryResult::Anew(anew)) => {
-                    self.begin_anew(&anew)?;
+                Ok(DiscoveryResult::Recreated(recreated)) => {
+                    self.reset_recreated(&recreated)?;
                     continue;
                 }
                 Ok(DiscoveryResult::Failed(error)) => return Err(error),
@@ -472,7 +472,7 @@ impl KafkaSourceReader {
             if !self.found {
                 return Ok(PollResult::Wait(WAIT_MS as u64));
             }
-            if self.bounded() && self.lanes.iter().all(|lane| lane.queue.is_none()) {
+            if self.bounded() && self.assigned.iter().all(|split| split.queue.is_none()) {
                 return Ok(PollResult::End);
             }
             let index = match self.choose(watermarks, now_ms) {
@@ -485,7 +485,7 @@ impl KafkaSourceReader {
                 self.read(other, now_ms);
             }
             if !self.rows.is_empty() {
-                return self.rows.take(self.lanes[index].number).map(PollResult::Batch);
+                return self.rows.take(self.assigned[index].number).map(PollResult::Batch);
             }
         }
     }
@@ -494,7 +494,7 @@ impl KafkaSourceReader {
 impl Drop for KafkaSourceReader {
     /// Closes the connections on a separate thread, which may block on a broker. The task waits for it only briefly.
     fn drop(&mut self) {
-        self.lanes.clear();
+        self.assigned.clear();
         let Some(client) = self.client.take() else { return };
         let (done, closed) = sync_channel(1);
         let closing = std::thread::Builder::new().name("kafka-close".into()).spawn(move || {

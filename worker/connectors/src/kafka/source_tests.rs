@@ -89,7 +89,7 @@ impl World {
         }
         map.entry("properties.bootstrap.servers".into()).or_insert(self.cluster.bootstrap_servers());
         let fields = vec![Field::new("n", DataType::Int64, true)];
-        Table { options: map, fields, metadata: vec![], watermark: false, obstacles: StallReasons::default() }
+        Table { options: map, fields, metadata: vec![], watermark: false, stall_reasons: StallReasons::default() }
     }
 }
 
@@ -101,7 +101,7 @@ struct Table {
     metadata: Vec<(&'static str, Field)>,
     /// The table has a watermark, so each batch is from one partition.
     watermark: bool,
-    obstacles: StallReasons,
+    stall_reasons: StallReasons,
 }
 
 impl Table {
@@ -147,7 +147,7 @@ impl Table {
             keeps_errors: false,
             retained: 1,
             bridges: Default::default(),
-            obstacles: self.obstacles.clone(),
+            stall_reasons: self.stall_reasons.clone(),
         };
         let start = Instant::now();
         let clock = Box::new(move || start.elapsed().as_millis() as i64);
@@ -597,7 +597,7 @@ fn unreachable_brokers_are_reported_until_one_answers_without_new_records() {
     let table = world.table(&[("topic", "t")]);
     let mut source = table.open(0, 1, &[]).expect("opens");
     read(source.as_mut(), |batches| count(batches) == 1).expect("reads");
-    let told = || table.obstacles.worst();
+    let told = || table.stall_reasons.worst();
     assert_eq!(told(), None);
     world.cluster.broker_down(1).expect("the mock obeys");
     read(source.as_mut(), |_| told().is_some()).expect("it waits");
@@ -615,7 +615,7 @@ fn leaderless_partition_stalls_only_its_readers() {
         let table = world.table(&[topics]);
         let mut source = table.open(0, 1, &[]).expect("opens");
         read(source.as_mut(), |batches| count(batches) == 1).expect("reads");
-        let told = || table.obstacles.worst().map(|obstacle| obstacle.what);
+        let told = || table.stall_reasons.worst().map(|obstacle| obstacle.what);
         world.cluster.partition_leader("u", 0, None).expect("the mock obeys");
         world.cluster.broker_down(1).expect("the mock obeys");
         read(source.as_mut(), |_| told().is_some()).expect("it waits");

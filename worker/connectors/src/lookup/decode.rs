@@ -7,7 +7,7 @@
 use super::RawLookupValue;
 use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::format::decode::{DecodeProgress, DecodeStopReason};
-use crate::format::{RowDecoder, decoder, expected, of_texts};
+use crate::format::{RowDecoder, decoder, expected, parse_column};
 use arrow_array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow_schema::SchemaRef;
 use arrow_select::concat::concat_batches;
@@ -91,7 +91,7 @@ impl LookupDecoder {
                 RawLookupValue::Fields(fields) => fields.get(i).and_then(Option::as_deref),
             };
             let texts: Vec<Option<&[u8]>> = found.iter().map(text).collect();
-            let column = of_texts(field, &texts).map_err(|error| (0, error))?;
+            let column = parse_column(field, &texts).map_err(|error| (0, error))?;
             columns.push(column.map_err(|at| {
                 let what = match texts[at] {
                     None => format!("column `{}` is NOT NULL and has no value", field.name),

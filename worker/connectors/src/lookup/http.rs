@@ -5,13 +5,13 @@
 //! content, fail the lookup. There is one request per key, with as many in flight as the capacity allows, on one thread
 //! with its own runtime.
 
-use super::{RawLookupResponse, LookupKeys, LookupChannels, LookupByteCount, RawLookupValue, SharedLookupState, given_up};
+use super::{RawLookupResponse, LookupKeys, LookupChannels, LookupByteCount, RawLookupValue, SharedLookupState, final_error};
 use crate::SubtaskContext;
 use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::net::guard::AddressGuard;
 use crate::net::http::{self, ResponseBodyKind};
 use crate::net::request;
-use crate::net::retry::{RetryAttempts, RetryPolicy, chance};
+use crate::net::retry::{RetryAttempts, RetryPolicy, jitter};
 use crate::sync::lock;
 use ef_proto::connector::lookup::{HttpLookupOptions, LookupOptions, UrlPiece, url_pieces};
 use ef_proto::plan::LookupJoin;
@@ -31,7 +31,7 @@ struct Http {
     headers: HeaderMap,
     address: Address,
     options: LookupOptions,
-    chance: Mutex<SmallRng>,
+    jitter: Mutex<SmallRng>,
     response_bytes_max: usize,
     /// Limits the requests in flight, across all batches.
     capacity: Semaphore,
@@ -58,7 +58,7 @@ pub(super) fn driver(
         headers,
         address: Address::new(options, spec, place, guard)?,
         options: spec.options.clone(),
-        chance: Mutex::new(chance(place)),
+        jitter: Mutex::new(jitter(place)),
         response_bytes_max: options.response_bytes_max as usize,
         capacity: Semaphore::new(in_flight_max),
         in_flight_max,
@@ -211,8 +211,8 @@ impl Http {
                 if passes {
                     self.shared.server.meets(SubtaskStallKind::Server, error.message.as_str());
                 }
-                let wait_ms = attempts.failed(after_ms, lock(&self.chance).random());
-                let Some(wait_ms) = wait_ms.filter(|_| passes) else { return Err(given_up(&attempts, error)) };
+                let wait_ms = attempts.failed(after_ms, lock(&self.jitter).random());
+                let Some(wait_ms) = wait_ms.filter(|_| passes) else { return Err(final_error(&attempts, error)) };
                 tokio::time::sleep(Duration::from_millis(wait_ms)).await;
             }
         };

@@ -115,7 +115,7 @@ impl SharedLookupState {
 
 /// The error of the last attempt, with the number of attempts if there were several.
 #[cfg(any(feature = "redis", feature = "http"))]
-fn given_up(attempts: &RetryAttempts, error: Error) -> Error {
+fn final_error(attempts: &RetryAttempts, error: Error) -> Error {
     match attempts.failures {
         0 | 1 => error,
         count => error.with_message(format!("{} (after {count} attempts)", error.message)),
@@ -128,7 +128,7 @@ pub fn lookup(spec: &LookupJoin, place: &SubtaskContext, clock: ProcessingClock)
         table: spec.table.clone(),
         names: spec.keys.iter().map(|key| key.field.name.clone()).collect(),
         left: AtomicBool::new(false),
-        server: place.obstacles.reporter(),
+        server: place.stall_reasons.reporter(),
     });
     let (requests, from_task) = mpsc::channel(REQUESTS_MAX);
     // One slot for each request that may be open, so the queue is never full.

@@ -1,9 +1,9 @@
 //! Batched lookups: all waiting keys are requested together, up to the capacity, so the next round fills while one is
 //! in flight. An unreachable server is retried, and so are keys without a row, as often as the options allow.
 
-use super::{RawLookupResponse, LookupKeys, LookupChannels, LookupByteCount, RawLookupValue, SharedLookupState, given_up};
+use super::{RawLookupResponse, LookupKeys, LookupChannels, LookupByteCount, RawLookupValue, SharedLookupState, final_error};
 use crate::error::{ErrorCode, Error, Result};
-use crate::net::retry::{RetryAttempts, RetryPolicy, AttemptError, chance};
+use crate::net::retry::{RetryAttempts, RetryPolicy, AttemptError, jitter};
 use crate::{ProcessingClock, SubtaskContext};
 use ef_proto::connector::lookup::LookupOptions;
 use ef_proto::plan::LookupJoin;
@@ -28,7 +28,7 @@ struct Rounds<S> {
     server: S,
     capacity: usize,
     options: LookupOptions,
-    chance: SmallRng,
+    jitter: SmallRng,
     clock: ProcessingClock,
     shared: Arc<SharedLookupState>,
 }
@@ -45,7 +45,7 @@ pub(crate) fn run(
         server,
         capacity: spec.options.capacity.max(1) as usize,
         options: spec.options.clone(),
-        chance: chance(place),
+        jitter: jitter(place),
         clock,
         shared: driver.shared.clone(),
     };
@@ -112,22 +112,22 @@ impl<S: BatchLookupServer> Rounds<S> {
         let began_ms = (self.clock)();
         let mut attempts = RetryAttempts::new(RetryPolicy { retries_max: Some(self.options.max_retries) });
         loop {
-            let trouble = match self.server.ask(keys) {
+            let attempt_error = match self.server.ask(keys) {
                 Ok(found) => {
                     self.shared.server.clear();
                     found.iter().try_for_each(|raw| held.add(raw))?;
                     return Ok(found);
                 }
-                Err(trouble) => trouble,
+                Err(attempt_error) => attempt_error,
             };
-            if let AttemptError::Later(why) = &trouble {
+            if let AttemptError::Later(why) = &attempt_error {
                 self.shared.server.meets(SubtaskStallKind::Server, why.as_str());
             }
-            let wait_ms = attempts.failed(None, self.chance.random());
-            let (why, wait_ms) = match (trouble, wait_ms) {
+            let wait_ms = attempts.failed(None, self.jitter.random());
+            let (why, wait_ms) = match (attempt_error, wait_ms) {
                 (AttemptError::Later(why), Some(wait_ms)) => (why, wait_ms),
-                (AttemptError::Later(why), None) => return Err(given_up(&attempts, Error::new(ErrorCode::Unavailable, why))),
-                (AttemptError::Never(error), _) => return Err(given_up(&attempts, error)),
+                (AttemptError::Later(why), None) => return Err(final_error(&attempts, Error::new(ErrorCode::Unavailable, why))),
+                (AttemptError::Never(error), _) => return Err(final_error(&attempts, error)),
             };
             let spent_ms = (self.clock)().saturating_sub(began_ms).max(0) as u64;
             if spent_ms + wait_ms >= self.options.timeout_ms {

@@ -45,7 +45,7 @@ struct ReportedStall {
 /// Reports when one server, log or disk stalls a subtask. Dropping it clears its stall reason.
 #[derive(Default)]
 pub struct StallReporter {
-    obstacles: StallReasons,
+    stall_reasons: StallReasons,
     number: u64,
     /// Lets a caller that clears the stall reason with each row avoid the lock.
     is_met: AtomicBool,
@@ -65,7 +65,7 @@ impl StallReasons {
     pub fn reporter(&self) -> StallReporter {
         let mut known = lock(&self.0.known);
         known.next += 1;
-        StallReporter { obstacles: self.clone(), number: known.next, is_met: AtomicBool::new(false), is_state_store: false }
+        StallReporter { stall_reasons: self.clone(), number: known.next, is_met: AtomicBool::new(false), is_state_store: false }
     }
 
     /// A reporter for the state store, which needs another remedy than the server of a table.
@@ -87,8 +87,8 @@ impl StallReporter {
     /// Reports a stall reason, and may be called repeatedly while it lasts. `what` must be understandable to a user who
     /// only knows the table. A message that differs only in its numbers does not count as a change.
     pub fn meets(&self, kind: SubtaskStallKind, what: impl Into<String>) {
-        let (now_ms, what) = (self.obstacles.now_ms(), tidy(&self.obstacles.0.hidden.hide(&what.into())));
-        let mut known = lock(&self.obstacles.0.known);
+        let (now_ms, what) = (self.stall_reasons.now_ms(), tidy(&self.stall_reasons.0.hidden.hide(&what.into())));
+        let mut known = lock(&self.stall_reasons.0.known);
         self.is_met.store(true, Ordering::Relaxed);
         let same = known.met.get_mut(&self.number).filter(|met| {
             let lasts = met.gone_ms.is_none_or(|gone_ms| now_ms.saturating_sub(gone_ms) < GONE_MS);
@@ -113,8 +113,8 @@ impl StallReporter {
         if !self.is_met.swap(false, Ordering::Relaxed) {
             return;
         }
-        let now_ms = self.obstacles.now_ms();
-        if let Some(met) = lock(&self.obstacles.0.known).met.get_mut(&self.number) {
+        let now_ms = self.stall_reasons.now_ms();
+        if let Some(met) = lock(&self.stall_reasons.0.known).met.get_mut(&self.number) {
             met.gone_ms = Some(now_ms);
         }
     }
@@ -122,7 +122,7 @@ impl StallReporter {
 
 impl Drop for StallReporter {
     fn drop(&mut self) {
-        lock(&self.obstacles.0.known).met.remove(&self.number);
+        lock(&self.stall_reasons.0.known).met.remove(&self.number);
     }
 }
 
@@ -168,7 +168,7 @@ impl fmt::Debug for StallReasons {
 
 impl fmt::Debug for StallReporter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Reporter").field(&self.obstacles).finish()
+        f.debug_tuple("Reporter").field(&self.stall_reasons).finish()
     }
 }
 
@@ -178,63 +178,63 @@ mod tests {
     use SubtaskStallKind::{Disk, Room, Server};
     use std::sync::atomic::AtomicI64;
 
-    fn obstacles() -> (StallReasons, Arc<AtomicI64>) {
+    fn stall_reasons() -> (StallReasons, Arc<AtomicI64>) {
         let now_ms = Arc::new(AtomicI64::new(1_000));
         let clock = now_ms.clone();
         let hidden = HiddenSecrets::new(["hunter2".to_string()]);
         (StallReasons::new(Arc::new(move || clock.load(Ordering::Relaxed)), hidden), now_ms)
     }
 
-    fn said(obstacles: &StallReasons) -> Option<(SubtaskStallKind, String, u64)> {
-        obstacles.worst().map(|SubtaskStall { kind, what, since_ms, .. }| (kind, what, since_ms))
+    fn said(stall_reasons: &StallReasons) -> Option<(SubtaskStallKind, String, u64)> {
+        stall_reasons.worst().map(|SubtaskStall { kind, what, since_ms, .. }| (kind, what, since_ms))
     }
 
     #[test]
     fn stall_dates_from_its_first_report_and_ignores_changed_numbers() {
-        let (obstacles, now_ms) = obstacles();
-        let server = obstacles.reporter();
-        assert_eq!(said(&obstacles), None);
+        let (stall_reasons, now_ms) = stall_reasons();
+        let server = stall_reasons.reporter();
+        assert_eq!(said(&stall_reasons), None);
         server.meets(Server, "broker b:1: no answer in 100 ms");
         now_ms.store(5_000, Ordering::Relaxed);
         server.meets(Server, "broker b:1: no answer in 250 ms");
-        assert_eq!(said(&obstacles), Some((Server, "broker b:1: no answer in 100 ms".into(), 1_000)));
+        assert_eq!(said(&stall_reasons), Some((Server, "broker b:1: no answer in 100 ms".into(), 1_000)));
         server.meets(Server, "broker hunter2:1: refused");
-        assert_eq!(said(&obstacles), Some((Server, "broker ***:1: refused".into(), 1_000)));
+        assert_eq!(said(&stall_reasons), Some((Server, "broker ***:1: refused".into(), 1_000)));
         server.meets(Room, "its log is full");
-        assert_eq!(said(&obstacles), Some((Room, "its log is full".into(), 5_000)));
+        assert_eq!(said(&stall_reasons), Some((Room, "its log is full".into(), 5_000)));
         server.clear();
-        assert_eq!(said(&obstacles), None);
+        assert_eq!(said(&stall_reasons), None);
     }
 
     #[test]
     fn stall_that_returns_at_once_is_uninterrupted() {
-        let (obstacles, now_ms) = obstacles();
-        let server = obstacles.reporter();
+        let (stall_reasons, now_ms) = stall_reasons();
+        let server = stall_reasons.reporter();
         server.meets(Server, "hung up");
         for (away_ms, since_ms) in [(999, 1_000), (1_000, 2_999)] {
             server.clear();
-            assert_eq!(said(&obstacles), None);
+            assert_eq!(said(&stall_reasons), None);
             now_ms.fetch_add(away_ms, Ordering::Relaxed);
             server.meets(Server, "hung up");
-            assert_eq!(said(&obstacles), Some((Server, "hung up".into(), since_ms)));
+            assert_eq!(said(&stall_reasons), Some((Server, "hung up".into(), since_ms)));
         }
     }
 
     #[test]
     fn reporters_are_independent_and_the_worst_reason_wins() {
-        let (obstacles, now_ms) = obstacles();
-        let [one, other, disk] = [(); 3].map(|()| obstacles.reporter());
+        let (stall_reasons, now_ms) = stall_reasons();
+        let [one, other, disk] = [(); 3].map(|()| stall_reasons.reporter());
         one.meets(Server, "one");
         now_ms.store(2_000, Ordering::Relaxed);
         other.meets(Server, "other");
-        assert_eq!(said(&obstacles).expect("the older one").1, "one");
+        assert_eq!(said(&stall_reasons).expect("the older one").1, "one");
         disk.meets(Disk, "full");
-        assert_eq!(said(&obstacles).expect("the disk").1, "full");
+        assert_eq!(said(&stall_reasons).expect("the disk").1, "full");
         disk.clear();
         one.clear();
-        assert_eq!(said(&obstacles).expect("this one is still away").1, "other");
+        assert_eq!(said(&stall_reasons).expect("this one is still away").1, "other");
         drop(other);
-        assert_eq!(said(&obstacles), None);
+        assert_eq!(said(&stall_reasons), None);
     }
 
     #[test]

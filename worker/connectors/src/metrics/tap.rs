@@ -92,13 +92,13 @@ impl SampleTap {
         let (batches, mut encoder) = (table.drain(), lines(&table.schema, table.changelog));
         // Release the lock, so that the task does not wait for the encoding.
         drop(guard);
-        let (mut rows, mut room) = (Vec::new(), bytes_max);
+        let (mut rows, mut bytes_left) = (Vec::new(), bytes_max);
         for row in batches.iter().flat_map(|batch| (0..batch.num_rows()).map(|row| batch.slice(row, 1))) {
             let mut text = Vec::new();
-            if encoder.write(&row, &mut text, &mut |_| {}).is_err() || text.len() > room {
+            if encoder.write(&row, &mut text, &mut |_| {}).is_err() || text.len() > bytes_left {
                 break;
             }
-            room -= text.len();
+            bytes_left -= text.len();
             rows.push(String::from_utf8_lossy(&text).into_owned());
         }
         Some(RowSample { skipped: passed - rows.len() as u64, rows })

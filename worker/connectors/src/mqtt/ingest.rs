@@ -100,7 +100,7 @@ impl MqttIngest {
         (acks, log): (IngestAckMode, Option<(IngestLog<JournalDirectory>, DiskBudget)>),
         (next, outstanding): (u64, UnreleasedPacketIds),
         clock: SharedClock,
-        obstacles: &StallReasons,
+        stall_reasons: &StallReasons,
     ) -> Result<MqttIngest> {
         let shared = SharedSlotState::new(next);
         let (sender, reports) = channel(4);
@@ -112,7 +112,7 @@ impl MqttIngest {
             let (work, queue) = sync_channel(2);
             ingest.work = Some(work);
             let (name, shared) = (name.to_owned(), shared.clone());
-            let disk = obstacles.reporter();
+            let disk = stall_reasons.reporter();
             let run = Box::new(move || writer::run(&name, (log, room), &queue, &sender, &shared, &disk));
             ingest.threads.push(spawn("mqtt-log", run)?);
         }
@@ -121,7 +121,7 @@ impl MqttIngest {
         let connection = Connection {
             name: name.to_owned(),
             dialler,
-            server: obstacles.reporter(),
+            server: stall_reasons.reporter(),
             subscription,
             shared,
             acks,
@@ -138,7 +138,7 @@ impl MqttIngest {
             clock,
             filter_ids: Vec::new(),
             answered: 0,
-            told_expiry: None,
+            logged_expiry: None,
             welcome: false,
             sheds: false,
         };
@@ -202,7 +202,7 @@ struct Connection {
     /// Number of filters that the broker has accepted on this connection.
     answered: usize,
     /// The broker's session expiry in seconds, once it was logged.
-    told_expiry: Option<u32>,
+    logged_expiry: Option<u32>,
     /// The broker has accepted the client and its filters at least once.
     welcome: bool,
     /// The old filters are still to be removed on this connection.
@@ -216,7 +216,7 @@ impl Connection {
 
     async fn run(mut self) {
         // Seed randomly rather than by job name, because the devices of a fleet run jobs with the same name.
-        let mut chance = SmallRng::seed_from_u64(RandomState::new().hash_one(0));
+        let mut jitter = SmallRng::seed_from_u64(RandomState::new().hash_one(0));
         let (mut attempt, mut failures) = (0, 0u32);
         while !self.shared.stopped.get() {
             let shared = self.shared.clone();
@@ -224,8 +224,8 @@ impl Connection {
                 dialled = self.dialler.dial(attempt, false) => dialled,
                 () = stopped(&shared) => return,
             };
-            let trouble = match dialled {
-                Err(trouble) => trouble,
+            let link_error = match dialled {
+                Err(link_error) => link_error,
                 Ok(link) => {
                     let since = self.now_ms();
                     let end = self.serve(link).await;
@@ -233,22 +233,22 @@ impl Connection {
                     if self.now_ms() - since >= GOOD_MS {
                         failures = 0;
                     }
-                    let Err(trouble) = end else { return };
-                    trouble
+                    let Err(link_error) = end else { return };
+                    link_error
                 }
             };
-            self.shared.troubles.fetch_add(1, Ordering::Relaxed);
-            if let (MqttConnectionError::Lasting(words), false) = (&trouble, self.welcome) {
+            self.shared.link_errors.fetch_add(1, Ordering::Relaxed);
+            if let (MqttConnectionError::Lasting(words), false) = (&link_error, self.welcome) {
                 self.shared.fail(Error::invalid(format!("{}: {words}", self.name)));
                 return;
             }
-            self.server.meets(SubtaskStallKind::Server, self.dialler.tell(attempt, &trouble));
+            self.server.meets(SubtaskStallKind::Server, self.dialler.describe_error(attempt, &link_error));
             failures = failures.saturating_add(1);
-            let wait_ms = backoff::wait_ms(failures, chance.random());
+            let wait_ms = backoff::wait_ms(failures, jitter.random());
             let next = u64::from(failures) + 1;
             // Logged more and more rarely, because an outage may last for days.
             if failures.is_power_of_two() {
-                tracing::warn!("{}: {}; attempt {next} in {wait_ms} ms", self.name, trouble.words());
+                tracing::warn!("{}: {}; attempt {next} in {wait_ms} ms", self.name, link_error.words());
             }
             attempt += 1;
             if self.pause(Duration::from_millis(wait_ms)).await {

@@ -161,8 +161,8 @@ pub struct MqttDialler {
 
 impl MqttDialler {
     /// Describes a connection error for the user, who only knows the table.
-    pub fn tell(&self, attempt: usize, trouble: &MqttConnectionError) -> String {
-        let (MqttBroker { host, port, .. }, words) = (self.broker(attempt), trouble.words());
+    pub fn describe_error(&self, attempt: usize, link_error: &MqttConnectionError) -> String {
+        let (MqttBroker { host, port, .. }, words) = (self.broker(attempt), link_error.words());
         if words.starts_with("broker") {
             format!("MQTT {words}")
         } else {
@@ -344,11 +344,11 @@ fn encrypt(
         let name = ServerName::try_from(host.to_owned());
         let name = name.map_err(|_| MqttConnectionError::Lasting(format!("`{host}` is not a name that TLS can check")))?;
         let connected = TlsConnector::from(Arc::new(config)).connect(name, socket).await;
-        Ok(Box::new(connected.map_err(tls_trouble)?) as Box<dyn BrokerStream>)
+        Ok(Box::new(connected.map_err(tls_error)?) as Box<dyn BrokerStream>)
     })
 }
 
-fn tls_trouble(error: io::Error) -> MqttConnectionError {
+fn tls_error(error: io::Error) -> MqttConnectionError {
     let cause = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     match cause {
         Some(

@@ -46,7 +46,7 @@ struct State {
     taken: u64,
     failed: Option<Error>,
     /// Why there is no connection; None: the client is connected.
-    trouble: Option<String>,
+    link_error: Option<String>,
     /// The task was cancelled: no call blocks any more.
     left: bool,
     stopped: bool,
@@ -69,10 +69,10 @@ pub struct SharedPublishState {
 impl SharedPublishState {
     /// Queues a message, blocking until there is space. The inner error: the broker has accepted nothing within the timeout.
     pub fn push(&self, message: PublishPacket, timeout: Duration) -> Result<std::result::Result<(), usize>> {
-        let room = |state: &State| {
+        let has_space = |state: &State| {
             state.queued_bytes + state.outbox.1 < UNACKNOWLEDGED_BYTES && state.left() < UNACKNOWLEDGED_MESSAGES
         };
-        let mut state = match self.wait(timeout, room)? {
+        let mut state = match self.wait(timeout, has_space)? {
             Ok(state) => state,
             Err(left) => return Ok(Err(left)),
         };
@@ -93,8 +93,8 @@ impl SharedPublishState {
 
     /// Blocks until the broker has accepted the connection.
     pub fn reach(&self, timeout: Duration) -> Result<()> {
-        let reached = self.wait(timeout, |state| state.trouble.is_none())?.map(drop);
-        reached.map_err(|_| Error::new(ErrorCode::Unavailable, self.trouble().unwrap_or_default()))
+        let reached = self.wait(timeout, |state| state.link_error.is_none())?.map(drop);
+        reached.map_err(|_| Error::new(ErrorCode::Unavailable, self.link_error().unwrap_or_default()))
     }
 
     fn wait(
@@ -132,8 +132,8 @@ impl SharedPublishState {
         lock(&self.state).failed.clone().map_or(Ok(()), Err)
     }
 
-    pub fn trouble(&self) -> Option<String> {
-        lock(&self.state).trouble.clone()
+    pub fn link_error(&self) -> Option<String> {
+        lock(&self.state).link_error.clone()
     }
 
     /// Cancels all blocked calls.
@@ -166,7 +166,7 @@ pub fn start(
     server: StallReporter,
 ) -> Result<(Arc<SharedPublishState>, JoinHandle<()>)> {
     let outgoing = Arc::new(SharedPublishState::default());
-    lock(&outgoing.state).trouble = Some("no answer".into());
+    lock(&outgoing.state).link_error = Some("no answer".into());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.internal(|| "mqtt runtime".into())?;
     let publisher = Publisher {
@@ -210,7 +210,7 @@ struct Publisher {
 impl Publisher {
     async fn run(mut self) {
         // Seed randomly rather than by job name, because the devices of a fleet run jobs with the same name.
-        let mut chance = SmallRng::seed_from_u64(RandomState::new().hash_one(0));
+        let mut jitter = SmallRng::seed_from_u64(RandomState::new().hash_one(0));
         let (mut attempt, mut failures) = (0, 0u32);
         let outgoing = self.outgoing.clone();
         while !outgoing.is_stopped() {
@@ -219,14 +219,14 @@ impl Publisher {
                 dialled = self.dialler.dial(attempt, self.identity.clean_start()) => dialled,
                 () = stopped(&outgoing) => return,
             };
-            let trouble = match dialled {
-                Err(trouble) => {
-                    self.identity.failed(matches!(trouble, MqttConnectionError::Lasting(_)));
+            let link_error = match dialled {
+                Err(link_error) => {
+                    self.identity.failed(matches!(link_error, MqttConnectionError::Lasting(_)));
                     if self.identity.client_id() == self.dialler.client_id {
-                        trouble
+                        link_error
                     } else {
                         // The other client id is tried before the error counts as permanent.
-                        MqttConnectionError::Passing(trouble.words().to_owned())
+                        MqttConnectionError::Passing(link_error.words().to_owned())
                     }
                 }
                 Ok(link) if !self.identity.connected(link.ack.session_present) => {
@@ -235,24 +235,24 @@ impl Publisher {
                 }
                 Ok(link) => {
                     let since = Instant::now();
-                    let Err(trouble) = self.serve(link).await else { return };
+                    let Err(link_error) = self.serve(link).await else { return };
                     if since.elapsed() > Duration::from_secs(10) {
                         failures = 0;
                     }
-                    trouble
+                    link_error
                 }
             };
-            if let (MqttConnectionError::Lasting(words), false) = (&trouble, self.welcome) {
+            if let (MqttConnectionError::Lasting(words), false) = (&link_error, self.welcome) {
                 outgoing.fail(Error::invalid(format!("{}: {words}", self.name)));
                 return;
             }
-            lock(&outgoing.state).trouble = Some(trouble.words().to_owned());
-            self.server.meets(SubtaskStallKind::Server, self.dialler.tell(attempt, &trouble));
+            lock(&outgoing.state).link_error = Some(link_error.words().to_owned());
+            self.server.meets(SubtaskStallKind::Server, self.dialler.describe_error(attempt, &link_error));
             failures = failures.saturating_add(1);
-            let wait_ms = backoff::wait_ms(failures, chance.random());
+            let wait_ms = backoff::wait_ms(failures, jitter.random());
             // Logged more and more rarely, because an outage may last for days.
             if failures.is_power_of_two() {
-                tracing::warn!("{}: {}; next attempt in {wait_ms} ms", self.name, trouble.words());
+                tracing::warn!("{}: {}; next attempt in {wait_ms} ms", self.name, link_error.words());
             }
             attempt += 1;
             tokio::select! {
@@ -288,7 +288,7 @@ impl Publisher {
             return Err(MqttConnectionError::Lasting("the broker retains no messages, 'sink.retain' is 'true'".into()));
         }
         self.welcome = true;
-        lock(&self.outgoing.state).trouble = None;
+        lock(&self.outgoing.state).link_error = None;
         self.server.clear();
         self.outgoing.changed.notify_all();
         self.packet_max = ack.max_packet.map_or(usize::MAX, |max| max as usize);
@@ -461,7 +461,7 @@ impl Publisher {
             self.again_at = Some(Instant::now() + Duration::from_millis(wait_ms));
             tracing::warn!("{}: {what}; it is published again in {wait_ms} ms", self.name);
             self.server.meets(SubtaskStallKind::Server, format!("MQTT: {what}"));
-            lock(&self.outgoing.state).trouble = Some(what);
+            lock(&self.outgoing.state).link_error = Some(what);
         }
         Event::Declined { pkid }
     }

@@ -38,7 +38,7 @@ struct State {
 pub struct SharedSlotState {
     state: Mutex<State>,
     /// Signalled when the log's floor has risen, or the slot is stopped.
-    room: Condvar,
+    space_freed: Condvar,
     /// Wakes the connection's thread.
     pub wake: Notify,
     /// The connection's thread, which is parked while messages accumulate.
@@ -63,7 +63,7 @@ pub struct SharedSlotState {
     /// The broker is to delete the session when the connection ends.
     pub forgotten: AtomicFlag,
     /// Number of failed and lost connections.
-    pub troubles: AtomicU64,
+    pub link_errors: AtomicU64,
     /// QoS 0 messages lost because the log could not be written.
     pub lost: AtomicU64,
 }
@@ -165,7 +165,7 @@ impl SharedSlotState {
     pub fn raise_floor(&self, floor: u64) {
         self.floor.fetch_max(floor, Ordering::AcqRel);
         let _state = lock(&self.state);
-        self.room.notify_all();
+        self.space_freed.notify_all();
     }
 
     pub fn covered(&self) -> u64 {
@@ -190,10 +190,10 @@ impl SharedSlotState {
     }
 
     /// Blocks until the floor is above `floor`, the slot is stopped, or a short time has passed.
-    pub fn wait_for_room(&self, floor: u64) {
+    pub fn wait_for_space(&self, floor: u64) {
         let state = lock(&self.state);
         if self.floor() <= floor && !self.stopped.get() {
-            let _ = self.room.wait_timeout(state, Duration::from_millis(200));
+            let _ = self.space_freed.wait_timeout(state, Duration::from_millis(200));
         }
     }
 
@@ -203,6 +203,6 @@ impl SharedSlotState {
         self.stopped.set(true);
         self.wake.notify_one();
         let _state = lock(&self.state);
-        self.room.notify_all();
+        self.space_freed.notify_all();
     }
 }

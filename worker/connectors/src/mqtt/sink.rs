@@ -61,7 +61,7 @@ impl MqttSinkWriter {
         let properties = packet::properties(expiry, options.content_type.as_deref(), &options.user_properties);
         let name = format!("table \"{}\": mqtt client `{}`", place.table, dialler.client_id);
         let (outgoing, thread) =
-            publisher::start(&name, dialler, identity, options.qos, options.retain, place.obstacles.reporter())?;
+            publisher::start(&name, dialler, identity, options.qos, options.retain, place.stall_reasons.reporter())?;
         Ok(MqttSinkWriter {
             name,
             options: options.clone(),
@@ -133,7 +133,7 @@ impl MqttSinkWriter {
 
     fn stuck(&self, left: usize) -> Error {
         let seconds = self.options.flush_timeout_ms / 1_000;
-        let why = self.outgoing.trouble().map(|why| format!(": {why}")).unwrap_or_default();
+        let why = self.outgoing.link_error().map(|why| format!(": {why}")).unwrap_or_default();
         Error::new(
             ErrorCode::Unavailable,
             format!(

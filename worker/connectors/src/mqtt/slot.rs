@@ -125,7 +125,7 @@ impl MqttSessionSlot {
         let dedup = options.dedup.as_ref().map(|dedup| MqttDeduplicator::new(inflight, dedup.window_ms, dedup.bytes));
         let next = if dedup.is_some() && id.is_some() { keep } else { emit_from };
         let log = log.map(|log| (log, place.room.clone()));
-        let ingest = MqttIngest::start(&name, dialler, subscription, (acks, log), start, clock.clone(), &place.obstacles)?;
+        let ingest = MqttIngest::start(&name, dialler, subscription, (acks, log), start, clock.clone(), &place.stall_reasons)?;
         Ok(MqttSessionSlot {
             number,
             name,

@@ -76,7 +76,7 @@ pub struct MqttSourceReader {
     rows: Vec<(u64, i64)>,
     odd: UndecodableMessages,
     nulled: NulledFieldErrors,
-    nulled_told: bool,
+    nulled_reported: bool,
     /// An error that the next poll returns, after the rows before it.
     failed: Option<Error>,
     duplicates: u64,
@@ -170,7 +170,7 @@ impl MqttSourceReader {
             rows: Vec::new(),
             odd: UndecodableMessages::new(place.keeps_errors),
             nulled: NulledFieldErrors::default(),
-            nulled_told: false,
+            nulled_reported: false,
             failed: None,
             duplicates: 0,
             stopping: false,
@@ -379,13 +379,13 @@ impl Source for MqttSourceReader {
             let batch = self.take_batch(at)?;
             let errors = self.odd.rows.take()?;
             let nulled = std::mem::take(&mut self.nulled);
-            let told = nulled.first.filter(|_| !std::mem::replace(&mut self.nulled_told, true));
+            let first_error = nulled.first.filter(|_| !std::mem::replace(&mut self.nulled_reported, true));
             return Ok(PollResult::Batch(SourceBatch {
                 lane: self.slots[at].lane,
                 batch,
                 errors,
                 field_errors: nulled.fields,
-                field_error: told.map(|error| format!("a message of {}: {error}", self.slots[at].name)),
+                field_error: first_error.map(|error| format!("a message of {}: {error}", self.slots[at].name)),
                 bytes,
             }));
         }
@@ -467,7 +467,7 @@ impl Source for MqttSourceReader {
         to.set(Counter::Tombstones, self.odd.tombstones);
         to.set(Counter::WaitingRows, self.slots.iter().map(MqttSessionSlot::unread).sum());
         let shared = || self.slots.iter().map(|slot| &slot.ingest.shared);
-        to.set(Counter::ConnectionErrors, shared().map(|of| of.troubles.load(Ordering::Relaxed)).sum());
+        to.set(Counter::ConnectionErrors, shared().map(|of| of.link_errors.load(Ordering::Relaxed)).sum());
         to.set(Counter::LostRows, shared().map(|of| of.lost.load(Ordering::Relaxed)).sum());
     }
 }

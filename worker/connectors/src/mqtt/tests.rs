@@ -158,22 +158,22 @@ fn fill_the_disk(retained: usize, checkpoints: u64) {
         checkpoint(&mut source, epoch);
     }
     assert!(!source.wants_checkpoint(), "another one would not help");
-    let obstacle = place.obstacles.worst().expect("people are told");
+    let obstacle = place.stall_reasons.worst().expect("people are told");
     assert_eq!((obstacle.kind, obstacle.what.as_str()), (SubtaskStallKind::Disk, "the disk is full"));
     free.store(1 << 30, Ordering::Relaxed);
     assert_eq!(client.next(), ClientPacket::Ack(PUBACK, 2), "on the same connection");
-    assert_eq!(place.obstacles.worst(), None);
+    assert_eq!(place.stall_reasons.worst(), None);
     client.publish((1, 3, false), "a", &[], "{\"id\":3}");
     assert_eq!(read(&mut source, |_, came| came.ids.len() == 2).ids, [2, 3]);
     assert_eq!(counted(&source)[Counter::ConnectionErrors], 0);
 }
 
 /// Waits until the broker is reported as unreachable, or as reachable again.
-fn until_told(place: &SubtaskContext, away: bool) -> Option<SubtaskStall> {
+fn until_reported(place: &SubtaskContext, unreachable_now: bool) -> Option<SubtaskStall> {
     let deadline = Instant::now() + PATIENCE;
     loop {
-        let told = place.obstacles.worst();
-        if told.is_some() == away {
+        let told = place.stall_reasons.worst();
+        if told.is_some() == unreachable_now {
             return told;
         }
         assert!(Instant::now() < deadline, "{told:?}");
@@ -184,11 +184,11 @@ fn until_told(place: &SubtaskContext, away: bool) -> Option<SubtaskStall> {
 /// The broker accepts the client, hangs up, and accepts it again.
 fn hang_up(broker: &MockBroker, place: &SubtaskContext) {
     drop(broker.accept(false));
-    let told = until_told(place, true).expect("it is away");
+    let told = until_reported(place, true).expect("it is away");
     let expected = broker.url().replace("mqtt://", "MQTT broker ");
     assert!(told.kind == SubtaskStallKind::Server && told.what.starts_with(&expected), "{told:?}");
     let _client = broker.accept(false);
-    until_told(place, false);
+    until_reported(place, false);
 }
 
 #[test]

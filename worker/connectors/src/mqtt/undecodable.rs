@@ -21,8 +21,8 @@ pub struct UndecodableMessages {
     pub rows: ErrorRows,
     /// Number of empty messages, if there is no error table.
     pub tombstones: u64,
-    told: bool,
-    told_tombstone: bool,
+    logged: bool,
+    logged_tombstone: bool,
     /// The message that will fail the job.
     pub refused: Option<FatalMessage>,
 }
@@ -66,7 +66,7 @@ impl UndecodableMessages {
             return;
         }
         self.rows.push(table, Some(&topic), Some(number), error);
-        if !self.kept && !std::mem::replace(&mut self.told, true) {
+        if !self.kept && !std::mem::replace(&mut self.logged, true) {
             tracing::warn!(
                 "table \"{table}\": {name}: message {number} on topic `{topic}`, {}, is not a valid row: \
                  {error}. It is skipped, and so are others of its kind; they are counted as rows that could \
@@ -86,7 +86,7 @@ impl UndecodableMessages {
             return self.rows.push(table, Some(&topic), Some(number), &error);
         }
         self.tombstones += 1;
-        if !std::mem::replace(&mut self.told_tombstone, true) {
+        if !std::mem::replace(&mut self.logged_tombstone, true) {
             tracing::warn!(
                 "table \"{table}\": {name}: message {number} on topic `{topic}` has 0 bytes, which removes \
                  the retained message of the topic and is not a row. Such messages are counted as records \

@@ -98,7 +98,7 @@ pub fn run<D: JournalStorage>(
                     );
                 }
             }
-            shared.wait_for_room(floor);
+            shared.wait_for_space(floor);
             if shared.stopped.get() {
                 return;
             }

@@ -6,10 +6,10 @@ const FIRST_MS: u64 = 100;
 const LONGEST_MS: u64 = 10_000;
 
 /// Milliseconds to wait after the n-th consecutive failure, counted from 1: half of the step, plus the fraction
-/// `chance` (in 0..1) of the other half.
-pub fn wait_ms(failures: u32, chance: f64) -> u64 {
+/// `jitter` (in 0..1) of the other half.
+pub fn wait_ms(failures: u32, jitter: f64) -> u64 {
     let step = FIRST_MS.saturating_mul(1 << failures.saturating_sub(1).min(20)).min(LONGEST_MS);
-    step / 2 + (step as f64 / 2.0 * chance) as u64
+    step / 2 + (step as f64 / 2.0 * jitter) as u64
 }
 
 #[cfg(test)]

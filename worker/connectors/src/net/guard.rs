@@ -88,7 +88,7 @@ fn inner_v4(v6: Ipv6Addr) -> Option<Ipv4Addr> {
 mod tests {
     use super::*;
 
-    fn says(guard: AddressGuard, text: &str) -> Result<(), &'static str> {
+    fn verdict(guard: AddressGuard, text: &str) -> Result<(), &'static str> {
         guard.check(text.parse().expect("an address"))
     }
 
@@ -117,7 +117,7 @@ mod tests {
                 "64:ff9b::169.254.169.254",
                 "2002:a9fe:a9fe::1",
             ] {
-                assert!(says(AddressGuard { denies_private }, text).is_err(), "{text}");
+                assert!(verdict(AddressGuard { denies_private }, text).is_err(), "{text}");
             }
         }
     }
@@ -142,8 +142,8 @@ mod tests {
             "::ffff:10.0.0.1",
             "64:ff9b::10.0.0.1",
         ] {
-            assert_eq!(says(AddressGuard { denies_private: false }, text), Ok(()), "{text}");
-            assert_eq!(says(AddressGuard { denies_private: true }, text), Err("this machine or a private network"), "{text}");
+            assert_eq!(verdict(AddressGuard { denies_private: false }, text), Ok(()), "{text}");
+            assert_eq!(verdict(AddressGuard { denies_private: true }, text), Err("this machine or a private network"), "{text}");
         }
     }
 
@@ -152,7 +152,7 @@ mod tests {
         for text in
             ["1.1.1.1", "172.32.0.1", "192.169.0.1", "100.128.0.1", "198.20.0.1", "2606:4700::1111", "64:ff9b::1.1.1.1"]
         {
-            assert_eq!(says(AddressGuard { denies_private: true }, text), Ok(()), "{text}");
+            assert_eq!(verdict(AddressGuard { denies_private: true }, text), Ok(()), "{text}");
         }
     }
 }

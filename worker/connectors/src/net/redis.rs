@@ -45,16 +45,16 @@ impl RedisDialler {
     }
 
     /// Prefixes a message with the server, and masks its secrets.
-    pub fn tell(&self, what: impl std::fmt::Display) -> String {
+    pub fn with_server(&self, what: impl std::fmt::Display) -> String {
         format!("redis '{}': {}", self.server.describe(), self.masks.hide(&what.to_string()))
     }
 
     pub fn later(&self, what: impl std::fmt::Display) -> AttemptError {
-        AttemptError::Later(self.tell(what))
+        AttemptError::Later(self.with_server(what))
     }
 
     pub fn never(&self, code: ErrorCode, what: impl std::fmt::Display) -> AttemptError {
-        AttemptError::Never(Error::new(code, self.tell(what)))
+        AttemptError::Never(Error::new(code, self.with_server(what)))
     }
 
     pub fn connect(&mut self) -> std::result::Result<Connection, AttemptError> {

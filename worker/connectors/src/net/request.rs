@@ -14,7 +14,7 @@ pub fn add_headers(
     secrets: &SecretResolver,
     wrong: impl Fn(&str) -> Error,
 ) -> Result<Vec<String>> {
-    let mut told = Vec::new();
+    let mut masked = Vec::new();
     for (name, template) in given {
         let value = secrets.reveal(template)?;
         // These errors do not quote the value.
@@ -25,10 +25,10 @@ pub fn add_headers(
         if template.is_reference() {
             // Also mask the value without `Bearer`: a message may echo the token alone.
             let bare = value.expose().rsplit(' ').next().unwrap_or_default();
-            told.extend([value.expose().to_owned(), bare.to_owned()]);
+            masked.extend([value.expose().to_owned(), bare.to_owned()]);
         }
     }
-    Ok(told)
+    Ok(masked)
 }
 
 /// The delay that the service requests with `Retry-After`.

@@ -30,7 +30,7 @@ pub enum AttemptError {
 }
 
 /// The random generator for a subtask's backoff jitter, so that subtasks that failed together do not retry together.
-pub fn chance(place: &SubtaskContext) -> SmallRng {
+pub fn jitter(place: &SubtaskContext) -> SmallRng {
     let seed = format!("{}/{}/{}/{}", place.job, place.operator, place.index, place.incarnation);
     SmallRng::seed_from_u64(hash_bytes(seed.as_bytes()))
 }
@@ -49,17 +49,17 @@ impl RetryAttempts {
 
     /// Records a failure, and returns the milliseconds until the next attempt; None: no retries are left. `after_ms`:
     /// the minimum delay that the server has requested.
-    pub fn failed(&mut self, after_ms: Option<u64>, chance: f64) -> Option<u64> {
+    pub fn failed(&mut self, after_ms: Option<u64>, jitter: f64) -> Option<u64> {
         self.failures = self.failures.saturating_add(1);
         if self.policy.retries_max.is_some_and(|max| self.failures > max) {
             return None;
         }
-        Some(wait_ms(self.failures, chance).max(after_ms.unwrap_or(0).min(AFTER_MAX_MS)))
+        Some(wait_ms(self.failures, jitter).max(after_ms.unwrap_or(0).min(AFTER_MAX_MS)))
     }
 
     /// Whether to log this failure: only the 1st, 2nd, 4th, 8th … are logged.
     #[cfg(any(feature = "redis", feature = "http"))]
-    pub fn is_told(&self) -> bool {
+    pub fn should_log(&self) -> bool {
         self.failures.is_power_of_two()
     }
 }
@@ -98,7 +98,7 @@ mod tests {
         let told: Vec<u32> = (1..=20)
             .filter(|_| {
                 attempts.failed(None, 0.0);
-                attempts.is_told()
+                attempts.should_log()
             })
             .collect();
         assert_eq!(told, [1, 2, 4, 8, 16]);

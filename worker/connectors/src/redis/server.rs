@@ -22,8 +22,8 @@ pub struct RedisSinkClient {
 }
 
 impl From<AttemptError> for DeliveryOutcome {
-    fn from(trouble: AttemptError) -> DeliveryOutcome {
-        match trouble {
+    fn from(attempt_error: AttemptError) -> DeliveryOutcome {
+        match attempt_error {
             AttemptError::Later(why) => DeliveryOutcome::Retry { why, after_ms: None },
             AttemptError::Never(error) => DeliveryOutcome::Failed(error),
         }
@@ -86,7 +86,7 @@ impl RedisSinkClient {
                 }
                 if !std::mem::replace(&mut self.unfenced, true) {
                     let what = format!("connections of earlier deployments cannot be ended: {error}");
-                    tracing::warn!("{}", self.dialler.tell(what));
+                    tracing::warn!("{}", self.dialler.with_server(what));
                 }
                 Ok(())
             }

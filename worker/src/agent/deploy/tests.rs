@@ -156,7 +156,7 @@ fn directories() -> [tempfile::TempDir; 2] {
     [(); 2].map(|()| tempfile::tempdir().expect("a temporary directory"))
 }
 
-async fn tell(agents: &[AgentHandle], command: AgentCommand) {
+async fn send_to_all(agents: &[AgentHandle], command: AgentCommand) {
     for agent in agents {
         agent.commands.send(command.clone()).await.expect("the agent is there");
     }
@@ -168,7 +168,7 @@ async fn job_on_two_workers_takes_checkpoints_ends_and_loses_no_row() {
     let mut agents = running(&work_dirs).await;
     let scratch = work_dirs[0].path().join("two-0-3");
     std::fs::create_dir_all(&scratch).expect("it may be written");
-    tell(&agents, AgentCommand::Trigger { epoch: EPOCH, generation: 0 }).await;
+    send_to_all(&agents, AgentCommand::Trigger { epoch: EPOCH, generation: 0 }).await;
     for (here, agent) in (0..).zip(&mut agents) {
         let mut acked = all(agent, 2, |event| match event {
             DeploymentReport::Acked { epoch: EPOCH, subtask, .. } => Some(*subtask),
@@ -178,7 +178,7 @@ async fn job_on_two_workers_takes_checkpoints_ends_and_loses_no_row() {
         acked.sort();
         assert_eq!(acked, [subtask(SOURCE, here), subtask(SINK, 1 - here)]);
     }
-    tell(&agents, AgentCommand::Stop { drain: true }).await;
+    send_to_all(&agents, AgentCommand::Stop { drain: true }).await;
     for agent in &mut agents {
         all(agent, 2, |event| matches!(event, DeploymentReport::Ended { .. }).then_some(())).await;
     }
@@ -186,7 +186,7 @@ async fn job_on_two_workers_takes_checkpoints_ends_and_loses_no_row() {
     assert!(sent > 0);
     assert_eq!(rows(&agents, SINK, Counter::RowsIn), sent);
     assert!(scratch.exists());
-    tell(&agents, AgentCommand::Cancel).await;
+    send_to_all(&agents, AgentCommand::Cancel).await;
     for agent in &mut agents {
         all(agent, 1, |event| (*event == DeploymentReport::Stopped).then_some(())).await;
     }
@@ -197,10 +197,10 @@ async fn job_on_two_workers_takes_checkpoints_ends_and_loses_no_row() {
 async fn cancel_on_one_worker_does_not_fail_the_other() {
     let work_dirs = directories();
     let mut agents = running(&work_dirs).await;
-    tell(&agents[..1], AgentCommand::Cancel).await;
+    send_to_all(&agents[..1], AgentCommand::Cancel).await;
     all(&mut agents[0], 1, |event| (*event == DeploymentReport::Stopped).then_some(())).await;
     // The source can no longer send. The sink receives nothing and waits for a command.
-    tell(&agents[1..], AgentCommand::Cancel).await;
+    send_to_all(&agents[1..], AgentCommand::Cancel).await;
     all(&mut agents[1], 1, |event| (*event == DeploymentReport::Stopped).then_some(())).await;
 }
 
@@ -214,7 +214,7 @@ async fn unreachable_placement_fails_deployment_and_names_the_worker() {
     {
         let mut agent = agent(work.path(), exchange);
         let peers = BTreeMap::from([(worker(0), "127.0.0.1:1".to_string())]);
-        tell(std::slice::from_ref(&agent), deploy_to(0, &peers)).await;
+        send_to_all(std::slice::from_ref(&agent), deploy_to(0, &peers)).await;
         let DeploymentReport::Failed { error, .. } = next(&mut agent).await else { panic!("it cannot run") };
         assert!(error.message.contains(expected), "{}", error.message);
         assert_eq!(next(&mut agent).await, DeploymentReport::Stopped);

@@ -126,8 +126,8 @@ async fn stopped_is_the_last_event_whenever_cancel_arrives() {
 
 #[tokio::test]
 async fn unresponsive_store_is_reported_until_upload_completes() {
-    let obstacles = crate::metrics::StallReasons::default();
-    let server = obstacles.reporter();
+    let stall_reasons = crate::metrics::StallReasons::default();
+    let server = stall_reasons.reporter();
     let (done, upload) = tokio::sync::oneshot::channel();
     let asked = tokio::sync::Notify::new();
     let trouble = || {
@@ -137,12 +137,12 @@ async fn unresponsive_store_is_reported_until_upload_completes() {
     let look = async {
         asked.notified().await;
         done.send(7).expect("it waits");
-        obstacles.worst().expect("the stall is reported").what
+        stall_reasons.worst().expect("the stall is reported").what
     };
-    let (uploaded, told) = tokio::join!(telling(upload, trouble, &server), look);
-    assert_eq!((uploaded, &*told), (Ok(7), "the state store does not accept the checkpoint: Connection refused"));
+    let (uploaded, stall_message) = tokio::join!(reporting_stalls(upload, trouble, &server), look);
+    assert_eq!((uploaded, &*stall_message), (Ok(7), "the state store does not accept the checkpoint: Connection refused"));
     drop(server);
-    assert_eq!(obstacles.worst(), None);
+    assert_eq!(stall_reasons.worst(), None);
 }
 
 /// An operator without a connector can stall too, if the store for its state is unreachable.
@@ -162,9 +162,9 @@ async fn stall_reason_of_any_operator_keeps_its_start_time() {
     let metered = lock(&agent.metered).clone();
     for id in plan.operators.iter().map(|op| op.id) {
         let of = metered.iter().find(|of| of.subtask.operator == id).expect("it runs here");
-        let store = of.metrics.obstacles.reporter();
+        let store = of.metrics.stall_reasons.reporter();
         store.meets(SubtaskStallKind::Server, "away");
-        assert_eq!(of.metrics.obstacles.worst().expect("it is met").since_ms, NOW_MS as u64, "{id}");
+        assert_eq!(of.metrics.stall_reasons.worst().expect("it is met").since_ms, NOW_MS as u64, "{id}");
     }
     agent.commands.send(AgentCommand::Cancel).await.expect("it listens");
     while timeout(SOON, agent.events.recv()).await.expect("soon") != Some(DeploymentReport::Stopped) {}

@@ -27,7 +27,7 @@ pub(super) struct TrackedDeployment {
     /// Cancelled by a command or a newer incarnation: all events except `Stopped` are ignored.
     pub cancelled: bool,
     /// Whether the warning that the tasks did not stop in time was logged.
-    pub told_late: bool,
+    pub warned_late: bool,
     pub said: RetainedReports,
     later: DeferredCommands,
     /// The highest epoch that was triggered or has ended. Its barrier must not be injected again.
@@ -62,7 +62,7 @@ impl TrackedDeployment {
         TrackedDeployment {
             stage: DeploymentStage::Queued(deploy),
             cancelled: false,
-            told_late: false,
+            warned_late: false,
             said: RetainedReports::default(),
             later: DeferredCommands::default(),
             triggered: Epoch(0),
@@ -88,7 +88,7 @@ impl TrackedDeployment {
     /// The time at which to warn that the tasks have not stopped. Successor deployments wait until then.
     pub fn late_at(&self) -> Option<u64> {
         match self.stage {
-            DeploymentStage::Leaving { until_ms } if !self.told_late => Some(until_ms),
+            DeploymentStage::Leaving { until_ms } if !self.warned_late => Some(until_ms),
             _ => None,
         }
     }

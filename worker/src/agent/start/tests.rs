@@ -52,8 +52,8 @@ async fn worker_joins_by_one_command_and_starts_again_without_it() {
     }
     // With another token, the worker joins again.
     let token = AccessToken { id: "t2".into(), ..gatekeeper.token.clone() };
-    let anew = WorkerStartFlags { join: Some(token.reveal()), id: Some("w2".into()), ..first };
-    assert_eq!(settled(anew).await.expect("let in").worker.0, "w2");
+    let rejoining = WorkerStartFlags { join: Some(token.reveal()), id: Some("w2".into()), ..first };
+    assert_eq!(settled(rejoining).await.expect("let in").worker.0, "w2");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,7 +4,7 @@
 use super::{SplitMode, Node};
 
 /// The number of rows that are traversed in lockstep.
-const LANES: usize = 8;
+const LOCKSTEP_ROWS: usize = 8;
 
 /// The number of steps between checks whether all rows have reached a leaf.
 const STEPS: u32 = 4;
@@ -56,22 +56,22 @@ impl BranchFreeTrees {
         Some(BranchFreeTrees { steps, depths })
     }
 
-    /// Finds the leaves for all full groups of [`LANES`] rows, and returns the number of rows processed.
+    /// Finds the leaves for all full groups of [`LOCKSTEP_ROWS`] rows, and returns the number of rows processed.
     pub fn walk(&self, tree: usize, root: u32, rows: &[f32], columns: usize, leaves: &mut [u32]) -> usize {
-        let (groups, _) = leaves.as_chunks_mut::<LANES>();
-        for (leaves, rows) in groups.iter_mut().zip(rows.chunks_exact(LANES * columns)) {
-            let (mut at, mut left) = ([root; LANES], self.depths[tree]);
+        let (groups, _) = leaves.as_chunks_mut::<LOCKSTEP_ROWS>();
+        for (leaves, rows) in groups.iter_mut().zip(rows.chunks_exact(LOCKSTEP_ROWS * columns)) {
+            let (mut at, mut left) = ([root; LOCKSTEP_ROWS], self.depths[tree]);
             while left > 0 && at.iter().any(|at| self.steps[*at as usize].next[0] != *at) {
                 for _ in 0..left.min(STEPS) {
-                    for (lane, at) in at.iter_mut().enumerate() {
+                    for (row, at) in at.iter_mut().enumerate() {
                         let step = &self.steps[*at as usize];
-                        *at = step.next[usize::from(rows[lane * columns + step.feature as usize] > step.limit)];
+                        *at = step.next[usize::from(rows[row * columns + step.feature as usize] > step.limit)];
                     }
                 }
                 left = left.saturating_sub(STEPS);
             }
             *leaves = at;
         }
-        groups.len() * LANES
+        groups.len() * LOCKSTEP_ROWS
     }
 }

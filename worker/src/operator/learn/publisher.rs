@@ -22,7 +22,7 @@ use tokio::task::JoinHandle;
 const STAGED_MAX: usize = 1;
 
 /// The retry interval while the registry is unreachable.
-const AGAIN: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Clone, PartialEq, Message)]
 struct StagedModelVersion {
@@ -82,7 +82,7 @@ impl ModelVersionPublisher {
         }
     }
 
-    pub fn has_room(&self) -> bool {
+    pub fn has_capacity(&self) -> bool {
         self.waiting.staged.len() < STAGED_MAX
     }
 
@@ -129,7 +129,7 @@ impl ModelVersionPublisher {
                     Err(error) if error.code == ErrorCode::Unavailable => {
                         server
                             .meets(SubtaskStallKind::Server, format!("the registry does not accept the version: {error}"));
-                        tokio::time::sleep(AGAIN).await;
+                        tokio::time::sleep(RETRY_INTERVAL).await;
                     }
                     stored => {
                         server.clear();

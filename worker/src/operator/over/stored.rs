@@ -175,11 +175,11 @@ impl KeyedValues for OverWindowValues {
         let times: Vec<i64> = rows[..left].iter().map(|row| row.time_ms).collect();
         self.list[slot as usize] = OverKeyState { rows, left, goes_ms: None };
         let begins: Vec<usize> = self.frames.iter_mut().map(|frame| frame.begin(slot, &times)).collect();
-        let anew = || begins.iter().zip(&with_sums).enumerate().filter(|(_, (_, with_sums))| !**with_sums);
-        let least = anew().map(|(_, (begin, _))| *begin).min().unwrap_or(left);
+        let to_rebuild = || begins.iter().zip(&with_sums).enumerate().filter(|(_, (_, with_sums))| !**with_sums);
+        let least = to_rebuild().map(|(_, (begin, _))| *begin).min().unwrap_or(left);
         if least < left {
             let columns = self.decode((least..left).map(|at| (slot, at)))?;
-            for (frame, _) in anew() {
+            for (frame, _) in to_rebuild() {
                 self.frames[frame].refill(slot, &columns, left - least, left)?;
             }
         }

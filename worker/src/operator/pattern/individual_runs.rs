@@ -153,10 +153,10 @@ impl IndividualPartialMatches {
         next.sort_by_key(|next| next.run);
         let mut sums = sums(rules, rows, &runs, &next, judge)?;
         // A run that has matched is finished: any longer match from it would start at the same row.
-        let mut goes_on = vec![false; runs.len()];
-        next.iter().for_each(|next| goes_on[next.run] = true);
+        let mut continues = vec![false; runs.len()];
+        next.iter().for_each(|next| continues[next.run] = true);
         let (mut found, mut longer) = (BTreeMap::new(), BTreeMap::new());
-        for (run, _) in runs.iter().zip(goes_on).filter(|(run, goes_on)| run.waits && !goes_on) {
+        for (run, _) in runs.iter().zip(continues).filter(|(run, continues)| run.waits && !continues) {
             run.paths().for_each(|path| first_choice(&mut found, path));
         }
         for RunTransition { run, place } in next.iter().filter(|next| next.place.stage == MatchStage::Complete) {
@@ -171,10 +171,10 @@ impl IndividualPartialMatches {
         self.waits = next.iter().any(|next| next.place.stage == MatchStage::Waiting);
         let mut at = 0;
         for (number, mut run) in runs.into_iter().enumerate() {
-            let goes_on = found.is_empty() || run.without(&found);
+            let continues = found.is_empty() || run.without(&found);
             while let Some(RunTransition { place, .. }) = next.get(at).filter(|next| next.run == number) {
                 let is_last = next.get(at + 1).is_none_or(|next| next.run != number);
-                if goes_on {
+                if continues {
                     let mut to = if is_last { std::mem::take(&mut run) } else { run.clone() };
                     to.push(place.variable);
                     (to.sums, to.waits) = (std::mem::take(&mut sums[at]), place.stage == MatchStage::Waiting);
@@ -258,7 +258,7 @@ fn ways(rules: &PatternAutomaton, rows: &mut PatternRowBuffer, runs: &VecDeque<P
     let mut next: Vec<RunTransition> = Vec::new();
     for variable in 0..rules.variables() {
         let matters = |(at, count): (usize, u32)| {
-            at == variable && (rules.has_room(variable, count) || rules.is_greedy(variable))
+            at == variable && (rules.can_repeat(variable, count) || rules.is_greedy(variable))
         };
         let asking: Vec<usize> = (0..tries.len()).filter(|run| matters(tries[*run])).collect();
         let of: Vec<&PartialMatch> = asking.iter().map(|run| &runs[*run]).collect();
@@ -267,11 +267,11 @@ fn ways(rules: &PatternAutomaton, rows: &mut PatternRowBuffer, runs: &VecDeque<P
         for (run, to) in tries.iter_mut().enumerate().filter(|(_, to)| to.0 == variable) {
             let fits = answers.next_if(|(asking, _)| *asking == run).is_some_and(|(_, fits)| fits);
             let count = to.1;
-            if fits && rules.has_room(variable, count) {
+            if fits && rules.can_repeat(variable, count) {
                 let stage = rules.stage(variable, count + 1);
                 next.push(RunTransition { run, place: PatternPosition { variable: variable as u8, count: count + 1, stage } });
             }
-            *to = if rules.goes_on(variable, count, fits) { (variable + 1, 0) } else { (usize::MAX, 0) };
+            *to = if rules.continues(variable, count, fits) { (variable + 1, 0) } else { (usize::MAX, 0) };
         }
     }
     Ok(next)

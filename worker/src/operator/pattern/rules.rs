@@ -79,12 +79,12 @@ impl PatternAutomaton {
     }
 
     /// Whether the variable may take another row after `count` rows.
-    pub fn has_room(&self, variable: usize, count: u32) -> bool {
+    pub fn can_repeat(&self, variable: usize, count: u32) -> bool {
         self.variables[variable].most.is_none_or(|most| count < most)
     }
 
     /// Whether later variables may take the next row. `fits` is whether the row satisfies this variable's condition.
-    pub fn goes_on(&self, variable: usize, count: u32, fits: bool) -> bool {
+    pub fn continues(&self, variable: usize, count: u32, fits: bool) -> bool {
         count >= self.variables[variable].least && !(self.variables[variable].greedy && fits)
     }
 
@@ -110,11 +110,11 @@ impl PatternAutomaton {
         let fits = |variable: usize| fits >> variable & 1 == 1;
         let (mut at, mut count) = from.map_or((0, 0), |place| (usize::from(place.variable), place.count));
         while at < self.variables.len() {
-            if self.has_room(at, count) && fits(at) {
+            if self.can_repeat(at, count) && fits(at) {
                 let stage = self.stage(at, count + 1);
                 into.push(PatternPosition { variable: at as u8, count: self.counted(at, count + 1), stage });
             }
-            if !self.goes_on(at, count, fits(at)) {
+            if !self.continues(at, count, fits(at)) {
                 break;
             }
             (at, count) = (at + 1, 0);

@@ -206,7 +206,7 @@ impl<V: KeyedValues> KeyedState<V> {
 
     /// Loads from the store the values of the keys that the last lookup added.
     fn look_up(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
-        self.make_room();
+        self.allocate_slots();
         if self.values.is_complete() || !self.keys.must_look_up(store)? {
             return Ok(());
         }
@@ -218,7 +218,7 @@ impl<V: KeyedValues> KeyedState<V> {
     }
 
     /// Allocates storage for the keys that the last lookup added.
-    fn make_room(&mut self) {
+    fn allocate_slots(&mut self) {
         let bound = self.keys.slots();
         if self.flags.len() < bound {
             self.values.resize(bound);
@@ -310,7 +310,7 @@ impl<V: KeyedValues> KeyedState<V> {
     fn take_in(&mut self, entries: &[(Vec<u8>, Vec<u8>)]) -> Result<()> {
         let keys = entries.iter().filter_map(|(key, _)| self.keys.of_store_key(key).transpose());
         let slots = self.keys.find_encoded(&keys.collect::<Result<Vec<_>>>()?)?;
-        self.make_room();
+        self.allocate_slots();
         slots.iter().zip(entries).try_for_each(|(slot, (_, value))| self.load(*slot, value))?;
         self.settle();
         Ok(())

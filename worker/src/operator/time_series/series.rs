@@ -22,7 +22,7 @@ struct BufferedReading {
     time_ms: i64,
     /// NaN if the row has no value for this aggregate.
     value: f64,
-    figure: u32,
+    aggregate: u32,
 }
 
 pub struct TimeSeriesState {
@@ -88,7 +88,7 @@ impl TimeSeriesState {
             return false;
         }
         self.is_sorted &= self.waiting.last().is_none_or(|last| last.time_ms <= time_ms);
-        self.waiting.extend(values.zip(0..).map(|(value, figure)| BufferedReading { time_ms, value, figure }));
+        self.waiting.extend(values.zip(0..).map(|(value, aggregate)| BufferedReading { time_ms, value, aggregate }));
         if time_ms < self.least_ms {
             self.least_ms = time_ms;
             self.due_ms = self.due_ms.min(self.first_due(rules, sent_ms));
@@ -116,13 +116,13 @@ impl TimeSeriesState {
     fn count(&mut self, rules: &TimeSeriesSettings, until_ms: i64) {
         self.sort();
         let mut counted = 0;
-        for BufferedReading { time_ms, value, figure } in self.waiting.iter().take_while(|reading| reading.time_ms <= until_ms)
+        for BufferedReading { time_ms, value, aggregate } in self.waiting.iter().take_while(|reading| reading.time_ms <= until_ms)
         {
             if *time_ms > self.session_end(rules) {
                 break;
             }
             if !value.is_nan() {
-                self.tallies[*figure as usize].read(&rules.figures[*figure as usize], *time_ms, *value);
+                self.tallies[*aggregate as usize].read(&rules.figures[*aggregate as usize], *time_ms, *value);
             }
             (self.counted_ms, self.has_row, counted) = (*time_ms, true, counted + 1);
         }
@@ -154,7 +154,7 @@ impl TimeSeriesState {
         self.tallies.iter_mut().for_each(TimeSeriesTally::clear_parts);
         if let TimeSeriesPeriods::Slices(borders) = &rules.periods {
             let end_ms = time_ms + 1;
-            let holds = self.tallies.iter().zip(&rules.figures).any(|(tally, figure)| tally.holds_at(figure, end_ms));
+            let holds = self.tallies.iter().zip(&rules.figures).any(|(tally, aggregate)| tally.holds_at(aggregate, end_ms));
             self.due_ms =
                 if holds && end_ms < last_ms { borders.after(end_ms) - 1 } else { self.first_due(rules, time_ms) };
             self.waiting.shrink_to(2 * self.waiting.len() + SPARE_READINGS);
@@ -173,13 +173,13 @@ impl TimeSeriesState {
         // A counter reading exactly at the boundary reflects growth before it, so count it here. The row itself still
         // belongs to the next slice.
         for reading in self.waiting.iter_mut().take_while(|reading| reading.time_ms == end_ms) {
-            let figure = &rules.figures[reading.figure as usize];
-            if figure.measure.is_counter() && !reading.value.is_nan() {
-                self.tallies[reading.figure as usize].read(figure, end_ms, reading.value);
+            let aggregate = &rules.figures[reading.aggregate as usize];
+            if aggregate.measure.is_counter() && !reading.value.is_nan() {
+                self.tallies[reading.aggregate as usize].read(aggregate, end_ms, reading.value);
                 reading.value = f64::NAN;
             }
         }
-        self.tallies.iter_mut().zip(&rules.figures).for_each(|(tally, figure)| tally.hold(figure, end_ms.min(last_ms)));
+        self.tallies.iter_mut().zip(&rules.figures).for_each(|(tally, aggregate)| tally.hold(aggregate, end_ms.min(last_ms)));
         self.due_ms
     }
 }
@@ -195,8 +195,8 @@ impl KeyedStateEntry for TimeSeriesState {
         let counts = [self.has_row.into(), self.tallies.len() as u32, self.waiting.len() as u32];
         out.extend(counts.into_iter().flat_map(u32::to_le_bytes));
         self.tallies.iter().for_each(|tally| tally.put(out));
-        for BufferedReading { time_ms, value, figure } in &self.waiting {
-            out.extend(time_ms.to_le_bytes().into_iter().chain(value.to_le_bytes()).chain(figure.to_le_bytes()));
+        for BufferedReading { time_ms, value, aggregate } in &self.waiting {
+            out.extend(time_ms.to_le_bytes().into_iter().chain(value.to_le_bytes()).chain(aggregate.to_le_bytes()));
         }
     }
 
@@ -204,7 +204,7 @@ impl KeyedStateEntry for TimeSeriesState {
         let (counted_ms, due_ms) = (take_i64(bytes)?, take_i64(bytes)?);
         let (has_row, tallies, readings) = (take_u32(bytes)? != 0, take_u32(bytes)?, take_u32(bytes)?);
         let tallies = (0..tallies).map(|_| TimeSeriesTally::get(bytes)).collect::<Result<_>>()?;
-        let reading = |_| Ok(BufferedReading { time_ms: take_i64(bytes)?, value: take_f64(bytes)?, figure: take_u32(bytes)? });
+        let reading = |_| Ok(BufferedReading { time_ms: take_i64(bytes)?, value: take_f64(bytes)?, aggregate: take_u32(bytes)? });
         let waiting: Vec<BufferedReading> = (0..readings).map(reading).collect::<Result<_>>()?;
         let least_ms = waiting.iter().map(|reading| reading.time_ms).min().unwrap_or(NEVER);
         Ok(TimeSeriesState { waiting, is_sorted: false, least_ms, counted_ms, due_ms, has_row, tallies })

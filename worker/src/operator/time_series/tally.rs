@@ -35,12 +35,12 @@ impl TimeSeriesTally {
     }
 
     /// Whether the last value is still carried forward at this time.
-    pub fn holds_at(&self, figure: &TimeSeriesCall, time_ms: i64) -> bool {
-        figure.measure.holds() && self.has_value() && time_ms < self.end_ms(figure)
+    pub fn holds_at(&self, aggregate: &TimeSeriesCall, time_ms: i64) -> bool {
+        aggregate.measure.holds() && self.has_value() && time_ms < self.end_ms(aggregate)
     }
 
-    fn end_ms(&self, figure: &TimeSeriesCall) -> i64 {
-        self.read_ms.saturating_add(figure.max_age_ms.unwrap_or(i64::MAX))
+    fn end_ms(&self, aggregate: &TimeSeriesCall) -> i64 {
+        self.read_ms.saturating_add(aggregate.max_age_ms.unwrap_or(i64::MAX))
     }
 
     #[inline]
@@ -52,25 +52,25 @@ impl TimeSeriesTally {
 
     /// Carries the last value forward to `until_ms`, before which no further reading arrives.
     #[inline]
-    pub fn hold(&mut self, figure: &TimeSeriesCall, until_ms: i64) {
-        let until_ms = until_ms.min(self.end_ms(figure));
-        if figure.measure.holds() && self.has_value() && until_ms > self.counted_ms {
+    pub fn hold(&mut self, aggregate: &TimeSeriesCall, until_ms: i64) {
+        let until_ms = until_ms.min(self.end_ms(aggregate));
+        if aggregate.measure.holds() && self.has_value() && until_ms > self.counted_ms {
             self.count(self.value * until_ms.saturating_sub(self.counted_ms) as f64, until_ms);
         }
     }
 
     #[inline]
-    pub fn read(&mut self, figure: &TimeSeriesCall, time_ms: i64, value: f64) {
-        if figure.measure.is_counter() {
+    pub fn read(&mut self, aggregate: &TimeSeriesCall, time_ms: i64, value: f64) {
+        if aggregate.measure.is_counter() {
             if self.has_value() {
-                let step = self.step(figure, value);
+                let step = self.step(aggregate, value);
                 self.count(step, time_ms);
             } else {
                 (self.value, self.counted_ms) = (value, time_ms);
             }
         } else {
-            self.hold(figure, time_ms);
-            let is_change = figure.measure == TimeSeriesFunction::Changes && self.has_value() && value != self.value;
+            self.hold(aggregate, time_ms);
+            let is_change = aggregate.measure == TimeSeriesFunction::Changes && self.has_value() && value != self.value;
             (self.value, self.counted_ms) = (value, time_ms);
             self.count(f64::from(u8::from(is_change)), time_ms);
         }
@@ -79,9 +79,9 @@ impl TimeSeriesTally {
 
     /// Returns how much the counter has grown with this reading.
     #[inline]
-    fn step(&mut self, figure: &TimeSeriesCall, value: f64) -> f64 {
-        let believed = |step: f64| if figure.max_step.is_some_and(|most| step > most) { 0.0 } else { step };
-        let rolled = |from: f64, to: f64| figure.rollover.filter(|at| from - to > at / 2.0).map(|at| at - from + to);
+    fn step(&mut self, aggregate: &TimeSeriesCall, value: f64) -> f64 {
+        let believed = |step: f64| if aggregate.max_step.is_some_and(|most| step > most) { 0.0 } else { step };
+        let rolled = |from: f64, to: f64| aggregate.rollover.filter(|at| from - to > at / 2.0).map(|at| at - from + to);
         let (doubted, mut sum) = (std::mem::replace(&mut self.doubted, f64::NAN), 0.0);
         if !doubted.is_nan() && value < self.value {
             sum = believed(rolled(self.value, doubted).unwrap_or(0.0).max(0.0));

@@ -5,7 +5,7 @@ use ef_proto::checkpoint::StateSummary;
 
 /// The maximum number of (key, window) pairs to count exactly, which takes half a millisecond. Beyond that, the largest
 /// slice gives a lower bound on the number of keys.
-const TOLD_APART: usize = 1 << 14;
+const EXACT_COUNT_MAX: usize = 1 << 14;
 
 impl WindowAggregateOperator {
     pub(super) fn count(&self) -> StateSummary {
@@ -31,7 +31,7 @@ impl WindowAggregateOperator {
         let mut open = Vec::new();
         for (span, pane) in self.panes.iter().filter(|(_, pane)| !pane.keys.is_empty()) {
             for window in self.windows_of(*span).filter(|window| !self.shown.windows.contains(window)) {
-                if open.len() + pane.keys.len() > TOLD_APART {
+                if open.len() + pane.keys.len() > EXACT_COUNT_MAX {
                     return None;
                 }
                 open.extend((0..pane.keys.bound() as u32).map(|group| (pane.keys.hash_of(group), window)));

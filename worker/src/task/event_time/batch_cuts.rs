@@ -212,13 +212,13 @@ impl BatchTimes<'_> {
     }
 
     /// Appends each row before which the watermark has advanced, with that watermark.
-    fn advances(&self, mut told: i64, into: &mut Vec<(usize, i64)>) {
+    fn advances(&self, mut sent_watermark: i64, into: &mut Vec<(usize, i64)>) {
         let mut most = None;
         for (row, time) in self.ticks.iter().enumerate() {
             let reached = most.map(|most: i64| most.saturating_sub(self.delay_ticks).div_euclid(self.per_milli));
-            if let Some(reached) = reached.filter(|reached| *reached > told) {
+            if let Some(reached) = reached.filter(|reached| *reached > sent_watermark) {
                 into.push((row, reached));
-                told = reached;
+                sent_watermark = reached;
             }
             if self.nulls.is_none_or(|nulls| nulls.is_valid(row)) && *time <= self.believed_ticks {
                 most = most.max(Some(*time));
@@ -226,35 +226,35 @@ impl BatchTimes<'_> {
         }
     }
 
-    /// Finds the rows before which the batch must be cut, each with the watermark of the preceding rows. `told` is the
+    /// Finds the rows before which the batch must be cut, each with the watermark of the preceding rows. `sent_watermark` is the
     /// watermark already sent downstream.
-    pub fn cuts(&self, mut told: i64, ends: &DownstreamWindowEnds, into: &mut Vec<(usize, i64)>) {
+    pub fn cuts(&self, mut sent_watermark: i64, ends: &DownstreamWindowEnds, into: &mut Vec<(usize, i64)>) {
         into.clear();
         if ends.is_none() {
             return;
         }
         if ends.each {
-            return self.advances(told, into);
+            return self.advances(sent_watermark, into);
         }
         let mut search = WindowEndSearch { ends, next: (i64::MAX, i64::MIN) };
-        self.behind(told, |row, time, reached| {
-            if search.any(time, told, reached) {
+        self.behind(sent_watermark, |row, time, reached| {
+            if search.any(time, sent_watermark, reached) {
                 into.push((row, reached));
-                told = reached;
+                sent_watermark = reached;
             }
         });
     }
 
-    /// Finds the rows that are late in their own partition but not yet by `told`, the watermark sent downstream. Each
+    /// Finds the rows that are late in their own partition but not yet by `sent_watermark`, the watermark sent downstream. Each
     /// is returned with the watermark of the rows before it. `reached` is the partition's watermark before the batch.
-    pub fn early(&self, reached: i64, told: i64, ends: &DownstreamWindowEnds, into: &mut Vec<(usize, i64)>) {
+    pub fn early(&self, reached: i64, sent_watermark: i64, ends: &DownstreamWindowEnds, into: &mut Vec<(usize, i64)>) {
         into.clear();
         if ends.is_none() {
             return;
         }
         let mut search = WindowEndSearch { ends, next: (i64::MAX, i64::MIN) };
         self.behind(reached, |row, time, reached| {
-            if search.any(time, told, reached) {
+            if search.any(time, sent_watermark, reached) {
                 into.push((row, reached));
             }
         });
@@ -337,19 +337,19 @@ mod tests {
                 expected.extend(windows(time.div_euclid(per_milli)).filter(open).map(|start| (row, start)));
                 most = most.max(*time);
             }
-            let (mut found, mut cuts, mut told, mut from) = (Vec::new(), Vec::new(), i64::MIN / 2, 0);
+            let (mut found, mut cuts, mut sent_watermark, mut from) = (Vec::new(), Vec::new(), i64::MIN / 2, 0);
             while from < rows.len() {
                 let to = (from + rng.random_range(1..900)).min(rows.len());
                 let batch = BatchTimes { per_milli, ..times(&rows[from..to], delay * per_milli) };
-                batch.cuts(told, &at_ends, &mut cuts);
+                batch.cuts(sent_watermark, &at_ends, &mut cuts);
                 cuts.push((to - from, watermark(rows[..to].iter().copied().max().expect("some"))));
                 let mut at = from;
                 for (end, reached) in &cuts {
                     for (row, time) in rows.iter().enumerate().take(from + end).skip(at) {
-                        let open = |start: &i64| start + size > told;
+                        let open = |start: &i64| start + size > sent_watermark;
                         found.extend(windows(time.div_euclid(per_milli)).filter(open).map(|start| (row, start)));
                     }
-                    (at, told) = (from + end, told.max(*reached));
+                    (at, sent_watermark) = (from + end, sent_watermark.max(*reached));
                 }
                 from = to;
             }

@@ -62,7 +62,7 @@ pub struct SourceEventTime {
     pace: WatermarkPace,
     /// Computes the rows' event times. None: only the source's own watermarks are used, if it has any.
     times: Option<RowTimeEvaluator>,
-    lanes: PartitionWatermarks,
+    partitions: PartitionWatermarks,
     /// Late rows of partitions that are ahead of the merged watermark.
     parked: ParkedLateRows,
     settling: SettledTimeTracker,
@@ -112,7 +112,7 @@ impl SourceEventTime {
         SourceEventTime {
             times,
             pace,
-            lanes: PartitionWatermarks::default(),
+            partitions: PartitionWatermarks::default(),
             parked: ParkedLateRows::default(),
             settling: SettledTimeTracker::default(),
             is_bounded,
@@ -128,7 +128,7 @@ impl SourceEventTime {
 
     /// The watermark of each partition.
     pub fn watermarks(&self) -> &[i64] {
-        self.lanes.watermarks()
+        self.partitions.watermarks()
     }
 
     /// Returns the checkpoint blob: the source's position plus the rows that have not been emitted yet.
@@ -179,18 +179,18 @@ impl SourceEventTime {
                 return Ok(self.steps.drain(..));
             }
             PollResult::Batch(batch) => {
-                self.lanes.active(batch.lane);
+                self.partitions.active(batch.lane);
                 self.settling.stir();
                 match rows {
                     Some(rows) => self.batch(batch.lane, &batch.batch, rows, source, now_ms)?,
                     None => WatermarkChange::None,
                 }
             }
-            PollResult::Watermark(lane, watermark) => self.lanes.advance(*lane, *watermark),
-            PollResult::Quiet(lane) => self.lanes.quieten(*lane),
-            PollResult::Closed(lane) => self.lanes.close(*lane),
-            PollResult::Idle => self.lanes.rest(),
-            PollResult::Apart => self.lanes.stand_apart(),
+            PollResult::Watermark(lane, watermark) => self.partitions.advance(*lane, *watermark),
+            PollResult::Quiet(lane) => self.partitions.quieten(*lane),
+            PollResult::Closed(lane) => self.partitions.close(*lane),
+            PollResult::Idle => self.partitions.rest(),
+            PollResult::Apart => self.partitions.stand_apart(),
             PollResult::Wait(_) | PollResult::End => return Ok(self.steps.drain(..)),
         };
         self.merged(change);
@@ -199,7 +199,7 @@ impl SourceEventTime {
 
     /// Records that the source had nothing to read for `ms`.
     pub fn dry(&mut self, ms: u64) {
-        self.lanes.dry(ms);
+        self.partitions.dry(ms);
     }
 
     /// Handles a poll that found nothing to read.
@@ -211,7 +211,7 @@ impl SourceEventTime {
         self.settle();
         if let Some(timeout_ms) = self.idle_timeout_ms {
             loop {
-                match self.lanes.quiet(timeout_ms) {
+                match self.partitions.quiet(timeout_ms) {
                     WatermarkChange::None => break,
                     change => self.merged(change),
                 }
@@ -256,8 +256,8 @@ impl SourceEventTime {
             WatermarkPace::AtEnd => None,
         });
         match reached {
-            Some(watermark) => self.lanes.open_at(lane, watermark),
-            None => self.lanes.open(lane),
+            Some(watermark) => self.partitions.open_at(lane, watermark),
+            None => self.partitions.open(lane),
         }
     }
 
@@ -276,13 +276,13 @@ impl SourceEventTime {
         };
         let times = time.evaluate(decoded, &EvalContext::at(now_ms))?;
         // In a bounded source, lateness is decided separately for each partition.
-        let several = self.is_bounded && self.lanes.are_several();
+        let several = self.is_bounded && self.partitions.are_several();
         let mut cuts = std::mem::take(&mut self.cuts);
         if let WatermarkPace::ByRow(ends) = &self.pace {
-            let reached = self.lanes.watermarks()[lane];
+            let reached = self.partitions.watermarks()[lane];
             let (batch, ends) = (time.batch(&times, now_ms), ends);
             match several {
-                true => batch.early(reached, self.lanes.reached(), ends, &mut cuts),
+                true => batch.early(reached, self.partitions.reached(), ends, &mut cuts),
                 false => batch.cuts(reached, ends, &mut cuts),
             }
         }
@@ -309,7 +309,7 @@ impl SourceEventTime {
                 let mut from = 0;
                 for (to, watermark) in cuts.drain(..) {
                     self.steps.push(SourceEmission::Rows(rows.slice(from, to - from)));
-                    let change = self.lanes.advance(lane, watermark);
+                    let change = self.partitions.advance(lane, watermark);
                     self.merged(change);
                     from = to;
                 }
@@ -318,8 +318,8 @@ impl SourceEventTime {
         }
         self.cuts = cuts;
         Ok(match reached {
-            Some(watermark) => self.lanes.advance(lane, watermark),
-            None if is_doubted => self.lanes.doubted(lane),
+            Some(watermark) => self.partitions.advance(lane, watermark),
+            None if is_doubted => self.partitions.doubted(lane),
             None => WatermarkChange::None,
         })
     }
@@ -357,7 +357,7 @@ impl SourceEventTime {
                     self.advance(watermark);
                 }
                 self.is_idle = true;
-                let silent_ms = self.idle_timeout_ms.map(|_| self.lanes.silent_ms());
+                let silent_ms = self.idle_timeout_ms.map(|_| self.partitions.silent_ms());
                 self.steps.push(SourceEmission::Idle(silent_ms));
             }
         }

@@ -38,25 +38,25 @@ impl PartitionWatermarks {
         self.watermarks.iter().filter(|watermark| **watermark != END_OF_TIME).nth(1).is_some()
     }
 
-    pub fn open(&mut self, lane: usize) {
-        self.merge.open(lane);
-        self.watermarks.resize(self.watermarks.len().max(lane + 1), i64::MIN);
+    pub fn open(&mut self, partition: usize) {
+        self.merge.open(partition);
+        self.watermarks.resize(self.watermarks.len().max(partition + 1), i64::MIN);
         self.active_at.resize(self.watermarks.len(), None);
-        self.watermarks[lane] = i64::MIN;
-        self.active_at[lane] = Some(self.dry_ms);
+        self.watermarks[partition] = i64::MIN;
+        self.active_at[partition] = Some(self.dry_ms);
     }
 
     /// Opens a partition with a restored watermark.
-    pub fn open_at(&mut self, lane: usize, watermark: i64) {
-        self.open(lane);
-        self.merge.open_at(lane, watermark);
-        self.watermarks[lane] = watermark;
+    pub fn open_at(&mut self, partition: usize, watermark: i64) {
+        self.open(partition);
+        self.merge.open_at(partition, watermark);
+        self.watermarks[partition] = watermark;
     }
 
-    pub fn close(&mut self, lane: usize) -> WatermarkChange {
-        self.watermarks[lane] = END_OF_TIME;
-        self.active_at[lane] = None;
-        self.merge.close(lane)
+    pub fn close(&mut self, partition: usize) -> WatermarkChange {
+        self.watermarks[partition] = END_OF_TIME;
+        self.active_at[partition] = None;
+        self.merge.close(partition)
     }
 
     /// Marks the source as idle if it has no active partition and expects none soon.
@@ -70,25 +70,25 @@ impl PartitionWatermarks {
     }
 
     /// Records that the partition had rows, even if they do not advance its watermark.
-    pub fn active(&mut self, lane: usize) {
+    pub fn active(&mut self, partition: usize) {
         self.read_at = self.dry_ms;
-        self.active_at[lane] = Some(self.dry_ms);
+        self.active_at[partition] = Some(self.dry_ms);
     }
 
-    pub fn advance(&mut self, lane: usize, watermark: i64) -> WatermarkChange {
-        let reached = &mut self.watermarks[lane];
+    pub fn advance(&mut self, partition: usize, watermark: i64) -> WatermarkChange {
+        let reached = &mut self.watermarks[partition];
         *reached = watermark.max(*reached);
-        self.merge.advance(lane, watermark)
+        self.merge.advance(partition, watermark)
     }
 
     /// Records that the partition had only rows too far in the future. If it never had others, it is marked idle.
-    pub fn doubted(&mut self, lane: usize) -> WatermarkChange {
-        if self.watermarks[lane] == i64::MIN { self.merge.idle(lane) } else { WatermarkChange::None }
+    pub fn doubted(&mut self, partition: usize) -> WatermarkChange {
+        if self.watermarks[partition] == i64::MIN { self.merge.idle(partition) } else { WatermarkChange::None }
     }
 
     /// Marks the partition as idle until its next watermark.
-    pub fn quieten(&mut self, lane: usize) -> WatermarkChange {
-        self.merge.idle(lane)
+    pub fn quieten(&mut self, partition: usize) -> WatermarkChange {
+        self.merge.idle(partition)
     }
 
     /// How long the source has had nothing to read since its last rows.
@@ -104,10 +104,10 @@ impl PartitionWatermarks {
     /// Marks partitions as idle after the timeout without rows, and likewise a source without partitions. Must be
     /// called until it returns `WatermarkChange::None`.
     pub fn quiet(&mut self, timeout_ms: u64) -> WatermarkChange {
-        for (lane, active_at) in self.active_at.iter_mut().enumerate() {
+        for (partition, active_at) in self.active_at.iter_mut().enumerate() {
             if active_at.is_some_and(|at| self.dry_ms - at >= timeout_ms) {
                 *active_at = None;
-                match self.merge.idle(lane) {
+                match self.merge.idle(partition) {
                     WatermarkChange::None => {}
                     change => return change,
                 }
@@ -130,75 +130,75 @@ mod tests {
 
     #[test]
     fn partitions_that_wait_to_be_read_never_become_idle() {
-        let mut lanes = PartitionWatermarks::default();
-        (0..3).for_each(|lane| lanes.open(lane));
+        let mut partitions = PartitionWatermarks::default();
+        (0..3).for_each(|partition| partitions.open(partition));
         // Reading partition 0 takes long, by itself or through backpressure; none of that time counts as `dry`.
         for watermark in 0..10_000 {
-            lanes.active(0);
-            assert_eq!(lanes.advance(0, watermark), WatermarkChange::None);
-            assert_eq!(lanes.quiet(TIMEOUT), WatermarkChange::None);
+            partitions.active(0);
+            assert_eq!(partitions.advance(0, watermark), WatermarkChange::None);
+            assert_eq!(partitions.quiet(TIMEOUT), WatermarkChange::None);
         }
-        lanes.close(0);
-        lanes.active(1);
-        assert_eq!(lanes.advance(1, 20), WatermarkChange::None, "lane 2 still holds it back");
-        assert_eq!(lanes.advance(2, 7), WatermarkChange::Advanced(7));
+        partitions.close(0);
+        partitions.active(1);
+        assert_eq!(partitions.advance(1, 20), WatermarkChange::None, "lane 2 still holds it back");
+        assert_eq!(partitions.advance(2, 7), WatermarkChange::Advanced(7));
     }
 
     #[test]
     fn empty_partition_becomes_idle_while_another_has_occasional_rows() {
-        let mut lanes = PartitionWatermarks::default();
-        lanes.open(0);
-        lanes.open(1);
+        let mut partitions = PartitionWatermarks::default();
+        partitions.open(0);
+        partitions.open(1);
         for second in 0..9 {
-            lanes.active(0);
-            assert_eq!(lanes.advance(0, second), WatermarkChange::None);
-            lanes.dry(100);
-            assert_eq!(lanes.quiet(TIMEOUT), WatermarkChange::None);
+            partitions.active(0);
+            assert_eq!(partitions.advance(0, second), WatermarkChange::None);
+            partitions.dry(100);
+            assert_eq!(partitions.quiet(TIMEOUT), WatermarkChange::None);
         }
-        lanes.active(0);
-        lanes.dry(100);
-        assert_eq!(lanes.quiet(TIMEOUT), WatermarkChange::Advanced(8));
-        assert_eq!(lanes.quiet(TIMEOUT), WatermarkChange::None);
+        partitions.active(0);
+        partitions.dry(100);
+        assert_eq!(partitions.quiet(TIMEOUT), WatermarkChange::Advanced(8));
+        assert_eq!(partitions.quiet(TIMEOUT), WatermarkChange::None);
         // Even rows without a timestamp make the partition active again.
-        lanes.active(1);
-        lanes.dry(TIMEOUT);
-        assert_eq!(lanes.quiet(TIMEOUT), WatermarkChange::Idle(None), "both, and lane 0 was the furthest");
+        partitions.active(1);
+        partitions.dry(TIMEOUT);
+        assert_eq!(partitions.quiet(TIMEOUT), WatermarkChange::Idle(None), "both, and lane 0 was the furthest");
     }
 
     #[test]
     fn partition_with_a_wrong_clock_does_not_hold_back_others() {
-        let mut lanes = PartitionWatermarks::default();
-        lanes.open(0);
-        lanes.open(1);
-        assert_eq!(lanes.advance(0, 5), WatermarkChange::None);
-        assert_eq!(lanes.doubted(1), WatermarkChange::Advanced(5));
-        assert_eq!(lanes.doubted(0), WatermarkChange::None, "it has had others");
-        assert_eq!(lanes.advance(1, 7), WatermarkChange::None, "its clock is right now");
-        assert_eq!(lanes.advance(0, 9), WatermarkChange::Advanced(7));
+        let mut partitions = PartitionWatermarks::default();
+        partitions.open(0);
+        partitions.open(1);
+        assert_eq!(partitions.advance(0, 5), WatermarkChange::None);
+        assert_eq!(partitions.doubted(1), WatermarkChange::Advanced(5));
+        assert_eq!(partitions.doubted(0), WatermarkChange::None, "it has had others");
+        assert_eq!(partitions.advance(1, 7), WatermarkChange::None, "its clock is right now");
+        assert_eq!(partitions.advance(0, 9), WatermarkChange::Advanced(7));
     }
 
     #[test]
     fn source_that_expects_no_partitions_is_idle_until_it_has_one() {
-        let mut lanes = PartitionWatermarks::default();
-        assert_eq!(lanes.rest(), WatermarkChange::Idle(None));
-        assert_eq!(lanes.rest(), WatermarkChange::None, "it has been said");
-        lanes.open(0);
-        assert_eq!(lanes.rest(), WatermarkChange::None, "it has one now");
-        assert_eq!(lanes.advance(0, 5), WatermarkChange::Advanced(5));
+        let mut partitions = PartitionWatermarks::default();
+        assert_eq!(partitions.rest(), WatermarkChange::Idle(None));
+        assert_eq!(partitions.rest(), WatermarkChange::None, "it has been said");
+        partitions.open(0);
+        assert_eq!(partitions.rest(), WatermarkChange::None, "it has one now");
+        assert_eq!(partitions.advance(0, 5), WatermarkChange::Advanced(5));
     }
 
     #[test]
     fn source_without_partitions_is_idle_after_the_timeout() {
-        let mut lanes = PartitionWatermarks::default();
-        assert_eq!(lanes.quiet(TIMEOUT), WatermarkChange::None);
-        lanes.dry(TIMEOUT - 1);
-        assert_eq!(lanes.quiet(TIMEOUT), WatermarkChange::None);
-        lanes.dry(1);
-        assert_eq!(lanes.quiet(TIMEOUT), WatermarkChange::Idle(None));
-        lanes.open(0);
-        assert_eq!(lanes.quiet(TIMEOUT), WatermarkChange::None);
-        assert_eq!(lanes.advance(0, 5), WatermarkChange::Advanced(5));
-        lanes.dry(TIMEOUT);
-        assert_eq!(lanes.quiet(TIMEOUT), WatermarkChange::Idle(None));
+        let mut partitions = PartitionWatermarks::default();
+        assert_eq!(partitions.quiet(TIMEOUT), WatermarkChange::None);
+        partitions.dry(TIMEOUT - 1);
+        assert_eq!(partitions.quiet(TIMEOUT), WatermarkChange::None);
+        partitions.dry(1);
+        assert_eq!(partitions.quiet(TIMEOUT), WatermarkChange::Idle(None));
+        partitions.open(0);
+        assert_eq!(partitions.quiet(TIMEOUT), WatermarkChange::None);
+        assert_eq!(partitions.advance(0, 5), WatermarkChange::Advanced(5));
+        partitions.dry(TIMEOUT);
+        assert_eq!(partitions.quiet(TIMEOUT), WatermarkChange::Idle(None));
     }
 }

@@ -1,19 +1,19 @@
 //! Decides when to notify downstream operators that event time has settled. They may then emit rows at exactly the
 //! watermark, although more rows with that time may follow. Event time has settled when the source has nothing more to
 //! read. If the source always has more while an empty partition holds back the watermark, it counts as settled after
-//! [`STANDS_MS`]. No clock and no I/O.
+//! [`STALLED_MS`]. No clock and no I/O.
 
 use crate::frame::END_OF_TIME;
 
 /// How long a stalled watermark takes to count as settled. This is Flink's default watermark interval.
-const STANDS_MS: i64 = 200;
+const STALLED_MS: i64 = 200;
 
 #[derive(Debug, Default)]
 pub struct SettledTimeTracker {
     /// Whether a downstream operator emits rows in time order and so needs the notification.
     matters: bool,
     /// The watermark last reported as settled; None if there were rows since.
-    told: Option<i64>,
+    sent_watermark: Option<i64>,
     /// The last watermark, and since when it has not moved.
     stands: Option<(i64, i64)>,
 }
@@ -25,19 +25,19 @@ impl SettledTimeTracker {
 
     /// Records that new rows or a new watermark were emitted.
     pub fn stir(&mut self) {
-        self.told = None;
+        self.sent_watermark = None;
     }
 
     /// Whether to report that event time has settled at this watermark. If true, the caller must send the message.
     pub fn is_due(&mut self, watermark: i64) -> bool {
         let is_time = !matches!(watermark, i64::MIN | END_OF_TIME);
-        self.matters && is_time && self.told.replace(watermark) != Some(watermark)
+        self.matters && is_time && self.sent_watermark.replace(watermark) != Some(watermark)
     }
 
     /// Whether the watermark has not moved for too long.
     pub fn is_overdue(&mut self, watermark: i64, now_ms: i64) -> bool {
         match self.stands {
-            Some((at, since_ms)) if at == watermark => self.matters && now_ms.saturating_sub(since_ms) >= STANDS_MS,
+            Some((at, since_ms)) if at == watermark => self.matters && now_ms.saturating_sub(since_ms) >= STALLED_MS,
             _ => {
                 self.stands = Some((watermark, now_ms));
                 false

@@ -139,7 +139,7 @@ impl Job<'_> {
             keeps_errors: false,
             retained: 1,
             bridges: Default::default(),
-            obstacles: Default::default(),
+            stall_reasons: Default::default(),
         };
         let (mut parked, mut restored) = (ParkedLateRows::default(), restored.to_vec());
         for blob in &mut restored {
@@ -151,14 +151,14 @@ impl Job<'_> {
         let kept = Arc::new(Mutex::new(None));
         let trigger = stop_at.map(|rows| (rows, gate.sender(0)));
         let watches = OperatorOrSink::Operator(Box::new(RecordingOperator { seen: seen.clone(), kept: kept.clone(), trigger }));
-        let (events, mut said) = tokio::sync::mpsc::channel(16);
+        let (events, mut task_events) = tokio::sync::mpsc::channel(16);
         let control = gate.sender(0);
         let time = RowTimeEvaluator::compile(plan.watermark.as_ref().expect("above"), &plan.physical).expect("a time");
         let event_time = SourceEventTime { parked, ..SourceEventTime::with((self.pace)(), Some(time), true) };
         let task = task(source, &plan, event_time, watches, gate, events);
         let running = std::thread::spawn(move || task.run());
         let mut position = None;
-        while let Some(event) = said.blocking_recv() {
+        while let Some(event) = task_events.blocking_recv() {
             match event {
                 TaskToAgentEvent::Snapshot { mut nodes, .. } => {
                     position = Some(nodes.swap_remove(0).blob);
@@ -251,7 +251,7 @@ impl Sink for LimitedCapacitySink {
         Ok(vec![])
     }
 
-    fn lacks_room(&mut self) -> Result<bool> {
+    fn lacks_space(&mut self) -> Result<bool> {
         Ok(self.rows.load(Ordering::SeqCst) >= self.room.load(Ordering::SeqCst))
     }
 }
@@ -259,14 +259,14 @@ impl Sink for LimitedCapacitySink {
 #[test]
 fn checkpoints_continue_while_a_sink_is_full() {
     let plan = Job { path: Path::new(""), split_bytes: 0, parallelism: 1, pace: &|| WatermarkPace::AtEnd }.plan();
-    let says = std::iter::once(PollResult::Opened(0)).chain((0..5).map(|n| row(&plan, 0, n)));
+    let script = std::iter::once(PollResult::Opened(0)).chain((0..5).map(|n| row(&plan, 0, n)));
     let (room, rows) = (Arc::new(AtomicUsize::new(2)), Arc::new(AtomicUsize::new(0)));
     let sink = OperatorOrSink::Sink(Box::new(LimitedCapacitySink { room: room.clone(), rows: rows.clone() }));
-    let (events, mut said) = tokio::sync::mpsc::channel(16);
+    let (events, mut task_events) = tokio::sync::mpsc::channel(16);
     let gate = gate::<TaskControlMessage>(0, 1 << 20);
     let control = gate.sender(0);
     let event_time = SourceEventTime::with(WatermarkPace::AtEnd, None, true);
-    let mut task = task(Box::new(ScriptedPollSource(says.collect())), &plan, event_time, sink, gate, events);
+    let mut task = task(Box::new(ScriptedPollSource(script.collect())), &plan, event_time, sink, gate, events);
     let time = AtomicI64::new(0);
     task.clock = Arc::new(move || time.fetch_add(10, Ordering::SeqCst));
     let running = std::thread::spawn(move || task.run());
@@ -274,29 +274,29 @@ fn checkpoints_continue_while_a_sink_is_full() {
         std::thread::yield_now();
     }
     control.control(TaskControlMessage::Trigger(Epoch(1), 0));
-    assert!(matches!(said.blocking_recv(), Some(TaskToAgentEvent::Snapshot { epoch: Epoch(1), .. })));
+    assert!(matches!(task_events.blocking_recv(), Some(TaskToAgentEvent::Snapshot { epoch: Epoch(1), .. })));
     assert_eq!(rows.load(Ordering::SeqCst), 2, "no row is read while the sink is full");
     room.store(usize::MAX, Ordering::SeqCst);
-    assert!(matches!(said.blocking_recv(), Some(TaskToAgentEvent::Ended { .. })));
+    assert!(matches!(task_events.blocking_recv(), Some(TaskToAgentEvent::Ended { .. })));
     assert_eq!(rows.load(Ordering::SeqCst), 5);
     control.cancel(TaskControlMessage::Cancel);
     assert!(matches!(running.join().expect("no panic"), TaskExit::Cancelled));
 }
 
 /// Runs a source that returns the scripted poll results, and returns what the downstream operator saw.
-fn seen(says: impl FnOnce(&plan::Source) -> Vec<PollResult>) -> ObservedInput {
+fn seen(script: impl FnOnce(&plan::Source) -> Vec<PollResult>) -> ObservedInput {
     let plan = Job { path: Path::new(""), split_bytes: 0, parallelism: 1, pace: &|| WatermarkPace::AtEnd }.plan();
-    let says = Box::new(ScriptedPollSource(says(&plan).into()));
+    let script = Box::new(ScriptedPollSource(script(&plan).into()));
     let seen = Arc::new(Mutex::new(ObservedInput { rows: vec![], watermark: i64::MIN, settled: vec![] }));
-    let (events, mut said) = tokio::sync::mpsc::channel(16);
+    let (events, mut task_events) = tokio::sync::mpsc::channel(16);
     let watches = OperatorOrSink::Operator(Box::new(RecordingOperator { seen: seen.clone(), kept: Arc::default(), trigger: None }));
     let gate = gate::<TaskControlMessage>(0, 1 << 20);
     let control = gate.sender(0);
     let event_time = SourceEventTime::with(WatermarkPace::ByRow(Default::default()), None, false);
     let event_time = SourceEventTime { settling: SettledTimeTracker::new(true), ..event_time };
-    let task = task(says, &plan, event_time, watches, gate, events);
+    let task = task(script, &plan, event_time, watches, gate, events);
     let running = std::thread::spawn(move || task.run());
-    assert!(matches!(said.blocking_recv(), Some(TaskToAgentEvent::Ended { .. })));
+    assert!(matches!(task_events.blocking_recv(), Some(TaskToAgentEvent::Ended { .. })));
     control.cancel(TaskControlMessage::Cancel);
     assert!(matches!(running.join().expect("no panic"), TaskExit::Cancelled));
     seen.lock().expect("no panic").clone()

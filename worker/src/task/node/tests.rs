@@ -60,7 +60,7 @@ fn buffered_rows_are_emitted_before_idle_mark_and_end() {
 struct RecordingStore(MemoryStore, Arc<Mutex<Vec<String>>>);
 
 impl RecordingStore {
-    fn say(&self, what: String) {
+    fn record(&self, what: String) {
         self.1.lock().expect("no panic").push(what);
     }
 }
@@ -92,12 +92,12 @@ impl KeyedStateStore for RecordingStore {
 
     fn snapshot(&mut self) -> Result<StagedSnapshot> {
         let staged = self.0.snapshot()?;
-        self.say(format!("snapshot {}", staged.sequence));
+        self.record(format!("snapshot {}", staged.sequence));
         Ok(staged)
     }
 
     fn confirm(&mut self, sequence: u64) {
-        self.say(format!("confirm {sequence}"));
+        self.record(format!("confirm {sequence}"));
     }
 }
 

@@ -87,8 +87,8 @@ pub async fn roll_out(args: RolloutArgs, registry: &Models, session: &mut CliSes
     let request = ChangeModelRequest { action: "rollout".into(), version, options, ..Default::default() };
     let started = change(&common, request, registry, session).await?.number;
     let has_ended = |model: &ModelDescription| models::state(model).rollout.is_none_or(|rollout| rollout.id != started);
-    let goes_on = |model: &ModelDescription| format!("the rollout waits for {}", human::line(&model.waits));
-    let Some(model) = until(&common, registry, session, has_ended, goes_on).await? else { return Ok(()) };
+    let pending_message = |model: &ModelDescription| format!("the rollout waits for {}", human::line(&model.waits));
+    let Some(model) = until(&common, registry, session, has_ended, pending_message).await? else { return Ok(()) };
     let changes =
         registry.history(&common.model, model.change.as_ref().map_or(0, |last| last.number - started)).await?;
     let is_its = |change: &ModelChange| change.state.as_ref().is_some_and(|state| state.rollout.is_some());
@@ -126,7 +126,7 @@ async fn until(
     registry: &Models,
     session: &mut CliSession,
     is_done: impl Fn(&ModelDescription) -> bool,
-    goes_on: impl FnOnce(&ModelDescription) -> String,
+    pending_message: impl FnOnce(&ModelDescription) -> String,
 ) -> Result<Option<ModelDescription>, Exit> {
     let (Models::Cluster(client), true) = (registry, args.wait.is_wanted()) else { return Ok(None) };
     let look = async |client: &Client| {
@@ -135,7 +135,7 @@ async fn until(
     };
     let interrupted = format!("the change continues; `efctl model describe {}` shows it", args.model);
     let waited = session.unless_interrupted(interrupted, client.until(args.wait.limit(), look)).await?;
-    wait::reached(waited, args.wait, goes_on).map(Some)
+    wait::reached(waited, args.wait, pending_message).map(Some)
 }
 
 /// With `--wait`, waits until every job that follows the alias uses the new version, has refused it, or is at an offline site.
@@ -159,12 +159,12 @@ async fn switched(args: &ModelChangeArgs, alias: &str, registry: &Models, sessio
     };
     let is_done =
         |model: &ModelDescription| open(model).iter().all(|used| used.state == "AWAY" || refuses(model, used));
-    let goes_on = |model: &ModelDescription| {
+    let pending_message = |model: &ModelDescription| {
         let waiting =
             open(model).into_iter().map(|used| format!("{} is {} {}", models::user(&used), used.state, used.reason));
         human::line(waiting.take(3).collect::<Vec<_>>().join("; ").trim_end())
     };
-    let Some(model) = until(args, registry, session, is_done, goes_on).await? else { return Ok(()) };
+    let Some(model) = until(args, registry, session, is_done, pending_message).await? else { return Ok(()) };
     let open = open(&model);
     for used in model.uses.iter().filter(|used| used.reference == reference && used.scores) {
         let ModelUse { version, generation, since_epoch, .. } = used;

@@ -38,7 +38,7 @@ fn shape(node: &GraphNode, graph: &OperatorGraph, hashes: &[u64]) -> String {
     if let OperatorKind::Calc(calc) = &node.kind
         && let [port] = node.inputs[0].as_slice()
     {
-        if says_kinds(*port, graph) {
+        if has_row_kind(*port, graph) {
             return kinds_shape(calc, *port, graph, hashes);
         }
         if let Some(schema) = source_of(*port, graph) {
@@ -62,7 +62,7 @@ fn source_of(port: OutputPort, graph: &OperatorGraph) -> Option<&Schema> {
 }
 
 /// Whether the last column of a source marks deleted rows.
-fn says_kinds(port: OutputPort, graph: &OperatorGraph) -> bool {
+fn has_row_kind(port: OutputPort, graph: &OperatorGraph) -> bool {
     let node = &graph.nodes[port.node.0];
     let reads_kind = |source: &plan::Source| source.metadata.last().is_some_and(|(_, key)| key == ROW_KIND);
     port.output == EdgeOutput::Main && matches!(&node.kind, OperatorKind::Source(source) if reads_kind(source))

@@ -21,7 +21,7 @@ pub struct KeyedOrigin {
     /// Names of the partitioning keys.
     names: Vec<String>,
     /// Whether the last key is the row number of a Top-N.
-    has_place: bool,
+    has_row_number: bool,
     columns: Vec<KeyDependency>,
 }
 
@@ -37,21 +37,21 @@ struct KeyDependency {
 impl KeyedOrigin {
     /// The keys that the columns of `primary_key` do not distinguish.
     pub fn lost(&self, primary_key: &[usize]) -> Vec<&str> {
-        let lost = (0..self.names.len()).filter(|key| !self.tells(primary_key, *key));
+        let lost = (0..self.names.len()).filter(|key| !self.distinguishes(primary_key, *key));
         lost.map(|key| self.names[key].as_str()).collect()
     }
 
     /// Whether the only key that `primary_key` does not distinguish is the row number of a Top-N.
-    pub fn loses_only_places(&self, primary_key: &[usize]) -> bool {
-        self.has_place && self.lost(primary_key).len() == 1 && !self.tells(primary_key, self.names.len() - 1)
+    pub fn loses_only_row_number(&self, primary_key: &[usize]) -> bool {
+        self.has_row_number && self.lost(primary_key).len() == 1 && !self.distinguishes(primary_key, self.names.len() - 1)
     }
 
-    fn tells(&self, primary_key: &[usize], key: usize) -> bool {
+    fn distinguishes(&self, primary_key: &[usize], key: usize) -> bool {
         primary_key.iter().any(|column| self.columns[*column].of.contains(&key))
     }
 
     /// Whether `primary_key` contains all keys, so that rows with equal primary keys are in the same subtask.
-    pub fn is_dealt_by(&self, primary_key: &[usize]) -> bool {
+    pub fn is_partitioned_by(&self, primary_key: &[usize]) -> bool {
         let kept: BTreeSet<usize> = primary_key.iter().filter_map(|column| self.columns[*column].is).collect();
         kept.len() == self.names.len() && !self.names.is_empty()
     }
@@ -77,15 +77,15 @@ fn trace(graph: &OperatorGraph, port: OutputPort, read: &dyn Fn(NodeId, &Source)
         return None;
     }
     match &node.kind {
-        OperatorKind::GroupAggregate(group) => Some(vec![dealt(graph, port.node, group.keys.len())]),
+        OperatorKind::GroupAggregate(group) => Some(vec![keyed_by_prefix(graph, port.node, group.keys.len())]),
         OperatorKind::WindowAggregate(window) if !window.phase.is_partial() => {
-            Some(vec![dealt(graph, port.node, window.keys.len())])
+            Some(vec![keyed_by_prefix(graph, port.node, window.keys.len())])
         }
         OperatorKind::TopN(top) if top.numbered || top.limit == 1 => {
             let fields = &graph.nodes[port.node.0].schema.fields;
             let number = top.numbered.then(|| fields.len() - 2);
             let keys: Vec<usize> = top.keys.iter().copied().chain(number).collect();
-            Some(vec![KeyedOrigin { has_place: top.numbered, ..keyed(port.node, fields, &keys) }])
+            Some(vec![KeyedOrigin { has_row_number: top.numbered, ..keyed(port.node, fields, &keys) }])
         }
         OperatorKind::Calc(calc) => {
             let mut found = Vec::new();
@@ -115,7 +115,7 @@ pub fn last_of_each(primary_key: &[usize], ttl_ms: Option<u64>) -> TopN {
 }
 
 /// The output of an aggregate begins with its keys.
-fn dealt(graph: &OperatorGraph, node: NodeId, keys: usize) -> KeyedOrigin {
+fn keyed_by_prefix(graph: &OperatorGraph, node: NodeId, keys: usize) -> KeyedOrigin {
     keyed(node, &graph.nodes[node.0].schema.fields, &(0..keys).collect::<Vec<_>>())
 }
 
@@ -126,7 +126,7 @@ fn keyed(node: NodeId, fields: &[Field], keys: &[usize]) -> KeyedOrigin {
         None => KeyDependency::default(),
     };
     let names = keys.iter().map(|key| fields[*key].name.clone()).collect();
-    KeyedOrigin { path: vec![node], names, has_place: false, columns: (0..fields.len()).map(column).collect() }
+    KeyedOrigin { path: vec![node], names, has_row_number: false, columns: (0..fields.len()).map(column).collect() }
 }
 
 /// Describes a source that is keyed by its table's primary key. A key that the query does not read maps to no column.
@@ -137,7 +137,7 @@ fn of_table(node: NodeId, source: &Source, names: Vec<String>) -> KeyedOrigin {
         of: expr.columns().into_iter().filter_map(key).collect(),
     };
     let columns = source.project.iter().map(column).collect();
-    KeyedOrigin { path: vec![node], names, has_place: false, columns }
+    KeyedOrigin { path: vec![node], names, has_row_number: false, columns }
 }
 
 fn through(mut keyed: KeyedOrigin, node: NodeId, calc: &Calc) -> KeyedOrigin {

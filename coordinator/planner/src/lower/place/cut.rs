@@ -4,7 +4,7 @@
 
 use super::bridge::{self, BridgeColumnNamer, TierCrossing};
 use super::placed::PlacedGraph;
-use super::{OperatorPlacement, PlacementInput, feeds, opens, places, residency, tiers, uplink};
+use super::{OperatorPlacement, PlacementInput, feeds, is_changelog_adapter, places, residency, tiers, uplink};
 use crate::contract::options::JobPartSpec;
 use crate::lower::graph::{OperatorGraph, GraphNode, NodeId, OutputPort, columns, sink_targets, meaning};
 use crate::replace::bridges::{PlannedBridge, PlannedBridges};
@@ -57,7 +57,7 @@ pub fn part(
     let meanings = meaning::meanings(&graph, &ids);
     let ends = sink_targets::tables(&graph);
     let mut crossings: BTreeMap<TierCrossing, BTreeSet<&str>> = BTreeMap::new();
-    for (index, place) in places.iter().enumerate().filter(|(index, _)| !opens(&graph, OutputPort::main(*index))) {
+    for (index, place) in places.iter().enumerate().filter(|(index, _)| !is_changelog_adapter(&graph, OutputPort::main(*index))) {
         let elsewhere = feeds(&graph, &graph.nodes[index]).into_iter().filter(|port| places[port.node.0] != *place);
         for port in elsewhere {
             crossings.entry((port, cut.tiers[place.level])).or_default().extend(&ends[index]);
@@ -124,7 +124,7 @@ struct JobPartBuilder<'a> {
 impl JobPartBuilder<'_> {
     fn run(&mut self) {
         for (index, place) in self.places.iter().enumerate() {
-            if !self.cut.runs(place) || opens(self.whole, OutputPort::main(index)) {
+            if !self.cut.runs(place) || is_changelog_adapter(self.whole, OutputPort::main(index)) {
                 continue;
             }
             let here = self.copy(NodeId(index), place);
@@ -140,7 +140,7 @@ impl JobPartBuilder<'_> {
         for port in node.inputs.iter_mut().flatten() {
             *port = match self.moved.get(&port.node) {
                 Some(node) => OutputPort { node: *node, ..*port },
-                None if opens(self.whole, *port) => OutputPort { node: self.copy(port.node, place), ..*port },
+                None if is_changelog_adapter(self.whole, *port) => OutputPort { node: self.copy(port.node, place), ..*port },
                 None => self.source(*port, place),
             };
         }

@@ -65,7 +65,7 @@ pub fn places(graph: &OperatorGraph, placement: &PlacementInput, tiers: &[Tier])
 /// The outputs that feed an operator, from the same or another tier. A Calc that only turns insert-only rows into a
 /// changelog is skipped: it runs with its reader, because only the insert-only rows can cross tiers.
 pub fn feeds(graph: &OperatorGraph, node: &GraphNode) -> Vec<OutputPort> {
-    let through = |port: &OutputPort| match opens(graph, *port) {
+    let through = |port: &OutputPort| match is_changelog_adapter(graph, *port) {
         true => feeds(graph, &graph.nodes[port.node.0]),
         false => vec![*port],
     };
@@ -73,9 +73,9 @@ pub fn feeds(graph: &OperatorGraph, node: &GraphNode) -> Vec<OutputPort> {
 }
 
 /// Whether the port is a Calc that only converts insert-only rows to a changelog.
-pub fn opens(graph: &OperatorGraph, port: OutputPort) -> bool {
+pub fn is_changelog_adapter(graph: &OperatorGraph, port: OutputPort) -> bool {
     let node = &graph.nodes[port.node.0];
-    let plain = |input: &OutputPort| !is_changelog(graph, *input) || opens(graph, *input);
+    let plain = |input: &OutputPort| !is_changelog(graph, *input) || is_changelog_adapter(graph, *input);
     is_changelog(graph, port) && matches!(node.kind, OperatorKind::Calc(_)) && node.inputs.iter().flatten().all(plain)
 }
 

@@ -5,7 +5,7 @@ use super::expr::{self, is_non_null_literal, to_type};
 use super::rel::{PendingWindowAssign, PendingRelation};
 use super::roles::{ColumnTimeRole, RelationWindowing};
 use super::{RelationLowering, fields, takes_no_changelog};
-use crate::functions::time_series::figure_of;
+use crate::functions::time_series::time_series_call;
 use crate::logical::nodes::WINDOW_COLUMNS;
 use crate::logical::udf;
 use crate::lower::graph::OperatorGraph;
@@ -47,8 +47,8 @@ impl RelationLowering<'_> {
         }
         // Time-series aggregates need the pending window assignment, which materializing costly columns would turn into
         // an operator.
-        let has_figures = aggregate.aggr_expr.iter().any(|call| figure_of(call).is_some());
-        match has_figures {
+        let has_time_series = aggregate.aggr_expr.iter().any(|call| time_series_call(call).is_some());
+        match has_time_series {
             true => rel.plain(&mut self.graph)?,
             false => self.settle(&mut rel, aggregate, schema)?,
         }
@@ -56,7 +56,7 @@ impl RelationLowering<'_> {
         for (key, name) in aggregate.group_expr.iter().zip(&out) {
             keys.push((rel.over_base(expr::lower(key, schema)?), name.clone()));
         }
-        if has_figures {
+        if has_time_series {
             return self.figures(rel, keys, aggregate);
         }
         let mut calls = Vec::with_capacity(aggregate.aggr_expr.len());

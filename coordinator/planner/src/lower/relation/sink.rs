@@ -229,7 +229,7 @@ impl PendingSink {
                 if lost.is_empty() {
                     continue;
                 }
-                if keyed.loses_only_places(keys) {
+                if keyed.loses_only_row_number(keys) {
                     *kept = true;
                     continue;
                 }

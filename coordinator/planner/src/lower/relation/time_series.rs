@@ -6,7 +6,7 @@ use super::expr::{self, to_type};
 use super::rel::{PendingWindowAssign, PendingRelation};
 use super::roles::ColumnTimeRole;
 use super::{RelationLowering, fields, takes_no_changelog};
-use crate::functions::time_series::figure_of;
+use crate::functions::time_series::time_series_call;
 use crate::lower::graph::columns::{below, column_of};
 use crate::text::diagnose::span_of;
 use crate::text::error::{PlannerError, SqlSpan};
@@ -19,7 +19,7 @@ use ef_proto::schema::{DataType, Field, Schema};
 
 /// A time-series aggregate call, with its value and time as expressions over the base.
 struct LoweredTimeSeriesCall {
-    figure: TimeSeriesCall,
+    spec: TimeSeriesCall,
     value: Expr,
     time: Expr,
     span: SqlSpan,
@@ -31,8 +31,8 @@ impl RelationLowering<'_> {
         let (schema, out, first) = (group.input.schema(), fields(&group.schema), keys.len());
         let (mut wanted, mut calls) = (Vec::new(), Vec::new());
         for (call, name) in group.aggr_expr.iter().zip(&out[first..]) {
-            match figure_of(call) {
-                Some((figure, params)) => wanted.push(wanted_of(figure, params, &rel, schema)?),
+            match time_series_call(call) {
+                Some((spec, params)) => wanted.push(wanted_of(spec, params, &rel, schema)?),
                 None => calls.push(call_of(call, name, &rel, schema)?),
             }
         }
@@ -43,8 +43,8 @@ impl RelationLowering<'_> {
         let column = |at: usize| Expr::column(at, sums.columns[at].ty.clone());
         let (mut results, mut next_call): (Vec<Expr>, _) = ((0..first).map(column).collect(), first);
         for call in &group.aggr_expr {
-            let (next, count) = match figure_of(call) {
-                Some((figure, _)) => (&mut next_sum, figure.measure.parts().len()),
+            let (next, count) = match time_series_call(call) {
+                Some((spec, _)) => (&mut next_sum, spec.measure.parts().len()),
                 None => (&mut next_call, 1),
             };
             results.push(result((*next..*next + count).map(column).collect()));
@@ -78,7 +78,7 @@ impl RelationLowering<'_> {
         key_columns.sort_unstable();
         key_columns.dedup();
         let figures = wanted.iter().zip(&made.at[count + 1..]);
-        let figures = figures.map(|(wanted, value)| TimeSeriesCall { value: *value, ..wanted.figure.clone() }).collect();
+        let figures = figures.map(|(wanted, value)| TimeSeriesCall { value: *value, ..wanted.spec.clone() }).collect();
         let window = assign.as_ref().map(|assign| assign.window.clone());
         let has_slices = window.as_ref().is_some_and(|window| window.grid().is_some());
         let passes = !has_slices || !calls.is_empty() || made.carry.is_some();
@@ -97,7 +97,7 @@ impl RelationLowering<'_> {
             call.filter = Some(call.filter.as_ref().map_or(is_row.clone(), |filter| is_row.clone().and(moved(filter))));
         }
         for (measure, part) in
-            wanted.iter().flat_map(|w| w.figure.measure.parts().iter().map(|part| (w.figure.measure, part)))
+            wanted.iter().flat_map(|w| w.spec.measure.parts().iter().map(|part| (w.spec.measure, part)))
         {
             let function = match part {
                 // The value matters only if no time has passed in the window, and then one slice has it. Use MAX, which
@@ -136,14 +136,14 @@ impl RelationLowering<'_> {
 }
 
 fn wanted_of(
-    figure: TimeSeriesCall,
+    spec: TimeSeriesCall,
     params: &AggregateFunctionParams,
     rel: &PendingRelation,
     schema: &DFSchema,
 ) -> Result<LoweredTimeSeriesCall, PlannerError> {
-    let (name, span) = (figure.measure.sql(), span_of(&params.args[1]));
+    let (name, span) = (spec.measure.sql(), span_of(&params.args[1]));
     let value = rel.over_base(expr::lower(&params.args[0], schema)?);
-    let (fits, accepted) = match figure.measure {
+    let (fits, accepted) = match spec.measure {
         TimeSeriesFunction::InState => (value.ty == DataType::Boolean, "a condition"),
         TimeSeriesFunction::Changes => {
             (!value.ty.is_nested() && value.ty != DataType::Null, "a number, string, boolean, date or time")
@@ -156,7 +156,7 @@ fn wanted_of(
             span_of(&params.args[0]),
         ));
     }
-    let mut value = match figure.measure {
+    let mut value = match spec.measure {
         TimeSeriesFunction::Changes => value,
         TimeSeriesFunction::InState => to_type(value.cast(DataType::Int32), &DataType::Float64),
         _ => to_type(value, &DataType::Float64),
@@ -164,12 +164,12 @@ fn wanted_of(
     if let Some(filter) = params.filter.as_deref() {
         value = Expr::case(vec![(condition(filter, rel, schema)?, value.clone())], None, value.ty);
     }
-    Ok(LoweredTimeSeriesCall { figure, value, time: rel.over_base(expr::lower(&params.args[1], schema)?), span })
+    Ok(LoweredTimeSeriesCall { spec, value, time: rel.over_base(expr::lower(&params.args[1], schema)?), span })
 }
 
 /// Rejects time-series aggregates whose input cannot be ordered by event time, or cannot be divided among the windows.
 fn check(rel: &PendingRelation, keys: &[(Expr, Field)], calls: &[LoweredAggregateCall], wanted: &[LoweredTimeSeriesCall]) -> Result<(), PlannerError> {
-    let (name, span) = (wanted[0].figure.measure.sql(), wanted[0].span);
+    let (name, span) = (wanted[0].spec.measure.sql(), wanted[0].span);
     if rel.changelog {
         return Err(takes_no_changelog(name, span));
     }
@@ -195,8 +195,8 @@ fn check(rel: &PendingRelation, keys: &[(Expr, Field)], calls: &[LoweredAggregat
     };
     match wanted.iter().find(|wanted| !is_time(&wanted.time)) {
         None => Ok(()),
-        Some(LoweredTimeSeriesCall { figure, span, .. }) => {
-            let message = format!("{}: its second argument is not the event time", figure.measure.sql());
+        Some(LoweredTimeSeriesCall { spec, span, .. }) => {
+            let message = format!("{}: its second argument is not the event time", spec.measure.sql());
             Err(PlannerError::new(message, *span)
                 .hint("accepted: the column of the WATERMARK FOR, and of the window's DESCRIPTOR"))
         }

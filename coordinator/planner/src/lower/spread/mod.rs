@@ -104,7 +104,7 @@ impl ParallelPlanBuilder<'_> {
         let [port] = sink.inputs[0].as_slice() else { return false };
         let unmoved = |node: &NodeId| self.subtasks[node.0] == parallelism;
         match upsert::origins(self.graph, *port).unwrap_or_default().as_slice() {
-            [keyed] => keyed.is_dealt_by(keys) && keyed.path.iter().all(unmoved),
+            [keyed] => keyed.is_partitioned_by(keys) && keyed.path.iter().all(unmoved),
             _ => false,
         }
     }

@@ -1,6 +1,6 @@
 //! Rewrites calls of time-series aggregates: their positional or named options, and their units.
 
-use crate::functions::time_series::FIGURE;
+use crate::functions::time_series::TIME_SERIES_UDAF;
 use crate::text::build::{binary, call, cast, nested, number, string};
 use crate::text::error::PlannerError;
 use crate::text::interval;
@@ -27,7 +27,7 @@ fn parameters(measure: TimeSeriesFunction) -> (&'static [&'static str], &'static
     }
 }
 
-/// Rewrites the call to a call of [`FIGURE`]. Its arguments are already rewritten.
+/// Rewrites the call to a call of [`TIME_SERIES_UDAF`]. Its arguments are already rewritten.
 pub fn rewritten(measure: TimeSeriesFunction, function: &Function, at: TokenSpan) -> Result<Expr, PlannerError> {
     let (name, (names, usage)) = (measure.sql(), parameters(measure));
     let wrong =
@@ -75,7 +75,7 @@ pub fn rewritten(measure: TimeSeriesFunction, function: &Function, at: TokenSpan
         max_age_ms: length("max_age")?,
     };
     let figure = string(&serde_json::to_string(&figure).expect("it has finite numbers"));
-    let mut made = call(Ident::with_span(at, FIGURE), vec![value.clone(), time.clone(), figure]);
+    let mut made = call(Ident::with_span(at, TIME_SERIES_UDAF), vec![value.clone(), time.clone(), figure]);
     if let Expr::Function(made) = &mut made {
         made.filter.clone_from(&function.filter);
     }

@@ -21,11 +21,11 @@ impl LeaderCore {
     /// Refuses to stop a job while sites that may hold its rows are offline.
     pub(in super::super) fn check_sites_are_there(&self, job: &JobRecord) -> Result<()> {
         let Some((_, part)) = job.offered().filter(|_| job.above().is_none()) else { return Ok(()) };
-        let away: Vec<&str> = self.sites_with(part).map(|(name, _)| name).filter(|name| self.is_away(name)).collect();
-        if away.is_empty() {
+        let offline: Vec<&str> = self.sites_with(part).map(|(name, _)| name).filter(|name| self.is_offline(name)).collect();
+        if offline.is_empty() {
             return Ok(());
         }
-        let named = named(&away);
+        let named = named(&offline);
         let message = format!(
             "job `{}` has parts at sites that are offline: {named}; rows that wait there would be lost. Stop \
              it when they are back, with --savepoint to resume with them later, or with --force without them",
@@ -34,23 +34,23 @@ impl LeaderCore {
         Err(Error::new(ErrorCode::Conflict, message))
     }
 
-    /// Describes the rows that are known to be lost if sites end their parts of a job now. With `away`, counts only
+    /// Describes the rows that are known to be lost if sites end their parts of a job now. With `offline`, counts only
     /// offline sites.
-    pub(in super::super) fn unsent(&self, job: &JobRecord, away: bool) -> String {
+    pub(in super::super) fn unsent(&self, job: &JobRecord, offline: bool) -> String {
         let Some((_, part)) = job.offered().filter(|_| job.above().is_none()) else { return String::new() };
         let (mut rows, mut with_rows, mut unheard) = (0, 0, 0);
-        for (name, reported) in self.sites_with(part).filter(|(name, _)| !away || self.is_away(name)) {
+        for (name, reported) in self.sites_with(part).filter(|(name, _)| !offline || self.is_offline(name)) {
             let waits = reported.and_then(|reported| reported.backlog).map_or(0, |backlog| backlog.rows);
             rows += waits;
             with_rows += u64::from(waits > 0);
-            unheard += u64::from(self.is_away(name));
+            unheard += u64::from(self.is_offline(name));
         }
         let rows = (rows > 0).then(|| {
             let (rows, sites) = (counted(rows, "row"), counted(with_rows, "site"));
             format!("{rows} at {sites} had not been sent: deleted with the job")
         });
-        let away = (unheard > 0).then(|| format!("{}, now offline, may have more", counted(unheard, "site")));
-        rows.into_iter().chain(away).collect::<Vec<_>>().join("; ")
+        let offline = (unheard > 0).then(|| format!("{}, now offline, may have more", counted(unheard, "site")));
+        rows.into_iter().chain(offline).collect::<Vec<_>>().join("; ")
     }
 
     pub(in super::super) fn note_lost(&mut self, job: &JobId, lost: String, now: u64) {
@@ -77,7 +77,7 @@ impl LeaderCore {
                 (_, Some(linked_ms)) => now < job.since_ms.max(linked_ms) + HEED_MS,
             }
         };
-        self.sites_with(part).filter(sends).map(|(name, _)| (name, self.is_away(name))).collect()
+        self.sites_with(part).filter(sends).map(|(name, _)| (name, self.is_offline(name))).collect()
     }
 
     /// Stops a job's sources once its sites have sent all the rows that they have read.
@@ -89,11 +89,11 @@ impl LeaderCore {
             Some(JobEndPhase::SitesAreDone | JobEndPhase::Decided) | None => return,
         };
         let sending = self.sending(meta, now);
-        let away: Vec<&str> = sending.iter().filter(|(_, away)| *away).map(|(name, _)| *name).collect();
-        let (waits, is_sent) = (!sending.is_empty(), away.len() < sending.len());
-        let reason = match away.is_empty() {
+        let offline: Vec<&str> = sending.iter().filter(|(_, offline)| *offline).map(|(name, _)| *name).collect();
+        let (waits, is_sent) = (!sending.is_empty(), offline.len() < sending.len());
+        let reason = match offline.is_empty() {
             true => "sites send what they have read".to_string(),
-            false => format!("waits for sites that are offline: {}; `efctl stop --force` does not", named(&away)),
+            false => format!("waits for sites that are offline: {}; `efctl stop --force` does not", named(&offline)),
         };
         let Some(run) = self.runs.get_mut(job) else { return };
         if !waits {

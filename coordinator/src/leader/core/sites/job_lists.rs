@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 impl LeaderCore {
     /// Sends sites new job lists if the jobs that they should run have changed. Called after each decision.
-    pub(in super::super) fn tell_sites(&mut self) {
+    pub(in super::super) fn notify_sites(&mut self) {
         if self.sites.known.is_empty() {
             return;
         }
@@ -20,11 +20,11 @@ impl LeaderCore {
         if offered != self.sites.offered {
             self.sites.offered = offered;
             let names: Vec<String> = self.sites.known.keys().cloned().collect();
-            names.iter().for_each(|name| self.tell_site(name));
+            names.iter().for_each(|name| self.notify_site(name));
         }
     }
 
-    pub(super) fn tell_site(&mut self, name: &str) {
+    pub(super) fn notify_site(&mut self, name: &str) {
         let Some(known) = self.sites.known.get_mut(name) else { return };
         let Some(link) = known.link.clone() else { return };
         let mut wanted = self.meta.wanted(name, &known.site);

@@ -5,7 +5,7 @@
 //! is connected, because their reports and rows would get mixed up.
 
 use super::super::site_validation::sites_below;
-use super::super::losses::{add_up, are_news, said_anew};
+use super::super::losses::{add_up, must_be_logged, new_loss_messages};
 use super::super::{LeaderCore, LeaderEffect};
 use super::{KnownSite, Result, SiteConnections};
 use crate::leader::mailbox::SiteChannel;
@@ -75,8 +75,8 @@ impl LeaderCore {
         if self.meta.sites.get(&name) != Some(&site) {
             self.propose(MetaCommand::Site { name: name.clone(), site });
         }
-        self.tell_site(&name);
-        self.tell_workers_of_sites();
+        self.notify_site(&name);
+        self.notify_workers_of_sites();
         Ok(())
     }
 
@@ -98,11 +98,11 @@ impl LeaderCore {
         };
         let before = known.state.as_ref().map_or(&known.site.jobs, |before| &before.jobs);
         add_up(before, &mut state.jobs);
-        let new_losses = said_anew(before, &state.jobs);
+        let new_losses = new_loss_messages(before, &state.jobs);
         let hour_ms = now - now % HOUR_MS;
         let is_due = site.seen_ms < hour_ms
             || site.jobs.iter().map(stage).ne(state.jobs.iter().map(stage))
-            || are_news(&site.jobs, &state.jobs);
+            || must_be_logged(&site.jobs, &state.jobs);
         (known.seen_ms, known.state) = (now, Some(state));
         if is_due {
             known.remember(&mut site, hour_ms);
@@ -113,7 +113,7 @@ impl LeaderCore {
         }
         self.note_losses_at(name, new_losses, now);
         // Update the site's job list: its report may name a job that has ended here.
-        self.tell_site(name);
+        self.notify_site(name);
         Ok(())
     }
 
@@ -125,11 +125,11 @@ impl LeaderCore {
         known.remember(&mut site, now);
         known.site = site.clone();
         self.propose(MetaCommand::Site { name, site });
-        self.tell_workers_of_sites();
+        self.notify_workers_of_sites();
     }
 
     /// Disconnects a site that was revoked.
-    pub(in super::super) fn shut_out(&mut self, name: String, now: u64) {
+    pub(in super::super) fn disconnect_revoked_site(&mut self, name: String, now: u64) {
         let Some(link) = self.sites.known.get(&name).and_then(|known| known.link.clone()) else { return };
         let told = Err(Error::new(ErrorCode::Denied, "this site has been revoked"));
         self.out.push(LeaderEffect::Tell { link: link.clone(), told });
@@ -158,25 +158,25 @@ impl LeaderCore {
 
     /// Notifies workers which sites were deleted, so that sources free their data for them, and whether all sites are
     /// offline. In that case the local network may have failed, so event time waits for all of them.
-    pub(in super::super) fn tell_workers_of_sites(&mut self) {
+    pub(in super::super) fn notify_workers_of_sites(&mut self) {
         let deleted: Vec<String> = self.meta.all_deleted_sites().into_iter().cloned().collect();
-        let all_away = self.are_all_away();
-        if deleted != self.sites.deleted || all_away != self.sites.all_away {
-            (self.sites.deleted, self.sites.all_away) = (deleted, all_away);
+        let all_offline = self.are_all_offline();
+        if deleted != self.sites.deleted || all_offline != self.sites.all_offline {
+            (self.sites.deleted, self.sites.all_offline) = (deleted, all_offline);
             self.welcome_all();
         }
     }
 
     /// Whether all sites are offline. Always false with a single site, because a network failure then looks the same as
     /// a site failure.
-    fn are_all_away(&self) -> bool {
+    fn are_all_offline(&self) -> bool {
         self.meta.sites.len() > 1 && self.sites.known.values().all(|known| known.link.is_none())
     }
 
     /// Whether any site counts as connected, for a worker's Welcome message.
-    pub(in super::super) fn hears_of_sites(&mut self) -> bool {
-        self.sites.all_away = self.are_all_away();
-        !self.sites.all_away
+    pub(in super::super) fn any_site_connected(&mut self) -> bool {
+        self.sites.all_offline = self.are_all_offline();
+        !self.sites.all_offline
     }
 }
 

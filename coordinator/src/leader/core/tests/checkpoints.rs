@@ -73,7 +73,7 @@ fn failed_checkpoint_is_aborted_everywhere_and_its_epoch_not_reused() {
     cluster.worker("w2").acks = false;
     cluster.pass(1_000);
     let subtask = cluster.core.runs.values().next().expect("one job").machine.missing()[0];
-    cluster.says("w2", COUNTS, DeploymentReport::Declined { epoch: Epoch(1), subtask, reason: "disk full".into(), kind: None });
+    cluster.reports_event("w2", COUNTS, DeploymentReport::Declined { epoch: Epoch(1), subtask, reason: "disk full".into(), kind: None });
     assert_eq!(cluster.lines("abort 1").len(), 4, "{:#?}", cluster.transcript);
     // A checkpoint that one worker does not acknowledge times out.
     cluster.pass(1_000);
@@ -319,7 +319,7 @@ fn restarted_region_counts_as_committed_only_when_its_sinks_report_it() {
     for (id, deploy) in deployed {
         let epoch = deploy.restore.as_ref().expect("from the last checkpoint").epoch;
         for event in super::script::commits(&deploy, id.region, epoch) {
-            cluster.says_of("w1", id.clone(), event);
+            cluster.reports_event_of("w1", id.clone(), event);
         }
     }
     assert_eq!(cluster.job("j").state, JobState::Finished, "{:#?}", cluster.transcript);
@@ -367,7 +367,7 @@ fn checkpoint_does_not_wait_for_acks_of_restarting_tasks() {
     cluster.forget();
     cluster.pass(5_000);
     assert!(cluster.lines("trigger").is_empty(), "{:#?}", cluster.transcript);
-    cluster.says("w1", COUNTS, DeploymentReport::Running);
+    cluster.reports_event("w1", COUNTS, DeploymentReport::Running);
     cluster.pass(20);
     assert_eq!(cluster.lines("trigger").len(), 4, "{:#?}", cluster.transcript);
 }

@@ -53,7 +53,7 @@ fn job_that_ends_waits_for_what_its_sites_have_read() {
             [("RUNNING", 5_000, false), ("STOPPING", 60_000, false), ("FINISHED", 1_000, true)]
         {
             let said = SiteJob { job: job.clone(), revision: 1, state: state.into(), ..SiteJob::default() };
-            gateway.says(&mut cluster, SiteState { jobs: vec![said], ..SiteState::default() }).expect("heard");
+            gateway.reports_event(&mut cluster, SiteState { jobs: vec![said], ..SiteState::default() }).expect("heard");
             let checkpoints = cluster.lines("trigger").len();
             cluster.pass(pause_ms);
             assert_eq!(stops(&cluster), over, "{state}: {:#?}", cluster.transcript);
@@ -124,7 +124,7 @@ fn held_parts_end_when_their_savepoint_is_disposed() {
     let (mut cluster, gateway, job, savepoint) = saved();
     let backlog = Some(Backlog { rows: 7, ..Backlog::default() });
     let said = SiteJob { job: job.clone(), revision: 1, state: "STOPPED".into(), backlog, ..SiteJob::default() };
-    gateway.says(&mut cluster, SiteState { jobs: vec![said], ..SiteState::default() }).expect("heard");
+    gateway.reports_event(&mut cluster, SiteState { jobs: vec![said], ..SiteState::default() }).expect("heard");
     let dispose = DisposeSavepointRequest { savepoint, dry_run: false };
     answer(&mut cluster, LeaderRequest::DisposeSavepoint(dispose)).expect("it has gone");
     let told = gateway.told.borrow().clone().expect("the stream goes on");
@@ -144,7 +144,7 @@ fn cancel_reports_unsent_rows_of_sites() {
     assert_eq!(lost(&mut cluster, true), "");
     let backlog = Some(Backlog { rows: 7, ..Backlog::default() });
     let said = SiteJob { job: job.clone(), revision: 1, state: "RUNNING".into(), backlog, ..SiteJob::default() };
-    gateway.says(&mut cluster, SiteState { jobs: vec![said], ..SiteState::default() }).expect("heard");
+    gateway.reports_event(&mut cluster, SiteState { jobs: vec![said], ..SiteState::default() }).expect("heard");
     assert_eq!(lost(&mut cluster, true), "7 rows at 1 site had not been sent: deleted with the job");
     gateway.hang_up(&mut cluster);
     let said = lost(&mut cluster, false);
@@ -255,7 +255,7 @@ fn parts_of_a_failed_job_wait_for_a_successor_from_its_last_checkpoint() {
 fn second_force_ends_a_job_without_connected_sites() {
     let (mut cluster, gateway, job) = divided();
     let said = SiteJob { job: job.clone(), revision: 1, state: "RESTARTING".into(), ..SiteJob::default() };
-    gateway.says(&mut cluster, SiteState { jobs: vec![said], ..SiteState::default() }).expect("heard");
+    gateway.reports_event(&mut cluster, SiteState { jobs: vec![said], ..SiteState::default() }).expect("heard");
     for (force, over) in [(false, false), (true, false), (true, true)] {
         let stop = StopJobRequest { job: job.clone(), force, ..StopJobRequest::default() };
         answer(&mut cluster, LeaderRequest::StopJob(stop)).expect("it is to stop");
@@ -312,7 +312,7 @@ fn job_that_reads_only_sites_ends_when_the_inputs_of_all_have_ended() {
         let job = submit(&mut cluster, text(SQL)).expect("it is planned").job;
         for (gateway, then) in gateways.iter().zip([JobState::Running, then]) {
             let ended = SiteJob { job: job.clone(), revision: 1, state: "FINISHED".into(), ..SiteJob::default() };
-            gateway.says(&mut cluster, SiteState { jobs: vec![ended], ..SiteState::default() }).expect("heard");
+            gateway.reports_event(&mut cluster, SiteState { jobs: vec![ended], ..SiteState::default() }).expect("heard");
             cluster.pass(2_000);
             assert_eq!(cluster.job(&job).state, then, "{:#?}", cluster.job(&job).events);
         }
@@ -330,7 +330,7 @@ fn part_removed_from_a_site_drains_first() {
         [("RUNNING", vec![true], vec![]), ("STOPPING", vec![true], vec![]), ("FINISHED", vec![], vec![job.clone()])]
     {
         let said = SiteJob { job: job.clone(), revision: 1, state: state.into(), ..SiteJob::default() };
-        device.says(&mut cluster, SiteState { jobs: vec![said], ..SiteState::default() }).expect("heard");
+        device.reports_event(&mut cluster, SiteState { jobs: vec![said], ..SiteState::default() }).expect("heard");
         let list = device.told.borrow().clone().expect("the stream goes on");
         assert_eq!(list.jobs.iter().map(|told| told.drain).collect::<Vec<_>>(), told, "{state}");
         assert_eq!(list.ended, ended, "{state}");
@@ -347,7 +347,7 @@ fn trial_revision_completes_its_first_checkpoint_while_waiting_for_sites() {
     let stop = StopJobRequest { job: job.clone(), ..StopJobRequest::default() };
     answer(&mut cluster, LeaderRequest::StopJob(stop)).expect("it is to stop");
     let said = SiteJob { job: job.clone(), revision: 1, state: "STOPPING".into(), ..SiteJob::default() };
-    gateway.says(&mut cluster, SiteState { jobs: vec![said], ..SiteState::default() }).expect("heard");
+    gateway.reports_event(&mut cluster, SiteState { jobs: vec![said], ..SiteState::default() }).expect("heard");
     cluster.pass(5_000);
     assert_eq!(stage(&cluster), ReplacementStage::Running, "{:#?}", cluster.transcript);
 }

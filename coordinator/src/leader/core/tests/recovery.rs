@@ -46,9 +46,9 @@ fn job_is_running_once_all_its_workers_report_running() {
     cluster.worker("w2").runs = false;
     cluster.submit("j", &plan("", 2, &[]));
     assert_eq!(cluster.job("j").state, JobState::Deploying);
-    cluster.says("w2", COUNTS, DeploymentReport::Running);
+    cluster.reports_event("w2", COUNTS, DeploymentReport::Running);
     assert_eq!(cluster.job("j").state, JobState::Deploying);
-    cluster.says("w2", COPIES, DeploymentReport::Running);
+    cluster.reports_event("w2", COPIES, DeploymentReport::Running);
     assert_eq!(cluster.job("j").state, JobState::Running);
 }
 
@@ -225,13 +225,13 @@ fn late_events_of_an_old_deployment_change_nothing() {
     cluster.forget();
     // If these events were accepted, all subtasks would count as ended and the job would take its final checkpoint.
     for subtask in &subtasks {
-        cluster.says_of("w2", old.clone(), DeploymentReport::Ended { subtask: *subtask });
-        cluster.says_of("w2", old.clone(), DeploymentReport::Committed { epoch: Epoch(9), subtask: *subtask });
+        cluster.reports_event_of("w2", old.clone(), DeploymentReport::Ended { subtask: *subtask });
+        cluster.reports_event_of("w2", old.clone(), DeploymentReport::Committed { epoch: Epoch(9), subtask: *subtask });
     }
     let error = ef_proto::error::Error::invalid("of the old one");
-    cluster.says_of("w2", old.clone(), DeploymentReport::Failed { operator: subtasks.first().expect("some").operator, error });
-    cluster.says_of("w2", old.clone(), DeploymentReport::Stopped);
-    cluster.says_of("w2", old, DeploymentReport::Running);
+    cluster.reports_event_of("w2", old.clone(), DeploymentReport::Failed { operator: subtasks.first().expect("some").operator, error });
+    cluster.reports_event_of("w2", old.clone(), DeploymentReport::Stopped);
+    cluster.reports_event_of("w2", old, DeploymentReport::Running);
     assert_eq!(*cluster.core.meta(), before);
     assert!(cluster.lines("trigger").is_empty() && cluster.lines("deploy").is_empty(), "{:#?}", cluster.transcript);
     assert!(!cluster.lines("w2: cancel 0#1").is_empty(), "it is told that nobody wants it: {:#?}", cluster.transcript);
@@ -252,7 +252,7 @@ fn worker_that_comes_back_in_time_keeps_its_tasks_and_learns_what_it_has_missed(
     cluster.hang_up("w2");
     cluster.pass(1_000);
     let subtask = cluster.core.runs[&JobId("j".into())].machine.missing()[0];
-    cluster.says("w1", COUNTS, DeploymentReport::Declined { epoch: Epoch(3), subtask, reason: "disk full".into(), kind: None });
+    cluster.reports_event("w1", COUNTS, DeploymentReport::Declined { epoch: Epoch(3), subtask, reason: "disk full".into(), kind: None });
     assert_eq!(cluster.job("j").restarts, 1, "one failed checkpoint is one too many here");
     cluster.forget();
     cluster.dial("w2");
@@ -268,7 +268,7 @@ fn reconnected_worker_is_notified_of_a_failed_checkpoint() {
     cluster.hang_up("w2");
     cluster.pass(1_000);
     let subtask = cluster.core.runs[&JobId("j".into())].machine.missing()[0];
-    cluster.says("w1", COUNTS, DeploymentReport::Declined { epoch: Epoch(1), subtask, reason: "disk full".into(), kind: None });
+    cluster.reports_event("w1", COUNTS, DeploymentReport::Declined { epoch: Epoch(1), subtask, reason: "disk full".into(), kind: None });
     cluster.forget();
     cluster.dial("w2");
     assert_eq!(cluster.lines("w2: abort 1").len(), 2, "{:#?}", cluster.transcript);

@@ -159,7 +159,7 @@ fn regions_that_fail_together_cause_one_rollback() {
     let held = cluster.workers[second].held.keys().next().expect("one").clone();
     cluster.blames(first, 0, "one");
     let error = ef_proto::error::Error::invalid("two");
-    cluster.says_of(second, held, ef_proto::rpc::DeploymentReport::Failed { operator: ef_proto::ids::OperatorId(7), error });
+    cluster.reports_event_of(second, held, ef_proto::rpc::DeploymentReport::Failed { operator: ef_proto::ids::OperatorId(7), error });
     cluster.pass(1_000);
     cluster.start_log();
     cluster.pass(1_000);
@@ -346,7 +346,7 @@ fn removed_sinks_commit_their_last_rows_first() {
                 let held = cluster.workers["w1"].held.clone();
                 for (id, (_, deploy)) in held {
                     for event in super::script::commits(&deploy, id.region, Epoch(2)) {
-                        cluster.says_of("w1", id.clone(), event);
+                        cluster.reports_event_of("w1", id.clone(), event);
                     }
                 }
             }
@@ -437,10 +437,10 @@ fn old_deployments_do_not_affect_the_new_revision() {
     let before = cluster.core.meta().clone();
     for (id, deploy) in old {
         for event in super::script::commits(&deploy, id.region, Epoch(9)) {
-            cluster.says_of("w1", id.clone(), event);
+            cluster.reports_event_of("w1", id.clone(), event);
         }
         let error = ef_proto::error::Error::invalid("of the old one");
-        cluster.says_of("w1", id, ef_proto::rpc::DeploymentReport::Failed { operator: ef_proto::ids::OperatorId(7), error });
+        cluster.reports_event_of("w1", id, ef_proto::rpc::DeploymentReport::Failed { operator: ef_proto::ids::OperatorId(7), error });
     }
     assert_eq!(*cluster.core.meta(), before);
 }

@@ -110,7 +110,7 @@ fn rescale_is_aborted_if_its_checkpoint_fails_but_not_if_interrupted() {
     let subtask = cluster.core.runs.values().next().expect("one job").machine.missing()[0];
     let epoch = cluster.core.runs.values().next().expect("one job").machine.last();
     let declined = ef_proto::rpc::DeploymentReport::Declined { epoch, subtask, reason: "disk full".into(), kind: None };
-    cluster.says("w1", COPIES, declined);
+    cluster.reports_event("w1", COPIES, declined);
     let job = cluster.job("j");
     assert!(job.pending.is_none(), "{:#?}", job.events);
     assert!(job.events.back().expect("some").message.contains("aborted"), "{:#?}", job.events);

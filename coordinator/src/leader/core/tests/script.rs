@@ -84,9 +84,9 @@ pub struct ScriptedCluster {
     config: LeaderConfig,
     term: u64,
     pub log: Vec<MetaCommand>,
-    log_stands_still: bool,
+    log_is_paused: bool,
     proposed: VecDeque<(ProposalId, MetaCommand)>,
-    store_stands_still: bool,
+    store_is_paused: bool,
     /// The results of the next sweeps: the number of deleted objects, or None if the store is unreachable. Once it is
     /// empty, sweeps delete nothing.
     pub sweeps: VecDeque<Option<usize>>,
@@ -130,9 +130,9 @@ impl ScriptedCluster {
             config,
             term: 1,
             log: Vec::new(),
-            log_stands_still: false,
+            log_is_paused: false,
             proposed: VecDeque::new(),
-            store_stands_still: false,
+            store_is_paused: false,
             sweeps: VecDeque::new(),
             puts: VecDeque::new(),
             store: BTreeMap::new(),
@@ -192,7 +192,7 @@ impl ScriptedCluster {
 
     fn execute(&mut self, effect: LeaderEffect, events: &mut VecDeque<LeaderEvent>) {
         match effect {
-            LeaderEffect::Propose { id, command } if self.log_stands_still => self.proposed.push_back((id, command)),
+            LeaderEffect::Propose { id, command } if self.log_is_paused => self.proposed.push_back((id, command)),
             LeaderEffect::Propose { id, command } => self.decide(id, command, events),
             LeaderEffect::Send { worker, session, order } => self.order(worker, session, order, events),
             LeaderEffect::Close { session } => {
@@ -202,7 +202,7 @@ impl ScriptedCluster {
                 }
             }
             LeaderEffect::Reply { id, result } => drop(self.replies.insert(id, result)),
-            LeaderEffect::Put { job, manifest } if self.store_stands_still => self.puts.push_back((job, manifest)),
+            LeaderEffect::Put { job, manifest } if self.store_is_paused => self.puts.push_back((job, manifest)),
             LeaderEffect::Put { job, manifest } => events.push_back(self.put(job, manifest)),
             LeaderEffect::Load { job, epoch } => {
                 let found = self.store.get(&(job.clone(), epoch)).cloned();
@@ -282,12 +282,12 @@ impl ScriptedCluster {
     }
 
     pub fn stop_log(&mut self) {
-        self.log_stands_still = true;
+        self.log_is_paused = true;
     }
 
     /// Resumes the log and commits everything that was proposed.
     pub fn start_log(&mut self) {
-        self.log_stands_still = false;
+        self.log_is_paused = false;
         self.log_once();
     }
 
@@ -301,12 +301,12 @@ impl ScriptedCluster {
     }
 
     pub fn stop_store(&mut self) {
-        self.store_stands_still = true;
+        self.store_is_paused = true;
     }
 
     /// Resumes the store; its pending writes end with `result`.
     pub fn start_store(&mut self, result: Result<(), Error>) {
-        self.store_stands_still = false;
+        self.store_is_paused = false;
         for (job, manifest) in std::mem::take(&mut self.puts) {
             let event = match &result {
                 Ok(()) => self.put(job, manifest),
@@ -393,7 +393,7 @@ impl ScriptedCluster {
             hello.deployments.iter().filter(|h| h.phase == DeploymentPhase::Running).map(|h| h.deployment.clone()).collect();
         self.step(LeaderEvent::Connected { session, hello });
         for deployment in running {
-            self.says_of(id, deployment, rpc::DeploymentReport::Running);
+            self.reports_event_of(id, deployment, rpc::DeploymentReport::Running);
         }
     }
 
@@ -417,13 +417,13 @@ impl ScriptedCluster {
     }
 
     /// Reports an event of the worker's deployment of a region.
-    pub fn says(&mut self, id: &'static str, region: u32, event: rpc::DeploymentReport) {
+    pub fn reports_event(&mut self, id: &'static str, region: u32, event: rpc::DeploymentReport) {
         let held = self.workers[id].held.keys().rfind(|held| held.region == region);
         let deployment = held.expect("it holds one").clone();
-        self.says_of(id, deployment, event);
+        self.reports_event_of(id, deployment, event);
     }
 
-    pub fn says_of(&mut self, id: &'static str, deployment: DeploymentId, event: rpc::DeploymentReport) {
+    pub fn reports_event_of(&mut self, id: &'static str, deployment: DeploymentId, event: rpc::DeploymentReport) {
         let Some(session) = self.workers[id].session else { return };
         let report = WorkerMessage::Event { deployment, event };
         self.step(LeaderEvent::Report { worker: WorkerId(id.into()), session, report });
@@ -431,13 +431,13 @@ impl ScriptedCluster {
 
     pub fn fails(&mut self, id: &'static str, region: u32, message: &str) {
         let error = Error::new(ErrorCode::Unavailable, message);
-        self.says(id, region, rpc::DeploymentReport::Failed { operator: OperatorId(0), error });
+        self.reports_event(id, region, rpc::DeploymentReport::Failed { operator: OperatorId(0), error });
     }
 
     /// Like `fails`, but attributes the failure to an operator.
     pub fn blames(&mut self, id: &'static str, region: u32, message: &str) {
         let error = Error::new(ErrorCode::Invalid, message);
-        self.says(id, region, rpc::DeploymentReport::Failed { operator: OperatorId(7), error });
+        self.reports_event(id, region, rpc::DeploymentReport::Failed { operator: OperatorId(7), error });
     }
 
     /// Reports that all subtasks of a region have reached the end of their input.
@@ -448,7 +448,7 @@ impl ScriptedCluster {
             let Some((deployment, (_, deploy))) = held else { continue };
             let deployment = deployment.clone();
             for subtask in here(deploy, region) {
-                self.says_of(id, deployment.clone(), rpc::DeploymentReport::Ended { subtask });
+                self.reports_event_of(id, deployment.clone(), rpc::DeploymentReport::Ended { subtask });
             }
         }
     }

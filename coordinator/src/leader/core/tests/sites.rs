@@ -36,7 +36,7 @@ impl ScriptedSite {
         answer(cluster, LeaderRequest::SiteHello { hello, link }).map(drop)
     }
 
-    pub(super) fn says(&self, cluster: &mut ScriptedCluster, state: SiteState) -> Result<(), Error> {
+    pub(super) fn reports_event(&self, cluster: &mut ScriptedCluster, state: SiteState) -> Result<(), Error> {
         let (site, link) = (self.hello.site.clone(), self.link.clone());
         answer(cluster, LeaderRequest::SiteState { site, link, state }).map(drop)
     }
@@ -111,7 +111,7 @@ pub(super) fn from_above(sql: &str) -> SubmitRequest {
 }
 
 /// SQL that reads the rows which sites send through their coordinator.
-pub(super) const ABOVE: &str = "
+pub(super) const PARENT_MIRROR: &str = "
 CREATE TABLE a (k BIGINT, v BIGINT) WITH ('connector' = 'bridge', 'stream' = 'pumps-1/00ab', 'listen' = '127.0.0.1:1');
 CREATE TABLE copies (k BIGINT, v BIGINT) WITH ('connector' = 'blackhole');
 INSERT INTO copies SELECT k, v FROM a;

@@ -2,7 +2,7 @@
 
 use super::super::LeaderEvent;
 use super::script::{COPIES, COUNTS, ScriptedCluster, SQL, plan};
-use super::sites::{ABOVE, EVERY_SECOND, ScriptedSite, answer, divided, sites, submit, text};
+use super::sites::{PARENT_MIRROR, EVERY_SECOND, ScriptedSite, answer, divided, sites, submit, text};
 use crate::leader::mailbox::{LeaderRequest, LeaderResponse};
 use crate::meta::JobState;
 use ef_proto::counters::Counter;
@@ -29,7 +29,7 @@ fn events(cluster: &ScriptedCluster, id: &str, kind: &str) -> Vec<String> {
 }
 
 /// Makes all subtasks report their counters. `change` gets the table name for a source, and "" for other operators.
-fn all_say(cluster: &mut ScriptedCluster, change: impl Fn(&str, &mut SubtaskLoad)) {
+fn all_report(cluster: &mut ScriptedCluster, change: impl Fn(&str, &mut SubtaskLoad)) {
     let run = cluster.core.runs.values().next().expect("one job");
     let load = |subtask: SubtaskId| {
         let region = run.tasks.of(subtask.operator).expect("in a task").region;
@@ -49,7 +49,7 @@ fn all_say(cluster: &mut ScriptedCluster, change: impl Fn(&str, &mut SubtaskLoad
 
 /// Makes the source of table `a` report the metrics that `change` sets.
 fn reads(cluster: &mut ScriptedCluster, change: impl Fn(&mut SubtaskLoad)) {
-    all_say(cluster, |table, load| {
+    all_report(cluster, |table, load| {
         if table == "a" {
             change(load);
         }
@@ -170,7 +170,7 @@ fn job_that_cannot_start_on_a_full_disk_reports_it() {
     cluster.stop_log();
     cluster.step(LeaderEvent::Full(true));
     for region in [COUNTS, COPIES] {
-        cluster.says("w1", region, rpc::DeploymentReport::Running);
+        cluster.reports_event("w1", region, rpc::DeploymentReport::Running);
     }
     cluster.pass(10_000);
     assert_eq!(job(&mut cluster).state, "DEPLOYING");
@@ -182,21 +182,21 @@ fn job_that_cannot_start_on_a_full_disk_reports_it() {
     assert_eq!(reason(&mut cluster), (String::new(), String::new()));
 }
 
-fn says(cluster: &mut ScriptedCluster, site: &ScriptedSite, job: &str, part: SiteJob) {
+fn reports_event(cluster: &mut ScriptedCluster, site: &ScriptedSite, job: &str, part: SiteJob) {
     let said = SiteJob { job: job.into(), revision: 1, state: "RUNNING".into(), ..part };
-    site.says(cluster, SiteState { jobs: vec![said], ..SiteState::default() }).expect("heard");
+    site.reports_event(cluster, SiteState { jobs: vec![said], ..SiteState::default() }).expect("heard");
 }
 
 #[test]
 fn stall_reason_of_a_site_propagates_to_the_parent_job() {
     let (mut cluster, gateway, job) = divided();
     let full = SiteJob { reason: "the disk is full".into(), waits: "disk".into(), ..SiteJob::default() };
-    says(&mut cluster, &gateway, &job, full);
+    reports_event(&mut cluster, &gateway, &job, full);
     cluster.pass(1_000);
     assert_eq!(reason(&mut cluster), ("site".into(), "site `plant-a`: the disk is full".into()));
     cluster.pass(10_000);
     assert_eq!(events(&cluster, &job, "WAIT"), ["site `plant-a`: the disk is full"]);
-    says(&mut cluster, &gateway, &job, SiteJob::default());
+    reports_event(&mut cluster, &gateway, &job, SiteJob::default());
     cluster.pass(1_000);
     assert_eq!(reason(&mut cluster), (String::new(), String::new()));
 }
@@ -207,7 +207,7 @@ fn offline_sites_do_not_count_as_running() {
     let mut second = ScriptedSite::new("plant-b", "gateway", 1, 0);
     second.dial(&mut cluster).expect("welcome");
     for site in [&gateway, &second] {
-        says(&mut cluster, site, &job_id, SiteJob::default());
+        reports_event(&mut cluster, site, &job_id, SiteJob::default());
     }
     assert_eq!((job(&mut cluster).sites, job(&mut cluster).sites_running), (2, 2));
     second.hang_up(&mut cluster);
@@ -219,7 +219,7 @@ fn offline_sites_do_not_count_as_running() {
 #[test]
 fn stopping_job_reports_the_site_it_waits_for() {
     let (mut cluster, gateway, id) = divided();
-    says(&mut cluster, &gateway, &id, SiteJob::default());
+    reports_event(&mut cluster, &gateway, &id, SiteJob::default());
     let stop = StopJobRequest { job: id, ..StopJobRequest::default() };
     answer(&mut cluster, LeaderRequest::StopJob(stop)).expect("all are there");
     gateway.hang_up(&mut cluster);
@@ -234,7 +234,7 @@ fn job_reports_when_all_its_sites_are_offline() {
     cluster.start("w1", 4);
     let mut gateway = ScriptedSite::new("plant-a", "gateway", 1, 0);
     gateway.dial(&mut cluster).expect("welcome");
-    let mut above = super::script::plan_of(ABOVE, 1, &[]);
+    let mut above = super::script::plan_of(PARENT_MIRROR, 1, &[]);
     for op in &mut above.operators {
         if let OperatorKind::Source(source) = &mut op.kind
             && let ef_proto::connector::SourceConnector::Bridge(bridge) = &mut source.connector
@@ -244,7 +244,7 @@ fn job_reports_when_all_its_sites_are_offline() {
     }
     cluster.replan = Some(above);
     let id = submit(&mut cluster, text(SQL)).expect("it is planned").job;
-    says(&mut cluster, &gateway, &id, SiteJob::default());
+    reports_event(&mut cluster, &gateway, &id, SiteJob::default());
     cluster.pass(70_000);
     assert_eq!(reason(&mut cluster).0, "");
     gateway.hang_up(&mut cluster);
@@ -268,17 +268,17 @@ fn late_rows_of_a_site_are_added_up_over_restarts_of_site_cloud_and_leader() {
         let (job, site) = (job(cluster), sites(cluster).remove(0));
         (losses(job.losses), losses(site.jobs[0].losses.clone()))
     };
-    says(&mut cluster, &gateway, &id, counted(81));
+    reports_event(&mut cluster, &gateway, &id, counted(81));
     assert_eq!(late(&mut cluster), (81, 81));
     // The site restarts.
-    says(&mut cluster, &gateway, &id, counted(4));
+    reports_event(&mut cluster, &gateway, &id, counted(4));
     assert_eq!(late(&mut cluster), (85, 85));
     // The cloud is killed.
     cluster.restart_leader();
     assert_eq!(late(&mut cluster), (85, 85));
     assert_eq!(job(&mut cluster).kept_losses, None, "the site may have more by now");
     gateway.dial(&mut cluster).expect("welcome");
-    says(&mut cluster, &gateway, &id, counted(5));
+    reports_event(&mut cluster, &gateway, &id, counted(5));
     assert_eq!(late(&mut cluster), (86, 86));
     gateway.hang_up(&mut cluster);
     assert_eq!(late(&mut cluster), (86, 86));
@@ -290,7 +290,7 @@ fn late_rows_of_a_site_are_added_up_over_restarts_of_site_cloud_and_leader() {
 fn losses_of_one_part_are_not_recounted_when_another_restarts() {
     let mut cluster = ScriptedCluster::running(EVERY_SECOND, 1, &[("w1", 4)]);
     let counts = |cluster: &mut ScriptedCluster, a: u64, b: u64| {
-        all_say(cluster, |table, load| {
+        all_report(cluster, |table, load| {
             load.counts[Counter::BadRows] = match table {
                 "a" => a,
                 "b" => b,
@@ -316,7 +316,7 @@ fn losses_of_one_part_are_not_recounted_when_another_restarts() {
 fn losses_of_a_deleted_site_stay_with_the_job() {
     let (mut cluster, gateway, id) = divided();
     let counted = Some(Losses { late_rows: 81, ..Losses::default() });
-    says(&mut cluster, &gateway, &id, SiteJob { counted, ..SiteJob::default() });
+    reports_event(&mut cluster, &gateway, &id, SiteJob { counted, ..SiteJob::default() });
     gateway.hang_up(&mut cluster);
     let delete = DeleteSiteRequest { site: "plant-a".into(), dry_run: false };
     answer(&mut cluster, LeaderRequest::DeleteSite(delete)).expect("it is away");
@@ -330,7 +330,7 @@ fn loss_events_of_a_large_fleet_do_not_displace_other_events() {
         let mut site = ScriptedSite::new(&format!("shop-{number}"), "gateway", number, 0);
         site.dial(&mut cluster).expect("welcome");
         let counted = Some(Losses { said: vec!["late rows of table `a`".into()], ..Losses::default() });
-        says(&mut cluster, &site, &id, SiteJob { counted, ..SiteJob::default() });
+        reports_event(&mut cluster, &site, &id, SiteJob { counted, ..SiteJob::default() });
     }
     let losses = events(&cluster, &id, "LOSS");
     assert_eq!((losses.len(), losses[0].as_str()), (21, "site `shop-1`: late rows of table `a`"));
@@ -342,7 +342,7 @@ fn loss_events_of_a_large_fleet_do_not_displace_other_events() {
 fn local_losses_and_site_losses_are_counted_separately() {
     let (mut cluster, gateway, id) = divided();
     let counted = Some(Losses { bad_rows: 2, ..Losses::default() });
-    says(&mut cluster, &gateway, &id, SiteJob { counted, ..SiteJob::default() });
+    reports_event(&mut cluster, &gateway, &id, SiteJob { counted, ..SiteJob::default() });
     reads(&mut cluster, |load| {
         load.counts[Counter::BadRows] = 3;
         load.counts[Counter::LostRows] = 7;

@@ -20,7 +20,7 @@ fn tier_with_a_site_runs_at_sites_regardless_of_workers() {
     assert_eq!(cluster.cut.take().expect("divided").tiers, [Tier::Regional, Tier::Cloud]);
     // The regional site has gateways as children and forwards their SQL to them.
     let state = SiteState { tiers: vec!["gateway".into(), "cloud".into()], ..SiteState::default() };
-    regional.says(&mut cluster, state).expect("heard");
+    regional.reports_event(&mut cluster, state).expect("heard");
     let response = submit(&mut cluster, text(SQL)).expect("planned");
     assert_eq!(cluster.cut.take().expect("divided").tiers, [Tier::Gateway, Tier::Regional, Tier::Cloud]);
     assert!(regional.wanted().contains(&(response.job, 1)));

@@ -213,8 +213,8 @@ impl Spec {
     }
 
     fn padded(&self, text: String) -> String {
-        let blanks = " ".repeat(self.width.unwrap_or(0).saturating_sub(text.chars().count()));
-        if self.has(b'-') { text + &blanks } else { blanks + &text }
+        let padding = " ".repeat(self.width.unwrap_or(0).saturating_sub(text.chars().count()));
+        if self.has(b'-') { text + &padding } else { padding + &text }
     }
 
     /// Pads with leading zeros to the width, leaving space for `more` other characters.

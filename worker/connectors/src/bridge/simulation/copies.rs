@@ -22,7 +22,7 @@ struct Turns {
 
 impl Turns {
     /// Copies the disk of a site that was restarted and has written nothing since.
-    fn new(chance: &mut SmallRng, copies: usize) -> Turns {
+    fn new(rng: &mut SmallRng, copies: usize) -> Turns {
         let receiver = BridgeReceiver::new(BTreeMap::new(), BridgeGapPolicy::Fail, 1);
         let (first, read) = (vec![SimulatedBridgeSite::new(7 << 32)], BTreeMap::new());
         let mut turns = Turns { copies: first, receiver, epoch: 0, session: 0, written: 0, read };
@@ -30,7 +30,7 @@ impl Turns {
         turns.connect(0);
         let disk = turns.copies.remove(0);
         turns.copies = std::iter::repeat_with(|| disk.image()).take(copies).collect();
-        turns.copies.iter_mut().for_each(|copy| copy.start(chance.random()));
+        turns.copies.iter_mut().for_each(|copy| copy.start(rng.random()));
         turns
     }
 
@@ -99,12 +99,12 @@ impl Turns {
 #[test]
 fn copies_of_a_disk_that_take_turns_are_read_once() {
     for seed in 0..200 {
-        let mut chance = SmallRng::seed_from_u64(seed);
-        let copies = chance.random_range(2..5);
-        let mut turns = Turns::new(&mut chance, copies);
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let copies = rng.random_range(2..5);
+        let mut turns = Turns::new(&mut rng, copies);
         for _ in 0..20 {
-            let at = chance.random_range(0..copies);
-            turns.write(at, chance.random_range(0..3));
+            let at = rng.random_range(0..copies);
+            turns.write(at, rng.random_range(0..3));
             turns.connect(at);
         }
         (0..copies).for_each(|at| turns.connect(at));

@@ -69,12 +69,12 @@ impl SimulatedBridgeSite {
     }
 
     /// Resumes the job from its newest checkpoint.
-    pub fn start(&mut self, chance: u64) {
+    pub fn start(&mut self, random_id: u64) {
         let end = *self.completed.last().expect("the first is kept");
         // Deleted records stay deleted: the log continues from the checkpoint without them.
         (self.first, self.dropped) = (self.first.min(end), self.dropped.min(end));
         self.cut(end);
-        begin(&mut self.starts, chance, end);
+        begin(&mut self.starts, random_id, end);
         self.sender = BridgeSender::new("s", "a", self.generation, self.starts.clone(), end);
     }
 

@@ -15,10 +15,10 @@ fn hours(ms: i64) -> f64 {
 
 /// Simulated sites, and the task at the parent site.
 struct World {
-    lanes: SiteWatermarks,
+    partitions: SiteWatermarks,
     task: WatermarkMerger,
     /// The watermark changes that the task has emitted downstream since they were last read.
-    told: Vec<WatermarkChange>,
+    reported: Vec<WatermarkChange>,
     now_ms: i64,
     max_hold_ms: Option<i64>,
     /// Sites that are not connected.
@@ -39,11 +39,11 @@ impl World {
 
     fn with(awaited: &[&str], max_hold_ms: Option<i64>, kept: Option<BTreeMap<String, SiteTimeSnapshot>>, now_ms: i64) -> World {
         let awaited: Vec<String> = awaited.iter().map(|site| site.to_string()).collect();
-        let lanes = SiteWatermarks::new(true, max_hold_ms.map(|most| most as u64), kept, &awaited, now_ms);
+        let partitions = SiteWatermarks::new(true, max_hold_ms.map(|most| most as u64), kept, &awaited, now_ms);
         let mut world = World {
-            lanes,
+            partitions,
             task: WatermarkMerger::default(),
-            told: vec![],
+            reported: vec![],
             now_ms,
             max_hold_ms,
             away: vec![],
@@ -52,48 +52,48 @@ impl World {
             others_ms: None,
             others_connected: false,
         };
-        world.tell();
+        world.report();
         world
     }
 
-    fn tell(&mut self) {
-        while let Some(polled) = self.lanes.next_event() {
+    fn report(&mut self) {
+        while let Some(polled) = self.partitions.next_event() {
             let change = match polled {
-                PollResult::Opened(lane) => {
-                    self.task.open_at(lane, self.lanes.restored_watermark(lane).unwrap_or(i64::MIN));
+                PollResult::Opened(partition) => {
+                    self.task.open_at(partition, self.partitions.restored_watermark(partition).unwrap_or(i64::MIN));
                     WatermarkChange::None
                 }
-                PollResult::Watermark(lane, watermark) => self.task.advance(lane, watermark),
-                PollResult::Quiet(lane) => self.task.idle(lane),
-                PollResult::Closed(lane) => self.task.close(lane),
+                PollResult::Watermark(partition, watermark) => self.task.advance(partition, watermark),
+                PollResult::Quiet(partition) => self.task.idle(partition),
+                PollResult::Closed(partition) => self.task.close(partition),
                 PollResult::Idle | PollResult::Apart => self.task.rest(),
                 other => panic!("{other:?}"),
             };
-            self.told.push(change);
+            self.reported.push(change);
         }
-        assert_eq!(self.task.current(), self.lanes.reached.current());
+        assert_eq!(self.task.current(), self.partitions.reached.current());
     }
 
     /// Feeds rows of a site with this event time, and returns the merged event time, both in hours.
-    fn says(&mut self, site: &str, hours: f64) -> Option<f64> {
+    fn reports(&mut self, site: &str, hours: f64) -> Option<f64> {
         self.reads(site, hours, false)
     }
 
     fn reads(&mut self, site: &str, hours: f64, has_backlog: bool) -> Option<f64> {
         let time = SiteEventTime { watermark: Some((hours * HOUR as f64) as i64), idle: false };
-        self.lanes.hear(site, time, has_backlog, self.now_ms, self.others_ms);
+        self.partitions.hear(site, time, has_backlog, self.now_ms, self.others_ms);
         self.reached()
     }
 
     fn reached(&mut self) -> Option<f64> {
-        self.tell();
+        self.report();
         self.task.current().map(hours)
     }
 
     fn pass(&mut self, ms: i64) -> Option<f64> {
         for _ in 0..ms / 1000 {
             self.now_ms += 1000;
-            self.lanes.look(self.now_ms, self.others_connected, |site| SiteLinkStatus {
+            self.partitions.look(self.now_ms, self.others_connected, |site| SiteLinkStatus {
                 is_connected: !self.away.contains(&site),
                 has_backlog: self.backlogs.contains(&site),
                 is_gone: self.deleted.contains(&site),
@@ -103,7 +103,7 @@ impl World {
     }
 
     fn restart(self) -> World {
-        let kept: BTreeMap<&String, SiteTimeSnapshot> = self.lanes.kept().collect();
+        let kept: BTreeMap<&String, SiteTimeSnapshot> = self.partitions.kept().collect();
         let text = serde_json::to_string(&kept).expect("it is written");
         let kept = serde_json::from_str(&text).expect("it reads");
         let mut world = World::new(self.max_hold_ms, Some(kept), self.now_ms);
@@ -129,7 +129,7 @@ fn event_time_is_never_ahead_of_a_site_that_is_waited_for() {
                 3 if !is_away => world.away.push(site),
                 _ if !is_away => {
                     said[at] += rng.random_range(0.0..2.0);
-                    world.says(site, said[at]);
+                    world.reports(site, said[at]);
                 }
                 _ => {}
             }
@@ -147,32 +147,32 @@ fn event_time_is_never_ahead_of_a_site_that_is_waited_for() {
 #[test]
 fn timed_out_site_counts_again_only_after_catching_up() {
     let mut world = World::new(Some(HOUR), None, 0);
-    assert_eq!([world.says("a", 1.0), world.says("b", 1.0)], [None, Some(1.0)]);
+    assert_eq!([world.reports("a", 1.0), world.reports("b", 1.0)], [None, Some(1.0)]);
     world.away = vec!["a"];
-    assert_eq!([world.says("b", 5.0), world.pass(HOUR - 1000)], [Some(1.0); 2], "it is waited for");
+    assert_eq!([world.reports("b", 5.0), world.pass(HOUR - 1000)], [Some(1.0); 2], "it is waited for");
     assert_eq!(world.pass(1000), Some(5.0));
-    assert_eq!(world.lanes.absent(world.now_ms).iter().map(|absence| absence.let_go).collect::<Vec<_>>(), [true]);
+    assert_eq!(world.partitions.absent(world.now_ms).iter().map(|absence| absence.let_go).collect::<Vec<_>>(), [true]);
     let mut world = world.restart();
     world.away.clear();
-    assert_eq!([world.pass(1000), world.says("a", 2.0), world.says("b", 6.0)], [Some(5.0), Some(5.0), Some(6.0)]);
-    assert_eq!([world.says("a", 4.0), world.says("b", 7.0)], [Some(6.0), Some(7.0)], "it is behind");
-    assert_eq!([world.says("a", 6.99), world.says("b", 8.0)], [Some(7.0); 2], "it has caught up");
-    assert_eq!(world.says("a", 7.5), Some(7.5));
+    assert_eq!([world.pass(1000), world.reports("a", 2.0), world.reports("b", 6.0)], [Some(5.0), Some(5.0), Some(6.0)]);
+    assert_eq!([world.reports("a", 4.0), world.reports("b", 7.0)], [Some(6.0), Some(7.0)], "it is behind");
+    assert_eq!([world.reports("a", 6.99), world.reports("b", 8.0)], [Some(7.0); 2], "it has caught up");
+    assert_eq!(world.reports("a", 7.5), Some(7.5));
 }
 
 #[test]
 fn site_with_a_wrong_clock_counts_again_when_its_lag_stops_shrinking() {
     let mut world = World::new(Some(HOUR), None, 0);
-    world.says("a", 0.5);
-    world.says("b", 1.0);
+    world.reports("a", 0.5);
+    world.reports("b", 1.0);
     world.away = vec!["a"];
     world.pass(HOUR);
     world.away.clear();
     for minute in 0..30 {
         let hours = 2.0 + f64::from(minute) / 60.0;
         world.pass(60_000);
-        world.says("a", hours - 0.5);
-        world.says("b", hours);
+        world.reports("a", hours - 0.5);
+        world.reports("b", hours);
     }
     let reached = world.reached().expect("it goes on");
     assert!((1.9..2.1).contains(&reached), "{reached} h of 2.5: it is waited for");
@@ -181,51 +181,51 @@ fn site_with_a_wrong_clock_counts_again_when_its_lag_stops_shrinking() {
 #[test]
 fn site_that_joins_a_running_job_moves_event_time_neither_back_nor_stops_it() {
     let mut world = World::new(None, None, 0);
-    world.says("a", 9.0);
-    world.says("b", 9.0);
+    world.reports("a", 9.0);
+    world.reports("b", 9.0);
     world.pass(HOUR);
     // A site that sends nothing.
-    world.lanes.meet("silent", world.now_ms);
-    assert_eq!([world.says("a", 10.0), world.says("b", 10.0)], [Some(9.0); 2], "it may be about to say something");
+    world.partitions.meet("silent", world.now_ms);
+    assert_eq!([world.reports("a", 10.0), world.reports("b", 10.0)], [Some(9.0); 2], "it may be about to say something");
     assert_eq!(world.pass(NEAR_MS), Some(10.0));
     // A site with a day of old files.
-    world.lanes.meet("old", world.now_ms);
-    assert_eq!(world.says("old", 1.0), Some(10.0));
-    assert_eq!([world.says("a", 11.0), world.says("b", 11.0)], [Some(10.0), Some(11.0)]);
-    let told = world.lanes.absent(world.now_ms);
-    assert!(told.len() == 1 && told[0].site == "old" && told[0].joined, "{told:?}");
-    assert_eq!(told[0].since_ms, 10 * HOUR);
+    world.partitions.meet("old", world.now_ms);
+    assert_eq!(world.reports("old", 1.0), Some(10.0));
+    assert_eq!([world.reports("a", 11.0), world.reports("b", 11.0)], [Some(10.0), Some(11.0)]);
+    let reported = world.partitions.absent(world.now_ms);
+    assert!(reported.len() == 1 && reported[0].site == "old" && reported[0].joined, "{reported:?}");
+    assert_eq!(reported[0].since_ms, 10 * HOUR);
     // A site with new rows.
-    world.lanes.meet("new", world.now_ms);
-    assert_eq!([world.says("a", 12.0), world.says("b", 12.0)], [Some(11.0); 2], "its first rows are waited for");
-    assert_eq!(world.says("new", 12.0), Some(12.0));
+    world.partitions.meet("new", world.now_ms);
+    assert_eq!([world.reports("a", 12.0), world.reports("b", 12.0)], [Some(11.0); 2], "its first rows are waited for");
+    assert_eq!(world.reports("new", 12.0), Some(12.0));
     // The job restarts.
     let mut world = world.restart();
     assert_eq!(world.reached(), Some(12.0));
     for site in ["a", "b", "new"] {
-        world.says(site, 13.0);
+        world.reports(site, 13.0);
     }
     assert_eq!(world.reached(), Some(13.0));
-    assert_eq!([world.says("old", 13.0), world.says("silent", 13.0)], [Some(13.0); 2]);
+    assert_eq!([world.reports("old", 13.0), world.reports("silent", 13.0)], [Some(13.0); 2]);
     for site in ["a", "b", "new", "old"] {
-        world.says(site, 14.0);
+        world.reports(site, 14.0);
     }
-    assert_eq!([world.reached(), world.says("silent", 14.0)], [Some(13.0), Some(14.0)], "all of them count");
+    assert_eq!([world.reached(), world.reports("silent", 14.0)], [Some(13.0), Some(14.0)], "all of them count");
 }
 
 #[test]
 fn idle_site_whose_link_is_cut_may_have_new_rows() {
     let mut world = World::new(None, None, 0);
-    world.says("a", 1.0);
-    world.says("b", 1.0);
+    world.reports("a", 1.0);
+    world.reports("b", 1.0);
     let idle = SiteEventTime { watermark: Some(HOUR), idle: true };
-    world.lanes.hear("a", idle, true, 0, None);
-    assert_eq!(world.says("b", 2.0), Some(1.0), "more has come from there");
-    world.lanes.hear("a", idle, false, 0, None);
+    world.partitions.hear("a", idle, true, 0, None);
+    assert_eq!(world.reports("b", 2.0), Some(1.0), "more has come from there");
+    world.partitions.hear("a", idle, false, 0, None);
     assert_eq!(world.reached(), Some(2.0));
     world.away = vec!["a"];
     world.pass(1000);
-    assert_eq!([world.says("b", 3.0), world.pass(HOUR)], [Some(2.0); 2]);
+    assert_eq!([world.reports("b", 3.0), world.pass(HOUR)], [Some(2.0); 2]);
     world.away.clear();
     assert_eq!(world.pass(1000), Some(3.0), "it had none");
 }
@@ -234,10 +234,10 @@ fn idle_site_whose_link_is_cut_may_have_new_rows() {
 fn restarted_job_waits_for_the_same_sites() {
     let mut world = World::new(Some(HOUR), None, 0);
     world.away = vec!["b"];
-    assert_eq!(world.says("a", 1.0), None);
+    assert_eq!(world.reports("a", 1.0), None);
     world.pass(HOUR / 2);
     let mut world = world.restart();
-    assert_eq!([world.says("a", 2.0), world.pass(HOUR / 2 - 2000)], [None; 2], "b has never connected");
+    assert_eq!([world.reports("a", 2.0), world.pass(HOUR / 2 - 2000)], [None; 2], "b has never connected");
     assert_eq!(world.pass(2000), Some(2.0), "the wait goes on where it was");
 }
 
@@ -258,8 +258,8 @@ impl Union {
 
     fn reached(&mut self) -> Option<f64> {
         for (channel, input) in self.inputs.iter_mut().enumerate() {
-            input.tell();
-            for change in input.told.drain(..) {
+            input.report();
+            for change in input.reported.drain(..) {
                 match change {
                     WatermarkChange::None => {}
                     WatermarkChange::Advanced(watermark) => drop(self.all.advance(channel, watermark)),
@@ -277,7 +277,7 @@ impl Union {
         self.all.current().map(hours)
     }
 
-    fn says(&mut self, input: usize, site: &str, hours: f64) -> Option<f64> {
+    fn reports(&mut self, input: usize, site: &str, hours: f64) -> Option<f64> {
         self.reads(input, site, hours, false)
     }
 
@@ -297,31 +297,31 @@ impl Union {
 #[test]
 fn input_whose_last_site_is_deleted_is_idle() {
     let mut union = Union::new([&["a"], &["b"]], None);
-    assert_eq!([union.says(0, "a", 1.0), union.says(1, "b", 1.0)], [None, Some(1.0)]);
+    assert_eq!([union.reports(0, "a", 1.0), union.reports(1, "b", 1.0)], [None, Some(1.0)]);
     union.inputs[1].away = vec!["b"];
-    assert_eq!([union.says(0, "a", 5.0), union.pass(HOUR)], [Some(1.0); 2], "it is waited for");
+    assert_eq!([union.reports(0, "a", 5.0), union.pass(HOUR)], [Some(1.0); 2], "it is waited for");
     // The job restores a checkpoint that has the site, and soon learns that the site was deleted.
     let mut union = union.restart();
-    assert_eq!([union.says(0, "a", 6.0), union.pass(1000)], [Some(1.0); 2]);
+    assert_eq!([union.reports(0, "a", 6.0), union.pass(1000)], [Some(1.0); 2]);
     union.inputs[1].deleted = vec!["b"];
     assert_eq!(union.pass(1000), Some(6.0));
     let mut union = union.restart();
-    assert_eq!([union.pass(1000), union.says(0, "a", 7.0)], [Some(6.0), Some(7.0)], "also after another start");
+    assert_eq!([union.pass(1000), union.reports(0, "a", 7.0)], [Some(6.0), Some(7.0)], "also after another start");
 }
 
 #[test]
 fn input_whose_only_site_is_deleted_at_once_is_idle_at_once() {
     let mut union = Union::new([&["a"], &["b"]], None);
     union.inputs[1].away = vec!["b"];
-    assert_eq!([union.says(0, "a", 1.0), union.pass(2000)], [None; 2]);
+    assert_eq!([union.reports(0, "a", 1.0), union.pass(2000)], [None; 2]);
     union.inputs[1].deleted = vec!["b"];
     assert_eq!(union.pass(1000), Some(1.0), "also in the first minute of the job");
     let mut union = union.restart();
     for input in &mut union.inputs {
-        input.lanes.settle_at(NEAR_MS, input.now_ms);
+        input.partitions.settle_at(NEAR_MS, input.now_ms);
     }
     assert_eq!(
-        [union.says(0, "a", 2.0), union.pass(1000)],
+        [union.reports(0, "a", 2.0), union.pass(1000)],
         [None, Some(2.0)],
         "and after another start in that minute"
     );
@@ -330,73 +330,73 @@ fn input_whose_only_site_is_deleted_at_once_is_idle_at_once() {
 #[test]
 fn late_rows_of_a_returning_site_are_counted_until_it_catches_up() {
     let mut union = Union::new([&["a"], &["b"]], None);
-    union.says(0, "a", 1.0);
-    union.says(1, "b", 1.0);
+    union.reports(0, "a", 1.0);
+    union.reports(1, "b", 1.0);
     (union.inputs[1].away, union.inputs[1].deleted) = (vec!["b"], vec!["b"]);
     union.pass(1000);
     // A bit less than a minute.
     let others = 1.0 + 1.0 / 64.0;
-    assert_eq!(union.says(0, "a", others), Some(others));
+    assert_eq!(union.reports(0, "a", others), Some(others));
     (union.inputs[1].away, union.inputs[1].deleted) = (vec![], vec![]);
     let now_ms = union.inputs[1].now_ms;
-    union.inputs[1].lanes.meet("b", now_ms);
+    union.inputs[1].partitions.meet("b", now_ms);
     for (hours, rows) in [(1.0 + 1.0 / 256.0, 3), (1.0 + 1.0 / 128.0, 4), (others, 5), (1.0 + 1.0 / 32.0, 6)] {
-        union.inputs[1].lanes.read("b", rows);
-        union.says(1, "b", hours);
+        union.inputs[1].partitions.read("b", rows);
+        union.reports(1, "b", hours);
     }
-    let told = union.inputs[1].lanes.absent(now_ms);
-    assert_eq!(told.iter().map(|absence| (&*absence.site, absence.late_rows)).collect::<Vec<_>>(), [("b", 12)]);
+    let reported = union.inputs[1].partitions.absent(now_ms);
+    assert_eq!(reported.iter().map(|absence| (&*absence.site, absence.late_rows)).collect::<Vec<_>>(), [("b", 12)]);
 }
 
 #[test]
 fn input_without_sites_is_idle_after_a_minute() {
     let mut union = Union::new([&["a"], &[]], None);
-    assert_eq!([union.says(0, "a", 1.0), union.pass(NEAR_MS - 1000), union.pass(1000)], [None, None, Some(1.0)]);
+    assert_eq!([union.reports(0, "a", 1.0), union.pass(NEAR_MS - 1000), union.pass(1000)], [None, None, Some(1.0)]);
     let mut union = union.restart();
-    assert_eq!([union.pass(1000), union.says(0, "a", 2.0)], [Some(1.0), Some(2.0)], "that was before");
+    assert_eq!([union.pass(1000), union.reports(0, "a", 2.0)], [Some(1.0), Some(2.0)], "that was before");
 }
 
 #[test]
 fn site_that_joins_an_idle_input_is_awaited_for_a_minute() {
     let mut union = Union::new([&["a"], &[]], None);
-    union.says(0, "a", 1.0);
+    union.reports(0, "a", 1.0);
     assert_eq!(union.pass(NEAR_MS), Some(1.0));
     let now_ms = union.inputs[1].now_ms;
-    union.inputs[1].lanes.meet("b", now_ms);
-    assert_eq!([union.reached(), union.says(0, "a", 2.0)], [Some(1.0); 2], "from its connection on");
+    union.inputs[1].partitions.meet("b", now_ms);
+    assert_eq!([union.reached(), union.reports(0, "a", 2.0)], [Some(1.0); 2], "from its connection on");
     // A restart of the job resets the one-minute wait.
     union.pass(NEAR_MS / 2);
     let mut union = union.restart();
-    assert_eq!([union.says(0, "a", 2.0), union.pass(NEAR_MS - 1000)], [None; 2]);
+    assert_eq!([union.reports(0, "a", 2.0), union.pass(NEAR_MS - 1000)], [None; 2]);
     assert_eq!(union.pass(1000), Some(2.0));
-    assert_eq!([union.says(1, "b", 2.0), union.says(0, "a", 3.0)], [Some(2.0); 2], "it counts");
-    assert_eq!(union.says(1, "b", 3.0), Some(3.0));
+    assert_eq!([union.reports(1, "b", 2.0), union.reports(0, "a", 3.0)], [Some(2.0); 2], "it counts");
+    assert_eq!(union.reports(1, "b", 3.0), Some(3.0));
 }
 
 #[test]
 fn lone_timed_out_site_holds_back_no_input_until_its_backlog_is_read() {
     for is_near in [true, false] {
         let mut union = Union::new([&["a"], &["b"]], Some(HOUR));
-        assert_eq!([union.says(0, "a", 1.0), union.says(1, "b", 1.0)], [None, Some(1.0)]);
+        assert_eq!([union.reports(0, "a", 1.0), union.reports(1, "b", 1.0)], [None, Some(1.0)]);
         union.inputs[1].away = vec!["b"];
         union.inputs[1].others_connected = true;
-        assert_eq!([union.says(0, "a", 9.0), union.pass(HOUR - 1000)], [Some(1.0); 2]);
+        assert_eq!([union.reports(0, "a", 9.0), union.pass(HOUR - 1000)], [Some(1.0); 2]);
         assert_eq!(union.pass(1000), Some(9.0));
         union.inputs[1].away.clear();
-        assert_eq!([union.reads(1, "b", 1.1, true), union.says(0, "a", 10.0)], [Some(9.0), Some(10.0)]);
-        assert_eq!([union.reads(1, "b", 4.0, true), union.says(0, "a", 11.0)], [Some(10.0), Some(11.0)]);
+        assert_eq!([union.reads(1, "b", 1.1, true), union.reports(0, "a", 10.0)], [Some(9.0), Some(10.0)]);
+        assert_eq!([union.reads(1, "b", 4.0, true), union.reports(0, "a", 11.0)], [Some(10.0), Some(11.0)]);
         assert_eq!(union.inputs[1].reached(), Some(4.0), "a window over its rows alone goes on");
         // As after a failure.
         let mut union = union.restart();
         union.reached();
-        union.says(0, "a", 11.0);
-        assert_eq!([union.reads(1, "b", 5.0, true), union.says(0, "a", 12.0)], [Some(11.0), Some(12.0)]);
+        union.reports(0, "a", 11.0);
+        assert_eq!([union.reads(1, "b", 5.0, true), union.reports(0, "a", 12.0)], [Some(11.0), Some(12.0)]);
         match is_near {
             true => assert_eq!(union.reads(1, "b", 11.99, true), Some(12.0)),
             false => assert_eq!(union.reads(1, "b", 6.0, false), Some(12.0)),
         }
-        assert_eq!(union.says(0, "a", 13.0), Some(12.0), "it counts again");
-        assert_eq!(union.says(1, "b", 12.5), Some(12.5));
+        assert_eq!(union.reports(0, "a", 13.0), Some(12.0), "it counts again");
+        assert_eq!(union.reports(1, "b", 12.5), Some(12.5));
     }
 }
 
@@ -404,20 +404,20 @@ fn lone_timed_out_site_holds_back_no_input_until_its_backlog_is_read() {
 fn sites_that_read_old_rows_together_wait_for_each_other_until_one_of_them_has_caught_up() {
     let mut union = Union::new([&["a"], &["b", "c"]], Some(HOUR));
     for (input, site) in [(0, "a"), (1, "b"), (1, "c")] {
-        union.says(input, site, 1.0);
+        union.reports(input, site, 1.0);
     }
     union.inputs[1].away = vec!["b", "c"];
     union.inputs[1].others_connected = true;
-    union.says(0, "a", 9.0);
+    union.reports(0, "a", 9.0);
     assert_eq!(union.pass(HOUR), Some(9.0));
     union.inputs[1].away.clear();
     for (site, hours) in [("b", 1.25), ("c", 1.25), ("b", 4.0)] {
         assert_eq!(union.reads(1, site, hours, true), Some(9.0));
     }
     assert_eq!(union.inputs[1].reached(), Some(1.25), "the slower one's rows are not late");
-    assert_eq!([union.reads(1, "b", 9.0, true), union.says(0, "a", 10.0)], [Some(9.0); 2], "it counts again");
+    assert_eq!([union.reads(1, "b", 9.0, true), union.reports(0, "a", 10.0)], [Some(9.0); 2], "it counts again");
     assert_eq!(
-        [union.reads(1, "c", 5.0, true), union.says(1, "b", 10.0)],
+        [union.reads(1, "c", 5.0, true), union.reports(1, "b", 10.0)],
         [Some(9.0), Some(10.0)],
         "the other does not"
     );
@@ -445,7 +445,7 @@ fn union_is_never_ahead_of_a_site_that_is_waited_for_and_waits_for_none_that_is_
                 60 if is_away && input == 1 => world.deleted.push(site),
                 _ if !is_away => {
                     said[input][at] += rng.random_range(0.0..2.0);
-                    union.says(input, site, said[input][at]);
+                    union.reports(input, site, said[input][at]);
                 }
                 _ => {}
             }
@@ -464,7 +464,7 @@ fn union_is_never_ahead_of_a_site_that_is_waited_for_and_waits_for_none_that_is_
         union.pass(NEAR_MS);
         let most = said[0].into_iter().fold(0.0, f64::max) + 1.0;
         for site in SITES[0] {
-            union.says(0, site, most);
+            union.reports(0, site, most);
         }
         let reached = union.reached().expect("it goes on");
         assert!((reached - most).abs() < 1e-3, "seed {seed}: {reached} of {most}");
@@ -476,15 +476,15 @@ fn union_is_never_ahead_of_a_site_that_is_waited_for_and_waits_for_none_that_is_
 #[test]
 fn site_that_event_time_waits_for_is_named() {
     let mut world = World::new(None, None, 0);
-    world.says("a", 5.0);
+    world.reports("a", 5.0);
     let waits = |world: &World| {
-        let found = world.lanes.waits_for().expect("somebody is last");
+        let found = world.partitions.waits_for().expect("somebody is last");
         (found.site, found.away_since_ms, found.behind_ms)
     };
     assert_eq!(waits(&world), ("b".into(), None, 0), "it has not said where it is");
-    world.says("b", 4.0);
+    world.reports("b", 4.0);
     assert_eq!(waits(&world), ("b".into(), None, HOUR as u64));
-    world.says("b", 5.0);
+    world.reports("b", 5.0);
     world.away.push("b");
     world.pass(10_000);
     assert_eq!(waits(&world), ("b".into(), Some(1000), 0), "the other one can go on");

@@ -113,7 +113,7 @@ fn partition_of_an_ended_site_stays_closed_after_a_restore() {
 
 /// The event times that the parent receives while one or both of two sites are offline. No site may appear idle, and no
 /// watermark may exceed what its site has sent.
-fn hears_while_away(leave: &[&str]) -> Vec<Option<i64>> {
+fn times_while_offline(leave: &[&str]) -> Vec<Option<i64>> {
     let (at, root) = (Rendezvous::service(), tempfile::tempdir().expect("a temporary directory"));
     let mut above = Above::open(&at, BridgeGapPolicy::Fail, &[]);
     let mut sinks: Vec<(&str, BridgeSink)> = ["a", "b"]
@@ -137,12 +137,12 @@ fn hears_while_away(leave: &[&str]) -> Vec<Option<i64>> {
 
 #[test]
 fn offline_site_is_not_idle_however_busy_others_are() {
-    assert_eq!(hears_while_away(&["a"]), [Some(100), Some(100), Some(900)]);
+    assert_eq!(times_while_offline(&["a"]), [Some(100), Some(100), Some(900)]);
 }
 
 #[test]
 fn event_time_stalls_when_all_sites_are_offline() {
-    assert_eq!(hears_while_away(&["a", "b"]), [Some(100), Some(100)]);
+    assert_eq!(times_while_offline(&["a", "b"]), [Some(100), Some(100)]);
 }
 
 #[test]

@@ -39,7 +39,7 @@ fn write_all(mut sink: BridgeSink) -> Receiver<i64> {
     let (done, pieces) = sync_channel(200);
     std::thread::spawn(move || {
         for piece in 0..100 {
-            while sink.lacks_room().expect("no failure") {
+            while sink.lacks_space().expect("no failure") {
                 std::thread::park_timeout(Duration::from_millis(2));
             }
             sink.write(&rows((piece * ROWS..(piece + 1) * ROWS).map(incompressible))).expect("there will be room");
@@ -125,7 +125,7 @@ fn full_disk_lets_checkpoints_through() {
     let (room, least) = small(directory.path(), &Arc::default());
     let mut sink = open("a", false, &at, directory.path(), &room);
     let mut pieces = 0;
-    while !sink.lacks_room().expect("no failure") {
+    while !sink.lacks_space().expect("no failure") {
         sink.write(&rows((pieces * ROWS..(pieces + 1) * ROWS).map(incompressible))).expect("there is room");
         pieces += 1;
         // The last rows before the disk filled up are not in a checkpoint yet.
@@ -136,7 +136,7 @@ fn full_disk_lets_checkpoints_through() {
     complete(&mut sink, 1000);
     complete(&mut sink, 1001);
     assert!((60..90).contains(&pieces), "{pieces} of 160 kB are on a disk of 16 MB");
-    assert!(sink.lacks_room().expect("no failure") && least.load(Ordering::Relaxed) >= 3 * MB);
+    assert!(sink.lacks_space().expect("no failure") && least.load(Ordering::Relaxed) >= 3 * MB);
 }
 
 #[test]
@@ -148,21 +148,21 @@ fn sink_reports_a_full_disk_until_there_is_space() {
     let options = connector::BridgeSinkOptions { log_bytes: 1 << 30, ..options("a", &at.address) };
     let mut sink = BridgeSink::open(&options, &schema(), &place, &SinkRestore::default()).expect("it opens");
     write(&mut sink, 1, 0..1);
-    assert_eq!(place.obstacles.worst(), None, "a place above that is away is none");
+    assert_eq!(place.stall_reasons.worst(), None, "a place above that is away is none");
     others.store(16 * MB, Ordering::Relaxed);
     let writing = std::thread::spawn(move || {
         write(&mut sink, 2, 1..2);
         sink
     });
-    while place.obstacles.worst().is_none() {
+    while place.stall_reasons.worst().is_none() {
         assert!(!writing.is_finished(), "it has to wait");
         std::thread::park_timeout(Duration::from_millis(2));
     }
-    let told = place.obstacles.worst().expect("it is told");
+    let told = place.stall_reasons.worst().expect("it is told");
     assert_eq!((told.kind, told.what.as_str()), (SubtaskStallKind::Disk, "the disk is full"));
     others.store(0, Ordering::Relaxed);
     let _sink = writing.join().expect("it has written");
-    assert_eq!(place.obstacles.worst(), None);
+    assert_eq!(place.stall_reasons.worst(), None);
 }
 
 #[test]
@@ -201,9 +201,9 @@ fn sink_without_a_backlog_does_not_wait_for_space() {
     let mut sink = BridgeSink::open(&options("a", ""), &schema(), &place, &SinkRestore::default()).expect("it opens");
     write(&mut sink, 1, 0..1);
     others.store(15 * MB, Ordering::Relaxed);
-    assert!(sink.lacks_room().expect("no failure"), "its row will make some");
-    assert_eq!(place.obstacles.worst().expect("it is told").kind, SubtaskStallKind::Disk);
+    assert!(sink.lacks_space().expect("no failure"), "its row will make some");
+    assert_eq!(place.stall_reasons.worst().expect("it is told").kind, SubtaskStallKind::Disk);
     let mut above = Above::open(&at, BridgeGapPolicy::Fail, &[]);
-    above.read(|_| !sink.lacks_room().expect("no failure")).expect("it comes");
-    assert_eq!(place.obstacles.worst(), None);
+    above.read(|_| !sink.lacks_space().expect("no failure")).expect("it comes");
+    assert_eq!(place.stall_reasons.worst(), None);
 }

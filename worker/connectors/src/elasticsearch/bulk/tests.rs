@@ -40,7 +40,7 @@ fn answers(got: &ReceivedRequest, status: impl Fn(&str) -> u16) -> MockResponse 
     };
     let items: Vec<String> = ids(got).iter().map(item).collect();
     let errors = items.iter().any(|item| item.contains("error"));
-    MockResponse::Says(200, "", format!(r#"{{"errors":{errors},"items":[{}]}}"#, items.join(",")))
+    MockResponse::Responds(200, "", format!(r#"{{"errors":{errors},"items":[{}]}}"#, items.join(",")))
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn refused_items_fail_the_job_or_are_counted_while_the_others_arrive() {
 #[test]
 fn non_bulk_response_is_not_a_delivery() {
     let (sent, _, error) =
-        write(|_, _| MockResponse::Says(200, "", "<html>".into()), &[("sink.bulk-flush.backoff.max-retries", "1")]);
+        write(|_, _| MockResponse::Responds(200, "", "<html>".into()), &[("sink.bulk-flush.backoff.max-retries", "1")]);
     assert_eq!(sent.len(), 2);
     assert!(error.expect("it gives up").contains("the answer is not a bulk response"));
 }

@@ -37,7 +37,7 @@ fn place(index: u32, parallelism: u32, incarnation: u64) -> SubtaskContext {
         keeps_errors: false,
         retained: 1,
         bridges: Default::default(),
-        obstacles: Default::default(),
+        stall_reasons: Default::default(),
     }
 }
 

@@ -20,23 +20,23 @@ const BUFFER_BYTES: usize = 64 << 10;
 impl FilesystemSource {
     /// Opens a partition with the lowest free number, so that arrays indexed by partition stay as short as the number
     /// of open partitions.
-    pub(in crate::filesystem) fn open_lane(&mut self, index: usize) {
-        let number = self.closed_lanes.pop_first().unwrap_or_else(|| {
-            self.lanes += 1;
-            self.lanes - 1
+    pub(in crate::filesystem) fn open_partition(&mut self, index: usize) {
+        let number = self.closed_partitions.pop_first().unwrap_or_else(|| {
+            self.partition_count += 1;
+            self.partition_count - 1
         });
         self.events.push_back(PollResult::Opened(number));
         self.inputs[index].partition =
             Some(FilePartition { number, reader: None, quiet_since: None, rests: false, done: false });
     }
 
-    pub(super) fn of_lane(&self, partition: usize) -> Option<&InputFile> {
+    pub(super) fn of_partition(&self, partition: usize) -> Option<&InputFile> {
         self.inputs.iter().find(|input| input.partition.as_ref().is_some_and(|open| open.number == partition))
     }
 
-    pub(in crate::filesystem) fn close_lane(&mut self, index: usize) {
+    pub(in crate::filesystem) fn close_partition(&mut self, index: usize) {
         if let Some(partition) = self.inputs[index].partition.take() {
-            self.closed_lanes.insert(partition.number);
+            self.closed_partitions.insert(partition.number);
             self.events.push_back(PollResult::Closed(partition.number));
         }
     }
@@ -91,7 +91,7 @@ impl FilesystemSource {
             }
             input.handle = Some(Arc::new(handle));
         }
-        let buffer = self.scouting.unwrap_or(BUFFER_BYTES);
+        let buffer = self.prescan_read_bytes.unwrap_or(BUFFER_BYTES);
         let samples = self.takes_samples();
         let input = &mut self.inputs[index];
         if let (Some(partition), Some(handle), Some(chunk)) =

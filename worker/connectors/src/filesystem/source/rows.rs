@@ -18,7 +18,7 @@ impl FilesystemSource {
     /// Decodes rows of one input into the open batch, until the batch is full or the input has no more rows for now.
     pub(in crate::filesystem) fn read(&mut self, index: usize, bytes: &mut u64) -> Result<()> {
         let following = self.monitor.is_some();
-        let mut passed_over = 0;
+        let mut skipped_bytes = 0;
         loop {
             let input = &mut self.inputs[index];
             let partition = input.partition.as_mut().expect("only open partitions are read");
@@ -35,7 +35,7 @@ impl FilesystemSource {
                 continue;
             }
             if partition.reader.as_mut().is_some_and(FileChunkReader::catch_up) {
-                if !self.catch_up(index, &mut passed_over)? {
+                if !self.catch_up(index, &mut skipped_bytes)? {
                     break;
                 }
                 continue;
@@ -43,7 +43,7 @@ impl FilesystemSource {
             let grows = following && input.grows();
             let partition = input.partition.as_mut().expect("only open partitions are read");
             let reader = partition.reader.as_mut().expect("opened above");
-            let mut goes_on = std::mem::replace(&mut input.used, self.polls) == self.polls;
+            let mut is_continued = std::mem::replace(&mut input.used, self.polls) == self.polls;
             if input.form.is_none() {
                 let handle = input.handle.as_ref().expect("open as long as its reader is");
                 let form = reader.with_head(&input.file, handle, grows, |head| self.decoder.examine(head));
@@ -53,14 +53,14 @@ impl FilesystemSource {
                 };
                 let found = input.form.iter().flat_map(|form| &form.notes);
                 self.notes.extend(found.map(|what| SourceNotice { place: input.file.path.clone(), what: what.clone() }));
-                goes_on = false;
+                is_continued = false;
             }
             if input.form.is_some() && std::mem::take(&mut input.seeks) {
                 self.seek_header(index)?;
                 continue;
             }
             let chunk = &mut input.chunks[0];
-            if let Some(form) = input.form.as_ref().filter(|_| !goes_on) {
+            if let Some(form) = input.form.as_ref().filter(|_| !is_continued) {
                 let grows = grows || !input.file.regular;
                 self.decoder.begin(form, DecodeStartPosition { offset: reader.offset, layout: chunk.layout.as_deref(), grows });
             }
@@ -69,7 +69,7 @@ impl FilesystemSource {
             if reader.is_discarding() {
                 // The position stays before a row until the row's end is found.
                 let row_at = chunk.at.unwrap_or(0);
-                if let Some((row, line_end)) = reader.pass_over(grows, self.decoder.on_error() == OnError::Fail) {
+                if let Some((row, line_end)) = reader.skip_long_row(grows, self.decoder.on_error() == OnError::Fail) {
                     chunk.at = Some(reader.offset);
                     chunk.lines += line_end as u64;
                     let reason = format!("the row is longer than {} MiB", LINE_BYTES >> 20);
@@ -78,8 +78,8 @@ impl FilesystemSource {
                     self.bad_row(index, line, error)?;
                     continue;
                 }
-                passed_over += reader.offset - from;
-                if passed_over > LINE_BYTES as u64 {
+                skipped_bytes += reader.offset - from;
+                if skipped_bytes > LINE_BYTES as u64 {
                     partition.rests = true;
                     break;
                 }
@@ -96,8 +96,8 @@ impl FilesystemSource {
                     chunk.layout = Some(Box::new(layout));
                 }
                 // The pre-scan does not report line numbers.
-                let in_file = chunk.start == 0 || self.scouting.is_some();
-                let first = decoded.nulled.first.filter(|_| !std::mem::replace(&mut self.field_error_told, true));
+                let in_file = chunk.start == 0 || self.prescan_read_bytes.is_some();
+                let first = decoded.nulled.first.filter(|_| !std::mem::replace(&mut self.field_error_reported, true));
                 self.field_errors += decoded.nulled.fields;
                 let mut line_of = |error: &DecodeError| match in_file {
                     true => Ok(lines + error.line + 1),
@@ -140,7 +140,7 @@ impl FilesystemSource {
                     Some(next) if next.start == end && next.at.is_none() => {
                         next.at = Some(reader.offset);
                         next.layout = done.and_then(|chunk| chunk.layout);
-                        reader.go_on_to(next.end)?;
+                        reader.extend_to(next.end)?;
                     }
                     _ => {
                         *bytes += reader.take_bytes();
@@ -183,7 +183,7 @@ impl FilesystemSource {
     fn bad_row(&mut self, index: usize, line: u64, error: DecodeError) -> Result<()> {
         let path = &self.inputs[index].file.path;
         match self.decoder.on_error() {
-            _ if self.scouting.is_some() && !error.fatal => Ok(()),
+            _ if self.prescan_read_bytes.is_some() && !error.fatal => Ok(()),
             OnError::Skip | OnError::Null if !error.fatal => {
                 self.errors.push(&self.table, Some(path), Some(line), &error);
                 Ok(())

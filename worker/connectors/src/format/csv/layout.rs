@@ -11,7 +11,7 @@ use super::super::notation::ValueNotation;
 use super::names;
 use super::number::{self, NormalizedNumber};
 use super::record::{CsvSyntax, CsvRecord, CsvSplitResult, without_line_end};
-use super::units::says_units;
+use super::units::is_units_line;
 use crate::error::Result;
 use crate::time::lenient;
 use ef_proto::connector::{CsvOptions, DateOrder, DecimalMark};
@@ -347,11 +347,11 @@ impl CsvLayoutDetector<'_> {
                 let titles = self.are_titles(&rows, &sample.lines[line + 1..], &places);
                 return titles.then_some(Header { line, places });
             }
-            let all_texts = self.fields.iter().all(|field| is_text(&field.ty));
-            if all_texts && !self.options.header {
+            let all_strings = self.fields.iter().all(|field| is_text(&field.ty));
+            if all_strings && !self.options.header {
                 return None;
             }
-            if !all_texts && self.is_row(found) {
+            if !all_strings && self.is_row(found) {
                 rows.push(found);
                 if rows.len() > AGREEING {
                     return None;
@@ -436,7 +436,7 @@ impl CsvLayoutDetector<'_> {
     fn is_units(&self, line: &SampledCsvLine, places: &[usize], below: bool) -> bool {
         let texts = line.names();
         // The header of another table may follow at once.
-        says_units(self.fields, |column| places[column], &texts, below)
+        is_units_line(self.fields, |column| places[column], &texts, below)
             && names::places(&self.names(), &texts).all().is_none()
     }
 

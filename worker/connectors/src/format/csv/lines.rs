@@ -3,7 +3,7 @@
 use super::CsvDecoder;
 use super::layout::{HEADING, CsvLayout, UNITS_NOTE, is_text, name};
 use super::record::without_line_end;
-use super::units::says_units;
+use super::units::is_units_line;
 
 /// Kinds of skipped lines, for which one message each is logged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,7 +56,7 @@ impl CsvDecoder {
         if self.layout.heading > 0 {
             let texts: Vec<String> = self.record.texts().map(name).collect();
             let heading = self.layout.heading;
-            if heading < HEADING && says_units(&self.fields, |column| self.layout.place(column), &texts, heading > 1) {
+            if heading < HEADING && is_units_line(&self.fields, |column| self.layout.place(column), &texts, heading > 1) {
                 self.layout.heading += 1;
                 self.keep_layout();
                 self.note(SkippedLineKind::Units, || UNITS_NOTE.into());

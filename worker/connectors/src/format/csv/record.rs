@@ -86,9 +86,9 @@ impl CsvRecord {
             let mut quoted = false;
             let mut first = input.get(at).copied();
             if first == Some(b' ')
-                && let Some(blanks) = quoted_behind_blanks(marks, &input[at..], last)
+                && let Some(leading_spaces) = quoted_after_spaces(marks, &input[at..], last)
             {
-                at += blanks;
+                at += leading_spaces;
                 first = quote;
             }
             if quote.is_some() && first == quote {
@@ -125,7 +125,7 @@ impl CsvRecord {
                     }
                 }
                 if input.get(at) == Some(&b' ') && delimiter != b' ' {
-                    at += blanks(&input[at..]);
+                    at += leading_spaces(&input[at..]);
                 }
             } else {
                 loop {
@@ -188,17 +188,17 @@ impl CsvRecord {
 
 /// The number of spaces before a quoted field. None: the field is not quoted, although it may contain quotes.
 #[cold]
-fn quoted_behind_blanks(marks: &CsvSyntax, text: &[u8], last: bool) -> Option<usize> {
+fn quoted_after_spaces(marks: &CsvSyntax, text: &[u8], last: bool) -> Option<usize> {
     let quote = marks.quote.filter(|_| marks.delimiter != b' ')?;
-    let blanks = blanks(text);
-    if text.get(blanks) != Some(&quote) {
+    let leading_spaces = leading_spaces(text);
+    if text.get(leading_spaces) != Some(&quote) {
         return None;
     }
-    let mut at = blanks + 1;
+    let mut at = leading_spaces + 1;
     loop {
         match memchr::memchr(quote, &text[at..]) {
             // The record is incomplete: the next bytes decide.
-            None => return (!last).then_some(blanks),
+            None => return (!last).then_some(leading_spaces),
             Some(run) if text.get(at + run + 1) == Some(&quote) => at += run + 2,
             Some(run) => {
                 at += run + 1;
@@ -206,13 +206,13 @@ fn quoted_behind_blanks(marks: &CsvSyntax, text: &[u8], last: bool) -> Option<us
             }
         }
     }
-    at += self::blanks(&text[at..]);
+    at += self::leading_spaces(&text[at..]);
     let ends = text.get(at).is_none_or(|b| *b == marks.delimiter || *b == b'\n' || *b == b'\r');
-    ends.then_some(blanks)
+    ends.then_some(leading_spaces)
 }
 
 /// The number of leading spaces.
-fn blanks(text: &[u8]) -> usize {
+fn leading_spaces(text: &[u8]) -> usize {
     text.iter().take_while(|b| **b == b' ').count()
 }
 

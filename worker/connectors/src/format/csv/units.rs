@@ -78,7 +78,7 @@ pub(super) fn is_unit(text: &str) -> bool {
 ///
 /// It has no value for any of the table's columns. The first such line must have a word that is certainly a unit, and
 /// only such words in columns of text: `Inlet` could be a value there.
-pub(super) fn says_units(fields: &[Field], place: impl Fn(usize) -> usize, texts: &[String], below: bool) -> bool {
+pub(super) fn is_units_line(fields: &[Field], place: impl Fn(usize) -> usize, texts: &[String], below: bool) -> bool {
     let is_known = |text: &str| text != "-" && is_unit(text);
     let at = |column: usize| texts.get(place(column)).map_or("", |text| text.trim());
     let typed = || fields.iter().enumerate().filter(|(_, field)| !is_text(&field.ty));

@@ -24,7 +24,7 @@ impl JsonEncoder {
         JsonEncoder { object: JsonObjectWriter::new(options.timestamps, schema), with_op: false }
     }
 
-    pub fn for_people(schema: &Schema, changelog: bool) -> JsonEncoder {
+    pub fn for_display(schema: &Schema, changelog: bool) -> JsonEncoder {
         JsonEncoder { object: JsonObjectWriter::new(TimestampFormat::Sql, schema), with_op: changelog }
     }
 }

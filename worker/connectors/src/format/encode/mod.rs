@@ -79,5 +79,5 @@ pub(crate) fn row_kinds(batch: &RecordBatch) -> Result<Vec<RowKind>> {
 
 /// JSON lines with SQL timestamps, and `_op` first for a changelog: the output of a bare SELECT.
 pub fn lines(schema: &Schema, changelog: bool) -> Box<dyn RowEncoder> {
-    Box::new(json::JsonEncoder::for_people(schema, changelog))
+    Box::new(json::JsonEncoder::for_display(schema, changelog))
 }

@@ -67,13 +67,13 @@ fn request_has_the_rows_the_headers_and_a_key() {
 #[test]
 fn temporary_errors_are_retried_and_permanent_ones_reported() {
     for (does, again, expected) in [
-        (MockResponse::Says(503, "retry-after: 7\r\n", "busy".into()), Some(Some(7_000)), "503 Service Unavailable: busy"),
-        (MockResponse::Says(429, "", String::new()), Some(None), "429 Too Many Requests"),
+        (MockResponse::Responds(503, "retry-after: 7\r\n", "busy".into()), Some(Some(7_000)), "503 Service Unavailable: busy"),
+        (MockResponse::Responds(429, "", String::new()), Some(None), "429 Too Many Requests"),
         (MockResponse::HangsUp, Some(None), "POST 'http://127.0.0.1:"),
         (MockResponse::BreaksOff, Some(None), "POST 'http://127.0.0.1:"),
         (MockResponse::Waits, Some(None), "timed out"),
-        (MockResponse::Says(400, "", "no such column".into()), None, "400 Bad Request: no such column"),
-        (MockResponse::Says(302, "location: http://127.0.0.1/\r\n", String::new()), None, "redirects are not followed"),
+        (MockResponse::Responds(400, "", "no such column".into()), None, "400 Bad Request: no such column"),
+        (MockResponse::Responds(302, "location: http://127.0.0.1/\r\n", String::new()), None, "redirects are not followed"),
     ] {
         let waits = matches!(does, MockResponse::Waits);
         let (url, said) = service(move |_, _| does.clone());
@@ -95,9 +95,9 @@ fn temporary_errors_are_retried_and_permanent_ones_reported() {
 fn conflict_after_an_unanswered_attempt_is_retried() {
     let (url, _said) = service(|count, _| match count {
         0 => MockResponse::HangsUp,
-        1 | 2 => MockResponse::Says(409, "retry-after: 3\r\n", "still at it".into()),
+        1 | 2 => MockResponse::Responds(409, "retry-after: 3\r\n", "still at it".into()),
         3 => ok(),
-        _ => MockResponse::Says(409, "", "there is one".into()),
+        _ => MockResponse::Responds(409, "", "there is one".into()),
     });
     let mut hook = poster(&options(&url), &place(), OPEN).expect("it opens");
     let mut first = request("{}");
@@ -120,7 +120,7 @@ fn conflict_after_an_unanswered_attempt_is_retried() {
 
 #[test]
 fn conflict_is_a_refusal_where_no_key_is_sent() {
-    let (url, _said) = service(|count, _| if count == 0 { MockResponse::HangsUp } else { MockResponse::Says(409, "", String::new()) });
+    let (url, _said) = service(|count, _| if count == 0 { MockResponse::HangsUp } else { MockResponse::Responds(409, "", String::new()) });
     let options = HttpSinkOptions { idempotency_header: None, ..options(&url) };
     let mut hook = poster(&options, &place(), OPEN).expect("it opens");
     assert!(matches!(hook.carry(&mut request("{}")), DeliveryOutcome::Retry { .. }));
@@ -129,7 +129,7 @@ fn conflict_is_a_refusal_where_no_key_is_sent() {
 
 #[test]
 fn refused_rows_are_dropped_only_if_configured() {
-    let (url, _said) = service(|_, _| MockResponse::Says(422, "", "bad".into()));
+    let (url, _said) = service(|_, _| MockResponse::Responds(422, "", "bad".into()));
     let options = HttpSinkOptions { on_client_error: OnClientError::Drop, ..options(&url) };
     match outcome(&options) {
         DeliveryOutcome::Refused { rows: 1, why } => assert!(why.contains("422 Unprocessable Entity: bad"), "{why}"),
@@ -145,7 +145,7 @@ fn unreachable_service_is_retried() {
 
 #[test]
 fn secrets_are_masked_even_if_the_service_echoes_them() {
-    let (url, _said) = service(|_, got| MockResponse::Says(403, "", format!("{} {:?}", got.line, got.headers)));
+    let (url, _said) = service(|_, got| MockResponse::Responds(403, "", format!("{} {:?}", got.line, got.headers)));
     let (place, _directory) = place_with("hunter2");
     let header = ("Authorization".to_owned(), SecretTemplate::parse("Bearer ${secret:token}").expect("well-formed"));
     let options = HttpSinkOptions { headers: vec![header], ..options(&format!("{url}/${{secret:token}}")) };

@@ -34,10 +34,10 @@ fn rows(numbers: std::ops::Range<i64>) -> RecordBatch {
 #[test]
 fn every_row_arrives_in_order_whatever_the_service_does_and_retries_keep_their_key() {
     let (url, said) = service(|count, _| match count % 5 {
-        0 => MockResponse::Says(503, "retry-after: 0\r\n", String::new()),
+        0 => MockResponse::Responds(503, "retry-after: 0\r\n", String::new()),
         1 => MockResponse::HangsUp,
         2 => MockResponse::BreaksOff,
-        3 => MockResponse::Says(429, "", String::new()),
+        3 => MockResponse::Responds(429, "", String::new()),
         _ => ok(),
     });
     let mut sink = open(Options { body: HttpBody::Lines, ..options(&url) });
@@ -78,7 +78,7 @@ fn rows_wait_no_longer_than_the_interval() {
 #[test]
 fn refused_rows_are_counted_and_the_rest_arrives() {
     let (url, said) = service(|_, got| match got.body.contains(":2}") {
-        true => MockResponse::Says(400, "", "no".into()),
+        true => MockResponse::Responds(400, "", "no".into()),
         false => ok(),
     });
     let mut sink = open(Options { on_client_error: OnClientError::Drop, ..options(&url) });
@@ -89,7 +89,7 @@ fn refused_rows_are_counted_and_the_rest_arrives() {
 
 #[test]
 fn refusal_fails_the_next_call_whichever_it_is() {
-    let (url, _said) = service(|_, _| MockResponse::Says(401, "", String::new()));
+    let (url, _said) = service(|_, _| MockResponse::Responds(401, "", String::new()));
     let mut sink = open(options(&url));
     sink.write(&rows(0..2)).expect("queued");
     let error = sink.prepare(Epoch(1)).expect_err("refused");
@@ -99,7 +99,7 @@ fn refusal_fails_the_next_call_whichever_it_is() {
 
 #[test]
 fn cancelling_the_task_ends_a_checkpoint_that_waits_for_the_service() {
-    let (url, said) = service(|_, _| MockResponse::Says(503, "", String::new()));
+    let (url, said) = service(|_, _| MockResponse::Responds(503, "", String::new()));
     let mut sink = open(options(&url));
     sink.write(&rows(0..2)).expect("queued");
     let interrupt = sink.interrupt().expect("it waits for a server");

@@ -33,7 +33,7 @@ const LINES: &str = "t n=1i 1\nt n=2i 2\nt n=3i 3\nt n=4i 4\nt n=5i 5\n";
 #[test]
 fn request_has_the_bucket_the_token_and_the_lines() {
     let more = [("bucket", "a b"), ("org", "o"), ("token", "${secret:token}")];
-    let (got, dropped, error) = write(|_, _| MockResponse::Says(204, "", String::new()), &more);
+    let (got, dropped, error) = write(|_, _| MockResponse::Responds(204, "", String::new()), &more);
     assert_eq!((got.len(), dropped, error), (1, 0, None));
     assert_eq!(got[0].line, "POST /in/api/v2/write?bucket=a%20b&org=o&precision=ms HTTP/1.1");
     assert_eq!((got[0].headers["authorization"].as_str(), got[0].body.as_str()), ("Token hunter2", LINES));
@@ -44,7 +44,7 @@ fn request_has_the_bucket_the_token_and_the_lines() {
 #[test]
 fn the_row_that_is_refused_is_named_and_the_others_arrive() {
     let does = |_: usize, got: &ReceivedRequest| match got.body.lines().position(|line| line.contains("n=3i")) {
-        Some(at) => MockResponse::Says(400, "", format!("{{\"message\":\"no\",\"line\":{}}}", at + 1)),
+        Some(at) => MockResponse::Responds(400, "", format!("{{\"message\":\"no\",\"line\":{}}}", at + 1)),
         None => ok(),
     };
     let (_, _, error) = write(does, &[]);
@@ -58,9 +58,9 @@ fn the_row_that_is_refused_is_named_and_the_others_arrive() {
 #[test]
 fn rows_of_a_partial_write_are_counted() {
     let answer = r#"{"error":"partial write: field type conflict dropped=2"}"#;
-    let (got, dropped, error) = write(|_, _| MockResponse::Says(400, "", answer.into()), &[("sink.on-client-error", "drop")]);
+    let (got, dropped, error) = write(|_, _| MockResponse::Responds(400, "", answer.into()), &[("sink.on-client-error", "drop")]);
     assert_eq!((got.len(), dropped, error), (1, 2, None), "the others are there");
-    let (_, _, error) = write(|_, _| MockResponse::Says(400, "", answer.into()), &[]);
+    let (_, _, error) = write(|_, _| MockResponse::Responds(400, "", answer.into()), &[]);
     assert!(error.expect("it fails the job").contains("field type conflict dropped=2"));
 }
 

@@ -169,7 +169,7 @@ impl Shared {
             let slot = &mut state.slots[job.at];
             let event = match done {
                 Ok(event) => {
-                    targets[job.at].tell(None);
+                    targets[job.at].report_stall(None);
                     event
                 }
                 Err(KafkaSinkFailure::Refused(refusal, error)) if !slot.tolerance.allows(refusal, now_ms()) => {
@@ -178,7 +178,7 @@ impl Shared {
                 Err(KafkaSinkFailure::Forever(error)) => return self.fail(state, error),
                 Err(KafkaSinkFailure::ForNow(reason) | KafkaSinkFailure::Refused(_, Error { message: reason, .. })) => {
                     if !self.stop.load(Ordering::Relaxed) {
-                        targets[job.at].tell(Some(&reason));
+                        targets[job.at].report_stall(Some(&reason));
                         let is_over = matches!(job.action, Action::Commit { .. }) && slot.rules.is_over(took_ms);
                         let why = if is_over { "; 'properties.transaction.timeout.ms' is over" } else { "" };
                         tracing::warn!(

@@ -73,7 +73,7 @@ impl KafkaSinkIdentity {
     }
 
     /// Reports to the user why rows wait.
-    pub fn tell(&self, why: &str) {
+    pub fn report_stall(&self, why: &str) {
         self.server
             .meets(SubtaskStallKind::Server, format!("Kafka: {}", why.trim_start_matches(&format!("{}: ", self.name))));
     }
@@ -157,7 +157,7 @@ impl KafkaDeliveryReports {
     /// Called while rows wait for the brokers: reports a stall reason if connections have failed since the last response.
     pub fn waits(&self) {
         if self.context.errors() > self.errors.load(Ordering::Relaxed) {
-            self.whose.tell(&self.whose.silence(&self.context));
+            self.whose.report_stall(&self.whose.silence(&self.context));
         }
     }
 

@@ -100,7 +100,7 @@ pub fn sink(
         id: String::new(),
         bootstrap: options.client.bootstrap.clone(),
         now_ms: place.now_ms,
-        server: Arc::new(place.obstacles.reporter()),
+        server: Arc::new(place.stall_reasons.reporter()),
     };
     let direct = options.guarantee != DeliveryGuarantee::ExactlyOnce;
     let plain = producer.clone();
@@ -169,7 +169,7 @@ pub fn sink(
         held,
         spool_bytes_max: options.spool_bytes,
         room: place.room.clone(),
-        shortage: place.obstacles.reporter(),
+        shortage: place.stall_reasons.reporter(),
         committer: KafkaCommitter::start(state, &name, connect)?,
         uid: format!("kafka-{}-{}", place.incarnation, place.index),
         sequence: 0,
@@ -231,7 +231,7 @@ struct ExactlyOnceKafkaSink {
 /// The upload state of a snapshot's files.
 enum Upload {
     /// The files are retained until they are uploaded, even if their rows are already in Kafka.
-    UnderWay(#[expect(dead_code, reason = "to hold them")] Vec<Arc<SpoolSegment>>),
+    InProgress(#[expect(dead_code, reason = "to hold them")] Vec<Arc<SpoolSegment>>),
     Stored(Vec<StateFile>),
 }
 
@@ -373,7 +373,7 @@ impl Sink for ExactlyOnceKafkaSink {
         let kept: Vec<&String> = files.iter().map(|file| &file.name).collect();
         self.reusable.retain(|name, _| kept.contains(&name));
         self.sequence += 1;
-        self.staged.insert(self.sequence, Upload::UnderWay(uploads));
+        self.staged.insert(self.sequence, Upload::InProgress(uploads));
         let staged = StagedSnapshot {
             sequence: self.sequence,
             db_uid: self.uid.clone(),
@@ -393,7 +393,7 @@ impl Sink for ExactlyOnceKafkaSink {
     fn confirm(&mut self, sequence: u64) {
         let confirmed = match self.staged.remove(&sequence) {
             Some(Upload::Stored(files)) => files,
-            Some(Upload::UnderWay(_)) | None => Vec::new(),
+            Some(Upload::InProgress(_)) | None => Vec::new(),
         };
         // Older snapshots that are still unconfirmed will never be confirmed.
         self.staged.retain(|of, _| *of > sequence);

@@ -95,20 +95,20 @@ mod tests {
 
     #[test]
     fn resend_begins_at_the_oldest_unacknowledged_record() {
-        let mut chance = SmallRng::seed_from_u64(7);
+        let mut rng = SmallRng::seed_from_u64(7);
         let mut outbox = UnacknowledgedRecords::new();
         let mut acknowledged = vec![true];
         for _ in 0..5000 {
             let next = acknowledged.len();
-            let value = vec![next as u8; chance.random_range(0..400)];
+            let value = vec![next as u8; rng.random_range(0..400)];
             assert_eq!(outbox.push(Some(next as i32), &KafkaProducerRecord { key: None, value: Some(&value) }), next);
             acknowledged.push(false);
-            if chance.random_range(0..3) > 0 {
-                let done = chance.random_range(acknowledged.len().saturating_sub(9).max(1)..acknowledged.len());
+            if rng.random_range(0..3) > 0 {
+                let done = rng.random_range(acknowledged.len().saturating_sub(9).max(1)..acknowledged.len());
                 acknowledged[done] = true;
                 outbox.acknowledge([done]);
             }
-            if chance.random_range(0..500) == 0 {
+            if rng.random_range(0..500) == 0 {
                 let all = 1..acknowledged.len();
                 acknowledged.fill(true);
                 outbox.acknowledge(all);

@@ -133,10 +133,10 @@ impl TransactionalProducer {
         let failed = |error: KafkaError| {
             // The library delivers its error reports through `poll`.
             while let Some(polled) = consumer.poll(Duration::ZERO) {
-                if let Err(told) = polled
-                    && let Some(code) = told.rdkafka_error_code()
+                if let Err(error_report) = polled
+                    && let Some(code) = error_report.rdkafka_error_code()
                 {
-                    consumer.context().trouble(code, &told.to_string());
+                    consumer.context().record_error(code, &error_report.to_string());
                 }
             }
             self.whose.failed(&error, consumer.context(), 0)
@@ -164,9 +164,9 @@ impl TransactionalProducer {
     }
 
     /// Reports the failure of the last action as a stall reason, or clears it after a success.
-    pub fn tell(&self, failed: Option<&str>) {
+    pub fn report_stall(&self, failed: Option<&str>) {
         match failed {
-            Some(why) => self.whose.tell(why),
+            Some(why) => self.whose.report_stall(why),
             None => self.whose.server.clear(),
         }
     }
@@ -231,9 +231,9 @@ impl TransactionalProducer {
             let sent = segment.part(from, upto.end_in(segment.epoch), |record| {
                 rows += 1;
                 send(producer, topic, partitions.pick(), record, 0, stop).map_err(|error| {
-                    let told = Error::new(ErrorCode::Unavailable, error.to_string());
+                    let error_report = Error::new(ErrorCode::Unavailable, error.to_string());
                     refused = Some(error);
-                    told
+                    error_report
                 })
             });
             match (sent, refused) {
@@ -288,12 +288,12 @@ impl TransactionalProducer {
         stop: &AtomicBool,
     ) -> Done<(BaseProducer<KafkaDeliveryReports>, ConsumerGroupMetadata)> {
         let deliveries = producer.context().clone();
-        let (whose, given_up) = (self.whose.clone(), Arc::new(AtomicBool::new(false)));
+        let (whose, abandoned_call) = (self.whose.clone(), Arc::new(AtomicBool::new(false)));
         let (answer, answered) = mpsc::sync_channel(1);
         let call = {
-            let given_up = given_up.clone();
+            let abandoned_call = abandoned_call.clone();
             move || {
-                let sent = insist(&whose, PATIENCE, &producer, &given_up, || {
+                let sent = insist(&whose, PATIENCE, &producer, &abandoned_call, || {
                     producer.send_offsets_to_transaction(&marker, &group, PIECE)
                 });
                 // The caller may have stopped waiting.
@@ -312,7 +312,7 @@ impl TransactionalProducer {
                 }
             }
         }
-        given_up.store(true, Ordering::Relaxed);
+        abandoned_call.store(true, Ordering::Relaxed);
         Err(self.whose.not_answered(deliveries.context(), stop))
     }
 }

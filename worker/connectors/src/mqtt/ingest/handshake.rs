@@ -68,8 +68,8 @@ impl Connection {
             tracing::warn!("{name}: the broker offers QoS {} at most", ack.max_qos.unwrap_or(0));
         }
         let kept = ack.session_expiry.filter(|seconds| u64::from(*seconds) < asked.session_expiry_ms / 1_000);
-        if let Some(seconds) = kept.filter(|_| self.told_expiry != kept) {
-            self.told_expiry = kept;
+        if let Some(seconds) = kept.filter(|_| self.logged_expiry != kept) {
+            self.logged_expiry = kept;
             tracing::warn!(
                 "{name}: the broker keeps the session for {seconds} s and not for {} s ('session.expiry'): \
                  messages are lost if this job is offline for longer",

@@ -15,12 +15,12 @@ impl Connection {
         let version = self.dialler.connection.version;
         let now_ms = self.now_ms();
         let mut at = 0;
-        let ring_has_room = self.is_open();
+        let ring_has_space = self.is_open();
         let result = loop {
             let skipped = self.skip.min(input.len() - at);
             at += skipped;
             self.skip -= skipped;
-            if self.skip > 0 || !ring_has_room || self.chunk.len() >= CHUNK_BYTES {
+            if self.skip > 0 || !ring_has_space || self.chunk.len() >= CHUNK_BYTES {
                 break Ok(());
             }
             let rest = &input[at..];
@@ -42,7 +42,7 @@ impl Connection {
                 packet::publish(version, frame.first, body).map_err(MqttConnectionError::from).and_then(|mut publish| {
                     if oversize {
                         publish.payload = &publish.payload[..publish.payload.len().min(CUT_BYTES)];
-                        self.tell_oversize(&publish, frame.body);
+                        self.warn_oversize(&publish, frame.body);
                     }
                     self.publish(&publish, oversize, now_ms)
                 })
@@ -51,8 +51,8 @@ impl Connection {
                     .map_err(MqttConnectionError::from)
                     .and_then(|packet| self.control(packet, now_ms))
             };
-            if let Err(trouble) = taken {
-                break Err(trouble);
+            if let Err(link_error) = taken {
+                break Err(link_error);
             }
             self.skip = frame.bytes();
         };
@@ -177,7 +177,7 @@ impl Connection {
         assert_eq!(number + 1, self.inbox.next(), "inbox and chunk number records alike");
     }
 
-    fn tell_oversize(&self, publish: &MqttPublish, bytes: usize) {
+    fn warn_oversize(&self, publish: &MqttPublish, bytes: usize) {
         let topic = String::from_utf8_lossy(publish.topic);
         tracing::warn!("{}: a message of {bytes} bytes on `{topic}` is too long; only its front is kept", self.name);
     }

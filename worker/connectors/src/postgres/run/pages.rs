@@ -66,7 +66,7 @@ pub struct TableScanner {
     pub fetch_rows: usize,
     pub position: ScanPosition,
     pub server: StallReporter,
-    pub chance: SmallRng,
+    pub jitter: SmallRng,
 }
 
 /// A connection, with the database's description of the ordering columns.
@@ -100,7 +100,7 @@ impl TableScanner {
             let wait_ms = match self.look(&mut connection, &mut bound) {
                 Ok(looked) => {
                     match bound.as_ref().is_some_and(PendingBound::is_long) {
-                        true => self.server.meets(SubtaskStallKind::Server, self.dialler.tell(HELD_UP)),
+                        true => self.server.meets(SubtaskStallKind::Server, self.dialler.with_server(HELD_UP)),
                         false => self.server.clear(),
                     }
                     attempts.failures = 0;
@@ -127,8 +127,8 @@ impl TableScanner {
                 Err(AttemptError::Later(why)) => {
                     connection = None;
                     self.server.meets(SubtaskStallKind::Server, why.as_str());
-                    let wait_ms = attempts.failed(None, self.chance.random()).unwrap_or(LOOK_MS);
-                    if attempts.is_told() {
+                    let wait_ms = attempts.failed(None, self.jitter.random()).unwrap_or(LOOK_MS);
+                    if attempts.should_log() {
                         tracing::warn!("{why}; {} attempts have failed", attempts.failures);
                     }
                     wait_ms

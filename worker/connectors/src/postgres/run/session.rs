@@ -114,16 +114,16 @@ impl PostgresDialler {
     }
 
     /// Prefixes a message with the server, and masks its secrets.
-    pub fn tell(&self, what: impl std::fmt::Display) -> String {
+    pub fn with_server(&self, what: impl std::fmt::Display) -> String {
         format!("{}: {}", self.server.describe(), self.masks.hide(&what.to_string()))
     }
 
     pub fn later(&self, what: impl std::fmt::Display) -> AttemptError {
-        AttemptError::Later(self.tell(what))
+        AttemptError::Later(self.with_server(what))
     }
 
     pub fn never(&self, code: ErrorCode, what: impl std::fmt::Display) -> AttemptError {
-        AttemptError::Never(Error::new(code, self.tell(what)))
+        AttemptError::Never(Error::new(code, self.with_server(what)))
     }
 
     /// Runs calls to completion. After an error their connection must not be reused.

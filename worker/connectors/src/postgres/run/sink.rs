@@ -184,7 +184,7 @@ impl Sink for PostgresSink {
 
     fn published(&mut self) -> Result<PublishProgress> {
         let Some(held) = &mut self.held else { return Ok(PublishProgress::All) };
-        self.outbox.has_room(0)?;
+        self.outbox.has_capacity(0)?;
         held.written(self.written.load(Ordering::Acquire));
         Ok(held.unwritten().map_or(PublishProgress::All, |first| PublishProgress::UpTo(Epoch(first.0 - 1))))
     }
@@ -194,8 +194,8 @@ impl Sink for PostgresSink {
         self.now_ms = now_ms;
         let interval_ms = self.settings.sink.flush_interval_ms;
         let waited = self.since_ms.is_some_and(|since| now_ms - since >= interval_ms as i64);
-        let has_room = self.outbox.has_room(self.pending.bytes())?;
-        let flushes = self.held.is_none() && interval_ms > 0 && waited && has_room;
+        let has_capacity = self.outbox.has_capacity(self.pending.bytes())?;
+        let flushes = self.held.is_none() && interval_ms > 0 && waited && has_capacity;
         if flushes { self.flush() } else { Ok(()) }
     }
 
@@ -204,7 +204,7 @@ impl Sink for PostgresSink {
     }
 
     /// True when the waiting rows exceed half of their limit, as happens while the server is unreachable.
-    fn lacks_room(&mut self) -> Result<bool> {
+    fn lacks_space(&mut self) -> Result<bool> {
         Ok(self.held.as_ref().is_some_and(|held| held.bytes() > BYTES_MAX / 2))
     }
 

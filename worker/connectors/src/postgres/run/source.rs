@@ -7,7 +7,7 @@ use crate::connector::OpenContext;
 use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::format::decode::{DecodeProgress, DecodeStopReason};
 use crate::format::{RowDecoder, decoder};
-use crate::net::retry::chance;
+use crate::net::retry::jitter;
 use crate::postgres::options::PostgresSettings;
 use crate::{PollResult, Source, SourceBatch, check_version};
 use arrow_array::RecordBatch;
@@ -77,8 +77,8 @@ impl PostgresSource {
                 delay_ms: settings.scan.delay_ms,
                 fetch_rows: settings.scan.fetch_rows,
                 position: position.clone(),
-                server: place.obstacles.reporter(),
-                chance: chance(place),
+                server: place.stall_reasons.reporter(),
+                jitter: jitter(place),
             };
             let ((say, pages), (left, leaves)) = (sync_channel(PAGES), sync_channel(0));
             let thread = std::thread::Builder::new().name(format!("postgres {}", source.table));
@@ -122,9 +122,9 @@ impl Source for PostgresSource {
     fn poll(&mut self, _: &[i64]) -> Result<PollResult> {
         match std::mem::replace(&mut self.phase, Phase::Ended) {
             Phase::Idle(_) if self.bounded => Ok(PollResult::End),
-            Phase::Idle(is_told) => {
+            Phase::Idle(is_reported) => {
                 self.phase = Phase::Idle(true);
-                Ok(if is_told { PollResult::Wait(10) } else { PollResult::Idle })
+                Ok(if is_reported { PollResult::Wait(10) } else { PollResult::Idle })
             }
             Phase::Unopened(reading) => {
                 self.phase = Phase::Running(reading);

@@ -46,7 +46,7 @@ fn state(plan: &plan::Match, rows: &[plain::NaivePatternRow], runs: &[(usize, &[
 }
 
 /// Restores such a state, feeds it the rows `next` and returns the output.
-fn go_on(
+fn resume(
     plan: &plan::Match,
     rows: &[plain::NaivePatternRow],
     runs: &[(usize, &[u8])],
@@ -81,10 +81,10 @@ fn version_1_state_can_be_restored() {
     let items = vec![last(Some(0), 2), sum(None, AggregateFunction::Sum), last(None, 2)];
     let simple = plan(vec![exactly(1, Some(at_least(2, 0))), any(), exactly(1, Some(at_most(2, -1)))], items.clone());
     let next = [row(1, 4, 7), row(1, 5, -1)];
-    assert_eq!(go_on(&simple, &rows, &runs, &next), [[Some(1), Some(4), Some(21), Some(-1)]]);
+    assert_eq!(resume(&simple, &rows, &runs, &next), [[Some(1), Some(4), Some(21), Some(-1)]]);
     // The last row ends a match whose sum is large enough.
     let last_one = exactly(1, Some(Expr::binary(BinaryOp::And, at_least(1, 20), at_most(2, 5), DataType::Boolean)));
     let sums = plan(vec![exactly(1, Some(at_least(2, 0))), any(), last_one], items);
-    assert_eq!(go_on(&sums, &rows, &runs, &[row(1, 4, 4)]), Vec::<Vec<Option<i64>>>::new());
-    assert_eq!(go_on(&sums, &rows, &runs, &[row(1, 4, 5)]), [[Some(1), Some(4), Some(20), Some(5)]]);
+    assert_eq!(resume(&sums, &rows, &runs, &[row(1, 4, 4)]), Vec::<Vec<Option<i64>>>::new());
+    assert_eq!(resume(&sums, &rows, &runs, &[row(1, 4, 5)]), [[Some(1), Some(4), Some(20), Some(5)]]);
 }

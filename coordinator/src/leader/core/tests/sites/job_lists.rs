@@ -23,7 +23,7 @@ fn site_is_notified_of_its_jobs_and_of_their_end() {
     assert_eq!(request.part, Some(part.clone()));
     // The site reports the job's state.
     let said = SiteJob { job: job.clone(), revision: 1, state: "RUNNING".into(), ..SiteJob::default() };
-    gateway.says(&mut cluster, SiteState { jobs: vec![said], ..SiteState::default() }).expect("heard");
+    gateway.reports_event(&mut cluster, SiteState { jobs: vec![said], ..SiteState::default() }).expect("heard");
     let shown = sites(&mut cluster).remove(0);
     assert_eq!((shown.state.as_str(), shown.jobs[0].wanted, shown.jobs[0].name.as_str()), ("CONNECTED", 1, "pumps"));
     let Ok(LeaderResponse::Jobs(jobs)) = answer(&mut cluster, LeaderRequest::ListJobs) else { panic!() };
@@ -61,7 +61,7 @@ fn new_revision_is_higher_than_any_that_sites_remember() {
     let (mut cluster, gateway, job) = divided();
     // The site knows a revision that this coordinator, restored from a backup, does not.
     let said = SiteJob { job: job.clone(), revision: 7, state: "RUNNING".into(), ..SiteJob::default() };
-    gateway.says(&mut cluster, SiteState { jobs: vec![said], ..SiteState::default() }).expect("heard");
+    gateway.reports_event(&mut cluster, SiteState { jobs: vec![said], ..SiteState::default() }).expect("heard");
     assert_eq!(
         submit(&mut cluster, SubmitRequest { replace: job.clone(), ..text(OTHER) }).expect("it fits").revision,
         8
@@ -75,7 +75,7 @@ fn job_that_fails_at_one_site_fails_only_there() {
     let (mut cluster, gateway, job) = divided();
     let reason = "no such broker".to_string();
     let said = SiteJob { job: job.clone(), revision: 1, state: "FAILED".into(), reason, ..SiteJob::default() };
-    gateway.says(&mut cluster, SiteState { jobs: vec![said], ..SiteState::default() }).expect("heard");
+    gateway.reports_event(&mut cluster, SiteState { jobs: vec![said], ..SiteState::default() }).expect("heard");
     cluster.pass(10_000);
     assert_eq!((cluster.job(&job).state, cluster.job(&job).restarts), (JobState::Running, 0));
     let shown = &sites(&mut cluster)[0].jobs[0];

@@ -38,7 +38,7 @@ fn site_is_remembered_and_a_newer_stream_replaces_the_older() {
     let mut new = ScriptedSite::new("plant-a", "gateway", 2, 1);
     new.dial(&mut cluster).expect("it has begun anew");
     assert!(old.told.borrow().as_ref().is_err_and(|error| error.message.contains("dialled again")));
-    assert_eq!(old.says(&mut cluster, SiteState::default()).expect_err("replaced").code, ErrorCode::Conflict);
+    assert_eq!(old.reports_event(&mut cluster, SiteState::default()).expect_err("replaced").code, ErrorCode::Conflict);
     old.hang_up(&mut cluster);
     assert_eq!(sites(&mut cluster)[0].state, "CONNECTED");
     new.hang_up(&mut cluster);
@@ -51,14 +51,14 @@ fn site_is_remembered_and_a_newer_stream_replaces_the_older() {
 #[test]
 fn backlog_of_an_offline_site_survives_a_restart() {
     let (mut cluster, gateway, job) = divided();
-    let says = |cluster: &mut ScriptedCluster, rows| {
+    let reports_event = |cluster: &mut ScriptedCluster, rows| {
         let backlog = Some(Backlog { rows, ..Backlog::default() });
         let said = SiteJob { job: job.clone(), revision: 1, state: "RUNNING".into(), backlog, ..SiteJob::default() };
-        gateway.says(cluster, SiteState { jobs: vec![said], free_bytes: 9, ..SiteState::default() }).expect("heard");
+        gateway.reports_event(cluster, SiteState { jobs: vec![said], free_bytes: 9, ..SiteState::default() }).expect("heard");
     };
-    says(&mut cluster, 3);
+    reports_event(&mut cluster, 3);
     let remembered = cluster.log.len();
-    (4..9).for_each(|rows| says(&mut cluster, rows));
+    (4..9).for_each(|rows| reports_event(&mut cluster, rows));
     assert_eq!(cluster.log.len(), remembered, "not each report");
     gateway.hang_up(&mut cluster);
     cluster.restart_leader();
@@ -123,7 +123,7 @@ fn offline_site_can_be_deleted_and_reconnects_as_new() {
 
     // Child sites that a site has deleted count as deleted here too.
     let deleted = vec!["plant-a/line-1".to_string(), "plant-b".into()];
-    gateway.says(&mut cluster, SiteState { deleted, ..SiteState::default() }).expect("heard");
+    gateway.reports_event(&mut cluster, SiteState { deleted, ..SiteState::default() }).expect("heard");
     assert_eq!(cluster.core.meta().all_deleted_sites().into_iter().collect::<Vec<_>>(), ["plant-a/line-1"]);
 }
 
@@ -163,14 +163,14 @@ fn child_sites_of_a_site_are_awaited_and_excluded_like_others() {
         tier: "gateway".into(),
         labels: [("plant".to_string(), plant.to_string())].into(),
     };
-    let says = |cluster: &mut ScriptedCluster, tiers: &[&str], below: Option<Vec<SiteBelow>>| {
+    let reports_event = |cluster: &mut ScriptedCluster, tiers: &[&str], below: Option<Vec<SiteBelow>>| {
         let (tiers, below) =
             (tiers.iter().map(|tier| tier.to_string()).collect(), below.map(|sites| SitesBelow { sites }));
-        north.says(cluster, SiteState { tiers, below, ..SiteState::default() }).expect("heard");
+        north.reports_event(cluster, SiteState { tiers, below, ..SiteState::default() }).expect("heard");
     };
     // The coordinator ignores `south/1`: a site may only report its own child sites.
     let sites = vec![below("north/1", "a"), below("north/2", "b"), below("south/1", "a")];
-    says(&mut cluster, &["gateway"], Some(sites));
+    reports_event(&mut cluster, &["gateway"], Some(sites));
     let mut job = cluster.job(&id).clone();
     let selector = SiteSelector::parse("plant=a").expect("a selector");
     job.part.as_mut().expect("it is divided").places = vec![PlacementConstraint { tier: Some(Tier::Gateway), selector }];
@@ -181,11 +181,11 @@ fn child_sites_of_a_site_are_awaited_and_excluded_like_others() {
         [meta.awaited(&job, bridge).join(" "), meta.excluded(&job, bridge).join(" ")]
     };
     assert_eq!(named(&cluster), ["north/1", "plant-a north/2"]);
-    says(&mut cluster, &["gateway"], None);
+    reports_event(&mut cluster, &["gateway"], None);
     assert_eq!(named(&cluster), ["north/1", "plant-a north/2"], "nothing has changed");
     let refused = delete(&mut cluster, "north/1", false).expect_err("it is not known here");
     assert!(refused.message.contains("is a child of site `north`: delete it there"), "{refused}");
-    says(&mut cluster, &[], None);
+    reports_event(&mut cluster, &[], None);
     assert_eq!(named(&cluster), ["", "plant-a"], "all were deleted");
 }
 

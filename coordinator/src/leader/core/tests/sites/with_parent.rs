@@ -1,7 +1,7 @@
 //! Tests of a coordinator that is itself a site: jobs from its parent, and the rows that it sends there.
 
 use super::super::script::{ScriptedCluster, SQL, plan, plan_of};
-use super::{ABOVE, EVERY_SECOND, OTHER, answer, from_above, submit, text};
+use super::{PARENT_MIRROR, EVERY_SECOND, OTHER, answer, from_above, submit, text};
 use crate::access::{ApiCaller, PARENT};
 use crate::leader::core::LeaderEvent;
 use crate::leader::mailbox::{LeaderRequest, LeaderResponse, StreamSourceLocation};
@@ -89,7 +89,7 @@ fn bad_parts_are_refused() {
 #[test]
 fn source_of_a_stream_is_where_it_is_deployed() {
     use ef_proto::connector::SourceConnector::Bridge;
-    let mut plan = plan_of(ABOVE, 1, &[]);
+    let mut plan = plan_of(PARENT_MIRROR, 1, &[]);
     let source = |cluster: &mut ScriptedCluster| answer(cluster, LeaderRequest::SourceOf { stream: "pumps-1/00ab".into() });
     let mut cluster = ScriptedCluster::new();
     cluster.submit("by-hand", &plan);

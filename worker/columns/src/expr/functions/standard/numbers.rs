@@ -47,18 +47,18 @@ impl RandomBits {
 
 /// RAND without a seed: a double in `[0, 1)`.
 pub(super) fn random() -> Kernel {
-    let chance = RandomBits::default();
+    let rng = RandomBits::default();
     Box::new(move |_, rows| {
-        build::<Float64Type>(rows, &DataType::Float64, |_| Ok(Some((chance.bits() >> 11) as f64 / (1u64 << 53) as f64)))
+        build::<Float64Type>(rows, &DataType::Float64, |_| Ok(Some((rng.bits() >> 11) as f64 / (1u64 << 53) as f64)))
     })
 }
 
 /// Version 4 of RFC 9562: all but the six bits of version and variant are random.
 pub(super) fn uuid() -> Kernel {
-    let chance = RandomBits::default();
+    let rng = RandomBits::default();
     Box::new(move |_, rows| {
         build_texts(rows, |_, out| {
-            let mut bytes = (u128::from(chance.bits()) << 64 | u128::from(chance.bits())).to_be_bytes();
+            let mut bytes = (u128::from(rng.bits()) << 64 | u128::from(rng.bits())).to_be_bytes();
             bytes[6] = bytes[6] & 0x0f | 0x40;
             bytes[8] = bytes[8] & 0x3f | 0x80;
             for group in [0..4, 4..6, 6..8, 8..10, 10..16] {

@@ -35,7 +35,7 @@ struct Fleet {
     fired_ms: i64,
     late: u64,
     /// Late rows that were reported to the user, by site and time.
-    told: BTreeMap<(String, i64), u64>,
+    reported: BTreeMap<(String, i64), u64>,
     /// Late rows among the first rows of a new site. These are not reported.
     joined: u64,
 }
@@ -55,7 +55,7 @@ impl Fleet {
         };
         let sites = [("a", 0, false), ("b", 0, false), ("c", 1, false), ("d", 1, true)].map(site).into();
         let union = Union::new([&["a", "b"], &["c"]], Some(LIMIT_MS));
-        Fleet { union, sites, now_ms: 0, fired_ms: i64::MIN, late: 0, told: BTreeMap::new(), joined: 0 }
+        Fleet { union, sites, now_ms: 0, fired_ms: i64::MIN, late: 0, reported: BTreeMap::new(), joined: 0 }
     }
 
     /// Occasionally injects a random fault.
@@ -103,9 +103,9 @@ impl Fleet {
                 self.bring(at, what);
             }
         }
-        for absence in self.union.inputs.iter().flat_map(|input| input.lanes.absent(self.now_ms)) {
+        for absence in self.union.inputs.iter().flat_map(|input| input.partitions.absent(self.now_ms)) {
             if absence.late_rows > 0 {
-                self.told.insert((absence.site, absence.since_ms), absence.late_rows);
+                self.reported.insert((absence.site, absence.since_ms), absence.late_rows);
             }
         }
     }
@@ -124,12 +124,12 @@ impl Fleet {
         assert!(late == 0 || site.may_be_late, "{what}: {late} rows of `{}` are late at {}", site.name, self.now_ms);
         self.late += late;
         let (Some(last_ms), input) = (rows.last().copied(), &mut self.union.inputs[site.input]) else { return };
-        if input.lanes.number(site.name).is_none() {
-            input.lanes.meet(site.name, self.now_ms);
+        if input.partitions.number(site.name).is_none() {
+            input.partitions.meet(site.name, self.now_ms);
         }
         let time = SiteEventTime { watermark: Some(last_ms), idle: false };
-        input.lanes.read(site.name, rows.len() as u64);
-        input.lanes.hear(site.name, time, !site.rows.is_empty(), self.now_ms, input.others_ms);
+        input.partitions.read(site.name, rows.len() as u64);
+        input.partitions.hear(site.name, time, !site.rows.is_empty(), self.now_ms, input.others_ms);
         site.said_ms = Some(last_ms);
         self.fired();
         // The other sites of the same table may be ahead of the job's event time.
@@ -156,7 +156,7 @@ impl Fleet {
 
 #[test]
 fn rows_are_late_only_after_a_timeout_and_no_other_site_is_awaited() {
-    let (mut late, mut told) = (0, 0);
+    let (mut late, mut reported) = (0, 0);
     for seed in 0..60 {
         let mut rng = SmallRng::seed_from_u64(seed);
         let (mut fleet, what) = (Fleet::new(), format!("seed {seed}"));
@@ -175,11 +175,11 @@ fn rows_are_late_only_after_a_timeout_and_no_other_site_is_awaited() {
         (0..200).for_each(|_| fleet.step(&what));
         let present = fleet.sites.iter().any(|site| !site.is_gone);
         assert!(!present || fleet.now_ms - fleet.fired_ms <= NEAR_MS, "{what}: {} of {}", fleet.fired_ms, fleet.now_ms);
-        let known = fleet.told.values().sum::<u64>();
+        let known = fleet.reported.values().sum::<u64>();
         // Late rows that the job had not reported before a restart are unknown.
         let unsaid = fleet.late.saturating_sub(known + fleet.joined * CHUNK as u64);
         assert!(restarts || unsaid == 0, "{what}: nobody was told of {unsaid} rows of {}", fleet.late);
-        (late, told) = (late + fleet.late, told + known);
+        (late, reported) = (late + fleet.late, reported + known);
     }
-    assert!(late > 1000 && told > 1000, "{late}, {told}");
+    assert!(late > 1000 && reported > 1000, "{late}, {reported}");
 }

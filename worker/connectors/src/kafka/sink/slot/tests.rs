@@ -137,10 +137,10 @@ impl Owner {
     }
 
     /// Executes the next action, if there is one. Err: the slot cannot continue.
-    fn act(&mut self, kafka: &mut Kafka, now: u64, chance: &mut SmallRng, healthy: bool) -> Result<(), SlotOutcome> {
+    fn act(&mut self, kafka: &mut Kafka, now: u64, rng: &mut SmallRng, healthy: bool) -> Result<(), SlotOutcome> {
         let Some(action) = self.slot.next(self.permitted, now) else { return Ok(()) };
-        let took_ms = chance.random_range(0..TIME_MS);
-        let mut fails = |percent: u32| !healthy && chance.random_range(0..100) < percent;
+        let took_ms = rng.random_range(0..TIME_MS);
+        let mut fails = |percent: u32| !healthy && rng.random_range(0..100) < percent;
         let event = match action {
             Action::Fence if fails(20) => Event::Unknown,
             Action::Fence => {
@@ -203,26 +203,26 @@ const TIME_MS: u64 = 1000;
 /// Runs one seed; Err describes what went wrong. Until the simulated upgrade, each epoch is sent in one transaction, as
 /// in builds without partial epochs.
 fn run(seed: u64, faults: Faults) -> Result<(), String> {
-    let mut chance = SmallRng::seed_from_u64(seed);
+    let mut rng = SmallRng::seed_from_u64(seed);
     let mut kafka = Kafka::default();
     let mut last = Checkpoint::default();
     let whole = TransactionBudget::within(u64::MAX / 2, u64::MAX / 2, u64::MAX / 2, TIME_MS);
-    let parts = TransactionBudget::within(chance.random_range(1..12), 1, 12, TIME_MS);
-    let upgrade = chance.random_range(0..300);
+    let parts = TransactionBudget::within(rng.random_range(1..12), 1, 12, TIME_MS);
+    let upgrade = rng.random_range(0..300);
     let mut owners = vec![Owner::new(&last, whole, faults)];
     let (mut epoch, mut now) = (0, 0);
     for step in 0..300 {
-        now += chance.random_range(0..2000);
+        now += rng.random_range(0..2000);
         let budget = if step < upgrade { whole } else { parts };
         if step == upgrade {
             owners = vec![Owner::new(&last, budget, faults)];
         }
         // The newest owner is the job's current one; the others are zombies.
         let youngest = owners.len() - 1;
-        match chance.random_range(0..100) {
+        match rng.random_range(0..100) {
             0..25 => {
                 let owner = &mut owners[youngest];
-                for _ in 0..chance.random_range(1..4) {
+                for _ in 0..rng.random_range(1..4) {
                     owner.unsealed.push(owner.next_row);
                     owner.next_row += 1;
                 }
@@ -231,16 +231,16 @@ fn run(seed: u64, faults: Faults) -> Result<(), String> {
                 epoch += 1;
                 let checkpoint = owners[youngest].checkpoint(epoch);
                 // Otherwise the checkpoint is aborted, and its rows become part of the next one.
-                if chance.random_range(0..4) > 0 {
+                if rng.random_range(0..4) > 0 {
                     last = checkpoint;
                     // The completion notification may never reach the owner.
-                    if chance.random_range(0..4) > 0 {
+                    if rng.random_range(0..4) > 0 {
                         owners[youngest].permitted = epoch;
                     }
                 }
             }
             45..48 => {
-                if chance.random_range(0..2) == 0 {
+                if rng.random_range(0..2) == 0 {
                     owners.remove(youngest);
                 }
                 owners.push(Owner::new(&last, budget, faults));
@@ -250,8 +250,8 @@ fn run(seed: u64, faults: Faults) -> Result<(), String> {
                 kafka.end(by);
             }
             _ => {
-                let which = chance.random_range(0..owners.len());
-                match owners[which].act(&mut kafka, now, &mut chance, false) {
+                let which = rng.random_range(0..owners.len());
+                match owners[which].act(&mut kafka, now, &mut rng, false) {
                     Ok(()) => {}
                     // The owner learns that it is a zombie.
                     Err(SlotOutcome::Rewound { .. }) if which < youngest => drop(owners.remove(which)),
@@ -265,7 +265,7 @@ fn run(seed: u64, faults: Faults) -> Result<(), String> {
     let mut turns = 0;
     while !owner.slot.is_settled(owner.permitted) {
         now += 60_000;
-        owner.act(&mut kafka, now, &mut chance, true).map_err(|stopped| format!("{stopped:?}"))?;
+        owner.act(&mut kafka, now, &mut rng, true).map_err(|stopped| format!("{stopped:?}"))?;
         while let Some(by) = kafka.late.pop() {
             kafka.end(by);
         }
